@@ -2,7 +2,7 @@
 //!
 //! | to | use | in |
 //! |---|---|---|
-//! | make a document | [`Document::parse`], [`Document::from_cbor`] | `parse`, `cbor`, `build` |
+//! | make a document | [`Document::parse`], [`Document::from_cbor`] | `parse`, `parts`, `cbor`, `build` |
 //! | read it | [`Node`], [`View`], [`Writer`] | `node`, `write`, `slices` |
 //! | find nodes | [`Path`] | `path/` |
 //! | change it | [`Document::edit`] | `edit`, `paged` |
@@ -23,6 +23,7 @@ mod number;
 mod packed;
 mod paged;
 mod parse;
+mod parts;
 mod path;
 mod slices;
 mod sums;

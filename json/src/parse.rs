@@ -16,9 +16,10 @@ impl Document {
 
     /// With a precision, the numbers at the start of each array become floats of that type.
     pub fn parse_with(text: &[u8], limits: &Limits, precision: Option<Precision>) -> Result<Document, Error> {
-        let mut reader = Reader { text, parser: Jiter::new(text), builder: Builder::new(text.len(), limits, precision) };
-        match reader.root() {
-            Ok(()) => Ok(reader.builder.finish()),
+        let mut builder = Builder::new(text.len(), limits, precision);
+        let mut reader = Reader { text, parser: Jiter::new(text), builder: &mut builder };
+        match reader.whole(None) {
+            Ok(()) => Ok(builder.finish()),
             Err(_) if str::from_utf8(text).is_err() => Err(Error::NotUtf8),
             Err(failure) => {
                 let position = LinePosition::find(text, failure.index.unwrap_or(reader.parser.current_index()));
@@ -28,16 +29,21 @@ impl Document {
     }
 }
 
-struct Reader<'a> {
-    text: &'a [u8],
-    parser: Jiter<'a>,
-    builder: Builder<'a>,
+/// Gives the builder the value that `text` is. `None` if that is invalid.
+pub(crate) fn add_value(text: &[u8], builder: &mut Builder<'_>, parent: Option<&mut Container>) -> Option<()> {
+    Reader { text, parser: Jiter::new(text), builder }.whole(parent).ok()
 }
 
-impl Reader<'_> {
-    fn root(&mut self) -> Result<(), Box<Failure>> {
+struct Reader<'a, 'l> {
+    text: &'a [u8],
+    parser: Jiter<'a>,
+    builder: &'a mut Builder<'l>,
+}
+
+impl Reader<'_, '_> {
+    fn whole(&mut self, parent: Option<&mut Container>) -> Result<(), Box<Failure>> {
         let first = self.parser.peek()?;
-        self.value(first, None)?;
+        self.value(first, parent)?;
         Ok(self.parser.finish()?)
     }
 

@@ -94,7 +94,7 @@ impl Coordinator {
         snapshot: &Snapshot,
         first_kept: i64,
     ) -> Result<(), SaveError> {
-        let format = base_format(&self.node.current_config());
+        let format = if snapshot.is_for_commands { BaseFormat::Commands } else { BaseFormat::Rdb };
         let aof = self.aof();
         aof.make_directory(disk).map_err(SaveError::Aof)?;
         let (base, form) = (aof.next_base(format).map_err(SaveError::Aof)?, form_of(format));

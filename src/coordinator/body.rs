@@ -8,11 +8,10 @@ use crate::observe::{clock, memory};
 use ahash::RandomState;
 use kvsearch::Catalog;
 use kvshard::Settings;
-use kvshard::codec::commands::{PartStart, write_expiry, write_part, write_value};
-use kvshard::codec::rdb::file::{Checksum, Event, FileError, FileReader, FileWriter, Preamble, Replication, begin_record};
-use kvshard::codec::rdb::{Compression, Encoding, RDB_VERSION, ValueLimits, encode_draining, value_type};
+use kvshard::codec::commands::write_value;
+use kvshard::codec::rdb::file::{Checksum, Event, FileError, FileReader, FileWriter, Preamble, Replication};
+use kvshard::codec::rdb::{RDB_VERSION, ValueLimits};
 use kvshard::effects::{select, write_command};
-use kvshard::keyspace::cut::{LongRecord, SharedRecord};
 
 /// Turns the cores' records into bytes of the file.
 pub enum Body {
@@ -72,54 +71,13 @@ impl Body {
         }
     }
 
-    /// Appends a large value. `send` is called after each part of it, and may take bytes from `out`.
-    pub fn long<E>(
-        &mut self,
-        LongRecord(mut slices): LongRecord,
-        out: &mut Vec<u8>,
-        mut send: impl FnMut(&mut Vec<u8>) -> Result<(), E>,
-    ) -> Result<(), E> {
-        if let Body::Commands(_) = self {
-            slices = vec![slices.concat()];
-        }
-        slices.into_iter().try_for_each(|slice| {
-            self.records(&slice, out);
-            send(out)
-        })
-    }
-
-    /// The same for a large value that its core has not encoded.
-    pub fn shared<E>(
-        &mut self,
-        record: &SharedRecord,
-        compression: Compression,
-        out: &mut Vec<u8>,
-        mut send: impl FnMut(&mut Vec<u8>) -> Result<(), E>,
-    ) -> Result<(), E> {
-        let SharedRecord { db, ref copy, access, dialect } = *record;
-        let (key, value, expiry_ms) = (copy.key(), copy.value(), copy.expiry());
+    /// Appends a part of a long record, which has the file's form already.
+    pub fn part(&mut self, bytes: &[u8], out: &mut Vec<u8>) {
         match self {
-            Body::Rdb(writer) => {
-                writer.select_db(db as u64, out);
-                let mut drain = |part: &mut Vec<u8>| {
-                    writer.records(part, out);
-                    part.clear();
-                    send(out)
-                };
-                let mut part = Vec::new();
-                begin_record(key, value_type(value, dialect), expiry_ms, access, compression, &mut part);
-                encode_draining(value, Encoding { compression, dialect }, &mut part, &mut drain)?;
-                drain(&mut part)
-            }
+            Body::Rdb(writer) => writer.records(bytes, out),
             Body::Commands(commands) => {
-                select(db, &mut commands.selected, out);
-                let mut part = PartStart::First;
-                while let Some(next) = write_part(key, value, part, out) {
-                    send(out)?;
-                    part = next;
-                }
-                expiry_ms.into_iter().for_each(|at_ms| write_expiry(key, at_ms, out));
-                Ok(())
+                commands.selected = None;
+                out.extend_from_slice(bytes);
             }
         }
     }
@@ -157,6 +115,7 @@ impl Commands {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use kvshard::codec::rdb::Compression;
     use kvshard::codec::rdb::file::{encode_record, select_db};
     use kvshard::keyspace::Value;
 

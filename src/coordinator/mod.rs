@@ -1,14 +1,16 @@
 //! The coordinator: a dedicated thread for node-wide work. It loads the data set at startup, writes snapshots, and maintains the
 //! append-only directory.
 //!
-//! It may block on the disk indefinitely. The cores send it the pieces of their shards' cuts, and never wait for it: if the queue
-//! is full, a core keeps serving clients and resumes its cut later.
+//! It may block on the disk indefinitely. The cores send it the pieces of their shards' cuts, and if the queue is full, a
+//! core keeps serving clients and resumes its cut later. [`pieces`](crate::exchange::pieces) has the exception.
 
 pub mod aof;
 mod appending;
 mod body;
 pub mod loading;
+mod sequencer;
 pub mod snapshot;
+mod spool;
 mod stream;
 
 use crate::config::Config;

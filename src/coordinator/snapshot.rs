@@ -3,11 +3,13 @@
 use super::Coordinator;
 use super::aof::{AofError, temporary_base};
 use super::body::Body;
+use super::sequencer::{Run, Sequencer};
 use crate::config::structures::os_reason;
 use crate::core::shared::Node;
 use crate::exchange::coordinator::{Snapshot, ToCore};
 use crate::exchange::peers::{SnapshotStep, ToPeers};
-use crate::exchange::persistence::{Piece, Saving};
+use crate::exchange::persistence::Saving;
+use crate::exchange::pieces::{Flow, Piece};
 use crate::observe::clock::{self, Moment};
 use crate::observe::{events, log};
 use crate::persistence::disk::FileLayer;
@@ -19,6 +21,7 @@ use kvshard::keyspace::cut::CutStep;
 use std::fs::File;
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -81,7 +84,8 @@ impl Coordinator {
             Saving::Replicas { streamed: true, .. } => self.stream(disk, &snapshot),
             _ => self.write_rdb(disk, &snapshot),
         };
-        // Dropping the receiver makes the cores abandon their cuts.
+        // This makes the cores abandon their cuts.
+        snapshot.flow.close();
         let Snapshot { saving, changes, pieces, path, .. } = snapshot;
         drop(pieces);
         match saving {
@@ -149,13 +153,15 @@ impl Coordinator {
             compression: Compression::None,
             key_delay_us: 0,
             pieces,
+            flow: Arc::new(Flow::new(0)),
+            is_for_commands: form == Form::Commands,
             cores: 0,
             databases: Vec::new(),
             format: RDB_VERSION,
             changes: 0,
             position: None,
         };
-        write(disk, &snapshot, Target { temporary: &temporary_base(), path, form }, self.checksum(), |_| Ok(()), |_, _| {})
+        write(disk, &snapshot, Target { temporary: &temporary_base(), path, form }, self.checksum(), |_| Ok(()), |_| {})
     }
 
     fn settle_rewrite(&mut self, disk: &mut impl FileLayer, result: &Result<(), SaveError>) {
@@ -248,13 +254,9 @@ impl Coordinator {
     }
 }
 
-/// Returns the callback that updates the counters for each piece consumed.
-pub(super) fn written(node: &Node) -> impl Fn(usize, u64) {
-    let persistence = &node.persistence;
-    |bytes, keys| {
-        persistence.queued_bytes.fetch_sub(bytes, Ordering::Relaxed);
-        persistence.keys_written.fetch_add(keys, Ordering::Relaxed);
-    }
+/// Returns the callback that counts the keys of each piece consumed.
+pub(super) fn written(node: &Node) -> impl Fn(u64) {
+    |keys| _ = node.persistence.keys_written.fetch_add(keys, Ordering::Relaxed)
 }
 
 /// `temp-<pid>.rdb`, beside the file that it becomes.
@@ -287,7 +289,7 @@ fn write<D: FileLayer>(
     target: Target<'_>,
     checksum: Checksum,
     mut attend: impl FnMut(&mut D) -> Result<(), SaveError>,
-    written: impl Fn(usize, u64),
+    written: impl Fn(u64),
 ) -> Result<(), SaveError> {
     let Target { temporary, path, form } = target;
     let mut output = Output::create(disk, temporary)?;
@@ -296,13 +298,7 @@ fn write<D: FileLayer>(
         Form::Commands => Body::commands(&snapshot.functions, &snapshot.catalog, &mut buffer),
         _ => Body::rdb(checksum, form == Form::RdbBase, snapshot, &mut buffer),
     };
-    collect(snapshot, &mut body, &mut buffer, written, |buffer| {
-        attend(output.disk)?;
-        std::mem::swap(buffer, &mut output.buffer);
-        let written = output.write_if(WRITE_BYTES);
-        std::mem::swap(buffer, &mut output.buffer);
-        written
-    })?;
+    collect(snapshot, &mut body, &mut buffer, written, &mut ToFile { output: &mut output, attend: &mut attend })?;
     output.buffer = buffer;
     body.end(&mut output.buffer);
     output.write_if(1)?;
@@ -311,41 +307,95 @@ fn write<D: FileLayer>(
     output.put_in_place(path)
 }
 
-/// Puts the cores' pieces into the body as they come. `send` may take bytes from the buffer, or end the save. It is called after
-/// each piece, and at least once in a [`LOOK`].
-pub(super) fn collect(
+/// Where a snapshot's bytes go.
+pub(super) trait Destination {
+    fn disk(&mut self) -> &mut impl FileLayer;
+
+    /// May take bytes from the buffer, or end the save. Called after each piece, and at least once in a [`LOOK`].
+    fn offer(&mut self, buffer: &mut Vec<u8>) -> Result<(), SaveError>;
+}
+
+struct ToFile<'a, 'd, D: FileLayer> {
+    output: &'a mut Output<'d, D>,
+    attend: &'a mut dyn FnMut(&mut D) -> Result<(), SaveError>,
+}
+
+impl<D: FileLayer> Destination for ToFile<'_, '_, D> {
+    fn disk(&mut self) -> &mut impl FileLayer {
+        self.output.disk
+    }
+
+    fn offer(&mut self, buffer: &mut Vec<u8>) -> Result<(), SaveError> {
+        (self.attend)(self.output.disk)?;
+        std::mem::swap(buffer, &mut self.output.buffer);
+        let written = self.output.write_if(WRITE_BYTES);
+        std::mem::swap(buffer, &mut self.output.buffer);
+        written
+    }
+}
+
+/// Puts the cores' pieces into the body as they come.
+pub(super) fn collect<T: Destination>(
     snapshot: &Snapshot,
     body: &mut Body,
     buffer: &mut Vec<u8>,
-    written: impl Fn(usize, u64),
-    mut send: impl FnMut(&mut Vec<u8>) -> Result<(), SaveError>,
+    written: impl Fn(u64),
+    to: &mut T,
 ) -> Result<(), SaveError> {
+    let flow = &snapshot.flow;
     let mut offer_cpu = wait::yielding();
-    let mut send = |buffer: &mut Vec<u8>| {
+    let mut send = |to: &mut T, buffer: &mut Vec<u8>| {
         offer_cpu();
-        send(buffer)
+        flow.note_progress();
+        if flow.is_closed() { Err(SaveError::GivenUp) } else { to.offer(buffer) }
     };
-    let (mut cores_left, mut large) = (snapshot.cores, Vec::new());
+    let spool_path = snapshot.path.with_file_name(format!("temp-0.{}.rdb", std::process::id()));
+    let mut sequencer = Sequencer::new(flow.held_bytes_max(), spool_path);
+    let mut cores_left = snapshot.cores;
+    let mut large = Vec::new();
     while cores_left > 0 {
         let piece = match wait::receive_within(&snapshot.pieces, LOOK) {
             Ok(piece) => piece,
             Err(RecvTimeoutError::Timeout) => {
-                send(buffer)?;
+                send(to, buffer)?;
                 continue;
             }
             Err(RecvTimeoutError::Disconnected) => return Err(SaveError::GivenUp),
         };
-        let (bytes, Piece { records, step: CutStep { keys, long, shared, ended } }) = (piece.bytes(), piece);
-        body.records(&records, buffer);
-        send(buffer)?;
-        long.into_iter().try_for_each(|record| body.long(record, buffer, &mut send))?;
-        dawdle(keys_pause(keys, snapshot.key_delay_us), || send(buffer))?;
-        written(bytes, keys);
+        let bytes = piece.bytes();
+        let CutStep { keys, shared, ended } = match piece {
+            Piece::Records { records, step } => {
+                sequencer.add_records(to.disk(), records);
+                step
+            }
+            Piece::Part { shard, part } => {
+                sequencer.add_part(to.disk(), shard, part);
+                CutStep::default()
+            }
+        };
+        send(to, buffer)?;
+        while let Some(run) = sequencer.take().map_err(|error| SaveError::Write("rdbSaveRio", error))? {
+            match run {
+                Run::Records(records) => body.records(&records, buffer),
+                Run::Part(bytes) => body.part(&bytes, buffer),
+            }
+            send(to, buffer)?;
+        }
+        flow.set_restraint(sequencer.restraint());
+        dawdle(keys_pause(keys, snapshot.key_delay_us), flow, || send(to, buffer))?;
+        flow.note_taken(bytes);
+        written(keys);
         cores_left -= usize::from(ended);
         large.extend(shared);
     }
+    assert!(sequencer.is_between_records(), "a cut ends after its last record");
     // Shared values are written last: while a core has unconsumed records, its clients' writes may have to wait.
-    large.into_iter().try_for_each(|record| body.shared(&record, snapshot.compression, buffer, &mut send))
+    large.into_iter().try_for_each(|record| {
+        record.write(|bytes| {
+            body.part(bytes, buffer);
+            send(to, buffer)
+        })
+    })
 }
 
 /// The `rdb-key-save-delay` pause for `keys` keys.
@@ -357,10 +407,10 @@ fn keys_pause(keys: u64, delay_us: i32) -> Duration {
     }
 }
 
-/// Sleeps for `pause`, unless `go_on` ends the save.
-fn dawdle(pause: Duration, mut go_on: impl FnMut() -> Result<(), SaveError>) -> Result<(), SaveError> {
+/// Sleeps for `pause`, unless `go_on` ends the save or the writer of a large value waits.
+fn dawdle(pause: Duration, flow: &Flow, mut go_on: impl FnMut() -> Result<(), SaveError>) -> Result<(), SaveError> {
     let begun = Moment::now();
-    while let Some(left) = pause.checked_sub(begun.elapsed()).filter(|left| !left.is_zero()) {
+    while let Some(left) = pause.checked_sub(begun.elapsed()).filter(|left| !left.is_zero() && !flow.is_awaited()) {
         go_on()?;
         wait::sleep(left.min(LOOK));
     }
@@ -495,13 +545,13 @@ mod tests {
         for at in (0..keys).step_by(1000) {
             let end = (at + 1000).min(keys);
             sender
-                .send(Piece {
+                .send(Piece::Records {
                     records: records(at..end),
                     step: CutStep { keys: (end - at) as u64, ended: end == keys, ..CutStep::default() },
                 })
                 .unwrap();
         }
-        sender.send(Piece { records: Vec::new(), step: CutStep { ended: true, ..CutStep::default() } }).unwrap();
+        sender.send(Piece::Records { records: Vec::new(), step: CutStep { ended: true, ..CutStep::default() } }).unwrap();
         Snapshot {
             catalog: Default::default(),
             functions: std::sync::Arc::default(),
@@ -510,6 +560,8 @@ mod tests {
             compression: Compression::None,
             key_delay_us: 0,
             pieces,
+            flow: Arc::new(Flow::new(0)),
+            is_for_commands: false,
             cores: 2,
             databases: vec![(keys as u64, 0)],
             format: RDB_VERSION,
@@ -529,7 +581,7 @@ mod tests {
 
     fn write_to(disk: &mut Failing, directory: &Path, keys: usize) -> Result<(), SaveError> {
         let snapshot = snapshot(directory, keys);
-        write(disk, &snapshot, rdb(&temporary_name(&snapshot.path), &snapshot), Checksum::On, |_| Ok(()), |_, _| {})
+        write(disk, &snapshot, rdb(&temporary_name(&snapshot.path), &snapshot), Checksum::On, |_| Ok(()), |_| {})
     }
 
     const KEYS: usize = 200_000;
@@ -589,7 +641,7 @@ mod tests {
             let given_up = |_: &mut Failing| left.get().checked_sub(1).map(|less| left.set(less)).ok_or(SaveError::GivenUp);
             let mut disk = Failing { fails: 0, operations: 0, errno: 0 };
             let result =
-                write(&mut disk, &snapshot, rdb(&temporary_name(&snapshot.path), &snapshot), Checksum::On, given_up, |_, _| {});
+                write(&mut disk, &snapshot, rdb(&temporary_name(&snapshot.path), &snapshot), Checksum::On, given_up, |_| {});
             match result {
                 Err(SaveError::GivenUp) => assert!(names(directory.path()).is_empty(), "after {looks} looks"),
                 Ok(_) => return assert!(looks > 5, "each piece is a moment to give up: {looks}"),
@@ -606,7 +658,7 @@ mod tests {
         snapshot.cores = 3;
         let mut disk = Failing { fails: 0, operations: 0, errno: 0 };
         let result =
-            write(&mut disk, &snapshot, rdb(&temporary_name(&snapshot.path), &snapshot), Checksum::Off, |_| Ok(()), |_, _| {});
+            write(&mut disk, &snapshot, rdb(&temporary_name(&snapshot.path), &snapshot), Checksum::Off, |_| Ok(()), |_| {});
         assert!(matches!(result, Err(SaveError::GivenUp)), "{result:?}");
         assert!(names(directory.path()).is_empty());
     }

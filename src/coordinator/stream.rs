@@ -6,7 +6,8 @@
 
 use super::Coordinator;
 use super::body::Body;
-use super::snapshot::{SaveError, collect, temporary_name, written};
+use super::snapshot::{Destination, SaveError, collect, temporary_name, written};
+use super::spool::Spool;
 use crate::config::structures::os_reason;
 use crate::exchange::coordinator::Snapshot;
 use crate::exchange::peers::{SnapshotStep, ToPeers};
@@ -14,10 +15,7 @@ use crate::observe::clock::Moment;
 use crate::observe::log;
 use crate::persistence::disk::FileLayer;
 use crate::wait;
-use std::fs::File;
 use std::io;
-use std::path::Path;
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -38,39 +36,6 @@ enum Overflow {
     Memory,
 }
 
-struct Spool {
-    writer: File,
-    reader: Arc<File>,
-    bytes: u64,
-    /// Half of the space that was free at first. The rest is left to the append-only file.
-    bytes_max: u64,
-}
-
-impl Spool {
-    /// The file has the name `path` only for a moment, and is gone when the last replica has read it.
-    fn create(disk: &mut impl FileLayer, path: &Path) -> io::Result<Spool> {
-        let writer = disk.create(path)?;
-        let reader = File::open(path);
-        disk.remove(path)?;
-        let space = rustix::fs::fstatvfs(&writer)?;
-        Ok(Spool { writer, reader: Arc::new(reader?), bytes: 0, bytes_max: space.f_bavail.saturating_mul(space.f_frsize) / 2 })
-    }
-
-    /// Moves `buffer` into the file. After an error it is unchanged.
-    fn append(&mut self, disk: &mut impl FileLayer, buffer: &mut Vec<u8>) -> io::Result<SnapshotStep> {
-        let range = self.bytes..self.bytes + buffer.len() as u64;
-        if range.end > self.bytes_max {
-            return Err(io::Error::from_raw_os_error(libc::ENOSPC));
-        }
-        let result;
-        (*buffer, result) = disk.write(&self.writer, std::mem::take(buffer), range.start);
-        result?;
-        buffer.clear();
-        self.bytes = range.end;
-        Ok(SnapshotStep::Spooled { file: self.reader.clone(), range })
-    }
-}
-
 fn without_spool(error: &io::Error) -> Overflow {
     log::warning(&format!(
         "Can't spool the snapshot for slow replicas to disk: {}. It is buffered in memory, up to client-output-buffer-limit replica.",
@@ -81,33 +46,49 @@ fn without_spool(error: &io::Error) -> Overflow {
 
 impl Coordinator {
     pub(super) fn stream(&mut self, disk: &mut impl FileLayer, snapshot: &Snapshot) -> Result<(), SaveError> {
-        let (node, path) = (self.node.clone(), temporary_name(&snapshot.path));
-        let (mut buffer, mut overflow) = (Vec::new(), Overflow::Unused);
+        let node = self.node.clone();
+        let mut buffer = Vec::new();
         let mut body = Body::rdb(self.checksum(), false, snapshot, &mut buffer);
-        collect(snapshot, &mut body, &mut buffer, written(&node), |buffer| {
-            self.attend(disk)?;
-            let least = if matches!(overflow, Overflow::Spool(_)) { SPOOLED_BYTES } else { PIECE_BYTES };
-            if buffer.len() < least { Ok(()) } else { self.pass_on(disk, &path, &mut overflow, buffer) }
-        })?;
+        let mut replicas = Replicas { coordinator: self, disk, snapshot, overflow: Overflow::Unused };
+        collect(snapshot, &mut body, &mut buffer, written(&node), &mut replicas)?;
         body.end(&mut buffer);
-        self.pass_on(disk, &path, &mut overflow, &mut buffer)
+        replicas.pass_on(&mut buffer)
+    }
+}
+
+struct Replicas<'a, D> {
+    coordinator: &'a mut Coordinator,
+    disk: &'a mut D,
+    snapshot: &'a Snapshot,
+    overflow: Overflow,
+}
+
+impl<D: FileLayer> Destination for Replicas<'_, D> {
+    fn disk(&mut self) -> &mut impl FileLayer {
+        self.disk
     }
 
-    /// Hands `buffer` to the peers thread. `path`: the name for a spool.
-    fn pass_on(
-        &mut self,
-        disk: &mut impl FileLayer,
-        path: &Path,
-        overflow: &mut Overflow,
-        buffer: &mut Vec<u8>,
-    ) -> Result<(), SaveError> {
-        let (node, began) = (self.node.clone(), Moment::now());
+    fn offer(&mut self, buffer: &mut Vec<u8>) -> Result<(), SaveError> {
+        self.coordinator.attend(self.disk)?;
+        let least = if matches!(self.overflow, Overflow::Spool(_)) { SPOOLED_BYTES } else { PIECE_BYTES };
+        if buffer.len() < least { Ok(()) } else { self.pass_on(buffer) }
+    }
+}
+
+impl<D: FileLayer> Replicas<'_, D> {
+    /// Hands `buffer` to the peers thread.
+    fn pass_on(&mut self, buffer: &mut Vec<u8>) -> Result<(), SaveError> {
+        let node = self.coordinator.node.clone();
+        let disk = &mut *self.disk;
+        let overflow = &mut self.overflow;
+        let path = &temporary_name(&self.snapshot.path);
+        let began = Moment::now();
         let step = loop {
             let has_room = node.replication.snapshot_bytes.load(Ordering::Relaxed) <= WINDOW_BYTES;
-            let writers_wait = node.persistence.full_shards.load(Ordering::Relaxed) > 0;
+            let writers_wait = node.persistence.full_shards.load(Ordering::Relaxed) > 0 || self.snapshot.flow.is_awaited();
             match overflow {
                 Overflow::Spool(spool) => match spool.append(disk, buffer) {
-                    Ok(step) => break step,
+                    Ok(range) => break SnapshotStep::Spooled { file: spool.reader().clone(), range },
                     Err(error) => *overflow = without_spool(&error),
                 },
                 _ if has_room => {
@@ -121,7 +102,7 @@ impl Coordinator {
                 Overflow::Memory if writers_wait => break SnapshotStep::Buffered(std::mem::take(buffer)),
                 _ if node.shutdown.is_requested() => return Err(SaveError::GivenUp),
                 _ => {
-                    self.attend(disk)?;
+                    self.coordinator.attend(disk)?;
                     wait::sleep(LOOK);
                 }
             }

@@ -218,10 +218,10 @@ impl WorkQueue {
         }
     }
 
-    /// Encodes a slice of the first value that work waits for. This does not wait for the disk, so the work goes on whatever
-    /// becomes of the save.
+    /// Encodes a slice of the first value that work waits for, if the save has room for it.
     pub fn encode_unsaved(&self, core: &mut Core) {
         let key = self.postponed.iter().find_map(|(_, work)| unsaved_key(core, work)).map(KeyName::from_slice);
+        let key = key.filter(|_| core.node.persistence.admits_slice());
         if let Some((key, shard)) = key.zip(core.shard.as_mut()) {
             let _has_more = shard.cut_ahead(&key);
         }

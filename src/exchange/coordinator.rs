@@ -7,8 +7,9 @@
 use super::Asker;
 use super::durability::{Mark, Segment};
 use super::functions::Functions;
-use super::persistence::{Piece, Reload, Saving};
+use super::persistence::{Reload, Saving};
 use super::phase::Phase;
+use super::pieces::{Flow, Piece};
 use crate::cluster::export::Export;
 use crate::replication::history::Position;
 use crate::wait;
@@ -17,8 +18,10 @@ use kvsearch::Catalog;
 use kvshard::ShardId;
 use kvshard::codec::rdb::Compression;
 use kvshard::codec::rdb::{CodecError, StreamNodes};
-use kvshard::keyspace::load::{LoadFault, LoadRules};
+use kvshard::keyspace::dictionaries::Dictionaries;
+use kvshard::keyspace::load::{DecodedKey, LoadFault, LoadRules, RecordDecoder};
 use kvshard::keyspace::slot::SlotId;
+use kvshard::keyspace::walk::Walk;
 use kvshard::value::stream::Log;
 use std::fs::File;
 use std::net::SocketAddr;
@@ -26,8 +29,8 @@ use std::os::fd::OwnedFd;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-/// Limit on the bytes of snapshot pieces queued for the coordinator, from all cores together. At the limit, no core sends another
-/// piece.
+/// Limit on the bytes of snapshot pieces queued for the coordinator, from all cores together. At the limit, no core goes on
+/// with its scan.
 pub const QUEUED_BYTES_MAX: usize = 256 << 10;
 
 /// A request to the coordinator.
@@ -91,6 +94,9 @@ pub struct Snapshot {
     pub key_delay_us: i32,
     /// The cores' records. Each core marks its last piece as such.
     pub pieces: Receiver<Piece>,
+    pub flow: Arc<Flow>,
+    /// The cut is for a base of commands (`aof-use-rdb-preamble no`).
+    pub is_for_commands: bool,
     /// Number of cores that send pieces.
     pub cores: usize,
     /// For each database, the number of keys and of keys with an expiry at the cut.
@@ -158,15 +164,24 @@ pub enum ToCore {
 pub enum Load {
     /// From now on this core only loads.
     Begin(BeginLoad),
-    /// Records of this core's keys in one database. `earlier`: if the first record is a huge stream, the entries that the record
-    /// lacks.
-    Records { db: usize, batch: Vec<u8>, earlier: Vec<Log> },
+    /// Records of this core's keys in one database.
+    Records { db: usize, batch: Vec<u8> },
+    /// A key of this core whose huge value the coordinator has decoded.
+    Decoded { db: usize, key: DecodedKey<'static> },
+    /// Send a decoder with the shard's settings, for such values.
+    SendDecoder(Sender<RecordDecoder>),
+    /// The dictionaries with which the coordinator has compressed such values.
+    Dictionaries(Box<Dictionaries>),
+    /// Compress the values that commands have written, from this point of a walk on. Answered like [`Load::Flush`].
+    Compress(Box<Walk>),
     /// A part of a huge stream, for any core to decode.
     StreamNodes(StreamNodes, Sender<Result<Log, CodecError>>),
     /// Starts a new file of commands, or commands that belong to no file. For the first core only, as is [`Load::Commands`].
     File,
     /// Whole commands, as in an append-only file.
     Commands(Vec<u8>),
+    /// One command with a long argument, in an allocation that a string may keep as its value.
+    LongCommand(Vec<u8>),
     /// Answer once all earlier steps are done.
     Flush,
     /// Drop `done` once all earlier commands have run, also on other cores. For the first core.
@@ -198,7 +213,8 @@ pub enum LoadTo {
 
 /// What a core tells the coordinator while it loads.
 pub enum LoadReport {
-    /// The core has taken a step that asks for an answer, and all steps before it: [`Load::Flush`], [`Load::TakeBeside`] or [`Load::End`].
+    /// The core has taken a step that asks for an answer, and all steps before it: [`Load::Flush`], [`Load::Compress`],
+    /// [`Load::TakeBeside`] or [`Load::End`].
     Done,
     /// The core cannot load a record or run a command. It ignores all records and commands that follow.
     Fault(Fault),

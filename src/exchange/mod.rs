@@ -6,6 +6,7 @@
 //! | `peers` | `ToPeers` to the executor for other nodes | |
 //! | `worker` | jobs for the worker | |
 //! | `persistence` | | saves, loading, the append-only file |
+//! | `pieces` | a snapshot's bytes, to the coordinator | their flow control |
 //! | `phase` | | whether the data set is served, loaded, or saved for the last time |
 //! | `replication` | | role, stream, links to other nodes |
 //! | `functions` | | the libraries of functions |
@@ -22,6 +23,7 @@ pub mod newest;
 pub mod peers;
 pub mod persistence;
 pub mod phase;
+pub mod pieces;
 pub mod replication;
 pub mod slots;
 pub mod worker;

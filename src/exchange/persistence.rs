@@ -4,15 +4,15 @@
 //! core's loop.
 
 use super::Asker;
+use super::coordinator::QUEUED_BYTES_MAX;
 use super::phase::{Phase, SharedPhase};
+use super::pieces::{PieceSender, Restraint};
 use crate::observe::clock::Moment;
 use crate::observe::events;
 use crate::persistence::spanning::SegmentSeq;
 use crate::replication::primary::request::Contents;
-use crossbeam_channel::Sender;
 use crossbeam_utils::CachePadded;
 use kvshard::keyspace::NewerForm;
-use kvshard::keyspace::cut::{CutStep, LongRecord};
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, AtomicI32, AtomicI64, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -45,8 +45,6 @@ pub struct Persistence {
     pub saved_changes: AtomicU64,
     /// Keys that the save under way has written.
     pub keys_written: AtomicU64,
-    /// Bytes of pieces that were sent to the coordinator and have not been written.
-    pub queued_bytes: AtomicUsize,
     /// Number of shards that have not finished the last cut. An aborted cut continues for a while after its save has ended.
     pub cutting_shards: AtomicUsize,
     /// Bytes of records that may queue up in a shard before the node's writes are blocked.
@@ -114,18 +112,6 @@ pub struct Reload {
     pub replaces: bool,
 }
 
-/// Records of one shard's cut.
-pub struct Piece {
-    pub records: Vec<u8>,
-    pub step: CutStep,
-}
-
-impl Piece {
-    pub fn bytes(&self) -> usize {
-        self.records.len() + self.step.long.iter().map(LongRecord::bytes).sum::<usize>()
-    }
-}
-
 /// The status of RDB saves.
 #[derive(Debug)]
 pub struct RdbStatus {
@@ -145,7 +131,7 @@ pub struct RdbStatus {
     /// Number of shutdown saves begun so far.
     last_saves: u32,
     /// Where the cores send their pieces, while a save runs.
-    pub pieces: Option<Sender<Piece>>,
+    pub pieces: Option<PieceSender>,
 }
 
 /// The status of the append-only file.
@@ -235,7 +221,6 @@ impl Persistence {
             last_save: AtomicI64::new(now_s),
             saved_changes: AtomicU64::new(0),
             keys_written: AtomicU64::new(0),
-            queued_bytes: AtomicUsize::new(0),
             cutting_shards: AtomicUsize::new(0),
             waiting_bytes_max: AtomicUsize::new(0),
             full_shards: AtomicUsize::new(0),
@@ -372,6 +357,21 @@ impl Persistence {
             _ => {}
         }
         Ok(())
+    }
+
+    /// Whether the running save has room for a slice of a large value for which a writer waits. If not, the coordinator
+    /// learns of that writer.
+    pub fn admits_slice(&self) -> bool {
+        let rdb = self.rdb();
+        let Some(flow) = rdb.pieces.as_ref().map(PieceSender::flow) else { return true };
+        // The records for which all writers wait go first.
+        let limit = if self.full_shards.load(Ordering::Relaxed) > 0 { QUEUED_BYTES_MAX / 2 } else { flow.budget_bytes() / 4 };
+        // The cut goes on with the record that is wanted, which may be another one.
+        let admits = flow.queued_bytes() < limit && !matches!(flow.restraint(), Restraint::OnlyRecord { .. });
+        if !admits {
+            flow.note_awaited();
+        }
+        admits
     }
 
     /// Called when the whole data set is flushed: aborts a running background save and, if `save_anew`, schedules a save of the

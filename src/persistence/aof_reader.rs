@@ -231,6 +231,33 @@ impl AofReader {
         self.buffer.extend_from_slice(chunk);
     }
 
+    /// Bytes that the argument being read still lacks, by its claimed length.
+    pub fn missing_bytes(&self) -> usize {
+        let Progress { item, len, .. } = self.progress;
+        len.map_or(0, |len| (self.start + item + len as usize).saturating_sub(self.buffer.len()))
+    }
+
+    /// Moves the incomplete command to an allocation of its own with room for `more` bytes, unless it is longer than that already.
+    pub fn isolate_command(&mut self, more: usize) {
+        let begun = &self.buffer[self.start..];
+        if begun.len() < more {
+            let mut own = Vec::with_capacity(begun.len() + more);
+            own.extend_from_slice(begun);
+            self.buffer = own;
+            self.buffer_offset += std::mem::take(&mut self.start) as u64;
+        }
+    }
+
+    /// Takes the command that [`next`](Self::next) has just returned, which has `len` bytes. Does not copy an isolated one.
+    pub fn take_command(&mut self, len: usize) -> Vec<u8> {
+        if self.start > len || self.buffer.capacity() > len + len / 8 {
+            return self.buffer[self.start - len..self.start].to_vec();
+        }
+        let rest = self.buffer.split_off(len);
+        self.buffer_offset += std::mem::take(&mut self.start) as u64;
+        std::mem::replace(&mut self.buffer, rest)
+    }
+
     /// Returns the next command or annotation. After an error, every call returns the same error.
     pub fn next(&mut self) -> Result<Step<'_>, Corrupt> {
         Ok(match self.advance()? {

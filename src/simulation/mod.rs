@@ -122,6 +122,7 @@ impl Simulation {
         let world = Rc::new(RefCell::new(World::new(plan.seed, PORT)));
         let mut config = config(&mut world.borrow_mut());
         crate::dispatch::upkeep::snapshot::SIMULATED_SLICE_WEIGHT.set(plan.has_extras.then_some(0));
+        crate::exchange::pieces::SIMULATED_BUFFER_BYTES.set(plan.has_extras.then_some(24));
         let extras = plan.has_extras.then(|| {
             let random = &mut Random::new(!plan.grammar);
             clock::simulated::preempt_one_in(*random.pick(&[0, 5, 20, 200]));

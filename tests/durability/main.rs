@@ -9,6 +9,7 @@ mod append_only;
 mod check_aof;
 mod effects;
 mod fixtures;
+mod huge_values;
 mod loading;
 mod log_faults;
 mod rdb_files;

@@ -18,7 +18,7 @@ const OFFSET_MAX: usize = 1 << 13;
 /// Most bytes that one byte of compressed data can stand for.
 pub const EXPANSION_MAX: usize = MATCH_MAX / 3;
 
-/// [`decompress`] allocates at first at most this many times the size of its input, whatever length is claimed.
+/// [`decompress`] believes a length of up to this many times the size of its input.
 const CLAIM_TRUSTED: usize = 8;
 
 /// Appends the compressed form of `data` to `out` if it has fewer than `limit` bytes; else leaves `out` as it was.
@@ -133,16 +133,33 @@ pub fn compress_zeros(len: usize, emit: &mut impl FnMut(&[u8])) {
     }
 }
 
-/// As [`decompress`], but passes the result to `take` in parts, of at most `len` bytes in all, and keeps only a window of it.
-pub fn decompress_in_parts(mut data: &[u8], mut len: usize, mut take: impl FnMut(&[u8])) -> Option<()> {
-    let mut window = Vec::new();
-    while let Some(&[control]) = super::split_array(&mut data) {
-        let control = usize::from(control);
-        if control < LITERALS_MAX {
-            window.extend_from_slice(super::split_bytes(&mut data, control + 1)?);
-        } else {
+/// Decompresses data that comes in parts, and keeps only a window of the result.
+#[derive(Default)]
+pub struct Decompressor {
+    /// The beginning of a run whose end has not come.
+    input: Vec<u8>,
+    window: Vec<u8>,
+}
+
+impl Decompressor {
+    /// The bytes that a further part of the data gives, at most about [`EXPANSION_MAX`] times as many. `None`: the data is damaged.
+    pub fn push(&mut self, part: &[u8], is_last: bool) -> Option<&[u8]> {
+        let Decompressor { input, window } = self;
+        window.drain(..window.len().saturating_sub(OFFSET_MAX));
+        input.extend_from_slice(part);
+        let start = window.len();
+        let mut data = &input[..];
+        while (is_last || data.len() > LITERALS_MAX)
+            && let Some(&[control]) = super::split_array(&mut data)
+        {
+            let control = usize::from(control);
+            if control < LITERALS_MAX {
+                window.extend_from_slice(super::split_bytes(&mut data, control + 1)?);
+                continue;
+            }
             let (run, back) = split_match(control, &mut data)?;
-            let (from, end) = (window.len().checked_sub(back)?, window.len() + run);
+            let from = window.len().checked_sub(back)?;
+            let end = window.len() + run;
             if back == 1 {
                 window.resize(end, window[from]);
             }
@@ -150,13 +167,9 @@ pub fn decompress_in_parts(mut data: &[u8], mut len: usize, mut take: impl FnMut
                 window.extend_from_within(from..window.len().min(from + end - window.len()));
             }
         }
-        if window.len() >= 8 * OFFSET_MAX {
-            let part = window.drain(..window.len() - OFFSET_MAX);
-            len = len.checked_sub(part.len())?;
-            take(part.as_slice());
-        }
+        input.drain(..input.len() - data.len());
+        Some(&window[start..])
     }
-    (window.len() == len).then(|| take(&window))
 }
 
 /// Takes the rest of a match from the front of `data`. Returns its length, and how far back it begins.
@@ -169,23 +182,18 @@ fn split_match(control: usize, data: &mut &[u8]) -> Option<(usize, usize)> {
     Some((run, ((control & 0x1F) << 8 | usize::from(super::split_array::<1>(data)?[0])) + 1))
 }
 
-/// Decompresses `data`; `None` if it is damaged or the result does not have `len` bytes. As `len` may be a false claim, the first
-/// allocation is at most [`CLAIM_TRUSTED`] times as large as `data`; the buffer grows as bytes are written.
+/// Decompresses `data`; `None` if it is damaged or the result does not have `len` bytes. As `len` may be a false claim, it is
+/// verified before more than [`CLAIM_TRUSTED`] times the size of `data` is allocated.
 pub fn decompress(data: &[u8], len: usize) -> Option<Vec<u8>> {
-    if len > data.len().saturating_mul(EXPANSION_MAX) {
+    if len > data.len().saturating_mul(CLAIM_TRUSTED) && plain_len(data)? != len {
         return None;
     }
-    let mut out = vec![0; len.min(data.len().saturating_mul(CLAIM_TRUSTED))];
+    let mut out = vec![0; len];
     let (mut rest, mut at) = (data, 0);
     loop {
         (rest, at) = copy_short_runs(rest, &mut out, at);
         let [control, tail @ ..] = rest else { break };
         rest = tail;
-        if out.len() < len && at + MATCH_MAX > out.len() {
-            let size = len.min(2 * at + MATCH_MAX);
-            out.reserve_exact(size - out.len());
-            out.resize(size, 0);
-        }
         let control = usize::from(*control);
         if control < LITERALS_MAX {
             let literals = super::split_bytes(&mut rest, control + 1)?;
@@ -202,6 +210,18 @@ pub fn decompress(data: &[u8], len: usize) -> Option<Vec<u8>> {
         }
     }
     (at == len).then_some(out)
+}
+
+/// The sum of the lengths of the runs in `data`; `None` if the last one is incomplete.
+fn plain_len(mut data: &[u8]) -> Option<usize> {
+    let mut len = 0;
+    while let Some(&[control]) = super::split_array(&mut data) {
+        len += match usize::from(control) {
+            control @ ..LITERALS_MAX => super::split_bytes(&mut data, control + 1)?.len(),
+            control => split_match(control, &mut data)?.0,
+        };
+    }
+    Some(len)
 }
 
 /// Decompresses into `out` from `at` on, up to a long or overlapping run, or to near the end of either buffer. Returns what is left of `data`, and how far

@@ -8,6 +8,8 @@ pub mod crc64;
 pub mod listpack;
 pub mod lzf;
 pub mod rdb;
+pub mod sink;
+pub mod sliced_commands;
 pub mod stream;
 mod ziplist;
 

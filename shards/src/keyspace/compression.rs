@@ -3,8 +3,10 @@
 //! The walk marks an entry as idle, and a command that uses it clears the mark. So an entry that is still idle at the next walk has not
 //! been used in between, whatever the eviction policy does with its access clock. Reading a compressed value leaves it compressed, so
 //! that one pass over all keys does not multiply the memory; [`HOT_READS`] between two walks make it plain.
+//!
+//! Files have the plain bytes, for which the memory may have no room. So a load takes every value as cold.
 
-use super::dictionaries::Dictionaries;
+use super::dictionaries::{Dictionaries, Train};
 use super::walk::{Visitor, Walk};
 use super::{NewValue, OwnedEntry, Value, ValueMut};
 use crate::defrag::Progress;
@@ -38,8 +40,15 @@ impl Shard {
     pub fn compress_cold(&mut self, walk: &mut Walk, rules: CompressionRules) -> bool {
         let _account = Account::Data.enter();
         assert!(self.may_compress());
-        let mut visitor = ColdValues { dictionaries: &mut self.dictionaries, stats: &mut self.stats, rules, work: 0 };
+        let mut visitor =
+            ColdValues { dictionaries: &mut self.dictionaries, stats: &mut self.stats, rules, train: None, work: 0 };
         walk.step(&mut self.dbs, &mut visitor)
+    }
+
+    /// Does a step of a walk that compresses all that the commands of a load have written; false at the end.
+    pub fn compress_loaded(&mut self, walk: &mut Walk, train: Train) -> bool {
+        let may_change = !self.is_cutting() && self.export.is_none();
+        may_change && walk.step(&mut self.dbs, &mut ColdValues::loading(&mut self.dictionaries, &mut self.stats, train))
     }
 
     /// Makes one of the strings plain that have become hot, ahead of the walk; false if there is none. Only if [`Shard::may_compress`].
@@ -59,10 +68,12 @@ fn expand(entry: &mut OwnedEntry) {
     }
 }
 
-struct ColdValues<'a> {
+pub(super) struct ColdValues<'a> {
     dictionaries: &'a mut Dictionaries,
     stats: &'a mut Stats,
     rules: CompressionRules,
+    /// Set during a load.
+    train: Option<Train>,
     /// In bytes.
     work: usize,
 }
@@ -85,7 +96,7 @@ impl Visitor for ColdValues<'_> {
 
     fn visit(&mut self, entry: &mut OwnedEntry, from: Progress) -> Option<Progress> {
         self.work += VISIT_BYTES;
-        let is_idle = entry.entry().is_idle();
+        let is_idle = entry.entry().is_idle() || self.train.is_some();
         match entry.value_mut() {
             ValueMut::Short(_) | ValueMut::Long(_) => self.string(entry, is_idle),
             ValueMut::Compressed(string) => {
@@ -113,7 +124,21 @@ impl Visitor for ColdValues<'_> {
     }
 }
 
-impl ColdValues<'_> {
+impl<'a> ColdValues<'a> {
+    pub fn loading(dictionaries: &'a mut Dictionaries, stats: &'a mut Stats, train: Train) -> Self {
+        ColdValues { dictionaries, stats, rules: CompressionRules { is_on: true, has_room: false }, train: Some(train), work: 0 }
+    }
+
+    /// Compresses the value of a new entry, if it is a string.
+    pub fn loaded_string(&mut self, entry: &mut OwnedEntry) {
+        self.string(entry, true);
+        entry.entry().set_idle(matches!(entry.value(), Value::Compressed(_)));
+    }
+
+    pub fn loaded_chunk(&mut self, list: &mut List, index: usize) {
+        self.list(list, index, true);
+    }
+
     fn string(&mut self, entry: &mut OwnedEntry, is_cold: bool) {
         let plain = match entry.value() {
             Value::Short(plain) => plain,
@@ -169,7 +194,10 @@ impl ColdValues<'_> {
         }
         self.work += plain.len();
         self.dictionaries.observe(plain);
-        if !is_trained {
+        if let Some(train) = self.train {
+            self.dictionaries.train_if_due(train);
+        }
+        if !self.dictionaries.is_trained() {
             return Attempt::Skipped;
         }
         let compressed = self.dictionaries.compress(plain);

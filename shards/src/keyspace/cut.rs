@@ -12,19 +12,22 @@
 //! After a cut was aborted the scan goes on without writing, until all entries have the same mark again.
 //!
 //! Cost: a branch for each change of a key; while a cut is under way also a test of the mark, and the encoding of each entry
-//! once. Of a large stream, filter or sketch the caller gets a [`SharedRecord`]. Other large values are encoded a slice per step; if
-//! one is about to change, all the rest is encoded at once, which the caller can avoid with [`Shard::cut_ahead`].
+//! once. Of a large stream, filter or sketch the caller gets a [`SharedRecord`], if there is memory for its copy. Other large values
+//! go to the [`Outlet`], a slice per step. If one is about to change, all the rest goes at once, at the outlet's pace; the caller can
+//! avoid that with [`Shard::cut_ahead`].
 
 use super::Db;
-pub use super::owed::{CutForm, CutStep, LongRecord, SharedRecord};
+pub use super::long_record::{Outlet, Part};
+pub use super::owed::{CutForm, CutStep, SharedRecord};
 use crate::shard::{Cutting, Shard};
+use std::sync::Arc;
 
 impl Shard {
     /// Begins a cut of what the shard holds now. The caller must do so on all shards while no entry is granted, so that it is one
     /// instant for the whole node.
-    pub fn begin_cut(&mut self, form: CutForm) {
+    pub fn begin_cut(&mut self, form: CutForm, outlet: Arc<dyn Outlet>) {
         assert!(self.cutting.is_none(), "one cut at a time");
-        self.dbs.iter_mut().enumerate().for_each(|(number, db)| db.begin_cut(number, form));
+        self.dbs.iter_mut().enumerate().for_each(|(number, db)| db.begin_cut(number, form, &outlet));
         self.cutting = Some(Cutting::default());
     }
 
@@ -43,6 +46,7 @@ impl Shard {
     /// Continues the cut with about `want` entries, until there are about `bytes` bytes of records, and appends the records to
     /// `out`.
     pub fn continue_cut(&mut self, want: usize, bytes: usize, out: &mut Vec<u8>) -> CutStep {
+        let want = if want > 0 && self.continue_value() { 0 } else { want };
         let start = out.len();
         let mut step = CutStep { ended: true, ..CutStep::default() };
         let Some(cutting) = &mut self.cutting else { return step };
@@ -61,8 +65,17 @@ impl Shard {
         step
     }
 
+    /// Writes a slice of a value that the cut has begun, and takes no records; false if there is no such value.
+    pub fn continue_value(&mut self) -> bool {
+        let flushed = self.cutting.iter_mut().flat_map(|cutting| &mut cutting.flushed);
+        self.dbs.iter_mut().chain(flushed).any(Db::continue_value)
+    }
+
     /// Whether, in any database, this key has a large value that the cut has yet to write.
     pub fn owes_large(&self, key: &[u8]) -> bool {
+        if !self.is_cutting() {
+            return false;
+        }
         let key = self.hasher.key(key);
         self.dbs.iter().any(|db| db.owes_large(&key))
     }
@@ -101,6 +114,7 @@ mod tests {
     use super::*;
     use crate::codec::rdb::file::{Checksum, Event, FileReader};
     use crate::codec::rdb::{Compression, Dialect, Encoding, ValueLimits};
+    use crate::keyspace::long_record::testing::Collector;
     use crate::keyspace::{Expiry, KeyHasher, NewValue, Value};
     use crate::random::Random;
     use crate::settings::{EvictionPolicy, Settings};
@@ -111,10 +125,18 @@ mod tests {
         policy: EvictionPolicy::NoEviction,
         now: 0,
         slice_weight: 100,
+        is_for_commands: false,
+        waiting_bytes_max: usize::MAX,
     };
 
     fn shard() -> Shard {
         Shard::new(KeyHasher::new([1, 2, 3, 4], 1), 3, Settings::default(), 7)
+    }
+
+    fn begin(shard: &mut Shard, form: CutForm) -> Arc<Collector> {
+        let outlet = Arc::new(Collector::default());
+        shard.begin_cut(form, outlet.clone());
+        outlet
     }
 
     fn set(shard: &mut Shard, db: usize, key: &str, value: &str, expiry: Expiry) {
@@ -203,7 +225,7 @@ mod tests {
                 meddle(&mut shard, &mut random);
             }
             let expected = content(&shard);
-            shard.begin_cut(FORM);
+            let outlet = begin(&mut shard, CutForm { waiting_bytes_max: 100 << (round % 10), ..FORM });
             let (mut records, mut keys) = (Vec::new(), 0);
             loop {
                 for _ in 0..random.below(60) {
@@ -211,7 +233,7 @@ mod tests {
                 }
                 let step = shard.continue_cut(1 + random.below(40) as usize, 300, &mut records);
                 keys += step.keys;
-                step.long.iter().for_each(|record| records.extend(record.0.concat()));
+                records.extend(outlet.take());
                 if step.ended {
                     break;
                 }
@@ -227,7 +249,7 @@ mod tests {
     fn a_cut_given_up_brings_nothing_more_and_the_next_one_is_whole() {
         let mut shard = shard();
         (0..500).for_each(|number| set(&mut shard, 0, &format!("key:{number}"), "v", Expiry::Clear));
-        shard.begin_cut(FORM);
+        begin(&mut shard, FORM);
         let mut records = Vec::new();
         shard.continue_cut(50, usize::MAX, &mut records);
         shard.give_up_cut();
@@ -235,7 +257,7 @@ mod tests {
         records.clear();
         while !shard.continue_cut(50, usize::MAX, &mut records).ended {}
         assert!(records.is_empty());
-        shard.begin_cut(FORM);
+        begin(&mut shard, FORM);
         while !shard.continue_cut(50, usize::MAX, &mut records).ended {}
         assert_eq!(read(&records, &shard), content(&shard));
     }
@@ -244,7 +266,7 @@ mod tests {
     fn records_made_by_changes_are_counted_until_they_are_taken() {
         let mut shard = shard();
         (0..100).for_each(|number| set(&mut shard, 0, &format!("key:{number}"), &"v".repeat(1000), Expiry::Clear));
-        shard.begin_cut(FORM);
+        begin(&mut shard, FORM);
         assert_eq!(shard.cut_waiting_bytes(), 0);
         for _twice in 0..2 {
             (0..50).for_each(|number| set(&mut shard, 0, &format!("key:{number}"), "changed", Expiry::Clear));
@@ -263,7 +285,7 @@ mod tests {
     fn nothing_is_left_to_do_for_a_cut_of_flushed_data_that_is_given_up() {
         let mut shard = shard();
         (0..5000).for_each(|number| set(&mut shard, 0, &format!("key:{number}"), "v", Expiry::Clear));
-        shard.begin_cut(FORM);
+        begin(&mut shard, FORM);
         let flushed = shard.dbs[0].replace_by_empty();
         shard.discard_db(flushed);
         shard.give_up_cut();
@@ -279,13 +301,13 @@ mod tests {
         let mut shard = shard();
         set(&mut shard, 0, "large", &"v".repeat(100_000), Expiry::Clear);
         for gives_up in [true, false, false] {
-            shard.begin_cut(FORM);
+            let outlet = begin(&mut shard, FORM);
             assert!((0..20).all(|_| shard.continue_cut(50, usize::MAX, &mut Vec::new()).keys == 0) && shard.owes_large(b"large"));
             if gives_up {
                 shard.give_up_cut();
             }
-            let last = std::iter::repeat_with(|| shard.continue_cut(50, usize::MAX, &mut Vec::new())).find(|step| step.ended);
-            let records: Vec<u8> = last.iter().flat_map(|step| &step.long).flat_map(|record| record.0.concat()).collect();
+            while !shard.continue_cut(50, usize::MAX, &mut Vec::new()).ended {}
+            let records = outlet.take();
             assert_eq!(read(&records, &shard), if gives_up { Content::new() } else { content(&shard) });
         }
     }
@@ -294,7 +316,7 @@ mod tests {
     fn a_step_stops_at_its_budget() {
         let mut shard = shard();
         (0..5000).for_each(|number| set(&mut shard, 0, &format!("key:{number}"), &"v".repeat(100), Expiry::Clear));
-        shard.begin_cut(FORM);
+        begin(&mut shard, FORM);
         let mut records = Vec::new();
         let step = shard.continue_cut(usize::MAX, 1000, &mut records);
         assert!(!step.ended && records.len() > 1000 && records.len() < 20_000, "{}", records.len());

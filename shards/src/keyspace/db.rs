@@ -6,6 +6,7 @@
 use super::KeyName;
 use super::entry::{Entry, OwnedEntry, VOLATILE};
 use super::form::NewerForm;
+use super::long_record::Outlet;
 use super::owed::{Cut, CutForm, CutState, CutStep};
 use super::slot::{Partition, SlotId};
 use super::view::{NewValue, Value, ValueMut};
@@ -20,6 +21,7 @@ use ahash::RandomState;
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
+use std::sync::Arc;
 
 /// A key with its slot and its place in the table, both computed from its hash. Computed once for each command.
 #[derive(Clone, Copy)]
@@ -541,11 +543,11 @@ impl Db {
     // ---- the cut ----
 
     /// Begins a cut of what the database holds now. `number` is the database's number, which the records will have.
-    pub fn begin_cut(&mut self, number: usize, form: CutForm) {
+    pub fn begin_cut(&mut self, number: usize, form: CutForm, outlet: &Arc<dyn Outlet>) {
         assert!(!self.is_cutting(), "one cut at a time");
         if !self.is_empty() {
             self.cut.mark = !self.cut.mark;
-            self.cut.cut = Some(Box::new(Cut::new(number, form)));
+            self.cut.cut = Some(Box::new(Cut::new(number, form, outlet.clone())));
         }
     }
 
@@ -554,13 +556,17 @@ impl Db {
         self.cut.cut.is_some()
     }
 
+    /// Writes a slice of a value that the cut has begun; false if there is none.
+    pub(super) fn continue_value(&mut self) -> bool {
+        let Some(key) = self.cut.cut.as_ref().and_then(|cut| cut.unfinished()) else { return false };
+        let entry = self.table.get(self.hasher.key(key).place, |entry| entry.key() == key);
+        self.cut.write_slice(entry.expect("an entry is written before it is removed"));
+        true
+    }
+
     /// Continues the cut with about `want` entries, until there are about `bytes` bytes of records. Appends the records to `out`
     /// and adds the rest to `done`. Without a cut it does nothing.
     pub fn continue_cut(&mut self, mut want: usize, bytes: usize, out: &mut Vec<u8>, done: &mut CutStep) {
-        if let Some(key) = self.cut.cut.as_ref().and_then(|cut| cut.unfinished()).filter(|_| want > 0) {
-            let entry = self.table.get(self.hasher.key(key).place, |entry| entry.key() == key);
-            self.cut.write_slice(entry.expect("an entry is written before it is removed"));
-        }
         let CutState { mark, cut: Some(cut) } = &mut self.cut else { return };
         while let Some(cursor) = cut.cursor
             && cut.unfinished().is_none()
@@ -569,11 +575,8 @@ impl Db {
         {
             let step = want.min(CUT_STEP);
             cut.cursor = self.table.scan(cursor, step, &mut |entry| {
-                if entry.mark() != *mark && cut.is_large(entry) {
-                    cut.begin(entry);
-                } else if entry.mark() != *mark {
+                if entry.mark() != *mark && cut.visit(entry) {
                     entry.set_mark(*mark);
-                    cut.write(entry);
                 }
             });
             want -= step;

@@ -15,6 +15,8 @@ const SAMPLED_LEN_MAX: usize = 4 << 10;
 const SERVED_BYTES: usize = 128 << 20;
 /// A former dictionary is not worth its memory for fewer plain bytes.
 const KEPT_BYTES_MIN: u64 = 1 << 20;
+/// A load trains its first dictionary when it has left so many bytes plain.
+const LOADED_PLAIN_BYTES_MAX: usize = 128 << 10;
 
 /// Values, one after the other.
 #[derive(Default)]
@@ -25,6 +27,9 @@ pub struct Sample {
 
 /// The result of a training.
 pub type Codec = (Box<dyn Compressor>, Box<dyn Decompressor>);
+
+/// Trains a dictionary on the calling thread.
+pub type Train = fn(&Sample) -> Codec;
 
 /// What is compressed now, for INFO.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -45,6 +50,8 @@ pub struct Dictionaries {
     /// Bytes of the last sample, and bytes that pass before the next one begins.
     sampled: usize,
     skipped: usize,
+    /// The whole lengths of the values in the samples so far.
+    observed: usize,
 }
 
 impl Dictionaries {
@@ -78,6 +85,18 @@ impl Dictionaries {
         })
     }
 
+    /// For a load, which cannot wait for a dictionary while its plain values pile up.
+    pub(super) fn train_if_due(&mut self, train: Train) {
+        if let Some(sample) = self.take_sample(self.observed >= LOADED_PLAIN_BYTES_MAX) {
+            self.install(train(&sample));
+        }
+    }
+
+    /// Takes over the dictionaries of values that were compressed outside of a shard, as former ones.
+    pub fn adopt(&mut self, other: Dictionaries) {
+        self.all.splice(..0, other.all);
+    }
+
     /// Drops what only compressing needs.
     pub fn stop(&mut self) {
         *self = Dictionaries { all: std::mem::take(&mut self.all), ..Dictionaries::default() };
@@ -103,6 +122,7 @@ impl Dictionaries {
             let sampled = &plain[..plain.len().min(SAMPLED_LEN_MAX)];
             self.sample.bytes.extend_from_slice(sampled);
             self.sample.lengths.push(sampled.len());
+            self.observed += plain.len();
         }
         self.skipped = self.skipped.saturating_sub(plain.len());
     }

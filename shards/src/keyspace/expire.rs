@@ -127,7 +127,8 @@ impl Shard {
                 }
                 step.looked_at += 1;
                 match entry.expiry() {
-                    Some(at_ms) if now > at_ms && is_locked(entry.key()) => {}
+                    // The core would have to wait until the cut has written a large value.
+                    Some(at_ms) if now > at_ms && (is_locked(entry.key()) || self.owes_large(entry.key())) => {}
                     Some(at_ms) if now > at_ms => {
                         names.extend_from_slice(entry.key());
                         ends.push(names.len());

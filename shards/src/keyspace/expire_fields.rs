@@ -12,8 +12,8 @@ use crate::shard::Shard;
 use crate::value::Hash;
 
 impl Shard {
-    /// Removes up to about `most` expired fields of all databases, skipping locked keys. Returns the number removed, plus one for
-    /// each skipped hash.
+    /// Removes up to about `most` expired fields of all databases, skipping locked keys and large ones that a cut has yet to
+    /// write. Returns the number removed, plus one for each skipped hash.
     pub(super) fn expire_fields_cycle(&mut self, now: i64, most: usize, is_locked: IsLocked<'_>) -> usize {
         let mut done = 0;
         if self.settings.replica != Replica::No {
@@ -25,7 +25,7 @@ impl Shard {
                 && let Some((listed, name)) = self.dbs[db].next_overdue(after, now)
             {
                 let name = name.to_vec();
-                if is_locked(&name) {
+                if is_locked(&name) || self.owes_large(&name) {
                     after = Some(listed);
                     done += 1;
                 } else {

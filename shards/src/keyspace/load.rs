@@ -5,12 +5,15 @@
 
 use crate::codec::rdb::file::{Access, Cause, FileError, Record};
 use crate::codec::rdb::{CodecError, ValueLimits};
-use crate::keyspace::Db;
+use crate::keyspace::compression::ColdValues;
+use crate::keyspace::dictionaries::{Dictionaries, Train};
 use crate::keyspace::feed::FeedEvent;
+use crate::keyspace::{Db, OwnedEntry};
 use crate::settings::Removal;
-use crate::shard::Shard;
+use crate::shard::{Shard, Stats};
 use crate::value::stream::Log;
 use kvheap::Account;
+use std::borrow::Cow;
 
 /// How records are loaded.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -45,6 +48,44 @@ impl std::fmt::Display for LoadFault {
             LoadFault::Duplicate { db, key } => write!(f, "RDB has duplicated key '{}' in DB {db}", key.escape_ascii()),
         }
     }
+}
+
+/// Turns records into entries, on any thread.
+pub struct RecordDecoder {
+    pub limits: ValueLimits,
+    /// `None`: values stay plain.
+    pub train: Option<Train>,
+}
+
+impl RecordDecoder {
+    /// The record's entry, as compressed as a cold one. `None`: see [`Taken::Empty`]. `earlier`: as for [`Record::entry_behind`].
+    pub fn decode(
+        &self,
+        record: &Record<'_>,
+        earlier: Vec<Log>,
+        dictionaries: &mut Dictionaries,
+        stats: &mut Stats,
+    ) -> Result<Option<OwnedEntry>, FileError> {
+        let mut cold = self.train.map(|train| ColdValues::loading(dictionaries, stats, train));
+        match record.entry_behind(earlier, &self.limits, &mut |list, index| {
+            cold.iter_mut().for_each(|cold| cold.loaded_chunk(list, index))
+        }) {
+            Ok(mut entry) => {
+                cold.iter_mut().for_each(|cold| cold.loaded_string(&mut entry));
+                Ok(Some(entry))
+            }
+            Err(FileError { cause: Cause::Value(CodecError::Empty), .. }) => Ok(None),
+            Err(error) => Err(error),
+        }
+    }
+}
+
+/// A key whose record has been decoded.
+pub struct DecodedKey<'a> {
+    pub key: Cow<'a, [u8]>,
+    pub access: Option<Access>,
+    /// As [`RecordDecoder::decode`] returns it.
+    pub entry: Option<OwnedEntry>,
 }
 
 impl Shard {
@@ -83,22 +124,22 @@ impl Shard {
 
     /// Loads one key into database `db`, or into the second data set if one is being loaded. There are no signals to clients that
     /// watch the key or are blocked on it, no keyspace events and no effects; only the feed reports the key.
-    /// `earlier`: as for [`Record::entry_behind`].
     pub fn load(
         &mut self,
         db: usize,
         record: &Record<'_>,
-        earlier: Vec<Log>,
-        limits: &ValueLimits,
+        decoder: &RecordDecoder,
         rules: LoadRules,
         now: i64,
     ) -> Result<Taken, LoadFault> {
-        let _account = Account::Data.enter();
-        let mut entry = match record.entry_behind(earlier, limits) {
-            Ok(entry) => entry,
-            Err(FileError { cause: Cause::Value(CodecError::Empty), .. }) => return Ok(Taken::Empty),
-            Err(error) => return Err(LoadFault::Record(error)),
-        };
+        let entry = decoder.decode(record, Vec::new(), &mut self.dictionaries, &mut self.stats).map_err(LoadFault::Record)?;
+        self.load_decoded(db, DecodedKey { key: Cow::Borrowed(&record.key), access: record.access, entry }, rules, now)
+    }
+
+    /// As [`Shard::load`], for a record that was decoded elsewhere.
+    #[inline]
+    pub fn load_decoded(&mut self, db: usize, record: DecodedKey<'_>, rules: LoadRules, now: i64) -> Result<Taken, LoadFault> {
+        let Some(mut entry) = record.entry else { return Ok(Taken::Empty) };
         if !rules.keeps_expired && entry.expiry().is_some_and(|at_ms| at_ms < now) {
             (self.settings.removed)(Removal::NotLoaded, db, &record.key);
             return Ok(Taken::Expired);
@@ -153,7 +194,7 @@ mod tests {
     fn load(shard: &mut Shard, batch: &[u8], rules: LoadRules) -> Result<Taken, LoadFault> {
         let limits = ValueLimits::new(&shard.settings, shard.hasher.state());
         let record = Records::new(batch).next().expect("a record").expect("a sound one");
-        shard.load(1, &record, Vec::new(), &limits, rules, NOW)
+        shard.load(1, &record, &RecordDecoder { limits, train: None }, rules, NOW)
     }
 
     fn shard(policy: EvictionPolicy) -> Shard {

@@ -17,6 +17,7 @@ pub mod feed;
 mod form;
 pub mod journal;
 pub mod load;
+pub(crate) mod long_record;
 pub mod owed;
 pub(crate) mod pool;
 mod shard_id;

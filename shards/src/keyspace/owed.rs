@@ -3,11 +3,13 @@
 
 use super::access;
 use super::entry::{Entry, OwnedEntry};
+use super::long_record::{LongRecord, Outlet, Part};
 use super::view::Value;
-use crate::codec::rdb::file::{Access, begin_record, encode_record, select_db};
-use crate::codec::rdb::{Dialect, Encoding, Sliced, value_type};
+use crate::codec::rdb::Encoding;
+use crate::codec::rdb::file::{Access, encode_record, select_db};
 use crate::settings::EvictionPolicy;
 use crate::table::Cursor;
+use std::sync::Arc;
 
 /// How a cut writes its records.
 #[derive(Clone, Copy, Debug)]
@@ -19,6 +21,10 @@ pub struct CutForm {
     pub now: i64,
     /// The [`Value::encoding_weight`] of a slice. A value of more than two slices is large.
     pub slice_weight: usize,
+    /// The file is to have commands. Large values are written as such; the caller converts the other records.
+    pub is_for_commands: bool,
+    /// Records beyond this many bytes in a database go to the [`Outlet`] at once. That bounds changes which the caller cannot delay.
+    pub waiting_bytes_max: usize,
 }
 
 /// A stream of more elements than this is not encoded by its shard: that would take more than a millisecond.
@@ -27,30 +33,43 @@ const ENCODED_ELEMENTS_MAX: usize = 1000;
 const ENCODED_BYTES_MAX: usize = 128 << 10;
 /// Most bytes for which a cut makes room ahead of its records.
 const RESERVED_MAX: usize = 64 << 10;
+/// Once so many bytes of records wait, the scan leaves the other entries of its run to later steps.
+const SCANNED_BYTES_MAX: usize = 192 << 10;
 
 /// A large stream, filter or sketch as it was at the instant of the cut. The copy shares its memory with the key's value until that changes.
 pub struct SharedRecord {
-    pub db: usize,
-    pub copy: OwnedEntry,
-    pub access: Option<Access>,
-    pub dialect: Dialect,
+    db: usize,
+    copy: OwnedEntry,
+    access: Option<Access>,
+    form: CutForm,
 }
 
-/// The record of a large value, with its SELECTDB in front, in slices.
-pub struct LongRecord(pub Vec<Vec<u8>>);
-
-impl LongRecord {
-    pub fn bytes(&self) -> usize {
-        self.0.iter().map(Vec::len).sum()
+impl SharedRecord {
+    /// Encodes the record, and passes it to `take` in parts, up to its first error.
+    pub fn write<E>(&self, mut take: impl FnMut(&[u8]) -> Result<(), E>) -> Result<(), E> {
+        let entry = self.copy.entry();
+        let mut record = LongRecord::new(self.db, entry, self.access, self.form);
+        loop {
+            let mut result = Ok(());
+            let (bytes, has_more) = record.advance(entry, &mut |part| {
+                if result.is_ok() {
+                    result = take(part);
+                }
+                part.clear();
+            });
+            result.and_then(|()| take(&bytes))?;
+            if !has_more {
+                return Ok(());
+            }
+        }
     }
 }
 
 /// The output of one step of a cut.
 #[derive(Default)]
 pub struct CutStep {
-    /// Number of keys in the records, in `long` and in `shared`.
+    /// Number of keys in the records, in `shared`, and that have gone to the [`Outlet`].
     pub keys: u64,
-    pub long: Vec<LongRecord>,
     /// Keys for which the caller has to make the records.
     pub shared: Vec<SharedRecord>,
     /// Whether the cut has ended.
@@ -64,16 +83,31 @@ pub(super) struct Cut {
     form: CutForm,
     /// Where the scan goes on. `None`: it has ended.
     pub(super) cursor: Option<Cursor>,
-    /// The large values that are being encoded. Their entries are unchanged, and do not count as written yet.
-    begun: Vec<(Box<[u8]>, Sliced)>,
-    long: Vec<LongRecord>,
-    /// Bytes of `long` without the first: a single record may exceed any limit, and delaying commands would not shorten it.
-    long_bytes: usize,
+    outlet: Arc<dyn Outlet>,
+    /// The values that are being encoded, or that the scan has passed. Their entries are unchanged, and do not count as written yet.
+    begun: Vec<Begun>,
     /// Records not yet taken, with their SELECTDB in front.
     records: Vec<u8>,
     shared: Vec<SharedRecord>,
     keys: u64,
     given_up: bool,
+}
+
+/// How a value gets into the snapshot.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Method {
+    AtOnce,
+    Slices,
+    /// As a [`SharedRecord`], which takes `bytes` of the [`Outlet::shareable_bytes`].
+    Share {
+        bytes: usize,
+    },
+}
+
+struct Begun {
+    key: Box<[u8]>,
+    /// The record and its number; `None` before the first slice.
+    record: Option<(LongRecord, u64)>,
 }
 
 /// A database's mark and its part of a cut.
@@ -105,23 +139,27 @@ impl CutState {
 
     /// Does the next step towards writing the entry; true if more are needed.
     pub(super) fn write_slice(&mut self, entry: Entry<'_>) -> bool {
-        let has_more = self.owes_large(entry) && self.cut.as_mut().is_some_and(|cut| cut.begin(entry).advance(entry.value()));
-        if !has_more {
+        let is_large = self.owes_large(entry);
+        let Some(cut) = self.cut.as_mut().filter(|_| is_large) else {
             self.before_change(entry);
+            return false;
+        };
+        let has_more = cut.write_slice(entry);
+        if !has_more {
+            entry.set_mark(self.mark);
         }
         has_more
     }
 }
 
 impl Cut {
-    pub(super) fn new(number: usize, form: CutForm) -> Self {
+    pub(super) fn new(number: usize, form: CutForm, outlet: Arc<dyn Outlet>) -> Self {
         Cut {
             number,
             form,
             cursor: Some(Cursor::START),
             begun: Vec::new(),
-            long: Vec::new(),
-            long_bytes: 0,
+            outlet,
             records: Vec::new(),
             shared: Vec::new(),
             keys: 0,
@@ -131,83 +169,125 @@ impl Cut {
 
     /// Whether the entry would be encoded in slices.
     #[inline]
-    pub(super) fn is_large(&self, entry: Entry<'_>) -> bool {
-        match entry.value() {
-            Value::Integer(_) | Value::Short(_) | Value::Stream(_) => false,
-            value => !self.given_up && value.outweighs(2 * self.form.slice_weight) && !self.is_shared(value),
-        }
+    fn is_large(&self, entry: Entry<'_>) -> bool {
+        self.method(entry) == Method::Slices
     }
 
-    /// Whether the value is slow to encode but quick to copy, and so becomes a [`SharedRecord`].
     #[inline]
-    fn is_shared(&self, value: Value<'_>) -> bool {
-        match value {
-            Value::Stream(stream) => stream.elements() > ENCODED_ELEMENTS_MAX || stream.bytes() > ENCODED_BYTES_MAX,
-            Value::Extension(value) => {
-                value.weight() > 2 * self.form.slice_weight && value.copy_weight() <= self.form.slice_weight
+    fn method(&self, entry: Entry<'_>) -> Method {
+        let slice_weight = self.form.slice_weight;
+        match entry.value() {
+            Value::Integer(_) | Value::Short(_) => Method::AtOnce,
+            _ if self.given_up => Method::AtOnce,
+            _ if self.place_of(entry).is_some_and(|at| self.begun[at].record.is_some()) => Method::Slices,
+            Value::Stream(stream) if stream.elements() > ENCODED_ELEMENTS_MAX || stream.bytes() > ENCODED_BYTES_MAX => {
+                self.share_if_room(|| stream.bytes())
             }
-            _ => false,
+            Value::Extension(value) if value.weight() > 2 * slice_weight && value.copy_weight() <= slice_weight => {
+                self.share_if_room(|| value.bytes())
+            }
+            value if value.outweighs(2 * slice_weight) => Method::Slices,
+            _ => Method::AtOnce,
         }
     }
 
-    /// The encoding of a large value, begun now or earlier.
-    pub(super) fn begin(&mut self, entry: Entry<'_>) -> &mut Sliced {
-        let at = self.place_of(entry).unwrap_or_else(|| {
-            self.begun.push((entry.key().into(), Sliced::new(entry.value(), self.form.encoding, self.form.slice_weight)));
+    /// The method for a value that is slow to encode but quick to copy.
+    fn share_if_room(&self, bytes: impl FnOnce() -> usize) -> Method {
+        let Some(room) = self.outlet.shareable_bytes() else { return Method::Share { bytes: 0 } };
+        let bytes = bytes();
+        if bytes <= room { Method::Share { bytes } } else { Method::Slices }
+    }
+
+    /// Handles an unwritten entry that the scan has reached; true if it is written now.
+    #[inline]
+    pub(super) fn visit(&mut self, entry: Entry<'_>) -> bool {
+        let method = self.method(entry);
+        if method == Method::Slices || self.records.len() >= SCANNED_BYTES_MAX {
+            self.begin(entry);
+            return false;
+        }
+        self.write_by(method, entry);
+        true
+    }
+
+    /// The entry's place in `begun`, where it is added now or was earlier.
+    fn begin(&mut self, entry: Entry<'_>) -> usize {
+        self.place_of(entry).unwrap_or_else(|| {
+            self.begun.push(Begun { key: entry.key().into(), record: None });
             self.begun.len() - 1
-        });
-        &mut self.begun[at].1
+        })
     }
 
     #[inline]
     fn place_of(&self, entry: Entry<'_>) -> Option<usize> {
-        self.begun.iter().position(|(key, _)| **key == *entry.key())
+        self.begun.iter().position(|begun| *begun.key == *entry.key())
     }
 
-    /// The key of a value whose encoding is not finished.
+    /// The key of a value whose encoding is not finished, preferably one that is under way.
     pub(super) fn unfinished(&self) -> Option<&[u8]> {
-        self.begun.last().map(|(key, _)| &**key)
+        self.begun.iter().find(|begun| begun.record.is_some()).or(self.begun.last()).map(|begun| &*begun.key)
     }
 
     /// Writes the entry's record, or the rest of it.
-    pub(super) fn write(&mut self, entry: Entry<'_>) {
+    fn write(&mut self, entry: Entry<'_>) {
+        self.write_by(self.method(entry), entry);
+        if self.records.len() > self.form.waiting_bytes_max {
+            self.outlet.wait_for_room();
+            self.outlet.send_records(std::mem::take(&mut self.records));
+        }
+    }
+
+    fn write_by(&mut self, method: Method, entry: Entry<'_>) {
+        if method == Method::Slices {
+            self.outlet.wait_for_room();
+            while self.write_slice(entry) {
+                self.outlet.wait_for_room();
+            }
+            return;
+        }
         if let Some(at) = self.place_of(entry) {
-            return self.finish(entry, at);
+            self.begun.remove(at);
         }
         if self.given_up {
             return;
         }
-        let (value, access) = (entry.value(), self.access(entry));
+        let access = self.access(entry);
         self.keys += 1;
-        if self.is_shared(value) {
-            return self.shared.push(SharedRecord {
-                db: self.number,
-                copy: value.to_entry(entry.key(), entry.expiry()),
-                access,
-                dialect: self.form.encoding.dialect,
-            });
+        if let Method::Share { bytes } = method {
+            self.outlet.note_shared(bytes);
+            let copy = entry.value().to_entry(entry.key(), entry.expiry());
+            return self.shared.push(SharedRecord { db: self.number, copy, access, form: self.form });
         }
+        self.write_short(entry, access);
+    }
+
+    fn write_short(&mut self, entry: Entry<'_>, access: Option<Access>) {
         if self.records.is_empty() {
             select_db(self.number as u64, &mut self.records);
         }
-        encode_record(entry.key(), value, entry.expiry(), access, self.form.encoding, &mut self.records);
+        encode_record(entry.key(), entry.value(), entry.expiry(), access, self.form.encoding, &mut self.records);
     }
 
-    /// Completes the encoding `begun[at]`, which is that of `entry`.
-    #[cold]
-    fn finish(&mut self, entry: Entry<'_>, at: usize) {
-        let ((key, sliced), mut head) = (self.begun.remove(at), Vec::new());
-        if self.given_up {
-            return;
+    /// Sends the next slice of a large value to the outlet; true if more follow.
+    #[inline(never)]
+    fn write_slice(&mut self, entry: Entry<'_>) -> bool {
+        let at = self.begin(entry);
+        let access = self.access(entry);
+        let outlet = &self.outlet;
+        let begin = || (LongRecord::new(self.number, entry, access, self.form), outlet.number_record());
+        let (record, number) = self.begun[at].record.get_or_insert_with(begin);
+        let (bytes, has_more) = record.advance(entry, &mut |bytes| {
+            outlet.send_part(Part { record: *number, bytes: std::mem::take(bytes), is_last: false });
+            outlet.wait_for_room();
+        });
+        if !bytes.is_empty() || !has_more {
+            outlet.send_part(Part { record: *number, bytes, is_last: !has_more });
         }
-        select_db(self.number as u64, &mut head);
-        let Encoding { compression, dialect } = self.form.encoding;
-        begin_record(&key, value_type(entry.value(), dialect), entry.expiry(), self.access(entry), compression, &mut head);
-        let slices = sliced.finish(entry.value(), &mut head);
-        let record = LongRecord([head].into_iter().chain(slices).collect());
-        self.keys += 1;
-        self.long_bytes += if self.long.is_empty() { 0 } else { record.bytes() };
-        self.long.push(record);
+        if !has_more {
+            self.begun.remove(at);
+            self.keys += 1;
+        }
+        has_more
     }
 
     #[inline]
@@ -222,11 +302,12 @@ impl Cut {
 
     pub(super) fn give_up(&mut self) {
         self.given_up = true;
-        (self.records, self.shared, self.long, self.long_bytes) = Default::default();
+        self.records = Vec::new();
+        self.shared = Vec::new();
     }
 
     pub(super) fn waiting_bytes(&self) -> usize {
-        self.records.len() + self.long_bytes
+        self.records.len()
     }
 
     /// Moves the waiting records to `out`, and adds the rest to `step`. If `out` is empty the buffers are exchanged, which
@@ -241,7 +322,5 @@ impl Cut {
         }
         step.keys += std::mem::take(&mut self.keys);
         step.shared.append(&mut self.shared);
-        step.long.append(&mut self.long);
-        self.long_bytes = 0;
     }
 }

@@ -47,7 +47,7 @@ pub struct ListLimit {
 
 /// Chunks at each end of a ring that are never compact, so that a list that grows and shrinks around a chunk boundary does not
 /// compress and expand each time.
-const OPEN_CHUNKS: usize = 2;
+pub(crate) const OPEN_CHUNKS: usize = 2;
 /// How a full chunk grows (see [`Growth::share`]). A single chunk grows by an eighth, as unused memory matters for short lists;
 /// the ends of a ring double, to copy less often.
 const TIGHT: usize = 8;
@@ -111,6 +111,11 @@ impl List {
             Repr::One(chunk) => (chunk.count() > 0) as usize,
             Repr::Many(ring) => ring.chunks.len(),
         }
+    }
+
+    /// The number of elements in a chunk, and their plain bytes.
+    pub fn chunk_size(&self, index: usize) -> (usize, usize) {
+        (self.chunk(index).count(), self.chunk(index).used())
     }
 
     /// Heap bytes, with the allocator's rounding.

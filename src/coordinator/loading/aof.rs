@@ -15,8 +15,9 @@ use crate::config::Config;
 use crate::config::structures::os_reason;
 use crate::coordinator::Coordinator;
 use crate::exchange::coordinator::{Load, LoadTo};
+use crate::exchange::pieces::buffer_budget;
 use crate::observe::clock::Moment;
-use crate::observe::log;
+use crate::observe::{log, memory};
 use crate::persistence::aof_reader::{AofReader, Command, Corrupt, End, Step};
 use crate::persistence::disk::{FileLayer, create_directory};
 use crate::persistence::manifest::{Entry, Kind, Manifest, store};
@@ -35,6 +36,10 @@ use std::path::{Path, PathBuf};
 
 /// Bytes of commands per message: one turn's work for the first core.
 const COMMANDS_BYTES: usize = 64 << 10;
+/// A command with so long an argument is read into an allocation of its own, as a client's is.
+const LONG_BYTES: usize = 1 << 20;
+/// Room in that allocation for the arguments that follow, such as an expiry.
+const LONG_TAIL_BYTES: usize = 64;
 const RDB_MAGIC: &[u8] = b"REDIS";
 /// The magic of RDB files from Valkey 9.0 and later.
 const VALKEY_MAGIC: &[u8] = b"VALKEY";
@@ -185,7 +190,26 @@ impl Session<'_> {
             let (kind, name) = (if is_base { "base" } else { "incr" }, &reading.subject.name);
             log::notice(&format!("DB loaded from {kind} file {name}: {:.3} seconds", began.elapsed().as_secs_f64()));
         }
-        self.flush()
+        self.compress()
+    }
+
+    /// Waits until the commands so far have run and, if compression is on, the cores have compressed their values.
+    fn compress(&mut self) -> Result<(), LoadError> {
+        self.flush()?;
+        if self.node.current_config().compress_idle_ms > 0 {
+            self.all_answer(|| Load::Compress(Box::default()))?;
+            self.compressed_at_bytes = memory::used();
+        }
+        Ok(())
+    }
+
+    /// Compressing visits every key. It is due when the memory has grown by a quarter, and more often near `maxmemory`.
+    fn is_compression_due(&self) -> bool {
+        let config = self.node.current_config();
+        let before = self.compressed_at_bytes;
+        let budget = buffer_budget(config.maxmemory) as u64;
+        let room = config.maxmemory.saturating_add(budget).checked_sub(before).map(|room| room.saturating_sub(budget));
+        config.compress_idle_ms > 0 && memory::used() > before + (before / 4).min(room.unwrap_or(u64::MAX)).max(budget / 2)
     }
 
     /// Reads one file up to its end.
@@ -201,11 +225,32 @@ impl Session<'_> {
             }
             reader.feed(chunk);
             self.take_commands(&mut reader, reading)?;
+            if reader.missing_bytes() >= LONG_BYTES {
+                self.read_long_argument(&mut reader, reading)?;
+            }
             let offset = reading.source.offset();
             self.read(offset)?;
+            if self.is_compression_due() {
+                self.compress()?;
+            }
         }
         self.send_commands(reading)?;
         reader.finish().or_else(|corrupt| reading.subject.corrupt(corrupt))
+    }
+
+    /// Reads the rest of a long argument, once the earlier commands have freed what they replace.
+    fn read_long_argument(&mut self, reader: &mut AofReader, reading: &mut Reading<'_>) -> Result<(), LoadError> {
+        self.send_commands(reading)?;
+        self.flush()?;
+        let in_file = reading.source.len - reading.source.used_to();
+        let mut left = (reader.missing_bytes() + LONG_TAIL_BYTES).min(in_file as usize);
+        reader.isolate_command(left);
+        while let chunk @ [_, ..] = reading.source.next_up_to(left)? {
+            left -= chunk.len();
+            reader.feed(chunk);
+            self.read(reading.source.used_to())?;
+        }
+        self.take_commands(reader, reading)
     }
 
     /// Loads the file's RDB preamble, and returns the offset of its end.
@@ -232,7 +277,11 @@ impl Session<'_> {
             let Step::Command(command) = step else { return Ok(()) };
             let end = command.end;
             let spec = self.check(&command, reading)?;
-            reading.take(&command, spec, self.node.partition);
+            let len = command.raw.len();
+            if !reading.take(&command, spec, self.node.partition) {
+                self.send_commands(reading)?;
+                self.send(ShardId::FIRST, Load::LongCommand(reader.take_command(len)), len)?;
+            }
             if reading.out.len() >= COMMANDS_BYTES {
                 self.send_commands(reading)?;
             }
@@ -332,23 +381,33 @@ struct Reading<'p> {
 impl Reading<'_> {
     /// Queues a command for sending. No client can observe the load, so a complete transaction is sent as its individual
     /// commands, and a command that treats each key alike is split into one per core. Each then runs on its shard without waiting
-    /// for other shards.
-    fn take(&mut self, command: &Command<'_>, spec: &Spec, partition: Partition) {
+    /// for other shards. False if the command is too long to be copied: the caller has to send it.
+    fn take(&mut self, command: &Command<'_>, spec: &Spec, partition: Partition) -> bool {
         let out = match command.transaction {
             None => &mut self.out,
-            Some(_) if command.args.is(0, "exec") => return self.out.append(&mut self.block),
-            Some(_) if command.args.is(0, "multi") => return,
+            Some(_) if command.args.is(0, "exec") => {
+                // The block may be huge, and `out` is short.
+                if self.block.len() >= LONG_BYTES {
+                    self.block.splice(..0, self.out.drain(..));
+                    self.out = std::mem::take(&mut self.block);
+                }
+                self.out.append(&mut self.block);
+                return true;
+            }
+            Some(_) if command.args.is(0, "multi") => return true,
             Some(_) => &mut self.block,
         };
         if self.staged.takes(command.args, out) {
-            return;
+            return true;
         }
         match spec.split {
             Split::PerKey { name, step, .. } if partition.shards() > 1 && command.args.len() > 1 + step => {
                 divide(command.args, name, step, partition, out);
             }
+            _ if command.transaction.is_none() && command.raw.len() >= LONG_BYTES => return false,
             _ => out.extend_from_slice(command.raw),
         }
+        true
     }
 }
 

@@ -6,11 +6,13 @@
 //!
 //! Loading never guesses: any inconsistency stops the node, with one sentence that says what is wrong and where.
 //!
-//! Memory: a chunk of the file, a batch for each core, and [`WINDOW_BYTES`] in flight to the cores, or one record or command if
-//! that is larger. For the cost of an append-only file's annotations, see [`repair`].
+//! Memory: a chunk of the file, a batch for each core, and a window of bytes in flight to the cores, all within the [`buffer_budget`].
+//! A longer record is decoded while it is read ([`huge`]); a longer command or transaction is held whole. For the cost of an
+//! append-only file's annotations, see [`repair`].
 
 mod aof;
 mod edits;
+mod huge;
 mod leftovers;
 mod rdb;
 mod repair;
@@ -25,6 +27,7 @@ use crate::exchange::coordinator::{BeginLoad, Fault, Load, LoadReport, LoadTo, R
 use crate::exchange::functions::Functions;
 use crate::exchange::peers::ToPeers;
 use crate::exchange::persistence::Reload;
+use crate::exchange::pieces::buffer_budget;
 use crate::exchange::replication::Mode;
 use crate::observe::clock::{self, Moment};
 use crate::observe::log;
@@ -44,8 +47,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-/// Reading pauses while more than this many bytes are in flight to the cores, in total.
-const WINDOW_BYTES: u64 = 4 << 20;
+/// More bytes in flight to the cores would not make a load faster.
+const WINDOW_BYTES_MAX: usize = 4 << 20;
 /// How often a wait checks for shutdown.
 const LOOK: Duration = Duration::from_millis(20);
 /// Polling interval while the window is full; the cores need several milliseconds to drain it.
@@ -235,6 +238,10 @@ struct Session<'c> {
     reports: Receiver<LoadReport>,
     /// Bytes of records and commands sent.
     sent: u64,
+    /// Reading pauses while more than this many bytes are in flight to the cores, in total.
+    window_bytes: usize,
+    /// The memory in use after the cores have last compressed what commands wrote.
+    compressed_at_bytes: u64,
     /// Total bytes of the files before the current one.
     before: u64,
     told: Moment,
@@ -295,6 +302,11 @@ impl<'c> Session<'c> {
             to_cores,
             reports,
             sent: 0,
+            window_bytes: match node.current_config().maxmemory {
+                0 => WINDOW_BYTES_MAX,
+                limit => WINDOW_BYTES_MAX.min(buffer_budget(limit) / 4),
+            },
+            compressed_at_bytes: 0,
             before: 0,
             told,
             delay,
@@ -315,7 +327,7 @@ impl<'c> Session<'c> {
     /// Sends a message of `bytes` bytes, first waiting for room in the window.
     fn send(&mut self, core: ShardId, load: Load, bytes: usize) -> Result<(), LoadError> {
         let applied = &self.node.persistence.load.applied_bytes;
-        while self.sent - applied.load(Ordering::Relaxed) > WINDOW_BYTES {
+        while self.sent - applied.load(Ordering::Relaxed) > self.window_bytes as u64 {
             self.look()?;
             wait::sleep(WINDOW_LOOK);
         }

@@ -1,5 +1,6 @@
 //! Reading an RDB file and dividing its records among their owners.
 
+use super::huge::HugeValues;
 use super::source::Source;
 use super::{LoadError, Session};
 use crate::config::structures::os_reason;
@@ -8,17 +9,14 @@ use crate::exchange::coordinator::{Load, LoadTo};
 use crate::exchange::functions::Library;
 use crate::observe::{clock, log};
 use crate::replication::history::{Position, StoredPosition};
-use crossbeam_channel::{Receiver, bounded};
 use kvscript::Interpreter;
 use kvsearch::Catalog;
 use kvshard::ShardId;
 use kvshard::codec::SKIPS_CHECKSUMS;
 use kvshard::codec::rdb::file::{Cause, Checksum, End, Event, FileError, FileReader, Record};
 use kvshard::codec::rdb::module::ModuleAux;
-use kvshard::codec::rdb::{CodecError, StreamNodes};
 use kvshard::keyspace::load::LoadRules;
 use kvshard::keyspace::slot::{Partition, SlotId};
-use kvshard::value::stream::Log;
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
@@ -26,8 +24,6 @@ use std::sync::atomic::Ordering;
 
 /// Bytes of records that are sent at once.
 const BATCH_BYTES: usize = 64 << 10;
-/// A stream of at least this many bytes is decoded by all cores while it is read.
-const HUGE_STREAM_BYTES: usize = 3 << 19;
 
 impl Coordinator {
     /// Loads a standalone RDB file, and returns its replication metadata; `None` if the file does not exist.
@@ -69,10 +65,11 @@ impl Session<'_> {
         let config = self.node.current_config();
         let mut reader = FileReader::new(if config.rdbchecksum { Checksum::On } else { Checksum::Off });
         let mut batches = Batches::new(self.node.partition);
+        let mut huge = HugeValues::new(self)?;
         let path = source.path.clone();
         let rest = loop {
             self.await_bytes(source)?;
-            let chunk = source.next()?;
+            let chunk = source.next_up_to(huge.chunk_bytes_max())?;
             if chunk.is_empty() {
                 reader.finish().map_err(|error| unreadable(&path, &error))?;
             }
@@ -84,7 +81,7 @@ impl Session<'_> {
                     return Err(unreadable(&path, &record.error(0, Cause::Unsupported(what))));
                 }
                 match event {
-                    Event::Key(record) if !batches.stream.is_empty() => self.end_stream(&mut batches, &record, &path)?,
+                    Event::Key(record) if huge.is_within_stream() => huge.end_stream(self, &record, &path, batches.db)?,
                     Event::Key(record) => {
                         if let Some(core) = batches.add(&record) {
                             self.send_batch(&mut batches, core)?;
@@ -109,17 +106,15 @@ impl Session<'_> {
                     }
                 }
             }
-            let offset = source.offset();
+            let offset = source.used_to();
             self.read(offset - rest.unwrap_or(0) as u64)?;
             if let Some(rest) = rest {
                 break rest;
             }
-            if let Some(nodes) = reader.take_stream_nodes(if batches.stream.is_empty() { HUGE_STREAM_BYTES } else { BATCH_BYTES })
-            {
-                self.send_stream_nodes(&mut batches, nodes)?;
-            }
+            huge.relieve(self, &mut reader, source, batches.db)?;
         };
         source.keep(rest);
+        huge.finish(self);
         self.send_batches(&mut batches)?;
         self.flush()?;
         self.tell_keys();
@@ -157,7 +152,7 @@ impl Session<'_> {
         Ok(())
     }
 
-    fn await_bytes(&self, source: &mut Source) -> Result<(), LoadError> {
+    pub(super) fn await_bytes(&self, source: &mut Source) -> Result<(), LoadError> {
         while !source.is_ready()? {
             self.look()?;
         }
@@ -181,25 +176,7 @@ impl Session<'_> {
         }
         let batch = std::mem::replace(batch, Vec::with_capacity(BATCH_BYTES + BATCH_BYTES / 8));
         let bytes = batch.len();
-        self.send(core, Load::Records { db: batches.db, batch, earlier: Vec::new() }, bytes)
-    }
-
-    fn send_stream_nodes(&mut self, batches: &mut Batches, nodes: StreamNodes) -> Result<(), LoadError> {
-        let ((decoded, awaited), bytes) = (bounded(1), nodes.bytes_len());
-        batches.stream.push(awaited);
-        self.send(ShardId::at(batches.stream.len() % self.to_cores.cores()), Load::StreamNodes(nodes, decoded), bytes)
-    }
-
-    /// Sends a huge stream to its owner: the parts that the cores have decoded, and the record with the remainder.
-    fn end_stream(&mut self, batches: &mut Batches, record: &Record<'_>, path: &Path) -> Result<(), LoadError> {
-        self.flush()?;
-        let earlier: Result<_, _> =
-            batches.stream.drain(..).map(|part| part.try_recv().expect("the cores are through")).collect();
-        let earlier = earlier.map_err(|error| unreadable(path, &record.error(0, Cause::Value(error))))?;
-        let mut batch = Vec::new();
-        record.append_to(&mut batch);
-        let (owner, bytes) = (batches.partition.shard_of(SlotId::of_key(&record.key)), batch.len());
-        self.send(owner, Load::Records { db: batches.db, batch, earlier }, bytes)
+        self.send(core, Load::Records { db: batches.db, batch }, bytes)
     }
 
     /// Handles an AUX field, and logs it with Redis's wording.
@@ -238,13 +215,11 @@ struct Batches {
     db: usize,
     by_core: Vec<Vec<u8>>,
     partition: Partition,
-    /// Receivers for the decoded parts of the huge stream being read, in order.
-    stream: Vec<Receiver<Result<Log, CodecError>>>,
 }
 
 impl Batches {
     fn new(partition: Partition) -> Self {
-        Batches { db: 0, by_core: vec![Vec::new(); usize::from(partition.shards())], partition, stream: Vec::new() }
+        Batches { db: 0, by_core: vec![Vec::new(); usize::from(partition.shards())], partition }
     }
 
     /// Adds a record. Returns the owning core if its batch is full and must be sent.
@@ -278,7 +253,7 @@ fn check_end(end: End) -> Result<(), LoadError> {
     Ok(())
 }
 
-fn unreadable(path: &Path, error: &FileError) -> LoadError {
+pub(super) fn unreadable(path: &Path, error: &FileError) -> LoadError {
     match &error.cause {
         Cause::Signature | Cause::Version(_) => {
             log::warning(&error.cause.to_string());

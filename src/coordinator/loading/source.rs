@@ -10,7 +10,7 @@ use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
 /// Bytes that are read at once.
-const CHUNK_BYTES: usize = 1 << 20;
+const CHUNK_BYTES: usize = 256 << 10;
 
 pub struct Source {
     input: Input,
@@ -101,6 +101,13 @@ impl Source {
         Ok(&self.chunk)
     }
 
+    /// As [`Source::next`], but returns at most `bytes_max` bytes.
+    pub fn next_up_to(&mut self, bytes_max: usize) -> Result<&[u8], LoadError> {
+        let len = self.next()?.len();
+        self.keep(len.saturating_sub(bytes_max));
+        Ok(&self.chunk[self.used - len.min(bytes_max)..self.used])
+    }
+
     /// File offset of the first byte that [`Source::next`] will return.
     pub fn used_to(&self) -> u64 {
         self.at - (self.chunk.len() - self.used) as u64
@@ -114,8 +121,8 @@ impl Source {
         self.at -= surplus;
     }
 
-    /// Puts back the last `bytes` bytes of the chunk, so that [`Source::next`] returns them again.
+    /// Puts back the last `bytes` bytes that were returned, so that [`Source::next`] returns them again.
     pub fn keep(&mut self, bytes: usize) {
-        self.used = self.chunk.len() - bytes;
+        self.used -= bytes;
     }
 }

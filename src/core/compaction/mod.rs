@@ -8,8 +8,23 @@ mod pace;
 mod zstd;
 
 use super::Core;
-use crate::observe::slabs;
+use crate::config::Config;
+use crate::observe::{memory, slabs};
+use crate::wait;
+use kvshard::keyspace::dictionaries::Train;
+use std::sync::Mutex;
 use std::time::Duration;
+
+/// How a load trains dictionaries; `None` if compression is off.
+pub fn training_for_loads(config: &Config) -> Option<Train> {
+    /// A training takes several megabytes, so cores take turns.
+    static TRAINING: Mutex<()> = Mutex::new(());
+    (config.compress_idle_ms > 0).then_some(|sample| {
+        let _turn = wait::lock(&TRAINING);
+        memory::map_large_c_blocks();
+        zstd::train(sample)
+    })
+}
 
 #[derive(Default)]
 pub struct Compaction {

@@ -117,7 +117,7 @@ impl Engine {
 
     /// How long the core may sleep if no event arrives.
     pub fn sleep(&self) -> Duration {
-        if self.host.has_slices() || self.cluster.has_keys_to_drop() {
+        if self.host.has_slices() || self.cluster.has_keys_to_drop() || self.loader.is_held_back() {
             return SHORT_SLEEP;
         }
         let cron = 1000 / u64::from(self.host.core.config.hz.max(1));

@@ -9,27 +9,29 @@
 use crate::core::connection::Stall;
 use crate::core::registry::Registered;
 use crate::core::replay_error;
-use crate::core::{Core, search};
+use crate::core::{Core, compaction, search};
 use crate::dispatch::clients;
 use crate::dispatch::clients::blocked::BlockedClients;
 use crate::dispatch::host::Host;
 use crate::dispatch::txn::Transactions;
 use crate::exchange::ConnectionId;
 use crate::exchange::coordinator::{BeginLoad, Fault, Load, LoadReport, LoadTo};
-use crate::observe::log;
+use crate::observe::{log, slabs};
 use crossbeam_channel::Sender;
 use kvsearch::Catalog;
 use kvshard::codec::ValueLimits;
 use kvshard::codec::rdb::file::{Record, Records};
 use kvshard::keyspace::ClientId;
-use kvshard::keyspace::load::{LoadFault, LoadRules, Taken};
-use kvshard::value::stream::Log;
+use kvshard::keyspace::load::{DecodedKey, LoadFault, LoadRules, RecordDecoder, Taken};
+use kvshard::keyspace::walk::Walk;
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 /// Approximate bytes of records loaded per turn.
 pub const BYTES_A_TURN: usize = 256 << 10;
+/// What a step of compression counts towards that.
+const COMPRESSION_STEP_BYTES: usize = 4 << 10;
 /// Number of records whose table memory is prefetched together.
 const GROUP: usize = 32;
 
@@ -42,14 +44,18 @@ pub struct Loader {
     begun: Option<LoadState>,
     /// Steps that were received and have not run yet, the oldest first.
     steps: VecDeque<Load>,
+    /// When the next step was last looked at, it had to wait for memory. No message ends that wait.
+    is_held_back: bool,
 }
 
 struct LoadState {
     rules: LoadRules,
     to: LoadTo,
-    limits: ValueLimits,
+    decoder: RecordDecoder,
     reports: Sender<LoadReport>,
     faulty: bool,
+    /// The slabs of the former data set are to go back to the system once it is freed: other threads cannot use them.
+    must_release: bool,
     /// The connection that runs commands, with its generation.
     client: Option<(ConnectionId, u32)>,
 }
@@ -63,11 +69,17 @@ impl Loader {
         !self.steps.is_empty()
     }
 
+    pub fn is_held_back(&self) -> bool {
+        self.is_held_back
+    }
+
     /// The next step, if it can run now, with its bytes of records or commands.
     pub fn next_step(&mut self, host: &mut Host) -> Option<(Load, usize)> {
+        self.is_held_back = self.has_steps() && self.waits_for_memory(&host.core);
         let load = self.steps.front().is_some_and(|load| self.may_load(host, load)).then(|| self.steps.pop_front())??;
         let bytes = match &load {
-            Load::Records { batch: bytes, .. } | Load::Commands(bytes) => bytes.len(),
+            Load::Records { batch: bytes, .. } | Load::Commands(bytes) | Load::LongCommand(bytes) => bytes.len(),
+            Load::Compress(_) => COMPRESSION_STEP_BYTES,
             Load::StreamNodes(nodes, _) => nodes.bytes_len(),
             _ => 0,
         };
@@ -82,16 +94,31 @@ impl Loader {
         txns: &mut Transactions,
         load: Load,
     ) -> Option<ConnectionId> {
+        if self.begun.as_mut().is_some_and(|begun| std::mem::take(&mut begun.must_release)) {
+            slabs::release_all();
+        }
         match load {
             Load::Begin(begin) => self.begin_load(&mut host.core, begin),
-            Load::Records { db, batch, earlier } => self.load_records(&mut host.core, db, &batch, earlier),
+            Load::Records { db, batch } => self.load_records(&mut host.core, db, &batch),
+            Load::Decoded { db, key } => self.load_decoded(&mut host.core, db, key),
+            Load::SendDecoder(to) => _ = to.send(decoder_of(&host.core)),
+            Load::Dictionaries(others) => {
+                host.core.shard.as_mut().expect("looked at before every step").dictionaries.adopt(*others)
+            }
+            Load::Compress(walk) => self.compress(&mut host.core, walk),
             Load::StreamNodes(nodes, decoded) => {
                 // The send fails only if the coordinator has given up.
-                self.begun.iter().for_each(|begun| _ = decoded.send(nodes.decode(&begun.limits.stream)));
+                self.begun.iter().for_each(|begun| _ = decoded.send(nodes.decode(&begun.decoder.limits.stream)));
                 host.core.node.persistence.load.applied_bytes.fetch_add(nodes.bytes_len() as u64, Ordering::Relaxed);
             }
             Load::File => self.begin_file(host, blocked),
             Load::Commands(bytes) => return self.give_commands(&mut host.core, bytes),
+            Load::LongCommand(bytes) => {
+                let index = self.give_commands(&mut host.core, bytes)?;
+                let link = &mut host.core.connections[index].link;
+                link.long_end = link.query.len();
+                return Some(index);
+            }
             Load::Flush => self.report(LoadReport::Done),
             Load::Drain { done } => drop(done),
             Load::TakeBeside(catalog) => self.take_beside(host, txns, catalog),
@@ -116,9 +143,17 @@ impl Loader {
                 // The files to load may need data that the log has not written yet. And a cancelled transaction returns the keys
                 // that it was granted from this shard; they must not end up in the loaded data.
                 Load::Begin(_) => host.queue.locks().is_quiet() && host.core.log_is_written(),
-                Load::Records { .. } | Load::StreamNodes(..) => true,
+                _ if self.is_held_back => false,
+                Load::Records { .. } | Load::Decoded { .. } | Load::StreamNodes(..) => true,
                 _ => self.client_is_idle(&host.core, load),
             }
+    }
+
+    /// Whether the former data set, or values that the file has deleted, must be freed first. The memory may have no room for both.
+    fn waits_for_memory(&self, core: &Core) -> bool {
+        self.begun.as_ref().is_some_and(|begun| begun.to != LoadTo::Beside)
+            && core.config.maxmemory > 0
+            && core.shard.as_ref().is_some_and(|shard| !shard.trash.is_empty())
     }
 
     fn begin_load(&mut self, core: &mut Core, begin: BeginLoad) {
@@ -132,8 +167,8 @@ impl Loader {
             LoadTo::EmptiedShards => _ = shard.flush_all(),
             LoadTo::Beside => shard.begin_beside(),
         }
-        let limits = ValueLimits::new(&shard.settings, shard.hasher.state());
-        self.begun = Some(LoadState { rules, to, limits, reports, faulty: false, client: None });
+        let must_release = to == LoadTo::EmptiedShards && core.config.maxmemory > 0;
+        self.begun = Some(LoadState { rules, to, decoder: decoder_of(core), reports, faulty: false, must_release, client: None });
     }
 
     fn end_load(&mut self, core: &mut Core, keeps: bool) {
@@ -163,7 +198,7 @@ impl Loader {
         }
     }
 
-    fn load_records(&mut self, core: &mut Core, db: usize, batch: &[u8], mut earlier: Vec<Log>) {
+    fn load_records(&mut self, core: &mut Core, db: usize, batch: &[u8]) {
         let Some(begun) = self.begun.as_mut().filter(|begun| !begun.faulty) else { return };
         let shard = core.shard.as_mut().expect("looked at before every step");
         let progress = &core.node.persistence.load;
@@ -183,7 +218,7 @@ impl Loader {
                 }
             }
             let taken = group.drain(..).try_for_each(|record| {
-                let taken = shard.load(db, &record, std::mem::take(&mut earlier), &begun.limits, begun.rules, core.now)?;
+                let taken = shard.load(db, &record, &begun.decoder, begun.rules, core.now)?;
                 counts[taken as usize] += 1;
                 if taken == Taken::Empty && progress.empty_skipped.fetch_add(1, Ordering::Relaxed) < EMPTY_KEYS_NAMED {
                     log::notice(&format!(
@@ -205,6 +240,31 @@ impl Loader {
         if let Err(fault) = result {
             begun.faulty = true;
             self.report(LoadReport::Fault(Fault::Record(fault)));
+        }
+    }
+
+    fn load_decoded(&mut self, core: &mut Core, db: usize, key: DecodedKey<'_>) {
+        let Some(begun) = self.begun.as_mut().filter(|begun| !begun.faulty) else { return };
+        let shard = core.shard.as_mut().expect("looked at before every step");
+        let progress = &core.node.persistence.load;
+        let count = match shard.load_decoded(db, key, begun.rules, core.now) {
+            Ok(Taken::Loaded) => &progress.keys_loaded,
+            Ok(Taken::Expired) => &progress.keys_expired,
+            Ok(Taken::Empty) => &progress.empty_skipped,
+            Err(fault) => {
+                begun.faulty = true;
+                return self.report(LoadReport::Fault(Fault::Record(fault)));
+            }
+        };
+        count.fetch_add(1, Ordering::Relaxed);
+    }
+
+    fn compress(&mut self, core: &mut Core, mut walk: Box<Walk>) {
+        let shard = core.shard.as_mut().expect("looked at before every step");
+        if compaction::training_for_loads(&core.config).is_some_and(|train| shard.compress_loaded(&mut walk, train)) {
+            self.steps.push_front(Load::Compress(walk));
+        } else {
+            self.report(LoadReport::Done);
         }
     }
 
@@ -274,5 +334,13 @@ impl Loader {
             begun.faulty = true;
             self.report(LoadReport::Fault(Fault::Command(what)));
         }
+    }
+}
+
+fn decoder_of(core: &Core) -> RecordDecoder {
+    let shard = core.shard.as_ref().expect("looked at before every step");
+    RecordDecoder {
+        limits: ValueLimits::new(&shard.settings, shard.hasher.state()),
+        train: compaction::training_for_loads(&core.config),
     }
 }

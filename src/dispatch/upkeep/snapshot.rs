@@ -12,13 +12,14 @@ use crate::core::Core;
 use crate::exchange::coordinator::Snapshot;
 use crate::exchange::coordinator::{Order, QUEUED_BYTES_MAX};
 use crate::exchange::peers::ToPeers;
-use crate::exchange::persistence::{Piece, Saving};
+use crate::exchange::persistence::Saving;
 use crate::exchange::phase::Phase;
+use crate::exchange::pieces::{Flow, Piece, PieceSender, Restraint};
 use crate::observe::{log, memory};
-use crossbeam_channel::{bounded, unbounded};
-use kvshard::Shard;
+use crossbeam_channel::bounded;
 use kvshard::codec::rdb::{Compression, Dialect, Encoding, RDB_VERSION};
 use kvshard::keyspace::cut::CutForm;
+use kvshard::{Shard, ShardId};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -28,11 +29,12 @@ const SLICE_ENTRIES: usize = 256;
 const PIECE_BYTES: usize = 64 << 10;
 /// See [`CutForm::slice_weight`]: about 0.2 ms of work.
 const SLICE_WEIGHT: usize = 1024;
-/// Records buffered in all shards together may take 1/`WAITING_PART` of the memory in use. Their buffers may be twice as large,
-/// and records queued or being written come on top; the total must stay well below a tenth. Each shard may buffer at least
-/// `WAITING_BYTES_MIN`.
+/// Records buffered in all shards together may take 1/`WAITING_PART` of the memory in use, and a quarter of the save's budget. Each
+/// shard may buffer at least `WAITING_BYTES_MIN`.
 const WAITING_PART: usize = 64;
 const WAITING_BYTES_MIN: usize = 256 << 10;
+/// Bytes by which changes that cannot be paused may exceed twice a shard's limit. Then they wait for the coordinator.
+const WAITING_EXCESS_BYTES: usize = 512 << 10;
 /// Polling interval while the coordinator's queue is full.
 pub const COORDINATOR_LOOK: Duration = Duration::from_millis(1);
 /// A core that has run no command for so many nanoseconds has no clients for which its cut would have to make way.
@@ -98,7 +100,7 @@ impl CutStream {
         self.waits = false;
         let Some(shard) = core.shard.as_mut().filter(|shard| shard.is_cutting()) else { return false };
         let persistence = &core.node.persistence;
-        let Some(to_coordinator) = persistence.rdb().pieces.clone() else {
+        let Some(to_coordinator) = persistence.rdb().pieces.clone().filter(|pieces| !pieces.flow().is_closed()) else {
             // The coordinator has stopped receiving: abandon the rest of the cut.
             shard.give_up_cut();
             let ended = shard.continue_cut(SLICE_ENTRIES, PIECE_BYTES, &mut Vec::new()).ended;
@@ -107,18 +109,28 @@ impl CutStream {
         };
         // Without writes, the memory that records may take in the shard is free for the queue.
         let spare = if is_quiet { persistence.waiting_bytes_max.load(Ordering::Relaxed).min(QUIET_QUEUED_BYTES_MAX) } else { 0 };
-        if persistence.queued_bytes.load(Ordering::Relaxed) >= QUEUED_BYTES_MAX.max(spare) {
+        if to_coordinator.flow().queued_bytes() >= QUEUED_BYTES_MAX.max(spare) {
             self.waits = true;
             return false;
         }
+        self.waits = match to_coordinator.flow().restraint() {
+            Restraint::None => false,
+            Restraint::NoScans { shard } => shard != core.id,
+            Restraint::OnlyRecord { shard: first } => {
+                self.waits = first != core.id || !shard.continue_value();
+                return !self.waits;
+            }
+        };
         let mut records = Vec::new();
-        let step = shard.continue_cut(SLICE_ENTRIES, PIECE_BYTES, &mut records);
-        let (ended, piece) = (step.ended, Piece { records, step });
+        let step = shard.continue_cut(if self.waits { 0 } else { SLICE_ENTRIES }, PIECE_BYTES, &mut records);
+        let ended = step.ended;
         persistence.cutting_shards.fetch_sub(usize::from(ended), Ordering::Release);
-        persistence.queued_bytes.fetch_add(piece.bytes(), Ordering::Relaxed);
-        // If the save has just been aborted, the next slice will notice.
-        let _gone = to_coordinator.send(piece);
-        !ended
+        if ended || step.keys > 0 || !records.is_empty() {
+            // If the save has just been aborted, the next slice will notice.
+            to_coordinator.send(Piece::Records { records, step });
+        }
+        self.waits &= !ended;
+        !ended && !self.waits
     }
 }
 
@@ -126,23 +138,23 @@ impl CutStream {
 /// [last save](Phase::LastSave) during which the shards stay claimed, if this is one.
 pub fn cut(core: &mut Core, shards: &mut [Box<Shard>], saving: Saving) -> Option<u32> {
     let persistence = &core.node.persistence;
-    let mut form = cut_form(core, &shards[0], saving);
+    let flow = Arc::new(Flow::new(core.config.maxmemory));
+    let (sender, pieces) = PieceSender::new(flow.clone());
+    let most = ((memory::used() as usize / WAITING_PART).min(flow.budget_bytes() / 4) / shards.len()).max(WAITING_BYTES_MIN);
+    let mut form = cut_form(core, &shards[0], saving, 2 * most + WAITING_EXCESS_BYTES);
     let Encoding { compression, dialect } = form.encoding;
     let mut databases = vec![(0, 0); shards[0].dbs().len()];
     let without_data = matches!(saving, Saving::Replicas { contents, .. } if contents.without_data);
     let cores = if without_data { 0 } else { shards.len() };
     let format = dialect.version(file_version(&shards[..cores]));
     form.encoding.dialect = dialect.for_data(format);
-    for shard in &mut shards[..cores] {
+    for (id, shard) in ShardId::all(cores).zip(shards) {
         for (sum, db) in databases.iter_mut().zip(shard.dbs()) {
             *sum = (sum.0 + db.len() as u64, sum.1 + db.volatile() as u64);
         }
-        shard.begin_cut(form);
+        shard.begin_cut(form, sender.outlet(id));
     }
-    let (sender, pieces) = unbounded();
-    let most = (memory::used() as usize / WAITING_PART / shards.len()).max(WAITING_BYTES_MIN);
     persistence.waiting_bytes_max.store(most, Ordering::Relaxed);
-    persistence.queued_bytes.store(0, Ordering::Relaxed);
     persistence.cutting_shards.store(cores, Ordering::Release);
     {
         let mut rdb = persistence.rdb();
@@ -177,6 +189,8 @@ pub fn cut(core: &mut Core, shards: &mut [Box<Shard>], saving: Saving) -> Option
         catalog,
         key_delay_us,
         pieces,
+        flow,
+        is_for_commands: form.is_for_commands,
         cores,
         databases,
         format,
@@ -191,18 +205,26 @@ pub fn cut(core: &mut Core, shards: &mut [Box<Shard>], saving: Saving) -> Option
     }
 }
 
-fn cut_form(core: &Core, shard: &Shard, saving: Saving) -> CutForm {
-    let compression = if core.config.rdbcompression { Compression::Lzf } else { Compression::None };
+fn cut_form(core: &Core, shard: &Shard, saving: Saving, waiting_bytes_max: usize) -> CutForm {
+    let is_for_commands = matches!(saving, Saving::Rewrite { .. }) && !core.config.aof_use_rdb_preamble;
+    let compression = if core.config.rdbcompression && !is_for_commands { Compression::Lzf } else { Compression::None };
     let dialect = match saving {
         Saving::Replicas { contents, .. } => contents.dialect,
         // The coordinator turns these records into commands.
-        Saving::Rewrite { .. } if !core.config.aof_use_rdb_preamble => Dialect::Redis,
+        _ if is_for_commands => Dialect::Redis,
         _ => core.config.dialect(),
     };
     let slice_weight = SLICE_WEIGHT;
     #[cfg(test)]
     let slice_weight = SIMULATED_SLICE_WEIGHT.get().unwrap_or(slice_weight);
-    CutForm { encoding: Encoding { compression, dialect }, policy: shard.settings.maxmemory_policy, now: core.now, slice_weight }
+    CutForm {
+        encoding: Encoding { compression, dialect },
+        policy: shard.settings.maxmemory_policy,
+        now: core.now,
+        slice_weight,
+        is_for_commands,
+        waiting_bytes_max,
+    }
 }
 
 /// The oldest RDB version that supports the forms of all values. Logs the reason if it is newer than Redis 7.0's.

@@ -10,7 +10,7 @@ use crate::settings::Settings;
 use crate::types::{self, DataType, Decoding};
 use crate::value::hash::HashLimits;
 use crate::value::item::Item;
-use crate::value::list::ListLimit;
+use crate::value::list::{ListLimit, OPEN_CHUNKS};
 use crate::value::packed::Packed;
 use crate::value::set::SetLimits;
 use crate::value::sorted_set::Limits as SortedSetLimits;
@@ -20,7 +20,7 @@ use ahash::RandomState;
 use std::borrow::Cow;
 use std::cmp::Ordering;
 
-/// A longer string keeps the buffer into which it was read.
+/// A longer string keeps the allocation into which it was decoded.
 const MOVED_BYTES_MIN: usize = 64 << 10;
 
 /// The settings that decide which encodings the values get in memory.
@@ -87,10 +87,24 @@ pub fn decode_value<'a>(
     reader: &mut Reader<'a>,
     limits: &ValueLimits,
 ) -> Result<Decoded<'a>, CodecError> {
+    decode_watched(kind, dialect, reader, limits, &mut |_, _| {})
+}
+
+/// Gets a list that is being decoded, and the number of a chunk that will not change any more, in order to compress that.
+pub type ListGrown<'a> = &'a mut dyn FnMut(&mut List, usize);
+
+/// As [`decode_value`]. Each chunk of a list goes to `grown` once.
+pub(super) fn decode_watched<'a>(
+    kind: u8,
+    dialect: Dialect,
+    reader: &mut Reader<'a>,
+    limits: &ValueLimits,
+    grown: ListGrown<'_>,
+) -> Result<Decoded<'a>, CodecError> {
     let object = match kind {
         kind::STRING => return string(reader),
         kind::LIST | kind::LIST_ZIPLIST | kind::LIST_QUICKLIST | kind::LIST_QUICKLIST_2 => {
-            Object::List(list(kind, reader, limits)?)
+            Object::List(list(kind, reader, limits, grown)?)
         }
         // A stream may be without entries.
         _ if kind::is_stream(kind) => {
@@ -195,14 +209,19 @@ impl<'a> Elements<'a> {
     }
 }
 
-fn list(kind: u8, reader: &mut Reader<'_>, limits: &ValueLimits) -> Result<List, CodecError> {
+fn list(kind: u8, reader: &mut Reader<'_>, limits: &ValueLimits, grown: ListGrown<'_>) -> Result<List, CodecError> {
     let mut list = List::new();
     let parts = if kind == kind::LIST_ZIPLIST { 1 } else { reader.length()? };
     let push = |list: &mut List, bytes: &[u8]| match list.push_back(bytes, limits.list) {
         true => Ok(()),
         false => Err(CodecError::Damaged("an element is too large")),
     };
+    let mut settled = 0;
     for _ in 0..parts {
+        while settled + OPEN_CHUNKS < list.chunks() {
+            grown(&mut list, settled);
+            settled += 1;
+        }
         let container = if kind == kind::LIST_QUICKLIST_2 { reader.length()? } else { NODE_PACKED };
         let text = reader.string()?;
         if kind == kind::LIST || container == NODE_PLAIN {
@@ -219,6 +238,7 @@ fn list(kind: u8, reader: &mut Reader<'_>, limits: &ValueLimits) -> Result<List,
             item.with_bytes(|bytes| push(&mut list, bytes))?;
         }
     }
+    (settled..list.chunks()).for_each(|index| grown(&mut list, index));
     Ok(list)
 }
 
@@ -303,7 +323,7 @@ fn timed_hash(kind: u8, dialect: Dialect, reader: &mut Reader<'_>, limits: &Valu
 }
 
 fn packed_timed_hash(kind: u8, reader: &mut Reader<'_>, limits: &ValueLimits) -> Result<Hash, CodecError> {
-    let _first_ms = reader.bytes(if kind == kind::HASH_LISTPACK_TIMED { 8 } else { 0 })?;
+    let _first_ms = reader.stored(if kind == kind::HASH_LISTPACK_TIMED { 8 } else { 0 })?;
     let (mut hash, blob) = (Hash::new(), blob(reader)?);
     let mut elements = Elements::listpack(&blob)?;
     while let Some((field, value)) = elements.next_pair()? {
@@ -390,7 +410,7 @@ fn text_score(reader: &mut Reader<'_>) -> Result<f64, CodecError> {
         255 => f64::NEG_INFINITY,
         254 => f64::INFINITY,
         253 => f64::NAN,
-        len => parse_f64(reader.bytes(len.into())?.trim_ascii()).ok_or(CodecError::Damaged("a score is no number"))?,
+        len => parse_f64(reader.stored(len.into())?.trim_ascii()).ok_or(CodecError::Damaged("a score is no number"))?,
     })
 }
 

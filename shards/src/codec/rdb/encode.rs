@@ -1,8 +1,10 @@
 //! Writing values, each in the form that redis-server would choose for it.
 
 use super::super::listpack::{Writer, has_disputed, is_disputed};
+use super::super::lzf;
+use super::super::sink::{Drain, PART_BYTES, Sink};
 use super::string_field::StringField;
-use super::write::{Compression, ValueWriter, write_integer, write_length, write_string};
+use super::write::{Compression, ValueWriter, write_integer, write_length, write_string, write_string_head};
 use super::{
     Dialect, NODE_PACKED, NODE_PLAIN, PRODUCERS_VERSION, RDB_VERSION, RELEASED_VERSION, STREAM_READ_UNKNOWN, STREAM_SAME_NAMES,
     TIMED_VERSION, kind, module_field,
@@ -16,7 +18,6 @@ use crate::value::stream::block::Block;
 use crate::value::stream::{Group, Producers, StreamId, Window};
 use crate::value::timed::{Field, Timed};
 use crate::value::{Hash, List, Set, SortedSet, Stream};
-use std::convert::Infallible;
 use std::ops::Range;
 
 /// How values are written.
@@ -36,6 +37,8 @@ impl From<Compression> for Encoding {
 const NODE_BYTES: usize = 8192;
 /// From this size on an element stands outside of listpacks.
 const PLAIN_BYTES_MIN: usize = 1 << 30;
+/// An encoder with a drain writes a longer element in parts.
+const LONG_BYTES: usize = 4 * PART_BYTES;
 
 /// Whether Redis's form of a hash is a listpack. Redis has 48 bits for a field's time. It refuses a later time in the other
 /// form, whereas one in a listpack can end its process.
@@ -107,7 +110,9 @@ pub fn encode_value(value: Value<'_>, encoding: impl Into<Encoding>, out: &mut V
         Value::Set(set) => encoder.set(set),
         Value::SortedSet(zset) => encoder.sorted_set(zset),
         Value::Stream(stream) => {
-            let Ok(()) = encode_stream::<Infallible>(stream, Encoding { compression, dialect }, out, |_| Ok(()));
+            encoder.length(stream.log.block_count());
+            stream.log.blocks().for_each(|block| encoder.stream_block(block, dialect));
+            encoder.behind_entries(stream);
         }
         Value::Extension(value) if value.is_one_string() => StringField::new(compression).encode(value, out),
         Value::Extension(value) => {
@@ -117,50 +122,6 @@ pub fn encode_value(value: Value<'_>, encoding: impl Into<Encoding>, out: &mut V
             }
         }
     }
-}
-
-/// As [`encode_value`]. `drain` is called between the parts of a stream or an extension type's value, and may take bytes out of the
-/// buffer; an error from it aborts the encoding.
-pub fn encode_draining<E>(
-    value: Value<'_>,
-    encoding: impl Into<Encoding>,
-    out: &mut Vec<u8>,
-    mut drain: impl FnMut(&mut Vec<u8>) -> Result<(), E>,
-) -> Result<(), E> {
-    /// About 64 KiB.
-    const PART_WEIGHT: usize = 2048;
-    let encoding = encoding.into();
-    match value {
-        Value::Stream(stream) => encode_stream(stream, encoding, out, drain)?,
-        Value::Extension(value) if !value.is_one_string() => {
-            let mut from = Position::START;
-            while let Some(next) = encode_extension(value, from, PART_WEIGHT, encoding.compression, out) {
-                drain(out)?;
-                from = next;
-            }
-        }
-        value => encode_value(value, encoding, out),
-    }
-    Ok(())
-}
-
-/// `drain` is called after each block of entries.
-fn encode_stream<E>(
-    stream: &Stream,
-    Encoding { compression, dialect }: Encoding,
-    out: &mut Vec<u8>,
-    mut drain: impl FnMut(&mut Vec<u8>) -> Result<(), E>,
-) -> Result<(), E> {
-    let mut encoder = Encoder::new(out, compression);
-    encoder.length(stream.log.block_count());
-    for block in stream.log.blocks() {
-        let first = block.entries().next().map(|entry| entry.id).unwrap_or_default();
-        encoder.string(&first.to_bytes());
-        encoder.string(&listpack_of(block, first, dialect));
-        drain(encoder.out)?;
-    }
-    encoder.behind_entries(stream);
-    Ok(())
 }
 
 /// Appends the next slice of an extension type's value, as [`DataType::encode`]; for a module type with its id and final 0.
@@ -183,14 +144,42 @@ pub(super) fn encode_extension(
     next
 }
 
+/// A chunk of a list is one node; or one for each element, if any of them must stand outside of listpacks.
+pub(super) fn nodes_of_chunk(list: &List, index: usize) -> usize {
+    let (count, bytes) = list.chunk_size(index);
+    let mut is_divided = false;
+    if count > 1 && bytes > NODE_BYTES {
+        list.chunk_elements(index).for_each(|item| is_divided |= is_plain_node(item));
+    }
+    if is_divided { count } else { 1 }
+}
+
+fn is_plain_node(item: Item<'_>) -> bool {
+    item.len() > LONG_BYTES || is_disputed(item)
+}
+
 pub(super) struct Encoder<'a> {
     out: &'a mut Vec<u8>,
     compression: Compression,
+    /// `None`: all bytes stay in `out`.
+    drain: Option<Drain<'a>>,
 }
 
 impl<'a> Encoder<'a> {
     pub fn new(out: &'a mut Vec<u8>, compression: Compression) -> Self {
-        Encoder { out, compression }
+        Encoder { out, compression, drain: None }
+    }
+
+    /// An encoder whose buffer stays short, however long the elements are.
+    pub fn draining(sink: &'a mut Sink<'_>, compression: Compression) -> Self {
+        let (out, drain) = sink.split();
+        Encoder { out, compression, drain: Some(drain) }
+    }
+
+    fn drain_if_full(&mut self) {
+        if let Some(drain) = &mut self.drain {
+            Sink::new(self.out, drain).drain_if_full();
+        }
     }
 
     fn length(&mut self, len: usize) {
@@ -205,28 +194,77 @@ impl<'a> Encoder<'a> {
     }
 
     fn string(&mut self, bytes: &[u8]) {
+        if bytes.len() > LONG_BYTES && self.drain.is_some() {
+            return self.long_string(bytes);
+        }
         write_string(bytes, self.compression, self.out);
+        self.drain_if_full();
+    }
+
+    /// Compresses the string twice, as the compressed length precedes the bytes.
+    #[cold]
+    fn long_string(&mut self, bytes: &[u8]) {
+        let mut scratch = Vec::new();
+        let measure = |part| {
+            scratch.clear();
+            lzf::compress(part, usize::MAX, &mut scratch);
+            scratch.len()
+        };
+        let compressed_len = (self.compression == Compression::Lzf).then(|| bytes.chunks(PART_BYTES).map(measure).sum());
+        let compressed_len = compressed_len.filter(|len| *len < bytes.len());
+        write_string_head(bytes.len(), compressed_len, self.out);
+        for part in bytes.chunks(PART_BYTES) {
+            match compressed_len {
+                Some(_) => _ = lzf::compress(part, usize::MAX, self.out),
+                None => self.out.extend_from_slice(part),
+            }
+            self.drain_if_full();
+        }
+    }
+
+    /// Writes a chunk of a list as [`nodes_of_chunk`] nodes.
+    pub fn list_chunk(&mut self, list: &List, index: usize) {
+        let elements = list.chunk_elements(index);
+        let is_divided = nodes_of_chunk(list, index) == elements.remaining();
+        let mut node = Writer::default();
+        elements.for_each(|item| {
+            if is_divided && is_plain_node(item) {
+                write_length(NODE_PLAIN, self.out);
+                return self.item(item);
+            }
+            node.push(item);
+            if is_divided {
+                self.packed_node(std::mem::take(&mut node));
+            }
+        });
+        if !is_divided {
+            self.packed_node(node);
+        }
+    }
+
+    fn packed_node(&mut self, node: Writer) {
+        write_length(NODE_PACKED, self.out);
+        self.string(&node.finish());
     }
 
     fn list(&mut self, list: &List) {
         // The node count precedes the nodes.
         let mut body = Vec::new();
-        let nodes = Encoder::new(&mut body, self.compression).list_nodes(list, 0..list.len());
+        let nodes = Encoder::new(&mut body, self.compression).list_nodes(list);
         self.length(nodes);
         self.out.extend_from_slice(&body);
     }
 
-    /// Writes these elements as whole nodes, and returns the number of nodes.
-    pub fn list_nodes(&mut self, list: &List, elements: Range<usize>) -> usize {
+    /// Writes the elements as nodes, and returns the number of nodes.
+    fn list_nodes(&mut self, list: &List) -> usize {
         let (mut nodes, mut node) = (0, Writer::default());
         let flush = |node: &mut Writer, encoder: &mut Encoder<'_>, nodes: &mut usize| {
             if !node.is_empty() {
-                write_length(NODE_PACKED, encoder.out);
-                encoder.string(&std::mem::take(node).finish());
+                encoder.packed_node(std::mem::take(node));
                 *nodes += 1;
             }
         };
-        list.range(elements.start, elements.len()).for_each(|item| {
+        list.iter().for_each(|item| {
             if item.len() >= PLAIN_BYTES_MIN || is_disputed(item) {
                 flush(&mut node, self, &mut nodes);
                 write_length(NODE_PLAIN, self.out);
@@ -331,7 +369,13 @@ impl<'a> Encoder<'a> {
         }
     }
 
-    fn behind_entries(&mut self, stream: &Stream) {
+    pub fn stream_block(&mut self, block: &Block, dialect: Dialect) {
+        let first = block.entries().next().map(|entry| entry.id).unwrap_or_default();
+        self.string(&first.to_bytes());
+        self.string(&listpack_of(block, first, dialect));
+    }
+
+    pub fn behind_entries(&mut self, stream: &Stream) {
         let (log, kind) = (&stream.log, value_type(Value::Stream(stream), Dialect::Redis));
         self.length(log.len());
         [log.last_id, log.first(), log.max_deleted_id].into_iter().for_each(|id| self.id(id));
@@ -368,12 +412,17 @@ impl<'a> Encoder<'a> {
         write_length(id.seq, self.out);
     }
 
+    fn pending_id(&mut self, id: StreamId) {
+        self.drain_if_full();
+        self.out.extend_from_slice(&id.to_bytes());
+    }
+
     fn group(&mut self, group: &Group, value_type: u8) {
         self.id(group.last_id);
         write_length(group.entries_read.unwrap_or(STREAM_READ_UNKNOWN), self.out);
         self.length(group.pending().len());
         for pending in group.pending().iter() {
-            self.out.extend_from_slice(&pending.id.to_bytes());
+            self.pending_id(pending.id);
             self.out.extend_from_slice(&pending.delivery_time().to_le_bytes());
             write_length(pending.delivery_count() as u64, self.out);
         }
@@ -385,11 +434,11 @@ impl<'a> Encoder<'a> {
                 self.out.extend_from_slice(&consumer.active_ms.unwrap_or(-1).to_le_bytes());
             }
             self.length(consumer.pending());
-            group.pending_from(StreamId::MIN, Some(id)).for_each(|pending| self.out.extend_from_slice(&pending.id.to_bytes()));
+            group.pending_from(StreamId::MIN, Some(id)).for_each(|pending| self.pending_id(pending.id));
         }
         if value_type == kind::STREAM_LISTPACKS_5 {
             self.length(group.released_count());
-            group.released().iter().for_each(|pending| self.out.extend_from_slice(&pending.id.to_bytes()));
+            group.released().iter().for_each(|pending| self.pending_id(pending.id));
         }
     }
 }

@@ -19,23 +19,23 @@ mod expansion;
 pub mod file;
 mod functions;
 pub mod module;
+mod read;
 mod sliced;
 mod stream;
 mod string_field;
 mod write;
 
-pub use decode::{Decoded, ValueLimits, decode_value, unsupported};
+pub use decode::{Decoded, ListGrown, ValueLimits, decode_value, unsupported};
 pub use dump::{dump_into, dump_payload};
-pub use encode::{Encoding, encode_draining, encode_value, value_type, version_of};
+pub use encode::{Encoding, encode_value, value_type, version_of};
 pub use expansion::admit_payload;
 pub use functions::{PayloadError, libraries_payload, read_payload, write_library};
+pub use read::{LongText, Reader, Text};
 pub use sliced::Sliced;
 pub use stream::StreamNodes;
 pub use write::{Compression, ValueWriter, write_length, write_string};
 
 use super::listpack::Backlen;
-use super::lzf;
-use std::borrow::Cow;
 
 /// The version of the format that is written.
 pub const RDB_VERSION: u16 = 10;
@@ -192,180 +192,6 @@ impl std::fmt::Display for CodecError {
             CodecError::Damaged(what) => f.write_str(what),
             CodecError::Empty => f.write_str("a collection without elements"),
             CodecError::UnknownType(kind) => write!(f, "unknown value type {kind}"),
-        }
-    }
-}
-
-/// Reads the parts of a value from the front of a buffer.
-#[derive(Clone)]
-pub struct Reader<'a> {
-    data: &'a [u8],
-    at: usize,
-}
-
-impl<'a> Reader<'a> {
-    pub fn new(data: &'a [u8]) -> Self {
-        Reader { data, at: 0 }
-    }
-
-    /// Bytes read so far.
-    pub fn position(&self) -> usize {
-        self.at
-    }
-
-    pub fn remaining(&self) -> usize {
-        self.data.len() - self.at
-    }
-
-    pub fn bytes(&mut self, len: usize) -> Result<&'a [u8], CodecError> {
-        let end = self.at.checked_add(len).ok_or(CodecError::Truncated)?;
-        let bytes = self.data.get(self.at..end).ok_or(CodecError::Truncated)?;
-        self.at = end;
-        Ok(bytes)
-    }
-
-    pub fn array<const N: usize>(&mut self) -> Result<[u8; N], CodecError> {
-        let mut array = [0; N];
-        array.copy_from_slice(self.bytes(N)?);
-        Ok(array)
-    }
-
-    pub fn byte(&mut self) -> Result<u8, CodecError> {
-        self.array::<1>().map(|[byte]| byte)
-    }
-
-    /// A length or number.
-    pub fn length(&mut self) -> Result<u64, CodecError> {
-        let first = self.byte()?;
-        self.length_after(first)
-    }
-
-    fn length_after(&mut self, first: u8) -> Result<u64, CodecError> {
-        Ok(match first {
-            0..0x40 => first.into(),
-            0x40..0x80 => u64::from(first & 0x3F) << 8 | u64::from(self.byte()?),
-            LENGTH_32 => u32::from_be_bytes(self.array()?).into(),
-            LENGTH_64 => u64::from_be_bytes(self.array()?),
-            _ => return Err(CodecError::Damaged("unknown length encoding")),
-        })
-    }
-
-    fn size(&mut self) -> Result<usize, CodecError> {
-        usize::try_from(self.length()?).map_err(|_| CodecError::Truncated)
-    }
-
-    /// Passes a string without decompressing it.
-    fn skip_string(&mut self) -> Result<(), CodecError> {
-        if self.data.get(self.at) != Some(&STRING_LZF) {
-            return self.string().map(drop);
-        }
-        let (_, packed_len, _) = (self.byte()?, self.size()?, self.size()?);
-        self.bytes(packed_len).map(drop)
-    }
-
-    pub fn string(&mut self) -> Result<Text<'a>, CodecError> {
-        let first = self.byte()?;
-        Ok(match first {
-            STRING_INT8 => Text::Int(i8::from_le_bytes(self.array()?).into()),
-            STRING_INT16 => Text::Int(i16::from_le_bytes(self.array()?).into()),
-            STRING_INT32 => Text::Int(i32::from_le_bytes(self.array()?).into()),
-            STRING_LZF => {
-                let (packed_len, len) = (self.size()?, self.size()?);
-                if len as u64 > STRING_BYTES_MAX {
-                    return Err(CodecError::Damaged(TOO_LONG));
-                }
-                let packed = self.bytes(packed_len)?;
-                let bytes = lzf::decompress(packed, len).ok_or(CodecError::Damaged("damaged LZF string"))?;
-                Text::Bytes(Cow::Owned(bytes))
-            }
-            _ => {
-                let len = usize::try_from(self.length_after(first)?).map_err(|_| CodecError::Truncated)?;
-                Text::Bytes(Cow::Borrowed(self.bytes(len)?))
-            }
-        })
-    }
-
-    /// A field of a module type. Any other kind of field is an error, here and below.
-    pub fn module_unsigned(&mut self) -> Result<u64, CodecError> {
-        self.module_tag(&[module_field::UNSIGNED])?;
-        self.length()
-    }
-
-    pub fn module_signed(&mut self) -> Result<i64, CodecError> {
-        self.module_tag(&[module_field::UNSIGNED, module_field::SIGNED])?;
-        self.length().map(|number| number as i64)
-    }
-
-    pub fn module_float(&mut self) -> Result<f32, CodecError> {
-        self.module_tag(&[module_field::FLOAT])?;
-        self.array().map(f32::from_le_bytes)
-    }
-
-    pub fn module_double(&mut self) -> Result<f64, CodecError> {
-        self.module_tag(&[module_field::DOUBLE])?;
-        self.array().map(f64::from_le_bytes)
-    }
-
-    pub fn module_string(&mut self) -> Result<Text<'a>, CodecError> {
-        self.module_tag(&[module_field::STRING])?;
-        self.string()
-    }
-
-    /// As [`Reader::module_string`], but does not decompress the string yet.
-    pub fn module_long_string(&mut self) -> Result<LongText<'a>, CodecError> {
-        self.module_tag(&[module_field::STRING])?;
-        if self.data.get(self.at) != Some(&STRING_LZF) {
-            let stored = self.string()?.into_bytes();
-            return Ok(LongText { len: stored.len(), stored, is_compressed: false });
-        }
-        let (_, packed_len, len) = (self.byte()?, self.size()?, self.size()?);
-        Ok(LongText { len, stored: self.bytes(packed_len)?.into(), is_compressed: true })
-    }
-
-    fn module_tag(&mut self, expected: &[u64]) -> Result<(), CodecError> {
-        if expected.contains(&self.length()?) { Ok(()) } else { Err(CodecError::Damaged("unexpected kind of module value")) }
-    }
-}
-
-/// A string that is read in parts.
-pub struct LongText<'a> {
-    /// The length that the input claims. The parts never have more.
-    pub len: usize,
-    stored: Cow<'a, [u8]>,
-    is_compressed: bool,
-}
-
-impl LongText<'_> {
-    pub fn for_each_part(&self, mut take: impl FnMut(&[u8])) -> Result<(), CodecError> {
-        if self.is_compressed {
-            return lzf::decompress_in_parts(&self.stored, self.len, take).ok_or(CodecError::Damaged("damaged LZF string"));
-        }
-        take(&self.stored);
-        Ok(())
-    }
-}
-
-/// A string as it was read.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Text<'a> {
-    /// A string that was stored as an integer: its decimal digits.
-    Int(i64),
-    Bytes(Cow<'a, [u8]>),
-}
-
-impl<'a> Text<'a> {
-    pub fn into_bytes(self) -> Cow<'a, [u8]> {
-        match self {
-            Text::Int(int) => Cow::Owned(int.to_string().into_bytes()),
-            Text::Bytes(bytes) => bytes,
-        }
-    }
-
-    /// Calls `f` with the byte string; an integer's digits are made on the stack.
-    pub fn with_bytes<R>(&self, f: impl FnOnce(&[u8]) -> R) -> R {
-        match self {
-            Text::Int(int) => f(itoa::Buffer::new().format(*int).as_bytes()),
-            Text::Bytes(bytes) => f(bytes),
         }
     }
 }

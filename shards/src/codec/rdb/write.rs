@@ -78,11 +78,7 @@ impl<'a> ValueWriter<'a> {
     /// Begins a string field of `len` bytes. The caller appends them, or `compressed_len` bytes of LZF data.
     pub fn module_string_head(&mut self, len: usize, compressed_len: Option<usize>) {
         self.length(module_field::STRING);
-        if let Some(compressed_len) = compressed_len {
-            self.bytes(&[STRING_LZF]);
-            self.length(compressed_len as u64);
-        }
-        self.length(len as u64);
+        write_string_head(len, compressed_len, self.out);
     }
 
     pub fn compresses(&self) -> bool {
@@ -106,6 +102,15 @@ pub fn write_length(len: u64, out: &mut Vec<u8>) {
             }
         },
     }
+}
+
+/// Begins a string of `len` bytes. The caller appends them, or `compressed_len` bytes of LZF data.
+pub(super) fn write_string_head(len: usize, compressed_len: Option<usize>, out: &mut Vec<u8>) {
+    if let Some(compressed_len) = compressed_len {
+        out.push(STRING_LZF);
+        write_length(compressed_len as u64, out);
+    }
+    write_length(len as u64, out);
 }
 
 /// Appends a string in its shortest form.

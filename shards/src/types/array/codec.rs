@@ -15,6 +15,7 @@ use super::number::Number;
 use super::value::{Array, Element, INDEX_MAX};
 use crate::codec::commands::ITEMS_PER_COMMAND;
 use crate::codec::rdb::{CodecError, Reader, ValueWriter};
+use crate::codec::sink::PART_BYTES;
 use crate::command::ArgsBuf;
 use crate::defrag::{Mover, Progress};
 use crate::types::{DataType, Decoding, Digest, Identity, Position};
@@ -129,11 +130,17 @@ fn decode_index(reader: &mut Reader<'_>) -> Result<u64, CodecError> {
     Some(reader.length()?).filter(|index| *index <= INDEX_MAX).ok_or(CodecError::Damaged("invalid array index"))
 }
 
-/// Visits up to `most` elements from a position on, and at least one. Returns the position of the next element.
-fn visit_slice(array: &Array, from: Position, most: usize, visit: impl FnMut(Element<'_>)) -> Option<Position> {
-    let mut elements = array.range(from.index..=INDEX_MAX);
-    elements.by_ref().take(most.max(1)).for_each(visit);
-    elements.next().map(|(index, _)| Position { stage: 0, index })
+/// Visits up to `most` elements from a position on, fewer if they are long, and at least one. Returns the position of the next element.
+fn visit_slice(array: &Array, from: Position, most: usize, mut visit: impl FnMut(Element<'_>)) -> Option<Position> {
+    let mut bytes = 0;
+    for (count, (index, value)) in array.range(from.index..=INDEX_MAX).enumerate() {
+        if count == most.max(1) || bytes >= PART_BYTES {
+            return Some(Position { stage: 0, index });
+        }
+        bytes += value.len();
+        visit((index, value));
+    }
+    None
 }
 
 fn encode_element((index, value): Element<'_>, out: &mut ValueWriter<'_>) {

@@ -8,7 +8,7 @@
 
 use super::IDENTITY;
 use crate::codec::commands::ITEMS_PER_COMMAND;
-use crate::codec::rdb::{CodecError, Reader, ValueWriter};
+use crate::codec::rdb::{CodecError, LongText, Reader, ValueWriter};
 use crate::command::ArgsBuf;
 use crate::defrag::{Mover, Progress};
 use crate::types::{DataType, Decoding, Digest, Identity, Position};
@@ -16,6 +16,8 @@ use kvjson::{Document, Limits, Number, Step};
 
 /// The part of a document's size that weighs as much as an element of a collection.
 const BYTES_PER_WEIGHT: usize = 16;
+/// A longer text is parsed while it is read, which is slower.
+const WHOLE_TEXT_BYTES_MAX: usize = 512 << 10;
 const INVALID: CodecError = CodecError::Damaged("a JSON document is invalid, too deep or too large");
 
 impl DataType for Document {
@@ -93,10 +95,23 @@ pub fn decode(reader: &mut Reader<'_>, decoding: &Decoding<'_>) -> Result<Box<dy
             node_to_text(reader, Limits::REPLAY.depth, &mut text)?;
             Document::parse_with(&text, &Limits::REPLAY, None)
         }
-        3 => Document::parse_with(&reader.module_string()?.into_bytes(), &Limits::REPLAY, None),
+        3 => match reader.module_long_string()? {
+            text if text.len > WHOLE_TEXT_BYTES_MAX => return Ok(Box::new(parse_parts(text)?)),
+            text => Document::parse_with(&text.into_bytes()?, &Limits::REPLAY, None),
+        },
         _ => Document::from_cbor(&reader.module_string()?.into_bytes(), &Limits::REPLAY),
     };
     Ok(Box::new(document.map_err(|_| INVALID)?))
+}
+
+fn parse_parts(mut text: LongText<'_, '_>) -> Result<Document, CodecError> {
+    let mut has_more = Ok(true);
+    let mut more = |window: &mut Vec<u8>| {
+        has_more = text.next_part(|part| window.extend_from_slice(part));
+        has_more == Ok(true)
+    };
+    let document = Document::parse_parts(&mut more, &Limits::REPLAY);
+    has_more.and(document.ok_or(INVALID))
 }
 
 /// The types of nodes in version 0.

@@ -7,14 +7,15 @@ use super::{DataType, Description, Digest, RdbId, TYPES, acl_categories, names};
 use crate::codec::commands::{ITEMS_PER_COMMAND, PartStart, write_part, write_value};
 use crate::codec::crc64::crc64;
 use crate::codec::rdb::file::{Cause, Checksum, Event, FileReader, Records, encode_record};
-use crate::codec::rdb::{
-    Compression, Dialect, Reader, Sliced, ValueLimits, decode_value, encode_draining, encode_value, unsupported,
-};
+use crate::codec::rdb::{Compression, Dialect, Reader, Sliced, ValueLimits, decode_value, encode_value, unsupported};
+use crate::codec::sink::parts_of;
+use crate::codec::sliced_commands::SlicedCommands;
 use crate::command::{ArgsBuf, Flags, Group, key_uses};
 use crate::effects::Effects;
 use crate::family::generic::{canonical_payload, dump_payload};
 use crate::family::testing::{Session, lookup, words};
 use crate::keyspace::cut::CutForm;
+use crate::keyspace::long_record::testing::Collector;
 use crate::keyspace::{NewerForm, Value};
 use crate::random::Random;
 use crate::settings::{EvictionPolicy, NotifyFlags};
@@ -264,29 +265,44 @@ fn slices_are_the_whole_encoding() {
     for_each_value(|description, s| {
         let value = value(s, "k").unwrap();
         for (compression, slice_weight) in [(Compression::Lzf, 1), (Compression::Lzf, 70), (Compression::None, 70)] {
-            let (mut whole, mut bytes) = (Vec::new(), Vec::new());
+            let mut whole = Vec::new();
             encode_value(value, compression, &mut whole);
-            let slices = Sliced::new(value, compression, slice_weight).finish(value, &mut bytes);
+            let mut sliced = Sliced::new(value, compression, slice_weight);
+            let slices = parts_of(|out| sliced.advance(value, out));
             assert!(slices.len() > 5 || value.weight() < LARGE / 2, "{}: {} slices", description.identity.name, slices.len());
-            assert!([bytes, slices.concat()].concat() == whole, "{}", description.identity.name);
+            assert!(slices.concat() == whole, "{}", description.identity.name);
         }
     });
 }
 
 #[test]
 fn a_snapshot_has_the_value_of_its_cut() {
+    [None, Some(0)].into_iter().for_each(check_snapshots);
+}
+
+fn check_snapshots(shareable_bytes: Option<usize>) {
     for_each_value(|description, s| {
         let (before, mut random) = (body(s), Random::new(4));
-        let form = CutForm { encoding: Compression::Lzf.into(), policy: EvictionPolicy::NoEviction, now: 0, slice_weight: 50 };
+        let form = CutForm {
+            encoding: Compression::Lzf.into(),
+            policy: EvictionPolicy::NoEviction,
+            now: 0,
+            slice_weight: 50,
+            is_for_commands: false,
+            waiting_bytes_max: usize::MAX,
+        };
         let (mut file, mut found) = (b"REDIS0010".to_vec(), Vec::new());
         let mut shared = Vec::new();
-        s.shard.begin_cut(form);
+        let mut outlet = Collector::default();
+        outlet.shareable_bytes = shareable_bytes;
+        let outlet = std::sync::Arc::new(outlet);
+        s.shard.begin_cut(form, outlet.clone());
         for step in 0.. {
             if step == 3 {
                 (0..5).for_each(|_| _ = s.run(&modification(description, "k", &mut random)));
             }
             let step = s.shard.continue_cut(10, usize::MAX, &mut file);
-            step.long.iter().for_each(|record| file.extend(record.0.concat()));
+            file.extend(outlet.take());
             shared.extend(step.shared);
             if step.ended {
                 break;
@@ -294,8 +310,7 @@ fn a_snapshot_has_the_value_of_its_cut() {
         }
         for record in shared {
             s.run(&line(description.examples.grow, "k", LARGE, &mut random));
-            file.extend([before[0], 1, b'k']);
-            assert_eq!(encode_draining(record.copy.value(), Compression::Lzf, &mut file, |_| Ok::<(), ()>(())), Ok(()));
+            record.write(|part| std::io::Write::write_all(&mut file, part)).unwrap();
         }
         file.extend(b"\xff\0\0\0\0\0\0\0\0");
         let mut reader = FileReader::new(Checksum::On);
@@ -308,6 +323,25 @@ fn a_snapshot_has_the_value_of_its_cut() {
         }
         assert_eq!(reader.finish(), Ok(()));
         assert!(found.len() == 1 && found[0].starts_with(&before), "{}", description.identity.name);
+    });
+}
+
+#[test]
+fn a_value_can_be_decoded_while_it_is_read() {
+    for_each_value(|description, s| {
+        let mut file = b"REDIS0010".to_vec();
+        let begun = file.len() + 12;
+        encode_record(b"k", value(s, "k").unwrap(), None, None, Compression::Lzf, &mut file);
+        for end in [file.len(), file.len() - 1, begun.midpoint(file.len())] {
+            let mut reader = FileReader::new(Checksum::On);
+            assert!(reader.next(&file[..begun]).unwrap().is_none() && reader.has_long_record(0));
+            let mut chunks = file[begun..end].chunks(61);
+            let found = reader
+                .finish_record(&mut |chunk| chunk.extend(chunks.next().unwrap_or_default()), |record| record.entry(&limits(s)));
+            let found = found.map(|(entry, _)| dump_payload(entry.value(), Dialect::Redis).starts_with(&body(s)));
+            let expected = if end == file.len() { Ok(true) } else { Err(Cause::Incomplete) };
+            assert_eq!(found.map_err(|error| error.cause), expected, "{}", description.identity.name);
+        }
     });
 }
 
@@ -334,6 +368,8 @@ fn rewriting_gives_commands_that_build_the_value() {
             next = write_part(b"k", value, from, &mut parts);
         }
         assert!(whole.iter().flat_map(|effect| effect.resp).eq(&parts), "{}", description.identity.name);
+        let mut sliced = SlicedCommands::new(value, 70);
+        assert!(parts_of(|out| sliced.advance(b"k", value, out)).concat() == parts, "{}", description.identity.name);
         for effect in whole.iter() {
             let mut ranges = Vec::new();
             let args = effect.args(&mut ranges);

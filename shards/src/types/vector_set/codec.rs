@@ -11,7 +11,7 @@
 
 use super::IDENTITY;
 use super::value::{DIMS, ELEMENTS_MAX, Elements, MS, VectorSet};
-use crate::codec::rdb::{CodecError, Dialect, Reader, ValueWriter, dump_payload};
+use crate::codec::rdb::{CodecError, Dialect, Reader, ValueWriter, dump_payload, write_length};
 use crate::command::ArgsBuf;
 use crate::defrag::{Mover, Progress};
 use crate::keyspace::Value;
@@ -25,8 +25,9 @@ const BYTES_PER_WEIGHT: usize = 32;
 const INVALID: CodecError = CodecError::Damaged("invalid vector set");
 const INVALID_GRAPH: CodecError = CodecError::Damaged("invalid graph of a vector set");
 
-/// A node's links on each level, as ids.
-type SavedLinks = Vec<Vec<u64>>;
+/// A node's links on each level, until all ids are known: their count and their ids as RDB lengths, which take about as much
+/// memory as the graph will.
+type SavedLinks = Box<[u8]>;
 
 impl DataType for VectorSet {
     fn identity(&self) -> &'static Identity {
@@ -195,9 +196,21 @@ pub fn decode(reader: &mut Reader<'_>, _: &Decoding<'_>) -> Result<Box<dyn DataT
         Some((found, node)) if found == id => *node,
         _ => nodes_by_id.binary_search_by_key(id, |pair| pair.0).map_or(u32::MAX, |at| nodes_by_id[at].1),
     };
-    let mut links = saved.into_iter().map(|levels| levels.iter().map(|ids| ids.iter().map(node).collect()).collect());
+    let mut links = saved.into_iter().map(|levels| resolve_links(&levels, node));
     let vectors = loader.finish(options >> 8, &mut links).ok_or(INVALID_GRAPH)?;
     if count == 0 { Err(CodecError::Empty) } else { Ok(Box::new(VectorSet { elements, vectors, projection })) }
+}
+
+fn resolve_links(saved: &[u8], node: impl Fn(&u64) -> u32) -> Vec<Vec<u32>> {
+    let mut reader = Reader::new(saved);
+    let mut numbers = std::iter::from_fn(|| reader.length().ok());
+    let mut levels = Vec::new();
+    while let Some(count) = numbers.next() {
+        let mut links = Vec::with_capacity(count as usize);
+        links.extend(numbers.by_ref().take(count as usize).map(|id| node(&id)));
+        levels.push(links);
+    }
+    levels
 }
 
 fn within(reader: &mut Reader<'_>, bounds: RangeInclusive<usize>) -> Result<usize, CodecError> {
@@ -212,8 +225,8 @@ fn split_numbers(numbers: &[u64]) -> Option<(u64, SavedLinks, u64)> {
     for _ in 0..=top {
         let (&[count, _capacity], tail) = rest.split_first_chunk()?;
         let (ids, tail) = tail.split_at_checked(count as usize)?;
-        levels.push(ids.to_vec());
+        [count].iter().chain(ids).for_each(|number| write_length(*number, &mut levels));
         rest = tail.get(form as usize..)?;
     }
-    Some((id, levels, *rest.first()?))
+    Some((id, levels.into(), *rest.first()?))
 }

@@ -26,6 +26,13 @@ impl List {
         self.range_rev(0, usize::MAX)
     }
 
+    /// Walks the elements of one of the [`List::chunks`].
+    pub fn chunk_elements(&self, index: usize) -> Walk<'_> {
+        let mut walk = Walk { left: self.chunk(index).count(), ..self.walk(0, 0, End::Front) };
+        walk.enter(index, None);
+        walk
+    }
+
     fn walk(&self, start: usize, left: usize, from: End) -> Walk<'_> {
         let mut walk = Walk { list: self, from, chunk: 0, plain: &[], expanded: Vec::new(), at: 0, end: 0, left };
         if left > 0 {

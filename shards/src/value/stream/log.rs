@@ -48,6 +48,11 @@ impl Log {
         self.blocks.iter()
     }
 
+    /// The blocks from a position on, each with its position. The first position is at least [`StreamId::MIN`].
+    pub fn blocks_from(&self, position: StreamId) -> impl Iterator<Item = (StreamId, &Block)> {
+        self.blocks.from(position).map(|block| (block.id(), block)).skip_while(move |(id, _)| *id < position)
+    }
+
     pub fn block_count(&self) -> usize {
         self.blocks.len()
     }

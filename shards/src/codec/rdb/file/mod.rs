@@ -13,10 +13,12 @@
 //! There is no input or output here: [`FileWriter`] appends to the caller's buffer, [`FileReader`] takes chunks of any size. The
 //! reader finds where each [`Record`] ends without decoding it, so that other threads can decode the records (see [`Records`]).
 
+mod continued;
 mod reader;
 mod skip;
 mod writer;
 
+pub use continued::MoreBytes;
 pub use reader::{End, Event, FileReader, Record, Records};
 pub(super) use skip::inflated_bytes;
 pub use writer::{Access, FileWriter, Preamble, Replication, begin_record, encode_module_aux, encode_record, select_db};

@@ -2,11 +2,15 @@
 //!
 //! The caller passes a chunk and takes events until there are none, then passes the next chunk. Events borrow from the chunk.
 //! Only a token that continues in the next chunk is copied, once, into a buffer that grows with the data received, not by the
-//! length that the file claims. The [`Skipper`] remembers its position in such a token.
+//! length that the file claims. The [`Skipper`] remembers its position in such a token. The caller keeps that buffer short with
+//! [`FileReader::finish_record`].
 
+use super::super::decode::decode_watched;
 use super::super::module::ModuleAux;
+use super::super::read::Supply;
 use super::super::stream::{StreamNodes, decode_stream};
-use super::super::{CodecError, Decoded, Dialect, Reader, VALKEY_VERSION, ValueLimits, decode_value, unsupported};
+use super::super::{CodecError, Decoded, Dialect, ListGrown, Reader, VALKEY_VERSION, ValueLimits, unsupported};
+use super::continued::{Continued, MoreBytes};
 use super::skip::{Skipper, Step, form, short_record};
 use super::writer::{Access, attributes};
 use super::{CHECKSUM_BYTES, CHECKSUM_SINCE, Cause, Checksum, FileError, HEADER_BYTES, MAGIC, Reading, VALKEY_MAGIC, opcode};
@@ -23,6 +27,8 @@ const CHECKSUM_STRIDE: usize = 48 << 10;
 const GATHER_MIN: usize = 4096;
 /// A buffer larger than this is freed after its token.
 const GATHERED_KEPT_MAX: usize = 1 << 20;
+/// Bytes at the beginning of a value that tell its module.
+const MODULE_ID_BYTES: usize = 9;
 
 /// An error inside the reader. Boxed, so that results without an error are small.
 type Fault = Box<FileError>;
@@ -81,30 +87,33 @@ pub struct Record<'a> {
     pub offset: u64,
     /// The bytes of type, key and value in the file.
     raw: &'a [u8],
+    /// All of the value, if `value` is only its beginning. Can be decoded once.
+    supply: Option<&'a dyn Supply>,
 }
 
 impl Record<'_> {
     /// Decodes the value. The error `Cause::Value(CodecError::Empty)` means that redis-server would skip the key.
     pub fn entry(&self, limits: &ValueLimits) -> Result<OwnedEntry, FileError> {
-        self.entry_behind(Vec::new(), limits)
+        self.entry_behind(Vec::new(), limits, &mut |_, _| {})
     }
 
     /// As [`Record::entry`], for a stream whose `earlier` entries were taken out of the record; see
     /// [`FileReader::take_stream_nodes`].
-    pub fn entry_behind(&self, earlier: Vec<Log>, limits: &ValueLimits) -> Result<OwnedEntry, FileError> {
+    pub fn entry_behind(&self, earlier: Vec<Log>, limits: &ValueLimits, grown: ListGrown<'_>) -> Result<OwnedEntry, FileError> {
         if let Some(what) = self.unsupported() {
             return Err(self.error(0, Cause::Unsupported(what)));
         }
-        let mut reader = Reader::new(self.value);
+        let mut reader = self.supply.map_or_else(|| Reader::new(self.value), Reader::supplied);
         let decoded = match earlier.is_empty() {
-            true => decode_value(self.value_type, self.dialect, &mut reader, limits),
+            true => decode_watched(self.value_type, self.dialect, &mut reader, limits, grown),
             false => decode_stream(self.value_type, earlier, &mut reader, &limits.stream)
                 .map(|stream| Decoded::Object(Object::Stream(Box::new(stream)))),
         };
         let at = reader.position();
         match decoded {
-            Ok(decoded) if reader.remaining() == 0 => Ok(decoded.into_entry(&self.key, self.expiry_ms)),
+            Ok(decoded) if at >= self.value.len() => Ok(decoded.into_entry(&self.key, self.expiry_ms)),
             Ok(_) => Err(self.error(at, Cause::Value(CodecError::Damaged("a value ends too early")))),
+            Err(CodecError::Truncated) if self.supply.is_some() => Err(self.error(at, Cause::Incomplete)),
             Err(error) => Err(self.error(at, Cause::Value(error))),
         }
     }
@@ -316,7 +325,18 @@ impl Cutter {
                 let offset = offset + reader.position() as u64;
                 self.value_type = None;
                 let (dialect, has_metadata) = (self.dialect, std::mem::take(&mut self.has_metadata));
-                Event::Key(Record { key, expiry_ms, access, value_type, dialect, has_metadata, value, offset, raw: token })
+                Event::Key(Record {
+                    key,
+                    expiry_ms,
+                    access,
+                    value_type,
+                    dialect,
+                    has_metadata,
+                    value,
+                    offset,
+                    raw: token,
+                    supply: None,
+                })
             }
         }))
     }
@@ -436,6 +456,36 @@ impl FileReader {
             _ => (0, None),
         };
         Some(nodes)
+    }
+
+    /// Call between chunks. Whether at least `bytes_min` bytes of a key's value are buffered, and its end has not come.
+    pub fn has_long_record(&self, bytes_min: usize) -> bool {
+        let key_end = self.cutter.skipper.key_end();
+        self.cutter.inside.is_some() && key_end > 0 && self.gathered.len() - key_end >= bytes_min.max(MODULE_ID_BYTES)
+    }
+
+    /// Passes such a record to `decode`, which must decode it once; that reads the rest of it from `more`. Also returns how many
+    /// bytes at the end of the last chunk from `more` follow the record: they are the next chunk for [`FileReader::next`].
+    pub fn finish_record<T>(
+        &mut self,
+        more: MoreBytes<'_>,
+        decode: impl FnOnce(&Record<'_>) -> Result<T, FileError>,
+    ) -> Result<(T, usize), FileError> {
+        assert!(self.has_long_record(0));
+        let beginning = std::mem::take(&mut self.gathered);
+        self.cutter.inside = None;
+        let Some(Event::Key(record)) = self.cutter.event(&beginning, self.offset)? else { unreachable!("the token has a key") };
+        let mut received = beginning.len();
+        let mut counted = |chunk: &mut Vec<u8>| {
+            more(chunk);
+            received += chunk.len();
+        };
+        let supply = Continued::new(record.value, &mut counted, (self.checksum == Checksum::On).then_some(self.crc));
+        let decoded = decode(&Record { supply: Some(&supply), ..record })?;
+        let (crc, unused) = supply.finish();
+        self.crc = crc.unwrap_or(self.crc);
+        self.offset += (received - unused) as u64;
+        Ok((decoded, unused))
     }
 
     /// The bytes that follow the end of the RDB file in the same chunk: an append-only file after its preamble. To be called

@@ -3,7 +3,7 @@
 //! Used by the unit tests and by the fuzz target, which includes it beside `crate::codec`.
 
 use crate::codec::rdb::file::{Checksum, End, Event, FileError, FileReader, Record, Records};
-use crate::codec::rdb::{Compression, ValueLimits, encode_value, value_type};
+use crate::codec::rdb::{Compression, ValueLimits, dump_payload, encode_value, value_type};
 
 /// The result of reading a file.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -18,10 +18,17 @@ pub struct Verdict {
 
 /// Feeds `file` cut at the ascending offsets `cuts`.
 pub fn judge(file: &[u8], cuts: impl IntoIterator<Item = usize>, limits: &ValueLimits) -> Verdict {
+    let mut cuts = cuts.into_iter().peekable();
+    if cuts.peek().is_none() {
+        assert!(
+            streamed(file, 5, limits) == streamed(file, usize::MAX, limits),
+            "a record is the same when it is decoded while it is read"
+        );
+    }
     let mut verdict = Verdict::default();
     let mut reader = FileReader::new(Checksum::On);
     let mut fed = 0;
-    for arrived in cuts.into_iter().chain([file.len()]) {
+    for arrived in cuts.chain([file.len()]) {
         let chunk = &file[fed..arrived];
         fed = arrived;
         loop {
@@ -47,6 +54,34 @@ pub fn judge(file: &[u8], cuts: impl IntoIterator<Item = usize>, limits: &ValueL
     }
     verdict.error = reader.finish().err();
     verdict
+}
+
+/// The keys and the end of a file that comes in chunks of `len` bytes, with each record that spans chunks decoded while it is read.
+/// `None` after any error.
+fn streamed(mut file: &[u8], len: usize, limits: &ValueLimits) -> Option<(Vec<Vec<u8>>, End)> {
+    let dump = |record: &Record<'_>| {
+        record.entry(limits).map(|entry| [entry.key(), &dump_payload(entry.value(), Default::default())].concat())
+    };
+    let mut reader = FileReader::new(Checksum::On);
+    let mut keys = Vec::new();
+    while let Some(chunk) = file.chunks(len).next() {
+        file = &file[chunk.len()..];
+        while let Some(event) = reader.next(chunk).ok()? {
+            match event {
+                Event::Key(record) => keys.push(dump(&record).ok()?),
+                Event::End(end) => return Some((keys, end)),
+                _ => {}
+            }
+        }
+        if reader.has_long_record(0) {
+            let mut taken = 0;
+            let mut chunks = file.chunks(len).inspect(|chunk| taken += chunk.len());
+            let (key, unused) = reader.finish_record(&mut |chunk| chunk.extend(chunks.next().unwrap_or_default()), dump).ok()?;
+            keys.push(key);
+            file = &file[taken - unused..];
+        }
+    }
+    None
 }
 
 fn line(event: &Event<'_>, limits: &ValueLimits) -> String {
