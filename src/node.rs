@@ -500,6 +500,8 @@ fn run_cores(
     let (mailboxes, idle): (Arc<[Mailbox]>, _) = (mailboxes.into(), IdleHosts::new(node.cores));
     if !node.is_embedded() {
         kvheap::budget::note_startup();
+        let config = node.current_config();
+        memory::set_limits(config.maxmemory, config.headroom_bytes());
     }
     if let Some(sentinel) = &peers.sentinel {
         // A client may ask before the Sentinel's thread has published anything.

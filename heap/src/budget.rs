@@ -11,6 +11,9 @@ use std::sync::atomic::Ordering::Relaxed;
 /// The budget of an account that has none. Sums of a few of these do not overflow.
 pub const UNLIMITED: u64 = 1 << 60;
 
+/// With less, a save or a load could not keep a disk busy.
+pub const SAVES_BYTES_MIN: u64 = 4 << 20;
+
 static MAXMEMORY: AtomicU64 = AtomicU64::new(UNLIMITED);
 static HEADROOM: AtomicU64 = AtomicU64::new(UNLIMITED);
 static STARTUP: AtomicU64 = AtomicU64::new(0);
@@ -64,7 +67,8 @@ pub fn share(account: Account) -> u64 {
 fn share_of(headroom: u64, account: Account) -> u64 {
     match account {
         Account::Replication => headroom / 2,
-        Account::Saves | Account::Clients | Account::Queries | Account::Scripts => headroom / 4,
+        Account::Saves => (headroom / 4).max(SAVES_BYTES_MIN),
+        Account::Clients | Account::Queries | Account::Scripts => headroom / 4,
         Account::Log | Account::Mesh => headroom / 8,
         Account::Data | Account::Other | Account::Shared => 0,
     }

@@ -76,7 +76,7 @@ impl<'a> Reply<'a> {
     #[cold]
     pub fn take_back(&mut self) {
         self.out.truncate(self.start);
-        self.out.shrink_to_fit();
+        self.out.shrink_to(FIRST_BYTES);
     }
 
     /// Whether the reply has exceeded its limit and was discarded. A handler may then stop.

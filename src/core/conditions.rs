@@ -7,6 +7,7 @@ use super::shared::PerCore;
 use crate::config::structures::os_reason;
 use crate::config::values::AppendFsync;
 use crate::exchange::phase::Phase;
+use crate::observe::memory;
 use kvheap::{Account, budget};
 use kvshard::Error;
 use std::sync::atomic::Ordering;
@@ -113,7 +114,11 @@ impl Core {
         // Writes are paused by a failover, and by a shutdown that waits for replicas.
         let pauses_writes = node.shutdown.until_ms() != 0 || replication.pauses_writes.load(Ordering::Acquire);
         let asked = node.pause.active(self.now).or(pauses_writes.then_some(true));
-        let is_behind = node.persistence.full_shards.load(Ordering::Relaxed) > 0
+        let memory_limited = self.config.maxmemory > 0 && !phase.hides_data() && !self.ignores_maxmemory();
+        // The excess may be memory that only the save still needs.
+        let awaits_save = memory_limited && node.persistence.holds.any() && memory::counted() > self.config.maxmemory;
+        let is_behind = awaits_save
+            || node.persistence.full_shards.load(Ordering::Relaxed) > 0
             || replication.queued_bytes.load(Ordering::Relaxed)
                 > QUEUED_STREAM_MAX.min(budget::share(Account::Replication) as usize / 2)
             || node.full_logs.load(Ordering::Relaxed) > 0;
@@ -123,7 +128,7 @@ impl Core {
             phase,
             loads_briefly: phase.hides_data() && self.loads_briefly(),
             monitored: node.monitors.load(Ordering::Relaxed) > 0,
-            memory_limited: self.config.maxmemory > 0 && !phase.hides_data() && !self.ignores_maxmemory(),
+            memory_limited,
             lacks_replicas: replication.lacks_replicas(),
             is_leased: self.config.sentinel_fencing,
             is_fenced: !replication.is_replica() && node.is_lease_over(LAST_WRITES_MS),

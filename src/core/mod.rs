@@ -666,7 +666,7 @@ impl Core {
         self.log.set_timestamps(config.aof_timestamp_enabled);
         self.prepare_policy(config.appendfsync);
         if !self.node.is_embedded() {
-            memory::set_limits((config.maxmemory > 0).then_some(config.maxmemory), config.headroom_bytes());
+            memory::set_limits(config.maxmemory, config.headroom_bytes());
         }
         if config.maxmemory == 0 {
             // No candidate is published without a limit. A core that learns of a new limit first must ask this core to evict

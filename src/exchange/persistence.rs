@@ -51,6 +51,7 @@ pub struct Persistence {
     pub waiting_bytes_max: AtomicUsize,
     /// Number of shards over `waiting_bytes_max`.
     pub full_shards: AtomicUsize,
+    pub holds: kvshard::keyspace::cut::Holds,
     /// The forms of values of which the server log has warned that older servers cannot read them.
     told_forms: Mutex<BTreeSet<NewerForm>>,
     pub load: LoadProgress,
@@ -224,6 +225,7 @@ impl Persistence {
             cutting_shards: AtomicUsize::new(0),
             waiting_bytes_max: AtomicUsize::new(0),
             full_shards: AtomicUsize::new(0),
+            holds: Default::default(),
             told_forms: Default::default(),
             load: LoadProgress::default(),
             rdb: Mutex::new(rdb),

@@ -8,13 +8,14 @@ use crate::observe::{log, memory};
 use crate::wait;
 use crossbeam_channel::{Receiver, Sender, unbounded};
 use kvheap::BLOCK_BYTES_MAX;
+use kvheap::{Account, budget};
 use kvshard::ShardId;
 use kvshard::keyspace::cut::{CutStep, Outlet, Part};
+use kvshard::keyspace::cut::{Hold, Holds};
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-const BUDGET_BYTES_MIN: u64 = 4 << 20;
 /// How often a core that cannot go on looks at the queue.
 const LOOK: Duration = Duration::from_micros(200);
 /// Such a core gives the save up if the coordinator does nothing for so long.
@@ -26,10 +27,10 @@ thread_local! {
     pub static SIMULATED_BUFFER_BYTES: std::cell::Cell<Option<usize>> = const { std::cell::Cell::new(None) };
 }
 
-/// Bytes for all buffers of a save or a load: a 32nd of `maxmemory`, or without that a 16th of the memory in use.
-pub fn buffer_budget(maxmemory: u64) -> usize {
-    let share = if maxmemory > 0 { maxmemory / 32 } else { memory::used() / 16 };
-    share.max(BUDGET_BYTES_MIN) as usize
+/// Bytes for all buffers of a save or a load: their account's budget, or without one a 16th of the data.
+pub fn buffer_budget() -> usize {
+    let share = if budget::is_limited() { budget::share(Account::Saves) } else { memory::counted() / 16 };
+    share.max(budget::SAVES_BYTES_MIN) as usize
 }
 
 pub enum Piece {
@@ -87,8 +88,8 @@ pub struct Flow {
 
 impl Flow {
     pub fn new(maxmemory: u64) -> Flow {
-        let budget_bytes = buffer_budget(maxmemory);
-        let shareable_bytes = (maxmemory.saturating_sub(memory::used()) / 2) as usize;
+        let budget_bytes = buffer_budget();
+        let shareable_bytes = (maxmemory.saturating_sub(memory::counted()) / 2) as usize;
         Flow {
             budget_bytes,
             queued_bytes: 0.into(),
@@ -179,12 +180,13 @@ impl PieceSender {
         }
     }
 
-    pub fn outlet(&self, shard: ShardId) -> Arc<dyn Outlet> {
-        Arc::new(ShardOutlet { shard, pieces: self.clone() })
+    pub fn outlet(&self, shard: ShardId, holds: Holds) -> Arc<dyn Outlet> {
+        Arc::new(ShardOutlet { shard, holds, pieces: self.clone() })
     }
 }
 
 struct ShardOutlet {
+    holds: Holds,
     shard: ShardId,
     pieces: PieceSender,
 }
@@ -232,6 +234,10 @@ impl Outlet for ShardOutlet {
 
     fn shareable_bytes(&self) -> Option<usize> {
         self.pieces.flow.shareable_bytes.as_ref().map(|bytes| bytes.load(Relaxed))
+    }
+
+    fn hold(&self) -> Hold {
+        self.holds.add()
     }
 
     fn note_shared(&self, bytes: usize) {

@@ -66,10 +66,10 @@ pub fn data_of_this_thread() -> i64 {
     Account::Data.of_this_thread()
 }
 
-/// Sets the limits from which the budgets follow, bytes; `None`: no limit. The nodes of unit tests share a process, and set none.
-pub fn set_limits(maxmemory: Option<u64>, headroom: Option<u64>) {
+/// Sets the limits from which the budgets follow, bytes; 0 and `None`: no limit. The nodes of unit tests share a process, and set none.
+pub fn set_limits(maxmemory: u64, headroom: Option<u64>) {
     if !cfg!(test) {
-        budget::set_limits(maxmemory.unwrap_or(budget::UNLIMITED), headroom.unwrap_or(budget::UNLIMITED));
+        budget::set_limits(if maxmemory > 0 { maxmemory } else { budget::UNLIMITED }, headroom.unwrap_or(budget::UNLIMITED));
     }
 }
 

@@ -15,6 +15,7 @@ use crate::exec::Exec;
 use crate::reply::Reply;
 use crate::types::{Allowance, RESERVED_BYTES_MAX};
 use ahash::RandomState;
+use kvheap::budget::{self, Balances};
 use std::collections::BTreeSet;
 use std::hash::Hash;
 
@@ -36,7 +37,12 @@ impl Allowance {
         }
         // The fixed limit on reservations does not apply.
         let asked = bytes.min(RESERVED_BYTES_MAX as usize);
-        self.admit(held + (bytes - asked), asked as u64).map(drop)
+        self.admit(held + (bytes - asked), asked as u64)?;
+        // Unlike a reservation these bytes are allocated at once, before anything can be evicted for them.
+        match self.is_limited() && bytes as u64 > budget::headroom() && bytes as u64 > Balances::read().unused() {
+            true => Err(Error::Text("OOM the value would grow by more than 'maxmemory' has room for")),
+            false => Ok(()),
+        }
     }
 }
 

@@ -47,6 +47,7 @@ impl Shard {
 
     /// Does a step of a walk that compresses all that the commands of a load have written; false at the end.
     pub fn compress_loaded(&mut self, walk: &mut Walk, train: Train) -> bool {
+        let _account = Account::Data.enter();
         let may_change = !self.is_cutting() && self.export.is_none();
         may_change && walk.step(&mut self.dbs, &mut ColdValues::loading(&mut self.dictionaries, &mut self.stats, train))
     }

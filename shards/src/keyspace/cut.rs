@@ -17,15 +17,17 @@
 //! avoid that with [`Shard::cut_ahead`].
 
 use super::Db;
-pub use super::long_record::{Outlet, Part};
+pub use super::long_record::{Hold, Holds, Outlet, Part};
 pub use super::owed::{CutForm, CutStep, SharedRecord};
 use crate::shard::{Cutting, Shard};
+use kvheap::Account;
 use std::sync::Arc;
 
 impl Shard {
     /// Begins a cut of what the shard holds now. The caller must do so on all shards while no entry is granted, so that it is one
     /// instant for the whole node.
     pub fn begin_cut(&mut self, form: CutForm, outlet: Arc<dyn Outlet>) {
+        let _account = Account::Saves.enter();
         assert!(self.cutting.is_none(), "one cut at a time");
         self.dbs.iter_mut().enumerate().for_each(|(number, db)| db.begin_cut(number, form, &outlet));
         self.cutting = Some(Cutting::default());
@@ -46,11 +48,13 @@ impl Shard {
     /// Continues the cut with about `want` entries, until there are about `bytes` bytes of records, and appends the records to
     /// `out`.
     pub fn continue_cut(&mut self, want: usize, bytes: usize, out: &mut Vec<u8>) -> CutStep {
+        let _account = Account::Saves.enter();
         let want = if want > 0 && self.continue_value() { 0 } else { want };
         let start = out.len();
         let mut step = CutStep { ended: true, ..CutStep::default() };
         let Some(cutting) = &mut self.cutting else { return step };
-        for db in self.dbs.iter_mut().chain(&mut cutting.flushed) {
+        // Writers may be waiting for the memory of the flushed ones.
+        for db in cutting.flushed.iter_mut().chain(&mut self.dbs) {
             // Commands may have left waiting records in any database, so each is asked, even when `bytes` is reached.
             let more = if out.len() - start < bytes { want } else { 0 };
             db.continue_cut(more, bytes, out, &mut step);
@@ -67,6 +71,7 @@ impl Shard {
 
     /// Writes a slice of a value that the cut has begun, and takes no records; false if there is no such value.
     pub fn continue_value(&mut self) -> bool {
+        let _account = Account::Saves.enter();
         let flushed = self.cutting.iter_mut().flat_map(|cutting| &mut cutting.flushed);
         self.dbs.iter_mut().chain(flushed).any(Db::continue_value)
     }
@@ -82,6 +87,7 @@ impl Shard {
 
     /// Writes a slice of such a value, ahead of the scan; true if more follow.
     pub fn cut_ahead(&mut self, key: &[u8]) -> bool {
+        let _account = Account::Saves.enter();
         let key = self.hasher.key(key);
         self.dbs.iter_mut().any(|db| db.cut_ahead(&key))
     }

@@ -744,6 +744,7 @@ impl Db {
     pub fn replace_by_empty(&mut self) -> Db {
         let mut empty = Db::new(self.hasher.clone());
         empty.cut.mark = self.cut.mark;
+        self.cut.note_flush();
         std::mem::replace(self, empty)
     }
 

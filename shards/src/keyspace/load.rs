@@ -66,6 +66,7 @@ impl RecordDecoder {
         dictionaries: &mut Dictionaries,
         stats: &mut Stats,
     ) -> Result<Option<OwnedEntry>, FileError> {
+        let _account = Account::Data.enter();
         let mut cold = self.train.map(|train| ColdValues::loading(dictionaries, stats, train));
         match record.entry_behind(earlier, &self.limits, &mut |list, index| {
             cold.iter_mut().for_each(|cold| cold.loaded_chunk(list, index))
@@ -139,6 +140,7 @@ impl Shard {
     /// As [`Shard::load`], for a record that was decoded elsewhere.
     #[inline]
     pub fn load_decoded(&mut self, db: usize, record: DecodedKey<'_>, rules: LoadRules, now: i64) -> Result<Taken, LoadFault> {
+        let _account = Account::Data.enter();
         let Some(mut entry) = record.entry else { return Ok(Taken::Empty) };
         if !rules.keeps_expired && entry.expiry().is_some_and(|at_ms| at_ms < now) {
             (self.settings.removed)(Removal::NotLoaded, db, &record.key);

@@ -8,6 +8,8 @@ use crate::codec::rdb::{Sliced, value_type};
 use crate::codec::sink::{Drain, Sink};
 use crate::codec::sliced_commands::SlicedCommands;
 use crate::effects::select;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 /// Consecutive bytes of a long record. Parts of several records may alternate; the file must have each record in one piece.
 pub struct Part {
@@ -15,6 +17,31 @@ pub struct Part {
     pub record: u64,
     pub bytes: Vec<u8>,
     pub is_last: bool,
+}
+
+/// While this lives, a save keeps memory that counts as data, although its keys may have given it up.
+pub struct Hold(Holds);
+
+/// Counts a node's [`Hold`]s.
+#[derive(Clone, Debug, Default)]
+pub struct Holds(Arc<AtomicUsize>);
+
+impl Drop for Hold {
+    fn drop(&mut self) {
+        self.0.0.fetch_sub(1, Ordering::Release);
+    }
+}
+
+impl Holds {
+    pub fn add(&self) -> Hold {
+        self.0.fetch_add(1, Ordering::Relaxed);
+        Hold(self.clone())
+    }
+
+    #[inline]
+    pub fn any(&self) -> bool {
+        self.0.load(Ordering::Acquire) > 0
+    }
 }
 
 /// Takes the bytes that a cut must not keep in the shard. Called on whichever thread has the shard.
@@ -35,6 +62,8 @@ pub trait Outlet: Send + Sync {
 
     /// Lowers that number.
     fn note_shared(&self, bytes: usize);
+
+    fn hold(&self) -> Hold;
 }
 
 /// A record in progress. It selects its database itself. Every call must be given the same, unchanged entry.
@@ -141,5 +170,9 @@ pub(crate) mod testing {
         }
 
         fn note_shared(&self, _: usize) {}
+
+        fn hold(&self) -> super::Hold {
+            super::Holds::default().add()
+        }
     }
 }

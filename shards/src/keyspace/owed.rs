@@ -3,12 +3,14 @@
 
 use super::access;
 use super::entry::{Entry, OwnedEntry};
+use super::long_record::Hold;
 use super::long_record::{LongRecord, Outlet, Part};
 use super::view::Value;
 use crate::codec::rdb::Encoding;
 use crate::codec::rdb::file::{Access, encode_record, select_db};
 use crate::settings::EvictionPolicy;
 use crate::table::Cursor;
+use kvheap::Account;
 use std::sync::Arc;
 
 /// How a cut writes its records.
@@ -42,6 +44,7 @@ pub struct SharedRecord {
     copy: OwnedEntry,
     access: Option<Access>,
     form: CutForm,
+    _hold: Hold,
 }
 
 impl SharedRecord {
@@ -117,6 +120,8 @@ pub(super) struct CutState {
     pub(super) mark: bool,
     /// `None`: no cut is under way.
     pub(super) cut: Option<Box<Cut>>,
+    /// Set from a flush during the cut until the database is freed.
+    hold: Option<Hold>,
 }
 
 impl CutState {
@@ -130,6 +135,10 @@ impl CutState {
             entry.set_mark(self.mark);
             cut.write(entry);
         }
+    }
+
+    pub(super) fn note_flush(&mut self) {
+        self.hold = self.cut.as_ref().filter(|cut| !cut.given_up).map(|cut| cut.outlet.hold());
     }
 
     /// Whether the entry is large, and still has to be written.
@@ -230,6 +239,7 @@ impl Cut {
 
     /// Writes the entry's record, or the rest of it.
     fn write(&mut self, entry: Entry<'_>) {
+        let _account = Account::Saves.enter();
         self.write_by(self.method(entry), entry);
         if self.records.len() > self.form.waiting_bytes_max {
             self.outlet.wait_for_room();
@@ -256,7 +266,7 @@ impl Cut {
         if let Method::Share { bytes } = method {
             self.outlet.note_shared(bytes);
             let copy = entry.value().to_entry(entry.key(), entry.expiry());
-            return self.shared.push(SharedRecord { db: self.number, copy, access, form: self.form });
+            return self.shared.push(SharedRecord { db: self.number, copy, access, form: self.form, _hold: self.outlet.hold() });
         }
         self.write_short(entry, access);
     }

@@ -21,12 +21,16 @@ impl Allowance {
     /// For a value that exists already: only the fixed limit applies.
     pub const LOADING: Allowance = Allowance { maxmemory: 0 };
 
+    pub(crate) fn is_limited(self) -> bool {
+        self.maxmemory > 0
+    }
+
     /// Checks a reservation of `bytes` for a value that has `held` bytes already, and returns `bytes`.
     pub fn admit(self, held: usize, bytes: u64) -> Result<usize, Error> {
         if bytes > RESERVED_BYTES_MAX {
             return Err(Error::Owned(format!("ERR cannot reserve more than {RESERVED_BYTES_MAX} bytes at once")));
         }
-        if self.maxmemory > 0 && held as u64 + bytes > self.maxmemory {
+        if self.is_limited() && held as u64 + bytes > self.maxmemory {
             return Err(Error::Text("OOM the value would be larger than 'maxmemory'"));
         }
         Ok(bytes as usize)

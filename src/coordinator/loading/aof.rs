@@ -198,7 +198,7 @@ impl Session<'_> {
         self.flush()?;
         if self.node.current_config().compress_idle_ms > 0 {
             self.all_answer(|| Load::Compress(Box::default()))?;
-            self.compressed_at_bytes = memory::used();
+            self.compressed_at_bytes = memory::counted();
         }
         Ok(())
     }
@@ -207,9 +207,9 @@ impl Session<'_> {
     fn is_compression_due(&self) -> bool {
         let config = self.node.current_config();
         let before = self.compressed_at_bytes;
-        let budget = buffer_budget(config.maxmemory) as u64;
+        let budget = buffer_budget() as u64;
         let room = config.maxmemory.saturating_add(budget).checked_sub(before).map(|room| room.saturating_sub(budget));
-        config.compress_idle_ms > 0 && memory::used() > before + (before / 4).min(room.unwrap_or(u64::MAX)).max(budget / 2)
+        config.compress_idle_ms > 0 && memory::counted() > before + (before / 4).min(room.unwrap_or(u64::MAX)).max(budget / 2)
     }
 
     /// Reads one file up to its end.

@@ -9,6 +9,7 @@ use super::source::Source;
 use super::{LoadError, Session};
 use crate::exchange::coordinator::Load;
 use crossbeam_channel::{Receiver, bounded};
+use kvheap::Account;
 use kvshard::ShardId;
 use kvshard::codec::rdb::CodecError;
 use kvshard::codec::rdb::file::{Cause, FileError, FileReader, Record};
@@ -112,6 +113,7 @@ impl HugeValues {
 }
 
 fn read_chunk(session: &mut Session<'_>, source: &mut Source, chunk: &mut Vec<u8>) -> Result<(), LoadError> {
+    let _account = Account::Saves.enter();
     session.read(source.used_to())?;
     session.await_bytes(source)?;
     chunk.extend_from_slice(source.next()?);

@@ -304,7 +304,7 @@ impl<'c> Session<'c> {
             sent: 0,
             window_bytes: match node.current_config().maxmemory {
                 0 => WINDOW_BYTES_MAX,
-                limit => WINDOW_BYTES_MAX.min(buffer_budget(limit) / 4),
+                _ => WINDOW_BYTES_MAX.min(buffer_budget() / 4),
             },
             compressed_at_bytes: 0,
             before: 0,

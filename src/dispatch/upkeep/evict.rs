@@ -375,9 +375,10 @@ fn note_excess(core: &Core, is_above: bool) {
 }
 
 /// The data set must not change while clients are paused. The role is read afresh: the node may have become a replica during
-/// this turn, while the shard was away, and evictions after that would be in no replication stream.
+/// this turn, while the shard was away, and evictions after that would be in no replication stream. While a save holds memory
+/// of the data, writers wait for that instead.
 fn may_evict(core: &Core) -> bool {
-    !core.conditions.is_still() && !core.ignores_maxmemory()
+    !core.conditions.is_still() && !core.ignores_maxmemory() && !core.node.persistence.holds.any()
 }
 
 /// The result of an eviction for which no core had a candidate.

@@ -152,7 +152,7 @@ pub fn cut(core: &mut Core, shards: &mut [Box<Shard>], saving: Saving) -> Option
         for (sum, db) in databases.iter_mut().zip(shard.dbs()) {
             *sum = (sum.0 + db.len() as u64, sum.1 + db.volatile() as u64);
         }
-        shard.begin_cut(form, sender.outlet(id));
+        shard.begin_cut(form, sender.outlet(id, persistence.holds.clone()));
     }
     persistence.waiting_bytes_max.store(most, Ordering::Relaxed);
     persistence.cutting_shards.store(cores, Ordering::Release);

@@ -26,6 +26,7 @@ use super::{CodecError, Reader, STREAM_DELETED, STREAM_READ_UNKNOWN, STREAM_SAME
 use crate::value::Stream;
 use crate::value::item::Item;
 use crate::value::stream::{BlockLimits, Group, Log, Pending, Producers, StreamId, Window};
+use kvheap::Account;
 use std::ops::RangeInclusive;
 
 const DAMAGED: CodecError = CodecError::Damaged("a damaged stream");
@@ -62,6 +63,7 @@ impl StreamNodes {
     }
 
     pub fn decode(&self, limits: &BlockLimits) -> Result<Log, CodecError> {
+        let _account = Account::Data.enter();
         read_nodes(self.count, &mut Reader::new(&self.bytes[self.start..]), limits)
     }
 }

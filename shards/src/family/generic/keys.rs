@@ -308,6 +308,9 @@ fn copy(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
         return Err(SAME_OBJECT);
     }
     let expiry = x.expiry(&from).flatten();
+    if x.limits_expansion() {
+        x.allowance().admit_expansion(0, x.database().memory_of_key(&from).unwrap_or(0))?;
+    }
     let Some(mut entry) = x.get(&from).map(|value| value.to_entry(to.bytes, expiry)) else {
         r.integer(0);
         return Ok(());
