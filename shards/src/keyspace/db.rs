@@ -567,7 +567,7 @@ impl Db {
     /// Continues the cut with about `want` entries, until there are about `bytes` bytes of records. Appends the records to `out`
     /// and adds the rest to `done`. Without a cut it does nothing.
     pub fn continue_cut(&mut self, mut want: usize, bytes: usize, out: &mut Vec<u8>, done: &mut CutStep) {
-        let CutState { mark, cut: Some(cut) } = &mut self.cut else { return };
+        let CutState { mark, cut: Some(cut), .. } = &mut self.cut else { return };
         while let Some(cursor) = cut.cursor
             && cut.unfinished().is_none()
             && want > 0

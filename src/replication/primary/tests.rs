@@ -263,6 +263,19 @@ fn one_that_wants_only_the_snapshot_gets_no_more() {
 }
 
 #[test]
+fn at_the_budget_a_replica_is_cut_off_but_not_for_one_long_command() {
+    const BUDGET: u64 = 1 << 20;
+    let mut script = online(Config { repl_backlog_size: 8 * BUDGET, ..at_once() });
+    let mut closes = |bytes: u64| {
+        script.append(&vec![b'x'; bytes as usize]);
+        let room = BUDGET as i64 - script.primary.backlog().unwrap().len() as i64;
+        script.step(Input::Memory { room, bytes_min: 0 }).done().contains(&"close 1 OverLimit".to_owned())
+    };
+    assert_eq!([5 * BUDGET, BUDGET / 2, BUDGET].map(&mut closes), [false, false, true]);
+    assert!(script.primary.backlog().unwrap().len() < BUDGET);
+}
+
+#[test]
 fn a_replica_that_takes_nothing_is_cut_off_and_memory_stays_bounded() {
     let mut script = online(Config { hard_bytes: 4 << 20, soft_bytes: 2 << 20, soft_s: 5, ..at_once() });
     let mut kept = 0;
