@@ -1,6 +1,6 @@
 //! Writing values, each in the form that redis-server would choose for it.
 
-use super::super::listpack::{Writer, has_disputed, is_disputed};
+use super::super::listpack::{Backlen, Writer, has_disputed, is_disputed};
 use super::super::lzf;
 use super::super::sink::{Drain, PART_BYTES, Sink};
 use super::string_field::StringField;
@@ -445,7 +445,10 @@ impl<'a> Encoder<'a> {
 
 /// A block of a stream's entries, with ids relative to `first`.
 fn listpack_of(block: &Block, first: StreamId, dialect: Dialect) -> Vec<u8> {
-    let mut out = Writer::new(dialect.backlen());
+    let mut out = Writer::new(match dialect {
+        Dialect::Redis | Dialect::Valkey90 => Backlen::Padded,
+        Dialect::Redis88 | Dialect::Valkey => Backlen::Shortest,
+    });
     let names = block.entries().next().map(|entry| entry.fields()).into_iter().flatten().map(|(name, _)| name);
     let count = names.clone().count();
     [block.len(), 0, count].into_iter().for_each(|number| out.push_int(number as i64));

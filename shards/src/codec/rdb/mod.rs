@@ -35,8 +35,6 @@ pub use sliced::Sliced;
 pub use stream::StreamNodes;
 pub use write::{Compression, ValueWriter, write_length, write_string};
 
-use super::listpack::Backlen;
-
 /// The version of the format that is written.
 pub const RDB_VERSION: u16 = 10;
 /// The version that is written where there is a hash with fields that expire: that of Redis 7.4.
@@ -74,13 +72,6 @@ impl Dialect {
     /// The dialect for data that needs version `needed` of Redis's format, which may leave only one kind of reader.
     pub fn for_data(self, needed: u16) -> Dialect {
         if self == Dialect::Redis && needed >= RELEASED_VERSION { Dialect::Redis88 } else { self }
-    }
-
-    fn backlen(self) -> Backlen {
-        match self {
-            Dialect::Redis | Dialect::Valkey90 => Backlen::Padded,
-            Dialect::Redis88 | Dialect::Valkey => Backlen::Shortest,
-        }
     }
 
     /// The version to write for data that needs version `needed` of Redis's format.
