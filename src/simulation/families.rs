@@ -9,7 +9,7 @@ use kvshard::types::TYPES;
 const STRINGS: &str = "DECR s; DECRBY s n; INCRBYFLOAT s 0.5; GETRANGE s 0 n; SUBSTR s n -1; SETRANGE s n v; SETEX k n v; DELIFEQ s v; DIGEST s;
     LCS s s LEN; SET k v NX GET; MSETEX 2 s v s v PX ms; MSETEX 2 s v k v KEEPTTL; GETBIT s n; BITPOS s 1; BITFIELD s INCRBY u4 n v;
     BITFIELD_RO s GET u4 n; BITOP NOT s s; BITOP DIFF s s s; BITOP ONE k s s; PFCOUNT p; INCREX s BYINT n UBOUND v SATURATE; INCREX s PX ms ENX;
-    CL.THROTTLE s n 10 1; CL.THROTTLE k v v 1 n";
+    CL.THROTTLE s n 10 1; CL.THROTTLE k v v 1 n; SETBIT k 9000000 1";
 
 const KEYS: &str = "UNLINK k k; TOUCH k k; TTL k; EXPIRETIME k; EXPIREAT k n; KEYS *; RESTORE k 0 dump; RESTORE-ASKING k 0 dump REPLACE;
     FT.DEL INDEX k;

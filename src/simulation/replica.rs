@@ -179,6 +179,9 @@ impl Replica {
         if persistence.aof().begins_anew && persistence.is_founded.load(std::sync::atomic::Ordering::Relaxed) {
             return Err("a replica relies on a log that it is about to begin anew".to_owned());
         }
+        if self.life().node.replication.facts().upstream.as_ref().is_some_and(|upstream| upstream.skipped_writes > 0) {
+            return Err("a replica has skipped a write".to_owned());
+        }
         match self.life().end() {
             None => {}
             Some(Err(why)) if self.world.borrow().disk.fault.is_none() => return Err(format!("a replica has given up: {why}")),

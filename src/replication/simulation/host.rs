@@ -50,6 +50,8 @@ pub struct Host {
     /// The last REPLICAOF, until it is accepted; the inner `None`: NO ONE.
     replica_of: Option<Option<usize>>,
     pub slow_until: i64,
+    /// The commands of the next part of the stream fail.
+    pub skips_next: bool,
     /// The saved data set and its stream position, which a restart loads.
     disk: Option<(Data, Option<Position>)>,
 }
@@ -124,6 +126,7 @@ impl Host {
             loads: VecDeque::new(),
             replica_of: None,
             slow_until: 0,
+            skips_next: false,
             disk: None,
         }
     }
@@ -163,7 +166,12 @@ impl Host {
     pub fn apply(&mut self, now: i64, count: usize, out: &mut Vec<Output>) {
         let mut applied = (0, Offset(0));
         for StreamPart { bytes, end } in self.parts.drain(..count.min(self.parts.len())) {
-            self.client.run(&bytes, &mut self.data);
+            if std::mem::take(&mut self.skips_next) {
+                self.client.run(&bytes, &mut Data::new());
+                self.machine.skipped(now, 1, out);
+            } else {
+                self.client.run(&bytes, &mut self.data);
+            }
             applied = (applied.0 + 1, end.offset);
         }
         if let (parts @ 1.., end) = applied {
@@ -200,7 +208,7 @@ impl Host {
     /// Saves the data and its stream position for a restart.
     pub fn save(&mut self) {
         if self.loads.is_empty() {
-            self.disk = Some((self.data.clone(), self.machine.position()));
+            self.disk = Some((self.data.clone(), self.position()));
         }
     }
 
@@ -326,9 +334,14 @@ impl Host {
         self.machine.loaded(now, loaded, out);
     }
 
+    /// The position as a start reads it from a file.
+    fn position(&self) -> Option<Position> {
+        self.machine.position().filter(|position| position.id != ReplId::NONE)
+    }
+
     /// The history id and offset that the host's data corresponds to, if known.
     pub fn place(&self) -> Option<(ReplId, Offset)> {
-        let position = if self.loads.is_empty() { self.machine.position() } else { None };
+        let position = if self.loads.is_empty() { self.position() } else { None };
         position.map(|position| (position.id, position.offset))
     }
 }

@@ -377,6 +377,7 @@ impl World {
                     }
                 }
             }
+            994..996 => self.hosts[at].skips_next = true,
             992..994 if at != other => self.act(at, |host, now, _, out| host.follow(now, Some(other), out)),
             _ => {}
         }
@@ -404,6 +405,13 @@ impl World {
         self.is_healed = true;
         self.silent.clear();
         self.hosts.iter_mut().for_each(|host| host.slow_until = 0);
+        for at in 0..self.hosts.len() {
+            self.hosts[at].skips_next = false;
+            if self.hosts[at].endpoint().link().skipped_writes() > 0 {
+                self.hosts[at].save();
+                self.restart(at);
+            }
+        }
         let first = self.random.below(self.hosts.len());
         self.act(first, |host, now, _, out| host.follow(now, None, out));
         let mut attached = vec![first];
