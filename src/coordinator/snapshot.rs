@@ -670,8 +670,8 @@ mod tests {
         assert_eq!(keys_pause(1000, -10), Duration::from_micros(100));
         assert_eq!(keys_pause(u64::MAX, i32::MIN), Duration::from_micros(u64::MAX >> 31));
         let begun = Moment::now();
-        assert!(matches!(dawdle(Duration::from_secs(60), || Err(SaveError::GivenUp)), Err(SaveError::GivenUp)));
-        dawdle(Duration::from_millis(30), || Ok(())).unwrap();
+        assert!(matches!(dawdle(Duration::from_secs(60), &Flow::new(0), || Err(SaveError::GivenUp)), Err(SaveError::GivenUp)));
+        dawdle(Duration::from_millis(30), &Flow::new(0), || Ok(())).unwrap();
         assert!((30..10_000).contains(&begun.elapsed().as_millis()));
     }
 }

@@ -6,7 +6,7 @@ use crate::codec::rdb::file::{Records, encode_record};
 use crate::codec::rdb::{Compression, ValueLimits};
 use crate::command::key_uses;
 use crate::keyspace::feed::FeedEvent;
-use crate::keyspace::load::LoadRules;
+use crate::keyspace::load::{LoadRules, RecordDecoder};
 use crate::keyspace::slot::SlotId;
 use crate::random::Random;
 use crate::undo::Undo;
@@ -87,10 +87,10 @@ fn load(s: &mut Session, random: &mut Random) {
         batch.extend([0; 9]);
         encode_record(key, value, expiry, None, Compression::None, &mut batch);
     });
-    let limits = ValueLimits::new(&s.shard.settings, s.shard.hasher.state());
+    let decoder = RecordDecoder { limits: ValueLimits::new(&s.shard.settings, s.shard.hasher.state()), train: None };
     for record in Records::new(&batch) {
         let rules = LoadRules { keeps_expired: random.below(2) == 0, replaces: random.below(2) == 0 };
-        let _may_be_a_duplicate = s.shard.load(random.below(3) as usize, &record.unwrap(), Vec::new(), &limits, rules, s.now);
+        let _may_be_a_duplicate = s.shard.load(random.below(3) as usize, &record.unwrap(), &decoder, rules, s.now);
     }
 }
 

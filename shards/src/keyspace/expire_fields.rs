@@ -48,6 +48,10 @@ impl Shard {
 
     /// Removes these fields of a hash, which have expired. Returns how many were there.
     pub fn remove_expired_fields(&mut self, db: usize, key: &Key<'_>, fields: Args<'_>) -> usize {
+        // A cut writes the hash before it lets anybody change it.
+        if fields.is_empty() {
+            return 0;
+        }
         let Some(ValueMut::Hash(hash)) = self.dbs[db].value_mut(key) else { return 0 };
         let mut removed = Vec::new();
         for field in fields.iter().filter(|field| hash.remove(field)) {
