@@ -51,7 +51,6 @@ use crossbeam_channel::{Receiver, Sender};
 use embedded::Embedded;
 use kvshard::ShardId;
 use kvshard::keyspace::KeyHasher;
-use kvshard::keyspace::slot::Partition;
 use std::fmt::Display;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -345,7 +344,7 @@ pub fn new_node(
 ) -> Node {
     let now = clock::wall_ms() / 1000;
     let users = Users::new(registry.for_rules(), &config.requirepass, Unknown::Refused);
-    let partition = if config.core_ports { Partition::runs(cores as u16) } else { Partition::single(cores as u16) };
+    let partition = config.partition(cores as u16);
     Node {
         mode,
         cores,
@@ -498,11 +497,7 @@ fn run_cores(
         mailboxes.push(Mailbox::new(wake));
     }
     let (mailboxes, idle): (Arc<[Mailbox]>, _) = (mailboxes.into(), IdleHosts::new(node.cores));
-    if !node.is_embedded() {
-        kvheap::budget::note_startup();
-        let config = node.current_config();
-        memory::set_limits(config.maxmemory, config.headroom_bytes());
-    }
+    open_accounts(node);
     if let Some(sentinel) = &peers.sentinel {
         // A client may ask before the Sentinel's thread has published anything.
         *node.sentinel_info.lock().unwrap_or_else(PoisonError::into_inner) = sentinel.info(clock::wall_ms());
@@ -537,6 +532,15 @@ fn run_cores(
     node.replication.tell(ToPeers::Exit);
     node.worker.end();
     result.and(peers.join()).and(coordinator.join())
+}
+
+/// Records the memory of the empty node, and sets the budgets for the first load. An embedded Sentinel shares those of its node.
+fn open_accounts(node: &Node) {
+    if !node.is_embedded() {
+        let config = node.current_config();
+        kvheap::budget::note_startup();
+        memory::set_limits(config.maxmemory, config.headroom_bytes());
+    }
 }
 
 /// Starts the worker's thread. Nobody waits for its end: its results are of no use by then.

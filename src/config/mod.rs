@@ -30,6 +30,7 @@ pub mod values;
 
 use kvshard::Change;
 use kvshard::codec::rdb::Dialect;
+use kvshard::keyspace::slot::Partition;
 use values::MemoryOrPercent;
 use values::RdbDialect;
 
@@ -158,6 +159,11 @@ impl Config {
     /// The options of an interpreter that may use so many bytes.
     pub fn script_options(&self, memory_max: usize) -> kvscript::Options {
         kvscript::Options { memory_max, version: self.redis_version, has_deprecated_api: self.lua_enable_deprecated_api }
+    }
+
+    /// Which of so many cores has which slots.
+    pub fn partition(&self, cores: u16) -> Partition {
+        if self.core_ports { Partition::runs(cores) } else { Partition::single(cores) }
     }
 
     /// How many databases the node has.

@@ -54,7 +54,7 @@ impl Core {
             self.feed.effects(&shard.effects);
         }
         shard.effects.keep_for_files();
-        self.log.append(self.now / 1000, &mut shard.effects);
+        self.log.append(self.now, &mut shard.effects);
         if let Some(open) = open {
             shard.effects = open;
         }

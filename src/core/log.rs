@@ -30,6 +30,7 @@
 
 use crate::config::values::AppendFsync;
 use crate::exchange::durability::{Mark, Segment, Until};
+use crate::persistence::segment::TimeMarks;
 use crate::persistence::segment::{Line, SETTLED, SegmentEncoder};
 use crate::persistence::spanning::{Operation, SegmentSeq};
 use kvheap::Account;
@@ -58,6 +59,10 @@ pub struct Log {
     appended_bytes: u64,
     /// Encoder for the current segment; its timestamps follow the configuration.
     encoder: SegmentEncoder,
+    /// `None`: the segment gets none.
+    time_marks: Option<TimeMarks>,
+    /// Nothing but annotations has been appended since the switch to the segment.
+    is_at_head: bool,
     /// Chunks to be written, the oldest first; the last one still grows, if it is of the present segment.
     queue: VecDeque<Chunk>,
     /// What the next chunk depends on: at most one position of each other core's log.
@@ -177,6 +182,8 @@ impl Log {
         let before = self.segment().map(|segment| (segment, self.appended_bytes));
         self.appended_bytes = segment.as_ref().map_or(0, |segment| segment.len());
         self.encoder = SegmentEncoder::new(timestamps);
+        self.is_at_head = true;
+        self.set_time_marks(self.time_marks.is_some());
         self.segment = segment.map(Arc::new);
         self.settles_at = None;
         if let Some((before, bytes)) = before.filter(|_| self.is_on() && !self.is_synced()) {
@@ -192,6 +199,16 @@ impl Log {
 
     pub fn set_timestamps(&mut self, enabled: bool) {
         self.encoder.set_timestamps(enabled);
+    }
+
+    pub fn set_time_marks(&mut self, enabled: bool) {
+        self.time_marks = enabled.then(TimeMarks::default);
+    }
+
+    fn mark_time(&mut self, now_ms: i64) {
+        if let Some(line) = self.time_marks.as_mut().and_then(|marks| marks.next(now_ms, self.appended_bytes)) {
+            self.encode(|_, out| out.tail().extend_from_slice(line.as_bytes()));
+        }
     }
 
     pub fn segment(&self) -> Option<SegmentSeq> {
@@ -212,19 +229,25 @@ impl Log {
         self.syncing.is_some()
     }
 
-    /// Appends what a shard has done. `now` is in seconds since 1970.
-    pub fn append(&mut self, now: i64, effects: &mut Effects) {
+    /// Appends what a shard has done. `now_ms` is the time since 1970.
+    pub fn append(&mut self, now_ms: i64, effects: &mut Effects) {
         if effects.is_empty() {
             return;
         }
-        self.encode(|encoder, out| encoder.effects(now, effects, out));
+        self.is_at_head = false;
+        self.mark_time(now_ms);
+        self.encode(|encoder, out| encoder.effects(now_ms / 1000, effects, out));
         effects.clear();
     }
 
     /// Appends this segment's part in an operation over several shards.
-    pub fn append_operation(&mut self, now: i64, operation: &Operation<'_>) {
+    pub fn append_operation(&mut self, now_ms: i64, operation: &Operation<'_>) {
         let Some(own) = self.segment() else { return };
-        self.encode(|encoder, out| encoder.operation(now, operation, own, out));
+        // A transaction that has begun the segments concerns all cores' keys, and must be replayed before anything else in them.
+        if operation.effects_of(own).is_some() && !std::mem::take(&mut self.is_at_head) {
+            self.mark_time(now_ms);
+        }
+        self.encode(|encoder, out| encoder.operation(now_ms / 1000, operation, own, out));
     }
 
     fn encode(&mut self, write: impl FnOnce(&mut SegmentEncoder, &mut Rope)) {

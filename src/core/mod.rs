@@ -664,6 +664,7 @@ impl Core {
         self.counters.tracking = config.latency_tracking;
         self.counters.counts_ended_waits = config.has(Change::BlockedRunsAgain);
         self.log.set_timestamps(config.aof_timestamp_enabled);
+        self.log.set_time_marks(config.maxmemory > 0 && self.node.cores > 1);
         self.prepare_policy(config.appendfsync);
         if !self.node.is_embedded() {
             memory::set_limits(config.maxmemory, config.headroom_bytes());

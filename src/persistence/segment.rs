@@ -55,12 +55,49 @@ impl Line {
         File::open(path).and_then(|mut file| file.read_exact(&mut start)).is_ok() && start == HEAD
     }
 
+    /// `None`: the file is no segment, or cannot be read.
+    pub fn of_file(path: &Path) -> Option<Line> {
+        let mut start = Vec::new();
+        File::open(path).ok()?.take(64).read_to_end(&mut start).ok()?;
+        Line::parse(start.split(u8::is_ascii_whitespace).next()?)
+    }
+
     /// Reads the first line of a segment, without its line end. `None`: the annotation is of another kind.
     pub fn parse(annotation: &[u8]) -> Option<Line> {
         let text = std::str::from_utf8(annotation.strip_prefix(HEAD)?).ok()?;
         let (core, cores) = text.split_once('/')?;
         let line = Line { core: core.parse::<usize>().ok()?.checked_sub(1)?, cores: cores.parse().ok()? };
         (line.core < line.cores).then_some(line)
+    }
+}
+
+/// The lines `#KVAT:<milliseconds since 1970>` of a segment. They let a load keep the cores' segments in step, and so within the memory
+/// that the node had. The loaded data does not depend on them.
+#[derive(Default)]
+pub struct TimeMarks {
+    /// The time and the segment's length from which the next mark is due.
+    due_ms: i64,
+    due_bytes: u64,
+}
+
+impl TimeMarks {
+    const PREFIX: &str = "#KVAT:";
+    /// The most time and bytes between two marks. Short in tests, so that the simulated node has many.
+    const APART_MS: i64 = if cfg!(test) { 2 } else { 250 };
+    const APART_BYTES: u64 = 256 << 10;
+
+    /// The line to put before the next commands of a segment of `bytes`, if one is due.
+    #[inline]
+    pub fn next(&mut self, now_ms: i64, bytes: u64) -> Option<String> {
+        (now_ms >= self.due_ms || bytes >= self.due_bytes).then(|| {
+            *self = TimeMarks { due_ms: now_ms + Self::APART_MS, due_bytes: bytes + Self::APART_BYTES };
+            format!("{}{now_ms}\r\n", Self::PREFIX)
+        })
+    }
+
+    /// `None`: the annotation is of another kind.
+    pub fn parse(annotation: &[u8]) -> Option<i64> {
+        kvshard::number::parse_i64(annotation.strip_prefix(Self::PREFIX.as_bytes())?)
     }
 }
 

@@ -2,6 +2,8 @@
 
 use crate::harness::following::{TWO, caught_up};
 use crate::harness::{Client, Program, Random, Server, Value, ok, wait_for_bgsave, wait_until};
+use crate::harness::{encode, names, words};
+use std::io::Write;
 
 const MB: usize = 1 << 20;
 /// The data of a test, and what a process may grow by beside that. A second copy of the data exceeds it.
@@ -166,4 +168,30 @@ fn a_load_compresses_as_it_goes() {
         }
     }
     assert_eq!(server.digest(), digest);
+}
+
+/// The first core grows into the room that the second has given up. Its segment comes first in the manifest.
+#[test]
+fn data_that_has_shifted_between_cores_is_replayed_in_its_room() {
+    let options = ["--appendonly", "yes", "--auto-aof-rewrite-percentage", "0"];
+    let mut server = Server::following(TWO, &[OPTIONS, options].concat());
+    let mut client = server.client();
+    fill(&mut client, "SET {a}# @", DATA_BYTES);
+    let before = peak_bytes(&server);
+    fill(&mut client, "DEL {a}#", DATA_BYTES);
+    ok(&mut client, "SET a 1");
+    ok(&mut client, "SELECT 3");
+    fill(&mut client, "SET {b}# @", DATA_BYTES);
+    ok(&mut client, "SET b 1");
+    server.kill();
+    // As redis-server would: for a key of the first core, in the last file.
+    let folder = server.dir.path().join("appendonlydir");
+    let last = names(&folder).into_iter().filter(|name| name.contains(".incr.")).max().unwrap();
+    let appended = ["INCR a", "MULTI", "INCR a", "SELECT 3", "INCR b", "EXEC"].map(|line| encode(&words(line))).concat();
+    std::fs::File::options().append(true).open(folder.join(last)).unwrap().write_all(&appended).unwrap();
+    server.start_again();
+    wait_until("it is loaded", || server.info("loading") == "0");
+    check_peak(&server, before, "the start");
+    let replies = server.client().pipeline(&["GET a", "DBSIZE", "SELECT 3", "GET b"].map(words));
+    assert_eq!(replies, [Value::bulk("3"), Value::Integer(1), Value::ok(), Value::bulk("2")]);
 }

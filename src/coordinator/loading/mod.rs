@@ -16,6 +16,7 @@ mod huge;
 mod leftovers;
 mod rdb;
 mod repair;
+mod replay;
 mod source;
 
 use super::Coordinator;
@@ -242,7 +243,7 @@ struct Session<'c> {
     window_bytes: usize,
     /// The memory in use after the cores have last compressed what commands wrote.
     compressed_at_bytes: u64,
-    /// Total bytes of the files before the current one.
+    /// Bytes that were read of the files other than the current one.
     before: u64,
     told: Moment,
     delay: Delay,

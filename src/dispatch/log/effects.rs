@@ -220,5 +220,5 @@ pub fn log_record(core: &mut Core, LogRecord { logged, anchor }: &LogRecord) {
     let parts = parts.map(|(segment, seen_bytes, effects)| SegmentPart { segment: *segment, seen_bytes: *seen_bytes, effects });
     let anchor = anchor.map(|(segment, seen_bytes)| SegmentPart { segment, seen_bytes, effects: &nothing });
     let parts: Vec<SegmentPart<'_>> = parts.chain(anchor).collect();
-    core.log.append_operation(core.now / 1000, &spanning::Operation { id: logged.id, parts: &parts });
+    core.log.append_operation(core.now, &spanning::Operation { id: logged.id, parts: &parts });
 }
