@@ -1,7 +1,8 @@
 //! Damaged values of every extension type: RESTORE refuses them, or all commands work on them and their DUMP is restored.
 //!
-//! The first byte chooses the type, and the second how far its example grows. Each further three bytes are a place in the
-//! example's DUMP and the byte to put there. `cargo +nightly fuzz run types`
+//! The first byte chooses the type, and the second how far its example grows. Edits of the example's DUMP follow: two bytes of
+//! place, four bits each for the number of bytes to remove and to insert, and the latter.
+//! `cargo +nightly fuzz run types`
 #![no_main]
 
 use kvshard::codec::SKIPS_CHECKSUMS;
@@ -55,9 +56,12 @@ fuzz_target!(|data: &[u8]| {
     let building = examples.build.iter().chain(std::iter::repeat_n(&examples.grow, usize::from(growth % 16)));
     building.zip(1..).for_each(|(line, number)| run_example(shard, line, number));
     let mut payload = dump(shard).expect("the example builds a value");
-    for edit in edits.chunks_exact(3) {
-        let place = usize::from(u16::from_le_bytes([edit[0], edit[1]])) % payload.len();
-        payload[place] = edit[2];
+    let mut edits = edits;
+    while let [low, high, counts, rest @ ..] = edits {
+        let place = usize::from(u16::from_le_bytes([*low, *high])) % (payload.len() + 1);
+        let (inserted, rest) = rest.split_at(rest.len().min(usize::from(counts % 16)));
+        payload.splice(place..payload.len().min(place + usize::from(counts / 16)), inserted.iter().copied());
+        edits = rest;
     }
     if run(shard, &[b"RESTORE", b"key", b"0", &payload, b"REPLACE"]).starts_with(b"-") {
         return;

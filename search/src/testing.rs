@@ -34,7 +34,7 @@ pub struct Node {
 pub enum Resp {
     Null,
     Integer(i64),
-    /// A string or a double.
+    /// A string, a double or a big number.
     Text(Vec<u8>),
     Error(String),
     /// An array or a set.
@@ -269,7 +269,7 @@ impl Resp {
             b'_' => Resp::Null,
             b'$' | b'*' if number() < 0 => Resp::Null,
             b':' => Resp::Integer(number()),
-            b'+' | b',' | b'#' => Resp::Text(line.to_vec()),
+            b'+' | b',' | b'#' | b'(' => Resp::Text(line.to_vec()),
             b'-' => Resp::Error(String::from_utf8_lossy(line).into_owned()),
             b'$' | b'=' => {
                 let (text, after) = rest.split_at(number() as usize);
