@@ -52,6 +52,7 @@ static ALLOCATOR: CountingAllocator = CountingAllocator;
 ///
 /// [`CountingAllocator`] must be the global allocator: `maxmemory` and INFO read its counts.
 pub fn run() -> ExitCode {
+    observe::panics::install_hook();
     let arguments: Vec<OsString> = std::env::args_os().collect();
     let read_input = || {
         let mut text = Vec::new();

@@ -106,7 +106,6 @@ fn prepare(launch: &mut Launch) -> Result<Prepared, String> {
     log::set_least(log_level(config));
     log::hide_user_data(config.hide_user_data_from_log);
     log::open(config.logfile.path()).map_err(|error| format!("Can't open the log file: {}", os_reason(&error)))?;
-    log::report_panics();
     crash::set_enabled(config.crash_log_enabled);
     crash::report_signals(config.logfile.path()).map_err(|error| format!("Can't handle signals: {}", os_reason(&error)))?;
     log::set_role(log_role(launch.mode, config));

@@ -1,5 +1,6 @@
 //! Why a text or a path is refused. Where Redis refuses it too, the message is Redis's.
 
+use kvguard::Panicked;
 use std::fmt;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -25,6 +26,14 @@ pub enum Error {
     /// A path has spent its [`Budget`](crate::Budget).
     TooMuchWork,
     TooManyMatches,
+    /// A bug, which a guard has contained.
+    Panicked,
+}
+
+impl From<Panicked> for Error {
+    fn from(_: Panicked) -> Error {
+        Error::Panicked
+    }
 }
 
 impl fmt::Display for Error {
@@ -43,6 +52,7 @@ impl fmt::Display for Error {
             Error::PathLimit { most, what } => write!(f, "the path has more than {most} {what}"),
             Error::TooManyMatches => f.write_str("the path has more matches than 'maxmemory' allows"),
             Error::TooMuchWork => f.write_str("the path visits the document's values too many times"),
+            Error::Panicked => f.write_str(Panicked::TEXT),
         }
     }
 }

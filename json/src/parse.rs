@@ -7,6 +7,7 @@ use crate::limits::Limits;
 use crate::number::{Number, Precision};
 use crate::packed::{self, Kind};
 use jiter::{Jiter, JiterError, JiterErrorType, JsonErrorType, LinePosition, NumberAny, NumberInt, Peek};
+use kvguard::{Work, contain};
 
 impl Document {
     /// Reads a text within the limits for clients.
@@ -18,7 +19,7 @@ impl Document {
     pub fn parse_with(text: &[u8], limits: &Limits, precision: Option<Precision>) -> Result<Document, Error> {
         let mut builder = Builder::new(text.len(), limits, precision);
         let mut reader = Reader { text, parser: Jiter::new(text), builder: &mut builder };
-        match reader.whole(None) {
+        match contain(Work::Decoder, || reader.whole(None))? {
             Ok(()) => Ok(builder.finish()),
             Err(_) if str::from_utf8(text).is_err() => Err(Error::NotUtf8),
             Err(failure) => {

@@ -5,6 +5,7 @@ use crate::catalog::Catalog;
 use crate::index::{Figures, Index};
 use crate::schema::{Definition, IndexId};
 use kvheap::Account;
+use kvguard::unguarded;
 use kvshard::keyspace::feed::{FeedEvent, Follower};
 use kvshard::table::Cursor;
 use kvshard::{Error, Shard};
@@ -20,6 +21,8 @@ const FREEING_COST: usize = 20_000;
 pub struct Indexes {
     /// Set by the node while it is above `maxmemory` and can evict nothing. Backfills wait meanwhile.
     pub is_out_of_memory: bool,
+    /// The indexes are empty, and ignore the feed.
+    is_disabled: bool,
     live: BTreeMap<IndexId, (Index, Backfill)>,
     /// Whether a backfill ran at the last count; a query may have ended it since. Kept because a core asks in every turn.
     is_backfilling: bool,
@@ -40,6 +43,16 @@ struct Backfill {
 }
 
 impl Indexes {
+    pub const DISABLED: Error = Error::Text("ERR Indexes are not built, because search-build-indexes is 'no'");
+
+    /// Empties the indexes, or starts to build them again. The definitions stay.
+    pub fn set_disabled(&mut self, is_disabled: bool) {
+        if self.is_disabled != is_disabled {
+            self.is_disabled = is_disabled;
+            self.clear(Backfill::start);
+        }
+    }
+
     /// Creates, extends and drops indexes to match the catalog.
     pub fn adopt(&mut self, catalog: &Catalog) {
         let _account = Account::Data.enter();
@@ -66,7 +79,7 @@ impl Indexes {
     }
 
     fn count_backfills(&mut self) {
-        self.is_backfilling = self.live.values().any(|(_, backfill)| backfill.is_running());
+        self.is_backfilling = !self.is_disabled && self.live.values().any(|(_, backfill)| backfill.is_running());
     }
 
     /// Whether there is no index, and nothing left to free.
@@ -85,7 +98,7 @@ impl Indexes {
             self.dropped.pop_if(Index::free_some);
             budget.spend(FREEING_COST);
         }
-        if !self.is_out_of_memory {
+        if !self.is_out_of_memory && !self.is_disabled {
             self.live.values_mut().for_each(|(index, backfill)| backfill.run(index, shard, now, budget));
             self.count_backfills();
         }
@@ -115,6 +128,9 @@ impl Indexes {
         budget: &mut Budget,
     ) -> Result<Option<&Index>, Error> {
         let _account = Account::Data.enter();
+        if self.is_disabled {
+            return Err(Indexes::DISABLED);
+        }
         let live = self.live.get_mut(&definition.id).filter(|(index, _)| index.fields.len() >= definition.fields.len());
         let (index, backfill) = live.ok_or_else(|| Error::repeating("", &definition.name, ": no such index"))?;
         if backfill.is_running() && backfill.is_essential {
@@ -123,10 +139,10 @@ impl Indexes {
                     "OOM the index is incomplete, and its backfill waits until used memory is below 'maxmemory'",
                 ));
             }
-            backfill.run(index, shard, now, budget);
+            unguarded(|| backfill.run(index, shard, now, budget));
         }
         while !budget.is_spent() {
-            match index.expire_next(shard, now) {
+            match unguarded(|| index.expire_next(shard, now)) {
                 Some(cost) => budget.spend(cost),
                 None => return Ok(Some(index)),
             }
@@ -137,8 +153,10 @@ impl Indexes {
     /// Continues a backfill for new synonyms, which [`Indexes::ready`] does not wait for. Leaves some budget only if it has ended.
     pub fn complete_synonyms(&mut self, id: IndexId, shard: &Shard, now: i64, budget: &mut Budget) {
         let _account = Account::Data.enter();
-        if let Some((index, backfill)) = self.live.get_mut(&id).filter(|(_, backfill)| !backfill.is_essential) {
-            backfill.run(index, shard, now, budget);
+        if let Some((index, backfill)) =
+            self.live.get_mut(&id).filter(|(_, backfill)| !backfill.is_essential && !self.is_disabled)
+        {
+            unguarded(|| backfill.run(index, shard, now, budget));
         }
     }
 
@@ -155,6 +173,7 @@ impl Follower for Indexes {
     fn follow(&mut self, event: FeedEvent<'_>) {
         let indexes = self.live.values_mut().map(|(index, _)| index);
         match event {
+            _ if self.is_disabled => {}
             FeedEvent::Written { db: 0, key, value, expiry } => {
                 indexes.for_each(|index| _ = index.write(key, value, expiry, BEFORE_ALL_EXPIRIES))
             }

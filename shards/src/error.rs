@@ -1,5 +1,6 @@
 //! Every error a client can get from a command on keys, with Redis's exact code and text, in one place.
 
+use kvguard::Panicked;
 use std::borrow::Cow;
 
 /// A client error. `text()` is the line after `-`, without CR LF.
@@ -28,6 +29,13 @@ pub enum Error {
 /// The word up to its first NUL, as redis-server sees it when treating it as a C string.
 pub fn until_nul(word: &[u8]) -> &[u8] {
     word.split(|&byte| byte == 0).next().unwrap_or_default()
+}
+
+impl From<Panicked> for Error {
+    #[cold]
+    fn from(_: Panicked) -> Error {
+        Error::Owned(format!("ERR {}", Panicked::TEXT))
+    }
 }
 
 impl Error {

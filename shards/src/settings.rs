@@ -57,6 +57,8 @@ pub struct Settings {
     pub lazyfree_lazy_user_del: bool,
     /// Cluster mode is on: SORT refuses patterns in BY and GET that may name keys of other slots.
     pub cluster_enabled: bool,
+    /// For the indexes that follow the shard: if not set, they stay empty.
+    pub search_build_indexes: bool,
     /// Test hook, called with the database index for each key that a shard removes by itself.
     pub removed: fn(Removal, usize, &[u8]),
     /// The same hook for expired hash fields. The hash is deleted with its last field.
@@ -138,6 +140,7 @@ impl Default for Settings {
             lazyfree_lazy_eviction: false,
             lazyfree_lazy_user_del: false,
             cluster_enabled: false,
+            search_build_indexes: true,
             removed: |_, _, _| {},
             fields_removed: |_, _, _| {},
         }

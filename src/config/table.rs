@@ -194,6 +194,7 @@ directives! {
     cf_max_expansions: u64 = 32, "cf-max-expansions", number(1, 65_536).own();
 
     // Search.
+    search_build_indexes: bool = true, "search-build-indexes", value().own();
     search_timeout: u64 = 10_000, "search-timeout", number(0, I64_MAX).own();
     search_default_dialect: u32 = 1, "search-default-dialect", number(1, 4).own();
     search_max_search_results: i64 = 1_000_000, "search-max-search-results", number(-1, 1 << 31).own();

@@ -86,6 +86,7 @@ pub fn adopt(node: &Node, id: ShardId, shard: &mut Shard, catalog: &Arc<Catalog>
         shard.set_follower(Some(Box::new(ShardSearch { published, ..ShardSearch::default() })));
     }
     shard.with_follower(|search: &mut ShardSearch, _| search.adopt(catalog.clone()));
+    follow_settings(shard);
 }
 
 pub fn adopt_on_all(node: &Node, shards: &mut [Box<Shard>], catalog: &Arc<Catalog>) {
@@ -94,9 +95,14 @@ pub fn adopt_on_all(node: &Node, shards: &mut [Box<Shard>], catalog: &Arc<Catalo
 
 /// Runs one slice of work on a shard's indexes. `None`: the shard has none.
 pub fn run_slice<T>(shard: &mut Shard, now: i64, work: impl FnOnce(&mut Slice<'_>) -> T) -> Option<T> {
+    follow_settings(shard);
     shard.with_follower(|search: &mut ShardSearch, shard| {
         work(&mut Slice { indexes: &mut search.indexes, shard, now, budget: SLICE })
     })
+}
+
+fn follow_settings(shard: &mut Shard) {
+    shard.with_follower(|search: &mut ShardSearch, shard| search.indexes.set_disabled(!shard.settings.search_build_indexes));
 }
 
 #[inline]
@@ -133,7 +139,7 @@ pub fn upkeep(core: &mut Core) {
     }
 }
 
-/// Drops idle cursors, and an outdated catalog. Call this several times a second.
+/// Drops idle cursors and an outdated catalog, and follows `search-build-indexes`. Call this several times a second.
 pub fn maintain(core: &mut Core) {
     if core.id == ShardId::FIRST {
         core.node.search.cursors.expire(core.now);
@@ -141,6 +147,9 @@ pub fn maintain(core: &mut Core) {
         while budget::is_limited() && has_overdrawn() && core.node.search.cursors.evict() {}
     }
     core.catalog.newest(&core.node);
+    if let Some(shard) = &mut core.shard {
+        follow_settings(shard);
+    }
 }
 
 fn has_overdrawn() -> bool {

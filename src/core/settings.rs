@@ -46,6 +46,7 @@ pub fn shard_settings(config: &Config) -> Settings {
         lazyfree_lazy_eviction: config.lazyfree_lazy_eviction,
         lazyfree_lazy_user_del: config.lazyfree_lazy_user_del,
         cluster_enabled: config.cluster_enabled,
+        search_build_indexes: config.search_build_indexes,
         #[cfg(test)]
         removed: super::trace::removed,
         #[cfg(not(test))]

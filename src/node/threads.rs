@@ -28,7 +28,6 @@ impl Thread {
     ) -> Result<(Thread, T), String> {
         let (sender, ready) = mpsc::channel();
         let pinned = move || {
-            let _guard = AbortOnPanic;
             if let Some(cpu) = cpu {
                 core_affinity::set_for_current(cpu);
             }
@@ -71,26 +70,10 @@ pub fn check_spare(count: usize) -> Result<(), String> {
 /// Ends the process if the calling thread has failed. An orderly shutdown would need that thread.
 pub fn exit_on_error(result: Result<(), String>) -> Result<(), String> {
     if let Err(cause) = result {
-        tell_failure(&cause);
+        log::thread_failure(&cause);
         std::process::exit(1);
     }
     Ok(())
-}
-
-fn tell_failure(cause: &str) {
-    log::warning(&format!("Fatal: the thread {} has failed: {cause}. Exiting.", thread::current().name().unwrap_or_default()));
-}
-
-/// Gives builds that unwind the behaviour of a release, which aborts.
-struct AbortOnPanic;
-
-impl Drop for AbortOnPanic {
-    fn drop(&mut self) {
-        if thread::panicking() {
-            tell_failure("it has panicked");
-            std::process::abort();
-        }
-    }
 }
 
 #[cfg(test)]
@@ -102,6 +85,7 @@ mod tests {
     #[test]
     fn a_thread_that_dies_ends_the_process() {
         if let Ok(how) = std::env::var("KVCORE_THREAD_DIES") {
+            crate::observe::panics::install_hook();
             let body = move || if how == "panic" { panic!("on purpose") } else { Err(how) };
             let _ = Thread::start_plain("unlucky".to_owned(), None, body).expect("a thread").0.join();
             return;

@@ -1,11 +1,8 @@
 //! The log, in Redis's format: `pid:role day month year time.ms level message`.
 
-use super::crash;
-use std::backtrace::Backtrace;
 use std::ffi::CString;
 use std::fs::File;
 use std::io::{self, Write};
-use std::panic;
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU8, Ordering};
@@ -71,18 +68,9 @@ fn tell_system(level: Level, message: &str) {
     }
 }
 
-/// Writes panics and their backtraces into the log file: nobody sees what a daemon prints.
-pub fn report_panics() {
-    let print = panic::take_hook();
-    panic::set_hook(Box::new(move |report| {
-        crash::is_told();
-        if !is_printed() {
-            let (thread, calls) = (thread::current(), Backtrace::force_capture());
-            let name = thread.name().unwrap_or("unnamed");
-            write(Level::Warning, &format!("kvcore crashed: thread '{name}' {report}\n{calls}"));
-        }
-        print(report);
-    }));
+/// Says why the calling thread is about to end the process.
+pub fn thread_failure(cause: &str) {
+    warning(&format!("Fatal: the thread {} has failed: {cause}. Exiting.", thread::current().name().unwrap_or_default()));
 }
 
 /// Opens the file for each line, as Redis does: tools that rotate logs rename the file without telling the process.
@@ -206,22 +194,4 @@ pub fn calendar_time(seconds: i64) -> String {
 fn empty_tm() -> libc::tm {
     // SAFETY: `tm` is plain numbers and a pointer; all zeros is a valid value.
     unsafe { std::mem::zeroed() }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// From here on this test process logs into a file.
-    #[test]
-    fn a_panic_is_in_the_log() {
-        let dir = tempfile::tempdir().expect("a directory");
-        let path = dir.path().join("log");
-        open(&path).expect("a log");
-        report_panics();
-        let ended = thread::Builder::new().name("unlucky".into()).spawn(|| panic!("on purpose")).expect("a thread").join();
-        let text = std::fs::read_to_string(&path).expect("the log");
-        assert!(ended.is_err() && text.contains("kvcore crashed: thread 'unlucky' panicked at src/observe/log.rs"), "{text}");
-        assert!(text.contains("on purpose"), "{text}");
-    }
 }

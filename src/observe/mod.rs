@@ -11,6 +11,7 @@ pub mod latency;
 pub mod log;
 pub mod memory;
 mod mimalloc;
+pub mod panics;
 pub mod rates;
 pub mod slabs;
 pub mod slowlog;

@@ -83,8 +83,7 @@ thread_local! {
     static HORIZON: Cell<Duration> = const { Cell::new(Duration::ZERO) };
 }
 
-/// Runs an experiment on the calling thread, which gets a working directory of its own. A build that cannot unwind leaves the
-/// node in memory, so a process should run only one.
+/// Runs an experiment on the calling thread, which gets a working directory of its own.
 ///
 /// # Errors
 /// The folder cannot be opened, or the node does not start or does not answer.
@@ -99,11 +98,7 @@ pub fn run(experiment: Experiment, costs: Costs) -> io::Result<Vec<Window>> {
     wait::set_transfer(Some(transfer));
     let mut machine = Machine::start(&experiment);
     let windows = machine.measure(experiment);
-    if cfg!(panic = "abort") {
-        std::mem::forget(machine);
-    } else {
-        drop(machine);
-    }
+    drop(machine);
     wait::set_transfer(None);
     wait::set(None);
     clock::set(None);

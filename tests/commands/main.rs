@@ -19,6 +19,7 @@ mod keyspace;
 mod long_strings;
 mod newer;
 mod observation;
+mod panics;
 mod pipelined;
 mod replies;
 mod scripts;

@@ -98,6 +98,31 @@ fn dropping_documents_is_seen_by_watchers_and_subscribers() {
 }
 
 #[test]
+fn a_node_starts_without_building_its_indexes() {
+    for (cores, appendonly) in [(1, "no"), (3, "yes")] {
+        let (mut server, mut client) = indexed(cores, 50, &["--search-build-indexes", "no", "--appendonly", appendonly]);
+        ok(&mut client, "SAVE");
+        server.kill();
+        server.start_again();
+        let mut client = server.client();
+        for documents in [51, 52] {
+            write_documents(&mut client, 50..documents);
+            for line in ["FT.SEARCH idx *", &in_script("FT.AGGREGATE idx *"), "FT.DROPINDEX idx DD"] {
+                refuses(&mut client, line, "search-build-indexes");
+            }
+            assert!(!client.run("FT.INFO idx").is_error());
+            assert_eq!(client.info("search", "search_total_num_docs_in_indexes"), "0");
+            ok(&mut client, "CONFIG SET search-build-indexes yes");
+            wait_until("the backfill ends", || {
+                client.info("search", "search_total_num_docs_in_indexes") == documents.to_string()
+            });
+            assert_eq!(count(&mut client, "common"), documents as i64);
+            ok(&mut client, "CONFIG SET search-build-indexes no");
+        }
+    }
+}
+
+#[test]
 fn settings_limit_queries() {
     let (_server, mut client) = indexed(2, 30_000, &[]);
     assert_eq!(count(&mut client, "word*"), 200);

@@ -331,13 +331,18 @@ impl Server {
     pub fn check_healthy(&mut self) {
         let ended = self.child.try_wait().expect("the state of a child");
         let log = self.log();
-        assert!(ended.is_none() && !log.contains("panicked at"), "{:?} is not well ({ended:?}):\n{log}", self.program);
+        assert!(ended.is_none() && !has_panicked(&log), "{:?} is not well ({ended:?}):\n{log}", self.program);
     }
+}
+
+/// A contained panic counts too, unless DEBUG INJECT-PANIC has caused it.
+fn has_panicked(log: &str) -> bool {
+    log.lines().any(|line| line.contains("panicked at") && !line.ends_with("an injected panic"))
 }
 
 impl Drop for Server {
     fn drop(&mut self) {
-        let panicked = self.log().contains("panicked at");
+        let panicked = has_panicked(&self.log());
         let _ = self.child.kill();
         let _ = self.child.wait();
         if std::thread::panicking() {

@@ -49,6 +49,7 @@ const SHOWN: &[(&[&str], &str, &str)] = &[
     (&["bf-error-rate", "bf-initial-size", "bf-expansion-factor"], "tests/commands/sketches.rs", "directives_shape_new_filters"),
     (&["cf-initial-size", "cf-bucket-size", "cf-max-iterations"], "tests/commands/sketches.rs", "directives_shape_new_filters"),
     (&["cf-expansion-factor", "cf-max-expansions"], "tests/commands/sketches.rs", "directives_shape_new_filters"),
+    (&["search-build-indexes"], "tests/commands/search.rs", "a_node_starts_without_building_its_indexes"),
     (&["search-timeout", "search-default-dialect", "search-min-prefix"], "tests/commands/search.rs", "settings_limit_queries"),
     (&["search-max-search-results", "search-max-aggregate-results"], "tests/commands/search.rs", "settings_limit_queries"),
     (&["search-max-prefix-expansions"], "tests/commands/search.rs", "settings_limit_queries"),

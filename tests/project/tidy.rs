@@ -38,8 +38,10 @@ const UPWARD: &[&str] = &[
     "peers -> system",
 ];
 
-const PRODUCT: &[&str] = &["src", "heap/src", "json/src", "vectors/src", "shards/src", "search/src", "lua/src", "ops/src"];
-const ALL_CODE: &[&str] = &["src", "heap/src", "json", "vectors", "shards/src", "search", "lua", "ops", "tests", "benches"];
+const PRODUCT: &[&str] =
+    &["src", "guard/src", "heap/src", "json/src", "vectors/src", "shards/src", "search/src", "lua/src", "ops/src"];
+const ALL_CODE: &[&str] =
+    &["src", "guard/src", "heap/src", "json", "vectors", "shards/src", "search", "lua", "ops", "tests", "benches"];
 
 /// Longest file, without its tests.
 const LINES_MAX: usize = 800;

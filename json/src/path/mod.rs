@@ -9,6 +9,7 @@ use crate::edit::Location;
 use crate::error::Error;
 use crate::limits::{Budget, Limits};
 use crate::node::Node;
+use kvguard::{Work, contain};
 use select::Walk;
 use smallvec::SmallVec;
 use syntax::{Segment, Segments};
@@ -42,8 +43,8 @@ impl Path {
         let mut path = Path { segments: Segments::new(), is_legacy: Path::is_legacy_text(text) };
         match text {
             _ if Path::is_root_text(text) => {}
-            _ if path.is_legacy => parse::legacy(text, &mut path.segments)?,
-            _ => parse::json_path(text, &mut path.segments)?,
+            _ if path.is_legacy => contain(Work::Path, || parse::legacy(text, &mut path.segments))??,
+            _ => contain(Work::Path, || parse::json_path(text, &mut path.segments))??,
         }
         Ok(path)
     }
@@ -94,7 +95,7 @@ impl Path {
     #[inline]
     pub fn select_within<'a>(&self, root: Node<'a>, budget: &mut Budget) -> Result<Nodes<'a>, Error> {
         let mut nodes = Nodes::new();
-        Walk::new(root, budget).run(&self.segments, |_, node| nodes.push(node))?;
+        contain(Work::Path, || Walk::new(root, budget).run(&self.segments, |_, node| nodes.push(node)))??;
         Ok(nodes)
     }
 
@@ -102,7 +103,8 @@ impl Path {
     #[inline]
     pub fn locate<'a>(&self, root: Node<'a>, budget: &mut Budget) -> Result<Matches<'a>, Error> {
         let mut matches = Matches::new();
-        Walk::new(root, budget).run(&self.segments, |location, node| matches.push((Location::from_slice(location), node)))?;
+        let keep = |location: &[u32], node| matches.push((Location::from_slice(location), node));
+        contain(Work::Path, || Walk::new(root, budget).run(&self.segments, keep))??;
         Ok(matches)
     }
 }

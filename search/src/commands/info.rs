@@ -36,7 +36,7 @@ struct Measure {
 
 impl Task for Measure {
     fn run(&mut self, slice: &mut Slice<'_>) -> Result<bool, Error> {
-        // A backfill that waits for memory is no error here: the figures show it.
+        // A backfill that waits for memory or is disabled is no error here: the figures show it.
         let is_behind = matches!(slice.indexes.ready(&self.definition, slice.shard, slice.now, &mut slice.budget), Ok(None));
         self.slices += 1;
         if is_behind && self.slices < BACKFILL_SLICES {

@@ -26,6 +26,7 @@ use crate::document::Document;
 use crate::schema::{Definition, FieldKind, Language};
 use crate::text::Derived;
 use content::Content;
+use kvguard::{Panicked, Work, contain};
 use kvshard::Shard;
 use kvshard::keyspace::Value;
 use kvshard::number::parse_f64;
@@ -43,6 +44,19 @@ pub struct Index {
     /// When a document or the next field of its hash expires, in milliseconds since 1970.
     deadlines: Numbers,
     failures: Failures,
+}
+
+/// Why a document is left out of the index.
+struct Rejection {
+    /// The position in the schema of the field with a bad value, if that is the cause.
+    field: Option<usize>,
+    reason: String,
+}
+
+impl From<Panicked> for Rejection {
+    fn from(_: Panicked) -> Self {
+        Rejection { field: None, reason: Panicked::TEXT.to_owned() }
+    }
 }
 
 impl Index {
@@ -105,33 +119,39 @@ impl Index {
 
     /// Indexes a key as it is at `now`, or removes it if it is no document of this index. Returns the estimated nanoseconds.
     pub(crate) fn write(&mut self, key: &[u8], value: Value<'_>, expiry: Option<i64>, now: i64) -> usize {
-        let definition = &*self.definition;
-        if !definition.covers(key) {
+        if !self.definition.covers(key) {
             return 0;
         }
-        let Some(document) =
-            Document::new(definition.source, value, now).filter(|document| document.passes_filter(definition, key))
-        else {
-            return self.remove(key);
-        };
+        self.try_write(key, value, expiry, now).unwrap_or_else(|Rejection { field, reason }| {
+            let failure = Failures { count: 1, last_error: reason, last_key: key.to_vec() };
+            self.failures.add(&failure);
+            if let Some(at) = field {
+                self.fields[at].failures.add(&failure);
+            }
+            300 * field.unwrap_or(self.fields.len()) + self.remove(key)
+        })
+    }
+
+    fn try_write(&mut self, key: &[u8], value: Value<'_>, expiry: Option<i64>, now: i64) -> Result<usize, Rejection> {
+        let definition = &*self.definition;
+        let Some(document) = Document::new(definition.source, value, now) else { return Ok(self.remove(key)) };
+        if !contain(Work::Document, || document.passes_filter(definition, key))? {
+            return Ok(self.remove(key));
+        }
         let mut contents = SmallVec::<[Content<'_>; 8]>::new();
         for (at, field) in definition.fields.iter().enumerate() {
-            match Content::read(document, field) {
+            match contain(Work::Document, || Content::read(document, field))? {
                 Ok(content) => contents.push(content),
                 Err(_) if field.no_index && !field.sortable => contents.push(Content::Missing),
-                Err(last_error) => {
-                    let failure = Failures { count: 1, last_error, last_key: key.to_vec() };
-                    self.failures.add(&failure);
-                    self.fields[at].failures.add(&failure);
-                    return 300 * at + self.remove(key);
-                }
+                Err(reason) => return Err(Rejection { field: Some(at), reason }),
             }
         }
-        let score = definition.score_field.as_ref().and_then(|field| parse_f64(&document.first(field)?));
+        let score = contain(Work::Document, || parse_f64(&document.first(definition.score_field.as_ref()?)?))?;
+        let language = contain(Work::Document, || language_of(document, definition))?;
         let id = self.documents.write(key, score.unwrap_or(definition.score) as f32);
         let deadline = expiry.into_iter().chain(document.next_expiry(now)).min();
         self.deadlines.set(id, deadline.map(|at_ms| at_ms as f64).as_slice());
-        let mut cost = 500 + self.texts.set(id, definition, language_of(document, definition), &contents);
+        let mut cost = 500 + self.texts.set(id, definition, language, &contents)?;
         for ((index, field), content) in self.fields.iter_mut().zip(&definition.fields).zip(contents) {
             if field.sortable {
                 let position = if field.kind == FieldKind::Geo { document.first(&field.identifier) } else { None };
@@ -139,7 +159,7 @@ impl Index {
             }
             cost += 100 + index.set(id, field, content);
         }
-        cost
+        Ok(cost)
     }
 
     /// Returns the estimated nanoseconds.

@@ -9,6 +9,7 @@ use super::dictionary::{Dictionary, FieldMask};
 use crate::schema::{Definition, FieldKind, Language, TEXT_FIELDS_MAX, TextOptions};
 use crate::text::{Derived, PHONETIC_BYTES_MIN, STEMMED_BYTES_MIN, sound, stem, words};
 use ahash::RandomState;
+use kvguard::{Panicked, Work, contain, unguarded};
 use std::hash::{BuildHasher, Hash, Hasher};
 
 const FIELD_BITS: u32 = TEXT_FIELDS_MAX.ilog2();
@@ -111,22 +112,38 @@ impl Texts {
         self.weights = text_fields(definition).map(|(_, options)| (options.weight as u32).max(1)).collect();
     }
 
-    /// `contents` are in the order of the schema. Returns the estimated nanoseconds.
-    pub(super) fn set(&mut self, id: u32, definition: &Definition, language: Language, contents: &[Content<'_>]) -> usize {
+    /// `contents` are in the order of the schema. Returns the estimated nanoseconds. After an error the document has the terms
+    /// so far, and the caller removes it.
+    pub(super) fn set(
+        &mut self,
+        id: u32,
+        definition: &Definition,
+        language: Language,
+        contents: &[Content<'_>],
+    ) -> Result<usize, Panicked> {
         let mut hasher = self.hasher.build_hasher();
         (definition.revision, language).hash(&mut hasher);
         text_fields(definition).for_each(|(at, _)| contents[at].strings().hash(&mut hasher));
         let fingerprint = hasher.finish();
         if let Some(text) = self.of(id).filter(|text| text.fingerprint == fingerprint) {
-            return text.len();
+            return Ok(text.len());
         }
-        let (occurrences, length) = self.analyse(definition, language, contents);
-        let mut text = Text { occurrences, fingerprint, repeated: [0; 2], length, frequency_max: 0 };
+        let mut occurrences = Vec::new();
+        let length = contain(Work::Document, || self.analyse(definition, language, contents, &mut occurrences));
+        occurrences.sort_unstable();
+        let mut text = Text {
+            occurrences: occurrences[..].into(),
+            fingerprint,
+            repeated: [0; 2],
+            length: length.unwrap_or(0),
+            frequency_max: 0,
+        };
         text.frequency_max = text.terms_where(|_| true).map(|(_, occurrences)| self.frequency(occurrences)).max().unwrap_or(0);
         for pair in text.occurrences.windows(2).filter(|pair| pair[0].term() == pair[1].term()) {
             text.repeated[pair[0].term() as usize / 64 % 2] |= 1 << (pair[0].term() % 64);
         }
-        400 * text.len() + self.replace(id, Some(text).filter(|text| text.len() > 0))
+        let cost = 400 * text.len() + self.replace(id, Some(text).filter(|text| text.len() > 0));
+        length.map(|_| cost)
     }
 
     /// Returns the estimated nanoseconds.
@@ -145,9 +162,16 @@ impl Texts {
         self.dictionary.free_some() && self.documents.free_some()
     }
 
-    /// The occurrences and the length of a document. Positions run on from field to field, and stop words take none.
-    fn analyse(&mut self, definition: &Definition, language: Language, contents: &[Content<'_>]) -> (Box<[Occurrence]>, u32) {
-        let (mut occurrences, mut position, mut length) = (Vec::new(), 0u32, 0u32);
+    /// Collects a document's occurrences, and returns its length. Positions run on from field to field, and stop words take none.
+    fn analyse(
+        &mut self,
+        definition: &Definition,
+        language: Language,
+        contents: &[Content<'_>],
+        occurrences: &mut Vec<Occurrence>,
+    ) -> u32 {
+        let mut position = 0u32;
+        let mut length = 0u32;
         for (field, (at, options)) in text_fields(definition).enumerate() {
             for (number, value) in contents[at].strings().iter().enumerate() {
                 position = position.saturating_add(if number > 0 { VALUE_GAP - 1 } else { 0 });
@@ -158,13 +182,12 @@ impl Texts {
                     position = position.saturating_add(1);
                     length = length.saturating_add(self.weights[field]);
                     terms_of_word(&word, definition, options, language, |term| {
-                        occurrences.push(Occurrence::new(self.dictionary.intern(term), position, field));
+                        occurrences.push(Occurrence::new(unguarded(|| self.dictionary.intern(term)), position, field));
                     });
                 }
             }
         }
-        occurrences.sort_unstable();
-        (occurrences[..].into(), length)
+        length
     }
 }
 

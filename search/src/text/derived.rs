@@ -1,8 +1,8 @@
 //! Stems (Snowball) and sounds (Double Metaphone) of words.
 
 use crate::schema::Language;
+use frostem::{Algorithm, Stemmer};
 use rphonetic::{DoubleMetaphone, Encoder};
-use rust_stemmers::{Algorithm, Stemmer};
 use std::borrow::Cow;
 
 /// A longer word has neither stem nor sound. The stemmers copy the word at each step.
@@ -47,11 +47,13 @@ impl Derived {
 
 /// The stem of a word in lower case; often the word itself.
 pub fn stem(word: &[u8], language: Language) -> Cow<'_, [u8]> {
+    kvguard::injection_point(kvguard::Work::Word);
     let algorithm = match language {
         Language::Arabic => Algorithm::Arabic,
         Language::Chinese => return Cow::Borrowed(word),
         Language::Danish => Algorithm::Danish,
-        Language::Dutch => Algorithm::Dutch,
+        // Snowball 3 gave the name "Dutch" to another algorithm.
+        Language::Dutch => Algorithm::DutchPorter,
         Language::English => Algorithm::English,
         Language::Finnish => Algorithm::Finnish,
         Language::French => Algorithm::French,
@@ -69,7 +71,7 @@ pub fn stem(word: &[u8], language: Language) -> Cow<'_, [u8]> {
         Language::Turkish => Algorithm::Turkish,
     };
     let text = str::from_utf8(word).ok().filter(|_| word.len() <= WORD_BYTES_MAX);
-    match text.map(|text| Stemmer::create(algorithm).stem(text)) {
+    match text.map(|text| Stemmer::new(algorithm).stem(text)) {
         Some(Cow::Owned(stem)) if !stem.is_empty() => Cow::Owned(stem.into_bytes()),
         _ => Cow::Borrowed(word),
     }
@@ -103,6 +105,14 @@ mod tests {
         let word = format!("a{word}");
         assert_eq!(stem(word.as_bytes(), Language::English), word.as_bytes());
         assert_eq!(sound(word.as_bytes()), None);
+    }
+
+    /// Regression: the stemmer panicked at the Greek word.
+    #[test]
+    fn words_have_the_stems_of_snowball() {
+        for (language, word, want) in [(Greek, "αντίθετε", "ανετ"), (Dutch, "lichamelijke", "licham")] {
+            assert_eq!(String::from_utf8_lossy(&stem(word.as_bytes(), language)), want);
+        }
     }
 
     proptest! {

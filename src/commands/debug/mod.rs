@@ -16,6 +16,7 @@ use crate::core::Core;
 use crate::core::command::{Action, Call, Gather, NodeCommand};
 use crate::exchange::peers::ToPeers;
 use crate::observe::log;
+use kvguard::Work;
 use kvshard::codec::SKIPS_CHECKSUMS;
 use kvshard::command::Command;
 use kvshard::number::{parse_f64, parse_i64};
@@ -67,6 +68,7 @@ const SUBCOMMANDS: &[Subcommand] = &[
     Subcommand { name: "help", args: 0..=0, run: help },
     Subcommand { name: "htstats", args: 1..=1, run: keys::table_stats },
     Subcommand { name: "htstats-key", args: 1..=1, run: keys::value_table_stats },
+    Subcommand { name: "inject-panic", args: 1..=1, run: inject_panic },
     Subcommand { name: "listpack", args: 1..=1, run: keys::print_packed },
     Subcommand { name: "loadaof", args: 0..=0, run: keys::load_append_only },
     Subcommand { name: "log", args: 1..=1, run: log_message },
@@ -181,6 +183,15 @@ fn allow_all_in_scripts(c: &mut Call<'_>, args: Args<'_>, r: &mut Reply<'_>) -> 
 }
 
 /// Sets whether RESTORE payloads and files with wrong checksums are accepted.
+fn inject_panic(_c: &mut Call<'_>, args: Args<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
+    let work = Work::ALL.into_iter().find(|work| args.is(0, work.name()));
+    if work.is_none() && !args.is(0, "none") {
+        return Err(Error::Syntax);
+    }
+    kvguard::inject(work);
+    done(r)
+}
+
 fn skip_checksums(_c: &mut Call<'_>, args: Args<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
     SKIPS_CHECKSUMS.store(leading_number(args.at(0)) != 0, Ordering::Relaxed);
     done(r)
@@ -294,6 +305,8 @@ fn help(_c: &mut Call<'_>, _args: Args<'_>, r: &mut Reply<'_>) -> Result<Action,
         "    The keys and the table of a database, shard by shard.",
         "HTSTATS-KEY <key>",
         "    The elements and the table of a key's value.",
+        "INJECT-PANIC <decoder|document|path|query|word|none>",
+        "    Make all computations of this kind panic. The node contains these panics.",
         "LISTPACK <key>",
         "    Print a small value on the standard output, in the form that it has in an RDB file.",
         "LOADAOF",

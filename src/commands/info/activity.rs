@@ -102,6 +102,7 @@ fn stats_of_kvcore(f: &Figures, text: &mut String) {
     let counters = &f.counters;
     let transactions = |kind: GroupKind| counters.mesh.transactions[kind as usize];
     lines!(text,
+        "kvcore_contained_panics" => crate::observe::panics::contained(),
         "kvcore_remote_commands" => counters.hops,
         "kvcore_transactions_in_pieces" => transactions(GroupKind::Fragments) + transactions(GroupKind::ScatterRead),
         "kvcore_transactions_on_lent_keys" => transactions(GroupKind::Keys) + transactions(GroupKind::Scripts),

@@ -8,6 +8,7 @@ use crate::core::command::Call;
 use crate::core::registry::Registered;
 use crate::core::session::Session;
 use kvheap::Account;
+use kvguard::{Work, contain};
 use kvsearch::Definition;
 use kvsearch::command::Context;
 use kvshard::Error;
@@ -86,7 +87,7 @@ impl Invocation {
         };
         // Only the commands that change the catalog write.
         let account = if self.command.flags().has(kvshard::Flags::WRITE) { Account::Data } else { Account::Queries };
-        let result = account.within(|| call(&mut context));
+        let result = account.within(|| contain(Work::Query, || call(&mut context)))?;
         self.timeout_ms = context.timeout_ms;
         result
     }

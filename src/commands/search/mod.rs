@@ -50,6 +50,10 @@ fn apply(
     if let Some(index) = deletes {
         let (definition, now) = (node.search.catalog.get().get(index).cloned().expect("the handler has found it"), c.core.now);
         invocation.check_deletion(&definition)?;
+        // The log and the primary's stream have a deletion for each document.
+        if !c.core.config.search_build_indexes && !c.core.connections[c.connection].client.session.is_loader {
+            return Err(kvsearch::Indexes::DISABLED);
+        }
         documents.extend(c.held_shards().iter_mut().map(|shard| keys_of(shard, &definition, now)));
     }
     search::adopt_on_all(&node, c.held_shards(), &catalog);

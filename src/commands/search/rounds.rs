@@ -5,6 +5,7 @@ use crate::core::command::{Call, Finish, Gather, JobResult, Needs, Sliced};
 use crate::core::{Core, search};
 use crate::observe::clock::wall_ms;
 use kvheap::Account;
+use kvguard::{Work, contain};
 use kvsearch::command::{Round, Step, Task};
 use kvshard::{Error, Reply, Shard, ShardId};
 use std::sync::{Arc, Mutex};
@@ -60,7 +61,7 @@ fn run_slice(shard: &mut Shard, task: &mut dyn Task, deadline_ms: i64) -> Result
     let _account = Account::Queries.enter();
     let before = Account::Queries.of_this_thread();
     let now = wall_ms();
-    match search::run_slice(shard, now, |slice| task.run(slice)).ok_or(DROPPED)? {
+    match search::run_slice(shard, now, |slice| contain(Work::Query, || task.run(slice))?).ok_or(DROPPED)? {
         Ok(false) if now > deadline_ms => Err(TIMED_OUT),
         Ok(false) if Account::Queries.of_this_thread() > before => kvsearch::memory::check().map(|()| false),
         is_done => is_done,

@@ -68,7 +68,7 @@ fn create_indexes(fleet: &mut Fleet, clients: &mut Clients) -> Result<(), String
 fn disturb(fleet: &mut Fleet, clients: &mut Clients) -> Result<(), String> {
     let primary = clients.primary;
     clients.all.iter_mut().flat_map(|client| &mut client.connections).for_each(|connection| connection.leave(fleet));
-    match fleet.random.below(6) {
+    match fleet.random.below(7) {
         node @ (0 | 1) => {
             let is_logged =
                 |fleet: &Fleet, _: &Clients| fleet.hosts[node].life().is_some_and(|life| life.node.persistence.is_appended());
@@ -88,6 +88,11 @@ fn disturb(fleet: &mut Fleet, clients: &mut Clients) -> Result<(), String> {
             create_indexes(fleet, clients)?;
         }
         4 => (0..2).try_for_each(|_| fleet.order(clients, primary, "SWAPDB 0 1").map(drop))?,
+        5 => {
+            for line in ["CONFIG SET search-build-indexes no", "FT.INFO hashes", "CONFIG SET search-build-indexes yes"] {
+                fleet.order(clients, primary, line)?;
+            }
+        }
         _ => {}
     }
     fleet.order(clients, clients.primary, "DBSIZE").map(drop)

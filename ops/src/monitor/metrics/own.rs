@@ -36,6 +36,7 @@ const OF_ACCOUNTS: &[Row] = &[
 
 const OF_NODE: &[Row] = &[
     ("kvcore_cores", "kvcore_cores", "Number of cores."),
+    ("kvcore_contained_panics", "kvcore_contained_panics_total", "Panics that have failed only a command or a document."),
     ("kvcore_transaction_groups", "kvcore_transaction_groups_total", "Groups in which transactions have travelled."),
     ("kvcore_mesh_messages", "kvcore_mesh_messages_total", "Messages between cores."),
     ("kvcore_mesh_bytes", "kvcore_mesh_bytes_total", "Bytes of commands and replies between cores."),

@@ -10,6 +10,7 @@ use crate::schema::{
     TagOptions, TextOptions, parse_separator,
 };
 use crate::vector::{HnswOptions, VectorOptions};
+use kvguard::{Work, contain};
 use kvshard::Error;
 use kvshard::codec::rdb::module::ModuleAux;
 use kvshard::codec::{CodecError, Reader};
@@ -66,7 +67,7 @@ impl Catalog {
         let read = if name.as_bytes() == numbers::INDEXES_TYPE { Decoder::index } else { Decoder::dictionary };
         let mut read_all = || -> Result<(), LoadError> {
             if !aux.fields.is_empty() {
-                input.list(|input| read(input, &mut catalog))?;
+                contain(Work::Decoder, || input.list(|input| read(input, &mut catalog))).map_err(CodecError::from)??;
             }
             if input.reader.remaining() == 0 { Ok(()) } else { Err(CodecError::Damaged("values behind the end").into()) }
         };

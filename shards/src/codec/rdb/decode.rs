@@ -17,6 +17,7 @@ use crate::value::sorted_set::Limits as SortedSetLimits;
 use crate::value::stream::BlockLimits;
 use crate::value::{Hash, List, LongString, Object, Set, SortedSet};
 use ahash::RandomState;
+use kvguard::{Work, contain};
 use std::borrow::Cow;
 use std::cmp::Ordering;
 
@@ -101,6 +102,11 @@ pub(super) fn decode_watched<'a>(
     limits: &ValueLimits,
     grown: ListGrown<'_>,
 ) -> Result<Decoded<'a>, CodecError> {
+    let mut grown = |list: &mut List, chunk: usize| kvguard::unguarded(|| grown(list, chunk));
+    contain(Work::Decoder, || any_value(kind, dialect, reader, limits, &mut grown))?
+}
+
+fn any_value<'a>(kind: u8, dialect: Dialect, reader: &mut Reader<'a>, limits: &ValueLimits, grown: ListGrown<'_>) -> Result<Decoded<'a>, CodecError> {
     let object = match kind {
         kind::STRING => return string(reader),
         kind::LIST | kind::LIST_ZIPLIST | kind::LIST_QUICKLIST | kind::LIST_QUICKLIST_2 => {

@@ -6,8 +6,9 @@
 //! ```
 
 use super::file::opcode;
-use super::{CodecError, Compression, RDB_VERSION, Reader, write_string};
+use super::{Compression, RDB_VERSION, Reader, write_string};
 use crate::codec::crc64::crc64;
+use kvguard::{Work, contain};
 
 const FOOTER_BYTES: usize = 10;
 
@@ -51,7 +52,7 @@ pub fn read_payload(payload: &[u8]) -> Result<Vec<Vec<u8>>, PayloadError> {
             return Err(PayloadError::NoFunction);
         }
         let mut reader = Reader::new(behind);
-        let code = reader.string().map_err(|_: CodecError| PayloadError::Damaged)?;
+        let code = contain(Work::Decoder, || reader.string()).ok().and_then(Result::ok).ok_or(PayloadError::Damaged)?;
         codes.push(code.into_bytes().into_owned());
         rest = &behind[reader.position()..];
     }

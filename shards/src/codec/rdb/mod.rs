@@ -176,6 +176,12 @@ pub enum CodecError {
     UnknownType(u8),
 }
 
+impl From<kvguard::Panicked> for CodecError {
+    fn from(_: kvguard::Panicked) -> Self {
+        CodecError::Damaged(kvguard::Panicked::TEXT)
+    }
+}
+
 impl std::fmt::Display for CodecError {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {

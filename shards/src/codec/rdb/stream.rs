@@ -27,6 +27,7 @@ use crate::value::Stream;
 use crate::value::item::Item;
 use crate::value::stream::{BlockLimits, Group, Log, Pending, Producers, StreamId, Window};
 use kvheap::Account;
+use kvguard::{Work, contain};
 use std::ops::RangeInclusive;
 
 const DAMAGED: CodecError = CodecError::Damaged("a damaged stream");
@@ -64,7 +65,7 @@ impl StreamNodes {
 
     pub fn decode(&self, limits: &BlockLimits) -> Result<Log, CodecError> {
         let _account = Account::Data.enter();
-        read_nodes(self.count, &mut Reader::new(&self.bytes[self.start..]), limits)
+        contain(Work::Decoder, || read_nodes(self.count, &mut Reader::new(&self.bytes[self.start..]), limits))?
     }
 }
 

@@ -8,6 +8,7 @@ use crate::error::{CommandResult, Error};
 use crate::exec::{Exec, ShardCommand};
 use crate::glob;
 use crate::reply::{Aggregate, Reply};
+use kvguard::{Work, contain};
 use memchr::memmem::Finder;
 
 const PREDICATES_MAX: usize = 250;
@@ -44,12 +45,15 @@ pub static ARGREP: ShardCommand = Command {
 
 fn argrep(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     let (from, to, query) = (parse_end(a.at(2))?, parse_end(a.at(3))?, Query::parse(a.from(4))?);
-    let mut predicates = query.compile()?;
+    let mut predicates = contain(Work::Query, || query.compile())??;
     let Some(array) = x.extension::<Array>(&x.key(a.at(1)))? else {
         r.array(0);
         return Ok(());
     };
-    let (last, header, mut count) = (array.length() - 1, r.deferred(), 0);
+    let last = array.length() - 1;
+    let start = r.out.len();
+    let header = r.deferred();
+    let mut count = 0;
     let mut lowered = Vec::new();
     let mut is_wanted = |value: &[u8]| {
         lowered.clear();
@@ -57,7 +61,8 @@ fn argrep(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
         if query.needs_all { results.all(|holds| holds) } else { results.any(|holds| holds) }
     };
     let elements = array.walk(from.unwrap_or(last), to.unwrap_or(last));
-    for element in elements.filter(|(_, value)| is_wanted(value)).take(query.limit) {
+    let mut wanted = elements.filter(|(_, value)| is_wanted(value)).take(query.limit);
+    while let Some(element) = contain(Work::Query, || wanted.next()).inspect_err(|_| r.out.truncate(start))? {
         if query.with_values {
             write_element(element, r);
         } else {

@@ -8,6 +8,7 @@ use crate::error::{CommandResult, Error};
 use crate::exec::{Exec, ShardCommand};
 use crate::number::{parse_f64, parse_i64};
 use crate::reply::Reply;
+use kvguard::{Work, contain};
 
 const READING: Spec = Spec {
     group: Group::Extension(&IDENTITY),
@@ -117,7 +118,8 @@ fn sugget(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
             _ => return Err(Error::repeating("Unrecognized argument: ", word, "")),
         }
     }
-    let found = x.extension::<Suggestions>(&x.key(a.at(1)))?.map(|all| query.run(all)).unwrap_or_default();
+    let all = x.extension::<Suggestions>(&x.key(a.at(1)))?;
+    let found = contain(Work::Query, || all.map(|all| query.run(all)))?.unwrap_or_default();
     r.array(found.len() * (1 + usize::from(has_scores) + usize::from(has_payloads)));
     for (entry, score) in found {
         r.bulk(entry.text());

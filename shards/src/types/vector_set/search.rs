@@ -11,6 +11,7 @@ use crate::error::{CommandResult, Error};
 use crate::exec::{Exec, ShardCommand};
 use crate::number::parse_f64;
 use crate::reply::Reply;
+use kvguard::{Work, contain};
 use kvvector::set::KnnRequest;
 
 const DEFAULT_COUNT: usize = 10;
@@ -46,8 +47,8 @@ fn vsim(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
         return Ok(());
     };
     let (components, rest) = parse_query(set, a.from(2))?;
-    let options = Options::parse(rest)?;
-    let hits = options.search(set, components);
+    let options = contain(Work::Query, || Options::parse(rest))??;
+    let hits = contain(Work::Query, || options.search(set, components))?;
     let details = usize::from(options.has_scores) + usize::from(options.has_attributes);
     if r.resp3 && details > 0 {
         r.map(hits.len())
