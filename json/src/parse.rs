@@ -103,21 +103,29 @@ impl Reader<'_, '_> {
         match self.parser.known_number(first) {
             Ok(NumberAny::Int(NumberInt::Int(0))) if first == Peek::Minus => Ok(Number::Float(-0.0)),
             Ok(NumberAny::Int(NumberInt::Int(int))) => Ok(Number::Int(int)),
-            Ok(NumberAny::Float(float)) => self.finite(float),
+            Ok(NumberAny::Float(float)) => self.finite(float, start),
             Err(error) if error.error_type == JiterErrorType::JsonError(JsonErrorType::NumberOutOfRange) => {
                 let float = self.parser.known_float(first)?;
                 let uint = String::from_utf8_lossy(self.parser.slice_to_current(start)).parse();
-                uint.map(Number::unsigned).or_else(|_| self.finite(float))
+                uint.map(Number::unsigned).or_else(|_| self.finite(float, start))
             }
             Err(error) => Err(error.into()),
         }
     }
 
     #[inline]
-    fn finite(&self, float: f64) -> Result<Number, Box<Failure>> {
-        let failure =
-            || Box::new(Failure { message: "number out of range".into(), index: Some(self.parser.current_index() - 1) });
-        float.is_finite().then_some(Number::Float(float)).ok_or_else(failure)
+    fn finite(&self, float: f64, start: usize) -> Result<Number, Box<Failure>> {
+        float.is_finite().then_some(Number::Float(float)).ok_or_else(|| self.out_of_range(start))
+    }
+
+    /// As in serde_json, the offending digit is the number's last, or the one with which its exponent exceeds 32 bits.
+    #[cold]
+    fn out_of_range(&self, start: usize) -> Box<Failure> {
+        let exponent = self.parser.slice_to_current(start).iter().skip_while(|byte| !byte.eq_ignore_ascii_case(&b'e'));
+        let mut digits = exponent.filter(|byte| byte.is_ascii_digit());
+        let value = digits.try_fold(0i32, |value, digit| value.checked_mul(10)?.checked_add(i32::from(digit - b'0')));
+        let unread = if value.is_some() { 0 } else { digits.count() };
+        Box::new(Failure { message: "number out of range".into(), index: Some(self.parser.current_index() - 1 - unread) })
     }
 }
 
