@@ -49,6 +49,8 @@ pub struct Cache {
     arena: Cell<Option<usize>>,
     /// The arena of the marked block that the thread has freed last.
     evacuated: Cell<usize>,
+    /// The other arena to which the thread has last returned data. A huge value is loaded by one thread and changed by another.
+    lender: Cell<Option<usize>>,
     /// A released slab whose arena was locked meanwhile, with that arena's number.
     released: Cell<Option<(usize, &'static Slab)>>,
 }
@@ -74,6 +76,7 @@ impl Cache {
             is_enabled: Cell::new(false),
             arena: Cell::new(None),
             evacuated: Cell::new(0),
+            lender: Cell::new(None),
             released: Cell::new(None),
         }
     }
@@ -132,7 +135,9 @@ impl<S: System> Heap<S> {
         arena.collect();
         // The marking has counted on moved blocks filling the gaps of the arena that they come from.
         let borrow = || {
-            let other = Some(cache.evacuated.get()).filter(|_| self.is_evacuating.load(Relaxed) && cache.is_enabled.get())?;
+            let lender = cache.lender.get().filter(|_| account == Account::Data);
+            let other =
+                self.is_evacuating.load(Relaxed).then(|| cache.evacuated.get()).or(lender).filter(|_| cache.is_enabled.get())?;
             self.arenas[other].try_lock()?.take(account, class, want, &bin.blocks)
         };
         let taken = arena.take(account, class, want, &bin.blocks).or_else(borrow).or_else(|| {
@@ -169,6 +174,9 @@ impl<S: System> Heap<S> {
         let (segment, bin) = (Segment::of(&block), &cache.bins[account as usize][class.index()]);
         if segment.is_marked(block.address()) {
             cache.evacuated.set(segment.arena);
+        }
+        if account == Account::Data && segment.arena != self.own(cache) {
+            cache.lender.set(Some(segment.arena));
         }
         let surplus = if bin.room.get() == 0 { cache.capacity(class) / 2 } else { 0 };
         self.give(cache, std::iter::once(block).chain((0..surplus).map_while(|_| bin.pop())));

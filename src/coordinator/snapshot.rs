@@ -345,7 +345,9 @@ pub(super) fn collect<T: Destination>(
     let flow = &snapshot.flow;
     let mut offer_cpu = wait::yielding();
     let mut send = |to: &mut T, buffer: &mut Vec<u8>| {
-        offer_cpu();
+        if !flow.is_awaited() {
+            offer_cpu();
+        }
         flow.note_progress();
         if flow.is_closed() { Err(SaveError::GivenUp) } else { to.offer(buffer) }
     };
@@ -373,14 +375,17 @@ pub(super) fn collect<T: Destination>(
                 CutStep::default()
             }
         };
-        send(to, buffer)?;
+        let mut is_first = true;
         while let Some(run) = sequencer.take().map_err(|error| SaveError::Write("rdbSaveRio", error))? {
+            if !std::mem::take(&mut is_first) {
+                send(to, buffer)?;
+            }
             match run {
                 Run::Records(records) => body.records(&records, buffer),
                 Run::Part(bytes) => body.part(&bytes, buffer),
             }
-            send(to, buffer)?;
         }
+        send(to, buffer)?;
         flow.set_restraint(sequencer.restraint());
         dawdle(keys_pause(keys, snapshot.key_delay_us), flow, || send(to, buffer))?;
         flow.note_taken(bytes);

@@ -80,8 +80,8 @@ pub struct Flow {
     /// Counts the coordinator's steps.
     progress: AtomicU64,
     restraint: Mutex<Restraint>,
-    /// A writer has found the queue full since the last piece was taken.
-    is_awaited: AtomicBool,
+    /// What is left of the bytes that were queued when a writer last had to wait.
+    awaited_bytes: AtomicUsize,
     /// The save has ended or was given up. Further pieces are dropped.
     is_closed: AtomicBool,
 }
@@ -97,7 +97,7 @@ impl Flow {
             long_records: 0.into(),
             progress: 0.into(),
             restraint: Mutex::new(Restraint::None),
-            is_awaited: false.into(),
+            awaited_bytes: 0.into(),
             is_closed: false.into(),
         }
     }
@@ -121,7 +121,7 @@ impl Flow {
 
     pub fn note_taken(&self, bytes: usize) {
         self.queued_bytes.fetch_sub(bytes, Relaxed);
-        self.is_awaited.store(false, Relaxed);
+        let _before = self.awaited_bytes.fetch_update(Relaxed, Relaxed, |left| Some(left.saturating_sub(bytes)));
     }
 
     pub fn note_progress(&self) {
@@ -137,11 +137,11 @@ impl Flow {
     }
 
     pub fn is_awaited(&self) -> bool {
-        self.is_awaited.load(Relaxed)
+        self.awaited_bytes.load(Relaxed) > 0
     }
 
     pub fn note_awaited(&self) {
-        self.is_awaited.store(true, Relaxed);
+        self.awaited_bytes.store(self.queued_bytes(), Relaxed);
     }
 
     pub fn is_closed(&self) -> bool {

@@ -17,8 +17,8 @@
 //! avoid that with [`Shard::cut_ahead`].
 
 use super::Db;
-pub use super::long_record::{Hold, Holds, Outlet, Part};
-pub use super::owed::{CutForm, CutStep, SharedRecord};
+pub use super::long_record::{CutForm, Hold, Holds, Outlet, Part};
+pub use super::owed::{CutStep, SharedRecord};
 use crate::shard::{Cutting, Shard};
 use kvheap::Account;
 use std::sync::Arc;

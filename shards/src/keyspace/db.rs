@@ -6,8 +6,8 @@
 use super::KeyName;
 use super::entry::{Entry, OwnedEntry, VOLATILE};
 use super::form::NewerForm;
-use super::long_record::Outlet;
-use super::owed::{Cut, CutForm, CutState, CutStep};
+use super::long_record::{CutForm, Outlet};
+use super::owed::{Cut, CutState, CutStep};
 use super::slot::{Partition, SlotId};
 use super::view::{NewValue, Value, ValueMut};
 use crate::ShardId;

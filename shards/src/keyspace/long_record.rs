@@ -1,15 +1,31 @@
 //! The record of a large value, which leaves a [`cut`](super::cut) in parts while it is encoded.
 
 use super::entry::Entry;
-use super::owed::CutForm;
 use crate::codec::commands::write_expiry;
 use crate::codec::rdb::file::{Access, begin_record, select_db};
-use crate::codec::rdb::{Sliced, value_type};
+use crate::codec::rdb::{Encoding, Sliced, value_type};
 use crate::codec::sink::{Drain, Sink};
 use crate::codec::sliced_commands::SlicedCommands;
 use crate::effects::select;
+use crate::settings::EvictionPolicy;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+
+/// How a cut writes its records.
+#[derive(Clone, Copy, Debug)]
+pub struct CutForm {
+    pub encoding: Encoding,
+    /// The eviction policy. It decides whether the idle time, the frequency or neither is written.
+    pub policy: EvictionPolicy,
+    /// The instant of the cut, in milliseconds since 1970. Idle times are counted up to it.
+    pub now: i64,
+    /// The [`encoding_weight`](super::Value::encoding_weight) of a slice. A value of more than two slices is large.
+    pub slice_weight: usize,
+    /// The file is to have commands. Large values are written as such; the caller converts the other records.
+    pub is_for_commands: bool,
+    /// Records beyond this many bytes in a database go to the [`Outlet`] at once. That bounds changes which the caller cannot delay.
+    pub waiting_bytes_max: usize,
+}
 
 /// Consecutive bytes of a long record. Parts of several records may alternate; the file must have each record in one piece.
 pub struct Part {
@@ -140,19 +156,19 @@ pub(crate) mod testing {
     impl Collector {
         /// Takes the records that are complete.
         pub fn take(&self) -> Vec<u8> {
-            std::mem::take(&mut self.whole.lock().unwrap())
+            std::mem::take(&mut self.whole.lock().expect("no holder has panicked"))
         }
     }
 
     impl Outlet for Collector {
         fn number_record(&self) -> u64 {
-            let mut begun = self.begun.lock().unwrap();
+            let mut begun = self.begun.lock().expect("no holder has panicked");
             begun.push(Vec::new());
             begun.len() as u64 - 1
         }
 
         fn send_part(&self, part: Part) {
-            let record = &mut self.begun.lock().unwrap()[part.record as usize];
+            let record = &mut self.begun.lock().expect("no holder has panicked")[part.record as usize];
             record.extend(part.bytes);
             if part.is_last {
                 self.send_records(std::mem::take(record));
@@ -160,7 +176,7 @@ pub(crate) mod testing {
         }
 
         fn send_records(&self, records: Vec<u8>) {
-            self.whole.lock().unwrap().extend(records);
+            self.whole.lock().expect("no holder has panicked").extend(records);
         }
 
         fn wait_for_room(&self) {}

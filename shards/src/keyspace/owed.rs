@@ -3,31 +3,12 @@
 
 use super::access;
 use super::entry::{Entry, OwnedEntry};
-use super::long_record::Hold;
-use super::long_record::{LongRecord, Outlet, Part};
+use super::long_record::{CutForm, Hold, LongRecord, Outlet, Part};
 use super::view::Value;
-use crate::codec::rdb::Encoding;
 use crate::codec::rdb::file::{Access, encode_record, select_db};
-use crate::settings::EvictionPolicy;
 use crate::table::Cursor;
 use kvheap::Account;
 use std::sync::Arc;
-
-/// How a cut writes its records.
-#[derive(Clone, Copy, Debug)]
-pub struct CutForm {
-    pub encoding: Encoding,
-    /// The eviction policy. It decides whether the idle time, the frequency or neither is written.
-    pub policy: EvictionPolicy,
-    /// The instant of the cut, in milliseconds since 1970. Idle times are counted up to it.
-    pub now: i64,
-    /// The [`Value::encoding_weight`] of a slice. A value of more than two slices is large.
-    pub slice_weight: usize,
-    /// The file is to have commands. Large values are written as such; the caller converts the other records.
-    pub is_for_commands: bool,
-    /// Records beyond this many bytes in a database go to the [`Outlet`] at once. That bounds changes which the caller cannot delay.
-    pub waiting_bytes_max: usize,
-}
 
 /// A stream of more elements than this is not encoded by its shard: that would take more than a millisecond.
 const ENCODED_ELEMENTS_MAX: usize = 1000;

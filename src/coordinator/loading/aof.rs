@@ -10,7 +10,7 @@
 
 use super::repair::repair;
 use super::source::Source;
-use super::{LoadError, Loaded, Session, leftovers};
+use super::{LoadError, Loaded, Session, fatal, leftovers};
 use crate::config::Config;
 use crate::config::structures::os_reason;
 use crate::coordinator::Coordinator;

@@ -4,7 +4,8 @@
 //! then run after later commands on its keys, and destroy what these have written.
 
 use super::LoadError;
-use super::aof::{Subject, fatal};
+use super::aof::Subject;
+use super::fatal;
 use crate::core::registry::Registry;
 use crate::persistence::aof_reader::{AofReader, Command, Step};
 use crate::persistence::recovery::Completion;

@@ -79,6 +79,10 @@ pub enum LoadError {
     Fatal(String),
 }
 
+fn fatal<T>(message: String) -> Result<T, LoadError> {
+    Err(LoadError::Fatal(message))
+}
+
 impl Coordinator {
     /// Loads the data set according to `config`, the startup configuration. `loads` is set if there was something to load at
     /// startup; the cores are then running.

@@ -19,8 +19,9 @@
 //! Memory: the decoded annotations of all files, about as many bytes as the operations over several shards occupy in the files.
 
 use super::LoadError;
-use super::aof::{AofLocation, Subject, fatal};
+use super::aof::{AofLocation, Subject};
 use super::edits::check_order;
+use super::fatal;
 use crate::config::Config;
 use crate::config::structures::os_reason;
 use crate::core::shared::Node;

@@ -4,7 +4,8 @@
 //! after the other, a core would grow before another has deleted what made room for that. So the segment with the earliest
 //! [time mark](crate::persistence::segment::TimeMarks) goes next. Without marks that is the manifest's order.
 
-use super::aof::{AofLocation, Subject, fatal};
+use super::aof::{AofLocation, Subject};
+use super::fatal;
 use super::repair::cut_tail;
 use super::source::Source;
 use super::{LoadError, Session};
@@ -330,10 +331,6 @@ fn divide(args: Args<'_>, name: &[u8], step: usize, partition: Partition, out: &
     for (_, command) in by_owner(args, name, step, usize::from(partition.shards()), owner) {
         write_command(out, command.into_iter());
     }
-}
-
-pub(super) fn fatal<T>(message: String) -> Result<T, LoadError> {
-    Err(LoadError::Fatal(message))
 }
 
 #[cfg(test)]

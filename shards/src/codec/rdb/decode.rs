@@ -106,7 +106,13 @@ pub(super) fn decode_watched<'a>(
     contain(Work::Decoder, || any_value(kind, dialect, reader, limits, &mut grown))?
 }
 
-fn any_value<'a>(kind: u8, dialect: Dialect, reader: &mut Reader<'a>, limits: &ValueLimits, grown: ListGrown<'_>) -> Result<Decoded<'a>, CodecError> {
+fn any_value<'a>(
+    kind: u8,
+    dialect: Dialect,
+    reader: &mut Reader<'a>,
+    limits: &ValueLimits,
+    grown: ListGrown<'_>,
+) -> Result<Decoded<'a>, CodecError> {
     let object = match kind {
         kind::STRING => return string(reader),
         kind::LIST | kind::LIST_ZIPLIST | kind::LIST_QUICKLIST | kind::LIST_QUICKLIST_2 => {

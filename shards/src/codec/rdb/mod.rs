@@ -47,7 +47,7 @@ pub const RELEASED_VERSION: u16 = 14;
 pub const VALKEY_VERSION: u16 = 80;
 
 /// Redis and Valkey share the format up to version 11. From there on they give the same numbers to different things.
-/// Each has also changed its [`Backlen`] without a new version. Readers take both forms, and so use only `Redis` and `Valkey`.
+/// Each has also changed its back length in listpacks without a new version. Readers take both forms, and so use only `Redis` and `Valkey`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum Dialect {
     /// Up to 8.6.

@@ -26,8 +26,8 @@ use super::{CodecError, Reader, STREAM_DELETED, STREAM_READ_UNKNOWN, STREAM_SAME
 use crate::value::Stream;
 use crate::value::item::Item;
 use crate::value::stream::{BlockLimits, Group, Log, Pending, Producers, StreamId, Window};
-use kvheap::Account;
 use kvguard::{Work, contain};
+use kvheap::Account;
 use std::ops::RangeInclusive;
 
 const DAMAGED: CodecError = CodecError::Damaged("a damaged stream");

@@ -18,6 +18,7 @@ use crate::codec::crc64::crc64;
 use crate::keyspace::OwnedEntry;
 use crate::value::Object;
 use crate::value::stream::Log;
+use kvguard::{Work, contain};
 use std::borrow::Cow;
 
 /// The checksum is computed in steps of this many bytes, which are still in the cache.
@@ -106,7 +107,8 @@ impl Record<'_> {
         let mut reader = self.supply.map_or_else(|| Reader::new(self.value), Reader::supplied);
         let decoded = match earlier.is_empty() {
             true => decode_watched(self.value_type, self.dialect, &mut reader, limits, grown),
-            false => decode_stream(self.value_type, earlier, &mut reader, &limits.stream)
+            false => contain(Work::Decoder, || decode_stream(self.value_type, earlier, &mut reader, &limits.stream))
+                .unwrap_or_else(|panicked| Err(panicked.into()))
                 .map(|stream| Decoded::Object(Object::Stream(Box::new(stream)))),
         };
         let at = reader.position();
