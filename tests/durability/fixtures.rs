@@ -222,6 +222,11 @@ fn the_sketches_and_vector_sets_of_format_6_open() {
     check_content("format-6", "yes");
 }
 
+#[test]
+fn the_time_marks_of_format_7_open() {
+    check_content("format-7", "yes");
+}
+
 /// Format 6 has this command only for sets above 2 GB, which make no small fixture.
 #[test]
 fn an_element_of_a_huge_vector_set_of_format_6_opens() {

@@ -59,7 +59,9 @@ impl Server {
     }
 
     pub fn digest(&self) -> String {
-        self.client().run("DEBUG DIGEST").text()
+        let digest = self.client().run("DEBUG DIGEST");
+        assert!(!digest.text().contains("not allowed"), "{digest}");
+        digest.text()
     }
 }
 

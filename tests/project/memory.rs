@@ -40,7 +40,7 @@ fn values_of_every_type_leave_sparse_slabs() {
         ("ARSET k# 5 @", "DEL k#", 1000),
     ];
     for (number, history) in histories.into_iter().enumerate() {
-        let server = Server::kvcore(1 + number % 3, &["--activedefrag", "no"]);
+        let server = Server::kvcore(1 + number % 3, &["--activedefrag", "no", "--enable-debug-command", "yes"]);
         let mut client = server.client();
         thin_out(&mut client, history);
         ok(&mut client, "MEMORY PURGE");
