@@ -328,7 +328,7 @@ mod tests {
         write_stats(&usage(), &mut Reply::new(&mut out, true));
         let text = String::from_utf8(out).unwrap();
         // The only bulk strings are names. One field, `db.0`, is a map with three names of its own.
-        assert!(text.starts_with("%28\r\n"));
+        assert!(text.starts_with(&format!("%{}\r\n", STATS_FIELDS + 1)));
         assert_eq!(text.lines().filter(|line| line.starts_with('$')).count(), STATS_FIELDS + 1 + 3);
         assert!(text.contains("db.0") && !text.contains("db.1"));
     }

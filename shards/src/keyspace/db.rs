@@ -206,7 +206,7 @@ impl<'a> EntryMut<'a> {
 impl Db {
     pub fn new(hasher: KeyHasher) -> Self {
         Db {
-            table: PointerTable::default(),
+            table: kvheap::Account::Data.within(PointerTable::default),
             hasher,
             volatile: 0,
             timed_hashes: BTreeSet::new(),
