@@ -73,6 +73,20 @@ pub fn limit_output(core: &mut Core, index: ConnectionId) -> bool {
     is_over
 }
 
+/// [`limit_output`] after a reply whose command has waited or has run on another core, and that has come in a buffer of `bytes`. Any
+/// number of these may come before the next flush, so a closed client's output is freed at once.
+#[cold]
+pub fn limit_late_output(core: &mut Core, index: ConnectionId, bytes: usize) {
+    if budget::is_limited() {
+        // That buffer is still there, beside the copy.
+        core.own_state().largest_buffers.fetch_max(2 * bytes as u64, Relaxed);
+        limit_output(core, index);
+    }
+    if is_closed(&core.connections[index]) {
+        core.connections[index].link.out = Vec::new();
+    }
+}
+
 #[cold]
 fn has_too_much_output(core: &Core, connection: &Connection, piled_up: u64) -> bool {
     // Not the long strings, which replies mostly share with keys. An account that has borrowed the headroom is the one to give way.
@@ -94,7 +108,8 @@ pub fn evict_stuck(core: &mut Core) {
     let large = core.clients().map(|(index, connection)| (memory(connection), index)).filter(|(bytes, _)| *bytes >= LARGE_BYTES);
     let mut large: Vec<_> = large.collect();
     large.sort_unstable();
-    core.own_state().largest_buffers.store(large.last().map_or(0, |(bytes, _)| *bytes as u64), Relaxed);
+    let largest = large.iter().map(|(_, index)| indivisible(&core.connections[*index])).max();
+    core.own_state().largest_buffers.store(largest.unwrap_or(0) as u64, Relaxed);
     let balances = Balances::read();
     let needed = balances.of(Account::Clients).max(2 * balances.of(Account::Shared));
     let mut excess = needed.saturating_sub(balances.budget(Account::Clients));
@@ -120,18 +135,26 @@ pub fn evict(core: &mut Core, index: ConnectionId) {
     core.close(index, false);
 }
 
+fn is_closed(connection: &Connection) -> bool {
+    connection.link.closing && !connection.link.close_after_output
+}
+
 fn is_limited(connection: &Connection) -> bool {
-    let is_closed = connection.link.closing && !connection.link.close_after_output;
-    !is_closed && !connection.client.no_evict && !connection.client.special.has(Special::LOADER)
+    !is_closed(connection) && !connection.client.no_evict && !connection.client.special.has(Special::LOADER)
 }
 
 fn memory(connection: &Connection) -> usize {
-    let link = &connection.link;
-    connection.memory().max(if link.pending_output() > 0 { link.meter.burst() as usize } else { 0 })
+    connection.memory().max(indivisible(connection))
 }
 
-/// The memory of the node's largest client, which may be this one, bytes.
+/// The memory of a client's request or transaction, or of its longest unread reply, bytes.
+fn indivisible(Connection { link, client, .. }: &Connection) -> usize {
+    let reply = if link.pending_output() > 0 { link.meter.burst() as usize } else { 0 };
+    reply.max(link.query.capacity() + client.heap_bytes())
+}
+
+/// The node's largest request or reply, which may be this client's, bytes.
 fn largest(core: &Core, connection: &Connection) -> u64 {
-    core.own_state().largest_buffers.fetch_max(memory(connection) as u64, Relaxed);
+    core.own_state().largest_buffers.fetch_max(indivisible(connection) as u64, Relaxed);
     core.node.per_core.iter().map(|core| core.largest_buffers.load(Relaxed)).max().unwrap_or(0)
 }

@@ -239,6 +239,23 @@ fn clients_that_do_not_read_or_finish_are_dropped() {
 }
 
 #[test]
+fn unread_pipelines_stay_near_the_budget_on_either_core() {
+    for key in ["{a}", "{b}"] {
+        let server = cache(TWO, &[]);
+        repeat(&mut server.client(), 100, &format!("RPUSH {key} @"), 10_000);
+        leave_room(&server, MB / 4);
+        let before = status_bytes(&server, "VmHWM");
+        let pipeline = encode(&["LRANGE", key, "0", "-1"]).repeat(20);
+        let mut others: Vec<_> = (0..50).map(|_| server.client()).collect();
+        others.iter_mut().for_each(|other| other.send_raw(&pipeline));
+        wait_until("most are dropped", || server.info_number("evicted_clients") > 35);
+        let growth = status_bytes(&server, "VmHWM") - before;
+        assert!(growth < 5 * HEADROOM, "{key}: {growth} bytes");
+        check_untouched(&server);
+    }
+}
+
+#[test]
 fn clients_with_more_than_the_budget_to_move_take_turns() {
     for program in [ONE, TWO] {
         let server = cache(program, &[]);

@@ -4,6 +4,7 @@ use super::Host;
 use super::execute::{Counted, Execution};
 use crate::config::values::AppendFsync;
 use crate::core::Core;
+use crate::core::client_budget;
 use crate::core::connection::Stall;
 use crate::core::link::LONG_REPLY;
 use crate::core::registry::{Registered, Run};
@@ -181,6 +182,9 @@ impl Host {
             if connection.stall == Stall::AwaitingBlock(place) {
                 connection.stall = Stall::None;
                 self.core.stalled.resume(index);
+            }
+            if connection.link.new_output() > LONG_REPLY {
+                client_budget::limit_late_output(&mut self.core, index, replies.bytes.len());
             }
             self.core.want_flush(index);
             if overflowed && is_shown {
