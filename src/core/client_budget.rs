@@ -28,7 +28,7 @@ pub fn may_await_reading(connection: &Connection) -> bool {
         && connection.link.pending_input() <= STALLED_INPUT_MAX
 }
 
-/// Stalls a client that has much to read, if the clients' memory is scarce.
+/// Stalls a client that has much to read, if the clients' memory is scarce, or whose replies pile up behind one from another core.
 #[inline]
 pub fn pace(core: &mut Core, index: ConnectionId) {
     if budget::is_limited()
@@ -36,9 +36,12 @@ pub fn pace(core: &mut Core, index: ConnectionId) {
         && connection.stall == Stall::None
         && may_await_reading(connection)
         && is_limited(connection)
-        && budget::is_tight(Account::Clients)
     {
-        core.stall(index, WaitsFor::Reading);
+        if budget::is_tight(Account::Clients) {
+            core.stall(index, WaitsFor::Reading);
+        } else if connection.link.reorder.held_bytes() > UNREAD_BYTES {
+            core.stall(index, WaitsFor::Replies);
+        }
     }
 }
 
@@ -97,7 +100,7 @@ fn has_too_much_output(core: &Core, connection: &Connection, piled_up: u64) -> b
     let balances = Balances::read();
     let budget = balances.budget(Account::Clients).max(budget::headroom());
     // A buffer grows by doubling.
-    piled_up.min(balances.of(Account::Clients)) > budget || buffers > budget + 2 * largest(core, connection)
+    piled_up.min(balances.of(Account::Clients)).max(buffers) > budget + 2 * largest(core, connection)
 }
 
 /// Closes this core's stuck clients, the largest first, while they keep others waiting. Call this several times a second.
