@@ -38,6 +38,8 @@ pub enum Account {
 }
 
 pub(crate) const ACCOUNTS: usize = Account::Shared as usize + 1;
+/// The accounts that can have slabs. Miri checks all bins at each borrow of an arena or cache, and the tests allocate only data.
+pub(crate) const SLAB_ACCOUNTS: usize = if cfg!(miri) { Account::Data as usize + 1 } else { ACCOUNTS };
 
 /// Restores the thread's previous account when it is dropped.
 #[must_use]

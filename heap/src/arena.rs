@@ -9,7 +9,7 @@
 //!
 //! Every step is O(1).
 
-use crate::account::{ACCOUNTS, Account};
+use crate::account::{Account, SLAB_ACCOUNTS};
 use crate::class::{CLASSES, Class, SLAB_BYTES, TIERS};
 use crate::free_list::{Block, FreeList};
 use crate::segment::{Segment, Slab, SlabList, System};
@@ -29,7 +29,7 @@ pub struct Usage {
 }
 
 pub(crate) struct Arena {
-    bins: [[Bin; CLASSES]; ACCOUNTS],
+    bins: [[Bin; CLASSES]; SLAB_ACCOUNTS],
     pools: [Pool; TIERS],
     marked: SlabList,
     /// Blocks that other threads have freed, and that are not back in their slabs yet.

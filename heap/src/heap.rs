@@ -3,7 +3,7 @@
 //! A thread waits only for its own arena. One with an enabled cache also uses other arenas, if they are not locked. Other threads may
 //! have a low priority and be preempted for long, so they never lock another's arena: they leave its blocks in a lock-free list.
 
-use crate::account::{ACCOUNTS, Account};
+use crate::account::{Account, SLAB_ACCOUNTS};
 use crate::arena::{Arena, Usage};
 use crate::class::{CLASSES, Class};
 use crate::free_list::{Block, FreeList, SharedFreeList};
@@ -43,7 +43,7 @@ struct SharedArena {
 
 /// A thread's state. It keeps no blocks until [`Cache::enable`].
 pub struct Cache {
-    bins: [[CachedBlocks; CLASSES]; ACCOUNTS],
+    bins: [[CachedBlocks; CLASSES]; SLAB_ACCOUNTS],
     is_enabled: Cell<bool>,
     /// `None` before the thread's first block.
     arena: Cell<Option<usize>>,
