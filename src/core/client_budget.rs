@@ -70,7 +70,7 @@ pub fn limit_output(core: &mut Core, index: ConnectionId) -> bool {
     let unread = link.pending_output();
     let piled_up = link.meter.piled_up(link.total_net_out + (unread - link.sending) as u64, unread as u64);
     // One long string is shared with its key: closing its reader would free nothing.
-    let own = piled_up.max((link.out.len() + link.reorder.held_bytes()) as u64);
+    let own = piled_up.max(link.copied_output() as u64);
     let is_over = own >= LARGE_BYTES as u64 && has_too_much_output(core, &core.connections[index], piled_up);
     if is_over {
         evict(core, index);

@@ -162,7 +162,7 @@ impl Connection {
     pub fn holds_output(&mut self) -> bool {
         let awaits_long = self.may_wait_long();
         let has_more_soon = self.awaits_keys() || (self.awaits_script() && self.link.pending_input() > 0);
-        let is_little = self.link.out.len() < BEFORE_OPERATION_MAX;
+        let is_little = self.link.sendable_output() < BEFORE_OPERATION_MAX;
         self.link.waits_for_replies(awaits_long) || (has_more_soon && is_little && !self.link.closing)
     }
 

@@ -21,7 +21,7 @@ const QUEUED_MIN: usize = 64 << 10;
 pub const LONG_ARGUMENT: usize = if cfg!(test) { 32 } else { 32 << 10 };
 
 /// Output of at least this size is sent without waiting for replies of other cores, bytes.
-const HELD_OUTPUT_MAX: usize = 16 << 10;
+const HELD_OUTPUT_MAX: usize = 64 << 10;
 
 /// Limit on the replies that one connection may await from other cores at once: initial, minimum and maximum value.
 const AWAITED_FIRST: u16 = 256;
@@ -127,6 +127,19 @@ struct Queued {
     bytes: usize,
 }
 
+/// A copy of `bytes` with parts inserted, each at its position.
+fn with_parts(bytes: &[u8], parts: &[(usize, Bytes)]) -> Vec<u8> {
+    let mut whole = Vec::with_capacity(bytes.len() + parts.iter().map(|(_, part)| part.len()).sum::<usize>());
+    let mut done = 0;
+    for (at, part) in parts {
+        whole.extend_from_slice(&bytes[done..*at]);
+        whole.extend_from_slice(part);
+        done = *at;
+    }
+    whole.extend_from_slice(&bytes[done..]);
+    whole
+}
+
 impl Link {
     pub fn new(fd: RawFd, peer: String, local: String, is_unix: bool, now: i64) -> Self {
         Link {
@@ -206,6 +219,12 @@ impl Link {
         (self.out.len() + self.reorder.held_bytes()).saturating_sub(self.unsent)
     }
 
+    /// Bytes of output in the connection's own buffers.
+    #[inline]
+    pub fn copied_output(&self) -> usize {
+        self.out.len() + self.reorder.copied_bytes()
+    }
+
     /// Whether commands have run whose replies are not in `out`: absent ones, or ones behind another core's.
     pub fn has_replies_beside_output(&self) -> bool {
         self.has_absent_reply || self.reorder.held_bytes() > 0
@@ -236,6 +255,9 @@ impl Link {
     #[inline]
     pub fn fill(&mut self, place: ReplyPlace, reply: &[u8]) -> bool {
         let is_shown = self.reorder.fill(place, reply, &mut self.out);
+        if let Some(parts) = self.reorder.take_passed() {
+            self.insert_shared(parts);
+        }
         // The command may have run on this core, after it was parked or blocked.
         self.has_absent_reply |= !is_shown;
         is_shown
@@ -255,32 +277,49 @@ impl Link {
     }
 
     /// Like [`Link::take_reply`], for a reply into which `shared` parts are to be inserted, each at its position. They are copied if
-    /// they have to wait for other replies, or if output `may_be_held` for the disk.
+    /// output `may_be_held` for the disk.
     pub fn take_shared(&mut self, place: ReplyPlace, reply: &[u8], shared: Vec<(usize, Bytes)>, may_be_held: bool) -> bool {
+        if may_be_held {
+            return self.take_reply(place, &with_parts(reply, &shared));
+        }
+        self.awaited_max = (self.awaited_max / 2).max(AWAITED_MIN);
+        shared.into_iter().for_each(|(at, part)| self.reorder.share(place, at, part));
+        self.fill(place, reply)
+    }
+
+    /// Inserts parts into `out`, each at its position.
+    #[inline(never)]
+    fn insert_shared(&mut self, parts: Vec<(usize, Bytes)>) {
+        if self.held.is_some() {
+            self.out = with_parts(&self.out, &parts);
+            return;
+        }
         let mut done = 0;
-        let mut up_to = |at: usize| &reply[std::mem::replace(&mut done, at)..at];
-        if may_be_held || self.held.is_some() || !self.reorder.is_next(place) {
-            self.awaited_max = (self.awaited_max / 2).max(AWAITED_MIN);
-            let write = |out: &mut Vec<u8>| {
-                out.reserve(reply.len() + shared.iter().map(|(_, part)| part.len()).sum::<usize>());
-                shared.iter().flat_map(|(at, part)| [up_to(*at), part]).for_each(|bytes| out.extend_from_slice(bytes));
-                out.extend_from_slice(up_to(reply.len()));
-            };
-            let is_shown = self.reorder.fill_with(place, write, &mut self.out);
-            self.has_absent_reply |= !is_shown;
-            return is_shown;
+        for (at, part) in parts {
+            if at > done {
+                self.queue(Bytes::copy_from_slice(&self.out[done..at]));
+            }
+            self.queue(part);
+            done = at;
         }
-        for (at, part) in shared {
-            self.out.extend_from_slice(up_to(at));
-            self.queue_shared(part);
-        }
-        self.fill(place, up_to(reply.len()))
+        self.out.drain(..done);
+        self.unsent = self.reorder.held_bytes();
+    }
+
+    /// Ends the reply that a command on this core has appended to [`Reorder::held`] since `start`. `string` completes the bulk string whose header that is.
+    #[inline]
+    pub fn hold_reply(&mut self, start: usize, string: Option<Bytes>) {
+        let Some(string) = string else { return self.reorder.held_reply(start) };
+        let at = self.reorder.held().len() - start;
+        self.reorder.held().extend_from_slice(b"\r\n");
+        self.reorder.held_reply(start);
+        self.reorder.share(self.reorder.youngest(), at, string);
     }
 
     /// Whether the output should wait for other cores' replies to commands of the same batch, so that all go out in one send. The
     /// output does not wait for later commands' replies, and does not wait at all if a reply may take long (`awaits_long`).
     pub(super) fn waits_for_replies(&mut self, awaits_long: bool) -> bool {
-        if self.reorder.is_empty() || self.closing || awaits_long || self.out.len() >= HELD_OUTPUT_MAX {
+        if self.reorder.is_empty() || self.closing || awaits_long || self.sendable_output() >= HELD_OUTPUT_MAX {
             self.held_until = None;
             return false;
         }
@@ -290,6 +329,11 @@ impl Link {
             self.held_until = None;
         }
         waits
+    }
+
+    /// Bytes of output that are in order, and not with the kernel yet.
+    pub fn sendable_output(&self) -> usize {
+        self.out.len() + self.queued_bytes()
     }
 
     pub fn queued_bytes(&self) -> usize {
@@ -320,16 +364,10 @@ impl Link {
 
     /// Completes the bulk string whose header ends `out`, without copying it. None of `out` may have to be held.
     pub fn push_shared(&mut self, string: Bytes) {
-        self.queue_shared(string);
+        self.queue_copy();
+        self.queue(string);
+        self.unsent = 0;
         self.out.extend_from_slice(b"\r\n");
-    }
-
-    fn queue_shared(&mut self, part: Bytes) {
-        if !self.out.is_empty() {
-            self.queue_copy();
-        }
-        self.queue(part);
-        self.unsent = self.reorder.held_bytes();
     }
 
     /// The pieces of the queue.

@@ -3,6 +3,7 @@
 //! A command sent to another core takes a place; replies of later commands that are ready sooner are held behind it. With nothing
 //! waiting this is empty and replies go straight to the output.
 
+use bytes::Bytes;
 use std::collections::VecDeque;
 
 /// The place of one awaited reply.
@@ -21,6 +22,17 @@ pub struct Reorder {
     passed_bytes: usize,
     /// Messages that go out before the reply of a place, and after all replies before that one.
     messages: VecDeque<(ReplyPlace, Vec<u8>)>,
+    /// `None` unless a reply has long parts that are not copied.
+    shared: Option<Box<SharedParts>>,
+}
+
+#[derive(Default)]
+struct SharedParts {
+    /// In the order of the output: the place of its reply, its position in that, and the part.
+    waiting: VecDeque<(ReplyPlace, usize, Bytes)>,
+    waiting_bytes: usize,
+    /// Those whose replies have gone to the output, each with its position there.
+    passed: Vec<(usize, Bytes)>,
 }
 
 enum Entry {
@@ -47,6 +59,11 @@ impl Reorder {
 
     /// Bytes held behind awaited replies.
     pub fn held_bytes(&self) -> usize {
+        self.copied_bytes() + self.shared.as_ref().map_or(0, |shared| shared.waiting_bytes)
+    }
+
+    /// [`Reorder::held_bytes`] without the shared parts.
+    pub fn copied_bytes(&self) -> usize {
         self.held.len() - self.passed_bytes + self.messages.iter().map(|(_, messages)| messages.len()).sum::<usize>()
     }
 
@@ -67,9 +84,34 @@ impl Reorder {
         (place.wrapping_sub(self.first) as i32) < 0
     }
 
-    /// Whether the reply for `place` is the next to go to the output, and is shown.
-    pub fn is_next(&self, place: ReplyPlace) -> bool {
-        place == self.first && matches!(self.entries.front(), Some(Entry::Awaited))
+    /// Adds a part that belongs at position `at` of an awaited or held reply, behind its earlier parts.
+    pub(super) fn share(&mut self, place: ReplyPlace, at: usize, part: Bytes) {
+        let index_of = |place: ReplyPlace| place.wrapping_sub(self.first) as usize;
+        if matches!(self.entries.get(index_of(place)), Some(Entry::Awaited | Entry::Held { .. })) {
+            let shared = self.shared.get_or_insert_default();
+            let before = shared.waiting.partition_point(|(other, ..)| index_of(*other) <= index_of(place));
+            shared.waiting_bytes += part.len();
+            shared.waiting.insert(before, (place, at, part));
+        }
+    }
+
+    /// The shared parts of the replies that [`Reorder::fill`] has just appended to the output, each with its position there.
+    #[inline]
+    pub(super) fn take_passed(&mut self) -> Option<Vec<(usize, Bytes)>> {
+        let passed = std::mem::take(&mut self.shared.as_mut()?.passed);
+        self.shared.take_if(|shared| shared.waiting.is_empty());
+        (!passed.is_empty()).then_some(passed)
+    }
+
+    /// Notes that the first reply goes to position `start` of the output.
+    #[inline]
+    fn pass_shared(&mut self, start: usize) {
+        let Some(shared) = &mut self.shared else { return };
+        let count = shared.waiting.iter().take_while(|(place, ..)| *place == self.first).count();
+        for (_, at, part) in shared.waiting.drain(..count) {
+            shared.waiting_bytes -= part.len();
+            shared.passed.push((start + at, part));
+        }
     }
 
     /// The buffer for a local reply while others are awaited. After appending, call [`Reorder::held_reply`] with the buffer's
@@ -106,20 +148,17 @@ impl Reorder {
     /// Stores the reply for `place`, and appends all replies that are now in order to `out`. False if this reply is discarded.
     #[inline]
     pub(super) fn fill(&mut self, place: ReplyPlace, reply: &[u8], out: &mut Vec<u8>) -> bool {
-        self.fill_with(place, |buffer| buffer.extend_from_slice(reply), out)
-    }
-
-    /// Like [`Reorder::fill`], for a reply that `write` appends to a buffer.
-    pub(super) fn fill_with(&mut self, place: ReplyPlace, write: impl FnOnce(&mut Vec<u8>), out: &mut Vec<u8>) -> bool {
         let index = place.wrapping_sub(self.first) as usize;
         let is_wanted = !matches!(self.entries.get(index), Some(Entry::Unwanted));
-        let write = |buffer: &mut Vec<u8>| is_wanted.then(|| write(buffer));
+        let write = |buffer: &mut Vec<u8>| is_wanted.then(|| buffer.extend_from_slice(reply));
         if index == 0 && matches!(self.entries.front(), Some(Entry::Awaited | Entry::Unwanted)) {
+            self.pass_shared(out.len());
             write(out);
             self.advance(out);
-            while let Some(Entry::Held { start, end }) = self.entries.front() {
-                out.extend_from_slice(&self.held[*start..*end]);
-                self.passed_bytes += *end - *start;
+            while let Some(&Entry::Held { start, end }) = self.entries.front() {
+                self.pass_shared(out.len());
+                out.extend_from_slice(&self.held[start..end]);
+                self.passed_bytes += end - start;
                 self.advance(out);
             }
             self.free_passed();
@@ -191,6 +230,22 @@ mod tests {
         reorder.fill(c, b"c", &mut out);
         assert!(reorder.has_passed(d));
         assert_eq!((out.as_slice(), reorder.is_empty(), reorder.held_bytes()), (&b"abcd"[..], true, 0));
+    }
+
+    #[test]
+    fn shared_parts_wait_without_a_copy() {
+        let mut reorder = Reorder { first: ReplyPlace::MAX, ..Reorder::default() };
+        let mut out = Vec::new();
+        let places = [(); 4].map(|()| reorder.await_reply());
+        reorder.discard(places[2]);
+        for (at, part) in [(3, "ddd"), (1, "bb"), (2, "c")] {
+            reorder.share(places[at], 1, part.into());
+            reorder.fill(places[at], b"<>", &mut out);
+        }
+        assert_eq!((reorder.held_bytes(), reorder.copied_bytes(), reorder.take_passed()), (9, 4, None));
+        reorder.fill(places[0], b"a", &mut out);
+        assert_eq!(reorder.take_passed(), Some(vec![(2, "bb".into()), (4, "ddd".into())]));
+        assert_eq!((&out[..], reorder.held_bytes()), (&b"a<><>"[..], 0));
     }
 
     #[test]

@@ -9,9 +9,23 @@ use std::alloc::{GlobalAlloc, Layout};
 
 pub struct CountingAllocator;
 
+/// Above this size, the buffers of accounts other than the data have two classes for each doubling, bytes. They are few, and each
+/// class in use costs each thread a partly filled slab.
+const FINE_BUFFER_MAX: usize = 2 << 10;
+
+/// The class of a slab's block; `None` for a large block.
+#[inline(always)]
+fn class_of(layout: Layout, account: impl FnOnce() -> Account) -> Option<Class> {
+    let class = Class::of(layout)?;
+    if layout.size() <= FINE_BUFFER_MAX || matches!(account(), Account::Data | Account::Shared) {
+        return Some(class);
+    }
+    Class::of_size(class.bytes().next_multiple_of(class.bytes().next_power_of_two() / 4))
+}
+
 #[inline(always)]
 fn allocate(account: Account, layout: Layout) -> *mut u8 {
-    let Some(class) = Class::of(layout) else { return large_blocks::allocate(account, layout, Contents::Any) };
+    let Some(class) = class_of(layout, || account) else { return large_blocks::allocate(account, layout, Contents::Any) };
     let block = slabs::allocate(account, class);
     if !block.is_null() {
         account.add(class.bytes() as i64);
@@ -31,7 +45,7 @@ unsafe impl GlobalAlloc for CountingAllocator {
     unsafe fn dealloc(&self, pointer: *mut u8, layout: Layout) {
         // SAFETY: the caller guarantees that `pointer` came from this allocator with this layout.
         unsafe {
-            match Class::of(layout) {
+            match class_of(layout, || kvheap::account_of(pointer)) {
                 Some(class) => slabs::free(class, pointer).add(-(class.bytes() as i64)),
                 None => large_blocks::free(pointer, layout),
             }
@@ -58,10 +72,10 @@ unsafe impl GlobalAlloc for CountingAllocator {
         // not overlap the old one, and both have the bytes that are copied.
         unsafe {
             let new_layout = Layout::from_size_align_unchecked(new_size, layout.align());
-            let class = Class::of(layout);
+            let class = class_of(layout, || kvheap::account_of(pointer));
             let former = if class.is_some() { kvheap::account_of(pointer) } else { large_blocks::account_of(pointer, layout) };
             let account = if new_size == layout.size() { Account::current() } else { former };
-            let in_place = match (class, Class::of(new_layout)) {
+            let in_place = match (class, class_of(new_layout, || account)) {
                 (None, None) => large_blocks::resize(account, pointer, layout, new_layout),
                 (old, new) => (old == new && account == former).then_some(pointer),
             };
@@ -101,6 +115,16 @@ mod tests {
             assert_eq!(counts(), [0, block_bytes(second) as i64]);
             assert_eq!(buffer, [7]);
             drop(buffer);
+            assert_eq!(counts(), [0, 0]);
+        }
+    }
+
+    #[test]
+    fn buffers_have_few_classes() {
+        for (size, block) in [(2048, 2048), (2049, 3072), (3073, 4096), (33_000, 48 << 10), (50_000, 64 << 10)] {
+            let buffer = Account::Log.within(|| std::hint::black_box(vec![0u8; size]));
+            assert_eq!(counts(), [block, 0]);
+            drop(Account::Data.adopt(buffer));
             assert_eq!(counts(), [0, 0]);
         }
     }

@@ -198,7 +198,7 @@ fn stock(block: *mut u8, layout: Layout) -> bool {
 
 /// # Safety
 /// Nobody may need the contents of the range.
-unsafe fn release_pages(start: *mut u8, bytes: usize) {
+pub(super) unsafe fn release_pages(start: *mut u8, bytes: usize) {
     // SAFETY: the call takes a number, and touches no memory.
     let page = unsafe { libc::sysconf(libc::_SC_PAGESIZE) } as usize;
     let first = start.align_offset(page);

@@ -75,9 +75,25 @@ pub fn set_limits(maxmemory: u64, headroom: Option<u64>) {
 
 /// The process's resident bytes, if the kernel reports them.
 pub fn resident() -> Option<u64> {
+    resident_and_of_files().map(|(resident, _)| resident)
+}
+
+fn resident_and_of_files() -> Option<(u64, u64)> {
     let text = std::fs::read_to_string("/proc/self/statm").ok()?;
-    let pages: u64 = text.split(' ').nth(1)?.parse().ok()?;
-    Some(pages * system_figure(libc::_SC_PAGESIZE))
+    let mut figures = text.split(' ').skip(1).map(|pages| Some(pages.parse::<u64>().ok()? * system_figure(libc::_SC_PAGESIZE)));
+    figures.next()?.zip(figures.next()?)
+}
+
+/// Whether the resident memory that is in no account, and beyond `maxmemory`, exceeds its budget: two thirds of the headroom.
+pub fn wastes_too_much(maxmemory: u64) -> bool {
+    if maxmemory == 0 || !budget::is_limited() {
+        return false;
+    }
+    let used = used();
+    let allowed = used.max(maxmemory) + budget::headroom() * 2 / 3;
+    let slabs = slabs::usage();
+    used + (slabs.active + slabs.dirty) as u64 > allowed
+        && resident_and_of_files().is_some_and(|(resident, of_files)| resident > allowed + of_files)
 }
 
 /// Bytes of memory the machine has.

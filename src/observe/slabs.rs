@@ -5,8 +5,14 @@
 use super::large_blocks;
 use kvheap::{Account, Cache, Class, Heap, Sweep, System, Usage};
 use std::ptr::NonNull;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
+
+/// A block of this size has a whole page behind its first word.
+const RELEASED_BYTES_MIN: usize = 8 << 10;
 
 static HEAP: Heap<Mappings> = Heap::new();
+static IS_UNDER_PRESSURE: AtomicBool = AtomicBool::new(false);
 
 thread_local! {
     static CACHE: Cache = const { Cache::new() };
@@ -43,8 +49,22 @@ pub(super) fn allocate(account: Account, class: Class) -> *mut u8 {
 /// As for [`Heap::free`].
 #[inline]
 pub(super) unsafe fn free(class: Class, pointer: *mut u8) -> Account {
+    if class.bytes() >= RELEASED_BYTES_MIN && is_under_pressure() {
+        // SAFETY: the caller gives the block up, and nobody else has it yet. The heap is about to write its first word.
+        unsafe { large_blocks::release_pages(pointer.add(size_of::<usize>()), class.bytes() - size_of::<usize>()) };
+    }
     // SAFETY: the caller's promise.
     CACHE.with(|cache| unsafe { HEAP.free(cache, class, pointer) })
+}
+
+/// Under pressure the pages of a freed block go back to the system at once, so whoever frees it pays.
+pub fn set_pressure(is_under_pressure: bool) {
+    IS_UNDER_PRESSURE.store(is_under_pressure, Relaxed);
+}
+
+#[inline]
+pub fn is_under_pressure() -> bool {
+    IS_UNDER_PRESSURE.load(Relaxed)
 }
 
 /// For a core's thread; see [`Cache::enable`].

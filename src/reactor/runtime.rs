@@ -457,19 +457,20 @@ impl<K: Kernel> Runtime<K> {
         }
         let hold = self.engine.host.core.hold_of(index, hold);
         let connection = &mut self.engine.host.core.connections[index];
+        let awaits_replies = connection.link.sending == 0 && connection.link.sendable_output() > 0 && connection.holds_output();
         if (connection.link.sending > 0 || connection.link.queued_bytes() > 0) && hold.is_none() && connection.link.held.is_none()
         {
             connection.link.queue_output();
         }
         match &connection.link.tls {
             _ if connection.link.sending > 0 => {}
-            None if connection.link.queued_bytes() > 0 => self.send_queued(index),
+            None if connection.link.queued_bytes() > 0 && !awaits_replies => self.send_queued(index),
             Some(tls) if connection.link.queued_bytes() > 0 || tls.session.has_output() => self.send_queued_encrypted(index),
             _ => {}
         }
         let connection = &mut self.engine.host.core.connections[index];
         connection.link.unsent = connection.link.out.len() + connection.link.reorder.held_bytes();
-        if connection.link.out.is_empty() || connection.link.sending > 0 || connection.holds_output() {
+        if connection.link.out.is_empty() || connection.link.sending > 0 || awaits_replies {
             // The output cannot be sent yet. Record the log position now: it may be sent in a later turn that has no hold of its
             // own.
             hold.into_iter().for_each(|position| self.engine.host.log.hold_output(&mut self.engine.host.core, index, position));

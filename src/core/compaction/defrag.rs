@@ -23,6 +23,8 @@ use std::time::Duration;
 const LOOK_MS: u64 = 10;
 /// The length of a slice of releasing, marking or unmarking.
 const SWEEP_MICROS: u32 = 200;
+/// The same while the allocator wastes too much: as long as a turn of the writers.
+const PRESSED_SWEEP_MICROS: u32 = 1000;
 /// Most blocks that are examined between two looks at the clock.
 const STEP_BLOCKS_MAX: u64 = 10_000;
 /// How long the slabs that a cycle has left are no reason for another. It doubles with each cycle that has left most.
@@ -159,6 +161,7 @@ impl Defragmenter {
             return;
         }
         slabs::age();
+        slabs::set_pressure(memory::wastes_too_much(core.config.maxmemory));
         self.releasing.get_or_insert_default();
         let cycles = &core.node.defrag;
         let Ok(mut backoff) = cycles.backoff.try_lock() else { return };
@@ -188,7 +191,8 @@ impl Defragmenter {
 /// Does a slice of a sweep; true if that was the last.
 #[inline(never)]
 fn finishes(core: &Core, sweep: &mut Sweep, step: fn(&mut Sweep) -> bool) -> bool {
-    !step(sweep) || !run_slice(&core.clock, SWEEP_MICROS, || step(sweep)).0
+    let micros = if slabs::is_under_pressure() { PRESSED_SWEEP_MICROS } else { SWEEP_MICROS };
+    !step(sweep) || !run_slice(&core.clock, micros, || step(sweep)).0
 }
 
 /// Does a slice of the walk, if it is due; false at the end.

@@ -222,13 +222,13 @@ impl Engine {
         let start = out.len();
         let run = Execution { command, args, session, may_block: !session.is_loader, key, reply_max, counted: Counted::Call };
         let shard = core.shard.as_mut().expect("free keys are in place");
-        let outcome = run.run_sharing(core.id, shard, core.now, &mut core.counters, out, direct && is_unheld);
-        if outcome.is_shared {
-            shard.shared_reply.take().into_iter().for_each(|string| connection.link.push_shared(string));
-        }
+        let outcome = run.run_sharing(core.id, shard, core.now, &mut core.counters, out, !silent && is_unheld);
+        let string = if outcome.is_shared { shard.shared_reply.take() } else { None };
         if outcome.wait.is_none() {
-            if !silent && !direct {
-                connection.link.reorder.held_reply(start);
+            if direct {
+                string.into_iter().for_each(|string| connection.link.push_shared(string));
+            } else if !silent {
+                connection.link.hold_reply(start, string);
             }
             if !silent || connection.reply_dropped() {
                 core.want_flush(index);

@@ -174,8 +174,7 @@ impl Host {
             let most = || connection.client.session.output_max(&self.core.config.client_output_buffer_limit);
             let overflowed =
                 overflowed || ((reply.len() > LONG_REPLY || !shared.is_empty()) && connection.link.pending_output() > most());
-            let is_plain = shared.is_empty();
-            let is_shown = match is_plain {
+            let is_shown = match shared.is_empty() {
                 _ if overflowed => connection.link.take_reply(place, &[]),
                 true => connection.link.take_reply(place, reply),
                 false => connection.link.take_shared(place, reply, shared, self.core.config.appendfsync == AppendFsync::Always),
@@ -184,8 +183,7 @@ impl Host {
                 connection.stall = Stall::None;
                 self.core.stalled.resume(index);
             }
-            // Shared strings that come together count as one reply, at the next flush.
-            if is_plain && connection.link.new_output() > LONG_REPLY {
+            if connection.link.copied_output() > LONG_REPLY {
                 client_budget::limit_late_output(&mut self.core, index, replies.bytes.len());
             }
             self.core.want_flush(index);
