@@ -1,4 +1,4 @@
-"""The loads with which perf/scaling and perf/predict saturate a server."""
+"""The loads with which perf/scaling, perf/deployed and perf/predict saturate a server."""
 
 import dataclasses
 import pathlib
@@ -80,10 +80,10 @@ def values() -> Iterator[Command]:
 class Load:
     """A row's requests, in the file that the clients read."""
 
-    def __init__(self, row: Row, client: pathlib.Path) -> None:
+    def __init__(self, row: Row, client: pathlib.Path, batches_max: int | None = None) -> None:
         self.row, self.client, self.path = row, client, client.with_name(row.name)
         requests, last, self.end = (row.pipeline, b"PING\r\n", "+PONG\r\n") if row.pipeline else (1, b"", "\r\n")
-        self.batches = min(20_000, 200_000 // requests)
+        self.batches = min(batches_max or 20_000, 200_000 // requests)
         batches = [contest.encode(words for _ in range(requests) for words in row.request()) + last for _ in range(self.batches)]
         self.path.write_bytes(b"".join(len(batch).to_bytes(4, "little") + batch for batch in batches))
         self.bytes_per_request = sum(map(len, batches)) / self.batches / requests

@@ -348,6 +348,7 @@ pub fn new_node(
         mode,
         cores,
         partition,
+        layout: crate::core::layout::Layout::new(partition),
         registry,
         config: Mutex::new(Arc::new(config)),
         config_file,

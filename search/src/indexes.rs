@@ -6,6 +6,7 @@ use crate::index::{Figures, Index};
 use crate::schema::{Definition, IndexId};
 use kvguard::unguarded;
 use kvheap::Account;
+use kvshard::ShardId;
 use kvshard::keyspace::feed::{FeedEvent, Follower};
 use kvshard::table::Cursor;
 use kvshard::{Error, Shard};
@@ -21,6 +22,8 @@ const FREEING_COST: usize = 20_000;
 pub struct Indexes {
     /// Set by the node while it is above `maxmemory` and can evict nothing. Backfills wait meanwhile.
     pub is_out_of_memory: bool,
+    /// The home of the indexed keys. A merged shard has indexes for each.
+    home: ShardId,
     /// The indexes are empty, and ignore the feed.
     is_disabled: bool,
     live: BTreeMap<IndexId, (Index, Backfill)>,
@@ -44,6 +47,14 @@ struct Backfill {
 
 impl Indexes {
     pub const DISABLED: Error = Error::Text("ERR Indexes are not built, because search-build-indexes is 'no'");
+
+    pub fn new(home: ShardId) -> Indexes {
+        Indexes { home, ..Indexes::default() }
+    }
+
+    pub fn home(&self) -> ShardId {
+        self.home
+    }
 
     /// Empties the indexes, or starts to build them again. The definitions stay.
     pub fn set_disabled(&mut self, is_disabled: bool) {
@@ -99,7 +110,7 @@ impl Indexes {
             budget.spend(FREEING_COST);
         }
         if !self.is_out_of_memory && !self.is_disabled {
-            self.live.values_mut().for_each(|(index, backfill)| backfill.run(index, shard, now, budget));
+            self.live.values_mut().for_each(|(index, backfill)| backfill.run(index, shard, self.home, now, budget));
             self.count_backfills();
         }
     }
@@ -139,7 +150,7 @@ impl Indexes {
                     "OOM the index is incomplete, and its backfill waits until used memory is below 'maxmemory'",
                 ));
             }
-            unguarded(|| backfill.run(index, shard, now, budget));
+            unguarded(|| backfill.run(index, shard, self.home, now, budget));
         }
         while !budget.is_spent() {
             match unguarded(|| index.expire_next(shard, now)) {
@@ -156,7 +167,7 @@ impl Indexes {
         if let Some((index, backfill)) =
             self.live.get_mut(&id).filter(|(_, backfill)| !backfill.is_essential && !self.is_disabled)
         {
-            unguarded(|| backfill.run(index, shard, now, budget));
+            unguarded(|| backfill.run(index, shard, self.home, now, budget));
         }
     }
 
@@ -195,7 +206,7 @@ impl Backfill {
     }
 
     /// Returns when the backfill has ended or the budget is spent.
-    fn run(&mut self, index: &mut Index, shard: &Shard, now: i64, budget: &mut Budget) {
+    fn run(&mut self, index: &mut Index, shard: &Shard, home: ShardId, now: i64, budget: &mut Budget) {
         while !budget.is_spent() {
             if let Some(key) = self.pending.pop() {
                 let entry = shard.living(0, &key, now);
@@ -204,9 +215,9 @@ impl Backfill {
             }
             let Some(cursor) = self.cursor else { return };
             let db = &shard.dbs()[0];
-            self.to_scan = db.len();
+            self.to_scan = db.len().div_ceil((shard.hasher.homes() / shard.hasher.shards()).into());
             budget.spend(200);
-            self.cursor = db.scan(cursor, 32, &mut |entry| {
+            self.cursor = db.scan_home(home, cursor, 32, &mut |entry| {
                 self.scanned += 1;
                 budget.spend(60 + 5 * index.definition.prefixes.len());
                 self.pending.extend(index.definition.covers(entry.key()).then(|| entry.key().into()));

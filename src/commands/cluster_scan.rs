@@ -125,12 +125,14 @@ fn cluster_scan(c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
         let end = (at.0..last).find(|slot| !is_here(*slot)).unwrap_or(last);
         let options = ScanOptions::parse(others.args(), 2, Scanned::Keys).expect("they were parsed before");
         let shard = core.shard.as_ref().expect("the job has waited for it");
-        let first = (at.0..end).map(SlotId).find(|slot| shard.hasher.shard_of(*slot) == core.id);
+        let first = |home| (at.0..end).map(SlotId).find(|slot| shard.hasher.home_of(*slot) == home);
+        let firsts = shard.hasher.homes_in(core.id).filter_map(first);
         let place = |slot| (slot, if slot == at { from } else { 0 });
         let scan = |slot| scan_slots(shard, db, place(slot), end, &ScanOptions { count, ..options }, core.now);
-        (end, first.map_or_else(SlotScan::default, scan))
+        firsts.map(scan).chain([SlotScan::default()]).map(|scan| (end, scan)).collect()
     };
-    let finish = move |_: &mut Core, _: ConnectionId, parts: Vec<(u16, SlotScan)>, r: &mut Reply<'_>| {
+    let finish = move |_: &mut Core, _: ConnectionId, parts: Vec<Vec<(u16, SlotScan)>>, r: &mut Reply<'_>| {
+        let parts: Vec<_> = parts.into_iter().flatten().collect();
         let end = parts.iter().map(|(end, _)| *end).min().unwrap_or(at.0);
         // Keys found beyond the position where another core stopped are returned by a later call.
         let next = parts.iter().filter_map(|(_, scan)| scan.next).min().filter(|(slot, _)| slot.0 < end);

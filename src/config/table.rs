@@ -45,6 +45,7 @@ directives! {
     cores: usize = 0, "cores", number(0, CORES_MAX as i128).own().immutable();
     coordinator_cpu: i32 = -1, "coordinator-cpu", number(-1, I32_MAX).own().immutable();
     spread_connections: bool = false, "spread-connections", value().own().immutable();
+    merge_shards: MergeShards = MergeShards::Auto, "merge-shards", value().own();
     pin_cores: Pinning = Pinning::Auto, "pin-cores", value().own().immutable();
     io_backend: IoBackend = IoBackend::Auto, "io-backend", value().own().immutable();
     io_uring_features: SwitchedOff = SwitchedOff::default(), "io-uring-features", words().own().immutable();

@@ -243,6 +243,8 @@ choices! {
     AppendFsync { EverySec = "everysec", Always = "always", No = "no" }
     /// Whether a replica loads a full sync straight from the socket.
     DisklessLoad { Disabled = "disabled", OnEmptyDb = "on-empty-db", Swapdb = "swapdb", Flushdb = "flushdb", FlushBeforeLoad = "flush-before-load" }
+    /// Whether the first core holds all keys.
+    MergeShards { Auto = "auto", Yes = "yes", No = "no" }
     /// Whether cores are pinned to CPUs.
     Pinning { Auto = "auto", Yes = "yes", No = "no" }
     /// How the threads wait for sockets and files.

@@ -2,12 +2,17 @@
 //!
 //! A subscriber or a tracking client cannot move to another core, as it might miss a message. So it goes to the core that has the
 //! fewest of its kind before its first subscription, or before tracking begins.
+//!
+//! While the shards are merged, a connection whose requests cannot travel in batches is *bound* to the first core for a while.
 
 use super::Core;
+use super::connection::Stall;
 use super::shared::PerCore;
 use crate::exchange::ConnectionId;
 use kvshard::ShardId;
 use std::sync::atomic::Ordering;
+
+const BOUND_MS: i64 = 30_000;
 
 /// What ties a connection to its core.
 #[derive(Clone, Copy)]
@@ -36,6 +41,38 @@ impl Affinity {
 }
 
 impl Core {
+    /// Notes that a connection's request has cost more than a place in a batch.
+    #[inline]
+    pub fn note_entangled(&mut self, index: ConnectionId) {
+        self.counters.entangled += u64::from(self.hasher.shards() > 1);
+        self.bind(index);
+    }
+
+    /// Notes that a connection would not have had to wait on a core with all keys.
+    #[inline]
+    pub fn bind(&mut self, index: ConnectionId) {
+        if self.hasher.is_merged() {
+            self.connections[index].link.bound_until_ms = self.now + BOUND_MS;
+        }
+    }
+
+    #[inline]
+    pub fn is_bound(&self, index: ConnectionId) -> bool {
+        self.hasher.is_merged() && self.connections[index].link.bound_until_ms > self.now
+    }
+
+    /// Sends a bound connection to the first core, if it can move.
+    #[inline]
+    pub fn move_if_bound(&mut self, index: ConnectionId) {
+        if self.id != ShardId::FIRST
+            && self.is_bound(index)
+            && self.connections[index].stall == Stall::None
+            && self.connections[index].may_move()
+        {
+            self.begin_move(index, ShardId::FIRST);
+        }
+    }
+
     /// Sends a connection to a core that has fewer of its kind. True: it is to run its command there.
     pub fn moves_before(&mut self, affinity: Affinity, index: ConnectionId) -> bool {
         let (cores, connection) = (&self.node.per_core, &mut self.connections[index]);

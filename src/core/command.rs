@@ -56,7 +56,7 @@ impl Call<'_> {
     /// All shards, in order, for a command with the flag `SHOWS_KEYSPACE` in a transaction or script. Panics for any other.
     pub fn held_shards(&mut self) -> &mut [Box<Shard>] {
         let shards = if self.shards.is_empty() { self.core.shard.as_mut_slice() } else { &mut *self.shards };
-        assert_eq!(shards.len(), self.core.node.cores, "the command holds all shards");
+        assert_eq!(shards.len(), usize::from(self.core.hasher.shards()), "the command holds all shards");
         shards
     }
 

@@ -31,8 +31,10 @@ pub const INSTANCE_STATE_CHANGED: Error = Error::Text(STATE_CHANGED);
 pub struct Conditions {
     /// CLIENT PAUSE is on; `true`: for writes only.
     pub paused: Option<bool>,
-    /// Nobody has asked for the pause: writes only wait for a save, the log or the replication stream to catch up.
+    /// Nobody has asked for the pause: writes only wait for a save, the log, the replication stream or the allocator to catch up.
     pub is_throttled: bool,
+    /// The shards are about to be merged or split, so no input is read.
+    pub is_draining: bool,
     pub phase: Phase,
     /// Loading has only just begun, so clients wait instead of getting -LOADING.
     pub loads_briefly: bool,
@@ -118,6 +120,7 @@ impl Core {
         // The excess may be memory that only the save still needs.
         let awaits_save = memory_limited && node.persistence.holds.any() && memory::counted() > self.config.maxmemory;
         let is_behind = awaits_save
+            || node.defrag.waste.holds_writers(self.now)
             || node.persistence.full_shards.load(Ordering::Relaxed) > 0
             || replication.queued_bytes.load(Ordering::Relaxed)
                 > QUEUED_STREAM_MAX.min(budget::share(Account::Replication) as usize / 2)
@@ -125,6 +128,7 @@ impl Core {
         self.conditions = Conditions {
             paused: asked.or(is_behind.then_some(true)),
             is_throttled: is_behind && asked.is_none() && !phase.is_last_save(),
+            is_draining: node.layout.is_draining(),
             phase,
             loads_briefly: phase.hides_data() && self.loads_briefly(),
             monitored: node.monitors.load(Ordering::Relaxed) > 0,

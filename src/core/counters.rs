@@ -26,6 +26,10 @@ pub struct Counters {
     pub sampled_cpu_nanos: Option<u64>,
     /// Commands sent to another core, which has their keys.
     pub hops: u64,
+    /// Requests that have cost more than a place in a batch, because the shards are split.
+    pub entangled: u64,
+    /// Time of the commands that scripts have called, which is also a part of the scripts' own.
+    pub nested_nanos: u64,
     pub mesh: MeshCounters,
     pub slow: SlowCalls,
     /// By the registry's index of a command.
@@ -275,6 +279,8 @@ impl Counters {
             turns_nanos: self.turns_nanos,
             sampled_cpu_nanos: None,
             hops: self.hops,
+            entangled: self.entangled,
+            nested_nanos: self.nested_nanos,
             mesh: self.mesh,
             slow: self.slow,
             commands: Vec::new(),
@@ -310,6 +316,7 @@ impl Counters {
         self.turns += other.turns;
         self.turns_nanos += other.turns_nanos;
         self.hops += other.hops;
+        self.entangled += other.entangled;
         self.mesh.add(&other.mesh);
         self.slow.add(other.slow);
         for (mine, theirs) in self.commands.iter_mut().zip(&other.commands) {

@@ -103,6 +103,11 @@ impl Core {
         self.awaited_elsewhere.reached(durable)
     }
 
+    /// Keeps a token until this core's changes so far are on disk. False: they are, and it is dropped.
+    pub fn keep_until_durable(&mut self, token: Undurable) -> bool {
+        self.hold_position().map(|position| self.awaited_elsewhere.0.push_back((position, token))).is_some()
+    }
+
     /// Prepares the log for `appendfsync` changing to `policy`.
     pub(super) fn prepare_policy(&mut self, policy: AppendFsync) {
         if policy == AppendFsync::Always && self.config.appendfsync != policy {

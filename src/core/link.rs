@@ -42,6 +42,8 @@ pub struct Link {
     pub is_direct: bool,
     /// The connection has been sent to another core for its [`Affinity`](super::affinity::Affinity), which is tried only once.
     pub has_chosen_core: bool,
+    /// Until then the connection belongs on the core that holds the merged shards, milliseconds since 1970.
+    pub bound_until_ms: i64,
 
     pub parser: Parser,
     /// Input not yet consumed: a partial request, or requests that wait while the connection is stalled. Begins at `query_at`.
@@ -70,6 +72,8 @@ pub struct Link {
     pub ordered_input: u64,
     /// The place of a script that was sent to its shard, and for which the connection does not wait.
     pub sent_script: Option<ReplyPlace>,
+    /// The same for the latest search. Only further searches may begin before it is answered.
+    pub sent_search: Option<ReplyPlace>,
     /// `(position, len)`: the first `len` bytes of `out` wait until the log is durable up to `position`. `None`: no output waits.
     pub held: Option<(u64, usize)>,
     /// With `sentinel-fencing`: replies to writes may be pending, and must not be sent once the lease has expired.
@@ -150,6 +154,7 @@ impl Link {
             tls: None,
             is_direct: false,
             has_chosen_core: false,
+            bound_until_ms: 0,
             parser: Parser::new(),
             query: Vec::new(),
             query_at: 0,
@@ -165,6 +170,7 @@ impl Link {
             published: None,
             ordered_input: 0,
             sent_script: None,
+            sent_search: None,
             held: None,
             held_until: None,
             sending: 0,
@@ -244,6 +250,12 @@ impl Link {
     #[inline]
     pub fn awaits_sent_script(&self) -> bool {
         !self.reorder.is_empty() && self.sent_script.is_some_and(|place| !self.reorder.has_passed(place))
+    }
+
+    #[inline]
+    pub fn awaits_search(&mut self) -> bool {
+        self.sent_search.take_if(|place| self.reorder.has_passed(*place));
+        self.sent_search.is_some()
     }
 
     /// Whether replies are awaited to anything but a run of PUBLISH commands.

@@ -16,9 +16,9 @@ impl Core {
         self.node.persistence.logging.load(Ordering::Acquire) && !self.is_loading()
     }
 
-    /// Whether each shard has a segment of its own.
+    /// Whether there are several shards, each with a segment of its own.
     pub fn has_segments(&self) -> bool {
-        self.node.cores > 1 && self.is_logging()
+        self.hasher.shards() > 1 && self.is_logging()
     }
 
     /// Whether effects are kept: for the log, or for the replication stream.

@@ -17,6 +17,7 @@ pub mod durability;
 pub mod feed;
 pub mod hot_keys;
 pub mod io_queue;
+pub mod layout;
 pub mod link;
 pub mod log;
 mod logging;
@@ -350,6 +351,10 @@ impl Core {
         self.inbox.try_recv().ok()
     }
 
+    pub fn has_messages(&self) -> bool {
+        !self.inbox.is_empty()
+    }
+
     /// The generation for a connection that is about to be added.
     pub fn new_generation(&mut self) -> u32 {
         self.generation = self.generation.wrapping_add(1);
@@ -402,6 +407,11 @@ impl Core {
         self.slots = Some(newest);
     }
 
+    /// Has the waiting clients checked against the slot map again.
+    pub fn recheck_slots(&mut self) {
+        self.slots_are_new = self.slots.is_some();
+    }
+
     /// Whether the slot map has changed since the last call.
     pub fn take_slot_change(&mut self) -> bool {
         std::mem::take(&mut self.slots_are_new)
@@ -418,6 +428,12 @@ impl Core {
         let at = self.closed_slots.iter().position(|other| *other == closed).expect("they were closed on every core");
         self.closed_slots.remove(at);
         self.adopt_slots();
+    }
+
+    /// Whether this core's shard has all keys of the node: it is the only one, or the shards are merged into it.
+    #[inline]
+    pub fn has_all_keys(&self) -> bool {
+        self.hasher.shards() == 1 && self.id == ShardId::FIRST
     }
 
     /// Those of these slots whose keys this core has.

@@ -10,7 +10,9 @@ use kvheap::Account;
 use kvheap::budget::{self, Balances};
 use kvsearch::command::{Budget, Slice};
 use kvsearch::{Catalog, Cursors, Indexes};
+use kvshard::keyspace::KeyHasher;
 use kvshard::keyspace::feed::{FeedEvent, Follower};
+use kvshard::keyspace::slot::SlotId;
 use kvshard::{Shard, ShardId};
 use std::sync::Arc;
 
@@ -31,7 +33,7 @@ pub struct CachedCatalog {
     version: u64,
 }
 
-/// One index on one shard, for INFO.
+/// One index on one home shard, for INFO.
 #[derive(Clone, Debug)]
 pub struct IndexFacts {
     pub definition: Arc<kvsearch::Definition>,
@@ -39,10 +41,11 @@ pub struct IndexFacts {
 }
 
 /// The follower of a shard's feed. A shard with an empty catalog and nothing left to free has none.
-#[derive(Default)]
 struct ShardSearch {
     catalog: Arc<Catalog>,
-    indexes: Indexes,
+    /// For each home whose keys the shard has, in order.
+    indexes: Vec<Indexes>,
+    hasher: KeyHasher,
     /// `None` in all shards but the first.
     published: Option<Arc<Newest<Catalog>>>,
 }
@@ -59,13 +62,22 @@ impl CachedCatalog {
 
 impl ShardSearch {
     fn adopt(&mut self, catalog: Arc<Catalog>) {
-        self.indexes.adopt(&catalog);
+        self.indexes.iter_mut().for_each(|indexes| indexes.adopt(&catalog));
         self.published.iter().for_each(|published| published.set(catalog.clone()));
         self.catalog = catalog;
     }
 
     fn is_needless(&self) -> bool {
-        self.catalog.is_empty() && self.indexes.is_empty()
+        self.catalog.is_empty() && self.indexes.iter().all(Indexes::is_empty)
+    }
+
+    fn has_upkeep(&self) -> bool {
+        self.indexes.iter().any(Indexes::has_upkeep)
+    }
+
+    fn of_home(&mut self, home: ShardId) -> &mut Indexes {
+        let first = self.indexes[0].home();
+        &mut self.indexes[home.index() - first.index()]
     }
 }
 
@@ -74,7 +86,10 @@ impl Follower for ShardSearch {
         match event {
             // As in Redis, the definitions go with the documents.
             FeedEvent::Flushed { db: 0 } => self.adopt(Arc::new(self.catalog.cleared())),
-            _ => self.indexes.follow(event),
+            FeedEvent::Written { key, .. } | FeedEvent::Removed { key, .. } if self.indexes.len() > 1 => {
+                self.of_home(self.hasher.home_of(SlotId::of_key(key))).follow(event)
+            }
+            _ => self.indexes.iter_mut().for_each(|indexes| indexes.follow(event)),
         }
     }
 }
@@ -82,27 +97,48 @@ impl Follower for ShardSearch {
 /// Gives a shard a new catalog. The caller does this for all shards.
 pub fn adopt(node: &Node, id: ShardId, shard: &mut Shard, catalog: &Arc<Catalog>) {
     if shard.follower::<ShardSearch>().is_none() && !catalog.is_empty() {
-        let published = (id == ShardId::FIRST).then(|| node.search.catalog.clone());
-        shard.set_follower(Some(Box::new(ShardSearch { published, ..ShardSearch::default() })));
+        install(node, id, shard, shard.hasher.homes_in(id).map(Indexes::new).collect());
     }
     shard.with_follower(|search: &mut ShardSearch, _| search.adopt(catalog.clone()));
     follow_settings(shard);
+}
+
+/// Makes `indexes` the follower of a shard, if there are any.
+fn install(node: &Node, id: ShardId, shard: &mut Shard, indexes: Vec<Indexes>) {
+    let published = (id == ShardId::FIRST).then(|| node.search.catalog.clone());
+    let search = ShardSearch { catalog: node.search.catalog.get(), indexes, hasher: shard.hasher.clone(), published };
+    shard.set_follower((!search.indexes.is_empty()).then(|| Box::new(search) as _));
+}
+
+/// Lets the indexes follow their keys, after the shards were merged or split.
+pub fn follow_layout(node: &Node, shards: &mut [&mut Shard]) {
+    let take = |shard: &mut &mut Shard| shard.with_follower(|search: &mut ShardSearch, _| std::mem::take(&mut search.indexes));
+    let mut all = shards.iter_mut().filter_map(take).flatten().collect::<Vec<_>>().into_iter().peekable();
+    if all.peek().is_none() {
+        return;
+    }
+    for (id, shard) in ShardId::all(shards.len()).zip(shards) {
+        let of_home = |home| all.next_if(|indexes| indexes.home() == home).unwrap_or_else(|| Indexes::new(home));
+        install(node, id, shard, shard.hasher.homes_in(id).map(of_home).collect());
+    }
 }
 
 pub fn adopt_on_all(node: &Node, shards: &mut [Box<Shard>], catalog: &Arc<Catalog>) {
     ShardId::all(shards.len()).zip(shards).for_each(|(id, shard)| adopt(node, id, shard, catalog));
 }
 
-/// Runs one slice of work on a shard's indexes. `None`: the shard has none.
-pub fn run_slice<T>(shard: &mut Shard, now: i64, work: impl FnOnce(&mut Slice<'_>) -> T) -> Option<T> {
+/// Runs one slice of work on the indexes of one of a shard's homes. `None`: the shard has none.
+pub fn run_slice<T>(shard: &mut Shard, home: ShardId, now: i64, work: impl FnOnce(&mut Slice<'_>) -> T) -> Option<T> {
     follow_settings(shard);
     shard.with_follower(|search: &mut ShardSearch, shard| {
-        work(&mut Slice { indexes: &mut search.indexes, shard, now, budget: SLICE })
+        work(&mut Slice { indexes: search.of_home(home), shard, now, budget: SLICE })
     })
 }
 
 fn follow_settings(shard: &mut Shard) {
-    shard.with_follower(|search: &mut ShardSearch, shard| search.indexes.set_disabled(!shard.settings.search_build_indexes));
+    shard.with_follower(|search: &mut ShardSearch, shard| {
+        search.indexes.iter_mut().for_each(|indexes| indexes.set_disabled(!shard.settings.search_build_indexes))
+    });
 }
 
 #[inline]
@@ -113,27 +149,33 @@ fn of_core(core: &Core) -> Option<&ShardSearch> {
 /// Whether a backfill may be under way, or waits for memory.
 #[inline]
 pub fn may_need_memory(core: &Core) -> bool {
-    of_core(core).is_some_and(|search| search.indexes.has_upkeep() || search.indexes.is_out_of_memory)
+    of_core(core).is_some_and(|search| search.has_upkeep() || search.indexes.iter().any(|indexes| indexes.is_out_of_memory))
 }
 
 /// Stops or resumes backfills.
 pub fn set_out_of_memory(core: &mut Core, is_out_of_memory: bool) {
     if let Some(shard) = &mut core.shard {
-        shard.with_follower(|search: &mut ShardSearch, _| search.indexes.is_out_of_memory = is_out_of_memory);
+        shard.with_follower(|search: &mut ShardSearch, _| {
+            search.indexes.iter_mut().for_each(|indexes| indexes.is_out_of_memory = is_out_of_memory)
+        });
     }
 }
 
 /// Whether [`upkeep`] has anything to do.
 #[inline]
 pub fn has_upkeep(core: &Core) -> bool {
-    of_core(core).is_some_and(|search| search.indexes.has_upkeep() || search.is_needless())
+    of_core(core).is_some_and(|search| search.has_upkeep() || search.is_needless())
 }
 
 /// A job: does a slice of backfilling and freeing, unless keys are away. A backfill would miss those.
 pub fn upkeep(core: &mut Core) {
     let now = core.now;
     let Some(shard) = core.whole_shard_mut() else { return };
-    run_slice(shard, now, |slice| slice.indexes.upkeep(slice.shard, now, &mut slice.budget));
+    follow_settings(shard);
+    shard.with_follower(|search: &mut ShardSearch, shard| {
+        let mut budget = SLICE;
+        search.indexes.iter_mut().for_each(|indexes| indexes.upkeep(shard, now, &mut budget));
+    });
     if shard.follower().is_some_and(ShardSearch::is_needless) {
         shard.set_follower(None);
     }
@@ -159,8 +201,10 @@ fn has_overdrawn() -> bool {
 
 pub fn facts(shard: &Shard) -> Vec<IndexFacts> {
     let Some(search) = shard.follower::<ShardSearch>() else { return Vec::new() };
-    let of = |definition: &Arc<kvsearch::Definition>| {
-        Some(IndexFacts { definition: definition.clone(), figures: search.indexes.figures(definition.id)? })
-    };
-    search.catalog.indexes().filter_map(of).collect()
+    let mut facts = Vec::new();
+    for definition in search.catalog.indexes() {
+        let figures = search.indexes.iter().filter_map(|indexes| indexes.figures(definition.id));
+        facts.extend(figures.map(|figures| IndexFacts { definition: definition.clone(), figures }));
+    }
+    facts
 }

@@ -8,6 +8,7 @@ use crate::config::structures::OutputLimits;
 use kvshard::exec::ShardCommand;
 use kvshard::keyspace::ClientId;
 use kvshard::{Args, Request, ShardId};
+use std::num::NonZeroU64;
 
 #[derive(Clone, Copy, Debug)]
 pub struct Session {
@@ -20,6 +21,8 @@ pub struct Session {
     /// CLIENT IMPORT-SOURCE, CLUSTER SYNCSLOTS: the client replays another node's effects. With `import-mode` it sees expired
     /// keys.
     pub imports: bool,
+    /// For a script that is sent to its shard: the id of the client's user plus one, unless that may do everything.
+    pub restricted_user: Option<NonZeroU64>,
     /// The client's user may read every key.
     pub reads_all_keys: bool,
     /// The client's core, if this command's reads are tracked for the client's cache (CLIENT TRACKING).
@@ -44,6 +47,7 @@ impl Session {
         resp3: false,
         no_touch: false,
         imports: false,
+        restricted_user: None,
         reads_all_keys: true,
         caches: None,
         is_subscribed: false,

@@ -36,6 +36,7 @@ pub struct Node {
     pub tls: crate::tls::Current,
     /// Which core has which slots.
     pub partition: Partition,
+    pub layout: super::layout::Layout,
     pub registry: Registry,
     /// The newest configuration; each core has its own `Arc` of it.
     pub config: Mutex<Arc<Config>>,

@@ -20,6 +20,8 @@ pub enum WaitsFor {
     NextTurn,
     /// The client must read its replies, as the clients' memory is scarce.
     Reading,
+    /// The shards must be merged or split first.
+    DrainEnd,
     /// The end of CLIENT PAUSE or another temporary pause.
     PauseEnd,
     /// The end of a pause that only slows writers down. The client does not know of it, so its commands run even if it hangs up,
@@ -34,6 +36,7 @@ impl WaitsFor {
             | WaitsFor::Credit
             | WaitsFor::Replies
             | WaitsFor::Reading
+            | WaitsFor::DrainEnd
             | WaitsFor::NextTurn
             | WaitsFor::ThrottleEnd => Stall::BackPressure,
             WaitsFor::PauseEnd => Stall::Paused,
@@ -85,9 +88,9 @@ impl Stalled {
 
     /// Whether any connection waits for something that has to be polled soon.
     pub fn has_polling(&self) -> bool {
-        self.waiting
-            .iter()
-            .any(|(_, what)| matches!(what, WaitsFor::Retry | WaitsFor::Credit | WaitsFor::Replies | WaitsFor::Reading))
+        self.waiting.iter().any(|(_, what)| {
+            matches!(what, WaitsFor::Retry | WaitsFor::Credit | WaitsFor::Replies | WaitsFor::Reading | WaitsFor::DrainEnd)
+        })
     }
 
     /// Whether any connection waits for the end of a pause of either kind.

@@ -270,7 +270,7 @@ impl Core {
     fn note_flush(&mut self, shard: ShardId, flushes: u64) {
         self.caches.flushes.resize(self.node.cores, 0);
         self.caches.flushes[shard] = flushes;
-        let by_all = self.caches.flushes.iter().min().copied().unwrap_or(0);
+        let by_all = self.caches.flushes.iter().take(self.hasher.shards().into()).min().copied().unwrap_or(0);
         if by_all > self.caches.told_flushes {
             self.caches.told_flushes = by_all;
             let clients = self.connections.iter().filter(|(_, connection)| connection.client.tracking.is_some());

@@ -13,6 +13,7 @@ mod group;
 pub mod host;
 mod invalidate;
 pub mod keys;
+mod layout;
 mod locks;
 mod log;
 pub mod mesh;

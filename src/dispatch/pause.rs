@@ -68,7 +68,6 @@ impl Pauses {
         }
     }
 
-    #[cfg(test)]
     pub fn is_at_rest(&self) -> bool {
         self.asked.is_empty() && self.closed.is_empty()
     }

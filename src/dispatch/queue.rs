@@ -134,7 +134,9 @@ impl WorkQueue {
     /// Queues work. It runs when the host next takes what is granted.
     pub fn push(&mut self, core: &mut Core, work: Work) {
         let request = match &work {
-            Work::Command { item, args } if keys::is_about_all(item.command, args.args()) => LockRequest::Shard,
+            Work::Command { item, args } if item.is_barrier || keys::is_about_all(item.command, args.args()) => {
+                LockRequest::Shard
+            }
             Work::Command { item, args } => {
                 let keys = item.command.keys(args.args()).into_iter().map(|key| self.locks.id(key));
                 LockRequest::Keys(keys.chain([LockId::of_client(item.session.client)]).collect())

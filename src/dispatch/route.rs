@@ -1,6 +1,5 @@
 //! Decides where and when a command, or the transaction that EXEC starts, runs. `docs/design/transactions.md` has the table.
 
-use super::clients::balance::{self, Balancer};
 use super::group::Groups;
 use super::host::Host;
 use super::keys::{self, KeyHint, Target};
@@ -52,7 +51,6 @@ const FILLS: AclCategory =
 pub struct Router<'a> {
     pub host: &'a mut Host,
     pub groups: &'a Groups,
-    pub balancer: &'a Balancer,
 }
 
 impl Router<'_> {
@@ -108,57 +106,34 @@ impl Router<'_> {
         call: &ScriptCall,
         uses: &mut Vec<KeyUse>,
     ) -> Route {
-        let (joined, reach, own) = (self.unanswered(index), call.program.reach(), self.host.core.id);
-        let connection = &self.host.core.connections[index];
-        let is_sole = self.host.core.node.cores == 1;
-        let needs_shard = is_sole || reach.needs_shard.load(Ordering::Relaxed);
-        // Only the client's own core knows what a restricted user may do, and only while the script is no mere item of a batch.
-        let is_restricted = connection.client.special.has(Special::RESTRICTED);
-        let target = match keys::target(command, args, &self.host.core.hasher, own, uses) {
-            Target::One(shard)
-                if call.program.is_confined()
-                    && !is_restricted
-                    && joined.is_none()
-                    && shard != own
-                    && !keeps_order(&self.host.core, &connection.client, !call.is_read_only)
-                    && (needs_shard || self.is_worth_waking(shard)) =>
-            {
-                return self.within_limits(index, Route::Remote(shard));
-            }
-            _ if !is_sole && call.program.needs_all() => Target::AllShards,
-            Target::One(shard)
-                if shard == own
-                    && joined.is_none()
-                    && !self.host.queue.has_to_queue(&self.host.core, connection.client.id(), command, args) =>
-            {
-                return Route::Local;
-            }
-            Target::One(shard) if needs_shard && !is_restricted => return self.send_script(index, joined, shard),
-            _ if needs_shard => Target::AllShards,
+        let joined = self.unanswered(index);
+        let core = &self.host.core;
+        let connection = &core.connections[index];
+        let target = match keys::target(command, args, &core.hasher, core.id, uses) {
+            target @ Target::One(_) if call.program.is_confined() || core.hasher.shards() == 1 => target,
+            _ if call.program.needs_all() => Target::AllShards,
             target => target,
         };
-        let kind = if target == Target::AllShards { GroupKind::AllShards } else { GroupKind::Scripts };
-        let shape = Shape { target, kind: Some(kind), writes: !call.is_read_only };
-        match (self.kind_for(&connection.client, shape), target) {
-            (None, Target::One(shard)) if !is_restricted => self.send_script(index, joined, shard),
-            (kind, _) => self.within_limits(index, self.behind(joined, shape, kind)),
-        }
-    }
-
-    /// Whether a script is better sent to its shard than run here on granted keys. A core that steals work cannot run Lua, so a
-    /// sleeping core would have to wake up.
-    fn is_worth_waking(&self, shard: ShardId) -> bool {
-        self.balancer.is_full() || balance::is_mostly_awake(&self.host.core, shard)
-    }
-
-    /// The route of a script that goes to the only shard of its keys. It waits for earlier replies: if that shard's core reruns it
-    /// with all shards, it could overtake commands that this core has for a third one.
-    fn send_script(&self, index: ConnectionId, joined: Option<Joined>, shard: ShardId) -> Route {
-        let is_first = self.host.core.connections[index].link.reorder.is_empty();
-        match is_first || (shard == self.host.core.id && joined.is_none()) {
-            true => self.within_limits(index, Route::Remote(shard)),
-            false => Route::Wait(WaitsFor::Replies),
-        }
+        let route = match target {
+            Target::One(_) if joined.is_some() => Route::Wait(WaitsFor::Replies),
+            Target::One(shard) if shard == core.id => {
+                match self.host.queue.has_to_queue(core, connection.client.id(), command, args) {
+                    true => Route::Remote(shard),
+                    false => Route::Local,
+                }
+            }
+            Target::One(shard) if connection.link.reorder.is_empty() || keeps_its_place(core, &connection.client, call) => {
+                Route::Remote(shard)
+            }
+            // If the shard's core ran it again with all shards, it could overtake commands that this core has for a third one.
+            Target::One(_) => Route::Wait(WaitsFor::Replies),
+            _ => {
+                let kind = if target == Target::AllShards { GroupKind::AllShards } else { GroupKind::Scripts };
+                let shape = Shape { target, kind: Some(kind), writes: !call.is_read_only };
+                self.behind(joined, shape, self.kind_for(&connection.client, shape))
+            }
+        };
+        self.within_limits(index, route)
     }
 
     fn route_exec(&self, index: ConnectionId, joined: Option<Joined>, uses: &mut Vec<KeyUse>) -> Route {
@@ -242,7 +217,7 @@ impl Router<'_> {
     fn kind_for(&self, client: &Client, shape: Shape) -> Option<GroupKind> {
         let (node, kind) = (&self.host.core.node, shape.kind?);
         let kind = if orders_events(&self.host.core, shape.writes) { kind.max(GroupKind::Keys) } else { kind };
-        let is_solo = node.cores == 1
+        let is_solo = self.host.core.has_all_keys()
             || (self.host.core.slots().is_some() && !self.may_group_in_cluster(client, kind))
             // It has to get BUSY without failing or delaying others.
             || node.long_scripts.load(Ordering::Relaxed) > 0
@@ -287,6 +262,13 @@ impl Router<'_> {
     }
 }
 
+/// Whether a script travels to its shard in its client's pipeline, like a command. Otherwise the client waits for it.
+pub fn keeps_its_place(core: &Core, client: &Client, call: &ScriptCall) -> bool {
+    // The pause before a slot's handover lets a script pass that only reads. It then has to wait at the shard.
+    let may_await_slot = call.is_read_only && core.slots().is_some();
+    call.program.is_confined() && !may_await_slot && !keeps_order(core, client, !call.is_read_only)
+}
+
 /// Whether a command on one other shard needs a place in the order of transactions. The primary's commands do: a reader must
 /// not see one of them without the earlier ones, whatever their keys are.
 pub fn keeps_order(core: &Core, client: &Client, writes: bool) -> bool {
@@ -297,5 +279,5 @@ pub fn keeps_order(core: &Core, client: &Client, writes: bool) -> bool {
 /// origin core knows.
 fn orders_events(core: &Core, writes: bool) -> bool {
     let notify = core.settings.notify;
-    writes && notify.any(NotifyFlags::OF_WRITES) && notify.any(NotifyFlags::CHANNELS)
+    writes && !core.hasher.is_merged() && notify.any(NotifyFlags::OF_WRITES) && notify.any(NotifyFlags::CHANNELS)
 }

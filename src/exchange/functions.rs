@@ -27,9 +27,6 @@ pub struct Reach {
     /// The code has used undeclared keys of several cores, or changed values too large to copy, so it runs with all shards from
     /// the start.
     pub needs_all: AtomicBool,
-    /// The code has used undeclared keys on the shard of its declared ones, or is confined and has changed values too large to
-    /// copy, so it is sent to that shard.
-    pub needs_shard: AtomicBool,
 }
 
 impl Library {

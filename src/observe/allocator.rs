@@ -13,6 +13,12 @@ pub struct CountingAllocator;
 /// class in use costs each thread a partly filled slab.
 const FINE_BUFFER_MAX: usize = 2 << 10;
 
+#[cfg(test)]
+thread_local! {
+    /// The blocks that this thread has allocated, by account.
+    pub static ALLOCATIONS: [std::cell::Cell<u64>; Account::Shared as usize + 1] = const { [const { std::cell::Cell::new(0) }; _] };
+}
+
 /// The class of a slab's block; `None` for a large block.
 #[inline(always)]
 fn class_of(layout: Layout, account: impl FnOnce() -> Account) -> Option<Class> {
@@ -25,6 +31,8 @@ fn class_of(layout: Layout, account: impl FnOnce() -> Account) -> Option<Class> 
 
 #[inline(always)]
 fn allocate(account: Account, layout: Layout) -> *mut u8 {
+    #[cfg(test)]
+    ALLOCATIONS.with(|counts| counts[account as usize].update(|count| count + 1));
     let Some(class) = class_of(layout, || account) else { return large_blocks::allocate(account, layout, Contents::Any) };
     let block = slabs::allocate(account, class);
     if !block.is_null() {

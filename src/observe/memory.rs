@@ -84,16 +84,9 @@ fn resident_and_of_files() -> Option<(u64, u64)> {
     figures.next()?.zip(figures.next()?)
 }
 
-/// Whether the resident memory that is in no account, and beyond `maxmemory`, exceeds its budget: two thirds of the headroom.
-pub fn wastes_too_much(maxmemory: u64) -> bool {
-    if maxmemory == 0 || !budget::is_limited() {
-        return false;
-    }
-    let used = used();
-    let allowed = used.max(maxmemory) + budget::headroom() * 2 / 3;
-    let slabs = slabs::usage();
-    used + (slabs.active + slabs.dirty) as u64 > allowed
-        && resident_and_of_files().is_some_and(|(resident, of_files)| resident > allowed + of_files)
+/// The resident bytes that are not a file's.
+pub fn anonymous() -> Option<u64> {
+    resident_and_of_files().map(|(resident, of_files)| resident.saturating_sub(of_files))
 }
 
 /// Bytes of memory the machine has.

@@ -59,7 +59,10 @@ pub(super) unsafe fn free(class: Class, pointer: *mut u8) -> Account {
 
 /// Under pressure the pages of a freed block go back to the system at once, so whoever frees it pays.
 pub fn set_pressure(is_under_pressure: bool) {
-    IS_UNDER_PRESSURE.store(is_under_pressure, Relaxed);
+    // All threads read it, so it is written only when it changes.
+    if IS_UNDER_PRESSURE.load(Relaxed) != is_under_pressure {
+        IS_UNDER_PRESSURE.store(is_under_pressure, Relaxed);
+    }
 }
 
 #[inline]

@@ -226,6 +226,7 @@ impl<T: Transport> Peers<T> {
         if matches!(member.opening, Opening::Loads) && is_loaded {
             let cores = self.to_cores.cores();
             member.opening = Opening::Asks(cores, Vec::new());
+            let _layout = self.node.layout.lock();
             ShardId::all(cores).for_each(|core| self.to_cores.tell(core, ToCore::TellSlots));
         }
         self.step_cluster(Cluster::tick);
@@ -366,6 +367,7 @@ impl<T: Transport> Peers<T> {
             }
             Output::Export(core, what) => {
                 let cores = ShardId::all(self.to_cores.cores()).filter(|id| core.is_none_or(|core| core == *id));
+                let _layout = self.node.layout.lock();
                 cores.for_each(|core| self.to_cores.tell(core, ToCore::Export(what.clone())));
             }
             // The rest of the former primary's stream may still bring keys.
@@ -377,6 +379,7 @@ impl<T: Transport> Peers<T> {
             }
             Output::DropKeys(slots) => {
                 let slots: Arc<[SlotId]> = slots.into();
+                let _layout = self.node.layout.lock();
                 ShardId::all(self.to_cores.cores()).for_each(|core| self.to_cores.tell(core, ToCore::DropKeys(slots.clone())));
             }
             Output::DropAllKeys => self.cluster.iter_mut().for_each(|member| member.drops_all = true),

@@ -1,4 +1,5 @@
-//! The hosts of the cores that sleep, whose work other cores may [steal](crate::dispatch::host::steal).
+//! The hosts of the cores that sleep, whose work other cores may [steal](crate::dispatch::host::steal), and of those that are
+//! parked so that the first core can merge or split the shards.
 
 use crate::dispatch::host::Host;
 use crate::wait;
@@ -14,7 +15,13 @@ pub struct IdleHosts(Arc<[Seat]>);
 /// checks that a host is `Send`.
 #[repr(align(128))]
 #[derive(Default)]
-struct Seat(Mutex<Option<&'static mut Host>>);
+struct Seat(Mutex<Option<(&'static mut Host, Purpose)>>);
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Purpose {
+    Stealing,
+    Switching,
+}
 
 /// Ends an offer when it is dropped.
 struct Offer<'a>(&'a Seat);
@@ -34,16 +41,26 @@ impl IdleHosts {
     }
 
     /// Lets other threads use `host` while `sleep` runs. Returns when the last of them is done.
-    pub fn offer<T>(&self, host: &mut Host, sleep: impl FnOnce() -> T) -> T {
+    pub fn offer<T>(&self, host: &mut Host, purpose: Purpose, sleep: impl FnOnce() -> T) -> T {
         let offer = Offer(&self.0[host.core.id]);
         // SAFETY: only the lifetime is extended. `offer` removes the reference before this call returns or unwinds, and waits for
-        // the lock to do so. `steal` lends it out only while it holds that lock, and `host` is not used here meanwhile.
-        *wait::lock(&offer.0.0) = Some(unsafe { NonNull::from(host).as_mut() });
+        // the lock to do so. It is lent out only under that lock, and `host` is not used here meanwhile.
+        *wait::lock(&offer.0.0) = Some((unsafe { NonNull::from(host).as_mut() }, purpose));
         sleep()
     }
 
     /// Calls `work` with the host of `core`, if that is on offer and nobody else uses it.
     pub fn steal<T>(&self, core: ShardId, work: impl FnOnce(&mut Host) -> T) -> Option<T> {
-        self.0[core].0.try_lock().ok()?.as_deref_mut().map(work)
+        offered_for(&mut *self.0[core].0.try_lock().ok()?, Purpose::Stealing).map(work)
     }
+
+    /// Calls `work` with the hosts of all cores but the first, if all are on offer for a switch.
+    pub fn with_others<T>(&self, work: impl FnOnce(Vec<&mut Host>) -> T) -> Option<T> {
+        let mut seats = self.0[1..].iter().map(|seat| seat.0.try_lock().ok()).collect::<Option<Vec<_>>>()?;
+        seats.iter_mut().map(|seat| offered_for(seat, Purpose::Switching)).collect::<Option<_>>().map(work)
+    }
+}
+
+fn offered_for<'a>(seat: &'a mut Option<(&'static mut Host, Purpose)>, wanted: Purpose) -> Option<&'a mut Host> {
+    seat.as_mut().filter(|(_, purpose)| *purpose == wanted).map(|(host, _)| &mut **host)
 }

@@ -9,6 +9,7 @@ mod tls;
 
 use super::coalesce::Coalescer;
 use super::idle::IdleHosts;
+use super::idle::Purpose;
 use super::listener::{self, Listener};
 use super::listening::Listening;
 use super::{Completion, Errno, Kernel, Output, Token, syscalls};
@@ -155,6 +156,9 @@ impl<K: Kernel> Runtime<K> {
                 return self.finish();
             }
             self.run_cron();
+            if self.engine.is_drained() {
+                self.await_switch();
+            }
             self.sleep(busy)?;
         }
     }
@@ -199,7 +203,11 @@ impl<K: Kernel> Runtime<K> {
         let wanted = if self.engine.host.core.log.writes_through() { 1 } else { wanted };
         let timeout = self.engine.sleep();
         let mut sleep = || self.ring.submit_and_coalesce(Some(timeout), wanted, self.coalescer.within());
-        let slept = if self.engine.allows_stealing() { self.idle.offer(&mut self.engine.host, sleep) } else { sleep() };
+        let slept = if self.engine.allows_stealing() {
+            self.idle.offer(&mut self.engine.host, Purpose::Stealing, sleep)
+        } else {
+            sleep()
+        };
         self.engine.host.mesh.awake();
         self.engine.balancer.slept += self.engine.host.core.clock.nanos() - began;
         slept

@@ -36,6 +36,9 @@ pub struct Disk {
     changes: Vec<Change>,
     /// The current fault. `None`: the disk works.
     pub fault: Option<Fault>,
+    /// Writes so far, and their bytes.
+    pub writes: u64,
+    pub written_bytes: u64,
 }
 
 /// What is wrong with the disk.
@@ -103,6 +106,8 @@ impl Disk {
             names: BTreeMap::new(),
             changes: Vec::new(),
             fault: None,
+            writes: 0,
+            written_bytes: 0,
         };
         fs::create_dir(disk.root()).expect("a folder");
         fs::create_dir(disk.every_file()).expect("a folder");
@@ -163,6 +168,8 @@ impl Disk {
         }
         let shown = || String::from_utf8_lossy(&bytes[..bytes.len().min(200)]).replace("\r\n", " ");
         story::note(|| format!("disk: {} bytes at {offset} of {}: {}", bytes.len(), self.name(file), shown()));
+        self.writes += 1;
+        self.written_bytes += bytes.len() as u64;
         file.write_all_at(bytes, offset)
     }
 

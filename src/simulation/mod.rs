@@ -14,6 +14,7 @@ mod caches;
 mod channels;
 mod client;
 mod compaction;
+mod costs;
 mod directives;
 mod disk;
 mod expected;
@@ -22,6 +23,7 @@ mod families;
 mod fleet;
 mod history;
 mod kernel;
+mod layout;
 mod memory;
 mod network;
 pub mod node;
@@ -485,6 +487,8 @@ impl Simulation {
             return Ok(());
         }
         self.tally.add(&format!("ends: {end:?}"), 1);
+        let switches = self.life().node.layout.switches();
+        self.tally.add("merges and splits", switches);
         // The restart may be interrupted too, even several times.
         let mut random = Random::new(self.world.borrow_mut().random.next());
         let mut cut_off = Vec::new();
@@ -572,5 +576,6 @@ fn config(world: &mut World) -> Config {
     set("aof-use-rdb-preamble", if random.chance(75) { "yes" } else { "no" });
     set("stream-node-max-entries", ["2", "100"][random.below(2)]);
     config.spread_connections = random.chance(50);
+    config.merge_shards = layout::some_choice(random);
     config
 }

@@ -65,6 +65,8 @@ pub struct Life {
     cores: usize,
     /// Whether clients talk to this node. If so, its shards report what they do to the oracle.
     pub is_traced: bool,
+    /// No core ever counts as busy, so connections stay on the first.
+    pub has_no_load: bool,
     /// The offset added to this node's thread numbers in stories.
     first_actor: usize,
     /// A thread that is not scheduled while any other is runnable.
@@ -111,6 +113,7 @@ impl Life {
             has_sent_scripts,
             cores,
             is_traced: false,
+            has_no_load: false,
             first_actor,
             starved: None,
             folder,
@@ -160,12 +163,13 @@ impl Life {
     /// Adds `passed` to the CPU time of the busy cores, which makes them move connections. Occasionally changes which cores are
     /// busy and which thread is starved.
     pub fn work(&mut self, random: &mut Random, passed: Duration) {
+        super::layout::perhaps_switch(&self.node, random);
         if random.chance(10) {
             self.starved = random.chance(30).then(|| random.below(self.threads.len()));
         }
         for (worked, is_busy) in &mut self.worked {
             *is_busy ^= random.chance(1);
-            *worked += if *is_busy { passed } else { Duration::ZERO };
+            *worked += if *is_busy && !self.has_no_load { passed } else { Duration::ZERO };
         }
     }
 

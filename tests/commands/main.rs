@@ -16,6 +16,7 @@ mod expansion;
 mod hash_fields;
 mod interleavings;
 mod keyspace;
+mod layout;
 mod long_strings;
 mod newer;
 mod observation;

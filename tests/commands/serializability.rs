@@ -100,8 +100,7 @@ fn bank_step(role: Role, client: &mut Client, random: &mut Random) {
     }
 }
 
-fn bank(cores: usize) {
-    let mut server = Server::kvcore(cores, &[]);
+fn bank(server: &mut Server) {
     let mut control = server.client();
     for index in 0..ACCOUNTS {
         control.command(&["SET", &account(index), &START_BALANCE.to_string()]);
@@ -121,14 +120,13 @@ fn bank(cores: usize) {
     });
     let mut random = Random::new(seed);
     bank_step(Role::Mget, &mut control, &mut random);
-    println!("--cores {cores}: {} steps", steps.load(Ordering::Relaxed));
+    println!("{} steps", steps.load(Ordering::Relaxed));
     server.check_healthy();
 }
 
 /// Increments of a counter by WATCH, GET, MULTI, SET, EXEC, with a second counter on another shard in the same block.
-fn watched_counter(cores: usize) {
+fn watched_counter(server: &mut Server) {
     const CLIENTS: usize = 6;
-    let mut server = Server::kvcore(cores, &[]);
     let mut control = server.client();
     control.run("MSET counter 0 shadow 0");
     let end = Instant::now() + duration();
@@ -166,9 +164,8 @@ fn watched_counter(cores: usize) {
 
 /// Clients wait for elements to move, within a shard and to another one, while operations over several shards lock the
 /// destinations: each element arrives once, and only the client that has moved it is told of it.
-fn elements_on_the_move(cores: usize) {
+fn elements_on_the_move(server: &mut Server) {
     const DESTINATIONS: [&str; 3] = ["{a}one", "{a}two", "{b}other"];
-    let mut server = Server::kvcore(cores, &[]);
     let end = Instant::now() + duration();
     let (pushed, moved) = (AtomicU64::new(0), DESTINATIONS.map(|_| AtomicU64::new(0)));
     std::thread::scope(|scope| {
@@ -210,9 +207,8 @@ fn elements_on_the_move(cores: usize) {
 }
 
 /// All kinds of work at once; the check is that nobody waits forever.
-fn progress(cores: usize) {
+fn progress(server: &mut Server) {
     const CLIENTS: usize = 10;
-    let mut server = Server::kvcore(cores, &["--enable-debug-command", "yes"]);
     let (end, seed) = (Instant::now() + duration(), seed());
     let done: Vec<AtomicU64> = (0..CLIENTS).map(|_| AtomicU64::new(0)).collect();
     let stop = AtomicBool::new(false);
@@ -244,7 +240,7 @@ fn progress(cores: usize) {
             }
         }
     });
-    println!("--cores {cores}: {done:?}");
+    println!("{done:?}");
     server.check_healthy();
 }
 
@@ -280,12 +276,20 @@ macro_rules! at_cores {
         $(mod $name {
             #[test]
             fn two_cores() {
-                super::run_at(super::Check::$name, 2);
+                super::run_on(super::Check::$name, &mut super::start(2));
             }
 
             #[test]
             fn four_cores() {
-                super::run_at(super::Check::$name, 4);
+                super::run_on(super::Check::$name, &mut super::start(4));
+            }
+
+            #[test]
+            fn merging_and_splitting() {
+                let mut server = super::start(3);
+                server.keep_switching(std::time::Duration::from_millis(40));
+                super::run_on(super::Check::$name, &mut server);
+                assert!(server.info_number("kvcore_layout_switches") > 0);
             }
         })*
 
@@ -296,13 +300,17 @@ macro_rules! at_cores {
 
 at_cores!(bank_transfers counters_under_watch rounds_of_commands histories_of_appends elements_that_move everything_at_once);
 
-fn run_at(check: Check, cores: usize) {
+fn start(cores: usize) -> Server {
+    Server::kvcore(cores, &["--enable-debug-command", "yes", "--merge-shards", "no"])
+}
+
+fn run_on(check: Check, server: &mut Server) {
     match check {
-        Check::bank_transfers => bank(cores),
-        Check::counters_under_watch => watched_counter(cores),
-        Check::rounds_of_commands => rounds::run(cores, duration()),
-        Check::histories_of_appends => appends::run(cores, duration()),
-        Check::elements_that_move => elements_on_the_move(cores),
-        Check::everything_at_once => progress(cores),
+        Check::bank_transfers => bank(server),
+        Check::counters_under_watch => watched_counter(server),
+        Check::rounds_of_commands => rounds::run(server, duration()),
+        Check::histories_of_appends => appends::run(server, duration()),
+        Check::elements_that_move => elements_on_the_move(server),
+        Check::everything_at_once => progress(server),
     }
 }

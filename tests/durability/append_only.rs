@@ -503,6 +503,24 @@ fn a_directory_without_permission_keeps_what_there_is() {
     }
 }
 
+#[test]
+fn segments_of_merged_and_split_shards_load_everywhere() {
+    let server = Server::kvcore(
+        3,
+        &["--appendonly", "yes", "--appendfsync", "always", "--enable-debug-command", "yes", "--maxmemory", "1gb"],
+    );
+    let mut clients = [server.client(), server.client()];
+    for round in 0..4 {
+        for key in 0..20 {
+            let lines = [format!("RPUSH list:{key} {round} {key}"), format!("LMOVE list:{key} list:{} LEFT RIGHT", key + 1)];
+            lines.iter().for_each(|line| assert!(!clients[key % 2].run(line).is_error()));
+        }
+        assert_eq!(clients[1].run(if round == 1 { "FLUSHALL" } else { "SWAPDB 1 2" }), Value::ok());
+        check_loads(&server, "always");
+        server.switch_layout();
+    }
+}
+
 // ---- crashes ----
 
 /// Keys that one writer always sets together, spread over all shards.
@@ -565,7 +583,7 @@ fn write(port: u16, writer: usize, start: u64, progress: &Progress, ended: &Atom
     }
 }
 
-/// Rounds of writing, kill -9 and starting again, with other numbers of cores.
+/// Rounds of writing, kill -9 and starting again, with other numbers of cores. In every other round the shards merge and split.
 fn crash(policy: &'static str, rounds: u64) {
     const WRITERS: usize = 6;
     const LOG_BYTES_MAX: u64 = 8 << 20;
@@ -579,6 +597,9 @@ fn crash(policy: &'static str, rounds: u64) {
     for round in 0..setting("KVCORE_ROUNDS", rounds) {
         let cores = 1 + random.below(4);
         let server = Server::kvcore(cores, &crash_options);
+        if round % 2 == 1 {
+            server.keep_switching(Duration::from_millis(80));
+        }
         let progress: Vec<Progress> = (0..WRITERS).map(|_| Progress::default()).collect();
         let (ended, flushes) = (AtomicBool::new(false), random.chance(10));
         let (port, pid) = (server.port, server.process_id());

@@ -4,6 +4,7 @@
 //! for a fixed time: it polls for what it waits for, with a deadline.
 //!
 //! `KVCORE_BIN` names another program to test instead of the one just built; with redis-server in it the tests test themselves.
+//! `KVCORE_MERGED=1` makes `merge-shards yes` the default of all nodes.
 
 #![allow(dead_code, unused_imports, reason = "each test program uses its own part")]
 
@@ -16,6 +17,7 @@ pub mod data;
 mod exceptions;
 pub mod following;
 pub mod http;
+pub mod layout;
 pub mod network;
 mod ports;
 mod proxy;

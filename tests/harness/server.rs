@@ -164,6 +164,7 @@ impl Server {
                     if path.file_name().is_none_or(|name| name != "redis-server") {
                         command.args(["--cores", &cores.to_string()]);
                         own.extend(TOLD_VERSION);
+                        own.extend(if super::setting("KVCORE_MERGED", 0) == 1 { &["--merge-shards", "yes"][..] } else { &[] });
                         own.extend(if matches!(cores, 2 | 3) { &["--spread-connections", "yes"][..] } else { &[] });
                     }
                     command

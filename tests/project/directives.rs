@@ -30,6 +30,7 @@ const SHOWN: &[(&[&str], &str, &str)] = &[
     // The process.
     (&["cores", "coordinator-cpu"], PROCESS, "threads_run_where_they_are_told"),
     (&["spread-connections"], "tests/commands/interleavings.rs", "clients_move_to_cores_with_time"),
+    (&["merge-shards"], "tests/commands/layout.rs", "clients_follow_their_keys"),
     (&["pin-cores"], PROCESS, "a_node_in_a_container_is_pinned_only_on_request"),
     (&["io-backend"], "tests/project/resources.rs", "a_filter_that_forbids_io_uring_leads_to_epoll"),
     (&["io-uring-features"], PROCESS, "features_of_the_kernel_are_switched_off"),

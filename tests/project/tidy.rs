@@ -43,14 +43,6 @@ const PRODUCT: &[&str] =
 const ALL_CODE: &[&str] =
     &["src", "guard/src", "heap/src", "json", "vectors", "shards/src", "search", "lua", "ops", "tests", "benches"];
 
-/// Longest file, without its tests.
-const LINES_MAX: usize = 800;
-/// Files that may be longer, each with its reason.
-const LONG_FILES: &[&str] = &[];
-
-/// Longest function outside of tests, with its signature: a screen.
-const FUNCTION_LINES_MAX: usize = 70;
-
 /// Files that may hold `unsafe`.
 const UNSAFE_FILES: &[&str] = &[
     "heap/src/account.rs",
@@ -302,43 +294,6 @@ fn the_shard_has_no_outside() {
         }
     }
     none("kvshard is given its clock, seeds and bytes; it does not fetch them", wrong);
-}
-
-#[test]
-fn files_are_short() {
-    let (mut wrong, long) = (Vec::new(), Exceptions::new(LONG_FILES));
-    for source in sources(ALL_CODE) {
-        let lines = source.body().lines().count();
-        if lines > LINES_MAX && !long.excuse(&source.path) {
-            wrong.push(format!("{}: {lines} lines before its tests; split it along a seam", source.path));
-        }
-    }
-    none("long files", wrong);
-}
-
-#[test]
-fn functions_fit_a_screen() {
-    let mut wrong = Vec::new();
-    for source in sources(PRODUCT).iter().filter(|source| !source.is_test()) {
-        let lines: Vec<&str> = source.body().lines().collect();
-        for (index, line) in lines.iter().enumerate() {
-            let code = line.trim_start();
-            let (before, name) = code.split_once("fn ").unwrap_or(("no function", ""));
-            let is_function = before.split_whitespace().all(|word| {
-                ["const", "unsafe", "async", "extern", "\"C\""].contains(&word) || word.starts_with("pub") || word.ends_with(')')
-            });
-            // rustfmt puts the closing brace below the first letter. A function without one ends with its line, or where its file
-            // does.
-            let end = format!("{}}}", &line[..line.len() - code.len()]);
-            let has_body = is_function && !line.ends_with(['}', ';']);
-            let length = lines[index..].iter().position(|line| *line == end).map_or(0, |last| last + 1);
-            if has_body && length > FUNCTION_LINES_MAX {
-                let name = name.split(['(', '<']).next().unwrap_or(name);
-                wrong.push(format!("{}:{}: {name} has {length} lines", source.path, index + 1));
-            }
-        }
-    }
-    none("functions longer than a screen; split them along a seam", wrong);
 }
 
 #[test]

@@ -6,9 +6,10 @@
 use super::KeyName;
 use super::entry::{Entry, OwnedEntry, VOLATILE};
 use super::form::NewerForm;
+pub use super::hasher::{Key, KeyHasher};
 use super::long_record::{CutForm, Outlet};
 use super::owed::{Cut, CutState, CutStep};
-use super::slot::{Partition, SlotId};
+use super::slot::SlotId;
 use super::view::{NewValue, Value, ValueMut};
 use crate::ShardId;
 use crate::random::Random;
@@ -17,93 +18,10 @@ use crate::types::Identity;
 use crate::value::Hash;
 use crate::value::compressed::HOT_READS;
 use crate::value::timed::Timed;
-use ahash::RandomState;
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::sync::Arc;
-
-/// A key with its slot and its place in the table, both computed from its hash. Computed once for each command.
-#[derive(Clone, Copy)]
-pub struct Key<'a> {
-    pub bytes: &'a [u8],
-    pub slot: SlotId,
-    pub place: Place,
-}
-
-/// Computes the places of keys. All shards of a node have the same seeds, so that a [`Key`] computed on one core is valid on
-/// another.
-#[derive(Clone)]
-pub struct KeyHasher {
-    state: RandomState,
-    partition: Partition,
-    /// How many of a position's top bits hold the slot's number within its shard.
-    slot_bits: u32,
-}
-
-impl KeyHasher {
-    /// `partition` may be a plain number of shards; slots are then assigned round-robin, one at a time.
-    pub fn new(seeds: [u64; 4], partition: impl Into<Partition>) -> Self {
-        let partition = partition.into();
-        KeyHasher {
-            state: RandomState::with_seeds(seeds[0], seeds[1], seeds[2], seeds[3]),
-            partition,
-            slot_bits: partition.numbers().next_power_of_two().trailing_zeros(),
-        }
-    }
-
-    #[inline]
-    pub fn key<'a>(&self, bytes: &'a [u8]) -> Key<'a> {
-        self.key_in_slot(bytes, SlotId::of_key(bytes))
-    }
-
-    #[inline]
-    pub fn key_in_slot<'a>(&self, bytes: &'a [u8], slot: SlotId) -> Key<'a> {
-        Key { bytes, slot, place: Place::of_key(self.slot_position(slot), self.slot_bits, self.state.hash_one(bytes)) }
-    }
-
-    /// Position of the first key of `slot` in the tables of the shard that owns it.
-    #[inline]
-    fn slot_position(&self, slot: SlotId) -> u64 {
-        self.partition.number_in_shard(slot).checked_shl(64 - self.slot_bits).unwrap_or(0)
-    }
-
-    /// The first and the last position of a slot's keys.
-    pub fn slot_positions(&self, slot: SlotId) -> (u64, u64) {
-        let first = self.slot_position(slot);
-        (first, first | u64::MAX >> self.slot_bits)
-    }
-
-    /// How many low bits of a SCAN cursor are a position within a shard. The bits above are the shard's number.
-    pub fn cursor_bits(&self) -> u32 {
-        Cursor::BITS - self.shards().next_power_of_two().trailing_zeros()
-    }
-
-    #[inline]
-    pub fn shard_of(&self, slot: SlotId) -> ShardId {
-        self.partition.shard_of(slot)
-    }
-
-    /// Identifies this hasher's table layout. A table position is only meaningful to a hasher with the same value.
-    pub fn layout(&self) -> u64 {
-        self.state.hash_one((self.partition.shards(), self.slot_position(SlotId(1)), "layout")) | 1
-    }
-
-    pub fn shards(&self) -> u16 {
-        self.partition.shards()
-    }
-
-    /// The place of a member or field inside a value's own table.
-    #[inline]
-    pub fn member(&self, bytes: &[u8]) -> Place {
-        Place::of_hash(self.state.hash_one(bytes))
-    }
-
-    /// The hash function for members and fields. The tables of large values keep a copy.
-    pub fn state(&self) -> &RandomState {
-        &self.state
-    }
-}
 
 /// What happens to a key's expiry when its value is set.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -130,9 +48,9 @@ struct Census {
     example: Option<Place>,
 }
 
-pub struct Db {
-    table: PointerTable<OwnedEntry>,
-    hasher: KeyHasher,
+/// What a database knows of its entries beside the table.
+#[derive(Default)]
+struct Listing {
     /// Number of entries with an expiry.
     volatile: usize,
     /// Hashes with expiring fields, ordered by their earliest field expiry.
@@ -143,6 +61,13 @@ pub struct Db {
     released: BTreeSet<Box<[u8]>>,
     /// The extension types of which there are values.
     extensions: BTreeMap<&'static Identity, Census>,
+}
+
+pub struct Db {
+    table: PointerTable<OwnedEntry>,
+    hasher: KeyHasher,
+    /// One, or one for each home while the shards are merged.
+    listings: Vec<Listing>,
     /// A key that took a form Redis 7.0 cannot read since the node last took this field to log it.
     pub(crate) first_newer: Option<(NewerForm, Box<[u8]>)>,
     /// Where the next step of the active expiry cycle begins.
@@ -205,14 +130,15 @@ impl<'a> EntryMut<'a> {
 
 impl Db {
     pub fn new(hasher: KeyHasher) -> Self {
+        let _account = kvheap::Account::Data.enter();
+        Db::of(PointerTable::part(hasher.home_bits() as u8), vec![Listing::default()], hasher)
+    }
+
+    fn of(table: PointerTable<OwnedEntry>, listings: Vec<Listing>, hasher: KeyHasher) -> Self {
         Db {
-            table: kvheap::Account::Data.within(PointerTable::default),
+            table,
             hasher,
-            volatile: 0,
-            timed_hashes: BTreeSet::new(),
-            produced: BTreeSet::new(),
-            released: BTreeSet::new(),
-            extensions: BTreeMap::new(),
+            listings,
             first_newer: None,
             expire_cursor: Cursor::START,
             stale_share: 0.0,
@@ -220,6 +146,48 @@ impl Db {
             hot: Vec::new(),
             cut: CutState::default(),
         }
+    }
+
+    /// One database of those that all shards have under one number. No cut may be under way.
+    pub(super) fn merge(parts: Vec<Db>) -> Db {
+        let _account = kvheap::Account::Data.enter();
+        let mut whole = Db::of(PointerTable::default(), Vec::new(), parts[0].hasher.clone());
+        whole.cut.mark = parts[0].cut.mark;
+        let mut tables = Vec::new();
+        for part in parts {
+            assert!(!part.is_cutting() && part.cut.mark == whole.cut.mark, "all shards have had the same cuts");
+            tables.push(part.table);
+            whole.listings.extend(part.listings);
+            whole.first_newer = whole.first_newer.max(part.first_newer);
+            whole.avg_ttl_ms = whole.avg_ttl_ms.max(part.avg_ttl_ms);
+        }
+        Db { table: PointerTable::join(tables), ..whole }
+    }
+
+    /// Undoes [`Db::merge`].
+    pub(super) fn split(mut self) -> Vec<Db> {
+        let _account = kvheap::Account::Data.enter();
+        assert!(!self.is_cutting());
+        let part = |(table, listing)| {
+            let mut part = Db::of(table, vec![listing], self.hasher.clone());
+            part.cut.mark = self.cut.mark;
+            Db { first_newer: self.first_newer.take(), avg_ttl_ms: self.avg_ttl_ms, ..part }
+        };
+        self.table.into_parts().into_iter().zip(self.listings).map(part).collect()
+    }
+
+    /// An empty database that can take this one's place.
+    pub(super) fn empty_like(&self) -> Db {
+        let new = || Db::new(self.hasher.clone());
+        let mut empty = if self.listings.len() == 1 { new() } else { Db::merge(self.listings.iter().map(|_| new()).collect()) };
+        empty.cut.mark = self.cut.mark;
+        empty
+    }
+
+    #[inline]
+    fn listing(&mut self, key: &Key<'_>) -> &mut Listing {
+        let at = self.hasher.home_at(key.place.position).min(self.listings.len() - 1);
+        &mut self.listings[at]
     }
 
     pub fn len(&self) -> usize {
@@ -232,12 +200,12 @@ impl Db {
 
     /// Keys with an expiry.
     pub fn volatile(&self) -> usize {
-        self.volatile
+        self.listings.iter().map(|listing| listing.volatile).sum()
     }
 
     /// Number of hashes with expiring fields.
     pub fn timed_hashes(&self) -> usize {
-        self.timed_hashes.len()
+        self.listings.iter().map(|listing| listing.timed_hashes.len()).sum()
     }
 
     /// Heap bytes of the table, without entries.
@@ -387,7 +355,9 @@ impl Db {
     pub fn put(&mut self, key: &Key<'_>, mut new: OwnedEntry) -> Option<OwnedEntry> {
         debug_assert_eq!(new.key(), key.bytes);
         new.entry().set_mark(self.cut.mark);
-        self.volatile += usize::from(new.entry().has_expiry());
+        if new.entry().has_expiry() {
+            self.listing(key).volatile += 1;
+        }
         let (listed_ms, has_producers) = (new.list_fields(), new.entry().has_producers());
         let (may_have_released, extension_type) = (new.entry().may_have_released(), new.entry().extension_type());
         let old = match self.table.replace(key.place, |entry| entry.key() == key.bytes, new) {
@@ -423,15 +393,17 @@ impl Db {
 
     fn has_left(&mut self, key: &Key<'_>, old: Entry<'_>) {
         self.cut.before_change(old);
-        self.volatile -= usize::from(old.has_expiry());
+        if old.has_expiry() {
+            self.listing(key).volatile -= 1;
+        }
         if let Some(at_ms) = old.timed_hash().and_then(Timed::listed_ms) {
-            self.timed_hashes.remove(&(at_ms, key.place));
+            self.listing(key).timed_hashes.remove(&(at_ms, key.place));
         }
         if old.has_producers() {
-            self.produced.remove(key.bytes);
+            self.listing(key).produced.remove(key.bytes);
         }
         if old.may_have_released() {
-            self.released.remove(key.bytes);
+            self.listing(key).released.remove(key.bytes);
         }
         if let Some(identity) = old.extension_type() {
             self.uncount_extension(identity, key);
@@ -440,7 +412,7 @@ impl Db {
 
     #[inline(never)]
     fn count_extension(&mut self, identity: &'static Identity, key: &Key<'_>) {
-        let census = self.extensions.entry(identity).or_default();
+        let census = self.listing(key).extensions.entry(identity).or_default();
         census.keys += 1;
         census.example.get_or_insert(key.place);
         self.note_form(NewerForm::Extension(identity), key);
@@ -448,30 +420,30 @@ impl Db {
 
     #[inline(never)]
     fn uncount_extension(&mut self, identity: &'static Identity, key: &Key<'_>) {
-        let census = self.extensions.get_mut(identity).expect("the value was counted when it was added");
+        let census = self.listing(key).extensions.get_mut(identity).expect("the value was counted when it was added");
         census.keys -= 1;
         census.example.take_if(|place| *place == key.place);
         if census.keys == 0 {
-            self.extensions.remove(identity);
+            self.listing(key).extensions.remove(identity);
         }
     }
 
     fn list_hash(&mut self, at_ms: i64, key: &Key<'_>) {
-        self.timed_hashes.insert((at_ms, key.place));
+        self.listing(key).timed_hashes.insert((at_ms, key.place));
         self.note_form(NewerForm::TimedHash, key);
     }
 
     /// To be called when a stream has got its first producer.
     #[cold]
     pub fn list_producers(&mut self, key: &Key<'_>) {
-        self.produced.insert(key.bytes.into());
+        self.listing(key).produced.insert(key.bytes.into());
         self.note_form(NewerForm::ProducedStream, key);
     }
 
     /// To be called when a stream has got its first released entry.
     #[cold]
     pub fn list_released(&mut self, key: &Key<'_>) {
-        self.released.insert(key.bytes.into());
+        self.listing(key).released.insert(key.bytes.into());
         self.note_form(NewerForm::ReleasedEntries, key);
     }
 
@@ -483,14 +455,18 @@ impl Db {
 
     /// The newest form among the current values, with an example key if one is known. `None`: Redis 7.0 can read all values.
     pub fn newest_form(&self) -> Option<(NewerForm, Option<&[u8]>)> {
-        let timed = || Some((NewerForm::TimedHash, self.key_at(self.timed_hashes.first()?.1)?));
-        let produced = || self.produced.first().map(|key| (NewerForm::ProducedStream, &**key));
+        self.listings.iter().filter_map(|listing| self.newest_form_in(listing)).max()
+    }
+
+    fn newest_form_in<'a>(&'a self, listing: &'a Listing) -> Option<(NewerForm, Option<&'a [u8]>)> {
+        let timed = || Some((NewerForm::TimedHash, self.key_at(listing.timed_hashes.first()?.1)?));
+        let produced = || listing.produced.first().map(|key| (NewerForm::ProducedStream, &**key));
         let has_released =
             |key: &&[u8]| matches!(self.value(&self.hasher.key(key)), Some(Value::Stream(stream)) if stream.has_released());
-        let released = self.released.iter().map(|key| &**key).find(has_released);
+        let released = listing.released.iter().map(|key| &**key).find(has_released);
         let classic = released.map(|key| (NewerForm::ReleasedEntries, key)).or_else(produced).or_else(timed);
         let example = |census: &Census| self.key_at(census.example?);
-        let extensions = self.extensions.iter().map(|(identity, census)| (NewerForm::Extension(identity), example(census)));
+        let extensions = listing.extensions.iter().map(|(identity, census)| (NewerForm::Extension(identity), example(census)));
         extensions.chain(classic.map(|(form, key)| (form, Some(key)))).max()
     }
 
@@ -499,7 +475,7 @@ impl Db {
         let Some(ValueMut::Hash(Hash::Timed(timed))) = self.value_mut(key) else { return };
         let (before, now) = timed.list();
         if before != now {
-            before.into_iter().for_each(|at_ms| _ = self.timed_hashes.remove(&(at_ms, key.place)));
+            before.into_iter().for_each(|at_ms| _ = self.listing(key).timed_hashes.remove(&(at_ms, key.place)));
             now.into_iter().for_each(|at_ms| self.list_hash(at_ms, key));
         }
     }
@@ -507,7 +483,8 @@ impl Db {
     /// The first hash after `after` in `timed_hashes` that has an expired field at `now`: its index entry and its key.
     pub(crate) fn next_overdue(&self, after: Option<Listed>, now: i64) -> Option<(Listed, &[u8])> {
         let from = after.map_or(Bound::Unbounded, Bound::Excluded);
-        let &listed = self.timed_hashes.range((from, Bound::Unbounded)).next().filter(|(at_ms, _)| *at_ms < now)?;
+        let firsts = self.listings.iter().filter_map(|listing| listing.timed_hashes.range((from, Bound::Unbounded)).next());
+        let &listed = firsts.min().filter(|(at_ms, _)| *at_ms < now)?;
         Some((listed, self.key_at(listed.1)?))
     }
 
@@ -545,8 +522,9 @@ impl Db {
     /// Begins a cut of what the database holds now. `number` is the database's number, which the records will have.
     pub fn begin_cut(&mut self, number: usize, form: CutForm, outlet: &Arc<dyn Outlet>) {
         assert!(!self.is_cutting(), "one cut at a time");
+        // Also without entries, so that all shards have the same mark.
+        self.cut.mark = !self.cut.mark;
         if !self.is_empty() {
-            self.cut.mark = !self.cut.mark;
             self.cut.cut = Some(Box::new(Cut::new(number, form, outlet.clone())));
         }
     }
@@ -613,6 +591,18 @@ impl Db {
         self.table.scan(cursor, want, visit)
     }
 
+    /// As [`Db::scan`], for the entries whose home is this shard.
+    pub fn scan_home<'a>(
+        &'a self,
+        home: ShardId,
+        cursor: Cursor,
+        want: usize,
+        visit: &mut impl FnMut(Entry<'a>),
+    ) -> Option<Cursor> {
+        let (first, last) = self.hasher.home_positions(home);
+        self.table.scan_below(Cursor { position: cursor.position | first, ..cursor }, want, last, visit)
+    }
+
     /// As [`Db::scan`], but visits only entries with an expiry. The memory of other entries is not read.
     pub(crate) fn scan_volatile<'a>(&'a self, cursor: Cursor, want: usize, visit: &mut dyn FnMut(Entry<'a>)) -> Option<Cursor> {
         self.table.scan_flagged(cursor, want, VOLATILE, visit)
@@ -621,13 +611,14 @@ impl Db {
     /// Adds the number of keys in each of `slots` to its count. All slots must belong to this shard, as slots of other shards map
     /// to the same positions. The keys of large slots are counted without being read.
     pub fn count_in_slots(&self, slots: &[SlotId], counts: &mut [usize]) {
-        let (Some(first), Some(last)) = (slots.iter().min(), slots.iter().max()) else { return };
         let hasher = &self.hasher;
-        let number = |slot: SlotId| hasher.partition.number_in_shard(slot);
+        let number = |slot: SlotId| hasher.slot_prefix(slot);
+        let Some(first) = slots.iter().filter(|_| !self.is_empty()).min_by_key(|slot| number(**slot)) else { return };
+        let last = slots.iter().max_by_key(|slot| number(**slot)).unwrap_or(first);
         let mut by_number = vec![0; (number(*last) - number(*first)) as usize + 1];
         let positions = (hasher.slot_positions(*first).0, hasher.slot_positions(*last).1);
         let number_of = |entry: Entry<'_>| number(SlotId::of_key(entry.key()));
-        self.table.count_by_prefix(hasher.slot_bits, positions, number_of, &mut |found, keys| {
+        self.table.count_by_prefix(hasher.slot_bits(), positions, number_of, &mut |found, keys| {
             let at = found.checked_sub(number(*first)).and_then(|at| by_number.get_mut(at as usize));
             at.into_iter().for_each(|count| *count += keys);
         });
@@ -641,7 +632,7 @@ impl Db {
         count[0]
     }
 
-    /// Visits at least `want` keys in slot order, from the given slot and cursor up to slot `end` (exclusive). Returns where to
+    /// Visits at least `want` keys of one home in slot order, from the given slot and cursor up to slot `end` (exclusive). Returns where to
     /// resume, or `None` at the end. A key present throughout a full scan is visited at least once.
     pub(crate) fn scan_slots<'a>(
         &'a self,
@@ -659,7 +650,7 @@ impl Db {
             match next {
                 Some(next) => cursor = next,
                 None => {
-                    slot = self.next_slot(self.hasher.partition.number_in_shard(slot) + 1).filter(|slot| slot.0 < end)?;
+                    slot = self.next_slot(slot).filter(|slot| slot.0 < end)?;
                     cursor = Cursor::at(self.hasher.slot_positions(slot).0);
                 }
             }
@@ -667,22 +658,21 @@ impl Db {
         Some((slot, cursor))
     }
 
-    /// The first non-empty slot whose number within the shard is at least `number`.
-    fn next_slot(&self, number: u64) -> Option<SlotId> {
+    /// The first non-empty slot behind `after` that has the same home.
+    fn next_slot(&self, after: SlotId) -> Option<SlotId> {
         let hasher = &self.hasher;
-        if number >> hasher.slot_bits > 0 {
-            return None;
-        }
-        let start = Cursor::at(number << (64 - hasher.slot_bits));
+        let home = hasher.home_of(after);
+        let start = hasher.slot_positions(after).1.checked_add(1).filter(|start| hasher.home_at(*start) == home.index());
+        let start = Cursor::at(start?);
         let (found, mut cursor) = (Cell::new(None), Some(start));
         let mut look = |entry: Entry<'_>| {
             let slot = SlotId::of_key(entry.key());
-            if hasher.partition.number_in_shard(slot) >= number && found.get().is_none_or(|found| slot < found) {
+            if slot > after && found.get().is_none_or(|found| slot < found) {
                 found.set(Some(slot));
             }
         };
         while let (None, Some(at)) = (found.get(), cursor) {
-            cursor = self.table.scan(at, 64, &mut look);
+            cursor = self.scan_home(home, at, 64, &mut look);
         }
         // An earlier slot may have keys later in the same page.
         let last = hasher.slot_positions(found.get()?).1;
@@ -731,19 +721,14 @@ impl Db {
     /// Moves entries to `take`, at least `budget` of them if there are as many; true when the database is empty. For freeing it
     /// in slices.
     pub fn drain_some(&mut self, budget: usize, take: &mut dyn FnMut(OwnedEntry)) -> bool {
-        self.volatile = 0;
-        self.timed_hashes.clear();
-        self.produced.clear();
-        self.released.clear();
-        self.extensions.clear();
+        self.listings.fill_with(Listing::default);
         self.table.drain_some(budget, take)
     }
 
     /// Empties the database. Returns a database with the old entries, to be freed in slices by
     /// [`Shard::discard_db`](crate::Shard::discard_db).
     pub fn replace_by_empty(&mut self) -> Db {
-        let mut empty = Db::new(self.hasher.clone());
-        empty.cut.mark = self.cut.mark;
+        let empty = self.empty_like();
         self.cut.note_flush();
         std::mem::replace(self, empty)
     }
@@ -759,18 +744,28 @@ impl Db {
         while let Some(cursor) = next {
             next = self.scan_volatile(cursor, usize::MAX, &mut |entry| flagged += usize::from(entry.has_expiry()));
         }
-        assert_eq!((volatile, flagged), (self.volatile, self.volatile));
+        assert_eq!((volatile, flagged), (self.volatile(), self.volatile()));
         let listed = |entry: Entry<'_>| {
             let timed = entry.timed_hash()?;
             assert_eq!(timed.listed_ms(), timed.next());
             Some((timed.next()?, self.hasher.key(entry.key()).place))
         };
-        assert!(self.table.iter().filter_map(listed).collect::<BTreeSet<_>>() == self.timed_hashes);
+        assert!(
+            self.table.iter().filter_map(listed).collect::<BTreeSet<_>>()
+                == self.listings.iter().flat_map(|listing| listing.timed_hashes.clone()).collect()
+        );
         let produced = self.table.iter().filter(|entry| entry.has_producers()).map(|entry| entry.key().into());
-        assert!(produced.collect::<BTreeSet<_>>() == self.produced);
-        let mut counted = BTreeMap::new();
+        assert!(
+            produced.collect::<BTreeSet<Box<[u8]>>>()
+                == self.listings.iter().flat_map(|listing| listing.produced.clone()).collect()
+        );
+        let mut counted = BTreeMap::<_, usize>::new();
         self.table.iter().filter_map(Entry::extension_type).for_each(|identity| *counted.entry(identity).or_default() += 1);
-        assert!(counted.into_iter().eq(self.extensions.iter().map(|(identity, census)| (*identity, census.keys))));
+        let mut known = BTreeMap::new();
+        for (identity, census) in self.listings.iter().flat_map(|listing| &listing.extensions) {
+            *known.entry(*identity).or_default() += census.keys;
+        }
+        assert!(counted == known);
     }
 }
 

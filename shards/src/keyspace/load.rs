@@ -93,7 +93,7 @@ impl Shard {
     /// Begins to load a second data set. Clients see the present one until [`Shard::take_beside`].
     pub fn begin_beside(&mut self) {
         self.discard_beside();
-        self.beside = Some(self.dbs.iter().map(|_| Db::new(self.hasher.clone())).collect());
+        self.beside = Some(self.dbs.iter().map(Db::empty_like).collect());
     }
 
     /// Replaces the databases by the second data set, as if SWAPDB had exchanged each.

@@ -28,7 +28,8 @@ impl SlotId {
     }
 }
 
-/// How slots are assigned to a node's shards: round-robin, in runs of consecutive slots.
+/// How slots are assigned to a node's shards. Each slot has a *home* shard: round-robin, in runs of consecutive slots. While the shards are
+/// [merged](super::layout), the first one has all slots.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Partition {
     shards: u16,
@@ -36,6 +37,7 @@ pub struct Partition {
     reciprocal: u64,
     /// Runs have 2^`run_bits` slots.
     run_bits: u32,
+    is_merged: bool,
 }
 
 /// Minimum number of runs per shard with long runs: enough to load the shards evenly whichever part of the slots the node owns.
@@ -43,7 +45,7 @@ const RUNS_MIN: u32 = 32;
 
 impl Partition {
     const fn new(shards: u16, run_bits: u32) -> Partition {
-        Partition { shards, reciprocal: (1u64 << 32).div_ceil(shards as u64), run_bits }
+        Partition { shards, reciprocal: (1u64 << 32).div_ceil(shards as u64), run_bits, is_merged: false }
     }
 
     /// Runs of one slot: neighbouring slots are on different shards.
@@ -57,7 +59,22 @@ impl Partition {
         Self::new(shards, longest.max(1).ilog2())
     }
 
+    pub fn merged(self, is_merged: bool) -> Partition {
+        Partition { is_merged, ..self }
+    }
+
+    #[inline]
+    pub fn is_merged(self) -> bool {
+        self.is_merged
+    }
+
+    /// How many shards have slots.
+    #[inline]
     pub fn shards(self) -> u16 {
+        if self.is_merged { 1 } else { self.shards }
+    }
+
+    pub fn homes(self) -> u16 {
         self.shards
     }
 
@@ -72,10 +89,15 @@ impl Partition {
 
     #[inline]
     pub fn shard_of(self, slot: SlotId) -> ShardId {
+        if self.is_merged { ShardId::FIRST } else { self.home_of(slot) }
+    }
+
+    #[inline]
+    pub fn home_of(self, slot: SlotId) -> ShardId {
         ShardId((slot.0 >> self.run_bits) - self.runs_before(slot) * self.shards)
     }
 
-    /// The slot's number within its shard.
+    /// The slot's number within its home.
     #[inline]
     pub fn number_in_shard(self, slot: SlotId) -> u64 {
         let within_run = slot.0 & ((1 << self.run_bits) - 1);

@@ -251,6 +251,27 @@ impl Tracking {
         self.forget_all();
     }
 
+    /// Passes each tracked key of several shards to the one at the index that `owner` gives.
+    pub(super) fn redistribute(all: &mut [&mut Tracking], hasher: &KeyHasher, owner: impl Fn(&[u8]) -> usize) {
+        let mut parts = Vec::new();
+        let flushes = all[0].flushes;
+        for tracking in all.iter_mut() {
+            parts.append(&mut tracking.parts);
+            tracking.forget_all();
+            tracking.flushes = flushes;
+        }
+        let hash_of = |tracked: &Tracked| hasher.state().hash_one(&*tracked.key);
+        for tracked in parts.into_iter().flatten() {
+            let to = &mut *all[owner(&tracked.key)];
+            let hash = hash_of(&tracked);
+            to.keys += 1;
+            to.items += tracked.readers().count();
+            to.note_use();
+            to.parts.resize_with(PARTS, HashTable::new);
+            to.parts[part_of(hash)].insert_unique(hash, tracked, hash_of);
+        }
+    }
+
     /// Untracks all keys, for when no client caches any of them.
     pub fn forget_all(&mut self) {
         self.garbage.append(&mut self.parts);

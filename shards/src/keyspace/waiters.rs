@@ -213,6 +213,16 @@ impl Waiters {
         self.by_key.insert((db, key), Queue { waiters: queue.into(), ready: false, has_readers });
     }
 
+    /// Passes each key's queue to the [`Waiters`] at the index that `owner` gives. No key may be ready.
+    pub(super) fn distribute(self, to: &mut [Waiters], owner: impl Fn(&[u8]) -> usize) {
+        assert!(!self.has_ready());
+        let mut queues: Vec<_> = self.by_key.into_iter().collect();
+        queues.sort_unstable_by(|(one, _), (other, _)| one.cmp(other));
+        for ((db, key), queue) in queues {
+            to[owner(&key)].add_granted(GrantedWaiters { db, key, queue: queue.waiters.into() });
+        }
+    }
+
     /// The keys of this shard on which a client is blocked.
     pub(crate) fn keys_of(&self, client: ClientId) -> &[DbKey] {
         self.by_client.get(&client).map_or(&[], |waiting| &waiting.keys)

@@ -79,6 +79,17 @@ impl Watch {
         }
     }
 
+    /// Passes each watched key to the [`Watch`] at the index that `owner` gives.
+    pub(super) fn distribute(self, to: &mut [Watch], owner: impl Fn(&[u8]) -> usize) {
+        for ((db, key), watchers) in self.keys {
+            let to = &mut to[owner(&key)];
+            for Watching { client, was_expired } in watchers {
+                to.watch(client, db, &key, was_expired);
+                to.dirty.extend(self.dirty.get(&client));
+            }
+        }
+    }
+
     /// UNWATCH: removes all of a client's keys, and its dirty mark.
     pub fn unwatch(&mut self, client: ClientId) {
         self.dirty.remove(&client);

@@ -13,7 +13,10 @@ impl Table {
     #[inline]
     pub(super) fn shrink(&mut self, index: usize, position: u64) {
         let node = &self.pages[index];
-        if node.depth > 0 && node.nested.as_ref().map_or(node.page.len(), |nested| nested.len) <= MERGED_MAX / 2 {
+        if node.depth > 0
+            && node.nested.as_ref().map_or(node.page.len(), |nested| nested.len) <= MERGED_MAX / 2
+            && !self.is_joined()
+        {
             self.unnest(index);
             while self.merge(self.index_of(position)) {}
         }

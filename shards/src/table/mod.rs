@@ -21,6 +21,7 @@
 
 mod chunk;
 mod cursor;
+mod join;
 mod merge;
 mod page;
 mod pointers;
@@ -102,6 +103,8 @@ struct Inner {
     len: usize,
     /// The greatest number of elements that one of them has ever had.
     most: usize,
+    /// They are the parts of [`Table::join`], and stay tables however small they become.
+    is_joined: bool,
 }
 
 struct Node {
@@ -150,6 +153,7 @@ impl Table {
         Table { directory: (0..1 << depth).collect(), pages, depth, base: 0, deepest: 1 << depth, chunks, len: 0, inner: None }
     }
 
+    /// A table that ignores the top `base` bits of positions.
     fn with_base(base: u8) -> Self {
         let root = Node { page: Page::default(), depth: 0, prefix: 0, nested: None };
         Table { directory: vec![0], pages: vec![root], depth: 0, base, deepest: 1, chunks: 0, len: 0, inner: None }
@@ -383,12 +387,8 @@ impl Table {
             if next.is_some() {
                 return next;
             }
-            empty_pages += usize::from(node.page.len() == 0);
-            let page_last = last_position(cursor.position, depth);
-            if page_last >= last_position(cursor.position, self.base) || page_last >= last {
-                return None;
-            }
-            cursor = Cursor::at(page_last + 1);
+            empty_pages += usize::from(node.page.len() == 0 && node.nested.is_none());
+            cursor = Cursor::at(self.position_after(cursor.position, depth).filter(|next| *next <= last)?);
             // Passing empty pages takes time too: eight of them count as one visited element, so that a call stays short.
             if visited + empty_pages / 8 >= want {
                 return Some(cursor);
@@ -402,7 +402,7 @@ impl Table {
         self.scan_below(cursor, want, last, &mut |payload| visit(payload))
     }
 
-    /// Counts elements by prefix: the top `bits` bits (at most [`DEPTH_MAX`]) of their positions. `add` gets a prefix and a
+    /// Counts elements by prefix: the top `bits` bits of their positions. `add` gets a prefix and a
     /// number of elements. Covers at least the positions from `first` to `last`. Elements are read, by `prefix_of`, only in pages
     /// that span several prefixes.
     pub fn count_by_prefix(
@@ -412,20 +412,28 @@ impl Table {
         prefix_of: &dyn Fn(u64) -> u64,
         add: &mut dyn FnMut(u64, usize),
     ) {
-        let entry_of = |position: u64| position.checked_shr(64 - u32::from(self.depth)).unwrap_or(0) as usize;
-        let mut entry = entry_of(first);
-        while entry <= entry_of(last) {
-            let node = &self.pages[self.directory[entry] as usize];
-            if u32::from(node.depth) >= bits {
-                let len = node.nested.as_ref().map_or(node.page.len(), |nested| nested.len);
-                add((entry >> (u32::from(self.depth) - bits)) as u64, len);
-            } else {
-                node.page.iter().for_each(|payload| add(prefix_of(payload), 1));
+        let mut position = first;
+        loop {
+            let node = &self.pages[self.index_of(position)];
+            let depth = self.base + node.depth;
+            match &node.nested {
+                nested if u32::from(depth) >= bits => {
+                    add(position >> (64 - bits), nested.as_ref().map_or(node.page.len(), |nested| nested.len))
+                }
+                Some(nested) => nested.count_by_prefix(bits, (position, last), prefix_of, add),
+                None => node.page.iter().for_each(|payload| add(prefix_of(payload), 1)),
             }
-            // Skip the other directory entries of this page.
-            let run = 1usize << (self.depth - node.depth);
-            entry = (entry & !(run - 1)) + run;
+            match self.position_after(position, depth) {
+                Some(next) if next <= last => position = next,
+                _ => return,
+            }
         }
+    }
+
+    /// The first position behind the page that has `position`, and whose positions share `depth` bits. `None` at the table's end.
+    fn position_after(&self, position: u64, depth: u8) -> Option<u64> {
+        let last = last_position(position, depth);
+        (last < last_position(position, self.base)).then(|| last + 1)
     }
 
     /// A random element; each is equally likely.
@@ -463,7 +471,7 @@ impl Table {
     /// probability proportional to its number of elements.
     fn random_inner(&self, inner: &Inner, random: &mut crate::random::Random) -> Option<u64> {
         let tables = || inner.pages.iter().filter_map(|&page| self.pages[page as usize].nested.as_deref());
-        for _ in 0..TRIES_MAX {
+        for _ in 0..TRIES_MAX.min(inner.pages.len()) {
             let drawn = inner.pages[random.below(inner.pages.len() as u64) as usize];
             let table = self.pages[drawn as usize].nested.as_deref()?;
             if (random.below(inner.most as u64) as usize) < table.len {

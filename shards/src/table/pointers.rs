@@ -5,7 +5,6 @@
 //!
 //! All closures may panic. An owner that a closure has received is freed by it; all other elements stay in the table.
 
-use super::cursor::last_position;
 use super::{Cursor, PAYLOAD, Place, Table, prefetch_target};
 use crate::defrag::{Mover, Progress};
 use crate::random::Random;
@@ -58,6 +57,22 @@ impl<P: Pointer> PointerTable<P> {
     /// See [`Table::with_capacity`].
     pub fn with_capacity(len: usize) -> Self {
         PointerTable { words: Table::with_capacity(len), owns: PhantomData }
+    }
+
+    /// A table that ignores the top `bits` bits of positions, and so can be joined with others.
+    pub fn part(bits: u8) -> Self {
+        PointerTable { words: Table::with_base(bits), owns: PhantomData }
+    }
+
+    /// One table of several [parts](PointerTable::part). The ignored bits of an element's position must be its part's index.
+    pub fn join(parts: Vec<Self>) -> Self {
+        let parts = parts.into_iter().map(|mut part| std::mem::take(&mut part.words));
+        PointerTable { words: Table::join(parts.collect()), owns: PhantomData }
+    }
+
+    /// Undoes [`PointerTable::join`]. Empty parts may follow.
+    pub fn into_parts(mut self) -> Vec<Self> {
+        std::mem::take(&mut self.words).into_parts().map(|words| PointerTable { words, owns: PhantomData }).collect()
     }
 
     /// The plain table, for prefetching.
@@ -147,7 +162,7 @@ impl<P: Pointer> PointerTable<P> {
         let update = |context: &mut C, word: &mut u64| unsafe { with_owner(word, |owner| update(context, owner)) };
         match page.update_some(cursor.order_at(depth), context, selects, update) {
             Some(order) => Some(Cursor { order, depth, ..cursor }),
-            None => last_position(cursor.position, depth).checked_add(1).map(Cursor::at),
+            None => self.words.position_after(cursor.position, depth).map(Cursor::at),
         }
     }
 

@@ -10,6 +10,7 @@ use crate::core::search;
 use context::Invocation;
 use kvsearch::Definition;
 use kvsearch::command::{Budget, CatalogChange, Step};
+use kvshard::ShardId;
 use kvshard::command::Command;
 use kvshard::{Error, Flags, Reply, Shard, Spec};
 use std::sync::{Arc, LazyLock};
@@ -35,7 +36,7 @@ fn run(c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
         }
         Step::Change(change) => apply(c, &invocation, *change)?,
         Step::Round(round) if c.in_exec => rounds::run_on_held_shards(c, invocation, round, r)?,
-        Step::Round(round) => return Ok(Action::Gather(rounds::scatter(invocation, round, c.core.id))),
+        Step::Round(round) => return Ok(Action::Gather(rounds::scatter(invocation, round, c.core))),
     }
     Ok(Action::Done)
 }
@@ -54,7 +55,9 @@ fn apply(
         if !c.core.config.search_build_indexes && !c.core.connections[c.connection].client.session.is_loader {
             return Err(kvsearch::Indexes::DISABLED);
         }
-        documents.extend(c.held_shards().iter_mut().map(|shard| keys_of(shard, &definition, now)));
+        for (id, shard) in (0..).map(ShardId).zip(c.held_shards()) {
+            documents.push(shard.hasher.homes_in(id).flat_map(|home| keys_of(shard, home, &definition, now)).collect::<Vec<_>>());
+        }
     }
     search::adopt_on_all(&node, c.held_shards(), &catalog);
     c.record(effect.args());
@@ -66,8 +69,8 @@ fn apply(
 }
 
 /// The keys of an index on one shard.
-fn keys_of(shard: &mut Shard, definition: &Definition, now: i64) -> Vec<Box<[u8]>> {
-    let keys = search::run_slice(shard, now, |slice| {
+fn keys_of(shard: &mut Shard, home: ShardId, definition: &Definition, now: i64) -> Vec<Box<[u8]>> {
+    let keys = search::run_slice(shard, home, now, |slice| {
         // Without memory for the rest of a backfill, the documents so far are deleted, as in Redis.
         let _out_of_memory = slice.indexes.ready(definition, slice.shard, now, &mut Budget(usize::MAX));
         slice.indexes.keys(definition.id).map(Box::from).collect()

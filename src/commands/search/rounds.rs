@@ -4,6 +4,7 @@ use super::context::Invocation;
 use crate::core::command::{Call, Finish, Gather, JobResult, Needs, Sliced};
 use crate::core::{Core, search};
 use crate::observe::clock::wall_ms;
+use crate::wait;
 use kvguard::{Work, contain};
 use kvheap::Account;
 use kvsearch::command::{Round, Step, Task};
@@ -13,55 +14,76 @@ use std::sync::{Arc, Mutex};
 const TIMED_OUT: Error = Error::Text("Timeout limit was reached");
 const DROPPED: Error = Error::Text("ERR The index was dropped while the command ran");
 
-/// What a core answers.
-type Outcome = Result<Box<dyn Task>, Error>;
+/// What a core answers: the tasks of its shard's homes.
+type Outcome = Result<Vec<Box<dyn Task>>, Error>;
 
-/// A task between its slices, with the nanoseconds that they have taken. Only its shard's core takes the lock.
-type Parked = Mutex<Option<(Box<dyn Task>, u64)>>;
+/// A merged shard begins a further task of a round at once, unless it has worked on that for so long.
+const SLICE_NANOS: u64 = 250_000;
+
+/// A shard's tasks between their slices.
+#[derive(Default)]
+struct Parked {
+    tasks: Vec<Box<dyn Task>>,
+    done: usize,
+    /// The time that the slices have taken.
+    nanos: u64,
+}
 
 /// Sends a round to the cores. Its continuation writes the reply, or sends the next round.
-pub fn scatter(mut invocation: Invocation, Round { tasks, then }: Round, own: ShardId) -> Gather {
+pub fn scatter(mut invocation: Invocation, Round { tasks, then }: Round, core: &Core) -> Gather {
     let (deadline_ms, is_pause) = (invocation.deadline_ms(), tasks.is_empty());
     let finish: Finish = Box::new(move |core, _, parts, reply| {
         let tasks = parts.into_iter().filter_map(|part| part.downcast::<Outcome>().ok()).map(|outcome| *outcome);
-        let tasks = tasks.collect::<Result<_, _>>()?;
+        let tasks = tasks.collect::<Result<Vec<_>, _>>()?.into_iter().flatten().collect();
         reply.version = core.config.redis_version;
         match invocation.with_context(core, |context| then(tasks, context, reply))? {
             Step::Round(_) if is_pause && core.now > deadline_ms => Err(TIMED_OUT),
-            Step::Round(next) => Ok(Some(scatter(invocation, next, core.id))),
+            Step::Round(next) => Ok(Some(scatter(invocation, next, core))),
             Step::Done => Ok(None),
             Step::Change(_) => unreachable!("only a handler changes the catalog"),
         }
     });
     if is_pause {
-        return Gather::of_parts(Arc::new(|_| Box::new(())), finish).on(vec![own]).in_next_turn();
+        return Gather::of_parts(Arc::new(|_| Box::new(())), finish).on(vec![core.id]).in_next_turn();
     }
-    let parked: Vec<Parked> = tasks.into_iter().map(|task| Mutex::new(Some((task, 0)))).collect();
-    let job = move |core: &mut Core| -> JobResult { Box::new(run_parked(core, &parked[core.id.index()], deadline_ms)) };
-    Gather::of_parts(Arc::new(job), finish).needing(Needs::Shard).together()
+    let shards = ShardId::all(core.hasher.shards().into());
+    let mut tasks = tasks.into_iter();
+    let park = |shard| Parked { tasks: tasks.by_ref().take(core.hasher.homes_in(shard).count()).collect(), ..Parked::default() };
+    // Only a shard's own core takes its lock.
+    let parked: Vec<_> = shards.clone().map(park).map(Mutex::new).collect();
+    let job = move |core: &mut Core| -> JobResult { Box::new(run_parked(core, &mut wait::lock(&parked[core.id]), deadline_ms)) };
+    Gather::of_parts(Arc::new(job), finish).on(shards.collect()).needing(Needs::Shard).together()
 }
 
-fn run_parked(core: &mut Core, parked: &Parked, deadline_ms: i64) -> Sliced {
-    let mut parked = parked.lock().unwrap_or_else(|poisoned| poisoned.into_inner());
-    let (mut task, earlier_nanos) = parked.take().expect("a finished job does not run again");
+fn run_parked(core: &mut Core, parked: &mut Parked, deadline_ms: i64) -> Sliced {
     let began = core.clock.nanos();
-    let is_done = match core.whole_shard_mut() {
-        Some(shard) => run_slice(shard, &mut *task, deadline_ms),
-        None => Err(core.shard_away_error()),
+    let outcome: Outcome = loop {
+        let home = ShardId::at(core.id.index() + parked.done);
+        let is_done = match core.whole_shard_mut() {
+            Some(shard) => run_slice(shard, home, &mut *parked.tasks[parked.done], deadline_ms),
+            None => Err(core.shard_away_error()),
+        };
+        parked.done += usize::from(is_done == Ok(true));
+        match is_done {
+            Err(error) => break Err(error),
+            Ok(true) if parked.done == parked.tasks.len() => break Ok(std::mem::take(&mut parked.tasks)),
+            Ok(true) if core.clock.nanos() - began < SLICE_NANOS => {}
+            Ok(_) => {
+                parked.nanos += core.clock.nanos() - began;
+                return Sliced::Unfinished;
+            }
+        }
     };
-    if is_done == Ok(false) {
-        *parked = Some((task, earlier_nanos + (core.clock.nanos() - began)));
-        return Sliced::Unfinished;
-    }
-    Sliced::Finished { result: Box::<Outcome>::new(is_done.map(|_| task)), earlier_nanos }
+    parked.tasks.clear();
+    Sliced::Finished { result: Box::new(outcome), earlier_nanos: parked.nanos }
 }
 
 /// Returns whether the task is done.
-fn run_slice(shard: &mut Shard, task: &mut dyn Task, deadline_ms: i64) -> Result<bool, Error> {
+fn run_slice(shard: &mut Shard, home: ShardId, task: &mut dyn Task, deadline_ms: i64) -> Result<bool, Error> {
     let _account = Account::Queries.enter();
     let before = Account::Queries.of_this_thread();
     let now = wall_ms();
-    match search::run_slice(shard, now, |slice| contain(Work::Query, || task.run(slice))?).ok_or(DROPPED)? {
+    match search::run_slice(shard, home, now, |slice| contain(Work::Query, || task.run(slice))?).ok_or(DROPPED)? {
         Ok(false) if now > deadline_ms => Err(TIMED_OUT),
         Ok(false) if Account::Queries.of_this_thread() > before => kvsearch::memory::check().map(|()| false),
         is_done => is_done,
@@ -77,8 +99,9 @@ pub fn run_on_held_shards(
 ) -> Result<(), Error> {
     loop {
         let Round { mut tasks, then } = round;
-        for (shard, task) in c.held_shards().iter_mut().zip(&mut tasks) {
-            while !run_slice(shard, &mut **task, invocation.deadline_ms())? {}
+        for (home, task) in ShardId::all(tasks.len()).zip(&mut tasks) {
+            let shard = if c.core.hasher.is_merged() { ShardId::FIRST } else { home };
+            while !run_slice(&mut c.held_shards()[shard], home, &mut **task, invocation.deadline_ms())? {}
         }
         round = match invocation.with_context(c.core, |context| then(tasks, context, reply))? {
             Step::Round(next) if next.tasks.is_empty() && wall_ms() > invocation.deadline_ms() => return Err(TIMED_OUT),

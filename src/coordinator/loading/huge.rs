@@ -121,6 +121,6 @@ fn read_chunk(session: &mut Session<'_>, source: &mut Source, chunk: &mut Vec<u8
 }
 
 fn send(session: &mut Session<'_>, db: usize, key: DecodedKey<'static>) -> Result<(), LoadError> {
-    let owner = session.node.partition.shard_of(SlotId::of_key(&key.key));
+    let owner = session.node.layout.lock().shard_of(SlotId::of_key(&key.key));
     session.send(owner, Load::Decoded { db, key }, 0)
 }

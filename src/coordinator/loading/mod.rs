@@ -289,6 +289,7 @@ impl<'c> Session<'c> {
         let catalog = if to == LoadTo::Shards { catalog } else { Arc::new(catalog.cleared()) };
         let (sender, reports): (Sender<LoadReport>, _) = unbounded();
         let delay = Delay::new(node.current_config().key_load_delay);
+        let _layout = node.layout.lock();
         for core in ShardId::all(to_cores.cores()) {
             let begin = BeginLoad { rules, to, reports: sender.clone() };
             to_cores.tell(core, ToCore::Load(Load::Begin(begin)));

@@ -64,7 +64,7 @@ impl Session<'_> {
     pub(super) fn read_rdb(&mut self, source: &mut Source) -> Result<(), LoadError> {
         let config = self.node.current_config();
         let mut reader = FileReader::new(if config.rdbchecksum { Checksum::On } else { Checksum::Off });
-        let mut batches = Batches::new(self.node.partition);
+        let mut batches = Batches::new(*self.node.layout.lock());
         let mut huge = HugeValues::new(self)?;
         let path = source.path.clone();
         let rest = loop {

@@ -8,6 +8,7 @@
 //! 3. The last core unmarks the slabs that are left. Their blocks are not a shard's, or were missed.
 
 use super::pace::{Pace, REST_MIN, run_slice};
+use super::waste::Waste;
 use crate::config::Config;
 use crate::core::Core;
 use crate::core::shared::Exceeded;
@@ -40,6 +41,7 @@ pub struct Cycles {
     pub effort: AtomicU32,
     /// How long cycles have been under way.
     pub running: Exceeded,
+    pub waste: Waste,
     looked_ms: AtomicI64,
     /// The number of cycles whose walks have begun, and the cores that have not finished the last one.
     begun: AtomicU64,
@@ -109,6 +111,9 @@ impl Defragmenter {
     #[inline]
     pub fn advance(&mut self, core: &mut Core, wake_all: impl Fn()) {
         let cycles = &core.node.defrag;
+        if !core.node.is_embedded() {
+            cycles.waste.watch(core.now, core.config.maxmemory, cycles.effort.load(Relaxed) > 0);
+        }
         let looked_ms = cycles.looked_ms.load(Relaxed);
         if core.now.abs_diff(looked_ms) >= LOOK_MS
             && cycles.looked_ms.compare_exchange(looked_ms, core.now, Relaxed, Relaxed).is_ok()
@@ -161,7 +166,10 @@ impl Defragmenter {
             return;
         }
         slabs::age();
-        slabs::set_pressure(memory::wastes_too_much(core.config.maxmemory));
+        // A second time makes all empty slabs due.
+        if slabs::is_under_pressure() {
+            slabs::age();
+        }
         self.releasing.get_or_insert_default();
         let cycles = &core.node.defrag;
         let Ok(mut backoff) = cycles.backoff.try_lock() else { return };

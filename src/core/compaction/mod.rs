@@ -5,6 +5,7 @@
 mod cold;
 pub mod defrag;
 mod pace;
+mod waste;
 mod zstd;
 
 use super::Core;

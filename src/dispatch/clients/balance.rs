@@ -90,6 +90,13 @@ impl Balancer {
         core.node.per_core[core.id].load_percent.store(percent, Ordering::Relaxed);
         if percent >= FULL_PERCENT {
             self.give_connections_away(core, percent, passed);
+        } else if core.hasher.is_merged()
+            && core.id != ShardId::FIRST
+            && !core.config.spread_connections
+            && percent + load_of(core, ShardId::FIRST) < TAKES_PERCENT
+        {
+            // The first core has all keys, and time for these connections too.
+            movable_connections(core, passed).into_iter().for_each(|index| core.begin_move(index, ShardId::FIRST));
         }
     }
 
@@ -99,12 +106,9 @@ impl Balancer {
         let others = core.node.each_core().filter(|&(other, _)| other != core.id);
         let loads = others.map(|(core, figures)| (figures.load_percent.load(Ordering::Relaxed), core));
         let Some((other, to)) = loads.min().filter(|&(load, _)| load + GAP_PERCENT <= own) else { return };
-        let busy_since = core.now - (passed_nanos / 1_000_000) as i64;
-        let may_stall = |index, stall| stall == Stall::None || core.stalled.waits_for_turn(index);
-        let busy = || core.connections.iter().filter(|(_, connection)| connection.link.last_interaction_ms >= busy_since);
-        let movable = busy().filter(|&(index, connection)| connection.may_move() && may_stall(index, connection.stall));
-        let movable: Vec<_> = movable.map(|(index, _)| index).collect();
-        let count = share_to_give(busy().count(), own, other).min(movable.len());
+        let mut movable = movable_connections(core, passed_nanos);
+        movable.retain(|&index| !core.is_bound(index));
+        let count = share_to_give(busy_connections(core, passed_nanos).count(), own, other).min(movable.len());
         if count == 0 {
             return;
         }
@@ -152,6 +156,29 @@ impl Balancer {
     }
 }
 
+/// The connections that were used within the last `nanos`.
+fn busy_connections(core: &Core, nanos: u64) -> impl Iterator<Item = (ConnectionId, &Connection)> {
+    let since = core.now - (nanos / 1_000_000) as i64;
+    core.connections.iter().filter(move |(_, connection)| connection.link.last_interaction_ms >= since)
+}
+
+/// Those of them that can move now.
+fn movable_connections(core: &Core, nanos: u64) -> Vec<ConnectionId> {
+    let may_stall = |index, stall| stall == Stall::None || core.stalled.waits_for_turn(index);
+    let movable =
+        busy_connections(core, nanos).filter(|&(index, connection)| connection.may_move() && may_stall(index, connection.stall));
+    movable.map(|(index, _)| index).collect()
+}
+
+/// A core's last measured load, percent.
+pub fn load_of(core: &Core, other: ShardId) -> u64 {
+    core.node.per_core[other].load_percent.load(Ordering::Relaxed)
+}
+
+pub fn has_time(core: &Core, other: ShardId) -> bool {
+    load_of(core, other) < TAKES_PERCENT
+}
+
 /// The core for a new connection.
 pub fn core_for_new(core: &Core) -> ShardId {
     let cores = || core.node.each_core();
@@ -159,10 +186,6 @@ pub fn core_for_new(core: &Core) -> ShardId {
     let first = cores().find(|(_, core)| has_time(core.load_percent.load(Ordering::Relaxed)));
     let fewest = || cores().min_by_key(|(_, core)| core.connections.load(Ordering::Relaxed));
     first.or_else(fewest).map_or(ShardId::FIRST, |(core, _)| core)
-}
-
-pub fn is_mostly_awake(core: &Core, other: ShardId) -> bool {
-    core.node.per_core[other].load_percent.load(Ordering::Relaxed) >= TAKES_PERCENT
 }
 
 /// Transfers the connections chosen for moving, once their last replies are sent. Called at the end of a turn.

@@ -18,6 +18,7 @@ use crate::exchange::peers::ToPeers;
 use crate::exchange::{Asker, ConnectionId};
 use crate::observe::slowlog::SlowEntry;
 use kvshard::keyspace::ClientId;
+use kvshard::keyspace::slot::SlotId;
 use kvshard::keyspace::waiters::{TimeoutReply, Wait, Waiter};
 use kvshard::{Args, Change, ShardId};
 use std::collections::BTreeSet;
@@ -321,6 +322,19 @@ pub fn on_keys(core: &Core, command: &'static Registered, wait: Wait, waiter: Ar
     let (deadline_ms, on_timeout) = (deadline_after(core, wait.timeout_ms), Some(wait.on_timeout));
     let (claimed, waiter) = (waiter.claimed.clone(), Some(waiter));
     Blocked { deadline_ms, on_timeout, claimed, place: None, shards, command, waiter, needs_log: false, tries_again: false }
+}
+
+/// Updates the waits of this core's clients after the shards were merged or split.
+pub fn follow_layout(core: &mut Core) {
+    for blocked in core.connections.iter_mut().filter_map(|(_, connection)| connection.client.blocked.as_mut()) {
+        let Some(waiter) = &blocked.waiter else { continue };
+        let keys = blocked.command.keys(waiter.args.args());
+        let shards: BTreeSet<ShardId> = keys.into_iter().map(|key| core.hasher.shard_of(SlotId::of_key(key))).collect();
+        waiter.remote.fetch_or(shards.len() > 1 && waiter.has_destination(), Ordering::Relaxed);
+        core.node.spanning_waiters.fetch_add(usize::from(shards.len() > 1), Ordering::Relaxed);
+        core.node.spanning_waiters.fetch_sub(usize::from(blocked.shards.len() > 1), Ordering::Relaxed);
+        blocked.shards = shards.into_iter().collect();
+    }
 }
 
 /// As in [`Blocked::deadline_ms`]; `timeout_ms` is 0 if there is none.

@@ -28,6 +28,10 @@ impl MovingSlots {
         !self.slots_to_drop.is_empty()
     }
 
+    pub fn is_at_rest(&self) -> bool {
+        !self.has_keys_to_drop() && !self.is_exporting() && self.snapshotting.is_none()
+    }
+
     pub fn is_exporting(&self) -> bool {
         self.exporting.is_some()
     }

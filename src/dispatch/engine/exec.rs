@@ -75,6 +75,7 @@ impl Engine {
         let needs_segments = queue.iter().any(|(command, _)| keys::flushes(command));
         let mut body = Body { caller: Caller::of(&host.core, index), commands: queue, form, needs_segments };
         if let Route::Solo(_) = route {
+            host.core.note_entangled(index);
             body.caller = Caller::waiting(&mut host.core, index);
         }
         match route {

@@ -40,7 +40,8 @@ impl Engine {
 
     /// Handles bytes received on a connection.
     pub fn receive(&mut self, index: ConnectionId, bytes: &[u8]) {
-        client_budget::pace(&mut self.host.core, index);
+        self.host.core.move_if_bound(index);
+        self.hold_back(index);
         let connection = &mut self.host.core.connections[index];
         connection.link.last_interaction_ms = self.host.core.now;
         self.balancer.note_input(index, self.host.core.last_stamp);
@@ -71,6 +72,16 @@ impl Engine {
         }
     }
 
+    /// Stalls a connection whose input must not be read now.
+    #[inline]
+    fn hold_back(&mut self, index: ConnectionId) {
+        let core = &mut self.host.core;
+        client_budget::pace(core, index);
+        if core.conditions.is_draining && core.connections.get(index).is_some_and(|connection| connection.stall == Stall::None) {
+            core.stall(index, WaitsFor::DrainEnd);
+        }
+    }
+
     /// Handles `len` bytes that were received straight into a connection's input buffer.
     pub fn receive_in_place(&mut self, index: ConnectionId, len: usize) {
         let core = &mut self.host.core;
@@ -88,7 +99,7 @@ impl Engine {
 
     /// Processes a connection's buffered input.
     pub fn continue_input(&mut self, index: ConnectionId) {
-        client_budget::pace(&mut self.host.core, index);
+        self.hold_back(index);
         let Some(connection) = self.host.core.connections.get(index) else { return };
         if connection.stall != Stall::None {
             return;
@@ -208,6 +219,11 @@ impl Engine {
             pipeline.scripts_ahead = if pipeline.was_interrupted { 0 } else { (pipeline.scripts_ahead + 1).min(PIPELINE_MAX) };
             if pipeline.was_interrupted {
                 self.host.core.connections[index].link.parser.reset();
+                if used < input.len()
+                    && matches!(self.host.core.connections[index].stall, Stall::Pending | Stall::AwaitingBlock(_))
+                {
+                    self.host.core.bind(index);
+                }
                 break;
             }
             used = parsed_to;

@@ -17,6 +17,7 @@ mod turn;
 #[cfg(test)]
 mod under_way;
 
+use super::layout::Switcher;
 use crate::core::Core;
 use crate::dispatch::clients;
 use crate::dispatch::clients::balance::Balancer;
@@ -53,6 +54,7 @@ pub struct Engine {
     loader: Loader,
     applier: Applier,
     cluster: MovingSlots,
+    switcher: Switcher,
     pipeline: Pipeline,
     /// How many commands of the input that is being read wait in the shard's queue for its end.
     delayed: usize,
@@ -83,6 +85,7 @@ impl Engine {
             loader,
             applier,
             cluster,
+            switcher: Switcher::default(),
             pipeline,
             delayed,
             reply,
@@ -134,6 +137,7 @@ impl Engine {
             Event::Gathered { txn, reply } => self.txns.wake(txn, Wake::Gathered(reply)),
             Event::Deferred { caller, reply } => self.gatherings.defer(host, caller, reply),
             Event::Settled { caller, reply } => self.pauses.begin(host, &mut self.txns, NodeTask::Reply(caller, reply)),
+            Event::LayoutSegments(segments) => self.switcher.segments_opened(host, segments),
             Event::ReplayFailed { index, command, reply } => {
                 self.loader.node_command_failed(&mut host.core, index, command, &reply)
             }

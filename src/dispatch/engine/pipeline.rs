@@ -21,7 +21,7 @@ use kvshard::{Args, Group};
 /// Commands that are parsed ahead of the first one's execution.
 pub const PIPELINE_MAX: usize = 64;
 /// Commands parsed ahead after a script and a stall, on a multi-core node: the next script may stall the connection too, and all
-/// commands after it are then parsed again. A search always stalls, so none is parsed ahead after one.
+/// commands after it are then parsed again. So may a search.
 const SCRIPTS_AHEAD_MIN: usize = 2;
 /// Capacity, in argument positions, that the pipeline's buffers may keep from one cron run to the next.
 const RANGES_KEPT_MAX: usize = 4096;
@@ -90,6 +90,7 @@ impl Pipeline {
     pub fn parse(&mut self, core: &mut Core, index: ConnectionId, input: &[u8], from: usize) -> (usize, Rest) {
         self.commands.clear();
         self.ranges.clear();
+        let has_all_keys = core.has_all_keys();
         let connection = &mut core.connections[index];
         let authenticated = !connection.client.special.has(Special::UNAUTHENTICATED);
         let config = &core.config;
@@ -100,8 +101,8 @@ impl Pipeline {
         let most = match connection.client.last_command {
             // AUTH changes the protocol limits, so commands are parsed one at a time until then.
             _ if !authenticated => 1,
-            Some(last) if core.node.cores > 1 && last.is_script() => SCRIPTS_AHEAD_MIN.max(self.scripts_ahead),
-            Some(last) if last.spec.group == Group::Search => 1,
+            Some(last) if !has_all_keys && last.is_script() => SCRIPTS_AHEAD_MIN.max(self.scripts_ahead),
+            Some(last) if last.spec.group == Group::Search => self.scripts_ahead.max(1),
             _ => PIPELINE_MAX,
         };
         let mut at = from;

@@ -9,7 +9,9 @@ use crate::core::counters::Ending;
 use crate::core::io_queue::Io;
 use crate::core::registry::Registered;
 use crate::core::scripts::ScriptCall;
+use crate::core::session::Session;
 use crate::core::stalled::WaitsFor;
+use crate::dispatch::clients::balance;
 use crate::dispatch::host::execute::{Counted, Execution};
 use crate::dispatch::keys::{self, KeyHint, Target};
 use crate::dispatch::mesh::batch::Item;
@@ -24,6 +26,7 @@ use crate::dispatch::{Engine, node, publish};
 use crate::exchange::ConnectionId;
 use kvshard::command::{Channels, KeyUse};
 use kvshard::{Args, Error, Flags, Reply, ShardId};
+use std::num::NonZeroU64;
 
 /// Commands are long if so few of them fill a slice. For shorter ones the way through the queue would cost more than it gains.
 const LONG_COMMANDS_A_SLICE: usize = 4;
@@ -39,6 +42,10 @@ impl Engine {
         key: Option<KeyHint>,
         uses: &mut Vec<KeyUse>,
     ) -> bool {
+        if self.host.core.connections[index].link.awaits_search() && !keys::is_search(command) && !keys::is_harmless(command) {
+            self.host.core.stall(index, WaitsFor::Replies);
+            return false;
+        }
         if command.is_script() {
             return self.start_script(index, command, args, key, uses);
         }
@@ -71,7 +78,7 @@ impl Engine {
 
     #[inline]
     fn router(&mut self) -> Router<'_> {
-        Router { host: &mut self.host, groups: &self.groups, balancer: &self.balancer }
+        Router { host: &mut self.host, groups: &self.groups }
     }
 
     /// Whether a command for this core's shard waits in its queue until the rest of the client's input is routed. In a pipeline of
@@ -146,6 +153,24 @@ impl Engine {
         let (host, body) = (&mut self.host, || Body::of_command(caller, command, args.to_buf(), None));
         match self.scripts.run_on_shard(host, caller, (command, args), call, key) {
             OnShard::Replied(reply) => return Some(reply),
+            OnShard::NeedsShard => {
+                let item = match caller.origin {
+                    Some(origin) => Some(Item {
+                        origin,
+                        session: caller.session,
+                        command,
+                        may_block: false,
+                        may_restart: true,
+                        is_barrier: true,
+                        key,
+                    }),
+                    None => {
+                        host.core.connections[caller.index].stall = Stall::None;
+                        self.item(caller.index, self.host.core.id, (command, args), key, false)
+                    }
+                };
+                item.into_iter().for_each(|item| self.host.send_item(self.host.core.id, Item { is_barrier: true, ..item }, args));
+            }
             OnShard::NeedsAllShards => self.txns.begin_on_all(host, body()),
             OnShard::Suspended(suspended) => {
                 if let Some((query, parent)) = self.txns.adopt_script(&host.core, &mut self.scripts, body(), *suspended) {
@@ -168,10 +193,13 @@ impl Engine {
     ) {
         match route {
             Route::Remote(shard) => {
-                // The pause before a slot's handover lets a script pass that only reads. It then has to wait at the shard.
-                let is_confined = script.is_some_and(|script| {
-                    script.program.is_confined() && !(script.is_read_only && self.host.core.slots().is_some())
-                });
+                let core = &mut self.host.core;
+                let is_confined =
+                    script.is_some_and(|script| route::keeps_its_place(core, &core.connections[index].client, &script));
+                // Other cores cannot steal a script, so each one wakes a core that has time to sleep.
+                if command.is_script() && core.hasher.shards() > 1 && (!is_confined || balance::has_time(core, shard)) {
+                    core.note_entangled(index);
+                }
                 let item = self.item(index, shard, (command, args), key, is_confined);
                 item.into_iter().for_each(|item| self.host.send_item(shard, item, args));
             }
@@ -191,6 +219,7 @@ impl Engine {
 
     /// Starts a command as a transaction of its own, for which its connection waits.
     fn start_alone(&mut self, index: ConnectionId, needs_all_shards: bool, command: &'static Registered, args: Args<'_>) {
+        self.host.core.note_entangled(index);
         let body = Body::of_command(Caller::waiting(&mut self.host.core, index), command, args.to_buf(), None);
         match needs_all_shards {
             true => self.txns.begin_on_all(&mut self.host, body),
@@ -273,7 +302,11 @@ impl Engine {
         if may_block || may_restart || keys::is_about_all(command, args) || (is_own && core.is_cutting()) {
             core.connections[index].stall = Stall::AwaitingBlock(origin.place);
         }
-        Some(Item { origin, session, command, may_block, may_restart, key })
+        let client = &core.connections[index].client;
+        let is_restricted = command.is_script() && client.special.has(Special::RESTRICTED);
+        let session =
+            Session { restricted_user: is_restricted.then(|| NonZeroU64::MIN.saturating_add(client.user.id)), ..session };
+        Some(Item { origin, session, command, may_block, may_restart, is_barrier: false, key })
     }
 
     /// Runs a node command for a connection. False: it must be retried later.

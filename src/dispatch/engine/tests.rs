@@ -252,6 +252,7 @@ fn a_script_that_is_under_way_when_its_slot_closes_waits() {
             command,
             may_block: false,
             may_restart: true,
+            is_barrier: false,
             key: None,
         },
         args.args(),
@@ -279,7 +280,7 @@ fn a_command_from_another_core_is_not_refused_for_a_load_that_has_ended() {
         place: connection.link.reorder.await_reply(),
     };
     let session = connection.client.session;
-    let item = Item { origin, session, command, may_block: false, may_restart: false, key: None };
+    let item = Item { origin, session, command, may_block: false, may_restart: false, is_barrier: false, key: None };
     node.persistence.close_for_another(Phase::Loading);
     engine.host.core.refresh_conditions();
     assert_eq!(

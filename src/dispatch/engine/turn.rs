@@ -6,6 +6,7 @@ use crate::core::stalled::WaitsFor;
 use crate::dispatch::clients::limits;
 use crate::dispatch::control::{self, saves, shutdown};
 use crate::dispatch::host::Host;
+use crate::dispatch::layout;
 use crate::dispatch::upkeep::evict;
 use crate::dispatch::upkeep::snapshot::COORDINATOR_LOOK;
 use crate::dispatch::{Engine, cluster};
@@ -35,6 +36,7 @@ impl Engine {
         if host.core.id == ShardId::FIRST {
             shutdown::check_shutdown(host, txns, &mut self.pauses);
             control::check_replication(host, txns, &mut self.pauses);
+            self.switcher.advance(host, txns);
         }
         host.run_due_jobs();
         if self.balancer.is_shifting() {
@@ -83,6 +85,7 @@ impl Engine {
             WaitsFor::Retry | WaitsFor::Credit => !mesh.is_full() && !connection.link.awaits_enough(),
             WaitsFor::Replies => connection.link.reorder.is_empty(),
             WaitsFor::NextTurn => true,
+            WaitsFor::DrainEnd => !core.conditions.is_draining,
             WaitsFor::Reading => !client_budget::may_await_reading(connection),
             WaitsFor::PauseEnd | WaitsFor::ThrottleEnd => !core.conditions.is_still(),
         });
@@ -117,7 +120,11 @@ impl Engine {
 
     /// How long the core may sleep if no event arrives.
     pub fn sleep(&self) -> Duration {
-        if self.host.has_slices() || self.cluster.has_keys_to_drop() || self.loader.is_held_back() {
+        if self.host.core.conditions.is_draining
+            || self.host.has_slices()
+            || self.cluster.has_keys_to_drop()
+            || self.loader.is_held_back()
+        {
             return SHORT_SLEEP;
         }
         let cron = 1000 / u64::from(self.host.core.config.hz.max(1));
@@ -146,6 +153,24 @@ impl Engine {
             && !(self.loader.has_steps() || self.cluster.is_exporting() || self.cluster.has_keys_to_drop())
     }
 
+    /// Whether the shards are about to be merged or split, and this core is ready for that.
+    #[inline]
+    pub fn is_drained(&self) -> bool {
+        self.host.core.conditions.is_draining
+            && layout::is_at_rest(&self.host)
+            && self.txns.is_at_rest()
+            && self.groups.is_at_rest()
+            && self.gatherings.is_at_rest()
+            && self.pauses.is_at_rest()
+            && self.loader.is_at_rest()
+            && self.cluster.is_at_rest()
+    }
+
+    /// Merges or splits the shards. Call this on the first core, with the hosts of the others, when all [are drained](Engine::is_drained).
+    pub fn switch_layout(&mut self, others: Vec<&mut Host>) {
+        self.switcher.try_switch(&mut [&mut self.host].into_iter().chain(others).collect::<Vec<_>>());
+    }
+
     /// Periodic work, `hz` times a second: expiry, limits, published statistics.
     pub fn cron(&mut self) {
         if self.host.core.is_cron_paused {
@@ -158,6 +183,7 @@ impl Engine {
         limits::evict_clients(&mut self.host.core);
         client_budget::evict_stuck(&mut self.host.core);
         self.balancer.balance(&mut self.host.core);
+        self.switcher.measure(&self.host.core);
         self.txns.free_stream_of_segments(&mut self.host);
         if self.host.core.id == ShardId::FIRST {
             saves::check_appending(&mut self.host, &mut self.txns);

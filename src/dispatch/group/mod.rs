@@ -81,6 +81,7 @@ impl Groups {
 
     /// Adds a connection's transaction to the open group of a kind that locks its keys.
     pub fn join_locking(&mut self, host: &mut Host, txns: &mut Transactions, kind: GroupKind, mut body: Body) {
+        host.core.note_entangled(body.caller.index);
         if self.fills_slice(host, body.caller.index, kind) {
             self.close(host, txns, kind);
         }
@@ -146,7 +147,6 @@ impl Groups {
         }
     }
 
-    #[cfg(test)]
     pub fn is_at_rest(&self) -> bool {
         self.open.iter().all(Option::is_none) && self.scattered.is_empty()
     }

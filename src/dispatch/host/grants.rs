@@ -56,7 +56,8 @@ impl Host {
     pub fn begin_granted_script(&mut self) -> Option<(Item, ArgsBuf, Box<Replies>)> {
         let (ticket, item, args) = self.queue.next_script(&self.core, &self.mesh)?;
         let replies = self.begin_granted(ticket);
-        (self.is_granting, self.runs_late) = (true, !self.queue.locks().is_quiet());
+        self.is_granting = true;
+        self.runs_late = !item.is_barrier && !self.queue.locks().is_quiet();
         Some((item, args, replies))
     }
 

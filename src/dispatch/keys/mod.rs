@@ -33,11 +33,11 @@ pub enum Target {
 pub fn target(command: &'static Registered, args: Args<'_>, hasher: &KeyHasher, own: ShardId, uses: &mut Vec<KeyUse>) -> Target {
     match command.plan {
         Plan::Node => Target::Node,
-        Plan::AllShards(_) if hasher.shards() == 1 => Target::One(ShardId::FIRST),
+        Plan::AllShards(_) | Plan::Cursor if hasher.shards() == 1 => Target::One(ShardId::FIRST),
         Plan::AllShards(_) => Target::AllShards,
         Plan::Cursor => match scan::only_shard(args, hasher) {
             Some(shard) => Target::One(shard),
-            None if hasher.shards() > 1 && scan::begins(args) => Target::AllShards,
+            None if scan::begins(args) => Target::AllShards,
             None => Target::One(scan::cursor_shard(args.at(1), hasher).unwrap_or(own)),
         },
         Plan::OneKey(_) | Plan::Keys => {
@@ -134,6 +134,12 @@ pub fn is_harmless(command: &Registered) -> bool {
         Group::Transactions => flags.has(Flags::FAST) && command.spec.keys.is_empty(),
         _ => false,
     }
+}
+
+/// Whether a command only reads indexes.
+#[inline]
+pub fn is_search(command: &Registered) -> bool {
+    command.spec.group == Group::Search && command.flags().has(Flags::READONLY)
 }
 
 /// Whether a command affects every shard's keys. It must be logged in new segments, which load after all existing ones: a FLUSHALL

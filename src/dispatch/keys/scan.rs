@@ -1,6 +1,6 @@
 //! SCAN over the shards of a node.
 //!
-//! A cursor has the number of a shard in the bits above that shard's own cursor, and a call runs on that shard alone. Only the
+//! A cursor has the number of a shard in the bits above that shard's own cursor, and a call runs on the shard that has those keys. Only the
 //! first call (cursor 0) goes to all shards: on Redis it returns all keys of a database that has no more than COUNT, and
 //! applications rely on that. If the pattern fixes the slot, all calls go to that slot's shard.
 

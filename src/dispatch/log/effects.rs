@@ -181,15 +181,17 @@ pub fn logged(core: &Core, TxnLog { whole, parts, seen_bytes, before, .. }: TxnL
         !effects.is_empty()
     });
     let is_long = |effects: &Effects| effects.iter().map(|effect| effect.resp.len()).sum::<usize>() > ANCHORED_BYTES_MAX;
+    let is_merged = core.hasher.is_merged();
     let is_only_copy = match &parts[..] {
         [] => return None,
-        [(shard, effects)] => is_divided && *shard != own && is_long(effects),
+        [(shard, effects)] => *shard != own && (is_merged || (is_divided && is_long(effects))),
         _ => false,
     };
     let persistence = &core.node.persistence;
     let segments = persistence.segments();
     // New segments all record that the transaction exists, so that no later write is durable without it.
-    let recording = if is_divided { own.index()..own.index() + usize::from(!is_only_copy) } else { 1..segments.len() };
+    let recording =
+        if is_divided { own.index()..own.index() + usize::from(!is_only_copy) } else { 1..core.hasher.shards().into() };
     for shard in recording.map(ShardId::at) {
         if let Err(at) = parts.binary_search_by_key(&shard, |(shard, _)| *shard) {
             parts.insert(at, (shard, Effects::default()));

@@ -108,10 +108,7 @@ impl Holding {
         self.queue = rest;
         freed.into_iter().map(|(_, held)| held).collect()
     }
-}
 
-#[cfg(test)]
-impl Holding {
     pub fn is_at_rest(&self) -> bool {
         self.queue.is_empty()
     }

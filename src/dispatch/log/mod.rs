@@ -42,7 +42,6 @@ impl LogWriter {
         self.holding.has_releases()
     }
 
-    #[cfg(test)]
     pub fn is_at_rest(&self) -> bool {
         self.holding.is_at_rest()
     }

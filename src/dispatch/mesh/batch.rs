@@ -109,6 +109,8 @@ pub struct Item {
     pub may_block: bool,
     /// The command is a script, and its client's later commands wait for it.
     pub may_restart: bool,
+    /// The command is a script that waits until no key of the shard is locked.
+    pub is_barrier: bool,
     /// The first key's argument index and table position, if the sender has computed them.
     pub key: Option<KeyHint>,
 }

@@ -209,6 +209,8 @@ pub enum Event {
     Deferred { caller: Caller, reply: Vec<u8> },
     /// Such a reply waits only for the cores' gates: see [`pause`](crate::dispatch::pause).
     Settled { caller: Caller, reply: Vec<u8> },
+    /// The segments for a switch of the [layout](crate::dispatch::layout). `None`: they could not be created.
+    LayoutSegments(Option<Vec<crate::exchange::durability::Segment>>),
     /// A node command from a file or from the primary has failed.
     ReplayFailed { index: ConnectionId, command: &'static Registered, reply: Vec<u8> },
 }

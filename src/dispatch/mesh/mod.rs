@@ -477,6 +477,13 @@ impl Mesh {
         self.has_received() || self.mailboxes[self.own].queued.load(Ordering::Acquire) > 0
     }
 
+    /// A function that tells whether new messages are in this core's mailbox.
+    pub fn watch_mailbox(&self) -> impl Fn() -> bool + use<> {
+        let mailboxes = self.mailboxes.clone();
+        let own = self.own;
+        move || mailboxes[own].queued.load(Ordering::Acquire) > 0
+    }
+
     /// Announces that this core is about to sleep. False if a message has arrived meanwhile, so the core must stay awake.
     pub fn sleep(&self) -> bool {
         if self.peers.len() > 1 {

@@ -74,7 +74,6 @@ impl<T> Pending<T> {
         self.slots.iter().filter_map(|(_, (_, work))| work.as_ref())
     }
 
-    #[cfg(test)]
     pub fn is_empty(&self) -> bool {
         self.slots.is_empty()
     }

@@ -27,6 +27,10 @@ const REPLIES_NANOS: u64 = if cfg!(test) { 6 * SLICE_NANOS_MIN } else { TURN_NAN
 pub struct Average(u64);
 
 impl Average {
+    pub fn starting_at(nanos: u64) -> Average {
+        Average(nanos)
+    }
+
     /// Notes that `count` pieces of work have taken `nanos` together.
     #[inline]
     pub fn note(&mut self, nanos: u64, count: usize) {
@@ -57,9 +61,9 @@ pub struct Slice {
 }
 
 impl Slice {
-    /// With one core only clients wait, and they can wait for a turn.
-    pub fn new(cores: usize) -> Slice {
-        let (nanos, none) = (if cores == 1 { TURN_NANOS_MAX } else { SLICE_NANOS_MIN }, Average::default());
+    /// For a core that has all keys only clients wait, and they can wait for a turn.
+    pub fn new(has_all_keys: bool) -> Slice {
+        let (nanos, none) = (if has_all_keys { TURN_NANOS_MAX } else { SLICE_NANOS_MIN }, Average::default());
         Slice { nanos, nanos_min: nanos, ends_at: 0, flushes_at: 0, overhead: none, command: none, transaction: none }
     }
 
@@ -114,7 +118,7 @@ mod tests {
 
     #[test]
     fn a_slice_grows_with_what_it_costs_to_end_one_up_to_a_turn() {
-        let mut slice = Slice::new(2);
+        let mut slice = Slice::new(false);
         assert!(slice.is_filled_by(SLICE_NANOS_MIN));
         (0..40).for_each(|_| slice.note_overhead(10_000 - 30 * MAILBOX_NANOS, 30));
         assert!(!slice.is_filled_by(100_000) && slice.is_filled_by(120_000));

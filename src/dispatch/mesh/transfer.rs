@@ -182,7 +182,7 @@ pub struct Logged {
     pub parts: Vec<(SegmentSeq, u64, Effects)>,
     /// The shards that have to log something, in order.
     pub shards: Vec<ShardId>,
-    /// The effects are long, and only the segment of their own shard gets them.
+    /// The effects are long or the shards are merged, and only the segment of their own shard gets them.
     pub is_only_copy: bool,
     /// The origin core's current segment can be the anchor.
     pub has_anchor: bool,

@@ -19,15 +19,21 @@ use crate::core::command::{AsksPeers, Finish, Gather, JobResult, Needs, On, OwnP
 use crate::core::connection::Stall;
 use crate::core::registry::Registered;
 use crate::dispatch::host::Host;
+use crate::dispatch::keys;
 use crate::dispatch::mesh::batch::Replies;
 use crate::dispatch::mesh::message::{Event, JobTarget, MeshRequest};
 use crate::dispatch::mesh::pending::{Caller, Pending, PendingId};
+use crate::dispatch::mesh::slice::Average;
 use crate::dispatch::workspace::migrate;
 use crate::exchange::ConnectionId;
 use crate::exchange::peers::{Question, ToPeers};
 use kvshard::command::ArgsBuf;
 use kvshard::{Reply, ShardId};
 use std::sync::atomic::Ordering;
+
+/// While searches take less than this, a client's next ones begin before they are answered, up to so many.
+const SHORT_SEARCH_NANOS: u64 = 50_000;
+const PIPELINED_SEARCHES_MAX: usize = 16;
 
 /// A node command that asks other cores.
 pub struct Query {
@@ -50,7 +56,11 @@ pub struct Parent {
 
 /// A core's node commands that wait for other threads.
 #[derive(Default)]
-pub struct Gatherings(Pending<Awaited>);
+pub struct Gatherings {
+    all: Pending<Awaited>,
+    /// What this core's recent searches have taken. `None` before the first.
+    search: Option<Average>,
+}
 
 enum Awaited {
     Results(Box<Gathering>),
@@ -84,10 +94,22 @@ impl Gatherings {
             let origin = host.mesh.reserve_reply(query.index, connection);
             connection.link.published = Some(origin.place);
             caller = Caller::placed(origin, caller.session);
+        } else if parent.is_none()
+            && self.is_short_search(query.command)
+            && connection.link.reorder.len() < PIPELINED_SEARCHES_MAX
+        {
+            let origin = host.mesh.reserve_reply(query.index, connection);
+            connection.link.sent_search = Some(origin.place);
+            caller = Caller::placed(origin, caller.session);
         } else if parent.is_none() {
             connection.stall = Stall::Pending;
         }
+        host.core.counters.entangled += u64::from(query.gather.needs == Needs::Shard && host.core.hasher.shards() > 1);
         self.begin_for(host, caller, query, parent);
+    }
+
+    fn is_short_search(&self, command: &Registered) -> bool {
+        keys::is_search(command) && self.search.is_some_and(|search| search.of(1) < SHORT_SEARCH_NANOS)
     }
 
     fn begin_for(&mut self, host: &mut Host, caller: Caller, query: Query, parent: Option<Parent>) {
@@ -117,7 +139,7 @@ impl Gatherings {
             is_deferred,
             pins_connections,
         };
-        let id = self.0.add(own, Awaited::Results(Box::new(gathering)));
+        let id = self.all.add(own, Awaited::Results(Box::new(gathering)));
         if pins_connections {
             host.core.node.gatherings.fetch_add(1, Ordering::SeqCst);
         }
@@ -136,7 +158,9 @@ impl Gatherings {
                 host.mesh.post_atomically();
             }
         }
-        if own_part == OwnPart::Together && cores.len() > 1 && (needs != Needs::Shard || host.mesh.may_post_early()) {
+        // Short searches travel with the rest of the slice.
+        let is_urgent = own_part == OwnPart::Together && !self.is_short_search(command);
+        if is_urgent && cores.len() > 1 && (needs != Needs::Shard || host.mesh.may_post_early()) {
             host.core.seal_and_feed();
             host.mesh.post_requests();
             host.mesh.wake_sleepers();
@@ -150,7 +174,7 @@ impl Gatherings {
 
     pub fn job_done(&mut self, host: &mut Host, (id, position): JobTarget, result: JobResult, nanos: u64) {
         host.mesh.count_answer();
-        let Some(Awaited::Results(gathering)) = self.0.get(id) else { return };
+        let Some(Awaited::Results(gathering)) = self.all.get(id) else { return };
         (gathering.results[position], gathering.job_nanos) = (Some(result), gathering.job_nanos.max(nanos));
         self.count_answer(host, id);
     }
@@ -158,21 +182,21 @@ impl Gatherings {
     /// Called when the peers executor has published its state, or has a reply.
     pub fn peers_have_answered(&mut self, host: &mut Host, (index, generation): (u32, u32), reply: Option<Vec<u8>>) {
         let id = PendingId { core: host.core.id, index, generation };
-        if let (Some(reply), Some(Awaited::Results(gathering))) = (reply, self.0.get(id)) {
+        if let (Some(reply), Some(Awaited::Results(gathering))) = (reply, self.all.get(id)) {
             *gathering.results.last_mut().expect("there is a place for the answer") = Some(Box::new(reply));
         }
         self.count_answer(host, id);
     }
 
     fn count_answer(&mut self, host: &mut Host, id: PendingId) {
-        match self.0.get(id) {
+        match self.all.get(id) {
             Some(Awaited::Results(gathering)) if gathering.due > 1 => gathering.due -= 1,
             _ => self.end(host, id),
         }
     }
 
     fn end(&mut self, host: &mut Host, id: PendingId) {
-        let gathering = match self.0.remove(id) {
+        let gathering = match self.all.remove(id) {
             Some(Awaited::Results(gathering)) => *gathering,
             Some(Awaited::Settled(caller, reply)) => return host.mesh.emit(Event::Settled { caller, reply }),
             None => return,
@@ -201,6 +225,9 @@ impl Gatherings {
             host.core.refresh_conditions();
         }
         let nanos = nanos(&host.core);
+        if keys::is_search(command) {
+            self.search.get_or_insert(Average::starting_at(nanos.min(2 * SHORT_SEARCH_NANOS))).note(nanos, 1);
+        }
         super::count(host, resp3.map(|_| caller.index), command, args.args(), nanos, &out);
         match (parent, caller.origin) {
             (Some(parent), _) => host.mesh.emit(Event::Gathered { txn: parent.id, reply: out }),
@@ -225,12 +252,11 @@ impl Gatherings {
         if !host.core.node.replication.is_served() {
             return host.mesh.emit(Event::Settled { caller, reply });
         }
-        let PendingId { core, index, generation } = self.0.add(host.core.id, Awaited::Settled(caller, reply));
+        let PendingId { core, index, generation } = self.all.add(host.core.id, Awaited::Settled(caller, reply));
         host.core.tell_peers(ToPeers::Ask { question: Box::new(Question::Settled), core, gathering_id: (index, generation) });
     }
 
-    #[cfg(test)]
     pub fn is_at_rest(&self) -> bool {
-        self.0.is_empty()
+        self.all.is_empty()
     }
 }

@@ -72,7 +72,7 @@ fn reveal(host: &mut Host, command: &Registered, space: &mut Workspace, until: &
         Workplace::All(all) => {
             let facts: Vec<_> = all.shards.iter().map(|shard| KeyspaceFacts::of(shard)).collect();
             let job: Job = Arc::new(move |core| {
-                core.remember_facts(facts[core.id].clone());
+                facts.get(core.id.index()).into_iter().for_each(|facts| core.remember_facts(facts.clone()));
                 Box::new(())
             });
             host.mesh.tell_others(&job);

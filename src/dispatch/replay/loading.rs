@@ -86,6 +86,10 @@ impl Loader {
         Some((load, bytes))
     }
 
+    pub fn is_at_rest(&self) -> bool {
+        self.begun.is_none() && !self.has_steps()
+    }
+
     /// Runs a step. If it returns a connection, the caller runs that one's input, and then calls [`Loader::check_client`].
     pub fn run(
         &mut self,

@@ -12,6 +12,7 @@ use crate::dispatch::admission::slots;
 use crate::dispatch::host::Host;
 use crate::dispatch::keys;
 use crate::dispatch::log::large_move;
+use crate::dispatch::mesh::message::{Job, MeshRequest};
 use crate::dispatch::workspace::Workspace;
 use crate::exchange::ConnectionId;
 use kvscript::ScriptFlags;
@@ -20,6 +21,7 @@ use kvshard::keyspace::slot::SlotId;
 use kvshard::settings::Replica;
 use kvshard::shard::READ_ONLY;
 use kvshard::{Args, Change, Error, Flags, Reply};
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 const UNKNOWN: Error = Error::Text("ERR Unknown Redis command called from script");
@@ -227,15 +229,24 @@ pub(super) fn for_segments(
 
 /// Whether the script's user may run the command.
 pub(super) fn allowed_in_script(
-    core: &mut Core,
+    Host { core, mesh, .. }: &mut Host,
     rules: &Rules,
     command: &'static Registered,
     args: Args<'_>,
 ) -> Result<(), Error> {
     let Some(user) = &rules.restricted else { return Ok(()) };
     let Err(denied) = command.is_allowed(user, args, rules.session.db) else { return Ok(()) };
-    if rules.caller.is_alive(core) {
-        gate::log_denied(core, rules.caller.index, command, args, denied, Context::Script);
+    let client = rules.session.client;
+    let args = args.to_buf();
+    let log: Job = Arc::new(move |core| {
+        if let Some(index) = core.connection_of(client) {
+            gate::log_denied(core, index, command, args.args(), denied, Context::Script);
+        }
+        Box::new(())
+    });
+    match rules.caller.origin.filter(|origin| origin.core != core.id) {
+        Some(origin) => mesh.request(origin.core, MeshRequest::Tell(log)),
+        None => drop(log(core)),
     }
     Err(denied.error_in_script(command.spec, &user.name, core.config.redis_version))
 }

@@ -9,7 +9,7 @@ use crate::core::Core;
 use crate::core::command::Action;
 use crate::core::counters::Ending;
 use crate::core::registry::{Plan, Registered, Run};
-use crate::core::scripts::{KEYS_AT, Program, log_line};
+use crate::core::scripts::{KEYS_AT, log_line};
 use crate::dispatch::host::Host;
 use crate::dispatch::host::execute::{Counted, Execution};
 use crate::dispatch::keys::{self, KeyHint};
@@ -38,8 +38,7 @@ enum Availability {
     Yes,
     /// A transaction has one of the keys at the moment.
     NotNow,
-    /// The command needs an undeclared key on the only shard of the declared ones.
-    OnItsShard,
+
     /// The command needs all shards, and will on later runs too.
     Never,
 }
@@ -101,14 +100,19 @@ impl ScriptRunner {
         let (args, reply) = interpreter.exchange();
         let found = host.core.node.registry.find(args);
         let admitted = admission::refusal_in_script(&host.core, found, args, rules).and_then(|command| {
-            admission::allowed_in_script(&mut host.core, rules, command, args)?;
+            admission::allowed_in_script(host, rules, command, args)?;
             if program.is_confined() && !known.cover(command, args) {
                 return Err(UNDECLARED);
             }
             let availability =
                 undo.as_mut().map_or(Availability::Yes, |undo| keep_for_undo(host, space, undo, rules, known, (command, args)));
-            if !has_its_keys(&host.core, availability, program, declared) {
-                return Ok(Err(Stop::Leaves));
+            match availability {
+                Availability::Yes => {}
+                Availability::NotNow => return Ok(Err(Stop::MeetsLock)),
+                Availability::Never => {
+                    program.reach().needs_all.fetch_or(host.core.hasher.shards() > 1, Ordering::Relaxed);
+                    return Ok(Err(Stop::Leaves));
+                }
             }
             admission::check_slots(&mut host.core, space, rules, command, args)?;
             Ok(admission::for_segments(&host.core, space, rules, command, args).map_or(Ok(command), Err))
@@ -155,6 +159,7 @@ impl ScriptRunner {
         if let Some(entry) = host.account(&run, &Outcome { dirty: 0, flushed: Flushed::Nothing, ..outcome }) {
             tentative.log_later(*entry);
         }
+        host.core.counters.nested_nanos += host.core.last_stamp - began;
         undo.iter().for_each(|_| tentative.count(Some(command), Some(host.core.last_stamp - began), reply));
         None
     }
@@ -224,25 +229,6 @@ impl ScriptRunner {
     }
 }
 
-/// Whether a script has what its next command needs. If not, notes where its later runs have to begin.
-fn has_its_keys(core: &Core, availability: Availability, program: &Program, declared: Args<'_>) -> bool {
-    let needs = match availability {
-        Availability::Yes => return true,
-        Availability::NotNow => return false,
-        Availability::OnItsShard => &program.reach().needs_shard,
-        // On its shard it needs no copy of the value.
-        Availability::Never if program.is_confined() && are_on_one_shard(core, declared) => &program.reach().needs_shard,
-        Availability::Never => &program.reach().needs_all,
-    };
-    needs.store(true, Ordering::Relaxed);
-    false
-}
-
-fn are_on_one_shard(core: &Core, keys: Args<'_>) -> bool {
-    let shard_of = |key: &[u8]| core.hasher.shard_of(SlotId::of_key(key));
-    keys.iter().all(|key| shard_of(key) == shard_of(keys.at(0)))
-}
-
 pub(super) fn flush_monitor_lines(core: &mut Core, mesh: &mut Mesh, tentative: &mut Tentative) {
     tentative
         .take_unshown()
@@ -275,16 +261,9 @@ fn keep_for_undo(
         let key = args.at(used.index);
         let is_declared = || declared.contains(key);
         let shard_of = |key: &[u8]| host.core.hasher.shard_of(SlotId::of_key(key));
-        let is_free =
-            || host.queue.locks().are_free([key].into_iter().map(|key| host.queue.locks().id(key))) && !host.runs_late();
+        let is_free = || !host.queue.locks().is_wanted(key) && !host.runs_late();
         let is_here = match space.place {
-            Workplace::Scratch(_) if db == rules.caller.session.db && is_declared() => true,
-            Workplace::Scratch(_)
-                if !declared.keys.is_empty() && declared.keys.iter().all(|other| shard_of(other) == shard_of(key)) =>
-            {
-                return Availability::OnItsShard;
-            }
-            Workplace::Scratch(_) => false,
+            Workplace::Scratch(_) => db == rules.caller.session.db && is_declared(),
             _ if shard_of(key) != rules.shard => false,
             Workplace::Own if !is_free() && !is_declared() => return Availability::NotNow,
             _ => true,

@@ -7,7 +7,7 @@
 //! A script may use undeclared keys. They may be on other shards, and the script may have written before it reaches them. So a
 //! script that does not hold all of the node's keys copies each value before changing it ([`Undo`]). If it needs a key that it
 //! does not hold, it is rolled back and runs again with all shards. Its [`Reach`](crate::exchange::functions::Reach) is marked, so
-//! later runs go straight to the shard of its keys, or start with all shards. Cost: with several cores, a copy of each changed
+//! later runs start with all shards. Cost: with several shards, a copy of each changed
 //! value, and one extra run for each such script. A [confined](Program::is_confined) script on the shard of its keys pays nothing.
 //!
 //! A script that uses up its time slice, or waits for other cores, continues as a transaction that holds whole shards: see
@@ -18,11 +18,12 @@ mod calls;
 mod declared;
 mod long;
 mod tentative;
+mod users;
 
+use super::publish;
 use crate::acl::User;
 use crate::config::Config;
 use crate::core::Core;
-use crate::core::client::Special;
 use crate::core::counters::Ending;
 use crate::core::registry::{Registered, Run};
 use crate::core::replay_error;
@@ -55,6 +56,7 @@ const SLICE_NANOS: u64 = 1_000_000;
 pub struct ScriptRunner {
     pub cache: Scripts,
     long: Option<LongScript>,
+    users: users::KnownUsers,
     /// The client that runs scripts' node commands, with its generation.
     client: Option<(ConnectionId, u32)>,
 }
@@ -119,6 +121,8 @@ enum Stop {
     Asks(Box<Query>),
     /// A command needs new segments, and the script cannot restart.
     NeedsSegments,
+    /// The script needs a key of its shard that others have locked, and must restart.
+    MeetsLock,
     /// The script needs keys or log segments that its workspace lacks, and must restart.
     Leaves,
 }
@@ -126,6 +130,8 @@ enum Stop {
 /// What has become of a script that has begun on this core's shard.
 pub enum OnShard {
     Replied(Vec<u8>),
+    /// Nothing has happened, and the script has to wait until no key of the shard is locked.
+    NeedsShard,
     /// Nothing has happened, and the script has to run with all shards.
     NeedsAllShards,
     /// The script has taken the shard, and has to go on as a transaction.
@@ -158,13 +164,11 @@ pub enum InTransaction {
 pub struct Restart {
     /// See [`keys::flushes`](super::keys::flushes).
     pub needs_segments: bool,
-    /// It has only used up its time slice.
-    pub is_long: bool,
 }
 
 impl ScriptRunner {
     pub fn new(config: &Config) -> ScriptRunner {
-        ScriptRunner { cache: Scripts::new(config), long: None, client: None }
+        ScriptRunner { cache: Scripts::new(config), long: None, users: Default::default(), client: None }
     }
 
     /// The script or function that a command names.
@@ -183,7 +187,7 @@ impl ScriptRunner {
         call: Result<ScriptCall, Error>,
         key: Option<KeyHint>,
     ) -> OnShard {
-        let is_one_of_several = host.core.node.cores > 1;
+        let is_one_of_several = !host.core.has_all_keys();
         if is_one_of_several && call.as_ref().is_ok_and(|call| call.program.needs_all() && !call.program.is_confined()) {
             return OnShard::NeedsAllShards;
         }
@@ -193,7 +197,8 @@ impl ScriptRunner {
         };
         running.first_key = key.filter(|key| key.at as usize == KEYS_AT);
         let (is_confined, mut space) = (running.program.is_confined(), Workspace::default());
-        running.undo = (!is_confined && (is_one_of_several || !host.queue.locks().is_quiet())).then(Undo::default);
+        running.undo =
+            (!is_confined && (is_one_of_several || host.queue.locks().has_keys() || host.runs_late())).then(Undo::default);
         let shard = host.core.shard.as_mut().expect("the script is queued otherwise");
         shard.effects.begin();
         running.tentative.stats = shard.stats;
@@ -203,14 +208,14 @@ impl ScriptRunner {
                 host.core.shard.iter_mut().for_each(|shard| shard.effects.end());
                 let reply = self.end(host, running, command, args);
                 host.after_command();
-                show_held_messages(&mut host.core, space.undurable);
+                show_held_messages(host, space.undurable);
                 OnShard::Replied(reply)
             }
             Stop::Slice if may_suspend(host) => suspend(host, space, running, None),
             Stop::Asks(query) if may_suspend(host) => suspend(host, space, running, Some(query)),
-            _ => {
+            stop => {
                 self.roll_back(&mut host.core, &mut space, running);
-                OnShard::NeedsAllShards
+                if matches!(stop, Stop::Leaves) { OnShard::NeedsAllShards } else { OnShard::NeedsShard }
             }
         }
     }
@@ -267,7 +272,7 @@ impl ScriptRunner {
                 }
                 InTransaction::Asks(running, query)
             }
-            Stop::Ended | Stop::Slice | Stop::Asks(_) | Stop::Leaves => {
+            Stop::Ended | Stop::Slice | Stop::Asks(_) | Stop::MeetsLock | Stop::Leaves => {
                 self.end_long(host, txn);
                 space.log.iter_mut().filter(|_| !running.rules.is_in_exec).for_each(TxnLog::end);
                 if !matches!(stop, Stop::Ended) {
@@ -285,16 +290,17 @@ impl ScriptRunner {
     fn begin(&mut self, host: &mut Host, caller: Caller, call: ScriptCall, args: Args<'_>) -> Result<Running, Error> {
         let ScriptCall { program, keys, is_read_only } = call;
         let is_out_of_memory = admission::admit_script(host, program.flags(), caller.session, is_read_only)?;
+        let restricted = self.users.restricted(&host.core, caller)?;
         let seed = host.core.random.next();
         let (mut interpreter, callable) = self.cache.take(&program, seed)?;
         self.cache.load_json_settings(&host.core.node.scripts, &mut interpreter);
         let began_nanos = host.core.clock.nanos();
-        let client = caller.connection(&host.core).map(|connection| &connection.client);
+
         let caches = caller.session.caches.filter(|_| host.core.config.has(Change::TracksScriptReads));
         let rules = Rules {
             caller,
             session: Session { resp3: false, caches, ..caller.session },
-            restricted: client.filter(|client| client.special.has(Special::RESTRICTED)).map(|client| client.user.clone()),
+            restricted,
             flags: program.flags(),
             slot: (keys > 0 && host.core.slots().is_some()).then(|| SlotId::of_key(args.at(KEYS_AT))),
             is_read_only: is_read_only || program.flags().has(ScriptFlags::NO_WRITES),
@@ -383,7 +389,7 @@ impl ScriptRunner {
         }
         running.interpreter.abandon();
         self.cache.give_back(running.interpreter);
-        Restart { needs_segments: space.has_all_shards(), is_long: running.until_nanos.is_none() }
+        Restart { needs_segments: space.has_all_shards() }
     }
 }
 
@@ -416,12 +422,10 @@ fn suspend(host: &mut Host, mut space: Workspace, running: Running, query: Optio
     OnShard::Suspended(Box::new(Suspended { script: Box::new(running), space, ticket, query }))
 }
 
-/// Delivers what a script on this core's shard has published, now that its effects are complete. Only a node with one core
-/// runs such scripts, so the subscribers' output waits for the log by itself.
-pub fn show_held_messages(core: &mut Core, token: Option<Undurable>) {
-    if let Some(token) = token {
-        drop(token);
-        core.show_later_messages();
+/// Delivers what a script on this core's shard has published, once its effects, which are complete now, are on disk.
+pub fn show_held_messages(host: &mut Host, token: Option<Undurable>) {
+    if token.is_some_and(|token| !host.core.keep_until_durable(token)) {
+        publish::announce_durable(&mut host.core, &mut host.mesh);
     }
 }
 

@@ -34,7 +34,7 @@ impl Transactions {
 
     pub fn begin_for_node(&mut self, host: &mut Host, task: NodeTask) {
         let segments = matches!(task, NodeTask::StopAppending(_)).then(Vec::new);
-        self.begin(host, Task::Node(task), all_shards(&host.core), segments);
+        self.begin_on_shards(host, Task::Node(task), segments);
     }
 
     /// Calls `work` once this core holds all shards.
@@ -61,7 +61,13 @@ impl Transactions {
         self.begin(host, task, locks, None);
     }
 
-    pub(super) fn begin(&mut self, host: &mut Host, task: Task, locks: LockSet, segments: Option<Vec<Segment>>) {
+    /// Begins a task on whole shards: a client's on those that have keys, and the node's on every core's.
+    pub(super) fn begin_on_shards(&mut self, host: &mut Host, task: Task, segments: Option<Vec<Segment>>) {
+        let count = if matches!(task, Task::Node(_)) { host.core.node.cores } else { host.core.hasher.shards().into() };
+        self.begin(host, task, ShardId::all(count).map(|shard| (shard, Scope::Shard)).collect(), segments);
+    }
+
+    fn begin(&mut self, host: &mut Host, task: Task, locks: LockSet, segments: Option<Vec<Segment>>) {
         let (plan, id) =
             (Box::new(Plan { task, locks, segments, sequence: self.begun, attempt: 0 }), self.all.reserve(host.core.id));
         self.begun += 1;
@@ -219,10 +225,6 @@ fn return_grants(host: &mut Host, grants: impl IntoIterator<Item = Grant>) {
 
 fn busy_shard(core: &Core, plan: &Plan) -> Option<ShardId> {
     plan.locks.iter().map(|(shard, _)| *shard).find(|shard| core.node.per_core[*shard].is_busy())
-}
-
-pub(super) fn all_shards(core: &Core) -> LockSet {
-    ShardId::all(core.node.cores).map(|shard| (shard, Scope::Shard)).collect()
 }
 
 /// The keys that commands and a client's watches need. Without keys: an empty set on this core's shard, as a transaction runs when

@@ -5,12 +5,10 @@ use super::commit::{Answered, Commit, LastReply};
 use super::run::{End, Run};
 use super::task::{Body, Form, Group, NodeTask};
 use crate::core::Core;
-use crate::core::client::Special;
 use crate::core::connection::GroupKind;
 use crate::dispatch::host::{Host, new_waiter};
-use crate::dispatch::keys::{self, Target};
+use crate::dispatch::keys;
 use crate::dispatch::locks::Ticket;
-use crate::dispatch::mesh::batch::Item;
 use crate::dispatch::mesh::message::Event;
 use crate::dispatch::mesh::transfer::{LockSet, Release, Returned, Scope};
 use crate::dispatch::script::{self, Restart};
@@ -123,7 +121,7 @@ impl Transactions {
             shard.effects.end();
         }
         host.release(Release::new(tickets[0], Returned::Shard { shard, freeze: None, log_switch: None }));
-        script::show_held_messages(&mut host.core, space.undurable);
+        script::show_held_messages(host, space.undurable);
         match end {
             End::RolledBack(restart) => self.restart_script(host, body, restart, None),
             _ if space.is_deferred => host.mesh.emit(Event::Deferred { caller: body.caller, reply: out }),
@@ -131,25 +129,13 @@ impl Transactions {
         }
     }
 
-    /// Runs a script again with all shards, and after it the rest of its group. If it has only taken too long for granted keys, it
-    /// goes to its shard instead where possible, so that the other shards stay free.
+    /// Runs a script again with all shards, and after it the rest of its group.
     fn restart_script(&mut self, host: &mut Host, mut body: Body, restart: Restart, group: Option<Box<Group>>) {
         body.needs_segments = restart.needs_segments;
-        let (Some(mut group), Some(origin)) = (group, body.caller.origin) else { return self.begin_on_all(host, body) };
+        let Some(mut group) = group else { return self.begin_on_all(host, body) };
         host.core.refresh_conditions();
-        let (command, args, session) = (body.commands[0].0, body.commands[0].1.args(), body.caller.session);
-        let is_last = group.queue.iter().all(|other| other.caller.session.client != session.client);
-        let is_unrestricted = body.caller.connection(&host.core).is_some_and(|it| !it.client.special.has(Special::RESTRICTED));
-        let may_send = restart.is_long && is_last && host.core.conditions.paused.is_none() && is_unrestricted;
-        match keys::target(command, args, &host.core.hasher, host.core.id, &mut Vec::new()) {
-            Target::One(shard) if may_send => {
-                host.send_item(shard, Item { origin, session, command, may_block: false, may_restart: true, key: None }, args)
-            }
-            _ => {
-                group.kind = GroupKind::AllShards;
-                group.queue.push_front(body);
-            }
-        }
+        group.kind = GroupKind::AllShards;
+        group.queue.push_front(body);
         self.begin_group(host, group);
     }
 }
@@ -160,7 +146,7 @@ fn block(host: &mut Host, Run { body, space, locks, .. }: &Run, wait: Wait) -> A
     let (command, args) = body.commands().last().expect("a blocking command is its transaction's only one");
     let Workplace::Scratch(scratch) = &space.place else { unreachable!("a blocking command locks only its keys") };
     // Serving a command that only takes elements needs one shard at a time; one that also puts them elsewhere needs both.
-    let is_remote = keys::awaited_keys(command.spec, args).len() < command.keys(args).len() && host.core.node.cores > 1;
+    let is_remote = keys::awaited_keys(command.spec, args).len() < command.keys(args).len() && host.core.hasher.shards() > 1;
     let waiter = new_waiter(scratch, host.core.id, body.caller.session, (command, args), wait);
     let (waiter, shards) =
         (Arc::new(Waiter { remote: is_remote.into(), ..waiter }), locks.iter().map(|(shard, _)| *shard).collect());

@@ -57,8 +57,8 @@ pub struct Transactions {
     yielded: Vec<PendingId>,
     /// Those that go on at once.
     ready: VecDeque<(PendingId, Wake)>,
-    /// Those that have ordered segments, in the order of the coordinator's answers. `None`: it has gone on without.
-    awaiting_segments: VecDeque<Option<PendingId>>,
+    /// Those that have ordered segments, in the order of the coordinator's answers.
+    awaiting_segments: VecDeque<segments::OrderedBy>,
     spare: SpareShards,
 }
 
@@ -222,6 +222,10 @@ impl Transactions {
             .any(|txn| matches!(txn, Transaction::Acquiring { plan, .. } if plan.task.kind() == Some(GroupKind::AllShards)))
     }
 
+    pub fn is_at_rest(&self) -> bool {
+        self.all.is_empty() && self.awaiting_segments.is_empty()
+    }
+
     /// Frees the scratch shards that a burst has left.
     pub fn trim(&mut self) {
         self.spare.trim();
@@ -230,10 +234,6 @@ impl Transactions {
 
 #[cfg(test)]
 impl Transactions {
-    pub fn is_at_rest(&self) -> bool {
-        self.all.is_empty() && self.awaiting_segments.is_empty()
-    }
-
     /// Whether a script that was sent to its shard runs as a transaction. It is not cancelled if its client leaves.
     pub fn has_sent_scripts(&self) -> bool {
         let is_sent = |Body { caller, .. }: &Body| caller.index.0 == u32::MAX && !caller.session.is_loader;

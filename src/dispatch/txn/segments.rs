@@ -5,7 +5,7 @@
 //! newer segments, or logging may have been switched on or off. A transaction whose segments are outdated releases everything and
 //! orders new ones; each such retry means that another one has succeeded.
 
-use super::acquire::{all_shards, fail};
+use super::acquire::fail;
 use super::recheck::Recheck;
 use super::recheck::value_in;
 use super::task::{NodeTask, Task};
@@ -15,6 +15,7 @@ use crate::core::Core;
 use crate::core::connection::GroupKind;
 use crate::dispatch::host::Host;
 use crate::dispatch::log::large_move;
+use crate::dispatch::mesh::message::Event;
 use crate::dispatch::mesh::pending::PendingId;
 use crate::dispatch::mesh::transfer::Grant;
 use crate::exchange::coordinator::Order;
@@ -22,6 +23,14 @@ use crate::exchange::durability::Segment;
 use crate::exchange::persistence::Saving;
 use crate::exchange::phase::Phase;
 use kvshard::Error;
+
+/// Who gets a set of segments.
+pub(super) enum OrderedBy {
+    Transaction(PendingId),
+    Layout,
+    /// The transaction has gone on without.
+    Nobody,
+}
 
 impl Transactions {
     /// Starts a rewrite that was already claimed. It replaces the existing append-only file, or creates the first one.
@@ -43,22 +52,34 @@ impl Transactions {
             let id = self.all.add(host.core.id, Transaction::AwaitingSegments(task));
             self.order_segments(&host.core, id, false, "a change of all cores");
         } else {
-            self.begin(host, task, all_shards(&host.core), None);
+            self.begin_on_shards(host, task, None);
         }
     }
 
     /// Asks the coordinator to create new segments for transaction `id`.
     pub(super) fn order_segments(&mut self, core: &Core, id: PendingId, turning_on: bool, why: &'static str) {
-        self.awaiting_segments.push_back(Some(id));
+        self.awaiting_segments.push_back(OrderedBy::Transaction(id));
         // If the coordinator is gone, the node is shutting down.
         let _gone = core.node.to_coordinator.send(Order::OpenSegments { core: core.id, turning_on, why });
+    }
+
+    /// Asks for segments that come as [`Event::LayoutSegments`].
+    pub fn order_for_layout(&mut self, core: &Core) {
+        self.awaiting_segments.push_back(OrderedBy::Layout);
+        let _gone = core.node.to_coordinator.send(Order::OpenSegments {
+            core: core.id,
+            turning_on: false,
+            why: "merging or splitting the shards",
+        });
     }
 
     /// Handles the coordinator's response: the new segments, or an error.
     pub fn segments_opened(&mut self, host: &mut Host, opened: Result<Vec<Segment>, String>) {
         let opened = opened.map_err(|why| Error::Owned(format!("MISCONF Errors writing to the AOF file: {why}")));
-        if let Some(id) = self.awaiting_segments.pop_front().expect("segments are made for somebody") {
-            self.resume_with_segments(host, id, opened);
+        match self.awaiting_segments.pop_front().expect("segments are made for somebody") {
+            OrderedBy::Transaction(id) => self.resume_with_segments(host, id, opened),
+            OrderedBy::Layout => host.mesh.emit(Event::LayoutSegments(opened.ok())),
+            OrderedBy::Nobody => {}
         }
     }
 
@@ -68,11 +89,11 @@ impl Transactions {
         }
         let Some(Transaction::AwaitingSegments(task)) = self.all.remove(id) else { unreachable!("it has ordered segments") };
         match (opened, &task) {
-            (Ok(segments), _) => self.begin(host, task, all_shards(&host.core), Some(segments)),
+            (Ok(segments), _) => self.begin_on_shards(host, task, Some(segments)),
             // A replica must apply its primary's commands even if its own disk fails. Its logs are switched off, and logging begins
             // again with a new base.
             (Err(_), Task::Client(body, _)) if body.caller.session.is_loader => {
-                self.begin(host, task, all_shards(&host.core), Some(Vec::new()));
+                self.begin_on_shards(host, task, Some(Vec::new()));
             }
             (Err(error), Task::Client(..)) => fail(host, task, &Recheck::Failed(error)),
             (Err(_), Task::Node(_)) => {
@@ -92,7 +113,7 @@ impl Transactions {
     pub fn free_stream_of_segments(&mut self, host: &mut Host) {
         let phase = host.core.node.persistence.phase();
         for at in 0..self.awaiting_segments.len() {
-            let Some(id) = self.awaiting_segments[at] else { continue };
+            let OrderedBy::Transaction(id) = self.awaiting_segments[at] else { continue };
             let goes_on = match self.all.get(id) {
                 Some(Transaction::Suspended(..)) => phase.is_loading(),
                 _ if !matches!(phase, Phase::LoadingBeside { .. }) => false,
@@ -103,7 +124,7 @@ impl Transactions {
                 }
             };
             if goes_on {
-                self.awaiting_segments[at] = None;
+                self.awaiting_segments[at] = OrderedBy::Nobody;
                 self.resume_with_segments(host, id, Err(LOADING));
             }
         }

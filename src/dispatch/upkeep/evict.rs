@@ -161,7 +161,7 @@ impl Evictor {
     #[cold]
     fn evict(&mut self, core: &mut Core, mesh: &mut Mesh, locks: &ShardLocks) -> Headroom {
         // While busy scripts hold all shards, commands get BUSY, not OOM.
-        if !may_evict(core) || core.node.per_core.iter().all(|core| core.is_busy()) {
+        if !may_evict(core) || core.node.per_core.iter().take(core.hasher.shards().into()).all(|core| core.is_busy()) {
             return Headroom::Enough;
         }
         let began = core.clock.nanos();
@@ -325,6 +325,10 @@ impl Evictor {
         if core.slots().is_some() {
             core.node.replication.tell(ToPeers::FailImports(why));
         }
+    }
+
+    pub fn has_arriving_keys(&self) -> bool {
+        !self.arriving_keys.is_empty()
     }
 
     /// Forgets the arriving keys of the slots that are no longer being imported.

@@ -19,6 +19,7 @@ pub struct SpareShards(Vec<Box<Shard>>);
 impl SpareShards {
     pub(super) fn open(&mut self, core: &Core) -> Box<Shard> {
         let mut scratch = self.0.pop().unwrap_or_else(|| core.new_scratch());
+        scratch.hasher = core.hasher.clone();
         begin(&mut scratch, &core.settings, core.node.tracking_clients.load(Ordering::SeqCst) > 0, core.keeps_effects());
         // This core may not have noticed yet a role change that was made while all shards were in one place.
         scratch.settings.replica = core.role(&core.config);

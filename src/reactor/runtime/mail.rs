@@ -9,8 +9,33 @@ use crate::dispatch::host::Host;
 use crate::dispatch::upkeep::evict;
 use crate::observe::clock::wall_ms;
 use crate::reactor::Kernel;
+use crate::reactor::idle::Purpose;
+use crate::wait;
+use kvshard::ShardId;
+use std::time::Duration;
+
+/// A core that waits for a switch of the layout looks this often whether that is over, and takes a turn after so many looks.
+const PARKED_LOOK: Duration = Duration::from_micros(100);
+const PARKED_LOOKS: usize = 16;
 
 impl<K: Kernel> Runtime<K> {
+    /// Does a drained core's part in merging or splitting the shards: the first core needs the hosts of all others at once.
+    #[cold]
+    pub(super) fn await_switch(&mut self) {
+        if self.engine.host.core.id == ShardId::FIRST {
+            self.idle.with_others(|others| self.engine.switch_layout(others));
+            return;
+        }
+        let node = self.engine.host.core.node.clone();
+        let has_mail = self.engine.host.mesh.watch_mailbox();
+        self.ring.submit();
+        // Not in the ring, where each request of a client would end the sleep.
+        self.idle.offer(&mut self.engine.host, Purpose::Switching, || {
+            (0..PARKED_LOOKS).take_while(|_| node.layout.is_draining() && !has_mail()).for_each(|_| wait::sleep(PARKED_LOOK));
+        });
+        self.engine.host.is_turn_due = true;
+    }
+
     /// Posts this core's requests and handles its mail, as long as that lets its clients go on. True if replies are due before
     /// that ends.
     pub(super) fn exchange(&mut self) -> bool {

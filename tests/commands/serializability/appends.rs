@@ -88,8 +88,7 @@ fn perform(client: &mut Client, mut parts: Vec<Part>, form: Form) -> Block {
     Block { parts, began, ended }
 }
 
-pub fn run(cores: usize, duration: Duration) {
-    let mut server = Server::kvcore(cores, &[]);
+pub fn run(server: &mut Server, duration: Duration) {
     let (end, seed) = (Instant::now() + duration, seed());
     let history = Mutex::new(Vec::new());
     std::thread::scope(|scope| {
@@ -119,9 +118,9 @@ pub fn run(cores: usize, duration: Duration) {
     });
     let history = history.into_inner().expect("no thread panicked holding it");
     if let Err(problem) = check(&history) {
-        panic!("--cores {cores}, seed {seed}, {} blocks: {problem}", history.len());
+        panic!("seed {seed}, {} blocks: {problem}", history.len());
     }
-    println!("--cores {cores}: {} blocks without a cycle", history.len());
+    println!("{} blocks without a cycle", history.len());
     server.check_healthy();
 }
 

@@ -307,8 +307,7 @@ fn show(history: &[Operation]) {
     }
 }
 
-pub fn run(cores: usize, duration: Duration) {
-    let mut server = Server::kvcore(cores, &[]);
+pub fn run(server: &mut Server, duration: Duration) {
     let (end, seed) = (Instant::now() + duration, seed());
     let mut clients: Vec<Client> = (0..CLIENTS).map(|_| server.client()).collect();
     let (mut random, mut value, mut rounds) = (Random::new(seed), 0, 0);
@@ -344,12 +343,12 @@ pub fn run(cores: usize, duration: Duration) {
             Some(end) => model = end,
             None => {
                 show(&history);
-                panic!("--cores {cores}, round {rounds}, seed {seed}: no order explains these replies, from {model:?}");
+                panic!("round {rounds}, seed {seed}: no order explains these replies, from {model:?}");
             }
         }
         rounds += 1;
     }
-    println!("--cores {cores}: {rounds} rounds explained");
+    println!("{rounds} rounds explained");
     assert!(rounds > 100, "only {rounds} rounds in {duration:?}");
     server.check_healthy();
 }

@@ -124,11 +124,10 @@ pub static SCAN: ShardCommand = Command {
     run: scan,
 };
 
-/// The cursor in arguments and reply is this shard's own. The node adds the number of the shard in the bits above (see
-/// [`KeyHasher::cursor_bits`](crate::keyspace::KeyHasher::cursor_bits)).
+/// The cursor's top bits are the number of a home (see [`KeyHasher::cursor_bits`](crate::keyspace::KeyHasher::cursor_bits)). A shard
+/// with one home leaves them as they are, and the node moves on to the next shard.
 fn scan(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
-    let bits = x.shard.hasher.cursor_bits();
-    let cursor = Cursor::from_number(parse_cursor(a.at(1))?, bits);
+    let cursor = Cursor::from_number(parse_cursor(a.at(1))?, Cursor::BITS);
     let options = ScanOptions::parse(a, 2, Scanned::Keys)?;
     let (mut reply, has_type) = (ScanReply::new(options, r), options.type_name.is_some());
     let (db, now, mut expired, mut hits) = (x.db, x.now, Vec::new(), 0);
@@ -159,7 +158,8 @@ fn scan(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
         let key = x.key(&name);
         let _gone = if has_type { x.look(&key).is_some() } else { x.exists(&key) };
     }
-    reply.finish(next.map_or(0, |next| next.to_number(bits)), r);
+    let next = next.filter(|next| x.shard.hasher.home_at(next.position) < x.shard.hasher.homes().into());
+    reply.finish(next.map_or(0, |next| next.to_number(Cursor::BITS)), r);
     Ok(())
 }
 

@@ -4,6 +4,7 @@ use super::super::slot::SLOTS;
 use super::*;
 use crate::ShardId;
 use crate::family::testing::Session;
+use crate::keyspace::slot::Partition;
 use crate::miri;
 
 fn db() -> Db {

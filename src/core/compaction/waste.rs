@@ -1,0 +1,70 @@
+//! The budget of the allocator's own waste: resident memory that is in no account, and beyond `maxmemory`.
+//!
+//! Beyond the budget the heap is [under pressure](slabs::set_pressure). If the waste grows all the same, writers outrun
+//! defragmentation or the release of empty slabs, and wait for these a while.
+
+use crate::observe::{memory, slabs};
+use kvheap::budget;
+use std::sync::Mutex;
+use std::sync::atomic::AtomicI64;
+use std::sync::atomic::Ordering::Relaxed;
+
+/// The time between two looks, and (`CLOSE_LOOK_MS`) while much is being freed. Writers can add a megabyte in a millisecond.
+const LOOK_MS: u64 = 10;
+const CLOSE_LOOK_MS: u64 = 2;
+/// The longest that writers wait at a time.
+const HOLD_MS: i64 = 200;
+
+/// What the cores share.
+#[derive(Default)]
+pub struct Waste {
+    checked_ms: AtomicI64,
+    holds_until_ms: AtomicI64,
+    last: Mutex<Look>,
+}
+
+#[derive(Default)]
+struct Look {
+    at_ms: i64,
+    /// The waste for which writers have last waited, or the least since then; bytes.
+    tolerated: u64,
+}
+
+impl Waste {
+    #[inline]
+    pub fn holds_writers(&self, now_ms: i64) -> bool {
+        (1..=2 * HOLD_MS).contains(&(self.holds_until_ms.load(Relaxed) - now_ms))
+    }
+
+    /// Call this between slices of work. `is_defragmenting`: a cycle is under way.
+    #[inline]
+    pub fn watch(&self, now_ms: i64, maxmemory: u64, is_defragmenting: bool) {
+        if now_ms.abs_diff(self.checked_ms.load(Relaxed)) >= CLOSE_LOOK_MS {
+            self.checked_ms.store(now_ms, Relaxed);
+            self.look(now_ms, maxmemory, is_defragmenting);
+        }
+    }
+
+    #[cold]
+    fn look(&self, now_ms: i64, maxmemory: u64, is_defragmenting: bool) {
+        if maxmemory == 0 || !budget::is_limited() {
+            return slabs::set_pressure(false);
+        }
+        let Ok(mut last) = self.last.try_lock() else { return };
+        let allowed = budget::headroom() * 2 / 3;
+        let usage = slabs::usage();
+        let is_freeing = (usage.dirty + if is_defragmenting { usage.reclaimable } else { 0 }) as u64 > allowed / 4;
+        if !is_freeing && now_ms.abs_diff(last.at_ms) < LOOK_MS {
+            return;
+        }
+        let waste = memory::anonymous().unwrap_or(0).saturating_sub(memory::used().max(maxmemory));
+        slabs::set_pressure(waste > allowed);
+        *last = Look { at_ms: now_ms, tolerated: last.tolerated.min(waste).max(allowed) };
+        if waste <= allowed || !is_freeing {
+            self.holds_until_ms.store(0, Relaxed);
+        } else if waste > last.tolerated + allowed / 8 {
+            last.tolerated = waste;
+            self.holds_until_ms.store(now_ms + HOLD_MS, Relaxed);
+        }
+    }
+}

@@ -1,0 +1,92 @@
+//! Whether the node's shards are merged, and what the cores measure for that choice. [`dispatch::layout`](crate::dispatch) makes it.
+
+use crate::wait;
+use kvshard::ShardId;
+use kvshard::keyspace::slot::Partition;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Mutex, MutexGuard};
+
+/// Commands fall into so many buckets, by their place in the registry.
+pub const BUCKETS: usize = 32;
+
+pub struct Layout {
+    partition: Mutex<Partition>,
+    /// A switch is about to happen, so no further command begins.
+    is_draining: AtomicBool,
+    switches: AtomicU64,
+    /// By core.
+    workloads: Mutex<Vec<Workload>>,
+    /// The simulation asks for the other layout.
+    #[cfg(test)]
+    pub is_to_switch: AtomicBool,
+}
+
+/// What cores have done: in total, or per second.
+#[derive(Clone, Copy, Default, Debug)]
+pub struct Workload {
+    pub commands: [f64; BUCKETS],
+    /// Requests that have cost more than a place in a batch.
+    pub entangled: f64,
+    /// Seconds spent in commands.
+    pub executing: f64,
+}
+
+impl Layout {
+    pub fn new(partition: Partition) -> Layout {
+        Layout {
+            partition: Mutex::new(partition),
+            is_draining: AtomicBool::new(false),
+            switches: AtomicU64::new(0),
+            workloads: Mutex::new(vec![Workload::default(); partition.homes().into()]),
+            #[cfg(test)]
+            is_to_switch: AtomicBool::new(false),
+        }
+    }
+
+    /// The partition in force. No switch happens while it is locked, or while a core has an unread message. So another thread
+    /// locks it to send all cores messages that have to meet the same layout.
+    pub fn lock(&self) -> MutexGuard<'_, Partition> {
+        wait::lock(&self.partition)
+    }
+
+    #[inline]
+    pub fn is_draining(&self) -> bool {
+        self.is_draining.load(Ordering::Acquire)
+    }
+
+    pub fn set_draining(&self, is_draining: bool) {
+        self.is_draining.store(is_draining, Ordering::Release);
+    }
+
+    /// Merges and splits since the start.
+    pub fn switches(&self) -> u64 {
+        self.switches.load(Ordering::Relaxed)
+    }
+
+    pub fn count_switch(&self) {
+        self.switches.fetch_add(1, Ordering::Relaxed);
+    }
+
+    pub fn publish(&self, core: ShardId, workload: Workload) {
+        wait::lock(&self.workloads)[core] = workload;
+    }
+
+    /// The sum of what the cores have last published.
+    pub fn workload(&self) -> Workload {
+        wait::lock(&self.workloads).iter().fold(Workload::default(), |sum, own| sum.combined(own, |sum, own| sum + own))
+    }
+}
+
+impl Workload {
+    pub fn combined(&self, other: &Workload, combine: impl Fn(f64, f64) -> f64) -> Workload {
+        Workload {
+            commands: std::array::from_fn(|at| combine(self.commands[at], other.commands[at])),
+            entangled: combine(self.entangled, other.entangled),
+            executing: combine(self.executing, other.executing),
+        }
+    }
+
+    pub fn all_commands(&self) -> f64 {
+        self.commands.iter().sum()
+    }
+}

@@ -1,0 +1,189 @@
+//! Merges the shards into the first core's while work entangles them, and splits them again. `docs/design/layout.md` has the model.
+//!
+//! Every core measures its work. The first one asks the [`policy`], and leads the way to a [`switch`]:
+//!
+//! ```text
+//! Idle ─▶ AwaitingSegments ─▶ Idle ─▶ Draining ─▶ switch
+//!                               ▲         │
+//!                               └─────────┘ some work takes too long
+//! ```
+
+mod policy;
+mod switch;
+
+pub use switch::is_at_rest;
+
+use super::clients::balance;
+use super::host::Host;
+use super::txn::Transactions;
+use crate::config::values::MergeShards;
+use crate::core::Core;
+use crate::core::layout::{BUCKETS, Workload};
+use crate::exchange::durability::Segment;
+use crate::exchange::phase::Phase;
+use crate::observe::log;
+use kvshard::ShardId;
+use policy::{Measurement, Policy};
+use std::sync::atomic::Ordering::Relaxed;
+
+/// The least length of a measurement. A little below the default period of the cron.
+const MEASURED_NANOS: u64 = 90_000_000;
+/// How long clients wait for the work under way at the first attempt. It doubles so many times.
+const DRAIN_NANOS: u64 = 10_000_000;
+const DRAIN_DOUBLINGS: u32 = 3;
+/// The same for the pause after a failed attempt.
+const RETRY_NANOS: u64 = 100_000_000;
+const RETRY_DOUBLINGS: u32 = 9;
+
+/// Times are on the core's clock.
+#[derive(Default)]
+pub struct Switcher {
+    /// This core's work up to its last measurement, and the time of that.
+    totals: Workload,
+    measured_nanos: u64,
+    policy: Policy,
+    /// What the policy has chosen.
+    prefers_merged: bool,
+    stage: Stage,
+    /// The segments that the next switch begins.
+    segments: Vec<Segment>,
+    failures: u32,
+    retry_nanos: u64,
+}
+
+#[derive(Default, PartialEq, Eq)]
+enum Stage {
+    #[default]
+    Idle,
+    AwaitingSegments,
+    Draining {
+        until_nanos: u64,
+    },
+}
+
+impl Switcher {
+    /// Publishes this core's work and, on the first core, consults the policy. Call this several times a second.
+    pub fn measure(&mut self, core: &Core) {
+        let passed = core.last_stamp.saturating_sub(self.measured_nanos);
+        if core.node.cores == 1 || passed < MEASURED_NANOS {
+            return;
+        }
+        self.measured_nanos = core.last_stamp;
+        let before = std::mem::replace(&mut self.totals, totals(core));
+        core.node
+            .layout
+            .publish(core.id, self.totals.combined(&before, |now, before| (now - before).max(0.0) * 1e9 / passed as f64));
+        let is_merged = core.hasher.is_merged();
+        if core.config.merge_shards != MergeShards::Auto {
+            self.policy = Policy::default();
+            self.prefers_merged = is_merged;
+        } else if core.id == ShardId::FIRST && self.prefers_merged == is_merged && !core.is_loading() {
+            let files = if core.is_logging() { core.node.persistence.aof().settled.files } else { 0 };
+            self.prefers_merged ^= self.policy.wants_switch(&Measurement {
+                now_ms: (core.last_stamp / 1_000_000) as i64,
+                is_merged,
+                workload: core.node.layout.workload(),
+                first_load_percent: balance::load_of(core, core.id),
+                segment_sets: files / core.node.cores,
+            });
+        }
+    }
+
+    /// Takes the next step towards the wanted layout. The first core calls this in every turn.
+    #[inline]
+    pub fn advance(&mut self, host: &mut Host, txns: &mut Transactions) {
+        #[cfg(test)]
+        if host.core.node.layout.is_to_switch.swap(false, Relaxed) {
+            self.prefers_merged = !host.core.hasher.is_merged();
+            self.retry_nanos = 0;
+        }
+        let wants_merged = match host.core.config.merge_shards {
+            MergeShards::Auto => self.prefers_merged,
+            choice => choice == MergeShards::Yes,
+        };
+        match self.stage {
+            Stage::Idle if wants_merged != host.core.hasher.is_merged() => self.prepare(host, txns),
+            Stage::Draining { until_nanos } if host.core.last_stamp > until_nanos => self.give_up(host),
+            _ => {}
+        }
+    }
+
+    #[cold]
+    fn prepare(&mut self, host: &mut Host, txns: &mut Transactions) {
+        if host.core.last_stamp < self.retry_nanos || !is_possible(&host.core) {
+            return;
+        }
+        if !switch::are_right(&host.core, &self.segments) {
+            self.segments.clear();
+        }
+        if host.core.is_logging() && self.segments.is_empty() {
+            self.stage = Stage::AwaitingSegments;
+            return txns.order_for_layout(&host.core);
+        }
+        self.stage = Stage::Draining { until_nanos: host.core.last_stamp + (DRAIN_NANOS << self.failures.min(DRAIN_DOUBLINGS)) };
+        set_draining(host, true);
+    }
+
+    /// `None`: the coordinator could not create them.
+    pub fn segments_opened(&mut self, host: &mut Host, segments: Option<Vec<Segment>>) {
+        let Some(segments) = segments else { return self.give_up(host) };
+        self.segments = segments;
+        self.stage = Stage::Idle;
+        host.is_turn_due = true;
+    }
+
+    /// Switches, unless a message or a change of the log has come in between. `hosts`: all, in order, of cores that are at rest.
+    pub fn try_switch(&mut self, hosts: &mut [&mut Host]) {
+        let node = hosts[0].core.node.clone();
+        let mut partition = node.layout.lock();
+        if !switch::are_right(&hosts[0].core, &self.segments) || !is_possible(&hosts[0].core) {
+            return self.give_up(hosts[0]);
+        }
+        if hosts.iter().all(|host| is_at_rest(host)) {
+            switch::switch(hosts, std::mem::take(&mut self.segments));
+            *partition = partition.merged(hosts[0].core.hasher.is_merged());
+            node.layout.count_switch();
+            log::notice(if partition.is_merged() {
+                "Merged the shards on the first core."
+            } else {
+                "Split the shards among the cores."
+            });
+            self.stage = Stage::Idle;
+            self.failures = 0;
+            set_draining(hosts[0], false);
+        }
+    }
+
+    #[cold]
+    fn give_up(&mut self, host: &mut Host) {
+        self.retry_nanos = host.core.last_stamp + (RETRY_NANOS << self.failures.min(RETRY_DOUBLINGS));
+        self.failures += 1;
+        self.stage = Stage::Idle;
+        set_draining(host, false);
+    }
+}
+
+fn set_draining(host: &mut Host, is_draining: bool) {
+    host.core.node.layout.set_draining(is_draining);
+    host.core.refresh_conditions();
+    host.is_turn_due = true;
+    host.mesh.ring_all();
+}
+
+/// Whether nothing is known to keep the cores from coming to rest. With `core-ports`, clients choose a key's core themselves.
+fn is_possible(core: &Core) -> bool {
+    let node = &core.node;
+    let is_copying = core.shard.as_ref().is_some_and(|shard| shard.is_cutting() || shard.export.is_some());
+    let is_serving =
+        node.persistence.phase() == Phase::Serving && node.shutdown.wanted().is_none() && node.persistence.aof_error().is_none();
+    let is_held_up = node.long_scripts.load(Relaxed) > 0 || (core.conditions.paused.is_some() && !core.conditions.is_throttled);
+    node.cores > 1 && !core.config.core_ports && is_serving && !is_copying && !is_held_up
+}
+
+fn totals(core: &Core) -> Workload {
+    let counters = &core.counters;
+    let nanos = counters.commands.iter().map(|command| command.nanos).sum::<u64>().saturating_sub(counters.nested_nanos);
+    let mut totals = Workload { entangled: counters.entangled as f64, executing: nanos as f64 / 1e9, ..Workload::default() };
+    counters.commands.iter().enumerate().for_each(|(index, command)| totals.commands[index % BUCKETS] += command.calls as f64);
+    totals
+}

@@ -1,0 +1,193 @@
+//! Decides whether the shards are merged, from measurements alone. It has no clock and touches no shard.
+//!
+//! Lasting entanglement merges them, and they stay so while the first core has time. A busy node tries the other layout, keeps the
+//! one that has run more commands, and tries again ever more seldom, or when its clients' commands change.
+
+use crate::core::layout::Workload;
+
+/// Measurements after a switch that do not count, as connections are still moving.
+const SETTLING: usize = 2;
+/// Measurements in a row that have to give a reason for a switch.
+const LASTING: usize = 3;
+/// Work is entangled from so many such requests in a second, and this share of all commands. One costs as much as dozens of those.
+const ENTANGLED_RATE_MIN: f64 = 100.0;
+const ENTANGLED_SHARE_MIN: f64 = 0.01;
+/// Commands that keep more cores busy cannot be faster on one. Their times include some of the cost of entanglement.
+const EXECUTING_MAX: f64 = 1.2;
+/// The load from which the first core may be the limit of a merged node, percent.
+const BUSY_PERCENT: u64 = 75;
+/// How much faster split shards have to be, as they take more CPU time.
+const SPLIT_LEAD_MIN: f64 = 1.05;
+/// How long the result of a comparison holds.
+const HOLD_MS_MIN: i64 = 30_000;
+const HOLD_MS_MAX: i64 = 3_600_000;
+/// It ends sooner if this share of the commands are others.
+const CHANGED_SHARE: f64 = 0.3;
+
+/// One measurement of the node.
+#[derive(Clone, Copy)]
+pub struct Measurement {
+    pub now_ms: i64,
+    pub is_merged: bool,
+    pub workload: Workload,
+    pub first_load_percent: u64,
+    /// The sets of segments in the append-only directory. Each switch adds one.
+    pub segment_sets: usize,
+}
+
+#[derive(Default)]
+pub struct Policy {
+    settling: usize,
+    /// Commands per second in the latest measurements that have given a reason for a switch.
+    rates: Vec<f64>,
+    /// The best of these in the other layout, while this one is on trial.
+    rival_rate: Option<f64>,
+    verdict: Option<Verdict>,
+    /// No trial begins before.
+    pause_until_ms: i64,
+}
+
+/// The last comparison.
+struct Verdict {
+    workload: Workload,
+    at_ms: i64,
+    hold_ms: i64,
+}
+
+impl Policy {
+    /// Whether to switch to the other layout. If so, the next measurement must be of that one.
+    pub fn wants_switch(&mut self, now: &Measurement) -> bool {
+        if self.settling > 0 {
+            self.settling -= 1;
+            return false;
+        }
+        if !now.gives_reason() {
+            self.rates.clear();
+            self.rival_rate = None;
+            return false;
+        }
+        self.rates.push(now.workload.all_commands());
+        if self.rates.len() < LASTING {
+            return false;
+        }
+        // Other processes only ever lower a rate.
+        let rate = self.rates.drain(..).fold(0.0, f64::max);
+        let switches = match self.rival_rate.take() {
+            Some(rival_rate) => self.loses_trial(now, rate, rival_rate),
+            None => self.begins_trial(now, rate),
+        };
+        self.settling = if switches { SETTLING } else { 0 };
+        switches
+    }
+
+    fn begins_trial(&mut self, now: &Measurement, rate: f64) -> bool {
+        let is_decided = self.verdict_on(now).is_some_and(|verdict| now.now_ms < verdict.at_ms + verdict.hold_ms);
+        if is_decided || now.now_ms < self.pause_until_ms {
+            return false;
+        }
+        if now.is_merged {
+            self.pause(now);
+        }
+        self.rival_rate = Some(rate);
+        true
+    }
+
+    fn loses_trial(&mut self, now: &Measurement, rate: f64, rival_rate: f64) -> bool {
+        let hold_ms = self.verdict_on(now).map_or(HOLD_MS_MIN, |verdict| (2 * verdict.hold_ms).min(HOLD_MS_MAX));
+        self.verdict = Some(Verdict { workload: now.workload, at_ms: now.now_ms, hold_ms });
+        self.pause(now);
+        if now.is_merged { rival_rate > rate * SPLIT_LEAD_MIN } else { rate <= rival_rate * SPLIT_LEAD_MIN }
+    }
+
+    /// The pause grows with the files, so that a node that never rewrites them does not pile them up.
+    fn pause(&mut self, now: &Measurement) {
+        self.pause_until_ms = now.now_ms + 1000 + 250 * (now.segment_sets as i64).pow(2);
+    }
+
+    /// The last verdict, unless the commands have changed since.
+    fn verdict_on(&self, now: &Measurement) -> Option<&Verdict> {
+        let shares = |workload: &Workload| workload.commands.map(|rate| rate / workload.all_commands().max(1.0));
+        self.verdict.as_ref().filter(|verdict| {
+            let differences =
+                shares(&verdict.workload).into_iter().zip(shares(&now.workload)).map(|(old, new)| (old - new).abs());
+            differences.sum::<f64>() / 2.0 < CHANGED_SHARE
+        })
+    }
+}
+
+impl Measurement {
+    /// Whether the other layout may be better.
+    fn gives_reason(&self) -> bool {
+        let least = ENTANGLED_RATE_MIN.max(self.workload.all_commands() * ENTANGLED_SHARE_MIN);
+        match self.is_merged {
+            true => self.first_load_percent >= BUSY_PERCENT,
+            false => self.workload.entangled >= least && self.workload.executing < EXECUTING_MAX,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[derive(Clone, Copy)]
+    struct Traffic {
+        command: usize,
+        split_rate: f64,
+        merged_rate: f64,
+        entangled_share: f64,
+        executing: f64,
+        load: u64,
+    }
+
+    const QUEUES: Traffic =
+        Traffic { command: 0, split_rate: 1e5, merged_rate: 5e5, entangled_share: 0.5, executing: 0.5, load: 100 };
+    const CACHE: Traffic = Traffic { command: 1, split_rate: 4e6, merged_rate: 1e6, entangled_share: 0.0, ..QUEUES };
+
+    /// The number of switches, and the percentage of the time for which the shards are merged.
+    fn run(phases: &[(Traffic, usize)]) -> (usize, usize) {
+        let mut policy = Policy::default();
+        let mut switches = 0;
+        let mut merged = Vec::new();
+        for traffic in phases.iter().flat_map(|(traffic, seconds)| vec![*traffic; 10 * seconds]) {
+            let is_merged = switches % 2 == 1;
+            let mut workload = Workload { executing: traffic.executing, ..Workload::default() };
+            workload.commands[traffic.command] = if is_merged { traffic.merged_rate } else { traffic.split_rate };
+            workload.entangled = if is_merged { 0.0 } else { traffic.split_rate * traffic.entangled_share };
+            let now_ms = 100 * merged.len() as i64;
+            switches += usize::from(policy.wants_switch(&Measurement {
+                now_ms,
+                is_merged,
+                workload,
+                first_load_percent: traffic.load,
+                segment_sets: switches,
+            }));
+            merged.push(usize::from(is_merged));
+        }
+        (switches, 100 * merged.iter().sum::<usize>() / merged.len())
+    }
+
+    #[test]
+    fn the_faster_layout_is_kept_and_the_other_is_tried_seldom() {
+        assert_eq!(run(&[(QUEUES, 3600)]), (13, 99));
+        assert_eq!(run(&[(Traffic { split_rate: 1e6, ..QUEUES }, 3600)]), (14, 0));
+    }
+
+    #[test]
+    fn a_first_core_with_time_keeps_the_shards() {
+        assert_eq!(run(&[(Traffic { load: 30, ..QUEUES }, 3600)]), (1, 99));
+    }
+
+    #[test]
+    fn independent_rare_or_heavy_work_is_never_merged() {
+        for traffic in [CACHE, Traffic { split_rate: 50.0, ..QUEUES }, Traffic { executing: 3.0, ..QUEUES }] {
+            assert_eq!(run(&[(traffic, 600)]), (0, 0));
+        }
+    }
+
+    #[test]
+    fn other_commands_end_a_verdict_but_cannot_pile_up_files() {
+        assert_eq!(run(&[(QUEUES, 10), (CACHE, 1)]).0, 2);
+        assert!(run(&[(QUEUES, 2), (CACHE, 2)].repeat(900)).0 < 50);
+    }
+}

@@ -1,0 +1,74 @@
+//! The switch itself: one thread has the hosts of all cores, and nothing is under way between them.
+
+use crate::core::{Core, search};
+use crate::dispatch::clients::blocked;
+use crate::dispatch::host::Host;
+use crate::dispatch::mesh::slice::Slice;
+use crate::dispatch::upkeep::evict;
+use crate::exchange::durability::Segment;
+use crate::persistence::spanning::{Operation, OperationId, SegmentPart};
+use kvshard::effects::Effects;
+use kvshard::keyspace::layout;
+use std::sync::atomic::Ordering::Relaxed;
+
+/// Whether a host has nothing under way that depends on where the keys are.
+pub fn is_at_rest(host: &Host) -> bool {
+    let Host { core, mesh, queue, log, evictor, .. } = host;
+    let has_messages = mesh.has_mail() || mesh.has_outgoing() || mesh.awaits_answers() || core.has_messages();
+    let has_work = !queue.locks().is_quiet() || queue.has_work() || host.has_left_work() || evictor.has_arriving_keys();
+    let awaits_disk = core.log.is_pending() || core.log.is_failing() || core.log.has_dependencies() || !log.is_at_rest();
+    !has_messages && !has_work && !awaits_disk && core.shard.as_ref().is_some_and(|shard| shard.is_at_rest())
+}
+
+/// Whether `segments` are what a switch needs now: none without a log, and otherwise a set that is loaded after the present one.
+pub fn are_right(core: &Core, segments: &[Segment]) -> bool {
+    match segments.first() {
+        None => !core.is_logging(),
+        Some(first) => core.is_logging() && core.node.persistence.segments().iter().all(|present| *present < first.seq),
+    }
+}
+
+/// Merges the shards, or splits them if they are merged.
+pub fn switch(hosts: &mut [&mut Host], segments: Vec<Segment>) {
+    let node = hosts[0].core.node.clone();
+    hosts.iter_mut().for_each(|host| host.core.seal_and_feed());
+    if !segments.is_empty() {
+        begin_segments(hosts, segments);
+    }
+    let mut shards: Vec<_> = hosts.iter_mut().map(|host| host.core.shard.as_deref_mut().expect("it is at rest")).collect();
+    match shards[0].hasher.is_merged() {
+        true => layout::split(&mut shards),
+        false => layout::merge(&mut shards),
+    }
+    search::follow_layout(&node, &mut shards);
+    for (shard, published) in shards.iter().zip(&node.per_core) {
+        published.keys.store(shard.key_count(), Relaxed);
+        published.tracked_keys.store(shard.tracking.keys(), Relaxed);
+    }
+    let hasher = shards[0].hasher.clone();
+    for host in hosts {
+        host.core.hasher = hasher.clone();
+        host.core.scratch.hasher = hasher.clone();
+        host.core.recheck_slots();
+        host.slice = Slice::new(host.core.has_all_keys());
+        blocked::follow_layout(&mut host.core);
+        evict::publish_candidate(&host.core);
+    }
+}
+
+/// A key's later changes go to another core's log, so they must be loaded after all present segments. Each new segment also records
+/// the lengths of these: recovery drops what follows lost bytes.
+fn begin_segments(hosts: &mut [&mut Host], segments: Vec<Segment>) {
+    let nothing = Effects::default();
+    let part = |segment, seen_bytes| SegmentPart { segment, seen_bytes, effects: &nothing };
+    let old = hosts.iter().filter_map(|host| Some(part(host.core.log.segment()?, host.core.log.bytes())));
+    let parts: Vec<_> = old.chain(segments.iter().map(|segment| part(segment.seq, 0))).collect();
+    let persistence = &hosts[0].core.node.persistence;
+    let id = OperationId(persistence.next_operation.fetch_add(1, Relaxed));
+    persistence.set_segments(segments.iter().map(|segment| segment.seq).collect());
+    for (host, segment) in hosts.iter_mut().zip(segments) {
+        let core = &mut host.core;
+        core.log.switch(Some(segment), core.config.aof_timestamp_enabled);
+        core.log.append_operation(core.now, &Operation { id, parts: &parts });
+    }
+}

@@ -1,0 +1,17 @@
+//! Merged shards in the simulated node. The oracle knows of no layout, so any effect of a switch is a fault.
+
+use super::Random;
+use crate::config::values::MergeShards;
+use crate::core::shared::Node;
+use std::sync::atomic::Ordering::Relaxed;
+
+pub fn some_choice(random: &mut Random) -> MergeShards {
+    [MergeShards::No, MergeShards::No, MergeShards::Auto, MergeShards::Auto, MergeShards::Yes][random.below(5)]
+}
+
+/// Lets a node with `merge-shards auto` switch now and then, whatever its work is.
+pub fn perhaps_switch(node: &Node, random: &mut Random) {
+    if random.chance(3) {
+        node.layout.is_to_switch.store(true, Relaxed);
+    }
+}

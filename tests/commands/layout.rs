@@ -1,0 +1,117 @@
+//! Merged and split shards: clients see no difference, also across a switch.
+
+use crate::harness::busy::key_of;
+use crate::harness::layout::SPLIT;
+use crate::harness::{Client, Server, Value, ok, wait_until, words};
+use std::collections::BTreeSet;
+
+fn run_all(client: &mut Client, lines: impl IntoIterator<Item = String>) -> Vec<Value> {
+    let replies = client.pipeline(&lines.into_iter().map(|line| words(&line)).collect::<Vec<_>>());
+    assert_eq!(replies.iter().find(|reply| reply.is_error()), None);
+    replies
+}
+
+#[test]
+fn lasting_entanglement_merges_the_shards() {
+    let server = Server::kvcore(4, &["--appendonly", "yes"]);
+    let mut client = server.client();
+    let line = format!("LMOVE {} {} LEFT RIGHT", key_of(1, 4, "from"), key_of(2, 4, "to"));
+    wait_until("the merge", || run_all(&mut client, vec![line.clone(); 200]).len() == 200 && server.is_merged());
+}
+
+#[test]
+fn clients_follow_their_keys() {
+    let server = Server::kvcore(3, &["--merge-shards", "no"]);
+    let mut writer = server.client();
+    let [from, to, early, late, untouched] =
+        [(1, "from"), (2, "to"), (1, "early"), (2, "late"), (2, "untouched")].map(|(core, name)| key_of(core, 3, name));
+    for _ in 0..3 {
+        let mut blocked = [server.client(), server.client()];
+        for (count, client) in (1..).zip(&mut blocked) {
+            client.send(&["BLMOVE", &from, &to, "LEFT", "RIGHT", "0"]);
+            wait_until("a blocked client", || server.info_number("blocked_clients") == count);
+        }
+        let watchers = [&early, &late, &untouched].map(|key| {
+            let mut client = server.client();
+            run_all(&mut client, [format!("WATCH {key}"), "MULTI".to_owned(), format!("GET {key}")]);
+            client
+        });
+        let mut cache = server.client3();
+        run_all(&mut cache, ["CLIENT TRACKING ON".to_owned(), format!("GET {late}")]);
+        writer.run(&format!("INCR {early}"));
+
+        server.switch_layout();
+
+        run_all(&mut writer, [format!("INCR {late}"), format!("RPUSH {from} first second")]);
+        assert_eq!(blocked.map(|mut client| client.reply().text()), ["first", "second"]);
+        assert_eq!(writer.run(&format!("LLEN {to}")).integer(), 2);
+        assert_eq!(watchers.map(|mut client| client.run("EXEC").is_null()), [true, true, false]);
+        assert_eq!(cache.message().items()[1].items(), [Value::bulk(&late)]);
+        ok(&mut writer, "FLUSHALL");
+        assert!(cache.message().items()[1].is_null());
+    }
+}
+
+#[test]
+fn scans_go_on_across_switches() {
+    let server = Server::kvcore(3, &["--cluster-enabled", "yes"]);
+    let mut client = server.client();
+    ok(&mut client, "CLUSTER ADDSLOTSRANGE 0 16383");
+    wait_until("the cluster", || client.run("CLUSTER INFO").text().contains("cluster_state:ok"));
+    run_all(&mut client, (0..6000).map(|key| format!("SET {}:{key} v", ["key", "{tag}"][key % 2])));
+    let slot = client.run("CLUSTER KEYSLOT tag").integer();
+    let in_slot = client.run(&format!("CLUSTER COUNTKEYSINSLOT {slot}"));
+    for (command, pattern, count) in [("SCAN", "*", 6000), ("SCAN", "{tag}*", 3000), ("CLUSTERSCAN", "*", 6000)] {
+        let mut found = BTreeSet::new();
+        let mut cursor = None;
+        while cursor.as_deref() != Some("0") {
+            let reply = client.command(&[command, cursor.as_deref().unwrap_or("0"), "MATCH", pattern, "COUNT", "400"]).items();
+            found.extend(reply[1].items().iter().map(Value::text));
+            cursor = Some(reply[0].text());
+            server.switch_layout();
+            assert_eq!(client.run(&format!("CLUSTER COUNTKEYSINSLOT {slot}")), in_slot);
+        }
+        assert_eq!(found.len(), count, "{command} {pattern}");
+    }
+}
+
+#[test]
+fn indexes_follow_their_keys_and_searches_keep_their_place_in_a_pipeline() {
+    let server = Server::kvcore(3, &SPLIT);
+    let mut client = server.client();
+    for round in 0..4 {
+        ok(&mut client, &format!("FT.CREATE index{round} SCHEMA n NUMERIC"));
+        server.switch_layout();
+        let numbers = 100 * round..100 * (round + 1);
+        let count = |index| format!("FT.SEARCH index{index} * LIMIT 0 0");
+        let replies = run_all(&mut client, numbers.clone().flat_map(|n| [format!("HSET doc:{n} n {n}"), count(0), count(round)]));
+        for (n, replies) in numbers.zip(replies.chunks(3)) {
+            assert_eq!([1, 2].map(|at| replies[at].items()[0].integer()), [n + 1; 2]);
+        }
+    }
+    server.switch_layout();
+    ok(&mut client, "FT.DROPINDEX index3 DD");
+    assert_eq!(client.run("DBSIZE").integer(), 0);
+}
+
+#[test]
+fn a_restricted_users_script_runs_on_the_shard_of_its_tag() {
+    let server = Server::kvcore(4, &SPLIT);
+    let mut admin = server.client();
+    let tag = format!("{{{}}}", key_of(2, 4, "queue"));
+    ok(&mut admin, &format!("ACL SETUSER worker on nopass +@all ~{tag}:job*"));
+    let mut worker = server.client();
+    ok(&mut worker, "AUTH worker any");
+    let transactions =
+        || ["alone", "on_lent_keys", "on_all_shards"].map(|kind| server.info_number(&format!("kvcore_transactions_{kind}")));
+    let before = transactions();
+    let mut count = |name: &str| {
+        worker.command(&["EVAL", "return redis.call('incr', ARGV[1])", "1", &format!("{tag}:jobs"), &format!("{tag}:{name}")])
+    };
+    assert_eq!(count("job:1").integer(), 1);
+    assert!(count("secret").is_error());
+    assert_eq!(admin.run("ACL LOG").items()[0].field("object"), Some(Value::bulk(format!("{tag}:secret"))));
+    ok(&mut admin, &format!("ACL SETUSER worker ~{tag}:secret"));
+    assert_eq!(count("secret").integer(), 1);
+    assert_eq!(transactions(), before);
+}
