@@ -10,8 +10,9 @@ pub fn some_choice(random: &mut Random) -> MergeShards {
 }
 
 /// Lets a node with `merge-shards auto` switch now and then, whatever its work is.
-pub fn perhaps_switch(node: &Node, random: &mut Random) {
-    if random.chance(3) {
+pub fn perhaps_switch(node: &Node, random: &Random) {
+    // A copy, so that the histories of nodes that do not switch are independent of this.
+    if Random::new(random.clone().next()).chance(5) {
         node.layout.is_to_switch.store(true, Relaxed);
     }
 }

@@ -123,6 +123,7 @@ impl Simulation {
         wait::simulated::set(Some(|until| coroutines::pause(Wait::Change(until))));
         let world = Rc::new(RefCell::new(World::new(plan.seed, PORT)));
         let mut config = config(&mut world.borrow_mut());
+        config.merge_shards = plan.merge_shards;
         crate::dispatch::upkeep::snapshot::SIMULATED_SLICE_WEIGHT.set(plan.has_extras.then_some(0));
         crate::exchange::pieces::SIMULATED_BUFFER_BYTES.set(plan.has_extras.then_some(24));
         let extras = plan.has_extras.then(|| {
@@ -576,6 +577,5 @@ fn config(world: &mut World) -> Config {
     set("aof-use-rdb-preamble", if random.chance(75) { "yes" } else { "no" });
     set("stream-node-max-entries", ["2", "100"][random.below(2)]);
     config.spread_connections = random.chance(50);
-    config.merge_shards = layout::some_choice(random);
     config
 }

@@ -50,7 +50,7 @@ impl Replica {
     pub fn new(plan: &super::runs::Plan, port: u16, follows: u16, logs: bool, tls: &crate::tls::Current) -> Replica {
         let mut world = World::new(plan.seed ^ u64::from(port), port);
         world.tls = tls.clone();
-        let mut config = Config { replicaof: address(follows), ..config(&mut world) };
+        let mut config = Config { replicaof: address(follows), merge_shards: plan.merge_shards, ..config(&mut world) };
         if plan.has_extras && plan.compacts {
             super::compaction::configure(&mut config);
         }

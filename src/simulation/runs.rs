@@ -6,6 +6,7 @@ use super::random::Random;
 use super::workload::Grammar;
 use super::{End, Simulation};
 use crate::config::values::AppendFsync;
+use crate::config::values::MergeShards;
 use crate::observe::{clock, story};
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -65,6 +66,8 @@ pub struct Plan {
     pub has_tls: bool,
     /// With extras: all nodes run [`compaction`](super::compaction).
     pub compacts: bool,
+    /// Of all nodes. With `auto` they [switch at random](super::layout).
+    pub merge_shards: MergeShards,
     /// Steps in which the chosen client does not act. Used to shrink a failing history.
     pub skipped: BTreeSet<u64>,
 }
@@ -85,6 +88,7 @@ impl Plan {
             has_extras: false,
             has_tls: false,
             compacts: false,
+            merge_shards: MergeShards::No,
             skipped: BTreeSet::new(),
         };
         // Under load queues fill, values outgrow their compact forms, and the log and the backlog reach their limits.
@@ -92,7 +96,13 @@ impl Plan {
         plan.has_extras = random.chance(number("KVCORE_SIMULATE_EXTRAS").unwrap_or(EXTRAS_PERCENT) as usize);
         plan.has_tls = plan.has_extras && random.chance(number("KVCORE_SIMULATE_TLS").unwrap_or(TLS_PERCENT) as usize);
         plan.compacts = random.chance(number("KVCORE_SIMULATE_COMPACTION").unwrap_or(COMPACTION_PERCENT) as usize);
+        plan.merge_shards = super::layout::some_choice(&mut random);
         if is_loaded { Plan { pipeline: 8 * plan.pipeline, pipelining: 90, calm: STEPS, ..plan } } else { plan }
+    }
+
+    /// For histories that are about several shards.
+    fn split(seed: u64) -> Plan {
+        Plan { merge_shards: MergeShards::No, ..Plan::new(seed) }
     }
 }
 
@@ -330,7 +340,7 @@ fn seeds_that_have_found_faults_pass() {
         (11_938_123_488_811, "a blocked BLMOVE over two cores is served while DEBUG LOADAOF begins"),
         (3_183_485_059_311, "a flush stores its segments in the old manifest after the first base has failed"),
     ] {
-        assert_eq!(run(&Plan { has_extras: false, has_tls: false, ..Plan::new(seed) }).failure, None, "{fault}");
+        assert_eq!(run(&Plan { has_extras: false, has_tls: false, ..Plan::split(seed) }).failure, None, "{fault}");
     }
 }
 
@@ -346,7 +356,7 @@ fn seeds_with_extras_that_have_found_faults_pass() {
         (804_342_278_010_034, "a message that was held for the disk reaches a later subscription"),
         (508_579_686_920_201, "false alarm: an administrator promotes a demoted node that still has a client's pipeline"),
     ] {
-        assert_eq!(run(&Plan::new(seed)).failure, None, "{fault}");
+        assert_eq!(run(&Plan::split(seed)).failure, None, "{fault}");
     }
 }
 
@@ -355,7 +365,7 @@ fn seeds_with_extras_that_have_found_faults_pass() {
 fn watch_waits_for_the_shard_of_a_script_that_has_just_ended() {
     keep_panics();
     for seed in [10, 26, 93] {
-        assert_eq!(run(&Plan { has_extras: true, has_tls: false, ..Plan::new(seed) }).failure, None, "seed {seed}");
+        assert_eq!(run(&Plan { has_extras: true, has_tls: false, ..Plan::split(seed) }).failure, None, "seed {seed}");
     }
 }
 
@@ -363,35 +373,35 @@ fn watch_waits_for_the_shard_of_a_script_that_has_just_ended() {
 #[test]
 fn exec_follows_an_earlier_unwatch() {
     keep_panics();
-    assert_eq!(run(&Plan::new(711_464_863_452_157)).failure, None);
+    assert_eq!(run(&Plan::split(711_464_863_452_157)).failure, None);
 }
 
 /// Regression: a blocked client that was killed, and whose input ended in the same turn, stayed connected for ever.
 #[test]
 fn a_killed_client_is_closed_also_if_its_input_ends() {
     keep_panics();
-    assert_eq!(run(&Plan { compacts: false, ..Plan::new(907_908_353_916_500) }).failure, None);
+    assert_eq!(run(&Plan { compacts: false, ..Plan::split(907_908_353_916_500) }).failure, None);
 }
 
 /// Regression: with the disk full, a transaction that ran for a client of another core was acknowledged before it was written.
 #[test]
 fn a_caller_on_another_core_waits_for_a_full_disk() {
     keep_panics();
-    assert_eq!(run(&Plan::new(485_381_927_883_730)).failure, None);
+    assert_eq!(run(&Plan::split(485_381_927_883_730)).failure, None);
 }
 
 /// Regression: clients connected to a promoted replica between the REPLICAOF and the CLIENT KILL of its Sentinel.
 #[test]
 fn clients_move_after_the_sentinel_s_transaction() {
     keep_panics();
-    assert_eq!(run(&Plan::new(670_261_244_202_576)).failure, None);
+    assert_eq!(run(&Plan::split(670_261_244_202_576)).failure, None);
 }
 
 /// Regression: a write got OOM while a busy script held the only shard with keys.
 #[test]
 fn a_busy_script_causes_no_oom() {
     keep_panics();
-    assert_eq!(run(&Plan { has_extras: true, has_tls: false, ..Plan::new(30_679_919_949_192) }).failure, None);
+    assert_eq!(run(&Plan { has_extras: true, has_tls: false, ..Plan::split(30_679_919_949_192) }).failure, None);
 }
 
 #[test]
@@ -422,7 +432,7 @@ pub(super) fn scripted(seeds: u64, clients: usize, pipeline: usize, history: imp
             has_replica: false,
             has_extras: false,
             has_tls: false,
-            ..Plan::new(seed)
+            ..Plan::split(seed)
         });
         let outcome = history(&mut simulation);
         drop(simulation);

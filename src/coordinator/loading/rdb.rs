@@ -219,7 +219,7 @@ struct Batches {
 
 impl Batches {
     fn new(partition: Partition) -> Self {
-        Batches { db: 0, by_core: vec![Vec::new(); usize::from(partition.shards())], partition }
+        Batches { db: 0, by_core: vec![Vec::new(); usize::from(partition.homes())], partition }
     }
 
     /// Adds a record. Returns the owning core if its batch is full and must be sent.

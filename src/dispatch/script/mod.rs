@@ -215,7 +215,12 @@ impl ScriptRunner {
             Stop::Asks(query) if may_suspend(host) => suspend(host, space, running, Some(query)),
             stop => {
                 self.roll_back(&mut host.core, &mut space, running);
-                if matches!(stop, Stop::Leaves) { OnShard::NeedsAllShards } else { OnShard::NeedsShard }
+                // At the end of the queue it could come behind a pause that waits for the shard. A transaction checks for that.
+                if matches!(stop, Stop::Leaves) || host.core.conditions.paused.is_some() {
+                    OnShard::NeedsAllShards
+                } else {
+                    OnShard::NeedsShard
+                }
             }
         }
     }

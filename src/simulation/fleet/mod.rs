@@ -62,7 +62,7 @@ impl Fleet {
         let text = format!("port {port}\n{}", lines.join("\n"));
         let mut config = load(&Sources { input: Some(text.as_bytes()), ..Sources::default() }).expect("valid directives").config;
         config.spread_connections = self.random.chance(70);
-        config.merge_shards = super::layout::some_choice(&mut self.random);
+        config.merge_shards = super::layout::some_choice(&mut self.random.clone());
         let world = Rc::new(RefCell::new(World::new(self.random.next(), port)));
         self.worlds.push(world.clone());
         self.hosts.push(Host::new(world, config));
