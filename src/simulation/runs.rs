@@ -404,6 +404,13 @@ fn a_busy_script_causes_no_oom() {
     assert_eq!(run(&Plan { has_extras: true, has_tls: false, ..Plan::split(30_679_919_949_192) }).failure, None);
 }
 
+/// Regression: a cut came while only some shards had begun a second data set, and left them with different marks.
+#[test]
+fn shards_merge_after_a_load_beside_a_cut() {
+    keep_panics();
+    assert_eq!(run(&Plan::new(288_745_901_960_449)).failure, None);
+}
+
 #[test]
 fn a_seed_repeats_everything() {
     keep_panics();

@@ -155,7 +155,12 @@ impl Db {
         whole.cut.mark = parts[0].cut.mark;
         let mut tables = Vec::new();
         for part in parts {
-            assert!(!part.is_cutting() && part.cut.mark == whole.cut.mark, "all shards have had the same cuts");
+            assert!(!part.is_cutting());
+            debug_assert!(part.cut.mark == whole.cut.mark, "all shards have had the same cuts");
+            if part.cut.mark != whole.cut.mark {
+                // The next cut would take these entries for written.
+                part.table.for_each(&mut |entry| entry.set_mark(whole.cut.mark));
+            }
             tables.push(part.table);
             whole.listings.extend(part.listings);
             whole.first_newer = whole.first_newer.max(part.first_newer);
@@ -176,12 +181,10 @@ impl Db {
         self.table.into_parts().into_iter().zip(self.listings).map(part).collect()
     }
 
-    /// An empty database that can take this one's place.
+    /// An empty database for the same homes. It has the first mark, whatever cuts this one has had.
     pub(super) fn empty_like(&self) -> Db {
         let new = || Db::new(self.hasher.clone());
-        let mut empty = if self.listings.len() == 1 { new() } else { Db::merge(self.listings.iter().map(|_| new()).collect()) };
-        empty.cut.mark = self.cut.mark;
-        empty
+        if self.listings.len() == 1 { new() } else { Db::merge(self.listings.iter().map(|_| new()).collect()) }
     }
 
     #[inline]
@@ -728,7 +731,8 @@ impl Db {
     /// Empties the database. Returns a database with the old entries, to be freed in slices by
     /// [`Shard::discard_db`](crate::Shard::discard_db).
     pub fn replace_by_empty(&mut self) -> Db {
-        let empty = self.empty_like();
+        let mut empty = self.empty_like();
+        empty.cut.mark = self.cut.mark;
         self.cut.note_flush();
         std::mem::replace(self, empty)
     }

@@ -96,6 +96,7 @@ mod tests {
             }
             (count..3 * count).for_each(|number| set(&mut shards, number));
             shards[0].flush(1);
+            assert_eq!(shards[0].tracking.take_news().len(), 1);
             shards[0].dbs[0].check_invariants();
             let mut slots = Vec::new();
             let mut cursor = Some(Cursor::START);

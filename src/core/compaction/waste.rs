@@ -1,6 +1,6 @@
 //! The budget of the allocator's own waste: resident memory that is in no account, and beyond `maxmemory`.
 //!
-//! Beyond the budget the heap is [under pressure](slabs::set_pressure). If the waste grows all the same, writers outrun
+//! Beyond the budget the heap is [under pressure](slabs::set_pressure). If the process grows all the same, writers outrun
 //! defragmentation or the release of empty slabs, and wait for these a while.
 
 use crate::observe::{memory, slabs};
@@ -26,7 +26,7 @@ pub struct Waste {
 #[derive(Default)]
 struct Look {
     at_ms: i64,
-    /// The waste for which writers have last waited, or the least since then; bytes.
+    /// The resident bytes when the waste was last within its budget or writers last waited, or the least since then.
     tolerated: u64,
 }
 
@@ -57,13 +57,17 @@ impl Waste {
         if !is_freeing && now_ms.abs_diff(last.at_ms) < LOOK_MS {
             return;
         }
-        let waste = memory::anonymous().unwrap_or(0).saturating_sub(memory::used().max(maxmemory));
+        let resident = memory::anonymous().unwrap_or(0);
+        let waste = resident.saturating_sub(memory::used().max(maxmemory));
         slabs::set_pressure(waste > allowed);
-        *last = Look { at_ms: now_ms, tolerated: last.tolerated.min(waste).max(allowed) };
+        *last = Look {
+            at_ms: now_ms,
+            tolerated: if waste <= allowed || last.tolerated == 0 { resident } else { last.tolerated.min(resident) },
+        };
         if waste <= allowed || !is_freeing {
             self.holds_until_ms.store(0, Relaxed);
-        } else if waste > last.tolerated + allowed / 8 {
-            last.tolerated = waste;
+        } else if resident > last.tolerated + allowed / 8 {
+            last.tolerated = resident;
             self.holds_until_ms.store(now_ms + HOLD_MS, Relaxed);
         }
     }

@@ -269,7 +269,8 @@ impl Evictor {
             self.evictions_seen = evicted;
         }
         let asked_bytes = |core: &Core| core.own_state().asked_bytes.load(Ordering::Relaxed);
-        if asked_bytes(core) == 0 {
+        // A throttle ends without a command that would ask again.
+        if asked_bytes(core) == 0 || core.conditions.is_throttled {
             return false;
         }
         let bytes = core.node.take_asked(core.id);
