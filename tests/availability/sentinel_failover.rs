@@ -136,7 +136,7 @@ fn a_client_goes_on_writing() {
         .stdin(Stdio::null())
         .spawn()
         .expect("python starts");
-    wait_until("it writes", || watched.nodes[0].client().run("GET counter") != Value::Null);
+    wait_until("it writes", || watched.nodes[1].client().run("GET counter") != Value::Null);
     watched.nodes[0].kill();
     let new = watched.new_primary(0);
     let count = || watched.nodes[new].client().run("GET counter").text().parse::<u64>().expect("a number");
