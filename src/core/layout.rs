@@ -67,6 +67,7 @@ impl Layout {
         self.switches.fetch_add(1, Ordering::Relaxed);
     }
 
+    /// Replaces a core's last measurement, which is per second.
     pub fn publish(&self, core: ShardId, workload: Workload) {
         wait::lock(&self.workloads)[core] = workload;
     }

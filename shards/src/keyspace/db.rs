@@ -594,7 +594,7 @@ impl Db {
         self.table.scan(cursor, want, visit)
     }
 
-    /// As [`Db::scan`], for the entries whose home is this shard.
+    /// As [`Db::scan`], for the entries whose home is `home`.
     pub fn scan_home<'a>(
         &'a self,
         home: ShardId,

@@ -109,6 +109,7 @@ impl KeyHasher {
         self.partition.shards()
     }
 
+    /// How many shards have keys while they are split.
     pub fn homes(&self) -> u16 {
         self.partition.homes()
     }

@@ -175,6 +175,7 @@ pub fn load_of(core: &Core, other: ShardId) -> u64 {
     core.node.per_core[other].load_percent.load(Ordering::Relaxed)
 }
 
+/// Whether a core's load is low enough for it to take more connections.
 pub fn has_time(core: &Core, other: ShardId) -> bool {
     load_of(core, other) < TAKES_PERCENT
 }
