@@ -50,16 +50,19 @@ fn renamed_commands_are_called_by_their_new_names_only() {
 
 /// The value of a line of `/proc/<process>/<file>`.
 fn of_process(process: &str, file: &str, name: &str) -> String {
-    let text = fs::read_to_string(format!("/proc/{process}/{file}")).expect("the process runs");
+    field(&fs::read_to_string(format!("/proc/{process}/{file}")).expect("the process runs"), name)
+}
+
+fn field(text: &str, name: &str) -> String {
     let line = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'));
     line.unwrap_or_else(|| panic!("no {name} in\n{text}")).trim().to_owned()
 }
 
-/// The CPUs of each thread, by its name.
+/// The CPUs of each thread, by its name. A thread may end while they are read.
 fn threads(process: u32) -> Vec<(String, String)> {
     let tasks = fs::read_dir(format!("/proc/{process}/task")).expect("the process runs");
-    let tasks = tasks.map(|task| format!("{process}/task/{}", task.expect("an entry").file_name().to_string_lossy()));
-    tasks.map(|task| (of_process(&task, "status", "Name"), of_process(&task, "status", "Cpus_allowed_list"))).collect()
+    let statuses = tasks.flatten().filter_map(|task| fs::read_to_string(task.path().join("status")).ok());
+    statuses.map(|status| (field(&status, "Name"), field(&status, "Cpus_allowed_list"))).collect()
 }
 
 #[test]
