@@ -18,6 +18,8 @@ pub const SLICE_NANOS_MIN: u64 = if cfg!(test) { 400 } else { 50_000 };
 const WORK_PER_OVERHEAD: u64 = 12;
 /// What a post to one mailbox costs besides the time that it takes: the receiver's misses of its cache, and the same for the answer.
 const MAILBOX_NANOS: u64 = if cfg!(test) { 10 } else { 2_000 };
+/// What a write of the log costs whatever its length. The time that it really takes grows with the slice, so it must not set that.
+const WRITE_NANOS: u64 = 2 * MAILBOX_NANOS;
 /// For how long a busy core collects replies. The first send of a batch wakes the client or the network card, and costs several
 /// times as much as the others. Short in tests, so that the simulated node sends amid its input.
 const REPLIES_NANOS: u64 = if cfg!(test) { 6 * SLICE_NANOS_MIN } else { TURN_NANOS_MAX };
@@ -94,9 +96,10 @@ impl Slice {
         nanos >= self.nanos
     }
 
-    /// Notes how long it has taken to write the log and to post, and to how many mailboxes the core has posted in this slice.
-    pub fn note_overhead(&mut self, nanos: u64, mailboxes: usize) {
-        self.overhead.note(nanos + MAILBOX_NANOS * mailboxes as u64, 1);
+    /// Notes how long it has taken to post, to how many mailboxes the core has posted in this slice, and how often it has written
+    /// the log at its end.
+    pub fn note_overhead(&mut self, nanos: u64, mailboxes: usize, log_writes: u64) {
+        self.overhead.note(nanos + MAILBOX_NANOS * mailboxes as u64 + WRITE_NANOS * log_writes, 1);
         self.nanos = (WORK_PER_OVERHEAD * self.overhead.of(1)).clamp(self.nanos_min, TURN_NANOS_MAX);
     }
 }
@@ -120,9 +123,9 @@ mod tests {
     fn a_slice_grows_with_what_it_costs_to_end_one_up_to_a_turn() {
         let mut slice = Slice::new(false);
         assert!(slice.is_filled_by(SLICE_NANOS_MIN));
-        (0..40).for_each(|_| slice.note_overhead(10_000 - 30 * MAILBOX_NANOS, 30));
+        (0..40).for_each(|_| slice.note_overhead(10_000 - 30 * MAILBOX_NANOS - WRITE_NANOS, 30, 1));
         assert!(!slice.is_filled_by(100_000) && slice.is_filled_by(120_000));
-        (0..40).for_each(|_| slice.note_overhead(10 * TURN_NANOS_MAX, 0));
+        (0..40).for_each(|_| slice.note_overhead(10 * TURN_NANOS_MAX, 0, 0));
         slice.begin(5);
         assert!(!slice.is_over(TURN_NANOS_MAX) && slice.is_over(TURN_NANOS_MAX + 5));
         slice.begin_replies(5);

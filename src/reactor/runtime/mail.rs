@@ -106,17 +106,19 @@ impl<K: Kernel> Runtime<K> {
     pub(super) fn post(&mut self, has_work: bool) {
         self.engine.close_groups();
         self.engine.host.send_invalidations();
-        let began = has_work.then(|| self.engine.host.core.clock.nanos());
+        let written = self.engine.host.core.log.durable();
         if !self.engine.host.core.log.is_closed() {
             self.serve_log(false);
         }
         evict::publish_candidate(&self.engine.host.core);
         self.engine.host.core.seal_and_feed();
+        let began = has_work.then(|| self.engine.host.core.clock.nanos());
         // A client that has its reply may go to another core at once, and must come behind what this core has sent there.
         self.engine.host.post_all();
         let posts = self.engine.host.mesh.take_posts();
         if let Some(began) = began {
-            self.engine.host.slice.note_overhead(self.engine.host.core.clock.nanos() - began, posts);
+            let Host { core, slice, .. } = &mut self.engine.host;
+            slice.note_overhead(core.clock.nanos() - began, posts, core.log.durable() - written);
         }
         self.wake_sleepers(has_work);
     }
