@@ -7,6 +7,7 @@ use crate::config::structures::os_reason;
 use crate::core::shared::Node;
 use crate::observe::clock;
 use crate::observe::log;
+use crate::replication::backlog::Chunk;
 use crate::replication::link::Address;
 use crate::resolver;
 use crate::tls::Session;
@@ -17,6 +18,7 @@ use socket2::{Domain, SockAddr, Socket, Type};
 use std::cell::{Cell, RefCell};
 use std::collections::HashMap;
 use std::fs::File;
+use std::io::IoSlice;
 use std::net::{IpAddr, Shutdown, SocketAddr};
 use std::os::fd::OwnedFd;
 use std::os::unix::fs::FileExt;
@@ -32,6 +34,8 @@ const READ_BYTES_MAX: usize = 64 << 10;
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 /// Bytes of a file, or of a long message, that are sent at once.
 const PART_BYTES: usize = 256 << 10;
+/// Posts that are sent with one system call.
+const GATHERED_MAX: usize = 256;
 /// Interval at which a connection's read task polls the owner while the owner accepts no more bytes.
 const ROOM_LOOK: Duration = Duration::from_millis(1);
 const WARNING_PAUSE_MS: i64 = 1000;
@@ -165,6 +169,16 @@ impl Line {
         if tls.as_ref().is_some_and(|session| session.borrow().has_output()) {
             self.connections.post(self.connection, Post::Bytes(Vec::new().into()));
         }
+    }
+
+    /// Sends what the socket takes at once, as glommio has no vectored writes. Returns its length. An error is left to the next write.
+    fn send_now(&self, parts: &[&[u8]]) -> usize {
+        let slices: Vec<_> = parts.iter().map(|part| IoSlice::new(part)).collect();
+        let connections = self.connections.by_id.borrow();
+        let socket = connections.get(&self.connection).and_then(|open| open.socket.as_ref());
+        socket
+            .and_then(|socket| socket.send_vectored_with_flags(&slices, libc::MSG_DONTWAIT | libc::MSG_NOSIGNAL).ok())
+            .unwrap_or(0)
     }
 
     fn sent(&self, bytes: u64) {
@@ -367,12 +381,17 @@ async fn read(line: Line, mut socket: io::ReadHalf<Stream>, tls: Tls) {
 }
 
 async fn write(line: Line, mut socket: Writer, posted: Receiver<Post>) {
+    let mut ahead = None;
     let why = loop {
-        let written = match posted.recv().await {
-            Ok(Post::Bytes(bytes)) if bytes.is_empty() => socket.write_all(&[]).await,
-            Ok(Post::Bytes(bytes)) => {
-                let written = write_bytes(&mut socket, &bytes).await;
-                written.inspect(|()| line.sent(bytes.len() as u64))
+        let post = match ahead.take() {
+            Some(post) => Ok(post),
+            None => posted.recv().await,
+        };
+        let written = match post {
+            Ok(Post::Bytes(first)) => {
+                let mut chunks = vec![first];
+                ahead = gather(&mut chunks, &posted);
+                write_chunks(&line, &mut socket, &chunks).await
             }
             Ok(Post::File { file, range }) => write_file(&line, &mut socket, &file, range).await,
             Ok(Post::End) => {
@@ -387,6 +406,37 @@ async fn write(line: Line, mut socket: Writer, posted: Receiver<Post>) {
         }
     };
     line.closed(&why);
+}
+
+/// Adds the chunks that are already posted and fit into the same send. Returns the post that follows them, if it was taken.
+fn gather(chunks: &mut Vec<Chunk>, posted: &Receiver<Post>) -> Option<Post> {
+    let mut len = chunks.iter().map(|chunk| chunk.len()).sum::<usize>();
+    loop {
+        match posted.try_recv().ok()? {
+            Post::Bytes(chunk) if len + chunk.len() <= PART_BYTES && chunks.len() < GATHERED_MAX => {
+                len += chunk.len();
+                chunks.push(chunk);
+            }
+            other => return Some(other),
+        }
+    }
+}
+
+async fn write_chunks(line: &Line, socket: &mut Writer, chunks: &[Chunk]) -> io::Result<()> {
+    let parts: Vec<&[u8]> = chunks.iter().map(|chunk| &chunk[..]).collect();
+    let len = parts.iter().map(|part| part.len()).sum();
+    if len == 0 {
+        return socket.write_all(&[]).await;
+    } else if let [only] = parts[..] {
+        write_bytes(socket, only).await?;
+    } else {
+        let sent = if socket.tls.is_none() { line.send_now(&parts) } else { 0 };
+        if sent < len {
+            socket.write_all(&parts.concat()[sent..]).await?;
+        }
+    }
+    line.sent(len as u64);
+    Ok(())
 }
 
 /// Yields the CPU between the parts of a long message: a socket with a fast reader takes many megabytes without a wait.

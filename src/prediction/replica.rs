@@ -48,7 +48,7 @@ impl Transport for Sink {
             Post::File { range, .. } => range.end - range.start,
             Post::End => 0,
         };
-        charge(COSTS.get().send + bytes as f64 * COSTS.get().send_byte);
+        charge(bytes as f64 * COSTS.get().send_byte);
         self.0.borrow_mut().push((connection, bytes));
     }
 
@@ -71,6 +71,8 @@ pub fn run_peers(node: Arc<Node>, messages: &Receiver<ToPeers>, to_cores: ToCore
         }
         peers.stream_on();
         while !sent.borrow().is_empty() {
+            // What was posted together leaves in one send.
+            charge(COSTS.get().send);
             sent.take().into_iter().for_each(|(connection, bytes)| peers.sent(wall_ms(), connection, bytes));
         }
         if round % ROUNDS_A_TICK == 0 {

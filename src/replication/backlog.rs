@@ -15,13 +15,14 @@
 //! of it. So a slow replica makes the backlog grow, as in Redis 7, until [`primary`](super::primary) disconnects the replica for
 //! exceeding its output limits. The memory of a block is freed when no [`Chunk`] of it is left.
 //!
-//! Appending copies short commands once; finding an offset is a binary search over the blocks.
+//! A core's batch of commands becomes a block as it is, unless it is short; finding an offset is a binary search over the blocks.
 
 use std::collections::VecDeque;
 use std::ops::{Deref, Range};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use kvshard::rope::Rope;
 
 use super::history::{Offset, signed};
 
@@ -33,6 +34,10 @@ const BLOCK_BYTES_MIN: usize = 16 << 10;
 /// When appending while a [`Chunk`] of the last block is lent: a block shorter than this is copied and extended; otherwise a new
 /// block is started.
 const COPIED_BYTES_MAX: usize = 4 << 10;
+/// A shorter batch is copied. Short in tests, so that the simulated node keeps batches.
+const BATCH_BYTES_MIN: usize = if cfg!(test) { 200 } else { 2 << 10 };
+/// So is one that fills more blocks: they are freed only together.
+const BATCH_BLOCKS_MAX: usize = 4;
 
 /// Bytes to be sent. Cheap to clone: clones, and chunks of the same block of a backlog, share their memory.
 #[derive(Clone, Debug)]
@@ -47,6 +52,8 @@ enum Memory {
     Own(Arc<Vec<u8>>),
     /// A long command, which the keyspace or the log may share.
     Shared(Bytes),
+    /// The buffer into which a core has written commands.
+    Batch(Bytes),
 }
 
 impl Deref for Memory {
@@ -55,7 +62,7 @@ impl Deref for Memory {
     fn deref(&self) -> &[u8] {
         match self {
             Memory::Own(bytes) => bytes,
-            Memory::Shared(bytes) => bytes,
+            Memory::Shared(bytes) | Memory::Batch(bytes) => bytes,
         }
     }
 }
@@ -150,12 +157,16 @@ impl Backlog {
         (self.start..=self.end).contains(&place)
     }
 
+    fn block_bytes(&self) -> usize {
+        BLOCK_BYTES_MIN.max((self.bytes_wanted / 16).min(1 << 30) as usize)
+    }
+
     pub fn append(&mut self, mut bytes: &[u8]) {
-        let block_bytes = BLOCK_BYTES_MIN.max((self.bytes_wanted / 16).min(1 << 30) as usize);
+        let block_bytes = self.block_bytes();
         while !bytes.is_empty() {
             let room = self.blocks.back_mut().and_then(|block| match &mut block.bytes {
                 Memory::Own(bytes) => growing(bytes, block_bytes),
-                Memory::Shared(_) => None,
+                Memory::Shared(_) | Memory::Batch(_) => None,
             });
             let taken = match room {
                 Some(last) => {
@@ -174,10 +185,28 @@ impl Backlog {
         }
     }
 
-    /// Appends a long command as a block of its own, without copying it.
-    pub fn append_block(&mut self, bytes: Bytes) {
-        self.shared_bytes += bytes.len() as u64;
-        let block = Block { start: self.end, bytes: Memory::Shared(bytes) };
+    /// Like [`Backlog::append`], but takes the memory over where that wastes little.
+    pub fn append_batch(&mut self, batch: Rope) {
+        let len = batch.len();
+        let block_bytes = self.block_bytes();
+        let is_compact = batch.capacity() <= len + len / 8 && batch.pieces().all(|piece| piece.shared.is_none());
+        if is_compact && (BATCH_BYTES_MIN..=BATCH_BLOCKS_MAX * block_bytes).contains(&len) {
+            let bytes = Bytes::from(batch.into_vec());
+            return bytes.chunks(block_bytes).for_each(|part| self.push_block(Memory::Batch(bytes.slice_ref(part))));
+        }
+        for piece in batch.pieces() {
+            match piece.shared {
+                Some(command) => {
+                    self.shared_bytes += command.len() as u64;
+                    self.push_block(Memory::Shared(command.clone()));
+                }
+                None => self.append(piece.bytes),
+            }
+        }
+    }
+
+    fn push_block(&mut self, bytes: Memory) {
+        let block = Block { start: self.end, bytes };
         self.end = block.end();
         self.blocks.push_back(block);
     }
@@ -297,6 +326,21 @@ mod tests {
         assert_eq!(&*lent[0], text(9999 * 30, 30));
     }
 
+    #[test]
+    fn a_batch_is_sent_from_its_own_memory_unless_that_is_wasteful() {
+        for (len, capacity, is_kept) in
+            [(5000, 5000, true), (40_000, 40_100, true), (50, 50, false), (5000, 9000, false), (70_000, 70_000, false)]
+        {
+            let mut batch = Vec::with_capacity(capacity);
+            batch.extend(text(0, len));
+            let address = batch.as_ptr();
+            let mut backlog = Backlog::new(0, Offset(0));
+            backlog.append_batch(batch.into());
+            assert_eq!(backlog.chunk(Offset(0), 1).unwrap().as_ptr() == address, is_kept, "{len} of {capacity}");
+            assert_eq!((all(&backlog), backlog.shared_bytes()), (text(0, len), 0));
+        }
+    }
+
     proptest! {
         #[test]
         fn any_reader_sees_the_stream(
@@ -307,7 +351,10 @@ mod tests {
         ) {
             let (mut backlog, mut end, mut place) = (Backlog::new(wanted, Offset(7)), 7, None);
             for len in appended {
-                backlog.append(&text(end, len));
+                match len % 2 {
+                    0 => backlog.append(&text(end, len)),
+                    _ => backlog.append_batch(text(end, len).into()),
+                }
                 end += len;
                 if place.is_none() && backlog.covers(Offset(from)) {
                     place = Some(Offset(from));

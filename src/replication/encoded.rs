@@ -10,7 +10,7 @@
 //! This needs neither a lock nor sequence numbers, and no core waits for another.
 
 use kvheap::Account;
-use kvshard::effects::{EXEC, MULTI, Sink, select, write_command};
+use kvshard::effects::{Sink, select, write_command};
 use kvshard::rope::Rope;
 use kvshard::{Args, Effects};
 
@@ -42,8 +42,8 @@ impl Encoded {
     fn write(effects: &Effects, write: impl FnOnce(&mut Option<usize>, &mut Rope)) -> Option<Encoded> {
         let _account = Account::Replication.enter();
         let first_db = effects.iter().next()?.db;
-        let (mut selected, mut bytes) =
-            (Some(first_db), Vec::with_capacity(effects.bytes_len() + MULTI.len() + EXEC.len()).into());
+        let mut selected = Some(first_db);
+        let mut bytes = Vec::with_capacity(effects.logged_len()).into();
         write(&mut selected, &mut bytes);
         Some(Encoded { bytes, first_db, last_db: selected.unwrap_or(first_db) })
     }

@@ -10,7 +10,7 @@ use super::primary::request::{About, SyncRequest};
 use super::primary::{self, Primary, Upstream};
 use crate::observe::log::Level;
 use crate::protocol::Args;
-use kvshard::rope::Piece;
+use kvshard::rope::Rope;
 
 pub struct Endpoint {
     primary: Primary,
@@ -146,14 +146,14 @@ impl Endpoint {
     }
 
     /// Appends commands of the shards to the node's stream. Ignored while the node is a replica.
-    pub fn append<'a>(&mut self, now: i64, bytes: impl Into<Piece<'a>>, out: &mut Vec<Output>) {
-        self.append_all(now, [bytes.into()].into_iter(), out);
+    pub fn append(&mut self, now: i64, bytes: &[u8], out: &mut Vec<Output>) {
+        self.append_all(now, vec![bytes.to_vec().into()], out);
     }
 
     /// Like [`Endpoint::append`], for several pieces that are sent together.
-    pub fn append_all<'a>(&mut self, now: i64, pieces: impl Iterator<Item = Piece<'a>>, out: &mut Vec<Output>) {
+    pub fn append_all(&mut self, now: i64, batches: Vec<Rope>, out: &mut Vec<Output>) {
         if !self.is_replica() {
-            self.with_primary(out, |primary, out| primary.append_all(now, pieces, out));
+            self.with_primary(out, |primary, out| primary.append_all(now, batches, out));
         }
     }
 

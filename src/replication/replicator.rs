@@ -206,10 +206,8 @@ impl Replicator {
         if self.fed.is_empty() {
             return false;
         }
-        let mut fed = std::mem::take(&mut self.fed);
-        self.act(now, out, |endpoint, said| endpoint.append_all(now, fed.iter().flat_map(Rope::pieces), said));
-        fed.clear();
-        self.fed = fed;
+        let fed = std::mem::take(&mut self.fed);
+        self.act(now, out, |endpoint, said| endpoint.append_all(now, fed, said));
         self.written = self.endpoint.offset();
         true
     }

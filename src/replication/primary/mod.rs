@@ -31,7 +31,7 @@ use super::backlog::Backlog;
 use super::history::{History, Mismatch, Offset, Position, ReplId, signed};
 use crate::observe::log::Level;
 use full_sync::Snapshot;
-use kvshard::rope::Piece;
+use kvshard::rope::Rope;
 use replica::{Replica, State};
 use request::{About, SyncRequest};
 use std::collections::BTreeMap;
@@ -142,21 +142,21 @@ impl Primary {
 
     /// Appends bytes to the stream: whole commands. After MULTI, its EXEC follows before any other event. Ignored while there is no
     /// backlog.
-    pub fn append<'a>(&mut self, now: i64, bytes: impl Into<Piece<'a>>, out: &mut Vec<Output>) {
-        self.append_all(now, [bytes.into()].into_iter(), out);
+    pub fn append(&mut self, now: i64, bytes: &[u8], out: &mut Vec<Output>) {
+        self.extend_stream(now, bytes.len(), |backlog| backlog.append(bytes), out);
     }
 
-    /// Like [`Primary::append`], for several pieces that are sent together.
-    pub fn append_all<'a>(&mut self, now: i64, pieces: impl Iterator<Item = Piece<'a>>, out: &mut Vec<Output>) {
+    /// Like [`Primary::append`], for batches that are sent together.
+    pub fn append_all(&mut self, now: i64, batches: Vec<Rope>, out: &mut Vec<Output>) {
+        let len = batches.iter().map(Rope::len).sum();
+        self.extend_stream(now, len, |backlog| batches.into_iter().for_each(|batch| backlog.append_batch(batch)), out);
+    }
+
+    fn extend_stream(&mut self, now: i64, len: usize, append: impl FnOnce(&mut Backlog), out: &mut Vec<Output>) {
         let Some(backlog) = &mut self.backlog else { return };
         let start = backlog.end();
-        for Piece { bytes, shared } in pieces {
-            match shared {
-                Some(block) => backlog.append_block(block.clone()),
-                None => backlog.append(bytes),
-            }
-            self.history.advance(bytes.len() as u64);
-        }
+        append(backlog);
+        self.history.advance(len as u64);
         assert_eq!(backlog.end(), self.history.offset(), "a replica's offset names the same byte in backlog and history");
         let end = backlog.end();
         let is_sent = self.burst.end > end || self.needed().is_none_or(|needed| needed >= self.burst.end);
