@@ -115,3 +115,44 @@ fn a_restricted_users_script_runs_on_the_shard_of_its_tag() {
     assert_eq!(count("secret").integer(), 1);
     assert_eq!(transactions(), before);
 }
+
+#[test]
+fn a_script_changes_large_values_on_their_shard_and_only_once() {
+    let server = Server::kvcore(4, &["--merge-shards", "no", "--appendonly", "yes"]);
+    let mut client = server.client();
+    let tag = format!("{{{}}}", key_of(2, 4, "queue"));
+    let lines =
+        ["RPUSH #wait ?", "ZADD #delayed ? ?", "HSET #jobs ? 0", "XADD #events ? id ?"].map(|line| line.replace('#', &tag));
+    run_all(&mut client, (1..=2000).flat_map(|job| lines.iter().map(move |line| line.replace('?', &job.to_string()))));
+    let script = "local id = redis.call('lpop', KEYS[1] .. 'wait')
+        redis.call('zpopmin', KEYS[1] .. 'delayed')
+        redis.call('hincrby', KEYS[1] .. 'jobs', 1, 1)
+        redis.call('xadd', KEYS[1] .. 'events', '*', 'id', id)
+        redis.call('incr', ARGV[1])
+        return id";
+    let transactions = || ["alone", "on_all_shards"].map(|kind| server.info_number(&format!("kvcore_transactions_{kind}")));
+    let before = transactions();
+    for job in ["1", "2"] {
+        assert_eq!(client.command(&["EVAL", script, "1", &tag, &format!("{tag}done")]).text(), job);
+    }
+    assert_eq!(transactions(), before);
+    assert_eq!(client.command(&["EVAL", script, "1", &tag, &key_of(1, 4, "done")]).text(), "3");
+    assert_ne!(transactions(), before);
+    let counts = ["LLEN #wait", "ZCARD #delayed", "HINCRBY #jobs 1 0", "XLEN #events"].map(|line| line.replace('#', &tag));
+    for _ in 0..2 {
+        assert_eq!(counts.each_ref().map(|line| client.run(line).integer()), [1997, 1997, 3, 2003]);
+        ok(&mut client, "DEBUG LOADAOF");
+    }
+}
+
+#[test]
+fn pipelined_reads_of_a_cursor_get_its_pages_in_order() {
+    let server = Server::kvcore(3, &SPLIT);
+    let mut client = server.client();
+    ok(&mut client, "FT.CREATE index SCHEMA n NUMERIC");
+    run_all(&mut client, (0..30).map(|n| format!("HSET doc:{n} n {n}")));
+    let cursor = client.run("FT.AGGREGATE index * LOAD 1 @n SORTBY 2 @n ASC MAX 30 WITHCURSOR COUNT 1").items()[1].integer();
+    for (n, page) in (1..).zip(run_all(&mut client, vec![format!("FT.CURSOR READ index {cursor}"); 20])) {
+        assert_eq!(page.items()[0].items()[1].items()[1].text(), n.to_string());
+    }
+}

@@ -8,6 +8,7 @@ use super::keys::{BeginSearch, FindKeys, InvalidKeys, KeyAccess, KeySpec, KeyUse
 use crate::keyspace::Value;
 use crate::settings::Settings;
 use crate::types::{Identity, RdbId};
+use crate::undo::ImageOf;
 use crate::{Change, Version};
 
 /// A command: its description and its handler. `R` is the type of handler: one for commands of a shard, another for commands of
@@ -50,6 +51,8 @@ pub struct Spec {
     /// Whether the command is a blind write: a key's new value depends neither on other keys nor on the old value. The write may
     /// then survive a crash even if earlier writes are lost.
     pub blind: bool,
+    /// Keeps the part of a value that the command may change, for a script's rollback. `None`: the whole value is copied.
+    pub before_image: Option<ImageOf>,
     /// For commands that use further keys depending on the data (the patterns of SORT).
     pub dynamic_keys: Option<DynamicKeys>,
     /// The command decodes a value in its arguments. If that is long, another thread runs the command.
@@ -128,6 +131,7 @@ impl Spec {
         fragments: None,
         split: Split::Values,
         blind: false,
+        before_image: None,
         dynamic_keys: None,
         decodes_value: false,
         is_secret: None,

@@ -530,11 +530,6 @@ impl OwnedEntry {
         self.entry().set_access(access);
     }
 
-    /// See [`Entry::expires_here`].
-    pub fn set_expires_here(&mut self, here: bool) {
-        self.entry().set_expires_here(here);
-    }
-
     /// The entry with another expiry or none, in a new allocation if the layout changes.
     pub fn with_expiry(self, expiry: Option<i64>) -> Self {
         if let (Some(at_ms), true) = (expiry, self.entry().has_expiry()) {

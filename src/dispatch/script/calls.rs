@@ -236,7 +236,7 @@ pub(super) fn flush_monitor_lines(core: &mut Core, mesh: &mut Mesh, tentative: &
         .for_each(|(db, command, args)| publish::show_of_script(core, mesh, db, command, args.args()));
 }
 
-/// Copies the values that a script's command is about to change, if the workspace has everything that the command needs.
+/// Keeps what a script's command is about to change, if the workspace has everything that the command needs.
 fn keep_for_undo(
     host: &mut Host,
     space: &mut Workspace,

@@ -5,10 +5,10 @@
 //! workspace.
 //!
 //! A script may use undeclared keys. They may be on other shards, and the script may have written before it reaches them. So a
-//! script that does not hold all of the node's keys copies each value before changing it ([`Undo`]). If it needs a key that it
+//! script that does not hold all of the node's keys keeps what it is about to change ([`Undo`]). If it needs a key that it
 //! does not hold, it is rolled back and runs again with all shards. Its [`Reach`](crate::exchange::functions::Reach) is marked, so
-//! later runs start with all shards. Cost: with several shards, a copy of each changed
-//! value, and one extra run for each such script. A [confined](Program::is_confined) script on the shard of its keys pays nothing.
+//! later runs start with all shards. Cost: with several shards, an image of each
+//! change, and one extra run for each such script. A [confined](Program::is_confined) script on the shard of its keys pays nothing.
 //!
 //! A script that uses up its time slice, or waits for other cores, continues as a transaction that holds whole shards: see
 //! [`long`]. The runner begins no transaction itself; its results tell the caller what the script needs.

@@ -7,6 +7,7 @@ use crate::number::parse_i64;
 use crate::reply::Reply;
 use crate::settings::NotifyFlags;
 use crate::shard::deletion;
+use crate::undo::{Image, Recorder};
 
 pub static EXPIRE: ShardCommand = Command {
     spec: Spec {
@@ -33,6 +34,7 @@ pub static EXPIRE: ShardCommand = Command {
             .since("7.0.0"),
         ],
         history: &[("7.0.0", "Options `NX`, `XX`, `GT` and `LT`.")],
+        before_image: Some(|before, a| image_if_later(before, a, 0)),
         ..Spec::DEFAULT
     },
     run: expire,
@@ -68,6 +70,7 @@ pub static PEXPIRE: ShardCommand = Command {
             .since("7.0.0"),
         ],
         history: &[("7.0.0", "Options `NX`, `XX`, `GT` and `LT`.")],
+        before_image: Some(|before, a| image_if_later(before, a, 0)),
         ..Spec::DEFAULT
     },
     run: pexpire,
@@ -103,6 +106,7 @@ pub static EXPIREAT: ShardCommand = Command {
             .since("7.0.0"),
         ],
         history: &[("7.0.0", "Options `NX`, `XX`, `GT` and `LT`.")],
+        before_image: Some(|before, a| image_if_later(before, a, before.now() / 1000)),
         ..Spec::DEFAULT
     },
     run: expireat,
@@ -138,6 +142,7 @@ pub static PEXPIREAT: ShardCommand = Command {
             .since("7.0.0"),
         ],
         history: &[("7.0.0", "Options `NX`, `XX`, `GT` and `LT`.")],
+        before_image: Some(|before, a| image_if_later(before, a, before.now())),
         ..Spec::DEFAULT
     },
     run: pexpireat,
@@ -221,6 +226,11 @@ fn set_expiry(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>, unit: Unit, base
     }
     x.event(NotifyFlags::GENERIC, "expire", &key);
     Ok(())
+}
+
+/// `now`: in the terms of the command's argument. A time up to that removes the key.
+fn image_if_later(before: &mut Recorder<'_>, a: Args<'_>, now: i64) -> Option<Image> {
+    if parse_i64(a.at(2))? > now { before.nothing() } else { None }
 }
 
 pub static TTL: ShardCommand = Command {
@@ -332,6 +342,7 @@ pub static PERSIST: ShardCommand = Command {
         acl: AclCategory::KEYSPACE,
         keys: &[KeySpec::one(1, KeyAccess::RW.with(KeyAccess::UPDATE))],
         args: &[Arg::new("key", ArgKind::Key(0))],
+        before_image: Some(|before, _| before.nothing()),
         ..Spec::DEFAULT
     },
     run: persist,

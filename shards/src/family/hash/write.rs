@@ -31,6 +31,7 @@ pub static HSET: ShardCommand = Command {
                 .flags(ArgFlags::MULTIPLE),
         ],
         history: &[("4.0.0", "Takes several fields.")],
+        before_image: Some(|before, a| before.fields(a.from(2).iter().step_by(2))),
         ..Spec::DEFAULT
     },
     run: hset,
@@ -61,6 +62,7 @@ pub static HMSET: ShardCommand = Command {
                 .flags(ArgFlags::MULTIPLE),
         ],
         deprecated: Some(("4.0.0", "`HSET` with multiple field-value pairs")),
+        before_image: Some(|before, a| before.fields(a.from(2).iter().step_by(2))),
         ..Spec::DEFAULT
     },
     run: hmset,
@@ -154,6 +156,7 @@ pub static HSETNX: ShardCommand = Command {
         keys: &[KeySpec::one(1, KeyAccess::RW.with(KeyAccess::INSERT))],
         member_at: 2,
         args: &[Arg::new("key", ArgKind::Key(0)), Arg::new("field", ArgKind::String), Arg::new("value", ArgKind::String)],
+        before_image: Some(|before, a| before.fields(a.from(2).iter().step_by(2))),
         ..Spec::DEFAULT
     },
     run: hsetnx,
@@ -184,6 +187,7 @@ pub static HDEL: ShardCommand = Command {
         member_at: 2,
         args: &[Arg::new("key", ArgKind::Key(0)), Arg::new("field", ArgKind::String).flags(ArgFlags::MULTIPLE)],
         history: &[("2.4.0", "Takes several fields.")],
+        before_image: Some(|before, a| before.fields(a.from(2).iter())),
         ..Spec::DEFAULT
     },
     run: hdel,
@@ -228,6 +232,7 @@ pub static HINCRBY: ShardCommand = Command {
         keys: &[KeySpec::one(1, KeyAccess::RW.with(KeyAccess::ACCESS).with(KeyAccess::UPDATE))],
         member_at: 2,
         args: &[Arg::new("key", ArgKind::Key(0)), Arg::new("field", ArgKind::String), Arg::new("increment", ArgKind::Integer)],
+        before_image: Some(|before, a| before.fields(a.from(2).iter().step_by(2))),
         ..Spec::DEFAULT
     },
     run: hincrby,
@@ -266,6 +271,7 @@ pub static HINCRBYFLOAT: ShardCommand = Command {
         keys: &[KeySpec::one(1, KeyAccess::RW.with(KeyAccess::ACCESS).with(KeyAccess::UPDATE))],
         member_at: 2,
         args: &[Arg::new("key", ArgKind::Key(0)), Arg::new("field", ArgKind::String), Arg::new("increment", ArgKind::Double)],
+        before_image: Some(|before, a| before.fields(a.from(2).iter().step_by(2))),
         ..Spec::DEFAULT
     },
     run: hincrbyfloat,

@@ -7,7 +7,9 @@ use crate::error::{CommandResult, Error};
 use crate::exec::{Exec, ShardCommand};
 use crate::reply::{Aggregate, Reply};
 use crate::settings::NotifyFlags;
+use crate::undo::{Image, Recorder};
 use crate::value::chunk::End;
+use std::ops::Range;
 
 const READ: Spec = Spec {
     group: Group::List,
@@ -281,10 +283,24 @@ pub static LREM: ShardCommand = Command {
         acl: AclCategory::LIST,
         keys: &[KeySpec::one(1, KeyAccess::RW.with(KeyAccess::DELETE))],
         args: &[Arg::new("key", ArgKind::Key(0)), Arg::new("count", ArgKind::Integer), Arg::new("element", ArgKind::String)],
+        before_image: Some(image_of_lrem),
         ..Spec::DEFAULT
     },
     run: lrem,
 };
+
+fn image_of_lrem(before: &mut Recorder<'_>, a: Args<'_>) -> Option<Image> {
+    let count = integer(a.at(2)).ok()?;
+    let mut found = 0;
+    let mut positions: Option<Range<usize>> = None;
+    before.list()?.find(a.at(3), if count < 0 { End::Back } else { End::Front }, usize::MAX, |at| {
+        let known = positions.take().unwrap_or(at..at);
+        positions = Some(known.start.min(at)..known.end.max(at + 1));
+        found += 1;
+        found != count.unsigned_abs()
+    });
+    before.elements(positions.unwrap_or_default())
+}
 
 fn lrem(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     let count = integer(a.at(2))?;
@@ -317,10 +333,20 @@ pub static LTRIM: ShardCommand = Command {
         acl: AclCategory::LIST,
         keys: &[KeySpec::one(1, KeyAccess::RW.with(KeyAccess::DELETE))],
         args: &[Arg::new("key", ArgKind::Key(0)), Arg::new("start", ArgKind::Integer), Arg::new("stop", ArgKind::Integer)],
+        before_image: Some(image_of_ltrim),
         ..Spec::DEFAULT
     },
     run: ltrim,
 };
+
+fn image_of_ltrim(before: &mut Recorder<'_>, a: Args<'_>) -> Option<Image> {
+    let len = before.list()?.len();
+    match span(integer(a.at(2)).ok()?, integer(a.at(3)).ok()?, len) {
+        (0, kept) => before.list_end(End::Back, len - kept),
+        (first, kept) if first + kept == len => before.list_end(End::Front, first),
+        _ => None,
+    }
+}
 
 fn ltrim(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     let (start, stop) = (integer(a.at(2))?, integer(a.at(3))?);

@@ -25,24 +25,36 @@ const POP: Spec = Spec {
 };
 
 pub static LPOP: ShardCommand = Command {
-    spec: Spec { name: "lpop", summary: "Takes the first element of a list, or the first few.", ..POP },
+    spec: Spec {
+        name: "lpop",
+        summary: "Takes the first element of a list, or the first few.",
+        before_image: Some(|before, a| before.list_end(End::Front, pop_count(a).ok()?.unwrap_or(1))),
+        ..POP
+    },
     run: |x, a, r| pop(x, a, r, End::Front),
 };
 
 pub static RPOP: ShardCommand = Command {
-    spec: Spec { name: "rpop", summary: "Takes the last element of a list, or the last few.", ..POP },
+    spec: Spec {
+        name: "rpop",
+        summary: "Takes the last element of a list, or the last few.",
+        before_image: Some(|before, a| before.list_end(End::Back, pop_count(a).ok()?.unwrap_or(1))),
+        ..POP
+    },
     run: |x, a, r| pop(x, a, r, End::Back),
 };
+
+#[inline]
+fn pop_count(a: Args<'_>) -> Result<Option<usize>, Error> {
+    a.get(2).map(|text| number_from(0, text, "ERR value is out of range, must be positive")).transpose()
+}
 
 #[inline]
 fn pop(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>, end: End) -> CommandResult {
     if a.len() > 3 {
         return Err(Error::wrong_arity(x.spec.name));
     }
-    let count = match a.get(2) {
-        Some(text) => Some(number_from(0, text, "ERR value is out of range, must be positive")?),
-        None => None,
-    };
+    let count = pop_count(a)?;
     let key = x.key(a.at(1));
     match x.list_mut(&key)? {
         None if count.is_none() => r.null(),

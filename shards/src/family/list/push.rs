@@ -27,6 +27,7 @@ pub static LPUSH: ShardCommand = Command {
         name: "lpush",
         summary: "Puts elements in front of a list, which is made if there is none.",
         history: &[("2.4.0", "Takes any number of elements.")],
+        before_image: Some(|before, _| before.list_end(End::Front, 0)),
         ..PUSH
     },
     run: |x, a, r| push(x, a, r, End::Front, false),
@@ -37,6 +38,7 @@ pub static RPUSH: ShardCommand = Command {
         name: "rpush",
         summary: "Puts elements behind a list, which is made if there is none.",
         history: &[("2.4.0", "Takes any number of elements.")],
+        before_image: Some(|before, _| before.list_end(End::Back, 0)),
         ..PUSH
     },
     run: |x, a, r| push(x, a, r, End::Back, false),
@@ -48,6 +50,7 @@ pub static LPUSHX: ShardCommand = Command {
         since: "2.2.0",
         summary: "Puts elements in front of a list that exists.",
         history: &[("4.0.0", "Takes any number of elements.")],
+        before_image: Some(|before, _| before.list_end(End::Front, 0)),
         ..PUSH
     },
     run: |x, a, r| push(x, a, r, End::Front, true),
@@ -59,6 +62,7 @@ pub static RPUSHX: ShardCommand = Command {
         since: "2.2.0",
         summary: "Puts elements behind a list that exists.",
         history: &[("4.0.0", "Takes any number of elements.")],
+        before_image: Some(|before, _| before.list_end(End::Back, 0)),
         ..PUSH
     },
     run: |x, a, r| push(x, a, r, End::Back, true),

@@ -8,6 +8,7 @@ use crate::family::blocking::timeout_ms;
 use crate::keyspace::waiters::{Awaited, TimeoutReply, Wait};
 use crate::keyspace::{Expiry, NewValue, Value};
 use crate::reply::Reply;
+use crate::undo::{Image, Recorder};
 use crate::value::chunk::End;
 use crate::value::{List, Object};
 
@@ -41,6 +42,7 @@ pub static LMOVE: ShardCommand = Command {
                 split_shift(division, a, from, to);
             }
         }),
+        before_image: Some(|before, a| image_of_shift(before, a, end_of(a, 3).ok()?, end_of(a, 4).ok()?)),
         ..MOVE
     },
     run: lmove,
@@ -53,6 +55,15 @@ fn split_shift(division: &mut dyn Divide, a: Args<'_>, from: End, to: End) {
     let Some(element) = list.get(if to == End::Front { 0 } else { -1 }, |item| item.to_vec()) else { return };
     division.push(&[if from == End::Front { b"LPOP" } else { b"RPOP" }, a.at(1)]);
     division.push(&[if to == End::Front { b"LPUSH" } else { b"RPUSH" }, a.at(2), &element]);
+}
+
+fn image_of_shift(before: &mut Recorder<'_>, a: Args<'_>, from: End, to: End) -> Option<Image> {
+    match before.key_index() {
+        // A rotation changes both ends.
+        _ if a.at(1) == a.at(2) => None,
+        1 => before.list_end(from, 1),
+        _ => before.list_end(to, 0),
+    }
 }
 
 fn lmove(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
@@ -72,6 +83,7 @@ pub static RPOPLPUSH: ShardCommand = Command {
         args: &[Arg::new("source", ArgKind::Key(0)), Arg::new("destination", ArgKind::Key(1))],
         split: Split::By(|division, a| split_shift(division, a, End::Back, End::Front)),
         deprecated: Some(("6.2.0", "`LMOVE` with the `RIGHT` and `LEFT` arguments")),
+        before_image: Some(|before, a| image_of_shift(before, a, End::Back, End::Front)),
         ..MOVE
     },
     run: rpoplpush,

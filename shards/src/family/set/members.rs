@@ -24,6 +24,7 @@ pub static SADD: ShardCommand = Command {
         member_at: 2,
         args: &[Arg::new("key", ArgKind::Key(0)), Arg::new("member", ArgKind::String).flags(ArgFlags::MULTIPLE)],
         history: &[("2.4.0", "Takes several members.")],
+        before_image: Some(|before, a| before.members(a.from(2))),
         ..Spec::DEFAULT
     },
     run: sadd,
@@ -53,6 +54,7 @@ pub static SREM: ShardCommand = Command {
         member_at: 2,
         args: &[Arg::new("key", ArgKind::Key(0)), Arg::new("member", ArgKind::String).flags(ArgFlags::MULTIPLE)],
         history: &[("2.4.0", "Takes several members.")],
+        before_image: Some(|before, a| before.members(a.from(2))),
         ..Spec::DEFAULT
     },
     run: srem,
@@ -95,6 +97,7 @@ pub static SMOVE: ShardCommand = Command {
             Arg::new("member", ArgKind::String),
         ],
         split: Split::By(split_smove),
+        before_image: Some(|before, a| before.members(a.from(3))),
         ..Spec::DEFAULT
     },
     run: smove,

@@ -48,6 +48,7 @@ pub static ZADD: ShardCommand = Command {
             ("3.0.2", "Options `XX`, `NX`, `CH` and `INCR`."),
             ("6.2.0", "Options `GT` and `LT`."),
         ],
+        before_image: Some(|before, a| before.scores(a.from(3))),
         ..Spec::DEFAULT
     },
     run: zadd,
@@ -70,6 +71,7 @@ pub static ZINCRBY: ShardCommand = Command {
         keys: &[KeySpec::one(1, KeyAccess::RW.with(KeyAccess::ACCESS).with(KeyAccess::UPDATE))],
         member_at: 3,
         args: &[Arg::new("key", ArgKind::Key(0)), Arg::new("increment", ArgKind::Integer), Arg::new("member", ArgKind::String)],
+        before_image: Some(|before, a| before.scores(a.from(3))),
         ..Spec::DEFAULT
     },
     run: zincrby,

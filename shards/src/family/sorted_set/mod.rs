@@ -62,12 +62,7 @@ pub static COMMANDS: &[&ShardCommand] = &[
 
 /// The present thresholds, for commands that may add members.
 pub(super) fn limits(x: &Exec<'_>) -> Limits {
-    let settings = x.settings();
-    Limits {
-        entries: settings.zset_max_listpack_entries,
-        value: settings.zset_max_listpack_value,
-        hasher: x.shard.hasher.state().clone(),
-    }
+    Limits::new(x.settings(), x.shard.hasher.state())
 }
 
 pub(super) fn write_member(r: &mut Reply<'_>, member: Item<'_>) {

@@ -10,6 +10,7 @@ use crate::keyspace::waiters::{Awaited, TimeoutReply, Wait};
 use crate::number::parse_i64;
 use crate::reply::Reply;
 use crate::settings::NotifyFlags;
+use crate::undo::{Image, Recorder};
 use crate::value::SortedSet;
 use crate::value::item::Item;
 use crate::value::sorted_set::Direction;
@@ -46,6 +47,7 @@ pub static ZPOPMIN: ShardCommand = Command {
         acl: AclCategory::SORTEDSET,
         keys: &[KeySpec::one(1, KeyAccess::RW.with(KeyAccess::ACCESS).with(KeyAccess::DELETE))],
         args: &[Arg::new("key", ArgKind::Key(0)), Arg::new("count", ArgKind::Integer).flags(ArgFlags::OPTIONAL)],
+        before_image: Some(|before, a| image_of_pop(before, a, End::Min)),
         ..Spec::DEFAULT
     },
     run: zpopmin,
@@ -67,6 +69,7 @@ pub static ZPOPMAX: ShardCommand = Command {
         acl: AclCategory::SORTEDSET,
         keys: &[KeySpec::one(1, KeyAccess::RW.with(KeyAccess::ACCESS).with(KeyAccess::DELETE))],
         args: &[Arg::new("key", ArgKind::Key(0)), Arg::new("count", ArgKind::Integer).flags(ArgFlags::OPTIONAL)],
+        before_image: Some(|before, a| image_of_pop(before, a, End::Max)),
         ..Spec::DEFAULT
     },
     run: zpopmax,
@@ -76,14 +79,21 @@ fn zpopmax(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     pop_command(x, a, End::Max, r)
 }
 
+fn pop_count(a: Args<'_>) -> Result<usize, Error> {
+    a.get(2).map_or(Ok(1), |text| count_from(text, 0, "ERR value is out of range, must be positive"))
+}
+
+fn image_of_pop(before: &mut Recorder<'_>, a: Args<'_>, end: End) -> Option<Image> {
+    let count = pop_count(a).ok()?;
+    let len = before.sorted_set()?.len();
+    before.ranks(if end == End::Min { 0..count } else { len.saturating_sub(count)..len })
+}
+
 fn pop_command(x: &mut Exec<'_>, a: Args<'_>, end: End, r: &mut Reply<'_>) -> CommandResult {
     if a.len() > 3 {
         return Err(Error::Syntax);
     }
-    let count = match a.get(2) {
-        None => 1,
-        Some(text) => count_from(text, 0, "ERR value is out of range, must be positive")?,
-    };
+    let count = pop_count(a)?;
     let form = if r.resp3 && a.len() == 3 { Form::Pairs } else { Form::Flat };
     let key = x.key(a.at(1));
     if x.sorted_set_mut(&key)?.is_none() || count == 0 {

@@ -6,6 +6,7 @@ use crate::error::CommandResult;
 use crate::exec::{Exec, ShardCommand};
 use crate::reply::Reply;
 use crate::settings::NotifyFlags;
+use crate::undo::{Image, Recorder};
 
 pub static ZREM: ShardCommand = Command {
     spec: Spec {
@@ -21,6 +22,7 @@ pub static ZREM: ShardCommand = Command {
         member_at: 2,
         args: &[Arg::new("key", ArgKind::Key(0)), Arg::new("member", ArgKind::String).flags(ArgFlags::MULTIPLE)],
         history: &[("2.4.0", "Takes several members.")],
+        before_image: Some(|before, a| before.scores(a.from(2))),
         ..Spec::DEFAULT
     },
     run: zrem,
@@ -54,6 +56,7 @@ pub static ZREMRANGEBYRANK: ShardCommand = Command {
         acl: AclCategory::SORTEDSET,
         keys: &[KeySpec::one(1, KeyAccess::RW.with(KeyAccess::DELETE))],
         args: &[Arg::new("key", ArgKind::Key(0)), Arg::new("start", ArgKind::Integer), Arg::new("stop", ArgKind::Integer)],
+        before_image: Some(|before, a| image_of_range(before, a, RangeKind::Rank)),
         ..Spec::DEFAULT
     },
     run: zremrangebyrank,
@@ -75,6 +78,7 @@ pub static ZREMRANGEBYSCORE: ShardCommand = Command {
         acl: AclCategory::SORTEDSET,
         keys: &[KeySpec::one(1, KeyAccess::RW.with(KeyAccess::DELETE))],
         args: &[Arg::new("key", ArgKind::Key(0)), Arg::new("min", ArgKind::Double), Arg::new("max", ArgKind::Double)],
+        before_image: Some(|before, a| image_of_range(before, a, RangeKind::Score)),
         ..Spec::DEFAULT
     },
     run: zremrangebyscore,
@@ -96,6 +100,7 @@ pub static ZREMRANGEBYLEX: ShardCommand = Command {
         acl: AclCategory::SORTEDSET,
         keys: &[KeySpec::one(1, KeyAccess::RW.with(KeyAccess::DELETE))],
         args: &[Arg::new("key", ArgKind::Key(0)), Arg::new("min", ArgKind::String), Arg::new("max", ArgKind::String)],
+        before_image: Some(|before, a| image_of_range(before, a, RangeKind::Lex)),
         ..Spec::DEFAULT
     },
     run: zremrangebylex,
@@ -103,6 +108,10 @@ pub static ZREMRANGEBYLEX: ShardCommand = Command {
 
 fn zremrangebylex(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     remove_range(x, a, RangeKind::Lex, "zremrangebylex", r)
+}
+
+fn image_of_range(before: &mut Recorder<'_>, a: Args<'_>, kind: RangeKind) -> Option<Image> {
+    before.ranks(Bounds::parse(kind, a.at(2), a.at(3)).ok()?.ranks(before.sorted_set()?, false))
 }
 
 fn remove_range(x: &mut Exec<'_>, a: Args<'_>, kind: RangeKind, event: &'static str, r: &mut Reply<'_>) -> CommandResult {

@@ -10,6 +10,7 @@ use crate::exec::{Exec, ShardCommand};
 use crate::keyspace::{Expiry, Key, NewValue};
 use crate::reply::Reply;
 use crate::settings::NotifyFlags;
+use crate::undo::{Image, Recorder};
 use crate::value::item::Item;
 use crate::value::stream::block::ENTRY_BYTES_MAX;
 use crate::value::stream::{BlockLimits, Keep, Log, References, StreamId};
@@ -76,6 +77,7 @@ pub static XADD: ShardCommand = Command {
             REFERENCES_ADDED,
             ("8.6.0", "Options `IDMP` and `IDMPAUTO`."),
         ],
+        before_image: Some(|before, a| image_of_trim(before, a, true)),
         ..Spec::DEFAULT
     },
     run: xadd,
@@ -192,6 +194,13 @@ struct Trimmed {
 
 impl Options {
     fn parse(x: &Exec<'_>, a: Args<'_>, adds: bool) -> Result<Options, Error> {
+        let (mut options, limit) = Options::read(a, adds, x.is_replayed())?;
+        options.set_limit(x, limit, adds)?;
+        Ok(options)
+    }
+
+    /// The options without their limit, and the argument of LIMIT.
+    fn read(a: Args<'_>, adds: bool, is_replayed: bool) -> Result<(Options, Option<u64>), Error> {
         let mut options = Options {
             keep: None,
             threshold_at: 0,
@@ -225,7 +234,7 @@ impl Options {
                     Some(ms) => NewId::Of(parse_part(ms).ok_or(INVALID_ID)?),
                     None => NewId::Given(parse_id(a.at(at), 0)?),
                 };
-                if !options.idmp.is_empty() && !x.is_replayed() {
+                if !options.idmp.is_empty() && !is_replayed {
                     return Err(Error::Text("ERR syntax error, IDMP/IDMPAUTO can be used only with auto-generated IDs"));
                 }
                 break;
@@ -235,8 +244,7 @@ impl Options {
             at += 1;
         }
         options.end = at;
-        options.set_limit(x, limit, adds)?;
-        Ok(options)
+        Ok((options, limit))
     }
 
     /// Reads MAXLEN or MINID, which stands at `at`. Returns where its threshold is.
@@ -363,10 +371,21 @@ pub static XTRIM: ShardCommand = Command {
             Arg::new("trim", ArgKind::Block(&[TRIM[0], TRIM[1], TRIM[2], TRIM[3], REFERENCES])),
         ],
         history: &[("6.2.0", "Options `MINID` and `LIMIT`."), REFERENCES_ADDED],
+        before_image: Some(|before, a| image_of_trim(before, a, false)),
         ..Spec::DEFAULT
     },
     run: xtrim,
 };
+
+fn image_of_trim(before: &mut Recorder<'_>, a: Args<'_>, adds: bool) -> Option<Image> {
+    let (options, _) = Options::read(a, adds, false).ok()?;
+    // These change groups or producers too.
+    if options.references.unwrap_or_default() != References::Keep || !options.idmp.is_empty() {
+        return None;
+    }
+    let log = before.log()?;
+    before.blocks(options.keep.into_iter().flat_map(|keep| log.blocks_to_trim(keep, usize::from(adds))))
+}
 
 fn xtrim(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     let options = Options::parse(x, a, false)?;
@@ -395,10 +414,16 @@ pub static XDEL: ShardCommand = Command {
         acl: AclCategory::STREAM,
         keys: &[KeySpec::one(1, KeyAccess::RW.with(KeyAccess::DELETE))],
         args: &[Arg::new("key", ArgKind::Key(0)), Arg::new("id", ArgKind::String).flags(ArgFlags::MULTIPLE)],
+        before_image: Some(image_of_xdel),
         ..Spec::DEFAULT
     },
     run: xdel,
 };
+
+fn image_of_xdel(before: &mut Recorder<'_>, a: Args<'_>) -> Option<Image> {
+    let log = before.log()?;
+    before.blocks(a.from(2).iter().filter_map(|id| log.block_of(parse_id(id, 0).ok()?)))
+}
 
 fn xdel(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     let key = x.key(a.at(1));

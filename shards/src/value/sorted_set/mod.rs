@@ -17,6 +17,7 @@ use super::packed::Packed;
 use super::scored::Scored;
 use crate::defrag::{Mover, Progress};
 use crate::random::Random;
+use crate::settings::Settings;
 use crate::table::{Cursor, Table};
 use ahash::RandomState;
 use std::iter::Rev;
@@ -44,6 +45,12 @@ pub struct Limits {
     pub entries: usize,
     pub value: usize,
     pub hasher: RandomState,
+}
+
+impl Limits {
+    pub fn new(settings: &Settings, hasher: &RandomState) -> Self {
+        Limits { entries: settings.zset_max_listpack_entries, value: settings.zset_max_listpack_value, hasher: hasher.clone() }
+    }
 }
 
 /// Conditions and meaning of an addition (ZADD's options).

@@ -22,6 +22,12 @@ pub struct Log {
     pub added: u64,
 }
 
+/// A log's counters and some of its blocks, the last one last.
+pub struct LogImage {
+    counters: Log,
+    blocks: Vec<Block>,
+}
+
 /// Which entries stay when a stream is trimmed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Keep {
@@ -51,6 +57,45 @@ impl Log {
     /// The blocks from a position on, each with its position. The first position is at least [`StreamId::MIN`].
     pub fn blocks_from(&self, position: StreamId) -> impl Iterator<Item = (StreamId, &Block)> {
         self.blocks.from(position).map(|block| (block.id(), block)).skip_while(move |(id, _)| *id < position)
+    }
+
+    pub fn last_block(&self) -> Option<&Block> {
+        self.blocks.last()
+    }
+
+    /// The block that would have an entry.
+    pub fn block_of(&self, id: StreamId) -> Option<&Block> {
+        self.blocks.up_to(id).next()
+    }
+
+    /// The blocks that a trim may change, after `added` more entries.
+    pub fn blocks_to_trim(&self, keep: Keep, added: usize) -> impl Iterator<Item = &Block> {
+        let mut left = self.len + added;
+        self.blocks.iter().take_while(move |block| {
+            left -= block.len();
+            match keep {
+                Keep::Newest(count) => (left + block.len()) as u64 > count,
+                Keep::From(id) => block.id() < id,
+            }
+        })
+    }
+
+    /// `blocks`: copies of those that are about to change, and then of [`Log::last_block`].
+    pub fn image(&self, blocks: Vec<Block>) -> LogImage {
+        LogImage { counters: Log { blocks: Sorted::default(), ..*self }, blocks }
+    }
+
+    pub fn restore(&mut self, image: &LogImage) {
+        let mut blocks = std::mem::take(&mut self.blocks);
+        let last = image.blocks.last().map(Block::id);
+        while let Some(added) = blocks.last().map(Block::id).filter(|id| Some(*id) > last) {
+            blocks.remove(added);
+        }
+        for block in &image.blocks {
+            blocks.remove(block.id());
+            blocks.insert(block.clone());
+        }
+        *self = Log { blocks, ..image.counters };
     }
 
     pub fn block_count(&self) -> usize {
