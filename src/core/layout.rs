@@ -27,8 +27,10 @@ pub struct Workload {
     pub commands: [f64; BUCKETS],
     /// Requests that have cost more than a place in a batch.
     pub entangled: f64,
-    /// Seconds spent in commands.
+    /// Seconds spent in commands, also while other threads had the CPU.
     pub executing: f64,
+    /// Seconds of CPU time.
+    pub cpu: f64,
 }
 
 impl Layout {
@@ -84,6 +86,7 @@ impl Workload {
             commands: std::array::from_fn(|at| combine(self.commands[at], other.commands[at])),
             entangled: combine(self.entangled, other.entangled),
             executing: combine(self.executing, other.executing),
+            cpu: combine(self.cpu, other.cpu),
         }
     }
 

@@ -21,6 +21,7 @@ mod scatter;
 
 use crate::core::connection::{GroupKind, Joined};
 use crate::core::session::Session;
+use crate::dispatch::clients::balance;
 use crate::dispatch::host::Host;
 use crate::dispatch::mesh;
 use crate::dispatch::mesh::batch::{Origin, Pool};
@@ -30,6 +31,7 @@ use crate::dispatch::txn::Transactions;
 use crate::dispatch::txn::task::{Body, Group};
 use crate::exchange::ConnectionId;
 use kvshard::Flags;
+use kvshard::keyspace::ClientId;
 use scatter::Scatter;
 
 /// A group is closed when it has so many transactions, or commands of so many bytes.
@@ -64,6 +66,10 @@ impl Groups {
         commands: impl Iterator<Item = scatter::Command<'a>> + Clone,
     ) {
         let (origin, session) = self.join(host, txns, index, kind);
+        // One core divides all of the primary's stream, which can take longer than to run it.
+        if session.client == ClientId::PRIMARY && !balance::has_time(&host.core, host.core.id) {
+            host.core.note_entangled(index);
+        }
         let Open::Scatter(scatter) = self.open[kind as usize].get_or_insert_with(|| Open::Scatter(self.spare_scatters.take()))
         else {
             unreachable!("this kind runs in fragments")

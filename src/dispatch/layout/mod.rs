@@ -21,6 +21,7 @@ use crate::core::Core;
 use crate::core::layout::{BUCKETS, Workload};
 use crate::exchange::durability::Segment;
 use crate::exchange::phase::Phase;
+use crate::observe::clock::thread_cpu_nanos;
 use crate::observe::log;
 use kvshard::ShardId;
 use policy::{Measurement, Policy};
@@ -183,7 +184,12 @@ fn is_possible(core: &Core) -> bool {
 fn totals(core: &Core) -> Workload {
     let counters = &core.counters;
     let nanos = counters.commands.iter().map(|command| command.nanos).sum::<u64>().saturating_sub(counters.nested_nanos);
-    let mut totals = Workload { entangled: counters.entangled as f64, executing: nanos as f64 / 1e9, ..Workload::default() };
+    let mut totals = Workload {
+        entangled: counters.entangled as f64,
+        executing: nanos as f64 / 1e9,
+        cpu: thread_cpu_nanos() as f64 / 1e9,
+        ..Workload::default()
+    };
     counters.commands.iter().enumerate().for_each(|(index, command)| totals.commands[index % BUCKETS] += command.calls as f64);
     totals
 }

@@ -12,8 +12,8 @@ const LASTING: usize = 3;
 /// Work is entangled from so many such requests in a second, and this share of all commands. One costs as much as dozens of those.
 const ENTANGLED_RATE_MIN: f64 = 100.0;
 const ENTANGLED_SHARE_MIN: f64 = 0.01;
-/// Commands that keep more cores busy cannot be faster on one. Their times include some of the cost of entanglement.
-const EXECUTING_MAX: f64 = 1.2;
+/// Commands that keep more cores busy cannot be faster on one. Entanglement may have doubled their times.
+const EXECUTING_MAX: f64 = 2.5;
 /// The load from which the first core may be the limit of a merged node, percent.
 const BUSY_PERCENT: u64 = 75;
 /// How much faster split shards have to be, as they take more CPU time.
@@ -121,7 +121,7 @@ impl Measurement {
         let least = ENTANGLED_RATE_MIN.max(self.workload.all_commands() * ENTANGLED_SHARE_MIN);
         match self.is_merged {
             true => self.first_load_percent >= BUSY_PERCENT,
-            false => self.workload.entangled >= least && self.workload.executing < EXECUTING_MAX,
+            false => self.workload.entangled >= least && self.workload.executing.min(self.workload.cpu) < EXECUTING_MAX,
         }
     }
 }
@@ -137,11 +137,12 @@ mod tests {
         merged_rate: f64,
         entangled_share: f64,
         executing: f64,
+        cpus: f64,
         load: u64,
     }
 
     const QUEUES: Traffic =
-        Traffic { command: 0, split_rate: 1e5, merged_rate: 5e5, entangled_share: 0.5, executing: 0.5, load: 100 };
+        Traffic { command: 0, split_rate: 1e5, merged_rate: 5e5, entangled_share: 0.5, executing: 0.5, cpus: 8.0, load: 100 };
     const CACHE: Traffic = Traffic { command: 1, split_rate: 4e6, merged_rate: 1e6, entangled_share: 0.0, ..QUEUES };
 
     /// The number of switches, and the percentage of the time for which the shards are merged.
@@ -151,7 +152,7 @@ mod tests {
         let mut merged = Vec::new();
         for traffic in phases.iter().flat_map(|(traffic, seconds)| vec![*traffic; 10 * seconds]) {
             let is_merged = switches % 2 == 1;
-            let mut workload = Workload { executing: traffic.executing, ..Workload::default() };
+            let mut workload = Workload { executing: traffic.executing, cpu: traffic.cpus, ..Workload::default() };
             workload.commands[traffic.command] = if is_merged { traffic.merged_rate } else { traffic.split_rate };
             workload.entangled = if is_merged { 0.0 } else { traffic.split_rate * traffic.entangled_share };
             let now_ms = 100 * merged.len() as i64;
@@ -183,6 +184,11 @@ mod tests {
         for traffic in [CACHE, Traffic { split_rate: 50.0, ..QUEUES }, Traffic { executing: 3.0, ..QUEUES }] {
             assert_eq!(run(&[(traffic, 600)]), (0, 0));
         }
+    }
+
+    #[test]
+    fn waiting_for_a_cpu_does_not_make_work_heavy() {
+        assert_eq!(run(&[(Traffic { executing: 6.0, cpus: 2.0, ..QUEUES }, 3600)]), (13, 99));
     }
 
     #[test]
