@@ -23,7 +23,7 @@ const EVEN_SHARE: f64 = 0.6;
 pub fn panel(info: &Fields<'_>, history: &History) -> Panel {
     let mut cores: Vec<_> = info.lists("core").map(|(id, core)| (id as usize, core)).collect();
     let loads: Vec<_> = cores.iter().filter_map(|(id, _)| history.load(*id, SAMPLES)).collect();
-    let (summary, finding) = judge(&loads);
+    let (summary, finding) = judge(&loads, info.amount("kvcore_shards_merged") > 0.0);
     let (all, load) = (cores.len(), |id| history.load(id, SAMPLES).unwrap_or_default());
     cores.sort_by(|a, b| load(b.0).total_cmp(&load(a.0)));
     cores.truncate(CORES_MAX);
@@ -50,7 +50,7 @@ pub fn panel(info: &Fields<'_>, history: &History) -> Panel {
     Panel { summary, body, findings: finding.into_iter().collect() }
 }
 
-fn judge(loads: &[f64]) -> (String, Option<Finding>) {
+fn judge(loads: &[f64], is_merged: bool) -> (String, Option<Finding>) {
     let (least, most) = loads.iter().fold((1.0, 0.0), |(least, most), load| (load.min(least), load.max(most)));
     let range = format!("{} to {}", percent(least), percent(most));
     let summary = match loads {
@@ -65,6 +65,8 @@ fn judge(loads: &[f64]) -> (String, Option<Finding>) {
     let finding = (full > 0).then(|| {
         if full == loads.len() {
             Finding::new(Level::Warning, "All cores are at their limit", "The node has no CPU to spare.")
+        } else if is_merged {
+            Finding::new(Level::Warning, "A core is at its limit", "The shards are merged, so the first core runs all commands.")
         } else {
             let detail =
                 format!("{} of {} at 90% or more. Look for a hot key or hash tag.", counted(full as f64, "core"), loads.len());
@@ -80,7 +82,7 @@ mod tests {
 
     #[test]
     fn uneven_load_is_a_finding_only_if_a_core_is_full() {
-        let judged = |loads: &[f64]| (judge(loads).0, judge(loads).1.is_some());
+        let judged = |loads: &[f64]| (judge(loads, false).0, judge(loads, false).1.is_some());
         assert_eq!(judged(&[0.5, 0.4]), ("Evenly loaded, 40% to 50%".into(), false));
         assert_eq!(judged(&[0.5, 0.0]), ("Uneven but with room, 0% to 50%".into(), false));
         assert_eq!(judged(&[0.1, 0.95]), ("Uneven, 10% to 95%".into(), true));
