@@ -1,7 +1,8 @@
-"""Runs real applications against a server, and records what they send. `tests/run install` fetches them."""
+"""Runs real applications against a server, and records what they send. `tests/run install` fetches all but Sidekiq."""
 
 import contextlib
 import os
+import shutil
 import socket
 import socketserver
 import subprocess
@@ -19,6 +20,8 @@ PROGRAMS = {
     "rq-and-celery": [PYTHON, "tests/python/queues.py"],
     "langgraph": [PYTHON, "tests/python/checkpoints.py"],
 }
+if shutil.which("sidekiq"):
+    PROGRAMS["sidekiq"] = ["ruby", "perf/sidekiq.rb", "1000"]
 # They concern a connection that a replay does not have.
 LEFT_OUT = {b"CLIENT", b"HELLO", b"PING", b"QUIT", b"SUBSCRIBE", b"PSUBSCRIBE", b"UNSUBSCRIBE", b"PUNSUBSCRIBE"}
 BLOCKING = {b"BLPOP", b"BRPOP", b"BLMOVE", b"BRPOPLPUSH", b"BZPOPMIN", b"XREAD"}
