@@ -245,6 +245,11 @@ impl Effects {
         self.index.len()
     }
 
+    /// Bytes of all effects as RESP, except shared ones.
+    pub fn bytes_len(&self) -> usize {
+        self.bytes.len()
+    }
+
     /// What [`Effects::write_log`] copies, bytes, if it selects no database.
     pub fn logged_len(&self) -> usize {
         let blocks = self.index.windows(2).filter(|pair| pair[0].opens_group && !pair[1].opens_group).count();
@@ -456,7 +461,7 @@ mod tests {
         let mut ranges = Vec::new();
         let first = effects.iter().next().unwrap();
         assert_eq!(first.args(&mut ranges).iter().collect::<Vec<_>>(), [&b"SET"[..], b"a\r\n$1\r\n", b""]);
-        assert_eq!((effects.len(), effects.bytes.len()), (2, seen[0].1.len() + seen[1].1.len()));
+        assert_eq!((effects.len(), effects.bytes_len()), (2, seen[0].1.len() + seen[1].1.len()));
     }
 
     #[test]
