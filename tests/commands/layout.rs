@@ -118,7 +118,7 @@ fn a_restricted_users_script_runs_on_the_shard_of_its_tag() {
 
 #[test]
 fn a_script_changes_large_values_on_their_shard_and_only_once() {
-    let server = Server::kvcore(4, &["--merge-shards", "no", "--appendonly", "yes"]);
+    let server = Server::kvcore(4, &["--merge-shards", "no", "--appendonly", "yes", "--enable-debug-command", "local"]);
     let mut client = server.client();
     let tag = format!("{{{}}}", key_of(2, 4, "queue"));
     let lines =
