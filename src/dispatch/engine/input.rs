@@ -216,7 +216,7 @@ impl Engine {
                     break;
                 }
             }
-            pipeline.lookahead = if pipeline.was_interrupted { 0 } else { (pipeline.lookahead + 1).min(PIPELINE_MAX) };
+            pipeline.scripts_ahead = if pipeline.was_interrupted { 0 } else { (pipeline.scripts_ahead + 1).min(PIPELINE_MAX) };
             if pipeline.was_interrupted {
                 self.host.core.connections[index].link.parser.reset();
                 if used < input.len()

@@ -41,8 +41,8 @@ pub struct Pipeline {
     members: Vec<(usize, Option<Place>)>,
     /// Bytes still missing from the input's last argument, if that is more than its request has received so far; otherwise 0.
     pub(super) missing: usize,
-    /// Commands to parse ahead after a script or a search. Grows as long as no connection stalls.
-    pub(super) lookahead: usize,
+    /// Commands to parse ahead after a script. Grows as long as no connection stalls.
+    pub(super) scripts_ahead: usize,
     /// The latest input was left because its connection stalled. The stall may have ended since; the connection is then resumed.
     pub(super) was_interrupted: bool,
 }
@@ -101,8 +101,8 @@ impl Pipeline {
         let most = match connection.client.last_command {
             // AUTH changes the protocol limits, so commands are parsed one at a time until then.
             _ if !authenticated => 1,
-            Some(last) if !has_all_keys && last.is_script() => SCRIPTS_AHEAD_MIN.max(self.lookahead),
-            Some(last) if last.spec.group == Group::Search => self.lookahead.max(1),
+            Some(last) if !has_all_keys && last.is_script() => SCRIPTS_AHEAD_MIN.max(self.scripts_ahead),
+            Some(last) if last.spec.group == Group::Search => self.scripts_ahead.max(1),
             _ => PIPELINE_MAX,
         };
         let mut at = from;
