@@ -261,7 +261,7 @@ fn files_of_the_shard_import_one_way() {
 fn the_keyspace_knows_no_commands() {
     let mut wrong = Vec::new();
     for (path, code) in code_below("shards/src") {
-        let is_below = path.starts_with("keyspace/") || ["undo/mod.rs", "shard.rs"].contains(&path.as_str());
+        let is_below = path.starts_with("keyspace/") || path.starts_with("undo/") || path == "shard.rs";
         if is_below && code.split(|c: char| !c.is_ascii_alphanumeric() && c != '_').any(|name| name == "family") {
             wrong.push(format!("{path} imports from family"));
         }
