@@ -307,7 +307,8 @@ impl Server {
     }
 
     pub fn has_ended(&self) -> bool {
-        super::Client::connect(self.port).is_err()
+        // A ring keeps the port open for a moment after its process is gone.
+        !Path::new(&format!("/proc/{}", self.child.id())).exists() || super::Client::connect(self.port).is_err()
     }
 
     /// The exit code, once the process has ended by itself.

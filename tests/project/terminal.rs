@@ -122,5 +122,7 @@ fn the_demo_fails_over_and_cleans_up() {
     assert_eq!(port_in("The primary is"), promoted);
     drop(keys);
     assert!(demo.0.wait().is_ok_and(|status| status.success()));
-    assert!(Client::connect(promoted).is_err() && fs::read_dir(dir.path()).expect("its folder").next().is_none());
+    assert!(fs::read_dir(dir.path()).expect("its folder").next().is_none());
+    // The kernel closes the ring of a killed process, and with it the listening socket, a moment after the process is gone.
+    wait_until("the port is closed", || Client::connect(promoted).is_err());
 }
