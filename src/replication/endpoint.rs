@@ -147,7 +147,9 @@ impl Endpoint {
 
     /// Appends commands of the shards to the node's stream. Ignored while the node is a replica.
     pub fn append(&mut self, now: i64, bytes: &[u8], out: &mut Vec<Output>) {
-        self.append_all(now, vec![bytes.to_vec().into()], out);
+        if !self.is_replica() {
+            self.with_primary(out, |primary, out| primary.append(now, bytes, out));
+        }
     }
 
     /// Like [`Endpoint::append`], for several pieces that are sent together.
