@@ -49,6 +49,23 @@ fn a_hanging_replica_stops_neither_writers_nor_other_replicas() {
     }
 }
 
+/// The socket fills up amid a send of several batches.
+#[test]
+fn a_replica_that_pauses_gets_every_byte_of_the_stream() {
+    let primary = Server::following(TWO, &["--repl-timeout", "600"]);
+    let replica = Server::following(Program::Redis, &["--repl-timeout", "600"]);
+    replica.follow(primary.port);
+    replica.linked();
+    for round in 1..=2 {
+        replica.signal("STOP");
+        write_all(&mut primary.client(), &format!("round{round}:"), &mut Random::new(round));
+        replica.signal("CONT");
+        caught_up(&primary, &[&replica]);
+    }
+    assert_eq!(replica.digest(), primary.digest());
+    assert_eq!([primary.info("sync_full"), primary.info("sync_partial_ok")], ["1", "0"]);
+}
+
 #[test]
 fn without_a_spool_a_hanging_replica_is_dropped_at_its_limit() {
     let (primary, mut random) = (Server::following(TWO, &["--repl-timeout", "600"]), Random::new(1));

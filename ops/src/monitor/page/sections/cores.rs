@@ -87,4 +87,11 @@ mod tests {
         assert_eq!(judged(&[0.5, 0.0]), ("Uneven but with room, 0% to 50%".into(), false));
         assert_eq!(judged(&[0.1, 0.95]), ("Uneven, 10% to 95%".into(), true));
     }
+
+    #[test]
+    fn merged_shards_are_not_taken_for_a_hot_key() {
+        use crate::monitor::page::verdict::render;
+        let shown = |is_merged| render(judge(&[0.95, 0.1], is_merged).1.into_iter().collect(), &[]).into_string();
+        assert!(shown(true).contains("merged") && shown(false).contains("hot key"));
+    }
 }
