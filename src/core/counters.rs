@@ -28,6 +28,8 @@ pub struct Counters {
     pub hops: u64,
     /// Requests that have cost more than a place in a batch, because the shards are split.
     pub entangled: u64,
+    /// Time asleep while commands were under way on other cores.
+    pub stalled_nanos: u64,
     /// Time of the commands that scripts have called, which is also a part of the scripts' own.
     pub nested_nanos: u64,
     pub mesh: MeshCounters,
@@ -280,6 +282,7 @@ impl Counters {
             sampled_cpu_nanos: None,
             hops: self.hops,
             entangled: self.entangled,
+            stalled_nanos: self.stalled_nanos,
             nested_nanos: self.nested_nanos,
             mesh: self.mesh,
             slow: self.slow,
@@ -317,6 +320,7 @@ impl Counters {
         self.turns_nanos += other.turns_nanos;
         self.hops += other.hops;
         self.entangled += other.entangled;
+        self.stalled_nanos += other.stalled_nanos;
         self.mesh.add(&other.mesh);
         self.slow.add(other.slow);
         for (mine, theirs) in self.commands.iter_mut().zip(&other.commands) {

@@ -8,6 +8,8 @@ use std::sync::{Mutex, MutexGuard};
 
 /// Commands fall into so many buckets, by their place in the registry.
 pub const BUCKETS: usize = 32;
+/// Bytes of requests in a second from which a core has busy clients.
+const BUSY_INPUT_BYTES: f64 = 100_000.0;
 
 pub struct Layout {
     partition: Mutex<Partition>,
@@ -31,6 +33,9 @@ pub struct Workload {
     pub executing: f64,
     /// Seconds of CPU time.
     pub cpu: f64,
+    /// Seconds asleep while commands were under way on other cores.
+    pub stalled: f64,
+    pub input_bytes: f64,
 }
 
 impl Layout {
@@ -74,6 +79,11 @@ impl Layout {
         wait::lock(&self.workloads)[core] = workload;
     }
 
+    /// Whether several cores have busy clients, by what they have last published.
+    pub fn are_clients_spread(&self) -> bool {
+        wait::lock(&self.workloads).iter().filter(|own| own.input_bytes >= BUSY_INPUT_BYTES).count() > 1
+    }
+
     /// The sum of what the cores have last published.
     pub fn workload(&self) -> Workload {
         wait::lock(&self.workloads).iter().fold(Workload::default(), |sum, own| sum.combined(own, |sum, own| sum + own))
@@ -87,6 +97,8 @@ impl Workload {
             entangled: combine(self.entangled, other.entangled),
             executing: combine(self.executing, other.executing),
             cpu: combine(self.cpu, other.cpu),
+            stalled: combine(self.stalled, other.stalled),
+            input_bytes: combine(self.input_bytes, other.input_bytes),
         }
     }
 

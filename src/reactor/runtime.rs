@@ -209,7 +209,7 @@ impl<K: Kernel> Runtime<K> {
             sleep()
         };
         self.engine.host.mesh.awake();
-        self.engine.balancer.slept += self.engine.host.core.clock.nanos() - began;
+        self.engine.note_sleep(self.engine.host.core.clock.nanos() - began);
         slept
     }
 

@@ -1,8 +1,9 @@
 //! Merged and split shards: clients see no difference, also across a switch.
 
 use crate::harness::busy::key_of;
+use crate::harness::following::{TWO, check_same};
 use crate::harness::layout::SPLIT;
-use crate::harness::{Client, Server, Value, ok, wait_until, words};
+use crate::harness::{Client, Server, Value, ok, wait_for_bgsave, wait_until, words};
 use std::collections::BTreeSet;
 
 fn run_all(client: &mut Client, lines: impl IntoIterator<Item = String>) -> Vec<Value> {
@@ -17,6 +18,22 @@ fn lasting_entanglement_merges_the_shards() {
     let mut client = server.client();
     let line = format!("LMOVE {} {} LEFT RIGHT", key_of(1, 4, "from"), key_of(2, 4, "to"));
     wait_until("the merge", || run_all(&mut client, vec![line.clone(); 200]).len() == 200 && server.is_merged());
+}
+
+#[test]
+fn a_core_is_stalled_by_another_but_not_by_a_blocked_client() {
+    let server = Server::kvcore(4, &SPLIT);
+    let mut worker = server.client();
+    worker.send(&["BLPOP", &key_of(1, 4, "jobs"), "0"]);
+    wait_until("a blocked client", || server.info_number("blocked_clients") == 1);
+    let before = server.info_number("kvcore_stalled_usec");
+    assert_eq!(server.info_number("kvcore_stalled_usec"), before);
+    let mut client = server.client();
+    let key = key_of(2, 4, "key");
+    wait_until("a stall", || {
+        client.pipeline(&[["EVAL", "for i = 1, 1e5 do end", "1", &key]; 20].map(Vec::from));
+        server.info_number("kvcore_stalled_usec") > before
+    });
 }
 
 #[test]
@@ -143,6 +160,40 @@ fn a_script_changes_large_values_on_their_shard_and_only_once() {
         assert_eq!(counts.each_ref().map(|line| client.run(line).integer()), [1997, 1997, 3, 2003]);
         ok(&mut client, "DEBUG LOADAOF");
     }
+}
+
+#[test]
+fn a_rolled_back_script_leaves_no_trace_in_a_save_or_on_a_replica() {
+    let server = Server::following(TWO, &["--merge-shards", "no", "--maxmemory-policy", "volatile-random"]);
+    let replica = Server::following(TWO, &[]);
+    replica.follow(server.port);
+    replica.linked();
+    let mut client = server.client();
+    let tag = format!("{{{}}}", key_of(1, 2, "queue"));
+    run_all(&mut client, (0..2000).flat_map(|job| [format!("RPUSH {tag}wait {job}"), format!("HSET {tag}jobs {job} 0")]));
+    run_all(&mut client, (0..2000).map(|key| format!("SET cached:{key} {key:02000} EX 9999")));
+    let saved = server.digest();
+    ok(&mut client, "CONFIG SET rdb-key-save-delay 20000");
+    assert!(!client.run("BGSAVE").is_error());
+    wait_until("the save", || server.info("current_save_keys_processed") != "0");
+    ok(&mut client, "CONFIG SET maxmemory 4mb");
+    wait_until("an eviction", || server.info_number("evicted_keys") > 0);
+    for job in 0..20 {
+        // Each is a new script, which is not yet known to leave its shard.
+        let script = format!(
+            "local id = redis.call('lpop', KEYS[1] .. 'wait')
+            redis.call('hincrby', KEYS[1] .. 'jobs', id, 1)
+            redis.call('set', ARGV[1], {job})
+            return id + redis.call('hget', KEYS[1] .. 'jobs', id)"
+        );
+        assert_eq!(client.command(&["EVAL", &script, "1", &tag, &key_of(0, 2, "last")]).integer(), job + 1);
+    }
+    assert_eq!(server.info("rdb_bgsave_in_progress"), "1");
+    ok(&mut client, "CONFIG SET rdb-key-save-delay 0 maxmemory 0");
+    wait_for_bgsave(&mut client);
+    check_same(&server, &[&replica]);
+    ok(&mut client, "DEBUG RELOAD NOSAVE");
+    assert_eq!(server.digest(), saved);
 }
 
 #[test]

@@ -106,6 +106,7 @@ fn stats_of_kvcore(f: &Figures, text: &mut String) {
         "kvcore_shards_merged" => u8::from(f.node.layout.lock().is_merged()),
         "kvcore_layout_switches" => f.node.layout.switches(),
         "kvcore_entangled_requests" => counters.entangled,
+        "kvcore_stalled_usec" => counters.stalled_nanos / 1000,
         "kvcore_remote_commands" => counters.hops,
         "kvcore_transactions_in_pieces" => transactions(GroupKind::Fragments) + transactions(GroupKind::ScatterRead),
         "kvcore_transactions_on_lent_keys" => transactions(GroupKind::Keys) + transactions(GroupKind::Scripts),

@@ -147,6 +147,14 @@ impl Engine {
         rest.map_or(wanted, |rest| rest.min(wanted))
     }
 
+    /// Records a sleep that has just ended.
+    pub fn note_sleep(&mut self, nanos: u64) {
+        self.balancer.slept += nanos;
+        if self.host.mesh.has_commands_in_flight() {
+            self.host.core.counters.stalled_nanos += nanos;
+        }
+    }
+
     /// Whether other cores may steal this one's work during the sleep that it is about to begin.
     pub fn allows_stealing(&self) -> bool {
         self.host.allows_stealing()

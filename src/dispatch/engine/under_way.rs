@@ -31,7 +31,7 @@ impl Engine {
             ("groups", !self.groups.is_at_rest()),
             ("work for later rooms", self.has_left_work()),
             ("mail that has not left", self.host.mesh.has_outgoing()),
-            ("commands that count as under way", self.host.mesh.in_flight_bytes() > 0),
+            ("commands that count as under way", self.host.mesh.has_commands_in_flight()),
             ("events that have come early", core.has_early_events()),
         ];
         all.into_iter().filter(|(_, is_there)| *is_there).map(|(what, _)| what).collect()

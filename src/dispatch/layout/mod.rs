@@ -84,6 +84,7 @@ impl Switcher {
                 now_ms: (core.last_stamp / 1_000_000) as i64,
                 is_merged,
                 workload: core.node.layout.workload(),
+                are_clients_spread: core.node.layout.are_clients_spread(),
                 first_load_percent: balance::load_of(core, core.id),
                 segment_sets: files / core.node.cores,
             });
@@ -188,6 +189,8 @@ fn totals(core: &Core) -> Workload {
         entangled: counters.entangled as f64,
         executing: nanos as f64 / 1e9,
         cpu: thread_cpu_nanos() as f64 / 1e9,
+        stalled: counters.stalled_nanos as f64 / 1e9,
+        input_bytes: counters.net_input_bytes as f64,
         ..Workload::default()
     };
     counters.commands.iter().enumerate().for_each(|(index, command)| totals.commands[index % BUCKETS] += command.calls as f64);

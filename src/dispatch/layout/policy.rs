@@ -1,7 +1,8 @@
 //! Decides whether the shards are merged, from measurements alone. It has no clock and touches no shard.
 //!
 //! Lasting entanglement merges them, and they stay so while the first core has time. A busy node tries the other layout, keeps the
-//! one that has run more commands, and tries again ever more seldom, or when its clients' commands change.
+//! one that has run more commands, and tries again ever more seldom, or when its clients' commands change. So does a node whose
+//! cores keep waiting for each other, as they do when other programs take their CPUs.
 
 use crate::core::layout::Workload;
 
@@ -12,12 +13,17 @@ const LASTING: usize = 3;
 /// Work is entangled from so many such requests in a second, and this share of all commands. One costs as much as dozens of those.
 const ENTANGLED_RATE_MIN: f64 = 100.0;
 const ENTANGLED_SHARE_MIN: f64 = 0.01;
+/// Cores are stalled from so many commands in a second, if they wait for each other this long for a second of CPU time.
+const STALLED_RATE_MIN: f64 = 10_000.0;
+const STALLED_SECONDS_MIN: f64 = 0.3;
 /// Commands that keep more cores busy cannot be faster on one. Entanglement may have doubled their times.
 const EXECUTING_MAX: f64 = 2.5;
 /// The load from which the first core may be the limit of a merged node, percent.
 const BUSY_PERCENT: u64 = 75;
-/// How much faster split shards have to be, as they take more CPU time.
-const SPLIT_LEAD_MIN: f64 = 1.05;
+/// The rate, relative to that of merged shards, above which split ones win. With entangled work they take more CPU time. With other
+/// work they win a tie, as they have room for more.
+const ENTANGLED_LEAD_MIN: f64 = 1.05;
+const STALLED_LEAD_MIN: f64 = 0.9;
 /// How long the result of a comparison holds.
 const HOLD_MS_MIN: i64 = 30_000;
 const HOLD_MS_MAX: i64 = 3_600_000;
@@ -30,6 +36,7 @@ pub struct Measurement {
     pub now_ms: i64,
     pub is_merged: bool,
     pub workload: Workload,
+    pub are_clients_spread: bool,
     pub first_load_percent: u64,
     /// The sets of segments in the append-only directory. Each switch adds one.
     pub segment_sets: usize,
@@ -40,11 +47,26 @@ pub struct Policy {
     settling: usize,
     /// Commands per second in the latest measurements that have given a reason for a switch.
     rates: Vec<f64>,
-    /// The best of these in the other layout, while this one is on trial.
-    rival_rate: Option<f64>,
+    /// How the other layout has done, while this one is on trial.
+    rival: Option<Performance>,
     verdict: Option<Verdict>,
     /// No trial begins before.
     pause_until_ms: i64,
+}
+
+/// What may keep a layout from running more commands.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Bottleneck {
+    Entanglement,
+    Stalls,
+    FirstCore,
+}
+
+#[derive(Clone, Copy)]
+struct Performance {
+    /// Commands per second.
+    rate: f64,
+    bottleneck: Bottleneck,
 }
 
 /// The last comparison.
@@ -61,26 +83,28 @@ impl Policy {
             self.settling -= 1;
             return false;
         }
-        if !now.gives_reason() {
+        // Shards that were merged for stalls have to prove faster, even if the first core has time.
+        let needs_verdict = self.rival.is_some_and(|rival| rival.bottleneck == Bottleneck::Stalls);
+        let Some(bottleneck) = now.bottleneck().or(needs_verdict.then_some(Bottleneck::FirstCore)) else {
             self.rates.clear();
-            self.rival_rate = None;
+            self.rival = None;
             return false;
-        }
+        };
         self.rates.push(now.workload.all_commands());
         if self.rates.len() < LASTING {
             return false;
         }
         // Other processes only ever lower a rate.
-        let rate = self.rates.drain(..).fold(0.0, f64::max);
-        let switches = match self.rival_rate.take() {
-            Some(rival_rate) => self.loses_trial(now, rate, rival_rate),
-            None => self.begins_trial(now, rate),
+        let own = Performance { rate: self.rates.drain(..).fold(0.0, f64::max), bottleneck };
+        let switches = match self.rival.take() {
+            Some(rival) => self.loses_trial(now, own, rival),
+            None => self.begins_trial(now, own),
         };
         self.settling = if switches { SETTLING } else { 0 };
         switches
     }
 
-    fn begins_trial(&mut self, now: &Measurement, rate: f64) -> bool {
+    fn begins_trial(&mut self, now: &Measurement, own: Performance) -> bool {
         let is_decided = self.verdict_on(now).is_some_and(|verdict| now.now_ms < verdict.at_ms + verdict.hold_ms);
         if is_decided || now.now_ms < self.pause_until_ms {
             return false;
@@ -88,15 +112,15 @@ impl Policy {
         if now.is_merged {
             self.pause(now);
         }
-        self.rival_rate = Some(rate);
+        self.rival = Some(own);
         true
     }
 
-    fn loses_trial(&mut self, now: &Measurement, rate: f64, rival_rate: f64) -> bool {
+    fn loses_trial(&mut self, now: &Measurement, own: Performance, rival: Performance) -> bool {
         let hold_ms = self.verdict_on(now).map_or(HOLD_MS_MIN, |verdict| (2 * verdict.hold_ms).min(HOLD_MS_MAX));
         self.verdict = Some(Verdict { workload: now.workload, at_ms: now.now_ms, hold_ms });
         self.pause(now);
-        if now.is_merged { rival_rate > rate * SPLIT_LEAD_MIN } else { rate <= rival_rate * SPLIT_LEAD_MIN }
+        if now.is_merged { rival.beats_merged(own) } else { !own.beats_merged(rival) }
     }
 
     /// The pause grows with the files, so that a node that never rewrites them does not pile them up.
@@ -115,13 +139,26 @@ impl Policy {
     }
 }
 
+impl Performance {
+    fn beats_merged(self, merged: Performance) -> bool {
+        let lead_min = if self.bottleneck == Bottleneck::Stalls { STALLED_LEAD_MIN } else { ENTANGLED_LEAD_MIN };
+        self.rate > merged.rate * lead_min
+    }
+}
+
 impl Measurement {
-    /// Whether the other layout may be better.
-    fn gives_reason(&self) -> bool {
-        let least = ENTANGLED_RATE_MIN.max(self.workload.all_commands() * ENTANGLED_SHARE_MIN);
-        match self.is_merged {
-            true => self.first_load_percent >= BUSY_PERCENT,
-            false => self.workload.entangled >= least && self.workload.executing.min(self.workload.cpu) < EXECUTING_MAX,
+    /// The reason, if any, why the other layout may be better.
+    fn bottleneck(&self) -> Option<Bottleneck> {
+        let work = &self.workload;
+        if self.is_merged {
+            (self.first_load_percent >= BUSY_PERCENT).then_some(Bottleneck::FirstCore)
+        } else if work.executing.min(work.cpu) >= EXECUTING_MAX {
+            None
+        } else if work.entangled >= ENTANGLED_RATE_MIN.max(work.all_commands() * ENTANGLED_SHARE_MIN) {
+            Some(Bottleneck::Entanglement)
+        } else {
+            let is_busy = self.are_clients_spread && work.all_commands() >= STALLED_RATE_MIN;
+            (is_busy && work.stalled >= work.cpu * STALLED_SECONDS_MIN).then_some(Bottleneck::Stalls)
         }
     }
 }
@@ -138,12 +175,24 @@ mod tests {
         entangled_share: f64,
         executing: f64,
         cpus: f64,
+        stalled: f64,
+        is_spread: bool,
         load: u64,
     }
 
-    const QUEUES: Traffic =
-        Traffic { command: 0, split_rate: 1e5, merged_rate: 5e5, entangled_share: 0.5, executing: 0.5, cpus: 8.0, load: 100 };
+    const QUEUES: Traffic = Traffic {
+        command: 0,
+        split_rate: 1e5,
+        merged_rate: 5e5,
+        entangled_share: 0.5,
+        executing: 0.5,
+        cpus: 8.0,
+        stalled: 0.5,
+        is_spread: true,
+        load: 100,
+    };
     const CACHE: Traffic = Traffic { command: 1, split_rate: 4e6, merged_rate: 1e6, entangled_share: 0.0, ..QUEUES };
+    const CACHE_ON_SHARED_CPUS: Traffic = Traffic { split_rate: 5e5, cpus: 0.8, ..CACHE };
 
     /// The number of switches, and the percentage of the time for which the shards are merged.
     fn run(phases: &[(Traffic, usize)]) -> (usize, usize) {
@@ -152,7 +201,8 @@ mod tests {
         let mut merged = Vec::new();
         for traffic in phases.iter().flat_map(|(traffic, seconds)| vec![*traffic; 10 * seconds]) {
             let is_merged = switches % 2 == 1;
-            let mut workload = Workload { executing: traffic.executing, cpu: traffic.cpus, ..Workload::default() };
+            let mut workload =
+                Workload { executing: traffic.executing, cpu: traffic.cpus, stalled: traffic.stalled, ..Workload::default() };
             workload.commands[traffic.command] = if is_merged { traffic.merged_rate } else { traffic.split_rate };
             workload.entangled = if is_merged { 0.0 } else { traffic.split_rate * traffic.entangled_share };
             let now_ms = 100 * merged.len() as i64;
@@ -160,6 +210,7 @@ mod tests {
                 now_ms,
                 is_merged,
                 workload,
+                are_clients_spread: traffic.is_spread,
                 first_load_percent: traffic.load,
                 segment_sets: switches,
             }));
@@ -189,6 +240,21 @@ mod tests {
     #[test]
     fn waiting_for_a_cpu_does_not_make_work_heavy() {
         assert_eq!(run(&[(Traffic { executing: 6.0, cpus: 2.0, ..QUEUES }, 3600)]), (13, 99));
+    }
+
+    #[test]
+    fn stalled_cores_stay_merged_only_while_that_is_faster() {
+        assert_eq!(run(&[(CACHE_ON_SHARED_CPUS, 3600)]), (13, 99));
+        assert_eq!(run(&[(CACHE_ON_SHARED_CPUS, 10), (CACHE, 3600)]), (2, 0));
+        for load in [30, 100] {
+            assert_eq!(run(&[(Traffic { merged_rate: 5e5, load, ..CACHE_ON_SHARED_CPUS }, 3600)]), (14, 0));
+        }
+    }
+
+    #[test]
+    fn stalls_under_light_load_begin_no_trial() {
+        assert_eq!(run(&[(Traffic { is_spread: false, ..CACHE_ON_SHARED_CPUS }, 600)]), (0, 0));
+        assert_eq!(run(&[(Traffic { split_rate: 5e3, ..CACHE_ON_SHARED_CPUS }, 600)]), (0, 0));
     }
 
     #[test]

@@ -372,9 +372,8 @@ impl Mesh {
         self.in_flight_bytes >= self.in_flight_bytes_max || !self.congested.is_empty() || self.requests.len() >= QUEUED_MAX
     }
 
-    #[cfg(test)]
-    pub fn in_flight_bytes(&self) -> usize {
-        self.in_flight_bytes
+    pub fn has_commands_in_flight(&self) -> bool {
+        self.in_flight_bytes > 0
     }
 
     /// Takes back a batch whose replies were consumed.
