@@ -173,7 +173,7 @@ fn a_rolled_back_script_leaves_no_trace_in_a_save_or_on_a_replica() {
     run_all(&mut client, (0..2000).flat_map(|job| [format!("RPUSH {tag}wait {job}"), format!("HSET {tag}jobs {job} 0")]));
     run_all(&mut client, (0..2000).map(|key| format!("SET cached:{key} {key:02000} EX 9999")));
     let saved = server.digest();
-    ok(&mut client, "CONFIG SET rdb-key-save-delay 20000");
+    ok(&mut client, "CONFIG SET rdb-key-save-delay 3000");
     assert!(!client.run("BGSAVE").is_error());
     wait_until("the save", || server.info("current_save_keys_processed") != "0");
     ok(&mut client, "CONFIG SET maxmemory 4mb");
@@ -189,7 +189,7 @@ fn a_rolled_back_script_leaves_no_trace_in_a_save_or_on_a_replica() {
         assert_eq!(client.command(&["EVAL", &script, "1", &tag, &key_of(0, 2, "last")]).integer(), job + 1);
     }
     assert_eq!(server.info("rdb_bgsave_in_progress"), "1");
-    ok(&mut client, "CONFIG SET rdb-key-save-delay 0 maxmemory 0");
+    ok(&mut client, "CONFIG SET maxmemory 0");
     wait_for_bgsave(&mut client);
     check_same(&server, &[&replica]);
     ok(&mut client, "DEBUG RELOAD NOSAVE");
