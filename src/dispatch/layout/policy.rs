@@ -24,6 +24,8 @@ const BUSY_PERCENT: u64 = 75;
 /// work they win a tie, as they have room for more.
 const ENTANGLED_LEAD_MIN: f64 = 1.05;
 const STALLED_LEAD_MIN: f64 = 0.9;
+/// A first win of merged shards by less is checked again: the split ones may have been measured while connections were spreading.
+const CLEAR_LEAD_MIN: f64 = 1.25;
 /// How long the result of a comparison holds.
 const HOLD_MS_MIN: i64 = 30_000;
 const HOLD_MS_MAX: i64 = 3_600_000;
@@ -117,10 +119,15 @@ impl Policy {
     }
 
     fn loses_trial(&mut self, now: &Measurement, own: Performance, rival: Performance) -> bool {
-        let hold_ms = self.verdict_on(now).map_or(HOLD_MS_MIN, |verdict| (2 * verdict.hold_ms).min(HOLD_MS_MAX));
+        let loses = if now.is_merged { rival.beats_merged(own) } else { !own.beats_merged(rival) };
+        let hold_ms = match self.verdict_on(now) {
+            Some(verdict) => (2 * verdict.hold_ms).clamp(HOLD_MS_MIN, HOLD_MS_MAX),
+            None if now.is_merged && !loses && own.rate < rival.rate * CLEAR_LEAD_MIN => 0,
+            None => HOLD_MS_MIN,
+        };
         self.verdict = Some(Verdict { workload: now.workload, at_ms: now.now_ms, hold_ms });
         self.pause(now);
-        if now.is_merged { rival.beats_merged(own) } else { !own.beats_merged(rival) }
+        loses
     }
 
     /// The pause grows with the files, so that a node that never rewrites them does not pile them up.
@@ -223,6 +230,14 @@ mod tests {
     fn the_faster_layout_is_kept_and_the_other_is_tried_seldom() {
         assert_eq!(run(&[(QUEUES, 3600)]), (13, 99));
         assert_eq!(run(&[(Traffic { split_rate: 1e6, ..QUEUES }, 3600)]), (14, 0));
+    }
+
+    #[test]
+    fn a_narrow_first_win_of_merged_shards_is_checked_once() {
+        let tie = Traffic { split_rate: 5e5, ..QUEUES };
+        assert_eq!(run(&[(tie, 1), (Traffic { split_rate: 8e5, ..QUEUES }, 20)]).0, 2);
+        assert_eq!(run(&[(tie, 21)]).0, 3);
+        assert_eq!(run(&[(QUEUES, 21)]).0, 1);
     }
 
     #[test]
