@@ -455,8 +455,7 @@ fn a_script_migrates_keys() {
         return {replies, migrate('keys', 'c'), redis.call('dbsize')}";
     for (declared, in_multi) in [("0", false), ("1 a", false), ("4 a b c d", false), ("1 a", true)] {
         let [want, one, two] = [REDIS, ONE, TWO].map(|program| {
-            let (mut server, target) =
-                (Server::start(program, &["--appendonly", "yes", "--appendfsync", "no"]), Server::start(REDIS, &[]));
+            let (mut server, target) = (Server::start(program, &["--appendonly", "yes"]), Server::start(REDIS, &[]));
             let (mut client, port) = (server.client(), target.port.to_string());
             let words: Vec<&str> = ["EVAL", script].into_iter().chain(declared.split(' ')).chain([&*port]).collect();
             let mut seen = Vec::from_iter(in_multi.then(|| client.run("MULTI")));

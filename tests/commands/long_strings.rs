@@ -34,8 +34,7 @@ fn a_reply_keeps_the_value_that_was_read() {
 fn long_arguments_mix_with_other_commands() {
     let mut random = Random::new(seed());
     for cores in [1, 2] {
-        let options =
-            ["--appendonly", "yes", "--appendfsync", "no", "--enable-debug-command", "yes", "--repl-diskless-sync-delay", "0"];
+        let options = ["--appendonly", "yes", "--enable-debug-command", "yes", "--repl-diskless-sync-delay", "0"];
         let (mut server, replica) = (Server::kvcore(cores, &options), Server::following(Program::Redis, &[]));
         replica.follow(server.port);
         replica.linked();

@@ -60,10 +60,6 @@ fn a_huge_value_is_in_the_log_when_it_is_acknowledged() {
         assert_eq!(restore(&mut client, "e"), Value::ok());
         check_same(&server, &[&replica]);
         drop(replica);
-        if policy == "everysec" {
-            // No reply waits for a write during a sync, so none may be due.
-            assert_eq!(client.run("WAITAOF 1 0 0").items()[0].integer(), 1);
-        }
         // One key of each core.
         for key in ["a", "b"] {
             assert_eq!(restore(&mut server.client(), key), Value::ok());

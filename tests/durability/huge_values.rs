@@ -173,9 +173,8 @@ fn a_load_compresses_as_it_goes() {
 /// The first core grows into the room that the second has given up. Its segment comes first in the manifest.
 #[test]
 fn data_that_has_shifted_between_cores_is_replayed_in_its_room() {
-    // With `everysec`, a kill may lose what is written during a sync.
-    let options = ["--appendonly", "yes", "--appendfsync", "no", "--auto-aof-rewrite-percentage", "0"];
-    let mut server = Server::following(TWO, &[&OPTIONS[..], &options].concat());
+    let options = ["--appendonly", "yes", "--auto-aof-rewrite-percentage", "0"];
+    let mut server = Server::following(TWO, &[OPTIONS, options].concat());
     let mut client = server.client();
     fill(&mut client, "SET {a}# @", DATA_BYTES);
     let before = peak_bytes(&server);

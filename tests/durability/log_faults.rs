@@ -130,7 +130,7 @@ fn a_flush_is_there_before_what_came_after_it() {
 #[test]
 fn a_flush_by_a_script_takes_only_what_was_there_before() {
     let library = "#!lua name=tools\nredis.register_function('clear', function() redis.call('SET', 'x', 1) return redis.call('FLUSHALL') end)";
-    let mut server = Server::kvcore(2, &["--appendonly", "yes", "--appendfsync", "no"]);
+    let mut server = Server::kvcore(2, &["--appendonly", "yes"]);
     let mut client = server.client();
     assert_eq!(client.command(&["FUNCTION", "LOAD", library]), Value::bulk("tools"));
     let by_name = ["EVAL", "return redis.call(ARGV[1])", "0", "FLUSHALL"];
