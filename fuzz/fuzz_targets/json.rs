@@ -27,10 +27,10 @@ fuzz_target!(|data: &[u8]| {
             matches.into_iter().map(|(location, _)| location).filter(|location| !location.is_empty()).collect();
         if let Some(location) = locations.first() {
             let mut merged = document.clone();
-            merged.merge(&mut location.clone(), document.root(), &mut Vec::new());
+            kvjson::Editor::new(&mut merged, &mut Vec::new(), None).merge(&mut location.clone(), document.root());
             check(&merged);
         }
-        document.remove(locations, &mut Vec::new());
+        kvjson::Editor::new(&mut document, &mut Vec::new(), None).remove(locations);
         check(&document);
     }
 });

@@ -75,69 +75,9 @@ impl Document {
             },
         }
     }
-
-    /// Removes the nodes at these locations, none of which is the root's. Returns their number, without those inside another one.
-    pub fn remove(&mut self, mut locations: Vec<Location>, garbage: &mut Vec<Document>) -> usize {
-        locations.sort_unstable();
-        locations.dedup_by(|later, earlier| later.starts_with(earlier));
-        let mut places: Vec<_> = locations
-            .iter()
-            .filter_map(|location| location.split_last())
-            .map(|(last, parent)| (parent, *last as usize))
-            .collect();
-        places.sort_unstable();
-        for siblings in places.chunk_by(|one, other| one.0 == other.0).rev() {
-            let parent = siblings[0].0;
-            let container = self.root().at(parent).expect(SUITS);
-            if container.kind() == Some(Kind::Array) {
-                for run in siblings.chunk_by(|one, next| one.1 + 1 == next.1).rev() {
-                    self.edit(parent, Edit::Remove(run[0].1..run[0].1 + run.len()), garbage);
-                }
-                continue;
-            }
-            // Redis removes members in the order of their names, which decides the order of the others.
-            let names = siblings.iter().filter_map(|(_, position)| container.entries_from(*position).next()?.0);
-            let mut names: Vec<_> = names.map(|name| name.bytes().to_vec()).collect();
-            names.sort_unstable();
-            for name in names {
-                self.edit(parent, Edit::RemoveMember(self.position(parent, &name).expect(SUITS)), garbage);
-            }
-        }
-        places.len()
-    }
-
-    /// Applies a merge patch (RFC 7396) to the node at a location. The rest is as for [`Document::edit`].
-    pub fn merge(&mut self, location: &mut Location, patch: Node<'_>, garbage: &mut Vec<Document>) {
-        let View::Object(patch) = patch.view() else { return self.edit(location, Edit::Replace(patch.to_document()), garbage) };
-        if self.root().at(location).and_then(Node::kind) != Some(Kind::Object) {
-            self.edit(location, Edit::Replace(Node::EMPTY_OBJECT.to_document()), garbage);
-        }
-        for (name, value) in patch.iter() {
-            match (self.position(location, name), value.view()) {
-                (None, View::Null) => {}
-                (Some(position), View::Null) => self.edit(location, Edit::RemoveMember(position), garbage),
-                (Some(position), _) => {
-                    location.push(position as u32);
-                    self.merge(location, value, garbage);
-                    location.pop();
-                }
-                (None, _) => {
-                    let mut member = Node::NULL.to_document();
-                    member.merge(&mut Location::new(), value, garbage);
-                    self.edit(location, Edit::Add(name, member), garbage);
-                }
-            }
-        }
-    }
-
-    /// The position of a member in the object at a location.
-    fn position(&self, location: &[u32], name: &[u8]) -> Option<usize> {
-        let View::Object(object) = self.root().at(location)?.view() else { return None };
-        object.find(name).map(|(position, _)| position)
-    }
 }
 
-const SUITS: &str = "an edit suits its node";
+pub(crate) const SUITS: &str = "an edit suits its node";
 
 fn edit_paged(paged: &mut Paged, location: &[u32], edit: Edit<'_>, garbage: &mut Vec<Document>) {
     match (location, edit) {

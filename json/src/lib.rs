@@ -5,7 +5,7 @@
 //! | make a document | [`Document::parse`], [`Document::from_cbor`] | `parse`, `parts`, `cbor`, `build` |
 //! | read it | [`Node`], [`View`], [`Writer`] | `node`, `write`, `slices` |
 //! | find nodes | [`Path`] | `path/` |
-//! | change it | [`Document::edit`] | `edit`, `paged` |
+//! | change it | [`Document::edit`], [`Editor`] | `edit`, `editor`, `revert`, `paged` |
 //!
 //! `document`, `packed`, `names` and `number` describe the form in memory. `docs/design/json.md` gives the reasons.
 
@@ -13,6 +13,7 @@ mod build;
 mod cbor;
 mod document;
 mod edit;
+mod editor;
 mod error;
 mod escape;
 mod limits;
@@ -25,18 +26,21 @@ mod paged;
 mod parse;
 mod parts;
 mod path;
+mod revert;
 mod slices;
 mod sums;
 mod write;
 
 pub use document::Document;
 pub use edit::{Edit, Location};
+pub use editor::Editor;
 pub use error::Error;
 pub use escape::write_string;
 pub use limits::{Budget, Limits};
 pub use node::{Array, Node, Object, View};
 pub use number::{Number, Precision};
 pub use path::{Matches, Nodes, Path, Target};
+pub use revert::Revert;
 pub use slices::Step;
 pub use write::{Layout, Writer, write_list};
 

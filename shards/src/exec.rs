@@ -533,7 +533,7 @@ impl<'s> Exec<'s> {
             self.event(NotifyFlags::NEW, "new", key);
         }
         if let Some(old) = self.shard.dbs[self.db].set(key, value, expiry, access) {
-            self.shard.trash.discard(old);
+            self.shard.discard(self.db, old);
         }
         self.note_time(key, is_own_time);
         self.filled(key, awaited);
@@ -576,7 +576,7 @@ impl<'s> Exec<'s> {
             self.event(NotifyFlags::NEW, "new", key);
         }
         if let Some(old) = self.shard.dbs[self.db].put(key, entry) {
-            self.shard.trash.discard(old);
+            self.shard.discard(self.db, old);
         }
         self.note_time(key, self.client != ClientId::PRIMARY);
         self.filled(key, awaited);
@@ -594,7 +594,7 @@ impl<'s> Exec<'s> {
     pub fn delete(&mut self, key: &Key<'_>) -> bool {
         match self.take(key) {
             Some(entry) => {
-                self.shard.trash.discard(entry);
+                self.shard.discard(self.db, entry);
                 true
             }
             None => false,
@@ -605,7 +605,7 @@ impl<'s> Exec<'s> {
     pub fn delete_even_expired(&mut self, key: &Key<'_>) -> bool {
         let entry = self.shard.dbs[self.db].take(key);
         let existed = entry.is_some();
-        entry.into_iter().for_each(|entry| self.shard.trash.discard(entry));
+        entry.into_iter().for_each(|entry| self.shard.discard(self.db, entry));
         existed
     }
 

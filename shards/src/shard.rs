@@ -15,6 +15,7 @@ use crate::keyspace::watch::Watch;
 use crate::keyspace::{ClientId, Db, Expiry, Key, KeyHasher, KeyName, NewValue, NewerForm, OwnedEntry, Value, access};
 use crate::random::Random;
 use crate::settings::{EvictionPolicy, NotifyFlags, Removal, Settings};
+use crate::undo::inverses::Inverses;
 use crate::value::fitting::Schemas;
 use crate::value::{Fields, Object};
 use kvheap::Account;
@@ -34,6 +35,7 @@ pub struct Shard {
     /// See [`Outcome::is_shared`](crate::Outcome::is_shared). The caller takes it.
     pub shared_reply: Option<bytes::Bytes>,
     pub trash: Trash,
+    pub(crate) inverses: Inverses,
     pub random: Random,
     pub dictionaries: Dictionaries,
     /// Candidates for eviction.
@@ -155,6 +157,7 @@ impl Shard {
             effects: Effects::default(),
             shared_reply: None,
             trash: Trash::default(),
+            inverses: Inverses::default(),
             random: Random::new(seed),
             dictionaries: Dictionaries::default(),
             pool: Pool::default(),
@@ -413,12 +416,18 @@ impl Shard {
         Some((entry.value(), entry.expiry())).filter(|(_, expiry)| !self.is_expired(*expiry, now))
     }
 
+    /// Frees an entry that a command has removed or replaced, unless a rollback may need it.
+    #[inline]
+    pub(crate) fn discard(&mut self, db: usize, entry: OwnedEntry) {
+        self.inverses.removed(db, entry).into_iter().for_each(|entry| self.trash.discard(entry));
+    }
+
     /// Removes an expired key.
     pub fn expire(&mut self, db: usize, key: &Key<'_>) {
         let _account = Account::Data.enter();
         let Some(entry) = self.dbs[db].take(key) else { return };
         (self.settings.removed)(Removal::Expired, db, key.bytes);
-        self.trash.discard(entry);
+        self.discard(db, entry);
         self.stats.expired_keys += 1;
         if self.effects.enabled {
             let command = deletion(self.settings.lazyfree_lazy_expire);

@@ -126,25 +126,16 @@ impl Core {
         until.unwrap_or_default().of_core(self.id)
     }
 
-    /// The end of this core's log, if the disk refuses data up to it under `appendfsync always`.
-    #[inline]
-    pub fn refused_position(&mut self) -> Option<Until> {
-        let end = self.log.pending_end().filter(|_| self.log.is_failing() && self.config.appendfsync == AppendFsync::Always)?;
-        Some(self.position_for_dependent(end))
+    /// Whether other threads wait for a position of this core's log.
+    pub fn is_awaited(&self) -> bool {
+        !self.awaited_elsewhere.0.is_empty()
     }
 
-    /// [`Core::refused_position`], or a position behind what the disk has refused to the logs that this one depends on.
-    pub fn blocked_position(&mut self) -> Option<Until> {
-        if self.config.appendfsync != AppendFsync::Always || !self.log.has_dependencies() {
-            return self.refused_position();
-        }
-        self.seal();
-        self.log.append_nothing().map(|end| self.position_for_dependent(end))
-    }
-
-    fn position_for_dependent(&mut self, end: u64) -> Until {
+    /// The end of this core's log, for another core's to depend on. `None`: it is durable.
+    pub fn position_for_dependent(&mut self) -> Option<Until> {
+        let end = self.log.pending_end()?;
         self.log.note_dependent();
-        self.awaited_elsewhere.position(end).of_core(self.id)
+        Some(self.awaited_elsewhere.position(end).of_core(self.id))
     }
 }
 

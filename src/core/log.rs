@@ -21,31 +21,36 @@
 //! gets a marker once that segment is on disk ([`Line::after`], [`SETTLED`]). If the machine fails in between, recovery can thus
 //! detect data that follows lost bytes.
 //!
-//! **Another core's failing disk** stops this log too under `always`, once a transaction has seen changes that the disk refuses
-//! ([`Log::depend_on`]). Recovery would drop such a transaction after a crash, and all that follows it. Logs can depend on each
-//! other in turns, many times, so each goes on as soon as the other has written.
+//! **Positions** are what replies wait for. Each chunk begins one, and so does each of the log's [`dependencies`] on other logs. While
+//! there are any, replies wait under every policy: recovery would drop an incomplete transaction, and all that follows it.
 //!
 //! **A failed sync** without `always` is reported only once: the kernel may have dropped the unwritten pages, and the next sync
 //! succeeds. The log then stays in doubt until a rewrite has put the whole data set into a new base.
 
+mod dependencies;
+
 use crate::config::values::AppendFsync;
+use crate::exchange::commit::CommitLatch;
 use crate::exchange::durability::{Mark, Segment, Until};
 use crate::persistence::segment::TimeMarks;
 use crate::persistence::segment::{Line, SETTLED, SegmentEncoder};
 use crate::persistence::spanning::{Operation, SegmentSeq};
+use dependencies::Dependencies;
 use kvheap::Account;
 use kvshard::Effects;
+use kvshard::ShardId;
 use kvshard::effects::Sink;
 use kvshard::rope::Rope;
 use std::collections::VecDeque;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
+use std::time::Duration;
 
 /// Sync interval of `everysec`, and delay before a failed write or sync is retried, milliseconds.
 const SYNC_MS: i64 = 1000;
 const RETRY_MS: i64 = 1000;
-/// How long a log that is catching up waits for another core's, before it counts as failing again, milliseconds.
-const CATCH_UP_MS: i64 = 100;
+/// Without `always`: how long a transaction of several logs waits for a write that a sync holds up, milliseconds.
+const PATIENCE_MS: i64 = 5;
 /// A sync that takes longer than this while writes are queued counts as delayed, as in Redis (`aof_delayed_fsync`), milliseconds.
 const DELAYED_MS: i64 = 2000;
 /// Largest chunk buffer that is kept for reuse, bytes.
@@ -65,16 +70,23 @@ pub struct Log {
     is_at_head: bool,
     /// Chunks to be written, the oldest first; the last one still grows, if it is of the present segment.
     queue: VecDeque<Chunk>,
-    /// What the next chunk depends on: at most one position of each other core's log.
-    dependencies: Vec<Until>,
-    /// The newest chunk that another core's log depends on, until it is durable.
+    dependencies: Dependencies,
+    /// There has been a dependency since all positions were last durable.
+    is_dependent: bool,
+    /// The newest position that another core's log depends on, until it is durable.
     depended_on: Option<u64>,
-    /// From when on a wait for another core's log is reported as a failure.
-    report_at_ms: i64,
-    /// The number of the newest chunk.
+    /// The newest position.
     last: u64,
-    /// Newest chunk that is written (with `always`: on disk). Replies need not wait for chunks up to this one.
+    /// The number of the newest chunk, which is its first position.
+    last_chunk: u64,
+    /// Without `always`: replies do not wait for the writes up to this position, as the disk is slow or fails.
+    waived: u64,
+    /// Replies need not wait for positions up to this one.
     durable: u64,
+    /// Chunks written since startup.
+    writes: u64,
+    /// The latest write has failed.
+    has_failed: bool,
     /// Chunks up to this one are on disk, whatever the policy.
     synced: u64,
     /// Pending marks, each with the chunk that has to be on disk for it.
@@ -90,8 +102,8 @@ pub struct Log {
     doubtful: Option<SegmentSeq>,
     last_sync_ms: i64,
     retry_at_ms: i64,
-    /// While writes fail: the newest chunk that further replies need not wait for, as the clients that wrote up to it are already
-    /// waiting. `None`: the disk works.
+    /// While writes fail, here or in a log that this one depends on: the newest position that further replies need not wait for, as
+    /// the clients that wrote up to it are already waiting. `None`: the disk works.
     refused_at: Option<u64>,
     /// Last chunk appended before the policy became `always`. Its changes were passed on without waiting for a sync, so it is
     /// written at once.
@@ -121,8 +133,6 @@ struct Chunk {
     segment: Arc<Segment>,
     number: u64,
     bytes: Rope,
-    /// Positions of other cores' logs that must be on disk before this chunk is written.
-    dependencies: Vec<Until>,
 }
 
 /// The write in flight. `through`: it completes only when the bytes are on disk.
@@ -187,7 +197,7 @@ impl Log {
         self.segment = segment.map(Arc::new);
         self.settles_at = None;
         if let Some((before, bytes)) = before.filter(|_| self.is_on() && !self.is_synced()) {
-            self.settles_at = Some(self.last);
+            self.settles_at = Some(self.last_chunk);
             self.encode(|_, out| out.tail().extend_from_slice(&Line::after(before, bytes)));
         }
     }
@@ -256,43 +266,94 @@ impl Log {
         // Start a new chunk after a failed write or a policy change, so that new data can be told apart from earlier data.
         let closed = self.refused_at.unwrap_or(0).max(self.before_always);
         let grows = self.queue.back().is_some_and(|chunk| Arc::ptr_eq(&chunk.segment, segment) && chunk.number > closed);
-        // New dependencies start a chunk too: the other core may in turn depend on the earlier data.
-        if !grows || !self.dependencies.is_empty() {
-            self.last += 1;
-            let (bytes, dependencies) = (std::mem::take(&mut self.spare), std::mem::take(&mut self.dependencies));
-            self.queue.push_back(Chunk { segment: segment.clone(), number: self.last, bytes, dependencies });
+        if !grows {
+            self.queue.push_back(Chunk {
+                segment: segment.clone(),
+                number: self.last + 1,
+                bytes: std::mem::take(&mut self.spare),
+            });
         }
-        let bytes = &mut self.queue.back_mut().expect("just looked at").bytes;
+        let Chunk { bytes, number, .. } = self.queue.back_mut().expect("just looked at");
         let before = bytes.len();
         write(&mut self.encoder, bytes);
         self.appended_bytes += (bytes.len() - before) as u64;
         if bytes.is_empty() {
-            // Nothing was encoded: drop the chunk and reuse its number.
-            self.last -= 1;
-            Chunk { bytes: self.spare, dependencies: self.dependencies, .. } = self.queue.pop_back().expect("pushed above");
+            self.spare = self.queue.pop_back().expect("pushed above").bytes;
+        } else {
+            self.last_chunk = *number;
+            self.last += u64::from(!grows || self.last == self.waived);
         }
     }
 
-    /// Keeps what is appended from now on from being written before a position of another core's log.
+    /// Makes the block that was just appended, and all that follows it, wait for the other blocks of its transaction.
+    pub fn await_commit(&mut self, latch: CommitLatch) {
+        let _account = Account::Log.enter();
+        self.last += 1;
+        self.is_dependent = true;
+        self.dependencies.add_block(self.last, latch);
+    }
+
+    /// Begins a position that is durable only after `position` of another core's log, which the disk refuses.
     pub fn depend_on(&mut self, position: Until) {
-        self.dependencies.retain(|earlier| earlier.core != position.core);
-        self.dependencies.push(position);
+        if self.refused_at == Some(self.last) {
+            self.refused_at = Some(self.last + 1);
+        }
+        self.last += 1;
+        self.is_dependent = true;
+        self.dependencies.add_refused(self.last, position);
     }
 
-    /// Appends a command that changes nothing, and returns its position, which is durable only after all that the log depends on.
-    pub fn append_nothing(&mut self) -> Option<u64> {
-        let is_passed = self.refused_at == Some(self.last);
-        self.encode(|encoder, out| encoder.nothing(out.tail()));
-        self.refused_at = if is_passed { Some(self.last) } else { self.refused_at };
-        self.pending_end()
+    /// Whether replies have to wait for other cores' logs, or behind replies that did.
+    #[inline]
+    pub fn is_dependent(&self) -> bool {
+        self.is_dependent
     }
 
-    /// Whether data that is queued, or appended next, has to wait for another core's log.
-    pub fn has_dependencies(&self) -> bool {
-        !self.queue.iter().flat_map(|chunk| &chunk.dependencies).chain(&self.dependencies).all(Until::is_over)
+    /// Catches up with the other cores' logs. `any_fails`: the disk refuses one of them.
+    pub fn poll(&mut self, now_ms: i64, policy: AppendFsync, any_fails: bool) {
+        let is_held_up = self.writing.as_ref().is_some_and(|writing| !(0..PATIENCE_MS).contains(&(now_ms - writing.began_ms)));
+        if policy != AppendFsync::Always && (self.is_failing() || is_held_up || now_ms < self.retry_at_ms) {
+            self.waived = self.last;
+        }
+        self.update_durable();
+        match self.has_failed || (any_fails && !self.dependencies.is_empty()) {
+            true => self.refuse(),
+            false => self.refused_at = None,
+        }
     }
 
-    /// Whether the disk has refused the latest write.
+    /// How soon [`Log::poll`] is due although nothing arrives.
+    pub fn rest(&self) -> Option<Duration> {
+        let is_beside = self.writing.as_ref().is_some_and(|writing| !writing.through);
+        (self.is_dependent && is_beside).then_some(Duration::from_millis(PATIENCE_MS as u64))
+    }
+
+    /// Asks for `core` to be woken when [`Log::poll`] is due. False: it is due now.
+    pub fn wake_at_commit(&self, core: ShardId) -> bool {
+        self.dependencies.wake_at_commit(core)
+    }
+
+    /// A core that has to be woken, as this log's writes have committed its transaction.
+    pub fn next_sleeper(&mut self) -> Option<ShardId> {
+        self.dependencies.next_sleeper()
+    }
+
+    fn update_durable(&mut self) {
+        let written = self.first_unwritten().map_or(self.last, |chunk| chunk.number - 1);
+        self.durable = self.dependencies.advance(written.max(self.waived));
+        self.is_dependent &= self.durable < self.last;
+    }
+
+    fn first_unwritten(&self) -> Option<&Chunk> {
+        self.writing.as_ref().map(|writing| &writing.chunk).or(self.queue.front())
+    }
+
+    /// Chunks written since startup.
+    pub fn writes(&self) -> u64 {
+        self.writes
+    }
+
+    /// Whether the disk has refused the latest write, or one that this log waits for.
     #[inline]
     pub fn is_refused(&self) -> bool {
         self.refused_at.is_some()
@@ -310,28 +371,9 @@ impl Log {
         has_dependents
     }
 
-    #[inline]
-    fn awaits_other_log(&self) -> bool {
-        self.queue.front().is_some_and(|chunk| !chunk.dependencies.iter().all(Until::is_over))
-    }
-
-    /// Whether a write is due that has to wait for another core's log. The caller reports it with [`Log::block`].
-    #[inline]
-    pub fn is_blocked(&self, now_ms: i64) -> bool {
-        self.awaits_other_log() && self.writing.is_none() && now_ms >= self.report_at_ms
-    }
-
-    /// Records that the next chunk waits for another core's log, which has failed with `errno`.
-    pub fn block(&mut self, now_ms: i64, errno: i32) -> Completed {
-        self.report_at_ms = now_ms + RETRY_MS;
-        self.refuse(errno)
-    }
-
-    /// Records that the next chunk cannot be written now, for the reason `errno`.
-    fn refuse(&mut self, errno: i32) -> Completed {
+    fn refuse(&mut self) {
         // Clients that wrote in this turn are not waiting yet, so their chunks must still hold output.
         self.refused_at.get_or_insert(self.durable);
-        Completed::Failed { errno, writing: true }
     }
 
     /// Everything up to this number is on disk (as far as the policy promises it to those who wait).
@@ -340,16 +382,16 @@ impl Log {
         self.durable
     }
 
-    /// Whether some appended data is not durable yet.
+    /// Whether some appended data is not written or not durable yet.
     #[inline]
     pub fn is_pending(&self) -> bool {
-        self.last > self.durable
+        self.last > self.durable || self.first_unwritten().is_some()
     }
 
     /// The position of the newest data, unless it is durable.
     #[inline]
     pub fn pending_end(&self) -> Option<u64> {
-        self.is_pending().then_some(self.last)
+        (self.last > self.durable).then_some(self.last)
     }
 
     /// The log position that the core's output has to wait for, if any. While writes to disk fail, reads are still answered and
@@ -370,14 +412,14 @@ impl Log {
 
     /// Everything appended so far is on disk, whatever the policy.
     pub fn is_synced(&self) -> bool {
-        self.synced >= self.last
+        self.synced >= self.last_chunk
     }
 
     /// Places a mark at the current end of the log, and drops marks that nobody waits for any more.
     pub fn mark(&mut self, mark: &Arc<Mark>) {
         self.marks.retain(|(_, mark)| mark.strong_count() > 0);
         match self.is_on() {
-            true => self.marks.push_back((self.last, Arc::downgrade(mark))),
+            true => self.marks.push_back((self.last_chunk, Arc::downgrade(mark))),
             // Logging is off, so the mark is reached at once.
             false => self.marks.push_front((0, Arc::downgrade(mark))),
         }
@@ -403,20 +445,15 @@ impl Log {
     /// Whether logging is off and has left nothing behind: no write, no sync, and no failure that is still to be given up.
     #[inline]
     pub fn is_closed(&self) -> bool {
-        !self.is_on() && self.is_idle(true) && !self.is_failing()
-    }
-
-    /// Whether data that is appended now reaches the file before the core sends anything that depends on it, without waiting for
-    /// a sync that it does not need.
-    pub fn is_prompt(&self, is_always: bool) -> bool {
-        !self.is_failing() && (is_always || (self.writing.is_none() && self.syncing.is_none()))
+        !self.is_on() && self.is_idle(true) && !self.is_failing() && !self.is_dependent
     }
 
     /// Whether the next operation is a write that needs no ring ([`How::AtOnce`]).
     pub fn has_direct_write(&self, policy: AppendFsync) -> bool {
         let Some(next) = self.queue.front() else { return false };
         let needs_no_sync = self.unsynced.iter().all(|(segment, _)| Arc::ptr_eq(segment, &next.segment));
-        policy != AppendFsync::Always && self.is_prompt(false) && needs_no_sync
+        let is_under_way = self.writing.is_some() || self.syncing.is_some();
+        policy != AppendFsync::Always && !self.is_failing() && !is_under_way && needs_no_sync
     }
 
     /// Whether the operation under way is a write that replies wait for.
@@ -436,7 +473,7 @@ impl Log {
             syncing.delayed = true;
             self.delayed_syncs += 1;
         }
-        if self.writing.is_some() || now_ms < self.retry_at_ms || self.awaits_other_log() {
+        if self.writing.is_some() || now_ms < self.retry_at_ms {
             return None;
         }
         let is_from_before = self.queue.front().is_some_and(|chunk| chunk.number <= self.before_always);
@@ -482,7 +519,9 @@ impl Log {
             // Rewrite the chunk even if only its linked sync failed: the kernel may have dropped the unwritten pages.
             self.queue.push_front(chunk);
             self.retry_at_ms = now_ms + RETRY_MS;
-            return self.refuse(result.err().unwrap_or(libc::ENOSPC));
+            self.has_failed = true;
+            self.refuse();
+            return Completed::Failed { errno: result.err().unwrap_or(libc::ENOSPC), writing: true };
         }
         match through {
             true => self.synced = self.synced.max(chunk.number),
@@ -491,9 +530,8 @@ impl Log {
                 None => self.unsynced.push_back((chunk.segment.clone(), chunk.number)),
             },
         }
-        if self.refused_at.take().is_some() || !chunk.dependencies.is_empty() {
-            self.report_at_ms = now_ms + CATCH_UP_MS;
-        }
+        self.has_failed = false;
+        self.refused_at = None;
         self.finish(chunk, len);
         self.settle();
         Completed::Progress
@@ -529,7 +567,7 @@ impl Log {
     /// Whether writes are failing, or a sync has failed and no new base has repaired that yet.
     #[inline]
     pub fn is_failing(&self) -> bool {
-        self.refused_at.is_some() || self.doubtful.is_some()
+        self.has_failed || self.doubtful.is_some()
     }
 
     /// The segment whose bytes may be lost, though they were written.
@@ -542,7 +580,7 @@ impl Log {
         if self.doubtful.take_if(|doubtful| *doubtful < first_kept).is_some() {
             // The replaced segments are no longer needed; later data is synced as usual.
             if self.unsynced.is_empty() {
-                self.synced = self.durable;
+                self.synced = self.first_unwritten().map_or(self.last_chunk, |chunk| chunk.number - 1);
             }
             self.last_sync_ms = 0;
         }
@@ -558,14 +596,19 @@ impl Log {
     pub fn abandon(&mut self) {
         self.queue.clear();
         self.unsynced.clear();
-        (self.refused_at, self.doubtful, self.retry_at_ms, self.report_at_ms) = (None, None, 0, 0);
-        (self.durable, self.synced) = (self.last, self.last);
+        self.has_failed = false;
+        self.refused_at = None;
+        self.doubtful = None;
+        self.retry_at_ms = 0;
+        self.synced = self.last_chunk;
+        self.update_durable();
     }
 
     /// Records that a chunk has been written, and recycles its buffer.
     fn finish(&mut self, chunk: Chunk, len: usize) {
         chunk.segment.bytes.store(chunk.segment.len() + len as u64, Ordering::Relaxed);
-        self.durable = chunk.number;
+        self.writes += 1;
+        self.update_durable();
         if chunk.bytes.capacity() <= SPARE_BYTES_MAX {
             self.spare = chunk.bytes;
             self.spare.clear();

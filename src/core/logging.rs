@@ -4,6 +4,7 @@
 use super::Core;
 use crate::config::values::AppendFsync;
 use crate::exchange::ConnectionId;
+use crate::exchange::durability::LogEnd;
 use crate::exchange::durability::Undurable;
 use crate::replication::encoded::Encoded;
 use std::sync::atomic::Ordering;
@@ -70,11 +71,23 @@ impl Core {
     /// The log position that must be durable before anything produced so far may leave this core, if any.
     #[inline]
     pub fn hold_position(&mut self) -> Option<u64> {
-        if self.config.appendfsync != AppendFsync::Always || !self.log.is_on() {
+        if !self.holds_replies() {
             return None;
         }
         self.seal();
         self.log.hold_position()
+    }
+
+    /// Whether replies may have to wait for more than the write at the end of the slice.
+    #[inline]
+    pub fn holds_replies(&self) -> bool {
+        self.log.is_dependent() || (self.config.appendfsync == AppendFsync::Always && self.log.is_on())
+    }
+
+    /// The state of this core's log, for a transaction that locks keys here.
+    pub fn log_end(&mut self) -> LogEnd {
+        self.seal();
+        LogEnd { bytes: self.log.bytes(), is_pending: self.log.is_pending() }
     }
 
     /// [`Core::hold_position`], unless the disk fails and the connection has only read.

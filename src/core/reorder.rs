@@ -62,6 +62,10 @@ impl Reorder {
         self.copied_bytes() + self.shared.as_ref().map_or(0, |shared| shared.waiting_bytes)
     }
 
+    pub fn has_shared(&self) -> bool {
+        self.shared.is_some()
+    }
+
     /// [`Reorder::held_bytes`] without the shared parts.
     pub fn copied_bytes(&self) -> usize {
         self.held.len() - self.passed_bytes + self.messages.iter().map(|(_, messages)| messages.len()).sum::<usize>()

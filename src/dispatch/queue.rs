@@ -306,7 +306,7 @@ impl WorkQueue {
 /// count: reads must go on.
 #[inline]
 pub fn is_ahead_of(core: &Core, mesh: &Mesh, to: ShardId) -> bool {
-    mesh.is_ahead_of(to) && !core.log.is_failing()
+    mesh.is_ahead_of(to) && !core.log.is_refused()
 }
 
 /// A large value that a command may change and that the running save has not encoded yet. The shard would do that in one

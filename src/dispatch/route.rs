@@ -1,12 +1,12 @@
 //! Decides where and when a command, or the transaction that EXEC starts, runs. `docs/design/transactions.md` has the table.
 
-use super::group::Groups;
+use super::group::{DividedRun, Groups};
 use super::host::Host;
 use super::keys::{self, KeyHint, Target};
 use super::locks::LockId;
 use crate::core::Core;
 use crate::core::client::{Client, Special, Transaction};
-use crate::core::connection::{GroupKind, Joined};
+use crate::core::connection::{Connection, GroupKind, Joined};
 use crate::core::registry::{Plan, Registered, Run};
 use crate::core::scripts::ScriptCall;
 use crate::core::stalled::WaitsFor;
@@ -134,6 +134,19 @@ impl Router<'_> {
             }
         };
         self.within_limits(index, route)
+    }
+
+    /// Whether the primary's commands would take the route for which another core has prepared them.
+    pub fn admits_divided(&mut self, index: ConnectionId, run: &DividedRun) -> bool {
+        let joined = self.unanswered(index);
+        let core = &self.host.core;
+        let Connection { client, link, .. } = &core.connections[index];
+        let kind = Some(GroupKind::Fragments);
+        run.continues(client)
+            && self.kind_for(client, Shape { target: Target::Several, kind, writes: true }) == kind
+            && joined.is_none_or(|joined| !joined.kind.may_retry())
+            && !(core.conditions.monitored || core.conditions.is_draining || link.closing)
+            && core.node.spanning_waiters.load(Ordering::Relaxed) == 0
     }
 
     fn route_exec(&self, index: ConnectionId, joined: Option<Joined>, uses: &mut Vec<KeyUse>) -> Route {

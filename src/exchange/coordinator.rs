@@ -128,8 +128,8 @@ pub enum ToCore {
     Segments(Result<Vec<Segment>, String>),
     /// The data set is being loaded.
     Load(Load),
-    /// Complete commands of the primary's stream, and the stream offset after them. For the first core.
-    Apply { bytes: Vec<u8>, end: u64 },
+    /// Complete commands of the primary's stream, the database before them and the stream offset after them. For the first core.
+    Apply { bytes: Vec<u8>, db: u32, end: u64 },
     /// Place a mark in the logs after everything applied so far from the primary's stream. For the first core.
     Mark(Arc<Mark>),
     /// The primary's stream ends here, possibly inside a MULTI block. For the first core.

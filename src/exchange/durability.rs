@@ -42,6 +42,15 @@ impl Until {
     }
 }
 
+/// A shard's log at the moment when a transaction locks keys there.
+#[derive(Clone, Copy, Default)]
+pub struct LogEnd {
+    /// The length of its segment, including unwritten data.
+    pub bytes: u64,
+    /// A crash could still take back changes that the transaction sees.
+    pub is_pending: bool,
+}
+
 /// A position in the logs of all cores, for waiting until everything logged before it is on disk.
 pub struct Mark {
     /// Number of cores that have not placed the mark yet, and of cores whose log is not synced up to it.

@@ -16,6 +16,7 @@
 //!
 //! Nothing here knows how a core, the coordinator or the executor works; all three import from here.
 
+pub mod commit;
 pub mod coordinator;
 pub mod durability;
 pub mod functions;

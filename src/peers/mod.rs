@@ -307,8 +307,8 @@ impl<T: Transport> Peers<T> {
                         self.node.replication.request(|pending| pending.mode = Some(mode));
                         self.to_cores.wake(ShardId::FIRST);
                     }
-                    Output::Apply(StreamPart { bytes, end }) => {
-                        self.to_cores.tell(ShardId::FIRST, ToCore::Apply { bytes, end: end.offset.0 });
+                    Output::Apply(StreamPart { bytes, db, end }) => {
+                        self.to_cores.tell(ShardId::FIRST, ToCore::Apply { bytes, db, end: end.offset.0 });
                     }
                     Output::ForgetStream => self.to_cores.tell(ShardId::FIRST, ToCore::ForgetStream),
                     Output::Mark => self.place_mark(),

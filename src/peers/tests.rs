@@ -171,7 +171,7 @@ fn a_follower_hands_the_stream_to_the_first_core() {
     let stream = "*3\r\n$3\r\nSET\r\n$1\r\na\r\n$1\r\n1\r\n";
     script.peers.received(0, connection, format!("+CONTINUE\r\n{stream}").as_bytes());
     let parts = script.inbox.try_iter().filter_map(|told| match told {
-        ToCore::Apply { bytes, end } => Some((bytes, end)),
+        ToCore::Apply { bytes, end, .. } => Some((bytes, end)),
         _ => None,
     });
     let end = stream.len() as u64;

@@ -1,5 +1,6 @@
 //! redis-server 7 starts from what this module writes: a manifest with a base and one segment for each core, annotations and all.
 
+use super::spanning::Redundancy;
 use std::io::{Read, Write};
 use std::os::unix::net::UnixStream;
 use std::path::Path;
@@ -88,7 +89,7 @@ fn redis_loads_a_base_and_a_segment_for_each_core() {
     let [first, second] = [[(0, [&b"SET"[..], b"large", &[0xA5; 50_000]]), (1, a)], [(0, a), (0, b)]].map(|part| effects(&part));
     let part = |seq, effects| SegmentPart { segment: SegmentSeq(seq), seen_bytes: 0, effects };
     let parts = [part(1, &first), part(2, &second)];
-    let operation = Operation { id: OperationId(7), parts: &parts };
+    let operation = Operation { id: OperationId(7), parts: &parts, redundancy: Redundancy::Full };
     let segment = |seq| {
         let mut encoder = SegmentEncoder::new(true);
         let mut out = Vec::new();

@@ -1,8 +1,9 @@
 //! Repairs operations that span segments, after a crash and before anything is loaded.
 //!
 //! An operation over several shards appends one block to the segment of each. A crash may leave some of these blocks and lose
-//! others, with the tail of their segment. Before anything is loaded the segments are repaired ([`recover`]): as the anchor holds all
-//! effects, it is enough to complete the rest, at the end of the segment that has lost them:
+//! others, with the tail of their segment. Before anything is loaded the segments are repaired ([`recover`]). If a required block
+//! is lost, the other segments are truncated at theirs: no reply has left behind these. If another block holds its effects, it is
+//! completed instead, at the end of the segment that has lost it:
 //!
 //! ```text
 //!   segment 3   … MULTI  #KV:17 [4: DEL b]  SET a 1  EXEC …            is whole
@@ -12,7 +13,7 @@
 //! **Dependencies.** A lost part may be appended only if its segment still has all the data that the operation saw there. Each
 //! block therefore records how long the other segments were when their keys were lent. If one of them is now shorter (only after
 //! a machine failure without `always`), the operation cannot be completed: the segments that still have it are truncated at its
-//! block. A block that only names its anchor depends on the anchor in the same way.
+//! block.
 //!
 //! **Changes to all shards** (FLUSHALL, SWAPDB) start new segments, and are written to the first of these. The other new segments
 //! begin with a block that holds only the annotation, so that no later write is durable without the change. SWAPDB depends on the
@@ -32,7 +33,7 @@ use std::fmt;
 
 use super::aof_reader::{Annotation, Command};
 use super::segment::{AFTER, Line, SETTLED};
-use super::spanning::{Damage, Decoder, OperationId, OtherPart, Record, SegmentSeq, number};
+use super::spanning::{Damage, Decoder, END_MARK, OperationId, OtherPart, Record, SegmentSeq, number};
 
 /// What one segment holds of operations that span segments.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -48,6 +49,8 @@ pub struct Contents {
     pub bytes: u64,
     /// The operations whose whole block is here, each with the offset of its block.
     pub records: Vec<(u64, Record)>,
+    /// The operations of which only the line behind the block is left.
+    pub removed: BTreeSet<OperationId>,
 }
 
 impl Contents {
@@ -83,7 +86,8 @@ pub struct Survey {
 
 impl Survey {
     pub fn new(segment: SegmentSeq) -> Survey {
-        let contents = Contents { segment, line: None, head_bytes: 0, after: None, bytes: 0, records: Vec::new() };
+        let contents =
+            Contents { segment, line: None, head_bytes: 0, after: None, bytes: 0, records: Vec::new(), removed: BTreeSet::new() };
         Survey { decoder: Decoder::default(), pending: Vec::new(), contents, knows_segment: true }
     }
 
@@ -101,6 +105,11 @@ impl Survey {
             self.contents.after = Some(before_this(before).ok_or(Damage::Form)?);
         } else if annotation.line == SETTLED.trim_ascii_end() {
             self.contents.after = None;
+        } else if let Some(id) = annotation.line.strip_prefix(END_MARK) {
+            let id = OperationId(number(id).ok_or(Damage::Form)?);
+            if self.contents.records.last().is_none_or(|(_, record)| record.id != id) {
+                self.contents.removed.insert(id);
+            }
         }
         if let Some(record) = self.decoder.line(annotation.line)? {
             if self.knows_segment && record.own != self.contents.segment {
@@ -158,10 +167,12 @@ pub struct Completion {
 pub struct Recovery {
     /// Where to cut segments: what follows that offset depends on something that another segment has lost.
     pub cuts: BTreeMap<SegmentSeq, u64>,
+    /// A cut is due to bytes that had been written. Otherwise the process may just have died between the writes of two cores.
+    pub has_lost_bytes: bool,
     /// Appended after the cuts; by segment, and within one in their order.
     pub completions: Vec<Completion>,
-    /// Parts whose segment was removed from the manifest. They cannot be completed.
-    pub without_segment: Vec<(OperationId, SegmentSeq)>,
+    /// Parts that cannot be completed, as somebody has removed their segment from the manifest, or has shortened it.
+    pub incomplete: Vec<(OperationId, SegmentSeq)>,
     /// The first unused operation id.
     pub next_operation: OperationId,
 }
@@ -172,17 +183,27 @@ impl Recovery {
     }
 }
 
-/// Two segments disagree about what an operation does to a third: one of the files is not what was written.
+/// One of the files is not what was written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Disagreement {
-    pub operation: OperationId,
-    pub segment: SegmentSeq,
+pub enum Disagreement {
+    /// Two segments disagree about what an operation does to this one.
+    Effects(OperationId, SegmentSeq),
+    /// The operation's block was removed from this segment, but not from all.
+    Removed(OperationId, SegmentSeq),
 }
 
 impl fmt::Display for Disagreement {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (operation, segment) = (self.operation.0, self.segment.0);
-        write!(f, "#KV annotations disagree about what operation {operation} does to the segment with sequence number {segment}")
+        match self {
+            Disagreement::Effects(OperationId(id), SegmentSeq(seq)) => {
+                write!(f, "#KV annotations disagree about what operation {id} does to the segment with sequence number {seq}")
+            }
+            Disagreement::Removed(OperationId(id), SegmentSeq(seq)) => write!(
+                f,
+                "The segment with sequence number {seq} lacks its block of operation {id}: it seems to be edited. Put the block \
+                 back and remove only commands from it, or remove the blocks with '#KV:{id}:' from the other files too"
+            ),
+        }
     }
 }
 
@@ -202,43 +223,52 @@ pub fn recover(contents: &[Contents]) -> Result<Recovery, Disagreement> {
             cuts.insert(later.segment, later.head_bytes);
         }
     }
-    // A cut may remove what other operations had seen, which makes another cut necessary.
-    let missing = loop {
-        let (missing, cut) = look(contents, &bytes, &settled)?;
-        let Some((segment, offset)) = cut else { break missing };
-        let line = contents.iter().find(|contents| contents.segment == segment).and_then(|contents| contents.line);
-        let later = contents.iter().filter(|later| later.segment > segment && later.line == line && !later.is_empty());
-        for (segment, offset) in later.map(|later| (later.segment, later.head_bytes)).chain([(segment, offset)]) {
-            bytes.insert(segment, offset);
-            cuts.insert(segment, offset);
-            settled.remove(&segment);
+    let mut found = look(contents, &bytes, &settled)?;
+    let has_lost_bytes = !cuts.is_empty() || found.has_lost_bytes;
+    // A cut may remove what other operations need, which makes another cut necessary.
+    while !found.cuts.is_empty() {
+        for (segment, offset) in found.cuts.into_iter().rev() {
+            let line = contents.iter().find(|contents| contents.segment == segment).and_then(|contents| contents.line);
+            let later = contents.iter().filter(|later| later.segment > segment && later.line == line && !later.is_empty());
+            for (segment, offset) in later.map(|later| (later.segment, later.head_bytes)).chain([(segment, offset)]) {
+                bytes.insert(segment, offset);
+                cuts.insert(segment, offset);
+                settled.remove(&segment);
+            }
         }
-    };
+        found = look(contents, &bytes, &settled)?;
+    }
     let records = contents.iter().flat_map(|contents| &contents.records);
     let last = records.map(|(_, record)| record.id.0).max();
     let next_operation = OperationId(last.map_or(0, |last| last.saturating_add(1)));
-    let mut recovery = Recovery { cuts, next_operation, ..Recovery::default() };
-    for ((segment, operation), part) in missing {
-        if bytes.contains_key(&segment) {
+    let mut recovery = Recovery { cuts, has_lost_bytes, next_operation, ..Recovery::default() };
+    for ((segment, operation), part) in found.missing {
+        if bytes.contains_key(&segment) && !part.is_required {
             let (seen_bytes, commands) = (part.seen_bytes, part.commands.clone());
             recovery.completions.push(Completion { segment, operation, seen_bytes, commands });
         } else {
-            recovery.without_segment.push((operation, segment));
+            recovery.incomplete.push((operation, segment));
         }
     }
     Ok(recovery)
 }
 
-/// Parts that segments have lost, by segment and operation.
-type Missing<'c> = BTreeMap<(SegmentSeq, OperationId), &'c OtherPart>;
+#[derive(Default)]
+struct Gaps<'c> {
+    /// Parts that segments have lost, by segment and operation.
+    missing: BTreeMap<(SegmentSeq, OperationId), &'c OtherPart>,
+    /// In each segment, the first block that depends on something lost.
+    cuts: BTreeMap<SegmentSeq, u64>,
+    /// See [`Recovery::has_lost_bytes`].
+    has_lost_bytes: bool,
+}
 
-/// The parts that are missing if the segments have these lengths (`bytes`), and the first place to cut: a block there depends on
-/// lost bytes. The `settled` segments have lost none.
+/// What the segments lack if they have these lengths (`bytes`). The `settled` segments have lost nothing to a crash.
 fn look<'c>(
     contents: &'c [Contents],
     bytes: &BTreeMap<SegmentSeq, u64>,
     settled: &BTreeSet<SegmentSeq>,
-) -> Result<(Missing<'c>, Option<(SegmentSeq, u64)>), Disagreement> {
+) -> Result<Gaps<'c>, Disagreement> {
     let records = || {
         contents.iter().flat_map(|contents| {
             let left = contents.records.iter().take_while(|(offset, _)| *offset < bytes[&contents.segment]);
@@ -246,30 +276,35 @@ fn look<'c>(
         })
     };
     let held: BTreeSet<(SegmentSeq, OperationId)> = records().map(|(segment, _, record)| (segment, record.id)).collect();
-    let mut missing = Missing::new();
+    let removed: BTreeSet<_> = contents.iter().flat_map(|own| own.removed.iter().map(|id| (own.segment, *id))).collect();
+    let mut gaps = Gaps::default();
     for (own, offset, record) in records() {
         for part in record.others.iter().filter(|part| !held.contains(&(part.segment, record.id))) {
+            if removed.contains(&(part.segment, record.id)) {
+                return Err(Disagreement::Removed(record.id, part.segment));
+            }
             let is_edited = part.commands.is_empty() && settled.contains(&part.segment);
-            if !is_edited && bytes.get(&part.segment).is_some_and(|left| *left < part.seen_bytes) {
-                return Ok((missing, Some((own, offset))));
-            }
-            if part.commands.is_empty() {
-                continue;
-            }
-            let known = missing.entry((part.segment, record.id)).or_insert(part);
-            if known.commands != part.commands {
-                return Err(Disagreement { operation: record.id, segment: part.segment });
+            let left = bytes.get(&part.segment).filter(|_| !is_edited);
+            let is_short = left.is_some_and(|left| *left < part.seen_bytes);
+            if is_short || (part.is_required && left.is_some()) {
+                gaps.has_lost_bytes |= is_short;
+                gaps.cuts.entry(own).or_insert(offset);
+            } else if part.is_required || !part.commands.is_empty() {
+                let known = gaps.missing.entry((part.segment, record.id)).or_insert(part);
+                if known.commands != part.commands {
+                    return Err(Disagreement::Effects(record.id, part.segment));
+                }
             }
         }
     }
-    Ok((missing, None))
+    Ok(gaps)
 }
 
 #[cfg(test)]
 mod tests {
     use super::super::aof_reader::{AofReader, End, Step};
     use super::super::segment::SegmentEncoder;
-    use super::super::spanning::{Operation, SegmentPart};
+    use super::super::spanning::{Operation, Redundancy, SegmentPart};
     use super::super::testing::{Owned, built};
     use super::*;
     use kvshard::Effects;
@@ -432,7 +467,12 @@ mod tests {
 
     #[test]
     fn what_cannot_be_completed_is_told() {
-        let other = |seq, text: &str| OtherPart { segment: SegmentSeq(seq), seen_bytes: 0, commands: text.as_bytes().to_vec() };
+        let other = |seq, text: &str| OtherPart {
+            segment: SegmentSeq(seq),
+            seen_bytes: 0,
+            commands: text.as_bytes().to_vec(),
+            is_required: false,
+        };
         let record = |own, others: &[(i64, &str)]| Record {
             id: OperationId(4),
             own: SegmentSeq(own),
@@ -444,16 +484,17 @@ mod tests {
             head_bytes: 0,
             after: None,
             bytes: 9,
+            removed: BTreeSet::new(),
             records: records.into_iter().map(|record| (0, record)).collect(),
         };
         let gone = [contents(1, vec![record(1, &[(2, "x")])])];
-        assert_eq!(recover(&gone).expect("agreement").without_segment, [(OperationId(4), SegmentSeq(2))]);
+        assert_eq!(recover(&gone).expect("agreement").incomplete, [(OperationId(4), SegmentSeq(2))]);
         let differing = [
             contents(1, vec![record(1, &[(2, "x"), (3, "x")])]),
             contents(2, vec![record(2, &[(1, "x"), (3, "y")])]),
             contents(3, Vec::new()),
         ];
-        assert_eq!(recover(&differing), Err(Disagreement { operation: OperationId(4), segment: SegmentSeq(3) }));
+        assert_eq!(recover(&differing), Err(Disagreement::Effects(OperationId(4), SegmentSeq(3))));
     }
 
     #[test]
@@ -471,9 +512,9 @@ mod tests {
     type Steps = Vec<usize>;
 
     /// The segments after these steps; each effect is `SET <segment> <step>`. An operation sees all that is there.
-    fn written(steps: &Steps) -> Vec<Vec<u8>> {
+    fn written(steps: &Steps, redundancy: Redundancy) -> Vec<Vec<u8>> {
         let mut encoders = vec![SegmentEncoder::new(false); 3];
-        let mut out: Vec<Vec<u8>> = vec![Vec::new(); 3];
+        let mut out: Vec<Vec<u8>> = (0..3).map(|core| Line { core, cores: 3 }.head()).collect();
         for (step, who) in steps.iter().enumerate() {
             let changed: Vec<usize> = (0..3).filter(|segment| who >> segment & 1 == 1).collect();
             let effects = |segment: &usize| {
@@ -486,7 +527,7 @@ mod tests {
                 effects,
             };
             let parts: Vec<SegmentPart<'_>> = changed.iter().zip(&all).map(part).collect();
-            let operation = Operation { id: OperationId(step as u64), parts: &parts };
+            let operation = Operation { id: OperationId(step as u64), parts: &parts, redundancy };
             for segment in changed {
                 encoders[segment].operation(0, &operation, SegmentSeq(segment as i64), &mut out[segment]);
             }
@@ -522,12 +563,26 @@ mod tests {
         contents.iter().map(repair).collect()
     }
 
+    #[test]
+    fn a_lost_block_takes_its_operation_and_what_follows_that() {
+        let steps = vec![0b111, 0b001, 0b011, 0b100, 0b110, 0b100];
+        for (written_steps, has_lost_bytes) in [(2, false), (1, true)] {
+            let mut segments = written(&steps, Redundancy::None);
+            segments[0] = written(&steps[..written_steps].to_vec(), Redundancy::None).remove(0);
+            let left: Vec<_> = segments.iter().map(Vec::as_slice).collect();
+            let found: Vec<_> = repaired(&left).iter().map(|bytes| steps_in(bytes)).collect();
+            assert_eq!(found[1..], [vec![0], vec![0, 3]]);
+            let contents: Vec<_> = (0..).zip(left).map(|(seq, bytes)| survey(seq, bytes).expect("good")).collect();
+            assert_eq!(recover(&contents).expect("agreement").has_lost_bytes, has_lost_bytes);
+        }
+    }
+
     proptest! {
         /// However much of its tail each segment has lost, every operation is in all of its segments or in none, and all data
         /// that it saw is present.
         #[test]
-        fn what_a_crash_leaves_is_made_whole(steps in proptest::collection::vec(1usize..8, 0..12), lost in [0usize..400, 0..400, 0..400]) {
-            let segments = written(&steps);
+        fn what_a_crash_leaves_is_made_whole(steps in proptest::collection::vec(1usize..8, 0..12), lost in [0usize..400, 0..400, 0..400], has_copies: bool) {
+            let segments = written(&steps, if has_copies { Redundancy::Full } else { Redundancy::None });
             let left: Vec<&[u8]> = segments.iter().zip(lost).map(|(bytes, lost)| &bytes[..bytes.len().saturating_sub(lost)]).collect();
             let repaired = repaired(&left);
             let found: Vec<Vec<usize>> = repaired.iter().map(|bytes| steps_in(bytes)).collect();

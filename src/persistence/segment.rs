@@ -8,9 +8,10 @@
 //! SELECT 0                           │
 //! SET a 1                            ┘ a group of one effect needs no block
 //! MULTI
-//!   #KV:17:1/1:…\r\n                   what the operation does to other shards; redis-server skips the line
-//!   SET a 2                            what it does to this one
+//!   #KV:17:1/1:…\r\n                   which other segments have a block; redis-server skips the line
+//!   SET a 2                            what the operation does to this shard
 //! EXEC
+//! #KVEND:17\r\n
 //! ```
 //!
 //! Does not write to files: bytes are appended to a buffer of the caller.
@@ -20,10 +21,10 @@ use std::io::{Read, Write};
 use std::path::Path;
 
 use kvshard::Effects;
-use kvshard::effects::{EXEC, MULTI, Sink, select};
+use kvshard::effects::{EXEC, MULTI, Sink};
 
 use super::recovery::Completion;
-use super::spanning::{Operation, SegmentSeq, annotate};
+use super::spanning::{END_MARK, Operation, Redundancy, SegmentSeq, annotate};
 
 const HEAD: &[u8] = b"#KVSEGMENT:";
 /// The prefix of the line that [`Line::after`] builds.
@@ -134,7 +135,7 @@ impl SegmentEncoder {
         }
     }
 
-    /// Appends to the segment `own` its part of an operation: its effects as one block, with the effects on all other segments as
+    /// Appends to the segment `own` its part of an operation: its effects as one block, with its record as
     /// an annotation. If the operation has a part in this segment only, the effects are written group by group, without
     /// annotation. If it has none here, nothing is written.
     pub fn operation(&mut self, now: i64, operation: &Operation<'_>, own: SegmentSeq, out: &mut impl Sink) {
@@ -146,17 +147,16 @@ impl SegmentEncoder {
             annotate(operation, own, out.tail());
             effects.write_block(&mut encoder.selected, out);
         });
-    }
-
-    /// Appends a command that changes nothing.
-    pub fn nothing(&mut self, out: &mut Vec<u8>) {
-        select(self.selected.take().unwrap_or(0), &mut self.selected, out);
+        if operation.redundancy == Redundancy::None {
+            out.tail().extend_from_slice(END_MARK);
+            let _infallible = write!(out.tail(), "{}\r\n", operation.id.0);
+        }
     }
 
     /// Appends a part of an operation that the segment has lost in a crash.
     pub fn completion(&mut self, now: i64, completion: &Completion, out: &mut Vec<u8>) {
         self.block(now, out, |_, out| {
-            annotate(&Operation { id: completion.operation, parts: &[] }, completion.segment, out);
+            annotate(&Operation { id: completion.operation, parts: &[], redundancy: Redundancy::Full }, completion.segment, out);
             out.extend_from_slice(&completion.commands);
         });
         self.forget_database();
@@ -272,7 +272,7 @@ mod tests {
         let part = |seq, seen_bytes, effects| SegmentPart { segment: SegmentSeq(seq), seen_bytes, effects };
         // The last part is only a dependency; the one before it gets only the annotation.
         let parts = [part(3, 9, &a), part(4, 0, &b), part(5, 0, &none), part(2, 7, &none)];
-        let operation = Operation { id: OperationId(17), parts: &parts };
+        let operation = Operation { id: OperationId(17), parts: &parts, redundancy: Redundancy::Full };
         let encode = |operation, own| {
             let mut out = Vec::new();
             SegmentEncoder::new(true).operation(1, operation, SegmentSeq(own), &mut out);
@@ -293,6 +293,9 @@ mod tests {
             told[2]
         );
         assert!(encode(&operation, 6).is_empty());
-        assert_eq!(encode(&Operation { id: OperationId(18), parts: &parts[1..2] }, 4), ["#TS:1", "SELECT 0", "SET b 1"]);
+        assert_eq!(
+            encode(&Operation { id: OperationId(18), parts: &parts[1..2], redundancy: Redundancy::Full }, 4),
+            ["#TS:1", "SELECT 0", "SET b 1"]
+        );
     }
 }

@@ -1,16 +1,16 @@
 //! The encoding of operations that span segments.
 //!
-//! An operation over several shards appends one block to each shard's segment. At least one block, the *anchor*, records all
-//! effects, so that startup can restore blocks lost in a crash ([`recovery`](super::recovery)). It also records how long the other
-//! segments were when their keys were locked. Any other block may name only the anchor's segment, and its length with the anchor.
+//! An operation over several shards appends one block to each shard's segment, with that segment's own effects as its commands. The
+//! block's record names the other segments that have a block (`+`), or holds their effects: see [`Redundancy`]. It also says how long
+//! these segments were when their keys were locked.
 //!
-//! A segment's own effects are the block's commands. Effects on other segments are annotation lines, which redis-server skips. A
+//! A record consists of annotation lines, which redis-server skips. A
 //! line has at most 1023 bytes including CR LF (one byte more, and redis-server 7.0.15 says "Bad file format"), so a record is
 //! split:
 //!
 //! ```text
 //! line    #KV:<operation>:<line>/<lines>:<piece>\r\n      numbers in decimal, lines counted from 1
-//! record  <checksum> @<own segment>{ @<segment>[^<bytes>]{ *<arguments>{ <argument>}}}       the pieces joined
+//! record  <checksum> @<own segment>{ @<segment>[^<bytes>][ +]{ *<arguments>{ <argument>}}}       the pieces joined
 //!
 //! #KV:17:1/1:7a0c5d2f11b39e64 @3 @4^1205 *2 SELECT 0 *2 DEL b\r\n
 //!            └── CRC-64, 16 hexadecimal digits, of the operation's id in decimal followed by the text from ` @` on
@@ -18,8 +18,8 @@
 //!
 //! An argument of printable ASCII is written verbatim, so that it can be searched for. Any other argument, including an empty one
 //! or one that begins with `~`, is written as `~` and unpadded base64. Segments are identified by their sequence number in the
-//! manifest, which is never reused. To edit a segment by hand, change its commands and leave annotations alone: a block removed
-//! as a whole looks like a lost one.
+//! manifest, which is never reused. To edit a segment by hand, change its commands and leave annotations alone. The line
+//! `#KVEND:<operation>` behind a block tells one that was removed from one that was lost.
 //!
 //! An operation's id is drawn from one counter while all its locks are held: of two operations that touch one key the first to run has
 //! the smaller id.
@@ -40,6 +40,7 @@ use super::aof_reader::LINE_BYTES_MAX;
 
 /// What the annotation lines of this module begin with.
 pub const MARK: &[u8] = b"#KV:";
+pub const END_MARK: &[u8] = b"#KVEND:";
 /// Longest piece of a record on one line.
 const PIECE_BYTES_MAX: usize = 960;
 /// Mark, a 64-bit id, two 32-bit numbers of lines, three separators, CR LF.
@@ -65,6 +66,16 @@ pub struct Operation<'a> {
     /// At most one per segment. A part without effects means that the segment gets the annotation or, if `seen_bytes` is set,
     /// only that the operation depends on those bytes.
     pub parts: &'a [SegmentPart<'a>],
+    pub redundancy: Redundancy,
+}
+
+/// What a block says of the others.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Redundancy {
+    /// The first names all others, and these name the first. [`Recovery`](super::recovery) drops the operation if one is lost.
+    None,
+    /// Each holds all effects, from which recovery restores a lost one.
+    Full,
 }
 
 /// What an operation does to one segment.
@@ -106,10 +117,18 @@ fn record_text(operation: &Operation<'_>, own: SegmentSeq) -> Vec<u8> {
     let mut text = vec![b'0'; CHECKSUM_DIGITS];
     push_word(" @", own.0, &mut text);
     let mut ranges = Vec::new();
-    for part in operation.parts.iter().filter(|part| part.segment != own && (!part.effects.is_empty() || part.seen_bytes > 0)) {
+    let is_named = |part: &SegmentPart<'_>| match operation.redundancy {
+        Redundancy::None => [own, part.segment].contains(&operation.parts[0].segment),
+        Redundancy::Full => !part.effects.is_empty() || part.seen_bytes > 0,
+    };
+    for part in operation.parts.iter().filter(|part| part.segment != own && is_named(part)) {
         push_word(" @", part.segment.0, &mut text);
         if part.seen_bytes > 0 {
             push_word("^", part.seen_bytes as i64, &mut text);
+        }
+        if operation.redundancy == Redundancy::None {
+            text.extend_from_slice(b" +");
+            continue;
         }
         let mut selected = None;
         for effect in part.effects.iter() {
@@ -160,8 +179,10 @@ pub struct OtherPart {
     pub segment: SegmentSeq,
     /// As in [`SegmentPart`].
     pub seen_bytes: u64,
-    /// Encoded as in a segment; begins with SELECT. Empty if the operation only read from the segment.
+    /// Encoded as in a segment; begins with SELECT. Empty if the record has no copy of the segment's effects.
     pub commands: Vec<u8>,
+    /// The operation counts only if the segment has its block.
+    pub is_required: bool,
 }
 
 /// Why annotation lines were refused.
@@ -252,7 +273,11 @@ fn record(id: OperationId, text: &[u8]) -> Result<Record, Damage> {
             if segment == own || others.iter().any(|other| other.segment == segment) {
                 return Err(Damage::Form);
             }
-            others.push(OtherPart { segment, seen_bytes, commands: Vec::new() });
+            others.push(OtherPart { segment, seen_bytes, commands: Vec::new(), is_required: false });
+            continue;
+        }
+        if word == b"+" {
+            others.last_mut().ok_or(Damage::Form)?.is_required = true;
             continue;
         }
         let count = word.strip_prefix(b"*").and_then(number).filter(|count| *count > 0).ok_or(Damage::Form)?;
@@ -329,7 +354,7 @@ mod tests {
         let longest = Owned {
             id: u64::MAX,
             parts: vec![(1, vec![(0, vec![b"x".to_vec()])]), (2, vec![(0, vec![vec![7; 100_000]])])],
-            seen_bytes: Vec::new(),
+            ..Owned::new(0, &[])
         };
         let lines = longest.lines(1);
         assert_eq!(lines.len(), 139);
@@ -356,6 +381,7 @@ mod tests {
             " @1 ",
             " @1 *1 a",
             " @1 @1",
+            " @1 +",
             " @1 @2^",
             " @1 @2^x *1 a",
             " @1 @2 @2",
@@ -416,6 +442,7 @@ mod tests {
             id,
             parts: parts.into_iter().collect(),
             seen_bytes: (0..9).map(|seq| seq * seq).collect(),
+            redundancy: Redundancy::Full,
         })
     }
 

@@ -1,6 +1,6 @@
 //! Operations to be written and read by the tests of this module.
 
-use super::spanning::{Operation, OperationId, OtherPart, SegmentPart, SegmentSeq, annotate};
+use super::spanning::{Operation, OperationId, OtherPart, Redundancy, SegmentPart, SegmentSeq, annotate};
 use kvshard::Effects;
 
 /// (database, arguments)
@@ -20,6 +20,7 @@ pub struct Owned {
     pub parts: Vec<(i64, Vec<OwnedEffect>)>,
     /// The segment lengths that the operation saw, indexed by sequence number.
     pub seen_bytes: Vec<u64>,
+    pub redundancy: Redundancy,
 }
 
 impl Owned {
@@ -27,13 +28,13 @@ impl Owned {
     pub fn new(id: u64, parts: &[(i64, &str)]) -> Owned {
         let command = |text: &str| (0, text.trim().split(' ').map(|word| word.as_bytes().to_vec()).collect());
         let parts = parts.iter().map(|(seq, text)| (*seq, text.split(';').map(command).collect()));
-        Owned { id, parts: parts.collect(), seen_bytes: Vec::new() }
+        Owned { id, parts: parts.collect(), seen_bytes: Vec::new(), redundancy: Redundancy::Full }
     }
 
     /// Operation 5, in segments 1 and 2, with arguments longer than a line.
     pub fn of_several_lines() -> Owned {
         let part = |byte: u8| vec![(0, vec![vec![byte; 3000]])];
-        Owned { id: 5, parts: vec![(1, part(b'k')), (2, part(0))], seen_bytes: Vec::new() }
+        Owned { id: 5, parts: vec![(1, part(b'k')), (2, part(0))], seen_bytes: Vec::new(), redundancy: Redundancy::Full }
     }
 
     pub fn with<T>(&self, act: impl FnOnce(&Operation<'_>) -> T) -> T {
@@ -44,7 +45,7 @@ impl Owned {
             effects,
         };
         let parts: Vec<_> = self.parts.iter().zip(&effects).map(part).collect();
-        act(&Operation { id: OperationId(self.id), parts: &parts })
+        act(&Operation { id: OperationId(self.id), parts: &parts, redundancy: self.redundancy })
     }
 
     pub fn seen_bytes(&self, seq: i64) -> u64 {
@@ -52,7 +53,7 @@ impl Owned {
     }
 
     pub fn other(&self, seq: i64) -> OtherPart {
-        OtherPart { segment: SegmentSeq(seq), seen_bytes: self.seen_bytes(seq), commands: self.commands(seq) }
+        OtherPart { segment: SegmentSeq(seq), seen_bytes: self.seen_bytes(seq), commands: self.commands(seq), is_required: false }
     }
 
     pub fn lines(&self, own: i64) -> Vec<Vec<u8>> {

@@ -194,7 +194,8 @@ impl<K: Kernel> Runtime<K> {
     }
 
     fn sleep(&mut self, busy: bool) -> std::io::Result<()> {
-        if busy || self.engine.has_turns_due() || !self.engine.host.mesh.sleep() {
+        let host = &self.engine.host;
+        if busy || self.engine.has_turns_due() || !host.log.may_sleep(&host.core) || !host.mesh.sleep() {
             return self.ring.submit_and_wait(Some(Duration::ZERO));
         }
         let began = self.engine.host.core.clock.nanos();

@@ -14,14 +14,15 @@ use super::history::Offset;
 use super::link::stream::{Fetched, Kind};
 use kvshard::effects::write_command;
 use std::collections::VecDeque;
+use std::ops::Range;
 
 /// A part that has reached this size is not extended.
 const PART_BYTES: usize = 64 << 10;
 /// Maximum number of parts in flight to the shards.
-const GIVEN_MAX: usize = 4;
+const GIVEN_MAX: usize = 8;
 /// When this many parts are queued for the shards, no more commands are read from the stream, and soon no more bytes from the
 /// connection.
-const WAITING_MAX: usize = 16;
+const WAITING_MAX: usize = 12;
 
 /// A place in the stream that is not between MULTI and EXEC.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
@@ -35,6 +36,8 @@ pub struct StreamPosition {
 #[derive(PartialEq, Eq, Debug)]
 pub struct StreamPart {
     pub bytes: Vec<u8>,
+    /// The database that is selected before them.
+    pub db: u32,
     /// The place in the stream that the shards have reached when they have executed the part.
     pub end: StreamPosition,
 }
@@ -43,6 +46,8 @@ pub struct StreamPart {
 pub(super) struct Applying {
     /// Parts that were not given to the shards yet. Commands are added to the last one.
     waiting: VecDeque<StreamPart>,
+    /// The commands in the link's buffer that belong to the last part, and are copied to it in one piece.
+    uncopied: Range<usize>,
     /// For each part in flight to the shards: the database that is selected at its end.
     given: VecDeque<u32>,
     /// The position up to which commands have been read from the stream.
@@ -72,21 +77,27 @@ impl Applying {
         self.applied_db
     }
 
-    /// Adds a command with its bytes.
-    pub fn add(&mut self, fetched: Fetched, bytes: &[u8]) {
+    /// Adds the command at `range` of the link's buffer. Call [`Applying::copy_from`] before that changes.
+    pub fn add(&mut self, fetched: Fetched, range: Range<usize>, buffer: &[u8]) {
+        let is_full = self.waiting.back().is_none_or(|part| part.bytes.len() + self.uncopied.len() >= PART_BYTES);
+        if is_full || self.uncopied.end != range.start || self.selected != fetched.db || fetched.kind == Kind::Discard {
+            self.copy_from(buffer);
+            self.uncopied = range.start..range.start;
+        }
         if fetched.kind == Kind::Discard {
             self.drop_block();
         } else if fetched.kind != Kind::Own {
             if fetched.kind == Kind::Multi {
                 self.selected_before_block = fetched.db;
             }
-            let selects = std::mem::replace(&mut self.selected, fetched.db) != fetched.db;
+            let selects = self.selected != fetched.db;
             let part = self.growing();
             if selects {
                 let db = itoa::Buffer::new().format(fetched.db).to_owned();
                 write_command(&mut part.bytes, [&b"SELECT"[..], db.as_bytes()].into_iter());
             }
-            part.bytes.extend_from_slice(bytes);
+            self.selected = fetched.db;
+            self.uncopied.end = range.end;
             self.in_block = fetched.kind == Kind::Multi || self.in_block && fetched.kind != Kind::Exec;
         }
         if !self.in_block {
@@ -94,6 +105,13 @@ impl Applying {
             if let Some(part) = self.waiting.back_mut() {
                 part.end = self.fetched;
             }
+        }
+    }
+
+    pub fn copy_from(&mut self, buffer: &[u8]) {
+        let uncopied = std::mem::take(&mut self.uncopied);
+        if let Some(part) = self.waiting.back_mut() {
+            part.bytes.extend_from_slice(&buffer[uncopied]);
         }
     }
 
@@ -111,7 +129,7 @@ impl Applying {
     /// The part to which the next command is added.
     fn growing(&mut self) -> &mut StreamPart {
         if self.waiting.back().is_none_or(|part| part.bytes.len() >= PART_BYTES) {
-            self.waiting.push_back(StreamPart { bytes: Vec::new(), end: self.fetched });
+            self.waiting.push_back(StreamPart { bytes: Vec::new(), db: self.selected, end: self.fetched });
         }
         self.waiting.back_mut().expect("pushed above")
     }

@@ -11,6 +11,7 @@ use super::primary::{self, Primary, Upstream};
 use crate::observe::log::Level;
 use crate::protocol::Args;
 use kvshard::rope::Rope;
+use std::ops::Range;
 
 pub struct Endpoint {
     primary: Primary,
@@ -161,14 +162,13 @@ impl Endpoint {
 
     /// The next command of the primary's stream; see [`Link::fetch`]. After each event of the link this is to be called until it gives `None`, and
     /// then [`Endpoint::pass_stream_on`].
-    pub fn next(&mut self, now: i64, args: &mut Args, out: &mut Vec<Output>) -> Option<(link::Fetched, &[u8])> {
+    pub fn next(&mut self, now: i64, args: &mut Args, out: &mut Vec<Output>) -> Option<(link::Fetched, Range<usize>)> {
         let mut said = Vec::new();
         let fetched = self.link.fetch(args, &mut said);
         if !said.is_empty() {
             self.pass_on(now, said, out);
         }
-        let (fetched, range) = fetched?;
-        Some((fetched, self.link.fetched_bytes(range)))
+        fetched
     }
 
     /// Appends the commands read so far to this node's own stream, for its replicas.

@@ -318,9 +318,10 @@ impl Replicator {
     fn settle(&mut self, now: i64, out: &mut Vec<Output>) {
         self.pass_on(out);
         while self.changes.is_empty() && self.applying.has_room() {
-            let Some((fetched, bytes)) = self.endpoint.next(now, &mut self.args, &mut self.outputs) else { break };
-            self.applying.add(fetched, bytes);
+            let Some((fetched, range)) = self.endpoint.next(now, &mut self.args, &mut self.outputs) else { break };
+            self.applying.add(fetched, range, self.endpoint.link().buffer());
         }
+        self.applying.copy_from(self.endpoint.link().buffer());
         self.endpoint.pass_stream_on(now, &mut self.outputs);
         self.pass_on(out);
         out.extend(std::iter::from_fn(|| self.applying.give()).map(Output::Apply));

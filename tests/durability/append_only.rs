@@ -656,22 +656,22 @@ fn together(client: &mut Client, writer: usize, round: u64) -> u64 {
     values[0]
 }
 
-/// A segment's header must not be cut off with its torn first write: the anchor has seen it.
+/// A segment's header must not be cut off with its torn first write. A process can die between the writes of two cores, which is no
+/// reason to refuse a start.
 #[test]
-fn a_torn_first_write_is_completed_from_its_anchor_and_goes_with_it() {
-    for (is_anchor, bytes, keys) in [(true, 3, 0), (true, 20, 0), (false, 3, 4), (false, 20, 4)] {
-        let mut server = Server::kvcore(2, &["--appendonly", "yes", "--appendfsync", "always"]);
-        let mut client = server.client();
-        assert_eq!(client.run("MSETNX a 1 b 1 c 1 d 1").integer(), 1);
-        // This waits until both segments have the write.
-        assert_eq!(client.run("EXISTS a b c d").integer(), 4);
+fn a_transaction_goes_with_any_of_its_blocks() {
+    for (seq, bytes, loads_truncated) in [1, 2].into_iter().flat_map(|seq| [(seq, 3, "yes"), (seq, 20, "yes"), (seq, 0, "no")]) {
+        let mut server =
+            Server::kvcore(2, &["--appendonly", "yes", "--appendfsync", "always", "--aof-load-truncated", loads_truncated]);
+        assert_eq!(server.client().run("MSETNX a 1 b 1 c 1 d 1").integer(), 1);
         server.kill();
-        let paths = [1, 2].map(|seq| server.dir.path().join(format!("appendonlydir/appendonly.aof.{seq}.incr.aof")));
-        let mut segments = paths.iter().map(|path| (path, std::fs::read_to_string(path).expect("a segment")));
-        let (path, whole) = segments.find(|(_, text)| text.contains(" *2 SELECT 0 ") == is_anchor).expect("there is one anchor");
-        std::fs::write(path, &whole[.."#KVSEGMENT:1/2\r\n".len() + bytes]).expect("written");
+        let path = server.dir.path().join(format!("appendonlydir/appendonly.aof.{seq}.incr.aof"));
+        let whole = std::fs::read_to_string(&path).expect("a segment");
+        let header = format!("#KVSEGMENT:{seq}/2\r\n");
+        std::fs::write(&path, &whole[..header.len() + bytes]).expect("written");
         server.start_again();
-        assert_eq!(server.client().run("EXISTS a b c d").integer(), keys, "{}", server.log());
+        assert_eq!(server.client().run("EXISTS a b c d").integer(), 0, "{}", server.log());
+        assert_eq!(std::fs::read_to_string(&path).expect("a segment"), header);
     }
 }
 

@@ -227,6 +227,11 @@ fn the_time_marks_of_format_7_open() {
     check_content("format-7", "yes");
 }
 
+#[test]
+fn the_transactions_of_format_8_open() {
+    check_content("format-8", "yes");
+}
+
 /// Format 6 has this command only for sets above 2 GB, which make no small fixture.
 #[test]
 fn an_element_of_a_huge_vector_set_of_format_6_opens() {

@@ -69,7 +69,6 @@ fn files(server: &Server) -> [std::path::PathBuf; 2] {
 fn an_operation_is_not_completed_on_what_it_has_not_seen() {
     let server = Server::kvcore(2, &["--appendonly", "yes", "--appendfsync", "always"]);
     let mut client = server.client();
-    // The source's segment must not be the one with the anchor.
     wait_until("other clients to leave", || client.info("clients", "connected_clients") == "1");
     let own = usize::from(client.info("cores", "core0").contains("connections=0,"));
     let (source, target) = (key_of(1 - own, 2, "source"), key_of(own, 2, "target"));
@@ -78,12 +77,13 @@ fn an_operation_is_not_completed_on_what_it_has_not_seen() {
     let kept = std::fs::metadata(file).expect("the file").len();
     client.run(&format!("LPUSH {source} new"));
     assert_eq!(client.run(&format!("LMOVE {source} {target} LEFT LEFT")), Value::bulk("new"));
-    // This waits until the source's segment has its block.
     assert_eq!(client.run(&format!("LLEN {source}")), Value::Integer(1));
     let seen = std::fs::read(file).expect("the file");
     let after_push = seen.windows(7).position(|bytes| bytes == b"\r\nMULTI").expect("a block") as u64 - "*1\r\n$5".len() as u64;
     // (bytes that the source's file has kept, what is there then)
-    for (kept, in_source, in_target) in [(kept, vec!["old"], vec![]), (after_push, vec!["old"], vec!["new"])] {
+    for (kept, in_source, in_target) in
+        [(kept, vec!["old"], vec![]), (after_push, vec!["new", "old"], vec![]), (seen.len() as u64, vec!["old"], vec!["new"])]
+    {
         let copy = copied(server.dir.path());
         let lost = copy.path().join("appendonlydir").join(file.file_name().expect("a name"));
         std::fs::File::options().write(true).open(lost).and_then(|file| file.set_len(kept)).expect("cut");

@@ -130,10 +130,7 @@ fn each_core_shows_its_own_work() {
     assert_eq!(scrape.all("kvcore_core_keys", &[]), [1.0, 2.0]);
     assert_eq!(sum("kvcore_transactions_total"), 1.0);
     assert!(sum("kvcore_core_hops_total") >= 1.0 && sum("kvcore_core_cpu_seconds_total") > 0.0);
-    // The reply to MSET waits only for the log that has its anchor; the other core syncs its block afterwards.
-    let fsyncs = |scrape: &Scrape| scrape.one("kvcore_core_fsyncs_total", &[("core", "1")]);
-    assert!(fsyncs(&scrape) >= 2.0);
-    wait_until("the MSET is synced on both cores", || fsyncs(&node.scrape()) >= 3.0);
+    assert!(scrape.one("kvcore_core_fsyncs_total", &[("core", "1")]) >= 3.0);
     wait_until("cores are woken", || node.scrape().all("kvcore_core_wakes_total", &[]).iter().sum::<f64>() > 0.0);
     wait_until("syncs take time", || {
         ok(&mut client, &format!("SET {} 3", keys[1]));

@@ -228,7 +228,7 @@ fn removals_give_memory_back() {
         let mut document = parsed(&text);
         let (before, locations) =
             (document.heap_bytes(), (0..5000).filter(|at| at % 50 != 0).map(|at| Location::from_slice(&[at])));
-        assert_eq!(document.remove(locations.collect(), &mut Vec::new()), 4900);
+        assert_eq!(crate::Editor::new(&mut document, &mut Vec::new(), None).remove(locations.collect()), 4900);
         check_invariants(&document);
         assert!(document.heap_bytes() < before / 10, "{} of {before}", document.heap_bytes());
     }

@@ -377,7 +377,7 @@ fn every_write_can_be_taken_back() {
             keys().map(|key| s.run(&format!("DUMP {key}")) + &s.run(&format!("PTTL {key}"))).collect::<Vec<_>>()
         };
         let before = state(&mut s);
-        assert!(uses.iter().all(|used| undo.keep(&s.shard, s.db, (spec, args), *used, s.now)));
+        assert!(uses.iter().all(|used| undo.keep(&mut s.shard, s.db, (spec, args), *used, s.now)));
         s.run(line);
         undo.take_back(&mut s.shard);
         assert_eq!(state(&mut s), before, "{setup} | {line}");

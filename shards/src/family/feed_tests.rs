@@ -71,7 +71,7 @@ fn roll_back(s: &mut Session, random: &mut Random) {
         let args = words(&line);
         let command = (&lookup(args.args()).unwrap().spec, args.args());
         assert!(key_uses(command.0, command.1, &mut uses).is_ok());
-        if !command.0.spans_databases && uses.iter().all(|used| undo.keep(&s.shard, s.db, command, *used, s.now)) {
+        if !command.0.spans_databases && uses.iter().all(|used| undo.keep(&mut s.shard, s.db, command, *used, s.now)) {
             s.run(&line);
         }
     }

@@ -9,6 +9,7 @@ use super::{IsLocked, Key, ValueMut};
 use crate::command::{Args, ArgsBuf};
 use crate::settings::{NotifyFlags, Replica};
 use crate::shard::Shard;
+use crate::undo::Image;
 use crate::value::Hash;
 
 impl Shard {
@@ -53,6 +54,7 @@ impl Shard {
             return 0;
         }
         let Some(ValueMut::Hash(hash)) = self.dbs[db].value_mut(key) else { return 0 };
+        self.inverses.changed(db, key.bytes, || Image::of_fields(hash, fields));
         let mut removed = Vec::new();
         for field in fields.iter().filter(|field| hash.remove(field)) {
             removed.push(field);
@@ -71,7 +73,7 @@ impl Shard {
             self.push_hash_event("hexpired", db, key.bytes, &mut removed.iter().copied());
         }
         if is_empty && let Some(entry) = self.dbs[db].take(key) {
-            self.trash.discard(entry);
+            self.discard(db, entry);
             if self.notifies(NotifyFlags::GENERIC) {
                 self.push_event(NotifyFlags::GENERIC, "del", db, key.bytes);
             }

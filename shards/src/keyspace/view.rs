@@ -57,7 +57,11 @@ impl Value<'_> {
 
     /// How long [`Value::to_entry`] takes, in the unit of [`Value::weight`].
     pub fn copy_weight(self) -> usize {
-        if let Value::Extension(value) = self { value.copy_weight() } else { self.weight() }
+        match self {
+            Value::Stream(stream) => stream.copy_weight(),
+            Value::Extension(value) => value.copy_weight(),
+            _ => self.weight(),
+        }
     }
 
     /// How long it takes to encode the value: as [`Value::weight`], but a long element counts several times. Visits each of the

@@ -1,10 +1,12 @@
 //! Before-images: the part of a collection that one command may change, as it was.
 //!
-//! An image restores its value whether the command has succeeded or not. There is none if the command may remove the key.
+//! An image restores its value whether the command has succeeded or not. If the command has removed the key, the entry is put
+//! back first.
 
 use crate::command::Args;
 use crate::keyspace::{Value, ValueMut};
 use crate::settings::Settings;
+use crate::types::DataType;
 use crate::value::chunk::End;
 use crate::value::hash::HashLimits;
 use crate::value::item::Item;
@@ -14,7 +16,7 @@ use crate::value::sorted_set::{Direction, Limits};
 use crate::value::stream::Log;
 use crate::value::stream::block::Block;
 use crate::value::stream::log::LogImage;
-use crate::value::{List, SortedSet};
+use crate::value::{Hash, List, SortedSet};
 use ahash::RandomState;
 use std::ops::Range;
 
@@ -24,7 +26,19 @@ const OVERHEAD_BYTES: usize = 128;
 /// Makes the image for a command with these arguments, of which only the number is checked. `None`: the value has to be copied.
 pub type ImageOf = fn(&mut Recorder<'_>, Args<'_>) -> Option<Image>;
 
+/// The [`ImageOf`] a command that changes a value in place only as it [reports](super::inverses), if at all. It may remove, replace
+/// or rename the key, and change its expiry.
+pub fn reported(before: &mut Recorder<'_>, _: Args<'_>) -> Option<Image> {
+    match before.value {
+        // These are overwritten in place.
+        Value::Integer(_) | Value::Short(_) => None,
+        _ => before.image(Excerpt::Nothing),
+    }
+}
+
 pub struct Image(Excerpt);
+
+type Restore = Box<dyn FnOnce(ValueMut<'_>, &Settings) + Send>;
 
 enum Excerpt {
     Nothing,
@@ -39,6 +53,10 @@ enum Excerpt {
         others: usize,
     },
     Blocks(LogImage),
+    /// A string's length, and some of its bytes with their offsets.
+    Bytes(usize, Vec<(usize, Vec<u8>)>),
+    /// A step that a command or a type defines, and the bytes that it holds.
+    Step(Restore, usize),
 }
 
 struct Field {
@@ -47,29 +65,30 @@ struct Field {
     expiry: Option<i64>,
 }
 
+impl Field {
+    fn of(hash: &Hash, name: &[u8]) -> Field {
+        Field { name: name.to_vec(), value: hash.get(name).map(Item::to_vec), expiry: hash.time_of(name).flatten() }
+    }
+}
+
 /// Makes an image of one key's value. Each method returns `None` for another type, or when the room is used up.
 ///
 /// Hashes, sets and sorted sets must be tables: an image would not restore the order or the encoding of a smaller form.
 pub struct Recorder<'a> {
     value: Value<'a>,
     key_index: usize,
-    now: i64,
+
     room_bytes: &'a mut usize,
 }
 
 impl<'a> Recorder<'a> {
-    pub(super) fn new(value: Value<'a>, key_index: usize, now: i64, room_bytes: &'a mut usize) -> Self {
-        Recorder { value, key_index, now, room_bytes }
+    pub(super) fn new(value: Value<'a>, key_index: usize, room_bytes: &'a mut usize) -> Self {
+        Recorder { value, key_index, room_bytes }
     }
 
     /// The key's position among the arguments.
     pub fn key_index(&self) -> usize {
         self.key_index
-    }
-
-    /// The command's time, milliseconds since 1970.
-    pub fn now(&self) -> i64 {
-        self.now
     }
 
     pub fn list(&self) -> Option<&'a List> {
@@ -84,9 +103,17 @@ impl<'a> Recorder<'a> {
         if let Value::Stream(stream) = self.value { Some(&stream.log) } else { None }
     }
 
-    /// For a command that changes only the key's expiry, which is restored with any image.
-    pub fn nothing(&mut self) -> Option<Image> {
-        self.image(Excerpt::Nothing)
+    pub fn extension<T: DataType>(&self) -> Option<&'a T> {
+        if let Value::Extension(value) = self.value { value.downcast() } else { None }
+    }
+
+    /// For a command that lengthens a string, or changes these of its bytes.
+    pub fn bytes(&mut self, ranges: impl IntoIterator<Item = Range<usize>>) -> Option<Image> {
+        let Value::Long(string) = self.value else { return None };
+        let parts =
+            ranges.into_iter().filter_map(|range| Some((range.start, string.get(range.start..range.end.min(string.len()))?)));
+        let parts = parts.map(|(at, part)| Some((at, self.copy(Item::Bytes(part))?))).collect::<Option<_>>()?;
+        self.image(Excerpt::Bytes(string.len(), parts))
     }
 
     pub fn fields<'n>(&mut self, names: impl Iterator<Item = &'n [u8]>) -> Option<Image> {
@@ -94,12 +121,10 @@ impl<'a> Recorder<'a> {
         hash.table()?;
         let mut fields = Vec::new();
         for name in names {
-            let value = hash.get(name);
-            self.spend(name.len() + value.map_or(0, Item::len))?;
-            fields.push(Field { name: name.to_vec(), value: value.map(Item::to_vec), expiry: hash.time_of(name).flatten() });
+            self.spend(name.len() + hash.get(name).map_or(0, Item::len))?;
+            fields.push(Field::of(hash, name));
         }
-        let present = fields.iter().filter(|field| field.value.is_some()).count();
-        self.image(Excerpt::Fields(fields)).filter(|_| present < hash.len())
+        self.image(Excerpt::Fields(fields))
     }
 
     pub fn members(&mut self, names: Args<'_>) -> Option<Image> {
@@ -107,8 +132,7 @@ impl<'a> Recorder<'a> {
         set.table()?;
         let members = names.iter().map(|name| Some((self.copy(Item::Bytes(name))?, set.contains(name))));
         let members = members.collect::<Option<Vec<_>>>()?;
-        let present = members.iter().filter(|(_, is_member)| *is_member).count();
-        self.image(Excerpt::Members(members)).filter(|_| present < set.len())
+        self.image(Excerpt::Members(members))
     }
 
     /// `names` may also have words that are no members.
@@ -116,12 +140,12 @@ impl<'a> Recorder<'a> {
         let set = self.sorted_set()?;
         let scores = names.iter().map(|name| Some((self.copy(Item::Bytes(name))?, set.score(name))));
         let scores = scores.collect::<Option<Vec<_>>>()?;
-        let present = scores.iter().filter(|(_, score)| score.is_some()).count();
-        self.image(Excerpt::Scores(scores)).filter(|_| present < set.len())
+        self.image(Excerpt::Scores(scores))
     }
 
     pub fn ranks(&mut self, ranks: Range<usize>) -> Option<Image> {
-        let set = self.sorted_set().filter(|set| ranks.len() < set.len())?;
+        let set = self.sorted_set()?;
+        let ranks = ranks.start..ranks.end.min(set.len());
         let scores = set.range(ranks, Direction::Ascending).map(|(name, score)| Some((self.copy(name)?, Some(score))));
         let scores = scores.collect::<Option<_>>()?;
         self.image(Excerpt::Scores(scores))
@@ -129,19 +153,21 @@ impl<'a> Recorder<'a> {
 
     /// For a command that replaces at most `count` elements at one end of a list, by any number of others.
     pub fn list_end(&mut self, end: End, count: usize) -> Option<Image> {
-        let list = self.list().filter(|list| count < list.len())?;
+        let outer = self.outer_elements(end, count)?;
+        let others = self.list()?.len() - outer.len();
+        self.image(Excerpt::Elements { end, outer, others })
+    }
+
+    /// Copies up to `count` elements at one end of a list, from the outside in.
+    pub fn outer_elements(&mut self, end: End, count: usize) -> Option<Vec<Vec<u8>>> {
+        let list = self.list()?;
+        let count = count.min(list.len());
         let mut outer = Vec::new();
         let mut walk = if end == End::Front { list.range(0, count) } else { list.range_rev(0, count) };
         while let Some(element) = walk.next() {
             outer.push(self.copy(element)?);
         }
-        self.image(Excerpt::Elements { end, outer, others: list.len() - count })
-    }
-
-    /// Like [`Recorder::list_end`], for the elements at these positions.
-    pub fn elements(&mut self, positions: Range<usize>) -> Option<Image> {
-        let from_back = self.list()?.len().checked_sub(positions.start)?;
-        if positions.end <= from_back { self.list_end(End::Front, positions.end) } else { self.list_end(End::Back, from_back) }
+        Some(outer)
     }
 
     /// For a command that adds entries to a stream, or removes some from these blocks.
@@ -156,19 +182,63 @@ impl<'a> Recorder<'a> {
         self.spend(0).map(|()| Image(excerpt))
     }
 
-    fn copy(&mut self, item: Item<'_>) -> Option<Vec<u8>> {
+    pub fn copy(&mut self, item: Item<'_>) -> Option<Vec<u8>> {
         self.spend(item.len()).map(|()| item.to_vec())
     }
 
-    fn spend(&mut self, bytes: usize) -> Option<()> {
+    /// Takes the room for an element that the caller keeps.
+    pub fn spend(&mut self, bytes: usize) -> Option<()> {
         *self.room_bytes = self.room_bytes.checked_sub(bytes + OVERHEAD_BYTES)?;
         Some(())
     }
 }
 
 impl Image {
+    pub fn of_fields(hash: &Hash, names: Args<'_>) -> Image {
+        Image(Excerpt::Fields(names.iter().map(|name| Field::of(hash, name)).collect()))
+    }
+
+    pub fn of_removed_members(names: Vec<Vec<u8>>) -> Image {
+        Image(Excerpt::Members(names.into_iter().map(|name| (name, true)).collect()))
+    }
+
+    pub fn of_list(restore: impl FnOnce(&mut List, ListLimit) + Send + 'static) -> Image {
+        let step: Restore = Box::new(|value, settings| {
+            if let ValueMut::List(list) = value {
+                restore(list, ListLimit::from_config(settings.list_max_listpack_size.into()));
+            }
+        });
+        Image(Excerpt::Step(step, 0))
+    }
+
+    /// `bytes`: what `restore` holds, unless a [`Recorder`] has counted that.
+    pub fn of_extension<T: DataType>(bytes: usize, restore: impl FnOnce(&mut T) + Send + 'static) -> Image {
+        let step: Restore = Box::new(|value, _| {
+            if let ValueMut::Extension(value) = value
+                && let Some(value) = value.downcast_mut()
+            {
+                restore(value);
+            }
+        });
+        Image(Excerpt::Step(step, bytes))
+    }
+
+    /// The room for an image that a handler has made.
+    pub(super) fn reported_bytes(&self) -> usize {
+        OVERHEAD_BYTES
+            + match &self.0 {
+                Excerpt::Step(_, bytes) => *bytes,
+                Excerpt::Members(members) => members.iter().map(|(name, _)| name.len() + OVERHEAD_BYTES).sum(),
+                Excerpt::Fields(fields) => fields.len() * OVERHEAD_BYTES,
+                _ => 0,
+            }
+    }
+
     /// `value` is as the image's command has left it.
-    pub(super) fn restore(&self, value: ValueMut<'_>, settings: &Settings, hasher: &RandomState) {
+    pub(super) fn restore(self, value: ValueMut<'_>, settings: &Settings, hasher: &RandomState) {
+        if let Excerpt::Step(restore, _) = self.0 {
+            return restore(value, settings);
+        }
         match (&self.0, value) {
             (Excerpt::Nothing, _) => {}
             (Excerpt::Fields(fields), ValueMut::Hash(hash)) => {
@@ -206,6 +276,12 @@ impl Image {
                 for element in outer.iter().rev() {
                     list.push(*end, element, limit);
                 }
+            }
+            (Excerpt::Bytes(len, parts), ValueMut::Long(string)) => {
+                let string = string.to_mut();
+                string.truncate(*len);
+                string.shrink_to(2 * len);
+                parts.iter().for_each(|(at, part)| string[*at..at + part.len()].copy_from_slice(part));
             }
             (Excerpt::Blocks(image), ValueMut::Stream(stream)) => stream.log.restore(image),
             _ => debug_assert!(false, "a command with an image leaves its key's type"),

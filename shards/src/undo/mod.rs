@@ -1,35 +1,38 @@
 //! Rolling back the changes that commands have made to a shard.
 //!
-//! A script may turn out to need a key of another shard after it has already changed keys. So before each of its commands, the
-//! part of a value that the command may change is kept as an [`Image`]; [`Undo::take_back`] restores these in reverse order.
-//! Where there is no image the value is copied, once per run, or refused if it is too large for that.
+//! A script may turn out to need a key of another shard after it has already changed keys. So each change adds an [`Inverse`] to a
+//! log, which [`Undo::take_back`] applies in reverse order. Most are an [`Image`], made before the command of the part that its
+//! definition names. Handlers report the others through [`inverses`]. A command without an image has its value copied, once per run,
+//! and is refused if that would cost much more than the command.
 
 mod image;
+pub(crate) mod inverses;
 
-pub use image::{Image, ImageOf, Recorder};
+pub use image::{Image, ImageOf, Recorder, reported};
 
 use crate::command::{Args, Flags, KeyAccess, KeyUse, Spec};
 use crate::keyspace::entry::Entry;
 use crate::keyspace::waiters::{DbKey, Sought};
 use crate::keyspace::watch::Mark;
-use crate::keyspace::{Db, Key, OwnedEntry};
+use crate::keyspace::{Db, Key, KeyName, OwnedEntry, Value};
 use crate::shard::Shard;
 use hashbrown::{HashMap, HashSet};
+use inverses::Inverse;
 use kvheap::Account;
 
-/// The largest value that is copied, by [`Value::copy_weight`](crate::keyspace::Value::copy_weight): a few microseconds.
-const COPIED_WEIGHT_MAX: usize = 512;
-/// The images of one run, bytes. A script may loop for ever.
-const IMAGES_BYTES_MAX: usize = 4 << 20;
+/// A value up to this [`Value::copy_weight`] is copied in a few microseconds, and takes no room.
+const SMALL_WEIGHT_MAX: usize = 512;
+/// The room that a larger copy takes for each unit of its weight.
+const WEIGHT_BYTES: usize = 32;
+/// The inverses of one run, bytes. A script may loop for ever.
+const LOG_BYTES_MAX: usize = 4 << 20;
 
 struct Kept {
     watchers: Vec<Mark>,
     /// `None`: the key did not exist.
     header: Option<Header>,
-    /// For the key's first changes, in order.
-    images: Vec<Image>,
-    /// The entry after those changes, if any, once a command has had no image.
-    copy: Option<Option<OwnedEntry>>,
+    /// The key's latest inverse replaces all of it, so later changes need none.
+    is_covered: bool,
 }
 
 /// What an entry has beside key and value.
@@ -39,34 +42,39 @@ struct Header {
     access: u32,
 }
 
-/// The original state of the changed keys.
+/// The undo log of one run on one shard. It must end with [`Undo::commit`] or [`Undo::take_back`].
 pub struct Undo {
     kept: HashMap<DbKey, Kept>,
+    /// Each with its database and key.
+    log: Vec<(usize, KeyName, Inverse)>,
     room_bytes: usize,
 }
 
 impl Default for Undo {
     fn default() -> Self {
-        Undo { kept: HashMap::default(), room_bytes: IMAGES_BYTES_MAX }
+        Undo { kept: HashMap::default(), log: Vec::new(), room_bytes: LOG_BYTES_MAX }
     }
 }
 
 impl Undo {
     /// Keeps what a command in database `db` may change of one of its keys. False: that is too much, and the command must not run.
-    pub fn keep(&mut self, shard: &Shard, db: usize, (spec, args): (&Spec, Args<'_>), used: KeyUse, now: i64) -> bool {
+    pub fn keep(&mut self, shard: &mut Shard, db: usize, (spec, args): (&Spec, Args<'_>), used: KeyUse, now: i64) -> bool {
+        self.collect(shard);
         let _account = Account::Scripts.enter();
         let name = args.at(used.index);
         let key = shard.hasher.key(name);
         // Any command may remove what has expired.
         let is_overdue = shard.is_overdue(db, &key, now);
-        if (only_reads(spec, used) && !is_overdue) || self.kept.get(&Sought(db, name)).is_some_and(|kept| kept.copy.is_some()) {
+        let only_reads = only_reads(spec, used);
+        if (only_reads && !is_overdue) || self.kept.get(&Sought(db, name)).is_some_and(|kept| kept.is_covered) {
             return true;
         }
         let entry = shard.dbs[db].find(&key);
-        let recorder =
-            entry.filter(|_| !is_overdue).map(|entry| Recorder::new(entry.value(), used.index, now, &mut self.room_bytes));
-        let image = recorder.and_then(|mut recorder| spec.before_image?(&mut recorder, args));
-        if image.is_none() && entry.is_some_and(|entry| entry.value().copy_weight() > COPIED_WEIGHT_MAX) {
+        let image_of = if only_reads { Some(reported as ImageOf) } else { spec.before_image };
+        let image = entry
+            .filter(|entry| !is_overdue || entry.value().copy_weight() > SMALL_WEIGHT_MAX)
+            .and_then(|entry| image_of?(&mut Recorder::new(entry.value(), used.index, &mut self.room_bytes), args));
+        if image.is_none() && entry.is_some_and(|entry| !self.admit_copy(entry.value())) {
             return false;
         }
         let kept = self.kept.entry((db, name.into())).or_insert_with(|| Kept {
@@ -76,14 +84,52 @@ impl Undo {
                 expires_here: entry.expires_here(),
                 access: entry.access(),
             }),
-            images: Vec::new(),
-            copy: None,
+            is_covered: false,
         });
-        match image {
-            Some(image) => kept.images.push(image),
-            None => kept.copy = Some(entry.map(copy_of)),
+        kept.is_covered = image.is_none();
+        if image.is_some() {
+            shard.inverses.begin();
         }
+        self.log.push((db, name.into(), image.map_or_else(|| Inverse::Copy(entry.map(copy_of)), Inverse::Part)));
         true
+    }
+
+    fn admit_copy(&mut self, value: Value<'_>) -> bool {
+        let weight = value.copy_weight();
+        if weight <= SMALL_WEIGHT_MAX {
+            return true;
+        }
+        // A stream's copy shares its entries. A command on a compact form takes about as long as a copy.
+        let is_cheap = match value {
+            Value::Integer(_) | Value::Short(_) | Value::Compressed(_) | Value::Stream(_) => true,
+            Value::Hash(hash) => hash.table().is_none(),
+            Value::Set(set) => set.table().is_none(),
+            Value::SortedSet(set) => !set.is_large(),
+            Value::Long(_) | Value::List(_) | Value::Extension(_) => false,
+        };
+        let left = self.room_bytes.checked_sub(weight * WEIGHT_BYTES).filter(|_| is_cheap);
+        left.inspect(|left| self.room_bytes = *left).is_some()
+    }
+
+    /// Logs the inverses that handlers have reported, as far as they are needed.
+    fn collect(&mut self, shard: &mut Shard) {
+        for (db, name, inverse) in shard.inverses.drain() {
+            let Some(kept) = self.kept.get_mut(&Sought(db, &name)).filter(|kept| !kept.is_covered) else {
+                if let Inverse::Removed(entry) = inverse {
+                    Account::Data.within(|| shard.trash.discard(entry));
+                }
+                continue;
+            };
+            kept.is_covered = !matches!(inverse, Inverse::Part(_));
+            match &inverse {
+                Inverse::Part(image) => self.room_bytes = self.room_bytes.saturating_sub(image.reported_bytes()),
+                Inverse::Renamed(to) => {
+                    self.kept.get_mut(&Sought(db, to)).expect("all keys of a command are kept").is_covered = false
+                }
+                Inverse::Copy(_) | Inverse::Removed(_) => {}
+            }
+            Account::Scripts.within(|| self.log.push((db, name, inverse)));
+        }
     }
 
     /// Makes the pending invalidations of the changed keys reach the writer too, despite NOLOOP. After a rollback it would otherwise
@@ -95,10 +141,34 @@ impl Undo {
         }
     }
 
-    /// Restores all keys. For WATCH they count as unchanged.
-    pub fn take_back(self, shard: &mut Shard) {
+    /// Lets the changes stand, and frees what they have removed.
+    pub fn commit(mut self, shard: &mut Shard) {
         let _account = Account::Data.enter();
+        self.collect(shard);
+        shard.inverses.end();
+        for (db, name, inverse) in self.log {
+            // A copy that shares its parts may now be the only owner of many.
+            let outweighs = |copy: &OwnedEntry| {
+                let surplus = copy.value().weight().saturating_sub(SMALL_WEIGHT_MAX);
+                surplus > 0 && surplus > shard.dbs[db].value(&shard.hasher.key(&name)).map_or(0, Value::weight)
+            };
+            match inverse {
+                Inverse::Removed(entry) => shard.trash.discard(entry),
+                Inverse::Copy(Some(copy)) if outweighs(&copy) => shard.trash.discard(copy),
+                Inverse::Copy(_) | Inverse::Part(_) | Inverse::Renamed(_) => {}
+            }
+        }
+    }
+
+    /// Restores all keys. For WATCH they count as unchanged.
+    pub fn take_back(mut self, shard: &mut Shard) {
+        let _account = Account::Data.enter();
+        self.collect(shard);
+        shard.inverses.end();
         self.disown_changes(shard);
+        for (db, name, inverse) in self.log.into_iter().rev() {
+            inverse.apply(shard, db, &name);
+        }
         let mut kept: Vec<_> = self.kept.into_iter().collect();
         if shard.feed.is_some() {
             // The order of the events must not depend on that of a hash map.
@@ -108,22 +178,33 @@ impl Undo {
             let key = shard.hasher.key(&name);
             shard.watch.restore(db, &name, before.watchers);
             shard.journals.changed(db, &name);
-            let database = &mut shard.dbs[db];
-            let replaced = before.copy.and_then(|copy| match copy {
-                // Copied once more, as the kept blocks are in the scripts' account.
-                Some(copy) => database.put(&key, copy_of(copy.entry())),
-                None => database.take(&key),
-            });
-            replaced.into_iter().for_each(|entry| shard.trash.discard(entry));
-            for image in before.images.iter().rev() {
-                database
-                    .value_mut(&key)
-                    .into_iter()
-                    .for_each(|value| image.restore(value, &shard.settings, shard.hasher.state()));
-            }
-            before.header.into_iter().for_each(|header| header.restore(database, &key));
+            before.header.into_iter().for_each(|header| header.restore(&mut shard.dbs[db], &key));
             shard.feed_key(db, &name);
         }
+    }
+}
+
+impl Inverse {
+    fn apply(self, shard: &mut Shard, db: usize, name: &[u8]) {
+        let key = shard.hasher.key(name);
+        let database = &mut shard.dbs[db];
+        let entry = match self {
+            Inverse::Part(image) => {
+                if let Some(value) = database.value_mut(&key) {
+                    image.restore(value, &shard.settings, shard.hasher.state());
+                }
+                return;
+            }
+            // Copied once more, as the kept blocks are in the scripts' account.
+            Inverse::Copy(copy) => copy.map(|copy| copy_of(copy.entry())),
+            Inverse::Removed(entry) => Some(entry),
+            Inverse::Renamed(to) => database.take(&shard.hasher.key(&to)).map(|entry| entry.renamed(name)),
+        };
+        let replaced = match entry {
+            Some(entry) => database.put(&key, entry),
+            None => database.take(&key),
+        };
+        replaced.into_iter().for_each(|entry| shard.trash.discard(entry));
     }
 }
 
@@ -149,244 +230,4 @@ fn only_reads(spec: &Spec, used: KeyUse) -> bool {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::command::key_uses;
-    use crate::family::testing::{Session, lookup, words};
-    use crate::keyspace::tracking::{News, Reader};
-    use crate::keyspace::{ClientId, Value};
-    use crate::random::Random;
-    use crate::settings::Replica;
-
-    /// Runs a command unless it is refused.
-    fn run(s: &mut Session, undo: &mut Undo, line: &str) -> Option<String> {
-        let args = words(line);
-        let command = lookup(args.args()).expect("exists");
-        let mut uses = Vec::new();
-        assert!(key_uses(&command.spec, args.args(), &mut uses).is_ok());
-        uses.iter().all(|used| undo.keep(&s.shard, s.db, (&command.spec, args.args()), *used, s.now)).then(|| s.run(line))
-    }
-
-    #[test]
-    fn keys_are_as_before() {
-        let mut s = Session::new();
-        for line in [
-            "SET a 1",
-            "SET e x PX 50",
-            "RPUSH l 1 2",
-            "SADD s 1 x",
-            "HSET h f v",
-            "HSETEX t PX 50 FIELDS 2 f v g w",
-            "ZADD z 1 m",
-        ] {
-            s.run(line);
-        }
-        s.now += 10;
-        let state = |s: &mut Session| {
-            [
-                "GET a",
-                "PTTL e",
-                "LRANGE l 0 -1",
-                "SMEMBERS s",
-                "HGETALL h",
-                "HPTTL t FIELDS 2 f g",
-                "ZRANGE z 0 -1 WITHSCORES",
-                "EXISTS new l2",
-            ]
-            .map(|line| s.run(line))
-        };
-        let (before, mut undo) = (state(&mut s), Undo::default());
-        for line in [
-            "INCR a",
-            "APPEND a x",
-            "PERSIST e",
-            "LMOVE l l2 LEFT LEFT",
-            "DEL s",
-            "HSET h f w g 1",
-            "HSET t f w",
-            "HPEXPIRE t 5 FIELDS 1 g",
-            "ZINCRBY z 5 m",
-            "SET new 1",
-            "RENAME new a",
-        ] {
-            assert!(run(&mut s, &mut undo, line).is_some_and(|reply| !reply.starts_with('-')), "{line}");
-        }
-        assert_ne!(state(&mut s), before);
-        undo.take_back(&mut s.shard);
-        assert_eq!(state(&mut s), before);
-        let mut undo = Undo::default();
-        s.now += 50;
-        assert_eq!(run(&mut s, &mut undo, "GET e").as_deref(), Some("$-1"));
-        assert_eq!(run(&mut s, &mut undo, "HMGET t f g").as_deref(), Some("*2 $-1 $-1"));
-        undo.take_back(&mut s.shard);
-        assert_eq!(s.shard.key_count(), 7, "the expired keys are there again");
-        s.shard.dbs[0].check_invariants();
-    }
-
-    /// Regression: EXEC was refused because a script had changed the key, although the script was rolled back and did something
-    /// else on its retry.
-    #[test]
-    fn who_watches_a_key_does_not_hear_of_it() {
-        let mut s = Session::new();
-        s.run("MSET a 1 b 1");
-        let [one, both] = [ClientId(7), ClientId(8)];
-        for (client, key) in [(one, "a"), (both, "a"), (both, "b")] {
-            s.shard.watch_key(client, 0, key.as_bytes(), s.now);
-        }
-        s.run("SET b 2");
-        let mut undo = Undo::default();
-        ["SET a 2", "SET b 3"].into_iter().for_each(|line| assert!(run(&mut s, &mut undo, line).is_some()));
-        let is_broken = |s: &Session| [one, both].map(|client| s.shard.watch_is_broken(client, s.now));
-        assert_eq!(is_broken(&s), [true, true]);
-        undo.take_back(&mut s.shard);
-        assert_eq!(is_broken(&s), [false, true]);
-    }
-
-    #[test]
-    fn a_replica_still_removes_what_its_client_has_timed() {
-        let (mut s, mut undo) = (Session::new(), Undo::default());
-        s.shard.settings.replica = Replica::Writable;
-        s.run("SET a 1 PX 50");
-        run(&mut s, &mut undo, "INCR a");
-        undo.take_back(&mut s.shard);
-        assert!(s.shard.dbs[0].find(&s.shard.hasher.key(b"a")).is_some_and(|entry| entry.expires_here()));
-    }
-
-    #[test]
-    fn a_client_that_caches_is_told_of_its_own_change_that_is_taken_back() {
-        let (mut s, mut undo) = (Session::new(), Undo::default());
-        let reader = Reader { client: s.client, core: Default::default() };
-        [b"a", b"b"].into_iter().for_each(|key| s.shard.was_read(key, reader));
-        s.run("SET a 1");
-        run(&mut s, &mut undo, "SET b 1");
-        undo.take_back(&mut s.shard);
-        let news = |key: &[u8], by| News::Read { reader, key: key.into(), by };
-        assert_eq!(s.shard.tracking.take_news(), [news(b"a", Some(s.client)), news(b"b", None)]);
-    }
-
-    #[test]
-    fn a_large_value_is_refused_only_without_an_image() {
-        let mut s = collections(2 * COPIED_WEIGHT_MAX);
-        for line in WITH_IMAGES {
-            assert!(run(&mut s, &mut Undo::default(), &line.replace('?', "3")).is_some(), "{line}");
-        }
-        for line in ["DEL s", "EXPIRE h 0", "LMOVE l l LEFT RIGHT"] {
-            assert_eq!(run(&mut collections(2 * COPIED_WEIGHT_MAX), &mut Undo::default(), line), None, "{line}");
-        }
-    }
-
-    #[test]
-    fn the_images_of_a_loop_are_bounded() {
-        for (len, goes_on) in [(10, true), (2 * COPIED_WEIGHT_MAX, false)] {
-            let mut s = collections(len);
-            let mut undo = Undo::default();
-            assert_eq!((0..50_000).all(|_| run(&mut s, &mut undo, "HINCRBY h 1 1").is_some()), goes_on);
-            undo.take_back(&mut s.shard);
-            assert_eq!(s.run("HINCRBY h 1 0"), ":1");
-        }
-    }
-
-    /// Each `?` becomes a number.
-    const WITH_IMAGES: &[&str] = &[
-        "HSET h ? a ? b",
-        "HMSET h ? a",
-        "HSETNX h ? a",
-        "HINCRBY h ? ?",
-        "HINCRBYFLOAT h ? 0.5",
-        "HDEL h ? ? ?",
-        "SADD s m? m?",
-        "SREM s m? m? m?",
-        "SMOVE s t m?",
-        "SMOVE t s m?",
-        "ZADD z GT CH ? ? ? ?",
-        "ZINCRBY z ? ?",
-        "ZREM z ? ? ?",
-        "ZPOPMIN z",
-        "ZPOPMAX z ?",
-        "ZREMRANGEBYRANK z ? ?",
-        "ZREMRANGEBYSCORE z (? ?",
-        "ZREMRANGEBYLEX z [? [?",
-        "LPUSH l ? ?",
-        "RPUSH l ?",
-        "LPUSHX l ?",
-        "RPUSHX l ?",
-        "LPOP l ?",
-        "RPOP l",
-        "LMOVE l m LEFT RIGHT",
-        "RPOPLPUSH m l",
-        "LREM l ? ?",
-        "LTRIM l ? -1",
-        "LTRIM l 0 ?",
-        "XADD x * f ?",
-        "XDEL x ? ?",
-        "XTRIM x MINID ?",
-        "XADD x MAXLEN ~ ? * g ?",
-        "XADD x MAXLEN ? ? f v",
-        "EXPIRE h ?",
-        "PEXPIRE l ?",
-        "PERSIST z",
-        "EXPIREAT s ?000000000",
-        "PEXPIREAT x ?000000000000",
-    ];
-    const OTHERS: &[&str] =
-        &["DEL l", "SET s 1", "HPEXPIRE h ? FIELDS 1 ?", "LMOVE l l LEFT RIGHT", "LTRIM l ? ?", "RENAME z x", "HSET l ? ?"];
-
-    /// A table, or a value of several chunks, of each type.
-    fn collections(len: usize) -> Session {
-        let mut s = Session::new();
-        let long = "x".repeat(300);
-        s.shard.settings.list_max_listpack_size = 4;
-        s.shard.settings.stream_node_max_entries = 3;
-        for word in (1..=len).map(|number| number.to_string()).chain([long]) {
-            for line in ["HSET h ? ?", "SADD s m?", "ZADD z 1 ?", "ZADD z ? ?", "RPUSH l ? ?", "XADD x ? f ?"] {
-                s.run(&line.replace('?', &word));
-            }
-        }
-        s.run("EXPIRE z 100");
-        s
-    }
-
-    fn contents(s: &mut Session) -> Vec<String> {
-        let keys = ["h", "s", "t", "z", "l", "m", "x"]
-            .into_iter()
-            .flat_map(|key| [format!("PTTL {key}"), format!("OBJECT ENCODING {key}")]);
-        let fields = (-3..15).flat_map(|field| [format!("HGET h {field}"), format!("HPTTL h FIELDS 1 {field}")]);
-        let values =
-            ["HLEN h", "SORT s ALPHA", "ZRANGE z 0 -1 WITHSCORES", "LRANGE l 0 -1", "XRANGE x - +", "DUMP x"].map(str::to_owned);
-        keys.chain(fields).chain(values).map(|line| s.run(&line)).collect()
-    }
-
-    #[test]
-    fn images_restore_the_keys_after_any_commands() {
-        let lines = [WITH_IMAGES, OTHERS].concat();
-        let mut random = Random::new(1);
-        let mut next_line = || {
-            let line = lines[random.below(lines.len() as u64) as usize];
-            line.split_inclusive('?')
-                .map(|part| part.replace('?', &(random.below(18) as i64 - 3).to_string()))
-                .collect::<String>()
-        };
-        for round in 0..3000 {
-            let mut s = collections(1 + round % 13);
-            (0..10).for_each(|_| _ = s.run(&next_line()));
-            let before = contents(&mut s);
-            let mut undo = Undo::default();
-            let script: Vec<_> = (0..20).map(|_| next_line()).collect();
-            assert!(script.iter().all(|line| run(&mut s, &mut undo, line).is_some()));
-            undo.take_back(&mut s.shard);
-            assert_eq!(contents(&mut s), before, "{script:?}");
-            s.shard.dbs[0].check_invariants();
-            if let Some(Value::Stream(stream)) = s.shard.dbs[0].value(&s.shard.hasher.key(b"x")) {
-                stream.check_invariants();
-            }
-        }
-    }
-
-    #[test]
-    fn each_command_with_an_image_is_tried() {
-        for command in crate::family::commands().filter(|command| command.spec.before_image.is_some()) {
-            let name = format!("{} ", command.spec.name.to_uppercase());
-            assert!(WITH_IMAGES.iter().any(|line| line.starts_with(&name)), "{name}");
-        }
-    }
-}
+mod tests;

@@ -6,8 +6,7 @@
 //! 1. an incomplete tail is truncated (`aof-load-truncated yes`). Redis truncates only the last file, as it writes to one at a
 //!    time. A killed kvcore can leave a torn tail in as many files as it had cores, so each core's last non-empty file may have
 //!    one, but no other file;
-//! 2. operations are completed: parts that a file has lost are appended to it from the other files. If data that the operation
-//!    had seen is lost as well, the operation and everything after it are truncated (see
+//! 2. an operation of which a file has lost its part is truncated from the others with everything after it, or completed from them (see
 //!    [`recovery`](crate::persistence::recovery)).
 //!
 //! Afterwards redis-server would load the same data from the files. Intact files are not modified, and whatever is truncated is
@@ -67,12 +66,12 @@ pub(super) fn repair(
         cut_tail(disk, config, &subjects[at], bytes, end, was_being_settled || contents[at].may_be_cut(&contents[at + 1..]))?;
     }
     let recovery = recover(&contents).or_else(|disagreement| {
-        fatal(format!("{disagreement}: one of the append only files of {} is not what was written", place.manifest.display()))
+        fatal(format!("{disagreement}. One of the append only files of {} is not what was written", place.manifest.display()))
     })?;
-    for (operation, segment) in &recovery.without_segment {
+    for (operation, segment) in &recovery.incomplete {
         let (operation, segment) = (operation.0, segment.0);
         log::warning(&format!(
-            "Operation {operation} had a part in segment {segment}, which the manifest no longer names: it stays incomplete"
+            "Operation {operation} had a part in segment {segment}, which the manifest no longer names or which was shortened: it stays incomplete"
         ));
     }
     for (contents, subject) in contents.iter().zip(&subjects) {
@@ -107,7 +106,7 @@ fn apply(
     for (contents, subject) in contents.iter().zip(subjects).rev() {
         if let Some(&offset) = recovery.cuts.get(&contents.segment) {
             let name = &subject.name;
-            if !config.aof_load_truncated {
+            if !config.aof_load_truncated && recovery.has_lost_bytes {
                 return fatal(format!(
                     "The append only file {name} goes on, at offset {offset}, from what other files have lost. Set the 'aof-load-truncated' \
                      configuration option to yes to have it cut there. {}",
@@ -364,6 +363,9 @@ mod tests {
                 let set = format!("SET key {id}");
                 let parts: Vec<_> = (first..first + 3).filter(|_| random.chance(60)).map(|at| (at as i64 + 1, &*set)).collect();
                 let mut operation = Owned::new(id as u64, &parts);
+                if random.chance(50) {
+                    operation.redundancy = crate::persistence::spanning::Redundancy::None;
+                }
                 // The remaining operations depend on no earlier data, like MSET.
                 if random.chance(50) {
                     operation.seen_bytes = [0].into_iter().chain(texts.iter().map(|text| text.len() as u64)).collect();

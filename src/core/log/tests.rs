@@ -165,38 +165,65 @@ fn a_failure_is_tried_again_from_the_same_place() {
 
 #[test]
 fn only_what_follows_a_dependency_waits_for_it() {
-    let (mut log, other) = (Log::default(), crate::exchange::durability::Undurable::default());
+    let mut log = Log::default();
+    let other = crate::exchange::durability::Undurable::default();
     log.switch(Some(segment(1)), false);
     log.append(0, &mut effects("a"));
+    let before = log.hold_position();
     log.depend_on(other.until());
-    log.encode(|_, _| {});
     log.append(0, &mut effects("b"));
-    assert!(!log.is_blocked(0));
     let write = log.next_operation(0, AppendFsync::Always, false);
-    assert!(written(&mut log, write).ends_with("DEL $1 a ") && log.is_blocked(0));
+    assert!(written(&mut log, write).ends_with("DEL $1 b "));
+    assert!(Some(log.durable()) == before && log.is_pending());
     drop(other);
-    assert!(!log.is_blocked(0));
+    log.poll(0, AppendFsync::Always, false);
+    assert!(!log.is_pending() && !log.is_dependent());
 }
 
-/// Regression: each dependency cost a second, so a node refused writes long after its disk had room again.
-#[test]
-fn a_blocked_log_goes_on_as_soon_as_the_other_has_written() {
-    let (mut log, others) = (Log::default(), [(); 3].map(|()| crate::exchange::durability::Undurable::default()));
-    log.switch(Some(segment(1)), false);
-    for other in &others {
-        log.depend_on(other.until());
+/// Two logs with a block of one transaction. The first has written it.
+fn half_committed(policy: AppendFsync) -> [Log; 2] {
+    let latch = CommitLatch::new(2);
+    let mut logs = [1, 2].map(|seq| {
+        let mut log = Log::default();
+        log.switch(Some(segment(seq)), false);
         log.append(0, &mut effects("a"));
+        log.await_commit(latch.clone());
+        log
+    });
+    let write = logs[0].next_operation(0, policy, false);
+    written(&mut logs[0], write);
+    logs
+}
+
+#[test]
+fn a_blocked_log_serves_reads_and_goes_on_as_soon_as_the_other_has_written() {
+    let policy = AppendFsync::Always;
+    let [mut blocked, mut other] = half_committed(policy);
+    for any_fails in [false, true] {
+        blocked.poll(0, policy, any_fails);
+        blocked.turn_ends();
+        assert!(blocked.is_pending() && blocked.hold_position().is_none() == any_fails);
     }
-    log.block(0, libc::ENOSPC);
-    let [first, second, _third] = others;
-    for other in [first, second] {
-        assert!(log.next_operation(0, AppendFsync::Always, false).is_none());
-        drop(other);
-        let write = log.next_operation(0, AppendFsync::Always, false);
-        written(&mut log, write);
-        assert!(!log.is_failing() && !log.is_blocked(0));
+    assert!(blocked.wake_at_commit(ShardId::FIRST));
+    let write = other.next_operation(0, policy, false);
+    written(&mut other, write);
+    assert_eq!(other.next_sleeper(), Some(ShardId::FIRST));
+    blocked.poll(0, policy, true);
+    assert!(!blocked.is_pending() && !blocked.is_refused() && !other.is_pending());
+}
+
+#[test]
+fn only_always_waits_long_for_a_slow_write() {
+    for policy in [AppendFsync::Always, AppendFsync::EverySec] {
+        let mut logs = half_committed(policy);
+        assert!(logs[1].next_operation(0, policy, false).is_some());
+        for (now_ms, waits) in [(PATIENCE_MS - 1, true), (PATIENCE_MS, policy == AppendFsync::Always)] {
+            for log in logs.iter_mut().rev() {
+                log.poll(now_ms, policy, false);
+                assert_eq!(log.hold_position().is_some(), waits);
+            }
+        }
     }
-    assert!(log.is_blocked(CATCH_UP_MS), "readers do not wait long for a disk that still fails");
 }
 
 /// Regression: such a chunk waited for a sync although other cores had already seen its changes. Losing it made recovery drop

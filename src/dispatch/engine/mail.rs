@@ -5,8 +5,8 @@ use crate::core::command::Needs;
 use crate::core::connection::GroupKind;
 use crate::core::stalled::WaitsFor;
 use crate::dispatch::control::saves;
+use crate::dispatch::group::Stretch;
 use crate::dispatch::host;
-use crate::dispatch::host::Host;
 use crate::dispatch::mesh::batch::{Batch, Item, Replies};
 use crate::dispatch::mesh::message::{Answer, MeshRequest, Message, PauseId};
 use crate::dispatch::mesh::pending::Caller;
@@ -174,8 +174,8 @@ impl Engine {
 
     /// Whether nothing that this core has begun is still under way between the cores.
     pub fn has_finished_work(&self) -> bool {
-        let Host { mesh, log, .. } = &self.host;
-        !mesh.awaits_answers() && !mesh.has_outgoing() && !log.has_releases() && !self.txns.has_granted() && !self.has_left_work()
+        let mesh = &self.host.mesh;
+        !mesh.awaits_answers() && !mesh.has_outgoing() && !self.txns.has_granted() && !self.has_left_work()
     }
 
     /// Handles the messages in the inbox. True if there were any.
@@ -192,7 +192,7 @@ impl Engine {
                 }
                 ToCore::StopAppending { done } => saves::stop_appending(&mut self.host, &mut self.txns, Some(done)),
                 ToCore::Segments(opened) => self.txns.segments_opened(&mut self.host, opened),
-                ToCore::Apply { bytes, end } => self.applier.push(ReceivedPart { bytes, end }),
+                ToCore::Apply { bytes, db, end } => self.applier.push(&mut self.host, ReceivedPart { bytes, db, end }),
                 ToCore::Mark(mark) => self.host.log.mark_logs(&mut self.host.core, &mut self.host.mesh, mark),
                 ToCore::ForgetStream => self.applier.forget(&mut self.host, &mut self.blocked),
                 ToCore::Connect { socket, peer, local } => {
@@ -253,8 +253,18 @@ impl Engine {
     /// Continues applying the primary's stream. True if it made progress.
     #[inline]
     pub fn apply_stream(&mut self) -> bool {
-        let (has_advanced, input) = self.applier.advance(&mut self.host.core);
-        input.into_iter().for_each(|index| self.continue_input(index));
+        let (has_advanced, next) = self.applier.advance(&mut self.host);
+        if let Some((index, Stretch { bytes, divided })) = next {
+            match divided.filter(|divided| self.router().admits_divided(index, divided)) {
+                Some(divided) => self.groups.post_divided(&mut self.host, &mut self.txns, index, divided),
+                None => {
+                    let link = &mut self.host.core.connections[index].link;
+                    link.query = bytes.into();
+                    link.query_at = 0;
+                    self.continue_input(index);
+                }
+            }
+        }
         has_advanced
     }
 }

@@ -1,6 +1,5 @@
 //! Starts an admitted command on its [`Route`].
 
-use crate::config::values::AppendFsync;
 use crate::core::affinity::Affinity;
 use crate::core::client::Special;
 use crate::core::command::Action;
@@ -77,7 +76,7 @@ impl Engine {
     }
 
     #[inline]
-    fn router(&mut self) -> Router<'_> {
+    pub(super) fn router(&mut self) -> Router<'_> {
         Router { host: &mut self.host, groups: &self.groups }
     }
 
@@ -231,6 +230,7 @@ impl Engine {
     #[inline]
     fn run_here(&mut self, index: ConnectionId, command: &'static Registered, args: Args<'_>, key: Option<KeyHint>) {
         let core = &mut self.host.core;
+        let may_be_held = core.holds_replies();
         let connection = &mut core.connections[index];
         let (session, silent) = (connection.client.session, connection.client.special.has(Special::REPLY_MODE));
         let reply_max = match session.output_max(&core.config.client_output_buffer_limit) {
@@ -238,7 +238,7 @@ impl Engine {
             usize::MAX => usize::MAX,
             most => most.saturating_sub(connection.link.pending_output()),
         };
-        let is_unheld = connection.link.held.is_none() && core.config.appendfsync != AppendFsync::Always;
+        let is_unheld = connection.link.held.is_none() && !may_be_held;
         let direct = connection.link.reorder.is_empty() && !silent;
         let out = match (silent, direct) {
             (true, _) => {

@@ -10,6 +10,7 @@ use crate::config::values::MaxmemoryPolicy;
 use crate::core::client::Blocked;
 use crate::core::connection::{Connection, Stall};
 use crate::core::session::Session;
+use crate::core::stalled::WaitsFor;
 use crate::dispatch::clients::blocked::tests::blpop;
 use crate::dispatch::control;
 use crate::dispatch::log::effects::{self, TxnLog};
@@ -23,6 +24,7 @@ use crate::dispatch::txn::commit::Commit;
 use crate::dispatch::txn::task::{Body, NodeTask};
 use crate::dispatch::upkeep::evict;
 use crate::exchange::coordinator::{BeginLoad, Fault, Load, LoadReport, LoadTo};
+use crate::exchange::durability::LogEnd;
 use crate::exchange::durability::Segment;
 use crate::exchange::peers::ToPeers;
 use crate::exchange::persistence::Saving;
@@ -49,6 +51,7 @@ impl Engine {
     /// Does what the loop of a core does, until nothing more happens.
     fn finish_work(&mut self) {
         loop {
+            self.resume_stalled(|what| what == WaitsFor::NextTurn);
             let has_retried = self.txns.retry(&mut self.host, &mut self.scripts);
             self.close_groups();
             self.host.post_all();
@@ -98,7 +101,8 @@ fn a_shard_that_has_missed_the_cron_is_tended_before_it_is_granted_again() {
     engine.host.core.now = 1000;
     let from = FROM;
     for _ in 0..2 {
-        let acquire = Acquire { from, scope: Scope::Shard, check_watch: None, may_be_refused: false, attempt: 0 };
+        let acquire =
+            Acquire { from, scope: Scope::Shard, check_watch: None, may_be_refused: false, attempt: 0, awaits_log: false };
         engine.host.queue_work(Work::Acquire(Box::new(acquire)));
     }
     for keys in [1, 0] {
@@ -181,23 +185,9 @@ fn a_shard_s_effects_are_in_the_stream_before_it_is_granted_whole() {
     engine.host.core.node.replication.feeding.store(true, Ordering::Release);
     shard(&mut engine).effects = groups(&[&[(0, "INCR a")]]);
     let from = FROM;
-    let acquire = Acquire { from, scope: Scope::Shard, check_watch: None, may_be_refused: false, attempt: 0 };
+    let acquire = Acquire { from, scope: Scope::Shard, check_watch: None, may_be_refused: false, attempt: 0, awaits_log: false };
     engine.host.queue_work(Work::Acquire(Box::new(acquire)));
     assert!(engine.host.core.shard.is_none() && to_peers.try_iter().any(|message| matches!(message, ToPeers::Feed { .. })));
-}
-
-#[test]
-fn another_shard_is_released_only_once_the_anchor_is_written() {
-    let (mut engine, _to_peers) = lone_engine();
-    let file = tempfile::tempfile().expect("a temporary file");
-    engine.host.core.log.switch(Some(Segment { file: file.into(), seq: SegmentSeq(1), bytes: Default::default() }), false);
-    engine.host.core.node.persistence.logging.store(true, Ordering::Release);
-    engine.host.core.node.persistence.set_segments([SegmentSeq(1), SegmentSeq(2)].into());
-    let mut log = TxnLog::with_whole(None);
-    log.add_part(ShardId(1), 70, groups(&[&[(0, "SET a 1")]]));
-    let releases = vec![(ShardId(1), Release::new(engine.host.queue.lock_now(b"a"), Returned::Nothing))];
-    engine.txns.commit(&mut engine.host, Commit { log: Some(log), releases, ..Commit::default() });
-    assert!(engine.host.core.log.waiting_bytes() > 0 && engine.host.log.has_releases());
 }
 
 /// SWAPDB is logged in new segments. It must not survive a power cut in which the old segments lose the data that it moved.
@@ -207,7 +197,7 @@ fn a_transaction_in_new_segments_says_what_it_saw_of_the_old_ones() {
     let persistence = &engine.host.core.node.persistence;
     persistence.logging.store(true, Ordering::Release);
     persistence.set_segments([SegmentSeq(2)].into());
-    let mut log = TxnLog::new(vec![(ShardId::FIRST, 70)], false, false);
+    let mut log = TxnLog::new(vec![(ShardId::FIRST, LogEnd { bytes: 70, is_pending: false })], false, false);
     log.begins_after([SegmentSeq(1)].into());
     log.whole().expect("it is undivided").push(0, None, ArgsBuf::from_slices(&[b"SWAPDB", b"0", b"1"]).args().iter());
     let logged = effects::logged(&engine.host.core, log).expect("it has changed something");
@@ -217,16 +207,17 @@ fn a_transaction_in_new_segments_says_what_it_saw_of_the_old_ones() {
 
 /// Otherwise the transaction would be acknowledged before any file contains it.
 #[test]
-fn a_transaction_is_logged_by_a_core_that_has_yet_to_change_its_segment() {
-    let (mut engine, _to_peers) = lone_engine();
+fn a_transaction_on_another_shard_waits_for_that_shard_s_log() {
+    let ([mut engine, _other], _to_peers) = crate::simulation::node::engines::<2>();
     let file = tempfile::tempfile().expect("a temporary file");
     engine.host.core.log.switch(Some(Segment { file: file.into(), seq: SegmentSeq(1), bytes: Default::default() }), false);
     engine.host.core.node.persistence.logging.store(true, Ordering::Release);
     engine.host.core.node.persistence.set_segments([SegmentSeq(3), SegmentSeq(4)].into());
     let mut log = TxnLog::with_whole(None);
-    log.add_part(ShardId(1), 70, groups(&[&[(0, "SET a 1")]]));
-    engine.txns.commit(&mut engine.host, Commit { log: Some(log), ..Commit::default() });
-    assert!(engine.host.core.log.waiting_bytes() > 0);
+    log.add_part(ShardId(1), LogEnd { bytes: 70, is_pending: false }, groups(&[&[(0, "SET a 1")]]));
+    let releases = vec![(ShardId(1), Release::new(engine.host.queue.lock_now(b"a"), Returned::Nothing))];
+    engine.txns.commit(&mut engine.host, Commit { log: Some(log), releases, ..Commit::default() });
+    assert!(engine.host.core.log.waiting_bytes() == 0 && engine.host.mesh.awaits_answers());
 }
 
 /// Regression: its client got TRYAGAIN.
@@ -414,6 +405,7 @@ fn a_transaction_that_comes_late_does_not_wait_for_a_busy_script() {
         check_watch: None,
         may_be_refused: true,
         attempt: 0,
+        awaits_log: false,
     })));
     engine.host.refuse_if_busy();
     assert!(!engine.host.queue.locks().has_backlog());
@@ -491,7 +483,9 @@ fn a_cut_within_a_part_gets_no_offset() {
     for is_reported in [false, true] {
         let (mut engine, to_peers) = lone_engine();
         engine.host.core.node.replication.set_mode(Mode { feeds: false, is_replica: true });
-        engine.applier.push(ReceivedPart { bytes: b"*2\r\n$4\r\nINCR\r\n$1\r\na\r\n".to_vec(), end: 21 });
+        engine
+            .applier
+            .push(&mut engine.host, ReceivedPart { bytes: b"*2\r\n$4\r\nINCR\r\n$1\r\na\r\n".to_vec(), db: 0, end: 21 });
         engine.apply_stream();
         if is_reported {
             engine.apply_stream();
@@ -506,8 +500,8 @@ fn a_cut_within_a_part_gets_no_offset() {
 #[test]
 fn the_stream_before_a_new_data_set_is_forgotten() {
     let (mut engine, _to_peers) = lone_engine();
-    let part = |end| ReceivedPart { bytes: b"*2\r\n$4\r\nINCR\r\n$1\r\na\r\n".to_vec(), end };
-    [24, 48].map(part).into_iter().for_each(|part| engine.applier.push(part));
+    let part = |end| ReceivedPart { bytes: b"*2\r\n$4\r\nINCR\r\n$1\r\na\r\n".to_vec(), db: 0, end };
+    [24, 48].map(part).into_iter().for_each(|part| engine.applier.push(&mut engine.host, part));
     assert!(engine.apply_stream(), "the first part is begun, the second one waits");
     engine.applier.forget(&mut engine.host, &mut engine.blocked);
     assert!(!engine.apply_stream());

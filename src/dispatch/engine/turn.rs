@@ -110,7 +110,11 @@ impl Engine {
     /// Whether any room has work for the next turn even if nothing arrives.
     pub fn has_turns_due(&self) -> bool {
         let has_groups = GroupKind::ALL.into_iter().any(|kind| self.groups.is_due(&self.txns, kind));
-        self.host.has_turns_due() || self.txns.has_turns_due() || self.scripts.long_script().is_some() || has_groups
+        self.host.has_turns_due()
+            || self.txns.has_turns_due()
+            || self.scripts.long_script().is_some()
+            || has_groups
+            || self.applier.is_due(&self.host)
     }
 
     /// Whether commands are ready to run on this core.

@@ -18,6 +18,9 @@
 //! ```
 
 mod scatter;
+mod stream;
+
+pub use stream::{DividedRun, Stretch, divide};
 
 use crate::core::connection::{GroupKind, Joined};
 use crate::core::session::Session;
@@ -48,6 +51,8 @@ pub struct Groups {
     scattered: Pending<Box<Scatter>>,
     spare_scatters: Pool<Scatter>,
     spare_batches: Pool<Fragments>,
+    /// See [`Mesh::delegate`](mesh::Mesh::delegate).
+    turn: usize,
 }
 
 enum Open {
@@ -66,7 +71,7 @@ impl Groups {
         commands: impl Iterator<Item = scatter::Command<'a>> + Clone,
     ) {
         let (origin, session) = self.join(host, txns, index, kind);
-        // One core divides all of the primary's stream, which can take longer than to run it.
+        // To divide the primary's commands on this core can take longer than to run them.
         if session.client == ClientId::PRIMARY && !balance::has_time(&host.core, host.core.id) {
             host.core.note_entangled(index);
         }

@@ -54,6 +54,8 @@ pub struct Scatter {
     due: usize,
     /// See [`Mesh::reserve`](crate::dispatch::mesh::Mesh::reserve).
     pub weight: usize,
+    /// Set if nobody reads the replies: the place of one that stands for all.
+    pub only_reply: Option<Origin>,
     replies: Replies,
     uses: Vec<KeyUse>,
 }
@@ -356,6 +358,9 @@ impl Groups {
         let Some(mut scatter) = self.scattered.remove(id) else { return };
         #[cfg(test)]
         crate::core::trace::tell(crate::core::trace::Event::SplitEnds { txn_id: id.number(), is_void: scatter.is_withdrawn() });
+        if let Some(origin) = scatter.only_reply {
+            return self.end_unread(host, txns, scatter, origin);
+        }
         if scatter.is_withdrawn() {
             txns.begin_group(host, scatter.to_group());
         } else {
@@ -373,6 +378,19 @@ impl Groups {
         }
         scatter.batches.iter_mut().filter_map(|(_, batch)| batch.take()).for_each(|batch| self.spare_batches.give_back(batch));
         self.spare_scatters.give_back(scatter);
+    }
+
+    fn end_unread(&mut self, host: &mut Host, txns: &mut Transactions, mut scatter: Box<Scatter>, origin: Origin) {
+        host.mesh.settle(scatter.weight);
+        let mut replies = Replies::default();
+        replies.end(origin, None);
+        let is_held = scatter.returned().any(|batch| batch.held.is_some());
+        match is_held {
+            true => commit(host, txns, &mut scatter, None, replies),
+            false => host.take_replies(host.core.id, &mut replies),
+        }
+        // Only the statistics need the results.
+        host.mesh.delegate(&mut self.turn, move |core, _| drop(merge_replies(core, &scatter, false, &mut Replies::default())));
     }
 }
 
@@ -459,7 +477,7 @@ fn commit(host: &mut Host, txns: &mut Transactions, scatter: &mut Scatter, strea
     let mut log = TxnLog::with_whole(stream);
     let mut ending = Commit { answered: Answered { replies, ..Answered::default() }, ..Commit::default() };
     for (shard, held) in scatter.batches.iter_mut().filter_map(|(shard, batch)| Some((*shard, batch.as_mut()?.held.take()?))) {
-        log.add_part(shard, held.log_bytes, held.effects);
+        log.add_part(shard, held.log_end, held.effects);
         ending.events.extend(held.events);
         ending.answered.served.extend(held.served);
         ending.releases.push((shard, Release::new(held.ticket, Returned::Nothing)));

@@ -2,7 +2,6 @@
 
 use super::Host;
 use super::execute::{Counted, Execution};
-use crate::config::values::AppendFsync;
 use crate::core::Core;
 use crate::core::client_budget;
 use crate::core::connection::Stall;
@@ -155,6 +154,7 @@ impl Host {
     /// Delivers the replies from core `from` to this core's clients.
     pub fn take_replies(&mut self, from: ShardId, replies: &mut Replies) {
         self.mesh.consumed(from, replies.len());
+        let may_be_held = self.core.holds_replies();
         let mut start = 0;
         for item in replies.items.drain(..) {
             let reply = &replies.bytes[start..item.end];
@@ -170,6 +170,14 @@ impl Host {
                 self.mesh.emit(Event::BlockedOn { from, origin: item.origin, wait, waiter });
                 continue;
             }
+            // A shared part would take the replies before it past the hold.
+            if may_be_held
+                && alive
+                && self.core.connections[index].link.reorder.has_shared()
+                && let Some(position) = self.core.hold_position()
+            {
+                self.log.hold_next_output(&mut self.core, index, position);
+            }
             let Some(connection) = self.core.connections.get_mut(index).filter(|_| alive) else { continue };
             let most = || connection.client.session.output_max(&self.core.config.client_output_buffer_limit);
             let overflowed =
@@ -177,7 +185,7 @@ impl Host {
             let is_shown = match shared.is_empty() {
                 _ if overflowed => connection.link.take_reply(place, &[]),
                 true => connection.link.take_reply(place, reply),
-                false => connection.link.take_shared(place, reply, shared, self.core.config.appendfsync == AppendFsync::Always),
+                false => connection.link.take_shared(place, reply, shared, may_be_held),
             };
             if connection.stall == Stall::AwaitingBlock(place) {
                 connection.stall = Stall::None;

@@ -43,10 +43,10 @@ impl Host {
         }
         match ticket {
             Some(ticket) if must_hold(&self.core, &fragments) => {
-                self.core.seal();
-                let (log_bytes, mut effects) = (self.core.log.bytes(), Effects::default());
+                let log_end = self.core.log_end();
+                let mut effects = Effects::default();
                 effects.begin();
-                fragments.held = Some(HeldLocks { ticket, log_bytes, effects, events: Vec::new(), served: Vec::new() });
+                fragments.held = Some(HeldLocks { ticket, log_end, effects, events: Vec::new(), served: Vec::new() });
             }
             Some(ticket) => self.queue.release(ticket),
             None => {}
@@ -72,7 +72,11 @@ impl Host {
         if fragments.replies.len() >= SHARED_REPLIES_MIN {
             fragments.long_replies = kvheap::Account::Clients.adopt(std::mem::take(&mut fragments.replies)).into();
         }
-        self.answer_origin(fragments.terms.id.core, Answer::Fragments(fragments));
+        let origin = fragments.terms.id.core;
+        match fragments.held {
+            Some(_) => self.mesh.grant(origin, Answer::Fragments(fragments)),
+            None => self.answer_origin(origin, Answer::Fragments(fragments)),
+        }
     }
 
     /// Runs the fragments of one transaction. `client_began`: where the replies to its client begin.

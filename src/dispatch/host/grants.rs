@@ -5,9 +5,9 @@ use super::{Host, refuse_item};
 #[cfg(test)]
 use crate::core::trace::{Event as Trace, tell};
 use crate::dispatch::locks::Ticket;
-use crate::dispatch::log::{self, effects};
+use crate::dispatch::log::effects;
 use crate::dispatch::mesh::batch::{Item, Replies};
-use crate::dispatch::mesh::message::Answer;
+use crate::dispatch::mesh::message::{Answer, MeshRequest};
 use crate::dispatch::mesh::transfer::{Acquire, Entries, Grant, Granted, LogSwitch, Release, Returned, Scope};
 use crate::dispatch::queue::Work;
 use crate::dispatch::upkeep::evict;
@@ -121,7 +121,7 @@ impl Host {
     }
 
     /// Hands over what a transaction needs; it is locked for that transaction already.
-    fn grant(&mut self, ticket: Ticket, Acquire { from: id, scope, check_watch, .. }: Acquire) {
+    fn grant(&mut self, ticket: Ticket, Acquire { from: id, scope, check_watch, awaits_log, .. }: Acquire) {
         let shard = self.core.shard.as_mut().expect("an unclaimed shard is in place");
         let watch_holds_until = check_watch.map_or(i64::MAX, |client| shard.watch_holds_until(client));
         let granted = match scope {
@@ -136,18 +136,16 @@ impl Host {
                 Granted::Entries { entries, waiters }
             }
         };
-        self.core.seal();
-        let grant = Grant { id, shard_id: self.core.id, ticket, granted, watch_holds_until, log_bytes: self.core.log.bytes() };
-        self.answer_origin(id.core, Answer::Granted(Box::new(grant)));
+        let grant = Grant { id, shard_id: self.core.id, ticket, granted, watch_holds_until, log_end: self.core.log_end() };
+        let answer = Answer::Granted(Box::new(grant));
+        if awaits_log { self.answer_origin(id.core, answer) } else { self.mesh.grant(id.core, answer) }
     }
 
-    /// Answers a transaction, whose effects must not become durable before the changes that it has read here. This core's own log
-    /// keeps that order by itself.
+    /// Answers a transaction once the changes that it has seen here are durable. This core's own output waits for that anyway.
     pub(super) fn answer_origin(&mut self, origin: ShardId, answer: Answer) {
         if origin == self.core.id {
             return self.mesh.answer(origin, answer);
         }
-        log::pass_on_refusal(&mut self.core, &mut self.mesh, origin);
         self.log.answer_when_durable(&mut self.core, &mut self.mesh, origin, answer);
     }
 
@@ -173,10 +171,13 @@ impl Host {
 
     /// Sends a transaction's release to a shard, which may be this core's.
     pub fn send_release(&mut self, shard: ShardId, release: Release) {
-        match shard == self.core.id {
-            true => self.release(release),
-            false => self.log.send_release(&mut self.core, &mut self.mesh, shard, release),
+        if release.record.as_ref().is_some_and(|record| record.latch.is_some()) {
+            // The mailboxes give such transactions one order in all logs.
+            self.mesh.post_atomically();
+        } else if shard == self.core.id {
+            return self.release(release);
         }
+        self.mesh.request(shard, MeshRequest::Release(Box::new(release)));
     }
 
     /// Takes back the keys or the shard from a transaction, and runs the work that waited for them.
@@ -192,15 +193,11 @@ impl Host {
         }
         release.record.iter().for_each(|record| effects::log_record(&mut self.core, record));
         let is_shard_back = matches!(release.returned, Returned::Shard { freeze: None, .. });
-        for Release { ticket, returned, record, confirm } in self.queue.due_releases(release) {
+        for Release { ticket, returned, confirm, .. } in self.queue.due_releases(release) {
             self.put_back(ticket, returned);
             let Some(id) = confirm else { continue };
             self.send_invalidations();
-            let (core, mesh, answer) = (&mut self.core, &mut self.mesh, Answer::Confirmed { id });
-            match record.is_some_and(|record| record.logged.is_only_copy) {
-                true => self.log.answer_when_written(core, mesh, id.core, answer),
-                false => self.log.answer_when_durable(core, mesh, id.core, answer),
-            }
+            self.log.answer_when_durable(&mut self.core, &mut self.mesh, id.core, Answer::Confirmed { id });
         }
         if is_shard_back {
             self.catch_up_with_shard();

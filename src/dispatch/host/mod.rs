@@ -121,6 +121,11 @@ impl Host {
             }
             MeshRequest::Job { target, needs, job } => self.run_job_or_queue(target, needs, job),
             MeshRequest::Tell(job) => self.run_job(None, &job),
+            MeshRequest::Committed => self.log.poll(&mut self.core, &mut self.mesh),
+            MeshRequest::Errand(errand) => {
+                errand(&mut self.core, &mut self.mesh);
+                self.core.last_stamp = self.core.clock.nanos();
+            }
             MeshRequest::Unwait(client) => self.end_wait_on(self.core.id, client),
             MeshRequest::Unwatch(client) => self.unwatch_on(self.core.id, client),
             MeshRequest::HoldWriters(position) => self.log.hold_writers(&mut self.core, Some(position)),
@@ -215,9 +220,9 @@ impl Host {
             || search::has_upkeep(&self.core)
     }
 
-    /// The longest that the core may sleep before its part of a snapshot or of compaction needs attention, if there is a limit.
+    /// The longest that the core may sleep before its log, or its part of a snapshot or of compaction, needs attention, if there is a limit.
     pub fn rest(&self) -> Option<Duration> {
-        self.cut.rest(&self.core).into_iter().chain(self.compaction.rest(&self.core)).min()
+        self.cut.rest(&self.core).into_iter().chain(self.compaction.rest(&self.core)).chain(self.core.log.rest()).min()
     }
 
     /// Whether the host has left work for the engine to do at once.

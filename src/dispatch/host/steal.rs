@@ -16,13 +16,15 @@ impl Host {
     pub fn allows_stealing(&self) -> bool {
         // Such work needs the shard in place when the core is awake, so the core must see it come back.
         let has_own_work = self.has_slices() || self.core.is_cutting() || self.queue.needs_own_thread();
-        self.core.node.cores > 1 && self.core.log.is_idle(false) && !self.core.log.is_failing() && !has_own_work
+        let log = &self.core.log;
+        self.core.node.cores > 1 && log.is_idle(false) && !log.is_failing() && !log.is_refused() && !has_own_work
     }
 
     /// Handles a sleeping core's messages, for up to a slice.
     pub fn steal_mail(&mut self) {
         self.begin_slice();
         self.core.refresh_conditions();
+        self.log.poll(&mut self.core, &mut self.mesh);
         let (own, end) = (self.evictor.replace_allowance(Allowance::default()), self.mesh.receive());
         // The senders may have used a newer slot map.
         self.core.follow_slots();
@@ -51,6 +53,6 @@ impl Host {
         let must_evict =
             self.core.conditions.memory_limited && core.node.per_core[core.id].asked_bytes.load(Ordering::Relaxed) > 0;
         let has_work = self.has_turns_due() || self.mesh.has_received() || self.has_slices() || self.queue.locks().has_backlog();
-        is_written && !core.io.needs_ring() && !must_evict && !has_work && !self.core.is_cutting()
+        is_written && !core.io.needs_ring() && !must_evict && !has_work && !self.core.is_cutting() && self.log.may_sleep(core)
     }
 }

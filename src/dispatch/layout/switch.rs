@@ -6,7 +6,7 @@ use crate::dispatch::host::Host;
 use crate::dispatch::mesh::slice::Slice;
 use crate::dispatch::upkeep::evict;
 use crate::exchange::durability::Segment;
-use crate::persistence::spanning::{Operation, OperationId, SegmentPart};
+use crate::persistence::spanning::{Operation, OperationId, Redundancy, SegmentPart};
 use kvshard::effects::Effects;
 use kvshard::keyspace::layout;
 use std::sync::atomic::Ordering::Relaxed;
@@ -16,7 +16,7 @@ pub fn is_at_rest(host: &Host) -> bool {
     let Host { core, mesh, queue, log, evictor, .. } = host;
     let has_messages = mesh.has_mail() || mesh.has_outgoing() || mesh.awaits_answers() || core.has_messages();
     let has_work = !queue.locks().is_quiet() || queue.has_work() || host.has_left_work() || evictor.has_arriving_keys();
-    let awaits_disk = core.log.is_pending() || core.log.is_failing() || core.log.has_dependencies() || !log.is_at_rest();
+    let awaits_disk = core.log.is_pending() || core.log.is_failing() || !log.is_at_rest();
     !has_messages && !has_work && !awaits_disk && core.shard.as_ref().is_some_and(|shard| shard.is_at_rest())
 }
 
@@ -69,6 +69,6 @@ fn begin_segments(hosts: &mut [&mut Host], segments: Vec<Segment>) {
     for (host, segment) in hosts.iter_mut().zip(segments) {
         let core = &mut host.core;
         core.log.switch(Some(segment), core.config.aof_timestamp_enabled);
-        core.log.append_operation(core.now, &Operation { id, parts: &parts });
+        core.log.append_operation(core.now, &Operation { id, parts: &parts, redundancy: Redundancy::Full });
     }
 }

@@ -1,14 +1,14 @@
 //! A transaction's effects on their way to the log and the replication stream.
 //!
 //! Replicas get the effects undivided, in the order of the commands. Each segment of the log gets the effects on its own keys.
-//! The origin core's segment also *anchors* the transaction: it records the effects on all other segments, from which a start
-//! completes them after a crash. The other segments only refer to the anchor, so the effects are written twice at most, however many
-//! shards there are. A reference must never be on disk without its anchor; where the origin core cannot make sure of that, each
-//! segment gets the full record.
+//! If several segments get a block, the first names all others, and each of these names the first: a start can thus tell whether all
+//! have survived.
 
 use crate::core::Core;
-use crate::dispatch::mesh::transfer::{LogRecord, Logged};
-use crate::persistence::spanning::{self, SegmentPart, SegmentSeq};
+use crate::dispatch::mesh::transfer::Logged;
+use crate::exchange::commit::CommitLatch;
+use crate::exchange::durability::LogEnd;
+use crate::persistence::spanning::{self, Redundancy, SegmentPart, SegmentSeq};
 use crate::replication::encoded::Encoded;
 use kvshard::effects::Hidden;
 use kvshard::split::Parts;
@@ -16,9 +16,6 @@ use kvshard::{Effects, Shard, ShardId};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-/// Effects on a single other shard that are longer than this get no anchor; the reply waits for that shard's log instead. Short in
-/// tests, so that the simulated node has such effects.
-pub const ANCHORED_BYTES_MAX: usize = if cfg!(test) { 40 } else { 512 << 10 };
 /// The effects of a transaction, or of a group.
 #[derive(Default)]
 pub struct TxnLog {
@@ -27,10 +24,10 @@ pub struct TxnLog {
     /// The effects by shard. `None`: `whole` goes to the first segment, if anything is logged. That is the only segment, or a new
     /// one and thus loaded after all older ones, as effects without keys (FLUSHALL) require.
     parts: Option<Divided>,
-    /// Shards with the length in bytes of their segments at the time that the transaction read their data.
-    seen_bytes: Vec<(ShardId, u64)>,
+    /// The shards' logs at the time that the transaction read their data.
+    seen: Vec<(ShardId, LogEnd)>,
     /// If the transaction starts new segments and depends on the data that it read (SWAPDB): the old segments, to which
-    /// `seen_bytes` refers. Otherwise empty.
+    /// `seen` refers. Otherwise empty.
     before: Option<Arc<[SegmentSeq]>>,
     /// Groups that have begun and not ended.
     open_groups: usize,
@@ -62,9 +59,9 @@ pub struct Savepoint(usize, Vec<(ShardId, usize)>);
 
 impl TxnLog {
     /// `is_divided`: each effect is logged in the segment of its key's shard.
-    pub fn new(seen_bytes: Vec<(ShardId, u64)>, is_feeding: bool, is_divided: bool) -> Self {
+    pub fn new(seen: Vec<(ShardId, LogEnd)>, is_feeding: bool, is_divided: bool) -> Self {
         let (whole, parts) = ((is_feeding || !is_divided).then(Effects::default), is_divided.then(Divided::default));
-        TxnLog { whole, parts, seen_bytes, ..TxnLog::default() }
+        TxnLog { whole, parts, seen, ..TxnLog::default() }
     }
 
     /// For effects that the shards have divided themselves: see [`TxnLog::add_part`].
@@ -72,8 +69,8 @@ impl TxnLog {
         TxnLog { whole, parts: Some(Divided::default()), ..TxnLog::default() }
     }
 
-    pub fn add_part(&mut self, shard: ShardId, seen_bytes: u64, mut effects: Effects) {
-        self.seen_bytes.push((shard, seen_bytes));
+    pub fn add_part(&mut self, shard: ShardId, seen: LogEnd, mut effects: Effects) {
+        self.seen.push((shard, seen));
         effects.begin();
         *self.parts.get_or_insert_default().of(shard) = effects;
     }
@@ -81,6 +78,11 @@ impl TxnLog {
     /// Records that the transaction starts new segments and depends on the final contents of the segments `before`.
     pub fn begins_after(&mut self, before: Arc<[SegmentSeq]>) {
         self.before = Some(before);
+    }
+
+    /// The shards on which the transaction may have seen changes that were not durable.
+    pub fn pending_shards(&self) -> Vec<ShardId> {
+        self.seen.iter().filter(|(_, end)| end.is_pending).map(|(shard, _)| *shard).collect()
     }
 
     /// Encodes the effects for the replication stream.
@@ -166,11 +168,15 @@ impl TxnLog {
 
 /// Converts a transaction's effects into the form in which its shards log them; `None` if there is nothing to log. Call this
 /// while its locks are held, so that transactions that share a key get increasing ids in execution order.
-pub fn logged(core: &Core, TxnLog { whole, parts, seen_bytes, before, .. }: TxnLog) -> Option<Logged> {
+pub fn logged(core: &Core, log: TxnLog) -> Option<Logged> {
     if !core.is_logging() {
         return None;
     }
-    let (own, is_divided) = (core.id, parts.is_some());
+    let is_divided = log.parts.is_some();
+    // These shards get a block even without effects. The transaction must not outlive the changes that it has seen, and no write in
+    // new segments must outlive the transaction that has begun them.
+    let witnesses = if is_divided { log.pending_shards() } else { ShardId::all(core.hasher.shards().into()).collect() };
+    let TxnLog { whole, parts, seen, before, .. } = log;
     let mut parts =
         parts.map_or_else(|| whole.map(|whole| (ShardId::FIRST, whole)).into_iter().collect(), |divided| divided.parts);
     parts.retain_mut(|(_, effects)| {
@@ -180,47 +186,40 @@ pub fn logged(core: &Core, TxnLog { whole, parts, seen_bytes, before, .. }: TxnL
         effects.keep_for_files();
         !effects.is_empty()
     });
-    let is_long = |effects: &Effects| effects.iter().map(|effect| effect.resp.len()).sum::<usize>() > ANCHORED_BYTES_MAX;
-    let is_merged = core.hasher.is_merged();
-    let is_only_copy = match &parts[..] {
-        [] => return None,
-        [(shard, effects)] => *shard != own && (is_merged || (is_divided && is_long(effects))),
-        _ => false,
-    };
-    let persistence = &core.node.persistence;
-    let segments = persistence.segments();
-    // New segments all record that the transaction exists, so that no later write is durable without it.
-    let recording =
-        if is_divided { own.index()..own.index() + usize::from(!is_only_copy) } else { 1..core.hasher.shards().into() };
-    for shard in recording.map(ShardId::at) {
+    if parts.is_empty() {
+        return None;
+    }
+    for shard in witnesses {
         if let Err(at) = parts.binary_search_by_key(&shard, |(shard, _)| *shard) {
             parts.insert(at, (shard, Effects::default()));
         }
     }
-    let seen = |shard: ShardId| seen_bytes.iter().find(|(of, _)| *of == shard).map_or(0, |(_, bytes)| *bytes);
-    let shards = parts.iter().map(|(shard, _)| *shard).collect();
-    let parts = parts
-        .into_iter()
-        .map(|(shard, effects)| (segments[shard], if is_divided && !effects.is_empty() { seen(shard) } else { 0 }, effects));
+    let persistence = &core.node.persistence;
+    let segments = persistence.segments();
+    let seen = |shard: ShardId| seen.iter().find(|(of, _)| *of == shard).map(|(_, end)| *end).unwrap_or_default();
+    let written_bytes = |end: LogEnd| if is_divided && !end.is_pending { end.bytes } else { 0 };
+    let shards: Vec<_> = parts.iter().map(|(shard, _)| *shard).collect();
+    let parts = parts.into_iter().map(|(shard, effects)| (segments[shard], written_bytes(seen(shard)), effects));
     let before = before.iter().flat_map(|before| before.iter().enumerate());
-    let before = before.map(|(shard, &segment)| (segment, seen(ShardId::at(shard)), Effects::default()));
-    // This core's shard may not be back yet from a transaction that started new segments; until it is, this core writes to its
-    // old segment.
-    let is_anchored = is_divided && !is_only_copy;
-    let outgoing = core.log.segment().filter(|&segment| is_anchored && segment != segments[own]);
-    let has_anchor = is_anchored && core.log.segment() == Some(segments[own]);
-    let parts = parts.chain(before).chain(outgoing.map(|segment| (segment, 0, Effects::default()))).collect();
-    let id = spanning::OperationId(persistence.next_operation.fetch_add(1, Ordering::Relaxed));
-    Some(Logged { id, parts, shards, is_only_copy, has_anchor })
+    let before = before.map(|(shard, &segment)| (segment, seen(ShardId::at(shard)).bytes, Effects::default()));
+    Some(Logged {
+        id: spanning::OperationId(persistence.next_operation.fetch_add(1, Ordering::Relaxed)),
+        parts: parts.chain(before).collect(),
+        latch: (shards.len() > 1).then(|| CommitLatch::new(shards.len())),
+        shards,
+        redundancy: if is_divided { Redundancy::None } else { Redundancy::Full },
+    })
 }
 
 /// Appends this shard's part of a transaction to the log, after the shard's earlier effects.
-pub fn log_record(core: &mut Core, LogRecord { logged, anchor }: &LogRecord) {
+pub fn log_record(core: &mut Core, logged: &Logged) {
     core.seal();
-    let (own, nothing) = (core.log.segment(), Effects::default());
-    let parts = logged.parts.iter().filter(|(segment, ..)| anchor.is_none() || Some(*segment) == own);
-    let parts = parts.map(|(segment, seen_bytes, effects)| SegmentPart { segment: *segment, seen_bytes: *seen_bytes, effects });
-    let anchor = anchor.map(|(segment, seen_bytes)| SegmentPart { segment, seen_bytes, effects: &nothing });
-    let parts: Vec<SegmentPart<'_>> = parts.chain(anchor).collect();
-    core.log.append_operation(core.now, &spanning::Operation { id: logged.id, parts: &parts });
+    let parts = logged.parts.iter().map(|(segment, seen_bytes, effects)| SegmentPart {
+        segment: *segment,
+        seen_bytes: *seen_bytes,
+        effects,
+    });
+    let parts: Vec<SegmentPart<'_>> = parts.collect();
+    core.log.append_operation(core.now, &spanning::Operation { id: logged.id, parts: &parts, redundancy: logged.redundancy });
+    logged.latch.iter().for_each(|latch| core.log.await_commit(latch.clone()));
 }

@@ -8,7 +8,7 @@
 //! releases an entry recognizes them by their generation.
 
 use crate::core::connection::Connection;
-use crate::dispatch::mesh::message::{Answer, MeshRequest};
+use crate::dispatch::mesh::message::Answer;
 use crate::exchange::ConnectionId;
 use kvshard::ShardId;
 use std::collections::VecDeque;
@@ -17,7 +17,6 @@ use std::collections::VecDeque;
 pub enum Held {
     Connection { index: ConnectionId, generation: u32 },
     Answer { to: ShardId, answer: Answer },
-    MeshRequest { to: ShardId, request: MeshRequest },
 }
 
 #[derive(Default)]
@@ -35,11 +34,6 @@ impl Holding {
     /// Holds an answer to core `to`.
     pub fn hold_answer(&mut self, position: u64, to: ShardId, answer: Answer) {
         self.hold(position, Held::Answer { to, answer });
-    }
-
-    /// Holds the release of a transaction on shard `to`, whose log record refers to this core's log, or what must follow one.
-    pub fn hold_request(&mut self, position: u64, to: ShardId, request: MeshRequest) {
-        self.hold(position, Held::MeshRequest { to, request });
     }
 
     /// Holds all of a connection's output, which could not be sent yet anyway, and any output that follows a dropped reply.
@@ -77,10 +71,6 @@ impl Holding {
         }
     }
 
-    pub fn has_releases(&self) -> bool {
-        self.queue.iter().any(|(_, held)| matches!(held, Held::MeshRequest { .. }))
-    }
-
     /// Pops the next item whose position is at most `durable`.
     pub fn next_durable(&mut self, durable: u64) -> Option<Held> {
         self.queue.front().filter(|(position, _)| *position <= durable)?;
@@ -92,14 +82,11 @@ impl Holding {
         connection.link.held.take_if(|&mut (position, len)| position <= durable && len == 0);
     }
 
-    /// Removes and returns what must not wait for a failing disk: the connections for which `only_reads` holds, and the messages for
-    /// which keys stay locked. `has_reads`: replies to reads are held too, so all other messages go as well.
-    pub fn take_unwritten(&mut self, has_reads: bool, only_reads: impl Fn(ConnectionId, u32) -> bool) -> Vec<Held> {
+    /// Removes and returns what must not wait for a failing disk: all answers, and the connections for which `only_reads` holds.
+    pub fn take_unwritten(&mut self, only_reads: impl Fn(ConnectionId, u32) -> bool) -> Vec<Held> {
         let goes = |(_, held): &(u64, Held)| match held {
             Held::Connection { index, generation } => only_reads(*index, *generation),
-            Held::Answer { answer: Answer::Granted(_), .. } | Held::MeshRequest { .. } => true,
-            Held::Answer { answer: Answer::Fragments(fragments), .. } => has_reads || fragments.terms.is_atomic_write,
-            Held::Answer { .. } => has_reads,
+            Held::Answer { .. } => true,
         };
         if !self.queue.iter().any(goes) {
             return Vec::new();
@@ -117,8 +104,6 @@ impl Holding {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::dispatch::locks::Locks;
-    use crate::dispatch::mesh::transfer::{Release, Returned};
     use kvshard::keyspace::ClientId;
     use proptest::prelude::*;
 
@@ -241,15 +226,13 @@ mod tests {
         assert_eq!([1, 2, 4, 5].map(&mut let_go), [vec![], vec![0, 1], vec![], vec![2]]);
     }
 
-    /// Otherwise a DBSIZE that waits for a failed disk would block every command on a shard until the disk recovers.
     #[test]
-    fn what_an_operation_waits_for_leaves_when_the_disk_refuses() {
+    fn only_writers_wait_for_a_disk_that_refuses() {
         let mut holding = Holding::default();
-        let ticket = Locks::<()>::new(kvshard::keyspace::KeyHasher::new([1, 2, 3, 4], 2)).claim();
-        holding.hold_answer(2, ShardId(0), Answer::Replies(Box::default()));
-        holding.hold_request(2, ShardId(1), MeshRequest::Release(Box::new(Release::new(ticket, Returned::Nothing))));
-        assert!(matches!(holding.take_unwritten(false, |_, _| false)[..], [Held::MeshRequest { to: ShardId(1), .. }]));
-        assert!(holding.take_unwritten(false, |_, _| false).is_empty() && holding.next_durable(1).is_none());
-        assert!(matches!(holding.next_durable(2), Some(Held::Answer { to: ShardId(0), .. })));
+        holding.hold(2, Held::Connection { index: ID, generation: 7 });
+        holding.hold_answer(2, ShardId(1), Answer::Replies(Box::default()));
+        assert!(matches!(holding.take_unwritten(|_, _| false)[..], [Held::Answer { to: ShardId(1), .. }]));
+        assert!(holding.take_unwritten(|_, _| false).is_empty() && holding.next_durable(1).is_none());
+        assert!(matches!(holding.next_durable(2), Some(Held::Connection { index: ID, .. })));
     }
 }

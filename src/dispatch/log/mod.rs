@@ -2,7 +2,7 @@
 //!
 //! With `appendfsync always` no change is visible before it is durable. Everything that leaves a core is tagged with the current
 //! log position and held until that position is on disk: connection output, answers to other cores, and the completion of a
-//! transaction over several shards, which each of its shards confirms. The core itself never blocks. Messages to subscribers and
+//! transaction. Under the other policies that holds only behind a transaction of several logs. The core itself never blocks. Messages to subscribers and
 //! the replication stream are sent at once and held by the receiver: see [`durability`](crate::core::durability).
 
 pub mod effects;
@@ -17,7 +17,6 @@ use crate::core::log::Log;
 use crate::core::log::{Completed, LogOperation};
 use crate::dispatch::mesh::Mesh;
 use crate::dispatch::mesh::message::{Answer, Job, MeshRequest};
-use crate::dispatch::mesh::transfer::Release;
 use crate::dispatch::publish;
 use crate::exchange::ConnectionId;
 use crate::exchange::durability::{Mark, Until};
@@ -34,44 +33,23 @@ pub struct LogWriter {
     holding: Holding,
     /// When the write that DEBUG AOF-FLUSH-SLEEP delays under `always` may start, milliseconds since 1970.
     flush_due_ms: Option<i64>,
+    /// Answers have come without waiting for the disk, and the log stands in for them up to this position.
+    owed_until: u64,
 }
 
 impl LogWriter {
-    /// Whether a transaction's release waits for this log.
-    pub fn has_releases(&self) -> bool {
-        self.holding.has_releases()
-    }
-
     pub fn is_at_rest(&self) -> bool {
         self.holding.is_at_rest()
     }
 
-    /// Sends a transaction's release to another shard, once the anchor to which its record refers is written.
-    pub fn send_release(&mut self, core: &mut Core, mesh: &mut Mesh, shard: ShardId, release: Release) {
-        let is_anchored = release.record.as_ref().is_some_and(|record| record.anchor.is_some());
-        if release.record.is_some() {
-            pass_on_refusal(core, mesh, shard);
-        }
-        match core.log.hold_position().filter(|_| is_anchored) {
-            Some(position) => self.holding.hold_request(position, shard, MeshRequest::Release(Box::new(release))),
-            None => mesh.request(shard, MeshRequest::Release(Box::new(release))),
-        }
-    }
-
-    /// Makes every core record `mark` in its log, after this core's earlier requests, also those that it holds.
+    /// Makes every core record `mark` in its log, after this core's earlier requests.
     pub fn mark_logs(&mut self, core: &mut Core, mesh: &mut Mesh, mark: Arc<Mark>) {
         core.mark_log(&mark);
         let job: Job = Arc::new(move |core| {
             core.mark_log(&mark);
             Box::new(())
         });
-        let position = core.log.hold_position().filter(|_| self.holding.has_releases());
-        for to in ShardId::all(core.node.cores).filter(|&to| to != core.id) {
-            match position {
-                Some(position) => self.holding.hold_request(position, to, MeshRequest::Tell(job.clone())),
-                None => mesh.request(to, MeshRequest::Tell(job.clone())),
-            }
-        }
+        mesh.tell_others(&job);
     }
 
     /// How many bytes of a connection's output may be sent, given `hold` from [`Core::hold_position`]; the rest is held.
@@ -86,23 +64,28 @@ impl LogWriter {
 
     /// Sends an answer that reveals this shard's state, once that state is durable.
     pub fn answer_when_durable(&mut self, core: &mut Core, mesh: &mut Mesh, to: ShardId, answer: Answer) {
-        let position = core.hold_position();
-        self.answer_at(mesh, position, to, answer);
-    }
-
-    /// Sends an answer once the log so far is written, under any policy. A replica does not wait: it must go on even if its disk
-    /// fails.
-    pub fn answer_when_written(&mut self, core: &mut Core, mesh: &mut Mesh, to: ShardId, answer: Answer) {
-        let is_primary = !core.node.replication.mode().is_replica;
-        let position = core.hold_position().or(core.log.hold_position().filter(|_| is_primary));
-        self.answer_at(mesh, position, to, answer);
-    }
-
-    fn answer_at(&mut self, mesh: &mut Mesh, position: Option<u64>, to: ShardId, answer: Answer) {
-        match position {
+        match core.hold_position() {
             Some(position) => self.holding.hold_answer(position, to, answer),
             None => mesh.answer(to, answer),
         }
+    }
+
+    /// Releases what has waited for other cores' logs, and no longer needs to.
+    #[inline]
+    pub fn poll(&mut self, core: &mut Core, mesh: &mut Mesh) {
+        if core.log.is_dependent() || core.log.is_refused() {
+            core.log.poll(core.now, core.config.appendfsync, core.node.persistence.aof_error().is_some());
+            self.release_durable(core, mesh);
+            if core.log.is_refused() && core.config.appendfsync == AppendFsync::Always {
+                self.release_readers(core, mesh);
+            }
+        }
+    }
+
+    /// Sees to it that a core that is about to sleep is woken for [`LogWriter::poll`]. False: that is due now.
+    #[inline]
+    pub fn may_sleep(&self, core: &Core) -> bool {
+        (self.is_at_rest() && !core.is_awaited()) || core.log.wake_at_commit(core.id)
     }
 
     /// Releases the output and answers whose log position has become durable.
@@ -112,9 +95,12 @@ impl LogWriter {
             publish::announce_durable(core, mesh);
         }
         if core.log.take_dependents() {
-            // A core looks at its log in every turn, so it only has to wake.
-            let wake: Job = Arc::new(|_| Box::new(()));
-            mesh.tell_others(&wake);
+            mesh.nudge_others();
+        }
+        while let Some(sleeper) = core.log.next_sleeper() {
+            if sleeper != core.id {
+                mesh.request(sleeper, MeshRequest::Committed);
+            }
         }
         while let Some(held) = self.holding.next_durable(durable) {
             self.pass_on(core, mesh, held);
@@ -124,7 +110,6 @@ impl LogWriter {
     fn pass_on(&mut self, core: &mut Core, mesh: &mut Mesh, held: Held) {
         match held {
             Held::Answer { to, answer } => mesh.answer(to, answer),
-            Held::MeshRequest { to, request } => mesh.request(to, request),
             Held::Connection { index, generation } => {
                 if let Some(connection) = core.connections.get_mut(index).filter(|found| found.generation == generation) {
                     Holding::end_empty_hold(core.log.durable(), connection);
@@ -142,13 +127,7 @@ impl LogWriter {
         if core.log.doubtful().is_some() {
             self.check_new_base(core, mesh);
         }
-        if core.log.is_blocked(core.now) {
-            let errno = core.node.persistence.aof_errno.load(Ordering::Acquire);
-            self.advance(core, mesh, |log, now| log.block(now, errno));
-        }
-        if core.log.is_refused() && core.config.appendfsync == AppendFsync::Always {
-            self.release_readers(core, mesh);
-        }
+        self.poll(core, mesh);
         if core.log.is_left_failing() {
             log::warning("Giving up what could not be written to the AOF file, as appending has stopped.");
             self.advance(core, mesh, |log, _| {
@@ -198,7 +177,7 @@ impl LogWriter {
                 if let Some(segment) = core.log.doubtful() {
                     persistence.doubtful_segment.fetch_max(segment.0, Ordering::AcqRel);
                 }
-                self.release_readers(core, mesh);
+                self.poll(core, mesh);
             }
         }
         let is_failing = core.log.is_failing();
@@ -211,35 +190,34 @@ impl LogWriter {
     /// replies for both kinds, so its receiver holds its own writers instead.
     #[cold]
     fn release_readers(&mut self, core: &mut Core, mesh: &mut Mesh) {
-        let (connections, is_always) = (&core.connections, core.config.appendfsync == AppendFsync::Always);
+        let connections = &core.connections;
         let only_reads = |index, generation| {
             connections.get(index).is_none_or(|found| found.generation != generation || !found.link.may_have_written)
         };
         let mut told = Vec::new();
-        for mut held in self.holding.take_unwritten(is_always, only_reads) {
-            match &mut held {
-                // The anchor may never be written, so the other shard needs the full record.
-                Held::MeshRequest { request: MeshRequest::Release(release), .. } => {
-                    release.record.iter_mut().for_each(|record| record.anchor = None);
-                }
+        for held in self.holding.take_unwritten(only_reads) {
+            match held {
                 Held::Connection { index, generation } => {
-                    let connection = core.connections.get_mut(*index).filter(|found| found.generation == *generation);
+                    let connection = core.connections.get_mut(index).filter(|found| found.generation == generation);
                     connection.into_iter().for_each(|connection| connection.link.held = None);
                 }
-                Held::Answer { .. } | Held::MeshRequest { .. } => {}
-            }
-            if let Held::Answer { to, .. } | Held::MeshRequest { to, .. } = held
-                && !told.contains(&to)
-            {
-                told.push(to);
-                match core.refused_position() {
-                    Some(position) if to != core.id => mesh.request(to, MeshRequest::HoldWriters(position)),
-                    Some(_) => self.hold_writers(core, None),
-                    None => {}
+                Held::Answer { to, .. } if told.contains(&to) => {}
+                Held::Answer { to, .. } => {
+                    told.push(to);
+                    if to == core.id {
+                        self.hold_writers(core, None);
+                    } else if let Some(position) = core.position_for_dependent() {
+                        mesh.request(to, MeshRequest::HoldWriters(position));
+                    }
                 }
             }
             self.pass_on(core, mesh, held);
         }
+    }
+
+    /// What writers on other cores have to wait for, if this core may have got a confirmation without waiting for the disk.
+    pub fn owed_position(&self, core: &mut Core) -> Option<Until> {
+        (self.owed_until > core.log.durable()).then(|| core.position_for_dependent())?
     }
 
     /// Makes the clients that await replies to writes wait for this core's log, and that for `position` of another core's.
@@ -250,12 +228,16 @@ impl LogWriter {
         let is_writer = |connection: &Connection| connection.link.may_have_written && !connection.client.session.is_loader;
         let writers: Vec<ConnectionId> =
             core.connections.iter().filter(|(_, connection)| is_writer(connection)).map(|(index, _)| index).collect();
-        let Some(position) = writers.first().and_then(|_| core.log.append_nothing()) else { return };
-        for index in writers {
-            core.connections[index].link.has_absent_reply = true;
-            self.hold_output(core, index, position);
-            core.connections[index].link.has_absent_reply = false;
-        }
+        let Some(position) = core.log.pending_end() else { return };
+        self.owed_until = position;
+        writers.into_iter().for_each(|index| self.hold_next_output(core, index, position));
+    }
+
+    /// Holds a connection's output until `position` is durable, even if it has none yet.
+    pub fn hold_next_output(&mut self, core: &mut Core, index: ConnectionId, position: u64) {
+        core.connections[index].link.has_absent_reply = true;
+        self.hold_output(core, index, position);
+        core.connections[index].link.has_absent_reply = false;
     }
 
     /// Checks whether a new base has replaced the data that a failed fsync may have lost.
@@ -269,20 +251,6 @@ impl LogWriter {
     }
 }
 
-/// Call this before sending core `to` a transaction's keys, fragments or record. While the disk fails these leave without
-/// waiting for it, so that keys do not stay locked; the other core's log then waits instead.
-#[inline]
-pub fn pass_on_refusal(core: &mut Core, mesh: &mut Mesh, to: ShardId) {
-    if let Some(position) = core.refused_position().filter(|_| to != core.id) {
-        let job: Job = Arc::new(move |core| {
-            core.seal();
-            core.log.depend_on(position.clone());
-            Box::new(())
-        });
-        mesh.request(to, MeshRequest::Tell(job));
-    }
-}
-
 /// Publishes whether this core's log is failing. The node refuses writes while any core's log is.
 #[cold]
 fn publish_failure(core: &mut Core, mesh: &mut Mesh, is_failing: bool) {
@@ -291,6 +259,7 @@ fn publish_failure(core: &mut Core, mesh: &mut Mesh, is_failing: bool) {
         if persistence.failing_logs.fetch_add(1, Ordering::AcqRel) == 0 {
             events::note(events::Kind::Trouble, "Writing to the append-only file has failed.");
         }
+        mesh.nudge_others();
         publish::announce_durable(core, mesh);
     } else if persistence.failing_logs.fetch_sub(1, Ordering::AcqRel) == 1 {
         log::warning("AOF write error looks solved, Redis can write again.");

@@ -12,6 +12,7 @@ use crate::core::registry::{Plan, Registered};
 use crate::core::session::Session;
 use crate::dispatch::keys::KeyHint;
 use crate::dispatch::locks::{LockRequest, Locks, Ticket};
+use crate::exchange::durability::LogEnd;
 use bytes::Bytes;
 use kvheap::Account;
 use kvshard::command::key_uses;
@@ -104,8 +105,7 @@ pub struct FragmentResult {
 /// What a batch leaves to its origin core while its keys are locked.
 pub struct HeldLocks {
     pub ticket: Ticket,
-    /// Length of the shard's log segment before the fragments, bytes.
-    pub log_bytes: u64,
+    pub log_end: LogEnd,
     /// One group.
     pub effects: Effects,
     pub events: Vec<Event>,

@@ -1,5 +1,6 @@
 //! What cores tell each other, and what the rooms of one core leave to each other.
 
+use super::Mesh;
 use super::batch::{Batch, Origin, Replies};
 use super::fragments::Fragments;
 use super::pending::{Caller, PendingId};
@@ -31,6 +32,8 @@ pub struct PauseId {
 
 pub type Job = Arc<dyn Fn(&mut Core) -> JobResult + Send + Sync>;
 
+pub type Errand = Box<dyn FnOnce(&mut Core, &mut Mesh) + Send>;
+
 pub enum Message {
     Request(MeshRequest),
     Answer(Answer),
@@ -44,6 +47,8 @@ pub enum MeshRequest {
     Release(Box<Release>),
     /// The sender has consumed so many more bytes of this core's replies.
     Consumed(usize),
+    /// A transaction in the receiver's log has been committed.
+    Committed,
     Unwait(ClientId),
     Unwatch(ClientId),
     /// The sender's disk refuses its log up to this position, and its next answers do not wait for that.
@@ -57,6 +62,8 @@ pub enum MeshRequest {
     },
     /// A job nobody waits for.
     Tell(Job),
+    /// Work that any core can do in place of the sender.
+    Errand(Errand),
     /// A pause has begun: see [`pause`](crate::dispatch::pause).
     CloseGate(PauseId),
     /// The sender has closed its gate: it sends no more paused commands after this message.
@@ -72,8 +79,19 @@ impl MeshRequest {
     /// Whether the request concerns only the target's shard: not its connections, and nothing that the sender has changed.
     pub fn is_for_shard(&self) -> bool {
         use MeshRequest::*;
-        matches!(self, Batch(_) | Fragments(_) | Acquire(_) | Release(_) | Consumed(_) | Unwait(_) | Unwatch(_) | Evict)
-            || matches!(self, Job { needs: Needs::Keys(_) | Needs::Shard, .. })
+        matches!(
+            self,
+            Batch(_)
+                | Fragments(_)
+                | Acquire(_)
+                | Release(_)
+                | Consumed(_)
+                | Committed
+                | Errand(_)
+                | Unwait(_)
+                | Unwatch(_)
+                | Evict
+        ) || matches!(self, Job { needs: Needs::Keys(_) | Needs::Shard, .. })
     }
 }
 
@@ -82,6 +100,7 @@ impl Message {
     pub fn is_stealable(&self) -> bool {
         match self {
             Message::Request(MeshRequest::Batch(batch)) => !batch.has_scripts,
+            Message::Request(MeshRequest::Errand(_)) => false,
             // The sleeper still has to send the message, but the publisher gets its reply without waiting for that.
             Message::Request(MeshRequest::Job { needs: Needs::Subscribers, .. }) => true,
             Message::Request(request) => request.is_for_shard(),
@@ -93,7 +112,9 @@ impl Message {
     pub fn is_routine(&self) -> bool {
         use Answer::*;
         match self {
-            Message::Request(request) => request.is_for_shard() && !matches!(request, MeshRequest::Evict),
+            Message::Request(request) => {
+                request.is_for_shard() && !matches!(request, MeshRequest::Evict | MeshRequest::Errand(_))
+            }
             Message::Answer(answer) => matches!(answer, Batch(_) | Replies(_) | Fragments(_) | Granted(_) | Served { .. }),
         }
     }

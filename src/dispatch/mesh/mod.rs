@@ -17,6 +17,7 @@ pub mod pending;
 pub mod slice;
 pub mod transfer;
 
+use crate::core::Core;
 use crate::core::client::Special;
 use crate::core::connection::Connection;
 use crate::core::counters::MeshCounters;
@@ -92,6 +93,7 @@ pub struct Mesh {
     /// Messages to be posted, with their targets.
     requests: Vec<(ShardId, Message)>,
     answers: Vec<(ShardId, Message)>,
+    grants: Vec<(ShardId, Message)>,
     /// What this core has yet to do for itself, in order.
     events: VecDeque<Event>,
     /// Requests to other cores that await an answer.
@@ -142,6 +144,7 @@ impl Mesh {
             taken: 0,
             requests: Vec::new(),
             answers: Vec::new(),
+            grants: Vec::new(),
             events: VecDeque::new(),
             unanswered: 0,
             is_ordered: false,
@@ -205,12 +208,36 @@ impl Mesh {
         }
     }
 
+    /// Sends an answer for which keys stay locked. It need not wait for the log.
+    pub fn grant(&mut self, target: ShardId, answer: Answer) {
+        match target == self.own {
+            true => self.emit(Event::Answer(answer)),
+            false => self.grants.push((target, Message::Answer(answer))),
+        }
+    }
+
     /// Has every other core run `job`, without waiting for that.
     pub fn tell_others(&mut self, job: &Job) {
         let own = self.own;
         ShardId::all(self.peers.len())
             .filter(|&core| core != own)
             .for_each(|core| self.request(core, MeshRequest::Tell(job.clone())));
+    }
+
+    /// Gives work to each core in turn, this one included.
+    pub fn delegate(&mut self, turn: &mut usize, errand: impl FnOnce(&mut Core, &mut Mesh) + Send + 'static) {
+        *turn = (*turn + 1) % self.peers.len();
+        self.request(ShardId::at(*turn), MeshRequest::Errand(Box::new(errand)));
+    }
+
+    /// Makes a core take a turn.
+    pub fn nudge(&mut self, core: ShardId) {
+        self.request(core, MeshRequest::Errand(Box::new(|_, _| {})));
+    }
+
+    pub fn nudge_others(&mut self) {
+        let own = self.own;
+        ShardId::all(self.peers.len()).filter(|&core| core != own).for_each(|core| self.nudge(core));
     }
 
     /// Leaves work to a later room of this core. The engine hands it over before it takes the next command or message.
@@ -266,8 +293,20 @@ impl Mesh {
     /// Posts all queued messages. Afterwards [`Mesh::next_sleeper`] yields the targets that may not notice them.
     pub fn post_all(&mut self) {
         self.requests.append(&mut self.answers);
-        self.post_requests();
+        self.post_grants();
         self.congested.retain(|&target| self.mailboxes[target].queued.load(Ordering::Relaxed) >= QUEUED_MAX);
+    }
+
+    /// Whether keys stay locked until the next post.
+    pub fn delays_locks(&self) -> bool {
+        let is_release = |(_, message): &(ShardId, Message)| matches!(message, Message::Request(MeshRequest::Release(_)));
+        !self.grants.is_empty() || self.requests.iter().any(is_release)
+    }
+
+    /// Like [`Mesh::post_requests`], with the grants. Call this after the replication stream was fed.
+    pub fn post_grants(&mut self) {
+        self.requests.append(&mut self.grants);
+        self.post_requests();
     }
 
     /// Like [`Mesh::post_all`], without the answers.
@@ -350,7 +389,7 @@ impl Mesh {
 
     /// Whether messages are waiting to be posted.
     pub fn has_outgoing(&self) -> bool {
-        !(self.requests.is_empty() && self.answers.is_empty() && self.open_batches.is_empty())
+        !(self.requests.is_empty() && self.answers.is_empty() && self.grants.is_empty() && self.open_batches.is_empty())
     }
 
     // ---- limits ----
@@ -520,7 +559,14 @@ mod tests {
             let mut mesh = Mesh::new(own, mailboxes.clone());
             for index in 0..20_000 {
                 let from = PendingId { core: own, index, generation: 0 };
-                let acquire = || Acquire { from, scope: Scope::Shard, check_watch: None, may_be_refused: false, attempt: 0 };
+                let acquire = || Acquire {
+                    from,
+                    scope: Scope::Shard,
+                    check_watch: None,
+                    may_be_refused: false,
+                    attempt: 0,
+                    awaits_log: false,
+                };
                 (0..CORES).for_each(|step| {
                     mesh.request(ShardId::at((own.index() + step) % CORES), MeshRequest::Acquire(Box::new(acquire())))
                 });

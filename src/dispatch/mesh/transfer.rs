@@ -4,7 +4,8 @@
 
 use super::pending::PendingId;
 use crate::dispatch::locks::Ticket;
-use crate::exchange::durability::Segment;
+use crate::exchange::commit::CommitLatch;
+use crate::exchange::durability::{LogEnd, Segment};
 use crate::persistence::spanning::{self, SegmentSeq};
 use hashbrown::HashSet;
 use kvshard::keyspace::journal::Journal;
@@ -49,6 +50,8 @@ pub struct Acquire {
     pub may_be_refused: bool,
     /// How often the transaction was refused before; see [`patience_nanos`](crate::dispatch::queue::patience_nanos).
     pub attempt: u32,
+    /// The grant waits until the shard's changes are durable, as the transaction begins a snapshot, a role or new segments.
+    pub awaits_log: bool,
 }
 
 /// A shard has locked what a transaction needs of it, until the transaction's [`Release`].
@@ -61,8 +64,7 @@ pub struct Grant {
     /// key has changed. A deadline is needed because the transaction may start after the grant is sent, and would then see the
     /// key as expired.
     pub watch_holds_until: i64,
-    /// Length of the shard's log segment at the time of the grant, including unwritten data, bytes.
-    pub log_bytes: u64,
+    pub log_end: LogEnd,
 }
 
 /// What a transaction holds of a shard.
@@ -112,7 +114,7 @@ pub struct Release {
     pub ticket: Ticket,
     pub returned: Returned,
     /// What the shard has to log, if anything.
-    pub record: Option<LogRecord>,
+    pub record: Option<Arc<Logged>>,
     /// The transaction to notify once this shard has sent its invalidations and its log is durable.
     pub confirm: Option<PendingId>,
 }
@@ -182,21 +184,13 @@ pub struct Logged {
     pub parts: Vec<(SegmentSeq, u64, Effects)>,
     /// The shards that have to log something, in order.
     pub shards: Vec<ShardId>,
-    /// The effects are long or the shards are merged, and only the segment of their own shard gets them.
-    pub is_only_copy: bool,
-    /// The origin core's current segment can be the anchor.
-    pub has_anchor: bool,
+    pub redundancy: spanning::Redundancy,
+    /// `None`: there is only one such shard.
+    pub latch: Option<CommitLatch>,
 }
 
 impl Logged {
     pub fn concerns(&self, shard: ShardId) -> bool {
         self.shards.binary_search(&shard).is_ok()
     }
-}
-
-/// What one shard appends to its segment for a transaction.
-pub struct LogRecord {
-    pub logged: Arc<Logged>,
-    /// The segment that has the full record, and its length with it. `None`: this shard writes the full record.
-    pub anchor: Option<(SegmentSeq, u64)>,
 }

@@ -1,5 +1,5 @@
 //! Applies the primary's replication stream on a replica. The first core runs it through a client without a socket, so its
-//! commands reach all cores like those of any other client.
+//! commands reach all cores like those of any other client. With split shards, all cores [`divide`] long parts beforehand.
 //!
 //! Parts of the stream start in order, each once the previous one has been consumed; other cores' replies to earlier parts may
 //! still be outstanding. A part counts as applied when all its commands have completed, and is then reported to the peers
@@ -10,31 +10,52 @@
 use crate::core::Core;
 use crate::core::connection::{Connection, Stall};
 use crate::core::reorder::ReplyPlace;
+use crate::core::session::Session;
 use crate::dispatch::clients;
 use crate::dispatch::clients::blocked::BlockedClients;
+use crate::dispatch::group::{Stretch, divide};
 use crate::dispatch::host::Host;
 use crate::exchange::ConnectionId;
 use crate::exchange::peers::ToPeers;
 use crate::exchange::phase::Phase;
+use bytes::Bytes;
+use crossbeam_channel::{Receiver, bounded};
 use kvshard::ShardId;
 use kvshard::keyspace::ClientId;
 use std::collections::VecDeque;
+use std::ops::Range;
 use std::sync::atomic::Ordering;
+
+/// A shorter part is not worth a message to another core, and a longer one has a huge command. Short in tests, so that the
+/// simulated node has such parts.
+const DIVIDED_BYTES: Range<usize> = if cfg!(test) { 100 } else { 8 << 10 }..256 << 10;
 
 /// Whole commands of the stream.
 pub struct ReceivedPart {
     pub bytes: Vec<u8>,
+    /// The database that is selected before them.
+    pub db: u32,
     /// The stream offset after these commands; if they end inside a MULTI block, the offset before that block.
     pub end: u64,
+}
+
+enum QueuedPart {
+    Whole(Vec<u8>),
+    Dividing(Receiver<Vec<Stretch>>),
 }
 
 #[derive(Default)]
 pub struct Applier {
     /// The connection that runs the commands, with its generation.
     client: Option<(ConnectionId, u32)>,
-    queue: VecDeque<ReceivedPart>,
+    /// With their end offsets.
+    queue: VecDeque<(QueuedPart, u64)>,
+    /// See [`Mesh::delegate`](crate::dispatch::mesh::Mesh::delegate).
+    turn: usize,
     /// End offset of the part that is being consumed, if any.
     current: Option<u64>,
+    /// What the connection has yet to get of that part.
+    stretches: VecDeque<Stretch>,
     /// Parts consumed but not yet applied: the last reply that each waits for, and its end offset.
     outstanding: VecDeque<(Option<ReplyPlace>, u64)>,
 }
@@ -50,21 +71,22 @@ impl Applier {
         self.current.is_none() && self.outstanding.is_empty()
     }
 
-    /// Starts the next part if the previous one has been consumed. Returns its commands.
-    fn begin_next(&mut self) -> Option<Vec<u8>> {
-        if self.current.is_some() {
-            return None;
+    /// Starts the next part if it is ready, and the previous one has been consumed.
+    fn begin_next(&mut self) -> Option<()> {
+        let (part, end) = self.queue.front_mut().filter(|_| self.current.is_none())?;
+        match part {
+            QueuedPart::Whole(bytes) => self.stretches.push_back(Stretch { bytes: std::mem::take(bytes).into(), divided: None }),
+            QueuedPart::Dividing(stretches) => self.stretches.extend(stretches.try_recv().ok()?),
         }
-        let ReceivedPart { bytes, end } = self.queue.pop_front()?;
-        self.current = Some(end);
-        Some(bytes)
+        self.current = Some(*end);
+        self.queue.pop_front().map(drop)
     }
 
     /// Checks the connection's progress. Returns the number of newly applied parts and the end offset of the last one.
     fn take_applied(&mut self, connection: &Connection) -> Option<(usize, u64)> {
         let reorder = &connection.link.reorder;
-        if connection.link.pending_input() == 0
-            && connection.stall == Stall::None
+        if has_consumed(connection)
+            && self.stretches.is_empty()
             && let Some(end) = self.current.take()
         {
             let last = (!reorder.is_empty()).then(|| reorder.youngest());
@@ -78,8 +100,18 @@ impl Applier {
 
 impl Applier {
     /// Queues a received part of the stream.
-    pub fn push(&mut self, part: ReceivedPart) {
-        self.queue.push_back(part);
+    pub fn push(&mut self, host: &mut Host, ReceivedPart { bytes, db, end }: ReceivedPart) {
+        if host.core.has_all_keys() || !DIVIDED_BYTES.contains(&bytes.len()) {
+            return self.queue.push_back((QueuedPart::Whole(bytes), end));
+        }
+        let index = self.connect(&mut host.core);
+        let session = Session { db, ..host.core.connections[index].client.session };
+        let (sender, stretches) = bounded(1);
+        host.mesh.delegate(&mut self.turn, move |core, mesh| {
+            let _stream_has_ended = sender.send(divide(core, session, &Bytes::from(bytes)));
+            mesh.nudge(ShardId::FIRST);
+        });
+        self.queue.push_back((QueuedPart::Dividing(stretches), end));
     }
 
     /// Ends the stream and discards the parts that have not been started.
@@ -96,25 +128,32 @@ impl Applier {
         core.connections.get(index).filter(|connection| connection.generation == generation).map(|_| index)
     }
 
-    /// Continues applying the stream. Returns whether it has made progress, and the connection if that has new input.
+    fn connect(&mut self, core: &mut Core) -> ConnectionId {
+        self.client(core).unwrap_or_else(|| self.client.insert(core.add_internal_client(ClientId::PRIMARY)).0)
+    }
+
+    /// Whether answers that came late in a turn let the stream go on.
     #[inline]
-    pub fn advance(&mut self, core: &mut Core) -> (bool, Option<ConnectionId>) {
+    pub fn is_due(&self, Host { core, mesh, .. }: &Host) -> bool {
+        let Some(connection) = self.client(core).map(|index| &core.connections[index]) else { return false };
+        let is_applied = |(last, _): &(Option<ReplyPlace>, u64)| last.is_none_or(|last| connection.link.reorder.has_passed(last));
+        self.outstanding.front().is_some_and(is_applied)
+            || (self.current.is_some() && has_consumed(connection) && !mesh.is_full())
+    }
+
+    /// Continues applying the stream. Returns whether it has made progress, and the connection's next commands.
+    #[inline]
+    pub fn advance(&mut self, host: &mut Host) -> (bool, Option<(ConnectionId, Stretch)>) {
+        let core = &mut host.core;
         let is_held = core.id == ShardId::FIRST && core.node.replication.stream_holds.load(Ordering::Acquire) > 0;
         if self.is_empty() && !is_held {
             return (false, None);
         }
-        self.apply_parts(core, is_held)
+        self.apply_parts(core, is_held, host.mesh.is_full())
     }
 
-    fn apply_parts(&mut self, core: &mut Core, is_held: bool) -> (bool, Option<ConnectionId>) {
-        let index = match self.client(core) {
-            Some(index) => index,
-            None => {
-                let client = core.add_internal_client(ClientId::PRIMARY);
-                self.client = Some(client);
-                client.0
-            }
-        };
+    fn apply_parts(&mut self, core: &mut Core, is_held: bool, is_mesh_full: bool) -> (bool, Option<(ConnectionId, Stretch)>) {
+        let index = self.connect(core);
         let applied = self.take_applied(&core.connections[index]);
         if let Some((parts, end)) = applied {
             core.tell_peers(ToPeers::Applied { parts, end });
@@ -122,15 +161,20 @@ impl Applier {
         // During DEBUG RELOAD or DEBUG LOADAOF on a replica the next part must wait: the data set being loaded would not contain
         // it.
         let is_loading = core.node.persistence.phase() == Phase::Loading;
-        let next = if is_held || is_loading { None } else { self.begin_next() };
+        if !is_held && !is_loading {
+            self.begin_next();
+        }
         let (replication, is_between_parts) = (&core.node.replication, self.is_between_parts());
         replication.is_within_part.store(!is_between_parts, Ordering::Release);
         replication.is_stream_held.store(is_held && is_between_parts, Ordering::Release);
-        let Some(bytes) = next else { return (applied.is_some(), None) };
-        let link = &mut core.connections[index].link;
-        (link.query, link.query_at) = (bytes, 0);
-        (true, Some(index))
+        let may_go = |next: &Stretch| has_consumed(&core.connections[index]) && !(is_mesh_full && next.divided.is_some());
+        let next = if self.stretches.front().is_some_and(may_go) { self.stretches.pop_front() } else { None };
+        (applied.is_some() || next.is_some(), next.map(|next| (index, next)))
     }
+}
+
+fn has_consumed(connection: &Connection) -> bool {
+    connection.link.pending_input() == 0 && connection.stall == Stall::None
 }
 
 #[cfg(test)]
@@ -141,22 +185,23 @@ mod tests {
     fn a_part_is_applied_when_its_last_reply_has_come() {
         let mut applier = Applier::default();
         let mut connection = Connection::new(ClientId::PRIMARY, -1, 1, String::new(), String::new(), true, 0);
-        applier.queue.extend([10, 20, 30].map(|end| ReceivedPart { bytes: vec![b'.'], end }));
+        applier.queue.extend([10, 20, 30].map(|end| (QueuedPart::Whole(vec![b'.']), end)));
+        let next = |applier: &mut Applier| applier.begin_next().and_then(|()| applier.stretches.pop_front());
 
         // The first part stalls, then is consumed; a reply from another core is outstanding.
-        connection.link.query = applier.begin_next().expect("a part");
-        assert!(applier.take_applied(&connection).is_none() && applier.begin_next().is_none());
+        connection.link.query = next(&mut applier).expect("a part").bytes.into();
+        assert!(applier.take_applied(&connection).is_none() && next(&mut applier).is_none());
         connection.link.query.clear();
         let owed = connection.link.reorder.await_reply();
         assert!(applier.take_applied(&connection).is_none() && !applier.is_between_parts());
 
         // The second part starts meanwhile. Its replies are ready, but queued behind the outstanding one.
-        assert!(applier.begin_next().is_some() && applier.take_applied(&connection).is_none());
+        assert!(next(&mut applier).is_some() && applier.take_applied(&connection).is_none());
         connection.link.fill(owed, b"");
         assert_eq!(applier.take_applied(&connection), Some((2, 20)));
         assert!(applier.is_between_parts() && !applier.is_empty());
 
-        assert!(applier.begin_next().is_some());
+        assert!(next(&mut applier).is_some());
         assert_eq!((applier.take_applied(&connection), applier.is_empty()), (Some((1, 30)), true));
     }
 }

@@ -206,6 +206,7 @@ impl ScriptRunner {
         match self.drive(host, &mut space, &mut running, args) {
             Stop::Ended => {
                 host.core.shard.iter_mut().for_each(|shard| shard.effects.end());
+                running.commit(&mut host.core, &mut space);
                 let reply = self.end(host, running, command, args);
                 host.after_command();
                 show_held_messages(host, space.undurable);
@@ -283,6 +284,7 @@ impl ScriptRunner {
                 if !matches!(stop, Stop::Ended) {
                     return InTransaction::RolledBack(self.roll_back(&mut host.core, space, *running));
                 }
+                running.commit(&mut host.core, space);
                 let reply = self.end(host, *running, command, args);
                 out.extend_from_slice(&reply);
                 self.cache.recycle(reply);
@@ -407,6 +409,12 @@ impl Running {
     /// Makes the script run its latest command again, now that it has new segments.
     pub fn repeat_call(&mut self) {
         self.repeats_call = true;
+    }
+
+    fn commit(&mut self, core: &mut Core, space: &mut Workspace) {
+        if let Some(undo) = self.undo.take() {
+            undo.commit(space.only_shard(&mut core.shard));
+        }
     }
 
     #[cfg(test)]

@@ -88,8 +88,9 @@ impl Transactions {
     fn ask(&mut self, host: &mut Host, id: PendingId, plan: Box<Plan>) {
         let (due, attempt, check_watch) = (plan.locks.len(), plan.attempt, plan.task.bodies().next().and_then(Body::watcher));
         let may_be_refused = plan.task.may_fail() || plan.task.kind() != Some(GroupKind::Keys);
+        let awaits_log = matches!(plan.task, Task::Node(_)) || plan.segments.is_some();
         for (shard, scope) in &plan.locks {
-            let acquire = Acquire { from: id, scope: scope.clone(), check_watch, may_be_refused, attempt };
+            let acquire = Acquire { from: id, scope: scope.clone(), check_watch, may_be_refused, attempt, awaits_log };
             host.mesh.request(*shard, MeshRequest::Acquire(Box::new(acquire)));
         }
         host.mesh.expect_answers(due);

@@ -2,21 +2,20 @@
 //!
 //! | step | when |
 //! |---|---|
-//! | the effects join the replication stream, and the origin core appends the anchor | at once, before any key is released |
-//! | another shard that has to log gets its release | once the anchor is written; with `appendfsync always`, synced |
-//! | the clients get their replies | with the origin core's other output; with `always` once the anchor is synced |
+//! | the effects join the replication stream | at once, before any key is released |
+//! | each shard gets its release, appends its effects to its log, and unlocks the keys | at once, before anything is written |
+//! | the clients get their replies | once the shards confirm that what the transaction has written and seen is durable |
 //!
-//! The replies wait for all shards to confirm their releases only if there is no anchor that makes the transaction durable, or if
-//! the client's own cache may need invalidations.
+//! Without a log the replies wait only if the client's own cache may need invalidations.
 
 use super::{Transaction, Transactions};
-use crate::config::values::AppendFsync;
+use crate::core::Core;
 use crate::dispatch::host::Host;
 use crate::dispatch::log::effects::{self, TxnLog};
 use crate::dispatch::mesh::batch::Replies;
 use crate::dispatch::mesh::message::{Answer, Event, MeshRequest};
 use crate::dispatch::mesh::pending::{Caller, PendingId};
-use crate::dispatch::mesh::transfer::{LogRecord, Release, Returned};
+use crate::dispatch::mesh::transfer::{Logged, Release};
 use crate::dispatch::publish;
 use crate::exchange::durability::Undurable;
 use kvshard::ShardId;
@@ -62,24 +61,14 @@ impl Transactions {
     pub fn commit(&mut self, host: &mut Host, commit: Commit) {
         let Commit { log, undurable, events, mut releases, answered, awaits_invalidations } = commit;
         log.iter().for_each(|log| host.core.feed_transaction(undurable.as_ref(), || log.encoded()));
+        let pending = log.as_ref().map(TxnLog::pending_shards).unwrap_or_default();
         let logged = log.and_then(|log| effects::logged(&host.core, log)).map(Arc::new);
-        let is_always = host.core.config.appendfsync == AppendFsync::Always;
-        let switches =
-            matches!(releases.first(), Some((_, Release { returned: Returned::Shard { log_switch: Some(_), .. }, .. })));
-        let mut anchor = None;
-        // After a switch of segments this core logs its part as the others do, when its shard is back.
-        if let Some(logged) = logged.clone().filter(|_| !switches) {
-            let has_anchor = logged.has_anchor && host.core.log.is_prompt(is_always);
-            effects::log_record(&mut host.core, &LogRecord { logged, anchor: None });
-            anchor = host.core.log.segment().filter(|_| has_anchor).map(|segment| (segment, host.core.log.bytes()));
-        }
-        let undurable = if_logged(host, undurable, logged.is_some());
+        let awaited = awaited_logs(&host.core, logged.as_deref(), pending);
+        let undurable = if_awaited(host, undurable, !awaited.is_empty());
         publish::events(&mut host.core, &mut host.mesh, events, undurable.as_ref().map(Undurable::until));
 
-        let awaits_disk = logged.as_ref().is_some_and(|logged| is_always || logged.is_only_copy);
-        let all_confirm = awaits_invalidations || (awaits_disk && anchor.is_none());
-        let awaits_own_log = awaits_disk && !switches;
-        let due = usize::from(awaits_own_log) + if all_confirm { releases.len() } else { 0 };
+        let confirms = |shard: ShardId| awaits_invalidations || awaited.contains(&shard);
+        let due = releases.iter().filter(|(shard, _)| confirms(*shard)).count();
         let (committing, answered) = match due {
             0 => (None, Some(answered)),
             _ => {
@@ -87,15 +76,11 @@ impl Transactions {
             }
         };
         host.mesh.expect_answers(due);
-        if let Some(id) = committing.filter(|_| awaits_own_log) {
-            host.log.answer_when_durable(&mut host.core, &mut host.mesh, id.core, Answer::Confirmed { id });
-        }
         // This core's shard comes last: its release runs the work that has waited.
         releases.sort_by_key(|(shard, _)| *shard == host.core.id);
         for (shard, release) in releases {
-            let logs = logged.as_ref().filter(|logged| logged.concerns(shard) && (switches || shard != host.core.id));
-            let record = logs.map(|logged| LogRecord { logged: logged.clone(), anchor });
-            host.send_release(shard, Release { record, confirm: committing.filter(|_| all_confirm), ..release });
+            let record = logged.as_ref().filter(|logged| logged.concerns(shard)).cloned();
+            host.send_release(shard, Release { record, confirm: committing.filter(|_| confirms(shard)), ..release });
         }
         answered.into_iter().for_each(|answered| answer_all(host, answered));
     }
@@ -117,15 +102,28 @@ impl Transactions {
     }
 }
 
-/// Returns the durability token if the transaction is logged. Otherwise drops it: one that changed nothing must not keep
-/// others waiting.
-fn if_logged(host: &mut Host, undurable: Option<Undurable>, logged: bool) -> Option<Undurable> {
-    if !logged && undurable.as_ref().is_some_and(Undurable::is_awaited) {
+/// The shards that have to confirm that their logs are durable. `pending`: see [`TxnLog::pending_shards`].
+fn awaited_logs(core: &Core, logged: Option<&Logged>, mut pending: Vec<ShardId>) -> Vec<ShardId> {
+    match logged {
+        // One is enough, as each waits for all others.
+        Some(logged) if !logged.concerns(core.id) => vec![logged.shards[0]],
+        Some(logged) if logged.latch.is_some() || core.holds_replies() => vec![core.id],
+        Some(_) => Vec::new(),
+        None => {
+            pending.retain(|&shard| shard != core.id);
+            pending
+        }
+    }
+}
+
+/// Returns the durability token if the transaction waits for a log. Otherwise drops it, so that it keeps nobody waiting.
+fn if_awaited(host: &mut Host, undurable: Option<Undurable>, awaits_log: bool) -> Option<Undurable> {
+    if !awaits_log && undurable.as_ref().is_some_and(Undurable::is_awaited) {
         drop(undurable);
         publish::announce_durable(&mut host.core, &mut host.mesh);
         return None;
     }
-    undurable.filter(|_| logged)
+    undurable.filter(|_| awaits_log)
 }
 
 /// While the disk fails, confirmations come without waiting for it and hold only this core's clients. Passes that on to the other
@@ -137,7 +135,7 @@ fn hold_remote_writers(host: &mut Host, Answered { last, served, .. }: &Answered
     };
     let own = host.core.id;
     let mut cores = served.iter().map(|(to, _)| *to).chain(caller).filter(|&to| to != own).peekable();
-    let Some(position) = cores.peek().and_then(|_| host.core.blocked_position()) else { return };
+    let Some(position) = cores.peek().and_then(|_| host.log.owed_position(&mut host.core)) else { return };
     for to in cores.collect::<BTreeSet<_>>() {
         host.mesh.request(to, MeshRequest::HoldWriters(position.clone()));
     }

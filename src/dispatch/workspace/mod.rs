@@ -71,8 +71,8 @@ impl Workspace {
     pub fn open(core: &Core, spare: &mut SpareShards, grants: Vec<Grant>, has_new_segments: bool) -> Workspace {
         // New segments are made only for commands that affect all shards, and for cuts, which change nothing.
         let is_divided = core.has_segments() && !has_new_segments;
-        let seen_bytes = || grants.iter().map(|grant| (grant.shard_id, grant.log_bytes)).collect();
-        let log = core.keeps_effects().then(|| TxnLog::new(seen_bytes(), core.is_feeding(), is_divided));
+        let seen = || grants.iter().map(|grant| (grant.shard_id, grant.log_end)).collect();
+        let log = core.keeps_effects().then(|| TxnLog::new(seen(), core.is_feeding(), is_divided));
         let mut place = match grants[0].granted {
             Granted::Shard(_) => {
                 Workplace::All(AllShards { shards: Vec::with_capacity(grants.len()), filled: Vec::new(), segments: None })

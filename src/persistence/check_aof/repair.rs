@@ -79,6 +79,10 @@ impl Check<'_> {
     pub(super) fn cut_dependents(&mut self, files: &mut [Checked]) -> Result<(), Stop> {
         let contents: Vec<Contents> = files.iter().filter_map(|file| file.contents.clone()).collect();
         let recovery = recover(&contents).or_else(|disagreement| self.stop(&format!("{disagreement}\n")))?;
+        if !recovery.has_lost_bytes && !self.fix && self.to_timestamp == 0 {
+            // Any start drops what the process was just writing when it died.
+            return Ok(());
+        }
         for file in files {
             let Some(&offset) = file.contents.as_ref().and_then(|contents| recovery.cuts.get(&contents.segment)) else {
                 continue;

@@ -106,8 +106,9 @@ impl<K: Kernel> Runtime<K> {
     pub(super) fn post(&mut self, has_work: bool) {
         self.engine.close_groups();
         self.engine.host.send_invalidations();
-        let written = self.engine.host.core.log.durable();
+        let written = self.engine.host.core.log.writes();
         if !self.engine.host.core.log.is_closed() {
+            self.unlock_early();
             self.serve_log(false);
         }
         evict::publish_candidate(&self.engine.host.core);
@@ -118,9 +119,21 @@ impl<K: Kernel> Runtime<K> {
         let posts = self.engine.host.mesh.take_posts();
         if let Some(began) = began {
             let Host { core, slice, .. } = &mut self.engine.host;
-            slice.note_overhead(core.clock.nanos() - began, posts, core.log.durable() - written);
+            slice.note_overhead(core.clock.nanos() - began, posts, core.log.writes() - written);
         }
         self.wake_sleepers(has_work);
+    }
+
+    /// Posts grants and releases, so that their keys do not stay locked while the log is written.
+    fn unlock_early(&mut self) {
+        let Host { core, mesh, .. } = &mut self.engine.host;
+        if mesh.delays_locks() && mesh.may_post_early() {
+            core.seal();
+            if core.log.has_direct_write(core.config.appendfsync) {
+                core.seal_and_feed();
+                mesh.post_grants();
+            }
+        }
     }
 
     /// Sends the output of the connections that are not about to get more in this turn.

@@ -132,7 +132,7 @@ pub enum Kind {
 
 impl Link {
     /// Fetches the next command of the stream, if it was fully received. `args` then holds the positions of its arguments in the
-    /// bytes that [`Link::fetched_bytes`] returns for the range. After `None`, call [`Link::take_stream`].
+    /// returned range of [`Link::buffer`]. After `None`, call [`Link::take_stream`].
     pub fn fetch(&mut self, args: &mut Args, out: &mut Vec<Output>) -> Option<(Fetched, Range<usize>)> {
         if !matches!(self.state, State::Connected) || self.corruption.is_some() {
             return None;
@@ -172,9 +172,9 @@ impl Link {
         Some((Fetched { kind, db, end }, from..from + consumed))
     }
 
-    /// The bytes of the command fetched last.
-    pub fn fetched_bytes(&self, range: Range<usize>) -> &[u8] {
-        self.stream.bytes.get(range).unwrap_or_default()
+    /// The received bytes. They stay in place until [`Link::take_stream`].
+    pub fn buffer(&self) -> &[u8] {
+        &self.stream.bytes
     }
 
     /// Applies a command's effect on the link itself and returns its kind. `db`: the database selected so far, which SELECT

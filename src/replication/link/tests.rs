@@ -72,7 +72,7 @@ impl Script {
     fn fetch(&mut self) -> (Vec<(Kind, u32, u64)>, Vec<u8>) {
         let (mut args, mut seen, mut stream) = (Args::new(), Vec::new(), Vec::new());
         while let Some((fetched, range)) = self.link.fetch(&mut args, &mut self.out) {
-            assert!(self.link.fetched_bytes(range).ends_with(b"\n"));
+            assert!(self.link.buffer()[range].ends_with(b"\n"));
             seen.push((fetched.kind, fetched.db, fetched.end.0));
         }
         self.link.take_stream(|bytes| stream.extend_from_slice(bytes));

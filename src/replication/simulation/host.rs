@@ -165,7 +165,7 @@ impl Host {
     /// Runs up to `count` parts of the stream on the shards.
     pub fn apply(&mut self, now: i64, count: usize, out: &mut Vec<Output>) {
         let mut applied = (0, Offset(0));
-        for StreamPart { bytes, end } in self.parts.drain(..count.min(self.parts.len())) {
+        for StreamPart { bytes, end, .. } in self.parts.drain(..count.min(self.parts.len())) {
             if std::mem::take(&mut self.skips_next) {
                 self.client.run(&bytes, &mut Data::new());
                 self.machine.skipped(now, 1, out);

@@ -144,7 +144,8 @@ impl Talk {
     /// Fetches all available commands and records the outputs.
     fn settle(&mut self) {
         let mut args = Args::new();
-        while let Some((fetched, input)) = self.node.next(self.now, &mut args, &mut self.out) {
+        while let Some((fetched, range)) = self.node.next(self.now, &mut args, &mut self.out) {
+            let input = &self.node.link().buffer()[range];
             self.verdict.commands.push((fetched, args.iter(input).map(<[u8]>::to_vec).collect()));
         }
         self.node.pass_stream_on(self.now, &mut self.out);

@@ -10,6 +10,7 @@ use crate::family::string::{StringBuffer, admit_padding, grow, string_bytes, str
 use crate::number::parse_i64;
 use crate::reply::Reply;
 use crate::settings::NotifyFlags;
+use crate::undo::{Image, Recorder};
 
 pub static BITFIELD: ShardCommand = Command {
     spec: Spec {
@@ -81,6 +82,7 @@ pub static BITFIELD: ShardCommand = Command {
             )
             .flags(ArgFlags::OPTIONAL.with(ArgFlags::MULTIPLE)),
         ],
+        before_image: Some(image_of_bitfield),
         ..Spec::DEFAULT
     },
     run: bitfield,
@@ -109,6 +111,24 @@ fn bitfield_keys(args: Args<'_>, out: &mut Vec<KeyUse>) -> Result<(), InvalidKey
     };
     out.push(KeyUse { index: 1, access });
     Ok(())
+}
+
+/// Takes any two arguments for a field that read like a type and an offset.
+fn image_of_bitfield(before: &mut Recorder<'_>, a: Args<'_>) -> Option<Image> {
+    let bytes_of = |(kind, offset): (&[u8], &[u8])| {
+        let bits = parse_i64(kind.get(1..)?)?;
+        let first = usize::try_from(parse_offset(offset, bits)?).ok()? / 8;
+        Some(first..first + size_of::<i64>() + 1)
+    };
+    before.bytes(a.iter().zip(a.from(1).iter()).filter_map(bytes_of))
+}
+
+fn parse_offset(text: &[u8], bits: i64) -> Option<i64> {
+    match text {
+        // An overflow of 64 bits wraps around, as in redis-server.
+        [b'#', index @ ..] => parse_i64(index).map(|index| index.wrapping_mul(bits)),
+        offset => parse_i64(offset),
+    }
 }
 
 fn bitfield(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
@@ -280,11 +300,7 @@ impl Field {
         let bits = bits.ok_or(Error::Text(
             "ERR Invalid bitfield type. Use something like i16 u8. Note that u64 is not supported but i64 is.",
         ))?;
-        let offset = match offset {
-            // An overflow of 64 bits wraps around, as in redis-server.
-            [b'#', index @ ..] => parse_i64(index).map(|index| index.wrapping_mul(bits)),
-            offset => parse_i64(offset),
-        };
+        let offset = parse_offset(offset, bits);
         Ok(Field { signed, bits: bits as u32, offset: check_offset(x, offset)? })
     }
 

@@ -9,6 +9,7 @@ use crate::family::string::{StringBuffer, string_bytes};
 use crate::keyspace::{Expiry, NewValue, Value};
 use crate::reply::Reply;
 use crate::settings::NotifyFlags;
+use crate::undo::reported;
 use crate::value::Object;
 use crate::vector::Level;
 use crate::vector::bits::{self, Logic};
@@ -49,6 +50,7 @@ pub static BITOP: ShardCommand = Command {
             Arg::new("destkey", ArgKind::Key(0)),
             Arg::new("key", ArgKind::Key(1)).flags(ArgFlags::MULTIPLE),
         ],
+        before_image: Some(reported),
         ..Spec::DEFAULT
     },
     run: bitop,

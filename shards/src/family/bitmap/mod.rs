@@ -26,6 +26,10 @@ pub static SETBIT: ShardCommand = Command {
         acl: AclCategory::BITMAP,
         keys: &[KeySpec::one(1, KeyAccess::RW.with(KeyAccess::ACCESS).with(KeyAccess::UPDATE))],
         args: &[Arg::new("key", ArgKind::Key(0)), Arg::new("offset", ArgKind::Integer), Arg::new("value", ArgKind::Integer)],
+        before_image: Some(|before, a| {
+            let at = usize::try_from(parse_i64(a.at(2))?).ok()? / 8;
+            before.bytes(Some(at..at + 1))
+        }),
         ..Spec::DEFAULT
     },
     run: setbit,

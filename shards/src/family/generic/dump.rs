@@ -16,6 +16,7 @@ use crate::number::parse_i64;
 use crate::reply::Reply;
 use crate::settings::{NotifyFlags, Settings};
 use crate::types::Allowance;
+use crate::undo::reported;
 use crate::value::Object;
 use ahash::RandomState;
 use std::sync::atomic::Ordering;
@@ -95,6 +96,7 @@ pub static RESTORE: ShardCommand = Command {
         since: "2.6.0",
         summary: "Creates a key from a serialized value.",
         flags: Flags::WRITE.with(Flags::DENYOOM),
+        before_image: Some(reported),
         ..RESTORING
     },
     run: restore,
@@ -107,6 +109,7 @@ pub static RESTORE_ASKING: ShardCommand = Command {
         since: "3.0.0",
         summary: "RESTORE for the migration of cluster slots.",
         flags: Flags::WRITE.with(Flags::DENYOOM).with(Flags::ASKING).with(Flags::SYSTEM),
+        before_image: Some(reported),
         ..RESTORING
     },
     run: restore,

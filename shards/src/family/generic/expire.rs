@@ -7,7 +7,7 @@ use crate::number::parse_i64;
 use crate::reply::Reply;
 use crate::settings::NotifyFlags;
 use crate::shard::deletion;
-use crate::undo::{Image, Recorder};
+use crate::undo::reported;
 
 pub static EXPIRE: ShardCommand = Command {
     spec: Spec {
@@ -34,7 +34,7 @@ pub static EXPIRE: ShardCommand = Command {
             .since("7.0.0"),
         ],
         history: &[("7.0.0", "Options `NX`, `XX`, `GT` and `LT`.")],
-        before_image: Some(|before, a| image_if_later(before, a, 0)),
+        before_image: Some(reported),
         ..Spec::DEFAULT
     },
     run: expire,
@@ -70,7 +70,7 @@ pub static PEXPIRE: ShardCommand = Command {
             .since("7.0.0"),
         ],
         history: &[("7.0.0", "Options `NX`, `XX`, `GT` and `LT`.")],
-        before_image: Some(|before, a| image_if_later(before, a, 0)),
+        before_image: Some(reported),
         ..Spec::DEFAULT
     },
     run: pexpire,
@@ -106,7 +106,7 @@ pub static EXPIREAT: ShardCommand = Command {
             .since("7.0.0"),
         ],
         history: &[("7.0.0", "Options `NX`, `XX`, `GT` and `LT`.")],
-        before_image: Some(|before, a| image_if_later(before, a, before.now() / 1000)),
+        before_image: Some(reported),
         ..Spec::DEFAULT
     },
     run: expireat,
@@ -142,7 +142,7 @@ pub static PEXPIREAT: ShardCommand = Command {
             .since("7.0.0"),
         ],
         history: &[("7.0.0", "Options `NX`, `XX`, `GT` and `LT`.")],
-        before_image: Some(|before, a| image_if_later(before, a, before.now())),
+        before_image: Some(reported),
         ..Spec::DEFAULT
     },
     run: pexpireat,
@@ -226,11 +226,6 @@ fn set_expiry(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>, unit: Unit, base
     }
     x.event(NotifyFlags::GENERIC, "expire", &key);
     Ok(())
-}
-
-/// `now`: in the terms of the command's argument. A time up to that removes the key.
-fn image_if_later(before: &mut Recorder<'_>, a: Args<'_>, now: i64) -> Option<Image> {
-    if parse_i64(a.at(2))? > now { before.nothing() } else { None }
 }
 
 pub static TTL: ShardCommand = Command {
@@ -342,7 +337,7 @@ pub static PERSIST: ShardCommand = Command {
         acl: AclCategory::KEYSPACE,
         keys: &[KeySpec::one(1, KeyAccess::RW.with(KeyAccess::UPDATE))],
         args: &[Arg::new("key", ArgKind::Key(0))],
-        before_image: Some(|before, _| before.nothing()),
+        before_image: Some(reported),
         ..Spec::DEFAULT
     },
     run: persist,

@@ -10,6 +10,7 @@ use crate::keyspace::Value;
 use crate::number::parse_i64;
 use crate::reply::Reply;
 use crate::settings::NotifyFlags;
+use crate::undo::reported;
 
 pub static DEL: ShardCommand = Command {
     spec: Spec {
@@ -25,6 +26,7 @@ pub static DEL: ShardCommand = Command {
         fragments: Some(PerKey { step: 1, merge: Merge::Sum }),
         split: Split::PerKey { name: b"DEL", step: 1, keys: SplitKeys::Changed },
         args: &[Arg::new("key", ArgKind::Key(0)).flags(ArgFlags::MULTIPLE)],
+        before_image: Some(reported),
         ..Spec::DEFAULT
     },
     run: del,
@@ -45,6 +47,7 @@ pub static UNLINK: ShardCommand = Command {
         fragments: Some(PerKey { step: 1, merge: Merge::Sum }),
         split: Split::PerKey { name: b"UNLINK", step: 1, keys: SplitKeys::Changed },
         args: &[Arg::new("key", ArgKind::Key(0)).flags(ArgFlags::MULTIPLE)],
+        before_image: Some(reported),
         ..Spec::DEFAULT
     },
     run: del,
@@ -181,6 +184,7 @@ pub static RENAME: ShardCommand = Command {
         ],
         args: &[Arg::new("key", ArgKind::Key(0)), Arg::new("newkey", ArgKind::Key(1))],
         split: Split::Moves,
+        before_image: Some(reported),
         ..Spec::DEFAULT
     },
     run: rename,
@@ -207,6 +211,7 @@ pub static RENAMENX: ShardCommand = Command {
         args: &[Arg::new("key", ArgKind::Key(0)), Arg::new("newkey", ArgKind::Key(1))],
         history: &[("3.2.0", "The same name twice is no error any more.")],
         split: Split::Moves,
+        before_image: Some(reported),
         ..Spec::DEFAULT
     },
     run: renamenx,
@@ -230,6 +235,7 @@ fn rename_to(x: &mut Exec<'_>, a: Args<'_>, only_if_free: bool) -> Result<bool, 
     let old_type = x.type_to_overwrite(&to);
     x.delete(&to);
     x.put(&to, entry.renamed(to.bytes));
+    x.shard.inverses.renamed(x.db, from.bytes, to.bytes);
     x.changed(&from);
     x.changed_by(&to, 0);
     x.event(NotifyFlags::GENERIC, "rename_from", &from);
@@ -285,6 +291,7 @@ pub static COPY: ShardCommand = Command {
         ],
         databases: Databases::AlsoAfter { token: "db", from: 3 },
         split: Split::Moves,
+        before_image: Some(reported),
         ..Spec::DEFAULT
     },
     run: copy,

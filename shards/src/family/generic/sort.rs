@@ -20,6 +20,7 @@ use crate::partial_sort::partial_sort;
 use crate::reply::Reply;
 use crate::settings::Replica;
 use crate::settings::{NotifyFlags, Settings};
+use crate::undo::reported;
 use crate::value::list::ListLimit;
 use crate::value::sorted_set::Direction;
 use crate::value::{Fields, List, Object};
@@ -40,7 +41,8 @@ pub static SORT: ShardCommand = Command {
         keys: &[KeySpec::one(1, KeyAccess::RO.with(KeyAccess::ACCESS)), KeySpec::unknown(KeyAccess::RO.with(KeyAccess::ACCESS)).noted("For the optional BY/GET keyword. It is marked 'unknown' because the key names derive from the content of the key we sort"), KeySpec::unknown(KeyAccess::OW.with(KeyAccess::UPDATE)).noted("For the optional STORE keyword. It is marked 'unknown' because the keyword can appear anywhere in the argument array")],
         find_keys: Some(sort_keys),
         args: &[Arg::new("key", ArgKind::Key(0)), Arg::new("pattern", ArgKind::KeyPattern(1)).qualified("by-pattern").token("BY").flags(ArgFlags::OPTIONAL), Arg::new("offset_count", ArgKind::Block(&[Arg::new("offset", ArgKind::Integer), Arg::new("count", ArgKind::Integer)])).renamed("limit").token("LIMIT").flags(ArgFlags::OPTIONAL), Arg::new("pattern", ArgKind::KeyPattern(1)).qualified("get-pattern").token("GET").flags(ArgFlags::OPTIONAL.with(ArgFlags::MULTIPLE).with(ArgFlags::MULTIPLE_TOKEN)), Arg::new("order", ArgKind::OneOf(&[Arg::new("asc", ArgKind::PureToken).token("ASC"), Arg::new("desc", ArgKind::PureToken).token("DESC")])).flags(ArgFlags::OPTIONAL), Arg::new("sorting", ArgKind::PureToken).token("ALPHA").flags(ArgFlags::OPTIONAL), Arg::new("destination", ArgKind::Key(2)).token("STORE").flags(ArgFlags::OPTIONAL)],
-        ..Spec::DEFAULT
+        before_image: Some(reported),
+..Spec::DEFAULT
     },
     run: sort,
 };

@@ -63,6 +63,7 @@ pub static GEOADD: ShardCommand = Command {
             .flags(ArgFlags::MULTIPLE),
         ],
         history: &[("6.2.0", "Options `CH`, `NX` and `XX`.")],
+        before_image: Some(|before, a| before.scores(a.from(4))),
         ..Spec::DEFAULT
     },
     run: geoadd,

@@ -9,6 +9,7 @@ use crate::exec::{Exec, ShardCommand};
 use crate::family::sorted_set::{limits, store_result};
 use crate::number::write_f64;
 use crate::reply::Reply;
+use crate::undo::reported;
 use crate::value::SortedSet;
 use crate::value::sorted_set::Direction;
 
@@ -119,6 +120,7 @@ pub static GEOSEARCHSTORE: ShardCommand = Command {
             Arg::new("storedist", ArgKind::PureToken).token("STOREDIST").flags(ArgFlags::OPTIONAL),
         ],
         history: &[("7.0.0", "Units in upper case.")],
+        before_image: Some(reported),
         ..Spec::DEFAULT
     },
     run: geosearchstore,
@@ -171,6 +173,7 @@ pub static GEORADIUS: ShardCommand = Command {
         ],
         deprecated: Some(("6.2.0", "`GEOSEARCH` and `GEOSEARCHSTORE` with the `BYRADIUS` argument")),
         history: &[("6.2.0", "Option `ANY` of `COUNT`."), ("7.0.0", "Units in upper case.")],
+        before_image: Some(reported),
         ..Spec::DEFAULT
     },
     run: georadius,
@@ -246,6 +249,7 @@ pub static GEORADIUSBYMEMBER: ShardCommand = Command {
         ],
         deprecated: Some(("6.2.0", "`GEOSEARCH` and `GEOSEARCHSTORE` with the `BYRADIUS` and `FROMMEMBER` arguments")),
         history: &[("6.2.0", "Option `ANY` of `COUNT`."), ("7.0.0", "Units in upper case.")],
+        before_image: Some(reported),
         ..Spec::DEFAULT
     },
     run: georadiusbymember,

@@ -70,6 +70,7 @@ pub static HEXPIRE: ShardCommand = Command {
         name: "hexpire",
         summary: "Sets how many seconds fields of a hash have left to live.",
         args: &[Arg::new("key", ArgKind::Key(0)), Arg::new("seconds", ArgKind::Integer), CONDITION, FIELDS],
+        before_image: Some(|before, a| before.fields(a.from(4).iter())),
         ..SETTING
     },
     run: hexpire,
@@ -84,6 +85,7 @@ pub static HPEXPIRE: ShardCommand = Command {
         name: "hpexpire",
         summary: "Sets how many milliseconds fields of a hash have left to live.",
         args: &[Arg::new("key", ArgKind::Key(0)), Arg::new("milliseconds", ArgKind::Integer), CONDITION, FIELDS],
+        before_image: Some(|before, a| before.fields(a.from(4).iter())),
         ..SETTING
     },
     run: hpexpire,
@@ -98,6 +100,7 @@ pub static HEXPIREAT: ShardCommand = Command {
         name: "hexpireat",
         summary: "Sets the time, in seconds since 1970, at which fields of a hash expire.",
         args: &[Arg::new("key", ArgKind::Key(0)), Arg::new("unix-time-seconds", ArgKind::UnixTime), CONDITION, FIELDS],
+        before_image: Some(|before, a| before.fields(a.from(4).iter())),
         ..SETTING
     },
     run: hexpireat,
@@ -112,6 +115,7 @@ pub static HPEXPIREAT: ShardCommand = Command {
         name: "hpexpireat",
         summary: "Sets the time, in milliseconds since 1970, at which fields of a hash expire.",
         args: &[Arg::new("key", ArgKind::Key(0)), Arg::new("unix-time-milliseconds", ArgKind::UnixTime), CONDITION, FIELDS],
+        before_image: Some(|before, a| before.fields(a.from(4).iter())),
         ..SETTING
     },
     run: hpexpireat,
@@ -301,6 +305,7 @@ pub static HPERSIST: ShardCommand = Command {
         summary: "Makes fields of a hash stay that would expire.",
         arity: -5,
         args: &[Arg::new("key", ArgKind::Key(0)), FIELDS],
+        before_image: Some(|before, a| before.fields(a.from(4).iter())),
         ..SETTING
     },
     run: hpersist,

@@ -55,6 +55,7 @@ pub static HGETEX: ShardCommand = Command {
             .flags(ArgFlags::OPTIONAL),
             FIELDS,
         ],
+        before_image: Some(|before, a| before.fields(a.from(4).iter())),
         ..Spec::DEFAULT
     },
     run: hgetex,
@@ -125,6 +126,7 @@ pub static HGETDEL: ShardCommand = Command {
         acl: AclCategory::HASH,
         keys: &[KeySpec::one(1, KeyAccess::RW.with(KeyAccess::ACCESS).with(KeyAccess::DELETE))],
         args: &[Arg::new("key", ArgKind::Key(0)), FIELDS],
+        before_image: Some(|before, a| before.fields(a.from(4).iter())),
         ..Spec::DEFAULT
     },
     run: hgetdel,
@@ -199,6 +201,7 @@ pub static HSETEX: ShardCommand = Command {
             )
             .token("FIELDS"),
         ],
+        before_image: Some(|before, a| before.fields(a.from(4).iter())),
         ..Spec::DEFAULT
     },
     run: hsetex,

@@ -7,9 +7,9 @@ use crate::error::{CommandResult, Error};
 use crate::exec::{Exec, ShardCommand};
 use crate::reply::{Aggregate, Reply};
 use crate::settings::NotifyFlags;
-use crate::undo::{Image, Recorder};
+use crate::undo::{Image, Recorder, reported};
 use crate::value::chunk::End;
-use std::ops::Range;
+use crate::value::item::Item;
 
 const READ: Spec = Spec {
     group: Group::List,
@@ -203,10 +203,17 @@ pub static LSET: ShardCommand = Command {
         acl: AclCategory::LIST,
         keys: &[KeySpec::one(1, KeyAccess::RW.with(KeyAccess::UPDATE))],
         args: &[Arg::new("key", ArgKind::Key(0)), Arg::new("index", ArgKind::Integer), Arg::new("element", ArgKind::String)],
+        before_image: Some(image_of_lset),
         ..Spec::DEFAULT
     },
     run: lset,
 };
+
+fn image_of_lset(before: &mut Recorder<'_>, a: Args<'_>) -> Option<Image> {
+    let index = integer(a.at(2)).ok()?;
+    let Some(old) = before.list()?.get(index, |old| before.copy(old)) else { return reported(before, a) };
+    old.map(|old| Image::of_list(move |list, limit| _ = list.set(index, &old, limit)))
+}
 
 fn lset(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     check_elements(a.from(3))?;
@@ -244,10 +251,26 @@ pub static LINSERT: ShardCommand = Command {
             Arg::new("pivot", ArgKind::String),
             Arg::new("element", ArgKind::String),
         ],
+        before_image: Some(image_of_linsert),
         ..Spec::DEFAULT
     },
     run: linsert,
 };
+
+fn image_of_linsert(before: &mut Recorder<'_>, a: Args<'_>) -> Option<Image> {
+    let len = before.list()?.len();
+    let mut position = 0;
+    before.spend(0)?;
+    before.list()?.find(a.at(3), End::Front, usize::MAX, |pivot| {
+        position = pivot + usize::from(a.is(2, "after"));
+        false
+    });
+    Some(Image::of_list(move |list, limit| {
+        if list.len() > len {
+            list.remove_at(position, limit);
+        }
+    }))
+}
 
 fn linsert(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     let after = a.is(2, "after");
@@ -291,15 +314,19 @@ pub static LREM: ShardCommand = Command {
 
 fn image_of_lrem(before: &mut Recorder<'_>, a: Args<'_>) -> Option<Image> {
     let count = integer(a.at(2)).ok()?;
-    let mut found = 0;
-    let mut positions: Option<Range<usize>> = None;
+    let len = before.list()?.len();
+    let mut positions = Vec::new();
     before.list()?.find(a.at(3), if count < 0 { End::Back } else { End::Front }, usize::MAX, |at| {
-        let known = positions.take().unwrap_or(at..at);
-        positions = Some(known.start.min(at)..known.end.max(at + 1));
-        found += 1;
-        found != count.unsigned_abs()
+        positions.push(at);
+        before.spend(0).is_some() && positions.len() as u64 != count.unsigned_abs()
     });
-    before.elements(positions.unwrap_or_default())
+    let element = before.copy(Item::Bytes(a.at(3)))?;
+    positions.sort_unstable();
+    Some(Image::of_list(move |list, limit| {
+        if list.len() < len {
+            positions.into_iter().for_each(|at| list.insert_at(at, &element, limit));
+        }
+    }))
 }
 
 fn lrem(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
@@ -341,11 +368,16 @@ pub static LTRIM: ShardCommand = Command {
 
 fn image_of_ltrim(before: &mut Recorder<'_>, a: Args<'_>) -> Option<Image> {
     let len = before.list()?.len();
-    match span(integer(a.at(2)).ok()?, integer(a.at(3)).ok()?, len) {
-        (0, kept) => before.list_end(End::Back, len - kept),
-        (first, kept) if first + kept == len => before.list_end(End::Front, first),
-        _ => None,
-    }
+    let (first, kept) = span(integer(a.at(2)).ok()?, integer(a.at(3)).ok()?, len);
+    let front = before.outer_elements(End::Front, first)?;
+    let back = before.outer_elements(End::Back, len - front.len() - kept)?;
+    before.spend(0)?;
+    Some(Image::of_list(move |list, limit| {
+        if list.len() < len {
+            front.iter().rev().for_each(|element| _ = list.push_front(element, limit));
+            back.iter().rev().for_each(|element| _ = list.push_back(element, limit));
+        }
+    }))
 }
 
 fn ltrim(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {

@@ -105,6 +105,7 @@ pub static LMPOP: ShardCommand = Command {
             Arg::new("where", ENDS),
             Arg::new("count", ArgKind::Integer).token("COUNT").flags(ArgFlags::OPTIONAL),
         ],
+        before_image: Some(|before, a| mpop_options(a, 1).ok().and_then(|(_, end, count)| before.list_end(end, count))),
         ..Spec::DEFAULT
     },
     run: lmpop,
@@ -183,6 +184,7 @@ pub static BLPOP: ShardCommand = Command {
     spec: Spec {
         name: "blpop",
         summary: "Takes the first element of the first of several lists that has any, waiting for one if none has.",
+        before_image: Some(|before, _| before.list_end(End::Front, 1)),
         ..BLOCKING_POP
     },
     run: |x, a, r| blocking_pop(x, a, r, End::Front),
@@ -192,6 +194,7 @@ pub static BRPOP: ShardCommand = Command {
     spec: Spec {
         name: "brpop",
         summary: "Takes the last element of the first of several lists that has any, waiting for one if none has.",
+        before_image: Some(|before, _| before.list_end(End::Back, 1)),
         ..BLOCKING_POP
     },
     run: |x, a, r| blocking_pop(x, a, r, End::Back),
@@ -235,6 +238,7 @@ pub static BLMPOP: ShardCommand = Command {
             Arg::new("where", ENDS),
             Arg::new("count", ArgKind::Integer).token("COUNT").flags(ArgFlags::OPTIONAL),
         ],
+        before_image: Some(|before, a| mpop_options(a, 2).ok().and_then(|(_, end, count)| before.list_end(end, count))),
         ..Spec::DEFAULT
     },
     run: blmpop,

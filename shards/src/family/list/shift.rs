@@ -8,7 +8,7 @@ use crate::family::blocking::timeout_ms;
 use crate::keyspace::waiters::{Awaited, TimeoutReply, Wait};
 use crate::keyspace::{Expiry, NewValue, Value};
 use crate::reply::Reply;
-use crate::undo::{Image, Recorder};
+use crate::undo::{Image, Recorder, reported};
 use crate::value::chunk::End;
 use crate::value::{List, Object};
 
@@ -59,8 +59,7 @@ fn split_shift(division: &mut dyn Divide, a: Args<'_>, from: End, to: End) {
 
 fn image_of_shift(before: &mut Recorder<'_>, a: Args<'_>, from: End, to: End) -> Option<Image> {
     match before.key_index() {
-        // A rotation changes both ends.
-        _ if a.at(1) == a.at(2) => None,
+        _ if a.at(1) == a.at(2) => reported(before, a),
         1 => before.list_end(from, 1),
         _ => before.list_end(to, 0),
     }
@@ -109,6 +108,7 @@ pub static BLMOVE: ShardCommand = Command {
             Arg::new("whereto", ENDS),
             Arg::new("timeout", ArgKind::Double),
         ],
+        before_image: Some(|before, a| image_of_shift(before, a, end_of(a, 3).ok()?, end_of(a, 4).ok()?)),
         ..BLOCKING_MOVE
     },
     run: blmove,
@@ -141,6 +141,7 @@ pub static BRPOPLPUSH: ShardCommand = Command {
         ],
         history: &[("6.0.0", "The timeout may be a fraction of a second.")],
         deprecated: Some(("6.2.0", "`BLMOVE` with the `RIGHT` and `LEFT` arguments")),
+        before_image: Some(|before, a| image_of_shift(before, a, End::Back, End::Front)),
         ..BLOCKING_MOVE
     },
     run: brpoplpush,
@@ -189,6 +190,11 @@ fn shift(x: &mut Exec<'_>, a: Args<'_>, from: End, to: End, r: &mut Reply<'_>) -
             list.push(to, element, limit);
             x.store(&destination, NewValue::Object(Object::List(list)), Expiry::Clear);
         }
+    }
+    if source.bytes == destination.bytes {
+        let rotate_back =
+            move |list: &mut List, limit| _ = list.pop(to, |item| item.to_vec()).map(|moved| list.push(from, &moved, limit));
+        x.shard.inverses.changed(x.db, source.bytes, || Image::of_list(rotate_back));
     }
     x.changed_by(&destination, 0);
     push_event(x, to, &destination);

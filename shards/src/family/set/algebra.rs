@@ -10,6 +10,7 @@ use crate::keyspace::{Expiry, NewValue, Value};
 use crate::number::parse_i64;
 use crate::reply::{Aggregate, Reply};
 use crate::settings::NotifyFlags;
+use crate::undo::reported;
 use crate::value::Object;
 use crate::value::item::Item;
 use crate::value::set::{Set, SetLimits, difference, difference_set, intersect, union};
@@ -58,6 +59,7 @@ pub static SINTERSTORE: ShardCommand = Command {
             Change::IntersectionOverwrites,
             Revision::Keys(&[KeySpec::one(1, KeyAccess::OW.with(KeyAccess::UPDATE)), KeySpec::range(2, -1, 1, READ)]),
         )],
+        before_image: Some(reported),
         ..Spec::DEFAULT
     },
     run: sinterstore,
@@ -167,6 +169,7 @@ pub static SUNIONSTORE: ShardCommand = Command {
         acl: AclCategory::SET,
         keys: &[KeySpec::one(1, KeyAccess::OW.with(KeyAccess::UPDATE)), KeySpec::range(2, -1, 1, READ)],
         args: &[Arg::new("destination", ArgKind::Key(0)), Arg::new("key", ArgKind::Key(1)).flags(ArgFlags::MULTIPLE)],
+        before_image: Some(reported),
         ..Spec::DEFAULT
     },
     run: sunionstore,
@@ -222,6 +225,7 @@ pub static SDIFFSTORE: ShardCommand = Command {
         acl: AclCategory::SET,
         keys: &[KeySpec::one(1, KeyAccess::OW.with(KeyAccess::UPDATE)), KeySpec::range(2, -1, 1, READ)],
         args: &[Arg::new("destination", ArgKind::Key(0)), Arg::new("key", ArgKind::Key(1)).flags(ArgFlags::MULTIPLE)],
+        before_image: Some(reported),
         ..Spec::DEFAULT
     },
     run: sdiffstore,

@@ -10,6 +10,7 @@ use crate::number::parse_i64;
 use crate::random::Random;
 use crate::reply::Reply;
 use crate::settings::NotifyFlags;
+use crate::undo::Image;
 use crate::value::Object;
 use crate::value::item::Item;
 use crate::value::set::Set;
@@ -27,6 +28,7 @@ pub static SPOP: ShardCommand = Command {
         tips: &["nondeterministic_output"],
         args: &[Arg::new("key", ArgKind::Key(0)), Arg::new("count", ArgKind::Integer).flags(ArgFlags::OPTIONAL).since("3.2.0")],
         history: &[("3.2.0", "Takes a count.")],
+        before_image: Some(|before, a| before.members(a.slice(0, 0))),
         ..Spec::DEFAULT
     },
     run: spop,
@@ -73,6 +75,7 @@ fn pop_one(x: &mut Exec<'_>, key: &Key<'_>, r: &mut Reply<'_>) -> CommandResult 
     r.bulk(&popped);
     x.event(NotifyFlags::SET, "spop", key);
     x.effect(&[b"SREM", key.bytes, &popped]);
+    x.shard.inverses.changed(x.db, key.bytes, || Image::of_removed_members(vec![popped]));
     if is_empty {
         x.delete_emptied(key);
     }
@@ -99,17 +102,18 @@ fn pop_some(x: &mut Exec<'_>, key: &Key<'_>, count: usize, staying: usize, r: &m
     let mut random = Random::new(x.shard.random.next());
     let mut popped: Vec<Vec<u8>> = Vec::new();
     let limits = limits(x);
-    let wants_effects = x.wants_effects();
+    let keeps_popped = x.wants_effects() || x.shard.inverses.are_wanted();
     let Some(set) = x.set_mut(key)? else { return Ok(()) };
     r.set(count);
     let mut write = |member: Item<'_>| {
         bulk_item(r, member);
-        if wants_effects {
+        if keeps_popped {
             popped.push(member.to_vec());
         }
     };
     if staying.saturating_mul(FEW_STAY) > count {
         (0..count).for_each(|_| _ = set.pop(&mut random, &mut write));
+        x.shard.inverses.changed(x.db, key.bytes, || Image::of_removed_members(popped.clone()));
     } else {
         let mut rest = Set::new();
         set.sample(staying, &mut random, &mut |member| _ = rest.add_item(member, &limits));

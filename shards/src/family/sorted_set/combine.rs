@@ -7,6 +7,7 @@ use crate::command::{AclCategory, Arg, ArgFlags, ArgKind, Args, Command, Flags, 
 use crate::error::CommandResult;
 use crate::exec::{Exec, ShardCommand};
 use crate::reply::Reply;
+use crate::undo::reported;
 use crate::value::SortedSet;
 
 const NUMBER_OF_KEYS: Arg = Arg::new("numkeys", ArgKind::Integer);
@@ -153,6 +154,7 @@ pub static ZUNIONSTORE: ShardCommand = Command {
         keys: &[KeySpec::one(1, KeyAccess::OW.with(KeyAccess::UPDATE)), KeySpec::count(2, KeyAccess::RO.with(KeyAccess::ACCESS))],
         args: &[TARGET, NUMBER_OF_KEYS, KEYS_AFTER_TARGET, WEIGHTS, AGGREGATE],
         history: COUNT_ADDED,
+        before_image: Some(reported),
         ..Spec::DEFAULT
     },
     run: zunionstore,
@@ -175,6 +177,7 @@ pub static ZINTERSTORE: ShardCommand = Command {
         keys: &[KeySpec::one(1, KeyAccess::OW.with(KeyAccess::UPDATE)), KeySpec::count(2, KeyAccess::RO.with(KeyAccess::ACCESS))],
         args: &[TARGET, NUMBER_OF_KEYS, KEYS_AFTER_TARGET, WEIGHTS, AGGREGATE],
         history: COUNT_ADDED,
+        before_image: Some(reported),
         ..Spec::DEFAULT
     },
     run: zinterstore,
@@ -196,6 +199,7 @@ pub static ZDIFFSTORE: ShardCommand = Command {
         acl: AclCategory::SORTEDSET,
         keys: &[KeySpec::one(1, KeyAccess::OW.with(KeyAccess::UPDATE)), KeySpec::count(2, KeyAccess::RO.with(KeyAccess::ACCESS))],
         args: &[TARGET, NUMBER_OF_KEYS, KEYS_AFTER_TARGET],
+        before_image: Some(reported),
         ..Spec::DEFAULT
     },
     run: zdiffstore,

@@ -47,7 +47,7 @@ pub static ZPOPMIN: ShardCommand = Command {
         acl: AclCategory::SORTEDSET,
         keys: &[KeySpec::one(1, KeyAccess::RW.with(KeyAccess::ACCESS).with(KeyAccess::DELETE))],
         args: &[Arg::new("key", ArgKind::Key(0)), Arg::new("count", ArgKind::Integer).flags(ArgFlags::OPTIONAL)],
-        before_image: Some(|before, a| image_of_pop(before, a, End::Min)),
+        before_image: Some(|before, a| image_of_pop(before, End::Min, pop_count(a).ok()?)),
         ..Spec::DEFAULT
     },
     run: zpopmin,
@@ -69,7 +69,7 @@ pub static ZPOPMAX: ShardCommand = Command {
         acl: AclCategory::SORTEDSET,
         keys: &[KeySpec::one(1, KeyAccess::RW.with(KeyAccess::ACCESS).with(KeyAccess::DELETE))],
         args: &[Arg::new("key", ArgKind::Key(0)), Arg::new("count", ArgKind::Integer).flags(ArgFlags::OPTIONAL)],
-        before_image: Some(|before, a| image_of_pop(before, a, End::Max)),
+        before_image: Some(|before, a| image_of_pop(before, End::Max, pop_count(a).ok()?)),
         ..Spec::DEFAULT
     },
     run: zpopmax,
@@ -83,8 +83,7 @@ fn pop_count(a: Args<'_>) -> Result<usize, Error> {
     a.get(2).map_or(Ok(1), |text| count_from(text, 0, "ERR value is out of range, must be positive"))
 }
 
-fn image_of_pop(before: &mut Recorder<'_>, a: Args<'_>, end: End) -> Option<Image> {
-    let count = pop_count(a).ok()?;
+fn image_of_pop(before: &mut Recorder<'_>, end: End, count: usize) -> Option<Image> {
     let len = before.sorted_set()?.len();
     before.ranks(if end == End::Min { 0..count } else { len.saturating_sub(count)..len })
 }
@@ -127,6 +126,7 @@ pub static ZMPOP: ShardCommand = Command {
             ),
             Arg::new("count", ArgKind::Integer).token("COUNT").flags(ArgFlags::OPTIONAL),
         ],
+        before_image: Some(|before, a| MultiPop::parse(a, 1).ok().and_then(|pop| image_of_pop(before, pop.end, pop.count))),
         ..Spec::DEFAULT
     },
     run: zmpop,
@@ -153,6 +153,7 @@ pub static BZPOPMIN: ShardCommand = Command {
         keys: &[KeySpec::range(1, -2, 1, KeyAccess::RW.with(KeyAccess::ACCESS).with(KeyAccess::DELETE))],
         args: &[Arg::new("key", ArgKind::Key(0)).flags(ArgFlags::MULTIPLE), Arg::new("timeout", ArgKind::Double)],
         history: &[("6.0.0", "The timeout may have a fraction.")],
+        before_image: Some(|before, _| image_of_pop(before, End::Min, 1)),
         ..Spec::DEFAULT
     },
     run: bzpopmin,
@@ -175,6 +176,7 @@ pub static BZPOPMAX: ShardCommand = Command {
         keys: &[KeySpec::range(1, -2, 1, KeyAccess::RW.with(KeyAccess::ACCESS).with(KeyAccess::DELETE))],
         args: &[Arg::new("key", ArgKind::Key(0)).flags(ArgFlags::MULTIPLE), Arg::new("timeout", ArgKind::Double)],
         history: &[("6.0.0", "The timeout may have a fraction.")],
+        before_image: Some(|before, _| image_of_pop(before, End::Max, 1)),
         ..Spec::DEFAULT
     },
     run: bzpopmax,
@@ -216,6 +218,7 @@ pub static BZMPOP: ShardCommand = Command {
             ),
             Arg::new("count", ArgKind::Integer).token("COUNT").flags(ArgFlags::OPTIONAL),
         ],
+        before_image: Some(|before, a| MultiPop::parse(a, 2).ok().and_then(|pop| image_of_pop(before, pop.end, pop.count))),
         ..Spec::DEFAULT
     },
     run: bzmpop,

@@ -9,6 +9,7 @@ use crate::keyspace::{Expiry, Key, NewValue};
 use crate::number::parse_i64;
 use crate::reply::Reply;
 use crate::settings::NotifyFlags;
+use crate::undo::reported;
 use crate::value::sorted_set::Direction;
 use crate::value::{Object, SortedSet};
 use std::ops::Range;
@@ -273,6 +274,7 @@ pub static ZRANGESTORE: ShardCommand = Command {
             .token("LIMIT")
             .flags(ArgFlags::OPTIONAL),
         ],
+        before_image: Some(reported),
         ..Spec::DEFAULT
     },
     run: zrangestore,

@@ -165,6 +165,7 @@ pub static APPEND: ShardCommand = Command {
         acl: AclCategory::STRING,
         keys: &[KeySpec::one(1, KeyAccess::RW.with(KeyAccess::INSERT))],
         args: &[Arg::new("key", ArgKind::Key(0)), Arg::new("value", ArgKind::String)],
+        before_image: Some(|before, _| before.bytes([])),
         ..Spec::DEFAULT
     },
     run: append,
@@ -203,6 +204,10 @@ pub static SETRANGE: ShardCommand = Command {
         acl: AclCategory::STRING,
         keys: &[KeySpec::one(1, KeyAccess::RW.with(KeyAccess::UPDATE))],
         args: &[Arg::new("key", ArgKind::Key(0)), Arg::new("offset", ArgKind::Integer), Arg::new("value", ArgKind::String)],
+        before_image: Some(|before, a| {
+            let start = usize::try_from(parse_i64(a.at(2))?).ok()?;
+            before.bytes(Some(start..start + a.at(3).len()))
+        }),
         ..Spec::DEFAULT
     },
     run: setrange,

@@ -12,6 +12,7 @@ use crate::exec::{Exec, ShardCommand};
 use crate::keyspace::{Key, Value};
 use crate::reply::Reply;
 use crate::settings::NotifyFlags;
+use crate::undo::reported;
 use xxhash_rust::xxh3::xxh3_64;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -126,6 +127,7 @@ pub static DELEX: ShardCommand = Command {
             Arg::new("key", ArgKind::Key(0)),
             Arg::new("condition", ArgKind::OneOf(&Condition::ARGS)).flags(ArgFlags::OPTIONAL),
         ],
+        before_image: Some(reported),
         ..Spec::DEFAULT
     },
     run: delex,
@@ -168,6 +170,7 @@ pub static DELIFEQ: ShardCommand = Command {
         acl: AclCategory::STRING,
         keys: &[KeySpec::one(1, KeyAccess::RM.with(KeyAccess::DELETE))],
         args: &[Arg::new("key", ArgKind::Key(0)), Arg::new("value", ArgKind::String)],
+        before_image: Some(reported),
         ..Spec::DEFAULT
     },
     run: delifeq,

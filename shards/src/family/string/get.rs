@@ -9,6 +9,7 @@ use crate::number::parse_i64;
 use crate::reply::Reply;
 use crate::settings::NotifyFlags;
 use crate::shard::deletion;
+use crate::undo::reported;
 use crate::value::LongString;
 
 pub static GET: ShardCommand = Command {
@@ -83,6 +84,7 @@ pub static GETDEL: ShardCommand = Command {
         acl: AclCategory::STRING,
         keys: &[KeySpec::one(1, KeyAccess::RW.with(KeyAccess::ACCESS).with(KeyAccess::DELETE))],
         args: &[Arg::new("key", ArgKind::Key(0))],
+        before_image: Some(reported),
         ..Spec::DEFAULT
     },
     run: getdel,
@@ -133,6 +135,7 @@ pub static GETEX: ShardCommand = Command {
         keys: &[KeySpec::one(1, KeyAccess::RW.with(KeyAccess::ACCESS).with(KeyAccess::UPDATE))
             .noted("RW and UPDATE because it changes the TTL")],
         args: &[Arg::new("key", ArgKind::Key(0)), EXPIRATION],
+        before_image: Some(reported),
         ..Spec::DEFAULT
     },
     run: getex,

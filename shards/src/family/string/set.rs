@@ -13,6 +13,7 @@ use crate::keyspace::{Expiry, Key};
 use crate::number::parse_i64;
 use crate::reply::Reply;
 use crate::settings::NotifyFlags;
+use crate::undo::reported;
 
 pub static SET: ShardCommand = Command {
     spec: Spec {
@@ -61,6 +62,7 @@ pub static SET: ShardCommand = Command {
             ("7.0.0", "`NX` together with `GET`."),
             ("8.4.0", "Options `IFEQ`, `IFNE`, `IFDEQ` and `IFDNE`."),
         ],
+        before_image: Some(reported),
         ..Spec::DEFAULT
     },
     run: set,
@@ -209,6 +211,7 @@ pub static SETNX: ShardCommand = Command {
         keys: &[KeySpec::one(1, KeyAccess::OW.with(KeyAccess::INSERT))],
         args: &[Arg::new("key", ArgKind::Key(0)), Arg::new("value", ArgKind::String)],
         revisions: &[(Change::RevisedDocs, Revision::Deprecated("2.6.12", "`SET` with `NX`"))],
+        before_image: Some(reported),
         ..Spec::DEFAULT
     },
     run: setnx,
@@ -236,6 +239,7 @@ pub static SETEX: ShardCommand = Command {
         keys: &[KeySpec::one(1, KeyAccess::OW.with(KeyAccess::UPDATE))],
         args: &[Arg::new("key", ArgKind::Key(0)), Arg::new("seconds", ArgKind::Integer), Arg::new("value", ArgKind::String)],
         revisions: &[(Change::RevisedDocs, Revision::Deprecated("2.6.12", "`SET` with `EX`"))],
+        before_image: Some(reported),
         ..Spec::DEFAULT
     },
     run: setex,
@@ -257,6 +261,7 @@ pub static PSETEX: ShardCommand = Command {
         keys: &[KeySpec::one(1, KeyAccess::OW.with(KeyAccess::UPDATE))],
         args: &[Arg::new("key", ArgKind::Key(0)), Arg::new("milliseconds", ArgKind::Integer), Arg::new("value", ArgKind::String)],
         revisions: &[(Change::RevisedDocs, Revision::Deprecated("2.6.12", "`SET` with `PX`"))],
+        before_image: Some(reported),
         ..Spec::DEFAULT
     },
     run: psetex,
@@ -284,6 +289,7 @@ pub static GETSET: ShardCommand = Command {
         keys: &[KeySpec::one(1, KeyAccess::RW.with(KeyAccess::ACCESS).with(KeyAccess::UPDATE))],
         args: &[Arg::new("key", ArgKind::Key(0)), Arg::new("value", ArgKind::String)],
         deprecated: Some(("6.2.0", "`SET` with the `!GET` argument")),
+        before_image: Some(reported),
         ..Spec::DEFAULT
     },
     run: getset,
@@ -315,6 +321,7 @@ pub static MSET: ShardCommand = Command {
         args: &[Arg::new("key_value", ArgKind::Block(&[Arg::new("key", ArgKind::Key(0)), Arg::new("value", ArgKind::String)]))
             .renamed("data")
             .flags(ArgFlags::MULTIPLE)],
+        before_image: Some(reported),
         ..Spec::DEFAULT
     },
     run: mset,
@@ -354,6 +361,7 @@ pub static MSETNX: ShardCommand = Command {
             .renamed("data")
             .flags(ArgFlags::MULTIPLE)],
         revisions: &[(Change::RoutingTips, Revision::Tips(&[]))],
+        before_image: Some(reported),
         ..Spec::DEFAULT
     },
     run: msetnx,
@@ -404,6 +412,7 @@ pub static MSETEX: ShardCommand = Command {
             )
             .flags(ArgFlags::OPTIONAL),
         ],
+        before_image: Some(reported),
         ..Spec::DEFAULT
     },
     run: msetex,

@@ -3,6 +3,7 @@
 //! An array does not remember that it is a ring. Its elements count as older and older from the cursor down to index 0, and then
 //! from the array's end downwards.
 
+use super::images;
 use super::read::write_positions;
 use super::syntax::{INDEX, KEY, READING, READING_FAST, SETTING, VALUES, parse_cursor, word, write_index};
 use super::value::Array;
@@ -19,6 +20,7 @@ pub static ARINSERT: ShardCommand = Command {
         summary: "Sets elements at an array's cursor and advances it; the array is made if there is none.",
         arity: -3,
         args: &[KEY, VALUES],
+        before_image: Some(images::of_insert),
         ..SETTING
     },
     run: arinsert,
@@ -46,6 +48,7 @@ pub static ARRING: ShardCommand = Command {
         arity: -4,
         flags: Flags::WRITE.with(Flags::DENYOOM),
         args: &[KEY, Arg::new("size", ArgKind::Integer), VALUES],
+        before_image: Some(images::of_ring),
         ..SETTING
     },
     run: arring,
@@ -56,9 +59,7 @@ fn arring(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     let size = u64::try_from(size).ok().filter(|size| *size > 0).ok_or(Error::Text("ERR size must be positive"))?;
     let (key, values) = (x.key(a.at(1)), a.from(3));
     let array = x.extension_or_create(&key, Array::default)?;
-    let length = array.length();
-    let has_wrapped = (1..length).contains(&array.cursor);
-    let old = (size < length || size > length && has_wrapped).then(|| std::mem::replace(array, resized(array, size)));
+    let old = array.needs_resizing(size).then(|| std::mem::replace(array, resized(array, size)));
     for value in values.iter() {
         let index = array.cursor % size;
         array.set(index, value);
@@ -101,6 +102,7 @@ pub static ARSEEK: ShardCommand = Command {
         arity: 3,
         flags: Flags::WRITE.with(Flags::FAST),
         args: &[KEY, INDEX],
+        before_image: Some(|before, _| images::of_ranges(before, Vec::new())),
         ..SETTING
     },
     run: arseek,

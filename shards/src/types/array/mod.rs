@@ -7,6 +7,7 @@ mod aggregate;
 mod codec;
 mod cursor;
 mod grep;
+mod images;
 mod info;
 mod number;
 mod page;

@@ -38,6 +38,13 @@ impl Array {
         self.rest.last_key_value().map_or(&self.head, |(_, page)| page).last_index().map_or(0, |last| last + 1)
     }
 
+    /// Whether the elements have to move before the array is a ring of this size.
+    pub fn needs_resizing(&self, size: u64) -> bool {
+        let length = self.length();
+        let has_wrapped = (1..length).contains(&self.cursor);
+        size < length || (size > length && has_wrapped)
+    }
+
     /// O(pages).
     pub fn heap_bytes(&self) -> usize {
         // The nodes of the tree are about two thirds full.

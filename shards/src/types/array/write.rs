@@ -1,6 +1,7 @@
 //! Writing by index: ARSET, ARMSET, ARDEL, ARDELRANGE.
 
 use super::IDENTITY;
+use super::images;
 use super::syntax::{END, INDEX, KEY, SETTING, START, VALUE, VALUES, parse_index, parse_indexes};
 use super::value::Array;
 use crate::command::{Arg, ArgFlags, ArgKind, Args, Command, Flags, KeyAccess, KeySpec, Spec};
@@ -16,6 +17,7 @@ pub static ARSET: ShardCommand = Command {
         summary: "Sets consecutive elements of an array, which is made if there is none.",
         arity: -4,
         args: &[KEY, INDEX, VALUES],
+        before_image: Some(images::of_set),
         ..SETTING
     },
     run: arset,
@@ -33,6 +35,7 @@ pub static ARMSET: ShardCommand = Command {
         summary: "Sets elements at any indexes of an array, which is made if there is none.",
         arity: -4,
         args: &[KEY, Arg::new("data", ArgKind::Block(&[INDEX, VALUE])).flags(ArgFlags::MULTIPLE)],
+        before_image: Some(|before, a| images::of_indexes(before, a.from(2).iter().step_by(2))),
         ..SETTING
     },
     run: armset,
@@ -76,6 +79,7 @@ pub static ARDEL: ShardCommand = Command {
         arity: -3,
         flags: Flags::WRITE.with(Flags::FAST),
         args: &[KEY, INDEX.flags(ArgFlags::MULTIPLE)],
+        before_image: Some(|before, a| images::of_indexes(before, a.from(2).iter())),
         ..DELETING
     },
     run: ardel,
@@ -94,6 +98,7 @@ pub static ARDELRANGE: ShardCommand = Command {
         arity: -4,
         flags: Flags::WRITE,
         args: &[KEY, Arg::new("range", ArgKind::Block(&[START, END])).flags(ArgFlags::MULTIPLE)],
+        before_image: Some(images::of_delete_ranges),
         ..DELETING
     },
     run: ardelrange,

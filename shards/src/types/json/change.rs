@@ -11,7 +11,8 @@ use crate::exec::Exec;
 use crate::keyspace::Key;
 use crate::reply::Reply;
 use crate::types::Allowance;
-use kvjson::{Budget, Document, Edit, Limits, Location, Matches, Node, Path, View};
+use crate::undo::Image;
+use kvjson::{Budget, Document, Edit, Editor, Limits, Location, Matches, Node, Path, Revert, View};
 use smallvec::SmallVec;
 
 /// A document that a command is changing.
@@ -20,6 +21,8 @@ pub struct Change<'a> {
     pub limits: &'static Limits,
     /// Removed values, which are freed in slices if they are large.
     pub garbage: Vec<Document>,
+    /// What takes the edits back. `None`: the command is never rolled back.
+    pub reverts: Option<Vec<Revert>>,
     pub has_changed: bool,
     pub room: Room,
 }
@@ -59,10 +62,14 @@ impl Change<'_> {
     ) -> Result<Option<T>, Error> {
         let limits = limits(x);
         let room = Room::of(x);
+        let reverts = x.shard.inverses.are_wanted().then(Vec::new);
         let Some(document) = x.extension_mut(key).map_err(|_| OTHER_TYPE)? else { return Ok(None) };
-        let mut change = Change { document, limits, garbage: Vec::new(), has_changed: false, room };
+        let mut change = Change { document, limits, garbage: Vec::new(), reverts, has_changed: false, room };
         let result = work(&mut change)?;
-        let Change { garbage, has_changed, .. } = change;
+        let Change { garbage, reverts, has_changed, .. } = change;
+        for revert in reverts.into_iter().flatten() {
+            x.shard.inverses.changed(x.db, key.bytes, || Image::of_extension(revert.size(), |document| revert.apply(document)));
+        }
         garbage.into_iter().for_each(|value| x.discard_extension(value));
         if has_changed {
             report(x, key, event);
@@ -90,8 +97,12 @@ impl Change<'_> {
     }
 
     pub fn edit(&mut self, location: &[u32], edit: Edit<'_>) {
-        self.document.edit(location, edit, &mut self.garbage);
+        self.editor().edit(location, edit);
         self.has_changed = true;
+    }
+
+    pub fn editor(&mut self) -> Editor<'_> {
+        Editor::new(self.document, &mut self.garbage, self.reverts.as_mut())
     }
 }
 

@@ -22,7 +22,7 @@ fn del(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
             return Ok((1, true));
         }
         let locations = change.locate(&Path::from_bytes(path)?)?.into_iter().map(|(location, _)| location).collect();
-        let count = change.document.remove(locations, &mut change.garbage);
+        let count = change.editor().remove(locations);
         Ok((count, count > 0 && [Node::EMPTY_ARRAY, Node::EMPTY_OBJECT].contains(&change.document.root())))
     };
     let (count, is_gone) = Change::run(x, &key, "json.del", remove)?.unwrap_or((0, false));

@@ -165,7 +165,7 @@ fn rehearse<'a>(x: &Exec<'_>, writes: impl Iterator<Item = &'a (Key<'a>, Write<'
             Entry::Occupied(copy) => copy.into_mut(),
             Entry::Vacant(place) => room.admit(0, original.size()).map(|()| place.insert(original.clone()))?,
         };
-        let mut change = Change { document, limits: limits(x), garbage: Vec::new(), has_changed: false, room };
+        let mut change = Change { document, limits: limits(x), garbage: Vec::new(), reverts: None, has_changed: false, room };
         write.apply(&mut change, value.clone())?;
         room = change.room;
     }
@@ -239,10 +239,7 @@ impl Write<'_> {
                 destination.locations.iter().zip(copies).for_each(|(location, copy)| change.edit(location, Edit::Replace(copy)));
             }
             (None, Action::Merge) => {
-                destination
-                    .locations
-                    .iter_mut()
-                    .for_each(|location| change.document.merge(location, value.root(), &mut change.garbage));
+                destination.locations.iter_mut().for_each(|location| change.editor().merge(location, value.root()));
                 change.has_changed = true;
             }
         }

@@ -5,6 +5,7 @@ use crate::command::{Arg, ArgFlags, ArgKind, Args, Flags, Group, KeyAccess, KeyS
 use crate::error::Error;
 use crate::exec::Exec;
 use crate::number::parse_i64;
+use crate::undo::reported;
 use kvjson::{Document, Limits, Node};
 
 pub const KEY: Arg = Arg::new("key", ArgKind::Key(0));
@@ -24,7 +25,8 @@ pub const READS: Spec = Spec {
     args: &[KEY, OPTIONAL_PATH],
     ..Spec::DEFAULT
 };
-pub const WRITES: Spec = Spec { flags: Flags::WRITE.with(Flags::MODULE), keys: &[KeySpec::one(1, UPDATE)], ..READS };
+pub const WRITES: Spec =
+    Spec { flags: Flags::WRITE.with(Flags::MODULE), keys: &[KeySpec::one(1, UPDATE)], before_image: Some(reported), ..READS };
 pub const GROWS: Spec = Spec { flags: WRITES.flags.with(Flags::DENYOOM), ..WRITES };
 /// For a write whose reply shows a part of the document.
 pub const WRITES_AND_SHOWS: Spec = Spec { keys: &[KeySpec::one(1, UPDATE.with(KeyAccess::ACCESS))], ..WRITES };

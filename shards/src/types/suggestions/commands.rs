@@ -8,6 +8,7 @@ use crate::error::{CommandResult, Error};
 use crate::exec::{Exec, ShardCommand};
 use crate::number::{parse_f64, parse_i64};
 use crate::reply::Reply;
+use crate::undo::{Image, Recorder, reported};
 use kvguard::{Work, contain};
 
 const READING: Spec = Spec {
@@ -37,10 +38,23 @@ pub static SUGADD: ShardCommand = Command {
             Arg::option("incr", "INCR", ArgKind::PureToken),
             Arg::option("payload", "PAYLOAD", ArgKind::String),
         ],
+        before_image: Some(image_of_suggestion),
         ..WRITING
     },
     run: sugadd,
 };
+
+fn image_of_suggestion(before: &mut Recorder<'_>, a: Args<'_>) -> Option<Image> {
+    let all = before.extension::<Suggestions>()?;
+    let Some(wanted) = Suggestion::new(a.at(2), 0.0, b"") else { return reported(before, a) };
+    let old = all.find(&wanted).ok().and_then(|place| all.get(place));
+    before.spend(2 * a.at(2).len() + old.map_or(0, |old| old.payload().len()))?;
+    let old = old.cloned();
+    Some(Image::of_extension(0, move |all: &mut Suggestions| {
+        all.find(&wanted).into_iter().for_each(|place| all.remove(place));
+        old.iter().for_each(|old| all.set(old.clone()));
+    }))
+}
 
 fn sugadd(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     let (mut options, mut increments, mut payload) = (a.from(4).iter(), false, &b""[..]);
@@ -67,7 +81,14 @@ fn sugadd(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
 }
 
 pub static SUGDEL: ShardCommand = Command {
-    spec: Spec { name: "ft.sugdel", summary: "Removes a suggestion.", arity: 3, args: &[KEY, STRING], ..WRITING },
+    spec: Spec {
+        name: "ft.sugdel",
+        summary: "Removes a suggestion.",
+        arity: 3,
+        args: &[KEY, STRING],
+        before_image: Some(image_of_suggestion),
+        ..WRITING
+    },
     run: sugdel,
 };
 

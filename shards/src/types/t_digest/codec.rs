@@ -29,6 +29,11 @@ impl DataType for TDigest {
         Box::new(self.clone())
     }
 
+    /// Each write is a pass over the centroids anyway.
+    fn copy_weight(&self) -> usize {
+        1
+    }
+
     fn weight(&self) -> usize {
         1 + self.centroids.len() / 2
     }

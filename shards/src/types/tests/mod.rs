@@ -487,7 +487,7 @@ fn changes_are_reported_and_can_be_taken_back() {
             let args = words(&line);
             let command = (&lookup(args.args()).unwrap().spec, args.args());
             assert!(key_uses(command.0, command.1, &mut uses).is_ok());
-            let is_kept = uses.iter().all(|used| undo.keep(&s.shard, 0, command, *used, s.now));
+            let is_kept = uses.iter().all(|used| undo.keep(&mut s.shard, 0, command, *used, s.now));
             s.shard.begin_recording();
             s.run(&line);
             assert!(!s.shard.end_recording().is_empty() || state(description, &mut s, "k") == before, "{line}");

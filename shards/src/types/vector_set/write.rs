@@ -8,6 +8,8 @@ use crate::command::{Arg, ArgFlags, ArgKind, Args, Command, Flags, KeyAccess, Ke
 use crate::error::{CommandResult, Error};
 use crate::exec::{Exec, ShardCommand};
 use crate::reply::Reply;
+use crate::undo::{Image, Recorder, reported};
+use crate::value::item::Item;
 use kvvector::set::{Projection, Quantization, Shape, Vector};
 
 const DEFAULT_M: usize = 16;
@@ -167,10 +169,18 @@ pub static VSETATTR: ShardCommand = Command {
         arity: 4,
         flags: WRITING.flags.with(Flags::FAST),
         args: &[KEY, ELEMENT, Arg::new("json", ArgKind::String)],
+        before_image: Some(image_of_attributes),
         ..WRITING
     },
     run: vsetattr,
 };
+
+fn image_of_attributes(before: &mut Recorder<'_>, a: Args<'_>) -> Option<Image> {
+    let elements = &before.extension::<VectorSet>()?.elements;
+    let Some(node) = elements.find(a.at(2)) else { return reported(before, a) };
+    let old = before.copy(Item::Bytes(elements.attributes(node).unwrap_or_default()))?;
+    Some(Image::of_extension(0, move |set: &mut VectorSet| drop(set.elements.replace_attributes(node, old[..].into()))))
+}
 
 fn vsetattr(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     change_element(x, a, r, |set, node| drop(set.elements.replace_attributes(node, a.at(3).into())))

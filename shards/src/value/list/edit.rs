@@ -32,6 +32,27 @@ impl List {
         self.search(pivot).is_some_and(|place| self.splice(after(place), 0, bytes, limit))
     }
 
+    /// Puts `bytes` before the element at `index`, which may be the length.
+    pub fn insert_at(&mut self, index: usize, bytes: &[u8], limit: ListLimit) {
+        match index < self.len() {
+            true => self.splice(self.place(index), 0, bytes, limit),
+            false => self.push_back(bytes, limit),
+        };
+    }
+
+    /// Removes the element at `index`, which must exist.
+    pub fn remove_at(&mut self, index: usize, limit: ListLimit) {
+        let place = self.place(index);
+        let chunk = self.chunk_mut(place.chunk);
+        let count = chunk.count();
+        let mut entries = chunk.read(&mut Vec::new()).to_vec();
+        let start = offset(&entries, count, place.within);
+        entries.drain(start..start + offset(&entries[start..], count - place.within, 1));
+        chunk.set(&entries, count - 1);
+        self.compress(place.chunk);
+        self.join_chunks(1, limit);
+    }
+
     /// Removes elements equal to `value`: the first `count`, the last `-count`, or all if 0. Returns how many there were.
     pub fn remove(&mut self, count: i64, value: &[u8], limit: ListLimit) -> usize {
         let mut needle = Needle::new(value);

@@ -42,6 +42,10 @@ impl Log {
         self.blocks.unshare();
     }
 
+    pub(super) fn run_count(&self) -> usize {
+        self.blocks.run_count()
+    }
+
     pub fn len(&self) -> usize {
         self.len
     }

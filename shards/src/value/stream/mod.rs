@@ -77,6 +77,14 @@ impl Stream {
         self.log.len() + messages + self.groups.values().map(|group| 1 + group.pending().len()).sum::<usize>()
     }
 
+    /// What a clone does not share: a pointer for each run, the consumers and the remembered messages.
+    pub fn copy_weight(&self) -> usize {
+        let of_group = |group: &Group| 1 + group.consumers().len() + 2 * group.pending().run_count();
+        self.log.run_count()
+            + self.groups.values().map(of_group).sum::<usize>()
+            + self.producers.as_deref().map_or(0, Producers::elements)
+    }
+
     /// Moves some of the blocks. Returns where to go on; `None` at the end.
     pub fn defragment(&mut self, from: Progress, mover: &mut Mover) -> Option<Progress> {
         // The upper 32 bits of the stage are 0 for the entries, and then count the groups.

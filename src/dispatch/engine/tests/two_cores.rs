@@ -3,10 +3,13 @@
 use super::{connection, shard};
 use crate::core::log::LogOperation;
 use crate::dispatch::Engine;
+use crate::dispatch::replay::apply::ReceivedPart;
 use crate::exchange::ConnectionId;
 use crate::exchange::durability::Segment;
 use crate::persistence::spanning::SegmentSeq;
 use crate::simulation::node::{engines, run_on};
+use kvshard::command::ArgsBuf;
+use kvshard::effects::write_command;
 
 /// Two cores that serve, and a client of the first.
 fn two_cores() -> ([Engine; 2], ConnectionId) {
@@ -51,6 +54,35 @@ fn a_stolen_write_is_answered_only_once_it_is_logged() {
 }
 
 #[test]
+fn a_transaction_is_logged_once_and_unlocks_before_the_write_but_is_answered_after_it() {
+    for request in ["MSET a first b second\r\n", "MSETNX a first b second\r\n"] {
+        let (mut cores, client) = two_cores();
+        let persistence = &cores[0].host.core.node.persistence;
+        persistence.logging.store(true, std::sync::atomic::Ordering::Release);
+        persistence.set_segments([SegmentSeq(1), SegmentSeq(2)].into());
+        for (engine, seq) in cores.iter_mut().zip(1..) {
+            let file = tempfile::tempfile().expect("a temporary file");
+            engine.host.core.log.switch(Some(Segment { file: file.into(), seq: SegmentSeq(seq), bytes: 0.into() }), false);
+            shard(engine).effects.enabled = true;
+        }
+        cores[0].receive(client, request.as_bytes());
+        let mut logged = String::new();
+        for at in 0..2 {
+            assert_eq!(replies(&mut cores, client), "");
+            assert!(
+                cores.iter_mut().all(|engine| engine.host.queue.locks().is_quiet() && engine.host.core.hold_position().is_some())
+            );
+            assert!(cores[0].host.log.may_sleep(&cores[0].host.core));
+            let Some(LogOperation::Write { bytes, .. }) = cores[at].host.next_log_operation(false) else { panic!("a write") };
+            logged += &String::from_utf8_lossy(&bytes.clone().into_vec());
+            cores[at].host.log_written(Ok(bytes.len()), bytes);
+        }
+        assert!(["+OK ", ":1 "].contains(&&*replies(&mut cores, client)));
+        assert_eq!(["first", "second"].map(|value| logged.matches(value).count()), [1, 1]);
+    }
+}
+
+#[test]
 fn a_client_s_transactions_in_groups_of_two_kinds_keep_their_order() {
     let (mut cores, client) = two_cores();
     run_on(shard(&mut cores[1]), "SADD a member");
@@ -74,5 +106,48 @@ fn a_watched_key_that_expires_after_its_grant_breaks_the_transaction() {
         cores[0].read_mail(end);
         cores[0].run_granted_transactions();
         assert_eq!(replies(&mut cores, client), expected);
+    }
+}
+
+#[test]
+fn the_primary_s_stream_gives_the_same_data_wherever_its_parts_end() {
+    let lines = [
+        "RPUSH a 1",
+        "RPUSH b 2",
+        "MULTI",
+        "RPUSH a 3",
+        "RPUSH b 4",
+        "MSET c 1 d 1",
+        "EXEC",
+        "INCR c",
+        "LMOVE a b LEFT RIGHT",
+        "INCR d",
+        "SELECT 1",
+        "SET a 1",
+        "SET b 1",
+        "DEL a b",
+        "SELECT 0",
+        "MULTI",
+        "INCR c",
+        "INCR c",
+        "INCR c",
+        "DISCARD",
+        "INCR d",
+    ];
+    for cut in 1..lines.len() {
+        let (mut cores, client) = two_cores();
+        for part in [&lines[..cut], &lines[cut..]] {
+            let mut bytes = Vec::new();
+            part.iter().for_each(|line| write_command(&mut bytes, ArgsBuf::from_line(line).args().iter()));
+            let Engine { applier, host, .. } = &mut cores[0];
+            applier.push(host, ReceivedPart { bytes, db: 0, end: 0 });
+        }
+        while {
+            replies(&mut cores, client);
+            cores[0].apply_stream()
+        } {}
+        assert!(cores[1].host.core.counters.commands_processed > 0, "the second core has done none of the first one's work");
+        cores[0].receive(client, b"LRANGE a 0 -1\r\nLRANGE b 0 -1\r\nMGET c d\r\n");
+        assert_eq!(replies(&mut cores, client), "*1 $1 3 *3 $1 2 $1 4 $1 1 *2 $1 2 $1 3 ", "{cut}");
     }
 }

@@ -148,7 +148,7 @@ fn a_script_can_take_back_an_addition_to_a_huge_filter() {
     let (mut s, mut undo, mut uses, add) = (Session::new(), Undo::default(), Vec::new(), words("BF.ADD k b"));
     s.run("BF.INSERT k CAPACITY 1000000000 ITEMS a");
     let spec = &lookup(add.args()).unwrap().spec;
-    assert!(key_uses(spec, add.args(), &mut uses).is_ok() && undo.keep(&s.shard, 0, (spec, add.args()), uses[0], s.now));
+    assert!(key_uses(spec, add.args(), &mut uses).is_ok() && undo.keep(&mut s.shard, 0, (spec, add.args()), uses[0], s.now));
     assert_eq!(s.run_args(add.args()), ":1");
     undo.take_back(&mut s.shard);
     s.check(&[("BF.MEXISTS k a b", "*2 :1 :0")]);

@@ -1,0 +1,179 @@
+//! Divides the primary's stream among the shards ahead of its turn, on any core.
+//!
+//! Parsing, hashing and copying a command cost as much as running a simple one. So the cores take turns in making groups of a
+//! part's commands, and the first core only posts these in order. It reads the other commands as any client's, and so a group's too if the
+//! node's state has come to demand another route.
+
+use super::scatter::{Command, Scatter};
+use super::{Groups, Open};
+use crate::acl::Selected;
+use crate::core::Core;
+use crate::core::client::Client;
+use crate::core::connection::GroupKind;
+use crate::core::registry::{Registered, Run};
+use crate::core::session::Session;
+use crate::dispatch::admission::gate;
+use crate::dispatch::host::Host;
+use crate::dispatch::keys::{self, KeyHint, Target};
+use crate::dispatch::mesh;
+use crate::dispatch::mesh::batch::{Origin, Pool};
+use crate::dispatch::txn::Transactions;
+use crate::exchange::ConnectionId;
+use crate::protocol::{self, Limits, Parsed, Parser};
+use bytes::Bytes;
+use kvheap::Account;
+use kvshard::command::{Databases, KeyUse};
+use kvshard::effects::MULTI;
+use kvshard::{Args, Flags, ShardId};
+use std::ops::Range;
+
+/// Fewer transactions are not worth a group of their own. Few in tests, so that the simulated node has such groups.
+const RUN_MIN: usize = if cfg!(test) { 2 } else { 16 };
+/// In place of a connection.
+const NOBODY: Origin = Origin { core: ShardId::FIRST, index: ConnectionId(u32::MAX), generation: u32::MAX, place: 0 };
+
+/// Consecutive commands of the stream.
+pub struct Stretch {
+    pub bytes: Bytes,
+    pub divided: Option<DividedRun>,
+}
+
+/// Transactions that all fall into fragments.
+pub struct DividedRun {
+    scatter: Box<Scatter>,
+    /// The selected database before and after them.
+    first_db: u32,
+    last_db: u32,
+}
+
+impl DividedRun {
+    fn new(db: u32) -> DividedRun {
+        DividedRun { scatter: Box::default(), first_db: db, last_db: db }
+    }
+
+    /// Whether the client is in the state that was assumed. A part may begin within MULTI.
+    pub fn continues(&self, client: &Client) -> bool {
+        !client.in_multi() && client.session.db == self.first_db
+    }
+}
+
+impl Groups {
+    /// Gives a run its place in the order, behind the earlier commands of the primary's connection.
+    pub fn post_divided(&mut self, host: &mut Host, txns: &mut Transactions, index: ConnectionId, run: DividedRun) {
+        let DividedRun { mut scatter, last_db, .. } = run;
+        let kind = GroupKind::Fragments;
+        self.close(host, txns, kind);
+        scatter.only_reply = Some(self.join(host, txns, index, kind).0);
+        host.core.counters.mesh.transactions[kind as usize] += scatter.len() as u64 - 1;
+        host.core.connections[index].client.session.db = last_db;
+        host.mesh.reserve(scatter.weight);
+        self.open[kind as usize] = Some(Open::Scatter(scatter));
+        self.close(host, txns, kind);
+    }
+}
+
+/// Cuts a part of the stream into stretches. `session`: the primary's, before the part.
+pub fn divide(core: &Core, mut session: Session, part: &Bytes) -> Vec<Stretch> {
+    let _account = Account::Mesh.enter();
+    let mut reader = StreamReader { input: part, ..StreamReader::default() };
+    let mut stretches = Vec::new();
+    let mut taken = 0;
+    while reader.at < part.len() && !core.hasher.is_merged() {
+        let (range, run) = reader.next_run(core, &mut session);
+        if run.scatter.len() >= RUN_MIN {
+            stretches.push(Stretch { bytes: part.slice(taken..range.start), divided: None });
+            taken = range.end;
+            stretches.push(Stretch { bytes: part.slice(range), divided: Some(run) });
+        }
+    }
+    stretches.push(Stretch { bytes: part.slice(taken..), divided: None });
+    stretches.retain(|stretch| !stretch.bytes.is_empty());
+    stretches
+}
+
+#[derive(Default)]
+struct StreamReader<'a> {
+    input: &'a [u8],
+    at: usize,
+    /// The commands of the present transaction, each with its bytes and its part of `ranges`.
+    queue: Vec<Queued<'a>>,
+    ranges: Vec<(u32, u32)>,
+    args: protocol::Args,
+    uses: Vec<KeyUse>,
+}
+
+type Queued<'a> = (&'static Registered, &'a [u8], Range<usize>, Option<KeyHint>);
+
+impl StreamReader<'_> {
+    /// Reads transactions up to and including the first that does not fall into fragments. Returns those before it.
+    fn next_run(&mut self, core: &Core, session: &mut Session) -> (Range<usize>, DividedRun) {
+        let mut run = DividedRun::new(session.db);
+        let mut range = self.at..self.at;
+        while let Some(is_exec) = self.next_transaction(core, session) {
+            let commands = self
+                .queue
+                .iter()
+                .map(|(command, bytes, ranges, key)| (*command, Args::new(bytes, &self.ranges[ranges.clone()]), *key));
+            if !self.queue.is_empty() {
+                run.scatter.weight += commands.clone().map(|(_, args, _)| mesh::weight(args)).sum::<usize>();
+                run.scatter.add((NOBODY, *session), (is_exec, true), commands, (&core.hasher, &mut Pool::default()));
+            }
+            run.last_db = session.db;
+            range.end = self.at;
+        }
+        (range, run)
+    }
+
+    /// Fills the queue, which stays empty for SELECT. Returns whether the commands are those of an EXEC; `None`: they need another route.
+    fn next_transaction(&mut self, core: &Core, session: &mut Session) -> Option<bool> {
+        self.queue.clear();
+        self.ranges.clear();
+        let mut is_divisible = true;
+        let mut is_in_multi = false;
+        loop {
+            let bytes = &self.input[self.at..];
+            let Parsed::Command { consumed } = Parser::new().parse(bytes, &Limits::new(u64::MAX, u64::MAX, true), &mut self.args)
+            else {
+                self.at = self.input.len();
+                return None;
+            };
+            self.at += consumed;
+            let args = Args::new(self.args.bytes(bytes), self.args.ranges());
+            match core
+                .node
+                .registry
+                .find(args)
+                .filter(|command| gate::check_form(command, args).is_ok() && !self.args.is_inline())
+            {
+                Some(_) if !is_in_multi && bytes[..consumed].eq_ignore_ascii_case(MULTI) => is_in_multi = true,
+                Some(command) if command.flags().has(Flags::RUNS_QUEUE) => return (is_in_multi && is_divisible).then_some(true),
+                Some(command) if command.spec.databases == Databases::Selects => {
+                    let db = Selected { db: session.db, count: core.config.database_count() }.named(args.at(1));
+                    is_divisible &= !is_in_multi && db.is_some();
+                    session.db = db.unwrap_or(session.db);
+                }
+                Some(command) => {
+                    let key = keys::only_key(command, args, &core.hasher);
+                    is_divisible &= falls_into_fragments(core, (command, args, key), &mut self.uses);
+                    self.queue.push((command, bytes, self.ranges.len()..self.ranges.len() + args.len(), key));
+                    self.ranges.extend_from_slice(self.args.ranges());
+                }
+                None => is_divisible = false,
+            }
+            if !is_in_multi {
+                return is_divisible.then_some(false);
+            }
+        }
+    }
+}
+
+fn falls_into_fragments(core: &Core, (command, args, key): Command<'_>, uses: &mut Vec<KeyUse>) -> bool {
+    let flags = command.flags();
+    let is_plain_write = matches!(command.run, Run::Shard(_)) && flags.has(Flags::WRITE) && !flags.has(Flags::BLOCKING);
+    is_plain_write
+        && !keys::is_about_all(command, args)
+        && !keys::has_long_value(command.spec, args)
+        && (key.is_some()
+            || command.spec.fragments.is_some_and(|per_key| per_key.fits(args))
+            || matches!(keys::target(command, args, &core.hasher, NOBODY.core, uses), Target::One(_)))
+}
