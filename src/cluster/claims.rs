@@ -1,5 +1,6 @@
 //! Resolves conflicting slot claims (the higher config epoch wins), and reconfigures this node when it loses slots.
 
+use super::election::Election;
 use super::node::{Flags, NodeId};
 use super::packet::{Body, Head, Kind};
 use super::slots::{self, SlotSet};
@@ -53,11 +54,7 @@ impl Cluster {
             self.take_claim(sender, head.config_epoch, &head.slots);
         }
         // The sender's view may be stale: another node may have taken over slots while it was away.
-        let newer = head.slots.iter().filter(|slot| !self.topology.is_free(*slot)).find_map(|slot| {
-            let owner = self.topology.owner(slot).filter(|owner| *owner != sender)?;
-            (self.topology.get(owner).config_epoch > head.config_epoch).then_some(owner)
-        });
-        if let Some(owner) = newer {
+        if let Some((_, owner)) = self.newer_owner(sender, head) {
             let (sender_id, owner_id) = (self.topology.get(sender).id, self.topology.get(owner).id);
             let what = "has old slots configuration, sending an UPDATE message about";
             self.log(Level::Verbose, format!("Node {sender_id} {what} {owner_id}"));
@@ -67,7 +64,15 @@ impl Cluster {
         }
     }
 
-    fn send_update(&mut self, connection: kvshard::keyspace::ClientId, about: NodeKey) {
+    /// The first of the slots that the sender advertises whose owner has a higher config epoch, and that owner.
+    pub(super) fn newer_owner(&self, sender: NodeKey, head: &Head) -> Option<(SlotId, NodeKey)> {
+        head.slots.iter().filter(|slot| !self.topology.is_free(*slot)).find_map(|slot| {
+            let owner = self.topology.owner(slot).filter(|owner| *owner != sender)?;
+            (self.topology.get(owner).config_epoch > head.config_epoch).then_some((slot, owner))
+        })
+    }
+
+    pub(super) fn send_update(&mut self, connection: kvshard::keyspace::ClientId, about: NodeKey) {
         let node = self.topology.get(about);
         // Leave out slots that the node has stopped claiming.
         let slots = node.slots.iter().filter(|slot| !self.topology.unclaimed.contains(*slot)).collect();
@@ -87,6 +92,10 @@ impl Cluster {
         self.topology.promote(key);
         self.topology.get_mut(key).config_epoch = config_epoch;
         self.changed();
+        if self.topology.own().primary == Some(key) {
+            // Votes for the earlier epoch will not come.
+            self.election = Election::default();
+        }
         self.take_claim(key, config_epoch, claimed);
     }
 
@@ -113,6 +122,9 @@ impl Cluster {
                     }
                     lost_by_shard += usize::from(owner.is_some() && owner == shard);
                     lost.extend((owner == Some(own)).then_some(slot));
+                    if owner.is_some() && owner == self.topology.own().primary {
+                        self.standing.primary_has_lost(slot);
+                    }
                     self.topology.assign(slot, Some(sender));
                     has_gained = true;
                     if let Some(former) = owner.filter(|owner| self.topology.get(*owner).slots.is_empty()) {
@@ -157,7 +169,7 @@ impl Cluster {
             let id = self.topology.get(above).label();
             let what = "I'm a sub-replica! Reconfiguring myself as a replica of grandmaster";
             self.log(Level::Warning, format!("{what} {id}"));
-            self.follow(above);
+            self.follow(above, true);
         }
     }
 
@@ -173,11 +185,13 @@ impl Cluster {
     pub(super) fn follow_new_primary(&mut self, new: NodeKey) {
         let id = self.topology.get(new).label();
         self.log(Level::Warning, format!("Configuration change detected. Reconfiguring myself as a replica of {id}"));
-        self.follow(new);
+        self.follow(new, true);
     }
 
     /// Makes this node a replica of `primary` and gives up its own slots and those that it is importing.
-    pub(super) fn follow(&mut self, primary: NodeKey) {
+    /// `is_heir`: that node has got the slots of this node's shard.
+    pub(super) fn follow(&mut self, primary: NodeKey, is_heir: bool) {
+        self.change_standing(primary, is_heir);
         self.topology.give_up_slots(self.topology.own_key());
         self.topology.migrating.clear();
         self.topology.importing.clear();

@@ -2,9 +2,10 @@
 //!
 //! ```text
 //! <name> <ip>:<port>@<bus port>[,<host name>] <flags> <primary or -> <ping sent> <pong received> <epoch> <link> <slot or range>… [<slot>->-<node>] [<slot>-<-<node>]
-//! vars currentEpoch <epoch> lastVoteEpoch <epoch> [slotsInTransit <slot or range>,…]
+//! vars currentEpoch <epoch> lastVoteEpoch <epoch> [slotsInTransit <slot or range>,…] [unsynchronized 1]
 //! ```
 //!
+//! `unsynchronized` is specific to kvcore, and is written until a replica has synchronized with its new shard.
 //! `slotsInTransit` is specific to kvcore and is written only while atomic slot migration leaves slots in transit. redis-server
 //! skips it.
 //!
@@ -27,6 +28,7 @@ pub struct Stored {
     pub(super) last_vote_epoch: u64,
     /// Slots that were being imported, or had been migrated away, by atomic migration when the file was written.
     pub(super) in_transit: SlotSet,
+    pub(super) is_unsynchronized: bool,
 }
 
 /// The subject of a line: a whole node, or one of its cores.
@@ -70,7 +72,13 @@ pub(super) fn line_of(topology: &Topology, key: NodeKey, shown: &Shown<'_>) -> S
     line
 }
 
-pub(super) fn write(topology: &Topology, current_epoch: u64, last_vote_epoch: u64, in_transit: &SlotSet) -> String {
+pub(super) fn write(
+    topology: &Topology,
+    current_epoch: u64,
+    last_vote_epoch: u64,
+    in_transit: &SlotSet,
+    is_unsynchronized: bool,
+) -> String {
     let nodes = topology.iter().filter(|(_, node)| !node.is_in_handshake());
     let lines = nodes.map(|(key, Node { id, place, flags, slots, shard_id, for_clients, .. })| {
         let fields = &match key == topology.own_key() {
@@ -86,6 +94,9 @@ pub(super) fn write(topology: &Topology, current_epoch: u64, last_vote_epoch: u6
     let mut text = lines.collect::<String>() + &format!("vars currentEpoch {current_epoch} lastVoteEpoch {last_vote_epoch}");
     if !in_transit.is_empty() {
         text += &format!(" slotsInTransit {}", slots::ranges_text(&in_transit.ranges()).trim_start().replace(' ', ","));
+    }
+    if is_unsynchronized {
+        text += " unsynchronized 1";
     }
     text + "\n"
 }
@@ -104,10 +115,11 @@ struct Line {
 /// the invalid line and the reason.
 pub fn read(now: i64, text: &str) -> Result<Option<Stored>, String> {
     let (mut nodes, mut epochs, mut in_transit) = (Vec::new(), [0, 0], SlotSet::default());
+    let mut is_unsynchronized = false;
     for (number, line) in text.lines().enumerate().filter(|(_, line)| !line.trim().is_empty()) {
         let words: Vec<&str> = line.split_ascii_whitespace().collect();
         let read = match words[..] {
-            ["vars", ref rest @ ..] => read_variables(rest, &mut epochs, &mut in_transit),
+            ["vars", ref rest @ ..] => read_variables(rest, &mut epochs, &mut in_transit, &mut is_unsynchronized),
             _ => read_node(now, &words).map(|line| nodes.push(line)),
         };
         read.map_err(|why| format!("line {}: {why}", number + 1))?;
@@ -139,19 +151,34 @@ pub fn read(now: i64, text: &str) -> Result<Option<Stored>, String> {
         }
     }
     let highest = topology.iter().map(|(_, node)| node.config_epoch).max().unwrap_or_default();
-    Ok(Some(Stored { topology, current_epoch: epochs[0].max(highest), last_vote_epoch: epochs[1], in_transit }))
+    Ok(Some(Stored {
+        topology,
+        current_epoch: epochs[0].max(highest),
+        last_vote_epoch: epochs[1],
+        in_transit,
+        is_unsynchronized,
+    }))
 }
 
 fn find_or_add(now: i64, topology: &mut Topology, id: NodeId) -> NodeKey {
     topology.find(id).unwrap_or_else(|| topology.add(Node::new(now, id, Flags::NO_ADDRESS)))
 }
 
-fn read_variables(words: &[&str], epochs: &mut [u64; 2], in_transit: &mut SlotSet) -> Result<(), String> {
+fn read_variables(
+    words: &[&str],
+    epochs: &mut [u64; 2],
+    in_transit: &mut SlotSet,
+    is_unsynchronized: &mut bool,
+) -> Result<(), String> {
     for pair in words.chunks(2) {
         let [name, value] = pair else { return Err("a variable without a value".to_owned()) };
         let at = match name.to_ascii_lowercase().as_str() {
             "currentepoch" => 0,
             "lastvoteepoch" => 1,
+            "unsynchronized" => {
+                *is_unsynchronized = *value == "1";
+                continue;
+            }
             "slotsintransit" => {
                 for range in value.split(',') {
                     in_transit.extend(read_range(range)?);
@@ -252,11 +279,14 @@ mod tests {
             "{OWN} 127.0.0.1:7000@17000,host-1 myself,master - 0 0 3 connected 0-5460 5462 [5-<-{second}] [7->-{second}]\n\
              {second} 127.0.0.1:7001@17001 master - 0 0 2 disconnected 5461\n\
              {third} ::1:7002@17002 slave,fail {second} 0 0 2 disconnected\n\
-             vars currentEpoch 6 lastVoteEpoch 5 slotsInTransit 5,16000-16383\n"
+             vars currentEpoch 6 lastVoteEpoch 5 slotsInTransit 5,16000-16383 unsynchronized 1\n"
         );
         let stored = read(7, &text).expect("a good file").expect("with nodes");
         stored.topology.check_invariants();
-        assert_eq!(write(&stored.topology, stored.current_epoch, stored.last_vote_epoch, &stored.in_transit), text);
+        assert_eq!(
+            write(&stored.topology, stored.current_epoch, stored.last_vote_epoch, &stored.in_transit, stored.is_unsynchronized),
+            text
+        );
     }
 
     #[test]
@@ -281,7 +311,7 @@ mod tests {
         let of_valkey = ",availability-zone=a,client-tls-port=4,client-tcp-port=3,client-ipv6=::5,client-ipv4=1.2.3.4,tls-port=0";
         let text = format!("{OWN} 10.0.0.1:1@2 myself,master - 0 0 3 connected\n{}", line(of_valkey));
         let stored = read(0, &text).expect("a good file").expect("with nodes");
-        let written = write(&stored.topology, 3, 0, &stored.in_transit);
+        let written = write(&stored.topology, 3, 0, &stored.in_transit, stored.is_unsynchronized);
         assert!(written.contains(&line(",client-ipv4=1.2.3.4,client-ipv6=::5,client-tcp-port=3,client-tls-port=4")), "{written}");
     }
 
@@ -293,7 +323,7 @@ mod tests {
         assert_eq!(stored.topology.own().hostname, "");
         assert!(
             text.replace("tls-port=0,nodename=a,", "") + "vars currentEpoch 3 lastVoteEpoch 0\n"
-                == write(&stored.topology, 3, 0, &stored.in_transit)
+                == write(&stored.topology, 3, 0, &stored.in_transit, stored.is_unsynchronized)
         );
     }
 }

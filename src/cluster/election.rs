@@ -33,9 +33,10 @@ const REASON_PAUSE_MS: i64 = 5 * 60 * 1000;
 /// No such reason is logged until the primary has been failed for one node timeout plus this delay.
 const REASON_DELAY_MS: i64 = 5000;
 
-/// Why this replica cannot fail over. The messages match Redis's.
+/// Why this replica cannot fail over. The messages match Redis's, where it has the reason.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Hindrance {
+    NoData,
     OldData,
     Delay,
     Expired,
@@ -45,6 +46,7 @@ enum Hindrance {
 impl Hindrance {
     fn text(self) -> &'static str {
         match self {
+            Hindrance::NoData => "This replica has none of the data of its master. CLUSTER FAILOVER FORCE promotes it anyway.",
             Hindrance::OldData => {
                 "Disconnected from master for longer than allowed. Please check the 'cluster-replica-validity-factor' configuration option."
             }
@@ -84,6 +86,9 @@ impl Cluster {
         }
         if !is_manual && self.has_old_data() {
             return self.tell_hindrance(Hindrance::OldData);
+        }
+        if !is_manual && self.lacks_data() {
+            return self.tell_hindrance(Hindrance::NoData);
         }
         let votes_ms = (self.timeout_ms() * 2).max(VOTES_MIN_MS);
         let age_ms = now - self.election.begins_ms;
@@ -127,7 +132,13 @@ impl Cluster {
 
     /// The offset by which siblings of any make rank this node. One that has skipped writes is ahead only of those without data.
     pub(super) fn announced_offset(&self) -> u64 {
-        if self.progress.has_skipped_writes { self.progress.offset.min(1) } else { self.progress.offset }
+        if self.lacks_data() {
+            0
+        } else if self.progress.has_skipped_writes {
+            self.progress.offset.min(1)
+        } else {
+            self.progress.offset
+        }
     }
 
     /// How many replicas of the same primary have more of its data.
@@ -232,7 +243,13 @@ impl Cluster {
         }
         let (id, name) = (self.topology.get(candidate).id, self.topology.get(candidate).label());
         match self.objection(candidate, head) {
-            Some(why) => self.log(Level::Warning, format!("Failover auth denied to {name}: {why}")),
+            Some(why) => {
+                self.log(Level::Warning, format!("Failover auth denied to {name}: {why}"));
+                // A primary that has failed cannot tell its last epoch itself.
+                if let Some(((_, owner), link)) = self.newer_owner(candidate, head).zip(self.topology.get(candidate).link) {
+                    self.send_update(link, owner);
+                }
+            }
             None => {
                 self.last_vote_epoch = self.current_epoch;
                 if let Some(primary) = self.topology.get(candidate).primary {
@@ -270,11 +287,8 @@ impl Cluster {
         if pause_ms > 0 && primary.voted_for != Some(node.id) {
             return Some(format!("can't vote about this master before {pause_ms} milliseconds"));
         }
-        let newer = head.slots.iter().filter(|slot| !self.topology.is_free(*slot)).find_map(|slot| {
-            let epoch = self.topology.get(self.topology.owner(slot)?).config_epoch;
-            (epoch > head.config_epoch).then_some((slot, epoch))
-        });
-        newer.map(|(slot, epoch)| format!("slot {} epoch ({epoch}) > reqEpoch ({})", slot.0, head.config_epoch))
+        let (slot, owner) = self.newer_owner(candidate, head)?;
+        Some(format!("slot {} epoch ({}) > reqEpoch ({})", slot.0, self.topology.get(owner).config_epoch, head.config_epoch))
     }
 
     /// Promotes this replica and takes over all slots of its former primary.

@@ -626,8 +626,8 @@ impl Cluster {
     fn export_refused(&mut self, error: &str) {
         let step = self.exports.way.as_ref().map(|way| way.step);
         if step == Some(Step::Begins) && error.starts_with("TRYAGAIN") {
-            // The target is still deleting keys of an earlier attempt. BEGIN is retried.
-            return;
+            // The target is still deleting keys of an earlier attempt, or waits for a replica. BEGIN is retried.
+            return self.exports.current_mut().into_iter().for_each(|job| job.message = error.to_owned());
         }
         // After END, any other error leaves it unknown whether the target has taken over.
         if step != Some(Step::Ends) || error == NO_SUCH_MIGRATION {
@@ -641,6 +641,7 @@ impl Cluster {
             Step::Begins => {
                 (way.step, way.since_ms) = (Step::Copies, self.now);
                 way.cores.iter_mut().for_each(|core| *core = Source { left: usize::MAX, asked: Some(false), is_empty: false });
+                self.exports.current_mut().into_iter().for_each(|job| job.message.clear());
                 let slots: Arc<[SlotId]> = self.exports.current().map(|job| job.slots.iter().collect()).unwrap_or_default();
                 self.out.push(Output::Export(None, Export::Begin(slots)));
             }

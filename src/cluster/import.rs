@@ -17,6 +17,7 @@ use kvshard::{Args, Error, Reply};
 
 /// If the source is silent for this long, the import is aborted and its keys are deleted.
 const SILENCE_MAX_MS: i64 = 30_000;
+const REPLICA_LAGS: &str = "TRYAGAIN A replica of the target node is not in sync";
 
 impl Cluster {
     /// SYNCSLOTS BEGIN, KEEP, END or CANCEL, followed by the source node's id, the migration id and the slot ranges. END has the
@@ -37,7 +38,7 @@ impl Cluster {
             (b"keep", Some(at)) => self.imports[at].heard_ms = self.now,
             // In a minority partition this node cannot know whether the source has been replaced. The source retries.
             (b"end", Some(_)) if !self.health.is_up => return Err(Error::Text("CLUSTERDOWN The cluster is down")),
-            (b"end", Some(at)) => self.end_import(at, source, epoch)?,
+            (b"end", Some(at)) => self.end_import(at, source, epoch, question.known)?,
             // The answer to the first END was lost.
             (b"end", None) if slots.iter().all(|slot| self.topology.owner(slot) == Some(self.topology.own_key())) => {}
             (b"cancel", Some(at)) => self.drop_import(at, Outcome::Failed, "Cancelled by the source node"),
@@ -46,6 +47,11 @@ impl Cluster {
         }
         r.ok();
         Ok(())
+    }
+
+    /// How many replicas of this node have not failed, and so may take over from it.
+    pub fn live_replicas(&self) -> usize {
+        self.topology.replicas(self.topology.own_key()).filter(|(_, node)| !node.has_failed()).count()
     }
 
     fn begin_import(&mut self, source: NodeKey, name: NodeId, slots: SlotSet, known: &Known) -> Result<(), Error> {
@@ -71,6 +77,9 @@ impl Cluster {
             self.drop_keys(slots.iter().collect());
             return Err(Error::Text(KEYS_ARE_BEING_REMOVED));
         }
+        if known.has_lagging_replica {
+            return Err(Error::Text(REPLICA_LAGS));
+        }
         self.topology.importing.extend(slots.iter().map(|slot| (slot, source)));
         self.log(Level::Notice, format!("Slots{slots:?} are coming from node {source_id}."));
         let asked = self.wanted.take_if(|job| job.name == name);
@@ -85,13 +94,15 @@ impl Cluster {
     }
 
     /// Handles END. A refusal aborts the import: if the source had to retry, two nodes that exchange slots could wait for each other.
-    fn end_import(&mut self, at: usize, source: NodeKey, epoch: u64) -> Result<(), Error> {
+    fn end_import(&mut self, at: usize, source: NodeKey, epoch: u64, known: &Known) -> Result<(), Error> {
         // The source sends KEEP every second until END, so END has been on its way for most of the silence.
         let is_late = self.now - self.imports[at].heard_ms > self.reclaim_delay_ms() / 4 * 3;
         let why = if self.check_epoch_may_rise().is_err() {
             "This node is handing slots over itself"
         } else if is_late || self.topology.get(source).config_epoch >= epoch {
             "The source node may have reclaimed the slots"
+        } else if known.has_lagging_replica {
+            "A replica of this node has not acknowledged the keys"
         } else {
             self.take_arrived(at, epoch);
             return Ok(());

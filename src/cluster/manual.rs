@@ -4,6 +4,7 @@
 //! replica: ManualStart ─▶ primary: pauses writes, and says in its packets at which offset ─▶ replica: has executed all up to there, is elected
 //! ```
 
+use super::election::Election;
 use super::node::Flags;
 use super::packet::{Body, Head, Kind};
 use super::topology::NodeKey;
@@ -62,7 +63,9 @@ impl Cluster {
             self.log(Level::Warning, "Manual failover timed out.".to_owned());
             return self.manual.reset(&mut self.out);
         }
-        if !self.manual.can_start && self.manual.pause_offset == Some(self.progress.offset) && !self.progress.has_skipped_writes {
+        // Without the link, an equal offset may be one of another history.
+        let has_caught_up = self.progress.is_linked && self.manual.pause_offset == Some(self.progress.offset);
+        if !self.manual.can_start && has_caught_up && !self.progress.has_skipped_writes {
             self.manual.can_start = true;
             self.log(Level::Warning, "All master replication stream processed, manual failover can start.".to_owned());
         }
@@ -71,6 +74,8 @@ impl Cluster {
     /// Starts a manual failover on the replica. `is_forced`: do not coordinate with the primary.
     pub(super) fn begin_manually(&mut self, primary: NodeKey, is_forced: bool) {
         self.manual.reset(&mut self.out);
+        // The pause after a lost election is longer than a manual failover may take.
+        self.election = Election::default();
         (self.manual.ends_ms, self.manual.can_start) = (self.manual_deadline_ms(), is_forced);
         if is_forced {
             self.log(Level::Warning, "Forced failover user request accepted.".to_owned());

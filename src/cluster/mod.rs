@@ -11,7 +11,7 @@
 //! - `epochs`: new config epochs without an election
 //! - `election`: automatic failover; `manual`: manual failover; `placement`: replica migration to orphaned primaries
 //! - [`export`], `import`, `handover`, `migration`: atomic slot migration
-//! - `upstream`: the commands that a replica gets from a Valkey primary
+//! - `standing`: what a replica's data is good for; `upstream`: the commands that a replica gets from a Valkey primary
 //! - [`requests`], `show`: the CLUSTER command; [`slot_map`]: the routing table that the cores use
 
 mod answers;
@@ -35,6 +35,7 @@ pub mod requests;
 mod show;
 pub mod slot_map;
 pub mod slots;
+mod standing;
 #[cfg(test)]
 mod tests;
 mod topology;
@@ -60,6 +61,7 @@ use node::{CorePorts, Flags, Node, NodeAddress, NodeId};
 use packet::{Body, Head, Kind, Malformed, Packet};
 use slot_map::SlotMap;
 use slots::SlotSet;
+use standing::Standing;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use topology::{NodeKey, Topology};
@@ -118,6 +120,10 @@ pub struct Progress {
     pub silence_ms: i64,
     /// This replica has failed to apply commands of its primary.
     pub has_skipped_writes: bool,
+    /// This replica receives the stream of the primary that it was last told to follow.
+    pub is_linked: bool,
+    /// This replica has started without data, and has got none since.
+    pub is_empty: bool,
 }
 
 /// A connection of the bus.
@@ -179,6 +185,7 @@ pub struct Cluster {
     /// How many cores the node has.
     cores: usize,
     progress: Progress,
+    standing: Standing,
     counts: Counts,
     ticks: u64,
     /// The data set is loaded. Until then the node sends nothing, and holds back the packets that it receives.
@@ -203,10 +210,17 @@ impl Cluster {
     pub fn new(now: i64, seed: u64, config: Arc<Config>, stored: Option<Stored>) -> Cluster {
         let mut random = Random::new(seed);
         let is_new = stored.is_none();
-        let Stored { mut topology, current_epoch, last_vote_epoch, in_transit } = stored.unwrap_or_else(|| {
-            let own = Node::new(now, random_id(&mut random), Flags::MYSELF.with(Flags::PRIMARY));
-            Stored { topology: Topology::new(own), current_epoch: 0, last_vote_epoch: 0, in_transit: SlotSet::default() }
-        });
+        let Stored { mut topology, current_epoch, last_vote_epoch, in_transit, is_unsynchronized } =
+            stored.unwrap_or_else(|| {
+                let own = Node::new(now, random_id(&mut random), Flags::MYSELF.with(Flags::PRIMARY));
+                Stored {
+                    topology: Topology::new(own),
+                    current_epoch: 0,
+                    last_vote_epoch: 0,
+                    in_transit: SlotSet::default(),
+                    is_unsynchronized: false,
+                }
+            });
         // A nodes.conf written by redis-server 7.0 has no shard id.
         let lacks_shard = topology.own().shard_id.is_none();
         topology.own_mut().shard_id.get_or_insert_with(|| random_id(&mut random));
@@ -232,6 +246,7 @@ impl Cluster {
             wanted: None,
             cores: 1,
             progress: Progress::default(),
+            standing: Standing::new(is_unsynchronized),
             counts: Counts::default(),
             ticks: 0,
             is_open: false,
@@ -289,7 +304,13 @@ impl Cluster {
         self.imports.iter().filter(|job| job.outcome.is_none()).for_each(|job| in_transit.extend(job.slots.iter()));
         // Gossip may report the handover of closed slots before their new owner replies.
         self.exports.closed().filter(|_| !self.is_replica()).into_iter().for_each(|slots| in_transit.extend(slots.iter()));
-        config_file::write(&self.topology, self.current_epoch, self.last_vote_epoch, &in_transit)
+        config_file::write(
+            &self.topology,
+            self.current_epoch,
+            self.last_vote_epoch,
+            &in_transit,
+            self.standing.is_unsynchronized(),
+        )
     }
 
     /// The primary to replicate from at startup; `None`: this node is a primary.
@@ -376,6 +397,7 @@ impl Cluster {
             self.inherited.clear();
         }
         self.progress = progress;
+        self.update_standing();
     }
 
     /// Runs periodic work. Call this every [`TICK_MS`].
@@ -393,6 +415,7 @@ impl Cluster {
         self.watch();
         self.continue_exports();
         self.watch_handovers();
+        self.watch_outdated();
         self.forget_ended_transits();
         if is_new_second {
             self.move_to_orphan();
@@ -578,6 +601,7 @@ impl Cluster {
         (node.offset, node.current_epoch) = (head.offset, head.current_epoch);
         self.raise_current_epoch(head.current_epoch);
         self.take_paused_offset(sender, head);
+        self.confirm_outdated(sender, head);
     }
 
     /// Builds the header for this node's packets.

@@ -41,7 +41,7 @@ impl Cluster {
         if let Some(target) = target.filter(|_| is_chosen && can_spare && self.health.is_up) {
             let id = self.topology.get(target).id;
             self.log(Level::Warning, format!("Migrating to orphaned master {id}"));
-            self.follow(target);
+            self.follow(target, false);
         }
     }
 }

@@ -33,6 +33,8 @@ pub struct Known {
     /// This node's IP address as the client sees it; empty for a Unix socket.
     pub own_ip: String,
     pub reach: Reach,
+    /// A replica that has not failed is disconnected, or lacks writes from before this command.
+    pub has_lagging_replica: bool,
     /// The client that asks.
     pub client: Option<kvshard::keyspace::ClientId>,
 }
@@ -226,7 +228,7 @@ impl Cluster {
         if !self.is_replica() && (!self.topology.own().slots.is_empty() || question.known.keys > 0) {
             return Err(Error::Text("ERR To set a master the node must be empty and without assigned slots."));
         }
-        self.follow(primary);
+        self.follow(primary, false);
         // Primaries refuse their votes to a node that they still take for a primary.
         self.broadcast_pong(false);
         r.ok();

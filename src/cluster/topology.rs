@@ -137,6 +137,8 @@ impl Topology {
         }
         node.flags.set(Flags::REPLICA, false);
         node.flags.set(Flags::PRIMARY, true);
+        // A vote about its earlier time as a primary must not delay the next failover.
+        node.voted_ms = 0;
         if node.primary.take().is_some() && !is_own {
             node.flags.set(Flags::MIGRATE_TO, true);
         }

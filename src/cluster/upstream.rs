@@ -150,6 +150,10 @@ impl Cluster {
                 Transit::Migrating { .. } | Transit::Imported { .. } => {}
             }
         }
+        let outdated = self.standing.take_outdated();
+        half_copied.extend(self.still_gone(&outdated).iter());
+        half_copied.sort_unstable();
+        half_copied.dedup();
         if !half_copied.is_empty() {
             self.drop_keys(half_copied);
         }

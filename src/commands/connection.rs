@@ -36,6 +36,12 @@ fn ping(c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
     if c.args.len() > 2 {
         return Err(Error::wrong_arity("ping"));
     }
+    // Other clients may still use the other shards. A Sentinel asks for the whole node, and kills the script or fails over.
+    if c.client().name.as_ref().is_some_and(|name| name.starts_with(b"sentinel-") && name.ends_with(b"-cmd"))
+        && let Some((shard, _)) = c.core.node.each_core().find(|(_, core)| core.is_busy())
+    {
+        return Err(c.core.node.busy_error_of(shard));
+    }
     let client = c.client();
     if client.is_subscribed() && !client.session.resp3 {
         r.array(2);

@@ -119,6 +119,7 @@ impl Coordinator {
         let mut status = self.node.persistence.aof();
         // Stays false if the log is about to be disabled and restarted: nothing may rely on the log until then.
         self.node.persistence.is_founded.store(!status.begins_anew, Ordering::Release);
+        self.node.persistence.lacks_base.fetch_and(status.begins_anew, Ordering::Release);
         (status.settled, status.base_bytes) = (settled, all.bytes);
         Ok(())
     }

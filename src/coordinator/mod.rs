@@ -111,6 +111,9 @@ impl Coordinator {
     fn bring_data(&mut self, disk: &mut impl FileLayer, config: &Config, loads: bool) -> Result<(), LoadError> {
         let Loaded { manifest, next_operation, stored } = self.load(disk, config, loads)?;
         self.node.persistence.next_operation.store(next_operation.0, Ordering::Relaxed);
+        let progress = &self.node.persistence.load;
+        let is_empty = [&progress.keys_loaded, &progress.applied_bytes].iter().all(|figure| figure.load(Ordering::Relaxed) == 0);
+        self.node.replication.started_empty.store(is_empty, Ordering::Release);
         if self.node.current_config().appendonly {
             self.begin_appending(disk, manifest)?;
         }

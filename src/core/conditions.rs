@@ -54,6 +54,8 @@ pub struct Conditions {
     pub redirects: bool,
     /// The link to the primary is down, and stale data must not be served.
     pub stale: bool,
+    /// `appendfsync always` cannot keep its promise yet after a full synchronization, so writes wait.
+    pub awaits_base: bool,
     /// If set, writes are refused because they could not be persisted.
     pub disk_error: Option<DiskError>,
 }
@@ -86,7 +88,7 @@ impl Conditions {
     #[inline]
     pub fn any(&self) -> bool {
         let replication = self.lacks_replicas || self.is_leased || self.read_only || self.redirects || self.stale;
-        let upkeep = self.memory_limited || self.phase != Phase::Serving || self.disk_error.is_some();
+        let upkeep = self.memory_limited || self.phase != Phase::Serving || self.disk_error.is_some() || self.awaits_base;
         self.paused.is_some() || self.monitored || upkeep || replication
     }
 
@@ -125,6 +127,9 @@ impl Core {
             || replication.queued_bytes.load(Ordering::Relaxed)
                 > QUEUED_STREAM_MAX.min(budget::share(Account::Replication) as usize / 2)
             || node.full_logs.load(Ordering::Relaxed) > 0;
+        let read_only = replication.is_replica() && self.config.replica_read_only;
+        let syncs_always = self.config.appendonly && self.config.appendfsync == AppendFsync::Always;
+        let awaits_base = syncs_always && !read_only && node.persistence.lacks_base.load(Ordering::Acquire);
         self.conditions = Conditions {
             paused: asked.or(is_behind.then_some(true)),
             is_throttled: is_behind && asked.is_none() && !phase.is_last_save(),
@@ -136,10 +141,11 @@ impl Core {
             lacks_replicas: replication.lacks_replicas(),
             is_leased: self.config.sentinel_fencing,
             is_fenced: !replication.is_replica() && node.is_lease_over(LAST_WRITES_MS),
-            read_only: replication.is_replica() && self.config.replica_read_only,
+            read_only,
             redirects: replication.is_replica() && !self.config.cluster_enabled,
             stale: replication.is_link_down() && !self.config.replica_serve_stale_data,
-            disk_error: self.disk_error(),
+            awaits_base,
+            disk_error: self.disk_error(awaits_base),
         };
         self.has_conditions = self.conditions.any();
         // With a failed disk, a read that removed an expired key would have to wait for it.
@@ -198,13 +204,14 @@ impl Core {
     }
 
     /// The persistence error for which writes must be refused, if any.
-    fn disk_error(&self) -> Option<DiskError> {
+    fn disk_error(&self, awaits_base: bool) -> Option<DiskError> {
         let (persistence, config) = (&self.node.persistence, &self.config);
         let rdb_failed = persistence.rdb_failed.load(Ordering::Relaxed);
         if rdb_failed && config.stop_writes_on_bgsave_error && !config.save.is_empty() {
             return Some(DiskError::Rdb);
         }
-        persistence.aof_error().filter(|_| config.appendonly).map(DiskError::Aof)
+        let without_base = (awaits_base && persistence.aof().last_failed).then_some(libc::EIO);
+        persistence.aof_error().filter(|_| config.appendonly).or(without_base).map(DiskError::Aof)
     }
 
     /// Switches to the newest slot map.

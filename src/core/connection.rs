@@ -114,9 +114,12 @@ impl Connection {
     pub fn note_sending(&mut self, now: i64) {
         let link = &mut self.link;
         link.last_interaction_ms = now;
-        if link.owes_writes | link.may_have_written {
+        if link.owes_writes | link.may_have_written | link.owes_scripts_since_ms.is_some() {
             let owes_replies = !link.out.is_empty() || !link.reorder.is_empty() || self.stall != Stall::None;
-            link.owes_writes &= owes_replies || link.queued_bytes() > 0;
+            if !owes_replies && link.queued_bytes() == 0 {
+                link.owes_writes = false;
+                link.owes_scripts_since_ms = None;
+            }
             link.may_have_written &= owes_replies || link.held.is_some();
         }
     }

@@ -78,6 +78,8 @@ pub struct Link {
     pub held: Option<(u64, usize)>,
     /// With `sentinel-fencing`: replies to writes may be pending, and must not be sent once the lease has expired.
     pub owes_writes: bool,
+    /// The same for scripts, if any has written since this time (by `Node::steady_ms`), when the first of them was admitted.
+    pub owes_scripts_since_ms: Option<i64>,
     /// A command that may write has begun, and not all replies have left since. Other clients do not wait for a failing disk.
     pub may_have_written: bool,
     /// A command has run in this turn whose reply is suppressed by CLIENT REPLY, or comes in a later turn. Further output must
@@ -180,6 +182,7 @@ impl Link {
             flush_wanted: false,
             has_absent_reply: false,
             owes_writes: false,
+            owes_scripts_since_ms: None,
             may_have_written: false,
             closing: false,
             close_after_output: false,

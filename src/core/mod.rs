@@ -501,6 +501,10 @@ impl Core {
         if self.shows_now(until) {
             return self.deliver(shard, channel, message);
         }
+        if shard && self.is_foreign_channel(channel) {
+            // The subscriptions will have ended when its turn comes.
+            return 0;
+        }
         let receivers = self.pubsub.receivers(shard, channel).len();
         let (channel, message): (Box<[u8]>, Box<[u8]>) = (channel.into(), message.into());
         self.show(until, move |core| {

@@ -10,6 +10,7 @@ use crate::observe::log;
 use kvheap::Account;
 use kvshard::Reply;
 use kvshard::keyspace::ClientId;
+use std::sync::atomic::Ordering;
 
 /// Replies of at least this many bytes are moved into an empty output buffer instead of being copied.
 const TAKEN_BYTES_MIN: usize = 1 << 20;
@@ -79,7 +80,11 @@ impl Core {
         if connection.link.closing && !connection.link.close_after_output {
             return true;
         }
-        if connection.link.owes_writes && self.node.is_lease_over(0) {
+        let link = &connection.link;
+        let has_script_written =
+            |since_ms| self.node.each_core().any(|(_, core)| core.script_write_ms.load(Ordering::Relaxed) >= since_ms);
+        let is_late = (link.owes_writes || link.owes_scripts_since_ms.is_some()) && self.node.is_lease_over(0);
+        if is_late && (link.owes_writes || link.owes_scripts_since_ms.is_some_and(has_script_written)) {
             log::warning(&format!(
                 "Client {} is closed: its writes came too late for their answers to be true.",
                 log::user_data(&self.describe_client(index))

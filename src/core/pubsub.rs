@@ -7,6 +7,7 @@ use super::Core;
 use super::durability::{Message, Recipient};
 use crate::exchange::ConnectionId;
 use hashbrown::{HashMap, HashSet};
+use kvshard::keyspace::slot::SlotId;
 use kvshard::{Change, Reply, ShardId, glob};
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
@@ -145,10 +146,15 @@ impl Core {
         }
     }
 
+    /// Whether another shard of the cluster has this shard channel.
+    pub(super) fn is_foreign_channel(&self, channel: &[u8]) -> bool {
+        self.slots().is_some_and(|map| !map.has_channels(SlotId::of_key(channel)))
+    }
+
     /// Ends subscriptions to shard channels that another node of the cluster has now, and tells the subscribers.
-    pub fn leave_channels(&mut self, has_left: impl Fn(&[u8]) -> bool) {
+    pub fn leave_channels(&mut self) {
         let mut channels = self.pubsub.channels(true, None);
-        channels.retain(|channel| has_left(channel));
+        channels.retain(|channel| self.is_foreign_channel(channel));
         channels.sort_unstable();
         for channel in channels {
             for (Recipient { connection: index, .. }, _) in self.pubsub.receivers(true, &channel) {

@@ -101,6 +101,8 @@ pub struct PerCore {
     /// Percent of its time that the core has worked lately.
     pub load_percent: AtomicU64,
     pub subscriptions: AtomicUsize,
+    /// With `sentinel-fencing`: when a script that had written last ended on this core, by [`Node::steady_ms`].
+    pub script_write_ms: AtomicI64,
     /// When the core last got a connection or a subscription, milliseconds since 1970.
     newcomer_ms: AtomicI64,
     pub tracking_clients: AtomicUsize,

@@ -34,6 +34,8 @@ pub struct Persistence {
     pub logging: AtomicBool,
     /// The append-only file's base is written, so the file holds the whole data set except for changes not yet synced.
     pub is_founded: AtomicBool,
+    /// A full synchronization has replaced the data set, and the log's new base is not written yet.
+    pub lacks_base: AtomicBool,
     /// The number for the next logged operation over several shards; see [`crate::persistence::spanning`].
     pub next_operation: CachePadded<AtomicU64>,
     segments: Mutex<Arc<[SegmentSeq]>>,
@@ -216,6 +218,7 @@ impl Persistence {
             first_kept: AtomicI64::new(0),
             logging: AtomicBool::new(false),
             is_founded: AtomicBool::new(false),
+            lacks_base: AtomicBool::new(false),
             next_operation: CachePadded::default(),
             segments: Mutex::new(Arc::new([])),
             give_up: AtomicBool::new(false),

@@ -53,6 +53,8 @@ pub struct Replication {
     lease_sentinels: AtomicI64,
     /// FAILOVER waits until a replica has the whole stream: writes are paused.
     pub pauses_writes: AtomicBool,
+    /// The process has loaded no data at its start, and has not synchronized with a primary since.
+    pub started_empty: AtomicBool,
     /// [`Peers`](crate::peers::Peers) runs, or has a message that starts it.
     is_served: AtomicBool,
     /// The stream offset after the shards' last write.
@@ -214,6 +216,7 @@ impl Replication {
             lease_until_ms: AtomicI64::new(Lease::unknown(config).until_ms),
             lease_sentinels: AtomicI64::new(0),
             pauses_writes: AtomicBool::new(false),
+            started_empty: AtomicBool::new(false),
             is_served: AtomicBool::new(false),
             written: AtomicU64::new(0),
             place: Mutex::new((0, None)),

@@ -143,7 +143,7 @@ pub fn wall_micros() -> i64 {
 fn since_1970() -> Duration {
     #[cfg(any(test, feature = "predict"))]
     if simulated::is_on() {
-        return simulated::now();
+        return simulated::now() + simulated::AHEAD.get();
     }
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default()
 }
@@ -183,6 +183,8 @@ pub mod simulated {
         static RUNS_SINCE: Cell<Option<u64>> = const { Cell::new(None) };
         /// The argument of [`preempt_one_in`], and the time that threads have lost since.
         static PREEMPTED: Cell<(u64, Duration)> = const { Cell::new((0, Duration::ZERO)) };
+        /// How far the time of day is ahead on the simulated machine that runs.
+        pub static AHEAD: Cell<Duration> = const { Cell::new(Duration::ZERO) };
         /// The CPU time of the simulated thread that runs.
         pub static WORKED: Cell<Duration> = const { Cell::new(Duration::ZERO) };
     }
@@ -191,6 +193,9 @@ pub mod simulated {
     pub fn set(now: Option<Duration>) {
         NOW.set(now);
         RUNS_SINCE.set(None);
+        if now.is_none() {
+            AHEAD.take();
+        }
     }
 
     /// Prepares [`run`]. Call this while the simulated time is off.

@@ -2,10 +2,10 @@
 //!
 //! [`Cluster`] decides; this carries out its outputs. The executor's tick drives it, as it drives replication.
 
+use super::Peers;
 use super::sentinel::act;
 use super::transport::Purpose;
 use super::transport::{Ends, Transport, ip_of};
-use super::{Asking, Peers};
 use crate::cluster::export::Exported;
 use crate::cluster::node::CorePorts;
 use crate::cluster::requests::Question;
@@ -145,6 +145,10 @@ impl Member {
         self.machine.primary_id().map(|id| id.to_string())
     }
 
+    pub fn live_replicas(&self) -> usize {
+        self.machine.live_replicas()
+    }
+
     pub fn map(&mut self) -> Arc<SlotMap> {
         self.machine.new_map()
     }
@@ -211,9 +215,15 @@ impl<T: Transport> Peers<T> {
             Some(down_s) => down_s,
         };
         // A replica reports offset 0 until it has its primary's data set.
-        let is_empty = self.machine.endpoint().is_replica() && link.transfer(self.now).is_some();
-        let offset = if is_empty { 0 } else { self.machine.place_of_shards().0 };
-        Progress { offset, silence_ms: silence_s * 1000, has_skipped_writes: link.skipped_writes() > 0 }
+        let has_no_position =
+            self.machine.endpoint().is_replica() && (link.transfer(self.now).is_some() || link.position().is_none());
+        Progress {
+            offset: if has_no_position { 0 } else { self.machine.place_of_shards().0 },
+            silence_ms: silence_s * 1000,
+            has_skipped_writes: link.skipped_writes() > 0,
+            is_linked: link.is_up() && !self.machine.is_changing(),
+            is_empty: link.position().is_none() && self.node.replication.started_empty.load(Ordering::Acquire),
+        }
     }
 
     pub(super) fn look_at_cluster(&mut self) {
@@ -248,7 +258,8 @@ impl<T: Transport> Peers<T> {
         }
     }
 
-    pub(super) fn ask_cluster(&mut self, question: &ClusterQuestion, asking: Asking) {
+    /// Runs a subcommand of CLUSTER, and returns its reply.
+    pub(super) fn ask_cluster(&mut self, question: &ClusterQuestion) -> Vec<u8> {
         self.stream_on();
         let ClusterQuestion { request, args, resp3, known } = question;
         let question = Question { args: args.args(), known };
@@ -267,7 +278,7 @@ impl<T: Transport> Peers<T> {
         if let Some(why) = failure.filter(|_| question.args.is(1, "saveconfig")) {
             bytes = format!("-ERR error saving the cluster node config: {why}\r\n").into_bytes();
         }
-        self.reply(asking, bytes);
+        bytes
     }
 
     pub(super) fn exported(&mut self, exported: Exported) {

@@ -31,9 +31,6 @@ use std::sync::atomic::Ordering;
 /// While this many pieces of a data set are queued for the coordinator, nothing more is read from the primary.
 const TRANSFER_WAITING_MAX: usize = 16;
 
-const EMPTY_MASTER: &str = "The master has no data, and has begun a new history: it seems to have lost its data set. This replica keeps what it has \
-    (replica-refuse-empty-master) until it is told REPLICAOF again";
-
 #[derive(Default)]
 pub(super) struct Following {
     /// The connection to the primary, also while it is being made; `None`: there is none.
@@ -51,6 +48,8 @@ pub(super) struct Following {
     /// Set by a REPLICAOF that leaves the link down, and cleared when the link comes up. While it is set, the primary's data set
     /// is accepted even if it is empty.
     is_ordered: bool,
+    /// The link has been up since the process started.
+    was_linked: bool,
 }
 
 struct ReplicaOf {
@@ -227,6 +226,8 @@ impl<T: Transport> Peers<T> {
             Output::LoadAborted => self.drop_transfer(),
             Output::History(HistoryChange::LinkUp) => {
                 self.following.is_ordered = false;
+                self.following.was_linked = true;
+                self.node.replication.started_empty.store(false, Ordering::Release);
                 supervisor::tell(
                     "STATUS=MASTER <-> REPLICA sync: Finished with success. Ready to accept connections in read-write mode.",
                 );
@@ -260,7 +261,7 @@ impl<T: Transport> Peers<T> {
                     created_ms: self.now,
                 };
                 self.connections.insert(connection, Arc::new(about));
-                self.machine.endpoint_mut().link_mut().config = directives(&self.node, self.cluster.as_ref());
+                self.machine.endpoint_mut().link_mut().config = directives(&self.node, &self.following, self.cluster.as_ref());
                 self.step_link(Input::Connected);
             }
             Err(why) => {
@@ -332,7 +333,7 @@ impl<T: Transport> Peers<T> {
         match std::mem::take(&mut self.following.transfer) {
             Transfer::ToFile(file) if self.is_refused(&file) => {
                 let _gone_already = self.disk.remove(&file.path);
-                self.machine.load_failed(self.now, EMPTY_MASTER.to_owned(), &mut self.outputs);
+                self.machine.load_failed(self.now, link::EMPTY_MASTER.to_owned(), &mut self.outputs);
             }
             Transfer::ToFile(DataSetFile { path, file, .. }) => self.order_load(ReplicaLoad::File { path, file }),
             Transfer::ToCoordinator(sender) => drop(sender.send(Received::Whole)),
@@ -340,10 +341,9 @@ impl<T: Transport> Peers<T> {
         }
     }
 
-    /// Whether the primary seems to have lost its data, and this node is to keep what it has (`replica-refuse-empty-master`).
+    /// Whether the data set shows that the primary has lost its data. Only kvcore says so itself, in its reply to PSYNC.
     fn is_refused(&self, file: &DataSetFile) -> bool {
-        let keeps = self.config.replica_refuse_empty_master && !self.following.is_ordered && !file.is_same_history;
-        keeps && self.node.keys() > 0 && !file.has_keys()
+        self.following.keeps_data(&self.node) && !file.is_same_history && !file.has_keys()
     }
 
     fn order_load(&self, load: ReplicaLoad) {
@@ -392,6 +392,13 @@ impl Following {
         Following { is_starting, ..Following::default() }
     }
 
+    /// Whether `replica-refuse-empty-master` has something to protect.
+    fn keeps_data(&self, node: &Node) -> bool {
+        // The count of keys lags behind the load at the start.
+        let has_data = node.keys() > 0 || !(self.was_linked || node.replication.started_empty.load(Ordering::Acquire));
+        node.current_config().replica_refuse_empty_master && !self.is_ordered && has_data
+    }
+
     /// The primary named by the last pending REPLICAOF that was answered early because it was in a transaction. The inner `None`:
     /// NO ONE.
     pub fn announced(&self) -> Option<Option<PrimaryAddress>> {
@@ -404,7 +411,7 @@ fn address(PrimaryAddress { host, port }: PrimaryAddress) -> Address {
 }
 
 /// The directives for the link to the primary. What `repl-diskless-load` means depends on whether the node has keys now.
-pub(super) fn directives(node: &Node, member: Option<&Member>) -> link::Config {
+pub(super) fn directives(node: &Node, following: &Following, member: Option<&Member>) -> link::Config {
     let config = node.current_config();
     let text = |text: &[u8]| (!text.is_empty()).then(|| text.to_vec());
     let port = if config.replica_announce_port > 0 { config.replica_announce_port } else { config.replication_port() };
@@ -415,6 +422,7 @@ pub(super) fn directives(node: &Node, member: Option<&Member>) -> link::Config {
         replica_announce_ip: text(&config.replica_announce_ip).map(|ip| String::from_utf8_lossy(&ip).into_owned()),
         cluster_node_id: member.map(Member::id),
         primary_node_id: member.and_then(Member::primary_id),
+        keeps_data: following.keeps_data(node),
         repl_timeout_s: config.repl_timeout,
         load_to: match config.repl_diskless_load {
             // Only loading from a file reveals an empty data set before the old data is dropped.

@@ -18,6 +18,7 @@ mod events;
 pub mod executor;
 mod fencing;
 mod following;
+mod imports;
 pub mod migration;
 mod replicas;
 pub mod sentinel;
@@ -42,6 +43,7 @@ use crate::replication::replicator::{Output, Replicator};
 use crate::sentinel::lease::Holder;
 use cluster::Member;
 use following::Following;
+use imports::AckWait;
 use kvshard::ShardId;
 use kvshard::keyspace::ClientId;
 use migration::Migrations;
@@ -79,6 +81,7 @@ pub struct Peers<T> {
     /// `None`: the node is not in a cluster.
     cluster: Option<Member>,
     migrations: Migrations,
+    ack_waits: Vec<AckWait>,
     /// Operations that have asked [`Question::Settled`].
     awaiting_role: Vec<Asking>,
 }
@@ -106,8 +109,8 @@ impl<T: Transport> Peers<T> {
         let mut first = Some(node.replication.facts().id);
         let ids = Box::new(move || first.take().unwrap_or_else(&mut new_id));
         let primary = Primary::new(replicas::directives(&config), ids, now);
-        let link = Link::new(following::directives(&node, cluster.as_ref()));
         let following = Following::new(node.replication.is_replica());
+        let link = Link::new(following::directives(&node, &following, cluster.as_ref()));
         let holder = Holder::new(node.run_id.clone());
         Peers {
             node,
@@ -126,6 +129,7 @@ impl<T: Transport> Peers<T> {
             following,
             cluster,
             migrations: Migrations::default(),
+            ack_waits: Vec::new(),
             awaiting_role: Vec::new(),
         }
     }
@@ -164,6 +168,7 @@ impl<T: Transport> Peers<T> {
         self.pump_snapshot();
         self.look_at_lease();
         self.look_at_cluster();
+        self.end_ack_waits();
         self.migrations.tick(now);
         self.perform_for_migrations();
     }
@@ -221,7 +226,11 @@ impl<T: Transport> Peers<T> {
             ToPeers::Configured => self.configure(),
             ToPeers::Hello { message, own_address } => self.holder.hear(self.node.steady_ms(), &message, &own_address),
             ToPeers::ResetCounts => self.machine.endpoint_mut().primary_mut().counts = Counts::default(),
-            ToPeers::Adopt(replica) => self.adopt(*replica),
+            ToPeers::Adopt(replica) => {
+                self.machine.endpoint_mut().primary_mut().started_empty =
+                    self.node.replication.started_empty.load(Ordering::Acquire);
+                self.adopt(*replica);
+            }
             ToPeers::Ask { question, core, gathering_id } => self.ask(*question, Asking { core, gathering_id }),
             ToPeers::Migrate { transfer, core, gathering_id } => {
                 let new_id = || self.node.new_client_id();
@@ -243,7 +252,7 @@ impl<T: Transport> Peers<T> {
             Question::ReplicaOf { primary, in_exec: false } => self.replica_of(primary, Some(asking)),
             Question::ReplicaOf { primary, in_exec: true } => self.replica_of_in_exec(primary, asking),
             Question::Failover(ask) => self.fail_over(ask, asking),
-            Question::Cluster(question) => self.ask_cluster(&question, asking),
+            Question::Cluster(question) => self.take_cluster_question(Box::new(question), asking),
             Question::Settled => {
                 self.awaiting_role.push(asking);
                 self.settle();
@@ -344,7 +353,8 @@ impl<T: Transport> Peers<T> {
         let config = self.node.current_config();
         if !Arc::ptr_eq(&config, &self.config) {
             self.machine.endpoint_mut().primary_mut().configure(replicas::directives(&config));
-            self.machine.endpoint_mut().link_mut().config = following::directives(&self.node, self.cluster.as_ref());
+            self.machine.endpoint_mut().link_mut().config =
+                following::directives(&self.node, &self.following, self.cluster.as_ref());
             self.config = config;
             self.configure_cluster();
         }
@@ -382,6 +392,7 @@ impl<T: Transport> Owner for Peers<T> {
             self.step_link(Input::Received(bytes));
         } else if self.connections.contains_key(&connection) {
             self.replica_said(connection, bytes);
+            self.end_ack_waits();
         } else if self.is_of_bus(connection) {
             self.bus_received(connection, bytes);
         } else if self.migrations.has(connection) {

@@ -1,4 +1,5 @@
-//! Selects the replica to promote: by lowest priority value, then highest replication offset, then smallest run id.
+//! Selects the replica to promote: by its [`Data`], then lowest priority value, then highest replication offset, then smallest
+//! run id.
 
 use super::Name;
 use super::context::Context;
@@ -13,8 +14,35 @@ const INFO_PERIODS: i64 = 3;
 /// marked down.
 const LOST_PERIODS: i64 = 10;
 
+/// What a replica would serve, the best first. Offsets are comparable only within one history.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Data {
+    /// The group's history.
+    Own,
+    /// Another history, or an unknown one: an append-only file does not name it.
+    Doubtful,
+    Missing,
+}
+
+impl Data {
+    fn of(replica: &Replica, group: &Group) -> Data {
+        if group.is_emptied() {
+            return if group.has_lost_data(replica) { Data::Own } else { Data::Missing };
+        }
+        let report = &replica.instance.report;
+        let primary = &group.primary.report;
+        // A primary takes a new id when its first replica comes, which may have been after its last report.
+        let has_just_joined = !primary.has_backlog && report.is_link_up;
+        match report.is_unrelated_to(primary) && !has_just_joined {
+            false => Data::Own,
+            true if report.lacks_old_data() && !primary.is_empty => Data::Missing,
+            true => Data::Doubtful,
+        }
+    }
+}
+
 /// A replica that may be promoted. The smallest is the best.
-pub struct Candidate<'a>(&'a Replica);
+pub struct Candidate<'a>(&'a Replica, Data);
 
 impl<'a> Candidate<'a> {
     pub fn name(&self) -> &'a Name {
@@ -34,13 +62,20 @@ impl<'a> Candidate<'a> {
             && now - link.available_ms <= timing.ping_period * PING_PERIODS
             && now - report.at_ms <= report_age_max;
         let is_recent = report.link_down_ms <= down_ms + group.options.down_after_ms * LOST_PERIODS;
-        (works && is_recent && report.priority != 0).then_some(Candidate(replica))
+        let data = Data::of(replica, group);
+        let is_primary_gone = lost.is_down || context.links.of(group.primary.link).is_disconnected;
+        let is_worth_promoting = match data {
+            Data::Own => true,
+            Data::Doubtful => is_primary_gone || group.primary.report.is_empty,
+            Data::Missing => is_primary_gone && !group.options.replaces_emptied,
+        };
+        (works && is_recent && is_worth_promoting && report.priority != 0).then_some(Candidate(replica, data))
     }
 
-    fn rank(&self) -> (i64, Reverse<u64>, bool, Option<&Name>) {
+    fn rank(&self) -> (Data, i64, Reverse<u64>, bool, Option<&Name>) {
         let instance = &self.0.instance;
         // A replica without a run id comes last.
-        (instance.report.priority, Reverse(instance.report.offset), instance.run_id.is_none(), instance.run_id.as_ref())
+        (self.1, instance.report.priority, Reverse(instance.report.offset), instance.run_id.is_none(), instance.run_id.as_ref())
     }
 }
 

@@ -78,7 +78,7 @@ pub struct Group {
     pub down: Down,
     /// When a restart of the primary was detected; `None` again once it replies PONG.
     pub rebooted_ms: Option<i64>,
-    /// The primary was restarted, and has not been seen with keys since then.
+    /// The primary was restarted, and [`Group::is_emptied`] has held at each of its reports since then.
     pub may_be_emptied: bool,
     /// Number of times that the group has switched to a new primary.
     pub switches: u64,

@@ -3,6 +3,7 @@
 use super::Name;
 use super::address::Address;
 use super::link::LinkId;
+use crate::replication::history::ReplId;
 use kvshard::number::{parse_i64, parse_u64};
 
 /// Which instance of a [`Group`](super::group::Group).
@@ -107,6 +108,11 @@ pub struct Report {
     pub is_announced: bool,
     /// The instance has no keys and is not loading.
     pub is_empty: bool,
+    /// The process has loaded no data at its start, and has not synchronized with a primary since. Only kvcore reports this.
+    pub started_empty: bool,
+    pub has_backlog: bool,
+    /// The replication id, and the one before it.
+    histories: [Option<ReplId>; 2],
     /// Whether a FAILOVER is under way on the instance; `None`: it does not have that command.
     pub is_failing_over: Option<bool>,
 }
@@ -136,6 +142,9 @@ impl Report {
             offset: 0,
             is_announced: true,
             is_empty: true,
+            started_empty: false,
+            has_backlog: false,
+            histories: [None; 2],
             is_failing_over: None,
         }
     }
@@ -144,6 +153,8 @@ impl Report {
     pub fn take(&mut self, now: i64, text: &[u8]) -> News {
         let (mut news, mut role) = (News::default(), None);
         self.link_down_ms = 0;
+        self.started_empty = false;
+        self.histories = [None; 2];
         (self.is_empty, self.is_failing_over) = (true, None);
         for line in text.split(|byte| *byte == b'\n') {
             let line = line.strip_suffix(b"\r").unwrap_or(line);
@@ -155,6 +166,10 @@ impl Report {
                 b"role" if value == b"slave" => role = Some(Role::Replica),
                 b"master_link_down_since_seconds" => self.link_down_ms = parse_i64(value).unwrap_or(0).saturating_mul(1000),
                 b"master_failover_state" => self.is_failing_over = Some(value != b"no-failover"),
+                b"kvcore_started_empty" => self.started_empty = value == b"1",
+                b"repl_backlog_active" => self.has_backlog = value == b"1",
+                b"master_replid" => self.histories[0] = ReplId::parse(value),
+                b"master_replid2" => self.histories[1] = ReplId::parse(value).filter(|id| *id != ReplId::NONE),
                 b"loading" if value == b"1" => self.is_empty = false,
                 _ if is_numbered(name, b"db") => self.is_empty = false,
                 _ if is_numbered(name, b"slave") => news.replicas.extend(replica_address(value)),
@@ -172,6 +187,22 @@ impl Report {
             }
         }
         news
+    }
+
+    /// Whether the two instances' offsets count in different streams. False if that is unknown.
+    pub fn is_unrelated_to(&self, other: &Report) -> bool {
+        let is_known = self.histories[0].is_some() && other.histories[0].is_some();
+        is_known && self.histories.iter().all(|id| id.is_none() || !other.histories.contains(id))
+    }
+
+    /// Whether both follow the same stream now.
+    pub fn has_history_of(&self, other: &Report) -> bool {
+        self.histories[0].is_some() && self.histories[0] == other.histories[0]
+    }
+
+    /// Whether nothing from before the instance's last start is left.
+    pub fn lacks_old_data(&self) -> bool {
+        self.is_empty || self.started_empty
     }
 
     /// Parses an INFO field that only replicas have.

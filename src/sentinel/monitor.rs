@@ -203,9 +203,23 @@ impl Group {
         let report = &instance.report;
         let is_demoted =
             report.role == Role::Replica && now - report.role_since_ms > down_after_ms + context.timing.info_period * 2;
-        let has_data = |replica: &Replica| !replica.instance.report.is_empty;
-        let is_emptied = self.may_be_emptied && report.is_empty && self.replicas.values().any(has_data);
+        let is_emptied = self.options.replaces_emptied && self.is_emptied();
         is_demoted || is_emptied || self.rebooted_ms.is_some_and(|since| now - since > self.options.reboot_down_after_ms)
+    }
+
+    /// Whether the primary has restarted without the data that a replica still has.
+    pub fn is_emptied(&self) -> bool {
+        self.may_be_emptied
+            && self.primary.report.lacks_old_data()
+            && self.replicas.values().any(|replica| self.has_lost_data(replica))
+    }
+
+    /// Whether a replica is up, and has data that it has not got from the primary's present process.
+    pub fn has_lost_data(&self, replica: &Replica) -> bool {
+        let report = &replica.instance.report;
+        let has_synchronized =
+            report.has_history_of(&self.primary.report) || (report.is_link_up && report.at_ms > self.primary.report.at_ms);
+        !replica.instance.down.is_down && !report.is_empty && !has_synchronized
     }
 
     /// Whether the primary can be relied on, so that replicas may be made to follow it.
@@ -222,7 +236,7 @@ impl Group {
         let now = context.now;
         let Some(instance) = self.instance_mut(member) else { return };
         let news = instance.report.take(now, text);
-        let (role, is_empty) = (instance.report.role, instance.report.is_empty);
+        let role = instance.report.role;
         if let Some(run_id) = news.run_id
             && let Some(old) = instance.run_id.replace(run_id.clone())
             && old != run_id
@@ -231,10 +245,10 @@ impl Group {
             if *member == Member::Primary && self.options.reboot_down_after_ms != 0 {
                 self.rebooted_ms = Some(now);
             }
-            self.may_be_emptied |= *member == Member::Primary && self.options.replaces_emptied;
+            self.may_be_emptied |= *member == Member::Primary;
         }
         if *member == Member::Primary {
-            self.may_be_emptied &= is_empty;
+            self.may_be_emptied = self.is_emptied();
             news.replicas.into_iter().for_each(|(host, port)| self.discover(&host, port, context));
         }
         if news.has_new_role {

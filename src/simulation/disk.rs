@@ -134,6 +134,12 @@ impl Disk {
         self.known(&path).display().to_string()
     }
 
+    /// Makes the next power cut lose all files.
+    pub fn forget_all(&mut self) {
+        self.names.clear();
+        self.changes.clear();
+    }
+
     /// Starts a random fault, or ends the current one.
     pub fn change_fault(&mut self, random: &mut Random) {
         self.fault = if self.fault.is_some() { None } else { Some(*random.pick(&[Fault::Full, Fault::Broken])) };

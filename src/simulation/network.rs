@@ -38,6 +38,8 @@ pub struct Network {
     /// Whether the node listens on a cluster bus, and how many connections it has accepted there.
     pub has_bus: bool,
     accepted: u64,
+    /// The ports of the nodes behind a partition.
+    unreachable: Vec<u16>,
 }
 
 struct Connection {
@@ -108,6 +110,7 @@ pub fn ready(worlds: &Worlds) -> Vec<(u16, usize)> {
 /// Like [`ready`], for the connections of one node.
 pub fn ready_of(worlds: &Worlds, own: &World) -> Vec<(u16, usize)> {
     let is_ready = |connection: &Connection| match connection.end {
+        End::Made(port, _) | End::ShutDown(port, _) if own.network.unreachable.contains(&(port % BUS_PORT_DISTANCE)) => false,
         End::Accepted(socket) => {
             let socket = &own.sockets[socket];
             let sends = !connection.posted.is_empty() && socket.to_client.len() < UNREAD_MAX;
@@ -226,6 +229,17 @@ fn some_of(random: &mut Random, queue: &mut VecDeque<u8>, most: usize) -> Vec<u8
     let most = most.min(queue.len());
     let len = if random.chance(70) { most } else { random.below(most + 1) };
     queue.drain(..len).collect()
+}
+
+/// Lets nothing pass between two nodes until [`heal`]. Neither is told.
+pub fn partition(worlds: &Worlds, one: u16, other: u16) {
+    story::note(|| format!("nodes {one} and {other} cannot reach each other"));
+    world(worlds, one).network.unreachable.push(other);
+    world(worlds, other).network.unreachable.push(one);
+}
+
+pub fn heal(worlds: &Worlds) {
+    worlds.iter().for_each(|world| world.borrow_mut().network.unreachable.clear());
 }
 
 /// Breaks a node's outgoing connections; both sides notice. The node still receives a random prefix of the bytes in flight to it.

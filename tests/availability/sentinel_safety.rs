@@ -1,7 +1,7 @@
 //! What keeps data that is lost with redis-sentinel: fencing, by which a primary refuses writes before another one can have taken its place
 //! (`tests/availability/sentinel_partition.rs` cuts one off), and distrust of a primary that returns without its data.
 
-use crate::harness::following::{ONE, REDIS, TWO};
+use crate::harness::following::{ONE, REDIS, TWO, caught_up};
 use crate::harness::sentinels::{NAME, PASSWORD, Watched, follows};
 use crate::harness::{Client, Program, Server, Value, wait_until};
 use std::time::Duration;
@@ -82,6 +82,53 @@ fn sentinels_may_have_a_password() {
     fenced(TWO, [ONE, REDIS, ONE], &["--sentinel-fencing-auth", PASSWORD], &lines);
 }
 
+/// The lease ends while a script runs. Only one that has written must go unanswered.
+#[test]
+fn a_script_that_has_written_is_not_acknowledged_too_late() {
+    let watched = fenced(TWO, [ONE, ONE, ONE], &["--busy-reply-threshold", "100"], "");
+    let mut client = watched.nodes[0].client();
+    let script =
+        "redis.call('SET', KEYS[1], 1) local began = redis.call('TIME')[1] while redis.call('TIME')[1] - began < 3 do end";
+    client.send(&["EVAL", script, "1", "lock"]);
+    wait_until("it runs", || watched.nodes[0].client().run("GET lock").is_error());
+    watched.nodes[0].signal("STOP");
+    takes_writes(&watched.nodes[watched.new_primary(0)]);
+    watched.sentinels.iter().for_each(|sentinel| sentinel.signal("STOP"));
+    watched.nodes[0].signal("CONT");
+    assert!(client.try_message().is_err());
+    wait_until("reading scripts are answered", || {
+        let mut reader = watched.nodes[0].client();
+        reader.send(&["EVAL", "return redis.call('GET', 'a')", "0"]);
+        reader.try_message().is_ok_and(|reply| reply == Value::bulk("1"))
+    });
+    watched.sentinels.iter().for_each(|sentinel| sentinel.signal("CONT"));
+}
+
+#[test]
+fn a_primary_that_is_stuck_in_a_script_is_replaced() {
+    let mut watched = Watched::start(&[TWO, ONE], &[ONE, REDIS, ONE], 2);
+    let mut client = watched.nodes[0].client();
+    assert_eq!(client.run("CONFIG SET busy-reply-threshold 100"), Value::ok());
+    client.send(&["EVAL", "redis.call('SET', KEYS[1], 1) while true do end", "1", "a"]);
+    assert_eq!(watched.new_primary(0), 1);
+    watched.nodes[0].kill();
+}
+
+#[test]
+fn a_replica_with_another_history_loses_despite_its_offset_and_priority() {
+    let mut watched = Watched::start(&[ONE, ONE, ONE], &[ONE], 1);
+    let other = Server::following(ONE, &[]);
+    let stranger = &watched.nodes[1];
+    stranger.follow(other.port);
+    stranger.linked();
+    other.client().command(&["SET", "foreign", &"x".repeat(100_000)]);
+    caught_up(&other, &[stranger]);
+    assert_eq!(stranger.client().run("CONFIG SET masterauth wrong replica-priority 1"), Value::ok());
+    stranger.follow(watched.nodes[0].port);
+    watched.nodes[0].kill();
+    assert_eq!(watched.new_primary(0), 2);
+}
+
 /// Started again without a file, the primary is there before anybody has missed it. Its replicas keep what they have, and one of them takes its place.
 #[test]
 fn a_primary_that_returns_empty_is_replaced() {
@@ -96,6 +143,9 @@ fn a_primary_that_returns_empty_is_replaced() {
         let mut watched = Watched::over(nodes, &[ONE, ONE, ONE], 2, &lines);
         watched.nodes[0].kill();
         watched.nodes[0].start_again();
+        if program == TWO {
+            assert_eq!(watched.nodes[0].client().run("SET visitor 1"), Value::ok());
+        }
         let new = watched.new_primary(0);
         assert_eq!(watched.nodes[new].client().run("GET kept"), Value::bulk("1"));
         wait_until("the old one gets the data back", || {
@@ -125,6 +175,7 @@ fn an_empty_data_set_is_taken_where_it_is_meant() {
     std::thread::sleep(Duration::from_millis(300));
     primary.kill();
     primary.start_again();
+    primary.client().run("SET visitor 1");
     wait_until("the data set is refused", || replica.log().contains("seems to have lost its data set"));
     assert!(has(Value::bulk("2")) && replica.info("master_link_status") == "down");
     replica.follow(primary.port);

@@ -112,6 +112,7 @@ impl World {
                 let now = self.now;
                 let replica = &mut self.members[host];
                 (replica.data.values, replica.data.offset, replica.heard_ms) = (values, offset, now);
+                replica.is_linked = true;
             }
         }
     }

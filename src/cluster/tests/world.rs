@@ -44,6 +44,8 @@ pub struct Member {
     pub data: Data,
     pub heard_ms: i64,
     pub has_skipped_writes: bool,
+    /// It has replicated from the host that it follows.
+    pub is_linked: bool,
 }
 
 /// Which of a node's files survive until its next start.
@@ -186,7 +188,9 @@ impl World {
             let id = world.id(host % primaries);
             world.ok(host, Cluster::replicate, &format!("replicate {id}"));
         }
-        world.run_until(60_000, |world| world.disagreement().is_none());
+        world.run_until(60_000, |world| {
+            world.disagreement().is_none() && world.members[primaries..].iter().all(|replica| replica.is_linked)
+        });
         world
     }
 
@@ -209,6 +213,7 @@ impl World {
         let with_keys: Vec<SlotId> = member.data.values.keys().copied().map(SlotId).collect();
         machine.open(self.now, &with_keys);
         member.start += 1;
+        member.is_linked = false;
         member.follows = machine.primary_address().and_then(|address| host_of(&address.host));
         (member.is_paused, member.is_frozen, member.machine, member.heard_ms) = (false, false, Some(machine), self.now);
         let start = member.start;
@@ -355,6 +360,8 @@ impl World {
             offset: member.data.offset,
             silence_ms: now - member.heard_ms,
             has_skipped_writes: member.has_skipped_writes,
+            is_linked: member.is_linked,
+            is_empty: false,
         };
         member.machine.iter_mut().for_each(|machine| machine.progressed(progress));
     }
@@ -453,6 +460,7 @@ impl World {
                 }
                 Output::Follow(to) => {
                     self.members[host].follows = to.and_then(|to| host_of(&to.host));
+                    self.members[host].is_linked = false;
                     self.members[host].heard_ms = self.now;
                 }
                 Output::PauseWrites(pauses) => {

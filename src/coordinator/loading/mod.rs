@@ -197,6 +197,7 @@ impl Coordinator {
             // The existing append-only file is unrelated to this data set, so it must start over. It may still be in use although
             // `appendonly` is off, and that may be on again before the first core notices.
             persistence.is_founded.store(false, Ordering::Release);
+            persistence.lacks_base.store(true, Ordering::Release);
             self.stop_appending();
         }
         self.open();

@@ -38,7 +38,7 @@ pub enum Verdict {
     Redirect,
     /// Retry when the pause has ended.
     Pause,
-    /// Retry soon: after other cores have evicted keys, or a small data set has finished loading.
+    /// Retry soon: after other cores have evicted keys, a small data set has finished loading, or the log has got its base.
     Soon,
 }
 
@@ -191,14 +191,26 @@ pub fn check(connection: &Connection, command: &'static Registered, args: Args<'
     if !runs_now {
         return Verdict::Queue;
     }
+    if node.awaits_base && node.disk_error.is_none() && (any(Flags::WRITE) || runs_writing_script(connection, command)) {
+        return Verdict::Soon;
+    }
     Verdict::Run
 }
 
 /// Whether the command, or a command that EXEC would run, has any of the flags.
 pub fn runs_any(connection: &Connection, command: &'static Registered, flags: Flags) -> bool {
-    let queued = |transaction: &Transaction| transaction.queue.iter().any(|(queued, _)| queued.flags().any(flags));
+    runs(connection, command, |command| command.flags().any(flags))
+}
+
+/// Like [`runs_any`], for EVAL, FCALL and their like, whose flags do not tell whether they will write.
+fn runs_writing_script(connection: &Connection, command: &'static Registered) -> bool {
+    runs(connection, command, |command| command.is_script() && !command.flags().has(Flags::READONLY))
+}
+
+fn runs(connection: &Connection, command: &'static Registered, is_meant: impl Fn(&Registered) -> bool) -> bool {
+    let queued = |transaction: &Transaction| transaction.queue.iter().any(|(queued, _)| is_meant(queued));
     let runs_queue = command.flags().has(Flags::RUNS_QUEUE);
-    command.flags().any(flags) || (runs_queue && connection.client.transaction.as_deref().is_some_and(queued))
+    is_meant(command) || (runs_queue && connection.client.transaction.as_deref().is_some_and(queued))
 }
 
 /// Whether the command, and all commands that EXEC would run, have the flag.
@@ -246,6 +258,9 @@ pub fn note_write(core: &mut Core, index: ConnectionId, command: &'static Regist
     let (is_replica, connection) = (core.is_replica(), &mut core.connections[index]);
     let is_client = !connection.client.special.has(Special::LOADER) && !is_replica;
     connection.link.owes_writes |= is_client && runs_any(connection, command, Flags::WRITE);
+    if is_client && runs_writing_script(connection, command) {
+        connection.link.owes_scripts_since_ms.get_or_insert_with(|| core.node.steady_ms());
+    }
 }
 
 #[cfg(test)]

@@ -7,6 +7,7 @@ use crate::core::Core;
 use crate::dispatch::host::Host;
 use crate::dispatch::publish;
 use crate::dispatch::txn::Transactions;
+use crate::exchange::durability::Until;
 use crate::exchange::peers::ToPeers;
 use kvshard::keyspace::slot::SlotId;
 use kvshard::keyspace::waiters::Waiter;
@@ -78,7 +79,8 @@ pub fn redirect_waiting(host: &mut Host) {
     let released: Vec<_> = refused.filter(|(_, waiter)| waiter.claim()).collect();
     released.iter().for_each(|(_, waiter)| shard.waiters.remove(waiter.client));
     host.evictor.follow_imports(&map);
-    host.core.leave_channels(|channel| !map.has_channels(SlotId::of_key(channel)));
+    // Behind the messages that wait for the disk: their publishers have counted the subscribers.
+    host.core.show(&Until::default(), Core::leave_channels);
     released.iter().for_each(|(error, waiter)| host.release_waiter(waiter, error));
 }
 

@@ -220,7 +220,8 @@ impl Host {
             || search::has_upkeep(&self.core)
     }
 
-    /// The longest that the core may sleep before its log, or its part of a snapshot or of compaction, needs attention, if there is a limit.
+    /// The longest that the core may sleep before its log, or its part of a snapshot or of compaction, needs attention, if there is
+    /// a limit.
     pub fn rest(&self) -> Option<Duration> {
         self.cut.rest(&self.core).into_iter().chain(self.compaction.rest(&self.core)).chain(self.core.log.rest()).min()
     }

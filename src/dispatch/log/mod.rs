@@ -2,8 +2,9 @@
 //!
 //! With `appendfsync always` no change is visible before it is durable. Everything that leaves a core is tagged with the current
 //! log position and held until that position is on disk: connection output, answers to other cores, and the completion of a
-//! transaction. Under the other policies that holds only behind a transaction of several logs. The core itself never blocks. Messages to subscribers and
-//! the replication stream are sent at once and held by the receiver: see [`durability`](crate::core::durability).
+//! transaction. Under the other policies that holds only behind a transaction of several logs. The core itself never blocks.
+//! Messages to subscribers and the replication stream are sent at once and held by the receiver: see
+//! [`durability`](crate::core::durability).
 
 pub mod effects;
 mod holding;

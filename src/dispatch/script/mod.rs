@@ -47,6 +47,7 @@ use kvshard::undo::Undo;
 use kvshard::{Args, Change, Error, Outcome, Reply, ShardId};
 use long::LongScript;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use tentative::Tentative;
 
 /// How long a script may run before it yields.
@@ -343,6 +344,9 @@ impl ScriptRunner {
         let (caller, reply) = (running.rules.caller, std::mem::take(running.interpreter.output()));
         if reply.is_empty() {
             caller.close_for_output(&mut host.core);
+        }
+        if host.core.conditions.is_leased && running.rules.has_written {
+            host.core.own_state().script_write_ms.store(host.core.node.steady_ms(), Ordering::Relaxed);
         }
         let is_counted = running.interpreter.error_is_counted();
         #[cfg(test)]

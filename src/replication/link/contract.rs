@@ -16,6 +16,8 @@ pub struct Config {
     pub cluster_node_id: Option<String>,
     /// The id that the primary has in the cluster. `None`: there is no cluster, and any server at the address is the primary.
     pub primary_node_id: Option<String>,
+    /// The node has data that a primary which has lost it must not replace (`replica-refuse-empty-master`).
+    pub keeps_data: bool,
     pub repl_timeout_s: u32,
     pub load_to: LoadTo,
 }

@@ -4,7 +4,7 @@
 use super::transfer::Transfer;
 use super::{HandOver, HistoryChange, Link, Output, State, notice, warning};
 use crate::replication::history::{Offset, ReplId};
-use crate::replication::primary::request::ANY_DIALECT;
+use crate::replication::primary::request::{ANY_DIALECT, KEEPS_DATA, NO_HISTORY};
 use kvshard::effects::write_command;
 
 /// Longest line that the primary may send before the stream or a data set begins.
@@ -182,7 +182,11 @@ impl Link {
         if let Some(ip) = &config.replica_announce_ip {
             bytes.extend(command(&[b"REPLCONF", b"ip-address", ip.as_bytes()]));
         }
-        bytes.extend(command(&[b"REPLCONF", b"capa", b"eof", b"capa", b"psync2", b"capa", ANY_DIALECT.as_bytes()]));
+        let mut words = vec![&b"REPLCONF"[..], b"capa", b"eof", b"capa", b"psync2", b"capa", ANY_DIALECT.as_bytes()];
+        if config.keeps_data {
+            words.extend([b"capa", KEEPS_DATA.as_bytes()]);
+        }
+        bytes.extend(command(&words));
         bytes.extend(command(&[b"REPLCONF", b"version", VALKEY_READ]));
         out.push(Output::Send(bytes));
         true
@@ -225,6 +229,11 @@ impl Link {
         }
         if is_partial {
             self.resume(text.trim_start_matches("+CONTINUE").trim(), out);
+            return false;
+        }
+        if text == NO_HISTORY {
+            warning(out, super::EMPTY_MASTER.to_owned());
+            self.back_off(now, super::EMPTY_MASTER, out);
             return false;
         }
         if text.starts_with("-NOMASTERLINK") || text.starts_with("-LOADING") {

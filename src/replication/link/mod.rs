@@ -39,6 +39,9 @@ const QUIET_MS: i64 = 50;
 /// Longest pause before the next full synchronization, after data sets could not be loaded.
 pub(crate) const BACKOFF_MAX_MS: i64 = 30_000;
 
+pub const EMPTY_MASTER: &str = "The master has begun a new history without data: it seems to have lost its data set. This replica keeps \
+    what it has (replica-refuse-empty-master) until it is told REPLICAOF again";
+
 /// Where another node listens.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Address {

@@ -34,7 +34,7 @@ use full_sync::Snapshot;
 use kvshard::rope::Rope;
 use replica::{Replica, State};
 use request::{About, SyncRequest};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
 
 /// Maximum bytes of the stream, or of a streamed snapshot, in flight to one replica: emitted but not yet written to its
@@ -42,6 +42,8 @@ use std::ops::Range;
 pub const WINDOW_BYTES: u64 = 256 << 10;
 /// Minimum interval between two [`Input::Tick`]s that have an effect.
 const CRON_MS: i64 = 1000;
+/// How many of its earlier ids a node remembers. It takes a new one whenever its backlog has expired.
+const SERVED_IDS_MAX: usize = 64;
 
 const PING: &[u8] = b"*1\r\n$4\r\nping\r\n";
 const GETACK: &[u8] = b"*3\r\n$8\r\nREPLCONF\r\n$6\r\nGETACK\r\n$1\r\n*\r\n";
@@ -57,7 +59,11 @@ pub struct Primary {
     /// No PINGs are sent: the node is shutting down, and its last RDB file records the current offset. A PING would put the
     /// replicas ahead of the file, so they could not resync partially after the restart.
     pub is_ending: bool,
+    /// All of the node's data was written by clients of this process.
+    pub started_empty: bool,
     history: History,
+    /// The ids under which replicas have followed this process, the newest first.
+    served_ids: VecDeque<ReplId>,
     /// `None`: there has been no replica yet, or not for `repl-backlog-ttl`. The shards' commands are not counted then.
     backlog: Option<Backlog>,
     /// In the order of their arrival.
@@ -86,7 +92,9 @@ impl Primary {
             counts: Counts::default(),
             holds_pings: false,
             is_ending: false,
+            started_empty: false,
             history: History::new(new_id()),
+            served_ids: VecDeque::new(),
             backlog: None,
             replicas: Vec::new(),
             upstream: Upstream::None,
@@ -310,12 +318,16 @@ impl Primary {
                 Some(place) => return self.continue_from(now, id, about, place, out),
                 None => self.counts.sync_partial_err += u64::from(history.first() != Some(&b'?')),
             }
+            if about.keeps_data && self.has_lost(ReplId::parse(&history)) {
+                return out.push(Output::Refuse { to: id, reply: format!("{}\r\n", request::NO_HISTORY) });
+            }
         }
         if self.history.has_diverged() && !about.rdb_only {
             let reply = "-NOMASTERLINK Can't SYNC from a replica that has skipped writes\r\n".to_owned();
             return out.push(Output::Refuse { to: id, reply });
         }
         self.counts.sync_full += 1;
+        let will_follow = !about.rdb_only;
         self.replicas.push((id, Replica::new(about, is_old, State::WaitsForCut, now)));
         if self.replicas.len() == 1 && self.backlog.is_none() {
             // Without a backlog the shards' commands were not counted, so the old id and offset do not describe the data any more.
@@ -325,7 +337,23 @@ impl Primary {
             let ids = format!("'{}' and '{}'", self.history.id(), self.history.second_id());
             log(out, Level::Notice, format!("Replication backlog created, my new replication IDs are {ids}"));
         }
+        if will_follow {
+            self.note_served();
+        }
         self.wait_for_snapshot(now, id, out);
+    }
+
+    /// Whether a replica's data is from before this node's empty start. A replica that was restarted from an append-only file cannot
+    /// name its history.
+    fn has_lost(&self, history: Option<ReplId>) -> bool {
+        self.started_empty && history.map_or(self.served_ids.is_empty(), |id| !self.served_ids.contains(&id))
+    }
+
+    fn note_served(&mut self) {
+        if self.served_ids.front() != Some(&self.history.id()) {
+            self.served_ids.push_front(self.history.id());
+            self.served_ids.truncate(SERVED_IDS_MAX);
+        }
     }
 
     /// The offset from which a replica can continue; `None`: it needs a full synchronization, and the log says why.
@@ -369,6 +397,7 @@ impl Primary {
         replica.place = place;
         self.replicas.push((id, replica));
         self.counts.sync_partial_ok += 1;
+        self.note_served();
         self.send(now, id, reply.into_bytes(), out);
         let from = place.next_byte();
         log(out, Level::Notice, format!("{accepted} Sending {bytes} bytes of backlog starting from offset {from}."));

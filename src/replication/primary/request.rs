@@ -20,6 +20,8 @@ pub struct About {
     pub psync2: bool,
     /// See [`ANY_DIALECT`].
     pub reads_any_dialect: bool,
+    /// See [`KEEPS_DATA`].
+    pub keeps_data: bool,
     /// It wants the snapshot, and not the stream after it.
     pub rdb_only: bool,
     pub contents: Contents,
@@ -45,6 +47,11 @@ const NODE_ID_BYTES: usize = 40;
 
 /// The `capa` by which kvcore tells that it reads both dialects.
 pub const ANY_DIALECT: &str = "any-dialect";
+
+/// The `capa` by which a replica declines a full synchronization with a primary that has lost their common history.
+pub const KEEPS_DATA: &str = "keeps-data";
+/// The reply to its PSYNC in that case.
+pub const NO_HISTORY: &str = "-NOHISTORY This master has started without data, and has never had that of the replica";
 
 /// Longest `ip-address`.
 const ADDRESS_BYTES_MAX: usize = 255;
@@ -106,6 +113,7 @@ impl About {
                 b"capa" => {
                     self.eof |= value.eq_ignore_ascii_case(b"eof");
                     self.psync2 |= value.eq_ignore_ascii_case(b"psync2");
+                    self.keeps_data |= value.eq_ignore_ascii_case(KEEPS_DATA.as_bytes());
                     self.reads_any_dialect |= value.eq_ignore_ascii_case(ANY_DIALECT.as_bytes());
                     // Redis tells no version. Every Redis 8 has this capability, and is taken for the newest.
                     if value.eq_ignore_ascii_case(b"rdb-channel-repl") {

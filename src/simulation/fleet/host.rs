@@ -2,7 +2,7 @@
 
 use crate::config::Config;
 use crate::config::structures::Directory;
-use crate::observe::clock::simulated::now;
+use crate::observe::clock::simulated::{AHEAD, BEGINNING, now};
 use crate::observe::story;
 use crate::simulation::End;
 use crate::simulation::kernel::World;
@@ -28,6 +28,8 @@ pub struct Host {
     next_step: Duration,
     /// Only the peers thread and its connections go on.
     pub has_halted_cores: bool,
+    /// How much too fast the time of day passes, in thousandths.
+    pub drift: u32,
     /// How often the threads that poll have yet to run before the node counts as idle.
     polls: u8,
 }
@@ -36,7 +38,7 @@ impl Host {
     /// The node starts with the host's first step.
     pub fn new(world: Rc<RefCell<World>>, config: Config) -> Host {
         let (healthy_from, period, next_step) = (now(), Duration::ZERO, now());
-        Host { life: None, world, config, healthy_from, period, next_step, has_halted_cores: false, polls: 0 }
+        Host { life: None, world, config, healthy_from, period, next_step, has_halted_cores: false, drift: 0, polls: 0 }
     }
 
     pub fn life(&self) -> Option<&Life> {
@@ -101,6 +103,7 @@ impl Host {
         if now() < self.next_step {
             return false;
         }
+        AHEAD.set((now() - BEGINNING) * self.drift / 1000);
         let Some(life) = &mut self.life else {
             let cores = 1 + random.below(3);
             story::note(|| format!("node {} begins, with {cores} cores", self.config.port));

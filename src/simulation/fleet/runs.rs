@@ -1,6 +1,6 @@
 //! Runs the histories of fleets from seeds.
 
-use super::{Fleet, replicas, search, slots};
+use super::{Fleet, failovers, replicas, search, slots};
 use crate::coroutines::{self, Wait};
 use crate::observe::{clock, story};
 use crate::simulation::runs::{LINES, PANIC, Tally, is_as_is, keep_panics, number};
@@ -66,6 +66,11 @@ fn moving_slots_survive_restarts() {
 #[test]
 fn moving_slots_survive_failovers() {
     try_seeds("moving_slots_survive_failovers", slots::with_failovers, 6);
+}
+
+#[test]
+fn replicated_data_survives_every_failover() {
+    try_seeds("replicated_data_survives", failovers::history, 3);
 }
 
 #[test]
