@@ -113,6 +113,24 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} refuses writes, because too few Sentinels confirm it."
 
+      - alert: KvcoreNoMajority
+        expr: |-
+          sum without (state) (kvcore_majority_state{state=~"forming|no-majority|candidate"}) == 1
+          or 2 * kvcore_majority_members_online < kvcore_majority_members
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $labels.instance }} has no majority of its group."
+
+      - alert: KvcoreMemberMissing
+        expr: kvcore_member_online == 0 and on (job, instance) kvcore_majority_state{state="leader"} == 1
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} commits without the member {{ $labels.member_ip }}:{{ $labels.member_port }}."
+
       - alert: KvcoreNoSuccessor
         expr: kvcore_sentinel_down_without_successor == 1
         labels:

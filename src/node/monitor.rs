@@ -83,7 +83,16 @@ fn status(node: &Node) -> Status {
     let is_ending = node.shutdown.wanted().is_some() || node.shutdown.is_requested();
     let (is_clustered, is_loading) = (node.slots.is_some(), node.persistence.phase().is_loading());
     let has_skipped_writes = node.replication.facts().upstream.as_ref().is_some_and(|upstream| upstream.skipped_writes > 0);
-    Status { role, has_skipped_writes, is_clustered, is_loading, is_ending, encryption: encryption(&node.current_config()) }
+    let lacks_seat = false;
+    Status {
+        role,
+        has_skipped_writes,
+        lacks_seat,
+        is_clustered,
+        is_loading,
+        is_ending,
+        encryption: encryption(&node.current_config()),
+    }
 }
 
 fn encryption(config: &Config) -> Encryption {

@@ -90,6 +90,17 @@ fn every_kind_of_server() -> [Scraped; 4] {
     [primary, replica, cluster, sentinel]
 }
 
+/// A whole group of `replication-commit majority`, the leader first.
+fn majority_group() -> [Scraped; 3] {
+    let nodes = [(); 3].map(|()| Scraped::node("replication-commit majority\nreplication-members 3\n", &[]));
+    for replica in &nodes[1..] {
+        replica.server.follow(nodes[0].server.port);
+    }
+    wait_until("the primary leads", || nodes[0].scrape().one("kvcore_majority_state", &[("state", "leader")]) == 1.0);
+    nodes.iter().for_each(|node| node.shows("kvcore_majority_members_online", 3.0));
+    nodes
+}
+
 /// Another program, which is killed when this is dropped.
 pub struct Running(pub Child);
 
@@ -117,6 +128,26 @@ fn promtool(args: &[&str], input: Stdio) -> (bool, String) {
 }
 
 // ---- the figures ----
+
+#[test]
+fn a_group_shows_its_seats_and_what_is_missing() {
+    let [leader, second, third] = majority_group();
+    let says = |node: &Scraped, path: &str, words: &str| {
+        wait_until(words, || crate::harness::http::get(node.port, path, &[]).body.contains(words));
+    };
+    ok(&mut leader.server.client(), "SET a 1");
+    wait_until("the commit shows", || leader.scrape().one("kvcore_commit_offset_bytes", &[]) > 0.0);
+    let spare = Scraped::node("replication-commit majority\nreplication-members 3\n", &[]);
+    spare.server.follow(leader.server.port);
+    says(&spare, "/readyz", "The node has no seat");
+    drop(third);
+    wait_until("the spare is ready", || get(spare.port, "/readyz", "").is_some());
+    drop(spare);
+    says(&leader, "/", "A member is missing");
+    drop(second);
+    says(&leader, "/readyz?role=primary", "The node has no majority");
+    leader.shows("kvcore_majority_members_online", 1.0);
+}
 
 #[test]
 fn each_core_shows_its_own_work() {
@@ -380,7 +411,8 @@ fn dashboard_queries() -> Vec<String> {
 fn prometheus_has_data_for_the_dashboard_and_the_alerts() {
     let (servers, certificates) = (every_kind_of_server(), Certificates::new());
     let encrypted = Scraped::start("tls-auth-clients no\n", |own| certificates.server(TWO, own).0);
-    let targets = servers.each_ref().map(|node| format!("127.0.0.1:{}", node.port));
+    let group = majority_group();
+    let targets: Vec<_> = servers.iter().chain(&group).map(|node| format!("127.0.0.1:{}", node.port)).collect();
     let mut config =
         read("conf/prometheus/prometheus.yml").replace("15s", "2s").replace(r#"["127.0.0.1:9121"]"#, &format!("{targets:?}"));
     config += &format!(
@@ -396,7 +428,7 @@ fn prometheus_has_data_for_the_dashboard_and_the_alerts() {
     command.args(["--config.file=prometheus.yml", "--storage.tsdb.path=data", "--log.level=warn"]).current_dir(dir.path());
     let (_prometheus, port) = Running::start(&mut command, "/-/ready");
 
-    wait_until("all targets are up", || query(port, "redis_up == 1").len() == 5);
+    wait_until("all targets are up", || query(port, "redis_up == 1").len() == targets.len() + 1);
     let words = rules.split(|letter: char| !letter.is_ascii_alphanumeric() && letter != '_');
     let metrics: BTreeSet<_> = words.filter(|word| word.starts_with("redis_") || word.starts_with("kvcore_")).collect();
     let (queries, mut writer) = (dashboard_queries(), servers[0].server.client());

@@ -40,14 +40,17 @@ pub(super) const LOADING: &str = "The node is loading its data";
 pub(super) const SKIPPED: &str = "This replica has skipped writes";
 pub(super) const LINK_DOWN: &str = "The link to the primary is down";
 pub(super) const CLUSTER_DOWN: &str = "The cluster is down";
+pub(super) const NO_MAJORITY: &str = "The node has no majority";
+pub(super) const NO_SEAT: &str = "The node has no seat in its group";
 pub(super) const ENDING: &str = "The node is shutting down";
 
 /// The beginning of an error, a title, and advice. The first row that fits counts.
-const REASONS: [(&str, &str, &str); 9] = [
+const REASONS: [(&str, &str, &str); 10] = [
     ("OOM", "Memory is full", "The node is above maxmemory, and has no key that it may evict."),
     ("MISCONF", "The node cannot write its files", "The node's log says why."),
     ("NOREPLICAS Writes are fenced", "The primary is fenced", "Too few Sentinels confirm it."),
-    ("NOREPLICAS", "Too few replicas are up to date", "See min-replicas-to-write."),
+    ("NOREPLICAS Not enough good replicas", "Too few replicas are up to date", "See min-replicas-to-write."),
+    ("NOREPLICAS", NO_MAJORITY, "See replication-commit."),
     ("CLUSTERDOWN", CLUSTER_DOWN, "Slots lack a primary, or this node reaches too few primaries."),
     ("MOVED", "The node has no slots", "Clients are sent to other nodes."),
     ("MASTERDOWN", LINK_DOWN, "The reason is replica-serve-stale-data no."),

@@ -66,6 +66,9 @@ pub struct Status {
     pub is_ending: bool,
     /// The node is a replica that has failed to apply commands of its primary.
     pub has_skipped_writes: bool,
+    /// The node's group of `replication-commit majority` has formed, and the node is no voter in it. False while the group forms:
+    /// a rolling update that turns the mode on has to reach all nodes first.
+    pub lacks_seat: bool,
     pub encryption: Encryption,
 }
 

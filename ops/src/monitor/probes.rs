@@ -1,6 +1,6 @@
 //! `/healthz` and `/readyz`. They need no credentials, and do not count as clients or commands of the node.
 
-use super::admission::{Admission, ENDING, LINK_DOWN, LOADING, SKIPPED};
+use super::admission::{Admission, ENDING, LINK_DOWN, LOADING, NO_SEAT, SKIPPED};
 use super::response::{Refusal, Response, text_response};
 use super::{Node, Role, Status};
 use crate::client::within;
@@ -41,6 +41,8 @@ fn readiness(status: Status, admission: &Admission, wanted: Option<&str>) -> Res
         _ if status.is_loading => return Err(not_ready(format!("{LOADING}."))),
         _ if status.has_skipped_writes => return Err(not_ready(format!("{SKIPPED}."))),
         Role::Replica { is_link_up: false } => return Err(not_ready(format!("{LINK_DOWN}."))),
+        // A rolling restart must not take the next member before this one votes again. A spare may serve reads all the same.
+        _ if status.lacks_seat && wanted.is_none() => return Err(not_ready(format!("{NO_SEAT}."))),
         Role::Primary => ("primary", &admission.write),
         Role::Replica { .. } => ("replica", &admission.read),
         Role::Sentinel => ("sentinel", &admission.read),
@@ -71,6 +73,7 @@ mod tests {
             is_loading: false,
             is_ending: false,
             has_skipped_writes: false,
+            lacks_seat: false,
             encryption: Encryption::default(),
         }
     }
@@ -91,6 +94,19 @@ mod tests {
         assert_eq!(ready(status(Role::Replica { is_link_up: true })), [true, false, true]);
         assert_eq!(ready(status(Role::Replica { is_link_up: false })), [false; 3]);
         assert_eq!(ready(status(Role::Sentinel)), [true, false, false]);
+    }
+
+    #[test]
+    fn a_replica_without_a_seat_is_ready_only_for_reads() {
+        let replica = Status { lacks_seat: true, ..status(Role::Replica { is_link_up: true }) };
+        assert_eq!(ready(replica, Outcome::Runs, Outcome::Runs), [false, false, true]);
+    }
+
+    #[test]
+    fn a_primary_without_a_majority_stays_reachable_for_its_members() {
+        let refused = || Outcome::Refused("NOREPLICAS No majority".to_owned());
+        assert_eq!(ready(status(Role::Primary), refused(), refused()), [true, false, false]);
+        assert_eq!(refused().refusal().map(|reason| reason.title), Some("The node has no majority"));
     }
 
     #[test]

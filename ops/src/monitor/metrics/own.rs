@@ -50,6 +50,20 @@ const OF_NODE: &[Row] = &[
     ("fencing_sentinels", "kvcore_fencing_sentinels", "Sentinels that confirm this primary."),
 ];
 
+const OF_GROUP: &[Row] = &[
+    ("kvcore_majority_term", "kvcore_majority_term", "The group's term, which each election raises."),
+    ("kvcore_majority_size", "kvcore_majority_members", "Seats of the group."),
+    ("kvcore_majority_online", "kvcore_majority_members_online", "Voters that this node has heard lately, itself included."),
+    ("kvcore_majority_voter", "kvcore_majority_voter", "Whether this node has a seat."),
+    ("kvcore_commit_offset", "kvcore_commit_offset_bytes", "The offset up to which the stream is committed."),
+    ("kvcore_commit_lag_bytes", "kvcore_commit_lag_bytes", "Bytes of this node's stream that are not committed."),
+];
+
+const OF_MEMBERS: &[Row] = &[
+    ("offset", "kvcore_member_offset_bytes", "A member's last known offset."),
+    ("lag_bytes", "kvcore_member_lag_bytes", "Bytes of the stream by which a member is behind."),
+];
+
 pub fn info(out: &mut Families, info: &Fields<'_>) {
     let labels = [("version", info.text("kvcore_version")), ("io_backend", info.text("multiplexing_api"))];
     out.gauge("kvcore_build_info", "Describes the program by labels.", &labels, 1.0);
@@ -83,6 +97,7 @@ pub fn info(out: &mut Families, info: &Fields<'_>) {
     let seconds = info.divided("kvcore_compression_cpu_milliseconds", 1e3);
     out.counter("kvcore_compression_cpu_seconds_total", "Time spent on compressing and on training dictionaries.", &[], seconds);
     replication(out, info);
+    majority(out, info);
 }
 
 fn rows(out: &mut Families, rows: &[Row], labels: &[(&'static str, &str)], fields: &Fields<'_>) {
@@ -117,5 +132,60 @@ fn replication(out: &mut Families, info: &Fields<'_>) {
     if let Some(lease) = info.divided("fencing_lease_ms", 1e3) {
         out.gauge("kvcore_fencing_lease_seconds", "How long this primary may write without a confirmation.", &[], lease);
         out.gauge("kvcore_fenced", "Whether this primary is fenced, and refuses writes.", &[], flag(!is_replica && lease == 0.0));
+    }
+}
+
+fn majority(out: &mut Families, info: &Fields<'_>) {
+    if !info.has("kvcore_majority_state") {
+        return;
+    }
+    rows(out, OF_GROUP, &[], info);
+    for state in ["forming", "leader", "no-majority", "candidate", "follower"] {
+        let is_current = flag(info.text("kvcore_majority_state") == state);
+        out.gauge("kvcore_majority_state", "Whether this is the node's state in its group.", &[("state", state)], is_current);
+    }
+    for (seat, member) in info.lists("kvcore_member") {
+        // The address alone is not unique: a member may have been given that of an offline one.
+        let seat = &*seat.to_string();
+        let labels = [("seat", seat), ("member_ip", member.text("ip")), ("member_port", member.text("port"))];
+        let is_online = flag(member.text("state") == "online");
+        out.gauge("kvcore_member_online", "Whether a member has been heard lately.", &labels, is_online);
+        rows(out, OF_MEMBERS, &labels, &member);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn scrape(lines: &str) -> String {
+        let mut out = Families::default();
+        info(&mut out, &Fields::of_lines(lines));
+        out.into_text().unwrap()
+    }
+
+    #[test]
+    fn a_member_shows_its_group() {
+        let text = scrape(
+            "kvcore_majority_state:leader\nkvcore_majority_size:3\nkvcore_majority_online:2\nkvcore_commit_offset:90\n\
+             kvcore_commit_lag_bytes:10\nkvcore_member2:ip=::1,port=7,state=offline,offset=40,lag_bytes=60\n",
+        );
+        for line in [
+            r#"kvcore_majority_state{state="leader"} 1"#,
+            r#"kvcore_majority_state{state="no-majority"} 0"#,
+            "kvcore_majority_members 3",
+            "kvcore_majority_members_online 2",
+            "kvcore_commit_offset_bytes 90",
+            "kvcore_commit_lag_bytes 10",
+            r#"kvcore_member_online{seat="2",member_ip="::1",member_port="7"} 0"#,
+            r#"kvcore_member_lag_bytes{seat="2",member_ip="::1",member_port="7"} 60"#,
+        ] {
+            assert!(text.lines().any(|found| found == line), "{line} in {text}");
+        }
+    }
+
+    #[test]
+    fn an_asynchronous_node_shows_no_group() {
+        assert!(!scrape("role:master\n").contains("majority"));
     }
 }

@@ -7,6 +7,7 @@ mod commands;
 mod cores;
 mod events;
 mod indexes;
+mod majority;
 mod memory;
 mod overview;
 mod persistence;
@@ -67,6 +68,9 @@ pub async fn render(
         add_events_and_tls(&mut all)?;
     } else {
         all.add("cores", "Cores", of_info(&|info| cores::panel(info, &viewer.history.borrow())))?;
+        if info.is_ok_and(|info| info.has("kvcore_majority_state")) {
+            all.add("majority", "Majority commit", of_info(&majority::panel))?;
+        }
         if status.is_clustered {
             all.add("cluster", "Cluster", cluster::panel(viewer, &mut clients.node).await)?;
         }
