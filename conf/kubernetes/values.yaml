@@ -6,6 +6,10 @@ enabled: true
 # standalone, replication or cluster. It cannot change after the installation.
 architecture: standalone
 
+# async or majority. With majority a failover loses no acknowledged write. It needs replication.pods 3 or 5, or
+# cluster.replicasPerShard 2 or 4. Read docs/kubernetes.md before you change it in a running release.
+replicationCommit: async
+
 # The name of the StatefulSet, the Service and the Secret. Empty: the release's name, followed by nameOverride or, in a dependency,
 # by the chart's name or alias.
 fullnameOverride: ""

@@ -9,6 +9,7 @@ from redis.backoff import NoBackoff
 from redis.retry import Retry
 
 from chart import until
+from kubelet import Pod
 from writer import ERRORS
 
 
@@ -34,6 +35,11 @@ class Clients:
 
     def expect_replica(self, pod):
         assert self.role(pod) == "slave", f"{pod.name} is a primary"
+
+    def has_seat(self, pod: Pod) -> bool:
+        """Whether the pod's node votes, and hears all members of its group."""
+        info = self.node(pod).info("replication")
+        return info["kvcore_majority_voter"] == 1 and info["kvcore_majority_online"] == info["kvcore_majority_size"]
 
     def scrape(self, pod):
         """What Prometheus gets if it follows the ServiceMonitor."""

@@ -1,6 +1,7 @@
-"""The chart's cluster, under a writing client.  cluster.py KVCORE volumes|memory
+"""The chart's cluster, under a writing client.  cluster.py KVCORE volumes|memory|majority
 
 `volumes` has replicas, and the shipped seccomp profile. `memory` has TLS, neither volumes nor replicas, and gets a further shard.
+`majority` has volumes, and shards of three pods that commit by majority.
 """
 
 import contextlib
@@ -52,6 +53,8 @@ def settled():
     size = VALUES["cluster"].get("replicasPerShard", 1) + 1
     until("all pods have joined", lambda: all("has its place" in pod.latest_log() for pod in pods))
     release.await_ready()
+    if has_majority:
+        until("the groups are whole", lambda: all(map(clients.has_seat, pods)), ERRORS)
     return until("the cluster has settled", look, ERRORS)
 
 
@@ -72,6 +75,24 @@ def lost_host():
     primary.create()
     assert settled()[1] == [replica, primary]
     writer.check(may_lose=unsafe)
+
+
+def lost_leader() -> None:
+    step("a primary is lost with its host and its volume, but no write; the new pod gets its seat")
+    primary = settled()[1][0]
+    primary.lose()
+    primary.lose_volume()
+    primary.create()
+    assert primary in settled()[1][1:]
+    writer.check()
+
+
+def outage_of_all_groups() -> None:
+    step("all pods are down, return at new addresses, and have lost nothing")
+    each(lambda pod: pod.lose(), pods)
+    each(lambda pod: pod.create(), pods)
+    settled()
+    writer.check()
 
 
 def outage():
@@ -154,8 +175,16 @@ def further_shard():
     writer.check()
 
 
-has_volumes = {"volumes": True, "memory": False}[sys.argv[2]]
-if has_volumes:
+has_majority = sys.argv[2] == "majority"
+has_volumes, scenarios = {
+    "volumes": (True, [rolling_restart, lost_host, outage, backup_and_restore]),
+    "memory": (False, [lost_shard, further_shard]),
+    "majority": (True, [rolling_restart, lost_leader, outage_of_all_groups]),
+}[sys.argv[2]]
+if has_majority:
+    VALUES["replicationCommit"] = "majority"
+    VALUES["cluster"]["replicasPerShard"] = 2
+elif has_volumes:
     VALUES["seccompProfile"] = "kvcore.json"
 else:
     VALUES |= {"tls": {"enabled": True}, "persistence": {"enabled": False}}
@@ -166,6 +195,6 @@ with Release(isolate(), sys.argv[1], VALUES) as release:
     each(lambda pod: pod.create(), pods)
     settled()
     writer = Writer(connect)
-    for scenario in [rolling_restart, lost_host, outage, backup_and_restore] if has_volumes else [lost_shard, further_shard]:
+    for scenario in scenarios:
         scenario()
     step("done")

@@ -1,6 +1,7 @@
-"""The chart's primary with replicas and Sentinels, under a writing client.  replication.py KVCORE tls|outages|memory|operations
+"""The chart's primary with replicas and Sentinels, under a writing client.  replication.py KVCORE tls|outages|memory|operations|majority
 
 `memory` has no volumes, and fencing. `operations` has TLS and small volumes, and writes through the Service for the primary.
+`majority` has TLS, and commits by majority.
 """
 
 import re
@@ -47,6 +48,8 @@ def settled():
             return seen == {(primaries[0].host, "master", len(replicas), len(replicas))} and (primaries[0], replicas)
 
     release.await_ready()
+    if has_majority:
+        until("the group is whole", lambda: all(map(clients.has_seat, pods)), ERRORS)
     return until("the set has settled", look, ERRORS)
 
 
@@ -143,6 +146,27 @@ def stop_and_start():
     writer.check()
 
 
+def needed_vote() -> None:
+    step("a replica is gone and the primary is killed; with its vote the group goes on, and has lost nothing")
+    primary, (gone, _) = settled()
+    gone.lose()
+    writer.await_writes()
+    primary.crash()
+    writer.check()
+    gone.create()
+
+
+def outage_of_a_group() -> None:
+    step("after all pods were down, the replicas go on without the primary, which returns without its volume")
+    primary, replicas = settled()
+    each(lambda pod: pod.lose(), pods)
+    each(lambda pod: pod.create(), replicas)
+    writer.check()
+    primary.lose_volume()
+    primary.create()
+    assert primary in settled()[1]
+
+
 def backup_and_restore():
     step("the manual's commands bring a backup back to all pods")
     primary, _ = settled()
@@ -174,14 +198,17 @@ def full_volumes():
 
 
 has_proxy = sys.argv[2] == "operations"
+has_majority = sys.argv[2] == "majority"
 has_volumes, has_tls, scenarios = {
     "tls": (True, True, [rolling_restart, crash, stop_and_start]),
     "outages": (True, False, [outage_with_a_lost_volume, outage, unnoticed_promotion]),
     "memory": (False, False, [crash, rolling_restart]),
     "operations": (True, True, [crash, backup_and_restore, full_volumes]),
+    "majority": (True, True, [rolling_restart, needed_vote, outage_of_a_group, stop_and_start, backup_and_restore]),
 }[sys.argv[2]]
 VALUES |= {"tls": {"enabled": has_tls}, "persistence": {"enabled": has_volumes}, "primaryService": {"enabled": has_proxy}}
 VALUES["replication"]["fencing"] = not has_volumes
+VALUES["replicationCommit"] = "majority" if has_majority else "async"
 with Release(isolate(), sys.argv[1], VALUES) as release:
     pods, clients = release.pods, Clients(release)
     writer = install()

@@ -68,6 +68,7 @@ OF_ARCHITECTURE = {
     "replication": {**ALL_OPTIONS, "primaryService": {"enabled": True, "type": "NodePort", "nodePort": 30000}},
     "cluster": {"auth": {"usersExistingSecret": "{{ .Release.Name }}-logins", "aclUsers": DEFAULT_USER}},
 }
+MAJORITY = {"replicationCommit": "majority", "architecture": "replication"}
 # Values, and a part of the error that they get.
 NONSENSE = [
     ({"architecture": "sentinel"}, "architecture"),
@@ -77,6 +78,13 @@ NONSENSE = [
     ({"replication": {"downAfterMilliseconds": "5s"}}, "downAfterMilliseconds"),
     ({"cluster": {"shards": 2}}, "shards"),
     ({"cluster": {"replicasPerShard": -1}}, "replicasPerShard"),
+    ({"replicationCommit": "all"}, "replicationCommit"),
+    ({**MAJORITY, "architecture": "standalone"}, "replication or cluster"),
+    ({**MAJORITY, "replication": {"pods": 4}}, "pods 3 or 5"),
+    ({**MAJORITY, "architecture": "cluster"}, "replicasPerShard 2 or 4"),
+    ({**MAJORITY, "config": "slave-read-only No"}, "contradicts replicationCommit"),
+    ({**MAJORITY, "config": "replica-ignore-maxmemory no"}, "contradicts replicationCommit"),
+    ({"config": "replication-commit majority"}, "directive replication-commit"),
     ({"maxmemoryPercent": 100}, "maxmemoryPercent"),
     ({"resources": {"limits": {"memory": "512m"}}}, "memory"),
     ({"persistence": {"size": "large"}}, "size"),
@@ -145,6 +153,16 @@ def check_additions():
     assert ("NetworkPolicy", "redis-primary") in objects
 
 
+def check_majority() -> None:
+    def directives(values: dict[str, object]) -> set[str]:
+        return set(render(MAJORITY | values)["ConfigMap", "redis"]["data"]["node.conf"].splitlines())
+
+    for members in [3, 5]:
+        for values in [{"replication": {"pods": members}}, {"architecture": "cluster", "cluster": {"replicasPerShard": members - 1}}]:
+            added = directives(values) - directives(values | {"replicationCommit": "async"})
+            assert added == {"replication-commit majority", f"replication-members {members}", "appendfsync always"}, added
+
+
 def check_as_dependency(folder):
     shutil.copytree(CHART, folder / "charts/kvcore")
     needed = [{"name": "kvcore", "version": ">=0", "condition": f"{name}.enabled", **more} for name, more in [("kvcore", {}), ("queue", {"alias": "queue"})]]
@@ -183,6 +201,7 @@ def main():
             assert "hidden" not in json.dumps([each for (kind, _), each in objects.items() if kind != "Secret"])
     step("what the values add is in the objects")
     check_additions()
+    check_majority()
     step("the chart serves as a dependency, also twice")
     with tempfile.TemporaryDirectory() as folder:
         check_as_dependency(Path(folder))

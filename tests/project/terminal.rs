@@ -91,6 +91,16 @@ fn bash_completes_flags_directives_and_their_words() {
 
 #[test]
 fn the_demo_fails_over_and_cleans_up() {
+    run_demo(&[], |client| assert_eq!(client.run("WAIT 2 0").integer(), 2));
+}
+
+#[test]
+fn the_demo_with_a_majority_keeps_a_write_without_wait() {
+    run_demo(&["--majority"], |client| assert!(client.run("INFO replication").text().contains("kvcore_majority_state:leader")));
+}
+
+/// `before_kill` gets the primary's client, which has just written.
+fn run_demo(options: &[&str], before_kill: impl FnOnce(&mut Client)) {
     /// The demo ends its nodes on SIGTERM.
     struct Demo(Child);
     impl Drop for Demo {
@@ -102,7 +112,7 @@ fn the_demo_fails_over_and_cleans_up() {
     }
     let (first, dir) = (free_ports(9), tempfile::tempdir().expect("a directory"));
     let mut command = Command::new("timeout");
-    command.arg("240").arg(Path::new(env!("CARGO_MANIFEST_DIR")).join("conf/demo")).arg(first.to_string());
+    command.arg("240").arg(Path::new(env!("CARGO_MANIFEST_DIR")).join("conf/demo")).args(options).arg(first.to_string());
     command.env("KVCORE", kvcore_path()).env("TMPDIR", dir.path()).stdin(Stdio::piped()).stdout(Stdio::piped());
     let mut demo = Demo(command.spawn().expect("it starts"));
     let (mut keys, screen) = (demo.0.stdin.take().expect("its input"), demo.0.stdout.take().expect("its output"));
@@ -113,7 +123,7 @@ fn the_demo_fails_over_and_cleans_up() {
     };
     let mut client = Client::connect(port_in("The primary is")).expect("a connection");
     ok(&mut client, "SET kept yes");
-    assert_eq!(client.run("WAIT 2 0").integer(), 2);
+    before_kill(&mut client);
     writeln!(keys).expect("it reads");
     let promoted = port_in("have promoted");
     assert_eq!(Client::connect(promoted).expect("a connection").run("GET kept").text(), "yes");

@@ -70,6 +70,10 @@ field() {
     printf '%s\n' "$2" | sed -n "s/^$1://p"
 }
 
+commits_by_majority() {
+    grep -qx 'replication-commit majority' /etc/kvcore/node.conf
+}
+
 # with_password DIRECTIVE...: these lines, if there is a password. Each byte is escaped, so that none is taken for syntax.
 with_password() (
     [ -n "${REDISCLI_AUTH:-}" ] || return 0
@@ -118,7 +122,7 @@ write_conf() (
 install_snapshot() {
     say "Restoring a snapshot. The former files are in /data/replaced."
     mkdir -p /data/replaced || return
-    for file in appendonlydir dump.rdb ${APPEND_FILE:+"$APPEND_FILE"}; do
+    for file in appendonlydir dump.rdb majority.conf ${APPEND_FILE:+"$APPEND_FILE"}; do
         [ ! -e "/data/$file" ] || mv "/data/$file" /data/replaced/ || return
     done
     # The node takes a lone append-only file, which may be a snapshot, as the base of a new directory.
@@ -138,5 +142,5 @@ begin() {
     fi
     [ ! -e "$restore" ] || install_snapshot || exit
     # An emptyDir outlives a container, but these files would describe data that was only in its memory.
-    [ "$PERSISTENT" = yes ] || rm -f /data/dump.rdb /data/nodes.conf /data/synchronized
+    [ "$PERSISTENT" = yes ] || rm -f /data/dump.rdb /data/nodes.conf /data/majority.conf /data/synchronized
 }

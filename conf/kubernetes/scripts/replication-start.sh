@@ -5,6 +5,9 @@
 # A pod that is still recorded as the primary first runs only its Sentinel. It lets a replica that has stayed up take over,
 # and resumes only if there is none. So after a total outage the last primary is the primary again.
 #
+# A member of a group that commits by majority takes neither precaution. The group's election finds the newest data, and may need
+# the vote of this pod's node.
+#
 # Further variables: PRIMARY_NAME, DOWN_AFTER_MS, FAILOVER_TIMEOUT_MS.
 # shellcheck source-path=SCRIPTDIR source=pod.sh
 . /etc/kvcore/pod.sh
@@ -80,6 +83,10 @@ END
         [ "$host" = "$primary" ] || echo "sentinel known-replica $PRIMARY_NAME $host 6379"
         [ "$host" = "$self" ] || echo "sentinel known-sentinel $PRIMARY_NAME $host 26379 $(sentinel_id "$host")"
     done
+}
+
+is_member() {
+    commits_by_majority && [ -e /data/majority.conf ]
 }
 
 has_data() {
@@ -176,12 +183,13 @@ consider_saved
 for host in $peers; do
     consider_sentinel "$host"
 done
-[ "$primary" != "$self" ] || await_role
+[ "$primary" != "$self" ] || is_member || await_role
 store_conf "$(
     node_directives
     with_password sentinel-fencing-auth
     echo "replica-announce-ip $self"
-    [ "$primary" = "$self" ] || printf 'replicaof %s 6379\nreplica-priority 0\n' "$primary"
+    [ "$primary" = "$self" ] || echo "replicaof $primary 6379"
+    [ "$primary" = "$self" ] || is_member || echo "replica-priority 0"
     sentinel_directives
 )"
 if [ "$primary" = "$self" ]; then

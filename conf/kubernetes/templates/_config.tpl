@@ -107,6 +107,10 @@
 {{- $mayHaveDefault := and $isAlone (not $.Values.auth.enabled) }}
 {{- if or (has $name $owned) (and (not $isAlone) (has $name $ofPeers) (not (has (lower $value) (list "default" "6379" "16379")))) -}}
   the chart sets it
+{{- else if has $name (list "replication-commit" "replication-members") -}}
+  set replicationCommit instead
+{{- else if and (include "kvcore.members" $) (regexMatch "^(replica|slave)-(read-only|ignore-maxmemory) no$" $is) -}}
+  it contradicts replicationCommit majority
 {{- else if and (eq $name "rename-command") (has (lower $value) $needed) -}}
   the pods need {{ upper $value }}. Deny it to your applications' users with auth.aclUsers instead
 {{- else if and (eq $name "user") (eq $value "default") (not $mayHaveDefault) -}}

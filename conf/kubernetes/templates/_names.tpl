@@ -63,6 +63,13 @@ labels: {{ merge (dict) (slice . 2 | first | default dict) (include "kvcore.labe
 {{- end }}
 {{- end }}
 
+{{/* The number of members of each group that commits by majority. Empty with asynchronous replication. */}}
+{{- define "kvcore.members" -}}
+{{- if eq (.Values.replicationCommit | default "async") "majority" }}
+  {{- ternary (add1 .Values.cluster.replicasPerShard) (include "kvcore.pods" .) (eq .Values.architecture "cluster") }}
+{{- end }}
+{{- end }}
+
 {{/* What the data on the volumes depends on, so that no upgrade may change it. */}}
 {{- define "kvcore.layout" -}}
 {{ .Values.architecture }}

@@ -21,6 +21,19 @@
   {{- fail "A cluster has several primaries, so it can have no primaryService." }}
 {{- end }}
 
+{{- with include "kvcore.members" . }}
+  {{- if not (has . (list "3" "5")) }}
+    {{- fail (print "replicationCommit majority needs " (get (dict
+      "standalone" "the architecture replication or cluster."
+      "replication" "replication.pods 3 or 5."
+      "cluster" "cluster.replicasPerShard 2 or 4.") $.Values.architecture)) }}
+  {{- end }}
+  {{- $seats := lookup "apps/v1" "StatefulSet" $.Release.Namespace $name | dig "metadata" "annotations" "kvcore/members" "" | default . }}
+  {{- if ne $seats . }}
+    {{- fail (printf "This release's group has %s members. Change replication.pods only while replicationCommit is async." $seats) }}
+  {{- end }}
+{{- end }}
+
 {{- $layout := include "kvcore.layout" . }}
 {{- $installed := lookup "apps/v1" "StatefulSet" .Release.Namespace $name | dig "metadata" "annotations" "kvcore/layout" $layout }}
 {{- if ne $installed $layout }}

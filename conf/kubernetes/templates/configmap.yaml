@@ -21,6 +21,12 @@ save ""
 repl-backlog-size 16mb
 repl-diskless-sync-delay 0
 {{- end }}
+{{- with include "kvcore.members" . }}
+replication-commit majority
+replication-members {{ . }}
+{{- /* Only so does a member keep its vote over a crash, and the group return by itself after all pods were down. */}}
+appendfsync always
+{{- end }}
 {{- if eq .Values.architecture "replication" }}
 sentinel-port 26379
 sentinel-fencing {{ ternary "yes" "no" .Values.replication.fencing }}

@@ -11,7 +11,7 @@ apiVersion: apps/v1
 kind: StatefulSet
 metadata:
   {{- include "kvcore.metadata" (list . "") | nindent 2 }}
-  annotations: {{ merge (dict "kvcore/layout" (include "kvcore.layout" .) "kvcore/chart" .Chart.Name) .Values.workloadAnnotations | toJson }}
+  annotations: {{ merge (dict "kvcore/layout" (include "kvcore.layout" .) "kvcore/members" (include "kvcore.members" .) "kvcore/chart" .Chart.Name) .Values.workloadAnnotations | toJson }}
 spec:
   serviceName: {{ $name }}-headless
   replicas: {{ include "kvcore.pods" . }}
