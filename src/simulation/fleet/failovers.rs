@@ -5,14 +5,13 @@
 //! then on every node that serves the slot must show it. After the round's fault the cluster must recover on its own.
 
 use super::connection::{Connection, Heard};
+use super::formation::{SHARDS, form};
 use super::{Fleet, PATIENCE, Workload, port_of};
 use crate::observe::clock::simulated::now;
 use crate::observe::story;
 use crate::simulation::{End, network, workload};
 use std::time::Duration;
 
-/// The slots of the first three nodes. The first has the hash tag `b`, and the second has `c`.
-const RANGES: [&str; 3] = ["0 5460", "5461 10922", "10923 16383"];
 const NODES: usize = 6;
 /// The nodes of the shard that has the faults.
 const SHARD: [usize; 3] = [0, 3, 4];
@@ -64,7 +63,8 @@ impl Workload for Visitors {
 pub fn history(fleet: &mut Fleet) -> Result<(), String> {
     let connections = SHARD.into_iter().chain([NEWCOMER]).map(|node| (Connection::to(node), 0)).collect();
     let visitors = &mut Visitors { connections, round: 0, next_visit: now() };
-    let ids = form(fleet, visitors)?;
+    add_nodes(fleet);
+    let ids = form(fleet, visitors, |node| usize::from(node == NEWCOMER))?;
     for round in 1..=ROUNDS {
         let primary = settle(fleet, visitors)?;
         fleet.order(visitors, primary, &format!("SADD {{b}}rounds {round}"))?;
@@ -103,8 +103,7 @@ pub fn history(fleet: &mut Fleet) -> Result<(), String> {
     Ok(())
 }
 
-/// Starts the cluster, and returns the nodes' ids.
-fn form(fleet: &mut Fleet, visitors: &mut Visitors) -> Result<Vec<String>, String> {
+fn add_nodes(fleet: &mut Fleet) {
     let validity = *fleet.random.pick(&["0", "10"]);
     for _ in 0..NODES {
         let node = fleet.add(&[
@@ -117,21 +116,6 @@ fn form(fleet: &mut Fleet, visitors: &mut Visitors) -> Result<Vec<String>, Strin
         ]);
         fleet.hosts[node].drift = fleet.random.below(DRIFT_MAX) as u32;
     }
-    let mut ids = Vec::new();
-    for node in 0..NODES {
-        let id = fleet.order(visitors, node, "CLUSTER MYID")?;
-        ids.push(workload::text(workload::bulk(&id).unwrap_or_default()));
-        fleet.order(visitors, node, &format!("CLUSTER SET-CONFIG-EPOCH {}", node + 1))?;
-        for other in 0..node {
-            fleet.order(visitors, node, &format!("CLUSTER MEET 127.0.0.1 {}", port_of(other)))?;
-        }
-        let role = match RANGES.get(node) {
-            Some(range) => format!("CLUSTER ADDSLOTSRANGE {range}"),
-            None => format!("CLUSTER REPLICATE {}", ids[usize::from(node == NEWCOMER)]),
-        };
-        fleet.order(visitors, node, &role)?;
-    }
-    Ok(ids)
 }
 
 /// Lets a fault begin and end.
@@ -173,7 +157,7 @@ fn settle(fleet: &mut Fleet, visitors: &mut Visitors) -> Result<usize, String> {
         for node in 0..NODES {
             let view = String::from_utf8_lossy(&fleet.ask(visitors, node, &["CLUSTER NODES".to_owned()])?[0]).into_owned();
             let is_sound =
-                view.matches("slave").count() == NODES - RANGES.len() && !view.contains("fail") && !view.contains("disconnected");
+                view.matches("slave").count() == NODES - SHARDS && !view.contains("fail") && !view.contains("disconnected");
             let is_appended = fleet.hosts[node].life().is_some_and(|life| life.node.persistence.is_appended());
             let follows = |primary: usize| !fleet.hosts[primary].is_replica() && fleet.has_caught_up(node, primary);
             if !is_sound || !is_appended || (fleet.hosts[node].is_replica() && !(0..NODES).any(follows)) {

@@ -5,7 +5,7 @@ use crate::config::structures::Directory;
 use crate::observe::clock::simulated::{AHEAD, BEGINNING, now};
 use crate::observe::story;
 use crate::simulation::End;
-use crate::simulation::kernel::World;
+use crate::simulation::kernel::{Act, World};
 use crate::simulation::network::{self, Worlds};
 use crate::simulation::node::Life;
 use crate::simulation::random::Random;
@@ -28,6 +28,8 @@ pub struct Host {
     next_step: Duration,
     /// Only the peers thread and its connections go on.
     pub has_halted_cores: bool,
+    /// The writes and syncs that the cores have submitted do not complete.
+    pub has_stalled_disk: bool,
     /// How much too fast the time of day passes, in thousandths.
     pub drift: u32,
     /// How often the threads that poll have yet to run before the node counts as idle.
@@ -38,7 +40,18 @@ impl Host {
     /// The node starts with the host's first step.
     pub fn new(world: Rc<RefCell<World>>, config: Config) -> Host {
         let (healthy_from, period, next_step) = (now(), Duration::ZERO, now());
-        Host { life: None, world, config, healthy_from, period, next_step, has_halted_cores: false, drift: 0, polls: 0 }
+        Host {
+            life: None,
+            world,
+            config,
+            healthy_from,
+            period,
+            next_step,
+            has_halted_cores: false,
+            has_stalled_disk: false,
+            drift: 0,
+            polls: 0,
+        }
     }
 
     pub fn life(&self) -> Option<&Life> {
@@ -67,11 +80,18 @@ impl Host {
         (self.healthy_from, self.period, self.next_step) = (now() + time, period, now() + period.min(time));
     }
 
+    /// Lets a node that is slow or down go on at once.
+    pub fn resume(&mut self) {
+        self.healthy_from = self.healthy_from.min(now());
+        self.next_step = now();
+    }
+
     /// Ends the node's process, and starts it again after `time`.
     pub fn crash(&mut self, worlds: &Worlds, end: End, time: Duration) {
         let port = self.config.port;
         story::note(|| format!("node {port} ends: {end:?}, for {time:?}"));
         (self.life, self.has_halted_cores) = (None, false);
+        self.has_stalled_disk = false;
         (self.healthy_from, self.next_step) = (now() + time, now() + time);
         if self.world.borrow_mut().random.chance(50) {
             network::linger(worlds, port);
@@ -118,6 +138,7 @@ impl Host {
         } else {
             life.ready(&self.world.borrow(), &mut threads);
             self.world.borrow().acts(&mut acts);
+            acts.retain(|act| !(self.has_stalled_disk && matches!(act, Act::Operate(_))));
         }
         let connections = network::ready_of(worlds, &self.world.borrow());
         let all = threads.len() + acts.len() + connections.len() + usize::from(self.polls > 0);

@@ -1,14 +1,17 @@
 //! Several simulated nodes as equals, with megabytes of data and peers that are slow: a primary with its replicas ([`replicas`]),
-//! a cluster whose slots move ([`slots`]) or whose primaries fail ([`failovers`]), or two nodes with indexes ([`search`]).
+//! a cluster whose slots move ([`slots`]) or whose primaries fail ([`failovers`]), two nodes with indexes ([`search`]), or
+//! groups that commit by [`majority`].
 //!
-//! The nodes are those of the main simulation, but there is no oracle. Each key has one writer, which therefore knows the values
-//! that the key may have. Time passes slowly while any node has work, so a long wait for a reply is the node's fault.
+//! The nodes are those of the main simulation, but there is no oracle. Clients know from their own writes which values
+//! a key may have. Time passes slowly while any node has work, so a long wait for a reply is the node's fault.
 
 mod connection;
 mod counters;
 mod failovers;
+mod formation;
 mod host;
 mod keys;
+mod majority;
 mod replicas;
 mod runs;
 mod search;

@@ -1,6 +1,6 @@
 //! Runs the histories of fleets from seeds.
 
-use super::{Fleet, failovers, replicas, search, slots};
+use super::{Fleet, failovers, majority, replicas, search, slots};
 use crate::coroutines::{self, Wait};
 use crate::observe::{clock, story};
 use crate::simulation::runs::{LINES, PANIC, Tally, is_as_is, keep_panics, number};
@@ -74,13 +74,23 @@ fn replicated_data_survives_every_failover() {
 }
 
 #[test]
+fn a_majority_survives_a_careless_sentinel() {
+    try_seeds("a_majority_survives_a_careless_sentinel", majority::group::history, 4);
+}
+
+#[test]
+fn a_majority_survives_failovers_and_moving_slots() {
+    try_seeds("a_majority_survives_failovers_and_moving_slots", majority::cluster::history, 2);
+}
+
+#[test]
 fn searches_find_what_a_scan_finds() {
     try_seeds("searches_find_what", search::history, 6);
 }
 
 #[test]
 fn a_seed_repeats_a_fleet_s_history() {
-    for history in [replicas::history, slots::with_restarts, search::history] {
+    for history in [replicas::history, slots::with_restarts, search::history, majority::group::history] {
         // The folder has another name each time.
         let [first, second] = [(); 2].map(|()| told(history, 1).into_iter().filter(|line| !line.contains("/.tmp")));
         assert_eq!(first.zip(second).find(|(first, second)| first != second), None);

@@ -7,6 +7,7 @@
 //! Replication is asynchronous, so any failover may lose acknowledged writes. A primary that is to be replaced therefore dies in
 //! two steps: its cores halt, and its process ends once the replica has the stream. Nothing may be lost then.
 
+use super::formation::{SHARDS, form};
 use super::keys::{Client, Key, Operation, Rules, redirected_to};
 use super::{Fleet, PATIENCE, Workload, port_of};
 use crate::cluster::slot_map::SlotMap;
@@ -17,9 +18,6 @@ use kvshard::keyspace::slot::SlotId;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-/// Each shard's slots at first. Node `n` belongs to shard `n % SHARDS`.
-const RANGES: [&str; SHARDS] = ["0 5460", "5461 10922", "10923 16383"];
-const SHARDS: usize = 3;
 /// The hash tags of the slots with keys. The first two shards begin with two of them each.
 const TAGS: [&str; 5] = ["b", "f", "c", "g", "a"];
 const CLIENTS: usize = 4;
@@ -48,7 +46,9 @@ fn history(fleet: &mut Fleet, replicas: usize, directives: &[(&str, &str)]) -> R
     let common = [("cluster-enabled", "yes"), ("cluster-node-timeout", &timeout), ("cluster-require-full-coverage", "no")];
     (0..SHARDS + replicas).for_each(|_| _ = fleet.add(&[&common, directives].concat()));
     let mut cluster = Cluster::new(fleet.hosts.len());
-    cluster.form(fleet)?;
+    cluster.ids = form(fleet, &mut cluster, |node| node % SHARDS)?;
+    cluster.settle(fleet)?;
+    cluster.run_on_all_keys(fleet, |key, fleet| key.filling(&mut fleet.random))?;
     for _ in 0..ROUNDS {
         let mut moving = cluster.choose_move(fleet);
         cluster.faults = Fault::aimed_at(&moving, fleet);
@@ -64,9 +64,14 @@ fn primary_of(fleet: &Fleet, node: usize) -> usize {
     replica_of(fleet, node).filter(|_| fleet.hosts[node].is_replica()).unwrap_or(node)
 }
 
-/// The other node in the shard of `node`.
+/// The other node in the shard of `node`. Node `n` belongs to shard `n % SHARDS`.
 fn replica_of(fleet: &Fleet, node: usize) -> Option<usize> {
     (0..fleet.hosts.len()).find(|other| *other != node && other % SHARDS == node % SHARDS)
+}
+
+/// Whether a reply to CLUSTER GETSLOTMIGRATIONS lists a migration that has not ended.
+pub fn is_migrating(jobs: &str) -> bool {
+    ["connecting", "snapshotting", "waiting-to-pause", "failover-paused"].iter().any(|state| jobs.contains(state))
 }
 
 fn slot_of(tag: usize) -> SlotId {
@@ -243,26 +248,6 @@ impl Cluster {
         }
     }
 
-    /// Joins the nodes to a cluster, and fills the keys.
-    fn form(&mut self, fleet: &mut Fleet) -> Result<(), String> {
-        for node in 0..fleet.hosts.len() {
-            let id = fleet.order(self, node, "CLUSTER MYID")?;
-            self.ids.push(workload::text(workload::bulk(&id).unwrap_or_default()));
-            fleet.order(self, node, &format!("CLUSTER SET-CONFIG-EPOCH {}", node + 1))?;
-            if let Some(range) = RANGES.get(node) {
-                fleet.order(self, node, &format!("CLUSTER ADDSLOTSRANGE {range}"))?;
-            }
-            for other in 0..node {
-                fleet.order(self, node, &format!("CLUSTER MEET 127.0.0.1 {}", port_of(other)))?;
-            }
-        }
-        for node in SHARDS..fleet.hosts.len() {
-            fleet.order(self, node, &format!("CLUSTER REPLICATE {}", self.ids[node % SHARDS]))?;
-        }
-        self.settle(fleet)?;
-        self.run_on_all_keys(fleet, |key, fleet| key.filling(&mut fleet.random))
-    }
-
     fn choose_move(&self, fleet: &mut Fleet) -> Move {
         let has_replicas = fleet.hosts.len() > SHARDS;
         let (shards, random) = (if has_replicas { fleet.hosts.len() - SHARDS } else { SHARDS }, &mut fleet.random);
@@ -374,7 +359,7 @@ impl Cluster {
             if !has_roles || ["fail", "handshake", "disconnected", "["].iter().any(|word| nodes.contains(word)) {
                 return Ok(Some(format!("node {port} knows these nodes:\n{nodes}")));
             }
-            if ["connecting", "snapshotting", "waiting-to-pause", "failover-paused"].iter().any(|state| jobs.contains(state)) {
+            if is_migrating(&jobs) {
                 return Ok(Some(format!("node {port} has a migration: {jobs}")));
             }
             if fleet.hosts[node].is_replica() && !fleet.has_caught_up(node, primary_of(fleet, node)) {
