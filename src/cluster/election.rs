@@ -11,7 +11,7 @@
 use super::node::NodeId;
 use super::packet::{Body, Head, Kind, Packet};
 use super::topology::NodeKey;
-use super::{Cluster, Output};
+use super::{Cluster, Mandate, Output};
 use crate::observe::events;
 use crate::observe::log::Level;
 use kvshard::keyspace::ClientId;
@@ -22,6 +22,8 @@ use std::collections::BTreeSet;
 const DELAY_MS: i64 = 500;
 const DRAWN_DELAY_MS: u64 = 500;
 const RANK_DELAY_MS: i64 = 1000;
+/// In a group any member will do, and they try this far apart.
+const MEMBER_DELAY_MS: i64 = 300;
 /// If several primaries have failed, their replicas request votes this far apart.
 const TURN_MS: i64 = 100;
 /// Minimum wait for votes, which is otherwise two node timeouts. A new election starts after twice the wait.
@@ -36,6 +38,7 @@ const REASON_DELAY_MS: i64 = 5000;
 /// Why this replica cannot fail over. The messages match Redis's, where it has the reason.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Hindrance {
+    NoMandate,
     NoData,
     OldData,
     Delay,
@@ -50,6 +53,7 @@ impl Hindrance {
             Hindrance::OldData => {
                 "Disconnected from master for longer than allowed. Please check the 'cluster-replica-validity-factor' configuration option."
             }
+            Hindrance::NoMandate => "Waiting for a majority of the members of this shard (replication-commit majority).",
             Hindrance::Delay => "Waiting the delay before I can start a new failover.",
             Hindrance::Expired => "Failover attempt expired.",
             Hindrance::TooFewVotes => "Waiting for votes, but majority still not reached.",
@@ -71,11 +75,18 @@ pub(super) struct Election {
     asked_ms: i64,
     /// A replica of another primary has requested votes since `asked_ms`, and may have taken some.
     has_rival: bool,
+    /// The delay is over, so the members of the shard are to elect this node.
+    challenges: bool,
     told: Option<(Hindrance, i64)>,
 }
 
 impl Cluster {
+    pub fn challenges(&self) -> bool {
+        self.election.challenges
+    }
+
     pub(super) fn go_on_electing(&mut self) {
+        self.election.challenges = false;
         let (now, own) = (self.now, self.topology.own());
         let Some(primary) = own.primary.filter(|_| own.is_replica()) else { return };
         let (is_manual, failing) = (self.manual.can_start, self.topology.get(primary));
@@ -84,10 +95,15 @@ impl Cluster {
             self.election.told = None;
             return;
         }
-        if !is_manual && self.has_old_data() {
+        // The winner of a group fetches what it lacks.
+        let needs_data = !is_manual && !self.is_in_group();
+        if self.config.commits_by_majority() && !self.is_in_group() && !is_manual {
+            return self.tell_hindrance(Hindrance::NoMandate);
+        }
+        if needs_data && self.has_old_data() {
             return self.tell_hindrance(Hindrance::OldData);
         }
-        if !is_manual && self.lacks_data() {
+        if needs_data && self.lacks_data() {
             return self.tell_hindrance(Hindrance::NoData);
         }
         let votes_ms = (self.timeout_ms() * 2).max(VOTES_MIN_MS);
@@ -95,7 +111,7 @@ impl Cluster {
         if age_ms > votes_ms * 2 {
             return self.schedule_election(primary);
         }
-        if self.election.epoch.is_none() && !is_manual {
+        if self.election.epoch.is_none() && needs_data {
             self.wait_for_better_siblings(primary);
         }
         if now < self.election.begins_ms {
@@ -104,7 +120,17 @@ impl Cluster {
         if age_ms > votes_ms {
             return self.tell_hindrance(Hindrance::Expired);
         }
+        self.election.challenges = self.is_in_group();
+        if self.is_in_group() && (self.progress.mandate == Mandate::Lacking || self.exports.has_sent_end()) {
+            self.election.begins_ms = now;
+            self.election.epoch = None;
+            return self.tell_hindrance(Hindrance::NoMandate);
+        }
         match self.election.epoch {
+            None if self.manual.needs_no_votes => {
+                self.bump_epoch();
+                self.replace_primary();
+            }
             None => self.ask_for_votes(primary),
             Some(epoch) if self.election.voters.len() >= self.quorum() => {
                 self.log(Level::Warning, "Failover election won: I'm the new master.".to_owned());
@@ -163,6 +189,10 @@ impl Cluster {
         // The delay lets the best replica be the first. Without siblings there is nobody to wait for.
         let delay_ms = match is_alone || self.manual.can_start {
             true => 0,
+            false if self.is_in_group() => {
+                self.topology.replicas(primary).filter(|(_, node)| !node.has_failed() && node.id < self.own_id()).count() as i64
+                    * MEMBER_DELAY_MS
+            }
             false => DELAY_MS + self.random.below(DRAWN_DELAY_MS) as i64 + rank as i64 * RANK_DELAY_MS,
         } + turn as i64 * TURN_MS;
         let told = self.election.told;
@@ -280,6 +310,9 @@ impl Cluster {
         let Some(primary) = node.primary.map(|primary| self.topology.get(primary)) else {
             return Some("I don't know its master".to_owned());
         };
+        if self.config.commits_by_majority() && primary.is_kvcore && !node.is_kvcore {
+            return Some("it is no member (replication-commit majority)".to_owned());
+        }
         if !primary.has_failed() && !head.is_forced {
             return Some("its master is up".to_owned());
         }

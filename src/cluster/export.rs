@@ -179,6 +179,10 @@ struct Way {
     epoch: u64,
     /// The config epoch reserved for reclaiming the slots from a target that has gone; 0: none.
     reclaim_epoch: u64,
+    /// END waits until the shard has committed that it may be sent.
+    awaits_commit: bool,
+    /// The node to which the connection goes.
+    called: NodeId,
 }
 
 /// Forgets the oldest migrations that have ended, if there are many.
@@ -218,6 +222,11 @@ impl Exports {
     pub fn closed(&self) -> Option<&SlotSet> {
         self.way.as_ref().filter(|way| matches!(way.step, Step::Confirms | Step::Ends))?;
         self.current().map(|job| &job.slots)
+    }
+
+    /// The migration whose END may be sent, with the target's epoch.
+    pub fn leaving(&self) -> Option<(&Job, u64)> {
+        self.current().zip(self.way.as_ref().filter(|way| way.awaits_commit || way.step == Step::Ends).map(|way| way.epoch))
     }
 
     /// Whether END has been sent, after which the migration can't be called off.
@@ -431,7 +440,8 @@ impl Cluster {
             self.out.push(Output::Connection(Action::Close(over.remove_entry().0)));
         }
         let Some(job) = self.exports.current() else { return };
-        let (to, own) = (self.topology.find(job.other), self.topology.own_key());
+        let to = self.target_of(job);
+        let own = self.exporter();
         // A node loses its address when another node answers there.
         let reachable = to.filter(|to| !self.topology.get(*to).flags.any(Flags::NO_ADDRESS));
         let has_all = self.has_exporting_slots();
@@ -448,12 +458,16 @@ impl Cluster {
             // The bus has already reported the new owner.
             Step::Ends if has_none => self.end_export(Outcome::Success, ""),
             Step::Ends => {
-                if let Some(to) = reachable.filter(|_| way.is_lost) {
-                    let connection = self.call_for_export(to);
-                    self.exports.way.iter_mut().for_each(|way| (way.connection, way.is_lost) = (connection, false));
+                if let Some(to) = reachable.filter(|to| way.is_lost || way.called != self.topology.get(*to).id) {
+                    self.call_again(to);
                 }
                 self.keep_in_touch();
-                if passed_ms > self.reclaim_delay_ms() {
+                // Only the target's shard knows whether it has committed the slots.
+                if self.is_in_group() {
+                    if to.is_none() {
+                        self.end_export(Outcome::Failed, "The target node was forgotten");
+                    }
+                } else if passed_ms > self.reclaim_delay_ms() {
                     self.reclaim_slots();
                 }
             }
@@ -469,6 +483,44 @@ impl Cluster {
                 self.end_export(Outcome::Failed, "The target node does not answer");
             }
             _ => self.keep_in_touch(),
+        }
+    }
+
+    /// The owner of the slots that leave. An elected replica ends its primary's migration.
+    fn exporter(&self) -> NodeKey {
+        self.topology.own().primary.filter(|_| self.is_in_group()).unwrap_or(self.topology.own_key())
+    }
+
+    fn target_of(&self, job: &Job) -> Option<NodeKey> {
+        let named = self.topology.find(job.other)?;
+        Some(if self.is_in_group() && self.exports.has_sent_end() { self.heir_of(named) } else { named })
+    }
+
+    /// Replaces the connection of a migration that has sent END.
+    fn call_again(&mut self, to: NodeKey) {
+        let Some(old) = self.exports.way.take() else { return };
+        self.out.extend((!old.is_lost).then_some(Output::Connection(Action::Close(old.connection))));
+        let way = self.open_way(to, Step::Ends, old.epoch);
+        self.exports.way = Some(Way { since_ms: old.since_ms, kept_ms: old.kept_ms, reclaim_epoch: old.reclaim_epoch, ..way });
+    }
+
+    /// Gives up this node's migrations, and continues the one whose END an earlier leader of the shard may have sent.
+    pub(super) fn resume_export(&mut self, leaving: Option<(Job, u64)>) {
+        while self.exports.is_any() {
+            self.end_export(Outcome::Failed, "The shard has had an election");
+        }
+        if let Some((job, epoch)) = leaving
+            && let Some(to) = self.topology.find(job.other)
+        {
+            self.exports.jobs.retain(|ended| ended.name != job.name);
+            self.exports.add(job);
+            self.exports.way = Some(self.open_way(self.heir_of(to), Step::Ends, epoch));
+        }
+    }
+
+    pub(super) fn send_committed_end(&mut self) {
+        if self.exports.way.as_mut().is_some_and(|way| std::mem::take(&mut way.awaits_commit)) {
+            self.send_end();
         }
     }
 
@@ -496,22 +548,28 @@ impl Cluster {
         self.exports.current().is_some_and(|job| job.slots.iter().all(|slot| self.topology.owner(slot) == own))
     }
 
-    fn begin_export(&mut self, to: NodeKey) {
-        let (epoch, connection, now) = (self.reserve_epoch(0), self.call_for_export(to), self.now);
-        let cores = vec![Source::default(); self.cores];
-        self.exports.way = Some(Way {
-            step: Step::Begins,
-            since_ms: now,
-            connection,
+    fn open_way(&mut self, to: NodeKey, step: Step, epoch: u64) -> Way {
+        Way {
+            step,
+            since_ms: self.now,
+            connection: self.call_for_export(to),
             is_connected: false,
             is_lost: false,
             answers: Answers::default(),
             awaited: VecDeque::new(),
-            kept_ms: now,
-            cores,
+            kept_ms: self.now,
+            cores: vec![Source::default(); self.cores],
             epoch,
             reclaim_epoch: 0,
-        });
+            awaits_commit: false,
+            called: self.topology.get(to).id,
+        }
+    }
+
+    fn begin_export(&mut self, to: NodeKey) {
+        let now = self.now;
+        let epoch = self.reserve_epoch(0);
+        self.exports.way = Some(self.open_way(to, Step::Begins, epoch));
         // The replicas are told with the next map.
         self.is_map_old = true;
         let Some(job) = self.exports.current_mut() else { return };
@@ -701,6 +759,10 @@ impl Cluster {
                 self.out.push(Output::PauseWrites(true));
             }
             Step::Drains if way.cores.iter().all(|core| core.is_empty) => self.close_slots(),
+            Step::Confirms if way.awaited.is_empty() && self.is_in_group() => {
+                self.exports.way.iter_mut().for_each(|way| way.awaits_commit = true);
+                self.is_map_old = true;
+            }
             Step::Confirms if way.awaited.is_empty() => self.send_end(),
             _ => {}
         }
@@ -743,6 +805,7 @@ impl Cluster {
     }
 
     fn end_export(&mut self, outcome: Outcome, message: &str) {
+        let target = self.exports.current().and_then(|job| self.target_of(job));
         let now = self.now;
         let way = self.exports.way.take();
         if let Some(way) = &way {
@@ -753,12 +816,12 @@ impl Cluster {
             self.is_map_old = true;
         }
         let Some(job) = self.exports.current_mut() else { return };
-        let (slots, other, name): (Vec<SlotId>, NodeId, NodeId) = (job.slots.iter().collect(), job.other, job.name);
+        let slots: Vec<SlotId> = job.slots.iter().collect();
+        let name = job.name;
         job.end(now, outcome, message);
         let how = if outcome == Outcome::Success { "have moved".to_owned() } else { format!("do not move: {message}") };
         let text = format!("Slots{} {how}.", ranges_text(&job.slots.ranges()));
         self.log(Level::Notice, text);
-        let target = self.topology.find(other);
         if let (Outcome::Success, Some(target)) = (outcome, target) {
             self.hand_slots_over(slots, target);
         }
@@ -776,7 +839,7 @@ impl Cluster {
     }
 
     fn hand_slots_over(&mut self, slots: Vec<SlotId>, target: NodeKey) {
-        let own = self.topology.own_key();
+        let own = self.exporter();
         // The process may stop before the deletion of the keys is persisted.
         self.abandoned.extend(slots.iter().copied());
         let still_own: Vec<SlotId> = slots.into_iter().filter(|slot| self.topology.owner(*slot) == Some(own)).collect();
@@ -785,6 +848,9 @@ impl Cluster {
         }
         still_own.iter().for_each(|slot| self.topology.assign(*slot, Some(target)));
         self.changed();
+        if self.is_replica() {
+            return;
+        }
         if self.topology.own().slots.is_empty() && self.config.cluster_allow_replica_migration {
             self.follow_new_primary(target);
         } else {

@@ -4,6 +4,7 @@
 //! The source drives the migration with CLUSTER SYNCSLOTS, and serves the slots until the end.
 
 use super::export::{Job, NO_SUCH_MIGRATION, Outcome, forget_old};
+use super::mandate::Arrival;
 use super::node::NodeId;
 use super::requests::{KEYS_ARE_BEING_REMOVED, Known, Question, ranges_named};
 use super::slots::SlotSet;
@@ -40,7 +41,7 @@ impl Cluster {
             (b"end", Some(_)) if !self.health.is_up => return Err(Error::Text("CLUSTERDOWN The cluster is down")),
             (b"end", Some(at)) => self.end_import(at, source, epoch, question.known)?,
             // The answer to the first END was lost.
-            (b"end", None) if slots.iter().all(|slot| self.topology.owner(slot) == Some(self.topology.own_key())) => {}
+            (b"end", None) if slots.iter().all(|slot| self.has_taken(slot, source)) => {}
             (b"cancel", Some(at)) => self.drop_import(at, Outcome::Failed, "Cancelled by the source node"),
             (b"keep" | b"end" | b"cancel", None) => return Err(Error::Text(NO_SUCH_MIGRATION)),
             _ => return Err(Error::Syntax),
@@ -113,19 +114,31 @@ impl Cluster {
 
     /// Takes over the slots of a completed import, which the source has stopped serving. The source has reserved `epoch`.
     fn take_arrived(&mut self, at: usize, epoch: u64) {
+        self.imports[at].end(self.now, Outcome::Success, "");
+        let arrival = Arrival { slots: self.imports[at].slots.clone(), source: self.imports[at].other, epoch };
+        self.is_map_old = true;
+        if self.is_in_group() { self.arrivals.push(arrival) } else { self.claim_arrival(arrival) }
+    }
+
+    pub(super) fn claim_arrival(&mut self, Arrival { slots, source, epoch }: Arrival) {
         let own = self.topology.own_key();
-        let slots: Vec<SlotId> = self.imports[at].slots.iter().collect();
-        for slot in slots {
+        for slot in slots.iter() {
             self.topology.importing.remove(&slot);
             self.topology.assign(slot, Some(own));
         }
-        self.imports[at].end(self.now, Outcome::Success, "");
         self.raise_config_epoch(epoch);
         self.must_sync = true;
         self.changed();
         self.broadcast_pong(false);
-        self.begin_handover(self.imports[at].other, self.imports[at].slots.clone(), epoch);
-        self.log(Level::Notice, format!("Slots{:?} have come.", self.imports[at].slots));
+        self.log(Level::Notice, format!("Slots{slots:?} have come."));
+        self.begin_handover(source, slots, epoch);
+    }
+
+    /// A group may be asked so late that it has passed the slot on.
+    fn has_taken(&self, slot: SlotId, source: NodeKey) -> bool {
+        let is_third = |owner| self.is_in_group() && self.topology.get(owner).shard_id != self.topology.get(source).shard_id;
+        self.topology.owner(slot).is_some_and(|owner| owner == self.topology.own_key() || is_third(owner))
+            || self.arrivals.iter().any(|arrival| arrival.slots.contains(slot))
     }
 
     pub(super) fn drop_import(&mut self, at: usize, outcome: Outcome, why: &str) {

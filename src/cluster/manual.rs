@@ -30,6 +30,8 @@ pub(super) struct Manual {
     pause_offset: Option<u64>,
     /// On the replica: the election may start.
     pub can_start: bool,
+    /// On the replica: FAILOVER RECOVER, which asks no other shard.
+    pub needs_no_votes: bool,
 }
 
 impl Manual {
@@ -84,6 +86,16 @@ impl Cluster {
             if let Some(link) = self.topology.get(primary).link {
                 self.send(link, Kind::ManualStart, Body::Nothing);
             }
+        }
+    }
+
+    /// Takes the primary's place as soon as the members have elected this node.
+    pub fn recover(&mut self, now: i64) {
+        self.now = now;
+        if let Some(primary) = self.topology.own().primary {
+            self.begin_manually(primary, true);
+            self.manual.needs_no_votes = true;
+            self.settle();
         }
     }
 

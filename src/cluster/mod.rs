@@ -8,7 +8,7 @@
 //! - [`node`], [`slots`], [`topology`]: this node's view of the cluster; [`client_address`]; [`packet`]: the wire format; [`config_file`]: nodes.conf
 //! - `beat`: PING, PONG, gossip; `failure`: failure detection; `claims`: conflicting claims to a slot; `health`: whether the
 //!   cluster is up
-//! - `epochs`: new config epochs without an election
+//! - `epochs`: new config epochs without an election; `mandate`: shards with `replication-commit majority`
 //! - `election`: automatic failover; `manual`: manual failover; `placement`: replica migration to orphaned primaries
 //! - [`export`], `import`, `handover`, `migration`: atomic slot migration
 //! - `standing`: what a replica's data is good for; `upstream`: the commands that a replica gets from a Valkey primary
@@ -26,6 +26,7 @@ mod failure;
 mod handover;
 mod health;
 mod import;
+mod mandate;
 mod manual;
 mod migration;
 pub mod node;
@@ -56,6 +57,7 @@ use kvshard::ShardId;
 use kvshard::keyspace::ClientId;
 use kvshard::keyspace::slot::SlotId;
 use kvshard::random::Random;
+pub use mandate::Mandate;
 use manual::Manual;
 use node::{CorePorts, Flags, Node, NodeAddress, NodeId};
 use packet::{Body, Head, Kind, Malformed, Packet};
@@ -124,6 +126,7 @@ pub struct Progress {
     pub is_linked: bool,
     /// This replica has started without data, and has got none since.
     pub is_empty: bool,
+    pub mandate: Mandate,
 }
 
 /// A connection of the bus.
@@ -174,6 +177,7 @@ pub struct Cluster {
     inherited: BTreeMap<SlotId, upstream::Transit>,
     /// Incoming atomic slot migrations, both running and finished.
     imports: Vec<Job>,
+    arrivals: Vec<mandate::Arrival>,
     handovers: Vec<handover::Handover>,
     /// Slots that were being imported when the process stopped, or that were migrated away atomically. Their keys are deleted
     /// right after loading at startup. On a replica: its primary's [disposable](Cluster::disposable) slots.
@@ -240,6 +244,7 @@ impl Cluster {
             exports: Exports::default(),
             inherited: BTreeMap::new(),
             imports: Vec::new(),
+            arrivals: Vec::new(),
             handovers: Vec::new(),
             abandoned: in_transit,
             dropped: SlotSet::default(),
@@ -416,6 +421,11 @@ impl Cluster {
         self.continue_exports();
         self.watch_handovers();
         self.watch_outdated();
+        if self.is_in_group() {
+            self.follow_targets();
+        } else {
+            self.slots_are_committed();
+        }
         self.forget_ended_transits();
         if is_new_second {
             self.move_to_orphan();

@@ -14,7 +14,14 @@ impl Cluster {
     /// the primaries with the most replicas.
     pub(super) fn move_to_orphan(&mut self) {
         let (now, own) = (self.now, self.topology.own_key());
-        let Some(primary) = self.topology.own().primary.filter(|_| self.config.cluster_allow_replica_migration) else { return };
+        let Some(primary) = self
+            .topology
+            .own()
+            .primary
+            .filter(|_| self.config.cluster_allow_replica_migration && !self.config.commits_by_majority())
+        else {
+            return;
+        };
         let mut working: BTreeMap<NodeKey, Vec<NodeKey>> = BTreeMap::new();
         for (key, node) in self.topology.iter().filter(|(_, node)| !node.flags.any(Flags::FAILED.with(Flags::SUSPECTED))) {
             node.primary.into_iter().for_each(|primary| working.entry(primary).or_default().push(key));

@@ -268,6 +268,11 @@ impl Cluster {
         if !is_forced && self.progress.has_skipped_writes {
             return Err(Error::Text("ERR This replica has skipped writes, please use CLUSTER FAILOVER FORCE"));
         }
+        if takes_over && self.is_in_group() {
+            return Err(Error::Text(
+                "ERR TAKEOVER is not allowed with replication-commit majority, please use CLUSTER FAILOVER FORCE",
+            ));
+        }
         if takes_over {
             self.log(Level::Warning, "Taking over the master (user request).".to_owned());
             self.bump_epoch();

@@ -14,6 +14,7 @@ use super::slots::SlotSet;
 use crate::observe::log::Level;
 use kvshard::keyspace::slot::SlotId;
 use kvshard::{Error, Reply};
+use std::collections::BTreeMap;
 
 /// What the primary has said about a slot.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -113,6 +114,12 @@ impl Cluster {
         Ok(())
     }
 
+    /// Replaces the notes by these moves, each with the node on the other side.
+    pub(super) fn note_transits(&mut self, migrating: BTreeMap<SlotId, NodeId>, importing: BTreeMap<SlotId, NodeId>) {
+        self.inherited = migrating.into_iter().map(|(slot, to)| (slot, Transit::Migrating { to })).collect();
+        self.inherited.extend(importing.into_iter().map(|(slot, from)| (slot, Transit::Importing { from })));
+    }
+
     /// Drops the notes on slots whose move the bus has confirmed, and all of them if this node is no replica any more.
     pub(super) fn forget_ended_transits(&mut self) {
         let (topology, primary) = (&self.topology, self.topology.own().primary);
@@ -149,6 +156,10 @@ impl Cluster {
                 Transit::Copying { .. } => half_copied.push(slot),
                 Transit::Migrating { .. } | Transit::Imported { .. } => {}
             }
+        }
+        if self.is_in_group() {
+            // The record has taken these slots from the shard before the bus has named their owner.
+            half_copied.extend(self.abandoned.iter().filter(|slot| self.topology.owner(*slot).is_none()));
         }
         let outdated = self.standing.take_outdated();
         half_copied.extend(self.still_gone(&outdated).iter());

@@ -7,9 +7,10 @@ use crate::core::client::Special;
 use crate::core::command::{Action, Call, Gather, NodeCommand};
 use crate::exchange::ConnectionId;
 use crate::exchange::durability::Mark;
-use crate::exchange::peers::{Disks, Question, ToPeers, Wait};
+use crate::exchange::peers::{Disks, MemberRequest, Question, ToPeers, Wait};
 use crate::replication::failover::{Ask, NO_FAILOVER};
 use crate::replication::history::signed;
+use crate::replication::majority::wire::Message;
 use crate::replication::primary::request::{About, Answer, SyncRequest};
 use kvshard::command::{AclCategory, Arg, ArgFlags, ArgKind, Command, Revision};
 use kvshard::family::blocking::integer_timeout_ms;
@@ -43,6 +44,11 @@ pub static REPLCONF: NodeCommand = Command {
 };
 
 fn replconf(c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
+    if c.args.len() == 3 && c.args.is(1, "member") {
+        let message = Message::parse(c.args.at(2)).ok_or(Error::Text("ERR Malformed message of a member"))?;
+        let local_ip = c.connection().link.local_ip();
+        return Ok(Action::Gather(Gather::of_peers(Question::Member(MemberRequest { message, local_ip }))));
+    }
     let args: Vec<&[u8]> = c.args.iter().skip(1).collect();
     match c.connection().about_mut().replconf(&args) {
         Answer::Ok => r.ok(),
@@ -102,10 +108,10 @@ fn refusal(core: &Core, about: &About, request: &SyncRequest) -> Option<Error> {
     if asks_failover {
         return (!replication.is_replica()).then_some(Error::Text("ERR PSYNC FAILOVER can't be sent to a master."));
     }
-    if replication.facts().failover != NO_FAILOVER {
+    if replication.facts().failover != NO_FAILOVER && !about.is_member {
         return Some(Error::Text("NOMASTERLINK Can't SYNC while failing over"));
     }
-    if replication.is_link_down() {
+    if replication.is_link_down() && !about.is_member {
         return Some(Error::Text("NOMASTERLINK Can't SYNC while not connected with my master"));
     }
     let lacks_eof = about.contents.is_filtered() && !about.eof;
@@ -228,6 +234,9 @@ pub static FAILOVER: NodeCommand = Command {
 fn failover(c: &mut Call<'_>, _r: &mut Reply<'_>) -> Result<Action, Error> {
     if c.client().special.has(Special::LOADER) {
         return Err(IN_STREAM);
+    }
+    if c.args.len() == 2 && c.args.is(1, "recover") {
+        return Ok(Action::Gather(Gather::of_peers(Question::Recover { local_ip: c.connection().link.local_ip() })));
     }
     if c.core.slots().is_some() {
         return Err(Error::Text("ERR FAILOVER not allowed in cluster mode. Use CLUSTER FAILOVER command instead."));

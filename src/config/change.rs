@@ -88,6 +88,7 @@ impl Config {
             directive.assign(&mut next, &words).map_err(|reason| SetError::failed(spelling, reason))?;
         }
         next.settle();
+        next.check_majority().map_err(|reason| SetError::failed(chosen.last().map_or("", |(_, spelling)| spelling), reason))?;
         let changed = chosen.iter().map(|(directive, _)| *directive);
         let changed = changed.filter(|directive| directive.text(self) != directive.text(&next)).collect();
         *self = next;

@@ -308,7 +308,9 @@ impl Loader {
             check_embedded_sentinel(&loaded)?;
         }
         if loaded.mode.has_data() {
-            check_cluster(&loaded.config).map_err(|reason| LoadError::Whole { reason: reason.to_owned() })?;
+            check_cluster(&loaded.config)
+                .and(loaded.config.check_majority())
+                .map_err(|reason| LoadError::Whole { reason: reason.to_owned() })?;
         }
         Ok(loaded)
     }

@@ -177,6 +177,28 @@ impl Config {
         self.appendonly || !self.save.is_empty()
     }
 
+    pub fn syncs_always(&self) -> bool {
+        self.appendonly && self.appendfsync == values::AppendFsync::Always
+    }
+
+    pub fn commits_by_majority(&self) -> bool {
+        self.replication_commit == values::ReplicationCommit::Majority
+    }
+
+    /// `replication-members`.
+    pub fn members(&self) -> usize {
+        if self.replication_members == values::ReplicationMembers::Five { 5 } else { 3 }
+    }
+
+    /// Refuses what would let a member's data differ from its leader's.
+    fn check_majority(&self) -> Result<(), &'static str> {
+        match self.commits_by_majority() {
+            true if !self.replica_read_only => Err("replication-commit majority needs replica-read-only yes"),
+            true if !self.replica_ignore_maxmemory => Err("replication-commit majority needs replica-ignore-maxmemory yes"),
+            _ => Ok(()),
+        }
+    }
+
     /// `maxmemory-clients`: bytes that all clients together may hold. None: no limit.
     pub fn client_bytes_max(&self) -> Option<u64> {
         let most = self.bytes_of(self.maxmemory_clients);

@@ -273,6 +273,10 @@ choices! {
     ProtectedAction { No = "no", Yes = "yes", Local = "local" }
     /// Whether a node exits or goes on if it cannot write nodes.conf.
     ClusterSaving { Sync = "sync", BestEffort = "best-effort" }
+    /// Whether a reply waits until a majority of the members has the write.
+    ReplicationCommit { Async = "async", Majority = "majority" }
+    /// The size of a group that commits by majority.
+    ReplicationMembers { Three = "3", Five = "5" }
     /// What a cluster redirect names.
     EndpointType { Ip = "ip", Hostname = "hostname", Unknown = "unknown-endpoint" }
     /// What to do when a propagated command fails on the receiving side.

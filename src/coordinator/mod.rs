@@ -109,7 +109,7 @@ impl Coordinator {
 
     /// Loads the data set, and starts appending if `appendonly` is set.
     fn bring_data(&mut self, disk: &mut impl FileLayer, config: &Config, loads: bool) -> Result<(), LoadError> {
-        let Loaded { manifest, next_operation, stored } = self.load(disk, config, loads)?;
+        let Loaded { manifest, next_operation, found, member } = self.load(disk, config, loads)?;
         self.node.persistence.next_operation.store(next_operation.0, Ordering::Relaxed);
         let progress = &self.node.persistence.load;
         let is_empty = [&progress.keys_loaded, &progress.applied_bytes].iter().all(|figure| figure.load(Ordering::Relaxed) == 0);
@@ -117,8 +117,14 @@ impl Coordinator {
         if self.node.current_config().appendonly {
             self.begin_appending(disk, manifest)?;
         }
-        if self.node.replication.is_replica() {
-            self.node.replication.tell(ToPeers::Started { stored });
+        let replication = &self.node.replication;
+        if let Some(saved) = member {
+            replication.tell(ToPeers::Rejoin(Box::new((saved, found))));
+            return Ok(());
+        }
+        replication.has_started.store(true, Ordering::Release);
+        if replication.is_replica() || config.commits_by_majority() {
+            replication.tell(ToPeers::Started { stored: found.exact });
         }
         Ok(())
     }

@@ -7,6 +7,7 @@ use super::shared::PerCore;
 use crate::config::structures::os_reason;
 use crate::config::values::AppendFsync;
 use crate::exchange::phase::Phase;
+use crate::exchange::replication::Service;
 use crate::observe::memory;
 use kvheap::{Account, budget};
 use kvshard::Error;
@@ -48,6 +49,7 @@ pub struct Conditions {
     pub is_leased: bool,
     /// Writes are refused because too few Sentinels confirm that the node is the primary.
     pub is_fenced: bool,
+    pub service: Service,
     /// Writes are refused because the node is a read-only replica.
     pub read_only: bool,
     /// The node is a replica outside of a cluster: clients that follow redirects are sent to the primary.
@@ -89,13 +91,18 @@ impl Conditions {
     pub fn any(&self) -> bool {
         let replication = self.lacks_replicas || self.is_leased || self.read_only || self.redirects || self.stale;
         let upkeep = self.memory_limited || self.phase != Phase::Serving || self.disk_error.is_some() || self.awaits_base;
-        self.paused.is_some() || self.monitored || upkeep || replication
+        self.paused.is_some() || self.monitored || upkeep || replication || self.service != Service::Async
     }
 
     /// Whether commands are refused for a reason that can end without this core being told.
     pub fn is_out_of_service(&self) -> bool {
         let is_loading = matches!(self.phase, Phase::Loading | Phase::LoadingBeside { .. });
-        is_loading || self.disk_error.is_some() || self.stale || self.lacks_replicas || self.is_fenced
+        is_loading
+            || self.disk_error.is_some()
+            || self.stale
+            || self.lacks_replicas
+            || self.is_fenced
+            || self.service == Service::Refusing
     }
 
     /// Whether the data set is frozen: nothing expires and nothing is evicted.
@@ -128,8 +135,12 @@ impl Core {
                 > QUEUED_STREAM_MAX.min(budget::share(Account::Replication) as usize / 2)
             || node.full_logs.load(Ordering::Relaxed) > 0;
         let read_only = replication.is_replica() && self.config.replica_read_only;
-        let syncs_always = self.config.appendonly && self.config.appendfsync == AppendFsync::Always;
-        let awaits_base = syncs_always && !read_only && node.persistence.lacks_base.load(Ordering::Acquire);
+        let service = match replication.service() {
+            // The peers thread has yet to learn of the directive, or of the role.
+            Service::Async if self.config.commits_by_majority() && !read_only => Service::Waiting,
+            service => service,
+        };
+        let awaits_base = self.config.syncs_always() && !read_only && node.persistence.lacks_base.load(Ordering::Acquire);
         self.conditions = Conditions {
             paused: asked.or(is_behind.then_some(true)),
             is_throttled: is_behind && asked.is_none() && !phase.is_last_save(),
@@ -140,6 +151,7 @@ impl Core {
             memory_limited,
             lacks_replicas: replication.lacks_replicas(),
             is_leased: self.config.sentinel_fencing,
+            service,
             is_fenced: !replication.is_replica() && node.is_lease_over(LAST_WRITES_MS),
             read_only,
             redirects: replication.is_replica() && !self.config.cluster_enabled,

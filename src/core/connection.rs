@@ -114,11 +114,16 @@ impl Connection {
     pub fn note_sending(&mut self, now: i64) {
         let link = &mut self.link;
         link.last_interaction_ms = now;
-        if link.owes_writes | link.may_have_written | link.owes_scripts_since_ms.is_some() {
+        if link.owes_writes | link.may_have_written | link.owes_scripts_since_ms.is_some() | link.obligation.owed.is_some() {
             let owes_replies = !link.out.is_empty() || !link.reorder.is_empty() || self.stall != Stall::None;
             if !owes_replies && link.queued_bytes() == 0 {
                 link.owes_writes = false;
                 link.owes_scripts_since_ms = None;
+            }
+            // A command that waits at the gate has not begun.
+            let is_running = matches!(self.stall, Stall::Pending | Stall::AwaitingBlock(_) | Stall::Blocked);
+            if !is_running && link.reorder.is_empty() && link.sendable_output() == 0 {
+                link.obligation.owed = None;
             }
             link.may_have_written &= owes_replies || link.held.is_some();
         }

@@ -1,8 +1,10 @@
 //! A core's changes that are not yet in the queue of the replication stream; see [`crate::replication::encoded`].
 
 use super::Core;
+use super::io_queue::Io;
 use crate::exchange::durability::Until;
-use crate::exchange::peers::ToPeers;
+use crate::exchange::peers::{Barrier, ToPeers};
+use crate::exchange::replication::Service;
 use crate::replication::encoded::Encoded;
 use kvshard::{Args, Effects, Shard};
 use std::sync::atomic::Ordering;
@@ -95,9 +97,28 @@ impl Core {
 
     /// Like `send_feed`; replicas get the changes when `until` is over.
     pub fn send_feed_held(&mut self, until: Until) {
+        self.send_feed_with(until, None);
+    }
+
+    /// Like [`Core::seal_and_feed`], just before replies are sent. Their barrier goes with the changes, which saves a round.
+    #[inline]
+    pub fn feed_before_replies(&mut self) {
+        if self.conditions.service != Service::Async && self.io.has(Io::Flush) {
+            self.seal();
+            if self.feed.pending.is_some() {
+                let until = self.until_durable();
+                let barrier = self.new_barrier();
+                self.send_feed_with(until, Some(barrier));
+            }
+        }
+        self.seal_and_feed();
+    }
+
+    fn send_feed_with(&mut self, until: Until, barrier: Option<Barrier>) {
         if let Some(pending) = self.feed.pending.take() {
             self.node.replication.queued_bytes.fetch_add(pending.bytes_len(), Ordering::Relaxed);
-            self.node.replication.tell(ToPeers::Feed { done: pending, until });
+            self.node.replication.feeds.fetch_add(1, Ordering::AcqRel);
+            self.node.replication.tell(ToPeers::Feed { done: pending, until, barrier });
         }
     }
 }

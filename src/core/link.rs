@@ -3,6 +3,7 @@
 //! Knows nothing of the client's requests. Replies leave in the order of their commands: those of other cores take a place in
 //! `reorder`, and later ones wait behind them. An idle link keeps no buffers.
 
+use super::commit::Obligation;
 use super::output_meter::OutputMeter;
 use super::reorder::{Reorder, ReplyPlace};
 use crate::protocol::Parser;
@@ -80,6 +81,7 @@ pub struct Link {
     pub owes_writes: bool,
     /// The same for scripts, if any has written since this time (by `Node::steady_ms`), when the first of them was admitted.
     pub owes_scripts_since_ms: Option<i64>,
+    pub obligation: Obligation,
     /// A command that may write has begun, and not all replies have left since. Other clients do not wait for a failing disk.
     pub may_have_written: bool,
     /// A command has run in this turn whose reply is suppressed by CLIENT REPLY, or comes in a later turn. Further output must
@@ -183,6 +185,7 @@ impl Link {
             has_absent_reply: false,
             owes_writes: false,
             owes_scripts_since_ms: None,
+            obligation: Obligation::default(),
             may_have_written: false,
             closing: false,
             close_after_output: false,
@@ -403,6 +406,11 @@ impl Link {
             }
         }
         self.queued.take_if(|queued| queued.bytes == 0);
+    }
+
+    /// This end's address without its port; empty for a Unix socket.
+    pub fn local_ip(&self) -> String {
+        self.local.parse::<std::net::SocketAddr>().map(|address| address.ip().to_canonical().to_string()).unwrap_or_default()
     }
 
     /// The peer's address without its port.

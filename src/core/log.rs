@@ -198,7 +198,7 @@ impl Log {
         self.settles_at = None;
         if let Some((before, bytes)) = before.filter(|_| self.is_on() && !self.is_synced()) {
             self.settles_at = Some(self.last_chunk);
-            self.encode(|_, out| out.tail().extend_from_slice(&Line::after(before, bytes)));
+            self.annotate(&Line::after(before, bytes));
         }
     }
 
@@ -217,7 +217,7 @@ impl Log {
 
     fn mark_time(&mut self, now_ms: i64) {
         if let Some(line) = self.time_marks.as_mut().and_then(|marks| marks.next(now_ms, self.appended_bytes)) {
-            self.encode(|_, out| out.tail().extend_from_slice(line.as_bytes()));
+            self.annotate(line.as_bytes());
         }
     }
 
@@ -258,6 +258,11 @@ impl Log {
             self.mark_time(now_ms);
         }
         self.encode(|encoder, out| encoder.operation(now_ms / 1000, operation, own, out));
+    }
+
+    /// Appends a line that is no command.
+    pub fn annotate(&mut self, line: &[u8]) {
+        self.encode(|_, out| out.tail().extend_from_slice(line));
     }
 
     fn encode(&mut self, write: impl FnOnce(&mut SegmentEncoder, &mut Rope)) {
@@ -560,7 +565,7 @@ impl Log {
     /// Appends `SETTLED` to the current segment once all earlier segments are on disk.
     fn settle(&mut self) {
         if self.settles_at.take_if(|last| *last <= self.synced).is_some() {
-            self.encode(|_, out| out.tail().extend_from_slice(SETTLED));
+            self.annotate(SETTLED);
         }
     }
 

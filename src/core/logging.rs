@@ -5,8 +5,11 @@ use super::Core;
 use crate::config::values::AppendFsync;
 use crate::exchange::ConnectionId;
 use crate::exchange::durability::LogEnd;
+use crate::exchange::durability::Mark;
 use crate::exchange::durability::Undurable;
+use crate::persistence::checkpoint::Checkpoint;
 use crate::replication::encoded::Encoded;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 impl Core {
@@ -82,6 +85,17 @@ impl Core {
     #[inline]
     pub fn holds_replies(&self) -> bool {
         self.log.is_dependent() || (self.config.appendfsync == AppendFsync::Always && self.log.is_on())
+    }
+
+    /// Places a primary's mark, with the checkpoint if the log has exactly its share of the stream's first `feeds` batches. Pass none
+    /// while keys are locked: a transaction feeds the stream before its shards log it.
+    pub fn mark_if_quiet(&mut self, mark: &Arc<Mark>, checkpoint: Option<Checkpoint>, feeds: u64) {
+        self.seal_and_feed();
+        let checkpoint = checkpoint.filter(|_| self.is_feeding() && self.node.replication.feeds.load(Ordering::Acquire) == feeds);
+        if checkpoint.is_none() {
+            mark.note_inexact();
+        }
+        self.mark_log(mark, checkpoint);
     }
 
     /// The state of this core's log, for a transaction that locks keys here.

@@ -8,6 +8,7 @@ pub mod client;
 pub mod client_budget;
 pub mod client_line;
 pub mod command;
+pub mod commit;
 pub mod compaction;
 pub mod conditions;
 pub mod connection;
@@ -54,6 +55,7 @@ use crate::observe::latency::LatencyMonitor;
 use crate::observe::memory;
 use crate::observe::rates::Rates;
 use crate::observe::slowlog::{REASONS, Reason, SlowLog};
+use crate::persistence::checkpoint::Checkpoint;
 use client::{Client, NO_LOG_TO_WAIT_FOR, Special};
 use conditions::Conditions;
 use connection::Connection;
@@ -162,6 +164,7 @@ pub struct Core {
     pub is_cron_paused: bool,
     /// Changes not yet queued for the replication stream.
     feed: feed::Feed,
+    pub tickets: commit::Tickets,
     /// Positions of this log for which messages that have been sent, and other cores' logs, wait.
     awaited_elsewhere: durability::AwaitedElsewhere,
     /// Messages for this core's subscribers and monitors that wait for durability.
@@ -307,6 +310,7 @@ impl Core {
             flush_sleep: Duration::ZERO,
             is_cron_paused: false,
             feed: Default::default(),
+            tickets: Default::default(),
             awaited_elsewhere: Default::default(),
             later_messages: Default::default(),
 
@@ -590,8 +594,11 @@ impl Core {
     }
 
     /// Places a mark at the current end of this core's log.
-    pub fn mark_log(&mut self, mark: &Arc<Mark>) {
+    pub fn mark_log(&mut self, mark: &Arc<Mark>, checkpoint: Option<Checkpoint>) {
         self.seal();
+        if let Some(checkpoint) = checkpoint {
+            self.log.annotate(&checkpoint.line(self.log.bytes()));
+        }
         self.log.mark(mark);
         // Count synced marks first: a thread that sees the mark placed on all cores must also see where it is already on disk.
         self.count_synced_marks();

@@ -166,6 +166,11 @@ impl Registry {
 }
 
 impl Registered {
+    /// Whether the command reads or changes the data set.
+    pub fn is_on_data(&self) -> bool {
+        self.flags().any(Flags::READONLY | Flags::WRITE) || self.is_script()
+    }
+
     /// All keys of a command.
     pub fn keys<'a>(&self, args: Args<'a>) -> Vec<&'a [u8]> {
         self.keys_in(args, &mut Vec::new()).collect()

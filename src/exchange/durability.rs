@@ -5,7 +5,7 @@ use kvshard::ShardId;
 use std::sync::atomic::AtomicU64;
 
 use std::fs::File;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
 
 /// A token that lives as long as a change is not on disk.
@@ -56,11 +56,17 @@ pub struct Mark {
     /// Number of cores that have not placed the mark yet, and of cores whose log is not synced up to it.
     unplaced: AtomicUsize,
     unsynced: AtomicUsize,
+    /// A core could not add the checkpoint that was to go with the mark.
+    is_inexact: AtomicBool,
 }
 
 impl Mark {
     pub fn new(cores: usize) -> Arc<Mark> {
-        Arc::new(Mark { unplaced: AtomicUsize::new(cores), unsynced: AtomicUsize::new(cores) })
+        Arc::new(Mark {
+            unplaced: AtomicUsize::new(cores),
+            unsynced: AtomicUsize::new(cores),
+            is_inexact: AtomicBool::new(false),
+        })
     }
 
     /// Records that one more core has placed the mark. Returns true for the last core.
@@ -71,6 +77,14 @@ impl Mark {
     /// Records that one more core's log is synced up to the mark. Returns true for the last core.
     pub fn sync(&self) -> bool {
         self.unsynced.fetch_sub(1, Ordering::AcqRel) == 1
+    }
+
+    pub fn note_inexact(&self) {
+        self.is_inexact.store(true, Ordering::Release);
+    }
+
+    pub fn is_inexact(&self) -> bool {
+        self.is_inexact.load(Ordering::Acquire)
     }
 
     pub fn is_placed(&self) -> bool {

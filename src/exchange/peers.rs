@@ -11,6 +11,8 @@ use crate::replication::encoded::Encoded;
 use crate::replication::failover::Ask;
 use crate::replication::history::Position;
 use crate::replication::link::Address;
+use crate::replication::majority::saved::{Found, Saved};
+use crate::replication::majority::wire::Message;
 use crate::replication::primary::request::{About, SyncRequest};
 use crate::sentinel;
 use crossbeam_channel::{Receiver, Sender};
@@ -33,7 +35,9 @@ use std::time::Duration;
 pub enum ToPeers {
     /// Commands that a shard has executed, to be appended to the replication stream. This message and all later ones are held
     /// until `until` is over, that is, until the commands are on disk if client replies wait for the disk too.
-    Feed { done: Encoded, until: Until },
+    Feed { done: Encoded, until: Until, barrier: Option<Barrier> },
+    /// A barrier without new commands.
+    Barrier(Barrier),
     /// A log has been synced: recheck the messages that wait for an `until`.
     Durable,
     /// A client has sent PSYNC or SYNC: its connection leaves the core and becomes a replica connection.
@@ -136,8 +140,25 @@ pub enum ToPeers {
         /// The data set's place in a replication stream, if its file names one.
         stored: Option<Position>,
     },
+    /// Takes the place of [`ToPeers::Started`] on a member of a group.
+    Rejoin(Box<(Saved, Found)>),
+    /// At the start of a replica: answer if its primary accepts a connection.
+    ProbePrimary(Sender<()>),
     /// The node ends.
     Exit,
+}
+
+/// A core has replies that wait for a majority; see [`commit`](crate::core::commit).
+pub struct Barrier {
+    pub core: ShardId,
+    pub ticket: u64,
+}
+
+/// REPLCONF MEMBER.
+pub struct MemberRequest {
+    pub message: Message,
+    /// This node's end of the connection.
+    pub local_ip: String,
 }
 
 /// A request to which [`Peers`](crate::peers::Peers) replies.
@@ -149,6 +170,11 @@ pub enum Question {
         in_exec: bool,
     },
     Failover(Ask),
+    /// FAILOVER RECOVER.
+    Recover {
+        local_ip: String,
+    },
+    Member(MemberRequest),
     Cluster(ClusterQuestion),
     /// Answered, without a reply, once no change of the node's role is pending.
     Settled,
@@ -166,7 +192,7 @@ pub struct ClusterQuestion {
 impl ToPeers {
     /// Whether somebody may be waiting for the message to be handled. The others can wait a moment for more of their kind.
     pub fn is_urgent(&self) -> bool {
-        !matches!(self, ToPeers::Feed { .. } | ToPeers::Broadcast { .. })
+        !matches!(self, ToPeers::Feed { barrier: None, .. } | ToPeers::Broadcast { .. })
     }
 }
 

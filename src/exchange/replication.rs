@@ -21,6 +21,24 @@ use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, AtomicUsize, Ordering}
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+pub const NO_MAJORITY: &str =
+    "NOREPLICAS No majority of the members confirms that this server is the master (replication-commit majority).";
+
+/// Numbers the times in which the node leads with a majority.
+#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub struct Tenure(pub u32);
+
+/// What becomes of commands on data, as far as `replication-commit` decides.
+#[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
+pub enum Service {
+    #[default]
+    Async,
+    /// They run, and their replies wait for a majority.
+    Open(Tenure),
+    Waiting,
+    Refusing,
+}
+
 /// The state of replication that the cores read at any time, and the queue to [`Peers`](crate::peers::Peers).
 pub struct Replication {
     /// Whether cores send what they execute to the replication stream. Changed only by [`Replication::set_mode`].
@@ -39,6 +57,20 @@ pub struct Replication {
     pub is_within_part: AtomicBool,
     /// Bytes of [`ToPeers::Feed`] messages that are in the queue. Cores pause writes while there are too many.
     pub queued_bytes: CachePadded<AtomicUsize>,
+    /// The number of those messages since the start.
+    pub feeds: CachePadded<AtomicU64>,
+    /// An encoded [`Service`].
+    service: AtomicU64,
+    /// The lines of INFO on the node's group.
+    group_info: Mutex<String>,
+    /// The node is in a group whose seat it has yet to get.
+    pub lacks_seat: AtomicBool,
+    /// The files of the start are loaded.
+    pub has_started: AtomicBool,
+    /// `replication-commit` was `async` at the start.
+    pub started_async: bool,
+    /// The data lacks a write of the primary's stream, so it is at no position.
+    pub has_gap: AtomicBool,
     /// Bytes of a streamed snapshot that the coordinator has sent and [`Peers`](crate::peers::Peers) has not passed on. The coordinator waits while there
     /// are too many.
     pub snapshot_bytes: AtomicUsize,
@@ -208,6 +240,13 @@ impl Replication {
             is_stream_held: AtomicBool::new(false),
             is_within_part: AtomicBool::new(false),
             queued_bytes: CachePadded::default(),
+            feeds: CachePadded::default(),
+            service: AtomicU64::new(0),
+            group_info: Mutex::default(),
+            lacks_seat: AtomicBool::new(false),
+            has_started: AtomicBool::new(false),
+            started_async: !config.commits_by_majority(),
+            has_gap: AtomicBool::new(false),
             snapshot_bytes: AtomicUsize::new(0),
             is_replica: AtomicBool::new(is_replica),
             is_link_down: AtomicBool::new(is_replica),
@@ -249,11 +288,42 @@ impl Replication {
         }
     }
 
+    #[inline]
+    pub fn service(&self) -> Service {
+        match self.service.load(Ordering::Acquire) {
+            0 => Service::Async,
+            1 => Service::Waiting,
+            2 => Service::Refusing,
+            open => Service::Open(Tenure((open - 3) as u32)),
+        }
+    }
+
+    pub fn set_service(&self, service: Service) {
+        if self.service() != service {
+            let encoded = match service {
+                Service::Async => 0,
+                Service::Waiting => 1,
+                Service::Refusing => 2,
+                Service::Open(Tenure(tenure)) => u64::from(tenure) + 3,
+            };
+            self.service.store(encoded, Ordering::Release);
+        }
+    }
+
+    pub fn group_info(&self) -> String {
+        self.group_info.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    pub fn set_group_info(&self, info: String) {
+        *self.group_info.lock().unwrap_or_else(PoisonError::into_inner) = info;
+    }
+
     pub fn is_link_down(&self) -> bool {
         self.is_link_down.load(Ordering::Relaxed)
     }
 
     pub fn note_skipped_write(&self) {
+        self.has_gap.store(true, Ordering::Release);
         self.newly_skipped.fetch_add(1, Ordering::Release);
     }
 
@@ -278,6 +348,9 @@ impl Replication {
         self.count_good_replicas(config);
         if config.sentinel_fencing != self.is_leased() {
             self.set_lease(Lease::unknown(config));
+        }
+        if config.commits_by_majority() {
+            self.begin_to_serve();
         }
         if self.is_served() {
             self.tell(ToPeers::Configured);

@@ -83,7 +83,7 @@ fn status(node: &Node) -> Status {
     let is_ending = node.shutdown.wanted().is_some() || node.shutdown.is_requested();
     let (is_clustered, is_loading) = (node.slots.is_some(), node.persistence.phase().is_loading());
     let has_skipped_writes = node.replication.facts().upstream.as_ref().is_some_and(|upstream| upstream.skipped_writes > 0);
-    let lacks_seat = false;
+    let lacks_seat = node.replication.lacks_seat.load(std::sync::atomic::Ordering::Relaxed);
     Status {
         role,
         has_skipped_writes,

@@ -145,6 +145,18 @@ impl Member {
         self.machine.primary_id().map(|id| id.to_string())
     }
 
+    pub fn shard(&self) -> String {
+        self.machine.shard_id().to_string()
+    }
+
+    pub fn challenges(&self) -> bool {
+        self.machine.challenges()
+    }
+
+    pub fn slot_record(&self) -> String {
+        self.machine.slot_record()
+    }
+
     pub fn live_replicas(&self) -> usize {
         self.machine.live_replicas()
     }
@@ -156,21 +168,27 @@ impl Member {
 
 impl<T: Transport> Peers<T> {
     /// Runs `act` on the state machine and carries out its outputs.
-    fn step_cluster(&mut self, act: impl FnOnce(&mut Cluster, i64)) {
+    pub(super) fn step_cluster(&mut self, act: impl FnOnce(&mut Cluster, i64)) {
         let progress = self.progress();
         let Some(member) = &mut self.cluster else { return };
         member.machine.progressed(progress);
         act(&mut member.machine, self.now);
         let outputs = member.machine.take_outputs();
         if outputs.iter().any(|output| matches!(output, Output::Map(_) | Output::DropKeys(_))) {
+            self.leave_former_shard();
+            self.note_slots();
             self.announce_disposable(false);
         }
         outputs.into_iter().for_each(|output| self.perform_for_cluster(output));
+        self.step_group();
     }
 
     /// Tells the replicas, in the stream, if the disposable slots have changed, or `again` for a replica that has just come. Other
     /// servers would not understand it: while one of them follows, the replicas take no slot for disposable.
     pub(super) fn announce_disposable(&mut self, again: bool) {
+        if self.is_in_group() {
+            return;
+        }
         let Some(member) = self.cluster.as_mut().filter(|_| !self.machine.endpoint().is_replica()) else { return };
         let slots = match self.machine.endpoint().primary().has_only_own_kind() {
             true => member.machine.disposable(),
@@ -220,6 +238,7 @@ impl<T: Transport> Peers<T> {
         Progress {
             offset: if has_no_position { 0 } else { self.machine.place_of_shards().0 },
             silence_ms: silence_s * 1000,
+            mandate: self.mandate(),
             has_skipped_writes: link.skipped_writes() > 0,
             is_linked: link.is_up() && !self.machine.is_changing(),
             is_empty: link.position().is_none() && self.node.replication.started_empty.load(Ordering::Acquire),
@@ -271,7 +290,7 @@ impl<T: Transport> Peers<T> {
                 reply.error(&error);
             }
         });
-        if question.args.is(1, "syncslots") {
+        if question.args.is(1, "syncslots") && !self.is_in_group() {
             self.announce_claim(epoch);
         }
         let failure = self.cluster.as_ref().and_then(|member| member.file.failure.as_ref());

@@ -119,6 +119,7 @@ pub fn run(
         while has_successor && peers.borrow().leads_shard() && began.elapsed() < SUCCESSION {
             tasks::sleep(SUCCESSION_LOOK).await;
         }
+        peers.borrow_mut().close();
         Ok(())
     })
 }

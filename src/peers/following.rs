@@ -11,7 +11,6 @@ use crate::config::structures::PrimaryAddress;
 use crate::config::values::DisklessLoad;
 use crate::core::shared::Node;
 use crate::exchange::coordinator::{LoadTo, Order, Received, ReplicaLoad, ToCore};
-use crate::exchange::durability::Mark;
 use crate::exchange::peers::PeerConnection;
 use crate::observe::{log, supervisor};
 use crate::replication::failover::Ask;
@@ -38,11 +37,10 @@ pub(super) struct Following {
     /// The node was started as a replica and still loads its data set: the machine does not know of the primary yet, so its state is not published.
     pub is_starting: bool,
     transfer: Transfer,
-    /// The latest mark, placed in all logs after the applied part of the stream. Once it is synced, the primary can be told that
-    /// this part is on disk.
-    pub mark: Option<Arc<Mark>>,
-    /// REPLICAOF commands that have not taken effect, the oldest first.
-    orders: VecDeque<ReplicaOf>,
+    /// The connection by which a start learns whether the primary is there.
+    probe: Option<(ClientId, Sender<()>)>,
+    /// REPLICAOF commands that have not taken effect, the oldest first. `None`: a change for the group.
+    orders: VecDeque<Option<ReplicaOf>>,
     /// Number of write pauses requested so far, by FAILOVER or the cluster. Identifies the latest pause.
     pauses: u64,
     /// Set by a REPLICAOF that leaves the link down, and cleared when the link comes up. While it is set, the primary's data set
@@ -114,7 +112,29 @@ impl<T: Transport> Peers<T> {
         self.settle();
     }
 
+    pub(super) fn probe_primary(&mut self, answer: Sender<()>) {
+        if let Some(primary) = self.config.replicaof.clone() {
+            let connection = self.node.new_client_id();
+            self.following.probe = Some((connection, answer));
+            self.transport.connect(connection, &address(primary), Purpose::Replication);
+        }
+    }
+
+    /// Changes the role on the group's behalf.
+    pub(super) fn change_role(&mut self, primary: Option<Address>) {
+        if self.machine.is_changing() || self.machine.endpoint().link().primary() != primary.as_ref() {
+            if self.machine.replica_of(self.now, primary, &mut self.outputs).is_ok() {
+                self.following.orders.push_back(None);
+            }
+            self.perform();
+        }
+    }
+
     pub(super) fn replica_of(&mut self, primary: Option<PrimaryAddress>, asker: Option<Asking>) {
+        if self.designate(primary.clone().map(address)) {
+            asker.into_iter().for_each(|asker| self.await_role(asker, primary.is_none()));
+            return self.settle();
+        }
         if let (Err(error), Some(asker)) = (self.order_replica_of(primary, asker), asker) {
             self.reply(asker, error);
         }
@@ -123,6 +143,10 @@ impl<T: Transport> Peers<T> {
     /// Answers a REPLICAOF before it takes effect. INFO and CONFIG REWRITE, which Sentinel sends in the same transaction, have the
     /// new primary at once.
     pub(super) fn replica_of_in_exec(&mut self, primary: Option<PrimaryAddress>, asker: Asking) {
+        if self.designate(primary.clone().map(address)) {
+            self.settle();
+            return self.reply(asker, b"+OK\r\n".to_vec());
+        }
         let is_same = self.following.orders.is_empty()
             && primary.clone().is_some_and(|primary| self.machine.endpoint().link().primary() == Some(&address(primary)));
         let reply = self.order_replica_of(primary.clone(), None).map(|()| {
@@ -134,7 +158,7 @@ impl<T: Transport> Peers<T> {
 
     /// An error is the reply for the client.
     fn order_replica_of(&mut self, primary: Option<PrimaryAddress>, asker: Option<Asking>) -> Result<(), Vec<u8>> {
-        self.following.orders.push_back(ReplicaOf { primary: primary.clone(), asker });
+        self.following.orders.push_back(Some(ReplicaOf { primary: primary.clone(), asker }));
         let ordered = self.machine.replica_of(self.now, primary.map(address), &mut self.outputs);
         if ordered.is_err() {
             self.following.orders.pop_back();
@@ -145,7 +169,7 @@ impl<T: Transport> Peers<T> {
 
     /// The oldest REPLICAOF has taken effect.
     pub(super) fn replica_of_done(&mut self, reply: &str) {
-        if let Some(order) = self.following.orders.pop_front() {
+        if let Some(order) = self.following.orders.pop_front().flatten() {
             // If the link is up, the command has only repeated the current primary.
             self.following.is_ordered = !self.machine.endpoint().link().is_up();
             // First, so that a client that has the answer finds the new role in INFO.
@@ -343,7 +367,7 @@ impl<T: Transport> Peers<T> {
 
     /// Whether the data set shows that the primary has lost its data. Only kvcore says so itself, in its reply to PSYNC.
     fn is_refused(&self, file: &DataSetFile) -> bool {
-        self.following.keeps_data(&self.node) && !file.is_same_history && !file.has_keys()
+        self.following.keeps_data(&self.node) && !self.is_in_group() && !file.is_same_history && !file.has_keys()
     }
 
     fn order_load(&self, load: ReplicaLoad) {
@@ -366,30 +390,22 @@ impl<T: Transport> Peers<T> {
 
     pub(super) fn loaded(&mut self, result: Result<Option<u32>, String>) {
         if result.is_ok() {
+            self.node.replication.has_gap.store(false, Ordering::Release);
             let _of_the_old_data = self.node.replication.take_skipped_writes();
             self.cluster.iter_mut().for_each(|member| member.has_new_data());
         }
         self.machine.loaded(self.now, result, &mut self.outputs);
         self.settle();
     }
-
-    /// Tells the primary how much of the stream is in this node's append-only file and synced (WAITAOF of the primary's clients asks for it).
-    pub(super) fn look_at_disk(&mut self) {
-        let is_appended = self.node.persistence.is_appended();
-        let is_synced = is_appended && self.following.mark.as_ref().is_some_and(|mark| mark.is_synced());
-        self.machine.look_at_disk(self.now, self.config.appendonly, is_synced, &mut self.outputs);
-    }
-
-    pub(super) fn place_mark(&mut self) {
-        let mark = Mark::new(self.node.cores);
-        self.following.mark = Some(mark.clone());
-        self.to_cores.tell(ShardId::FIRST, ToCore::Mark(mark));
-    }
 }
 
 impl Following {
     pub fn new(is_starting: bool) -> Following {
         Following { is_starting, ..Following::default() }
+    }
+
+    pub fn take_probe(&mut self, connection: ClientId) -> Option<Sender<()>> {
+        self.probe.take_if(|(id, _)| *id == connection).map(|(_, answer)| answer)
     }
 
     /// Whether `replica-refuse-empty-master` has something to protect.
@@ -402,11 +418,11 @@ impl Following {
     /// The primary named by the last pending REPLICAOF that was answered early because it was in a transaction. The inner `None`:
     /// NO ONE.
     pub fn announced(&self) -> Option<Option<PrimaryAddress>> {
-        self.orders.iter().rfind(|order| order.asker.is_none()).map(|order| order.primary.clone())
+        self.orders.iter().flatten().rfind(|order| order.asker.is_none()).map(|order| order.primary.clone())
     }
 }
 
-fn address(PrimaryAddress { host, port }: PrimaryAddress) -> Address {
+pub(super) fn address(PrimaryAddress { host, port }: PrimaryAddress) -> Address {
     Address { host, port }
 }
 
@@ -423,11 +439,14 @@ pub(super) fn directives(node: &Node, following: &Following, member: Option<&Mem
         cluster_node_id: member.map(Member::id),
         primary_node_id: member.and_then(Member::primary_id),
         keeps_data: following.keeps_data(node),
+        is_member: config.commits_by_majority(),
         repl_timeout_s: config.repl_timeout,
         load_to: match config.repl_diskless_load {
             // Only loading from a file reveals an empty data set before the old data is dropped.
             _ if config.replica_refuse_empty_master => link::LoadTo::Disk,
             DisklessLoad::OnEmptyDb if node.keys() == 0 => link::LoadTo::Memory,
+            // A member keeps its data until it has all of the new.
+            DisklessLoad::Flushdb | DisklessLoad::FlushBeforeLoad if config.commits_by_majority() => link::LoadTo::Disk,
             DisklessLoad::Flushdb | DisklessLoad::FlushBeforeLoad => link::LoadTo::Memory,
             DisklessLoad::Disabled | DisklessLoad::OnEmptyDb => link::LoadTo::Disk,
             DisklessLoad::Swapdb => link::LoadTo::Beside,

@@ -5,10 +5,13 @@
 //! have all keys; and the reply to END, so that they know of the claim.
 
 use super::cluster::Member;
+use super::majority::Waiter;
 use super::transport::Transport;
 use super::{Asking, Peers};
 use crate::exchange::peers::ClusterQuestion;
+use crate::exchange::replication::NO_MAJORITY;
 use crate::replication::history::Offset;
+use kvshard::keyspace::ClientId;
 
 /// The longest of these waits. The source pauses writes for at most twice as long.
 const WAIT_MAX_MS: i64 = 1000;
@@ -31,8 +34,21 @@ fn is_order(question: &ClusterQuestion, word: &str) -> bool {
     args.len() > 2 && args.is(1, "syncslots") && args.is(2, word)
 }
 
+fn moves_slots(question: &ClusterQuestion) -> bool {
+    let args = question.args.args();
+    args.len() > 2 && (args.is(1, "syncslots") || args.is(1, "setslot")) && question.known.client != Some(ClientId::PRIMARY)
+}
+
 impl<T: Transport> Peers<T> {
     pub(super) fn take_cluster_question(&mut self, question: Box<ClusterQuestion>, asking: Asking) {
+        if (self.is_in_group() || self.config.commits_by_majority()) && moves_slots(&question) {
+            // A replica must not tell a source that an import has failed.
+            if !self.serves() && (self.leads_shard() || !question.args.args().is(1, "setslot")) {
+                return self.reply(asking, format!("-{NO_MAJORITY}\r\n").into_bytes());
+            }
+            let reply = self.ask_cluster(&question);
+            return self.await_majority(Waiter::Reply(asking, reply));
+        }
         match is_order(&question, "keep") || is_order(&question, "end") {
             true => self.hold_for_acks(Held::Order(question), asking),
             false => self.release(Held::Order(question), asking, Offset(0)),

@@ -13,12 +13,14 @@
 //!
 //! In a Sentinel, which has no data to replicate, [`sentinel::Driver`] takes its place.
 
+mod checkpoints;
 pub mod cluster;
 mod events;
 pub mod executor;
 mod fencing;
 mod following;
 mod imports;
+mod majority;
 pub mod migration;
 mod replicas;
 pub mod sentinel;
@@ -41,11 +43,13 @@ use crate::replication::link::{Input, Link};
 use crate::replication::primary::{self, Counts, Primary};
 use crate::replication::replicator::{Output, Replicator};
 use crate::sentinel::lease::Holder;
+use checkpoints::Checkpoints;
 use cluster::Member;
 use following::Following;
 use imports::AckWait;
 use kvshard::ShardId;
 use kvshard::keyspace::ClientId;
+use majority::{Majority, Waiter};
 use migration::Migrations;
 use replicas::Replicas;
 use std::collections::{BTreeMap, VecDeque};
@@ -74,6 +78,8 @@ pub struct Peers<T> {
     connections: BTreeMap<ClientId, Arc<PeerConnection>>,
     replicas: Replicas,
     following: Following,
+    checkpoints: Checkpoints,
+    majority: Majority,
     /// Obtains this node's lease from its Sentinels (`sentinel-fencing`).
     holder: Holder,
     /// Whether writes were refused for lack of a lease at the last check. Used to log only the changes.
@@ -126,6 +132,8 @@ impl<T: Transport> Peers<T> {
             holder,
             is_fenced: true,
             replicas: Replicas::default(),
+            checkpoints: Checkpoints::default(),
+            majority: Majority::default(),
             following,
             cluster,
             migrations: Migrations::default(),
@@ -145,12 +153,14 @@ impl<T: Transport> Peers<T> {
 
     /// Sends the commands fed so far to the replicas. To be called when the queue is empty, so that many commands leave at once.
     pub fn stream_on(&mut self) {
-        if self.machine.stream_on(self.now, &mut self.outputs) {
+        let has_grown = self.machine.stream_on(self.now, &mut self.outputs);
+        if has_grown {
             self.fit_memory();
             self.perform();
             self.replicas.move_ending(self.machine.written());
             self.node.replication.publish_offset(&self.machine);
         }
+        self.place_barriers(has_grown);
     }
 
     /// Performs periodic work. To be called several times a second.
@@ -161,11 +171,14 @@ impl<T: Transport> Peers<T> {
         self.configure();
         self.fit_memory();
         self.machine.endpoint_mut().primary_mut().is_ending = self.node.shutdown.until_ms() != 0;
+        self.machine.is_stream_stopped &= self.node.shutdown.until_ms() != 0;
         let save = self.other_save();
         self.machine.step_replicas(now, primary::Input::OtherSave(save), &mut self.outputs);
         self.machine.tick(now, &mut self.outputs);
         self.settle();
         self.pump_snapshot();
+        self.tick_checkpoints();
+        self.tick_group();
         self.look_at_lease();
         self.look_at_cluster();
         self.end_ack_waits();
@@ -185,17 +198,26 @@ impl<T: Transport> Peers<T> {
     }
 
     /// Whether a message has commands that replicas may not see yet. If the log cannot be written nothing waits: a node whose disk has failed can
-    /// then still be failed over.
+    /// then still be failed over. In a group the commit waits instead.
     fn waits_for_disk(&self, message: &ToPeers) -> bool {
-        matches!(message, ToPeers::Feed { until, .. } if !until.is_over()) && self.node.persistence.aof_error().is_none()
+        matches!(message, ToPeers::Feed { until, .. } if !until.is_over())
+            && self.node.persistence.aof_error().is_none()
+            && !self.is_in_group()
     }
 
     fn handle(&mut self, message: ToPeers) {
         match message {
-            ToPeers::Feed { done, .. } => {
+            ToPeers::Feed { done, until, barrier } => {
                 self.node.replication.queued_bytes.fetch_sub(done.bytes_len(), Ordering::Relaxed);
                 self.machine.feed(done);
+                self.checkpoints.count_feed();
+                self.note_undurable(until);
+                barrier.into_iter().for_each(|barrier| self.await_majority(Waiter::Core(barrier)));
             }
+            ToPeers::Barrier(barrier) => self.await_majority(Waiter::Core(barrier)),
+            ToPeers::Durable => self.step_group(),
+            ToPeers::Rejoin(start) => self.rejoin(start.0, start.1),
+            ToPeers::ProbePrimary(answer) => self.probe_primary(answer),
             ToPeers::Cut { for_replicas, position } => self.cut(for_replicas, &position),
             ToPeers::Snapshot(step) => self.snapshot(step),
             ToPeers::Wait(wait) => self.wait(wait),
@@ -203,6 +225,7 @@ impl<T: Transport> Peers<T> {
             ToPeers::Publish { core, gathering_id } => {
                 self.stream_on();
                 self.settle();
+                self.publish_group();
                 self.to_cores.tell(core, ToCore::Published { gathering_id, reply: None });
             }
             ToPeers::WritesPaused(number) => self.writes_paused(number),
@@ -223,7 +246,10 @@ impl<T: Transport> Peers<T> {
                 self.publish();
             }
             ToPeers::CallOffShutdown => self.node.call_off_shutdown(&self.to_cores),
-            ToPeers::Configured => self.configure(),
+            ToPeers::Configured => {
+                self.configure();
+                self.settle();
+            }
             ToPeers::Hello { message, own_address } => self.holder.hear(self.node.steady_ms(), &message, &own_address),
             ToPeers::ResetCounts => self.machine.endpoint_mut().primary_mut().counts = Counts::default(),
             ToPeers::Adopt(replica) => {
@@ -243,7 +269,7 @@ impl<T: Transport> Peers<T> {
             ToPeers::AllKeysDropped => self.all_keys_dropped(),
             ToPeers::ImportClosed(client) => self.import_closed(client),
             ToPeers::FailImports(why) => self.fail_imports(why),
-            ToPeers::Durable | ToPeers::Sleep(_) | ToPeers::Exit | ToPeers::AskSentinel { .. } => {}
+            ToPeers::Sleep(_) | ToPeers::Exit | ToPeers::AskSentinel { .. } => {}
         }
     }
 
@@ -251,6 +277,8 @@ impl<T: Transport> Peers<T> {
         match question {
             Question::ReplicaOf { primary, in_exec: false } => self.replica_of(primary, Some(asking)),
             Question::ReplicaOf { primary, in_exec: true } => self.replica_of_in_exec(primary, asking),
+            Question::Recover { local_ip } => self.recover(local_ip, asking),
+            Question::Member(request) => self.answer_member(request, asking),
             Question::Failover(ask) => self.fail_over(ask, asking),
             Question::Cluster(question) => self.take_cluster_question(Box::new(question), asking),
             Question::Settled => {
@@ -273,7 +301,9 @@ impl<T: Transport> Peers<T> {
 
     /// Carries out the outputs, answers clients whose wait is over, and publishes the new state.
     fn settle(&mut self) {
+        self.perform();
         self.look_at_disk();
+        self.step_group();
         self.look_at_ending();
         self.perform();
         self.answer_waits();
@@ -319,9 +349,11 @@ impl<T: Transport> Peers<T> {
                     Output::Apply(StreamPart { bytes, db, end }) => {
                         self.to_cores.tell(ShardId::FIRST, ToCore::Apply { bytes, db, end: end.offset.0 });
                     }
-                    Output::ForgetStream => self.to_cores.tell(ShardId::FIRST, ToCore::ForgetStream),
-                    Output::Mark => self.place_mark(),
-                    Output::Follows(primary) => self.remember(primary),
+                    Output::ForgetStream => {
+                        self.checkpoints.reset();
+                        self.to_cores.tell(ShardId::FIRST, ToCore::ForgetStream);
+                    }
+                    Output::Follows(primary) => self.follows(primary),
                     Output::Changed(reply) => self.replica_of_done(reply),
                 }
             }
@@ -366,6 +398,11 @@ impl<T: Transport> Owner for Peers<T> {
         self.now = now;
         if self.is_primary(connection) {
             self.primary_connected(connection, connected);
+        } else if self.is_to_member(connection) {
+            self.member_connected(connection, connected);
+        } else if let Some(answer) = self.following.take_probe(connection) {
+            let _start_went_on = connected.map(|_| answer.try_send(()));
+            self.transport.shut_down(connection);
         } else if self.is_of_bus(connection) {
             self.bus_connected(connection, connected);
         } else if self.migrations.has(connection) {
@@ -393,6 +430,8 @@ impl<T: Transport> Owner for Peers<T> {
         } else if self.connections.contains_key(&connection) {
             self.replica_said(connection, bytes);
             self.end_ack_waits();
+        } else if self.is_to_member(connection) {
+            self.member_said(connection, bytes);
         } else if self.is_of_bus(connection) {
             self.bus_received(connection, bytes);
         } else if self.migrations.has(connection) {
@@ -421,6 +460,8 @@ impl<T: Transport> Owner for Peers<T> {
             } else {
                 self.replica_closed(connection);
             }
+        } else if self.is_to_member(connection) {
+            self.member_closed(connection);
         } else if self.is_of_bus(connection) {
             self.bus_closed(connection);
         } else if self.migrations.has(connection) {

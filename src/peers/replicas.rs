@@ -330,6 +330,12 @@ impl<T: Transport> Peers<T> {
         }
         let (all, lagging) = self.machine.endpoint().primary().lagging(place, now);
         if lagging.is_empty() || is_over {
+            self.machine.endpoint_mut().primary_mut().is_ending = true;
+            self.machine.is_stream_stopped = self.machine.endpoint().is_replica();
+            let is_draining = self.machine.endpoint().link().is_up() && !self.machine.is_data_settled();
+            if !is_over && (is_draining || !self.checkpoint()) {
+                return;
+            }
             lagging.iter().for_each(|line| log::warning(line));
             if all > 0 {
                 log::notice(&format!("{} of {all} replicas are in sync when shutting down.", all - lagging.len()));
@@ -354,7 +360,7 @@ pub(super) fn directives(config: &Config) -> primary::Config {
         repl_diskless_sync_delay_s: config.repl_diskless_sync_delay,
         repl_diskless_sync_max_replicas: config.repl_diskless_sync_max_replicas,
         repl_backlog_size: config.repl_backlog_size,
-        repl_backlog_ttl_s: config.repl_backlog_ttl,
+        repl_backlog_ttl_s: if config.commits_by_majority() { 0 } else { config.repl_backlog_ttl },
         repl_timeout_s: config.repl_timeout,
         repl_ping_replica_period_s: config.repl_ping_replica_period,
         hard_bytes: limit.hard_bytes,

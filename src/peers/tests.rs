@@ -103,7 +103,7 @@ impl Script {
         let words = ArgsBuf::from_line(command);
         let done = Encoded::command(0, words.args()).expect("a command");
         self.node.replication.queued_bytes.fetch_add(done.bytes_len(), Ordering::Relaxed);
-        self.take(ToPeers::Feed { done, until });
+        self.take(ToPeers::Feed { done, until, barrier: None });
     }
 
     /// What was posted to a connection since the last call, without the lengths in front of words.

@@ -32,6 +32,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use super::aof_reader::{Annotation, Command};
+use super::checkpoint::Trail;
 use super::segment::{AFTER, Line, SETTLED};
 use super::spanning::{Damage, Decoder, END_MARK, OperationId, OtherPart, Record, SegmentSeq, number};
 
@@ -51,6 +52,7 @@ pub struct Contents {
     pub records: Vec<(u64, Record)>,
     /// The operations of which only the line behind the block is left.
     pub removed: BTreeSet<OperationId>,
+    pub trail: Trail,
 }
 
 impl Contents {
@@ -86,8 +88,16 @@ pub struct Survey {
 
 impl Survey {
     pub fn new(segment: SegmentSeq) -> Survey {
-        let contents =
-            Contents { segment, line: None, head_bytes: 0, after: None, bytes: 0, records: Vec::new(), removed: BTreeSet::new() };
+        let contents = Contents {
+            segment,
+            line: None,
+            head_bytes: 0,
+            after: None,
+            bytes: 0,
+            records: Vec::new(),
+            removed: BTreeSet::new(),
+            trail: Trail::default(),
+        };
         Survey { decoder: Decoder::default(), pending: Vec::new(), contents, knows_segment: true }
     }
 
@@ -101,6 +111,7 @@ impl Survey {
             self.contents.line = Line::parse(annotation.line);
             self.contents.head_bytes = self.contents.line.map_or(0, |line| line.head().len() as u64);
         }
+        self.contents.trail.note_line(annotation.line, annotation.offset, annotation.end);
         if let Some(before) = annotation.line.strip_prefix(AFTER) {
             self.contents.after = Some(before_this(before).ok_or(Damage::Form)?);
         } else if annotation.line == SETTLED.trim_ascii_end() {
@@ -124,6 +135,9 @@ impl Survey {
     }
 
     pub fn command(&mut self, command: &Command<'_>) -> Result<(), Damage> {
+        if !["multi", "exec", "select"].iter().any(|name| command.args.is(0, name)) {
+            self.contents.trail.note_write(command.end);
+        }
         if command.transaction.is_none() || command.args.is(0, "exec") {
             return self.block_end();
         }
@@ -485,6 +499,7 @@ mod tests {
             after: None,
             bytes: 9,
             removed: BTreeSet::new(),
+            trail: Trail::default(),
             records: records.into_iter().map(|record| (0, record)).collect(),
         };
         let gone = [contents(1, vec![record(1, &[(2, "x")])])];

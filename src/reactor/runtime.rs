@@ -4,6 +4,7 @@
 //! messages with other cores, writes the log, sends answers and output, then submits and sleeps until something happens.
 //! A long turn is cut into slices ([`mail`]).
 
+mod commit;
 mod mail;
 mod tls;
 
@@ -23,8 +24,10 @@ use crate::dispatch::host::Host;
 use crate::dispatch::mesh::message::Adopted;
 use crate::exchange::ConnectionId;
 use crate::observe::{clock, log};
+use commit::Uncommitted;
 use kvheap::Account;
 use slab::Slab;
+use std::collections::VecDeque;
 use std::os::fd::RawFd;
 use std::sync::Arc;
 use std::time::Duration;
@@ -58,6 +61,9 @@ const IN_PLACE_BYTES_MAX: usize = 1 << 20;
 const PIECES_MAX: usize = 64;
 /// Bytes of queued output that are copied for the ring, which waits for room in the socket.
 const WAITING_BYTES_MAX: usize = 4 << 10;
+/// Bytes of queued output that are copied for one send: to be encrypted, or to wait for a majority.
+const ENCRYPTED_BYTES_MAX: usize = 128 << 10;
+const COMMITTED_BYTES_MAX: usize = 1 << 20;
 /// At shutdown, how long a core waits for the other cores to finish work that involves it.
 const LAST_MAIL_NANOS: u64 = 2_000_000_000;
 /// How long shutdown waits for the log to reach the disk.
@@ -80,6 +86,8 @@ pub struct Runtime<K> {
     completions: Vec<Completion>,
     /// The outputs that are about to be sent together.
     outputs: Vec<Output>,
+    /// In the order of their tickets.
+    uncommitted: VecDeque<Uncommitted>,
     coalescer: Coalescer,
     idle: IdleHosts,
     last_cron_ms: i64,
@@ -130,6 +138,7 @@ impl<K: Kernel> Runtime<K> {
             accept_again_ms: 0,
             completions: Vec::new(),
             outputs: Vec::new(),
+            uncommitted: VecDeque::new(),
             coalescer: Coalescer::new(),
             idle,
             last_cron_ms: 0,
@@ -147,6 +156,7 @@ impl<K: Kernel> Runtime<K> {
             self.complete_all();
             busy |= self.secured.shake_hands(&mut self.engine);
             busy |= self.engine.read_inbox();
+            self.send_committed();
             busy |= self.engine.apply_stream();
             self.engine.begin_saves();
             busy |= self.exchange();
@@ -200,8 +210,8 @@ impl<K: Kernel> Runtime<K> {
         }
         let began = self.engine.host.core.clock.nanos();
         let wanted = self.coalescer.wanted(began, clock::thread_cpu_nanos);
-        // Clients are waiting for the fsync, so do not delay its completion.
-        let wanted = if self.engine.host.core.log.writes_through() { 1 } else { wanted };
+        // Clients are waiting for the fsync or the majority, so do not delay its completion.
+        let wanted = if self.engine.host.core.log.writes_through() || !self.uncommitted.is_empty() { 1 } else { wanted };
         let timeout = self.engine.sleep();
         let mut sleep = || self.ring.submit_and_coalesce(Some(timeout), wanted, self.coalescer.within());
         let slept = if self.engine.allows_stealing() {
@@ -452,6 +462,7 @@ impl<K: Kernel> Runtime<K> {
             }
         }
         self.engine.host.core.log.turn_ends();
+        self.engine.host.core.tickets.expire();
     }
 
     fn flush_connection(&mut self, index: ConnectionId, hold: Option<u64>) {
@@ -473,8 +484,13 @@ impl<K: Kernel> Runtime<K> {
         }
         match &connection.link.tls {
             _ if connection.link.sending > 0 => {}
+            _ if connection.link.queued_bytes() > 0 && connection.link.obligation.owed.is_some() => {
+                self.add_queued(index, COMMITTED_BYTES_MAX)
+            }
             None if connection.link.queued_bytes() > 0 && !awaits_replies => self.send_queued(index),
-            Some(tls) if connection.link.queued_bytes() > 0 || tls.session.has_output() => self.send_queued_encrypted(index),
+            Some(tls) if connection.link.queued_bytes() > 0 || tls.session.has_output() => {
+                self.add_queued(index, ENCRYPTED_BYTES_MAX)
+            }
             _ => {}
         }
         let connection = &mut self.engine.host.core.connections[index];
@@ -499,13 +515,28 @@ impl<K: Kernel> Runtime<K> {
         let rest = if sendable < link.out.len() { link.out.split_off(sendable) } else { Vec::new() };
         let out = std::mem::replace(&mut link.out, rest);
         link.unsent -= out.len();
-        connection.note_sending(self.engine.host.core.now);
         self.add_output(index, out);
+    }
+
+    /// Adds the beginning of a connection's queued output to the next sends.
+    fn add_queued(&mut self, index: ConnectionId, bytes_max: usize) {
+        let link = &mut self.engine.host.core.connections[index].link;
+        let mut bytes = Vec::new();
+        for piece in link.queued_slices() {
+            bytes.extend_from_slice(&piece[..piece.len().min(bytes_max - bytes.len())]);
+            if bytes.len() == bytes_max {
+                break;
+            }
+        }
+        link.dequeue(bytes.len());
+        self.add_output(index, bytes);
     }
 
     /// Adds a connection's output to the next [`Runtime::send_outputs`].
     fn add_output(&mut self, index: ConnectionId, mut bytes: Vec<u8>) {
         let core = &mut self.engine.host.core;
+        let owed = core.connections[index].link.obligation.owed;
+        core.connections[index].note_sending(core.now);
         let Connection { link, generation, .. } = &mut core.connections[index];
         link.total_net_out += bytes.len() as u64;
         core.counters.net_output_bytes += bytes.len() as u64;
@@ -516,7 +547,11 @@ impl<K: Kernel> Runtime<K> {
             core.spare_output.give_back(plain);
         }
         link.sending = bytes.len();
-        self.outputs.push(Output { fd: link.fd, bytes, done: 0, token: Token::new(kind::SEND, *generation, index.0) });
+        let output = Output { fd: link.fd, bytes, done: 0, token: Token::new(kind::SEND, *generation, index.0) };
+        match owed {
+            Some(tenure) => self.uncommitted.push_back(Uncommitted { ticket: core.ticket(), tenure, output }),
+            None => self.outputs.push(output),
+        }
     }
 
     /// Sends a connection's queued output as far as its socket takes it at once. The ring then waits with the next few bytes.

@@ -48,8 +48,8 @@ pub(super) struct Applying {
     waiting: VecDeque<StreamPart>,
     /// The commands in the link's buffer that belong to the last part, and are copied to it in one piece.
     uncopied: Range<usize>,
-    /// For each part in flight to the shards: the database that is selected at its end.
-    given: VecDeque<u32>,
+    /// For each part in flight to the shards: its end.
+    given: VecDeque<StreamPosition>,
     /// The position up to which commands have been read from the stream.
     fetched: StreamPosition,
     /// The database that is selected at the place the shards have reached.
@@ -71,6 +71,11 @@ impl Applying {
     /// Whether the shards have executed every command that was added.
     pub fn is_done(&self) -> bool {
         self.given.is_empty() && self.waiting.is_empty()
+    }
+
+    /// The end of the parts in flight to the shards.
+    pub fn given_end(&self) -> Option<StreamPosition> {
+        self.given.back().copied()
     }
 
     pub fn applied_db(&self) -> u32 {
@@ -137,14 +142,14 @@ impl Applying {
     /// The next part for the shards, if there is one and they have room for it.
     pub fn give(&mut self) -> Option<StreamPart> {
         let part = if self.given.len() < GIVEN_MAX { self.waiting.pop_front() } else { None };
-        self.given.extend(part.as_ref().map(|part| part.end.db));
+        self.given.extend(part.as_ref().map(|part| part.end));
         part
     }
 
     /// The shards have executed `parts` more parts.
     pub fn take_applied(&mut self, parts: usize) {
         for _ in 0..parts {
-            self.applied_db = self.given.pop_front().unwrap_or(self.applied_db);
+            self.applied_db = self.given.pop_front().map_or(self.applied_db, |end| end.db);
         }
     }
 

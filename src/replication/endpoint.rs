@@ -77,6 +77,9 @@ impl Endpoint {
             self.may_diverge_from = Some(self.primary.acknowledged());
         }
         self.follow(now, primary, Some(own), out);
+        if self.is_in_group() {
+            self.end_failover(out);
+        }
     }
 
     /// The node starts as a replica. `stored`: the place of the data set that it has loaded, if the RDB file names one.
@@ -103,6 +106,25 @@ impl Endpoint {
         self.with_primary(out, |primary, out| primary.request_acks(now, out));
     }
 
+    /// See [`Primary::begin_round`].
+    pub fn begin_round(&mut self, now: i64, out: &mut Vec<Output>) -> u64 {
+        self.with_primary(out, |primary, out| primary.begin_round(now, out))
+    }
+
+    /// Whether a group decides on the node's role.
+    pub(super) fn is_in_group(&self) -> bool {
+        self.link.trust() != link::Trust::Any
+    }
+
+    /// Creates the backlog before the first replica asks for it.
+    pub(super) fn create_backlog(&mut self, out: &mut Vec<Output>) {
+        if !self.is_replica() {
+            // The shards' commands were not counted.
+            self.primary.change_id();
+        }
+        self.with_primary(out, Primary::need_backlog);
+    }
+
     /// An event on the side of the replicas.
     pub fn step_replicas(&mut self, now: i64, input: primary::Input<'_>, out: &mut Vec<Output>) {
         if let primary::Input::Sync { replica, about, request: SyncRequest::Psync { id, failover: true, .. } } = &input
@@ -112,6 +134,7 @@ impl Endpoint {
         }
         if let primary::Input::Sync { replica, .. } = &input
             && self.is_failing_over()
+            && !self.is_in_group()
         {
             let reply = "-NOMASTERLINK Can't SYNC while failing over\r\n".to_owned();
             return out.push(Output::Replicas(primary::Output::Refuse { to: *replica, reply }));
@@ -125,6 +148,9 @@ impl Endpoint {
         out.push(Output::Replicas(primary::Output::Log(Level::Warning, line)));
         if !self.is_replica() {
             return Some("-ERR PSYNC FAILOVER can't be sent to a master.\r\n");
+        }
+        if self.is_in_group() {
+            return Some("-ERR PSYNC FAILOVER can't be sent to a node with replication-commit majority.\r\n");
         }
         if !self.primary.history().id().is(id) {
             return Some("-ERR PSYNC FAILOVER replid must match my replid.\r\n");
@@ -233,10 +259,11 @@ impl Endpoint {
         }
     }
 
-    fn with_primary(&mut self, out: &mut Vec<Output>, act: impl FnOnce(&mut Primary, &mut Vec<primary::Output>)) {
+    fn with_primary<R>(&mut self, out: &mut Vec<Output>, act: impl FnOnce(&mut Primary, &mut Vec<primary::Output>) -> R) -> R {
         let mut said = Vec::new();
-        act(&mut self.primary, &mut said);
+        let result = act(&mut self.primary, &mut said);
         self.forward(said, out);
+        result
     }
 
     fn forward(&mut self, said: Vec<primary::Output>, out: &mut Vec<Output>) {

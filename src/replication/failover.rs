@@ -8,6 +8,7 @@
 use super::endpoint::{Endpoint, Output};
 use super::history::Offset;
 use super::link::{self, Address, HandOver};
+use super::majority::roster::MemberId;
 use super::primary::facts::ReplicaFacts;
 use super::primary::request::{integer, printable};
 use crate::observe::log::Level;
@@ -37,6 +38,8 @@ pub(super) struct Failover {
     getack: Option<(Offset, Offset)>,
     /// The node is connecting to the target, which has not accepted yet.
     is_handing_over: bool,
+    /// In a group: the member that is asked to campaign.
+    successor: Option<MemberId>,
 }
 
 impl Ask {
@@ -90,6 +93,10 @@ impl Endpoint {
         self.failover.is_some()
     }
 
+    pub fn successor(&self) -> Option<MemberId> {
+        self.failover.as_ref()?.successor
+    }
+
     /// FAILOVER. An error is the reply's text without its code.
     pub fn fail_over(&mut self, now: i64, ask: Ask, out: &mut Vec<Output>) -> Result<(), &'static str> {
         let Ask::Begin { target, force, timeout_ms } = ask else {
@@ -114,6 +121,9 @@ impl Endpoint {
         if !force && self.all_have_skipped(now, target.as_ref()) {
             return Err("FAILOVER target replica has skipped writes.");
         }
+        if self.is_in_group() && self.member_at(now, target.as_ref()).is_none() {
+            return Err("FAILOVER with replication-commit majority requires a member as its target.");
+        }
         match &target {
             Some(target) => {
                 let mut replicas = self.primary().replicas(now);
@@ -128,7 +138,8 @@ impl Endpoint {
         let ends_at = timeout_ms.map(|timeout_ms| now.saturating_add(timeout_ms));
         // A PING would move the end of the stream away from a replica that has just reached it.
         self.primary_mut().holds_pings = ends_at.is_some();
-        self.failover = Some(Failover { target, ends_at, force, is_paused: false, getack: None, is_handing_over: false });
+        self.failover =
+            Some(Failover { target, ends_at, force, is_paused: false, getack: None, is_handing_over: false, successor: None });
         out.push(Output::PauseWrites(true));
         Ok(())
     }
@@ -166,7 +177,9 @@ impl Endpoint {
         // The answer to GETACK has the offset before it.
         let enough = failover.getack.filter(|(_, behind)| *behind == end).map_or(end, |(before, _)| before);
         let has_all = |facts: &ReplicaFacts| {
-            let is_eligible = is_wanted(facts, failover.target.as_ref()) && (facts.skipped_writes == 0 || failover.force);
+            let is_eligible = (facts.member.is_some() || !self.is_in_group())
+                && is_wanted(facts, failover.target.as_ref())
+                && (facts.skipped_writes == 0 || failover.force);
             facts.is_online && (enough..=end).contains(&facts.offset) && is_eligible
         };
         let found = self.primary().replicas(now).find(has_all);
@@ -176,6 +189,10 @@ impl Endpoint {
         } else if !has_asked {
             self.ask_for_acks(now, out);
         }
+    }
+
+    fn member_at(&self, now: i64, target: Option<&Address>) -> Option<MemberId> {
+        self.primary().replicas(now).filter(|facts| is_wanted(facts, target)).find_map(|facts| facts.member)
     }
 
     /// Whether there are replicas that fit `target`, and each of them has skipped writes.
@@ -198,6 +215,15 @@ impl Endpoint {
 
     /// Follows the target and asks it to take over.
     fn hand_over(&mut self, now: i64, target: Address, how: HandOver, line: String, out: &mut Vec<Output>) {
+        if self.is_in_group() {
+            let Some(member) = self.member_at(now, Some(&target)) else {
+                return self.abort_failover(now, "Failover target is gone", out);
+            };
+            if self.failover.as_mut().is_some_and(|failover| failover.successor.replace(member) != Some(member)) {
+                notice(out, line);
+            }
+            return;
+        }
         notice(out, line);
         if let Some(failover) = &mut self.failover {
             failover.is_handing_over = true;
@@ -227,7 +253,7 @@ impl Endpoint {
         }
     }
 
-    fn end_failover(&mut self, out: &mut Vec<Output>) {
+    pub(super) fn end_failover(&mut self, out: &mut Vec<Output>) {
         self.link_mut().hand_over = None;
         self.primary_mut().holds_pings = false;
         if self.failover.take().is_some() {

@@ -49,8 +49,6 @@ pub enum Output {
     Apply(StreamPart),
     /// The shards are to drop the parts that they have not executed, and the commands of an open MULTI.
     ForgetStream,
-    /// Place a mark in all logs after everything executed so far. Report to [`Replicator::look_at_disk`] when the mark is synced.
-    Mark,
     /// Set the `replicaof` directive to this value.
     Follows(Option<Address>),
     /// The oldest REPLICAOF that [`Replicator::replica_of`] has accepted has taken effect: the reply for its client.
@@ -90,8 +88,9 @@ pub struct Replicator {
     load: Load,
     /// Number of aborted loads for which a call of [`Replicator::loaded`] is still expected.
     loads_given_up: usize,
-    /// The offset that the shards had reached when [`Output::Mark`] was last emitted; `None`: no mark is pending.
-    marked: Option<Offset>,
+    /// The node is shutting down, so its files are to have all that it acknowledges.
+    pub is_stream_stopped: bool,
+
     // ---- the shards' mode ----
     /// The arguments of REPLICAOF commands that have not taken effect, the oldest first; `None`: NO ONE.
     changes: VecDeque<Option<Address>>,
@@ -122,7 +121,7 @@ impl Replicator {
             args: Args::new(),
             load: Load::None,
             loads_given_up: 0,
-            marked: None,
+            is_stream_stopped: false,
             changes: VecDeque::new(),
             takeovers: VecDeque::new(),
             ordered: None,
@@ -161,6 +160,14 @@ impl Replicator {
         }
     }
 
+    /// The shards' position once they have executed the parts that they were given. `None` also while it is about to change otherwise.
+    pub fn next_position(&self) -> Option<Position> {
+        let is_steady = self.fed.is_empty() && self.ordered.is_none() && matches!(self.load, Load::None | Load::Saved);
+        let position = self.position().filter(|_| is_steady)?;
+        let end = self.applying.given_end().filter(|end| end.offset > position.offset);
+        Some(end.map_or(position, |end| Position { offset: end.offset, db: end.db, ..position }))
+    }
+
     /// The offset that replicas have to acknowledge for WAIT: the end of the shards' last command, capped at the end of the
     /// current history.
     pub fn written(&self) -> Offset {
@@ -176,7 +183,9 @@ impl Replicator {
     /// former stream: a command that is still on its way to a shard would otherwise run on the next data set.
     pub fn has_room(&self) -> bool {
         let link = self.endpoint.link();
-        link.wants_bytes() && if link.is_up() { self.applying.has_room() } else { self.applying.is_done() }
+        link.wants_bytes()
+            && !self.is_stream_stopped
+            && if link.is_up() { self.applying.has_room() } else { self.applying.is_done() }
     }
 
     // ---- the start ----
@@ -241,6 +250,19 @@ impl Replicator {
 
     pub fn tick(&mut self, now: i64, out: &mut Vec<Output>) {
         self.act(now, out, |endpoint, said| endpoint.tick(now, said));
+    }
+
+    /// See [`Primary::begin_round`](primary::Primary::begin_round).
+    pub fn begin_round(&mut self, now: i64, out: &mut Vec<Output>) -> u64 {
+        self.act(now, out, |endpoint, said| endpoint.begin_round(now, said))
+    }
+
+    /// Makes sure that other members can continue from this node's data.
+    pub fn keep_backlog(&mut self, now: i64, out: &mut Vec<Output>) {
+        let has_data = !self.endpoint.is_replica() || self.endpoint.link().position().is_some();
+        if has_data && !self.endpoint.primary().is_fed() && !self.is_changing() {
+            self.act(now, out, Endpoint::create_backlog);
+        }
     }
 
     /// Appends a command of the node itself, which needs no database, to the stream.
@@ -317,7 +339,7 @@ impl Replicator {
     /// Passes the endpoint's outputs on, reads commands from the primary's stream, and gives them to the shards and to the node's own replicas.
     fn settle(&mut self, now: i64, out: &mut Vec<Output>) {
         self.pass_on(out);
-        while self.changes.is_empty() && self.applying.has_room() {
+        while self.changes.is_empty() && self.applying.has_room() && !self.is_stream_stopped {
             let Some((fetched, range)) = self.endpoint.next(now, &mut self.args, &mut self.outputs) else { break };
             self.applying.add(fetched, range, self.endpoint.link().buffer());
         }
@@ -360,7 +382,6 @@ impl Replicator {
     /// Discards the parts in flight to the shards, because the shards' data is about to be replaced.
     fn forget_stream(&mut self, out: &mut Vec<Output>) {
         self.applying = Applying::default();
-        self.marked = None;
         out.push(Output::ForgetStream);
     }
 
@@ -392,25 +413,6 @@ impl Replicator {
         self.step_link(now, input, out);
     }
 
-    /// Tells the primary how much of the stream is on this node's disk. `appends`: the node keeps an append-only file; `is_synced`: all logs are
-    /// synced up to the last [`Output::Mark`].
-    pub fn look_at_disk(&mut self, now: i64, appends: bool, is_synced: bool, out: &mut Vec<Output>) {
-        let link = self.endpoint.link();
-        if !link.is_up() {
-            return;
-        }
-        let (before, applied) = (link.on_disk(), link.applied());
-        let reached = self.marked.take_if(|_| is_synced);
-        let on_disk = if appends { reached.or(before) } else { None };
-        if on_disk != before {
-            self.step_link(now, link::Input::OnDisk(on_disk), out);
-        }
-        if appends && self.marked.is_none() && on_disk < Some(applied) {
-            self.marked = Some(applied);
-            out.push(Output::Mark);
-        }
-    }
-
     // ---- snapshots for replicas ----
 
     /// Called while the shards are held for the cut of a snapshot for replicas. The first command in the stream after the cut
@@ -425,7 +427,7 @@ impl Replicator {
 
     /// REPLICAOF; `None`: NO ONE. [`Output::Changed`] follows when it has taken effect. An error is the reply's text without its code.
     pub fn replica_of(&mut self, now: i64, primary: Option<Address>, out: &mut Vec<Output>) -> Result<(), &'static str> {
-        if self.endpoint.is_failing_over() {
+        if self.endpoint.is_failing_over() && !self.endpoint.is_in_group() {
             return Err("REPLICAOF not allowed while failing over.");
         }
         self.changes.push_back(primary);
@@ -435,7 +437,7 @@ impl Replicator {
 
     /// Whether the node's replication offset describes the shards' data: they have executed every command read so far, and no data
     /// set is replacing theirs. The role may change only then.
-    fn is_data_settled(&self) -> bool {
+    pub fn is_data_settled(&self) -> bool {
         self.applying.is_done() && self.load != Load::Loading
     }
 

@@ -61,6 +61,11 @@ impl<'a> Candidate<'a> {
             && !link.is_disconnected
             && now - link.available_ms <= timing.ping_period * PING_PERIODS
             && now - report.at_ms <= report_age_max;
+        if group.newest_term().is_some() {
+            // Any member will do, as it fetches what it lacks.
+            return (works && report.term.is_some() && report.priority != 0)
+                .then(|| Candidate(replica, Data::of(replica, group)));
+        }
         let is_recent = report.link_down_ms <= down_ms + group.options.down_after_ms * LOST_PERIODS;
         let data = Data::of(replica, group);
         let is_primary_gone = lost.is_down || context.links.of(group.primary.link).is_disconnected;

@@ -111,6 +111,9 @@ pub struct Report {
     /// The process has loaded no data at its start, and has not synchronized with a primary since. Only kvcore reports this.
     pub started_empty: bool,
     pub has_backlog: bool,
+    /// With `replication-commit majority`: the instance's term, and whether a majority confirms that it leads.
+    pub term: Option<u64>,
+    pub leads: bool,
     /// The replication id, and the one before it.
     histories: [Option<ReplId>; 2],
     /// Whether a FAILOVER is under way on the instance; `None`: it does not have that command.
@@ -144,6 +147,8 @@ impl Report {
             is_empty: true,
             started_empty: false,
             has_backlog: false,
+            term: None,
+            leads: false,
             histories: [None; 2],
             is_failing_over: None,
         }
@@ -154,6 +159,8 @@ impl Report {
         let (mut news, mut role) = (News::default(), None);
         self.link_down_ms = 0;
         self.started_empty = false;
+        self.term = None;
+        self.leads = false;
         self.histories = [None; 2];
         (self.is_empty, self.is_failing_over) = (true, None);
         for line in text.split(|byte| *byte == b'\n') {
@@ -167,6 +174,8 @@ impl Report {
                 b"master_link_down_since_seconds" => self.link_down_ms = parse_i64(value).unwrap_or(0).saturating_mul(1000),
                 b"master_failover_state" => self.is_failing_over = Some(value != b"no-failover"),
                 b"kvcore_started_empty" => self.started_empty = value == b"1",
+                b"kvcore_majority_term" => self.term = parse_u64(value).filter(|term| *term > 0),
+                b"kvcore_majority_state" => self.leads = value == b"leader",
                 b"repl_backlog_active" => self.has_backlog = value == b"1",
                 b"master_replid" => self.histories[0] = ReplId::parse(value),
                 b"master_replid2" => self.histories[1] = ReplId::parse(value).filter(|id| *id != ReplId::NONE),

@@ -138,14 +138,23 @@ impl Group {
     /// is down, to track for how long; and if it reports itself as a primary, like a returning old primary, so that clients do
     /// not reach it for long.
     fn info_period(&self, member: &Member, context: &Context) -> i64 {
-        let Member::Replica(name) = member else { return context.timing.info_period };
-        if self.is_handing_over() && self.failover.promoted.as_ref() == Some(name) {
+        let Member::Replica(name) = member else {
+            // A group can change its leader without a Sentinel.
+            return if self.primary.report.term.is_some() {
+                context.timing.info_period.min(500)
+            } else {
+                context.timing.info_period
+            };
+        };
+        let is_campaigning = self.failover.state == State::WaitPromotion && self.newest_term().is_some();
+        if (self.is_handing_over() || is_campaigning) && self.failover.promoted.as_ref() == Some(name) {
             // Writers wait until this Sentinel has seen the promotion, so ask at every tick.
             return 0;
         }
         let report = self.replicas.get(name).map(|replica| &replica.instance.report);
         let is_astray = report.is_some_and(|report| report.link_down_ms != 0 || report.role == Role::Primary);
-        let is_failing = self.down.is_down || self.failover.state != State::None;
+        let is_deposed = self.primary.report.term.is_some() && !self.primary.report.leads;
+        let is_failing = is_deposed || self.down.is_down || self.failover.state != State::None;
         if is_failing || is_astray { context.timing.info_period.min(1000) } else { context.timing.info_period }
     }
 
@@ -203,7 +212,7 @@ impl Group {
         let report = &instance.report;
         let is_demoted =
             report.role == Role::Replica && now - report.role_since_ms > down_after_ms + context.timing.info_period * 2;
-        let is_emptied = self.options.replaces_emptied && self.is_emptied();
+        let is_emptied = self.options.replaces_emptied && self.newest_term().is_none() && self.is_emptied();
         is_demoted || is_emptied || self.rebooted_ms.is_some_and(|since| now - since > self.options.reboot_down_after_ms)
     }
 
@@ -222,11 +231,21 @@ impl Group {
         !replica.instance.down.is_down && !report.is_empty && !has_synchronized
     }
 
+    /// The highest term that a node has reported; `None`: they do not commit by majority.
+    pub fn newest_term(&self) -> Option<u64> {
+        let replicas = self.replicas.values().map(|replica| &replica.instance).filter(|instance| !instance.down.is_down);
+        replicas.chain([&self.primary]).filter_map(|instance| instance.report.term).max()
+    }
+
     /// Whether the primary can be relied on, so that replicas may be made to follow it.
     pub fn is_sound(&self, context: &Context) -> bool {
         let report = &self.primary.report;
         let is_recent = context.now - report.at_ms < context.timing.info_period * 2;
-        report.role == Role::Primary && !self.primary.down.is_down && !self.down.is_down && is_recent
+        report.role == Role::Primary
+            && !self.primary.down.is_down
+            && (report.leads || report.term.is_none())
+            && !self.down.is_down
+            && is_recent
     }
 
     // ---- INFO ----
@@ -282,6 +301,17 @@ impl Group {
     fn replica_is_primary(&mut self, member: &Member, name: &str, context: &mut Context) {
         if self.failover.promoted.as_deref() == Some(name) {
             return self.promotion_seen(member, context);
+        }
+        if let Some(leader) =
+            self.instance(member).filter(|instance| instance.report.leads && instance.report.term == self.newest_term())
+        {
+            let new = leader.address.clone();
+            let term = leader.report.term;
+            let old = self.primary.address.clone();
+            self.announce_switch(&new, context);
+            self.switch_to(new.clone(), context);
+            self.primary.report.term = term;
+            return self.call_reconfiguration_script("observer", &old, &new, context);
         }
         // A newer configuration may be on its way from another Sentinel.
         let wait_ms = context.timing.publish_period * 4;

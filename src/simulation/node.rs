@@ -295,7 +295,7 @@ fn run_peers(
             continue;
         }
         match messages.try_recv() {
-            Ok(ToPeers::Exit) | Err(TryRecvError::Disconnected) => return,
+            Ok(ToPeers::Exit) | Err(TryRecvError::Disconnected) => return peers.close(),
             Ok(ToPeers::Sleep(pause)) => wait::sleep(pause),
             Ok(message) => peers.take(clock::wall_ms(), message),
             Err(TryRecvError::Empty) if now() >= tick => {

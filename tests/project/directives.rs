@@ -42,6 +42,12 @@ const SHOWN: &[(&[&str], &str, &str)] = &[
     (&["sentinel-port"], "tests/availability/sentinel_embedded.rs", "the_process_of_the_primary_dies"),
     (&["sentinel-fencing"], "tests/availability/sentinel_safety.rs", "writes_need_enough_sentinels"),
     (&["sentinel-fencing-auth"], "tests/availability/sentinel_safety.rs", "sentinels_may_have_a_password"),
+    (&["replication-commit"], "tests/availability/majority_members.rs", "the_mode_goes_on_and_off_without_an_error"),
+    (
+        &["replication-members"],
+        "tests/availability/majority_members.rs",
+        "a_group_grows_to_five_and_shrinks_to_three_under_writes",
+    ),
     (&["replica-refuse-empty-master"], "tests/availability/sentinel_safety.rs", "an_empty_data_set_is_taken_where_it_is_meant"),
     (&["daemonize", "pidfile", "logfile", "unixsocket", "unixsocketperm"], PROCESS, "a_daemon_has_its_files_where_dir_says"),
     (&["supervised"], PROCESS, "a_service_manager_hears_what_redis_tells_it"),

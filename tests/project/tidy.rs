@@ -36,6 +36,8 @@ const UPWARD: &[&str] = &[
     "peers -> reactor",
     // Replication ids are made of the system's randomness.
     "peers -> system",
+    // A checkpoint names a position in the stream.
+    "persistence -> replication",
 ];
 
 const PRODUCT: &[&str] =

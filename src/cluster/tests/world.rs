@@ -361,7 +361,7 @@ impl World {
             silence_ms: now - member.heard_ms,
             has_skipped_writes: member.has_skipped_writes,
             is_linked: member.is_linked,
-            is_empty: false,
+            ..Progress::default()
         };
         member.machine.iter_mut().for_each(|machine| machine.progressed(progress));
     }

@@ -383,6 +383,7 @@ pub fn replication(f: &Figures, text: &mut String) {
         "repl_backlog_first_byte_offset" => first_byte,
         "repl_backlog_histlen" => len,
     );
+    text.push_str(&f.node.replication.group_info());
 }
 
 /// The fields that only a replica has: its primary, the link to it, and its own settings.

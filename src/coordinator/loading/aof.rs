@@ -10,7 +10,7 @@
 
 use super::repair::repair;
 use super::source::Source;
-use super::{LoadError, Loaded, Session, fatal, leftovers};
+use super::{LoadError, Loaded, Session, fatal, leftovers, resumption};
 use crate::config::Config;
 use crate::config::structures::os_reason;
 use crate::coordinator::Coordinator;
@@ -21,7 +21,6 @@ use crate::persistence::aof_reader::Corrupt;
 use crate::persistence::disk::{FileLayer, create_directory};
 use crate::persistence::manifest::{Entry, Manifest, store};
 use crate::persistence::segment::Line;
-use crate::persistence::spanning::OperationId;
 use kvshard::keyspace::load::LoadRules;
 use std::io;
 use std::os::unix::ffi::OsStrExt;
@@ -80,24 +79,27 @@ impl Coordinator {
                 leftovers::remove_file(disk, &temporary);
             }
         }
-        if manifest.load_order().next().is_none() && to == LoadTo::Shards {
+        let has_files = manifest.load_order().next().is_some();
+        let member = (to == LoadTo::Shards).then(|| resumption::membership(disk, &self.node, &config, has_files)).flatten();
+        if !has_files && to == LoadTo::Shards {
             return Ok(Loaded { manifest, ..Loaded::default() });
         }
         let began = Moment::now();
         let rules = LoadRules { keeps_expired: true, replaces: false };
         let bytes = total_bytes(&place, &manifest)?;
         // Only startup needs to repair files; those of a running node are intact.
-        let next_operation = match to {
-            LoadTo::Shards => repair(disk, &self.node, &config, &place, &manifest)?,
-            LoadTo::EmptiedShards | LoadTo::Beside => OperationId::default(),
+        let (next_operation, found) = match to {
+            LoadTo::Shards => repair(disk, &self.node, &config, &place, &manifest, member.as_ref())?,
+            LoadTo::EmptiedShards | LoadTo::Beside => Default::default(),
         };
+        resumption::restore_stream(&self.node, found.exact);
         let mut session = Session::begin(self, bytes, rules, to);
         // Commands reach the other cores through the first core and could overtake the message that begins the load, so wait
         // until all cores have handled it. By then their pending log writes are in the files, too.
         let read = session.flush().and_then(|()| session.load_files(disk, &config, &place, &manifest));
         session.finish(read, true)?;
         log::notice(&format!("DB loaded from append only file: {:.3} seconds", began.elapsed().as_secs_f64()));
-        Ok(Loaded { manifest, next_operation, stored: None })
+        Ok(Loaded { manifest, next_operation, found, member })
     }
 }
 

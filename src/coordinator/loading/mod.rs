@@ -17,6 +17,7 @@ mod leftovers;
 mod rdb;
 mod repair;
 mod replay;
+mod resumption;
 mod source;
 
 use super::Coordinator;
@@ -29,13 +30,13 @@ use crate::exchange::functions::Functions;
 use crate::exchange::peers::ToPeers;
 use crate::exchange::persistence::Reload;
 use crate::exchange::pieces::buffer_budget;
-use crate::exchange::replication::Mode;
 use crate::observe::clock::{self, Moment};
 use crate::observe::log;
 use crate::persistence::disk::FileLayer;
 use crate::persistence::manifest::Manifest;
 use crate::persistence::spanning::OperationId;
-use crate::replication::history::{Position, StoredPosition};
+use crate::replication::history::StoredPosition;
+use crate::replication::majority::saved::{Found, Saved};
 use crate::wait;
 use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, unbounded};
 use kvsearch::Catalog;
@@ -66,8 +67,9 @@ pub struct Loaded {
     pub manifest: Manifest,
     /// The first id that no operation over several segments has used.
     pub next_operation: OperationId,
-    /// The data set's position in a replication stream; `None` if the file records none.
-    pub stored: Option<Position>,
+    pub found: Found,
+    /// `None`: the node was in no group.
+    pub member: Option<Saved>,
 }
 
 /// Why loading failed.
@@ -95,6 +97,7 @@ impl Coordinator {
         }
         let manifest = aof::manifest(config)?;
         warn_of_ignored_files(config, &manifest);
+        let member = resumption::membership(disk, &self.node, config, loads);
         if !loads {
             return Ok(Loaded { manifest, ..Loaded::default() });
         }
@@ -103,17 +106,16 @@ impl Coordinator {
         let (is_replica, stored) = (self.node.replication.is_replica(), rdb::position_of(path));
         // Replicas may resume from the file's position, so every key removal and every later change must be propagated to them.
         let rules = LoadRules { keeps_expired: is_replica || stored.is_some(), ..LoadRules::default() };
-        if let Some(stored) = stored
-            && !is_replica
-        {
-            // Enable the stream before loading, so that even the first expiry reaches replicas.
-            self.node.replication.set_mode(Mode { feeds: true, is_replica: false });
-            self.node.replication.tell(ToPeers::Restore(stored));
-        }
+        resumption::restore_stream(&self.node, stored);
         if self.load_rdb(path, rules, LoadTo::Shards)?.is_some() {
             log::notice(&format!("DB loaded from disk: {:.3} seconds", began.elapsed().as_secs_f64()));
         }
-        Ok(Loaded { manifest, next_operation: OperationId::default(), stored })
+        Ok(Loaded {
+            manifest,
+            next_operation: OperationId::default(),
+            found: Found { exact: stored, ..Found::default() },
+            member,
+        })
     }
 }
 

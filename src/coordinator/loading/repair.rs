@@ -21,17 +21,20 @@ use super::LoadError;
 use super::aof::{AofLocation, Subject};
 use super::edits::check_order;
 use super::fatal;
+use super::{rdb, resumption};
 use crate::config::Config;
 use crate::config::structures::os_reason;
 use crate::core::shared::Node;
 use crate::observe::{clock, log};
 use crate::persistence::aof_reader::{AofReader, End, Step};
+use crate::persistence::checkpoint::{self, PROMOTED};
 use crate::persistence::cut::{cut_off, without_zeros};
 use crate::persistence::disk::FileLayer;
 use crate::persistence::manifest::{Entry, Manifest};
 use crate::persistence::recovery::{Contents, Recovery, Survey, recover};
 use crate::persistence::segment::{SETTLED, SegmentEncoder};
 use crate::persistence::spanning::{OperationId, SegmentSeq};
+use crate::replication::majority::saved::{Found, Saved};
 use std::fs::File;
 use std::path::Path;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -45,14 +48,15 @@ struct Surveyed<'p> {
     contents: Contents,
 }
 
-/// Repairs the incremental files of `manifest`, and returns the next unused operation id.
+/// Repairs the incremental files of `manifest`, and returns the next unused operation id and the position of the files.
 pub(super) fn repair(
     disk: &mut impl FileLayer,
     node: &Node,
     config: &Config,
     place: &AofLocation,
     manifest: &Manifest,
-) -> Result<OperationId, LoadError> {
+    member: Option<&Saved>,
+) -> Result<(OperationId, Found), LoadError> {
     let mut contents = Vec::new();
     let mut subjects = Vec::new();
     let files = survey_all(node, place, manifest.incremental())?;
@@ -65,9 +69,23 @@ pub(super) fn repair(
         let was_being_settled = contents[at].after.is_some() && bytes - contents[at].bytes <= SETTLED.len() as u64;
         cut_tail(disk, config, &subjects[at], bytes, end, was_being_settled || contents[at].may_be_cut(&contents[at + 1..]))?;
     }
-    let recovery = recover(&contents).or_else(|disagreement| {
+    let mut recovery = recover(&contents).or_else(|disagreement| {
         fatal(format!("{disagreement}. One of the append only files of {} is not what was written", place.manifest.display()))
     })?;
+    // Any other base may go on with commands.
+    let base = manifest
+        .base()
+        .filter(|base| base.name.ends_with(b".rdb"))
+        .and_then(|base| rdb::position_of(&base.path(&place.directory)));
+    let mut latest = checkpoint::latest(base, &contents, &recovery);
+    if let Some(latest) = latest.as_mut().filter(|latest| !latest.is_exact && resumption::rewinds(node, config, member, latest)) {
+        log::notice(&format!(
+            "The AOF goes back to its checkpoint at replication offset {}. The master sends the rest again.",
+            latest.position.offset
+        ));
+        recovery = Recovery { cuts: latest.cuts.clone(), next_operation: recovery.next_operation, ..Recovery::default() };
+        latest.is_exact = true;
+    }
     for (operation, segment) in &recovery.incomplete {
         let (operation, segment) = (operation.0, segment.0);
         log::warning(&format!(
@@ -89,7 +107,15 @@ pub(super) fn repair(
         disk.sync_directory(directory).or_else(fails)?;
     }
     apply(disk, config, &recovery, &contents, &subjects)?;
-    Ok(recovery.next_operation)
+    if let Some(last) = subjects.last()
+        && !node.replication.is_replica()
+        && latest.as_ref().is_some_and(|latest| latest.is_refetchable)
+    {
+        append(disk, last, PROMOTED.to_vec())?;
+    }
+    let last_offset = latest.as_ref().map(|latest| latest.position.offset).unwrap_or_default();
+    let exact = latest.filter(|latest| latest.is_exact).map(|latest| latest.position);
+    Ok((recovery.next_operation, Found { exact, last_offset, is_append_only: true }))
 }
 
 /// Truncates and completes the files, in an order that gives the next startup the same result if this one is interrupted.
@@ -289,7 +315,7 @@ mod tests {
         std::fs::write(entries[0].path(&directory), "").expect("written");
         let (engine, mut disk) = (lone_engine().0, Noting::default());
         let place = AofLocation { manifest: directory.join("file.manifest"), directory, stem };
-        assert!(repair(&mut disk, &engine.host.core.node, &Config::default(), &place, &files).is_ok());
+        assert!(repair(&mut disk, &engine.host.core.node, &Config::default(), &place, &files, None).is_ok());
         assert_eq!(disk.0, ["sync".to_owned(), format!("sync {}", folder.path().display()), "sync .".to_owned()]);
     }
 
@@ -307,7 +333,7 @@ mod tests {
         let place = AofLocation { manifest: directory.join("file.manifest"), directory, stem };
         let node = lone_engine().0.host.core.node.clone();
         for _start in 0..2 {
-            assert!(repair(&mut Noting::default(), &node, &Config::default(), &place, &files).is_ok());
+            assert!(repair(&mut Noting::default(), &node, &Config::default(), &place, &files, None).is_ok());
             assert_eq!(std::fs::read(path(&second)).expect("read"), [&text, SETTLED].concat());
         }
     }
@@ -402,7 +428,7 @@ mod tests {
                     std::fs::write(path, text).expect("written");
                 }
                 let [first, second] =
-                    [steps, usize::MAX].map(|steps| repair(&mut Dying(steps), &node, &config, &place, &files).is_ok());
+                    [steps, usize::MAX].map(|steps| repair(&mut Dying(steps), &node, &config, &place, &files, None).is_ok());
                 assert!(second, "seed {seed}, after {steps} steps");
                 (first, paths.iter().map(|path| std::fs::read_to_string(path).expect("read")).collect::<Vec<_>>())
             };

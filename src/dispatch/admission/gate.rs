@@ -13,6 +13,7 @@ use crate::core::registry::Registered;
 use crate::dispatch::keys;
 use crate::exchange::ConnectionId;
 use crate::exchange::phase::Phase;
+use crate::exchange::replication::{NO_MAJORITY, Service};
 use crate::replication::failover::NO_FAILOVER;
 use kvshard::error::until_nul;
 use kvshard::shard::READ_ONLY;
@@ -154,6 +155,12 @@ pub fn check(connection: &Connection, command: &'static Registered, args: Args<'
         return Verdict::Deny(denied);
     }
     let (any, all) = (|flags| runs_any(connection, command, flags), |flag| runs_while(connection, command, flag));
+    if matches!(node.service, Service::Waiting | Service::Refusing)
+        && !node.phase.hides_data()
+        && runs_on_data(connection, command)
+    {
+        return if node.service == Service::Waiting { Verdict::Soon } else { Verdict::Refuse(Error::Text(NO_MAJORITY)) };
+    }
     let client = &connection.client;
     if node.redirects && client.follows_redirects {
         let reads_elsewhere = !client.session.reads_replica && any(Flags::READONLY);
@@ -200,6 +207,11 @@ pub fn check(connection: &Connection, command: &'static Registered, args: Args<'
 /// Whether the command, or a command that EXEC would run, has any of the flags.
 pub fn runs_any(connection: &Connection, command: &'static Registered, flags: Flags) -> bool {
     runs(connection, command, |command| command.flags().any(flags))
+}
+
+/// Whether a client's command, or one that EXEC would run, reads or changes the data set.
+pub fn runs_on_data(connection: &Connection, command: &'static Registered) -> bool {
+    !connection.client.special.has(Special::LOADER) && runs(connection, command, Registered::is_on_data)
 }
 
 /// Like [`runs_any`], for EVAL, FCALL and their like, whose flags do not tell whether they will write.

@@ -13,6 +13,7 @@ use crate::exchange::persistence::Saving;
 use crate::exchange::phase::Phase;
 use crate::exchange::replication::{Mode, PendingRequests};
 use crate::observe::log;
+use crate::persistence::checkpoint::PROMOTED;
 use crate::replication::primary::Target;
 use kvshard::Shard;
 use std::sync::atomic::Ordering;
@@ -60,6 +61,10 @@ fn switch(host: &mut Host, shards: &mut [Box<Shard>], mode: Mode) {
         // Release the blocked clients: on a replica no client fills their keys.
         let waiting = shards.iter_mut().flat_map(|shard| shard.waiters.drain());
         waiting.filter(|waiter| waiter.claim()).for_each(|waiter| host.release_waiter(&waiter, &INSTANCE_STATE_CHANGED));
+    }
+    if was_replica && !mode.is_replica {
+        node.replication.has_gap.store(false, Ordering::Release);
+        host.core.log.annotate(PROMOTED);
     }
     let records = mode.feeds || node.persistence.logging.load(Ordering::Acquire);
     let replica = node.replication.role(&host.core.config);

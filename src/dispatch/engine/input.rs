@@ -22,6 +22,7 @@ use crate::dispatch::mesh::slice::TURN_NANOS_MAX;
 use crate::dispatch::upkeep::evict;
 use crate::dispatch::{Engine, publish};
 use crate::exchange::ConnectionId;
+use crate::exchange::replication::{NO_MAJORITY, Service};
 use crate::protocol::ProtocolError;
 use bytes::Bytes;
 use kvheap::Account;
@@ -280,6 +281,10 @@ impl Engine {
                 self.host.core.stall(index, WaitsFor::Retry);
                 false
             }
+            // ASK tells that a key is not here.
+            Some((command, error)) if self.host.core.conditions.service != Service::Async && error.text().starts_with("ASK ") => {
+                self.ask_when_committed(index, command, &error)
+            }
             Some((command, error)) => {
                 self.redirect(index, command, &error);
                 true
@@ -289,6 +294,22 @@ impl Engine {
             connection.client.end_asked(started);
         }
         started
+    }
+
+    #[cold]
+    fn ask_when_committed(&mut self, index: ConnectionId, command: &'static Registered, ask: &Error) -> bool {
+        match self.host.core.conditions.service {
+            Service::Waiting => {
+                self.host.core.stall(index, WaitsFor::Retry);
+                return false;
+            }
+            Service::Refusing => self.redirect(index, command, &Error::Text(NO_MAJORITY)),
+            Service::Async | Service::Open(_) => {
+                self.host.core.admit_to_data(index);
+                self.redirect(index, command, ask);
+            }
+        }
+        true
     }
 
     /// Admits and starts one command. False: it was not started and must be retried later.
@@ -349,7 +370,9 @@ impl Engine {
                 if core.conditions.is_leased {
                     gate::note_write(core, index, command);
                 }
-                return None;
+                let is_watched = core.conditions.service != Service::Async || core.config.commits_by_majority();
+                return (is_watched && gate::runs_on_data(&core.connections[index], command) && !core.admit_to_data(index))
+                    .then_some(true);
             }
             Verdict::Queue => {
                 self.queue(index, command, args);

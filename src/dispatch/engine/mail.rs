@@ -193,7 +193,13 @@ impl Engine {
                 ToCore::StopAppending { done } => saves::stop_appending(&mut self.host, &mut self.txns, Some(done)),
                 ToCore::Segments(opened) => self.txns.segments_opened(&mut self.host, opened),
                 ToCore::Apply { bytes, db, end } => self.applier.push(&mut self.host, ReceivedPart { bytes, db, end }),
-                ToCore::Mark(mark) => self.host.log.mark_logs(&mut self.host.core, &mut self.host.mesh, mark),
+                ToCore::Mark(mark, checkpoint) => self.applier.push_mark(mark, checkpoint),
+                ToCore::MarkIfQuiet { mark, checkpoint, feeds } => {
+                    self.host.core.mark_if_quiet(&mark, self.host.queue.locks().is_quiet().then_some(checkpoint), feeds)
+                }
+                ToCore::Committed { ticket, tenure } => self.host.core.tickets.take_back(ticket, tenure),
+                ToCore::TenureBegins(tenure) => self.host.core.begin_tenure(tenure),
+                ToCore::TenureEnds(tenure) => self.host.core.end_tenure(tenure),
                 ToCore::ForgetStream => self.applier.forget(&mut self.host, &mut self.blocked),
                 ToCore::Connect { socket, peer, local } => {
                     clients::adopt_monitor(&mut self.host.core, &mut self.host.mesh, socket, peer, local)
@@ -253,6 +259,16 @@ impl Engine {
     /// Continues applying the primary's stream. True if it made progress.
     #[inline]
     pub fn apply_stream(&mut self) -> bool {
+        let has_advanced = self.apply_stretch();
+        // A part and its checkpoint then share one sync.
+        if has_advanced && self.applier.has_mark_next() {
+            self.apply_stretch();
+        }
+        has_advanced
+    }
+
+    #[inline]
+    fn apply_stretch(&mut self) -> bool {
         let (has_advanced, next) = self.applier.advance(&mut self.host);
         if let Some((index, Stretch { bytes, divided })) = next {
             match divided.filter(|divided| self.router().admits_divided(index, divided)) {

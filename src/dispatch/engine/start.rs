@@ -378,7 +378,7 @@ impl Engine {
             }
             Action::Block { timeout_ms, claimed, mark, needs_log } => {
                 self.blocked.block_elsewhere(&mut self.host, index, timeout_ms, claimed, needs_log);
-                mark.into_iter().for_each(|mark| self.host.log.mark_logs(&mut self.host.core, &mut self.host.mesh, mark));
+                mark.into_iter().for_each(|mark| self.host.log.mark_logs(&mut self.host.core, &mut self.host.mesh, mark, None));
             }
             Action::Reload(then) => {
                 self.host.core.connections[index].stall = Stall::Pending;

@@ -22,6 +22,7 @@ use crate::dispatch::publish;
 use crate::exchange::ConnectionId;
 use crate::exchange::durability::{Mark, Until};
 use crate::observe::{events, log};
+use crate::persistence::checkpoint::Checkpoint;
 use crate::persistence::spanning::SegmentSeq;
 use holding::{Held, Holding};
 use kvshard::ShardId;
@@ -44,10 +45,10 @@ impl LogWriter {
     }
 
     /// Makes every core record `mark` in its log, after this core's earlier requests.
-    pub fn mark_logs(&mut self, core: &mut Core, mesh: &mut Mesh, mark: Arc<Mark>) {
-        core.mark_log(&mark);
+    pub fn mark_logs(&mut self, core: &mut Core, mesh: &mut Mesh, mark: Arc<Mark>, checkpoint: Option<Checkpoint>) {
+        core.mark_log(&mark, checkpoint);
         let job: Job = Arc::new(move |core| {
-            core.mark_log(&mark);
+            core.mark_log(&mark, checkpoint);
             Box::new(())
         });
         mesh.tell_others(&job);

@@ -16,14 +16,17 @@ use crate::dispatch::clients::blocked::BlockedClients;
 use crate::dispatch::group::{Stretch, divide};
 use crate::dispatch::host::Host;
 use crate::exchange::ConnectionId;
+use crate::exchange::durability::Mark;
 use crate::exchange::peers::ToPeers;
 use crate::exchange::phase::Phase;
+use crate::persistence::checkpoint::Checkpoint;
 use bytes::Bytes;
 use crossbeam_channel::{Receiver, bounded};
 use kvshard::ShardId;
 use kvshard::keyspace::ClientId;
 use std::collections::VecDeque;
 use std::ops::Range;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 /// A shorter part is not worth a message to another core, and a longer one has a huge command. Short in tests, so that the
@@ -42,6 +45,8 @@ pub struct ReceivedPart {
 enum QueuedPart {
     Whole(Vec<u8>),
     Dividing(Receiver<Vec<Stretch>>),
+    /// No commands, but a mark for all logs. It waits until the earlier parts are applied.
+    Mark(Arc<Mark>, Option<Checkpoint>),
 }
 
 #[derive(Default)]
@@ -76,6 +81,7 @@ impl Applier {
         let (part, end) = self.queue.front_mut().filter(|_| self.current.is_none())?;
         match part {
             QueuedPart::Whole(bytes) => self.stretches.push_back(Stretch { bytes: std::mem::take(bytes).into(), divided: None }),
+            QueuedPart::Mark(..) => return None,
             QueuedPart::Dividing(stretches) => self.stretches.extend(stretches.try_recv().ok()?),
         }
         self.current = Some(*end);
@@ -114,6 +120,22 @@ impl Applier {
         self.queue.push_back((QueuedPart::Dividing(stretches), end));
     }
 
+    pub fn push_mark(&mut self, mark: Arc<Mark>, checkpoint: Option<Checkpoint>) {
+        self.queue.push_back((QueuedPart::Mark(mark, checkpoint), 0));
+    }
+
+    /// Places the marks that are due.
+    fn place_marks(&mut self, Host { core, mesh, log, .. }: &mut Host) -> bool {
+        let before = self.queue.len();
+        while let Some((QueuedPart::Mark(mark, checkpoint), _)) = self.queue.front().filter(|_| self.is_between_parts()) {
+            let replication = &core.node.replication;
+            let is_valid = replication.is_replica() && !replication.has_gap.load(Ordering::Acquire);
+            log.mark_logs(core, mesh, mark.clone(), checkpoint.filter(|_| is_valid));
+            self.queue.pop_front();
+        }
+        self.queue.len() < before
+    }
+
     /// Ends the stream and discards the parts that have not been started.
     pub fn forget(&mut self, host: &mut Host, blocked: &mut BlockedClients) {
         if let Some(index) = self.client(&host.core) {
@@ -149,7 +171,14 @@ impl Applier {
         if self.is_empty() && !is_held {
             return (false, None);
         }
-        self.apply_parts(core, is_held, host.mesh.is_full())
+        let (has_advanced, next) = self.apply_parts(core, is_held, host.mesh.is_full());
+        (self.place_marks(host) || has_advanced, next)
+    }
+
+    /// Whether a mark waits for the part that is being consumed.
+    #[inline]
+    pub fn has_mark_next(&self) -> bool {
+        matches!(self.queue.front(), Some((QueuedPart::Mark(..), _)))
     }
 
     fn apply_parts(&mut self, core: &mut Core, is_held: bool, is_mesh_full: bool) -> (bool, Option<(ConnectionId, Stretch)>) {

@@ -101,6 +101,9 @@ impl ScriptRunner {
         let found = host.core.node.registry.find(args);
         let admitted = admission::refusal_in_script(&host.core, found, args, rules).and_then(|command| {
             admission::allowed_in_script(host, rules, command, args)?;
+            if hidden != Default::default() && command.flags().has(Flags::WRITE) && host.core.config.commits_by_majority() {
+                return Err(Error::Text("ERR redis.set_repl cannot hide writes with replication-commit majority"));
+            }
             if program.is_confined() && !known.cover(command, args) {
                 return Err(UNDECLARED);
             }

@@ -93,6 +93,7 @@ impl<K: Kernel> Runtime<K> {
             self.flush_replies();
             self.engine.host.slice.begin_replies(now);
         }
+        self.engine.host.core.tickets.expire();
         self.rouse_sleepers(true);
         self.ring.submit();
         // Writes would outrun a compaction that waited for the end of a long turn.
@@ -112,7 +113,7 @@ impl<K: Kernel> Runtime<K> {
             self.serve_log(false);
         }
         evict::publish_candidate(&self.engine.host.core);
-        self.engine.host.core.seal_and_feed();
+        self.engine.host.core.feed_before_replies();
         let began = has_work.then(|| self.engine.host.core.clock.nanos());
         // A client that has its reply may go to another core at once, and must come behind what this core has sent there.
         self.engine.host.post_all();

@@ -13,8 +13,6 @@ use std::collections::VecDeque;
 /// Most bytes of one connection that wait for their turn. No handshake has as many, so the rest are the client's first commands, and
 /// the handshake takes its step at once.
 const WAITING_BYTES_MAX: usize = 128 << 10;
-/// Bytes of queued output that are encrypted for one send.
-const SEND_BYTES_MAX: usize = 128 << 10;
 /// Failed connections get at most one line in the log in this time, milliseconds.
 const WARNING_PAUSE_MS: i64 = 1000;
 
@@ -38,21 +36,6 @@ impl<K: Kernel> Runtime<K> {
             self.ring.cancel(token);
         }
         received.into_iter().for_each(|received| self.ring.recycle(received));
-    }
-
-    /// Encrypts the beginning of a connection's queued output, and adds it to the next sends.
-    pub(super) fn send_queued_encrypted(&mut self, index: ConnectionId) {
-        let (core, mut plain) = (&mut self.engine.host.core, Vec::new());
-        let link = &mut core.connections[index].link;
-        for piece in link.queued_slices() {
-            plain.extend_from_slice(&piece[..piece.len().min(SEND_BYTES_MAX - plain.len())]);
-            if plain.len() == SEND_BYTES_MAX {
-                break;
-            }
-        }
-        link.dequeue(plain.len());
-        core.connections[index].note_sending(core.now);
-        self.add_output(index, plain);
     }
 }
 

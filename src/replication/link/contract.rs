@@ -1,8 +1,9 @@
 //! Inputs and outputs of [`Link`](super::Link), the replica's side of replication.
 
-use super::Address;
+use super::{Address, Trust};
 use crate::observe::log::Level;
 use crate::replication::history::{Offset, Position, ReplId};
+use crate::replication::majority::member::Ack;
 
 /// The directives that a link needs, by their names.
 #[derive(Clone, Debug, Default)]
@@ -18,6 +19,8 @@ pub struct Config {
     pub primary_node_id: Option<String>,
     /// The node has data that a primary which has lost it must not replace (`replica-refuse-empty-master`).
     pub keeps_data: bool,
+    /// `replication-commit majority`.
+    pub is_member: bool,
     pub repl_timeout_s: u32,
     pub load_to: LoadTo,
 }
@@ -63,6 +66,10 @@ pub enum Input<'a> {
     Skipped(u64),
     /// The stream is on this node's disk up to this offset; `None`: there is no append-only file.
     OnDisk(Option<Offset>),
+    /// Only this source's data may be taken from now on.
+    Restrict(Trust),
+    /// Tell the leader of the group.
+    Vouch(Ack),
     /// Time has passed. To be given several times a second.
     Tick,
 }

@@ -24,6 +24,16 @@ impl Link {
         matches!(self.state, State::Connected)
     }
 
+    /// Whether the node is a replica without a connection.
+    pub fn is_idle(&self) -> bool {
+        matches!(self.state, State::Connect)
+    }
+
+    /// The offset for whose sync the primary has asked.
+    pub fn awaited_on_disk(&self) -> Option<Offset> {
+        self.disk_ack_wanted.filter(|_| self.is_up())
+    }
+
     /// The link state as reported by ROLE.
     pub fn state_name(&self) -> &'static str {
         match self.state {

@@ -2,9 +2,9 @@
 //! FAILOVER without force.
 
 use super::transfer::Transfer;
-use super::{HandOver, HistoryChange, Link, Output, State, notice, warning};
+use super::{HandOver, HistoryChange, Link, Output, State, Trust, notice, warning};
 use crate::replication::history::{Offset, ReplId};
-use crate::replication::primary::request::{ANY_DIALECT, KEEPS_DATA, NO_HISTORY};
+use crate::replication::primary::request::{ANY_DIALECT, KEEPS_DATA, MEMBER, NO_HISTORY};
 use kvshard::effects::write_command;
 
 /// Longest line that the primary may send before the stream or a data set begins.
@@ -88,7 +88,7 @@ impl Link {
             Step::Port if self.config.replica_announce_ip.is_some() => Step::Ip,
             Step::Port | Step::Ip => Step::Capa,
             Step::Capa => Step::Version,
-            Step::Version if self.config.primary_node_id.is_some() => Step::Identity,
+            Step::Version if self.config.primary_node_id.is_some() && self.trust() == Trust::Any => Step::Identity,
             Step::Identity => return self.identity_line(&text, out),
             Step::Version if self.hand_over == Some(HandOver::IfCaughtUp) => Step::Info,
             Step::Version => Step::Psync,
@@ -183,8 +183,11 @@ impl Link {
             bytes.extend(command(&[b"REPLCONF", b"ip-address", ip.as_bytes()]));
         }
         let mut words = vec![&b"REPLCONF"[..], b"capa", b"eof", b"capa", b"psync2", b"capa", ANY_DIALECT.as_bytes()];
-        if config.keeps_data {
+        if config.keeps_data && self.trust() == Trust::Any {
             words.extend([b"capa", KEEPS_DATA.as_bytes()]);
+        }
+        if config.is_member {
+            words.extend([b"capa", MEMBER.as_bytes()]);
         }
         bytes.extend(command(&words));
         bytes.extend(command(&[b"REPLCONF", b"version", VALKEY_READ]));
@@ -215,6 +218,9 @@ impl Link {
         if text.is_empty() {
             // The primary keeps the connection alive until it can reply.
             return true;
+        }
+        if self.declines(text, out) {
+            return false;
         }
         let is_partial = text.starts_with("+CONTINUE") && self.position.is_some();
         if self.hand_over.is_some() {

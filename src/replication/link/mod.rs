@@ -18,17 +18,20 @@
 mod contract;
 pub mod facts;
 mod handshake;
+mod membership;
 pub mod stream;
 #[cfg(test)]
 mod tests;
 mod transfer;
 
 pub use contract::{Config, HistoryChange, Input, LoadTo, Output};
+pub use membership::Trust;
 pub use stream::Fetched;
 
 use super::history::{Offset, Position};
 use crate::observe::log::Level;
 use handshake::Step;
+use membership::Membership;
 use stream::Stream;
 use transfer::Transfer;
 
@@ -43,7 +46,7 @@ pub const EMPTY_MASTER: &str = "The master has begun a new history without data:
     what it has (replica-refuse-empty-master) until it is told REPLICAOF again";
 
 /// Where another node listens.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct Address {
     pub host: String,
     pub port: u16,
@@ -125,6 +128,7 @@ pub struct Link {
     next_cron_ms: i64,
     /// When the last newline was sent, which shows the primary that this node is alive while it loads.
     newline_ms: i64,
+    membership: Membership,
 }
 
 impl Link {
@@ -150,6 +154,7 @@ impl Link {
             last_sync_ms: None,
             next_cron_ms: i64::MIN,
             newline_ms: i64::MIN,
+            membership: Membership::default(),
         }
     }
 
@@ -166,6 +171,8 @@ impl Link {
             Input::Applied(offset) => self.has_applied(offset, out),
             Input::Skipped(count) => self.has_skipped(count, out),
             Input::OnDisk(offset) => self.has_on_disk(offset, out),
+            Input::Restrict(trust) => self.restrict(now, trust, out),
+            Input::Vouch(ack) => self.vouch(ack, out),
             Input::Tick => self.tick(now, out),
         }
     }
@@ -236,7 +243,8 @@ impl Link {
     }
 
     fn connect(&mut self, now: i64, why: &str, after: &str, out: &mut Vec<Output>) {
-        let Some(primary) = self.primary.clone() else { return };
+        let Some(primary) = self.primary.clone().filter(|_| self.trust() != Trust::Nobody) else { return };
+        self.membership = Membership { trust: self.trust(), ..Membership::default() };
         notice(out, &format!("{why} {primary}{after}"));
         notice(out, "MASTER <-> REPLICA sync started");
         self.state = State::Connecting;
@@ -340,7 +348,9 @@ impl Link {
 
     fn tick(&mut self, now: i64, out: &mut Vec<Output>) {
         let is_quiet = matches!(self.state, State::Connected) && now.saturating_sub(self.last_io_ms) >= QUIET_MS;
-        if now < self.next_cron_ms && !(is_quiet && self.applied != self.acknowledged) {
+        // Clients may be waiting for this member.
+        let is_awaited = self.is_idle() && self.trust() != Trust::Any;
+        if now < self.next_cron_ms && !is_awaited && !(is_quiet && self.applied != self.acknowledged) {
             return;
         }
         self.next_cron_ms = now + CRON_MS;

@@ -16,6 +16,7 @@ use std::ops::Range;
 const MOVED_BYTES: usize = 64 << 10;
 /// Maximum capacity that an empty buffer keeps.
 const KEPT_BYTES_MAX: usize = 1 << 20;
+const ROUND_BYTES_MAX: usize = 24;
 
 #[derive(Debug, Default)]
 pub(super) struct Stream {
@@ -65,6 +66,17 @@ impl Stream {
             None if waiting.len() <= bytes_max => Ok(None),
             _ => Err(NoLine),
         }
+    }
+
+    /// Removes `:<round>`, which a leader sends between two commands. It is no part of the stream, so reads do not move the offset.
+    fn take_round(&mut self) -> Result<Option<u64>, NoLine> {
+        let waiting = self.waiting();
+        let Some(end) = memchr::memchr(b'\n', waiting) else {
+            return if waiting.len() < ROUND_BYTES_MAX { Ok(None) } else { Err(NoLine) };
+        };
+        let round = kvshard::number::parse_u64(waiting[1..end].trim_ascii_end()).ok_or(NoLine)?;
+        self.bytes.drain(self.at..=self.at + end);
+        Ok(Some(round))
     }
 
     /// The next bytes, at most `bytes_max`.
@@ -138,6 +150,15 @@ impl Link {
             return None;
         }
         let mut position = self.position?;
+        while self.membership.sent.is_some() && self.stream.waiting().first() == Some(&b':') {
+            match self.stream.take_round() {
+                Ok(round) => self.membership.round = round?,
+                Err(NoLine) => {
+                    self.corruption = Some("Protocol error (invalid round) from master".to_owned());
+                    return None;
+                }
+            }
+        }
         let (from, before) = (self.stream.at, position.offset.plus((self.stream.at - self.stream.boundary) as u64));
         let input = self.stream.bytes.get(from..).unwrap_or_default();
         let consumed = match self.stream.parser.parse(input, &Limits::new(u64::MAX, u64::MAX, true), args) {

@@ -34,6 +34,10 @@ impl Transfer {
         Transfer { goal, end: End::Unknown, to: LoadTo::Disk, began_ms: now, read: 0, is_cut_off: false }
     }
 
+    pub fn history(&self) -> Option<ReplId> {
+        self.goal.map(|(id, _)| id)
+    }
+
     /// Whether the first line was received.
     pub fn has_begun(&self) -> bool {
         !matches!(self.end, End::Unknown)

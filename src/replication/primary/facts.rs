@@ -3,6 +3,8 @@
 use super::Primary;
 use super::replica::Replica;
 use crate::replication::history::Offset;
+use crate::replication::majority::member::Ack;
+use crate::replication::majority::roster::MemberId;
 
 /// A replica as INFO's `slave<n>` and ROLE show it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -20,6 +22,8 @@ pub struct ReplicaFacts {
     pub is_online: bool,
     /// The commands that the replica has reported as failed.
     pub skipped_writes: u64,
+    /// `None`: it has not acknowledged as a member of a group.
+    pub member: Option<MemberId>,
 }
 
 impl Primary {
@@ -41,6 +45,7 @@ impl Primary {
                 lag_s: replica.lag_s(now),
                 is_online: replica.is_online(),
                 skipped_writes: replica.skipped_writes,
+                member: replica.vouched.map(|(ack, _)| ack.id),
             })
         })
     }
@@ -51,8 +56,16 @@ impl Primary {
         if self.online().any(|replica| replica.about.cluster_node_id.is_none()) {
             return Err("a replica is neither kvcore nor Valkey 9");
         }
-        let ready = self.online().find(|replica| replica.acked >= place && replica.skipped_writes == 0);
+        let ready = self
+            .online()
+            .filter(|replica| replica.acked >= place && replica.skipped_writes == 0)
+            .min_by_key(|replica| replica.vouched.is_none());
         ready.and_then(|replica| replica.about.cluster_node_id.as_deref()).ok_or("no replica has all writes")
+    }
+
+    /// The last acknowledgement of each member, with the round that it answers.
+    pub fn member_acks(&self) -> impl Iterator<Item = (Ack, u64)> {
+        self.online().filter_map(|replica| replica.vouched)
     }
 
     /// How many replicas have acknowledged this offset, for WAIT.

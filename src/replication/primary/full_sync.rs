@@ -48,7 +48,8 @@ impl Primary {
         }
         let about = about.clone();
         let notice = |out: &mut Vec<Output>, message: &str| log(out, Level::Notice, message.to_owned());
-        let delayed = self.config.repl_diskless_sync && about.eof && self.config.repl_diskless_sync_delay_s > 0;
+        let delayed =
+            self.config.repl_diskless_sync && about.eof && !about.is_member && self.config.repl_diskless_sync_delay_s > 0;
         match (self.snapshot, self.other_save) {
             (Snapshot::Written, _) | (Snapshot::None, OtherSave::Rdb) => match self.joinable(id, &about) {
                 Some(cut) => {
@@ -107,6 +108,7 @@ impl Primary {
         let config = &self.config;
         let enough = config.repl_diskless_sync_max_replicas;
         let is_time = !config.repl_diskless_sync
+            || self.replicas.iter().any(|(_, replica)| replica.state == State::WaitsForCut && replica.about.is_member)
             || (enough > 0 && count >= enough)
             || waited_ms / 1000 >= i64::from(config.repl_diskless_sync_delay_s);
         if is_time {

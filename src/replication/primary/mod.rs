@@ -82,6 +82,8 @@ pub struct Primary {
 
     /// The longest append that a replica has yet to get. It may exceed the budget: no replica could have kept up with it.
     burst: Range<Offset>,
+    /// See [`Primary::begin_round`].
+    round: u64,
 }
 
 impl Primary {
@@ -106,6 +108,7 @@ impl Primary {
             cron_loops: 1,
             new_id,
             burst: Offset(0)..Offset(0),
+            round: 0,
         }
     }
 
@@ -202,6 +205,17 @@ impl Primary {
         if self.upstream == Upstream::None && !self.replicas.is_empty() {
             self.append(now, GETACK, out);
         }
+    }
+
+    /// Asks the members whether they still follow this node. Returns the number that their answers will have.
+    pub fn begin_round(&mut self, now: i64, out: &mut Vec<Output>) -> u64 {
+        self.round += 1;
+        self.pump_all(now, out);
+        self.round
+    }
+
+    pub fn new_id(&mut self) -> ReplId {
+        (self.new_id)()
     }
 
     // ---- the node's own role ----
@@ -304,7 +318,9 @@ impl Primary {
             return;
         }
         let refused = match self.upstream {
-            Upstream::Down => Some("-NOMASTERLINK Can't SYNC while not connected with my master\r\n"),
+            Upstream::Down if !(about.is_member && self.is_fed()) => {
+                Some("-NOMASTERLINK Can't SYNC while not connected with my master\r\n")
+            }
             _ if about.contents.is_filtered() && !about.eof => Some("-ERR Filtered replica requires EOF capability\r\n"),
             _ => None,
         };
@@ -416,6 +432,7 @@ impl Primary {
             replica.acked = replica.acked.max(Offset(ack.offset));
             self.acknowledged = self.acknowledged.max(replica.acked.min(end));
             replica.skipped_writes = ack.skipped_writes;
+            replica.vouched = ack.vouched.or(replica.vouched);
             let on_disk = ack.on_disk.map(Offset);
             replica.acked_on_disk = replica.acked_on_disk.max(on_disk);
             if let State::Online { until_ack } = &mut replica.state {
@@ -455,6 +472,16 @@ impl Primary {
                 replica.place = replica.place.plus(bytes.len() as u64);
                 replica.gave_out(bytes.len() as u64, now);
                 out.push(Output::Send { to: *id, bytes });
+            }
+            if replica.vouched.is_some()
+                && replica.round < self.round
+                && replica.place == backlog.end()
+                && replica.in_flight < WINDOW_BYTES
+            {
+                let bytes = format!(":{}\r\n", self.round).into_bytes();
+                replica.round = self.round;
+                replica.gave_out(bytes.len() as u64, now);
+                out.push(Output::Send { to: *id, bytes: bytes.into() });
             }
         }
     }

@@ -3,6 +3,8 @@
 use super::request::{About, Contents, integer};
 use crate::protocol::{Args, Limits, Parsed, Parser};
 use crate::replication::history::Offset;
+use crate::replication::majority::member;
+use crate::replication::majority::roster::MemberId;
 
 /// Identifies a replica's connection. The caller chooses the number and never reuses it.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
@@ -47,6 +49,10 @@ pub(super) struct Replica {
     pub skipped_writes: u64,
     /// When the replica's output began to exceed the soft limit; `None`: it is within the limit.
     pub soft_since: Option<i64>,
+    /// Its last acknowledgement as a member, with the last round that it had got.
+    pub vouched: Option<(member::Ack, u64)>,
+    /// The last round that it was sent.
+    pub round: u64,
     pub input: Input,
 }
 
@@ -57,11 +63,12 @@ pub(super) struct Input {
     bytes: Vec<u8>,
 }
 
-/// An acknowledgement: `REPLCONF ACK <offset> [FACK <on_disk>] [SKIPPED <skipped_writes>]`.
+/// An acknowledgement: `REPLCONF ACK <offset> [FACK <on_disk>] [SKIPPED <skipped_writes>] [MEMBER <id>:<term>:<offset>:<round>]`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Ack {
     pub offset: u64,
     pub on_disk: Option<u64>,
+    pub vouched: Option<(member::Ack, u64)>,
     pub skipped_writes: u64,
 }
 
@@ -120,15 +127,25 @@ fn understand(args: &Args, input: &[u8]) -> Said {
         let number = integer(value).and_then(|number| u64::try_from(number).ok());
         match (&option.to_ascii_lowercase()[..], &mut said) {
             (b"ack", Said::WantsAnswer) => {
-                said = number.map_or(Said::Nothing, |offset| Said::Ack(Ack { offset, on_disk: None, skipped_writes: 0 }))
+                said = number
+                    .map_or(Said::Nothing, |offset| Said::Ack(Ack { offset, on_disk: None, skipped_writes: 0, vouched: None }))
             }
             (b"getack", Said::WantsAnswer) => said = Said::Nothing,
             (b"fack", Said::Ack(ack)) => ack.on_disk = number,
+            (b"member", Said::Ack(ack)) => ack.vouched = vouched(value),
             (b"skipped", Said::Ack(ack)) => ack.skipped_writes = number.unwrap_or_default(),
             _ => {}
         }
     }
     said
+}
+
+fn vouched(word: &[u8]) -> Option<(member::Ack, u64)> {
+    let mut numbers = word.split(|byte| *byte == b':').map(kvshard::number::parse_u64);
+    Some((
+        member::Ack { id: MemberId(numbers.next()??), term: numbers.next()??, offset: Offset(numbers.next()??) },
+        numbers.next()??,
+    ))
 }
 
 impl Replica {
@@ -146,6 +163,8 @@ impl Replica {
             acked_on_disk: None,
             skipped_writes: 0,
             soft_since: None,
+            vouched: None,
+            round: 0,
             input: Input::default(),
         }
     }
@@ -216,8 +235,10 @@ mod tests {
     #[test]
     fn acknowledgements_come_in_any_pieces_and_among_other_things() {
         let text = b"\n*3\r\n$8\r\nREPLCONF\r\n$3\r\nACK\r\n$2\r\n70\r\n\nSYNC\r\n*3\r\n$8\r\nreplconf\r\n$6\r\nGETACK\r\n$1\r\n*\r\nREPLCONF ack 71 FACK 5\n";
-        let wanted =
-            [Ack { offset: 70, on_disk: None, skipped_writes: 0 }, Ack { offset: 71, on_disk: Some(5), skipped_writes: 0 }];
+        let wanted = [
+            Ack { offset: 70, on_disk: None, skipped_writes: 0, vouched: None },
+            Ack { offset: 71, on_disk: Some(5), skipped_writes: 0, vouched: None },
+        ];
         assert_eq!(acks(&[text]), (wanted.to_vec(), true));
         let bytes: Vec<&[u8]> = text.chunks(1).collect();
         assert_eq!(acks(&bytes), (wanted.to_vec(), true));

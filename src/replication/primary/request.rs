@@ -22,6 +22,8 @@ pub struct About {
     pub reads_any_dialect: bool,
     /// See [`KEEPS_DATA`].
     pub keeps_data: bool,
+    /// See [`MEMBER`].
+    pub is_member: bool,
     /// It wants the snapshot, and not the stream after it.
     pub rdb_only: bool,
     pub contents: Contents,
@@ -53,6 +55,8 @@ pub const KEEPS_DATA: &str = "keeps-data";
 /// The reply to its PSYNC in that case.
 pub const NO_HISTORY: &str = "-NOHISTORY This master has started without data, and has never had that of the replica";
 
+/// The `capa` of a node with `replication-commit majority`. It checks for itself whose history it takes, and clients may wait for it.
+pub const MEMBER: &str = "member";
 /// Longest `ip-address`.
 const ADDRESS_BYTES_MAX: usize = 255;
 
@@ -113,6 +117,7 @@ impl About {
                 b"capa" => {
                     self.eof |= value.eq_ignore_ascii_case(b"eof");
                     self.psync2 |= value.eq_ignore_ascii_case(b"psync2");
+                    self.is_member |= value.eq_ignore_ascii_case(MEMBER.as_bytes());
                     self.keeps_data |= value.eq_ignore_ascii_case(KEEPS_DATA.as_bytes());
                     self.reads_any_dialect |= value.eq_ignore_ascii_case(ANY_DIALECT.as_bytes());
                     // Redis tells no version. Every Redis 8 has this capability, and is taken for the newest.

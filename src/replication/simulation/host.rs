@@ -189,7 +189,11 @@ impl Host {
     }
 
     pub fn look_at_disk(&mut self, now: i64, out: &mut Vec<Output>) {
-        self.machine.look_at_disk(now, self.appends, self.synced_at <= now, out);
+        let on_disk = self.machine.endpoint().link().applied();
+        if self.appends && self.synced_at <= now {
+            self.synced_at = now + 1000;
+            self.machine.step_link(now, crate::replication::link::Input::OnDisk(Some(on_disk)), out);
+        }
     }
 
     /// Issues REPLICAOF. The command is refused while the node loads, and is retried until accepted.
@@ -241,7 +245,6 @@ impl Host {
                 self.client = StreamClient::default();
             }
             Output::Switch(mode) => self.ordered = Some((now + random.below(100) as i64, mode)),
-            Output::Mark => self.synced_at = now + random.below(1000) as i64,
             Output::Link(output) => self.loading(now, output, random),
             Output::Replicas(_) | Output::PauseWrites(_) | Output::Follows(_) | Output::Changed(_) => {}
         }

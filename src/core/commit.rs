@@ -1,0 +1,103 @@
+//! A core's side of `replication-commit majority`: which connections' replies wait for a majority, and the barriers for them.
+//!
+//! Commands run and release their keys at once. Only the last step of a reply waits, on the core that has the socket. Whatever a
+//! reply shows was fed to the stream before, so a barrier in the same queue comes behind it.
+//!
+//! A *tenure* is a time in which the node leads and has a majority. A command whose tenure ends before its commit may or may not
+//! count. No reply can say that, so its connection is closed.
+
+use super::Core;
+use super::connection::{Connection, Stall};
+use crate::exchange::ConnectionId;
+use crate::exchange::peers::{Barrier, ToPeers};
+use crate::exchange::replication::{Service, Tenure};
+use kvshard::Flags;
+use std::collections::VecDeque;
+
+#[derive(Default)]
+pub struct Tickets {
+    issued: u64,
+    /// Nothing has run since the last barrier was sent.
+    is_last_valid: bool,
+    /// The tickets that have come back, each with the tenure whose replies may leave.
+    returned: VecDeque<(u64, Tenure)>,
+}
+
+impl Tickets {
+    /// Call this before commands run again.
+    #[inline]
+    pub fn expire(&mut self) {
+        self.is_last_valid = false;
+    }
+
+    pub fn take_back(&mut self, ticket: u64, tenure: Tenure) {
+        self.returned.push_back((ticket, tenure));
+    }
+
+    #[inline]
+    pub fn next_returned(&mut self) -> Option<(u64, Tenure)> {
+        self.returned.pop_front()
+    }
+}
+
+/// A connection's dealings with the leader.
+#[derive(Clone, Copy, Default)]
+pub struct Obligation {
+    /// The tenure of the oldest command on data whose reply has not left.
+    pub owed: Option<Tenure>,
+    /// The client has had this node as its primary, so it expects no stale reads.
+    was_served: bool,
+}
+
+impl Core {
+    /// The ticket for all replies that are complete now.
+    pub fn ticket(&mut self) -> u64 {
+        if !self.tickets.is_last_valid {
+            let barrier = self.new_barrier();
+            self.tell_peers(ToPeers::Barrier(barrier));
+        }
+        self.tickets.issued
+    }
+
+    pub(super) fn new_barrier(&mut self) -> Barrier {
+        self.tickets.issued += 1;
+        self.tickets.is_last_valid = true;
+        Barrier { core: self.id, ticket: self.tickets.issued }
+    }
+
+    /// Notes that a client's next reply shows data. False: the client is closed, as it takes this replica for the primary.
+    pub fn admit_to_data(&mut self, index: ConnectionId) -> bool {
+        let obligation = &mut self.connections[index].link.obligation;
+        if let Service::Open(tenure) = self.conditions.service {
+            obligation.owed.get_or_insert(tenure);
+            obligation.was_served = true;
+        } else if obligation.was_served && self.conditions.redirects && self.config.commits_by_majority() {
+            self.close(index, true);
+            return false;
+        }
+        true
+    }
+
+    /// Makes the commands that are under way a part of a new tenure.
+    pub fn begin_tenure(&mut self, tenure: Tenure) {
+        let is_under_way = |connection: &Connection| {
+            let has_begun = matches!(connection.stall, Stall::Pending | Stall::AwaitingBlock(_) | Stall::Blocked);
+            let is_on_data =
+                connection.client.last_command.is_some_and(|last| last.is_on_data() || last.flags().has(Flags::RUNS_QUEUE));
+            (has_begun || !connection.link.reorder.is_empty()) && is_on_data
+        };
+        for index in self.clients_with(is_under_way) {
+            self.connections[index].link.obligation.owed.get_or_insert(tenure);
+        }
+    }
+
+    pub fn end_tenure(&mut self, tenure: Tenure) {
+        for index in self.clients_with(|connection| connection.link.obligation.owed.is_some_and(|owed| owed <= tenure)) {
+            self.close(index, false);
+        }
+    }
+
+    fn clients_with(&self, is_meant: impl Fn(&Connection) -> bool) -> Vec<ConnectionId> {
+        self.clients().filter(|(_, connection)| is_meant(connection)).map(|(index, _)| index).collect()
+    }
+}

@@ -1,0 +1,119 @@
+//! Keeps `majority.conf` ahead of what the member tells others.
+
+use crate::observe::log;
+use crate::peers::Peers;
+use crate::peers::transport::Transport;
+use crate::persistence::disk::FileLayer;
+use crate::replication::history::Offset;
+use crate::replication::majority::group::Group;
+use crate::replication::majority::member::Status;
+use crate::replication::majority::saved::{FILE_NAME, Retention, Saved};
+use std::io;
+use std::path::Path;
+
+/// How far a leader's [bound](Retention::Below) is ahead of its stream. Short in tests, so that simulated nodes reach it.
+const BOUND_BYTES: u64 = if cfg!(test) { 8 << 10 } else { 256 << 20 };
+const RETRY_MS: i64 = 1000;
+
+pub(super) struct Storage {
+    /// The file's contents, as far as they are sure to be there.
+    saved: Option<Saved>,
+    /// What holds for the node's data files, and belongs into the file.
+    retention: Retention,
+    /// When to try again; `None`: the last write has succeeded.
+    retry_ms: Option<i64>,
+    /// The file may let a restarted node keep its vote, so it must not be behind.
+    is_binding: bool,
+}
+
+impl Default for Storage {
+    fn default() -> Storage {
+        Storage { saved: None, retention: Retention::None, retry_ms: None, is_binding: false }
+    }
+}
+
+impl Storage {
+    pub fn of(saved: Saved) -> Storage {
+        Storage { is_binding: saved.retention != Retention::None, saved: Some(saved), ..Storage::default() }
+    }
+
+    pub fn resume(&mut self, retention: Retention) {
+        self.retention = retention;
+    }
+
+    /// The file's [`Retention::Below`].
+    pub fn bound(&self) -> Option<Offset> {
+        if let Retention::Below(bound) = self.saved.as_ref()?.retention { Some(bound) } else { None }
+    }
+
+    /// False: the member must say nothing, as it could forget that.
+    fn store(&mut self, now: i64, group: &Group, disk: &mut dyn FileLayer) -> bool {
+        let essence = |status: &Status| (status.id, status.term, status.vote, status.log.term, status.roster.rank());
+        let is_current = |saved: &Saved| saved.retention == self.retention && essence(&saved.status) == essence(group.status());
+        if self.retry_ms.map_or_else(|| !self.saved.as_ref().is_some_and(is_current), |retry_ms| now >= retry_ms) {
+            let next = Saved { retention: self.retention, shard: group.shard().to_owned(), status: group.status().clone() };
+            self.is_binding |= next.retention != Retention::None;
+            match replace(disk, &next.text(), self.is_binding) {
+                Ok(()) => *self = Storage { retention: self.retention, ..Storage::of(next) },
+                Err(error) => {
+                    if self.retry_ms.replace(now + RETRY_MS).is_none() {
+                        log::warning(&format!("Can't write {FILE_NAME}: {error}. Trying again each second."));
+                    }
+                }
+            }
+        }
+        self.retry_ms.is_none() || (!self.is_binding && self.retention == Retention::None)
+    }
+
+    pub fn remove(&mut self, disk: &mut dyn FileLayer) {
+        let removed = disk.remove(Path::new(FILE_NAME)).and_then(|()| disk.sync_directory(Path::new(".")));
+        if let Some(error) = removed.err().filter(|_| self.is_binding) {
+            log::warning(&format!("Can't remove the outdated {FILE_NAME}: {error}"));
+        }
+        *self = Storage::default();
+    }
+}
+
+fn replace(disk: &mut dyn FileLayer, text: &str, syncs: bool) -> io::Result<()> {
+    let temporary = format!("temp-{FILE_NAME}");
+    let file = disk.create(Path::new(&temporary))?;
+    disk.write(&file, text.into(), 0).1?;
+    if syncs {
+        disk.sync(&file)?;
+    }
+    disk.rename(Path::new(&temporary), Path::new(FILE_NAME))?;
+    if syncs { disk.sync_directory(Path::new(".")) } else { Ok(()) }
+}
+
+impl<T: Transport> Peers<T> {
+    /// Brings the file up to date. False: that has failed, and the member must say nothing.
+    pub(super) fn store_status(&mut self) -> bool {
+        let Some(group) = self.majority.group.as_ref().filter(|group| group.status().has_group()) else { return true };
+        let storage = &mut self.majority.storage;
+        let status = group.status();
+        let is_synced = self.checkpoints.on_disk().is_some();
+        storage.retention = match storage.retention {
+            _ if !self.config.syncs_always() => Retention::None,
+            Retention::Below(bound) if status.leads() && bound >= status.log.offset.plus(BOUND_BYTES / 2) => {
+                Retention::Below(bound)
+            }
+            Retention::None if !is_synced => Retention::None,
+            _ if status.leads() => Retention::Below(status.log.offset.plus(BOUND_BYTES)),
+            _ if is_synced && self.machine.endpoint().is_replica() => Retention::Checkpoints,
+            unchanged => unchanged,
+        };
+        storage.store(self.node.steady_ms(), group, self.disk.as_mut())
+    }
+
+    /// To be called last, when the cores have ended. The next start checks that the data files are complete.
+    pub fn close(&mut self) {
+        let Some(group) = self.majority.group.as_ref().filter(|group| group.status().has_group()) else { return };
+        let storage = &mut self.majority.storage;
+        if storage.retention == Retention::None {
+            let is_replica = self.machine.endpoint().is_replica();
+            storage.retention =
+                Retention::Closed(if is_replica { self.machine.place_of_shards() } else { self.machine.written() });
+            storage.store(self.node.steady_ms(), group, self.disk.as_mut());
+        }
+    }
+}
