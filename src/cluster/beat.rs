@@ -144,7 +144,10 @@ impl Cluster {
         // redis-server 7.0 sets the extension flag only when it sends its host name.
         let is_later = head.is_extended && (said.hostname.is_empty() || said.shard_id.is_some());
         (node.is_kvcore, node.takes_extensions) = (head.is_of_kvcore, head.is_of_kvcore || is_later);
+        let was_member_of = node.shard_id.filter(|_| node.is_member);
         node.shard_id = said.shard_id.or(node.shard_id);
+        node.is_member = head.is_of_member;
+        self.is_unsaved |= node.shard_id.filter(|_| node.is_member) != was_member_of;
         node.human_name = said.human_name;
         node.knows_client_addresses = head.is_of_kvcore || head.flags.any(Flags::OF_VALKEY);
         let for_clients = match node.knows_client_addresses {
@@ -158,6 +161,9 @@ impl Cluster {
             self.changed();
         }
         self.join_shard();
+        if self.config.commits_by_majority() {
+            self.follow_heir(sender);
+        }
         said.wanted.into_iter().for_each(|(name, slots)| self.export_as_asked(sender, name, slots));
         said.forgotten.into_iter().for_each(|(id, left_s)| self.forget_as_told(id, left_s));
     }

@@ -149,14 +149,15 @@ impl Cluster {
     /// Called after `new` may have taken slots from this node or its primary. If it took the last one, this node becomes its
     /// replica.
     fn adapt_to_loss(&mut self, new: NodeKey, claimed: usize, lost_by_shard: usize, lost: Vec<SlotId>) {
-        let Some(lost) = (if lost_by_shard > 0 && self.is_in_group() { self.keep_unsent_keys(new, lost) } else { Some(lost) })
+        let Some(lost) =
+            (if lost_by_shard > 0 && self.config.commits_by_majority() { self.keep_unsent_keys(new, lost) } else { Some(lost) })
         else {
             return;
         };
         let shard = self.topology.primary_of(self.topology.own_key());
         let has_none = shard.is_some_and(|shard| self.topology.get(shard).slots.is_empty());
         let may_follow = self.config.cluster_allow_replica_migration || claimed == lost_by_shard;
-        let has_only_copy = self.is_in_group() && !self.topology.importing.is_empty();
+        let has_only_copy = self.config.commits_by_majority() && !self.topology.importing.is_empty();
         if lost_by_shard > 0 && has_none && may_follow && !has_only_copy {
             return self.follow_new_primary(new);
         }

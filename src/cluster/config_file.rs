@@ -12,6 +12,7 @@
 //! The shard id follows the host name as `,shard-id=<name>`, as in Redis 7.2, but only in this node's own line. redis-server 7.0
 //! reads it as part of the host name; it corrects its own line at once, but other lines only when it hears from those nodes.
 //! Other nodes resend their shard ids anyway. Their lines have the addresses that they announce for clients, as in Valkey.
+//! A node that commits by majority has `,member-of=<shard id>`, by which its successor is found while it is down.
 
 use super::node::{Flags, Node, NodeAddress, NodeId};
 use super::slots::{self, SlotSet};
@@ -80,10 +81,12 @@ pub(super) fn write(
     is_unsynchronized: bool,
 ) -> String {
     let nodes = topology.iter().filter(|(_, node)| !node.is_in_handshake());
-    let lines = nodes.map(|(key, Node { id, place, flags, slots, shard_id, for_clients, .. })| {
+    let lines = nodes.map(|(key, Node { id, place, flags, slots, shard_id, for_clients, is_member, .. })| {
         let fields = &match key == topology.own_key() {
             true => shard_id.map(|id| format!(",shard-id={id}")).unwrap_or_default(),
-            false => for_clients.fields(),
+            false => {
+                for_clients.fields() + &shard_id.filter(|_| *is_member).map(|id| format!(",member-of={id}")).unwrap_or_default()
+            }
         };
         line_of(
             topology,
@@ -208,6 +211,10 @@ fn read_node(now: i64, words: &[&str]) -> Result<Line, String> {
     node.hostname = parts.next().filter(|name| !name.contains('=')).unwrap_or_default().to_owned();
     for (name, value) in parts.filter_map(|field| field.split_once('=')) {
         match name {
+            "member-of" => {
+                node.shard_id = NodeId::parse(value.as_bytes());
+                node.is_member = true;
+            }
             "shard-id" => node.shard_id = NodeId::parse(value.as_bytes()),
             // Later versions give the plain port first, also if there is none.
             "tls-port" if node.place.port == 0 => node.place.port = value.parse().unwrap_or(0),

@@ -97,7 +97,7 @@ impl Cluster {
         }
         // The winner of a group fetches what it lacks.
         let needs_data = !is_manual && !self.is_in_group();
-        if self.config.commits_by_majority() && !self.is_in_group() && !is_manual {
+        if !self.is_in_group() && (failing.is_member || (self.config.commits_by_majority() && !is_manual)) {
             return self.tell_hindrance(Hindrance::NoMandate);
         }
         if needs_data && self.has_old_data() {
@@ -310,7 +310,7 @@ impl Cluster {
         let Some(primary) = node.primary.map(|primary| self.topology.get(primary)) else {
             return Some("I don't know its master".to_owned());
         };
-        if self.config.commits_by_majority() && primary.is_kvcore && !node.is_kvcore {
+        if (primary.is_member || (primary.id == self.own_id() && self.is_in_group())) && !head.is_of_member {
             return Some("it is no member (replication-commit majority)".to_owned());
         }
         if !primary.has_failed() && !head.is_forced {

@@ -136,7 +136,15 @@ impl Cluster {
 
     /// A group may be asked so late that it has passed the slot on.
     fn has_taken(&self, slot: SlotId, source: NodeKey) -> bool {
-        let is_third = |owner| self.is_in_group() && self.topology.get(owner).shard_id != self.topology.get(source).shard_id;
+        let is_third = |owner| {
+            self.is_in_group()
+                && self
+                    .topology
+                    .get(owner)
+                    .shard_id
+                    .zip(self.topology.get(source).shard_id)
+                    .is_some_and(|(one, other)| one != other)
+        };
         self.topology.owner(slot).is_some_and(|owner| owner == self.topology.own_key() || is_third(owner))
             || self.arrivals.iter().any(|arrival| arrival.slots.contains(slot))
     }

@@ -4,12 +4,14 @@
 //! The bus may lag, so the leader commits a *record* of its slots before anything depends on a change:
 //!
 //! ```text
-//! epoch=<n> own=<ranges> disposable=<ranges> {migrating=<slot>/<node>} {importing=<slot>/<node>} [leaving=<ranges>/<node>/<job>/<epoch>]
+//! epoch=<n> own=<ranges> disposable=<ranges> {migrating=<slot>/<node>} {importing=<slot>/<node>}
+//! {copy=<slot>/<hash>} [leaving=<ranges>/<node>/<job>/<epoch>]
 //! ```
 //!
 //! An atomic move is then a two-phase commit. The source commits `leaving` before it sends END. The target commits the slots as its
 //! own before it claims them. A source, or its successor, repeats END until the target's shard has answered, and never reclaims.
 
+use super::copies::{CopyState, KeyId};
 use super::export::Job;
 use super::node::NodeId;
 use super::requests::{range, slot};
@@ -44,6 +46,7 @@ struct Record {
     disposable: SlotSet,
     migrating: BTreeMap<SlotId, NodeId>,
     importing: BTreeMap<SlotId, NodeId>,
+    copies: Vec<KeyId>,
     leaving: Option<(Job, u64)>,
 }
 
@@ -59,6 +62,7 @@ impl Record {
                 ["disposable", slots] => record.disposable = parse_ranges(slots)?,
                 ["migrating", at, to] => _ = record.migrating.insert(slot(at.as_bytes()).ok()?, node(to)?),
                 ["importing", at, from] => _ = record.importing.insert(slot(at.as_bytes()).ok()?, node(from)?),
+                ["copy", at, hash] => record.copies.push(KeyId { slot: slot(at.as_bytes()).ok()?, hash: hash.parse().ok()? }),
                 ["leaving", slots, to, name, number] => {
                     record.leaving = Some((Job::new(now, node(name)?, node(to)?, parse_ranges(slots)?), epoch(number)?));
                 }
@@ -105,6 +109,9 @@ impl Cluster {
         for (word, (slot, node)) in migrating.chain(by_keys.map(|moving| ("importing", moving))) {
             let _infallible = write!(text, " {word}={}/{}", slot.0, self.topology.get(*node).id);
         }
+        for KeyId { slot, hash } in self.copies.keys() {
+            let _infallible = write!(text, " copy={}/{hash}", slot.0);
+        }
         if let Some((job, epoch)) = self.exports.leaving() {
             let _infallible = write!(text, " leaving={}/{}/{}/{epoch}", ranges(&job.slots), job.other, job.name);
         }
@@ -148,6 +155,7 @@ impl Cluster {
         self.raise_current_epoch(record.epoch);
         self.resume_export(record.leaving);
         self.abandoned = record.disposable;
+        self.copies = record.copies.into_iter().map(|key| (key, CopyState::Doubtful)).collect();
         self.note_transits(record.migrating, record.importing);
         if !self.is_replica() {
             self.topology.migrating.clear();
@@ -163,6 +171,18 @@ impl Cluster {
         let primaries =
             self.topology.iter().filter(|(_, node)| node.is_primary() && shard_id.is_some() && node.shard_id == shard_id);
         primaries.max_by_key(|(_, node)| (!node.slots.is_empty(), node.config_epoch)).map_or(key, |(heir, _)| heir)
+    }
+
+    /// Follows `node` if it has replaced the primary of this node's shard. Its claim may have come before its shard id.
+    pub(super) fn follow_heir(&mut self, node: NodeKey) {
+        let Some(primary) = self.topology.primary_of(self.topology.own_key()) else { return };
+        let heir = self.topology.get(node);
+        if heir.shard_id == Some(self.shard_id())
+            && !heir.slots.is_empty()
+            && heir.config_epoch > self.topology.get(primary).config_epoch
+        {
+            self.follow_new_primary(node);
+        }
     }
 
     /// Sends the clients of slots that move key by key to the target's successor.

@@ -8,7 +8,7 @@
 //! - [`node`], [`slots`], [`topology`]: this node's view of the cluster; [`client_address`]; [`packet`]: the wire format; [`config_file`]: nodes.conf
 //! - `beat`: PING, PONG, gossip; `failure`: failure detection; `claims`: conflicting claims to a slot; `health`: whether the
 //!   cluster is up
-//! - `epochs`: new config epochs without an election; `mandate`: shards with `replication-commit majority`
+//! - `epochs`: new config epochs without an election; `mandate`, [`copies`]: shards with `replication-commit majority`
 //! - `election`: automatic failover; `manual`: manual failover; `placement`: replica migration to orphaned primaries
 //! - [`export`], `import`, `handover`, `migration`: atomic slot migration
 //! - `standing`: what a replica's data is good for; `upstream`: the commands that a replica gets from a Valkey primary
@@ -19,6 +19,7 @@ mod beat;
 mod claims;
 pub mod client_address;
 pub mod config_file;
+pub mod copies;
 mod election;
 mod epochs;
 pub mod export;
@@ -178,6 +179,7 @@ pub struct Cluster {
     /// Incoming atomic slot migrations, both running and finished.
     imports: Vec<Job>,
     arrivals: Vec<mandate::Arrival>,
+    copies: BTreeMap<copies::KeyId, copies::CopyState>,
     handovers: Vec<handover::Handover>,
     /// Slots that were being imported when the process stopped, or that were migrated away atomically. Their keys are deleted
     /// right after loading at startup. On a replica: its primary's [disposable](Cluster::disposable) slots.
@@ -245,6 +247,7 @@ impl Cluster {
             inherited: BTreeMap::new(),
             imports: Vec::new(),
             arrivals: Vec::new(),
+            copies: BTreeMap::new(),
             handovers: Vec::new(),
             abandoned: in_transit,
             dropped: SlotSet::default(),
@@ -633,6 +636,7 @@ impl Cluster {
             is_forced: false,
             is_extended: true,
             is_of_kvcore: true,
+            is_of_member: self.is_in_group(),
         }
     }
 
@@ -760,6 +764,7 @@ impl Cluster {
     fn changed(&mut self) {
         if self.is_open && !self.is_replica() {
             (self.abandoned, self.dropped) = (self.still_gone(&self.abandoned), self.still_gone(&self.dropped));
+            self.copies.retain(|key, _| self.topology.migrating.contains_key(&key.slot));
         }
         (self.is_unsaved, self.is_map_old, self.health.is_due) = (true, true, true);
     }

@@ -199,6 +199,8 @@ pub struct Node {
     pub takes_extensions: bool,
     /// The node runs kvcore, so packets in both directions may carry kvcore's own extensions.
     pub is_kvcore: bool,
+    /// The node is in a group that commits by majority.
+    pub is_member: bool,
     /// The node runs Valkey or kvcore, so packets in both directions may carry a [`ClientAddress`].
     pub knows_client_addresses: bool,
     /// Primaries only: the epoch of the node's slot claim.
@@ -243,6 +245,7 @@ impl Node {
             core_ports: None,
             takes_extensions: false,
             is_kvcore: false,
+            is_member: false,
             knows_client_addresses: false,
             config_epoch: 0,
             current_epoch: 0,

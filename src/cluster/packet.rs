@@ -47,6 +47,8 @@ const FORCED: u8 = 2;
 const EXTENDED: u8 = 4;
 /// Marks a kvcore sender. Stored in byte 2255, apart from the flags above.
 const OF_KVCORE: u8 = 1;
+/// In the same byte: the sender is in a group that commits by majority.
+const OF_MEMBER: u8 = 2;
 
 /// The kinds of packets, by their numbers on the bus.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -109,6 +111,7 @@ pub struct Head {
     /// redis-server 7.0 sets this only if a host name follows; later versions always set it.
     pub is_extended: bool,
     pub is_of_kvcore: bool,
+    pub is_of_member: bool,
 }
 
 /// The extensions that follow the gossip in a PING, PONG or MEET.
@@ -246,6 +249,7 @@ impl Packet {
             is_forced: flags & FORCED != 0,
             is_extended: flags & EXTENDED != 0,
             is_of_kvcore: bytes[2255] & OF_KVCORE != 0,
+            is_of_member: bytes[2255] & OF_MEMBER != 0,
         };
         let kind = Kind::ALL.get(usize::from(u16_at(bytes, 12))).map(|(kind, _)| *kind);
         let extensions = if head.is_extended { u16_at(bytes, 2214) } else { 0 };
@@ -290,7 +294,7 @@ impl Packet {
         put(2248, &head.place.bus_port.to_be_bytes());
         put(2250, &head.flags.0.to_be_bytes());
         put(2252, &[u8::from(!head.is_up)]);
-        put(2255, &[if head.is_of_kvcore { OF_KVCORE } else { 0 }]);
+        put(2255, &[if head.is_of_kvcore { OF_KVCORE } else { 0 } | if head.is_of_member { OF_MEMBER } else { 0 }]);
         let flags = [(head.is_paused, PAUSED), (head.is_forced, FORCED), (head.is_extended, EXTENDED)];
         put(2253, &[flags.iter().filter(|(is_set, _)| *is_set).map(|(_, flag)| flag).sum()]);
         match &self.body {
@@ -464,6 +468,7 @@ mod tests {
             is_forced: true,
             is_extended: true,
             is_of_kvcore: true,
+            is_of_member: true,
         };
         let entry = Gossip {
             node: id.expect("a name"),

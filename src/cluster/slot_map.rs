@@ -5,6 +5,7 @@
 
 use super::Cluster;
 use super::client_address::{Family, Reach};
+use super::copies::KeyId;
 use super::node::{CorePorts, Node};
 use super::slots::SlotSet;
 use super::topology::NodeKey;
@@ -12,7 +13,7 @@ use crate::config::Config;
 use crate::config::values::EndpointType;
 use kvshard::Error;
 use kvshard::keyspace::slot::{SLOTS, SlotId};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 /// An index into [`SlotMap::endpoints`].
@@ -33,6 +34,8 @@ pub struct SlotMap {
     /// Slots being migrated to another node (with the target), and slots being imported.
     migrating: BTreeMap<SlotId, Index>,
     importing: SlotSet,
+    /// See [`copies`](super::copies).
+    read_only: BTreeSet<KeyId>,
     is_up: bool,
     /// `cluster-allow-reads-when-down` and `cluster-allow-pubsubshard-when-down`.
     reads_when_down: bool,
@@ -112,6 +115,8 @@ impl ByKeys {
 const TRY_AGAIN: Error = Error::Text("TRYAGAIN Multiple keys request during rehashing of slot");
 /// Usually not sent to the client, which waits for the next map instead.
 pub const NOT_YET: Error = Error::Text("TRYAGAIN The slot is being taken over by another node");
+const HALF_MOVED: Error =
+    Error::Text("TRYAGAIN The key is read-only until its interrupted MIGRATE is repeated (replication-commit majority)");
 pub const CROSS_SLOT: Error = Error::Text("CROSSSLOT Keys in request don't hash to the same slot");
 pub const DOWN: Error = Error::Text("CLUSTERDOWN The cluster is down");
 pub const DOWN_FOR_WRITES: Error = Error::Text("CLUSTERDOWN The cluster is down and only accepts read commands");
@@ -153,6 +158,7 @@ impl SlotMap {
             channels_when_down: config.cluster_allow_pubsubshard_when_down,
             in_handover,
             closed: Vec::new(),
+            read_only: cluster.doubtful_copies(),
         }
     }
 
@@ -169,6 +175,11 @@ impl SlotMap {
             }
         }
         Arc::new(map)
+    }
+
+    /// The error for a write to a key that is still in a migrating slot.
+    pub fn refusal_to_change(&self, key: &[u8]) -> Option<Error> {
+        (!self.read_only.is_empty() && self.read_only.contains(&KeyId::of(key))).then_some(HALF_MOVED)
     }
 
     /// Whether any node has the slot.

@@ -118,6 +118,9 @@ impl Coordinator {
             self.begin_appending(disk, manifest)?;
         }
         let replication = &self.node.replication;
+        if config.commits_by_majority() {
+            replication.begin_to_serve();
+        }
         if let Some(saved) = member {
             replication.tell(ToPeers::Rejoin(Box::new((saved, found))));
             return Ok(());

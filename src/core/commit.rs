@@ -92,6 +92,7 @@ impl Core {
     }
 
     pub fn end_tenure(&mut self, tenure: Tenure) {
+        self.refresh_conditions();
         for index in self.clients_with(|connection| connection.link.obligation.owed.is_some_and(|owed| owed <= tenure)) {
             self.close(index, false);
         }

@@ -19,6 +19,7 @@ use crate::config::values::ClusterSaving;
 use crate::exchange::coordinator::ToCore;
 use crate::exchange::peers::ClusterQuestion;
 use crate::exchange::phase::Phase;
+use crate::exchange::replication::Service;
 use crate::observe::{events, log};
 use crate::system::process;
 use kvshard::keyspace::ClientId;
@@ -456,7 +457,9 @@ impl<T: Transport> Peers<T> {
     /// have dropped the keys that the node must not keep.
     fn publish_map(&mut self, map: Arc<SlotMap>) {
         let Some((slots, member)) = self.node.slots.as_ref().zip(self.cluster.as_mut()) else { return };
-        if map.is_primary() && (self.node.replication.is_replica() || member.drops_all || member.is_dropping_all) {
+        // A member that has yet to lead shows no data anyway.
+        let awaits_role = self.node.replication.is_replica() && self.node.replication.service() == Service::Async;
+        if map.is_primary() && (awaits_role || member.drops_all || member.is_dropping_all) {
             member.early_map = Some(map);
         } else {
             member.early_map = None;

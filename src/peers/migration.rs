@@ -2,6 +2,7 @@
 //!
 //! [`Migrations`] is a state machine: it takes events and outputs actions on connections.
 
+use crate::cluster::copies::KeyId;
 use crate::exchange::peers::{Moved, Transfer};
 use crate::replication::backlog::Chunk;
 use crate::replication::link::Address;
@@ -19,6 +20,13 @@ const LINE_MAX: usize = 64 << 10;
 
 /// The core and the gathering that wait for a transfer.
 type Asker = (ShardId, (u32, u32));
+
+/// A transfer that has ended.
+pub struct Done {
+    pub asker: Asker,
+    pub keys: Vec<KeyId>,
+    pub have_moved: bool,
+}
 
 /// A transfer whose keys were sent.
 struct Sent {
@@ -50,14 +58,14 @@ pub struct Migrations {
     ways: BTreeMap<ClientId, Way>,
     actions: Vec<Action<Chunk>>,
     /// The operations whose transfers have ended.
-    done: Vec<Asker>,
+    done: Vec<Done>,
     /// The number of connections last included in the node's count; see [`Migrations::count_in`].
     counted: usize,
 }
 
 impl Migrations {
     /// Takes the pending connection actions, and the operations to notify that their outcome is ready.
-    pub fn take(&mut self) -> (Vec<Action<Chunk>>, Vec<Asker>) {
+    pub fn take(&mut self) -> (Vec<Action<Chunk>>, Vec<Done>) {
         (std::mem::take(&mut self.actions), std::mem::take(&mut self.done))
     }
 
@@ -75,10 +83,19 @@ impl Migrations {
 
     /// Starts a transfer. `new_id` supplies the id if a new connection is needed.
     pub fn begin(&mut self, now: i64, transfer: Transfer, asker: Asker, new_id: impl FnOnce() -> ClientId) {
-        let ends_ms = now + transfer.timeout_ms;
-        let has_it = Vec::with_capacity(transfer.entries.len());
-        let sent = Sent { transfer, asker, preludes: 0, is_refused: false, error: None, has_it, ends_ms, is_second: false };
-        self.send(now, sent, new_id);
+        self.send(now, Sent::new(now, transfer, asker), new_id);
+    }
+
+    /// Ends a transfer without sending it.
+    pub fn refuse(&mut self, transfer: Transfer, asker: Asker, why: &str) {
+        Sent::new(0, transfer, asker).end(Some(why), &mut self.done);
+    }
+
+    /// Fails all transfers.
+    pub fn give_up_all(&mut self) {
+        while let Some(&connection) = self.ways.keys().next() {
+            self.give_up(connection, READING);
+        }
     }
 
     fn send(&mut self, now: i64, mut sent: Sent, new_id: impl FnOnce() -> ClientId) {
@@ -182,12 +199,19 @@ const WRITING: &str = "IOERR error or timeout writing to target instance";
 const CONNECTING: &str = "IOERR error or timeout connecting to the client";
 
 impl Sent {
+    fn new(now: i64, transfer: Transfer, asker: Asker) -> Sent {
+        let ends_ms = now + transfer.timeout_ms;
+        let has_it = Vec::with_capacity(transfer.entries.len());
+        Sent { transfer, asker, preludes: 0, is_refused: false, error: None, has_it, ends_ms, is_second: false }
+    }
+
     /// `failure`: why answers are missing.
-    fn end(self, failure: Option<&str>, done: &mut Vec<Asker>) {
+    fn end(self, failure: Option<&str>, done: &mut Vec<Done>) {
         let error = self.error.or_else(|| failure.map(str::to_owned));
+        let keys = self.transfer.entries.iter().map(|entry| KeyId::of(entry.key())).collect();
+        done.push(Done { asker: self.asker, keys, have_moved: error.is_none() });
         // The gathering is waiting for this outcome.
         let _has_ended = self.transfer.outcome.try_send(Moved { entries: self.transfer.entries, has_it: self.has_it, error });
-        done.push(self.asker);
     }
 }
 
@@ -235,7 +259,7 @@ mod tests {
         migrations.received(1, ClientId(7), b"get\r\n+OK\r\n");
         let error = "ERR Target instance replied with error: BUSYKEY Target".to_owned();
         assert_eq!(moved(&heard), (vec![true, false, true], Some(error)));
-        assert_eq!(migrations.take().1, [ASKER]);
+        assert_eq!(migrations.take().1.iter().map(|done| done.asker).collect::<Vec<_>>(), [ASKER]);
     }
 
     #[test]

@@ -28,6 +28,7 @@ mod sockets;
 mod tasks;
 #[cfg(test)]
 mod tests;
+mod transfers;
 pub mod transport;
 
 use crate::config::Config;
@@ -55,7 +56,6 @@ use replicas::Replicas;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use transport::Purpose;
 use transport::{Ends, Owner, Transport};
 
 /// The node's side of replication; see the [module](self).
@@ -258,11 +258,7 @@ impl<T: Transport> Peers<T> {
                 self.adopt(*replica);
             }
             ToPeers::Ask { question, core, gathering_id } => self.ask(*question, Asking { core, gathering_id }),
-            ToPeers::Migrate { transfer, core, gathering_id } => {
-                let new_id = || self.node.new_client_id();
-                self.migrations.begin(self.now, *transfer, (core, gathering_id), new_id);
-                self.perform_for_migrations();
-            }
+            ToPeers::Migrate { transfer, core, gathering_id } => self.take_transfer(transfer, Asking { core, gathering_id }),
             ToPeers::Broadcast { is_shard, channel, message } => self.broadcast(is_shard, &channel, &message),
             ToPeers::Exported(exported) => self.exported(exported),
             ToPeers::SlotsWithKeys(slots) => self.slots_with_keys(slots),
@@ -358,20 +354,6 @@ impl<T: Transport> Peers<T> {
                 }
             }
         }
-    }
-
-    fn perform_for_migrations(&mut self) {
-        let (actions, done) = self.migrations.take();
-        self.migrations.count_in(&self.node.migrate_sockets);
-        actions.into_iter().for_each(|action| sentinel::act(&mut self.transport, action, Purpose::Cluster));
-        done.into_iter()
-            .for_each(|(core, gathering_id)| self.to_cores.tell(core, ToCore::Published { gathering_id, reply: None }));
-    }
-
-    fn migration_closed(&mut self, connection: ClientId) {
-        let new_id = || self.node.new_client_id();
-        self.migrations.closed(self.now, connection, new_id);
-        self.perform_for_migrations();
     }
 
     fn answer(&self, to: Option<Asker>, reply: &[u8]) {

@@ -131,6 +131,13 @@ impl Transport for Sockets {
         self.connections.post(connection, post);
     }
 
+    fn reset(&mut self, connection: ClientId) {
+        if let Some(Open { socket: Some(socket), .. }) = self.connections.by_id.borrow().get(&connection) {
+            let _closed_already = socket.set_linger(Some(Duration::ZERO));
+        }
+        self.shut_down(connection);
+    }
+
     fn shut_down(&mut self, connection: ClientId) {
         self.connections.shut_down(connection);
     }

@@ -22,6 +22,11 @@ pub trait Transport {
     fn post(&mut self, connection: ClientId, post: Post);
     /// Closes a connection at once, if there is one with this id. `Peers` ignores whatever it is told of the connection afterwards.
     fn shut_down(&mut self, connection: ClientId);
+
+    /// Like [`Transport::shut_down`], and drops the bytes that the kernel has yet to deliver.
+    fn reset(&mut self, connection: ClientId) {
+        self.shut_down(connection);
+    }
 }
 
 /// What a connection is for, which decides whether it is encrypted.

@@ -242,6 +242,7 @@ impl Group {
         let primary = &mut self.primary;
         (primary.run_id, primary.down.is_down, primary.script_kill_sent) = (None, false, false);
         let report = &mut primary.report;
+        report.isolated_since_ms = None;
         (report.role, report.role_since_ms, report.primary_host) = (Role::Primary, context.now, None);
     }
 

@@ -114,6 +114,9 @@ pub struct Report {
     /// With `replication-commit majority`: the instance's term, and whether a majority confirms that it leads.
     pub term: Option<u64>,
     pub leads: bool,
+    /// The size of its group, and since when it leads that without a majority.
+    pub members: usize,
+    pub isolated_since_ms: Option<i64>,
     /// The replication id, and the one before it.
     histories: [Option<ReplId>; 2],
     /// Whether a FAILOVER is under way on the instance; `None`: it does not have that command.
@@ -149,6 +152,8 @@ impl Report {
             has_backlog: false,
             term: None,
             leads: false,
+            members: 0,
+            isolated_since_ms: None,
             histories: [None; 2],
             is_failing_over: None,
         }
@@ -161,6 +166,7 @@ impl Report {
         self.started_empty = false;
         self.term = None;
         self.leads = false;
+        let isolated_since_ms = self.isolated_since_ms.take().unwrap_or(now);
         self.histories = [None; 2];
         (self.is_empty, self.is_failing_over) = (true, None);
         for line in text.split(|byte| *byte == b'\n') {
@@ -175,6 +181,11 @@ impl Report {
                 b"master_failover_state" => self.is_failing_over = Some(value != b"no-failover"),
                 b"kvcore_started_empty" => self.started_empty = value == b"1",
                 b"kvcore_majority_term" => self.term = parse_u64(value).filter(|term| *term > 0),
+                b"kvcore_majority_size" => self.members = parse_u64(value).unwrap_or(0) as usize,
+                b"kvcore_majority_state" if value == b"no-majority" => self.isolated_since_ms = Some(isolated_since_ms),
+                b"kvcore_majority_online" if parse_u64(value).is_some_and(|online| online as usize > self.members / 2) => {
+                    self.isolated_since_ms = None
+                }
                 b"kvcore_majority_state" => self.leads = value == b"leader",
                 b"repl_backlog_active" => self.has_backlog = value == b"1",
                 b"master_replid" => self.histories[0] = ReplId::parse(value),

@@ -13,6 +13,8 @@ use crate::observe::log::Level;
 const UNANSWERED_MAX: usize = 100;
 /// A Pub/Sub connection is reopened if it receives no message, not even this Sentinel's own, for this many hello periods.
 const SILENT_PERIODS: i64 = 3;
+/// A leader may report the loss of its majority so much later than this Sentinel has noticed it, milliseconds.
+const DETECTION_MS: i64 = 5000;
 
 impl Group {
     /// Runs the periodic work for one instance. If `may_conclude` is false (TILT), only collects its state.
@@ -213,7 +215,24 @@ impl Group {
         let is_demoted =
             report.role == Role::Replica && now - report.role_since_ms > down_after_ms + context.timing.info_period * 2;
         let is_emptied = self.options.replaces_emptied && self.newest_term().is_none() && self.is_emptied();
-        is_demoted || is_emptied || self.rebooted_ms.is_some_and(|since| now - since > self.options.reboot_down_after_ms)
+        is_demoted
+            || is_emptied
+            || self.is_cut_off_from_majority(now)
+            || self.rebooted_ms.is_some_and(|since| now - since > self.options.reboot_down_after_ms)
+    }
+
+    /// Whether the primary answers, but cannot reach enough members that do so too.
+    fn is_cut_off_from_majority(&self, now: i64) -> bool {
+        let report = &self.primary.report;
+        let Some(since_ms) = report.isolated_since_ms else { return false };
+        let members = self
+            .replicas
+            .values()
+            .map(|replica| &replica.instance)
+            .filter(|member| member.report.term.is_some() && !member.down.is_down);
+        // Members that have just returned get time to attach.
+        let steady = members.filter(|member| member.report.at_ms > since_ms && member.down.since_ms < since_ms - DETECTION_MS);
+        now - since_ms > self.options.down_after_ms && steady.count() > report.members / 2
     }
 
     /// Whether the primary has restarted without the data that a replica still has.

@@ -57,6 +57,42 @@ fn keys_move_through_a_failover_of_the_target() {
     move_keys(TARGET);
 }
 
+/// A DEL on the source would bring the target's copy to light.
+#[test]
+fn a_key_that_may_be_on_both_nodes_is_read_only_until_it_has_moved() {
+    let mut group = two_shards();
+    let (tag, slot) = SLOTS[0];
+    ok(&mut group[TARGET].client(), &format!("CLUSTER SETSLOT {slot} IMPORTING {}", id(&group[SOURCE])));
+    ok(&mut group[SOURCE].client(), &format!("CLUSTER SETSLOT {slot} MIGRATING {}", id(&group[TARGET])));
+    let migrate = format!("MIGRATE 127.0.0.1 {} {tag}0 0", group[TARGET].port);
+    group[TARGET].signal("STOP");
+    check_error(group[SOURCE].client().run(&format!("{migrate} 50")), "IOERR");
+    group[TARGET].signal("CONT");
+    let check = |source: &Server| {
+        assert_eq!(routed(source, &format!("STRLEN {tag}0")), Value::Integer(1));
+        check_error(source.client().run(&format!("DEL {tag}0")), "interrupted MIGRATE");
+        ok(&mut source.client(), &format!("SET {tag}1 other"));
+    };
+    check(&group[SOURCE]);
+    let [source, _] = fail_over(&mut group, SOURCE).map(|node| &group[node]);
+    check(source);
+    ok(&mut source.client(), &format!("{migrate} 20000 REPLACE"));
+    assert_eq!(routed(source, &format!("DEL {tag}0")), Value::Integer(1));
+    assert_eq!(routed(source, &format!("EXISTS {tag}0")), Value::Integer(0));
+}
+
+#[test]
+fn a_replica_that_is_no_member_is_not_elected() {
+    let mut group = Group::default();
+    (0..3).for_each(|_| group.add_lone(ONE, MAJORITY));
+    group.add_lone(ONE, &["--cluster-manual-failover-timeout", "1000"]);
+    group.form_cluster(&[&[0, 1, 2, 3]]);
+    group.whole(ALL);
+    ok(&mut group[3].client(), "CLUSTER FAILOVER FORCE");
+    until("the attempt ends", || group[3].log().contains("Manual failover timed out"));
+    assert_eq!(field(&group[3], "role"), "slave");
+}
+
 /// The victim dies when one slot has just moved and the next has begun to.
 fn move_whole_slots(victim: usize) {
     let mut group = two_shards();

@@ -43,8 +43,10 @@ fn a_deposed_primary_closes_its_clients_and_follows() {
     let mut idle = group[0].client();
     ok(&mut idle, "SET key 1");
     let written = Writer::beside(group[0].port, |_| insist(group[2].port, "REPLICAOF NO ONE"));
-    assert_eq!(idle.read_until_closed(PATIENCE), Ok(Vec::new()));
     assert_eq!(group.whole(ALL), 2);
+    until("it serves as a replica", || ask(group[0].port, "GET key").is_some_and(|reply| !reply.is_error()));
+    idle.try_send_raw(b"GET key\r\n").expect("sent");
+    assert_eq!(idle.read_until_closed(PATIENCE), Ok(Vec::new()));
     assert!(group[2].info_number("kvcore_majority_term") > term);
     check_written(&mut group.agreed(ALL), written);
 }

@@ -94,6 +94,15 @@ fault!(restart_empty, on_loopback, |run| {
     run.group[0].start_again();
 });
 
+#[test]
+fn sentinels_replace_a_primary_that_only_they_can_reach() {
+    in_own_network(|| {
+        survive(Deployment::watched(MAJORITY), |run| {
+            run.replace_living_primary(|| run.cut(&[0], &[1, 2]), heal);
+        })
+    });
+}
+
 /// Both sides of a partition acknowledge writes in turns, and neither sees those of the other.
 #[test]
 fn a_history_of_the_default_mode_is_rejected() {

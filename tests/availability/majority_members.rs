@@ -69,6 +69,7 @@ fn a_damaged_state_file_makes_a_new_node() {
         group[1].kill();
         fs::write(&file, damaged).expect("written");
         group[1].start_again();
+        until("it has loaded its files", || !field(&group[1], VOTER).is_empty());
         assert_eq!(field(&group[1], VOTER), "0", "{}", damaged.escape_ascii());
     }
     group[0].start_again();

@@ -232,6 +232,14 @@ fn the_transactions_of_format_8_open() {
     check_content("format-8", "yes");
 }
 
+#[test]
+fn the_checkpoints_of_format_9_open() {
+    check_content("format-9", "yes");
+    let directory = copy_of("format-9/data");
+    let server = Server::kvcore(2, &["--dir", &directory.path().to_string_lossy(), "--appendonly", "yes"]);
+    crate::harness::wait_until("the node has the position of its files", || server.info_number("master_repl_offset") == 164);
+}
+
 /// Format 6 has this command only for sets above 2 GB, which make no small fixture.
 #[test]
 fn an_element_of_a_huge_vector_set_of_format_6_opens() {

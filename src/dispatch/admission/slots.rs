@@ -33,6 +33,7 @@ struct NeededKey<'a> {
     slot: SlotId,
     /// The database in which the key is looked up. `None`: the name is not a key and only selects a slot.
     db: Option<usize>,
+    may_change: bool,
 }
 
 impl<'a> Needed<'a> {
@@ -63,10 +64,11 @@ impl<'a> Needed<'a> {
                     false => wanted.spans_databases = true,
                 }
             }
+            let may_change = command.is_on_data() && !command.flags().has(Flags::READONLY);
             let is_key = |used: &KeyUse| !used.access.has(KeyAccess::NOT_KEY);
             keys.extend(uses.iter().map(|used| {
                 let name = args.at(used.index);
-                NeededKey { name, slot: SlotId::of_key(name), db: is_key(used).then_some(db) }
+                NeededKey { name, slot: SlotId::of_key(name), db: is_key(used).then_some(db), may_change }
             }));
         }
         wanted.has_several = keys.iter().any(|key| key.name != keys[0].name);
@@ -96,7 +98,10 @@ impl<'a> Needed<'a> {
             Verdict::Later => Some(NOT_YET),
             Verdict::ByKeys(by_keys) => {
                 let existing = self.keys.iter().filter(|key| key.db.is_none_or(|db| exists(db, key.name))).count();
-                by_keys.refusal(existing, self.keys.len() - existing)
+                let mut changed = self.keys.iter().filter(|key| key.may_change);
+                by_keys
+                    .refusal(existing, self.keys.len() - existing)
+                    .or_else(|| changed.find_map(|key| map.refusal_to_change(key.name)))
             }
         }
     }
@@ -160,6 +165,7 @@ pub fn redirection(
         Some(shard) if needed.keys.iter().all(own) && locks.are_free(needed.keys.iter().map(|key| locks.id(key.name))) => {
             needed.refusal(&map, exists(shard, core.now))
         }
+        _ if matches!(needed.verdict(&map), Verdict::ByKeys(_)) => None,
         _ => needed.refusal(&map, |_, _| true),
     }
 }

@@ -208,6 +208,7 @@ impl Engine {
                 ToCore::Configure => self.host.core.apply_config(self.host.core.node.current_config()),
                 ToCore::Load(load) => self.loader.push(load),
                 ToCore::Published { gathering_id, reply } => {
+                    self.host.core.follow_slots();
                     self.gatherings.peers_have_answered(&mut self.host, gathering_id, reply)
                 }
                 ToCore::Offloaded => self.take_completion(),

@@ -126,6 +126,7 @@ impl<T: Transport> Peers<T> {
     fn leave_group(&mut self) {
         self.end_tenure();
         self.majority.group = None;
+        self.keep_channels();
         self.release_role();
     }
 

@@ -2,7 +2,7 @@
 
 use crate::exchange::coordinator::ToCore;
 use crate::exchange::durability::Until;
-use crate::exchange::peers::Barrier;
+use crate::exchange::peers::{Barrier, Transfer};
 use crate::exchange::replication::{NO_MAJORITY, Service, Tenure};
 use crate::observe::{events, log};
 use crate::peers::transport::Transport;
@@ -31,6 +31,8 @@ pub(in crate::peers) enum Waiter {
     Core(Barrier),
     /// The reply to a command that has changed the shard's slots.
     Reply(Asking, Vec<u8>),
+    /// The keys of a MIGRATE.
+    Transfer(Box<Transfer>, Asking),
     /// Shows whether an idle leader has a majority.
     Heartbeat,
 }
@@ -201,17 +203,21 @@ impl<T: Transport> Peers<T> {
         for waiter in serving.barriers.take_all() {
             match waiter {
                 Waiter::Reply(asking, _) => self.reply(asking, UNDECIDED.into()),
+                Waiter::Transfer(transfer, asking) => self.refuse_transfer(*transfer, asking, NO_MAJORITY),
                 waiter => self.release_waiter(waiter),
             }
         }
+        self.migrations.give_up_all();
+        self.perform_for_migrations();
     }
 
-    fn release_waiter(&self, waiter: Waiter) {
+    fn release_waiter(&mut self, waiter: Waiter) {
         match waiter {
             Waiter::Core(Barrier { core, ticket }) => {
                 self.to_cores.tell(core, ToCore::Committed { ticket, tenure: self.majority.serving.tenure });
             }
             Waiter::Reply(asking, reply) => self.reply(asking, reply),
+            Waiter::Transfer(transfer, asking) => self.begin_transfer(*transfer, asking),
             Waiter::Heartbeat => {}
         }
     }
@@ -263,7 +269,7 @@ impl<T: Transport> Peers<T> {
             match &waiter {
                 Waiter::Core(barrier) if woken.contains(&barrier.core) => continue,
                 Waiter::Core(barrier) => woken.push(barrier.core),
-                Waiter::Reply(..) | Waiter::Heartbeat => {}
+                Waiter::Reply(..) | Waiter::Transfer(..) | Waiter::Heartbeat => {}
             }
             self.release_waiter(waiter);
         }

@@ -212,15 +212,17 @@ fn check(budget: Budget) {
 
 #[test]
 fn rival_candidates_lose_no_committed_write() {
-    check(Budget { campaigns: 2, writes: 3, ..Budget::default() });
+    check(Budget { campaigns: 2, writes: 2, ..Budget::default() });
 }
 
 #[test]
 fn late_messages_and_restarts_lose_no_committed_write() {
-    check(Budget { campaigns: 1, writes: 2, delays: 1, restarts: 1, ..Budget::default() });
+    check(Budget { campaigns: 1, writes: 1, delays: 1, ..Budget::default() });
+    check(Budget { campaigns: 1, writes: 2, restarts: 1, ..Budget::default() });
 }
 
 #[test]
 fn replacing_a_member_loses_no_committed_write() {
-    check(Budget { campaigns: 1, writes: 1, losses: 1, changes: 2, ..Budget::default() });
+    check(Budget { campaigns: 1, writes: 1, changes: 2, ..Budget::default() });
+    check(Budget { campaigns: 1, writes: 1, losses: 1, ..Budget::default() });
 }

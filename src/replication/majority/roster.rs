@@ -23,7 +23,7 @@ pub struct Roster {
     /// The term of the leader that has made this roster.
     pub term: u64,
     pub version: u64,
-    /// The number of seats, with the vacant ones.
+    /// The number of seats, with the vacant ones. There is one more while a member is replaced.
     pub size: usize,
     /// Empty: there is no group, or it was dissolved.
     pub seats: BTreeMap<MemberId, Address>,
@@ -39,7 +39,7 @@ impl Roster {
 
     /// The members that must have a write. Vacant seats count against it.
     pub fn write_quorum(&self) -> usize {
-        self.size / 2 + 1
+        self.size.max(self.seats.len()) / 2 + 1
     }
 
     /// The members that elect a leader or accept a roster. That is less than a write needs only after a recovery.
@@ -68,7 +68,7 @@ impl Roster {
             Change::Slots(slots) => next.slots = slots,
         }
         let overlaps = self.quorum() + next.quorum() > self.seats.len().max(next.seats.len());
-        (overlaps && next.seats.len() <= next.size).then_some(next)
+        (overlaps && next.seats.len() <= next.size + 1).then_some(next)
     }
 }
 

@@ -94,6 +94,14 @@ mod tests {
     use crate::replication::majority::roster::MemberId;
 
     #[test]
+    fn the_file_of_format_9_opens() {
+        let file = std::fs::read(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fixtures/format-9/data/majority.conf")).unwrap();
+        let Saved { retention, status, .. } = Saved::parse(&file).unwrap();
+        assert!(matches!(retention, Retention::Below(_)) && status.is_voter());
+        assert_eq!((status.term, status.vote, status.roster.seats.len()), (2, Some(status.id), 3));
+    }
+
+    #[test]
     fn a_member_stays_itself_only_with_all_that_it_has_acknowledged() {
         let id = ReplId::from_random([1; 20]);
         for (retention, exact, is_append_only, stays) in [

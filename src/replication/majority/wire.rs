@@ -15,7 +15,7 @@ use crate::replication::link::Address;
 use std::fmt::{self, Display, Formatter};
 
 /// Enough for a shard in which every slot moves.
-pub const MESSAGE_BYTES_MAX: usize = 1 << 20;
+const MESSAGE_BYTES_MAX: usize = 4 << 20;
 const SEATS_MAX: u64 = 5;
 const NAME_BYTES_MAX: usize = 255;
 /// Leaves room to count on.
@@ -145,7 +145,7 @@ impl<'a> Words<'a> {
         let term = self.number()?;
         let version = self.number()?;
         let size = self.number().filter(|size| *size <= SEATS_MAX)?;
-        let taken = self.number().filter(|taken| *taken <= size)?;
+        let taken = self.number().filter(|taken| *taken <= size + 1)?;
         let seats = (0..taken).map(|_| Some((MemberId(self.number()?), self.address()?))).collect::<Option<_>>()?;
         Some(Roster { group, term, version, size: size as usize, seats, slots: self.0.into() })
     }
@@ -170,7 +170,7 @@ mod tests {
             assert_eq!(Message::parse(&TEXT.as_bytes()[..end]), None);
         }
         for (good, bad) in
-            [("node-b", "a,b"), ("node-b", "a\r\nb"), (" 3 2 ", " 1 2 "), ("11 4 11", "11 18446744073709551615 11")]
+            [("node-b", "a,b"), ("node-b", "a\r\nb"), (" 3 2 ", " 0 2 "), ("11 4 11", "11 18446744073709551615 11")]
         {
             assert_eq!(Message::parse(TEXT.replace(good, bad).as_bytes()), None, "{bad}");
         }

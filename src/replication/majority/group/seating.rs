@@ -22,7 +22,7 @@ impl Group {
     }
 
     /// This node and those that are online, with the addresses that they announce.
-    fn present(&self) -> impl Iterator<Item = (MemberId, &Address)> {
+    fn present(&self) -> impl Iterator<Item = (MemberId, &Address)> + Clone {
         let others = self.peers.keys().filter_map(|id| Some((*id, &self.online(*id)?.address)));
         self.address().map(|address| (self.status().id, address)).into_iter().chain(others)
     }
@@ -44,23 +44,25 @@ impl Group {
         let ready = || self.present().filter(|(id, _)| self.member.acked_by(*id).is_some());
         let least_useful =
             || roster.seats.keys().copied().min_by_key(|id| (*id == own, self.is_online(*id), self.member.acked_by(*id)));
-        if roster.seats.len() > size {
+        if roster.seats.len() > size.min(roster.size) {
             return least_useful().map(Change::Unseat);
         }
         let are_all_online = || roster.seats.keys().all(|id| self.is_online(*id));
         if size < roster.size || (size > roster.size && are_all_online() && ready().count() >= size) {
             return Some(Change::Resize(size));
         }
-        let spare = ready().find(|(id, _)| !roster.seats.contains_key(id));
-        if let Some((id, address)) = spare.filter(|_| roster.seats.len() < roster.size) {
-            return Some(Change::Seat(id, address.clone()));
+        let mut spares = ready().filter(|(id, _)| !roster.seats.contains_key(id));
+        let (spare, address) =
+            spares.clone().find(|(_, address)| roster.seats.values().any(|seat| seat == *address)).or_else(|| spares.next())?;
+        // A member whose address has a new node is gone for good. Any other keeps its vote until the spare has one.
+        if let Some((gone, _)) = roster.seats.iter().find(|(id, seat)| *seat == address && !self.is_online(**id)) {
+            return Some(Change::Unseat(*gone));
         }
-        let is_replaceable = |id: MemberId, seat: &Address| {
-            let heard_ms = self.peers.get(&id).map_or(self.term_began, |peer| peer.heard_ms);
-            let is_absent = self.now - heard_ms >= ABSENCE_MS || spare.is_some_and(|(_, address)| address == seat);
-            spare.is_some() && !self.is_online(id) && is_absent
+        let is_absent = |id: &MemberId| {
+            *id != own && self.now - self.peers.get(id).map_or(self.term_began, |peer| peer.heard_ms) >= ABSENCE_MS
         };
-        roster.seats.iter().find(|(id, seat)| is_replaceable(**id, seat)).map(|(id, _)| Change::Unseat(*id))
+        (spare == own || roster.seats.len() < roster.size || roster.seats.keys().any(is_absent))
+            .then(|| Change::Seat(spare, address.clone()))
     }
 
     /// Puts the shard's slots into the roster when that may change.
