@@ -90,7 +90,8 @@ impl Cluster {
         let (now, own) = (self.now, self.topology.own());
         let Some(primary) = own.primary.filter(|_| own.is_replica()) else { return };
         let (is_manual, failing) = (self.manual.can_start, self.topology.get(primary));
-        let may_replace = is_manual || (failing.has_failed() && !self.config.cluster_replica_no_failover);
+        let is_lost = failing.has_failed() || self.is_leaderless();
+        let may_replace = is_manual || (is_lost && !self.config.cluster_replica_no_failover);
         if !may_replace || failing.slots.is_empty() {
             self.election.told = None;
             return;
@@ -241,7 +242,7 @@ impl Cluster {
             // Primaries that do not know of the failure would refuse to vote. FAIL precedes the request on the same link.
             self.tell_failure(failed.id);
         }
-        let head = Head { is_forced: self.manual.ends_ms != 0, ..self.head() };
+        let head = Head { is_forced: self.manual.ends_ms != 0 || self.is_leaderless(), ..self.head() };
         self.broadcast(Kind::VoteRequest, head, Body::Nothing);
         self.changed();
     }

@@ -92,6 +92,11 @@ impl Cluster {
         self.progress.mandate != Mandate::Unneeded
     }
 
+    /// Whether the shard's primary cannot lead its members, although it may still answer on the bus.
+    pub(super) fn is_leaderless(&self) -> bool {
+        self.progress.leaderless_ms > self.timeout_ms()
+    }
+
     pub fn shard_id(&self) -> NodeId {
         self.topology.own().shard_id.expect("it has one from its start")
     }

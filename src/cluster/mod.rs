@@ -128,6 +128,8 @@ pub struct Progress {
     /// This replica has started without data, and has got none since.
     pub is_empty: bool,
     pub mandate: Mandate,
+    /// For how long a majority of the shard's members has had no leader.
+    pub leaderless_ms: i64,
 }
 
 /// A connection of the bus.

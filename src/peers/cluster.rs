@@ -240,6 +240,7 @@ impl<T: Transport> Peers<T> {
             offset: if has_no_position { 0 } else { self.machine.place_of_shards().0 },
             silence_ms: silence_s * 1000,
             mandate: self.mandate(),
+            leaderless_ms: self.leaderless_ms(),
             has_skipped_writes: link.skipped_writes() > 0,
             is_linked: link.is_up() && !self.machine.is_changing(),
             is_empty: link.position().is_none() && self.node.replication.started_empty.load(Ordering::Acquire),

@@ -51,6 +51,10 @@ impl<T: Transport> Peers<T> {
         self.joined().is_some()
     }
 
+    pub(super) fn leaderless_ms(&self) -> i64 {
+        self.joined().map_or(0, Group::leaderless_ms)
+    }
+
     pub(super) fn mandate(&self) -> Mandate {
         match self.joined().map(Group::status) {
             None => Mandate::Unneeded,

@@ -64,6 +64,8 @@ pub struct Group {
     challenges_until: i64,
     term_began: i64,
     next_campaign: i64,
+    /// When the group last had a leader, or this node could not have replaced it.
+    led_ms: i64,
     random: Random,
 }
 
@@ -82,6 +84,7 @@ impl Group {
             challenges_until: now,
             term_began: now,
             next_campaign: now,
+            led_ms: now,
         }
     }
 
@@ -213,6 +216,9 @@ impl Group {
         self.successor = local.successor.filter(|_| self.status().leads());
         self.forget_peers(|_, peer| now - peer.heard_ms > REMEMBERED_MS);
         self.member.observe(local.end, local.kept);
+        if !self.is_leaderless() {
+            self.led_ms = now;
+        }
         let may_lead = self.primary.is_none() && local.is_primary && local.end.is_some();
         if !self.status().has_group() {
             local.size.filter(|_| may_lead).into_iter().for_each(|size| self.found_if_complete(size));
@@ -282,6 +288,16 @@ impl Group {
         let mut current =
             self.peers.keys().filter_map(|id| self.online(*id)).filter(|peer| peer.status.term == self.status().term);
         self.now >= self.next_campaign && self.reaches_quorum() && !current.any(is_busy)
+    }
+
+    /// For how long this node has reached a majority in which nobody has a leader.
+    pub fn leaderless_ms(&self) -> i64 {
+        self.now - self.led_ms
+    }
+
+    fn is_leaderless(&self) -> bool {
+        let mut online = self.peers.keys().filter_map(|id| self.online(*id));
+        !self.status().leads() && !online.any(|peer| peer.has_leader) && self.status().has_group() && self.reaches_quorum()
     }
 
     pub fn reaches_quorum(&self) -> bool {
