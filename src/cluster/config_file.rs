@@ -323,6 +323,16 @@ mod tests {
     }
 
     #[test]
+    fn the_shards_of_members_are_kept() {
+        let text = include_str!("../../tests/fixtures/format-9/nodes.conf");
+        let stored = read(0, text).expect("a good file").expect("with nodes");
+        let own = stored.topology.own().shard_id;
+        assert_eq!(stored.topology.iter().filter(|(_, node)| node.is_member && node.shard_id == own).count(), 2);
+        let written = write(&stored.topology, 3, 0, &stored.in_transit, stored.is_unsynchronized);
+        assert_eq!(written.matches(",member-of=").count(), text.matches(",member-of=").count());
+    }
+
+    #[test]
     fn a_file_of_a_later_version_is_read() {
         let text =
             format!("{OWN} 127.0.0.1:7000@17000,,tls-port=0,nodename=a,shard-id={OWN} myself,master - 0 0 3 connected 1\n");

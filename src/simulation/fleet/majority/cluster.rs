@@ -102,6 +102,9 @@ impl Cluster {
     fn fail_over(&mut self, fleet: &mut Fleet) -> Result<(), String> {
         let shard = *fleet.random.pick(&self.owners);
         self.warm_up(fleet, shard)?;
+        if fleet.random.chance(20) {
+            return self.cut_off_from_members(fleet, shard);
+        }
         let order = *fleet.random.pick(&[None, None, Some("CLUSTER FAILOVER"), Some("CLUSTER FAILOVER FORCE")]);
         if let Some(order) = order {
             let follower = *fleet.random.pick(&self.members[shard][1..]);
@@ -113,6 +116,21 @@ impl Cluster {
             self.scene.planned = Some(PlannedFault { victim: self.members[shard][0], harm, time: FAULT_MAX, commands: 0, steps });
         }
         fleet.run_for(&mut self.scene, TIMEOUT)?;
+        self.outlast_faults(fleet)?;
+        self.settle(fleet)
+    }
+
+    /// The other shards still hear the leader, so they do not report it as failed.
+    fn cut_off_from_members(&mut self, fleet: &mut Fleet, shard: usize) -> Result<(), String> {
+        let (leader, followers) = self.members[shard].split_at(1);
+        self.scene.faults.split(fleet, leader, followers);
+        self.scene.poll(fleet, |scene, fleet| {
+            let statuses = scene.statuses(fleet, followers)?;
+            Ok(match status::leader(&statuses) {
+                Some(_) => Progress::Done(()),
+                None => Progress::Pending(format!("the members do not replace their leader: {statuses:#?}")),
+            })
+        })?;
         self.outlast_faults(fleet)?;
         self.settle(fleet)
     }

@@ -35,6 +35,8 @@ enum Scenario {
     LoneCandidate,
     /// The winner fetches the newest log.
     LaggingCandidate,
+    /// A member votes once in a term.
+    Rivals,
     /// A log of a later term beats a longer one.
     LongStaleLog,
     /// A voter no longer acknowledges the old leader.
@@ -83,7 +85,7 @@ pub fn history(fleet: &mut Fleet) -> Result<(), String> {
     let mut group = Group::start(fleet);
     group.await_whole(fleet)?;
     let mut scenarios = vec![SplitBrain, IdleLeader, LoneCandidate, LaggingCandidate, LongStaleLog, ForgetfulVoter, Chaos, Chaos];
-    scenarios.extend([SharedVoter; 2]);
+    scenarios.extend([SharedVoter, Rivals]);
     scenarios.extend([if group.scene.faults.is_durable { Blackout } else { ForgetfulVoter }; 2]);
     scenarios.extend(group.has_spare().then_some(SplitBrain));
     for _ in 0..ROUNDS {
@@ -147,6 +149,7 @@ impl Group {
                 self.leave_behind(fleet, sides)?;
                 self.elect_far(fleet, sides)?;
             }
+            Scenario::Rivals => self.nominate_rivals(fleet, sides)?,
             Scenario::LongStaleLog => self.offer_stale_log(fleet, sides)?,
             Scenario::SharedVoter => {
                 self.scene.faults.split(fleet, &sides.near, &sides.far);
@@ -200,6 +203,22 @@ impl Group {
         self.nominate(fleet, sides.far[0]);
         let serves = self.scene.await_writes(fleet, &sides.far_majority(), ELECTION)?;
         fleet.tally.add("majority: leaders replaced behind a partition", serves.into());
+        Ok(())
+    }
+
+    /// Nominates two nodes at once that do not hear each other. The old leader votes, and then joins each side in turn.
+    fn nominate_rivals(&mut self, fleet: &mut Fleet, sides: &Sides) -> Result<(), String> {
+        let near: Vec<usize> = sides.near_majority().into_iter().filter(|node| *node != sides.leader).collect();
+        self.scene.rest(fleet, |_| true)?;
+        self.scene.faults.split(fleet, &near, &sides.far);
+        self.nominate(fleet, sides.pivot);
+        self.nominate(fleet, sides.far[0]);
+        fleet.run_for(&mut self.scene, 4 * MOMENT)?;
+        self.scene.rest(fleet, |_| false)?;
+        for (side, others) in [(&near, &sides.far), (&sides.far, &near)] {
+            self.scene.faults.split(fleet, &[&side[..], &[sides.leader]].concat(), others);
+            self.scene.await_writes(fleet, side, ELECTION)?;
+        }
         Ok(())
     }
 
