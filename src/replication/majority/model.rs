@@ -156,7 +156,8 @@ impl Model for Budget {
         nodes[0].member.found(NODES, seats);
         let world = World { nodes, budget: *self, delayed: None, leaders: BTreeSet::new(), committed: BTreeMap::new() };
         let mut joining = (1..NODES).flat_map(|at| [(at, Event::Hear(0)), (at, Event::Copy), (0, Event::Hear(at))]);
-        vec![joining.try_fold(world.after(0, Event::Lead).unwrap(), |world, (at, event)| world.after(at, event)).unwrap()]
+        let founded = world.after(0, Event::Lead).expect("the founder can lead");
+        vec![joining.try_fold(founded, |world, (at, event)| world.after(at, event)).expect("the others can join")]
     }
 
     fn actions(&self, world: &World, actions: &mut Vec<(usize, Event)>) {
