@@ -116,8 +116,9 @@ impl Cluster {
                 (true, false) => {
                     let is_older = owner.is_none_or(|owner| self.topology.get(owner).config_epoch < config_epoch);
                     let is_given = self.topology.is_free(slot) || is_older;
-                    // The administrator decides who owns a slot that is being imported.
-                    if !is_given || self.topology.importing.contains_key(&slot) {
+                    // The administrator decides which shard owns a slot that is being imported.
+                    let is_inherited = owner.is_some_and(|owner| self.are_of_one_group(sender, owner));
+                    if !is_given || (self.topology.importing.contains_key(&slot) && !is_inherited) {
                         continue;
                     }
                     lost_by_shard += usize::from(owner.is_some() && owner == shard);

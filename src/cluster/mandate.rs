@@ -170,6 +170,11 @@ impl Cluster {
         }
     }
 
+    pub(super) fn are_of_one_group(&self, member: NodeKey, other: NodeKey) -> bool {
+        let member = self.topology.get(member);
+        member.is_member && member.shard_id.is_some() && member.shard_id == self.topology.get(other).shard_id
+    }
+
     /// The present primary of a node's shard. A failed primary stays one in the others' eyes until it returns.
     pub(super) fn heir_of(&self, key: NodeKey) -> NodeKey {
         let shard_id = self.topology.get(key).shard_id;
@@ -205,6 +210,9 @@ impl Cluster {
         if self.topology.get(new).shard_id == Some(self.shard_id()) {
             self.follow_new_primary(new);
             return None;
+        }
+        if !self.is_in_group() {
+            return Some(lost);
         }
         // The source's successor has not heard of the end of a move, so that move goes on.
         let disposable = self.disposable();

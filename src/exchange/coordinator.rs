@@ -121,53 +121,33 @@ impl Snapshot {
 /// A message to a core.
 pub enum ToCore {
     /// The reply for a client whose connection is stalled waiting for it.
-    Reply {
-        to: Asker,
-        reply: Vec<u8>,
-    },
+    Reply { to: Asker, reply: Vec<u8> },
     /// Log changes to this segment from here on. Sent before any client is served.
-    Append {
-        segment: Box<Segment>,
-        done: Sender<()>,
-    },
+    Append { segment: Box<Segment>, done: Sender<()> },
     /// Switch all logs off, then drop `done`. For the first core, which switches them on again with a new base.
-    StopAppending {
-        done: Sender<()>,
-    },
+    StopAppending { done: Sender<()> },
     /// The result of [`Order::OpenSegments`]: the segments, or the error. Results arrive in request order.
     Segments(Result<Vec<Segment>, String>),
     /// The data set is being loaded.
     Load(Load),
     /// Complete commands of the primary's stream, the database before them and the stream offset after them. For the first core.
-    Apply {
-        bytes: Vec<u8>,
-        db: u32,
-        end: u64,
-    },
+    Apply { bytes: Vec<u8>, db: u32, end: u64 },
     /// Place a mark in the logs between the parts of the primary's stream so far and the next one. For the first core.
     Mark(Arc<Mark>, Option<Checkpoint>),
     /// Place a mark in this core's log. The checkpoint goes with it if the cores have fed the stream exactly `feeds` times.
-    MarkIfQuiet {
-        mark: Arc<Mark>,
-        checkpoint: Checkpoint,
-        feeds: u64,
-    },
+    MarkIfQuiet { mark: Arc<Mark>, checkpoint: Checkpoint, feeds: u64 },
     /// The replies up to this ticket may leave if they are of this tenure, and never otherwise.
-    Committed {
-        ticket: u64,
-        tenure: Tenure,
-    },
+    Committed { ticket: u64, tenure: Tenure },
+    /// The commands that are under way need a majority too.
     TenureBegins(Tenure),
+    /// Close the clients whose replies were not committed.
     TenureEnds(Tenure),
     /// The primary's stream ends here, possibly inside a MULTI block. For the first core.
     ForgetStream,
     /// The replication state has been published for this gathering; see
     /// [`ToPeers::Publish`](crate::exchange::peers::ToPeers::Publish). `reply`: the answer to
     /// [`ToPeers::Ask`](crate::exchange::peers::ToPeers::Ask).
-    Published {
-        gathering_id: (u32, u32),
-        reply: Option<Vec<u8>>,
-    },
+    Published { gathering_id: (u32, u32), reply: Option<Vec<u8>> },
     /// The worker has completed a job of this core.
     Offloaded,
     /// Report which slots contain keys.
@@ -181,23 +161,13 @@ pub enum ToCore {
     /// Start, continue or stop exporting the keys of slots that migrate to another node.
     Export(Export),
     /// A client's connection that the thread of `metrics-port` has made for a request between these addresses.
-    Connect {
-        socket: OwnedFd,
-        peer: SocketAddr,
-        local: SocketAddr,
-    },
+    Connect { socket: OwnedFd, peer: SocketAddr, local: SocketAddr },
     /// Tell the thread of `metrics-port` what the gate would do with a read and a write. The channel has room for the answer.
-    Probe {
-        answer: async_channel::Sender<kvops::monitor::Admission>,
-    },
+    Probe { answer: async_channel::Sender<kvops::monitor::Admission> },
     /// The configuration was changed by the node itself, not by a client.
     Configure,
     /// A message for a channel's subscribers: a Sentinel event, or a message published on another node of the cluster.
-    Publish {
-        is_shard: bool,
-        channel: Arc<[u8]>,
-        message: Arc<[u8]>,
-    },
+    Publish { is_shard: bool, channel: Arc<[u8]>, message: Arc<[u8]> },
 }
 
 /// Steps of loading. A core executes them in order.

@@ -184,8 +184,7 @@ impl Replicator {
     pub fn has_room(&self) -> bool {
         let link = self.endpoint.link();
         link.wants_bytes()
-            && !self.is_stream_stopped
-            && if link.is_up() { self.applying.has_room() } else { self.applying.is_done() }
+            && if link.is_up() { self.applying.has_room() && !self.is_stream_stopped } else { self.applying.is_done() }
     }
 
     // ---- the start ----

@@ -145,12 +145,14 @@ fn two_shards() -> Group {
 
 /// Kills a primary, and returns the primaries of source and target once they know each other.
 fn fail_over(group: &mut Group, victim: usize) -> [usize; 2] {
+    let dead = id(&group[victim]);
     group[victim].kill();
     ok(&mut group[victim + 1].client(), "CLUSTER FAILOVER FORCE");
     let heir = group.leader(&[victim + 1, victim + 2]);
     let primaries = [SOURCE, TARGET].map(|node| if node == victim { heir } else { node });
     for node in primaries {
         until("the heir is known", || has_slots(&group[node], &group[heir]) && state(&group[node]) == "ok");
+        until("the dead node has no slot", || line_about(&group[node], &dead).len() == 8);
     }
     primaries
 }
