@@ -117,7 +117,8 @@ impl Cluster {
                     let is_older = owner.is_none_or(|owner| self.topology.get(owner).config_epoch < config_epoch);
                     let is_given = self.topology.is_free(slot) || is_older;
                     // The administrator decides which shard owns a slot that is being imported.
-                    let is_inherited = owner.is_some_and(|owner| self.are_of_one_group(sender, owner));
+                    let is_inherited =
+                        owner.is_some_and(|owner| self.topology.get(sender).is_in_shard_of(self.topology.get(owner)));
                     if !is_given || (self.topology.importing.contains_key(&slot) && !is_inherited) {
                         continue;
                     }
@@ -204,7 +205,7 @@ impl Cluster {
         self.topology.importing.clear();
         self.inherited.clear();
         self.arrivals.clear();
-        if self.is_in_group() && self.topology.get(primary).shard_id == Some(self.shard_id()) {
+        if self.is_in_group() && self.topology.get(primary).is_in_shard_of(self.topology.own()) {
             self.resume_export(None);
         }
         self.topology.follow(self.topology.own_key(), primary);

@@ -17,8 +17,7 @@ use crate::observe::log::Level;
 use kvshard::keyspace::ClientId;
 use std::collections::BTreeSet;
 
-/// The delay before a replica with siblings requests votes: a fixed part, a random part, and a part per sibling with a higher
-/// offset.
+/// The delay before a replica with siblings requests votes: a fixed part, a random part, and a part per sibling that goes first.
 const DELAY_MS: i64 = 500;
 const DRAWN_DELAY_MS: u64 = 500;
 const RANK_DELAY_MS: i64 = 1000;
@@ -66,7 +65,7 @@ impl Hindrance {
 pub(super) struct Election {
     /// When to request votes, milliseconds since 1970; 0: no election has been scheduled.
     begins_ms: i64,
-    /// How many siblings had more of the primary's data.
+    /// How many siblings go first.
     rank: usize,
     /// The epoch in which votes were requested; `None` before the request.
     epoch: Option<u64>,
@@ -168,7 +167,8 @@ impl Cluster {
         }
     }
 
-    /// How many replicas of the same primary have more of its data.
+    /// How many replicas of the same primary go first: those with more of its data, and among equals those with smaller ids.
+    /// Siblings that ask together split the votes, and the next election is four node timeouts later.
     fn rank(&self, primary: NodeKey) -> usize {
         if self.progress.has_skipped_writes {
             // Behind the worst rank of a sibling, which may still count this node by an earlier offset.
@@ -177,7 +177,8 @@ impl Cluster {
         let is_better = |key: NodeKey| {
             let node = self.topology.get(key);
             let stands_back = node.flags.any(super::node::Flags::NO_FAILOVER);
-            key != self.topology.own_key() && !stands_back && node.offset > self.progress.offset
+            let wins_tie = node.offset == self.progress.offset && node.id < self.own_id() && !node.has_failed();
+            key != self.topology.own_key() && !stands_back && (node.offset > self.progress.offset || wins_tie)
         };
         self.topology.replicas(primary).filter(|(key, _)| is_better(*key)).count()
     }

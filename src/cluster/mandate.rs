@@ -151,7 +151,7 @@ impl Cluster {
                 _ if record.importing.contains_key(&slot) => {}
                 _ if !record.own.contains(slot) => self.topology.assign(slot, None),
                 None => self.topology.assign(slot, Some(shard)),
-                Some(owner) if is_leaving || owner.shard_id == Some(self.shard_id()) => {}
+                Some(owner) if is_leaving || owner.is_in_shard_of(self.topology.own()) => {}
                 Some(owner) => _ = record.importing.insert(slot, owner.id),
             }
         }
@@ -170,16 +170,9 @@ impl Cluster {
         }
     }
 
-    pub(super) fn are_of_one_group(&self, member: NodeKey, other: NodeKey) -> bool {
-        let member = self.topology.get(member);
-        member.is_member && member.shard_id.is_some() && member.shard_id == self.topology.get(other).shard_id
-    }
-
     /// The present primary of a node's shard. A failed primary stays one in the others' eyes until it returns.
     pub(super) fn heir_of(&self, key: NodeKey) -> NodeKey {
-        let shard_id = self.topology.get(key).shard_id;
-        let primaries =
-            self.topology.iter().filter(|(_, node)| node.is_primary() && shard_id.is_some() && node.shard_id == shard_id);
+        let primaries = self.topology.iter().filter(|(_, node)| node.is_primary() && node.is_in_shard_of(self.topology.get(key)));
         primaries.max_by_key(|(_, node)| (!node.slots.is_empty(), node.config_epoch)).map_or(key, |(heir, _)| heir)
     }
 
@@ -187,7 +180,7 @@ impl Cluster {
     pub(super) fn follow_heir(&mut self, node: NodeKey) {
         let Some(primary) = self.topology.primary_of(self.topology.own_key()) else { return };
         let heir = self.topology.get(node);
-        if heir.shard_id == Some(self.shard_id())
+        if heir.is_in_shard_of(self.topology.own())
             && !heir.slots.is_empty()
             && heir.config_epoch > self.topology.get(primary).config_epoch
         {
@@ -207,7 +200,7 @@ impl Cluster {
     /// Handles slots that `new` has taken from this node's shard. Returns those of this node that were meant to leave; `None`:
     /// there is nothing more to do.
     pub(super) fn keep_unsent_keys(&mut self, new: NodeKey, lost: Vec<SlotId>) -> Option<Vec<SlotId>> {
-        if self.topology.get(new).shard_id == Some(self.shard_id()) {
+        if self.topology.get(new).is_in_shard_of(self.topology.own()) {
             self.follow_new_primary(new);
             return None;
         }

@@ -301,6 +301,11 @@ impl Node {
         self.flags.any(Flags::REPLICA)
     }
 
+    /// False if a shard id is unknown.
+    pub fn is_in_shard_of(&self, other: &Node) -> bool {
+        self.shard_id.is_some() && self.shard_id == other.shard_id
+    }
+
     pub fn has_failed(&self) -> bool {
         self.flags.any(Flags::FAILED)
     }

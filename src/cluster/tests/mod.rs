@@ -58,6 +58,29 @@ fn a_replica_replaces_a_primary_that_fails_and_that_follows_it_when_it_returns()
 }
 
 #[test]
+fn siblings_with_equal_offsets_do_not_split_the_votes() {
+    for seed in 0..20 {
+        let mut world = World::with_cluster(seed, 3, 2);
+        world.stop(0);
+        world.members[6].data.offset = world.members[3].data.offset;
+        world.delay_ms = 100;
+        world.run_until(20_000, |world| world.disagreement().is_none());
+        let elections = world.told.iter().filter(|(_, _, line)| line.starts_with("Starting a failover election"));
+        assert_eq!(elections.count(), 1, "seed {seed}\n{}", world.story(40));
+    }
+}
+
+#[test]
+fn a_node_that_imports_a_slot_follows_the_failover_of_its_source() {
+    let mut world = World::with_cluster(2, 3, 1);
+    world.run(2 * TIMEOUT_MS);
+    world.ok(1, Cluster::set_slot, &format!("setslot 5 importing {}", world.id(0)));
+    world.stop(0);
+    world.run_until(20_000, |world| world.disagreement().is_none());
+    assert_eq!(world.owner(1, 5), Some(world.id(3)));
+}
+
+#[test]
 fn the_log_has_the_names_that_people_use() {
     let mut world = World::with_cluster(2, 3, 1);
     world.configure(5, |config| config.cluster_announce_human_nodename = crate::config::values::Text::new("last-one"));
