@@ -3,7 +3,7 @@
 //! `cargo bench --bench parser`; criterion's time per iteration divided by 64 is the time per request.
 
 use criterion::{Criterion, Throughput, criterion_group, criterion_main};
-use kvcore::protocol::{Args, Limits, Parsed, Parser};
+use kvprotocol::{Args, Limits, Parsed, Parser};
 use std::hint::black_box;
 
 const PIPELINE: u64 = 64;

@@ -4,9 +4,8 @@
 //! benchmarks and for fuzz targets. They are not a stable interface.
 
 mod acl;
-mod cluster;
+mod cli;
 mod commands;
-mod config;
 mod coordinator;
 mod core;
 #[cfg(any(test, feature = "predict"))]
@@ -21,11 +20,8 @@ mod peers;
 mod persistence;
 #[cfg(any(test, feature = "predict"))]
 pub mod prediction;
-pub mod protocol;
 mod reactor;
-mod replication;
 mod resolver;
-mod sentinel;
 #[cfg(test)]
 mod simulation;
 mod system;
@@ -36,8 +32,8 @@ use std::ffi::OsString;
 use std::io::{BufWriter, Read};
 use std::process::ExitCode;
 
-use config::command_line::{Exit, Invocation, invocation};
-use config::image::Environment;
+use cli::image::Environment;
+use cli::{Exit, Invocation, invocation};
 use persistence::check_aof;
 use system::{output, process};
 

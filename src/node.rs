@@ -8,13 +8,8 @@ mod threads;
 mod users;
 
 use crate::acl::{Unknown, Users};
-use crate::cluster;
-use crate::cluster::node::CorePorts;
+use crate::cli::Launch;
 use crate::commands;
-use crate::config::command_line::Launch;
-use crate::config::load::LoadError;
-use crate::config::structures::os_reason;
-use crate::config::{Config, Mode};
 use crate::coordinator::Coordinator;
 use crate::core::Core;
 use crate::core::registry::{Registry, RenameError};
@@ -43,12 +38,16 @@ use crate::reactor::listening::Listening;
 use crate::reactor::runtime::{Access, Entrance, Runtime};
 use crate::reactor::{Epoll, Kernel, Ring, Wake};
 use crate::resolver;
-use crate::sentinel::Sentinel;
 use crate::system::{container, limits, oom_score, output, process, scheduling};
 use core_affinity::CoreId;
 use cpus::Cpus;
 use crossbeam_channel::{Receiver, Sender};
 use embedded::Embedded;
+use kvcluster::node::CorePorts;
+use kvconfig::load::LoadError;
+use kvconfig::structures::os_reason;
+use kvconfig::{Config, Mode};
+use kvsentinel::Sentinel;
 use kvshard::ShardId;
 use kvshard::keyspace::KeyHasher;
 use std::fmt::Display;
@@ -223,7 +222,7 @@ fn listen_options(config: &Config) -> ListenOptions<'_> {
 /// Loads the node's cluster state from nodes.conf and opens the listening sockets of the cluster bus.
 fn open_bus(config: &Config, cores: usize, core_ports: Option<CorePorts>) -> Result<Bus, String> {
     let member = Member::configured(clock::wall_ms(), process::random_words()[0], config, cores, core_ports)?;
-    let port = cluster::bus_port(config);
+    let port = kvcluster::bus_port(config);
     let options = ListenOptions { port, unix_socket: None, ..listen_options(config) };
     let listeners = listen(&options).map_err(|_| format!("Failed listening on port {port} (cluster), aborting."))?;
     Ok(Bus { member, listeners: listeners.into_iter().map(Listener::into_socket).collect() })

@@ -5,7 +5,7 @@
 #![no_main]
 
 #[allow(dead_code)]
-#[path = "../../search/src/testing.rs"]
+#[path = "../../crates/kvsearch/src/testing.rs"]
 mod testing;
 
 use kvsearch::*;

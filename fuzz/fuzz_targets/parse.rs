@@ -4,7 +4,7 @@
 //! `cargo +nightly fuzz run parse`
 #![no_main]
 
-use kvcore::fuzz::verdict::judge;
+use kvprotocol::verdict::judge;
 use libfuzzer_sys::fuzz_target;
 
 fuzz_target!(|data: &[u8]| {
@@ -12,6 +12,6 @@ fuzz_target!(|data: &[u8]| {
     let (places, stream) = rest.split_at(rest.len().min(usize::from(control & 7)));
     let mut cuts: Vec<usize> = places.iter().map(|&place| usize::from(place) * stream.len() / 255).collect();
     cuts.sort_unstable();
-    let limits = kvcore::protocol::Limits::default().for_client(control & 8 == 0);
+    let limits = kvprotocol::Limits::default().for_client(control & 8 == 0);
     assert_eq!(judge(stream, cuts, &limits), judge(stream, [], &limits));
 });

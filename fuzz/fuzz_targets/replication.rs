@@ -6,7 +6,7 @@
 //! `cargo +nightly fuzz run replication -- -malloc_limit_mb=8`
 #![no_main]
 
-use kvcore::fuzz::talk::{check, from_primary, from_replicas};
+use kvreplication::talk::{check, from_primary, from_replicas};
 use libfuzzer_sys::fuzz_target;
 
 fuzz_target!(|data: &[u8]| {

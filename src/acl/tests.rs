@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::commands;
-use crate::config::Mode;
+use kvconfig::Mode;
 use kvshard::Version;
 use kvshard::command::ArgsBuf;
 

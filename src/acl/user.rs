@@ -5,7 +5,7 @@ use super::databases::Selected;
 use super::rules::RuleError;
 use super::selector::Access;
 use super::selector::{Denied, Keys, Selector, allows_channel};
-use crate::config::words;
+use kvconfig::words;
 use kvshard::error::until_nul;
 use kvshard::{Args, Change, Spec, Version};
 use sha2::{Digest, Sha256};

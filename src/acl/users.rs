@@ -4,7 +4,7 @@ use super::commands::Commands;
 use super::rules::{RuleError, has_spaces, join_selectors};
 use super::selector::Selector;
 use super::user::User;
-use crate::config::plain_text;
+use kvconfig::plain_text;
 use kvshard::error::until_nul;
 use kvshard::{Change, Error, Version};
 use rpds::RedBlackTreeMapSync;

@@ -4,15 +4,15 @@
 
 use super::help::{container, write_help, wrong_form};
 use crate::acl::{Entry, Selector, Users};
-use crate::config::Config;
-use crate::config::rewrite::replace_file;
-use crate::config::structures::os_reason;
-use crate::config::values::AclPubsubDefault;
 use crate::core::Core;
 use crate::core::command::{Action, Call, Gather, NodeCommand};
 use crate::exchange::ConnectionId;
 use crate::observe::log;
 use crate::system::process::random_hex;
+use kvconfig::Config;
+use kvconfig::rewrite::replace_file;
+use kvconfig::structures::os_reason;
+use kvconfig::values::AclPubsubDefault;
 use kvshard::command::{Arg, ArgFlags, ArgKind, Command, Revision};
 use kvshard::number::parse_i64;
 use kvshard::{Args, Error, Flags, Group, Reply, Route, Spec};

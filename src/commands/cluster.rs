@@ -4,15 +4,15 @@
 //! counts, which only the cores know.
 
 use super::help::{container, write_help, wrong_form};
-use crate::cluster::Cluster;
-use crate::cluster::requests::{ClusterHandler, Known, ranges_named, slot};
-use crate::cluster::slot_map::Closed;
 use crate::core::Core;
 use crate::core::client::Special;
 use crate::core::command::{Action, Call, Gather, NodeCommand, NodeHandler};
 use crate::exchange::ConnectionId;
 use crate::exchange::peers::{ClusterQuestion, Question};
 use crate::peers::transport::ip_of;
+use kvcluster::Cluster;
+use kvcluster::requests::{ClusterHandler, Known, ranges_named, slot};
+use kvcluster::slot_map::Closed;
 use kvshard::command::{AclCategory, Arg, ArgFlags, ArgKind, Command, Revision};
 use kvshard::keyspace::slot::SlotId;
 use kvshard::keyspace::{ClientId, KeyName};

@@ -12,10 +12,10 @@
 //! ends at the earliest position where a core stopped.
 
 use super::cluster::{SPEC, of_cluster};
-use crate::cluster::requests::slot;
 use crate::core::Core;
 use crate::core::command::{Action, Call, Gather, NodeCommand};
 use crate::exchange::ConnectionId;
+use kvcluster::requests::slot;
 use kvshard::command::{AclCategory, Arg, ArgFlags, ArgKind, ArgsBuf, Command, KeyAccess};
 use kvshard::family::generic::{ScanOptions, Scanned, SlotScan, scan_slots};
 use kvshard::keyspace::slot::{SLOTS, SlotId};

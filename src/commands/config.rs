@@ -1,18 +1,18 @@
 //! CONFIG GET, SET, REWRITE, RESETSTAT, HELP.
 //!
-//! [`crate::config`] parses and checks the values; this module applies them. Steps that may fail (a directory, a limit, a port)
+//! [`kvconfig`] parses and checks the values; this module applies them. Steps that may fail (a directory, a limit, a port)
 //! come first, under the lock of the node's configuration, so that either all directives change or none. Then every core takes
 //! over the new configuration; the client is answered last.
 
 use super::help::{container, write_help};
-use crate::config::structures::os_reason;
-use crate::config::{Config, Directive, SetContext, SetError, rewrite};
 use crate::core::Core;
 use crate::core::command::{Action, Call, Gather, NodeCommand};
 use crate::core::shared::{Node, log_level};
 use crate::observe::{crash, log};
 use crate::system::{limits, oom_score};
 use crate::tls;
+use kvconfig::structures::os_reason;
+use kvconfig::{Config, Directive, SetContext, SetError, rewrite};
 use kvshard::command::{Arg, ArgFlags, ArgKind, Command, Revision};
 use kvshard::{Error, Flags, Group, Reply, Route, Spec};
 use std::env;
@@ -165,7 +165,7 @@ fn take_effect(node: &Node, current: &Config, next: &Config, changed: &[&Directi
     }
     log::set_least(log_level(next));
     log::hide_user_data(next.hide_user_data_from_log);
-    crate::config::without_effect(next, changed.iter().copied()).iter().for_each(|line| log::notice(line));
+    kvconfig::without_effect(next, changed.iter().copied()).iter().for_each(|line| log::notice(line));
     crash::set_enabled(next.crash_log_enabled);
     Ok(())
 }
@@ -270,7 +270,7 @@ fn help(_c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
 #[cfg(test)]
 mod tests {
     use crate::commands;
-    use crate::config::Mode;
+    use kvconfig::Mode;
     use kvshard::command::ArgsBuf;
 
     #[test]

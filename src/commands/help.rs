@@ -1,7 +1,7 @@
 //! What the container commands of the node have in common.
 
-use crate::config::values::ProtectedAction;
 use crate::core::command::{Action, Call};
+use kvconfig::values::ProtectedAction;
 use kvshard::{Error, Reply};
 
 pub use kvshard::help::{write_help, wrong_form};

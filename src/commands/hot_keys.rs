@@ -2,11 +2,11 @@
 //! the counting.
 
 use super::help::{container, write_help};
-use crate::cluster::requests;
 use crate::core::Core;
 use crate::core::command::{Action, Call, Gather, NodeCommand};
 use crate::core::hot_keys::{Heaviest, HotKeys, HotKeysOptions, Sums};
 use crate::observe::cpu::CpuTime;
+use kvcluster::requests;
 use kvshard::command::{Arg, ArgFlags, ArgKind, Command};
 use kvshard::keyspace::slot::{SLOTS, SlotId};
 use kvshard::number::parse_i64;

@@ -5,7 +5,7 @@
 
 use crate::core::command::{Action, Call, NodeCommand};
 use crate::exchange::peers::MovedKeys;
-use crate::replication::link::Address;
+use kvmachine::Address;
 use kvshard::command::{AclCategory, Arg, ArgFlags, ArgKind, Command, InvalidKeys, KeyAccess, KeyUse};
 use kvshard::number::parse_i64;
 use kvshard::{Args, Error, Flags, Group, KeySpec, Reply, Route, Spec};

@@ -2,9 +2,9 @@
 //!
 //! What a handler gets and gives back is described in [`core::command`](crate::core::command).
 
-use crate::config::Mode;
 use crate::core::command::NodeCommand;
 use crate::core::registry::Registry;
+use kvconfig::Mode;
 use kvshard::Version;
 
 /// All commands of a process of this mode, the shards' and the node's, under their own names.

@@ -1,9 +1,9 @@
 //! MODULE: lists the built-in ones. No other can be loaded, as modules are built for redis-server's own data structures.
 
 use super::help::{check_protected, container, write_help};
-use crate::config::modules;
 use crate::core::command::{Action, Call, NodeCommand};
 use crate::observe::log;
+use kvconfig::modules;
 use kvshard::command::{Arg, ArgFlags, ArgKind, Command};
 use kvshard::{Error, Flags, Group, Reply, Route, Spec};
 

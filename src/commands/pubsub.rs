@@ -8,7 +8,7 @@ use crate::core::command::{Action, Call, Gather, Needs, NodeCommand};
 use crate::core::pubsub::Kind;
 use crate::exchange::ConnectionId;
 use crate::exchange::peers::ToPeers;
-use crate::sentinel::hello::HELLO_CHANNEL;
+use kvsentinel::hello::HELLO_CHANNEL;
 use kvshard::command::{AclCategory, Arg, ArgFlags, ArgKind, Channels, Command, KeyAccess, Revision};
 use kvshard::{Change, Error, Flags, Group, KeySpec, Reply, Route, Spec};
 

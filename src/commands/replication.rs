@@ -1,17 +1,17 @@
 //! Replication commands: the handshake of a replica (REPLCONF, PSYNC, SYNC), the role of this node (REPLICAOF, FAILOVER, ROLE),
 //! and waiting for replicas (WAIT, WAITAOF).
 
-use crate::config::structures::PrimaryAddress;
 use crate::core::Core;
 use crate::core::client::Special;
 use crate::core::command::{Action, Call, Gather, NodeCommand};
 use crate::exchange::ConnectionId;
 use crate::exchange::durability::Mark;
 use crate::exchange::peers::{Disks, MemberRequest, Question, ToPeers, Wait};
-use crate::replication::failover::{Ask, NO_FAILOVER};
-use crate::replication::history::signed;
-use crate::replication::majority::wire::Message;
-use crate::replication::primary::request::{About, Answer, SyncRequest};
+use kvconfig::structures::PrimaryAddress;
+use kvreplication::failover::{Ask, NO_FAILOVER};
+use kvreplication::history::signed;
+use kvreplication::majority::wire::Message;
+use kvreplication::primary::request::{About, Answer, SyncRequest};
 use kvshard::command::{AclCategory, Arg, ArgFlags, ArgKind, Command, Revision};
 use kvshard::family::blocking::integer_timeout_ms;
 use kvshard::number::parse_i64;

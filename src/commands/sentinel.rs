@@ -7,7 +7,7 @@ use super::help::{container, write_help};
 use super::{pubsub, replication};
 use crate::core::command::{Action, Call, NodeCommand, NodeHandler};
 use crate::exchange::peers::ToPeers;
-use crate::sentinel::{Sentinel, SentinelHandler};
+use kvsentinel::{Sentinel, SentinelHandler};
 use kvshard::command::Command;
 use kvshard::{Args, Error, Flags, Group, Reply, Route, Spec};
 

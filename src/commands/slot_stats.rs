@@ -4,12 +4,12 @@
 
 use super::cluster::{SPEC, of_cluster};
 use super::help::wrong_form;
-use crate::cluster::requests::range;
-use crate::cluster::slots;
 use crate::core::Core;
 use crate::core::command::{Action, Call, Gather, NodeCommand};
 use crate::core::slot_use::SlotUse;
 use crate::exchange::ConnectionId;
+use kvcluster::requests::range;
+use kvcluster::slots;
 use kvshard::command::{Arg, ArgFlags, ArgKind, Command};
 use kvshard::keyspace::slot::{SLOTS, SlotId};
 use kvshard::number::parse_i64;

@@ -11,8 +11,6 @@
 //! While the AOF is being enabled, no manifest is stored until a base is complete, even if that takes several rewrites. Until then
 //! the previous files still hold an older data set, which the new segments do not continue.
 
-use crate::config::Config;
-use crate::config::structures::os_reason;
 use crate::exchange::durability::Segment;
 use crate::exchange::persistence::Settled;
 use crate::observe::log;
@@ -20,6 +18,8 @@ use crate::persistence::disk::{FileLayer, create_directory, owner_writes};
 use crate::persistence::manifest::{BaseFormat, Entry, Manifest, StoreError, store};
 use crate::persistence::segment::Line;
 use crate::persistence::spanning::SegmentSeq;
+use kvconfig::Config;
+use kvconfig::structures::os_reason;
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read};
 use std::os::unix::ffi::OsStrExt;

@@ -1,11 +1,11 @@
 //! The contents of a snapshot file: an RDB, or commands that recreate the data (the base of an append-only file with
 //! `aof-use-rdb-preamble no`).
 
-use crate::config::REDIS_VERSION;
 use crate::exchange::coordinator::Snapshot;
 use crate::exchange::functions::Functions;
 use crate::observe::{clock, memory};
 use ahash::RandomState;
+use kvconfig::REDIS_VERSION;
 use kvsearch::Catalog;
 use kvshard::Settings;
 use kvshard::codec::commands::write_value;

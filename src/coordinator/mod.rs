@@ -13,7 +13,6 @@ pub mod snapshot;
 mod spool;
 mod stream;
 
-use crate::config::Config;
 use crate::core::shared::Node;
 use crate::exchange::coordinator::{Order, ToCores};
 use crate::exchange::peers::ToPeers;
@@ -23,6 +22,7 @@ use crate::persistence::disk::FileLayer;
 use crate::wait;
 use aof::Aof;
 use crossbeam_channel::{Receiver, Sender};
+use kvconfig::Config;
 use kvheap::Account;
 use loading::{LoadError, Loaded};
 use snapshot::SaveError;

@@ -5,10 +5,10 @@
 //! before it has got rid of another one. Its [`Restraint`] stops the other cores' scans in time, so only writes fill the spool.
 
 use super::spool::Spool;
-use crate::config::structures::os_reason;
 use crate::exchange::pieces::Restraint;
 use crate::observe::log;
 use crate::persistence::disk::FileLayer;
+use kvconfig::structures::os_reason;
 use kvshard::ShardId;
 use kvshard::keyspace::cut::Part;
 use std::collections::{BTreeMap, VecDeque};

@@ -8,7 +8,7 @@ use super::session::Session;
 use super::tracking::Tracking;
 use crate::acl::{Denied, User, Users};
 use crate::core::registry::Registered;
-use crate::replication::primary::request::About;
+use kvreplication::primary::request::About;
 use kvshard::command::ArgsBuf;
 use kvshard::keyspace::ClientId;
 use kvshard::keyspace::waiters::{TimeoutReply, Waiter};

@@ -12,7 +12,7 @@ use crate::exchange::Asker;
 use crate::exchange::ConnectionId;
 use crate::exchange::durability::{Mark, Until};
 use crate::exchange::peers::{MovedKeys, Question, Transfer};
-use crate::replication::primary::request::SyncRequest;
+use kvreplication::primary::request::SyncRequest;
 use kvshard::command::Command;
 use kvshard::keyspace::ClientId;
 use kvshard::{Args, Effects, Error, Reply, Shard, ShardId};

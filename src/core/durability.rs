@@ -6,9 +6,9 @@
 //! to that change. Dropping an `Undurable` for any reason releases the messages.
 
 use super::Core;
-use crate::config::values::AppendFsync;
 use crate::exchange::ConnectionId;
 use crate::exchange::durability::{Undurable, Until};
+use kvconfig::values::AppendFsync;
 use std::collections::VecDeque;
 
 /// Positions of a core's log that are waited for elsewhere, in their order.

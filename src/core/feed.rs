@@ -1,11 +1,11 @@
-//! A core's changes that are not yet in the queue of the replication stream; see [`crate::replication::encoded`].
+//! A core's changes that are not yet in the queue of the replication stream; see [`kvreplication::encoded`].
 
 use super::Core;
 use super::io_queue::Io;
 use crate::exchange::durability::Until;
 use crate::exchange::peers::{Barrier, ToPeers};
 use crate::exchange::replication::Service;
-use crate::replication::encoded::Encoded;
+use kvreplication::encoded::Encoded;
 use kvshard::{Args, Effects, Shard};
 use std::sync::atomic::Ordering;
 

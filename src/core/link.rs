@@ -6,10 +6,10 @@
 use super::commit::Obligation;
 use super::output_meter::OutputMeter;
 use super::reorder::{Reorder, ReplyPlace};
-use crate::protocol::Parser;
-use crate::replication::primary::request::SyncRequest;
 use bytes::{Buf, Bytes};
 use kvheap::Account;
+use kvprotocol::Parser;
+use kvreplication::primary::request::SyncRequest;
 use kvshard::command::SHARED_SLACK;
 use std::collections::VecDeque;
 use std::io::IoSlice;

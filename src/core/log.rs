@@ -29,13 +29,13 @@
 
 mod dependencies;
 
-use crate::config::values::AppendFsync;
 use crate::exchange::commit::CommitLatch;
 use crate::exchange::durability::{Mark, Segment, Until};
 use crate::persistence::segment::TimeMarks;
 use crate::persistence::segment::{Line, SETTLED, SegmentEncoder};
 use crate::persistence::spanning::{Operation, SegmentSeq};
 use dependencies::Dependencies;
+use kvconfig::values::AppendFsync;
 use kvheap::Account;
 use kvshard::Effects;
 use kvshard::ShardId;

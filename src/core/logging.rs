@@ -2,13 +2,13 @@
 //! for the disk.
 
 use super::Core;
-use crate::config::values::AppendFsync;
 use crate::exchange::ConnectionId;
 use crate::exchange::durability::LogEnd;
 use crate::exchange::durability::Mark;
 use crate::exchange::durability::Undurable;
 use crate::persistence::checkpoint::Checkpoint;
-use crate::replication::encoded::Encoded;
+use kvconfig::values::AppendFsync;
+use kvreplication::encoded::Encoded;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 

@@ -42,8 +42,6 @@ pub mod trace;
 pub mod tracking;
 
 use crate::acl::Users;
-use crate::cluster::slot_map::{Closed, SlotMap};
-use crate::config::Config;
 use crate::exchange::ConnectionId;
 use crate::exchange::coordinator::ToCore;
 use crate::exchange::durability::{Mark, Until};
@@ -65,6 +63,8 @@ use crossbeam_channel::Receiver;
 use hashbrown::HashMap;
 use hot_keys::HotKeys;
 use io_queue::IoQueue;
+use kvcluster::slot_map::{Closed, SlotMap};
+use kvconfig::Config;
 use kvheap::Account;
 use kvshard::keyspace::dictionaries::CompressedFacts;
 use kvshard::keyspace::evict::NOT_LOOKED;

@@ -5,7 +5,7 @@
 
 use super::command::{NodeCommand, ScriptCommand};
 use crate::acl::{self, Denied, User};
-use crate::config::Mode;
+use kvconfig::Mode;
 use kvshard::command::{ArgsBuf, Merge};
 use kvshard::command::{KeyUse, key_uses};
 use kvshard::exec::ShardCommand;

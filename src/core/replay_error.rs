@@ -2,8 +2,8 @@
 
 use super::Core;
 use super::counters::Counters;
-use crate::config::values::PropagationErrorBehavior;
 use crate::observe::log;
+use kvconfig::values::PropagationErrorBehavior;
 use kvshard::keyspace::ClientId;
 
 /// Maximum bytes of an error reply that are logged.

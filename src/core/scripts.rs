@@ -4,11 +4,11 @@
 //! script that one core has loaded exists on all when the reply leaves.
 
 use super::registry::{Plan, Registry, Run};
-use crate::config::Config;
 use crate::exchange::functions::{Functions, Library, NewestFunctions, Reach};
 use crate::observe::clock::Moment;
 use crate::observe::log;
 use hashbrown::HashMap;
+use kvconfig::Config;
 use kvheap::{Account, budget};
 use kvscript::{CallSite, Callable, Digest, Interpreter, JsonSettings, Options, ScriptFlags, Shebang};
 use kvshard::command::AclCategory;
@@ -51,6 +51,11 @@ struct Usage {
     /// The value of [`ScriptCache::added`] when the script was last used.
     used_at: AtomicU64,
     is_evicted: AtomicBool,
+}
+
+/// The options of an interpreter that may use so many bytes.
+pub fn interpreter_options(config: &Config, memory_max: usize) -> kvscript::Options {
+    kvscript::Options { memory_max, version: config.redis_version, has_deprecated_api: config.lua_enable_deprecated_api }
 }
 
 impl Script {
@@ -282,7 +287,7 @@ impl Scripts {
     pub fn new(config: &Config) -> Scripts {
         let (known, idle, functions, json, libraries, stale_libraries, called) = Default::default();
         Scripts {
-            options: config.script_options(MEMORY_MAX),
+            options: interpreter_options(config, MEMORY_MAX),
             known,
             flushes: 0,
             idle,

@@ -3,8 +3,8 @@
 //! A command may run later and on another core than where it was read, and its connection may be gone by then. Whoever runs the command
 //! therefore takes the database, the protocol and the like from here and never from the connection.
 
-use crate::cluster::client_address::{Family, Reach};
-use crate::config::structures::OutputLimits;
+use kvcluster::client_address::{Family, Reach};
+use kvconfig::structures::OutputLimits;
 use kvshard::exec::ShardCommand;
 use kvshard::keyspace::ClientId;
 use kvshard::{Args, Request, ShardId};

@@ -1,8 +1,8 @@
 //! The part of the configuration that a shard keeps.
 
-use crate::config::Config;
-use crate::config::structures::KeyspaceEvents;
-use crate::config::values::MaxmemoryPolicy;
+use kvconfig::Config;
+use kvconfig::structures::KeyspaceEvents;
+use kvconfig::values::MaxmemoryPolicy;
 use kvshard::Settings;
 use kvshard::codec::rdb::STRING_BYTES_MAX;
 use kvshard::settings::{EvictionPolicy, FilterSettings, NotifyFlags, Replica};

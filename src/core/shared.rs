@@ -2,8 +2,6 @@
 
 use super::search::NodeSearch;
 use crate::acl::{self, Users};
-use crate::config::structures::PrimaryAddress;
-use crate::config::{Config, Mode, values::*};
 use crate::core::registry::Registry;
 use crate::core::scripts::ScriptCache;
 use crate::exchange::Asker;
@@ -20,6 +18,8 @@ use crate::observe::{events, log, supervisor};
 use crate::system::oom_score;
 use crossbeam_channel::Sender;
 use crossbeam_utils::CachePadded;
+use kvconfig::structures::PrimaryAddress;
+use kvconfig::{Config, Mode, values::*};
 use kvshard::command::ArgsBuf;
 use kvshard::keyspace::ClientId;
 use kvshard::keyspace::slot::Partition;

@@ -129,7 +129,7 @@ fn tell_monitors(core: &mut Core, mesh: &mut Mesh, line: String, command: &'stat
     let redacted = command.redacted(args, core.config.redis_version);
     for arg in redacted.as_ref().map_or(args, ArgsBuf::args).iter() {
         line.push(b' ');
-        crate::protocol::quote(arg, &mut line);
+        kvprotocol::quote(arg, &mut line);
     }
     line.extend_from_slice(b"\r\n");
     let (line, until) = (Arc::new(line), core.until_durable());

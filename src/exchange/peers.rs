@@ -3,19 +3,17 @@
 use super::Asker;
 use super::durability::{Mark, Until};
 use crate::acl::User;
-use crate::cluster;
-use crate::cluster::export::Exported;
-use crate::config::structures::PrimaryAddress;
-use crate::replication::backlog::Chunk;
-use crate::replication::encoded::Encoded;
-use crate::replication::failover::Ask;
-use crate::replication::history::Position;
-use crate::replication::link::Address;
-use crate::replication::majority::saved::{Found, Saved};
-use crate::replication::majority::wire::Message;
-use crate::replication::primary::request::{About, SyncRequest};
-use crate::sentinel;
 use crossbeam_channel::{Receiver, Sender};
+use kvcluster::export::Exported;
+use kvconfig::structures::PrimaryAddress;
+use kvmachine::Address;
+use kvreplication::backlog::Chunk;
+use kvreplication::encoded::Encoded;
+use kvreplication::failover::Ask;
+use kvreplication::history::Position;
+use kvreplication::majority::saved::{Found, Saved};
+use kvreplication::majority::wire::Message;
+use kvreplication::primary::request::{About, SyncRequest};
 use kvshard::ShardId;
 use kvshard::codec::rdb::Dialect;
 use kvshard::command::ArgsBuf;
@@ -103,7 +101,7 @@ pub enum ToPeers {
     Exported(Exported),
     /// A client's request to the Sentinel state machine, when this process runs as a Sentinel.
     AskSentinel {
-        request: sentinel::SentinelHandler,
+        request: kvsentinel::SentinelHandler,
         args: ArgsBuf,
         /// The client speaks RESP3.
         resp3: bool,
@@ -182,11 +180,11 @@ pub enum Question {
 
 /// A CLUSTER request for the state machine, with the context that the answer may depend on.
 pub struct ClusterQuestion {
-    pub request: cluster::requests::ClusterHandler,
+    pub request: kvcluster::requests::ClusterHandler,
     pub args: ArgsBuf,
     /// The client speaks RESP3.
     pub resp3: bool,
-    pub known: cluster::requests::Known,
+    pub known: kvcluster::requests::Known,
 }
 
 impl ToPeers {

@@ -1,21 +1,22 @@
 //! Values that [`Peers`](crate::peers::Peers) and the cores share: each side reads what the other has stored last, without a message.
 
 use super::peers::{Mailbox, PeerConnection, ToPeers};
-use crate::config::Config;
-use crate::config::structures::PrimaryAddress;
-use crate::replication::endpoint::Endpoint;
-use crate::replication::failover::NO_FAILOVER;
-use crate::replication::history::{Offset, ReplId, signed};
-use crate::replication::link::facts::TransferFacts;
-use crate::replication::link::{Address, Link};
-use crate::replication::primary::facts::ReplicaFacts;
-use crate::replication::primary::request::Contents;
-use crate::replication::primary::{Counts, Target};
-pub use crate::replication::replicator::Mode;
-use crate::replication::replicator::Replicator;
-use crate::sentinel::lease::Lease;
 use crossbeam_channel::Receiver;
 use crossbeam_utils::CachePadded;
+use kvconfig::Config;
+use kvconfig::structures::PrimaryAddress;
+use kvmachine::Address;
+use kvreplication::endpoint::Endpoint;
+use kvreplication::failover::NO_FAILOVER;
+use kvreplication::history::{Offset, ReplId, signed};
+use kvreplication::link::Link;
+use kvreplication::link::facts::TransferFacts;
+use kvreplication::primary::facts::ReplicaFacts;
+use kvreplication::primary::request::Contents;
+use kvreplication::primary::{Counts, Target};
+pub use kvreplication::replicator::Mode;
+use kvreplication::replicator::Replicator;
+use kvsentinel::lease::Lease;
 use kvshard::settings::Replica;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};

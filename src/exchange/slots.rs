@@ -1,6 +1,6 @@
 //! The newest slot map of the cluster. [`Peers`](crate::peers::Peers) replaces it, and each core picks it up between two turns.
 
-use crate::cluster::slot_map::SlotMap;
+use kvcluster::slot_map::SlotMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 

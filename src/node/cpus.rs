@@ -4,10 +4,10 @@
 //! abstract namespace, which the kernel releases when the process ends. Nodes in other network namespaces do not see the claims,
 //! so a node in a container is pinned only on request.
 
-use crate::config::values::Pinning;
 use crate::observe::log;
 use crate::system::container;
 use core_affinity::CoreId;
+use kvconfig::values::Pinning;
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 

@@ -2,8 +2,6 @@
 
 use super::threads::Thread;
 use super::{listen, listen_options};
-use crate::config::Config;
-use crate::config::values::TlsAuthClients;
 use crate::core::shared::Node;
 use crate::exchange::coordinator::{ToCore, ToCores};
 use crate::observe::{events, log};
@@ -11,6 +9,8 @@ use crate::reactor::listener::ListenOptions;
 use crate::system::{self, limits};
 use core_affinity::CoreId;
 use futures_lite::{FutureExt, StreamExt};
+use kvconfig::Config;
+use kvconfig::values::TlsAuthClients;
 use kvops::monitor::{self, Addresses, Admission, Connect, Encryption, Monitor, Role, Status, Tls};
 use kvshard::ShardId;
 use std::os::unix::net::UnixStream;

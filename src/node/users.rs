@@ -2,10 +2,10 @@
 
 use crate::acl::{Unknown, Users};
 use crate::commands::acl::{allows_all_channels, from_file};
-use crate::config::Config;
-use crate::config::load::{Declared, LoadError};
 use crate::core::registry::Registry;
 use crate::observe::log;
+use kvconfig::Config;
+use kvconfig::load::{Declared, LoadError};
 use std::collections::HashSet;
 
 /// Builds the default user and the users that the `user` lines declare.

@@ -5,7 +5,7 @@
 //! lock, calls only functions that POSIX allows in handlers, and needs little stack: it runs on the small one that the standard library
 //! gives each thread for its own handler of overflows.
 
-use crate::config::REDIS_VERSION;
+use kvconfig::REDIS_VERSION;
 use std::ffi::CString;
 use std::fmt::{self, Write};
 use std::io;

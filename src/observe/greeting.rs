@@ -1,7 +1,7 @@
 //! The first lines of the log. They are Redis's, as service scripts and test suites wait for them.
 
 use super::log;
-use crate::config::{Config, Mode};
+use kvconfig::{Config, Mode};
 use kvshard::Version;
 use std::io::IsTerminal;
 
@@ -47,7 +47,7 @@ fn logo(mode: Mode, version: Version, port: u16, pid: u32) -> String {
 
 #[cfg(test)]
 mod tests {
-    use crate::config::Mode;
+    use kvconfig::Mode;
 
     #[test]
     fn the_logo_has_the_lines_that_are_waited_for() {

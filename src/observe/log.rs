@@ -1,5 +1,6 @@
 //! The log, in Redis's format: `pid:role day month year time.ms level message`.
 
+pub use kvmachine::Level;
 use std::ffi::CString;
 use std::fs::File;
 use std::io::{self, Write};
@@ -7,18 +8,6 @@ use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU8, Ordering};
 use std::thread;
-
-/// In ascending severity.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-#[repr(u8)]
-pub enum Level {
-    Debug = 0,
-    Verbose = 1,
-    Notice = 2,
-    Warning = 3,
-    /// Only as the least level that is written.
-    Nothing = 4,
-}
 
 /// The process's role, by the letter that its log lines show.
 #[derive(Clone, Copy)]

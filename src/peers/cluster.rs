@@ -6,22 +6,22 @@ use super::Peers;
 use super::sentinel::act;
 use super::transport::Purpose;
 use super::transport::{Ends, Transport, ip_of};
-use crate::cluster::export::Exported;
-use crate::cluster::node::CorePorts;
-use crate::cluster::requests::Question;
-use crate::cluster::slot_map::SlotMap;
-use crate::cluster::slots::SlotSet;
-use crate::cluster::{Cluster, Output, Progress, config_file};
-use crate::config::Config;
-use crate::config::rewrite::replace_file;
-use crate::config::structures::{PrimaryAddress, os_reason};
-use crate::config::values::ClusterSaving;
 use crate::exchange::coordinator::ToCore;
 use crate::exchange::peers::ClusterQuestion;
 use crate::exchange::phase::Phase;
 use crate::exchange::replication::Service;
 use crate::observe::{events, log};
 use crate::system::process;
+use kvcluster::export::Exported;
+use kvcluster::node::CorePorts;
+use kvcluster::requests::Question;
+use kvcluster::slot_map::SlotMap;
+use kvcluster::slots::SlotSet;
+use kvcluster::{Cluster, EventKind, Output, Progress, config_file};
+use kvconfig::Config;
+use kvconfig::rewrite::replace_file;
+use kvconfig::structures::{PrimaryAddress, os_reason};
+use kvconfig::values::ClusterSaving;
 use kvshard::keyspace::ClientId;
 use kvshard::keyspace::slot::SlotId;
 use kvshard::{Reply, ShardId};
@@ -415,7 +415,10 @@ impl<T: Transport> Peers<T> {
                 ShardId::all(self.to_cores.cores()).for_each(|core| self.to_cores.tell(core, ToCore::DropKeys(slots.clone())));
             }
             Output::DropAllKeys => self.cluster.iter_mut().for_each(|member| member.drops_all = true),
-            Output::Event(kind, text) => events::note(kind, text),
+            Output::Event(EventKind::Change, text) => events::note(events::Kind::Change, text),
+            Output::Event(EventKind::Trouble, text) => events::note(events::Kind::Trouble, text),
+            Output::Event(EventKind::Success, text) => events::note(events::Kind::Success, text),
+
             Output::Log(level, line) => log::write(level, &line),
         }
     }

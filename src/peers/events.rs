@@ -2,9 +2,10 @@
 
 use crate::exchange::replication::Facts;
 use crate::observe::events::{Kind, note};
-use crate::replication::failover::NO_FAILOVER;
-use crate::replication::link::{Address, HistoryChange, Output};
-use crate::replication::primary::facts::ReplicaFacts;
+use kvmachine::Address;
+use kvreplication::failover::NO_FAILOVER;
+use kvreplication::link::{HistoryChange, Output};
+use kvreplication::primary::facts::ReplicaFacts;
 
 /// Notes what an output of the link to `primary` means.
 pub(super) fn of_link(output: &Output, primary: Option<&Address>) {

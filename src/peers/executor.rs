@@ -15,12 +15,12 @@ use crate::exchange::peers::ToPeers;
 use crate::observe::{clock, large_blocks};
 use crate::persistence::disk::Disk;
 use crate::reactor::backend::Backend;
-use crate::replication::history::ReplId;
-use crate::sentinel::Sentinel;
 use crate::system::{limits, process};
 use crossbeam_channel::Receiver;
 use futures_lite::{AsyncReadExt, future};
 use kvheap::Account;
+use kvreplication::history::ReplId;
+use kvsentinel::Sentinel;
 use kvshard::random::Random;
 use std::cell::RefCell;
 use std::os::fd::OwnedFd;
@@ -31,7 +31,7 @@ use std::thread;
 use std::time::Duration;
 
 /// How often [`Peers::tick`] is called.
-const TICK: Duration = Duration::from_millis(crate::cluster::TICK_MS);
+const TICK: Duration = Duration::from_millis(kvcluster::TICK_MS);
 /// Maximum interval between a Sentinel's ticks. Each interval is random, so that Sentinels do not ask for votes at the same
 /// moment.
 const SENTINEL_TICK_MS: u64 = 100;

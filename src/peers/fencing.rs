@@ -1,10 +1,10 @@
-//! The node as its Sentinels see it (`sentinel-fencing`): the connections of [`Holder`](crate::sentinel::lease::Holder), and the lease for the cores.
+//! The node as its Sentinels see it (`sentinel-fencing`): the connections of [`Holder`](kvsentinel::lease::Holder), and the lease for the cores.
 
 use super::transport::Purpose;
 use super::transport::Transport;
 use super::{Peers, sentinel};
 use crate::observe::{events, log};
-use crate::sentinel::lease::Lease;
+use kvsentinel::lease::Lease;
 
 impl<T: Transport> Peers<T> {
     /// Asks the Sentinels for a lease, if fencing is on and the node is a primary.

@@ -1,23 +1,23 @@
 //! The replica's side of `Peers`: the connection to the primary, the transfer of the primary's data set to a file or to the
-//! coordinator, and pending REPLICAOF commands. [`Replicator`](crate::replication::replicator::Replicator) decides; this module
+//! coordinator, and pending REPLICAOF commands. [`Replicator`](kvreplication::replicator::Replicator) decides; this module
 //! carries out its outputs.
 
 use super::cluster::Member;
-use super::transport::Purpose;
-use super::transport::{Ends, Post, Transport};
+use super::transport::{Ends, Post, Purpose, Transport};
 use super::{Asking, Peers};
 use crate::acl::User;
-use crate::config::structures::PrimaryAddress;
-use crate::config::values::DisklessLoad;
 use crate::core::shared::Node;
 use crate::exchange::coordinator::{LoadTo, Order, Received, ReplicaLoad, ToCore};
 use crate::exchange::peers::PeerConnection;
 use crate::observe::{log, supervisor};
-use crate::replication::failover::Ask;
-use crate::replication::history::Position;
-use crate::replication::link::{self, Address, HistoryChange, Input, Output};
-use crate::replication::replicator::ALREADY_CONNECTED;
 use crossbeam_channel::{Sender, unbounded};
+use kvconfig::structures::PrimaryAddress;
+use kvconfig::values::DisklessLoad;
+use kvmachine::Address;
+use kvreplication::failover::Ask;
+use kvreplication::history::Position;
+use kvreplication::link::{self, HistoryChange, Input, Output};
+use kvreplication::replicator::ALREADY_CONNECTED;
 use kvshard::ShardId;
 use kvshard::codec::rdb::file::{Checksum, Event, FileReader};
 use kvshard::keyspace::ClientId;

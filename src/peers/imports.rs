@@ -10,7 +10,7 @@ use super::transport::Transport;
 use super::{Asking, Peers};
 use crate::exchange::peers::ClusterQuestion;
 use crate::exchange::replication::NO_MAJORITY;
-use crate::replication::history::Offset;
+use kvreplication::history::Offset;
 use kvshard::keyspace::ClientId;
 
 /// The longest of these waits. The source pauses writes for at most twice as long.

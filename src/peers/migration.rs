@@ -2,11 +2,10 @@
 //!
 //! [`Migrations`] is a state machine: it takes events and outputs actions on connections.
 
-use crate::cluster::copies::KeyId;
 use crate::exchange::peers::{Moved, Transfer};
-use crate::replication::backlog::Chunk;
-use crate::replication::link::Address;
-use crate::sentinel::Action;
+use kvcluster::copies::KeyId;
+use kvmachine::{Action, Address};
+use kvreplication::backlog::Chunk;
 use kvshard::ShardId;
 use kvshard::effects::write_command;
 use kvshard::keyspace::ClientId;

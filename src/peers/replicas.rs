@@ -3,15 +3,15 @@
 
 use super::Peers;
 use super::transport::{Post, Transport};
-use crate::config::Config;
 use crate::exchange::peers::{Disks, ReplicaConnection, SnapshotStep, Wait};
 use crate::exchange::persistence::Saving;
 use crate::observe::log;
-use crate::replication::history::{Offset, Position};
-use crate::replication::primary::{self, Close, Input, OtherSave, Output, ReplicaId};
 use crossbeam_channel::Sender;
+use kvconfig::Config;
 use kvheap::Account;
 use kvheap::budget::{self, Balances};
+use kvreplication::history::{Offset, Position};
+use kvreplication::primary::{self, Close, Input, OtherSave, Output, ReplicaId};
 use kvshard::ShardId;
 use kvshard::keyspace::ClientId;
 use std::collections::VecDeque;

@@ -2,23 +2,23 @@
 //!
 //! [`Sentinel`] decides; [`Driver`] carries out its outputs. It is called as [`Peers`](super::Peers) is in a node with data.
 
-use super::transport::Purpose;
-use super::transport::{Ends, Owner, Post, Transport, ip_of};
-use crate::config::load::{Declaration, LoadError};
-use crate::config::rewrite::{self, Extent};
-use crate::config::structures::os_reason;
-use crate::config::{Config, SetContext};
+use super::transport::{Ends, Owner, Post, Purpose, Transport, ip_of};
 use crate::core::shared::{Node, log_level};
 use crate::exchange::Asker;
 use crate::exchange::coordinator::{ToCore, ToCores};
 use crate::exchange::peers::ToPeers;
 use crate::observe::log::{self, Level};
-use crate::replication::backlog::Chunk;
 use crate::resolver;
-use crate::sentinel::context::Outside;
-use crate::sentinel::scripts::Ending;
-use crate::sentinel::{Action, Answer, Output, Process, Sentinel, SentinelHandler};
 use crate::system::process;
+use kvconfig::load::{Declaration, LoadError};
+use kvconfig::rewrite::{self, Extent};
+use kvconfig::structures::os_reason;
+use kvconfig::{Config, SetContext};
+use kvmachine::Action;
+use kvreplication::backlog::Chunk;
+use kvsentinel::context::Outside;
+use kvsentinel::scripts::Ending;
+use kvsentinel::{Answer, Output, Process, Sentinel, SentinelHandler};
 use kvshard::command::ArgsBuf;
 use kvshard::keyspace::ClientId;
 use kvshard::{Error, Reply, ShardId};

@@ -2,17 +2,16 @@
 
 use super::tasks::{self, Listener, Stream, spawn};
 use super::transport::{Ends, Owner, Post, Purpose, Transport};
-use crate::config::Config;
-use crate::config::structures::os_reason;
 use crate::core::shared::Node;
-use crate::observe::clock;
-use crate::observe::log;
-use crate::replication::backlog::Chunk;
-use crate::replication::link::Address;
+use crate::observe::{clock, log};
 use crate::resolver;
 use crate::tls::Session;
 use async_channel::{Receiver, Sender};
 use futures_lite::{AsyncReadExt, AsyncWriteExt, io};
+use kvconfig::Config;
+use kvconfig::structures::os_reason;
+use kvmachine::Address;
+use kvreplication::backlog::Chunk;
 use kvshard::keyspace::ClientId;
 use socket2::{Domain, SockAddr, Socket, Type};
 use std::cell::{Cell, RefCell};

@@ -3,17 +3,17 @@
 use super::transport::Post;
 use super::*;
 use crate::commands;
-use crate::config::Mode;
-use crate::config::structures::PrimaryAddress;
 use crate::exchange::durability::{Undurable, Until};
 use crate::exchange::peers::{ReplicaConnection, SnapshotStep};
 use crate::exchange::replication::Replication;
 use crate::node::new_node;
 use crate::persistence::disk::Disk;
-use crate::replication::encoded::Encoded;
-use crate::replication::link::Address;
-use crate::replication::primary::request::{About, SyncRequest};
 use crossbeam_channel::Receiver;
+use kvconfig::Mode;
+use kvconfig::structures::PrimaryAddress;
+use kvmachine::Address;
+use kvreplication::encoded::Encoded;
+use kvreplication::primary::request::{About, SyncRequest};
 use kvshard::command::ArgsBuf;
 use std::os::fd::OwnedFd;
 

@@ -1,13 +1,13 @@
 //! Drives [`Migrations`](super::migration::Migrations). A group's leader sends keys only once a majority has confirmed their values, and
-//! knows that they are [being copied](crate::cluster::copies).
+//! knows that they are [being copied](kvcluster::copies).
 
 use super::majority::Waiter;
 use super::transport::{Purpose, Transport};
 use super::{Asking, Peers, sentinel};
-use crate::cluster::copies::KeyId;
 use crate::exchange::coordinator::ToCore;
 use crate::exchange::peers::Transfer;
-use crate::sentinel::Action;
+use kvcluster::copies::KeyId;
+use kvmachine::Action;
 use kvshard::keyspace::ClientId;
 
 impl<T: Transport> Peers<T> {

@@ -1,8 +1,8 @@
 //! [`Transport`]: the network as [`Peers`](super::Peers) uses it. In the node it is real sockets, in tests and simulations a model.
 
-use crate::replication::backlog::Chunk;
-use crate::replication::link::Address;
 use crate::tls::Session;
+use kvmachine::Address;
+use kvreplication::backlog::Chunk;
 use kvshard::keyspace::ClientId;
 use std::fs::File;
 use std::io;

@@ -21,8 +21,8 @@ use kvshard::number::leading_integer;
 use super::manifest::{LINE_BYTES_MAX as MANIFEST_LINE_BYTES_MAX, Manifest};
 use super::segment::Line;
 use super::spanning::SegmentSeq;
-use crate::config::structures::os_reason;
 use crate::observe::log;
+use kvconfig::structures::os_reason;
 use repair::{Checked, Reading, read_as_start};
 
 /// Longest header line of a command. A longer one counts as a line without CR LF.

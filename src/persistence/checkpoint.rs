@@ -12,7 +12,7 @@
 use super::recovery::{Contents, Recovery};
 use super::segment::Line;
 use super::spanning::SegmentSeq;
-use crate::replication::history::{Offset, Position, ReplId};
+use kvreplication::history::{Offset, Position, ReplId};
 use std::collections::BTreeMap;
 
 const PREFIX: &str = "#KVPOS:";

@@ -25,7 +25,7 @@ use kvshard::error::until_nul;
 use kvshard::number::leading_integer;
 
 use super::disk::FileLayer;
-use crate::config::words;
+use kvconfig::words;
 
 /// Longest line that is read, its line feed included. Longer ones are refused, or cut if they are comments.
 pub const LINE_BYTES_MAX: usize = 1024;

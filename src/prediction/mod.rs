@@ -16,7 +16,6 @@ mod replica;
 pub use costs::Costs;
 
 use crate::commands;
-use crate::config::{Config, Mode};
 use crate::coroutines::node::{self, Started, Surroundings};
 use crate::coroutines::{self, Wait, pause};
 use crate::exchange::replication::Replication;
@@ -28,6 +27,7 @@ use crate::persistence::disk::Disk;
 use crate::reactor::runtime::{Access, Entrance};
 use crate::wait::simulated::{self as wait, Transfer};
 use kernel::{Batches, Network, TimedKernel};
+use kvconfig::{Config, Mode};
 use std::cell::{Cell, RefCell};
 use std::fs::File;
 use std::io;

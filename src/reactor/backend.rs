@@ -4,9 +4,9 @@
 //! processes of a user share that limit. So the choice is made thread by thread: after the first refusal all use epoll.
 
 use super::features::{Features, SetupError};
-use crate::config::Config;
-use crate::config::values::IoBackend;
 use crate::observe::log;
+use kvconfig::Config;
+use kvconfig::values::IoBackend;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 

@@ -3,7 +3,7 @@
 use super::End;
 use super::runs::scripted;
 use super::workload::{self, Grammar};
-use crate::config::Config;
+use kvconfig::Config;
 
 /// Commands that make values worth compressing.
 pub const LINES: [&str; 4] =

@@ -4,10 +4,10 @@
 use super::node::Life;
 use super::runs::scripted;
 use super::{Simulation, workload};
-use crate::config::Config;
-use crate::config::structures::Directory;
-use crate::config::values::{AppendFsync, MergeShards};
 use crate::observe::allocator::ALLOCATIONS;
+use kvconfig::Config;
+use kvconfig::structures::Directory;
+use kvconfig::values::{AppendFsync, MergeShards};
 use kvheap::Account;
 use std::cell::Cell;
 

@@ -3,8 +3,8 @@
 
 use super::random::Random;
 use super::session::{Command, Does};
-use crate::config::directive::RunTime;
-use crate::config::{Config, DIRECTIVES, Directive};
+use kvconfig::directive::RunTime;
+use kvconfig::{Config, DIRECTIVES, Directive};
 use std::sync::LazyLock;
 
 /// Candidate values. Each directive is set to those that it accepts, and to its default.

@@ -1,8 +1,8 @@
 //! Merged shards in the simulated node. The oracle knows of no layout, so any effect of a switch is a fault.
 
 use super::Random;
-use crate::config::values::MergeShards;
 use crate::core::shared::Node;
+use kvconfig::values::MergeShards;
 use std::sync::atomic::Ordering::Relaxed;
 
 pub fn some_choice(random: &mut Random) -> MergeShards {

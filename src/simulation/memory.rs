@@ -3,9 +3,9 @@
 
 use super::random::Random;
 use super::session::Words;
-use crate::config::Config;
 use crate::core::settings::shard_settings;
 use crate::observe::memory::simulated::{USED, WITHOUT_KEYS};
+use kvconfig::Config;
 use kvshard::settings::EvictionPolicy;
 use kvshard::{Shard, ShardId};
 

@@ -44,8 +44,6 @@ mod traffic;
 mod watch;
 mod workload;
 
-use crate::config::Config;
-use crate::config::values::AppendFsync;
 use crate::core::trace;
 use crate::coroutines::{self, Wait};
 use crate::observe::{clock, story};
@@ -53,6 +51,8 @@ use crate::wait;
 use client::Client;
 use extras::Extras;
 use kernel::{Act, World};
+use kvconfig::Config;
+use kvconfig::values::AppendFsync;
 use kvshard::codec::rdb::read_payload;
 use node::Life;
 use oracle::Oracle;
@@ -67,7 +67,7 @@ use workload::{Grammar, key_name};
 
 /// How long anything that is due may take, in simulated time. It outlasts a replica's longest backoff, but not `repl-timeout`,
 /// which would hide a stuck link.
-const PATIENCE: Duration = Duration::from_millis(crate::replication::link::BACKOFF_MAX_MS as u64 + 10_000);
+const PATIENCE: Duration = Duration::from_millis(kvreplication::link::BACKOFF_MAX_MS as u64 + 10_000);
 
 /// The port of the node that clients talk to at first.
 const PORT: u16 = 1;
@@ -172,7 +172,7 @@ impl Simulation {
     fn begin(&mut self) {
         let cores = 1 + self.world.borrow_mut().random.below(5);
         self.tally.add(&format!("starts on {cores} cores"), 1);
-        self.config.dir = crate::config::structures::Directory(self.world.borrow().disk.root());
+        self.config.dir = kvconfig::structures::Directory(self.world.borrow().disk.root());
         let config = &self.config;
         story::note(|| {
             format!("a node begins, with {cores} cores, appendonly {}, appendfsync {:?}", config.appendonly, config.appendfsync)
@@ -555,9 +555,9 @@ fn leave() {
 fn config(world: &mut World) -> Config {
     let random = &mut world.random;
     let mut config = Config { databases: workload::DATABASES as u32, port: 0, ..Config::default() };
-    config.enable_debug_command = crate::config::values::ProtectedAction::Yes;
+    config.enable_debug_command = kvconfig::values::ProtectedAction::Yes;
     let mut set = |name: &str, value: &str| {
-        let context = crate::config::SetContext::default();
+        let context = kvconfig::SetContext::default();
         config.set(&[(name.as_bytes(), value.as_bytes())], context).expect("a directive");
     };
     set("repl-diskless-sync-delay", "0");

@@ -6,10 +6,10 @@
 
 use super::kernel::{ClientEnd, UNREAD_MAX, World};
 use super::random::Random;
-use crate::config::load::BUS_PORT_DISTANCE;
 use crate::observe::story;
 use crate::peers::transport::{Ends, Post, Transport};
-use crate::replication::link::Address;
+use kvconfig::load::BUS_PORT_DISTANCE;
+use kvmachine::Address;
 use kvshard::keyspace::ClientId;
 use std::cell::{RefCell, RefMut};
 use std::collections::VecDeque;

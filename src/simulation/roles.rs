@@ -3,9 +3,9 @@
 use super::replica::Replica;
 use super::watch::Watch;
 use super::*;
-use crate::replication::backlog::BACKLOG_BYTES_MIN;
-use crate::replication::history::ReplId;
-use crate::replication::primary::facts::ReplicaFacts;
+use kvreplication::backlog::BACKLOG_BYTES_MIN;
+use kvreplication::history::ReplId;
+use kvreplication::primary::facts::ReplicaFacts;
 use std::sync::atomic::Ordering;
 
 /// The most steps for which clients keep sending during a FAILOVER.

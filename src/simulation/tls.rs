@@ -9,10 +9,10 @@
 use super::kernel::{ClientEnd, World};
 use super::random::Random;
 use super::session::{Command, Does};
-use crate::config::Config;
-use crate::config::values::{Text, TlsAuthClients};
 use crate::observe::story;
 use crate::tls::{Current, Session};
+use kvconfig::Config;
+use kvconfig::values::{Text, TlsAuthClients};
 
 /// The certificate and key of both sides. The certificate is its own authority.
 const IDENTITY: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/src/simulation/tls.pem");

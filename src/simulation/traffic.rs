@@ -31,7 +31,7 @@ impl Simulation {
     fn traffic(&mut self, cores: usize, line: &str) -> Result<Traffic, String> {
         (self.config.appendonly, self.config.maxmemory, self.config.spread_connections) = (false, 0, true);
         self.config.notify_keyspace_events = Default::default();
-        self.config.dir = crate::config::structures::Directory(self.world.borrow().disk.root());
+        self.config.dir = kvconfig::structures::Directory(self.world.borrow().disk.root());
         self.life = Some(Life::begin(&self.world, self.config.clone(), cores));
         let before = self.counters()?;
         let sockets: Vec<usize> = (0..cores).map(|_| self.world.borrow_mut().connect().expect("the node listens")).collect();

@@ -4,10 +4,11 @@
 //! `sentinel/tests` simulates several Sentinels, with failing networks and models of nodes; here the nodes are whole, and one Sentinel is enough.
 
 use super::network::{self, Worlds};
-use crate::config::load::Declaration;
 use crate::observe::{clock, story};
-use crate::sentinel::context::Outside;
-use crate::sentinel::{Action, Output, Sentinel, SentinelHandler};
+use kvconfig::load::Declaration;
+use kvmachine::Action;
+use kvsentinel::context::Outside;
+use kvsentinel::{Output, Sentinel, SentinelHandler};
 use kvshard::command::ArgsBuf;
 use kvshard::keyspace::ClientId;
 use std::collections::BTreeMap;

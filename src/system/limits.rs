@@ -1,8 +1,8 @@
 //! The process's resource limits: raising them, and telling the user which one is in the way.
 
-use crate::config::Config;
-use crate::config::structures::os_reason;
 use crate::observe::{log, memory};
+use kvconfig::Config;
+use kvconfig::structures::os_reason;
 use libc::{RLIMIT_MEMLOCK, RLIMIT_NOFILE, RLIMIT_NPROC, rlimit};
 use std::io;
 

@@ -1,9 +1,9 @@
 //! `oom-score-adj`: sets how soon the kernel kills the process when memory runs out, by the node's role.
 
-use crate::config::Config;
-use crate::config::structures::os_reason;
-use crate::config::values::OomScoreAdj;
 use crate::observe::log;
+use kvconfig::Config;
+use kvconfig::structures::os_reason;
+use kvconfig::values::OomScoreAdj;
 use std::fs;
 use std::io;
 use std::sync::Mutex;

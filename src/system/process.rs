@@ -1,9 +1,9 @@
 //! What a process does with the system around it: becoming a daemon, signals, random numbers for ids.
 
-use crate::config::structures::ShutdownBySignal;
-use crate::config::values::Supervision;
 use crate::core::shared::{Node, ShutdownOptions};
 use crate::observe::{log, supervisor};
+use kvconfig::structures::ShutdownBySignal;
+use kvconfig::values::Supervision;
 use std::env;
 use std::ffi::OsString;
 use std::fs::File;

@@ -124,6 +124,6 @@ mod tests {
     #[test]
     fn the_queue_is_long_enough_for_the_default_backlog() {
         let somaxconn: u32 = value(Role::Store, "net.core.somaxconn").expect("wanted").parse().expect("a number");
-        assert!(somaxconn >= crate::config::Config::default().tcp_backlog);
+        assert!(somaxconn >= kvconfig::Config::default().tcp_backlog);
     }
 }

@@ -1,7 +1,7 @@
 //! Reading certificates and keys. An error names the directive, the file and the cause.
 
-use crate::config::structures::os_reason;
 use crate::observe::log;
+use kvconfig::structures::os_reason;
 use openssl::error::ErrorStack;
 use openssl::pkey::{PKey, Private};
 use openssl::x509::{X509, X509Crl};
@@ -58,7 +58,7 @@ impl Files {
         }
         let file = fs::read(path).map_err(|error| fault(directive, path, os_reason(&error)))?;
         // Joined files may have a byte order mark each.
-        Ok(String::from_utf8_lossy(&crate::config::plain_text(&file)).replace('\u{feff}', ""))
+        Ok(String::from_utf8_lossy(&kvconfig::plain_text(&file)).replace('\u{feff}', ""))
     }
 
     /// At least one.

@@ -15,8 +15,8 @@ mod trust;
 pub use context::{Context, for_comparing};
 pub use session::Session;
 
-use crate::config::Config;
 use crate::observe::log;
+use kvconfig::Config;
 use std::sync::{Arc, Mutex, PoisonError};
 
 /// The context for new connections. Clones share it. Sessions keep the context with which they began.

@@ -2,7 +2,7 @@
 
 use super::fallback::FallbackSession;
 use super::groups::Serving;
-use crate::config::values::CertificateField;
+use kvconfig::values::CertificateField;
 use openssl::nid::Nid;
 use openssl::x509::X509;
 use rustls::server::{AcceptedAlert, Acceptor};

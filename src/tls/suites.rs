@@ -2,8 +2,8 @@
 
 use super::fallback::Buffers;
 use super::files::reason;
-use crate::config::Config;
 use crate::observe::log;
+use kvconfig::Config;
 use openssl::ssl::{Ssl, SslContext, SslContextBuilder, SslMethod, SslStream, SslVersion};
 use rustls::crypto::aws_lc_rs::ALL_CIPHER_SUITES;
 use rustls::server::Acceptor;

@@ -173,7 +173,7 @@ const SHOWN: &[(&[&str], &str, &str)] = &[
     (&["cluster-node-timeout"], "tests/harness/clusters.rs", "*"),
     (&["cluster-announce-ip", "cluster-announce-port"], CLUSTER, "others_hear_what_a_node_announces"),
     (&["cluster-announce-hostname", "cluster-announce-bus-port"], CLUSTER, "others_hear_what_a_node_announces"),
-    (&["cluster-announce-human-nodename"], "src/cluster/tests/mod.rs", "*"),
+    (&["cluster-announce-human-nodename"], "crates/kvcluster/src/tests/mod.rs", "*"),
     (&["cluster-announce-client-ipv4", "cluster-announce-client-ipv6"], OPERATIONS, "clients_get_the_address_of_their_protocol"),
     (&["cluster-announce-client-port"], OPERATIONS, "clients_get_the_address_of_their_protocol"),
     (
@@ -181,7 +181,7 @@ const SHOWN: &[(&[&str], &str, &str)] = &[
         "tests/availability/later_cluster.rs",
         "addresses_for_clients_are_exchanged_with_valkey_only",
     ),
-    (&["cluster-blacklist-ttl", "cluster-manual-failover-timeout"], "src/cluster/tests/valkey.rs", "*"),
+    (&["cluster-blacklist-ttl", "cluster-manual-failover-timeout"], "crates/kvcluster/src/tests/valkey.rs", "*"),
     (&["cluster-config-save-behavior"], OPERATIONS, "a_node_may_outlive_a_failed_save_of_its_file"),
     (&["cluster-preferred-endpoint-type"], CLUSTER, "others_hear_what_a_node_announces"),
     (&["cluster-require-full-coverage", "cluster-allow-reads-when-down"], CLUSTER, "what_is_served_while_the_cluster_is_down"),
@@ -190,9 +190,9 @@ const SHOWN: &[(&[&str], &str, &str)] = &[
     (&["cluster-allow-cross-slot"], CLUSTER, "commands_may_span_slots_if_wanted"),
     (&["cluster-databases"], CLUSTER_EXTRAS, "slots_have_several_databases"),
     (&["cluster-slot-stats-enabled"], CLUSTER_EXTRAS, "the_use_of_each_slot_is_counted"),
-    (&["cluster-allow-replica-migration", "cluster-migration-barrier"], "src/cluster/tests/mod.rs", "*"),
-    (&["cluster-replica-no-failover", "cluster-replica-validity-factor"], "src/cluster/tests/mod.rs", "*"),
-    (&["cluster-link-sendbuf-limit"], "src/cluster/tests/mod.rs", "*"),
+    (&["cluster-allow-replica-migration", "cluster-migration-barrier"], "crates/kvcluster/src/tests/mod.rs", "*"),
+    (&["cluster-replica-no-failover", "cluster-replica-validity-factor"], "crates/kvcluster/src/tests/mod.rs", "*"),
+    (&["cluster-link-sendbuf-limit"], "crates/kvcluster/src/tests/mod.rs", "*"),
     // Snapshots.
     (&["propagation-error-behavior"], "tests/availability/skipped_writes.rs", "*"),
     (&["rdb-dialect"], "tests/availability/later_data.rs", "*"),
@@ -222,7 +222,7 @@ const SHOWN: &[(&[&str], &str, &str)] = &[
     (&["repl-timeout", "repl-ping-replica-period"], ROLES, "a_primary_that_hangs_is_noticed"),
     (&["repl-disable-tcp-nodelay"], "tests/availability/diskless.rs", "files_that_were_only_there_for_replication_go"),
     (&["repl-diskless-sync", "repl-diskless-sync-delay"], ROLES, "replicas_share_one_full_synchronization"),
-    (&["repl-diskless-sync-max-replicas"], "src/replication/primary/tests.rs", "*"),
+    (&["repl-diskless-sync-max-replicas"], "crates/kvreplication/src/primary/tests.rs", "*"),
     (&["repl-diskless-load"], "tests/availability/diskless.rs", "data_sets_are_loaded_while_they_come"),
     (&["min-replicas-to-write", "min-replicas-max-lag"], ROLES, "writes_are_refused_while_too_few_replicas_follow"),
 ];
@@ -231,7 +231,7 @@ const SHOWN: &[(&[&str], &str, &str)] = &[
 const ONLY_READ: &[&str] =
     &["maxmemory-samples", "lfu-decay-time", "active-expire-effort", "active-defrag-cycle-us", "active-defrag-max-scan-fields"];
 
-/// A row of `src/config/table.rs`.
+/// A row of `crates/kvconfig/src/table.rs`.
 struct Row {
     name: String,
     alias: Option<String>,
@@ -246,7 +246,7 @@ fn read(path: &str) -> String {
 }
 
 fn table() -> Vec<Row> {
-    let text = read("src/config/table.rs");
+    let text = read("crates/kvconfig/src/table.rs");
     let (_, rows) = text.split_once("directives! {").expect("the table");
     let (rows, _) = rows.split_once("\n}\n").expect("its end");
     let code: Vec<&str> = rows.lines().filter(|line| !line.trim_start().starts_with("//")).collect();

@@ -1,5 +1,5 @@
 //! The program as the image runs it: the password in force, and the files of a volume.
-//! `src/config/image/tests.rs` has the variables one by one.
+//! `src/cli/image/tests.rs` has the variables one by one.
 
 use std::fs;
 use std::path::Path;

@@ -1,6 +1,6 @@
 //! The manual: the commands of its pages print what the pages show, every link leads somewhere, and the README is short.
 //!
-//! `src/config/reference.rs` holds `docs/configuration.md` current.
+//! `crates/kvconfig/src/reference.rs` holds `docs/configuration.md` current.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;

@@ -285,7 +285,8 @@ fn a_node_is_scraped_while_it_loads_and_beside_an_endless_script() {
 #[test]
 fn the_manual_has_every_own_metric_and_alert() {
     let page = read("docs/monitoring.md");
-    let sources = ["mod", "families", "own", "sentinel"].map(|name| read(&format!("ops/src/monitor/metrics/{name}.rs"))).concat();
+    let sources =
+        ["mod", "families", "own", "sentinel"].map(|name| read(&format!("crates/kvops/src/monitor/metrics/{name}.rs"))).concat();
     // A metric's name follows the opening of a call, or a field's name in a table.
     let is_metric = |before: &str| ["gauge(", "counter(", "\", "].iter().any(|end| before.ends_with(end));
     let places = sources.match_indices("\"kvcore_").filter(|(at, _)| is_metric(&sources[..*at]));

@@ -1,4 +1,4 @@
-//! The house rules that a machine can check: who may import whom, how long a file is, where `unsafe` may stand, what must not be
+//! The house rules that a machine can check: who may import whom, where `unsafe` may stand, what must not be
 //! left behind, and that the sample configurations start.
 
 mod circles;
@@ -10,24 +10,21 @@ use std::path::{Path, PathBuf};
 
 /// The node's modules, from the top: a module may import from its own row and from those below, never from above.
 const LAYERS: &[&[&str]] = &[
-    &["main", "lib", "fuzz", "node", "system", "prediction", "coroutines"],
+    &["main", "lib", "fuzz", "cli", "node", "system", "prediction", "coroutines"],
     &["reactor"],
     &["dispatch"],
     &["commands"],
     &["coordinator", "peers"],
     &["core"],
     &["exchange"],
-    &["cluster", "replication", "sentinel"],
     &["acl", "persistence", "tls"],
-    &["protocol", "config", "observe", "resolver", "wait"],
+    &["observe", "resolver", "wait"],
 ];
 
 /// Upward imports that are allowed, each with its reason.
 const UPWARD: &[&str] = &[
     // CONFIG and SHUTDOWN act on the process.
     "commands -> system",
-    // The checks of a directive ask for the machine's limits.
-    "config -> system",
     // The role decides how soon the kernel is to kill the process.
     "core -> system",
     // The waker between cores.
@@ -36,45 +33,41 @@ const UPWARD: &[&str] = &[
     "peers -> reactor",
     // Replication ids are made of the system's randomness.
     "peers -> system",
-    // A checkpoint names a position in the stream.
-    "persistence -> replication",
 ];
 
-const PRODUCT: &[&str] =
-    &["src", "guard/src", "heap/src", "json/src", "vectors/src", "shards/src", "search/src", "lua/src", "ops/src"];
-const ALL_CODE: &[&str] =
-    &["src", "guard/src", "heap/src", "json", "vectors", "shards/src", "search", "lua", "ops", "tests", "benches"];
+const PRODUCT: &[&str] = &["src", "shards/src", "crates"];
+const ALL_CODE: &[&str] = &["src", "shards/src", "crates", "tests", "benches"];
 
 /// Files that may hold `unsafe`.
 const UNSAFE_FILES: &[&str] = &[
-    "heap/src/account.rs",
-    "heap/src/arena.rs",
-    "heap/src/free_list.rs",
-    "heap/src/heap.rs",
-    "heap/src/segment.rs",
-    "heap/src/tests.rs",
-    "lua/build.rs",
-    "lua/src/convert.rs",
-    "lua/src/environments.rs",
-    "lua/src/functions.rs",
-    "lua/src/host.rs",
-    "lua/src/interpreter.rs",
-    "lua/src/libraries/bits.rs",
-    "lua/src/libraries/json.rs",
-    "lua/src/libraries/json/decode.rs",
-    "lua/src/libraries/json/encode.rs",
-    "lua/src/libraries/json/settings.rs",
-    "lua/src/libraries/mod.rs",
-    "lua/src/libraries/msgpack.rs",
-    "lua/src/libraries/output.rs",
-    "lua/src/libraries/pack.rs",
-    "lua/src/libraries/patterns.rs",
-    "lua/src/libraries/patterns/matcher.rs",
-    "lua/src/libraries/tables.rs",
-    "lua/src/libraries/tests.rs",
-    "lua/src/redis.rs",
-    "lua/src/sandbox.rs",
-    "lua/src/stack.rs",
+    "crates/kvheap/src/account.rs",
+    "crates/kvheap/src/arena.rs",
+    "crates/kvheap/src/free_list.rs",
+    "crates/kvheap/src/heap.rs",
+    "crates/kvheap/src/segment.rs",
+    "crates/kvheap/src/tests.rs",
+    "crates/kvscript/build.rs",
+    "crates/kvscript/src/convert.rs",
+    "crates/kvscript/src/environments.rs",
+    "crates/kvscript/src/functions.rs",
+    "crates/kvscript/src/host.rs",
+    "crates/kvscript/src/interpreter.rs",
+    "crates/kvscript/src/libraries/bits.rs",
+    "crates/kvscript/src/libraries/json.rs",
+    "crates/kvscript/src/libraries/json/decode.rs",
+    "crates/kvscript/src/libraries/json/encode.rs",
+    "crates/kvscript/src/libraries/json/settings.rs",
+    "crates/kvscript/src/libraries/mod.rs",
+    "crates/kvscript/src/libraries/msgpack.rs",
+    "crates/kvscript/src/libraries/output.rs",
+    "crates/kvscript/src/libraries/pack.rs",
+    "crates/kvscript/src/libraries/patterns.rs",
+    "crates/kvscript/src/libraries/patterns/matcher.rs",
+    "crates/kvscript/src/libraries/tables.rs",
+    "crates/kvscript/src/libraries/tests.rs",
+    "crates/kvscript/src/redis.rs",
+    "crates/kvscript/src/sandbox.rs",
+    "crates/kvscript/src/stack.rs",
     "shards/src/defrag.rs",
     "shards/src/keyspace/db.rs",
     "shards/src/keyspace/entry.rs",
@@ -112,7 +105,7 @@ const UNSAFE_FILES: &[&str] = &[
     "src/system/limits.rs",
     "src/system/process.rs",
     "src/system/scheduling.rs",
-    "vectors/src/prefetch.rs",
+    "crates/kvvector/src/prefetch.rs",
 ];
 
 /// What the shard crate may not touch: it has no I/O, clock, thread or randomness of its own.
@@ -285,7 +278,10 @@ fn files_of_different_rooms_import_one_way() {
 #[test]
 fn the_shard_has_no_outside() {
     let mut wrong = Vec::new();
-    for source in sources(&["json/src", "vectors/src", "shards/src", "search/src"]).iter().filter(|source| !source.is_test()) {
+    for source in sources(&["crates/kvjson/src", "crates/kvvector/src", "shards/src", "crates/kvsearch/src"])
+        .iter()
+        .filter(|source| !source.is_test())
+    {
         for (number, line) in source.code() {
             wrong.extend(
                 NOT_IN_THE_SHARD

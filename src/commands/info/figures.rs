@@ -1,6 +1,5 @@
 //! The figures behind INFO: what one core knows, and the sum over all of them.
 
-use crate::config::Config;
 use crate::core::connection::Stall;
 use crate::core::counters::Counters;
 use crate::core::log::SyncTimes;
@@ -9,6 +8,7 @@ use crate::core::{Core, DatabaseFacts, KeyspaceFacts};
 use crate::observe::cpu::CpuTime;
 use crate::observe::memory;
 use hashbrown::HashSet;
+use kvconfig::Config;
 use kvheap::budget::Balances;
 use kvshard::keyspace::sizes::KeySizes;
 use kvshard::shard::Stats;

@@ -10,9 +10,9 @@ mod key_sizes;
 mod modules;
 mod node;
 
-use crate::config::Mode;
 use crate::core::command::{Action, Call, Gather, NodeCommand};
 use figures::{CoreFigures, ExtraFigures, Figures};
+use kvconfig::Mode;
 use kvshard::command::{AclCategory, Arg, ArgFlags, ArgKind, Command};
 use kvshard::keyspace::sizes::KeySizes;
 use kvshard::{Args, Change, Error, Flags, Group, Reply, Route, Spec, Version};

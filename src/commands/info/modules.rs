@@ -2,7 +2,7 @@
 
 use super::figures::Figures;
 use super::lines;
-use crate::config::modules::{BUILT_IN, Module};
+use kvconfig::modules::{BUILT_IN, Module};
 use std::collections::BTreeMap;
 
 pub fn list(_f: &Figures, text: &mut String) {

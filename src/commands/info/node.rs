@@ -2,7 +2,6 @@
 
 use super::figures::Figures;
 use super::{human, lines, ratio, yes};
-use crate::config::Directive;
 use crate::core::shared::PerCore;
 use crate::exchange::functions::Functions;
 use crate::exchange::persistence::{LoadProgress, Saving};
@@ -11,9 +10,10 @@ use crate::exchange::replication::Upstream;
 use crate::observe::cpu::CpuTime;
 use crate::observe::slabs;
 use crate::observe::{clock, memory};
-use crate::replication::link::facts::TransferFacts;
-use crate::replication::primary::facts::ReplicaFacts;
+use kvconfig::Directive;
 use kvheap::{Account, budget};
+use kvreplication::link::facts::TransferFacts;
+use kvreplication::primary::facts::ReplicaFacts;
 use kvshard::keyspace::dictionaries::CompressedFacts;
 use std::ffi::CStr;
 use std::fmt::Write;

@@ -198,7 +198,7 @@ fn argument(r: &mut Reply<'_>, arg: &Arg, is_revised: bool) {
 mod tests {
     use super::*;
     use crate::commands;
-    use crate::config::Mode;
+    use kvconfig::Mode;
 
     /// What redis-server 7.0.15 sends for `COMMAND INFO lmove` after HELLO 3.
     const LMOVE: &str = "*10\r\n$5\r\nlmove\r\n:5\r\n~2\r\n+write\r\n+denyoom\r\n:1\r\n:2\r\n:1\r\n~3\r\n+@write\r\n+@list\r\n+@slow\r\n~0\r\n~2\r\n\

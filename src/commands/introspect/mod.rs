@@ -6,9 +6,9 @@
 mod describe;
 
 use super::help::write_help;
-use crate::config::modules;
 use crate::core::command::{Action, Call, NodeCommand};
 use crate::core::registry::{Registered, Registry};
+use kvconfig::modules;
 use kvshard::command::{
     AclCategory, Arg, ArgFlags, ArgKind, BeginSearch, Command, FindKeys, KeyAccess, KeyUse, Revision, key_uses, listed_keys,
 };

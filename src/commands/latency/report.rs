@@ -1,7 +1,7 @@
 //! LATENCY DOCTOR: figures about the events, and advice.
 
-use crate::config::Config;
 use crate::observe::latency::{LatencyEvent, LatencyMonitor};
+use kvconfig::Config;
 use std::fmt::Write;
 
 /// Events, and the advice about them, in the order of the report.

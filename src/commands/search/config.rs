@@ -1,8 +1,8 @@
 //! The `search-*` directives, and FT.CONFIG, which has their names from before Redis 8.
 
 use crate::commands::config::set_pairs;
-use crate::config::Config;
 use crate::core::command::{Action, Call, NodeCommand};
+use kvconfig::Config;
 use kvsearch::Settings;
 use kvshard::command::{AclCategory, Command};
 use kvshard::{Error, Flags, Group, Reply, Route, Spec, glob};

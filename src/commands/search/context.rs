@@ -2,11 +2,11 @@
 
 use super::config;
 use crate::acl::{Access, User};
-use crate::cluster::slot_map::{SlotAccess, SlotMap};
 use crate::core::Core;
 use crate::core::command::Call;
 use crate::core::registry::Registered;
 use crate::core::session::Session;
+use kvcluster::slot_map::{SlotAccess, SlotMap};
 use kvguard::{Work, contain};
 use kvheap::Account;
 use kvsearch::Definition;

@@ -11,8 +11,6 @@
 use super::repair::repair;
 use super::source::Source;
 use super::{LoadError, Loaded, Session, fatal, leftovers, resumption};
-use crate::config::Config;
-use crate::config::structures::os_reason;
 use crate::coordinator::Coordinator;
 use crate::exchange::coordinator::LoadTo;
 use crate::observe::clock::Moment;
@@ -21,6 +19,8 @@ use crate::persistence::aof_reader::Corrupt;
 use crate::persistence::disk::{FileLayer, create_directory};
 use crate::persistence::manifest::{Entry, Manifest, store};
 use crate::persistence::segment::Line;
+use kvconfig::Config;
+use kvconfig::structures::os_reason;
 use kvshard::keyspace::load::LoadRules;
 use std::io;
 use std::os::unix::ffi::OsStrExt;

@@ -3,12 +3,13 @@
 use super::huge::HugeValues;
 use super::source::Source;
 use super::{LoadError, Session};
-use crate::config::structures::os_reason;
 use crate::coordinator::Coordinator;
+use crate::core::scripts::interpreter_options;
 use crate::exchange::coordinator::{Load, LoadTo};
 use crate::exchange::functions::Library;
 use crate::observe::{clock, log};
-use crate::replication::history::{Position, StoredPosition};
+use kvconfig::structures::os_reason;
+use kvreplication::history::{Position, StoredPosition};
 use kvscript::Interpreter;
 use kvsearch::Catalog;
 use kvshard::ShardId;
@@ -124,7 +125,7 @@ impl Session<'_> {
     /// Loads a function library. When loading beside the current data set, libraries take effect only at the swap.
     fn take_library(&mut self, code: &[u8]) -> Result<(), LoadError> {
         let failed = |why: &str| fatal(&format!("a library of functions can't be loaded: {why}"));
-        let new = || Interpreter::new(self.node.current_config().script_options(usize::MAX / 2), 1);
+        let new = || Interpreter::new(interpreter_options(&self.node.current_config(), usize::MAX / 2), 1);
         let interpreter = self.lua.take().or_else(new).ok_or_else(|| failed("not enough memory"))?;
         let interpreter = self.lua.insert(interpreter);
         let loaded =

@@ -1,15 +1,15 @@
 //! Where in its replication stream, and as which member of its group, a starting node goes on.
 
-use crate::config::Config;
 use crate::core::shared::Node;
 use crate::exchange::peers::ToPeers;
 use crate::exchange::replication::{Mode, Service};
 use crate::observe::log;
 use crate::persistence::checkpoint::Latest;
 use crate::persistence::disk::FileLayer;
-use crate::replication::history::Position;
-use crate::replication::majority::saved::{FILE_NAME, Retention, Saved};
 use crate::wait;
+use kvconfig::Config;
+use kvreplication::history::Position;
+use kvreplication::majority::saved::{FILE_NAME, Retention, Saved};
 use std::path::Path;
 use std::time::Duration;
 

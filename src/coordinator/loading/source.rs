@@ -1,10 +1,10 @@
 //! Input for loading: a file read sequentially in large chunks, or a data set streamed from a primary.
 
 use super::{LOOK, LoadError};
-use crate::config::structures::os_reason;
 use crate::exchange::coordinator::Received;
 use crate::wait;
 use crossbeam_channel::{Receiver, RecvTimeoutError};
+use kvconfig::structures::os_reason;
 use std::fs::File;
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};

@@ -2,12 +2,12 @@
 
 use super::pace::{Pace, run_slice};
 use super::zstd;
-use crate::config::Config;
-use crate::config::values::MaxmemoryPolicy;
 use crate::core::Core;
 use crate::observe::clock::thread_cpu_nanos;
 use crate::observe::memory;
 use crossbeam_channel::{Receiver, bounded};
+use kvconfig::Config;
+use kvconfig::values::MaxmemoryPolicy;
 use kvshard::Shard;
 use kvshard::keyspace::compression::CompressionRules;
 use kvshard::keyspace::dictionaries::{Codec, Sample};

@@ -9,10 +9,10 @@
 
 use super::pace::{Pace, REST_MIN, run_slice};
 use super::waste::Waste;
-use crate::config::Config;
 use crate::core::Core;
 use crate::core::shared::Exceeded;
 use crate::observe::{memory, slabs};
+use kvconfig::Config;
 use kvheap::Sweep;
 use kvshard::defrag::Mover;
 use kvshard::keyspace::walk::Walk;

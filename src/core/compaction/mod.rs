@@ -9,9 +9,9 @@ mod waste;
 mod zstd;
 
 use super::Core;
-use crate::config::Config;
 use crate::observe::{memory, slabs};
 use crate::wait;
+use kvconfig::Config;
 use kvshard::keyspace::dictionaries::Train;
 use std::sync::Mutex;
 use std::time::Duration;

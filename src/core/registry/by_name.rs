@@ -108,7 +108,7 @@ impl ByName {
 #[cfg(test)]
 mod tests {
     use crate::commands;
-    use crate::config::Mode;
+    use kvconfig::Mode;
     use std::collections::HashMap;
 
     #[test]

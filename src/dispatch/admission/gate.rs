@@ -14,7 +14,7 @@ use crate::dispatch::keys;
 use crate::exchange::ConnectionId;
 use crate::exchange::phase::Phase;
 use crate::exchange::replication::{NO_MAJORITY, Service};
-use crate::replication::failover::NO_FAILOVER;
+use kvreplication::failover::NO_FAILOVER;
 use kvshard::error::until_nul;
 use kvshard::shard::READ_ONLY;
 use kvshard::{Args, Change, Error, Flags, Version};
@@ -279,7 +279,7 @@ pub fn note_write(core: &mut Core, index: ConnectionId, command: &'static Regist
 mod tests {
     use super::*;
     use crate::commands;
-    use crate::config::Mode;
+    use kvconfig::Mode;
     use kvshard::command::ArgsBuf;
     use kvshard::keyspace::ClientId;
 

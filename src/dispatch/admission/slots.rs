@@ -6,8 +6,6 @@
 //! A command is checked when it is read, and again by the core that runs it: the slot may have moved meanwhile, and for a
 //! migrating slot only the owning core knows which keys are still present.
 
-use crate::cluster::slot_map::{CROSS_SLOT, NOT_YET, SlotAccess, SlotMap, Verdict};
-use crate::config::Config;
 use crate::core::Core;
 use crate::core::client::Special;
 use crate::core::registry::{Plan, Registered};
@@ -15,6 +13,8 @@ use crate::core::session::Session;
 use crate::dispatch::keys::KeyHint;
 use crate::dispatch::queue::ShardLocks;
 use crate::exchange::ConnectionId;
+use kvcluster::slot_map::{CROSS_SLOT, NOT_YET, SlotAccess, SlotMap, Verdict};
+use kvconfig::Config;
 use kvshard::command::{KeyAccess, KeyUse, key_uses};
 use kvshard::keyspace::slot::SlotId;
 use kvshard::number::parse_i64;

@@ -346,8 +346,8 @@ fn deadline_after(core: &Core, timeout_ms: i64) -> i64 {
 pub mod tests {
     use super::*;
     use crate::commands;
-    use crate::config::Mode;
     use crate::core::registry::Run;
+    use kvconfig::Mode;
 
     use kvshard::command::ArgsBuf;
     use kvshard::keyspace::waiters::Awaited;

@@ -9,13 +9,13 @@
 //! snapshots it while its key is locked, and the parts are taken from the snapshot.
 
 use super::MovingSlots;
-use crate::cluster::export::{Export, Exported};
 use crate::core::Core;
 use crate::dispatch::host::Host;
 use crate::dispatch::locks::Ticket;
 use crate::dispatch::mesh::transfer::{Release, Returned, ReturnedEntries};
 use crate::dispatch::offload::Completion;
 use crate::exchange::peers::ToPeers;
+use kvcluster::export::{Export, Exported};
 use kvheap::Account;
 use kvshard::Shard;
 use kvshard::codec::commands::{PartStart, write_expiry, write_part};

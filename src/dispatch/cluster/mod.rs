@@ -2,13 +2,13 @@
 
 mod export;
 
-use crate::cluster::slot_map::SlotAccess;
 use crate::core::Core;
 use crate::dispatch::host::Host;
 use crate::dispatch::publish;
 use crate::dispatch::txn::Transactions;
 use crate::exchange::durability::Until;
 use crate::exchange::peers::ToPeers;
+use kvcluster::slot_map::SlotAccess;
 use kvshard::keyspace::slot::SlotId;
 use kvshard::keyspace::waiters::Waiter;
 
@@ -86,7 +86,7 @@ pub fn redirect_waiting(host: &mut Host) {
 
 /// Reports to the peers executor the slots in which this core has keys.
 pub fn report_slots(host: &mut Host) {
-    let (own, node) = (host.core.own_slots(crate::cluster::slots::all()), host.core.node.clone());
+    let (own, node) = (host.core.own_slots(kvcluster::slots::all()), host.core.node.clone());
     host.with_shard_or_later(move |shard| {
         let slots = own.iter().zip(shard.count_in_slots(&own)).filter(|(_, keys)| *keys > 0).map(|(slot, _)| *slot);
         node.replication.tell(ToPeers::SlotsWithKeys(slots.collect()));
@@ -96,7 +96,7 @@ pub fn report_slots(host: &mut Host) {
 /// Deletes all keys of the node at once, and reports that to the peers executor.
 pub fn drop_all_keys(host: &mut Host, txns: &mut Transactions) {
     txns.with_all_shards(host, |Host { core, .. }, shards| {
-        for slot in crate::cluster::slots::all() {
+        for slot in kvcluster::slots::all() {
             let dropped = shards[core.hasher.shard_of(slot)].drop_slot(slot, usize::MAX);
             core.count_dirty(dropped as u64);
         }

@@ -14,7 +14,7 @@ use crate::exchange::phase::Phase;
 use crate::exchange::replication::{Mode, PendingRequests};
 use crate::observe::log;
 use crate::persistence::checkpoint::PROMOTED;
-use crate::replication::primary::Target;
+use kvreplication::primary::Target;
 use kvshard::Shard;
 use std::sync::atomic::Ordering;
 

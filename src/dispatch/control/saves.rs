@@ -1,6 +1,5 @@
 //! When saves and rewrites begin, and when appending begins and ends.
 
-use crate::config::structures::SavePoint;
 use crate::core::Core;
 use crate::core::command::Reloading;
 use crate::dispatch::host::Host;
@@ -11,6 +10,7 @@ use crate::exchange::persistence::{Busy, Saving};
 use crate::exchange::phase::Phase;
 use crate::observe::log;
 use crossbeam_channel::Sender;
+use kvconfig::structures::SavePoint;
 use std::sync::atomic::Ordering;
 
 /// Minimum delay in seconds before a save point retries a failed save.

@@ -4,7 +4,6 @@
 //! into one batch per core.
 
 use super::pipeline::{PIPELINE_MAX, Rest};
-use crate::cluster::slot_map::NOT_YET;
 use crate::core::client::Special;
 use crate::core::client_budget;
 use crate::core::conditions::Conditions;
@@ -23,9 +22,10 @@ use crate::dispatch::upkeep::evict;
 use crate::dispatch::{Engine, publish};
 use crate::exchange::ConnectionId;
 use crate::exchange::replication::{NO_MAJORITY, Service};
-use crate::protocol::ProtocolError;
 use bytes::Bytes;
+use kvcluster::slot_map::NOT_YET;
 use kvheap::Account;
+use kvprotocol::ProtocolError;
 use kvshard::command::KeyUse;
 use kvshard::{Args, Change, Error, Flags};
 

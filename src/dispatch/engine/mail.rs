@@ -1,6 +1,5 @@
 //! Messages from other cores and from other threads: which room gets each.
 
-use crate::cluster::slot_map::NOT_YET;
 use crate::core::command::Needs;
 use crate::core::connection::GroupKind;
 use crate::core::stalled::WaitsFor;
@@ -18,6 +17,7 @@ use crate::dispatch::txn::task::Body;
 use crate::dispatch::{Engine, clients, cluster};
 use crate::exchange::coordinator::ToCore;
 use crate::exchange::peers::ToPeers;
+use kvcluster::slot_map::NOT_YET;
 use kvshard::{Args, ShardId};
 
 impl Engine {

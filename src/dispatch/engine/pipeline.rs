@@ -13,7 +13,7 @@ use crate::core::client::Special;
 use crate::core::registry::Registered;
 use crate::dispatch::keys::{self, KeyHint};
 use crate::exchange::ConnectionId;
-use crate::protocol::{self, Limits, Parsed, Parser, ProtocolError};
+use kvprotocol::{Limits, Parsed, Parser, ProtocolError};
 use kvshard::command::KeyUse;
 use kvshard::table::Place;
 use kvshard::{Args, Group};
@@ -32,7 +32,7 @@ pub const READS_MAX: usize = 32;
 /// Parsed commands on their way to execution; memory reused from turn to turn.
 #[derive(Default)]
 pub struct Pipeline {
-    parse_args: protocol::Args,
+    parse_args: kvprotocol::Args,
     pub(super) commands: Vec<ParsedCommand>,
     pub(super) ranges: Vec<(u32, u32)>,
     pub(super) inline_text: Vec<u8>,

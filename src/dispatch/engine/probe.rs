@@ -3,12 +3,12 @@
 //! The two commands pass the checks of a client's command in the same order (slot, gate, busy script, memory), but are not run. They
 //! change no counter and evict no key.
 
-use crate::cluster::slot_map::SlotAccess;
 use crate::core::conditions::Conditions;
 use crate::core::connection::Connection;
 use crate::dispatch::Engine;
 use crate::dispatch::admission::gate::{self, Verdict};
 use crate::dispatch::upkeep::evict;
+use kvcluster::slot_map::SlotAccess;
 use kvops::monitor::{Admission, Outcome, Wait};
 use kvshard::command::ArgsBuf;
 use kvshard::keyspace::ClientId;

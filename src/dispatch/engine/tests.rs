@@ -3,10 +3,6 @@
 mod two_cores;
 
 use super::Engine;
-use crate::cluster::Cluster;
-use crate::cluster::slot_map::Closed;
-use crate::config::Config;
-use crate::config::values::MaxmemoryPolicy;
 use crate::core::client::Blocked;
 use crate::core::connection::{Connection, Stall};
 use crate::core::session::Session;
@@ -32,8 +28,12 @@ use crate::exchange::phase::Phase;
 use crate::exchange::replication::Mode;
 use crate::persistence::segment::testing::groups;
 use crate::persistence::spanning::SegmentSeq;
-use crate::replication::encoded::Encoded;
 use crate::simulation::node::{REGISTRY, lone_engine, run_on};
+use kvcluster::Cluster;
+use kvcluster::slot_map::Closed;
+use kvconfig::Config;
+use kvconfig::values::MaxmemoryPolicy;
+use kvreplication::encoded::Encoded;
 use kvshard::command::ArgsBuf;
 use kvshard::effects::{Sink, write_command};
 use kvshard::keyspace::ClientId;

@@ -19,9 +19,9 @@ use crate::dispatch::mesh;
 use crate::dispatch::mesh::batch::{Origin, Pool};
 use crate::dispatch::txn::Transactions;
 use crate::exchange::ConnectionId;
-use crate::protocol::{self, Limits, Parsed, Parser};
 use bytes::Bytes;
 use kvheap::Account;
+use kvprotocol::{Limits, Parsed, Parser};
 use kvshard::command::{Databases, KeyUse};
 use kvshard::effects::MULTI;
 use kvshard::{Args, Flags, ShardId};
@@ -98,7 +98,7 @@ struct StreamReader<'a> {
     /// The commands of the present transaction, each with its bytes and its part of `ranges`.
     queue: Vec<Queued<'a>>,
     ranges: Vec<(u32, u32)>,
-    args: protocol::Args,
+    args: kvprotocol::Args,
     uses: Vec<KeyUse>,
 }
 

@@ -6,9 +6,9 @@
 //! that wakes meanwhile waits until the thief is done, so the thief stays for one [slice](crate::dispatch::mesh::slice).
 
 use super::Host;
-use crate::config::values::AppendFsync;
 use crate::dispatch::mesh::message::Message;
 use crate::dispatch::upkeep::evict::{self, Allowance};
+use kvconfig::values::AppendFsync;
 use std::sync::atomic::Ordering;
 
 impl Host {

@@ -9,7 +9,7 @@ use crate::dispatch::mesh::transfer::Logged;
 use crate::exchange::commit::CommitLatch;
 use crate::exchange::durability::LogEnd;
 use crate::persistence::spanning::{self, Redundancy, SegmentPart, SegmentSeq};
-use crate::replication::encoded::Encoded;
+use kvreplication::encoded::Encoded;
 use kvshard::effects::Hidden;
 use kvshard::split::Parts;
 use kvshard::{Effects, Shard, ShardId};

@@ -10,8 +10,6 @@ pub mod effects;
 mod holding;
 pub mod large_move;
 
-use crate::config::structures::os_reason;
-use crate::config::values::AppendFsync;
 use crate::core::Core;
 use crate::core::connection::Connection;
 use crate::core::log::Log;
@@ -25,6 +23,8 @@ use crate::observe::{events, log};
 use crate::persistence::checkpoint::Checkpoint;
 use crate::persistence::spanning::SegmentSeq;
 use holding::{Held, Holding};
+use kvconfig::structures::os_reason;
+use kvconfig::values::AppendFsync;
 use kvshard::ShardId;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;

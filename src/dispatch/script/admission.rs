@@ -3,7 +3,6 @@
 use super::calls::NOT_FROM_SCRIPTS;
 use super::{Rules, Running, ScriptRunner, Stop};
 use crate::acl::Context;
-use crate::cluster::slot_map;
 use crate::core::Core;
 use crate::core::registry::Registered;
 use crate::core::session::Session;
@@ -15,6 +14,7 @@ use crate::dispatch::log::large_move;
 use crate::dispatch::mesh::message::{Job, MeshRequest};
 use crate::dispatch::workspace::Workspace;
 use crate::exchange::ConnectionId;
+use kvcluster::slot_map;
 use kvscript::ScriptFlags;
 use kvshard::family::stream;
 use kvshard::keyspace::slot::SlotId;

@@ -22,7 +22,6 @@ mod users;
 
 use super::publish;
 use crate::acl::User;
-use crate::config::Config;
 use crate::core::Core;
 use crate::core::counters::Ending;
 use crate::core::registry::{Registered, Run};
@@ -41,6 +40,7 @@ use crate::exchange::ConnectionId;
 use crate::exchange::durability::Undurable;
 use crate::observe::slowlog::SlowEntry;
 use declared::KeySet;
+use kvconfig::Config;
 use kvscript::{Callable, Interpreter, ScriptFlags};
 use kvshard::keyspace::slot::SlotId;
 use kvshard::undo::Undo;

@@ -11,7 +11,6 @@
 
 use super::task::{Body, Form, Task};
 use super::{Plan, Transaction, Transactions};
-use crate::cluster::slot_map::NOT_YET;
 use crate::core::Core;
 use crate::core::conditions::Conditions;
 use crate::core::connection::GroupKind;
@@ -22,6 +21,7 @@ use crate::dispatch::mesh::pending::Caller;
 use crate::dispatch::mesh::transfer::{Grant, Granted};
 use crate::dispatch::script::ScriptRunner;
 use crate::exchange::phase::Phase;
+use kvcluster::slot_map::NOT_YET;
 use kvshard::keyspace::Value;
 use kvshard::{Change, Error, Reply};
 

@@ -15,8 +15,6 @@
 //!
 //! Cost while memory suffices: one look at the thread's own counter per command that may need more, and a few values published per turn.
 
-use crate::cluster::slot_map::SlotMap;
-use crate::config::values::MaxmemoryPolicy;
 use crate::core::Core;
 use crate::core::registry::Registered;
 use crate::dispatch::admission::gate::OUT_OF_MEMORY;
@@ -27,6 +25,8 @@ use crate::dispatch::queue::ShardLocks;
 use crate::exchange::peers::ToPeers;
 use crate::observe::memory;
 use hashbrown::HashSet;
+use kvcluster::slot_map::SlotMap;
+use kvconfig::values::MaxmemoryPolicy;
 use kvshard::keyspace::evict::NOT_LOOKED;
 use kvshard::keyspace::slot::SlotId;
 use kvshard::{Args, Error, Flags, ShardId};
@@ -482,10 +482,10 @@ pub fn publish_candidate(core: &Core) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::Config;
     use crate::dispatch::host::Host;
     use crate::exchange::replication::Mode;
     use crate::simulation::node::{lone_engine, run_on};
+    use kvconfig::Config;
     use kvshard::Shard;
     use kvshard::keyspace::ClientId;
     use std::sync::Arc;

@@ -107,9 +107,9 @@ fn run_gathered(
 mod tests {
     use super::*;
     use crate::commands;
-    use crate::config::Mode;
     use crate::core::registry::{Registry, Run};
     use crate::core::session::Session;
+    use kvconfig::Mode;
     use kvshard::Settings;
     use kvshard::command::ArgsBuf;
     use kvshard::keyspace::{KeyHasher, NewValue, OwnedEntry};

@@ -4,10 +4,10 @@ use crate::observe::log;
 use crate::peers::Peers;
 use crate::peers::transport::Transport;
 use crate::persistence::disk::FileLayer;
-use crate::replication::history::Offset;
-use crate::replication::majority::group::Group;
-use crate::replication::majority::member::Status;
-use crate::replication::majority::saved::{FILE_NAME, Retention, Saved};
+use kvreplication::history::Offset;
+use kvreplication::majority::group::Group;
+use kvreplication::majority::member::Status;
+use kvreplication::majority::saved::{FILE_NAME, Retention, Saved};
 use std::io;
 use std::path::Path;
 

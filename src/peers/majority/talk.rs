@@ -5,9 +5,10 @@ use crate::observe::log;
 use crate::peers::sentinel::act;
 use crate::peers::transport::{Ends, Purpose, Transport, ip_of};
 use crate::peers::{Asking, Peers};
-use crate::replication::link::{Address, Input};
-use crate::replication::majority::group::Group;
-use crate::replication::majority::wire::Message;
+use kvmachine::Address;
+use kvreplication::link::Input;
+use kvreplication::majority::group::Group;
+use kvreplication::majority::wire::Message;
 use kvshard::keyspace::ClientId;
 use std::sync::atomic::Ordering;
 

@@ -2,12 +2,12 @@
 //! files at once.
 
 use super::{Check, Stop};
-use crate::config::structures::os_reason;
 use crate::persistence::aof_reader::{AofReader, End, Step};
 use crate::persistence::cut::cut_off;
 use crate::persistence::disk::Disk;
 use crate::persistence::recovery::{Contents, Survey, recover};
 use crate::persistence::spanning::SegmentSeq;
+use kvconfig::structures::os_reason;
 use std::fs::File;
 use std::io::{self, Read, Seek, SeekFrom};
 use std::ops::Range;

@@ -1,7 +1,5 @@
 //! The machine of one node in a fleet: it runs the node's threads, and it can stall, crawl or crash.
 
-use crate::config::Config;
-use crate::config::structures::Directory;
 use crate::observe::clock::simulated::{AHEAD, BEGINNING, now};
 use crate::observe::story;
 use crate::simulation::End;
@@ -9,6 +7,8 @@ use crate::simulation::kernel::{Act, World};
 use crate::simulation::network::{self, Worlds};
 use crate::simulation::node::Life;
 use crate::simulation::random::Random;
+use kvconfig::Config;
+use kvconfig::structures::Directory;
 use std::cell::RefCell;
 use std::rc::Rc;
 use std::time::Duration;

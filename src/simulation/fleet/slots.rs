@@ -10,10 +10,10 @@
 use super::formation::{SHARDS, form};
 use super::keys::{Client, Key, Operation, Rules, redirected_to};
 use super::{Fleet, PATIENCE, Workload, port_of};
-use crate::cluster::slot_map::SlotMap;
 use crate::observe::clock::simulated::now;
 use crate::observe::story;
 use crate::simulation::{End, network, workload};
+use kvcluster::slot_map::SlotMap;
 use kvshard::keyspace::slot::SlotId;
 use std::sync::atomic::Ordering;
 use std::time::Duration;

@@ -1,0 +1,115 @@
+//! The effects of commands (as commands again), encoded for the replication stream.
+//!
+//! All cores send their effects through one queue, and the order of the queue is the order of the stream. A replica that executes them in this order
+//! gets the same data, because a core sends the effects it has buffered
+//!
+//! - before it lends an entry, or its whole shard, to an operation: earlier changes of the entry precede the operation's;
+//! - together with all effects of an operation, before it gives any entry back: later changes follow the operation's;
+//! - before any reply leaves: a client's next command, on whatever core, follows the one whose reply the client has seen.
+//!
+//! This needs neither a lock nor sequence numbers, and no core waits for another.
+
+use kvheap::Account;
+use kvshard::effects::{Sink, select, write_command};
+use kvshard::rope::Rope;
+use kvshard::{Args, Effects};
+
+/// Effects as bytes of the stream. Only the SELECT of their first database is missing, as it depends on what precedes them.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Encoded {
+    bytes: Rope,
+    /// The database that the first effect needs, and the one selected after the last.
+    first_db: usize,
+    last_db: usize,
+}
+
+impl Encoded {
+    /// Encodes the effects group by group, wrapping a group of several effects in MULTI and EXEC. `None` if there are no effects.
+    pub fn groups(effects: &Effects) -> Option<Encoded> {
+        let shown = effects.without(|hidden| hidden.from_replicas);
+        let effects = shown.as_ref().unwrap_or(effects);
+        Encoded::write(effects, |selected, bytes| effects.write_log(selected, bytes))
+    }
+
+    /// A single command.
+    pub fn command(db: usize, args: Args<'_>) -> Option<Encoded> {
+        let _account = Account::Replication.enter();
+        let mut bytes = Vec::new();
+        write_command(&mut bytes, args.iter());
+        Some(Encoded { bytes: bytes.into(), first_db: db, last_db: db })
+    }
+
+    fn write(effects: &Effects, write: impl FnOnce(&mut Option<usize>, &mut Rope)) -> Option<Encoded> {
+        let _account = Account::Replication.enter();
+        let first_db = effects.iter().next()?.db;
+        let mut selected = Some(first_db);
+        let mut bytes = Vec::with_capacity(effects.logged_len()).into();
+        write(&mut selected, &mut bytes);
+        Some(Encoded { bytes, first_db, last_db: selected.unwrap_or(first_db) })
+    }
+
+    pub fn bytes_len(&self) -> usize {
+        self.bytes.len()
+    }
+
+    /// Appends effects that follow these.
+    pub fn append(&mut self, next: &Encoded) {
+        let _account = Account::Replication.enter();
+        let mut selected = Some(self.last_db);
+        next.write_to(&mut selected, &mut self.bytes);
+        self.last_db = next.last_db;
+    }
+
+    /// Like [`Encoded::write_to`], without a copy: the SELECT, which may be empty, and these bytes.
+    pub fn into_stream(self, selected: &mut Option<usize>) -> [Rope; 2] {
+        let mut head = Vec::new();
+        select(self.first_db, selected, &mut head);
+        *selected = Some(self.last_db);
+        [head.into(), self.bytes]
+    }
+
+    /// Appends these bytes to a stream, with a SELECT first if needed. `selected`: the stream's current database; `None`: none
+    /// yet.
+    pub fn write_to(&self, selected: &mut Option<usize>, out: &mut Rope) {
+        select(self.first_db, selected, out.tail());
+        out.append(&self.bytes);
+        *selected = Some(self.last_db);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Groups of (database, command in words).
+    fn groups(groups: &[&[(usize, &str)]]) -> Effects {
+        let mut effects = Effects::default();
+        for group in groups {
+            effects.begin();
+            for (db, text) in *group {
+                effects.push(*db, None, text.split(' ').map(str::as_bytes).collect::<Vec<_>>().into_iter());
+            }
+            effects.end();
+        }
+        effects
+    }
+
+    fn words(stream: &Rope) -> String {
+        let text: String = stream.pieces().map(|piece| String::from_utf8_lossy(piece.bytes)).collect();
+        let lines: Vec<&str> = text.split("\r\n").filter(|line| !line.starts_with(['*', '$'])).collect();
+        lines.join(" ")
+    }
+
+    #[test]
+    fn databases_are_selected_where_they_change() {
+        let (mut stream, mut selected) = (Rope::default(), None);
+        let mut first = Encoded::groups(&groups(&[&[(0, "SET a 1")], &[(3, "SET b 2"), (3, "DEL c")]])).unwrap();
+        first.append(&Encoded::groups(&groups(&[&[(3, "SET d 3")]])).unwrap());
+        first.append(&Encoded::groups(&groups(&[&[(5, "SET f 5")]])).unwrap());
+        first.write_to(&mut selected, &mut stream);
+        Encoded::groups(&groups(&[&[(5, "SET e 4")]])).unwrap().write_to(&mut selected, &mut stream);
+        let expected = "SELECT 0 SET a 1 MULTI SELECT 3 SET b 2 DEL c EXEC SET d 3 SELECT 5 SET f 5 SET e 4 ";
+        assert_eq!(words(&stream).replace("SELECT 3 MULTI SET b", "MULTI SELECT 3 SET b"), expected);
+        assert_eq!(selected, Some(5));
+    }
+}

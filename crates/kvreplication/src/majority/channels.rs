@@ -1,0 +1,133 @@
+//! The connections on which a member sends `REPLCONF MEMBER <message>` to the others, and gets their messages in reply.
+//!
+//! Each has one request in flight. News that come meanwhile leave with the next.
+
+use super::wire::Message;
+use kvmachine::wire::{Reply, Unread, write_command};
+use kvmachine::{Action, Address};
+use kvshard::keyspace::ClientId;
+
+/// Milliseconds between two requests without news, between two attempts to connect, and until a silent connection is replaced.
+const PERIOD_MS: i64 = 250;
+const RETRY_MS: i64 = 50;
+const TIMEOUT_MS: i64 = 2000;
+
+#[derive(Default)]
+pub struct Channels {
+    all: Vec<Channel>,
+    actions: Vec<Action>,
+}
+
+struct Channel {
+    to: Address,
+    connection: Option<ClientId>,
+    /// When the last request or attempt to connect began.
+    asked_ms: i64,
+    is_busy: bool,
+    has_news: bool,
+    received: Vec<u8>,
+    /// The error of the last reply, so that it is reported once.
+    refusal: Option<String>,
+}
+
+impl Channels {
+    pub fn take_actions(&mut self) -> Vec<Action> {
+        std::mem::take(&mut self.actions)
+    }
+
+    pub fn address_of(&self, connection: ClientId) -> Option<&Address> {
+        self.all.iter().find(|channel| channel.connection == Some(connection)).map(|channel| &channel.to)
+    }
+
+    /// Keeps connections to exactly these nodes.
+    pub fn keep(&mut self, now: i64, contacts: Vec<Address>, new_id: impl Fn() -> ClientId) {
+        let unwanted = self.all.extract_if(.., |channel| !contacts.contains(&channel.to));
+        self.actions.extend(unwanted.filter_map(|channel| channel.connection).map(Action::Close));
+        for to in contacts {
+            if self.all.iter().all(|channel| channel.to != to) {
+                let asked_ms = now - RETRY_MS;
+                self.all.push(Channel {
+                    to,
+                    connection: None,
+                    asked_ms,
+                    is_busy: true,
+                    has_news: true,
+                    received: Vec::new(),
+                    refusal: None,
+                });
+            }
+        }
+        for channel in self.all.iter_mut().filter(|channel| channel.is_busy) {
+            if now - channel.asked_ms >= if channel.connection.is_some() { TIMEOUT_MS } else { RETRY_MS } {
+                let connection = new_id();
+                self.actions.extend(channel.connection.replace(connection).map(Action::Close));
+                self.actions.push(Action::Connect { connection, to: channel.to.clone() });
+                channel.asked_ms = now;
+                channel.received = Vec::new();
+            }
+        }
+    }
+
+    pub fn note_news(&mut self) {
+        self.all.iter_mut().for_each(|channel| channel.has_news = true);
+    }
+
+    /// Sends the requests that are due.
+    pub fn send(&mut self, now: i64, message: impl Fn() -> Option<Message>) {
+        for channel in
+            self.all.iter_mut().filter(|channel| !channel.is_busy && (channel.has_news || now - channel.asked_ms >= PERIOD_MS))
+        {
+            let Some((connection, message)) = channel.connection.zip(message()) else { continue };
+            let mut bytes = Vec::new();
+            write_command(&[b"REPLCONF", b"MEMBER", message.to_string().as_bytes()], &mut bytes);
+            self.actions.push(Action::Send { connection, bytes });
+            channel.asked_ms = now;
+            channel.is_busy = true;
+            channel.has_news = false;
+        }
+    }
+
+    /// `user` and `password` may be empty.
+    pub fn connected(&mut self, connection: ClientId, user: &[u8], password: &[u8]) {
+        let Some(channel) = self.find(connection) else { return };
+        channel.has_news = true;
+        channel.is_busy = !password.is_empty();
+        if channel.is_busy {
+            let words: Vec<&[u8]> = [b"AUTH", user, password].into_iter().filter(|word| !word.is_empty()).collect();
+            let mut bytes = Vec::new();
+            write_command(&words, &mut bytes);
+            self.actions.push(Action::Send { connection, bytes });
+        }
+    }
+
+    pub fn closed(&mut self, connection: ClientId) {
+        if let Some(channel) = self.find(connection) {
+            channel.connection = None;
+            channel.is_busy = true;
+        }
+    }
+
+    /// Returns the message that these bytes complete, or why the node has begun to refuse.
+    pub fn received(&mut self, connection: ClientId, bytes: &[u8]) -> Option<Result<Message, String>> {
+        let channel = self.find(connection)?;
+        channel.received.extend_from_slice(bytes);
+        let outcome = match Reply::read(&channel.received).map(|(reply, _)| reply) {
+            Err(Unread::Partial) => return None,
+            Ok(Reply::Status(_)) => None,
+            Ok(Reply::Error(why)) => Some(Err(why[..why.len().min(200)].escape_ascii().to_string())),
+            Ok(Reply::Bulk(text)) => Some(Message::parse(text).ok_or_else(|| "its message is malformed".to_owned())),
+            _ => Some(Err("its reply is malformed".to_owned())),
+        };
+        channel.received = Vec::new();
+        let refusal = outcome.as_ref().and_then(|outcome| outcome.as_ref().err()).cloned();
+        // The connection then times out, and the next one has the passwords of that time.
+        channel.is_busy = refusal.as_ref().is_some_and(|why| why.starts_with("NOAUTH") || why.starts_with("WRONGPASS"));
+        let outcome = outcome?;
+        let is_new = std::mem::replace(&mut channel.refusal, refusal) != channel.refusal;
+        (outcome.is_ok() || is_new).then_some(outcome)
+    }
+
+    fn find(&mut self, connection: ClientId) -> Option<&mut Channel> {
+        self.all.iter_mut().find(|channel| channel.connection == Some(connection))
+    }
+}

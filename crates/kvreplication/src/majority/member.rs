@@ -1,0 +1,337 @@
+//! The rules by which a member votes, takes over and commits.
+//!
+//! ```text
+//! follower ─▶ candidate ─ a quorum has voted ─▶ fetching ─ it has their newest log ─▶ elected ─▶ leader
+//!    ▲                                                                                            │
+//!    └─────────────────────────────── a higher term, from any state ──────────────────────────────┘
+//! ```
+//!
+//! Members exchange one kind of message, their [`Status`]. It may be lost, late or repeated. The caller stores the status before it
+//! sends it or an [`Ack`], and takes data only from [`Member::source`].
+
+use super::roster::{Change, MemberId, Roster};
+use crate::history::{Offset, ReplId};
+use kvmachine::Address;
+use std::collections::BTreeMap;
+
+/// A recovery skips so many terms, to outrank the members that it cannot reach.
+const RECOVERY_TERMS: u64 = 1_000_000;
+
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+pub enum Phase {
+    Follower,
+    Candidate,
+    Fetching,
+    /// The member has every committed write, and may lead.
+    Elected,
+    /// `start`: the end of its log when it began to lead.
+    Leader {
+        start: Offset,
+    },
+}
+
+/// What a member's data is worth.
+#[derive(Clone, Copy, Default, PartialEq, Eq, Hash, Debug)]
+pub struct Log {
+    /// The last term in which the member had all that the leader began with; 0: it has never had the group's data.
+    pub term: u64,
+    pub offset: Offset,
+    /// `None`: the data is incomplete. The member still votes, but nobody can fetch from it.
+    pub history: Option<ReplId>,
+    /// `offset` is only an upper bound: the member has crashed as a leader.
+    pub is_estimate: bool,
+}
+
+impl Log {
+    /// A log has all committed writes of the logs that do not outrank it.
+    pub fn rank(&self) -> (u64, Offset) {
+        (self.term, self.offset)
+    }
+}
+
+#[derive(Clone, PartialEq, Eq, Hash, Debug)]
+pub struct Status {
+    pub id: MemberId,
+    pub term: u64,
+    pub vote: Option<MemberId>,
+    pub phase: Phase,
+    pub log: Log,
+    pub roster: Roster,
+}
+
+impl Status {
+    /// A node in no group.
+    pub fn new(id: MemberId) -> Status {
+        Status { id, term: 0, vote: None, phase: Phase::Follower, log: Log::default(), roster: Roster::default() }
+    }
+
+    pub fn has_group(&self) -> bool {
+        !self.roster.seats.is_empty()
+    }
+
+    /// Whether the node has a seat, and has had the group's data.
+    pub fn is_voter(&self) -> bool {
+        self.roster.seats.contains_key(&self.id) && self.log.term > 0
+    }
+
+    pub fn leads(&self) -> bool {
+        matches!(self.phase, Phase::Leader { .. })
+    }
+}
+
+/// The member whose data another one copies. With less than `offset` of it, committed writes may be missing.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+pub struct Source {
+    pub id: MemberId,
+    pub history: ReplId,
+    pub offset: Offset,
+}
+
+/// A member's word that it is still in `term`, and keeps that leader's stream up to `offset`.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
+pub struct Ack {
+    pub id: MemberId,
+    pub term: u64,
+    pub offset: Offset,
+}
+
+#[derive(Clone, PartialEq, Eq, Hash, Debug)]
+pub struct Member {
+    status: Status,
+    /// The part of the log that the member may acknowledge.
+    kept: Option<Offset>,
+    source: Option<Source>,
+    /// As a candidate: the logs of the others that have voted for it.
+    votes: BTreeMap<MemberId, Log>,
+    /// As a leader: what the others have reported in this term.
+    acked: BTreeMap<MemberId, Offset>,
+    rosters: BTreeMap<MemberId, (u64, u64)>,
+    commit: Option<Offset>,
+    /// The end of the writes that earlier rosters may have committed.
+    inherited: Offset,
+}
+
+impl Member {
+    /// A follower, whatever it was before.
+    pub fn new(status: Status) -> Member {
+        Member {
+            status: Status { phase: Phase::Follower, ..status },
+            kept: None,
+            source: None,
+            votes: BTreeMap::new(),
+            acked: BTreeMap::new(),
+            rosters: BTreeMap::new(),
+            commit: None,
+            inherited: Offset(0),
+        }
+    }
+
+    pub fn status(&self) -> &Status {
+        &self.status
+    }
+
+    /// The leader of this term, or the voter from which this member fetches.
+    pub fn source(&self) -> Option<Source> {
+        self.source
+    }
+
+    /// What a follower tells its leader.
+    pub fn ack(&self) -> Option<Ack> {
+        let Status { id, term, phase, .. } = self.status;
+        let offset = self.kept.filter(|_| phase == Phase::Follower && self.has_caught_up())?;
+        Some(Ack { id, term, offset })
+    }
+
+    fn has_caught_up(&self) -> bool {
+        self.source.is_some_and(|source| self.status.log.history == Some(source.history) && self.kept >= Some(source.offset))
+    }
+
+    /// Takes note of the node's data: where it ends, unless it is incomplete, and how much of it is as safe as the node can make it.
+    pub fn observe(&mut self, end: Option<(ReplId, Offset)>, kept: Option<Offset>) {
+        let log = &mut self.status.log;
+        match end {
+            Some((history, offset)) => {
+                log.is_estimate &= log.history == Some(history);
+                log.history = Some(history);
+                log.offset = offset;
+            }
+            None => log.history = None,
+        }
+        self.kept = kept;
+        self.advance();
+    }
+
+    pub fn hear(&mut self, other: &Status) {
+        if other.roster.group != self.status.roster.group {
+            if self.status.has_group() || !other.has_group() {
+                return;
+            }
+            self.status = Status { log: Log { term: 0, ..self.status.log }, ..Status::new(self.status.id) };
+        }
+        if other.roster.rank() > self.status.roster.rank() {
+            self.status.roster = other.roster.clone();
+            if self.status.phase != Phase::Follower || !other.has_group() {
+                self.resign();
+            }
+        }
+        if other.term > self.status.term {
+            self.enter(other.term);
+        }
+        if other.term < self.status.term || !self.status.has_group() {
+            return;
+        }
+        match (self.status.phase, other.phase) {
+            (Phase::Leader { .. }, _) => {
+                let known = self.rosters.entry(other.id).or_default();
+                *known = other.roster.rank().max(*known);
+            }
+            (_, Phase::Leader { start }) => {
+                self.resign();
+                self.source = other.log.history.map(|history| Source { id: other.id, history, offset: start });
+            }
+            (Phase::Follower, Phase::Candidate) if other.roster.rank() == self.status.roster.rank() => {
+                self.status.vote.get_or_insert(other.id);
+            }
+            (Phase::Candidate, _) if other.vote == Some(self.status.id) => _ = self.votes.insert(other.id, other.log),
+            _ => {}
+        }
+        self.advance();
+    }
+
+    /// From here on the member acknowledges nothing to earlier leaders.
+    fn enter(&mut self, term: u64) {
+        assert!(term > self.status.term, "terms only rise");
+        self.resign();
+        self.status.term = term;
+        self.status.vote = None;
+    }
+
+    /// Becomes a follower without a leader.
+    pub fn resign(&mut self) {
+        *self = Member { kept: self.kept, ..Member::new(self.status.clone()) };
+    }
+
+    pub fn campaign(&mut self) {
+        self.enter(self.status.term + 1);
+        self.status.vote = Some(self.status.id);
+        self.status.phase = Phase::Candidate;
+    }
+
+    /// Chooses a log that is as new as those of a quorum of voters, if there is one.
+    pub fn count_votes(&mut self, takes_estimate: bool) {
+        let Status { id: own, phase: Phase::Candidate, roster, .. } = &self.status else { return };
+        let log_of = |id| if id == *own { Some(&self.status.log) } else { self.votes.get(&id) };
+        let is_usable = |log: &Log| log.term > 0 && log.history.is_some() && (takes_estimate || !log.is_estimate);
+        let is_complete = |log: &Log| roster.has_quorum(|id| log_of(id).is_some_and(|other| other.rank() <= log.rank()));
+        let logs = roster.seats.keys().filter_map(|id| Some((*id, log_of(*id)?)));
+        let best = logs.filter(|(_, log)| is_usable(log) && is_complete(log)).max_by_key(|(id, log)| (log.rank(), id == own));
+        if let Some((id, &Log { history: Some(history), offset, .. })) = best {
+            self.source = Some(Source { id, history, offset });
+            self.status.phase = Phase::Fetching;
+            self.votes.clear();
+            self.advance();
+        }
+    }
+
+    /// Begins the term for which the member is elected.
+    pub fn lead(&mut self) {
+        let status = &mut self.status;
+        assert!(status.phase == Phase::Elected && status.log.history.is_some(), "a leader has all committed writes");
+        status.phase = Phase::Leader { start: status.log.offset };
+        status.log.term = status.term;
+        status.roster.term = status.term;
+        self.inherited = status.log.offset;
+    }
+
+    fn advance(&mut self) {
+        match self.status.phase {
+            Phase::Follower if self.has_caught_up() => self.status.log.term = self.status.term,
+            Phase::Fetching if self.has_caught_up() => {
+                self.status.phase = Phase::Elected;
+                self.source = None;
+            }
+            // A leader that crashes vouches for all that it has committed, so it must be in the quorum.
+            Phase::Leader { .. } => {
+                self.commit = self.commit.max(self.status.roster.agreed(|id| self.acked_by(id)).min(self.kept))
+            }
+            _ => {}
+        }
+    }
+
+    // ---- as a leader ----
+
+    pub fn take_ack(&mut self, ack: Ack) {
+        if self.status.leads() && ack.term == self.status.term && self.acked_by(ack.id) < Some(ack.offset) {
+            self.acked.insert(ack.id, ack.offset);
+            self.advance();
+        }
+    }
+
+    pub fn acked_by(&self, id: MemberId) -> Option<Offset> {
+        if id == self.status.id { self.kept } else { self.acked.get(&id).copied() }
+    }
+
+    /// Drops what a node that is gone has reported, unless it has a seat.
+    pub fn forget(&mut self, id: MemberId) {
+        if !self.status.roster.seats.contains_key(&id) {
+            self.acked.remove(&id);
+            self.rosters.remove(&id);
+        }
+    }
+
+    /// Every later leader has the stream up to here. `None` until a majority has caught up with this leader.
+    pub fn commit(&self) -> Option<Offset> {
+        self.commit
+    }
+
+    /// Whether every later leader has this roster, and this roster's members have all that earlier ones have committed.
+    pub fn is_roster_committed(&self) -> bool {
+        let roster = &self.status.roster;
+        self.status.leads()
+            && roster.has_quorum(|id| id == self.status.id || self.rosters.get(&id) == Some(&roster.rank()))
+            && roster.has_quorum(|id| self.acked_by(id) >= Some(self.inherited))
+    }
+
+    /// Does nothing until the last change is committed.
+    pub fn change_roster(&mut self, change: Change) {
+        if self.is_roster_committed()
+            && let Some(next) = self.status.roster.after(change)
+        {
+            self.status.roster = next;
+            self.inherited = self.inherited.max(self.commit.unwrap_or_default());
+            self.advance();
+        }
+    }
+
+    // ---- without an election ----
+
+    /// Begins a group whose data is this node's.
+    pub fn found(&mut self, size: usize, seats: BTreeMap<MemberId, Address>) {
+        assert!(!self.status.has_group() && seats.len() <= size, "a node is in one group");
+        let group = self.status.id.0 + self.status.term;
+        self.impose(self.status.term + 1, Roster { group, size, seats, ..Roster::default() });
+    }
+
+    /// Declares this node's data the group's, and unseats all others.
+    pub fn recover(&mut self, address: Address) {
+        let seats = BTreeMap::from([(self.status.id, address)]);
+        self.impose(self.status.term + RECOVERY_TERMS, Roster { seats, ..self.status.roster.clone() });
+        self.resign();
+    }
+
+    fn impose(&mut self, term: u64, roster: Roster) {
+        self.enter(term);
+        self.status.roster = Roster { term, version: 1, ..roster };
+        self.status.vote = Some(self.status.id);
+        self.status.log.term = term;
+        self.status.log.is_estimate = false;
+        self.status.phase = Phase::Elected;
+    }
+
+    /// Ends the group that this member leads.
+    pub fn dissolve(&mut self) {
+        self.status.roster.seats.clear();
+        self.status.roster.version += 1;
+        self.resign();
+    }
+}

@@ -1,0 +1,178 @@
+//! What members tell each other and what they store, as words with single spaces between them.
+//!
+//! ```text
+//! message  1 <shard> <host> <port> <has a leader> <successor> <commit> <status>
+//! status   <id> <term> <vote> <phase> <log term> <offset> <history> <is estimate> <roster>
+//! roster   <group> <term> <version> <size> <seats> {<id> <host> <port>} <the rest: slots>
+//! ```
+//!
+//! `-` stands for a missing value. A leader's phase is the offset at which it began.
+
+use super::member::{Log, Phase, Status};
+use super::roster::{MemberId, Roster};
+use crate::history::{Offset, ReplId};
+use kvmachine::Address;
+use std::fmt::{self, Display, Formatter};
+
+/// Enough for a shard in which every slot moves.
+const MESSAGE_BYTES_MAX: usize = 4 << 20;
+const SEATS_MAX: u64 = 5;
+const NAME_BYTES_MAX: usize = 255;
+/// Leaves room to count on.
+const NUMBER_MAX: u64 = 1 << 62;
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Message {
+    /// The id of the sender's shard; `-` outside a cluster.
+    pub shard: String,
+    pub address: Address,
+    /// The sender knows of a leader or a winner that is getting on, so an election would only disturb.
+    pub has_leader: bool,
+    /// FAILOVER: the leader asks this member to take over.
+    pub successor: Option<MemberId>,
+    /// For INFO.
+    pub commit: Offset,
+    pub status: Status,
+}
+
+impl Message {
+    pub fn parse(text: &[u8]) -> Option<Message> {
+        let words = &mut Words::of(text.strip_prefix(b"1 ")?)?;
+        Some(Message {
+            shard: words.name()?,
+            address: words.address()?,
+            has_leader: words.number()? == 1,
+            successor: words.optional(Words::number)?.map(MemberId),
+            commit: Offset(words.number()?),
+            status: words.status()?,
+        })
+    }
+}
+
+impl Display for Message {
+    fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
+        let Message { shard, address: Address { host, port }, commit, status, .. } = self;
+        let successor = Optional(self.successor.map(|id| id.0));
+        write!(f, "1 {shard} {host} {port} {} {successor} {commit} {status}", u8::from(self.has_leader))
+    }
+}
+
+impl Display for Status {
+    fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
+        let Status { id, term, vote, phase, log, roster } = self;
+        write!(f, "{} {term} {} ", id.0, Optional(vote.map(|id| id.0)))?;
+        match phase {
+            Phase::Follower => f.write_str("follower"),
+            Phase::Candidate => f.write_str("candidate"),
+            Phase::Fetching => f.write_str("fetching"),
+            Phase::Elected => f.write_str("elected"),
+            Phase::Leader { start } => start.fmt(f),
+        }?;
+        write!(f, " {} {} {} {}", log.term, log.offset, Optional(log.history), u8::from(log.is_estimate))?;
+        write!(f, " {} {} {} {} {}", roster.group, roster.term, roster.version, roster.size, roster.seats.len())?;
+        roster.seats.iter().try_for_each(|(id, address)| write!(f, " {} {} {}", id.0, address.host, address.port))?;
+        write!(f, " {}", roster.slots)
+    }
+}
+
+struct Optional<T>(Option<T>);
+
+impl<T: Display> Display for Optional<T> {
+    fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
+        match &self.0 {
+            Some(value) => value.fmt(f),
+            None => f.write_str("-"),
+        }
+    }
+}
+
+/// The unread rest of a text. Each method returns `None` if the text is malformed.
+pub(super) struct Words<'a>(&'a str);
+
+impl<'a> Words<'a> {
+    pub fn of(text: &'a [u8]) -> Option<Words<'a>> {
+        let is_plain = text.len() <= MESSAGE_BYTES_MAX && text.iter().all(|byte| (b' '..=b'~').contains(byte));
+        std::str::from_utf8(text).ok().filter(|_| is_plain).map(Words)
+    }
+
+    pub fn word(&mut self) -> Option<&'a str> {
+        let (word, rest) = self.0.split_once(' ')?;
+        self.0 = rest;
+        Some(word)
+    }
+
+    pub fn number(&mut self) -> Option<u64> {
+        self.word()?.parse().ok().filter(|number| *number < NUMBER_MAX)
+    }
+
+    /// A word that can stand in a field of INFO.
+    pub fn name(&mut self) -> Option<String> {
+        self.word().filter(|word| (1..=NAME_BYTES_MAX).contains(&word.len()) && !word.contains([',', '='])).map(str::to_owned)
+    }
+
+    fn address(&mut self) -> Option<Address> {
+        Some(Address { host: self.name()?, port: self.word()?.parse().ok()? })
+    }
+
+    fn optional<T>(&mut self, read: impl Fn(&mut Self) -> Option<T>) -> Option<Option<T>> {
+        if self.0.starts_with("- ") { self.word().map(|_| None) } else { read(self).map(Some) }
+    }
+
+    pub fn status(&mut self) -> Option<Status> {
+        Some(Status {
+            id: MemberId(self.number()?),
+            term: self.number()?,
+            vote: self.optional(Words::number)?.map(MemberId),
+            phase: match self.word()? {
+                "follower" => Phase::Follower,
+                "candidate" => Phase::Candidate,
+                "fetching" => Phase::Fetching,
+                "elected" => Phase::Elected,
+                start => Phase::Leader { start: Offset(start.parse().ok()?) },
+            },
+            log: Log {
+                term: self.number()?,
+                offset: Offset(self.number()?),
+                history: self.optional(|words| ReplId::parse(words.word()?.as_bytes()))?,
+                is_estimate: self.number()? == 1,
+            },
+            roster: self.roster()?,
+        })
+    }
+
+    fn roster(&mut self) -> Option<Roster> {
+        let group = self.number()?;
+        let term = self.number()?;
+        let version = self.number()?;
+        let size = self.number().filter(|size| *size <= SEATS_MAX)?;
+        let taken = self.number().filter(|taken| *taken <= size + 1)?;
+        let seats = (0..taken).map(|_| Some((MemberId(self.number()?), self.address()?))).collect::<Option<_>>()?;
+        Some(Roster { group, term, version, size: size as usize, seats, slots: self.0.into() })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const TEXT: &str = "1 - ::1 7001 1 - 90 11 4 11 70 4 95 - 0 11 4 2 3 2 11 ::1 7001 12 node-b 7002 some slots";
+
+    #[test]
+    fn a_message_is_written_as_it_was_read() {
+        let message = Message::parse(TEXT.as_bytes()).unwrap();
+        assert_eq!(message.status.phase, Phase::Leader { start: Offset(70) });
+        assert_eq!(message.to_string(), TEXT);
+    }
+
+    #[test]
+    fn malformed_messages_are_refused() {
+        for end in 0..TEXT.len() - "some slots".len() {
+            assert_eq!(Message::parse(&TEXT.as_bytes()[..end]), None);
+        }
+        for (good, bad) in
+            [("node-b", "a,b"), ("node-b", "a\r\nb"), (" 3 2 ", " 0 2 "), ("11 4 11", "11 18446744073709551615 11")]
+        {
+            assert_eq!(Message::parse(TEXT.replace(good, bad).as_bytes()), None, "{bad}");
+        }
+    }
+}

@@ -1,0 +1,211 @@
+//! The commands that change the catalog, and the three ways in which a catalog travels: effects, rewriting, and RDB files.
+
+use super::{Catalog, LoadError};
+use crate::budget::Budget;
+use crate::schema::{FIELDS_MAX, GROUP_BYTES_MAX, GROUPS_OF_TERM_MAX, TEXT_FIELDS_MAX};
+use crate::testing::Node;
+use kvshard::codec::rdb::file::{Checksum, Event, FileReader};
+use kvshard::codec::rdb::module::ModuleAux;
+use kvshard::command::ArgsBuf;
+use proptest::prelude::*;
+use std::collections::BTreeSet;
+
+/// Redis has written the two files after these commands.
+const COMMANDS: &str = include_str!("recorded/commands.txt");
+const FILE_OF_8_0: &[u8] = include_bytes!("../../../../tests/fixtures/redisearch/search-8.0.rdb");
+const FILE_OF_8_8: &[u8] = include_bytes!("../../../../tests/fixtures/redisearch/search-8.8.rdb");
+
+fn defined() -> Node {
+    let mut node = Node::new(1);
+    COMMANDS.lines().for_each(|line| assert!(!node.run(line).starts_with('-'), "{line}"));
+    node
+}
+
+fn records(file: &[u8]) -> Vec<ModuleAux<'static>> {
+    let (mut reader, mut records) = (FileReader::new(Checksum::Off), Vec::new());
+    while let Some(event) = reader.next(file).unwrap() {
+        match event {
+            Event::ModuleAux { module, aux } if Catalog::reads_aux(&module) => records.push(aux.into_owned()),
+            _ => {}
+        }
+    }
+    records
+}
+
+fn saved(catalog: &Catalog) -> Vec<ModuleAux<'static>> {
+    records(&[&b"REDIS0010"[..], &catalog.encode_aux()].concat())
+}
+
+fn loaded(records: &[ModuleAux<'_>]) -> Result<Catalog, LoadError> {
+    let mut catalog = Catalog::default();
+    records.iter().try_for_each(|aux| catalog.load_aux(aux)).map(|()| catalog)
+}
+
+fn replayed(commands: &[ArgsBuf]) -> Catalog {
+    let mut node = Node::new(1);
+    for command in commands {
+        let reply = node.execute(command.args());
+        assert!(reply[0] != b'-', "{}", reply.escape_ascii());
+    }
+    node.catalog
+}
+
+#[test]
+fn replies_are_those_of_redis() {
+    Node::new(2).replay(include_str!("recorded/replies.txt"));
+}
+
+#[test]
+fn a_catalog_is_written_as_redis_writes_it() {
+    assert_eq!(saved(&defined().catalog), records(FILE_OF_8_0));
+    assert!(Catalog::default().encode_aux().is_empty());
+}
+
+#[test]
+fn the_files_of_redis_are_read() {
+    // Redis writes its indexes in any order.
+    let commands = |catalog: Catalog| catalog.rewrite().iter().map(|command| format!("{command:?}")).collect::<BTreeSet<_>>();
+    for file in [FILE_OF_8_0, FILE_OF_8_8] {
+        assert_eq!(commands(loaded(&records(file)).unwrap()), commands(defined().catalog));
+    }
+}
+
+#[test]
+fn an_epsilon_takes_the_later_version() {
+    let mut node = defined();
+    node.check(&[("FT.CREATE e SCHEMA v VECTOR HNSW 8 TYPE INT8 DIM 2 DISTANCE_METRIC L2 EPSILON 0.5", "OK")]);
+    let (records, kind) = (saved(&node.catalog), |catalog: &Catalog| catalog.named(b"e").unwrap().fields[0].kind.clone());
+    assert_eq!((records[0].version(), kind(&loaded(&records).unwrap())), (26, kind(&node.catalog)));
+}
+
+#[test]
+fn a_definition_that_cannot_be_held_is_named() {
+    let error = loaded(&records(include_bytes!("../../../../tests/fixtures/redisearch/temporary.rdb"))).unwrap_err().to_string();
+    assert!(error.ends_with("index 'session': TEMPORARY is not supported"), "{error}");
+}
+
+#[test]
+fn effects_and_rewritten_commands_make_the_same_catalog() {
+    let node = defined();
+    let twice: Vec<_> = node.effects.iter().flat_map(|effect| [effect.clone(), effect.clone()]).collect();
+    let as_redis_7_sends = |effect: &ArgsBuf| {
+        let mut command = ArgsBuf::from_slices(&[effect.args().at(0).strip_prefix(b"_").expect("the name of Redis 8")]);
+        effect.args().from(1).iter().for_each(|arg| command.push(arg));
+        command
+    };
+    for commands in [node.catalog.rewrite(), twice, node.effects.iter().map(as_redis_7_sends).collect()] {
+        assert_eq!(saved(&replayed(&commands)), saved(&node.catalog));
+    }
+}
+
+#[test]
+fn a_dropped_index_takes_its_aliases_and_its_id_along() {
+    let mut node = Node::new(2);
+    let mut ids = Vec::new();
+    for (drop, keys) in [
+        ("FT.DROPINDEX a", "1"),
+        ("FT.DROPINDEX i DD", "0"),
+        ("FLUSHALL", "0"),
+        ("FT.DROP i KEEPDOCS", "1"),
+        ("FT.DROP i ''", "0"),
+    ] {
+        node.run("HSET k f v");
+        node.check(&[("FT.CREATE i SCHEMA f TAG", "OK"), ("FT.ALIASADD a i", "OK"), ("FT.ALIASLIST i", "[a]")]);
+        ids.push(node.catalog.find(b"a").unwrap().id);
+        node.check(&[(drop, "OK"), ("EXISTS k", keys), ("FT.DROPINDEX a", "-Unknown index name")]);
+    }
+    assert!(ids.is_sorted_by(|a, b| a < b));
+}
+
+#[test]
+fn a_user_needs_all_prefixes_of_an_index() {
+    let mut node = Node::new(1);
+    node.check(&[
+        ("FT.CREATE own PREFIX 1 a: SCHEMA f TAG", "OK"),
+        ("FT.CREATE i PREFIX 2 a: b: SCHEMA f TAG", "OK"),
+        ("FT.ALIASADD x i", "OK"),
+    ]);
+    node.readable = b"a";
+    node.check(&[("FT.AGGREGATE own *", "[0]")]);
+    let commands = "INFO x;AGGREGATE i *;CURSOR READ i 1;ALTER i SCHEMA ADD g TAG;DROPINDEX i;_DROPIFX i;SYNUPDATE i g t;SYNDUMP i;\
+                    ALIASADD y i;ALIASUPDATE x own;ALIASDEL x;ALIASLIST i";
+    commands.split(';').for_each(|command| assert!(node.run(&format!("FT.{command}")).starts_with("-NOPERM"), "{command}"));
+}
+
+#[test]
+fn definitions_are_limited() {
+    let mut node = Node::new(1);
+    let repeated = |count: usize, text: &str| (0..count).map(|at| text.replace('#', &at.to_string())).collect::<String>();
+    for (count, kind, error) in
+        [(FIELDS_MAX, "TAG", "1024 fields"), (TEXT_FIELDS_MAX, "TEXT", "128 TEXT"), (32, "TEXT", "wide fields")]
+    {
+        assert_eq!(node.run(&format!("FT.CREATE {count} SCHEMA {}", repeated(count, &format!("f# {kind} ")))), "OK");
+        assert!(node.run(&format!("FT.ALTER {count} SCHEMA ADD more {kind}")).contains(error));
+    }
+    let filtered = |count| node.run(&format!("FT.CREATE f FILTER {}1 SCHEMA f TAG", repeated(count, "@p#+")));
+    assert_eq!([FIELDS_MAX + 1, FIELDS_MAX].map(filtered), ["-FILTER is limited to 1024 properties", "OK"]);
+    let refused = (0..2 * GROUPS_OF_TERM_MAX).position(|group| node.run(&format!("FT.SYNUPDATE f {group} term")) != "OK");
+    assert_eq!(refused, Some(GROUPS_OF_TERM_MAX));
+    let is_accepted = |bytes| node.run(&format!("FT.SYNUPDATE f {} other", "g".repeat(bytes))) == "OK";
+    assert_eq!([GROUP_BYTES_MAX, GROUP_BYTES_MAX + 1].map(is_accepted), [true, false]);
+    node.db = 1;
+    node.check(&[("FT.CREATE i SCHEMA f TAG", "-Cannot create index on db != 0")]);
+}
+
+#[test]
+fn info_has_the_layout_of_redis() {
+    let mut node = Node::new(1);
+    node.check(&[("FT.CREATE i NOHL PREFIX 1 p SCHEMA a AS b TAG CASESENSITIVE SORTABLE", "OK")]);
+    let start = "[index_name i index_options [NOHL] index_definition [key_type HASH prefixes [p] default_score 1 indexes_all false] \
+                 attributes [[identifier a attribute b type TAG SEPARATOR , CASESENSITIVE SORTABLE UNF]] num_docs 0 ";
+    assert_eq!(&node.run("FT.INFO i")[..start.len()], start);
+    node.resp3 = true;
+    let info = node.ask("FT.INFO i");
+    assert_eq!(info.get("attributes").items()[0].get("flags").to_string(), "[CASESENSITIVE SORTABLE UNF]");
+    assert_eq!(info.items().len(), 68);
+}
+
+#[test]
+fn info_shows_a_backfill_and_completes_a_short_one() {
+    let mut node = Node::new(2);
+    (0..600).for_each(|key| drop(node.run(&format!("HSET {key} n {}", if key == 7 { "x" } else { "1" }))));
+    node.check(&[("FT.CREATE i SCHEMA n NUMERIC", "OK")]);
+    let [early, late] = [Budget(1), Budget::SLICE].map(|budget| {
+        node.budget = budget;
+        let info = node.ask("FT.INFO i");
+        ["indexing", "percent_indexed", "num_docs", "hash_indexing_failures"].map(|name| info.get(name).to_string())
+    });
+    assert!(early[0] == "1" && early[1].starts_with("0."), "{early:?}");
+    assert_eq!(late, ["0", "1", "599", "1"]);
+}
+
+#[test]
+fn a_damaged_record_is_refused_or_gives_a_catalog_that_can_be_saved() {
+    for record in records(FILE_OF_8_8) {
+        let load = |fields: &[u8]| loaded(&[ModuleAux { fields: fields.into(), ..record }]);
+        for at in 1..record.fields.len() {
+            assert!(load(&record.fields[..at]).is_err());
+            for flip in [0x01, 0x12, 0x80] {
+                let mut fields = record.fields.to_vec();
+                fields[at] ^= flip;
+                let Ok(catalog) = load(&fields) else { continue };
+                assert_eq!(loaded(&saved(&catalog)).unwrap().encode_aux(), catalog.encode_aux());
+            }
+        }
+    }
+}
+
+proptest! {
+    #[test]
+    fn whatever_commands_accept_can_be_rewritten(swaps in prop::collection::vec(any::<[prop::sample::Index; 3]>(), 1..6)) {
+        let mut lines: Vec<Vec<&str>> = COMMANDS.lines().map(|line| line.split(' ').collect()).collect();
+        let words = lines.concat();
+        for [line, at, word] in swaps {
+            *at.get_mut(&mut line.get_mut(&mut lines)[1..]) = words[word.index(words.len())];
+        }
+        let mut node = Node::new(1);
+        lines.iter().for_each(|line| drop(node.run(&line.join(" "))));
+        prop_assert_eq!(replayed(&node.catalog.rewrite()).encode_aux(), node.catalog.encode_aux());
+        prop_assert_eq!(loaded(&saved(&node.catalog)).unwrap().encode_aux(), node.catalog.encode_aux());
+    }
+}
