@@ -1,6 +1,6 @@
 """What the programs share that compare kvcore with today's servers: their options, the contestants, the load, and the table of ratios.
 
-The peers are Redis 8.8 and Valkey 9.1 from target/later (tests/later/prepare installs them), unless --peer names others.
+The peers are Redis 8.8 and Valkey 9.1 from target/later (tests/tools/later/prepare installs them), unless --peer names others.
 """
 
 import argparse
@@ -175,14 +175,14 @@ def parser(description: str | None, cores: str | None, rounds: int | None = 3) -
 def find_benchmark(options: argparse.Namespace) -> str:
     found = shutil.which(options.benchmark or f"{LATER}/valkey-9.1/bin/valkey-benchmark")
     found = found or shutil.which(options.benchmark or "valkey-benchmark")
-    return found or sys.exit("no valkey-benchmark: run tests/later/prepare, or name that of Valkey 9 with --benchmark")
+    return found or sys.exit("no valkey-benchmark: run tests/tools/later/prepare, or name that of Valkey 9 with --benchmark")
 
 
 def peers(options: argparse.Namespace) -> list[Contestant]:
     found = []
     for peer in options.peer or PEERS:
         label, _, path = peer.partition("=")
-        program = shutil.which(path) or sys.exit(f"no program in {peer}: run tests/later/prepare, or give --peer LABEL=PATH")
+        program = shutil.which(path) or sys.exit(f"no program in {peer}: run tests/tools/later/prepare, or give --peer LABEL=PATH")
         found.append(Contestant(label, os.path.abspath(program)))
     return found
 

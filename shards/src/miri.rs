@@ -1,4 +1,4 @@
-//! Sizes of tests under Miri, which interprets code thousands of times slower than it runs (`tests/unsafe`).
+//! Sizes of tests under Miri, which interprets code thousands of times slower than it runs (`tests/tools/unsafe`).
 
 /// Returns `interpreted` under Miri, otherwise `native`.
 pub const fn size<T: Copy>(native: T, interpreted: T) -> T {

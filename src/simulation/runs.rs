@@ -119,7 +119,7 @@ impl Tally {
         other.0.iter().for_each(|(name, count)| self.add(name, *count));
     }
 
-    /// `tests/simulate` adds these lines up.
+    /// `tests/tools/simulate` adds these lines up.
     pub fn print(&self) {
         self.0.iter().for_each(|(name, count)| println!("{count}\t{name}"));
     }

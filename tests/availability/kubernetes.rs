@@ -1,4 +1,4 @@
-//! The templates of the Helm chart. `tests/deployment` shows the chart to an API server, and runs its pods.
+//! The templates of the Helm chart. `tests/tools/deployment` shows the chart to an API server, and runs its pods.
 
 use std::path::Path;
 use std::process::Command;

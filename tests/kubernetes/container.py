@@ -22,7 +22,7 @@ if "mounts" in spec:
     for source, target, is_read_only in spec["mounts"]:
         subprocess.run(["mount", "--bind", "-o", "ro" if is_read_only else "rw", source, root + target], check=True)
     subprocess.run(["mount", "-t", "proc", "proc", root + "/proc"], check=True)
-confine = compile((Path(__file__).parents[1] / "confine").read_text(), "confine", "exec")
+confine = compile((Path(__file__).parents[1] / "tools/confine").read_text(), "confine", "exec")
 os.chroot(root)
 os.chdir(spec["directory"])
 os.setgroups(spec["groups"])

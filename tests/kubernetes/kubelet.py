@@ -261,7 +261,7 @@ class Pod:
         security = self.template["securityContext"]
         is_own = "seccompProfile" in self.container["securityContext"]
         # The default profiles of container runtimes forbid io_uring.
-        profile = "tuning/store/seccomp/kvcore.json" if is_own else "tests/no-io-uring.json"
+        profile = "tuning/store/seccomp/kvcore.json" if is_own else "tests/tools/no-io-uring.json"
         shutil.copyfile(ROOT / profile, self.root / "seccomp.json")
         environment = {"PATH": "/image"} | {each["name"]: self.value_of(each) for each in self.container["env"]}
         # Where the template has no ids, the platform assigns them.

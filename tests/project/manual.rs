@@ -132,7 +132,7 @@ fn the_commands_for_tls_print_what_the_page_shows() {
 
 #[test]
 fn the_commands_for_containers_print_what_the_page_shows() {
-    follow("docs/containers.md", 6, &["tests/confine", "tests/no-io-uring.json"], answers_ping);
+    follow("docs/containers.md", 6, &["tests/tools/confine", "tests/tools/no-io-uring.json"], answers_ping);
 }
 
 /// Runs the commands of a page, which has at least `steps_min` of them. `launcher`: files of the project.

@@ -1,4 +1,4 @@
-//! The files of the Debian package and of the container image. `tests/deployment` builds and runs both.
+//! The files of the Debian package and of the container image. `tests/tools/deployment` builds and runs both.
 
 use std::path::Path;
 use std::process::Command;

@@ -141,10 +141,10 @@ fn too_few_descriptors_end_the_start() {
     }
 }
 
-/// Starts a node under a seccomp profile. `flags` go to `tests/confine`.
+/// Starts a node under a seccomp profile. `flags` go to `tests/tools/confine`.
 fn start_confined(dir: &Path, flags: &[&str], profile: &str, options: &[&str]) -> Result<Limited, String> {
     fs::write(dir.join("profile.json"), profile).expect("a profile");
-    fs::write(dir.join("confine"), include_str!("../confine")).expect("a copy of the launcher");
+    fs::write(dir.join("confine"), include_str!("../tools/confine")).expect("a copy of the launcher");
     start_through(dir, &[&["/usr/bin/python3", "confine"], flags, &["profile.json"]].concat(), options)
 }
 
@@ -156,7 +156,7 @@ fn api_of(node: &Limited) -> String {
 fn a_filter_that_forbids_io_uring_leads_to_epoll() {
     let cause = "seccomp profile";
     for errno in [libc::EPERM, libc::ENOSYS] {
-        let profile = include_str!("../no-io-uring.json").replace("\"errnoRet\": 1", &format!("\"errnoRet\": {errno}"));
+        let profile = include_str!("../tools/no-io-uring.json").replace("\"errnoRet\": 1", &format!("\"errnoRet\": {errno}"));
         let dir = folder();
         let refused = start_confined(dir.path(), &[], &profile, &["--io-backend", "io_uring"]).err().expect("it does not start");
         assert!(refused.starts_with("exit status: 1") && refused.contains(cause), "{refused}");

@@ -342,11 +342,11 @@ fn unsafe_stands_only_where_listed() {
 
 #[test]
 fn miri_checks_every_unsafe_module_of_kvshard() {
-    let script = std::fs::read_to_string(root().join("tests/unsafe")).unwrap();
+    let script = std::fs::read_to_string(root().join("tests/tools/unsafe")).unwrap();
     let checked = script.lines().find_map(|line| line.strip_prefix("modules=(")?.strip_suffix(')')).unwrap();
     let modules = UNSAFE_FILES.iter().filter_map(|path| Some(path.strip_prefix("shards/src/")?.replace('/', "::")));
     let missing = modules.filter(|module| !checked.split(' ').any(|prefix| module.starts_with(prefix)));
-    none("modules that tests/unsafe leaves out", missing.collect());
+    none("modules that tests/tools/unsafe leaves out", missing.collect());
 }
 
 #[test]

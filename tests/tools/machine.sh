@@ -1,5 +1,5 @@
 # shellcheck shell=bash
-# What tests/run and tests/deployment share: installing programs, and finding out what this machine lacks. Paths are relative to
+# What tests/run and tests/tools/deployment share: installing programs, and finding out what this machine lacks. Paths are relative to
 # the project's root.
 PATH="$PATH:/usr/sbin:/sbin"
 
@@ -67,7 +67,7 @@ lack() {
                 echo "Prometheus or redis_exporter is not installed (apt-get install prometheus prometheus-redis-exporter)" ;;
         packaging)
             for why in mmdebstrap dh lintian systemd-nspawn buildah podman crun pgrep ip; do
-                has "$why" || echo "$why is not installed (tests/deployment installs it as root)"
+                has "$why" || echo "$why is not installed (tests/tools/deployment installs it as root)"
             done
             [ -w "$(findmnt --first-only --noheadings --types cgroup2 --output TARGET)" ] || echo "there is no writable cgroup2 hierarchy"
             why=$(unshare --cgroup --mount --net --pid --fork --mount-proc mount -t sysfs sysfs /sys 2>&1) ||
