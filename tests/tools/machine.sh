@@ -1,6 +1,6 @@
 # shellcheck shell=bash
-# What tests/run and tests/tools/deployment share: installing programs, and finding out what this machine lacks. Paths are relative to
-# the project's root.
+# What tests/run and the tools share: installing programs, and finding out what this machine lacks. Paths are relative to the
+# project's root.
 PATH="$PATH:/usr/sbin:/sbin"
 
 has() { command -v "$1" >/dev/null; }
@@ -28,6 +28,12 @@ install() {
     done
 }
 
+# unpack FOLDER PACKAGE... replaces the folder with the files of apt's packages. It takes no root.
+unpack() (
+    has apt-get && rm -rf "$1" && mkdir -p "$1" && cd "$1" && apt-get download -qq "${@:2}" || exit
+    for package in ./*.deb; do dpkg-deb --extract "$package" . || exit; done
+)
+
 # The number of CPUs that this process may use, within the quota of its container.
 cpus() {
     local count quota period
@@ -51,15 +57,15 @@ lack() {
         mount) why=$(unshare --mount mount -t tmpfs tmpfs /tmp 2>&1) || echo "a tmpfs cannot be mounted, which takes root ($why)" ;;
         later)
             for why in redis-7.4 redis-8.8 valkey-9.1; do
-                [ -x "target/later/$why/bin/redis-server" ] || echo "there is no target/later/$why/bin/redis-server (install micromamba)"
+                [ -x "target/later/$why/bin/redis-server" ] || echo "there is no target/later/$why/bin/redis-server (from conda-forge)"
             done ;;
         io_uring) # Where io_uring_setup is allowed, it refuses these arguments with EFAULT.
             python3 -c 'import ctypes; ctypes.CDLL(None, use_errno=True).syscall(425, 1, None); exit(ctypes.get_errno() != 14)' ||
                 echo "io_uring is not available" ;;
-        helm) [ -x target/helm/bin/helm ] || echo "there is no target/helm/bin/helm (install micromamba)" ;;
+        helm) [ -x target/helm/bin/helm ] || echo "there is no target/helm/bin/helm (from conda-forge)" ;;
         api_server)
             for why in kube-apiserver etcd; do
-                [ -x "target/kubernetes/bin/$why" ] || echo "there is no target/kubernetes/bin/$why (install micromamba)"
+                [ -x "target/kubernetes/bin/$why" ] || echo "there is no target/kubernetes/bin/$why (from conda-forge)"
             done ;;
         haproxy) has haproxy || echo "haproxy is not installed (apt-get install haproxy)" ;;
         prometheus)
@@ -74,8 +80,10 @@ lack() {
                 echo "containers cannot be started, which takes root ($why)" ;;
         chromium) has chromium || echo "chromium is not installed (apt-get install chromium)" ;;
         ss) has ss || echo "ss is not installed (apt-get install iproute2)" ;;
-        python) python3 -c 'import ensurepip' 2>/dev/null || echo "python3 with venv is not installed (apt-get install python3-venv)" ;;
-        node) { has node && has npm; } || echo "node or npm is not installed (apt-get install nodejs npm)" ;;
+        venv) python3 -c 'import ensurepip' 2>/dev/null || echo "python3 with venv is not installed (apt-get install python3-venv)" ;;
+        npm) { has node && has npm; } || echo "node or npm is not installed (apt-get install nodejs npm)" ;;
+        python) lack venv | grep . || [ -f target/python/packages ] || echo "tests/python/prepare has not installed the clients" ;;
+        node) lack npm | grep . || [ -f target/node/packages ] || echo "tests/node/prepare has not installed the clients" ;;
         *) echo "$0: unknown need $1" >&2; return 1 ;;
     esac
 }
