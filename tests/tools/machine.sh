@@ -80,6 +80,14 @@ lack() {
                 echo "containers cannot be started, which takes root ($why)" ;;
         chromium) has chromium || echo "chromium is not installed (apt-get install chromium)" ;;
         ss) has ss || echo "ss is not installed (apt-get install iproute2)" ;;
+        script) has script || echo "script, of util-linux, is not installed" ;;
+        seccomp)
+            /usr/bin/python3 tests/tools/confine tests/tools/no-io-uring.json /bin/true 2>/dev/null ||
+                echo "a seccomp filter cannot be set, which takes /usr/bin/python3 and libseccomp" ;;
+        limits)
+            why=$(prlimit --memlock=$((8 << 20)) --nproc=4000 true 2>&1) ||
+                echo "the hard limits do not allow 8 MiB of locked memory and 4000 threads ($why)" ;;
+        oom_score) (echo 10 >/proc/self/oom_score_adj) 2>/dev/null || echo "oom_score_adj cannot be lowered to 10, which takes root" ;;
         venv) python3 -c 'import ensurepip' 2>/dev/null || echo "python3 with venv is not installed (apt-get install python3-venv)" ;;
         npm) { has node && has npm; } || echo "node or npm is not installed (apt-get install nodejs npm)" ;;
         python) lack venv | grep . || [ -f target/python/packages ] || echo "tests/python/prepare has not installed the clients" ;;
