@@ -171,11 +171,14 @@ fn run_scripts(cores: usize, resp3: bool) {
 }
 
 fn run_beside(reference: Program, cores: usize, resp3: bool) {
+    let extra = ["--enable-debug-command", "yes"];
+    let mut redis = Side::new(Server::start(reference, &extra), resp3);
+    let installed = redis.server.info("redis_version");
     let (version, folders): (_, &[_]) = match reference {
         Program::Later(Later::Redis74) => ("7.4.0", &["", "later"]),
         Program::Later(Later::Redis88) => ("8.8.0", &["", "later"]),
         Program::Later(Later::Valkey91) => ("7.4.0", &["valkey"]),
-        _ => ("7.0.15", &[""]),
+        _ => (installed.as_str(), &[""]),
     };
     let entries =
         |folder| std::fs::read_dir(format!("{}/tests/scripts/{folder}", env!("CARGO_MANIFEST_DIR"))).expect("the scripts");
@@ -183,8 +186,6 @@ fn run_beside(reference: Program, cores: usize, resp3: bool) {
     files.retain(|file| file.is_file());
     files.sort();
     let only = std::env::var("KVCORE_CASE").unwrap_or_default();
-    let extra = ["--enable-debug-command", "yes"];
-    let mut redis = Side::new(Server::start(reference, &extra), resp3);
     let mut kvcore = Side::new(Server::kvcore(cores, &[&extra[..], &["--redis-version", version]].concat()), resp3);
     let (mut report, mut failed, mut cases) = (String::new(), 0, 0);
     for file in files {

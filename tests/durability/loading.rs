@@ -30,7 +30,7 @@ fn a_dump_of_either_is_the_same_in_both() {
         assert!(differ.is_empty() && found.len() == expected.len(), "{cores} cores: {differ:#?}");
         let log = ours.log();
         for words in [
-            "Loading RDB produced by version 7.0.15",
+            format!("Loading RDB produced by version {}", theirs.info("redis_version")).as_str(),
             "RDB age ",
             "RDB memory usage when created ",
             &format!("Done loading RDB, keys loaded: {}, keys expired: 0.", expected.len()),
