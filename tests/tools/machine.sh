@@ -3,6 +3,8 @@
 # project's root.
 PATH="$PATH:/usr/sbin:/sbin"
 
+redis_programs=(redis-server redis-cli redis-benchmark redis-check-aof redis-check-rdb)
+
 has() { command -v "$1" >/dev/null; }
 
 # Installs the packages of PROGRAM:PACKAGE[,PACKAGE]... if it may; those that they recommend only with recommends=yes.
@@ -43,6 +45,20 @@ cpus() {
     echo $((count > 0 ? count : 1))
 }
 
+# Prints the reply of a new redis-server to a command.
+ask_redis() {
+    local folder
+    folder=$(mktemp -d)
+    redis-server --port 0 --unixsocket "$folder/socket" --dir "$folder" --save '' >/dev/null &
+    for _ in {1..250}; do
+        if redis-cli -s "$folder/socket" "$@" 2>/dev/null; then break; fi
+        sleep 0.02
+    done
+    kill $!
+    wait $!
+    rm -r "$folder"
+}
+
 # Prints why this machine does not meet a need, or nothing if it does.
 lack() {
     local why
@@ -55,6 +71,16 @@ lack() {
                 echo "network namespaces cannot be set up, which takes root ($why)"
             fi ;;
         mount) why=$(unshare --mount mount -t tmpfs tmpfs /tmp 2>&1) || echo "a tmpfs cannot be mounted, which takes root ($why)" ;;
+        redis)
+            for why in "${redis_programs[@]}"; do
+                has "$why" || { echo "$why of Redis 7.0 is not installed"; return; }
+            done
+            [[ $(redis-server --version) == *v=7.0.1[2-5]* ]] || echo "redis-server is not 7.0.12 to 7.0.15" ;;
+        7.0.15) [[ $(redis-server --version) == *v=7.0.15* ]] || echo "redis-server is not 7.0.15" ;;
+        crlf_fix) # Debian has added the fix to its 7.0.15, so the version does not tell.
+            [[ $(ask_redis FUNCTION LIST $'first\r\nsecond') != *first ]] ||
+                echo "redis-server lets line breaks into its errors (CVE-2025-67733)" ;;
+        sd_notify) ! grep -q 'compiled without libsystemd' "$(command -v redis-server)" || echo "redis-server is built without systemd" ;;
         later)
             for why in redis-7.4 redis-8.8 valkey-9.1; do
                 [ -x "target/later/$why/bin/redis-server" ] || echo "there is no target/later/$why/bin/redis-server (from conda-forge)"
