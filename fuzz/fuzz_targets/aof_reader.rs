@@ -5,7 +5,7 @@
 //! `cargo +nightly fuzz run aof_reader`
 #![no_main]
 
-use kvcore::fuzz::{AofReader, Corrupt, End, Step};
+use kvcore::fuzz::{AofItem, AofReader, Corrupt, End};
 use libfuzzer_sys::fuzz_target;
 
 /// Offset, end and text of what was read, and how it ended.
@@ -18,13 +18,15 @@ fn read(file: &[u8], cuts: &[usize]) -> Verdict {
     let mut ends = cuts.iter().copied().chain([file.len()]);
     loop {
         match reader.next() {
-            Ok(Step::Command(command)) => {
+            Ok(AofItem::Command(command)) => {
                 assert!(!command.args.is_empty());
                 seen.push((command.offset, command.end, command.args.iter().map(<[u8]>::to_vec).collect()));
             }
-            Ok(Step::Annotation(annotation)) => seen.push((annotation.offset, annotation.offset, vec![annotation.line.to_vec()])),
-            Ok(Step::Preamble) => return (seen, reader.finish()),
-            Ok(Step::NeedMore) => match ends.next() {
+            Ok(AofItem::Annotation(annotation)) => {
+                seen.push((annotation.offset, annotation.offset, vec![annotation.line.to_vec()]))
+            }
+            Ok(AofItem::Preamble) => return (seen, reader.finish()),
+            Ok(AofItem::NeedMore) => match ends.next() {
                 Some(end) => {
                     reader.feed(&file[start..end]);
                     start = end;

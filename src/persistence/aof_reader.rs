@@ -45,7 +45,7 @@ const RDB_MAGIC: &[u8] = b"REDIS";
 
 /// What comes next in the file.
 #[derive(Debug)]
-pub enum Step<'a> {
+pub enum AofItem<'a> {
     Command(Command<'a>),
     /// Only with [`AofReader::with_annotations`].
     Annotation(Annotation<'a>),
@@ -175,7 +175,7 @@ struct Progress {
     len: Option<u32>,
 }
 
-/// A [`Step`] without borrowed data.
+/// A [`AofItem`] without borrowed data.
 enum Found {
     Command { start: usize, transaction: Option<u64> },
     Annotation { start: usize, end: usize },
@@ -259,23 +259,23 @@ impl AofReader {
     }
 
     /// Returns the next command or annotation. After an error, every call returns the same error.
-    pub fn next(&mut self) -> Result<Step<'_>, Corrupt> {
+    pub fn next(&mut self) -> Result<AofItem<'_>, Corrupt> {
         Ok(match self.advance()? {
-            Found::Command { start, transaction } => Step::Command(Command {
+            Found::Command { start, transaction } => AofItem::Command(Command {
                 offset: self.offset(start),
                 end: self.offset(self.start),
                 args: Args::new(&self.buffer[start..self.start], &self.ranges),
                 raw: &self.buffer[start..self.start],
                 transaction,
             }),
-            Found::Annotation { start, end } => Step::Annotation(Annotation {
+            Found::Annotation { start, end } => AofItem::Annotation(Annotation {
                 offset: self.offset(start),
                 end: self.offset(self.start),
                 line: &self.buffer[start..end],
                 transaction: self.transaction.map(|(offset, _)| offset),
             }),
-            Found::Preamble => Step::Preamble,
-            Found::NeedMore => Step::NeedMore,
+            Found::Preamble => AofItem::Preamble,
+            Found::NeedMore => AofItem::NeedMore,
         })
     }
 
@@ -456,18 +456,18 @@ mod tests {
         let mut chunks = chunks.into_iter();
         loop {
             match reader.next() {
-                Ok(Step::Command(Command { offset, end, args, transaction, raw })) => {
+                Ok(AofItem::Command(Command { offset, end, args, transaction, raw })) => {
                     assert_eq!(raw.len() as u64, end - offset);
                     seen.push(Seen::Command { offset, end, args: args.iter().map(<[u8]>::to_vec).collect(), transaction });
                 }
-                Ok(Step::Annotation(Annotation { offset, line, transaction, .. })) => {
+                Ok(AofItem::Annotation(Annotation { offset, line, transaction, .. })) => {
                     seen.push(Seen::Annotation { offset, line: line.to_vec(), transaction });
                 }
-                Ok(Step::Preamble) => {
+                Ok(AofItem::Preamble) => {
                     seen.push(Seen::Preamble);
                     return (seen, reader.finish());
                 }
-                Ok(Step::NeedMore) => match chunks.next() {
+                Ok(AofItem::NeedMore) => match chunks.next() {
                     Some(chunk) => reader.feed(chunk),
                     None => return (seen, reader.finish()),
                 },
@@ -530,8 +530,8 @@ mod tests {
     fn annotations_are_skipped_by_default() {
         let mut reader = AofReader::new();
         reader.feed(&file("#TS:1\n#\nPING\n#x"));
-        assert!(matches!(reader.next(), Ok(Step::Command(Command { offset: 10, end: 24, .. }))));
-        assert!(matches!(reader.next(), Ok(Step::NeedMore)));
+        assert!(matches!(reader.next(), Ok(AofItem::Command(Command { offset: 10, end: 24, .. }))));
+        assert!(matches!(reader.next(), Ok(AofItem::NeedMore)));
         assert_eq!(reader.finish(), Ok(End::Whole { offset: 28 }));
     }
 
@@ -650,12 +650,12 @@ mod tests {
     fn memory_follows_what_was_fed_not_what_is_claimed() {
         let mut reader = AofReader::new();
         reader.feed(b"*2000000000\r\n$4000000000\r\n");
-        assert!(matches!(reader.next(), Ok(Step::NeedMore)));
+        assert!(matches!(reader.next(), Ok(AofItem::NeedMore)));
         assert!(reader.buffer.capacity() < 1000 && reader.ranges.capacity() < 1000);
         let mut reader = AofReader::new();
         for _ in 0..10 {
             reader.feed(&command(&"x".repeat(BUFFER_BYTES_KEPT_MAX)));
-            assert!(matches!(reader.next(), Ok(Step::Command(_))));
+            assert!(matches!(reader.next(), Ok(AofItem::Command(_))));
         }
         reader.feed(b"");
         assert!(reader.buffer.capacity() <= BUFFER_BYTES_KEPT_MAX);
@@ -687,7 +687,7 @@ mod tests {
             for len in (1..tail.len()).filter(|&len| len != "#TS:1\r\n".len()) {
                 let mut reader = AofReader::new();
                 reader.feed([kept, &tail[..len]].concat().as_bytes());
-                while !matches!(reader.next().unwrap(), Step::NeedMore) {}
+                while !matches!(reader.next().unwrap(), AofItem::NeedMore) {}
                 assert!(
                     matches!(reader.finish(), Ok(End::Truncated { offset, .. }) if offset == kept.len() as u64),
                     "{kept} {len}"

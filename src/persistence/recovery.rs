@@ -316,7 +316,7 @@ fn look<'c>(
 
 #[cfg(test)]
 mod tests {
-    use super::super::aof_reader::{AofReader, End, Step};
+    use super::super::aof_reader::{AofItem, AofReader, End};
     use super::super::segment::SegmentEncoder;
     use super::super::spanning::{Operation, Redundancy, SegmentPart};
     use super::super::testing::{Owned, built};
@@ -345,8 +345,8 @@ mod tests {
         let mut survey = Survey::new(SegmentSeq(seq));
         loop {
             match reader.next().expect("good text") {
-                Step::Command(command) => survey.command(&command)?,
-                Step::Annotation(annotation) => survey.annotation(&annotation)?,
+                AofItem::Command(command) => survey.command(&command)?,
+                AofItem::Annotation(annotation) => survey.annotation(&annotation)?,
                 _ => break,
             }
         }
@@ -421,7 +421,7 @@ mod tests {
         let mut commands = Vec::new();
         let mut reader = AofReader::new();
         reader.feed(&out);
-        while let Ok(Step::Command(command)) = reader.next() {
+        while let Ok(AofItem::Command(command)) = reader.next() {
             commands.push(command.args.iter().map(|arg| String::from_utf8_lossy(arg).into_owned()).collect::<Vec<_>>().join(" "));
         }
         let block = |set| ["MULTI", "SELECT 0", set, "EXEC"];
@@ -555,7 +555,7 @@ mod tests {
         let mut reader = AofReader::new();
         reader.feed(bytes);
         let mut steps = Vec::new();
-        while let Ok(Step::Command(command)) = reader.next() {
+        while let Ok(AofItem::Command(command)) = reader.next() {
             if command.args.is(0, "set") {
                 steps.push(String::from_utf8_lossy(command.args.at(2)).parse().expect("a step"));
             }

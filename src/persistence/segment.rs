@@ -204,17 +204,17 @@ mod tests {
 
     /// Commands in words; annotations as they are.
     fn words(text: &[u8]) -> Vec<String> {
-        use super::super::aof_reader::{AofReader, Step};
+        use super::super::aof_reader::{AofItem, AofReader};
         let mut reader = AofReader::new().with_annotations();
         reader.feed(text);
         let mut lines = Vec::new();
         loop {
             match reader.next().expect("good text") {
-                Step::Command(command) => {
+                AofItem::Command(command) => {
                     let args: Vec<String> = command.args.iter().map(|arg| arg.escape_ascii().to_string()).collect();
                     lines.push(args.join(" "));
                 }
-                Step::Annotation(annotation) => lines.push(annotation.line.escape_ascii().to_string()),
+                AofItem::Annotation(annotation) => lines.push(annotation.line.escape_ascii().to_string()),
                 _ => break,
             }
         }

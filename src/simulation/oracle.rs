@@ -81,7 +81,7 @@ pub struct Oracle {
     /// The client whose script's commands are being run.
     in_turn: Option<ScriptId>,
     /// The steps of unfinished scripts with their moments in `channels`, buffered until each script ends.
-    of_scripts: Vec<(ScriptId, usize, Step)>,
+    of_scripts: Vec<(ScriptId, usize, ScriptStatement)>,
     /// The keyspace events that clients get.
     notifies: NotifyFlags,
     /// Whether the oracle has yet to learn which data set the node loaded at its start.
@@ -147,7 +147,7 @@ impl Ran {
 }
 
 /// One step of a script.
-enum Step {
+enum ScriptStatement {
     Command { session: Session, command: &'static ShardCommand, args: ArgsBuf, now: i64 },
     Removed(Removal, usize, Box<[u8]>),
     FieldsRemoved(ExpiredFields),
@@ -283,7 +283,7 @@ impl Oracle {
                 self.of_scripts.push((
                     script,
                     self.channels.moment,
-                    Step::Command { session, command, args: args.to_buf(), now },
+                    ScriptStatement::Command { session, command, args: args.to_buf(), now },
                 ));
             }
             Event::Command { args, .. } if scan::is_call(args) => {}
@@ -332,11 +332,13 @@ impl Oracle {
             Event::BlockTurn { client, rests: true } => return self.resting_blocks.extend(self.blocks.remove_entry(&client)),
             Event::BlockTurn { client, rests: false } => return self.blocks.extend(self.resting_blocks.remove_entry(&client)),
             Event::Removed { why, db, key } => match self.in_turn {
-                Some(script) => self.of_scripts.push((script, self.channels.moment, Step::Removed(why, db, key.into()))),
+                Some(script) => {
+                    self.of_scripts.push((script, self.channels.moment, ScriptStatement::Removed(why, db, key.into())))
+                }
                 None => self.is_removed(why, db, key),
             },
             Event::FieldsRemoved(fields) => match self.in_turn {
-                Some(script) => self.of_scripts.push((script, self.channels.moment, Step::FieldsRemoved(fields))),
+                Some(script) => self.of_scripts.push((script, self.channels.moment, ScriptStatement::FieldsRemoved(fields))),
                 None => self.fields_are_removed(fields),
             },
             Event::ScriptTurn { script, rests } => self.in_turn = (!rests).then_some(script),
@@ -537,9 +539,9 @@ impl Oracle {
         for (_, moment, step) in steps {
             let first_event = self.channels.events.len();
             match step {
-                Step::Removed(why, db, key) => self.is_removed(why, db, &key),
-                Step::FieldsRemoved(fields) => self.fields_are_removed(fields),
-                Step::Command { session, command, args, now } => {
+                ScriptStatement::Removed(why, db, key) => self.is_removed(why, db, &key),
+                ScriptStatement::FieldsRemoved(fields) => self.fields_are_removed(fields),
+                ScriptStatement::Command { session, command, args, now } => {
                     let (reply, _, effect) = self.execute(session.request(command, args.args(), now));
                     replies.push(reply);
                     last = effect.or(last);
@@ -557,7 +559,8 @@ impl Oracle {
     fn script_has_ended(&mut self, script: ScriptId, session: Session, args: Args<'_>) {
         let (client, wanted) = (session.client, workload::commands_of_script(args));
         let steps = self.of_scripts.iter().filter(|(of, ..)| *of == script);
-        let ran = steps.filter_map(|(.., step)| if let Step::Command { args, .. } = step { Some(args.args()) } else { None });
+        let ran = steps
+            .filter_map(|(.., step)| if let ScriptStatement::Command { args, .. } = step { Some(args.args()) } else { None });
         let ran: Vec<Vec<&[u8]>> = ran.map(|args| args.iter().collect()).collect();
         let is_killable = ran.iter().all(|args| !command_of(args[0]).spec.flags.has(Flags::WRITE));
         // A node that has just become a replica refuses writes of a script that has begun.
@@ -569,7 +572,7 @@ impl Oracle {
             self.faults.push(format!("client {} has run a function that does not exist", client.0));
         }
         let is_unsure = self.of_scripts.iter().any(|(of, _, step)| {
-            matches!(step, Step::Command { session, command, args, .. } if *of == script && self.is_unsure(command, session.db as usize, args.args()))
+            matches!(step, ScriptStatement::Command { session, command, args, .. } if *of == script && self.is_unsure(command, session.db as usize, args.args()))
         });
         let (replies, effect) = self.take_over_script(script);
         let head = format!("*{}\r\n", replies.len()).into_bytes();

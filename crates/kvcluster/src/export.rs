@@ -129,7 +129,7 @@ impl Job {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Step {
+enum ExportPhase {
     /// The target is preparing for the import.
     Begins,
     Copies,
@@ -164,7 +164,7 @@ struct Source {
 
 /// The migration that is under way.
 struct Way {
-    step: Step,
+    step: ExportPhase,
     since_ms: i64,
     connection: ClientId,
     is_connected: bool,
@@ -219,18 +219,19 @@ impl Exports {
 
     /// The slots being handed over, which this node does not serve until the outcome is known.
     pub fn closed(&self) -> Option<&SlotSet> {
-        self.way.as_ref().filter(|way| matches!(way.step, Step::Confirms | Step::Ends))?;
+        self.way.as_ref().filter(|way| matches!(way.step, ExportPhase::Confirms | ExportPhase::Ends))?;
         self.current().map(|job| &job.slots)
     }
 
     /// The migration whose END may be sent, with the target's epoch.
     pub fn leaving(&self) -> Option<(&Job, u64)> {
-        self.current().zip(self.way.as_ref().filter(|way| way.awaits_commit || way.step == Step::Ends).map(|way| way.epoch))
+        self.current()
+            .zip(self.way.as_ref().filter(|way| way.awaits_commit || way.step == ExportPhase::Ends).map(|way| way.epoch))
     }
 
     /// Whether END has been sent, after which the migration can't be called off.
     pub fn has_sent_end(&self) -> bool {
-        self.way.as_ref().is_some_and(|way| way.step == Step::Ends)
+        self.way.as_ref().is_some_and(|way| way.step == ExportPhase::Ends)
     }
 
     /// The migration that is under way.
@@ -240,7 +241,7 @@ impl Exports {
 
     /// Whether the target's epoch is final. This node's config epoch must then stay below it.
     pub fn is_ending(&self) -> bool {
-        self.way.as_ref().is_some_and(|way| !matches!(way.step, Step::Begins | Step::Copies))
+        self.way.as_ref().is_some_and(|way| !matches!(way.step, ExportPhase::Begins | ExportPhase::Copies))
     }
 
     fn current(&self) -> Option<&Job> {
@@ -272,10 +273,10 @@ impl Exports {
             (Some(Outcome::Success), _) => ["success", "completed"],
             (Some(Outcome::Failed), _) => ["failed"; 2],
             (Some(Outcome::Cancelled), _) => ["cancelled", "canceled"],
-            (None, None | Some(Step::Begins)) => ["connecting"; 2],
-            (None, Some(Step::Copies)) => ["snapshotting", "send-bulk-and-stream"],
-            (None, Some(Step::Pauses)) => ["waiting-to-pause", "handoff-prep"],
-            (None, Some(Step::Drains | Step::Confirms | Step::Ends)) => ["failover-paused", "handoff"],
+            (None, None | Some(ExportPhase::Begins)) => ["connecting"; 2],
+            (None, Some(ExportPhase::Copies)) => ["snapshotting", "send-bulk-and-stream"],
+            (None, Some(ExportPhase::Pauses)) => ["waiting-to-pause", "handoff-prep"],
+            (None, Some(ExportPhase::Drains | ExportPhase::Confirms | ExportPhase::Ends)) => ["failover-paused", "handoff"],
         }
     }
 }
@@ -455,8 +456,8 @@ impl Cluster {
         let passed_ms = self.now - way.since_ms;
         match way.step {
             // The bus has already reported the new owner.
-            Step::Ends if has_none => self.end_export(Outcome::Success, ""),
-            Step::Ends => {
+            ExportPhase::Ends if has_none => self.end_export(Outcome::Success, ""),
+            ExportPhase::Ends => {
                 if let Some(to) = reachable.filter(|to| way.is_lost || way.called != self.topology.get(*to).id) {
                     self.call_again(to);
                 }
@@ -475,7 +476,7 @@ impl Cluster {
             _ if to.is_none_or(|to| self.topology.get(to).flags.any(Flags::FAILED)) => {
                 self.end_export(Outcome::Failed, "The target node has failed");
             }
-            Step::Pauses | Step::Drains | Step::Confirms if passed_ms > PAUSE_MAX_MS => {
+            ExportPhase::Pauses | ExportPhase::Drains | ExportPhase::Confirms if passed_ms > PAUSE_MAX_MS => {
                 self.end_export(Outcome::Failed, "The last changes took too long");
             }
             _ if self.now - self.exports.current().map_or(0, |job| job.heard_ms) > PATIENCE_MS => {
@@ -499,7 +500,7 @@ impl Cluster {
     fn call_again(&mut self, to: NodeKey) {
         let Some(old) = self.exports.way.take() else { return };
         self.out.extend((!old.is_lost).then_some(Output::Connection(Action::Close(old.connection))));
-        let way = self.open_way(to, Step::Ends, old.epoch);
+        let way = self.open_way(to, ExportPhase::Ends, old.epoch);
         self.exports.way = Some(Way { since_ms: old.since_ms, kept_ms: old.kept_ms, reclaim_epoch: old.reclaim_epoch, ..way });
     }
 
@@ -513,7 +514,7 @@ impl Cluster {
         {
             self.exports.jobs.retain(|ended| ended.name != job.name);
             self.exports.add(job);
-            self.exports.way = Some(self.open_way(self.heir_of(to), Step::Ends, epoch));
+            self.exports.way = Some(self.open_way(self.heir_of(to), ExportPhase::Ends, epoch));
         }
     }
 
@@ -547,7 +548,7 @@ impl Cluster {
         self.exports.current().is_some_and(|job| job.slots.iter().all(|slot| self.topology.owner(slot) == own))
     }
 
-    fn open_way(&mut self, to: NodeKey, step: Step, epoch: u64) -> Way {
+    fn open_way(&mut self, to: NodeKey, step: ExportPhase, epoch: u64) -> Way {
         Way {
             step,
             since_ms: self.now,
@@ -568,7 +569,7 @@ impl Cluster {
     fn begin_export(&mut self, to: NodeKey) {
         let now = self.now;
         let epoch = self.reserve_epoch(0);
-        self.exports.way = Some(self.open_way(to, Step::Begins, epoch));
+        self.exports.way = Some(self.open_way(to, ExportPhase::Begins, epoch));
         // The replicas are told with the next map.
         self.is_map_old = true;
         let Some(job) = self.exports.current_mut() else { return };
@@ -613,14 +614,14 @@ impl Cluster {
             way.kept_ms = now;
             match way.step {
                 // BEGIN was refused with TRYAGAIN; retry.
-                Step::Begins if way.awaited.is_empty() => self.order("BEGIN"),
-                Step::Begins => {}
-                Step::Copies | Step::Pauses | Step::Drains => self.order("KEEP"),
-                Step::Confirms => {}
-                Step::Ends => self.order("END"),
+                ExportPhase::Begins if way.awaited.is_empty() => self.order("BEGIN"),
+                ExportPhase::Begins => {}
+                ExportPhase::Copies | ExportPhase::Pauses | ExportPhase::Drains => self.order("KEEP"),
+                ExportPhase::Confirms => {}
+                ExportPhase::Ends => self.order("END"),
             }
         }
-        if let Some(way) = self.exports.way.as_ref().filter(|way| way.step == Step::Copies) {
+        if let Some(way) = self.exports.way.as_ref().filter(|way| way.step == ExportPhase::Copies) {
             let (idle, epoch) = (way.idle(), self.reserve_epoch(way.epoch));
             self.exports.way.iter_mut().for_each(|way| way.epoch = epoch);
             // Idle cores may have new changes to export.
@@ -631,7 +632,7 @@ impl Cluster {
     pub(super) fn export_connected(&mut self, connection: ClientId) {
         let Some(way) = self.exports.way.as_mut().filter(|way| way.connection == connection) else { return };
         way.is_connected = true;
-        let is_end = way.step == Step::Ends;
+        let is_end = way.step == ExportPhase::Ends;
         if !self.config.masterauth.is_empty() {
             let mut words: Vec<&[u8]> = vec![b"AUTH", &self.config.masteruser, &self.config.masterauth];
             words.retain(|word| !word.is_empty());
@@ -645,7 +646,7 @@ impl Cluster {
     pub(super) fn export_closed(&mut self, connection: ClientId) {
         self.exports.parting.remove(&connection);
         let Some(way) = self.exports.way.as_mut().filter(|way| way.connection == connection) else { return };
-        if way.step != Step::Ends {
+        if way.step != ExportPhase::Ends {
             return self.end_export(Outcome::Failed, "The connection to the target node was lost");
         }
         // It is unknown whether the target has taken over the slots.
@@ -682,12 +683,12 @@ impl Cluster {
 
     fn export_refused(&mut self, error: &str) {
         let step = self.exports.way.as_ref().map(|way| way.step);
-        if step == Some(Step::Begins) && error.starts_with("TRYAGAIN") {
+        if step == Some(ExportPhase::Begins) && error.starts_with("TRYAGAIN") {
             // The target is still deleting keys of an earlier attempt, or waits for a replica. BEGIN is retried.
             return self.exports.current_mut().into_iter().for_each(|job| job.message = error.to_owned());
         }
         // After END, any other error leaves it unknown whether the target has taken over.
-        if step != Some(Step::Ends) || error == NO_SUCH_MIGRATION {
+        if step != Some(ExportPhase::Ends) || error == NO_SUCH_MIGRATION {
             self.end_export(Outcome::Failed, &format!("The target node replied with error: {error}"));
         }
     }
@@ -695,16 +696,16 @@ impl Cluster {
     fn order_was_obeyed(&mut self) {
         let Some(way) = &mut self.exports.way else { return };
         match way.step {
-            Step::Begins => {
-                (way.step, way.since_ms) = (Step::Copies, self.now);
+            ExportPhase::Begins => {
+                (way.step, way.since_ms) = (ExportPhase::Copies, self.now);
                 way.cores.iter_mut().for_each(|core| *core = Source { left: usize::MAX, asked: Some(false), is_empty: false });
                 self.exports.current_mut().into_iter().for_each(|job| job.message.clear());
                 let slots: Arc<[SlotId]> = self.exports.current().map(|job| job.slots.iter().collect()).unwrap_or_default();
                 self.out.push(Output::Export(None, Export::Begin(slots)));
             }
-            Step::Ends => self.end_export(Outcome::Success, ""),
-            Step::Confirms => self.conclude_export(),
-            Step::Copies | Step::Pauses | Step::Drains => {}
+            ExportPhase::Ends => self.end_export(Outcome::Success, ""),
+            ExportPhase::Confirms => self.conclude_export(),
+            ExportPhase::Copies | ExportPhase::Pauses | ExportPhase::Drains => {}
         }
     }
 
@@ -712,7 +713,11 @@ impl Cluster {
     pub fn exported(&mut self, now: i64, exported: Exported) {
         self.now = now;
         let Exported { core, commands, replies, left, is_flushed } = exported;
-        let Some(way) = self.exports.way.as_mut().filter(|way| matches!(way.step, Step::Copies | Step::Pauses | Step::Drains))
+        let Some(way) = self
+            .exports
+            .way
+            .as_mut()
+            .filter(|way| matches!(way.step, ExportPhase::Copies | ExportPhase::Pauses | ExportPhase::Drains))
         else {
             return;
         };
@@ -722,7 +727,7 @@ impl Cluster {
         let source = &mut way.cores[core];
         let was_still = source.asked.take() == Some(true);
         (source.left, source.is_empty) = (left, was_still && replies == 0 && left == 0);
-        let drains = way.step == Step::Drains && !source.is_empty;
+        let drains = way.step == ExportPhase::Drains && !source.is_empty;
         if replies > 0 {
             self.send_to_target(commands, Awaited::Keys(core, replies));
         }
@@ -734,7 +739,7 @@ impl Cluster {
     }
 
     fn keys_were_taken(&mut self, core: ShardId) {
-        if self.exports.way.as_ref().is_some_and(|way| way.step == Step::Copies) {
+        if self.exports.way.as_ref().is_some_and(|way| way.step == ExportPhase::Copies) {
             self.ask_for_keys(core);
         }
         self.conclude_export();
@@ -742,7 +747,7 @@ impl Cluster {
 
     fn ask_for_keys(&mut self, core: ShardId) {
         let Some(way) = &mut self.exports.way else { return };
-        let is_last = way.step == Step::Drains;
+        let is_last = way.step == ExportPhase::Drains;
         way.cores[core].asked = Some(is_last);
         self.out.push(Output::Export(Some(core), Export::Next { is_last }));
     }
@@ -753,22 +758,22 @@ impl Cluster {
         let has_few = way.cores.iter().all(|core| core.left <= FEW_KEYS);
         match way.step {
             // A manual failover needs the write pause for itself.
-            Step::Copies if has_few && !self.is_handing_over() && self.is_epoch_confirmed(way.epoch) => {
-                self.exports.way.iter_mut().for_each(|way| (way.step, way.since_ms) = (Step::Pauses, self.now));
+            ExportPhase::Copies if has_few && !self.is_handing_over() && self.is_epoch_confirmed(way.epoch) => {
+                self.exports.way.iter_mut().for_each(|way| (way.step, way.since_ms) = (ExportPhase::Pauses, self.now));
                 self.out.push(Output::PauseWrites(true));
             }
-            Step::Drains if way.cores.iter().all(|core| core.is_empty) => self.close_slots(),
-            Step::Confirms if way.awaited.is_empty() && self.is_in_group() => {
+            ExportPhase::Drains if way.cores.iter().all(|core| core.is_empty) => self.close_slots(),
+            ExportPhase::Confirms if way.awaited.is_empty() && self.is_in_group() => {
                 self.exports.way.iter_mut().for_each(|way| way.awaits_commit = true);
                 self.is_map_old = true;
             }
-            Step::Confirms if way.awaited.is_empty() => self.send_end(),
+            ExportPhase::Confirms if way.awaited.is_empty() => self.send_end(),
             _ => {}
         }
     }
 
     fn close_slots(&mut self) {
-        self.exports.way.iter_mut().for_each(|way| way.step = Step::Confirms);
+        self.exports.way.iter_mut().for_each(|way| way.step = ExportPhase::Confirms);
         // The next map makes clients of these slots wait. It takes effect before writes resume.
         self.is_map_old = true;
         self.out.push(Output::PauseWrites(false));
@@ -782,14 +787,14 @@ impl Cluster {
         }
         let Some(way) = &mut self.exports.way else { return };
         assert!(way.cores.iter().all(|core| core.is_empty), "the target has all keys before it gets the slots");
-        (way.step, way.since_ms, way.kept_ms) = (Step::Ends, self.now, self.now);
+        (way.step, way.since_ms, way.kept_ms) = (ExportPhase::Ends, self.now, self.now);
         self.order("END");
     }
 
     /// Called when the write pause is in effect; starts copying the last changes.
     pub(super) fn export_is_paused(&mut self) {
-        let Some(way) = self.exports.way.as_mut().filter(|way| way.step == Step::Pauses) else { return };
-        way.step = Step::Drains;
+        let Some(way) = self.exports.way.as_mut().filter(|way| way.step == ExportPhase::Pauses) else { return };
+        way.step = ExportPhase::Drains;
         let idle: Vec<ShardId> = ShardId::all(way.cores.len()).filter(|core| way.cores[*core].asked.is_none()).collect();
         let now = self.now;
         self.exports.current_mut().into_iter().for_each(|job| job.paused_ms = now);
@@ -798,7 +803,7 @@ impl Cluster {
 
     /// Aborts a migration that holds the write pause, because a manual failover needs the pause.
     pub(super) fn give_up_export_in_pause(&mut self) {
-        if self.exports.way.as_ref().is_some_and(|way| matches!(way.step, Step::Pauses | Step::Drains)) {
+        if self.exports.way.as_ref().is_some_and(|way| matches!(way.step, ExportPhase::Pauses | ExportPhase::Drains)) {
             self.end_export(Outcome::Failed, "A manual failover has begun");
         }
     }
@@ -809,7 +814,7 @@ impl Cluster {
         let way = self.exports.way.take();
         if let Some(way) = &way {
             self.out.push(Output::Export(None, Export::End));
-            if matches!(way.step, Step::Pauses | Step::Drains) {
+            if matches!(way.step, ExportPhase::Pauses | ExportPhase::Drains) {
                 self.out.push(Output::PauseWrites(false));
             }
             self.is_map_old = true;

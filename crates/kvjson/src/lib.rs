@@ -41,7 +41,7 @@ pub use node::{Array, Node, Object, View};
 pub use number::{Number, Precision};
 pub use path::{Matches, Nodes, Path, Target};
 pub use revert::Revert;
-pub use slices::Step;
+pub use slices::BuildStep;
 pub use write::{Layout, Writer, write_list};
 
 #[cfg(test)]

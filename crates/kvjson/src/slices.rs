@@ -17,7 +17,7 @@ const STEP_SIZE: usize = 32 << 10;
 const STEP_PATH_BYTES_MAX: usize = 256;
 
 /// A step in building a document.
-pub enum Step<'a> {
+pub enum BuildStep<'a> {
     /// Sets the root or adds a member.
     Set { path: Vec<u8>, value: Node<'a> },
     /// Appends to an array.
@@ -31,12 +31,12 @@ impl Document {
     }
 
     /// The first step at or after an offset, and the offset at which to go on. A step appends at most `values_max` values.
-    pub fn step(&self, from: usize, values_max: usize) -> Option<(Step<'_>, usize)> {
+    pub fn step(&self, from: usize, values_max: usize) -> Option<(BuildStep<'_>, usize)> {
         let (path, root) = (b"$".to_vec(), self.root());
         match divided(root, path.len()) {
-            Some(paged) if from == 0 => Some((Step::Set { path, value: emptied(paged) }, 1)),
+            Some(paged) if from == 0 => Some((BuildStep::Set { path, value: emptied(paged) }, 1)),
             Some(paged) => step_within(paged, &path, 0, from, values_max),
-            None => (from == 0).then(|| (Step::Set { path, value: root }, self.size())),
+            None => (from == 0).then(|| (BuildStep::Set { path, value: root }, self.size())),
         }
     }
 }
@@ -68,7 +68,7 @@ fn write_slice(node: Node<'_>, base: usize, offsets: &Range<usize>, out: &mut Ve
     out.extend(offsets.contains(&(base + large.size() - 1)).then_some(close));
 }
 
-fn step_within<'a>(paged: &'a Paged, path: &[u8], base: usize, from: usize, values_max: usize) -> Option<(Step<'a>, usize)> {
+fn step_within<'a>(paged: &'a Paged, path: &[u8], base: usize, from: usize, values_max: usize) -> Option<(BuildStep<'a>, usize)> {
     let (mut values, mut next) = (Vec::new(), from);
     for entry in entries(paged, base, from) {
         let below = divided(entry.value, path.len() + entry.name.map_or(0, |name| name.bytes().len()));
@@ -81,14 +81,14 @@ fn step_within<'a>(paged: &'a Paged, path: &[u8], base: usize, from: usize, valu
         let value = below.map_or(entry.value, emptied);
         next = if below.is_some() { entry.base } else { entry.end };
         if entry.name.is_some() {
-            return Some((Step::Set { path: entry.path(path), value }, next));
+            return Some((BuildStep::Set { path: entry.path(path), value }, next));
         }
         values.push(value);
         if below.is_some() || values.len() >= values_max || next - from >= STEP_SIZE {
             break;
         }
     }
-    (!values.is_empty()).then(|| (Step::Append { path: path.to_vec(), values }, next))
+    (!values.is_empty()).then(|| (BuildStep::Append { path: path.to_vec(), values }, next))
 }
 
 /// The container, if it is built in several steps.

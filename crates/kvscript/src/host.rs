@@ -53,7 +53,7 @@ pub(crate) enum Turn {
 
 /// Why the interpreter has stopped, and what its host is to do before the script goes on.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Step {
+pub enum YieldReason {
     /// Run the command in [`Interpreter::call`](crate::Interpreter::call), and put its reply into [`Interpreter::reply`](crate::Interpreter::reply).
     Command,
     /// Say whether the client may run that command: a reply of `:1`, `:0` or an error.
@@ -75,7 +75,7 @@ pub enum Log {
     Warning,
 }
 
-pub(crate) type Way = Yielder<Turn, Step>;
+pub(crate) type Way = Yielder<Turn, YieldReason>;
 
 /// The configuration of an interpreter.
 #[derive(Clone, Copy, Debug)]
@@ -275,7 +275,7 @@ pub(crate) unsafe extern "C" fn allocate(host: *mut c_void, old: *mut c_void, ol
 /// # Safety
 /// Called on the interpreter's stack.
 #[inline(always)]
-pub(crate) unsafe fn suspend(host: *mut Host, why: Step) -> Turn {
+pub(crate) unsafe fn suspend(host: *mut Host, why: YieldReason) -> Turn {
     // SAFETY: `way` is set once the interpreter has started, and lives as long as its stack.
     unsafe { (*(*host).way.expect("the interpreter has begun")).suspend(why) }
 }
@@ -284,7 +284,7 @@ pub(crate) unsafe fn suspend(host: *mut Host, why: Step) -> Turn {
 ///
 /// # Safety
 /// As for [`suspend`].
-pub(crate) unsafe fn stop(host: *mut Host, why: Step) {
+pub(crate) unsafe fn stop(host: *mut Host, why: YieldReason) {
     // SAFETY: the caller's promise.
     let turn = unsafe { suspend(host, why) };
     debug_assert!(matches!(turn, Turn::GoOn));
@@ -333,7 +333,7 @@ pub(crate) unsafe fn look_up(lua: *mut lua_State) {
     unsafe {
         let host = Host::of(lua);
         if !(*host).killed {
-            stop(host, Step::Slice);
+            stop(host, YieldReason::Slice);
         }
         end_if_killed(lua);
     }

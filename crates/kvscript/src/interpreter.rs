@@ -3,8 +3,8 @@
 use crate::calls::{self, CallSite};
 use crate::functions::Function;
 use crate::host::{
-    BUDGET_STEP_BYTES, Callable, CallableKind, Host, KILLED, LOADS_TOO_LONG, Options, Step, Turn, Way, allocate, begin_slices,
-    end_slices, suspend,
+    BUDGET_STEP_BYTES, Callable, CallableKind, Host, KILLED, LOADS_TOO_LONG, Options, Turn, Way, YieldReason, allocate,
+    begin_slices, end_slices, suspend,
 };
 use crate::libraries::json::JsonSettings;
 use crate::{convert, functions, sandbox, stack};
@@ -61,7 +61,7 @@ pub struct Interpreter {
     lua: *mut lua_State,
     host: *mut Host,
     /// Never unwound: nothing on this stack needs to be dropped.
-    fiber: ManuallyDrop<Coroutine<Turn, Step, (), DefaultStack>>,
+    fiber: ManuallyDrop<Coroutine<Turn, YieldReason, (), DefaultStack>>,
     scripts: HashMap<Digest, Callable>,
     /// Functions of libraries, by the digests of the libraries' texts.
     libraries: HashMap<Digest, Vec<Function>>,
@@ -88,7 +88,7 @@ impl Interpreter {
                 lua_cpcall(lua, open, std::ptr::null_mut());
                 loop {
                     work(lua, host, turn);
-                    turn = way.suspend(Step::Ended);
+                    turn = way.suspend(YieldReason::Ended);
                 }
             }
         });
@@ -110,7 +110,7 @@ impl Interpreter {
     }
 
     #[inline(always)]
-    fn resume(&mut self, turn: Turn) -> Step {
+    fn resume(&mut self, turn: Turn) -> YieldReason {
         let _account = Account::Scripts.enter();
         match self.fiber.resume(turn) {
             CoroutineResult::Yield(step) => step,
@@ -158,7 +158,7 @@ impl Interpreter {
             host.functions.clear();
             (host.killed, host.end) = (false, LOADS_TOO_LONG);
             let mut step = self.resume(Turn::Load { source });
-            while step != Step::Ended {
+            while step != YieldReason::Ended {
                 if !has_time() {
                     self.kill();
                 }
@@ -208,7 +208,7 @@ impl Interpreter {
     /// Call this and [`Interpreter::go_on`] from the same function. If the host returns from frames while the script is suspended,
     /// the processor mispredicts the returns on both stacks.
     #[inline(always)]
-    pub fn start(&mut self, callable: Callable, start: &Start<'_>) -> Step {
+    pub fn start(&mut self, callable: Callable, start: &Start<'_>) -> YieldReason {
         let Start { name, args, keys, resp3, reply_max, is_replayed } = start;
         let host = self.host();
         host.has_budget = !is_replayed;
@@ -222,9 +222,9 @@ impl Interpreter {
         self.resume(Turn::Run { callable, args: args.cast(), keys: *keys })
     }
 
-    /// Resumes the script. After [`Step::Command`], the reply must be in [`Interpreter::reply`].
+    /// Resumes the script. After [`YieldReason::Command`], the reply must be in [`Interpreter::reply`].
     #[inline(always)]
-    pub fn go_on(&mut self) -> Step {
+    pub fn go_on(&mut self) -> YieldReason {
         self.resume(Turn::GoOn)
     }
 
@@ -236,7 +236,7 @@ impl Interpreter {
     /// Discards a suspended script, as if it had never started.
     pub fn abandon(&mut self) {
         self.kill();
-        while self.go_on() != Step::Ended {}
+        while self.go_on() != YieldReason::Ended {}
     }
 
     /// The command that the script wants to run.
@@ -367,7 +367,7 @@ unsafe extern "C-unwind" fn serve(lua: *mut lua_State) -> c_int {
                 Turn::GoOn => {}
             }
             clean_up(lua, host);
-            turn = suspend(host, Step::Ended);
+            turn = suspend(host, YieldReason::Ended);
         }
     }
 }

@@ -7,12 +7,12 @@
 //! ```text
 //! host                                    interpreter (on a stack of its own)
 //!   | -- start(script, keys, arguments) --> |
-//!   | <-- Step::Command ------------------- |  redis.call('get', 'x')
+//!   | <-- YieldReason::Command ------------------- |  redis.call('get', 'x')
 //!   |  runs it, writes the reply            |
 //!   | -- go_on ---------------------------> |
-//!   | <-- Step::Slice --------------------- |  10,000 instructions have passed
+//!   | <-- YieldReason::Slice --------------------- |  10,000 instructions have passed
 //!   | -- go_on, or kill ------------------> |
-//!   | <-- Step::Ended --------------------- |  the reply is complete
+//!   | <-- YieldReason::Ended --------------------- |  the reply is complete
 //! ```
 //!
 //! Lua raises errors by `longjmp`, which exits Rust functions without running destructors. So a function that Lua calls must hold
@@ -33,7 +33,7 @@ mod stack;
 
 pub use calls::CallSite;
 pub use functions::{Function, is_name};
-pub use host::{Callable, Log, Options, Step};
+pub use host::{Callable, Log, Options, YieldReason};
 pub use interpreter::{Digest, Interpreter, Start, digest_of_hex};
 pub use libraries::json::JsonSettings;
 pub use shebang::{ScriptFlags, Shebang};

@@ -1,7 +1,7 @@
 //! The table `redis`, or `server`: commands, replies, and what else a script can ask of its server.
 
 use crate::convert::push_reply;
-use crate::host::{Host, Log, Step, end_if_killed, stop};
+use crate::host::{Host, Log, YieldReason, end_if_killed, stop};
 use crate::stack::{bytes, push, push_error, raise_error, set_function, set_number, set_text};
 use kvshard::number::write_double;
 use kvshard::{Change, Version};
@@ -136,7 +136,7 @@ unsafe fn command(lua: *mut lua_State, raises: bool) -> c_int {
             (*host).reply.clear();
             // A coroutine may have caught the kill.
             if !(*host).killed {
-                stop(host, Step::Command);
+                stop(host, YieldReason::Command);
             }
             if (*host).killed {
                 end_if_killed(lua);
@@ -162,7 +162,7 @@ unsafe extern "C-unwind" fn acl_check_cmd(lua: *mut lua_State) -> c_int {
             lua_error(lua);
         }
         (*host).reply.clear();
-        stop(host, Step::MayRun);
+        stop(host, YieldReason::MayRun);
         match (*host).reply.as_slice() {
             [b'-', text @ .., b'\r', b'\n'] => raise_error(lua, text),
             _ => lua_pushboolean(lua, c_int::from((*host).reply.starts_with(b":1"))),
@@ -244,7 +244,7 @@ unsafe extern "C-unwind" fn log(lua: *mut lua_State) -> c_int {
             let room = LOGGED_BYTES_MAX.saturating_sub((*host).reply.len());
             (*host).reply.extend_from_slice(&word[..word.len().min(room)]);
         }
-        stop(host, Step::Log(LEVELS[level as usize].1));
+        stop(host, YieldReason::Log(LEVELS[level as usize].1));
     }
     0
 }

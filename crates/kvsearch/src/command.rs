@@ -1,6 +1,6 @@
 //! The interface between the FT.* commands and the node.
 //!
-//! A handler runs on the client's core and touches no shard. It returns a [`Step`]. Work on the indexes is a [`Round`]: a task for
+//! A handler runs on the client's core and touches no shard. It returns a [`SearchAction`]. Work on the indexes is a [`Round`]: a task for
 //! each shard, which the node runs in slices, and a continuation that gets the finished tasks. One shard is no special case.
 
 use crate::catalog::{Catalog, IndexId};
@@ -13,7 +13,7 @@ use std::any::Any;
 
 pub use crate::budget::Budget;
 
-pub type Handler = fn(&mut Context<'_>, Args<'_>, &mut Reply<'_>) -> Result<Step, Error>;
+pub type Handler = fn(&mut Context<'_>, Args<'_>, &mut Reply<'_>) -> Result<SearchAction, Error>;
 pub type SearchCommand = Command<Handler>;
 
 /// What a handler or a continuation knows of the node and the client.
@@ -41,7 +41,7 @@ pub struct Context<'a> {
 }
 
 /// What the node does after a handler or a continuation has returned.
-pub enum Step {
+pub enum SearchAction {
     /// The reply is complete.
     Done,
     /// The reply is complete, and the catalog changes. Only the handler of a command with the flag WRITE returns this.
@@ -58,7 +58,7 @@ pub struct CatalogChange {
     pub deletes: Option<IndexId>,
 }
 
-pub type Continuation = Box<dyn FnOnce(Vec<Box<dyn Task>>, &mut Context<'_>, &mut Reply<'_>) -> Result<Step, Error>>;
+pub type Continuation = Box<dyn FnOnce(Vec<Box<dyn Task>>, &mut Context<'_>, &mut Reply<'_>) -> Result<SearchAction, Error>>;
 
 pub struct Round {
     /// One for each shard, in their order; or none.
@@ -67,22 +67,22 @@ pub struct Round {
     pub then: Continuation,
 }
 
-impl Step {
+impl SearchAction {
     /// Runs a task on each shard, and then gives the tasks to `then`.
     pub fn scatter<T: Task>(
         tasks: impl IntoIterator<Item = T>,
-        then: impl FnOnce(Vec<T>, &mut Context<'_>, &mut Reply<'_>) -> Result<Step, Error> + 'static,
-    ) -> Step {
+        then: impl FnOnce(Vec<T>, &mut Context<'_>, &mut Reply<'_>) -> Result<SearchAction, Error> + 'static,
+    ) -> SearchAction {
         let own = |task: Box<dyn Task>| *(task as Box<dyn Any>).downcast::<T>().expect("a round returns its own tasks");
-        Step::Round(Round {
+        SearchAction::Round(Round {
             tasks: tasks.into_iter().map(|task| Box::new(task) as Box<dyn Task>).collect(),
             then: Box::new(move |tasks, context, reply| then(tasks.into_iter().map(own).collect(), context, reply)),
         })
     }
 
     /// Lets the core serve other clients before `then` runs: for a long merge.
-    pub fn pause(then: impl FnOnce(&mut Context<'_>, &mut Reply<'_>) -> Result<Step, Error> + 'static) -> Step {
-        Step::Round(Round { tasks: Vec::new(), then: Box::new(move |_, context, reply| then(context, reply)) })
+    pub fn pause(then: impl FnOnce(&mut Context<'_>, &mut Reply<'_>) -> Result<SearchAction, Error> + 'static) -> SearchAction {
+        SearchAction::Round(Round { tasks: Vec::new(), then: Box::new(move |_, context, reply| then(context, reply)) })
     }
 }
 

@@ -1,6 +1,6 @@
 //! A node for tests: shards and a catalog without cores or sockets. A command runs to its end, slice by slice.
 
-use crate::command::{Budget, CatalogChange, Context, Slice, Step, Task};
+use crate::command::{Budget, CatalogChange, Context, SearchAction, Slice, Task};
 use crate::{Catalog, Cursors, Indexes, Settings};
 use kvshard::command::{ArgsBuf, key_uses};
 use kvshard::keyspace::slot::SlotId;
@@ -117,14 +117,14 @@ impl Node {
             true => self.in_context(&mut out, |context, reply| (command.run)(context, args, reply)),
             false => Err(Error::wrong_arity(command.spec.name)),
         };
-        while let Ok(Step::Round(mut round)) = step {
+        while let Ok(SearchAction::Round(mut round)) = step {
             assert!(out.is_empty(), "nothing is written before a round");
             step = self
                 .run_tasks(&mut round.tasks)
                 .and_then(|()| self.in_context(&mut out, |context, reply| (round.then)(round.tasks, context, reply)));
         }
         match step {
-            Ok(Step::Change(change)) => self.apply(*change),
+            Ok(SearchAction::Change(change)) => self.apply(*change),
             Ok(_) => {}
             Err(error) => Reply::new(&mut out, self.resp3).error(&error),
         }

@@ -14,7 +14,7 @@ use super::address::Address;
 use super::choice::{Candidate, PING_PERIODS};
 use super::context::Context;
 use super::election::DESYNC_MS;
-use super::group::{Group, Replica, Step};
+use super::group::{Group, Reconfiguration, Replica};
 use super::instance::{Instance, Member};
 use super::link::Question;
 use super::{Name, Output};
@@ -304,7 +304,7 @@ impl Group {
     fn reconfigure_replicas(&mut self, context: &mut Context) {
         let Some(new) = self.promoted().map(|new| new.address.clone()) else { return };
         self.release_clients(context);
-        let is_moving = |replica: &&Replica| matches!(replica.step, Step::Sent(_) | Step::InProgress);
+        let is_moving = |replica: &&Replica| matches!(replica.step, Reconfiguration::Sent(_) | Reconfiguration::InProgress);
         let mut moving = self.replicas.values().filter(is_moving).count() as i64;
         for name in self.replicas.keys().cloned().collect::<Vec<_>>() {
             if moving >= self.options.parallel_syncs {
@@ -324,13 +324,13 @@ impl Group {
         let Some(step) = self.replicas.get(name).map(|replica| replica.step) else { return false };
         let member = Member::Replica(name.clone());
         match step {
-            Step::Sent(at_ms) if now - at_ms > patience_ms => {
-                self.set_step(name, Step::Done);
+            Reconfiguration::Sent(at_ms) if now - at_ms > patience_ms => {
+                self.set_step(name, Reconfiguration::Done);
                 self.event(Level::Notice, "-slave-reconf-sent-timeout", &member, "", context);
                 false
             }
-            Step::Waiting if self.send_replica_of(&member, Some(new), context) => {
-                self.set_step(name, Step::Sent(now));
+            Reconfiguration::Waiting if self.send_replica_of(&member, Some(new), context) => {
+                self.set_step(name, Reconfiguration::Sent(now));
                 self.event(Level::Notice, "+slave-reconf-sent", &member, "", context);
                 true
             }
@@ -338,7 +338,7 @@ impl Group {
         }
     }
 
-    fn set_step(&mut self, name: &str, step: Step) {
+    fn set_step(&mut self, name: &str, step: Reconfiguration) {
         if let Some(replica) = self.replicas.get_mut(name) {
             replica.step = step;
         }
@@ -346,16 +346,16 @@ impl Group {
 
     /// Advances a replica's reconfiguration step according to its latest INFO.
     pub fn replica_has_moved(&mut self, member: &Member, name: &str, follows_new: bool, is_link_up: bool, context: &mut Context) {
-        let is_sent = self.replicas.get(name).is_some_and(|replica| matches!(replica.step, Step::Sent(_)));
+        let is_sent = self.replicas.get(name).is_some_and(|replica| matches!(replica.step, Reconfiguration::Sent(_)));
         if is_sent && !follows_new {
             return;
         }
         if is_sent {
-            self.set_step(name, Step::InProgress);
+            self.set_step(name, Reconfiguration::InProgress);
             self.event(Level::Notice, "+slave-reconf-inprog", member, "", context);
         }
         if is_link_up {
-            self.set_step(name, Step::Done);
+            self.set_step(name, Reconfiguration::Done);
             self.event(Level::Notice, "+slave-reconf-done", member, "", context);
         }
     }
@@ -367,7 +367,7 @@ impl Group {
         }
         let promoted = self.failover.promoted.clone();
         let is_left = |(name, replica): &(&Name, &Replica)| {
-            promoted.as_ref() != Some(*name) && replica.step != Step::Done && !replica.instance.down.is_down
+            promoted.as_ref() != Some(*name) && replica.step != Reconfiguration::Done && !replica.instance.down.is_down
         };
         let left: Vec<Name> = self.replicas.iter().filter(is_left).map(|(name, _)| name.clone()).collect();
         let is_late = context.now - self.failover.since_ms > self.options.failover_timeout_ms;
@@ -382,7 +382,7 @@ impl Group {
         self.failover.enter(State::UpdateConfig, context.now);
         for name in left {
             let member = Member::Replica(name.clone());
-            let is_told = self.replicas.get(&name).is_none_or(|replica| replica.step != Step::Waiting);
+            let is_told = self.replicas.get(&name).is_none_or(|replica| replica.step != Reconfiguration::Waiting);
             if !is_told && self.send_replica_of(&member, Some(new), context) {
                 self.event(Level::Notice, "+slave-reconf-sent-be", &member, "", context);
             }

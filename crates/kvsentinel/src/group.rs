@@ -37,12 +37,12 @@ pub struct Options {
 
 pub struct Replica {
     pub instance: Instance,
-    pub step: Step,
+    pub step: Reconfiguration,
 }
 
 /// A replica's progress in switching to the new primary during a failover.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Step {
+pub enum Reconfiguration {
     Waiting,
     /// REPLICAOF was sent at this time.
     Sent(i64),
@@ -155,7 +155,7 @@ impl Group {
         }
         let link = context.links.add(context.now);
         let instance = Instance::new(name.clone(), address, link, Role::Replica, context.now);
-        self.replicas.insert(name.clone(), Replica { instance, step: Step::Waiting });
+        self.replicas.insert(name.clone(), Replica { instance, step: Reconfiguration::Waiting });
         Some(Member::Replica(name))
     }
 

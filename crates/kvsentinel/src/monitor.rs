@@ -2,7 +2,7 @@
 
 use super::context::Context;
 use super::failover::State;
-use super::group::{Group, Replica, Step};
+use super::group::{Group, Reconfiguration, Replica};
 use super::hello::HELLO_CHANNEL;
 use super::instance::{Member, Role};
 use super::link::{Purpose, Question};
@@ -361,7 +361,7 @@ impl Group {
         {
             self.event(Level::Notice, "+fix-slave-config", member, "", context);
         }
-        if matches!(step, Step::Sent(_) | Step::InProgress) {
+        if matches!(step, Reconfiguration::Sent(_) | Reconfiguration::InProgress) {
             let new = self.promoted().map(|new| new.address.clone());
             let follows_new = new.is_some_and(|new| port == new.port && context.is_host_of(&new, &host));
             self.replica_has_moved(member, name, follows_new, is_link_up, context);

@@ -3,7 +3,7 @@
 use super::Sentinel;
 use super::context::Context;
 use super::failover::State;
-use super::group::{Group, Step};
+use super::group::{Group, Reconfiguration};
 use super::instance::{Instance, Member};
 use kvshard::Reply;
 use kvshard::reply::Aggregate;
@@ -96,9 +96,9 @@ impl Group {
             ("master_down", says_down),
             ("failover_in_progress", is_primary && self.failover.state != State::None),
             ("promoted", step.is_some() && self.failover.promoted.as_ref() == name),
-            ("reconf_sent", matches!(step, Some(Step::Sent(_)))),
-            ("reconf_inprog", step == Some(Step::InProgress)),
-            ("reconf_done", step == Some(Step::Done)),
+            ("reconf_sent", matches!(step, Some(Reconfiguration::Sent(_)))),
+            ("reconf_inprog", step == Some(Reconfiguration::InProgress)),
+            ("reconf_done", step == Some(Reconfiguration::Done)),
             ("force_failover", is_primary && self.failover.is_forced),
             ("coordinated_failover", is_primary && self.failover.is_coordinated),
             ("script_kill_sent", instance.script_kill_sent),

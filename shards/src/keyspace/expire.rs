@@ -65,14 +65,14 @@ fn tolerated_share(effort: u32) -> f64 {
 
 /// What one step has found in one database.
 #[derive(Default)]
-struct Step {
+struct ExpirySample {
     looked_at: usize,
     words: usize,
     expired: usize,
     ttl_sum_ms: i64,
 }
 
-impl Step {
+impl ExpirySample {
     fn cost(&self) -> usize {
         self.looked_at + self.words / WORDS_PER_LOOK
     }
@@ -115,8 +115,8 @@ impl Shard {
 
     /// Examines `wanted` keys with an expiry from the database's cursor on, or passes as many words of the table as cost the
     /// same, and removes the expired keys.
-    fn expire_step(&mut self, db: usize, now: i64, wanted: usize, is_locked: IsLocked<'_>) -> Step {
-        let mut step = Step::default();
+    fn expire_step(&mut self, db: usize, now: i64, wanted: usize, is_locked: IsLocked<'_>) -> ExpirySample {
+        let mut step = ExpirySample::default();
         let only_own = self.settings.replica != Replica::No;
         // The names of the expired keys, one after another, and the position in `names` where each ends.
         let (mut names, mut ends) = (Vec::new(), Vec::new());
@@ -153,7 +153,7 @@ impl Shard {
         step
     }
 
-    fn settle_averages(&mut self, db: usize, step: &Step) {
+    fn settle_averages(&mut self, db: usize, step: &ExpirySample) {
         let alive = (step.looked_at - step.expired) as i64;
         if alive > 0 {
             let ttl_ms = step.ttl_sum_ms / alive;

@@ -505,7 +505,7 @@ mod tests {
     }
 
     #[derive(Debug, Clone)]
-    enum Step {
+    enum ListEdit {
         Push(End, Vec<u8>),
         Fill(End, usize),
         Pop(End),
@@ -524,17 +524,17 @@ mod tests {
         ]
     }
 
-    fn step() -> impl Strategy<Value = Step> {
+    fn step() -> impl Strategy<Value = ListEdit> {
         let end = || prop_oneof![Just(End::Front), Just(End::Back)];
         prop_oneof![
-            6 => (end(), bytes()).prop_map(|(e, b)| Step::Push(e, b)),
-            3 => (end(), 0usize..200).prop_map(|(e, n)| Step::Fill(e, n)),
-            4 => end().prop_map(Step::Pop),
-            4 => (-300i64..300, bytes()).prop_map(|(i, b)| Step::Set(i, b)),
-            4 => (any::<bool>(), 0usize..300, bytes()).prop_map(|(a, i, b)| Step::Insert(a, i, b)),
-            3 => (-3i64..4, 0usize..300).prop_map(|(c, i)| Step::Remove(c, i)),
-            1 => (-300i64..100, -50i64..300).prop_map(|(s, e)| Step::Trim(s, e)),
-            1 => (0usize..300).prop_map(Step::Free),
+            6 => (end(), bytes()).prop_map(|(e, b)| ListEdit::Push(e, b)),
+            3 => (end(), 0usize..200).prop_map(|(e, n)| ListEdit::Fill(e, n)),
+            4 => end().prop_map(ListEdit::Pop),
+            4 => (-300i64..300, bytes()).prop_map(|(i, b)| ListEdit::Set(i, b)),
+            4 => (any::<bool>(), 0usize..300, bytes()).prop_map(|(a, i, b)| ListEdit::Insert(a, i, b)),
+            3 => (-3i64..4, 0usize..300).prop_map(|(c, i)| ListEdit::Remove(c, i)),
+            1 => (-300i64..100, -50i64..300).prop_map(|(s, e)| ListEdit::Trim(s, e)),
+            1 => (0usize..300).prop_map(ListEdit::Free),
         ]
     }
 
@@ -565,38 +565,38 @@ mod tests {
             let (mut list, mut model) = (List::new(), Vec::<Vec<u8>>::new());
             for step in steps {
                 match step {
-                    Step::Push(end, b) => {
+                    ListEdit::Push(end, b) => {
                         prop_assert!(list.push(end, &b, limit));
                         model.insert(if end == End::Front { 0 } else { model.len() }, b);
                     }
-                    Step::Fill(end, n) => for i in 0..n {
+                    ListEdit::Fill(end, n) => for i in 0..n {
                         let b = format!("item-{i:030}").into_bytes();
                         list.push(end, &b, limit);
                         model.insert(if end == End::Front { 0 } else { model.len() }, b);
                     },
-                    Step::Pop(end) => {
+                    ListEdit::Pop(end) => {
                         let want = match end { End::Front if !model.is_empty() => Some(model.remove(0)), _ => model.pop() };
                         prop_assert_eq!(list.pop(end, |item| item.to_vec()), want);
                     }
-                    Step::Set(i, b) => {
+                    ListEdit::Set(i, b) => {
                         let at = if i < 0 { i + model.len() as i64 } else { i };
                         let there = (0..model.len() as i64).contains(&at);
                         prop_assert_eq!(list.set(i, &b, limit), there);
                         if there { model[at as usize] = b; }
                     }
-                    Step::Insert(after, i, b) => {
+                    ListEdit::Insert(after, i, b) => {
                         let pivot = model.get(i).cloned().unwrap_or(b"not there".to_vec());
                         let at = model.iter().position(|item| *item == pivot);
                         let done = if after { list.insert_after(&pivot, &b, limit) } else { list.insert_before(&pivot, &b, limit) };
                         prop_assert_eq!(done, at.is_some());
                         if let Some(at) = at { model.insert(at + after as usize, b); }
                     }
-                    Step::Remove(count, i) => {
+                    ListEdit::Remove(count, i) => {
                         let value = model.get(i).cloned().unwrap_or(b"a".to_vec());
                         prop_assert_eq!(list.remove(count, &value, limit), remove_model(&mut model, count, &value));
                     }
-                    Step::Trim(start, end) => { list.trim(start, end); trim_model(&mut model, start, end); }
-                    Step::Free(budget) => { list.free_some(budget); model.truncate(list.len()); }
+                    ListEdit::Trim(start, end) => { list.trim(start, end); trim_model(&mut model, start, end); }
+                    ListEdit::Free(budget) => { list.free_some(budget); model.truncate(list.len()); }
                 }
                 list.check_invariants(limit);
                 prop_assert_eq!(list.len(), model.len());

@@ -338,7 +338,7 @@ mod tests {
     }
 
     #[derive(Debug, Clone)]
-    enum Step {
+    enum PackedEdit {
         Push(Vec<u8>),
         Insert(usize, Vec<u8>),
         Replace(usize, Vec<u8>),
@@ -355,14 +355,14 @@ mod tests {
         ]
     }
 
-    fn step() -> impl Strategy<Value = Step> {
+    fn step() -> impl Strategy<Value = PackedEdit> {
         prop_oneof![
-            6 => bytes().prop_map(Step::Push),
-            3 => (0usize..30, bytes()).prop_map(|(i, b)| Step::Insert(i, b)),
-            3 => (0usize..30, bytes()).prop_map(|(i, b)| Step::Replace(i, b)),
-            3 => (0usize..30, 0usize..4).prop_map(|(i, n)| Step::Remove(i, n)),
-            3 => (0usize..30, 1usize..3).prop_map(|(i, n)| Step::Find(i, n)),
-            1 => Just(Step::Clear),
+            6 => bytes().prop_map(PackedEdit::Push),
+            3 => (0usize..30, bytes()).prop_map(|(i, b)| PackedEdit::Insert(i, b)),
+            3 => (0usize..30, bytes()).prop_map(|(i, b)| PackedEdit::Replace(i, b)),
+            3 => (0usize..30, 0usize..4).prop_map(|(i, n)| PackedEdit::Remove(i, n)),
+            3 => (0usize..30, 1usize..3).prop_map(|(i, n)| PackedEdit::Find(i, n)),
+            1 => Just(PackedEdit::Clear),
         ]
     }
 
@@ -372,17 +372,17 @@ mod tests {
             let (mut packed, mut model) = (Packed::new(), Vec::<Vec<u8>>::new());
             for step in steps {
                 match step {
-                    Step::Push(b) => { prop_assert!(packed.push(&b)); model.push(b); }
-                    Step::Insert(i, b) => {
+                    PackedEdit::Push(b) => { prop_assert!(packed.push(&b)); model.push(b); }
+                    PackedEdit::Insert(i, b) => {
                         let pos = packed.seek(i).unwrap_or(packed.end());
                         prop_assert!(packed.insert(pos, &b));
                         model.insert(i.min(model.len()), b);
                     }
-                    Step::Replace(i, b) => match packed.seek(i) {
+                    PackedEdit::Replace(i, b) => match packed.seek(i) {
                         Some(pos) => { prop_assert!(packed.replace(pos, &b)); model[i] = b; }
                         None => prop_assert!(i >= model.len()),
                     },
-                    Step::Remove(i, n) => match packed.seek(i) {
+                    PackedEdit::Remove(i, n) => match packed.seek(i) {
                         Some(pos) => {
                             let whole = i + n <= model.len();
                             prop_assert_eq!(packed.remove(pos, n), whole);
@@ -390,11 +390,11 @@ mod tests {
                         }
                         None => prop_assert!(i >= model.len()),
                     },
-                    Step::Find(i, n) => if let Some(needle) = model.get(i) {
+                    PackedEdit::Find(i, n) => if let Some(needle) = model.get(i) {
                         let want = (0..model.len()).step_by(n).find(|&i| &model[i] == needle);
                         prop_assert_eq!(packed.find(needle, n), want.and_then(|i| packed.seek(i)));
                     },
-                    Step::Clear => { packed.clear(); model.clear(); }
+                    PackedEdit::Clear => { packed.clear(); model.clear(); }
                 }
                 packed.check_invariants();
                 prop_assert_eq!(packed.len(), model.len());

@@ -9,7 +9,7 @@ use crate::core::command::{Action, Call, NodeCommand};
 use crate::core::search;
 use context::Invocation;
 use kvsearch::Definition;
-use kvsearch::command::{Budget, CatalogChange, Step};
+use kvsearch::command::{Budget, CatalogChange, SearchAction};
 use kvshard::ShardId;
 use kvshard::command::Command;
 use kvshard::{Error, Flags, Reply, Shard, Spec};
@@ -28,15 +28,15 @@ fn run(c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
     let command = kvsearch::commands().find(|command| command.spec.name == c.command.spec.name).expect("it was registered");
     let (mut invocation, start) = (Invocation::of(c), r.out.len());
     match invocation.with_context(c.core, |context| (command.run)(context, c.args, r))? {
-        Step::Done => {}
+        SearchAction::Done => {}
         // Only a change that is valid stops the shards and begins new segments.
-        Step::Change(_) if !c.in_exec => {
+        SearchAction::Change(_) if !c.in_exec => {
             r.out.truncate(start);
             return Ok(Action::HoldAll);
         }
-        Step::Change(change) => apply(c, &invocation, *change)?,
-        Step::Round(round) if c.in_exec => rounds::run_on_held_shards(c, invocation, round, r)?,
-        Step::Round(round) => return Ok(Action::Gather(rounds::scatter(invocation, round, c.core))),
+        SearchAction::Change(change) => apply(c, &invocation, *change)?,
+        SearchAction::Round(round) if c.in_exec => rounds::run_on_held_shards(c, invocation, round, r)?,
+        SearchAction::Round(round) => return Ok(Action::Gather(rounds::scatter(invocation, round, c.core))),
     }
     Ok(Action::Done)
 }

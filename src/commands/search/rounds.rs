@@ -7,7 +7,7 @@ use crate::observe::clock::wall_ms;
 use crate::wait;
 use kvguard::{Work, contain};
 use kvheap::Account;
-use kvsearch::command::{Round, Step, Task};
+use kvsearch::command::{Round, SearchAction, Task};
 use kvshard::{Error, Reply, Shard, ShardId};
 use std::sync::{Arc, Mutex};
 
@@ -37,10 +37,10 @@ pub fn scatter(mut invocation: Invocation, Round { tasks, then }: Round, core: &
         let tasks = tasks.collect::<Result<Vec<_>, _>>()?.into_iter().flatten().collect();
         reply.version = core.config.redis_version;
         match invocation.with_context(core, |context| then(tasks, context, reply))? {
-            Step::Round(_) if is_pause && core.now > deadline_ms => Err(TIMED_OUT),
-            Step::Round(next) => Ok(Some(scatter(invocation, next, core))),
-            Step::Done => Ok(None),
-            Step::Change(_) => unreachable!("only a handler changes the catalog"),
+            SearchAction::Round(_) if is_pause && core.now > deadline_ms => Err(TIMED_OUT),
+            SearchAction::Round(next) => Ok(Some(scatter(invocation, next, core))),
+            SearchAction::Done => Ok(None),
+            SearchAction::Change(_) => unreachable!("only a handler changes the catalog"),
         }
     });
     if is_pause {
@@ -104,10 +104,10 @@ pub fn run_on_held_shards(
             while !run_slice(&mut c.held_shards()[shard], home, &mut **task, invocation.deadline_ms())? {}
         }
         round = match invocation.with_context(c.core, |context| then(tasks, context, reply))? {
-            Step::Round(next) if next.tasks.is_empty() && wall_ms() > invocation.deadline_ms() => return Err(TIMED_OUT),
-            Step::Round(next) => next,
-            Step::Done => return Ok(()),
-            Step::Change(_) => unreachable!("only a handler changes the catalog"),
+            SearchAction::Round(next) if next.tasks.is_empty() && wall_ms() > invocation.deadline_ms() => return Err(TIMED_OUT),
+            SearchAction::Round(next) => next,
+            SearchAction::Done => return Ok(()),
+            SearchAction::Change(_) => unreachable!("only a handler changes the catalog"),
         };
     }
 }

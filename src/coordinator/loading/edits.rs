@@ -7,7 +7,7 @@ use super::LoadError;
 use super::aof::Subject;
 use super::fatal;
 use crate::core::registry::Registry;
-use crate::persistence::aof_reader::{AofReader, Command, Step};
+use crate::persistence::aof_reader::{AofItem, AofReader, Command};
 use crate::persistence::recovery::Completion;
 use hashbrown::HashMap;
 use kvshard::command::key_uses;
@@ -29,7 +29,7 @@ pub(super) fn check_order(
     for completion in completions.iter().filter(|completion| (1..bytes).contains(&completion.seen_bytes)) {
         let mut reader = AofReader::new();
         reader.feed(&completion.commands);
-        while let Ok(Step::Command(command)) = reader.next() {
+        while let Ok(AofItem::Command(command)) = reader.next() {
             keys_of(&command, registry).into_iter().for_each(|key| _ = locked.entry(key.to_vec()).or_insert(completion));
         }
     }
@@ -42,7 +42,7 @@ pub(super) fn check_order(
             return Ok(());
         }
         reader.feed(chunk);
-        while let Ok(Step::Command(command)) = reader.next() {
+        while let Ok(AofItem::Command(command)) = reader.next() {
             let keys = if command.offset < from { Vec::new() } else { keys_of(&command, registry) };
             let mut overtaken = keys.into_iter().filter_map(|key| locked.get(key));
             if let Some(completion) = overtaken.find(|completion| command.offset >= completion.seen_bytes) {

@@ -24,7 +24,7 @@ use super::fatal;
 use super::{rdb, resumption};
 use crate::core::shared::Node;
 use crate::observe::{clock, log};
-use crate::persistence::aof_reader::{AofReader, End, Step};
+use crate::persistence::aof_reader::{AofItem, AofReader, End};
 use crate::persistence::checkpoint::{self, PROMOTED};
 use crate::persistence::cut::{cut_off, without_zeros};
 use crate::persistence::disk::FileLayer;
@@ -211,11 +211,11 @@ fn survey<'p>(node: &Node, place: &'p AofLocation, entry: &Entry) -> Result<Surv
         reader.feed(chunk);
         loop {
             let (surveyed, offset) = match reader.next().or_else(|corrupt| subject.corrupt(corrupt))? {
-                Step::Command(command) => (survey.command(&command), command.offset),
-                Step::Annotation(annotation) => (survey.annotation(&annotation), annotation.offset),
-                Step::NeedMore => break,
+                AofItem::Command(command) => (survey.command(&command), command.offset),
+                AofItem::Annotation(annotation) => (survey.annotation(&annotation), annotation.offset),
+                AofItem::NeedMore => break,
                 // Not a kvcore segment: its tail is checked when it is loaded.
-                Step::Preamble => {
+                AofItem::Preamble => {
                     return Ok(Surveyed { subject, bytes, end: End::Whole { offset: bytes }, contents: survey.finish(bytes) });
                 }
             };

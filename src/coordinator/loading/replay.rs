@@ -13,7 +13,7 @@ use crate::exchange::coordinator::Load;
 use crate::exchange::pieces::buffer_budget;
 use crate::observe::clock::Moment;
 use crate::observe::{log, memory};
-use crate::persistence::aof_reader::{AofReader, Command, Step};
+use crate::persistence::aof_reader::{AofItem, AofReader, Command};
 use crate::persistence::disk::FileLayer;
 use crate::persistence::manifest::{Entry, Kind, Manifest};
 use crate::persistence::segment::{Line, TimeMarks};
@@ -162,14 +162,14 @@ impl Session<'_> {
         let mut is_ahead = earlier.iter().any(|other| other.time_ms.is_some());
         loop {
             let command = match reader.next().or_else(|corrupt| subject.corrupt(corrupt))? {
-                Step::Command(command) => command,
-                Step::Annotation(annotation) => {
+                AofItem::Command(command) => command,
+                AofItem::Annotation(annotation) => {
                     match TimeMarks::parse(annotation.line).filter(|_| annotation.transaction.is_none()) {
                         Some(time_ms) => return Ok(Some(time_ms)),
                         None => continue,
                     }
                 }
-                Step::Preamble | Step::NeedMore => return Ok(None),
+                AofItem::Preamble | AofItem::NeedMore => return Ok(None),
             };
             let end = command.end;
             let spec = self.check(&command, subject)?;
@@ -348,7 +348,7 @@ mod tests {
         let mut reader = AofReader::new();
         reader.feed(&out);
         let mut keys = Vec::new();
-        while let Ok(Step::Command(command)) = reader.next() {
+        while let Ok(AofItem::Command(command)) = reader.next() {
             assert!(command.args.is(0, "mset") && command.args.len() % 2 == 1);
             let owner = |at: usize| partition.shard_of(SlotId::of_key(command.args.at(at)));
             assert!((1..command.args.len()).step_by(2).all(|at| owner(at) == owner(1)));

@@ -18,7 +18,7 @@ use crate::dispatch::node::gather::Query;
 use crate::dispatch::workspace::{Workplace, Workspace};
 use crate::dispatch::{node, publish};
 use crate::exchange::ConnectionId;
-use kvscript::{Start, Step};
+use kvscript::{Start, YieldReason};
 use kvshard::exec::Flushed;
 use kvshard::keyspace::ClientId;
 use kvshard::keyspace::slot::SlotId;
@@ -67,17 +67,17 @@ impl ScriptRunner {
                     },
                 )
             }
-            None if std::mem::take(&mut running.repeats_call) => Step::Command,
+            None if std::mem::take(&mut running.repeats_call) => YieldReason::Command,
             // Check the clock first: a script may do nothing but query other cores.
-            None => Step::Slice,
+            None => YieldReason::Slice,
         };
         loop {
             match step {
-                Step::Ended => return Stop::Ended,
-                Step::Slice => host.core.last_stamp = host.core.clock.nanos(),
-                Step::Log(level) => log_line(level, running.interpreter.reply()),
-                Step::MayRun => admission::check_acl(&host.core, running),
-                Step::Command => {
+                YieldReason::Ended => return Stop::Ended,
+                YieldReason::Slice => host.core.last_stamp = host.core.clock.nanos(),
+                YieldReason::Log(level) => log_line(level, running.interpreter.reply()),
+                YieldReason::MayRun => admission::check_acl(&host.core, running),
+                YieldReason::Command => {
                     if let Some(stop) = self.run_command(host, space, running, declared) {
                         return stop;
                     }

@@ -39,7 +39,7 @@ use crate::dispatch::workspace::SpareShards;
 use crate::exchange::durability::{Segment, Undurable};
 use commit::Answered;
 use kvshard::Error;
-use run::{Run, Step, Suspension};
+use run::{Run, RunProgress, Suspension};
 use std::collections::VecDeque;
 use task::{Body, Task};
 
@@ -159,14 +159,14 @@ impl Transactions {
         };
         run.keep_connection(&mut host.core, false);
         let (suspension, query) = match run.advance(host, scripts, id, resumed) {
-            Step::Ends(end) => {
+            RunProgress::Ends(end) => {
                 self.all.remove(id);
                 self.end(host, *run, end);
                 return None;
             }
-            Step::Waits(suspension) => (suspension, None),
-            Step::Asks(suspension, query) => (suspension, Some(*query)),
-            Step::NeedsSegments(script) => {
+            RunProgress::Waits(suspension) => (suspension, None),
+            RunProgress::Asks(suspension, query) => (suspension, Some(*query)),
+            RunProgress::NeedsSegments(script) => {
                 self.order_segments(&host.core, id, false, "a script's change of all cores");
                 (Suspension::Script { script, awaits_answer: true }, None)
             }

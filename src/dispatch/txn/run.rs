@@ -58,7 +58,7 @@ pub enum Suspension {
 }
 
 /// How far a run has come.
-pub enum Step {
+pub enum RunProgress {
     Ends(End),
     Waits(Suspension),
     Asks(Suspension, Box<Query>),
@@ -113,12 +113,12 @@ impl Run {
         scripts: &mut ScriptRunner,
         id: PendingId,
         mut resumed: Option<(Suspension, Wake)>,
-    ) -> Step {
+    ) -> RunProgress {
         host.core.begin_commands();
         let (turn_ends, mut began) = (host.core.last_stamp + TURN_NANOS_MAX, host.core.last_stamp);
         loop {
             let step = self.run_body(host, scripts, Some(id), resumed.take());
-            let (Step::Ends(End::Replied), Some(group)) = (&step, &mut self.group) else { return step };
+            let (RunProgress::Ends(End::Replied), Some(group)) = (&step, &mut self.group) else { return step };
             group.served.extend(self.space.serve_blocked(host));
             self.space.collect_events(&mut host.core.shard);
             let (now, caller) = (host.core.last_stamp, self.body.caller);
@@ -133,7 +133,7 @@ impl Run {
             let recheck = recheck::in_group(host, group.kind, &self.body);
             self.admit(&mut host.core, recheck, false);
             if now > turn_ends {
-                return Step::Waits(Suspension::Turn);
+                return RunProgress::Waits(Suspension::Turn);
             }
         }
     }
@@ -145,7 +145,7 @@ impl Run {
         scripts: &mut ScriptRunner,
         id: Option<PendingId>,
         resumed: Option<(Suspension, Wake)>,
-    ) -> Step {
+    ) -> RunProgress {
         #[cfg(test)]
         let _turn = TurnGuard::block(self.body.caller.session.client);
         let is_logged_group = self.body.is_exec() && !self.body.commands.is_empty();
@@ -163,7 +163,7 @@ impl Run {
                     continue;
                 }
                 if id.is_some_and(|id| self.offload(host, id)) {
-                    return Step::Waits(Suspension::Command);
+                    return RunProgress::Waits(Suspension::Command);
                 }
             }
             // Not a copy: a value may be huge.
@@ -191,7 +191,7 @@ impl Run {
         {
             publish::feed_monitors(&mut host.core, &mut host.mesh, self.body.caller.index, exec, args.args());
         }
-        Step::Ends(End::Replied)
+        RunProgress::Ends(End::Replied)
     }
 
     /// Completes the command for which the transaction has waited. Returns that if it is a script, which goes on.
@@ -245,7 +245,7 @@ impl Run {
         true
     }
 
-    fn run_on_keys(&mut self, host: &mut Host, command: &'static Registered, args: Args<'_>) -> Option<Step> {
+    fn run_on_keys(&mut self, host: &mut Host, command: &'static Registered, args: Args<'_>) -> Option<RunProgress> {
         let (caller, session) = (self.body.caller, self.body.caller.session);
         let may_block = !self.body.is_exec() && !session.is_loader;
         // A dropped reply does not count against the limit for the rest of the transaction: the client gets none of these replies.
@@ -262,7 +262,7 @@ impl Run {
         }
         let slow = host.account(&run, &outcome);
         caller.keep_slow(&mut host.core, slow.map(|entry| *entry));
-        outcome.wait.map(|wait| Step::Ends(End::Blocked(wait)))
+        outcome.wait.map(|wait| RunProgress::Ends(End::Blocked(wait)))
     }
 
     fn run_on_node(
@@ -271,7 +271,7 @@ impl Run {
         scripts: &mut Scripts,
         command: &'static Registered,
         args: Args<'_>,
-    ) -> Option<Step> {
+    ) -> Option<RunProgress> {
         let (caller, mut bytes) = (self.body.caller, Vec::new());
         let (index, session) = (caller.index, caller.connection(&host.core)?.client.session);
         let most = session.output_max(&host.core.config.client_output_buffer_limit);
@@ -292,7 +292,7 @@ impl Run {
         self.body.caller = Caller::of(&host.core, index);
         match action {
             Action::Gather(gather) => {
-                return Some(Step::Asks(
+                return Some(RunProgress::Asks(
                     Suspension::Command,
                     Box::new(Query { index, gather, command, args: args.to_buf(), nanos }),
                 ));
@@ -311,16 +311,18 @@ impl Run {
         id: PendingId,
         suspended: Option<Box<Running>>,
         command: (&'static Registered, Args<'_>),
-    ) -> Option<Step> {
+    ) -> Option<RunProgress> {
         let call = if let Form::Command(call) = &mut self.body.form { call.take() } else { None };
         let begin = || scripts.begin_in(host, &mut self.space, (self.body.caller, self.body.is_exec()), command, call);
         let script = suspended.map_or_else(begin, Ok).map_err(|refusal| self.out.extend_from_slice(&refusal)).ok()?;
         match scripts.continue_in(host, (id, &mut self.space), script, command, &mut self.out) {
             InTransaction::Ended => None,
-            InTransaction::RolledBack(restart) => Some(Step::Ends(End::RolledBack(restart))),
-            InTransaction::Yields(script) => Some(Step::Waits(Suspension::Script { script, awaits_answer: false })),
-            InTransaction::Asks(script, query) => Some(Step::Asks(Suspension::Script { script, awaits_answer: true }, query)),
-            InTransaction::NeedsSegments(script) => Some(Step::NeedsSegments(script)),
+            InTransaction::RolledBack(restart) => Some(RunProgress::Ends(End::RolledBack(restart))),
+            InTransaction::Yields(script) => Some(RunProgress::Waits(Suspension::Script { script, awaits_answer: false })),
+            InTransaction::Asks(script, query) => {
+                Some(RunProgress::Asks(Suspension::Script { script, awaits_answer: true }, query))
+            }
+            InTransaction::NeedsSegments(script) => Some(RunProgress::NeedsSegments(script)),
         }
     }
 
@@ -367,7 +369,7 @@ pub fn exec_on_shard(host: &mut Host, scripts: &mut ScriptRunner, body: Body) {
     let mut run = Run::new(body, None, Workspace::default(), Vec::new(), Vec::new());
     run.admit(&mut host.core, Recheck::Run, is_watch_broken);
     let step = run.run_body(host, scripts, None, None);
-    assert!(matches!(step, Step::Ends(End::Replied)), "commands on keys run through");
+    assert!(matches!(step, RunProgress::Ends(End::Replied)), "commands on keys run through");
     host.core.shard.iter_mut().for_each(|shard| shard.effects.end());
     host.core.take_reply(index, run.out);
     host.after_command();

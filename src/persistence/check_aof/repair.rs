@@ -2,7 +2,7 @@
 //! files at once.
 
 use super::{Check, Stop};
-use crate::persistence::aof_reader::{AofReader, End, Step};
+use crate::persistence::aof_reader::{AofItem, AofReader, End};
 use crate::persistence::cut::cut_off;
 use crate::persistence::disk::Disk;
 use crate::persistence::recovery::{Contents, Survey, recover};
@@ -46,17 +46,17 @@ pub fn read_as_start(path: &Path, range: Range<u64>, segment: Option<SegmentSeq>
     let (end, damage) = loop {
         let begun;
         let surveyed = match reader.next() {
-            Ok(Step::Command(command)) => {
+            Ok(AofItem::Command(command)) => {
                 begun = command.transaction.unwrap_or(command.offset);
                 whole = if command.transaction.is_none() || command.args.is(0, "exec") { command.end } else { begun };
                 survey.command(&command)
             }
-            Ok(Step::Annotation(annotation)) => {
+            Ok(AofItem::Annotation(annotation)) => {
                 begun = annotation.transaction.unwrap_or(annotation.offset);
                 whole = annotation.transaction.unwrap_or(annotation.end);
                 survey.annotation(&annotation)
             }
-            Ok(Step::NeedMore | Step::Preamble) => {
+            Ok(AofItem::NeedMore | AofItem::Preamble) => {
                 chunk.clear();
                 if file.by_ref().take(CHUNK_BYTES).read_to_end(&mut chunk)? > 0 {
                     reader.feed(&chunk);

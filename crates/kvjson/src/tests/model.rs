@@ -2,7 +2,7 @@
 
 use super::{list, parsed, text};
 use crate::document::{Large, Stored};
-use crate::{Budget, Document, Edit, Limits, Location, Path, Step, Target, View, packed};
+use crate::{Budget, BuildStep, Document, Edit, Limits, Location, Path, Target, View, packed};
 use proptest::prelude::*;
 use proptest::test_runner::TestRng;
 
@@ -147,16 +147,16 @@ fn check_invariants(document: &Document) {
 fn rebuilt(document: &Document) -> Document {
     let (mut copy, mut offset) = (parsed("0"), 0);
     while let Some((step, next)) = document.step(offset, 10) {
-        let (Step::Set { path, .. } | Step::Append { path, .. }) = &step;
+        let (BuildStep::Set { path, .. } | BuildStep::Append { path, .. }) = &step;
         let path = Path::from_bytes(path).unwrap();
         let find = |path: &Path| path.locate(copy.root(), &mut Budget::new(copy.size(), &Limits::CLIENT)).unwrap().remove(0);
         match (step, path.target()) {
-            (Step::Set { value, .. }, Target::Member(name)) => {
+            (BuildStep::Set { value, .. }, Target::Member(name)) => {
                 let location = find(&path.parent()).0;
                 copy.edit(&location, Edit::Add(name, value.to_document()), &mut Vec::new());
             }
-            (Step::Set { value, .. }, _) => copy = value.to_document(),
-            (Step::Append { values, .. }, _) => {
+            (BuildStep::Set { value, .. }, _) => copy = value.to_document(),
+            (BuildStep::Append { values, .. }, _) => {
                 let ((location, node), values): (_, Vec<_>) =
                     (find(&path), values.iter().map(|value| value.to_document()).collect());
                 let View::Array(array) = node.view() else { panic!("no array") };

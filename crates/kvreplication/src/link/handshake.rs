@@ -15,7 +15,7 @@ const VALKEY_READ: &[u8] = b"9.1.0";
 
 /// The command whose reply is waited for.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Step {
+pub(super) enum HandshakeStage {
     Ping,
     Auth,
     NodeId,
@@ -30,11 +30,11 @@ pub(super) enum Step {
     Psync,
 }
 
-impl Step {
+impl HandshakeStage {
     /// The line to log if the connection closes before the reply.
     pub fn no_response(self) -> &'static str {
         match self {
-            Step::Psync => "Master did not reply to PSYNC, will try later",
+            HandshakeStage::Psync => "Master did not reply to PSYNC, will try later",
             _ => "Master did not respond to command during SYNC handshake",
         }
     }
@@ -54,7 +54,7 @@ impl Link {
         }
         notice(out, "Non blocking connect for SYNC fired the event.");
         self.last_io_ms = now;
-        self.state = State::Handshake(Step::Ping);
+        self.state = State::Handshake(HandshakeStage::Ping);
         out.push(Output::Send(command(&[b"PING"])));
     }
 
@@ -72,42 +72,44 @@ impl Link {
         };
         let text = String::from_utf8_lossy(&line).into_owned();
         let next = match step {
-            Step::Ping => return self.pong(&text, out),
-            Step::Auth if text.starts_with('-') => {
+            HandshakeStage::Ping => return self.pong(&text, out),
+            HandshakeStage::Auth if text.starts_with('-') => {
                 warning(out, format!("Unable to AUTH to MASTER: {text}"));
                 self.hang_up(out);
                 return false;
             }
-            Step::Auth if self.config.cluster_node_id.is_some() => Step::NodeId,
+            HandshakeStage::Auth if self.config.cluster_node_id.is_some() => HandshakeStage::NodeId,
             // Redis does not know the option, so an error is not worth a log line.
-            Step::NodeId => {
-                self.state = State::Handshake(Step::Port);
+            HandshakeStage::NodeId => {
+                self.state = State::Handshake(HandshakeStage::Port);
                 return true;
             }
-            Step::Auth => Step::Port,
-            Step::Port if self.config.replica_announce_ip.is_some() => Step::Ip,
-            Step::Port | Step::Ip => Step::Capa,
-            Step::Capa => Step::Version,
-            Step::Version if self.config.primary_node_id.is_some() && self.trust() == Trust::Any => Step::Identity,
-            Step::Identity => return self.identity_line(&text, out),
-            Step::Version if self.hand_over == Some(HandOver::IfCaughtUp) => Step::Info,
-            Step::Version => Step::Psync,
-            Step::Info => return self.info_line(&text, out),
-            Step::Psync => return self.psync_answer(now, &text, out),
+            HandshakeStage::Auth => HandshakeStage::Port,
+            HandshakeStage::Port if self.config.replica_announce_ip.is_some() => HandshakeStage::Ip,
+            HandshakeStage::Port | HandshakeStage::Ip => HandshakeStage::Capa,
+            HandshakeStage::Capa => HandshakeStage::Version,
+            HandshakeStage::Version if self.config.primary_node_id.is_some() && self.trust() == Trust::Any => {
+                HandshakeStage::Identity
+            }
+            HandshakeStage::Identity => return self.identity_line(&text, out),
+            HandshakeStage::Version if self.hand_over == Some(HandOver::IfCaughtUp) => HandshakeStage::Info,
+            HandshakeStage::Version => HandshakeStage::Psync,
+            HandshakeStage::Info => return self.info_line(&text, out),
+            HandshakeStage::Psync => return self.psync_answer(now, &text, out),
         };
         let option = match step {
-            Step::Port => "listening-port",
-            Step::Ip => "ip-address",
+            HandshakeStage::Port => "listening-port",
+            HandshakeStage::Ip => "ip-address",
             _ => "capa",
         };
         // Only Valkey knows `version`.
-        if text.starts_with('-') && step != Step::Version {
+        if text.starts_with('-') && step != HandshakeStage::Version {
             notice(out, &format!("(Non critical) Master does not understand REPLCONF {option}: {text}"));
         }
         match next {
-            Step::Identity => out.push(Output::Send(command(&[b"CLUSTER", b"MYID"]))),
-            Step::Info => out.push(Output::Send(command(&[b"INFO", b"replication"]))),
-            Step::Psync => self.send_psync(out),
+            HandshakeStage::Identity => out.push(Output::Send(command(&[b"CLUSTER", b"MYID"]))),
+            HandshakeStage::Info => out.push(Output::Send(command(&[b"INFO", b"replication"]))),
+            HandshakeStage::Psync => self.send_psync(out),
             _ => {}
         }
         self.state = State::Handshake(next);
@@ -133,7 +135,7 @@ impl Link {
             _ => {}
         }
         self.send_psync(out);
-        self.state = State::Handshake(Step::Psync);
+        self.state = State::Handshake(HandshakeStage::Psync);
         true
     }
 
@@ -153,7 +155,7 @@ impl Link {
         }
         if is_refused || text.is_empty() {
             self.send_psync(out);
-            self.state = State::Handshake(Step::Psync);
+            self.state = State::Handshake(HandshakeStage::Psync);
         }
         true
     }
@@ -173,8 +175,8 @@ impl Link {
             (None, Some(password)) => command(&[b"AUTH", password]),
             (_, None) => Vec::new(),
         };
-        let after_auth = if config.cluster_node_id.is_some() { Step::NodeId } else { Step::Port };
-        self.state = State::Handshake(if config.masterauth.is_some() { Step::Auth } else { after_auth });
+        let after_auth = if config.cluster_node_id.is_some() { HandshakeStage::NodeId } else { HandshakeStage::Port };
+        self.state = State::Handshake(if config.masterauth.is_some() { HandshakeStage::Auth } else { after_auth });
         if let Some(id) = &config.cluster_node_id {
             bytes.extend(command(&[b"REPLCONF", b"set-cluster-node-id", id.as_bytes()]));
         }

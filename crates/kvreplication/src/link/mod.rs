@@ -29,7 +29,7 @@ pub use membership::Trust;
 pub use stream::Fetched;
 
 use super::history::{Offset, Position};
-use handshake::Step;
+use handshake::HandshakeStage;
 use kvmachine::{Address, Level};
 use membership::Membership;
 use stream::Stream;
@@ -60,7 +60,7 @@ enum State {
     /// There is no connection; the next tick tries again.
     Connect,
     Connecting,
-    Handshake(Step),
+    Handshake(HandshakeStage),
     /// A data set is being received.
     Transfer(Transfer),
     /// The data set was fully received and is being loaded.

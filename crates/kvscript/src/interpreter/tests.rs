@@ -29,14 +29,14 @@ fn run_with(
     let start = Start { name: b"sha", args: args.args(), keys, resp3: false, is_replayed: false, reply_max: usize::MAX };
     let mut step = interpreter.start(callable, &start);
     let mut slices = 0;
-    while step != Step::Ended {
+    while step != YieldReason::Ended {
         match step {
-            Step::Command => {
+            YieldReason::Command => {
                 let words = interpreter.call().iter().map(|word| String::from_utf8_lossy(word).into_owned()).collect();
                 let reply = answer(words);
                 interpreter.reply().extend_from_slice(reply.as_bytes());
             }
-            Step::Slice => {
+            YieldReason::Slice => {
                 slices += 1;
                 if slices > SLICES_MAX {
                     interpreter.kill();
@@ -58,10 +58,10 @@ pub(crate) fn check_killable(script: &str) {
     let (mut interpreter, digest, args) = (interpreter(), Digest::default(), ArgsBuf::default());
     let callable = interpreter.prepare(&digest, script.as_bytes()).expect("it compiles");
     let start = Start { name: b"sha", args: args.args(), keys: 0, resp3: false, is_replayed: false, reply_max: usize::MAX };
-    assert_eq!(interpreter.start(callable, &start), Step::Slice, "{script}");
-    assert!((0..100).all(|_| interpreter.go_on() == Step::Slice), "{script}");
+    assert_eq!(interpreter.start(callable, &start), YieldReason::Slice, "{script}");
+    assert!((0..100).all(|_| interpreter.go_on() == YieldReason::Slice), "{script}");
     interpreter.kill();
-    assert_eq!(interpreter.go_on(), Step::Ended, "{script}");
+    assert_eq!(interpreter.go_on(), YieldReason::Ended, "{script}");
     assert!(interpreter.output().starts_with(b"-ERR Script killed"), "{script}");
 }
 
@@ -162,7 +162,7 @@ fn run_as_function(body: &str) -> String {
     interpreter.load(&[1; 20], source.as_bytes(), &mut || true).expect("it loads");
     let callable = interpreter.function(&[1; 20], 0, "f").expect("it was registered");
     let start = Start { name: b"f", args: Args::default(), keys: 0, resp3: false, is_replayed: false, reply_max: usize::MAX };
-    assert_eq!(interpreter.start(callable, &start), Step::Ended);
+    assert_eq!(interpreter.start(callable, &start), YieldReason::Ended);
     String::from_utf8_lossy(interpreter.output()).into_owned()
 }
 
@@ -265,7 +265,7 @@ fn libraries_register_functions() {
         let start =
             Start { name: name.as_bytes(), args: args.args(), keys, resp3: false, is_replayed: false, reply_max: usize::MAX };
         let callable = interpreter.function(&[1; 20], 0, name).expect("it was registered");
-        assert_eq!(interpreter.start(callable, &start), Step::Ended);
+        assert_eq!(interpreter.start(callable, &start), YieldReason::Ended);
         String::from_utf8_lossy(interpreter.output()).into_owned()
     };
     assert_eq!(call("double", &[b"21"], 0), ":42\r\n");

@@ -4,7 +4,7 @@ use super::partial::{Group, Partial, check_held};
 use super::pipeline::{End, Grouping, Pipeline, run_steps};
 use super::table::{Row, Table, row_bytes};
 use crate::budget::Budget;
-use crate::command::{Context, Step};
+use crate::command::{Context, SearchAction};
 use crate::expression::Work;
 use kvshard::{Error, Reply};
 use std::collections::VecDeque;
@@ -58,8 +58,8 @@ impl Merge {
         mut self,
         context: &mut Context<'_>,
         reply: &mut Reply<'_>,
-        then: impl FnOnce(Table, &mut Context<'_>, &mut Reply<'_>) -> Result<Step, Error> + 'static,
-    ) -> Result<Step, Error> {
+        then: impl FnOnce(Table, &mut Context<'_>, &mut Reply<'_>) -> Result<SearchAction, Error> + 'static,
+    ) -> Result<SearchAction, Error> {
         let (pipeline, mut budget) = (self.pipeline.clone(), Budget::SLICE);
         while !budget.is_spent() {
             budget.spend(COMPARE_NANOS * self.sources.len());
@@ -77,7 +77,7 @@ impl Merge {
             }
         }
         crate::memory::check()?;
-        Ok(Step::pause(move |context, reply| self.run(context, reply, then)))
+        Ok(SearchAction::pause(move |context, reply| self.run(context, reply, then)))
     }
 
     fn advance(&mut self, sources: Vec<Partial>) {

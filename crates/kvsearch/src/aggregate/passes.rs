@@ -8,7 +8,7 @@ use super::order::OrderKey;
 use super::partial::{Batch, Partial};
 use super::pipeline::{End, Pipeline};
 use super::table::Table;
-use crate::command::{Context, Step};
+use crate::command::{Context, SearchAction};
 use crate::matching;
 use crate::query::Query;
 use kvshard::{Error, Reply};
@@ -41,8 +41,8 @@ impl Pass {
         self,
         context: &Context<'_>,
         rows_min: usize,
-        then: impl FnOnce(Fetched, &mut Context<'_>, &mut Reply<'_>) -> Result<Step, Error> + 'static,
-    ) -> Step {
+        then: impl FnOnce(Fetched, &mut Context<'_>, &mut Reply<'_>) -> Result<SearchAction, Error> + 'static,
+    ) -> SearchAction {
         let end = match &self.pipeline.stages[0].end {
             End::Sort { window, .. } if self.pipeline.stages.len() == 1 && rows_min < usize::MAX => Some(window.end),
             _ => None,

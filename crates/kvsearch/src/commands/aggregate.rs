@@ -5,7 +5,7 @@ use crate::aggregate::table::Table;
 use crate::aggregate::{Clauses, Pass, Pipeline};
 use crate::arguments::{Arguments, BadArgument};
 use crate::budget::Budget;
-use crate::command::{Context, SearchCommand, Step};
+use crate::command::{Context, SearchAction, SearchCommand};
 use crate::cursors::{Cursor, CursorOptions};
 use crate::query::{Options, Query};
 
@@ -69,7 +69,7 @@ static AGGREGATE: SearchCommand = Command {
     run: aggregate,
 };
 
-pub(super) fn aggregate(context: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Result<Step, Error> {
+pub(super) fn aggregate(context: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Result<SearchAction, Error> {
     let definition = context.whole_index(args.at(1))?;
     let (mut options, mut clauses, mut cursor) = (Options::new(context.settings), Clauses::default(), None);
     let arguments = &mut Arguments::new(args.from(3));
@@ -108,7 +108,7 @@ fn next_page(
     is_truncated: bool,
     context: &mut Context<'_>,
     reply: &mut Reply<'_>,
-) -> Result<Step, Error> {
+) -> Result<SearchAction, Error> {
     let Some((pass, missing)) = cursor.take_pass() else {
         let (table, id) = context.cursors.read(cursor, context.settings, context.now)?;
         // The rows have left the cursor, and a timeout would lose them.
@@ -174,7 +174,7 @@ static CURSOR: SearchCommand = Command {
     run: cursor,
 };
 
-fn cursor(context: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Result<Step, Error> {
+fn cursor(context: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Result<SearchAction, Error> {
     let (index, arguments) = (context.index(args.at(2))?.id, &mut Arguments::new(args.from(3)));
     let id = arguments.integer().map_err(|_| Error::Text("Bad cursor ID"))?;
     match &args.at(1).to_ascii_uppercase()[..] {
@@ -192,7 +192,7 @@ fn cursor(context: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> R
         b"GC" => reply.integer(context.cursors.expire(context.now) as i64),
         _ => return Err(Error::Text("Unknown subcommand")),
     }
-    Ok(Step::Done)
+    Ok(SearchAction::Done)
 }
 
 /// The rows of one reply. They are encoded in slices, and the last slice writes the reply.
@@ -211,7 +211,7 @@ impl Page {
         Page { count: table.rows.len(), table, encoded: Vec::new(), cursor, warning }
     }
 
-    fn write(mut self, reply: &mut Reply<'_>) -> Step {
+    fn write(mut self, reply: &mut Reply<'_>) -> SearchAction {
         let mut budget = Budget::SLICE;
         while let Some(row) = self.table.rows.pop_front() {
             let (start, out) = (self.encoded.len(), &mut Reply::new(&mut self.encoded, reply.resp3));
@@ -226,7 +226,7 @@ impl Page {
             }
             budget.spend(WRITE_ROW_NANOS + self.encoded.len() - start);
             if budget.is_spent() {
-                return Step::pause(move |_, reply| Ok(self.write(reply)));
+                return SearchAction::pause(move |_, reply| Ok(self.write(reply)));
             }
         }
         if self.cursor.is_some() {
@@ -236,7 +236,7 @@ impl Page {
         if let Some(id) = self.cursor {
             reply.integer(id);
         }
-        Step::Done
+        SearchAction::Done
     }
 
     fn write_results(&self, reply: &mut Reply<'_>) {

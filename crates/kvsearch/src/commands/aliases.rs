@@ -3,7 +3,7 @@
 use super::change::{change, unchanged, variant};
 use super::spec::{ADDS, INDEX, READS, REMOVES, string};
 use crate::catalog::Catalog;
-use crate::command::{Context, SearchCommand, Step};
+use crate::command::{Context, SearchAction, SearchCommand};
 use kvshard::command::Command;
 use kvshard::{Args, Error, Reply, Spec};
 
@@ -24,7 +24,7 @@ static ALIASADD: SearchCommand = Command {
     run: add,
 };
 
-fn add(context: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Result<Step, Error> {
+fn add(context: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Result<SearchAction, Error> {
     let catalog = with_alias(context, args.at(1), args.at(2))?;
     if context.catalog.aliased(args.at(1)).is_some() {
         return Err(Error::Text("Alias already exists"));
@@ -33,7 +33,7 @@ fn add(context: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Resu
     Ok(change(catalog, "_FT._ALIASADDIFNX", args))
 }
 
-fn add_if_missing(context: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Result<Step, Error> {
+fn add_if_missing(context: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Result<SearchAction, Error> {
     if context.catalog.aliased(args.at(1)).is_some() { unchanged(reply) } else { add(context, args, reply) }
 }
 
@@ -42,7 +42,7 @@ static ALIASUPDATE: SearchCommand = Command {
     run: update,
 };
 
-fn update(context: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Result<Step, Error> {
+fn update(context: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Result<SearchAction, Error> {
     let catalog = with_alias(context, args.at(1), args.at(2))?;
     if let Some(previous) = context.catalog.aliased(args.at(1)) {
         context.check_access(previous)?;
@@ -69,7 +69,7 @@ static ALIASDEL: SearchCommand = Command {
     run: delete,
 };
 
-fn delete(context: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Result<Step, Error> {
+fn delete(context: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Result<SearchAction, Error> {
     context.check_access(context.catalog.aliased(args.at(1)).ok_or(Error::Text("Alias does not exist"))?)?;
     let mut catalog = context.catalog.clone();
     catalog.remove_alias(args.at(1));
@@ -77,7 +77,7 @@ fn delete(context: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> R
     Ok(change(catalog, "_FT._ALIASDELIFX", args))
 }
 
-fn delete_if_present(context: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Result<Step, Error> {
+fn delete_if_present(context: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Result<SearchAction, Error> {
     if context.catalog.aliased(args.at(1)).is_none() { unchanged(reply) } else { delete(context, args, reply) }
 }
 
@@ -93,9 +93,9 @@ static ALIASLIST: SearchCommand = Command {
     run: list,
 };
 
-fn list(context: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Result<Step, Error> {
+fn list(context: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Result<SearchAction, Error> {
     let id = context.index(args.at(1))?.id;
     reply.set(context.catalog.aliases_of(id).count());
     context.catalog.aliases_of(id).for_each(|alias| reply.bulk(alias));
-    Ok(Step::Done)
+    Ok(SearchAction::Done)
 }

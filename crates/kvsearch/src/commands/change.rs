@@ -4,7 +4,7 @@
 //! Older releases send them without the first underscore. A replica with RediSearch 8.0 crashes on those names.
 
 use crate::catalog::Catalog;
-use crate::command::{CatalogChange, Handler, SearchCommand, Step};
+use crate::command::{CatalogChange, Handler, SearchAction, SearchCommand};
 use kvshard::command::{ArgsBuf, Command};
 use kvshard::{Args, Error, Reply, Spec};
 
@@ -14,14 +14,14 @@ pub const fn variant(command: &SearchCommand, name: &'static str, run: Handler) 
 }
 
 /// Replaces the catalog. The effect is `args` under the name `effect`.
-pub fn change(catalog: Catalog, effect: &str, args: Args<'_>) -> Step {
+pub fn change(catalog: Catalog, effect: &str, args: Args<'_>) -> SearchAction {
     let mut effect = ArgsBuf::from_slices(&[effect.as_bytes()]);
     args.from(1).iter().for_each(|arg| effect.push(arg));
-    Step::Change(Box::new(CatalogChange { catalog, effect, deletes: None }))
+    SearchAction::Change(Box::new(CatalogChange { catalog, effect, deletes: None }))
 }
 
 /// Answers OK without a change.
-pub fn unchanged(reply: &mut Reply<'_>) -> Result<Step, Error> {
+pub fn unchanged(reply: &mut Reply<'_>) -> Result<SearchAction, Error> {
     reply.ok();
-    Ok(Step::Done)
+    Ok(SearchAction::Done)
 }

@@ -3,7 +3,7 @@
 use super::change::{change, unchanged, variant};
 use super::spec::{ADDS, COUNTED, INDEX, READS, REMOVES, string, switch};
 use crate::arguments::Arguments;
-use crate::command::{CatalogChange, Context, SearchCommand, Step};
+use crate::command::{CatalogChange, Context, SearchAction, SearchCommand};
 use crate::schema::{Definition, Field};
 use kvshard::command::{AclCategory, Arg, ArgFlags, ArgKind, ArgsBuf, Command};
 use kvshard::{Args, Error, Reply, Spec};
@@ -65,7 +65,7 @@ static CREATE: SearchCommand = Command {
     run: create,
 };
 
-fn create(context: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Result<Step, Error> {
+fn create(context: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Result<SearchAction, Error> {
     if context.db != 0 {
         return Err(Error::Text("Cannot create index on db != 0"));
     }
@@ -78,7 +78,7 @@ fn create(context: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> R
     Ok(change(catalog, "_FT._CREATEIFNX", args))
 }
 
-fn create_if_missing(context: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Result<Step, Error> {
+fn create_if_missing(context: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Result<SearchAction, Error> {
     if context.catalog.named(args.at(1)).is_some() { unchanged(reply) } else { create(context, args, reply) }
 }
 
@@ -99,7 +99,7 @@ static ALTER: SearchCommand = Command {
     run: alter,
 };
 
-fn alter(context: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Result<Step, Error> {
+fn alter(context: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Result<SearchAction, Error> {
     let (mut definition, fields) = parse_alter(context, args)?;
     fields.into_iter().try_for_each(|field| definition.add_field(field))?;
     if definition.is_wide() && !definition.options.max_text_fields {
@@ -111,7 +111,7 @@ fn alter(context: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Re
     Ok(change(catalog, "_FT._ALTERIFNX", args))
 }
 
-fn alter_if_missing(context: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Result<Step, Error> {
+fn alter_if_missing(context: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Result<SearchAction, Error> {
     let (definition, fields) = parse_alter(context, args)?;
     if definition.field(&fields[0].name).is_some() { unchanged(reply) } else { alter(context, args, reply) }
 }
@@ -160,23 +160,23 @@ enum Documents {
     Delete,
 }
 
-fn drop_index(context: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Result<Step, Error> {
+fn drop_index(context: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Result<SearchAction, Error> {
     remove(context, args, Documents::Keep, reply)
 }
 
-fn drop(context: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Result<Step, Error> {
+fn drop(context: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Result<SearchAction, Error> {
     remove(context, args, Documents::Delete, reply)
 }
 
-fn drop_index_if_present(context: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Result<Step, Error> {
+fn drop_index_if_present(context: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Result<SearchAction, Error> {
     if context.catalog.find(args.at(1)).is_none() { unchanged(reply) } else { drop_index(context, args, reply) }
 }
 
-fn drop_if_present(context: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Result<Step, Error> {
+fn drop_if_present(context: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Result<SearchAction, Error> {
     if context.catalog.find(args.at(1)).is_none() { unchanged(reply) } else { drop(context, args, reply) }
 }
 
-fn remove(context: &Context<'_>, args: Args<'_>, default: Documents, reply: &mut Reply<'_>) -> Result<Step, Error> {
+fn remove(context: &Context<'_>, args: Args<'_>, default: Documents, reply: &mut Reply<'_>) -> Result<SearchAction, Error> {
     // Redis 8 has another text, but redis-om for Node accepts only this one.
     let definition = context.find_index(args.at(1))?.ok_or(Error::Text("Unknown index name"))?;
     let documents = match (&args.at(2).to_ascii_uppercase()[..], default) {
@@ -196,7 +196,7 @@ fn remove(context: &Context<'_>, args: Args<'_>, default: Documents, reply: &mut
     reply.ok();
     // Each deleted document has an effect of its own.
     let effect = ArgsBuf::from_slices(&[b"_FT._DROPINDEXIFX", &definition.name, b"_FORCEKEEPDOCS"]);
-    Ok(Step::Change(Box::new(CatalogChange { catalog, effect, deletes })))
+    Ok(SearchAction::Change(Box::new(CatalogChange { catalog, effect, deletes })))
 }
 
 static LIST: SearchCommand = Command {
@@ -211,8 +211,8 @@ static LIST: SearchCommand = Command {
     run: list,
 };
 
-fn list(context: &mut Context<'_>, _: Args<'_>, reply: &mut Reply<'_>) -> Result<Step, Error> {
+fn list(context: &mut Context<'_>, _: Args<'_>, reply: &mut Reply<'_>) -> Result<SearchAction, Error> {
     reply.set(context.catalog.indexes().len());
     context.catalog.indexes().for_each(|definition| super::info::write_name(reply, &definition.name));
-    Ok(Step::Done)
+    Ok(SearchAction::Done)
 }

@@ -1,7 +1,7 @@
 //! FT.GET and FT.MGET, which old clients use to read indexed documents by their keys.
 
 use super::spec::{INDEX, READS, string};
-use crate::command::{Context, SearchCommand, Slice, Step, Task};
+use crate::command::{Context, SearchAction, SearchCommand, Slice, Task};
 use crate::document::Document;
 use crate::schema::Definition;
 use kvshard::command::{ArgFlags, ArgsBuf, Command};
@@ -39,10 +39,10 @@ struct Read {
     found: BTreeMap<Vec<u8>, Vec<Vec<u8>>>,
 }
 
-fn read(context: &Context<'_>, args: Args<'_>, header: fn(&mut Reply<'_>, usize)) -> Result<Step, Error> {
+fn read(context: &Context<'_>, args: Args<'_>, header: fn(&mut Reply<'_>, usize)) -> Result<SearchAction, Error> {
     let (definition, keys) = (Arc::clone(context.whole_index(args.at(1))?), Arc::new(args.from(2).to_buf()));
     let task = Read { definition, keys: Arc::clone(&keys), done: 0, found: BTreeMap::new() };
-    Ok(Step::scatter(vec![task; context.shards], move |tasks, _, reply| {
+    Ok(SearchAction::scatter(vec![task; context.shards], move |tasks, _, reply| {
         header(reply, keys.args().len());
         for key in keys.args().iter() {
             if let Some(words) = tasks.iter().find_map(|task| task.found.get(key)) {
@@ -52,7 +52,7 @@ fn read(context: &Context<'_>, args: Args<'_>, header: fn(&mut Reply<'_>, usize)
                 reply.null();
             }
         }
-        Ok(Step::Done)
+        Ok(SearchAction::Done)
     }))
 }
 

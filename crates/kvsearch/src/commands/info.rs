@@ -4,7 +4,7 @@
 //! such as a garbage collector, are 0.
 
 use super::spec::{INDEX, READS};
-use crate::command::{Context, SearchCommand, Slice, Step, Task};
+use crate::command::{Context, SearchAction, SearchCommand, Slice, Task};
 use crate::index::{Failures, Figures};
 use crate::schema::{Definition, Field, FieldKind, Language};
 use kvshard::command::Command;
@@ -48,11 +48,11 @@ impl Task for Measure {
     }
 }
 
-fn info(context: &mut Context<'_>, args: Args<'_>, _: &mut Reply<'_>) -> Result<Step, Error> {
+fn info(context: &mut Context<'_>, args: Args<'_>, _: &mut Reply<'_>) -> Result<SearchAction, Error> {
     let definition = context.index(args.at(1))?;
     context.timeout_ms = 0;
     let task = |_| Measure { definition: definition.clone(), slices: 0, figures: Figures::default() };
-    Ok(Step::scatter((0..context.shards).map(task), |tasks, context, reply| {
+    Ok(SearchAction::scatter((0..context.shards).map(task), |tasks, context, reply| {
         let (definition, mut figures) = (&tasks[0].definition, Figures::default());
         tasks.iter().for_each(|task| figures.add(&task.figures));
         write_map(reply, |map| {
@@ -61,7 +61,7 @@ fn info(context: &mut Context<'_>, args: Args<'_>, _: &mut Reply<'_>) -> Result<
             write_activity(map, definition, context);
             write_failures(map, definition, &figures);
         });
-        Ok(Step::Done)
+        Ok(SearchAction::Done)
     }))
 }
 

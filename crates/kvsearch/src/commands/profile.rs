@@ -3,7 +3,7 @@
 use super::spec::{INDEX, READS, string, switch};
 use super::{aggregate, search};
 use crate::arguments::Arguments;
-use crate::command::{Context, Handler, Round, SearchCommand, Slice, Step, Task};
+use crate::command::{Context, Handler, Round, SearchAction, SearchCommand, Slice, Task};
 use kvshard::command::{Arg, ArgFlags, ArgKind, ArgsBuf};
 use kvshard::{Args, Command, Error, Reply, Spec};
 
@@ -28,7 +28,7 @@ static PROFILE: SearchCommand = Command {
     run: profile,
 };
 
-fn profile(context: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Result<Step, Error> {
+fn profile(context: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Result<SearchAction, Error> {
     let mut rest = Arguments::new(args.from(2));
     let handlers: [(&str, Handler); 2] = [("SEARCH", search::search), ("AGGREGATE", aggregate::aggregate)];
     let (_, handler) =
@@ -72,20 +72,20 @@ impl Profile {
         self,
         context: &mut Context<'_>,
         reply: &mut Reply<'_>,
-        next: impl FnOnce(&mut Context<'_>, &mut Reply<'_>) -> Result<Step, Error>,
-    ) -> Result<Step, Error> {
+        next: impl FnOnce(&mut Context<'_>, &mut Reply<'_>) -> Result<SearchAction, Error>,
+    ) -> Result<SearchAction, Error> {
         let mut results = Vec::new();
         let mut inner = Reply::new(&mut results, reply.resp3);
         inner.version = reply.version;
-        let Step::Round(round) = next(context, &mut inner)? else {
+        let SearchAction::Round(round) = next(context, &mut inner)? else {
             self.write(&results, context.elapsed_ms, reply);
-            return Ok(Step::Done);
+            return Ok(SearchAction::Done);
         };
         Ok(self.measure(round))
     }
 
-    fn measure(mut self, Round { tasks, then }: Round) -> Step {
-        Step::scatter(
+    fn measure(mut self, Round { tasks, then }: Round) -> SearchAction {
+        SearchAction::scatter(
             tasks.into_iter().zip(self.0.clone()).map(|(task, work)| Measured(task, work)),
             move |tasks, context, reply| {
                 self.0.iter_mut().zip(&tasks).for_each(|(work, task)| *work = task.1);

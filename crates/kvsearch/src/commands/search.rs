@@ -1,7 +1,7 @@
 //! FT.SEARCH, FT.EXPLAIN and FT.EXPLAINCLI.
 
 use super::spec::{COUNTED, INDEX, READS, string, switch};
-use crate::command::{Context, SearchCommand, Step};
+use crate::command::{Context, SearchAction, SearchCommand};
 use crate::results::{self, SearchRequest};
 use kvshard::command::{Arg, ArgKind};
 use kvshard::{Args, Command, Error, Reply, Spec};
@@ -78,21 +78,21 @@ static EXPLAINCLI: SearchCommand = Command {
     run: explain_in_lines,
 };
 
-pub(super) fn search(context: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Result<Step, Error> {
+pub(super) fn search(context: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Result<SearchAction, Error> {
     let (request, query) = SearchRequest::parse(context.whole_index(args.at(1))?, args.from(2), context, reply)?;
     Ok(results::search(request, query, context.shards))
 }
 
-fn explain(context: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Result<Step, Error> {
+fn explain(context: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Result<SearchAction, Error> {
     let (_, query) = SearchRequest::parse(context.index(args.at(1))?, args.from(2), context, reply)?;
     reply.bulk(query.explain()?.as_bytes());
-    Ok(Step::Done)
+    Ok(SearchAction::Done)
 }
 
-fn explain_in_lines(context: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Result<Step, Error> {
+fn explain_in_lines(context: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Result<SearchAction, Error> {
     let (_, query) = SearchRequest::parse(context.index(args.at(1))?, args.from(2), context, reply)?;
     let text = query.explain()?.replace('\r', " ");
     reply.array(text.split('\n').count());
     text.split('\n').for_each(|line| reply.simple(line));
-    Ok(Step::Done)
+    Ok(SearchAction::Done)
 }

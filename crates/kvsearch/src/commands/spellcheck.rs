@@ -6,7 +6,7 @@
 use super::spec::{INDEX, READS, string, switch};
 use crate::arguments::Arguments;
 use crate::catalog::Dictionary;
-use crate::command::{Context, SearchCommand, Slice, Step, Task};
+use crate::command::{Context, SearchAction, SearchCommand, Slice, Task};
 use crate::index::FieldMask;
 use crate::query::{Options, Query};
 use crate::schema::Definition;
@@ -72,7 +72,7 @@ struct Correct {
     documents: usize,
 }
 
-fn spellcheck(context: &mut Context<'_>, args: Args<'_>, _: &mut Reply<'_>) -> Result<Step, Error> {
+fn spellcheck(context: &mut Context<'_>, args: Args<'_>, _: &mut Reply<'_>) -> Result<SearchAction, Error> {
     let definition = Arc::clone(context.whole_index(args.at(1))?);
     let (mut arguments, mut options) = (Arguments::new(args.from(3)), Options::new(context.settings));
     let (mut distance, mut included, mut excluded) = (1, Vec::new(), Vec::new());
@@ -104,7 +104,7 @@ fn spellcheck(context: &mut Context<'_>, args: Args<'_>, _: &mut Reply<'_>) -> R
     let words: Words =
         query.words().into_iter().map(|(word, fields)| (Pattern::Fuzzy(word.to_vec(), distance), fields)).collect();
     let task = Recognize { definition, words, excluded, is_known: Vec::new() };
-    Ok(Step::scatter(vec![task; context.shards], move |tasks, _, _| {
+    Ok(SearchAction::scatter(vec![task; context.shards], move |tasks, _, _| {
         let unknown = tasks[0].words.iter().enumerate().filter(|(at, _)| !tasks.iter().any(|task| task.is_known[*at]));
         let words: Words = unknown.map(|(_, word)| word.clone()).collect();
         let tasks = tasks.into_iter().map(|task| Correct {
@@ -116,7 +116,7 @@ fn spellcheck(context: &mut Context<'_>, args: Args<'_>, _: &mut Reply<'_>) -> R
             corrections: Corrections::new(),
             documents: 0,
         });
-        Ok(Step::scatter(tasks, merge))
+        Ok(SearchAction::scatter(tasks, merge))
     }))
 }
 
@@ -181,7 +181,7 @@ fn add(corrections: &mut Corrections, correction: (usize, Vec<u8>), documents: u
     Ok(())
 }
 
-fn merge(tasks: Vec<Correct>, _: &mut Context<'_>, reply: &mut Reply<'_>) -> Result<Step, Error> {
+fn merge(tasks: Vec<Correct>, _: &mut Context<'_>, reply: &mut Reply<'_>) -> Result<SearchAction, Error> {
     let (words, total) = (Arc::clone(&tasks[0].words), tasks.iter().map(|task| task.documents).sum::<usize>().max(1));
     let mut all = Corrections::new();
     for (correction, documents) in tasks.into_iter().flat_map(|task| task.corrections) {
@@ -215,7 +215,7 @@ fn merge(tasks: Vec<Correct>, _: &mut Context<'_>, reply: &mut Reply<'_>) -> Res
             }
         }
     }
-    Ok(Step::Done)
+    Ok(SearchAction::Done)
 }
 
 #[cfg(test)]

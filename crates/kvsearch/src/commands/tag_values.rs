@@ -1,7 +1,7 @@
 //! FT.TAGVALS.
 
 use super::spec::{INDEX, READS, string};
-use crate::command::{Context, SearchCommand, Slice, Step, Task};
+use crate::command::{Context, SearchAction, SearchCommand, Slice, Task};
 use crate::schema::{Definition, FieldKind};
 use kvshard::{Args, Command, Error, Reply, Spec};
 use std::collections::VecDeque;
@@ -23,14 +23,14 @@ static TAGVALS: SearchCommand = Command {
     run: tag_values,
 };
 
-fn tag_values(context: &mut Context<'_>, args: Args<'_>, _: &mut Reply<'_>) -> Result<Step, Error> {
+fn tag_values(context: &mut Context<'_>, args: Args<'_>, _: &mut Reply<'_>) -> Result<SearchAction, Error> {
     let definition = context.whole_index(args.at(1))?;
     let (field, found) = definition.field(args.at(2)).ok_or(Error::Text("No such field"))?;
     if !matches!(found.kind, FieldKind::Tag(_)) {
         return Err(Error::Text("Not a tag field"));
     }
     let tasks = (0..context.shards).map(|_| Listing { definition: definition.clone(), field, tags: VecDeque::new() });
-    Ok(Step::scatter(tasks, |listings, _, reply| Ok(merge(listings, Vec::new(), 0, reply))))
+    Ok(SearchAction::scatter(tasks, |listings, _, reply| Ok(merge(listings, Vec::new(), 0, reply))))
 }
 
 /// The tags of one shard, in order.
@@ -59,15 +59,15 @@ impl Task for Listing {
 }
 
 /// `encoded` has the `count` tags that are merged so far.
-fn merge(mut listings: Vec<Listing>, mut encoded: Vec<u8>, count: usize, reply: &mut Reply<'_>) -> Step {
+fn merge(mut listings: Vec<Listing>, mut encoded: Vec<u8>, count: usize, reply: &mut Reply<'_>) -> SearchAction {
     for count in count..count + SLICE_TAGS {
         let Some(tag) = listings.iter().filter_map(|listing| listing.tags.front()).min().cloned() else {
             reply.set(count);
             reply.encoded(&encoded);
-            return Step::Done;
+            return SearchAction::Done;
         };
         listings.iter_mut().filter(|listing| listing.tags.front() == Some(&tag)).for_each(|listing| _ = listing.tags.pop_front());
         Reply::new(&mut encoded, reply.resp3).bulk(&tag);
     }
-    Step::pause(move |_, reply| Ok(merge(listings, encoded, count + SLICE_TAGS, reply)))
+    SearchAction::pause(move |_, reply| Ok(merge(listings, encoded, count + SLICE_TAGS, reply)))
 }

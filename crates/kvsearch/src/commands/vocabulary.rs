@@ -4,7 +4,7 @@ use super::change::{change, variant};
 use super::spec::{ADDS, INDEX, READS, REMOVES, string, switch};
 use crate::arguments::Arguments;
 use crate::catalog::Dictionary;
-use crate::command::{Context, SearchCommand, Step};
+use crate::command::{Context, SearchAction, SearchCommand};
 use crate::schema::Definition;
 use crate::text::fold;
 use kvshard::command::{Arg, ArgFlags, Command};
@@ -36,7 +36,7 @@ static SYNUPDATE: SearchCommand = Command {
     run: add_synonyms,
 };
 
-fn add_synonyms(context: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Result<Step, Error> {
+fn add_synonyms(context: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Result<SearchAction, Error> {
     let mut definition = Definition::clone(context.index(args.at(1))?);
     let (group, mut arguments) = (args.at(2).into(), Arguments::new(args.from(3)));
     definition.options.skip_initial_scan = args.len() > 4 && arguments.accept("SKIPINITIALSCAN");
@@ -59,7 +59,7 @@ static SYNDUMP: SearchCommand = Command {
     run: dump_synonyms,
 };
 
-fn dump_synonyms(context: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Result<Step, Error> {
+fn dump_synonyms(context: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Result<SearchAction, Error> {
     let terms = context.index(args.at(1))?.synonyms.iter();
     reply.map(terms.len());
     for (term, groups) in terms {
@@ -67,7 +67,7 @@ fn dump_synonyms(context: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_
         reply.array(groups.len());
         groups.iter().for_each(|group| reply.bulk(group));
     }
-    Ok(Step::Done)
+    Ok(SearchAction::Done)
 }
 
 static DICTADD: SearchCommand = Command {
@@ -82,7 +82,7 @@ static DICTADD: SearchCommand = Command {
     run: add_words,
 };
 
-fn add_words(context: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Result<Step, Error> {
+fn add_words(context: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Result<SearchAction, Error> {
     Ok(edit(context, args, reply, "_FT.DICTADD", |words, word| words.insert_mut(word.into())))
 }
 
@@ -91,18 +91,24 @@ static DICTDEL: SearchCommand = Command {
     run: delete_words,
 };
 
-fn delete_words(context: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Result<Step, Error> {
+fn delete_words(context: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Result<SearchAction, Error> {
     Ok(edit(context, args, reply, "_FT.DICTDEL", |words, word| _ = words.remove_mut(word)))
 }
 
 /// Applies each word of the command to its dictionary, and answers by how much the size has changed.
-fn edit(context: &Context<'_>, args: Args<'_>, reply: &mut Reply<'_>, effect: &str, apply: fn(&mut Dictionary, &[u8])) -> Step {
+fn edit(
+    context: &Context<'_>,
+    args: Args<'_>,
+    reply: &mut Reply<'_>,
+    effect: &str,
+    apply: fn(&mut Dictionary, &[u8]),
+) -> SearchAction {
     let mut words = context.catalog.dictionary(args.at(1)).cloned().unwrap_or_default();
     let before = words.size();
     args.from(2).iter().filter(|word| !word.is_empty()).for_each(|word| apply(&mut words, word));
     reply.integer(words.size().abs_diff(before) as i64);
     if words.size() == before {
-        return Step::Done;
+        return SearchAction::Done;
     }
     let mut catalog = context.catalog.clone();
     catalog.set_dictionary(args.at(1), words);
@@ -121,9 +127,9 @@ static DICTDUMP: SearchCommand = Command {
     run: dump_words,
 };
 
-fn dump_words(context: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Result<Step, Error> {
+fn dump_words(context: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Result<SearchAction, Error> {
     let words = context.catalog.dictionary(args.at(1));
     reply.set(words.map_or(0, Dictionary::size));
     words.into_iter().flatten().for_each(|word| reply.bulk(word));
-    Ok(Step::Done)
+    Ok(SearchAction::Done)
 }

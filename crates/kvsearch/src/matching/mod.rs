@@ -15,7 +15,7 @@ pub use evaluator::DOCUMENT_COST_MAX;
 pub use hit::{Collector, Hit, View, key_order};
 pub use scoring::Explanation;
 
-use crate::command::{Context, Slice, Step, Task};
+use crate::command::{Context, SearchAction, Slice, Task};
 use crate::query::Query;
 use kvshard::{Error, Reply};
 use matcher::Matcher;
@@ -35,8 +35,8 @@ pub struct Found<C> {
 pub fn run<C: Collector>(
     query: impl Into<Arc<Query>>,
     collectors: Vec<C>,
-    then: impl FnOnce(Found<C>, &mut Context<'_>, &mut Reply<'_>) -> Result<Step, Error> + 'static,
-) -> Step {
+    then: impl FnOnce(Found<C>, &mut Context<'_>, &mut Reply<'_>) -> Result<SearchAction, Error> + 'static,
+) -> SearchAction {
     let query = query.into();
     let shards = collectors.len();
     rounds(collectors.into_iter().map(|collector| Matching(Matcher::new(query.clone(), shards), collector)).collect(), then)
@@ -47,8 +47,8 @@ impl<C: Collector> Found<C> {
     pub fn revisit(
         mut self,
         ids: Vec<RoaringBitmap>,
-        then: impl FnOnce(Found<C>, &mut Context<'_>, &mut Reply<'_>) -> Result<Step, Error> + 'static,
-    ) -> Step {
+        then: impl FnOnce(Found<C>, &mut Context<'_>, &mut Reply<'_>) -> Result<SearchAction, Error> + 'static,
+    ) -> SearchAction {
         self.matchers.iter_mut().zip(ids).for_each(|(matcher, ids)| matcher.select(ids));
         rounds(
             self.matchers.into_iter().zip(self.collectors).map(|(matcher, collector)| Matching(matcher, collector)).collect(),
@@ -67,9 +67,9 @@ impl<C: Collector> Task for Matching<C> {
 
 fn rounds<C: Collector>(
     tasks: Vec<Matching<C>>,
-    then: impl FnOnce(Found<C>, &mut Context<'_>, &mut Reply<'_>) -> Result<Step, Error> + 'static,
-) -> Step {
-    Step::scatter(tasks, move |mut tasks, context, reply| {
+    then: impl FnOnce(Found<C>, &mut Context<'_>, &mut Reply<'_>) -> Result<SearchAction, Error> + 'static,
+) -> SearchAction {
+    SearchAction::scatter(tasks, move |mut tasks, context, reply| {
         if !tasks[0].0.is_done() {
             Matcher::exchange(&mut tasks.iter_mut().map(|task| &mut task.0).collect::<Vec<_>>());
             return Ok(rounds(tasks, then));

@@ -2,7 +2,7 @@
 
 use super::best::{Best, Row};
 use super::request::SearchRequest;
-use crate::command::Step;
+use crate::command::SearchAction;
 use crate::matching::{self, Collector, Found, key_order};
 use crate::query::Query;
 use kvshard::Reply;
@@ -13,7 +13,7 @@ use std::sync::Arc;
 /// How many rows are merged before other clients are served.
 const SLICE_ROWS: usize = 1024;
 
-pub fn search(request: SearchRequest, query: Query, shards: usize) -> Step {
+pub fn search(request: SearchRequest, query: Query, shards: usize) -> SearchAction {
     let request = Arc::new(request);
     matching::run(query, (0..shards).map(|shard| Best::new(&request, shard)).collect(), move |mut found, _, reply| {
         if let Some(k) = request.nearest.filter(|_| shards > 1 && found.collectors[0].cuts_nearest()) {
@@ -44,7 +44,7 @@ impl Merge {
         Merge { found, heads, left, offset, matches, page: Vec::new() }
     }
 
-    fn run(mut self, reply: &mut Reply<'_>) -> Step {
+    fn run(mut self, reply: &mut Reply<'_>) -> SearchAction {
         let count = self.found.collectors[0].request.count;
         for _ in 0..SLICE_ROWS {
             let Some(row) = self.heads.pop() else { return self.finish(reply) };
@@ -54,13 +54,13 @@ impl Merge {
                 self.page.push((row.shard, row.id, row.encoded));
             }
         }
-        Step::pause(move |_, reply| Ok(self.run(reply)))
+        SearchAction::pause(move |_, reply| Ok(self.run(reply)))
     }
 
-    fn finish(mut self, reply: &mut Reply<'_>) -> Step {
+    fn finish(mut self, reply: &mut Reply<'_>) -> SearchAction {
         if self.page.iter().all(|(.., encoded)| !encoded.is_empty()) {
             self.write(reply);
-            return Step::Done;
+            return SearchAction::Done;
         }
         let mut ids = vec![RoaringBitmap::new(); self.found.collectors.len()];
         self.page.iter().for_each(|&(shard, id, _)| _ = ids[shard].insert(id));

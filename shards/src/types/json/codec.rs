@@ -12,7 +12,7 @@ use crate::codec::rdb::{CodecError, LongText, Reader, ValueWriter};
 use crate::command::ArgsBuf;
 use crate::defrag::{Mover, Progress};
 use crate::types::{DataType, Decoding, Digest, Identity, Position};
-use kvjson::{Document, Limits, Number, Step};
+use kvjson::{BuildStep, Document, Limits, Number};
 
 /// The part of a document's size that weighs as much as an element of a collection.
 const BYTES_PER_WEIGHT: usize = 16;
@@ -66,8 +66,8 @@ impl DataType for Document {
     fn rewrite(&self, key: &[u8], from: Position, command: &mut ArgsBuf) -> Option<Position> {
         let (step, next) = self.step(from.index as usize, ITEMS_PER_COMMAND)?;
         let (name, path, values) = match &step {
-            Step::Set { path, value } => ("JSON.SET", path, std::slice::from_ref(value)),
-            Step::Append { path, values } => ("JSON.ARRAPPEND", path, &values[..]),
+            BuildStep::Set { path, value } => ("JSON.SET", path, std::slice::from_ref(value)),
+            BuildStep::Append { path, values } => ("JSON.ARRAPPEND", path, &values[..]),
         };
         [name.as_bytes(), key, path].into_iter().for_each(|word| command.push(word));
         values.iter().for_each(|value| command.push(&value.to_text()));

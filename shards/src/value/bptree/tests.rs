@@ -29,7 +29,7 @@ fn fill(tree: &BPlusTree<u64>) -> f64 {
 }
 
 #[derive(Clone, Debug)]
-enum Step {
+enum TreeEdit {
     Insert { start: u32, step: u32, n: u32, down: bool },
     Remove { start: u32, step: u32, n: u32 },
     RemoveRange { start: usize, n: usize },
@@ -42,23 +42,23 @@ enum Step {
 
 const KEYS: u32 = 6000;
 
-fn steps() -> impl Strategy<Value = Step> {
+fn steps() -> impl Strategy<Value = TreeEdit> {
     prop_oneof![
-        8 => (0..KEYS, 1..40u32, 1..900u32, any::<bool>()).prop_map(|(start, step, n, down)| Step::Insert { start, step, n, down }),
-        5 => (0..KEYS, 1..40u32, 1..700u32).prop_map(|(start, step, n)| Step::Remove { start, step, n }),
-        3 => (0..KEYS as usize, 0..1500usize).prop_map(|(start, n)| Step::RemoveRange { start, n }),
-        2 => (0..KEYS, 1..200u32).prop_map(|(start, n)| Step::Replace { start, n }),
-        1 => (1..200u32).prop_map(Step::PopFirst),
-        1 => (1..200u32).prop_map(Step::PopLast),
-        1 => (0..20usize).prop_map(Step::FreeSome),
-        1 => Just(Step::Clear),
+        8 => (0..KEYS, 1..40u32, 1..900u32, any::<bool>()).prop_map(|(start, step, n, down)| TreeEdit::Insert { start, step, n, down }),
+        5 => (0..KEYS, 1..40u32, 1..700u32).prop_map(|(start, step, n)| TreeEdit::Remove { start, step, n }),
+        3 => (0..KEYS as usize, 0..1500usize).prop_map(|(start, n)| TreeEdit::RemoveRange { start, n }),
+        2 => (0..KEYS, 1..200u32).prop_map(|(start, n)| TreeEdit::Replace { start, n }),
+        1 => (1..200u32).prop_map(TreeEdit::PopFirst),
+        1 => (1..200u32).prop_map(TreeEdit::PopLast),
+        1 => (0..20usize).prop_map(TreeEdit::FreeSome),
+        1 => Just(TreeEdit::Clear),
     ]
 }
 
-fn apply(step: Step, id: u32, tree: &mut BPlusTree<Item>, model: &mut Vec<Item>) {
+fn apply(step: TreeEdit, id: u32, tree: &mut BPlusTree<Item>, model: &mut Vec<Item>) {
     let place = |model: &[Item], key: u32| model.binary_search_by(|item| item.key.cmp(&key));
     match step {
-        Step::Insert { start, step, n, down } => {
+        TreeEdit::Insert { start, step, n, down } => {
             for i in 0..n {
                 let i = if down { n - 1 - i } else { i };
                 let new = Item { key: (start + i * step) % KEYS, id };
@@ -69,40 +69,40 @@ fn apply(step: Step, id: u32, tree: &mut BPlusTree<Item>, model: &mut Vec<Item>)
                 }
             }
         }
-        Step::Remove { start, step, n } => {
+        TreeEdit::Remove { start, step, n } => {
             for i in 0..n {
                 let key = (start + i * step) % KEYS;
                 let expected = place(model, key).ok().map(|at| model.remove(at));
                 assert_eq!(tree.remove_by(|item| item.key.cmp(&key)), expected);
             }
         }
-        Step::RemoveRange { start, n } => {
+        TreeEdit::RemoveRange { start, n } => {
             let (from, to) = (start.min(model.len()), (start + n).min(model.len()));
             let expected: Vec<Item> = model.drain(from..to).collect();
             let mut removed = Vec::new();
             assert_eq!(tree.remove_range(start..start + n, |item| removed.push(item)), expected.len());
             assert_eq!(removed, expected);
         }
-        Step::Replace { start, n } => {
+        TreeEdit::Replace { start, n } => {
             for key in start..start + n {
                 let new = Item { key, id };
                 let expected = place(model, key).ok().map(|at| std::mem::replace(&mut model[at], new));
                 assert_eq!(tree.replace(new, |item| item.key.cmp(&key)), expected);
             }
         }
-        Step::PopFirst(n) => {
+        TreeEdit::PopFirst(n) => {
             for _ in 0..n {
                 let expected = (!model.is_empty()).then(|| model.remove(0));
                 assert_eq!(tree.pop_first(), expected);
             }
         }
-        Step::PopLast(n) => (0..n).for_each(|_| assert_eq!(tree.pop_last(), model.pop())),
-        Step::FreeSome(leaves) => {
+        TreeEdit::PopLast(n) => (0..n).for_each(|_| assert_eq!(tree.pop_last(), model.pop())),
+        TreeEdit::FreeSome(leaves) => {
             assert_eq!(tree.free_some(leaves), tree.is_empty());
             assert!(tree.len() + leaves * 63 >= model.len());
             model.truncate(tree.len());
         }
-        Step::Clear => {
+        TreeEdit::Clear => {
             tree.clear();
             model.clear();
         }

@@ -10,7 +10,7 @@ fn limits(entries: usize) -> Limits {
 }
 
 #[derive(Clone, Debug)]
-enum Step {
+enum SortedSetEdit {
     Add(u16, i8, u8),
     Remove(u16),
     RemoveRanks(usize, usize),
@@ -19,14 +19,14 @@ enum Step {
     Clone,
 }
 
-fn step() -> impl Strategy<Value = Step> {
+fn step() -> impl Strategy<Value = SortedSetEdit> {
     prop_oneof![
-        12 => (0..400u16, any::<i8>(), 0..32u8).prop_map(|(m, s, f)| Step::Add(m, s, f)),
-        4 => (0..400u16).prop_map(Step::Remove),
-        1 => (0..300usize, 0..20usize).prop_map(|(a, n)| Step::RemoveRanks(a, n)),
-        2 => any::<(i8, i8, bool, bool)>().prop_map(|(a, b, c, d)| Step::Scores(a, b, c, d)),
-        2 => (0..400u16).prop_map(Step::Rank),
-        1 => Just(Step::Clone),
+        12 => (0..400u16, any::<i8>(), 0..32u8).prop_map(|(m, s, f)| SortedSetEdit::Add(m, s, f)),
+        4 => (0..400u16).prop_map(SortedSetEdit::Remove),
+        1 => (0..300usize, 0..20usize).prop_map(|(a, n)| SortedSetEdit::RemoveRanks(a, n)),
+        2 => any::<(i8, i8, bool, bool)>().prop_map(|(a, b, c, d)| SortedSetEdit::Scores(a, b, c, d)),
+        2 => (0..400u16).prop_map(SortedSetEdit::Rank),
+        1 => Just(SortedSetEdit::Clone),
     ]
 }
 
@@ -45,12 +45,12 @@ fn sorted(model: &BTreeMap<Vec<u8>, f64>) -> Vec<(f64, Vec<u8>)> {
     list
 }
 
-fn run(entries: usize, steps: Vec<Step>) {
+fn run(entries: usize, steps: Vec<SortedSetEdit>) {
     let limits = limits(entries);
     let (mut set, mut model) = (SortedSet::new(), BTreeMap::<Vec<u8>, f64>::new());
     for step in steps {
         match step {
-            Step::Add(member, score, bits) => {
+            SortedSetEdit::Add(member, score, bits) => {
                 let (member, score) = (name(member), quarter(score));
                 let bit = |n: u8| bits >> n & 1 == 1;
                 let options = AddOptions {
@@ -75,13 +75,13 @@ fn run(entries: usize, steps: Vec<Step>) {
                     model.insert(member, score);
                 }
             }
-            Step::Remove(member) => assert_eq!(set.remove(&name(member)), model.remove(&name(member))),
-            Step::RemoveRanks(start, count) => {
+            SortedSetEdit::Remove(member) => assert_eq!(set.remove(&name(member)), model.remove(&name(member))),
+            SortedSetEdit::RemoveRanks(start, count) => {
                 let gone: Vec<_> = sorted(&model).into_iter().skip(start).take(count).collect();
                 assert_eq!(set.remove_ranks(start..start + count), gone.len());
                 gone.iter().for_each(|(_, member)| assert!(model.remove(member).is_some()));
             }
-            Step::Scores(min, max, min_excluded, max_excluded) => {
+            SortedSetEdit::Scores(min, max, min_excluded, max_excluded) => {
                 let range = ScoreRange { min: quarter(min), max: quarter(max), min_excluded, max_excluded };
                 let want: Vec<_> =
                     sorted(&model).into_iter().filter(|(score, _)| !range.is_above(*score) && !range.is_below(*score)).collect();
@@ -92,7 +92,7 @@ fn run(entries: usize, steps: Vec<Step>) {
                 let back: Vec<_> = set.range(ranks, Direction::Descending).map(|(m, s)| (s, m.to_vec())).collect();
                 assert_eq!(back, got);
             }
-            Step::Rank(member) => {
+            SortedSetEdit::Rank(member) => {
                 let member = name(member);
                 let want = sorted(&model).iter().position(|(_, other)| *other == member);
                 assert_eq!(set.rank(&member), want.map(|rank| (rank, model[&member])));
@@ -101,7 +101,7 @@ fn run(entries: usize, steps: Vec<Step>) {
                     assert!(set.by_rank(rank).is_some_and(|(other, _)| other.eq_bytes(&member)));
                 }
             }
-            Step::Clone => {
+            SortedSetEdit::Clone => {
                 let copy = set.clone();
                 copy.check_invariants();
                 let mut built = SortedSet::sized(set.len(), 0, &limits);

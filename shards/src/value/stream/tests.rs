@@ -14,7 +14,7 @@ fn shown<'a>(entries: impl Iterator<Item = Entry<'a>>) -> Model {
 }
 
 #[derive(Debug, Clone)]
-enum Step {
+enum StreamEdit {
     Push(u64, u64, Fields),
     Delete(usize),
     Trim(Option<usize>, usize, bool, u64),
@@ -37,13 +37,13 @@ fn fields() -> impl Strategy<Value = Fields> {
     ]
 }
 
-fn step() -> impl Strategy<Value = Step> {
+fn step() -> impl Strategy<Value = StreamEdit> {
     let time = prop_oneof![6 => Just(0u64), 3 => 1u64..70, 1 => any::<u32>().prop_map(u64::from)];
     prop_oneof![
-        12 => (time, 0u64..200, fields()).prop_map(|(ms, seq, fields)| Step::Push(ms, seq, fields)),
-        3 => any::<usize>().prop_map(Step::Delete),
-        1 => (any::<Option<usize>>(), any::<usize>(), any::<bool>(), 0u64..9).prop_map(|(id, len, blocks, limit)| Step::Trim(id, len, blocks, limit)),
-        2 => (any::<usize>(), any::<usize>()).prop_map(|(from, to)| Step::Range(from, to)),
+        12 => (time, 0u64..200, fields()).prop_map(|(ms, seq, fields)| StreamEdit::Push(ms, seq, fields)),
+        3 => any::<usize>().prop_map(StreamEdit::Delete),
+        1 => (any::<Option<usize>>(), any::<usize>(), any::<bool>(), 0u64..9).prop_map(|(id, len, blocks, limit)| StreamEdit::Trim(id, len, blocks, limit)),
+        2 => (any::<usize>(), any::<usize>()).prop_map(|(from, to)| StreamEdit::Range(from, to)),
     ]
 }
 
@@ -55,17 +55,17 @@ proptest! {
         for step in steps {
             let at = |index: usize, model: &Model| model.get(index % model.len().max(1)).map_or(StreamId::new(3, 3), |entry| entry.0);
             match step {
-                Step::Push(ms, seq, fields) => {
+                StreamEdit::Push(ms, seq, fields) => {
                     let id = StreamId::new(log.last_id.ms + ms, if ms == 0 { log.last_id.seq + 1 + seq / 20 } else { seq / 50 });
                     push(&mut log, id, &fields, &limits);
                     model.push((id, fields));
                 }
-                Step::Delete(index) => {
+                StreamEdit::Delete(index) => {
                     let id = at(index, &model);
                     prop_assert_eq!(log.delete(id), model.iter().any(|entry| entry.0 == id));
                     model.retain(|entry| entry.0 != id);
                 }
-                Step::Trim(id, len, whole_blocks, limit) => {
+                StreamEdit::Trim(id, len, whole_blocks, limit) => {
                     let keep = id.map_or(Keep::Newest((len % (model.len() + 2)) as u64), |index| Keep::From(at(index, &model)));
                     let most = match keep {
                         Keep::Newest(count) => model.len().saturating_sub(count as usize),
@@ -76,7 +76,7 @@ proptest! {
                     prop_assert!(is_right);
                     model.drain(..removed);
                 }
-                Step::Range(from, to) => {
+                StreamEdit::Range(from, to) => {
                     let (from, to) = (at(from, &model), at(to, &model));
                     let wanted: Model = model.iter().filter(|entry| (from..=to).contains(&entry.0)).cloned().collect();
                     prop_assert!(shown(log.range(from, to)) == wanted);

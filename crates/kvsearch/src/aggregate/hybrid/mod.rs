@@ -10,7 +10,7 @@ use super::merge::Merge;
 use super::pipeline::Pipeline;
 use super::table::{Column, Table};
 use crate::budget::Budget;
-use crate::command::{Context, Step};
+use crate::command::{Context, SearchAction};
 use crate::matching;
 use fusion::{Fusion, Given, Plan, TEXT, VECTOR, Window};
 use kvshard::{Args, Error, Reply};
@@ -22,7 +22,7 @@ const WRITE_ROW_NANOS: usize = 150;
 const KEY: &[u8] = b"__key";
 const SCORE: &[u8] = b"__score";
 
-pub fn run(context: &mut Context<'_>, args: Args<'_>, _: &mut Reply<'_>) -> Result<Step, Error> {
+pub fn run(context: &mut Context<'_>, args: Args<'_>, _: &mut Reply<'_>) -> Result<SearchAction, Error> {
     let definition = context.whole_index(args.at(1))?;
     let mut request = HybridRequest::parse(args.from(2), context.settings)?;
     context.timeout_ms = request.timeout_ms.unwrap_or(context.timeout_ms);
@@ -94,9 +94,9 @@ struct Answer {
 }
 
 impl Answer {
-    fn fuse(self, mut fusion: Fusion, context: &mut Context<'_>, reply: &mut Reply<'_>) -> Result<Step, Error> {
+    fn fuse(self, mut fusion: Fusion, context: &mut Context<'_>, reply: &mut Reply<'_>) -> Result<SearchAction, Error> {
         if !fusion.run(Budget::SLICE) {
-            return Ok(Step::pause(move |context, reply| self.fuse(fusion, context, reply)));
+            return Ok(SearchAction::pause(move |context, reply| self.fuse(fusion, context, reply)));
         }
         Merge::of_rows(&fusion.plan.pipeline, fusion.rows).run(context, reply, move |mut table, context, reply| {
             table.columns = self.columns.clone();
@@ -104,7 +104,7 @@ impl Answer {
         })
     }
 
-    fn write(mut self, mut table: Table, context: &Context<'_>, reply: &mut Reply<'_>) -> Step {
+    fn write(mut self, mut table: Table, context: &Context<'_>, reply: &mut Reply<'_>) -> SearchAction {
         let mut budget = Budget::SLICE;
         while let Some(row) = table.rows.pop_front() {
             let start = self.encoded.len();
@@ -112,7 +112,7 @@ impl Answer {
             self.rows += 1;
             budget.spend(WRITE_ROW_NANOS + self.encoded.len() - start);
             if budget.is_spent() {
-                return Step::pause(move |context, reply| Ok(self.write(table, context, reply)));
+                return SearchAction::pause(move |context, reply| Ok(self.write(table, context, reply)));
             }
         }
         reply.map(4);
@@ -128,6 +128,6 @@ impl Answer {
         }
         reply.simple("execution_time");
         reply.double(context.elapsed_ms);
-        Step::Done
+        SearchAction::Done
     }
 }

@@ -11,7 +11,7 @@ use super::super::read::Supply;
 use super::super::stream::{StreamNodes, decode_stream};
 use super::super::{CodecError, Decoded, Dialect, ListGrown, Reader, VALKEY_VERSION, ValueLimits, unsupported};
 use super::continued::{Continued, MoreBytes};
-use super::skip::{Skipper, Step, form, short_record};
+use super::skip::{Skipper, TokenSize, form, short_record};
 use super::writer::{Access, attributes};
 use super::{CHECKSUM_BYTES, CHECKSUM_SINCE, Cause, Checksum, FileError, HEADER_BYTES, MAGIC, Reading, VALKEY_MAGIC, opcode};
 use crate::codec::crc64::crc64;
@@ -166,7 +166,9 @@ impl<'a> Records<'a> {
         let (&[head @ .., is_valkey], mut rest) = self.batch.split_first_chunk::<9>().ok_or(error(Cause::Incomplete))?;
         self.cutter.dialect = if is_valkey == 0 { Dialect::Redis } else { Dialect::Valkey };
         loop {
-            let Step::Done(len) = self.cutter.cut(rest, 0).map_err(|fault| *fault)? else { return Err(error(Cause::Incomplete)) };
+            let TokenSize::Done(len) = self.cutter.cut(rest, 0).map_err(|fault| *fault)? else {
+                return Err(error(Cause::Incomplete));
+            };
             let (token, after) = rest.split_at(len);
             rest = after;
             if self.cutter.attribute(token) {
@@ -215,12 +217,12 @@ struct Cutter {
 impl Cutter {
     /// Finds the end of the token with which `input` begins. `offset` is the token's position in the file.
     #[inline]
-    fn cut(&mut self, input: &[u8], offset: u64) -> Result<Step, Fault> {
-        let Some(&first) = input.first() else { return Ok(Step::Need(1)) };
+    fn cut(&mut self, input: &[u8], offset: u64) -> Result<TokenSize, Fault> {
+        let Some(&first) = input.first() else { return Ok(TokenSize::Need(1)) };
         if self.inside.is_none() {
             if let Some(len) = short_record(input) {
                 self.value_type = Some(first);
-                return Ok(Step::Done(len));
+                return Ok(TokenSize::Done(len));
             }
             let Some(form) = form(first, self.dialect) else { return Err(self.no_form(first, offset)) };
             self.skipper.begin(form);
@@ -230,9 +232,9 @@ impl Cutter {
             }
         }
         match self.skipper.advance(input) {
-            Ok(Step::Done(len)) => {
+            Ok(TokenSize::Done(len)) => {
                 self.inside = None;
-                Ok(Step::Done(len))
+                Ok(TokenSize::Done(len))
             }
             Ok(need) => Ok(need),
             Err(what) => Err(Box::new(self.error(input, offset, Cause::Value(CodecError::Damaged(what))))),
@@ -454,7 +456,7 @@ impl FileReader {
         self.cutter.inside = None;
         // Restart the skipper. An error can be ignored here: it recurs with the next chunk.
         (self.need, self.cutter.inside) = match self.cutter.cut(&self.gathered, self.offset) {
-            Ok(Step::Need(need)) => (need, self.cutter.inside),
+            Ok(TokenSize::Need(need)) => (need, self.cutter.inside),
             _ => (0, None),
         };
         Some(nodes)
@@ -554,12 +556,12 @@ impl FileReader {
         if self.gathered.is_empty() {
             let rest = chunk.get(self.at..).unwrap_or_default();
             match self.cut(rest)? {
-                Step::Done(len) => {
+                TokenSize::Done(len) => {
                     let from = self.at;
                     self.at += len;
                     return Ok(Some(TokenSource::Chunk { from, to: self.at }));
                 }
-                Step::Need(need) => self.need = need,
+                TokenSize::Need(need) => self.need = need,
             }
             self.gathered.extend_from_slice(rest);
             self.at = chunk.len();
@@ -581,8 +583,8 @@ impl FileReader {
             let step = self.cut(&gathered);
             self.gathered = gathered;
             match step? {
-                Step::Need(need) => self.need = need,
-                Step::Done(len) => {
+                TokenSize::Need(need) => self.need = need,
+                TokenSize::Done(len) => {
                     // Any excess bytes came from the last piece, as the token was incomplete before it.
                     self.at -= self.gathered.len() - len;
                     self.gathered.truncate(len);
@@ -598,13 +600,13 @@ impl FileReader {
     }
 
     #[inline]
-    fn cut(&mut self, input: &[u8]) -> Result<Step, Fault> {
+    fn cut(&mut self, input: &[u8]) -> Result<TokenSize, Fault> {
         let fixed = match self.state {
             State::Header => HEADER_BYTES,
             State::Checksum => CHECKSUM_BYTES,
             State::Body | State::Done => return self.cutter.cut(input, self.offset),
         };
-        Ok(if input.len() < fixed { Step::Need(fixed) } else { Step::Done(fixed) })
+        Ok(if input.len() < fixed { TokenSize::Need(fixed) } else { TokenSize::Done(fixed) })
     }
 
     /// Adds the bytes that have been read from the chunk to the checksum.

@@ -135,7 +135,7 @@ pub fn short_record(token: &[u8]) -> Option<usize> {
 
 /// What is known of a token's size.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Step {
+pub enum TokenSize {
     /// Its size.
     Done(usize),
     /// The token has at least this many bytes, more than have been received.
@@ -200,14 +200,14 @@ impl Skipper {
     }
 
     /// Continues a token. `token` has all of its bytes received so far. An error says what is damaged.
-    pub fn advance(&mut self, token: &[u8]) -> Result<Step, &'static str> {
+    pub fn advance(&mut self, token: &[u8]) -> Result<TokenSize, &'static str> {
         let mut cursor = Cursor { data: token, at: self.at, inflated: 0 };
         match self.walk(&mut cursor) {
-            Ok(()) => Ok(Step::Done(cursor.at)),
+            Ok(()) => Ok(TokenSize::Done(cursor.at)),
             Err(stop) => {
                 self.stopped_at = cursor.at;
                 match stop {
-                    Stop::Short { need } => Ok(Step::Need(need)),
+                    Stop::Short { need } => Ok(TokenSize::Need(need)),
                     Stop::Damaged(what) => Err(what),
                 }
             }
@@ -376,15 +376,15 @@ mod tests {
     use super::*;
 
     /// Feeds the token byte by byte to find its end. Checks that the skipper never asks for bytes that it already has.
-    fn end_of(token: &[u8]) -> Result<Step, &'static str> {
+    fn end_of(token: &[u8]) -> Result<TokenSize, &'static str> {
         let mut skipper = Skipper::default();
         skipper.begin(form(token[0], Dialect::Valkey).ok_or("no such token")?);
-        let mut step = Step::Need(1);
+        let mut step = TokenSize::Need(1);
         for len in 1..=token.len() {
             step = skipper.advance(&token[..len])?;
             match step {
-                Step::Done(_) => return Ok(step),
-                Step::Need(need) => assert!(need > len),
+                TokenSize::Done(_) => return Ok(step),
+                TokenSize::Need(need) => assert!(need > len),
             }
         }
         Ok(step)
@@ -444,13 +444,13 @@ mod tests {
             b"\xff".to_vec(),
         ];
         for token in tokens {
-            assert_eq!(end_of(token), Ok(Step::Done(token.len())), "{}", token.escape_ascii());
+            assert_eq!(end_of(token), Ok(TokenSize::Done(token.len())), "{}", token.escape_ascii());
             assert!(short_record(token).is_none_or(|len| len == token.len()), "{}", token.escape_ascii());
             (0..token.len()).for_each(|len| assert_eq!(short_record(&token[..len]), None));
             let more = [token, &b"more"[..]].concat();
             let mut skipper = Skipper::default();
             skipper.begin(form(token[0], Dialect::Valkey).unwrap());
-            assert_eq!(skipper.advance(&more), Ok(Step::Done(token.len())), "{}", token.escape_ascii());
+            assert_eq!(skipper.advance(&more), Ok(TokenSize::Done(token.len())), "{}", token.escape_ascii());
         }
     }
 
@@ -460,10 +460,10 @@ mod tests {
         assert_eq!(end_of(b"\x00\x01k\x81\xff\xff\xff\xff\xff\xff\xff\xff"), Err("a string is longer than 4 GiB"));
         let expands_to = |len: &[u8; 8]| end_of(&[b"\x00\x01k\xc3\x03\x81", &len[..], b"abc"].concat());
         assert_eq!(expands_to(&(1u64 << 32).to_be_bytes()), Err("a string is longer than 4 GiB"));
-        assert_eq!(expands_to(&((1u64 << 32) - 1).to_be_bytes()), Ok(Step::Done(17)));
+        assert_eq!(expands_to(&((1u64 << 32) - 1).to_be_bytes()), Ok(TokenSize::Done(17)));
         assert_eq!(end_of(b"\x00\x01k\x81\x00\x00\x00\x01\x00\x00\x00\x00"), Err("a string is longer than 4 GiB"));
-        assert_eq!(end_of(b"\x00\x01k\x80\xff\xff\xff\xff"), Ok(Step::Need(8 + 0xFFFF_FFFF)));
-        assert_eq!(end_of(b"\x02\x01k\x81\xff\xff\xff\xff\xff\xff\xff\xff"), Ok(Step::Need(13)));
+        assert_eq!(end_of(b"\x00\x01k\x80\xff\xff\xff\xff"), Ok(TokenSize::Need(8 + 0xFFFF_FFFF)));
+        assert_eq!(end_of(b"\x02\x01k\x81\xff\xff\xff\xff\xff\xff\xff\xff"), Ok(TokenSize::Need(13)));
         assert_eq!(end_of(b"\x07\x01k\x01\x06"), Err("unknown kind of module value"));
         for first in [8, 29, 30, 0x80, 0xF2, opcode::FUNCTION_BEFORE_RELEASE] {
             assert!(form(first, Dialect::Valkey).is_none(), "{first}");
@@ -474,9 +474,9 @@ mod tests {
     fn the_key_s_end_is_known_as_soon_as_it_has_come() {
         let mut skipper = Skipper::default();
         skipper.begin(form(0, Dialect::Valkey).unwrap());
-        assert_eq!(skipper.advance(b"\x00\x03ke"), Ok(Step::Need(5)));
+        assert_eq!(skipper.advance(b"\x00\x03ke"), Ok(TokenSize::Need(5)));
         assert_eq!((skipper.key_end(), skipper.stopped_at()), (0, 2));
-        assert_eq!(skipper.advance(b"\x00\x03key\x09"), Ok(Step::Need(15)));
+        assert_eq!(skipper.advance(b"\x00\x03key\x09"), Ok(TokenSize::Need(15)));
         assert_eq!((skipper.key_end(), skipper.stopped_at()), (5, 6));
     }
 }
