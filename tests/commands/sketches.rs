@@ -1,6 +1,7 @@
 //! Filters, sketches, vector sets and the rate limiter as the node runs them: directives, memory, users, files and replicas.
 
 use crate::harness::following::{ONE, THREE, TWO, caught_up};
+use crate::harness::layout::SPLIT;
 use crate::harness::{Client, Server, Value, ok, wait_until, words};
 
 fn write(client: &mut Client, lines: &str) {
@@ -76,14 +77,19 @@ fn reservations_follow_a_changed_maxmemory() {
 }
 
 #[test]
-fn a_script_that_starts_again_with_all_shards_adds_to_a_huge_filter_once() {
-    let server = Server::kvcore(3, &[]);
+fn a_script_adds_to_a_huge_filter_on_one_shard_and_is_rolled_back_if_it_needs_more() {
+    let server = Server::kvcore(3, &SPLIT);
     let mut client = server.client();
     for kind in ["BF", "CF"] {
-        write(&mut client, &format!("{kind}.INSERT {kind} CAPACITY 50000000 ITEMS a"));
-        let script =
-            format!("local added = redis.call('{kind}.ADD', KEYS[1], 'c') redis.call('MGET', 'a', 'b', 'c', 'd') return added");
-        assert_eq!(client.command(&["EVAL", &script, "1", kind]), Value::Integer(1));
+        write(&mut client, &format!("{kind}.INSERT {kind} CAPACITY 50000000 ITEMS a; CONFIG RESETSTAT"));
+        let mut takes_all_shards = |item: &str, then: &str| {
+            let script = format!("local added = redis.call('{kind}.ADD', KEYS[1] .. '', '{item}') {then} return added");
+            assert_eq!(client.command(&["EVAL", &script, "1", kind]), Value::Integer(1));
+            // Which of these a restarted script raises depends on its client's core.
+            ["kvcore_transactions_alone", "kvcore_transactions_on_all_shards"].iter().any(|name| server.info_number(name) > 0)
+        };
+        assert!(!takes_all_shards("b", ""));
+        assert!(takes_all_shards("c", "redis.call('MGET', 'a', 'b', 'c', 'd')"));
     }
     assert_eq!(client.run("CF.COUNT CF c"), Value::Integer(1));
 }

@@ -400,7 +400,8 @@ fn blocks_move_in_steps_and_nothing_changes() {
         let (before, mut walk) = (state(description, s, "k"), Default::default());
         let steps = (0..).take_while(|_| s.shard.defragment(&mut walk, crate::defrag::Mover::new(|_| true, 1))).count();
         // Each empty database takes a step.
-        assert!(steps > s.shard.dbs.len() + extension(s, "k").weight() / 500 || is_one_block(description), "{steps}");
+        let further = if is_one_block(description) { 0 } else { extension(s, "k").weight() / 500 };
+        assert!(steps > s.shard.dbs.len() + further, "{}: {steps}", description.identity.name);
         assert_eq!((s.shard.stats.defrag_key_hits, state(description, s, "k")), (1, before));
     });
 }
@@ -423,7 +424,7 @@ fn memory_is_accounted_for() {
 
 #[test]
 fn a_large_value_is_freed_in_slices() {
-    for description in TYPES.iter().filter(|description| !is_one_block(description)) {
+    for description in TYPES {
         for removal in ["DEL k", "SET k 1", "FLUSHALL"] {
             let mut s = built(description, LARGE);
             let (weight, mut slices) = (extension(&s, "k").weight(), 0);
@@ -433,7 +434,8 @@ fn a_large_value_is_freed_in_slices() {
                 slices += 1;
                 assert!(slices <= weight + 10, "{}: freeing does not end", description.identity.name);
             }
-            assert!(slices > 1 && s.shard.trash.freed == 1, "{}: {slices} slices", description.identity.name);
+            assert_eq!(slices > 1, !is_one_block(description), "{}: {slices} slices", description.identity.name);
+            assert_eq!(s.shard.trash.freed, 1, "{}", description.identity.name);
         }
     }
 }
