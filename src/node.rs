@@ -64,7 +64,7 @@ const LISTEN_ATTEMPTS: u32 = 10;
 const LISTEN_PAUSE: Duration = Duration::from_millis(50);
 
 /// Runs a node until it is told to end.
-pub fn serve(mut launch: Launch) -> ExitCode {
+pub(crate) fn serve(mut launch: Launch) -> ExitCode {
     match prepare(&mut launch) {
         Ok(prepared) => match run(launch, prepared) {
             Ok(()) => ExitCode::SUCCESS,
@@ -331,7 +331,7 @@ fn socket_file(config: &Config) -> Option<OwnFile> {
     (!config.unixsocket.is_empty()).then(|| (config.dir.resolve(config.unixsocket.path()), "unix socket"))
 }
 
-pub fn new_node(
+pub(crate) fn new_node(
     mode: Mode,
     config: Config,
     config_file: Option<PathBuf>,

@@ -10,7 +10,7 @@ use std::sync::{LazyLock, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
 /// Lookups that can run at the same time.
-pub const THREADS: usize = 4;
+pub(crate) const THREADS: usize = 4;
 /// Names that may wait for a thread. Lookups of further names fail at once.
 const WAITING_MAX: usize = 256;
 /// Names whose latest answer is remembered.
@@ -21,7 +21,7 @@ const FIRST_PATIENCE: Duration = Duration::from_secs(1);
 const PATIENCE: Duration = Duration::from_millis(100);
 
 /// A name's addresses, or why it has none.
-pub type Answer = Result<Vec<IpAddr>, String>;
+pub(crate) type Answer = Result<Vec<IpAddr>, String>;
 
 #[derive(Default)]
 struct Names {
@@ -36,17 +36,17 @@ static NAMES: LazyLock<Mutex<Names>> = LazyLock::new(Mutex::default);
 static QUEUE: OnceLock<(Sender<String>, Receiver<String>)> = OnceLock::new();
 
 /// Sends all later lookups to the threads that run [`serve`].
-pub fn open() {
+pub(crate) fn open() {
     QUEUE.get_or_init(|| bounded(WAITING_MAX));
 }
 
 /// The body of each of the [`THREADS`]; to be called after [`open`]. Runs as long as the process.
-pub fn serve() {
+pub(crate) fn serve() {
     QUEUE.get().iter().flat_map(|(_, queue)| queue).for_each(look_up);
 }
 
 /// Begins a lookup. The answer arrives in the returned channel.
-pub fn resolve(host: &str) -> Receiver<Answer> {
+pub(crate) fn resolve(host: &str) -> Receiver<Answer> {
     let (sender, answer) = bounded(1);
     let is_first = {
         let mut names = names();
@@ -64,7 +64,7 @@ pub fn resolve(host: &str) -> Receiver<Answer> {
 }
 
 /// Resolves a name for a thread that has other duties. If the name server is slow, the result is the name's latest answer.
-pub fn resolve_soon(host: &str) -> Answer {
+pub(crate) fn resolve_soon(host: &str) -> Answer {
     let patience = match names() {
         names if names.pending.contains_key(host) => None,
         names if names.known.contains_key(host) => Some(PATIENCE),

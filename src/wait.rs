@@ -8,10 +8,10 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 /// How long a background thread works before it yields the CPU.
-pub const SLICE: Duration = Duration::from_micros(200);
+pub(crate) const SLICE: Duration = Duration::from_micros(200);
 
 /// Blocks until the next message arrives.
-pub fn receive<T>(from: &Receiver<T>) -> Result<T, RecvError> {
+pub(crate) fn receive<T>(from: &Receiver<T>) -> Result<T, RecvError> {
     #[cfg(any(test, feature = "predict"))]
     if simulated::is_on() {
         return simulated::receive(from, None).map_err(|_| RecvError);
@@ -20,7 +20,7 @@ pub fn receive<T>(from: &Receiver<T>) -> Result<T, RecvError> {
 }
 
 /// Blocks until the next message arrives, for at most `patience`.
-pub fn receive_within<T>(from: &Receiver<T>, patience: Duration) -> Result<T, RecvTimeoutError> {
+pub(crate) fn receive_within<T>(from: &Receiver<T>, patience: Duration) -> Result<T, RecvTimeoutError> {
     #[cfg(any(test, feature = "predict"))]
     if simulated::is_on() {
         return simulated::receive(from, Some(patience));
@@ -29,7 +29,7 @@ pub fn receive_within<T>(from: &Receiver<T>, patience: Duration) -> Result<T, Re
 }
 
 /// Locks a mutex whose holder may wait for something else.
-pub fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     #[cfg(any(test, feature = "predict"))]
     while simulated::is_on() && matches!(mutex.try_lock(), Err(std::sync::TryLockError::WouldBlock)) {
         simulated::pause(None);
@@ -37,7 +37,7 @@ pub fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-pub fn sleep(pause: Duration) {
+pub(crate) fn sleep(pause: Duration) {
     #[cfg(any(test, feature = "predict"))]
     if simulated::is_on() {
         return simulated::sleep(pause);
@@ -47,7 +47,7 @@ pub fn sleep(pause: Duration) {
 
 /// A function for long computations to call often: it yields the CPU once a [`SLICE`]. Otherwise a core that wakes on the same CPU may wait for the
 /// scheduler's next tick, 4 ms on most kernels.
-pub fn yielding() -> impl FnMut() {
+pub(crate) fn yielding() -> impl FnMut() {
     let mut began = Instant::now();
     move || {
         if began.elapsed() >= SLICE {
@@ -58,7 +58,7 @@ pub fn yielding() -> impl FnMut() {
 }
 
 /// How many threads can work side by side: one on each CPU of the process's affinity mask, or fewer if its control group has a quota of time.
-pub fn threads() -> usize {
+pub(crate) fn threads() -> usize {
     #[cfg(any(test, feature = "predict"))]
     if simulated::is_on() {
         return 1;
@@ -68,7 +68,7 @@ pub fn threads() -> usize {
 
 /// The simulated node's versions of these functions.
 #[cfg(any(test, feature = "predict"))]
-pub mod simulated {
+pub(crate) mod simulated {
     use super::*;
     use crate::observe::clock::simulated::now;
     use crossbeam_channel::TryRecvError;
@@ -84,7 +84,7 @@ pub mod simulated {
 
     /// Memory that a thread is about to use, and that another thread has written last.
     #[derive(Default)]
-    pub struct Transfer {
+    pub(crate) struct Transfer {
         /// Messages that bring it.
         pub messages: u64,
         /// Cache lines that are fetched one by one.
@@ -94,13 +94,13 @@ pub mod simulated {
     }
 
     /// Installs the function that is told of each [`transfer`]. It may yield.
-    pub fn set_transfer(tell: Option<fn(Transfer)>) {
+    pub(crate) fn set_transfer(tell: Option<fn(Transfer)>) {
         TRANSFER.set(tell);
     }
 
     /// To be called before a thread looks at what it shares with others.
     #[inline]
-    pub fn transfer(transfer: impl FnOnce() -> Transfer) {
+    pub(crate) fn transfer(transfer: impl FnOnce() -> Transfer) {
         if let Some(tell) = TRANSFER.get() {
             tell(transfer());
         }
@@ -108,19 +108,19 @@ pub mod simulated {
 
     /// Installs the function by which a simulated thread yields. `pause` returns no later than the simulated time it is given,
     /// and may return at any moment before. `None` switches back to real threads.
-    pub fn set(pause: Option<Pause>) {
+    pub(crate) fn set(pause: Option<Pause>) {
         PAUSE.set(pause);
     }
 
-    pub fn is_on() -> bool {
+    pub(crate) fn is_on() -> bool {
         PAUSE.get().is_some()
     }
 
-    pub fn pause(until: Option<Duration>) {
+    pub(crate) fn pause(until: Option<Duration>) {
         PAUSE.get().expect("asked for while the simulation is on")(until);
     }
 
-    pub fn receive<T>(from: &Receiver<T>, patience: Option<Duration>) -> Result<T, RecvTimeoutError> {
+    pub(crate) fn receive<T>(from: &Receiver<T>, patience: Option<Duration>) -> Result<T, RecvTimeoutError> {
         let until = patience.map(|patience| now() + patience);
         loop {
             match from.try_recv() {
@@ -132,7 +132,7 @@ pub mod simulated {
         }
     }
 
-    pub fn sleep(length: Duration) {
+    pub(crate) fn sleep(length: Duration) {
         let until = now() + length;
         while now() < until {
             pause(Some(until));

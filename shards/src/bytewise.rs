@@ -2,7 +2,7 @@
 
 /// The number of leading bytes that are equal in both.
 #[inline]
-pub fn common_prefix(a: &[u8], b: &[u8]) -> usize {
+pub(crate) fn common_prefix(a: &[u8], b: &[u8]) -> usize {
     let mut shared = 0;
     for (a, b) in a.as_chunks().0.iter().zip(b.as_chunks().0) {
         let difference = u64::from_le_bytes(*a) ^ u64::from_le_bytes(*b);
@@ -15,11 +15,11 @@ pub fn common_prefix(a: &[u8], b: &[u8]) -> usize {
 }
 
 /// Longest string for [`copy_short`].
-pub const SHORT_MAX: usize = 32;
+pub(crate) const SHORT_MAX: usize = 32;
 
 /// Copies at most [`SHORT_MAX`] bytes to the start of `to`, as two pieces of a fixed size that may overlap.
 #[inline(always)]
-pub fn copy_short(from: &[u8], to: &mut [u8]) {
+pub(crate) fn copy_short(from: &[u8], to: &mut [u8]) {
     #[inline(always)]
     fn both_ends<const N: usize>(from: &[u8], to: &mut [u8]) {
         let last = from.len() - N;

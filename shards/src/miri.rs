@@ -1,6 +1,6 @@
 //! Sizes of tests under Miri, which interprets code thousands of times slower than it runs (`tests/tools/unsafe`).
 
 /// Returns `interpreted` under Miri, otherwise `native`.
-pub const fn size<T: Copy>(native: T, interpreted: T) -> T {
+pub(crate) const fn size<T: Copy>(native: T, interpreted: T) -> T {
     if cfg!(miri) { interpreted } else { native }
 }

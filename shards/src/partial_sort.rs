@@ -16,7 +16,7 @@ const MEDIAN_OF_THREE_MAX: usize = 40;
 const DEPTH_MAX: usize = 64;
 
 /// Reorders `items` so that `items[wanted]` is as in the sorted slice. Not stable.
-pub fn partial_sort<T>(items: &mut [T], wanted: Range<usize>, compare: &impl Fn(&T, &T) -> Ordering) {
+pub(crate) fn partial_sort<T>(items: &mut [T], wanted: Range<usize>, compare: &impl Fn(&T, &T) -> Ordering) {
     sort_at_depth(items, wanted, compare, 0);
 }
 

@@ -4,13 +4,13 @@
 //! extends a borrow returned on one path to the other path too. Without this file every GET would need a second lookup.
 
 /// Names a type that borrows, without its lifetime.
-pub trait Borrowed {
+pub(crate) trait Borrowed {
     type Of<'a>;
 }
 
 /// Returns what `find` borrows from `whole`, or else `whole` itself with the error of `find`.
 #[inline(always)]
-pub fn part_or_whole<P: Borrowed, W, E>(
+pub(crate) fn part_or_whole<P: Borrowed, W, E>(
     whole: &mut W,
     find: impl for<'a> FnOnce(&'a mut W) -> Result<P::Of<'a>, E>,
 ) -> Result<P::Of<'_>, (&mut W, E)> {

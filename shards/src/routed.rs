@@ -9,7 +9,7 @@ use crate::command::{Args, Spec};
 
 /// The keys by which the running command was routed.
 #[derive(Default)]
-pub struct RoutedKeys {
+pub(crate) struct RoutedKeys {
     /// Sorted; `None`: any key may be used.
     #[cfg(debug_assertions)]
     keys: Option<Vec<Box<[u8]>>>,
@@ -17,7 +17,7 @@ pub struct RoutedKeys {
 
 #[cfg(debug_assertions)]
 impl RoutedKeys {
-    pub fn of(spec: &Spec, args: Args<'_>) -> Self {
+    pub(crate) fn of(spec: &Spec, args: Args<'_>) -> Self {
         let more_follow = spec.dynamic_keys.is_some_and(|dynamic| dynamic.possible(args));
         if spec.route != crate::command::Route::Keys || more_follow {
             return RoutedKeys::default();
@@ -33,7 +33,7 @@ impl RoutedKeys {
     }
 
     /// Panics if the command was not routed by this key.
-    pub fn check(&self, spec: &Spec, key: &[u8]) {
+    pub(crate) fn check(&self, spec: &Spec, key: &[u8]) {
         let is_known = self.keys.as_ref().is_none_or(|keys| keys.binary_search_by(|known| (**known).cmp(key)).is_ok());
         assert!(is_known, "{} uses the key \"{}\", by which it was not routed", spec.name, key.escape_ascii());
     }

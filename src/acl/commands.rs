@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 
 /// Some of the node's commands: a bit for each.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct CommandSet(Box<[u64]>);
+pub(crate) struct CommandSet(Box<[u64]>);
 
 impl CommandSet {
     fn none(len: usize) -> CommandSet {
@@ -17,30 +17,30 @@ impl CommandSet {
     }
 
     #[inline]
-    pub fn has(&self, command: usize) -> bool {
+    pub(crate) fn has(&self, command: usize) -> bool {
         self.0.get(command / 64).is_some_and(|word| word >> (command % 64) & 1 != 0)
     }
 
-    pub fn set(&mut self, command: usize, on: bool) {
+    pub(crate) fn set(&mut self, command: usize, on: bool) {
         let bit = 1 << (command % 64);
         if on { self.0[command / 64] |= bit } else { self.0[command / 64] &= !bit }
     }
 
     /// Adds all of `others`, or removes them.
-    pub fn set_all(&mut self, others: &CommandSet, on: bool) {
+    pub(crate) fn set_all(&mut self, others: &CommandSet, on: bool) {
         for (word, other) in self.0.iter_mut().zip(&others.0) {
             if on { *word |= other } else { *word &= !other }
         }
     }
 
     /// How many commands are in both sets.
-    pub fn shared(&self, other: &CommandSet) -> usize {
+    pub(crate) fn shared(&self, other: &CommandSet) -> usize {
         self.0.iter().zip(&other.0).map(|(word, other)| (word & other).count_ones() as usize).sum()
     }
 }
 
 /// An ACL category.
-pub struct Category {
+pub(crate) struct Category {
     pub name: &'static str,
     pub members: CommandSet,
     /// The members, plus the subcommands of members that are containers. A rule about the category changes this set.
@@ -48,7 +48,7 @@ pub struct Category {
 }
 
 /// All commands of a node.
-pub struct Commands {
+pub(crate) struct Commands {
     by_name: BTreeMap<&'static str, usize>,
     /// Subcommands by the number of their container.
     subcommands: Vec<Vec<usize>>,
@@ -62,7 +62,7 @@ pub struct Commands {
 
 impl Commands {
     /// `specs`: all commands and subcommands, by number.
-    pub fn new(specs: &[&'static Spec]) -> Commands {
+    pub(crate) fn new(specs: &[&'static Spec]) -> Commands {
         let set_of = |is_in: &dyn Fn(usize, &Spec) -> bool| {
             let mut set = CommandSet::none(specs.len());
             specs.iter().enumerate().for_each(|(command, spec)| set.set(command, is_in(command, spec)));
@@ -95,17 +95,17 @@ impl Commands {
     }
 
     /// The number of the command with this name, in any case; a subcommand's name is `container|name`.
-    pub fn find(&self, name: &[u8]) -> Option<usize> {
+    pub(crate) fn find(&self, name: &[u8]) -> Option<usize> {
         let name = name.to_ascii_lowercase();
         self.by_name.get(std::str::from_utf8(&name).ok()?).copied()
     }
 
-    pub fn category(&self, name: &[u8]) -> Option<&Category> {
+    pub(crate) fn category(&self, name: &[u8]) -> Option<&Category> {
         self.categories.iter().find(|category| category.name.as_bytes().eq_ignore_ascii_case(name))
     }
 
     /// The categories that a version of Redis names in its replies. Rules may use all.
-    pub fn categories_in(&self, version: Version) -> impl Iterator<Item = &Category> {
+    pub(crate) fn categories_in(&self, version: Version) -> impl Iterator<Item = &Category> {
         let is_classic = |category: &Category| {
             AclCategory::NAMES.iter().any(|(bit, name)| *name == category.name && *bit != AclCategory::SEARCH)
         };
@@ -113,11 +113,11 @@ impl Commands {
     }
 
     /// Commands and subcommands with their numbers, by name: a container comes before its subcommands.
-    pub fn names(&self) -> impl Iterator<Item = (&'static str, usize)> {
+    pub(crate) fn names(&self) -> impl Iterator<Item = (&'static str, usize)> {
         self.by_name.iter().map(|(name, command)| (*name, *command))
     }
 
-    pub fn subcommands(&self, command: usize) -> &[usize] {
+    pub(crate) fn subcommands(&self, command: usize) -> &[usize] {
         &self.subcommands[command]
     }
 }

@@ -7,11 +7,11 @@ use kvshard::{Args, Spec};
 
 /// The databases of a limited selector, in ascending order.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct DatabaseSet(Box<[u32]>);
+pub(crate) struct DatabaseSet(Box<[u32]>);
 
 /// Where a command runs.
 #[derive(Clone, Copy)]
-pub struct Selected {
+pub(crate) struct Selected {
     /// The client's database.
     pub db: u32,
     /// How many databases the node has.
@@ -20,14 +20,14 @@ pub struct Selected {
 
 impl Selected {
     /// The database that an argument names. `None`: there is none, so the command will fail by itself.
-    pub fn named(self, word: &[u8]) -> Option<u32> {
+    pub(crate) fn named(self, word: &[u8]) -> Option<u32> {
         parse_i64(word).and_then(|number| u32::try_from(number).ok()).filter(|&db| db < self.count)
     }
 }
 
 impl DatabaseSet {
     /// Reads what follows `db=`.
-    pub fn parse(list: &[u8]) -> Result<DatabaseSet, RuleError> {
+    pub(crate) fn parse(list: &[u8]) -> Result<DatabaseSet, RuleError> {
         let number = |word: &[u8]| {
             let number: i64 = std::str::from_utf8(word).ok().and_then(|word| word.parse().ok()).ok_or(RuleError::Syntax)?;
             i32::try_from(number).ok().and_then(|number| u32::try_from(number).ok()).ok_or(RuleError::DatabaseOutOfRange)
@@ -39,17 +39,17 @@ impl DatabaseSet {
     }
 
     /// The rule `db=…`. `None`: the set is empty.
-    pub fn rule(&self) -> Option<String> {
+    pub(crate) fn rule(&self) -> Option<String> {
         let numbers: Vec<String> = self.0.iter().map(u32::to_string).collect();
         (!numbers.is_empty()).then(|| format!("db={}", numbers.join(",")))
     }
 
-    pub fn has(&self, db: u32) -> bool {
+    pub(crate) fn has(&self, db: u32) -> bool {
         self.0.binary_search(&db).is_ok()
     }
 
     /// The position of an argument that names a database outside of the set; 0 if the command uses one without naming it.
-    pub fn refused(&self, spec: &Spec, args: Args<'_>, selected: Selected) -> Option<usize> {
+    pub(crate) fn refused(&self, spec: &Spec, args: Args<'_>, selected: Selected) -> Option<usize> {
         let is_refused = |at: &usize| selected.named(args.at(*at)).is_some_and(|db| !self.has(db));
         let own = (!self.has(selected.db)).then_some(0);
         match spec.databases {

@@ -38,12 +38,12 @@ const COMMANDS: &[(&str, &str)] = &[
 ];
 
 /// `name` is in lower case, without `@`.
-pub fn is_category(name: &[u8]) -> bool {
+pub(crate) fn is_category(name: &[u8]) -> bool {
     is_listed(CATEGORIES, name)
 }
 
 /// `name` is in lower case. Any subcommand or first argument of a listed command counts.
-pub fn is_command(name: &[u8]) -> bool {
+pub(crate) fn is_command(name: &[u8]) -> bool {
     let is_known = |name: &[u8]| {
         COMMANDS.iter().any(|(start, rests)| name.strip_prefix(start.as_bytes()).is_some_and(|rest| is_listed(rests, rest)))
     };

@@ -11,7 +11,7 @@ const COMPARED_MAX: usize = 10;
 const SHOWN_MAX: usize = 1024;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Reason {
+pub(crate) enum Reason {
     Command,
     Key,
     Channel,
@@ -23,7 +23,7 @@ pub enum Reason {
 }
 
 impl Reason {
-    pub fn name(self) -> &'static str {
+    pub(crate) fn name(self) -> &'static str {
         match self {
             Reason::Command => "command",
             Reason::Key => "key",
@@ -48,18 +48,18 @@ impl From<Denied> for Reason {
 
 /// The context in which the denied command was issued.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Context {
+pub(crate) enum Context {
     TopLevel,
     Multi,
     Script,
 }
 
 impl Context {
-    pub fn of(is_in_transaction: bool) -> Context {
+    pub(crate) fn of(is_in_transaction: bool) -> Context {
         if is_in_transaction { Context::Multi } else { Context::TopLevel }
     }
 
-    pub fn name(self) -> &'static str {
+    pub(crate) fn name(self) -> &'static str {
         match self {
             Context::TopLevel => "toplevel",
             Context::Multi => "multi",
@@ -69,7 +69,7 @@ impl Context {
 }
 
 #[derive(Clone, Debug)]
-pub struct Entry {
+pub(crate) struct Entry {
     /// Entries are numbered from 0 as they come into the log.
     pub id: u64,
     pub count: u64,
@@ -87,7 +87,7 @@ pub struct Entry {
 
 impl Entry {
     /// One refusal.
-    pub fn new(reason: Reason, context: Context, object: &[u8], user: &[u8], at_ms: i64, client: Vec<u8>) -> Entry {
+    pub(crate) fn new(reason: Reason, context: Context, object: &[u8], user: &[u8], at_ms: i64, client: Vec<u8>) -> Entry {
         let shown = |bytes: &[u8]| bytes[..bytes.len().min(SHOWN_MAX)].to_vec();
         Entry { id: 0, count: 1, first_ms: at_ms, reason, context, object: shown(object), user: shown(user), at_ms, client }
     }
@@ -101,7 +101,7 @@ impl Entry {
 
 /// The last refusals of all cores, the newest first.
 #[derive(Default)]
-pub struct Log {
+pub(crate) struct Log {
     entries: VecDeque<Entry>,
     next_id: u64,
     /// Refusals by [`Reason`] since the start or CONFIG RESETSTAT.
@@ -110,7 +110,7 @@ pub struct Log {
 
 impl Log {
     /// `max`: `acllog-max-len`.
-    pub fn add(&mut self, mut entry: Entry, max: usize) {
+    pub(crate) fn add(&mut self, mut entry: Entry, max: usize) {
         let same = self.entries.iter().take(COMPARED_MAX).position(|known| known.is_like(&entry));
         if let Some(known) = same.and_then(|at| self.entries.remove(at)) {
             (entry.count, entry.id, entry.first_ms) = (entry.count + known.count, known.id, known.first_ms);
@@ -124,11 +124,11 @@ impl Log {
         }
     }
 
-    pub fn newest(&self, count: usize) -> Vec<Entry> {
+    pub(crate) fn newest(&self, count: usize) -> Vec<Entry> {
         self.entries.iter().take(count).cloned().collect()
     }
 
-    pub fn clear(&mut self) {
+    pub(crate) fn clear(&mut self) {
         self.entries.clear();
     }
 }

@@ -16,12 +16,12 @@ mod selector;
 mod user;
 mod users;
 
-pub use commands::Commands;
-pub use databases::Selected;
-pub use log::{Context, Entry, Log, Reason};
-pub use selector::{Access, Denied, Keys, Selector};
-pub use user::User;
-pub use users::{Unknown, Users};
+pub(crate) use commands::Commands;
+pub(crate) use databases::Selected;
+pub(crate) use log::{Context, Entry, Log, Reason};
+pub(crate) use selector::{Access, Denied, Keys, Selector};
+pub(crate) use user::User;
+pub(crate) use users::{Unknown, Users};
 
 #[cfg(test)]
 mod tests;

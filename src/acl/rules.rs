@@ -9,7 +9,7 @@ use kvshard::{Change, Version};
 
 /// Why a rule was refused.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum RuleError {
+pub(crate) enum RuleError {
     Syntax,
     UnknownCommand,
     AfterAllKeys,
@@ -21,7 +21,7 @@ pub enum RuleError {
 }
 
 impl RuleError {
-    pub fn text(self) -> &'static str {
+    pub(crate) fn text(self) -> &'static str {
         match self {
             RuleError::Syntax => "Syntax error",
             RuleError::UnknownCommand => "Unknown command or category name in ACL",
@@ -44,12 +44,12 @@ impl RuleError {
 }
 
 /// Whether a name or a pattern has bytes that would not survive in a line of rules.
-pub fn has_spaces(word: &[u8]) -> bool {
+pub(crate) fn has_spaces(word: &[u8]) -> bool {
     word.iter().any(|byte| matches!(byte, b' ' | b'\t'..=b'\r' | 0))
 }
 
 /// Joins selectors that were given as several words: `(+get`, `~x)`. `Err` holds the word with an unclosed parenthesis.
-pub fn join_selectors<'a>(words: &[&'a [u8]]) -> Result<Vec<Vec<u8>>, &'a [u8]> {
+pub(crate) fn join_selectors<'a>(words: &[&'a [u8]]) -> Result<Vec<Vec<u8>>, &'a [u8]> {
     let mut rules: Vec<Vec<u8>> = Vec::with_capacity(words.len());
     let mut open: Option<(&[u8], Vec<u8>)> = None;
     for &word in words {
@@ -88,7 +88,7 @@ fn denied_by(name: &[u8], commands: &Commands) -> Option<usize> {
 }
 
 impl Selector {
-    pub fn apply(&mut self, rule: &[u8], commands: &Commands) -> Result<(), RuleError> {
+    pub(crate) fn apply(&mut self, rule: &[u8], commands: &Commands) -> Result<(), RuleError> {
         match (&*until_nul(rule).to_ascii_lowercase(), rule) {
             (b"allkeys" | b"~*", _) => (self.all_keys, self.keys) = (true, Vec::new()),
             (b"resetkeys", _) => (self.all_keys, self.keys) = (false, Vec::new()),
@@ -222,7 +222,7 @@ impl Selector {
     }
 
     /// All rules of the selector, as ACL LIST shows them.
-    pub fn rules(&self, commands: &Commands, version: Version) -> Vec<u8> {
+    pub(crate) fn rules(&self, commands: &Commands, version: Version) -> Vec<u8> {
         let reset = if self.all_channels { Vec::new() } else { b"resetchannels".to_vec() };
         // Never `alldbs`: it is the default, and Redis can't read it.
         let databases = self.databases.as_ref().map(|allowed| allowed.rule().unwrap_or_else(|| "resetdbs".to_owned()));
@@ -231,7 +231,7 @@ impl Selector {
         parts.into_iter().filter(|part| !part.is_empty()).collect::<Vec<_>>().join(&b' ')
     }
 
-    pub fn key_rules(&self) -> Vec<u8> {
+    pub(crate) fn key_rules(&self) -> Vec<u8> {
         if self.all_keys {
             return b"~*".to_vec();
         }
@@ -246,7 +246,7 @@ impl Selector {
         self.keys.iter().map(rule).collect::<Vec<_>>().join(&b' ')
     }
 
-    pub fn channel_rules(&self) -> Vec<u8> {
+    pub(crate) fn channel_rules(&self) -> Vec<u8> {
         if self.all_channels {
             return b"&*".to_vec();
         }
@@ -254,11 +254,11 @@ impl Selector {
     }
 
     /// The field `databases` of ACL GETUSER.
-    pub fn database_rules(&self) -> Vec<u8> {
+    pub(crate) fn database_rules(&self) -> Vec<u8> {
         self.databases.as_ref().map_or_else(|| b"alldbs".to_vec(), |allowed| allowed.rule().unwrap_or_default().into_bytes())
     }
 
-    pub fn command_rules(&self, commands: &Commands, version: Version) -> Vec<u8> {
+    pub(crate) fn command_rules(&self, commands: &Commands, version: Version) -> Vec<u8> {
         let as_given = version.has(Change::AclRulesAsGiven);
         let mut rules = match (as_given, self.begins_with_all) {
             (true, true) => b"+@all".to_vec(),

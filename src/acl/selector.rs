@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 /// Why a user may not run a command. If selectors give different reasons, the greatest is reported.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub enum Denied {
+pub(crate) enum Denied {
     /// The position of the database among the arguments; 0 if none names it.
     Database(usize),
     Command,
@@ -19,7 +19,7 @@ pub enum Denied {
 
 impl Denied {
     /// What was refused, as ACL LOG names it.
-    pub fn object<'a>(self, spec: &Spec, args: Args<'a>) -> &'a [u8] {
+    pub(crate) fn object<'a>(self, spec: &Spec, args: Args<'a>) -> &'a [u8] {
         match self {
             Denied::Command => spec.name.as_bytes(),
             Denied::Database(at) | Denied::Key(at) | Denied::Channel(at) => args.at(at),
@@ -27,7 +27,7 @@ impl Denied {
     }
 
     /// The reply to the command of the user with the name `user`.
-    pub fn error(self, spec: &Spec, user: &[u8], version: Version) -> Error {
+    pub(crate) fn error(self, spec: &Spec, user: &[u8], version: Version) -> Error {
         match self {
             _ if self.has_unified_text(version) => self.unified("NOPERM ", spec, user),
             Denied::Key(_) => Error::Text("NOPERM this user has no permissions to access one of the keys used as arguments"),
@@ -39,7 +39,7 @@ impl Denied {
     }
 
     /// The reply to a script's command.
-    pub fn error_in_script(self, spec: &Spec, user: &[u8], version: Version) -> Error {
+    pub(crate) fn error_in_script(self, spec: &Spec, user: &[u8], version: Version) -> Error {
         Error::Text(match self {
             _ if self.has_unified_text(version) => return self.unified("ERR ACL failure in script: ", spec, user),
             Denied::Key(_) => {
@@ -68,7 +68,7 @@ impl Denied {
     }
 
     /// What ACL DRYRUN answers.
-    pub fn explanation(self, spec: &Spec, args: Args<'_>, user: &[u8], version: Version) -> Vec<u8> {
+    pub(crate) fn explanation(self, spec: &Spec, args: Args<'_>, user: &[u8], version: Version) -> Vec<u8> {
         let (before, after) = match self {
             Denied::Database(_) => ("access database ", ""),
             Denied::Command => ("run the '", "' command"),
@@ -80,7 +80,7 @@ impl Denied {
     }
 
     /// The reply to a command of a transaction that was allowed when it was queued.
-    pub fn error_in_exec(self) -> Error {
+    pub(crate) fn error_in_exec(self) -> Error {
         let reason = match self {
             Denied::Database(_) => "no permission",
             Denied::Command => "no permission to execute the command or subcommand",
@@ -96,12 +96,12 @@ impl Denied {
 
 /// Key permissions, as a bit set.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct Access(u8);
+pub(crate) struct Access(u8);
 
 impl Access {
-    pub const READ: Access = Access(1);
-    pub const WRITE: Access = Access(2);
-    pub const ALL: Access = Access(3);
+    pub(crate) const READ: Access = Access(1);
+    pub(crate) const WRITE: Access = Access(2);
+    pub(crate) const ALL: Access = Access(3);
 
     /// The permissions that a command needs to use a key in this way.
     fn needed(used: KeyAccess) -> Access {
@@ -110,17 +110,17 @@ impl Access {
         Access(reads | if used.0 & WRITES.0 != 0 { Access::WRITE.0 } else { 0 })
     }
 
-    pub fn with(self, other: Access) -> Access {
+    pub(crate) fn with(self, other: Access) -> Access {
         Access(self.0 | other.0)
     }
 
-    pub fn has(self, other: Access) -> bool {
+    pub(crate) fn has(self, other: Access) -> bool {
         self.0 & other.0 == other.0
     }
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct KeyPattern {
+pub(crate) struct KeyPattern {
     pub pattern: Box<[u8]>,
     pub access: Access,
     /// The pattern's literal prefix as packed by [`head`], and its bit mask. Rejects most non-matching keys quickly.
@@ -128,7 +128,7 @@ pub struct KeyPattern {
 }
 
 impl KeyPattern {
-    pub fn new(pattern: &[u8], access: Access) -> KeyPattern {
+    pub(crate) fn new(pattern: &[u8], access: Access) -> KeyPattern {
         let plain: Vec<u8> = glob::plain_beginning(pattern).copied().collect();
         KeyPattern { pattern: pattern.into(), access, head: (head(&plain), head(&vec![0xFF; plain.len()])) }
     }
@@ -142,7 +142,7 @@ fn head(bytes: &[u8]) -> u64 {
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Selector {
+pub(crate) struct Selector {
     pub commands: CommandSet,
     /// `+@all` was given, and no `-@all` since: the rules are displayed as removals from all commands.
     pub begins_with_all: bool,
@@ -160,7 +160,7 @@ pub struct Selector {
 
 impl Selector {
     /// Allows nothing but, with `all_channels`, every channel.
-    pub fn new(commands: &Commands, all_channels: bool) -> Selector {
+    pub(crate) fn new(commands: &Commands, all_channels: bool) -> Selector {
         Selector {
             commands: commands.none.clone(),
             begins_with_all: false,
@@ -174,17 +174,24 @@ impl Selector {
         }
     }
 
-    pub fn allows_everything(&self, commands: &Commands) -> bool {
+    pub(crate) fn allows_everything(&self, commands: &Commands) -> bool {
         self.all_keys && self.all_channels && self.databases.is_none() && self.commands == commands.all
     }
 
     /// Whether every key may be read.
-    pub fn reads_all_keys(&self) -> bool {
+    pub(crate) fn reads_all_keys(&self) -> bool {
         self.all_keys || self.keys.iter().any(|key| key.access.has(Access::READ) && *key.pattern == *b"*")
     }
 
     /// `keys` lists the command's keys and how it accesses them.
-    pub fn check(&self, command: usize, spec: &Spec, args: Args<'_>, keys: &Keys, selected: Selected) -> Result<(), Denied> {
+    pub(crate) fn check(
+        &self,
+        command: usize,
+        spec: &Spec,
+        args: Args<'_>,
+        keys: &Keys,
+        selected: Selected,
+    ) -> Result<(), Denied> {
         if let Some(at) = self.databases.as_ref().and_then(|allowed| allowed.refused(spec, args, selected)) {
             return Err(Denied::Database(at));
         }
@@ -209,7 +216,7 @@ impl Selector {
     }
 
     /// See [`User::may_use_prefix`](super::User::may_use_prefix).
-    pub fn allows_prefix(&self, command: usize, prefix: &[u8], access: Access) -> bool {
+    pub(crate) fn allows_prefix(&self, command: usize, prefix: &[u8], access: Access) -> bool {
         // A pattern that ends with a wildcard matches all that begins with one of its matches.
         let is_open = |pattern: &[u8]| pattern.ends_with(b"*") && !pattern.ends_with(b"\\*");
         let covers = |key: &KeyPattern| {
@@ -235,19 +242,19 @@ impl Selector {
 }
 
 /// Whether one of the `allowed` patterns permits a channel. A channel pattern must equal one of them literally.
-pub fn allows_channel(allowed: &[Box<[u8]>], channel: &[u8], is_pattern: bool) -> bool {
+pub(crate) fn allows_channel(allowed: &[Box<[u8]>], channel: &[u8], is_pattern: bool) -> bool {
     let allows = |allowed: &[u8]| if is_pattern { allowed == channel } else { glob::matches(allowed, channel, false) };
     allowed.iter().any(|allowed| allows(allowed))
 }
 
 /// The keys of a command. Most commands have one key, which needs no allocation.
-pub enum Keys {
+pub(crate) enum Keys {
     One([KeyUse; 1]),
     Several(Vec<KeyUse>),
 }
 
 impl Keys {
-    pub fn of(spec: &Spec, args: Args<'_>) -> Keys {
+    pub(crate) fn of(spec: &Spec, args: Args<'_>) -> Keys {
         if let ([key], None) = (spec.keys, spec.find_keys)
             && let (BeginSearch::Index(index), FindKeys::Range { last: 0, .. }) = (key.begin, key.find)
             && !key.access.has(KeyAccess::NOT_KEY)
@@ -264,7 +271,7 @@ impl Keys {
         Keys::Several(uses)
     }
 
-    pub fn uses(&self) -> &[KeyUse] {
+    pub(crate) fn uses(&self) -> &[KeyUse] {
         match self {
             Keys::One(one) => one,
             Keys::Several(uses) => uses,

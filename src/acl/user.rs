@@ -16,7 +16,7 @@ use std::sync::{Arc, LazyLock};
 type Hash = [u8; 32];
 
 #[derive(Clone, Debug)]
-pub struct User {
+pub(crate) struct User {
     pub name: Box<[u8]>,
     /// Distinguishes this user from a deleted one of the same name. Stays the same when the user is modified.
     pub id: u64,
@@ -54,7 +54,7 @@ impl User {
     }
 
     /// The user of connections that need no authentication; it may do everything.
-    pub fn unlimited() -> &'static Arc<User> {
+    pub(crate) fn unlimited() -> &'static Arc<User> {
         static UNLIMITED: LazyLock<Arc<User>> = LazyLock::new(|| {
             let none = Selector::new(&Commands::new(&[]), true);
             Arc::new(User { is_enabled: true, is_free: true, reads_all_keys: true, ..User::new(b"default", 0, none) })
@@ -63,21 +63,21 @@ impl User {
     }
 
     #[inline]
-    pub fn is_free(&self) -> bool {
+    pub(crate) fn is_free(&self) -> bool {
         self.is_free
     }
 
     /// For the default user: whether clients may act as this user without authenticating.
-    pub fn admits_strangers(&self) -> bool {
+    pub(crate) fn admits_strangers(&self) -> bool {
         self.is_enabled && self.needs_no_password
     }
 
-    pub fn reads_all_keys(&self) -> bool {
+    pub(crate) fn reads_all_keys(&self) -> bool {
         self.reads_all_keys
     }
 
     /// Whether the user may run a command in database `db`; `command` is the number of the command that `spec` describes.
-    pub fn check(&self, command: usize, spec: &Spec, args: Args<'_>, db: u32) -> Result<(), Denied> {
+    pub(crate) fn check(&self, command: usize, spec: &Spec, args: Args<'_>, db: u32) -> Result<(), Denied> {
         if self.is_free {
             return Ok(());
         }
@@ -93,26 +93,26 @@ impl User {
     }
 
     /// Whether the command with this number may use every key of database 0 that has the prefix.
-    pub fn may_use_prefix(&self, command: usize, prefix: &[u8], access: Access) -> bool {
+    pub(crate) fn may_use_prefix(&self, command: usize, prefix: &[u8], access: Access) -> bool {
         self.is_free || self.selectors.iter().any(|selector| selector.allows_prefix(command, prefix, access))
     }
 
     /// Whether the password is one of the user's, and the user may log in. The running time reveals nothing about the passwords.
-    pub fn admits(&self, password: &[u8]) -> bool {
+    pub(crate) fn admits(&self, password: &[u8]) -> bool {
         let given = hash(password);
         let fits = self.passwords.iter().fold(false, |fits, known| fits | is_same(known, &given));
         self.is_enabled && (self.needs_no_password || fits)
     }
 
     /// Whether this user still allows every subscription that `before`, its earlier version, allowed.
-    pub fn keeps_channels_of(&self, before: &User) -> bool {
+    pub(crate) fn keeps_channels_of(&self, before: &User) -> bool {
         let allowed: HashSet<&[u8]> = self.channels().map(|pattern| &**pattern).collect();
         let has_all = |user: &User| user.selectors.iter().any(|selector| selector.all_channels);
         has_all(self) || (!has_all(before) && before.channels().all(|pattern| allowed.contains(&**pattern)))
     }
 
     /// Whether a subscription to a channel, or to a pattern of channels, may stay.
-    pub fn may_hear(&self, channel: &[u8], is_pattern: bool) -> bool {
+    pub(crate) fn may_hear(&self, channel: &[u8], is_pattern: bool) -> bool {
         self.selectors.iter().any(|selector| selector.all_channels || allows_channel(&selector.channels, channel, is_pattern))
     }
 
@@ -175,7 +175,7 @@ impl User {
     }
 
     /// The flags as ACL GETUSER lists them.
-    pub fn flags(&self, version: Version) -> Vec<&'static str> {
+    pub(crate) fn flags(&self, version: Version) -> Vec<&'static str> {
         let sanitizes = self.sanitizes.or(version.has(Change::AclRulesAsGiven).then_some(true));
         let sanitizes = sanitizes.map(|on| if on { "sanitize-payload" } else { "skip-sanitize-payload" });
         let enabled = if self.is_enabled { "on" } else { "off" };
@@ -183,16 +183,16 @@ impl User {
     }
 
     /// The hashes in hexadecimal digits.
-    pub fn passwords(&self) -> impl ExactSizeIterator<Item = String> {
+    pub(crate) fn passwords(&self) -> impl ExactSizeIterator<Item = String> {
         self.passwords.iter().map(hex::encode)
     }
 
-    pub fn selectors(&self) -> &[Selector] {
+    pub(crate) fn selectors(&self) -> &[Selector] {
         &self.selectors
     }
 
     /// The rules that turn a new user into this one.
-    pub fn rules(&self, commands: &Commands, version: Version) -> Vec<u8> {
+    pub(crate) fn rules(&self, commands: &Commands, version: Version) -> Vec<u8> {
         let flags = self.flags(version).into_iter().map(|flag| flag.as_bytes().to_vec());
         let passwords = self.passwords().map(|digits| format!("#{digits}").into_bytes());
         let selector = |(at, selector): (usize, &Selector)| match at {

@@ -14,7 +14,7 @@ const DEFAULT: &[u8] = b"default";
 
 /// How to treat rules about commands that the node does not have.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Unknown {
+pub(crate) enum Unknown {
     Refused,
     /// For an embedded Sentinel, which has the data node's users but few of its commands.
     LeftOut,
@@ -22,7 +22,7 @@ pub enum Unknown {
 
 /// Copied on every change; the copies share all that has not changed, so a change costs O(log N).
 #[derive(Clone)]
-pub struct Users {
+pub(crate) struct Users {
     commands: Arc<Commands>,
     by_name: RedBlackTreeMapSync<Box<[u8]>, Arc<User>>,
     /// The id of the next new user.
@@ -36,7 +36,7 @@ pub struct Users {
 
 impl Users {
     /// Creates a set with only the default user, who may do everything. `password` is `requirepass`; empty means none.
-    pub fn new(commands: Arc<Commands>, password: &[u8], unknown: Unknown) -> Users {
+    pub(crate) fn new(commands: Arc<Commands>, password: &[u8], unknown: Unknown) -> Users {
         let mut users = Users { commands, by_name: Default::default(), next_id: 1, unknown, databases: 1, pinned_password: None };
         users.add_default();
         users.set_default_password(password);
@@ -44,7 +44,7 @@ impl Users {
     }
 
     /// Sets the number of the node's databases, for the users that are added or changed from now on.
-    pub fn with_databases(self, databases: u32) -> Users {
+    pub(crate) fn with_databases(self, databases: u32) -> Users {
         Users { databases, ..self }
     }
 
@@ -54,13 +54,13 @@ impl Users {
     }
 
     /// Applies `requirepass`: sets the default user's only password. Empty means that none is needed.
-    pub fn set_default_password(&mut self, password: &[u8]) {
+    pub(crate) fn set_default_password(&mut self, password: &[u8]) {
         let rule = if password.is_empty() { b"nopass".to_vec() } else { [b">", password].concat() };
         self.set(DEFAULT, &[b"resetpass", &rule], false).expect("good rules");
     }
 
     /// Gives the default user this password, now and after each [`Users::loaded`].
-    pub fn pin_default_password(&mut self, password: &[u8]) {
+    pub(crate) fn pin_default_password(&mut self, password: &[u8]) {
         self.pinned_password = Some(password.into());
         // A user who has the password may have a second one, during a rotation.
         if self.default_user().needs_no_password || !self.default_user().admits(password) {
@@ -68,36 +68,36 @@ impl Users {
         }
     }
 
-    pub fn commands(&self) -> &Commands {
+    pub(crate) fn commands(&self) -> &Commands {
         &self.commands
     }
 
-    pub fn get(&self, name: &[u8]) -> Option<&Arc<User>> {
+    pub(crate) fn get(&self, name: &[u8]) -> Option<&Arc<User>> {
         self.by_name.get(name)
     }
 
     /// The current version of `user`. `None` if it was deleted, even if a new user has the same name.
-    pub fn same(&self, user: &User) -> Option<&Arc<User>> {
+    pub(crate) fn same(&self, user: &User) -> Option<&Arc<User>> {
         self.get(&user.name).filter(|found| found.id == user.id)
     }
 
     /// The user of clients that have not authenticated.
-    pub fn default_user(&self) -> &Arc<User> {
+    pub(crate) fn default_user(&self) -> &Arc<User> {
         self.get(DEFAULT).expect("the default user is never removed")
     }
 
     /// In the order of their names.
-    pub fn iter(&self) -> impl ExactSizeIterator<Item = &Arc<User>> {
+    pub(crate) fn iter(&self) -> impl ExactSizeIterator<Item = &Arc<User>> {
         self.by_name.values()
     }
 
     /// The users as lines of a configuration file, without the word `user`.
-    pub fn lines(&self, version: Version) -> impl ExactSizeIterator<Item = Vec<u8>> {
+    pub(crate) fn lines(&self, version: Version) -> impl ExactSizeIterator<Item = Vec<u8>> {
         self.iter().map(move |user| [&*user.name, b" ", &user.rules(&self.commands, version)].concat())
     }
 
     /// ACL SETUSER: applies all of the rules or none, creating the user if needed. `all_channels` is `acl-pubsub-default`.
-    pub fn set(&mut self, name: &[u8], rules: &[&[u8]], all_channels: bool) -> Result<(), Error> {
+    pub(crate) fn set(&mut self, name: &[u8], rules: &[&[u8]], all_channels: bool) -> Result<(), Error> {
         if has_spaces(name) {
             return Err(Error::Text("ERR Usernames can't contain spaces or null characters"));
         }
@@ -131,12 +131,12 @@ impl Users {
     }
 
     /// False: there is no such user.
-    pub fn remove(&mut self, name: &[u8]) -> bool {
+    pub(crate) fn remove(&mut self, name: &[u8]) -> bool {
         name != DEFAULT && self.by_name.remove_mut(name)
     }
 
     /// Applies a `user` line of the configuration. The default user is reset first; every other user may have only one line.
-    pub fn declare(&mut self, words: &[Vec<u8>], all_channels: bool) -> Result<(), String> {
+    pub(crate) fn declare(&mut self, words: &[Vec<u8>], all_channels: bool) -> Result<(), String> {
         let words: Vec<&[u8]> = words.iter().map(|word| &**word).collect();
         let [name, rules @ ..] = &words[..] else { return Err("wrong number of arguments".to_owned()) };
         if has_spaces(name) {
@@ -148,7 +148,7 @@ impl Users {
 
     /// ACL LOAD: builds the replacement users from the text of an ACL file. Before [`Change::AclLoadKeepsClients`], all but
     /// the default user count as new users, even if the name existed before. `Err` describes the invalid lines.
-    pub fn loaded(&self, text: &[u8], file: &str, all_channels: bool, version: Version) -> Result<Users, String> {
+    pub(crate) fn loaded(&self, text: &[u8], file: &str, all_channels: bool, version: Version) -> Result<Users, String> {
         let mut users = Users { by_name: Default::default(), ..self.clone() };
         let mut errors = String::new();
         for (number, line) in plain_text(text).split(|&byte| byte == b'\n').enumerate() {

@@ -12,7 +12,7 @@ use kvconfig::{Config, DIRECTIVES, Directive};
 use std::ffi::OsString;
 
 /// The flags that make the program do something other than serve. At most one of them may be given.
-pub const TOOLS: [&str; 5] = ["check-system", "check-rdb", "check-aof", "compare", "generate"];
+pub(crate) const TOOLS: [&str; 5] = ["check-system", "check-rdb", "check-aof", "compare", "generate"];
 
 const DESCRIPTION: &str = "\
 A Redis-compatible, thread-per-core in-memory server on io_uring.
@@ -33,7 +33,7 @@ Examples:
 
 /// What `--generate` prints.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum)]
-pub enum Document {
+pub(crate) enum Document {
     Man,
     CompleteBash,
     CompleteZsh,
@@ -52,7 +52,7 @@ fn file(name: &'static str, help: &'static str) -> Arg {
     flag(name, help).value_name("FILE").value_hint(ValueHint::FilePath).value_parser(value_parser!(OsString))
 }
 
-pub fn command() -> Command {
+pub(crate) fn command() -> Command {
     let command = Command::new("kvcore")
         .version(env!("CARGO_PKG_VERSION"))
         .about("A Redis-compatible, thread-per-core in-memory server on io_uring")
@@ -100,7 +100,7 @@ pub fn command() -> Command {
         .group(ArgGroup::new("tool").args(TOOLS))
 }
 
-pub fn generate(document: Document) -> String {
+pub(crate) fn generate(document: Document) -> String {
     let mut text = Vec::new();
     let mut complete = |shell: Shell| clap_complete::generate(shell, &mut with_directives(command()), "kvcore", &mut text);
     match document {

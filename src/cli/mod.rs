@@ -9,7 +9,7 @@
 //! Nothing here prints or exits: [`invocation`] returns a [`Launch`], a check to run, or an [`Exit`].
 
 mod flags;
-pub mod image;
+pub(crate) mod image;
 
 use std::ffi::{OsStr, OsString};
 use std::fs::File;
@@ -31,7 +31,7 @@ use kvconfig::{Mode, words};
 
 /// A node or a Sentinel to start. The caller changes to `config.dir` first, as relative paths count from there.
 #[derive(Clone, Debug)]
-pub struct Launch {
+pub(crate) struct Launch {
     pub mode: Mode,
     pub config: Config,
     /// Absolute path of the configuration file, for CONFIG REWRITE and INFO. `None`: there is no file.
@@ -48,7 +48,7 @@ pub struct Launch {
 
 /// What the process is to do.
 #[derive(Debug)]
-pub enum Invocation {
+pub(crate) enum Invocation {
     Serve(Box<Launch>),
     CheckSystem(Role),
     /// redis-check-aof with these arguments; `program` is its name in the usage line.
@@ -65,7 +65,7 @@ pub enum Invocation {
 
 /// The process ends without running anything: after an error, or after printing help, the version or a generated document.
 #[derive(Debug, PartialEq, Eq)]
-pub struct Exit {
+pub(crate) struct Exit {
     pub code: u8,
     /// For standard output where the code is 0, for standard error otherwise.
     pub message: String,
@@ -84,7 +84,7 @@ impl From<LoadError> for Exit {
 }
 
 /// Reads the arguments (the first is the program's name). `input` reads standard input and is called only for `-`.
-pub fn invocation(
+pub(crate) fn invocation(
     arguments: &[OsString],
     environment: &Environment,
     input: impl FnOnce() -> std::io::Result<Vec<u8>>,

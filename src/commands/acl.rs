@@ -18,7 +18,7 @@ use kvshard::number::parse_i64;
 use kvshard::{Args, Error, Flags, Group, Reply, Route, Spec};
 use std::fs;
 
-pub static COMMANDS: &[&NodeCommand] =
+pub(crate) static COMMANDS: &[&NodeCommand] =
     &[&ACL, &CAT, &DELUSER, &DRYRUN, &GENPASS, &GETUSER, &HELP, &LIST, &LOAD, &LOG, &SAVE, &SETUSER, &USERS, &WHOAMI];
 
 /// Flags of subcommands open to everyone, and of those that administer users.
@@ -35,7 +35,7 @@ const PASSWORD_BITS_DEFAULT: i64 = 256;
 const PASSWORD_BITS_MAX: i64 = 4096;
 const LOG_ENTRIES_DEFAULT: i64 = 10;
 
-pub static ACL: NodeCommand = Command {
+pub(crate) static ACL: NodeCommand = Command {
     spec: Spec {
         name: "acl",
         summary: "Commands about users and what they may do.",
@@ -47,7 +47,7 @@ pub static ACL: NodeCommand = Command {
     run: container,
 };
 
-pub static CAT: NodeCommand = Command {
+pub(crate) static CAT: NodeCommand = Command {
     spec: Spec {
         name: "acl|cat",
         summary: "Lists the categories of commands, or the commands of one.",
@@ -76,7 +76,7 @@ fn cat(c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
     Ok(Action::Done)
 }
 
-pub static SETUSER: NodeCommand = Command {
+pub(crate) static SETUSER: NodeCommand = Command {
     spec: Spec {
         name: "acl|setuser",
         summary: "Changes a user by rules, or makes one.",
@@ -101,7 +101,7 @@ fn set_user(c: &mut Call<'_>, _r: &mut Reply<'_>) -> Result<Action, Error> {
 }
 
 /// Whether new users may use all channels.
-pub fn allows_all_channels(config: &Config) -> bool {
+pub(crate) fn allows_all_channels(config: &Config) -> bool {
     config.acl_pubsub_default == AclPubsubDefault::AllChannels
 }
 
@@ -119,7 +119,7 @@ fn tell_cores(c: &mut Call<'_>, answer: impl FnOnce(&mut Reply<'_>) + 'static) -
     Action::Gather(Gather::all(move |core| core.follow_users(Some(caller)), finish))
 }
 
-pub static DELUSER: NodeCommand = Command {
+pub(crate) static DELUSER: NodeCommand = Command {
     spec: Spec {
         name: "acl|deluser",
         summary: "Removes users, and closes their connections.",
@@ -143,7 +143,7 @@ fn delete_users(c: &mut Call<'_>, _r: &mut Reply<'_>) -> Result<Action, Error> {
     Ok(tell_cores(c, move |reply| reply.integer(deleted as i64)))
 }
 
-pub static GETUSER: NodeCommand = Command {
+pub(crate) static GETUSER: NodeCommand = Command {
     spec: Spec {
         name: "acl|getuser",
         summary: "Shows a user's flags, passwords and rules.",
@@ -198,7 +198,7 @@ fn get_user(c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
     Ok(Action::Done)
 }
 
-pub static LIST: NodeCommand = Command {
+pub(crate) static LIST: NodeCommand = Command {
     spec: Spec {
         name: "acl|list",
         summary: "Shows all users as lines of a configuration file.",
@@ -215,7 +215,7 @@ pub static LIST: NodeCommand = Command {
     },
 };
 
-pub static USERS: NodeCommand = Command {
+pub(crate) static USERS: NodeCommand = Command {
     spec: Spec {
         name: "acl|users",
         summary: "Lists the names of all users.",
@@ -232,7 +232,7 @@ pub static USERS: NodeCommand = Command {
     },
 };
 
-pub static WHOAMI: NodeCommand = Command {
+pub(crate) static WHOAMI: NodeCommand = Command {
     spec: Spec { name: "acl|whoami", summary: "Says as which user the connection has logged in.", arity: 2, flags: OPEN, ..SPEC },
     run: |c, r| {
         r.bulk(&c.client().user.name);
@@ -240,7 +240,7 @@ pub static WHOAMI: NodeCommand = Command {
     },
 };
 
-pub static GENPASS: NodeCommand = Command {
+pub(crate) static GENPASS: NodeCommand = Command {
     spec: Spec {
         name: "acl|genpass",
         summary: "Makes a password out of random bits.",
@@ -274,7 +274,7 @@ fn generate_password(c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Erro
     Ok(Action::Done)
 }
 
-pub static LOG: NodeCommand = Command {
+pub(crate) static LOG: NodeCommand = Command {
     spec: Spec {
         name: "acl|log",
         summary: "Shows what users were refused lately, or forgets it.",
@@ -329,7 +329,7 @@ fn show_entry(r: &mut Reply<'_>, entry: &Entry, now: i64, version: kvshard::Vers
     }
 }
 
-pub static DRYRUN: NodeCommand = Command {
+pub(crate) static DRYRUN: NodeCommand = Command {
     spec: Spec {
         name: "acl|dryrun",
         since: "7.0.0",
@@ -361,7 +361,7 @@ fn dry_run(c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
     Ok(Action::Done)
 }
 
-pub static LOAD: NodeCommand = Command {
+pub(crate) static LOAD: NodeCommand = Command {
     spec: Spec {
         name: "acl|load",
         summary: "Reads the users from their file again.",
@@ -395,14 +395,14 @@ fn has_file(config: &Config) -> Result<(), Error> {
 }
 
 /// Loads the replacement for `users` from `aclfile`.
-pub fn from_file(users: &Users, config: &Config) -> Result<Users, String> {
+pub(crate) fn from_file(users: &Users, config: &Config) -> Result<Users, String> {
     let path = config.aclfile.path();
     let text = fs::read(path)
         .map_err(|error| format!("Error loading ACLs, opening file '{}': {}", path.display(), os_reason(&error)))?;
     users.loaded(&text, &path.to_string_lossy(), allows_all_channels(config), config.redis_version)
 }
 
-pub static SAVE: NodeCommand = Command {
+pub(crate) static SAVE: NodeCommand = Command {
     spec: Spec {
         name: "acl|save",
         summary: "Writes the users into their file.",
@@ -429,7 +429,7 @@ fn save(c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
     Ok(Action::Done)
 }
 
-pub static HELP: NodeCommand = Command {
+pub(crate) static HELP: NodeCommand = Command {
     spec: Spec {
         name: "acl|help",
         summary: "Lists the subcommands.",

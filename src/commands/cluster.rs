@@ -19,7 +19,7 @@ use kvshard::keyspace::{ClientId, KeyName};
 use kvshard::number::parse_i64;
 use kvshard::{Change, Error, Flags, Group, Reply, Route, ShardId, Spec};
 
-pub static COMMANDS: &[&NodeCommand] = &[
+pub(crate) static COMMANDS: &[&NodeCommand] = &[
     &ASKING,
     &READONLY,
     &READWRITE,

@@ -23,7 +23,7 @@ use kvshard::number::parse_u64;
 use kvshard::{Args, Error, Flags, KeySpec, Reply, ShardId, Spec};
 use std::sync::LazyLock;
 
-pub static CLUSTERSCAN: NodeCommand = Command {
+pub(crate) static CLUSTERSCAN: NodeCommand = Command {
     spec: Spec {
         name: "clusterscan",
         since: "9.1.0",

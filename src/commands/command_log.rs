@@ -1,4 +1,4 @@
-//! COMMANDLOG, Valkey's name for the logs of slow commands ([`slowlog`](super::slowlog)) and of those with large requests and replies.
+//! COMMANDLOG, Valkey's name for the logs of slow commands ([`slowlog`]) and of those with large requests and replies.
 
 use super::help::{container, write_help};
 use super::slowlog;
@@ -7,7 +7,7 @@ use crate::observe::slowlog::Reason;
 use kvshard::command::{Arg, ArgKind, Command};
 use kvshard::{Args, Error, Flags, Group, Reply, Route, Spec};
 
-pub static COMMANDS: &[&NodeCommand] = &[&COMMANDLOG, &GET, &LEN, &RESET, &HELP];
+pub(crate) static COMMANDS: &[&NodeCommand] = &[&COMMANDLOG, &GET, &LEN, &RESET, &HELP];
 
 const TYPE: Arg = Arg::new(
     "type",

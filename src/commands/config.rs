@@ -18,11 +18,12 @@ use kvshard::{Error, Flags, Group, Reply, Route, Spec};
 use std::env;
 use std::sync::Arc;
 
-pub static COMMANDS: &[&NodeCommand] = &[&CONFIG, &CONFIG_GET, &CONFIG_SET, &CONFIG_REWRITE, &CONFIG_RESETSTAT, &CONFIG_HELP];
+pub(crate) static COMMANDS: &[&NodeCommand] =
+    &[&CONFIG, &CONFIG_GET, &CONFIG_SET, &CONFIG_REWRITE, &CONFIG_RESETSTAT, &CONFIG_HELP];
 
 const FLAGS: Flags = Flags::ADMIN.with(Flags::NOSCRIPT).with(Flags::LOADING).with(Flags::STALE);
 
-pub static CONFIG: NodeCommand = Command {
+pub(crate) static CONFIG: NodeCommand = Command {
     spec: Spec {
         name: "config",
         group: Group::Server,
@@ -37,7 +38,7 @@ pub static CONFIG: NodeCommand = Command {
     run: container,
 };
 
-pub static CONFIG_GET: NodeCommand = Command {
+pub(crate) static CONFIG_GET: NodeCommand = Command {
     spec: Spec {
         name: "config|get",
         group: Group::Server,
@@ -68,7 +69,7 @@ fn get(c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
     Ok(Action::Done)
 }
 
-pub static CONFIG_SET: NodeCommand = Command {
+pub(crate) static CONFIG_SET: NodeCommand = Command {
     spec: Spec {
         name: "config|set",
         group: Group::Server,
@@ -180,7 +181,7 @@ fn make_room_for_clients(node: &Node, next: &Config) -> Result<(), SetError> {
     Ok(())
 }
 
-pub static CONFIG_REWRITE: NodeCommand = Command {
+pub(crate) static CONFIG_REWRITE: NodeCommand = Command {
     spec: Spec {
         name: "config|rewrite",
         group: Group::Server,
@@ -215,7 +216,7 @@ pub(super) fn rewrite_with(node: &Node, extent: rewrite::Extent<'_>) -> Result<(
     Ok(())
 }
 
-pub static CONFIG_RESETSTAT: NodeCommand = Command {
+pub(crate) static CONFIG_RESETSTAT: NodeCommand = Command {
     spec: Spec {
         name: "config|resetstat",
         group: Group::Server,
@@ -238,7 +239,7 @@ fn reset_statistics(c: &mut Call<'_>, _r: &mut Reply<'_>) -> Result<Action, Erro
     Ok(Action::Gather(Gather::all_ok(Core::reset_statistics)))
 }
 
-pub static CONFIG_HELP: NodeCommand = Command {
+pub(crate) static CONFIG_HELP: NodeCommand = Command {
     spec: Spec {
         name: "config|help",
         group: Group::Server,

@@ -8,7 +8,7 @@ use crate::core::command::{Action, Call, NodeCommand};
 use kvshard::command::{AclCategory, Arg, ArgFlags, ArgKind, Command, Databases, Revision};
 use kvshard::{Change, Error, Flags, Group, Reply, Route, Spec};
 
-pub static COMMANDS: &[&NodeCommand] = &[&PING, &ECHO, &SELECT, &QUIT, &AUTH, &HELLO, &RESET];
+pub(crate) static COMMANDS: &[&NodeCommand] = &[&PING, &ECHO, &SELECT, &QUIT, &AUTH, &HELLO, &RESET];
 
 /// Flags that AUTH, HELLO and RESET share.
 const FLAGS: Flags =
@@ -16,7 +16,7 @@ const FLAGS: Flags =
 
 const WRONG_PASSWORD: Error = Error::Text("WRONGPASS invalid username-password pair or user is disabled.");
 
-pub static PING: NodeCommand = Command {
+pub(crate) static PING: NodeCommand = Command {
     spec: Spec {
         name: "ping",
         group: Group::Connection,
@@ -55,7 +55,7 @@ fn ping(c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
     Ok(Action::Done)
 }
 
-pub static ECHO: NodeCommand = Command {
+pub(crate) static ECHO: NodeCommand = Command {
     spec: Spec {
         name: "echo",
         group: Group::Connection,
@@ -75,7 +75,7 @@ fn echo(c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
     Ok(Action::Done)
 }
 
-pub static SELECT: NodeCommand = Command {
+pub(crate) static SELECT: NodeCommand = Command {
     spec: Spec {
         name: "select",
         group: Group::Connection,
@@ -107,7 +107,7 @@ fn select(c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
     Ok(Action::Done)
 }
 
-pub static QUIT: NodeCommand = Command {
+pub(crate) static QUIT: NodeCommand = Command {
     spec: Spec {
         name: "quit",
         group: Group::Connection,
@@ -137,7 +137,7 @@ fn quit(c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
     Ok(Action::Close)
 }
 
-pub static AUTH: NodeCommand = Command {
+pub(crate) static AUTH: NodeCommand = Command {
     spec: Spec {
         name: "auth",
         group: Group::Connection,
@@ -184,7 +184,7 @@ fn authenticate(c: &mut Call<'_>, name: &[u8], password: &[u8]) -> Result<(), Er
     Err(WRONG_PASSWORD)
 }
 
-pub static HELLO: NodeCommand = Command {
+pub(crate) static HELLO: NodeCommand = Command {
     spec: Spec {
         name: "hello",
         group: Group::Connection,
@@ -294,7 +294,7 @@ fn follow_options(c: &mut Call<'_>) -> Result<(), Error> {
     Ok(())
 }
 
-pub static RESET: NodeCommand = Command {
+pub(crate) static RESET: NodeCommand = Command {
     spec: Spec {
         name: "reset",
         group: Group::Connection,

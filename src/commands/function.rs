@@ -14,7 +14,7 @@ use kvshard::number::parse_i64;
 use kvshard::{Args, Error, Flags, Group, Reply, Route, Spec};
 use std::sync::Arc;
 
-pub static COMMANDS: &[&NodeCommand] = &[
+pub(crate) static COMMANDS: &[&NodeCommand] = &[
     &FUNCTION,
     &FUNCTION_DELETE,
     &FUNCTION_DUMP,
@@ -33,12 +33,12 @@ const LOAD_MS_MAX: u128 = 500;
 const CALLED: &[Arg] = &[Arg::new("function", ArgKind::String), NUMKEYS, KEYS, REST];
 const COMPLEXITY: &str = "Depends on the function that is executed.";
 
-pub static FCALL: ScriptCommand = Command {
+pub(crate) static FCALL: ScriptCommand = Command {
     spec: Spec { name: "fcall", since: "7.0.0", summary: "Calls a function.", complexity: COMPLEXITY, args: CALLED, ..RUNS },
     run: |c, s, a| wanted(c, s, a, false),
 };
 
-pub static FCALL_RO: ScriptCommand = Command {
+pub(crate) static FCALL_RO: ScriptCommand = Command {
     spec: Spec {
         name: "fcall_ro",
         summary: "Calls a function that may not write.",
@@ -61,7 +61,7 @@ const SPEC: Spec =
 const CHANGES: Flags = Flags::WRITE.with(Flags::NOSCRIPT);
 const EVERYWHERE: &[&str] = &["request_policy:all_shards", "response_policy:all_succeeded"];
 
-pub static FUNCTION: NodeCommand = Command {
+pub(crate) static FUNCTION: NodeCommand = Command {
     spec: Spec {
         name: "function",
         summary: "Commands for libraries of functions.",
@@ -99,7 +99,7 @@ fn load_library(c: &mut Call<'_>, code: &[u8]) -> Result<Arc<Library>, Error> {
     c.scripts.load_library(&c.core.node.functions, code, seed, most_ms).map(Arc::new)
 }
 
-pub static FUNCTION_LOAD: NodeCommand = Command {
+pub(crate) static FUNCTION_LOAD: NodeCommand = Command {
     spec: Spec {
         name: "function|load",
         summary: "Adds a library.",
@@ -132,7 +132,7 @@ fn load(c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
     Ok(Action::Done)
 }
 
-pub static FUNCTION_DELETE: NodeCommand = Command {
+pub(crate) static FUNCTION_DELETE: NodeCommand = Command {
     spec: Spec {
         name: "function|delete",
         summary: "Removes a library.",
@@ -154,7 +154,7 @@ pub static FUNCTION_DELETE: NodeCommand = Command {
     },
 };
 
-pub static FUNCTION_FLUSH: NodeCommand = Command {
+pub(crate) static FUNCTION_FLUSH: NodeCommand = Command {
     spec: Spec {
         name: "function|flush",
         summary: "Removes all libraries.",
@@ -181,7 +181,7 @@ pub static FUNCTION_FLUSH: NodeCommand = Command {
     },
 };
 
-pub static FUNCTION_DUMP: NodeCommand = Command {
+pub(crate) static FUNCTION_DUMP: NodeCommand = Command {
     spec: Spec {
         name: "function|dump",
         summary: "All libraries, for FUNCTION RESTORE.",
@@ -197,7 +197,7 @@ pub static FUNCTION_DUMP: NodeCommand = Command {
     },
 };
 
-pub static FUNCTION_RESTORE: NodeCommand = Command {
+pub(crate) static FUNCTION_RESTORE: NodeCommand = Command {
     spec: Spec {
         name: "function|restore",
         summary: "Adds the libraries of FUNCTION DUMP.",
@@ -254,7 +254,7 @@ fn restore(c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
     Ok(Action::Done)
 }
 
-pub static FUNCTION_LIST: NodeCommand = Command {
+pub(crate) static FUNCTION_LIST: NodeCommand = Command {
     spec: Spec {
         name: "function|list",
         summary: "The libraries and their functions.",
@@ -314,7 +314,7 @@ fn list(c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
     Ok(Action::Done)
 }
 
-pub static FUNCTION_STATS: NodeCommand = Command {
+pub(crate) static FUNCTION_STATS: NodeCommand = Command {
     spec: Spec {
         name: "function|stats",
         summary: "The function that is running, and how many there are.",
@@ -352,7 +352,7 @@ pub static FUNCTION_STATS: NodeCommand = Command {
     },
 };
 
-pub static FUNCTION_KILL: NodeCommand = Command {
+pub(crate) static FUNCTION_KILL: NodeCommand = Command {
     spec: Spec {
         name: "function|kill",
         summary: "Ends the function that is running, unless it has written.",
@@ -368,7 +368,7 @@ pub static FUNCTION_KILL: NodeCommand = Command {
     },
 };
 
-pub static FUNCTION_HELP: NodeCommand = Command {
+pub(crate) static FUNCTION_HELP: NodeCommand = Command {
     spec: Spec {
         name: "function|help",
         summary: "Lists the subcommands.",

@@ -4,15 +4,15 @@ use crate::core::command::{Action, Call};
 use kvconfig::values::ProtectedAction;
 use kvshard::{Error, Reply};
 
-pub use kvshard::help::{write_help, wrong_form};
+pub(crate) use kvshard::help::{write_help, wrong_form};
 
 /// Handler of a container. Never runs: the gate refuses a missing or an unknown subcommand.
-pub fn container(_c: &mut Call<'_>, _r: &mut Reply<'_>) -> Result<Action, Error> {
+pub(crate) fn container(_c: &mut Call<'_>, _r: &mut Reply<'_>) -> Result<Action, Error> {
     Err(Error::Syntax)
 }
 
 /// Whether a directive lets this client use a command that is off by default.
-pub fn check_protected(c: &mut Call<'_>, command: &str, directive: &str, allowed: ProtectedAction) -> Result<(), Error> {
+pub(crate) fn check_protected(c: &mut Call<'_>, command: &str, directive: &str, allowed: ProtectedAction) -> Result<(), Error> {
     if allowed.allows(c.connection().link.is_local()) {
         return Ok(());
     }

@@ -14,7 +14,7 @@ use kvshard::{Args, Error, Flags, Group, Reply, Route, Spec};
 use std::ops::RangeInclusive;
 use std::sync::PoisonError;
 
-pub static COMMANDS: &[&NodeCommand] = &[&HOTKEYS, &START, &STOP, &GET, &RESET, &HELP];
+pub(crate) static COMMANDS: &[&NodeCommand] = &[&HOTKEYS, &START, &STOP, &GET, &RESET, &HELP];
 
 /// For `..SPEC` in an item; name, summary and arity are always written out.
 const SPEC: Spec =

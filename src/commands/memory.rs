@@ -10,7 +10,7 @@ use kvshard::command::Command;
 use kvshard::{Error, Flags, Group, Reply, Route, Spec};
 use std::fmt::Write;
 
-pub static COMMANDS: &[&NodeCommand] =
+pub(crate) static COMMANDS: &[&NodeCommand] =
     &[&MEMORY, &MEMORY_STATS, &MEMORY_DOCTOR, &MEMORY_PURGE, &MEMORY_MALLOC_STATS, &MEMORY_HELP];
 
 /// Fields that most of these commands share.
@@ -24,7 +24,7 @@ const SPEC: Spec = Spec {
     ..Spec::DEFAULT
 };
 
-pub static MEMORY: NodeCommand = Command {
+pub(crate) static MEMORY: NodeCommand = Command {
     spec: Spec {
         name: "memory",
         summary: "A container for memory diagnostics commands.",
@@ -127,7 +127,7 @@ fn ratio(part: u64, whole: u64) -> f64 {
     if whole == 0 { 0.0 } else { part as f64 / whole as f64 }
 }
 
-pub static MEMORY_STATS: NodeCommand = Command {
+pub(crate) static MEMORY_STATS: NodeCommand = Command {
     spec: Spec {
         name: "memory|stats",
         summary: "Shows what the node's memory is used for.",
@@ -196,7 +196,7 @@ fn write_stats(usage: &Usage, r: &mut Reply<'_>) {
     }
 }
 
-pub static MEMORY_DOCTOR: NodeCommand = Command {
+pub(crate) static MEMORY_DOCTOR: NodeCommand = Command {
     spec: Spec { name: "memory|doctor", summary: "Explains in words what is unusual about memory.", ..SPEC },
     run: doctor,
 };
@@ -252,7 +252,7 @@ fn report(usage: &Usage) -> String {
     }
 }
 
-pub static MEMORY_PURGE: NodeCommand = Command {
+pub(crate) static MEMORY_PURGE: NodeCommand = Command {
     spec: Spec {
         name: "memory|purge",
         summary: "Gives unused memory back to the system.",
@@ -270,7 +270,7 @@ fn purge(_c: &mut Call<'_>, _r: &mut Reply<'_>) -> Result<Action, Error> {
     })))
 }
 
-pub static MEMORY_MALLOC_STATS: NodeCommand = Command {
+pub(crate) static MEMORY_MALLOC_STATS: NodeCommand = Command {
     spec: Spec {
         name: "memory|malloc-stats",
         summary: "Shows the allocator's report on itself.",
@@ -285,7 +285,7 @@ fn malloc_stats(_c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
     Ok(Action::Done)
 }
 
-pub static MEMORY_HELP: NodeCommand = Command {
+pub(crate) static MEMORY_HELP: NodeCommand = Command {
     spec: Spec {
         name: "memory|help",
         summary: "Describes the subcommands.",

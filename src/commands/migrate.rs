@@ -10,7 +10,7 @@ use kvshard::command::{AclCategory, Arg, ArgFlags, ArgKind, Command, InvalidKeys
 use kvshard::number::parse_i64;
 use kvshard::{Args, Error, Flags, Group, KeySpec, Reply, Route, Spec};
 
-pub static COMMANDS: &[&NodeCommand] = &[&MIGRATE];
+pub(crate) static COMMANDS: &[&NodeCommand] = &[&MIGRATE];
 
 /// Where the options begin.
 const OPTIONS_AT: usize = 6;

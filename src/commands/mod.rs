@@ -8,13 +8,13 @@ use kvconfig::Mode;
 use kvshard::Version;
 
 /// All commands of a process of this mode, the shards' and the node's, under their own names.
-pub fn registry_in(mode: Mode, version: Version) -> Registry {
+pub(crate) fn registry_in(mode: Mode, version: Version) -> Registry {
     Registry::new(mode, version, commands(), script::SCRIPT_COMMANDS)
 }
 
 /// As [`registry_in`], in the default version.
 #[cfg(any(test, feature = "predict"))]
-pub fn registry(mode: Mode) -> Registry {
+pub(crate) fn registry(mode: Mode) -> Registry {
     registry_in(mode, Version::DEFAULT)
 }
 
@@ -52,31 +52,31 @@ fn commands() -> impl Iterator<Item = &'static NodeCommand> {
     .chain(search::commands())
 }
 
-pub mod acl;
-pub mod client;
-pub mod cluster;
-pub mod cluster_scan;
-pub mod command_log;
-pub mod config;
-pub mod connection;
-pub mod debug;
-pub mod function;
-pub mod help;
-pub mod hot_keys;
-pub mod info;
-pub mod introspect;
-pub mod latency;
-pub mod memory;
-pub mod migrate;
-pub mod module;
-pub mod monitor;
-pub mod persistence;
-pub mod pubsub;
-pub mod replication;
-pub mod script;
-pub mod search;
-pub mod sentinel;
-pub mod server;
-pub mod slot_stats;
-pub mod slowlog;
-pub mod transaction;
+pub(crate) mod acl;
+pub(crate) mod client;
+pub(crate) mod cluster;
+pub(crate) mod cluster_scan;
+pub(crate) mod command_log;
+pub(crate) mod config;
+pub(crate) mod connection;
+pub(crate) mod debug;
+pub(crate) mod function;
+pub(crate) mod help;
+pub(crate) mod hot_keys;
+pub(crate) mod info;
+pub(crate) mod introspect;
+pub(crate) mod latency;
+pub(crate) mod memory;
+pub(crate) mod migrate;
+pub(crate) mod module;
+pub(crate) mod monitor;
+pub(crate) mod persistence;
+pub(crate) mod pubsub;
+pub(crate) mod replication;
+pub(crate) mod script;
+pub(crate) mod search;
+pub(crate) mod sentinel;
+pub(crate) mod server;
+pub(crate) mod slot_stats;
+pub(crate) mod slowlog;
+pub(crate) mod transaction;

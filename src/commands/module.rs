@@ -7,14 +7,15 @@ use kvconfig::modules;
 use kvshard::command::{Arg, ArgFlags, ArgKind, Command};
 use kvshard::{Error, Flags, Group, Reply, Route, Spec};
 
-pub static COMMANDS: &[&NodeCommand] = &[&MODULE, &MODULE_LIST, &MODULE_LOAD, &MODULE_LOADEX, &MODULE_UNLOAD, &MODULE_HELP];
+pub(crate) static COMMANDS: &[&NodeCommand] =
+    &[&MODULE, &MODULE_LIST, &MODULE_LOAD, &MODULE_LOADEX, &MODULE_UNLOAD, &MODULE_HELP];
 
 const CHANGES: Flags = Flags::ADMIN.with(Flags::NOSCRIPT).with(Flags::NO_ASYNC_LOADING).with(Flags::PROTECTED);
 
 /// What the subcommands have in common.
 const SPEC: Spec = Spec { group: Group::Server, since: "4.0.0", complexity: "O(1)", route: Route::Node, ..Spec::DEFAULT };
 
-pub static MODULE: NodeCommand = Command {
+pub(crate) static MODULE: NodeCommand = Command {
     spec: Spec {
         name: "module",
         summary: "A container for module commands.",
@@ -25,7 +26,7 @@ pub static MODULE: NodeCommand = Command {
     run: container,
 };
 
-pub static MODULE_LIST: NodeCommand = Command {
+pub(crate) static MODULE_LIST: NodeCommand = Command {
     spec: Spec {
         name: "module|list",
         summary: "Lists the built-in modules.",
@@ -52,7 +53,7 @@ pub(super) fn write_list(r: &mut Reply<'_>) {
     }
 }
 
-pub static MODULE_LOAD: NodeCommand = Command {
+pub(crate) static MODULE_LOAD: NodeCommand = Command {
     spec: Spec {
         name: "module|load",
         summary: "Is refused: the node loads no modules.",
@@ -67,7 +68,7 @@ pub static MODULE_LOAD: NodeCommand = Command {
     run: load,
 };
 
-pub static MODULE_LOADEX: NodeCommand = Command {
+pub(crate) static MODULE_LOADEX: NodeCommand = Command {
     spec: Spec {
         name: "module|loadex",
         since: "7.0.0",
@@ -96,7 +97,7 @@ fn load(c: &mut Call<'_>, _r: &mut Reply<'_>) -> Result<Action, Error> {
     Err(Error::Text("ERR Error loading the extension. Please check the server logs."))
 }
 
-pub static MODULE_UNLOAD: NodeCommand = Command {
+pub(crate) static MODULE_UNLOAD: NodeCommand = Command {
     spec: Spec {
         name: "module|unload",
         summary: "Is refused: the modules are built in.",
@@ -114,7 +115,7 @@ pub static MODULE_UNLOAD: NodeCommand = Command {
     },
 };
 
-pub static MODULE_HELP: NodeCommand = Command {
+pub(crate) static MODULE_HELP: NodeCommand = Command {
     spec: Spec {
         name: "module|help",
         since: "5.0.0",

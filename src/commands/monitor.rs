@@ -10,7 +10,7 @@ use kvshard::{Error, Flags, Group, Reply, Route, Spec};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-pub static COMMANDS: &[&NodeCommand] = &[&MONITOR];
+pub(crate) static COMMANDS: &[&NodeCommand] = &[&MONITOR];
 
 static MONITOR: NodeCommand = Command {
     spec: Spec {

@@ -10,17 +10,17 @@ use kvshard::command::{AclCategory, Arg, ArgFlags, ArgKind, Command};
 use kvshard::{Error, Flags, Group, Reply, Route, Spec};
 use std::sync::atomic::Ordering;
 
-pub static COMMANDS: &[&NodeCommand] = &[&SAVE, &BGSAVE, &BGREWRITEAOF, &LASTSAVE];
+pub(crate) static COMMANDS: &[&NodeCommand] = &[&SAVE, &BGSAVE, &BGREWRITEAOF, &LASTSAVE];
 
 const FLAGS: Flags = Flags::ADMIN.with(Flags::NOSCRIPT).with(Flags::NO_ASYNC_LOADING);
 /// The reply to commands that need the whole data set while it is being loaded.
-pub const LOADING: Error = Error::Text("LOADING Redis is loading the dataset in memory");
+pub(crate) const LOADING: Error = Error::Text("LOADING Redis is loading the dataset in memory");
 const REWRITE_IN_PROGRESS: Error = Error::Text(
     "ERR Another child process is active (AOF?): can't BGSAVE right now. Use BGSAVE SCHEDULE in order to schedule a BGSAVE whenever \
      possible.",
 );
 
-pub static SAVE: NodeCommand = Command {
+pub(crate) static SAVE: NodeCommand = Command {
     spec: Spec {
         name: "save",
         group: Group::Server,
@@ -35,7 +35,7 @@ pub static SAVE: NodeCommand = Command {
 };
 
 /// The error reply for a save that cannot start now.
-pub fn refusal(busy: Busy) -> Error {
+pub(crate) fn refusal(busy: Busy) -> Error {
     match busy {
         Busy::Loading => LOADING,
         Busy::Saving(_) => Error::Text("ERR Background save already in progress"),
@@ -50,7 +50,7 @@ fn save(c: &mut Call<'_>, _r: &mut Reply<'_>) -> Result<Action, Error> {
     Ok(Action::Await)
 }
 
-pub static BGSAVE: NodeCommand = Command {
+pub(crate) static BGSAVE: NodeCommand = Command {
     spec: Spec {
         name: "bgsave",
         group: Group::Server,
@@ -117,7 +117,7 @@ fn cancel_bgsave(c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
     Ok(Action::Done)
 }
 
-pub static BGREWRITEAOF: NodeCommand = Command {
+pub(crate) static BGREWRITEAOF: NodeCommand = Command {
     spec: Spec {
         name: "bgrewriteaof",
         group: Group::Server,
@@ -151,7 +151,7 @@ fn bgrewriteaof(c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
     Ok(Action::Done)
 }
 
-pub static LASTSAVE: NodeCommand = Command {
+pub(crate) static LASTSAVE: NodeCommand = Command {
     spec: Spec {
         name: "lastsave",
         group: Group::Server,

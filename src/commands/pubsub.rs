@@ -12,7 +12,7 @@ use kvsentinel::hello::HELLO_CHANNEL;
 use kvshard::command::{AclCategory, Arg, ArgFlags, ArgKind, Channels, Command, KeyAccess, Revision};
 use kvshard::{Change, Error, Flags, Group, KeySpec, Reply, Route, Spec};
 
-pub static COMMANDS: &[&NodeCommand] = &[
+pub(crate) static COMMANDS: &[&NodeCommand] = &[
     &SUBSCRIBE,
     &UNSUBSCRIBE,
     &PSUBSCRIBE,
@@ -40,7 +40,7 @@ const ASKING: Flags = Flags::PUBSUB.with(Flags::LOADING).with(Flags::STALE);
 
 const OPTIONAL_MULTIPLE: ArgFlags = ArgFlags::OPTIONAL.with(ArgFlags::MULTIPLE);
 
-pub static SUBSCRIBE: NodeCommand = Command {
+pub(crate) static SUBSCRIBE: NodeCommand = Command {
     spec: Spec {
         name: "subscribe",
         since: "2.0.0",
@@ -56,7 +56,7 @@ pub static SUBSCRIBE: NodeCommand = Command {
     run: |c, r| subscribe(c, r, Kind::Channel),
 };
 
-pub static PSUBSCRIBE: NodeCommand = Command {
+pub(crate) static PSUBSCRIBE: NodeCommand = Command {
     spec: Spec {
         name: "psubscribe",
         since: "2.0.0",
@@ -75,7 +75,7 @@ pub static PSUBSCRIBE: NodeCommand = Command {
     run: |c, r| subscribe(c, r, Kind::Pattern),
 };
 
-pub static SSUBSCRIBE: NodeCommand = Command {
+pub(crate) static SSUBSCRIBE: NodeCommand = Command {
     spec: Spec {
         name: "ssubscribe",
         since: "7.0.0",
@@ -105,7 +105,7 @@ fn subscribe(c: &mut Call<'_>, r: &mut Reply<'_>, kind: Kind) -> Result<Action, 
     Ok(Action::Done)
 }
 
-pub static UNSUBSCRIBE: NodeCommand = Command {
+pub(crate) static UNSUBSCRIBE: NodeCommand = Command {
     spec: Spec {
         name: "unsubscribe",
         since: "2.0.0",
@@ -119,7 +119,7 @@ pub static UNSUBSCRIBE: NodeCommand = Command {
     run: |c, r| unsubscribe(c, r, Kind::Channel),
 };
 
-pub static PUNSUBSCRIBE: NodeCommand = Command {
+pub(crate) static PUNSUBSCRIBE: NodeCommand = Command {
     spec: Spec {
         name: "punsubscribe",
         since: "2.0.0",
@@ -134,7 +134,7 @@ pub static PUNSUBSCRIBE: NodeCommand = Command {
     run: |c, r| unsubscribe(c, r, Kind::Pattern),
 };
 
-pub static SUNSUBSCRIBE: NodeCommand = Command {
+pub(crate) static SUNSUBSCRIBE: NodeCommand = Command {
     spec: Spec {
         name: "sunsubscribe",
         since: "7.0.0",
@@ -192,7 +192,7 @@ fn send_confirmations(c: &mut Call<'_>, r: &mut Reply<'_>) {
     }
 }
 
-pub static PUBLISH: NodeCommand = Command {
+pub(crate) static PUBLISH: NodeCommand = Command {
     spec: Spec {
         name: "publish",
         since: "2.0.0",
@@ -208,7 +208,7 @@ pub static PUBLISH: NodeCommand = Command {
     run: |c, r| publish(c, r, false),
 };
 
-pub static SPUBLISH: NodeCommand = Command {
+pub(crate) static SPUBLISH: NodeCommand = Command {
     spec: Spec {
         name: "spublish",
         since: "7.0.0",
@@ -279,7 +279,7 @@ fn sum_of(_: &mut Core, _: ConnectionId, parts: Vec<usize>, r: &mut Reply<'_>) -
     Ok(())
 }
 
-pub static PUBSUB: NodeCommand = Command {
+pub(crate) static PUBSUB: NodeCommand = Command {
     spec: Spec {
         name: "pubsub",
         since: "2.8.0",
@@ -298,7 +298,7 @@ fn container(c: &mut Call<'_>, _r: &mut Reply<'_>) -> Result<Action, Error> {
     Err(Error::wrong_arity(c.command.spec.name))
 }
 
-pub static PUBSUB_CHANNELS: NodeCommand = Command {
+pub(crate) static PUBSUB_CHANNELS: NodeCommand = Command {
     spec: Spec {
         name: "pubsub|channels",
         since: "2.8.0",
@@ -313,7 +313,7 @@ pub static PUBSUB_CHANNELS: NodeCommand = Command {
     run: |c, _| channels(c, false),
 };
 
-pub static PUBSUB_SHARDCHANNELS: NodeCommand = Command {
+pub(crate) static PUBSUB_SHARDCHANNELS: NodeCommand = Command {
     spec: Spec {
         name: "pubsub|shardchannels",
         since: "7.0.0",
@@ -351,7 +351,7 @@ fn union(parts: Vec<Vec<Box<[u8]>>>) -> Vec<Box<[u8]>> {
     names
 }
 
-pub static PUBSUB_NUMSUB: NodeCommand = Command {
+pub(crate) static PUBSUB_NUMSUB: NodeCommand = Command {
     spec: Spec {
         name: "pubsub|numsub",
         since: "2.8.0",
@@ -365,7 +365,7 @@ pub static PUBSUB_NUMSUB: NodeCommand = Command {
     run: |c, _| numsub(c, false),
 };
 
-pub static PUBSUB_SHARDNUMSUB: NodeCommand = Command {
+pub(crate) static PUBSUB_SHARDNUMSUB: NodeCommand = Command {
     spec: Spec {
         name: "pubsub|shardnumsub",
         since: "7.0.0",
@@ -395,7 +395,7 @@ fn numsub(c: &mut Call<'_>, shard: bool) -> Result<Action, Error> {
     Ok(Action::Gather(Gather::all(job, finish)))
 }
 
-pub static PUBSUB_NUMPAT: NodeCommand = Command {
+pub(crate) static PUBSUB_NUMPAT: NodeCommand = Command {
     spec: Spec {
         name: "pubsub|numpat",
         since: "2.8.0",
@@ -416,7 +416,7 @@ fn numpat(_c: &mut Call<'_>, _r: &mut Reply<'_>) -> Result<Action, Error> {
     Ok(Action::Gather(Gather::all(job, finish)))
 }
 
-pub static PUBSUB_HELP: NodeCommand = Command {
+pub(crate) static PUBSUB_HELP: NodeCommand = Command {
     spec: Spec {
         name: "pubsub|help",
         since: "6.2.0",

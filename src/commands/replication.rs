@@ -19,11 +19,12 @@ use kvshard::{Change, Error, Flags, Group, Reply, Route, Spec};
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
-pub static COMMANDS: &[&NodeCommand] = &[&REPLCONF, &PSYNC, &SYNC, &REPLICAOF, &SLAVEOF, &FAILOVER, &ROLE, &WAIT, &WAITAOF];
+pub(crate) static COMMANDS: &[&NodeCommand] =
+    &[&REPLCONF, &PSYNC, &SYNC, &REPLICAOF, &SLAVEOF, &FAILOVER, &ROLE, &WAIT, &WAITAOF];
 
 const INTERNAL: Flags = Flags::ADMIN.with(Flags::NOSCRIPT).with(Flags::NO_ASYNC_LOADING).with(Flags::NO_MULTI);
 
-pub static REPLCONF: NodeCommand = Command {
+pub(crate) static REPLCONF: NodeCommand = Command {
     spec: Spec {
         name: "replconf",
         group: Group::Server,
@@ -58,7 +59,7 @@ fn replconf(c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
     Ok(Action::Done)
 }
 
-pub static PSYNC: NodeCommand = Command {
+pub(crate) static PSYNC: NodeCommand = Command {
     spec: Spec {
         name: "psync",
         group: Group::Server,
@@ -73,7 +74,7 @@ pub static PSYNC: NodeCommand = Command {
     run: psync,
 };
 
-pub static SYNC: NodeCommand = Command {
+pub(crate) static SYNC: NodeCommand = Command {
     spec: Spec {
         name: "sync",
         group: Group::Server,
@@ -151,7 +152,7 @@ const PRIMARY_ARGS: &[Arg] = &[Arg::new(
 
 const REPLICAOF_FLAGS: Flags = Flags::ADMIN.with(Flags::NOSCRIPT).with(Flags::STALE).with(Flags::NO_ASYNC_LOADING);
 
-pub static REPLICAOF: NodeCommand = Command {
+pub(crate) static REPLICAOF: NodeCommand = Command {
     spec: Spec {
         name: "replicaof",
         group: Group::Server,
@@ -167,7 +168,7 @@ pub static REPLICAOF: NodeCommand = Command {
     run: replicaof,
 };
 
-pub static SLAVEOF: NodeCommand = Command {
+pub(crate) static SLAVEOF: NodeCommand = Command {
     spec: Spec {
         name: "slaveof",
         group: Group::Server,
@@ -202,7 +203,7 @@ fn replicaof(c: &mut Call<'_>, _r: &mut Reply<'_>) -> Result<Action, Error> {
     Ok(Action::Gather(Gather::of_peers(Question::ReplicaOf { primary, in_exec: c.in_exec })).deferred())
 }
 
-pub static FAILOVER: NodeCommand = Command {
+pub(crate) static FAILOVER: NodeCommand = Command {
     spec: Spec {
         name: "failover",
         group: Group::Server,
@@ -246,7 +247,7 @@ fn failover(c: &mut Call<'_>, _r: &mut Reply<'_>) -> Result<Action, Error> {
     Ok(Action::Gather(Gather::of_peers(Question::Failover(ask))).deferred())
 }
 
-pub static WAIT: NodeCommand = Command {
+pub(crate) static WAIT: NodeCommand = Command {
     spec: Spec {
         name: "wait",
         group: Group::Generic,
@@ -297,7 +298,7 @@ fn block(c: &mut Call<'_>, replicas: u64, timeout_ms: i64, disks: Option<Disks>)
     Action::Block { timeout_ms, claimed, mark, needs_log }
 }
 
-pub static WAITAOF: NodeCommand = Command {
+pub(crate) static WAITAOF: NodeCommand = Command {
     spec: Spec {
         name: "waitaof",
         group: Group::Generic,
@@ -369,7 +370,7 @@ fn once_published(answer: impl FnOnce(&Core, &mut Reply<'_>) + 'static) -> Gathe
     Gather::all(|_| (), finish).on(Vec::new()).asking_peers()
 }
 
-pub static ROLE: NodeCommand = Command {
+pub(crate) static ROLE: NodeCommand = Command {
     spec: Spec {
         name: "role",
         group: Group::Server,

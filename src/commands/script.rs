@@ -1,6 +1,6 @@
 //! EVAL and its variants, and SCRIPT.
 //!
-//! These handlers only identify the script; [`dispatch::script`](crate::dispatch::script) runs it.
+//! These handlers only identify the script; `dispatch::script` runs it.
 
 use super::{function, help};
 use crate::core::Core;
@@ -12,9 +12,10 @@ use kvshard::number::parse_i64;
 use kvshard::{Args, Error, Flags, Group, KeySpec, Route, Spec};
 use std::sync::Arc;
 
-pub static SCRIPT_COMMANDS: &[&ScriptCommand] = &[&EVAL, &EVALSHA, &EVAL_RO, &EVALSHA_RO, &function::FCALL, &function::FCALL_RO];
+pub(crate) static SCRIPT_COMMANDS: &[&ScriptCommand] =
+    &[&EVAL, &EVALSHA, &EVAL_RO, &EVALSHA_RO, &function::FCALL, &function::FCALL_RO];
 
-pub static COMMANDS: &[&NodeCommand] =
+pub(crate) static COMMANDS: &[&NodeCommand] =
     &[&SCRIPT, &SCRIPT_DEBUG, &SCRIPT_EXISTS, &SCRIPT_FLUSH, &SCRIPT_HELP, &SCRIPT_KILL, &SCRIPT_LOAD, &SCRIPT_SHOW];
 
 const FLAGS: Flags =
@@ -55,12 +56,12 @@ pub(super) const READS: Spec = Spec {
 };
 const BY_DIGEST: &[Arg] = &[Arg::new("sha1", ArgKind::String), NUMKEYS, KEYS, REST];
 
-pub static EVAL: ScriptCommand = Command {
+pub(crate) static EVAL: ScriptCommand = Command {
     spec: Spec { name: "eval", since: "2.6.0", summary: "Runs a Lua script.", ..RUNS },
     run: |c, s, a| by_text(c, s, a, false),
 };
 
-pub static EVALSHA: ScriptCommand = Command {
+pub(crate) static EVALSHA: ScriptCommand = Command {
     spec: Spec {
         name: "evalsha",
         since: "2.6.0",
@@ -72,12 +73,12 @@ pub static EVALSHA: ScriptCommand = Command {
     run: |c, s, a| by_digest(c, s, a, false),
 };
 
-pub static EVAL_RO: ScriptCommand = Command {
+pub(crate) static EVAL_RO: ScriptCommand = Command {
     spec: Spec { name: "eval_ro", summary: "Runs a Lua script that may not write.", ..READS },
     run: |c, s, a| by_text(c, s, a, true),
 };
 
-pub static EVALSHA_RO: ScriptCommand = Command {
+pub(crate) static EVALSHA_RO: ScriptCommand = Command {
     spec: Spec {
         name: "evalsha_ro",
         summary: "Runs a Lua script that the node has, by its SHA-1, and that may not write.",
@@ -121,7 +122,7 @@ fn by_digest(core: &mut Core, scripts: &mut Scripts, args: Args<'_>, is_read_onl
 const SPEC: Spec =
     Spec { group: Group::Scripting, since: "2.6.0", acl: AclCategory::SCRIPTING, route: Route::Node, ..Spec::DEFAULT };
 
-pub static SCRIPT: NodeCommand = Command {
+pub(crate) static SCRIPT: NodeCommand = Command {
     spec: Spec {
         name: "script",
         summary: "Commands for the scripts that the node has.",
@@ -133,7 +134,7 @@ pub static SCRIPT: NodeCommand = Command {
     run: help::container,
 };
 
-pub static SCRIPT_LOAD: NodeCommand = Command {
+pub(crate) static SCRIPT_LOAD: NodeCommand = Command {
     spec: Spec {
         name: "script|load",
         summary: "Keeps a script, for EVALSHA.",
@@ -155,7 +156,7 @@ fn named(c: &Call<'_>, digest: &[u8]) -> Option<Arc<Script>> {
     c.core.node.scripts.find(&digest_of_hex(digest)?)
 }
 
-pub static SCRIPT_EXISTS: NodeCommand = Command {
+pub(crate) static SCRIPT_EXISTS: NodeCommand = Command {
     spec: Spec {
         name: "script|exists",
         summary: "Says which scripts the node has.",
@@ -173,7 +174,7 @@ pub static SCRIPT_EXISTS: NodeCommand = Command {
     },
 };
 
-pub static SCRIPT_SHOW: NodeCommand = Command {
+pub(crate) static SCRIPT_SHOW: NodeCommand = Command {
     spec: Spec {
         name: "script|show",
         since: "8.0.0",
@@ -189,7 +190,7 @@ pub static SCRIPT_SHOW: NodeCommand = Command {
     },
 };
 
-pub static SCRIPT_FLUSH: NodeCommand = Command {
+pub(crate) static SCRIPT_FLUSH: NodeCommand = Command {
     spec: Spec {
         name: "script|flush",
         summary: "Forgets all scripts.",
@@ -212,7 +213,7 @@ pub static SCRIPT_FLUSH: NodeCommand = Command {
     },
 };
 
-pub static SCRIPT_KILL: NodeCommand = Command {
+pub(crate) static SCRIPT_KILL: NodeCommand = Command {
     spec: Spec {
         name: "script|kill",
         summary: "Ends the script that is running, unless it has written.",
@@ -228,7 +229,7 @@ pub static SCRIPT_KILL: NodeCommand = Command {
     },
 };
 
-pub static SCRIPT_DEBUG: NodeCommand = Command {
+pub(crate) static SCRIPT_DEBUG: NodeCommand = Command {
     spec: Spec {
         name: "script|debug",
         since: "3.2.0",
@@ -254,7 +255,7 @@ pub static SCRIPT_DEBUG: NodeCommand = Command {
     },
 };
 
-pub static SCRIPT_HELP: NodeCommand = Command {
+pub(crate) static SCRIPT_HELP: NodeCommand = Command {
     spec: Spec {
         name: "script|help",
         since: "5.0.0",

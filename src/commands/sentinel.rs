@@ -11,7 +11,7 @@ use kvsentinel::{Sentinel, SentinelHandler};
 use kvshard::command::Command;
 use kvshard::{Args, Error, Flags, Group, Reply, Route, Spec};
 
-pub static COMMANDS: &[&NodeCommand] = &[
+pub(crate) static COMMANDS: &[&NodeCommand] = &[
     &ROLE,
     &PUBLISH,
     &SENTINEL,

@@ -9,9 +9,9 @@ use kvshard::number::parse_i64;
 use kvshard::{Args, Error, Flags, Group, Reply, Route, Spec};
 use std::sync::atomic::Ordering;
 
-pub static COMMANDS: &[&NodeCommand] = &[&TIME, &LOLWUT, &SHUTDOWN];
+pub(crate) static COMMANDS: &[&NodeCommand] = &[&TIME, &LOLWUT, &SHUTDOWN];
 
-pub static TIME: NodeCommand = Command {
+pub(crate) static TIME: NodeCommand = Command {
     spec: Spec {
         name: "time",
         group: Group::Server,
@@ -37,7 +37,7 @@ fn time(c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
     Ok(Action::Done)
 }
 
-pub static LOLWUT: NodeCommand = Command {
+pub(crate) static LOLWUT: NodeCommand = Command {
     spec: Spec {
         name: "lolwut",
         group: Group::Server,
@@ -97,7 +97,7 @@ fn hills(cores: usize, columns: usize, rows: usize) -> String {
     drawing
 }
 
-pub static SHUTDOWN: NodeCommand = Command {
+pub(crate) static SHUTDOWN: NodeCommand = Command {
     spec: Spec {
         name: "shutdown",
         group: Group::Server,

@@ -15,7 +15,7 @@ use kvshard::keyspace::slot::{SLOTS, SlotId};
 use kvshard::number::parse_i64;
 use kvshard::{Args, Error, Flags, Reply, Spec};
 
-pub static SLOT_STATS: NodeCommand = Command {
+pub(crate) static SLOT_STATS: NodeCommand = Command {
     spec: Spec {
         name: "cluster|slot-stats",
         since: "8.0.0",

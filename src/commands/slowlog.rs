@@ -10,13 +10,13 @@ use crate::observe::slowlog::{Reason, SlowEntry};
 use kvshard::command::{Arg, ArgFlags, ArgKind, Command};
 use kvshard::{Error, Flags, Group, Reply, Route, Spec};
 
-pub static COMMANDS: &[&NodeCommand] = &[&SLOWLOG, &SLOWLOG_GET, &SLOWLOG_LEN, &SLOWLOG_RESET, &SLOWLOG_HELP];
+pub(crate) static COMMANDS: &[&NodeCommand] = &[&SLOWLOG, &SLOWLOG_GET, &SLOWLOG_LEN, &SLOWLOG_RESET, &SLOWLOG_HELP];
 
 pub(super) const FLAGS: Flags = Flags::ADMIN.with(Flags::LOADING).with(Flags::STALE);
 /// Number of entries that SLOWLOG GET returns if the client gives no count.
 const GET_DEFAULT: i64 = 10;
 
-pub static SLOWLOG: NodeCommand = Command {
+pub(crate) static SLOWLOG: NodeCommand = Command {
     spec: Spec {
         name: "slowlog",
         group: Group::Server,
@@ -31,7 +31,7 @@ pub static SLOWLOG: NodeCommand = Command {
     run: container,
 };
 
-pub static SLOWLOG_GET: NodeCommand = Command {
+pub(crate) static SLOWLOG_GET: NodeCommand = Command {
     spec: Spec {
         name: "slowlog|get",
         group: Group::Server,
@@ -107,7 +107,7 @@ fn write_entry(r: &mut Reply<'_>, entry: &SlowEntry) {
     r.bulk(&entry.client_name);
 }
 
-pub static SLOWLOG_LEN: NodeCommand = Command {
+pub(crate) static SLOWLOG_LEN: NodeCommand = Command {
     spec: Spec {
         name: "slowlog|len",
         group: Group::Server,
@@ -134,7 +134,7 @@ pub(super) fn len_of(reason: Reason) -> Action {
     ))
 }
 
-pub static SLOWLOG_RESET: NodeCommand = Command {
+pub(crate) static SLOWLOG_RESET: NodeCommand = Command {
     spec: Spec {
         name: "slowlog|reset",
         group: Group::Server,
@@ -154,7 +154,7 @@ pub(super) fn empty(reason: Reason) -> Action {
     Action::Gather(Gather::all_ok(move |core| core.logs[reason as usize].clear()))
 }
 
-pub static SLOWLOG_HELP: NodeCommand = Command {
+pub(crate) static SLOWLOG_HELP: NodeCommand = Command {
     spec: Spec {
         name: "slowlog|help",
         group: Group::Server,

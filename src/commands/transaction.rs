@@ -10,12 +10,12 @@ use kvshard::keyspace::slot::SlotId;
 use kvshard::{Error, Flags, Group, KeySpec, Reply, Route, ShardId, Spec};
 use std::sync::Arc;
 
-pub static COMMANDS: &[&NodeCommand] = &[&MULTI, &EXEC, &DISCARD, &WATCH, &UNWATCH];
+pub(crate) static COMMANDS: &[&NodeCommand] = &[&MULTI, &EXEC, &DISCARD, &WATCH, &UNWATCH];
 
 /// Flags that most of these commands share.
 const FLAGS: Flags = Flags::NOSCRIPT.with(Flags::LOADING).with(Flags::STALE).with(Flags::FAST);
 
-pub static MULTI: NodeCommand = Command {
+pub(crate) static MULTI: NodeCommand = Command {
     spec: Spec {
         name: "multi",
         group: Group::Transactions,
@@ -41,7 +41,7 @@ fn multi(c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
     Ok(Action::Done)
 }
 
-pub static EXEC: NodeCommand = Command {
+pub(crate) static EXEC: NodeCommand = Command {
     spec: Spec {
         name: "exec",
         group: Group::Transactions,
@@ -67,7 +67,7 @@ fn exec(_c: &mut Call<'_>, _r: &mut Reply<'_>) -> Result<Action, Error> {
     Err(Error::Text("ERR EXEC without MULTI"))
 }
 
-pub static DISCARD: NodeCommand = Command {
+pub(crate) static DISCARD: NodeCommand = Command {
     spec: Spec {
         name: "discard",
         group: Group::Transactions,
@@ -98,7 +98,7 @@ fn discard(c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
     Ok(Action::Unwatch)
 }
 
-pub static WATCH: NodeCommand = Command {
+pub(crate) static WATCH: NodeCommand = Command {
     spec: Spec {
         name: "watch",
         group: Group::Transactions,
@@ -154,7 +154,7 @@ fn watch(c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
     Ok(Action::Gather(Gather::all(job, finish).on(cores).needing(needs)))
 }
 
-pub static UNWATCH: NodeCommand = Command {
+pub(crate) static UNWATCH: NodeCommand = Command {
     spec: Spec {
         name: "unwatch",
         group: Group::Transactions,

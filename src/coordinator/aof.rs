@@ -27,7 +27,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::AtomicU64;
 
 /// The append-only directory of this node.
-pub struct Aof {
+pub(crate) struct Aof {
     directory: PathBuf,
     stem: String,
     manifest: Manifest,
@@ -42,7 +42,7 @@ pub struct Aof {
 
 /// Why the directory could not be changed.
 #[derive(Debug)]
-pub enum AofError {
+pub(crate) enum AofError {
     Directory(PathBuf, io::Error),
     Segment(PathBuf, io::Error),
     Manifest(StoreError),
@@ -66,33 +66,33 @@ impl std::fmt::Display for AofError {
 
 impl Aof {
     /// `manifest` is the manifest on disk, or an empty one.
-    pub fn new(config: &Config, manifest: Manifest) -> Self {
+    pub(crate) fn new(config: &Config, manifest: Manifest) -> Self {
         let stem = String::from_utf8_lossy(config.appendfilename.path().as_os_str().as_bytes()).into_owned();
         let (next_seq, working_directory) = (manifest.next_incremental_seq().unwrap_or(i64::MAX), config.dir.0.clone());
         Aof { directory: config.appenddirname.path().to_owned(), stem, manifest, awaits_base: false, next_seq, working_directory }
     }
 
     /// Uses the manifest on disk, or an empty one if it is unreadable.
-    pub fn on_disk(config: &Config) -> Self {
+    pub(crate) fn on_disk(config: &Config) -> Self {
         let mut aof = Aof::new(config, Manifest::default());
         aof.manifest = aof.stored_manifest().unwrap_or_default();
         aof
     }
 
     /// Reads the manifest anew if `CONFIG SET dir` has changed the working directory.
-    pub fn follow_dir(&mut self, config: &Config) {
+    pub(crate) fn follow_dir(&mut self, config: &Config) {
         if self.working_directory != config.dir.0 {
             *self = Aof { next_seq: self.next_seq, ..Aof::on_disk(config) };
         }
     }
 
     /// There is no file to load or to append to.
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.manifest.base().is_none() && self.manifest.incremental().is_empty()
     }
 
     /// Defers storing the manifest until the next base is complete.
-    pub fn wait_for_base(&mut self) {
+    pub(crate) fn wait_for_base(&mut self) {
         self.awaits_base = true;
     }
 
@@ -113,7 +113,7 @@ impl Aof {
     }
 
     /// Creates the directory if needed, and syncs its parent so that it survives a power failure.
-    pub fn make_directory(&self, disk: &mut impl FileLayer) -> Result<(), AofError> {
+    pub(crate) fn make_directory(&self, disk: &mut impl FileLayer) -> Result<(), AofError> {
         let made = match create_directory(&self.directory) {
             Err(error) if error.kind() != io::ErrorKind::AlreadyExists => Err(error),
             // Sync even if the directory exists: an earlier attempt may have created it and failed to sync.
@@ -133,7 +133,7 @@ impl Aof {
     }
 
     /// Adds one empty segment for each core.
-    pub fn open_segments(&mut self, disk: &mut impl FileLayer, cores: usize, why: &str) -> Result<Vec<Segment>, AofError> {
+    pub(crate) fn open_segments(&mut self, disk: &mut impl FileLayer, cores: usize, why: &str) -> Result<Vec<Segment>, AofError> {
         let mut next = self.manifest.clone();
         let entries = next.open_segments(&self.stem, self.next_seq, cores).ok_or(AofError::NoMoreNumbers)?.to_vec();
         let newest = self.manifest.incremental().last().map_or(0, |entry| entry.seq);
@@ -182,7 +182,7 @@ impl Aof {
     /// Reopens the previous run's segments, if that run had the same number of cores, and the segments' order does not matter:
     /// there is only one, or all are empty. Otherwise a later segment may have commands for an earlier one's keys, from
     /// redis-server or from a run with other `core-ports`, and would be replayed after that core's new commands.
-    pub fn reopen_segments(&self, cores: usize) -> Option<Vec<Segment>> {
+    pub(crate) fn reopen_segments(&self, cores: usize) -> Option<Vec<Segment>> {
         let entries = self.manifest.incremental();
         let last = entries.get(entries.len().checked_sub(cores)?..)?;
         let reopened = last.iter().enumerate().map(|(core, entry)| {
@@ -193,7 +193,7 @@ impl Aof {
     }
 
     /// All files except the last `segments`, which the appending cores count themselves.
-    pub fn settled(&self, segments: usize) -> Settled {
+    pub(crate) fn settled(&self, segments: usize) -> Settled {
         let entries: Vec<&Entry> = self.manifest.load_order().collect();
         let files = entries.len().saturating_sub(segments);
         let sizes = entries[..files].iter().filter_map(|entry| fs::metadata(self.path(entry)).ok()).map(|file| file.len());
@@ -201,14 +201,19 @@ impl Aof {
     }
 
     /// The path of the next base file.
-    pub fn next_base(&self, format: BaseFormat) -> Result<PathBuf, AofError> {
+    pub(crate) fn next_base(&self, format: BaseFormat) -> Result<PathBuf, AofError> {
         let mut next = self.manifest.clone();
         let entry = next.replace_base(&self.stem, format, i64::MAX).ok_or(AofError::NoMoreNumbers)?;
         Ok(self.path(entry))
     }
 
     /// Installs the completed base in place of all files before the segment `first_kept`.
-    pub fn replace_base(&mut self, disk: &mut impl FileLayer, format: BaseFormat, first_kept: i64) -> Result<(), AofError> {
+    pub(crate) fn replace_base(
+        &mut self,
+        disk: &mut impl FileLayer,
+        format: BaseFormat,
+        first_kept: i64,
+    ) -> Result<(), AofError> {
         let mut next = self.manifest.clone();
         next.replace_base(&self.stem, format, first_kept).ok_or(AofError::NoMoreNumbers)?;
         let mut later = self.manifest.incremental().iter().filter(|entry| entry.seq >= first_kept);
@@ -217,7 +222,7 @@ impl Aof {
     }
 
     /// Deletes the history files, then removes them from the manifest.
-    pub fn remove_history(&mut self, disk: &mut impl FileLayer) {
+    pub(crate) fn remove_history(&mut self, disk: &mut impl FileLayer) {
         if self.manifest.history().is_empty() {
             return;
         }
@@ -236,7 +241,7 @@ impl Aof {
     /// unstored manifest lists. Returns false if no base was awaited.
     ///
     /// A base is still awaited afterwards: the cores append until their next cron, and a flush may open more segments by then.
-    pub fn forget_unstored(&mut self, disk: &mut impl FileLayer) -> bool {
+    pub(crate) fn forget_unstored(&mut self, disk: &mut impl FileLayer) -> bool {
         if !self.awaits_base {
             return false;
         }
@@ -260,7 +265,7 @@ fn reopen(path: &Path, seq: i64, head: &[u8]) -> Option<Segment> {
 }
 
 /// `temp-rewriteaof-bg-<pid>.aof`, as Redis names it.
-pub fn temporary_base() -> PathBuf {
+pub(crate) fn temporary_base() -> PathBuf {
     PathBuf::from(format!("temp-rewriteaof-bg-{}.aof", std::process::id()))
 }
 

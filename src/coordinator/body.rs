@@ -14,13 +14,13 @@ use kvshard::codec::rdb::{RDB_VERSION, ValueLimits};
 use kvshard::effects::{select, write_command};
 
 /// Turns the cores' records into bytes of the file.
-pub enum Body {
+pub(crate) enum Body {
     Rdb(FileWriter),
     Commands(Box<Commands>),
 }
 
 /// Records as commands.
-pub struct Commands {
+pub(crate) struct Commands {
     limits: ValueLimits,
     /// The database that the commands so far have selected.
     selected: Option<usize>,
@@ -28,7 +28,7 @@ pub struct Commands {
 
 impl Body {
     /// An RDB, whose header goes to `out`.
-    pub fn rdb(checksum: Checksum, aof_base: bool, snapshot: &Snapshot, out: &mut Vec<u8>) -> Body {
+    pub(crate) fn rdb(checksum: Checksum, aof_base: bool, snapshot: &Snapshot, out: &mut Vec<u8>) -> Body {
         let mut writer = FileWriter::new(checksum, snapshot.compression);
         let position = snapshot.position();
         let preamble = Preamble {
@@ -53,7 +53,7 @@ impl Body {
         Body::Rdb(writer)
     }
 
-    pub fn commands(functions: &Functions, catalog: &Catalog, out: &mut Vec<u8>) -> Body {
+    pub(crate) fn commands(functions: &Functions, catalog: &Catalog, out: &mut Vec<u8>) -> Body {
         catalog.rewrite().iter().for_each(|command| write_command(out, command.args().iter()));
         for library in functions.libraries() {
             write_command(out, [&b"FUNCTION"[..], b"LOAD", &library.code].into_iter());
@@ -64,7 +64,7 @@ impl Body {
     }
 
     /// Appends the records of one piece.
-    pub fn records(&mut self, records: &[u8], out: &mut Vec<u8>) {
+    pub(crate) fn records(&mut self, records: &[u8], out: &mut Vec<u8>) {
         match self {
             Body::Rdb(writer) => writer.records(records, out),
             Body::Commands(commands) => commands.records(records, out).expect("the cores write records that can be read"),
@@ -72,7 +72,7 @@ impl Body {
     }
 
     /// Appends a part of a long record, which has the file's form already.
-    pub fn part(&mut self, bytes: &[u8], out: &mut Vec<u8>) {
+    pub(crate) fn part(&mut self, bytes: &[u8], out: &mut Vec<u8>) {
         match self {
             Body::Rdb(writer) => writer.records(bytes, out),
             Body::Commands(commands) => {
@@ -82,7 +82,7 @@ impl Body {
         }
     }
 
-    pub fn end(self, out: &mut Vec<u8>) {
+    pub(crate) fn end(self, out: &mut Vec<u8>) {
         match self {
             Body::Rdb(writer) => writer.end(out),
             Body::Commands(_) => {}

@@ -4,12 +4,12 @@
 //! It may block on the disk indefinitely. The cores send it the pieces of their shards' cuts, and if the queue is full, a
 //! core keeps serving clients and resumes its cut later. [`pieces`](crate::exchange::pieces) has the exception.
 
-pub mod aof;
+pub(crate) mod aof;
 mod appending;
 mod body;
-pub mod loading;
+pub(crate) mod loading;
 mod sequencer;
-pub mod snapshot;
+pub(crate) mod snapshot;
 mod spool;
 mod stream;
 
@@ -30,7 +30,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-pub struct Coordinator {
+pub(crate) struct Coordinator {
     pub node: Arc<Node>,
     orders: Receiver<Order>,
     /// Orders that have come during a save, and wait for its end.
@@ -41,7 +41,7 @@ pub struct Coordinator {
 }
 
 impl Coordinator {
-    pub fn new(node: Arc<Node>, orders: Receiver<Order>, to_cores: ToCores) -> Coordinator {
+    pub(crate) fn new(node: Arc<Node>, orders: Receiver<Order>, to_cores: ToCores) -> Coordinator {
         Coordinator { node, orders, put_off: VecDeque::new(), to_cores, aof: None }
     }
 
@@ -50,7 +50,7 @@ impl Coordinator {
     ///
     /// The node's other threads must wait until `barrier` is dropped. By then clients get -LOADING or, if there is nothing to
     /// load, startup is complete, so no client can write keys or files that would interfere with startup.
-    pub fn run(mut self, disk: &mut impl FileLayer, barrier: Sender<()>, loaded: impl FnOnce()) -> Result<(), String> {
+    pub(crate) fn run(mut self, disk: &mut impl FileLayer, barrier: Sender<()>, loaded: impl FnOnce()) -> Result<(), String> {
         let _account = Account::Saves.enter();
         let config = self.node.current_config();
         let loads = self.node.mode.has_data() && (config.appendonly || config.dbfilename.path().exists());

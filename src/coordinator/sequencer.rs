@@ -18,13 +18,13 @@ use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
 
 /// The next bytes of the file.
-pub enum Run {
+pub(crate) enum Run {
     Records(Vec<u8>),
     Part(Vec<u8>),
 }
 
 /// After each piece that it adds, the caller takes runs until there is none.
-pub struct Sequencer {
+pub(crate) struct Sequencer {
     open: Option<(u64, Long)>,
     /// The long records that are held back, with their numbers.
     unfinished: BTreeMap<u64, Long>,
@@ -57,19 +57,19 @@ struct Store {
 }
 
 impl Sequencer {
-    pub fn new(memory_bytes_max: usize, spool_path: PathBuf) -> Self {
+    pub(crate) fn new(memory_bytes_max: usize, spool_path: PathBuf) -> Self {
         let store = Store { memory_bytes: 0, memory_bytes_max, spooled_bytes: 0, spool: None, path: Some(spool_path) };
         Sequencer { open: None, unfinished: BTreeMap::new(), finished: Vec::new(), records: VecDeque::new(), store }
     }
 
-    pub fn add_records(&mut self, disk: &mut impl FileLayer, records: Vec<u8>) {
+    pub(crate) fn add_records(&mut self, disk: &mut impl FileLayer, records: Vec<u8>) {
         if !records.is_empty() {
             let held = if self.open.is_none() { self.store.keep(records) } else { self.store.hold(disk, records) };
             self.records.push_back(held);
         }
     }
 
-    pub fn add_part(&mut self, disk: &mut impl FileLayer, shard: ShardId, part: Part) {
+    pub(crate) fn add_part(&mut self, disk: &mut impl FileLayer, shard: ShardId, part: Part) {
         let Part { record, bytes, is_last } = part;
         let new = || Long { shard, parts: VecDeque::new(), is_finished: false };
         let (number, open) = self.open.get_or_insert_with(|| (record, new()));
@@ -86,7 +86,7 @@ impl Sequencer {
         }
     }
 
-    pub fn take(&mut self) -> io::Result<Option<Run>> {
+    pub(crate) fn take(&mut self) -> io::Result<Option<Run>> {
         loop {
             if let Some((_, open)) = &mut self.open {
                 match open.parts.pop_front() {
@@ -106,11 +106,11 @@ impl Sequencer {
     }
 
     /// Whether all that has arrived was passed on, as whole records.
-    pub fn is_between_records(&self) -> bool {
+    pub(crate) fn is_between_records(&self) -> bool {
         self.open.is_none()
     }
 
-    pub fn restraint(&self) -> Restraint {
+    pub(crate) fn restraint(&self) -> Restraint {
         let Store { memory_bytes, memory_bytes_max, spooled_bytes, .. } = self.store;
         match self.open {
             Some((_, Long { shard, .. })) if memory_bytes > memory_bytes_max => Restraint::OnlyRecord { shard },

@@ -35,7 +35,7 @@ const LOOK: Duration = Duration::from_millis(20);
 
 /// Why the save failed.
 #[derive(Debug)]
-pub enum SaveError {
+pub(crate) enum SaveError {
     Create(PathBuf, io::Error),
     /// With Redis's name for the step.
     Write(&'static str, io::Error),

@@ -7,7 +7,7 @@ use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
 
-pub struct Spool {
+pub(crate) struct Spool {
     writer: File,
     reader: Arc<File>,
     bytes: u64,
@@ -17,7 +17,7 @@ pub struct Spool {
 
 impl Spool {
     /// The file has the name `path` only for a moment, and is gone when its last reader is.
-    pub fn create(disk: &mut impl FileLayer, path: &Path) -> io::Result<Spool> {
+    pub(crate) fn create(disk: &mut impl FileLayer, path: &Path) -> io::Result<Spool> {
         let writer = disk.create(path)?;
         let reader = File::open(path);
         disk.remove(path)?;
@@ -26,7 +26,7 @@ impl Spool {
     }
 
     /// Moves `buffer` into the file, and returns its place there. After an error the buffer is unchanged.
-    pub fn append(&mut self, disk: &mut impl FileLayer, buffer: &mut Vec<u8>) -> io::Result<Range<u64>> {
+    pub(crate) fn append(&mut self, disk: &mut impl FileLayer, buffer: &mut Vec<u8>) -> io::Result<Range<u64>> {
         let range = self.bytes..self.bytes + buffer.len() as u64;
         if range.end > self.bytes_max {
             return Err(io::Error::from_raw_os_error(libc::ENOSPC));
@@ -39,7 +39,7 @@ impl Spool {
         Ok(range)
     }
 
-    pub fn reader(&self) -> &Arc<File> {
+    pub(crate) fn reader(&self) -> &Arc<File> {
         &self.reader
     }
 }

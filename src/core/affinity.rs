@@ -16,7 +16,7 @@ const BOUND_MS: i64 = 30_000;
 
 /// What ties a connection to its core.
 #[derive(Clone, Copy)]
-pub enum Affinity {
+pub(crate) enum Affinity {
     Subscription,
     Tracking,
 }
@@ -43,27 +43,27 @@ impl Affinity {
 impl Core {
     /// Notes that a connection's request has cost more than a place in a batch.
     #[inline]
-    pub fn note_entangled(&mut self, index: ConnectionId) {
+    pub(crate) fn note_entangled(&mut self, index: ConnectionId) {
         self.counters.entangled += u64::from(self.hasher.shards() > 1);
         self.bind(index);
     }
 
     /// Notes that a connection would not have had to wait on a core with all keys.
     #[inline]
-    pub fn bind(&mut self, index: ConnectionId) {
+    pub(crate) fn bind(&mut self, index: ConnectionId) {
         if self.hasher.is_merged() {
             self.connections[index].link.bound_until_ms = self.now + BOUND_MS;
         }
     }
 
     #[inline]
-    pub fn is_bound(&self, index: ConnectionId) -> bool {
+    pub(crate) fn is_bound(&self, index: ConnectionId) -> bool {
         self.hasher.is_merged() && self.connections[index].link.bound_until_ms > self.now
     }
 
     /// Sends a bound connection to the first core, if it can move.
     #[inline]
-    pub fn move_if_bound(&mut self, index: ConnectionId) {
+    pub(crate) fn move_if_bound(&mut self, index: ConnectionId) {
         if self.id != ShardId::FIRST
             && self.is_bound(index)
             && self.connections[index].stall == Stall::None
@@ -74,7 +74,7 @@ impl Core {
     }
 
     /// Sends a connection to a core that has fewer of its kind. True: it is to run its command there.
-    pub fn moves_before(&mut self, affinity: Affinity, index: ConnectionId) -> bool {
+    pub(crate) fn moves_before(&mut self, affinity: Affinity, index: ConnectionId) -> bool {
         let (cores, connection) = (&self.node.per_core, &mut self.connections[index]);
         let of = |core: ShardId| affinity.count(&cores[core]);
         let may_move = of(self.id) >= affinity.imbalance_max() && connection.may_move() && !connection.link.has_chosen_core;

@@ -16,7 +16,7 @@ use kvshard::{Args, ShardId};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-pub struct Client {
+pub(crate) struct Client {
     /// Copied for each command when it is accepted.
     pub session: Session,
     /// If any of these bits is set, the gate runs its full checks on the client's commands.
@@ -54,36 +54,36 @@ pub struct Client {
 
 /// Client states that require the gate's full checks.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct Special(pub u16);
+pub(crate) struct Special(pub u16);
 
 impl Special {
-    pub const UNAUTHENTICATED: u16 = 1;
-    pub const TRANSACTION: u16 = 2;
+    pub(crate) const UNAUTHENTICATED: u16 = 1;
+    pub(crate) const TRANSACTION: u16 = 2;
     /// Subscribed, in RESP2: few commands are allowed.
-    pub const SUBSCRIBED: u16 = 4;
-    pub const MONITOR: u16 = 8;
-    pub const REPLY_MODE: u16 = 16;
+    pub(crate) const SUBSCRIBED: u16 = 4;
+    pub(crate) const MONITOR: u16 = 8;
+    pub(crate) const REPLY_MODE: u16 = 16;
     /// An internal client, such as the one that replays an append-only file. It is hidden, is never refused, and has no socket.
-    pub const LOADER: u16 = 32;
+    pub(crate) const LOADER: u16 = 32;
     /// ASKING was the last command.
-    pub const ASKS: u16 = 64;
+    pub(crate) const ASKS: u16 = 64;
     /// The client's ACL user has restrictions.
-    pub const RESTRICTED: u16 = 128;
+    pub(crate) const RESTRICTED: u16 = 128;
     /// CLIENT CACHING was given.
-    pub const CACHING: u16 = 256;
+    pub(crate) const CACHING: u16 = 256;
 
-    pub fn has(self, bit: u16) -> bool {
+    pub(crate) fn has(self, bit: u16) -> bool {
         self.0 & bit != 0
     }
 
-    pub fn set(&mut self, bit: u16, on: bool) {
+    pub(crate) fn set(&mut self, bit: u16, on: bool) {
         if on { self.0 |= bit } else { self.0 &= !bit }
     }
 }
 
 /// CLIENT REPLY.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum ReplyMode {
+pub(crate) enum ReplyMode {
     On,
     Off,
     /// The reply of the command that runs now (EXEC) is still shown, the next one's is skipped.
@@ -94,14 +94,14 @@ pub enum ReplyMode {
 
 /// CLIENT SETINFO.
 #[derive(Default)]
-pub struct Library {
+pub(crate) struct Library {
     pub name: Box<[u8]>,
     pub version: Box<[u8]>,
 }
 
 /// MULTI and WATCH.
 #[derive(Default)]
-pub struct Transaction {
+pub(crate) struct Transaction {
     /// MULTI has been given.
     pub open: bool,
     /// A command could not be queued: EXEC will refuse.
@@ -114,10 +114,10 @@ pub struct Transaction {
     pub watched: Vec<(usize, Box<[u8]>)>,
 }
 
-pub const NO_LOG_TO_WAIT_FOR: &str = "ERR WAITAOF cannot be used when numlocal is set but appendonly is disabled.";
+pub(crate) const NO_LOG_TO_WAIT_FOR: &str = "ERR WAITAOF cannot be used when numlocal is set but appendonly is disabled.";
 
 /// A client in a blocking command.
-pub struct Blocked {
+pub(crate) struct Blocked {
     /// Milliseconds since 1970; 0: no timeout.
     pub deadline_ms: i64,
     /// `None`: the peers executor supplies the reply (WAIT).
@@ -139,19 +139,19 @@ pub struct Blocked {
 
 impl Blocked {
     /// Takes the right to answer the client; false if someone else has it.
-    pub fn claim(&self) -> bool {
+    pub(crate) fn claim(&self) -> bool {
         !self.claimed.swap(true, Ordering::AcqRel)
     }
 
     /// Whether the client is still blocked in the command that `claimed` belongs to, and no core has claimed the right to answer
     /// it.
-    pub fn is_unclaimed(&self, claimed: &Arc<AtomicBool>) -> bool {
+    pub(crate) fn is_unclaimed(&self, claimed: &Arc<AtomicBool>) -> bool {
         Arc::ptr_eq(&self.claimed, claimed) && !claimed.load(Ordering::Acquire)
     }
 }
 
 impl Client {
-    pub fn new(id: ClientId) -> Self {
+    pub(crate) fn new(id: ClientId) -> Self {
         Client {
             session: Session { client: id, ..Session::NOBODY },
             special: Special::default(),
@@ -176,25 +176,25 @@ impl Client {
     }
 
     #[inline]
-    pub fn id(&self) -> ClientId {
+    pub(crate) fn id(&self) -> ClientId {
         self.session.client
     }
 
     /// The selected database.
     #[inline]
-    pub fn db(&self) -> usize {
+    pub(crate) fn db(&self) -> usize {
         self.session.db as usize
     }
 
     /// Checks whether the client's user may run a command that the client sends now: in MULTI, after the queued ones.
     #[inline]
-    pub fn may_send(&self, command: &Registered, args: Args<'_>) -> Result<(), Denied> {
+    pub(crate) fn may_send(&self, command: &Registered, args: Args<'_>) -> Result<(), Denied> {
         let queued = self.transaction.as_ref().and_then(|transaction| transaction.db);
         command.is_allowed(&self.user, args, queued.unwrap_or(self.session.db))
     }
 
     /// Why the client may no longer run the command in which it waits for keys, with its waiter. `None`: it may, or is in none.
-    pub fn denied_wait(&self) -> Option<(Denied, &Arc<Waiter>)> {
+    pub(crate) fn denied_wait(&self) -> Option<(Denied, &Arc<Waiter>)> {
         let blocked = self.blocked.as_ref()?;
         let waiter = blocked.waiter.as_ref()?;
         Some((blocked.command.is_allowed(&self.user, waiter.args.args(), waiter.db as u32).err()?, waiter))
@@ -202,20 +202,20 @@ impl Client {
 
     /// If the blocked client has lost its permission, keeps the shards from serving it. They report a filled key to the client's
     /// core instead, which checks the permission again.
-    pub fn guard_wait(&self) {
+    pub(crate) fn guard_wait(&self) {
         if let Some((_, waiter)) = self.denied_wait() {
             waiter.remote.store(true, Ordering::Relaxed);
         }
     }
 
     /// Switches to the default user, as on connect or RESET. The client has to authenticate if that user has a password.
-    pub fn log_out(&mut self, users: &Users) {
+    pub(crate) fn log_out(&mut self, users: &Users) {
         self.is_authenticated = users.default_user().admits_strangers();
         self.become_user(users.default_user());
         self.special.set(Special::UNAUTHENTICATED, !self.is_authenticated);
     }
 
-    pub fn log_in(&mut self, user: &Arc<User>) {
+    pub(crate) fn log_in(&mut self, user: &Arc<User>) {
         self.is_authenticated = true;
         self.become_user(user);
         self.special.set(Special::UNAUTHENTICATED, false);
@@ -240,22 +240,22 @@ impl Client {
     }
 
     /// Makes this a socketless client that runs the commands of an append-only file or of the primary, and gets no replies.
-    pub fn become_loader(&mut self) {
+    pub(crate) fn become_loader(&mut self) {
         self.session.is_loader = true;
         self.special.set(Special::LOADER, true);
         self.set_reply_mode(ReplyMode::Off);
     }
 
-    pub fn in_multi(&self) -> bool {
+    pub(crate) fn in_multi(&self) -> bool {
         self.transaction.as_ref().is_some_and(|transaction| transaction.open)
     }
 
-    pub fn is_subscribed(&self) -> bool {
+    pub(crate) fn is_subscribed(&self) -> bool {
         self.subscriptions.as_ref().is_some_and(|subscriptions| subscriptions.total() > 0)
     }
 
     /// To be called when the subscriptions or the protocol have changed.
-    pub fn note_subscriptions(&mut self) {
+    pub(crate) fn note_subscriptions(&mut self) {
         self.session.is_subscribed = self.is_subscribed();
         if !self.session.is_subscribed {
             self.subscriptions = None;
@@ -264,25 +264,25 @@ impl Client {
     }
 
     /// Whether the reply of the command that runs now is shown.
-    pub fn shows_reply(&self) -> bool {
+    pub(crate) fn shows_reply(&self) -> bool {
         matches!(self.reply_mode, ReplyMode::On | ReplyMode::SkipNext)
     }
 
     /// The command after ASKING begins.
-    pub fn begin_asked(&mut self) {
+    pub(crate) fn begin_asked(&mut self) {
         self.special.set(Special::ASKS, false);
         self.session.asks = true;
     }
 
     /// The command after ASKING has ended. ASKING stays in effect if the command has to be retried, and inside a transaction.
-    pub fn end_asked(&mut self, has_started: bool) {
+    pub(crate) fn end_asked(&mut self, has_started: bool) {
         self.session.asks = false;
         if !has_started || self.in_multi() {
             self.special.set(Special::ASKS, true);
         }
     }
 
-    pub fn set_reply_mode(&mut self, mode: ReplyMode) {
+    pub(crate) fn set_reply_mode(&mut self, mode: ReplyMode) {
         self.reply_mode = mode;
         self.special.set(Special::REPLY_MODE, mode != ReplyMode::On);
     }

@@ -1,4 +1,4 @@
-//! What happens to clients at their account's [budget](kvheap::budget).
+//! What happens to clients at their account's [budget].
 //!
 //! Waiting comes first: a client that does not take its replies gets no further ones, and long requests are received a few at a
 //! time. A client is closed where waiting cannot bound its memory. One request or reply of the node may exceed the budget while it
@@ -22,7 +22,7 @@ const UNREAD_BYTES: usize = 256 << 10;
 const STUCK_MS: i64 = 2000;
 
 /// Whether a client's commands may wait until it reads. One whose input is no longer received may be unable to read.
-pub fn may_await_reading(connection: &Connection) -> bool {
+pub(crate) fn may_await_reading(connection: &Connection) -> bool {
     connection.link.pending_output() > UNREAD_BYTES
         && !connection.link.closing
         && connection.link.pending_input() <= STALLED_INPUT_MAX
@@ -30,7 +30,7 @@ pub fn may_await_reading(connection: &Connection) -> bool {
 
 /// Stalls a client that has much to read, if the clients' memory is scarce, or whose replies pile up behind one from another core.
 #[inline]
-pub fn pace(core: &mut Core, index: ConnectionId) {
+pub(crate) fn pace(core: &mut Core, index: ConnectionId) {
     if budget::is_limited()
         && let Some(connection) = core.connections.get(index)
         && connection.stall == Stall::None
@@ -46,7 +46,7 @@ pub fn pace(core: &mut Core, index: ConnectionId) {
 }
 
 /// Whether a long argument has to wait for its buffer.
-pub fn lacks_input_buffer(core: &Core, connection: &Connection) -> bool {
+pub(crate) fn lacks_input_buffer(core: &Core, connection: &Connection) -> bool {
     // Clients that have queued long arguments would wait for each other.
     let has_queue = connection.client.transaction.as_ref().is_some_and(|transaction| transaction.queue_bytes >= LARGE_BYTES);
     budget::is_limited() && is_limited(connection) && !has_queue && {
@@ -56,13 +56,13 @@ pub fn lacks_input_buffer(core: &Core, connection: &Connection) -> bool {
 }
 
 /// Whether a client holds more than all clients may, in queued commands or in input that cannot run.
-pub fn holds_too_much(connection: &Connection, bytes: usize) -> bool {
+pub(crate) fn holds_too_much(connection: &Connection, bytes: usize) -> bool {
     bytes as u64 > budget::headroom() && is_limited(connection) && bytes as u64 > Balances::read().budget(Account::Clients)
 }
 
 /// Closes a client whose output has grown beyond the budget. True if it has.
 #[inline]
-pub fn limit_output(core: &mut Core, index: ConnectionId) -> bool {
+pub(crate) fn limit_output(core: &mut Core, index: ConnectionId) -> bool {
     if !budget::is_limited() {
         return false;
     }
@@ -81,7 +81,7 @@ pub fn limit_output(core: &mut Core, index: ConnectionId) -> bool {
 /// [`limit_output`] after a reply whose command has waited or has run on another core, and that has come in a buffer of `bytes`. Any
 /// number of these may come before the next flush, so a closed client's output is freed at once.
 #[cold]
-pub fn limit_late_output(core: &mut Core, index: ConnectionId, bytes: usize) {
+pub(crate) fn limit_late_output(core: &mut Core, index: ConnectionId, bytes: usize) {
     if budget::is_limited() {
         // That buffer is still there, beside the copy.
         core.own_state().largest_buffers.fetch_max(2 * bytes as u64, Relaxed);
@@ -106,7 +106,7 @@ fn has_too_much_output(core: &Core, connection: &Connection, piled_up: u64) -> b
 }
 
 /// Closes this core's stuck clients, the largest first, while they keep others waiting. Call this several times a second.
-pub fn evict_stuck(core: &mut Core) {
+pub(crate) fn evict_stuck(core: &mut Core) {
     if !budget::is_tight(Account::Clients) {
         return core.own_state().largest_buffers.store(0, Relaxed);
     }
@@ -134,7 +134,7 @@ fn is_stuck(connection: &Connection, now: i64) -> bool {
     is_to_blame && is_limited(connection) && now - link.last_interaction_ms > STUCK_MS
 }
 
-pub fn evict(core: &mut Core, index: ConnectionId) {
+pub(crate) fn evict(core: &mut Core, index: ConnectionId) {
     log::notice(&format!("Evicting client: {}", log::user_data(&core.describe_client(index))));
     core.counters.evicted_clients += 1;
     core.close(index, false);

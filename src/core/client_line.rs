@@ -9,7 +9,7 @@ use kvshard::{Change, Version};
 use std::io::Write;
 
 /// A connection's line, with its newline.
-pub fn line(connection: &Connection, now: i64, args_bytes: usize, version: Version) -> Vec<u8> {
+pub(crate) fn line(connection: &Connection, now: i64, args_bytes: usize, version: Version) -> Vec<u8> {
     let (link, client) = (&connection.link, &connection.client);
     let seconds = |since_ms: i64| now / 1000 - since_ms / 1000;
     let subscriptions = client.subscriptions.as_deref();
@@ -63,7 +63,7 @@ pub fn line(connection: &Connection, now: i64, args_bytes: usize, version: Versi
 }
 
 /// The letters for a connection's state, `N` for none.
-pub fn flags(connection: &Connection) -> String {
+pub(crate) fn flags(connection: &Connection) -> String {
     let (link, client) = (&connection.link, &connection.client);
     let letters = [
         ('O', client.special.has(Special::MONITOR)),

@@ -20,14 +20,14 @@ use std::any::Any;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
-pub type NodeHandler = fn(&mut Call<'_>, &mut Reply<'_>) -> Result<Action, Error>;
-pub type NodeCommand = Command<NodeHandler>;
+pub(crate) type NodeHandler = fn(&mut Call<'_>, &mut Reply<'_>) -> Result<Action, Error>;
+pub(crate) type NodeCommand = Command<NodeHandler>;
 
 /// A command that runs a script; its handler selects the script.
-pub type ScriptCommand = Command<fn(&mut Core, &mut Scripts, Args<'_>) -> Result<ScriptCall, Error>>;
+pub(crate) type ScriptCommand = Command<fn(&mut Core, &mut Scripts, Args<'_>) -> Result<ScriptCall, Error>>;
 
 /// One call of a node command.
-pub struct Call<'a> {
+pub(crate) struct Call<'a> {
     pub core: &'a mut Core,
     pub scripts: &'a mut Scripts,
     /// Index of the caller's connection.
@@ -48,20 +48,20 @@ pub struct Call<'a> {
 
 impl Call<'_> {
     /// Where to send a reply that another core or thread writes later.
-    pub fn asker(&self) -> Asker {
+    pub(crate) fn asker(&self) -> Asker {
         let generation = self.core.connections[self.connection].generation;
         Asker { core: self.core.id, index: self.connection, generation }
     }
 
     /// All shards, in order, for a command with the flag `SHOWS_KEYSPACE` in a transaction or script. Panics for any other.
-    pub fn held_shards(&mut self) -> &mut [Box<Shard>] {
+    pub(crate) fn held_shards(&mut self) -> &mut [Box<Shard>] {
         let shards = if self.shards.is_empty() { self.core.shard.as_mut_slice() } else { &mut *self.shards };
         assert_eq!(shards.len(), usize::from(self.core.hasher.shards()), "the command holds all shards");
         shards
     }
 
     /// Logs and replicates a change of the data set that has no key. The command holds all shards.
-    pub fn record(&mut self, effect: Args<'_>) {
+    pub(crate) fn record(&mut self, effect: Args<'_>) {
         let db = self.client().db();
         self.core.count_dirty(1);
         let effects = &mut self.held_shards()[0].effects;
@@ -71,24 +71,24 @@ impl Call<'_> {
     }
 
     /// When messages about the command may be delivered.
-    pub fn until_shown(&mut self) -> Until {
+    pub(crate) fn until_shown(&mut self) -> Until {
         self.until.clone().unwrap_or_else(|| self.core.until_durable())
     }
 
-    pub fn connection(&mut self) -> &mut Connection {
+    pub(crate) fn connection(&mut self) -> &mut Connection {
         &mut self.core.connections[self.connection]
     }
 
-    pub fn client(&mut self) -> &mut Client {
+    pub(crate) fn client(&mut self) -> &mut Client {
         &mut self.connection().client
     }
 }
 
 /// Starts the save or the load of a DEBUG RELOAD or DEBUG LOADAOF.
-pub type Reloading = Box<dyn FnOnce(&mut Core)>;
+pub(crate) type Reloading = Box<dyn FnOnce(&mut Core)>;
 
 /// What the dispatcher does after a handler has returned.
-pub enum Action {
+pub(crate) enum Action {
     /// The reply is complete.
     Done,
     /// Run a job on several cores; its `finish` writes the reply.
@@ -125,7 +125,7 @@ pub(super) const SHARD_IS_AWAY: Error = Error::Text("ERR A transaction or script
 
 impl Action {
     /// Makes the reply of a [`Gather`] wait as for [`Action::Deferred`].
-    pub fn deferred(mut self) -> Action {
+    pub(crate) fn deferred(mut self) -> Action {
         if let Action::Gather(gather) = &mut self {
             gather.is_deferred = true;
         }
@@ -133,10 +133,10 @@ impl Action {
     }
 }
 
-pub type JobResult = Box<dyn Any + Send>;
+pub(crate) type JobResult = Box<dyn Any + Send>;
 
 /// The result of one slice of a job with [`Needs::Shard`].
-pub enum Sliced {
+pub(crate) enum Sliced {
     /// The job runs again in a later turn. A core continues one such job in each turn.
     Unfinished,
     /// `earlier_nanos`: the time of the slices before this one.
@@ -144,7 +144,7 @@ pub enum Sliced {
 }
 
 /// A job for several cores, and the function that makes the reply from their results.
-pub struct Gather {
+pub(crate) struct Gather {
     pub on: On,
     /// Counts as [`Needs::Nothing`] in a transaction or script that holds keys: the job might otherwise wait for that one.
     pub needs: Needs,
@@ -161,10 +161,11 @@ pub struct Gather {
 }
 
 /// Writes the reply, or returns the next gathering to run.
-pub type Finish = Box<dyn FnOnce(&mut Core, ConnectionId, Vec<JobResult>, &mut Reply<'_>) -> Result<Option<Gather>, Error>>;
+pub(crate) type Finish =
+    Box<dyn FnOnce(&mut Core, ConnectionId, Vec<JobResult>, &mut Reply<'_>) -> Result<Option<Gather>, Error>>;
 
 /// What a gathering wants of the executor for other nodes.
-pub enum AsksPeers {
+pub(crate) enum AsksPeers {
     Nothing,
     /// The executor publishes statistics that cover everything acknowledged so far.
     Figures,
@@ -176,7 +177,7 @@ pub enum AsksPeers {
 
 /// What a core waits for before it runs its job.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Needs {
+pub(crate) enum Needs {
     /// Only the connections that are moving to the core, like `AllKeys`.
     Nothing,
     /// The job delivers a message to subscribers, which never move. It runs at once, so it precedes all that its client's later
@@ -196,28 +197,28 @@ pub enum Needs {
 
 impl Needs {
     /// Whether the job may look at the core's connections, so that none must move between cores meanwhile.
-    pub fn pins_connections(&self) -> bool {
+    pub(crate) fn pins_connections(&self) -> bool {
         matches!(self, Needs::Nothing | Needs::AllKeys)
     }
 }
 
 /// When the requesting core runs its own part of a job.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum OwnPart {
+pub(crate) enum OwnPart {
     AtOnce,
     /// As soon as the job has been sent to the other cores: for jobs that take long.
     Together,
     NextTurn,
 }
 
-pub enum On {
+pub(crate) enum On {
     AllCores,
     Cores(Vec<ShardId>),
 }
 
 impl Gather {
     /// Runs `job` on every core and gives the results, by core, to `finish` with the connection's index.
-    pub fn all<T: Send + 'static>(
+    pub(crate) fn all<T: Send + 'static>(
         job: impl Fn(&mut Core) -> T + Send + Sync + 'static,
         finish: impl FnOnce(&mut Core, ConnectionId, Vec<T>, &mut Reply<'_>) -> Result<(), Error> + 'static,
     ) -> Gather {
@@ -229,13 +230,13 @@ impl Gather {
     }
 
     /// As [`Gather::all`], with results of any type.
-    pub fn of_parts(job: Arc<dyn Fn(&mut Core) -> JobResult + Send + Sync>, finish: Finish) -> Gather {
+    pub(crate) fn of_parts(job: Arc<dyn Fn(&mut Core) -> JobResult + Send + Sync>, finish: Finish) -> Gather {
         let (on, needs, asks, own_part) = (On::AllCores, Needs::Nothing, AsksPeers::Nothing, OwnPart::AtOnce);
         Gather { on, needs, asks, own_part, outlives_client: false, is_deferred: false, job, finish }
     }
 
     /// Runs `job` on every core, and answers OK.
-    pub fn all_ok(job: impl Fn(&mut Core) + Send + Sync + 'static) -> Gather {
+    pub(crate) fn all_ok(job: impl Fn(&mut Core) + Send + Sync + 'static) -> Gather {
         Gather::all(job, |_, _, _, reply| {
             reply.ok();
             Ok(())
@@ -243,7 +244,7 @@ impl Gather {
     }
 
     /// Runs `job` on every core, and goes on with the gathering that `next` makes of the results.
-    pub fn all_then<T: Send + 'static>(
+    pub(crate) fn all_then<T: Send + 'static>(
         job: impl Fn(&mut Core) -> T + Send + Sync + 'static,
         next: impl FnOnce(Vec<T>) -> Gather + 'static,
     ) -> Gather {
@@ -252,7 +253,7 @@ impl Gather {
     }
 
     /// Asks the executor for other nodes and replies with its answer.
-    pub fn of_peers(question: Question) -> Gather {
+    pub(crate) fn of_peers(question: Question) -> Gather {
         let finish = |_: &mut Core, _: ConnectionId, parts: Vec<Vec<u8>>, reply: &mut Reply<'_>| {
             parts.iter().for_each(|answer| reply.encoded(answer));
             Ok(())
@@ -261,13 +262,13 @@ impl Gather {
     }
 
     /// Sends keys to another node.
-    pub fn of_transfer(transfer: Transfer) -> Gather {
+    pub(crate) fn of_transfer(transfer: Transfer) -> Gather {
         Gather { asks: AsksPeers::Transfer(Box::new(transfer)), ..Gather::all(|_| (), |_, _, _, _| Ok(())).on(Vec::new()) }
     }
 
     /// Runs `job` on every core before the reply leaves, also if the command fails or its client has gone. So no `finish` of this
     /// gathering, or of those that follow it, may use the connection.
-    pub fn finally(self, job: impl Fn(&mut Core) + Send + Sync + 'static) -> Gather {
+    pub(crate) fn finally(self, job: impl Fn(&mut Core) + Send + Sync + 'static) -> Gather {
         let finish: Finish = Box::new(move |core, connection, parts, reply| {
             let answer = match (self.finish)(core, connection, parts, reply) {
                 Ok(Some(next)) => return Ok(Some(next.finally(job))),
@@ -278,25 +279,25 @@ impl Gather {
         Gather { finish, outlives_client: true, ..self }
     }
 
-    pub fn on(mut self, cores: Vec<ShardId>) -> Gather {
+    pub(crate) fn on(mut self, cores: Vec<ShardId>) -> Gather {
         self.on = On::Cores(cores);
         self
     }
 
-    pub fn needing(mut self, needs: Needs) -> Gather {
+    pub(crate) fn needing(mut self, needs: Needs) -> Gather {
         self.needs = needs;
         self
     }
 
     /// For a job that can also run while the shard is away: see [`Needs::AllKeys`].
-    pub fn awaiting_all_keys(mut self) -> Gather {
+    pub(crate) fn awaiting_all_keys(mut self) -> Gather {
         self.needs = Needs::AllKeys;
         self
     }
 
     /// For a job that must have the shard. If any of a core's keys are still away after the wait, the job does not run there, and
     /// the command fails with BUSY or `SHARD_IS_AWAY`.
-    pub fn requiring_whole_shard(self) -> Gather {
+    pub(crate) fn requiring_whole_shard(self) -> Gather {
         let (job, finish) = (self.job, self.finish);
         let job = Arc::new(move |core: &mut Core| -> JobResult {
             match core.whole_shard() {
@@ -312,23 +313,23 @@ impl Gather {
     }
 
     /// For figures about the data set: they include every command that has been answered.
-    pub fn up_to_date(self) -> Gather {
+    pub(crate) fn up_to_date(self) -> Gather {
         self.awaiting_all_keys().asking_peers()
     }
 
     /// For figures about other nodes: they include every command that has been answered.
-    pub fn asking_peers(mut self) -> Gather {
+    pub(crate) fn asking_peers(mut self) -> Gather {
         self.asks = AsksPeers::Figures;
         self
     }
 
-    pub fn together(mut self) -> Gather {
+    pub(crate) fn together(mut self) -> Gather {
         self.own_part = OwnPart::Together;
         self
     }
 
     /// Defers this core's part to the next turn, so that clients are served between slices of long work. Not inside EXEC.
-    pub fn in_next_turn(mut self) -> Gather {
+    pub(crate) fn in_next_turn(mut self) -> Gather {
         self.own_part = OwnPart::NextTurn;
         self
     }

@@ -15,7 +15,7 @@ use kvshard::Flags;
 use std::collections::VecDeque;
 
 #[derive(Default)]
-pub struct Tickets {
+pub(crate) struct Tickets {
     issued: u64,
     /// Nothing has run since the last barrier was sent.
     is_last_valid: bool,
@@ -26,23 +26,23 @@ pub struct Tickets {
 impl Tickets {
     /// Call this before commands run again.
     #[inline]
-    pub fn expire(&mut self) {
+    pub(crate) fn expire(&mut self) {
         self.is_last_valid = false;
     }
 
-    pub fn take_back(&mut self, ticket: u64, tenure: Tenure) {
+    pub(crate) fn take_back(&mut self, ticket: u64, tenure: Tenure) {
         self.returned.push_back((ticket, tenure));
     }
 
     #[inline]
-    pub fn next_returned(&mut self) -> Option<(u64, Tenure)> {
+    pub(crate) fn next_returned(&mut self) -> Option<(u64, Tenure)> {
         self.returned.pop_front()
     }
 }
 
 /// A connection's dealings with the leader.
 #[derive(Clone, Copy, Default)]
-pub struct Obligation {
+pub(crate) struct Obligation {
     /// The tenure of the oldest command on data whose reply has not left.
     pub owed: Option<Tenure>,
     /// The client has had this node as its primary, so it expects no stale reads.
@@ -51,7 +51,7 @@ pub struct Obligation {
 
 impl Core {
     /// The ticket for all replies that are complete now.
-    pub fn ticket(&mut self) -> u64 {
+    pub(crate) fn ticket(&mut self) -> u64 {
         if !self.tickets.is_last_valid {
             let barrier = self.new_barrier();
             self.tell_peers(ToPeers::Barrier(barrier));
@@ -66,7 +66,7 @@ impl Core {
     }
 
     /// Notes that a client's next reply shows data. False: the client is closed, as it takes this replica for the primary.
-    pub fn admit_to_data(&mut self, index: ConnectionId) -> bool {
+    pub(crate) fn admit_to_data(&mut self, index: ConnectionId) -> bool {
         let obligation = &mut self.connections[index].link.obligation;
         if let Service::Open(tenure) = self.conditions.service {
             obligation.owed.get_or_insert(tenure);
@@ -79,7 +79,7 @@ impl Core {
     }
 
     /// Makes the commands that are under way a part of a new tenure.
-    pub fn begin_tenure(&mut self, tenure: Tenure) {
+    pub(crate) fn begin_tenure(&mut self, tenure: Tenure) {
         let is_under_way = |connection: &Connection| {
             let has_begun = matches!(connection.stall, Stall::Pending | Stall::AwaitingBlock(_) | Stall::Blocked);
             let is_on_data =
@@ -91,7 +91,7 @@ impl Core {
         }
     }
 
-    pub fn end_tenure(&mut self, tenure: Tenure) {
+    pub(crate) fn end_tenure(&mut self, tenure: Tenure) {
         self.refresh_conditions();
         for index in self.clients_with(|connection| connection.link.obligation.owed.is_some_and(|owed| owed <= tenure)) {
             self.close(index, false);

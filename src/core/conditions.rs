@@ -24,12 +24,12 @@ const BRIEF_LOAD_BYTES: u64 = 2 << 20;
 const LAST_WRITES_MS: i64 = 50;
 
 const STATE_CHANGED: &str = "UNBLOCKED force unblock from blocking operation, instance state changed (master -> replica?)";
-pub const INSTANCE_STATE_CHANGED: Error = Error::Text(STATE_CHANGED);
+pub(crate) const INSTANCE_STATE_CHANGED: Error = Error::Text(STATE_CHANGED);
 
 /// This core's copy of the node-wide state that affects every command. Only `Core::refresh_conditions` refreshes it, at least once a
 /// turn.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Conditions {
+pub(crate) struct Conditions {
     /// CLIENT PAUSE is on; `true`: for writes only.
     pub paused: Option<bool>,
     /// Nobody has asked for the pause: writes only wait for a save, the log, the replication stream or the allocator to catch up.
@@ -64,14 +64,14 @@ pub struct Conditions {
 
 /// Which kind of file cannot be written.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum DiskError {
+pub(crate) enum DiskError {
     Rdb,
     /// With the system's error number.
     Aof(i32),
 }
 
 impl DiskError {
-    pub fn error(self) -> Error {
+    pub(crate) fn error(self) -> Error {
         match self {
             DiskError::Rdb => Error::Text(
                 "MISCONF Redis is configured to save RDB snapshots, but it's currently unable to persist to disk. Commands that may \
@@ -88,14 +88,14 @@ impl DiskError {
 
 impl Conditions {
     #[inline]
-    pub fn any(&self) -> bool {
+    pub(crate) fn any(&self) -> bool {
         let replication = self.lacks_replicas || self.is_leased || self.read_only || self.redirects || self.stale;
         let upkeep = self.memory_limited || self.phase != Phase::Serving || self.disk_error.is_some() || self.awaits_base;
         self.paused.is_some() || self.monitored || upkeep || replication || self.service != Service::Async
     }
 
     /// Whether commands are refused for a reason that can end without this core being told.
-    pub fn is_out_of_service(&self) -> bool {
+    pub(crate) fn is_out_of_service(&self) -> bool {
         let is_loading = matches!(self.phase, Phase::Loading | Phase::LoadingBeside { .. });
         is_loading
             || self.disk_error.is_some()
@@ -106,14 +106,14 @@ impl Conditions {
     }
 
     /// Whether the data set is frozen: nothing expires and nothing is evicted.
-    pub fn is_still(&self) -> bool {
+    pub(crate) fn is_still(&self) -> bool {
         self.paused.is_some() || self.phase.is_last_save()
     }
 }
 
 impl Core {
     /// Refreshes what the gate knows of the node.
-    pub fn refresh_conditions(&mut self) {
+    pub(crate) fn refresh_conditions(&mut self) {
         self.follow_role();
         self.watch_log();
         let node = &self.node;
@@ -172,7 +172,7 @@ impl Core {
 
     /// Refreshes a copy of the node's state that would refuse commands. Another thread may have ended the load, the disk error or
     /// the like since this turn began, and told a client so: that client's next command must not be refused.
-    pub fn refresh_if_refusing(&mut self) {
+    pub(crate) fn refresh_if_refusing(&mut self) {
         if self.conditions.is_out_of_service() {
             self.refresh_conditions();
         }
@@ -185,12 +185,12 @@ impl Core {
     }
 
     /// The role of the node as of the last [`Core::refresh_conditions`].
-    pub fn is_replica(&self) -> bool {
+    pub(crate) fn is_replica(&self) -> bool {
         self.is_replica
     }
 
     /// Whether this node is a replica that leaves eviction to its primary.
-    pub fn ignores_maxmemory(&self) -> bool {
+    pub(crate) fn ignores_maxmemory(&self) -> bool {
         self.node.replication.is_replica() && self.config.replica_ignore_maxmemory
     }
 
@@ -228,7 +228,7 @@ impl Core {
 
     /// Switches to the newest slot map.
     #[inline]
-    pub fn follow_slots(&mut self) {
+    pub(crate) fn follow_slots(&mut self) {
         if let (Some(newest), Some(own)) = (&self.node.slots, self.slots())
             && newest.version() != own.version
         {
@@ -250,7 +250,7 @@ impl Core {
     /// When writers outpace the coordinator, the records of the keys that they change pile up in the shard. Above a limit the
     /// node's writes pause until half of it is free again; reads continue. Writes already in flight may still exceed the limit.
     #[inline]
-    pub fn watch_waiting_records(&mut self) {
+    pub(crate) fn watch_waiting_records(&mut self) {
         let Some(shard) = self.shard.as_ref().filter(|shard| shard.is_cutting() || self.is_cut_full) else {
             return;
         };
@@ -270,42 +270,42 @@ impl Core {
     }
 
     #[inline]
-    pub fn is_cutting(&self) -> bool {
+    pub(crate) fn is_cutting(&self) -> bool {
         self.shard.as_ref().is_some_and(|shard| shard.is_cutting())
     }
 
     /// Whether writes are paused because this core's shard has buffered too many records for a save.
-    pub fn is_cut_full(&self) -> bool {
+    pub(crate) fn is_cut_full(&self) -> bool {
         self.is_cut_full
     }
 
     /// Notes whether a busy script holds this core's shard, and returns that. Called once a turn.
-    pub fn refresh_busy(&mut self) -> bool {
+    pub(crate) fn refresh_busy(&mut self) -> bool {
         self.shard_was_busy = self.own_state().is_busy();
         self.shard_was_busy
     }
 
     /// What this core publishes for the others.
-    pub fn own_state(&self) -> &PerCore {
+    pub(crate) fn own_state(&self) -> &PerCore {
         &self.node.per_core[self.id]
     }
 
     /// Whether a script holds this core's shard and has exceeded `busy-reply-threshold`.
     #[inline]
-    pub fn shard_is_busy(&self) -> bool {
+    pub(crate) fn shard_is_busy(&self) -> bool {
         // The script may have ended, and been answered, since this turn began.
         self.shard_was_busy && self.own_state().is_busy()
     }
 
     /// Whether a command of this session gets BUSY instead of waiting for the shard. The primary's commands always wait: nobody
     /// would send them again.
-    pub fn is_refused_as_busy(&self, session: Session) -> bool {
+    pub(crate) fn is_refused_as_busy(&self, session: Session) -> bool {
         self.shard_is_busy() && !session.is_loader
     }
 
     /// The BUSY error for clients that need this core's shard.
     #[cold]
-    pub fn busy_error(&self) -> Error {
+    pub(crate) fn busy_error(&self) -> Error {
         self.node.busy_error_of(self.id)
     }
 }

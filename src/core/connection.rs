@@ -14,13 +14,13 @@ use kvshard::{Flags, ShardId};
 use std::os::fd::RawFd;
 
 /// A briefly stalled connection stops receiving while it has more unconsumed input than this, bytes.
-pub const STALLED_INPUT_MAX: usize = 1 << 20;
+pub(crate) const STALLED_INPUT_MAX: usize = 1 << 20;
 
 /// Output smaller than this waits for the reply of a transaction or a script, bytes. Otherwise each of these in a pipeline would
 /// cost a send, and a transaction two.
 const BEFORE_OPERATION_MAX: usize = 2 << 10;
 
-pub struct Connection {
+pub(crate) struct Connection {
     /// Distinguishes this connection from earlier ones in the same place of the slab.
     pub generation: u32,
     /// Why no further command of this connection may be started now.
@@ -31,10 +31,10 @@ pub struct Connection {
     pub client: Client,
 }
 
-/// How the transactions of a [group](crate::dispatch::group) run. Each kind can run those of the kinds before it, except that
+/// How the transactions of a group run. Each kind can run those of the kinds before it, except that
 /// only `AllShards` can run those of `ScatterRead`.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub enum GroupKind {
+pub(crate) enum GroupKind {
     /// Each shard runs its fragments in place.
     Fragments,
     /// The same for commands that read whole databases.
@@ -48,22 +48,22 @@ pub enum GroupKind {
 }
 
 impl GroupKind {
-    pub const ALL: [GroupKind; 5] = [Self::Fragments, Self::ScatterRead, Self::Keys, Self::Scripts, Self::AllShards];
+    pub(crate) const ALL: [GroupKind; 5] = [Self::Fragments, Self::ScatterRead, Self::Keys, Self::Scripts, Self::AllShards];
 
     /// Whether a group of this kind can run the transactions of another.
-    pub fn includes(self, other: GroupKind) -> bool {
+    pub(crate) fn includes(self, other: GroupKind) -> bool {
         self == other || self == Self::AllShards || (other < self && ![self, other].contains(&Self::ScatterRead))
     }
 
     /// Whether such a group may lose its place in the order, and be posted again.
-    pub fn may_retry(self) -> bool {
+    pub(crate) fn may_retry(self) -> bool {
         !matches!(self, Self::Fragments | Self::Keys)
     }
 }
 
 /// A transaction's membership in a group.
 #[derive(Clone, Copy)]
-pub struct Joined {
+pub(crate) struct Joined {
     /// The place of its reply.
     pub place: ReplyPlace,
     pub kind: GroupKind,
@@ -73,7 +73,7 @@ pub struct Joined {
 
 /// Why a connection's next command has to wait.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Stall {
+pub(crate) enum Stall {
     None,
     /// A transaction or a gathering is under way; it resumes the connection.
     Pending,
@@ -91,7 +91,7 @@ pub enum Stall {
 }
 
 impl Connection {
-    pub fn new(id: ClientId, fd: RawFd, generation: u32, peer: String, local: String, is_unix: bool, now: i64) -> Self {
+    pub(crate) fn new(id: ClientId, fd: RawFd, generation: u32, peer: String, local: String, is_unix: bool, now: i64) -> Self {
         let mut client = Client::new(id);
         client.session.reach = Reach { family: Family::of(&local), has_tls: false };
         let link = Link::new(fd, peer, local, is_unix, now);
@@ -100,7 +100,7 @@ impl Connection {
 
     /// Whether the connection can receive more input now. A client that may wait indefinitely always can, up to its query buffer
     /// limit: otherwise its EOF, which follows all its input, would go unnoticed.
-    pub fn wants_input(&self) -> bool {
+    pub(crate) fn wants_input(&self) -> bool {
         let takes_more = matches!(self.stall, Stall::None | Stall::Blocked | Stall::Paused);
         !self.link.input_ended
             && !self.link.awaits_buffer
@@ -111,7 +111,7 @@ impl Connection {
 
     /// Called when output has been taken for a send. Replies to writes are owed only as long as any reply is still to come.
     #[inline]
-    pub fn note_sending(&mut self, now: i64) {
+    pub(crate) fn note_sending(&mut self, now: i64) {
         let link = &mut self.link;
         link.last_interaction_ms = now;
         if link.owes_writes | link.may_have_written | link.owes_scripts_since_ms.is_some() | link.obligation.owed.is_some() {
@@ -130,7 +130,7 @@ impl Connection {
     }
 
     /// Whether the connection can move to another core: neither this core nor a shard keeps state for it.
-    pub fn may_move(&self) -> bool {
+    pub(crate) fn may_move(&self) -> bool {
         let (link, client) = (&self.link, &self.client);
         let is_free = !link.closing && !link.input_ended && link.fd >= 0 && !link.is_direct && !link.is_handshaking();
         let has_state =
@@ -161,13 +161,13 @@ impl Connection {
     }
 
     /// Whether the rest of the turn is likely to add to the output: messages, or the reply to a request that has arrived in part.
-    pub fn expects_more_output(&self) -> bool {
+    pub(crate) fn expects_more_output(&self) -> bool {
         let listens = self.client.is_subscribed() || self.client.special.has(Special::MONITOR);
         listens || (self.stall == Stall::None && self.link.pending_input() > 0)
     }
 
     /// Whether the output is to wait for replies of other cores, to leave with them in one send.
-    pub fn holds_output(&mut self) -> bool {
+    pub(crate) fn holds_output(&mut self) -> bool {
         let awaits_long = self.may_wait_long();
         let has_more_soon = self.awaits_keys() || (self.awaits_script() && self.link.pending_input() > 0);
         let is_little = self.link.sendable_output() < BEFORE_OPERATION_MAX;
@@ -196,12 +196,12 @@ impl Connection {
     }
 
     /// Bytes held for this client, roughly.
-    pub fn memory(&self) -> usize {
+    pub(crate) fn memory(&self) -> usize {
         size_of::<Self>() + self.link.heap_bytes() + self.client.heap_bytes()
     }
 
     /// The client's replica details (REPLCONF), created with only its address on first use.
-    pub fn about_mut(&mut self) -> &mut About {
+    pub(crate) fn about_mut(&mut self) -> &mut About {
         let ip = self.link.peer_ip();
         self.client.about.get_or_insert_with(|| Box::new(About { peer_ip: ip.to_owned(), ..About::default() }))
     }

@@ -6,38 +6,38 @@ use slab::Slab;
 use std::ops::{Index, IndexMut};
 
 #[derive(Default)]
-pub struct Connections(Slab<Connection>);
+pub(crate) struct Connections(Slab<Connection>);
 
 impl Connections {
-    pub fn insert(&mut self, connection: Connection) -> ConnectionId {
+    pub(crate) fn insert(&mut self, connection: Connection) -> ConnectionId {
         ConnectionId(self.0.insert(connection) as u32)
     }
 
     /// Panics if there is no such connection.
-    pub fn remove(&mut self, id: ConnectionId) -> Connection {
+    pub(crate) fn remove(&mut self, id: ConnectionId) -> Connection {
         self.0.remove(id.0 as usize)
     }
 
     #[inline]
-    pub fn get(&self, id: ConnectionId) -> Option<&Connection> {
+    pub(crate) fn get(&self, id: ConnectionId) -> Option<&Connection> {
         self.0.get(id.0 as usize)
     }
 
     #[inline]
-    pub fn get_mut(&mut self, id: ConnectionId) -> Option<&mut Connection> {
+    pub(crate) fn get_mut(&mut self, id: ConnectionId) -> Option<&mut Connection> {
         self.0.get_mut(id.0 as usize)
     }
 
     /// All ids are below this number.
-    pub fn capacity(&self) -> usize {
+    pub(crate) fn capacity(&self) -> usize {
         self.0.capacity()
     }
 
-    pub fn iter(&self) -> impl Iterator<Item = (ConnectionId, &Connection)> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (ConnectionId, &Connection)> {
         self.0.iter().map(|(at, connection)| (ConnectionId(at as u32), connection))
     }
 
-    pub fn iter_mut(&mut self) -> impl Iterator<Item = (ConnectionId, &mut Connection)> {
+    pub(crate) fn iter_mut(&mut self) -> impl Iterator<Item = (ConnectionId, &mut Connection)> {
         self.0.iter_mut().map(|(at, connection)| (ConnectionId(at as u32), connection))
     }
 }

@@ -5,7 +5,7 @@ use hashbrown::HashMap;
 use kvshard::Outcome;
 
 #[derive(Clone, Debug, Default)]
-pub struct Counters {
+pub(crate) struct Counters {
     pub connections_received: u64,
     pub rejected_connections: u64,
     pub commands_processed: u64,
@@ -46,7 +46,7 @@ pub struct Counters {
 
 /// What a core's work with other cores has cost.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct MeshCounters {
+pub(crate) struct MeshCounters {
     /// Messages to other cores, and the bytes of the commands and replies in them.
     pub messages: u64,
     pub bytes: u64,
@@ -63,7 +63,7 @@ pub struct MeshCounters {
 }
 
 impl MeshCounters {
-    pub fn add(&mut self, other: &MeshCounters) {
+    pub(crate) fn add(&mut self, other: &MeshCounters) {
         self.messages += other.messages;
         self.bytes += other.bytes;
         self.wakes += other.wakes;
@@ -76,7 +76,7 @@ impl MeshCounters {
 }
 
 #[derive(Clone, Debug, Default)]
-pub struct CommandCounters {
+pub(crate) struct CommandCounters {
     pub calls: u64,
     pub nanos: u64,
     /// Refused before they ran.
@@ -90,7 +90,7 @@ pub struct CommandCounters {
 
 /// The calls that have entered the slow log.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct SlowCalls {
+pub(crate) struct SlowCalls {
     pub count: u64,
     pub micros: u64,
     pub micros_max: u64,
@@ -106,7 +106,7 @@ impl SlowCalls {
 
 /// How a call of a command came out.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Ending {
+pub(crate) enum Ending {
     Done,
     /// It replied an error.
     Failed,
@@ -116,7 +116,7 @@ pub enum Ending {
 
 impl Ending {
     #[inline]
-    pub fn of(outcome: &Outcome) -> Ending {
+    pub(crate) fn of(outcome: &Outcome) -> Ending {
         match outcome {
             Outcome { failed: true, .. } => Ending::Failed,
             Outcome { wait: Some(_), .. } => Ending::Waits,
@@ -125,17 +125,17 @@ impl Ending {
     }
 
     /// The ending of a call, judging by its complete reply.
-    pub fn of_reply(reply: &[u8]) -> Ending {
+    pub(crate) fn of_reply(reply: &[u8]) -> Ending {
         if reply.first() == Some(&b'-') { Ending::Failed } else { Ending::Done }
     }
 }
 
 /// Buckets of a latency histogram: 8 of 128 ns each up to 1 µs, then 8 per doubling to above 8 s.
-pub const BUCKETS: usize = 8 * 24;
+pub(crate) const BUCKETS: usize = 8 * 24;
 const STEP_BITS: u32 = 3;
 
 /// The bucket of a latency.
-pub fn bucket(nanos: u64) -> usize {
+pub(crate) fn bucket(nanos: u64) -> usize {
     let value = nanos >> 7;
     if value < 8 {
         return value as usize;
@@ -146,7 +146,7 @@ pub fn bucket(nanos: u64) -> usize {
 }
 
 /// The largest latency of a bucket, nanoseconds.
-pub fn bucket_end(bucket: usize) -> u64 {
+pub(crate) fn bucket_end(bucket: usize) -> u64 {
     if bucket < 8 {
         return ((bucket as u64 + 1) << 7) - 1;
     }
@@ -155,7 +155,7 @@ pub fn bucket_end(bucket: usize) -> u64 {
 }
 
 /// The latency that `percent` of the calls did not exceed, nanoseconds; 0 without calls.
-pub fn percentile(histogram: &[u32; BUCKETS], percent: f64) -> u64 {
+pub(crate) fn percentile(histogram: &[u32; BUCKETS], percent: f64) -> u64 {
     let calls: u64 = histogram.iter().map(|&count| u64::from(count)).sum();
     let wanted = ((percent.min(100.0) / 100.0 * calls as f64 + 0.5) as u64).max(1);
     let mut seen = 0;
@@ -167,12 +167,12 @@ pub fn percentile(histogram: &[u32; BUCKETS], percent: f64) -> u64 {
 }
 
 impl Counters {
-    pub fn new(commands: usize) -> Self {
+    pub(crate) fn new(commands: usize) -> Self {
         Counters { commands: vec![CommandCounters::default(); commands], ..Counters::default() }
     }
 
     #[inline]
-    pub fn called(&mut self, command: usize, nanos: u64, ending: Ending) {
+    pub(crate) fn called(&mut self, command: usize, nanos: u64, ending: Ending) {
         if ending == Ending::Waits && self.counts_ended_waits {
             return;
         }
@@ -182,12 +182,12 @@ impl Counters {
     }
 
     /// A call whose client was blocked has run again.
-    pub fn resumed(&mut self, command: usize, nanos: u64, ending: Ending) {
+    pub(crate) fn resumed(&mut self, command: usize, nanos: u64, ending: Ending) {
         if self.counts_ended_waits { self.called(command, nanos, ending) } else { self.took(command, nanos, ending) }
     }
 
     /// A blocked client gets `reply`, and its command has not run again.
-    pub fn gave_up(&mut self, command: usize, reply: &[u8]) {
+    pub(crate) fn gave_up(&mut self, command: usize, reply: &[u8]) {
         if self.counts_ended_waits {
             self.called(command, 0, Ending::of_reply(reply));
         }
@@ -195,7 +195,7 @@ impl Counters {
 
     /// Adds time and an ending to a call that has already been counted.
     #[inline(always)]
-    pub fn took(&mut self, command: usize, nanos: u64, ending: Ending) {
+    pub(crate) fn took(&mut self, command: usize, nanos: u64, ending: Ending) {
         let counters = &mut self.commands[command];
         counters.nanos += nanos;
         counters.failed += u64::from(ending == Ending::Failed);
@@ -207,7 +207,7 @@ impl Counters {
     }
 
     /// Takes back a call that took `nanos`, or (`None`) a rejection. The counters may have been reset since.
-    pub fn uncount(&mut self, command: usize, nanos: Option<u64>, has_failed: bool) {
+    pub(crate) fn uncount(&mut self, command: usize, nanos: Option<u64>, has_failed: bool) {
         let counters = &mut self.commands[command];
         let Some(nanos) = nanos else { return counters.rejected = counters.rejected.saturating_sub(1) };
         for (count, by) in [
@@ -226,34 +226,34 @@ impl Counters {
     }
 
     /// Takes back an [`Counters::error_reply`].
-    pub fn uncount_error(&mut self, reply: &[u8]) {
+    pub(crate) fn uncount_error(&mut self, reply: &[u8]) {
         self.error_replies = self.error_replies.saturating_sub(1);
         self.errors.get_mut(error_code(reply)).into_iter().for_each(|count| *count -= 1);
         self.errors.retain(|_, count| *count > 0);
     }
 
     /// A call that took `micros` has entered the slow log.
-    pub fn was_slow(&mut self, command: usize, micros: u64) {
+    pub(crate) fn was_slow(&mut self, command: usize, micros: u64) {
         let call = SlowCalls { count: 1, micros, micros_max: micros };
         self.slow.add(call);
         self.commands[command].slow.add(call);
     }
 
     /// A shard has run its share of a call that is counted elsewhere.
-    pub fn took_part(&mut self, command: usize, nanos: u64) {
+    pub(crate) fn took_part(&mut self, command: usize, nanos: u64) {
         self.commands[command].nanos += nanos;
     }
 
     /// Counts a command's whole reply if it is an error. Each reply comes here once, on the core where it is made: not where commands or
     /// transactions pass it on.
-    pub fn replied(&mut self, reply: &[u8]) {
+    pub(crate) fn replied(&mut self, reply: &[u8]) {
         if Ending::of_reply(reply) == Ending::Failed {
             self.error_reply(reply);
         }
     }
 
     /// An error reply has been written; `reply` begins with `-`.
-    pub fn error_reply(&mut self, reply: &[u8]) {
+    pub(crate) fn error_reply(&mut self, reply: &[u8]) {
         self.error_replies += 1;
         if let Some(count) = self.errors.get_mut(error_code(reply)) {
             *count += 1;
@@ -263,7 +263,7 @@ impl Counters {
     }
 
     /// A copy without what is counted per command.
-    pub fn totals(&self) -> Counters {
+    pub(crate) fn totals(&self) -> Counters {
         Counters {
             connections_received: self.connections_received,
             rejected_connections: self.rejected_connections,
@@ -294,7 +294,7 @@ impl Counters {
     }
 
     /// CONFIG RESETSTAT.
-    pub fn reset(&mut self) {
+    pub(crate) fn reset(&mut self) {
         *self = Counters {
             tracking: self.tracking,
             counts_ended_waits: self.counts_ended_waits,
@@ -303,7 +303,7 @@ impl Counters {
     }
 
     /// Adds another core's counters.
-    pub fn add(&mut self, other: &Counters) {
+    pub(crate) fn add(&mut self, other: &Counters) {
         self.connections_received += other.connections_received;
         self.rejected_connections += other.rejected_connections;
         self.commands_processed += other.commands_processed;

@@ -13,7 +13,7 @@ use std::collections::VecDeque;
 
 /// Positions of a core's log that are waited for elsewhere, in their order.
 #[derive(Default)]
-pub struct AwaitedElsewhere(VecDeque<(u64, Undurable)>);
+pub(crate) struct AwaitedElsewhere(VecDeque<(u64, Undurable)>);
 
 impl AwaitedElsewhere {
     fn position(&mut self, position: u64) -> Until {
@@ -24,7 +24,7 @@ impl AwaitedElsewhere {
     }
 
     /// Releases the positions up to `durable`, which are on disk. True if any of them was awaited.
-    pub fn reached(&mut self, durable: u64) -> bool {
+    pub(crate) fn reached(&mut self, durable: u64) -> bool {
         let reached = self.0.partition_point(|(position, _)| *position <= durable);
         self.0.drain(..reached).count() > 0
     }
@@ -35,7 +35,7 @@ pub(super) type Message = Box<dyn FnOnce(&mut Core) + Send>;
 
 /// Held messages for a core's subscribers and monitors. The first waits for the disk, and the others queue behind it.
 #[derive(Default)]
-pub struct LaterMessages {
+pub(crate) struct LaterMessages {
     queue: VecDeque<(Until, Message)>,
     /// Number of held messages that have been delivered, and so the sequence number of the next one.
     shown: u64,
@@ -43,7 +43,7 @@ pub struct LaterMessages {
 
 /// A subscribed or monitoring connection. It gets none of the messages that were already held when it began to listen.
 #[derive(Clone, Copy)]
-pub struct Recipient {
+pub(crate) struct Recipient {
     pub connection: ConnectionId,
     /// Sequence number of its first message.
     first: u64,
@@ -51,19 +51,19 @@ pub struct Recipient {
 
 impl LaterMessages {
     /// A recipient of all messages from now on.
-    pub fn new_recipient(&self, connection: ConnectionId) -> Recipient {
+    pub(crate) fn new_recipient(&self, connection: ConnectionId) -> Recipient {
         Recipient { connection, first: self.shown + self.queue.len() as u64 }
     }
 
     /// Whether the message that is being delivered is for `recipient`.
-    pub fn is_for(&self, recipient: Recipient) -> bool {
+    pub(crate) fn is_for(&self, recipient: Recipient) -> bool {
         recipient.first <= self.shown
     }
 }
 
 impl Core {
     /// Gives this core's subscribers or monitors a message, as soon as `until` is over and all messages before it are out.
-    pub fn show(&mut self, until: &Until, message: impl FnOnce(&mut Core) + Send + 'static) {
+    pub(crate) fn show(&mut self, until: &Until, message: impl FnOnce(&mut Core) + Send + 'static) {
         if self.shows_now(until) {
             return message(self);
         }
@@ -71,7 +71,7 @@ impl Core {
         self.show_later_messages();
     }
 
-    pub fn show_later_messages(&mut self) {
+    pub(crate) fn show_later_messages(&mut self) {
         while self.later_messages.queue.front().is_some_and(|(until, _)| self.may_show(until)) {
             self.later_messages.queue.pop_front().into_iter().for_each(|(_, message)| message(self));
             self.later_messages.shown += 1;
@@ -80,7 +80,7 @@ impl Core {
 
     /// Whether a subscriber may still have held messages, which must be delivered before its subscription ends. Only those count
     /// that were held at the first call: under load the queue never becomes empty.
-    pub fn owes_messages(&mut self, index: ConnectionId) -> bool {
+    pub(crate) fn owes_messages(&mut self, index: ConnectionId) -> bool {
         let (LaterMessages { queue, shown }, client) = (&self.later_messages, &mut self.connections[index].client);
         let owed = client.owed_messages.take().unwrap_or(shown + queue.len() as u64);
         client.owed_messages = Some(owed).filter(|owed| owed > shown && client.is_subscribed());
@@ -88,7 +88,7 @@ impl Core {
     }
 
     /// Whether a message can be delivered now, without waiting for the disk or for earlier messages.
-    pub fn shows_now(&self, until: &Until) -> bool {
+    pub(crate) fn shows_now(&self, until: &Until) -> bool {
         self.later_messages.queue.is_empty() && self.may_show(until)
     }
 
@@ -99,12 +99,12 @@ impl Core {
     }
 
     /// Releases the positions of this core's log up to `durable`. True if any of them was awaited elsewhere.
-    pub fn reach_awaited(&mut self, durable: u64) -> bool {
+    pub(crate) fn reach_awaited(&mut self, durable: u64) -> bool {
         self.awaited_elsewhere.reached(durable)
     }
 
     /// Keeps a token until this core's changes so far are on disk. False: they are, and it is dropped.
-    pub fn keep_until_durable(&mut self, token: Undurable) -> bool {
+    pub(crate) fn keep_until_durable(&mut self, token: Undurable) -> bool {
         self.hold_position().map(|position| self.awaited_elsewhere.0.push_back((position, token))).is_some()
     }
 
@@ -117,7 +117,7 @@ impl Core {
     }
 
     /// When messages about this core's changes so far may be delivered.
-    pub fn until_durable(&mut self) -> Until {
+    pub(crate) fn until_durable(&mut self) -> Until {
         if self.config.appendfsync != AppendFsync::Always || !self.log.is_on() {
             return Until::default();
         }
@@ -127,12 +127,12 @@ impl Core {
     }
 
     /// Whether other threads wait for a position of this core's log.
-    pub fn is_awaited(&self) -> bool {
+    pub(crate) fn is_awaited(&self) -> bool {
         !self.awaited_elsewhere.0.is_empty()
     }
 
     /// The end of this core's log, for another core's to depend on. `None`: it is durable.
-    pub fn position_for_dependent(&mut self) -> Option<Until> {
+    pub(crate) fn position_for_dependent(&mut self) -> Option<Until> {
         let end = self.log.pending_end()?;
         self.log.note_dependent();
         Some(self.awaited_elsewhere.position(end).of_core(self.id))

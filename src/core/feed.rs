@@ -10,13 +10,13 @@ use kvshard::{Args, Effects, Shard};
 use std::sync::atomic::Ordering;
 
 #[derive(Default)]
-pub struct Feed {
+pub(crate) struct Feed {
     pending: Option<Encoded>,
 }
 
 impl Feed {
     /// Appends encoded changes to the pending ones.
-    pub fn add(&mut self, next: Option<Encoded>) {
+    pub(crate) fn add(&mut self, next: Option<Encoded>) {
         match (&mut self.pending, next) {
             (Some(pending), Some(next)) => pending.append(&next),
             (pending @ None, next) => *pending = next,
@@ -24,7 +24,7 @@ impl Feed {
         }
     }
 
-    pub fn effects(&mut self, effects: &Effects) {
+    pub(crate) fn effects(&mut self, effects: &Effects) {
         self.add(Encoded::groups(effects));
     }
 }
@@ -33,14 +33,14 @@ impl Core {
     /// Whether changes go into the replication stream. A core sees a new value as soon as it holds all shards, or is granted its
     /// first entry after the switch.
     #[inline]
-    pub fn is_feeding(&self) -> bool {
+    pub(crate) fn is_feeding(&self) -> bool {
         self.node.replication.feeding.load(Ordering::Acquire) && !self.loading
     }
 
     /// Moves the shard's effects so far to the log and into the replication stream. The open group of a running script or
     /// transaction stays in the shard: it must be written whole, and may still be rolled back.
     #[inline]
-    pub fn seal(&mut self) {
+    pub(crate) fn seal(&mut self) {
         if self.shard.as_ref().is_some_and(|shard| !shard.effects.is_empty())
             && let Some(mut shard) = self.shard.take()
         {
@@ -50,7 +50,7 @@ impl Core {
     }
 
     /// Like `seal`, for a shard that is out of the core because it is leaving.
-    pub fn take_effects(&mut self, shard: &mut Shard) {
+    pub(crate) fn take_effects(&mut self, shard: &mut Shard) {
         let open = shard.effects.split_off_group();
         if self.is_feeding() {
             self.feed.effects(&shard.effects);
@@ -63,7 +63,7 @@ impl Core {
     }
 
     /// Replicates a command that changes no key. `group`: see [`Call::effects`](super::command::Call::effects).
-    pub fn feed_command(&mut self, db: usize, args: Args<'_>, group: Option<&mut Effects>) {
+    pub(crate) fn feed_command(&mut self, db: usize, args: Args<'_>, group: Option<&mut Effects>) {
         if !self.is_feeding() {
             return;
         }
@@ -80,7 +80,7 @@ impl Core {
     }
 
     /// Sends a message to the peers executor, ordered after all of this core's changes so far.
-    pub fn tell_peers(&mut self, message: ToPeers) {
+    pub(crate) fn tell_peers(&mut self, message: ToPeers) {
         self.seal();
         self.send_feed();
         self.node.replication.begin_to_serve();
@@ -88,7 +88,7 @@ impl Core {
     }
 
     /// Puts the pending changes into the queue of the replication stream.
-    pub fn send_feed(&mut self) {
+    pub(crate) fn send_feed(&mut self) {
         if self.feed.pending.is_some() {
             let until = self.until_durable();
             self.send_feed_held(until);
@@ -96,13 +96,13 @@ impl Core {
     }
 
     /// Like `send_feed`; replicas get the changes when `until` is over.
-    pub fn send_feed_held(&mut self, until: Until) {
+    pub(crate) fn send_feed_held(&mut self, until: Until) {
         self.send_feed_with(until, None);
     }
 
     /// Like [`Core::seal_and_feed`], just before replies are sent. Their barrier goes with the changes, which saves a round.
     #[inline]
-    pub fn feed_before_replies(&mut self) {
+    pub(crate) fn feed_before_replies(&mut self) {
         if self.conditions.service != Service::Async && self.io.has(Io::Flush) {
             self.seal();
             if self.feed.pending.is_some() {

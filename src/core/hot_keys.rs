@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 /// What HOTKEYS START has asked for.
 #[derive(Clone, Debug, PartialEq)]
-pub struct HotKeysOptions {
+pub(crate) struct HotKeysOptions {
     pub by_time: bool,
     pub by_bytes: bool,
     /// How many keys the answer shows.
@@ -26,20 +26,20 @@ pub struct HotKeysOptions {
 
 /// Time and bytes of commands.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Sums {
+pub(crate) struct Sums {
     pub nanos: u64,
     pub bytes: u64,
 }
 
 impl Sums {
-    pub fn add(&mut self, other: Sums) {
+    pub(crate) fn add(&mut self, other: Sums) {
         self.nanos += other.nanos;
         self.bytes += other.bytes;
     }
 }
 
 #[derive(Clone, Debug)]
-pub struct HotKeys {
+pub(crate) struct HotKeys {
     pub wanted: HotKeysOptions,
     /// Milliseconds since 1970.
     pub began_ms: i64,
@@ -57,22 +57,22 @@ pub struct HotKeys {
 }
 
 impl HotKeys {
-    pub fn begin(wanted: HotKeysOptions, now: i64, random: Random) -> HotKeys {
+    pub(crate) fn begin(wanted: HotKeysOptions, now: i64, random: Random) -> HotKeys {
         let sums = Sums::default();
         let (by_time, by_bytes) = Default::default();
         HotKeys { wanted, began_ms: now, ended_ms: None, all: sums, selected: sums, sampled: sums, by_time, by_bytes, random }
     }
 
-    pub fn is_counting(&self) -> bool {
+    pub(crate) fn is_counting(&self) -> bool {
         self.ended_ms.is_none()
     }
 
-    pub fn end(&mut self, now: i64) {
+    pub(crate) fn end(&mut self, now: i64) {
         self.ended_ms.get_or_insert(now);
     }
 
     /// Ends the counting if its time is over. True: it has just ended.
-    pub fn end_in_time(&mut self, now: i64) -> bool {
+    pub(crate) fn end_in_time(&mut self, now: i64) -> bool {
         let until = self.began_ms + self.wanted.duration_ms;
         let ends = self.is_counting() && self.wanted.duration_ms > 0 && now >= until;
         if ends {
@@ -82,7 +82,7 @@ impl HotKeys {
     }
 
     /// Counts a command with these keys.
-    pub fn count(&mut self, keys: &[&[u8]], used: &SlotUse) {
+    pub(crate) fn count(&mut self, keys: &[&[u8]], used: &SlotUse) {
         let Some(first) = keys.first() else { return };
         let sums = Sums { nanos: used.nanos, bytes: used.bytes_in + used.bytes_out };
         self.all.add(sums);
@@ -112,7 +112,7 @@ impl HotKeys {
 /// When the table is full, the median weight is subtracted from all keys, and keys that reach zero are dropped (Misra and Gries).
 /// So weights are never overestimated, and a key with more than 1/2048 of the total weight is never missed.
 #[derive(Clone, Debug, Default)]
-pub struct Heaviest(HashMap<Box<[u8]>, u64>);
+pub(crate) struct Heaviest(HashMap<Box<[u8]>, u64>);
 
 const KEPT_MAX: usize = 4096;
 
@@ -134,7 +134,7 @@ impl Heaviest {
     }
 
     /// The heaviest keys of all cores, the heaviest first.
-    pub fn joined<'a>(parts: impl Iterator<Item = &'a Heaviest>, most: usize) -> Vec<(&'a [u8], u64)> {
+    pub(crate) fn joined<'a>(parts: impl Iterator<Item = &'a Heaviest>, most: usize) -> Vec<(&'a [u8], u64)> {
         let mut sums: HashMap<&[u8], u64> = HashMap::new();
         parts.flat_map(|part| &part.0).for_each(|(key, weight)| *sums.entry(key).or_default() += weight);
         let mut all: Vec<_> = sums.into_iter().filter(|(_, weight)| *weight > 0).collect();

@@ -9,7 +9,7 @@ use kvshard::ShardId;
 
 /// A kind of work on a connection.
 #[derive(Clone, Copy)]
-pub enum Io {
+pub(crate) enum Io {
     /// Send its output. Queued only by [`Core::want_flush`].
     Flush,
     /// Close it, if it is closing and has nothing left to wait for.
@@ -23,33 +23,33 @@ pub enum Io {
 }
 
 #[derive(Default)]
-pub struct IoQueue([Vec<ConnectionId>; Io::Move as usize + 1]);
+pub(crate) struct IoQueue([Vec<ConnectionId>; Io::Move as usize + 1]);
 
 impl IoQueue {
     #[inline]
-    pub fn push(&mut self, work: Io, index: ConnectionId) {
+    pub(crate) fn push(&mut self, work: Io, index: ConnectionId) {
         self.0[work as usize].push(index);
     }
 
     #[inline]
-    pub fn has(&self, work: Io) -> bool {
+    pub(crate) fn has(&self, work: Io) -> bool {
         !self.0[work as usize].is_empty()
     }
 
     /// Empties the queue of one kind. The connections come in the order in which they were queued.
     #[inline]
-    pub fn take(&mut self, work: Io) -> Vec<ConnectionId> {
+    pub(crate) fn take(&mut self, work: Io) -> Vec<ConnectionId> {
         std::mem::take(&mut self.0[work as usize])
     }
 
     /// Whether there is work that takes the core's own ring.
-    pub fn needs_ring(&self) -> bool {
+    pub(crate) fn needs_ring(&self) -> bool {
         [Io::Flush, Io::Close, Io::Receive, Io::CancelReceive].into_iter().any(|work| self.has(work))
     }
 }
 
 impl Core {
-    pub fn want_flush(&mut self, index: ConnectionId) {
+    pub(crate) fn want_flush(&mut self, index: ConnectionId) {
         let connection = &mut self.connections[index];
         if !connection.link.flush_wanted {
             connection.link.flush_wanted = true;
@@ -58,7 +58,7 @@ impl Core {
     }
 
     /// Closes a connection at the end of this turn. With `after_output`, its pending output is sent first.
-    pub fn close(&mut self, index: ConnectionId, after_output: bool) {
+    pub(crate) fn close(&mut self, index: ConnectionId, after_output: bool) {
         if let Some(connection) = self.connections.get_mut(index) {
             let link = &mut connection.link;
             // Output that has been given up is not flushed any more, so a later call must not wait for it.
@@ -69,7 +69,7 @@ impl Core {
     }
 
     /// Stops a connection's commands and input, so that it can go to core `to`.
-    pub fn begin_move(&mut self, index: ConnectionId, to: ShardId) {
+    pub(crate) fn begin_move(&mut self, index: ConnectionId, to: ShardId) {
         self.connections[index].stall = Stall::Moving(to);
         self.io.push(Io::CancelReceive, index);
         self.io.push(Io::Move, index);

@@ -7,11 +7,11 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard};
 
 /// Commands fall into so many buckets, by their place in the registry.
-pub const BUCKETS: usize = 32;
+pub(crate) const BUCKETS: usize = 32;
 /// Bytes of requests in a second from which a core has busy clients.
 const BUSY_INPUT_BYTES: f64 = 100_000.0;
 
-pub struct Layout {
+pub(crate) struct Layout {
     partition: Mutex<Partition>,
     /// A switch is about to happen, so no further command begins.
     is_draining: AtomicBool,
@@ -25,7 +25,7 @@ pub struct Layout {
 
 /// What cores have done: in total, or per second.
 #[derive(Clone, Copy, Default, Debug)]
-pub struct Workload {
+pub(crate) struct Workload {
     pub commands: [f64; BUCKETS],
     /// Requests that have cost more than a place in a batch.
     pub entangled: f64,
@@ -39,7 +39,7 @@ pub struct Workload {
 }
 
 impl Layout {
-    pub fn new(partition: Partition) -> Layout {
+    pub(crate) fn new(partition: Partition) -> Layout {
         Layout {
             partition: Mutex::new(partition),
             is_draining: AtomicBool::new(false),
@@ -52,46 +52,46 @@ impl Layout {
 
     /// The partition in force. No switch happens while it is locked, or while a core has an unread message. So another thread
     /// locks it to send all cores messages that have to meet the same layout.
-    pub fn lock(&self) -> MutexGuard<'_, Partition> {
+    pub(crate) fn lock(&self) -> MutexGuard<'_, Partition> {
         wait::lock(&self.partition)
     }
 
     #[inline]
-    pub fn is_draining(&self) -> bool {
+    pub(crate) fn is_draining(&self) -> bool {
         self.is_draining.load(Ordering::Acquire)
     }
 
-    pub fn set_draining(&self, is_draining: bool) {
+    pub(crate) fn set_draining(&self, is_draining: bool) {
         self.is_draining.store(is_draining, Ordering::Release);
     }
 
     /// Merges and splits since the start.
-    pub fn switches(&self) -> u64 {
+    pub(crate) fn switches(&self) -> u64 {
         self.switches.load(Ordering::Relaxed)
     }
 
-    pub fn count_switch(&self) {
+    pub(crate) fn count_switch(&self) {
         self.switches.fetch_add(1, Ordering::Relaxed);
     }
 
     /// Replaces a core's last measurement, which is per second.
-    pub fn publish(&self, core: ShardId, workload: Workload) {
+    pub(crate) fn publish(&self, core: ShardId, workload: Workload) {
         wait::lock(&self.workloads)[core] = workload;
     }
 
     /// Whether several cores have busy clients, by what they have last published.
-    pub fn are_clients_spread(&self) -> bool {
+    pub(crate) fn are_clients_spread(&self) -> bool {
         wait::lock(&self.workloads).iter().filter(|own| own.input_bytes >= BUSY_INPUT_BYTES).count() > 1
     }
 
     /// The sum of what the cores have last published.
-    pub fn workload(&self) -> Workload {
+    pub(crate) fn workload(&self) -> Workload {
         wait::lock(&self.workloads).iter().fold(Workload::default(), |sum, own| sum.combined(own, |sum, own| sum + own))
     }
 }
 
 impl Workload {
-    pub fn combined(&self, other: &Workload, combine: impl Fn(f64, f64) -> f64) -> Workload {
+    pub(crate) fn combined(&self, other: &Workload, combine: impl Fn(f64, f64) -> f64) -> Workload {
         Workload {
             commands: std::array::from_fn(|at| combine(self.commands[at], other.commands[at])),
             entangled: combine(self.entangled, other.entangled),
@@ -102,7 +102,7 @@ impl Workload {
         }
     }
 
-    pub fn all_commands(&self) -> f64 {
+    pub(crate) fn all_commands(&self) -> f64 {
         self.commands.iter().sum()
     }
 }

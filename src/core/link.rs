@@ -19,7 +19,7 @@ use std::os::fd::RawFd;
 const QUEUED_MIN: usize = 64 << 10;
 
 /// An argument of which so many bytes are still missing is read into a buffer of its own size, in which it can stay.
-pub const LONG_ARGUMENT: usize = if cfg!(test) { 32 } else { 32 << 10 };
+pub(crate) const LONG_ARGUMENT: usize = if cfg!(test) { 32 } else { 32 << 10 };
 
 /// Output of at least this size is sent without waiting for replies of other cores, bytes.
 const HELD_OUTPUT_MAX: usize = 64 << 10;
@@ -29,9 +29,9 @@ const AWAITED_FIRST: u16 = 256;
 const AWAITED_MIN: u16 = 16;
 const AWAITED_MAX: u16 = 4096;
 /// A reply from another core that is longer than this halves that limit, bytes.
-pub const LONG_REPLY: usize = 16 << 10;
+pub(crate) const LONG_REPLY: usize = 16 << 10;
 
-pub struct Link {
+pub(crate) struct Link {
     /// -1: there is no socket (see [`Special::LOADER`](super::client::Special::LOADER)).
     pub fd: RawFd,
     /// The two ends' addresses, as `CLIENT LIST` shows them.
@@ -119,7 +119,7 @@ pub struct Link {
 }
 
 /// The TLS of a client's connection.
-pub struct Tls {
+pub(crate) struct Tls {
     pub session: Box<crate::tls::Session>,
     /// Input that waits for its turn in the handshake, and whether the client has closed the socket behind it.
     pub waiting: Vec<u8>,
@@ -149,7 +149,7 @@ fn with_parts(bytes: &[u8], parts: &[(usize, Bytes)]) -> Vec<u8> {
 }
 
 impl Link {
-    pub fn new(fd: RawFd, peer: String, local: String, is_unix: bool, now: i64) -> Self {
+    pub(crate) fn new(fd: RawFd, peer: String, local: String, is_unix: bool, now: i64) -> Self {
         Link {
             fd,
             peer: peer.into(),
@@ -199,17 +199,17 @@ impl Link {
         }
     }
 
-    pub fn is_handshaking(&self) -> bool {
+    pub(crate) fn is_handshaking(&self) -> bool {
         self.tls.as_ref().is_some_and(|tls| tls.session.is_handshaking())
     }
 
     /// Bytes of input not consumed yet.
-    pub fn pending_input(&self) -> usize {
+    pub(crate) fn pending_input(&self) -> usize {
         self.query.len() - self.query_at
     }
 
     /// Prepares the input buffer for the `missing` bytes of an argument. Growing it later would copy all of it.
-    pub fn expect_argument(&mut self, missing: usize) {
+    pub(crate) fn expect_argument(&mut self, missing: usize) {
         if missing < LONG_ARGUMENT {
             self.query.reserve(missing);
         } else if self.long_end == 0 {
@@ -221,57 +221,57 @@ impl Link {
     }
 
     /// Whether the input buffer waits for the rest of a long argument.
-    pub fn lacks_long(&self) -> bool {
+    pub(crate) fn lacks_long(&self) -> bool {
         self.query.len() < self.long_end
     }
 
     /// Bytes of output that have come since output was last sent.
     #[inline]
-    pub fn new_output(&self) -> usize {
+    pub(crate) fn new_output(&self) -> usize {
         (self.out.len() + self.reorder.held_bytes()).saturating_sub(self.unsent)
     }
 
     /// Bytes of output in the connection's own buffers.
     #[inline]
-    pub fn copied_output(&self) -> usize {
+    pub(crate) fn copied_output(&self) -> usize {
         self.out.len() + self.reorder.copied_bytes()
     }
 
     /// Whether commands have run whose replies are not in `out`: absent ones, or ones behind another core's.
-    pub fn has_replies_beside_output(&self) -> bool {
+    pub(crate) fn has_replies_beside_output(&self) -> bool {
         self.has_absent_reply || self.reorder.held_bytes() > 0
     }
 
     /// Bytes of output that the client has not read: buffered, waiting for earlier replies, or handed to the kernel.
-    pub fn pending_output(&self) -> usize {
+    pub(crate) fn pending_output(&self) -> usize {
         self.out.len() + self.sending + self.queued_bytes() + self.reorder.held_bytes()
     }
 
     /// Whether no more commands may be sent to other cores before some are answered.
     #[inline]
-    pub fn awaits_enough(&self) -> bool {
+    pub(crate) fn awaits_enough(&self) -> bool {
         self.reorder.len() >= usize::from(self.awaited_max)
     }
 
     #[inline]
-    pub fn awaits_sent_script(&self) -> bool {
+    pub(crate) fn awaits_sent_script(&self) -> bool {
         !self.reorder.is_empty() && self.sent_script.is_some_and(|place| !self.reorder.has_passed(place))
     }
 
     #[inline]
-    pub fn awaits_search(&mut self) -> bool {
+    pub(crate) fn awaits_search(&mut self) -> bool {
         self.sent_search.take_if(|place| self.reorder.has_passed(*place));
         self.sent_search.is_some()
     }
 
     /// Whether replies are awaited to anything but a run of PUBLISH commands.
-    pub fn awaits_other_than_publish(&self) -> bool {
+    pub(crate) fn awaits_other_than_publish(&self) -> bool {
         !self.reorder.is_empty() && self.published != Some(self.reorder.youngest())
     }
 
     /// Delivers the reply for a reserved place; false if CLIENT REPLY has suppressed it.
     #[inline]
-    pub fn fill(&mut self, place: ReplyPlace, reply: &[u8]) -> bool {
+    pub(crate) fn fill(&mut self, place: ReplyPlace, reply: &[u8]) -> bool {
         let is_shown = self.reorder.fill(place, reply, &mut self.out);
         if let Some(parts) = self.reorder.take_passed() {
             self.insert_shared(parts);
@@ -284,7 +284,7 @@ impl Link {
     /// Takes a reply from another core; false if it is discarded. Long replies lower the limit on awaited replies, so that no
     /// client makes another core produce many of them in a row.
     #[inline]
-    pub fn take_reply(&mut self, place: ReplyPlace, reply: &[u8]) -> bool {
+    pub(crate) fn take_reply(&mut self, place: ReplyPlace, reply: &[u8]) -> bool {
         let is_shown = self.fill(place, reply);
         if reply.len() > LONG_REPLY {
             self.awaited_max = (self.awaited_max / 2).max(AWAITED_MIN);
@@ -296,7 +296,13 @@ impl Link {
 
     /// Like [`Link::take_reply`], for a reply into which `shared` parts are to be inserted, each at its position. They are copied if
     /// output `may_be_held` for the disk.
-    pub fn take_shared(&mut self, place: ReplyPlace, reply: &[u8], shared: Vec<(usize, Bytes)>, may_be_held: bool) -> bool {
+    pub(crate) fn take_shared(
+        &mut self,
+        place: ReplyPlace,
+        reply: &[u8],
+        shared: Vec<(usize, Bytes)>,
+        may_be_held: bool,
+    ) -> bool {
         if may_be_held {
             return self.take_reply(place, &with_parts(reply, &shared));
         }
@@ -326,7 +332,7 @@ impl Link {
 
     /// Ends the reply that a command on this core has appended to [`Reorder::held`] since `start`. `string` completes the bulk string whose header that is.
     #[inline]
-    pub fn hold_reply(&mut self, start: usize, string: Option<Bytes>) {
+    pub(crate) fn hold_reply(&mut self, start: usize, string: Option<Bytes>) {
         let Some(string) = string else { return self.reorder.held_reply(start) };
         let at = self.reorder.held().len() - start;
         self.reorder.held().extend_from_slice(b"\r\n");
@@ -350,11 +356,11 @@ impl Link {
     }
 
     /// Bytes of output that are in order, and not with the kernel yet.
-    pub fn sendable_output(&self) -> usize {
+    pub(crate) fn sendable_output(&self) -> usize {
         self.out.len() + self.queued_bytes()
     }
 
-    pub fn queued_bytes(&self) -> usize {
+    pub(crate) fn queued_bytes(&self) -> usize {
         self.queued.as_ref().map_or(0, |queued| queued.bytes)
     }
 
@@ -365,7 +371,7 @@ impl Link {
     }
 
     /// Moves `out` to the queue: if it is large, or can be sent at once with what is there. None of it may be held.
-    pub fn queue_output(&mut self) {
+    pub(crate) fn queue_output(&mut self) {
         debug_assert!(self.held.is_none());
         if self.out.len() >= QUEUED_MIN {
             let out = std::mem::take(&mut self.out);
@@ -381,7 +387,7 @@ impl Link {
     }
 
     /// Completes the bulk string whose header ends `out`, without copying it. None of `out` may have to be held.
-    pub fn push_shared(&mut self, string: Bytes) {
+    pub(crate) fn push_shared(&mut self, string: Bytes) {
         self.queue_copy();
         self.queue(string);
         self.unsent = 0;
@@ -389,12 +395,12 @@ impl Link {
     }
 
     /// The pieces of the queue.
-    pub fn queued_slices(&self) -> impl Iterator<Item = IoSlice<'_>> {
+    pub(crate) fn queued_slices(&self) -> impl Iterator<Item = IoSlice<'_>> {
         self.queued.iter().flat_map(|queued| &queued.pieces).map(|piece| IoSlice::new(piece))
     }
 
     /// Removes so many bytes from the front of the queue.
-    pub fn dequeue(&mut self, mut bytes: usize) {
+    pub(crate) fn dequeue(&mut self, mut bytes: usize) {
         let Some(queued) = &mut self.queued else { return };
         queued.bytes -= bytes;
         while let Some(piece) = queued.pieces.front_mut().filter(|_| bytes > 0) {
@@ -409,17 +415,17 @@ impl Link {
     }
 
     /// This end's address without its port; empty for a Unix socket.
-    pub fn local_ip(&self) -> String {
+    pub(crate) fn local_ip(&self) -> String {
         self.local.parse::<std::net::SocketAddr>().map(|address| address.ip().to_canonical().to_string()).unwrap_or_default()
     }
 
     /// The peer's address without its port.
-    pub fn peer_ip(&self) -> &str {
+    pub(crate) fn peer_ip(&self) -> &str {
         self.peer.rsplit_once(':').map_or(&*self.peer, |(ip, _port)| ip).trim_start_matches('[').trim_end_matches(']')
     }
 
     /// Whether the peer is on this machine (for `protected-mode`).
-    pub fn is_local(&self) -> bool {
+    pub(crate) fn is_local(&self) -> bool {
         self.is_unix || self.peer.starts_with("127.") || self.peer.starts_with("[::1]")
     }
 

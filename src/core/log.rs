@@ -57,7 +57,7 @@ const DELAYED_MS: i64 = 2000;
 const SPARE_BYTES_MAX: usize = 1 << 20;
 
 #[derive(Default)]
-pub struct Log {
+pub(crate) struct Log {
     /// The current segment. `None`: logging is off.
     segment: Option<Arc<Segment>>,
     /// Bytes of the present segment, on disk or not.
@@ -117,7 +117,7 @@ pub struct Log {
 /// The syncs and write-throughs that have ended since startup, and their total duration. The clock's steps are whole milliseconds,
 /// so only the average of many short syncs is right.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
-pub struct SyncTimes {
+pub(crate) struct SyncTimes {
     pub count: u64,
     pub total_ms: u64,
 }
@@ -154,14 +154,14 @@ struct Syncing {
 
 /// An I/O operation that the log needs performed.
 #[derive(Debug)]
-pub enum LogOperation {
+pub(crate) enum LogOperation {
     Write { segment: Arc<Segment>, bytes: Rope, offset: u64, how: How },
     Sync { segment: Arc<Segment> },
 }
 
 /// How a write is to be done.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum How {
+pub(crate) enum How {
     /// Synchronously by the core, before it sends anything.
     AtOnce,
     /// By the ring, concurrently with a sync.
@@ -172,7 +172,7 @@ pub enum How {
 
 /// Result of a write or sync.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Completed {
+pub(crate) enum Completed {
     /// Success; more data may be on disk.
     Progress,
     /// Failed with this system error number; it is retried later.
@@ -182,13 +182,13 @@ pub enum Completed {
 impl Log {
     /// Whether effects are logged.
     #[inline]
-    pub fn is_on(&self) -> bool {
+    pub(crate) fn is_on(&self) -> bool {
         self.segment.is_some()
     }
 
     /// Sends further effects to another segment, or turns logging off (`None`). Data appended earlier still goes to its own
     /// segment.
-    pub fn switch(&mut self, segment: Option<Segment>, timestamps: bool) {
+    pub(crate) fn switch(&mut self, segment: Option<Segment>, timestamps: bool) {
         let before = self.segment().map(|segment| (segment, self.appended_bytes));
         self.appended_bytes = segment.as_ref().map_or(0, |segment| segment.len());
         self.encoder = SegmentEncoder::new(timestamps);
@@ -203,15 +203,15 @@ impl Log {
     }
 
     /// The policy becomes `always`, for what is appended from now on.
-    pub fn begin_always(&mut self) {
+    pub(crate) fn begin_always(&mut self) {
         self.before_always = self.last;
     }
 
-    pub fn set_timestamps(&mut self, enabled: bool) {
+    pub(crate) fn set_timestamps(&mut self, enabled: bool) {
         self.encoder.set_timestamps(enabled);
     }
 
-    pub fn set_time_marks(&mut self, enabled: bool) {
+    pub(crate) fn set_time_marks(&mut self, enabled: bool) {
         self.time_marks = enabled.then(TimeMarks::default);
     }
 
@@ -221,26 +221,26 @@ impl Log {
         }
     }
 
-    pub fn segment(&self) -> Option<SegmentSeq> {
+    pub(crate) fn segment(&self) -> Option<SegmentSeq> {
         self.segment.as_ref().map(|segment| segment.seq)
     }
 
     /// Bytes of the present segment, whether they are on disk or not.
-    pub fn bytes(&self) -> u64 {
+    pub(crate) fn bytes(&self) -> u64 {
         self.appended_bytes
     }
 
     /// Bytes that were not written yet.
-    pub fn waiting_bytes(&self) -> usize {
+    pub(crate) fn waiting_bytes(&self) -> usize {
         self.queue.iter().map(|chunk| chunk.bytes.len()).sum()
     }
 
-    pub fn is_syncing(&self) -> bool {
+    pub(crate) fn is_syncing(&self) -> bool {
         self.syncing.is_some()
     }
 
     /// Appends what a shard has done. `now_ms` is the time since 1970.
-    pub fn append(&mut self, now_ms: i64, effects: &mut Effects) {
+    pub(crate) fn append(&mut self, now_ms: i64, effects: &mut Effects) {
         if effects.is_empty() {
             return;
         }
@@ -251,7 +251,7 @@ impl Log {
     }
 
     /// Appends this segment's part in an operation over several shards.
-    pub fn append_operation(&mut self, now_ms: i64, operation: &Operation<'_>) {
+    pub(crate) fn append_operation(&mut self, now_ms: i64, operation: &Operation<'_>) {
         let Some(own) = self.segment() else { return };
         // A transaction that has begun the segments concerns all cores' keys, and must be replayed before anything else in them.
         if operation.effects_of(own).is_some() && !std::mem::take(&mut self.is_at_head) {
@@ -261,7 +261,7 @@ impl Log {
     }
 
     /// Appends a line that is no command.
-    pub fn annotate(&mut self, line: &[u8]) {
+    pub(crate) fn annotate(&mut self, line: &[u8]) {
         self.encode(|_, out| out.tail().extend_from_slice(line));
     }
 
@@ -291,7 +291,7 @@ impl Log {
     }
 
     /// Makes the block that was just appended, and all that follows it, wait for the other blocks of its transaction.
-    pub fn await_commit(&mut self, latch: CommitLatch) {
+    pub(crate) fn await_commit(&mut self, latch: CommitLatch) {
         let _account = Account::Log.enter();
         self.last += 1;
         self.is_dependent = true;
@@ -299,7 +299,7 @@ impl Log {
     }
 
     /// Begins a position that is durable only after `position` of another core's log, which the disk refuses.
-    pub fn depend_on(&mut self, position: Until) {
+    pub(crate) fn depend_on(&mut self, position: Until) {
         if self.refused_at == Some(self.last) {
             self.refused_at = Some(self.last + 1);
         }
@@ -310,12 +310,12 @@ impl Log {
 
     /// Whether replies have to wait for other cores' logs, or behind replies that did.
     #[inline]
-    pub fn is_dependent(&self) -> bool {
+    pub(crate) fn is_dependent(&self) -> bool {
         self.is_dependent
     }
 
     /// Catches up with the other cores' logs. `any_fails`: the disk refuses one of them.
-    pub fn poll(&mut self, now_ms: i64, policy: AppendFsync, any_fails: bool) {
+    pub(crate) fn poll(&mut self, now_ms: i64, policy: AppendFsync, any_fails: bool) {
         let is_held_up = self.writing.as_ref().is_some_and(|writing| !(0..PATIENCE_MS).contains(&(now_ms - writing.began_ms)));
         if policy != AppendFsync::Always && (self.is_failing() || is_held_up || now_ms < self.retry_at_ms) {
             self.waived = self.last;
@@ -328,18 +328,18 @@ impl Log {
     }
 
     /// How soon [`Log::poll`] is due although nothing arrives.
-    pub fn rest(&self) -> Option<Duration> {
+    pub(crate) fn rest(&self) -> Option<Duration> {
         let is_beside = self.writing.as_ref().is_some_and(|writing| !writing.through);
         (self.is_dependent && is_beside).then_some(Duration::from_millis(PATIENCE_MS as u64))
     }
 
     /// Asks for `core` to be woken when [`Log::poll`] is due. False: it is due now.
-    pub fn wake_at_commit(&self, core: ShardId) -> bool {
+    pub(crate) fn wake_at_commit(&self, core: ShardId) -> bool {
         self.dependencies.wake_at_commit(core)
     }
 
     /// A core that has to be woken, as this log's writes have committed its transaction.
-    pub fn next_sleeper(&mut self) -> Option<ShardId> {
+    pub(crate) fn next_sleeper(&mut self) -> Option<ShardId> {
         self.dependencies.next_sleeper()
     }
 
@@ -354,23 +354,23 @@ impl Log {
     }
 
     /// Chunks written since startup.
-    pub fn writes(&self) -> u64 {
+    pub(crate) fn writes(&self) -> u64 {
         self.writes
     }
 
     /// Whether the disk has refused the latest write, or one that this log waits for.
     #[inline]
-    pub fn is_refused(&self) -> bool {
+    pub(crate) fn is_refused(&self) -> bool {
         self.refused_at.is_some()
     }
 
     /// Records that another core's log will depend on all that is appended so far.
-    pub fn note_dependent(&mut self) {
+    pub(crate) fn note_dependent(&mut self) {
         self.depended_on = Some(self.last);
     }
 
     /// Whether other cores' logs may be waiting for this one. Call this whenever more has become durable.
-    pub fn take_dependents(&mut self) -> bool {
+    pub(crate) fn take_dependents(&mut self) -> bool {
         let has_dependents = self.depended_on.is_some();
         self.depended_on = self.depended_on.filter(|end| *end > self.durable);
         has_dependents
@@ -383,45 +383,45 @@ impl Log {
 
     /// Everything up to this number is on disk (as far as the policy promises it to those who wait).
     #[inline]
-    pub fn durable(&self) -> u64 {
+    pub(crate) fn durable(&self) -> u64 {
         self.durable
     }
 
     /// Whether some appended data is not written or not durable yet.
     #[inline]
-    pub fn is_pending(&self) -> bool {
+    pub(crate) fn is_pending(&self) -> bool {
         self.last > self.durable || self.first_unwritten().is_some()
     }
 
     /// The position of the newest data, unless it is durable.
     #[inline]
-    pub fn pending_end(&self) -> Option<u64> {
+    pub(crate) fn pending_end(&self) -> Option<u64> {
         (self.last > self.durable).then_some(self.last)
     }
 
     /// The log position that the core's output has to wait for, if any. While writes to disk fail, reads are still answered and
     /// may show changes that are not durable yet; clients that have written keep waiting, and no more writes are accepted.
     #[inline]
-    pub fn hold_position(&self) -> Option<u64> {
+    pub(crate) fn hold_position(&self) -> Option<u64> {
         self.pending_end().filter(|&end| self.refused_at.is_none_or(|refused_at| end > refused_at))
     }
 
     /// Called at the end of a turn, when all of the turn's output is held for its log position if necessary. While writes to disk
     /// fail no more writes are accepted, so later output need not wait for the data appended so far.
     #[inline]
-    pub fn turn_ends(&mut self) {
+    pub(crate) fn turn_ends(&mut self) {
         if self.refused_at.is_some() {
             self.refused_at = Some(self.last);
         }
     }
 
     /// Everything appended so far is on disk, whatever the policy.
-    pub fn is_synced(&self) -> bool {
+    pub(crate) fn is_synced(&self) -> bool {
         self.synced >= self.last_chunk
     }
 
     /// Places a mark at the current end of the log, and drops marks that nobody waits for any more.
-    pub fn mark(&mut self, mark: &Arc<Mark>) {
+    pub(crate) fn mark(&mut self, mark: &Arc<Mark>) {
         self.marks.retain(|(_, mark)| mark.strong_count() > 0);
         match self.is_on() {
             true => self.marks.push_back((self.last_chunk, Arc::downgrade(mark))),
@@ -431,7 +431,7 @@ impl Log {
     }
 
     /// The next mark that is on disk.
-    pub fn next_synced_mark(&mut self) -> Option<Arc<Mark>> {
+    pub(crate) fn next_synced_mark(&mut self) -> Option<Arc<Mark>> {
         while self.marks.front().is_some_and(|(position, _)| *position <= self.synced) {
             let (_, mark) = self.marks.pop_front()?;
             if let Some(mark) = mark.upgrade() {
@@ -442,19 +442,19 @@ impl Log {
     }
 
     /// Whether nothing is left to write and, if `synced`, nothing is left to sync.
-    pub fn is_idle(&self, synced: bool) -> bool {
+    pub(crate) fn is_idle(&self, synced: bool) -> bool {
         let is_under_way = self.writing.is_some() || self.syncing.is_some();
         !is_under_way && self.queue.is_empty() && (!synced || self.unsynced.is_empty())
     }
 
     /// Whether logging is off and has left nothing behind: no write, no sync, and no failure that is still to be given up.
     #[inline]
-    pub fn is_closed(&self) -> bool {
+    pub(crate) fn is_closed(&self) -> bool {
         !self.is_on() && self.is_idle(true) && !self.is_failing() && !self.is_dependent
     }
 
     /// Whether the next operation is a write that needs no ring ([`How::AtOnce`]).
-    pub fn has_direct_write(&self, policy: AppendFsync) -> bool {
+    pub(crate) fn has_direct_write(&self, policy: AppendFsync) -> bool {
         let Some(next) = self.queue.front() else { return false };
         let needs_no_sync = self.unsynced.iter().all(|(segment, _)| Arc::ptr_eq(segment, &next.segment));
         let is_under_way = self.writing.is_some() || self.syncing.is_some();
@@ -463,13 +463,13 @@ impl Log {
 
     /// Whether the operation under way is a write that replies wait for.
     #[inline]
-    pub fn writes_through(&self) -> bool {
+    pub(crate) fn writes_through(&self) -> bool {
         self.writing.as_ref().is_some_and(|writing| writing.through)
     }
 
     /// The next write or sync to start, if any. `flush`: sync as soon as everything is written, whatever the policy (for
     /// shutdown).
-    pub fn next_operation(&mut self, now_ms: i64, policy: AppendFsync, flush: bool) -> Option<LogOperation> {
+    pub(crate) fn next_operation(&mut self, now_ms: i64, policy: AppendFsync, flush: bool) -> Option<LogOperation> {
         if let Some(syncing) = &mut self.syncing
             && !syncing.delayed
             && !self.queue.is_empty()
@@ -514,7 +514,7 @@ impl Log {
     }
 
     /// Completes the write in flight. `bytes`: its buffer, handed back.
-    pub fn written(&mut self, now_ms: i64, result: Result<usize, i32>, bytes: Rope) -> Completed {
+    pub(crate) fn written(&mut self, now_ms: i64, result: Result<usize, i32>, bytes: Rope) -> Completed {
         let Writing { mut chunk, len, through, began_ms } = self.writing.take().expect("a write that was begun");
         if through {
             self.sync_times.note(began_ms, now_ms);
@@ -543,7 +543,7 @@ impl Log {
     }
 
     /// The sync under way has ended.
-    pub fn synced(&mut self, now_ms: i64, result: Result<usize, i32>) -> Completed {
+    pub(crate) fn synced(&mut self, now_ms: i64, result: Result<usize, i32>) -> Completed {
         let Syncing { until, segment, began_ms, .. } = self.syncing.take().expect("a sync that was begun");
         self.sync_times.note(began_ms, now_ms);
         if let Err(errno) = result {
@@ -571,17 +571,17 @@ impl Log {
 
     /// Whether writes are failing, or a sync has failed and no new base has repaired that yet.
     #[inline]
-    pub fn is_failing(&self) -> bool {
+    pub(crate) fn is_failing(&self) -> bool {
         self.has_failed || self.doubtful.is_some()
     }
 
     /// The segment whose bytes may be lost, though they were written.
-    pub fn doubtful(&self) -> Option<SegmentSeq> {
+    pub(crate) fn doubtful(&self) -> Option<SegmentSeq> {
         self.doubtful
     }
 
     /// Called when a new base has replaced all segments before `first_kept`.
-    pub fn is_founded_anew(&mut self, first_kept: SegmentSeq) {
+    pub(crate) fn is_founded_anew(&mut self, first_kept: SegmentSeq) {
         if self.doubtful.take_if(|doubtful| *doubtful < first_kept).is_some() {
             // The replaced segments are no longer needed; later data is synced as usual.
             if self.unsynced.is_empty() {
@@ -592,13 +592,13 @@ impl Log {
     }
 
     /// Whether logging is off, and the disk refuses what was logged before.
-    pub fn is_left_failing(&self) -> bool {
+    pub(crate) fn is_left_failing(&self) -> bool {
         !self.is_on() && self.is_failing() && self.writing.is_none() && self.syncing.is_none()
     }
 
     /// Gives up the data that is not on disk, after [`Log::is_left_failing`]. Logging resumes only with a new base, which must not
     /// wait for these files.
-    pub fn abandon(&mut self) {
+    pub(crate) fn abandon(&mut self) {
         self.queue.clear();
         self.unsynced.clear();
         self.has_failed = false;

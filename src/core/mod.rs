@@ -3,43 +3,43 @@
 //! Node-level commands act on this state, the dispatcher advances it, and the reactor feeds it bytes. It does not depend on the
 //! ring, on other cores' state, or on how a command was routed here.
 
-pub mod affinity;
-pub mod client;
-pub mod client_budget;
-pub mod client_line;
-pub mod command;
-pub mod commit;
-pub mod compaction;
-pub mod conditions;
-pub mod connection;
-pub mod connections;
-pub mod counters;
-pub mod durability;
-pub mod feed;
-pub mod hot_keys;
-pub mod io_queue;
-pub mod layout;
-pub mod link;
-pub mod log;
+pub(crate) mod affinity;
+pub(crate) mod client;
+pub(crate) mod client_budget;
+pub(crate) mod client_line;
+pub(crate) mod command;
+pub(crate) mod commit;
+pub(crate) mod compaction;
+pub(crate) mod conditions;
+pub(crate) mod connection;
+pub(crate) mod connections;
+pub(crate) mod counters;
+pub(crate) mod durability;
+pub(crate) mod feed;
+pub(crate) mod hot_keys;
+pub(crate) mod io_queue;
+pub(crate) mod layout;
+pub(crate) mod link;
+pub(crate) mod log;
 mod logging;
 mod output;
 mod output_meter;
-pub mod pubsub;
-pub mod registry;
-pub mod reorder;
-pub mod replay_error;
-pub mod scripts;
-pub mod search;
-pub mod session;
-pub mod settings;
-pub mod shared;
-pub mod slot_use;
-pub mod spare;
-pub mod stalled;
-pub mod timing;
+pub(crate) mod pubsub;
+pub(crate) mod registry;
+pub(crate) mod reorder;
+pub(crate) mod replay_error;
+pub(crate) mod scripts;
+pub(crate) mod search;
+pub(crate) mod session;
+pub(crate) mod settings;
+pub(crate) mod shared;
+pub(crate) mod slot_use;
+pub(crate) mod spare;
+pub(crate) mod stalled;
+pub(crate) mod timing;
 #[cfg(test)]
-pub mod trace;
-pub mod tracking;
+pub(crate) mod trace;
+pub(crate) mod tracking;
 
 use crate::acl::Users;
 use crate::exchange::ConnectionId;
@@ -84,7 +84,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-pub struct Core {
+pub(crate) struct Core {
     pub id: ShardId,
     pub node: Arc<Node>,
     pub config: Arc<Config>,
@@ -186,7 +186,7 @@ pub struct Core {
 
 /// Facts for INFO and MEMORY about one core's part of the keyspace.
 #[derive(Clone, Debug, Default)]
-pub struct KeyspaceFacts {
+pub(crate) struct KeyspaceFacts {
     pub databases: Vec<DatabaseFacts>,
     /// Excludes commands that ran over several shards.
     pub stats: Stats,
@@ -203,7 +203,7 @@ pub struct KeyspaceFacts {
 
 /// One database, on one core or on all.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct DatabaseFacts {
+pub(crate) struct DatabaseFacts {
     pub keys: usize,
     /// Keys with an expiry, and their average time to live, milliseconds.
     pub expires: usize,
@@ -226,7 +226,7 @@ impl DatabaseFacts {
     }
 
     /// The facts of two cores; the average time to live is weighted by the number of keys that expire.
-    pub fn joined(self, other: Self) -> Self {
+    pub(crate) fn joined(self, other: Self) -> Self {
         let expires = self.expires + other.expires;
         let ttl_sum = |facts: Self| i128::from(facts.average_ttl_ms) * facts.expires as i128;
         DatabaseFacts {
@@ -240,7 +240,7 @@ impl DatabaseFacts {
 }
 
 impl KeyspaceFacts {
-    pub fn of(shard: &Shard) -> Self {
+    pub(crate) fn of(shard: &Shard) -> Self {
         KeyspaceFacts {
             databases: shard.dbs().iter().map(DatabaseFacts::of).collect(),
             stats: shard.stats,
@@ -255,7 +255,7 @@ impl KeyspaceFacts {
 }
 
 impl Core {
-    pub fn new(id: ShardId, node: &Arc<Node>, hasher: KeyHasher, seed: u64, inbox: Receiver<ToCore>) -> Core {
+    pub(crate) fn new(id: ShardId, node: &Arc<Node>, hasher: KeyHasher, seed: u64, inbox: Receiver<ToCore>) -> Core {
         let config = node.current_config();
         let settings = settings::shard_settings(&config);
         let databases = config.database_count() as usize;
@@ -328,45 +328,45 @@ impl Core {
 
     /// This core's copy of the node's ACL users.
     #[inline]
-    pub fn users(&self) -> &Arc<Users> {
+    pub(crate) fn users(&self) -> &Arc<Users> {
         &self.users
     }
 
     /// Whether entries are being loaded into this core's databases: nothing expires and no keyspace event is published. This is a
     /// part of the time in which the node is in [`Phase::Loading`](crate::exchange::phase::Phase::Loading).
     #[inline]
-    pub fn is_loading(&self) -> bool {
+    pub(crate) fn is_loading(&self) -> bool {
         self.loading
     }
 
     /// Maps slots to nodes. `None`: the node is not in a cluster.
     #[inline]
-    pub fn slots(&self) -> Option<&Arc<SlotMap>> {
+    pub(crate) fn slots(&self) -> Option<&Arc<SlotMap>> {
         self.slots.as_ref()
     }
 
     #[cfg(test)]
-    pub fn set_slots(&mut self, map: Arc<SlotMap>) {
+    pub(crate) fn set_slots(&mut self, map: Arc<SlotMap>) {
         self.slots = Some(map);
     }
 
     /// The next message from the coordinator, if one has arrived.
-    pub fn next_message(&self) -> Option<ToCore> {
+    pub(crate) fn next_message(&self) -> Option<ToCore> {
         self.inbox.try_recv().ok()
     }
 
-    pub fn has_messages(&self) -> bool {
+    pub(crate) fn has_messages(&self) -> bool {
         !self.inbox.is_empty()
     }
 
     /// The generation for a connection that is about to be added.
-    pub fn new_generation(&mut self) -> u32 {
+    pub(crate) fn new_generation(&mut self) -> u32 {
         self.generation = self.generation.wrapping_add(1);
         self.generation
     }
 
     /// Creates a client without a socket, whose replies nobody reads. Returns its index and generation.
-    pub fn add_internal_client(&mut self, id: ClientId) -> (ConnectionId, u32) {
+    pub(crate) fn add_internal_client(&mut self, id: ClientId) -> (ConnectionId, u32) {
         let generation = self.new_generation();
         let mut connection = Connection::new(id, -1, generation, String::new(), String::new(), true, self.now);
         connection.client.become_loader();
@@ -375,7 +375,7 @@ impl Core {
         (self.connections.insert(connection), generation)
     }
 
-    pub fn add_connection(&mut self, connection: Connection) -> ConnectionId {
+    pub(crate) fn add_connection(&mut self, connection: Connection) -> ConnectionId {
         let _account = Account::Other.enter();
         let client = connection.client.id();
         let index = self.connections.insert(connection);
@@ -383,7 +383,7 @@ impl Core {
         index
     }
 
-    pub fn remove_connection(&mut self, index: ConnectionId) -> Connection {
+    pub(crate) fn remove_connection(&mut self, index: ConnectionId) -> Connection {
         let connection = self.connections.remove(index);
         self.by_client.remove(&connection.client.id());
         connection
@@ -391,19 +391,19 @@ impl Core {
 
     /// Adds to this core's count of changes since startup. Only this core writes the counter; other cores read it.
     #[inline]
-    pub fn count_dirty(&self, changes: u64) {
+    pub(crate) fn count_dirty(&self, changes: u64) {
         let dirty = &self.node.per_core[self.id].dirty;
         dirty.store(dirty.load(Ordering::Relaxed) + changes, Ordering::Relaxed);
     }
 
     /// The connections of clients.
-    pub fn clients(&self) -> impl Iterator<Item = (ConnectionId, &Connection)> {
+    pub(crate) fn clients(&self) -> impl Iterator<Item = (ConnectionId, &Connection)> {
         self.connections.iter().filter(|(_, connection)| !connection.client.special.has(Special::LOADER))
     }
 
     /// Switches to the newest slot map.
     #[cold]
-    pub fn adopt_slots(&mut self) {
+    pub(crate) fn adopt_slots(&mut self) {
         let (Some(newest), Some(own)) = (&self.node.slots, &self.slots) else { return };
         let newest = newest.map().closing(&self.closed_slots);
         self.slot_uses.reset(|slot| newest.has_channels(slot) != own.has_channels(slot));
@@ -412,23 +412,23 @@ impl Core {
     }
 
     /// Has the waiting clients checked against the slot map again.
-    pub fn recheck_slots(&mut self) {
+    pub(crate) fn recheck_slots(&mut self) {
         self.slots_are_new = self.slots.is_some();
     }
 
     /// Whether the slot map has changed since the last call.
-    pub fn take_slot_change(&mut self) -> bool {
+    pub(crate) fn take_slot_change(&mut self) -> bool {
         std::mem::take(&mut self.slots_are_new)
     }
 
     /// Makes commands on these slots wait until [`Core::open_slots`].
-    pub fn close_slots(&mut self, closed: Closed) {
+    pub(crate) fn close_slots(&mut self, closed: Closed) {
         self.closed_slots.push(closed);
         self.adopt_slots();
     }
 
     /// Undoes one [`Core::close_slots`]. Panics if there was none for these slots.
-    pub fn open_slots(&mut self, closed: Closed) {
+    pub(crate) fn open_slots(&mut self, closed: Closed) {
         let at = self.closed_slots.iter().position(|other| *other == closed).expect("they were closed on every core");
         self.closed_slots.remove(at);
         self.adopt_slots();
@@ -436,47 +436,47 @@ impl Core {
 
     /// Whether this core's shard has all keys of the node: it is the only one, or the shards are merged into it.
     #[inline]
-    pub fn has_all_keys(&self) -> bool {
+    pub(crate) fn has_all_keys(&self) -> bool {
         self.hasher.shards() == 1 && self.id == ShardId::FIRST
     }
 
     /// Those of these slots whose keys this core has.
-    pub fn own_slots(&self, slots: impl Iterator<Item = SlotId>) -> Vec<SlotId> {
+    pub(crate) fn own_slots(&self, slots: impl Iterator<Item = SlotId>) -> Vec<SlotId> {
         slots.filter(|slot| self.hasher.shard_of(*slot) == self.id).collect()
     }
 
     /// Tells [`Core::whole_shard`] whether transactions hold any of the shard's keys. Called before a job runs.
-    pub fn note_locked_keys(&mut self, has_locked_keys: bool) {
+    pub(crate) fn note_locked_keys(&mut self, has_locked_keys: bool) {
         self.has_locked_keys = has_locked_keys;
     }
 
     /// For jobs: the shard, unless it or any of its keys is away.
-    pub fn whole_shard(&self) -> Option<&Shard> {
+    pub(crate) fn whole_shard(&self) -> Option<&Shard> {
         self.shard.as_deref().filter(|_| !self.has_locked_keys)
     }
 
-    pub fn whole_shard_mut(&mut self) -> Option<&mut Shard> {
+    pub(crate) fn whole_shard_mut(&mut self) -> Option<&mut Shard> {
         self.shard.as_deref_mut().filter(|_| !self.has_locked_keys)
     }
 
     /// The error of a job that has not got the whole shard.
-    pub fn shard_away_error(&self) -> kvshard::Error {
+    pub(crate) fn shard_away_error(&self) -> kvshard::Error {
         if self.shard_was_busy { self.node.busy_error_of(self.id) } else { command::SHARD_IS_AWAY }
     }
 
     /// How many keys of these slots this core has, in all databases. While keys are away, each of the core's slots counts as one
     /// key: callers must not take such a slot for empty.
-    pub fn count_in_slots(&self, slots: impl Iterator<Item = SlotId>) -> usize {
+    pub(crate) fn count_in_slots(&self, slots: impl Iterator<Item = SlotId>) -> usize {
         let own = self.own_slots(slots);
         self.whole_shard().map_or(own.len(), |shard| shard.count_in_slots(&own).iter().sum())
     }
 
-    pub fn connection_of(&self, client: ClientId) -> Option<ConnectionId> {
+    pub(crate) fn connection_of(&self, client: ClientId) -> Option<ConnectionId> {
         self.by_client.get(&client).copied()
     }
 
     /// Appends an out-of-band message to a connection's output. A closing connection gets none, or its output might never drain.
-    pub fn push_to(&mut self, index: ConnectionId, write: impl FnOnce(&mut Vec<u8>)) {
+    pub(crate) fn push_to(&mut self, index: ConnectionId, write: impl FnOnce(&mut Vec<u8>)) {
         if let Some(connection) = self.connections.get_mut(index).filter(|connection| !connection.link.closing) {
             connection.push(write);
             self.want_flush(index);
@@ -484,7 +484,7 @@ impl Core {
     }
 
     /// Delivers a published message to this core's subscribers; returns their number. Call it through [`Core::show`].
-    pub fn deliver(&mut self, shard: bool, channel: &[u8], message: &[u8]) -> usize {
+    pub(crate) fn deliver(&mut self, shard: bool, channel: &[u8], message: &[u8]) -> usize {
         let mut receivers = self.pubsub.receivers(shard, channel);
         receivers.retain(|(recipient, _)| self.later_messages.is_for(*recipient));
         if shard && self.config.cluster_slot_stats_enabled.are_on() && self.config.cluster_enabled {
@@ -501,7 +501,7 @@ impl Core {
     }
 
     /// Like `deliver`, but holds the message back until `until` is over.
-    pub fn publish(&mut self, until: &Until, shard: bool, channel: &[u8], message: &[u8]) -> usize {
+    pub(crate) fn publish(&mut self, until: &Until, shard: bool, channel: &[u8], message: &[u8]) -> usize {
         if self.shows_now(until) {
             return self.deliver(shard, channel, message);
         }
@@ -518,7 +518,7 @@ impl Core {
     }
 
     /// An empty shard in which keys of several shards can be brought together.
-    pub fn new_scratch(&self) -> Box<Shard> {
+    pub(crate) fn new_scratch(&self) -> Box<Shard> {
         let _account = Account::Mesh.enter();
         let seed = self.random.clone().next();
         Box::new(Shard::new(self.hasher.clone(), self.config.database_count() as usize, self.settings.clone(), seed))
@@ -526,7 +526,7 @@ impl Core {
 
     /// Turns MONITOR on or off for a connection. The caller increments `node.monitors` before turning it on; turning it off
     /// decrements it here.
-    pub fn set_monitor(&mut self, index: ConnectionId, on: bool) {
+    pub(crate) fn set_monitor(&mut self, index: ConnectionId, on: bool) {
         let special = &mut self.connections[index].client.special;
         if special.has(Special::MONITOR) == on {
             return;
@@ -541,7 +541,7 @@ impl Core {
     }
 
     /// Sends a line to this core's connections with MONITOR.
-    pub fn tell_monitors(&mut self, line: &[u8]) {
+    pub(crate) fn tell_monitors(&mut self, line: &[u8]) {
         for monitor in self.monitors.clone() {
             if self.later_messages.is_for(monitor) {
                 self.push_to(monitor.connection, |out| out.extend_from_slice(line));
@@ -550,22 +550,22 @@ impl Core {
     }
 
     /// Current keyspace statistics or, while the shard is away, those from when it left.
-    pub fn keyspace_facts(&self) -> KeyspaceFacts {
+    pub(crate) fn keyspace_facts(&self) -> KeyspaceFacts {
         self.shard.as_deref().map_or_else(|| self.facts_while_away.clone(), KeyspaceFacts::of)
     }
 
     /// Saves the statistics of the shard, which is about to leave.
-    pub fn shard_leaves(&mut self, shard: &Shard) {
+    pub(crate) fn shard_leaves(&mut self, shard: &Shard) {
         self.remember_facts(KeyspaceFacts::of(shard));
     }
 
     /// Sets the statistics that this core reports until its shard is back.
-    pub fn remember_facts(&mut self, facts: KeyspaceFacts) {
+    pub(crate) fn remember_facts(&mut self, facts: KeyspaceFacts) {
         self.facts_while_away = facts;
     }
 
     /// Puts the returned shard back in place, and applies the changes that it missed while it was away.
-    pub fn shard_returned(&mut self, mut shard: Box<Shard>) {
+    pub(crate) fn shard_returned(&mut self, mut shard: Box<Shard>) {
         assert!(self.shard.is_none(), "a shard comes back to the core that has granted it");
         // The role may have changed while the shard was away, and this core not have noticed: no write may slip in between.
         let (active_expire, replica) = (shard.settings.active_expire, self.role(&self.config));
@@ -580,7 +580,7 @@ impl Core {
     }
 
     /// CONFIG RESETSTAT.
-    pub fn reset_statistics(&mut self) {
+    pub(crate) fn reset_statistics(&mut self) {
         self.counters.reset();
         self.node.scripts.evicted.store(0, Ordering::Relaxed);
         self.rates = Rates::new(self.now);
@@ -594,7 +594,7 @@ impl Core {
     }
 
     /// Places a mark at the current end of this core's log.
-    pub fn mark_log(&mut self, mark: &Arc<Mark>, checkpoint: Option<Checkpoint>) {
+    pub(crate) fn mark_log(&mut self, mark: &Arc<Mark>, checkpoint: Option<Checkpoint>) {
         self.seal();
         if let Some(checkpoint) = checkpoint {
             self.log.annotate(&checkpoint.line(self.log.bytes()));
@@ -608,7 +608,7 @@ impl Core {
     }
 
     /// Reports the marks that are now on disk. Called when the log has made progress.
-    pub fn count_synced_marks(&mut self) {
+    pub(crate) fn count_synced_marks(&mut self) {
         while let Some(mark) = self.log.next_synced_mark() {
             if mark.sync() {
                 self.node.replication.tell(ToPeers::Marked);
@@ -618,7 +618,7 @@ impl Core {
 
     /// Updates the periodically sampled statistics; called several times a second. `scripts_bytes`: the memory of the
     /// interpreters.
-    pub fn sample_figures(&mut self, scripts_bytes: usize) {
+    pub(crate) fn sample_figures(&mut self, scripts_bytes: usize) {
         if self.hot_keys.as_mut().is_some_and(|keys| keys.end_in_time(self.now)) {
             self.choose_notable();
         }
@@ -638,7 +638,7 @@ impl Core {
     }
 
     /// Called when loading of the data set begins or ends.
-    pub fn set_loading(&mut self, loading: bool) {
+    pub(crate) fn set_loading(&mut self, loading: bool) {
         self.loading = loading;
         let records_effects = self.records_effects();
         if let Some(shard) = &mut self.shard {
@@ -648,7 +648,7 @@ impl Core {
     }
 
     /// Whether this core's shard records effects, for the log or for replicas. Data being loaded is in the log already.
-    pub fn records_effects(&self) -> bool {
+    pub(crate) fn records_effects(&self) -> bool {
         self.is_feeding() || (self.log.is_on() && !self.loading)
     }
 
@@ -661,12 +661,12 @@ impl Core {
     }
 
     /// The role to set in this core's shard. A replica's shard refuses writes, except while a file is being loaded.
-    pub fn role(&self, config: &Config) -> Replica {
+    pub(crate) fn role(&self, config: &Config) -> Replica {
         if self.loading { Replica::No } else { self.node.replication.role(config) }
     }
 
     /// Applies a new configuration to this core and its shard.
-    pub fn apply_config(&mut self, config: Arc<Config>) {
+    pub(crate) fn apply_config(&mut self, config: Arc<Config>) {
         let mut settings = settings::shard_settings(&config);
         if self.loading {
             settings.loading = true;
@@ -717,7 +717,7 @@ impl Core {
     }
 
     /// Recomputes `noted_nanos` and `noted_bytes`. Call it when the settings behind them change.
-    pub fn choose_notable(&mut self) {
+    pub(crate) fn choose_notable(&mut self) {
         let counts_slots = self.config.cluster_enabled && self.config.cluster_slot_stats_enabled.are_on();
         let counts_keys = self.hot_keys.as_ref().is_some_and(|keys| keys.is_counting());
         let least = |reason: Reason| self.logs[reason as usize].least();
@@ -728,13 +728,13 @@ impl Core {
 
     /// Whether a finished command needs inspection, given its duration and the size of its request or reply.
     #[inline]
-    pub fn is_notable(&self, nanos: u64, bytes: usize) -> bool {
+    pub(crate) fn is_notable(&self, nanos: u64, bytes: usize) -> bool {
         nanos >= self.noted_nanos || bytes as u64 >= self.noted_bytes
     }
 
     /// Adopts the node's current ACL users, and closes connections whose user was deleted or has lost access to a subscribed
     /// channel. If `caller` is among them, it stays open for its pending reply and the result is true.
-    pub fn follow_users(&mut self, caller: Option<ClientId>) -> bool {
+    pub(crate) fn follow_users(&mut self, caller: Option<ClientId>) -> bool {
         let users = self.node.current_users();
         let clients = self.connections.iter_mut().filter(|(_, connection)| !connection.client.special.has(Special::LOADER));
         let outdated = clients.filter_map(|(index, connection)| (!connection.client.follow_users(&users)).then_some(index));

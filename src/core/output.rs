@@ -17,7 +17,7 @@ const TAKEN_BYTES_MIN: usize = 1 << 20;
 
 impl Core {
     /// Writes an immediate reply, queued behind any replies that are still outstanding.
-    pub fn reply_with(&mut self, index: ConnectionId, write: impl FnOnce(&mut Reply<'_>)) {
+    pub(crate) fn reply_with(&mut self, index: ConnectionId, write: impl FnOnce(&mut Reply<'_>)) {
         let resp3 = self.connections[index].client.session.resp3;
         let mut bytes = std::mem::take(&mut self.reply_buffer);
         bytes.clear();
@@ -28,7 +28,7 @@ impl Core {
     }
 
     /// Like [`Core::reply_with`], for an encoded reply. Does not count errors; they are counted where they arise.
-    pub fn append_reply(&mut self, index: ConnectionId, bytes: &[u8]) {
+    pub(crate) fn append_reply(&mut self, index: ConnectionId, bytes: &[u8]) {
         if bytes.is_empty() {
             return;
         }
@@ -49,7 +49,7 @@ impl Core {
 
     /// Like [`Core::append_reply`], but a long reply becomes the output buffer if no other output is pending: a copy would
     /// double the memory.
-    pub fn take_reply(&mut self, index: ConnectionId, reply: Vec<u8>) {
+    pub(crate) fn take_reply(&mut self, index: ConnectionId, reply: Vec<u8>) {
         let connection = &mut self.connections[index];
         let is_first = connection.link.out.is_empty()
             && connection.link.reorder.is_empty()
@@ -64,7 +64,7 @@ impl Core {
     /// Call this when a client of this core has written to this core's log, and its reply may come in a later turn. If the disk
     /// fails meanwhile, the output of that turn is not held, so the client must wait from now on.
     #[inline]
-    pub fn hold_later_reply(&mut self, client: ClientId) {
+    pub(crate) fn hold_later_reply(&mut self, client: ClientId) {
         if self.config.appendfsync == AppendFsync::Always
             && let Some(index) = self.connection_of(client)
         {
@@ -75,7 +75,7 @@ impl Core {
 
     /// Called when a connection's output has grown. Enforces the output limits, and keeps replies to writes from being sent after
     /// the lease has ended, as a new primary may lack these writes. True if the client was closed.
-    pub fn check_output(&mut self, index: ConnectionId) -> bool {
+    pub(crate) fn check_output(&mut self, index: ConnectionId) -> bool {
         let Some(connection) = self.connections.get_mut(index) else { return true };
         if connection.link.closing && !connection.link.close_after_output {
             return true;
@@ -111,7 +111,7 @@ impl Core {
 
     /// Closes a client whose unread output exceeds, or would exceed, its limit.
     #[cold]
-    pub fn close_for_output(&mut self, index: ConnectionId) {
+    pub(crate) fn close_for_output(&mut self, index: ConnectionId) {
         if self.connections[index].link.closing && !self.connections[index].link.close_after_output {
             return;
         }
@@ -123,7 +123,7 @@ impl Core {
     }
 
     /// A client as CLIENT LIST shows it, for the log.
-    pub fn describe_client(&self, index: ConnectionId) -> String {
+    pub(crate) fn describe_client(&self, index: ConnectionId) -> String {
         let line = client_line::line(&self.connections[index], self.now, 0, self.config.redis_version);
         String::from_utf8_lossy(line.trim_ascii_end()).into_owned()
     }
@@ -132,14 +132,14 @@ impl Core {
 impl Connection {
     /// Like [`Connection::reply_mode_passed`], for a command that ran on this core: later output waits for the log as the dropped
     /// reply would have.
-    pub fn reply_dropped(&mut self) -> bool {
+    pub(crate) fn reply_dropped(&mut self) -> bool {
         let is_dropped = self.reply_mode_passed();
         self.link.has_absent_reply |= is_dropped;
         is_dropped
     }
 
     /// Advances the CLIENT REPLY state by one command; true if that command's reply must be dropped.
-    pub fn reply_mode_passed(&mut self) -> bool {
+    pub(crate) fn reply_mode_passed(&mut self) -> bool {
         let mode = self.client.reply_mode;
         match mode {
             ReplyMode::On | ReplyMode::Off => {}

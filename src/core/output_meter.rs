@@ -1,7 +1,7 @@
 //! Tells one long reply from output that piles up.
 
 #[derive(Default)]
-pub struct OutputMeter {
+pub(crate) struct OutputMeter {
     /// Bytes of output that the connection had got at the last look.
     produced: u64,
     /// The most bytes that have come between two looks, since the client last had read everything.
@@ -10,14 +10,14 @@ pub struct OutputMeter {
 
 impl OutputMeter {
     /// The `unread` bytes without their largest part.
-    pub fn piled_up(&mut self, produced: u64, unread: u64) -> u64 {
+    pub(crate) fn piled_up(&mut self, produced: u64, unread: u64) -> u64 {
         let new = produced.saturating_sub(std::mem::replace(&mut self.produced, produced));
         self.burst = if unread > new { self.burst.max(new) } else { unread };
         unread.saturating_sub(self.burst)
     }
 
     /// The length of the longest reply that may be unread. Its buffer stays whole until its last byte has left.
-    pub fn burst(&self) -> u64 {
+    pub(crate) fn burst(&self) -> u64 {
         self.burst
     }
 }

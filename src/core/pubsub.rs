@@ -17,7 +17,7 @@ const HELD_BYTES_MAX: usize = 1 << 20;
 
 /// The three kinds of subscription.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Kind {
+pub(crate) enum Kind {
     Channel,
     Pattern,
     ShardChannel,
@@ -25,7 +25,7 @@ pub enum Kind {
 
 impl Kind {
     /// The word in the confirmation of a subscription, and of its end.
-    pub fn words(self) -> (&'static str, &'static str) {
+    pub(crate) fn words(self) -> (&'static str, &'static str) {
         match self {
             Kind::Channel => ("subscribe", "unsubscribe"),
             Kind::Pattern => ("psubscribe", "punsubscribe"),
@@ -36,7 +36,7 @@ impl Kind {
 
 /// What one connection is subscribed to.
 #[derive(Default)]
-pub struct Subscriptions {
+pub(crate) struct Subscriptions {
     pub channels: HashSet<Box<[u8]>>,
     /// Each with its number in the order of subscription, in which PUNSUBSCRIBE ends them.
     pub patterns: HashMap<Box<[u8]>, u64>,
@@ -48,7 +48,7 @@ pub struct Subscriptions {
 
 impl Subscriptions {
     /// Heap bytes of the names, roughly.
-    pub fn memory(&self) -> usize {
+    pub(crate) fn memory(&self) -> usize {
         self.total() * size_of::<Box<[u8]>>() + self.name_bytes
     }
 
@@ -78,25 +78,25 @@ impl Subscriptions {
     }
 
     /// The count that confirmations show: shard channels are counted apart.
-    pub fn count(&self, kind: Kind) -> usize {
+    pub(crate) fn count(&self, kind: Kind) -> usize {
         match kind {
             Kind::ShardChannel => self.shard_channels.len(),
             _ => self.channels.len() + self.patterns.len(),
         }
     }
 
-    pub fn total(&self) -> usize {
+    pub(crate) fn total(&self) -> usize {
         self.channels.len() + self.patterns.len() + self.shard_channels.len()
     }
 
     /// Whether a condition holds for all names. It is also told whether a name is a pattern.
-    pub fn all(&self, holds: impl Fn(&[u8], bool) -> bool) -> bool {
+    pub(crate) fn all(&self, holds: impl Fn(&[u8], bool) -> bool) -> bool {
         let mut channels = self.channels.iter().chain(&self.shard_channels);
         channels.all(|name| holds(name, false)) && self.patterns.keys().all(|name| holds(name, true))
     }
 
     /// The names of one kind: patterns in the order of subscription, channels in byte order.
-    pub fn names(&self, kind: Kind) -> Vec<Box<[u8]>> {
+    pub(crate) fn names(&self, kind: Kind) -> Vec<Box<[u8]>> {
         let set = match kind {
             Kind::Channel => &self.channels,
             Kind::ShardChannel => &self.shard_channels,
@@ -114,7 +114,7 @@ impl Subscriptions {
 
 impl Core {
     /// Subscribes a connection of this core, and updates the shared subscription count that other cores read.
-    pub fn subscribe(&mut self, kind: Kind, name: &[u8], index: ConnectionId) {
+    pub(crate) fn subscribe(&mut self, kind: Kind, name: &[u8], index: ConnectionId) {
         let connection = &mut self.connections[index];
         if connection.client.subscriptions.get_or_insert_default().insert(kind, name) {
             self.pubsub.subscribe(kind, name, self.later_messages.new_recipient(index));
@@ -126,7 +126,7 @@ impl Core {
         connection.client.note_subscriptions();
     }
 
-    pub fn unsubscribe(&mut self, kind: Kind, name: &[u8], index: ConnectionId) {
+    pub(crate) fn unsubscribe(&mut self, kind: Kind, name: &[u8], index: ConnectionId) {
         let connection = &mut self.connections[index];
         let Some(subscriptions) = &mut connection.client.subscriptions else { return };
         if subscriptions.remove(kind, name) {
@@ -137,7 +137,7 @@ impl Core {
     }
 
     /// Ends all subscriptions of a connection, without sending confirmations.
-    pub fn unsubscribe_all(&mut self, index: ConnectionId) {
+    pub(crate) fn unsubscribe_all(&mut self, index: ConnectionId) {
         for kind in [Kind::Channel, Kind::Pattern, Kind::ShardChannel] {
             let names = self.connections[index].client.subscriptions.as_ref().map(|subscriptions| subscriptions.names(kind));
             for name in names.into_iter().flatten() {
@@ -152,7 +152,7 @@ impl Core {
     }
 
     /// Ends subscriptions to shard channels that another node of the cluster has now, and tells the subscribers.
-    pub fn leave_channels(&mut self) {
+    pub(crate) fn leave_channels(&mut self) {
         let mut channels = self.pubsub.channels(true, None);
         channels.retain(|channel| self.is_foreign_channel(channel));
         channels.sort_unstable();
@@ -189,7 +189,7 @@ impl Core {
 
     /// Sends the messages that [`Core::push_message`] has held back, if the client has its reply.
     #[inline]
-    pub fn release_messages(&mut self, index: ConnectionId) {
+    pub(crate) fn release_messages(&mut self, index: ConnectionId) {
         let connection = &self.connections[index];
         if connection.client.held_messages.is_some() && !connection.awaits_values() {
             self.push_message(index, |_| {});
@@ -197,14 +197,14 @@ impl Core {
     }
 
     /// Puts held messages behind the replies so far, before a command that may end subscriptions or change the protocol.
-    pub fn queue_held_messages(&mut self, index: ConnectionId) {
+    pub(crate) fn queue_held_messages(&mut self, index: ConnectionId) {
         if let Some(held) = self.connections[index].client.held_messages.take() {
             self.push_to(index, |out| out.extend_from_slice(&held));
         }
     }
 
     /// The cores with subscribers, according to the shared subscription counts.
-    pub fn subscribing_cores(&self) -> Vec<ShardId> {
+    pub(crate) fn subscribing_cores(&self) -> Vec<ShardId> {
         let figures = self.node.per_core.iter().map(|core| core.subscriptions.load(Ordering::SeqCst));
         figures.enumerate().filter(|&(_, subscriptions)| subscriptions > 0).map(|(core, _)| ShardId::at(core)).collect()
     }
@@ -212,7 +212,7 @@ impl Core {
 
 /// Maps channels and patterns to this core's subscribed connections.
 #[derive(Default)]
-pub struct PubSub {
+pub(crate) struct PubSub {
     channels: HashMap<Box<[u8]>, Vec<Recipient>>,
     shard_channels: HashMap<Box<[u8]>, Vec<Recipient>>,
     /// By their numbers, which rise with each first subscription: Redis walks them in this order.
@@ -221,7 +221,7 @@ pub struct PubSub {
 }
 
 impl PubSub {
-    pub fn subscribe(&mut self, kind: Kind, name: &[u8], recipient: Recipient) {
+    pub(crate) fn subscribe(&mut self, kind: Kind, name: &[u8], recipient: Recipient) {
         match kind {
             Kind::Channel => self.channels.entry(name.into()).or_default().push(recipient),
             Kind::ShardChannel => self.shard_channels.entry(name.into()).or_default().push(recipient),
@@ -233,7 +233,7 @@ impl PubSub {
         }
     }
 
-    pub fn unsubscribe(&mut self, kind: Kind, name: &[u8], connection: ConnectionId) {
+    pub(crate) fn unsubscribe(&mut self, kind: Kind, name: &[u8], connection: ConnectionId) {
         let map = match kind {
             Kind::Channel => &mut self.channels,
             Kind::ShardChannel => &mut self.shard_channels,
@@ -257,7 +257,7 @@ impl PubSub {
     }
 
     /// The connections that get a message on `channel`, with the pattern through which they get it.
-    pub fn receivers(&self, shard: bool, channel: &[u8]) -> Vec<(Recipient, Option<Box<[u8]>>)> {
+    pub(crate) fn receivers(&self, shard: bool, channel: &[u8]) -> Vec<(Recipient, Option<Box<[u8]>>)> {
         let map = if shard { &self.shard_channels } else { &self.channels };
         let mut receivers: Vec<_> = map.get(channel).into_iter().flatten().map(|&c| (c, None)).collect();
         if !shard {
@@ -271,18 +271,18 @@ impl PubSub {
     }
 
     /// Channels with subscribers on this core, those matching `pattern` if given.
-    pub fn channels(&self, shard: bool, pattern: Option<&[u8]>) -> Vec<Box<[u8]>> {
+    pub(crate) fn channels(&self, shard: bool, pattern: Option<&[u8]>) -> Vec<Box<[u8]>> {
         let map = if shard { &self.shard_channels } else { &self.channels };
         map.keys().filter(|name| pattern.is_none_or(|pattern| glob::matches(pattern, name, false))).cloned().collect()
     }
 
-    pub fn subscribers(&self, shard: bool, channel: &[u8]) -> usize {
+    pub(crate) fn subscribers(&self, shard: bool, channel: &[u8]) -> usize {
         let map = if shard { &self.shard_channels } else { &self.channels };
         map.get(channel).map_or(0, Vec::len)
     }
 
     /// Patterns with subscribers on this core.
-    pub fn patterns(&self) -> impl Iterator<Item = &[u8]> {
+    pub(crate) fn patterns(&self) -> impl Iterator<Item = &[u8]> {
         self.patterns.values().map(|(pattern, _)| &**pattern)
     }
 }
@@ -293,7 +293,7 @@ impl PubSub {
 /// overtake each other. So the publishing core numbers the events for each receiving core before it releases the key, and they
 /// are delivered in that order.
 #[derive(Default)]
-pub struct EventOrder {
+pub(crate) struct EventOrder {
     next: u64,
     /// Events with lower numbers are dropped: they precede a period without subscribers, whose events were not sent to this core.
     first_heard: u64,
@@ -303,7 +303,7 @@ pub struct EventOrder {
 
 #[cfg(test)]
 impl EventOrder {
-    pub fn is_at_rest(&self) -> bool {
+    pub(crate) fn is_at_rest(&self) -> bool {
         self.early.is_empty()
     }
 }
@@ -311,17 +311,17 @@ impl EventOrder {
 impl Core {
     /// Whether keyspace events wait for earlier ones.
     #[cfg(test)]
-    pub fn has_early_events(&self) -> bool {
+    pub(crate) fn has_early_events(&self) -> bool {
         !self.events.is_at_rest()
     }
 
     /// Whether this core's subscribers hear the event with this number.
-    pub fn hears_event(&self, number: u64) -> bool {
+    pub(crate) fn hears_event(&self, number: u64) -> bool {
         number >= self.events.first_heard
     }
 
     /// Calls `show` once all events with lower numbers have been delivered. Each number occurs once.
-    pub fn in_order(&mut self, number: u64, show: impl FnOnce(&mut Core) + Send + 'static) {
+    pub(crate) fn in_order(&mut self, number: u64, show: impl FnOnce(&mut Core) + Send + 'static) {
         self.events.early.insert(number, Box::new(show));
         while let Some(show) = self.events.early.remove(&self.events.next) {
             self.events.next += 1;
@@ -331,7 +331,7 @@ impl Core {
 }
 
 /// A message as a subscriber sees it.
-pub fn write_message(out: &mut Vec<u8>, resp3: bool, shard: bool, pattern: Option<&[u8]>, channel: &[u8], message: &[u8]) {
+pub(crate) fn write_message(out: &mut Vec<u8>, resp3: bool, shard: bool, pattern: Option<&[u8]>, channel: &[u8], message: &[u8]) {
     let mut reply = Reply::new(out, resp3);
     match pattern {
         Some(pattern) => {

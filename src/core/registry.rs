@@ -16,7 +16,7 @@ mod by_name;
 use by_name::ByName;
 
 /// A command as the dispatcher sees it.
-pub struct Registered {
+pub(crate) struct Registered {
     /// The description in the version that the node reports.
     pub spec: &'static Spec,
     pub run: Run,
@@ -27,7 +27,7 @@ pub struct Registered {
 }
 
 #[derive(Clone, Copy)]
-pub enum Run {
+pub(crate) enum Run {
     Shard(&'static ShardCommand),
     Node(&'static NodeCommand),
     Script(&'static ScriptCommand),
@@ -35,7 +35,7 @@ pub enum Run {
 
 /// How the dispatcher finds the shards of a command, derived from its [`Route`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Plan {
+pub(crate) enum Plan {
     /// One key, always at this argument.
     OneKey(usize),
     Keys,
@@ -45,7 +45,7 @@ pub enum Plan {
 }
 
 #[derive(Clone)]
-pub struct Registry {
+pub(crate) struct Registry {
     by_name: ByName,
     /// Every command under the name of its definition, whatever `rename-command` says.
     by_own_name: ByName,
@@ -56,7 +56,7 @@ pub struct Registry {
 
 /// Why `rename-command` was refused.
 #[derive(Debug)]
-pub enum RenameError {
+pub(crate) enum RenameError {
     NoSuchCommand,
     NameTaken,
 }
@@ -64,7 +64,7 @@ pub enum RenameError {
 impl Registry {
     /// Registers the commands that exist in this mode: the shard commands, plus `node_commands` and `script_commands`, as
     /// `version` describes them.
-    pub fn new(
+    pub(crate) fn new(
         mode: Mode,
         version: Version,
         node_commands: impl Iterator<Item = &'static NodeCommand>,
@@ -100,7 +100,7 @@ impl Registry {
 
     /// The command or subcommand that the arguments name. If the subcommand is unknown: its container.
     #[inline]
-    pub fn find(&self, args: Args<'_>) -> Option<&'static Registered> {
+    pub(crate) fn find(&self, args: Args<'_>) -> Option<&'static Registered> {
         let command = self.by_word(args.at(0))?;
         if command.subcommands.is_empty() || args.len() < 2 {
             return Some(command);
@@ -109,23 +109,23 @@ impl Registry {
     }
 
     #[inline]
-    pub fn by_word(&self, word: &[u8]) -> Option<&'static Registered> {
+    pub(crate) fn by_word(&self, word: &[u8]) -> Option<&'static Registered> {
         self.by_name.get(word)
     }
 
     /// The command that these arguments name in an append-only file or in a primary's stream. kvcore writes original names there,
     /// also for commands that `rename-command` has renamed or removed.
-    pub fn find_written(&self, args: Args<'_>) -> Option<&'static Registered> {
+    pub(crate) fn find_written(&self, args: Args<'_>) -> Option<&'static Registered> {
         self.find(args).or_else(|| self.by_own_name.get(args.at(0)))
     }
 
     /// The registered command that has this definition.
-    pub fn defined_by(&self, spec: &Spec) -> Option<&'static Registered> {
+    pub(crate) fn defined_by(&self, spec: &Spec) -> Option<&'static Registered> {
         self.by_own_name.get(spec.name.as_bytes())
     }
 
     /// The command with this full name, `container|sub` for a subcommand, as clients call it.
-    pub fn by_full_name(&self, name: &[u8]) -> Option<&'static Registered> {
+    pub(crate) fn by_full_name(&self, name: &[u8]) -> Option<&'static Registered> {
         match name.iter().position(|&b| b == b'|') {
             Some(bar) => self.by_word(&name[..bar])?.subcommand(&name[bar + 1..]),
             None => self.by_word(name),
@@ -133,7 +133,7 @@ impl Registry {
     }
 
     /// `rename-command`: an empty new name removes the command.
-    pub fn rename(&mut self, from: &[u8], to: &[u8]) -> Result<(), RenameError> {
+    pub(crate) fn rename(&mut self, from: &[u8], to: &[u8]) -> Result<(), RenameError> {
         let (from, to) = (from.to_ascii_lowercase(), to.to_ascii_lowercase());
         let command = self.by_name.remove(&from).ok_or(RenameError::NoSuchCommand)?;
         if self.by_name.get(&to).is_some() {
@@ -146,39 +146,39 @@ impl Registry {
     }
 
     /// Commands (not subcommands) by the name they are called with now.
-    pub fn commands(&self) -> impl Iterator<Item = (&[u8], &'static Registered)> {
+    pub(crate) fn commands(&self) -> impl Iterator<Item = (&[u8], &'static Registered)> {
         self.by_name.iter()
     }
 
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.by_name.len()
     }
 
     /// The commands as ACL rules name them.
-    pub fn for_rules(&self) -> Arc<acl::Commands> {
+    pub(crate) fn for_rules(&self) -> Arc<acl::Commands> {
         self.for_rules.clone()
     }
 
     /// Commands and subcommands, by index.
-    pub fn all(&self) -> &[&'static Registered] {
+    pub(crate) fn all(&self) -> &[&'static Registered] {
         &self.all
     }
 }
 
 impl Registered {
     /// Whether the command reads or changes the data set.
-    pub fn is_on_data(&self) -> bool {
+    pub(crate) fn is_on_data(&self) -> bool {
         self.flags().any(Flags::READONLY | Flags::WRITE) || self.is_script()
     }
 
     /// All keys of a command.
-    pub fn keys<'a>(&self, args: Args<'a>) -> Vec<&'a [u8]> {
+    pub(crate) fn keys<'a>(&self, args: Args<'a>) -> Vec<&'a [u8]> {
         self.keys_in(args, &mut Vec::new()).collect()
     }
 
     /// Like [`Registered::keys`]. `uses` is scratch space.
     #[inline]
-    pub fn keys_in<'a>(&self, args: Args<'a>, uses: &mut Vec<KeyUse>) -> impl Iterator<Item = &'a [u8]> {
+    pub(crate) fn keys_in<'a>(&self, args: Args<'a>, uses: &mut Vec<KeyUse>) -> impl Iterator<Item = &'a [u8]> {
         uses.clear();
         if key_uses(self.spec, args, uses).is_err() {
             uses.clear();
@@ -188,29 +188,29 @@ impl Registered {
 
     /// Whether the command runs a script or a function.
     #[inline]
-    pub fn is_script(&self) -> bool {
+    pub(crate) fn is_script(&self) -> bool {
         matches!(self.run, Run::Script(_))
     }
 
     /// Checks whether a user may run the command with these arguments in database `db`. Used by the gate, by EXEC, and by code that runs commands
     /// on a client's behalf.
     #[inline]
-    pub fn is_allowed(&self, user: &User, args: Args<'_>, db: u32) -> Result<(), Denied> {
+    pub(crate) fn is_allowed(&self, user: &User, args: Args<'_>, db: u32) -> Result<(), Denied> {
         user.check(self.index, self.spec, args, db)
     }
 
-    pub fn subcommand(&self, word: &[u8]) -> Option<&'static Registered> {
+    pub(crate) fn subcommand(&self, word: &[u8]) -> Option<&'static Registered> {
         let start = self.spec.name.len() + "|".len();
         self.subcommands.iter().copied().find(|sub| sub.spec.name.as_bytes()[start..].eq_ignore_ascii_case(word))
     }
 
     /// The name of its container, or its own if it has none.
-    pub fn container(&self) -> &'static str {
+    pub(crate) fn container(&self) -> &'static str {
         self.spec.name.split('|').next().unwrap_or(self.spec.name)
     }
 
     /// The arguments with secrets replaced by `(redacted)`; `None` if the command never has secrets.
-    pub fn redacted(&self, args: Args<'_>, version: Version) -> Option<ArgsBuf> {
+    pub(crate) fn redacted(&self, args: Args<'_>, version: Version) -> Option<ArgsBuf> {
         let is_secret = match self.spec.names_users && version.has(Change::RedactsUserNames) {
             true => |_: Args<'_>, index| index > 1,
             false => self.spec.is_secret?,
@@ -222,7 +222,7 @@ impl Registered {
         Some(shown)
     }
 
-    pub fn flags(&self) -> Flags {
+    pub(crate) fn flags(&self) -> Flags {
         self.spec.flags
     }
 }

@@ -7,13 +7,13 @@ use bytes::Bytes;
 use std::collections::VecDeque;
 
 /// The place of one awaited reply.
-pub type ReplyPlace = u32;
+pub(crate) type ReplyPlace = u32;
 
 /// Bytes that a connection may keep allocated for replies that have left.
 const KEPT_BYTES_MAX: usize = 256 << 10;
 
 #[derive(Default)]
-pub struct Reorder {
+pub(crate) struct Reorder {
     /// The place of `entries[0]`; places count up and wrap.
     first: ReplyPlace,
     entries: VecDeque<Entry>,
@@ -48,43 +48,43 @@ enum Entry {
 
 impl Reorder {
     #[inline]
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.entries.is_empty()
     }
 
     /// Number of replies that are awaited or held.
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.entries.len()
     }
 
     /// Bytes held behind awaited replies.
-    pub fn held_bytes(&self) -> usize {
+    pub(crate) fn held_bytes(&self) -> usize {
         self.copied_bytes() + self.shared.as_ref().map_or(0, |shared| shared.waiting_bytes)
     }
 
-    pub fn has_shared(&self) -> bool {
+    pub(crate) fn has_shared(&self) -> bool {
         self.shared.is_some()
     }
 
     /// [`Reorder::held_bytes`] without the shared parts.
-    pub fn copied_bytes(&self) -> usize {
+    pub(crate) fn copied_bytes(&self) -> usize {
         self.held.len() - self.passed_bytes + self.messages.iter().map(|(_, messages)| messages.len()).sum::<usize>()
     }
 
     /// Takes the place for a reply that another core will give.
-    pub fn await_reply(&mut self) -> ReplyPlace {
+    pub(crate) fn await_reply(&mut self) -> ReplyPlace {
         self.entries.push_back(Entry::Awaited);
         self.youngest()
     }
 
     /// The place of the youngest reply that is awaited or held; there is one.
-    pub fn youngest(&self) -> ReplyPlace {
+    pub(crate) fn youngest(&self) -> ReplyPlace {
         debug_assert!(!self.is_empty());
         self.first.wrapping_add(self.entries.len() as ReplyPlace - 1)
     }
 
     /// Whether the reply for a reserved place has already been moved to the output.
-    pub fn has_passed(&self, place: ReplyPlace) -> bool {
+    pub(crate) fn has_passed(&self, place: ReplyPlace) -> bool {
         (place.wrapping_sub(self.first) as i32) < 0
     }
 
@@ -120,19 +120,19 @@ impl Reorder {
 
     /// The buffer for a local reply while others are awaited. After appending, call [`Reorder::held_reply`] with the buffer's
     /// previous length.
-    pub fn held(&mut self) -> &mut Vec<u8> {
+    pub(crate) fn held(&mut self) -> &mut Vec<u8> {
         &mut self.held
     }
 
     /// What was appended to [`Reorder::held`] since `start` is one reply.
-    pub fn held_reply(&mut self, start: usize) {
+    pub(crate) fn held_reply(&mut self, start: usize) {
         let end = self.held.len();
         self.entries.push_back(Entry::Held { start, end });
     }
 
     /// The buffer for a message that must go out before the reply of `place`, which may take long. `out`: the connection's
     /// output.
-    pub fn message_before<'a>(&'a mut self, place: ReplyPlace, out: &'a mut Vec<u8>) -> &'a mut Vec<u8> {
+    pub(crate) fn message_before<'a>(&'a mut self, place: ReplyPlace, out: &'a mut Vec<u8>) -> &'a mut Vec<u8> {
         if place == self.first || self.has_passed(place) {
             return out;
         }
@@ -143,7 +143,7 @@ impl Reorder {
     }
 
     /// The reply for `place` will not be shown.
-    pub fn discard(&mut self, place: ReplyPlace) {
+    pub(crate) fn discard(&mut self, place: ReplyPlace) {
         if let Some(entry) = self.entries.get_mut(place.wrapping_sub(self.first) as usize) {
             *entry = Entry::Unwanted;
         }

@@ -11,14 +11,14 @@ const LOGGED_ERROR_MAX: usize = 4096;
 
 /// Both steps, for a caller that has the whole core and the reply at the same time.
 #[cold]
-pub fn handle(core: &mut Core, client: ClientId, name: &str, reply: &[u8]) {
+pub(crate) fn handle(core: &mut Core, client: ClientId, name: &str, reply: &[u8]) {
     tell_error(&mut core.counters, client, name, reply);
     skip_or_exit(core, client);
 }
 
 /// Logs and counts an error reply to a command from an append-only file or the primary, as Redis does; no client receives it.
 #[cold]
-pub fn tell_error(counters: &mut Counters, client: ClientId, name: &str, reply: &[u8]) {
+pub(crate) fn tell_error(counters: &mut Counters, client: ClientId, name: &str, reply: &[u8]) {
     counters.unexpected_error_replies += 1;
     let text = String::from_utf8_lossy(&reply[..reply.len().min(LOGGED_ERROR_MAX)]);
     let text = log::user_data(text.trim_start_matches('-').trim_end());
@@ -31,7 +31,7 @@ pub fn tell_error(counters: &mut Counters, client: ClientId, name: &str, reply: 
 /// Obeys `propagation-error-behavior`. To be called before the command counts as applied, so that the node never acknowledges the
 /// command as if it had run.
 #[cold]
-pub fn skip_or_exit(core: &Core, client: ClientId) {
+pub(crate) fn skip_or_exit(core: &Core, client: ClientId) {
     let is_of_primary = client == ClientId::PRIMARY;
     let exits = match core.config.propagation_error_behavior {
         PropagationErrorBehavior::Ignore => false,

@@ -26,12 +26,12 @@ const FORGOTTEN_MAX: usize = 100;
 /// Largest reply buffer that an interpreter keeps for reuse, bytes.
 const REPLY_KEPT_MAX: usize = 16 << 10;
 
-pub const NO_SCRIPT: Error = Error::Text("NOSCRIPT No matching script. Please use EVAL.");
+pub(crate) const NO_SCRIPT: Error = Error::Text("NOSCRIPT No matching script. Please use EVAL.");
 
-pub const NO_FUNCTION: Error = Error::Text("ERR Function not found");
+pub(crate) const NO_FUNCTION: Error = Error::Text("ERR Function not found");
 
 #[derive(Clone)]
-pub struct Script {
+pub(crate) struct Script {
     pub digest: Digest,
     /// The digest in hexadecimal digits.
     pub name: String,
@@ -54,12 +54,12 @@ struct Usage {
 }
 
 /// The options of an interpreter that may use so many bytes.
-pub fn interpreter_options(config: &Config, memory_max: usize) -> kvscript::Options {
+pub(crate) fn interpreter_options(config: &Config, memory_max: usize) -> kvscript::Options {
     kvscript::Options { memory_max, version: config.redis_version, has_deprecated_api: config.lua_enable_deprecated_api }
 }
 
 impl Script {
-    pub fn new(text: &[u8]) -> Result<Script, Error> {
+    pub(crate) fn new(text: &[u8]) -> Result<Script, Error> {
         let shebang = Shebang::of_script(text).map_err(|error| Error::Owned(format!("ERR {error}")))?;
         let digest = Sha1::digest(text).into();
         let (name, reach) = (hex::encode(digest), Arc::default());
@@ -81,7 +81,7 @@ impl Script {
 }
 
 /// What a client wants to run: a script, or a function of a library.
-pub struct ScriptCall {
+pub(crate) struct ScriptCall {
     pub program: Program,
     /// `numkeys`: how many of the following arguments are keys.
     pub keys: usize,
@@ -90,7 +90,7 @@ pub struct ScriptCall {
 }
 
 #[derive(Clone)]
-pub enum Program {
+pub(crate) enum Program {
     Script(Arc<Script>),
     /// `at`: which of the library's functions.
     Function {
@@ -100,36 +100,36 @@ pub enum Program {
 }
 
 impl Program {
-    pub fn name(&self) -> &str {
+    pub(crate) fn name(&self) -> &str {
         match self {
             Program::Script(script) => &script.name,
             Program::Function { library, at } => &library.functions[*at].name,
         }
     }
 
-    pub fn flags(&self) -> ScriptFlags {
+    pub(crate) fn flags(&self) -> ScriptFlags {
         match self {
             Program::Script(script) => script.flags,
             Program::Function { library, at } => library.functions[*at].flags,
         }
     }
 
-    pub fn is_function(&self) -> bool {
+    pub(crate) fn is_function(&self) -> bool {
         matches!(self, Program::Function { .. })
     }
 
     /// Whether the code is proven to use no keys but its declared ones, and nothing else of the node. Such a script never has to
     /// be rolled back for what it asks, so it can travel like a command.
-    pub fn is_confined(&self) -> bool {
+    pub(crate) fn is_confined(&self) -> bool {
         matches!(self, Program::Script(script) if script.is_confined)
     }
 
     /// See [`Reach::needs_all`].
-    pub fn needs_all(&self) -> bool {
+    pub(crate) fn needs_all(&self) -> bool {
         self.reach().needs_all.load(Ordering::Relaxed)
     }
 
-    pub fn reach(&self) -> &Reach {
+    pub(crate) fn reach(&self) -> &Reach {
         match self {
             Program::Script(script) => &script.reach,
             Program::Function { library, .. } => &library.reach,
@@ -138,11 +138,11 @@ impl Program {
 }
 
 /// Where the keys of a script begin in its command's arguments.
-pub const KEYS_AT: usize = 3;
+pub(crate) const KEYS_AT: usize = 3;
 
 /// The node's scripts.
 #[derive(Default)]
-pub struct ScriptCache {
+pub(crate) struct ScriptCache {
     cached: Mutex<Cached>,
     /// Incremented by SCRIPT FLUSH, which invalidates the cores' local caches.
     flushes: AtomicU64,
@@ -171,7 +171,7 @@ impl ScriptCache {
         self.cached.lock().unwrap_or_else(|poisoned| poisoned.into_inner())
     }
 
-    pub fn find(&self, digest: &Digest) -> Option<Arc<Script>> {
+    pub(crate) fn find(&self, digest: &Digest) -> Option<Arc<Script>> {
         self.cached().scripts.get(digest).cloned()
     }
 
@@ -216,21 +216,21 @@ impl ScriptCache {
         }
     }
 
-    pub fn flush(&self) {
+    pub(crate) fn flush(&self) {
         *self.cached() = Cached::default();
         self.flushes.fetch_add(1, Ordering::Release);
         self.json_version.fetch_add(1, Ordering::Release);
     }
 
     /// How many scripts there are, and their bytes.
-    pub fn size(&self) -> (usize, usize) {
+    pub(crate) fn size(&self) -> (usize, usize) {
         let cached = self.cached();
         (cached.scripts.len(), cached.bytes)
     }
 }
 
 /// One core's cached scripts and functions, and its interpreters.
-pub struct Scripts {
+pub(crate) struct Scripts {
     options: Options,
     known: HashMap<Digest, Arc<Script>>,
     flushes: u64,
@@ -284,7 +284,7 @@ fn load_function(library: &Library, at: usize, interpreter: &mut Interpreter) ->
 }
 
 impl Scripts {
-    pub fn new(config: &Config) -> Scripts {
+    pub(crate) fn new(config: &Config) -> Scripts {
         let (known, idle, functions, json, libraries, stale_libraries, called) = Default::default();
         Scripts {
             options: interpreter_options(config, MEMORY_MAX),
@@ -310,7 +310,7 @@ impl Scripts {
     }
 
     /// The script with this digest.
-    pub fn find(&mut self, cache: &ScriptCache, digest: &Digest) -> Option<Arc<Script>> {
+    pub(crate) fn find(&mut self, cache: &ScriptCache, digest: &Digest) -> Option<Arc<Script>> {
         self.look_at_flushes(cache);
         if let Some(script) = self.known.get(digest).filter(|script| !script.usage.is_evicted.load(Ordering::Relaxed)) {
             cache.touch(script);
@@ -324,7 +324,7 @@ impl Scripts {
 
     /// Finds or adds the script with this text. A new script is compiled before it is shared. `stays`: never evict it (SCRIPT
     /// LOAD).
-    pub fn of_text(
+    pub(crate) fn of_text(
         &mut self,
         (cache, registry): (&ScriptCache, &Registry),
         text: &[u8],
@@ -378,7 +378,7 @@ impl Scripts {
     /// # Errors
     /// The client's error reply: there is no memory for an interpreter, the script does not compile, or the function's library
     /// does not load or lacks the function.
-    pub fn take(&mut self, program: &Program, seed: u64) -> Result<(Box<Interpreter>, Callable), Error> {
+    pub(crate) fn take(&mut self, program: &Program, seed: u64) -> Result<(Box<Interpreter>, Callable), Error> {
         let mut interpreter = self.interpreter(seed)?;
         let ready = match program {
             Program::Script(script) => compile(script, &mut interpreter),
@@ -394,7 +394,7 @@ impl Scripts {
     }
 
     /// Gives an interpreter the node's settings of `cjson`, before it runs a script.
-    pub fn load_json_settings(&mut self, cache: &ScriptCache, interpreter: &mut Interpreter) {
+    pub(crate) fn load_json_settings(&mut self, cache: &ScriptCache, interpreter: &mut Interpreter) {
         let version = cache.json_version.load(Ordering::Acquire);
         if version != self.json.1 {
             self.json = (cache.cached().json, version);
@@ -403,7 +403,7 @@ impl Scripts {
     }
 
     /// Makes the settings of `cjson` that a script has changed the node's.
-    pub fn store_json_settings(&self, cache: &ScriptCache, interpreter: &mut Interpreter) {
+    pub(crate) fn store_json_settings(&self, cache: &ScriptCache, interpreter: &mut Interpreter) {
         if let Some(settings) = interpreter.json_settings().filter(|settings| **settings != self.json.0) {
             cache.cached().json = *settings;
             cache.json_version.fetch_add(1, Ordering::Release);
@@ -411,7 +411,7 @@ impl Scripts {
     }
 
     /// The library that defines a function, and the function's index in it.
-    pub fn function(&mut self, newest: &NewestFunctions, name: &[u8]) -> Option<(Arc<Library>, usize)> {
+    pub(crate) fn function(&mut self, newest: &NewestFunctions, name: &[u8]) -> Option<(Arc<Library>, usize)> {
         self.follow_functions(newest);
         let called = self.called.get(name).or_else(|| self.called.get(&name.to_ascii_lowercase()));
         if let Some(found) = called {
@@ -464,7 +464,13 @@ impl Scripts {
     }
 
     /// Loads the code of a library. `most_ms`: how long that may take.
-    pub fn load_library(&mut self, newest: &NewestFunctions, code: &[u8], seed: u64, most_ms: u128) -> Result<Library, Error> {
+    pub(crate) fn load_library(
+        &mut self,
+        newest: &NewestFunctions,
+        code: &[u8],
+        seed: u64,
+        most_ms: u128,
+    ) -> Result<Library, Error> {
         let _account = Account::Scripts.enter();
         self.follow_functions(newest);
         let mut interpreter = self.interpreter(seed)?;
@@ -476,24 +482,24 @@ impl Scripts {
     }
 
     /// Memory used by idle interpreters, bytes.
-    pub fn memory(&self) -> usize {
+    pub(crate) fn memory(&self) -> usize {
         self.idle.iter().map(|interpreter| interpreter.memory()).sum()
     }
 
     /// Keeps the buffer of a script's reply for the next reply.
-    pub fn recycle(&mut self, reply: Vec<u8>) {
+    pub(crate) fn recycle(&mut self, reply: Vec<u8>) {
         if let Some(interpreter) = self.idle.last_mut().filter(|_| reply.capacity() <= REPLY_KEPT_MAX) {
             *interpreter.output() = reply;
         }
     }
 
-    pub fn give_back(&mut self, interpreter: Box<Interpreter>) {
+    pub(crate) fn give_back(&mut self, interpreter: Box<Interpreter>) {
         self.idle.push(interpreter);
     }
 }
 
 /// Fails if no more code may be loaded for good, beside the `loaded` bytes of it. Scripts that run need the rest of the budget.
-pub fn check_room(loaded: usize) -> Result<(), Error> {
+pub(crate) fn check_room(loaded: usize) -> Result<(), Error> {
     match loaded as u64 > budget::share(Account::Scripts) / 4 && budget::is_tight(Account::Scripts) {
         true => Err(Error::Text("OOM loaded scripts and functions have used up their memory; see 'maxmemory-headroom'")),
         false => Ok(()),
@@ -501,7 +507,7 @@ pub fn check_room(loaded: usize) -> Result<(), Error> {
 }
 
 /// What `redis.log` writes.
-pub fn log_line(level: kvscript::Log, text: &[u8]) {
+pub(crate) fn log_line(level: kvscript::Log, text: &[u8]) {
     let text = String::from_utf8_lossy(text);
     match level {
         kvscript::Log::Debug => log::write(log::Level::Debug, &text),

@@ -21,21 +21,21 @@ const SLICE: Budget = if cfg!(test) { Budget(2000) } else { Budget::SLICE };
 
 /// What all cores share.
 #[derive(Default)]
-pub struct NodeSearch {
+pub(crate) struct NodeSearch {
     pub catalog: Arc<Newest<Catalog>>,
     pub cursors: Cursors,
 }
 
 /// A core's reference to the node's catalog.
 #[derive(Default)]
-pub struct CachedCatalog {
+pub(crate) struct CachedCatalog {
     catalog: Arc<Catalog>,
     version: u64,
 }
 
 /// One index on one home shard, for INFO.
 #[derive(Clone, Debug)]
-pub struct IndexFacts {
+pub(crate) struct IndexFacts {
     pub definition: Arc<kvsearch::Definition>,
     pub figures: kvsearch::Figures,
 }
@@ -51,7 +51,7 @@ struct ShardSearch {
 }
 
 impl CachedCatalog {
-    pub fn newest(&mut self, node: &Node) -> &Catalog {
+    pub(crate) fn newest(&mut self, node: &Node) -> &Catalog {
         let version = node.search.catalog.version();
         if version != self.version {
             *self = CachedCatalog { catalog: node.search.catalog.get(), version };
@@ -95,7 +95,7 @@ impl Follower for ShardSearch {
 }
 
 /// Gives a shard a new catalog. The caller does this for all shards.
-pub fn adopt(node: &Node, id: ShardId, shard: &mut Shard, catalog: &Arc<Catalog>) {
+pub(crate) fn adopt(node: &Node, id: ShardId, shard: &mut Shard, catalog: &Arc<Catalog>) {
     if shard.follower::<ShardSearch>().is_none() && !catalog.is_empty() {
         install(node, id, shard, shard.hasher.homes_in(id).map(Indexes::new).collect());
     }
@@ -111,7 +111,7 @@ fn install(node: &Node, id: ShardId, shard: &mut Shard, indexes: Vec<Indexes>) {
 }
 
 /// Lets the indexes follow their keys, after the shards were merged or split.
-pub fn follow_layout(node: &Node, shards: &mut [&mut Shard]) {
+pub(crate) fn follow_layout(node: &Node, shards: &mut [&mut Shard]) {
     let take = |shard: &mut &mut Shard| shard.with_follower(|search: &mut ShardSearch, _| std::mem::take(&mut search.indexes));
     let mut all = shards.iter_mut().filter_map(take).flatten().collect::<Vec<_>>().into_iter().peekable();
     if all.peek().is_none() {
@@ -123,12 +123,12 @@ pub fn follow_layout(node: &Node, shards: &mut [&mut Shard]) {
     }
 }
 
-pub fn adopt_on_all(node: &Node, shards: &mut [Box<Shard>], catalog: &Arc<Catalog>) {
+pub(crate) fn adopt_on_all(node: &Node, shards: &mut [Box<Shard>], catalog: &Arc<Catalog>) {
     ShardId::all(shards.len()).zip(shards).for_each(|(id, shard)| adopt(node, id, shard, catalog));
 }
 
 /// Runs one slice of work on the indexes of one of a shard's homes. `None`: the shard has none.
-pub fn run_slice<T>(shard: &mut Shard, home: ShardId, now: i64, work: impl FnOnce(&mut Slice<'_>) -> T) -> Option<T> {
+pub(crate) fn run_slice<T>(shard: &mut Shard, home: ShardId, now: i64, work: impl FnOnce(&mut Slice<'_>) -> T) -> Option<T> {
     follow_settings(shard);
     shard.with_follower(|search: &mut ShardSearch, shard| {
         work(&mut Slice { indexes: search.of_home(home), shard, now, budget: SLICE })
@@ -148,12 +148,12 @@ fn of_core(core: &Core) -> Option<&ShardSearch> {
 
 /// Whether a backfill may be under way, or waits for memory.
 #[inline]
-pub fn may_need_memory(core: &Core) -> bool {
+pub(crate) fn may_need_memory(core: &Core) -> bool {
     of_core(core).is_some_and(|search| search.has_upkeep() || search.indexes.iter().any(|indexes| indexes.is_out_of_memory))
 }
 
 /// Stops or resumes backfills.
-pub fn set_out_of_memory(core: &mut Core, is_out_of_memory: bool) {
+pub(crate) fn set_out_of_memory(core: &mut Core, is_out_of_memory: bool) {
     if let Some(shard) = &mut core.shard {
         shard.with_follower(|search: &mut ShardSearch, _| {
             search.indexes.iter_mut().for_each(|indexes| indexes.is_out_of_memory = is_out_of_memory)
@@ -163,12 +163,12 @@ pub fn set_out_of_memory(core: &mut Core, is_out_of_memory: bool) {
 
 /// Whether [`upkeep`] has anything to do.
 #[inline]
-pub fn has_upkeep(core: &Core) -> bool {
+pub(crate) fn has_upkeep(core: &Core) -> bool {
     of_core(core).is_some_and(|search| search.has_upkeep() || search.is_needless())
 }
 
 /// A job: does a slice of backfilling and freeing, unless keys are away. A backfill would miss those.
-pub fn upkeep(core: &mut Core) {
+pub(crate) fn upkeep(core: &mut Core) {
     let now = core.now;
     let Some(shard) = core.whole_shard_mut() else { return };
     follow_settings(shard);
@@ -182,7 +182,7 @@ pub fn upkeep(core: &mut Core) {
 }
 
 /// Drops idle cursors and an outdated catalog, and follows `search-build-indexes`. Call this several times a second.
-pub fn maintain(core: &mut Core) {
+pub(crate) fn maintain(core: &mut Core) {
     if core.id == ShardId::FIRST {
         core.node.search.cursors.expire(core.now);
         // Cursors may have borrowed room that the data needs by now. A query fails before it takes this much.
@@ -199,7 +199,7 @@ fn has_overdrawn() -> bool {
     balances.of(Account::Queries) > balances.budget(Account::Queries) / 4 * 5
 }
 
-pub fn facts(shard: &Shard) -> Vec<IndexFacts> {
+pub(crate) fn facts(shard: &Shard) -> Vec<IndexFacts> {
     let Some(search) = shard.follower::<ShardSearch>() else { return Vec::new() };
     let mut facts = Vec::new();
     for definition in search.catalog.indexes() {

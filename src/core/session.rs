@@ -11,7 +11,7 @@ use kvshard::{Args, Request, ShardId};
 use std::num::NonZeroU64;
 
 #[derive(Clone, Copy, Debug)]
-pub struct Session {
+pub(crate) struct Session {
     pub client: ClientId,
     /// The selected database.
     pub db: u32,
@@ -41,7 +41,7 @@ pub struct Session {
 
 impl Session {
     /// The session of work that no client waits for.
-    pub const NOBODY: Session = Session {
+    pub(crate) const NOBODY: Session = Session {
         client: ClientId(u64::MAX),
         db: 0,
         resp3: false,
@@ -59,7 +59,7 @@ impl Session {
 
     /// Bytes of output that the client may leave unread; `usize::MAX`: any number.
     #[inline]
-    pub fn output_max(self, limits: &OutputLimits) -> usize {
+    pub(crate) fn output_max(self, limits: &OutputLimits) -> usize {
         let limit = if self.is_subscribed { limits.pubsub } else { limits.normal };
         if limit.hard_bytes == 0 || self.is_loader { usize::MAX } else { limit.hard_bytes as usize }
     }
@@ -67,7 +67,7 @@ impl Session {
     /// Builds a shard request for one of the client's commands, with defaults: no blocking, no precomputed key location, and no
     /// limit on the reply's length.
     #[inline]
-    pub fn request<'a>(self, command: &'static ShardCommand, args: Args<'a>, now: i64) -> Request<'a> {
+    pub(crate) fn request<'a>(self, command: &'static ShardCommand, args: Args<'a>, now: i64) -> Request<'a> {
         let Session { client, db, resp3, no_touch, imports, reads_all_keys, caches, .. } = self;
         Request {
             command,

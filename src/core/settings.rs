@@ -7,7 +7,7 @@ use kvshard::Settings;
 use kvshard::codec::rdb::STRING_BYTES_MAX;
 use kvshard::settings::{EvictionPolicy, FilterSettings, NotifyFlags, Replica};
 
-pub fn shard_settings(config: &Config) -> Settings {
+pub(crate) fn shard_settings(config: &Config) -> Settings {
     Settings {
         hash_max_listpack_entries: config.hash_max_listpack_entries,
         hash_max_listpack_value: config.hash_max_listpack_value,

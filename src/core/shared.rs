@@ -28,7 +28,7 @@ use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 
-pub struct Node {
+pub(crate) struct Node {
     pub mode: Mode,
     pub cores: usize,
     /// How many of them run without io_uring.
@@ -89,12 +89,12 @@ pub struct Node {
 
 /// Replaces the listening TCP sockets with those of the given configuration. False: that failed, the reason is logged, and the
 /// old sockets keep listening.
-pub type Relisten = Box<dyn Fn(&Config) -> bool + Send + Sync>;
+pub(crate) type Relisten = Box<dyn Fn(&Config) -> bool + Send + Sync>;
 
 /// Statistics that a core publishes once a turn. Each core's copy has its own cache lines.
 #[repr(align(128))]
 #[derive(Default)]
-pub struct PerCore {
+pub(crate) struct PerCore {
     pub connections: AtomicUsize,
     /// Connections that are on their way from other cores.
     pub arriving: AtomicUsize,
@@ -144,7 +144,7 @@ pub struct PerCore {
 
 /// Information on a long-running script, published for other cores.
 #[derive(Clone, Debug)]
-pub struct ScriptFacts {
+pub(crate) struct ScriptFacts {
     pub name: String,
     /// The client's command.
     pub command: ArgsBuf,
@@ -163,22 +163,22 @@ impl PerCore {
     }
 
     /// Notes a new connection or subscription, which a SUBSCRIBE is likely to follow.
-    pub fn expect_subscribers(&self, now_ms: i64) {
+    pub(crate) fn expect_subscribers(&self, now_ms: i64) {
         self.newcomer_ms.store(now_ms, Ordering::Relaxed);
     }
 
     /// Whether a SUBSCRIBE may be among the core's unread input.
-    pub fn expects_subscribers(&self, now_ms: i64) -> bool {
+    pub(crate) fn expects_subscribers(&self, now_ms: i64) -> bool {
         const EXPECTED_MS: i64 = 1000;
         (now_ms - self.newcomer_ms.load(Ordering::Relaxed)).abs() < EXPECTED_MS
     }
 
     /// Records that the long-running script has written.
-    pub fn script_has_written(&self) {
+    pub(crate) fn script_has_written(&self) {
         self.lock_script().iter_mut().for_each(|script| script.has_written = true);
     }
 
-    pub fn set_script(&self, facts: Option<ScriptFacts>) {
+    pub(crate) fn set_script(&self, facts: Option<ScriptFacts>) {
         let mut script = self.lock_script();
         if facts.is_none() {
             self.kills_script.store(false, Ordering::SeqCst);
@@ -186,39 +186,39 @@ impl PerCore {
         *script = facts;
     }
 
-    pub fn script(&self) -> Option<ScriptFacts> {
+    pub(crate) fn script(&self) -> Option<ScriptFacts> {
         self.lock_script().clone()
     }
 
     /// Asks the core to kill its long-running script. False if the script has ended: the request must not hit the next one.
-    pub fn request_kill(&self) -> bool {
+    pub(crate) fn request_kill(&self) -> bool {
         let script = self.lock_script();
         self.kills_script.store(script.is_some(), Ordering::SeqCst);
         script.is_some()
     }
 
     /// Whether a kill of the script was requested since the last call.
-    pub fn take_kill(&self) -> bool {
+    pub(crate) fn take_kill(&self) -> bool {
         self.kills_script.load(Ordering::Relaxed) && self.kills_script.swap(false, Ordering::SeqCst)
     }
 
     /// Marks this core's shard as held by a busy script on `core`.
-    pub fn begin_busy(&self, core: ShardId) {
+    pub(crate) fn begin_busy(&self, core: ShardId) {
         self.kept_by.store(core.index() + 1, Ordering::SeqCst);
     }
 
     /// Clears the busy mark, unless another core's script has set it.
-    pub fn end_busy(&self, core: ShardId) {
+    pub(crate) fn end_busy(&self, core: ShardId) {
         let _kept_by_another = self.kept_by.compare_exchange(core.index() + 1, 0, Ordering::SeqCst, Ordering::SeqCst);
     }
 
     #[inline]
-    pub fn is_busy(&self) -> bool {
+    pub(crate) fn is_busy(&self) -> bool {
         self.kept_by.load(Ordering::Relaxed) != 0
     }
 
     /// The published eviction score and number of evictable keys. Both are 0 while a busy script holds the shard.
-    pub fn candidate(&self) -> (u64, usize) {
+    pub(crate) fn candidate(&self) -> (u64, usize) {
         if self.is_busy() {
             (0, 0)
         } else {
@@ -227,7 +227,7 @@ impl PerCore {
     }
 
     /// Publishes this core's best eviction score and its number of evictable keys.
-    pub fn publish_candidate(&self, score: u64, evictable: usize) {
+    pub(crate) fn publish_candidate(&self, score: u64, evictable: usize) {
         // Every evicting core reads these, so they are written only when they have changed: the number by a sixty-fourth.
         if self.candidate_score.load(Ordering::Relaxed) != score {
             self.candidate_score.store(score, Ordering::Relaxed);
@@ -241,7 +241,7 @@ impl PerCore {
 /// Node-wide eviction state. It changes with every eviction, so it has a cache line of its own.
 #[repr(align(128))]
 #[derive(Default)]
-pub struct Evictions {
+pub(crate) struct Evictions {
     /// Keys evicted since the start.
     pub keys: AtomicU64,
     /// Memory that cores were asked to free but have not freed yet, bytes.
@@ -251,7 +251,7 @@ pub struct Evictions {
 
 /// How long memory has been above a limit: `maxmemory`, or that of fragmentation. Times are microseconds since the node's start.
 #[derive(Default)]
-pub struct Exceeded {
+pub(crate) struct Exceeded {
     /// When memory use last rose above the limit; 0: it is not above.
     since: AtomicU64,
     /// Total length of all earlier periods above the limit.
@@ -261,7 +261,7 @@ pub struct Exceeded {
 impl Exceeded {
     /// Notes whether the memory is above the limit at `now`.
     #[inline]
-    pub fn note(&self, is_above: bool, now: impl Fn() -> u64) {
+    pub(crate) fn note(&self, is_above: bool, now: impl Fn() -> u64) {
         if is_above == (self.since.load(Ordering::Relaxed) > 0) {
             return;
         }
@@ -277,14 +277,14 @@ impl Exceeded {
     }
 
     /// Total time above the limit, and the length of the current period (0: there is none), microseconds.
-    pub fn lengths(&self, now: u64) -> (u64, u64) {
+    pub(crate) fn lengths(&self, now: u64) -> (u64, u64) {
         let since = self.since.load(Ordering::Relaxed);
         let current = if since > 0 { now.saturating_sub(since) } else { 0 };
         (self.before.load(Ordering::Relaxed) + current, current)
     }
 
     /// CONFIG RESETSTAT. An ongoing period above the limit counts from when it is next noticed.
-    pub fn reset(&self) {
+    pub(crate) fn reset(&self) {
         self.since.store(0, Ordering::Relaxed);
         self.before.store(0, Ordering::Relaxed);
     }
@@ -292,7 +292,7 @@ impl Exceeded {
 
 /// CLIENT PAUSE. Changed rarely, read only while `until_ms` is not 0.
 #[derive(Default)]
-pub struct Pause {
+pub(crate) struct Pause {
     /// Milliseconds since 1970; 0: no pause.
     pub until_ms: AtomicI64,
     /// Only commands that may write wait.
@@ -302,7 +302,7 @@ pub struct Pause {
 impl Pause {
     /// Whether commands have to wait now, and whether only writing ones.
     #[inline]
-    pub fn active(&self, now: i64) -> Option<bool> {
+    pub(crate) fn active(&self, now: i64) -> Option<bool> {
         let until_ms = self.until_ms.load(Ordering::Relaxed);
         (until_ms > now).then(|| self.writes_only.load(Ordering::Relaxed))
     }
@@ -311,7 +311,7 @@ impl Pause {
 /// Shutdown state. A client or a signal asks for shutdown (`wanted`); after an optional last save, all cores are told to stop
 /// (`requested`).
 #[derive(Default)]
-pub struct Shutdown {
+pub(crate) struct Shutdown {
     /// The node is a Sentinel beside a node with data: the process outlives it. Set at the start.
     pub spares_process: bool,
     requested: AtomicBool,
@@ -336,7 +336,7 @@ struct PendingShutdown {
 
 /// Options of SHUTDOWN.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct ShutdownOptions {
+pub(crate) struct ShutdownOptions {
     pub no_save: bool,
     pub save: bool,
     pub now: bool,
@@ -350,12 +350,12 @@ pub struct ShutdownOptions {
 
 impl Shutdown {
     /// Makes all cores stop after the current turn.
-    pub fn request(&self) {
+    pub(crate) fn request(&self) {
         self.requested.store(true, Ordering::SeqCst);
     }
 
     /// Asks for a shutdown. The first core checks for it once a turn.
-    pub fn want(&self, options: ShutdownOptions, asker: Option<Asker>) {
+    pub(crate) fn want(&self, options: ShutdownOptions, asker: Option<Asker>) {
         if !self.wanted.load(Ordering::SeqCst) {
             log::warning("User requested shutdown...");
             if !self.spares_process {
@@ -369,64 +369,64 @@ impl Shutdown {
     }
 
     #[inline]
-    pub fn wanted(&self) -> Option<ShutdownOptions> {
+    pub(crate) fn wanted(&self) -> Option<ShutdownOptions> {
         self.wanted.load(Ordering::Relaxed).then(|| self.pending().options)
     }
 
     /// Runs `step` if a shutdown is pending (wanted, but neither aborted nor decided); that state cannot change meanwhile. Every
     /// shutdown step goes through here, so none runs after an acknowledged SHUTDOWN ABORT.
-    pub fn if_pending<T>(&self, step: impl FnOnce() -> T) -> Option<T> {
+    pub(crate) fn if_pending<T>(&self, step: impl FnOnce() -> T) -> Option<T> {
         let _unchanged = self.pending();
         (self.wanted.load(Ordering::SeqCst) && !self.is_aborted() && !self.is_requested()).then(step)
     }
 
     /// Aborts a pending shutdown. If this returns true, the caller must ensure that [`Node::call_off_shutdown`] is called.
     #[must_use]
-    pub fn abort(&self) -> bool {
+    pub(crate) fn abort(&self) -> bool {
         self.if_pending(|| self.aborted.store(true, Ordering::SeqCst)).is_some()
     }
 
     /// Makes a pending shutdown final.
-    pub fn decide(&self) {
+    pub(crate) fn decide(&self) {
         self.if_pending(|| self.request());
     }
 
     #[inline]
-    pub fn is_aborted(&self) -> bool {
+    pub(crate) fn is_aborted(&self) -> bool {
         self.aborted.load(Ordering::Relaxed)
     }
 
     /// Number of clients that have sent SHUTDOWN and wait for its outcome.
-    pub fn askers(&self) -> usize {
+    pub(crate) fn askers(&self) -> usize {
         self.pending().askers.len()
     }
 
     /// From now on writes wait, until the node ends or [`Node::call_off_shutdown`].
-    pub fn wait_for_replicas(&self, until_ms: i64) {
+    pub(crate) fn wait_for_replicas(&self, until_ms: i64) {
         self.if_pending(|| self.until_ms.store(until_ms, Ordering::SeqCst));
     }
 
     /// Deadline of the wait for replicas, even if that wait is over; 0: shutdown has not begun.
     #[inline]
-    pub fn until_ms(&self) -> i64 {
+    pub(crate) fn until_ms(&self) -> i64 {
         self.until_ms.load(Ordering::Relaxed)
     }
 
     /// Ends the wait for replicas.
-    pub fn replicas_are_done(&self) {
+    pub(crate) fn replicas_are_done(&self) {
         self.replicas_done.store(true, Ordering::SeqCst);
     }
 
-    pub fn has_waited(&self) -> bool {
+    pub(crate) fn has_waited(&self) -> bool {
         self.replicas_done.load(Ordering::SeqCst)
     }
 
     /// Counts one more core that has no cross-core work in flight.
-    pub fn count_quiet(&self) {
+    pub(crate) fn count_quiet(&self) {
         self.quiet.fetch_add(1, Ordering::SeqCst);
     }
 
-    pub fn quiet(&self) -> usize {
+    pub(crate) fn quiet(&self) -> usize {
         self.quiet.load(Ordering::SeqCst)
     }
 
@@ -435,7 +435,7 @@ impl Shutdown {
     }
 
     #[inline]
-    pub fn is_requested(&self) -> bool {
+    pub(crate) fn is_requested(&self) -> bool {
         self.requested.load(Ordering::Relaxed)
     }
 }
@@ -443,7 +443,7 @@ impl Shutdown {
 const NOT_BUSY: Error = Error::Text("NOTBUSY No scripts in execution right now.");
 
 /// The error that clients get while a script runs for too long.
-pub fn busy_error(is_function: bool) -> Error {
+pub(crate) fn busy_error(is_function: bool) -> Error {
     Error::Text(match is_function {
         false => "BUSY Redis is busy running a script. You can only call SCRIPT KILL or SHUTDOWN NOSAVE.",
         true => "BUSY Redis is busy running a script. You can only call FUNCTION KILL or SHUTDOWN NOSAVE.",
@@ -451,14 +451,14 @@ pub fn busy_error(is_function: bool) -> Error {
 }
 
 /// Logs a failed shutdown, with the same text as Redis.
-pub fn tell_end_failed(why: &str) {
+pub(crate) fn tell_end_failed(why: &str) {
     log::warning(why);
     log::warning("Errors trying to shut down the server. Check the logs for more information.");
 }
 
 impl Node {
     /// Kills the long-running script, unless it has written. `is_function`: kill one started by FCALL.
-    pub fn kill_script(&self, is_function: bool) -> Result<(), Error> {
+    pub(crate) fn kill_script(&self, is_function: bool) -> Result<(), Error> {
         let long: Vec<(&PerCore, ScriptFacts)> = self.per_core.iter().filter_map(|core| Some((core, core.script()?))).collect();
         let of_kind = long.iter().filter(|(_, facts)| facts.is_function == is_function);
         let Some((core, facts)) = of_kind.min_by_key(|(_, facts)| (facts.has_written, facts.is_of_primary)) else {
@@ -482,36 +482,36 @@ impl Node {
     }
 
     /// The BUSY error for clients that need a shard that a busy script holds.
-    pub fn busy_error_of(&self, shard: ShardId) -> Error {
+    pub(crate) fn busy_error_of(&self, shard: ShardId) -> Error {
         let keeper = self.per_core[shard].kept_by.load(Ordering::Relaxed).checked_sub(1);
         let facts = keeper.and_then(|core| self.per_core.get(core)?.script());
         busy_error(facts.is_some_and(|facts| facts.is_function))
     }
 
     /// The number of a new connection, to a client or to another node.
-    pub fn new_client_id(&self) -> ClientId {
+    pub(crate) fn new_client_id(&self) -> ClientId {
         ClientId(self.next_client_id.fetch_add(1, Ordering::Relaxed))
     }
 
     /// Milliseconds since startup, by a monotonic clock.
-    pub fn steady_ms(&self) -> i64 {
+    pub(crate) fn steady_ms(&self) -> i64 {
         self.started.elapsed().as_millis() as i64
     }
 
     /// Whether the lease will have expired in `in_ms` milliseconds, so that another node may be the primary (`sentinel-fencing`).
-    pub fn is_lease_over(&self, in_ms: i64) -> bool {
+    pub(crate) fn is_lease_over(&self, in_ms: i64) -> bool {
         let until_ms = self.replication.lease().until_ms;
         until_ms != i64::MAX && self.steady_ms() + in_ms > until_ms
     }
 
     /// Whether this is a Sentinel embedded in the process of a data node. The data node owns process-wide state, and the
     /// configuration file except for the Sentinel's lines.
-    pub fn is_embedded(&self) -> bool {
+    pub(crate) fn is_embedded(&self) -> bool {
         self.shutdown.spares_process
     }
 
     /// Cancels the shutdown, and sends an error to the clients that asked for it.
-    pub fn call_off_shutdown(&self, to_cores: &ToCores) {
+    pub(crate) fn call_off_shutdown(&self, to_cores: &ToCores) {
         let shutdown = &self.shutdown;
         let mut pending = shutdown.pending();
         shutdown.wanted.store(false, Ordering::SeqCst);
@@ -527,7 +527,7 @@ impl Node {
     }
 
     /// Called when the last save has ended. Shuts the node down, unless the save failed.
-    pub fn last_save_ended(&self, is_whole: bool, to_cores: &ToCores) {
+    pub(crate) fn last_save_ended(&self, is_whole: bool, to_cores: &ToCores) {
         if self.shutdown.is_aborted() {
             return;
         }
@@ -547,78 +547,78 @@ impl Node {
     }
 
     /// Microseconds since the node's start.
-    pub fn uptime_micros(&self) -> u64 {
+    pub(crate) fn uptime_micros(&self) -> u64 {
         self.started.elapsed().as_micros() as u64
     }
 
-    pub fn connections(&self) -> usize {
+    pub(crate) fn connections(&self) -> usize {
         self.per_core.iter().map(|core| core.connections.load(Ordering::Relaxed)).sum()
     }
 
     /// What each core publishes.
-    pub fn each_core(&self) -> impl Iterator<Item = (ShardId, &PerCore)> + Clone {
+    pub(crate) fn each_core(&self) -> impl Iterator<Item = (ShardId, &PerCore)> + Clone {
         ShardId::all(self.cores).zip(&self.per_core[..])
     }
 
     /// Keys, as of the last tenth of a second.
-    pub fn keys(&self) -> usize {
+    pub(crate) fn keys(&self) -> usize {
         self.per_core.iter().map(|core| core.keys.load(Ordering::Relaxed)).sum()
     }
 
     /// Asks a core to free memory. True if it had not been asked before, and may have to be woken.
-    pub fn ask_for_room(&self, core: ShardId, bytes: u64) -> bool {
+    pub(crate) fn ask_for_room(&self, core: ShardId, bytes: u64) -> bool {
         self.evictions.owed_bytes.fetch_add(bytes, Ordering::Relaxed);
         self.per_core[core].asked_bytes.fetch_add(bytes, Ordering::Relaxed) == 0
     }
 
     /// Takes the number of bytes that a core was asked to free. The core subtracts them from `owed_bytes` once it has handled the
     /// request.
-    pub fn take_asked(&self, core: ShardId) -> u64 {
+    pub(crate) fn take_asked(&self, core: ShardId) -> u64 {
         self.per_core[core].asked_bytes.swap(0, Ordering::Relaxed)
     }
 
     /// Changes since the start.
-    pub fn changes(&self) -> u64 {
+    pub(crate) fn changes(&self) -> u64 {
         self.per_core.iter().map(|core| core.dirty.load(Ordering::Relaxed)).sum()
     }
 
     /// Bytes of the append-only file.
-    pub fn aof_bytes(&self) -> u64 {
+    pub(crate) fn aof_bytes(&self) -> u64 {
         let appended: u64 = self.per_core.iter().map(|core| core.log_bytes.load(Ordering::Relaxed)).sum();
         self.persistence.aof().settled.bytes + appended
     }
 
     /// Changes since the last successful save.
-    pub fn unsaved_changes(&self) -> u64 {
+    pub(crate) fn unsaved_changes(&self) -> u64 {
         self.changes().saturating_sub(self.persistence.saved_changes.load(Ordering::Relaxed))
     }
 
-    pub fn current_config(&self) -> Arc<Config> {
+    pub(crate) fn current_config(&self) -> Arc<Config> {
         self.config.lock().unwrap_or_else(|poisoned| poisoned.into_inner()).clone()
     }
 
-    pub fn current_users(&self) -> Arc<Users> {
+    pub(crate) fn current_users(&self) -> Arc<Users> {
         self.users.lock().unwrap_or_else(|poisoned| poisoned.into_inner()).clone()
     }
 
     /// Changes the users. The caller must notify the cores ([`Core::follow_users`](super::Core::follow_users)).
-    pub fn change_users<T>(&self, change: impl FnOnce(&mut Users) -> T) -> T {
+    pub(crate) fn change_users<T>(&self, change: impl FnOnce(&mut Users) -> T) -> T {
         let mut current = self.users.lock().unwrap_or_else(|poisoned| poisoned.into_inner());
         change(Arc::make_mut(&mut current))
     }
 
     /// The `user` lines of the configuration file. Empty if an `aclfile` is used.
-    pub fn user_lines(&self, config: &Config) -> Vec<Vec<u8>> {
+    pub(crate) fn user_lines(&self, config: &Config) -> Vec<Vec<u8>> {
         if config.aclfile.is_empty() { self.current_users().lines(config.redis_version).collect() } else { Vec::new() }
     }
 
-    pub fn acl_log(&self) -> MutexGuard<'_, acl::Log> {
+    pub(crate) fn acl_log(&self) -> MutexGuard<'_, acl::Log> {
         self.acl_log.lock().unwrap_or_else(|poisoned| poisoned.into_inner())
     }
 
     /// Sets `replicaof` (for CONFIG REWRITE), and updates the role shown in the log and the OOM score. The caller must notify the
     /// cores.
-    pub fn set_replicaof(&self, primary: Option<PrimaryAddress>) {
+    pub(crate) fn set_replicaof(&self, primary: Option<PrimaryAddress>) {
         let mut config = self.config.lock().unwrap_or_else(|poisoned| poisoned.into_inner());
         if config.replicaof != primary {
             let role = |primary: &Option<PrimaryAddress>| match primary {
@@ -636,7 +636,7 @@ impl Node {
 }
 
 /// The least level of messages that are logged.
-pub fn log_level(config: &Config) -> log::Level {
+pub(crate) fn log_level(config: &Config) -> log::Level {
     match config.loglevel {
         LogLevel::Debug => log::Level::Debug,
         LogLevel::Verbose => log::Level::Verbose,
@@ -647,7 +647,7 @@ pub fn log_level(config: &Config) -> log::Level {
 }
 
 /// The role that the log shows.
-pub fn log_role(mode: Mode, config: &Config) -> log::Role {
+pub(crate) fn log_role(mode: Mode, config: &Config) -> log::Role {
     match mode {
         Mode::Sentinel => log::Role::Sentinel,
         Mode::Standalone | Mode::Cluster if config.replicaof.is_some() => log::Role::Replica,

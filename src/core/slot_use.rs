@@ -4,7 +4,7 @@ use kvshard::Args;
 use kvshard::keyspace::slot::{SLOTS, SlotId};
 
 #[derive(Clone, Copy, Default)]
-pub struct SlotUse {
+pub(crate) struct SlotUse {
     pub nanos: u64,
     /// Bytes of requests.
     pub bytes_in: u64,
@@ -13,7 +13,7 @@ pub struct SlotUse {
 }
 
 impl SlotUse {
-    pub fn add(&mut self, other: &SlotUse) {
+    pub(crate) fn add(&mut self, other: &SlotUse) {
         self.nanos += other.nanos;
         self.bytes_in += other.bytes_in;
         self.bytes_out += other.bytes_out;
@@ -22,26 +22,26 @@ impl SlotUse {
 
 /// By slot. Empty until there is anything to count.
 #[derive(Default)]
-pub struct SlotUses(Vec<SlotUse>);
+pub(crate) struct SlotUses(Vec<SlotUse>);
 
 impl SlotUses {
-    pub fn add(&mut self, slot: SlotId, used: &SlotUse) {
+    pub(crate) fn add(&mut self, slot: SlotId, used: &SlotUse) {
         self.0.resize(usize::from(SLOTS), SlotUse::default());
         self.0[usize::from(slot.0)].add(used);
     }
 
-    pub fn of(&self, slot: SlotId) -> SlotUse {
+    pub(crate) fn of(&self, slot: SlotId) -> SlotUse {
         self.0.get(usize::from(slot.0)).copied().unwrap_or_default()
     }
 
     /// Resets the counters of the slots for which `is_new` holds.
-    pub fn reset(&mut self, is_new: impl Fn(SlotId) -> bool) {
+    pub(crate) fn reset(&mut self, is_new: impl Fn(SlotId) -> bool) {
         self.0.iter_mut().zip(0..).filter(|(_, slot)| is_new(SlotId(*slot))).for_each(|(used, _)| *used = SlotUse::default());
     }
 }
 
 /// Length of a command in RESP, as clients send it, bytes.
-pub fn request_bytes(args: Args<'_>) -> u64 {
+pub(crate) fn request_bytes(args: Args<'_>) -> u64 {
     let line = |number: usize| 4 + number.checked_ilog10().unwrap_or(0) as usize;
     (line(args.len()) + args.iter().map(|arg| line(arg.len()) + arg.len() + 2).sum::<usize>()) as u64
 }

@@ -5,17 +5,17 @@ const KEPT_MAX: usize = 64;
 const KEPT_BYTES_MAX: usize = 64 << 10;
 
 #[derive(Default)]
-pub struct SpareBuffers(Vec<Vec<u8>>);
+pub(crate) struct SpareBuffers(Vec<Vec<u8>>);
 
 impl SpareBuffers {
     /// An empty buffer, from the pool if one is available.
     #[inline]
-    pub fn take(&mut self) -> Vec<u8> {
+    pub(crate) fn take(&mut self) -> Vec<u8> {
         self.0.pop().unwrap_or_default()
     }
 
     #[inline]
-    pub fn give_back(&mut self, mut buffer: Vec<u8>) {
+    pub(crate) fn give_back(&mut self, mut buffer: Vec<u8>) {
         if buffer.capacity() > 0 && buffer.capacity() <= KEPT_BYTES_MAX && self.0.len() < KEPT_MAX {
             buffer.clear();
             self.0.push(buffer);

@@ -8,7 +8,7 @@ use std::collections::VecDeque;
 
 /// What a connection's next command waits for.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum WaitsFor {
+pub(crate) enum WaitsFor {
     /// Other cores must evict keys, or another condition that only retrying the command reveals must end, such as a handover to
     /// another node.
     Retry,
@@ -45,7 +45,7 @@ impl WaitsFor {
 }
 
 #[derive(Default)]
-pub struct Stalled {
+pub(crate) struct Stalled {
     /// In the order in which they stalled.
     waiting: Vec<(ConnectionId, WaitsFor)>,
     /// Connections whose stall has ended, whatever its cause, and whose input has not been looked at since.
@@ -53,62 +53,62 @@ pub struct Stalled {
 }
 
 impl Stalled {
-    pub fn add(&mut self, index: ConnectionId, connection: &mut Connection, what: WaitsFor) {
+    pub(crate) fn add(&mut self, index: ConnectionId, connection: &mut Connection, what: WaitsFor) {
         connection.stall = what.stall();
         self.waiting.push((index, what));
     }
 
     /// Lets a connection go on with its input later in this turn, or in the next.
-    pub fn resume(&mut self, index: ConnectionId) {
+    pub(crate) fn resume(&mut self, index: ConnectionId) {
         self.resumed.push_back(index);
     }
 
-    pub fn has_resumed(&self) -> bool {
+    pub(crate) fn has_resumed(&self) -> bool {
         !self.resumed.is_empty()
     }
 
     /// How many connections may go on.
-    pub fn resumed(&self) -> usize {
+    pub(crate) fn resumed(&self) -> usize {
         self.resumed.len()
     }
 
-    pub fn next_resumed(&mut self) -> Option<ConnectionId> {
+    pub(crate) fn next_resumed(&mut self) -> Option<ConnectionId> {
         self.resumed.pop_front()
     }
 
     /// Removes a connection that has closed or moved to another core.
-    pub fn forget(&mut self, index: ConnectionId) {
+    pub(crate) fn forget(&mut self, index: ConnectionId) {
         self.waiting.retain(|(other, _)| *other != index);
     }
 
     /// Whether any connection waits for this.
-    pub fn has(&self, what: WaitsFor) -> bool {
+    pub(crate) fn has(&self, what: WaitsFor) -> bool {
         self.waiting.iter().any(|(_, other)| *other == what)
     }
 
     /// Whether any connection waits for something that has to be polled soon.
-    pub fn has_polling(&self) -> bool {
+    pub(crate) fn has_polling(&self) -> bool {
         self.waiting.iter().any(|(_, what)| {
             matches!(what, WaitsFor::Retry | WaitsFor::Credit | WaitsFor::Replies | WaitsFor::Reading | WaitsFor::DrainEnd)
         })
     }
 
     /// Whether any connection waits for the end of a pause of either kind.
-    pub fn has_paused(&self) -> bool {
+    pub(crate) fn has_paused(&self) -> bool {
         self.has(WaitsFor::PauseEnd) || self.has(WaitsFor::ThrottleEnd)
     }
 
     /// Whether connection `index` waits for [`WaitsFor::ThrottleEnd`].
-    pub fn is_throttled(&self, index: ConnectionId) -> bool {
+    pub(crate) fn is_throttled(&self, index: ConnectionId) -> bool {
         self.waiting.contains(&(index, WaitsFor::ThrottleEnd))
     }
 
-    pub fn waits_for_turn(&self, index: ConnectionId) -> bool {
+    pub(crate) fn waits_for_turn(&self, index: ConnectionId) -> bool {
         self.waiting.contains(&(index, WaitsFor::NextTurn))
     }
 
     /// Resumes the connections for whose wait `is_over` returns true.
-    pub fn end(&mut self, connections: &mut Connections, is_over: impl Fn(&Connection, WaitsFor) -> bool) {
+    pub(crate) fn end(&mut self, connections: &mut Connections, is_over: impl Fn(&Connection, WaitsFor) -> bool) {
         self.waiting.retain(|&(index, what)| {
             let connection = &mut connections[index];
             let is_over = is_over(connection, what);
@@ -124,12 +124,12 @@ impl Stalled {
 
 impl Core {
     /// Stalls a connection until its wait is over.
-    pub fn stall(&mut self, index: ConnectionId, what: WaitsFor) {
+    pub(crate) fn stall(&mut self, index: ConnectionId, what: WaitsFor) {
         self.stalled.add(index, &mut self.connections[index], what);
     }
 
     /// Ends a connection's stall. It goes on with its input later in this turn, or in the next.
-    pub fn resume(&mut self, index: ConnectionId) {
+    pub(crate) fn resume(&mut self, index: ConnectionId) {
         self.connections[index].stall = Stall::None;
         self.stalled.resume(index);
     }

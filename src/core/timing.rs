@@ -17,7 +17,7 @@ const NOW_NANOS_MAX: u64 = 500_000;
 impl Core {
     /// Nanoseconds since `last_stamp`, which becomes the present moment.
     #[inline]
-    pub fn lap(&mut self) -> u64 {
+    pub(crate) fn lap(&mut self) -> u64 {
         let stamp = self.clock.nanos();
         stamp - std::mem::replace(&mut self.last_stamp, stamp)
     }
@@ -26,7 +26,7 @@ impl Core {
     /// turn began, while a slow command ran: with the turn's timestamp their keys would expire early, and a client's lock would
     /// end before its holder expects.
     #[inline]
-    pub fn begin_commands(&mut self) {
+    pub(crate) fn begin_commands(&mut self) {
         self.last_stamp = self.clock.nanos();
         if self.last_stamp >= self.now_is_old_at {
             (self.now, self.now_is_old_at) = (wall_ms(), self.last_stamp + NOW_NANOS_MAX);
@@ -35,7 +35,7 @@ impl Core {
 
     /// Adds a command's resource usage to its keys (HOTKEYS) and, if they all share one slot, to that slot. `slot`: that slot, if
     /// known.
-    pub fn count_use(&mut self, command: &'static Registered, args: Args<'_>, slot: Option<SlotId>, used: &SlotUse) {
+    pub(crate) fn count_use(&mut self, command: &'static Registered, args: Args<'_>, slot: Option<SlotId>, used: &SlotUse) {
         if let Some(hot_keys) = self.hot_keys.as_mut().filter(|keys| keys.is_counting()) {
             hot_keys.count(&command.keys(args), used);
         }
@@ -54,7 +54,7 @@ impl Core {
 
     /// Logs a slow or large command of a client of this core. `index`: its connection, if still open.
     #[cold]
-    pub fn log_slow(&mut self, command: &'static Registered, args: Args<'_>, used: &SlotUse, index: Option<ConnectionId>) {
+    pub(crate) fn log_slow(&mut self, command: &'static Registered, args: Args<'_>, used: &SlotUse, index: Option<ConnectionId>) {
         if let Some(entry) = self.slow_entry(command, args, used) {
             self.keep_slow(entry, index);
         }
@@ -63,7 +63,7 @@ impl Core {
     /// Handles a slow or large command: records a latency event on this core, where it ran, and returns an entry for each log
     /// whose threshold it reached. The entries lack the client's details.
     #[cold]
-    pub fn slow_entry(&mut self, command: &'static Registered, args: Args<'_>, used: &SlotUse) -> Option<SlowEntry> {
+    pub(crate) fn slow_entry(&mut self, command: &'static Registered, args: Args<'_>, used: &SlotUse) -> Option<SlowEntry> {
         let (at, nanos) = (self.now / 1000, used.nanos);
         if self.latency.wants(nanos) {
             let event = if command.flags().has(Flags::FAST) { "fast-command" } else { "command" };
@@ -100,7 +100,7 @@ impl Core {
     /// Adds `entry` and the entries chained to it to this core's logs, with the name and address of the client at `index`.
     /// `index` is `None` if the client has disconnected.
     #[cold]
-    pub fn keep_slow(&mut self, mut entry: SlowEntry, index: Option<ConnectionId>) {
+    pub(crate) fn keep_slow(&mut self, mut entry: SlowEntry, index: Option<ConnectionId>) {
         if let Some(also) = entry.also.take() {
             self.keep_slow(*also, index);
         }

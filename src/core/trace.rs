@@ -11,13 +11,13 @@ use std::cell::{Cell, RefCell};
 
 /// A running script, by its client and the clock's reading at its start, which no other script shares. Several scripts of one
 /// pipeline may be under way at once, even on one core: one that is suspended on the core's shard, and one on granted keys.
-pub type ScriptId = (ClientId, u64);
+pub(crate) type ScriptId = (ClientId, u64);
 
 /// The entry of [`Event::Turn`]'s `under_way` for scripts of other cores' clients that have become transactions.
-pub const SENT_SCRIPTS: &str = "scripts of other cores' clients";
+pub(crate) const SENT_SCRIPTS: &str = "scripts of other cores' clients";
 
 /// An atomic step of a shard: no client sees a part of it. `now`: milliseconds since 1970.
-pub enum Event<'a> {
+pub(crate) enum Event<'a> {
     /// `again`: the client has waited for a key, and tries once more.
     Command {
         session: Session,
@@ -130,7 +130,7 @@ pub enum Event<'a> {
 
 /// Fields that were removed from a hash together, as they had expired.
 #[derive(PartialEq, Eq, Debug)]
-pub struct ExpiredFields {
+pub(crate) struct ExpiredFields {
     pub db: usize,
     pub key: Box<[u8]>,
     /// Sorted.
@@ -138,7 +138,7 @@ pub struct ExpiredFields {
 }
 
 impl ExpiredFields {
-    pub fn new(db: usize, key: &[u8], names: Names<'_, '_>) -> Self {
+    pub(crate) fn new(db: usize, key: &[u8], names: Names<'_, '_>) -> Self {
         let mut names: Vec<_> = names.map(<[u8]>::to_vec).collect();
         names.sort_unstable();
         ExpiredFields { db, key: key.into(), names }
@@ -156,12 +156,12 @@ thread_local! {
 /// Installs the callback for all events of this thread, or removes it (`None`). Returns the previous callback.
 ///
 /// Without a tracer, a simulated node's keys count as using no memory, so it evicts nothing.
-pub fn set(tracer: Option<Tracer>) -> Option<Tracer> {
+pub(crate) fn set(tracer: Option<Tracer>) -> Option<Tracer> {
     crate::observe::memory::simulated::HAS_KEYS.set(tracer.is_some());
     TRACER.replace(tracer)
 }
 
-pub fn tell(event: Event<'_>) {
+pub(crate) fn tell(event: Event<'_>) {
     if let Event::Turn { under_way, .. } = &event {
         HAS_SENT_SCRIPTS.set(Some(under_way.contains(&SENT_SCRIPTS)));
     }
@@ -173,22 +173,22 @@ pub fn tell(event: Event<'_>) {
 }
 
 /// Reports that a shard runs a command, unless the command comes from a file or a primary.
-pub fn runs(session: Session, command: &'static ShardCommand, args: Args<'_>, now: i64, again: bool) {
+pub(crate) fn runs(session: Session, command: &'static ShardCommand, args: Args<'_>, now: i64, again: bool) {
     if !session.is_loader {
         tell(Event::Command { session, command, args, now, again });
     }
 }
 
 /// Reports that a client's script or transaction is running until the guard is dropped. Holds the event to report on drop.
-pub struct TurnGuard(Option<Event<'static>>);
+pub(crate) struct TurnGuard(Option<Event<'static>>);
 
 impl TurnGuard {
-    pub fn script(script: ScriptId) -> TurnGuard {
+    pub(crate) fn script(script: ScriptId) -> TurnGuard {
         tell(Event::ScriptTurn { script, rests: false });
         TurnGuard(Some(Event::ScriptTurn { script, rests: true }))
     }
 
-    pub fn block(client: ClientId) -> TurnGuard {
+    pub(crate) fn block(client: ClientId) -> TurnGuard {
         tell(Event::BlockTurn { client, rests: false });
         TurnGuard(Some(Event::BlockTurn { client, rests: true }))
     }
@@ -201,11 +201,11 @@ impl Drop for TurnGuard {
 }
 
 /// For [`Settings::removed`](kvshard::Settings::removed).
-pub fn removed(why: Removal, db: usize, key: &[u8]) {
+pub(crate) fn removed(why: Removal, db: usize, key: &[u8]) {
     tell(Event::Removed { why, db, key });
 }
 
 /// For [`Settings::fields_removed`](kvshard::Settings::fields_removed).
-pub fn fields_removed(db: usize, key: &[u8], names: Names<'_, '_>) {
+pub(crate) fn fields_removed(db: usize, key: &[u8], names: Names<'_, '_>) {
     tell(Event::FieldsRemoved(ExpiredFields::new(db, key, names)));
 }

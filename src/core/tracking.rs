@@ -1,7 +1,7 @@
 //! Client-side caching (CLIENT TRACKING): the state kept by the core that serves the clients.
 //!
 //! The keys' shards record which clients have read them ([`kvshard::keyspace::tracking`]).
-//! [`dispatch::invalidate`](crate::dispatch::invalidate) explains how invalidations travel, and why none overtakes the reply that
+//! `dispatch::invalidate` explains how invalidations travel, and why none overtakes the reply that
 //! it invalidates. This module delivers them, on the client's own connection (RESP3) or on that of another client.
 
 use super::Core;
@@ -24,7 +24,7 @@ const HELD_MAX: usize = 1000;
 
 /// Which keys a client gets invalidations for.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Mode {
+pub(crate) enum Mode {
     /// Those that it has read.
     All,
     /// Those that the command after CLIENT CACHING YES has read.
@@ -37,13 +37,13 @@ pub enum Mode {
 
 /// The client that receives the invalidations instead (REDIRECT).
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Redirect {
+pub(crate) struct Redirect {
     pub client: ClientId,
     pub core: ShardId,
 }
 
 /// What a client has chosen with CLIENT TRACKING ON.
-pub struct Tracking {
+pub(crate) struct Tracking {
     pub mode: Mode,
     /// The CLIENT CACHING that was given for the command or transaction that comes next. `None`: none was.
     pub caching: Option<&'static Registered>,
@@ -58,7 +58,7 @@ pub struct Tracking {
 }
 
 impl Tracking {
-    pub fn new(mode: Mode, no_loop: bool, redirect: Option<Redirect>, prefixes: BTreeSet<Box<[u8]>>) -> Tracking {
+    pub(crate) fn new(mode: Mode, no_loop: bool, redirect: Option<Redirect>, prefixes: BTreeSet<Box<[u8]>>) -> Tracking {
         Tracking { mode, caching: None, no_loop, redirect, is_broken: false, prefixes, held: Vec::new() }
     }
 
@@ -74,13 +74,13 @@ impl Tracking {
 
 /// Which keys a client is to drop from its cache.
 #[derive(Clone, Debug)]
-pub enum Message {
+pub(crate) enum Message {
     Keys(Vec<Arc<[u8]>>),
     All,
 }
 
 /// What one core tells another about its clients' caches.
-pub enum Invalidation {
+pub(crate) enum Invalidation {
     /// A key that the client has read has changed. `by`: the client that changed it; `None`: the shard itself did.
     Read { client: ClientId, key: Arc<[u8]>, by: Option<ClientId> },
     /// A key has changed that matches the prefix of some BCAST client.
@@ -95,7 +95,7 @@ pub enum Invalidation {
 
 /// A core's tracking state, apart from that of each client.
 #[derive(Default)]
-pub struct Caches {
+pub(crate) struct Caches {
     /// Changed keys for BCAST clients, each with the client that changed it last. Sent at the end of the turn.
     broadcast: BTreeMap<Arc<[u8]>, Option<ClientId>>,
     /// The connections in BCAST mode.
@@ -116,19 +116,19 @@ pub struct Caches {
 impl Caches {
     /// Whether there is nothing to send to clients or other cores.
     #[inline]
-    pub fn is_quiet(&self) -> bool {
+    pub(crate) fn is_quiet(&self) -> bool {
         self.broadcast.is_empty() && self.outbox.is_empty() && !self.is_changed
     }
 
     /// Number of different prefixes, over all cores.
-    pub fn prefixes(&self) -> usize {
+    pub(crate) fn prefixes(&self) -> usize {
         self.wanted.values().flat_map(|(_, prefixes)| prefixes.iter()).collect::<BTreeSet<_>>().len()
     }
 }
 
 impl Client {
     /// The redirect target's id as reported to clients: 0 without a redirect, -1 if tracking is off.
-    pub fn redirected_to(&self) -> i64 {
+    pub(crate) fn redirected_to(&self) -> i64 {
         self.tracking.as_ref().map_or(-1, |tracking| tracking.redirect.map_or(0, |redirect| redirect.client.0 as i64))
     }
 
@@ -153,7 +153,7 @@ impl Core {
     // ---- what clients choose ----
 
     /// CLIENT TRACKING ON. The client keeps its earlier prefixes.
-    pub fn begin_tracking(&mut self, index: ConnectionId, mut tracking: Tracking) {
+    pub(crate) fn begin_tracking(&mut self, index: ConnectionId, mut tracking: Tracking) {
         let client = &mut self.connections[index].client;
         let mut before = client.tracking.take();
         let known = before.as_mut().map(|before| std::mem::take(&mut before.prefixes)).unwrap_or_default();
@@ -180,7 +180,7 @@ impl Core {
     }
 
     /// Handles CLIENT TRACKING OFF or a disconnect. Shards forget the keys that the client has read when these keys change.
-    pub fn end_tracking(&mut self, index: ConnectionId) {
+    pub(crate) fn end_tracking(&mut self, index: ConnectionId) {
         let client = &mut self.connections[index].client;
         let Some(tracking) = client.tracking.take() else { return };
         client.note_caching(self.id);
@@ -194,7 +194,7 @@ impl Core {
     }
 
     /// Sets CLIENT CACHING for the next command, or clears it (`None`) after that command.
-    pub fn set_caching(&mut self, index: ConnectionId, caching: Option<&'static Registered>) {
+    pub(crate) fn set_caching(&mut self, index: ConnectionId, caching: Option<&'static Registered>) {
         let client = &mut self.connections[index].client;
         client.tracking.iter_mut().for_each(|tracking| tracking.caching = caching);
         client.note_caching(self.id);
@@ -203,7 +203,7 @@ impl Core {
     /// Clears CLIENT CACHING after a command, unless that was a CLIENT subcommand or a transaction is still open. `last`: the
     /// finished command; `None`: there is no such command.
     #[cold]
-    pub fn pass_caching(&mut self, index: ConnectionId, last: Option<&'static Registered>) {
+    pub(crate) fn pass_caching(&mut self, index: ConnectionId, last: Option<&'static Registered>) {
         let client = &self.connections[index].client;
         let given = client.tracking.as_ref().and_then(|tracking| tracking.caching);
         let was_about_clients = given.zip(last).is_some_and(|(given, last)| given.container() == last.container());
@@ -214,7 +214,7 @@ impl Core {
 
     /// Returns the BCAST prefixes of this core's clients under a new version. All cores must pass the result to
     /// [`Core::want_prefixes`].
-    pub fn wanted_prefixes(&mut self) -> (ShardId, u64, Prefixes) {
+    pub(crate) fn wanted_prefixes(&mut self) -> (ShardId, u64, Prefixes) {
         self.caches.is_changed = false;
         let core = self.id;
         let version = self.caches.wanted.get(&core).map_or(1, |(version, _)| version + 1);
@@ -224,7 +224,7 @@ impl Core {
     }
 
     /// Records the BCAST prefixes of a core's clients, unless the same or a higher version is already known.
-    pub fn want_prefixes(&mut self, core: ShardId, version: u64, prefixes: &Prefixes) {
+    pub(crate) fn want_prefixes(&mut self, core: ShardId, version: u64, prefixes: &Prefixes) {
         let known = self.caches.wanted.entry(core).or_default();
         if known.0 < version {
             *known = (version, prefixes.clone());
@@ -233,7 +233,7 @@ impl Core {
     }
 
     /// Passes the BCAST prefixes to the shard, if it is in place. Must be called again when the shard returns.
-    pub fn tell_shard_of_caches(&mut self) {
+    pub(crate) fn tell_shard_of_caches(&mut self) {
         let Some(shard) = self.shard.as_mut().filter(|_| !self.caches.wanted.is_empty()) else { return };
         let wanted = self.caches.wanted.iter().filter(|(_, (_, prefixes))| !prefixes.is_empty());
         shard.tracking.set_broadcasts(wanted.map(|(core, (_, prefixes))| (*core, prefixes.clone())).collect());
@@ -242,7 +242,7 @@ impl Core {
     // ---- delivering invalidations ----
 
     /// Handles an invalidation for clients of this core.
-    pub fn invalidate(&mut self, news: Invalidation) {
+    pub(crate) fn invalidate(&mut self, news: Invalidation) {
         match news {
             Invalidation::Read { client, key, by } => {
                 let Some(index) = self.connection_of(client) else { return };
@@ -280,7 +280,7 @@ impl Core {
     }
 
     /// Tells the clients in BCAST mode of all keys of this turn: one message for each of a client's prefixes.
-    pub fn tell_hearers(&mut self) {
+    pub(crate) fn tell_hearers(&mut self) {
         let changed = std::mem::take(&mut self.caches.broadcast);
         if changed.is_empty() {
             return;
@@ -332,7 +332,7 @@ impl Core {
 
     /// Sends the held messages and invalidations, once the client has its reply or no longer waits for values.
     #[inline]
-    pub fn tell_held(&mut self, index: ConnectionId) {
+    pub(crate) fn tell_held(&mut self, index: ConnectionId) {
         self.release_messages(index);
         let tracking = self.connections[index].client.tracking.as_mut();
         let held = tracking.map(|tracking| std::mem::take(&mut tracking.held)).unwrap_or_default();

@@ -2,7 +2,7 @@
 //!
 //! A thread runs until it has to wait. The caller picks the next thread, so a seed can reproduce the exact interleaving.
 
-pub mod node;
+pub(crate) mod node;
 
 use corosensei::stack::DefaultStack;
 use corosensei::{Coroutine, CoroutineResult, Yielder};
@@ -18,7 +18,7 @@ const STACK_BYTES: usize = 4 << 20;
 
 /// What a thread waits for.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Wait {
+pub(crate) enum Wait {
     /// Nothing: the thread only yields.
     Turn,
     /// A condition that the thread polls for, or this deadline (time since 1970).
@@ -36,7 +36,7 @@ thread_local! {
 }
 
 /// Suspends the current thread, so that others can run.
-pub fn pause(wait: Wait) {
+pub(crate) fn pause(wait: Wait) {
     if std::thread::panicking() {
         // The thread is being killed and is running its destructors.
         return;
@@ -51,21 +51,21 @@ pub fn pause(wait: Wait) {
 }
 
 /// Gives the real thread its own working directory, as a process has.
-pub fn have_own_folder() {
+pub(crate) fn have_own_folder() {
     // SAFETY: no memory is involved.
     let outcome = unsafe { libc::unshare(libc::CLONE_FS) };
     assert_eq!(outcome, 0, "a thread may have a folder of its own");
 }
 
 /// Changes to a simulated process's working directory, unless the real thread is already there.
-pub fn enter(folder: &Rc<File>) {
+pub(crate) fn enter(folder: &Rc<File>) {
     if FOLDER.replace(Some(folder.clone())).is_none_or(|before| !Rc::ptr_eq(&before, folder)) {
         // SAFETY: no memory is involved.
         assert_eq!(unsafe { libc::fchdir(folder.as_raw_fd()) }, 0, "a folder");
     }
 }
 
-pub struct Thread {
+pub(crate) struct Thread {
     coroutine: Coroutine<(), Wait, ()>,
     way: Rc<Cell<Way>>,
     /// What the thread waits for.
@@ -73,7 +73,7 @@ pub struct Thread {
 }
 
 impl Thread {
-    pub fn new(body: impl FnOnce() + 'static) -> Thread {
+    pub(crate) fn new(body: impl FnOnce() + 'static) -> Thread {
         let way = Rc::new(Cell::new(std::ptr::null()));
         let own = way.clone();
         let stack = DefaultStack::new(STACK_BYTES).expect("memory for a stack");
@@ -85,12 +85,12 @@ impl Thread {
         Thread { coroutine, way, wait: Wait::Turn }
     }
 
-    pub fn has_ended(&self) -> bool {
+    pub(crate) fn has_ended(&self) -> bool {
         self.coroutine.done()
     }
 
     /// Resumes the thread until it waits or ends. A panic in the thread propagates to the caller.
-    pub fn run(&mut self) {
+    pub(crate) fn run(&mut self) {
         let _account = Account::Other.enter();
         let before = RUNNING.replace(self.way.get());
         if let CoroutineResult::Yield(wait) = self.coroutine.resume(()) {

@@ -22,7 +22,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 /// What surrounds a node.
-pub struct Surroundings<K, D, P> {
+pub(crate) struct Surroundings<K, D, P> {
     /// Makes the kernel of a core.
     pub kernel: K,
     /// The coordinator's disk.
@@ -34,7 +34,7 @@ pub struct Surroundings<K, D, P> {
     pub seeds: [u64; 4],
 }
 
-pub struct Started {
+pub(crate) struct Started {
     /// The cores' threads, then those of the peers, the worker and the coordinator.
     pub threads: Vec<Thread>,
     pub wakes: Vec<Wake>,
@@ -42,7 +42,7 @@ pub struct Started {
     pub failure: Rc<RefCell<Option<String>>>,
 }
 
-pub fn start<K: Kernel + 'static>(
+pub(crate) fn start<K: Kernel + 'static>(
     node: &Arc<Node>,
     orders: Receiver<Order>,
     surroundings: Surroundings<impl Fn(ShardId) -> K, impl FileLayer + 'static, impl FnOnce(Arc<Node>, ToCores) + 'static>,
@@ -79,7 +79,7 @@ pub fn start<K: Kernel + 'static>(
 }
 
 /// Opens a Unix socket in the current folder, on which a simulated kernel accepts its connections.
-pub fn listen(path: &str) -> Arc<Listening> {
+pub(crate) fn listen(path: &str) -> Arc<Listening> {
     let _none_yet = std::fs::remove_file(path);
     let unix_socket = Some(Path::new(path));
     let options = ListenOptions { bind: &[], port: 0, backlog: 1, mark: 0, unix_socket, unix_socket_mode: 0o700 };

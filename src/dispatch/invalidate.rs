@@ -47,7 +47,7 @@ const FORGOTTEN_MIN: usize = 1000;
 
 /// Sends pending invalidations to tracking clients. Called at the end of a turn, and before a release is confirmed.
 #[inline]
-pub fn send_invalidations(core: &mut Core, mesh: &mut Mesh, log: &mut LogWriter) {
+pub(crate) fn send_invalidations(core: &mut Core, mesh: &mut Mesh, log: &mut LogWriter) {
     let has_news = core.shard.as_ref().is_some_and(|shard| shard.tracking.has_news() || shard.tracking.keys() > 0);
     if has_news || !core.caches.is_quiet() {
         forward(core, mesh, log);
@@ -79,7 +79,7 @@ fn forward(core: &mut Core, mesh: &mut Mesh, log: &mut LogWriter) {
 
 /// Takes the shard's invalidations: delivers those for this core's clients, and queues the others for their cores. Must be
 /// called before the shard leaves the core.
-pub fn collect(core: &mut Core, mesh: &mut Mesh) {
+pub(crate) fn collect(core: &mut Core, mesh: &mut Mesh) {
     let Some(shard) = core.shard.as_mut().filter(|shard| shard.tracking.has_news()) else { return };
     let own = core.id;
     for one in shard.tracking.take_news() {
@@ -98,7 +98,7 @@ pub fn collect(core: &mut Core, mesh: &mut Mesh) {
 }
 
 /// Adds the pending invalidations for the clients of core `to` to the replies for that core.
-pub fn attach(core: &mut Core, mesh: &mut Mesh, to: ShardId, replies: &mut Replies) {
+pub(crate) fn attach(core: &mut Core, mesh: &mut Mesh, to: ShardId, replies: &mut Replies) {
     collect(core, mesh);
     let for_core = core.caches.outbox.extract_if(.., |(core, _)| *core == to);
     replies.invalidations.extend(for_core.map(|(_, news)| news));

@@ -5,18 +5,18 @@
 //! [`Event`](mesh::message::Event). [`Engine`] connects them.
 
 mod admission;
-pub mod clients;
+pub(crate) mod clients;
 mod cluster;
 mod control;
-pub mod engine;
+pub(crate) mod engine;
 mod group;
-pub mod host;
+pub(crate) mod host;
 mod invalidate;
-pub mod keys;
+pub(crate) mod keys;
 mod layout;
 mod locks;
 mod log;
-pub mod mesh;
+pub(crate) mod mesh;
 mod node;
 mod offload;
 mod pause;
@@ -26,7 +26,7 @@ mod replay;
 mod route;
 mod script;
 mod txn;
-pub mod upkeep;
+pub(crate) mod upkeep;
 mod workspace;
 
-pub use engine::Engine;
+pub(crate) use engine::Engine;

@@ -10,7 +10,7 @@ use kvshard::keyspace::OwnedEntry;
 use kvshard::{Outcome, Shard};
 
 /// The result of an offloaded computation.
-pub enum Completion {
+pub(crate) enum Completion {
     /// The transaction's command with a huge argument has run.
     Command(PendingId, Box<Offloaded>),
     /// The keys of a MIGRATE are encoded. The gathering is given by its index and generation.
@@ -20,7 +20,7 @@ pub enum Completion {
 }
 
 /// A command that the worker has run, with the scratch shard that has its keys.
-pub struct Offloaded {
+pub(crate) struct Offloaded {
     pub scratch: Box<Shard>,
     pub args: ArgsBuf,
     pub reply: Vec<u8>,
@@ -28,7 +28,7 @@ pub struct Offloaded {
 }
 
 /// The queue of one core's completions.
-pub struct Offloads(Sender<Completion>, Receiver<Completion>);
+pub(crate) struct Offloads(Sender<Completion>, Receiver<Completion>);
 
 impl Default for Offloads {
     fn default() -> Offloads {
@@ -39,7 +39,7 @@ impl Default for Offloads {
 
 impl Offloads {
     /// Runs `work` on the worker. A [`ToCore::Offloaded`] announces its result.
-    pub fn start(&self, core: &Core, work: impl FnOnce() -> Completion + Send + 'static) {
+    pub(crate) fn start(&self, core: &Core, work: impl FnOnce() -> Completion + Send + 'static) {
         let (id, completions) = (core.id, self.0.clone());
         core.node.worker.add(move |to_cores| {
             // The receiver is gone only if the node is shutting down.
@@ -48,7 +48,7 @@ impl Offloads {
         });
     }
 
-    pub fn take(&self) -> Completion {
+    pub(crate) fn take(&self) -> Completion {
         self.1.try_recv().expect("the result is sent before its announcement")
     }
 }

@@ -20,7 +20,7 @@ use hashbrown::HashMap;
 use kvshard::ShardId;
 
 #[derive(Default)]
-pub struct Pauses {
+pub(crate) struct Pauses {
     next_number: u32,
     /// Pauses requested by this core: what to do when the pause is in effect, and how many cores have yet to hear from all others.
     asked: HashMap<u32, (NodeTask, usize)>,
@@ -30,12 +30,12 @@ pub struct Pauses {
 
 impl Pauses {
     /// Calls `then` once a pause that has begun is in effect, that is, no paused command is still running.
-    pub fn when_paused(&mut self, host: &mut Host, txns: &mut Transactions, then: impl FnOnce(&mut Core) + 'static) {
+    pub(crate) fn when_paused(&mut self, host: &mut Host, txns: &mut Transactions, then: impl FnOnce(&mut Core) + 'static) {
         self.begin(host, txns, NodeTask::Call(Box::new(move |host, _| then(&mut host.core))));
     }
 
     /// Does `task` once every core has refreshed its gate, and a pause, if there is one, is in effect.
-    pub fn begin(&mut self, host: &mut Host, txns: &mut Transactions, task: NodeTask) {
+    pub(crate) fn begin(&mut self, host: &mut Host, txns: &mut Transactions, task: NodeTask) {
         let (pause, cores) = (PauseId { core: host.core.id, number: self.next_number }, host.core.node.cores);
         host.core.refresh_conditions();
         if cores == 1 {
@@ -47,7 +47,7 @@ impl Pauses {
     }
 
     /// Handles another core's notice that its gate is closed; all its earlier requests have arrived.
-    pub fn gate_closed(&mut self, host: &mut Host, pause: PauseId) {
+    pub(crate) fn gate_closed(&mut self, host: &mut Host, pause: PauseId) {
         let closed = self.closed.entry(pause).or_default();
         *closed += 1;
         if *closed == host.core.node.cores - 1 {
@@ -57,7 +57,7 @@ impl Pauses {
     }
 
     /// One more core has heard from all others.
-    pub fn gates_closed(&mut self, host: &mut Host, txns: &mut Transactions, pause: PauseId) {
+    pub(crate) fn gates_closed(&mut self, host: &mut Host, txns: &mut Transactions, pause: PauseId) {
         let Some((_, due)) = self.asked.get_mut(&pause.number) else { return };
         *due -= 1;
         if *due == 0
@@ -68,7 +68,7 @@ impl Pauses {
         }
     }
 
-    pub fn is_at_rest(&self) -> bool {
+    pub(crate) fn is_at_rest(&self) -> bool {
         self.asked.is_empty() && self.closed.is_empty()
     }
 }

@@ -20,7 +20,7 @@ use std::sync::atomic::Ordering;
 
 /// Publishes the keyspace events of this core's shard, if it has any.
 #[inline]
-pub fn pending_events(core: &mut Core, mesh: &mut Mesh) {
+pub(crate) fn pending_events(core: &mut Core, mesh: &mut Mesh) {
     if core.shard.as_ref().is_some_and(|shard| shard.has_events()) {
         shard_events(core, mesh);
     }
@@ -28,14 +28,14 @@ pub fn pending_events(core: &mut Core, mesh: &mut Mesh) {
 
 /// Publishes the keyspace events of this core's shard.
 #[cold]
-pub fn shard_events(core: &mut Core, mesh: &mut Mesh) {
+pub(crate) fn shard_events(core: &mut Core, mesh: &mut Mesh) {
     let Some(shard) = &mut core.shard else { return };
     let taken = shard.take_events();
     events(core, mesh, taken, None);
 }
 
 /// Publishes keyspace events. `until`: when subscribers may receive them; `None`: as soon as this core's log is on disk.
-pub fn events(core: &mut Core, mesh: &mut Mesh, events: Vec<Event>, until: Option<Until>) {
+pub(crate) fn events(core: &mut Core, mesh: &mut Mesh, events: Vec<Event>, until: Option<Until>) {
     if events.is_empty() {
         return;
     }
@@ -72,7 +72,7 @@ pub fn events(core: &mut Core, mesh: &mut Mesh, events: Vec<Event>, until: Optio
 
 /// Notifies the peers executor and the cores with subscribers or monitors that more changes of this core, or of its
 /// transactions, are on disk.
-pub fn announce_durable(core: &mut Core, mesh: &mut Mesh) {
+pub(crate) fn announce_durable(core: &mut Core, mesh: &mut Mesh) {
     let node = core.node.clone();
     if node.replication.is_served() {
         node.replication.tell(ToPeers::Durable);
@@ -92,7 +92,7 @@ pub fn announce_durable(core: &mut Core, mesh: &mut Mesh) {
 
 /// Sends an executed command to the MONITOR clients on all cores.
 #[cold]
-pub fn feed_monitors(core: &mut Core, mesh: &mut Mesh, index: ConnectionId, command: &'static Registered, args: Args<'_>) {
+pub(crate) fn feed_monitors(core: &mut Core, mesh: &mut Mesh, index: ConnectionId, command: &'static Registered, args: Args<'_>) {
     let connection = &core.connections[index];
     if command.flags().any(Flags::SKIP_MONITOR | Flags::ADMIN)
         || connection.client.special.has(crate::core::client::Special::LOADER)
@@ -104,7 +104,13 @@ pub fn feed_monitors(core: &mut Core, mesh: &mut Mesh, index: ConnectionId, comm
 
 /// Like `feed_monitors`, for commands that choose when they are shown: a script appears before the commands that it runs.
 #[cold]
-pub fn show_to_monitors(core: &mut Core, mesh: &mut Mesh, index: ConnectionId, command: &'static Registered, args: Args<'_>) {
+pub(crate) fn show_to_monitors(
+    core: &mut Core,
+    mesh: &mut Mesh,
+    index: ConnectionId,
+    command: &'static Registered,
+    args: Args<'_>,
+) {
     let connection = &core.connections[index];
     let micros = crate::observe::clock::wall_micros();
     let path = connection.link.peer.strip_suffix(":0").filter(|_| connection.link.is_unix);
@@ -119,7 +125,7 @@ pub fn show_to_monitors(core: &mut Core, mesh: &mut Mesh, index: ConnectionId, c
 
 /// Shows a command that a script has run.
 #[cold]
-pub fn show_of_script(core: &mut Core, mesh: &mut Mesh, db: u32, command: &'static Registered, args: Args<'_>) {
+pub(crate) fn show_of_script(core: &mut Core, mesh: &mut Mesh, db: u32, command: &'static Registered, args: Args<'_>) {
     let micros = crate::observe::clock::wall_micros();
     tell_monitors(core, mesh, format!("+{}.{:06} [{db} lua]", micros / 1_000_000, micros % 1_000_000), command, args);
 }

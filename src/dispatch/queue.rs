@@ -28,17 +28,17 @@ const PATIENCE_NANOS: u64 = 2_000_000;
 /// The longest pause between two attempts.
 const BACKOFF_NANOS_MAX: u64 = 1_000_000_000;
 /// How long a barrier that was refused `attempt` times waits for earlier holders. It doubles, so no barrier starves.
-pub fn patience_nanos(attempt: u32) -> u64 {
+pub(crate) fn patience_nanos(attempt: u32) -> u64 {
     PATIENCE_NANOS << attempt.min(32)
 }
 
 /// The pause after that attempt, in which the shard serves others.
-pub fn backoff_nanos(attempt: u32) -> u64 {
+pub(crate) fn backoff_nanos(attempt: u32) -> u64 {
     (4 * patience_nanos(attempt)).min(BACKOFF_NANOS_MAX)
 }
 
 /// What a shard does once it has the locks.
-pub enum Work {
+pub(crate) enum Work {
     Command {
         item: Item,
         args: ArgsBuf,
@@ -54,16 +54,16 @@ pub enum Work {
 }
 
 /// Work in the queue of the locks.
-pub struct Queued {
+pub(crate) struct Queued {
     work: Work,
     /// When a barrier gives up, nanoseconds on the core's clock. `u64::MAX` for other work.
     gives_up_nanos: u64,
     attempt: u32,
 }
 
-pub type ShardLocks = Locks<Queued>;
+pub(crate) type ShardLocks = Locks<Queued>;
 
-pub struct WorkQueue {
+pub(crate) struct WorkQueue {
     locks: ShardLocks,
     postponed: VecDeque<(Ticket, Work)>,
     /// How many of `postponed`, from the front, are to be tried again.
@@ -85,39 +85,39 @@ impl Work {
 }
 
 impl WorkQueue {
-    pub fn new(hasher: KeyHasher) -> WorkQueue {
+    pub(crate) fn new(hasher: KeyHasher) -> WorkQueue {
         let (postponed, scripts, withdrawn) = Default::default();
         WorkQueue { locks: Locks::new(hasher), postponed, retries: 0, scripts, withdrawn, frozen: None, returned_early: None }
     }
 
     #[inline]
-    pub fn locks(&self) -> &ShardLocks {
+    pub(crate) fn locks(&self) -> &ShardLocks {
         &self.locks
     }
 
-    pub fn is_frozen(&self) -> bool {
+    pub(crate) fn is_frozen(&self) -> bool {
         self.frozen.is_some()
     }
 
     /// Whether work is neither running nor in the queue of the locks, and needs looking after once a turn.
-    pub fn has_work(&self) -> bool {
+    pub(crate) fn has_work(&self) -> bool {
         !self.postponed.is_empty() || !self.withdrawn.is_empty()
     }
 
     #[inline]
-    pub fn has_scripts(&self) -> bool {
+    pub(crate) fn has_scripts(&self) -> bool {
         !self.scripts.is_empty()
     }
 
     /// Whether waiting work may run Lua, or a closure that expects the core's own thread.
-    pub fn needs_own_thread(&self) -> bool {
+    pub(crate) fn needs_own_thread(&self) -> bool {
         let needs = |queued: &Queued| queued.work.is_script() || matches!(queued.work, Work::Job { .. });
         !self.locks.is_quiet() && self.locks.waiting().any(needs)
     }
 
     /// Whether a command for this core's shard has to go through the queue.
     #[inline]
-    pub fn has_to_queue(&self, core: &Core, client: ClientId, command: &'static Registered, args: Args<'_>) -> bool {
+    pub(crate) fn has_to_queue(&self, core: &Core, client: ClientId, command: &'static Registered, args: Args<'_>) -> bool {
         (!self.locks.is_quiet() && self.meets_lock(client, command, args)) || unsaved_key_of(core, command, args).is_some()
     }
 
@@ -132,7 +132,7 @@ impl WorkQueue {
     }
 
     /// Queues work. It runs when the host next takes what is granted.
-    pub fn push(&mut self, core: &mut Core, work: Work) {
+    pub(crate) fn push(&mut self, core: &mut Core, work: Work) {
         let request = match &work {
             Work::Command { item, args } if item.is_barrier || keys::is_about_all(item.command, args.args()) => {
                 LockRequest::Shard
@@ -166,7 +166,7 @@ impl WorkQueue {
     }
 
     /// The next work that has its locks and may run now, other than a script.
-    pub fn next_granted(&mut self, core: &Core, mesh: &Mesh) -> Option<(Ticket, Work)> {
+    pub(crate) fn next_granted(&mut self, core: &Core, mesh: &Mesh) -> Option<(Ticket, Work)> {
         loop {
             let retried = (self.retries > 0).then(|| self.postponed.pop_front()).flatten().inspect(|_| self.retries -= 1);
             let (ticket, work) = retried.or_else(|| self.locks.grant_next().map(|(ticket, queued)| (ticket, queued.work)))?;
@@ -181,7 +181,7 @@ impl WorkQueue {
     }
 
     /// The next script that has its locks and may run now.
-    pub fn next_script(&mut self, core: &Core, mesh: &Mesh) -> Option<(Ticket, Item, ArgsBuf)> {
+    pub(crate) fn next_script(&mut self, core: &Core, mesh: &Mesh) -> Option<(Ticket, Item, ArgsBuf)> {
         loop {
             match self.scripts.pop_front()? {
                 (ticket, work) if self.must_wait(core, mesh, &work) => self.postponed.push_back((ticket, work)),
@@ -198,22 +198,22 @@ impl WorkQueue {
     }
 
     /// Unlocks what granted work holds.
-    pub fn release(&mut self, ticket: Ticket) {
+    pub(crate) fn release(&mut self, ticket: Ticket) {
         self.locks.release(ticket);
     }
 
     /// See [`Locks::lock_now`].
-    pub fn lock_now(&mut self, key: &[u8]) -> Ticket {
+    pub(crate) fn lock_now(&mut self, key: &[u8]) -> Ticket {
         self.locks.lock_now(key)
     }
 
     /// Has the postponed work checked again.
-    pub fn retry_postponed(&mut self) {
+    pub(crate) fn retry_postponed(&mut self) {
         self.retries = if self.returned_early.is_none() { self.postponed.len() } else { 0 };
     }
 
     /// Frees the shard if the last save for which it was frozen is over.
-    pub fn thaw(&mut self, core: &Core) {
+    pub(crate) fn thaw(&mut self, core: &Core) {
         let phase = core.conditions.phase;
         if let Some((_, ticket)) = self.frozen.take_if(|(save, _)| phase != Phase::LastSave(*save)) {
             self.locks.release(ticket);
@@ -221,7 +221,7 @@ impl WorkQueue {
     }
 
     /// Encodes a slice of the first value that work waits for, if the save has room for it.
-    pub fn encode_unsaved(&self, core: &mut Core) {
+    pub(crate) fn encode_unsaved(&self, core: &mut Core) {
         let key = self.postponed.iter().find_map(|(_, work)| unsaved_key(core, work)).map(KeyName::from_slice);
         let key = key.filter(|_| core.node.persistence.admits_slice());
         if let Some((key, shard)) = key.zip(core.shard.as_mut()) {
@@ -231,7 +231,7 @@ impl WorkQueue {
 
     /// Takes the barriers that have waited for too long out of the queue. Returns the parts of transactions among them, which their
     /// origin cores have to hear of; the others try again later.
-    pub fn withdraw_barriers(&mut self, now: u64) -> Vec<Work> {
+    pub(crate) fn withdraw_barriers(&mut self, now: u64) -> Vec<Work> {
         // Behind a claim everything waits anyway, but a transaction also holds other shards.
         let is_claimed = self.locks.is_claimed();
         let gives_up = |queued: &Queued| now > queued.gives_up_nanos && (!is_claimed || matches!(queued.work, Work::Acquire(_)));
@@ -246,7 +246,7 @@ impl WorkQueue {
     }
 
     /// Queues the withdrawn barriers whose time has come.
-    pub fn retry_barriers(&mut self, core: &mut Core, now: u64) {
+    pub(crate) fn retry_barriers(&mut self, core: &mut Core, now: u64) {
         // A pause has not waited for the commands that had left the queue.
         let is_paused = |work: &Work| match (work, core.conditions.paused) {
             (Work::Command { item, .. }, Some(writes_only)) if !item.session.is_loader => {
@@ -259,7 +259,7 @@ impl WorkQueue {
     }
 
     /// Takes out the work that waits for the whole shard, or behind such work, and that may fail.
-    pub fn withdraw_fallible(&mut self) -> Vec<Work> {
+    pub(crate) fn withdraw_fallible(&mut self) -> Vec<Work> {
         let may_fail = |queued: &Queued| match &queued.work {
             Work::Command { item, .. } => !item.session.is_loader,
             Work::Job { target, .. } => target.is_some(),
@@ -270,13 +270,13 @@ impl WorkQueue {
     }
 
     /// Claims the shard for a script that has begun on it. The script must not use keys that others hold.
-    pub fn claim_for_script(&mut self) -> Ticket {
+    pub(crate) fn claim_for_script(&mut self) -> Ticket {
         self.returned_early = self.locks.has_keys().then(Vec::new);
         self.locks.claim()
     }
 
     /// The releases that take effect now: none while a script has the shard, and all that have waited when it returns the shard.
-    pub fn due_releases(&mut self, release: Release) -> impl Iterator<Item = Release> + use<> {
+    pub(crate) fn due_releases(&mut self, release: Release) -> impl Iterator<Item = Release> + use<> {
         let is_shard = matches!(release.returned, Returned::Shard { freeze: None, .. });
         let (first, rest) = match self.returned_early.as_mut().filter(|_| !is_shard) {
             Some(waiting) => {
@@ -289,7 +289,7 @@ impl WorkQueue {
     }
 
     /// Leaves the shard claimed during the last save. Returns the waiting jobs: they only look at it, so they run.
-    pub fn freeze(&mut self, save: u32, ticket: Ticket) -> Vec<Work> {
+    pub(crate) fn freeze(&mut self, save: u32, ticket: Ticket) -> Vec<Work> {
         self.frozen = Some((save, ticket));
         let queued = self.locks.withdraw(|queued| matches!(queued.work, Work::Job { .. }));
         let withdrawn = self.withdrawn.extract_if(.., |(.., work)| matches!(work, Work::Job { .. }));
@@ -297,7 +297,7 @@ impl WorkQueue {
     }
 
     /// Frees the tables that a burst has enlarged.
-    pub fn trim(&mut self) {
+    pub(crate) fn trim(&mut self) {
         self.locks.trim();
     }
 }
@@ -305,7 +305,7 @@ impl WorkQueue {
 /// Whether core `to` has to consume replies before this core makes more for it. Those that wait for a failing disk do not
 /// count: reads must go on.
 #[inline]
-pub fn is_ahead_of(core: &Core, mesh: &Mesh, to: ShardId) -> bool {
+pub(crate) fn is_ahead_of(core: &Core, mesh: &Mesh, to: ShardId) -> bool {
     mesh.is_ahead_of(to) && !core.log.is_refused()
 }
 

@@ -19,7 +19,7 @@ use kvshard::{Args, Flags, ShardId};
 use std::sync::atomic::Ordering;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Route {
+pub(crate) enum Route {
     /// At once, on this core's shard.
     Local,
     /// In the batch for this shard. For this core's own shard: in the queue of its locks.
@@ -48,7 +48,7 @@ const FILLS: AclCategory =
     AclCategory::LIST.with(AclCategory::SORTEDSET).with(AclCategory::GEO).with(AclCategory::STREAM).with(AclCategory::KEYSPACE);
 
 /// What the routes of a core's commands depend on.
-pub struct Router<'a> {
+pub(crate) struct Router<'a> {
     pub host: &'a mut Host,
     pub groups: &'a Groups,
 }
@@ -56,7 +56,7 @@ pub struct Router<'a> {
 impl Router<'_> {
     /// The route of a command other than a script. `key`: its only key.
     #[inline]
-    pub fn route(
+    pub(crate) fn route(
         &mut self,
         index: ConnectionId,
         command: &'static Registered,
@@ -99,7 +99,7 @@ impl Router<'_> {
     }
 
     /// The route of a script.
-    pub fn route_script(
+    pub(crate) fn route_script(
         &mut self,
         index: ConnectionId,
         (command, args): (&'static Registered, Args<'_>),
@@ -137,7 +137,7 @@ impl Router<'_> {
     }
 
     /// Whether the primary's commands would take the route for which another core has prepared them.
-    pub fn admits_divided(&mut self, index: ConnectionId, run: &DividedRun) -> bool {
+    pub(crate) fn admits_divided(&mut self, index: ConnectionId, run: &DividedRun) -> bool {
         let joined = self.unanswered(index);
         let core = &self.host.core;
         let Connection { client, link, .. } = &core.connections[index];
@@ -276,7 +276,7 @@ impl Router<'_> {
 }
 
 /// Whether a script travels to its shard in its client's pipeline, like a command. Otherwise the client waits for it.
-pub fn keeps_its_place(core: &Core, client: &Client, call: &ScriptCall) -> bool {
+pub(crate) fn keeps_its_place(core: &Core, client: &Client, call: &ScriptCall) -> bool {
     // The pause before a slot's handover lets a script pass that only reads. It then has to wait at the shard.
     let may_await_slot = call.is_read_only && core.slots().is_some();
     call.program.is_confined() && !may_await_slot && !keeps_order(core, client, !call.is_read_only)
@@ -284,7 +284,7 @@ pub fn keeps_its_place(core: &Core, client: &Client, call: &ScriptCall) -> bool 
 
 /// Whether a command on one other shard needs a place in the order of transactions. The primary's commands do: a reader must
 /// not see one of them without the earlier ones, whatever their keys are.
-pub fn keeps_order(core: &Core, client: &Client, writes: bool) -> bool {
+pub(crate) fn keeps_order(core: &Core, client: &Client, writes: bool) -> bool {
     client.id() == ClientId::PRIMARY || orders_events(core, writes)
 }
 

@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 /// The progress of one transaction, which its logs share.
 #[derive(Clone)]
-pub struct CommitLatch(Arc<Mutex<Countdown>>);
+pub(crate) struct CommitLatch(Arc<Mutex<Countdown>>);
 
 #[derive(Default)]
 struct Countdown {
@@ -20,16 +20,16 @@ struct Countdown {
 }
 
 impl CommitLatch {
-    pub fn new(blocks: usize) -> CommitLatch {
+    pub(crate) fn new(blocks: usize) -> CommitLatch {
         CommitLatch(Arc::new(Mutex::new(Countdown { due: blocks, ..Countdown::default() })))
     }
 
-    pub fn is_committed(&self) -> bool {
+    pub(crate) fn is_committed(&self) -> bool {
         self.lock().due == 0
     }
 
     /// Records that a log has this transaction behind `earlier`. Call it before that log counts its block.
-    pub fn follow(&self, earlier: &CommitLatch) {
+    pub(crate) fn follow(&self, earlier: &CommitLatch) {
         let mut earlier = earlier.lock();
         if earlier.due > 0 {
             self.lock().due += 1;
@@ -38,7 +38,7 @@ impl CommitLatch {
     }
 
     /// Asks for `core` to be woken at the commit. False: that has happened.
-    pub fn wake_at_commit(&self, core: ShardId) -> bool {
+    pub(crate) fn wake_at_commit(&self, core: ShardId) -> bool {
         let mut countdown = self.lock();
         if !countdown.sleepers.contains(&core) {
             countdown.sleepers.push(core);
@@ -47,7 +47,7 @@ impl CommitLatch {
     }
 
     /// Counts one block as written, and adds the cores that the caller has to wake to `sleepers`.
-    pub fn count_block(self, sleepers: &mut Vec<ShardId>) {
+    pub(crate) fn count_block(self, sleepers: &mut Vec<ShardId>) {
         let mut next = Some(self);
         let mut successors = Vec::new();
         while let Some(latch) = next {

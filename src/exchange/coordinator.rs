@@ -33,10 +33,10 @@ use std::sync::Arc;
 
 /// Limit on the bytes of snapshot pieces queued for the coordinator, from all cores together. At the limit, no core goes on
 /// with its scan.
-pub const QUEUED_BYTES_MAX: usize = 256 << 10;
+pub(crate) const QUEUED_BYTES_MAX: usize = 256 << 10;
 
 /// A request to the coordinator.
-pub enum Order {
+pub(crate) enum Order {
     Snapshot(Box<Snapshot>),
     /// Reload the append-only file while the node runs.
     ReloadAppendOnly(Asker),
@@ -57,7 +57,7 @@ pub enum Order {
 }
 
 /// Where the data set of the primary is.
-pub enum ReplicaLoad {
+pub(crate) enum ReplicaLoad {
     /// Fully received, in a temporary file that becomes the node's RDB file before it is loaded.
     File { path: PathBuf, file: File },
     /// Still being received. `total`: its length in bytes, if known. `shows_old`: with [`LoadTo::Beside`], clients may read the
@@ -67,7 +67,7 @@ pub enum ReplicaLoad {
 
 impl ReplicaLoad {
     /// The node's phase during this load.
-    pub fn phase(&self) -> Phase {
+    pub(crate) fn phase(&self) -> Phase {
         match *self {
             ReplicaLoad::Stream { to: LoadTo::Beside, shows_old, .. } => Phase::LoadingBeside { shows_old },
             ReplicaLoad::Stream { .. } | ReplicaLoad::File { .. } => Phase::Loading,
@@ -76,13 +76,13 @@ impl ReplicaLoad {
 }
 
 /// An item of a data set that is being received. If the transfer is aborted, the channel closes without [`Received::Whole`].
-pub enum Received {
+pub(crate) enum Received {
     Bytes(Vec<u8>),
     Whole,
 }
 
 /// An order, sent after a cut, to write the cores' records to an RDB file.
-pub struct Snapshot {
+pub(crate) struct Snapshot {
     pub saving: Saving,
     /// The file to replace once the snapshot is complete. Not used for the base of an append-only file, which the coordinator
     /// names.
@@ -113,13 +113,13 @@ pub struct Snapshot {
 
 impl Snapshot {
     /// The cut's position in the replication stream. The peers executor, which knows it, answers immediately.
-    pub fn position(&self) -> Option<Position> {
+    pub(crate) fn position(&self) -> Option<Position> {
         wait::receive(self.position.as_ref()?).ok()
     }
 }
 
 /// A message to a core.
-pub enum ToCore {
+pub(crate) enum ToCore {
     /// The reply for a client whose connection is stalled waiting for it.
     Reply { to: Asker, reply: Vec<u8> },
     /// Log changes to this segment from here on. Sent before any client is served.
@@ -171,7 +171,7 @@ pub enum ToCore {
 }
 
 /// Steps of loading. A core executes them in order.
-pub enum Load {
+pub(crate) enum Load {
     /// From now on this core only loads.
     Begin(BeginLoad),
     /// Records of this core's keys in one database.
@@ -205,7 +205,7 @@ pub enum Load {
     End { keeps: bool },
 }
 
-pub struct BeginLoad {
+pub(crate) struct BeginLoad {
     pub rules: LoadRules,
     pub to: LoadTo,
     pub reports: Sender<LoadReport>,
@@ -213,7 +213,7 @@ pub struct BeginLoad {
 
 /// Where records go.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum LoadTo {
+pub(crate) enum LoadTo {
     Shards,
     /// The shards are emptied first.
     EmptiedShards,
@@ -222,7 +222,7 @@ pub enum LoadTo {
 }
 
 /// What a core tells the coordinator while it loads.
-pub enum LoadReport {
+pub(crate) enum LoadReport {
     /// The core has taken a step that asks for an answer, and all steps before it: [`Load::Flush`], [`Load::Compress`],
     /// [`Load::TakeBeside`] or [`Load::End`].
     Done,
@@ -230,7 +230,7 @@ pub enum LoadReport {
     Fault(Fault),
 }
 
-pub enum Fault {
+pub(crate) enum Fault {
     Record(LoadFault),
     /// A command could not be run.
     Command(String),
@@ -238,31 +238,31 @@ pub enum Fault {
 
 /// The handles by which other threads send messages to the cores and wake them.
 #[derive(Clone)]
-pub struct ToCores {
+pub(crate) struct ToCores {
     inboxes: Vec<Sender<ToCore>>,
     /// Wakes a core.
     wake: Arc<dyn Fn(ShardId) + Send + Sync>,
 }
 
 impl ToCores {
-    pub fn new(inboxes: Vec<Sender<ToCore>>, wake: Arc<dyn Fn(ShardId) + Send + Sync>) -> Self {
+    pub(crate) fn new(inboxes: Vec<Sender<ToCore>>, wake: Arc<dyn Fn(ShardId) + Send + Sync>) -> Self {
         ToCores { inboxes, wake }
     }
 
-    pub fn wake(&self, core: ShardId) {
+    pub(crate) fn wake(&self, core: ShardId) {
         (self.wake)(core);
     }
 
-    pub fn wake_all(&self) {
+    pub(crate) fn wake_all(&self) {
         ShardId::all(self.cores()).for_each(&*self.wake);
     }
 
-    pub fn cores(&self) -> usize {
+    pub(crate) fn cores(&self) -> usize {
         self.inboxes.len()
     }
 
     /// Sends a message to a core and wakes it. Never waits. A core that has ended ignores it.
-    pub fn tell(&self, core: ShardId, message: ToCore) {
+    pub(crate) fn tell(&self, core: ShardId, message: ToCore) {
         let _ended = self.inboxes[core].send(message);
         (self.wake)(core);
     }

@@ -10,41 +10,41 @@ use std::sync::{Arc, Weak};
 
 /// A token that lives as long as a change is not on disk.
 #[derive(Default)]
-pub struct Undurable(Arc<()>);
+pub(crate) struct Undurable(Arc<()>);
 
 /// Observes an [`Undurable`]: it is over once the token is dropped. The default value is already over.
 #[derive(Clone, Default)]
-pub struct Until {
+pub(crate) struct Until {
     change: Weak<()>,
     /// The core whose log is waited for; `None` unless the wait is for a single core's log.
     pub core: Option<ShardId>,
 }
 
 impl Undurable {
-    pub fn until(&self) -> Until {
+    pub(crate) fn until(&self) -> Until {
         Until { change: Arc::downgrade(&self.0), core: None }
     }
 
     /// Whether any [`Until`] observes this token.
-    pub fn is_awaited(&self) -> bool {
+    pub(crate) fn is_awaited(&self) -> bool {
         Arc::weak_count(&self.0) > 0
     }
 }
 
 impl Until {
     /// Names the core whose log is waited for.
-    pub fn of_core(self, core: ShardId) -> Until {
+    pub(crate) fn of_core(self, core: ShardId) -> Until {
         Until { core: Some(core), ..self }
     }
 
-    pub fn is_over(&self) -> bool {
+    pub(crate) fn is_over(&self) -> bool {
         self.change.strong_count() == 0
     }
 }
 
 /// A shard's log at the moment when a transaction locks keys there.
 #[derive(Clone, Copy, Default)]
-pub struct LogEnd {
+pub(crate) struct LogEnd {
     /// The length of its segment, including unwritten data.
     pub bytes: u64,
     /// A crash could still take back changes that the transaction sees.
@@ -52,7 +52,7 @@ pub struct LogEnd {
 }
 
 /// A position in the logs of all cores, for waiting until everything logged before it is on disk.
-pub struct Mark {
+pub(crate) struct Mark {
     /// Number of cores that have not placed the mark yet, and of cores whose log is not synced up to it.
     unplaced: AtomicUsize,
     unsynced: AtomicUsize,
@@ -61,7 +61,7 @@ pub struct Mark {
 }
 
 impl Mark {
-    pub fn new(cores: usize) -> Arc<Mark> {
+    pub(crate) fn new(cores: usize) -> Arc<Mark> {
         Arc::new(Mark {
             unplaced: AtomicUsize::new(cores),
             unsynced: AtomicUsize::new(cores),
@@ -70,35 +70,35 @@ impl Mark {
     }
 
     /// Records that one more core has placed the mark. Returns true for the last core.
-    pub fn place(&self) -> bool {
+    pub(crate) fn place(&self) -> bool {
         self.unplaced.fetch_sub(1, Ordering::AcqRel) == 1
     }
 
     /// Records that one more core's log is synced up to the mark. Returns true for the last core.
-    pub fn sync(&self) -> bool {
+    pub(crate) fn sync(&self) -> bool {
         self.unsynced.fetch_sub(1, Ordering::AcqRel) == 1
     }
 
-    pub fn note_inexact(&self) {
+    pub(crate) fn note_inexact(&self) {
         self.is_inexact.store(true, Ordering::Release);
     }
 
-    pub fn is_inexact(&self) -> bool {
+    pub(crate) fn is_inexact(&self) -> bool {
         self.is_inexact.load(Ordering::Acquire)
     }
 
-    pub fn is_placed(&self) -> bool {
+    pub(crate) fn is_placed(&self) -> bool {
         self.unplaced.load(Ordering::Acquire) == 0
     }
 
-    pub fn is_synced(&self) -> bool {
+    pub(crate) fn is_synced(&self) -> bool {
         self.unsynced.load(Ordering::Acquire) == 0
     }
 }
 
 /// A file that effects are appended to.
 #[derive(Debug)]
-pub struct Segment {
+pub(crate) struct Segment {
     pub file: Arc<File>,
     pub seq: SegmentSeq,
     /// Length of the file in bytes, which is the offset of the next write.
@@ -107,7 +107,7 @@ pub struct Segment {
 
 impl Segment {
     /// See [`Segment::bytes`]. Only the thread that has the segment's log changes it.
-    pub fn len(&self) -> u64 {
+    pub(crate) fn len(&self) -> u64 {
         self.bytes.load(Ordering::Relaxed)
     }
 }

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
 #[derive(Clone)]
-pub struct Library {
+pub(crate) struct Library {
     pub name: String,
     pub code: Arc<[u8]>,
     pub digest: Digest,
@@ -23,7 +23,7 @@ pub struct Library {
 
 /// Which shards a script or a library's functions need.
 #[derive(Default)]
-pub struct Reach {
+pub(crate) struct Reach {
     /// The code has used undeclared keys of several cores, or changed values too large to copy, so it runs with all shards from
     /// the start.
     pub needs_all: AtomicBool,
@@ -31,7 +31,7 @@ pub struct Reach {
 
 impl Library {
     /// Loads a library's code into `interpreter`. `has_time` is polled periodically and returns whether loading may continue.
-    pub fn load(code: &[u8], interpreter: &mut Interpreter, has_time: &mut dyn FnMut() -> bool) -> Result<Library, Error> {
+    pub(crate) fn load(code: &[u8], interpreter: &mut Interpreter, has_time: &mut dyn FnMut() -> bool) -> Result<Library, Error> {
         let failed = |text: String| Error::Owned(format!("ERR {text}"));
         let shebang = Shebang::of_library(code).map_err(failed)?;
         let digest = Sha1::digest(code).into();
@@ -41,14 +41,14 @@ impl Library {
     }
 
     /// The code without the shebang, as it is compiled.
-    pub fn source(&self) -> &[u8] {
+    pub(crate) fn source(&self) -> &[u8] {
         &self.code[self.skipped..]
     }
 }
 
 /// All libraries as of one moment. Copies share all that has not changed, so a change costs O(log N).
 #[derive(Clone, Default)]
-pub struct Functions {
+pub(crate) struct Functions {
     libraries: RedBlackTreeMapSync<String, Arc<Library>>,
     /// Each function's library and index in it, by lower-case name: as in Redis, lookup is case-insensitive.
     by_name: RedBlackTreeMapSync<Vec<u8>, (Arc<Library>, usize)>,
@@ -56,21 +56,21 @@ pub struct Functions {
 }
 
 impl Functions {
-    pub fn libraries(&self) -> impl ExactSizeIterator<Item = &Arc<Library>> {
+    pub(crate) fn libraries(&self) -> impl ExactSizeIterator<Item = &Arc<Library>> {
         self.libraries.values()
     }
 
-    pub fn count(&self) -> usize {
+    pub(crate) fn count(&self) -> usize {
         self.by_name.size()
     }
 
     /// The library that defines a function, and the function's index in it.
-    pub fn find(&self, function: &[u8]) -> Option<&(Arc<Library>, usize)> {
+    pub(crate) fn find(&self, function: &[u8]) -> Option<&(Arc<Library>, usize)> {
         self.by_name.get(function).or_else(|| self.by_name.get(&function.to_ascii_lowercase()))
     }
 
     /// Adds a library. `replaces`: overwrite an existing library of the same name.
-    pub fn add(&mut self, library: Arc<Library>, replaces: bool) -> Result<(), Error> {
+    pub(crate) fn add(&mut self, library: Arc<Library>, replaces: bool) -> Result<(), Error> {
         let old = self.libraries.get(&library.name);
         if old.is_some() && !replaces {
             return Err(Error::Owned(format!("ERR Library '{}' already exists", library.name)));
@@ -96,7 +96,7 @@ impl Functions {
     }
 
     /// Removes a library; false: there is none of this name.
-    pub fn remove(&mut self, name: &str) -> bool {
+    pub(crate) fn remove(&mut self, name: &str) -> bool {
         let Some(library) = self.libraries.get(name).cloned() else { return false };
         self.libraries.remove_mut(name);
         self.bytes -= library.code.len() + size_of::<Library>();
@@ -104,19 +104,19 @@ impl Functions {
         true
     }
 
-    pub fn has_library(&self, name: &str) -> bool {
+    pub(crate) fn has_library(&self, name: &str) -> bool {
         self.libraries.contains_key(name)
     }
 
-    pub fn library(&self, name: &str) -> Option<&Arc<Library>> {
+    pub(crate) fn library(&self, name: &str) -> Option<&Arc<Library>> {
         self.libraries.get(name)
     }
 
     /// Bytes of all libraries, roughly.
-    pub fn bytes(&self) -> usize {
+    pub(crate) fn bytes(&self) -> usize {
         self.bytes
     }
 }
 
 /// The newest table, which all cores see.
-pub type NewestFunctions = Newest<Functions>;
+pub(crate) type NewestFunctions = Newest<Functions>;

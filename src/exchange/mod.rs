@@ -16,23 +16,23 @@
 //!
 //! Nothing here knows how a core, the coordinator or the executor works; all three import from here.
 
-pub mod commit;
-pub mod coordinator;
-pub mod durability;
-pub mod functions;
-pub mod newest;
-pub mod peers;
-pub mod persistence;
-pub mod phase;
-pub mod pieces;
-pub mod replication;
-pub mod slots;
-pub mod worker;
+pub(crate) mod commit;
+pub(crate) mod coordinator;
+pub(crate) mod durability;
+pub(crate) mod functions;
+pub(crate) mod newest;
+pub(crate) mod peers;
+pub(crate) mod persistence;
+pub(crate) mod phase;
+pub(crate) mod pieces;
+pub(crate) mod replication;
+pub(crate) mod slots;
+pub(crate) mod worker;
 
 use kvshard::ShardId;
 /// Identifies a client connection from outside its core.
 #[derive(Clone, Copy, Debug)]
-pub struct Asker {
+pub(crate) struct Asker {
     pub core: ShardId,
     pub index: ConnectionId,
     pub generation: u32,
@@ -40,4 +40,4 @@ pub struct Asker {
 
 /// A connection among those of its core. The id is reused once the connection has closed or moved.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
-pub struct ConnectionId(pub u32);
+pub(crate) struct ConnectionId(pub u32);

@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 
 #[derive(Default)]
-pub struct Newest<T> {
+pub(crate) struct Newest<T> {
     value: Mutex<Arc<T>>,
     version: AtomicU64,
 }
@@ -16,15 +16,15 @@ impl<T> Newest<T> {
 
     /// How often the value has been set.
     #[inline]
-    pub fn version(&self) -> u64 {
+    pub(crate) fn version(&self) -> u64 {
         self.version.load(Ordering::Acquire)
     }
 
-    pub fn get(&self) -> Arc<T> {
+    pub(crate) fn get(&self) -> Arc<T> {
         self.lock().clone()
     }
 
-    pub fn set(&self, value: impl Into<Arc<T>>) {
+    pub(crate) fn set(&self, value: impl Into<Arc<T>>) {
         *self.lock() = value.into();
         self.version.fetch_add(1, Ordering::Release);
     }

@@ -30,7 +30,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 /// Messages to [`Peers`](crate::peers::Peers), which handles them in the order of the queue. That is also the order of the replication stream.
-pub enum ToPeers {
+pub(crate) enum ToPeers {
     /// Commands that a shard has executed, to be appended to the replication stream. This message and all later ones are held
     /// until `until` is over, that is, until the commands are on disk if client replies wait for the disk too.
     Feed { done: Encoded, until: Until, barrier: Option<Barrier> },
@@ -147,20 +147,20 @@ pub enum ToPeers {
 }
 
 /// A core has replies that wait for a majority; see [`commit`](crate::core::commit).
-pub struct Barrier {
+pub(crate) struct Barrier {
     pub core: ShardId,
     pub ticket: u64,
 }
 
 /// REPLCONF MEMBER.
-pub struct MemberRequest {
+pub(crate) struct MemberRequest {
     pub message: Message,
     /// This node's end of the connection.
     pub local_ip: String,
 }
 
 /// A request to which [`Peers`](crate::peers::Peers) replies.
-pub enum Question {
+pub(crate) enum Question {
     ReplicaOf {
         /// `None`: NO ONE.
         primary: Option<PrimaryAddress>,
@@ -179,7 +179,7 @@ pub enum Question {
 }
 
 /// A CLUSTER request for the state machine, with the context that the answer may depend on.
-pub struct ClusterQuestion {
+pub(crate) struct ClusterQuestion {
     pub request: kvcluster::requests::ClusterHandler,
     pub args: ArgsBuf,
     /// The client speaks RESP3.
@@ -189,13 +189,13 @@ pub struct ClusterQuestion {
 
 impl ToPeers {
     /// Whether somebody may be waiting for the message to be handled. The others can wait a moment for more of their kind.
-    pub fn is_urgent(&self) -> bool {
+    pub(crate) fn is_urgent(&self) -> bool {
         !matches!(self, ToPeers::Feed { barrier: None, .. } | ToPeers::Broadcast { .. })
     }
 }
 
 /// The arguments of MIGRATE.
-pub struct MovedKeys {
+pub(crate) struct MovedKeys {
     pub to: Address,
     /// The database on the target node.
     pub db: i64,
@@ -210,7 +210,7 @@ pub struct MovedKeys {
 }
 
 /// Keys that MIGRATE sends to another node.
-pub struct Transfer {
+pub(crate) struct Transfer {
     pub to: Address,
     pub db: i64,
     pub auth: Vec<Vec<u8>>,
@@ -230,7 +230,7 @@ pub struct Transfer {
 
 impl Transfer {
     /// Encodes the RESTORE commands into `commands`. `now`: milliseconds since 1970.
-    pub fn encode(&mut self, now: i64) {
+    pub(crate) fn encode(&mut self, now: i64) {
         const SHORT_COMMAND_BYTES: usize = 128;
         let mut commands = Vec::with_capacity(self.entries.len() * SHORT_COMMAND_BYTES);
         let (mut digits, mut payload) = (itoa::Buffer::new(), Vec::with_capacity(SHORT_COMMAND_BYTES));
@@ -245,7 +245,7 @@ impl Transfer {
 }
 
 /// The outcome of a [`Transfer`].
-pub struct Moved {
+pub(crate) struct Moved {
     pub entries: Vec<OwnedEntry>,
     /// For each key, whether the target node has it. Shorter than `entries` if the last keys got no reply.
     pub has_it: Vec<bool>,
@@ -254,7 +254,7 @@ pub struct Moved {
 }
 
 /// WAIT or WAITAOF: its client is answered when enough replicas have acknowledged all that was fed before this message.
-pub struct Wait {
+pub(crate) struct Wait {
     pub asker: Asker,
     /// Set once, by the side that ends the wait: `Peers` or the client's core. Only that side may reply.
     pub claimed: Arc<AtomicBool>,
@@ -265,7 +265,7 @@ pub struct Wait {
 }
 
 /// What WAITAOF asks of this node's own disk.
-pub struct Disks {
+pub(crate) struct Disks {
     /// `numlocal` is 1: the node's own append-only file has to be synced.
     pub needs_own: bool,
     /// Placed in all logs after the client's writes; `None`: the node keeps no append-only file.
@@ -273,7 +273,7 @@ pub struct Disks {
 }
 
 /// Progress of a snapshot for replicas.
-pub enum SnapshotStep {
+pub(crate) enum SnapshotStep {
     /// More bytes of a snapshot that goes to the replicas without a file (`repl-diskless-sync`).
     Bytes(Vec<u8>),
     /// Its next bytes, which are in a file, as a replica has no room for them.
@@ -294,7 +294,7 @@ pub enum SnapshotStep {
 }
 
 /// A client's connection that has left its core to become a replica's.
-pub struct ReplicaConnection {
+pub(crate) struct ReplicaConnection {
     pub socket: OwnedFd,
     pub tls: Option<Box<crate::tls::Session>>,
     pub client: PeerConnection,
@@ -307,7 +307,7 @@ pub struct ReplicaConnection {
 
 /// A connection to another node, as CLIENT LIST shows it and CLIENT KILL ends it.
 #[derive(Debug)]
-pub struct PeerConnection {
+pub(crate) struct PeerConnection {
     /// The client id.
     pub id: u64,
     /// Addresses of the other node's end and of this node's: `ip:port`.
@@ -325,12 +325,12 @@ pub struct PeerConnection {
 
 impl PeerConnection {
     /// The letter in CLIENT LIST's `flags`.
-    pub fn flag(&self) -> char {
+    pub(crate) fn flag(&self) -> char {
         if self.is_primary { 'M' } else { 'S' }
     }
 
     /// The line of CLIENT LIST; `now` in milliseconds since 1970.
-    pub fn line(&self, now: i64) -> String {
+    pub(crate) fn line(&self, now: i64) -> String {
         let PeerConnection { id, peer, local, name, user, is_primary, created_ms } = self;
         let user = String::from_utf8_lossy(&user.name);
         let flags = self.flag();
@@ -345,7 +345,7 @@ impl PeerConnection {
 }
 
 /// The queue to the thread that runs [`Peers`](crate::peers::Peers), and the means to wake that thread.
-pub struct Mailbox {
+pub(crate) struct Mailbox {
     queue: Sender<ToPeers>,
     /// A byte written here wakes the thread. Set once its executor runs.
     bell: OnceLock<UnixStream>,
@@ -358,7 +358,7 @@ pub struct Mailbox {
 }
 
 impl Mailbox {
-    pub fn new() -> (Mailbox, Receiver<ToPeers>) {
+    pub(crate) fn new() -> (Mailbox, Receiver<ToPeers>) {
         let (queue, received) = crossbeam_channel::unbounded();
         (
             Mailbox {
@@ -372,7 +372,7 @@ impl Mailbox {
         )
     }
 
-    pub fn tell(&self, message: ToPeers) {
+    pub(crate) fn tell(&self, message: ToPeers) {
         // The receiver is gone only when the node ends.
         let (is_urgent, _gone) = (message.is_urgent(), self.queue.send(message));
         if is_urgent {
@@ -390,13 +390,13 @@ impl Mailbox {
     }
 
     /// Sets the socket that senders write to; the executor is woken through its other end.
-    pub fn set_bell(&self, bell: UnixStream) {
+    pub(crate) fn set_bell(&self, bell: UnixStream) {
         let _only_one = self.bell.set(bell);
     }
 
     /// Called by the executor before it sleeps. `rests`: it sets a timer. False: an urgent message has come. Without a
     /// timer it has to check the queue once more afterwards, as another message may have come just before.
-    pub fn sleep(&self, rests: bool) -> bool {
+    pub(crate) fn sleep(&self, rests: bool) -> bool {
         self.rests.store(rests, Ordering::Relaxed);
         self.asleep.store(true, Ordering::Release);
         fence(Ordering::SeqCst);
@@ -404,7 +404,7 @@ impl Mailbox {
     }
 
     /// Called by the executor when it has woken up: nobody needs to write to the bell.
-    pub fn awake(&self) {
+    pub(crate) fn awake(&self) {
         self.has_urgent.swap(false, Ordering::AcqRel);
         self.asleep.store(false, Ordering::Relaxed);
     }

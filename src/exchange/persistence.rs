@@ -18,7 +18,7 @@ use std::sync::atomic::{AtomicBool, AtomicI32, AtomicI64, AtomicU64, AtomicUsize
 use std::sync::{Arc, Mutex, MutexGuard};
 
 /// The persistence of the node, shared by all of its cores and the coordinator.
-pub struct Persistence {
+pub(crate) struct Persistence {
     /// Changed only while `rdb` is locked, so that no save begins at the same moment.
     phase: SharedPhase,
     /// The last background save failed.
@@ -63,7 +63,7 @@ pub struct Persistence {
 
 /// Progress of the current load, or the results of the last one.
 #[derive(Debug, Default)]
-pub struct LoadProgress {
+pub(crate) struct LoadProgress {
     /// Seconds since 1970.
     pub began_s: AtomicI64,
     /// Total size of all files, and the bytes read from them so far.
@@ -81,7 +81,7 @@ pub struct LoadProgress {
 
 /// The purpose of a save.
 #[derive(Clone, Copy, Debug)]
-pub enum Saving {
+pub(crate) enum Saving {
     /// SAVE: the client waits for the file.
     Foreground(Asker),
     /// BGSAVE, or a save point.
@@ -98,7 +98,7 @@ pub enum Saving {
 
 /// Why no save may begin now.
 #[derive(Clone, Copy, Debug)]
-pub enum Busy {
+pub(crate) enum Busy {
     /// A data set is being loaded, so the file would contain only part of it.
     Loading,
     /// Another save is running.
@@ -107,7 +107,7 @@ pub enum Busy {
 
 /// What DEBUG RELOAD asks for.
 #[derive(Clone, Copy, Debug)]
-pub struct Reload {
+pub(crate) struct Reload {
     pub asker: Asker,
     /// Flush the data in memory before loading.
     pub empties: bool,
@@ -117,7 +117,7 @@ pub struct Reload {
 
 /// The status of RDB saves.
 #[derive(Debug)]
-pub struct RdbStatus {
+pub(crate) struct RdbStatus {
     pub running: Option<Running>,
     /// BGSAVE SCHEDULE is to begin when nothing else is running.
     pub scheduled: bool,
@@ -139,7 +139,7 @@ pub struct RdbStatus {
 
 /// The status of the append-only file.
 #[derive(Debug, Default)]
-pub struct AofStatus {
+pub(crate) struct AofStatus {
     /// A rewrite is to begin when nothing else is running.
     pub scheduled: bool,
     /// How long the last rewrite has taken, seconds; -1: there was none.
@@ -158,21 +158,21 @@ pub struct AofStatus {
 
 /// The append-only files that are not appended to any more.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Settled {
+pub(crate) struct Settled {
     pub files: usize,
     pub bytes: u64,
 }
 
 impl RdbStatus {
     /// Marks the running save as ended, so that the next may begin. Returns its duration in seconds.
-    pub fn has_ended(&mut self) -> i64 {
+    pub(crate) fn has_ended(&mut self) -> i64 {
         self.pieces = None;
         self.running.take().map_or(-1, |running| running.began.elapsed().as_secs() as i64)
     }
 }
 
 impl AofStatus {
-    pub fn rewrite_failed(&mut self) {
+    pub(crate) fn rewrite_failed(&mut self) {
         events::note(events::Kind::Trouble, "A rewrite of the append-only file has failed.");
         self.last_failed = true;
         self.consecutive_failures += 1;
@@ -181,7 +181,7 @@ impl AofStatus {
 
 /// A save that was ordered and has not ended.
 #[derive(Clone, Copy, Debug)]
-pub struct Running {
+pub(crate) struct Running {
     pub saving: Saving,
     pub began: Moment,
     /// Number of keys at the cut; 0 before the cut.
@@ -190,14 +190,14 @@ pub struct Running {
 
 impl Persistence {
     /// Whether `appendonly` is set and the rewrite that creates the file, or begins it anew, is about to start.
-    pub fn is_to_begin_appending(&self, appendonly: bool) -> bool {
+    pub(crate) fn is_to_begin_appending(&self, appendonly: bool) -> bool {
         let aof = self.aof();
         let is_begun = (self.logging.load(Ordering::Acquire) && !aof.begins_anew) || aof.consecutive_failures > 0;
         appendonly && !is_begun && self.phase() == Phase::Serving
     }
 
     /// `now_s`: seconds since 1970.
-    pub fn new(now_s: i64) -> Self {
+    pub(crate) fn new(now_s: i64) -> Self {
         let rdb = RdbStatus {
             running: None,
             scheduled: false,
@@ -237,50 +237,50 @@ impl Persistence {
     }
 
     /// Whether the data set can be restored from the append-only file on disk.
-    pub fn is_appended(&self) -> bool {
+    pub(crate) fn is_appended(&self) -> bool {
         self.logging.load(Ordering::Acquire) && self.is_founded.load(Ordering::Acquire)
     }
 
     /// Whether the node writes to the append-only directory.
-    pub fn uses_aof_directory(&self) -> bool {
+    pub(crate) fn uses_aof_directory(&self) -> bool {
         self.logging.load(Ordering::Acquire) || matches!(self.may_save(), Err(Busy::Saving(Saving::Rewrite { .. })))
     }
 
     /// The errno that prevents writing the append-only file; `None` unless some core's log is failing.
-    pub fn aof_error(&self) -> Option<i32> {
+    pub(crate) fn aof_error(&self) -> Option<i32> {
         (self.failing_logs.load(Ordering::Acquire) > 0).then(|| self.aof_errno.load(Ordering::Acquire))
     }
 
     /// Whether a failed fsync may have lost data that no base covers yet.
-    pub fn has_doubts(&self) -> bool {
+    pub(crate) fn has_doubts(&self) -> bool {
         self.doubtful_segment.load(Ordering::Acquire) >= self.first_kept.load(Ordering::Acquire)
     }
 
     /// Returns true on the first call for each form: the caller then logs its warning.
-    pub fn is_untold(&self, form: NewerForm) -> bool {
+    pub(crate) fn is_untold(&self, form: NewerForm) -> bool {
         self.told_forms.lock().unwrap_or_else(|poisoned| poisoned.into_inner()).insert(form)
     }
 
-    pub fn rdb(&self) -> MutexGuard<'_, RdbStatus> {
+    pub(crate) fn rdb(&self) -> MutexGuard<'_, RdbStatus> {
         self.rdb.lock().unwrap_or_else(|poisoned| poisoned.into_inner())
     }
 
     /// The segments that the shards log to, by shard.
-    pub fn segments(&self) -> Arc<[SegmentSeq]> {
+    pub(crate) fn segments(&self) -> Arc<[SegmentSeq]> {
         self.segments.lock().unwrap_or_else(|poisoned| poisoned.into_inner()).clone()
     }
 
     /// Call only while holding all shards, or before any shard has started.
-    pub fn set_segments(&self, segments: Arc<[SegmentSeq]>) {
+    pub(crate) fn set_segments(&self, segments: Arc<[SegmentSeq]>) {
         *self.segments.lock().unwrap_or_else(|poisoned| poisoned.into_inner()) = segments;
     }
 
-    pub fn aof(&self) -> MutexGuard<'_, AofStatus> {
+    pub(crate) fn aof(&self) -> MutexGuard<'_, AofStatus> {
         self.aof.lock().unwrap_or_else(|poisoned| poisoned.into_inner())
     }
 
     /// Resets the progress counters at the start of a load.
-    pub fn begin_load(&self, now_s: i64, total_bytes: u64) {
+    pub(crate) fn begin_load(&self, now_s: i64, total_bytes: u64) {
         let LoadProgress { began_s, total_bytes: total, read_bytes, .. } = &self.load;
         let LoadProgress { rdb_used_memory, keys_loaded, keys_expired, empty_skipped, applied_bytes, .. } = &self.load;
         began_s.store(now_s, Ordering::Relaxed);
@@ -291,25 +291,25 @@ impl Persistence {
     }
 
     #[inline]
-    pub fn phase(&self) -> Phase {
+    pub(crate) fn phase(&self) -> Phase {
         self.phase.get()
     }
 
     /// Enters `phase`, a loading phase, which closes the node to clients while a data set is loaded.
-    pub fn close(&self, phase: Phase) {
+    pub(crate) fn close(&self, phase: Phase) {
         let _no_save_begins = self.rdb();
         self.phase.set(phase);
     }
 
     /// Like [`Persistence::close`], for a data set that replaces the current one. Aborts a running save; if that is the shutdown
     /// save, the node exits without it.
-    pub fn close_for_another(&self, phase: Phase) {
+    pub(crate) fn close_for_another(&self, phase: Phase) {
         self.close(phase);
         self.give_up.store(true, Ordering::Relaxed);
     }
 
     /// Loading has ended.
-    pub fn open(&self) {
+    pub(crate) fn open(&self) {
         let _no_save_begins = self.rdb();
         if self.phase().is_loading() {
             self.phase.set(Phase::Serving);
@@ -317,7 +317,7 @@ impl Persistence {
     }
 
     /// Resumes serving when the node does not shut down after its last save.
-    pub fn release_data(&self) {
+    pub(crate) fn release_data(&self) {
         let _no_save_begins = self.rdb();
         if self.phase().is_last_save() {
             self.phase.set(Phase::Serving);
@@ -325,7 +325,7 @@ impl Persistence {
     }
 
     /// Whether a save could begin now. Another thread may start one first: only [`Persistence::begin_save`] reserves the save.
-    pub fn may_save(&self) -> Result<(), Busy> {
+    pub(crate) fn may_save(&self) -> Result<(), Busy> {
         self.may_save_beside(&self.rdb())
     }
 
@@ -341,7 +341,7 @@ impl Persistence {
 
     /// Reserves the one save that may run at a time. Every save begins here. The shutdown save and the save of DEBUG RELOAD also
     /// change the phase.
-    pub fn begin_save(&self, saving: Saving, now_s: i64) -> Result<(), Busy> {
+    pub(crate) fn begin_save(&self, saving: Saving, now_s: i64) -> Result<(), Busy> {
         let mut rdb = self.rdb();
         self.may_save_beside(&rdb)?;
         if matches!(saving, Saving::Background) {
@@ -366,7 +366,7 @@ impl Persistence {
 
     /// Whether the running save has room for a slice of a large value for which a writer waits. If not, the coordinator
     /// learns of that writer.
-    pub fn admits_slice(&self) -> bool {
+    pub(crate) fn admits_slice(&self) -> bool {
         let rdb = self.rdb();
         let Some(flow) = rdb.pieces.as_ref().map(PieceSender::flow) else { return true };
         // The records for which all writers wait go first.
@@ -381,7 +381,7 @@ impl Persistence {
 
     /// Called when the whole data set is flushed: aborts a running background save and, if `save_anew`, schedules a save of the
     /// empty data set.
-    pub fn flushed_all(&self, save_anew: bool) {
+    pub(crate) fn flushed_all(&self, save_anew: bool) {
         let mut rdb = self.rdb();
         if rdb.running.is_some_and(|running| matches!(running.saving, Saving::Background)) {
             self.give_up.store(true, Ordering::Relaxed);

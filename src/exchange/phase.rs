@@ -7,7 +7,7 @@
 use std::sync::atomic::{AtomicU32, Ordering};
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub enum Phase {
+pub(crate) enum Phase {
     #[default]
     Serving,
     /// A data set is being loaded, at the start, from a primary or by DEBUG RELOAD: clients are answered -LOADING.
@@ -21,16 +21,16 @@ pub enum Phase {
 }
 
 impl Phase {
-    pub fn is_loading(self) -> bool {
+    pub(crate) fn is_loading(self) -> bool {
         matches!(self, Phase::Loading | Phase::LoadingBeside { .. })
     }
 
     /// Whether clients are answered -LOADING.
-    pub fn hides_data(self) -> bool {
+    pub(crate) fn hides_data(self) -> bool {
         matches!(self, Phase::Loading | Phase::LoadingBeside { shows_old: false })
     }
 
-    pub fn is_last_save(self) -> bool {
+    pub(crate) fn is_last_save(self) -> bool {
         matches!(self, Phase::LastSave(_))
     }
 }
@@ -44,7 +44,7 @@ const FIRST_LAST_SAVE: u32 = 4;
 
 impl SharedPhase {
     #[inline]
-    pub fn get(&self) -> Phase {
+    pub(crate) fn get(&self) -> Phase {
         let number = self.0.load(Ordering::Relaxed);
         match number {
             0 => Phase::Serving,
@@ -54,7 +54,7 @@ impl SharedPhase {
         }
     }
 
-    pub fn set(&self, phase: Phase) {
+    pub(crate) fn set(&self, phase: Phase) {
         let number = match phase {
             Phase::Serving => 0,
             Phase::Loading => 1,

@@ -28,12 +28,12 @@ thread_local! {
 }
 
 /// Bytes for all buffers of a save or a load: their account's budget, or without one a 16th of the data.
-pub fn buffer_budget() -> usize {
+pub(crate) fn buffer_budget() -> usize {
     let share = if budget::is_limited() { budget::share(Account::Saves) } else { memory::counted() / 16 };
     share.max(budget::SAVES_BYTES_MIN) as usize
 }
 
-pub enum Piece {
+pub(crate) enum Piece {
     /// Whole records of one shard's cut.
     Records {
         records: Vec<u8>,
@@ -46,7 +46,7 @@ pub enum Piece {
 }
 
 impl Piece {
-    pub fn bytes(&self) -> usize {
+    pub(crate) fn bytes(&self) -> usize {
         match self {
             Piece::Records { records, .. } => records.len(),
             Piece::Part { part, .. } => part.bytes.capacity(),
@@ -56,7 +56,7 @@ impl Piece {
 
 /// What the coordinator asks of the cores while it holds back many bytes, because `shard` has not finished a long record.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Restraint {
+pub(crate) enum Restraint {
     None,
     /// The other shards send only what writers wait for.
     NoScans {
@@ -70,7 +70,7 @@ pub enum Restraint {
 
 /// The state of one snapshot's queue.
 #[derive(Debug)]
-pub struct Flow {
+pub(crate) struct Flow {
     budget_bytes: usize,
     /// Bytes of pieces that were sent and have not been taken.
     queued_bytes: AtomicUsize,
@@ -87,7 +87,7 @@ pub struct Flow {
 }
 
 impl Flow {
-    pub fn new(maxmemory: u64) -> Flow {
+    pub(crate) fn new(maxmemory: u64) -> Flow {
         let budget_bytes = buffer_budget();
         let shareable_bytes = (maxmemory.saturating_sub(memory::counted()) / 2) as usize;
         Flow {
@@ -102,12 +102,12 @@ impl Flow {
         }
     }
 
-    pub fn budget_bytes(&self) -> usize {
+    pub(crate) fn budget_bytes(&self) -> usize {
         self.budget_bytes
     }
 
     /// Bytes that the coordinator may hold back in memory.
-    pub fn held_bytes_max(&self) -> usize {
+    pub(crate) fn held_bytes_max(&self) -> usize {
         #[cfg(test)]
         if let Some(bytes) = SIMULATED_BUFFER_BYTES.get() {
             return bytes;
@@ -115,63 +115,63 @@ impl Flow {
         self.budget_bytes / 4
     }
 
-    pub fn queued_bytes(&self) -> usize {
+    pub(crate) fn queued_bytes(&self) -> usize {
         self.queued_bytes.load(Relaxed)
     }
 
-    pub fn note_taken(&self, bytes: usize) {
+    pub(crate) fn note_taken(&self, bytes: usize) {
         self.queued_bytes.fetch_sub(bytes, Relaxed);
         let _before = self.awaited_bytes.fetch_update(Relaxed, Relaxed, |left| Some(left.saturating_sub(bytes)));
     }
 
-    pub fn note_progress(&self) {
+    pub(crate) fn note_progress(&self) {
         self.progress.fetch_add(1, Relaxed);
     }
 
-    pub fn restraint(&self) -> Restraint {
+    pub(crate) fn restraint(&self) -> Restraint {
         *wait::lock(&self.restraint)
     }
 
-    pub fn set_restraint(&self, restraint: Restraint) {
+    pub(crate) fn set_restraint(&self, restraint: Restraint) {
         *wait::lock(&self.restraint) = restraint;
     }
 
-    pub fn is_awaited(&self) -> bool {
+    pub(crate) fn is_awaited(&self) -> bool {
         self.awaited_bytes.load(Relaxed) > 0
     }
 
-    pub fn note_awaited(&self) {
+    pub(crate) fn note_awaited(&self) {
         self.awaited_bytes.store(self.queued_bytes(), Relaxed);
     }
 
-    pub fn is_closed(&self) -> bool {
+    pub(crate) fn is_closed(&self) -> bool {
         self.is_closed.load(Relaxed)
     }
 
-    pub fn close(&self) {
+    pub(crate) fn close(&self) {
         self.is_closed.store(true, Relaxed);
     }
 }
 
 /// The cores' end of the queue.
 #[derive(Clone, Debug)]
-pub struct PieceSender {
+pub(crate) struct PieceSender {
     sender: Sender<Piece>,
     flow: Arc<Flow>,
 }
 
 impl PieceSender {
-    pub fn new(flow: Arc<Flow>) -> (PieceSender, Receiver<Piece>) {
+    pub(crate) fn new(flow: Arc<Flow>) -> (PieceSender, Receiver<Piece>) {
         let (sender, receiver) = unbounded();
         (PieceSender { sender, flow }, receiver)
     }
 
-    pub fn flow(&self) -> &Flow {
+    pub(crate) fn flow(&self) -> &Flow {
         &self.flow
     }
 
     /// Never waits. A shard that has lost a piece to [`Flow::close`] also loses its last one, so no file lacks a piece.
-    pub fn send(&self, piece: Piece) {
+    pub(crate) fn send(&self, piece: Piece) {
         if !self.flow.is_closed() {
             self.flow.queued_bytes.fetch_add(piece.bytes(), Relaxed);
             if self.sender.send(piece).is_err() {
@@ -180,7 +180,7 @@ impl PieceSender {
         }
     }
 
-    pub fn outlet(&self, shard: ShardId, holds: Holds) -> Arc<dyn Outlet> {
+    pub(crate) fn outlet(&self, shard: ShardId, holds: Holds) -> Arc<dyn Outlet> {
         Arc::new(ShardOutlet { shard, holds, pieces: self.clone() })
     }
 }

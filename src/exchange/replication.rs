@@ -14,7 +14,7 @@ use kvreplication::link::facts::TransferFacts;
 use kvreplication::primary::facts::ReplicaFacts;
 use kvreplication::primary::request::Contents;
 use kvreplication::primary::{Counts, Target};
-pub use kvreplication::replicator::Mode;
+pub(crate) use kvreplication::replicator::Mode;
 use kvreplication::replicator::Replicator;
 use kvsentinel::lease::Lease;
 use kvshard::settings::Replica;
@@ -22,16 +22,16 @@ use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, AtomicUsize, Ordering}
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-pub const NO_MAJORITY: &str =
+pub(crate) const NO_MAJORITY: &str =
     "NOREPLICAS No majority of the members confirms that this server is the master (replication-commit majority).";
 
 /// Numbers the times in which the node leads with a majority.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub struct Tenure(pub u32);
+pub(crate) struct Tenure(pub u32);
 
 /// What becomes of commands on data, as far as `replication-commit` decides.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
-pub enum Service {
+pub(crate) enum Service {
     #[default]
     Async,
     /// They run, and their replies wait for a majority.
@@ -41,7 +41,7 @@ pub enum Service {
 }
 
 /// The state of replication that the cores read at any time, and the queue to [`Peers`](crate::peers::Peers).
-pub struct Replication {
+pub(crate) struct Replication {
     /// Whether cores send what they execute to the replication stream. Changed only by [`Replication::set_mode`].
     pub feeding: AtomicBool,
     /// Whether the node is a replica. Changed only by [`Replication::set_mode`].
@@ -100,7 +100,7 @@ pub struct Replication {
 
 /// Pending requests from [`Peers`](crate::peers::Peers) to the shards. The first core checks for them every turn.
 #[derive(Clone, Copy, Default, Debug)]
-pub struct PendingRequests {
+pub(crate) struct PendingRequests {
     /// Switch all shards to this mode atomically; answered by [`ToPeers::Switched`].
     pub mode: Option<Mode>,
     /// A snapshot for replicas, to be begun as soon as no other save is under way.
@@ -111,7 +111,7 @@ pub struct PendingRequests {
 
 /// The figures that INFO, ROLE and CLIENT LIST show. Replaced as a whole whenever they are published.
 #[derive(Clone, Debug)]
-pub struct Facts {
+pub(crate) struct Facts {
     pub id: ReplId,
     pub second_id: ReplId,
     pub second_offset: i64,
@@ -127,7 +127,7 @@ pub struct Facts {
 
 /// The node's primary and the state of the link to it.
 #[derive(Clone, Debug)]
-pub struct Upstream {
+pub(crate) struct Upstream {
     pub host: String,
     pub port: u16,
     pub is_up: bool,
@@ -154,7 +154,7 @@ pub struct Upstream {
 
 impl Upstream {
     /// `slave_priority`. Skipped writes make it worse, so that Sentinels of any make promote this replica last.
-    pub fn priority(&self, config: &Config) -> u32 {
+    pub(crate) fn priority(&self, config: &Config) -> u32 {
         const PENALTY: u32 = 2_000_000_000;
         match config.replica_priority {
             priority @ 1.. if self.skipped_writes > 0 => priority.saturating_add(PENALTY).min(i32::MAX as u32),
@@ -221,7 +221,7 @@ impl Facts {
 
 impl Replication {
     /// The state at the node's start, and the receiving end of the queue.
-    pub fn new(id: ReplId, config: &Config) -> (Replication, Receiver<ToPeers>) {
+    pub(crate) fn new(id: ReplId, config: &Config) -> (Replication, Receiver<ToPeers>) {
         let ((mailbox, messages), is_replica) = (Mailbox::new(), config.replicaof.is_some());
         let facts = Facts {
             id,
@@ -267,21 +267,21 @@ impl Replication {
         (replication, messages)
     }
 
-    pub fn tell(&self, message: ToPeers) {
+    pub(crate) fn tell(&self, message: ToPeers) {
         self.mailbox.tell(message);
     }
 
-    pub fn mailbox(&self) -> &Mailbox {
+    pub(crate) fn mailbox(&self) -> &Mailbox {
         &self.mailbox
     }
 
     #[inline]
-    pub fn is_replica(&self) -> bool {
+    pub(crate) fn is_replica(&self) -> bool {
         self.is_replica.load(Ordering::Relaxed)
     }
 
     /// The node's role, in the form that the shards use.
-    pub fn role(&self, config: &Config) -> Replica {
+    pub(crate) fn role(&self, config: &Config) -> Replica {
         match (self.is_replica(), config.replica_read_only) {
             (false, _) => Replica::No,
             (true, true) => Replica::ReadOnly,
@@ -290,7 +290,7 @@ impl Replication {
     }
 
     #[inline]
-    pub fn service(&self) -> Service {
+    pub(crate) fn service(&self) -> Service {
         match self.service.load(Ordering::Acquire) {
             0 => Service::Async,
             1 => Service::Waiting,
@@ -299,7 +299,7 @@ impl Replication {
         }
     }
 
-    pub fn set_service(&self, service: Service) {
+    pub(crate) fn set_service(&self, service: Service) {
         if self.service() != service {
             let encoded = match service {
                 Service::Async => 0,
@@ -311,41 +311,41 @@ impl Replication {
         }
     }
 
-    pub fn group_info(&self) -> String {
+    pub(crate) fn group_info(&self) -> String {
         self.group_info.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    pub fn set_group_info(&self, info: String) {
+    pub(crate) fn set_group_info(&self, info: String) {
         *self.group_info.lock().unwrap_or_else(PoisonError::into_inner) = info;
     }
 
-    pub fn is_link_down(&self) -> bool {
+    pub(crate) fn is_link_down(&self) -> bool {
         self.is_link_down.load(Ordering::Relaxed)
     }
 
-    pub fn note_skipped_write(&self) {
+    pub(crate) fn note_skipped_write(&self) {
         self.has_gap.store(true, Ordering::Release);
         self.newly_skipped.fetch_add(1, Ordering::Release);
     }
 
     /// The calls of [`Replication::note_skipped_write`] since the last call of this.
-    pub fn take_skipped_writes(&self) -> u64 {
+    pub(crate) fn take_skipped_writes(&self) -> u64 {
         self.newly_skipped.swap(0, Ordering::Acquire)
     }
 
-    pub fn lacks_replicas(&self) -> bool {
+    pub(crate) fn lacks_replicas(&self) -> bool {
         self.lacks_replicas.load(Ordering::Relaxed)
     }
 
     /// `min_slaves_good_slaves`; `None` while `min-replicas-to-write` or `min-replicas-max-lag` is 0.
-    pub fn good_replicas(&self, config: &Config) -> Option<usize> {
+    pub(crate) fn good_replicas(&self, config: &Config) -> Option<usize> {
         let (wanted, lag_s) = (config.min_replicas_to_write, i64::from(config.min_replicas_max_lag));
         let is_good = |replica: &&ReplicaFacts| replica.is_online && replica.lag_s <= lag_s;
         (wanted > 0 && lag_s > 0).then(|| self.facts().replicas.iter().filter(is_good).count())
     }
 
     /// Applies a configuration change.
-    pub fn configured(&self, config: &Config) {
+    pub(crate) fn configured(&self, config: &Config) {
         self.count_good_replicas(config);
         if config.sentinel_fencing != self.is_leased() {
             self.set_lease(Lease::unknown(config));
@@ -365,7 +365,7 @@ impl Replication {
     }
 
     /// The lease until whose end the node is guaranteed to be the primary.
-    pub fn lease(&self) -> Lease {
+    pub(crate) fn lease(&self) -> Lease {
         let [until_ms, sentinels] = [&self.lease_until_ms, &self.lease_sentinels].map(|part| part.load(Ordering::Relaxed));
         Lease { until_ms, sentinels: sentinels as usize }
     }
@@ -374,13 +374,13 @@ impl Replication {
         self.lease().until_ms != i64::MAX
     }
 
-    pub fn set_lease(&self, lease: Lease) {
+    pub(crate) fn set_lease(&self, lease: Lease) {
         self.lease_until_ms.store(lease.until_ms, Ordering::Relaxed);
         self.lease_sentinels.store(lease.sentinels as i64, Ordering::Relaxed);
     }
 
     /// CONFIG RESETSTAT: clears the published counts at once, and asks `Peers` to clear its own counters.
-    pub fn reset_counts(&self) {
+    pub(crate) fn reset_counts(&self) {
         let mut facts = self.facts.lock().unwrap_or_else(PoisonError::into_inner);
         *facts = Arc::new(Facts { counts: Counts::default(), ..(**facts).clone() });
         if self.is_served() {
@@ -389,7 +389,7 @@ impl Replication {
     }
 
     /// DEBUG SLEEP: makes the peers thread sleep as well.
-    pub fn sleep(&self, pause: Duration) {
+    pub(crate) fn sleep(&self, pause: Duration) {
         if self.is_served() {
             self.tell(ToPeers::Sleep(pause));
         }
@@ -397,44 +397,44 @@ impl Replication {
 
     /// Publishes a new primary (`None`: no primary) before the role has changed. REPLICAOF in a transaction does not wait for the
     /// change, but INFO later in the same transaction has to show it.
-    pub fn announce(&self, upstream: Option<&PrimaryAddress>) {
+    pub(crate) fn announce(&self, upstream: Option<&PrimaryAddress>) {
         let mut facts = self.facts.lock().unwrap_or_else(PoisonError::into_inner);
         *facts = Arc::new(Facts { upstream: upstream.map(Upstream::to_be), ..(**facts).clone() });
     }
 
     /// Whether [`Peers`](crate::peers::Peers) runs. If not, there are neither replicas nor a primary.
-    pub fn is_served(&self) -> bool {
+    pub(crate) fn is_served(&self) -> bool {
         self.is_served.load(Ordering::Relaxed)
     }
 
     /// Marks the peers executor as running and accepting messages, before it has published any replication state.
-    pub fn begin_to_serve(&self) {
+    pub(crate) fn begin_to_serve(&self) {
         if !self.is_served() {
             self.is_served.store(true, Ordering::Relaxed);
         }
     }
 
     /// `master_repl_offset`.
-    pub fn offset(&self) -> i64 {
+    pub(crate) fn offset(&self) -> i64 {
         self.place().0
     }
 
     /// `master_repl_offset`, and the backlog's first byte and length, if there is a backlog.
-    pub fn place(&self) -> (i64, Option<(i64, u64)>) {
+    pub(crate) fn place(&self) -> (i64, Option<(i64, u64)>) {
         *self.place.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// The part of the stream that is in memory: the backlog, and beyond it what slow replicas still need.
-    pub fn stream_bytes(&self) -> u64 {
+    pub(crate) fn stream_bytes(&self) -> u64 {
         self.place().1.map_or(0, |(_, len)| len)
     }
 
-    pub fn facts(&self) -> Arc<Facts> {
+    pub(crate) fn facts(&self) -> Arc<Facts> {
         self.facts.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     /// Closes the connections to other nodes that match `fits`; returns how many.
-    pub fn kill(&self, fits: impl Fn(&PeerConnection) -> bool) -> usize {
+    pub(crate) fn kill(&self, fits: impl Fn(&PeerConnection) -> bool) -> usize {
         let facts = self.facts();
         let killed: Vec<u64> = facts.connections.iter().filter(|peer| fits(peer)).map(|peer| peer.id).collect();
         let count = killed.len();
@@ -445,20 +445,20 @@ impl Replication {
     }
 
     /// How many replicas have acknowledged all writes of the shards.
-    pub fn caught_up(&self) -> usize {
+    pub(crate) fn caught_up(&self) -> usize {
         let end = Offset(self.written.load(Ordering::Relaxed));
         self.facts().replicas.iter().filter(|replica| replica.is_online && replica.offset >= end).count()
     }
 
     /// How many replicas have all writes of the shards on their disks.
-    pub fn caught_up_on_disk(&self) -> usize {
+    pub(crate) fn caught_up_on_disk(&self) -> usize {
         let end = Offset(self.written.load(Ordering::Relaxed));
         self.facts().replicas.iter().filter(|replica| replica.is_online && replica.on_disk >= Some(end)).count()
     }
 
     // ---- published by Peers ----
 
-    pub fn publish(&self, machine: &Replicator, connections: Vec<Arc<PeerConnection>>, config: &Config, now: i64) {
+    pub(crate) fn publish(&self, machine: &Replicator, connections: Vec<Arc<PeerConnection>>, config: &Config, now: i64) {
         self.publish_offset(machine);
         let endpoint = machine.endpoint();
         self.is_served.store(true, Ordering::Relaxed);
@@ -467,30 +467,30 @@ impl Replication {
         self.count_good_replicas(config);
     }
 
-    pub fn publish_offset(&self, machine: &Replicator) {
+    pub(crate) fn publish_offset(&self, machine: &Replicator) {
         let endpoint = machine.endpoint();
         let backlog = endpoint.primary().backlog().map(|backlog| (backlog.first_byte(), backlog.len()));
         *self.place.lock().unwrap_or_else(PoisonError::into_inner) = (signed(endpoint.offset().0), backlog);
         self.written.store(machine.written().0, Ordering::Relaxed);
     }
 
-    pub fn mode(&self) -> Mode {
+    pub(crate) fn mode(&self) -> Mode {
         Mode { feeds: self.feeding.load(Ordering::Acquire), is_replica: self.is_replica.load(Ordering::Acquire) }
     }
 
     /// Adds a request to the [`PendingRequests`]. The caller has to wake the first core.
-    pub fn request(&self, add: impl FnOnce(&mut PendingRequests)) {
+    pub(crate) fn request(&self, add: impl FnOnce(&mut PendingRequests)) {
         add(&mut self.pending.lock().unwrap_or_else(PoisonError::into_inner));
         self.has_pending.store(true, Ordering::Release);
     }
 
     #[inline]
-    pub fn has_pending(&self) -> bool {
+    pub(crate) fn has_pending(&self) -> bool {
         self.has_pending.load(Ordering::Relaxed)
     }
 
     /// Takes the pending requests. A snapshot request stays pending unless `can_save`.
-    pub fn take_pending(&self, can_save: bool) -> PendingRequests {
+    pub(crate) fn take_pending(&self, can_save: bool) -> PendingRequests {
         let mut pending = self.pending.lock().unwrap_or_else(PoisonError::into_inner);
         let taken = PendingRequests {
             mode: pending.mode.take(),
@@ -502,24 +502,24 @@ impl Replication {
     }
 
     /// Changes the mode. The caller holds all shards, so that no command runs meanwhile.
-    pub fn set_mode(&self, mode: Mode) {
+    pub(crate) fn set_mode(&self, mode: Mode) {
         self.feeding.store(mode.feeds, Ordering::Release);
         self.is_replica.store(mode.is_replica, Ordering::Release);
     }
 
     /// Counts bytes of a streamed snapshot as passed on, so that the coordinator sends more.
-    pub fn took_snapshot_bytes(&self, bytes: usize) {
+    pub(crate) fn took_snapshot_bytes(&self, bytes: usize) {
         self.snapshot_bytes.fetch_sub(bytes, Ordering::Relaxed);
     }
 
     /// Called when a save has made its cut, or was aborted before the cut: releases its hold on the primary's stream, if any.
-    pub fn release_stream(&self) {
+    pub(crate) fn release_stream(&self) {
         let release = |holds: usize| holds.checked_sub(1);
         let _nothing_held = self.stream_holds.fetch_update(Ordering::AcqRel, Ordering::Acquire, release);
     }
 
     /// Withdraws the snapshot request. Returns false if there was none, because the first core has already taken it.
-    pub fn cancel_snapshot_request(&self) -> bool {
+    pub(crate) fn cancel_snapshot_request(&self) -> bool {
         self.pending.lock().unwrap_or_else(PoisonError::into_inner).snapshot.take().is_some()
     }
 }

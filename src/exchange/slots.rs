@@ -4,7 +4,7 @@ use kvcluster::slot_map::SlotMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
-pub struct NewestSlots {
+pub(crate) struct NewestSlots {
     /// The version of `map`, so that a core can check whether its copy is stale without locking.
     version: AtomicU64,
     map: Mutex<Arc<SlotMap>>,
@@ -13,20 +13,20 @@ pub struct NewestSlots {
 }
 
 impl NewestSlots {
-    pub fn new(map: Arc<SlotMap>) -> NewestSlots {
+    pub(crate) fn new(map: Arc<SlotMap>) -> NewestSlots {
         NewestSlots { version: AtomicU64::new(map.version), map: Mutex::new(map), connections: AtomicU64::new(0) }
     }
 
     #[inline]
-    pub fn version(&self) -> u64 {
+    pub(crate) fn version(&self) -> u64 {
         self.version.load(Ordering::Acquire)
     }
 
-    pub fn map(&self) -> Arc<SlotMap> {
+    pub(crate) fn map(&self) -> Arc<SlotMap> {
         self.map.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    pub fn replace(&self, map: Arc<SlotMap>) {
+    pub(crate) fn replace(&self, map: Arc<SlotMap>) {
         let mut newest = self.map.lock().unwrap_or_else(PoisonError::into_inner);
         *newest = map;
         self.version.store(newest.version, Ordering::Release);

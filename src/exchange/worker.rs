@@ -10,7 +10,7 @@ use crossbeam_channel::{Receiver, Sender, unbounded};
 type Job = Box<dyn FnOnce(&ToCores) + Send>;
 
 /// The worker's queue. `None` in it ends the thread.
-pub struct Worker {
+pub(crate) struct Worker {
     jobs: Sender<Option<Job>>,
     queue: Receiver<Option<Job>>,
 }
@@ -23,22 +23,22 @@ impl Default for Worker {
 }
 
 impl Worker {
-    pub fn add(&self, job: impl FnOnce(&ToCores) + Send + 'static) {
+    pub(crate) fn add(&self, job: impl FnOnce(&ToCores) + Send + 'static) {
         self.send(Some(Box::new(job)));
     }
 
     /// Drops a value that takes long to free.
-    pub fn discard(&self, value: impl Send + 'static) {
+    pub(crate) fn discard(&self, value: impl Send + 'static) {
         self.add(move |_| drop(value));
     }
 
     /// Makes [`Worker::run`] return after the jobs added so far.
-    pub fn end(&self) {
+    pub(crate) fn end(&self) {
         self.send(None);
     }
 
     /// The thread's body.
-    pub fn run(&self, to_cores: &ToCores) {
+    pub(crate) fn run(&self, to_cores: &ToCores) {
         while let Ok(Some(job)) = wait::receive(&self.queue) {
             job(to_cores);
         }

@@ -12,7 +12,7 @@ use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 
 /// The CPUs that a node's threads are pinned to. Other nodes avoid those of the cores until this is dropped.
-pub struct Cpus {
+pub(crate) struct Cpus {
     /// For the coordinator and the executor for other nodes. `None`: these are not pinned.
     pub own: Option<CoreId>,
     /// One for each core. Empty: the cores are not pinned.
@@ -22,7 +22,7 @@ pub struct Cpus {
 
 impl Cpus {
     /// Chooses from the process's affinity mask. A `coordinator_cpu` outside the mask is logged and ignored.
-    pub fn choose(cores: usize, coordinator_cpu: Option<usize>, pinning: Pinning) -> Cpus {
+    pub(crate) fn choose(cores: usize, coordinator_cpu: Option<usize>, pinning: Pinning) -> Cpus {
         let mut cpus = core_affinity::get_core_ids().unwrap_or_default();
         let own = coordinator_cpu.and_then(|cpu| cpus.iter().position(|id| id.id == cpu)).map(|index| cpus.remove(index));
         if let (Some(cpu), None) = (coordinator_cpu, own) {
@@ -37,7 +37,7 @@ impl Cpus {
     }
 
     /// For a Sentinel in the node's process: all its threads run where the coordinator does.
-    pub fn of_embedded(&self) -> Cpus {
+    pub(crate) fn of_embedded(&self) -> Cpus {
         Cpus { own: self.own, cores: self.own.into_iter().collect(), _claims: Vec::new() }
     }
 }

@@ -18,7 +18,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 /// Opens the sockets. `None`: there is no `metrics-port`.
-pub fn open(config: &Config) -> Result<Option<Vec<std::net::TcpListener>>, String> {
+pub(crate) fn open(config: &Config) -> Result<Option<Vec<std::net::TcpListener>>, String> {
     let port = config.metrics_port;
     if port == 0 {
         return Ok(None);
@@ -30,7 +30,7 @@ pub fn open(config: &Config) -> Result<Option<Vec<std::net::TcpListener>>, Strin
 }
 
 /// `to_sentinel`: the core of an embedded Sentinel. Nobody waits for the thread's end.
-pub fn start(
+pub(crate) fn start(
     listeners: Vec<std::net::TcpListener>,
     node: Arc<Node>,
     to_cores: ToCores,

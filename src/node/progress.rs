@@ -23,7 +23,7 @@ struct Work {
     total_bytes: Option<u64>,
 }
 
-pub fn start(node: &Arc<Node>, cpu: Option<CoreId>) -> Result<(), String> {
+pub(crate) fn start(node: &Arc<Node>, cpu: Option<CoreId>) -> Result<(), String> {
     if !node.mode.has_data() || !std::io::stderr().is_terminal() {
         return Ok(());
     }

@@ -7,13 +7,13 @@ use core_affinity::CoreId;
 use std::sync::mpsc;
 use std::thread::{self, JoinHandle};
 
-pub struct Thread(JoinHandle<Result<(), String>>);
+pub(crate) struct Thread(JoinHandle<Result<(), String>>);
 
 /// Lets a thread report that it has all that it needs, with a value for its starter.
-pub struct Ready<'a, T>(&'a mpsc::Sender<Result<T, String>>);
+pub(crate) struct Ready<'a, T>(&'a mpsc::Sender<Result<T, String>>);
 
 impl<T> Ready<'_, T> {
-    pub fn tell(self, value: T) {
+    pub(crate) fn tell(self, value: T) {
         let _starter_gone = self.0.send(Ok(value));
     }
 }
@@ -21,7 +21,7 @@ impl<T> Ready<'_, T> {
 impl Thread {
     /// Starts a thread, pinned to `cpu` if that is given, and waits until `body` tells that it is ready. An error before that
     /// is the result; a later one is returned by [`Thread::join`].
-    pub fn start<T: Send + 'static>(
+    pub(crate) fn start<T: Send + 'static>(
         name: String,
         cpu: Option<CoreId>,
         body: impl FnOnce(Ready<'_, T>) -> Result<(), String> + Send + 'static,
@@ -39,7 +39,7 @@ impl Thread {
     }
 
     /// Starts a thread that needs nothing else, and whose failure ends the process.
-    pub fn start_plain(
+    pub(crate) fn start_plain(
         name: String,
         cpu: Option<CoreId>,
         body: impl FnOnce() -> Result<(), String> + Send + 'static,
@@ -51,14 +51,14 @@ impl Thread {
         started.map(|(thread, ())| thread)
     }
 
-    pub fn join(self) -> Result<(), String> {
+    pub(crate) fn join(self) -> Result<(), String> {
         self.0.join().expect("a panic ends the process")
     }
 }
 
 /// Checks that `count` more threads can exist at once. The kernel starts one for a ring when it needs it for a file, and counts it
 /// against the process's limit.
-pub fn check_spare(count: usize) -> Result<(), String> {
+pub(crate) fn check_spare(count: usize) -> Result<(), String> {
     let (keep, kept) = crossbeam_channel::bounded::<()>(0);
     let started = thread::scope(|scope| {
         let _keep = keep;
@@ -68,7 +68,7 @@ pub fn check_spare(count: usize) -> Result<(), String> {
 }
 
 /// Ends the process if the calling thread has failed. An orderly shutdown would need that thread.
-pub fn exit_on_error(result: Result<(), String>) -> Result<(), String> {
+pub(crate) fn exit_on_error(result: Result<(), String>) -> Result<(), String> {
     if let Err(cause) = result {
         log::thread_failure(&cause);
         std::process::exit(1);

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 #[cfg(target_arch = "x86_64")]
 const CALIBRATION: Duration = Duration::from_millis(5);
 
-pub struct Clock {
+pub(crate) struct Clock {
     started: Instant,
     #[cfg(target_arch = "x86_64")]
     counter: Option<Counter>,
@@ -24,7 +24,7 @@ struct Counter {
 }
 
 impl Clock {
-    pub fn new() -> Self {
+    pub(crate) fn new() -> Self {
         Clock {
             started: Instant::now(),
             #[cfg(target_arch = "x86_64")]
@@ -34,7 +34,7 @@ impl Clock {
 
     /// Nanoseconds since this clock was made.
     #[inline]
-    pub fn nanos(&self) -> u64 {
+    pub(crate) fn nanos(&self) -> u64 {
         #[cfg(any(test, feature = "predict"))]
         if simulated::is_on() {
             return simulated::tick().saturating_sub(simulated::BEGINNING).as_nanos() as u64;
@@ -97,14 +97,14 @@ fn counter_is_steady() -> bool {
 
 /// A moment from which time is measured where the precision of a [`Clock`] is not needed.
 #[derive(Clone, Copy, Debug)]
-pub struct Moment {
+pub(crate) struct Moment {
     real: Instant,
     #[cfg(any(test, feature = "predict"))]
     simulated: Option<Duration>,
 }
 
 impl Moment {
-    pub fn now() -> Moment {
+    pub(crate) fn now() -> Moment {
         Moment {
             real: Instant::now(),
             #[cfg(any(test, feature = "predict"))]
@@ -112,7 +112,7 @@ impl Moment {
         }
     }
 
-    pub fn elapsed(self) -> Duration {
+    pub(crate) fn elapsed(self) -> Duration {
         #[cfg(any(test, feature = "predict"))]
         if let Some(began) = self.simulated {
             return simulated::now().saturating_sub(began);
@@ -122,7 +122,7 @@ impl Moment {
 }
 
 /// The source of monotonic time, in INFO's words.
-pub fn source() -> &'static str {
+pub(crate) fn source() -> &'static str {
     #[cfg(target_arch = "x86_64")]
     if counter_is_steady() {
         return "X86 TSC";
@@ -131,12 +131,12 @@ pub fn source() -> &'static str {
 }
 
 /// Milliseconds since 1970.
-pub fn wall_ms() -> i64 {
+pub(crate) fn wall_ms() -> i64 {
     since_1970().as_millis() as i64
 }
 
 /// Microseconds since 1970.
-pub fn wall_micros() -> i64 {
+pub(crate) fn wall_micros() -> i64 {
     since_1970().as_micros() as i64
 }
 
@@ -149,7 +149,7 @@ fn since_1970() -> Duration {
 }
 
 /// The CPU time of the calling thread so far, nanoseconds.
-pub fn thread_cpu_nanos() -> u64 {
+pub(crate) fn thread_cpu_nanos() -> u64 {
     #[cfg(any(test, feature = "predict"))]
     if simulated::is_on() {
         return simulated::WORKED.get().as_nanos() as u64;
@@ -162,7 +162,7 @@ pub fn thread_cpu_nanos() -> u64 {
 
 /// The time of a simulated node, advanced by the simulation. Each test thread has its own.
 #[cfg(any(test, feature = "predict"))]
-pub mod simulated {
+pub(crate) mod simulated {
     use super::*;
     use std::cell::Cell;
 
@@ -173,7 +173,7 @@ pub mod simulated {
     const PREEMPTION: Duration = Duration::from_micros(1100);
 
     /// The start time of a simulation, since 1970.
-    pub const BEGINNING: Duration = Duration::from_secs(1_800_000_000);
+    pub(crate) const BEGINNING: Duration = Duration::from_secs(1_800_000_000);
 
     static REAL: std::sync::OnceLock<Clock> = std::sync::OnceLock::new();
 
@@ -190,7 +190,7 @@ pub mod simulated {
     }
 
     /// Sets the simulated time since 1970. `None` switches back to the system's clocks.
-    pub fn set(now: Option<Duration>) {
+    pub(crate) fn set(now: Option<Duration>) {
         NOW.set(now);
         RUNS_SINCE.set(None);
         if now.is_none() {
@@ -199,20 +199,20 @@ pub mod simulated {
     }
 
     /// Prepares [`run`]. Call this while the simulated time is off.
-    pub fn calibrate() {
+    pub(crate) fn calibrate() {
         REAL.get_or_init(Clock::new);
     }
 
     /// Makes the simulated time advance with the real time, until the next [`set`].
-    pub fn run() {
+    pub(crate) fn run() {
         RUNS_SINCE.set(REAL.get().map(Clock::real_nanos));
     }
 
-    pub fn is_on() -> bool {
+    pub(crate) fn is_on() -> bool {
         NOW.get().is_some()
     }
 
-    pub fn now() -> Duration {
+    pub(crate) fn now() -> Duration {
         let passed = RUNS_SINCE.get().zip(REAL.get()).map_or(0, |(since, real)| real.real_nanos().saturating_sub(since));
         NOW.get().expect("asked for while the simulation is on") + Duration::from_nanos(passed)
     }
@@ -220,12 +220,12 @@ pub mod simulated {
     /// Makes [`Clock`] jump ahead at one in so many `reads`, as if the thread had lost its CPU; 0: never. The time of day does not
     /// jump, so that the oracle can hold the shards to it.
     #[cfg(test)]
-    pub fn preempt_one_in(reads: u64) {
+    pub(crate) fn preempt_one_in(reads: u64) {
         PREEMPTED.set((reads, Duration::ZERO));
     }
 
     /// Reads the steady clock, which advances the time slightly.
-    pub fn tick() -> Duration {
+    pub(crate) fn tick() -> Duration {
         if RUNS_SINCE.get().is_some() {
             return now();
         }

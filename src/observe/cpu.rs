@@ -2,14 +2,14 @@
 
 /// Processor time in microseconds.
 #[derive(Clone, Copy, Default)]
-pub struct CpuTime {
+pub(crate) struct CpuTime {
     pub system: u64,
     pub user: u64,
 }
 
 impl CpuTime {
     /// `whose`: one of RUSAGE_SELF, RUSAGE_CHILDREN, RUSAGE_THREAD.
-    pub fn of(whose: i32) -> Self {
+    pub(crate) fn of(whose: i32) -> Self {
         // SAFETY: all zeros is a valid `rusage`, which is plain numbers.
         let mut usage: libc::rusage = unsafe { std::mem::zeroed() };
         // SAFETY: `usage` is a live value of the type the call fills. If it fails, the time stays 0.

@@ -27,17 +27,17 @@ static ENABLED: AtomicBool = AtomicBool::new(true);
 /// Whether the cause is already logged: a panic, which ends in SIGABRT, or an earlier signal.
 static REPORTED: AtomicBool = AtomicBool::new(false);
 
-pub fn set_enabled(enabled: bool) {
+pub(crate) fn set_enabled(enabled: bool) {
     ENABLED.store(enabled, Ordering::Relaxed);
 }
 
 /// Suppresses the signal report, because the cause of the exit is logged already or is about to be.
-pub fn is_told() {
+pub(crate) fn is_told() {
     REPORTED.store(true, Ordering::Relaxed);
 }
 
 /// Makes signals that end the process write a line into the log file `path`. To be called once.
-pub fn report_signals(path: &Path) -> io::Result<()> {
+pub(crate) fn report_signals(path: &Path) -> io::Result<()> {
     FILE.get_or_init(|| CString::new(path.as_os_str().as_bytes()).unwrap_or_default());
     // SAFETY: all zeros is a valid `sigaction`: the default action, no flags, no blocked signals.
     let mut earlier: [libc::sigaction; SIGNALS.len()] = unsafe { std::mem::zeroed() };

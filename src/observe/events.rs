@@ -5,7 +5,7 @@
 
 use super::clock;
 use kvops::monitor::Event;
-pub use kvops::monitor::EventKind as Kind;
+pub(crate) use kvops::monitor::EventKind as Kind;
 use std::collections::VecDeque;
 use std::sync::{Mutex, PoisonError};
 
@@ -17,12 +17,12 @@ static EVENTS: Mutex<Events> = Mutex::new(Events(VecDeque::new()));
 /// The newest is first.
 struct Events(VecDeque<Event>);
 
-pub fn note(kind: Kind, text: impl Into<String>) {
+pub(crate) fn note(kind: Kind, text: impl Into<String>) {
     EVENTS.lock().unwrap_or_else(PoisonError::into_inner).add(kind, text.into(), clock::wall_ms());
 }
 
 /// The newest is first.
-pub fn last() -> Vec<Event> {
+pub(crate) fn last() -> Vec<Event> {
     EVENTS.lock().unwrap_or_else(PoisonError::into_inner).0.iter().cloned().collect()
 }
 

@@ -6,7 +6,7 @@ use kvshard::Version;
 use std::io::IsTerminal;
 
 /// Logs that the process has started.
-pub fn begin(cores: usize, version: Version) {
+pub(crate) fn begin(cores: usize, version: Version) {
     log::warning("oO0OoO0OoO0Oo Redis is starting oO0OoO0OoO0Oo");
     let pid = std::process::id();
     log::warning(&format!("Redis version={version}, bits=64, commit=00000000, modified=0, pid={pid}, just started"));
@@ -24,7 +24,7 @@ pub fn begin(cores: usize, version: Version) {
 }
 
 /// Logs the port once the node listens. On a terminal, and with `always-show-logo`, this is a block of lines without a time.
-pub fn show_place(mode: Mode, config: &Config) {
+pub(crate) fn show_place(mode: Mode, config: &Config) {
     let on_terminal = log::is_printed() && !config.syslog_enabled && std::io::stdout().is_terminal();
     if on_terminal || config.always_show_logo {
         log::append(&logo(mode, config.redis_version, config.shown_port(), std::process::id()));

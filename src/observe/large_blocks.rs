@@ -40,13 +40,13 @@ thread_local! {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Contents {
+pub(crate) enum Contents {
     Any,
     Zeros,
 }
 
 /// Makes the calling thread yield its CPU while it returns a large block to the system.
-pub fn free_in_slices() {
+pub(crate) fn free_in_slices() {
     FREES_IN_SLICES.set(true);
 }
 

@@ -7,14 +7,14 @@ use std::collections::VecDeque;
 const SAMPLES_MAX: usize = 160;
 
 #[derive(Clone, Debug, Default)]
-pub struct LatencyEvent {
+pub(crate) struct LatencyEvent {
     /// (seconds since 1970, milliseconds), oldest first.
     pub samples: VecDeque<(i64, u64)>,
     pub max_ms: u64,
 }
 
 #[derive(Clone, Debug, Default)]
-pub struct LatencyMonitor {
+pub(crate) struct LatencyMonitor {
     /// Milliseconds; 0 switches the monitor off.
     pub threshold_ms: u64,
     events: HashMap<&'static str, LatencyEvent>,
@@ -22,17 +22,17 @@ pub struct LatencyMonitor {
 
 impl LatencyMonitor {
     /// The shortest event duration that is recorded; `u64::MAX` if the monitor is off.
-    pub fn least_nanos(&self) -> u64 {
+    pub(crate) fn least_nanos(&self) -> u64 {
         if self.threshold_ms == 0 { u64::MAX } else { self.threshold_ms.saturating_mul(1_000_000) }
     }
 
     #[inline]
-    pub fn wants(&self, nanos: u64) -> bool {
+    pub(crate) fn wants(&self, nanos: u64) -> bool {
         self.threshold_ms != 0 && nanos / 1_000_000 >= self.threshold_ms
     }
 
     /// A second sample within one second raises the last one instead of being kept beside it.
-    pub fn add(&mut self, event: &'static str, at: i64, ms: u64) {
+    pub(crate) fn add(&mut self, event: &'static str, at: i64, ms: u64) {
         let event = self.events.entry(event).or_default();
         event.max_ms = event.max_ms.max(ms);
         match event.samples.back_mut() {
@@ -46,22 +46,22 @@ impl LatencyMonitor {
         }
     }
 
-    pub fn events(&self) -> impl Iterator<Item = (&'static str, &LatencyEvent)> {
+    pub(crate) fn events(&self) -> impl Iterator<Item = (&'static str, &LatencyEvent)> {
         self.events.iter().map(|(name, event)| (*name, event))
     }
 
-    pub fn event(&self, name: &str) -> Option<&LatencyEvent> {
+    pub(crate) fn event(&self, name: &str) -> Option<&LatencyEvent> {
         self.events.get(name)
     }
 
     /// Removes these events, or all of them (`None`); returns the names of those removed.
-    pub fn reset(&mut self, names: Option<&[String]>) -> Vec<&'static str> {
+    pub(crate) fn reset(&mut self, names: Option<&[String]>) -> Vec<&'static str> {
         let forgotten = |event: &str| names.is_none_or(|names| names.iter().any(|name| name == event));
         self.events.extract_if(|event, _| forgotten(event)).map(|(event, _)| event).collect()
     }
 
     /// Adds another core's events; of samples of the same second the worst remains, as within one core.
-    pub fn merge(&mut self, other: &LatencyMonitor) {
+    pub(crate) fn merge(&mut self, other: &LatencyMonitor) {
         for (name, event) in &other.events {
             let mine = self.events.entry(name).or_default();
             mine.max_ms = mine.max_ms.max(event.max_ms);

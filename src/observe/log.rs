@@ -1,6 +1,6 @@
 //! The log, in Redis's format: `pid:role day month year time.ms level message`.
 
-pub use kvmachine::Level;
+pub(crate) use kvmachine::Level;
 use std::ffi::CString;
 use std::fs::File;
 use std::io::{self, Write};
@@ -12,7 +12,7 @@ use std::thread;
 /// The process's role, by the letter that its log lines show.
 #[derive(Clone, Copy)]
 #[repr(u8)]
-pub enum Role {
+pub(crate) enum Role {
     Primary = b'M',
     Replica = b'S',
     Sentinel = b'X',
@@ -27,7 +27,7 @@ static LEAST: AtomicU8 = AtomicU8::new(Level::Notice as u8);
 static ROLE: AtomicU8 = AtomicU8::new(Role::Primary as u8);
 
 /// Sets the log file; an empty `path` is standard output. To be called once. Fails if the file cannot be written.
-pub fn open(path: &Path) -> io::Result<()> {
+pub(crate) fn open(path: &Path) -> io::Result<()> {
     if !path.as_os_str().is_empty() {
         append_to(path, b"")?;
         let first = FILE.set(path.to_owned());
@@ -37,7 +37,7 @@ pub fn open(path: &Path) -> io::Result<()> {
 }
 
 /// Sends messages to syslog, too (`syslog-enabled`). `facility` is a number of syslog(3). To be called once.
-pub fn open_system_log(name: &[u8], facility: i32) {
+pub(crate) fn open_system_log(name: &[u8], facility: i32) {
     let name = CString::new(name).unwrap_or_default();
     let name = SYSTEM_LOG.get_or_init(|| name);
     // SAFETY: the name is NUL-terminated, and stays where it is as long as the process lives.
@@ -58,7 +58,7 @@ fn tell_system(level: Level, message: &str) {
 }
 
 /// Says why the calling thread is about to end the process.
-pub fn thread_failure(cause: &str) {
+pub(crate) fn thread_failure(cause: &str) {
     warning(&format!("Fatal: the thread {} has failed: {cause}. Exiting.", thread::current().name().unwrap_or_default()));
 }
 
@@ -68,41 +68,41 @@ fn append_to(path: &Path, text: &[u8]) -> io::Result<()> {
 }
 
 /// Whether the log is standard output.
-pub fn is_printed() -> bool {
+pub(crate) fn is_printed() -> bool {
     FILE.get().is_none()
 }
 
 /// `hide-user-data-from-log`.
 static HIDES_USER_DATA: std::sync::atomic::AtomicBool = std::sync::atomic::AtomicBool::new(false);
 
-pub fn hide_user_data(hides: bool) {
+pub(crate) fn hide_user_data(hides: bool) {
     HIDES_USER_DATA.store(hides, Ordering::Relaxed);
 }
 
 /// A text that has keys, arguments or names of clients in it, as the log may show it.
-pub fn user_data(text: &str) -> &str {
+pub(crate) fn user_data(text: &str) -> &str {
     if HIDES_USER_DATA.load(Ordering::Relaxed) { "*redacted*" } else { text }
 }
 
-pub fn set_least(level: Level) {
+pub(crate) fn set_least(level: Level) {
     LEAST.store(level as u8, Ordering::Relaxed);
 }
 
 /// The level of [`set_least`].
-pub fn least() -> Level {
+pub(crate) fn least() -> Level {
     [Level::Debug, Level::Verbose, Level::Notice, Level::Warning, Level::Nothing][usize::from(LEAST.load(Ordering::Relaxed))]
 }
 
-pub fn set_role(role: Role) {
+pub(crate) fn set_role(role: Role) {
     ROLE.store(role as u8, Ordering::Relaxed);
 }
 
 /// Whether a message of this level would be written. If not, the caller need not format it.
-pub fn wants(level: Level) -> bool {
+pub(crate) fn wants(level: Level) -> bool {
     level as u8 >= LEAST.load(Ordering::Relaxed)
 }
 
-pub fn write(level: Level, message: &str) {
+pub(crate) fn write(level: Level, message: &str) {
     #[cfg(test)]
     if super::clock::simulated::is_on() {
         return super::story::note(|| format!("log: {message}"));
@@ -120,12 +120,12 @@ pub fn write(level: Level, message: &str) {
 static IS_OVER_BAR: std::sync::atomic::AtomicBool = std::sync::atomic::AtomicBool::new(false);
 
 /// While `is_over_bar`, a line that goes to a terminal first erases the progress bar there, which is drawn again below it.
-pub fn set_over_bar(is_over_bar: bool) {
+pub(crate) fn set_over_bar(is_over_bar: bool) {
     IS_OVER_BAR.store(is_over_bar && io::IsTerminal::is_terminal(&io::stdout()), Ordering::Relaxed);
 }
 
 /// Writes text as it is.
-pub fn append(text: &str) {
+pub(crate) fn append(text: &str) {
     // A log that cannot be written must not stop the node.
     let _unwritable = match FILE.get() {
         Some(path) => append_to(path, text.as_bytes()),
@@ -134,20 +134,20 @@ pub fn append(text: &str) {
     };
 }
 
-pub fn notice(message: &str) {
+pub(crate) fn notice(message: &str) {
     write(Level::Notice, message);
 }
 
-pub fn warning(message: &str) {
+pub(crate) fn warning(message: &str) {
     write(Level::Warning, message);
 }
 
-pub fn verbose(message: &str) {
+pub(crate) fn verbose(message: &str) {
     write(Level::Verbose, message);
 }
 
 /// A line of the log. `role` is the letter of a [`Role`], or `C` for a checking tool.
-pub fn format_line(pid: u32, role: char, at: std::time::SystemTime, level: Level, message: &str) -> String {
+pub(crate) fn format_line(pid: u32, role: char, at: std::time::SystemTime, level: Level, message: &str) -> String {
     let since = at.duration_since(std::time::UNIX_EPOCH).unwrap_or_default();
     let mark = match level {
         Level::Debug => '.',
@@ -170,7 +170,7 @@ fn local_time(seconds: i64) -> String {
 }
 
 /// `Sat Nov 21 09:15:41 2026` in local time, as ctime(3) writes it.
-pub fn calendar_time(seconds: i64) -> String {
+pub(crate) fn calendar_time(seconds: i64) -> String {
     let mut parts: libc::tm = empty_tm();
     // SAFETY: both pointers are to live values of the types the function wants.
     unsafe { libc::localtime_r(&seconds, &mut parts) };

@@ -9,14 +9,14 @@ use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 
 /// The most memory in use that has been seen, and when.
 #[derive(Default)]
-pub struct Peak {
+pub(crate) struct Peak {
     bytes: AtomicU64,
     at_ms: AtomicI64,
 }
 
 impl Peak {
     /// Takes note of the bytes in use at `now` (milliseconds since 1970); returns the peak.
-    pub fn note(&self, used: u64, now: i64) -> u64 {
+    pub(crate) fn note(&self, used: u64, now: i64) -> u64 {
         let earlier = self.bytes.fetch_max(used, Ordering::Relaxed);
         if used > earlier {
             self.at_ms.store(now, Ordering::Relaxed);
@@ -25,13 +25,13 @@ impl Peak {
     }
 
     /// Seconds since 1970.
-    pub fn at_seconds(&self) -> i64 {
+    pub(crate) fn at_seconds(&self) -> i64 {
         self.at_ms.load(Ordering::Relaxed) / 1000
     }
 }
 
 /// Bytes of all accounts, rounded up as the allocator's size classes are.
-pub fn used() -> u64 {
+pub(crate) fn used() -> u64 {
     #[cfg(test)]
     if super::clock::simulated::is_on() {
         return simulated::counted() + simulated::BUFFERS;
@@ -40,7 +40,7 @@ pub fn used() -> u64 {
 }
 
 /// All accounts, for a report. A simulated node has none.
-pub fn balances() -> Balances {
+pub(crate) fn balances() -> Balances {
     #[cfg(test)]
     if super::clock::simulated::is_on() {
         return Balances::default();
@@ -49,7 +49,7 @@ pub fn balances() -> Balances {
 }
 
 /// The bytes that count against `maxmemory`.
-pub fn counted() -> u64 {
+pub(crate) fn counted() -> u64 {
     #[cfg(test)]
     return simulated::counted();
     #[cfg(not(test))]
@@ -58,7 +58,7 @@ pub fn counted() -> u64 {
 
 /// Bytes of data that this thread has allocated, less those that it has freed: only differences have a meaning.
 #[inline]
-pub fn data_of_this_thread() -> i64 {
+pub(crate) fn data_of_this_thread() -> i64 {
     #[cfg(test)]
     if super::clock::simulated::is_on() {
         return simulated::counted() as i64;
@@ -67,14 +67,14 @@ pub fn data_of_this_thread() -> i64 {
 }
 
 /// Sets the limits from which the budgets follow, bytes; 0 and `None`: no limit. The nodes of unit tests share a process, and set none.
-pub fn set_limits(maxmemory: u64, headroom: Option<u64>) {
+pub(crate) fn set_limits(maxmemory: u64, headroom: Option<u64>) {
     if !cfg!(test) {
         budget::set_limits(if maxmemory > 0 { maxmemory } else { budget::UNLIMITED }, headroom.unwrap_or(budget::UNLIMITED));
     }
 }
 
 /// The process's resident bytes, if the kernel reports them.
-pub fn resident() -> Option<u64> {
+pub(crate) fn resident() -> Option<u64> {
     resident_and_of_files().map(|(resident, _)| resident)
 }
 
@@ -85,12 +85,12 @@ fn resident_and_of_files() -> Option<(u64, u64)> {
 }
 
 /// The resident bytes that are not a file's.
-pub fn anonymous() -> Option<u64> {
+pub(crate) fn anonymous() -> Option<u64> {
     resident_and_of_files().map(|(resident, of_files)| resident.saturating_sub(of_files))
 }
 
 /// Bytes of memory the machine has.
-pub fn of_the_machine() -> u64 {
+pub(crate) fn of_the_machine() -> u64 {
     system_figure(libc::_SC_PHYS_PAGES) * system_figure(libc::_SC_PAGESIZE)
 }
 
@@ -100,7 +100,7 @@ fn system_figure(name: i32) -> u64 {
 }
 
 /// Gives the rest of mimalloc's free memory back to the system, as far as this thread can: a page or two of each freed block.
-pub fn purge() {
+pub(crate) fn purge() {
     // All threads of all simulated nodes share one heap.
     #[cfg(test)]
     if super::clock::simulated::is_on() {
@@ -111,7 +111,7 @@ pub fn purge() {
 }
 
 /// Makes the C libraries of all threads share one heap. glibc would otherwise reserve 64 MiB of addresses for each thread.
-pub fn share_c_heap() {
+pub(crate) fn share_c_heap() {
     #[cfg(target_env = "gnu")]
     // SAFETY: the call takes numbers, and affects only later allocations.
     unsafe {
@@ -121,7 +121,7 @@ pub fn share_c_heap() {
 
 /// Makes the large blocks of C libraries mappings from now on. glibc would otherwise raise that threshold with each one that is
 /// freed, and then keep megabytes for each thread.
-pub fn map_large_c_blocks() {
+pub(crate) fn map_large_c_blocks() {
     #[cfg(target_env = "gnu")]
     // SAFETY: the call takes numbers, and affects only later allocations.
     unsafe {
@@ -130,7 +130,7 @@ pub fn map_large_c_blocks() {
 }
 
 /// The allocator's report on itself.
-pub fn allocator_report() -> String {
+pub(crate) fn allocator_report() -> String {
     unsafe extern "C" fn append(text: *const c_char, out: *mut c_void) {
         // SAFETY: mimalloc passes a C string, and `out` as it was given below: the `Vec` that lives in the caller's frame.
         unsafe { (*out.cast::<Vec<u8>>()).extend_from_slice(CStr::from_ptr(text).to_bytes()) };
@@ -144,16 +144,16 @@ pub fn allocator_report() -> String {
 
 /// The memory usage of a simulated node. The process's real usage is not reproducible from a seed.
 #[cfg(test)]
-pub mod simulated {
+pub(crate) mod simulated {
     use std::cell::Cell;
 
     /// What a node without keys uses, bytes.
-    pub const WITHOUT_KEYS: u64 = 1 << 20;
+    pub(crate) const WITHOUT_KEYS: u64 = 1 << 20;
     /// What the accounts beside the data hold: more than any limit, so that a node that counted them would evict all keys.
-    pub const BUFFERS: u64 = 4 << 20;
+    pub(crate) const BUFFERS: u64 = 4 << 20;
     /// Replaces `maxmemory` as the limit on what one value may reserve. That limit changes replies, and the oracle is not told when
     /// each shard takes over a new one.
-    pub const VALUE_BYTES_MAX: u64 = 64 << 10;
+    pub(crate) const VALUE_BYTES_MAX: u64 = 64 << 10;
 
     thread_local! {
         /// Bytes that count against `maxmemory`, as the simulation says.
@@ -162,7 +162,7 @@ pub mod simulated {
         pub static HAS_KEYS: Cell<bool> = const { Cell::new(false) };
     }
 
-    pub fn counted() -> u64 {
+    pub(crate) fn counted() -> u64 {
         if HAS_KEYS.get() { USED.get() } else { WITHOUT_KEYS }
     }
 }

@@ -1,20 +1,20 @@
 //! What the node reports about itself: slow commands, latency events, the log, its last events, its memory, its state for a service manager.
 
-pub mod allocator;
-pub mod clock;
-pub mod cpu;
-pub mod crash;
-pub mod events;
-pub mod greeting;
-pub mod large_blocks;
-pub mod latency;
-pub mod log;
-pub mod memory;
+pub(crate) mod allocator;
+pub(crate) mod clock;
+pub(crate) mod cpu;
+pub(crate) mod crash;
+pub(crate) mod events;
+pub(crate) mod greeting;
+pub(crate) mod large_blocks;
+pub(crate) mod latency;
+pub(crate) mod log;
+pub(crate) mod memory;
 mod mimalloc;
-pub mod panics;
-pub mod rates;
-pub mod slabs;
-pub mod slowlog;
+pub(crate) mod panics;
+pub(crate) mod rates;
+pub(crate) mod slabs;
+pub(crate) mod slowlog;
 #[cfg(test)]
-pub mod story;
-pub mod supervisor;
+pub(crate) mod story;
+pub(crate) mod supervisor;

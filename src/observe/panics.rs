@@ -14,7 +14,7 @@ const MESSAGE_CHARACTERS_MAX: usize = 512;
 
 static CONTAINED: AtomicU64 = AtomicU64::new(0);
 
-pub fn install_hook() {
+pub(crate) fn install_hook() {
     let print = panic::take_hook();
     panic::set_hook(Box::new(move |report| {
         if let Some(work) = kvguard::claim() {
@@ -34,7 +34,7 @@ pub fn install_hook() {
 }
 
 /// The number of contained panics since the start.
-pub fn contained() -> u64 {
+pub(crate) fn contained() -> u64 {
     CONTAINED.load(Ordering::Relaxed)
 }
 

@@ -7,7 +7,7 @@ const PERIOD_MS: i64 = 100;
 
 /// Per-second rates of `N` counters.
 #[derive(Clone, Debug)]
-pub struct Rates<const N: usize> {
+pub(crate) struct Rates<const N: usize> {
     samples: [[u64; SAMPLES]; N],
     next: usize,
     last: [u64; N],
@@ -15,12 +15,12 @@ pub struct Rates<const N: usize> {
 }
 
 impl<const N: usize> Rates<N> {
-    pub fn new(now: i64) -> Self {
+    pub(crate) fn new(now: i64) -> Self {
         Rates { samples: [[0; SAMPLES]; N], next: 0, last: [0; N], last_ms: now }
     }
 
     /// Takes a sample if it is time for one; call it often.
-    pub fn sample(&mut self, now: i64, counters: [u64; N]) {
+    pub(crate) fn sample(&mut self, now: i64, counters: [u64; N]) {
         let passed = now - self.last_ms;
         if passed < PERIOD_MS {
             // A clock set back must not stop the samples.
@@ -34,7 +34,7 @@ impl<const N: usize> Rates<N> {
     }
 
     /// Events per second of each counter.
-    pub fn per_second(&self) -> [u64; N] {
+    pub(crate) fn per_second(&self) -> [u64; N] {
         self.samples.map(|samples| samples.iter().sum::<u64>() / SAMPLES as u64)
     }
 }

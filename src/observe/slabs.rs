@@ -58,7 +58,7 @@ pub(super) unsafe fn free(class: Class, pointer: *mut u8) -> Account {
 }
 
 /// Under pressure the pages of a freed block go back to the system at once, so whoever frees it pays.
-pub fn set_pressure(is_under_pressure: bool) {
+pub(crate) fn set_pressure(is_under_pressure: bool) {
     // All threads read it, so it is written only when it changes.
     if IS_UNDER_PRESSURE.load(Relaxed) != is_under_pressure {
         IS_UNDER_PRESSURE.store(is_under_pressure, Relaxed);
@@ -66,16 +66,16 @@ pub fn set_pressure(is_under_pressure: bool) {
 }
 
 #[inline]
-pub fn is_under_pressure() -> bool {
+pub(crate) fn is_under_pressure() -> bool {
     IS_UNDER_PRESSURE.load(Relaxed)
 }
 
 /// For a core's thread; see [`Cache::enable`].
-pub fn enable_cache() {
+pub(crate) fn enable_cache() {
     CACHE.with(Cache::enable);
 }
 
-pub fn flush_cache() {
+pub(crate) fn flush_cache() {
     CACHE.with(|cache| HEAP.flush(cache));
 }
 
@@ -87,19 +87,19 @@ fn is_simulated() -> bool {
     false
 }
 
-pub fn usage() -> Usage {
+pub(crate) fn usage() -> Usage {
     /// Below the default of `active-defrag-ignore-bytes`, so that a simulation chooses by its configuration.
     const SIMULATED: Usage = Usage { active: 2 << 20, reclaimable: 1 << 19, dirty: 0 };
     if is_simulated() { SIMULATED } else { HEAP.usage() }
 }
 
 /// See [`Heap::mark_some`].
-pub fn mark_some(sweep: &mut Sweep) -> bool {
+pub(crate) fn mark_some(sweep: &mut Sweep) -> bool {
     !is_simulated() && HEAP.mark_some(sweep)
 }
 
 /// `address` is that of a block of the data set. So a simulated node checks here that all of these count as data.
-pub fn is_marked(address: usize) -> bool {
+pub(crate) fn is_marked(address: usize) -> bool {
     #[cfg(test)]
     if is_simulated() && kvheap::is_in_slab(address) {
         // SAFETY: a value holds the block.
@@ -110,12 +110,12 @@ pub fn is_marked(address: usize) -> bool {
 }
 
 /// See [`Heap::unmark_some`].
-pub fn unmark_some(sweep: &mut Sweep) -> bool {
+pub(crate) fn unmark_some(sweep: &mut Sweep) -> bool {
     !is_simulated() && HEAP.unmark_some(sweep)
 }
 
 /// See [`Heap::age`].
-pub fn age() {
+pub(crate) fn age() {
     if !is_simulated() {
         HEAP.age();
         large_blocks::age();
@@ -123,12 +123,12 @@ pub fn age() {
 }
 
 /// See [`Heap::release_some`].
-pub fn release_some(sweep: &mut Sweep) -> bool {
+pub(crate) fn release_some(sweep: &mut Sweep) -> bool {
     !is_simulated() && (CACHE.with(|cache| HEAP.release_some(cache, sweep)) || large_blocks::release_some())
 }
 
 /// Returns all empty slabs and unused large blocks to the system at once.
-pub fn release_all() {
+pub(crate) fn release_all() {
     large_blocks::release_all();
     flush_cache();
     // The first sweep collects blocks, and a slab that they empty is due after two more.

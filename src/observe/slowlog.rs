@@ -5,16 +5,16 @@ use std::collections::VecDeque;
 
 /// Why a command is logged. There is a log for each reason.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Reason {
+pub(crate) enum Reason {
     Slow,
     LargeRequest,
     LargeReply,
 }
 
-pub const REASONS: usize = 3;
+pub(crate) const REASONS: usize = 3;
 
 #[derive(Clone, Debug)]
-pub struct SlowEntry {
+pub(crate) struct SlowEntry {
     pub reason: Reason,
     pub id: u64,
     /// Seconds since 1970.
@@ -29,7 +29,7 @@ pub struct SlowEntry {
 }
 
 #[derive(Default)]
-pub struct SlowLog {
+pub(crate) struct SlowLog {
     entries: VecDeque<SlowEntry>,
     /// In microseconds or bytes.
     threshold: i64,
@@ -39,43 +39,43 @@ pub struct SlowLog {
 impl SlowLog {
     /// A `threshold` below 0 switches the log off; 0 logs every command. Entries that are not among the newest `max` of all
     /// cores are dropped; ids have no gaps over all cores, and `next_id` is the next one.
-    pub fn configure(&mut self, threshold: i64, max: usize, next_id: u64) {
+    pub(crate) fn configure(&mut self, threshold: i64, max: usize, next_id: u64) {
         let kept = max.min(self.max) as u64;
         self.entries.retain(|entry| entry.id.saturating_add(kept) >= next_id);
         (self.threshold, self.max) = (threshold, max);
     }
 
     /// The smallest amount for which a command is logged; `u64::MAX` if the log is off.
-    pub fn least(&self) -> u64 {
+    pub(crate) fn least(&self) -> u64 {
         u64::try_from(self.threshold).ok().filter(|_| self.max > 0).unwrap_or(u64::MAX)
     }
 
     #[inline]
-    pub fn wants(&self, amount: u64) -> bool {
+    pub(crate) fn wants(&self, amount: u64) -> bool {
         self.threshold >= 0 && amount >= self.threshold as u64 && self.max > 0
     }
 
-    pub fn add(&mut self, entry: SlowEntry) {
+    pub(crate) fn add(&mut self, entry: SlowEntry) {
         self.entries.push_front(entry);
         self.entries.truncate(self.max);
     }
 
     /// Newest first.
-    pub fn entries(&self) -> impl Iterator<Item = &SlowEntry> {
+    pub(crate) fn entries(&self) -> impl Iterator<Item = &SlowEntry> {
         self.entries.iter()
     }
 
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.entries.len()
     }
 
-    pub fn clear(&mut self) {
+    pub(crate) fn clear(&mut self) {
         self.entries.clear();
     }
 }
 
 /// A command's arguments, shortened as the slow log keeps them.
-pub fn shortened(args: Args<'_>, args_max: usize, arg_bytes_max: usize) -> Vec<Vec<u8>> {
+pub(crate) fn shortened(args: Args<'_>, args_max: usize, arg_bytes_max: usize) -> Vec<Vec<u8>> {
     let kept = if args.len() > args_max { args_max - 1 } else { args.len() };
     let mut out: Vec<Vec<u8>> = args
         .iter()
@@ -96,7 +96,7 @@ pub fn shortened(args: Args<'_>, args_max: usize, arg_bytes_max: usize) -> Vec<V
 
 #[cfg(test)]
 impl SlowEntry {
-    pub fn of(reason: Reason, id: u64) -> SlowEntry {
+    pub(crate) fn of(reason: Reason, id: u64) -> SlowEntry {
         SlowEntry { reason, id, at: 0, amount: 1, args: Vec::new(), address: String::new(), client_name: Vec::new(), also: None }
     }
 }

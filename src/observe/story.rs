@@ -10,22 +10,22 @@ thread_local! {
 }
 
 /// Begins a new story.
-pub fn begin() {
+pub(crate) fn begin() {
     STORY.set(Some(Vec::new()));
 }
 
 /// Ends the story, and returns its lines.
-pub fn end() -> Vec<String> {
+pub(crate) fn end() -> Vec<String> {
     STORY.take().unwrap_or_default()
 }
 
 /// Attributes later lines to this thread; `None` for an actor outside the node.
-pub fn acts(thread: Option<usize>) {
+pub(crate) fn acts(thread: Option<usize>) {
     ACTOR.set(thread);
 }
 
 /// Notes a line with the simulated time, milliseconds.
-pub fn note(line: impl FnOnce() -> String) {
+pub(crate) fn note(line: impl FnOnce() -> String) {
     STORY.with_borrow_mut(|story| {
         if let Some(story) = story {
             let now = simulated::now().saturating_sub(simulated::BEGINNING).as_secs_f64() * 1000.0;

@@ -17,7 +17,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 
 /// The environment variable with the service manager's address.
-pub const ADDRESS: &str = "NOTIFY_SOCKET";
+pub(crate) const ADDRESS: &str = "NOTIFY_SOCKET";
 
 /// Whether the process runs as a systemd service.
 static IS_SERVICE: AtomicBool = AtomicBool::new(false);
@@ -28,24 +28,24 @@ static QUEUE: Mutex<VecDeque<&'static str>> = Mutex::new(VecDeque::new());
 static IS_QUEUED: Condvar = Condvar::new();
 
 /// From now on [`tell`] sends states.
-pub fn serve() {
+pub(crate) fn serve() {
     IS_SERVICE.store(true, Ordering::Relaxed);
 }
 
 /// If so, a thread has to call [`send_queued`].
-pub fn is_service() -> bool {
+pub(crate) fn is_service() -> bool {
     IS_SERVICE.load(Ordering::Relaxed)
 }
 
 /// Sends a state, if the process is a service: `READY=1`, `STATUS=…`, `STOPPING=1`.
-pub fn tell(state: &'static str) {
+pub(crate) fn tell(state: &'static str) {
     if is_service() {
         notify(state);
     }
 }
 
 /// Sends a state or queues it, without waiting. False: there is no manager, and the log says why.
-pub fn notify(state: &'static str) -> bool {
+pub(crate) fn notify(state: &'static str) -> bool {
     let mut queue = queue();
     match queue.is_empty().then(|| send(state, Patience::None)) {
         Some(Ok(())) => return true,
@@ -64,7 +64,7 @@ pub fn notify(state: &'static str) -> bool {
 }
 
 /// Sends the queued states as the manager makes room for them, until the process ends.
-pub fn send_queued() -> ! {
+pub(crate) fn send_queued() -> ! {
     loop {
         let state = IS_QUEUED.wait_while(queue(), |queue| queue.is_empty()).unwrap_or_else(PoisonError::into_inner)[0];
         match send(state, Patience::Endless) {

@@ -36,16 +36,16 @@ pub(super) struct Checkpoints {
 
 impl Checkpoints {
     /// `None`: nothing has been synced since the data set, the role or the policy has changed.
-    pub fn on_disk(&self) -> Option<Offset> {
+    pub(crate) fn on_disk(&self) -> Option<Offset> {
         self.on_disk
     }
 
-    pub fn count_feed(&mut self) {
+    pub(crate) fn count_feed(&mut self) {
         self.feeds += 1;
         self.quiet_ticks = 0;
     }
 
-    pub fn reset(&mut self) {
+    pub(crate) fn reset(&mut self) {
         self.last = None;
         self.awaited.clear();
         self.on_disk = None;

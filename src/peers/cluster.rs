@@ -37,7 +37,7 @@ const NEVER_MS: i64 = i64::MAX / 4;
 const REPLACED_MAX: usize = 8;
 
 /// The cluster state machine, and the driver's state that goes with it.
-pub struct Member {
+pub(crate) struct Member {
     machine: Cluster,
     file: StateFile,
     /// Progress of telling the state machine that the node's data set is loaded.
@@ -99,7 +99,7 @@ impl StateFile {
 
 impl Member {
     /// Creates the member from its nodes.conf. `seed` decides its random choices. An error is a sentence that says what is wrong.
-    pub fn configured(
+    pub(crate) fn configured(
         now: i64,
         seed: u64,
         config: &Config,
@@ -123,46 +123,46 @@ impl Member {
     }
 
     /// The node has loaded a primary's data set.
-    pub fn has_new_data(&mut self) {
+    pub(crate) fn has_new_data(&mut self) {
         self.machine.forget_disposable();
     }
 
     /// The primary that the node replicates at startup, if any.
-    pub fn primary(&self) -> Option<PrimaryAddress> {
+    pub(crate) fn primary(&self) -> Option<PrimaryAddress> {
         self.machine.primary_address().map(|address| PrimaryAddress { host: address.host, port: address.port })
     }
 
     /// Whether the cores are still dropping the keys that the node had as a replica.
-    pub fn is_changing(&self) -> bool {
+    pub(crate) fn is_changing(&self) -> bool {
         self.is_dropping_all
     }
 
-    pub fn id(&self) -> String {
+    pub(crate) fn id(&self) -> String {
         self.machine.own_id().to_string()
     }
 
     /// `None`: the node is a primary.
-    pub fn primary_id(&self) -> Option<String> {
+    pub(crate) fn primary_id(&self) -> Option<String> {
         self.machine.primary_id().map(|id| id.to_string())
     }
 
-    pub fn shard(&self) -> String {
+    pub(crate) fn shard(&self) -> String {
         self.machine.shard_id().to_string()
     }
 
-    pub fn challenges(&self) -> bool {
+    pub(crate) fn challenges(&self) -> bool {
         self.machine.challenges()
     }
 
-    pub fn slot_record(&self) -> String {
+    pub(crate) fn slot_record(&self) -> String {
         self.machine.slot_record()
     }
 
-    pub fn live_replicas(&self) -> usize {
+    pub(crate) fn live_replicas(&self) -> usize {
         self.machine.live_replicas()
     }
 
-    pub fn map(&mut self) -> Arc<SlotMap> {
+    pub(crate) fn map(&mut self) -> Arc<SlotMap> {
         self.machine.new_map()
     }
 }

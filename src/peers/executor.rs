@@ -38,14 +38,14 @@ const SENTINEL_TICK_MS: u64 = 100;
 /// A busy stream is sent in batches: after a round the thread rests so many times as long as the round has taken, up to
 /// [`REST_MAX`]. Only what is urgent ends the rest.
 const REST_PER_WORK: u64 = 16;
-pub const REST_MAX: Duration = Duration::from_millis(1);
+pub(crate) const REST_MAX: Duration = Duration::from_millis(1);
 /// How long the node stays on the bus after SHUTDOWN FAILOVER, to vote for its successor and to store the result; and how often
 /// it checks whether that is done.
 const SUCCESSION: Duration = Duration::from_secs(2);
 const SUCCESSION_LOOK: Duration = Duration::from_millis(2);
 
 /// A random replication id.
-pub fn new_id() -> ReplId {
+pub(crate) fn new_id() -> ReplId {
     let words = process::random_words();
     let mut bytes = [0; 20];
     for (pair, word) in bytes.chunks_mut(8).zip(words) {
@@ -55,7 +55,7 @@ pub fn new_id() -> ReplId {
 }
 
 /// All that the thread needs of the system. To be made on that thread.
-pub struct Executor {
+pub(crate) struct Executor {
     executor: Scheduler,
     /// The socket by which other threads wake this one.
     bell: UnixStream,
@@ -63,7 +63,7 @@ pub struct Executor {
 
 impl Executor {
     /// An error gives the cause and the remedy.
-    pub fn new(node: &Node, backend: &Backend) -> Result<Executor, String> {
+    pub(crate) fn new(node: &Node, backend: &Backend) -> Result<Executor, String> {
         let executor = Scheduler::new(backend)?;
         let pair = UnixStream::pair().and_then(|(rings, hears)| rings.set_nonblocking(true).map(|()| (rings, hears)));
         let (rings, bell) = pair.map_err(|error| limits::explain(&error))?;
@@ -73,14 +73,14 @@ impl Executor {
 }
 
 /// The additional state of a node in a cluster.
-pub struct Bus {
+pub(crate) struct Bus {
     pub member: Member,
     /// The sockets on which its bus listens.
     pub listeners: Vec<OwnedFd>,
 }
 
 /// Runs until [`ToPeers::Exit`] arrives at shutdown. `bus`: `None` unless the node is in a cluster.
-pub fn run(
+pub(crate) fn run(
     Executor { executor, bell }: Executor,
     node: Arc<Node>,
     messages: Receiver<ToPeers>,
@@ -125,7 +125,7 @@ pub fn run(
 }
 
 /// Like [`run`], for a Sentinel.
-pub fn run_sentinel(
+pub(crate) fn run_sentinel(
     Executor { executor, bell }: Executor,
     node: Arc<Node>,
     messages: Receiver<ToPeers>,

@@ -400,11 +400,11 @@ impl<T: Transport> Peers<T> {
 }
 
 impl Following {
-    pub fn new(is_starting: bool) -> Following {
+    pub(crate) fn new(is_starting: bool) -> Following {
         Following { is_starting, ..Following::default() }
     }
 
-    pub fn take_probe(&mut self, connection: ClientId) -> Option<Sender<()>> {
+    pub(crate) fn take_probe(&mut self, connection: ClientId) -> Option<Sender<()>> {
         self.probe.take_if(|(id, _)| *id == connection).map(|(_, answer)| answer)
     }
 
@@ -417,7 +417,7 @@ impl Following {
 
     /// The primary named by the last pending REPLICAOF that was answered early because it was in a transaction. The inner `None`:
     /// NO ONE.
-    pub fn announced(&self) -> Option<Option<PrimaryAddress>> {
+    pub(crate) fn announced(&self) -> Option<Option<PrimaryAddress>> {
         self.orders.iter().flatten().rfind(|order| order.asker.is_none()).map(|order| order.primary.clone())
     }
 }

@@ -21,7 +21,7 @@ const LINE_MAX: usize = 64 << 10;
 type Asker = (ShardId, (u32, u32));
 
 /// A transfer that has ended.
-pub struct Done {
+pub(crate) struct Done {
     pub asker: Asker,
     pub keys: Vec<KeyId>,
     pub have_moved: bool,
@@ -53,7 +53,7 @@ struct Way {
 }
 
 #[derive(Default)]
-pub struct Migrations {
+pub(crate) struct Migrations {
     ways: BTreeMap<ClientId, Way>,
     actions: Vec<Action<Chunk>>,
     /// The operations whose transfers have ended.
@@ -64,34 +64,34 @@ pub struct Migrations {
 
 impl Migrations {
     /// Takes the pending connection actions, and the operations to notify that their outcome is ready.
-    pub fn take(&mut self) -> (Vec<Action<Chunk>>, Vec<Done>) {
+    pub(crate) fn take(&mut self) -> (Vec<Action<Chunk>>, Vec<Done>) {
         (std::mem::take(&mut self.actions), std::mem::take(&mut self.done))
     }
 
     /// Brings the node's count of such connections up to date.
-    pub fn count_in(&mut self, sockets: &AtomicUsize) {
+    pub(crate) fn count_in(&mut self, sockets: &AtomicUsize) {
         let before = std::mem::replace(&mut self.counted, self.ways.len());
         if before != self.counted {
             sockets.fetch_add(self.counted.wrapping_sub(before), Ordering::Relaxed);
         }
     }
 
-    pub fn has(&self, connection: ClientId) -> bool {
+    pub(crate) fn has(&self, connection: ClientId) -> bool {
         self.ways.contains_key(&connection)
     }
 
     /// Starts a transfer. `new_id` supplies the id if a new connection is needed.
-    pub fn begin(&mut self, now: i64, transfer: Transfer, asker: Asker, new_id: impl FnOnce() -> ClientId) {
+    pub(crate) fn begin(&mut self, now: i64, transfer: Transfer, asker: Asker, new_id: impl FnOnce() -> ClientId) {
         self.send(now, Sent::new(now, transfer, asker), new_id);
     }
 
     /// Ends a transfer without sending it.
-    pub fn refuse(&mut self, transfer: Transfer, asker: Asker, why: &str) {
+    pub(crate) fn refuse(&mut self, transfer: Transfer, asker: Asker, why: &str) {
         Sent::new(0, transfer, asker).end(Some(why), &mut self.done);
     }
 
     /// Fails all transfers.
-    pub fn give_up_all(&mut self) {
+    pub(crate) fn give_up_all(&mut self) {
         while let Some(&connection) = self.ways.keys().next() {
             self.give_up(connection, READING);
         }
@@ -125,7 +125,7 @@ impl Migrations {
         way.sent.push_back(sent);
     }
 
-    pub fn received(&mut self, now: i64, connection: ClientId, bytes: &[u8]) {
+    pub(crate) fn received(&mut self, now: i64, connection: ClientId, bytes: &[u8]) {
         let Some(way) = self.ways.get_mut(&connection) else { return };
         way.received.extend_from_slice(bytes);
         way.used_ms = now;
@@ -160,12 +160,12 @@ impl Migrations {
     }
 
     /// Handles a connection that could not be made. redis-server notices a refusal only when it writes.
-    pub fn not_connected(&mut self, connection: ClientId, why: &str) {
+    pub(crate) fn not_connected(&mut self, connection: ClientId, why: &str) {
         self.give_up(connection, if why.starts_with("Connection refused") { WRITING } else { CONNECTING });
     }
 
     /// Handles the end of a connection that had been established.
-    pub fn closed(&mut self, now: i64, connection: ClientId, new_id: impl Fn() -> ClientId) {
+    pub(crate) fn closed(&mut self, now: i64, connection: ClientId, new_id: impl Fn() -> ClientId) {
         let Some(way) = self.ways.remove(&connection) else { return };
         for sent in way.sent {
             let is_untouched = sent.has_it.is_empty() && sent.error.is_none();
@@ -179,7 +179,7 @@ impl Migrations {
     }
 
     /// Fails transfers that have timed out, and closes idle connections.
-    pub fn tick(&mut self, now: i64) {
+    pub(crate) fn tick(&mut self, now: i64) {
         let is_late = |way: &Way| way.sent.front().is_some_and(|sent| sent.ends_ms < now);
         let is_idle = |way: &Way| way.sent.is_empty() && now - way.used_ms > KEPT_MS;
         let over: Vec<ClientId> = self.ways.iter().filter(|(_, way)| is_late(way) || is_idle(way)).map(|(id, _)| *id).collect();

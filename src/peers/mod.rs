@@ -14,22 +14,22 @@
 //! In a Sentinel, which has no data to replicate, [`sentinel::Driver`] takes its place.
 
 mod checkpoints;
-pub mod cluster;
+pub(crate) mod cluster;
 mod events;
-pub mod executor;
+pub(crate) mod executor;
 mod fencing;
 mod following;
 mod imports;
 mod majority;
-pub mod migration;
+pub(crate) mod migration;
 mod replicas;
-pub mod sentinel;
+pub(crate) mod sentinel;
 mod sockets;
 mod tasks;
 #[cfg(test)]
 mod tests;
 mod transfers;
-pub mod transport;
+pub(crate) mod transport;
 
 use crate::core::shared::Node;
 use crate::exchange::Asker;
@@ -59,7 +59,7 @@ use std::sync::atomic::Ordering;
 use transport::{Ends, Owner, Transport};
 
 /// The node's side of replication; see the [module](self).
-pub struct Peers<T> {
+pub(crate) struct Peers<T> {
     node: Arc<Node>,
     to_cores: ToCores,
     config: Arc<Config>,
@@ -102,7 +102,7 @@ struct Asking {
 
 impl<T: Transport> Peers<T> {
     /// `new_id` makes replication ids; the node's first one is in [`Node::replication`] already.
-    pub fn new(
+    pub(crate) fn new(
         now: i64,
         node: Arc<Node>,
         to_cores: ToCores,
@@ -145,14 +145,14 @@ impl<T: Transport> Peers<T> {
     // ---- events ----
 
     /// Takes the next message of the queue. It is handled at once, unless it or an earlier one has commands that are not on disk yet.
-    pub fn take(&mut self, now: i64, message: ToPeers) {
+    pub(crate) fn take(&mut self, now: i64, message: ToPeers) {
         self.now = now;
         self.not_durable.push_back(message);
         self.take_durable();
     }
 
     /// Sends the commands fed so far to the replicas. To be called when the queue is empty, so that many commands leave at once.
-    pub fn stream_on(&mut self) {
+    pub(crate) fn stream_on(&mut self) {
         let has_grown = self.machine.stream_on(self.now, &mut self.outputs);
         if has_grown {
             self.fit_memory();
@@ -164,7 +164,7 @@ impl<T: Transport> Peers<T> {
     }
 
     /// Performs periodic work. To be called several times a second.
-    pub fn tick(&mut self, now: i64) {
+    pub(crate) fn tick(&mut self, now: i64) {
         self.now = now;
         self.take_durable();
         self.stream_on();

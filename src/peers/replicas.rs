@@ -47,7 +47,7 @@ struct Ending {
 
 impl Replicas {
     /// Moves the offset that a pending SHUTDOWN waits for, after the cores have written more.
-    pub fn move_ending(&mut self, place: Offset) {
+    pub(crate) fn move_ending(&mut self, place: Offset) {
         if let Some(ending) = &mut self.ending {
             ending.place = place;
         }

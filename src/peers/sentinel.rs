@@ -33,7 +33,7 @@ use std::sync::{Arc, PoisonError};
 const CRASHED: i32 = 99;
 
 /// Creates a Sentinel from the state stored in its configuration file's `lines`.
-pub fn configured(now: i64, config: &Config, lines: &[Declaration]) -> Result<Sentinel, LoadError> {
+pub(crate) fn configured(now: i64, config: &Config, lines: &[Declaration]) -> Result<Sentinel, LoadError> {
     let password = String::from_utf8_lossy(&config.requirepass).into_owned();
     let outside = Outside { resolve, is_executable };
     let mut sentinel = Sentinel::new(now, process::random_words()[0], config.replication_port(), password, outside);
@@ -59,7 +59,7 @@ pub(super) fn act(transport: &mut impl Transport, action: Action<impl Into<Chunk
     }
 }
 
-pub struct Driver<T> {
+pub(crate) struct Driver<T> {
     node: Arc<Node>,
     to_cores: ToCores,
     transport: T,
@@ -69,7 +69,7 @@ pub struct Driver<T> {
 }
 
 impl<T: Transport> Driver<T> {
-    pub fn new(now: i64, node: Arc<Node>, to_cores: ToCores, mut machine: Sentinel, transport: T) -> Driver<T> {
+    pub(crate) fn new(now: i64, node: Arc<Node>, to_cores: ToCores, mut machine: Sentinel, transport: T) -> Driver<T> {
         machine.start(now, &process::random_hex(40));
         node.replication.begin_to_serve();
         let mut driver = Driver { node, to_cores, transport, machine, scripts: BTreeMap::new() };
@@ -78,7 +78,7 @@ impl<T: Transport> Driver<T> {
         driver
     }
 
-    pub fn take(&mut self, now: i64, message: ToPeers) {
+    pub(crate) fn take(&mut self, now: i64, message: ToPeers) {
         match message {
             ToPeers::AskSentinel { request, args, resp3, asker } => self.answer(now, request, &args, resp3, asker),
             // A Sentinel has no role that could be changing.
@@ -96,7 +96,7 @@ impl<T: Transport> Driver<T> {
         }
     }
 
-    pub fn tick(&mut self, now: i64) {
+    pub(crate) fn tick(&mut self, now: i64) {
         self.collect_scripts(now);
         self.machine.tick(now);
         self.perform();

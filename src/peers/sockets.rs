@@ -42,7 +42,7 @@ const WARNING_PAUSE_MS: i64 = 1000;
 /// The owner of the sockets, as the executor's tasks share it. No task keeps it borrowed across an await.
 type Shared = Rc<RefCell<dyn Owner>>;
 
-pub struct Sockets {
+pub(crate) struct Sockets {
     node: Arc<Node>,
     owner: Weak<RefCell<dyn Owner>>,
     connections: Connections,
@@ -64,12 +64,12 @@ struct Open {
 }
 
 impl Sockets {
-    pub fn new(node: Arc<Node>, owner: Weak<RefCell<dyn Owner>>) -> Sockets {
+    pub(crate) fn new(node: Arc<Node>, owner: Weak<RefCell<dyn Owner>>) -> Sockets {
         Sockets { node, owner, connections: Connections::default() }
     }
 
     /// Accepts connections from a listening socket: those of a cluster's bus.
-    pub fn accept(&self, listener: Listener) {
+    pub(crate) fn accept(&self, listener: Listener) {
         spawn(accept(listener, self.node.clone(), self.owner.clone(), self.connections.clone()));
     }
 }

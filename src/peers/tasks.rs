@@ -28,7 +28,7 @@ fn polled() -> Option<Polled> {
     POLLED.with(|polled| polled.get().cloned())
 }
 
-pub enum Scheduler {
+pub(crate) enum Scheduler {
     /// No other thread may call one of its wakers: see `membarrier.c`.
     Ring(glommio::LocalExecutor),
     Polled(Polled),
@@ -36,7 +36,7 @@ pub enum Scheduler {
 
 impl Scheduler {
     /// Obtains the threads and descriptors of an executor for the calling thread. An error gives the cause and the remedy.
-    pub fn new(backend: &Backend) -> Result<Scheduler, String> {
+    pub(crate) fn new(backend: &Backend) -> Result<Scheduler, String> {
         // Both libraries panic if they cannot start their helper thread.
         let report = panic::take_hook();
         panic::set_hook(Box::new(|panic| {
@@ -48,7 +48,7 @@ impl Scheduler {
         scheduler
     }
 
-    pub fn run<T>(&self, main: impl Future<Output = T>) -> T {
+    pub(crate) fn run<T>(&self, main: impl Future<Output = T>) -> T {
         match self {
             Scheduler::Ring(executor) => executor.run(main),
             Scheduler::Polled(executor) => async_io::block_on(executor.run(main)),
@@ -74,7 +74,7 @@ fn on_epoll() -> Scheduler {
 }
 
 /// Starts a task. It does not begin before the caller awaits, as the caller may have something borrowed that the task needs.
-pub fn spawn(task: impl Future<Output = ()> + 'static) {
+pub(crate) fn spawn(task: impl Future<Output = ()> + 'static) {
     match polled() {
         Some(executor) => executor.spawn(task).detach(),
         // glommio runs a new task at once, up to its first await.
@@ -82,7 +82,7 @@ pub fn spawn(task: impl Future<Output = ()> + 'static) {
     }
 }
 
-pub async fn sleep(pause: Duration) {
+pub(crate) async fn sleep(pause: Duration) {
     match polled() {
         Some(_) => drop(async_io::Timer::after(pause).await),
         None => glommio::timer::sleep(pause).await,
@@ -90,19 +90,19 @@ pub async fn sleep(pause: Duration) {
 }
 
 /// Lets other tasks run between two operations on a socket that never has to wait. glommio does that by itself.
-pub async fn share_thread() {
+pub(crate) async fn share_thread() {
     if polled().is_some() {
         future::yield_now().await;
     }
 }
 
-pub trait Duplex: AsyncRead + AsyncWrite + Unpin {}
+pub(crate) trait Duplex: AsyncRead + AsyncWrite + Unpin {}
 impl<T: AsyncRead + AsyncWrite + Unpin> Duplex for T {}
 
 /// A connected socket, of TCP or Unix.
-pub type Stream = Box<dyn Duplex>;
+pub(crate) type Stream = Box<dyn Duplex>;
 
-pub fn stream_of(socket: OwnedFd) -> io::Result<Stream> {
+pub(crate) fn stream_of(socket: OwnedFd) -> io::Result<Stream> {
     Ok(match polled() {
         Some(_) => Box::new(Async::new(TcpStream::from(socket))?),
         // SAFETY: `socket` owns the descriptor, and `into_raw_fd` transfers that ownership.
@@ -117,20 +117,20 @@ fn with_socket(stream: impl Duplex + AsRawFd + 'static) -> io::Result<(Stream, S
     Ok((Box::new(stream), socket))
 }
 
-pub async fn connect(address: SocketAddr) -> io::Result<(Stream, Socket)> {
+pub(crate) async fn connect(address: SocketAddr) -> io::Result<(Stream, Socket)> {
     match polled() {
         Some(_) => with_socket(Async::<TcpStream>::connect(address).await?),
         None => with_socket(net::TcpStream::connect(address).await?),
     }
 }
 
-pub enum Listener {
+pub(crate) enum Listener {
     Ring(net::TcpListener),
     Polled(Async<TcpListener>),
 }
 
 impl Listener {
-    pub fn new(socket: OwnedFd) -> io::Result<Listener> {
+    pub(crate) fn new(socket: OwnedFd) -> io::Result<Listener> {
         Ok(match polled() {
             Some(_) => Listener::Polled(Async::new(TcpListener::from(socket))?),
             // SAFETY: `socket` owns the descriptor, and `into_raw_fd` transfers that ownership.
@@ -138,7 +138,7 @@ impl Listener {
         })
     }
 
-    pub async fn accept(&self) -> io::Result<(Stream, Socket)> {
+    pub(crate) async fn accept(&self) -> io::Result<(Stream, Socket)> {
         match self {
             Listener::Ring(listener) => with_socket(listener.accept().await?),
             Listener::Polled(listener) => with_socket(listener.accept().await?.0),

@@ -13,7 +13,7 @@ use std::sync::Arc;
 /// Connections to other nodes. Each is named by its client id (`id=` in CLIENT LIST), which no other connection ever has.
 ///
 /// None of the methods blocks. Connection events are reported to the [`Owner`].
-pub trait Transport {
+pub(crate) trait Transport {
     /// Begins to connect to another node. `connected` follows, unless the connection is shut down before.
     fn connect(&mut self, connection: ClientId, to: &Address, purpose: Purpose);
     /// Takes over the socket of a client that has sent PSYNC or SYNC. An error: the process has no descriptor left.
@@ -31,7 +31,7 @@ pub trait Transport {
 
 /// What a connection is for, which decides whether it is encrypted.
 #[derive(Clone, Copy)]
-pub enum Purpose {
+pub(crate) enum Purpose {
     /// It goes to a primary, or from or to a Sentinel: `tls-replication`.
     Replication,
     /// It is of the bus, or moves keys: `tls-cluster`.
@@ -39,7 +39,7 @@ pub enum Purpose {
 }
 
 /// The user of a [`Transport`], which receives callbacks for connection events. Times are milliseconds since 1970.
-pub trait Owner {
+pub(crate) trait Owner {
     /// Reports the result of [`Transport::connect`]: the connection's addresses, or the system's error text.
     fn connected(&mut self, now: i64, connection: ClientId, connected: Result<Ends, String>);
     /// Another node has connected to a port of the executor's own: the bus of a cluster.
@@ -54,7 +54,7 @@ pub trait Owner {
 }
 
 /// One thing to be sent on a connection.
-pub enum Post {
+pub(crate) enum Post {
     Bytes(Chunk),
     /// A part of a file.
     File {
@@ -67,12 +67,12 @@ pub enum Post {
 
 /// The addresses of a connection's two ends, as CLIENT LIST shows them.
 #[derive(Default)]
-pub struct Ends {
+pub(crate) struct Ends {
     pub peer: String,
     pub local: String,
 }
 
 /// The IP address of an end; empty: it is a Unix socket.
-pub fn ip_of(end: &str) -> String {
+pub(crate) fn ip_of(end: &str) -> String {
     end.parse::<SocketAddr>().map_or_else(|_| String::new(), |address| address.ip().to_canonical().to_string())
 }

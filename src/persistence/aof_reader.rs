@@ -23,6 +23,8 @@
 //! The cost is one copy of the bytes. Memory is what was fed and not yet returned; a length that a file merely claims costs
 //! nothing.
 
+#![cfg_attr(any(test, not(feature = "fuzz")), allow(unreachable_pub, reason = "a target in fuzz/ uses this"))]
+
 use std::fmt;
 
 use kvshard::Args;

@@ -34,11 +34,11 @@ const MESSAGE_BYTES_MAX: usize = 1023;
 
 /// Checks the RDB at the beginning of `file`, and prints on `out` what redis-check-rdb prints, with `name` as the file's name.
 /// Returns where the RDB ends, or `None` if it is damaged.
-pub type PreambleCheck = fn(name: &str, file: &mut File, out: &mut dyn Write) -> Option<u64>;
+pub(crate) type PreambleCheck = fn(name: &str, file: &mut File, out: &mut dyn Write) -> Option<u64>;
 
 /// Checks the file that `arguments` (without the program's name) name. `program` is the name shown in the usage line. Returns the
 /// exit code.
-pub fn run(
+pub(crate) fn run(
     program: &OsStr,
     arguments: &[OsString],
     input: &mut dyn BufRead,

@@ -46,7 +46,7 @@ const TYPE_NAMES: [&str; 19] = [
 
 /// Checks the file at `path` and reports to `out`; `Ok(true)` if all of it is good. Keys that expire before `now_ms` are counted
 /// as expired.
-pub fn check_rdb(path: &OsStr, now_ms: i64, out: &mut impl Write) -> io::Result<bool> {
+pub(crate) fn check_rdb(path: &OsStr, now_ms: i64, out: &mut impl Write) -> io::Result<bool> {
     let mut check = Check { out, now_ms, keys: 0, expires: 0, expired: 0, end: 0, db: 0, unsupported: 0 };
     check.line(0, &[b"Checking RDB file ", path.as_bytes()])?;
     let is_good = match File::open(path) {
@@ -58,7 +58,7 @@ pub fn check_rdb(path: &OsStr, now_ms: i64, out: &mut impl Write) -> io::Result<
 }
 
 /// Checks the RDB that the append-only file `name` begins with, in the same words. Returns where it ends if it is good.
-pub fn check_preamble(name: &str, file: &mut File, mut out: &mut dyn Write) -> Option<u64> {
+pub(crate) fn check_preamble(name: &str, file: &mut File, mut out: &mut dyn Write) -> Option<u64> {
     let mut check = Check { out: &mut out, now_ms: wall_ms(), keys: 0, expires: 0, expired: 0, end: 0, db: 0, unsupported: 0 };
     let is_good = check.line(0, &[b"Checking RDB file ", name.as_bytes()]).and_then(|()| check.run(file));
     is_good.unwrap_or(false).then_some(check.end)

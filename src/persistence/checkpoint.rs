@@ -16,17 +16,17 @@ use kvreplication::history::{Offset, Position, ReplId};
 use std::collections::BTreeMap;
 
 const PREFIX: &str = "#KVPOS:";
-pub const PROMOTED: &[u8] = b"#KVPROMOTED\r\n";
+pub(crate) const PROMOTED: &[u8] = b"#KVPROMOTED\r\n";
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Checkpoint {
+pub(crate) struct Checkpoint {
     pub position: Position,
     pub is_of_replica: bool,
 }
 
 impl Checkpoint {
     /// The line for a segment of so many bytes.
-    pub fn line(self, bytes: u64) -> Vec<u8> {
+    pub(crate) fn line(self, bytes: u64) -> Vec<u8> {
         let Position { id, offset, db } = self.position;
         let role = if self.is_of_replica { "replica" } else { "primary" };
         format!("{PREFIX}{bytes} {role} {id} {offset} {db}\r\n").into_bytes()
@@ -44,7 +44,7 @@ impl Checkpoint {
 
 /// What one segment says about positions. All offsets are those of the ends of lines and commands.
 #[derive(Clone, Default, PartialEq, Eq, Debug)]
-pub struct Trail {
+pub(crate) struct Trail {
     checkpoints: Vec<(u64, Checkpoint)>,
     last_write: u64,
     last_promotion: u64,
@@ -52,7 +52,7 @@ pub struct Trail {
 }
 
 impl Trail {
-    pub fn note_line(&mut self, line: &[u8], at: u64, end: u64) {
+    pub(crate) fn note_line(&mut self, line: &[u8], at: u64, end: u64) {
         if let Some(text) = line.strip_prefix(PREFIX.as_bytes()) {
             match Checkpoint::parse(text, at) {
                 Some(checkpoint) => self.checkpoints.push((end, checkpoint)),
@@ -63,14 +63,14 @@ impl Trail {
         }
     }
 
-    pub fn note_write(&mut self, end: u64) {
+    pub(crate) fn note_write(&mut self, end: u64) {
         self.last_write = end;
     }
 }
 
 /// The newest checkpoint that counts.
 #[derive(PartialEq, Eq, Debug)]
-pub struct Latest {
+pub(crate) struct Latest {
     pub position: Position,
     /// No write follows.
     pub is_exact: bool,
@@ -81,7 +81,7 @@ pub struct Latest {
 }
 
 /// `base`: the position of the base file, which stands before all `segments`.
-pub fn latest(base: Option<Position>, segments: &[Contents], recovery: &Recovery) -> Option<Latest> {
+pub(crate) fn latest(base: Option<Position>, segments: &[Contents], recovery: &Recovery) -> Option<Latest> {
     if segments.iter().any(|segment| segment.trail.is_edited || (segment.line.is_none() && !segment.is_empty())) {
         return None;
     }

@@ -11,7 +11,7 @@ const BLOCK_BYTES: u64 = 1 << 20;
 
 /// Cuts the file at `offset`. Returns the file that has the rest, `<name>.cut-<offset>`; `None`: the rest was all zeros. If the
 /// rest cannot be kept, nothing is cut.
-pub fn cut_off(disk: &mut impl FileLayer, path: &Path, offset: u64) -> io::Result<Option<PathBuf>> {
+pub(crate) fn cut_off(disk: &mut impl FileLayer, path: &Path, offset: u64) -> io::Result<Option<PathBuf>> {
     let file = File::options().read(true).write(true).open(path)?;
     let len = file.metadata()?.len();
     let kept = (without_zeros(&file, len)? > offset).then(|| unused_name(path, offset));
@@ -48,7 +48,7 @@ fn copy(disk: &mut impl FileLayer, from: &File, range: std::ops::Range<u64>, to:
 }
 
 /// The length of a file of `len` bytes without its trailing zeros, which a crash may leave.
-pub fn without_zeros(file: &File, len: u64) -> io::Result<u64> {
+pub(crate) fn without_zeros(file: &File, len: u64) -> io::Result<u64> {
     let (mut end, mut block) = (len, Vec::new());
     while end > 0 {
         let start = end.saturating_sub(BLOCK_BYTES);

@@ -6,7 +6,7 @@ use std::os::unix::fs::{DirBuilderExt, FileExt, PermissionsExt};
 use std::path::Path;
 
 /// Files on a disk. Every operation is done, or has failed, when its call returns.
-pub trait FileLayer {
+pub(crate) trait FileLayer {
     /// Makes an empty file, or empties the one that is there.
     fn create(&mut self, path: &Path) -> io::Result<File>;
     /// Writes all of `bytes` from `offset` on, and returns the buffer.
@@ -37,18 +37,18 @@ pub trait FileLayer {
 }
 
 /// Removes group and other write permissions regardless of the umask, as Redis does for append-only files.
-pub fn owner_writes(file: &File) -> io::Result<()> {
+pub(crate) fn owner_writes(file: &File) -> io::Result<()> {
     let mode = file.metadata()?.permissions().mode() & 0o644;
     file.set_permissions(fs::Permissions::from_mode(mode))
 }
 
 /// Makes a directory for append-only files.
-pub fn create_directory(path: &Path) -> io::Result<()> {
+pub(crate) fn create_directory(path: &Path) -> io::Result<()> {
     fs::DirBuilder::new().mode(0o755).create(path)
 }
 
 /// Plain system calls, which the calling thread waits for.
-pub struct Disk;
+pub(crate) struct Disk;
 
 impl FileLayer for Disk {
     fn create(&mut self, path: &Path) -> io::Result<File> {

@@ -28,10 +28,10 @@ use super::disk::FileLayer;
 use kvconfig::words;
 
 /// Longest line that is read, its line feed included. Longer ones are refused, or cut if they are comments.
-pub const LINE_BYTES_MAX: usize = 1024;
+pub(crate) const LINE_BYTES_MAX: usize = 1024;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Kind {
+pub(crate) enum Kind {
     Base,
     /// Replaced by a later generation; deleted when nobody reads it any more.
     History,
@@ -50,14 +50,14 @@ impl Kind {
 
 /// What a base file holds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum BaseFormat {
+pub(crate) enum BaseFormat {
     Rdb,
     Commands,
 }
 
 /// One file of the manifest.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Entry {
+pub(crate) struct Entry {
     /// A name inside the append-only directory, never a path.
     pub name: Vec<u8>,
     /// Not 0.
@@ -66,14 +66,14 @@ pub struct Entry {
 }
 
 impl Entry {
-    pub fn path(&self, directory: &Path) -> PathBuf {
+    pub(crate) fn path(&self, directory: &Path) -> PathBuf {
         directory.join(OsStr::from_bytes(&self.name))
     }
 }
 
 /// The files of an append-only directory. Sequence numbers of the incremental files go up.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Manifest {
+pub(crate) struct Manifest {
     base: Option<Entry>,
     /// As printed: the newest generation first.
     history: Vec<Entry>,
@@ -82,7 +82,7 @@ pub struct Manifest {
 
 impl Manifest {
     /// Reads a manifest's text as redis-server does.
-    pub fn parse(text: &[u8]) -> Result<Manifest, ManifestError> {
+    pub(crate) fn parse(text: &[u8]) -> Result<Manifest, ManifestError> {
         let mut manifest = Manifest::default();
         let mut rest = text;
         let mut number = 0;
@@ -107,7 +107,7 @@ impl Manifest {
     }
 
     /// The text of the manifest, as Redis prints it: base, history, incremental files.
-    pub fn print(&self) -> Vec<u8> {
+    pub(crate) fn print(&self) -> Vec<u8> {
         let mut text = Vec::new();
         for entry in self.base.iter().chain(&self.history).chain(&self.incremental) {
             text.extend_from_slice(b"file ");
@@ -122,35 +122,35 @@ impl Manifest {
     }
 
     /// A manifest that has only an append-only file from before Redis 7, under its own name.
-    pub fn of_plain_file(name: &[u8]) -> Manifest {
+    pub(crate) fn of_plain_file(name: &[u8]) -> Manifest {
         Manifest { base: Some(Entry { name: name.to_vec(), seq: 1, kind: Kind::Base }), ..Manifest::default() }
     }
 
-    pub fn base(&self) -> Option<&Entry> {
+    pub(crate) fn base(&self) -> Option<&Entry> {
         self.base.as_ref()
     }
 
-    pub fn incremental(&self) -> &[Entry] {
+    pub(crate) fn incremental(&self) -> &[Entry] {
         &self.incremental
     }
 
     /// Files of earlier generations, which may be deleted once this manifest is on disk.
-    pub fn history(&self) -> &[Entry] {
+    pub(crate) fn history(&self) -> &[Entry] {
         &self.history
     }
 
     /// The files that make up the data: the base, then the incremental files.
-    pub fn load_order(&self) -> impl Iterator<Item = &Entry> {
+    pub(crate) fn load_order(&self) -> impl Iterator<Item = &Entry> {
         self.base.iter().chain(&self.incremental)
     }
 
     /// The next base's sequence number; no file of the manifest has it. `None` when there are no more numbers.
-    pub fn next_base_seq(&self) -> Option<i64> {
+    pub(crate) fn next_base_seq(&self) -> Option<i64> {
         self.next_seq(self.base.as_ref(), b".base.")
     }
 
     /// The next incremental file's sequence number; no file of the manifest has it. `None` when there are no more numbers.
-    pub fn next_incremental_seq(&self) -> Option<i64> {
+    pub(crate) fn next_incremental_seq(&self) -> Option<i64> {
         self.next_seq(self.incremental.last(), b".incr.")
     }
 
@@ -165,7 +165,7 @@ impl Manifest {
     /// `least_seq`. `None`, with nothing changed, when there are no more numbers.
     ///
     /// A rewrite begins with this: until its base is complete, the old files and the new segments together are the data.
-    pub fn open_segments(&mut self, stem: &str, least_seq: i64, count: usize) -> Option<&[Entry]> {
+    pub(crate) fn open_segments(&mut self, stem: &str, least_seq: i64, count: usize) -> Option<&[Entry]> {
         let first = self.next_incremental_seq()?.max(least_seq);
         let end = first.checked_add(i64::try_from(count).ok()?)?;
         let name = |seq| format!("{stem}.{seq}.incr.aof").into_bytes();
@@ -175,7 +175,7 @@ impl Manifest {
 
     /// Puts a new base named `<stem>.<seq>.base.rdb` or `.aof` in place of the old one and of every incremental file before
     /// `first_kept_seq`, which become history. `None`, with nothing changed, when there are no more numbers.
-    pub fn replace_base(&mut self, stem: &str, format: BaseFormat, first_kept_seq: i64) -> Option<&Entry> {
+    pub(crate) fn replace_base(&mut self, stem: &str, format: BaseFormat, first_kept_seq: i64) -> Option<&Entry> {
         let seq = self.next_base_seq()?;
         let suffix = match format {
             BaseFormat::Rdb => "rdb",
@@ -191,7 +191,7 @@ impl Manifest {
 
     /// A new generation: one base and `segments` incremental files; every file of before becomes history.
     #[cfg(test)]
-    pub fn new_generation(&self, stem: &str, format: BaseFormat, segments: usize) -> Option<Manifest> {
+    pub(crate) fn new_generation(&self, stem: &str, format: BaseFormat, segments: usize) -> Option<Manifest> {
         let mut next = self.clone();
         let first = next.next_incremental_seq()?;
         next.open_segments(stem, 1, segments)?;
@@ -200,7 +200,7 @@ impl Manifest {
     }
 
     /// Forgets the history, once its files are deleted.
-    pub fn forget_history(&mut self) {
+    pub(crate) fn forget_history(&mut self) {
         self.history.clear();
     }
 
@@ -222,7 +222,7 @@ impl Manifest {
 
 /// What is wrong with a manifest; `Display` gives Redis's words.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Fault {
+pub(crate) enum Fault {
     Empty,
     /// Longer than [`LINE_BYTES_MAX`], or without a line feed at its end.
     LongLine,
@@ -248,7 +248,7 @@ impl fmt::Display for Fault {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ManifestError {
+pub(crate) struct ManifestError {
     pub fault: Fault,
     /// The line's number, from 1, and its text, if one line is to blame.
     pub line: Option<(usize, Vec<u8>)>,
@@ -256,7 +256,7 @@ pub struct ManifestError {
 
 impl ManifestError {
     /// What redis-server logs, one warning each.
-    pub fn messages(&self) -> Vec<String> {
+    pub(crate) fn messages(&self) -> Vec<String> {
         let mut messages = vec!["\n*** FATAL AOF MANIFEST FILE ERROR ***\n".to_owned()];
         if let Some((number, text)) = &self.line {
             messages.push(format!("Reading the manifest file, at line {number}\n"));
@@ -323,7 +323,7 @@ fn needs_quotes(name: &[u8]) -> bool {
 
 /// Why a manifest was not stored.
 #[derive(Debug)]
-pub enum StoreError {
+pub(crate) enum StoreError {
     Write(PathBuf, io::Error),
     Rename(PathBuf, PathBuf, io::Error),
     /// The new manifest is in place, but a power loss may bring the old one back.
@@ -351,7 +351,7 @@ impl std::error::Error for StoreError {}
 
 /// Atomically replaces the file `name` in `directory` with `manifest`: a power failure leaves either the old or the new file
 /// intact. The temporary file is `temp-<name>`.
-pub fn store(files: &mut impl FileLayer, directory: &Path, name: &str, manifest: &Manifest) -> Result<(), StoreError> {
+pub(crate) fn store(files: &mut impl FileLayer, directory: &Path, name: &str, manifest: &Manifest) -> Result<(), StoreError> {
     let (temporary, path) = (directory.join(format!("temp-{name}")), directory.join(name));
     files.write_durably(&temporary, &manifest.print()).map_err(|error| StoreError::Write(temporary.clone(), error))?;
     files.rename(&temporary, &path).map_err(|error| StoreError::Rename(temporary, path, error))?;

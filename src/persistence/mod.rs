@@ -3,19 +3,19 @@
 //! Knows formats and rules, but not io_uring, clients and running shards: bytes come in and go out as slices, and files are
 //! touched only by the checking tools and through a small file layer.
 
-pub mod aof_reader;
-pub mod check_aof;
-pub mod check_rdb;
-pub mod checkpoint;
-pub mod cut;
-pub mod disk;
-pub mod manifest;
-pub mod recovery;
-pub mod segment;
-pub mod spanning;
-pub mod staged;
+pub(crate) mod aof_reader;
+pub(crate) mod check_aof;
+pub(crate) mod check_rdb;
+pub(crate) mod checkpoint;
+pub(crate) mod cut;
+pub(crate) mod disk;
+pub(crate) mod manifest;
+pub(crate) mod recovery;
+pub(crate) mod segment;
+pub(crate) mod spanning;
+pub(crate) mod staged;
 
 #[cfg(test)]
 mod loading_tests;
 #[cfg(test)]
-pub mod testing;
+pub(crate) mod testing;

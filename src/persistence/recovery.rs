@@ -38,7 +38,7 @@ use super::spanning::{Damage, Decoder, END_MARK, OperationId, OtherPart, Record,
 
 /// What one segment holds of operations that span segments.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Contents {
+pub(crate) struct Contents {
     pub segment: SegmentSeq,
     /// The core that has written the segment, and the length of the line that says so. `None` and 0: kvcore has not written it.
     pub line: Option<Line>,
@@ -56,7 +56,7 @@ pub struct Contents {
 }
 
 impl Contents {
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.bytes <= self.head_bytes
     }
 
@@ -67,7 +67,7 @@ impl Contents {
 
     /// Whether a crash may have left the segment with a torn tail, given the `later` segments. A segment followed by another of
     /// the same core was fully synced, unless that one's `after` says otherwise.
-    pub fn may_be_cut(&self, later: &[Contents]) -> bool {
+    pub(crate) fn may_be_cut(&self, later: &[Contents]) -> bool {
         let fits = |other: &Contents| match (self.line, other.line) {
             (Some(own), Some(line)) => own.cores == line.cores && (own.core != line.core || other.after.is_some()),
             _ => false,
@@ -78,7 +78,7 @@ impl Contents {
 
 /// Collects a segment's [`Contents`] while it is read. A record counts when its block has ended.
 #[derive(Debug)]
-pub struct Survey {
+pub(crate) struct Survey {
     decoder: Decoder,
     /// Records of the block in progress.
     pending: Vec<(u64, Record)>,
@@ -87,7 +87,7 @@ pub struct Survey {
 }
 
 impl Survey {
-    pub fn new(segment: SegmentSeq) -> Survey {
+    pub(crate) fn new(segment: SegmentSeq) -> Survey {
         let contents = Contents {
             segment,
             line: None,
@@ -102,11 +102,11 @@ impl Survey {
     }
 
     /// For a file without its manifest, whose records may be of any segment.
-    pub fn of_unknown_segment() -> Survey {
+    pub(crate) fn of_unknown_segment() -> Survey {
         Survey { knows_segment: false, ..Survey::new(SegmentSeq(0)) }
     }
 
-    pub fn annotation(&mut self, annotation: &Annotation<'_>) -> Result<(), Damage> {
+    pub(crate) fn annotation(&mut self, annotation: &Annotation<'_>) -> Result<(), Damage> {
         if annotation.offset == 0 {
             self.contents.line = Line::parse(annotation.line);
             self.contents.head_bytes = self.contents.line.map_or(0, |line| line.head().len() as u64);
@@ -134,7 +134,7 @@ impl Survey {
         }
     }
 
-    pub fn command(&mut self, command: &Command<'_>) -> Result<(), Damage> {
+    pub(crate) fn command(&mut self, command: &Command<'_>) -> Result<(), Damage> {
         if !["multi", "exec", "select"].iter().any(|name| command.args.is(0, name)) {
             self.contents.trail.note_write(command.end);
         }
@@ -145,7 +145,7 @@ impl Survey {
     }
 
     /// What the segment holds up to its end, or to the place where its tail is cut.
-    pub fn finish(self, bytes: u64) -> Contents {
+    pub(crate) fn finish(self, bytes: u64) -> Contents {
         Contents { bytes, ..self.contents }
     }
 
@@ -167,7 +167,7 @@ fn before_this(text: &[u8]) -> Option<(SegmentSeq, u64)> {
 
 /// A part of an operation that its segment has lost.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Completion {
+pub(crate) struct Completion {
     pub segment: SegmentSeq,
     pub operation: OperationId,
     /// The segment's length when the operation had locked its keys there; 0: unknown.
@@ -178,7 +178,7 @@ pub struct Completion {
 
 /// The repairs that startup must apply to the segments before loading them.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Recovery {
+pub(crate) struct Recovery {
     /// Where to cut segments: what follows that offset depends on something that another segment has lost.
     pub cuts: BTreeMap<SegmentSeq, u64>,
     /// A cut is due to bytes that had been written. Otherwise the process may just have died between the writes of two cores.
@@ -192,14 +192,14 @@ pub struct Recovery {
 }
 
 impl Recovery {
-    pub fn completions_of(&self, segment: SegmentSeq) -> Vec<&Completion> {
+    pub(crate) fn completions_of(&self, segment: SegmentSeq) -> Vec<&Completion> {
         self.completions.iter().filter(|completion| completion.segment == segment).collect()
     }
 }
 
 /// One of the files is not what was written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Disagreement {
+pub(crate) enum Disagreement {
     /// Two segments disagree about what an operation does to this one.
     Effects(OperationId, SegmentSeq),
     /// The operation's block was removed from this segment, but not from all.
@@ -223,7 +223,7 @@ impl fmt::Display for Disagreement {
 
 /// For each operation with at least one surviving block, finds the completions that restore it or the truncations that remove it
 /// from all segments. `contents` lists each segment that was read, once, in manifest order.
-pub fn recover(contents: &[Contents]) -> Result<Recovery, Disagreement> {
+pub(crate) fn recover(contents: &[Contents]) -> Result<Recovery, Disagreement> {
     let mut bytes: BTreeMap<SegmentSeq, u64> = contents.iter().map(|contents| (contents.segment, contents.bytes)).collect();
     let mut cuts = BTreeMap::new();
     let is_settled = |(at, segment): &(usize, &Contents)| segment.is_settled(&contents[at + 1..]);

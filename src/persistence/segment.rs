@@ -28,43 +28,43 @@ use super::spanning::{END_MARK, Operation, Redundancy, SegmentSeq, annotate};
 
 const HEAD: &[u8] = b"#KVSEGMENT:";
 /// The prefix of the line that [`Line::after`] builds.
-pub const AFTER: &[u8] = b"#KVAFTER:";
+pub(crate) const AFTER: &[u8] = b"#KVAFTER:";
 /// Appended to a segment that begins with an [`AFTER`] line, once the core's earlier segments are on disk.
-pub const SETTLED: &[u8] = b"#KVSETTLED\r\n";
+pub(crate) const SETTLED: &[u8] = b"#KVSETTLED\r\n";
 
 /// The core that a segment belongs to, and the number of cores. A core's segments continue one another.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Line {
+pub(crate) struct Line {
     pub core: usize,
     pub cores: usize,
 }
 
 impl Line {
     /// The first line of a segment; redis-server skips it.
-    pub fn head(self) -> Vec<u8> {
+    pub(crate) fn head(self) -> Vec<u8> {
         format!("#KVSEGMENT:{}/{}\r\n", self.core + 1, self.cores).into_bytes()
     }
 
     /// The second line of a segment that was started before the core's previous `segment`, `bytes` long, was fully synced.
-    pub fn after(segment: SegmentSeq, bytes: u64) -> Vec<u8> {
+    pub(crate) fn after(segment: SegmentSeq, bytes: u64) -> Vec<u8> {
         [AFTER, format!("@{}^{bytes}\r\n", segment.0).as_bytes()].concat()
     }
 
     /// Whether a file begins as a segment does.
-    pub fn begins(path: &Path) -> bool {
+    pub(crate) fn begins(path: &Path) -> bool {
         let mut start = [0; HEAD.len()];
         File::open(path).and_then(|mut file| file.read_exact(&mut start)).is_ok() && start == HEAD
     }
 
     /// `None`: the file is no segment, or cannot be read.
-    pub fn of_file(path: &Path) -> Option<Line> {
+    pub(crate) fn of_file(path: &Path) -> Option<Line> {
         let mut start = Vec::new();
         File::open(path).ok()?.take(64).read_to_end(&mut start).ok()?;
         Line::parse(start.split(u8::is_ascii_whitespace).next()?)
     }
 
     /// Reads the first line of a segment, without its line end. `None`: the annotation is of another kind.
-    pub fn parse(annotation: &[u8]) -> Option<Line> {
+    pub(crate) fn parse(annotation: &[u8]) -> Option<Line> {
         let text = std::str::from_utf8(annotation.strip_prefix(HEAD)?).ok()?;
         let (core, cores) = text.split_once('/')?;
         let line = Line { core: core.parse::<usize>().ok()?.checked_sub(1)?, cores: cores.parse().ok()? };
@@ -75,7 +75,7 @@ impl Line {
 /// The lines `#KVAT:<milliseconds since 1970>` of a segment. They let a load keep the cores' segments in step, and so within the memory
 /// that the node had. The loaded data does not depend on them.
 #[derive(Default)]
-pub struct TimeMarks {
+pub(crate) struct TimeMarks {
     /// The time and the segment's length from which the next mark is due.
     due_ms: i64,
     due_bytes: u64,
@@ -89,7 +89,7 @@ impl TimeMarks {
 
     /// The line to put before the next commands of a segment of `bytes`, if one is due.
     #[inline]
-    pub fn next(&mut self, now_ms: i64, bytes: u64) -> Option<String> {
+    pub(crate) fn next(&mut self, now_ms: i64, bytes: u64) -> Option<String> {
         (now_ms >= self.due_ms || bytes >= self.due_bytes).then(|| {
             *self = TimeMarks { due_ms: now_ms + Self::APART_MS, due_bytes: bytes + Self::APART_BYTES };
             format!("{}{now_ms}\r\n", Self::PREFIX)
@@ -97,14 +97,14 @@ impl TimeMarks {
     }
 
     /// `None`: the annotation is of another kind.
-    pub fn parse(annotation: &[u8]) -> Option<i64> {
+    pub(crate) fn parse(annotation: &[u8]) -> Option<i64> {
         kvshard::number::parse_i64(annotation.strip_prefix(Self::PREFIX.as_bytes())?)
     }
 }
 
 /// Writes the text of one segment.
 #[derive(Clone, Default, Debug)]
-pub struct SegmentEncoder {
+pub(crate) struct SegmentEncoder {
     /// The database that the text so far has selected.
     selected: Option<usize>,
     timestamps: bool,
@@ -114,21 +114,21 @@ pub struct SegmentEncoder {
 
 impl SegmentEncoder {
     /// For an empty segment, or one with unknown contents. `timestamps` is aof-timestamp-enabled.
-    pub fn new(timestamps: bool) -> SegmentEncoder {
+    pub(crate) fn new(timestamps: bool) -> SegmentEncoder {
         SegmentEncoder { selected: None, timestamps, last_timestamp: 0 }
     }
 
-    pub fn set_timestamps(&mut self, enabled: bool) {
+    pub(crate) fn set_timestamps(&mut self, enabled: bool) {
         self.timestamps = enabled;
     }
 
     /// Makes the next command select its database. Call after the segment was truncated or written by another encoder.
-    pub fn forget_database(&mut self) {
+    pub(crate) fn forget_database(&mut self) {
         self.selected = None;
     }
 
     /// Appends effects, group by group. `now` is in seconds since 1970.
-    pub fn effects(&mut self, now: i64, effects: &Effects, out: &mut impl Sink) {
+    pub(crate) fn effects(&mut self, now: i64, effects: &Effects, out: &mut impl Sink) {
         if !effects.is_empty() {
             self.timestamp(now, out.tail());
             effects.write_log(&mut self.selected, out);
@@ -138,7 +138,7 @@ impl SegmentEncoder {
     /// Appends to the segment `own` its part of an operation: its effects as one block, with its record as
     /// an annotation. If the operation has a part in this segment only, the effects are written group by group, without
     /// annotation. If it has none here, nothing is written.
-    pub fn operation(&mut self, now: i64, operation: &Operation<'_>, own: SegmentSeq, out: &mut impl Sink) {
+    pub(crate) fn operation(&mut self, now: i64, operation: &Operation<'_>, own: SegmentSeq, out: &mut impl Sink) {
         let Some(effects) = operation.effects_of(own) else { return };
         if !operation.spans_segments() {
             return self.effects(now, effects, out);
@@ -154,7 +154,7 @@ impl SegmentEncoder {
     }
 
     /// Appends a part of an operation that the segment has lost in a crash.
-    pub fn completion(&mut self, now: i64, completion: &Completion, out: &mut Vec<u8>) {
+    pub(crate) fn completion(&mut self, now: i64, completion: &Completion, out: &mut Vec<u8>) {
         self.block(now, out, |_, out| {
             annotate(&Operation { id: completion.operation, parts: &[], redundancy: Redundancy::Full }, completion.segment, out);
             out.extend_from_slice(&completion.commands);
@@ -178,11 +178,11 @@ impl SegmentEncoder {
 }
 
 #[cfg(test)]
-pub mod testing {
+pub(crate) mod testing {
     use super::Effects;
 
     /// Groups of (database, command in words).
-    pub fn groups(groups: &[&[(usize, &str)]]) -> Effects {
+    pub(crate) fn groups(groups: &[&[(usize, &str)]]) -> Effects {
         let mut effects = Effects::default();
         for group in groups {
             effects.begin();

@@ -39,8 +39,8 @@ use kvshard::effects::write_command;
 use super::aof_reader::LINE_BYTES_MAX;
 
 /// What the annotation lines of this module begin with.
-pub const MARK: &[u8] = b"#KV:";
-pub const END_MARK: &[u8] = b"#KVEND:";
+pub(crate) const MARK: &[u8] = b"#KV:";
+pub(crate) const END_MARK: &[u8] = b"#KVEND:";
 /// Longest piece of a record on one line.
 const PIECE_BYTES_MAX: usize = 960;
 /// Mark, a 64-bit id, two 32-bit numbers of lines, three separators, CR LF.
@@ -53,15 +53,15 @@ const _: () = assert!(PIECE_BYTES_MAX + AROUND_PIECE_BYTES_MAX <= LINE_BYTES_MAX
 
 /// Conflicting operations ran in the order of their ids. Ids are unique across the segments of a manifest.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub struct OperationId(pub u64);
+pub(crate) struct OperationId(pub u64);
 
 /// The sequence number that the manifest gives a segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct SegmentSeq(pub i64);
+pub(crate) struct SegmentSeq(pub i64);
 
 /// What an operation does, to each segment that it changes.
 #[derive(Clone, Copy)]
-pub struct Operation<'a> {
+pub(crate) struct Operation<'a> {
     pub id: OperationId,
     /// At most one per segment. A part without effects means that the segment gets the annotation or, if `seen_bytes` is set,
     /// only that the operation depends on those bytes.
@@ -71,7 +71,7 @@ pub struct Operation<'a> {
 
 /// What a block says of the others.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Redundancy {
+pub(crate) enum Redundancy {
     /// The first names all others, and these name the first. [`Recovery`](super::recovery) drops the operation if one is lost.
     None,
     /// Each holds all effects, from which recovery restores a lost one.
@@ -80,7 +80,7 @@ pub enum Redundancy {
 
 /// What an operation does to one segment.
 #[derive(Clone, Copy)]
-pub struct SegmentPart<'a> {
+pub(crate) struct SegmentPart<'a> {
     pub segment: SegmentSeq,
     /// Length of the segment when its keys were lent to the operation; 0: the operation read nothing there.
     pub seen_bytes: u64,
@@ -89,18 +89,18 @@ pub struct SegmentPart<'a> {
 
 impl<'a> Operation<'a> {
     /// The operation's effects on `segment`; `None` if the segment has no part in the operation.
-    pub fn effects_of(&self, segment: SegmentSeq) -> Option<&'a Effects> {
+    pub(crate) fn effects_of(&self, segment: SegmentSeq) -> Option<&'a Effects> {
         self.parts.iter().find(|part| part.segment == segment).map(|part| part.effects)
     }
 
     /// Whether more than one segment has a part.
-    pub fn spans_segments(&self) -> bool {
+    pub(crate) fn spans_segments(&self) -> bool {
         self.parts.len() > 1
     }
 }
 
 /// Appends the annotation lines of `operation` for the block in the segment `own`.
-pub fn annotate(operation: &Operation<'_>, own: SegmentSeq, out: &mut Vec<u8>) {
+pub(crate) fn annotate(operation: &Operation<'_>, own: SegmentSeq, out: &mut Vec<u8>) {
     let text = record_text(operation, own);
     let lines = text.len().div_ceil(PIECE_BYTES_MAX);
     for (index, piece) in text.chunks(PIECE_BYTES_MAX).enumerate() {
@@ -166,7 +166,7 @@ fn checksum(id: OperationId, text: &[u8]) -> u64 {
 
 /// One segment's record of one operation.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Record {
+pub(crate) struct Record {
     pub id: OperationId,
     /// The segment whose block contains the record.
     pub own: SegmentSeq,
@@ -175,7 +175,7 @@ pub struct Record {
 
 /// What an operation does to a segment, as another segment records it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct OtherPart {
+pub(crate) struct OtherPart {
     pub segment: SegmentSeq,
     /// As in [`SegmentPart`].
     pub seen_bytes: u64,
@@ -187,7 +187,7 @@ pub struct OtherPart {
 
 /// Why annotation lines were refused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Damage {
+pub(crate) enum Damage {
     /// Not in the form of a line or record.
     Form,
     /// A line of a record is missing, or at the wrong place.
@@ -210,7 +210,7 @@ impl fmt::Display for Damage {
 
 /// Joins the annotation lines of a segment to records.
 #[derive(Debug, Default)]
-pub struct Decoder {
+pub(crate) struct Decoder {
     open: Option<OpenRecord>,
 }
 
@@ -226,7 +226,7 @@ struct OpenRecord {
 impl Decoder {
     /// Takes a line without its line end, and returns the record that it completes, if any. Annotations of other kinds are
     /// ignored.
-    pub fn line(&mut self, line: &[u8]) -> Result<Option<Record>, Damage> {
+    pub(crate) fn line(&mut self, line: &[u8]) -> Result<Option<Record>, Damage> {
         let Some(rest) = line.strip_prefix(MARK) else { return Ok(None) };
         let (id, rest) = take_number(rest, b':', u64::MAX)?;
         let (number, rest) = take_number(rest, b'/', LINES_MAX)?;
@@ -249,7 +249,7 @@ impl Decoder {
     }
 
     /// Whether no record is in progress. A record still in progress when its block ends is damaged.
-    pub fn is_idle(&self) -> bool {
+    pub(crate) fn is_idle(&self) -> bool {
         self.open.is_none()
     }
 }

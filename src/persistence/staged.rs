@@ -18,7 +18,7 @@ const RESTORE: &[u8] = b"redis.call('RESTORE', KEYS[2], ARGV[1], redis.call('GET
 
 /// Turns the staged commands of one file into RESTOREs again.
 #[derive(Default)]
-pub struct Joiner {
+pub(crate) struct Joiner {
     /// By staging key.
     payloads: HashMap<Vec<u8>, Vec<u8>>,
 }
@@ -26,7 +26,7 @@ pub struct Joiner {
 impl Joiner {
     /// Takes a command of the file, and appends to `out` the RESTORE that it completes, if any. False: it is no staged command.
     /// If slices are missing, that RESTORE fails at its checksum, as it would on redis-server.
-    pub fn takes(&mut self, args: Args<'_>, out: &mut Vec<u8>) -> bool {
+    pub(crate) fn takes(&mut self, args: Args<'_>, out: &mut Vec<u8>) -> bool {
         match (args.at(0), args.get(1), args.len()) {
             (b"EVAL", Some(APPEND), 5) => self.payloads.entry(args.at(3).to_vec()).or_default().extend_from_slice(args.at(4)),
             (b"EVAL", Some(RESTORE), 6..) => {

@@ -25,18 +25,18 @@ const ROUND_TRIP: Duration = Duration::from_micros(50);
 const LAST_REPLY: &[u8; 7] = b"+PONG\r\n";
 
 /// What some connections send.
-pub struct Batches {
+pub(crate) struct Batches {
     all: Vec<Rc<[u8]>>,
     taken: usize,
     repeats: bool,
 }
 
 impl Batches {
-    pub fn once(batch: Vec<u8>) -> Batches {
+    pub(crate) fn once(batch: Vec<u8>) -> Batches {
         Batches { all: vec![batch.into()], taken: 0, repeats: false }
     }
 
-    pub fn in_turn(batches: Vec<Vec<u8>>) -> Batches {
+    pub(crate) fn in_turn(batches: Vec<Vec<u8>>) -> Batches {
         Batches { all: batches.into_iter().map(Rc::from).collect(), taken: 0, repeats: true }
     }
 
@@ -59,7 +59,7 @@ struct Socket {
     tail: [u8; LAST_REPLY.len()],
 }
 
-pub struct Network {
+pub(crate) struct Network {
     sockets: Vec<Socket>,
     accept: Option<Token>,
     /// Sockets that the first core has yet to accept.
@@ -72,7 +72,7 @@ pub struct Network {
 }
 
 impl Network {
-    pub fn new(cores: usize) -> Network {
+    pub(crate) fn new(cores: usize) -> Network {
         Network {
             sockets: Vec::new(),
             accept: None,
@@ -83,11 +83,11 @@ impl Network {
         }
     }
 
-    pub fn is_listening(&self) -> bool {
+    pub(crate) fn is_listening(&self) -> bool {
         self.accept.is_some()
     }
 
-    pub fn connect(&mut self, now: Duration, batches: Batches, connections: usize) {
+    pub(crate) fn connect(&mut self, now: Duration, batches: Batches, connections: usize) {
         let batches = Rc::new(RefCell::new(batches));
         self.sockets.extend((0..connections).map(|_| {
             let input = batches.borrow_mut().take();
@@ -121,7 +121,7 @@ impl Network {
 }
 
 /// One core's [`Kernel`].
-pub struct TimedKernel {
+pub(crate) struct TimedKernel {
     core: usize,
     network: Rc<RefCell<Network>>,
     completions: VecDeque<Completion>,
@@ -136,7 +136,7 @@ fn index_of(fd: RawFd) -> usize {
 }
 
 impl TimedKernel {
-    pub fn new(core: usize, network: Rc<RefCell<Network>>) -> TimedKernel {
+    pub(crate) fn new(core: usize, network: Rc<RefCell<Network>>) -> TimedKernel {
         TimedKernel { core, network, completions: VecDeque::new(), buffers: Slab::new(), spare: Vec::new(), wakes: Vec::new() }
     }
 

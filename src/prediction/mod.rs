@@ -1,7 +1,7 @@
 //! Predicts the throughput of a node with more cores than the machine has, by running the node in virtual time. `perf/predict`
 //! is the program around it.
 //!
-//! The node's threads are [coroutines](crate::coroutines) on one CPU. Each has a clock of its own, which advances by the real time
+//! The node's threads are [coroutines] on one CPU. Each has a clock of its own, which advances by the real time
 //! that the thread's code takes, and by the measured [`Costs`] of what is left out: the [`kernel`], and cache lines that come from
 //! another core. The thread whose clock is earliest runs next. It yields before it sleeps, sends or touches a mailbox, so no thread
 //! sees another one's future.

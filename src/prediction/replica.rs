@@ -27,7 +27,7 @@ thread_local! {
 }
 
 /// Whether the replica has its snapshot.
-pub fn is_online() -> bool {
+pub(crate) fn is_online() -> bool {
     IS_ONLINE.get()
 }
 
@@ -58,7 +58,7 @@ impl Transport for Sink {
 }
 
 /// The counterpart of `peers::executor` under load.
-pub fn run_peers(node: Arc<Node>, messages: &Receiver<ToPeers>, to_cores: ToCores) {
+pub(crate) fn run_peers(node: Arc<Node>, messages: &Receiver<ToPeers>, to_cores: ToCores) {
     IS_ONLINE.set(false);
     let sent = Rc::new(RefCell::new(Vec::new()));
     let mut peers = Peers::new(wall_ms(), node, to_cores, new_id, Sink(sent.clone()), Box::new(Disk), None);

@@ -12,14 +12,14 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 /// Clones share the choice.
 #[derive(Clone)]
-pub struct Backend {
+pub(crate) struct Backend {
     features: Features,
     may_fall_back: bool,
     is_epoll: Arc<AtomicBool>,
 }
 
 /// Why a thread has got no ring.
-pub struct Refusal {
+pub(crate) struct Refusal {
     /// The cause and its remedy, for the user.
     pub text: String,
     /// epoll does not have this obstacle.
@@ -35,7 +35,7 @@ impl From<SetupError> for Refusal {
 
 impl Backend {
     /// Examines the kernel, and logs what it lacks.
-    pub fn choose(config: &Config) -> Result<Backend, String> {
+    pub(crate) fn choose(config: &Config) -> Result<Backend, String> {
         let is_epoll = Arc::new(AtomicBool::new(config.io_backend == IoBackend::Epoll));
         let mut backend =
             Backend { features: Features::default(), may_fall_back: config.io_backend == IoBackend::Auto, is_epoll };
@@ -49,7 +49,10 @@ impl Backend {
     }
 
     /// What `make` makes with io_uring; `None` if the caller is to use epoll.
-    pub fn try_io_uring<T, E: Into<Refusal>>(&self, make: impl FnOnce(&Features) -> Result<T, E>) -> Result<Option<T>, String> {
+    pub(crate) fn try_io_uring<T, E: Into<Refusal>>(
+        &self,
+        make: impl FnOnce(&Features) -> Result<T, E>,
+    ) -> Result<Option<T>, String> {
         if self.is_epoll.load(Ordering::Relaxed) {
             return Ok(None);
         }

@@ -26,7 +26,7 @@ use io_uring::types::BufRingEntry;
 /// Bytes received into one of the ring's buffers. Not `Clone`: [`super::Ring::recycle`] consumes it.
 #[derive(Debug)]
 #[must_use = "a buffer that is not recycled is lost to the ring"]
-pub struct Received {
+pub(crate) struct Received {
     id: u16,
     len: u32,
 }
@@ -34,21 +34,21 @@ pub struct Received {
 impl Received {
     /// A buffer of a simulated kernel.
     #[cfg(any(test, feature = "predict"))]
-    pub fn simulated(id: u16, len: u32) -> Received {
+    pub(crate) fn simulated(id: u16, len: u32) -> Received {
         Received { id, len }
     }
 
     #[cfg(any(test, feature = "predict"))]
-    pub fn id(&self) -> u16 {
+    pub(crate) fn id(&self) -> u16 {
         self.id
     }
 
     #[cfg(test)]
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.len as usize
     }
 
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.len == 0
     }
 }

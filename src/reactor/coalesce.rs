@@ -24,7 +24,7 @@ const BEGIN_PERCENT: u64 = 70;
 const KEEP_PERCENT: u64 = 50;
 
 /// The load of one core, window by window.
-pub struct Coalescer {
+pub(crate) struct Coalescer {
     window: u32,
     began: u64,
     cpu_at_begin: u64,
@@ -35,14 +35,14 @@ pub struct Coalescer {
 }
 
 impl Coalescer {
-    pub fn new() -> Self {
+    pub(crate) fn new() -> Self {
         Coalescer { window: 1, began: 0, cpu_at_begin: 0, active: 0, wanted: 1, within: WITHIN_MAX }
     }
 
     /// Counts a connection as active in this window. `seen` is what this returned for the connection the last time,
     /// initially 0.
     #[inline]
-    pub fn note(&mut self, seen: u32) -> u32 {
+    pub(crate) fn note(&mut self, seen: u32) -> u32 {
         self.active += u32::from(seen != self.window);
         self.window
     }
@@ -50,7 +50,7 @@ impl Coalescer {
     /// How many completions to wait for at the time `now` (nanoseconds of a steady clock); 1: the first one is enough. `cpu_nanos`
     /// tells how long the thread has worked so far; it is asked once per window.
     #[inline]
-    pub fn wanted(&mut self, now: u64, cpu_nanos: impl FnOnce() -> u64) -> u32 {
+    pub(crate) fn wanted(&mut self, now: u64, cpu_nanos: impl FnOnce() -> u64) -> u32 {
         let passed = now.saturating_sub(self.began);
         if passed >= WINDOW_NANOS {
             self.next_window(now, passed, cpu_nanos());
@@ -60,7 +60,7 @@ impl Coalescer {
 
     /// The longest time to wait for the [`Self::wanted`] completions.
     #[inline]
-    pub fn within(&self) -> Duration {
+    pub(crate) fn within(&self) -> Duration {
         self.within
     }
 

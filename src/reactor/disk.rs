@@ -10,7 +10,7 @@ use std::os::fd::AsRawFd;
 use std::path::Path;
 
 /// Carries one file operation at a time.
-pub struct RingDisk {
+pub(crate) struct RingDisk {
     /// `None`: the calling thread makes the system calls.
     ring: Option<Ring>,
 }
@@ -20,7 +20,7 @@ const TOKEN: Token = Token::new(1, 0, 0);
 
 impl RingDisk {
     /// For the calling thread, which must be free to block on the disk indefinitely.
-    pub fn new(backend: &Backend) -> Result<Self, String> {
+    pub(crate) fn new(backend: &Backend) -> Result<Self, String> {
         let limits = Limits { submissions: 8, completions: 16, buffers: 1, buffer_bytes: 4096 };
         Ok(RingDisk { ring: backend.try_io_uring(|features| Ring::with_limits(features, limits))? })
     }

@@ -54,7 +54,7 @@ enum Ready {
     Output(RawFd),
 }
 
-pub struct Epoll {
+pub(crate) struct Epoll {
     epoll: OwnedFd,
     sockets: HashMap<RawFd, Watched>,
     /// The socket of each armed input.
@@ -70,7 +70,7 @@ pub struct Epoll {
 }
 
 impl Epoll {
-    pub fn new() -> io::Result<Epoll> {
+    pub(crate) fn new() -> io::Result<Epoll> {
         // SAFETY: no pointers are passed, and a new descriptor belongs to no one else.
         let epoll = unsafe { OwnedFd::from_raw_fd(syscalls::checked(libc::epoll_create1(libc::EPOLL_CLOEXEC))?) };
         let (wake, limits) = (Wake::new(None)?, Limits::default());
@@ -89,7 +89,7 @@ impl Epoll {
         })
     }
 
-    pub fn wake_handle(&self) -> Wake {
+    pub(crate) fn wake_handle(&self) -> Wake {
         self.wake.clone()
     }
 

@@ -24,7 +24,7 @@ use super::ring::BUFFER_GROUP;
 
 /// The optional features in use. `Default` is none: the set of Linux 5.15.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Features {
+pub(crate) struct Features {
     pub submit_all: bool,
     pub coop_taskrun: bool,
     pub single_issuer: bool,
@@ -92,11 +92,11 @@ const ROWS: &[Row] = &[
 ];
 
 /// In the list of features to switch off: all of them.
-pub const ALL: &str = "all";
+pub(crate) const ALL: &str = "all";
 
 /// Why a ring cannot be created. `Display` gives the message for the user, including the remedy.
 #[derive(Debug)]
-pub enum SetupError {
+pub(crate) enum SetupError {
     /// The sysctl `kernel.io_uring_disabled` has this value.
     DisabledBySysctl(u8),
     /// A seccomp profile or security module forbids the system call.
@@ -189,7 +189,7 @@ impl SetupError {
 
 impl Features {
     /// Finds what the kernel has, leaving out `switched_off` (names as in `io-uring-features`, or [`ALL`]).
-    pub fn probe(switched_off: &[String]) -> Result<Self, SetupError> {
+    pub(crate) fn probe(switched_off: &[String]) -> Result<Self, SetupError> {
         let mut allowed = Self::default();
         for row in ROWS {
             *(row.field)(&mut allowed) = true;
@@ -222,18 +222,18 @@ impl Features {
     }
 
     /// Each feature that is not in use, with what that costs.
-    pub fn missing(&self) -> Vec<(&'static str, &'static str)> {
+    pub(crate) fn missing(&self) -> Vec<(&'static str, &'static str)> {
         let mut copy = *self;
         ROWS.iter().filter(|row| !*(row.field)(&mut copy)).map(|row| (row.name, row.cost)).collect()
     }
 
     #[cfg(test)]
-    pub fn names() -> impl Iterator<Item = &'static str> {
+    pub(crate) fn names() -> impl Iterator<Item = &'static str> {
         ROWS.iter().map(|row| row.name)
     }
 
     /// Whether the prerequisites of every enabled feature are enabled too.
-    pub fn consistent(&self) -> bool {
+    pub(crate) fn consistent(&self) -> bool {
         (self.single_issuer || !self.defer_taskrun) && (self.buffer_ring || !self.multishot_recv)
     }
 

@@ -8,7 +8,7 @@ use std::fs::File;
 use std::os::unix::fs::FileExt;
 use std::sync::Arc;
 
-pub struct FileTask {
+pub(crate) struct FileTask {
     pub file: Arc<File>,
     /// Bytes, and their offset in the file.
     pub write: Option<(Vec<u8>, u64)>,
@@ -38,7 +38,7 @@ impl Reporter {
     }
 }
 
-pub struct FileThreads {
+pub(crate) struct FileThreads {
     writer: Option<Sender<FileTask>>,
     syncer: Option<Sender<FileTask>>,
     reporter: Reporter,
@@ -46,13 +46,13 @@ pub struct FileThreads {
 }
 
 impl FileThreads {
-    pub fn new(wake: Wake) -> FileThreads {
+    pub(crate) fn new(wake: Wake) -> FileThreads {
         let (report, completions) = unbounded();
         FileThreads { writer: None, syncer: None, reporter: Reporter(report, wake), completions }
     }
 
     /// If no thread can be started, the task is done at once: that stalls the core, and loses nothing.
-    pub fn begin(&mut self, task: FileTask) {
+    pub(crate) fn begin(&mut self, task: FileTask) {
         let (thread, name) = if task.write.is_some() { (&mut self.writer, "write") } else { (&mut self.syncer, "sync") };
         if thread.is_none() {
             let ((tasks, queue), reporter) = (unbounded(), self.reporter.clone());
@@ -65,7 +65,7 @@ impl FileThreads {
         }
     }
 
-    pub fn completions(&self) -> impl Iterator<Item = Completion> {
+    pub(crate) fn completions(&self) -> impl Iterator<Item = Completion> {
         self.completions.try_iter()
     }
 }

@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex};
 
 /// One seat for each core. Clones share the seats.
 #[derive(Clone)]
-pub struct IdleHosts(Arc<[Seat]>);
+pub(crate) struct IdleHosts(Arc<[Seat]>);
 
 /// Holds the reference that an [`IdleHosts::offer`] was given, until that call returns. Threads share the seats, so the compiler
 /// checks that a host is `Send`.
@@ -18,7 +18,7 @@ pub struct IdleHosts(Arc<[Seat]>);
 struct Seat(Mutex<Option<(&'static mut Host, Purpose)>>);
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Purpose {
+pub(crate) enum Purpose {
     Stealing,
     Switching,
 }
@@ -36,12 +36,12 @@ impl Drop for Offer<'_> {
 }
 
 impl IdleHosts {
-    pub fn new(cores: usize) -> IdleHosts {
+    pub(crate) fn new(cores: usize) -> IdleHosts {
         IdleHosts(ShardId::all(cores).map(|_| Seat::default()).collect())
     }
 
     /// Lets other threads use `host` while `sleep` runs. Returns when the last of them is done.
-    pub fn offer<T>(&self, host: &mut Host, purpose: Purpose, sleep: impl FnOnce() -> T) -> T {
+    pub(crate) fn offer<T>(&self, host: &mut Host, purpose: Purpose, sleep: impl FnOnce() -> T) -> T {
         let offer = Offer(&self.0[host.core.id]);
         // SAFETY: only the lifetime is extended. `offer` removes the reference before this call returns or unwinds, and waits for
         // the lock to do so. It is lent out only under that lock, and `host` is not used here meanwhile.
@@ -50,12 +50,12 @@ impl IdleHosts {
     }
 
     /// Calls `work` with the host of `core`, if that is on offer and nobody else uses it.
-    pub fn steal<T>(&self, core: ShardId, work: impl FnOnce(&mut Host) -> T) -> Option<T> {
+    pub(crate) fn steal<T>(&self, core: ShardId, work: impl FnOnce(&mut Host) -> T) -> Option<T> {
         offered_for(&mut *self.0[core].0.try_lock().ok()?, Purpose::Stealing).map(work)
     }
 
     /// Calls `work` with the hosts of all cores but the first, if all are on offer for a switch.
-    pub fn with_others<T>(&self, work: impl FnOnce(Vec<&mut Host>) -> T) -> Option<T> {
+    pub(crate) fn with_others<T>(&self, work: impl FnOnce(Vec<&mut Host>) -> T) -> Option<T> {
         let mut seats = self.0[1..].iter().map(|seat| seat.0.try_lock().ok()).collect::<Option<Vec<_>>>()?;
         seats.iter_mut().map(|seat| offered_for(seat, Purpose::Switching)).collect::<Option<_>>().map(work)
     }

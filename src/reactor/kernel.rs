@@ -13,7 +13,7 @@ use std::os::fd::{AsRawFd, OwnedFd, RawFd};
 use std::sync::Arc;
 use std::time::Duration;
 
-pub trait Kernel {
+pub(crate) trait Kernel {
     fn accept(&mut self, fd: RawFd, token: Token);
     fn recv(&mut self, fd: RawFd, token: Token);
     fn send(&mut self, fd: RawFd, bytes: Vec<u8>, done: usize, token: Token);

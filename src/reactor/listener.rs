@@ -22,7 +22,7 @@ use super::Errno;
 
 /// The configuration directives for listening.
 #[derive(Clone, Debug)]
-pub struct ListenOptions<'a> {
+pub(crate) struct ListenOptions<'a> {
     /// Addresses or names; `*` and `::*` are all addresses, a leading `-` permits the address not to be there. Empty:
     /// no TCP.
     pub bind: &'a [String],
@@ -38,23 +38,23 @@ pub struct ListenOptions<'a> {
 
 /// One listening socket.
 #[derive(Debug)]
-pub struct Listener {
+pub(crate) struct Listener {
     socket: OwnedFd,
     /// The path, if it is a Unix socket.
     path: Option<PathBuf>,
 }
 
 impl Listener {
-    pub fn fd(&self) -> RawFd {
+    pub(crate) fn fd(&self) -> RawFd {
         self.socket.as_raw_fd()
     }
 
-    pub fn into_socket(self) -> OwnedFd {
+    pub(crate) fn into_socket(self) -> OwnedFd {
         self.socket
     }
 
     /// The path, if it is a Unix socket.
-    pub fn path(&self) -> Option<&Path> {
+    pub(crate) fn path(&self) -> Option<&Path> {
         self.path.as_deref()
     }
 
@@ -73,7 +73,7 @@ impl Listener {
 
 /// Why the node cannot start. `Display` is the last line Redis logs before it exits.
 #[derive(Debug, PartialEq, Eq)]
-pub enum ListenError {
+pub(crate) enum ListenError {
     Tcp(u16),
     Unix(String),
     Nowhere,
@@ -92,7 +92,7 @@ impl fmt::Display for ListenError {
 impl std::error::Error for ListenError {}
 
 /// Opens every socket asked for, or none. `warn` gets the lines Redis logs as warnings on the way.
-pub fn listen(options: &ListenOptions, warn: &mut dyn FnMut(&str)) -> Result<Vec<Listener>, ListenError> {
+pub(crate) fn listen(options: &ListenOptions, warn: &mut dyn FnMut(&str)) -> Result<Vec<Listener>, ListenError> {
     let mut listeners = Vec::new();
     if options.port != 0 {
         for bind in options.bind {
@@ -124,7 +124,7 @@ pub fn listen(options: &ListenOptions, warn: &mut dyn FnMut(&str)) -> Result<Vec
 }
 
 /// Makes the group of this name the owner of a Unix socket. Only for the start of the process, before it has other threads.
-pub fn give_to_group(socket: &Path, name: &[u8]) -> io::Result<()> {
+pub(crate) fn give_to_group(socket: &Path, name: &[u8]) -> io::Result<()> {
     let name = std::ffi::CString::new(name)?;
     // SAFETY: the result is null or the C library's own entry, which no other thread replaces meanwhile.
     let group = unsafe { libc::getgrnam(name.as_ptr()).as_ref() }.ok_or(io::Error::other("there is no such group"))?;
@@ -132,7 +132,7 @@ pub fn give_to_group(socket: &Path, name: &[u8]) -> io::Result<()> {
 }
 
 /// The line Redis logs if the kernel caps the backlog.
-pub fn backlog_warning(backlog: u32) -> Option<String> {
+pub(crate) fn backlog_warning(backlog: u32) -> Option<String> {
     let text = std::fs::read_to_string("/proc/sys/net/core/somaxconn").ok()?;
     capped_backlog(backlog, text.trim().parse().ok()?)
 }
@@ -244,7 +244,7 @@ const KEEPALIVE_PROBES: u32 = 3;
 /// Sets the options of a TCP client connection: `TCP_NODELAY` and, unless `keepalive_seconds` is 0, a first keepalive probe after
 /// that time and three more within the same time again. Does nothing to a Unix socket. If this fails (the peer may be gone), the
 /// first receive reports the error too.
-pub fn set_up_accepted(fd: RawFd, keepalive_seconds: u32) -> io::Result<()> {
+pub(crate) fn set_up_accepted(fd: RawFd, keepalive_seconds: u32) -> io::Result<()> {
     let socket = borrow(fd);
     if !matches!(socket.domain()?, Domain::IPV4 | Domain::IPV6) {
         return Ok(());
@@ -263,14 +263,14 @@ pub fn set_up_accepted(fd: RawFd, keepalive_seconds: u32) -> io::Result<()> {
 
 /// The addresses of a connection, as CLIENT LIST shows them.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Endpoints {
+pub(crate) struct Endpoints {
     pub peer: String,
     pub local: String,
 }
 
 /// Reads the addresses of a connection accepted by `listener`: `127.0.0.1:5555`, `[::1]:5555`, for a Unix socket its
 /// path and `:0` on both sides, and `?:0` for a socket that has no peer any more.
-pub fn endpoints(fd: RawFd, listener: &Listener) -> Endpoints {
+pub(crate) fn endpoints(fd: RawFd, listener: &Listener) -> Endpoints {
     if let Some(path) = listener.path() {
         let text = format!("{}:0", path.display());
         return Endpoints { peer: text.clone(), local: text };

@@ -8,7 +8,7 @@ use super::listener::{self, ListenError, ListenOptions, Listener};
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 
-pub struct Listening {
+pub(crate) struct Listening {
     sockets: Mutex<Sockets>,
     version: AtomicU32,
 }
@@ -20,24 +20,24 @@ struct Sockets {
 
 impl Listening {
     /// `port` is that of the TCP sockets among `listeners`.
-    pub fn new(port: u16, listeners: Vec<Listener>) -> Self {
+    pub(crate) fn new(port: u16, listeners: Vec<Listener>) -> Self {
         let listeners = listeners.into_iter().map(Arc::new).collect();
         Listening { sockets: Mutex::new(Sockets { port, listeners }), version: AtomicU32::new(1) }
     }
 
     /// Counts up with every change, from 1.
     #[inline]
-    pub fn version(&self) -> u32 {
+    pub(crate) fn version(&self) -> u32 {
         self.version.load(Ordering::Acquire)
     }
 
-    pub fn listeners(&self) -> Vec<Arc<Listener>> {
+    pub(crate) fn listeners(&self) -> Vec<Arc<Listener>> {
         self.lock().listeners.clone()
     }
 
     /// Replaces the TCP sockets according to `options`, and leaves the Unix socket alone. After an error the old sockets keep
     /// listening.
-    pub fn replace_tcp(&self, options: &ListenOptions, warn: &mut dyn FnMut(&str)) -> Result<(), ListenError> {
+    pub(crate) fn replace_tcp(&self, options: &ListenOptions, warn: &mut dyn FnMut(&str)) -> Result<(), ListenError> {
         let mut sockets = self.lock();
         let same_port = sockets.port == options.port;
         let old: Vec<Arc<Listener>> = sockets.listeners.iter().filter(|listener| listener.path().is_none()).cloned().collect();

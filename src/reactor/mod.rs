@@ -11,28 +11,28 @@
 //! A turn of a core's loop is: take completions until there are none, act on them (receive, recycle, send), then call
 //! [`Ring::submit_and_wait`] once. Replies and unsynced log writes are handed to the kernel before that, synchronously.
 
-pub mod backend;
-pub mod buffers;
-pub mod coalesce;
-pub mod disk;
+pub(crate) mod backend;
+pub(crate) mod buffers;
+pub(crate) mod coalesce;
+pub(crate) mod disk;
 mod enter;
 mod epoll;
-pub mod features;
+pub(crate) mod features;
 mod file_threads;
-pub mod idle;
+pub(crate) mod idle;
 mod kernel;
-pub mod listener;
-pub mod listening;
-pub mod ring;
-pub mod runtime;
+pub(crate) mod listener;
+pub(crate) mod listening;
+pub(crate) mod ring;
+pub(crate) mod runtime;
 mod syscalls;
-pub mod wake;
+pub(crate) mod wake;
 
-pub use buffers::Received;
-pub use epoll::Epoll;
-pub use kernel::Kernel;
-pub use ring::Ring;
-pub use wake::Wake;
+pub(crate) use buffers::Received;
+pub(crate) use epoll::Epoll;
+pub(crate) use kernel::Kernel;
+pub(crate) use ring::Ring;
+pub(crate) use wake::Wake;
 
 /// The caller's identifier for an operation: a kind, the index of its state machine, and the generation of that index. The
 /// generation keeps a closed connection's completion from being applied to the connection that reuses the index.
@@ -44,30 +44,30 @@ pub use wake::Wake;
 /// +----------+----------------+-----------------+
 /// ```
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub struct Token(u64);
+pub(crate) struct Token(u64);
 
 impl Token {
     /// Kinds above this one belong to the ring itself.
-    pub const KIND_MAX: u8 = 0xEF;
+    pub(crate) const KIND_MAX: u8 = 0xEF;
     /// Generations wrap here.
-    pub const GENERATION_MAX: u32 = (1 << 24) - 1;
+    pub(crate) const GENERATION_MAX: u32 = (1 << 24) - 1;
 
     /// `generation` is taken modulo `GENERATION_MAX + 1`.
-    pub const fn new(kind: u8, generation: u32, index: u32) -> Self {
+    pub(crate) const fn new(kind: u8, generation: u32, index: u32) -> Self {
         assert!(kind <= Self::KIND_MAX);
         let generation = generation & Self::GENERATION_MAX;
         Self((kind as u64) << 56 | (generation as u64) << 32 | index as u64)
     }
 
-    pub const fn kind(self) -> u8 {
+    pub(crate) const fn kind(self) -> u8 {
         (self.0 >> 56) as u8
     }
 
-    pub const fn generation(self) -> u32 {
+    pub(crate) const fn generation(self) -> u32 {
         (self.0 >> 32) as u32 & Self::GENERATION_MAX
     }
 
-    pub const fn index(self) -> u32 {
+    pub(crate) const fn index(self) -> u32 {
         self.0 as u32
     }
 }
@@ -107,7 +107,7 @@ impl std::fmt::Display for Errno {
 }
 
 /// Output for one socket, of which [`Ring::send_all_now`] sends as much as the socket takes at once.
-pub struct Output {
+pub(crate) struct Output {
     pub fd: std::os::fd::RawFd,
     /// Not empty.
     pub bytes: Vec<u8>,
@@ -119,7 +119,7 @@ pub struct Output {
 
 /// An intermediate or final result of an operation.
 #[derive(Debug)]
-pub struct Completion {
+pub(crate) struct Completion {
     pub token: Token,
     /// Accept: the descriptor. Receive: the bytes, 0 when the peer has closed. Send: the bytes sent so far.
     /// Poll: the events.

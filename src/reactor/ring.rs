@@ -34,7 +34,7 @@ use super::{Completion, Errno, Output, Token};
 
 /// The sizes of a ring; all but `buffer_bytes` are powers of two.
 #[derive(Clone, Copy, Debug)]
-pub struct Limits {
+pub(crate) struct Limits {
     /// Operations queued between two system calls.
     pub submissions: u32,
     /// Size of the shared completion queue. The kernel keeps any overflow internally, which is slower.
@@ -60,17 +60,17 @@ const DRAIN_WAIT: Duration = Duration::from_millis(10);
 /// Kinds of user data above [`Token::KIND_MAX`].
 mod kind {
     /// An operation whose completion is discarded.
-    pub const IGNORED: u8 = 0xF0;
+    pub(crate) const IGNORED: u8 = 0xF0;
     /// The low half is an index into `flights`.
-    pub const FLIGHT: u8 = 0xF1;
+    pub(crate) const FLIGHT: u8 = 0xF1;
     /// Another ring has woken this one.
-    pub const WOKEN: u8 = 0xF2;
+    pub(crate) const WOKEN: u8 = 0xF2;
     /// Someone has written to this ring's eventfd.
-    pub const EVENTFD: u8 = 0xF3;
+    pub(crate) const EVENTFD: u8 = 0xF3;
     /// The result of waking another ring; the low half is an index into `peers`.
-    pub const PEER: u8 = 0xF4;
+    pub(crate) const PEER: u8 = 0xF4;
     /// A send that does not wait; the low half is an index into the outputs of [`Ring::send_all_now`](super::Ring::send_all_now).
-    pub const SENT_NOW: u8 = 0xF5;
+    pub(crate) const SENT_NOW: u8 = 0xF5;
 }
 
 const fn user_data(kind: u8, index: u32) -> u64 {
@@ -109,7 +109,7 @@ enum Sink {
     },
 }
 
-pub struct Ring {
+pub(crate) struct Ring {
     // `drop` first waits for all operations and frees their memory. The fields are dropped afterwards: the registration, then the
     // ring.
     registered: Option<RegisteredFd>,
@@ -138,11 +138,11 @@ pub struct Ring {
 
 impl Ring {
     /// A ring for the calling thread.
-    pub fn new(features: &Features) -> Result<Self, SetupError> {
+    pub(crate) fn new(features: &Features) -> Result<Self, SetupError> {
         Self::with_limits(features, Limits::default())
     }
 
-    pub fn with_limits(features: &Features, limits: Limits) -> Result<Self, SetupError> {
+    pub(crate) fn with_limits(features: &Features, limits: Limits) -> Result<Self, SetupError> {
         assert!(features.consistent(), "features come from a probe");
         demand_exact_timers();
         let uring = features
@@ -183,7 +183,7 @@ impl Ring {
 
     /// Accepts connections on a listening socket, which must be in blocking mode. Completes with a descriptor (close
     /// on exec, blocking mode), and goes on as long as `more`.
-    pub fn accept(&mut self, fd: RawFd, token: Token) {
+    pub(crate) fn accept(&mut self, fd: RawFd, token: Token) {
         let flags = libc::SOCK_CLOEXEC;
         let entry = if self.features.multishot_accept {
             opcode::AcceptMulti::new(Fd(fd)).flags(flags).build()
@@ -195,7 +195,7 @@ impl Ring {
 
     /// Receives into the ring's buffers, from a socket in blocking mode. Completes with [`Completion::received`], goes
     /// on as long as `more`, and ends with [`Errno::NOBUFS`] if all buffers are out.
-    pub fn recv(&mut self, fd: RawFd, token: Token) {
+    pub(crate) fn recv(&mut self, fd: RawFd, token: Token) {
         self.receives.insert(fd, token);
         if self.features.multishot_recv {
             self.arm(opcode::RecvMulti::new(Fd(fd), BUFFER_GROUP).build().user_data(token.0));
@@ -212,7 +212,7 @@ impl Ring {
     }
 
     /// Receives once, at most `bytes_max`, and takes none of the ring's buffers. Completes with [`Completion::bytes`].
-    pub fn recv_once(&mut self, fd: RawFd, bytes_max: u32, token: Token) {
+    pub(crate) fn recv_once(&mut self, fd: RawFd, bytes_max: u32, token: Token) {
         let mut bytes = vec![0; bytes_max as usize];
         let entry = opcode::Recv::new(Fd(fd), bytes.as_mut_ptr(), bytes_max).build();
         let index = self.fly(fd, token, Task::In(bytes));
@@ -221,14 +221,14 @@ impl Ring {
 
     /// Sends all of `bytes` but the first `done`, however many steps the socket takes for it; each step completes with `more`, and
     /// the last gives `bytes` back. One send per socket at a time, since a second could overtake the rest of the first.
-    pub fn send(&mut self, fd: RawFd, bytes: Vec<u8>, done: usize, token: Token) {
+    pub(crate) fn send(&mut self, fd: RawFd, bytes: Vec<u8>, done: usize, token: Token) {
         debug_assert!(done < bytes.len());
         let index = self.fly(fd, token, Task::Out { bytes, done, sink: Sink::Socket });
         self.arm_out(index);
     }
 
     /// Does [`send_now`] for several sockets with one system call, and sets each [`Output::done`].
-    pub fn send_all_now(&mut self, outputs: &mut [Output]) {
+    pub(crate) fn send_all_now(&mut self, outputs: &mut [Output]) {
         if let [only] = outputs {
             only.done = send_now(only.fd, &only.bytes);
             return;
@@ -260,7 +260,7 @@ impl Ring {
 
     /// Writes all of `bytes` to a file at `offset`, in as many steps as needed. The completion returns `bytes`, with the number
     /// of bytes written or the error that stopped the write.
-    pub fn write(&mut self, fd: RawFd, bytes: Vec<u8>, offset: u64, token: Token) {
+    pub(crate) fn write(&mut self, fd: RawFd, bytes: Vec<u8>, offset: u64, token: Token) {
         debug_assert!(!bytes.is_empty());
         let index = self.fly(fd, token, Task::Out { bytes, done: 0, sink: Sink::File { offset } });
         self.arm_out(index);
@@ -268,27 +268,27 @@ impl Ring {
 
     /// Like [`Ring::write`], but also syncs the bytes to disk. The sync is linked to the write, which saves a turn over
     /// submitting them in sequence.
-    pub fn write_through(&mut self, fd: RawFd, bytes: Vec<u8>, offset: u64, token: Token) {
+    pub(crate) fn write_through(&mut self, fd: RawFd, bytes: Vec<u8>, offset: u64, token: Token) {
         debug_assert!(!bytes.is_empty());
         let index = self.fly(fd, token, Task::Out { bytes, done: 0, sink: Sink::Disk { offset, written: None } });
         self.arm_out(index);
     }
 
     /// Syncs a file's data, and the metadata needed to read it back (fdatasync).
-    pub fn sync(&mut self, fd: RawFd, token: Token) {
+    pub(crate) fn sync(&mut self, fd: RawFd, token: Token) {
         let entry = opcode::Fsync::new(Fd(fd)).flags(FsyncFlags::DATASYNC).build();
         self.arm(entry.user_data(token.0));
     }
 
     /// Waits, once, for one of `events` (`libc::POLLIN` …) on any descriptor; completes with the events.
     #[cfg(test)]
-    pub fn poll(&mut self, fd: RawFd, events: i16, token: Token) {
+    pub(crate) fn poll(&mut self, fd: RawFd, events: i16, token: Token) {
         let entry = opcode::PollAdd::new(Fd(fd), events as u16 as u32).build();
         self.arm(entry.user_data(token.0));
     }
 
     /// Cancels the operation with this `token`. It completes with [`Errno::CANCELED`], unless it was about to complete anyway.
-    pub fn cancel(&mut self, token: Token) {
+    pub(crate) fn cancel(&mut self, token: Token) {
         let flight = self.flights.iter_mut().find(|(_, flight)| flight.token == token);
         let target = flight.map_or(token.0, |(index, flight)| {
             flight.ending = true;
@@ -300,7 +300,7 @@ impl Ring {
     /// Closes `fd`, after submitting all that was queued for it. Receives and sends still armed on it end, each with a last
     /// completion, and what they had not sent is lost. The ring does not use this number again on behalf of the closed
     /// socket.
-    pub fn close(&mut self, fd: RawFd) {
+    pub(crate) fn close(&mut self, fd: RawFd) {
         // To cancel by descriptor, the kernel would look at the operations of all connections.
         let flights = self.flights.iter_mut().filter(|(_, flight)| flight.fd == fd).map(|(index, flight)| {
             flight.ending = true;
@@ -313,19 +313,19 @@ impl Ring {
     }
 
     /// Transfers ownership of a connection's socket to the caller. No operation may be armed on it.
-    pub fn give_away(&mut self, fd: RawFd) -> OwnedFd {
+    pub(crate) fn give_away(&mut self, fd: RawFd) -> OwnedFd {
         self.receives.remove(&fd);
         // SAFETY: connections own their descriptors, and the ring does not use this one any more.
         unsafe { OwnedFd::from_raw_fd(fd) }
     }
 
     /// Returns a handle with which other threads wake this ring.
-    pub fn wake_handle(&self) -> Wake {
+    pub(crate) fn wake_handle(&self) -> Wake {
         self.wake.clone()
     }
 
     /// Wakes another ring, at the next submit.
-    pub fn wake(&mut self, target: &Wake) {
+    pub(crate) fn wake(&mut self, target: &Wake) {
         let Some(ring_fd) = target.ring_fd().filter(|_| self.features.msg_ring) else { return target.wake_from_outside() };
         let peer = self.peers.iter().position(|peer| peer.same_target(target)).unwrap_or_else(|| {
             self.peers.push(target.clone());
@@ -337,12 +337,12 @@ impl Ring {
 
     /// Whether a wake has come since the last call.
     #[cfg(test)]
-    pub fn take_woken(&mut self) -> bool {
+    pub(crate) fn take_woken(&mut self) -> bool {
         std::mem::take(&mut self.woken)
     }
 
     /// Submits all queued operations without waiting. Errors are ignored here; [`Ring::submit_and_wait`] reports them.
-    pub fn submit(&mut self) {
+    pub(crate) fn submit(&mut self) {
         self.pool.publish();
         loop {
             let queued = self.queued();
@@ -355,13 +355,18 @@ impl Ring {
     /// Hands everything queued to the kernel and sleeps until there is a completion, or for `timeout`. With a zero
     /// timeout, or with completions still to be taken, it does not sleep. Coming back early is no error; take
     /// completions until there are none, then call again.
-    pub fn submit_and_wait(&mut self, timeout: Option<Duration>) -> io::Result<()> {
+    pub(crate) fn submit_and_wait(&mut self, timeout: Option<Duration>) -> io::Result<()> {
         self.submit_and_coalesce(timeout, 1, Duration::ZERO)
     }
 
     /// Like [`Ring::submit_and_wait`], but sleeps until there are `completions` completions (not counting those of queued sends),
     /// or at least one once `within` has passed. Without the feature `min_wait`, it sleeps only until the first.
-    pub fn submit_and_coalesce(&mut self, timeout: Option<Duration>, completions: u32, within: Duration) -> io::Result<()> {
+    pub(crate) fn submit_and_coalesce(
+        &mut self,
+        timeout: Option<Duration>,
+        completions: u32,
+        within: Duration,
+    ) -> io::Result<()> {
         self.pool.publish();
         let nothing_to_take = self.spilled.is_empty() && self.uring.completion().is_empty();
         let sleep = nothing_to_take && timeout != Some(Duration::ZERO);
@@ -392,7 +397,7 @@ impl Ring {
     }
 
     /// Returns the next completion, in the kernel's order. `None`: there are no more until the next turn.
-    pub fn next_completion(&mut self) -> Option<Completion> {
+    pub(crate) fn next_completion(&mut self) -> Option<Completion> {
         loop {
             let entry = self.next_entry()?;
             if let Some(completion) = self.interpret(&entry) {
@@ -402,18 +407,18 @@ impl Ring {
     }
 
     /// The bytes in a receive buffer.
-    pub fn bytes(&self, received: &Received) -> &[u8] {
+    pub(crate) fn bytes(&self, received: &Received) -> &[u8] {
         self.pool.bytes(received)
     }
 
     /// Gives a buffer back; the kernel learns of it, with all others of this turn, at the next submit.
-    pub fn recycle(&mut self, received: Received) {
+    pub(crate) fn recycle(&mut self, received: Received) {
         self.pool.recycle(received);
     }
 
     /// Buffers not held by the caller.
     #[cfg(test)]
-    pub fn buffers_available(&self) -> usize {
+    pub(crate) fn buffers_available(&self) -> usize {
         self.pool.available()
     }
 

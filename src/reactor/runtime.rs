@@ -34,10 +34,10 @@ use std::time::Duration;
 
 /// What a completion belongs to.
 mod kind {
-    pub const ACCEPT: u8 = 1;
-    pub const RECEIVE: u8 = 2;
-    pub const SEND: u8 = 3;
-    pub const LOG: u8 = 4;
+    pub(crate) const ACCEPT: u8 = 1;
+    pub(crate) const RECEIVE: u8 = 2;
+    pub(crate) const SEND: u8 = 3;
+    pub(crate) const LOG: u8 = 4;
 }
 
 const LOG_WRITE: Token = Token::new(kind::LOG, 0, 0);
@@ -73,7 +73,7 @@ const SURPLUS_MAX: usize = 128;
 /// How long an accept that met the limit on descriptors pauses, milliseconds.
 const ACCEPT_PAUSE_MS: i64 = 100;
 
-pub struct Runtime<K> {
+pub(crate) struct Runtime<K> {
     ring: K,
     engine: Engine,
     entrances: Vec<Entrance>,
@@ -95,7 +95,7 @@ pub struct Runtime<K> {
 }
 
 /// Sockets at which a core accepts connections.
-pub struct Entrance {
+pub(crate) struct Entrance {
     listening: Arc<Listening>,
     /// The [`Listening::version`] of the sockets whose accepts are armed; 0: none are armed.
     version: u32,
@@ -103,7 +103,7 @@ pub struct Entrance {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Access {
+pub(crate) enum Access {
     /// The node's `port` and Unix socket. Only one core accepts there, and gives connections to a core with spare time.
     Common,
     /// The same for `tls-port`.
@@ -113,7 +113,7 @@ pub enum Access {
 }
 
 impl Entrance {
-    pub fn new(listening: Arc<Listening>, access: Access) -> Entrance {
+    pub(crate) fn new(listening: Arc<Listening>, access: Access) -> Entrance {
         Entrance { listening, version: 0, access }
     }
 }
@@ -127,7 +127,7 @@ struct Accepting {
 }
 
 impl<K: Kernel> Runtime<K> {
-    pub fn new(ring: K, engine: Engine, idle: IdleHosts, entrances: Vec<Entrance>) -> Self {
+    pub(crate) fn new(ring: K, engine: Engine, idle: IdleHosts, entrances: Vec<Entrance>) -> Self {
         Runtime {
             ring,
             engine,
@@ -147,7 +147,7 @@ impl<K: Kernel> Runtime<K> {
     }
 
     /// Runs the core's loop until shutdown is requested.
-    pub fn run(mut self) -> std::io::Result<()> {
+    pub(crate) fn run(mut self) -> std::io::Result<()> {
         let _account = Account::Clients.enter();
         crate::observe::slabs::enable_cache();
         loop {

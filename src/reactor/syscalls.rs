@@ -5,32 +5,32 @@ use std::io;
 use std::os::fd::RawFd;
 
 /// Flags of a send that never waits for room in its socket.
-pub const SEND_NOW: i32 = libc::MSG_NOSIGNAL | libc::MSG_DONTWAIT;
+pub(crate) const SEND_NOW: i32 = libc::MSG_NOSIGNAL | libc::MSG_DONTWAIT;
 
 /// The result of a call that returns -1 and sets `errno` when it fails.
-pub fn checked<T: PartialOrd + Default>(result: T) -> Result<T, Errno> {
+pub(crate) fn checked<T: PartialOrd + Default>(result: T) -> Result<T, Errno> {
     if result < T::default() { Err(Errno::of(&io::Error::last_os_error())) } else { Ok(result) }
 }
 
 /// Takes a connection from a listening socket that does not block. The new socket is in blocking mode.
-pub fn accept_now(fd: RawFd) -> Result<RawFd, Errno> {
+pub(crate) fn accept_now(fd: RawFd) -> Result<RawFd, Errno> {
     // SAFETY: no address is asked for.
     checked(unsafe { libc::accept4(fd, std::ptr::null_mut(), std::ptr::null_mut(), libc::SOCK_CLOEXEC) })
 }
 
-pub fn try_send(fd: RawFd, bytes: &[u8]) -> Result<usize, Errno> {
+pub(crate) fn try_send(fd: RawFd, bytes: &[u8]) -> Result<usize, Errno> {
     // SAFETY: `bytes` is readable for its length.
     checked(unsafe { libc::send(fd, bytes.as_ptr().cast(), bytes.len(), SEND_NOW) }).map(|sent| sent as usize)
 }
 
 /// Sends as much of `bytes` as the socket takes without blocking, and returns the count. An error counts as 0; [`Kernel::send`](super::Kernel::send)
 /// then reports it.
-pub fn send_now(fd: RawFd, bytes: &[u8]) -> usize {
+pub(crate) fn send_now(fd: RawFd, bytes: &[u8]) -> usize {
     try_send(fd, bytes).unwrap_or(0)
 }
 
 /// Like [`send_now`], for at most 1024 pieces.
-pub fn send_vectored_now(fd: RawFd, pieces: &[io::IoSlice<'_>]) -> usize {
+pub(crate) fn send_vectored_now(fd: RawFd, pieces: &[io::IoSlice<'_>]) -> usize {
     // SAFETY: zeroes are a valid message without address. `IoSlice` has the layout of `iovec`, and the pieces are only read.
     let sent = unsafe {
         let mut message: libc::msghdr = std::mem::zeroed();
@@ -41,7 +41,7 @@ pub fn send_vectored_now(fd: RawFd, pieces: &[io::IoSlice<'_>]) -> usize {
 }
 
 /// Writes all `pieces` to a file, from `offset` on.
-pub fn write_all_at(fd: RawFd, mut pieces: &mut [io::IoSlice<'_>], mut offset: u64) -> io::Result<()> {
+pub(crate) fn write_all_at(fd: RawFd, mut pieces: &mut [io::IoSlice<'_>], mut offset: u64) -> io::Result<()> {
     while !pieces.is_empty() {
         let count = pieces.len().min(libc::UIO_MAXIOV as usize) as i32;
         // SAFETY: `IoSlice` has the layout of `iovec`, there are `count` of them, and the pieces are only read.
@@ -61,7 +61,7 @@ pub fn write_all_at(fd: RawFd, mut pieces: &mut [io::IoSlice<'_>], mut offset: u
 
 /// Receives up to `most` of the available bytes into the unused capacity of `buffer`. An error counts as 0; the next
 /// [`Kernel::recv`](super::Kernel::recv) then finds the connection ended.
-pub fn append_now(fd: RawFd, buffer: &mut Vec<u8>, most: usize) -> usize {
+pub(crate) fn append_now(fd: RawFd, buffer: &mut Vec<u8>, most: usize) -> usize {
     let spare = buffer.spare_capacity_mut();
     // SAFETY: the kernel writes no more than the spare capacity, and the length grows by what it has written.
     unsafe {
@@ -73,7 +73,7 @@ pub fn append_now(fd: RawFd, buffer: &mut Vec<u8>, most: usize) -> usize {
 }
 
 /// Receives the available bytes without blocking.
-pub fn receive_now(fd: RawFd, buffer: &mut [u8]) -> Result<usize, Errno> {
+pub(crate) fn receive_now(fd: RawFd, buffer: &mut [u8]) -> Result<usize, Errno> {
     loop {
         // SAFETY: `buffer` is writable for its length.
         let len = unsafe { libc::recv(fd, buffer.as_mut_ptr().cast(), buffer.len(), libc::MSG_DONTWAIT) };

@@ -12,7 +12,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 /// A handle that wakes one ring. Clones wake the same ring. Once the ring is dropped, a wake does nothing.
 #[derive(Clone, Debug)]
-pub struct Wake {
+pub(crate) struct Wake {
     target: Arc<Target>,
 }
 
@@ -48,7 +48,7 @@ impl Wake {
     }
 
     /// Wakes the ring from a thread that has none: the signal thread, glommio's executor, a test. One system call.
-    pub fn wake_from_outside(&self) {
+    pub(crate) fn wake_from_outside(&self) {
         #[cfg(any(test, feature = "predict"))]
         self.target.rung.store(true, Ordering::SeqCst);
         let one = 1u64.to_ne_bytes();
@@ -59,18 +59,18 @@ impl Wake {
 
     /// A handle that wakes a simulated core.
     #[cfg(any(test, feature = "predict"))]
-    pub fn simulated() -> Wake {
+    pub(crate) fn simulated() -> Wake {
         Wake::new(None).expect("a descriptor")
     }
 
     /// Whether the simulated core was woken since it last ran.
     #[cfg(any(test, feature = "predict"))]
-    pub fn is_rung(&self) -> bool {
+    pub(crate) fn is_rung(&self) -> bool {
         self.target.rung.load(Ordering::SeqCst)
     }
 
     #[cfg(any(test, feature = "predict"))]
-    pub fn take_rung(&self) -> bool {
+    pub(crate) fn take_rung(&self) -> bool {
         self.target.rung.swap(false, Ordering::SeqCst)
     }
 

@@ -9,7 +9,7 @@ use kvshard::{Flags, Request, Shard};
 use std::collections::HashMap;
 
 /// A key as a command has read it.
-pub struct Read {
+pub(crate) struct Read {
     /// The key's index in [`workload::all_keys`].
     key: usize,
     state: State,
@@ -18,7 +18,7 @@ pub struct Read {
 }
 
 /// What a client may cache from the reply to `request`, which is about to run on `shard`.
-pub fn reads(request: &Request<'_>, shard: &Shard, history: &History) -> Vec<Read> {
+pub(crate) fn reads(request: &Request<'_>, shard: &Shard, history: &History) -> Vec<Read> {
     let spec = &request.command.spec;
     // As in Redis, an invalidation may come before the reply to a blocked command.
     let is_cacheable = spec.flags.has(Flags::READONLY) && !spec.flags.has(Flags::BLOCKING);
@@ -34,22 +34,22 @@ pub fn reads(request: &Request<'_>, shard: &Shard, history: &History) -> Vec<Rea
 }
 
 #[derive(Default)]
-pub struct Caches(HashMap<ClientId, Vec<Read>>);
+pub(crate) struct Caches(HashMap<ClientId, Vec<Read>>);
 
 impl Caches {
     /// Keeps the first read of each key: a caching client would not have asked again.
-    pub fn fill(&mut self, client: ClientId, mut reads: Vec<Read>) {
+    pub(crate) fn fill(&mut self, client: ClientId, mut reads: Vec<Read>) {
         let cache = self.0.entry(client).or_default();
         reads.retain(|read| cache.iter().all(|known| known.key != read.key));
         cache.extend(reads);
     }
 
-    pub fn clear(&mut self, client: ClientId) {
+    pub(crate) fn clear(&mut self, client: ClientId) {
         self.0.remove(&client);
     }
 
     /// Applies `reply` if it is an invalidation, which names keys of any database. False: it is something else.
-    pub fn invalidate(&mut self, client: ClientId, reply: &[u8]) -> bool {
+    pub(crate) fn invalidate(&mut self, client: ClientId, reply: &[u8]) -> bool {
         let Some(keys) = reply.strip_prefix(b">2\r\n$10\r\ninvalidate\r\n") else { return false };
         let names = workload::items(keys);
         let is_named = |read: &Read, name: &Vec<u8>| {
@@ -61,7 +61,7 @@ impl Caches {
     }
 
     /// Describes a value in the client's cache that has changed since.
-    pub fn stale(&self, client: ClientId, history: &History) -> Option<String> {
+    pub(crate) fn stale(&self, client: ClientId, history: &History) -> Option<String> {
         let read = self.0.get(&client)?.iter().find(|read| !read.state.allows(history.latest(read.key), read.at))?;
         Some(format!("client {} keeps a stale value of {}", client.0, workload::key_name(read.key)))
     }

@@ -19,7 +19,7 @@ const SENTINELS: &[u8] = b"__sentinel__:hello";
 
 /// Everything published on a node since its start.
 #[derive(Default)]
-pub struct Channels {
+pub(crate) struct Channels {
     /// The published messages. Each message's text is its index here.
     published: Vec<Published>,
     /// Keyspace events: the key's channel, and the event's name (or two names, separated by a space).
@@ -41,29 +41,29 @@ struct Published {
 }
 
 impl Channels {
-    pub fn next_moment(&mut self) -> usize {
+    pub(crate) fn next_moment(&mut self) -> usize {
         self.moment += 1;
         self.moment
     }
 
     /// Records a message that a client is about to publish, and sets its text in `command`.
-    pub fn publish(&mut self, from: ClientId, command: &mut Command) {
+    pub(crate) fn publish(&mut self, from: ClientId, command: &mut Command) {
         command.words[2] = self.published.len().to_string().into_bytes();
         let (is_shard, channel, sent) = (command.words[0] == b"SPUBLISH", command.words[1].clone(), self.next_moment());
         self.published.push(Published { from, is_shard, channel, sent, answered: None });
     }
 
-    pub fn is_answered(&mut self, command: &Command) {
+    pub(crate) fn is_answered(&mut self, command: &Command) {
         let (now, message) = (self.next_moment(), index(&command.words[2]).expect("the message's place"));
         self.published[message].answered = Some(now);
     }
 
     /// Says that the events from index `first` on happened at `moment`, so that later subscriptions may miss them.
-    pub fn backdate(&mut self, first: usize, moment: usize) {
+    pub(crate) fn backdate(&mut self, first: usize, moment: usize) {
         self.backdated.extend((first..self.events.len()).map(|at| (at, moment)));
     }
 
-    pub fn happened(&mut self, events: Vec<Event>, notify: NotifyFlags) {
+    pub(crate) fn happened(&mut self, events: Vec<Event>, notify: NotifyFlags) {
         let compared = NotifyFlags(notify.0 & !NotifyFlags::KEYEVENT.0);
         for event in events {
             event.for_each_message(compared, |channel, _| self.events.push((channel.to_vec(), event.name)));
@@ -77,7 +77,7 @@ fn index(text: &[u8]) -> Option<usize> {
 
 /// A client as a subscriber.
 #[derive(Default)]
-pub struct Listener {
+pub(crate) struct Listener {
     subscriptions: Vec<Subscription>,
     /// Subscriptions that have ended, and whose events are not checked yet.
     ended: Vec<Subscription>,
@@ -158,7 +158,7 @@ impl Subscription {
 impl Listener {
     /// Applies a confirmed command to the subscriptions, and checks those that it ends. `asked` is the moment at which the client
     /// sent it.
-    pub fn follow(&mut self, command: &Command, asked: usize, channels: &mut Channels) -> Result<(), String> {
+    pub(crate) fn follow(&mut self, command: &Command, asked: usize, channels: &mut Channels) -> Result<(), String> {
         let (names, kind) = match command.does {
             Does::Subscribes(kind) => {
                 for name in &command.words[1..] {
@@ -184,12 +184,12 @@ impl Listener {
 
     /// Checks the events of the subscriptions that have ended. No script may be under way: one that publishes sends its events so
     /// far ahead of its message, but `channels` learns of them only at its end.
-    pub fn check_ended(&mut self, channels: &Channels) -> Result<(), String> {
+    pub(crate) fn check_ended(&mut self, channels: &Channels) -> Result<(), String> {
         self.ended.drain(..).find_map(|ended| ended.misses_events(channels, true)).map_or(Ok(()), Err)
     }
 
     /// Checks and records a received message. `parts` are the elements of its array.
-    pub fn hears(&mut self, parts: &[Vec<u8>], channels: &Channels) -> Result<(), String> {
+    pub(crate) fn hears(&mut self, parts: &[Vec<u8>], channels: &Channels) -> Result<(), String> {
         let wrong =
             |why: &str| Err(format!("{why}: {}", parts.iter().map(|part| workload::text(part)).collect::<Vec<_>>().join(" ")));
         let words: Vec<&[u8]> = parts.iter().map(Vec::as_slice).collect();
@@ -233,7 +233,7 @@ impl Listener {
     }
 
     /// Describes a message or keyspace event that should have arrived by now, if one is missing.
-    pub fn misses(&self, channels: &Channels) -> Option<String> {
+    pub(crate) fn misses(&self, channels: &Channels) -> Option<String> {
         let now = channels.moment + 1;
         let open = |known: &Subscription| known.lost(channels, now).or_else(|| known.misses_events(channels, false));
         self.ended

@@ -19,7 +19,7 @@ use std::time::Duration;
 const ROOMS: [usize; 3] = [100, 2 << 10, UNREAD_MAX];
 
 #[derive(Default)]
-pub struct Client {
+pub(crate) struct Client {
     socket: Option<usize>,
     /// `None`: the connection does not use TLS.
     tunnel: Option<Tunnel>,
@@ -55,22 +55,22 @@ struct Sent {
 
 impl Client {
     /// Whether the client waits for a reply that is due, or for the node to close the connection.
-    pub fn waits(&self) -> bool {
+    pub(crate) fn waits(&self) -> bool {
         self.said.is_over || !self.confirmations.is_empty() || self.sent.iter().any(|sent| sent.is_heard)
     }
 
-    pub fn id(&self) -> Option<ClientId> {
+    pub(crate) fn id(&self) -> Option<ClientId> {
         self.id
     }
 
     /// Describes the pending replies, for a failure message.
-    pub fn shown(&self) -> String {
+    pub(crate) fn shown(&self) -> String {
         let first = self.sent.front().map(|sent| workload::shown(&sent.command.words)).unwrap_or_default();
         format!("client {:?} waits for {} replies, the first to: {first}", self.id.map(|id| id.0), self.sent.len())
     }
 
     /// Connects, sends commands, or disconnects. `clients`: the ids of all clients.
-    pub fn act(&mut self, world: &mut World, oracle: &mut Oracle, grammar: &Grammar, plan: &Plan, clients: &[ClientId]) {
+    pub(crate) fn act(&mut self, world: &mut World, oracle: &mut Oracle, grammar: &Grammar, plan: &Plan, clients: &[ClientId]) {
         let Some(socket) = self.socket else {
             let (socket, tunnel) = Tunnel::connect(world).unzip();
             if let Some(socket) = socket.or_else(|| world.connect()) {
@@ -147,7 +147,7 @@ impl Client {
     }
 
     /// Resumes reading, and sends CLIENT REPLY ON if replies are switched off.
-    pub fn listen(&mut self, world: &mut World, oracle: &mut Oracle) {
+    pub(crate) fn listen(&mut self, world: &mut World, oracle: &mut Oracle) {
         self.dozes_until = Duration::ZERO;
         if self.sent.back().is_some_and(|last| !last.is_heard) {
             self.send(world, oracle, 1, |_, _| Command::new(workload::REPLY_ON));
@@ -194,12 +194,12 @@ impl Client {
     }
 
     /// Drops the connection and resets the client, e.g. when the node has ended.
-    pub fn forget(&mut self, world: &mut World) {
+    pub(crate) fn forget(&mut self, world: &mut World) {
         self.leave(world);
     }
 
     /// Reads and checks the available replies. An error says which reply is wrong.
-    pub fn read(&mut self, world: &mut World, oracle: &mut Oracle) -> Result<(), String> {
+    pub(crate) fn read(&mut self, world: &mut World, oracle: &mut Oracle) -> Result<(), String> {
         let Some(socket) = self.socket.filter(|_| self.dozes_until <= clock::simulated::now()) else { return Ok(()) };
         let mut bytes = std::mem::take(&mut world.sockets[socket].to_client);
         if !bytes.is_empty() {
@@ -233,7 +233,7 @@ impl Client {
     }
 
     /// Describes a message, keyspace event or invalidation that this client should have received by now, if one is missing.
-    pub fn misses(&self, oracle: &Oracle) -> Option<String> {
+    pub(crate) fn misses(&self, oracle: &Oracle) -> Option<String> {
         self.listener.misses(&oracle.channels).or_else(|| oracle.caches.stale(self.id?, &oracle.history))
     }
 

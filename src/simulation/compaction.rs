@@ -6,11 +6,11 @@ use super::workload::{self, Grammar};
 use kvconfig::Config;
 
 /// Commands that make values worth compressing.
-pub const LINES: [&str; 4] =
+pub(crate) const LINES: [&str; 4] =
     ["SET k compressible", "SET k compressible", "RPUSH k compressible", "CONFIG SET compress-idle-ms n"];
 
 /// Makes a node move all blocks again and again, a few at a time, and compress what was not used for a millisecond.
-pub fn configure(config: &mut Config) {
+pub(crate) fn configure(config: &mut Config) {
     (config.active_defrag_ignore_bytes, config.active_defrag_max_scan_fields, config.active_defrag_cycle_us) = (1, 30, 0);
     config.compress_idle_ms = 1;
 }

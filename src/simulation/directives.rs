@@ -10,7 +10,7 @@ use std::sync::LazyLock;
 /// Candidate values. Each directive is set to those that it accepts, and to its default.
 const VALUES: &[&str] = &["yes", "no", "0", "1", "2", "8", "2mb", "swapdb", "on-empty-db"];
 /// The largest size in `VALUES`.
-pub const BYTES_MAX: u64 = 2 << 20;
+pub(crate) const BYTES_MAX: u64 = 2 << 20;
 
 /// Directives that are not drawn here; `*` stands for any ending.
 const LEFT_OUT: &[&str] = &[
@@ -57,7 +57,7 @@ fn commands(directive: &Directive) -> Vec<Command> {
 }
 
 /// CONFIG SET commands for `count` random directives.
-pub fn some(random: &mut Random, count: usize) -> Vec<&'static Command> {
+pub(crate) fn some(random: &mut Random, count: usize) -> Vec<&'static Command> {
     static ALL: LazyLock<Vec<Vec<Command>>> = LazyLock::new(|| {
         let drawn = DIRECTIVES.iter().filter(|directive| directive.spec.run_time == RunTime::Modifiable);
         drawn.filter(|directive| !left_out().any(|pattern| matches(pattern, directive))).map(commands).collect()

@@ -19,9 +19,9 @@ use std::path::{Path, PathBuf};
 use tempfile::TempDir;
 
 /// Identifies a file regardless of its name.
-pub type Inode = u64;
+pub(crate) type Inode = u64;
 
-pub struct Disk {
+pub(crate) struct Disk {
     folder: TempDir,
     /// Number of power cuts so far. Each creates a new root directory.
     cuts: usize,
@@ -43,7 +43,7 @@ pub struct Disk {
 
 /// What is wrong with the disk.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Fault {
+pub(crate) enum Fault {
     /// There is no room for more.
     Full,
     /// Nothing can be written.
@@ -51,7 +51,7 @@ pub enum Fault {
 }
 
 impl Fault {
-    pub fn errno(self) -> i32 {
+    pub(crate) fn errno(self) -> i32 {
         match self {
             Fault::Full => libc::ENOSPC,
             Fault::Broken => libc::EIO,
@@ -89,13 +89,13 @@ impl Change {
     }
 }
 
-pub fn inode(file: &File) -> io::Result<Inode> {
+pub(crate) fn inode(file: &File) -> io::Result<Inode> {
     Ok(file.metadata()?.ino())
 }
 
 impl Disk {
     /// An empty disk, in memory if there is a file system for that.
-    pub fn new() -> Disk {
+    pub(crate) fn new() -> Disk {
         let memory = Path::new("/dev/shm");
         let folder = if memory.is_dir() { TempDir::new_in(memory) } else { TempDir::new() };
         let disk = Disk {
@@ -115,7 +115,7 @@ impl Disk {
     }
 
     /// The node's data directory.
-    pub fn root(&self) -> PathBuf {
+    pub(crate) fn root(&self) -> PathBuf {
         self.folder.path().join(format!("{}", self.cuts))
     }
 
@@ -135,13 +135,13 @@ impl Disk {
     }
 
     /// Makes the next power cut lose all files.
-    pub fn forget_all(&mut self) {
+    pub(crate) fn forget_all(&mut self) {
         self.names.clear();
         self.changes.clear();
     }
 
     /// Starts a random fault, or ends the current one.
-    pub fn change_fault(&mut self, random: &mut Random) {
+    pub(crate) fn change_fault(&mut self, random: &mut Random) {
         self.fault = if self.fault.is_some() { None } else { Some(*random.pick(&[Fault::Full, Fault::Broken])) };
         story::note(|| format!("disk: {:?}", self.fault));
     }
@@ -150,7 +150,7 @@ impl Disk {
         self.fault.map_or(Ok(()), |fault| Err(io::Error::from_raw_os_error(fault.errno())))
     }
 
-    pub fn create(&mut self, path: &Path) -> io::Result<File> {
+    pub(crate) fn create(&mut self, path: &Path) -> io::Result<File> {
         self.check()?;
         if path.exists() {
             // Unlink instead of truncating: a power cut may bring the old file back.
@@ -165,7 +165,7 @@ impl Disk {
     }
 
     /// Writes `bytes`, unless there is a fault. A full disk writes a part before it fails.
-    pub fn write(&mut self, random: &mut Random, file: &File, bytes: &[u8], offset: u64) -> io::Result<()> {
+    pub(crate) fn write(&mut self, random: &mut Random, file: &File, bytes: &[u8], offset: u64) -> io::Result<()> {
         if let Err(error) = self.check() {
             if self.fault == Some(Fault::Full) {
                 file.write_all_at(&bytes[..random.up_to(bytes.len().saturating_sub(1))], offset)?;
@@ -180,7 +180,7 @@ impl Disk {
     }
 
     /// Makes the first `bytes` of a file durable, or the whole file if `bytes` is `None`.
-    pub fn sync(&mut self, file: &File, bytes: Option<u64>) -> io::Result<()> {
+    pub(crate) fn sync(&mut self, file: &File, bytes: Option<u64>) -> io::Result<()> {
         let (inode, len) = file.metadata().map(|metadata| (metadata.ino(), metadata.len()))?;
         if self.fault == Some(Fault::Broken) {
             let safe = self.safe_bytes.get(&inode).copied().unwrap_or_default();
@@ -196,22 +196,22 @@ impl Disk {
     }
 
     /// Whether the whole file is durable.
-    pub fn is_safe(&self, file: &File) -> bool {
+    pub(crate) fn is_safe(&self, file: &File) -> bool {
         let metadata = file.metadata().expect("an open file");
         self.safe_bytes.get(&metadata.ino()).copied().unwrap_or_default() >= metadata.len()
     }
 
     /// Whether a sync has failed, so that some written bytes exist only in the page cache.
-    pub fn has_dropped(&self) -> bool {
+    pub(crate) fn has_dropped(&self) -> bool {
         !self.dropped.is_empty()
     }
 
     /// Whether there are directory changes that a power cut may undo.
-    pub fn has_unsafe_names(&self) -> bool {
+    pub(crate) fn has_unsafe_names(&self) -> bool {
         !self.changes.is_empty()
     }
 
-    pub fn rename(&mut self, from: &Path, to: &Path) -> io::Result<()> {
+    pub(crate) fn rename(&mut self, from: &Path, to: &Path) -> io::Result<()> {
         self.check()?;
         fs::rename(from, to)?;
         let inode = fs::metadata(to)?.ino();
@@ -225,13 +225,13 @@ impl Disk {
         Ok(())
     }
 
-    pub fn remove(&mut self, path: &Path) -> io::Result<()> {
+    pub(crate) fn remove(&mut self, path: &Path) -> io::Result<()> {
         fs::remove_file(path)?;
         self.changes.push(Change::Removed(self.known(path)));
         Ok(())
     }
 
-    pub fn sync_directory(&mut self, folder: &Path) -> io::Result<()> {
+    pub(crate) fn sync_directory(&mut self, folder: &Path) -> io::Result<()> {
         if self.fault == Some(Fault::Broken) {
             return self.check();
         }
@@ -247,7 +247,7 @@ impl Disk {
     }
 
     /// Simulates a power cut. The surviving files are in a new root directory.
-    pub fn cut_power(&mut self, random: &mut Random) {
+    pub(crate) fn cut_power(&mut self, random: &mut Random) {
         let survive = random.up_to(self.changes.len());
         self.changes.drain(..).take(survive).for_each(|change| change.apply(&mut self.names));
         self.cuts += 1;

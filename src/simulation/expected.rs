@@ -3,7 +3,7 @@
 use super::workload;
 
 /// The expected reply to a client's command.
-pub enum Expected {
+pub(crate) enum Expected {
     Reply(Vec<u8>),
     /// The lines of this reply, in any order.
     Unordered(Vec<u8>),
@@ -25,7 +25,7 @@ pub enum Expected {
 
 impl Expected {
     /// Whether `reply` matches this expectation.
-    pub fn is(&self, reply: &[u8]) -> bool {
+    pub(crate) fn is(&self, reply: &[u8]) -> bool {
         let is_null = matches!(reply, b"*-1\r\n" | b"$-1\r\n" | b"_\r\n");
         match self {
             Expected::Reply(expected) => expected == reply,

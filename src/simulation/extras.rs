@@ -49,7 +49,7 @@ const ASIDES: [&str; 3] = ["'info', 'keyspace'", "'spublish', 'z', '0'", "'time'
 const FUNCTION: &str = "run";
 
 /// The choices of one history.
-pub struct Extras {
+pub(crate) struct Extras {
     commands: Vec<Line>,
     /// Percent of all commands that are drawn from `commands`.
     percent: usize,
@@ -62,7 +62,7 @@ pub struct Extras {
 }
 
 impl Extras {
-    pub fn new(random: &mut Random, compacts: bool) -> Extras {
+    pub(crate) fn new(random: &mut Random, compacts: bool) -> Extras {
         Extras {
             compacts,
             commands: some(random, ANYWHERE, 1),
@@ -74,7 +74,7 @@ impl Extras {
     }
 
     /// The next command of a client whose session state is `said`. `None`: it sends an ordinary one.
-    pub fn line(&self, random: &mut Random, said: &Session) -> Option<Line> {
+    pub(crate) fn line(&self, random: &mut Random, said: &Session) -> Option<Line> {
         if said.monitors {
             return Some(*random.pick(MONITORING));
         }
@@ -94,7 +94,7 @@ impl Extras {
     }
 
     /// A command and its first argument that do what `EVAL text` does, in another way. The script must not flush.
-    pub fn call(&self, random: &mut Random, text: String) -> (&'static str, String) {
+    pub(crate) fn call(&self, random: &mut Random, text: String) -> (&'static str, String) {
         let has_library = self.percent > 0 && self.commands.contains(&LOAD);
         match random.below(6) {
             0 | 1 if has_library => ("FCALL", FUNCTION.to_owned()),
@@ -106,16 +106,16 @@ impl Extras {
 }
 
 /// A new version of the library whose function does what [`SCRIPT`] does.
-pub fn library(random: &mut Random) -> String {
+pub(crate) fn library(random: &mut Random) -> String {
     let (body, version) = (SCRIPT.replace(SHEBANG, ""), random.next());
     format!("{SHEBANG} name=only\nredis.register_function('{FUNCTION}', function(KEYS, ARGV) {body} end) -- {version}")
 }
 
-pub fn is_unpredictable(words: &[Vec<u8>]) -> bool {
+pub(crate) fn is_unpredictable(words: &[Vec<u8>]) -> bool {
     UNPREDICTABLE.iter().any(|start| start.split(' ').zip(words).all(|(known, word)| known.as_bytes() == word))
 }
 
 /// The names of the commands in this module.
-pub fn names() -> impl Iterator<Item = &'static str> {
+pub(crate) fn names() -> impl Iterator<Item = &'static str> {
     ANYWHERE.iter().filter_map(|(line, _)| line.split(' ').next())
 }

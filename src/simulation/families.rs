@@ -54,11 +54,11 @@ const UNORDERED: &[&str] = &[
 ];
 
 /// The commands of each family. An extension type's examples are a family too.
-pub fn all() -> Vec<Vec<&'static str>> {
+pub(crate) fn all() -> Vec<Vec<&'static str>> {
     let classic = FAMILIES.iter().map(|family| family.split(';').map(str::trim).collect());
     classic.chain(TYPES.iter().map(|description| description.examples.lines().collect())).collect()
 }
 
-pub fn is_unordered(name: &[u8]) -> bool {
+pub(crate) fn is_unordered(name: &[u8]) -> bool {
     UNORDERED.iter().any(|known| known.as_bytes() == name)
 }

@@ -8,7 +8,7 @@ use super::state::State;
 use std::collections::{BTreeSet, HashSet};
 
 /// A command that has changed something.
-pub struct Effect {
+pub(crate) struct Effect {
     /// Identifies the transaction: all of its effects, and no others, have the same group.
     pub group: usize,
     /// Bit set of the keys that the command changed.
@@ -22,20 +22,20 @@ pub struct Effect {
 
 /// The digests of all values and hash fields that each key has ever had.
 #[derive(Default)]
-pub struct Values(HashSet<(usize, u64)>);
+pub(crate) struct Values(HashSet<(usize, u64)>);
 
 impl Values {
-    pub fn add(&mut self, key: usize, state: &State) {
+    pub(crate) fn add(&mut self, key: usize, state: &State) {
         self.0.extend(state.parts.iter().map(|(digest, _)| (key, *digest)));
     }
 
-    pub fn has(&self, key: usize, state: &State) -> bool {
+    pub(crate) fn has(&self, key: usize, state: &State) -> bool {
         state.parts.iter().all(|(digest, _)| self.0.contains(&(key, *digest)))
     }
 }
 
 #[derive(Default)]
-pub struct History {
+pub(crate) struct History {
     effects: Vec<Effect>,
     /// For each key of each database: its successive states, each with the number of effects after which it began.
     states: Vec<Vec<(usize, State)>>,
@@ -45,17 +45,17 @@ pub struct History {
 
 impl History {
     /// Starts a history from the initial state of each key of each database.
-    pub fn new(states: Vec<State>) -> History {
+    pub(crate) fn new(states: Vec<State>) -> History {
         let states = states.into_iter().map(|state| vec![(0, state)]).collect();
         History { states, ..History::default() }
     }
 
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.effects.len()
     }
 
     /// Records an effect and the new states of the keys that it may have changed. Returns the effect's index.
-    pub fn push(&mut self, effect: Effect, states: Vec<(usize, State)>) -> usize {
+    pub(crate) fn push(&mut self, effect: Effect, states: Vec<(usize, State)>) -> usize {
         self.effects.push(effect);
         for (key, state) in states {
             if *self.latest(key) != state {
@@ -65,7 +65,7 @@ impl History {
         self.effects.len() - 1
     }
 
-    pub fn answered(&mut self, effect: usize) {
+    pub(crate) fn answered(&mut self, effect: usize) {
         if let Some(known) = self.effects.get_mut(effect).filter(|effect| !effect.is_answered) {
             known.is_answered = true;
             self.answered.push(effect);
@@ -73,23 +73,23 @@ impl History {
     }
 
     /// Number of effects acknowledged so far. Later, this count identifies a prefix of `answered`.
-    pub fn answers(&self) -> usize {
+    pub(crate) fn answers(&self) -> usize {
         self.answered.len()
     }
 
-    pub fn latest(&self, key: usize) -> &State {
+    pub(crate) fn latest(&self, key: usize) -> &State {
         &self.states[key].last().expect("the first one stays").1
     }
 
     /// The key's state after so many `effects`, and all its later states.
-    pub fn since(&self, key: usize, effects: usize) -> impl Iterator<Item = &State> {
+    pub(crate) fn since(&self, key: usize, effects: usize) -> impl Iterator<Item = &State> {
         let first = self.states[key].partition_point(|(from, _)| *from <= effects) - 1;
         self.states[key][first..].iter().map(|(_, state)| state)
     }
 
     /// Checks that the data set `found` at the time `now` lacks only writes that a crash may lose. The first `safe` acknowledged
     /// effects must be present.
-    pub fn check(&self, found: &[State], now: i64, safe: usize, shown: impl Fn(usize) -> String) -> Result<(), String> {
+    pub(crate) fn check(&self, found: &[State], now: i64, safe: usize, shown: impl Fn(usize) -> String) -> Result<(), String> {
         let mut ends = self.ends_that_fit(found, now, &shown)?;
         while let Some((key, before)) = self.torn(&ends) {
             let earlier = ends[key].range(..=before).next_back().copied();

@@ -24,10 +24,10 @@ const FIRST_FD: RawFd = 1 << 24;
 /// The most bytes that one receive delivers.
 const RECEIVED_MAX: usize = 8 << 10;
 /// The most bytes that a socket buffers for a client that does not read.
-pub const UNREAD_MAX: usize = 64 << 10;
+pub(crate) const UNREAD_MAX: usize = 64 << 10;
 
 /// Everything outside the node's threads.
-pub struct World {
+pub(crate) struct World {
     /// The port by which other nodes address this one.
     pub port: u16,
     pub random: Random,
@@ -65,7 +65,7 @@ struct CoreLog {
 
 /// A connection, as both of its ends see it.
 #[derive(Default)]
-pub struct Socket {
+pub(crate) struct Socket {
     /// Bytes that the client has sent and the node has not received.
     pub to_node: VecDeque<u8>,
     /// How the client closed its side: gracefully or with a reset. `None`: it is still open.
@@ -87,7 +87,7 @@ pub struct Socket {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum ClientEnd {
+pub(crate) enum ClientEnd {
     /// The client has closed its sending side.
     Finished,
     /// The client has closed the socket without reading its replies. The node can read what was sent, and then gets the reset.
@@ -120,7 +120,7 @@ impl Event {
 
 impl Socket {
     /// Whether a core waits for its input, or it is closed.
-    pub fn is_read(&self) -> bool {
+    pub(crate) fn is_read(&self) -> bool {
         self.receive.is_some() || self.is_closed
     }
 
@@ -159,14 +159,14 @@ enum Task {
 
 /// An action that the simulated kernel can take next.
 #[derive(Clone, Copy, Debug)]
-pub enum Act {
+pub(crate) enum Act {
     Deliver(usize),
     Send(usize),
     Operate(usize),
 }
 
 impl World {
-    pub fn new(seed: u64, port: u16) -> World {
+    pub(crate) fn new(seed: u64, port: u16) -> World {
         World {
             port,
             random: Random::new(seed),
@@ -185,13 +185,13 @@ impl World {
     }
 
     /// Resets the per-core state for a node that starts with `cores` cores.
-    pub fn begin(&mut self, cores: usize) {
+    pub(crate) fn begin(&mut self, cores: usize) {
         self.completions = (0..cores).map(|_| VecDeque::new()).collect();
         (self.logs, self.answers) = ((0..cores).map(|_| CoreLog::default()).collect(), 0);
     }
 
     /// Number of acknowledged writes that must survive a power cut, without `appendfsync always`.
-    pub fn safe_answers(&self) -> usize {
+    pub(crate) fn safe_answers(&self) -> usize {
         let of_core = |(core, log): (usize, &CoreLog)| {
             let is_safe = !self.is_writing(core) && log.files.iter().all(|(_, file)| self.disk.is_safe(file));
             if is_safe { log.writes_beside.unwrap_or(self.answers) } else { log.safe_answers }
@@ -200,7 +200,7 @@ impl World {
     }
 
     /// Restarts the count of replies at zero.
-    pub fn forget_answers(&mut self) {
+    pub(crate) fn forget_answers(&mut self) {
         self.answers = 0;
         self.logs.iter_mut().for_each(|log| log.safe_answers = 0);
         for operation in &mut self.operations {
@@ -211,7 +211,7 @@ impl World {
     }
 
     /// Number of acknowledged writes that must survive killing the process, without `appendfsync always`.
-    pub fn written_answers(&self) -> usize {
+    pub(crate) fn written_answers(&self) -> usize {
         self.logs.iter().filter_map(|log| log.writes_beside).min().unwrap_or(self.answers)
     }
 
@@ -233,7 +233,7 @@ impl World {
     }
 
     /// Ends the node's process and closes its connections. File writes in flight still complete.
-    pub fn end(&mut self) {
+    pub(crate) fn end(&mut self) {
         (self.accept, self.tls_accept) = (None, None);
         self.network = Network::default();
         self.completions.clear();
@@ -248,23 +248,23 @@ impl World {
         });
     }
 
-    pub fn cut_power(&mut self) {
+    pub(crate) fn cut_power(&mut self) {
         self.disk.cut_power(&mut self.random);
     }
 
-    pub fn has_completions(&self, core: usize) -> bool {
+    pub(crate) fn has_completions(&self, core: usize) -> bool {
         !self.completions[core].is_empty()
     }
 
     // ---- clients ----
 
     /// A client connects; `None`: nobody listens.
-    pub fn connect(&mut self) -> Option<usize> {
+    pub(crate) fn connect(&mut self) -> Option<usize> {
         Some(self.accepted(self.accept?, Socket::default()))
     }
 
     /// The same at `tls-port`.
-    pub fn connect_encrypted(&mut self) -> Option<usize> {
+    pub(crate) fn connect_encrypted(&mut self) -> Option<usize> {
         Some(self.accepted(self.tls_accept?, Socket { is_encrypted: true, ..Socket::default() }))
     }
 
@@ -275,12 +275,12 @@ impl World {
         index
     }
 
-    pub fn client_sends(&mut self, index: usize, bytes: &[u8]) {
+    pub(crate) fn client_sends(&mut self, index: usize, bytes: &[u8]) {
         self.sockets[index].to_node.extend(bytes);
     }
 
     /// The client closes its sending side, or resets the connection.
-    pub fn client_ends(&mut self, index: usize, end: ClientEnd) {
+    pub(crate) fn client_ends(&mut self, index: usize, end: ClientEnd) {
         let socket = &mut self.sockets[index];
         socket.client_end = Some(end);
         if end == ClientEnd::Reset {
@@ -289,13 +289,13 @@ impl World {
     }
 
     /// Resets the abandoned sockets whose clients had only closed their sending side.
-    pub fn reset_abandoned(&mut self) {
+    pub(crate) fn reset_abandoned(&mut self) {
         let abandoned: Vec<usize> = self.sockets.iter().filter(|(_, socket)| socket.is_left).map(|(index, _)| index).collect();
         abandoned.into_iter().for_each(|index| self.client_ends(index, ClientEnd::Reset));
     }
 
     /// The client abandons the socket, and resets it unless its side is already closed.
-    pub fn client_leaves(&mut self, index: usize) {
+    pub(crate) fn client_leaves(&mut self, index: usize) {
         self.sockets[index].is_left = true;
         self.sockets[index].to_client = Vec::new();
         if self.sockets[index].client_end.is_none() {
@@ -305,7 +305,7 @@ impl World {
     }
 
     /// The node closes a connection.
-    pub fn node_closes(&mut self, index: usize) {
+    pub(crate) fn node_closes(&mut self, index: usize) {
         self.sockets[index].is_closed = true;
         self.forget_socket(index);
     }
@@ -318,7 +318,7 @@ impl World {
 
     // ---- what may happen next ----
 
-    pub fn acts(&self, acts: &mut Vec<Act>) {
+    pub(crate) fn acts(&self, acts: &mut Vec<Act>) {
         for (index, socket) in &self.sockets {
             let has_news = !socket.to_node.is_empty() || socket.client_end.is_some();
             if socket.receive.is_some() && has_news {
@@ -332,7 +332,7 @@ impl World {
         acts.extend((0..self.operations.len()).map(Act::Operate));
     }
 
-    pub fn act(&mut self, act: Act) {
+    pub(crate) fn act(&mut self, act: Act) {
         match act {
             Act::Deliver(index) => self.deliver(index),
             Act::Send(index) => self.go_on_sending(index),
@@ -406,14 +406,14 @@ impl World {
 }
 
 /// One core's simulated [`Kernel`].
-pub struct SimulatedKernel {
+pub(crate) struct SimulatedKernel {
     core: usize,
     world: Rc<RefCell<World>>,
     buffers: Slab<Vec<u8>>,
 }
 
 impl SimulatedKernel {
-    pub fn new(core: usize, world: Rc<RefCell<World>>) -> Self {
+    pub(crate) fn new(core: usize, world: Rc<RefCell<World>>) -> Self {
         SimulatedKernel { core, world, buffers: Slab::new() }
     }
 

@@ -27,22 +27,22 @@ const POLICIES: [&str; 8] = [
 ];
 
 /// A random `maxmemory` that leaves room for a few keys.
-pub fn some_limit(random: &mut Random) -> String {
+pub(crate) fn some_limit(random: &mut Random) -> String {
     (WITHOUT_KEYS + (2 + random.below(12)) as u64 * KEY_BYTES).to_string()
 }
 
 /// Sets the simulated memory use so low that the node evicts nothing.
-pub fn set_unlimited() {
+pub(crate) fn set_unlimited() {
     USED.set(WITHOUT_KEYS);
 }
 
-pub fn some_policy(random: &mut Random) -> &'static str {
+pub(crate) fn some_policy(random: &mut Random) -> &'static str {
     POLICIES[random.below(POLICIES.len())]
 }
 
 /// The memory settings that may be in effect. There can be several, as clients run CONFIG SET while other commands are in flight.
 #[derive(Default)]
-pub struct Memory {
+pub(crate) struct Memory {
     /// The possible values of `maxmemory`; 0: no limit.
     limits: Vec<u64>,
     policies: Vec<EvictionPolicy>,
@@ -58,18 +58,18 @@ pub struct Memory {
 
 impl Memory {
     /// Makes `config` the only configuration that may be in effect.
-    pub fn settle(&mut self, config: &Config) {
+    pub(crate) fn settle(&mut self, config: &Config) {
         (self.limits, self.policies) = (vec![config.maxmemory], vec![shard_settings(config).maxmemory_policy]);
         self.lent.clear();
     }
 
-    pub fn lent(&mut self, core: ShardId, ticket: u64, entries: usize) {
+    pub(crate) fn lent(&mut self, core: ShardId, ticket: u64, entries: usize) {
         self.lent.retain(|lent| (lent.0, lent.1) != (core, ticket));
         self.lent.extend((entries > 0).then_some((core, ticket, entries)));
     }
 
     /// Records a CONFIG SET of `maxmemory` or `maxmemory-policy` that a client has sent.
-    pub fn may_change(&mut self, words: &Words) {
+    pub(crate) fn may_change(&mut self, words: &Words) {
         let mut config = Config::default();
         config.set(&[(&words[2], &words[3])], Default::default()).expect("a directive");
         if words[2] == b"maxmemory" {
@@ -80,7 +80,7 @@ impl Memory {
     }
 
     /// Updates the simulated memory use and the flags from the keys that `shard` holds at `moment`.
-    pub fn look(&mut self, shard: &Shard, moment: usize) {
+    pub(crate) fn look(&mut self, shard: &Shard, moment: usize) {
         let keys: usize = shard.dbs().iter().map(|db| db.len()).sum();
         USED.set(WITHOUT_KEYS + keys as u64 * KEY_BYTES);
         let least = self.policies.iter().map(|policy| evictable(shard, *policy)).min().unwrap_or(0);
@@ -97,21 +97,21 @@ impl Memory {
     }
 
     /// Whether memory use exceeds a limit and there are keys to evict.
-    pub fn is_to_evict(&self) -> bool {
+    pub(crate) fn is_to_evict(&self) -> bool {
         self.is_exceeded() && !self.is_full
     }
 
-    pub fn is_full(&self) -> bool {
+    pub(crate) fn is_full(&self) -> bool {
         self.is_full
     }
 
     /// Whether a command sent at the moment `sent` may be refused with OOM.
-    pub fn may_refuse(&self, sent: usize) -> bool {
+    pub(crate) fn may_refuse(&self, sent: usize) -> bool {
         self.may_refuse || self.last_refusal >= sent
     }
 
     /// The reason why evicting a key now would be wrong. `None`: the eviction is allowed.
-    pub fn objection(&self, has_expiry: bool) -> Option<&'static str> {
+    pub(crate) fn objection(&self, has_expiry: bool) -> Option<&'static str> {
         let may_go = |policy: &EvictionPolicy| *policy != EvictionPolicy::NoEviction && (has_expiry || !policy.volatile_only());
         match () {
             () if !self.is_exceeded() => Some("there is room"),

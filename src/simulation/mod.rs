@@ -26,12 +26,12 @@ mod kernel;
 mod layout;
 mod memory;
 mod network;
-pub mod node;
+pub(crate) mod node;
 mod oracle;
 mod order;
 #[allow(dead_code, reason = "tests of server processes use the rest")]
 #[path = "../../tests/harness/random.rs"]
-pub mod random;
+pub(crate) mod random;
 mod replica;
 mod roles;
 mod runs;

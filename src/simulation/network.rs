@@ -25,11 +25,11 @@ const SLOW_PERCENT: usize = 4;
 const FIRST_OF_BUS: u64 = 1 << 40;
 
 /// The worlds of all nodes.
-pub type Worlds = [Rc<RefCell<World>>];
+pub(crate) type Worlds = [Rc<RefCell<World>>];
 
 /// The connections of one node to others.
 #[derive(Default)]
-pub struct Network {
+pub(crate) struct Network {
     connections: Vec<Connection>,
     /// Events not yet delivered to the node's `Peers`.
     events: VecDeque<(ClientId, Event)>,
@@ -65,7 +65,7 @@ enum End {
 }
 
 /// A connection event for `Peers`.
-pub enum Event {
+pub(crate) enum Event {
     Connected(Ends),
     /// Another node has connected to the bus.
     Accepted(Ends),
@@ -78,12 +78,12 @@ pub enum Event {
 
 impl Network {
     /// Takes the next event for `Peers`. `wants_bytes` says whether they currently read from a connection.
-    pub fn next_event(&mut self, wants_bytes: impl Fn(ClientId) -> bool) -> Option<(ClientId, Event)> {
+    pub(crate) fn next_event(&mut self, wants_bytes: impl Fn(ClientId) -> bool) -> Option<(ClientId, Event)> {
         let (id, event) = self.events.front()?;
         if matches!(event, Event::Received(_)) && !wants_bytes(*id) { None } else { self.events.pop_front() }
     }
 
-    pub fn has_events(&self) -> bool {
+    pub(crate) fn has_events(&self) -> bool {
         !self.events.is_empty()
     }
 
@@ -98,17 +98,17 @@ fn find(worlds: &Worlds, port: u16) -> Option<RefMut<'_, World>> {
 }
 
 /// Like [`find`], for a node that must exist because there is a connection to or from it.
-pub fn world(worlds: &Worlds, port: u16) -> RefMut<'_, World> {
+pub(crate) fn world(worlds: &Worlds, port: u16) -> RefMut<'_, World> {
     find(worlds, port).expect("a node is connected to another one")
 }
 
 /// The connections that can make progress, each as its node's port and its index in that node's list.
-pub fn ready(worlds: &Worlds) -> Vec<(u16, usize)> {
+pub(crate) fn ready(worlds: &Worlds) -> Vec<(u16, usize)> {
     worlds.iter().flat_map(|own| ready_of(worlds, &own.borrow())).collect()
 }
 
 /// Like [`ready`], for the connections of one node.
-pub fn ready_of(worlds: &Worlds, own: &World) -> Vec<(u16, usize)> {
+pub(crate) fn ready_of(worlds: &Worlds, own: &World) -> Vec<(u16, usize)> {
     let is_ready = |connection: &Connection| match connection.end {
         End::Made(port, _) | End::ShutDown(port, _) if own.network.unreachable.contains(&(port % BUS_PORT_DISTANCE)) => false,
         End::Accepted(socket) => {
@@ -128,7 +128,7 @@ pub fn ready_of(worlds: &Worlds, own: &World) -> Vec<(u16, usize)> {
 }
 
 /// Advances this connection by one step.
-pub fn go_on(worlds: &Worlds, (port, at): (u16, usize), random: &mut Random) {
+pub(crate) fn go_on(worlds: &Worlds, (port, at): (u16, usize), random: &mut Random) {
     let own = &mut *world(worlds, port);
     let connection = &own.network.connections[at];
     if connection.is_slow && !random.chance(SLOW_PERCENT) {
@@ -232,18 +232,18 @@ fn some_of(random: &mut Random, queue: &mut VecDeque<u8>, most: usize) -> Vec<u8
 }
 
 /// Lets nothing pass between two nodes until [`heal`]. Neither is told.
-pub fn partition(worlds: &Worlds, one: u16, other: u16) {
+pub(crate) fn partition(worlds: &Worlds, one: u16, other: u16) {
     story::note(|| format!("nodes {one} and {other} cannot reach each other"));
     world(worlds, one).network.unreachable.push(other);
     world(worlds, other).network.unreachable.push(one);
 }
 
-pub fn heal(worlds: &Worlds) {
+pub(crate) fn heal(worlds: &Worlds) {
     worlds.iter().for_each(|world| world.borrow_mut().network.unreachable.clear());
 }
 
 /// Breaks a node's outgoing connections; both sides notice. The node still receives a random prefix of the bytes in flight to it.
-pub fn cut(worlds: &Worlds, port: u16, random: &mut Random) {
+pub(crate) fn cut(worlds: &Worlds, port: u16, random: &mut Random) {
     story::note(|| format!("the connections that node {port} has made are cut"));
     let own = &mut *world(worlds, port);
     for connection in std::mem::take(&mut own.network.connections) {
@@ -263,7 +263,7 @@ pub fn cut(worlds: &Worlds, port: u16, random: &mut Random) {
 }
 
 /// Closes a node's end of all its connections when its process ends. Call this before [`World::end`].
-pub fn end(worlds: &Worlds, port: u16) {
+pub(crate) fn end(worlds: &Worlds, port: u16) {
     let own = &mut *world(worlds, port);
     for connection in std::mem::take(&mut own.network.connections) {
         if let End::Made(to, Some(socket)) | End::ShutDown(to, Some(socket)) = connection.end {
@@ -273,7 +273,7 @@ pub fn end(worlds: &Worlds, port: u16) {
 }
 
 /// Lets the bytes that a node has sent outlast its process. Call this before [`end`], which discards them otherwise.
-pub fn linger(worlds: &Worlds, port: u16) {
+pub(crate) fn linger(worlds: &Worlds, port: u16) {
     for connection in &world(worlds, port).network.connections {
         if let End::Made(to, Some(socket)) = connection.end {
             world(worlds, to).client_ends(socket, ClientEnd::Closed);
@@ -282,7 +282,7 @@ pub fn linger(worlds: &Worlds, port: u16) {
 }
 
 /// The simulated [`Transport`] of one node.
-pub struct Way(pub Rc<RefCell<World>>);
+pub(crate) struct Way(pub Rc<RefCell<World>>);
 
 impl Transport for Way {
     fn connect(&mut self, connection: ClientId, to: &Address, _: crate::peers::transport::Purpose) {

@@ -50,10 +50,10 @@ const TICK: Duration = Duration::from_millis(100);
 const ACTORS: usize = 10;
 
 /// The command registry. It is built only once, because building it takes longer than the rest of a simulated start.
-pub static REGISTRY: LazyLock<Registry> = LazyLock::new(|| commands::registry(Mode::Standalone));
+pub(crate) static REGISTRY: LazyLock<Registry> = LazyLock::new(|| commands::registry(Mode::Standalone));
 static CLUSTER_REGISTRY: LazyLock<Registry> = LazyLock::new(|| commands::registry(Mode::Cluster));
 
-pub struct Life {
+pub(crate) struct Life {
     pub node: Arc<Node>,
     /// The cores' threads first, then those of the whole node.
     threads: Vec<Thread>,
@@ -79,7 +79,7 @@ pub struct Life {
 
 impl Life {
     /// Starts a node from the files on the world's disk.
-    pub fn begin(world: &Rc<RefCell<World>>, mut config: Config, cores: usize) -> Life {
+    pub(crate) fn begin(world: &Rc<RefCell<World>>, mut config: Config, cores: usize) -> Life {
         let (folder, first_actor) = (world.borrow().disk.root(), ACTORS * usize::from(world.borrow().port - 1));
         let folder = Rc::new(File::open(folder).expect("a folder"));
         coroutines::enter(&folder);
@@ -122,7 +122,7 @@ impl Life {
     }
 
     /// Collects the runnable threads.
-    pub fn ready(&self, world: &World, ready: &mut Vec<usize>) {
+    pub(crate) fn ready(&self, world: &World, ready: &mut Vec<usize>) {
         let is_ready = |&thread: &usize| {
             let is_due = |until: Option<_>| until.is_some_and(|until| until <= now());
             !self.threads[thread].has_ended()
@@ -140,18 +140,18 @@ impl Life {
     }
 
     /// Collects the threads that poll for a change. The scheduler cannot tell whether they are runnable.
-    pub fn looking(&self, looking: &mut Vec<usize>) {
+    pub(crate) fn looking(&self, looking: &mut Vec<usize>) {
         let looks = |&thread: &usize| !self.threads[thread].has_ended() && matches!(self.threads[thread].wait, Wait::Change(_));
         looking.extend((0..self.threads.len()).filter(looks));
     }
 
     /// The number of the peers thread.
-    pub fn peers_thread(&self) -> usize {
+    pub(crate) fn peers_thread(&self) -> usize {
         self.cores
     }
 
     /// The earliest time at which a thread's wait times out.
-    pub fn next_deadline(&self) -> Option<Duration> {
+    pub(crate) fn next_deadline(&self) -> Option<Duration> {
         let running = self.threads.iter().filter(|thread| !thread.has_ended());
         let deadlines = running.filter_map(|thread| match thread.wait {
             Wait::Turn => None,
@@ -162,7 +162,7 @@ impl Life {
 
     /// Adds `passed` to the CPU time of the busy cores, which makes them move connections. Occasionally changes which cores are
     /// busy and which thread is starved.
-    pub fn work(&mut self, random: &mut Random, passed: Duration) {
+    pub(crate) fn work(&mut self, random: &mut Random, passed: Duration) {
         super::layout::perhaps_switch(&self.node, random);
         if random.chance(10) {
             self.starved = random.chance(30).then(|| random.below(self.threads.len()));
@@ -173,7 +173,7 @@ impl Life {
         }
     }
 
-    pub fn run(&mut self, thread: usize) {
+    pub(crate) fn run(&mut self, thread: usize) {
         if thread < self.cores {
             self.wakes[thread].take_rung();
             WORKED.set(self.worked[thread].0);
@@ -201,25 +201,25 @@ impl Life {
 
     /// Whether the data set is loaded and, with `appendonly`, logging has begun. Before that a disk fault aborts the start, as in
     /// redis-server.
-    pub fn has_begun(&self) -> bool {
+    pub(crate) fn has_begun(&self) -> bool {
         let persistence = &self.node.persistence;
         let is_logged = persistence.logging.load(Ordering::Relaxed) || !self.node.current_config().appendonly;
         is_logged && !persistence.phase().is_loading()
     }
 
     /// Describes what each thread waits for.
-    pub fn shown(&self) -> String {
+    pub(crate) fn shown(&self) -> String {
         let running = self.threads.iter().enumerate().filter(|(_, thread)| !thread.has_ended());
         running.map(|(number, thread)| format!("thread {number}: {:?}", thread.wait)).collect::<Vec<_>>().join("\n")
     }
 
     /// Whether the last save has failed, and no change makes another one due. As in Redis, the node then answers -MISCONF until a client saves.
-    pub fn needs_a_save(&self) -> bool {
+    pub(crate) fn needs_a_save(&self) -> bool {
         self.node.persistence.rdb_failed.load(Ordering::Relaxed) && self.node.unsaved_changes() == 0
     }
 
     /// `None` while the node runs. Afterwards its result, with the reason if it failed.
-    pub fn end(&self) -> Option<Result<(), String>> {
+    pub(crate) fn end(&self) -> Option<Result<(), String>> {
         let has_ended = self.threads.iter().all(Thread::has_ended);
         has_ended.then(|| self.failure.borrow().clone().map_or(Ok(()), Err))
     }
@@ -242,19 +242,19 @@ fn entrances(world: &mut World) -> Vec<Entrance> {
 }
 
 /// Runs a command on a shard, at the time 0.
-pub fn run_on(shard: &mut Shard, line: &str) {
+pub(crate) fn run_on(shard: &mut Shard, line: &str) {
     let args = ArgsBuf::from_line(line);
     shard.execute(Session::NOBODY.request(command_of(args.args().at(0)), args.args(), 0), &mut Vec::new());
 }
 
 /// Builds the engine of a one-core node for tests of single steps, and the receiver of its messages to `Peers`.
-pub fn lone_engine() -> (Engine, Receiver<ToPeers>) {
+pub(crate) fn lone_engine() -> (Engine, Receiver<ToPeers>) {
     let ([engine], to_peers) = engines();
     (engine, to_peers)
 }
 
 /// Like [`lone_engine`], for a node with several cores.
-pub fn engines<const CORES: usize>() -> ([Engine; CORES], Receiver<ToPeers>) {
+pub(crate) fn engines<const CORES: usize>() -> ([Engine; CORES], Receiver<ToPeers>) {
     let (mode, config, registry) = (Mode::Standalone, Config::default(), REGISTRY.clone());
     let (replication, to_peers) = Replication::new(new_id(&mut Random::new(1)), &config);
     let node = Arc::new(new_node(mode, config, None, CORES, registry, crossbeam_channel::unbounded().0, replication));

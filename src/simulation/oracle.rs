@@ -43,7 +43,7 @@ thread_local! {
     static REMOVED_HERE: RefCell<Vec<ExpiredFields>> = const { RefCell::new(Vec::new()) };
 }
 
-pub struct Oracle {
+pub(crate) struct Oracle {
     shard: Shard,
     /// For each client, the commands that have run and whose replies are not checked yet.
     ran: HashMap<ClientId, VecDeque<Ran>>,
@@ -103,7 +103,7 @@ pub struct Oracle {
 
 /// Which of a node's settings clients have changed since its start.
 #[derive(Clone, Copy, Default)]
-pub struct Changes {
+pub(crate) struct Changes {
     /// The fsync policy was changed.
     pub syncs: bool,
     /// `appendonly` was changed.
@@ -154,7 +154,7 @@ enum ScriptStatement {
 }
 
 impl Oracle {
-    pub fn new(config: &Config) -> Oracle {
+    pub(crate) fn new(config: &Config) -> Oracle {
         let hasher = KeyHasher::new([1, 2, 3, 4], 1);
         let (settings, notifies) = settings(config);
         Oracle {
@@ -193,12 +193,12 @@ impl Oracle {
     }
 
     /// Switches to another node's configuration, after a failover.
-    pub fn configure(&mut self, config: &Config) {
+    pub(crate) fn configure(&mut self, config: &Config) {
         (self.shard.settings, self.notifies) = settings(config);
     }
 
     /// Resets the state for a node that starts with the oracle's current data set.
-    pub fn begin(&mut self) {
+    pub(crate) fn begin(&mut self) {
         // All earlier clients are disconnected, so drop their watches.
         self.shard.watch = Default::default();
         (self.changes, self.reloads, self.may_follow) = (Changes::default(), false, false);
@@ -218,13 +218,13 @@ impl Oracle {
     }
 
     /// Makes the memory model use this configuration.
-    pub fn goes_by(&mut self, config: &Config) {
+    pub(crate) fn goes_by(&mut self, config: &Config) {
         self.memory.settle(config);
         self.memory.look(&self.shard, self.channels.moment);
     }
 
     /// Records the side effects that a command may have once a client has sent it.
-    pub fn is_sent(&mut self, command: &Command) {
+    pub(crate) fn is_sent(&mut self, command: &Command) {
         match command.does {
             Does::Kills => self.may_close = true,
             Does::Reloads => self.reloads = true,
@@ -243,17 +243,17 @@ impl Oracle {
     }
 
     /// Prepares for a failover, in which writes are paused and blocked clients are disconnected.
-    pub fn roles_change(&mut self) {
+    pub(crate) fn roles_change(&mut self) {
         (self.has_paused, self.may_close, self.may_follow) = (true, true, true);
         self.channels.uncertain = &[b"del", b"hdel"];
     }
 
     /// Records that the node has acknowledged a pause that lasts until `until`.
-    pub fn is_paused(&mut self, until: i64) {
+    pub(crate) fn is_paused(&mut self, until: i64) {
         self.paused_until = self.paused_until.map(|before| before.max(until));
     }
 
-    pub fn has_unfinished_script(&self) -> bool {
+    pub(crate) fn has_unfinished_script(&self) -> bool {
         !self.of_scripts.is_empty()
     }
 
@@ -275,7 +275,7 @@ impl Oracle {
         }
     }
 
-    pub fn see(&mut self, event: Event<'_>) {
+    pub(crate) fn see(&mut self, event: Event<'_>) {
         self.check_time(&event);
         match event {
             Event::Command { session, command, args, now, .. } if self.in_turn.is_some() => {
@@ -378,7 +378,7 @@ impl Oracle {
     }
 
     /// Checks that an error reply has had a cause since its command `words` was sent, at the moment `sent`.
-    pub fn check_error(&self, words: &[Vec<u8>], sent: usize, reply: &[u8]) -> Result<(), String> {
+    pub(crate) fn check_error(&self, words: &[Vec<u8>], sent: usize, reply: &[u8]) -> Result<(), String> {
         // A replica gets its libraries from the stream, which the oracle does not see.
         if self.may_follow { Ok(()) } else { self.script_errors.check(words, sent, reply) }
     }
@@ -398,7 +398,7 @@ impl Oracle {
     }
 
     /// Marks the node's data set as unknown until [`Self::take_over`]. The node evicts nothing meanwhile.
-    pub fn forget(&mut self) {
+    pub(crate) fn forget(&mut self) {
         self.learns = true;
         memory::set_unlimited();
     }
@@ -654,12 +654,12 @@ impl Oracle {
     }
 
     /// The keys that have not been removed, whether their time has run out or not.
-    pub fn present(&self) -> Vec<bool> {
+    pub(crate) fn present(&self) -> Vec<bool> {
         workload::all_keys().map(|(db, key)| self.shard.dbs()[db].contains(&self.shard.hasher.key(key.as_bytes()))).collect()
     }
 
     /// Returns the expected reply to the command `args`, whose reply the client is reading, and marks the command as answered.
-    pub fn expected(&mut self, client: ClientId, args: &[Vec<u8>], session: &Known) -> Expected {
+    pub(crate) fn expected(&mut self, client: ClientId, args: &[Vec<u8>], session: &Known) -> Expected {
         if workload::is_the_nodes(args) {
             return if extras::is_unpredictable(args) { Expected::Anything } else { Expected::Success };
         }
@@ -706,12 +706,12 @@ impl Oracle {
     }
 
     /// Describes a command that has run for `client` without an answer. Call this when the client has all its replies.
-    pub fn unanswered(&self, client: ClientId) -> Option<String> {
+    pub(crate) fn unanswered(&self, client: ClientId) -> Option<String> {
         Some(shown(self.ran.get(&client)?.front()?.args.args()))
     }
 
     /// Describes any work or expired data left over after the clients have come to rest, or a core that has not had a turn yet.
-    pub fn left_over(&self, cores: usize) -> Option<String> {
+    pub(crate) fn left_over(&self, cores: usize) -> Option<String> {
         if self.under_way.len() < cores {
             return Some("a core does not go on".to_owned());
         }
@@ -731,7 +731,7 @@ impl Oracle {
     }
 
     /// Loads the node's data set into the oracle, after it has been checked.
-    pub fn take_over(&mut self, states: &[State], dumps: Vec<Option<Vec<u8>>>) -> Result<(), String> {
+    pub(crate) fn take_over(&mut self, states: &[State], dumps: Vec<Option<Vec<u8>>>) -> Result<(), String> {
         for (((db, key), state), dump) in workload::all_keys().zip(states).zip(dumps) {
             let expiry = state.expiry.unwrap_or(0).to_string();
             let args: Vec<&[u8]> = match &dump {
@@ -774,7 +774,7 @@ fn settings(config: &Config) -> (Settings, NotifyFlags) {
 }
 
 /// The shard command called `name`, in any case. Panics if there is none.
-pub fn command_of(name: &[u8]) -> &'static ShardCommand {
+pub(crate) fn command_of(name: &[u8]) -> &'static ShardCommand {
     let is_it = |command: &&ShardCommand| command.spec.name.as_bytes().eq_ignore_ascii_case(name);
     kvshard::family::commands().find(is_it).expect("a command of the shards")
 }

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, HashMap, HashSet};
 
 #[derive(Default)]
-pub struct Order {
+pub(crate) struct Order {
     /// The transactions that may have fragments left.
     open: BTreeMap<usize, Followers>,
     /// The keys that each transaction has used since the oldest open one began.
@@ -21,11 +21,11 @@ struct Followers {
 }
 
 impl Order {
-    pub fn begin(&mut self, transaction: usize) {
+    pub(crate) fn begin(&mut self, transaction: usize) {
         self.open.insert(transaction, Followers::default());
     }
 
-    pub fn end(&mut self, transaction: usize) {
+    pub(crate) fn end(&mut self, transaction: usize) {
         self.open.remove(&transaction);
         if self.open.is_empty() {
             self.used.clear();
@@ -33,7 +33,7 @@ impl Order {
     }
 
     /// Notes that a transaction, or a command on its own (`None`), uses `keys`. False: there is no serial order any more.
-    pub fn access(&mut self, by: Option<usize>, keys: u64) -> bool {
+    pub(crate) fn access(&mut self, by: Option<usize>, keys: u64) -> bool {
         let all = by.map_or(keys, |by| *self.used.entry(by).and_modify(|used| *used |= keys).or_insert(keys));
         for (transaction, followers) in self.open.iter_mut().filter(|(transaction, _)| Some(**transaction) != by) {
             let earlier = self.used.get(transaction).unwrap_or(&0) | followers.keys;

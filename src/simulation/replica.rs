@@ -31,7 +31,7 @@ const ORDERS: &[&str] = &[
     "REPLICAOF node ?",
 ];
 
-pub struct Replica {
+pub(crate) struct Replica {
     /// The running node. Declared before `world` so that it is dropped first: the world owns its directory.
     life: Option<Life>,
     pub world: Rc<RefCell<World>>,
@@ -47,7 +47,7 @@ pub struct Replica {
 
 impl Replica {
     /// Starts a replica with an empty disk. `logs` forces `appendonly` on.
-    pub fn new(plan: &super::runs::Plan, port: u16, follows: u16, logs: bool, tls: &crate::tls::Current) -> Replica {
+    pub(crate) fn new(plan: &super::runs::Plan, port: u16, follows: u16, logs: bool, tls: &crate::tls::Current) -> Replica {
         let mut world = World::new(plan.seed ^ u64::from(port), port);
         world.tls = tls.clone();
         let mut config = Config { replicaof: address(follows), merge_shards: plan.merge_shards, ..config(&mut world) };
@@ -74,21 +74,21 @@ impl Replica {
         (self.changes, self.is_astray) = (Changes::default(), false);
     }
 
-    pub fn port(&self) -> u16 {
+    pub(crate) fn port(&self) -> u16 {
         self.world.borrow().port
     }
 
     /// The port of the replica's intended primary.
-    pub fn follows(&self) -> u16 {
+    pub(crate) fn follows(&self) -> u16 {
         self.config.replicaof.as_ref().expect("a replica").port
     }
 
-    pub fn life(&self) -> &Life {
+    pub(crate) fn life(&self) -> &Life {
         self.life.as_ref().expect("one ends only for the next to begin")
     }
 
     /// Swaps this replica with the clients' node after a failover.
-    pub fn change_places(&mut self, world: &mut Rc<RefCell<World>>, life: &mut Option<Life>, config: &mut Config) {
+    pub(crate) fn change_places(&mut self, world: &mut Rc<RefCell<World>>, life: &mut Option<Life>, config: &mut Config) {
         story::note(|| "the nodes change places".to_owned());
         // A half-closed client's pipeline could otherwise outlast the node's time as a replica: see `has_clients`.
         world.borrow_mut().reset_abandoned();
@@ -103,37 +103,37 @@ impl Replica {
     }
 
     /// Whether the replica has applied the stream with replication id `id` up to `offset`.
-    pub fn has(&self, id: ReplId, offset: u64) -> bool {
+    pub(crate) fn has(&self, id: ReplId, offset: u64) -> bool {
         let facts = self.life().node.replication.facts();
         facts.id == id && facts.upstream.as_ref().is_some_and(|upstream| upstream.is_up && upstream.applied_offset >= offset)
     }
 
     /// Whether the replica is disconnected from its primary, or has not received the data set yet.
-    pub fn is_lost(&self) -> bool {
+    pub(crate) fn is_lost(&self) -> bool {
         self.life().node.replication.is_link_down()
     }
 
     /// Whether an administrator's command is still pending. SHUTDOWN closes its connection before the node has ended.
-    pub fn is_ordered(&self) -> bool {
+    pub(crate) fn is_ordered(&self) -> bool {
         !self.orders.is_empty() || self.life().node.shutdown.is_requested()
     }
 
     /// Whether the node may still run commands from clients that it had as a primary. The oracle would not see them.
     /// A script that was sent to another core outlives its connection, and a pause can hold it back until the next promotion.
-    pub fn has_clients(&self) -> bool {
+    pub(crate) fn has_clients(&self) -> bool {
         let world = self.world.borrow();
         let has_open = world.sockets.iter().any(|(_, socket)| socket.client_end == Some(ClientEnd::Reset) && !socket.is_closed);
         has_open || self.life.as_ref().is_some_and(|life| life.has_sent_scripts.contains(&true))
     }
 
     /// Whether the replica's offset exceeds its primary's in the same history, which means that one of them counts wrongly.
-    pub fn is_ahead_of(&self, primary: &Life) -> bool {
+    pub(crate) fn is_ahead_of(&self, primary: &Life) -> bool {
         let (own, primary) = (&self.life().node.replication, &primary.node.replication);
         own.facts().id == primary.facts().id && own.offset() > primary.offset()
     }
 
     /// Describes the replica's state, for a failure message.
-    pub fn shown(&self) -> String {
+    pub(crate) fn shown(&self) -> String {
         let end = self.life().end();
         format!(
             "replica {}: {:?}\n{:?}\n{}",
@@ -145,7 +145,7 @@ impl Replica {
     }
 
     /// Runs one random step of the replica. Returns false if nothing can happen until time passes.
-    pub fn step(&mut self, random: &mut Random) -> bool {
+    pub(crate) fn step(&mut self, random: &mut Random) -> bool {
         let (mut threads, mut acts) = (Vec::new(), Vec::new());
         let chosen = {
             let world = &mut *self.world.borrow_mut();
@@ -170,7 +170,7 @@ impl Replica {
     }
 
     /// Runs the polling threads, and restarts the node if it has shut down.
-    pub fn look(&mut self, worlds: &Worlds) -> Result<(), String> {
+    pub(crate) fn look(&mut self, worlds: &Worlds) -> Result<(), String> {
         let mut looking = Vec::new();
         self.life().looking(&mut looking);
         looking.into_iter().for_each(|thread| self.run(thread));
@@ -191,12 +191,12 @@ impl Replica {
     }
 
     /// Time has passed; see [`Life::work`].
-    pub fn work(&mut self, random: &mut Random, passed: Duration) {
+    pub(crate) fn work(&mut self, random: &mut Random, passed: Duration) {
         self.life.as_mut().expect("one ends only for the next to begin").work(random, passed);
     }
 
     /// Injects a random event: a power cut, a kill, the start or end of a disk fault, or an administrator's command.
-    pub fn suffer(&mut self, worlds: &Worlds, random: &mut Random) {
+    pub(crate) fn suffer(&mut self, worlds: &Worlds, random: &mut Random) {
         match random.below(8) {
             0 => self.end(worlds, End::PowerCut),
             1 => self.end(worlds, End::Killed),
@@ -206,7 +206,7 @@ impl Replica {
     }
 
     /// Sends an administrator's command on a new connection.
-    pub fn tell(&mut self, order: &str) {
+    pub(crate) fn tell(&mut self, order: &str) {
         let order = order.replace('#', &self.follows().to_string());
         let world = &mut *self.world.borrow_mut();
         if let Some(socket) = world.connect() {
@@ -226,7 +226,7 @@ impl Replica {
     }
 
     /// Ends the process as `end` says, and restarts it.
-    pub fn end(&mut self, worlds: &Worlds, end: End) {
+    pub(crate) fn end(&mut self, worlds: &Worlds, end: End) {
         story::note(|| format!("replica {} ends: {end:?}", self.port()));
         self.life = None;
         network::end(worlds, self.port());

@@ -17,7 +17,7 @@ const CHOICE_STEPS: u64 = 20_000;
 
 impl Simulation {
     /// Starts the replicas: one of the clients' node, and sometimes a second one that follows either node.
-    pub fn begin_others(&mut self) {
+    pub(crate) fn begin_others(&mut self) {
         if !self.plan.has_replica {
             return;
         }
@@ -30,12 +30,12 @@ impl Simulation {
     }
 
     /// All worlds, that of the clients' node first.
-    pub fn worlds(&self) -> Vec<Rc<RefCell<World>>> {
+    pub(crate) fn worlds(&self) -> Vec<Rc<RefCell<World>>> {
         std::iter::once(&self.world).chain(self.replicas.iter().map(|replica| &replica.world)).cloned().collect()
     }
 
     /// Randomly gives this step to a replica or the network, and may inject a fault there. Returns whether the step was used.
-    pub fn step_others(&mut self, rests: bool) -> bool {
+    pub(crate) fn step_others(&mut self, rests: bool) -> bool {
         if self.replicas.is_empty() {
             return false;
         }
@@ -62,7 +62,7 @@ impl Simulation {
     }
 
     /// Runs one step of a replica or the network. Returns false if nothing can happen until time passes.
-    pub fn step_one_of_others(&mut self, random: &mut Random) -> bool {
+    pub(crate) fn step_one_of_others(&mut self, random: &mut Random) -> bool {
         let places = self.replicas.len() + 1;
         let first = random.below(places);
         (first..first + places).any(|place| match self.replicas.get_mut(place % places) {
@@ -112,7 +112,7 @@ impl Simulation {
     }
 
     /// Waits for the replicas to catch up, and checks their data sets against the oracle.
-    pub fn compare_replicas(&mut self) -> Result<(), String> {
+    pub(crate) fn compare_replicas(&mut self) -> Result<(), String> {
         self.gather_replicas()?;
         let before = self.oracle.borrow().present();
         let info = self.ask(&self.world.clone(), &["INFO replication".to_owned()])?;
@@ -149,7 +149,7 @@ impl Simulation {
 
     /// Crashes a replica and reads what it has loaded. The replica may be far behind, but each value must be one that its key has
     /// had: commands applied to a data set that they do not follow give others.
-    pub fn restart_replica(&mut self, end: End) -> Result<(), String> {
+    pub(crate) fn restart_replica(&mut self, end: End) -> Result<(), String> {
         let worlds = self.worlds();
         let at = self.world.borrow_mut().random.below(2);
         let Some(replica) = self.replicas.get_mut(at) else { return Ok(()) };
@@ -207,7 +207,7 @@ impl Simulation {
     }
 
     /// Runs FAILOVER while clients keep sending. A replica becomes the clients' node, and must have every write.
-    pub fn hand_over(&mut self) -> Result<(), String> {
+    pub(crate) fn hand_over(&mut self) -> Result<(), String> {
         if self.replicas.is_empty() {
             return Ok(());
         }
@@ -361,7 +361,7 @@ impl Simulation {
 
     /// Promotes a replica with REPLICAOF, by hand or through a Sentinel, and makes the old primary its replica. Writes that have
     /// not reached the new primary are lost.
-    pub fn depose(&mut self) -> Result<(), String> {
+    pub(crate) fn depose(&mut self) -> Result<(), String> {
         self.gather_replicas()?;
         let deposed = self.world.borrow().port;
         let follows = |replica: &&mut Replica| replica.follows() == deposed && !replica.is_lost();

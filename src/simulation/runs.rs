@@ -39,11 +39,11 @@ const LOOKING: Duration = Duration::from_secs(8);
 const REDUCING: Duration = Duration::from_secs(15);
 
 /// Number of lines printed from the end of a history.
-pub const LINES: usize = 300;
+pub(crate) const LINES: usize = 300;
 
 /// The parameters of one simulation.
 #[derive(Clone)]
-pub struct Plan {
+pub(crate) struct Plan {
     pub seed: u64,
     /// The seed of the clients' grammar.
     pub grammar: u64,
@@ -108,19 +108,19 @@ impl Plan {
 
 /// Event counts, by name.
 #[derive(Default)]
-pub struct Tally(BTreeMap<String, u64>);
+pub(crate) struct Tally(BTreeMap<String, u64>);
 
 impl Tally {
-    pub fn add(&mut self, name: &str, count: u64) {
+    pub(crate) fn add(&mut self, name: &str, count: u64) {
         *self.0.entry(name.to_owned()).or_default() += count;
     }
 
-    pub fn add_all(&mut self, other: &Tally) {
+    pub(crate) fn add_all(&mut self, other: &Tally) {
         other.0.iter().for_each(|(name, count)| self.add(name, *count));
     }
 
     /// `tests/tools/simulate` adds these lines up.
-    pub fn print(&self) {
+    pub(crate) fn print(&self) {
         self.0.iter().for_each(|(name, count)| println!("{count}\t{name}"));
     }
 }
@@ -140,7 +140,7 @@ thread_local! {
 }
 
 /// Installs a panic hook that records panics inside a simulation, so that they are reported as failures at the end.
-pub fn keep_panics() {
+pub(crate) fn keep_panics() {
     static ONCE: Once = Once::new();
     ONCE.call_once(|| {
         let print = panic::take_hook();
@@ -276,11 +276,11 @@ fn tell(plan: &Plan, failure: &str) -> String {
 }
 
 /// Whether to print a failure's whole history instead of shrinking it.
-pub fn is_as_is() -> bool {
+pub(crate) fn is_as_is() -> bool {
     std::env::var_os("KVCORE_AS_IS").is_some()
 }
 
-pub fn number(name: &str) -> Option<u64> {
+pub(crate) fn number(name: &str) -> Option<u64> {
     std::env::var(name).ok().and_then(|value| value.parse().ok())
 }
 

@@ -8,7 +8,7 @@ use super::workload;
 use crate::observe::clock;
 use kvshard::Args;
 
-pub struct Iteration {
+pub(crate) struct Iteration {
     db: usize,
     /// Length of the history when the first call was sent.
     began: usize,
@@ -17,16 +17,16 @@ pub struct Iteration {
 }
 
 impl Iteration {
-    pub fn new(db: usize, history: &History) -> Iteration {
+    pub(crate) fn new(db: usize, history: &History) -> Iteration {
         Iteration { db, began: history.len(), cursor: "0".to_owned(), found: Vec::new() }
     }
 
-    pub fn next_call(&self) -> Command {
+    pub(crate) fn next_call(&self) -> Command {
         Command::new((&format!("SCAN {} COUNT 1", self.cursor), Does::Scans))
     }
 
     /// Takes the reply to a call that has run in database `db`. `None`: the iteration is over.
-    pub fn answered(mut self, db: usize, reply: &[u8], history: &History) -> Result<Option<Iteration>, String> {
+    pub(crate) fn answered(mut self, db: usize, reply: &[u8], history: &History) -> Result<Option<Iteration>, String> {
         let parts = workload::items(reply).unwrap_or_default();
         let [cursor, keys] = &parts[..] else { return Err(format!("SCAN is answered {}", workload::text(reply))) };
         self.cursor = workload::text(workload::bulk(cursor).unwrap_or_default());
@@ -56,6 +56,6 @@ impl Iteration {
 }
 
 /// Whether this is a call of an iteration. Its cursor means nothing to the oracle's shard.
-pub fn is_call(args: Args<'_>) -> bool {
+pub(crate) fn is_call(args: Args<'_>) -> bool {
     args.is(0, "scan") && args.is(3, "1")
 }

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 
 /// The last moment at which each cause existed, by the logical clock of [`Channels`](super::channels::Channels). `None`: never.
 #[derive(Default)]
-pub struct ScriptErrors {
+pub(crate) struct ScriptErrors {
     /// The cores whose scripts have exceeded `busy-reply-threshold`.
     busy_cores: BTreeSet<ShardId>,
     busy: Option<usize>,
@@ -18,22 +18,22 @@ pub struct ScriptErrors {
 const LASTS: Option<usize> = Some(usize::MAX);
 
 impl ScriptErrors {
-    pub fn set_busy(&mut self, core: ShardId, is_busy: bool, moment: usize) {
+    pub(crate) fn set_busy(&mut self, core: ShardId, is_busy: bool, moment: usize) {
         self.busy_cores.remove(&core);
         self.busy_cores.extend(is_busy.then_some(core));
         self.busy = if self.busy_cores.is_empty() { Some(moment) } else { LASTS };
     }
 
-    pub fn kill(&mut self, moment: usize) {
+    pub(crate) fn kill(&mut self, moment: usize) {
         self.killed = Some(moment);
     }
 
-    pub fn set_library(&mut self, exists: bool, moment: usize) {
+    pub(crate) fn set_library(&mut self, exists: bool, moment: usize) {
         self.no_library = if exists { self.no_library.min(Some(moment)) } else { LASTS };
     }
 
     /// Checks the reply to the command `words`, which was sent at the moment `sent`.
-    pub fn check(&self, words: &[Vec<u8>], sent: usize, reply: &[u8]) -> Result<(), String> {
+    pub(crate) fn check(&self, words: &[Vec<u8>], sent: usize, reply: &[u8]) -> Result<(), String> {
         let Some(error) = reply.strip_prefix(b"-") else { return Ok(()) };
         let error = error.strip_prefix(b"EXECABORT Transaction discarded because of: ").unwrap_or(error);
         // SCRIPT KILL gets BUSY while any function runs, and FUNCTION KILL while any script does.

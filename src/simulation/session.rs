@@ -3,24 +3,24 @@
 use super::workload;
 use std::collections::VecDeque;
 
-pub type Words = Vec<Vec<u8>>;
+pub(crate) type Words = Vec<Vec<u8>>;
 
 /// One command from a client.
 #[derive(Clone, Debug)]
-pub struct Command {
+pub(crate) struct Command {
     pub words: Words,
     pub does: Does,
 }
 
 impl Command {
-    pub fn new((line, does): (&str, Does)) -> Command {
+    pub(crate) fn new((line, does): (&str, Does)) -> Command {
         Command { words: line.split(' ').map(|word| word.as_bytes().to_vec()).collect(), does }
     }
 }
 
 /// A command's side effect apart from its work on keys, if it is not refused.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Does {
+pub(crate) enum Does {
     Nothing,
     RunsScript,
     /// `Begins`, `Runs` and `Discards` are MULTI, EXEC and DISCARD.
@@ -65,7 +65,7 @@ pub enum Does {
 
 /// What a client subscribes to.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Kind {
+pub(crate) enum Kind {
     Channel,
     Pattern,
     Shard,
@@ -73,14 +73,14 @@ pub enum Kind {
 
 impl Does {
     /// Whether the command ends a transaction instead of being queued in it.
-    pub fn ends_transaction(self) -> bool {
+    pub(crate) fn ends_transaction(self) -> bool {
         matches!(self, Does::Runs | Does::Discards | Does::Resets | Does::Quits)
     }
 }
 
 /// The CLIENT REPLY mode.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub enum Replies {
+pub(crate) enum Replies {
     #[default]
     On,
     Off,
@@ -89,7 +89,7 @@ pub enum Replies {
 
 /// The connection state that results from a client's commands.
 #[derive(Default, Debug)]
-pub struct Session {
+pub(crate) struct Session {
     pub db: usize,
     pub resp3: bool,
     pub replies: Replies,
@@ -106,12 +106,12 @@ pub struct Session {
 
 impl Session {
     /// Whether any command may be sent, runs at once, and is answered.
-    pub fn is_plain(&self) -> bool {
+    pub(crate) fn is_plain(&self) -> bool {
         self.replies == Replies::On && self.queued.is_none() && self.subscriptions.is_empty() && !self.monitors
     }
 
     /// Applies a command that has run, or will run, to the state.
-    pub fn follow(&mut self, command: &Command) {
+    pub(crate) fn follow(&mut self, command: &Command) {
         if self.replies == Replies::SkipNext {
             self.replies = Replies::On;
         }
@@ -154,7 +154,7 @@ impl Session {
     }
 
     /// The confirmations expected for a subscribe or unsubscribe command, one for each name.
-    pub fn confirmations(&self, command: &Command) -> VecDeque<Vec<u8>> {
+    pub(crate) fn confirmations(&self, command: &Command) -> VecDeque<Vec<u8>> {
         let (kind, begins) = match command.does {
             Does::Subscribes(kind) => (kind, true),
             Does::Unsubscribes(kind) => (kind, false),
@@ -176,7 +176,7 @@ impl Session {
     }
 
     /// Whether the client gets a reply to this command.
-    pub fn hears(&self, command: &Command) -> bool {
+    pub(crate) fn hears(&self, command: &Command) -> bool {
         match command.does {
             Does::Replies(replies) => replies == Replies::On,
             _ => self.replies == Replies::On,

@@ -10,7 +10,7 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 
 /// The default is a key that does not exist.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct State {
+pub(crate) struct State {
     /// Digest and expiry time of each part that can expire separately: the fields of a hash, sorted, or the whole of any other
     /// value.
     pub parts: Vec<(u64, Option<i64>)>,
@@ -19,7 +19,7 @@ pub struct State {
 }
 
 impl State {
-    pub fn of(value: Value<'_>, expiry: Option<i64>) -> State {
+    pub(crate) fn of(value: Value<'_>, expiry: Option<i64>) -> State {
         let mut parts = match value {
             Value::Hash(hash) => {
                 let fields = hash.iter().map(|(field, value)| (field.to_vec(), value.to_vec()));
@@ -36,12 +36,12 @@ impl State {
     }
 
     /// The function libraries with these codes, as if they were the value of a key.
-    pub fn of_libraries<'a>(codes: impl IntoIterator<Item = &'a [u8]>) -> State {
+    pub(crate) fn of_libraries<'a>(codes: impl IntoIterator<Item = &'a [u8]>) -> State {
         State { parts: codes.into_iter().map(|code| (hashed(code), None)).collect(), expiry: None }
     }
 
     /// Builds the state from a DUMP payload.
-    pub fn of_dump(dump: &[u8], expiry: Option<i64>) -> State {
+    pub(crate) fn of_dump(dump: &[u8], expiry: Option<i64>) -> State {
         let limits = ValueLimits::new(&Settings::default(), &ahash::RandomState::with_seed(1));
         let decoded =
             decode_value(dump[0], Default::default(), &mut Reader::new(&dump[1..]), &limits).expect("DUMP gives a value");
@@ -49,7 +49,7 @@ impl State {
     }
 
     /// Whether `found` matches this expected state at the time `now`. An expired key or field may be present or absent.
-    pub fn allows(&self, found: &State, now: i64) -> bool {
+    pub(crate) fn allows(&self, found: &State, now: i64) -> bool {
         self.living(now).eq(found.living(now))
     }
 

@@ -22,7 +22,7 @@ const CONNECTIONS_PERCENT: usize = 60;
 const LONG_BYTES: usize = 260 << 10;
 
 /// Draws the TLS settings of one history, for all its nodes and clients.
-pub fn settings(random: &mut Random) -> Current {
+pub(crate) fn settings(random: &mut Random) -> Current {
     let config = Config {
         tls_port: 1,
         tls_cert_file: Text::new(IDENTITY),
@@ -37,7 +37,7 @@ pub fn settings(random: &mut Random) -> Current {
 }
 
 /// A command whose request and reply take many records.
-pub fn long_echo(random: &mut Random) -> Command {
+pub(crate) fn long_echo(random: &mut Random) -> Command {
     // The period is a prime, so a part that is out of place changes the text.
     let period: Vec<u8> = (0..251).map(|_| b'a' + random.below(26) as u8).collect();
     let text = period.repeat((LONG_BYTES + random.below(LONG_BYTES / 2)).div_ceil(period.len()));
@@ -45,7 +45,7 @@ pub fn long_echo(random: &mut Random) -> Command {
 }
 
 /// The client's end of a connection with TLS.
-pub struct Tunnel {
+pub(crate) struct Tunnel {
     socket: usize,
     session: Box<Session>,
     /// The client has closed its sending side.
@@ -54,19 +54,19 @@ pub struct Tunnel {
 
 impl Tunnel {
     /// Connects to `tls-port`. `None`: this connection is not to use TLS, or nobody listens.
-    pub fn connect(world: &mut World) -> Option<(usize, Tunnel)> {
+    pub(crate) fn connect(world: &mut World) -> Option<(usize, Tunnel)> {
         let context = world.tls.get().filter(|_| world.random.chance(CONNECTIONS_PERCENT))?;
         let socket = world.connect_encrypted()?;
         story::note(|| format!("a client connects with TLS: {socket}"));
         Some((socket, Tunnel { socket, session: context.connect("node").expect("a session"), has_ended: false }))
     }
 
-    pub fn is_handshaking(&self) -> bool {
+    pub(crate) fn is_handshaking(&self) -> bool {
         self.session.is_handshaking()
     }
 
     /// Sends what the handshake has due, and `plain` as soon as the handshake allows.
-    pub fn send(&mut self, world: &mut World, plain: &[u8]) {
+    pub(crate) fn send(&mut self, world: &mut World, plain: &[u8]) {
         if !self.has_ended {
             let mut encrypted = Vec::new();
             self.session.encrypt(plain, &mut encrypted);
@@ -75,7 +75,7 @@ impl Tunnel {
     }
 
     /// Replaces the bytes that were read from the socket by the plain text that they complete, and continues the handshake.
-    pub fn decrypt(&mut self, world: &mut World, bytes: &mut Vec<u8>) -> Result<(), String> {
+    pub(crate) fn decrypt(&mut self, world: &mut World, bytes: &mut Vec<u8>) -> Result<(), String> {
         let (encrypted, socket) = (std::mem::take(bytes), self.socket);
         if self.has_ended && self.is_handshaking() {
             return Ok(());
@@ -89,7 +89,7 @@ impl Tunnel {
     }
 
     /// Closes the sending side: with the alert `close_notify`, by closing the socket, or with both.
-    pub fn finish(&mut self, world: &mut World) {
+    pub(crate) fn finish(&mut self, world: &mut World) {
         let (notifies, closes) = *world.random.pick(&[(true, false), (false, true), (true, true)]);
         if notifies {
             world.client_sends(self.socket, &self.session.farewell());

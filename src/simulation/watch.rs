@@ -18,7 +18,7 @@ use std::net::{IpAddr, Ipv4Addr};
 const NEVER_MS: &[u8] = b"9000000000000000";
 const TICK_MS: i64 = 100;
 
-pub struct Watch {
+pub(crate) struct Watch {
     machine: Sentinel,
     connections: BTreeMap<ClientId, Connection>,
     ticked_ms: i64,
@@ -38,7 +38,7 @@ struct Connection {
 
 impl Watch {
     /// Starts a Sentinel that monitors the node at port `primary`. [`Self::step`] then forces a failover.
-    pub fn begin(primary: u16, seed: u64) -> Watch {
+    pub(crate) fn begin(primary: u16, seed: u64) -> Watch {
         // All nodes are on one host: their ports tell them apart.
         let outside = Outside { resolve: |_| Some(IpAddr::V4(Ipv4Addr::LOCALHOST)), is_executable: |_| false };
         let now = clock::wall_ms();
@@ -59,7 +59,7 @@ impl Watch {
     }
 
     /// Ticks the Sentinel when that is due, and exchanges data between it and the nodes.
-    pub fn step(&mut self, worlds: &Worlds) {
+    pub(crate) fn step(&mut self, worlds: &Worlds) {
         let now = clock::wall_ms();
         if now - self.ticked_ms >= TICK_MS {
             self.ticked_ms = now;
@@ -134,7 +134,7 @@ impl Watch {
     }
 
     /// Sends QUIT behind the Sentinel's commands to a node. Returns the sockets: the node closes each when it has run them.
-    pub fn quit(&self, port: u16, worlds: &Worlds) -> Vec<usize> {
+    pub(crate) fn quit(&self, port: u16, worlds: &Worlds) -> Vec<usize> {
         let to_node = self.connections.values().filter(|connection| connection.to == port);
         let sockets: Vec<usize> = to_node.filter_map(|connection| connection.socket).collect();
         sockets.iter().for_each(|&socket| network::world(worlds, port).client_sends(socket, b"QUIT\r\n"));
@@ -142,7 +142,7 @@ impl Watch {
     }
 
     /// Stops the Sentinel and closes its connections.
-    pub fn end(mut self, worlds: &Worlds) {
+    pub(crate) fn end(mut self, worlds: &Worlds) {
         self.connections.keys().copied().collect::<Vec<_>>().into_iter().for_each(|id| self.close(id, worlds));
     }
 }

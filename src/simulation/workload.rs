@@ -16,23 +16,23 @@ use kvshard::family::generic::dump_payload;
 use kvshard::keyspace::{ClientId, Value};
 
 /// There are few keys, so that commands conflict. Keys with the same hash tag are always on one core.
-pub const KEYS: [&str; 12] = ["a", "b", "c", "d", "e", "f", "g", "h", "{t}1", "{t}2", "{u}1", "{u}2"];
-pub const DATABASES: usize = 2;
+pub(crate) const KEYS: [&str; 12] = ["a", "b", "c", "d", "e", "f", "g", "h", "{t}1", "{t}2", "{u}1", "{u}2"];
+pub(crate) const DATABASES: usize = 2;
 /// The checks treat the function libraries as one more key. This is its index, after those of [`all_keys`].
-pub const LIBRARIES: usize = DATABASES * KEYS.len();
+pub(crate) const LIBRARIES: usize = DATABASES * KEYS.len();
 
 /// Each key of each database.
-pub fn all_keys() -> impl Iterator<Item = (usize, &'static str)> {
+pub(crate) fn all_keys() -> impl Iterator<Item = (usize, &'static str)> {
     (0..DATABASES).flat_map(|db| KEYS.iter().map(move |&key| (db, key)))
 }
 
 /// A key's index in [`all_keys`].
-pub fn index_of(db: usize, key: &[u8]) -> Option<usize> {
+pub(crate) fn index_of(db: usize, key: &[u8]) -> Option<usize> {
     all_keys().position(|(of, name)| of == db && name.as_bytes() == key)
 }
 
 /// Returns a key's name and database, given its index in [`all_keys`].
-pub fn key_name(key: usize) -> String {
+pub(crate) fn key_name(key: usize) -> String {
     all_keys().nth(key).map_or("the function library".to_owned(), |(db, key)| format!("{key} in database {db}"))
 }
 
@@ -164,9 +164,9 @@ const EXPIRING: &[&str] = &[
     "PEXPIRETIME k",
 ];
 /// The first line of [`SCRIPT`].
-pub const SHEBANG: &str = "#!lua";
+pub(crate) const SHEBANG: &str = "#!lua";
 /// A script that runs the commands in ARGV, each terminated by `|`, and returns their replies.
-pub const SCRIPT: &str = "#!lua
+pub(crate) const SCRIPT: &str = "#!lua
 local replies, command = {}, {}
 for _, word in ipairs(ARGV) do
     if word == '|' then
@@ -258,12 +258,12 @@ const SUBSCRIBING: &[(&str, Does)] = &[
 ];
 /// The message gets its text from [`Channels`](super::channels::Channels).
 const PUBLISHING: &[(&str, Does)] = &[("PUBLISH ch 0", Does::Publishes), ("SPUBLISH ch 0", Does::Publishes)];
-pub const REPLY_ON: (&str, Does) = ("CLIENT REPLY ON", Does::Replies(Replies::On));
+pub(crate) const REPLY_ON: (&str, Does) = ("CLIENT REPLY ON", Does::Replies(Replies::On));
 /// Commands that clients send while replies are off. `u` stands for a unique value, which shows which of them have run.
 const UNHEARD: &[&str] = &["SET k u", "APPEND s u", "RPUSH l u", "SADD e u", "HSET h u v", "MSET s u s u", "MSET k u k u k u"];
 
 /// The commands and keys that the clients of one simulation use. They are random subsets, so that commands conflict more often.
-pub struct Grammar {
+pub(crate) struct Grammar {
     commands: Vec<(&'static str, Does)>,
     connections: Vec<(&'static str, Does)>,
     administration: Vec<(&'static str, Does)>,
@@ -283,14 +283,14 @@ pub struct Grammar {
 }
 
 /// Draws at least `least` items from `all`, with replacement.
-pub fn some<T: Copy>(random: &mut Random, all: &[T], least: usize) -> Vec<T> {
+pub(crate) fn some<T: Copy>(random: &mut Random, all: &[T], least: usize) -> Vec<T> {
     let count = least + random.below(all.len() - least + 1);
     (0..count).map(|_| *random.pick(all)).collect()
 }
 
 impl Grammar {
     /// `may_load`: the append-only file always has the whole data set, unless clients switch it off.
-    pub fn new(random: &mut Random, may_load: bool, extras: Option<Extras>) -> Grammar {
+    pub(crate) fn new(random: &mut Random, may_load: bool, extras: Option<Extras>) -> Grammar {
         let plain = COMMANDS.iter().map(|line| (*line, Does::Nothing));
         let mut all: Vec<_> = plain.chain([("SELECT d", Does::Selects)]).collect();
         let subscribing = [0, 2, 5, 10][random.below(4)];
@@ -324,7 +324,7 @@ impl Grammar {
     }
 
     /// A grammar of only these `lines`, on a few keys. `scripts` percent of the commands are scripts.
-    pub fn of(lines: &[&'static str], scripts: usize) -> Grammar {
+    pub(crate) fn of(lines: &[&'static str], scripts: usize) -> Grammar {
         Grammar {
             commands: lines.iter().map(|line| (*line, Does::Nothing)).collect(),
             connections: Vec::new(),
@@ -342,17 +342,17 @@ impl Grammar {
     }
 
     /// Whether clients may shrink or drop a node's backlog.
-    pub fn changes_backlog(&self) -> bool {
+    pub(crate) fn changes_backlog(&self) -> bool {
         self.administrating > 0 && self.directives.iter().any(|command| command.words[2].starts_with(b"repl-backlog"))
     }
 
     /// Whether clients may send DEBUG LOADAOF.
-    pub fn loads_logs(&self) -> bool {
+    pub(crate) fn loads_logs(&self) -> bool {
         self.administration.iter().any(|(line, _)| *line == "DEBUG LOADAOF")
     }
 
     /// Generates the next command for a client whose session state is `said`. `clients`: the ids of all clients.
-    pub fn command(&self, random: &mut Random, said: &Session, clients: &[ClientId]) -> Command {
+    pub(crate) fn command(&self, random: &mut Random, said: &Session, clients: &[ClientId]) -> Command {
         let in_multi = said.queued.is_some();
         let extra = self.extras.as_ref().and_then(|extras| extras.line(random, said));
         let may_script = extra.is_none() && said.replies == Replies::On && (said.resp3 || said.subscriptions.is_empty());
@@ -462,7 +462,7 @@ impl Grammar {
     }
 }
 
-pub fn is_key(word: &[u8]) -> bool {
+pub(crate) fn is_key(word: &[u8]) -> bool {
     KEYS.iter().any(|key| key.as_bytes() == word)
 }
 
@@ -483,7 +483,7 @@ fn unrolled(keys: &[Vec<u8>], words: &[Vec<u8>]) -> String {
 }
 
 /// The commands that a script runs.
-pub fn commands_of_script<'a>(args: Args<'a>) -> Vec<Vec<&'a [u8]>> {
+pub(crate) fn commands_of_script<'a>(args: Args<'a>) -> Vec<Vec<&'a [u8]>> {
     let keys: usize = text(&args[2]).parse().expect("a number");
     let words: Vec<&[u8]> = args.iter().skip(KEYS_AT + keys).collect();
     let mut commands: Vec<Vec<&[u8]>> = words.split(|word| *word == b"|").map(<[_]>::to_vec).collect();
@@ -492,7 +492,7 @@ pub fn commands_of_script<'a>(args: Args<'a>) -> Vec<Vec<&'a [u8]>> {
 }
 
 /// Converts a command's RESP2 reply to the form in which a script returns it.
-pub fn as_of_script(reply: &[u8], resp3: bool) -> Vec<u8> {
+pub(crate) fn as_of_script(reply: &[u8], resp3: bool) -> Vec<u8> {
     match reply {
         b"$-1\r\n" | b"*-1\r\n" => if resp3 { &b"_\r\n"[..] } else { b"$-1\r\n" }.to_vec(),
         [b'*', ..] => {
@@ -508,11 +508,11 @@ pub fn as_of_script(reply: &[u8], resp3: bool) -> Vec<u8> {
     }
 }
 
-pub fn shown(words: &[Vec<u8>]) -> String {
+pub(crate) fn shown(words: &[Vec<u8>]) -> String {
     shown_args(words.iter().map(Vec::as_slice))
 }
 
-pub fn shown_args<'a>(words: impl Iterator<Item = &'a [u8]>) -> String {
+pub(crate) fn shown_args<'a>(words: impl Iterator<Item = &'a [u8]>) -> String {
     let word = |word: &'a [u8]| match word.len() >= SCRIPT.len() - SHEBANG.len() {
         true if word.len() > SCRIPT.len() * 10 => format!("({} bytes)", word.len()).into(),
         true => format!("(script of {} bytes)", word.len()).into(),
@@ -521,34 +521,34 @@ pub fn shown_args<'a>(words: impl Iterator<Item = &'a [u8]>) -> String {
     words.map(word).collect::<Vec<_>>().join(" ")
 }
 
-pub fn text(reply: &[u8]) -> String {
+pub(crate) fn text(reply: &[u8]) -> String {
     String::from_utf8_lossy(&reply[..reply.len().min(300)]).replace("\r\n", " ")
 }
 
 /// Whether the node runs this command by itself, and the data set is not involved.
-pub fn is_the_nodes(words: &[Vec<u8>]) -> bool {
+pub(crate) fn is_the_nodes(words: &[Vec<u8>]) -> bool {
     let names = ArgsBuf::from_slices(&words.iter().take(2).map(Vec::as_slice).collect::<Vec<_>>());
     REGISTRY.find(names.args()).is_none_or(|command| matches!(command.run, Run::Node(_)) && !is_about_node(command))
 }
 
 /// Whether the reply is an error with which the node refuses a command without running it.
-pub fn is_refusal(reply: &[u8]) -> bool {
+pub(crate) fn is_refusal(reply: &[u8]) -> bool {
     let errors = ["-LOADING", "-MISCONF", "-EXECABORT", "-NOREPLICAS", "-READONLY", "-BUSY ", "-ERR Function not found"];
     is_out_of_memory(reply) || errors.iter().any(|error| reply.starts_with(error.as_bytes()))
 }
 
 /// Whether the reply says that the node's memory is full. A command that finds its value too large has run, and is not meant.
-pub fn is_out_of_memory(reply: &[u8]) -> bool {
+pub(crate) fn is_out_of_memory(reply: &[u8]) -> bool {
     reply.starts_with(b"-OOM") && !reply.starts_with(b"-OOM the value")
 }
 
 /// Whether the reply says that a save or rewrite failed, or that another one is in progress.
-pub fn is_not_saved(reply: &[u8]) -> bool {
+pub(crate) fn is_not_saved(reply: &[u8]) -> bool {
     [&b"-ERR\r\n"[..], b"-ERR Background", b"-ERR Another child"].iter().any(|error| reply.starts_with(error))
 }
 
 /// The length of the reply that `bytes` begin with, if it is whole.
-pub fn reply_len(bytes: &[u8]) -> Option<usize> {
+pub(crate) fn reply_len(bytes: &[u8]) -> Option<usize> {
     let line = bytes.iter().position(|byte| *byte == b'\n')? + 1;
     let number = || std::str::from_utf8(&bytes[1..line - 2]).ok()?.parse::<i64>().ok();
     let items = |count: i64| (0..count).try_fold(line, |at, _| Some(at + reply_len(bytes.get(at..)?)?));
@@ -565,20 +565,20 @@ pub fn reply_len(bytes: &[u8]) -> Option<usize> {
 }
 
 /// The parts of an array, set, map or message.
-pub fn items(reply: &[u8]) -> Option<Vec<Vec<u8>>> {
+pub(crate) fn items(reply: &[u8]) -> Option<Vec<Vec<u8>>> {
     let start = reply.windows(2).position(|pair| pair == b"\r\n")? + 2;
     matches!(reply[0], b'*' | b'~' | b'%' | b'>').then(|| replies(&reply[start..]))
 }
 
 /// The elements of a Pub/Sub message. `None`: the reply is not a message.
-pub fn message(reply: &[u8]) -> Option<Vec<Vec<u8>>> {
+pub(crate) fn message(reply: &[u8]) -> Option<Vec<Vec<u8>>> {
     let parts = items(reply).filter(|_| matches!(reply[0], b'*' | b'>'))?;
     let is_message = matches!(bulk(parts.first()?)?, b"message" | b"smessage" | b"pmessage");
     is_message.then(|| parts.iter().filter_map(|part| bulk(part).map(<[u8]>::to_vec)).collect())
 }
 
 /// The whole replies that `bytes` begin with.
-pub fn replies(bytes: &[u8]) -> Vec<Vec<u8>> {
+pub(crate) fn replies(bytes: &[u8]) -> Vec<Vec<u8>> {
     let (mut replies, mut rest) = (Vec::new(), bytes);
     while let Some(len) = reply_len(rest) {
         replies.push(rest[..len].to_vec());
@@ -588,20 +588,20 @@ pub fn replies(bytes: &[u8]) -> Vec<Vec<u8>> {
 }
 
 /// The string of a reply; `None`: it is null.
-pub fn bulk(reply: &[u8]) -> Option<&[u8]> {
+pub(crate) fn bulk(reply: &[u8]) -> Option<&[u8]> {
     let start = reply.windows(2).position(|pair| pair == b"\r\n")? + 2;
     (start < reply.len()).then(|| &reply[start..reply.len() - 2])
 }
 
 /// The value of a numeric INFO field, or 0 if it is missing.
-pub fn field(info: &[u8], name: &str) -> u64 {
+pub(crate) fn field(info: &[u8], name: &str) -> u64 {
     let text = String::from_utf8_lossy(info);
     let values = text.lines().filter_map(|line| line.strip_prefix(name)?.strip_prefix(':'));
     values.filter_map(|value| value.trim().parse().ok()).next().unwrap_or_default()
 }
 
 /// The value of an integer reply.
-pub fn number(reply: &[u8]) -> Option<i64> {
+pub(crate) fn number(reply: &[u8]) -> Option<i64> {
     text(reply).trim().strip_prefix(':')?.parse().ok()
 }
 

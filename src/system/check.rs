@@ -9,7 +9,7 @@ use super::wanted::{Item, Kind, Recommendation, wanted};
 
 /// Where the present settings are read. Tests put a directory in place of `/`.
 #[derive(Clone, Debug)]
-pub struct Machine {
+pub(crate) struct Machine {
     pub root: PathBuf,
     /// Whether an io_uring can be created; if not, the system's error.
     pub ring: Result<(), String>,
@@ -17,7 +17,7 @@ pub struct Machine {
 
 impl Machine {
     /// The machine this process runs on.
-    pub fn this() -> Machine {
+    pub(crate) fn this() -> Machine {
         let ring = io_uring::IoUring::new(2).map(drop);
         Machine { root: PathBuf::from("/"), ring: ring.map_err(|error| error.to_string()) }
     }
@@ -56,7 +56,7 @@ impl Machine {
 }
 
 /// The report on a machine in `role`, and whether everything is as wanted. Reads only.
-pub fn check(machine: &Machine, role: Role) -> (String, bool) {
+pub(crate) fn check(machine: &Machine, role: Role) -> (String, bool) {
     let name = role.name();
     let mut report = format!("Settings of this machine for the role {name}. Nothing is changed by this check.\n\n");
     let mut differing = 0;

@@ -9,14 +9,14 @@ const HOST_PID_NAMESPACE: &str = "pid:[4026531836]";
 const LIMIT_MAX: u64 = 1 << 62;
 
 /// Whether the process has other namespaces than the host, so that it cannot know who else uses its CPUs.
-pub fn is_isolated() -> bool {
+pub(crate) fn is_isolated() -> bool {
     let namespace = |path| fs::read_link(Path::new("/proc").join(path)).ok();
     let has_own_network = namespace("1/ns/net").is_some_and(|first| Some(first) != namespace("self/ns/net"));
     has_own_network || namespace("self/ns/pid").is_some_and(|own| own != Path::new(HOST_PID_NAMESPACE))
 }
 
 /// A warning if the kernel would kill the process before `maxmemory` (0: none) makes it evict or refuse writes.
-pub fn memory_warning(maxmemory: u64) -> Option<String> {
+pub(crate) fn memory_warning(maxmemory: u64) -> Option<String> {
     warning_below(Path::new("/"), maxmemory)
 }
 

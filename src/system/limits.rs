@@ -21,7 +21,7 @@ type Resource = libc::c_int;
 /// Raises the soft limits on locked memory, threads and descriptors to the hard ones. A burst of connections takes descriptors
 /// before the node can refuse them, and links to other nodes do not count against `maxclients`. Under a limit on addresses,
 /// makes the C library thrifty with them.
-pub fn raise_soft_limits() {
+pub(crate) fn raise_soft_limits() {
     raise(RLIMIT_MEMLOCK, LOCKED_BYTES_WANTED);
     for resource in [RLIMIT_MEMLOCK, RLIMIT_NPROC, RLIMIT_NOFILE] {
         raise(resource, get(resource).rlim_max);
@@ -33,7 +33,7 @@ pub fn raise_soft_limits() {
 
 /// Raises the limit on descriptors for `maxclients`, or lowers `maxclients` to what the limit allows. An embedded Sentinel
 /// may have as many clients as the node.
-pub fn fit_clients(mut config: Config, cores: usize) -> Result<Config, String> {
+pub(crate) fn fit_clients(mut config: Config, cores: usize) -> Result<Config, String> {
     let nodes = 1 + u64::from(config.embeds_sentinel());
     let for_metrics = if config.metrics_port == 0 { 0 } else { kvops::monitor::DESCRIPTORS_MAX };
     let reserved = RESERVED_DESCRIPTORS * nodes + DESCRIPTORS_PER_CORE * cores as u64 + for_metrics;
@@ -62,7 +62,7 @@ pub fn fit_clients(mut config: Config, cores: usize) -> Result<Config, String> {
 }
 
 /// The cause of a failure to obtain a thread, ring or descriptor, with its remedy.
-pub fn explain(error: &io::Error) -> String {
+pub(crate) fn explain(error: &io::Error) -> String {
     if let Some(lack) = lack_of_locked_memory().filter(|_| error.raw_os_error() == Some(libc::ENOMEM)) {
         return lack;
     }
@@ -78,7 +78,7 @@ pub fn explain(error: &io::Error) -> String {
 }
 
 /// The remedy if the limit on locked memory is lower than a node wants it.
-pub fn lack_of_locked_memory() -> Option<String> {
+pub(crate) fn lack_of_locked_memory() -> Option<String> {
     let (limit, wanted) = (get(RLIMIT_MEMLOCK).rlim_cur >> 10, LOCKED_BYTES_WANTED >> 10);
     let remedy = format!("raise it to {wanted} kB (`ulimit -l {wanted}`, or LimitMEMLOCK=64M in the systemd unit)");
     (limit < wanted).then(|| format!("RLIMIT_MEMLOCK is {limit} kB: {remedy}"))

@@ -5,19 +5,19 @@
 //! themselves, which are built in, so that the check and what `tuning/apply` installs cannot differ.
 
 mod check;
-pub mod container;
-pub mod limits;
-pub mod oom_score;
-pub mod output;
-pub mod process;
-pub mod scheduling;
+pub(crate) mod container;
+pub(crate) mod limits;
+pub(crate) mod oom_score;
+pub(crate) mod output;
+pub(crate) mod process;
+pub(crate) mod scheduling;
 mod wanted;
 
-pub use check::{Machine, check};
+pub(crate) use check::{Machine, check};
 
 /// What a machine is for; each role has its own settings.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
-pub enum Role {
+pub(crate) enum Role {
     /// It runs kvcore.
     Store,
     /// It runs HAProxy in front of kvcore.
@@ -26,7 +26,7 @@ pub enum Role {
 
 impl Role {
     /// The role as the command line and the tuning folder call it.
-    pub fn name(self) -> &'static str {
+    pub(crate) fn name(self) -> &'static str {
         match self {
             Role::Store => "store",
             Role::Proxy => "proxy",

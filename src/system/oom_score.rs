@@ -16,7 +16,7 @@ const SCORE_MAX: i32 = 1000;
 static ORIGINAL: Mutex<Option<i32>> = Mutex::new(None);
 
 /// Gives the process the score that `config` wants for its role. Logs an error.
-pub fn adjust(config: &Config) -> io::Result<()> {
+pub(crate) fn adjust(config: &Config) -> io::Result<()> {
     let adjusted = adjust_from(&mut ORIGINAL.lock().unwrap_or_else(|poisoned| poisoned.into_inner()), config);
     adjusted.inspect_err(|error| log::warning(&format!("Unable to write oom_score_adj: {}", os_reason(error))))
 }

@@ -13,7 +13,7 @@ use std::os::unix::process::CommandExt;
 use std::process::{Child, Command, Stdio};
 
 /// Detaches from the terminal. Must be called before any thread is started.
-pub fn daemonize() -> io::Result<()> {
+pub(crate) fn daemonize() -> io::Result<()> {
     // SAFETY: the process has one thread; the parent leaves at once without running destructors.
     unsafe {
         match libc::fork() {
@@ -37,7 +37,7 @@ pub fn daemonize() -> io::Result<()> {
 
 /// Notifies the supervisor named by `supervised` that the process has started. Returns whether there is one; if so, an `auto` in
 /// `mode` is replaced by the detected supervisor.
-pub fn meet_supervisor(mode: &mut Supervision) -> bool {
+pub(crate) fn meet_supervisor(mode: &mut Supervision) -> bool {
     let asked = match *mode {
         Supervision::Auto if env::var_os(UPSTART_JOB).is_some() => Supervision::Upstart,
         Supervision::Auto if env::var_os(supervisor::ADDRESS).is_some() => Supervision::Systemd,
@@ -79,7 +79,7 @@ fn stop_for_upstart() -> bool {
 }
 
 /// Keeps the kernel from backing memory with huge pages (`disable-thp`): they cost a small node several MB.
-pub fn disable_huge_pages() {
+pub(crate) fn disable_huge_pages() {
     // SAFETY: no memory is involved. Where it fails, memory is as it was.
     unsafe { libc::prctl(libc::PR_SET_THP_DISABLE, 1, 0, 0, 0) };
 }
@@ -96,7 +96,7 @@ fn shutdown_signals() -> libc::sigset_t {
 }
 
 /// Locks a file for this process, as long as it is open. False: another process has locked it.
-pub fn lock_file(file: &File) -> io::Result<bool> {
+pub(crate) fn lock_file(file: &File) -> io::Result<bool> {
     // SAFETY: the descriptor is that of an open file.
     if unsafe { libc::flock(file.as_raw_fd(), libc::LOCK_EX | libc::LOCK_NB) } == 0 {
         return Ok(true);
@@ -107,7 +107,7 @@ pub fn lock_file(file: &File) -> io::Result<bool> {
 
 /// Blocks SIGTERM and SIGINT, for which [`watch_signals`] waits; must be called before threads are started. Ignores SIGPIPE,
 /// SIGHUP and SIGALRM, and also SIGXFSZ: a file at its size limit then gives an error, as a full disk does.
-pub fn block_signals() {
+pub(crate) fn block_signals() {
     let set = shutdown_signals();
     // SAFETY: `set` is a valid signal set; ignoring a signal installs no handler.
     unsafe {
@@ -120,18 +120,18 @@ pub fn block_signals() {
 }
 
 /// The first argument of a process that is to exec a script; the script's command line follows.
-pub const SCRIPT: &str = "--become-script";
+pub(crate) const SCRIPT: &str = "--become-script";
 /// The exit code of a script that cannot be started: a Sentinel does not try it again.
-pub const NOT_STARTED: u8 = 2;
+pub(crate) const NOT_STARTED: u8 = 2;
 
 /// Starts a program in the background, by way of kvcore itself and [`become_script`]. If this process had anything to do between fork and
 /// exec, the kernel would have to copy its page tables, and a node with much data would stand still meanwhile.
-pub fn start_script(words: &[String]) -> io::Result<Child> {
+pub(crate) fn start_script(words: &[String]) -> io::Result<Child> {
     Command::new("/proc/self/exe").arg(SCRIPT).args(words).stdin(Stdio::null()).spawn()
 }
 
 /// Execs a program, after restoring the signals that a node blocks or ignores. Returns only on failure.
-pub fn become_script(words: &[OsString]) -> io::Error {
+pub(crate) fn become_script(words: &[OsString]) -> io::Error {
     let set = shutdown_signals();
     // SAFETY: `set` is a valid signal set; the default action is no handler.
     unsafe {
@@ -146,7 +146,7 @@ pub fn become_script(words: &[OsString]) -> io::Error {
 
 /// Requests a graceful shutdown and wakes the cores on the first SIGTERM or SIGINT; exits immediately on a second SIGINT. The
 /// body of a thread: it returns only if signals cannot be awaited.
-pub fn watch_signals(node: &Node, wake_cores: impl Fn()) -> Result<(), String> {
+pub(crate) fn watch_signals(node: &Node, wake_cores: impl Fn()) -> Result<(), String> {
     let set = shutdown_signals();
     loop {
         let mut signal = 0;
@@ -184,14 +184,14 @@ fn random_bytes<const N: usize>() -> [u8; N] {
 }
 
 /// Lower-case hexadecimal digits, as run ids and replication ids are made of.
-pub fn random_hex(digits: usize) -> String {
+pub(crate) fn random_hex(digits: usize) -> String {
     let mut hex = hex::encode(random_bytes::<32>());
     hex.truncate(digits);
     hex
 }
 
 /// Seeds for hashing and sampling.
-pub fn random_words() -> [u64; 4] {
+pub(crate) fn random_words() -> [u64; 4] {
     let bytes = random_bytes::<32>();
     std::array::from_fn(|word| u64::from_ne_bytes(std::array::from_fn(|byte| bytes[word * 8 + byte])))
 }

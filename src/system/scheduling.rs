@@ -5,7 +5,7 @@
 use crate::wait::SLICE;
 
 /// Gives the calling thread a lower share of its CPU than threads that serve clients have, and a short time slice (Linux 6.12).
-pub fn yield_to_others() {
+pub(crate) fn yield_to_others() {
     let attributes = libc::sched_attr {
         size: size_of::<libc::sched_attr>() as u32,
         sched_policy: libc::SCHED_OTHER as u32,

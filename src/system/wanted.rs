@@ -4,14 +4,14 @@ use super::Role;
 
 /// One setting of the machine and what it should be.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Recommendation {
+pub(crate) struct Recommendation {
     pub item: Item,
     pub value: String,
     pub why: String,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Item {
+pub(crate) enum Item {
     /// A kernel setting, by its dotted name.
     Sysctl(String),
     /// A limit of this process, `nofile` or `memlock`.
@@ -23,7 +23,7 @@ pub enum Item {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Kind {
+pub(crate) enum Kind {
     Soft,
     Hard,
 }
@@ -31,7 +31,7 @@ pub enum Kind {
 const THP_UNIT: &str = include_str!("../../tuning/store/systemd/kvcore-thp.service");
 
 /// All recommended settings for a machine in `role`.
-pub fn wanted(role: Role) -> Vec<Recommendation> {
+pub(crate) fn wanted(role: Role) -> Vec<Recommendation> {
     match role {
         Role::Store => {
             let mut all = settings(include_str!("../../tuning/store/sysctl.d/60-kvcore.conf"), sysctl);

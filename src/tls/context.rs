@@ -29,7 +29,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 /// Sessions that are cached if `tls-session-cache-size` sets no limit, and at most.
 const CACHED_MAX: u32 = 1 << 18;
 
-pub struct Context {
+pub(crate) struct Context {
     for_clients: Arc<Serving>,
     /// Other nodes always have to show a certificate.
     for_bus: Arc<Serving>,
@@ -138,7 +138,7 @@ fn authorities(files: &mut Files, provider: &CryptoProvider, config: &Config, le
 }
 
 /// For the connections of `--compare`, which trusts the same certificates as a node does. An error names the flag and the cause.
-pub fn for_comparing(named: &TlsFiles<'_>) -> Result<Arc<ClientConfig>, String> {
+pub(crate) fn for_comparing(named: &TlsFiles<'_>) -> Result<Arc<ClientConfig>, String> {
     const PASSWORD: &str = "KVCORE_COMPARE_KEY_PASSWORD";
     const AUTHORITIES: &str = "--compare-ca-cert-file";
     let (provider, mut files) = (CryptoProvider { kx_groups: groups::all(), ..aws_lc_rs::default_provider() }, Files::default());
@@ -158,7 +158,7 @@ pub fn for_comparing(named: &TlsFiles<'_>) -> Result<Arc<ClientConfig>, String> 
 
 impl Context {
     /// `None`: the configuration uses no TLS. An error names the directive or file, and the cause.
-    pub fn load(config: &Config) -> Result<Option<Context>, String> {
+    pub(crate) fn load(config: &Config) -> Result<Option<Context>, String> {
         if config.tls_port == 0 && !config.tls_replication && !config.tls_cluster {
             return Ok(None);
         }
@@ -224,7 +224,7 @@ impl Context {
     }
 
     /// Logs the certificates that have expired since the last call. `now`: seconds since 1970.
-    pub fn warn_of_expiry(&self, now: u64) {
+    pub(crate) fn warn_of_expiry(&self, now: u64) {
         let span = self.warned_until.fetch_max(now, Ordering::Relaxed)..now;
         for (name, _) in self.expiries.iter().filter(|(_, expiry)| span.contains(expiry)) {
             let what = match *name {
@@ -245,20 +245,20 @@ impl Context {
         Context::load(&self.config)
     }
 
-    pub fn accept_client(&self) -> Box<Session> {
+    pub(crate) fn accept_client(&self) -> Box<Session> {
         Session::accept(self.for_clients.clone())
     }
 
-    pub fn for_https(&self) -> Arc<ServerConfig> {
+    pub(crate) fn for_https(&self) -> Arc<ServerConfig> {
         self.for_https.clone()
     }
 
-    pub fn accept_node(&self) -> Box<Session> {
+    pub(crate) fn accept_node(&self) -> Box<Session> {
         Session::accept(self.for_bus.clone())
     }
 
     /// A `host` that is a name is told to the other side, where a proxy may need it. `None`: the library has no randomness.
-    pub fn connect(&self, host: &str) -> Option<Box<Session>> {
+    pub(crate) fn connect(&self, host: &str) -> Option<Box<Session>> {
         let name = ServerName::try_from(host.to_owned()).unwrap_or(ServerName::from(Ipv4Addr::UNSPECIFIED));
         ClientConnection::new(self.to_others.clone(), name).ok().map(Session::connect)
     }

@@ -14,7 +14,7 @@ use std::sync::Arc;
 
 /// What stands in for the socket.
 #[derive(Default)]
-pub struct Buffers {
+pub(crate) struct Buffers {
     input: VecDeque<u8>,
     pub output: Vec<u8>,
 }
@@ -37,12 +37,12 @@ impl Write for Buffers {
 
 /// All that a server needs to begin such a session.
 #[derive(Clone)]
-pub struct Fallback {
+pub(crate) struct Fallback {
     pub settings: SslContext,
     pub verifier: Arc<dyn ClientCertVerifier>,
 }
 
-pub struct FallbackSession {
+pub(crate) struct FallbackSession {
     stream: SslStream<Buffers>,
     verifier: Arc<dyn ClientCertVerifier>,
     /// The plain bytes that wait for the end of the handshake. `None`: it has ended, and the client's certificate has passed.
@@ -51,7 +51,7 @@ pub struct FallbackSession {
 
 impl Fallback {
     /// `hello`: all bytes that were received so far. `early`: the plain bytes that are to be sent first.
-    pub fn accept(&self, hello: Vec<u8>, early: Vec<u8>) -> Result<FallbackSession, ErrorStack> {
+    pub(crate) fn accept(&self, hello: Vec<u8>, early: Vec<u8>) -> Result<FallbackSession, ErrorStack> {
         let (mut ssl, mut mode) = (Ssl::new(&self.settings)?, SslVerifyMode::PEER);
         if self.verifier.offer_client_auth() {
             mode.set(SslVerifyMode::FAIL_IF_NO_PEER_CERT, self.verifier.client_auth_mandatory());
@@ -65,7 +65,7 @@ impl Fallback {
 
 impl FallbackSession {
     /// See [`Session::decrypt`](super::Session::decrypt). Returns whether the client has said that it sends no more.
-    pub fn decrypt(&mut self, received: &[u8], plain: &mut Vec<u8>) -> Result<bool, String> {
+    pub(crate) fn decrypt(&mut self, received: &[u8], plain: &mut Vec<u8>) -> Result<bool, String> {
         self.stream.get_mut().input.extend(received);
         let mut record = [0; 4 << 10];
         loop {
@@ -91,7 +91,7 @@ impl FallbackSession {
     }
 
     /// See [`Session::encrypt`](super::Session::encrypt).
-    pub fn encrypt(&mut self, plain: &[u8], out: &mut Vec<u8>) {
+    pub(crate) fn encrypt(&mut self, plain: &[u8], out: &mut Vec<u8>) {
         match &mut self.early {
             Some(early) => early.extend_from_slice(plain),
             // Only a session that has ended refuses bytes.
@@ -100,19 +100,19 @@ impl FallbackSession {
         out.extend(std::mem::take(&mut self.stream.get_mut().output));
     }
 
-    pub fn has_output(&self) -> bool {
+    pub(crate) fn has_output(&self) -> bool {
         !self.stream.get_ref().output.is_empty()
     }
 
-    pub fn is_handshaking(&self) -> bool {
+    pub(crate) fn is_handshaking(&self) -> bool {
         self.early.is_some()
     }
 
-    pub fn close(&mut self) {
+    pub(crate) fn close(&mut self) {
         let _has_failed_before = self.stream.shutdown();
     }
 
-    pub fn peer_certificate(&self) -> Option<X509> {
+    pub(crate) fn peer_certificate(&self) -> Option<X509> {
         self.stream.ssl().peer_certificate()
     }
 }

@@ -15,7 +15,7 @@ const REVOCATIONS_BEGIN: &str = "-----BEGIN X509 CRL-----";
 
 /// What a file and a directory of authorities hold.
 #[derive(Default)]
-pub struct Trusted {
+pub(crate) struct Trusted {
     pub in_file: Vec<X509>,
     /// The file, if it has settings that OpenSSL reads only from a path.
     pub file_with_trust_settings: Option<String>,
@@ -27,23 +27,23 @@ pub struct Trusted {
 
 /// The paths that were read, each with what tells a later version of it from this one.
 #[derive(Default)]
-pub struct Files(Vec<(PathBuf, Option<(SystemTime, u64)>)>);
+pub(crate) struct Files(Vec<(PathBuf, Option<(SystemTime, u64)>)>);
 
 fn version(path: &Path) -> Option<(SystemTime, u64)> {
     fs::metadata(path).ok().and_then(|file| Some((file.modified().ok()?, file.len())))
 }
 
-pub fn fault(directive: &str, path: &Path, why: impl std::fmt::Display) -> String {
+pub(crate) fn fault(directive: &str, path: &Path, why: impl std::fmt::Display) -> String {
     format!("{directive} {}: {why}", path.display())
 }
 
 /// OpenSSL's words for the first cause of a failure.
-pub fn reason(error: &ErrorStack) -> String {
+pub(crate) fn reason(error: &ErrorStack) -> String {
     error.errors().iter().find_map(|error| error.reason()).unwrap_or("unknown error").to_owned()
 }
 
 impl Files {
-    pub fn have_changed(&self) -> bool {
+    pub(crate) fn have_changed(&self) -> bool {
         self.0.iter().any(|(path, read)| version(path) != *read)
     }
 
@@ -62,12 +62,12 @@ impl Files {
     }
 
     /// At least one.
-    pub fn certificates(&mut self, directive: &str, path: &Path) -> Result<Vec<X509>, String> {
+    pub(crate) fn certificates(&mut self, directive: &str, path: &Path) -> Result<Vec<X509>, String> {
         certificates(&self.read(directive, path)?).map_err(|why| fault(directive, path, why))
     }
 
     /// Adds a file of authorities to `trusted`.
-    pub fn authorities(&mut self, directive: &str, path: &Path, trusted: &mut Trusted) -> Result<(), String> {
+    pub(crate) fn authorities(&mut self, directive: &str, path: &Path, trusted: &mut Trusted) -> Result<(), String> {
         let text = self.read(directive, path)?;
         trusted.in_file = certificates(&text).map_err(|why| fault(directive, path, why))?;
         trusted.revocations.extend(revocations(&text).map_err(|why| fault(directive, path, why))?);
@@ -78,7 +78,7 @@ impl Files {
     }
 
     /// Adds a directory of authorities. Only files count that `openssl rehash` has named: `HASH.N`, and `HASH.rN` for revocations.
-    pub fn authorities_in(&mut self, directive: &str, path: &Path, trusted: &mut Trusted) -> Result<(), String> {
+    pub(crate) fn authorities_in(&mut self, directive: &str, path: &Path, trusted: &mut Trusted) -> Result<(), String> {
         self.0.push((path.to_owned(), version(path)));
         trusted.directory = Some(as_text(directive, path)?);
         for entry in fs::read_dir(path).map_err(|error| fault(directive, path, os_reason(&error)))?.flatten() {
@@ -100,7 +100,7 @@ impl Files {
     }
 
     /// A key in any of OpenSSL's PEM forms, which may be encrypted with `password`.
-    pub fn key(&mut self, directive: &str, path: &Path, password: &[u8]) -> Result<PKey<Private>, String> {
+    pub(crate) fn key(&mut self, directive: &str, path: &Path, password: &[u8]) -> Result<PKey<Private>, String> {
         let mut is_encrypted = false;
         // Without a callback, OpenSSL would ask at the terminal.
         let key = PKey::private_key_from_pem_callback(self.read(directive, path)?.as_bytes(), |to| {

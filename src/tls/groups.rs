@@ -16,18 +16,18 @@ fn curves() -> [&'static dyn SupportedKxGroup; 3] {
 }
 
 /// The groups that a node offers when it connects, the preferred one first.
-pub fn all() -> Vec<&'static dyn SupportedKxGroup> {
+pub(crate) fn all() -> Vec<&'static dyn SupportedKxGroup> {
     [X25519MLKEM768].into_iter().chain(curves()).collect()
 }
 
-pub struct Serving {
+pub(crate) struct Serving {
     /// A server's configurations, each with its curve. They differ in nothing else.
     by_curve: Vec<(NamedGroup, Arc<ServerConfig>)>,
     pub fallback: Fallback,
 }
 
 impl Serving {
-    pub fn new(
+    pub(crate) fn new(
         provider: &CryptoProvider,
         fallback: Fallback,
         configure: impl Fn(Arc<CryptoProvider>) -> Result<ServerConfig, Error>,
@@ -40,7 +40,7 @@ impl Serving {
     }
 
     /// The configuration for a client that offers these groups. If it offers none of the curves, any configuration will do.
-    pub fn for_groups(&self, offered: &[NamedGroup]) -> Arc<ServerConfig> {
+    pub(crate) fn for_groups(&self, offered: &[NamedGroup]) -> Arc<ServerConfig> {
         let first = offered.iter().find_map(|group| self.by_curve.iter().find(|(curve, _)| curve == group));
         first.unwrap_or(&self.by_curve[0]).1.clone()
     }

@@ -12,8 +12,8 @@ mod session;
 mod suites;
 mod trust;
 
-pub use context::{Context, for_comparing};
-pub use session::Session;
+pub(crate) use context::{Context, for_comparing};
+pub(crate) use session::Session;
 
 use crate::observe::log;
 use kvconfig::Config;
@@ -21,27 +21,27 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 /// The context for new connections. Clones share it. Sessions keep the context with which they began.
 #[derive(Clone, Default)]
-pub struct Current(Arc<Mutex<Option<Arc<Context>>>>);
+pub(crate) struct Current(Arc<Mutex<Option<Arc<Context>>>>);
 
 impl Current {
     /// `None`: nothing uses TLS.
-    pub fn get(&self) -> Option<Arc<Context>> {
+    pub(crate) fn get(&self) -> Option<Arc<Context>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    pub fn set(&self, context: Option<Context>) {
+    pub(crate) fn set(&self, context: Option<Context>) {
         *self.0.lock().unwrap_or_else(PoisonError::into_inner) = context.map(Arc::new);
     }
 
     /// For the start of a node. An error is a message for the operator.
-    pub fn configured(config: &Config) -> Result<Current, String> {
+    pub(crate) fn configured(config: &Config) -> Result<Current, String> {
         let current = Current::default();
         current.set(Context::load(config).map_err(|why| format!("Failed to configure TLS: {why}"))?);
         Ok(current)
     }
 
     /// Loads the files again if one of them has changed. If they are not usable, the old ones stay in force.
-    pub fn reload_if_changed(&self) {
+    pub(crate) fn reload_if_changed(&self) {
         match self.get().filter(|context| context.has_changed()).map(|context| context.load_again()) {
             Some(Ok(context)) => {
                 self.set(context);

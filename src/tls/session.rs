@@ -13,7 +13,7 @@ use std::sync::Arc;
 /// Plain bytes that are encrypted at once. The library holds a copy of them meanwhile.
 const PART_BYTES: usize = 64 << 10;
 
-pub struct Session {
+pub(crate) struct Session {
     stage: Stage,
     has_ended: bool,
 }
@@ -48,7 +48,7 @@ impl Session {
 
     /// Takes bytes from the socket, and appends what they complete to `plain`. After an error, which is a text for the log, only
     /// [`Session::farewell`] is of use.
-    pub fn decrypt(&mut self, mut received: &[u8], plain: &mut Vec<u8>) -> Result<(), String> {
+    pub(crate) fn decrypt(&mut self, mut received: &[u8], plain: &mut Vec<u8>) -> Result<(), String> {
         while !received.is_empty() && !self.has_ended {
             match &mut self.stage {
                 Stage::Open(connection) => drop(connection.read_tls(&mut received).map_err(|error| error.to_string())?),
@@ -103,7 +103,7 @@ impl Session {
     }
 
     /// Appends to `out` what is due on the socket, then `plain`. During the handshake `plain` is kept until that is over.
-    pub fn encrypt(&mut self, plain: &[u8], out: &mut Vec<u8>) {
+    pub(crate) fn encrypt(&mut self, plain: &[u8], out: &mut Vec<u8>) {
         let connection = match &mut self.stage {
             Stage::Hello { early, .. } => return early.extend_from_slice(plain),
             Stage::Refused(alert) => return alert.write_all(out).expect("a vector takes everything"),
@@ -120,7 +120,7 @@ impl Session {
     }
 
     /// Whether [`Session::encrypt`] has something to send even without plain bytes.
-    pub fn has_output(&self) -> bool {
+    pub(crate) fn has_output(&self) -> bool {
         match &self.stage {
             Stage::Open(connection) => connection.wants_write(),
             Stage::Fallback(session) => session.has_output(),
@@ -128,7 +128,7 @@ impl Session {
         }
     }
 
-    pub fn is_handshaking(&self) -> bool {
+    pub(crate) fn is_handshaking(&self) -> bool {
         match &self.stage {
             Stage::Open(connection) => connection.is_handshaking(),
             Stage::Fallback(session) => session.is_handshaking(),
@@ -137,12 +137,12 @@ impl Session {
     }
 
     /// Whether the other side has said that it sends no more.
-    pub fn has_ended(&self) -> bool {
+    pub(crate) fn has_ended(&self) -> bool {
         self.has_ended
     }
 
     /// The last bytes for the socket: the alert about an error, or the notice of an orderly end.
-    pub fn farewell(&mut self) -> Vec<u8> {
+    pub(crate) fn farewell(&mut self) -> Vec<u8> {
         let mut out = Vec::new();
         match &mut self.stage {
             Stage::Open(connection) => connection.send_close_notify(),
@@ -154,7 +154,7 @@ impl Session {
     }
 
     /// The names in a field of the other side's certificate, which has been checked.
-    pub fn peer_names(&self, field: CertificateField) -> Vec<String> {
+    pub(crate) fn peer_names(&self, field: CertificateField) -> Vec<String> {
         let shown = match &self.stage {
             _ if field == CertificateField::Off => None,
             Stage::Open(connection) => connection.peer_certificates().and_then(|all| X509::from_der(all.first()?).ok()),

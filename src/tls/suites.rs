@@ -11,14 +11,14 @@ use rustls::version::{TLS12, TLS13};
 use rustls::{CipherSuite, SupportedCipherSuite, SupportedProtocolVersion};
 
 /// OpenSSL's security level without `@SECLEVEL`: 112 bits, such as RSA of 2048.
-pub const LEVEL_DEFAULT: u32 = 2;
+pub(crate) const LEVEL_DEFAULT: u32 = 2;
 /// Higher levels forbid curves and hashes that sessions use.
 const LEVEL_MAX: u32 = 3;
 /// Appended to a cipher list, this leaves the suites that rustls has.
 const ONLY_OF_RUSTLS: &str = "!kRSA:!kDHE:!PSK:!SRP:!aNULL:!eNULL:!SHA1:!SHA256:!SHA384:!AESCCM:!ARIA:!CAMELLIA";
 
 /// What `tls-protocols`, `tls-ciphers` and `tls-ciphersuites` allow.
-pub struct Policy {
+pub(crate) struct Policy {
     pub versions: Vec<&'static SupportedProtocolVersion>,
     /// The preferred one first.
     pub suites: Vec<SupportedCipherSuite>,
@@ -29,7 +29,7 @@ pub struct Policy {
 
 impl Policy {
     /// An error names the directive and the cause.
-    pub fn of(config: &Config) -> Result<Policy, String> {
+    pub(crate) fn of(config: &Config) -> Result<Policy, String> {
         let versions = versions(config)?;
         let probe = settings(config, &versions)?.build();
         let level = probe.security_level();

@@ -21,7 +21,7 @@ use std::fmt;
 use std::sync::Arc;
 use webpki::RawPublicKeyEntity;
 
-pub struct Authorities {
+pub(crate) struct Authorities {
     /// The same authorities, with the purpose that clients' and servers' certificates must have.
     for_clients: Stores,
     for_servers: Stores,
@@ -40,14 +40,14 @@ struct Stores {
 type Verdict = Result<HandshakeSignatureValid, Error>;
 
 /// The end of a certificate's validity, seconds since 1970.
-pub fn expiry(certificate: &X509Ref) -> u64 {
+pub(crate) fn expiry(certificate: &X509Ref) -> u64 {
     let since_1970 = Asn1Time::from_unix(0).and_then(|zero| zero.diff(certificate.not_after()));
     since_1970.map_or(0, |span| (i64::from(span.days) * 86_400 + i64::from(span.secs)).max(0) as u64)
 }
 
 impl Authorities {
     /// `level`: OpenSSL's security level, which sets the least strength of the keys and signatures of a path.
-    pub fn new(trusted: Trusted, level: u32, algorithms: WebPkiSupportedAlgorithms) -> Result<Authorities, ErrorStack> {
+    pub(crate) fn new(trusted: Trusted, level: u32, algorithms: WebPkiSupportedAlgorithms) -> Result<Authorities, ErrorStack> {
         Ok(Authorities {
             for_clients: Stores::new(&trusted, X509PurposeId::SSL_CLIENT, level)?,
             for_servers: Stores::new(&trusted, X509PurposeId::SSL_SERVER, level)?,
@@ -58,13 +58,13 @@ impl Authorities {
     }
 
     /// The issuers of the node's own certificate, as far as `chain` and the authorities have them, whether or not they are valid.
-    pub fn issuers(&self, own: &X509Ref, chain: &[X509]) -> Result<Vec<X509>, ErrorStack> {
+    pub(crate) fn issuers(&self, own: &X509Ref, chain: &[X509]) -> Result<Vec<X509>, ErrorStack> {
         Ok(build_path(&self.for_servers, own, chain)?.0.into_iter().skip(1).collect())
     }
 
     /// When the node is in trouble for an expired authority, seconds since 1970: one of `own_issuers`, or the last of all. Others
     /// do not count, because a system's bundle nearly always has one that is about to expire.
-    pub fn expiry<'a>(&self, own_issuers: impl Iterator<Item = &'a X509>) -> Option<u64> {
+    pub(crate) fn expiry<'a>(&self, own_issuers: impl Iterator<Item = &'a X509>) -> Option<u64> {
         own_issuers.map(|issuer| expiry(issuer)).chain(self.last_expiry).min()
     }
 
@@ -194,7 +194,7 @@ impl ServerCertVerifier for Authorities {
 
 /// Asks clients for a certificate.
 #[derive(Debug)]
-pub struct OfClients {
+pub(crate) struct OfClients {
     pub authorities: Arc<Authorities>,
     pub is_mandatory: bool,
 }

@@ -6,7 +6,7 @@ use crate::harness::{Program, Server, Value, free_port, ok, wait_until};
 use std::fs;
 
 /// A node that finds no other failed while the test runs, so that every failover is an ordered one.
-pub fn patient(program: Program, extra: &[&str]) -> Server {
+pub(crate) fn patient(program: Program, extra: &[&str]) -> Server {
     lone(program, &[FOLLOWING, &["--cluster-node-timeout", "60000"], extra].concat())
 }
 

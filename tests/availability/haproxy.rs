@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 const PASSWORD: &[&str] = &["--requirepass", "mypassword", "--masterauth", "mypassword"];
 
 /// A HAProxy with the sample configuration, and the free ports that stand in for the sample's.
-pub struct Balancer {
+pub(crate) struct Balancer {
     child: Child,
     pub writes: u16,
     reads: u16,
@@ -25,7 +25,7 @@ pub struct Balancer {
 
 impl Balancer {
     /// The sample with the test's addresses in the place of its own.
-    pub fn before(servers: &[&Server]) -> Balancer {
+    pub(crate) fn before(servers: &[&Server]) -> Balancer {
         let sample = std::fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("conf/haproxy.cfg")).expect("the sample");
         let ports = [free_port(), free_port(), free_port()];
         let mut text = sample.replace("maxconn 1000000", "maxconn 500").replace("check inter 1s", "check inter 200ms");
@@ -80,7 +80,7 @@ impl Balancer {
     }
 
     #[track_caller]
-    pub fn shows(&self, writes: &[&str], reads: &[&str]) {
+    pub(crate) fn shows(&self, writes: &[&str], reads: &[&str]) {
         let expected = [writes, reads].map(|names| names.iter().map(|name| name.to_string()).collect::<Vec<_>>());
         let mut last = String::new();
         let deadline = Instant::now() + harness::PATIENCE;

@@ -352,7 +352,7 @@ fn replicas_of_all_kinds_follow_one_primary() {
 }
 
 /// A file that Redis 8.8 has written with its modules.
-pub fn of_redis(name: &str) -> Vec<u8> {
+pub(crate) fn of_redis(name: &str) -> Vec<u8> {
     std::fs::read(Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/redis-8.8").join(name)).expect("a fixture")
 }
 

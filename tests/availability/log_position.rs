@@ -102,7 +102,7 @@ fn restart_each(program: Program, mode: &str) {
 }
 
 /// Whether the rewrite that follows a full synchronization has ended.
-pub fn has_base(node: &Server) -> bool {
+pub(crate) fn has_base(node: &Server) -> bool {
     let info = node.client().run("INFO persistence").text();
     info.contains("aof_rewrite_in_progress:0") && info.contains("aof_rewrite_scheduled:0")
 }

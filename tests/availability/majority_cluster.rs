@@ -175,7 +175,7 @@ fn check_moved(source: &Server, target: &Server, slot: u16) {
 }
 
 /// The port of a slot's primary, as `viewer` knows it.
-pub fn owner(viewer: &Server, slot: u16) -> Option<u16> {
+pub(crate) fn owner(viewer: &Server, slot: u16) -> Option<u16> {
     let ranges = ask(viewer.port, "CLUSTER SLOTS")?.items();
     let range = ranges.iter().map(Value::items).find(|range| (range[0].integer()..=range[1].integer()).contains(&slot.into()))?;
     range[2].items()[1].integer().try_into().ok()

@@ -11,44 +11,44 @@ use std::sync::atomic::{AtomicBool, AtomicI64, Ordering::SeqCst};
 use std::time::Duration;
 use std::{fs, mem, thread};
 
-pub const MAJORITY: &[&str] = &["--replication-commit", "majority"];
-pub const ALWAYS: &[&str] = &["--appendonly", "yes", "--appendfsync", "always"];
-pub const STATE: &str = "kvcore_majority_state";
-pub const VOTER: &str = "kvcore_majority_voter";
-pub const ONLINE: &str = "kvcore_majority_online";
-pub const SIZE: &str = "kvcore_majority_size";
-pub const ALL: &[usize] = &[0, 1, 2];
+pub(crate) const MAJORITY: &[&str] = &["--replication-commit", "majority"];
+pub(crate) const ALWAYS: &[&str] = &["--appendonly", "yes", "--appendfsync", "always"];
+pub(crate) const STATE: &str = "kvcore_majority_state";
+pub(crate) const VOTER: &str = "kvcore_majority_voter";
+pub(crate) const ONLINE: &str = "kvcore_majority_online";
+pub(crate) const SIZE: &str = "kvcore_majority_size";
+pub(crate) const ALL: &[usize] = &[0, 1, 2];
 
 /// Nodes by their numbers. A test that fails prints the replication state and the whole log of each.
 #[derive(Default)]
-pub struct Group {
+pub(crate) struct Group {
     pub nodes: Vec<Server>,
 }
 
 impl Group {
     /// Three members, of which the first leads.
-    pub fn start(options: &[&str]) -> Group {
+    pub(crate) fn start(options: &[&str]) -> Group {
         let group = Group::of(&[TWO, TWO, ONE], &[MAJORITY, options].concat());
         assert_eq!(group.whole(ALL), 0);
         group
     }
 
     /// A primary and its replicas, in the mode that `options` name.
-    pub fn of(programs: &[Program], options: &[&str]) -> Group {
+    pub(crate) fn of(programs: &[Program], options: &[&str]) -> Group {
         let mut group = Group { nodes: vec![Server::following(programs[0], options)] };
         programs[1..].iter().for_each(|program| group.add(*program, 0, options));
         group
     }
 
     /// Starts a replica, which has the same `replicaof` at each start, and waits for its link.
-    pub fn add(&mut self, program: Program, primary: usize, options: &[&str]) {
+    pub(crate) fn add(&mut self, program: Program, primary: usize, options: &[&str]) {
         let port = self[primary].port.to_string();
         self.nodes.push(Server::following(program, &[options, &["--replicaof", "127.0.0.1", &port]].concat()));
         shows(&self[self.nodes.len() - 1], "master_link_status", "up");
     }
 
     /// Starts a node for [`Group::form_cluster`].
-    pub fn add_lone(&mut self, program: Program, options: &[&str]) {
+    pub(crate) fn add_lone(&mut self, program: Program, options: &[&str]) {
         let node = lone(program, &[FOLLOWING, &["--cluster-allow-replica-migration", "no"], options].concat());
         // The first node has the lowest epoch, so the others' claims to slots win.
         ok(&mut node.client(), &format!("CLUSTER SET-CONFIG-EPOCH {}", self.nodes.len() + 1));
@@ -56,7 +56,7 @@ impl Group {
     }
 
     /// Each shard names its primary first. The shard of node 0 gets all slots but one for each other shard.
-    pub fn form_cluster(&self, shards: &[&[usize]]) {
+    pub(crate) fn form_cluster(&self, shards: &[&[usize]]) {
         for (slot, shard) in shards[1..].iter().enumerate() {
             ok(&mut self[shard[0]].client(), &format!("CLUSTER ADDSLOTS {slot}"));
         }
@@ -72,7 +72,7 @@ impl Group {
     }
 
     /// Starts three Sentinels with these further lines. The nodes stay in the group.
-    pub fn watch(&mut self, lines: &str) -> Watched {
+    pub(crate) fn watch(&mut self, lines: &str) -> Watched {
         let lines = format!("sentinel down-after-milliseconds {NAME} 1000\nsentinel failover-timeout {NAME} 3000\n{lines}");
         let mut watched = Watched::over(mem::take(&mut self.nodes), &[ONE; 3], 2, &lines);
         self.nodes = mem::take(&mut watched.nodes);
@@ -80,7 +80,7 @@ impl Group {
     }
 
     /// Waits until one of these nodes serves and the others follow, and returns its number.
-    pub fn leader(&self, among: &[usize]) -> usize {
+    pub(crate) fn leader(&self, among: &[usize]) -> usize {
         let mut leader = None;
         until(&format!("one of {among:?} leads and the others follow"), || {
             leader = among.iter().copied().find(|node| field(&self[*node], STATE) == "leader");
@@ -91,7 +91,7 @@ impl Group {
     }
 
     /// Waits until these nodes have all seats, and returns the leader's number.
-    pub fn whole(&self, members: &[usize]) -> usize {
+    pub(crate) fn whole(&self, members: &[usize]) -> usize {
         let size = members.len().to_string();
         for node in members {
             shows(&self[*node], VOTER, "1");
@@ -103,7 +103,7 @@ impl Group {
 
     /// Checks that these nodes have the same data, and returns a client of their leader.
     #[track_caller]
-    pub fn agreed(&self, among: &[usize]) -> Client {
+    pub(crate) fn agreed(&self, among: &[usize]) -> Client {
         let leader = self.leader(among);
         let followers: Vec<&Server> = among.iter().filter(|node| **node != leader).map(|node| &self[*node]).collect();
         check_same(&self[leader], &followers);
@@ -136,7 +136,7 @@ impl Drop for Group {
 }
 
 /// As `wait_until`, but asks less often: these waits last seconds.
-pub fn until(what: &str, mut condition: impl FnMut() -> bool) {
+pub(crate) fn until(what: &str, mut condition: impl FnMut() -> bool) {
     wait_until(what, || {
         let holds = condition();
         if !holds {
@@ -147,7 +147,7 @@ pub fn until(what: &str, mut condition: impl FnMut() -> bool) {
 }
 
 /// The reply on a new connection, which logs in if it must. `None`: the connection has failed.
-pub fn ask(port: u16, line: &str) -> Option<Value> {
+pub(crate) fn ask(port: u16, line: &str) -> Option<Value> {
     ask_within(port, line, PATIENCE)
 }
 
@@ -162,42 +162,42 @@ fn ask_within(port: u16, line: &str, wait: Duration) -> Option<Value> {
 }
 
 /// `None`: the connection has ended, or no reply has come within `wait`.
-pub fn exchange(client: &mut Client, line: &str, wait: Duration) -> Option<Value> {
+pub(crate) fn exchange(client: &mut Client, line: &str, wait: Duration) -> Option<Value> {
     client.try_send_raw(&encode(&words(line))).ok()?;
     client.message_or(wait).ok()
 }
 
-pub fn is_error(reply: &Value, words: &str) -> bool {
+pub(crate) fn is_error(reply: &Value, words: &str) -> bool {
     reply.is_error() && reply.text().contains(words)
 }
 
 #[track_caller]
-pub fn check_error(reply: Value, words: &str) {
+pub(crate) fn check_error(reply: Value, words: &str) {
     assert!(is_error(&reply, words), "expected an error with {words:?}: {reply}");
 }
 
 /// A field of INFO replication; empty if there is none, or no reply.
-pub fn field(node: &Server, name: &str) -> String {
+pub(crate) fn field(node: &Server, name: &str) -> String {
     let text = ask(node.port, "INFO replication").map(|info| info.text()).unwrap_or_default();
     text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':')).unwrap_or_default().to_owned()
 }
 
-pub fn shows(node: &Server, name: &str, value: &str) {
+pub(crate) fn shows(node: &Server, name: &str, value: &str) {
     until(&format!("port {} shows {name}:{value}", node.port), || field(node, name) == value);
 }
 
 /// Repeats a command until it is answered OK.
-pub fn insist(port: u16, line: &str) {
+pub(crate) fn insist(port: u16, line: &str) {
     until(&format!("port {port} accepts {line}"), || ask(port, line) == Some(Value::ok()));
 }
 
-pub fn shut_down(node: &mut Server, line: &str) {
+pub(crate) fn shut_down(node: &mut Server, line: &str) {
     assert_eq!(ask(node.port, line), None);
     assert_eq!(node.wait_for_exit(), Some(0));
 }
 
 /// Deletes the data and the vote of a node that has ended.
-pub fn wipe(node: &Server) {
+pub(crate) fn wipe(node: &Server) {
     let paths = ["appendonlydir", "dump.rdb", "majority.conf"].map(|name| node.dir.path().join(name));
     for path in paths.into_iter().filter(|path| path.exists()) {
         if path.is_dir() { fs::remove_dir_all(path) } else { fs::remove_file(path) }.expect("deleted");
@@ -206,14 +206,14 @@ pub fn wipe(node: &Server) {
 
 /// A client that counts in the key `count`, and writes to several cores at once, until a write fails.
 #[derive(Default)]
-pub struct Writer {
+pub(crate) struct Writer {
     acknowledged: AtomicI64,
     has_failed: AtomicBool,
 }
 
 impl Writer {
     /// Writes to the node at `port` while `steps` run, and returns the last acknowledged count.
-    pub fn beside(port: u16, steps: impl FnOnce(&Writer)) -> i64 {
+    pub(crate) fn beside(port: u16, steps: impl FnOnce(&Writer)) -> i64 {
         let writer = Writer::default();
         let ends = AtomicBool::new(false);
         thread::scope(|scope| {
@@ -226,7 +226,7 @@ impl Writer {
     }
 
     /// Waits for more acknowledged writes. Fails if the writer has met an error or lost its connection.
-    pub fn continues(&self) {
+    pub(crate) fn continues(&self) {
         let goal = self.acknowledged.load(SeqCst) + 10;
         wait_until("writes are acknowledged", || {
             assert!(!self.has_failed.load(SeqCst), "a write has failed");
@@ -252,7 +252,7 @@ impl Writer {
 
 /// Checks that a node has a [`Writer`]'s acknowledged writes, at most one more, and no part of a script.
 #[track_caller]
-pub fn check_written(client: &mut Client, acknowledged: i64) {
+pub(crate) fn check_written(client: &mut Client, acknowledged: i64) {
     let count = client.run("INCRBY count 0").integer();
     assert!((acknowledged..=acknowledged + 1).contains(&count), "{acknowledged} were acknowledged, and {count} are there");
     assert_eq!(client.run("MGET b c d").items(), vec![client.run("GET a"); 3]);

@@ -17,7 +17,7 @@ const UNANSWERED: i64 = i64::MAX;
 const SWAP_SCRIPT: &str = "return {redis.call('GETSET', KEYS[1], ARGV[1]), redis.call('GETSET', KEYS[2], ARGV[1])}";
 
 #[derive(Clone, Copy)]
-pub enum Call {
+pub(crate) enum Call {
     Get,
     GetAll,
     Set,
@@ -26,10 +26,10 @@ pub enum Call {
     Script,
 }
 
-pub const READS: &[Call] = &[Call::Get, Call::GetAll];
-pub const WRITES: &[Call] = &[Call::Set, Call::Swap, Call::Transaction, Call::Script];
+pub(crate) const READS: &[Call] = &[Call::Get, Call::GetAll];
+pub(crate) const WRITES: &[Call] = &[Call::Set, Call::Swap, Call::Transaction, Call::Script];
 
-pub struct History {
+pub(crate) struct History {
     keys: [String; 3],
     /// Orders calls and replies. The time of a write's call is also its value.
     clock: AtomicI64,
@@ -37,16 +37,16 @@ pub struct History {
 }
 
 impl History {
-    pub fn new(keys: [String; 3]) -> History {
+    pub(crate) fn new(keys: [String; 3]) -> History {
         History { keys, clock: AtomicI64::new(1), operations: Mutex::default() }
     }
 
-    pub fn now(&self) -> i64 {
+    pub(crate) fn now(&self) -> i64 {
         self.clock.fetch_add(1, SeqCst)
     }
 
     /// Runs and records a call to the node at `port`. False: it has failed, and the connection is of no more use.
-    pub fn perform(&self, client: &mut Client, port: u16, call: Call, wait: Duration) -> bool {
+    pub(crate) fn perform(&self, client: &mut Client, port: u16, call: Call, wait: Duration) -> bool {
         let now = self.now();
         let [a, b, c] = &self.keys;
         let (line, registers, written) = match call {
@@ -81,7 +81,7 @@ impl History {
     }
 
     /// The number of writes that were called after `since`, and acknowledged at one of `ports`.
-    pub fn acknowledged(&self, since: i64, ports: &[u16]) -> usize {
+    pub(crate) fn acknowledged(&self, since: i64, ports: &[u16]) -> usize {
         let operations = self.operations.lock().unwrap();
         let answered = operations.iter().filter(|one| one.call_time > since && one.return_time != UNANSWERED);
         answered.filter(|one| one.op.written.is_some() && ports.contains(&one.op.port)).count()
@@ -89,7 +89,7 @@ impl History {
 
     /// Checks the verdict, and prints the history if it is another.
     #[track_caller]
-    pub fn check(&self, expected: CheckResult) {
+    pub(crate) fn check(&self, expected: CheckResult) {
         let mut operations = self.operations.lock().unwrap().clone();
         let seen: BTreeSet<i64> = operations.iter().flat_map(|one| one.op.seen.iter().flatten().copied()).collect();
         operations.retain(|one| one.return_time != UNANSWERED || one.op.written.is_some_and(|value| seen.contains(&value)));
@@ -102,7 +102,7 @@ impl History {
 }
 
 /// Reads on replicas may be stale, so a client asks for the role when it connects, as the Sentinel protocol demands.
-pub fn connect_to_primary(port: u16, wait: Duration) -> Option<Client> {
+pub(crate) fn connect_to_primary(port: u16, wait: Duration) -> Option<Client> {
     let mut client = Client::connect(port).ok()?;
     let role = exchange(&mut client, "ROLE", wait)?;
     (role.items().first() == Some(&Value::bulk("master"))).then_some(client)

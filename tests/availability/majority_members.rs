@@ -144,7 +144,7 @@ fn the_mode_goes_on_and_off_without_an_error() {
 }
 
 /// Repeats FAILOVER RECOVER until the node accepts it and tells of the loss.
-pub fn recover(node: &Server) {
+pub(crate) fn recover(node: &Server) {
     let mut reply = Value::Null;
     until("the recovery is accepted", || {
         reply = node.client().run("FAILOVER RECOVER");

@@ -155,7 +155,7 @@ mod array {
 mod at_the_edges {
     use super::*;
     /// The generators of ordinary commands fill the keys.
-    pub const GROUPS: &[(usize, Group)] = &[(40, extreme::extreme), (10, extreme::keys_by_words), (30, generated::any)];
+    pub(crate) const GROUPS: &[(usize, Group)] = &[(40, extreme::extreme), (10, extreme::keys_by_words), (30, generated::any)];
     settings!(GROUPS, STEPS_OF_ALL, false);
 }
 

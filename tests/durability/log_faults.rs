@@ -156,7 +156,7 @@ fn a_flush_by_a_script_takes_only_what_was_there_before() {
 }
 
 /// Lets no file of the server grow beyond this many bytes.
-pub fn limit_files(server: &Server, bytes: &str) {
+pub(crate) fn limit_files(server: &Server, bytes: &str) {
     let (process, limit) = (server.process_id().to_string(), format!("--fsize={bytes}:unlimited"));
     let status = std::process::Command::new("prlimit").args(["--pid", &process, &limit]).status();
     assert!(status.is_ok_and(|status| status.success()), "prlimit {limit}");

@@ -68,7 +68,7 @@ const REGEX_PARTS: &[&str] = &[
 ];
 
 /// A command on an array, or a general one with an array's key.
-pub fn array(g: &mut Gen) -> Step {
+pub(crate) fn array(g: &mut Gen) -> Step {
     let key = key(g);
     let mut args = match g.below(20) {
         0..=8 => writing(g, key),

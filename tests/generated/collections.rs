@@ -10,7 +10,7 @@ fn side(g: &mut Gen) -> &'static str {
     g.one_of(&["LEFT", "RIGHT", "left", "right", "LEFT", "RIGHT", "up"])
 }
 
-pub fn list(g: &mut Gen) -> Step {
+pub(crate) fn list(g: &mut Gen) -> Step {
     let key = g.key(Kind::List);
     Step::exact(match g.below(if g.quiet { 22 } else { 26 }) {
         0..=3 => {
@@ -66,7 +66,7 @@ pub fn list(g: &mut Gen) -> Step {
     })
 }
 
-pub fn hash(g: &mut Gen) -> Step {
+pub(crate) fn hash(g: &mut Gen) -> Step {
     let key = g.key(Kind::Hash);
     match g.below(20) {
         0..=4 => {
@@ -103,7 +103,7 @@ pub fn hash(g: &mut Gen) -> Step {
 }
 
 /// MATCH and COUNT, in any order, each perhaps.
-pub fn scan_options(g: &mut Gen) -> Vec<Vec<u8>> {
+pub(crate) fn scan_options(g: &mut Gen) -> Vec<Vec<u8>> {
     let mut args = Vec::new();
     if g.chance(30) {
         args.extend(command!["COUNT", g.one_of(&["1", "3", "100", "10", "0", "abc"])]);
@@ -114,7 +114,7 @@ pub fn scan_options(g: &mut Gen) -> Vec<Vec<u8>> {
     args
 }
 
-pub fn set(g: &mut Gen) -> Step {
+pub(crate) fn set(g: &mut Gen) -> Step {
     let key = g.key(Kind::Set);
     match g.below(24) {
         0..=5 => {

@@ -187,7 +187,7 @@ const WORDS: &[&str] = &[
 ];
 
 /// A number, string or word at some edge.
-pub fn argument(g: &mut Gen) -> Vec<u8> {
+pub(crate) fn argument(g: &mut Gen) -> Vec<u8> {
     match g.below(10) {
         0..=3 => g.random.pick(INTEGERS).as_bytes().to_vec(),
         4..=6 => g.random.pick(FLOATS).as_bytes().to_vec(),
@@ -198,7 +198,7 @@ pub fn argument(g: &mut Gen) -> Vec<u8> {
 }
 
 /// Any command, with one or two of its arguments at an edge, or options given again.
-pub fn extreme(g: &mut Gen) -> Step {
+pub(crate) fn extreme(g: &mut Gen) -> Step {
     g.quiet = true;
     loop {
         let mut step = any(g);
@@ -242,7 +242,7 @@ fn change(g: &mut Gen, args: &mut Vec<Vec<u8>>) {
 }
 
 /// Commands whose keys stand where a word, a count or an option says, with these said twice or wrongly.
-pub fn keys_by_words(g: &mut Gen) -> Step {
+pub(crate) fn keys_by_words(g: &mut Gen) -> Step {
     let stores = |g: &mut Gen, words: &[&'static str], kind| {
         let stores = (0..1 + g.below(3)).map(|_| command![g.one_of(words), g.key(kind)]).collect();
         join(stores)
@@ -291,7 +291,7 @@ pub fn keys_by_words(g: &mut Gen) -> Step {
 }
 
 /// A command that could wait, with any timeout. To be used in transactions, where none waits.
-pub fn waiting(g: &mut Gen) -> Step {
+pub(crate) fn waiting(g: &mut Gen) -> Step {
     let timeouts = if g.chance(50) { INTEGERS } else { FLOATS };
     let timeout = g.random.pick(timeouts);
     let list = g.key(Kind::List);

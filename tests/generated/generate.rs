@@ -7,7 +7,7 @@ use crate::harness::Random;
 
 /// The types a key can be meant for. A few commands get a key of another type on purpose.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Kind {
+pub(crate) enum Kind {
     Text,
     Bits,
     List,
@@ -21,7 +21,7 @@ pub enum Kind {
     Stream,
 }
 
-pub const KINDS: &[(Kind, &str)] = &[
+pub(crate) const KINDS: &[(Kind, &str)] = &[
     (Kind::Text, "text"),
     (Kind::Bits, "bits"),
     (Kind::List, "list"),
@@ -38,14 +38,14 @@ pub const KINDS: &[(Kind, &str)] = &[
 const KEYS_OF_A_KIND: usize = 4;
 
 /// The source of choices for one run.
-pub struct Gen {
+pub(crate) struct Gen {
     pub random: Random,
     /// Leaves out commands that could wait.
     pub quiet: bool,
 }
 
 /// Anything that can stand as an argument.
-pub trait Argument {
+pub(crate) trait Argument {
     fn bytes(self) -> Vec<u8>;
 }
 
@@ -82,24 +82,24 @@ macro_rules! command {
 pub(crate) use command;
 
 impl Gen {
-    pub fn new(seed: u64) -> Gen {
+    pub(crate) fn new(seed: u64) -> Gen {
         Gen { random: Random::new(seed), quiet: false }
     }
 
-    pub fn chance(&mut self, percent: usize) -> bool {
+    pub(crate) fn chance(&mut self, percent: usize) -> bool {
         self.random.chance(percent)
     }
 
-    pub fn below(&mut self, bound: usize) -> usize {
+    pub(crate) fn below(&mut self, bound: usize) -> usize {
         self.random.below(bound)
     }
 
-    pub fn one_of(&mut self, words: &[&'static str]) -> &'static str {
+    pub(crate) fn one_of(&mut self, words: &[&'static str]) -> &'static str {
         words[self.below(words.len())]
     }
 
     /// A key, nearly always of the type given.
-    pub fn key(&mut self, kind: Kind) -> Vec<u8> {
+    pub(crate) fn key(&mut self, kind: Kind) -> Vec<u8> {
         let tagged = self.chance(50);
         self.key_in(kind, tagged)
     }
@@ -114,7 +114,7 @@ impl Gen {
     }
 
     /// Several keys of a type: half of the time all with the same hash tag.
-    pub fn keys(&mut self, kind: Kind, most: usize) -> Vec<Vec<u8>> {
+    pub(crate) fn keys(&mut self, kind: Kind, most: usize) -> Vec<Vec<u8>> {
         let tagged = self.chance(50);
         let count = 1 + self.below(most);
         (0..count)
@@ -126,7 +126,7 @@ impl Gen {
     }
 
     /// A small integer, as a string; now and then something that is none, or out of range.
-    pub fn integer(&mut self) -> String {
+    pub(crate) fn integer(&mut self) -> String {
         match self.below(40) {
             0 => self.one_of(&["", "abc", "1.5", " 1", "1 ", "0x10", "+1", "-0", "01", "1e3"]).to_string(),
             1 => self
@@ -143,17 +143,17 @@ impl Gen {
     }
 
     /// An index into something short.
-    pub fn index(&mut self) -> String {
+    pub(crate) fn index(&mut self) -> String {
         if self.chance(2) { self.integer() } else { self.random.between(-8, 12).to_string() }
     }
 
     /// A count for an option: small, sometimes zero, negative or no number.
-    pub fn count(&mut self) -> String {
+    pub(crate) fn count(&mut self) -> String {
         if self.chance(4) { self.integer() } else { self.random.between(0, 8).to_string() }
     }
 
     /// A floating-point number, as a string; now and then something that is none.
-    pub fn float(&mut self) -> String {
+    pub(crate) fn float(&mut self) -> String {
         match self.below(30) {
             0 => self.one_of(&["nan", "abc", "", "1e400", "1.5 ", "0x1p3", "1,5"]).to_string(),
             1 => self.one_of(&["inf", "-inf", "+inf", "Infinity"]).to_string(),
@@ -166,7 +166,7 @@ impl Gen {
     }
 
     /// A string value: numbers, words, long and binary ones.
-    pub fn value(&mut self) -> Vec<u8> {
+    pub(crate) fn value(&mut self) -> Vec<u8> {
         match self.below(24) {
             0 => Vec::new(),
             1 => vec![b'x'; 30 + self.below(40)],
@@ -184,7 +184,7 @@ impl Gen {
     }
 
     /// A member of a set or a field of a hash, out of few.
-    pub fn member(&mut self) -> Vec<u8> {
+    pub(crate) fn member(&mut self) -> Vec<u8> {
         match self.below(20) {
             0 => Vec::new(),
             1 => vec![b'm'; 10 + self.below(70)],
@@ -194,12 +194,12 @@ impl Gen {
         }
     }
 
-    pub fn members(&mut self, most: usize) -> Vec<Vec<u8>> {
+    pub(crate) fn members(&mut self, most: usize) -> Vec<Vec<u8>> {
         (0..1 + self.below(most)).map(|_| self.member()).collect()
     }
 
     /// Seconds far enough in the future not to end during a run, or long past.
-    pub fn far_seconds(&mut self) -> String {
+    pub(crate) fn far_seconds(&mut self) -> String {
         match self.below(12) {
             // But for a time that ends while the test runs: the two servers would see it end at different steps.
             0 => match self.integer() {
@@ -212,7 +212,7 @@ impl Gen {
         }
     }
 
-    pub fn far_milliseconds(&mut self) -> String {
+    pub(crate) fn far_milliseconds(&mut self) -> String {
         if self.chance(10) {
             self.one_of(&["-1", "0", "abc", "9223372036854775807"]).to_string()
         } else {
@@ -221,7 +221,7 @@ impl Gen {
     }
 
     /// A point in time, in seconds since 1970: past, or in the year 2100 and later.
-    pub fn unix_seconds(&mut self) -> String {
+    pub(crate) fn unix_seconds(&mut self) -> String {
         if self.chance(15) {
             self.one_of(&["1", "1000000000", "-5", "0", "abc"]).to_string()
         } else {
@@ -229,7 +229,7 @@ impl Gen {
         }
     }
 
-    pub fn unix_milliseconds(&mut self) -> String {
+    pub(crate) fn unix_milliseconds(&mut self) -> String {
         if self.chance(15) {
             self.one_of(&["1", "1000000000000", "-5", "0"]).to_string()
         } else {
@@ -238,12 +238,12 @@ impl Gen {
     }
 
     /// A pattern as KEYS and SCAN take it.
-    pub fn pattern(&mut self) -> &'static str {
+    pub(crate) fn pattern(&mut self) -> &'static str {
         self.one_of(&["*", "m*", "*1", "[ms]*", "?1", "{a}*", "*t[0-2]", "*\\*", "", "text*", "*[^a-z]", "h?sh*", "value1*"])
     }
 
     /// The name in random case, as clients write it.
-    pub fn cased(&mut self, name: &str) -> Vec<u8> {
+    pub(crate) fn cased(&mut self, name: &str) -> Vec<u8> {
         match self.below(8) {
             0 => name.to_lowercase(),
             1 => name.chars().enumerate().map(|(at, c)| if at % 2 == 0 { c.to_ascii_lowercase() } else { c }).collect(),
@@ -253,7 +253,7 @@ impl Gen {
     }
 
     /// Spoils an argument: drops, doubles or replaces one, so that arity, syntax and number errors occur.
-    pub fn spoil(&mut self, step: &mut Step) {
+    pub(crate) fn spoil(&mut self, step: &mut Step) {
         let waits = step.args[0].first().is_some_and(|byte| byte.eq_ignore_ascii_case(&b'b')) && !step.name().starts_with("BIT");
         // ZRANK and ZREVRANK take one more argument here, as of Redis 7.2.
         let special = ["HELLO", "COMMAND", "CONFIG", "ZRANK", "ZREVRANK"].contains(&step.name().as_str());
@@ -281,7 +281,7 @@ impl Gen {
 }
 
 /// Whether a key may be given a time that ends while the test runs: the two servers would see it end at different steps.
-pub fn may_end_soon(args: &[Vec<u8>]) -> bool {
+pub(crate) fn may_end_soon(args: &[Vec<u8>]) -> bool {
     let word = |at: usize| args.get(at).map(|arg| String::from_utf8_lossy(arg).to_uppercase()).unwrap_or_default();
     let is_soon = |at: usize, unit_ms: i64| word(at).parse().is_ok_and(|time: i64| (1..1_000_000 / unit_ms).contains(&time));
     let after = |name: &str, unit_ms: i64| (2..args.len()).any(|at| word(at) == name && is_soon(at + 1, unit_ms));
@@ -294,6 +294,6 @@ pub fn may_end_soon(args: &[Vec<u8>]) -> bool {
 }
 
 /// One argument after another.
-pub fn join(parts: Vec<Vec<Vec<u8>>>) -> Vec<Vec<u8>> {
+pub(crate) fn join(parts: Vec<Vec<Vec<u8>>>) -> Vec<Vec<u8>> {
     parts.into_iter().flatten().collect()
 }

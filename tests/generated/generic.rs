@@ -21,7 +21,7 @@ fn any_keys(g: &mut Gen, most: usize) -> Vec<Vec<u8>> {
     g.keys(kind, most)
 }
 
-pub fn generic(g: &mut Gen) -> Step {
+pub(crate) fn generic(g: &mut Gen) -> Step {
     let key = any_key(g);
     match g.below(40) {
         0 => Step::exact(join(vec![command![g.one_of(&["DEL", "UNLINK"])], any_keys(g, 3)])),
@@ -130,7 +130,7 @@ fn sort(g: &mut Gen) -> Step {
     Step::new(args, check)
 }
 
-pub fn connection(g: &mut Gen) -> Step {
+pub(crate) fn connection(g: &mut Gen) -> Step {
     match g.below(18) {
         0 => Step::exact(command![g.cased("PING")]),
         1 => Step::exact(command!["PING", g.value()]),

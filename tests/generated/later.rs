@@ -36,7 +36,7 @@ fn perhaps(g: &mut Gen, words: &[&'static str]) -> Vec<Vec<u8>> {
 }
 
 /// Fields of hashes that expire.
-pub fn timed_fields(g: &mut Gen) -> Step {
+pub(crate) fn timed_fields(g: &mut Gen) -> Step {
     const CONDITIONS: &[&str] = &["NX", "XX", "GT", "LT"];
     let key = g.key(Kind::Hash);
     Step::exact(join(match g.below(12) {
@@ -50,7 +50,7 @@ pub fn timed_fields(g: &mut Gen) -> Step {
 }
 
 /// Strings that are set or deleted on conditions.
-pub fn conditions(g: &mut Gen) -> Step {
+pub(crate) fn conditions(g: &mut Gen) -> Step {
     let key = g.key(Kind::Text);
     let [value, other] = [(); 2].map(|()| g.one_of(&["a", "b", "7"]));
     // The first digest is that of "a".
@@ -76,7 +76,7 @@ fn bounded_increment(g: &mut Gen, key: Vec<u8>) -> Vec<Vec<Vec<u8>>> {
 }
 
 /// Streams, also with entries that are released, or deleted with regard to groups.
-pub fn stream(g: &mut Gen) -> Step {
+pub(crate) fn stream(g: &mut Gen) -> Step {
     let older = streams::stream(g);
     if g.chance(85) {
         return older;

@@ -2,25 +2,25 @@
 
 #![allow(dead_code, unused_imports, reason = "each test program uses its own part")]
 
-pub mod arrays;
-pub mod collections;
-pub mod extreme;
+pub(crate) mod arrays;
+pub(crate) mod collections;
+pub(crate) mod extreme;
 mod generate;
-pub mod generic;
-pub mod later;
-pub mod scripts;
-pub mod sorted_sets;
+pub(crate) mod generic;
+pub(crate) mod later;
+pub(crate) mod scripts;
+pub(crate) mod sorted_sets;
 mod step;
-pub mod streams;
-pub mod strings;
+pub(crate) mod streams;
+pub(crate) mod strings;
 
-pub use generate::{Argument, Gen, KINDS, Kind};
-pub use step::{Check, Step, leaves, shape, show};
+pub(crate) use generate::{Argument, Gen, KINDS, Kind};
+pub(crate) use step::{Check, Step, leaves, shape, show};
 
 pub(crate) use generate::command;
 
 /// A generator of commands.
-pub type Group = fn(&mut Gen) -> Step;
+pub(crate) type Group = fn(&mut Gen) -> Step;
 
 /// The groups of commands about keys.
 const GROUPS: &[Group] = &[
@@ -38,12 +38,12 @@ const GROUPS: &[Group] = &[
 ];
 
 /// A command of any group.
-pub fn any(g: &mut Gen) -> Step {
+pub(crate) fn any(g: &mut Gen) -> Step {
     GROUPS[g.below(GROUPS.len())](g)
 }
 
 /// A command of these groups, each as often as its weight says.
-pub fn weighted(groups: &[(usize, Group)], g: &mut Gen) -> Step {
+pub(crate) fn weighted(groups: &[(usize, Group)], g: &mut Gen) -> Step {
     let mut at = g.below(groups.iter().map(|(weight, _)| weight).sum());
     for (weight, group) in groups {
         if at < *weight {

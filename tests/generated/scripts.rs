@@ -24,7 +24,7 @@ end
 return {last, KEYS}";
 
 /// A script with a few commands. Some of their keys are declared, and some are not; now and then they are declared as read only.
-pub fn script(g: &mut Gen) -> Step {
+pub(crate) fn script(g: &mut Gen) -> Step {
     let was_quiet = std::mem::replace(&mut g.quiet, true);
     let mut steps = Vec::new();
     let wanted = 1 + g.below(6);

@@ -33,7 +33,7 @@ fn with_scores(g: &mut Gen) -> Vec<Vec<u8>> {
     if g.chance(40) { command![g.one_of(&["WITHSCORES", "withscores"])] } else { Vec::new() }
 }
 
-pub fn sorted_set(g: &mut Gen) -> Step {
+pub(crate) fn sorted_set(g: &mut Gen) -> Step {
     let key = g.key(Kind::Scored);
     Step::exact(match g.below(if g.quiet { 31 } else { 34 }) {
         0..=5 => zadd(g, key),
@@ -194,7 +194,7 @@ fn radius(g: &mut Gen) -> &'static str {
     g.one_of(&["100", "200", "1000.5", "20000", "0", "-1", "abc", "50", "300"])
 }
 
-pub fn geo(g: &mut Gen) -> Step {
+pub(crate) fn geo(g: &mut Gen) -> Step {
     let key = g.key(Kind::Geo);
     match g.below(14) {
         0..=3 => {

@@ -4,14 +4,14 @@ use crate::harness::Value;
 
 /// A command and the rule for its replies.
 #[derive(Clone, Debug)]
-pub struct Step {
+pub(crate) struct Step {
     pub args: Vec<Vec<u8>>,
     pub check: Check,
 }
 
 /// How the reply of kvcore must relate to that of redis-server.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Check {
+pub(crate) enum Check {
     /// Byte for byte.
     Exact,
     /// The elements of the outermost aggregate in any order: Redis answers in the order of its hash table.
@@ -33,30 +33,30 @@ pub enum Check {
 }
 
 impl Step {
-    pub fn exact(args: Vec<Vec<u8>>) -> Step {
+    pub(crate) fn exact(args: Vec<Vec<u8>>) -> Step {
         Step { args, check: Check::Exact }
     }
 
-    pub fn new(args: Vec<Vec<u8>>, check: Check) -> Step {
+    pub(crate) fn new(args: Vec<Vec<u8>>, check: Check) -> Step {
         Step { args, check }
     }
 
     /// A failing BITFIELD lengthens the string and counts as no change, so that replicas and files do not hear of it, with redis-server
     /// too.
-    pub fn grows_unseen(&self) -> bool {
+    pub(crate) fn grows_unseen(&self) -> bool {
         self.name() == "BITFIELD" && self.args.iter().any(|arg| arg.eq_ignore_ascii_case(b"fail"))
     }
 
     /// Whether one request and one reply on each side is all there is to it, so that it may stand in a pipeline or in MULTI.
-    pub fn is_plain(&self) -> bool {
+    pub(crate) fn is_plain(&self) -> bool {
         matches!(self.check, Check::Exact | Check::Unordered | Check::UnorderedPairs | Check::Near(_) | Check::Shape)
     }
 
-    pub fn name(&self) -> String {
+    pub(crate) fn name(&self) -> String {
         String::from_utf8_lossy(&self.args[0]).to_uppercase()
     }
 
-    pub fn show(&self) -> String {
+    pub(crate) fn show(&self) -> String {
         show(&self.args)
     }
 }
@@ -65,7 +65,7 @@ impl Step {
 const SHOWN: usize = 120;
 
 /// A command as it could be typed into redis-cli.
-pub fn show(args: &[Vec<u8>]) -> String {
+pub(crate) fn show(args: &[Vec<u8>]) -> String {
     let word = |arg: &Vec<u8>| {
         let plain = !arg.is_empty() && arg.iter().all(|byte| byte.is_ascii_graphic() && *byte != b'"' && *byte != b'\\');
         let shown = &arg[..arg.len().min(SHOWN)];
@@ -77,7 +77,7 @@ pub fn show(args: &[Vec<u8>]) -> String {
 
 impl Check {
     /// Whether the replies agree, for the checks that need nothing but the replies.
-    pub fn agrees(&self, reference: &Value, tested: &Value) -> bool {
+    pub(crate) fn agrees(&self, reference: &Value, tested: &Value) -> bool {
         if reference.is_error() || tested.is_error() {
             // Redis's SORT also fails when an earlier command has left a range error behind in errno.
             let leftover = matches!(reference, Value::Error(text) if text.contains("scores can't be converted into double"));
@@ -97,7 +97,7 @@ impl Check {
 }
 
 /// The structure of a value: kinds and lengths, without the contents.
-pub fn shape(value: &Value) -> String {
+pub(crate) fn shape(value: &Value) -> String {
     // MEMORY STATS has fields of its own behind those of Redis.
     let is_common = |item: &Value| !matches!(item, Value::Bulk(name) if name.starts_with(b"kvcore."));
     let all = |items: &[Value]| items.iter().take_while(|item| is_common(item)).map(shape).collect::<Vec<_>>().join(" ");
@@ -130,7 +130,7 @@ pub fn shape(value: &Value) -> String {
 }
 
 /// The strings and numbers in a value, however nested.
-pub fn leaves(value: &Value) -> Vec<Vec<u8>> {
+pub(crate) fn leaves(value: &Value) -> Vec<Vec<u8>> {
     match value {
         Value::Integer(number) => vec![number.to_string().into_bytes()],
         Value::Array(_) | Value::Set(_) | Value::Push(_) | Value::Map(_) => value.items().iter().flat_map(leaves).collect(),

@@ -28,11 +28,11 @@ fn end(g: &mut Gen) -> String {
     }
 }
 
-pub fn ids(g: &mut Gen, most: usize) -> Vec<Vec<u8>> {
+pub(crate) fn ids(g: &mut Gen, most: usize) -> Vec<Vec<u8>> {
     (0..1 + g.below(most)).map(|_| id(g).into_bytes()).collect()
 }
 
-pub fn group(g: &mut Gen) -> &'static str {
+pub(crate) fn group(g: &mut Gen) -> &'static str {
     g.one_of(&["g", "g", "h", "streams"])
 }
 
@@ -128,7 +128,7 @@ fn claim(g: &mut Gen, key: Vec<u8>) -> Vec<Vec<u8>> {
     args
 }
 
-pub fn stream(g: &mut Gen) -> Step {
+pub(crate) fn stream(g: &mut Gen) -> Step {
     let key = g.key(Kind::Stream);
     Step::exact(match g.below(40) {
         0..=11 => add(g, key),

@@ -3,7 +3,7 @@
 use super::generate::{Gen, Kind, command, join};
 use super::step::{Check, Step};
 
-pub fn string(g: &mut Gen) -> Step {
+pub(crate) fn string(g: &mut Gen) -> Step {
     let key = g.key(Kind::Text);
     Step::exact(match g.below(26) {
         0..=3 => set(g, key),
@@ -93,7 +93,7 @@ fn bit_offset(g: &mut Gen) -> String {
     if g.chance(4) { g.one_of(&["-1", "4294967296", "abc", "4294967295000", ""]).to_string() } else { g.below(700).to_string() }
 }
 
-pub fn bitmap(g: &mut Gen) -> Step {
+pub(crate) fn bitmap(g: &mut Gen) -> Step {
     let key = g.key(Kind::Bits);
     Step::exact(match g.below(14) {
         0..=3 => {
@@ -152,7 +152,7 @@ fn bitfield(g: &mut Gen, name: &str, key: Vec<u8>) -> Vec<Vec<u8>> {
     args
 }
 
-pub fn hyperloglog(g: &mut Gen) -> Step {
+pub(crate) fn hyperloglog(g: &mut Gen) -> Step {
     let key = g.key(Kind::Counter);
     let check = Check::Exact;
     let args = match g.below(10) {

@@ -20,13 +20,13 @@ fn run(program: &Path, script: &str, port: u16, args: &[&str]) {
 
 /// A script of `tests/python`.
 #[track_caller]
-pub fn python(port: u16, script: &str, args: &[&str]) {
+pub(crate) fn python(port: u16, script: &str, args: &[&str]) {
     let interpreter = Path::new(env!("CARGO_MANIFEST_DIR")).join("target/python/bin/python");
     run(&interpreter, &format!("python/{script}"), port, args);
 }
 
 /// A script of `tests/node`.
 #[track_caller]
-pub fn node(port: u16, script: &str, args: &[&str]) {
+pub(crate) fn node(port: u16, script: &str, args: &[&str]) {
     run(Path::new("node"), &format!("node/{script}"), port, args);
 }

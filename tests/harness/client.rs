@@ -7,7 +7,7 @@ use std::net::TcpStream;
 use std::time::Duration;
 
 /// One connection.
-pub struct Client {
+pub(crate) struct Client {
     stream: TcpStream,
     input: Vec<u8>,
     at: usize,
@@ -16,7 +16,7 @@ pub struct Client {
 }
 
 /// A request as a RESP array of bulk strings.
-pub fn encode<A: AsRef<[u8]>>(args: &[A]) -> Vec<u8> {
+pub(crate) fn encode<A: AsRef<[u8]>>(args: &[A]) -> Vec<u8> {
     let mut out = format!("*{}\r\n", args.len()).into_bytes();
     for arg in args {
         let arg = arg.as_ref();
@@ -29,16 +29,16 @@ pub fn encode<A: AsRef<[u8]>>(args: &[A]) -> Vec<u8> {
 
 /// Runs a request that is answered OK.
 #[track_caller]
-pub fn ok(client: &mut Client, line: &str) {
+pub(crate) fn ok(client: &mut Client, line: &str) {
     assert_eq!(client.run(line), Value::ok(), "{line}");
 }
 
-pub fn wait_for_bgsave(client: &mut Client) {
+pub(crate) fn wait_for_bgsave(client: &mut Client) {
     wait_until("the background save to end", || client.info("persistence", "rdb_bgsave_in_progress") == "0");
 }
 
 impl Client {
-    pub fn connect(port: u16) -> std::io::Result<Client> {
+    pub(crate) fn connect(port: u16) -> std::io::Result<Client> {
         let stream = TcpStream::connect(("127.0.0.1", port))?;
         stream.set_nodelay(true)?;
         stream.set_read_timeout(Some(PATIENCE))?;
@@ -48,56 +48,56 @@ impl Client {
 
     /// Sends one request and reads its reply.
     #[track_caller]
-    pub fn command<A: AsRef<[u8]>>(&mut self, args: &[A]) -> Value {
+    pub(crate) fn command<A: AsRef<[u8]>>(&mut self, args: &[A]) -> Value {
         self.send(args);
         self.reply()
     }
 
     /// As [`Client::command`], with the request written as words (see [`words`]).
     #[track_caller]
-    pub fn run(&mut self, line: &str) -> Value {
+    pub(crate) fn run(&mut self, line: &str) -> Value {
         self.command(&words(line))
     }
 
     /// A field of a section of INFO, if it is there.
     #[track_caller]
-    pub fn find_info(&mut self, section: &str, field: &str) -> Option<String> {
+    pub(crate) fn find_info(&mut self, section: &str, field: &str) -> Option<String> {
         let text = self.run(&format!("INFO {section}")).text();
         text.lines().find_map(|line| line.strip_prefix(field)?.strip_prefix(':')).map(str::to_owned)
     }
 
     /// A field that is there.
     #[track_caller]
-    pub fn info(&mut self, section: &str, field: &str) -> String {
+    pub(crate) fn info(&mut self, section: &str, field: &str) -> String {
         self.find_info(section, field).unwrap_or_else(|| panic!("no {field} in INFO {section}"))
     }
 
     /// Sends all requests in one write, then reads all replies.
     #[track_caller]
-    pub fn pipeline<A: AsRef<[u8]>>(&mut self, requests: &[Vec<A>]) -> Vec<Value> {
+    pub(crate) fn pipeline<A: AsRef<[u8]>>(&mut self, requests: &[Vec<A>]) -> Vec<Value> {
         let bytes: Vec<u8> = requests.iter().flat_map(|args| encode(args)).collect();
         self.send_raw(&bytes);
         requests.iter().map(|_| self.reply()).collect()
     }
 
     #[track_caller]
-    pub fn send<A: AsRef<[u8]>>(&mut self, args: &[A]) {
+    pub(crate) fn send<A: AsRef<[u8]>>(&mut self, args: &[A]) {
         self.send_raw(&encode(args));
     }
 
     #[track_caller]
-    pub fn send_raw(&mut self, bytes: &[u8]) {
+    pub(crate) fn send_raw(&mut self, bytes: &[u8]) {
         self.try_send_raw(bytes).unwrap_or_else(|error| panic!("send: {error}"));
     }
 
     /// As [`Client::send_raw`], where the server may close meanwhile.
-    pub fn try_send_raw(&mut self, bytes: &[u8]) -> std::io::Result<()> {
+    pub(crate) fn try_send_raw(&mut self, bytes: &[u8]) -> std::io::Result<()> {
         self.stream.write_all(bytes)
     }
 
     /// The next reply; out-of-band messages before it are put aside.
     #[track_caller]
-    pub fn reply(&mut self) -> Value {
+    pub(crate) fn reply(&mut self) -> Value {
         loop {
             match self.message() {
                 push @ Value::Push(_) => self.pushes.push_back(push),
@@ -108,7 +108,7 @@ impl Client {
 
     /// The next message of any kind.
     #[track_caller]
-    pub fn message(&mut self) -> Value {
+    pub(crate) fn message(&mut self) -> Value {
         match self.try_message() {
             Ok(value) => value,
             Err(error) => panic!("no reply: {error}"),
@@ -116,7 +116,7 @@ impl Client {
     }
 
     /// The next message, or why there is none (closed, or nothing came in time).
-    pub fn try_message(&mut self) -> std::io::Result<Value> {
+    pub(crate) fn try_message(&mut self) -> std::io::Result<Value> {
         let value = self.parse()?;
         self.input.drain(..self.at);
         self.at = 0;
@@ -124,7 +124,7 @@ impl Client {
     }
 
     /// The next message, or the error when none comes within `wait` or the connection ends.
-    pub fn message_or(&mut self, wait: Duration) -> std::io::Result<Value> {
+    pub(crate) fn message_or(&mut self, wait: Duration) -> std::io::Result<Value> {
         self.stream.set_read_timeout(Some(wait))?;
         let result = self.try_message();
         self.stream.set_read_timeout(Some(PATIENCE))?;
@@ -134,7 +134,7 @@ impl Client {
 
     /// The next message if one comes within `wait`.
     #[track_caller]
-    pub fn message_within(&mut self, wait: Duration) -> Option<Value> {
+    pub(crate) fn message_within(&mut self, wait: Duration) -> Option<Value> {
         match self.message_or(wait) {
             Ok(value) => Some(value),
             Err(error) if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut) => None,
@@ -143,7 +143,7 @@ impl Client {
     }
 
     /// Everything until the server closes; `Err` with what came so far when it does not close within `wait`.
-    pub fn read_until_closed(&mut self, wait: Duration) -> Result<Vec<u8>, Vec<u8>> {
+    pub(crate) fn read_until_closed(&mut self, wait: Duration) -> Result<Vec<u8>, Vec<u8>> {
         self.stream.set_read_timeout(Some(wait)).expect("a socket option");
         let mut all = std::mem::take(&mut self.input);
         let mut chunk = [0; 65536];
@@ -158,12 +158,12 @@ impl Client {
     }
 
     /// Says that nothing more will be sent.
-    pub fn shutdown_write(&mut self) {
+    pub(crate) fn shutdown_write(&mut self) {
         let _ = self.stream.shutdown(std::net::Shutdown::Write);
     }
 
     /// Breaks the connection off: the server gets a reset.
-    pub fn reset(self) {
+    pub(crate) fn reset(self) {
         socket2::SockRef::from(&self.stream).set_linger(Some(Duration::ZERO)).expect("a socket option");
     }
 

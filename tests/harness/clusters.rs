@@ -5,14 +5,14 @@ use std::collections::BTreeSet;
 use std::process::{Command, Stdio};
 
 /// Long enough for a machine that is busy with other tests.
-pub const NODE_TIMEOUT_MS: &str = "2000";
+pub(crate) const NODE_TIMEOUT_MS: &str = "2000";
 
-pub struct Clustered {
+pub(crate) struct Clustered {
     pub nodes: Vec<Server>,
 }
 
 /// A node that knows no other.
-pub fn lone(program: Program, extra: &[&str]) -> Server {
+pub(crate) fn lone(program: Program, extra: &[&str]) -> Server {
     let bus_port = free_port().to_string();
     let own = ["--cluster-enabled", "yes", "--cluster-node-timeout", NODE_TIMEOUT_MS, "--cluster-port", &bus_port];
     Server::start(program, &[&own, extra].concat())
@@ -20,7 +20,7 @@ pub fn lone(program: Program, extra: &[&str]) -> Server {
 
 /// What `redis-cli` prints with these arguments. It must end well.
 #[track_caller]
-pub fn redis_cli(args: &[&str]) -> String {
+pub(crate) fn redis_cli(args: &[&str]) -> String {
     let output = Command::new("timeout").args(["100", "redis-cli"]).args(args).env("LC_ALL", "C").stdin(Stdio::null()).output();
     let output = output.expect("redis-cli is installed");
     let text = format!("{}{}", String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
@@ -28,22 +28,22 @@ pub fn redis_cli(args: &[&str]) -> String {
     text
 }
 
-pub fn address(node: &Server) -> String {
+pub(crate) fn address(node: &Server) -> String {
     format!("127.0.0.1:{}", node.port)
 }
 
 impl Clustered {
     /// `replicas` for each primary.
-    pub fn start(programs: &[Program], replicas: usize) -> Clustered {
+    pub(crate) fn start(programs: &[Program], replicas: usize) -> Clustered {
         Clustered::with(programs, replicas, &[])
     }
 
-    pub fn with(programs: &[Program], replicas: usize, extra: &[&str]) -> Clustered {
+    pub(crate) fn with(programs: &[Program], replicas: usize, extra: &[&str]) -> Clustered {
         Clustered::of(programs.iter().map(|program| lone(*program, extra)).collect(), replicas)
     }
 
     /// Makes these nodes a cluster.
-    pub fn of(nodes: Vec<Server>, replicas: usize) -> Clustered {
+    pub(crate) fn of(nodes: Vec<Server>, replicas: usize) -> Clustered {
         let clustered = Clustered { nodes };
         let addresses: Vec<String> = clustered.nodes.iter().map(address).collect();
         let replicas = replicas.to_string();
@@ -58,7 +58,7 @@ impl Clustered {
 
     /// Waits until the cluster works for all nodes that run, and replicas are linked.
     #[track_caller]
-    pub fn settle(&self) {
+    pub(crate) fn settle(&self) {
         for node in self.nodes.iter().filter(|node| !node.has_ended()) {
             wait_until("the cluster works", || state(node) == "ok");
             wait_until("replicas are linked", || {
@@ -69,17 +69,17 @@ impl Clustered {
     }
 
     /// Each key that a client finds by following redirects.
-    pub fn client(&self) -> Redirected<'_> {
+    pub(crate) fn client(&self) -> Redirected<'_> {
         Redirected { clustered: self, current: 0, clients: self.nodes.iter().map(|_| None).collect(), heard: BTreeSet::new() }
     }
 }
 
 /// `cluster_state`.
-pub fn state(node: &Server) -> String {
+pub(crate) fn state(node: &Server) -> String {
     field(&node.client().run("CLUSTER INFO").text(), "cluster_state")
 }
 
-pub fn field(text: &str, name: &str) -> String {
+pub(crate) fn field(text: &str, name: &str) -> String {
     let line = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'));
     line.unwrap_or_else(|| panic!("no {name} in {text}")).trim_end().to_owned()
 }
@@ -95,12 +95,12 @@ fn when_loaded(node: &Server, line: &str) -> String {
 }
 
 /// The name of a node.
-pub fn id(node: &Server) -> String {
+pub(crate) fn id(node: &Server) -> String {
     when_loaded(node, "CLUSTER MYID")
 }
 
 /// A client that goes where nodes send it.
-pub struct Redirected<'a> {
+pub(crate) struct Redirected<'a> {
     clustered: &'a Clustered,
     current: usize,
     clients: Vec<Option<Client>>,
@@ -110,7 +110,7 @@ pub struct Redirected<'a> {
 
 impl Redirected<'_> {
     #[track_caller]
-    pub fn run(&mut self, line: &str) -> super::Value {
+    pub(crate) fn run(&mut self, line: &str) -> super::Value {
         let mut asks = false;
         for _ in 0..2000 {
             let client = self.connection();
@@ -145,13 +145,13 @@ impl Redirected<'_> {
 }
 
 /// `CLUSTER NODES` of `viewer`: the fields of the line about the node with this id; empty if there is none.
-pub fn line_about(viewer: &Server, id: &str) -> Vec<String> {
+pub(crate) fn line_about(viewer: &Server, id: &str) -> Vec<String> {
     let nodes = when_loaded(viewer, "CLUSTER NODES");
     nodes.lines().filter(|line| line.starts_with(id)).flat_map(|line| line.split(' ').map(str::to_owned)).collect()
 }
 
 /// Gives the first node all slots, has the nodes meet, and waits until all know each other and the cluster works.
-pub fn gather(nodes: &[&Server]) {
+pub(crate) fn gather(nodes: &[&Server]) {
     ok(&mut nodes[0].client(), "CLUSTER ADDSLOTSRANGE 0 16383");
     for (at, node) in nodes.iter().enumerate() {
         let bus_port = node.client().run("CONFIG GET cluster-port").items()[1].text();
@@ -173,7 +173,7 @@ pub fn gather(nodes: &[&Server]) {
 
 /// Waits until `replica` has all data of `primary`, and both know of their roles.
 #[track_caller]
-pub fn wait_for_replica(replica: &Server, primary: &Server) {
+pub(crate) fn wait_for_replica(replica: &Server, primary: &Server) {
     let (replica_id, primary_id) = (id(replica), id(primary));
     wait_until("both know the roles", || [replica, primary].iter().all(|node| line_about(node, &replica_id)[3] == primary_id));
     wait_until("the link is up", || super::sentinels::follows(replica, primary.port));
@@ -185,14 +185,14 @@ pub fn wait_for_replica(replica: &Server, primary: &Server) {
 
 /// CLUSTER REPLICATE, and waits until it is done.
 #[track_caller]
-pub fn replicate(replica: &Server, primary: &Server) {
+pub(crate) fn replicate(replica: &Server, primary: &Server) {
     ok(&mut replica.client(), &format!("CLUSTER REPLICATE {}", id(primary)));
     wait_for_replica(replica, primary);
 }
 
 /// Waits until a node is a primary that serves its slots.
 #[track_caller]
-pub fn wait_for_primary(node: &Server) {
+pub(crate) fn wait_for_primary(node: &Server) {
     wait_until("it has taken over", || {
         node.info("role") == "master" && line_about(node, &id(node)).len() > 8 && state(node) == "ok"
     });

@@ -3,13 +3,13 @@
 use super::Server;
 
 /// Databases that the data is spread over.
-pub const DBS: [u64; 3] = [0, 3, 15];
+pub(crate) const DBS: [u64; 3] = [0, 3, 15];
 
 /// The arguments that one element adds to a command, made from its number.
 type Words<'a> = &'a dyn Fn(usize, &[u8]) -> Vec<Vec<u8>>;
 
 /// Commands that make values of every type and encoding, small and large.
-pub fn data() -> Vec<Vec<Vec<u8>>> {
+pub(crate) fn data() -> Vec<Vec<Vec<u8>>> {
     let mut commands: Vec<Vec<Vec<u8>>> = Vec::new();
     let mut run = |words: &[&[u8]]| commands.push(words.iter().map(|word| word.to_vec()).collect());
     let noise: Vec<u8> = (0..70_000u32).map(|i| (i.wrapping_mul(2_654_435_761) >> 13) as u8).collect();
@@ -84,7 +84,7 @@ pub fn data() -> Vec<Vec<Vec<u8>>> {
 }
 
 /// Puts the data into a server.
-pub fn fill(server: &Server) {
+pub(crate) fn fill(server: &Server) {
     let mut client = server.client();
     for db in DBS {
         client.run(&format!("SELECT {db}"));
@@ -96,7 +96,7 @@ pub fn fill(server: &Server) {
 }
 
 /// A line for each key: database, name, digest of its value, time of its expiry.
-pub fn digests(server: &Server) -> Vec<String> {
+pub(crate) fn digests(server: &Server) -> Vec<String> {
     let (mut client, mut lines) = (server.client(), Vec::new());
     for db in 0..16 {
         client.run(&format!("SELECT {db}"));

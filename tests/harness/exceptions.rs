@@ -5,18 +5,18 @@ use std::collections::BTreeSet;
 
 /// A list of exceptions. An entry that ends with `*` excuses all that begins with the rest of it. Dropping the list checks that
 /// each entry was needed.
-pub struct Exceptions {
+pub(crate) struct Exceptions {
     entries: Vec<&'static str>,
     needed: RefCell<BTreeSet<&'static str>>,
 }
 
 impl Exceptions {
-    pub fn new(entries: &[&'static str]) -> Exceptions {
+    pub(crate) fn new(entries: &[&'static str]) -> Exceptions {
         Exceptions { entries: entries.to_vec(), needed: RefCell::default() }
     }
 
     /// Whether something that is wrong is excused.
-    pub fn excuse(&self, wrong: &str) -> bool {
+    pub(crate) fn excuse(&self, wrong: &str) -> bool {
         let fits = |entry: &&&str| entry.strip_suffix('*').map_or(**entry == wrong, |beginning| wrong.starts_with(beginning));
         let Some(entry) = self.entries.iter().find(fits) else { return false };
         self.needed.borrow_mut().insert(entry);

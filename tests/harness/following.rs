@@ -3,49 +3,49 @@
 use super::{Client, Program, Server, Value, wait_until};
 use std::collections::BTreeMap;
 
-pub const ONE: Program = Program::Kvcore { cores: 1 };
-pub const TWO: Program = Program::Kvcore { cores: 2 };
-pub const THREE: Program = Program::Kvcore { cores: 3 };
-pub const REDIS: Program = Program::Redis;
+pub(crate) const ONE: Program = Program::Kvcore { cores: 1 };
+pub(crate) const TWO: Program = Program::Kvcore { cores: 2 };
+pub(crate) const THREE: Program = Program::Kvcore { cores: 3 };
+pub(crate) const REDIS: Program = Program::Redis;
 
 /// What every server of a replication test is started with.
-pub const FOLLOWING: &[&str] = &["--enable-debug-command", "yes", "--repl-diskless-sync-delay", "0"];
+pub(crate) const FOLLOWING: &[&str] = &["--enable-debug-command", "yes", "--repl-diskless-sync-delay", "0"];
 
 impl Server {
     /// A server for a replication test, with further arguments.
-    pub fn following(program: Program, extra: &[&str]) -> Server {
+    pub(crate) fn following(program: Program, extra: &[&str]) -> Server {
         Server::start(program, &[FOLLOWING, extra].concat())
     }
 
     /// REPLICAOF.
     #[track_caller]
-    pub fn follow(&self, port: u16) {
+    pub(crate) fn follow(&self, port: u16) {
         let reply = self.client().run(&format!("REPLICAOF 127.0.0.1 {port}"));
         assert!(matches!(&reply, Value::Simple(text) if text.starts_with("OK")), "{reply}");
     }
 
     /// REPLICAOF NO ONE.
     #[track_caller]
-    pub fn stand_alone(&self) {
+    pub(crate) fn stand_alone(&self) {
         assert_eq!(self.client().run("REPLICAOF NO ONE"), Value::ok());
     }
 
     /// A field of INFO; empty if there is none.
     #[track_caller]
-    pub fn info(&self, field: &str) -> String {
+    pub(crate) fn info(&self, field: &str) -> String {
         field_of(&mut self.client(), field)
     }
 
     /// A field of INFO, as a number.
     #[track_caller]
-    pub fn info_number(&self, field: &str) -> i64 {
+    pub(crate) fn info_number(&self, field: &str) -> i64 {
         let text = self.info(field);
         text.parse().unwrap_or_else(|_| panic!("{field}:{text} is not a number"))
     }
 
     /// Waits until the server's link to its primary is up.
     #[track_caller]
-    pub fn linked(&self) {
+    pub(crate) fn linked(&self) {
         let mut client = self.client();
         wait_until(&format!("the link of {:?} is up; its log:\n{}", self.program, self.log()), || {
             field_of(&mut client, "master_link_status") == "up"
@@ -54,11 +54,11 @@ impl Server {
 
     /// Waits until the log has the line's words.
     #[track_caller]
-    pub fn logs(&self, words: &str) {
+    pub(crate) fn logs(&self, words: &str) {
         wait_until(&format!("{:?} logs {words:?}", self.program), || self.log().contains(words));
     }
 
-    pub fn digest(&self) -> String {
+    pub(crate) fn digest(&self) -> String {
         let digest = self.client().run("DEBUG DIGEST");
         assert!(!digest.text().contains("not allowed"), "{digest}");
         digest.text()
@@ -67,13 +67,13 @@ impl Server {
 
 /// A field of INFO; empty if there is none.
 #[track_caller]
-pub fn field_of(client: &mut Client, field: &str) -> String {
+pub(crate) fn field_of(client: &mut Client, field: &str) -> String {
     client.find_info("all", field).unwrap_or_default()
 }
 
 /// Waits until the replicas have done all that the primary has. Nobody may write meanwhile.
 #[track_caller]
-pub fn caught_up(primary: &Server, replicas: &[&Server]) {
+pub(crate) fn caught_up(primary: &Server, replicas: &[&Server]) {
     let mut ahead = primary.client();
     // After WAIT the offset includes everything done before.
     ahead.run("WAIT 0 1");
@@ -105,7 +105,7 @@ pub fn caught_up(primary: &Server, replicas: &[&Server]) {
 /// Waits until the replicas have caught up, and checks that they hold what the primary holds. Nobody may write meanwhile, and
 /// nothing expire.
 #[track_caller]
-pub fn check_same(primary: &Server, replicas: &[&Server]) {
+pub(crate) fn check_same(primary: &Server, replicas: &[&Server]) {
     caught_up(primary, replicas);
     let expected = primary.digest();
     for replica in replicas {
@@ -132,7 +132,7 @@ pub fn check_same(primary: &Server, replicas: &[&Server]) {
 }
 
 /// For each key of each database: the digest of its value and the time of its expiry.
-pub fn contents(server: &Server) -> BTreeMap<(i64, Vec<u8>), (String, i64)> {
+pub(crate) fn contents(server: &Server) -> BTreeMap<(i64, Vec<u8>), (String, i64)> {
     let (mut client, mut found) = (server.client(), BTreeMap::new());
     for db in 0..16 {
         client.run(&format!("SELECT {db}"));
@@ -149,7 +149,7 @@ pub fn contents(server: &Server) -> BTreeMap<(i64, Vec<u8>), (String, i64)> {
 
 /// Checks that keys expire at the same time on both, but for those that expire within seconds.
 #[track_caller]
-pub fn check_expiries(primary: &Server, replica: &Server) {
+pub(crate) fn check_expiries(primary: &Server, replica: &Server) {
     let now = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).expect("after 1970").as_millis() as i64;
     let [here, there] = [primary, replica].map(|server| {
         let mut all = contents(server);
@@ -177,7 +177,7 @@ fn persist_all(client: &mut Client) {
 
 /// Removes the expiry of every key, and waits until expired keys are gone, so that a digest stays what it is.
 #[track_caller]
-pub fn keep_all(server: &Server) {
+pub(crate) fn keep_all(server: &Server) {
     let mut client = server.client();
     persist_all(&mut client);
     wait_until("what has expired is gone", || {
@@ -187,14 +187,14 @@ pub fn keep_all(server: &Server) {
 }
 
 /// The names of INFO replication's fields, in their order.
-pub fn field_names(server: &Server) -> Vec<String> {
+pub(crate) fn field_names(server: &Server) -> Vec<String> {
     let text = server.client().run("INFO replication").text();
     text.lines().filter_map(|line| Some(line.split_once(':')?.0.to_owned())).collect()
 }
 
 /// Checks what must hold of a node's offsets at any time.
 #[track_caller]
-pub fn check_offsets(server: &Server) {
+pub(crate) fn check_offsets(server: &Server) {
     let text = server.client().run("INFO replication").text();
     let number = |name: &str| -> i64 {
         let line = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'));

@@ -4,22 +4,22 @@ use super::{Server, encode, ok, wait_until, words};
 use std::time::Duration;
 
 /// Options of a node whose shards stay with their cores.
-pub const SPLIT: [&str; 2] = ["--merge-shards", "no"];
+pub(crate) const SPLIT: [&str; 2] = ["--merge-shards", "no"];
 
 impl Server {
-    pub fn is_merged(&self) -> bool {
+    pub(crate) fn is_merged(&self) -> bool {
         self.client().info("stats", "kvcore_shards_merged") == "1"
     }
 
     /// Merges the shards, or splits them if they are merged.
-    pub fn switch_layout(&self) {
+    pub(crate) fn switch_layout(&self) {
         let was_merged = self.is_merged();
         ok(&mut self.client(), if was_merged { "CONFIG SET merge-shards no" } else { "CONFIG SET merge-shards yes" });
         wait_until("the other layout", || self.is_merged() != was_merged);
     }
 
     /// Asks for the other layout again and again, until the process ends.
-    pub fn keep_switching(&self, period: Duration) {
+    pub(crate) fn keep_switching(&self, period: Duration) {
         let mut client = self.client();
         std::thread::spawn(move || {
             for choice in ["yes", "no"].into_iter().cycle() {

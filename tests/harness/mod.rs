@@ -8,43 +8,43 @@
 
 #![allow(dead_code, unused_imports, reason = "each test program uses its own part")]
 
-pub mod applications;
-pub mod busy;
-pub mod certificates;
+pub(crate) mod applications;
+pub(crate) mod busy;
+pub(crate) mod certificates;
 mod client;
-pub mod clusters;
-pub mod data;
+pub(crate) mod clusters;
+pub(crate) mod data;
 mod exceptions;
-pub mod following;
-pub mod http;
-pub mod layout;
-pub mod network;
+pub(crate) mod following;
+pub(crate) mod http;
+pub(crate) mod layout;
+pub(crate) mod network;
 mod ports;
 mod proxy;
 mod random;
-pub mod sentinels;
+pub(crate) mod sentinels;
 mod server;
 mod small_disk;
 mod value;
 
-pub use client::{Client, encode, ok, wait_for_bgsave};
-pub use data::{DBS, data, digests, fill};
-pub use exceptions::Exceptions;
-pub use ports::{free_port, free_ports};
-pub use proxy::Proxy;
-pub use random::Random;
-pub use server::{Later, Program, Server, copied, kvcore_path, make_directory, names};
-pub use small_disk::SmallDisk;
-pub use value::Value;
+pub(crate) use client::{Client, encode, ok, wait_for_bgsave};
+pub(crate) use data::{DBS, data, digests, fill};
+pub(crate) use exceptions::Exceptions;
+pub(crate) use ports::{free_port, free_ports};
+pub(crate) use proxy::Proxy;
+pub(crate) use random::Random;
+pub(crate) use server::{Later, Program, Server, copied, kvcore_path, make_directory, names};
+pub(crate) use small_disk::SmallDisk;
+pub(crate) use value::Value;
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 /// How long anything that should be immediate may take on a busy machine.
-pub const PATIENCE: Duration = Duration::from_secs(20);
+pub(crate) const PATIENCE: Duration = Duration::from_secs(20);
 
 /// Polls `condition` until it holds; panics with `what` when patience ends.
-pub fn wait_until(what: &str, mut condition: impl FnMut() -> bool) {
+pub(crate) fn wait_until(what: &str, mut condition: impl FnMut() -> bool) {
     let deadline = Instant::now() + PATIENCE;
     while !condition() {
         assert!(Instant::now() < deadline, "waited {PATIENCE:?} in vain: {what}");
@@ -53,7 +53,7 @@ pub fn wait_until(what: &str, mut condition: impl FnMut() -> bool) {
 }
 
 /// Sets a flag when it is dropped, so that threads beside a test stop, also when the test fails.
-pub struct Ends<'a>(pub &'a AtomicBool);
+pub(crate) struct Ends<'a>(pub &'a AtomicBool);
 
 impl Drop for Ends<'_> {
     fn drop(&mut self) {
@@ -62,7 +62,7 @@ impl Drop for Ends<'_> {
 }
 
 /// A number from the environment, or its default.
-pub fn setting(name: &str, default: u64) -> u64 {
+pub(crate) fn setting(name: &str, default: u64) -> u64 {
     match std::env::var(name) {
         Ok(text) => text.parse().unwrap_or_else(|_| panic!("{name}={text} is not a number")),
         Err(_) => default,
@@ -70,7 +70,7 @@ pub fn setting(name: &str, default: u64) -> u64 {
 }
 
 /// The seed of a randomised test, which is printed: `KVCORE_SEED`, or a new one each run.
-pub fn seed() -> u64 {
+pub(crate) fn seed() -> u64 {
     let fresh = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).map_or(1, |now| now.as_nanos() as u64);
     let seed = setting("KVCORE_SEED", fresh % 1_000_000_000);
     println!("KVCORE_SEED={seed}");
@@ -78,7 +78,7 @@ pub fn seed() -> u64 {
 }
 
 /// The arguments of a request written as words separated by spaces; `"…"` groups, with `\xHH`, `\n`, `\r`, `\t`, `\"` and `\\` inside.
-pub fn words(line: &str) -> Vec<Vec<u8>> {
+pub(crate) fn words(line: &str) -> Vec<Vec<u8>> {
     let mut out = Vec::new();
     let mut bytes = line.bytes().peekable();
     loop {

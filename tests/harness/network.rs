@@ -16,7 +16,7 @@ fn ip(words: &str) -> Result<(), String> {
 }
 
 /// Namespaces that end with the test.
-pub struct Network {
+pub(crate) struct Network {
     name: String,
     nodes: usize,
 }
@@ -51,7 +51,7 @@ impl Network {
 
     /// `iptables` in a node's namespace.
     #[track_caller]
-    pub fn filter(&self, number: usize, words: &str) {
+    pub(crate) fn filter(&self, number: usize, words: &str) {
         let output = Command::new("ip")
             .args(["netns", "exec", &self.space(number), "iptables"])
             .args(words.split(' '))
@@ -68,14 +68,14 @@ impl Drop for Network {
     }
 }
 
-pub fn address(number: usize) -> String {
+pub(crate) fn address(number: usize) -> String {
     format!("10.77.0.{}", number + 1)
 }
 
-pub const PORT: &str = "6379";
+pub(crate) const PORT: &str = "6379";
 
 /// A kvcore in a namespace.
-pub struct Node {
+pub(crate) struct Node {
     space: String,
     pub address: String,
     port: String,
@@ -84,7 +84,7 @@ pub struct Node {
 }
 
 impl Node {
-    pub fn start(network: &Network, number: usize, extra: &[&str]) -> Node {
+    pub(crate) fn start(network: &Network, number: usize, extra: &[&str]) -> Node {
         let options = [
             &["--cores", "2", "--port", PORT, "--bind", "0.0.0.0", "--protected-mode", "no", "--save", ""][..],
             &["--repl-diskless-sync-delay", "0", "--repl-ping-replica-period", "1", "--repl-timeout", "3"],
@@ -94,7 +94,7 @@ impl Node {
     }
 
     /// A Sentinel with the lines `text` in its configuration file.
-    pub fn watching(network: &Network, number: usize, port: &str, text: &str) -> Node {
+    pub(crate) fn watching(network: &Network, number: usize, port: &str, text: &str) -> Node {
         let options = ["--sentinel", "--port", port, "--bind", "0.0.0.0", "--protected-mode", "no"];
         Node::run_program(network, number, port, Some(text), &options)
     }
@@ -120,7 +120,7 @@ impl Node {
     }
 
     /// What redis-cli in the node's own namespace says.
-    pub fn run(&self, line: &str) -> String {
+    pub(crate) fn run(&self, line: &str) -> String {
         let output = Command::new("ip")
             .args(["netns", "exec", &self.space, "redis-cli", "-p", &self.port])
             .args(line.split(' '))
@@ -129,23 +129,23 @@ impl Node {
         String::from_utf8_lossy(&output.stdout).trim().to_owned()
     }
 
-    pub fn info(&self, field: &str) -> String {
+    pub(crate) fn info(&self, field: &str) -> String {
         let text = self.run("INFO all");
         let found = text.lines().find_map(|line| line.strip_prefix(field)?.strip_prefix(':'));
         found.unwrap_or_default().trim().to_owned()
     }
 
-    pub fn log(&self) -> String {
+    pub(crate) fn log(&self) -> String {
         std::fs::read_to_string(self.dir.path().join("out.log")).unwrap_or_default()
     }
 
     #[track_caller]
-    pub fn follow(&self, primary: &Node) {
+    pub(crate) fn follow(&self, primary: &Node) {
         assert!(self.run(&format!("REPLICAOF {} {PORT}", primary.address)).starts_with("OK"));
     }
 
     #[track_caller]
-    pub fn linked(&self) {
+    pub(crate) fn linked(&self) {
         wait_until("the link is up", || self.info("master_link_status") == "up");
     }
 }
@@ -162,7 +162,7 @@ impl Drop for Node {
 }
 
 /// A network of so many nodes. The test must stand in `tests/needs`.
-pub fn network(test: &str, nodes: usize) -> Network {
+pub(crate) fn network(test: &str, nodes: usize) -> Network {
     Network::of(test, nodes)
         .unwrap_or_else(|why| panic!("this test needs network namespaces; tests/run skips it without them: {why}"))
 }

@@ -32,13 +32,13 @@ impl Reserved {
 }
 
 /// A port on which nobody listens. It belongs to this process until the process ends, and is handed out once.
-pub fn free_port() -> u16 {
+pub(crate) fn free_port() -> u16 {
     free_ports(1)
 }
 
 /// The first of `count` consecutive ports, each as from [`free_port`]. Panics if they do not fit into a block, or if no block is
 /// left.
-pub fn free_ports(count: u16) -> u16 {
+pub(crate) fn free_ports(count: u16) -> u16 {
     static RESERVED: Mutex<Reserved> = Mutex::new(Reserved { locks: Vec::new(), unused: 0..0 });
     assert!(count <= BLOCK, "{count} ports do not fit into a block");
     let mut reserved = RESERVED.lock().expect("no test has run out of ports");

@@ -24,13 +24,13 @@ impl State {
 }
 
 /// Listens on a loopback port and forwards connections.
-pub struct Proxy {
+pub(crate) struct Proxy {
     pub port: u16,
     state: Arc<State>,
 }
 
 impl Proxy {
-    pub fn to(target: u16) -> Proxy {
+    pub(crate) fn to(target: u16) -> Proxy {
         let listener = TcpListener::bind(("127.0.0.1", 0)).expect("a free port");
         let port = listener.local_addr().expect("its address").port();
         let state = Arc::new(State { target: AtomicU16::new(target), ..State::default() });
@@ -40,27 +40,27 @@ impl Proxy {
     }
 
     /// Ends all connections; new ones are let through.
-    pub fn cut(&self) {
+    pub(crate) fn cut(&self) {
         self.state.cut();
     }
 
     /// Ends all connections, and new ones at once.
-    pub fn close(&self) {
+    pub(crate) fn close(&self) {
         self.state.is_closed.store(true, Ordering::SeqCst);
         self.cut();
     }
 
     /// New connections pass only so many of the target's bytes, and stay open. `None`: all bytes.
-    pub fn limit(&self, bytes: Option<usize>) {
+    pub(crate) fn limit(&self, bytes: Option<usize>) {
         *self.state.bytes_max.lock().unwrap_or_else(PoisonError::into_inner) = bytes;
     }
 
-    pub fn open(&self) {
+    pub(crate) fn open(&self) {
         self.state.is_closed.store(false, Ordering::SeqCst);
     }
 
     /// Ends all connections; new ones go to `target`.
-    pub fn turn_to(&self, target: u16) {
+    pub(crate) fn turn_to(&self, target: u16) {
         self.state.target.store(target, Ordering::SeqCst);
         self.cut();
     }

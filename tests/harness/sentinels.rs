@@ -4,15 +4,15 @@ use super::{Client, Program, Server, Value, wait_until};
 use std::fs;
 
 /// The name of the primary.
-pub const NAME: &str = "mymaster";
+pub(crate) const NAME: &str = "mymaster";
 /// Of nodes and Sentinels that have one.
-pub const PASSWORD: &str = "mypassword";
+pub(crate) const PASSWORD: &str = "mypassword";
 /// `down-after-milliseconds`. Long enough for a machine that is busy with other tests.
 const DOWN_AFTER_MS: u32 = 2000;
 /// Should a first attempt fail, the next one comes after twice this time: while tests still wait.
 const FAILOVER_TIMEOUT_MS: u32 = 4000;
 
-pub struct Watched {
+pub(crate) struct Watched {
     /// The first is the primary when they start.
     pub nodes: Vec<Server>,
     pub sentinels: Vec<Server>,
@@ -21,7 +21,7 @@ pub struct Watched {
 
 impl Watched {
     /// Replicas follow a primary, and Sentinels that watch it have found them and each other.
-    pub fn start(nodes: &[Program], sentinels: &[Program], quorum: usize) -> Watched {
+    pub(crate) fn start(nodes: &[Program], sentinels: &[Program], quorum: usize) -> Watched {
         let nodes: Vec<Server> = nodes.iter().map(|program| Server::following(*program, &[])).collect();
         for replica in &nodes[1..] {
             replica.follow(nodes[0].port);
@@ -31,7 +31,7 @@ impl Watched {
     }
 
     /// The same with nodes that follow each other already. `lines` are further ones of the Sentinels' configuration files.
-    pub fn over(nodes: Vec<Server>, sentinels: &[Program], quorum: usize, lines: &str) -> Watched {
+    pub(crate) fn over(nodes: Vec<Server>, sentinels: &[Program], quorum: usize, lines: &str) -> Watched {
         let files = tempfile::tempdir().expect("a directory");
         let mut watched = Watched { nodes, sentinels: Vec::new(), files };
         for program in sentinels {
@@ -43,11 +43,11 @@ impl Watched {
     }
 
     /// The configuration file of a Sentinel.
-    pub fn file(&self, sentinel: usize) -> std::path::PathBuf {
+    pub(crate) fn file(&self, sentinel: usize) -> std::path::PathBuf {
         self.files.path().join(format!("{sentinel}.conf"))
     }
 
-    pub fn add_sentinel(&mut self, program: Program, text: &str) {
+    pub(crate) fn add_sentinel(&mut self, program: Program, text: &str) {
         let file = self.file(self.sentinels.len());
         fs::write(&file, text).expect("written");
         let server = Server::start(program, &[&file.to_string_lossy(), "--sentinel"]);
@@ -56,12 +56,12 @@ impl Watched {
     }
 
     /// Waits until every Sentinel knows all others, and all replicas.
-    pub fn settle(&self) {
+    pub(crate) fn settle(&self) {
         self.settle_around(0);
     }
 
     /// The same when the node with this index is the primary.
-    pub fn settle_around(&self, primary: usize) {
+    pub(crate) fn settle_around(&self, primary: usize) {
         let replicas = with_password(&self.nodes[primary]).info("replication", "connected_slaves");
         for sentinel in &self.sentinels {
             let (mut client, others) = (with_password(sentinel), self.sentinels.len() - 1);
@@ -72,7 +72,7 @@ impl Watched {
     }
 
     /// The index of the node that all Sentinels name as the primary, once they agree on another than `old`.
-    pub fn new_primary(&self, old: usize) -> usize {
+    pub(crate) fn new_primary(&self, old: usize) -> usize {
         let mut clients: Vec<Client> = self.sentinels.iter().map(with_password).collect();
         let mut found = old;
         let logs = || self.sentinels.iter().map(Server::log).collect::<Vec<_>>().join("\n---\n");
@@ -87,7 +87,7 @@ impl Watched {
 }
 
 /// The lines of a configuration file by which a Sentinel monitors the primary at this port.
-pub fn monitoring(port: u16, quorum: usize) -> String {
+pub(crate) fn monitoring(port: u16, quorum: usize) -> String {
     format!(
         "sentinel monitor {NAME} 127.0.0.1 {port} {quorum}\nsentinel down-after-milliseconds {NAME} {DOWN_AFTER_MS}\n\
          sentinel failover-timeout {NAME} {FAILOVER_TIMEOUT_MS}\n"
@@ -95,7 +95,7 @@ pub fn monitoring(port: u16, quorum: usize) -> String {
 }
 
 /// Whether a Sentinel has found so many other Sentinels and replicas, and has heard of each replica how it is.
-pub fn knows(sentinel: &mut Client, others: usize, replicas: &str) -> bool {
+pub(crate) fn knows(sentinel: &mut Client, others: usize, replicas: &str) -> bool {
     let count = |client: &mut Client, field: &str| master(client).field(field).map(|value| value.text());
     // What has a run id has told of itself.
     let known = sentinel.run(&format!("SENTINEL REPLICAS {NAME}")).items();
@@ -107,7 +107,7 @@ pub fn knows(sentinel: &mut Client, others: usize, replicas: &str) -> bool {
 
 /// Whether a node follows the one at this port, and its link is up. Each question has a connection of its own: Sentinels close those of a node's clients
 /// when they have it follow another one.
-pub fn follows(node: &Server, port: u16) -> bool {
+pub(crate) fn follows(node: &Server, port: u16) -> bool {
     let text = Client::connect(node.port).and_then(|mut client| {
         client.try_send_raw(b"INFO replication\r\n")?;
         client.try_message()
@@ -117,7 +117,7 @@ pub fn follows(node: &Server, port: u16) -> bool {
 }
 
 /// A client of a node or Sentinel that may have the password [`PASSWORD`].
-pub fn with_password(node: &Server) -> Client {
+pub(crate) fn with_password(node: &Server) -> Client {
     let mut client = node.client();
     client.run(&format!("AUTH {PASSWORD}"));
     client
@@ -127,23 +127,23 @@ pub fn with_password(node: &Server) -> Client {
 ///
 /// Five ping periods must be well above a second. While the primary is down, redis-sentinel asks for INFO once a second, and promotes no
 /// replica whose INFO is older than those five periods.
-pub fn hurry(sentinel: &mut Client) {
+pub(crate) fn hurry(sentinel: &mut Client) {
     let reply = sentinel.run("SENTINEL DEBUG INFO-PERIOD 500 PUBLISH-PERIOD 200 PING-PERIOD 400 TILT-PERIOD 1000");
     assert_eq!(reply, Value::ok());
 }
 
-pub fn master(client: &mut Client) -> Value {
+pub(crate) fn master(client: &mut Client) -> Value {
     client.run(&format!("SENTINEL MASTER {NAME}"))
 }
 
-pub fn primary_port(client: &mut Client) -> u16 {
+pub(crate) fn primary_port(client: &mut Client) -> u16 {
     let address = client.run(&format!("SENTINEL GET-MASTER-ADDR-BY-NAME {NAME}")).items();
     address[1].text().parse().expect("a port")
 }
 
 /// Has a Sentinel run a coordinated failover while a client writes. Checks that every acknowledged write survives, that the
 /// writer is disconnected instead of refused, and that all nodes follow the new primary, whose index is returned.
-pub fn hand_over(watched: &Watched, sentinel: usize, old: usize) -> usize {
+pub(crate) fn hand_over(watched: &Watched, sentinel: usize, old: usize) -> usize {
     let (mut writer, mut orderer) = (watched.nodes[old].client(), watched.sentinels[sentinel].client());
     let mut written = writer.run("INCR written").integer();
     // Valkey asks for votes only once, and only those to which it is connected.

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 /// Which program a server is.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Program {
+pub(crate) enum Program {
     Kvcore {
         cores: usize,
     },
@@ -22,30 +22,30 @@ pub enum Program {
 
 /// The servers that people run today.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Later {
+pub(crate) enum Later {
     Redis74,
     Redis88,
     Valkey91,
 }
 
 impl Later {
-    pub const ALL: [Later; 3] = [Later::Redis74, Later::Redis88, Later::Valkey91];
+    pub(crate) const ALL: [Later; 3] = [Later::Redis74, Later::Redis88, Later::Valkey91];
 
     /// The folder in which it is installed.
-    pub fn prefix(self) -> PathBuf {
+    pub(crate) fn prefix(self) -> PathBuf {
         let name = ["redis-7.4", "redis-8.8", "valkey-9.1"][self as usize];
         let prefix = Path::new(env!("CARGO_MANIFEST_DIR")).join("target/later").join(name);
         assert!(prefix.exists(), "this test needs {}; tests/run installs it, or skips the test", prefix.display());
         prefix
     }
 
-    pub fn path(self) -> PathBuf {
+    pub(crate) fn path(self) -> PathBuf {
         self.prefix().join("bin/redis-server")
     }
 }
 
 /// A running server. It is killed when this is dropped.
-pub struct Server {
+pub(crate) struct Server {
     pub program: Program,
     pub port: u16,
     pub dir: tempfile::TempDir,
@@ -64,14 +64,14 @@ const ATTEMPTS: usize = 8;
 const TOLD_VERSION: [&str; 2] = ["--redis-version", "7.0.15"];
 
 /// Makes a directory with the same owner as its parent.
-pub fn make_directory(path: &Path) {
+pub(crate) fn make_directory(path: &Path) {
     std::fs::create_dir_all(path).expect("a directory");
     let owner = path.parent().expect("a directory around it").metadata().expect("it exists").uid();
     chown(path, Some(owner), None).expect("given to its owner");
 }
 
 /// The names in a directory, in order.
-pub fn names(directory: &Path) -> Vec<String> {
+pub(crate) fn names(directory: &Path) -> Vec<String> {
     let entries = std::fs::read_dir(directory).expect("a directory");
     let mut names: Vec<_> = entries.map(|entry| entry.expect("an entry").file_name().to_string_lossy().into_owned()).collect();
     names.sort();
@@ -79,7 +79,7 @@ pub fn names(directory: &Path) -> Vec<String> {
 }
 
 /// A copy of a server's append-only directory, in a directory of its own.
-pub fn copied(dir: &Path) -> tempfile::TempDir {
+pub(crate) fn copied(dir: &Path) -> tempfile::TempDir {
     let copy = tempfile::Builder::new().prefix("kvcore-test-").tempdir().expect("a temporary directory");
     let (from, to) = (dir.join("appendonlydir"), copy.path().join("appendonlydir"));
     std::fs::create_dir(&to).expect("a directory");
@@ -100,44 +100,44 @@ struct Start<'a> {
 }
 
 /// The path of the kvcore under test.
-pub fn kvcore_path() -> PathBuf {
+pub(crate) fn kvcore_path() -> PathBuf {
     std::env::var_os("KVCORE_BIN").map_or_else(|| PathBuf::from(env!("CARGO_BIN_EXE_kvcore")), PathBuf::from)
 }
 
 impl Server {
     /// kvcore on a free loopback port, with an empty directory, no persistence, and `extra` arguments. If the first of them is
     /// no option, it is a configuration file.
-    pub fn kvcore(cores: usize, extra: &[&str]) -> Server {
+    pub(crate) fn kvcore(cores: usize, extra: &[&str]) -> Server {
         Server::start(Program::Kvcore { cores }, extra)
     }
 
     /// redis-server likewise.
-    pub fn redis(extra: &[&str]) -> Server {
+    pub(crate) fn redis(extra: &[&str]) -> Server {
         Server::start(Program::Redis, extra)
     }
 
     /// Redis 8.8 likewise.
-    pub fn later_redis(extra: &[&str]) -> Server {
+    pub(crate) fn later_redis(extra: &[&str]) -> Server {
         Server::start(Program::Later(Later::Redis88), extra)
     }
 
     /// kvcore on files that take a while to load: it answers, with -LOADING.
-    pub fn kvcore_that_loads(cores: usize, extra: &[&str]) -> Server {
+    pub(crate) fn kvcore_that_loads(cores: usize, extra: &[&str]) -> Server {
         Server::start_as(Program::Kvcore { cores }, extra, Start { may_load: true, ..Start::default() })
     }
 
-    pub fn start(program: Program, extra: &[&str]) -> Server {
+    pub(crate) fn start(program: Program, extra: &[&str]) -> Server {
         Server::start_as(program, extra, Start::default())
     }
 
     /// A server without root's rights, so that file permissions apply to it.
-    pub fn without_privileges(program: Program, extra: &[&str]) -> Server {
+    pub(crate) fn without_privileges(program: Program, extra: &[&str]) -> Server {
         let is_root = std::fs::metadata("/proc/self").is_ok_and(|process| process.uid() == 0);
         Server::start_as(program, extra, Start { user: is_root.then_some(NOBODY), ..Start::default() })
     }
 
     /// A server with these variables in its environment.
-    pub fn with_environment(program: Program, extra: &[&str], environment: &[(&str, &str)]) -> Server {
+    pub(crate) fn with_environment(program: Program, extra: &[&str], environment: &[(&str, &str)]) -> Server {
         Server::start_as(program, extra, Start { environment, ..Start::default() })
     }
 
@@ -229,25 +229,25 @@ impl Server {
 
     /// A new connection.
     #[track_caller]
-    pub fn client(&self) -> Client {
+    pub(crate) fn client(&self) -> Client {
         Client::connect(self.port).unwrap_or_else(|error| panic!("connecting to {:?}: {error}\n{}", self.program, self.log()))
     }
 
     /// A new connection that speaks RESP3.
     #[track_caller]
-    pub fn client3(&self) -> Client {
+    pub(crate) fn client3(&self) -> Client {
         let mut client = self.client();
         let reply = client.run("HELLO 3");
         assert!(matches!(reply, Value::Map(_)), "HELLO 3 answered {reply}");
         client
     }
 
-    pub fn process_id(&self) -> u32 {
+    pub(crate) fn process_id(&self) -> u32 {
         self.child.id()
     }
 
     /// Sends the process a signal: `TERM`, `INT` … After `STOP` waits until all of its threads stand still.
-    pub fn signal(&self, name: &str) {
+    pub(crate) fn signal(&self, name: &str) {
         let status = Command::new("kill").args(["-s", name, &self.child.id().to_string()]).status();
         assert!(status.is_ok_and(|status| status.success()), "kill -s {name}");
         if name == "STOP" {
@@ -263,19 +263,19 @@ impl Server {
     }
 
     /// Ends the process at once, as the machine's failure would.
-    pub fn kill(&mut self) {
+    pub(crate) fn kill(&mut self) {
         self.child.kill().expect("a process of one's own can be killed");
         let _ = self.child.wait();
     }
 
     /// Starts an ended process again, with the same port, directory and arguments.
-    pub fn start_again(&mut self) {
+    pub(crate) fn start_again(&mut self) {
         self.child = self.command.spawn().unwrap_or_else(|error| panic!("{:?}: {error}", self.program));
         assert!(self.becomes_ready(false), "{:?} did not start again:\n{}", self.program, self.log());
     }
 
     /// Runs a kvcore in this directory that is expected to end by itself. Returns its exit code and what it printed.
-    pub fn kvcore_to_its_end(dir: &Path, cores: usize, extra: &[&str]) -> (Option<i32>, String) {
+    pub(crate) fn kvcore_to_its_end(dir: &Path, cores: usize, extra: &[&str]) -> (Option<i32>, String) {
         let log = File::create(dir.join("end.log")).expect("a log file");
         let mut child = Command::new(kvcore_path())
             .args(["--cores", &cores.to_string(), "--port", "0", "--unixsocket", "end.sock", "--save", "", "--dir"])
@@ -301,23 +301,23 @@ impl Server {
     }
 
     /// What the process has printed.
-    pub fn log(&self) -> String {
+    pub(crate) fn log(&self) -> String {
         let bytes = std::fs::read(self.dir.path().join("out.log")).unwrap_or_default();
         String::from_utf8_lossy(&bytes).into_owned()
     }
 
-    pub fn has_ended(&self) -> bool {
+    pub(crate) fn has_ended(&self) -> bool {
         // A ring keeps the port open for a moment after its process is gone.
         !Path::new(&format!("/proc/{}", self.child.id())).exists() || super::Client::connect(self.port).is_err()
     }
 
     /// The exit code, once the process has ended by itself.
-    pub fn wait_for_exit(&mut self) -> Option<i32> {
+    pub(crate) fn wait_for_exit(&mut self) -> Option<i32> {
         self.wait_for_end().code()
     }
 
     /// Waits until the process ends by itself.
-    pub fn wait_for_end(&mut self) -> ExitStatus {
+    pub(crate) fn wait_for_end(&mut self) -> ExitStatus {
         let deadline = Instant::now() + PATIENCE;
         loop {
             if let Ok(Some(status)) = self.child.try_wait() {
@@ -330,7 +330,7 @@ impl Server {
 
     /// Fails if the process has ended or printed that a thread panicked.
     #[track_caller]
-    pub fn check_healthy(&mut self) {
+    pub(crate) fn check_healthy(&mut self) {
         let ended = self.child.try_wait().expect("the state of a child");
         let log = self.log();
         assert!(ended.is_none() && !has_panicked(&log), "{:?} is not well ({ended:?}):\n{log}", self.program);

@@ -4,13 +4,13 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 /// A small disk of a test's own, which can be filled.
-pub struct SmallDisk {
+pub(crate) struct SmallDisk {
     pub path: PathBuf,
 }
 
 impl SmallDisk {
     /// A disk of `kib` KiB below `folder`. The test must stand in `tests/needs`: mounting takes root.
-    pub fn new(folder: &Path, kib: u32) -> SmallDisk {
+    pub(crate) fn new(folder: &Path, kib: u32) -> SmallDisk {
         let path = folder.join("small");
         std::fs::create_dir(&path).expect("a directory");
         let mounted =

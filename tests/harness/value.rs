@@ -4,7 +4,7 @@ use std::fmt;
 
 /// A RESP2 or RESP3 reply. Doubles keep their text, so that spelling is compared too.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum Value {
+pub(crate) enum Value {
     Simple(String),
     Error(String),
     Integer(i64),
@@ -24,25 +24,25 @@ pub enum Value {
 }
 
 impl Value {
-    pub fn ok() -> Value {
+    pub(crate) fn ok() -> Value {
         Value::Simple("OK".into())
     }
 
-    pub fn bulk(bytes: impl AsRef<[u8]>) -> Value {
+    pub(crate) fn bulk(bytes: impl AsRef<[u8]>) -> Value {
         Value::Bulk(bytes.as_ref().to_vec())
     }
 
-    pub fn is_error(&self) -> bool {
+    pub(crate) fn is_error(&self) -> bool {
         matches!(self, Value::Error(_))
     }
 
-    pub fn is_null(&self) -> bool {
+    pub(crate) fn is_null(&self) -> bool {
         matches!(self, Value::Null | Value::NullArray)
     }
 
     /// The number in an integer reply.
     #[track_caller]
-    pub fn integer(&self) -> i64 {
+    pub(crate) fn integer(&self) -> i64 {
         match self {
             Value::Integer(number) => *number,
             other => panic!("not an integer: {other}"),
@@ -51,7 +51,7 @@ impl Value {
 
     /// The bytes of a string reply of any kind.
     #[track_caller]
-    pub fn bytes(&self) -> &[u8] {
+    pub(crate) fn bytes(&self) -> &[u8] {
         match self {
             Value::Bulk(bytes) | Value::Verbatim(_, bytes) => bytes,
             Value::Simple(text) | Value::Error(text) | Value::Double(text) | Value::BigNumber(text) => text.as_bytes(),
@@ -60,12 +60,12 @@ impl Value {
     }
 
     #[track_caller]
-    pub fn text(&self) -> String {
+    pub(crate) fn text(&self) -> String {
         String::from_utf8_lossy(self.bytes()).into_owned()
     }
 
     /// The elements of an aggregate; a map's keys and values in turn.
-    pub fn items(&self) -> Vec<Value> {
+    pub(crate) fn items(&self) -> Vec<Value> {
         match self {
             Value::Array(items) | Value::Set(items) | Value::Push(items) => items.clone(),
             Value::Map(pairs) => pairs.iter().flat_map(|(key, value)| [key.clone(), value.clone()]).collect(),
@@ -74,7 +74,7 @@ impl Value {
     }
 
     /// The pairs of a map, or of the flat array that RESP2 has in its place.
-    pub fn pairs(&self) -> Vec<(Value, Value)> {
+    pub(crate) fn pairs(&self) -> Vec<(Value, Value)> {
         match self {
             Value::Map(pairs) => pairs.clone(),
             _ => self.items().chunks_exact(2).map(|pair| (pair[0].clone(), pair[1].clone())).collect(),
@@ -82,7 +82,7 @@ impl Value {
     }
 
     /// What stands under `key` in a map or flat array of pairs.
-    pub fn field(&self, key: &str) -> Option<Value> {
+    pub(crate) fn field(&self, key: &str) -> Option<Value> {
         self.pairs()
             .into_iter()
             .find(|(name, _)| matches!(name, Value::Bulk(_) | Value::Simple(_)) && name.text() == key)
@@ -90,7 +90,7 @@ impl Value {
     }
 
     /// The same with the elements of the outermost aggregate sorted.
-    pub fn sorted(mut self) -> Value {
+    pub(crate) fn sorted(mut self) -> Value {
         match &mut self {
             Value::Array(items) | Value::Set(items) | Value::Push(items) => items.sort(),
             Value::Map(pairs) => pairs.sort(),
@@ -100,7 +100,7 @@ impl Value {
     }
 
     /// The same with the pairs of the outermost map, or flat array of pairs, sorted.
-    pub fn sorted_pairs(self) -> Value {
+    pub(crate) fn sorted_pairs(self) -> Value {
         match self {
             Value::Array(items) if items.len().is_multiple_of(2) => {
                 let mut pairs: Vec<_> = items.chunks_exact(2).map(|pair| (pair[0].clone(), pair[1].clone())).collect();

@@ -102,7 +102,7 @@ fn majority_group() -> [Scraped; 3] {
 }
 
 /// Another program, which is killed when this is dropped.
-pub struct Running(pub Child);
+pub(crate) struct Running(pub Child);
 
 impl Running {
     /// Returns once the program answers at `path` of the returned port.

@@ -10,13 +10,13 @@ use std::net::TcpStream;
 use std::process::{Command, Stdio};
 
 /// A node, and its `metrics-port`.
-pub fn node(extra: &[&str]) -> (Server, u16) {
+pub(crate) fn node(extra: &[&str]) -> (Server, u16) {
     let port = free_port();
     (Server::following(TWO, &[&["--metrics-port", &port.to_string()], extra].concat()), port)
 }
 
 /// Whether the node is alive, ready, ready as a primary, and ready as a replica.
-pub fn probes(port: u16) -> [bool; 4] {
+pub(crate) fn probes(port: u16) -> [bool; 4] {
     ["/healthz", "/readyz", "/readyz?role=primary", "/readyz?role=replica"].map(|path| match get(port, path, &[]) {
         Answer { status: 200, .. } => true,
         Answer { status: 503, .. } => false,

@@ -6,7 +6,7 @@ use kvshard::number::parse_u64;
 const LINE_MAX: usize = 1 << 10;
 
 #[derive(Default)]
-pub struct Answers {
+pub(crate) struct Answers {
     /// The part of the current line received so far.
     line: Vec<u8>,
     /// Bytes of the current bulk string still to skip. Its trailing CRLF is read as an empty line.
@@ -17,7 +17,7 @@ pub struct Answers {
 
 impl Answers {
     /// Consumes `bytes` up to the end of the next reply. Returns `None` if the input runs out first.
-    pub fn next(&mut self, bytes: &mut &[u8]) -> Option<Result<(), String>> {
+    pub(crate) fn next(&mut self, bytes: &mut &[u8]) -> Option<Result<(), String>> {
         loop {
             let skipped = self.string.min(bytes.len());
             (self.string, *bytes) = (self.string - skipped, &bytes[skipped..]);

@@ -96,7 +96,7 @@ pub(super) struct Job {
 }
 
 impl Job {
-    pub fn new(now: i64, name: NodeId, other: NodeId, slots: SlotSet) -> Job {
+    pub(crate) fn new(now: i64, name: NodeId, other: NodeId, slots: SlotSet) -> Job {
         Job {
             name,
             other,
@@ -113,17 +113,17 @@ impl Job {
     }
 
     /// Its slots as `0-99 101-101`.
-    pub fn ranges(&self) -> String {
+    pub(crate) fn ranges(&self) -> String {
         self.slots.ranges().into_iter().map(|(first, last)| format!("{first}-{last}")).collect::<Vec<_>>().join(" ")
     }
 
-    pub fn end(&mut self, now: i64, outcome: Outcome, message: &str) {
+    pub(crate) fn end(&mut self, now: i64, outcome: Outcome, message: &str) {
         (self.updated_ms, self.outcome) = (now, Some(outcome));
         message.clone_into(&mut self.message);
     }
 
     /// One of `slots` that this migration moves; `None` also if the migration has ended.
-    pub fn overlaps(&self, slots: &SlotSet) -> Option<SlotId> {
+    pub(crate) fn overlaps(&self, slots: &SlotSet) -> Option<SlotId> {
         if self.outcome.is_some() { None } else { self.slots.iter().find(|slot| slots.contains(*slot)) }
     }
 }
@@ -213,34 +213,34 @@ pub(super) struct Exports {
 }
 
 impl Exports {
-    pub fn has(&self, connection: ClientId) -> bool {
+    pub(crate) fn has(&self, connection: ClientId) -> bool {
         self.parting.contains_key(&connection) || self.way.as_ref().is_some_and(|way| way.connection == connection)
     }
 
     /// The slots being handed over, which this node does not serve until the outcome is known.
-    pub fn closed(&self) -> Option<&SlotSet> {
+    pub(crate) fn closed(&self) -> Option<&SlotSet> {
         self.way.as_ref().filter(|way| matches!(way.step, ExportPhase::Confirms | ExportPhase::Ends))?;
         self.current().map(|job| &job.slots)
     }
 
     /// The migration whose END may be sent, with the target's epoch.
-    pub fn leaving(&self) -> Option<(&Job, u64)> {
+    pub(crate) fn leaving(&self) -> Option<(&Job, u64)> {
         self.current()
             .zip(self.way.as_ref().filter(|way| way.awaits_commit || way.step == ExportPhase::Ends).map(|way| way.epoch))
     }
 
     /// Whether END has been sent, after which the migration can't be called off.
-    pub fn has_sent_end(&self) -> bool {
+    pub(crate) fn has_sent_end(&self) -> bool {
         self.way.as_ref().is_some_and(|way| way.step == ExportPhase::Ends)
     }
 
     /// The migration that is under way.
-    pub fn running(&self) -> Option<&Job> {
+    pub(crate) fn running(&self) -> Option<&Job> {
         self.way.as_ref().and(self.current())
     }
 
     /// Whether the target's epoch is final. This node's config epoch must then stay below it.
-    pub fn is_ending(&self) -> bool {
+    pub(crate) fn is_ending(&self) -> bool {
         self.way.as_ref().is_some_and(|way| !matches!(way.step, ExportPhase::Begins | ExportPhase::Copies))
     }
 
@@ -252,22 +252,22 @@ impl Exports {
         self.jobs.iter_mut().find(|job| job.outcome.is_none())
     }
 
-    pub fn jobs(&self) -> &[Job] {
+    pub(crate) fn jobs(&self) -> &[Job] {
         &self.jobs
     }
 
-    pub fn add(&mut self, job: Job) {
+    pub(crate) fn add(&mut self, job: Job) {
         self.jobs.push(job);
         forget_old(&mut self.jobs);
     }
 
     /// Whether any migration is running or queued.
-    pub fn is_any(&self) -> bool {
+    pub(crate) fn is_any(&self) -> bool {
         self.current().is_some()
     }
 
     /// The job's state name in Valkey and in Redis, in that order.
-    pub fn state(&self, job: &Job) -> [&'static str; 2] {
+    pub(crate) fn state(&self, job: &Job) -> [&'static str; 2] {
         let is_current = self.current().is_some_and(|current| current.name == job.name);
         match (job.outcome, self.way.as_ref().filter(|_| is_current).map(|way| way.step)) {
             (Some(Outcome::Success), _) => ["success", "completed"],

@@ -36,7 +36,7 @@ pub(super) struct Manual {
 
 impl Manual {
     /// Ends the manual failover and resumes client writes.
-    pub fn reset(&mut self, out: &mut Vec<Output>) {
+    pub(crate) fn reset(&mut self, out: &mut Vec<Output>) {
         if self.replica.is_some() {
             out.push(Output::PauseWrites(false));
         }
@@ -44,7 +44,7 @@ impl Manual {
     }
 
     /// Aborts the manual failover if `key`, a node about to be removed, is the replica taking over.
-    pub fn forget(&mut self, key: NodeKey, out: &mut Vec<Output>) {
+    pub(crate) fn forget(&mut self, key: NodeKey, out: &mut Vec<Output>) {
         if self.replica == Some(key) {
             self.reset(out);
         }

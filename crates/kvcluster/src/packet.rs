@@ -26,8 +26,8 @@ use super::client_address::ClientAddress;
 use super::node::{CorePorts, Flags, ID_BYTES, NodeAddress, NodeId};
 use super::slots::{SET_BYTES, SlotSet};
 
-pub const HEAD_BYTES: usize = 2256;
-pub const GOSSIP_BYTES: usize = 104;
+pub(crate) const HEAD_BYTES: usize = 2256;
+pub(crate) const GOSSIP_BYTES: usize = 104;
 const EXTENSION_HEAD_BYTES: usize = 8;
 const IP_BYTES: usize = 46;
 const VERSION: u16 = 1;
@@ -53,7 +53,7 @@ const OF_MEMBER: u8 = 2;
 /// The kinds of packets, by their numbers on the bus.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[repr(u16)]
-pub enum Kind {
+pub(crate) enum Kind {
     Ping = 0,
     Pong = 1,
     Meet = 2,
@@ -69,7 +69,7 @@ pub enum Kind {
 
 impl Kind {
     /// In the order of their numbers, with the names that CLUSTER INFO has for them.
-    pub const ALL: [(Kind, &'static str); 11] = [
+    pub(crate) const ALL: [(Kind, &'static str); 11] = [
         (Kind::Ping, "ping"),
         (Kind::Pong, "pong"),
         (Kind::Meet, "meet"),
@@ -83,14 +83,14 @@ impl Kind {
         (Kind::PublishShard, "publishshard"),
     ];
 
-    pub fn name(self) -> &'static str {
+    pub(crate) fn name(self) -> &'static str {
         Self::ALL[self as usize].1
     }
 }
 
 /// The packet header, which describes the sender.
 #[derive(Clone, PartialEq, Debug)]
-pub struct Head {
+pub(crate) struct Head {
     /// `None` if the field is not a valid node id.
     pub sender: Option<NodeId>,
     pub current_epoch: u64,
@@ -116,7 +116,7 @@ pub struct Head {
 
 /// The extensions that follow the gossip in a PING, PONG or MEET.
 #[derive(Clone, Default, PartialEq, Debug)]
-pub struct Extensions {
+pub(crate) struct Extensions {
     /// Empty: there is none.
     pub hostname: String,
     /// Empty: there is none.
@@ -133,7 +133,7 @@ pub struct Extensions {
 
 /// A gossip entry: the sender's view of another node.
 #[derive(Clone, PartialEq, Debug)]
-pub struct Gossip {
+pub(crate) struct Gossip {
     pub node: NodeId,
     pub ping_sent_s: u32,
     pub pong_received_s: u32,
@@ -142,7 +142,7 @@ pub struct Gossip {
 }
 
 #[derive(Clone, PartialEq, Debug)]
-pub enum Body {
+pub(crate) enum Body {
     /// PING, PONG and MEET.
     Beat {
         gossip: Vec<Gossip>,
@@ -165,7 +165,7 @@ pub enum Body {
 }
 
 #[derive(Clone, PartialEq, Debug)]
-pub struct Packet {
+pub(crate) struct Packet {
     /// `None`: a kind that this version does not know.
     pub kind: Option<Kind>,
     pub head: Head,
@@ -174,7 +174,7 @@ pub struct Packet {
 
 /// A parse error. `is_fatal`: the start of the next packet cannot be found either, so the connection must be closed.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Malformed {
+pub(crate) struct Malformed {
     pub text: String,
     pub is_fatal: bool,
 }
@@ -216,7 +216,7 @@ fn place_at(bytes: &[u8], ip: usize, port: usize, bus_port: usize, second_port: 
 }
 
 /// The length of the packet that begins here; `None`: its first bytes have not come yet.
-pub fn length(bytes: &[u8]) -> Result<Option<usize>, Malformed> {
+pub(crate) fn length(bytes: &[u8]) -> Result<Option<usize>, Malformed> {
     if bytes.len() < 8 {
         return Ok(None);
     }
@@ -230,7 +230,7 @@ pub fn length(bytes: &[u8]) -> Result<Option<usize>, Malformed> {
 
 impl Packet {
     /// Parses one complete packet, of the size that [`length`] returned. `Ok(None)`: another protocol version, to be ignored.
-    pub fn read(bytes: &[u8]) -> Result<Option<Packet>, Malformed> {
+    pub(crate) fn read(bytes: &[u8]) -> Result<Option<Packet>, Malformed> {
         if u16_at(bytes, 8) != VERSION {
             return Ok(None);
         }
@@ -274,7 +274,7 @@ impl Packet {
     }
 
     /// Serializes the packet, whose kind must be known. The caller fills in `head.flags` and the other header fields.
-    pub fn write(&self) -> Vec<u8> {
+    pub(crate) fn write(&self) -> Vec<u8> {
         let head = &self.head;
         let mut bytes = vec![0; HEAD_BYTES];
         let mut put = |at: usize, field: &[u8]| bytes[at..at + field.len()].copy_from_slice(field);

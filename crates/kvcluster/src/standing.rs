@@ -17,20 +17,20 @@ pub(super) struct Standing {
 }
 
 impl Standing {
-    pub fn new(is_unsynchronized: bool) -> Standing {
+    pub(crate) fn new(is_unsynchronized: bool) -> Standing {
         Standing { is_unsynchronized, ..Standing::default() }
     }
 
-    pub fn is_unsynchronized(&self) -> bool {
+    pub(crate) fn is_unsynchronized(&self) -> bool {
         self.is_unsynchronized
     }
 
-    pub fn primary_has_lost(&mut self, slot: SlotId) {
+    pub(crate) fn primary_has_lost(&mut self, slot: SlotId) {
         self.outdated.insert(slot);
         self.outdated_until = None;
     }
 
-    pub fn take_outdated(&mut self) -> SlotSet {
+    pub(crate) fn take_outdated(&mut self) -> SlotSet {
         self.outdated_until = None;
         std::mem::take(&mut self.outdated)
     }

@@ -14,7 +14,7 @@ use std::collections::BTreeMap;
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct NodeKey(u32);
 
-pub struct Topology {
+pub(crate) struct Topology {
     nodes: Slab<Node>,
     by_id: BTreeMap<NodeId, NodeKey>,
     own: NodeKey,
@@ -29,7 +29,7 @@ pub struct Topology {
 
 impl Topology {
     /// A cluster of one node.
-    pub fn new(own: Node) -> Topology {
+    pub(crate) fn new(own: Node) -> Topology {
         let (mut nodes, id) = (Slab::new(), own.id);
         let own = NodeKey(nodes.insert(own) as u32);
         Topology {
@@ -45,46 +45,46 @@ impl Topology {
 
     // ---- nodes ----
 
-    pub fn own_key(&self) -> NodeKey {
+    pub(crate) fn own_key(&self) -> NodeKey {
         self.own
     }
 
-    pub fn own(&self) -> &Node {
+    pub(crate) fn own(&self) -> &Node {
         self.get(self.own)
     }
 
-    pub fn own_mut(&mut self) -> &mut Node {
+    pub(crate) fn own_mut(&mut self) -> &mut Node {
         self.get_mut(self.own)
     }
 
-    pub fn get(&self, key: NodeKey) -> &Node {
+    pub(crate) fn get(&self, key: NodeKey) -> &Node {
         self.nodes.get(key.0 as usize).expect("a key is forgotten with its node")
     }
 
-    pub fn get_mut(&mut self, key: NodeKey) -> &mut Node {
+    pub(crate) fn get_mut(&mut self, key: NodeKey) -> &mut Node {
         self.nodes.get_mut(key.0 as usize).expect("a key is forgotten with its node")
     }
 
-    pub fn find(&self, id: NodeId) -> Option<NodeKey> {
+    pub(crate) fn find(&self, id: NodeId) -> Option<NodeKey> {
         self.by_id.get(&id).copied()
     }
 
     /// All nodes, ordered by id.
-    pub fn iter(&self) -> impl Iterator<Item = (NodeKey, &Node)> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (NodeKey, &Node)> {
         self.by_id.values().map(|key| (*key, self.get(*key)))
     }
 
     /// The keys of all nodes except this one, ordered by id.
-    pub fn others(&self) -> Vec<NodeKey> {
+    pub(crate) fn others(&self) -> Vec<NodeKey> {
         self.by_id.values().copied().filter(|key| *key != self.own).collect()
     }
 
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.nodes.len()
     }
 
     /// Adds a node. Its id must not be in use.
-    pub fn add(&mut self, node: Node) -> NodeKey {
+    pub(crate) fn add(&mut self, node: Node) -> NodeKey {
         let id = node.id;
         let key = NodeKey(self.nodes.insert(node) as u32);
         let known = self.by_id.insert(id, key);
@@ -93,7 +93,7 @@ impl Topology {
     }
 
     /// Removes a node and all references to it. Returns the node; the caller closes its connections.
-    pub fn remove(&mut self, key: NodeKey) -> Node {
+    pub(crate) fn remove(&mut self, key: NodeKey) -> Node {
         assert!(key != self.own, "this node stays");
         self.give_up_slots(key);
         self.migrating.retain(|_, to| *to != key);
@@ -108,7 +108,7 @@ impl Topology {
     }
 
     /// Changes a node's id. The new id must not belong to another node.
-    pub fn rename(&mut self, key: NodeKey, id: NodeId) {
+    pub(crate) fn rename(&mut self, key: NodeKey, id: NodeId) {
         let old = std::mem::replace(&mut self.get_mut(key).id, id);
         self.by_id.remove(&old);
         let known = self.by_id.insert(id, key);
@@ -118,18 +118,18 @@ impl Topology {
     // ---- roles ----
 
     /// The replicas of a primary, ordered by id.
-    pub fn replicas(&self, primary: NodeKey) -> impl Iterator<Item = (NodeKey, &Node)> {
+    pub(crate) fn replicas(&self, primary: NodeKey) -> impl Iterator<Item = (NodeKey, &Node)> {
         self.iter().filter(move |(_, node)| node.primary == Some(primary))
     }
 
     /// The node itself if it is a primary; otherwise its primary, if known.
-    pub fn primary_of(&self, key: NodeKey) -> Option<NodeKey> {
+    pub(crate) fn primary_of(&self, key: NodeKey) -> Option<NodeKey> {
         let node = self.get(key);
         if node.is_primary() { Some(key) } else { node.primary }
     }
 
     /// Makes a node a primary. Returns false if it already was one.
-    pub fn promote(&mut self, key: NodeKey) -> bool {
+    pub(crate) fn promote(&mut self, key: NodeKey) -> bool {
         let is_own = key == self.own;
         let node = self.get_mut(key);
         if node.is_primary() {
@@ -146,7 +146,7 @@ impl Topology {
     }
 
     /// Makes a node a replica. It must not have slots any more.
-    pub fn follow(&mut self, key: NodeKey, primary: NodeKey) {
+    pub(crate) fn follow(&mut self, key: NodeKey, primary: NodeKey) {
         let node = self.get_mut(key);
         node.flags.set(Flags::PRIMARY.with(Flags::MIGRATE_TO), false);
         node.flags.set(Flags::REPLICA, true);
@@ -156,17 +156,17 @@ impl Topology {
 
     // ---- slots ----
 
-    pub fn owner(&self, slot: SlotId) -> Option<NodeKey> {
+    pub(crate) fn owner(&self, slot: SlotId) -> Option<NodeKey> {
         self.owners[usize::from(slot.0)]
     }
 
     /// Whether any node may claim the slot, whatever its epoch.
-    pub fn is_free(&self, slot: SlotId) -> bool {
+    pub(crate) fn is_free(&self, slot: SlotId) -> bool {
         self.owner(slot).is_none() || self.unclaimed.contains(slot)
     }
 
     /// Assigns a slot to a node (`None`: unassigns it), regardless of the previous owner.
-    pub fn assign(&mut self, slot: SlotId, to: Option<NodeKey>) {
+    pub(crate) fn assign(&mut self, slot: SlotId, to: Option<NodeKey>) {
         self.unclaimed.remove(slot);
         if let Some(before) = std::mem::replace(&mut self.owners[usize::from(slot.0)], to) {
             self.get_mut(before).slots.remove(slot);
@@ -179,19 +179,19 @@ impl Topology {
         self.get_mut(to).slots.insert(slot);
     }
 
-    pub fn give_up_slots(&mut self, key: NodeKey) {
+    pub(crate) fn give_up_slots(&mut self, key: NodeKey) {
         let slots: Vec<SlotId> = self.get(key).slots.iter().collect();
         slots.into_iter().for_each(|slot| self.assign(slot, None));
     }
 
     /// Runs of neighbouring slots with one owner: the first and the last slot, and the owner.
     #[cfg(test)]
-    pub fn ranges(&self) -> Vec<(u16, u16, NodeKey)> {
+    pub(crate) fn ranges(&self) -> Vec<(u16, u16, NodeKey)> {
         slots::runs(slots::all().filter_map(|slot| Some((slot, self.owner(slot)?))))
     }
 
     #[cfg(test)]
-    pub fn check_invariants(&self) {
+    pub(crate) fn check_invariants(&self) {
         let owned: Vec<_> = slots::all().filter_map(|slot| Some((slot, self.owner(slot)?))).collect();
         owned.iter().for_each(|(slot, owner)| assert!(self.get(*owner).slots.contains(*slot), "{slot:?}"));
         assert_eq!(owned.len(), self.iter().map(|(_, node)| node.slots.len()).sum::<usize>());

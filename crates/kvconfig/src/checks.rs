@@ -7,11 +7,11 @@ fn is_path(value: &[u8]) -> bool {
     value.contains(&b'/') || value.contains(&b'\\')
 }
 
-pub fn db_filename(value: &[u8]) -> Result<(), &'static str> {
+pub(crate) fn db_filename(value: &[u8]) -> Result<(), &'static str> {
     if is_path(value) { Err("dbfilename can't be a path, just a filename") } else { Ok(()) }
 }
 
-pub fn append_filename(value: &[u8]) -> Result<(), &'static str> {
+pub(crate) fn append_filename(value: &[u8]) -> Result<(), &'static str> {
     match value {
         b"" => Err("appendfilename can't be empty"),
         _ if is_path(value) => Err("appendfilename can't be a path, just a filename"),
@@ -19,7 +19,7 @@ pub fn append_filename(value: &[u8]) -> Result<(), &'static str> {
     }
 }
 
-pub fn append_dirname(value: &[u8]) -> Result<(), &'static str> {
+pub(crate) fn append_dirname(value: &[u8]) -> Result<(), &'static str> {
     match value {
         b"" => Err("appenddirname can't be empty"),
         _ if is_path(value) => Err("appenddirname can't be a path, just a dirname"),
@@ -27,7 +27,7 @@ pub fn append_dirname(value: &[u8]) -> Result<(), &'static str> {
     }
 }
 
-pub fn host_name(value: &[u8]) -> Result<(), &'static str> {
+pub(crate) fn host_name(value: &[u8]) -> Result<(), &'static str> {
     if value.len() >= HOST_NAME_BYTES_MAX {
         return Err("Hostnames must be less than 256 characters");
     }
@@ -42,17 +42,17 @@ fn is_empty_or<T: std::str::FromStr>(value: &[u8]) -> bool {
     value.is_empty() || std::str::from_utf8(value).is_ok_and(|text| text.parse::<T>().is_ok())
 }
 
-pub fn ipv4(value: &[u8]) -> Result<(), &'static str> {
+pub(crate) fn ipv4(value: &[u8]) -> Result<(), &'static str> {
     if is_empty_or::<std::net::Ipv4Addr>(value) { Ok(()) } else { Err("Invalid IPv4 address") }
 }
 
-pub fn ipv6(value: &[u8]) -> Result<(), &'static str> {
+pub(crate) fn ipv6(value: &[u8]) -> Result<(), &'static str> {
     if is_empty_or::<std::net::Ipv6Addr>(value) { Ok(()) } else { Err("Invalid IPv6 address") }
 }
 
 /// Checks a human-readable node name. Redis 7.2 does not limit its length, and accepts characters that corrupt its nodes.conf;
 /// Redis nodes receive this name too.
-pub fn human_name(value: &[u8]) -> Result<(), &'static str> {
+pub(crate) fn human_name(value: &[u8]) -> Result<(), &'static str> {
     if value.len() >= HOST_NAME_BYTES_MAX {
         return Err("Human node names must be less than 256 characters");
     }
@@ -63,7 +63,7 @@ pub fn human_name(value: &[u8]) -> Result<(), &'static str> {
 }
 
 /// `{name}` stands for a variable, `{{` for a brace; the result must not be empty.
-pub fn title_template(value: &[u8]) -> Result<(), &'static str> {
+pub(crate) fn title_template(value: &[u8]) -> Result<(), &'static str> {
     const VARIABLES: [&[u8]; 7] = [b"title", b"listen-addr", b"server-mode", b"port", b"tls-port", b"config-file", b"unixsocket"];
     const REFUSAL: &str = "template format is invalid or contains unknown variables";
     if value.trim_ascii().is_empty() {

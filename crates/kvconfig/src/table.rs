@@ -16,8 +16,8 @@ const U64_MAX: i128 = u64::MAX as i128;
 const MIB: i128 = 1 << 20;
 /// More cores than any machine has; bounds the meshes between cores.
 pub const CORES_MAX: usize = 1024;
-pub const HZ_MIN: u32 = 1;
-pub const HZ_MAX: u32 = 500;
+pub(crate) const HZ_MIN: u32 = 1;
+pub(crate) const HZ_MAX: u32 = 500;
 
 const NO_FORK: &str = "kvcore never forks a child";
 const NO_JEMALLOC: &str = "kvcore does not use jemalloc";

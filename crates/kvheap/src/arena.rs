@@ -71,7 +71,7 @@ fn level(slab: &Slab) -> usize {
 }
 
 impl Arena {
-    pub const fn new() -> Self {
+    pub(crate) const fn new() -> Self {
         Arena {
             bins: [const { [const { Bin::new() }; _] }; _],
             pools: [const { Pool::new() }; _],
@@ -82,7 +82,7 @@ impl Arena {
     }
 
     /// Moves up to `want` blocks to `out`, and returns their number. `None`: the class has no partial slab.
-    pub fn take(&mut self, account: Account, class: Class, want: u32, out: &FreeList) -> Option<u32> {
+    pub(crate) fn take(&mut self, account: Account, class: Class, want: u32, out: &FreeList) -> Option<u32> {
         let bin = &mut self.bins[account as usize][class.index()];
         let slab = bin.partial.iter().rev().find_map(SlabList::first)?;
         let (before, taken) = (level(slab), slab.take(want, out));
@@ -96,7 +96,7 @@ impl Arena {
     }
 
     /// Adds an empty slab to a class, for the next [`Arena::take`]. `number` is this arena's. `None`: there is no memory.
-    pub fn grow<S: System>(&mut self, number: usize, account: Account, class: Class) -> Option<()> {
+    pub(crate) fn grow<S: System>(&mut self, number: usize, account: Account, class: Class) -> Option<()> {
         let slab = self.pop_dirty(class.tier()).or_else(|| self.pools[class.tier()].pop_clean::<S>(number, class.tier()))?;
         slab.reset(account, class);
         let bin = &mut self.bins[account as usize][class.index()];
@@ -109,7 +109,7 @@ impl Arena {
 
     /// Takes one of this arena's blocks back.
     #[inline]
-    pub fn give(&mut self, block: Block) {
+    pub(crate) fn give(&mut self, block: Block) {
         let segment = Segment::of(&block);
         let (slab, is_marked) = (segment.slab_of(&block), segment.is_marked(block.address()));
         let (class, before) = (slab.class(), level(slab));
@@ -145,7 +145,7 @@ impl Arena {
     }
 
     /// Marks up to `most` of the sparsest slabs: in each class as many as the others have room for. Returns their bytes.
-    pub fn mark(&mut self, mut most: usize) -> usize {
+    pub(crate) fn mark(&mut self, mut most: usize) -> usize {
         let mut bytes = 0;
         for bin in self.bins.as_flattened_mut() {
             while most > 0
@@ -161,7 +161,7 @@ impl Arena {
     }
 
     /// Lets up to `most` marked slabs give blocks again. Returns their bytes.
-    pub fn unmark_some(&mut self, most: usize) -> usize {
+    pub(crate) fn unmark_some(&mut self, most: usize) -> usize {
         let unmarked = std::iter::from_fn(|| self.marked.first().inspect(|slab| self.unmark(slab)));
         unmarked.take(most).map(|slab| slab.class().slab_bytes()).sum()
     }
@@ -175,18 +175,18 @@ impl Arena {
     }
 
     /// Makes the dirty slabs due that have not been needed since the last call.
-    pub fn age(&mut self) {
+    pub(crate) fn age(&mut self) {
         self.pools.iter_mut().for_each(|pool| (pool.due, pool.idle) = (pool.idle, pool.dirty_len));
     }
 
     /// Takes out a slab that is due for release. [`Arena::push_clean`] brings it back.
-    pub fn pop_due(&mut self) -> Option<&'static Slab> {
+    pub(crate) fn pop_due(&mut self) -> Option<&'static Slab> {
         let (tier, pool) = self.pools.iter_mut().enumerate().find(|(_, pool)| pool.due > 0)?;
         (pool.due, pool.idle) = (pool.due - 1, pool.idle - 1);
         self.pop_dirty(tier)
     }
 
-    pub fn push_clean(&mut self, slab: &'static Slab) {
+    pub(crate) fn push_clean(&mut self, slab: &'static Slab) {
         self.pools[slab.class().tier()].clean.push(slab);
     }
 

@@ -11,17 +11,17 @@ impl Block {
     /// # Safety
     /// `address` must be the start of a block in a segment, which nothing else uses or owns.
     #[inline]
-    pub unsafe fn at(address: usize) -> Block {
+    pub(crate) unsafe fn at(address: usize) -> Block {
         Block(address)
     }
 
     #[inline]
-    pub fn address(&self) -> usize {
+    pub(crate) fn address(&self) -> usize {
         self.0
     }
 
     #[inline]
-    pub fn into_pointer(self) -> *mut u8 {
+    pub(crate) fn into_pointer(self) -> *mut u8 {
         ptr::with_exposed_provenance_mut(self.0)
     }
 
@@ -36,22 +36,22 @@ impl Block {
 pub(crate) struct FreeList(Cell<usize>);
 
 impl FreeList {
-    pub const fn new() -> Self {
+    pub(crate) const fn new() -> Self {
         FreeList(Cell::new(0))
     }
 
     #[inline]
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.0.get() == 0
     }
 
     #[inline]
-    pub fn push(&self, block: Block) {
+    pub(crate) fn push(&self, block: Block) {
         block.link(self.0.replace(block.0));
     }
 
     #[inline]
-    pub fn pop(&self) -> Option<Block> {
+    pub(crate) fn pop(&self) -> Option<Block> {
         let first = Some(self.0.get()).filter(|&first| first != 0)?;
         // SAFETY: the list owns the block, and has written its link.
         self.0.set(unsafe { ptr::with_exposed_provenance::<usize>(first).read_unaligned() });
@@ -59,7 +59,7 @@ impl FreeList {
     }
 
     /// Forgets all blocks.
-    pub fn clear(&self) {
+    pub(crate) fn clear(&self) {
         self.0.set(0);
     }
 }
@@ -68,23 +68,23 @@ impl FreeList {
 pub(crate) struct SharedFreeList(AtomicUsize);
 
 impl SharedFreeList {
-    pub const fn new() -> Self {
+    pub(crate) const fn new() -> Self {
         SharedFreeList(AtomicUsize::new(0))
     }
 
     #[inline]
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.0.load(Ordering::Relaxed) == 0
     }
 
-    pub fn push(&self, block: Block) {
+    pub(crate) fn push(&self, block: Block) {
         let _always_ok = self.0.fetch_update(Ordering::Release, Ordering::Relaxed, |first| {
             block.link(first);
             Some(block.0)
         });
     }
 
-    pub fn take(&self) -> FreeList {
+    pub(crate) fn take(&self) -> FreeList {
         FreeList(Cell::new(self.0.swap(0, Ordering::Acquire)))
     }
 }

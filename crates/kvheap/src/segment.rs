@@ -66,7 +66,7 @@ pub fn is_in_slab(address: usize) -> bool {
 }
 
 impl Segment {
-    pub fn map<S: System>(arena: usize, tier: usize) -> Option<&'static Segment> {
+    pub(crate) fn map<S: System>(arena: usize, tier: usize) -> Option<&'static Segment> {
         let start = S::map(SEGMENT_BYTES)?.as_ptr();
         let (number, header) = (start.expose_provenance() / SEGMENT_BYTES, start.cast::<Segment>());
         // SAFETY: the memory is zeroed, aligned, large enough, and ours for ever. No other thread knows of it yet.
@@ -80,7 +80,7 @@ impl Segment {
 
     /// The segment that contains an address, which may be any number.
     #[inline]
-    pub fn find(address: usize) -> Option<&'static Segment> {
+    pub(crate) fn find(address: usize) -> Option<&'static Segment> {
         let number = address / SEGMENT_BYTES;
         let is_segment = IS_SEGMENT.get(number / 64)?.load(Ordering::Acquire) & 1 << (number % 64) != 0;
         // SAFETY: the bit is set after the header is written.
@@ -88,7 +88,7 @@ impl Segment {
     }
 
     #[inline]
-    pub fn of(block: &Block) -> &'static Segment {
+    pub(crate) fn of(block: &Block) -> &'static Segment {
         // SAFETY: a block lies in a segment.
         unsafe { Segment::around(block.address()) }
     }
@@ -112,17 +112,17 @@ impl Segment {
     }
 
     #[inline]
-    pub fn is_marked(&self, address: usize) -> bool {
+    pub(crate) fn is_marked(&self, address: usize) -> bool {
         self.marks[self.index(address)].load(Ordering::Relaxed)
     }
 
     #[inline]
-    pub fn slab_of(&self, block: &Block) -> &Slab {
+    pub(crate) fn slab_of(&self, block: &Block) -> &Slab {
         &self.slabs[self.index(block.address())]
     }
 
     /// Starts to use the slab with this index, from 1 on. `None` behind the last.
-    pub fn open(&self, index: usize) -> Option<&Slab> {
+    pub(crate) fn open(&self, index: usize) -> Option<&Slab> {
         let offset = Some(index << self.slab_shift).filter(|offset| (1..SEGMENT_BYTES).contains(offset))?;
         self.slabs[index].start.set(ptr::from_ref(self).addr() + offset);
         Some(&self.slabs[index])
@@ -145,7 +145,7 @@ pub(crate) struct Slab {
 
 impl Slab {
     /// Gives an empty slab an account, and a class of its tier.
-    pub fn reset(&self, account: Account, class: Class) {
+    pub(crate) fn reset(&self, account: Account, class: Class) {
         assert!(self.used() == 0 && class.slab_bytes() == 1 << self.segment().slab_shift);
         self.free.clear();
         self.carved.set(0);
@@ -156,23 +156,23 @@ impl Slab {
     }
 
     #[inline]
-    pub fn account(&self) -> Account {
+    pub(crate) fn account(&self) -> Account {
         self.segment().account(self.start.get()).get()
     }
 
     #[inline]
-    pub fn class(&self) -> Class {
+    pub(crate) fn class(&self) -> Class {
         self.class.get()
     }
 
     #[inline]
-    pub fn used(&self) -> u32 {
+    pub(crate) fn used(&self) -> u32 {
         self.used.get().into()
     }
 
     /// Moves up to `want` blocks to `out`, and returns their number.
     #[inline]
-    pub fn take(&self, want: u32, out: &FreeList) -> u32 {
+    pub(crate) fn take(&self, want: u32, out: &FreeList) -> u32 {
         let mut taken = 0;
         while taken < want
             && let Some(block) = self.free.pop()
@@ -195,18 +195,18 @@ impl Slab {
 
     /// Takes one of its blocks back.
     #[inline]
-    pub fn give(&self, block: Block) {
+    pub(crate) fn give(&self, block: Block) {
         self.free.push(block);
         self.used.set(self.used.get() - 1);
     }
 
-    pub fn set_marked(&self, is_marked: bool) {
+    pub(crate) fn set_marked(&self, is_marked: bool) {
         let segment = self.segment();
         segment.marks[segment.index(self.start.get())].store(is_marked, Ordering::Relaxed);
     }
 
     /// Returns the memory of an empty slab that is in no list. This needs no lock, as no other thread can reach the slab.
-    pub fn release<S: System>(&self) {
+    pub(crate) fn release<S: System>(&self) {
         assert_eq!(self.used(), 0);
         // SAFETY: the range is the slab, of which no block is used. `reset` precedes its next use, and reads none of it.
         unsafe { S::release(ptr::with_exposed_provenance_mut(self.start.get()), self.class().slab_bytes()) }
@@ -222,26 +222,26 @@ impl Slab {
 pub(crate) struct SlabList(Option<&'static Slab>);
 
 impl SlabList {
-    pub const fn new() -> Self {
+    pub(crate) const fn new() -> Self {
         SlabList(None)
     }
 
     #[inline]
-    pub fn first(&self) -> Option<&'static Slab> {
+    pub(crate) fn first(&self) -> Option<&'static Slab> {
         self.0
     }
 
-    pub fn push(&mut self, slab: &'static Slab) {
+    pub(crate) fn push(&mut self, slab: &'static Slab) {
         slab.previous.set(None);
         slab.next.set(self.0);
         self.0.replace(slab).inspect(|next| next.previous.set(Some(slab)));
     }
 
-    pub fn pop(&mut self) -> Option<&'static Slab> {
+    pub(crate) fn pop(&mut self) -> Option<&'static Slab> {
         self.0.inspect(|first| self.remove(first))
     }
 
-    pub fn remove(&mut self, slab: &Slab) {
+    pub(crate) fn remove(&mut self, slab: &Slab) {
         let (previous, next) = (slab.previous.get(), slab.next.get());
         next.inspect(|next| next.previous.set(previous));
         match previous {

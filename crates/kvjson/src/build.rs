@@ -42,25 +42,25 @@ pub(crate) struct Container {
 }
 
 impl<'a> Builder<'a> {
-    pub fn new(input_len: usize, limits: &'a Limits, precision: Option<Precision>) -> Self {
+    pub(crate) fn new(input_len: usize, limits: &'a Limits, precision: Option<Precision>) -> Self {
         let out = Vec::with_capacity((input_len + 16).next_power_of_two().min(2 * PAYLOAD_MAX));
         Builder { limits, precision, depth: 0, out, large: None, numbers: Vec::new() }
     }
 
-    pub fn finish(self) -> Document {
+    pub(crate) fn finish(self) -> Document {
         self.large.unwrap_or_else(|| Document(Stored::Packed(self.out[..].into())))
     }
 
     /// Null or a boolean. Here and below, `parent` is `None` for the root.
     #[inline]
-    pub fn constant(&mut self, mut parent: Option<&mut Container>, tag: u8) -> Result<(), Error> {
+    pub(crate) fn constant(&mut self, mut parent: Option<&mut Container>, tag: u8) -> Result<(), Error> {
         self.begin_other(&mut parent)?;
         self.out.push(tag);
         self.end_value(parent)
     }
 
     #[inline(always)]
-    pub fn number(&mut self, parent: Option<&mut Container>, number: Number) -> Result<(), Error> {
+    pub(crate) fn number(&mut self, parent: Option<&mut Container>, number: Number) -> Result<(), Error> {
         match parent {
             Some(array) if array.is_numeric => {
                 if let Some(precision) = self.precision {
@@ -78,16 +78,16 @@ impl<'a> Builder<'a> {
 
     /// A string that needs no escapes.
     #[inline]
-    pub fn plain_string(&mut self, parent: Option<&mut Container>, string: &str) -> Result<(), Error> {
+    pub(crate) fn plain_string(&mut self, parent: Option<&mut Container>, string: &str) -> Result<(), Error> {
         self.add_string(parent, string.as_bytes(), |_| true)
     }
 
-    pub fn string(&mut self, parent: Option<&mut Container>, string: &str) -> Result<(), Error> {
+    pub(crate) fn string(&mut self, parent: Option<&mut Container>, string: &str) -> Result<(), Error> {
         self.add_string(parent, string.as_bytes(), is_plain)
     }
 
     #[inline]
-    pub fn open(&mut self, mut parent: Option<&mut Container>, kind: Kind) -> Result<Container, Error> {
+    pub(crate) fn open(&mut self, mut parent: Option<&mut Container>, kind: Kind) -> Result<Container, Error> {
         self.begin_other(&mut parent)?;
         self.depth += 1;
         if self.depth > self.limits.depth {
@@ -100,7 +100,7 @@ impl<'a> Builder<'a> {
 
     /// Begins a member. A repeated name keeps its first position and gets its last value.
     #[inline]
-    pub fn name(&mut self, object: &mut Container, name: &str) {
+    pub(crate) fn name(&mut self, object: &mut Container, name: &str) {
         let name = name.as_bytes();
         if object.count >= ENTRIES_MAX {
             // The names of so large an object are mostly ids.
@@ -114,7 +114,7 @@ impl<'a> Builder<'a> {
     }
 
     #[inline]
-    pub fn close(&mut self, parent: Option<&mut Container>, container: &mut Container) -> Result<(), Error> {
+    pub(crate) fn close(&mut self, parent: Option<&mut Container>, container: &mut Container) -> Result<(), Error> {
         self.depth -= 1;
         if !self.numbers.is_empty() {
             if container.count == 0 && self.pack_numbers(container.start) {

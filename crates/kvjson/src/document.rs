@@ -91,7 +91,7 @@ impl Document {
 
 impl Large {
     /// The two quotes or brackets count one each, so that every part of the text has an offset of its own.
-    pub fn size(&self) -> usize {
+    pub(crate) fn size(&self) -> usize {
         match self {
             Large::String(string) => 2 + string.len(),
             Large::Paged(paged) => 2 + paged.sizes.total(),
@@ -100,7 +100,7 @@ impl Large {
 }
 
 impl Page {
-    pub fn size(&self) -> usize {
+    pub(crate) fn size(&self) -> usize {
         self.bytes.len() + self.links.iter().map(Document::size).sum::<usize>()
     }
 }

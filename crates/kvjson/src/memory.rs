@@ -4,7 +4,7 @@ use crate::document::{Document, Index, Large, Member, Page, Paged, Stored};
 use crate::node::{Form, Node};
 
 /// Says of a block, given its address and length, whether to move it.
-pub type Wants<'a> = dyn FnMut(usize, usize) -> bool + 'a;
+pub(crate) type Wants<'a> = dyn FnMut(usize, usize) -> bool + 'a;
 
 impl Document {
     /// Visits each page.

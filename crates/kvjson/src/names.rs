@@ -46,7 +46,7 @@ pub(crate) enum Name<'a> {
 impl<'a> Name<'a> {
     /// Takes a name from the front of `bytes`.
     #[inline(always)]
-    pub fn read(bytes: &mut &'a [u8]) -> Name<'a> {
+    pub(crate) fn read(bytes: &mut &'a [u8]) -> Name<'a> {
         let (name, rest) = match bytes[0] {
             first @ SHARED.. => {
                 let slot = u16::from_be_bytes([first - SHARED, bytes[1]]);
@@ -62,7 +62,7 @@ impl<'a> Name<'a> {
 
     /// The shared form of a name if it has one, or gets one by this occurrence. `hash` is that of [`hash`].
     #[inline]
-    pub fn sharing(name: &'a [u8], hash: u64) -> Name<'a> {
+    pub(crate) fn sharing(name: &'a [u8], hash: u64) -> Name<'a> {
         if SHARED_BYTES.contains(&name.len()) {
             for slot in (0..PROBES).map(|probe| (hash as usize % SLOTS + probe) % SLOTS) {
                 match TABLE[slot].get() {
@@ -77,7 +77,7 @@ impl<'a> Name<'a> {
     }
 
     #[inline]
-    pub fn bytes(self) -> &'a [u8] {
+    pub(crate) fn bytes(self) -> &'a [u8] {
         match self {
             Name::Shared(slot) => unquoted(label(slot)),
             Name::Own(name) => name,
@@ -85,7 +85,7 @@ impl<'a> Name<'a> {
     }
 
     #[inline]
-    pub fn pack(self, out: &mut Vec<u8>) {
+    pub(crate) fn pack(self, out: &mut Vec<u8>) {
         match self {
             Name::Shared(slot) => out.extend_from_slice(&[SHARED + (slot >> 8) as u8, slot as u8]),
             Name::Own(name) => {

@@ -67,7 +67,7 @@ pub(crate) struct Scalar {
 
 impl Scalar {
     #[inline]
-    pub fn of(number: Number) -> Scalar {
+    pub(crate) fn of(number: Number) -> Scalar {
         match number {
             Number::Int(int @ 0..64) => Scalar { tag: SMALL + int as u8, bits: 0 },
             Number::Int(int) => Scalar::signed(INT, int),
@@ -78,12 +78,12 @@ impl Scalar {
 
     /// `family` is [`INT`] or [`DECIMAL`].
     #[inline]
-    pub fn signed(family: u8, int: i64) -> Scalar {
+    pub(crate) fn signed(family: u8, int: i64) -> Scalar {
         Scalar { tag: family + ((64 - (int ^ (int >> 63)).leading_zeros()) / 8) as u8, bits: int as u64 }
     }
 
     #[inline]
-    pub fn decimal(float: f64) -> Option<Scalar> {
+    pub(crate) fn decimal(float: f64) -> Option<Scalar> {
         if float.to_bits() == 0 {
             return Some(Scalar::signed(DECIMAL, 0));
         }
@@ -103,15 +103,15 @@ impl Scalar {
     }
 
     #[inline]
-    pub fn narrow(float: f64) -> Option<Scalar> {
+    pub(crate) fn narrow(float: f64) -> Option<Scalar> {
         (f64::from(float as f32) == float).then_some(Scalar { tag: NARROW, bits: (float as f32).to_bits().into() })
     }
 
-    pub fn wide(float: f64) -> Scalar {
+    pub(crate) fn wide(float: f64) -> Scalar {
         Scalar { tag: F64, bits: float.to_bits() }
     }
 
-    pub fn rounded(float: f64, precision: Precision) -> Result<Scalar, Error> {
+    pub(crate) fn rounded(float: f64, precision: Precision) -> Result<Scalar, Error> {
         let (name, tag, bits, is_finite) = match precision {
             Precision::Bf16 => ("BF16", BF16, bf16::from_f64(float).to_bits().into(), bf16::from_f64(float).is_finite()),
             Precision::F16 => ("F16", F16, to_f16(float).to_bits().into(), to_f16(float).is_finite()),
@@ -122,7 +122,7 @@ impl Scalar {
     }
 
     #[inline]
-    pub fn read(Packed { tag, payload }: Packed<'_>) -> Scalar {
+    pub(crate) fn read(Packed { tag, payload }: Packed<'_>) -> Scalar {
         let bits = match (payload.first_chunk(), payload.last_chunk()) {
             (Some(low), Some(high)) => {
                 i64::from(i32::from_le_bytes(*high)) << (8 * (payload.len() - 4)) | i64::from(u32::from_le_bytes(*low))
@@ -136,19 +136,19 @@ impl Scalar {
     }
 
     #[inline]
-    pub fn pack(self, out: &mut Vec<u8>) {
+    pub(crate) fn pack(self, out: &mut Vec<u8>) {
         out.push(self.tag);
         self.pack_payload(packed::width(self.tag), out);
     }
 
     #[inline]
-    pub fn pack_payload(self, width: usize, out: &mut Vec<u8>) {
+    pub(crate) fn pack_payload(self, width: usize, out: &mut Vec<u8>) {
         out.extend_from_slice(&self.bits.to_le_bytes());
         out.truncate(out.len() - 8 + width);
     }
 
     #[inline]
-    pub fn number(self) -> Number {
+    pub(crate) fn number(self) -> Number {
         let bits = self.bits;
         match self.tag {
             SMALL.. => Number::Int((self.tag - SMALL).into()),
@@ -162,7 +162,7 @@ impl Scalar {
     }
 
     #[inline]
-    pub fn write(self, out: &mut Vec<u8>) {
+    pub(crate) fn write(self, out: &mut Vec<u8>) {
         let single = f32::from_bits(self.bits as u32);
         // In this range floats of both widths are written without an exponent.
         if self.tag == F32 && (1e-4..1e12).contains(&single.abs()) {

@@ -55,24 +55,24 @@ pub(crate) enum Kind {
 }
 
 impl Kind {
-    pub fn header(self, payload: usize) -> [u8; HEADER] {
+    pub(crate) fn header(self, payload: usize) -> [u8; HEADER] {
         assert!(payload <= PAYLOAD_MAX);
         [if self == Kind::Array { ARRAY } else { OBJECT } + (payload >> 8) as u8, payload as u8]
     }
 
-    pub fn brackets(self) -> [u8; 2] {
+    pub(crate) fn brackets(self) -> [u8; 2] {
         if self == Kind::Array { *b"[]" } else { *b"{}" }
     }
 
     /// Takes an entry's name from the front of `bytes`. An element has none.
     #[inline(always)]
-    pub fn read_name<'a>(self, bytes: &mut &'a [u8]) -> Option<Name<'a>> {
+    pub(crate) fn read_name<'a>(self, bytes: &mut &'a [u8]) -> Option<Name<'a>> {
         (self == Kind::Object).then(|| Name::read(bytes))
     }
 
     /// Takes `count` entries from the front of `bytes`, and returns how many of them are links.
     #[inline]
-    pub fn skip(self, count: usize, bytes: &mut &[u8]) -> usize {
+    pub(crate) fn skip(self, count: usize, bytes: &mut &[u8]) -> usize {
         let is_link = |_: &usize| {
             self.read_name(bytes);
             Packed::read(bytes).tag == LINK
@@ -80,7 +80,7 @@ impl Kind {
         (0..count).filter(is_link).count()
     }
 
-    pub fn count(self, mut entries: &[u8]) -> usize {
+    pub(crate) fn count(self, mut entries: &[u8]) -> usize {
         std::iter::from_fn(|| (!entries.is_empty()).then(|| self.skip(1, &mut entries))).count()
     }
 }
@@ -94,7 +94,7 @@ pub(crate) struct Packed<'a> {
 impl<'a> Packed<'a> {
     /// Takes a value from the front of `bytes`.
     #[inline(always)]
-    pub fn read(bytes: &mut &'a [u8]) -> Packed<'a> {
+    pub(crate) fn read(bytes: &mut &'a [u8]) -> Packed<'a> {
         let tag = bytes[0];
         let (header, len) = match tag {
             ARRAY..INT => (HEADER, usize::from(tag & 15) << 8 | usize::from(bytes[1])),
@@ -108,7 +108,7 @@ impl<'a> Packed<'a> {
 
     /// A string of at most [`PAYLOAD_MAX`] bytes.
     #[inline]
-    pub fn string(payload: &'a [u8], is_plain: bool) -> Packed<'a> {
+    pub(crate) fn string(payload: &'a [u8], is_plain: bool) -> Packed<'a> {
         let tag = match u8::try_from(payload.len()) {
             _ if !is_plain => ESCAPED,
             Ok(len @ ..ARRAY) => len,
@@ -119,7 +119,7 @@ impl<'a> Packed<'a> {
 
     /// `None` for a scalar, and for [`NUMBERS`].
     #[inline]
-    pub fn kind(self) -> Option<Kind> {
+    pub(crate) fn kind(self) -> Option<Kind> {
         match self.tag {
             ARRAY..OBJECT => Some(Kind::Array),
             OBJECT..INT => Some(Kind::Object),
@@ -128,7 +128,7 @@ impl<'a> Packed<'a> {
     }
 
     #[inline(always)]
-    pub fn pack(self, out: &mut Vec<u8>) {
+    pub(crate) fn pack(self, out: &mut Vec<u8>) {
         let [low, high] = (self.payload.len() as u16).to_le_bytes();
         match self.tag {
             ARRAY..INT => out.extend_from_slice(&[self.tag, low]),

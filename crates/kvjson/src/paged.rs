@@ -16,12 +16,12 @@ const PAGE_BYTES: usize = 4096;
 const INLINE_BYTES_MAX: usize = 256;
 
 impl Paged {
-    pub fn new(kind: Kind) -> Paged {
+    pub(crate) fn new(kind: Kind) -> Paged {
         Paged { kind, pages: VecDeque::new(), counts: Sums::new(), sizes: Sums::new(), index: None }
     }
 
     /// A container with the entries of a packed one.
-    pub fn of(kind: Kind, mut entries: &[u8]) -> Paged {
+    pub(crate) fn of(kind: Kind, mut entries: &[u8]) -> Paged {
         let mut paged = Paged::new(kind);
         while !entries.is_empty() {
             let (name, value) = (kind.read_name(&mut entries), entries);
@@ -32,12 +32,12 @@ impl Paged {
     }
 
     #[inline]
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.counts.total()
     }
 
     /// The position of an object's member.
-    pub fn position(&self, name: &[u8]) -> Option<usize> {
+    pub(crate) fn position(&self, name: &[u8]) -> Option<usize> {
         let search = |page: usize| {
             let within = packed::names(&self.pages.get(page)?.bytes).position(|other| other == name)?;
             Some(self.counts.start(page) + within)
@@ -49,7 +49,7 @@ impl Paged {
     }
 
     /// Appends an entry. An object must not have the name yet.
-    pub fn push(&mut self, name: Option<Name<'_>>, value: Document) {
+    pub(crate) fn push(&mut self, name: Option<Name<'_>>, value: Document) {
         match inline(&value) {
             Some(bytes) => self.push_entry(name, bytes, None),
             None => self.push_entry(name, &[LINK], Some(value)),
@@ -57,7 +57,7 @@ impl Paged {
     }
 
     /// As [`Paged::push`], for a value in the packed form.
-    pub fn push_packed(&mut self, name: Option<Name<'_>>, value: &[u8]) {
+    pub(crate) fn push_packed(&mut self, name: Option<Name<'_>>, value: &[u8]) {
         match value.len() {
             ..=INLINE_BYTES_MAX => self.push_entry(name, value, None),
             _ => self.push(name, Document(Stored::Packed(value.into()))),
@@ -65,7 +65,7 @@ impl Paged {
     }
 
     /// Inserts an element into an array.
-    pub fn insert(&mut self, position: usize, value: Document) {
+    pub(crate) fn insert(&mut self, position: usize, value: Document) {
         if position == self.len() {
             return self.push(None, value);
         }
@@ -86,7 +86,7 @@ impl Paged {
     }
 
     /// Lets `change` change the value of an entry.
-    pub fn update(&mut self, position: usize, change: impl FnOnce(&mut Document)) {
+    pub(crate) fn update(&mut self, position: usize, change: impl FnOnce(&mut Document)) {
         let (at, within) = self.counts.find(position);
         let page = &mut self.pages[at];
         let (range, link, mut value) = page.take(self.kind, within);
@@ -96,7 +96,7 @@ impl Paged {
     }
 
     /// Removes a member of an object, and returns its value. The last member takes its place.
-    pub fn swap_remove(&mut self, position: usize) -> Document {
+    pub(crate) fn swap_remove(&mut self, position: usize) -> Document {
         let (name, last) = self.pop_member();
         if position == self.len() {
             return last;
@@ -115,7 +115,7 @@ impl Paged {
     }
 
     /// Removes elements of an array. What may take long to free goes to `garbage`.
-    pub fn remove(&mut self, mut range: Range<usize>, garbage: &mut Vec<Document>) {
+    pub(crate) fn remove(&mut self, mut range: Range<usize>, garbage: &mut Vec<Document>) {
         while !range.is_empty() {
             let ((at, within), before) = (self.counts.find(range.start), self.len());
             let end = self.counts.find(range.end).0;
@@ -133,7 +133,7 @@ impl Paged {
     }
 
     /// The packed form, if the container fills at most half of one. The margin keeps a container from changing its form often.
-    pub fn repacked(&self) -> Option<Document> {
+    pub(crate) fn repacked(&self) -> Option<Document> {
         if self.len() > ENTRIES_MAX / 2 || self.sizes.total() > PAYLOAD_MAX / 2 {
             return None;
         }
@@ -154,7 +154,7 @@ impl Paged {
         Some(Document(Stored::Packed([&self.kind.header(entries.len())[..], &entries].concat().into())))
     }
 
-    pub fn shrink_to_fit(&mut self) {
+    pub(crate) fn shrink_to_fit(&mut self) {
         self.pages.back_mut().into_iter().for_each(Page::shrink_to_fit);
         self.pages.shrink_to_fit();
         self.counts.shrink_to_fit();

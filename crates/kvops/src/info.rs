@@ -4,7 +4,7 @@ use crate::client::Value;
 
 /// Sorted by name. A name can repeat: INFO shows different error codes alike if they are not UTF-8.
 #[derive(Default)]
-pub struct Fields<'a>(Vec<(&'a str, &'a str)>);
+pub(crate) struct Fields<'a>(Vec<(&'a str, &'a str)>);
 
 impl<'a> Fields<'a> {
     fn new(fields: impl Iterator<Item = (&'a str, &'a str)>) -> Fields<'a> {
@@ -14,74 +14,74 @@ impl<'a> Fields<'a> {
     }
 
     /// From lines of `name:value`.
-    pub fn of_lines(text: &'a str) -> Fields<'a> {
+    pub(crate) fn of_lines(text: &'a str) -> Fields<'a> {
         // Where lines end with CR LF, a lone LF is part of a name that a user has chosen.
         let end = if text.contains("\r\n") { "\r\n" } else { "\n" };
         Fields::new(text.split(end).filter_map(|line| line.split_once(':')))
     }
 
     /// From `name=value,name=value`.
-    pub fn of_list(text: &'a str) -> Fields<'a> {
+    pub(crate) fn of_list(text: &'a str) -> Fields<'a> {
         Fields::new(text.split(',').filter_map(|part| part.split_once('=')))
     }
 
     /// From `name=value name=value`, a line of CLIENT LIST.
-    pub fn of_words(text: &'a str) -> Fields<'a> {
+    pub(crate) fn of_words(text: &'a str) -> Fields<'a> {
         Fields::new(text.split(' ').filter_map(|part| part.split_once('=')))
     }
 
     /// From an array of names and values. Leaves out those that are not UTF-8.
-    pub fn of_map(reply: &'a Value) -> Fields<'a> {
+    pub(crate) fn of_map(reply: &'a Value) -> Fields<'a> {
         let text = |value: &'a Value| std::str::from_utf8(value.bytes()).ok();
         Fields::new(reply.pairs().filter_map(|(name, value)| text(name).zip(text(value))))
     }
 
-    pub fn has(&self, name: &str) -> bool {
+    pub(crate) fn has(&self, name: &str) -> bool {
         self.find(name).is_some()
     }
 
     /// Empty if there is no such field.
-    pub fn text(&self, name: &str) -> &'a str {
+    pub(crate) fn text(&self, name: &str) -> &'a str {
         self.find(name).unwrap_or_default()
     }
 
-    pub fn number(&self, name: &str) -> Option<f64> {
+    pub(crate) fn number(&self, name: &str) -> Option<f64> {
         number(self.text(name))
     }
 
     /// A field's number, or 0 if it has none.
-    pub fn amount(&self, name: &str) -> f64 {
+    pub(crate) fn amount(&self, name: &str) -> f64 {
         self.number(name).unwrap_or_default()
     }
 
-    pub fn is(&self, name: &str) -> bool {
+    pub(crate) fn is(&self, name: &str) -> bool {
         self.text(name) == "1"
     }
 
     /// The parts of a field such as `db0:keys=1,expires=0`.
-    pub fn list(&self, name: &str) -> Fields<'a> {
+    pub(crate) fn list(&self, name: &str) -> Fields<'a> {
         Fields::of_list(self.text(name))
     }
 
     /// A field's number in a unit that is `divisor` times as large.
-    pub fn divided(&self, name: &str, divisor: f64) -> Option<f64> {
+    pub(crate) fn divided(&self, name: &str, divisor: f64) -> Option<f64> {
         self.number(name).map(|value| value / divisor)
     }
 
     /// The fields whose names begin with `prefix`, named without it.
-    pub fn prefixed(&self, prefix: &'a str) -> impl Iterator<Item = (&'a str, &'a str)> {
+    pub(crate) fn prefixed(&self, prefix: &'a str) -> impl Iterator<Item = (&'a str, &'a str)> {
         self.beginning_at(prefix).iter().map_while(move |(name, value)| Some((name.strip_prefix(prefix)?, *value)))
     }
 
     /// Fields like `db0` and `db1`, each with its number, in the order of the numbers.
-    pub fn numbered(&self, prefix: &'a str) -> Vec<(u32, &'a str)> {
+    pub(crate) fn numbered(&self, prefix: &'a str) -> Vec<(u32, &'a str)> {
         let mut fields: Vec<_> = self.prefixed(prefix).filter_map(|(rest, value)| Some((rest.parse().ok()?, value))).collect();
         fields.sort_by_key(|(number, _)| *number);
         fields
     }
 
     /// The [numbered](Fields::numbered) fields, each divided into its parts.
-    pub fn lists(&self, prefix: &'a str) -> impl Iterator<Item = (u32, Fields<'a>)> + use<'a> {
+    pub(crate) fn lists(&self, prefix: &'a str) -> impl Iterator<Item = (u32, Fields<'a>)> + use<'a> {
         self.numbered(prefix).into_iter().map(|(number, parts)| (number, Fields::of_list(parts)))
     }
 
@@ -95,7 +95,7 @@ impl<'a> Fields<'a> {
 }
 
 /// A number, or a status as 1 or 0.
-pub fn number(text: &str) -> Option<f64> {
+pub(crate) fn number(text: &str) -> Option<f64> {
     match text {
         "ok" | "up" => Some(1.0),
         "err" | "fail" | "down" => Some(0.0),

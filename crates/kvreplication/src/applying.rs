@@ -64,26 +64,26 @@ pub(super) struct Applying {
 
 impl Applying {
     /// Whether more commands may be added.
-    pub fn has_room(&self) -> bool {
+    pub(crate) fn has_room(&self) -> bool {
         self.waiting.len() < WAITING_MAX
     }
 
     /// Whether the shards have executed every command that was added.
-    pub fn is_done(&self) -> bool {
+    pub(crate) fn is_done(&self) -> bool {
         self.given.is_empty() && self.waiting.is_empty()
     }
 
     /// The end of the parts in flight to the shards.
-    pub fn given_end(&self) -> Option<StreamPosition> {
+    pub(crate) fn given_end(&self) -> Option<StreamPosition> {
         self.given.back().copied()
     }
 
-    pub fn applied_db(&self) -> u32 {
+    pub(crate) fn applied_db(&self) -> u32 {
         self.applied_db
     }
 
     /// Adds the command at `range` of the link's buffer. Call [`Applying::copy_from`] before that changes.
-    pub fn add(&mut self, fetched: Fetched, range: Range<usize>, buffer: &[u8]) {
+    pub(crate) fn add(&mut self, fetched: Fetched, range: Range<usize>, buffer: &[u8]) {
         let is_full = self.waiting.back().is_none_or(|part| part.bytes.len() + self.uncopied.len() >= PART_BYTES);
         if is_full || self.uncopied.end != range.start || self.selected != fetched.db || fetched.kind == Kind::Discard {
             self.copy_from(buffer);
@@ -113,7 +113,7 @@ impl Applying {
         }
     }
 
-    pub fn copy_from(&mut self, buffer: &[u8]) {
+    pub(crate) fn copy_from(&mut self, buffer: &[u8]) {
         let uncopied = std::mem::take(&mut self.uncopied);
         if let Some(part) = self.waiting.back_mut() {
             part.bytes.extend_from_slice(&buffer[uncopied]);
@@ -121,7 +121,7 @@ impl Applying {
     }
 
     /// Discards the commands since the last MULTI, because their EXEC will not arrive.
-    pub fn drop_block(&mut self) {
+    pub(crate) fn drop_block(&mut self) {
         if std::mem::take(&mut self.in_block) {
             self.selected = self.selected_before_block;
             let end = self.fetched;
@@ -140,14 +140,14 @@ impl Applying {
     }
 
     /// The next part for the shards, if there is one and they have room for it.
-    pub fn give(&mut self) -> Option<StreamPart> {
+    pub(crate) fn give(&mut self) -> Option<StreamPart> {
         let part = if self.given.len() < GIVEN_MAX { self.waiting.pop_front() } else { None };
         self.given.extend(part.as_ref().map(|part| part.end));
         part
     }
 
     /// The shards have executed `parts` more parts.
-    pub fn take_applied(&mut self, parts: usize) {
+    pub(crate) fn take_applied(&mut self, parts: usize) {
         for _ in 0..parts {
             self.applied_db = self.given.pop_front().map_or(self.applied_db, |end| end.db);
         }
@@ -155,7 +155,7 @@ impl Applying {
 
     /// Skips trailing PINGs and the like once the shards have reached `applied` and have nothing left to execute. Returns the
     /// offset after the skipped commands, which counts as applied; `None`: nothing changes.
-    pub fn catch_up(&mut self, applied: Offset) -> Option<Offset> {
+    pub(crate) fn catch_up(&mut self, applied: Offset) -> Option<Offset> {
         let moves = self.is_done() && applied < self.fetched.offset;
         moves.then(|| {
             self.applied_db = self.fetched.db;
@@ -164,7 +164,7 @@ impl Applying {
     }
 
     /// Sets the selected database when the shards' data corresponds to a position in another stream.
-    pub fn stand_in(&mut self, db: u32) {
+    pub(crate) fn stand_in(&mut self, db: u32) {
         (self.applied_db, self.fetched.db) = (db, db);
     }
 }

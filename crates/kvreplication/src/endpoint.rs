@@ -302,7 +302,7 @@ pub(super) mod testing {
     use crate::primary::{Config, NewId, ReplicaId};
 
     /// Generates ids whose digits show their sequence number.
-    pub fn counted_ids() -> NewId {
+    pub(crate) fn counted_ids() -> NewId {
         let mut count = 0;
         Box::new(move || {
             count += 1;
@@ -311,36 +311,36 @@ pub(super) mod testing {
     }
 
     /// The primary's address.
-    pub fn address() -> Address {
+    pub(crate) fn address() -> Address {
         Address { host: "10.0.0.1".to_owned(), port: 6379 }
     }
 
-    pub fn about(port: u16) -> About {
+    pub(crate) fn about(port: u16) -> About {
         About { port, peer_ip: "10.0.0.9".to_owned(), eof: true, psync2: true, ..About::default() }
     }
 
-    pub fn psync(id: &str, offset: i64) -> SyncRequest {
+    pub(crate) fn psync(id: &str, offset: i64) -> SyncRequest {
         SyncRequest::Psync { id: id.as_bytes().to_vec(), offset, failover: false }
     }
 
-    pub fn node() -> Endpoint {
+    pub(crate) fn node() -> Endpoint {
         let config = Config { repl_diskless_sync_delay_s: 0, ..Config::default() };
         Endpoint::new(Primary::new(config, counted_ids(), 0), Link::new(link::Config::default()))
     }
 
-    pub fn attach(node: &mut Endpoint, replica: u64, offset: i64, out: &mut Vec<Output>) {
+    pub(crate) fn attach(node: &mut Endpoint, replica: u64, offset: i64, out: &mut Vec<Output>) {
         let request = psync(node.primary().history().id().as_str(), offset);
         node.step_replicas(0, primary::Input::Sync { replica: ReplicaId(replica), about: about(7001), request }, out);
     }
 
-    pub fn receive(node: &mut Endpoint, text: &str, out: &mut Vec<Output>) {
+    pub(crate) fn receive(node: &mut Endpoint, text: &str, out: &mut Vec<Output>) {
         node.step_link(0, link::Input::Received(text.as_bytes()), out);
         let mut args = Args::new();
         while node.next(0, &mut args, out).is_some() {}
         node.pass_stream_on(0, out);
     }
 
-    pub fn sent(out: &[Output]) -> String {
+    pub(crate) fn sent(out: &[Output]) -> String {
         let bytes = out.iter().filter_map(|output| match output {
             Output::Replicas(primary::Output::Send { bytes, .. }) => Some(bytes.to_vec()),
             _ => None,
@@ -348,7 +348,7 @@ pub(super) mod testing {
         String::from_utf8(bytes.collect::<Vec<_>>().concat()).expect("text")
     }
 
-    pub fn lines(out: &[Output]) -> Vec<&str> {
+    pub(crate) fn lines(out: &[Output]) -> Vec<&str> {
         let line = |output| match output {
             &Output::Link(link::Output::Log(_, ref line)) | &Output::Replicas(primary::Output::Log(_, ref line)) => Some(&**line),
             _ => None,

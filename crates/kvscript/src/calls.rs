@@ -60,30 +60,30 @@ impl Value {
 
 /// The operation codes of Lua 5.1 that matter here, from `lopcodes.h`.
 mod op {
-    pub const MOVE: u32 = 0;
-    pub const LOADK: u32 = 1;
-    pub const LOADBOOL: u32 = 2;
-    pub const LOADNIL: u32 = 3;
-    pub const GETGLOBAL: u32 = 5;
-    pub const GETTABLE: u32 = 6;
-    pub const SETTABLE: u32 = 9;
-    pub const NEWTABLE: u32 = 10;
-    pub const SELF: u32 = 11;
+    pub(crate) const MOVE: u32 = 0;
+    pub(crate) const LOADK: u32 = 1;
+    pub(crate) const LOADBOOL: u32 = 2;
+    pub(crate) const LOADNIL: u32 = 3;
+    pub(crate) const GETGLOBAL: u32 = 5;
+    pub(crate) const GETTABLE: u32 = 6;
+    pub(crate) const SETTABLE: u32 = 9;
+    pub(crate) const NEWTABLE: u32 = 10;
+    pub(crate) const SELF: u32 = 11;
     /// From here to `CONCAT`: arithmetic, `not` and `#`.
-    pub const ADD: u32 = 12;
-    pub const CONCAT: u32 = 21;
-    pub const JMP: u32 = 22;
+    pub(crate) const ADD: u32 = 12;
+    pub(crate) const CONCAT: u32 = 21;
+    pub(crate) const JMP: u32 = 22;
     /// From here to `TEST`: conditions that skip the next instruction.
-    pub const EQ: u32 = 23;
-    pub const TEST: u32 = 26;
-    pub const TESTSET: u32 = 27;
-    pub const CALL: u32 = 28;
-    pub const TAILCALL: u32 = 29;
-    pub const RETURN: u32 = 30;
-    pub const FORLOOP: u32 = 31;
-    pub const FORPREP: u32 = 32;
-    pub const TFORLOOP: u32 = 33;
-    pub const SETLIST: u32 = 34;
+    pub(crate) const EQ: u32 = 23;
+    pub(crate) const TEST: u32 = 26;
+    pub(crate) const TESTSET: u32 = 27;
+    pub(crate) const CALL: u32 = 28;
+    pub(crate) const TAILCALL: u32 = 29;
+    pub(crate) const RETURN: u32 = 30;
+    pub(crate) const FORLOOP: u32 = 31;
+    pub(crate) const FORPREP: u32 = 32;
+    pub(crate) const TFORLOOP: u32 = 33;
+    pub(crate) const SETLIST: u32 = 34;
 }
 
 /// The main function of a script.

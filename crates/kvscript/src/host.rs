@@ -165,12 +165,12 @@ pub(crate) const LOADS_TOO_LONG: &[u8] = b"ERR FUNCTION LOAD timeout";
 impl Host {
     /// Whether something of `bytes` may grow by `more` within the budget of all scripts. Looks once for each [`BUDGET_STEP_BYTES`].
     #[inline]
-    pub fn affords(&self, bytes: usize, more: usize) -> bool {
+    pub(crate) fn affords(&self, bytes: usize, more: usize) -> bool {
         let looks = bytes / BUDGET_STEP_BYTES != bytes.saturating_add(more) / BUDGET_STEP_BYTES && self.has_budget;
         !looks || more as u64 <= budget::room(Account::Scripts)
     }
 
-    pub fn new(options: Options, memory_max: usize, seed: u64, stack_limit: usize) -> Host {
+    pub(crate) fn new(options: Options, memory_max: usize, seed: u64, stack_limit: usize) -> Host {
         Host {
             options,
             memory_used: 0,
@@ -218,7 +218,7 @@ impl Host {
     ///
     /// # Safety
     /// `lua` is a live state made with [`allocate`] and a `Host`. Nobody holds a reference to the host while Lua runs.
-    pub unsafe fn of(lua: *mut lua_State) -> *mut Host {
+    pub(crate) unsafe fn of(lua: *mut lua_State) -> *mut Host {
         let mut host = std::ptr::null_mut();
         // SAFETY: the caller's promise.
         unsafe { lua_getallocf(lua, &raw mut host) };

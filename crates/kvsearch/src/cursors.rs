@@ -115,19 +115,19 @@ impl State {
 }
 
 impl Cursor {
-    pub fn new(index: IndexId, first: Pass, options: CursorOptions, settings: &Settings) -> Cursor {
+    pub(crate) fn new(index: IndexId, first: Pass, options: CursorOptions, settings: &Settings) -> Cursor {
         let max_idle_ms = settings.cursor_max_idle_ms;
         Cursor { index, id: 0, table: Table::default(), next: Some(first), count: COUNT_DEFAULT, max_idle_ms, read_at: 0 }
             .with(options)
     }
 
     /// The pass that has to run before the next reply, with the number of missing rows.
-    pub fn take_pass(&mut self) -> Option<(Pass, usize)> {
+    pub(crate) fn take_pass(&mut self) -> Option<(Pass, usize)> {
         let missing = self.count.saturating_sub(self.table.rows.len());
         self.next.take_if(|_| missing > 0).map(|pass| (pass, missing))
     }
 
-    pub fn extend(&mut self, fetched: Fetched) {
+    pub(crate) fn extend(&mut self, fetched: Fetched) {
         let unread = std::mem::replace(&mut self.table, fetched.table);
         unread.rows.into_iter().rev().for_each(|row| self.table.rows.push_front(row));
         self.next = fetched.next;

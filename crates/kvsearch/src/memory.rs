@@ -1,4 +1,4 @@
-//! The memory of queries: they fail at their account's [budget](kvheap::budget).
+//! The memory of queries: they fail at their account's [budget].
 //!
 //! The node looks between the slices of a query. A row is made within one slice, so a large one looks for itself.
 

@@ -3,7 +3,7 @@
 const DIGITS: i32 = 12;
 
 /// An integer in full, and any other number as printf's `%.12g`.
-pub fn number_text(value: f64) -> Vec<u8> {
+pub(crate) fn number_text(value: f64) -> Vec<u8> {
     if value.abs() < i64::MAX as f64 && value as i64 as f64 == value {
         return (value as i64).to_string().into_bytes();
     }

@@ -8,9 +8,9 @@ use kvshard::keyspace::{ClientId, KeyHasher};
 use kvshard::{Args, Error, Reply, Request, Shard};
 use std::fmt;
 
-pub type Hook = Box<dyn FnMut(&mut Node)>;
+pub(crate) type Hook = Box<dyn FnMut(&mut Node)>;
 
-pub struct Node {
+pub(crate) struct Node {
     pub shards: Vec<Shard>,
     pub catalog: Catalog,
     pub settings: Settings,
@@ -31,7 +31,7 @@ pub struct Node {
 
 /// A parsed reply. It is shown as `[1 doc:1 [f v]]`, `{name value}`, `nil` or `-error`.
 #[derive(Clone, PartialEq, Debug)]
-pub enum Resp {
+pub(crate) enum Resp {
     Null,
     Integer(i64),
     /// A string, a double or a big number.
@@ -44,7 +44,7 @@ pub enum Resp {
 }
 
 impl Node {
-    pub fn new(shards: usize) -> Node {
+    pub(crate) fn new(shards: usize) -> Node {
         let shard = |_| {
             let mut shard = Shard::new(KeyHasher::new([1, 2, 3, 4], shards as u16), 16, kvshard::Settings::default(), 42);
             shard.set_follower(Some(Box::new(Indexes::default())));
@@ -68,7 +68,7 @@ impl Node {
 
     /// Runs each command line and compares its reply.
     #[track_caller]
-    pub fn check(&mut self, cases: &[(&str, &str)]) {
+    pub(crate) fn check(&mut self, cases: &[(&str, &str)]) {
         for (line, want) in cases {
             assert_eq!(self.run(line), *want, "reply to {line}");
         }
@@ -76,7 +76,7 @@ impl Node {
 
     /// Checks lines of the form `command -> reply`. A line with `#` in front is a comment, and `HELLO 3` switches to RESP3.
     #[track_caller]
-    pub fn replay(&mut self, transcript: &str) {
+    pub(crate) fn replay(&mut self, transcript: &str) {
         let mut wrong = Vec::new();
         for line in transcript.lines().filter(|line| !line.starts_with('#')) {
             if line == "HELLO 3" {
@@ -91,17 +91,17 @@ impl Node {
         assert!(wrong.is_empty(), "{}", wrong.concat());
     }
 
-    pub fn run(&mut self, line: &str) -> String {
+    pub(crate) fn run(&mut self, line: &str) -> String {
         self.ask(line).to_string()
     }
 
     /// Runs a command line, which is quoted as for redis-cli.
-    pub fn ask(&mut self, line: &str) -> Resp {
+    pub(crate) fn ask(&mut self, line: &str) -> Resp {
         let words = kvshard::words::split(line.as_bytes()).expect("closed quotes");
         self.call(&words.iter().map(Vec::as_slice).collect::<Vec<_>>())
     }
 
-    pub fn call(&mut self, words: &[&[u8]]) -> Resp {
+    pub(crate) fn call(&mut self, words: &[&[u8]]) -> Resp {
         let bytes = self.execute(ArgsBuf::from_slices(words).args());
         let mut rest = &bytes[..];
         let reply = Resp::parse(&mut rest);
@@ -110,7 +110,7 @@ impl Node {
     }
 
     /// Returns the bytes of the reply.
-    pub fn execute(&mut self, args: Args<'_>) -> Vec<u8> {
+    pub(crate) fn execute(&mut self, args: Args<'_>) -> Vec<u8> {
         let Some(command) = crate::commands().find(|command| args.is(0, command.spec.name)) else { return self.on_keys(args) };
         let mut out = Vec::new();
         let mut step = match command.spec.arity_matches(args.len()) {
@@ -131,7 +131,7 @@ impl Node {
         out
     }
 
-    pub fn adopt(&mut self, catalog: Catalog) {
+    pub(crate) fn adopt(&mut self, catalog: Catalog) {
         for shard in &mut self.shards {
             shard.with_follower(|indexes: &mut Indexes, _| indexes.adopt(&catalog));
         }
@@ -139,7 +139,7 @@ impl Node {
     }
 
     /// Completes backfills and all other upkeep.
-    pub fn settle(&mut self) {
+    pub(crate) fn settle(&mut self) {
         for shard in &mut self.shards {
             shard.with_follower(|indexes: &mut Indexes, shard| {
                 while indexes.has_upkeep() {
@@ -246,7 +246,7 @@ impl Node {
 impl Resp {
     /// The elements of an array or a map.
     #[track_caller]
-    pub fn items(&self) -> &[Resp] {
+    pub(crate) fn items(&self) -> &[Resp] {
         match self {
             Resp::Array(items) | Resp::Map(items) => items,
             other => panic!("{other} has no elements"),
@@ -255,7 +255,7 @@ impl Resp {
 
     /// The value behind `name` in a map, or in an array of names and values.
     #[track_caller]
-    pub fn get(&self, name: &str) -> &Resp {
+    pub(crate) fn get(&self, name: &str) -> &Resp {
         let pair = self.items().chunks(2).find(|pair| pair[0].to_string() == name);
         &pair.unwrap_or_else(|| panic!("no {name} in {self}"))[1]
     }

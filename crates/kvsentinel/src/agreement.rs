@@ -17,7 +17,7 @@ const ASK_SOON_MS: i64 = 100;
 
 impl Group {
     /// Updates the objectively down state, which needs this Sentinel and enough others to reach the quorum.
-    pub fn look_whether_agreed(&mut self, context: &mut Context) {
+    pub(crate) fn look_whether_agreed(&mut self, context: &mut Context) {
         let votes = 1 + self.sentinels.values().filter(|sentinel| sentinel.says_down).count() as u64;
         let is_down = self.primary.down.is_down && votes >= self.options.quorum;
         if is_down && !self.down.is_down {
@@ -32,7 +32,7 @@ impl Group {
 
     /// Asks the other Sentinels whether the primary is down for them, and for their votes if this one wants to lead a failover. `at_once`: without
     /// regard to when they were last asked.
-    pub fn ask_others(&mut self, at_once: bool, context: &mut Context) {
+    pub(crate) fn ask_others(&mut self, at_once: bool, context: &mut Context) {
         let (now, period_ms) = (context.now, context.timing.ask_period);
         for sentinel in self.sentinels.values_mut() {
             if now - sentinel.answered_ms > period_ms * VALID_PERIODS {
@@ -71,7 +71,14 @@ impl Group {
     /// epoch for which its vote was requested. `down_since_ms`: the start of the outage that the request was about. A reply about
     /// an earlier outage does not count for the current one: Sentinels that saw the primary in between may have extended its
     /// lease.
-    pub fn take_opinion(&mut self, member: &Member, epoch: u64, down_since_ms: i64, reply: &Reply<'_>, context: &mut Context) {
+    pub(crate) fn take_opinion(
+        &mut self,
+        member: &Member,
+        epoch: u64,
+        down_since_ms: i64,
+        reply: &Reply<'_>,
+        context: &mut Context,
+    ) {
         let Member::Sentinel(run_id) = member else { return };
         let Reply::Array(fields) = reply else { return };
         let [Reply::Integer(is_down), Reply::Bulk(leader), Reply::Integer(vote_epoch)] = fields[..] else { return };
@@ -91,13 +98,13 @@ impl Group {
 
     /// Returns the number of reachable Sentinels including this one, whether they reach the quorum, and whether they form a
     /// majority.
-    pub fn usable(&self) -> (u64, bool, bool) {
+    pub(crate) fn usable(&self) -> (u64, bool, bool) {
         let usable = 1 + self.sentinels.values().filter(|sentinel| !sentinel.instance.down.is_down).count() as u64;
         (usable, usable >= self.options.quorum, usable >= self.majority())
     }
 
     /// The size of a majority of all known Sentinels, which a leader needs in votes.
-    pub fn majority(&self) -> u64 {
+    pub(crate) fn majority(&self) -> u64 {
         (self.sentinels.len() as u64).div_ceil(2) + 1
     }
 }

@@ -7,7 +7,7 @@ use super::group::{Group, Replica};
 use std::cmp::{Ordering, Reverse};
 
 /// A candidate must have answered PING (and INFO, while the primary is down) within this many ping periods.
-pub const PING_PERIODS: i64 = 5;
+pub(crate) const PING_PERIODS: i64 = 5;
 /// Maximum age of a candidate's INFO, in INFO periods, while the primary is up and INFO is polled less often.
 const INFO_PERIODS: i64 = 3;
 /// A candidate may have lost its link to the primary at most this many times `down-after-milliseconds` before the primary was
@@ -42,15 +42,15 @@ impl Data {
 }
 
 /// A replica that may be promoted. The smallest is the best.
-pub struct Candidate<'a>(&'a Replica, Data);
+pub(crate) struct Candidate<'a>(&'a Replica, Data);
 
 impl<'a> Candidate<'a> {
-    pub fn name(&self) -> &'a Name {
+    pub(crate) fn name(&self) -> &'a Name {
         &self.0.instance.name
     }
 
     /// `None`: it may not be promoted.
-    pub fn of(replica: &'a Replica, group: &Group, context: &Context) -> Option<Candidate<'a>> {
+    pub(crate) fn of(replica: &'a Replica, group: &Group, context: &Context) -> Option<Candidate<'a>> {
         let (now, timing, instance) = (context.now, context.timing, &replica.instance);
         let (link, report, lost) = (context.links.of(instance.link), &instance.report, group.primary.down);
         let (report_age_max, down_ms) = match lost.is_down {

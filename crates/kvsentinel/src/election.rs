@@ -7,13 +7,13 @@ use kvmachine::Level;
 use std::collections::BTreeMap;
 
 /// Maximum random delay added before a Sentinel that voted for another starts its own failover, milliseconds.
-pub const DESYNC_MS: u64 = 1000;
+pub(crate) const DESYNC_MS: u64 = 1000;
 /// Higher epochs are invalid: each election increments the epoch by only one.
-pub const EPOCH_MAX: u64 = 1 << 62;
+pub(crate) const EPOCH_MAX: u64 = 1 << 62;
 
 impl Group {
     /// Votes for `candidate` unless this Sentinel has voted in the epoch, or knows a later one. Returns the vote that counts, and its epoch.
-    pub fn vote_for(&mut self, candidate: &str, epoch: u64, context: &mut Context) -> (Option<Name>, u64) {
+    pub(crate) fn vote_for(&mut self, candidate: &str, epoch: u64, context: &mut Context) -> (Option<Name>, u64) {
         self.raise_epoch(epoch, context);
         if self.vote_epoch < epoch && context.epoch == epoch {
             self.vote = Some(Name::from(candidate));
@@ -30,7 +30,7 @@ impl Group {
     }
 
     /// Adopts an epoch reported by another Sentinel if it is newer.
-    pub fn raise_epoch(&self, epoch: u64, context: &mut Context) {
+    pub(crate) fn raise_epoch(&self, epoch: u64, context: &mut Context) {
         if epoch > context.epoch && epoch < EPOCH_MAX {
             context.epoch = epoch;
             context.save();
@@ -40,7 +40,7 @@ impl Group {
 
     /// Whether this Sentinel is the leader for `epoch`. If it has not voted yet, it first votes for the leading candidate, or
     /// else for itself.
-    pub fn is_leader(&mut self, epoch: u64, context: &mut Context) -> bool {
+    pub(crate) fn is_leader(&mut self, epoch: u64, context: &mut Context) -> bool {
         let favourite = self.votes(epoch).into_iter().max_by_key(|(_, count)| *count).map(|(candidate, _)| candidate);
         let candidate = favourite.unwrap_or_else(|| context.id.clone());
         self.vote_for(&candidate, epoch, context);
@@ -49,7 +49,7 @@ impl Group {
 
     /// Whether no candidate can win this epoch any more although enough Sentinels are reachable, because several started at the
     /// same time.
-    pub fn is_vote_split(&self, epoch: u64) -> bool {
+    pub(crate) fn is_vote_split(&self, epoch: u64) -> bool {
         let open = self.sentinels.values().filter(|sentinel| sentinel.answered_epoch != epoch && !sentinel.instance.down.is_down);
         let most = self.votes(epoch).into_values().max().unwrap_or(0);
         let (_, has_quorum, has_majority) = self.usable();

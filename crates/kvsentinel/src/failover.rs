@@ -28,7 +28,7 @@ const AGAIN_MS: u64 = 400;
 const REPORT_WAIT_MS: i64 = 1000;
 
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
-pub enum State {
+pub(crate) enum State {
     #[default]
     None,
     /// This Sentinel asks for votes.
@@ -44,7 +44,7 @@ pub enum State {
 
 impl State {
     /// The state's name in SENTINEL MASTER.
-    pub fn name(self) -> &'static str {
+    pub(crate) fn name(self) -> &'static str {
         match self {
             State::None => "none",
             State::WaitStart => "wait_start",
@@ -59,7 +59,7 @@ impl State {
 
 /// All times are milliseconds since 1970.
 #[derive(Default)]
-pub struct Failover {
+pub(crate) struct Failover {
     pub state: State,
     /// When `state` was entered.
     pub since_ms: i64,
@@ -106,7 +106,7 @@ impl Failover {
 
 impl Group {
     /// The replica that is to be the primary, or already is.
-    pub fn promoted(&self) -> Option<&Instance> {
+    pub(crate) fn promoted(&self) -> Option<&Instance> {
         let name = self.failover.promoted.as_ref()?;
         self.replicas.get(name).map(|replica| &replica.instance)
     }
@@ -116,7 +116,7 @@ impl Group {
     }
 
     /// Updates the objectively down state, then starts or advances a failover as far as possible.
-    pub fn conclude(&mut self, context: &mut Context) {
+    pub(crate) fn conclude(&mut self, context: &mut Context) {
         self.look_whether_agreed(context);
         if self.may_begin(context) {
             self.begin_failover(context);
@@ -131,7 +131,7 @@ impl Group {
     }
 
     /// The primary is down, and no replica may be promoted: clients are still given its address.
-    pub fn lacks_successor(&self, context: &Context) -> bool {
+    pub(crate) fn lacks_successor(&self, context: &Context) -> bool {
         // Wait until the replicas have been polled since the primary went down.
         let is_known = self.down.is_down && context.now - self.down.since_ms > context.timing.ping_period * PING_PERIODS;
         is_known && self.failover.state == State::None && self.best_replica(context).is_none()
@@ -162,7 +162,7 @@ impl Group {
     }
 
     /// Starts a failover: requests votes from the other Sentinels and INFO from the replicas.
-    pub fn begin_failover(&mut self, context: &mut Context) {
+    pub(crate) fn begin_failover(&mut self, context: &mut Context) {
         let now = context.now;
         context.epoch += 1;
         self.failover.enter(State::WaitStart, now);
@@ -233,7 +233,7 @@ impl Group {
     }
 
     /// The replica to promote; `None`: there is none that may be.
-    pub fn best_replica(&self, context: &Context) -> Option<Name> {
+    pub(crate) fn best_replica(&self, context: &Context) -> Option<Name> {
         let candidates = self.replicas.values().filter_map(|replica| Candidate::of(replica, self, context));
         candidates.min().map(|best| best.name().clone())
     }
@@ -258,14 +258,14 @@ impl Group {
     }
 
     /// Aborts the failover. Not allowed once the replica's promotion has been confirmed.
-    pub fn abort(&mut self, event: &'static str, context: &mut Context) {
+    pub(crate) fn abort(&mut self, event: &'static str, context: &mut Context) {
         self.event(Level::Warning, event, &Member::Primary, "", context);
         self.failover.enter(State::None, context.now);
         (self.failover.promoted, self.failover.is_forced, self.failover.is_coordinated) = (None, false, false);
     }
 
     /// INFO shows that the promoted replica is a primary.
-    pub fn promotion_seen(&mut self, member: &Member, context: &mut Context) {
+    pub(crate) fn promotion_seen(&mut self, member: &Member, context: &mut Context) {
         if self.failover.state != State::WaitPromotion {
             return;
         }
@@ -288,7 +288,7 @@ impl Group {
     }
 
     /// Runs the script that tells clients of the new primary.
-    pub fn call_reconfiguration_script(&self, role: &str, from: &Address, to: &Address, context: &mut Context) {
+    pub(crate) fn call_reconfiguration_script(&self, role: &str, from: &Address, to: &Address, context: &mut Context) {
         let path = &self.options.client_reconfig_script;
         if path.is_empty() {
             return;
@@ -345,7 +345,14 @@ impl Group {
     }
 
     /// Advances a replica's reconfiguration step according to its latest INFO.
-    pub fn replica_has_moved(&mut self, member: &Member, name: &str, follows_new: bool, is_link_up: bool, context: &mut Context) {
+    pub(crate) fn replica_has_moved(
+        &mut self,
+        member: &Member,
+        name: &str,
+        follows_new: bool,
+        is_link_up: bool,
+        context: &mut Context,
+    ) {
         let is_sent = self.replicas.get(name).is_some_and(|replica| matches!(replica.step, Reconfiguration::Sent(_)));
         if is_sent && !follows_new {
             return;
@@ -395,7 +402,7 @@ impl Group {
         self.switch_to(new, context);
     }
 
-    pub fn announce_switch(&self, new: &Address, context: &mut Context) {
+    pub(crate) fn announce_switch(&self, new: &Address, context: &mut Context) {
         let (by_name, old) = (context.options.announce_hostnames, &self.primary.address);
         let text = format!("{} {} {} {} {}", self.name, old.shown(by_name), old.port, new.shown(by_name), new.port);
         self.plain_event(Level::Warning, "+switch-master", text, context);
@@ -405,7 +412,7 @@ impl Group {
 
     /// Tells an instance to follow `primary` (`None`: to become a primary), rewrite its configuration, and disconnect its clients
     /// so that they look up the primary again. Returns false if the instance is disconnected.
-    pub fn send_replica_of(&mut self, member: &Member, primary: Option<&Address>, context: &mut Context) -> bool {
+    pub(crate) fn send_replica_of(&mut self, member: &Member, primary: Option<&Address>, context: &mut Context) -> bool {
         let by_name = context.options.announce_hostnames;
         let (host, port) = match primary {
             Some(address) => (address.shown(by_name).to_owned(), address.port.to_string()),
@@ -427,7 +434,7 @@ impl Group {
     }
 
     /// Sends commands in MULTI and EXEC; `question` stands for the reply to EXEC. Returns false if the instance is disconnected.
-    pub fn transact(&self, member: &Member, commands: &[&[&[u8]]], question: Question, context: &mut Context) -> bool {
+    pub(crate) fn transact(&self, member: &Member, commands: &[&[&[u8]]], question: Question, context: &mut Context) -> bool {
         self.instance(member).is_some_and(|instance| !context.links.of(instance.link).is_disconnected)
             && self.ask(member, &[b"MULTI"], Question::Order, context)
             && commands.iter().all(|words| self.ask(member, words, Question::Order, context))

@@ -14,7 +14,7 @@ const MEMBERS_MAX: usize = 1024;
 
 /// The directives of one primary.
 #[derive(Clone, Debug)]
-pub struct Options {
+pub(crate) struct Options {
     /// Number of Sentinels that must agree that the primary is down.
     pub quorum: u64,
     pub down_after_ms: i64,
@@ -35,14 +35,14 @@ pub struct Options {
     pub renamed_commands: BTreeMap<String, String>,
 }
 
-pub struct Replica {
+pub(crate) struct Replica {
     pub instance: Instance,
     pub step: Reconfiguration,
 }
 
 /// A replica's progress in switching to the new primary during a failover.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Reconfiguration {
+pub(crate) enum Reconfiguration {
     Waiting,
     /// REPLICAOF was sent at this time.
     Sent(i64),
@@ -51,7 +51,7 @@ pub enum Reconfiguration {
     Done,
 }
 
-pub struct OtherSentinel {
+pub(crate) struct OtherSentinel {
     pub instance: Instance,
     /// When this Sentinel last got the peer's hello message, asked it whether the primary is down, and got its reply.
     /// Milliseconds since 1970.
@@ -68,7 +68,7 @@ pub struct OtherSentinel {
     pub answered_epoch: u64,
 }
 
-pub struct Group {
+pub(crate) struct Group {
     pub name: Name,
     pub options: Options,
     pub primary: Instance,
@@ -91,7 +91,7 @@ pub struct Group {
 }
 
 impl Group {
-    pub fn new(name: Name, address: Address, quorum: u64, context: &mut Context) -> Group {
+    pub(crate) fn new(name: Name, address: Address, quorum: u64, context: &mut Context) -> Group {
         let link = context.links.add(context.now);
         let options = Options {
             quorum,
@@ -125,7 +125,7 @@ impl Group {
 
     // ---- members ----
 
-    pub fn instance(&self, member: &Member) -> Option<&Instance> {
+    pub(crate) fn instance(&self, member: &Member) -> Option<&Instance> {
         match member {
             Member::Primary => Some(&self.primary),
             Member::Replica(name) => self.replicas.get(name).map(|replica| &replica.instance),
@@ -133,7 +133,7 @@ impl Group {
         }
     }
 
-    pub fn instance_mut(&mut self, member: &Member) -> Option<&mut Instance> {
+    pub(crate) fn instance_mut(&mut self, member: &Member) -> Option<&mut Instance> {
         match member {
             Member::Primary => Some(&mut self.primary),
             Member::Replica(name) => self.replicas.get_mut(name).map(|replica| &mut replica.instance),
@@ -142,13 +142,13 @@ impl Group {
     }
 
     /// All but the primary.
-    pub fn others(&self) -> Vec<Member> {
+    pub(crate) fn others(&self) -> Vec<Member> {
         let replicas = self.replicas.keys().cloned().map(Member::Replica);
         replicas.chain(self.sentinels.keys().cloned().map(Member::Sentinel)).collect()
     }
 
     /// Adds a replica, unless it is known.
-    pub fn add_replica(&mut self, address: Address, context: &mut Context) -> Option<Member> {
+    pub(crate) fn add_replica(&mut self, address: Address, context: &mut Context) -> Option<Member> {
         let name = Name::from(address.text(context.options.announce_hostnames));
         if self.replicas.contains_key(&name) || self.replicas.len() >= MEMBERS_MAX {
             return None;
@@ -160,7 +160,7 @@ impl Group {
     }
 
     /// Adds another Sentinel, unless it is known.
-    pub fn add_sentinel(&mut self, run_id: &Name, address: Address, context: &mut Context) -> Option<Member> {
+    pub(crate) fn add_sentinel(&mut self, run_id: &Name, address: Address, context: &mut Context) -> Option<Member> {
         if self.sentinels.contains_key(run_id) || self.sentinels.len() >= MEMBERS_MAX {
             return None;
         }
@@ -181,7 +181,7 @@ impl Group {
         Some(Member::Sentinel(run_id.clone()))
     }
 
-    pub fn remove_sentinel(&mut self, run_id: &str, context: &mut Context) -> bool {
+    pub(crate) fn remove_sentinel(&mut self, run_id: &str, context: &mut Context) -> bool {
         let removed = self.sentinels.remove(run_id);
         removed.iter().for_each(|sentinel| context.release(sentinel.instance.link));
         removed.is_some()
@@ -200,14 +200,14 @@ impl Group {
     }
 
     /// Ends all connections, as the primary is not to be watched any more.
-    pub fn release(mut self, context: &mut Context) {
+    pub(crate) fn release(mut self, context: &mut Context) {
         self.remove_replicas(context);
         self.remove_sentinels(context);
         context.release(self.primary.link);
     }
 
     /// Closes the connections to the primary and the replicas, so that they reconnect with the changed password.
-    pub fn reconnect_nodes(&mut self, context: &mut Context) {
+    pub(crate) fn reconnect_nodes(&mut self, context: &mut Context) {
         let replicas = self.replicas.values().map(|replica| replica.instance.link);
         for link in std::iter::once(self.primary.link).chain(replicas) {
             context.disconnect(link, Purpose::Commands);
@@ -218,7 +218,7 @@ impl Group {
     // ---- the primary's address ----
 
     /// Where clients find the primary: the promoted replica as soon as it has taken the role.
-    pub fn current_address(&self) -> &Address {
+    pub(crate) fn current_address(&self) -> &Address {
         match self.failover.state {
             State::ReconfigureReplicas | State::UpdateConfig => self.promoted().map_or(&self.primary.address, |new| &new.address),
             _ => &self.primary.address,
@@ -227,7 +227,7 @@ impl Group {
 
     /// Forgets the replicas and all monitoring state. `keeps_sentinels`: keep the other Sentinels, for when only the address
     /// changes.
-    pub fn reset(&mut self, keeps_sentinels: bool, context: &mut Context) {
+    pub(crate) fn reset(&mut self, keeps_sentinels: bool, context: &mut Context) {
         self.remove_replicas(context);
         if !keeps_sentinels {
             self.remove_sentinels(context);
@@ -247,7 +247,7 @@ impl Group {
     }
 
     /// Switches to a new primary. The old primary is monitored as a replica, so that it can be reconfigured when it returns.
-    pub fn switch_to(&mut self, new: Address, context: &mut Context) {
+    pub(crate) fn switch_to(&mut self, new: Address, context: &mut Context) {
         let old = std::mem::replace(&mut self.primary.address, new.clone());
         let mut replicas: Vec<Address> = self.replicas.values().map(|replica| replica.instance.address.clone()).collect();
         replicas.push(old);
@@ -269,7 +269,7 @@ impl Group {
     // ---- events ----
 
     /// Formats an instance for event messages: `slave 10.0.0.2:6379 10.0.0.2 6379 @ mymaster 10.0.0.1 6379`.
-    pub fn describe(&self, member: &Member, context: &Context) -> String {
+    pub(crate) fn describe(&self, member: &Member, context: &Context) -> String {
         let by_name = context.options.announce_hostnames;
         let place = |instance: &Instance| {
             let Instance { name, address, .. } = instance;
@@ -283,7 +283,7 @@ impl Group {
     }
 
     /// Publishes and logs an event of an instance. `more` follows its description.
-    pub fn event(&self, level: Level, name: &'static str, member: &Member, more: &str, context: &mut Context) {
+    pub(crate) fn event(&self, level: Level, name: &'static str, member: &Member, more: &str, context: &mut Context) {
         let mut text = self.describe(member, context);
         if !more.is_empty() {
             text.push(' ');
@@ -293,7 +293,7 @@ impl Group {
     }
 
     /// Publishes and logs an event with this text. A warning is also given to the notification script.
-    pub fn plain_event(&self, level: Level, name: &'static str, text: String, context: &mut Context) {
+    pub(crate) fn plain_event(&self, level: Level, name: &'static str, text: String, context: &mut Context) {
         let script = &self.options.notification_script;
         if level == Level::Warning && !script.is_empty() {
             context.scripts.add(vec![script.clone(), name.to_owned(), text.clone()]);
@@ -304,14 +304,14 @@ impl Group {
     // ---- commands for an instance ----
 
     /// Sends a command to a member, applying `rename-command`. Returns false if there is no connection.
-    pub fn ask(&self, member: &Member, words: &[&[u8]], question: Question, context: &mut Context) -> bool {
+    pub(crate) fn ask(&self, member: &Member, words: &[&[u8]], question: Question, context: &mut Context) -> bool {
         let Some(instance) = self.instance(member) else { return false };
         let awaited = Awaited { group: self.name.clone(), member: member.clone(), question };
         context.ask(instance.link, &self.renamed(words), awaited)
     }
 
     /// The command's arguments with `rename-command` applied to the command name.
-    pub fn renamed<'a>(&'a self, words: &[&'a [u8]]) -> Vec<&'a [u8]> {
+    pub(crate) fn renamed<'a>(&'a self, words: &[&'a [u8]]) -> Vec<&'a [u8]> {
         let mut words = words.to_vec();
         let name = std::str::from_utf8(words[0]).ok().and_then(|name| self.options.renamed_commands.get(name));
         if let Some(name) = name {

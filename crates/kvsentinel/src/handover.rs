@@ -22,7 +22,7 @@ const ABORTED: &str = "-failover-abort-master-timeout";
 
 impl Group {
     /// Orders the primary to hand over to the selected replica. Returns false if the primary is disconnected.
-    pub fn order_handover(&mut self, context: &mut Context) -> bool {
+    pub(crate) fn order_handover(&mut self, context: &mut Context) -> bool {
         let Some(replica) = self.promoted() else { return false };
         // FAILOVER compares the text with the address under which the primary lists the replica.
         let (host, port) = (replica.address.host.as_bytes(), replica.address.port.to_string());
@@ -35,7 +35,7 @@ impl Group {
     }
 
     /// Handles the reply to the EXEC of [`Group::order_handover`].
-    pub fn take_handover_reply(&mut self, reply: &Reply<'_>, context: &mut Context) {
+    pub(crate) fn take_handover_reply(&mut self, reply: &Reply<'_>, context: &mut Context) {
         let replies = match reply {
             Reply::Array(replies) => replies,
             reply => std::slice::from_ref(reply),
@@ -48,7 +48,7 @@ impl Group {
     }
 
     /// Gives up if the time is over or one of the two nodes is down.
-    pub fn watch_handover(&mut self, context: &mut Context) {
+    pub(crate) fn watch_handover(&mut self, context: &mut Context) {
         let is_late = context.now - self.failover.since_ms > self.options.failover_timeout_ms;
         if is_late || self.primary.down.is_down || self.promoted().is_none_or(|replica| replica.down.is_down) {
             self.abort_handover(context);
@@ -64,18 +64,18 @@ impl Group {
     }
 
     /// Whether the primary was ordered to hand over, and the replica is not known to have taken over.
-    pub fn is_handing_over(&self) -> bool {
+    pub(crate) fn is_handing_over(&self) -> bool {
         self.failover.is_coordinated && self.failover.state == State::WaitPromotion
     }
 
     /// Whether a member's writes are paused by this Sentinel. A PUBLISH would wait there, and so would every later command on the
     /// connection, including CLIENT UNPAUSE.
-    pub fn has_paused(&self, member: &Member) -> bool {
+    pub(crate) fn has_paused(&self, member: &Member) -> bool {
         *member == Member::Primary && (self.is_handing_over() || self.failover.unreleased.contains(member))
     }
 
     /// Has both nodes store their new roles and disconnect their clients. Repeats the order if a connection was lost.
-    pub fn release_clients(&mut self, context: &mut Context) {
+    pub(crate) fn release_clients(&mut self, context: &mut Context) {
         let mut members = std::mem::take(&mut self.failover.unreleased);
         members.retain(|member| self.instance(member).is_some_and(|instance| !instance.down.is_down));
         for member in &members {
@@ -93,7 +93,7 @@ impl Group {
     }
 
     /// Handles the reply to the EXEC of [`Group::release_clients`].
-    pub fn take_release_reply(&mut self, member: &Member, reply: &Reply<'_>, context: &mut Context) {
+    pub(crate) fn take_release_reply(&mut self, member: &Member, reply: &Reply<'_>, context: &mut Context) {
         if matches!(reply, Reply::Error(_)) {
             // The node has refused the whole transaction, for example because CONFIG is disabled.
             self.ask(member, &[b"CLIENT", b"UNPAUSE"], Question::Order, context);

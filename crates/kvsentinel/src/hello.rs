@@ -53,7 +53,7 @@ impl<'a> Hello<'a> {
 
 impl Group {
     /// Sends a hello message to an instance, if this Sentinel knows its own address.
-    pub fn greet(&self, member: &Member, context: &mut Context) {
+    pub(crate) fn greet(&self, member: &Member, context: &mut Context) {
         let Some(instance) = self.instance(member).filter(|_| !self.has_paused(member)) else { return };
         let options = &context.options;
         let connected_from = context.links.of(instance.link).commands.as_ref().and_then(|commands| commands.own_ip.as_deref());
@@ -74,7 +74,7 @@ impl Group {
     }
 
     /// Sends hello messages to all connected instances immediately, to announce a new primary.
-    pub fn greet_all(&self, context: &mut Context) {
+    pub(crate) fn greet_all(&self, context: &mut Context) {
         for member in std::iter::once(Member::Primary).chain(self.others()) {
             let is_connected = self.instance(&member).is_some_and(|instance| !context.links.of(instance.link).is_disconnected);
             if is_connected {

@@ -29,19 +29,19 @@ impl Member {
 
 /// Whether something is down, and since when.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
-pub struct Down {
+pub(crate) struct Down {
     pub is_down: bool,
     /// When it last began to be down, milliseconds since 1970; 0: never.
     pub since_ms: i64,
 }
 
 impl Down {
-    pub fn begin(&mut self, now: i64) {
+    pub(crate) fn begin(&mut self, now: i64) {
         *self = Down { is_down: true, since_ms: now };
     }
 }
 
-pub struct Instance {
+pub(crate) struct Instance {
     pub name: Name,
     pub address: Address,
     /// `None` until INFO reports the run id.
@@ -58,7 +58,7 @@ pub struct Instance {
 }
 
 impl Instance {
-    pub fn new(name: Name, address: Address, link: LinkId, role: Role, now: i64) -> Instance {
+    pub(crate) fn new(name: Name, address: Address, link: LinkId, role: Role, now: i64) -> Instance {
         Instance {
             name,
             address,
@@ -74,13 +74,13 @@ impl Instance {
 
 /// The role that an instance reports in INFO.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Role {
+pub(crate) enum Role {
     Primary,
     Replica,
 }
 
 impl Role {
-    pub fn word(self) -> &'static str {
+    pub(crate) fn word(self) -> &'static str {
         match self {
             Role::Primary => "master",
             Role::Replica => "slave",
@@ -89,7 +89,7 @@ impl Role {
 }
 
 /// The parsed INFO reply of a primary or replica. Timestamps are milliseconds since 1970.
-pub struct Report {
+pub(crate) struct Report {
     /// The raw reply; `None` before the first one.
     pub text: Option<Box<[u8]>>,
     /// When the last reply arrived; 0: never.
@@ -125,7 +125,7 @@ pub struct Report {
 
 /// The parts of an INFO reply that the caller must act on.
 #[derive(Default, Debug, PartialEq, Eq)]
-pub struct News {
+pub(crate) struct News {
     pub run_id: Option<Name>,
     /// Hosts and ports of the replicas that follow the instance.
     pub replicas: Vec<(String, u16)>,
@@ -133,7 +133,7 @@ pub struct News {
 }
 
 impl Report {
-    pub fn new(role: Role, now: i64) -> Report {
+    pub(crate) fn new(role: Role, now: i64) -> Report {
         Report {
             text: None,
             at_ms: 0,
@@ -160,7 +160,7 @@ impl Report {
     }
 
     /// Updates the report from an INFO reply.
-    pub fn take(&mut self, now: i64, text: &[u8]) -> News {
+    pub(crate) fn take(&mut self, now: i64, text: &[u8]) -> News {
         let (mut news, mut role) = (News::default(), None);
         self.link_down_ms = 0;
         self.started_empty = false;
@@ -210,18 +210,18 @@ impl Report {
     }
 
     /// Whether the two instances' offsets count in different streams. False if that is unknown.
-    pub fn is_unrelated_to(&self, other: &Report) -> bool {
+    pub(crate) fn is_unrelated_to(&self, other: &Report) -> bool {
         let is_known = self.histories[0].is_some() && other.histories[0].is_some();
         is_known && self.histories.iter().all(|id| id.is_none() || !other.histories.contains(id))
     }
 
     /// Whether both follow the same stream now.
-    pub fn has_history_of(&self, other: &Report) -> bool {
+    pub(crate) fn has_history_of(&self, other: &Report) -> bool {
         self.histories[0].is_some() && self.histories[0] == other.histories[0]
     }
 
     /// Whether nothing from before the instance's last start is left.
-    pub fn lacks_old_data(&self) -> bool {
+    pub(crate) fn lacks_old_data(&self) -> bool {
         self.is_empty || self.started_empty
     }
 

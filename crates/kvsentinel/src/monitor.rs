@@ -18,7 +18,7 @@ const DETECTION_MS: i64 = 5000;
 
 impl Group {
     /// Runs the periodic work for one instance. If `may_conclude` is false (TILT), only collects its state.
-    pub fn watch(&mut self, member: &Member, may_conclude: bool, context: &mut Context) {
+    pub(crate) fn watch(&mut self, member: &Member, may_conclude: bool, context: &mut Context) {
         self.connect(member, context);
         self.ask_by_periods(member, context);
         if may_conclude {
@@ -161,7 +161,7 @@ impl Group {
     }
 
     /// Handles the reply to PING. Any reply shows that the link works, but only some show that the instance is available.
-    pub fn take_pong(&mut self, member: &Member, reply: &[u8], context: &mut Context) {
+    pub(crate) fn take_pong(&mut self, member: &Member, reply: &[u8], context: &mut Context) {
         let Some(instance) = self.instance_mut(member) else { return };
         let (now, is_down) = (context.now, instance.down.is_down);
         let link = context.links.of_mut(instance.link);
@@ -236,14 +236,14 @@ impl Group {
     }
 
     /// Whether the primary has restarted without the data that a replica still has.
-    pub fn is_emptied(&self) -> bool {
+    pub(crate) fn is_emptied(&self) -> bool {
         self.may_be_emptied
             && self.primary.report.lacks_old_data()
             && self.replicas.values().any(|replica| self.has_lost_data(replica))
     }
 
     /// Whether a replica is up, and has data that it has not got from the primary's present process.
-    pub fn has_lost_data(&self, replica: &Replica) -> bool {
+    pub(crate) fn has_lost_data(&self, replica: &Replica) -> bool {
         let report = &replica.instance.report;
         let has_synchronized =
             report.has_history_of(&self.primary.report) || (report.is_link_up && report.at_ms > self.primary.report.at_ms);
@@ -251,13 +251,13 @@ impl Group {
     }
 
     /// The highest term that a node has reported; `None`: they do not commit by majority.
-    pub fn newest_term(&self) -> Option<u64> {
+    pub(crate) fn newest_term(&self) -> Option<u64> {
         let replicas = self.replicas.values().map(|replica| &replica.instance).filter(|instance| !instance.down.is_down);
         replicas.chain([&self.primary]).filter_map(|instance| instance.report.term).max()
     }
 
     /// Whether the primary can be relied on, so that replicas may be made to follow it.
-    pub fn is_sound(&self, context: &Context) -> bool {
+    pub(crate) fn is_sound(&self, context: &Context) -> bool {
         let report = &self.primary.report;
         let is_recent = context.now - report.at_ms < context.timing.info_period * 2;
         report.role == Role::Primary
@@ -270,7 +270,7 @@ impl Group {
     // ---- INFO ----
 
     /// Handles the reply to INFO: updates the report, and reconfigures instances that have the wrong role or primary.
-    pub fn take_info(&mut self, member: &Member, text: &[u8], context: &mut Context) {
+    pub(crate) fn take_info(&mut self, member: &Member, text: &[u8], context: &mut Context) {
         let now = context.now;
         let Some(instance) = self.instance_mut(member) else { return };
         let news = instance.report.take(now, text);

@@ -28,7 +28,7 @@ impl Fields {
 
 impl Group {
     /// Writes one instance.
-    pub fn show(&self, member: &Member, context: &Context, r: &mut Reply<'_>) {
+    pub(crate) fn show(&self, member: &Member, context: &Context, r: &mut Reply<'_>) {
         let Some(instance) = self.instance(member) else { return };
         let mut fields = Fields(Vec::new());
         self.put_state(&mut fields, member, instance, context);
@@ -47,7 +47,7 @@ impl Group {
     }
 
     /// Writes instances as an array.
-    pub fn show_all(&self, members: &[Member], context: &Context, r: &mut Reply<'_>) {
+    pub(crate) fn show_all(&self, members: &[Member], context: &Context, r: &mut Reply<'_>) {
         let is_shown = |member: &&Member| {
             let instance = self.instance(member);
             !matches!(member, Member::Replica(_)) || instance.is_some_and(|instance| instance.report.is_announced)

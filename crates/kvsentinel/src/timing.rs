@@ -51,7 +51,7 @@ impl Default for Timing {
 type Field = fn(&mut Timing) -> &mut i64;
 
 /// In the order in which SENTINEL DEBUG shows them.
-pub const FIELDS: &[(&str, Field)] = &[
+pub(crate) const FIELDS: &[(&str, Field)] = &[
     ("INFO-PERIOD", |timing| &mut timing.info_period),
     ("PING-PERIOD", |timing| &mut timing.ping_period),
     ("ASK-PERIOD", |timing| &mut timing.ask_period),

@@ -17,11 +17,11 @@ const END: u8 = 0xFF;
 const BIG: u8 = 0xFE;
 const COUNT_UNKNOWN: u16 = u16::MAX;
 /// From this value on, a zipmap's first byte does not tell the number of its fields.
-pub const ZIPMAP_COUNT_UNKNOWN: u8 = 254;
+pub(crate) const ZIPMAP_COUNT_UNKNOWN: u8 = 254;
 const HEADER: usize = 10;
 
 /// The elements of a ziplist, checked one by one as they are read.
-pub struct Elements<'a> {
+pub(crate) struct Elements<'a> {
     rest: &'a [u8],
     count: u16,
     read: usize,
@@ -32,7 +32,7 @@ pub struct Elements<'a> {
 }
 
 impl<'a> Elements<'a> {
-    pub fn new(mut data: &'a [u8]) -> Option<Self> {
+    pub(crate) fn new(mut data: &'a [u8]) -> Option<Self> {
         let total = data.len();
         let bytes = u32::from_le_bytes(*split_array(&mut data)?);
         let tail = u32::from_le_bytes(*split_array(&mut data)?);
@@ -44,7 +44,7 @@ impl<'a> Elements<'a> {
     }
 
     /// The next element; `Ok(None)` at the end, `Err` where the entry or the count is damaged.
-    pub fn next(&mut self) -> Result<Option<Item<'a>>, Damaged> {
+    pub(crate) fn next(&mut self) -> Result<Option<Item<'a>>, Damaged> {
         if self.rest.is_empty() {
             let right = self.before == self.tail_len && (self.count == COUNT_UNKNOWN || usize::from(self.count) == self.read);
             return if right { Ok(None) } else { Err(Damaged) };
@@ -92,7 +92,7 @@ impl<'a> Elements<'a> {
 type Pair<'a> = (&'a [u8], &'a [u8]);
 
 /// The next field and value of a zipmap without its first byte; `Ok(None)` at its end.
-pub fn zipmap_pair<'a>(rest: &mut &'a [u8]) -> Result<Option<Pair<'a>>, Damaged> {
+pub(crate) fn zipmap_pair<'a>(rest: &mut &'a [u8]) -> Result<Option<Pair<'a>>, Damaged> {
     if **rest == [END] {
         return Ok(None);
     }

@@ -1,7 +1,7 @@
 //! Key specs: where in a command's arguments its keys stand, and what the command does with them.
 //!
 //! The model is the one COMMAND INFO shows (begin search, find keys). Routing, ACL key patterns and cluster redirects read the
-//! keys that a handler uses through [`key_uses`]; debug builds check that it uses no other (see [`routed`](crate::routed)).
+//! keys that a handler uses through `key_uses`; debug builds check that it uses no other (see [`routed`](crate::routed)).
 
 use super::Args;
 

@@ -264,7 +264,7 @@ fn keys_by_specs(spec: &Spec, args: Args<'_>, out: &mut Vec<KeyUse>) -> Result<(
 }
 
 /// A function that appends a command's keys, or fails if the arguments name no valid keys.
-pub type FindKeysBy = fn(Args<'_>, &mut Vec<KeyUse>) -> Result<(), InvalidKeys>;
+pub(crate) type FindKeysBy = fn(Args<'_>, &mut Vec<KeyUse>) -> Result<(), InvalidKeys>;
 
 /// Which shards a command needs.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

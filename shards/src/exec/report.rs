@@ -35,7 +35,7 @@ impl Exec<'_> {
         self.outcome.dirty += changes;
     }
 
-    /// Sets [`Outcome::flushed`].
+    /// Sets `Outcome::flushed`.
     pub fn set_flushed(&mut self, what: Flushed) {
         self.outcome.flushed = what;
     }

@@ -21,12 +21,12 @@ use std::hash::Hash;
 
 /// An expansion up to this size is an ordinary write, for which a full cache evicts afterwards. Nor are the first so many bytes of a
 /// reply examined, so that short replies cost nothing.
-pub const UNCHECKED_BYTES: usize = 1 << 20;
+pub(crate) const UNCHECKED_BYTES: usize = 1 << 20;
 /// A reply may repeat this part of `maxmemory`, and at least so many bytes.
 const REPEATED_PART: u64 = 8;
 const REPEATED_BYTES_MIN: usize = 4 << 20;
 
-pub const TOO_MANY_REPEATS: Error = Error::Text("OOM the command would repeat more data than 'maxmemory' allows");
+pub(crate) const TOO_MANY_REPEATS: Error = Error::Text("OOM the command would repeat more data than 'maxmemory' allows");
 
 impl Allowance {
     /// Checks that a value of `held` bytes may grow by `bytes` that the client has not sent.
@@ -62,7 +62,7 @@ impl Exec<'_> {
 }
 
 /// Counts the bytes that a reply or a buffer repeats. Its parts have names, such as keys or fields; each name is free once.
-pub struct Repeats {
+pub(crate) struct Repeats {
     /// Bytes that may still be repeated; `usize::MAX`: no limit.
     left: usize,
     /// The length of the reply or buffer after the last part.
@@ -73,25 +73,25 @@ pub struct Repeats {
 
 impl Repeats {
     /// `usize::MAX`: no limit.
-    pub fn left(&self) -> usize {
+    pub(crate) fn left(&self) -> usize {
         self.left
     }
 
     /// Raises the limit, for parts that overlap and so have no names of their own.
-    pub fn allow(&mut self, bytes: usize) {
+    pub(crate) fn allow(&mut self, bytes: usize) {
         self.left = self.left.saturating_add(bytes);
     }
 
     /// For a command that only reads, after each part of its reply. An error takes the whole reply back. Random draws all have the
     /// name `()`.
     #[inline]
-    pub fn note(&mut self, name: impl Hash, r: &mut Reply<'_>) -> CommandResult {
+    pub(crate) fn note(&mut self, name: impl Hash, r: &mut Reply<'_>) -> CommandResult {
         self.note_len(name, r.written()).inspect_err(|_| r.take_back())
     }
 
     /// As [`Repeats::note`], for a buffer that now has `len` bytes.
     #[inline]
-    pub fn note_len(&mut self, name: impl Hash, len: usize) -> CommandResult {
+    pub(crate) fn note_len(&mut self, name: impl Hash, len: usize) -> CommandResult {
         let before = std::mem::replace(&mut self.len, len);
         if len <= UNCHECKED_BYTES {
             return Ok(());
@@ -100,7 +100,7 @@ impl Repeats {
     }
 
     /// For a command that also writes, for each part before the first change. `bytes` is called only for a repetition.
-    pub fn admit(&mut self, name: impl Hash, bytes: impl FnOnce() -> usize) -> CommandResult {
+    pub(crate) fn admit(&mut self, name: impl Hash, bytes: impl FnOnce() -> usize) -> CommandResult {
         if self.left < usize::MAX && !self.seen.insert(RandomState::with_seeds(1, 2, 3, 4).hash_one(name)) {
             self.left = self.left.checked_sub(bytes()).ok_or(TOO_MANY_REPEATS)?;
         }

@@ -7,7 +7,7 @@ use crate::value::item::Item;
 
 /// Writes an element as a bulk string.
 #[inline]
-pub fn bulk_item(r: &mut Reply<'_>, item: Item<'_>) {
+pub(crate) fn bulk_item(r: &mut Reply<'_>, item: Item<'_>) {
     match item {
         Item::Bytes(bytes) => r.bulk(bytes),
         Item::Int(int) => r.bulk_integer(int),
@@ -16,7 +16,7 @@ pub fn bulk_item(r: &mut Reply<'_>, item: Item<'_>) {
 
 /// How many random elements a client asks for.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Draws {
+pub(crate) enum Draws {
     /// Different elements: at most this many, as there may be fewer.
     Different(usize),
     /// Exactly this many elements, which may repeat.
@@ -24,16 +24,16 @@ pub enum Draws {
 }
 
 /// Most elements that a command draws with repetition if the client's output has no limit; more could use up the memory.
-pub const DRAWS_MAX: u64 = 1 << 24;
+pub(crate) const DRAWS_MAX: u64 = 1 << 24;
 
 /// Refuses more than [`DRAWS_MAX`] draws with repetition, unless the client's output has a limit, which then ends the reply.
-pub fn check_draws(count: u64, r: &Reply<'_>) -> Result<(), Error> {
+pub(crate) fn check_draws(count: u64, r: &Reply<'_>) -> Result<(), Error> {
     if count > DRAWS_MAX && !r.is_bounded() { Err(Error::OutOfRange) } else { Ok(()) }
 }
 
 impl Draws {
     /// Reads a count argument. A negative one asks for elements that may repeat.
-    pub fn parse(text: &[u8]) -> Result<Self, Error> {
+    pub(crate) fn parse(text: &[u8]) -> Result<Self, Error> {
         match parse_i64(text).ok_or(Error::NotInteger)? {
             i64::MIN => {
                 Err(Error::Text("ERR value is out of range, value must between -9223372036854775807 and 9223372036854775807"))

@@ -73,7 +73,7 @@ impl<'a> ScanOptions<'a> {
 }
 
 /// A cursor argument, read as C's strtoul does: an optional sign, digits, and nothing else; the empty string is 0.
-pub fn parse_cursor(text: &[u8]) -> Result<u64, Error> {
+pub(crate) fn parse_cursor(text: &[u8]) -> Result<u64, Error> {
     let invalid = Error::Text("ERR invalid cursor");
     let (negative, digits) = match text {
         [] => return Ok(0),
@@ -94,7 +94,7 @@ pub fn parse_cursor(text: &[u8]) -> Result<u64, Error> {
 }
 
 /// The reply under construction: elements are filtered and written aside until the next cursor is known.
-pub struct ScanReply<'a> {
+pub(crate) struct ScanReply<'a> {
     options: ScanOptions<'a>,
     body: Vec<u8>,
     /// Bulk strings in `body`.
@@ -106,19 +106,19 @@ pub struct ScanReply<'a> {
 
 impl<'a> ScanReply<'a> {
     /// A scan's reply with the same limit as `r`.
-    pub fn new(options: ScanOptions<'a>, r: &Reply<'_>) -> Self {
+    pub(crate) fn new(options: ScanOptions<'a>, r: &Reply<'_>) -> Self {
         ScanReply { options, body: Vec::new(), len: 0, resp3: r.resp3, most: r.room() }
     }
 
     /// An element that is a name alone (a key, a member of a set).
-    pub fn offer(&mut self, name: &[u8]) {
+    pub(crate) fn offer(&mut self, name: &[u8]) {
         if self.options.matches(name) {
             self.write(name);
         }
     }
 
     /// An element with a value (a field of a hash, a member with its score's text); only the name is matched.
-    pub fn offer_pair(&mut self, name: &[u8], value: &[u8]) {
+    pub(crate) fn offer_pair(&mut self, name: &[u8], value: &[u8]) {
         if self.options.matches(name) {
             self.write(name);
             if !self.options.no_values {
@@ -128,7 +128,7 @@ impl<'a> ScanReply<'a> {
     }
 
     /// Writes the reply; a `cursor` of 0 ends the scan.
-    pub fn finish(self, cursor: u64, r: &mut Reply<'_>) {
+    pub(crate) fn finish(self, cursor: u64, r: &mut Reply<'_>) {
         r.array(2);
         r.bulk(cursor.to_string().as_bytes());
         r.array(self.len);
@@ -136,7 +136,7 @@ impl<'a> ScanReply<'a> {
     }
 
     /// The reply to a scan of a key that is not there.
-    pub fn empty(r: &mut Reply<'_>) {
+    pub(crate) fn empty(r: &mut Reply<'_>) {
         r.array(2);
         r.bulk(b"0");
         r.array(0);

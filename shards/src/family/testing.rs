@@ -15,7 +15,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
 /// A client of one shard.
-pub struct Session {
+pub(crate) struct Session {
     pub shard: Shard,
     pub now: i64,
     pub db: usize,
@@ -28,12 +28,12 @@ pub struct Session {
 }
 
 impl Session {
-    pub fn new() -> Self {
+    pub(crate) fn new() -> Self {
         Session::of_shards(1)
     }
 
     /// A session on one shard of a node with `shards` shards.
-    pub fn of_shards(shards: u16) -> Self {
+    pub(crate) fn of_shards(shards: u16) -> Self {
         let mut shard = Shard::new(KeyHasher::new([1, 2, 3, 4], shards), 16, Settings::default(), 42);
         shard.effects.enabled = true;
         Session { shard, now: 1_700_000_000_000, db: 0, client: ClientId(1), resp3: false, awaited: None, reply_max: usize::MAX }
@@ -41,12 +41,12 @@ impl Session {
 
     /// Runs a command line (words; double quotes with `\xHH`, `\n`, `\r`, `\\`, `\"` inside) and returns the reply with
     /// CR LF shown as one space: `$5 hello`, `*2 $1 a :3`.
-    pub fn run(&mut self, line: &str) -> String {
+    pub(crate) fn run(&mut self, line: &str) -> String {
         let args = words(line);
         self.run_args(args.args())
     }
 
-    pub fn run_args(&mut self, args: Args<'_>) -> String {
+    pub(crate) fn run_args(&mut self, args: Args<'_>) -> String {
         let command = lookup(args).unwrap_or_else(|| panic!("unknown command {:?}", String::from_utf8_lossy(args.at(0))));
         assert!(command.spec.arity_matches(args.len()), "arity of {}", command.spec.name);
         let mut out = Vec::new();
@@ -84,18 +84,18 @@ impl Session {
     }
 
     /// Client number `client` sends a command that must block.
-    pub fn block(&mut self, client: u64, line: &str) {
+    pub(crate) fn block(&mut self, client: u64, line: &str) {
         self.block_as(client, line, false);
     }
 
     /// As [`Session::block`]. With `remote` the client must be served by its own core. Returns the client's `claimed` flag.
-    pub fn block_as(&mut self, client: u64, line: &str, remote: bool) -> Arc<AtomicBool> {
+    pub(crate) fn block_as(&mut self, client: u64, line: &str, remote: bool) -> Arc<AtomicBool> {
         assert_eq!(self.run(line), "(waits)", "reply to {line}");
         self.wait_as(client, line, remote)
     }
 
     /// Blocks client number `client` with the command that has just run and asked to wait.
-    pub fn wait_on(&mut self, client: u64, line: &str) {
+    pub(crate) fn wait_on(&mut self, client: u64, line: &str) {
         self.wait_as(client, line, false);
     }
 
@@ -122,7 +122,7 @@ impl Session {
     }
 
     /// Serves blocked clients as at the end of a command. Returns `client: reply` for each that was served, in order.
-    pub fn serve(&mut self) -> Vec<String> {
+    pub(crate) fn serve(&mut self) -> Vec<String> {
         let mut served = Vec::new();
         self.shard.serve_ready(self.now, None, &mut served);
         for db in &self.shard.dbs {
@@ -136,19 +136,19 @@ impl Session {
     }
 
     /// Runs each request and compares its reply.
-    pub fn check(&mut self, cases: &[(&str, &str)]) {
+    pub(crate) fn check(&mut self, cases: &[(&str, &str)]) {
         for (line, want) in cases {
             assert_eq!(self.run(line), *want, "reply to {line}");
         }
     }
 
     /// The effects since the last call, as command lines.
-    pub fn effects(&mut self) -> Vec<String> {
+    pub(crate) fn effects(&mut self) -> Vec<String> {
         shown_effects(&self.shard.effects.take())
     }
 
     /// As [`Session::effects`], as they stand in a log that has database 0 selected.
-    pub fn log(&mut self) -> Vec<String> {
+    pub(crate) fn log(&mut self) -> Vec<String> {
         let effects = self.shard.effects.take();
         let (mut bytes, mut selected) = (Vec::new(), Some(0));
         effects.write_log(&mut selected, &mut bytes);
@@ -181,7 +181,7 @@ fn commands_in(mut bytes: &[u8]) -> Vec<&[u8]> {
 }
 
 /// Effects as command lines.
-pub fn shown_effects(effects: &Effects) -> Vec<String> {
+pub(crate) fn shown_effects(effects: &Effects) -> Vec<String> {
     let mut ranges = Vec::new();
     let mut show = |effect: Effect<'_>| {
         let args = effect.args(&mut ranges);
@@ -195,13 +195,13 @@ fn shown(reply: &[u8]) -> String {
     String::from_utf8_lossy(reply).trim_end_matches("\r\n").replace("\r\n", " ")
 }
 
-pub fn lookup(args: Args<'_>) -> Option<&'static ShardCommand> {
+pub(crate) fn lookup(args: Args<'_>) -> Option<&'static ShardCommand> {
     let name = String::from_utf8_lossy(args.at(0)).to_lowercase();
     let full = format!("{name}|{}", String::from_utf8_lossy(args.at(1)).to_lowercase());
     commands().find(|c| c.spec.name == full).or_else(|| commands().find(|c| c.spec.name == name))
 }
 
-pub fn words(line: &str) -> ArgsBuf {
+pub(crate) fn words(line: &str) -> ArgsBuf {
     let mut args = ArgsBuf::default();
     let mut rest = line.trim_start();
     while !rest.is_empty() {

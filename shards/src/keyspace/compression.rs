@@ -126,17 +126,17 @@ impl Visitor for ColdValues<'_> {
 }
 
 impl<'a> ColdValues<'a> {
-    pub fn loading(dictionaries: &'a mut Dictionaries, stats: &'a mut Stats, train: Train) -> Self {
+    pub(crate) fn loading(dictionaries: &'a mut Dictionaries, stats: &'a mut Stats, train: Train) -> Self {
         ColdValues { dictionaries, stats, rules: CompressionRules { is_on: true, has_room: false }, train: Some(train), work: 0 }
     }
 
     /// Compresses the value of a new entry, if it is a string.
-    pub fn loaded_string(&mut self, entry: &mut OwnedEntry) {
+    pub(crate) fn loaded_string(&mut self, entry: &mut OwnedEntry) {
         self.string(entry, true);
         entry.entry().set_idle(matches!(entry.value(), Value::Compressed(_)));
     }
 
-    pub fn loaded_chunk(&mut self, list: &mut List, index: usize) {
+    pub(crate) fn loaded_chunk(&mut self, list: &mut List, index: usize) {
         self.list(list, index, true);
     }
 

@@ -95,7 +95,7 @@ enum Body {
 }
 
 impl LongRecord {
-    pub fn new(db: usize, entry: Entry<'_>, access: Option<Access>, form: CutForm) -> Self {
+    pub(crate) fn new(db: usize, entry: Entry<'_>, access: Option<Access>, form: CutForm) -> Self {
         let CutForm { encoding, slice_weight, .. } = form;
         let value = entry.value();
         let mut head = Vec::new();
@@ -118,7 +118,7 @@ impl LongRecord {
     }
 
     /// Encodes the next slice. Returns its bytes, less those that `drain` has taken, and whether more slices follow.
-    pub fn advance(&mut self, entry: Entry<'_>, drain: Drain<'_>) -> (Vec<u8>, bool) {
+    pub(crate) fn advance(&mut self, entry: Entry<'_>, drain: Drain<'_>) -> (Vec<u8>, bool) {
         let mut bytes = std::mem::take(&mut self.head);
         let head_len = bytes.len();
         let out = &mut Sink::new(&mut bytes, drain);
@@ -147,7 +147,7 @@ pub(crate) mod testing {
 
     /// An outlet that keeps everything.
     #[derive(Default)]
-    pub struct Collector {
+    pub(crate) struct Collector {
         pub shareable_bytes: Option<usize>,
         begun: Mutex<Vec<Vec<u8>>>,
         whole: Mutex<Vec<u8>>,
@@ -155,7 +155,7 @@ pub(crate) mod testing {
 
     impl Collector {
         /// Takes the records that are complete.
-        pub fn take(&self) -> Vec<u8> {
+        pub(crate) fn take(&self) -> Vec<u8> {
             std::mem::take(&mut self.whole.lock().expect("no holder has panicked"))
         }
     }

@@ -8,7 +8,7 @@ const POOL_MAX: usize = 16;
 /// The candidates in ascending order of their scores. Scores of different policies cannot be compared, so [`Pool::use_for`]
 /// empties the pool when the policy has changed.
 #[derive(Default)]
-pub struct Pool {
+pub(crate) struct Pool {
     pub(super) candidates: Vec<Candidate>,
     pub(super) policy: Option<EvictionPolicy>,
     /// Database from which the next random key is evicted.

@@ -261,7 +261,7 @@ pub(super) struct Ratio {
 
 impl Ratio {
     /// Parses the text after `0x`: hexadecimal digits with an optional point, then an optional binary exponent.
-    pub fn from_hex(text: &[u8]) -> Option<Ratio> {
+    pub(crate) fn from_hex(text: &[u8]) -> Option<Ratio> {
         let (digits, exponent) = split_exponent(text, b'p')?;
         let mut ratio = Ratio { mantissa: 0, exponent, inexact: false };
         let places = for_each_digit(digits, 16, |digit| {
@@ -277,7 +277,7 @@ impl Ratio {
     }
 
     /// As [`Ratio::round`], but also `None` if a non-zero number underflows to zero.
-    pub fn rounded(&self, format: &Format) -> Option<(u64, i32)> {
+    pub(crate) fn rounded(&self, format: &Format) -> Option<(u64, i32)> {
         self.round(format).filter(|&(mantissa, _)| mantissa > 0 || self.mantissa == 0)
     }
 

@@ -2,24 +2,24 @@
 
 /// 32-bit digits, least significant first, without leading zeros.
 #[derive(Clone, Default, Debug)]
-pub struct Natural(Vec<u32>);
+pub(crate) struct Natural(Vec<u32>);
 
 /// Decimal digits of one chunk when printing: the most that fit 32 bits.
 const CHUNK_DIGITS: usize = 9;
 const CHUNK: u32 = 1_000_000_000;
 
 impl Natural {
-    pub fn is_zero(&self) -> bool {
+    pub(crate) fn is_zero(&self) -> bool {
         self.0.is_empty()
     }
 
     /// Position of the highest set bit plus one; 0 for zero.
-    pub fn bits(&self) -> usize {
+    pub(crate) fn bits(&self) -> usize {
         self.0.last().map_or(0, |top| self.0.len() * 32 - top.leading_zeros() as usize)
     }
 
     /// `self * factor + addend`.
-    pub fn multiply_add(&mut self, factor: u32, addend: u32) {
+    pub(crate) fn multiply_add(&mut self, factor: u32, addend: u32) {
         let mut carry = u64::from(addend);
         for digit in &mut self.0 {
             let product = u64::from(*digit) * u64::from(factor) + carry;
@@ -32,14 +32,14 @@ impl Natural {
     }
 
     /// `self * 10^exponent`.
-    pub fn scale_by_ten(&mut self, exponent: usize) {
+    pub(crate) fn scale_by_ten(&mut self, exponent: usize) {
         for _ in 0..exponent / CHUNK_DIGITS {
             self.multiply_add(CHUNK, 0);
         }
         self.multiply_add(10u32.pow((exponent % CHUNK_DIGITS) as u32), 0);
     }
 
-    pub fn shift_left(&mut self, bits: usize) {
+    pub(crate) fn shift_left(&mut self, bits: usize) {
         if self.is_zero() {
             return;
         }
@@ -50,12 +50,12 @@ impl Natural {
         self.0.splice(0..0, std::iter::repeat_n(0, bits / 32));
     }
 
-    pub fn at_least(&self, other: &Natural) -> bool {
+    pub(crate) fn at_least(&self, other: &Natural) -> bool {
         self.0.len().cmp(&other.0.len()).then_with(|| self.0.iter().rev().cmp(other.0.iter().rev())).is_ge()
     }
 
     /// `self - other`; `other` must not be larger.
-    pub fn subtract(&mut self, other: &Natural) {
+    pub(crate) fn subtract(&mut self, other: &Natural) {
         debug_assert!(self.at_least(other));
         let mut borrow = false;
         for (index, digit) in self.0.iter_mut().enumerate() {
@@ -68,7 +68,7 @@ impl Natural {
     }
 
     /// Appends the decimal digits.
-    pub fn write(mut self, out: &mut Vec<u8>) {
+    pub(crate) fn write(mut self, out: &mut Vec<u8>) {
         let mut chunks = Vec::new();
         while !self.is_zero() {
             let mut rest = 0u64;

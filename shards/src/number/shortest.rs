@@ -24,7 +24,7 @@ static POWERS: LazyLock<[(u64, i32); POWER_COUNT]> = LazyLock::new(|| {
 
 /// The text of a finite number other than 0.
 #[inline]
-pub fn text(value: f64) -> Text {
+pub(crate) fn text(value: f64) -> Text {
     let interval = Interval::around(value.abs());
     let (digits, scale) = interval.digits_at_once().unwrap_or_else(|| interval.digits_one_by_one());
     let (decimal, mut text) = (Decimal::new(digits, scale - interval.power), Text::sign(value < 0.0));

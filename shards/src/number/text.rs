@@ -70,7 +70,7 @@ pub(super) struct Decimal {
 impl Decimal {
     /// `digits · 10^scale`; `digits` is not 0.
     #[inline]
-    pub fn new(digits: u64, scale: i32) -> Decimal {
+    pub(crate) fn new(digits: u64, scale: i32) -> Decimal {
         let first = DIGITS_END - 1 - digits.ilog10() as usize;
         let mut decimal = Decimal { bytes: [b'0'; _], first, end: DIGITS_END - 16, point: DIGITS_END as i32 + scale };
         let (front, back) = decimal.bytes.split_at_mut(decimal.end);
@@ -86,25 +86,25 @@ impl Decimal {
     }
 
     /// The power of ten of the first digit.
-    pub fn exponent(&self) -> i32 {
+    pub(crate) fn exponent(&self) -> i32 {
         self.point - self.first as i32 - 1
     }
 
     /// The power of ten of the last digit that is not 0.
-    pub fn scale(&self) -> i32 {
+    pub(crate) fn scale(&self) -> i32 {
         self.point - self.end as i32
     }
 
     /// Appends `120`, `1.2` or `0.012`. The point must be at most 16 places behind the digits, and 24 before the last.
     #[inline]
-    pub fn write_plain(&self, text: &mut Text) {
+    pub(crate) fn write_plain(&self, text: &mut Text) {
         let point = self.point as usize;
         text.push_part(&self.bytes, self.first.min(point - 1), point);
         self.write_fraction(point, text);
     }
 
     /// Appends `1.2e+3`, with at least `exponent_digits` (1 or 2) digits in the exponent.
-    pub fn write_scientific(&self, exponent_digits: usize, text: &mut Text) {
+    pub(crate) fn write_scientific(&self, exponent_digits: usize, text: &mut Text) {
         text.push(&[self.bytes[self.first]]);
         self.write_fraction(self.first + 1, text);
         text.push(if self.exponent() < 0 { b"e-" } else { b"e+" });
@@ -118,12 +118,12 @@ impl Decimal {
 
     /// Appends the layout of printf's `%.17g`.
     #[inline]
-    pub fn write_general(&self, text: &mut Text) {
+    pub(crate) fn write_general(&self, text: &mut Text) {
         if (-4..17).contains(&self.exponent()) { self.write_plain(text) } else { self.write_scientific(2, text) }
     }
 
     /// Appends `.012` for a number below 1.
-    pub fn write_decimals(&self, text: &mut Text) {
+    pub(crate) fn write_decimals(&self, text: &mut Text) {
         self.write_fraction(self.point as usize, text);
     }
 

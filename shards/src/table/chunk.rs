@@ -8,14 +8,14 @@
 //! ```
 
 /// Words in a chunk.
-pub const SLOTS: usize = 14;
+pub(crate) const SLOTS: usize = 14;
 const OVERFLOW: usize = 14;
 
 /// Aligned to 8 bytes only. The allocator places blocks of whole chunks on cache lines anyway; a greater alignment would make it
 /// allocate more.
 #[repr(C)]
 #[derive(Clone, Copy)]
-pub struct Chunk {
+pub(crate) struct Chunk {
     tags: [u8; 16],
     words: [u64; SLOTS],
 }
@@ -24,12 +24,12 @@ const _: () = assert!(size_of::<Chunk>() == 128);
 
 /// Positions in a chunk, as a bit mask.
 #[derive(Clone, Copy)]
-pub struct Matches(u32);
+pub(crate) struct Matches(u32);
 
 impl Matches {
-    pub const NONE: Matches = Matches(0);
+    pub(crate) const NONE: Matches = Matches(0);
 
-    pub fn insert(&mut self, at: usize) {
+    pub(crate) fn insert(&mut self, at: usize) {
         self.0 |= 1 << at;
     }
 }
@@ -48,58 +48,58 @@ impl Iterator for Matches {
 }
 
 impl Chunk {
-    pub const EMPTY: Chunk = Chunk { tags: [0; 16], words: [0; SLOTS] };
+    pub(crate) const EMPTY: Chunk = Chunk { tags: [0; 16], words: [0; SLOTS] };
 
     /// The positions whose tag is `tag`.
     #[inline]
-    pub fn matching(&self, tag: u8) -> Matches {
+    pub(crate) fn matching(&self, tag: u8) -> Matches {
         Matches(equal_bytes(&self.tags, tag) & ((1 << SLOTS) - 1))
     }
 
     #[inline]
-    pub fn occupied(&self) -> Matches {
+    pub(crate) fn occupied(&self) -> Matches {
         Matches(!equal_bytes(&self.tags, 0) & ((1 << SLOTS) - 1))
     }
 
-    pub fn first_empty(&self) -> Option<usize> {
+    pub(crate) fn first_empty(&self) -> Option<usize> {
         self.matching(0).next()
     }
 
     #[inline]
-    pub fn word(&self, at: usize) -> u64 {
+    pub(crate) fn word(&self, at: usize) -> u64 {
         self.words[at]
     }
 
-    pub fn word_mut(&mut self, at: usize) -> &mut u64 {
+    pub(crate) fn word_mut(&mut self, at: usize) -> &mut u64 {
         &mut self.words[at]
     }
 
-    pub fn tag(&self, at: usize) -> u8 {
+    pub(crate) fn tag(&self, at: usize) -> u8 {
         self.tags[at]
     }
 
-    pub fn put(&mut self, at: usize, tag: u8, word: u64) {
+    pub(crate) fn put(&mut self, at: usize, tag: u8, word: u64) {
         self.tags[at] = tag;
         self.words[at] = word;
     }
 
-    pub fn clear(&mut self, at: usize) {
+    pub(crate) fn clear(&mut self, at: usize) {
         self.tags[at] = 0;
         self.words[at] = 0;
     }
 
     /// Whether an element whose home is this chunk or an earlier one may be in a later chunk.
     #[inline]
-    pub fn overflowed(&self) -> bool {
+    pub(crate) fn overflowed(&self) -> bool {
         self.tags[OVERFLOW] != 0
     }
 
-    pub fn passed_by(&mut self) {
+    pub(crate) fn passed_by(&mut self) {
         self.tags[OVERFLOW] = self.tags[OVERFLOW].saturating_add(1);
     }
 
     /// Undoes one [`Chunk::passed_by`]; a saturated count stays.
-    pub fn passed_by_less(&mut self) {
+    pub(crate) fn passed_by_less(&mut self) {
         if self.tags[OVERFLOW] != u8::MAX {
             self.tags[OVERFLOW] -= 1;
         }

@@ -555,12 +555,12 @@ mod tests {
         Random::new(payload).next()
     }
 
-    pub fn of_hash(payload: u64) -> Place {
+    pub(crate) fn of_hash(payload: u64) -> Place {
         Place::of_hash(hash(payload))
     }
 
     /// All in one slot of 14 bits: the directory must nest.
-    pub fn of_slot(payload: u64) -> Place {
+    pub(crate) fn of_slot(payload: u64) -> Place {
         Place::of_key(5 << 50, 14, hash(payload))
     }
 

@@ -17,20 +17,20 @@ const FILL: usize = 12;
 pub const PAGE_MAX: usize = STEPS[STEPS.len() - 1] * FILL;
 
 /// Slots of a page of the largest size.
-pub const SLOTS_MAX: usize = STEPS[STEPS.len() - 1] * SLOTS;
+pub(crate) const SLOTS_MAX: usize = STEPS[STEPS.len() - 1] * SLOTS;
 
 /// Chunks whose elements [`Page::update_some`] prefetches together.
 const UPDATED_CHUNKS: usize = 8;
 
 /// Where an element stands in its page.
 #[derive(Clone, Copy, Debug)]
-pub struct At {
+pub(crate) struct At {
     chunk: u32,
     slot: u32,
 }
 
 #[derive(Default)]
-pub struct Page {
+pub(crate) struct Page {
     chunks: Box<[Chunk]>,
     len: u32,
     step: u8,
@@ -49,24 +49,24 @@ fn order_of(word: u64) -> u16 {
 }
 
 impl Page {
-    pub fn with_capacity(len: usize) -> Self {
+    pub(crate) fn with_capacity(len: usize) -> Self {
         let step = step_for(len);
         Page { chunks: vec![Chunk::EMPTY; STEPS[step]].into_boxed_slice(), len: 0, step: step as u8 }
     }
 
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.len as usize
     }
 
-    pub fn chunks(&self) -> u32 {
+    pub(crate) fn chunks(&self) -> u32 {
         self.chunks.len() as u32
     }
 
-    pub fn slots(&self) -> usize {
+    pub(crate) fn slots(&self) -> usize {
         self.chunks.len() * SLOTS
     }
 
-    pub fn is_full(&self) -> bool {
+    pub(crate) fn is_full(&self) -> bool {
         self.len() >= PAGE_MAX
     }
 
@@ -76,7 +76,7 @@ impl Page {
     }
 
     #[inline]
-    pub fn prefetch(&self, place: Place) {
+    pub(crate) fn prefetch(&self, place: Place) {
         if let Some(chunk) = self.chunks.get(self.home(place.order)) {
             prefetch(std::ptr::from_ref(chunk).cast());
             prefetch(std::ptr::from_ref(chunk).cast::<u8>().wrapping_add(64));
@@ -84,7 +84,7 @@ impl Page {
     }
 
     #[inline]
-    pub fn find(&self, place: Place, mut is: impl FnMut(u64) -> bool) -> Option<At> {
+    pub(crate) fn find(&self, place: Place, mut is: impl FnMut(u64) -> bool) -> Option<At> {
         let count = self.chunks.len();
         let mut index = self.home(place.order);
         for _ in 0..count {
@@ -104,17 +104,17 @@ impl Page {
     }
 
     #[inline]
-    pub fn word(&self, at: At) -> u64 {
+    pub(crate) fn word(&self, at: At) -> u64 {
         self.chunks[at.chunk as usize].word(at.slot as usize)
     }
 
     /// The word, whose order bits must stay.
-    pub fn word_mut(&mut self, at: At) -> &mut u64 {
+    pub(crate) fn word_mut(&mut self, at: At) -> &mut u64 {
         self.chunks[at.chunk as usize].word_mut(at.slot as usize)
     }
 
     /// Adds an element that is not there yet. The page must not be full.
-    pub fn insert(&mut self, place: Place, payload: u64) {
+    pub(crate) fn insert(&mut self, place: Place, payload: u64) {
         debug_assert!(payload & !PAYLOAD == 0 && !self.is_full());
         if self.len() >= capacity(usize::from(self.step)) {
             self.resize(usize::from(self.step) + 1);
@@ -136,7 +136,7 @@ impl Page {
         }
     }
 
-    pub fn remove(&mut self, at: At) -> u64 {
+    pub(crate) fn remove(&mut self, at: At) -> u64 {
         let word = self.word(at);
         let mut index = self.home(order_of(word));
         while index != at.chunk as usize {
@@ -171,7 +171,7 @@ impl Page {
     }
 
     /// Two pages with the elements of this one: those for which `upper(payload)` is false, and the others.
-    pub fn split(&self, mut upper: impl FnMut(u64) -> bool) -> (Page, Page) {
+    pub(crate) fn split(&self, mut upper: impl FnMut(u64) -> bool) -> (Page, Page) {
         let mut sides = Vec::with_capacity(self.len());
         let mut uppers = 0;
         for chunk in &self.chunks {
@@ -194,20 +194,20 @@ impl Page {
     }
 
     /// One page with the elements of two.
-    pub fn merged(&self, other: &Page) -> Page {
+    pub(crate) fn merged(&self, other: &Page) -> Page {
         let mut merged = Page::with_capacity(self.len() + other.len());
         [self, other].into_iter().for_each(|page| merged.place_all(&page.chunks));
         merged
     }
 
-    pub fn defragment(&mut self, mover: &mut Mover) {
+    pub(crate) fn defragment(&mut self, mover: &mut Mover) {
         mover.slice(&mut self.chunks);
     }
 
     /// Hands the selected words of a few chunks to `update`, from the home chunk of order `from` on. If that returns false, the
     /// present chunk is the last. Returns the order to go on from, or `None` at the page's end.
     #[inline]
-    pub fn update_some<C>(
+    pub(crate) fn update_some<C>(
         &mut self,
         from: u16,
         context: &mut C,
@@ -231,7 +231,7 @@ impl Page {
     }
 
     /// Removes about `budget` elements; true when none is left. Each leaves the page before `take` receives it.
-    pub fn drain_some(&mut self, budget: usize, take: &mut dyn FnMut(u64)) -> bool {
+    pub(crate) fn drain_some(&mut self, budget: usize, take: &mut dyn FnMut(u64)) -> bool {
         let stay = self.len().saturating_sub(budget);
         for chunk in &mut self.chunks {
             if self.len as usize <= stay {
@@ -249,19 +249,19 @@ impl Page {
     }
 
     /// Every payload, in the order of the slots.
-    pub fn iter(&self) -> Payloads<'_> {
+    pub(crate) fn iter(&self) -> Payloads<'_> {
         Payloads { chunk: &Chunk::EMPTY, slots: Chunk::EMPTY.occupied(), rest: &self.chunks }
     }
 
     /// The payload in the `index`-th slot (of [`Page::slots`]), if there is one.
-    pub fn slot(&self, index: usize) -> Option<u64> {
+    pub(crate) fn slot(&self, index: usize) -> Option<u64> {
         let chunk = self.chunks.get(index / SLOTS)?;
         (chunk.tag(index % SLOTS) != 0).then(|| chunk.word(index % SLOTS) & PAYLOAD)
     }
 
     /// Visits the elements with order ≥ `from`, home chunk by home chunk, until at least `want` were visited.
     /// Returns the order to go on from, or `None` at the page's end.
-    pub fn scan(&self, from: u16, want: usize, visit: &mut impl FnMut(u64)) -> Option<u16> {
+    pub(crate) fn scan(&self, from: u16, want: usize, visit: &mut impl FnMut(u64)) -> Option<u16> {
         let count = self.chunks.len();
         let (mut visited, mut until) = (0, None);
         for home in self.home(from)..count {
@@ -294,7 +294,7 @@ impl Page {
     }
 
     /// Panics unless every element is found from its home chunk, and the counts agree. For tests.
-    pub fn check_invariants(&self) {
+    pub(crate) fn check_invariants(&self) {
         let mut seen = 0;
         for chunk in &self.chunks {
             for slot in chunk.occupied() {
@@ -310,7 +310,7 @@ impl Page {
 }
 
 /// The payloads of a page.
-pub struct Payloads<'a> {
+pub(crate) struct Payloads<'a> {
     chunk: &'a Chunk,
     /// The slots of `chunk` that are still to come.
     slots: Matches,

@@ -16,25 +16,25 @@ pub(super) enum Inverse {
 
 /// The inverses on their way to the [`Undo`](super::Undo) log, each with its database and key.
 #[derive(Default)]
-pub struct Inverses(Option<Vec<(usize, KeyName, Inverse)>>);
+pub(crate) struct Inverses(Option<Vec<(usize, KeyName, Inverse)>>);
 
 impl Inverses {
     /// Whether the running command may be rolled back.
     #[inline]
-    pub fn are_wanted(&self) -> bool {
+    pub(crate) fn are_wanted(&self) -> bool {
         self.0.is_some()
     }
 
     /// Reports a change in place, with the image that takes it back.
     #[inline]
-    pub fn changed(&mut self, db: usize, key: &[u8], image: impl FnOnce() -> Image) {
+    pub(crate) fn changed(&mut self, db: usize, key: &[u8], image: impl FnOnce() -> Image) {
         if let Some(list) = &mut self.0 {
             list.push((db, key.into(), Inverse::Part(image())));
         }
     }
 
     /// Reports that a value has moved, after the removal of what was in its way.
-    pub fn renamed(&mut self, db: usize, from: &[u8], to: &[u8]) {
+    pub(crate) fn renamed(&mut self, db: usize, from: &[u8], to: &[u8]) {
         if let Some(list) = &mut self.0 {
             list.push((db, from.into(), Inverse::Renamed(to.into())));
         }
@@ -42,7 +42,7 @@ impl Inverses {
 
     /// Takes an entry that a command has removed or replaced. Returns it if no rollback can need it.
     #[inline]
-    pub fn removed(&mut self, db: usize, entry: OwnedEntry) -> Option<OwnedEntry> {
+    pub(crate) fn removed(&mut self, db: usize, entry: OwnedEntry) -> Option<OwnedEntry> {
         let Some(list) = &mut self.0 else { return Some(entry) };
         list.push((db, entry.key().into(), Inverse::Removed(entry)));
         None

@@ -11,7 +11,7 @@
 //! A push writes into the gap at its side. When that is used up, the elements slide inside the buffer if enough is free at the
 //! other side, and otherwise move to a somewhat larger buffer: a chunk has little slack, at a few copies per byte.
 //!
-//! A chunk that is not in use can be made compact: [`front`](super::front)-coded or, when it is cold, [`Compressed`]. A push or a pop
+//! A chunk that is not in use can be made compact: [`front`]-coded or, when it is cold, [`Compressed`]. A push or a pop
 //! opens it.
 
 use super::compressed::Compressed;

@@ -1,7 +1,7 @@
 //! A hash as clients see it at a moment: without the fields that have expired.
 //!
 //! The shard removes expired fields only when it reaches them, and replicas leave that to their primary; until then reads must
-//! not show them. For a hash without expiring fields, each function delegates to [`Hash`].
+//! not show them. For a hash without expiring fields, each function delegates to [`enum@Hash`].
 
 use super::hash::Hash;
 use super::item::Item;

@@ -28,12 +28,12 @@ const HEAD: usize = 1 + SHARED_MAX;
 const STRIDE: usize = 32;
 
 /// Whether a compact form of `coded` bytes is worth keeping instead of `plain` bytes of entries.
-pub fn is_worth(plain: usize, coded: usize) -> bool {
+pub(crate) fn is_worth(plain: usize, coded: usize) -> bool {
     coded <= plain / 4 * 3
 }
 
 /// Appends the compact form of whole `entries` to `out`; false if that would not save a quarter.
-pub fn compress(entries: &[u8], out: &mut Vec<u8>) -> bool {
+pub(crate) fn compress(entries: &[u8], out: &mut Vec<u8>) -> bool {
     let (mut at, mut before) = (0, &[][..]);
     while at < entries.len() {
         let item = &entries[at..at + encoded_size(&entries[at..])];
@@ -67,7 +67,7 @@ fn code(before: &[u8], item: &[u8], out: &mut Vec<u8>) {
 }
 
 /// Appends the entries of the elements with these numbers to `out`, as far as the compact form has them.
-pub fn expand(coded: &[u8], elements: Range<usize>, out: &mut Vec<u8>) {
+pub(crate) fn expand(coded: &[u8], elements: Range<usize>, out: &mut Vec<u8>) {
     let mut reader = Reader::behind(coded, elements.start);
     for _ in elements {
         if !reader.advance() {
@@ -78,7 +78,7 @@ pub fn expand(coded: &[u8], elements: Range<usize>, out: &mut Vec<u8>) {
 }
 
 /// Whether an element has the encoding `item`.
-pub fn contains(coded: &[u8], item: &[u8]) -> bool {
+pub(crate) fn contains(coded: &[u8], item: &[u8]) -> bool {
     let mut reader = Reader::behind(coded, 0);
     while reader.advance() {
         // Without bytes of its own, an item may still be a prefix of the one before it.
@@ -90,7 +90,7 @@ pub fn contains(coded: &[u8], item: &[u8]) -> bool {
 }
 
 /// A change of a compact form.
-pub struct Edit {
+pub(crate) struct Edit {
     /// The bytes to be replaced, and by what.
     pub range: Range<usize>,
     pub codes: Vec<u8>,
@@ -99,7 +99,7 @@ pub struct Edit {
 }
 
 /// The change that replaces `removed` elements from number `index` on by one with the encoding `item`.
-pub fn edit(coded: &[u8], index: usize, removed: usize, item: &[u8]) -> Edit {
+pub(crate) fn edit(coded: &[u8], index: usize, removed: usize, item: &[u8]) -> Edit {
     let mut reader = Reader::behind(coded, index);
     let (start, mut codes, mut removed_bytes) = (coded.len() - reader.rest.len(), Vec::with_capacity(item.len() + HEAD), 0);
     code(&reader.head[..reader.size.min(HEAD)], item, &mut codes);

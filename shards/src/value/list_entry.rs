@@ -12,7 +12,7 @@ const SIZE32: u8 = 255;
 
 /// Bytes that an item of this size takes with its size behind it.
 #[inline]
-pub fn entry_size(item: usize) -> usize {
+pub(crate) fn entry_size(item: usize) -> usize {
     item + match item {
         0..=253 => 1,
         254..=0xffff => 3,
@@ -22,7 +22,7 @@ pub fn entry_size(item: usize) -> usize {
 
 /// The size suffix for an item of this size: a buffer, and the number of its bytes used.
 #[inline]
-pub fn entry_tail(item: usize) -> ([u8; 5], usize) {
+pub(crate) fn entry_tail(item: usize) -> ([u8; 5], usize) {
     let [a, b, c, d] = (item as u32).to_le_bytes();
     match item {
         0..=253 => ([a, 0, 0, 0, 0], 1),
@@ -33,7 +33,7 @@ pub fn entry_tail(item: usize) -> ([u8; 5], usize) {
 
 /// Writes an item and its size into `out`, which must be exactly `entry_size` bytes.
 #[inline]
-pub fn write_entry(item: &Encoded<'_>, out: &mut [u8]) {
+pub(crate) fn write_entry(item: &Encoded<'_>, out: &mut [u8]) {
     item.write(out);
     let size = item.size();
     match &mut out[size..] {
@@ -44,14 +44,14 @@ pub fn write_entry(item: &Encoded<'_>, out: &mut [u8]) {
 
 /// The first element of `entries` and the bytes it takes.
 #[inline]
-pub fn first(entries: &[u8]) -> Option<(Item<'_>, usize)> {
+pub(crate) fn first(entries: &[u8]) -> Option<(Item<'_>, usize)> {
     let (item, size) = Item::decode(entries)?;
     Some((item, entry_size(size)))
 }
 
 /// The last element of `entries` and the bytes it takes.
 #[inline]
-pub fn last(entries: &[u8]) -> Option<(Item<'_>, usize)> {
+pub(crate) fn last(entries: &[u8]) -> Option<(Item<'_>, usize)> {
     let size = match *entries {
         [.., a, b, c, d, SIZE32] => u32::from_le_bytes([a, b, c, d]) as usize,
         [.., a, b, SIZE16] => u16::from_le_bytes([a, b]) as usize,
@@ -64,7 +64,7 @@ pub fn last(entries: &[u8]) -> Option<(Item<'_>, usize)> {
 }
 
 /// Byte offset of the element number `index` of the `count` that `entries` holds; the end if there is none. Walks from the nearer end.
-pub fn offset(entries: &[u8], count: usize, index: usize) -> usize {
+pub(crate) fn offset(entries: &[u8], count: usize, index: usize) -> usize {
     if index >= count {
         return entries.len();
     }

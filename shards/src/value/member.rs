@@ -180,7 +180,7 @@ impl Members {
 }
 
 /// A field of a hash, its value, and when it expires, if it does (milliseconds since 1970).
-pub type TimedField<'a> = (&'a [u8], &'a [u8], Option<i64>);
+pub(crate) type TimedField<'a> = (&'a [u8], &'a [u8], Option<i64>);
 
 /// Fields that expire.
 impl Members {
@@ -267,18 +267,18 @@ pub(super) fn sample<'a, P: Pointer, I: Eq + std::hash::Hash>(
 }
 
 /// Chooses `wanted` out of `left` elements that are visited one after another. Every choice is equally likely.
-pub struct Chooser {
+pub(crate) struct Chooser {
     wanted: usize,
     left: usize,
 }
 
 impl Chooser {
-    pub fn new(wanted: usize, of: usize) -> Self {
+    pub(crate) fn new(wanted: usize, of: usize) -> Self {
         Chooser { wanted, left: of }
     }
 
     /// Whether the next element is chosen.
-    pub fn takes_next(&mut self, random: &mut Random) -> bool {
+    pub(crate) fn takes_next(&mut self, random: &mut Random) -> bool {
         let takes = random.below(self.left as u64) < self.wanted as u64;
         self.left = self.left.saturating_sub(1);
         self.wanted -= usize::from(takes && self.wanted > 0);
@@ -326,7 +326,7 @@ impl Head {
 }
 
 impl<const VALUED: bool> OwnedBlock<VALUED> {
-    pub fn new(member: &[u8], value: &[u8], at_ms: Option<i64>) -> Self {
+    pub(crate) fn new(member: &[u8], value: &[u8], at_ms: Option<i64>) -> Self {
         let value = if VALUED { value } else { b"" };
         let (mut head_bytes, mut end) = ([0u8; HEAD_MAX], 0);
         if let Some(at_ms) = at_ms.filter(|_| VALUED) {
@@ -356,12 +356,12 @@ impl<const VALUED: bool> OwnedBlock<VALUED> {
         }
     }
 
-    pub fn size(&self) -> usize {
+    pub(crate) fn size(&self) -> usize {
         self.block().size()
     }
 
     /// Moves to a new block.
-    pub fn relocate(&mut self, mover: &mut Mover) {
+    pub(crate) fn relocate(&mut self, mover: &mut Mover) {
         let (member, value, at_ms) = self.block().timed_parts();
         *self = OwnedBlock::new(member, value, at_ms);
         mover.moved(self.size());
@@ -474,7 +474,7 @@ impl<'a, const VALUED: bool> Block<'a, VALUED> {
     }
 
     #[inline]
-    pub fn member(self) -> &'a [u8] {
+    pub(crate) fn member(self) -> &'a [u8] {
         self.parts().0
     }
 

@@ -21,11 +21,11 @@ use std::mem::ManuallyDrop;
 use std::ptr::NonNull;
 
 /// The owner of a block; frees it on drop.
-pub struct OwnedScored(NonNull<u8>);
+pub(crate) struct OwnedScored(NonNull<u8>);
 
 /// A live block, borrowed from its owner or from the table.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Scored<'a>(NonNull<u8>, PhantomData<&'a [u8]>);
+pub(crate) struct Scored<'a>(NonNull<u8>, PhantomData<&'a [u8]>);
 
 const HEAD: usize = 1;
 const WIDE: u8 = 0x80;
@@ -47,7 +47,7 @@ fn narrow(score: f64) -> Option<i32> {
 }
 
 impl OwnedScored {
-    pub fn new(member: &[u8], score: f64) -> Self {
+    pub(crate) fn new(member: &[u8], score: f64) -> Self {
         let len = member.len();
         let narrow = narrow(score);
         let wide = if narrow.is_none() { WIDE } else { 0 };
@@ -74,7 +74,7 @@ impl OwnedScored {
     }
 
     #[inline]
-    pub fn block(&self) -> Scored<'_> {
+    pub(crate) fn block(&self) -> Scored<'_> {
         Scored(self.0, PhantomData)
     }
 }
@@ -111,13 +111,13 @@ unsafe impl Pointer for OwnedScored {
 impl<'a> Scored<'a> {
     /// The block's address: the word in the table, and the last 48 bits of the block's item in the B+-tree.
     #[inline]
-    pub fn address(self) -> u64 {
+    pub(crate) fn address(self) -> u64 {
         self.0.as_ptr() as u64
     }
 
     /// Prefetches the block.
     #[inline]
-    pub fn prefetch(self) {
+    pub(crate) fn prefetch(self) {
         prefetch(self.0.as_ptr());
     }
 
@@ -128,7 +128,7 @@ impl<'a> Scored<'a> {
     }
 
     #[inline]
-    pub fn score(self) -> f64 {
+    pub(crate) fn score(self) -> f64 {
         // SAFETY: a live block has its score behind the head, as wide as the head says.
         unsafe {
             if self.head() & WIDE == 0 {
@@ -145,7 +145,7 @@ impl<'a> Scored<'a> {
     /// Owner or table must be borrowed mutably, so that no other thread reads the score.
     #[inline]
     #[must_use]
-    pub unsafe fn set_score(self, score: f64) -> bool {
+    pub(crate) unsafe fn set_score(self, score: f64) -> bool {
         let (narrow, wide) = (narrow(score), self.head() & WIDE != 0);
         // SAFETY: as in `score`; references exist only to the member's bytes, never to the score.
         unsafe {
@@ -172,14 +172,14 @@ impl<'a> Scored<'a> {
     }
 
     #[inline]
-    pub fn member(self) -> &'a [u8] {
+    pub(crate) fn member(self) -> &'a [u8] {
         let (offset, len) = self.extent();
         // SAFETY: `len` bytes from `offset` on were written by `new`, and are never written again.
         unsafe { std::slice::from_raw_parts(self.0.as_ptr().add(offset), len) }
     }
 
     /// Heap bytes of the block.
-    pub fn bytes(self) -> usize {
+    pub(crate) fn bytes(self) -> usize {
         let (offset, len) = self.extent();
         layout(offset + len).size()
     }

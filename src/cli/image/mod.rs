@@ -43,7 +43,7 @@ const TLS: [(&str, &str); 6] = [
 
 /// What the process knows of its surroundings.
 #[derive(Debug, Default)]
-pub struct Environment {
+pub(crate) struct Environment {
     pub variables: Vec<(OsString, OsString)>,
     /// The folder that holds bitnami's paths: `/`, except in tests.
     pub root: PathBuf,
@@ -79,7 +79,7 @@ pub(super) struct Image {
 
 impl Image {
     /// The arguments that stand in variables.
-    pub fn extra_flags(&mut self) -> Result<Vec<OsString>, LoadError> {
+    pub(crate) fn extra_flags(&mut self) -> Result<Vec<OsString>, LoadError> {
         let mut flags = Vec::new();
         for name in ["ARGS", "EXTRA_FLAGS"] {
             let Some(variable) = self.variables.take(name)? else { continue };
@@ -90,7 +90,7 @@ impl Image {
     }
 
     /// Reads `sources`, with the variables between the file and the arguments. Also returns warnings for the log.
-    pub fn load(mut self, sources: &Sources) -> Result<(Loaded, Vec<String>), LoadError> {
+    pub(crate) fn load(mut self, sources: &Sources) -> Result<(Loaded, Vec<String>), LoadError> {
         let mut loader = Loader::of_files(sources)?;
         let has_role = self.variables.has("REPLICATION_MODE");
         let password = match sources.mode.has_data() {

@@ -24,12 +24,12 @@ const OF_PRIMARY: [(&str, &str); 5] = [
 
 impl Image {
     /// Whether a container without arguments is meant to be a Sentinel.
-    pub fn describes_sentinel(&self) -> bool {
+    pub(crate) fn describes_sentinel(&self) -> bool {
         SIGNS.iter().any(|name| self.variables.has(name)) && !self.variables.has("REPLICATION_MODE")
     }
 
     /// The file of a Sentinel whose arguments name none. The first start creates it, as a copy of a mounted one or empty.
-    pub fn sentinel_file(&mut self) -> Result<PathBuf, LoadError> {
+    pub(crate) fn sentinel_file(&mut self) -> Result<PathBuf, LoadError> {
         let mut path = PathBuf::from("sentinel.conf");
         if let Some(directory) = self.variables.take("SENTINEL_DATA_DIR")? {
             create_directory(&directory.name, directory.path())?;

@@ -14,13 +14,13 @@ use kvconfig::plain_text;
 
 const PREFIXES: [&str; 2] = ["REDIS_", "VALKEY_"];
 /// The one variable that is read without a prefix.
-pub const ALLOW_EMPTY_PASSWORD: &str = "ALLOW_EMPTY_PASSWORD";
+pub(crate) const ALLOW_EMPTY_PASSWORD: &str = "ALLOW_EMPTY_PASSWORD";
 /// How the names of the other images' further variables begin.
 const FOREIGN: [&str; 3] = ["BITNAMI_", "DISABLE_COMMANDS", ALLOW_EMPTY_PASSWORD];
 
 /// A variable that is set.
 #[derive(Clone, Debug)]
-pub struct Variable {
+pub(crate) struct Variable {
     /// The name as it is spelled in the environment.
     pub name: String,
     pub value: Vec<u8>,
@@ -28,11 +28,11 @@ pub struct Variable {
 
 impl Variable {
     /// The error for a value that is not `expected`.
-    pub fn must_be(&self, expected: &str) -> LoadError {
+    pub(crate) fn must_be(&self, expected: &str) -> LoadError {
         LoadError::Image(format!("{} must be {expected}, not {}.", self.name, self.value.escape_ascii()))
     }
 
-    pub fn is_yes(&self) -> Result<bool, LoadError> {
+    pub(crate) fn is_yes(&self) -> Result<bool, LoadError> {
         match &self.value.to_ascii_lowercase()[..] {
             b"yes" | b"true" | b"1" => Ok(true),
             b"no" | b"false" | b"0" => Ok(false),
@@ -40,44 +40,44 @@ impl Variable {
         }
     }
 
-    pub fn port(&self) -> Result<u16, LoadError> {
+    pub(crate) fn port(&self) -> Result<u16, LoadError> {
         str::from_utf8(&self.value).ok().and_then(|text| text.parse().ok()).ok_or_else(|| self.must_be("a port number"))
     }
 
-    pub fn path(&self) -> &Path {
+    pub(crate) fn path(&self) -> &Path {
         Path::new(OsStr::from_bytes(&self.value))
     }
 
     /// The items of a list that commas or blanks separate.
-    pub fn items(&self) -> impl Iterator<Item = &[u8]> {
+    pub(crate) fn items(&self) -> impl Iterator<Item = &[u8]> {
         self.value.split(|byte| *byte == b',' || byte.is_ascii_whitespace()).filter(|item| !item.is_empty())
     }
 }
 
 /// The variables that look like those of the other images, and have not been read yet.
 #[derive(Debug, Default)]
-pub struct Variables {
+pub(crate) struct Variables {
     unread: BTreeMap<String, Vec<u8>>,
 }
 
 impl Variables {
-    pub fn of(environment: &[(OsString, OsString)]) -> Variables {
+    pub(crate) fn of(environment: &[(OsString, OsString)]) -> Variables {
         let all = environment.iter().map(|(name, value)| (name.to_string_lossy().into_owned(), value.clone().into_vec()));
         let looks_like_one = |name: &str| PREFIXES.iter().chain(&FOREIGN).any(|start| name.to_uppercase().starts_with(start));
         let is_meant = |(name, value): &(String, Vec<u8>)| looks_like_one(name) && !value.is_empty() && !is_link(name, value);
         Variables { unread: all.filter(is_meant).collect() }
     }
 
-    pub fn has(&self, name: &str) -> bool {
+    pub(crate) fn has(&self, name: &str) -> bool {
         spellings(name).any(|(spelling, _)| self.unread.contains_key(&spelling))
     }
 
-    pub fn take(&mut self, name: &str) -> Result<Option<Variable>, LoadError> {
+    pub(crate) fn take(&mut self, name: &str) -> Result<Option<Variable>, LoadError> {
         self.take_first(&[name])
     }
 
     /// Reads the first of these synonyms that is set. A later one that has another value stays unread.
-    pub fn take_first(&mut self, names: &[&str]) -> Result<Option<Variable>, LoadError> {
+    pub(crate) fn take_first(&mut self, names: &[&str]) -> Result<Option<Variable>, LoadError> {
         let mut first: Option<Variable> = None;
         for (name, is_file) in names.iter().flat_map(|name| spellings(name)) {
             let Some(value) = self.unread.get(&name).cloned() else { continue };
@@ -91,12 +91,12 @@ impl Variables {
     }
 
     /// Reads a variable that is yes or no. Returns it only if it is `wanted`.
-    pub fn take_if(&mut self, name: &str, wanted: bool) -> Result<Option<Variable>, LoadError> {
+    pub(crate) fn take_if(&mut self, name: &str, wanted: bool) -> Result<Option<Variable>, LoadError> {
         let Some(variable) = self.take(name)? else { return Ok(None) };
         Ok((variable.is_yes()? == wanted).then_some(variable))
     }
 
-    pub fn unread(&self) -> impl Iterator<Item = &str> {
+    pub(crate) fn unread(&self) -> impl Iterator<Item = &str> {
         self.unread.keys().map(String::as_str)
     }
 }

@@ -11,7 +11,7 @@ use kvshard::{Args, Error};
 use std::mem::discriminant;
 
 /// The options that Valkey added, for COMMAND DOCS.
-pub const ARGS: [Arg; 10] = [
+pub(crate) const ARGS: [Arg; 10] = [
     optional(Arg::new("maxage", ArgKind::Integer).token("MAXAGE").since("7.4.0")),
     optional(Arg::new("flags", ArgKind::String).token("FLAGS").since("9.0.0")),
     optional(Arg::new("name", ArgKind::String).token("NAME").since("9.0.0")),
@@ -30,7 +30,7 @@ const fn optional(arg: Arg) -> Arg {
 
 /// A connection of a client, or one to another node.
 #[derive(Clone, Copy)]
-pub enum Subject<'a> {
+pub(crate) enum Subject<'a> {
     Client(&'a Connection),
     Peer(&'a PeerConnection),
 }
@@ -65,7 +65,7 @@ const CAPABILITIES: &[u8] = b"r";
 
 /// Every condition must hold, or must not hold if it is paired with `false` (NOT-…).
 #[derive(Clone, Default, Debug)]
-pub struct Filter {
+pub(crate) struct Filter {
     conditions: Vec<(bool, Condition)>,
     /// The SKIPME option; `None` if it was not given.
     pub spares_caller: Option<bool>,
@@ -73,13 +73,13 @@ pub struct Filter {
 
 impl Filter {
     /// The old form of CLIENT KILL, with an address alone.
-    pub fn of_address(address: &[u8]) -> Filter {
+    pub(crate) fn of_address(address: &[u8]) -> Filter {
         Filter { conditions: vec![(true, Condition::Peer(address.to_vec()))], spares_caller: Some(false) }
     }
 
     /// Parses the options from argument 2 on. `read_id` is the command's parser for client ids; it is told
     /// whether the word is the first of its list.
-    pub fn parse(
+    pub(crate) fn parse(
         args: Args<'_>,
         users: &Users,
         databases: u32,
@@ -117,12 +117,12 @@ impl Filter {
     }
 
     /// The requested client ids, in the order given.
-    pub fn ids(&self) -> Option<&[u64]> {
+    pub(crate) fn ids(&self) -> Option<&[u64]> {
         self.conditions.iter().find_map(|known| if let (true, Condition::Ids(ids)) = known { Some(&ids[..]) } else { None })
     }
 
     /// `now`: milliseconds since 1970.
-    pub fn fits(&self, subject: Subject<'_>, now: i64) -> bool {
+    pub(crate) fn fits(&self, subject: Subject<'_>, now: i64) -> bool {
         self.conditions.iter().all(|(is_wanted, condition)| condition.holds(subject, now) == *is_wanted)
     }
 }
@@ -229,7 +229,7 @@ fn host_of(address: &str) -> &str {
 }
 
 impl<'a> Subject<'a> {
-    pub fn id(self) -> u64 {
+    pub(crate) fn id(self) -> u64 {
         match self {
             Subject::Client(connection) => connection.client.id().0,
             Subject::Peer(peer) => peer.id,

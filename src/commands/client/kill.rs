@@ -9,7 +9,7 @@ use crate::exchange::ConnectionId;
 use kvshard::command::{Arg, ArgFlags, ArgKind, Command};
 use kvshard::{Error, Reply, ShardId, Spec};
 
-pub static KILL: NodeCommand = Command {
+pub(crate) static KILL: NodeCommand = Command {
     spec: Spec {
         name: "client|kill",
         since: "2.4.0",

@@ -14,7 +14,7 @@ use kvshard::{Args, Error, Reply, Spec};
 
 /// The types of clients by which CLIENT LIST and CLIENT KILL select.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Class {
+pub(crate) enum Class {
     Normal,
     Master,
     Replica,
@@ -22,7 +22,7 @@ pub enum Class {
 }
 
 impl Class {
-    pub fn from_word(word: &[u8]) -> Result<Class, Error> {
+    pub(crate) fn from_word(word: &[u8]) -> Result<Class, Error> {
         match word.to_ascii_lowercase().as_slice() {
             b"normal" => Ok(Class::Normal),
             b"slave" | b"replica" => Ok(Class::Replica),
@@ -33,16 +33,16 @@ impl Class {
     }
 
     /// Connections to primaries and replicas are not among the clients of a core: see [`Class::of_peer`].
-    pub fn of(connection: &Connection) -> Class {
+    pub(crate) fn of(connection: &Connection) -> Class {
         if connection.client.is_subscribed() { Class::PubSub } else { Class::Normal }
     }
 
-    pub fn of_peer(peer: &PeerConnection) -> Class {
+    pub(crate) fn of_peer(peer: &PeerConnection) -> Class {
         if peer.is_primary { Class::Master } else { Class::Replica }
     }
 }
 
-pub static INFO: NodeCommand = Command {
+pub(crate) static INFO: NodeCommand = Command {
     spec: Spec {
         name: "client|info",
         since: "6.2.0",
@@ -62,7 +62,7 @@ fn info(c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
     Ok(Action::Done)
 }
 
-pub static LIST: NodeCommand = Command {
+pub(crate) static LIST: NodeCommand = Command {
     spec: Spec {
         name: "client|list",
         since: "2.4.0",

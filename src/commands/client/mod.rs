@@ -1,18 +1,18 @@
 //! CLIENT: what a connection says about itself, and what may be done to other connections.
 
 mod filter;
-pub mod kill;
-pub mod list;
-pub mod settings;
-pub mod tracking;
-pub mod waiting;
+pub(crate) mod kill;
+pub(crate) mod list;
+pub(crate) mod settings;
+pub(crate) mod tracking;
+pub(crate) mod waiting;
 
 use super::help;
 use crate::core::command::{Action, Call, NodeCommand};
 use kvshard::command::{AclCategory, Command};
 use kvshard::{Error, Flags, Group, Reply, Route, Spec};
 
-pub static COMMANDS: &[&NodeCommand] = &[
+pub(crate) static COMMANDS: &[&NodeCommand] = &[
     &CLIENT,
     &HELP,
     &ID,

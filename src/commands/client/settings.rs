@@ -14,7 +14,7 @@ fn is_word(text: &[u8]) -> bool {
 }
 
 /// Validates a connection name; an empty name gives `None`.
-pub fn name_from(text: &[u8]) -> Result<Option<Box<[u8]>>, Error> {
+pub(crate) fn name_from(text: &[u8]) -> Result<Option<Box<[u8]>>, Error> {
     if !is_word(text) {
         return Err(Error::Text("ERR Client names cannot contain spaces, newlines or special characters."));
     }
@@ -31,7 +31,7 @@ fn on_or_off(args: Args<'_>) -> Result<bool, Error> {
     }
 }
 
-pub static GETNAME: NodeCommand = Command {
+pub(crate) static GETNAME: NodeCommand = Command {
     spec: Spec { name: "client|getname", since: "2.6.9", summary: "This connection's name.", arity: 2, flags: OWN, ..SPEC },
     run: getname,
 };
@@ -44,7 +44,7 @@ fn getname(c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
     Ok(Action::Done)
 }
 
-pub static SETNAME: NodeCommand = Command {
+pub(crate) static SETNAME: NodeCommand = Command {
     spec: Spec {
         name: "client|setname",
         since: "2.6.9",
@@ -64,7 +64,7 @@ fn setname(c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
     Ok(Action::Done)
 }
 
-pub static SETINFO: NodeCommand = Command {
+pub(crate) static SETINFO: NodeCommand = Command {
     spec: Spec {
         name: "client|setinfo",
         since: "7.2.0",
@@ -99,7 +99,7 @@ fn setinfo(c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
     Ok(Action::Done)
 }
 
-pub static REPLY: NodeCommand = Command {
+pub(crate) static REPLY: NodeCommand = Command {
     spec: Spec {
         name: "client|reply",
         since: "3.2.0",
@@ -139,7 +139,7 @@ fn reply(c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
     Ok(Action::Done)
 }
 
-pub static NO_EVICT: NodeCommand = Command {
+pub(crate) static NO_EVICT: NodeCommand = Command {
     spec: Spec {
         name: "client|no-evict",
         since: "7.0.0",
@@ -158,7 +158,7 @@ fn no_evict(c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
     Ok(Action::Done)
 }
 
-pub static NO_TOUCH: NodeCommand = Command {
+pub(crate) static NO_TOUCH: NodeCommand = Command {
     spec: Spec {
         name: "client|no-touch",
         since: "7.2.0",
@@ -178,7 +178,7 @@ fn no_touch(c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
 }
 
 /// From Valkey 8.1.
-pub static IMPORT_SOURCE: NodeCommand = Command {
+pub(crate) static IMPORT_SOURCE: NodeCommand = Command {
     spec: Spec {
         name: "client|import-source",
         since: "8.1.0",
@@ -195,7 +195,7 @@ pub static IMPORT_SOURCE: NodeCommand = Command {
     },
 };
 
-pub static CAPA: NodeCommand = Command {
+pub(crate) static CAPA: NodeCommand = Command {
     spec: Spec {
         name: "client|capa",
         since: "8.0.0",

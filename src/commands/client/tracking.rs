@@ -15,7 +15,7 @@ use std::sync::Arc;
 
 const OPTIONAL: ArgFlags = ArgFlags::OPTIONAL;
 
-pub static TRACKING: NodeCommand = Command {
+pub(crate) static TRACKING: NodeCommand = Command {
     spec: Spec {
         name: "client|tracking",
         since: "6.0.0",
@@ -238,7 +238,7 @@ fn switch(
     })))
 }
 
-pub static CACHING: NodeCommand = Command {
+pub(crate) static CACHING: NodeCommand = Command {
     spec: Spec {
         name: "client|caching",
         since: "6.0.0",
@@ -274,7 +274,7 @@ fn caching(c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
     Ok(Action::Done)
 }
 
-pub static GETREDIR: NodeCommand = Command {
+pub(crate) static GETREDIR: NodeCommand = Command {
     spec: Spec {
         name: "client|getredir",
         since: "6.0.0",
@@ -291,7 +291,7 @@ fn getredir(c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
     Ok(Action::Done)
 }
 
-pub static TRACKINGINFO: NodeCommand = Command {
+pub(crate) static TRACKINGINFO: NodeCommand = Command {
     spec: Spec {
         name: "client|trackinginfo",
         since: "6.2.0",

@@ -14,7 +14,7 @@ use std::sync::atomic::Ordering;
 
 const UNBLOCKED: &str = "UNBLOCKED client unblocked via CLIENT UNBLOCK";
 
-pub static UNBLOCK: NodeCommand = Command {
+pub(crate) static UNBLOCK: NodeCommand = Command {
     spec: Spec {
         name: "client|unblock",
         since: "5.0.0",
@@ -72,7 +72,7 @@ fn unblock(c: &mut Call<'_>, _r: &mut Reply<'_>) -> Result<Action, Error> {
     Ok(Action::Gather(Gather::all(job, finish)))
 }
 
-pub static PAUSE: NodeCommand = Command {
+pub(crate) static PAUSE: NodeCommand = Command {
     spec: Spec {
         name: "client|pause",
         since: "2.9.50",
@@ -119,7 +119,7 @@ fn pause(c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
     Ok(Action::Deferred)
 }
 
-pub static UNPAUSE: NodeCommand = Command {
+pub(crate) static UNPAUSE: NodeCommand = Command {
     spec: Spec {
         name: "client|unpause",
         since: "6.2.0",

@@ -158,7 +158,7 @@ fn of_key(shard: &Shard, db: usize, key: &[u8]) -> Digest {
 
 /// What DEBUG DIGEST-VALUE says of a value that does not expire.
 #[cfg(test)]
-pub fn of_value(value: Value<'_>) -> [u8; BYTES] {
+pub(crate) fn of_value(value: Value<'_>) -> [u8; BYTES] {
     let mut digest = Digest::default();
     add_value(&mut digest, value, false, Version::BASE);
     digest.0
@@ -176,7 +176,7 @@ fn joined(parts: &[Vec<(bool, Digest)>]) -> Digest {
     whole
 }
 
-pub fn of_all(c: &mut Call<'_>, _args: Args<'_>, _r: &mut Reply<'_>) -> Result<Action, Error> {
+pub(crate) fn of_all(c: &mut Call<'_>, _args: Args<'_>, _r: &mut Reply<'_>) -> Result<Action, Error> {
     on_shards(
         c,
         Gather::all(of_core, |_, _, parts, r| {
@@ -187,7 +187,7 @@ pub fn of_all(c: &mut Call<'_>, _args: Args<'_>, _r: &mut Reply<'_>) -> Result<A
 }
 
 /// Zeros for a key that does not exist.
-pub fn of_keys(c: &mut Call<'_>, args: Args<'_>, _r: &mut Reply<'_>) -> Result<Action, Error> {
+pub(crate) fn of_keys(c: &mut Call<'_>, args: Args<'_>, _r: &mut Reply<'_>) -> Result<Action, Error> {
     let (db, keys) = (c.client().db(), args.to_buf());
     let len = args.len();
     let job = move |core: &mut Core| {

@@ -32,7 +32,7 @@ fn about_key<T: Send + 'static>(
     on_shards(c, gather.on(vec![owner]))
 }
 
-pub fn object(c: &mut Call<'_>, args: Args<'_>, _r: &mut Reply<'_>) -> Result<Action, Error> {
+pub(crate) fn object(c: &mut Call<'_>, args: Args<'_>, _r: &mut Reply<'_>) -> Result<Action, Error> {
     about_key(c, args.at(0), describe, |description, r| {
         r.simple(&description);
         Ok(())
@@ -40,7 +40,7 @@ pub fn object(c: &mut Call<'_>, args: Args<'_>, _r: &mut Reply<'_>) -> Result<Ac
 }
 
 /// LISTPACK. kvcore does not store small values as listpacks, so this prints their serialized form.
-pub fn print_packed(c: &mut Call<'_>, args: Args<'_>, _r: &mut Reply<'_>) -> Result<Action, Error> {
+pub(crate) fn print_packed(c: &mut Call<'_>, args: Args<'_>, _r: &mut Reply<'_>) -> Result<Action, Error> {
     let look: Look<_> = |shard, db, name, _| {
         let value = shard.dbs()[db].value(&shard.hasher.key(name))?;
         Some(encoding(value, &shard.settings).starts_with("listpack").then(|| serialized(value, Compression::None)))
@@ -83,7 +83,7 @@ fn describe(shard: &mut Shard, db: usize, name: &[u8], now: i64) -> Option<Strin
     Some(text)
 }
 
-pub fn table_stats(c: &mut Call<'_>, args: Args<'_>, _r: &mut Reply<'_>) -> Result<Action, Error> {
+pub(crate) fn table_stats(c: &mut Call<'_>, args: Args<'_>, _r: &mut Reply<'_>) -> Result<Action, Error> {
     let number = parse_i64(args.at(0)).ok_or(Error::NotInteger)?;
     let databases = c.core.config.database_count() as usize;
     let db = usize::try_from(number).ok().filter(|&db| db < databases).ok_or(Error::Text("ERR Out of range database"))?;
@@ -109,7 +109,7 @@ pub fn table_stats(c: &mut Call<'_>, args: Args<'_>, _r: &mut Reply<'_>) -> Resu
 }
 
 /// The elements and the table of a value.
-pub fn value_table_stats(c: &mut Call<'_>, args: Args<'_>, _r: &mut Reply<'_>) -> Result<Action, Error> {
+pub(crate) fn value_table_stats(c: &mut Call<'_>, args: Args<'_>, _r: &mut Reply<'_>) -> Result<Action, Error> {
     let look: Look<_> = |shard, db, name, _| {
         let value = shard.dbs()[db].value(&shard.hasher.key(name))?;
         let elements = match value {
@@ -131,7 +131,7 @@ pub fn value_table_stats(c: &mut Call<'_>, args: Args<'_>, _r: &mut Reply<'_>) -
 /// Longest key that POPULATE makes, bytes; longer ones are cut, as in redis-server.
 const POPULATED_KEY_MAX: usize = 127;
 
-pub fn populate(c: &mut Call<'_>, args: Args<'_>, _r: &mut Reply<'_>) -> Result<Action, Error> {
+pub(crate) fn populate(c: &mut Call<'_>, args: Args<'_>, _r: &mut Reply<'_>) -> Result<Action, Error> {
     let positive = |word| {
         let number = parse_i64(word).and_then(|number| u64::try_from(number).ok());
         number.ok_or(Error::Text("ERR value is out of range, must be positive"))
@@ -167,7 +167,7 @@ fn populated_value(number: u64, size: usize) -> Vec<u8> {
 }
 
 /// Replaces the data in memory by the append-only file. Other clients get -LOADING meanwhile.
-pub fn load_append_only(c: &mut Call<'_>, _args: Args<'_>, _r: &mut Reply<'_>) -> Result<Action, Error> {
+pub(crate) fn load_append_only(c: &mut Call<'_>, _args: Args<'_>, _r: &mut Reply<'_>) -> Result<Action, Error> {
     let asker = c.asker();
     close_for_loading(c, Saving::Reload(Reload { asker, empties: true, replaces: false }))?;
     c.core.node.persistence.rdb().has_ended();
@@ -190,7 +190,7 @@ fn order_when_still(order: Order) -> Action {
 }
 
 /// Saves the data set and loads the file again, using the regular save and startup code. Other clients get -LOADING meanwhile.
-pub fn reload(c: &mut Call<'_>, args: Args<'_>, _r: &mut Reply<'_>) -> Result<Action, Error> {
+pub(crate) fn reload(c: &mut Call<'_>, args: Args<'_>, _r: &mut Reply<'_>) -> Result<Action, Error> {
     let (mut saves, mut reload) = (true, Reload { asker: c.asker(), empties: true, replaces: false });
     for index in 0..args.len() {
         match () {

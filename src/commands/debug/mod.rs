@@ -3,7 +3,7 @@
 //! As in redis-server, DEBUG parses its subcommands itself, and COMMAND does not list them. Those about keys are in `keys`, the
 //! digest is in `digest`. Subcommands that would crash, leak or restart the node are refused.
 
-pub mod digest;
+pub(crate) mod digest;
 mod keys;
 
 use super::cluster;
@@ -26,9 +26,9 @@ use std::sync::atomic::Ordering;
 use std::thread;
 use std::time::Duration;
 
-pub static COMMANDS: &[&NodeCommand] = &[&DEBUG];
+pub(crate) static COMMANDS: &[&NodeCommand] = &[&DEBUG];
 
-pub static DEBUG: NodeCommand = Command {
+pub(crate) static DEBUG: NodeCommand = Command {
     spec: Spec {
         name: "debug",
         group: Group::Server,

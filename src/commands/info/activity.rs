@@ -11,7 +11,7 @@ use std::fmt::Write;
 use std::sync::atomic::Ordering;
 
 /// Each core does its own I/O, so it stands for one of Redis's I/O threads.
-pub fn threads(f: &Figures, text: &mut String) {
+pub(crate) fn threads(f: &Figures, text: &mut String) {
     text.push_str("# Threads\r\n");
     for (id, core) in f.cores.iter().enumerate() {
         let (clients, reads, writes) = (core.clients.connected, core.counters.reads_processed, core.counters.writes_processed);
@@ -20,14 +20,14 @@ pub fn threads(f: &Figures, text: &mut String) {
 }
 
 /// Empty unless HOTKEYS has something to show. The time of the counting itself is not measured.
-pub fn hot_keys(f: &Figures, text: &mut String) {
+pub(crate) fn hot_keys(f: &Figures, text: &mut String) {
     text.push_str("# Hotkeys\r\n");
     if let Some(is_counting) = f.counts_hot_keys {
         lines!(text, "hotkeys-tracking-active" => u8::from(is_counting), "hotkeys-cmd-cpu-time" => 0,);
     }
 }
 
-pub fn stats(f: &Figures, text: &mut String) {
+pub(crate) fn stats(f: &Figures, text: &mut String) {
     let (counters, stats) = (&f.counters, &f.stats);
     let [commands_per_second, input_per_second, output_per_second, ..] = f.rates;
     let kilobytes = |bytes: u64| format!("{:.2}", bytes as f64 / 1024.0);
@@ -160,7 +160,7 @@ fn commands(f: &Figures) -> impl Iterator<Item = (&'static str, &CommandCounters
     f.node.registry.all().iter().map(|command| command.spec.name).zip(&f.counters.commands)
 }
 
-pub fn command_stats(f: &Figures, text: &mut String) {
+pub(crate) fn command_stats(f: &Figures, text: &mut String) {
     text.push_str("# Commandstats\r\n");
     for (name, counters) in commands(f) {
         let CommandCounters { calls, nanos, rejected, failed, slow, .. } = *counters;
@@ -182,7 +182,7 @@ pub fn command_stats(f: &Figures, text: &mut String) {
     }
 }
 
-pub fn error_stats(f: &Figures, text: &mut String) {
+pub(crate) fn error_stats(f: &Figures, text: &mut String) {
     text.push_str("# Errorstats\r\n");
     let mut errors: Vec<_> = f.counters.errors.iter().collect();
     errors.sort_unstable();
@@ -196,7 +196,7 @@ fn safe(word: &[u8]) -> String {
     String::from_utf8_lossy(word).replace(['#', ':', '\n', '\r'], "_")
 }
 
-pub fn latency_stats(f: &Figures, text: &mut String) {
+pub(crate) fn latency_stats(f: &Figures, text: &mut String) {
     text.push_str("# Latencystats\r\n");
     if !f.config.latency_tracking {
         return;
@@ -212,7 +212,7 @@ pub fn latency_stats(f: &Figures, text: &mut String) {
     }
 }
 
-pub fn keyspace(f: &Figures, text: &mut String) {
+pub(crate) fn keyspace(f: &Figures, text: &mut String) {
     text.push_str("# Keyspace\r\n");
     for (db, facts) in f.databases.iter().enumerate().filter(|(_, facts)| facts.keys > 0) {
         let DatabaseFacts { keys, expires, average_ttl_ms, timed_hashes, .. } = facts;
@@ -221,7 +221,7 @@ pub fn keyspace(f: &Figures, text: &mut String) {
     }
 }
 
-pub fn cores(f: &Figures, text: &mut String) {
+pub(crate) fn cores(f: &Figures, text: &mut String) {
     text.push_str("# Cores\r\n");
     for (id, core) in f.cores.iter().enumerate() {
         let counters = &core.counters;

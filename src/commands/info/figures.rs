@@ -18,13 +18,13 @@ const ACTIVE_MS: i64 = 512;
 
 /// Figures that are expensive to collect and that only some sections show.
 #[derive(Clone, Copy)]
-pub struct ExtraFigures {
+pub(crate) struct ExtraFigures {
     pub per_command: bool,
     pub channels: bool,
 }
 
 /// One core's figures at one moment.
-pub struct CoreFigures {
+pub(crate) struct CoreFigures {
     pub counters: Counters,
     pub keyspace: KeyspaceFacts,
     pub clients: ClientFigures,
@@ -42,7 +42,7 @@ pub struct CoreFigures {
 }
 
 #[derive(Clone, Copy, Default)]
-pub struct ClientFigures {
+pub(crate) struct ClientFigures {
     pub connected: usize,
     /// Clients that have sent or got something within [`ACTIVE_MS`].
     pub active: usize,
@@ -58,7 +58,7 @@ pub struct ClientFigures {
 }
 
 impl CoreFigures {
-    pub fn take(core: &mut Core, wanted: ExtraFigures) -> Self {
+    pub(crate) fn take(core: &mut Core, wanted: ExtraFigures) -> Self {
         let mut keyspace = core.keyspace_facts();
         keyspace.stats.add(&core.scratch.stats);
         let names = |shard| if wanted.channels { core.pubsub.channels(shard, None) } else { Vec::new() };
@@ -78,7 +78,7 @@ impl CoreFigures {
         }
     }
 
-    pub fn keys(&self) -> usize {
+    pub(crate) fn keys(&self) -> usize {
         self.keyspace.databases.iter().map(|database| database.keys).sum()
     }
 }
@@ -119,7 +119,7 @@ impl ClientFigures {
 }
 
 /// The whole node's figures.
-pub struct Figures {
+pub(crate) struct Figures {
     pub node: Arc<Node>,
     pub config: Arc<Config>,
     /// Milliseconds since 1970.
@@ -150,7 +150,7 @@ pub struct Figures {
 
 impl Figures {
     /// Adds up the cores' figures; `core` is the asking one.
-    pub fn of(core: &Core, cores: Vec<CoreFigures>) -> Self {
+    pub(crate) fn of(core: &Core, cores: Vec<CoreFigures>) -> Self {
         let memory = memory::balances();
         if memory::counted() <= core.config.maxmemory {
             core.node.evictions.exceeded.note(false, || core.node.uptime_micros());

@@ -9,7 +9,7 @@ use kvshard::keyspace::sizes::{KINDS, KeySizes, START, SizesCursor};
 const KEYS_A_TURN: usize = 2000;
 
 /// Counts the keys on `cores` cores, then continues with the gather that `then` builds from the sizes.
-pub fn counted(cores: usize, then: impl FnOnce(KeySizes) -> Gather + 'static) -> Gather {
+pub(crate) fn counted(cores: usize, then: impl FnOnce(KeySizes) -> Gather + 'static) -> Gather {
     slice(vec![Some(START); cores], KeySizes::default(), Box::new(then))
 }
 
@@ -30,7 +30,7 @@ fn slice(cursors: Vec<Option<SizesCursor>>, mut sum: KeySizes, then: Box<dyn FnO
     gather.awaiting_all_keys().in_next_turn()
 }
 
-pub fn write(f: &Figures, text: &mut String) {
+pub(crate) fn write(f: &Figures, text: &mut String) {
     text.push_str("# Keysizes\r\n");
     for ((db, kind), histogram) in &f.key_sizes.0 {
         let bins: Vec<String> = histogram.iter().map(|(size, keys)| format!("{}={keys}", with_unit(*size))).collect();

@@ -17,9 +17,9 @@ use kvshard::command::{AclCategory, Arg, ArgFlags, ArgKind, Command};
 use kvshard::keyspace::sizes::KeySizes;
 use kvshard::{Args, Change, Error, Flags, Group, Reply, Route, Spec, Version};
 
-pub static COMMANDS: &[&NodeCommand] = &[&INFO];
+pub(crate) static COMMANDS: &[&NodeCommand] = &[&INFO];
 
-pub static INFO: NodeCommand = Command {
+pub(crate) static INFO: NodeCommand = Command {
     spec: Spec {
         name: "info",
         group: Group::Server,

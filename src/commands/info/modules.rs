@@ -5,14 +5,14 @@ use super::lines;
 use kvconfig::modules::{BUILT_IN, Module};
 use std::collections::BTreeMap;
 
-pub fn list(_f: &Figures, text: &mut String) {
+pub(crate) fn list(_f: &Figures, text: &mut String) {
     text.push_str("# Modules\r\n");
     for Module { name, version, .. } in BUILT_IN {
         lines!(text, "module" => format!("name={name},ver={version},api=1,filters=0,usedby=[],using=[],options=[]"),);
     }
 }
 
-pub fn search(f: &Figures, text: &mut String) {
+pub(crate) fn search(f: &Figures, text: &mut String) {
     let (mut indexes, mut all) = (BTreeMap::<&[u8], kvsearch::Figures>::new(), kvsearch::Figures::default());
     for part in f.cores.iter().flat_map(|core| &core.keyspace.indexes) {
         indexes.entry(&part.definition.name).or_default().add(&part.figures);

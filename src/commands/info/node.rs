@@ -28,7 +28,7 @@ static EXECUTABLE: LazyLock<String> =
     LazyLock::new(|| std::env::current_exe().map(|path| path.display().to_string()).unwrap_or_default());
 static OPERATING_SYSTEM: LazyLock<String> = LazyLock::new(operating_system);
 
-pub fn server(f: &Figures, text: &mut String) {
+pub(crate) fn server(f: &Figures, text: &mut String) {
     let config = &f.config;
     let uptime = f.node.started.elapsed().as_secs();
     let config_file = f.node.config_file.as_ref().map(|path| path.display().to_string()).unwrap_or_default();
@@ -129,7 +129,7 @@ fn operating_system() -> String {
     format!("{} {} {}", word(&names.sysname), word(&names.release), word(&names.machine))
 }
 
-pub fn clients(f: &Figures, text: &mut String) {
+pub(crate) fn clients(f: &Figures, text: &mut String) {
     let (paused_reason, paused_actions, paused_until_ms) = pause(f);
     text.push_str("# Clients\r\n");
     lines!(text,
@@ -166,7 +166,7 @@ fn pause(f: &Figures) -> (&'static str, &'static str, i64) {
     }
 }
 
-pub fn memory(f: &Figures, text: &mut String) {
+pub(crate) fn memory(f: &Figures, text: &mut String) {
     let used = f.memory.total();
     let peak = f.memory_peak;
     let (active, resident) = (used + slabs::usage().reclaimable as u64, memory::resident().unwrap_or(used));
@@ -259,7 +259,7 @@ fn memory_by_use(f: &Figures, text: &mut String) {
     }
 }
 
-pub fn persistence(f: &Figures, text: &mut String) {
+pub(crate) fn persistence(f: &Figures, text: &mut String) {
     let persistence = &f.node.persistence;
     let rdb = persistence.rdb();
     let running = rdb.running.filter(|running| matches!(running.saving, Saving::Background | Saving::Replicas { .. }));
@@ -342,7 +342,7 @@ fn loading(progress: &LoadProgress, text: &mut String) {
     );
 }
 
-pub fn replication(f: &Figures, text: &mut String) {
+pub(crate) fn replication(f: &Figures, text: &mut String) {
     let (replication, facts) = (&f.node.replication, f.node.replication.facts());
     text.push_str("# Replication\r\n");
     lines!(text,
@@ -424,7 +424,7 @@ fn following(f: &Figures, upstream: &Upstream, text: &mut String) {
     );
 }
 
-pub fn cpu(f: &Figures, text: &mut String) {
+pub(crate) fn cpu(f: &Figures, text: &mut String) {
     let seconds = |micros: u64| format!("{}.{:06}", micros / 1_000_000, micros % 1_000_000);
     let (all, children) = (CpuTime::of(libc::RUSAGE_SELF), CpuTime::of(libc::RUSAGE_CHILDREN));
     // The first core stands for Redis's main thread; section `cores` shows every core.
@@ -440,12 +440,12 @@ pub fn cpu(f: &Figures, text: &mut String) {
     );
 }
 
-pub fn cluster(f: &Figures, text: &mut String) {
+pub(crate) fn cluster(f: &Figures, text: &mut String) {
     text.push_str("# Cluster\r\n");
     lines!(text, "cluster_enabled" => yes(f.config.cluster_enabled),);
 }
 
-pub fn sentinel(f: &Figures, text: &mut String) {
+pub(crate) fn sentinel(f: &Figures, text: &mut String) {
     text.push_str("# Sentinel\r\n");
     text.push_str(&f.node.sentinel_info.lock().unwrap_or_else(PoisonError::into_inner));
 }

@@ -5,7 +5,7 @@ use kvshard::command::{Arg, ArgFlags, ArgKind, BeginSearch, FindKeys, KeyAccess,
 use kvshard::{Change, Flags, Reply};
 
 /// COMMAND INFO's ten elements.
-pub fn info(r: &mut Reply<'_>, command: &Registered) {
+pub(crate) fn info(r: &mut Reply<'_>, command: &Registered) {
     let (spec, flags) = (command.spec, command.flags());
     let range = LegacyRange::of(spec);
     let movable = if range.movable { Flags::MOVABLE_KEYS } else { Flags::NONE };
@@ -38,7 +38,7 @@ fn names<'a>(r: &mut Reply<'_>, names: impl Iterator<Item = &'a str>) {
 }
 
 /// Writes the access flags of a key.
-pub fn access(r: &mut Reply<'_>, access: KeyAccess) {
+pub(crate) fn access(r: &mut Reply<'_>, access: KeyAccess) {
     names(r, KeyAccess::NAMES.iter().filter(|(bit, _)| access.has(*bit)).map(|(_, name)| *name));
 }
 
@@ -87,7 +87,7 @@ fn step(r: &mut Reply<'_>, kind: &str, numbers: &[(&str, i32)]) {
 }
 
 /// COMMAND DOCS' map.
-pub fn docs(r: &mut Reply<'_>, command: &Registered) {
+pub(crate) fn docs(r: &mut Reply<'_>, command: &Registered) {
     let spec = command.spec;
     let replacement = spec.deprecated.map(|(_, replacement)| replacement).filter(|replacement| !replacement.is_empty());
     let documented = |text: &'static str| Some(text).filter(|text| !text.is_empty());

@@ -14,7 +14,7 @@ use kvshard::command::{
 };
 use kvshard::{Change, Error, Flags, Group, Reply, Route, Spec, glob};
 
-pub static COMMANDS: &[&NodeCommand] = &[
+pub(crate) static COMMANDS: &[&NodeCommand] = &[
     &COMMAND,
     &COMMAND_COUNT,
     &COMMAND_LIST,
@@ -49,7 +49,7 @@ fn commands(registry: &Registry) -> Vec<&'static Registered> {
     commands
 }
 
-pub static COMMAND: NodeCommand = Command {
+pub(crate) static COMMAND: NodeCommand = Command {
     spec: Spec {
         name: "command",
         summary: "Describes all commands.",
@@ -68,7 +68,7 @@ fn command(c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
     Ok(Action::Done)
 }
 
-pub static COMMAND_COUNT: NodeCommand =
+pub(crate) static COMMAND_COUNT: NodeCommand =
     Command { spec: Spec { name: "command|count", summary: "Counts the commands.", arity: 2, ..COMMON }, run: count };
 
 fn count(c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
@@ -76,7 +76,7 @@ fn count(c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
     Ok(Action::Done)
 }
 
-pub static COMMAND_LIST: NodeCommand = Command {
+pub(crate) static COMMAND_LIST: NodeCommand = Command {
     spec: Spec {
         name: "command|list",
         since: "7.0.0",
@@ -137,7 +137,7 @@ fn list(c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
     Ok(Action::Done)
 }
 
-pub static COMMAND_INFO: NodeCommand = Command {
+pub(crate) static COMMAND_INFO: NodeCommand = Command {
     spec: Spec {
         name: "command|info",
         summary: "Describes commands, all or those named.",
@@ -165,7 +165,7 @@ fn info(c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
     Ok(Action::Done)
 }
 
-pub static COMMAND_DOCS: NodeCommand = Command {
+pub(crate) static COMMAND_DOCS: NodeCommand = Command {
     spec: Spec {
         name: "command|docs",
         since: "7.0.0",
@@ -193,7 +193,7 @@ fn docs(c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
     Ok(Action::Done)
 }
 
-pub static COMMAND_GETKEYS: NodeCommand = Command {
+pub(crate) static COMMAND_GETKEYS: NodeCommand = Command {
     spec: Spec {
         name: "command|getkeys",
         summary: "Picks the keys out of a command line.",
@@ -213,7 +213,7 @@ fn get_keys(c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
     Ok(Action::Done)
 }
 
-pub static COMMAND_GETKEYSANDFLAGS: NodeCommand = Command {
+pub(crate) static COMMAND_GETKEYSANDFLAGS: NodeCommand = Command {
     spec: Spec {
         name: "command|getkeysandflags",
         since: "7.0.0",
@@ -273,7 +273,7 @@ fn keys_of_line(c: &Call<'_>) -> Result<Vec<KeyUse>, Error> {
     Ok(keys)
 }
 
-pub static COMMAND_HELP: NodeCommand = Command {
+pub(crate) static COMMAND_HELP: NodeCommand = Command {
     spec: Spec { name: "command|help", since: "5.0.0", summary: "Lists the subcommands.", arity: 2, ..COMMON },
     run: help,
 };

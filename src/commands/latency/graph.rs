@@ -9,7 +9,7 @@ const LINES: u64 = 4;
 const MARKS: &[u8] = b"_o#";
 
 /// `now`: seconds since 1970.
-pub fn draw(name: &str, event: &LatencyEvent, now: i64) -> String {
+pub(crate) fn draw(name: &str, event: &LatencyEvent, now: i64) -> String {
     let latencies = || event.samples.iter().map(|&(_, ms)| ms);
     let (low, high) = (latencies().min().unwrap_or(0), latencies().max().unwrap_or(0));
     let mut text = format!("{name} - high {high} ms, low {low} ms (all time high {} ms)\n", event.max_ms);

@@ -17,7 +17,7 @@ use kvshard::reply::Aggregate;
 use kvshard::{Change, Error, Flags, Group, Reply, Route, Spec};
 use std::collections::BTreeSet;
 
-pub static COMMANDS: &[&NodeCommand] = &[
+pub(crate) static COMMANDS: &[&NodeCommand] = &[
     &LATENCY,
     &LATENCY_LATEST,
     &LATENCY_HISTORY,
@@ -40,7 +40,7 @@ const SPEC: Spec = Spec {
 
 const EVENT: &[Arg] = &[Arg::new("event", ArgKind::String)];
 
-pub static LATENCY: NodeCommand = Command {
+pub(crate) static LATENCY: NodeCommand = Command {
     spec: Spec {
         name: "latency",
         summary: "A container for latency diagnostics commands.",
@@ -71,7 +71,7 @@ fn word(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).into_owned()
 }
 
-pub static LATENCY_LATEST: NodeCommand = Command {
+pub(crate) static LATENCY_LATEST: NodeCommand = Command {
     spec: Spec { name: "latency|latest", summary: "Shows the last sample of every event.", arity: 2, ..SPEC },
     run: latest,
 };
@@ -93,7 +93,7 @@ fn latest(_c: &mut Call<'_>, _r: &mut Reply<'_>) -> Result<Action, Error> {
     })
 }
 
-pub static LATENCY_HISTORY: NodeCommand = Command {
+pub(crate) static LATENCY_HISTORY: NodeCommand = Command {
     spec: Spec { name: "latency|history", summary: "Lists the samples of an event.", arity: 3, args: EVENT, ..SPEC },
     run: history,
 };
@@ -112,7 +112,7 @@ fn history(c: &mut Call<'_>, _r: &mut Reply<'_>) -> Result<Action, Error> {
     })
 }
 
-pub static LATENCY_GRAPH: NodeCommand = Command {
+pub(crate) static LATENCY_GRAPH: NodeCommand = Command {
     spec: Spec { name: "latency|graph", summary: "Draws the samples of an event.", arity: 3, args: EVENT, ..SPEC },
     run: graph_command,
 };
@@ -128,7 +128,7 @@ fn graph_command(c: &mut Call<'_>, _r: &mut Reply<'_>) -> Result<Action, Error> 
     })
 }
 
-pub static LATENCY_RESET: NodeCommand = Command {
+pub(crate) static LATENCY_RESET: NodeCommand = Command {
     spec: Spec {
         name: "latency|reset",
         summary: "Forgets the samples of events, or all.",
@@ -152,7 +152,7 @@ fn reset(c: &mut Call<'_>, _r: &mut Reply<'_>) -> Result<Action, Error> {
     })))
 }
 
-pub static LATENCY_DOCTOR: NodeCommand = Command {
+pub(crate) static LATENCY_DOCTOR: NodeCommand = Command {
     spec: Spec { name: "latency|doctor", summary: "Explains in words what took long.", arity: 2, ..SPEC },
     run: doctor,
 };
@@ -164,7 +164,7 @@ fn doctor(_c: &mut Call<'_>, _r: &mut Reply<'_>) -> Result<Action, Error> {
     })
 }
 
-pub static LATENCY_HISTOGRAM: NodeCommand = Command {
+pub(crate) static LATENCY_HISTOGRAM: NodeCommand = Command {
     spec: Spec {
         name: "latency|histogram",
         since: "7.0.0",
@@ -248,7 +248,7 @@ fn write_histogram(r: &mut Reply<'_>, histogram: &Histogram) {
     }
 }
 
-pub static LATENCY_HELP: NodeCommand = Command {
+pub(crate) static LATENCY_HELP: NodeCommand = Command {
     spec: Spec {
         name: "latency|help",
         summary: "Describes the subcommands.",

@@ -48,7 +48,7 @@ impl Summary {
 }
 
 /// `now`: seconds since 1970.
-pub fn write(monitor: &LatencyMonitor, config: &Config, now: i64) -> String {
+pub(crate) fn write(monitor: &LatencyMonitor, config: &Config, now: i64) -> String {
     let mut events: Vec<_> = monitor.events().collect();
     events.sort_unstable_by_key(|(name, _)| *name);
     if events.is_empty() {

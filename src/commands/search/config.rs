@@ -20,7 +20,7 @@ const OPTIONS: &[(&str, &str)] = &[
     ("DEFAULT_DIALECT", "search-default-dialect"),
 ];
 
-pub fn settings(config: &Config) -> Settings {
+pub(crate) fn settings(config: &Config) -> Settings {
     let limit = |results: i64| usize::try_from(results).unwrap_or(1 << 31);
     Settings {
         timeout_ms: config.search_timeout,
@@ -35,7 +35,7 @@ pub fn settings(config: &Config) -> Settings {
     }
 }
 
-pub static FT_CONFIG: NodeCommand = Command {
+pub(crate) static FT_CONFIG: NodeCommand = Command {
     spec: Spec {
         name: "ft.config",
         group: Group::Search,

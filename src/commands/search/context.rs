@@ -22,7 +22,7 @@ const PARTIAL: Error = Error::Text(
 const MAY_NOT_DELETE: Error = Error::Text("NOPERM User does not have the required permissions to delete the index's documents");
 
 /// One call of a command, for all its rounds.
-pub struct Invocation {
+pub(crate) struct Invocation {
     command: &'static Registered,
     session: Session,
     /// `None`: the user may do everything.
@@ -37,7 +37,7 @@ pub struct Invocation {
 }
 
 impl Invocation {
-    pub fn of(c: &mut Call<'_>) -> Invocation {
+    pub(crate) fn of(c: &mut Call<'_>) -> Invocation {
         let client = &c.core.connections[c.connection].client;
         Invocation {
             command: c.command,
@@ -51,12 +51,12 @@ impl Invocation {
     }
 
     /// When the command's time is up, milliseconds since 1970.
-    pub fn deadline_ms(&self) -> i64 {
+    pub(crate) fn deadline_ms(&self) -> i64 {
         if self.timeout_ms == 0 { i64::MAX } else { self.began_ms.saturating_add_unsigned(self.timeout_ms) }
     }
 
     /// Calls a handler or a continuation. Fails if a slot has begun to leave since the last call.
-    pub fn with_context<T>(
+    pub(crate) fn with_context<T>(
         &mut self,
         core: &mut Core,
         call: impl FnOnce(&mut Context<'_>) -> Result<T, Error>,
@@ -93,7 +93,7 @@ impl Invocation {
     }
 
     /// Fails unless the user may delete every key that the index can hold.
-    pub fn check_deletion(&self, index: &Definition) -> Result<(), Error> {
+    pub(crate) fn check_deletion(&self, index: &Definition) -> Result<(), Error> {
         if index.prefixes.iter().all(|prefix| self.may_use(prefix, Access::WRITE)) { Ok(()) } else { Err(MAY_NOT_DELETE) }
     }
 

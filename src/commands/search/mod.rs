@@ -15,7 +15,7 @@ use kvshard::command::Command;
 use kvshard::{Error, Flags, Reply, Shard, Spec};
 use std::sync::{Arc, LazyLock};
 
-pub fn commands() -> impl Iterator<Item = &'static NodeCommand> {
+pub(crate) fn commands() -> impl Iterator<Item = &'static NodeCommand> {
     static COMMANDS: LazyLock<Vec<NodeCommand>> = LazyLock::new(|| {
         let of =
             |spec: Spec| -> NodeCommand { Command { spec: Spec { flags: spec.flags | Flags::SHOWS_KEYSPACE, ..spec }, run } };

@@ -30,7 +30,7 @@ struct Parked {
 }
 
 /// Sends a round to the cores. Its continuation writes the reply, or sends the next round.
-pub fn scatter(mut invocation: Invocation, Round { tasks, then }: Round, core: &Core) -> Gather {
+pub(crate) fn scatter(mut invocation: Invocation, Round { tasks, then }: Round, core: &Core) -> Gather {
     let (deadline_ms, is_pause) = (invocation.deadline_ms(), tasks.is_empty());
     let finish: Finish = Box::new(move |core, _, parts, reply| {
         let tasks = parts.into_iter().filter_map(|part| part.downcast::<Outcome>().ok()).map(|outcome| *outcome);
@@ -91,7 +91,7 @@ fn run_slice(shard: &mut Shard, home: ShardId, task: &mut dyn Task, deadline_ms:
 }
 
 /// Runs a round, and all that follow it, without a pause.
-pub fn run_on_held_shards(
+pub(crate) fn run_on_held_shards(
     c: &mut Call<'_>,
     mut invocation: Invocation,
     mut round: Round,

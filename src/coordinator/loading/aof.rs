@@ -160,37 +160,37 @@ pub(super) struct Subject<'p> {
 }
 
 impl<'p> Subject<'p> {
-    pub fn of(place: &'p AofLocation, entry: &Entry) -> Self {
+    pub(crate) fn of(place: &'p AofLocation, entry: &Entry) -> Self {
         Subject { name: String::from_utf8_lossy(&entry.name).into_owned(), path: entry.path(&place.directory), place }
     }
 
-    pub fn open(&self) -> Result<Source, LoadError> {
+    pub(crate) fn open(&self) -> Result<Source, LoadError> {
         Source::open(&self.path).or_else(|error| {
             let (path, reason) = (self.path.display(), os_reason(&error));
             fatal(format!("Fatal error: can't open the append log file {path} for reading: {reason}"))
         })
     }
 
-    pub fn corrupt<T>(&self, corrupt: Corrupt) -> Result<T, LoadError> {
+    pub(crate) fn corrupt<T>(&self, corrupt: Corrupt) -> Result<T, LoadError> {
         log::warning(&corrupt.message(&self.name));
         self.damaged(&corrupt.fault, corrupt.offset)
     }
 
-    pub fn damaged<T>(&self, damage: &impl std::fmt::Display, offset: u64) -> Result<T, LoadError> {
+    pub(crate) fn damaged<T>(&self, damage: &impl std::fmt::Display, offset: u64) -> Result<T, LoadError> {
         let (path, remedy) = (self.path.display(), self.remedy());
         fatal(format!("The append only file {path} is corrupt at offset {offset}: {damage}. {remedy}"))
     }
 
-    pub fn unreadable<T>(&self, error: &io::Error) -> Result<T, LoadError> {
+    pub(crate) fn unreadable<T>(&self, error: &io::Error) -> Result<T, LoadError> {
         fatal(format!("Unrecoverable error reading the append only file {}: {}", self.name, os_reason(error)))
     }
 
-    pub fn remedy(&self) -> String {
+    pub(crate) fn remedy(&self) -> String {
         format!("Make a backup of the directory, then run kvcore --check-aof --fix {}", self.to_fix().display())
     }
 
     /// What `--check-aof --fix` is to be given. Through the manifest it cuts segments, but of other files only the last.
-    pub fn to_fix(&self) -> &Path {
+    pub(crate) fn to_fix(&self) -> &Path {
         let manifest = std::fs::read(&self.place.manifest).ok().and_then(|text| Manifest::parse(&text).ok());
         let paths = |manifest: &Manifest| manifest.incremental().iter().map(|entry| entry.path(&self.place.directory)).collect();
         let incremental: Vec<_> = manifest.as_ref().map_or_else(Vec::new, paths);

@@ -33,7 +33,7 @@ pub(super) struct HugeValues {
 }
 
 impl HugeValues {
-    pub fn new(session: &mut Session<'_>) -> Result<Self, LoadError> {
+    pub(crate) fn new(session: &mut Session<'_>) -> Result<Self, LoadError> {
         let (sender, receiver) = bounded(1);
         session.tell_first(Load::SendDecoder(sender));
         // The cores answer when they have freed the former data set.
@@ -46,17 +46,17 @@ impl HugeValues {
     }
 
     /// The most bytes that the reader should get between two calls of [`HugeValues::relieve`].
-    pub fn chunk_bytes_max(&self) -> usize {
+    pub(crate) fn chunk_bytes_max(&self) -> usize {
         self.bytes_min
     }
 
     /// Whether the next record is what is left of a huge stream.
-    pub fn is_within_stream(&self) -> bool {
+    pub(crate) fn is_within_stream(&self) -> bool {
         !self.stream.is_empty()
     }
 
     /// Call between chunks. If the reader has buffered much of a value of database `db`, loads that part, or all of the value.
-    pub fn relieve(
+    pub(crate) fn relieve(
         &mut self,
         session: &mut Session<'_>,
         reader: &mut FileReader,
@@ -89,7 +89,7 @@ impl HugeValues {
     }
 
     /// Sends a huge stream to its owner: the parts that the cores have decoded, and the record with the remainder.
-    pub fn end_stream(
+    pub(crate) fn end_stream(
         &mut self,
         session: &mut Session<'_>,
         record: &Record<'_>,
@@ -100,7 +100,7 @@ impl HugeValues {
         send(session, db, self.decode(record).map_err(|error| unreadable(path, &error))?)
     }
 
-    pub fn finish(self, session: &Session<'_>) {
+    pub(crate) fn finish(self, session: &Session<'_>) {
         session.tell_first(Load::Dictionaries(self.dictionaries));
     }
 

@@ -11,7 +11,7 @@ use std::path::Path;
 const TEMPORARY: [(&str, &str); 3] = [("temp-", ".rdb"), ("temp-rewriteaof-bg-", ".aof"), ("temp-rewriteaof-", ".aof")];
 
 /// Removes the leftover files in `directory`, and logs each.
-pub fn remove(disk: &mut impl FileLayer, directory: &Path) {
+pub(crate) fn remove(disk: &mut impl FileLayer, directory: &Path) {
     let Ok(entries) = std::fs::read_dir(directory) else { return };
     for entry in entries.flatten() {
         let name = entry.file_name();
@@ -23,7 +23,7 @@ pub fn remove(disk: &mut impl FileLayer, directory: &Path) {
 }
 
 /// Removes a temporary file that no other program can have created.
-pub fn remove_file(disk: &mut impl FileLayer, path: &Path) {
+pub(crate) fn remove_file(disk: &mut impl FileLayer, path: &Path) {
     let shown = path.strip_prefix(".").unwrap_or(path).display();
     match disk.remove(path) {
         Ok(()) => log::notice(&format!("Removed the temporary file {shown}, left over by a process that was killed")),

@@ -62,7 +62,7 @@ const TELL: Duration = Duration::from_secs(10);
 
 /// The result of loading at startup.
 #[derive(Debug, Default)]
-pub struct Loaded {
+pub(crate) struct Loaded {
     /// The files of the append-only directory, also when they were not loaded (`appendonly no`).
     pub manifest: Manifest,
     /// The first id that no operation over several segments has used.
@@ -74,7 +74,7 @@ pub struct Loaded {
 
 /// Why loading failed.
 #[derive(Debug)]
-pub enum LoadError {
+pub(crate) enum LoadError {
     /// Shutdown was requested during the load.
     NodeEnds,
     /// An error message for the user.
@@ -472,7 +472,7 @@ mod tests {
 
     /// Records the order of syncs and renames.
     #[derive(Default)]
-    pub struct Noting(pub Vec<String>);
+    pub(crate) struct Noting(pub Vec<String>);
 
     impl FileLayer for Noting {
         fn create(&mut self, path: &Path) -> io::Result<File> {

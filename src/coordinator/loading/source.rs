@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 /// Bytes that are read at once.
 const CHUNK_BYTES: usize = 256 << 10;
 
-pub struct Source {
+pub(crate) struct Source {
     input: Input,
     /// Used in log messages.
     pub path: PathBuf,
@@ -32,23 +32,23 @@ enum Input {
 
 impl Source {
     /// A data set streamed from a primary. `total` is its size in bytes, if known.
-    pub fn stream(received: Receiver<Received>, total: u64) -> Self {
+    pub(crate) fn stream(received: Receiver<Received>, total: u64) -> Self {
         Source { input: Input::Stream(received), path: "the primary's RDB".into(), len: total, chunk: Vec::new(), used: 0, at: 0 }
     }
 
-    pub fn open(path: &Path) -> io::Result<Self> {
+    pub(crate) fn open(path: &Path) -> io::Result<Self> {
         let file = File::open(path)?;
         let len = file.metadata()?.len();
         Ok(Source { input: Input::File(file), path: path.to_owned(), len, chunk: Vec::new(), used: 0, at: 0 })
     }
 
     /// File offset of the end of the current chunk.
-    pub fn offset(&self) -> u64 {
+    pub(crate) fn offset(&self) -> u64 {
         self.at
     }
 
     /// Whether the file begins with these bytes. Must be called before anything is read.
-    pub fn begins_with(&mut self, bytes: &[u8]) -> Result<bool, LoadError> {
+    pub(crate) fn begins_with(&mut self, bytes: &[u8]) -> Result<bool, LoadError> {
         let chunk = self.next()?;
         let (begins, len) = (chunk.starts_with(bytes), chunk.len());
         self.keep(len);
@@ -56,7 +56,7 @@ impl Source {
     }
 
     /// Whether data is available or the input has ended. Blocks briefly.
-    pub fn is_ready(&mut self) -> Result<bool, LoadError> {
+    pub(crate) fn is_ready(&mut self) -> Result<bool, LoadError> {
         let Input::Stream(received) = &self.input else { return Ok(true) };
         if self.used < self.chunk.len() {
             return Ok(true);
@@ -78,7 +78,7 @@ impl Source {
 
     /// Returns the rest of the current chunk, else the next chunk; empty at the end. A stream must [be ready](Source::is_ready)
     /// first.
-    pub fn next(&mut self) -> Result<&[u8], LoadError> {
+    pub(crate) fn next(&mut self) -> Result<&[u8], LoadError> {
         if self.used < self.chunk.len() {
             return Ok(&self.chunk[std::mem::replace(&mut self.used, self.chunk.len())..]);
         }
@@ -102,19 +102,19 @@ impl Source {
     }
 
     /// As [`Source::next`], but returns at most `bytes_max` bytes.
-    pub fn next_up_to(&mut self, bytes_max: usize) -> Result<&[u8], LoadError> {
+    pub(crate) fn next_up_to(&mut self, bytes_max: usize) -> Result<&[u8], LoadError> {
         let len = self.next()?.len();
         self.keep(len.saturating_sub(bytes_max));
         Ok(&self.chunk[self.used - len.min(bytes_max)..self.used])
     }
 
     /// File offset of the first byte that [`Source::next`] will return.
-    pub fn used_to(&self) -> u64 {
+    pub(crate) fn used_to(&self) -> u64 {
         self.at - (self.chunk.len() - self.used) as u64
     }
 
     /// Treats the file as ending at `len`. No byte beyond that may have been consumed yet.
-    pub fn limit(&mut self, len: u64) {
+    pub(crate) fn limit(&mut self, len: u64) {
         self.len = self.len.min(len);
         let surplus = self.at.saturating_sub(self.len);
         self.chunk.truncate(self.chunk.len() - surplus as usize);
@@ -122,7 +122,7 @@ impl Source {
     }
 
     /// Puts back the last `bytes` bytes that were returned, so that [`Source::next`] returns them again.
-    pub fn keep(&mut self, bytes: usize) {
+    pub(crate) fn keep(&mut self, bytes: usize) {
         self.used -= bytes;
     }
 }

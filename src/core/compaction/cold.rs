@@ -20,7 +20,7 @@ const REST_NANOS_PER_KEY: u64 = 3000;
 const UNDO_REST_MS: u64 = 1000;
 
 #[derive(Default)]
-pub struct ColdWalk {
+pub(crate) struct ColdWalk {
     /// Compression is on, or may have left values.
     is_active: bool,
     walk: Option<Walk>,
@@ -38,14 +38,14 @@ pub struct ColdWalk {
 
 impl ColdWalk {
     #[inline]
-    pub fn advance(&mut self, core: &mut Core) {
+    pub(crate) fn advance(&mut self, core: &mut Core) {
         self.is_active |= core.config.compress_idle_ms > 0;
         if self.is_active && self.pace.is_due(core.last_stamp) {
             self.slice(core);
         }
     }
 
-    pub fn maintain(&mut self, core: &mut Core) {
+    pub(crate) fn maintain(&mut self, core: &mut Core) {
         let Some(shard) = &mut core.shard else { return };
         if core.config.compress_idle_ms == 0 {
             shard.dictionaries.stop();
@@ -54,7 +54,7 @@ impl ColdWalk {
         self.has_hot = self.is_active;
     }
 
-    pub fn rest(&self, core: &Core) -> Option<Duration> {
+    pub(crate) fn rest(&self, core: &Core) -> Option<Duration> {
         let can_go_on = self.has_work() && core.shard.as_deref().is_some_and(Shard::may_compress);
         can_go_on.then(|| self.pace.rest(core.clock.nanos()))
     }

@@ -36,7 +36,7 @@ const PRESSING_PERCENT: u64 = 4;
 
 /// What the cores share.
 #[derive(Default)]
-pub struct Cycles {
+pub(crate) struct Cycles {
     /// The share of its time that each core may take, percent. 0: no cycle is under way.
     pub effort: AtomicU32,
     /// How long cycles have been under way.
@@ -88,7 +88,7 @@ fn effort(config: &Config, gain: u64, used: u64) -> u32 {
 
 /// One core's part.
 #[derive(Default)]
-pub struct Defragmenter {
+pub(crate) struct Defragmenter {
     phase: Phase,
     /// The last cycle whose walk this core has begun.
     joined: u64,
@@ -109,7 +109,7 @@ enum Phase {
 
 impl Defragmenter {
     #[inline]
-    pub fn advance(&mut self, core: &mut Core, wake_all: impl Fn()) {
+    pub(crate) fn advance(&mut self, core: &mut Core, wake_all: impl Fn()) {
         let cycles = &core.node.defrag;
         if !core.node.is_embedded() {
             cycles.waste.watch(core.now, core.config.maxmemory, cycles.effort.load(Relaxed) > 0);
@@ -186,7 +186,7 @@ impl Defragmenter {
         }
     }
 
-    pub fn rest(&self, core: &Core) -> Option<Duration> {
+    pub(crate) fn rest(&self, core: &Core) -> Option<Duration> {
         match self.phase {
             _ if self.releasing.is_some() => Some(REST_MIN),
             Phase::Idle => (core.node.defrag.begun.load(Relaxed) != self.joined).then_some(REST_MIN),

@@ -3,7 +3,7 @@
 //! Both run in slices between commands. With nothing to do, a turn costs a few comparisons.
 
 mod cold;
-pub mod defrag;
+pub(crate) mod defrag;
 mod pace;
 mod waste;
 mod zstd;
@@ -17,7 +17,7 @@ use std::sync::Mutex;
 use std::time::Duration;
 
 /// How a load trains dictionaries; `None` if compression is off.
-pub fn training_for_loads(config: &Config) -> Option<Train> {
+pub(crate) fn training_for_loads(config: &Config) -> Option<Train> {
     /// A training takes several megabytes, so cores take turns.
     static TRAINING: Mutex<()> = Mutex::new(());
     (config.compress_idle_ms > 0).then_some(|sample| {
@@ -28,7 +28,7 @@ pub fn training_for_loads(config: &Config) -> Option<Train> {
 }
 
 #[derive(Default)]
-pub struct Compaction {
+pub(crate) struct Compaction {
     defrag: defrag::Defragmenter,
     cold: cold::ColdWalk,
 }
@@ -36,19 +36,19 @@ pub struct Compaction {
 impl Compaction {
     /// Does the slices that are due. `wake_all` makes all cores take a turn.
     #[inline]
-    pub fn advance(&mut self, core: &mut Core, wake_all: impl Fn()) {
+    pub(crate) fn advance(&mut self, core: &mut Core, wake_all: impl Fn()) {
         self.defrag.advance(core, wake_all);
         self.cold.advance(core);
     }
 
     /// Call this several times a second.
-    pub fn maintain(&mut self, core: &mut Core) {
+    pub(crate) fn maintain(&mut self, core: &mut Core) {
         slabs::flush_cache();
         self.cold.maintain(core);
     }
 
     /// The time until the next slice. `None`: no work is under way that could go on.
-    pub fn rest(&self, core: &Core) -> Option<Duration> {
+    pub(crate) fn rest(&self, core: &Core) -> Option<Duration> {
         self.defrag.rest(core).into_iter().chain(self.cold.rest(core)).min()
     }
 }

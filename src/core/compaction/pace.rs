@@ -4,10 +4,10 @@ use crate::observe::clock::Clock;
 use std::time::Duration;
 
 /// Shorter sleeps cost more than they yield.
-pub const REST_MIN: Duration = Duration::from_micros(100);
+pub(crate) const REST_MIN: Duration = Duration::from_micros(100);
 
 #[derive(Default)]
-pub struct Pace {
+pub(crate) struct Pace {
     /// When the next slice may begin, on the core's clock.
     due_nanos: u64,
     percent: u32,
@@ -15,29 +15,29 @@ pub struct Pace {
 
 impl Pace {
     /// A greater share ends the present rest.
-    pub fn set_share(&mut self, percent: u32) {
+    pub(crate) fn set_share(&mut self, percent: u32) {
         if percent > std::mem::replace(&mut self.percent, percent) {
             self.due_nanos = 0;
         }
     }
 
-    pub fn is_due(&self, now_nanos: u64) -> bool {
+    pub(crate) fn is_due(&self, now_nanos: u64) -> bool {
         now_nanos >= self.due_nanos
     }
 
-    pub fn rest(&self, now_nanos: u64) -> Duration {
+    pub(crate) fn rest(&self, now_nanos: u64) -> Duration {
         Duration::from_nanos(self.due_nanos.saturating_sub(now_nanos)).max(REST_MIN)
     }
 
     /// Records a slice of `nanos` that has just ended. A late slice shortens the next rest, as a busy core's turns come when they may.
-    pub fn charge(&mut self, now_nanos: u64, nanos: u64) {
+    pub(crate) fn charge(&mut self, now_nanos: u64, nanos: u64) {
         let period = nanos * 100 / u64::from(self.percent.max(1));
         self.due_nanos = (self.due_nanos + period).max(now_nanos);
     }
 }
 
 /// Repeats a step for about `micros`, at least once. Returns whether it has more to do, and the nanoseconds taken.
-pub fn run_slice(clock: &Clock, micros: u32, mut step: impl FnMut() -> bool) -> (bool, u64) {
+pub(crate) fn run_slice(clock: &Clock, micros: u32, mut step: impl FnMut() -> bool) -> (bool, u64) {
     let (began, limit) = (clock.nanos(), u64::from(micros) * 1000);
     loop {
         let (has_more, nanos) = (step(), clock.nanos() - began);

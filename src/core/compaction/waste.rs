@@ -17,7 +17,7 @@ const HOLD_MS: i64 = 200;
 
 /// What the cores share.
 #[derive(Default)]
-pub struct Waste {
+pub(crate) struct Waste {
     checked_ms: AtomicI64,
     holds_until_ms: AtomicI64,
     last: Mutex<Look>,
@@ -32,13 +32,13 @@ struct Look {
 
 impl Waste {
     #[inline]
-    pub fn holds_writers(&self, now_ms: i64) -> bool {
+    pub(crate) fn holds_writers(&self, now_ms: i64) -> bool {
         (1..=2 * HOLD_MS).contains(&(self.holds_until_ms.load(Relaxed) - now_ms))
     }
 
     /// Call this between slices of work. `is_defragmenting`: a cycle is under way.
     #[inline]
-    pub fn watch(&self, now_ms: i64, maxmemory: u64, is_defragmenting: bool) {
+    pub(crate) fn watch(&self, now_ms: i64, maxmemory: u64, is_defragmenting: bool) {
         if now_ms.abs_diff(self.checked_ms.load(Relaxed)) >= CLOSE_LOOK_MS {
             self.checked_ms.store(now_ms, Relaxed);
             self.look(now_ms, maxmemory, is_defragmenting);

@@ -10,7 +10,7 @@ const SAMPLE_PER_DICTIONARY: usize = 16;
 const LEVEL: i32 = 3;
 
 /// Takes up to a tenth of a second. A sample that is too small or too uniform for a dictionary gives plain Zstandard.
-pub fn train(sample: &Sample) -> Codec {
+pub(crate) fn train(sample: &Sample) -> Codec {
     let mut dictionary = vec![0; sample.bytes.len() / SAMPLE_PER_DICTIONARY];
     let len = zstd_safe::train_from_buffer(&mut dictionary[..], &sample.bytes, &sample.lengths).unwrap_or(0);
     let mut context = CCtx::create();

@@ -9,7 +9,7 @@ use std::collections::VecDeque;
 
 /// Each queue has positions of this log, in order.
 #[derive(Default)]
-pub struct Dependencies {
+pub(crate) struct Dependencies {
     /// The transactions of which this log has a block, until they are committed.
     uncommitted: VecDeque<(u64, CommitLatch)>,
     /// How many of these have their block written here.
@@ -22,23 +22,23 @@ pub struct Dependencies {
 
 impl Dependencies {
     #[inline]
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.uncommitted.is_empty() && self.refused.is_empty()
     }
 
-    pub fn add_block(&mut self, position: u64, latch: CommitLatch) {
+    pub(crate) fn add_block(&mut self, position: u64, latch: CommitLatch) {
         if let Some((_, earlier)) = self.uncommitted.back() {
             latch.follow(earlier);
         }
         self.uncommitted.push_back((position, latch));
     }
 
-    pub fn add_refused(&mut self, position: u64, until: Until) {
+    pub(crate) fn add_refused(&mut self, position: u64, until: Until) {
         self.refused.push_back((position, until));
     }
 
     /// Counts the blocks up to `written`. Returns the last of those positions that waits for no other log.
-    pub fn advance(&mut self, written: u64) -> u64 {
+    pub(crate) fn advance(&mut self, written: u64) -> u64 {
         for (_, latch) in self.uncommitted.range(self.written_blocks..).take_while(|(position, _)| *position <= written) {
             latch.clone().count_block(&mut self.sleepers);
             self.written_blocks += 1;
@@ -55,11 +55,11 @@ impl Dependencies {
     }
 
     /// Asks for `core` to be woken when its next transaction commits. False: that has happened.
-    pub fn wake_at_commit(&self, core: ShardId) -> bool {
+    pub(crate) fn wake_at_commit(&self, core: ShardId) -> bool {
         self.uncommitted.front().is_none_or(|(_, latch)| latch.wake_at_commit(core))
     }
 
-    pub fn next_sleeper(&mut self) -> Option<ShardId> {
+    pub(crate) fn next_sleeper(&mut self) -> Option<ShardId> {
         self.sleepers.pop()
     }
 }

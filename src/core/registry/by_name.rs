@@ -6,7 +6,7 @@
 use super::Registered;
 
 #[derive(Clone, Default)]
-pub struct ByName {
+pub(crate) struct ByName {
     /// A power of two in size, at most half full.
     slots: Vec<Option<Slot>>,
     len: usize,
@@ -49,7 +49,7 @@ impl ByName {
     }
 
     #[inline]
-    pub fn get(&self, word: &[u8]) -> Option<&'static Registered> {
+    pub(crate) fn get(&self, word: &[u8]) -> Option<&'static Registered> {
         if self.slots.is_empty() {
             return None;
         }
@@ -68,7 +68,7 @@ impl ByName {
     }
 
     /// The name must not be there yet.
-    pub fn insert(&mut self, name: &[u8], command: &'static Registered) {
+    pub(crate) fn insert(&mut self, name: &[u8], command: &'static Registered) {
         if 2 * (self.len + 1) > self.slots.len() {
             let bigger = vec![None; (self.slots.len() * 2).max(64)];
             let old = std::mem::replace(&mut self.slots, bigger);
@@ -87,7 +87,7 @@ impl ByName {
     }
 
     /// Rare (`rename-command`): rebuilds the table.
-    pub fn remove(&mut self, name: &[u8]) -> Option<&'static Registered> {
+    pub(crate) fn remove(&mut self, name: &[u8]) -> Option<&'static Registered> {
         let command = self.get(name)?;
         let size = self.slots.len();
         let old = std::mem::replace(&mut self.slots, vec![None; size]);
@@ -96,11 +96,11 @@ impl ByName {
         Some(command)
     }
 
-    pub fn iter(&self) -> impl Iterator<Item = (&[u8], &'static Registered)> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (&[u8], &'static Registered)> {
         self.slots.iter().flatten().map(|slot| (&*slot.name, slot.command))
     }
 
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.len
     }
 }

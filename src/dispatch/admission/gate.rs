@@ -20,15 +20,15 @@ use kvshard::shard::READ_ONLY;
 use kvshard::{Args, Change, Error, Flags, Version};
 
 /// The reply to a write while another node may be the primary.
-pub const FENCED: Error =
+pub(crate) const FENCED: Error =
     Error::Text("NOREPLICAS Writes are fenced: not enough Sentinels confirm that this server is still the master.");
 
 /// The reply to a command that needs memory when there is none.
-pub const OUT_OF_MEMORY: &str = "OOM command not allowed when used memory > 'maxmemory'.";
+pub(crate) const OUT_OF_MEMORY: &str = "OOM command not allowed when used memory > 'maxmemory'.";
 
 /// The gate's decision on one command.
 #[derive(Debug, PartialEq)]
-pub enum Verdict {
+pub(crate) enum Verdict {
     Run,
     /// Keep for EXEC and answer QUEUED.
     Queue,
@@ -47,7 +47,7 @@ pub enum Verdict {
 const SHOWN_MAX: usize = 128;
 
 /// The error for a command that does not exist.
-pub fn unknown_command(args: Args<'_>, version: Version) -> Error {
+pub(crate) fn unknown_command(args: Args<'_>, version: Version) -> Error {
     if args.len() == 1 && version.has(Change::UnknownWithoutArguments) {
         return Error::Bytes([b"ERR unknown command '", beginning(args.at(0), SHOWN_MAX), b"'"].concat());
     }
@@ -76,18 +76,18 @@ fn unknown_subcommand(args: Args<'_>) -> Error {
 }
 
 /// Whether `word` starts a request line or header that a browser can be tricked into sending here. Nothing after it may be run.
-pub fn is_http(word: &[u8]) -> bool {
+pub(crate) fn is_http(word: &[u8]) -> bool {
     word.eq_ignore_ascii_case(b"post") || word.eq_ignore_ascii_case(b"host:")
 }
 
 /// The warning logged for an HTTP request, and the minimum interval between such warnings.
-pub const HTTP_WARNING: &str = "Possible SECURITY ATTACK detected. It looks like somebody is sending POST or Host: commands to Redis. This is \
+pub(crate) const HTTP_WARNING: &str = "Possible SECURITY ATTACK detected. It looks like somebody is sending POST or Host: commands to Redis. This is \
     likely due to an attacker attempting to use Cross Protocol Scripting to compromise your Redis instance. Connection aborted.";
-pub const HTTP_WARNING_PAUSE_MS: i64 = 60_000;
+pub(crate) const HTTP_WARNING_PAUSE_MS: i64 = 60_000;
 
 /// Checks the subcommand and the arity. An error also fails an open transaction.
 #[inline]
-pub fn check_form(command: &'static Registered, args: Args<'_>) -> Result<(), Error> {
+pub(crate) fn check_form(command: &'static Registered, args: Args<'_>) -> Result<(), Error> {
     if !command.subcommands.is_empty() && args.len() >= 2 {
         return Err(unknown_subcommand(args));
     }
@@ -98,7 +98,7 @@ pub fn check_form(command: &'static Registered, args: Args<'_>) -> Result<(), Er
 }
 
 /// What EXEC answers if its commands are not admitted.
-pub fn exec_abort(error: &Error) -> Error {
+pub(crate) fn exec_abort(error: &Error) -> Error {
     let why = error.text();
     let why = why.strip_prefix("ERR ").unwrap_or(&why);
     Error::Owned(format!("EXECABORT Transaction discarded because of: {why}"))
@@ -133,12 +133,12 @@ fn refusal_to_show(node: Conditions, any: impl Fn(Flags) -> bool, all: impl Fn(F
 }
 
 /// The error, if any, for commands that were admitted earlier and are about to run.
-pub fn refusal(node: Conditions, any: impl Fn(Flags) -> bool, all: impl Fn(Flags) -> bool) -> Option<Error> {
+pub(crate) fn refusal(node: Conditions, any: impl Fn(Flags) -> bool, all: impl Fn(Flags) -> bool) -> Option<Error> {
     refusal_to_write(node, &any).or_else(|| refusal_to_show(node, &any, all))
 }
 
 /// Runs all checks other than those of `check_form`.
-pub fn check(connection: &Connection, command: &'static Registered, args: Args<'_>, node: Conditions) -> Verdict {
+pub(crate) fn check(connection: &Connection, command: &'static Registered, args: Args<'_>, node: Conditions) -> Verdict {
     let (flags, special) = (command.flags(), connection.client.special);
     if special.has(Special::LOADER) {
         return if connection.client.in_multi() && !flags.has(Flags::NO_QUEUE) { Verdict::Queue } else { Verdict::Run };
@@ -205,12 +205,12 @@ pub fn check(connection: &Connection, command: &'static Registered, args: Args<'
 }
 
 /// Whether the command, or a command that EXEC would run, has any of the flags.
-pub fn runs_any(connection: &Connection, command: &'static Registered, flags: Flags) -> bool {
+pub(crate) fn runs_any(connection: &Connection, command: &'static Registered, flags: Flags) -> bool {
     runs(connection, command, |command| command.flags().any(flags))
 }
 
 /// Whether a client's command, or one that EXEC would run, reads or changes the data set.
-pub fn runs_on_data(connection: &Connection, command: &'static Registered) -> bool {
+pub(crate) fn runs_on_data(connection: &Connection, command: &'static Registered) -> bool {
     !connection.client.special.has(Special::LOADER) && runs(connection, command, Registered::is_on_data)
 }
 
@@ -243,7 +243,7 @@ fn allowed_while_subscribed(command: &'static Registered) -> bool {
 
 /// Records that a client may not run its own command, and returns the error for it.
 #[cold]
-pub fn deny(core: &mut Core, index: ConnectionId, command: &'static Registered, args: Args<'_>, denied: Denied) -> Error {
+pub(crate) fn deny(core: &mut Core, index: ConnectionId, command: &'static Registered, args: Args<'_>, denied: Denied) -> Error {
     core.connections[index].client.last_command = Some(command);
     log_denied(core, index, command, args, denied, Context::of(core.connections[index].client.in_multi()));
     denied.error(command.spec, &core.connections[index].client.user.name, core.config.redis_version)
@@ -251,7 +251,14 @@ pub fn deny(core: &mut Core, index: ConnectionId, command: &'static Registered, 
 
 /// Records a denied command in ACL LOG. `context`: where the command was issued.
 #[cold]
-pub fn log_denied(core: &mut Core, index: ConnectionId, command: &Registered, args: Args<'_>, denied: Denied, context: Context) {
+pub(crate) fn log_denied(
+    core: &mut Core,
+    index: ConnectionId,
+    command: &Registered,
+    args: Args<'_>,
+    denied: Denied,
+    context: Context,
+) {
     let object = denied.object(command.spec, args);
     let (user, line) = (&core.connections[index].client.user, core.describe_client(index).into_bytes());
     let entry = Entry::new(denied.into(), context, object, &user.name, core.now, line);
@@ -259,14 +266,14 @@ pub fn log_denied(core: &mut Core, index: ConnectionId, command: &Registered, ar
 }
 
 /// The REDIRECT error with the primary's address. `None` while a failover to another node is in progress.
-pub fn redirect_to_primary(core: &Core) -> Option<Error> {
+pub(crate) fn redirect_to_primary(core: &Core) -> Option<Error> {
     let facts = core.node.replication.facts();
     let primary = facts.upstream.as_ref().filter(|_| facts.failover == NO_FAILOVER)?;
     Some(Error::Owned(format!("REDIRECT {}:{}", primary.host, primary.port)))
 }
 
 /// Marks a connection that runs a write: the reply must not be sent once another node may be the primary.
-pub fn note_write(core: &mut Core, index: ConnectionId, command: &'static Registered) {
+pub(crate) fn note_write(core: &mut Core, index: ConnectionId, command: &'static Registered) {
     let (is_replica, connection) = (core.is_replica(), &mut core.connections[index]);
     let is_client = !connection.client.special.has(Special::LOADER) && !is_replica;
     connection.link.owes_writes |= is_client && runs_any(connection, command, Flags::WRITE);

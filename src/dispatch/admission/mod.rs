@@ -1,4 +1,4 @@
 //! Whether a command may run: the [`gate`] checks its client and the node, and [`slots`] checks that this node has its keys.
 
-pub mod gate;
-pub mod slots;
+pub(crate) mod gate;
+pub(crate) mod slots;

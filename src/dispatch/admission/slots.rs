@@ -113,7 +113,7 @@ fn exists(shard: &Shard, now: i64) -> impl Fn(usize, &[u8]) -> bool {
 
 /// Whether a command needs the full cluster check: its slot is not served here unconditionally, or it may have several keys.
 #[inline]
-pub fn may_be_elsewhere(core: &Core, command: &'static Registered, key: Option<KeyHint>) -> bool {
+pub(crate) fn may_be_elsewhere(core: &Core, command: &'static Registered, key: Option<KeyHint>) -> bool {
     match (core.slots(), key) {
         (None, _) => false,
         (Some(map), Some(key)) => !map.is_plain(key.slot),
@@ -123,13 +123,13 @@ pub fn may_be_elsewhere(core: &Core, command: &'static Registered, key: Option<K
 
 /// Whether a client's command runs as if there were no cluster.
 #[inline]
-pub fn is_plainly_here(core: &Core, index: ConnectionId, key: Option<KeyHint>) -> bool {
+pub(crate) fn is_plainly_here(core: &Core, index: ConnectionId, key: Option<KeyHint>) -> bool {
     let Some(map) = core.slots() else { return true };
     key.is_some_and(|key| map.is_plain(key.slot)) && !core.connections[index].client.special.has(Special::ASKS)
 }
 
 /// Whether a command on one key implies ASKING, and is served. A node that imports a slot gets one for each key.
-pub fn is_import(core: &Core, command: &Registered, key: Option<KeyHint>) -> bool {
+pub(crate) fn is_import(core: &Core, command: &Registered, key: Option<KeyHint>) -> bool {
     let Some((map, key)) = core.slots().zip(key) else { return false };
     let wanted = SlotAccess { asks: true, writes: true, ..SlotAccess::default() };
     command.flags().has(Flags::ASKING) && map.verdict(key.slot, wanted) == Verdict::Serve
@@ -138,7 +138,7 @@ pub fn is_import(core: &Core, command: &Registered, key: Option<KeyHint>) -> boo
 /// The cluster error for a client's command, if any. Checks that only the shard's own core can make are left to that core.
 /// `script_writes`: the command is a script that declares writes.
 #[cold]
-pub fn redirection(
+pub(crate) fn redirection(
     core: &Core,
     locks: &ShardLocks,
     index: ConnectionId,
@@ -172,7 +172,7 @@ pub fn redirection(
 
 /// The cluster error, if any, for the commands of a client of any core that are about to run on this core's shard.
 #[cold]
-pub fn refusal_of_slot<'a>(
+pub(crate) fn refusal_of_slot<'a>(
     core: &Core,
     session: Session,
     mut commands: impl Iterator<Item = (&'static Registered, Args<'a>)> + Clone,
@@ -191,7 +191,7 @@ pub fn refusal_of_slot<'a>(
 /// The cluster error, if any, for a transaction that holds all its keys. `exists` tests whether one of them exists in a
 /// database.
 #[cold]
-pub fn refusal_of_slots<'a>(
+pub(crate) fn refusal_of_slots<'a>(
     core: &Core,
     session: Session,
     commands: impl Iterator<Item = (&'static Registered, Args<'a>)>,

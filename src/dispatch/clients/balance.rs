@@ -33,7 +33,7 @@ const GIVEN_MAX: usize = 1024;
 
 /// A core's load measurements since `began`. Times are nanoseconds on the core's clock.
 #[derive(Default)]
-pub struct Balancer {
+pub(crate) struct Balancer {
     began: u64,
     cpu_at_begin: u64,
     /// Time that the core has slept.
@@ -55,28 +55,28 @@ fn share_to_give(busy: usize, own: u64, other: u64) -> usize {
 
 impl Balancer {
     #[inline]
-    pub fn note_input(&mut self, index: ConnectionId, now: u64) {
+    pub(crate) fn note_input(&mut self, index: ConnectionId, now: u64) {
         if self.last_input.replace(index) != Some(index) {
             self.several_until = now + TURN_NANOS_MAX;
         }
     }
 
     /// Whether input has come from more than one connection within the length of a turn.
-    pub fn has_several_clients(&self, now: u64) -> bool {
+    pub(crate) fn has_several_clients(&self, now: u64) -> bool {
         now < self.several_until
     }
 
-    pub fn is_full(&self) -> bool {
+    pub(crate) fn is_full(&self) -> bool {
         self.percent >= FULL_PERCENT
     }
 
     #[inline]
-    pub fn is_shifting(&self) -> bool {
+    pub(crate) fn is_shifting(&self) -> bool {
         self.is_shifting
     }
 
     /// Publishes this core's load, and gives connections away if it is too high.
-    pub fn balance(&mut self, core: &mut Core) {
+    pub(crate) fn balance(&mut self, core: &mut Core) {
         let now = core.clock.nanos();
         let passed = now - self.began;
         if core.node.cores == 1 || passed < if self.is_shifting { SHIFTING_NANOS } else { MEASURED_NANOS } {
@@ -128,7 +128,7 @@ impl Balancer {
     }
 
     /// Takes over a connection from another core; `None` if the move was cancelled.
-    pub fn arrive(&mut self, host: &mut Host, connection: Option<Box<Connection>>) {
+    pub(crate) fn arrive(&mut self, host: &mut Host, connection: Option<Box<Connection>>) {
         if let Some(mut connection) = connection {
             (connection.generation, connection.link.active_in) = (host.core.new_generation(), 0);
             let index = host.core.add_connection(*connection);
@@ -145,7 +145,7 @@ impl Balancer {
     ///
     /// A wake pays only if this core can do something else meanwhile, and if the messages take longer than the wake does or this
     /// core has no time to spare.
-    pub fn next_to_wake(&self, host: &mut Host, has_work: bool) -> Option<ShardId> {
+    pub(crate) fn next_to_wake(&self, host: &mut Host, has_work: bool) -> Option<ShardId> {
         let (command, has_clients) = (host.slice.command, self.has_several_clients(host.core.last_stamp));
         let is_full = has_work && self.is_full();
         let is_worth_it = |sleeper: Sleeper, has_others: bool| {
@@ -171,17 +171,17 @@ fn movable_connections(core: &Core, nanos: u64) -> Vec<ConnectionId> {
 }
 
 /// A core's last measured load, percent.
-pub fn load_of(core: &Core, other: ShardId) -> u64 {
+pub(crate) fn load_of(core: &Core, other: ShardId) -> u64 {
     core.node.per_core[other].load_percent.load(Ordering::Relaxed)
 }
 
 /// Whether a core's load is low enough for it to take more connections.
-pub fn has_time(core: &Core, other: ShardId) -> bool {
+pub(crate) fn has_time(core: &Core, other: ShardId) -> bool {
     load_of(core, other) < TAKES_PERCENT
 }
 
 /// The core for a new connection.
-pub fn core_for_new(core: &Core) -> ShardId {
+pub(crate) fn core_for_new(core: &Core) -> ShardId {
     let cores = || core.node.each_core();
     let has_time = |load: u64| load < TAKES_PERCENT && !core.config.spread_connections;
     let first = cores().find(|(_, core)| has_time(core.load_percent.load(Ordering::Relaxed)));
@@ -191,7 +191,7 @@ pub fn core_for_new(core: &Core) -> ShardId {
 
 /// Transfers the connections chosen for moving, once their last replies are sent. Called at the end of a turn.
 #[cold]
-pub fn move_connections(core: &mut Core, mesh: &mut Mesh) {
+pub(crate) fn move_connections(core: &mut Core, mesh: &mut Mesh) {
     for index in core.io.take(Io::Move) {
         let Some(connection) = core.connections.get(index) else { continue };
         let Stall::Moving(to) = connection.stall else { continue };

@@ -28,7 +28,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 /// A core's blocked clients. Each client's wait is described by its [`Client::blocked`](crate::core::client::Client::blocked),
 /// which is set and cleared here.
 #[derive(Default)]
-pub struct BlockedClients {
+pub(crate) struct BlockedClients {
     /// (ms since 1970, connection) of the clients that have a timeout.
     deadlines: BTreeSet<(i64, ConnectionId)>,
     /// Waiters whose key became ready before this core learned that their client is blocked.
@@ -59,7 +59,7 @@ impl BlockedClients {
 
     /// Drops the early notifications of a client that has disconnected, or was served before this core learned that it was
     /// blocked.
-    pub fn forget(&mut self, client: ClientId) {
+    pub(crate) fn forget(&mut self, client: ClientId) {
         self.ready_early.retain(|early| early.client != client);
     }
 
@@ -70,7 +70,7 @@ impl BlockedClients {
     }
 
     /// The earliest deadline, ms since 1970.
-    pub fn next_deadline(&self) -> Option<i64> {
+    pub(crate) fn next_deadline(&self) -> Option<i64> {
         self.deadlines.first().map(|&(deadline, _)| deadline)
     }
 
@@ -92,12 +92,18 @@ impl BlockedClients {
     }
 
     #[cfg(test)]
-    pub fn is_at_rest(&self) -> bool {
+    pub(crate) fn is_at_rest(&self) -> bool {
         self.deadlines.is_empty() && self.ready_early.is_empty()
     }
 
     /// Blocks a client of this core on keys of this core's shard.
-    pub fn block(&mut self, host: &mut Host, index: ConnectionId, (command, args): (&'static Registered, Args<'_>), wait: Wait) {
+    pub(crate) fn block(
+        &mut self,
+        host: &mut Host,
+        index: ConnectionId,
+        (command, args): (&'static Registered, Args<'_>),
+        wait: Wait,
+    ) {
         let (own, session) = (host.core.id, host.core.connections[index].client.session);
         let waiter = add_waiter(&mut host.core, own, session, (command, args), wait);
         let blocked = on_keys(&host.core, command, wait, waiter, vec![own]);
@@ -105,7 +111,7 @@ impl BlockedClients {
     }
 
     /// Handles the notice from core `from` that a command of one of this core's clients has blocked there.
-    pub fn waits_elsewhere(&mut self, host: &mut Host, from: ShardId, origin: Origin, wait: Wait, waiter: &Arc<Waiter>) {
+    pub(crate) fn waits_elsewhere(&mut self, host: &mut Host, from: ShardId, origin: Origin, wait: Wait, waiter: &Arc<Waiter>) {
         let (index, place) = (origin.index, origin.place);
         let connection = host.core.connections.get(index).filter(|connection| connection.generation == origin.generation);
         let Some(connection) = connection.filter(|connection| connection.stall == Stall::AwaitingBlock(place)) else {
@@ -121,7 +127,7 @@ impl BlockedClients {
     }
 
     /// Blocks a client that waits for other nodes; the peers executor tracks the wait.
-    pub fn block_elsewhere(
+    pub(crate) fn block_elsewhere(
         &mut self,
         host: &mut Host,
         index: ConnectionId,
@@ -149,7 +155,7 @@ impl BlockedClients {
     }
 
     /// Begins a client's wait.
-    pub fn set_blocked(&mut self, host: &mut Host, index: ConnectionId, blocked: Blocked) {
+    pub(crate) fn set_blocked(&mut self, host: &mut Host, index: ConnectionId, blocked: Blocked) {
         if blocked.shards.len() > 1 {
             host.core.node.spanning_waiters.fetch_add(1, Ordering::Relaxed);
         }
@@ -176,7 +182,7 @@ impl BlockedClients {
     /// Handles end of input from a waiting client. As in redis-server, neither the waiting command nor those after it get a
     /// reply; earlier commands still do. If another party has just claimed the client, proceeds as if that reply had arrived
     /// before the end of input.
-    pub fn abandon_wait(&mut self, host: &mut Host, index: ConnectionId) {
+    pub(crate) fn abandon_wait(&mut self, host: &mut Host, index: ConnectionId) {
         let connection = &mut host.core.connections[index];
         let may_end = connection.client.blocked.as_ref().map(|blocked| blocked.claim());
         if may_end == Some(false) {
@@ -191,7 +197,7 @@ impl BlockedClients {
     }
 
     /// Delivers the reply to a client that waits for the coordinator or for other nodes.
-    pub fn answered_elsewhere(&mut self, core: &mut Core, to: Asker, reply: &[u8]) {
+    pub(crate) fn answered_elsewhere(&mut self, core: &mut Core, to: Asker, reply: &[u8]) {
         let Some(connection) = core.connections.get_mut(to.index).filter(|c| c.generation == to.generation) else { return };
         let blocked = self.end(to.index, connection).filter(|_| core.counters.counts_ended_waits);
         connection.stall = Stall::None;
@@ -207,7 +213,7 @@ impl BlockedClients {
     }
 
     /// Delivers the reply to a blocked client; the sender has claimed the client.
-    pub fn served(&mut self, host: &mut Host, client: ClientId, reply: &[u8], slow: Option<Box<SlowEntry>>) {
+    pub(crate) fn served(&mut self, host: &mut Host, client: ClientId, reply: &[u8], slow: Option<Box<SlowEntry>>) {
         let Some(index) = host.core.connection_of(client) else { return };
         if let Some(entry) = slow {
             host.core.keep_slow(*entry, Some(index));
@@ -231,7 +237,7 @@ impl BlockedClients {
 
     /// Ends a client's wait and notifies the shards or the peers executor that track it. `reply` is `None` when the client is
     /// disconnecting.
-    pub fn unblock(&mut self, host: &mut Host, index: ConnectionId, reply: Option<&[u8]>) {
+    pub(crate) fn unblock(&mut self, host: &mut Host, index: ConnectionId, reply: Option<&[u8]>) {
         let Some(connection) = host.core.connections.get_mut(index) else { return };
         let Some(blocked) = self.end(index, connection) else { return };
         let client = connection.client.id();
@@ -257,7 +263,7 @@ impl BlockedClients {
     }
 
     /// Answers the clients whose timeout has expired.
-    pub fn time_out(&mut self, host: &mut Host) {
+    pub(crate) fn time_out(&mut self, host: &mut Host) {
         while let Some(index) = self.next_timed_out(host.core.now) {
             self.end_wait(host, index);
         }
@@ -278,7 +284,7 @@ impl BlockedClients {
 
     /// Answers a blocked client that this core has claimed, with `error` or the timeout reply. If the wait has no fixed timeout
     /// reply, the peers executor answers.
-    pub fn end_claimed_wait(&mut self, host: &mut Host, index: ConnectionId, error: Option<&str>) {
+    pub(crate) fn end_claimed_wait(&mut self, host: &mut Host, index: ConnectionId, error: Option<&str>) {
         let Some(connection) = host.core.connections.get(index) else { return };
         let Some(blocked) = &connection.client.blocked else { return };
         let mut reply = Vec::new();
@@ -303,7 +309,7 @@ impl BlockedClients {
     }
 
     /// Answers the clients that a job or a change of role has claimed.
-    pub fn release_claimed(&mut self, host: &mut Host) {
+    pub(crate) fn release_claimed(&mut self, host: &mut Host) {
         for (client, error) in std::mem::take(&mut host.core.to_unblock) {
             host.core.connection_of(client).into_iter().for_each(|index| self.end_claimed_wait(host, index, error));
         }
@@ -311,21 +317,27 @@ impl BlockedClients {
 
     /// Handles a ready key on another shard, when serving the blocked client takes several shards. Returns the client's connection
     /// and command if that is to be retried as a transaction. If it blocks again, the client keeps its positions in the wait queues.
-    pub fn ready(&mut self, core: &mut Core, waiter: &Arc<Waiter>) -> Option<(ConnectionId, &'static Registered)> {
+    pub(crate) fn ready(&mut self, core: &mut Core, waiter: &Arc<Waiter>) -> Option<(ConnectionId, &'static Registered)> {
         let index = core.connection_of(waiter.client)?;
         Some((index, self.note_ready(&mut core.connections[index], waiter)?))
     }
 }
 
 /// The wait of a client whose command has blocked on keys of `shards`.
-pub fn on_keys(core: &Core, command: &'static Registered, wait: Wait, waiter: Arc<Waiter>, shards: Vec<ShardId>) -> Blocked {
+pub(crate) fn on_keys(
+    core: &Core,
+    command: &'static Registered,
+    wait: Wait,
+    waiter: Arc<Waiter>,
+    shards: Vec<ShardId>,
+) -> Blocked {
     let (deadline_ms, on_timeout) = (deadline_after(core, wait.timeout_ms), Some(wait.on_timeout));
     let (claimed, waiter) = (waiter.claimed.clone(), Some(waiter));
     Blocked { deadline_ms, on_timeout, claimed, place: None, shards, command, waiter, needs_log: false, tries_again: false }
 }
 
 /// Updates the waits of this core's clients after the shards were merged or split.
-pub fn follow_layout(core: &mut Core) {
+pub(crate) fn follow_layout(core: &mut Core) {
     for blocked in core.connections.iter_mut().filter_map(|(_, connection)| connection.client.blocked.as_mut()) {
         let Some(waiter) = &blocked.waiter else { continue };
         let keys = blocked.command.keys(waiter.args.args());
@@ -343,7 +355,7 @@ fn deadline_after(core: &Core, timeout_ms: i64) -> i64 {
 }
 
 #[cfg(test)]
-pub mod tests {
+pub(crate) mod tests {
     use super::*;
     use crate::commands;
     use crate::core::registry::Run;
@@ -359,7 +371,7 @@ pub mod tests {
     }
 
     /// A client in BLPOP, as its shard and its core know it.
-    pub fn blpop(client: u64, deadline_ms: i64) -> (Arc<Waiter>, Blocked) {
+    pub(crate) fn blpop(client: u64, deadline_ms: i64) -> (Arc<Waiter>, Blocked) {
         let args = ArgsBuf::from_slices(&[b"blpop", b"key", b"0"]);
         let command = commands::registry(Mode::Standalone).find(args.args()).expect("exists");
         let wait = Wait { awaited: Awaited::List, timeout_ms: 0, on_timeout: TimeoutReply::NullArray };

@@ -21,7 +21,7 @@ const CHECKED_MIN: usize = 5;
 
 /// The periodic check of a core's connections.
 #[derive(Default)]
-pub struct Watchdog {
+pub(crate) struct Watchdog {
     /// Index of the connection that was checked last.
     checked_to: usize,
 }
@@ -29,7 +29,7 @@ pub struct Watchdog {
 impl Watchdog {
     /// Enforces idle timeouts and time-based output limits. Each call checks some of the connections, so that each is checked
     /// once a second.
-    pub fn check_clients(&mut self, core: &mut Core) {
+    pub(crate) fn check_clients(&mut self, core: &mut Core) {
         let places = core.connections.capacity();
         let part = (places / core.config.hz.max(1) as usize + 1).max(CHECKED_MIN).min(places);
         for _ in 0..part {
@@ -45,7 +45,7 @@ impl Watchdog {
 
 /// Evicts the largest clients while all clients together use more than `maxmemory-clients`. Each core evicts only its own,
 /// and only while it has the largest client of the node.
-pub fn evict_clients(core: &mut Core) {
+pub(crate) fn evict_clients(core: &mut Core) {
     let Some(most) = core.config.client_bytes_max() else {
         let own = &core.node.per_core[core.id];
         own.clients_bytes.store(0, Ordering::Relaxed);
@@ -81,7 +81,7 @@ pub fn evict_clients(core: &mut Core) {
 }
 
 /// Evicts a client at once if it alone reaches `maxmemory-clients`. True if it was evicted.
-pub fn limit_client(core: &mut Core, index: ConnectionId) -> bool {
+pub(crate) fn limit_client(core: &mut Core, index: ConnectionId) -> bool {
     let (Some(most), connection) = (core.config.client_bytes_max(), &core.connections[index]) else { return false };
     let is_too_large = !connection.client.no_evict && connection.memory() as u64 >= most;
     if is_too_large {
@@ -107,7 +107,7 @@ fn check_idle(core: &mut Core, index: ConnectionId) {
 }
 
 /// Prepares a connection for the `missing` bytes of an argument, or lets it wait until there is memory for them.
-pub fn expect_argument(core: &mut Core, index: ConnectionId, missing: usize) {
+pub(crate) fn expect_argument(core: &mut Core, index: ConnectionId, missing: usize) {
     let connection = &core.connections[index];
     let begins_long = missing >= LONG_ARGUMENT && connection.link.long_end == 0 && connection.stall == Stall::None;
     let waits = begins_long && client_budget::lacks_input_buffer(core, connection);
@@ -123,7 +123,7 @@ pub fn expect_argument(core: &mut Core, index: ConnectionId, missing: usize) {
 }
 
 /// Limits the input that this core buffers for a stalled connection.
-pub fn limit_input(core: &mut Core, index: ConnectionId) {
+pub(crate) fn limit_input(core: &mut Core, index: ConnectionId) {
     let connection = &mut core.connections[index];
     if connection.stall == Stall::None {
         return;

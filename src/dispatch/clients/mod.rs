@@ -1,9 +1,9 @@
 //! A core's connections as a whole: their beginning and end, the [`blocked`] ones, their [`limits`], and the [`balance`] between
 //! cores.
 
-pub mod balance;
-pub mod blocked;
-pub mod limits;
+pub(crate) mod balance;
+pub(crate) mod blocked;
+pub(crate) mod limits;
 
 use crate::acl;
 use crate::core::Core;
@@ -25,17 +25,17 @@ use std::os::fd::IntoRawFd;
 use std::os::fd::OwnedFd;
 use std::sync::atomic::Ordering;
 
-pub const TOO_MANY_CLIENTS: &str = "-ERR max number of clients reached\r\n";
+pub(crate) const TOO_MANY_CLIENTS: &str = "-ERR max number of clients reached\r\n";
 
 /// Passes an accepted connection to core `to`.
-pub fn hand_over(core: &mut Core, mesh: &mut Mesh, to: ShardId, adopted: Adopted) {
+pub(crate) fn hand_over(core: &mut Core, mesh: &mut Mesh, to: ShardId, adopted: Adopted) {
     core.node.per_core[to].connections.fetch_add(1, Ordering::Relaxed);
     core.node.per_core[to].expect_subscribers(core.now);
     if to == core.id { adopt(core, adopted) } else { mesh.request(to, MeshRequest::Adopt(Box::new(adopted))) }
 }
 
 /// Takes over an accepted connection.
-pub fn adopt(core: &mut Core, adopted: Adopted) {
+pub(crate) fn adopt(core: &mut Core, adopted: Adopted) {
     let _account = Account::Other.enter();
     let Adopted { id, fd, peer, local, is_unix, is_direct, tls, is_surplus } = adopted;
     let mut connection = Connection::new(id, fd, core.new_generation(), peer, local, is_unix, core.now);
@@ -56,7 +56,7 @@ pub fn adopt(core: &mut Core, adopted: Adopted) {
 }
 
 /// Takes over a connection of the thread of `metrics-port`, also beyond `maxclients`: that is when metrics are needed.
-pub fn adopt_monitor(core: &mut Core, mesh: &mut Mesh, socket: OwnedFd, peer: SocketAddr, local: SocketAddr) {
+pub(crate) fn adopt_monitor(core: &mut Core, mesh: &mut Mesh, socket: OwnedFd, peer: SocketAddr, local: SocketAddr) {
     let (id, fd, peer, local) = (core.node.new_client_id(), socket.into_raw_fd(), peer.to_string(), local.to_string());
     let adopted = Adopted { id, fd, peer, local, is_unix: false, is_direct: false, tls: None, is_surplus: false };
     hand_over(core, mesh, core.id, adopted);
@@ -68,7 +68,7 @@ fn reject(core: &mut Core, index: ConnectionId, error: &str) {
 }
 
 /// A client's handshake is over: it is sent away, or logged in as the user that its certificate names.
-pub fn finish_handshake(core: &mut Core, index: ConnectionId) {
+pub(crate) fn finish_handshake(core: &mut Core, index: ConnectionId) {
     let Some(tls) = &core.connections[index].link.tls else { return };
     if let Some(refusal) = tls.refusal {
         return reject(core, index, refusal);
@@ -88,7 +88,7 @@ pub fn finish_handshake(core: &mut Core, index: ConnectionId) {
 }
 
 /// Hands a connection over to the peers executor, if it has requested that. Called when the connection has nothing in flight.
-pub fn hand_to_peers(host: &mut Host, blocked: &mut BlockedClients, index: ConnectionId, socket: OwnedFd) {
+pub(crate) fn hand_to_peers(host: &mut Host, blocked: &mut BlockedClients, index: ConnectionId, socket: OwnedFd) {
     let connection = &mut host.core.connections[index];
     if let Some(request) = connection.link.leaving.take() {
         let about = std::mem::take(connection.about_mut());
@@ -117,7 +117,7 @@ pub fn hand_to_peers(host: &mut Host, blocked: &mut BlockedClients, index: Conne
 }
 
 /// Forgets a connection whose socket is gone or about to go.
-pub fn connection_ended(host: &mut Host, blocked: &mut BlockedClients, index: ConnectionId) {
+pub(crate) fn connection_ended(host: &mut Host, blocked: &mut BlockedClients, index: ConnectionId) {
     let Some(connection) = host.core.connections.get_mut(index) else { return };
     let (id, generation, is_loader) =
         (connection.client.id(), connection.generation, connection.client.special.has(Special::LOADER));

@@ -42,7 +42,7 @@ const BYTES_A_KEY: usize = 1 << 10;
 
 /// This core's progress in exporting slots.
 #[derive(Default)]
-pub struct Exporting {
+pub(crate) struct Exporting {
     /// Slots that are not fully scanned yet. The last one is next.
     slots: Vec<SlotId>,
     /// Database and cursor at which the scan of the current slot resumes; `None` at the start of a slot.
@@ -69,7 +69,7 @@ struct PartialCopy {
 }
 
 /// A key that is locked while another thread makes a snapshot of its value.
-pub struct Snapshotting {
+pub(crate) struct Snapshotting {
     ticket: Ticket,
     key: DbKey,
 }
@@ -230,7 +230,7 @@ fn write_expiries(shard: &mut Shard, batch: &mut Commands) {
 }
 
 impl MovingSlots {
-    pub fn export(&mut self, core: &Core, what: Export) {
+    pub(crate) fn export(&mut self, core: &Core, what: Export) {
         match (what, &mut self.exporting) {
             (Export::Begin(slots), exporting) => {
                 let (slots, partly) =
@@ -244,7 +244,7 @@ impl MovingSlots {
     }
 
     /// Continues the export. True if there is more to do.
-    pub fn continue_export(&mut self, host: &mut Host) -> bool {
+    pub(crate) fn continue_export(&mut self, host: &mut Host) -> bool {
         if self.snapshotting.is_some() {
             return false;
         }
@@ -289,7 +289,7 @@ impl MovingSlots {
     }
 
     /// Takes a snapshot that the worker has made, and unlocks its key.
-    pub fn finish_snapshot(&mut self, host: &mut Host, entry: OwnedEntry, snapshot: OwnedEntry) {
+    pub(crate) fn finish_snapshot(&mut self, host: &mut Host, entry: OwnedEntry, snapshot: OwnedEntry) {
         let Snapshotting { ticket, key } = self.snapshotting.take().expect("the worker makes one snapshot for each request");
         let mut returned = ReturnedEntries::default();
         returned.entries.list.push((key.0, entry));

@@ -16,7 +16,7 @@ use kvshard::keyspace::waiters::Waiter;
 const DROPPED_A_TURN: usize = 200;
 
 #[derive(Default)]
-pub struct MovingSlots {
+pub(crate) struct MovingSlots {
     /// Slots whose keys must be deleted because another node owns them.
     slots_to_drop: Vec<SlotId>,
     /// Progress of copying slots to another node; `None` if no slots are being exported.
@@ -25,26 +25,26 @@ pub struct MovingSlots {
 }
 
 impl MovingSlots {
-    pub fn has_keys_to_drop(&self) -> bool {
+    pub(crate) fn has_keys_to_drop(&self) -> bool {
         !self.slots_to_drop.is_empty()
     }
 
-    pub fn is_at_rest(&self) -> bool {
+    pub(crate) fn is_at_rest(&self) -> bool {
         !self.has_keys_to_drop() && !self.is_exporting() && self.snapshotting.is_none()
     }
 
-    pub fn is_exporting(&self) -> bool {
+    pub(crate) fn is_exporting(&self) -> bool {
         self.exporting.is_some()
     }
 
     /// Schedules the deletion of the keys in `slots`; each turn deletes some.
-    pub fn drop_keys(&mut self, core: &Core, slots: &[SlotId]) {
+    pub(crate) fn drop_keys(&mut self, core: &Core, slots: &[SlotId]) {
         self.slots_to_drop.extend(core.own_slots(slots.iter().copied()));
     }
 
     /// Deletes some keys of the slots in `slots_to_drop`. The core sleeps briefly between two calls, so that threads that wake on
     /// its CPU need not wait for the scheduler's next tick.
-    pub fn continue_dropping(&mut self, host: &mut Host) {
+    pub(crate) fn continue_dropping(&mut self, host: &mut Host) {
         if self.slots_to_drop.is_empty() || !host.queue.locks().is_quiet() {
             return;
         }
@@ -66,7 +66,7 @@ impl MovingSlots {
 
 /// After the slot map has changed, unblocks or unsubscribes the clients whose keys or channels are in slots that this node
 /// has lost.
-pub fn redirect_waiting(host: &mut Host) {
+pub(crate) fn redirect_waiting(host: &mut Host) {
     if host.core.shard.is_none() || !host.core.take_slot_change() {
         return;
     }
@@ -85,7 +85,7 @@ pub fn redirect_waiting(host: &mut Host) {
 }
 
 /// Reports to the peers executor the slots in which this core has keys.
-pub fn report_slots(host: &mut Host) {
+pub(crate) fn report_slots(host: &mut Host) {
     let (own, node) = (host.core.own_slots(kvcluster::slots::all()), host.core.node.clone());
     host.with_shard_or_later(move |shard| {
         let slots = own.iter().zip(shard.count_in_slots(&own)).filter(|(_, keys)| *keys > 0).map(|(slot, _)| *slot);
@@ -94,7 +94,7 @@ pub fn report_slots(host: &mut Host) {
 }
 
 /// Deletes all keys of the node at once, and reports that to the peers executor.
-pub fn drop_all_keys(host: &mut Host, txns: &mut Transactions) {
+pub(crate) fn drop_all_keys(host: &mut Host, txns: &mut Transactions) {
     txns.with_all_shards(host, |Host { core, .. }, shards| {
         for slot in kvcluster::slots::all() {
             let dropped = shards[core.hasher.shard_of(slot)].drop_slot(slot, usize::MAX);

@@ -1,8 +1,8 @@
 //! What the node as a whole has to do next: [`saves`] and rewrites, a change of role, a [`shutdown`]. The first core looks for
 //! most of it; each is carried out by a transaction on all shards.
 
-pub mod saves;
-pub mod shutdown;
+pub(crate) mod saves;
+pub(crate) mod shutdown;
 
 use crate::core::conditions::INSTANCE_STATE_CHANGED;
 use crate::dispatch::host::Host;
@@ -19,7 +19,7 @@ use kvshard::Shard;
 use std::sync::atomic::Ordering;
 
 /// Handles the peers executor's requests for a pause, a role change or a snapshot. The first core calls this every turn.
-pub fn check_replication(host: &mut Host, txns: &mut Transactions, pauses: &mut Pauses) {
+pub(crate) fn check_replication(host: &mut Host, txns: &mut Transactions, pauses: &mut Pauses) {
     if !host.core.node.replication.has_pending() {
         return;
     }

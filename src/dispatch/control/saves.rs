@@ -21,7 +21,7 @@ const RETRY_MS: i64 = 5000;
 
 /// A core's saves that wait for their cut.
 #[derive(Default)]
-pub struct Saves {
+pub(crate) struct Saves {
     /// This core has asked for the primary's stream to be paused for a save.
     holds_stream: bool,
     /// The next step of a DEBUG RELOAD or DEBUG LOADAOF that waits for that pause.
@@ -30,7 +30,7 @@ pub struct Saves {
 
 impl Saves {
     /// Starts the saves requested on this core, once all shards have finished the previous cut.
-    pub fn begin(&mut self, host: &mut Host, txns: &mut Transactions, pauses: &mut Pauses) {
+    pub(crate) fn begin(&mut self, host: &mut Host, txns: &mut Transactions, pauses: &mut Pauses) {
         if !self.are_due(&host.core)
             || host.core.node.persistence.cutting_shards.load(Ordering::Acquire) > 0
             || !self.is_stream_held(host)
@@ -49,7 +49,7 @@ impl Saves {
     }
 
     /// Calls `reload` once no command runs any more. On a replica that includes the rest of the part of the stream in progress.
-    pub fn begin_reload(&mut self, host: &mut Host, txns: &mut Transactions, pauses: &mut Pauses, reload: Reloading) {
+    pub(crate) fn begin_reload(&mut self, host: &mut Host, txns: &mut Transactions, pauses: &mut Pauses, reload: Reloading) {
         self.reload = Some(reload);
         self.begin(host, txns, pauses);
     }
@@ -72,13 +72,13 @@ impl Saves {
         is_held
     }
 
-    pub fn are_due(&self, core: &Core) -> bool {
+    pub(crate) fn are_due(&self, core: &Core) -> bool {
         core.to_rewrite || !core.to_save.is_empty() || self.reload.is_some()
     }
 }
 
 /// Starts a background save if a save point is due or a BGSAVE is scheduled.
-pub fn check_save_points(core: &mut Core) {
+pub(crate) fn check_save_points(core: &mut Core) {
     let node = core.node.clone();
     let (persistence, now_s) = (&node.persistence, core.now / 1000);
     if persistence.may_save().is_err() {
@@ -110,7 +110,7 @@ pub fn check_save_points(core: &mut Core) {
 
 /// Switches logging on or off to match the configuration, and starts a rewrite when the file has grown. The first core calls
 /// this several times a second.
-pub fn check_appending(host: &mut Host, txns: &mut Transactions) {
+pub(crate) fn check_appending(host: &mut Host, txns: &mut Transactions) {
     let node = host.core.node.clone();
     let (persistence, logging) = (&node.persistence, host.core.is_logging());
     if persistence.phase() != Phase::Serving {
@@ -155,7 +155,7 @@ pub fn check_appending(host: &mut Host, txns: &mut Transactions) {
 }
 
 /// Cancels a rewrite, and starts a transaction that switches all logs off. `done` is dropped once it holds all shards.
-pub fn stop_appending(host: &mut Host, txns: &mut Transactions, done: Option<Sender<()>>) {
+pub(crate) fn stop_appending(host: &mut Host, txns: &mut Transactions, done: Option<Sender<()>>) {
     let persistence = &host.core.node.persistence;
     if matches!(persistence.may_save(), Err(Busy::Saving(Saving::Rewrite { .. }))) {
         persistence.give_up.store(true, Ordering::Relaxed);

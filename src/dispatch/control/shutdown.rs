@@ -11,7 +11,7 @@ use crate::observe::{log, supervisor};
 use std::sync::atomic::Ordering;
 
 /// Shuts the node down if requested: at once, or after a last save, during which no write is admitted.
-pub fn check_shutdown(host: &mut Host, txns: &mut Transactions, pauses: &mut Pauses) {
+pub(crate) fn check_shutdown(host: &mut Host, txns: &mut Transactions, pauses: &mut Pauses) {
     let Some(options) = host.core.node.shutdown.wanted() else { return };
     let node = host.core.node.clone();
     let phase = node.persistence.phase();

@@ -35,12 +35,12 @@ const TURN_OUTPUT_MAX: usize = 256 << 10;
 
 impl Engine {
     /// See [`Pipeline::prefetch_reads`](super::pipeline::Pipeline::prefetch_reads).
-    pub fn prefetch_reads<'a>(&mut self, reads: impl Iterator<Item = (ConnectionId, &'a [u8])>) {
+    pub(crate) fn prefetch_reads<'a>(&mut self, reads: impl Iterator<Item = (ConnectionId, &'a [u8])>) {
         self.pipeline.prefetch_reads(&self.host.core, reads);
     }
 
     /// Handles bytes received on a connection.
-    pub fn receive(&mut self, index: ConnectionId, bytes: &[u8]) {
+    pub(crate) fn receive(&mut self, index: ConnectionId, bytes: &[u8]) {
         self.host.core.move_if_bound(index);
         self.hold_back(index);
         let connection = &mut self.host.core.connections[index];
@@ -84,7 +84,7 @@ impl Engine {
     }
 
     /// Handles `len` bytes that were received straight into a connection's input buffer.
-    pub fn receive_in_place(&mut self, index: ConnectionId, len: usize) {
+    pub(crate) fn receive_in_place(&mut self, index: ConnectionId, len: usize) {
         let core = &mut self.host.core;
         core.connections[index].link.total_net_in += len as u64;
         core.counters.net_input_bytes += len as u64;
@@ -99,7 +99,7 @@ impl Engine {
     }
 
     /// Processes a connection's buffered input.
-    pub fn continue_input(&mut self, index: ConnectionId) {
+    pub(crate) fn continue_input(&mut self, index: ConnectionId) {
         self.hold_back(index);
         let Some(connection) = self.host.core.connections.get(index) else { return };
         if connection.stall != Stall::None {
@@ -155,7 +155,7 @@ impl Engine {
     }
 
     /// Handles end of input. Commands received before it are still run and answered, unless the client is blocked or paused.
-    pub fn end_input(&mut self, index: ConnectionId) {
+    pub(crate) fn end_input(&mut self, index: ConnectionId) {
         let connection = &mut self.host.core.connections[index];
         connection.link.input_ended = true;
         match connection.stall {

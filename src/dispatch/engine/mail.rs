@@ -23,19 +23,19 @@ use kvshard::{Args, ShardId};
 impl Engine {
     /// Takes the messages that have arrived, for [`Engine::read_mail`]. Returns their end; `None`: there is nothing to do.
     #[inline]
-    pub fn collect_mail(&mut self) -> Option<u64> {
+    pub(crate) fn collect_mail(&mut self) -> Option<u64> {
         (self.host.mesh.has_mail() || self.has_left_work()).then(|| self.host.mesh.receive())
     }
 
     /// Handles the messages up to `end`. False: the slice is over before that.
-    pub fn read_mail(&mut self, end: u64) -> bool {
+    pub(crate) fn read_mail(&mut self, end: u64) -> bool {
         self.read_messages(end, |_| true);
         self.host.mesh.has_handled(end)
     }
 
     /// Handles the messages at the head of the mailbox that [take little time](Message::is_light). Whoever waits for them gets the
     /// answer with the end of this slice.
-    pub fn read_light_mail(&mut self) {
+    pub(crate) fn read_light_mail(&mut self) {
         if let Some(end) = self.collect_mail() {
             self.host.begin_slice();
             self.read_messages(end, Message::is_light);
@@ -142,7 +142,7 @@ impl Engine {
 
     /// Gives the open groups their place in the order. They leave with the next post.
     #[inline]
-    pub fn close_groups(&mut self) {
+    pub(crate) fn close_groups(&mut self) {
         for kind in GroupKind::ALL {
             if self.groups.is_due(&self.txns, kind) {
                 self.groups.close(&mut self.host, &mut self.txns, kind);
@@ -173,13 +173,13 @@ impl Engine {
     }
 
     /// Whether nothing that this core has begun is still under way between the cores.
-    pub fn has_finished_work(&self) -> bool {
+    pub(crate) fn has_finished_work(&self) -> bool {
         let mesh = &self.host.mesh;
         !mesh.awaits_answers() && !mesh.has_outgoing() && !self.txns.has_granted() && !self.has_left_work()
     }
 
     /// Handles the messages in the inbox. True if there were any.
-    pub fn read_inbox(&mut self) -> bool {
+    pub(crate) fn read_inbox(&mut self) -> bool {
         let mut any = false;
         while let Some(message) = self.host.core.next_message() {
             match message {
@@ -259,7 +259,7 @@ impl Engine {
 
     /// Continues applying the primary's stream. True if it made progress.
     #[inline]
-    pub fn apply_stream(&mut self) -> bool {
+    pub(crate) fn apply_stream(&mut self) -> bool {
         let has_advanced = self.apply_stretch();
         // A part and its checkpoint then share one sync.
         if has_advanced && self.applier.has_mark_next() {

@@ -8,7 +8,7 @@
 mod exec;
 mod input;
 mod mail;
-pub mod pipeline;
+pub(crate) mod pipeline;
 mod probe;
 mod start;
 #[cfg(test)]
@@ -40,7 +40,7 @@ use crate::exchange::ConnectionId;
 use pipeline::Pipeline;
 use std::os::fd::OwnedFd;
 
-pub struct Engine {
+pub(crate) struct Engine {
     pub host: Host,
     pub balancer: Balancer,
     blocked: BlockedClients,
@@ -66,7 +66,7 @@ pub struct Engine {
 }
 
 impl Engine {
-    pub fn new(core: Core, mesh: Mesh) -> Self {
+    pub(crate) fn new(core: Core, mesh: Mesh) -> Self {
         let (balancer, blocked, watchdog, gatherings, txns, pauses, groups) = Default::default();
         let (saves, loader, applier, cluster, pipeline, delayed, reply, http_warned_ms, certificates_seen_ms) =
             Default::default();
@@ -145,7 +145,7 @@ impl Engine {
     }
 
     /// Forgets a connection whose socket is gone or about to go. `socket`: it goes to the peers executor with the connection.
-    pub fn end_connection(&mut self, index: ConnectionId, socket: Option<OwnedFd>) {
+    pub(crate) fn end_connection(&mut self, index: ConnectionId, socket: Option<OwnedFd>) {
         match socket {
             Some(socket) => clients::hand_to_peers(&mut self.host, &mut self.blocked, index, socket),
             None => clients::connection_ended(&mut self.host, &mut self.blocked, index),

@@ -19,7 +19,7 @@ use kvshard::table::Place;
 use kvshard::{Args, Group};
 
 /// Commands that are parsed ahead of the first one's execution.
-pub const PIPELINE_MAX: usize = 64;
+pub(crate) const PIPELINE_MAX: usize = 64;
 /// Commands parsed ahead after a script and a stall, on a multi-core node: the next script may stall the connection too, and all
 /// commands after it are then parsed again. So may a search.
 const SCRIPTS_AHEAD_MIN: usize = 2;
@@ -27,11 +27,11 @@ const SCRIPTS_AHEAD_MIN: usize = 2;
 const RANGES_KEPT_MAX: usize = 4096;
 
 /// Most reads whose keys are prefetched together; more misses than these cannot overlap.
-pub const READS_MAX: usize = 32;
+pub(crate) const READS_MAX: usize = 32;
 
 /// Parsed commands on their way to execution; memory reused from turn to turn.
 #[derive(Default)]
-pub struct Pipeline {
+pub(crate) struct Pipeline {
     parse_args: kvprotocol::Args,
     pub(super) commands: Vec<ParsedCommand>,
     pub(super) ranges: Vec<(u32, u32)>,
@@ -49,7 +49,7 @@ pub struct Pipeline {
 
 /// One parsed command: where its bytes and ranges are, and what is known about it.
 #[derive(Clone, Copy)]
-pub struct ParsedCommand {
+pub(crate) struct ParsedCommand {
     start: usize,
     pub end: usize,
     ranges: (usize, usize),
@@ -60,14 +60,14 @@ pub struct ParsedCommand {
 
 impl ParsedCommand {
     #[inline]
-    pub fn args<'a>(&self, input: &'a [u8], inline_text: &'a [u8], ranges: &'a [(u32, u32)]) -> Args<'a> {
+    pub(crate) fn args<'a>(&self, input: &'a [u8], inline_text: &'a [u8], ranges: &'a [(u32, u32)]) -> Args<'a> {
         let bytes = if self.is_inline { inline_text } else { &input[self.start..self.end] };
         Args::new(bytes, &ranges[self.ranges.0..self.ranges.1])
     }
 }
 
 /// What follows the last whole command of the input.
-pub enum Rest {
+pub(crate) enum Rest {
     Nothing,
     /// An incomplete request, with the number of bytes that its current argument still needs, if known.
     Partial(usize),
@@ -76,7 +76,7 @@ pub enum Rest {
 
 impl Pipeline {
     /// Frees buffers that unusually long requests have enlarged.
-    pub fn trim(&mut self) {
+    pub(crate) fn trim(&mut self) {
         self.parse_args.trim();
         if self.ranges.capacity() > RANGES_KEPT_MAX {
             self.ranges = Vec::new();
@@ -87,7 +87,7 @@ impl Pipeline {
     }
 
     /// Parses whole commands from `input[from..]`. Returns where it stopped, and why.
-    pub fn parse(&mut self, core: &mut Core, index: ConnectionId, input: &[u8], from: usize) -> (usize, Rest) {
+    pub(crate) fn parse(&mut self, core: &mut Core, index: ConnectionId, input: &[u8], from: usize) -> (usize, Rest) {
         self.commands.clear();
         self.ranges.clear();
         let has_all_keys = core.has_all_keys();
@@ -139,7 +139,7 @@ impl Pipeline {
 
     /// Looks up the commands, hashes their keys, and prefetches the keys' memory.
     #[inline]
-    pub fn fetch_ahead(&mut self, core: &Core, index: ConnectionId, input: &[u8]) {
+    pub(crate) fn fetch_ahead(&mut self, core: &Core, index: ConnectionId, input: &[u8]) {
         let Pipeline { commands, ranges, inline_text, members, .. } = self;
         let several = commands.len() > 1;
         let hasher = &core.hasher;
@@ -182,7 +182,7 @@ impl Pipeline {
     }
 
     /// Prefetches the key of each read's first command, if this core owns it. `reads`: connection index and received bytes.
-    pub fn prefetch_reads<'a>(&mut self, core: &Core, reads: impl Iterator<Item = (ConnectionId, &'a [u8])>) {
+    pub(crate) fn prefetch_reads<'a>(&mut self, core: &Core, reads: impl Iterator<Item = (ConnectionId, &'a [u8])>) {
         let Some(shard) = core.shard.as_deref() else { return };
         let limits = Limits::new(u64::MAX, u64::MAX, true);
         let (mut wanted, mut count) = ([None; READS_MAX], 0);

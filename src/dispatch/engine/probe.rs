@@ -16,7 +16,7 @@ use kvshard::{Error, Flags};
 
 impl Engine {
     #[cold]
-    pub fn admission(&mut self) -> Admission {
+    pub(crate) fn admission(&mut self) -> Admission {
         self.host.core.refresh_conditions();
         evict::publish_candidate(&self.host.core);
         let outcome = |words: &[&[u8]]| self.outcome(words).unwrap_or_else(|error| Outcome::Refused(error.text().into_owned()));

@@ -20,7 +20,7 @@ const SHORT_SLEEP: Duration = Duration::from_micros(100);
 
 impl Engine {
     /// Does all work that is not triggered by input or messages; called once a turn. True if there is more to do at once.
-    pub fn turn(&mut self) -> bool {
+    pub(crate) fn turn(&mut self) -> bool {
         let host = &mut self.host;
         host.core.counters.turns += 1;
         host.is_turn_due = false;
@@ -60,12 +60,12 @@ impl Engine {
     }
 
     /// Starts the saves that were requested on this core.
-    pub fn begin_saves(&mut self) {
+    pub(crate) fn begin_saves(&mut self) {
         self.saves.begin(&mut self.host, &mut self.txns, &mut self.pauses);
     }
 
     /// Runs transactions that have their keys, while the slice lasts. True if there were any.
-    pub fn run_granted_transactions(&mut self) -> bool {
+    pub(crate) fn run_granted_transactions(&mut self) -> bool {
         let has_granted = self.txns.has_granted();
         while self.txns.wake_granted() {
             self.settle();
@@ -92,7 +92,7 @@ impl Engine {
     }
 
     /// Resumes the connections whose stall has ended, while the slice lasts. True if there were any.
-    pub fn resume_connections(&mut self) -> bool {
+    pub(crate) fn resume_connections(&mut self) -> bool {
         if !self.host.core.stalled.has_resumed() {
             return false;
         }
@@ -108,7 +108,7 @@ impl Engine {
     }
 
     /// Whether any room has work for the next turn even if nothing arrives.
-    pub fn has_turns_due(&self) -> bool {
+    pub(crate) fn has_turns_due(&self) -> bool {
         let has_groups = GroupKind::ALL.into_iter().any(|kind| self.groups.is_due(&self.txns, kind));
         self.host.has_turns_due()
             || self.txns.has_turns_due()
@@ -118,12 +118,12 @@ impl Engine {
     }
 
     /// Whether commands are ready to run on this core.
-    pub fn has_turns_due_at_once(&self) -> bool {
+    pub(crate) fn has_turns_due_at_once(&self) -> bool {
         self.txns.has_granted() || self.host.core.stalled.has_resumed() || self.host.mesh.has_received()
     }
 
     /// How long the core may sleep if no event arrives.
-    pub fn sleep(&self) -> Duration {
+    pub(crate) fn sleep(&self) -> Duration {
         if self.host.core.conditions.is_draining
             || self.host.has_slices()
             || self.cluster.has_keys_to_drop()
@@ -152,7 +152,7 @@ impl Engine {
     }
 
     /// Records a sleep that has just ended.
-    pub fn note_sleep(&mut self, nanos: u64) {
+    pub(crate) fn note_sleep(&mut self, nanos: u64) {
         self.balancer.slept += nanos;
         if self.host.mesh.has_commands_in_flight() {
             self.host.core.counters.stalled_nanos += nanos;
@@ -160,14 +160,14 @@ impl Engine {
     }
 
     /// Whether other cores may steal this one's work during the sleep that it is about to begin.
-    pub fn allows_stealing(&self) -> bool {
+    pub(crate) fn allows_stealing(&self) -> bool {
         self.host.allows_stealing()
             && !(self.loader.has_steps() || self.cluster.is_exporting() || self.cluster.has_keys_to_drop())
     }
 
     /// Whether the shards are about to be merged or split, and this core is ready for that.
     #[inline]
-    pub fn is_drained(&self) -> bool {
+    pub(crate) fn is_drained(&self) -> bool {
         self.host.core.conditions.is_draining
             && layout::is_at_rest(&self.host)
             && self.txns.is_at_rest()
@@ -179,12 +179,12 @@ impl Engine {
     }
 
     /// Merges or splits the shards. Call this on the first core, with the hosts of the others, when all [are drained](Engine::is_drained).
-    pub fn switch_layout(&mut self, others: Vec<&mut Host>) {
+    pub(crate) fn switch_layout(&mut self, others: Vec<&mut Host>) {
         self.switcher.try_switch(&mut [&mut self.host].into_iter().chain(others).collect::<Vec<_>>());
     }
 
     /// Periodic work, `hz` times a second: expiry, limits, published statistics.
-    pub fn cron(&mut self) {
+    pub(crate) fn cron(&mut self) {
         if self.host.core.is_cron_paused {
             return;
         }

@@ -20,7 +20,7 @@
 mod scatter;
 mod stream;
 
-pub use stream::{DividedRun, Stretch, divide};
+pub(crate) use stream::{DividedRun, Stretch, divide};
 
 use crate::core::connection::{GroupKind, Joined};
 use crate::core::session::Session;
@@ -43,7 +43,7 @@ const BYTES_MAX: usize = 256 << 10;
 
 /// A core's open groups, and those whose fragments are on their shards.
 #[derive(Default)]
-pub struct Groups {
+pub(crate) struct Groups {
     /// By [`GroupKind`].
     open: [Option<Open>; GroupKind::ALL.len()],
     /// How many groups of each kind were closed so far.
@@ -62,7 +62,7 @@ enum Open {
 
 impl Groups {
     /// Adds a connection's transaction to the open group of a kind that runs in fragments.
-    pub fn join_scatter<'a>(
+    pub(crate) fn join_scatter<'a>(
         &mut self,
         host: &mut Host,
         txns: &mut Transactions,
@@ -91,7 +91,7 @@ impl Groups {
     }
 
     /// Adds a connection's transaction to the open group of a kind that locks its keys.
-    pub fn join_locking(&mut self, host: &mut Host, txns: &mut Transactions, kind: GroupKind, mut body: Body) {
+    pub(crate) fn join_locking(&mut self, host: &mut Host, txns: &mut Transactions, kind: GroupKind, mut body: Body) {
         host.core.note_entangled(body.caller.index);
         if self.fills_slice(host, body.caller.index, kind) {
             self.close(host, txns, kind);
@@ -131,14 +131,14 @@ impl Groups {
     }
 
     /// Whether the group that a connection has joined is still open.
-    pub fn is_open(&self, joined: Joined) -> bool {
+    pub(crate) fn is_open(&self, joined: Joined) -> bool {
         self.closed[joined.kind as usize] == joined.group
     }
 
     /// Whether the open group of a kind is to be closed at the end of a slice. A group for all shards costs messages to every core,
     /// so it goes on growing while this core's previous one waits for them.
     #[inline]
-    pub fn is_due(&self, txns: &Transactions, kind: GroupKind) -> bool {
+    pub(crate) fn is_due(&self, txns: &Transactions, kind: GroupKind) -> bool {
         self.open[kind as usize].is_some()
             && match kind {
                 GroupKind::ScatterRead => !self.scattered.iter().any(|scatter| scatter.is_barrier()),
@@ -148,7 +148,7 @@ impl Groups {
     }
 
     /// Gives the open group of a kind its place in the order. It leaves with the next post.
-    pub fn close(&mut self, host: &mut Host, txns: &mut Transactions, kind: GroupKind) {
+    pub(crate) fn close(&mut self, host: &mut Host, txns: &mut Transactions, kind: GroupKind) {
         let Some(open) = self.open[kind as usize].take() else { return };
         self.closed[kind as usize] = self.closed[kind as usize].wrapping_add(1);
         host.core.counters.mesh.groups += 1;
@@ -158,12 +158,12 @@ impl Groups {
         }
     }
 
-    pub fn is_at_rest(&self) -> bool {
+    pub(crate) fn is_at_rest(&self) -> bool {
         self.open.iter().all(Option::is_none) && self.scattered.is_empty()
     }
 
     /// Frees the buffers that an idle core does not need. Call this several times a second.
-    pub fn trim(&mut self) {
+    pub(crate) fn trim(&mut self) {
         self.spare_scatters.trim();
         self.spare_batches.trim();
     }

@@ -40,7 +40,7 @@ const PREFETCHED_MAX: usize = 512;
 
 /// A group of transactions in fragments, from its first command until all shards have answered.
 #[derive(Default)]
-pub struct Scatter {
+pub(crate) struct Scatter {
     terms: Terms,
     txns: Vec<ScatteredTxn>,
     steps: Vec<ScatteredCommand>,
@@ -75,19 +75,19 @@ struct ScatteredCommand {
 }
 
 /// A command to be divided, with its only key if that is known.
-pub type Command<'a> = (&'static Registered, Args<'a>, Option<KeyHint>);
+pub(crate) type Command<'a> = (&'static Registered, Args<'a>, Option<KeyHint>);
 
 impl Scatter {
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.txns.len()
     }
 
-    pub fn is_barrier(&self) -> bool {
+    pub(crate) fn is_barrier(&self) -> bool {
         self.terms.is_barrier
     }
 
     /// Adds a transaction. `writes`: one of its commands does.
-    pub fn add<'a>(
+    pub(crate) fn add<'a>(
         &mut self,
         (origin, session): (Origin, Session),
         (is_exec, writes): (bool, bool),
@@ -342,7 +342,7 @@ impl Groups {
     }
 
     /// Takes back the batch of shard `from`.
-    pub fn fragments_returned(&mut self, host: &mut Host, txns: &mut Transactions, from: ShardId, batch: Box<Fragments>) {
+    pub(crate) fn fragments_returned(&mut self, host: &mut Host, txns: &mut Transactions, from: ShardId, batch: Box<Fragments>) {
         host.mesh.count_answer();
         let id = batch.terms.id;
         let scatter = self.scattered.get(id).expect("a group lives until all have answered");

@@ -33,13 +33,13 @@ const RUN_MIN: usize = if cfg!(test) { 2 } else { 16 };
 const NOBODY: Origin = Origin { core: ShardId::FIRST, index: ConnectionId(u32::MAX), generation: u32::MAX, place: 0 };
 
 /// Consecutive commands of the stream.
-pub struct Stretch {
+pub(crate) struct Stretch {
     pub bytes: Bytes,
     pub divided: Option<DividedRun>,
 }
 
 /// Transactions that all fall into fragments.
-pub struct DividedRun {
+pub(crate) struct DividedRun {
     scatter: Box<Scatter>,
     /// The selected database before and after them.
     first_db: u32,
@@ -52,14 +52,14 @@ impl DividedRun {
     }
 
     /// Whether the client is in the state that was assumed. A part may begin within MULTI.
-    pub fn continues(&self, client: &Client) -> bool {
+    pub(crate) fn continues(&self, client: &Client) -> bool {
         !client.in_multi() && client.session.db == self.first_db
     }
 }
 
 impl Groups {
     /// Gives a run its place in the order, behind the earlier commands of the primary's connection.
-    pub fn post_divided(&mut self, host: &mut Host, txns: &mut Transactions, index: ConnectionId, run: DividedRun) {
+    pub(crate) fn post_divided(&mut self, host: &mut Host, txns: &mut Transactions, index: ConnectionId, run: DividedRun) {
         let DividedRun { mut scatter, last_db, .. } = run;
         let kind = GroupKind::Fragments;
         self.close(host, txns, kind);
@@ -73,7 +73,7 @@ impl Groups {
 }
 
 /// Cuts a part of the stream into stretches. `session`: the primary's, before the part.
-pub fn divide(core: &Core, mut session: Session, part: &Bytes) -> Vec<Stretch> {
+pub(crate) fn divide(core: &Core, mut session: Session, part: &Bytes) -> Vec<Stretch> {
     let _account = Account::Mesh.enter();
     let mut reader = StreamReader { input: part, ..StreamReader::default() };
     let mut stretches = Vec::new();

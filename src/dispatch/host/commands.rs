@@ -21,13 +21,13 @@ use std::sync::atomic::AtomicBool;
 
 /// The flags that any, and that all, of some commands have.
 #[derive(Clone, Copy)]
-pub struct Demands {
+pub(crate) struct Demands {
     pub any: Flags,
     all: Flags,
 }
 
 impl Demands {
-    pub fn of(commands: impl Iterator<Item = &'static Registered>) -> Demands {
+    pub(crate) fn of(commands: impl Iterator<Item = &'static Registered>) -> Demands {
         let add = |sum: Demands, flags: Flags| Demands { any: sum.any | flags, all: Flags(sum.all.0 & flags.0) };
         commands.map(|command| command.flags()).fold(Demands { any: Flags::NONE, all: Flags(u32::MAX) }, add)
     }
@@ -36,7 +36,7 @@ impl Demands {
 impl Host {
     /// Sends a command to another core's shard, or queues it on this core's.
     #[inline]
-    pub fn send_item(&mut self, shard: ShardId, item: Item, args: Args<'_>) {
+    pub(crate) fn send_item(&mut self, shard: ShardId, item: Item, args: Args<'_>) {
         if shard == self.core.id {
             self.queue_work(Work::Command { item, args: args.to_buf() });
         } else {
@@ -46,7 +46,7 @@ impl Host {
     }
 
     /// Prefetches the keys of a batch. Returns the time for [`Host::run_items`] and [`Host::end_batch`].
-    pub fn begin_batch(&mut self, Batch { items, done, .. }: &Batch) -> u64 {
+    pub(crate) fn begin_batch(&mut self, Batch { items, done, .. }: &Batch) -> u64 {
         if let Some(shard) = self.core.shard.as_deref().filter(|_| items.len() > 1 && *done == 0) {
             let keyed = || items.iter().filter_map(|(item, _)| Some((item.session.db as usize, item.key?.without_name())));
             keyed().for_each(|(db, key)| shard.dbs()[db].prefetch(&key));
@@ -58,7 +58,7 @@ impl Host {
 
     /// Runs or queues the next commands of a batch from core `from`, for up to a slice. Stops at a script that need not wait, and
     /// returns it for the caller to run.
-    pub fn run_items(&mut self, from: ShardId, batch: &mut Batch, began: u64) -> Option<(Item, Span)> {
+    pub(crate) fn run_items(&mut self, from: ShardId, batch: &mut Batch, began: u64) -> Option<(Item, Span)> {
         let Batch { args, items, replies, done, .. } = batch;
         for (item, span) in &items[*done..] {
             if self.slice.is_filled_by(self.core.last_stamp - began) {
@@ -84,7 +84,7 @@ impl Host {
     }
 
     /// Returns a batch to core `from`. If commands are left, the replies so far go ahead, and the batch stays the next message.
-    pub fn end_batch(&mut self, from: ShardId, mut batch: Box<Batch>, began: u64) {
+    pub(crate) fn end_batch(&mut self, from: ShardId, mut batch: Box<Batch>, began: u64) {
         batch.nanos += self.core.last_stamp - began;
         invalidate::attach(&mut self.core, &mut self.mesh, from, &mut batch.replies);
         let answer = if batch.done < batch.items.len() {
@@ -124,7 +124,7 @@ impl Host {
     /// The error, if any, that keeps a command from running on this shard after it came from another core or waited for a key. It
     /// has passed the gate, but the node's state or the slot may have changed since.
     #[inline]
-    pub fn refusal_of_item(&mut self, item: &Item, args: Args<'_>) -> Option<Error> {
+    pub(crate) fn refusal_of_item(&mut self, item: &Item, args: Args<'_>) -> Option<Error> {
         if self.core.has_conditions && !item.session.is_loader {
             self.core.refresh_if_refusing();
             if let Some(error) = self.refusal_of_demands(Demands::of([item.command].into_iter())) {
@@ -136,13 +136,13 @@ impl Host {
     }
 
     /// The error, if any, with which the node refuses commands at this moment. Frees memory if they need some.
-    pub fn refusal_of_demands(&mut self, Demands { any, all }: Demands) -> Option<Error> {
+    pub(crate) fn refusal_of_demands(&mut self, Demands { any, all }: Demands) -> Option<Error> {
         let refusal = gate::refusal(self.core.conditions, |flags| any.any(flags), |flag| all.has(flag));
         refusal.or_else(|| self.lack_of_memory(any.has(Flags::DENYOOM)))
     }
 
     /// Sends replies to core `to`, which serves their clients and may be this core.
-    pub fn send_replies(&mut self, to: ShardId, mut replies: Box<Replies>) {
+    pub(crate) fn send_replies(&mut self, to: ShardId, mut replies: Box<Replies>) {
         if to == self.core.id {
             return self.take_replies(to, &mut replies);
         }
@@ -152,7 +152,7 @@ impl Host {
     }
 
     /// Delivers the replies from core `from` to this core's clients.
-    pub fn take_replies(&mut self, from: ShardId, replies: &mut Replies) {
+    pub(crate) fn take_replies(&mut self, from: ShardId, replies: &mut Replies) {
         self.mesh.consumed(from, replies.len());
         let may_be_held = self.core.holds_replies();
         let mut start = 0;
@@ -203,7 +203,7 @@ impl Host {
     }
 
     /// Sends the reply of a transaction or a gathering to its caller.
-    pub fn answer_caller(&mut self, caller: Caller, mut reply: Vec<u8>) {
+    pub(crate) fn answer_caller(&mut self, caller: Caller, mut reply: Vec<u8>) {
         if let Some(origin) = caller.origin {
             let mut replies = Box::new(Replies::default());
             replies.push(origin, &mut reply);
@@ -218,7 +218,7 @@ impl Host {
 }
 
 /// Registers a client of core `from` as waiting for keys of this shard, on which its command has just run.
-pub fn add_waiter(
+pub(crate) fn add_waiter(
     core: &mut Core,
     from: ShardId,
     session: Session,
@@ -233,7 +233,7 @@ pub fn add_waiter(
 
 /// Answers a command that is not run.
 #[cold]
-pub fn refuse_item(core: &mut Core, item: &Item, error: &Error, replies: &mut Replies) {
+pub(crate) fn refuse_item(core: &mut Core, item: &Item, error: &Error, replies: &mut Replies) {
     let start = replies.bytes.len();
     Reply::new(&mut replies.bytes, item.session.resp3).error(error);
     core.counters.commands[item.command.index].rejected += 1;
@@ -242,7 +242,7 @@ pub fn refuse_item(core: &mut Core, item: &Item, error: &Error, replies: &mut Re
 }
 
 /// The waiter for a client of core `core` whose command has found nothing in `shard`.
-pub fn new_waiter(
+pub(crate) fn new_waiter(
     shard: &Shard,
     core: ShardId,
     session: Session,

@@ -17,7 +17,7 @@ use kvshard::exec::Flushed;
 use kvshard::{Args, Outcome, Request, Shard, ShardId};
 
 /// One run of a shard command.
-pub struct Execution<'a> {
+pub(crate) struct Execution<'a> {
     pub command: &'static Registered,
     pub args: Args<'a>,
     /// The session of the client as the command was accepted.
@@ -33,7 +33,7 @@ pub struct Execution<'a> {
 
 /// How a run of a command shows in the statistics of this core.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Counted {
+pub(crate) enum Counted {
     /// As a call.
     Call,
     /// As the continuation of a call whose client has blocked.
@@ -45,7 +45,7 @@ pub enum Counted {
 impl<'a> Execution<'a> {
     /// Runs the command through the callback `on`, which picks the shard, and appends the reply to `out`.
     #[inline(always)]
-    pub fn run(
+    pub(crate) fn run(
         &self,
         now: i64,
         counters: &mut Counters,
@@ -79,13 +79,13 @@ impl<'a> Execution<'a> {
 
     /// Runs the command on `shard`, which is the one with the number `id`.
     #[inline(always)]
-    pub fn run_on(&self, id: ShardId, shard: &mut Shard, now: i64, counters: &mut Counters, out: &mut Vec<u8>) -> Outcome {
+    pub(crate) fn run_on(&self, id: ShardId, shard: &mut Shard, now: i64, counters: &mut Counters, out: &mut Vec<u8>) -> Outcome {
         self.run_sharing(id, shard, now, counters, out, false)
     }
 
     /// Like [`Execution::run_on`]. `may_share`: see [`Request::may_share`].
     #[inline(always)]
-    pub fn run_sharing(
+    pub(crate) fn run_sharing(
         &self,
         id: ShardId,
         shard: &mut Shard,
@@ -100,7 +100,13 @@ impl<'a> Execution<'a> {
 
 /// Runs a command on shard `id`, and encodes the shard in the cursor if the command is a scan.
 #[inline]
-pub fn on_one(id: ShardId, shard: &mut Shard, command: &'static Registered, request: Request<'_>, out: &mut Vec<u8>) -> Outcome {
+pub(crate) fn on_one(
+    id: ShardId,
+    shard: &mut Shard,
+    command: &'static Registered,
+    request: Request<'_>,
+    out: &mut Vec<u8>,
+) -> Outcome {
     let (start, args) = (out.len(), request.args);
     let outcome = shard.execute(request, out);
     if command.plan == Plan::Cursor {
@@ -113,7 +119,7 @@ impl Host {
     /// Finishes a run on this core's shard after its reply is queued: updates statistics, publishes events and serves blocked
     /// clients. Returns the command's slow log entry, if any; see [`Core::keep_slow`].
     #[inline]
-    pub fn finish(&mut self, run: &Execution<'_>, outcome: &Outcome) -> Option<Box<SlowEntry>> {
+    pub(crate) fn finish(&mut self, run: &Execution<'_>, outcome: &Outcome) -> Option<Box<SlowEntry>> {
         let slow = self.account(run, outcome);
         self.after_command();
         slow
@@ -121,7 +127,7 @@ impl Host {
 
     /// Publishes the events of the commands that have just run on this core's shard, and serves blocked clients.
     #[inline]
-    pub fn after_command(&mut self) {
+    pub(crate) fn after_command(&mut self) {
         if let Some(shard) = self.core.shard.as_ref() {
             let (events, ready) = (shard.has_events(), shard.waiters.has_ready());
             if events {
@@ -136,7 +142,7 @@ impl Host {
     /// Records a finished run: its duration since `last_stamp`, its outcome and its changes. Must be called for every run;
     /// if several commands run as one, events and blocked clients are handled after the last.
     #[inline]
-    pub fn account(&mut self, run: &Execution<'_>, outcome: &Outcome) -> Option<Box<SlowEntry>> {
+    pub(crate) fn account(&mut self, run: &Execution<'_>, outcome: &Outcome) -> Option<Box<SlowEntry>> {
         let Execution { command, counted, .. } = *run;
         let nanos = self.core.lap();
         let core = &mut self.core;
@@ -166,7 +172,7 @@ impl Host {
 
     /// Counts changes, and handles their effect on snapshots and on imports of slots.
     #[inline]
-    pub fn changed(&mut self, outcome: &Outcome) {
+    pub(crate) fn changed(&mut self, outcome: &Outcome) {
         self.core.count_dirty(outcome.dirty);
         self.core.watch_waiting_records();
         if outcome.flushed != Flushed::Nothing {

@@ -21,7 +21,7 @@ const SHARED_REPLIES_MIN: usize = if cfg!(test) { 24 } else { 128 << 10 };
 
 impl Host {
     /// Runs a batch that has arrived, or queues it.
-    pub fn receive_fragments(&mut self, fragments: Box<Fragments>) {
+    pub(crate) fn receive_fragments(&mut self, fragments: Box<Fragments>) {
         let is_free = || match fragments.lock_request(self.queue.locks()) {
             LockRequest::Keys(ids) => self.queue.locks().are_free(ids.into_iter()),
             LockRequest::Shard => false,

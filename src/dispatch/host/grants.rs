@@ -17,13 +17,13 @@ use kvshard::{Error, Shard, ShardId};
 
 impl Host {
     /// Queues work, and runs it if it need not wait.
-    pub fn queue_work(&mut self, work: Work) {
+    pub(crate) fn queue_work(&mut self, work: Work) {
         self.queue.push(&mut self.core, work);
         self.grant_locks();
     }
 
     /// Runs all work whose locks have become free, except scripts: see [`Host::begin_granted_script`].
-    pub fn grant_locks(&mut self) {
+    pub(crate) fn grant_locks(&mut self) {
         if std::mem::replace(&mut self.is_granting, true) {
             return;
         }
@@ -53,7 +53,7 @@ impl Host {
     }
 
     /// The next script whose locks have become free. The caller runs it, and then calls [`Host::end_granted_script`].
-    pub fn begin_granted_script(&mut self) -> Option<(Item, ArgsBuf, Box<Replies>)> {
+    pub(crate) fn begin_granted_script(&mut self) -> Option<(Item, ArgsBuf, Box<Replies>)> {
         let (ticket, item, args) = self.queue.next_script(&self.core, &self.mesh)?;
         let replies = self.begin_granted(ticket);
         self.is_granting = true;
@@ -61,7 +61,7 @@ impl Host {
         Some((item, args, replies))
     }
 
-    pub fn end_granted_script(&mut self, item: &Item, replies: Box<Replies>) {
+    pub(crate) fn end_granted_script(&mut self, item: &Item, replies: Box<Replies>) {
         (self.is_granting, self.runs_late) = (false, false);
         self.send_replies(item.origin.core, replies);
         self.grant_locks();
@@ -69,13 +69,13 @@ impl Host {
 
     /// Whether the running script has waited, and others still wait behind it. It may then touch only the keys that it has
     /// locked: on other keys, transactions that follow it in the order may have run already.
-    pub fn runs_late(&self) -> bool {
+    pub(crate) fn runs_late(&self) -> bool {
         self.runs_late
     }
 
     /// Goes on with postponed work, and with barriers whose time has come. Call this once a turn.
     #[inline]
-    pub fn poll_locks(&mut self) {
+    pub(crate) fn poll_locks(&mut self) {
         if self.queue.has_work() || self.queue.locks().has_backlog() || self.queue.is_frozen() {
             self.retry_waiting();
         }
@@ -94,7 +94,7 @@ impl Host {
 
     /// If a busy script holds this core's shard, answers the work that waits for it. Work that cannot fail keeps waiting. Call this
     /// on every turn: work may have begun to wait between two busy scripts, or come late.
-    pub fn refuse_if_busy(&mut self) {
+    pub(crate) fn refuse_if_busy(&mut self) {
         if self.core.refresh_busy() {
             let error = self.core.busy_error();
             self.queue.withdraw_fallible().into_iter().for_each(|work| self.reject(work, Some(&error)));
@@ -150,7 +150,7 @@ impl Host {
     }
 
     /// Takes the shard from the core, after passing on what others must know of it while it is away. Panics if it is away already.
-    pub fn take_shard(&mut self) -> Box<Shard> {
+    pub(crate) fn take_shard(&mut self) -> Box<Shard> {
         invalidate::collect(&mut self.core, &mut self.mesh);
         evict::publish_candidate(&self.core);
         let mut shard = self.core.shard.take().expect("an unclaimed shard is in place");
@@ -170,7 +170,7 @@ impl Host {
     }
 
     /// Sends a transaction's release to a shard, which may be this core's.
-    pub fn send_release(&mut self, shard: ShardId, release: Release) {
+    pub(crate) fn send_release(&mut self, shard: ShardId, release: Release) {
         if release.record.as_ref().is_some_and(|record| record.latch.is_some()) {
             // The mailboxes give such transactions one order in all logs.
             self.mesh.post_atomically();
@@ -181,7 +181,7 @@ impl Host {
     }
 
     /// Takes back the keys or the shard from a transaction, and runs the work that waited for them.
-    pub fn release(&mut self, mut release: Release) {
+    pub(crate) fn release(&mut self, mut release: Release) {
         if let Returned::Shard { log_switch, .. } = &mut release.returned
             && let Some(log_switch) = log_switch.take()
         {

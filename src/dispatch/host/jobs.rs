@@ -17,7 +17,7 @@ type WaitingJob = (JobTarget, Needs, Job);
 
 /// The jobs that wait for something other than locks.
 #[derive(Default)]
-pub struct WaitingJobs {
+pub(crate) struct WaitingJobs {
     /// They wait until the connections that are moving to this core have arrived.
     for_arrivals: Vec<WaitingJob>,
     for_next_turn: Vec<WaitingJob>,
@@ -30,13 +30,13 @@ pub struct WaitingJobs {
 }
 
 impl WaitingJobs {
-    pub fn are_due(&self) -> bool {
+    pub(crate) fn are_due(&self) -> bool {
         !self.for_next_turn.is_empty() || !self.for_input.is_empty() || !self.unfinished.is_empty()
     }
 }
 
 impl Host {
-    pub fn run_job_or_queue(&mut self, target: JobTarget, needs: Needs, job: Job) {
+    pub(crate) fn run_job_or_queue(&mut self, target: JobTarget, needs: Needs, job: Job) {
         if needs.pins_connections() && self.core.own_state().arriving.load(Ordering::SeqCst) > 0 {
             return self.jobs.for_arrivals.push((target, needs, job));
         }
@@ -53,13 +53,13 @@ impl Host {
         }
     }
 
-    pub fn run_job_next_turn(&mut self, target: JobTarget, needs: Needs, job: Job) {
+    pub(crate) fn run_job_next_turn(&mut self, target: JobTarget, needs: Needs, job: Job) {
         self.jobs.for_next_turn.push((target, needs, job));
     }
 
     /// Runs the jobs that have waited for this turn.
     #[inline]
-    pub fn run_due_jobs(&mut self) {
+    pub(crate) fn run_due_jobs(&mut self) {
         if self.jobs.are_due() {
             self.jobs.for_next_turn.extend(self.jobs.unfinished.pop_front().map(|(target, job)| (target, Needs::Shard, job)));
             let next = std::mem::take(&mut self.jobs.for_input);
@@ -70,19 +70,19 @@ impl Host {
     }
 
     /// Runs the jobs that have waited for the connections that were moving to this core.
-    pub fn run_jobs_after_arrivals(&mut self) {
+    pub(crate) fn run_jobs_after_arrivals(&mut self) {
         for (target, needs, job) in std::mem::take(&mut self.jobs.for_arrivals) {
             self.run_job_or_queue(target, needs, job);
         }
     }
 
     #[cfg(test)]
-    pub fn awaits_arrivals(&self) -> bool {
+    pub(crate) fn awaits_arrivals(&self) -> bool {
         !self.jobs.for_arrivals.is_empty()
     }
 
     /// Runs a job at once, and sends its result to `target`, if there is one.
-    pub fn run_job(&mut self, target: Option<JobTarget>, job: &Job) {
+    pub(crate) fn run_job(&mut self, target: Option<JobTarget>, job: &Job) {
         let began = self.core.clock.nanos();
         self.core.note_locked_keys(self.queue.locks().has_keys());
         let result = job(&mut self.core);
@@ -99,7 +99,7 @@ impl Host {
     }
 
     /// Acts on this core's shard now or, while it is away or a barrier waits for it, afterwards.
-    pub fn with_shard_or_later(&mut self, act: impl Fn(&mut Shard) + Send + Sync + 'static) {
+    pub(crate) fn with_shard_or_later(&mut self, act: impl Fn(&mut Shard) + Send + Sync + 'static) {
         self.with_shard_after(None, act);
     }
 
@@ -118,7 +118,7 @@ impl Host {
     }
 
     /// Removes a client's watches from the shards of these keys.
-    pub fn forget_watched(&mut self, client: ClientId, watched: &[(usize, Box<[u8]>)]) {
+    pub(crate) fn forget_watched(&mut self, client: ClientId, watched: &[(usize, Box<[u8]>)]) {
         #[cfg(test)]
         crate::core::trace::tell(crate::core::trace::Event::Unwatched { client });
         let mut shards: Vec<ShardId> =
@@ -129,7 +129,7 @@ impl Host {
     }
 
     /// Removes a client's watches from a shard, after a WATCH of that client that still waits for its keys.
-    pub fn unwatch_on(&mut self, shard: ShardId, client: ClientId) {
+    pub(crate) fn unwatch_on(&mut self, shard: ShardId, client: ClientId) {
         match shard == self.core.id {
             true => self.with_shard_after(Some(LockId::of_client(client)), move |shard| shard.watch.unwatch(client)),
             false => self.mesh.request(shard, MeshRequest::Unwatch(client)),

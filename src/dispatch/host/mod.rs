@@ -1,15 +1,15 @@
 //! The host of a shard: runs commands, fragments and jobs on it, and grants its keys to transactions.
 //!
 //! The host has everything that this takes, and no interpreter, so it is `Send`: another core may [`steal`] its work. It hands
-//! scripts to its caller, and leaves what concerns this core's waiting clients and transactions as [`Event`]s.
+//! scripts to its caller, and leaves what concerns this core's waiting clients and transactions as `Event`s.
 
 mod commands;
-pub mod execute;
+pub(crate) mod execute;
 mod fragments;
 mod grants;
 mod jobs;
 mod serve;
-pub mod steal;
+pub(crate) mod steal;
 
 use crate::core::compaction::Compaction;
 use crate::core::log::LogOperation;
@@ -31,9 +31,9 @@ use kvshard::{Error, ShardId};
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-pub use commands::{Demands, add_waiter, new_waiter, refuse_item};
+pub(crate) use commands::{Demands, add_waiter, new_waiter, refuse_item};
 
-pub struct Host {
+pub(crate) struct Host {
     pub core: Core,
     pub mesh: Mesh,
     pub slice: Slice,
@@ -57,7 +57,7 @@ pub struct Host {
 }
 
 impl Host {
-    pub fn new(core: Core, mesh: Mesh) -> Host {
+    pub(crate) fn new(core: Core, mesh: Mesh) -> Host {
         let (log, evictor, offloads, cut, reclaimer, compaction, jobs) = Default::default();
         let (is_turn_due, is_granting, runs_late, is_maintenance_due, is_slice_due) = Default::default();
         let (slice, queue) = (Slice::new(core.has_all_keys()), WorkQueue::new(core.hasher.clone()));
@@ -83,7 +83,7 @@ impl Host {
 
     /// Begins a [slice](super::mesh::slice), and reads the time by which its commands go.
     #[inline]
-    pub fn begin_slice(&mut self) {
+    pub(crate) fn begin_slice(&mut self) {
         self.core.now = wall_ms();
         self.core.last_stamp = self.core.clock.nanos();
         self.slice.begin(self.core.last_stamp);
@@ -91,20 +91,20 @@ impl Host {
 
     /// Whether the slice was over when the last command ended.
     #[inline]
-    pub fn is_slice_over(&self) -> bool {
+    pub(crate) fn is_slice_over(&self) -> bool {
         self.slice.is_over(self.core.last_stamp)
     }
 
     /// The next message up to `end`, if it `fits`.
     #[inline]
-    pub fn next_message(&mut self, end: u64, fits: impl FnOnce(&Message) -> bool) -> Option<(ShardId, Message)> {
+    pub(crate) fn next_message(&mut self, end: u64, fits: impl FnOnce(&Message) -> bool) -> Option<(ShardId, Message)> {
         let (from, message) = (!self.mesh.has_handled(end)).then(|| self.mesh.next_if(fits))??;
         self.is_turn_due |= !message.is_routine();
         Some((from, message))
     }
 
     /// Handles a request of core `from` that concerns the shard, the log or a job. A batch must have no scripts.
-    pub fn handle(&mut self, from: ShardId, request: MeshRequest) {
+    pub(crate) fn handle(&mut self, from: ShardId, request: MeshRequest) {
         match request {
             MeshRequest::Batch(mut batch) => {
                 let began = self.begin_batch(&batch);
@@ -137,35 +137,35 @@ impl Host {
     }
 
     /// Posts all messages. Call this after the log was written and the replication stream was fed.
-    pub fn post_all(&mut self) {
+    pub(crate) fn post_all(&mut self) {
         self.mesh.post_all();
         self.core.counters.mesh.add(&self.mesh.take_counters());
     }
 
     /// The next write or fsync for the log, if any.
-    pub fn next_log_operation(&mut self, flush: bool) -> Option<LogOperation> {
+    pub(crate) fn next_log_operation(&mut self, flush: bool) -> Option<LogOperation> {
         self.log.next_operation(&mut self.core, &mut self.mesh, flush)
     }
 
     /// Handles the completion of a log write.
-    pub fn log_written(&mut self, result: Result<usize, i32>, bytes: Rope) {
+    pub(crate) fn log_written(&mut self, result: Result<usize, i32>, bytes: Rope) {
         self.log.advance(&mut self.core, &mut self.mesh, |log, now| log.written(now, result, bytes));
     }
 
     /// Handles the completion of a log fsync.
-    pub fn log_synced(&mut self, result: Result<usize, i32>) {
+    pub(crate) fn log_synced(&mut self, result: Result<usize, i32>) {
         self.log.advance(&mut self.core, &mut self.mesh, |log, now| log.synced(now, result));
     }
 
     /// See [`invalidate::send_invalidations`].
     #[inline]
-    pub fn send_invalidations(&mut self) {
+    pub(crate) fn send_invalidations(&mut self) {
         invalidate::send_invalidations(&mut self.core, &mut self.mesh, &mut self.log);
     }
 
     /// Frees memory for a command that `needs` some. Returns the command's error if there is none to free.
     #[inline]
-    pub fn lack_of_memory(&mut self, needs: bool) -> Option<Error> {
+    pub(crate) fn lack_of_memory(&mut self, needs: bool) -> Option<Error> {
         let freed = (self.core.conditions.memory_limited && needs)
             .then(|| self.evictor.free_memory(&mut self.core, &mut self.mesh, self.queue.locks()))?;
         evict::refusal_for(&self.core, freed)
@@ -173,7 +173,7 @@ impl Host {
 
     /// Does a turn's slice of indexing, saving, evicting and freeing; true if there is more to do at once. If the shard is away, the slice
     /// is done when it returns: transactions on all shards that follow each other closely would starve this work otherwise.
-    pub fn work_on_shard(&mut self) -> bool {
+    pub(crate) fn work_on_shard(&mut self) -> bool {
         self.is_slice_due = self.core.shard.is_none();
         self.compaction.advance(&mut self.core, || self.mesh.ring_all());
         let has_more = jobs::keep_up_indexes(self)
@@ -195,7 +195,7 @@ impl Host {
 
     /// Does the periodic work that needs the shard. If the shard is away, the work is done when it returns: a core that only
     /// transactions on all shards wake is without its shard whenever its cron runs.
-    pub fn maintain_shard(&mut self) {
+    pub(crate) fn maintain_shard(&mut self) {
         self.is_maintenance_due = self.core.shard.is_none();
         upkeep::expire_cycle(&mut self.core, &mut self.mesh, self.queue.locks());
         self.compaction.maintain(&mut self.core);
@@ -207,14 +207,14 @@ impl Host {
     }
 
     /// Frees the buffers that an idle core does not need, and returns free memory to the system. Call this several times a second.
-    pub fn trim(&mut self) {
+    pub(crate) fn trim(&mut self) {
         self.mesh.trim();
         self.queue.trim();
         self.reclaimer.purge(&self.core);
     }
 
     /// Whether the shard has long work that is done a slice at a time.
-    pub fn has_slices(&self) -> bool {
+    pub(crate) fn has_slices(&self) -> bool {
         self.core.shard.iter().chain([&self.core.scratch]).any(|shard| !shard.trash.is_empty())
             || self.queue.has_work()
             || search::has_upkeep(&self.core)
@@ -222,18 +222,18 @@ impl Host {
 
     /// The longest that the core may sleep before its log, or its part of a snapshot or of compaction, needs attention, if there is
     /// a limit.
-    pub fn rest(&self) -> Option<Duration> {
+    pub(crate) fn rest(&self) -> Option<Duration> {
         self.cut.rest(&self.core).into_iter().chain(self.compaction.rest(&self.core)).chain(self.core.log.rest()).min()
     }
 
     /// Whether the host has left work for the engine to do at once.
     #[inline]
-    pub fn has_left_work(&self) -> bool {
+    pub(crate) fn has_left_work(&self) -> bool {
         self.mesh.has_events() | self.queue.has_scripts() | !self.core.to_unblock.is_empty()
     }
 
     /// Whether there is work for the next turn even if nothing arrives.
-    pub fn has_turns_due(&self) -> bool {
+    pub(crate) fn has_turns_due(&self) -> bool {
         let has_input = self.core.stalled.has(WaitsFor::NextTurn) || self.core.stalled.has_resumed();
         has_input || self.is_turn_due || self.jobs.are_due() || self.mesh.has_outgoing() || self.has_left_work()
     }

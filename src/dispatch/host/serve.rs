@@ -21,7 +21,7 @@ use kvshard::{Error, Reply, ShardId};
 impl Host {
     /// Serves clients that became ready without a command filling their keys, because a client ahead of them left the queue.
     #[inline]
-    pub fn serve_left(&mut self) {
+    pub(crate) fn serve_left(&mut self) {
         if self.core.shard.as_ref().is_some_and(|shard| shard.waiters.has_ready()) {
             self.serve_blocked();
         }
@@ -29,7 +29,7 @@ impl Host {
 
     /// Serving changes data, so keys stay ready until a pause is over. The same goes for a load, from the moment that the node is
     /// closed for it: the load would undo the change, and later commands in a file may empty the keys.
-    pub fn may_serve(&self) -> bool {
+    pub(crate) fn may_serve(&self) -> bool {
         self.core.conditions.paused.is_none() && self.core.conditions.phase != Phase::Loading && !self.core.is_loading()
     }
 
@@ -59,7 +59,7 @@ impl Host {
     }
 
     /// Builds the answer for a served client, with the core to send it to. `nanos`: the time that serving took.
-    pub fn answer_of(&mut self, served: Served, nanos: u64) -> (ShardId, Answer) {
+    pub(crate) fn answer_of(&mut self, served: Served, nanos: u64) -> (ShardId, Answer) {
         match served {
             Served::Done { waiter, keys: _keys, reply } => {
                 #[cfg(test)]
@@ -72,7 +72,7 @@ impl Host {
     }
 
     /// Sends an error to a blocked client of any core whose keys this node no longer serves. The caller has claimed the client.
-    pub fn release_waiter(&mut self, waiter: &Waiter, error: &Error) {
+    pub(crate) fn release_waiter(&mut self, waiter: &Waiter, error: &Error) {
         let (core, mut reply) = (&mut self.core, Vec::new());
         Reply::new(&mut reply, waiter.resp3).error(error);
         core.counters.replied(&reply);
@@ -85,7 +85,7 @@ impl Host {
     }
 
     /// Removes a client from the waiters of `shard`.
-    pub fn end_wait_on(&mut self, shard: ShardId, client: ClientId) {
+    pub(crate) fn end_wait_on(&mut self, shard: ShardId, client: ClientId) {
         if shard == self.core.id {
             self.with_shard_or_later(move |shard| shard.waiters.remove(client));
         } else {

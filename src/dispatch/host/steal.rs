@@ -13,7 +13,7 @@ use std::sync::atomic::Ordering;
 
 impl Host {
     /// Whether the host's state lets other cores steal its work during the sleep that is about to begin.
-    pub fn allows_stealing(&self) -> bool {
+    pub(crate) fn allows_stealing(&self) -> bool {
         // Such work needs the shard in place when the core is awake, so the core must see it come back.
         let has_own_work = self.has_slices() || self.core.is_cutting() || self.queue.needs_own_thread();
         let log = &self.core.log;
@@ -21,7 +21,7 @@ impl Host {
     }
 
     /// Handles a sleeping core's messages, for up to a slice.
-    pub fn steal_mail(&mut self) {
+    pub(crate) fn steal_mail(&mut self) {
         self.begin_slice();
         self.core.refresh_conditions();
         self.log.poll(&mut self.core, &mut self.mesh);
@@ -41,7 +41,7 @@ impl Host {
     }
 
     /// Sends the answers, after the thief has written what it can of the log. False: the core has to wake up.
-    pub fn end_stealing(&mut self) -> bool {
+    pub(crate) fn end_stealing(&mut self) -> bool {
         let is_written = self.core.log.is_idle(false);
         // With `always` the answers are held until the disk has their changes.
         if is_written || self.core.config.appendfsync == AppendFsync::Always {

@@ -10,7 +10,7 @@ use kvshard::{Args, Reply, ShardId};
 
 /// One shard's reply to a command.
 #[derive(Clone, Copy)]
-pub struct ShardReply<'a> {
+pub(crate) struct ShardReply<'a> {
     pub reply: &'a [u8],
     /// The number of keys in the shard's database. Only for commands on whole databases.
     pub keys: usize,
@@ -18,12 +18,12 @@ pub struct ShardReply<'a> {
 
 /// Whether a shard that has so many `keys` in the database has to run its part of a command.
 #[inline]
-pub fn is_needed(command: &Registered, args: Args<'_>, shard: ShardId, keys: usize) -> bool {
+pub(crate) fn is_needed(command: &Registered, args: Args<'_>, shard: ShardId, keys: usize) -> bool {
     command.plan != Plan::Cursor || scan::is_in_first_call(args, shard, keys)
 }
 
 /// Merges the parts of a command that all shards have run, given in the order of the shards.
-pub fn of_all_shards(
+pub(crate) fn of_all_shards(
     command: &Registered,
     args: Args<'_>,
     parts: &[ShardReply<'_>],
@@ -44,7 +44,7 @@ pub fn of_all_shards(
 }
 
 /// Merges parts whose order does not matter. All shards fail alike, so the first error is the reply.
-pub fn join(merge: Merge, parts: &[ShardReply<'_>], reply: &mut Reply<'_>) {
+pub(crate) fn join(merge: Merge, parts: &[ShardReply<'_>], reply: &mut Reply<'_>) {
     let number =
         |part: &ShardReply<'_>| parse_i64(&first_line(part.reply).0[1..]).expect("an integer, or the length of an array");
     match merge {
@@ -61,14 +61,14 @@ pub fn join(merge: Merge, parts: &[ShardReply<'_>], reply: &mut Reply<'_>) {
 
 /// Splits the first line off a reply; the line comes without its CRLF.
 #[inline]
-pub fn first_line(reply: &[u8]) -> (&[u8], &[u8]) {
+pub(crate) fn first_line(reply: &[u8]) -> (&[u8], &[u8]) {
     let end = reply.iter().position(|&byte| byte == b'\r').expect("a reply has a line");
     (&reply[..end], &reply[end + 2..])
 }
 
 /// Removes the first element, a bulk string or a null, from `elements` and returns it.
 #[inline]
-pub fn take_element<'a>(elements: &mut &'a [u8]) -> &'a [u8] {
+pub(crate) fn take_element<'a>(elements: &mut &'a [u8]) -> &'a [u8] {
     let (line, _) = first_line(elements);
     let length = match line {
         [b'$', digits @ ..] if digits != b"-1" => digits.iter().fold(0, |sum, digit| sum * 10 + usize::from(digit - b'0')) + 2,

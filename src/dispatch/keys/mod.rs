@@ -1,7 +1,7 @@
 //! What follows from a command alone: its keys, the shards that they are on, and whether it concerns the whole data set.
 
-pub mod merge;
-pub mod scan;
+pub(crate) mod merge;
+pub(crate) mod scan;
 
 use crate::core::registry::{Plan, Registered};
 use crate::core::scripts::KEYS_AT;
@@ -15,13 +15,13 @@ use kvshard::{Args, Flags, Group, ShardId, Spec, table};
 const LONG_VALUE_BYTES: usize = if cfg!(test) { 64 } else { 128 << 10 };
 
 /// Flags of commands that may change the data set or send something to other nodes.
-pub const MAY_WRITE: Flags = Flags::WRITE.with(Flags::MAY_REPLICATE);
+pub(crate) const MAY_WRITE: Flags = Flags::WRITE.with(Flags::MAY_REPLICATE);
 /// Flags of commands that read or change the data set.
-pub const ON_DATA: Flags = MAY_WRITE.with(Flags::READONLY);
+pub(crate) const ON_DATA: Flags = MAY_WRITE.with(Flags::READONLY);
 
 /// The shards that a command needs.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Target {
+pub(crate) enum Target {
     One(ShardId),
     /// Keys of several shards.
     Several,
@@ -30,7 +30,13 @@ pub enum Target {
 }
 
 /// The shards that a command needs. `uses` is scratch space and holds the command's keys afterwards.
-pub fn target(command: &'static Registered, args: Args<'_>, hasher: &KeyHasher, own: ShardId, uses: &mut Vec<KeyUse>) -> Target {
+pub(crate) fn target(
+    command: &'static Registered,
+    args: Args<'_>,
+    hasher: &KeyHasher,
+    own: ShardId,
+    uses: &mut Vec<KeyUse>,
+) -> Target {
     match command.plan {
         Plan::Node => Target::Node,
         Plan::AllShards(_) | Plan::Cursor if hasher.shards() == 1 => Target::One(ShardId::FIRST),
@@ -66,18 +72,18 @@ pub fn target(command: &'static Registered, args: Args<'_>, hasher: &KeyHasher, 
 }
 
 /// Whether another thread has to run a command (see [`Spec::decodes_value`]). A transaction can wait for it.
-pub fn has_long_value(spec: &Spec, args: Args<'_>) -> bool {
+pub(crate) fn has_long_value(spec: &Spec, args: Args<'_>) -> bool {
     spec.decodes_value && args.iter().map(<[u8]>::len).sum::<usize>() > LONG_VALUE_BYTES
 }
 
 /// Whether a command changes the data set without touching a key, as changes to the function libraries do.
-pub fn is_about_node(command: &'static Registered) -> bool {
+pub(crate) fn is_about_node(command: &'static Registered) -> bool {
     command.plan == Plan::Node && command.flags().has(Flags::WRITE) && command.spec.keys.is_empty()
 }
 
 /// Whether a command accesses more than the keys that it names: the whole data set, or keys derived from values (SORT's
 /// patterns).
-pub fn is_about_all(command: &'static Registered, args: Args<'_>) -> bool {
+pub(crate) fn is_about_all(command: &'static Registered, args: Args<'_>) -> bool {
     match command.plan {
         Plan::AllShards(_) | Plan::Cursor => true,
         Plan::Node => is_about_node(command),
@@ -86,13 +92,13 @@ pub fn is_about_all(command: &'static Registered, args: Args<'_>) -> bool {
 }
 
 /// The keys on which a blocking command waits: those it takes elements from.
-pub fn awaited_keys<'a>(spec: &Spec, args: Args<'a>) -> Vec<&'a [u8]> {
+pub(crate) fn awaited_keys<'a>(spec: &Spec, args: Args<'a>) -> Vec<&'a [u8]> {
     waiters::awaited_keys(spec, args).into_iter().map(|index| args.at(index)).collect()
 }
 
 /// A key's precomputed slot and table position, passed along with its command.
 #[derive(Clone, Copy)]
-pub struct KeyHint {
+pub(crate) struct KeyHint {
     /// Index of the key among the arguments.
     pub at: u32,
     pub slot: SlotId,
@@ -101,13 +107,13 @@ pub struct KeyHint {
 
 impl KeyHint {
     #[inline]
-    pub fn key(self, args: Args<'_>) -> Key<'_> {
+    pub(crate) fn key(self, args: Args<'_>) -> Key<'_> {
         Key { bytes: args.at(self.at as usize), slot: self.slot, place: self.place }
     }
 
     /// The key with an empty name, which is enough for prefetching.
     #[inline]
-    pub fn without_name(self) -> Key<'static> {
+    pub(crate) fn without_name(self) -> Key<'static> {
         Key { bytes: &[], slot: self.slot, place: self.place }
     }
 }
@@ -115,7 +121,7 @@ impl KeyHint {
 /// Hashes the key of a command or script that has exactly one. `None`: the command has none, may have several, or
 /// [`has_long_value`].
 #[inline]
-pub fn only_key(command: &Registered, args: Args<'_>, hasher: &KeyHasher) -> Option<KeyHint> {
+pub(crate) fn only_key(command: &Registered, args: Args<'_>, hasher: &KeyHasher) -> Option<KeyHint> {
     let at = match command.plan {
         Plan::OneKey(at) => at,
         _ if command.spec.decodes_value && !has_long_value(command.spec, args) => command.spec.only_key_at()?,
@@ -127,7 +133,7 @@ pub fn only_key(command: &Registered, args: Args<'_>, hasher: &KeyHasher) -> Opt
 }
 /// Whether a node command neither depends on its client's earlier commands nor affects them, nor the node: PING, SELECT, MULTI.
 #[inline]
-pub fn is_harmless(command: &Registered) -> bool {
+pub(crate) fn is_harmless(command: &Registered) -> bool {
     let flags = command.flags();
     match command.spec.group {
         Group::Connection => flags.has(Flags::FAST) && !flags.has(Flags::NO_AUTH),
@@ -138,17 +144,17 @@ pub fn is_harmless(command: &Registered) -> bool {
 
 /// Whether a command only reads indexes.
 #[inline]
-pub fn is_search(command: &Registered) -> bool {
+pub(crate) fn is_search(command: &Registered) -> bool {
     command.spec.group == Group::Search && command.flags().has(Flags::READONLY)
 }
 
 /// Whether a command affects every shard's keys. It must be logged in new segments, which load after all existing ones: a FLUSHALL
 /// in one segment would otherwise delete, or miss, keys from the others.
-pub fn flushes(command: &'static Registered) -> bool {
+pub(crate) fn flushes(command: &'static Registered) -> bool {
     is_about_node(command) || (matches!(command.plan, Plan::AllShards(_)) && command.flags().has(Flags::WRITE))
 }
 
 /// Whether a command gives the value of its first key to its second key.
-pub fn may_move(command: &Registered) -> bool {
+pub(crate) fn may_move(command: &Registered) -> bool {
     matches!(command.spec.split, Split::Moves)
 }

@@ -10,17 +10,17 @@ use kvshard::number::parse_u64;
 use kvshard::{Args, Reply, ShardId};
 
 /// Whether a SCAN is the first call of an iteration.
-pub fn begins(args: Args<'_>) -> bool {
+pub(crate) fn begins(args: Args<'_>) -> bool {
     parse_u64(args.at(1)) == Some(0)
 }
 
 /// The shard of all keys that a SCAN's pattern can match. `None`: they may be on several shards.
-pub fn only_shard(args: Args<'_>, hasher: &KeyHasher) -> Option<ShardId> {
+pub(crate) fn only_shard(args: Args<'_>, hasher: &KeyHasher) -> Option<ShardId> {
     Some(hasher.shard_of(ScanOptions::parse(args, 2, Scanned::Keys).ok()?.only_slot()?))
 }
 
 /// The shard that a cursor belongs to.
-pub fn cursor_shard(cursor: &[u8], hasher: &KeyHasher) -> Option<ShardId> {
+pub(crate) fn cursor_shard(cursor: &[u8], hasher: &KeyHasher) -> Option<ShardId> {
     let shard = (parse_u64(cursor)? >> hasher.cursor_bits()) as usize;
     (shard < usize::from(hasher.shards())).then_some(ShardId::at(shard))
 }
@@ -55,7 +55,7 @@ fn write_cursor(out: &mut Vec<u8>, cursor: u64) {
 }
 
 /// Replaces the cursor in the reply of `shard`, which begins at `start`, with the node's.
-pub fn rewrite_cursor(args: Args<'_>, out: &mut Vec<u8>, start: usize, shard: ShardId, hasher: &KeyHasher) {
+pub(crate) fn rewrite_cursor(args: Args<'_>, out: &mut Vec<u8>, start: usize, shard: ShardId, hasher: &KeyHasher) {
     let Some((cursor, keys)) = split_reply(&out[start..]) else { return };
     if cursor == 0 && only_shard(args, hasher).is_some() {
         return;
@@ -70,13 +70,13 @@ fn count(args: Args<'_>) -> usize {
 }
 
 /// Whether the first call can include a shard that has so many `keys` in the database.
-pub fn is_in_first_call(args: Args<'_>, shard: ShardId, keys: usize) -> bool {
+pub(crate) fn is_in_first_call(args: Args<'_>, shard: ShardId, keys: usize) -> bool {
     shard == ShardId::FIRST || keys <= count(args)
 }
 
 /// Writes the reply to the first call. It takes shard after shard, until one is unfinished or more than COUNT keys were examined.
 /// `parts`: each shard's reply, and its number of keys.
-pub fn merge_first_call<'a>(
+pub(crate) fn merge_first_call<'a>(
     args: Args<'_>,
     parts: impl Iterator<Item = (&'a [u8], usize)>,
     hasher: &KeyHasher,

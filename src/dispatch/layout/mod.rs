@@ -11,7 +11,7 @@
 mod policy;
 mod switch;
 
-pub use switch::is_at_rest;
+pub(crate) use switch::is_at_rest;
 
 use super::clients::balance;
 use super::host::Host;
@@ -38,7 +38,7 @@ const RETRY_DOUBLINGS: u32 = 9;
 
 /// Times are on the core's clock.
 #[derive(Default)]
-pub struct Switcher {
+pub(crate) struct Switcher {
     /// This core's work up to its last measurement, and the time of that.
     totals: Workload,
     measured_nanos: u64,
@@ -64,7 +64,7 @@ enum Stage {
 
 impl Switcher {
     /// Publishes this core's work and, on the first core, consults the policy. Call this several times a second.
-    pub fn measure(&mut self, core: &Core) {
+    pub(crate) fn measure(&mut self, core: &Core) {
         let passed = core.last_stamp.saturating_sub(self.measured_nanos);
         if core.node.cores == 1 || passed < MEASURED_NANOS {
             return;
@@ -93,7 +93,7 @@ impl Switcher {
 
     /// Takes the next step towards the wanted layout. The first core calls this in every turn.
     #[inline]
-    pub fn advance(&mut self, host: &mut Host, txns: &mut Transactions) {
+    pub(crate) fn advance(&mut self, host: &mut Host, txns: &mut Transactions) {
         #[cfg(test)]
         if host.core.node.layout.is_to_switch.swap(false, Relaxed) {
             self.prefers_merged = !host.core.hasher.is_merged();
@@ -127,7 +127,7 @@ impl Switcher {
     }
 
     /// `None`: the coordinator could not create them.
-    pub fn segments_opened(&mut self, host: &mut Host, segments: Option<Vec<Segment>>) {
+    pub(crate) fn segments_opened(&mut self, host: &mut Host, segments: Option<Vec<Segment>>) {
         let Some(segments) = segments else { return self.give_up(host) };
         self.segments = segments;
         self.stage = Stage::Idle;
@@ -135,7 +135,7 @@ impl Switcher {
     }
 
     /// Switches, unless a message or a change of the log has come in between. `hosts`: all, in order, of cores that are at rest.
-    pub fn try_switch(&mut self, hosts: &mut [&mut Host]) {
+    pub(crate) fn try_switch(&mut self, hosts: &mut [&mut Host]) {
         let node = hosts[0].core.node.clone();
         let mut partition = node.layout.lock();
         if !switch::are_right(&hosts[0].core, &self.segments) || !is_possible(&hosts[0].core) {

@@ -34,7 +34,7 @@ const CHANGED_SHARE: f64 = 0.3;
 
 /// One measurement of the node.
 #[derive(Clone, Copy)]
-pub struct Measurement {
+pub(crate) struct Measurement {
     pub now_ms: i64,
     pub is_merged: bool,
     pub workload: Workload,
@@ -45,7 +45,7 @@ pub struct Measurement {
 }
 
 #[derive(Default)]
-pub struct Policy {
+pub(crate) struct Policy {
     settling: usize,
     /// Commands per second in the latest measurements that have given a reason for a switch.
     rates: Vec<f64>,
@@ -80,7 +80,7 @@ struct Verdict {
 
 impl Policy {
     /// Whether to switch to the other layout. If so, the next measurement must be of that one.
-    pub fn wants_switch(&mut self, now: &Measurement) -> bool {
+    pub(crate) fn wants_switch(&mut self, now: &Measurement) -> bool {
         if self.settling > 0 {
             self.settling -= 1;
             return false;

@@ -12,7 +12,7 @@ use kvshard::keyspace::layout;
 use std::sync::atomic::Ordering::Relaxed;
 
 /// Whether a host has nothing under way that depends on where the keys are.
-pub fn is_at_rest(host: &Host) -> bool {
+pub(crate) fn is_at_rest(host: &Host) -> bool {
     let Host { core, mesh, queue, log, evictor, .. } = host;
     let has_messages = mesh.has_mail() || mesh.has_outgoing() || mesh.awaits_answers() || core.has_messages();
     let has_work = !queue.locks().is_quiet() || queue.has_work() || host.has_left_work() || evictor.has_arriving_keys();
@@ -21,7 +21,7 @@ pub fn is_at_rest(host: &Host) -> bool {
 }
 
 /// Whether `segments` are what a switch needs now: none without a log, and otherwise a set that is loaded after the present one.
-pub fn are_right(core: &Core, segments: &[Segment]) -> bool {
+pub(crate) fn are_right(core: &Core, segments: &[Segment]) -> bool {
     match segments.first() {
         None => !core.is_logging(),
         Some(first) => core.is_logging() && core.node.persistence.segments().iter().all(|present| *present < first.seq),
@@ -29,7 +29,7 @@ pub fn are_right(core: &Core, segments: &[Segment]) -> bool {
 }
 
 /// Merges the shards, or splits them if they are merged.
-pub fn switch(hosts: &mut [&mut Host], segments: Vec<Segment>) {
+pub(crate) fn switch(hosts: &mut [&mut Host], segments: Vec<Segment>) {
     let node = hosts[0].core.node.clone();
     hosts.iter_mut().for_each(|host| host.core.seal_and_feed());
     if !segments.is_empty() {

@@ -20,18 +20,18 @@ use std::collections::VecDeque;
 use std::hash::Hash;
 
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-pub struct LockId(u64);
+pub(crate) struct LockId(u64);
 
 impl LockId {
     /// The lock that keeps a client's waiting commands in their order.
-    pub fn of_client(client: ClientId) -> LockId {
+    pub(crate) fn of_client(client: ClientId) -> LockId {
         LockId(client.0)
     }
 }
 
 /// What a request locks.
 #[derive(Clone)]
-pub enum LockRequest {
+pub(crate) enum LockRequest {
     /// May have duplicates.
     Keys(Vec<LockId>),
     Shard,
@@ -39,18 +39,18 @@ pub enum LockRequest {
 
 /// Identifies a granted request until it is released.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Hash)]
-pub struct Ticket(usize);
+pub(crate) struct Ticket(usize);
 
 #[cfg(test)]
 impl Ticket {
-    pub fn number(self) -> u64 {
+    pub(crate) fn number(self) -> u64 {
         self.0 as u64
     }
 }
 
 /// `W`: the work that a request stands for.
 #[derive(Clone)]
-pub struct Locks<W> {
+pub(crate) struct Locks<W> {
     hasher: KeyHasher,
     /// Requests that have no place in the keys' queues yet, because a barrier is ahead of them.
     backlog: VecDeque<(LockRequest, W)>,
@@ -78,60 +78,60 @@ struct Waiting<W> {
 }
 
 impl<W> Locks<W> {
-    pub fn new(hasher: KeyHasher) -> Self {
+    pub(crate) fn new(hasher: KeyHasher) -> Self {
         let (backlog, ready) = Default::default();
         Locks { hasher, backlog, queues: HashMap::new(), requests: Slab::new(), ready, claim: None }
     }
 
     #[inline]
-    pub fn id(&self, key: &[u8]) -> LockId {
+    pub(crate) fn id(&self, key: &[u8]) -> LockId {
         LockId(self.hasher.member(key).position)
     }
 
     /// Nothing is locked and nobody waits: the usual case, in which no key needs to be looked up here.
     #[inline]
-    pub fn is_quiet(&self) -> bool {
+    pub(crate) fn is_quiet(&self) -> bool {
         self.queues.is_empty() && self.claim.is_none() && self.backlog.is_empty()
     }
 
     /// Whether a request for these locks would be granted at once.
-    pub fn are_free(&self, mut ids: impl Iterator<Item = LockId>) -> bool {
+    pub(crate) fn are_free(&self, mut ids: impl Iterator<Item = LockId>) -> bool {
         self.claim.is_none()
             && self.backlog.is_empty()
             && (self.queues.is_empty() || !ids.any(|id| self.queues.contains_key(&id)))
     }
 
     /// Whether any single key is locked or awaited.
-    pub fn has_keys(&self) -> bool {
+    pub(crate) fn has_keys(&self) -> bool {
         !self.queues.is_empty()
     }
 
-    pub fn is_claimed(&self) -> bool {
+    pub(crate) fn is_claimed(&self) -> bool {
         self.claim.is_some()
     }
 
     /// Whether a granted request holds this key.
-    pub fn holds(&self, key: &[u8]) -> bool {
+    pub(crate) fn holds(&self, key: &[u8]) -> bool {
         self.has_keys() && self.queues.get(&self.id(key)).is_some_and(|queue| self.requests[queue.first.0].work.is_none())
     }
 
     /// Whether any request holds or awaits this key.
-    pub fn is_wanted(&self, key: &[u8]) -> bool {
+    pub(crate) fn is_wanted(&self, key: &[u8]) -> bool {
         self.has_keys() && self.queues.contains_key(&self.id(key))
     }
 
     /// Whether the request with this ticket holds the key.
-    pub fn is_holder(&self, ticket: Ticket, key: &[u8]) -> bool {
+    pub(crate) fn is_holder(&self, ticket: Ticket, key: &[u8]) -> bool {
         self.queues.get(&self.id(key)).is_some_and(|queue| queue.first == ticket)
     }
 
     /// Queues a request. Call [`Locks::grant_next`] afterwards.
-    pub fn request(&mut self, request: LockRequest, work: W) {
+    pub(crate) fn request(&mut self, request: LockRequest, work: W) {
         self.backlog.push_back((request, work));
     }
 
     /// Grants the next request that waits for nothing, if there is one.
-    pub fn grant_next(&mut self) -> Option<(Ticket, W)> {
+    pub(crate) fn grant_next(&mut self) -> Option<(Ticket, W)> {
         while self.claim.is_none() {
             if let Some(ticket) = self.ready.pop_front() {
                 return Some((ticket, self.requests[ticket.0].work.take().expect("a request is granted once")));
@@ -166,13 +166,13 @@ impl<W> Locks<W> {
     }
 
     /// Locks the whole shard, ahead of all that is not granted yet. Keys that are held stay held. Panics if the shard is claimed.
-    pub fn claim(&mut self) -> Ticket {
+    pub(crate) fn claim(&mut self) -> Ticket {
         assert!(self.claim.is_none(), "the shard is in place");
         *self.claim.insert(Ticket(self.requests.insert(Waiting { keys: Vec::new(), blockers: 0, work: None })))
     }
 
     /// Locks one key. Panics if anything is locked or awaited.
-    pub fn lock_now(&mut self, key: &[u8]) -> Ticket {
+    pub(crate) fn lock_now(&mut self, key: &[u8]) -> Ticket {
         assert!(self.is_quiet(), "nobody is overtaken");
         let id = self.id(key);
         let ticket = Ticket(self.requests.insert(Waiting { keys: vec![id], blockers: 0, work: None }));
@@ -181,7 +181,7 @@ impl<W> Locks<W> {
     }
 
     /// Unlocks what a request holds. Call [`Locks::grant_next`] afterwards.
-    pub fn release(&mut self, ticket: Ticket) {
+    pub(crate) fn release(&mut self, ticket: Ticket) {
         let Waiting { keys, work, .. } = self.requests.remove(ticket.0);
         assert!(work.is_none(), "only a granted request is released");
         self.claim.take_if(|claim| *claim == ticket);
@@ -201,12 +201,12 @@ impl<W> Locks<W> {
 
     /// Whether a barrier waits, or anything waits for one.
     #[inline]
-    pub fn has_backlog(&self) -> bool {
+    pub(crate) fn has_backlog(&self) -> bool {
         !self.backlog.is_empty()
     }
 
     /// Removes and returns the requests of the backlog that `fit`, in order. Call [`Locks::grant_next`] afterwards.
-    pub fn withdraw(&mut self, fit: impl Fn(&W) -> bool) -> Vec<(LockRequest, W)> {
+    pub(crate) fn withdraw(&mut self, fit: impl Fn(&W) -> bool) -> Vec<(LockRequest, W)> {
         if !self.backlog.iter().any(|(_, work)| fit(work)) {
             return Vec::new();
         }
@@ -216,13 +216,13 @@ impl<W> Locks<W> {
     }
 
     /// All work that is not granted yet.
-    pub fn waiting(&self) -> impl Iterator<Item = &W> {
+    pub(crate) fn waiting(&self) -> impl Iterator<Item = &W> {
         let entered = self.requests.iter().filter_map(|(_, request)| request.work.as_ref());
         entered.chain(self.backlog.iter().map(|(_, work)| work))
     }
 
     /// Frees the tables that a burst has enlarged.
-    pub fn trim(&mut self) {
+    pub(crate) fn trim(&mut self) {
         if self.is_quiet() && self.requests.is_empty() {
             *self = Locks::new(self.hasher.clone());
         }

@@ -18,7 +18,7 @@ use std::sync::atomic::Ordering;
 
 /// The effects of a transaction, or of a group.
 #[derive(Default)]
-pub struct TxnLog {
+pub(crate) struct TxnLog {
     /// All effects. `None`: there are no replicas, and the log has `parts`.
     whole: Option<Effects>,
     /// The effects by shard. `None`: `whole` goes to the first segment, if anything is logged. That is the only segment, or a new
@@ -55,54 +55,54 @@ impl Parts for Divided {
 
 /// The state of a [`TxnLog`] to which a script can be rolled back: the number of effects, undivided and by shard.
 #[derive(Default)]
-pub struct Savepoint(usize, Vec<(ShardId, usize)>);
+pub(crate) struct Savepoint(usize, Vec<(ShardId, usize)>);
 
 impl TxnLog {
     /// `is_divided`: each effect is logged in the segment of its key's shard.
-    pub fn new(seen: Vec<(ShardId, LogEnd)>, is_feeding: bool, is_divided: bool) -> Self {
+    pub(crate) fn new(seen: Vec<(ShardId, LogEnd)>, is_feeding: bool, is_divided: bool) -> Self {
         let (whole, parts) = ((is_feeding || !is_divided).then(Effects::default), is_divided.then(Divided::default));
         TxnLog { whole, parts, seen, ..TxnLog::default() }
     }
 
     /// For effects that the shards have divided themselves: see [`TxnLog::add_part`].
-    pub fn with_whole(whole: Option<Effects>) -> Self {
+    pub(crate) fn with_whole(whole: Option<Effects>) -> Self {
         TxnLog { whole, parts: Some(Divided::default()), ..TxnLog::default() }
     }
 
-    pub fn add_part(&mut self, shard: ShardId, seen: LogEnd, mut effects: Effects) {
+    pub(crate) fn add_part(&mut self, shard: ShardId, seen: LogEnd, mut effects: Effects) {
         self.seen.push((shard, seen));
         effects.begin();
         *self.parts.get_or_insert_default().of(shard) = effects;
     }
 
     /// Records that the transaction starts new segments and depends on the final contents of the segments `before`.
-    pub fn begins_after(&mut self, before: Arc<[SegmentSeq]>) {
+    pub(crate) fn begins_after(&mut self, before: Arc<[SegmentSeq]>) {
         self.before = Some(before);
     }
 
     /// The shards on which the transaction may have seen changes that were not durable.
-    pub fn pending_shards(&self) -> Vec<ShardId> {
+    pub(crate) fn pending_shards(&self) -> Vec<ShardId> {
         self.seen.iter().filter(|(_, end)| end.is_pending).map(|(shard, _)| *shard).collect()
     }
 
     /// Encodes the effects for the replication stream.
-    pub fn encoded(&self) -> Option<Encoded> {
+    pub(crate) fn encoded(&self) -> Option<Encoded> {
         Encoded::groups(self.whole.as_ref()?)
     }
 
     /// Starts a group of the undivided effects, which lasts until [`TxnLog::end`].
-    pub fn begin(&mut self) {
+    pub(crate) fn begin(&mut self) {
         self.open_groups += 1;
         self.whole.iter_mut().for_each(Effects::begin);
     }
 
-    pub fn end(&mut self) {
+    pub(crate) fn end(&mut self) {
         self.open_groups = self.open_groups.saturating_sub(1);
         self.whole.iter_mut().for_each(Effects::end);
     }
 
     /// Stops dividing the effects, because the transaction has got new segments on its way.
-    pub fn join_parts(&mut self) {
+    pub(crate) fn join_parts(&mut self) {
         let Some(Divided { parts, .. }) = self.parts.take().filter(|_| self.whole.is_none()) else { return };
         // No two parts have a key in common, so their order does not matter.
         let whole = self.whole.insert(Effects::default());
@@ -114,12 +114,12 @@ impl TxnLog {
         }
     }
 
-    pub fn savepoint(&self) -> Savepoint {
+    pub(crate) fn savepoint(&self) -> Savepoint {
         let parts = self.parts.iter().flat_map(|divided| &divided.parts).map(|(shard, part)| (*shard, part.len()));
         Savepoint(self.whole.as_ref().map_or(0, Effects::len), parts.collect())
     }
 
-    pub fn roll_back(&mut self, Savepoint(whole, parts): &Savepoint) {
+    pub(crate) fn roll_back(&mut self, Savepoint(whole, parts): &Savepoint) {
         self.whole.iter_mut().for_each(|effects| effects.truncate(*whole));
         for (shard, part) in self.parts.iter_mut().flat_map(|divided| &mut divided.parts) {
             part.truncate(parts.iter().find(|(known, _)| known == shard).map_or(0, |(_, len)| *len));
@@ -127,18 +127,18 @@ impl TxnLog {
     }
 
     /// Sets which destinations must not receive the effects that follow.
-    pub fn hide(&mut self, hidden: Hidden) {
+    pub(crate) fn hide(&mut self, hidden: Hidden) {
         self.whole.iter_mut().for_each(|whole| whole.hidden = hidden);
         self.parts.iter_mut().for_each(|divided| divided.hidden = hidden);
     }
 
     /// The effects to which commands without keys are added. These are for replicas, or the transaction has new segments.
-    pub fn whole(&mut self) -> Option<&mut Effects> {
+    pub(crate) fn whole(&mut self) -> Option<&mut Effects> {
         self.whole.as_mut()
     }
 
     /// Takes the effects of the command that has just run in a scratch shard.
-    pub fn take_from_scratch(&mut self, scratch: &mut Shard) {
+    pub(crate) fn take_from_scratch(&mut self, scratch: &mut Shard) {
         self.whole.iter_mut().for_each(|whole| whole.extend(&scratch.effects));
         match &mut self.parts {
             Some(divided) => scratch.split_effects(divided),
@@ -147,7 +147,7 @@ impl TxnLog {
     }
 
     /// Takes the effects of the command that has just run on shard `id`, which the transaction holds whole.
-    pub fn take_from_shard(&mut self, id: ShardId, shard: &mut Shard) {
+    pub(crate) fn take_from_shard(&mut self, id: ShardId, shard: &mut Shard) {
         if shard.effects.is_empty() {
             return;
         }
@@ -168,7 +168,7 @@ impl TxnLog {
 
 /// Converts a transaction's effects into the form in which its shards log them; `None` if there is nothing to log. Call this
 /// while its locks are held, so that transactions that share a key get increasing ids in execution order.
-pub fn logged(core: &Core, log: TxnLog) -> Option<Logged> {
+pub(crate) fn logged(core: &Core, log: TxnLog) -> Option<Logged> {
     if !core.is_logging() {
         return None;
     }
@@ -212,7 +212,7 @@ pub fn logged(core: &Core, log: TxnLog) -> Option<Logged> {
 }
 
 /// Appends this shard's part of a transaction to the log, after the shard's earlier effects.
-pub fn log_record(core: &mut Core, logged: &Logged) {
+pub(crate) fn log_record(core: &mut Core, logged: &Logged) {
     core.seal();
     let parts = logged.parts.iter().map(|(segment, seen_bytes, effects)| SegmentPart {
         segment: *segment,

@@ -14,13 +14,13 @@ use kvshard::ShardId;
 use std::collections::VecDeque;
 
 /// An item that waits for a log position to become durable.
-pub enum Held {
+pub(crate) enum Held {
     Connection { index: ConnectionId, generation: u32 },
     Answer { to: ShardId, answer: Answer },
 }
 
 #[derive(Default)]
-pub struct Holding {
+pub(crate) struct Holding {
     /// In the order of their positions.
     queue: VecDeque<(u64, Held)>,
 }
@@ -32,12 +32,12 @@ impl Holding {
     }
 
     /// Holds an answer to core `to`.
-    pub fn hold_answer(&mut self, position: u64, to: ShardId, answer: Answer) {
+    pub(crate) fn hold_answer(&mut self, position: u64, to: ShardId, answer: Answer) {
         self.hold(position, Held::Answer { to, answer });
     }
 
     /// Holds all of a connection's output, which could not be sent yet anyway, and any output that follows a dropped reply.
-    pub fn hold_output(&mut self, position: u64, index: ConnectionId, connection: &mut Connection) {
+    pub(crate) fn hold_output(&mut self, position: u64, index: ConnectionId, connection: &mut Connection) {
         let link = &mut connection.link;
         let has_output = !link.out.is_empty() || link.has_replies_beside_output();
         if has_output && link.held.is_none_or(|(held, _)| held < position) {
@@ -48,7 +48,13 @@ impl Holding {
 
     /// How many bytes of a connection's output may leave, now that the log is durable up to `durable`. The rest is held until it is durable up to
     /// `position`.
-    pub fn sendable(&mut self, position: Option<u64>, durable: u64, index: ConnectionId, connection: &mut Connection) -> usize {
+    pub(crate) fn sendable(
+        &mut self,
+        position: Option<u64>,
+        durable: u64,
+        index: ConnectionId,
+        connection: &mut Connection,
+    ) -> usize {
         let link = &mut connection.link;
         let free = match link.held {
             Some((held, _)) if held > durable => return 0,
@@ -72,18 +78,18 @@ impl Holding {
     }
 
     /// Pops the next item whose position is at most `durable`.
-    pub fn next_durable(&mut self, durable: u64) -> Option<Held> {
+    pub(crate) fn next_durable(&mut self, durable: u64) -> Option<Held> {
         self.queue.front().filter(|(position, _)| *position <= durable)?;
         self.queue.pop_front().map(|(_, held)| held)
     }
 
     /// Ends a connection's hold if it covers no bytes and the log is durable up to its position. Other holds end when their bytes are sent.
-    pub fn end_empty_hold(durable: u64, connection: &mut Connection) {
+    pub(crate) fn end_empty_hold(durable: u64, connection: &mut Connection) {
         connection.link.held.take_if(|&mut (position, len)| position <= durable && len == 0);
     }
 
     /// Removes and returns what must not wait for a failing disk: all answers, and the connections for which `only_reads` holds.
-    pub fn take_unwritten(&mut self, only_reads: impl Fn(ConnectionId, u32) -> bool) -> Vec<Held> {
+    pub(crate) fn take_unwritten(&mut self, only_reads: impl Fn(ConnectionId, u32) -> bool) -> Vec<Held> {
         let goes = |(_, held): &(u64, Held)| match held {
             Held::Connection { index, generation } => only_reads(*index, *generation),
             Held::Answer { .. } => true,
@@ -96,7 +102,7 @@ impl Holding {
         freed.into_iter().map(|(_, held)| held).collect()
     }
 
-    pub fn is_at_rest(&self) -> bool {
+    pub(crate) fn is_at_rest(&self) -> bool {
         self.queue.is_empty()
     }
 }

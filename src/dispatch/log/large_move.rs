@@ -19,7 +19,7 @@ const WEIGHT_MIN: usize = if cfg!(test) { 4 } else { 16 << 10 };
 const SETS_MAX: usize = 64;
 
 /// Whether a command is about to move a large value to another shard's segment. `value_of` finds a key's value.
-pub fn is_large<'v>(
+pub(crate) fn is_large<'v>(
     core: &Core,
     command: &Registered,
     args: Args<'_>,

@@ -6,9 +6,9 @@
 //! Messages to subscribers and the replication stream are sent at once and held by the receiver: see
 //! [`durability`](crate::core::durability).
 
-pub mod effects;
+pub(crate) mod effects;
 mod holding;
-pub mod large_move;
+pub(crate) mod large_move;
 
 use crate::core::Core;
 use crate::core::connection::Connection;
@@ -31,7 +31,7 @@ use std::sync::atomic::Ordering;
 
 /// Drives a core's [`Log`], and keeps what waits for it.
 #[derive(Default)]
-pub struct LogWriter {
+pub(crate) struct LogWriter {
     holding: Holding,
     /// When the write that DEBUG AOF-FLUSH-SLEEP delays under `always` may start, milliseconds since 1970.
     flush_due_ms: Option<i64>,
@@ -40,12 +40,12 @@ pub struct LogWriter {
 }
 
 impl LogWriter {
-    pub fn is_at_rest(&self) -> bool {
+    pub(crate) fn is_at_rest(&self) -> bool {
         self.holding.is_at_rest()
     }
 
     /// Makes every core record `mark` in its log, after this core's earlier requests.
-    pub fn mark_logs(&mut self, core: &mut Core, mesh: &mut Mesh, mark: Arc<Mark>, checkpoint: Option<Checkpoint>) {
+    pub(crate) fn mark_logs(&mut self, core: &mut Core, mesh: &mut Mesh, mark: Arc<Mark>, checkpoint: Option<Checkpoint>) {
         core.mark_log(&mark, checkpoint);
         let job: Job = Arc::new(move |core| {
             core.mark_log(&mark, checkpoint);
@@ -55,17 +55,17 @@ impl LogWriter {
     }
 
     /// How many bytes of a connection's output may be sent, given `hold` from [`Core::hold_position`]; the rest is held.
-    pub fn sendable(&mut self, core: &mut Core, index: ConnectionId, hold: Option<u64>) -> usize {
+    pub(crate) fn sendable(&mut self, core: &mut Core, index: ConnectionId, hold: Option<u64>) -> usize {
         self.holding.sendable(hold, core.log.durable(), index, &mut core.connections[index])
     }
 
     /// Holds a connection's output until `position` is durable, even though it cannot be sent yet anyway.
-    pub fn hold_output(&mut self, core: &mut Core, index: ConnectionId, position: u64) {
+    pub(crate) fn hold_output(&mut self, core: &mut Core, index: ConnectionId, position: u64) {
         self.holding.hold_output(position, index, &mut core.connections[index]);
     }
 
     /// Sends an answer that reveals this shard's state, once that state is durable.
-    pub fn answer_when_durable(&mut self, core: &mut Core, mesh: &mut Mesh, to: ShardId, answer: Answer) {
+    pub(crate) fn answer_when_durable(&mut self, core: &mut Core, mesh: &mut Mesh, to: ShardId, answer: Answer) {
         match core.hold_position() {
             Some(position) => self.holding.hold_answer(position, to, answer),
             None => mesh.answer(to, answer),
@@ -74,7 +74,7 @@ impl LogWriter {
 
     /// Releases what has waited for other cores' logs, and no longer needs to.
     #[inline]
-    pub fn poll(&mut self, core: &mut Core, mesh: &mut Mesh) {
+    pub(crate) fn poll(&mut self, core: &mut Core, mesh: &mut Mesh) {
         if core.log.is_dependent() || core.log.is_refused() {
             core.log.poll(core.now, core.config.appendfsync, core.node.persistence.aof_error().is_some());
             self.release_durable(core, mesh);
@@ -86,7 +86,7 @@ impl LogWriter {
 
     /// Sees to it that a core that is about to sleep is woken for [`LogWriter::poll`]. False: that is due now.
     #[inline]
-    pub fn may_sleep(&self, core: &Core) -> bool {
+    pub(crate) fn may_sleep(&self, core: &Core) -> bool {
         (self.is_at_rest() && !core.is_awaited()) || core.log.wake_at_commit(core.id)
     }
 
@@ -124,7 +124,7 @@ impl LogWriter {
     // ---- the disk ----
 
     /// The next write or fsync for the log, if any.
-    pub fn next_operation(&mut self, core: &mut Core, mesh: &mut Mesh, flush: bool) -> Option<LogOperation> {
+    pub(crate) fn next_operation(&mut self, core: &mut Core, mesh: &mut Mesh, flush: bool) -> Option<LogOperation> {
         core.seal();
         if core.log.doubtful().is_some() {
             self.check_new_base(core, mesh);
@@ -158,13 +158,13 @@ impl LogWriter {
     }
 
     /// The next write for the log, if a thread can do it without this core's ring.
-    pub fn next_direct_write(&mut self, core: &mut Core, mesh: &mut Mesh) -> Option<LogOperation> {
+    pub(crate) fn next_direct_write(&mut self, core: &mut Core, mesh: &mut Mesh) -> Option<LogOperation> {
         core.seal();
         core.log.has_direct_write(core.config.appendfsync).then(|| self.next_operation(core, mesh, false))?
     }
 
     /// Tells the log of a completion or a refusal, and releases what waits no longer.
-    pub fn advance(&mut self, core: &mut Core, mesh: &mut Mesh, go_on: impl FnOnce(&mut Log, i64) -> Completed) {
+    pub(crate) fn advance(&mut self, core: &mut Core, mesh: &mut Mesh, go_on: impl FnOnce(&mut Log, i64) -> Completed) {
         let was_failing = core.log.is_failing();
         match go_on(&mut core.log, core.now) {
             Completed::Progress => {
@@ -218,13 +218,13 @@ impl LogWriter {
     }
 
     /// What writers on other cores have to wait for, if this core may have got a confirmation without waiting for the disk.
-    pub fn owed_position(&self, core: &mut Core) -> Option<Until> {
+    pub(crate) fn owed_position(&self, core: &mut Core) -> Option<Until> {
         (self.owed_until > core.log.durable()).then(|| core.position_for_dependent())?
     }
 
     /// Makes the clients that await replies to writes wait for this core's log, and that for `position` of another core's.
     #[cold]
-    pub fn hold_writers(&mut self, core: &mut Core, position: Option<Until>) {
+    pub(crate) fn hold_writers(&mut self, core: &mut Core, position: Option<Until>) {
         core.seal();
         position.into_iter().for_each(|position| core.log.depend_on(position));
         let is_writer = |connection: &Connection| connection.link.may_have_written && !connection.client.session.is_loader;
@@ -236,7 +236,7 @@ impl LogWriter {
     }
 
     /// Holds a connection's output until `position` is durable, even if it has none yet.
-    pub fn hold_next_output(&mut self, core: &mut Core, index: ConnectionId, position: u64) {
+    pub(crate) fn hold_next_output(&mut self, core: &mut Core, index: ConnectionId, position: u64) {
         core.connections[index].link.has_absent_reply = true;
         self.hold_output(core, index, position);
         core.connections[index].link.has_absent_reply = false;

@@ -16,7 +16,7 @@ use std::sync::Arc;
 
 /// The destination of a reply: a connection of core `core`, and the position in its reply order.
 #[derive(Clone, Copy, Debug)]
-pub struct Origin {
+pub(crate) struct Origin {
     pub core: ShardId,
     pub index: ConnectionId,
     pub generation: u32,
@@ -25,7 +25,7 @@ pub struct Origin {
 
 /// The arguments of many commands in two allocations.
 #[derive(Default)]
-pub struct Arena {
+pub(crate) struct Arena {
     bytes: Vec<u8>,
     ranges: Vec<(u32, u32)>,
     /// The commands that have stayed in their own buffers, and the bytes of those.
@@ -35,7 +35,7 @@ pub struct Arena {
 
 /// One command's place in an [`Arena`]. Without ranges, `base` is its position among the long commands.
 #[derive(Clone, Copy, Default)]
-pub struct Span {
+pub(crate) struct Span {
     base: usize,
     ranges: (u32, u32),
 }
@@ -49,7 +49,7 @@ impl Arena {
 
     /// Adds an argument to the latest command.
     #[inline]
-    pub fn extend(&mut self, span: &mut Span, arg: &[u8]) {
+    pub(crate) fn extend(&mut self, span: &mut Span, arg: &[u8]) {
         let _account = Account::Mesh.enter();
         // A command is shorter than 4 GiB (`REQUEST_BYTES_MAX`); the arena need not be.
         let start = (self.bytes.len() - span.base) as u32;
@@ -59,7 +59,7 @@ impl Arena {
     }
 
     #[inline]
-    pub fn push(&mut self, args: Args<'_>) -> Span {
+    pub(crate) fn push(&mut self, args: Args<'_>) -> Span {
         let _account = Account::Mesh.enter();
         if let Some(owner) = args.owner() {
             self.long.push(args.to_buf());
@@ -74,7 +74,7 @@ impl Arena {
     }
 
     #[inline]
-    pub fn args(&self, span: Span) -> Args<'_> {
+    pub(crate) fn args(&self, span: Span) -> Args<'_> {
         if span.ranges.1 == 0 {
             return self.long[span.base].args();
         }
@@ -83,16 +83,16 @@ impl Arena {
 
     /// Bytes in use.
     #[cfg(any(test, feature = "predict"))]
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.bytes.len() + size_of_val(&self.ranges[..])
     }
 
     /// Bytes allocated.
-    pub fn capacity(&self) -> usize {
+    pub(crate) fn capacity(&self) -> usize {
         allocated(&self.bytes) + allocated(&self.ranges) + self.long_bytes
     }
 
-    pub fn clear(&mut self) {
+    pub(crate) fn clear(&mut self) {
         self.bytes.clear();
         self.ranges.clear();
         self.long.clear();
@@ -102,7 +102,7 @@ impl Arena {
 
 /// One command for a shard, without its arguments.
 #[derive(Clone, Copy)]
-pub struct Item {
+pub(crate) struct Item {
     pub origin: Origin,
     pub session: Session,
     pub command: &'static Registered,
@@ -117,7 +117,7 @@ pub struct Item {
 
 /// The commands that one core sends another in one slice. The batch returns to its sender with the replies.
 #[derive(Default)]
-pub struct Batch {
+pub(crate) struct Batch {
     pub args: Arena,
     pub items: Vec<(Item, Span)>,
     /// How many of the items have been run or queued, and how long that has taken, nanoseconds.
@@ -132,7 +132,7 @@ pub struct Batch {
 }
 
 /// A buffer that travels between cores, and is reused.
-pub trait Reusable: Default {
+pub(crate) trait Reusable: Default {
     /// Bytes allocated.
     fn capacity(&self) -> usize;
 
@@ -141,13 +141,13 @@ pub trait Reusable: Default {
 
 /// The bytes of a buffer's capacity.
 #[inline]
-pub fn allocated<T>(buffer: &Vec<T>) -> usize {
+pub(crate) fn allocated<T>(buffer: &Vec<T>) -> usize {
     buffer.capacity() * size_of::<T>()
 }
 
 impl Batch {
     #[inline]
-    pub fn push(&mut self, item: Item, args: Args<'_>) {
+    pub(crate) fn push(&mut self, item: Item, args: Args<'_>) {
         let _account = Account::Mesh.enter();
         // The shard writes its replies into a buffer of this account.
         self.replies.bytes.reserve(1);
@@ -175,20 +175,20 @@ const POOL_BYTES_MAX: usize = 2 << 20;
 
 /// A core's unused buffers of one kind.
 #[derive(Default)]
-pub struct Pool<T> {
+pub(crate) struct Pool<T> {
     spare: Vec<Box<T>>,
     bytes: usize,
     is_used: bool,
 }
 
 impl<T: Reusable> Pool<T> {
-    pub fn take(&mut self) -> Box<T> {
+    pub(crate) fn take(&mut self) -> Box<T> {
         let _account = Account::Mesh.enter();
         self.is_used = true;
         self.spare.pop().inspect(|buffer| self.bytes -= buffer.capacity()).unwrap_or_default()
     }
 
-    pub fn give_back(&mut self, mut buffer: Box<T>) {
+    pub(crate) fn give_back(&mut self, mut buffer: Box<T>) {
         buffer.clear();
         if self.bytes + buffer.capacity() <= POOL_BYTES_MAX.min(budget::share(Account::Mesh) as usize / 2) {
             self.bytes += buffer.capacity();
@@ -197,7 +197,7 @@ impl<T: Reusable> Pool<T> {
     }
 
     /// Frees the buffers if none was taken since the last call.
-    pub fn trim(&mut self) {
+    pub(crate) fn trim(&mut self) {
         if !std::mem::take(&mut self.is_used) {
             *self = Pool::default();
         }
@@ -209,7 +209,7 @@ const MOVED_BYTES_MIN: usize = if cfg!(test) { 48 } else { 1 << 20 };
 
 /// Replies for connections of one core.
 #[derive(Default)]
-pub struct Replies {
+pub(crate) struct Replies {
     pub bytes: Vec<u8>,
     pub items: Vec<ReplyItem>,
     /// Bytes of the long replies that travel in buffers of their own.
@@ -221,13 +221,13 @@ pub struct Replies {
 
 impl Replies {
     /// Bytes that the replies take.
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.bytes.len() + self.moved_bytes
     }
 
     /// Ends a reply that was appended to `bytes`. A very long one takes the buffer with it, so that it is never copied.
     #[inline]
-    pub fn end(&mut self, origin: Origin, mut news: Option<Box<ReplyExtras>>) {
+    pub(crate) fn end(&mut self, origin: Origin, mut news: Option<Box<ReplyExtras>>) {
         let start = self.items.last().map_or(0, |item| item.end);
         if self.bytes.len() >= MOVED_BYTES_MIN + 8 * start && news.as_ref().is_none_or(|news| news.shared.is_empty()) {
             let earlier = Account::Mesh.within(|| self.bytes[..start].to_vec());
@@ -239,7 +239,7 @@ impl Replies {
     }
 
     /// Adds the reply of a script or a transaction, and leaves `reply` empty. An empty one has exceeded the client's output limit.
-    pub fn push(&mut self, origin: Origin, reply: &mut Vec<u8>) {
+    pub(crate) fn push(&mut self, origin: Origin, reply: &mut Vec<u8>) {
         let mut news = reply.is_empty().then(|| Box::new(ReplyExtras { overflowed: true, ..ReplyExtras::default() }));
         if reply.len() >= MOVED_BYTES_MIN {
             self.moved_bytes += reply.len();
@@ -249,14 +249,14 @@ impl Replies {
         self.end(origin, news);
     }
 
-    pub fn clear(&mut self) {
+    pub(crate) fn clear(&mut self) {
         self.bytes.clear();
         self.items.clear();
         self.moved_bytes = 0;
     }
 }
 
-pub struct ReplyItem {
+pub(crate) struct ReplyItem {
     pub origin: Origin,
     /// End of the reply in `bytes`; it begins where the one before ends.
     pub end: usize,
@@ -265,7 +265,7 @@ pub struct ReplyItem {
 
 /// Extra information that accompanies the replies of a few commands.
 #[derive(Default)]
-pub struct ReplyExtras {
+pub(crate) struct ReplyExtras {
     /// The client has blocked; there is no reply yet.
     pub waits: Option<(Wait, Arc<Waiter>)>,
     /// The reply exceeded the client's output limit and was dropped; the client must be disconnected.

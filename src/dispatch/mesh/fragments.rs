@@ -23,7 +23,7 @@ use kvshard::{Args, Effects, Error, ShardId};
 
 /// The batch of one shard. It travels there with the commands, and back with the results.
 #[derive(Default)]
-pub struct Fragments {
+pub(crate) struct Fragments {
     pub terms: Terms,
     pub args: Arena,
     pub list: Vec<Fragment>,
@@ -44,7 +44,7 @@ pub struct Fragments {
 
 /// What holds for all batches of a group.
 #[derive(Clone, Copy)]
-pub struct Terms {
+pub(crate) struct Terms {
     pub id: PendingId,
     /// The time by which all fragments go, milliseconds since 1970.
     pub now: i64,
@@ -69,7 +69,7 @@ impl Default for Terms {
 }
 
 /// A command, or its part for this shard.
-pub struct Fragment {
+pub(crate) struct Fragment {
     pub command: &'static Registered,
     pub session: Session,
     pub key: Option<KeyHint>,
@@ -86,7 +86,7 @@ pub struct Fragment {
 
 /// The result of a fragment.
 #[derive(Clone, Copy, Default)]
-pub struct FragmentResult {
+pub(crate) struct FragmentResult {
     /// End of the reply in [`Fragments::replies`].
     pub reply_end: usize,
     /// How many of [`HeldLocks::effects`] are the fragment's own, and how many follow from blocked clients that were served after it.
@@ -103,7 +103,7 @@ pub struct FragmentResult {
 }
 
 /// What a batch leaves to its origin core while its keys are locked.
-pub struct HeldLocks {
+pub(crate) struct HeldLocks {
     pub ticket: Ticket,
     pub log_end: LogEnd,
     /// One group.
@@ -114,19 +114,19 @@ pub struct HeldLocks {
 }
 
 impl Fragments {
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.list.len()
     }
 
-    pub fn commands(&self) -> impl Iterator<Item = (&'static Registered, Args<'_>)> {
+    pub(crate) fn commands(&self) -> impl Iterator<Item = (&'static Registered, Args<'_>)> {
         self.list.iter().map(|fragment| (fragment.command, self.args.args(fragment.span)))
     }
 
-    pub fn held_effects(&self) -> Option<impl Iterator<Item = Effect<'_>>> {
+    pub(crate) fn held_effects(&self) -> Option<impl Iterator<Item = Effect<'_>>> {
         self.held.as_ref().map(|held| held.effects.iter())
     }
 
-    pub fn lock_request<W>(&self, locks: &Locks<W>) -> LockRequest {
+    pub(crate) fn lock_request<W>(&self, locks: &Locks<W>) -> LockRequest {
         if self.terms.is_barrier {
             return LockRequest::Shard;
         }
@@ -143,12 +143,12 @@ impl Fragments {
     }
 
     /// Whether the shard may refuse its batch although other shards run theirs.
-    pub fn may_fail(&self) -> bool {
+    pub(crate) fn may_fail(&self) -> bool {
         !self.terms.is_atomic_write && self.list.iter().all(|fragment| !fragment.session.is_loader)
     }
 
     #[inline]
-    pub fn push(&mut self, fragment: Fragment) {
+    pub(crate) fn push(&mut self, fragment: Fragment) {
         let _account = Account::Mesh.enter();
         self.replies.reserve(1);
         self.list.push(fragment);
@@ -156,7 +156,7 @@ impl Fragments {
 
     /// Calls `visit` with the database and the hash of each key that is hashed already.
     #[inline]
-    pub fn each_key(&self, mut visit: impl FnMut(usize, &Key<'_>)) {
+    pub(crate) fn each_key(&self, mut visit: impl FnMut(usize, &Key<'_>)) {
         for fragment in &self.list {
             fragment.key.iter().for_each(|key| visit(fragment.session.db as usize, &key.without_name()));
             self.keys[fragment.keys.0.into()..fragment.keys.1.into()]

@@ -21,26 +21,26 @@ use std::hash::Hash;
 use std::sync::Arc;
 
 /// Where the result of a job goes: a gathering, and the position among its results.
-pub type JobTarget = (PendingId, usize);
+pub(crate) type JobTarget = (PendingId, usize);
 
 /// Identifies a pause that is not in effect yet: the requesting core, and a sequence number of that core.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-pub struct PauseId {
+pub(crate) struct PauseId {
     pub core: ShardId,
     pub number: u32,
 }
 
-pub type Job = Arc<dyn Fn(&mut Core) -> JobResult + Send + Sync>;
+pub(crate) type Job = Arc<dyn Fn(&mut Core) -> JobResult + Send + Sync>;
 
-pub type Errand = Box<dyn FnOnce(&mut Core, &mut Mesh) + Send>;
+pub(crate) type Errand = Box<dyn FnOnce(&mut Core, &mut Mesh) + Send>;
 
-pub enum Message {
+pub(crate) enum Message {
     Request(MeshRequest),
     Answer(Answer),
 }
 
 /// Work for a core. Requests of one sender arrive in their order.
-pub enum MeshRequest {
+pub(crate) enum MeshRequest {
     Batch(Box<Batch>),
     Fragments(Box<Fragments>),
     Acquire(Box<Acquire>),
@@ -77,7 +77,7 @@ pub enum MeshRequest {
 
 impl MeshRequest {
     /// Whether the request concerns only the target's shard: not its connections, and nothing that the sender has changed.
-    pub fn is_for_shard(&self) -> bool {
+    pub(crate) fn is_for_shard(&self) -> bool {
         use MeshRequest::*;
         matches!(
             self,
@@ -97,7 +97,7 @@ impl MeshRequest {
 
 impl Message {
     /// Whether another thread can handle the message while its target sleeps: see [`steal`](crate::dispatch::host::steal).
-    pub fn is_stealable(&self) -> bool {
+    pub(crate) fn is_stealable(&self) -> bool {
         match self {
             Message::Request(MeshRequest::Batch(batch)) => !batch.has_scripts,
             Message::Request(MeshRequest::Errand(_)) => false,
@@ -109,7 +109,7 @@ impl Message {
     }
 
     /// Whether the message carries commands or their results, and nothing else.
-    pub fn is_routine(&self) -> bool {
+    pub(crate) fn is_routine(&self) -> bool {
         use Answer::*;
         match self {
             Message::Request(request) => {
@@ -120,13 +120,13 @@ impl Message {
     }
 
     /// Whether the message takes little time, whatever the commands are that it is about.
-    pub fn is_light(&self) -> bool {
+    pub(crate) fn is_light(&self) -> bool {
         self.is_routine() && self.commands() == 0
     }
 
     /// About how much memory comes with the message from its sender's caches, including its share of the mailbox.
     #[cfg(any(test, feature = "predict"))]
-    pub fn transfer(&self) -> Transfer {
+    pub(crate) fn transfer(&self) -> Transfer {
         use super::transfer::{Granted, Returned, Scope};
         let of_replies = |replies: &Replies| replies.bytes.len() + size_of_val(&replies.items[..]);
         let (lines, streamed_bytes) = match self {
@@ -153,7 +153,7 @@ impl Message {
     }
 
     /// The number of commands that the message brings to a shard.
-    pub fn commands(&self) -> usize {
+    pub(crate) fn commands(&self) -> usize {
         match self {
             Message::Request(MeshRequest::Batch(batch)) => batch.items.len(),
             Message::Request(MeshRequest::Fragments(fragments)) => fragments.len(),
@@ -164,7 +164,7 @@ impl Message {
 }
 
 /// An accepted connection on its way to its core.
-pub struct Adopted {
+pub(crate) struct Adopted {
     /// Assigned on accept, so that ids increase in connection order.
     pub id: ClientId,
     pub fd: i32,
@@ -179,7 +179,7 @@ pub struct Adopted {
 }
 
 /// The result of work. Answers may show what their sender has changed, so they leave only after it has written its log.
-pub enum Answer {
+pub(crate) enum Answer {
     /// A batch that has run.
     Batch(Box<Batch>),
     /// Replies to commands that had to wait.
@@ -217,7 +217,7 @@ pub enum Answer {
     Invalidated(Vec<Invalidation>),
 }
 /// Work that a room leaves to a later one. It stays on its core, and is handled in order.
-pub enum Event {
+pub(crate) enum Event {
     /// The core's answer to itself.
     Answer(Answer),
     /// A command that was sent to shard `from` has blocked there.

@@ -10,12 +10,12 @@
 //! **Limits.** A core has at most [`IN_FLIGHT_BYTES_MAX`] of commands under way, and [`UNCONSUMED_BYTES_MAX`] of replies towards
 //! each other core, plus one command or reply.
 
-pub mod batch;
-pub mod fragments;
-pub mod message;
-pub mod pending;
-pub mod slice;
-pub mod transfer;
+pub(crate) mod batch;
+pub(crate) mod fragments;
+pub(crate) mod message;
+pub(crate) mod pending;
+pub(crate) mod slice;
+pub(crate) mod transfer;
 
 use crate::core::Core;
 use crate::core::client::Special;
@@ -48,7 +48,7 @@ type Queue = VecDeque<(ShardId, Message)>;
 
 /// A core's incoming messages, and the means to wake it. Each mailbox has its own cache lines.
 #[repr(align(128))]
-pub struct Mailbox {
+pub(crate) struct Mailbox {
     queue: Mutex<Queue>,
     /// The length of `queue`.
     queued: AtomicUsize,
@@ -58,12 +58,12 @@ pub struct Mailbox {
 }
 
 impl Mailbox {
-    pub fn new(wake: Wake) -> Self {
+    pub(crate) fn new(wake: Wake) -> Self {
         Mailbox { queue: Mutex::default(), queued: AtomicUsize::new(0), asleep: AtomicBool::new(false), wake }
     }
 
     /// Wakes the core from a thread that has no ring.
-    pub fn ring_from_outside(&self) {
+    pub(crate) fn ring_from_outside(&self) {
         self.wake.wake_from_outside();
     }
 
@@ -74,7 +74,7 @@ impl Mailbox {
 
 /// A core that was asleep when it got messages.
 #[derive(Clone, Copy)]
-pub struct Sleeper {
+pub(crate) struct Sleeper {
     pub core: ShardId,
     /// Another thread can handle all of the messages.
     pub may_steal: bool,
@@ -83,7 +83,7 @@ pub struct Sleeper {
 }
 
 /// One core's access to the mailboxes.
-pub struct Mesh {
+pub(crate) struct Mesh {
     own: ShardId,
     mailboxes: Arc<[Mailbox]>,
     /// Messages that were taken from the mailbox and are not handled yet.
@@ -130,12 +130,12 @@ struct Peer {
 
 /// What a command counts against [`IN_FLIGHT_BYTES_MAX`].
 #[inline]
-pub fn weight(args: Args<'_>) -> usize {
+pub(crate) fn weight(args: Args<'_>) -> usize {
     COMMAND_BYTES + args.extent()
 }
 
 impl Mesh {
-    pub fn new(own: ShardId, mailboxes: Arc<[Mailbox]>) -> Mesh {
+    pub(crate) fn new(own: ShardId, mailboxes: Arc<[Mailbox]>) -> Mesh {
         Mesh {
             own,
             peers: mailboxes.iter().map(|_| Peer::default()).collect(),
@@ -165,7 +165,7 @@ impl Mesh {
 
     /// Adds a command to the batch for `target`.
     #[inline]
-    pub fn send_command(&mut self, target: ShardId, item: Item, args: Args<'_>) {
+    pub(crate) fn send_command(&mut self, target: ShardId, item: Item, args: Args<'_>) {
         let batch = self.peers[target].batch.get_or_insert_with(|| {
             self.open_batches.push(target);
             self.spare.take()
@@ -177,7 +177,7 @@ impl Mesh {
     }
 
     /// Queues a request, after the commands already batched for `target`, which may be this core.
-    pub fn request(&mut self, target: ShardId, request: MeshRequest) {
+    pub(crate) fn request(&mut self, target: ShardId, request: MeshRequest) {
         self.end_batch(target);
         self.is_ordered |= matches!(request, MeshRequest::Fragments(_) | MeshRequest::Acquire(_));
         self.is_revealing |= !request.is_for_shard();
@@ -186,22 +186,22 @@ impl Mesh {
 
     /// Makes the next post atomic, as if it had parts of a transaction: what follows from one of its messages on any core comes
     /// after all of them.
-    pub fn post_atomically(&mut self) {
+    pub(crate) fn post_atomically(&mut self) {
         self.is_ordered = true;
     }
 
     #[inline]
-    pub fn count_unposted(&mut self, commands: usize) {
+    pub(crate) fn count_unposted(&mut self, commands: usize) {
         self.unposted_commands += commands;
     }
 
     #[inline]
-    pub fn unposted_commands(&self) -> usize {
+    pub(crate) fn unposted_commands(&self) -> usize {
         self.unposted_commands
     }
 
     /// Sends an answer to any core. One for this core is an [`Event`].
-    pub fn answer(&mut self, target: ShardId, answer: Answer) {
+    pub(crate) fn answer(&mut self, target: ShardId, answer: Answer) {
         match target == self.own {
             true => self.emit(Event::Answer(answer)),
             false => self.answers.push((target, Message::Answer(answer))),
@@ -209,7 +209,7 @@ impl Mesh {
     }
 
     /// Sends an answer for which keys stay locked. It need not wait for the log.
-    pub fn grant(&mut self, target: ShardId, answer: Answer) {
+    pub(crate) fn grant(&mut self, target: ShardId, answer: Answer) {
         match target == self.own {
             true => self.emit(Event::Answer(answer)),
             false => self.grants.push((target, Message::Answer(answer))),
@@ -217,7 +217,7 @@ impl Mesh {
     }
 
     /// Has every other core run `job`, without waiting for that.
-    pub fn tell_others(&mut self, job: &Job) {
+    pub(crate) fn tell_others(&mut self, job: &Job) {
         let own = self.own;
         ShardId::all(self.peers.len())
             .filter(|&core| core != own)
@@ -225,38 +225,38 @@ impl Mesh {
     }
 
     /// Gives work to each core in turn, this one included.
-    pub fn delegate(&mut self, turn: &mut usize, errand: impl FnOnce(&mut Core, &mut Mesh) + Send + 'static) {
+    pub(crate) fn delegate(&mut self, turn: &mut usize, errand: impl FnOnce(&mut Core, &mut Mesh) + Send + 'static) {
         *turn = (*turn + 1) % self.peers.len();
         self.request(ShardId::at(*turn), MeshRequest::Errand(Box::new(errand)));
     }
 
     /// Makes a core take a turn.
-    pub fn nudge(&mut self, core: ShardId) {
+    pub(crate) fn nudge(&mut self, core: ShardId) {
         self.request(core, MeshRequest::Errand(Box::new(|_, _| {})));
     }
 
-    pub fn nudge_others(&mut self) {
+    pub(crate) fn nudge_others(&mut self) {
         let own = self.own;
         ShardId::all(self.peers.len()).filter(|&core| core != own).for_each(|core| self.nudge(core));
     }
 
     /// Leaves work to a later room of this core. The engine hands it over before it takes the next command or message.
-    pub fn emit(&mut self, event: Event) {
+    pub(crate) fn emit(&mut self, event: Event) {
         self.events.push_back(event);
     }
 
     #[inline]
-    pub fn has_events(&self) -> bool {
+    pub(crate) fn has_events(&self) -> bool {
         !self.events.is_empty()
     }
 
-    pub fn next_event(&mut self) -> Option<Event> {
+    pub(crate) fn next_event(&mut self) -> Option<Event> {
         self.events.pop_front()
     }
 
     /// Reserves the place of a connection's reply that comes later.
     #[inline]
-    pub fn reserve_reply(&mut self, index: ConnectionId, connection: &mut Connection) -> Origin {
+    pub(crate) fn reserve_reply(&mut self, index: ConnectionId, connection: &mut Connection) -> Origin {
         let place = connection.link.reorder.await_reply();
         if connection.client.special.has(Special::REPLY_MODE) && connection.reply_mode_passed() {
             connection.link.reorder.discard(place);
@@ -266,16 +266,16 @@ impl Mesh {
     }
 
     #[inline]
-    pub fn expect_answers(&mut self, count: usize) {
+    pub(crate) fn expect_answers(&mut self, count: usize) {
         self.unanswered += count;
     }
 
     #[inline]
-    pub fn count_answer(&mut self) {
+    pub(crate) fn count_answer(&mut self) {
         self.unanswered = self.unanswered.saturating_sub(1);
     }
 
-    pub fn awaits_answers(&self) -> bool {
+    pub(crate) fn awaits_answers(&self) -> bool {
         self.unanswered > 0
     }
 
@@ -286,31 +286,31 @@ impl Mesh {
     }
 
     /// Whether the queued requests may leave before this core has written its log and fed the replication stream.
-    pub fn may_post_early(&self) -> bool {
+    pub(crate) fn may_post_early(&self) -> bool {
         !self.is_revealing
     }
 
     /// Posts all queued messages. Afterwards [`Mesh::next_sleeper`] yields the targets that may not notice them.
-    pub fn post_all(&mut self) {
+    pub(crate) fn post_all(&mut self) {
         self.requests.append(&mut self.answers);
         self.post_grants();
         self.congested.retain(|&target| self.mailboxes[target].queued.load(Ordering::Relaxed) >= QUEUED_MAX);
     }
 
     /// Whether keys stay locked until the next post.
-    pub fn delays_locks(&self) -> bool {
+    pub(crate) fn delays_locks(&self) -> bool {
         let is_release = |(_, message): &(ShardId, Message)| matches!(message, Message::Request(MeshRequest::Release(_)));
         !self.grants.is_empty() || self.requests.iter().any(is_release)
     }
 
     /// Like [`Mesh::post_requests`], with the grants. Call this after the replication stream was fed.
-    pub fn post_grants(&mut self) {
+    pub(crate) fn post_grants(&mut self) {
         self.requests.append(&mut self.grants);
         self.post_requests();
     }
 
     /// Like [`Mesh::post_all`], without the answers.
-    pub fn post_requests(&mut self) {
+    pub(crate) fn post_requests(&mut self) {
         let _account = Account::Mesh.enter();
         self.unposted_commands = 0;
         while let Some(target) = self.open_batches.pop() {
@@ -353,22 +353,22 @@ impl Mesh {
 
     /// To how many other cores this one has posted since the last call. An estimate: posts are counted, up to the number of
     /// other cores. Further posts to the same cores must not lengthen the slice, as a longer slice would have even more of them.
-    pub fn take_posts(&mut self) -> usize {
+    pub(crate) fn take_posts(&mut self) -> usize {
         std::mem::take(&mut self.posts).min(self.peers.len() - 1)
     }
 
-    pub fn next_sleeper(&mut self) -> Option<Sleeper> {
+    pub(crate) fn next_sleeper(&mut self) -> Option<Sleeper> {
         self.sleepers.pop()
     }
 
     /// Like [`Mesh::next_sleeper`], for a sleeper that `fits`. That is also told whether there are other sleepers.
-    pub fn next_sleeper_if(&mut self, fits: impl Fn(Sleeper, bool) -> bool) -> Option<Sleeper> {
+    pub(crate) fn next_sleeper_if(&mut self, fits: impl Fn(Sleeper, bool) -> bool) -> Option<Sleeper> {
         let at = self.sleepers.iter().rposition(|sleeper| fits(*sleeper, self.sleepers.len() > 1))?;
         Some(self.sleepers.swap_remove(at))
     }
 
     /// The handle that wakes a sleeping core; `None` if it is awake, or somebody else is waking it.
-    pub fn wake_of(&mut self, core: ShardId) -> Option<&Wake> {
+    pub(crate) fn wake_of(&mut self, core: ShardId) -> Option<&Wake> {
         let mailbox = &self.mailboxes[core];
         let wakes = mailbox.asleep.swap(false, Ordering::Relaxed);
         self.counters.wakes += u64::from(wakes);
@@ -376,19 +376,19 @@ impl Mesh {
     }
 
     /// Wakes the sleepers at once, without the ring.
-    pub fn wake_sleepers(&mut self) {
+    pub(crate) fn wake_sleepers(&mut self) {
         while let Some(sleeper) = self.next_sleeper() {
             self.wake_of(sleeper.core).into_iter().for_each(Wake::wake_from_outside);
         }
     }
 
     /// Wakes every core.
-    pub fn ring_all(&self) {
+    pub(crate) fn ring_all(&self) {
         self.mailboxes.iter().for_each(Mailbox::ring_from_outside);
     }
 
     /// Whether messages are waiting to be posted.
-    pub fn has_outgoing(&self) -> bool {
+    pub(crate) fn has_outgoing(&self) -> bool {
         !(self.requests.is_empty() && self.answers.is_empty() && self.grants.is_empty() && self.open_batches.is_empty())
     }
 
@@ -396,34 +396,34 @@ impl Mesh {
 
     /// Counts commands as under way, until [`Mesh::settle`].
     #[inline]
-    pub fn reserve(&mut self, weight: usize) {
+    pub(crate) fn reserve(&mut self, weight: usize) {
         self.in_flight_bytes += weight;
         self.counters.bytes += weight as u64;
     }
 
-    pub fn settle(&mut self, weight: usize) {
+    pub(crate) fn settle(&mut self, weight: usize) {
         self.in_flight_bytes -= weight;
     }
 
     /// Whether connections have to wait before they send more to other cores.
     #[inline]
-    pub fn is_full(&self) -> bool {
+    pub(crate) fn is_full(&self) -> bool {
         self.in_flight_bytes >= self.in_flight_bytes_max || !self.congested.is_empty() || self.requests.len() >= QUEUED_MAX
     }
 
-    pub fn has_commands_in_flight(&self) -> bool {
+    pub(crate) fn has_commands_in_flight(&self) -> bool {
         self.in_flight_bytes > 0
     }
 
     /// Takes back a batch whose replies were consumed.
-    pub fn reuse(&mut self, batch: Box<Batch>) {
+    pub(crate) fn reuse(&mut self, batch: Box<Batch>) {
         self.settle(batch.weight);
         self.spare.give_back(batch);
     }
 
     /// Counts replies that are on their way to core `to`.
     #[inline]
-    pub fn produced(&mut self, to: ShardId, bytes: usize) {
+    pub(crate) fn produced(&mut self, to: ShardId, bytes: usize) {
         if to != self.own {
             self.peers[to].unconsumed_bytes += bytes;
             self.counters.bytes += bytes as u64;
@@ -432,12 +432,12 @@ impl Mesh {
 
     /// Whether core `to` has to consume replies before this core makes more for it.
     #[inline]
-    pub fn is_ahead_of(&self, to: ShardId) -> bool {
+    pub(crate) fn is_ahead_of(&self, to: ShardId) -> bool {
         self.peers[to].unconsumed_bytes >= UNCONSUMED_BYTES_MAX
     }
 
     /// Counts replies of core `from` as consumed, and reports that from time to time.
-    pub fn consumed(&mut self, from: ShardId, bytes: usize) {
+    pub(crate) fn consumed(&mut self, from: ShardId, bytes: usize) {
         let consumed = &mut self.peers[from].consumed_bytes;
         *consumed += if from == self.own { 0 } else { bytes };
         if *consumed >= UNCONSUMED_BYTES_MAX / 4 {
@@ -447,12 +447,12 @@ impl Mesh {
     }
 
     /// Handles [`MeshRequest::Consumed`].
-    pub fn was_consumed(&mut self, by: ShardId, bytes: usize) {
+    pub(crate) fn was_consumed(&mut self, by: ShardId, bytes: usize) {
         self.peers[by].unconsumed_bytes -= bytes;
     }
 
     /// Frees the buffers that an idle core does not need, and follows the budget. Call this several times a second.
-    pub fn trim(&mut self) {
+    pub(crate) fn trim(&mut self) {
         self.in_flight_bytes_max =
             (budget::share(Account::Mesh) as usize / self.peers.len()).clamp(IN_FLIGHT_BYTES_MIN, IN_FLIGHT_BYTES_MAX);
         self.spare.trim();
@@ -460,7 +460,7 @@ impl Mesh {
     }
 
     /// What this core has sent since the last call.
-    pub fn take_counters(&mut self) -> MeshCounters {
+    pub(crate) fn take_counters(&mut self) -> MeshCounters {
         std::mem::take(&mut self.counters)
     }
 
@@ -468,7 +468,7 @@ impl Mesh {
 
     /// Takes all messages that are in the mailbox now, for [`Mesh::next_if`]. Returns their end, for [`Mesh::has_handled`].
     #[inline]
-    pub fn receive(&mut self) -> u64 {
+    pub(crate) fn receive(&mut self) -> u64 {
         let mailbox = &self.mailboxes[self.own];
         if mailbox.queued.load(Ordering::Acquire) > 0 {
             let mut queue = mailbox.lock();
@@ -482,18 +482,18 @@ impl Mesh {
 
     /// Whether all messages up to an end that [`Mesh::receive`] has returned are handled.
     #[inline]
-    pub fn has_handled(&self, end: u64) -> bool {
+    pub(crate) fn has_handled(&self, end: u64) -> bool {
         self.taken - self.received.len() as u64 >= end
     }
 
     /// Makes a message that is handled only in part the next one again.
-    pub fn put_back(&mut self, from: ShardId, message: Message) {
+    pub(crate) fn put_back(&mut self, from: ShardId, message: Message) {
         self.received.push_front((from, message));
     }
 
     /// The next received message with its sender, if it `fits`.
     #[inline]
-    pub fn next_if(&mut self, fits: impl FnOnce(&Message) -> bool) -> Option<(ShardId, Message)> {
+    pub(crate) fn next_if(&mut self, fits: impl FnOnce(&Message) -> bool) -> Option<(ShardId, Message)> {
         self.received.front().filter(|(_, message)| fits(message))?;
         #[cfg(any(test, feature = "predict"))]
         simulated::transfer(|| {
@@ -503,27 +503,27 @@ impl Mesh {
     }
 
     /// Whether received messages are not handled yet.
-    pub fn has_received(&self) -> bool {
+    pub(crate) fn has_received(&self) -> bool {
         !self.received.is_empty()
     }
 
     /// Whether any incoming message is waiting.
     #[inline]
-    pub fn has_mail(&self) -> bool {
+    pub(crate) fn has_mail(&self) -> bool {
         #[cfg(any(test, feature = "predict"))]
         simulated::transfer(Transfer::default);
         self.has_received() || self.mailboxes[self.own].queued.load(Ordering::Acquire) > 0
     }
 
     /// A function that tells whether new messages are in this core's mailbox.
-    pub fn watch_mailbox(&self) -> impl Fn() -> bool + use<> {
+    pub(crate) fn watch_mailbox(&self) -> impl Fn() -> bool + use<> {
         let mailboxes = self.mailboxes.clone();
         let own = self.own;
         move || mailboxes[own].queued.load(Ordering::Acquire) > 0
     }
 
     /// Announces that this core is about to sleep. False if a message has arrived meanwhile, so the core must stay awake.
-    pub fn sleep(&self) -> bool {
+    pub(crate) fn sleep(&self) -> bool {
         if self.peers.len() > 1 {
             self.mailboxes[self.own].asleep.store(true, Ordering::Relaxed);
             fence(Ordering::SeqCst);
@@ -535,7 +535,7 @@ impl Mesh {
         !has_mail
     }
 
-    pub fn awake(&self) {
+    pub(crate) fn awake(&self) {
         self.mailboxes[self.own].asleep.store(false, Ordering::Relaxed);
     }
 }

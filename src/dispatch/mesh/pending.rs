@@ -11,7 +11,7 @@ use slab::Slab;
 
 /// Identifies work in a [`Pending`] table of a core.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct PendingId {
+pub(crate) struct PendingId {
     pub core: ShardId,
     pub index: u32,
     pub generation: u32,
@@ -20,13 +20,13 @@ pub struct PendingId {
 impl PendingId {
     /// A number that no other work in a table of the same kind has at the same time, on any core.
     #[cfg(test)]
-    pub fn number(self) -> u64 {
+    pub(crate) fn number(self) -> u64 {
         u64::from(self.core.0) << 32 | u64::from(self.generation)
     }
 }
 
 /// A core's work of one kind that waits for answers. An id is not used again.
-pub struct Pending<T> {
+pub(crate) struct Pending<T> {
     /// With their generations. `None`: the work is taken out, and keeps its id.
     slots: Slab<(u32, Option<T>)>,
     next_generation: u32,
@@ -39,42 +39,42 @@ impl<T> Default for Pending<T> {
 }
 
 impl<T> Pending<T> {
-    pub fn add(&mut self, core: ShardId, work: T) -> PendingId {
+    pub(crate) fn add(&mut self, core: ShardId, work: T) -> PendingId {
         let id = self.reserve(core);
         self.put(id, work);
         id
     }
 
     /// An id for work that [`Pending::put`] adds later.
-    pub fn reserve(&mut self, core: ShardId) -> PendingId {
+    pub(crate) fn reserve(&mut self, core: ShardId) -> PendingId {
         let generation = self.next_generation;
         self.next_generation = generation.wrapping_add(1);
         PendingId { core, index: self.slots.insert((generation, None)) as u32, generation }
     }
 
-    pub fn put(&mut self, id: PendingId, work: T) {
+    pub(crate) fn put(&mut self, id: PendingId, work: T) {
         *self.slot(id).expect("the id is in use") = Some(work);
     }
 
-    pub fn get(&mut self, id: PendingId) -> Option<&mut T> {
+    pub(crate) fn get(&mut self, id: PendingId) -> Option<&mut T> {
         self.slot(id)?.as_mut()
     }
 
     /// Takes work out, until it is put back or its id is removed.
-    pub fn take(&mut self, id: PendingId) -> Option<T> {
+    pub(crate) fn take(&mut self, id: PendingId) -> Option<T> {
         self.slot(id)?.take()
     }
 
-    pub fn remove(&mut self, id: PendingId) -> Option<T> {
+    pub(crate) fn remove(&mut self, id: PendingId) -> Option<T> {
         self.slot(id)?;
         self.slots.remove(id.index as usize).1
     }
 
-    pub fn iter(&self) -> impl Iterator<Item = &T> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &T> {
         self.slots.iter().filter_map(|(_, (_, work))| work.as_ref())
     }
 
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.slots.is_empty()
     }
 
@@ -85,7 +85,7 @@ impl<T> Pending<T> {
 
 /// The connection that pending work serves, and the client state that it needs. `session` applies to the next command.
 #[derive(Clone, Copy)]
-pub struct Caller {
+pub(crate) struct Caller {
     pub index: ConnectionId,
     pub generation: u32,
     pub session: Session,
@@ -95,45 +95,45 @@ pub struct Caller {
 }
 
 impl Caller {
-    pub fn of(core: &Core, index: ConnectionId) -> Caller {
+    pub(crate) fn of(core: &Core, index: ConnectionId) -> Caller {
         let connection = &core.connections[index];
         Caller { index, generation: connection.generation, session: connection.client.session, origin: None }
     }
 
     /// Stalls a connection until the work that is begun for the returned caller has answered.
-    pub fn waiting(core: &mut Core, index: ConnectionId) -> Caller {
+    pub(crate) fn waiting(core: &mut Core, index: ConnectionId) -> Caller {
         core.connections[index].stall = Stall::Pending;
         Caller::of(core, index)
     }
 
     /// A client whose connection is out of reach: its script was sent to its shard.
-    pub fn elsewhere(origin: Origin, session: Session) -> Caller {
+    pub(crate) fn elsewhere(origin: Origin, session: Session) -> Caller {
         Caller { index: ConnectionId(u32::MAX), generation: u32::MAX, session, origin: Some(origin) }
     }
 
     /// A client of this core whose reply has a place.
-    pub fn placed(origin: Origin, session: Session) -> Caller {
+    pub(crate) fn placed(origin: Origin, session: Session) -> Caller {
         Caller { index: origin.index, generation: origin.generation, session, origin: Some(origin) }
     }
 
     /// The caller's connection, if that is on this core and still there.
-    pub fn connection(self, core: &Core) -> Option<&Connection> {
+    pub(crate) fn connection(self, core: &Core) -> Option<&Connection> {
         core.connections.get(self.index).filter(|connection| connection.generation == self.generation)
     }
 
-    pub fn is_alive(self, core: &Core) -> bool {
+    pub(crate) fn is_alive(self, core: &Core) -> bool {
         self.connection(core).is_some()
     }
 
     /// Adds entries about the caller's commands to the slow log.
     #[inline]
-    pub fn keep_slow(self, core: &mut Core, entries: impl IntoIterator<Item = SlowEntry>) {
+    pub(crate) fn keep_slow(self, core: &mut Core, entries: impl IntoIterator<Item = SlowEntry>) {
         entries.into_iter().for_each(|entry| core.keep_slow(entry, self.is_alive(core).then_some(self.index)));
     }
 
     /// Disconnects the caller after a reply has exceeded its output limit, unless it has turned replies off.
     #[cold]
-    pub fn close_for_output(self, core: &mut Core) {
+    pub(crate) fn close_for_output(self, core: &mut Core) {
         if self.connection(core).is_some_and(|connection| connection.client.shows_reply()) {
             core.close_for_output(self.index);
         }

@@ -11,9 +11,9 @@
 //! Knows nothing of what the work is. All times are nanoseconds on the core's clock.
 
 /// The time that one connection's commands, or one group, may use in a row.
-pub const TURN_NANOS_MAX: u64 = 1_000_000;
+pub(crate) const TURN_NANOS_MAX: u64 = 1_000_000;
 /// The shortest slice: somewhat more than the time from waking a core until it works. Short in tests, so that the simulated node has slices.
-pub const SLICE_NANOS_MIN: u64 = if cfg!(test) { 400 } else { 50_000 };
+pub(crate) const SLICE_NANOS_MIN: u64 = if cfg!(test) { 400 } else { 50_000 };
 /// A slice lasts so many times as long as it takes to end one. Many cores and a log thus lengthen it, and their share stays small.
 const WORK_PER_OVERHEAD: u64 = 12;
 /// What a post to one mailbox costs besides the time that it takes: the receiver's misses of its cache, and the same for the answer.
@@ -26,16 +26,16 @@ const REPLIES_NANOS: u64 = if cfg!(test) { 6 * SLICE_NANOS_MIN } else { TURN_NAN
 
 /// An exponential moving average of durations.
 #[derive(Clone, Copy, Default)]
-pub struct Average(u64);
+pub(crate) struct Average(u64);
 
 impl Average {
-    pub fn starting_at(nanos: u64) -> Average {
+    pub(crate) fn starting_at(nanos: u64) -> Average {
         Average(nanos)
     }
 
     /// Notes that `count` pieces of work have taken `nanos` together.
     #[inline]
-    pub fn note(&mut self, nanos: u64, count: usize) {
+    pub(crate) fn note(&mut self, nanos: u64, count: usize) {
         // A thread that has lost its CPU must not make cheap work look expensive for long.
         let each = (nanos / count.max(1) as u64).min(4 * self.0 + SLICE_NANOS_MIN / 32);
         self.0 = (3 * self.0 + each) / 4;
@@ -43,12 +43,12 @@ impl Average {
 
     /// The expected duration of `count` pieces of work.
     #[inline]
-    pub fn of(self, count: usize) -> u64 {
+    pub(crate) fn of(self, count: usize) -> u64 {
         self.0 * count as u64
     }
 }
 
-pub struct Slice {
+pub(crate) struct Slice {
     /// The length of a slice, and the least that it may be.
     nanos: u64,
     nanos_min: u64,
@@ -64,41 +64,41 @@ pub struct Slice {
 
 impl Slice {
     /// For a core that has all keys only clients wait, and they can wait for a turn.
-    pub fn new(has_all_keys: bool) -> Slice {
+    pub(crate) fn new(has_all_keys: bool) -> Slice {
         let (nanos, none) = (if has_all_keys { TURN_NANOS_MAX } else { SLICE_NANOS_MIN }, Average::default());
         Slice { nanos, nanos_min: nanos, ends_at: 0, flushes_at: 0, overhead: none, command: none, transaction: none }
     }
 
     #[inline]
-    pub fn begin(&mut self, now: u64) {
+    pub(crate) fn begin(&mut self, now: u64) {
         self.ends_at = now + self.nanos;
     }
 
     #[inline]
-    pub fn is_over(&self, now: u64) -> bool {
+    pub(crate) fn is_over(&self, now: u64) -> bool {
         now >= self.ends_at
     }
 
     /// Notes that the core begins to collect replies.
     #[inline]
-    pub fn begin_replies(&mut self, now: u64) {
+    pub(crate) fn begin_replies(&mut self, now: u64) {
         self.flushes_at = now + REPLIES_NANOS;
     }
 
     #[inline]
-    pub fn are_replies_due(&self, now: u64) -> bool {
+    pub(crate) fn are_replies_due(&self, now: u64) -> bool {
         now >= self.flushes_at
     }
 
     /// Whether work of this duration is as long as a slice.
     #[inline]
-    pub fn is_filled_by(&self, nanos: u64) -> bool {
+    pub(crate) fn is_filled_by(&self, nanos: u64) -> bool {
         nanos >= self.nanos
     }
 
     /// Notes how long it has taken to post, to how many mailboxes the core has posted in this slice, and how often it has written
     /// the log at its end.
-    pub fn note_overhead(&mut self, nanos: u64, mailboxes: usize, log_writes: u64) {
+    pub(crate) fn note_overhead(&mut self, nanos: u64, mailboxes: usize, log_writes: u64) {
         self.overhead.note(nanos + MAILBOX_NANOS * mailboxes as u64 + WRITE_NANOS * log_writes, 1);
         self.nanos = (WORK_PER_OVERHEAD * self.overhead.of(1)).clamp(self.nanos_min, TURN_NANOS_MAX);
     }

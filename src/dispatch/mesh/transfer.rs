@@ -18,11 +18,11 @@ use kvshard::{Effects, Shard, ShardId};
 use std::sync::Arc;
 
 /// What a transaction locks, by shard, in the order of the shards.
-pub type LockSet = Vec<(ShardId, Scope)>;
+pub(crate) type LockSet = Vec<(ShardId, Scope)>;
 
 /// What a transaction locks on one shard.
 #[derive(Clone, Debug)]
-pub enum Scope {
+pub(crate) enum Scope {
     /// These keys, without duplicates, in one database or (`None`) in all.
     Keys { keys: Arc<[KeyName]>, db: Option<usize> },
     /// The shard itself.
@@ -30,7 +30,7 @@ pub enum Scope {
 }
 
 /// Sorts keys by their shards. `db`: `None` for all databases.
-pub fn lock_set(hasher: &KeyHasher, mut keys: Vec<&[u8]>, db: Option<usize>) -> LockSet {
+pub(crate) fn lock_set(hasher: &KeyHasher, mut keys: Vec<&[u8]>, db: Option<usize>) -> LockSet {
     let mut seen = HashSet::with_capacity_and_hasher(keys.len(), hasher.state().clone());
     keys.retain(|key| seen.insert(*key));
     let mut keys: Vec<(ShardId, &[u8])> = keys.into_iter().map(|key| (hasher.shard_of(SlotId::of_key(key)), key)).collect();
@@ -41,7 +41,7 @@ pub fn lock_set(hasher: &KeyHasher, mut keys: Vec<&[u8]>, db: Option<usize>) -> 
 }
 
 /// Asks a shard to lock keys, and to send their entries.
-pub struct Acquire {
+pub(crate) struct Acquire {
     pub from: PendingId,
     pub scope: Scope,
     /// The shard is also to say whether a key that this client watches has changed.
@@ -55,7 +55,7 @@ pub struct Acquire {
 }
 
 /// A shard has locked what a transaction needs of it, until the transaction's [`Release`].
-pub struct Grant {
+pub(crate) struct Grant {
     pub id: PendingId,
     pub shard_id: ShardId,
     pub ticket: Ticket,
@@ -68,7 +68,7 @@ pub struct Grant {
 }
 
 /// What a transaction holds of a shard.
-pub enum Granted {
+pub(crate) enum Granted {
     /// `waiters`: the clients that wait for the locked keys.
     Entries {
         entries: Entries,
@@ -79,7 +79,7 @@ pub enum Granted {
 
 /// Entries on their way between a shard and a scratch shard.
 #[derive(Default)]
-pub struct Entries {
+pub(crate) struct Entries {
     /// Of the locked keys, those that exist, with their databases.
     pub list: Vec<(usize, OwnedEntry)>,
     journals: Vec<(DbKey, Journal)>,
@@ -87,7 +87,7 @@ pub struct Entries {
 
 impl Entries {
     /// Takes the entries of `keys` out of a shard. `db`: `None` for all databases.
-    pub fn take(shard: &mut Shard, keys: &[KeyName], db: Option<usize>) -> Entries {
+    pub(crate) fn take(shard: &mut Shard, keys: &[KeyName], db: Option<usize>) -> Entries {
         let mut entries = Entries { list: Vec::with_capacity(keys.len()), journals: Vec::new() };
         let placed: Vec<Key<'_>> = keys.iter().map(|key| shard.hasher.key(key)).collect();
         for db in db.map_or(0..shard.dbs().len(), |db| db..db + 1) {
@@ -101,7 +101,7 @@ impl Entries {
     }
 
     /// Puts the entries into a shard. `changed`: what has happened to them since they were taken from it.
-    pub fn install(self, shard: &mut Shard, changed: &[Change]) {
+    pub(crate) fn install(self, shard: &mut Shard, changed: &[Change]) {
         self.list.into_iter().for_each(|(db, entry)| shard.install(db, entry));
         changed.iter().for_each(|change| shard.changed_elsewhere(change));
         // Install the journals after reporting the changes: the journals already contain them.
@@ -110,7 +110,7 @@ impl Entries {
 }
 
 /// Returns granted data to a shard and unlocks it, when a transaction has ended or has to retry.
-pub struct Release {
+pub(crate) struct Release {
     pub ticket: Ticket,
     pub returned: Returned,
     /// What the shard has to log, if anything.
@@ -120,7 +120,7 @@ pub struct Release {
 }
 
 /// What comes back to a shard.
-pub enum Returned {
+pub(crate) enum Returned {
     Entries(ReturnedEntries),
     Shard {
         shard: Box<Shard>,
@@ -134,7 +134,7 @@ pub enum Returned {
 }
 
 #[derive(Default)]
-pub struct ReturnedEntries {
+pub(crate) struct ReturnedEntries {
     pub entries: Entries,
     /// Keys that were changed, with their databases, in the order of their first change.
     pub changed: Vec<Change>,
@@ -146,7 +146,7 @@ pub struct ReturnedEntries {
 
 impl ReturnedEntries {
     /// Puts the entries back into their shard.
-    pub fn install(self, shard: &mut Shard) {
+    pub(crate) fn install(self, shard: &mut Shard) {
         self.entries.install(shard, &self.changed);
         self.notes.iter().for_each(|note| shard.tracking.repeat(&shard.hasher, note));
         if let Some((waiter, keys)) = self.wait.filter(|(waiter, _)| !waiter.is_claimed()) {
@@ -156,19 +156,19 @@ impl ReturnedEntries {
 }
 
 /// Where a shard's effects are logged from now on.
-pub enum LogSwitch {
+pub(crate) enum LogSwitch {
     To(Box<Segment>),
     Off,
 }
 
 impl Release {
     /// A release that logs nothing, and that nobody waits for.
-    pub fn new(ticket: Ticket, returned: Returned) -> Self {
+    pub(crate) fn new(ticket: Ticket, returned: Returned) -> Self {
         Release { ticket, returned, record: None, confirm: None }
     }
 
     /// Gives back what was granted, unchanged.
-    pub fn untouched(ticket: Ticket, granted: Granted) -> Self {
+    pub(crate) fn untouched(ticket: Ticket, granted: Granted) -> Self {
         let returned = match granted {
             Granted::Entries { entries, .. } => Returned::Entries(ReturnedEntries { entries, ..Default::default() }),
             Granted::Shard(shard) => Returned::Shard { shard, freeze: None, log_switch: None },
@@ -178,7 +178,7 @@ impl Release {
 }
 
 /// A transaction's effects, in the form in which its shards' segments record them.
-pub struct Logged {
+pub(crate) struct Logged {
     pub id: spanning::OperationId,
     /// Per segment: its number, its length in bytes as the transaction saw it, and its effects.
     pub parts: Vec<(SegmentSeq, u64, Effects)>,
@@ -190,7 +190,7 @@ pub struct Logged {
 }
 
 impl Logged {
-    pub fn concerns(&self, shard: ShardId) -> bool {
+    pub(crate) fn concerns(&self, shard: ShardId) -> bool {
         self.shards.binary_search(&shard).is_ok()
     }
 }

@@ -36,7 +36,7 @@ const SHORT_SEARCH_NANOS: u64 = 50_000;
 const PIPELINED_SEARCHES_MAX: usize = 16;
 
 /// A node command that asks other cores.
-pub struct Query {
+pub(crate) struct Query {
     /// The connection on which the command has run.
     pub index: ConnectionId,
     pub gather: Gather,
@@ -48,7 +48,7 @@ pub struct Query {
 
 /// The transaction that contains a node command.
 #[derive(Clone, Copy)]
-pub struct Parent {
+pub(crate) struct Parent {
     pub id: PendingId,
     /// A job must not wait for locks then: it might wait for this transaction.
     pub holds_keys: bool,
@@ -56,7 +56,7 @@ pub struct Parent {
 
 /// A core's node commands that wait for other threads.
 #[derive(Default)]
-pub struct Gatherings {
+pub(crate) struct Gatherings {
     all: Pending<Awaited>,
     /// What this core's recent searches have taken. `None` before the first.
     search: Option<Average>,
@@ -88,7 +88,7 @@ struct Gathering {
 
 impl Gatherings {
     /// Sends a command's job. The reply goes to its client or, as [`Event::Gathered`], to `parent`.
-    pub fn begin(&mut self, host: &mut Host, query: Query, parent: Option<Parent>) {
+    pub(crate) fn begin(&mut self, host: &mut Host, query: Query, parent: Option<Parent>) {
         let (mut caller, connection) = (Caller::of(&host.core, query.index), &mut host.core.connections[query.index]);
         if parent.is_none() && query.gather.needs == Needs::Subscribers {
             let origin = host.mesh.reserve_reply(query.index, connection);
@@ -172,7 +172,7 @@ impl Gatherings {
         }
     }
 
-    pub fn job_done(&mut self, host: &mut Host, (id, position): JobTarget, result: JobResult, nanos: u64) {
+    pub(crate) fn job_done(&mut self, host: &mut Host, (id, position): JobTarget, result: JobResult, nanos: u64) {
         host.mesh.count_answer();
         let Some(Awaited::Results(gathering)) = self.all.get(id) else { return };
         (gathering.results[position], gathering.job_nanos) = (Some(result), gathering.job_nanos.max(nanos));
@@ -180,7 +180,7 @@ impl Gatherings {
     }
 
     /// Called when the peers executor has published its state, or has a reply.
-    pub fn peers_have_answered(&mut self, host: &mut Host, (index, generation): (u32, u32), reply: Option<Vec<u8>>) {
+    pub(crate) fn peers_have_answered(&mut self, host: &mut Host, (index, generation): (u32, u32), reply: Option<Vec<u8>>) {
         let id = PendingId { core: host.core.id, index, generation };
         if let (Some(reply), Some(Awaited::Results(gathering))) = (reply, self.all.get(id)) {
             *gathering.results.last_mut().expect("there is a place for the answer") = Some(Box::new(reply));
@@ -243,7 +243,7 @@ impl Gatherings {
     }
 
     /// Emits [`Event::Settled`] once the peers executor has completed all changes that were begun so far.
-    pub fn defer(&mut self, host: &mut Host, caller: Caller, reply: Vec<u8>) {
+    pub(crate) fn defer(&mut self, host: &mut Host, caller: Caller, reply: Vec<u8>) {
         if caller.is_alive(&host.core) {
             host.core.connections[caller.index].stall = Stall::Pending;
             // The command may be part of a script that has written to this core's shard.
@@ -256,7 +256,7 @@ impl Gatherings {
         host.core.tell_peers(ToPeers::Ask { question: Box::new(Question::Settled), core, gathering_id: (index, generation) });
     }
 
-    pub fn is_at_rest(&self) -> bool {
+    pub(crate) fn is_at_rest(&self) -> bool {
         self.all.is_empty()
     }
 }

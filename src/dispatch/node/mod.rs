@@ -1,6 +1,6 @@
 //! Node commands: calling their handlers, wherever they run, and the jobs that they send to several cores ([`gather`]).
 
-pub mod gather;
+pub(crate) mod gather;
 
 use crate::core::KeyspaceFacts;
 use crate::core::client::Special;
@@ -21,7 +21,7 @@ use std::sync::Arc;
 
 /// Calls a node command's handler for connection `index`; an error replaces the reply. `space`: that of the transaction or script
 /// that contains the command, if any.
-pub fn call(
+pub(crate) fn call(
     host: &mut Host,
     scripts: &mut Scripts,
     index: ConnectionId,
@@ -82,7 +82,7 @@ fn reveal(host: &mut Host, command: &Registered, space: &mut Workspace, until: &
 }
 
 /// Records the statistics of a finished node command. `index`: its connection, if still open.
-pub fn count(
+pub(crate) fn count(
     host: &mut Host,
     index: Option<ConnectionId>,
     command: &'static Registered,

@@ -34,7 +34,7 @@ use std::sync::atomic::Ordering;
 const DIVIDED_BYTES: Range<usize> = if cfg!(test) { 100 } else { 8 << 10 }..256 << 10;
 
 /// Whole commands of the stream.
-pub struct ReceivedPart {
+pub(crate) struct ReceivedPart {
     pub bytes: Vec<u8>,
     /// The database that is selected before them.
     pub db: u32,
@@ -50,7 +50,7 @@ enum QueuedPart {
 }
 
 #[derive(Default)]
-pub struct Applier {
+pub(crate) struct Applier {
     /// The connection that runs the commands, with its generation.
     client: Option<(ConnectionId, u32)>,
     /// With their end offsets.
@@ -106,7 +106,7 @@ impl Applier {
 
 impl Applier {
     /// Queues a received part of the stream.
-    pub fn push(&mut self, host: &mut Host, ReceivedPart { bytes, db, end }: ReceivedPart) {
+    pub(crate) fn push(&mut self, host: &mut Host, ReceivedPart { bytes, db, end }: ReceivedPart) {
         if host.core.has_all_keys() || !DIVIDED_BYTES.contains(&bytes.len()) {
             return self.queue.push_back((QueuedPart::Whole(bytes), end));
         }
@@ -120,7 +120,7 @@ impl Applier {
         self.queue.push_back((QueuedPart::Dividing(stretches), end));
     }
 
-    pub fn push_mark(&mut self, mark: Arc<Mark>, checkpoint: Option<Checkpoint>) {
+    pub(crate) fn push_mark(&mut self, mark: Arc<Mark>, checkpoint: Option<Checkpoint>) {
         self.queue.push_back((QueuedPart::Mark(mark, checkpoint), 0));
     }
 
@@ -137,7 +137,7 @@ impl Applier {
     }
 
     /// Ends the stream and discards the parts that have not been started.
-    pub fn forget(&mut self, host: &mut Host, blocked: &mut BlockedClients) {
+    pub(crate) fn forget(&mut self, host: &mut Host, blocked: &mut BlockedClients) {
         if let Some(index) = self.client(&host.core) {
             clients::connection_ended(host, blocked, index);
         }
@@ -156,7 +156,7 @@ impl Applier {
 
     /// Whether answers that came late in a turn let the stream go on.
     #[inline]
-    pub fn is_due(&self, Host { core, mesh, .. }: &Host) -> bool {
+    pub(crate) fn is_due(&self, Host { core, mesh, .. }: &Host) -> bool {
         let Some(connection) = self.client(core).map(|index| &core.connections[index]) else { return false };
         let is_applied = |(last, _): &(Option<ReplyPlace>, u64)| last.is_none_or(|last| connection.link.reorder.has_passed(last));
         self.outstanding.front().is_some_and(is_applied)
@@ -165,7 +165,7 @@ impl Applier {
 
     /// Continues applying the stream. Returns whether it has made progress, and the connection's next commands.
     #[inline]
-    pub fn advance(&mut self, host: &mut Host) -> (bool, Option<(ConnectionId, Stretch)>) {
+    pub(crate) fn advance(&mut self, host: &mut Host) -> (bool, Option<(ConnectionId, Stretch)>) {
         let core = &mut host.core;
         let is_held = core.id == ShardId::FIRST && core.node.replication.stream_holds.load(Ordering::Acquire) > 0;
         if self.is_empty() && !is_held {
@@ -177,7 +177,7 @@ impl Applier {
 
     /// Whether a mark waits for the part that is being consumed.
     #[inline]
-    pub fn has_mark_next(&self) -> bool {
+    pub(crate) fn has_mark_next(&self) -> bool {
         matches!(self.queue.front(), Some((QueuedPart::Mark(..), _)))
     }
 

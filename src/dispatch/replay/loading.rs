@@ -29,7 +29,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 /// Approximate bytes of records loaded per turn.
-pub const BYTES_A_TURN: usize = 256 << 10;
+pub(crate) const BYTES_A_TURN: usize = 256 << 10;
 /// What a step of compression counts towards that.
 const COMPRESSION_STEP_BYTES: usize = 4 << 10;
 /// Number of records whose table memory is prefetched together.
@@ -40,7 +40,7 @@ const EMPTY_KEYS_NAMED: u64 = 10;
 
 /// This core's part in loading.
 #[derive(Default)]
-pub struct Loader {
+pub(crate) struct Loader {
     begun: Option<LoadState>,
     /// Steps that were received and have not run yet, the oldest first.
     steps: VecDeque<Load>,
@@ -61,20 +61,20 @@ struct LoadState {
 }
 
 impl Loader {
-    pub fn push(&mut self, step: Load) {
+    pub(crate) fn push(&mut self, step: Load) {
         self.steps.push_back(step);
     }
 
-    pub fn has_steps(&self) -> bool {
+    pub(crate) fn has_steps(&self) -> bool {
         !self.steps.is_empty()
     }
 
-    pub fn is_held_back(&self) -> bool {
+    pub(crate) fn is_held_back(&self) -> bool {
         self.is_held_back
     }
 
     /// The next step, if it can run now, with its bytes of records or commands.
-    pub fn next_step(&mut self, host: &mut Host) -> Option<(Load, usize)> {
+    pub(crate) fn next_step(&mut self, host: &mut Host) -> Option<(Load, usize)> {
         self.is_held_back = self.has_steps() && self.waits_for_memory(&host.core);
         let load = self.steps.front().is_some_and(|load| self.may_load(host, load)).then(|| self.steps.pop_front())??;
         let bytes = match &load {
@@ -86,12 +86,12 @@ impl Loader {
         Some((load, bytes))
     }
 
-    pub fn is_at_rest(&self) -> bool {
+    pub(crate) fn is_at_rest(&self) -> bool {
         self.begun.is_none() && !self.has_steps()
     }
 
     /// Runs a step. If it returns a connection, the caller runs that one's input, and then calls [`Loader::check_client`].
-    pub fn run(
+    pub(crate) fn run(
         &mut self,
         host: &mut Host,
         blocked: &mut BlockedClients,
@@ -315,7 +315,7 @@ impl Loader {
     }
 
     /// Fails the load if the client that runs its commands has ended.
-    pub fn check_client(&mut self, core: &Core) {
+    pub(crate) fn check_client(&mut self, core: &Core) {
         let has_ended = self.loading_client(core).is_none_or(|index| core.connections[index].link.closing);
         if has_ended && self.begun.as_ref().is_some_and(|begun| !begun.faulty) {
             self.refuse_load("a command has ended the client that runs the file".to_owned());
@@ -324,7 +324,7 @@ impl Loader {
 
     /// Fails the load if connection `index` runs its file. An error in the primary's stream, which can still be applied while a
     /// data set is loaded beside the present one, says nothing about that data set.
-    pub fn node_command_failed(&mut self, core: &mut Core, index: ConnectionId, command: &Registered, reply: &[u8]) {
+    pub(crate) fn node_command_failed(&mut self, core: &mut Core, index: ConnectionId, command: &Registered, reply: &[u8]) {
         if self.loading_client(core) == Some(index) {
             self.refuse_load(format!("'{}' can't be run", command.spec.name));
         } else {

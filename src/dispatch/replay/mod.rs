@@ -2,5 +2,5 @@
 //!
 //! Commands become the input of a connection without a socket. The engine runs that like any other.
 
-pub mod apply;
-pub mod loading;
+pub(crate) mod apply;
+pub(crate) mod loading;

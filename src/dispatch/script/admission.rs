@@ -58,7 +58,7 @@ fn cause(command: &Registered, error: &Error) -> Error {
 
 impl ScriptRunner {
     /// The error for a client in MULTI that queues or executes a script that declares writes while the node accepts no writes.
-    pub fn refusal_in_transaction(
+    pub(crate) fn refusal_in_transaction(
         &mut self,
         core: &mut Core,
         index: ConnectionId,
@@ -75,18 +75,22 @@ impl ScriptRunner {
         scripts.iter().any(|(command, args)| self.declares_writes(core, command, args.args())).then_some(error)
     }
 
-    pub fn declares_writes(&mut self, core: &mut Core, command: &'static Registered, args: Args<'_>) -> bool {
+    pub(crate) fn declares_writes(&mut self, core: &mut Core, command: &'static Registered, args: Args<'_>) -> bool {
         self.look_up(core, command, args).is_ok_and(|call| declares_writes(call.program.flags()))
     }
 
     /// Whether the script counts as needing memory before it has run.
-    pub fn needs_memory(&mut self, core: &mut Core, command: &'static Registered, args: Args<'_>) -> bool {
+    pub(crate) fn needs_memory(&mut self, core: &mut Core, command: &'static Registered, args: Args<'_>) -> bool {
         let needs = |flags: ScriptFlags| declares_writes(flags) && !flags.has(ScriptFlags::ALLOW_OOM);
         self.look_up(core, command, args).is_ok_and(|call| needs(call.program.flags()))
     }
 
     /// Whether those of the commands that may write, going by their definitions, are all scripts flagged `no-writes`.
-    pub fn only_read<'a>(&mut self, core: &mut Core, commands: impl Iterator<Item = (&'static Registered, Args<'a>)>) -> bool {
+    pub(crate) fn only_read<'a>(
+        &mut self,
+        core: &mut Core,
+        commands: impl Iterator<Item = (&'static Registered, Args<'a>)>,
+    ) -> bool {
         commands.filter(|(command, _)| command.flags().any(keys::MAY_WRITE)).all(|(command, args)| {
             command.is_script()
                 && self.look_up(core, command, args).is_ok_and(|call| call.program.flags().has(ScriptFlags::NO_WRITES))
@@ -94,7 +98,7 @@ impl ScriptRunner {
     }
 
     /// Like [`ScriptRunner::only_read`], for a client's command or, if that is EXEC, for its queue.
-    pub fn client_only_reads(
+    pub(crate) fn client_only_reads(
         &mut self,
         core: &mut Core,
         index: ConnectionId,

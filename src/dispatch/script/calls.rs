@@ -30,7 +30,7 @@ use std::sync::atomic::Ordering;
 
 /// The socketless client that runs node commands on behalf of scripts.
 const SCRIPTS_CLIENT: ClientId = ClientId(u64::MAX - 2);
-pub const NOT_FROM_SCRIPTS: Error = Error::Text("ERR This Redis command is not allowed from script");
+pub(crate) const NOT_FROM_SCRIPTS: Error = Error::Text("ERR This Redis command is not allowed from script");
 /// A confined script cannot get this error, unless the proof is wrong.
 const UNDECLARED: Error = Error::Text("ERR Script attempted to access a key that was not declared");
 /// Whether a script's workspace has everything that a command needs.

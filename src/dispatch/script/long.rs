@@ -22,7 +22,7 @@ use std::sync::atomic::Ordering;
 const STILL_TIME_MS: i64 = 1000;
 
 /// A core's long-running script.
-pub struct LongScript {
+pub(crate) struct LongScript {
     /// The transaction that runs the script.
     txn: PendingId,
     /// When the script started, milliseconds since 1970.
@@ -33,12 +33,12 @@ pub struct LongScript {
 
 impl ScriptRunner {
     /// The transaction of this core's long-running script, if there is one.
-    pub fn long_script(&self) -> Option<PendingId> {
+    pub(crate) fn long_script(&self) -> Option<PendingId> {
         self.long.as_ref().map(|long| long.txn)
     }
 
     /// Records and publishes a long-running script. Called each time the script uses up its time slice, or waits for another node.
-    pub fn note_long(&mut self, core: &Core, txn: PendingId, running: &Running, args: Args<'_>, space: &Workspace) {
+    pub(crate) fn note_long(&mut self, core: &Core, txn: PendingId, running: &Running, args: Args<'_>, space: &Workspace) {
         if self.long_script() != Some(txn) {
             let (began_ms, is_busy) = (space.now.unwrap_or_default(), self.long.as_ref().is_some_and(|long| long.is_busy));
             if self.long.replace(LongScript { txn, began_ms, is_busy }).is_none() {
@@ -71,7 +71,13 @@ impl ScriptRunner {
     }
 
     /// Obeys SCRIPT KILL, and marks the shards in `locks` as busy when the long-running script has exceeded the threshold.
-    pub fn watch_long(&mut self, Host { core, mesh, .. }: &Host, running: &mut Running, space: &mut Workspace, locks: &LockSet) {
+    pub(crate) fn watch_long(
+        &mut self,
+        Host { core, mesh, .. }: &Host,
+        running: &mut Running,
+        space: &mut Workspace,
+        locks: &LockSet,
+    ) {
         let Some(long) = &mut self.long else { return };
         if core.own_state().take_kill() && !running.rules.has_written {
             log::warning("Lua script killed by user with SCRIPT KILL.");

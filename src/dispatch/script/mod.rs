@@ -54,7 +54,7 @@ use tentative::Tentative;
 const SLICE_NANOS: u64 = 1_000_000;
 
 /// A core's interpreters, which never leave its thread, and its long-running script.
-pub struct ScriptRunner {
+pub(crate) struct ScriptRunner {
     pub cache: Scripts,
     long: Option<LongScript>,
     users: users::KnownUsers,
@@ -63,7 +63,7 @@ pub struct ScriptRunner {
 }
 
 /// A script that has begun.
-pub struct Running {
+pub(crate) struct Running {
     interpreter: Box<Interpreter>,
     /// The script's code, until [`ScriptRunner::drive`] starts it.
     to_start: Option<Callable>,
@@ -129,7 +129,7 @@ enum Stop {
 }
 
 /// What has become of a script that has begun on this core's shard.
-pub enum OnShard {
+pub(crate) enum OnShard {
     Replied(Vec<u8>),
     /// Nothing has happened, and the script has to wait until no key of the shard is locked.
     NeedsShard,
@@ -139,7 +139,7 @@ pub enum OnShard {
     Suspended(Box<Suspended>),
 }
 
-pub struct Suspended {
+pub(crate) struct Suspended {
     pub script: Box<Running>,
     pub space: Workspace,
     /// The claim on the shard.
@@ -149,7 +149,7 @@ pub struct Suspended {
 }
 
 /// What has become of a script in a transaction.
-pub enum InTransaction {
+pub(crate) enum InTransaction {
     /// The reply is complete.
     Ended,
     RolledBack(Restart),
@@ -162,25 +162,25 @@ pub enum InTransaction {
 }
 
 /// How a script that was rolled back has to run again.
-pub struct Restart {
+pub(crate) struct Restart {
     /// See [`keys::flushes`](super::keys::flushes).
     pub needs_segments: bool,
 }
 
 impl ScriptRunner {
-    pub fn new(config: &Config) -> ScriptRunner {
+    pub(crate) fn new(config: &Config) -> ScriptRunner {
         ScriptRunner { cache: Scripts::new(config), long: None, users: Default::default(), client: None }
     }
 
     /// The script or function that a command names.
-    pub fn look_up(&mut self, core: &mut Core, command: &'static Registered, args: Args<'_>) -> Result<ScriptCall, Error> {
+    pub(crate) fn look_up(&mut self, core: &mut Core, command: &'static Registered, args: Args<'_>) -> Result<ScriptCall, Error> {
         let Run::Script(definition) = command.run else { unreachable!("only commands that run scripts come here") };
         (definition.run)(core, &mut self.cache, args)
     }
 
     /// Runs a script on this core's shard, which is in place with the declared keys.
     #[inline]
-    pub fn run_on_shard(
+    pub(crate) fn run_on_shard(
         &mut self,
         host: &mut Host,
         caller: Caller,
@@ -231,7 +231,7 @@ impl ScriptRunner {
     ///
     /// # Errors
     /// The reply of a script that may not run.
-    pub fn begin_in(
+    pub(crate) fn begin_in(
         &mut self,
         host: &mut Host,
         space: &mut Workspace,
@@ -252,7 +252,7 @@ impl ScriptRunner {
     }
 
     /// Runs a script of transaction `txn` until it ends or has to wait. Its reply is appended to `out`.
-    pub fn continue_in(
+    pub(crate) fn continue_in(
         &mut self,
         host: &mut Host,
         (txn, space): (PendingId, &mut Workspace),
@@ -406,12 +406,12 @@ impl ScriptRunner {
 
 impl Running {
     /// Gives the script the reply to the command for which it has waited.
-    pub fn answer(&mut self, reply: &[u8]) {
+    pub(crate) fn answer(&mut self, reply: &[u8]) {
         self.interpreter.reply().extend_from_slice(reply);
     }
 
     /// Makes the script run its latest command again, now that it has new segments.
-    pub fn repeat_call(&mut self) {
+    pub(crate) fn repeat_call(&mut self) {
         self.repeats_call = true;
     }
 
@@ -440,7 +440,7 @@ fn suspend(host: &mut Host, mut space: Workspace, running: Running, query: Optio
 }
 
 /// Delivers what a script on this core's shard has published, once its effects, which are complete now, are on disk.
-pub fn show_held_messages(host: &mut Host, token: Option<Undurable>) {
+pub(crate) fn show_held_messages(host: &mut Host, token: Option<Undurable>) {
     if token.is_some_and(|token| !host.core.keep_until_durable(token)) {
         publish::announce_durable(&mut host.core, &mut host.mesh);
     }

@@ -12,7 +12,7 @@ use std::collections::VecDeque;
 const COMMANDS_MAX: usize = 10_000;
 
 #[derive(Default)]
-pub struct Tentative {
+pub(crate) struct Tentative {
     calls: Vec<CountedCall>,
     /// The commands that monitors have yet to be shown, each with its database.
     unshown: Vec<(u32, &'static Registered, ArgsBuf)>,
@@ -33,7 +33,7 @@ struct CountedCall {
 impl Tentative {
     /// Notes a command that was counted with this `reply`.
     #[inline]
-    pub fn count(&mut self, command: Option<&Registered>, nanos: Option<u64>, reply: &[u8]) {
+    pub(crate) fn count(&mut self, command: Option<&Registered>, nanos: Option<u64>, reply: &[u8]) {
         if self.calls.len() < COMMANDS_MAX {
             self.calls.push(CountedCall {
                 command: command.map(|command| command.index),
@@ -44,29 +44,29 @@ impl Tentative {
     }
 
     /// Keeps a command for monitors. False: there are too many.
-    pub fn show_later(&mut self, db: u32, command: &'static Registered, args: Args<'_>) -> bool {
+    pub(crate) fn show_later(&mut self, db: u32, command: &'static Registered, args: Args<'_>) -> bool {
         self.unshown.push((db, command, args.to_buf()));
         self.unshown.len() < COMMANDS_MAX
     }
 
-    pub fn take_unshown(&mut self) -> Vec<(u32, &'static Registered, ArgsBuf)> {
+    pub(crate) fn take_unshown(&mut self) -> Vec<(u32, &'static Registered, ArgsBuf)> {
         std::mem::take(&mut self.unshown)
     }
 
     #[cold]
-    pub fn log_later(&mut self, entry: SlowEntry) {
+    pub(crate) fn log_later(&mut self, entry: SlowEntry) {
         if self.slow.len() == COMMANDS_MAX {
             self.slow.pop_front();
         }
         self.slow.push_back(entry);
     }
 
-    pub fn take_slow(&mut self) -> VecDeque<SlowEntry> {
+    pub(crate) fn take_slow(&mut self) -> VecDeque<SlowEntry> {
         std::mem::take(&mut self.slow)
     }
 
     /// Takes the script's commands out of the counters.
-    pub fn take_back(&mut self, counters: &mut Counters) {
+    pub(crate) fn take_back(&mut self, counters: &mut Counters) {
         for CountedCall { command, nanos, error } in self.calls.drain(..) {
             command.into_iter().for_each(|command| counters.uncount(command, nanos, error.is_some()));
             error.into_iter().for_each(|error| counters.uncount_error(&error));

@@ -13,11 +13,11 @@ const DELETED: Error = Error::Text("NOPERM The user was deleted");
 
 /// The users by their ids, as of the last id that was not found.
 #[derive(Default)]
-pub struct KnownUsers(HashMap<u64, Arc<User>>);
+pub(crate) struct KnownUsers(HashMap<u64, Arc<User>>);
 
 impl KnownUsers {
     /// The caller's user. `None`: it may do everything.
-    pub fn restricted(&mut self, core: &Core, caller: Caller) -> Result<Option<Arc<User>>, Error> {
+    pub(crate) fn restricted(&mut self, core: &Core, caller: Caller) -> Result<Option<Arc<User>>, Error> {
         if let Some(connection) = caller.connection(core) {
             return Ok(connection.client.special.has(Special::RESTRICTED).then(|| connection.client.user.clone()));
         }

@@ -22,28 +22,28 @@ use std::sync::Arc;
 
 impl Transactions {
     /// Begins a client's commands on their keys, and on the keys that it watches.
-    pub fn begin_on_keys(&mut self, host: &mut Host, body: Body, watched: &[(usize, Box<[u8]>)]) {
+    pub(crate) fn begin_on_keys(&mut self, host: &mut Host, body: Body, watched: &[(usize, Box<[u8]>)]) {
         let locks = locks_of(&host.core, [&body].into_iter(), watched);
         self.begin(host, Task::Client(body, None), locks, None);
     }
 
     /// Begins a client's commands on all shards.
-    pub fn begin_on_all(&mut self, host: &mut Host, body: Body) {
+    pub(crate) fn begin_on_all(&mut self, host: &mut Host, body: Body) {
         self.begin_with_segments(host, Task::Client(body, None));
     }
 
-    pub fn begin_for_node(&mut self, host: &mut Host, task: NodeTask) {
+    pub(crate) fn begin_for_node(&mut self, host: &mut Host, task: NodeTask) {
         let segments = matches!(task, NodeTask::StopAppending(_)).then(Vec::new);
         self.begin_on_shards(host, Task::Node(task), segments);
     }
 
     /// Calls `work` once this core holds all shards.
-    pub fn with_all_shards(&mut self, host: &mut Host, work: impl FnOnce(&mut Host, &mut [Box<Shard>]) + 'static) {
+    pub(crate) fn with_all_shards(&mut self, host: &mut Host, work: impl FnOnce(&mut Host, &mut [Box<Shard>]) + 'static) {
         self.begin_for_node(host, NodeTask::Call(Box::new(work)));
     }
 
     /// Tries a blocked client's command again; it stays blocked meanwhile.
-    pub fn retry_blocked(&mut self, host: &mut Host, index: ConnectionId, command: &'static Registered, waiter: &Waiter) {
+    pub(crate) fn retry_blocked(&mut self, host: &mut Host, index: ConnectionId, command: &'static Registered, waiter: &Waiter) {
         let mut caller = Caller::of(&host.core, index);
         (caller.session.db, caller.session.resp3) = (waiter.db as u32, waiter.resp3);
         let body = Body::of_command(caller, command, waiter.args.clone(), None);
@@ -51,7 +51,7 @@ impl Transactions {
     }
 
     /// Asks the shards for everything that a group's transactions need, if any are left.
-    pub fn begin_group(&mut self, host: &mut Host, mut group: Box<Group>) {
+    pub(crate) fn begin_group(&mut self, host: &mut Host, mut group: Box<Group>) {
         let Some(first) = group.queue.pop_front() else { return host.mesh.settle(group.weight) };
         let task = Task::Client(first, Some(group));
         if task.kind() == Some(GroupKind::AllShards) || task.needs_segments() {
@@ -98,7 +98,7 @@ impl Transactions {
     }
 
     /// Handles a shard's answer; `None`: it has refused.
-    pub fn shard_has_answered(&mut self, host: &mut Host, id: PendingId, grant: Option<Grant>) {
+    pub(crate) fn shard_has_answered(&mut self, host: &mut Host, id: PendingId, grant: Option<Grant>) {
         host.mesh.count_answer();
         let Some(Transaction::Acquiring { plan, due, mut grants }) = self.all.take(id) else {
             unreachable!("a transaction waits until all shards have answered")
@@ -129,7 +129,7 @@ impl Transactions {
     }
 
     /// Goes on with the transactions that were refused, paused or have yielded. Call this once a turn. True if any has gone on.
-    pub fn retry(&mut self, host: &mut Host, scripts: &mut ScriptRunner) -> bool {
+    pub(crate) fn retry(&mut self, host: &mut Host, scripts: &mut ScriptRunner) -> bool {
         let mut any = !self.yielded.is_empty();
         self.ready.extend(self.yielded.drain(..).map(|id| (id, Wake::Turn)));
         if self.waiting.is_empty() || host.queue.is_frozen() {

@@ -26,7 +26,7 @@ use std::sync::Arc;
 
 /// Everything that a transaction, or a group, leaves to be done.
 #[derive(Default)]
-pub struct Commit {
+pub(crate) struct Commit {
     pub log: Option<TxnLog>,
     /// Token that keeps replicas and subscribers from hearing of the effects before they are on disk.
     pub undurable: Option<Undurable>,
@@ -40,7 +40,7 @@ pub struct Commit {
 
 /// The replies to the clients of a finished transaction.
 #[derive(Default)]
-pub struct Answered {
+pub(crate) struct Answered {
     /// For the transactions of a group, whose replies have their places.
     pub replies: Replies,
     /// For the caller of a lone transaction. `None`: it has disconnected, stays blocked, or its script starts again.
@@ -49,7 +49,7 @@ pub struct Answered {
     pub served: Vec<(ShardId, Answer)>,
 }
 
-pub enum LastReply {
+pub(crate) enum LastReply {
     Complete(Caller, Vec<u8>),
     /// It must wait until a command's effect is in force: see [`gather`](crate::dispatch::node::gather).
     Deferred(Caller, Vec<u8>),
@@ -58,7 +58,7 @@ pub enum LastReply {
 }
 
 impl Transactions {
-    pub fn commit(&mut self, host: &mut Host, commit: Commit) {
+    pub(crate) fn commit(&mut self, host: &mut Host, commit: Commit) {
         let Commit { log, undurable, events, mut releases, answered, awaits_invalidations } = commit;
         log.iter().for_each(|log| host.core.feed_transaction(undurable.as_ref(), || log.encoded()));
         let pending = log.as_ref().map(TxnLog::pending_shards).unwrap_or_default();
@@ -86,7 +86,7 @@ impl Transactions {
     }
 
     /// Handles one confirmation for a finished transaction. After the last one, replies to the clients.
-    pub fn confirmed(&mut self, host: &mut Host, id: PendingId) {
+    pub(crate) fn confirmed(&mut self, host: &mut Host, id: PendingId) {
         host.mesh.count_answer();
         let Some(Transaction::Committing { due, .. }) = self.all.get(id) else { unreachable!("it awaits this") };
         *due -= 1;

@@ -17,14 +17,14 @@
 //! transaction then releases everything, and asks again later.
 
 mod acquire;
-pub mod commit;
+pub(crate) mod commit;
 mod end;
 mod recheck;
 mod run;
 mod segments;
-pub mod task;
+pub(crate) mod task;
 
-pub use run::exec_on_shard;
+pub(crate) use run::exec_on_shard;
 
 use crate::core::Core;
 use crate::core::connection::GroupKind;
@@ -45,7 +45,7 @@ use task::{Body, Task};
 
 /// A core's transactions under way.
 #[derive(Default)]
-pub struct Transactions {
+pub(crate) struct Transactions {
     all: Pending<Transaction>,
     /// How many transactions have begun; see [`Plan::sequence`].
     begun: u64,
@@ -103,7 +103,7 @@ struct Plan {
 }
 
 /// Why a transaction goes on.
-pub enum Wake {
+pub(crate) enum Wake {
     /// It has all its grants, or its next share of the core's time.
     Turn,
     /// A node command has this reply.
@@ -125,18 +125,18 @@ impl Transaction {
 
 impl Transactions {
     /// Lets a suspended transaction go on.
-    pub fn wake(&mut self, id: PendingId, wake: Wake) {
+    pub(crate) fn wake(&mut self, id: PendingId, wake: Wake) {
         self.ready.push_back((id, wake));
     }
 
     /// Lets the next transaction go on that has been granted its keys. False if there is none. They do not run as their grants
     /// arrive, because other cores' requests for this shard's keys would wait behind all of them.
-    pub fn wake_granted(&mut self) -> bool {
+    pub(crate) fn wake_granted(&mut self) -> bool {
         self.granted.pop_front().map(|id| self.wake(id, Wake::Turn)).is_some()
     }
 
     /// Gives the long-running script its next time slice, unless it waits for an answer. True if there is such a script.
-    pub fn wake_long_script(&mut self, host: &Host, scripts: &mut ScriptRunner) -> bool {
+    pub(crate) fn wake_long_script(&mut self, host: &Host, scripts: &mut ScriptRunner) -> bool {
         let Some(id) = scripts.long_script() else { return false };
         let Some(Transaction::Suspended(run, Suspension::Script { script, awaits_answer })) = self.all.get(id) else {
             return false;
@@ -150,7 +150,7 @@ impl Transactions {
 
     /// Runs the next transaction that [is ready](Transactions::has_ready), until it ends or has to wait. Returns what it asks of
     /// other cores, if anything.
-    pub fn run_next(&mut self, host: &mut Host, scripts: &mut ScriptRunner) -> Option<(Query, Parent)> {
+    pub(crate) fn run_next(&mut self, host: &mut Host, scripts: &mut ScriptRunner) -> Option<(Query, Parent)> {
         let (id, wake) = self.ready.pop_front()?;
         let (mut run, resumed) = match self.all.take(id).expect("a transaction lives until it has released its locks") {
             Transaction::Granted { plan, grants } => (self.start(host, scripts, id, plan, grants)?, None),
@@ -179,7 +179,7 @@ impl Transactions {
     }
 
     /// Makes a transaction of a script that has taken this core's shard. Returns what it asks of other cores, if anything.
-    pub fn adopt_script(
+    pub(crate) fn adopt_script(
         &mut self,
         core: &Core,
         scripts: &mut ScriptRunner,
@@ -196,38 +196,38 @@ impl Transactions {
     }
 
     #[inline]
-    pub fn has_ready(&self) -> bool {
+    pub(crate) fn has_ready(&self) -> bool {
         !self.ready.is_empty()
     }
 
     #[inline]
-    pub fn has_granted(&self) -> bool {
+    pub(crate) fn has_granted(&self) -> bool {
         !self.granted.is_empty()
     }
 
     /// Whether any transaction has work for the next turn even if nothing arrives.
-    pub fn has_turns_due(&self) -> bool {
+    pub(crate) fn has_turns_due(&self) -> bool {
         self.has_granted() || self.has_ready() || !self.yielded.is_empty()
     }
 
     /// Whether any transaction is waiting to ask for its locks.
-    pub fn has_waiting(&self) -> bool {
+    pub(crate) fn has_waiting(&self) -> bool {
         !self.waiting.is_empty()
     }
 
     /// Whether a group that needs all shards has been posted, and some shard has yet to answer.
-    pub fn awaits_all_shards(&self) -> bool {
+    pub(crate) fn awaits_all_shards(&self) -> bool {
         self.all
             .iter()
             .any(|txn| matches!(txn, Transaction::Acquiring { plan, .. } if plan.task.kind() == Some(GroupKind::AllShards)))
     }
 
-    pub fn is_at_rest(&self) -> bool {
+    pub(crate) fn is_at_rest(&self) -> bool {
         self.all.is_empty() && self.awaiting_segments.is_empty()
     }
 
     /// Frees the scratch shards that a burst has left.
-    pub fn trim(&mut self) {
+    pub(crate) fn trim(&mut self) {
         self.spare.trim();
     }
 }
@@ -235,7 +235,7 @@ impl Transactions {
 #[cfg(test)]
 impl Transactions {
     /// Whether a script that was sent to its shard runs as a transaction. It is not cancelled if its client leaves.
-    pub fn has_sent_scripts(&self) -> bool {
+    pub(crate) fn has_sent_scripts(&self) -> bool {
         let is_sent = |Body { caller, .. }: &Body| caller.index.0 == u32::MAX && !caller.session.is_loader;
         self.all.iter().any(|txn| match txn {
             Transaction::Suspended(run, _) => is_sent(&run.body),

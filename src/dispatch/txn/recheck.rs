@@ -27,7 +27,7 @@ use kvshard::{Change, Error, Reply};
 
 /// The result of rechecking commands that have waited.
 #[derive(Debug, PartialEq)]
-pub enum Recheck {
+pub(crate) enum Recheck {
     Run,
     /// The node has paused these commands, another node is taking over their slots, or an earlier transaction has to run first:
     /// the transaction keeps waiting, and holds nothing meanwhile.
@@ -92,7 +92,7 @@ impl Transactions {
 }
 
 /// Rechecks a group's transaction that is about to run. A pause has waited for the group, so it does not matter.
-pub fn in_group(host: &mut Host, kind: GroupKind, body: &Body) -> Recheck {
+pub(crate) fn in_group(host: &mut Host, kind: GroupKind, body: &Body) -> Recheck {
     // Only the connection knows what the user of a script may do.
     if kind.may_retry() && !body.caller.is_alive(&host.core) {
         return Recheck::Void;
@@ -102,12 +102,12 @@ pub fn in_group(host: &mut Host, kind: GroupKind, body: &Body) -> Recheck {
 }
 
 /// Whether writes are paused, and a lone transaction has scripts flagged `no-writes` and nothing else that may write.
-pub fn only_reads(core: &mut Core, scripts: &mut ScriptRunner, task: &Task) -> bool {
+pub(crate) fn only_reads(core: &mut Core, scripts: &mut ScriptRunner, task: &Task) -> bool {
     core.conditions.paused == Some(true) && matches!(task, Task::Client(body, None) if scripts.only_read(core, body.commands()))
 }
 
 /// The value of a key among a transaction's grants.
-pub fn value_in<'a>(grants: &'a [Grant], db: usize, key: &[u8]) -> Option<Value<'a>> {
+pub(crate) fn value_in<'a>(grants: &'a [Grant], db: usize, key: &[u8]) -> Option<Value<'a>> {
     grants.iter().find_map(|grant| match &grant.granted {
         Granted::Entries { entries, .. } => {
             entries.list.iter().find(|(of, entry)| *of == db && entry.key() == key).map(|(_, entry)| entry.value())

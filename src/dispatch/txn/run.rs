@@ -35,7 +35,7 @@ use kvshard::keyspace::waiters::Wait;
 use kvshard::{Args, Reply};
 
 /// A transaction whose commands have begun to run.
-pub struct Run {
+pub(crate) struct Run {
     pub(super) body: Body,
     pub(super) group: Option<Box<Group>>,
     /// Index of the next command of `body`, and the replies of those before it.
@@ -48,7 +48,7 @@ pub struct Run {
 }
 
 /// What a transaction waits for while it holds its locks.
-pub enum Suspension {
+pub(crate) enum Suspension {
     /// The group has used its share of the turn.
     Turn,
     /// Its latest command waits for other cores, or for the worker.
@@ -58,7 +58,7 @@ pub enum Suspension {
 }
 
 /// How far a run has come.
-pub enum RunProgress {
+pub(crate) enum RunProgress {
     Ends(End),
     Waits(Suspension),
     Asks(Suspension, Box<Query>),
@@ -66,7 +66,7 @@ pub enum RunProgress {
 }
 
 /// How the last command has ended.
-pub enum End {
+pub(crate) enum End {
     /// The reply is complete. It is empty if the commands were cancelled.
     Replied,
     Blocked(Wait),
@@ -74,12 +74,12 @@ pub enum End {
 }
 
 impl Run {
-    pub fn new(body: Body, group: Option<Box<Group>>, space: Workspace, locks: LockSet, tickets: Vec<Ticket>) -> Run {
+    pub(crate) fn new(body: Body, group: Option<Box<Group>>, space: Workspace, locks: LockSet, tickets: Vec<Ticket>) -> Run {
         Run { body, group, next: 0, out: Vec::new(), space, locks, tickets }
     }
 
     /// Lets the commands run, or gives the client the reply of those that do not.
-    pub fn admit(&mut self, core: &mut Core, recheck: Recheck, is_watch_broken: bool) {
+    pub(crate) fn admit(&mut self, core: &mut Core, recheck: Recheck, is_watch_broken: bool) {
         #[cfg(test)]
         if let Some(client) = self.body.watcher() {
             let (broken, now) = (is_watch_broken, core.now);
@@ -95,7 +95,7 @@ impl Run {
     }
 
     /// Defers the closing of the caller's connection while the run is suspended, or (not `keeps`) catches up on it.
-    pub fn keep_connection(&self, core: &mut Core, keeps: bool) {
+    pub(crate) fn keep_connection(&self, core: &mut Core, keeps: bool) {
         let caller = self.body.caller;
         if caller.is_alive(core) {
             let connection = &mut core.connections[caller.index];
@@ -107,7 +107,7 @@ impl Run {
 
     /// Runs the commands, and then the other transactions of the group while the turn lasts. Only a group of [`GroupKind::Keys`]
     /// keeps its locks beyond that; the rest of another one asks anew.
-    pub fn advance(
+    pub(crate) fn advance(
         &mut self,
         host: &mut Host,
         scripts: &mut ScriptRunner,
@@ -139,7 +139,7 @@ impl Run {
     }
 
     /// Runs the commands of one transaction. `id`: `None` if they have their keys on this core's shard, and none of them waits.
-    pub fn run_body(
+    pub(crate) fn run_body(
         &mut self,
         host: &mut Host,
         scripts: &mut ScriptRunner,
@@ -361,7 +361,7 @@ impl Run {
 }
 
 /// Runs EXEC's commands at once. Their keys, and those that the client watches, are on this core's shard, and free.
-pub fn exec_on_shard(host: &mut Host, scripts: &mut ScriptRunner, body: Body) {
+pub(crate) fn exec_on_shard(host: &mut Host, scripts: &mut ScriptRunner, body: Body) {
     let (shard, index) = (host.core.shard.as_mut().expect("free keys are in place"), body.caller.index);
     let is_watch_broken = body.watcher().is_some_and(|client| shard.watch_is_broken(client, host.core.now));
     body.watcher().into_iter().for_each(|client| shard.watch.unwatch(client));

@@ -34,7 +34,7 @@ pub(super) enum OrderedBy {
 
 impl Transactions {
     /// Starts a rewrite that was already claimed. It replaces the existing append-only file, or creates the first one.
-    pub fn begin_rewrite(&mut self, host: &mut Host, why: &'static str) {
+    pub(crate) fn begin_rewrite(&mut self, host: &mut Host, why: &'static str) {
         let begins_appending = !host.core.is_logging();
         if begins_appending && !host.core.config.appendonly {
             // Logging is off, so the file consists of the base alone.
@@ -64,7 +64,7 @@ impl Transactions {
     }
 
     /// Asks for segments that come as [`Event::LayoutSegments`].
-    pub fn order_for_layout(&mut self, core: &Core) {
+    pub(crate) fn order_for_layout(&mut self, core: &Core) {
         self.awaiting_segments.push_back(OrderedBy::Layout);
         let _gone = core.node.to_coordinator.send(Order::OpenSegments {
             core: core.id,
@@ -74,7 +74,7 @@ impl Transactions {
     }
 
     /// Handles the coordinator's response: the new segments, or an error.
-    pub fn segments_opened(&mut self, host: &mut Host, opened: Result<Vec<Segment>, String>) {
+    pub(crate) fn segments_opened(&mut self, host: &mut Host, opened: Result<Vec<Segment>, String>) {
         let opened = opened.map_err(|why| Error::Owned(format!("MISCONF Errors writing to the AOF file: {why}")));
         match self.awaiting_segments.pop_front().expect("segments are made for somebody") {
             OrderedBy::Transaction(id) => self.resume_with_segments(host, id, opened),
@@ -110,7 +110,7 @@ impl Transactions {
     /// Keeps the replication stream and scripts from waiting for segments during a load, which would deadlock. The coordinator
     /// creates none then. It needs the shards that a script holds, and gets the end of a primary's data set only once the earlier
     /// stream is fully applied. Call this several times a second.
-    pub fn free_stream_of_segments(&mut self, host: &mut Host) {
+    pub(crate) fn free_stream_of_segments(&mut self, host: &mut Host) {
         let phase = host.core.node.persistence.phase();
         for at in 0..self.awaiting_segments.len() {
             let OrderedBy::Transaction(id) = self.awaiting_segments[at] else { continue };
@@ -131,14 +131,14 @@ impl Transactions {
     }
 
     /// Whether a transaction that switches logging off is under way.
-    pub fn is_stopping_to_append(&self) -> bool {
+    pub(crate) fn is_stopping_to_append(&self) -> bool {
         self.all.iter().filter_map(Transaction::plan).any(|plan| matches!(plan.task, Task::Node(NodeTask::StopAppending(_))))
     }
 }
 
 /// Whether a transaction that has all its grants has the segments that it needs. If not, its task says what it needs now. `runs`:
 /// its commands are admitted.
-pub fn are_right(core: &Core, plan: &mut Plan, grants: &[Grant], runs: bool) -> bool {
+pub(crate) fn are_right(core: &Core, plan: &mut Plan, grants: &[Grant], runs: bool) -> bool {
     if runs
         && has_large_move(core, &plan.task, grants)
         && let Task::Client(body, group) = &mut plan.task

@@ -19,14 +19,14 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
 /// A transaction's work.
-pub enum Task {
+pub(crate) enum Task {
     /// With the rest of its group, whose transactions use the same locks in turn.
     Client(Body, Option<Box<Group>>),
     Node(NodeTask),
 }
 
 /// Work that needs all shards at rest, and runs no command.
-pub enum NodeTask {
+pub(crate) enum NodeTask {
     Call(OnAllShards),
     /// The cut of a snapshot.
     Cut(Saving),
@@ -40,10 +40,10 @@ pub enum NodeTask {
     Reply(Caller, Vec<u8>),
 }
 
-pub type OnAllShards = Box<dyn FnOnce(&mut Host, &mut [Box<Shard>])>;
+pub(crate) type OnAllShards = Box<dyn FnOnce(&mut Host, &mut [Box<Shard>])>;
 
 /// Commands of one client that run as one.
-pub struct Body {
+pub(crate) struct Body {
     pub caller: Caller,
     pub commands: Vec<(&'static Registered, ArgsBuf)>,
     pub form: Form,
@@ -51,7 +51,7 @@ pub struct Body {
     pub needs_segments: bool,
 }
 
-pub enum Form {
+pub(crate) enum Form {
     /// One command, with the script that it names if that was looked up already.
     Command(Option<ScriptCall>),
     /// MULTI/EXEC: the replies are one array, and no command blocks. `shown`: the EXEC command, if there are monitors. They are
@@ -62,7 +62,7 @@ pub enum Form {
 }
 
 /// The transactions of a group that locks keys or shards, apart from the one that is first.
-pub struct Group {
+pub(crate) struct Group {
     pub kind: GroupKind,
     pub(super) queue: VecDeque<Body>,
     /// The replies of those that have run, and where those for the current client begin.
@@ -79,27 +79,27 @@ pub struct Group {
 }
 
 impl Task {
-    pub fn kind(&self) -> Option<GroupKind> {
+    pub(crate) fn kind(&self) -> Option<GroupKind> {
         if let Task::Client(_, Some(group)) = self { Some(group.kind) } else { None }
     }
 
     /// The first transaction and the rest of its group.
-    pub fn bodies(&self) -> impl Iterator<Item = &Body> {
+    pub(crate) fn bodies(&self) -> impl Iterator<Item = &Body> {
         let (first, group) = if let Task::Client(body, group) = self { (Some(body), group.as_deref()) } else { (None, None) };
         first.into_iter().chain(group.into_iter().flat_map(|group| &group.queue))
     }
 
-    pub fn needs_segments(&self) -> bool {
+    pub(crate) fn needs_segments(&self) -> bool {
         self.bodies().any(|body| body.needs_segments)
     }
 
     /// Whether no client waits for the task. A core runs such tasks in the order in which it has begun them.
-    pub fn is_for_nobody(&self) -> bool {
+    pub(crate) fn is_for_nobody(&self) -> bool {
         matches!(self, Task::Node(task) if !matches!(task, NodeTask::Reply(..)))
     }
 
     /// Whether the task answers BUSY if a busy script holds one of its shards. An empty transaction needs no data.
-    pub fn may_fail(&self) -> bool {
+    pub(crate) fn may_fail(&self) -> bool {
         let Task::Client(body, group) = self else { return false };
         let has_loader = body.caller.session.is_loader || group.as_ref().is_some_and(|group| group.has_loader);
         !(has_loader || matches!(body.form, Form::Retry(_)) || body.commands.is_empty())
@@ -108,36 +108,36 @@ impl Task {
 
 impl Body {
     /// One command. `script`: what it runs, if that was looked up already.
-    pub fn of_command(caller: Caller, command: &'static Registered, args: ArgsBuf, script: Option<ScriptCall>) -> Body {
+    pub(crate) fn of_command(caller: Caller, command: &'static Registered, args: ArgsBuf, script: Option<ScriptCall>) -> Body {
         Body { caller, commands: vec![(command, args)], form: Form::Command(script), needs_segments: keys::flushes(command) }
     }
 
-    pub fn commands(&self) -> impl Iterator<Item = (&'static Registered, Args<'_>)> + Clone {
+    pub(crate) fn commands(&self) -> impl Iterator<Item = (&'static Registered, Args<'_>)> + Clone {
         self.commands.iter().map(|(command, args)| (*command, args.args()))
     }
 
-    pub fn demands(&self) -> Demands {
+    pub(crate) fn demands(&self) -> Demands {
         Demands::of(self.commands.iter().map(|(command, _)| *command))
     }
 
-    pub fn is_exec(&self) -> bool {
+    pub(crate) fn is_exec(&self) -> bool {
         matches!(self.form, Form::Exec { .. })
     }
 
     /// The client, if the commands run only as long as the keys that it watches have not changed.
-    pub fn watcher(&self) -> Option<ClientId> {
+    pub(crate) fn watcher(&self) -> Option<ClientId> {
         matches!(self.form, Form::Exec { is_watching: true, .. }).then_some(self.caller.session.client)
     }
 }
 
 impl Group {
-    pub fn new(kind: GroupKind) -> Box<Group> {
+    pub(crate) fn new(kind: GroupKind) -> Box<Group> {
         let (queue, replies, served) = Default::default();
         Box::new(Group { kind, queue, replies, client_began: 0, served, may_write: false, has_loader: false, weight: 0 })
     }
 
     /// Adds a transaction whose commands have this [weight](crate::dispatch::mesh::weight).
-    pub fn push(&mut self, body: Body, weight: usize) {
+    pub(crate) fn push(&mut self, body: Body, weight: usize) {
         let _account = Account::Mesh.enter();
         self.may_write |= body.demands().any.any(keys::MAY_WRITE);
         self.has_loader |= body.caller.session.is_loader;
@@ -145,7 +145,7 @@ impl Group {
         self.weight += weight;
     }
 
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.queue.len()
     }
 }

@@ -54,7 +54,7 @@ const ALLOWANCE_NANOS: u64 = 500_000;
 
 /// A core's part in eviction.
 #[derive(Default)]
-pub struct Evictor {
+pub(crate) struct Evictor {
     allowance: Allowance,
     /// The node's eviction count up to which this core has sampled candidates.
     evictions_seen: u64,
@@ -70,7 +70,7 @@ pub struct Evictor {
 
 /// A core's share of the free memory, which it may use without adding up all threads' counters again.
 #[derive(Clone, Copy, Default)]
-pub struct Allowance {
+pub(crate) struct Allowance {
     /// The `maxmemory` for which it holds.
     of_limit: u64,
     /// It ends at this value of [`memory::data_of_this_thread`], or at this time of the core's clock.
@@ -80,7 +80,7 @@ pub struct Allowance {
 
 /// The result of trying to free memory.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Headroom {
+pub(crate) enum Headroom {
     /// The memory in use is within the limit.
     Enough,
     /// Usage is still above the limit, but some core can evict or free something, and has been asked to if the amount is worth
@@ -116,7 +116,7 @@ fn time_limit_nanos(tenacity: u32) -> u64 {
 impl Evictor {
     /// Frees memory for a command that may need some.
     #[inline]
-    pub fn free_memory(&mut self, core: &mut Core, mesh: &mut Mesh, locks: &ShardLocks) -> Headroom {
+    pub(crate) fn free_memory(&mut self, core: &mut Core, mesh: &mut Mesh, locks: &ShardLocks) -> Headroom {
         let (limit, cores) = (core.config.maxmemory, core.node.cores as u64);
         let Allowance { of_limit, until_bytes, until_nanos } = self.allowance;
         if of_limit == limit && memory::data_of_this_thread() < until_bytes && core.last_stamp < until_nanos {
@@ -138,7 +138,7 @@ impl Evictor {
 
     /// Like `free_memory`, for a client's command at the gate. `None`: the command must wait because cores owe too much memory. One
     /// command is admitted whenever eviction has made up for the last, so clients neither outrun eviction nor wait for all of it.
-    pub fn free_memory_or_wait(&mut self, core: &mut Core, mesh: &mut Mesh, locks: &ShardLocks) -> Option<Headroom> {
+    pub(crate) fn free_memory_or_wait(&mut self, core: &mut Core, mesh: &mut Mesh, locks: &ShardLocks) -> Option<Headroom> {
         let headroom = self.free_memory(core, mesh, locks);
         if headroom != Headroom::Coming || !has_backlog(core) {
             self.admitted_at_bytes = None;
@@ -153,7 +153,7 @@ impl Evictor {
     }
 
     /// Exchanges the allowance. One goes by the counter of one thread, so a thread that steals work brings its own.
-    pub fn replace_allowance(&mut self, allowance: Allowance) -> Allowance {
+    pub(crate) fn replace_allowance(&mut self, allowance: Allowance) -> Allowance {
         std::mem::replace(&mut self.allowance, allowance)
     }
 
@@ -254,7 +254,7 @@ impl Evictor {
 
     /// Frees the memory requested of this core, and samples candidates for other cores' evictions. True if there is more to do at
     /// once.
-    pub fn continue_eviction(&mut self, core: &mut Core, mesh: &mut Mesh, locks: &ShardLocks) -> bool {
+    pub(crate) fn continue_eviction(&mut self, core: &mut Core, mesh: &mut Mesh, locks: &ShardLocks) -> bool {
         if core.shard_is_busy() {
             // The script may never end, so the other cores must free the memory.
             let (node, own) = (&core.node, core.id);
@@ -312,7 +312,7 @@ impl Evictor {
     /// Remembers the keys that the source of a slot migration builds with several commands. If such a key were evicted, the next
     /// command would create it again, with only a part of its value.
     #[cold]
-    pub fn note_import(&mut self, core: &Core, command: &'static Registered, args: Args<'_>) {
+    pub(crate) fn note_import(&mut self, core: &Core, command: &'static Registered, args: Args<'_>) {
         // A whole value comes in a command that implies ASKING.
         let Some(map) = core.slots().filter(|_| !command.flags().has(Flags::ASKING)) else { return };
         let keys = command.keys(args).into_iter().filter(|key| map.is_importing(SlotId::of_key(key)));
@@ -321,32 +321,32 @@ impl Evictor {
 
     /// Fails the slot migrations to this node, because it has deleted keys that their sources will not send again.
     #[cold]
-    pub fn fail_imports(&mut self, core: &Core, why: &'static str) {
+    pub(crate) fn fail_imports(&mut self, core: &Core, why: &'static str) {
         self.arriving_keys.clear();
         if core.slots().is_some() {
             core.node.replication.tell(ToPeers::FailImports(why));
         }
     }
 
-    pub fn has_arriving_keys(&self) -> bool {
+    pub(crate) fn has_arriving_keys(&self) -> bool {
         !self.arriving_keys.is_empty()
     }
 
     /// Forgets the arriving keys of the slots that are no longer being imported.
-    pub fn follow_imports(&mut self, map: &SlotMap) {
+    pub(crate) fn follow_imports(&mut self, map: &SlotMap) {
         self.arriving_keys.retain(|key| map.is_importing(SlotId::of_key(key)));
     }
 }
 
 /// What [`Evictor::free_memory`] would return, without evicting anything.
-pub fn forecast(core: &Core) -> Headroom {
+pub(crate) fn forecast(core: &Core) -> Headroom {
     let is_above = core.conditions.memory_limited && may_evict(core) && excess_bytes(core) > 0;
     if is_above { result_without_candidate(core) } else { Headroom::Enough }
 }
 
 /// The error for a command that needs memory. `None`: it may run.
 #[inline]
-pub fn refusal_for(core: &Core, headroom: Headroom) -> Option<Error> {
+pub(crate) fn refusal_for(core: &Core, headroom: Headroom) -> Option<Error> {
     match headroom {
         Headroom::Enough | Headroom::Coming => None,
         Headroom::Nowhere => Some(Error::Text(OUT_OF_MEMORY)),
@@ -356,7 +356,7 @@ pub fn refusal_for(core: &Core, headroom: Headroom) -> Option<Error> {
 
 /// Whether cores owe so much memory that clients may have to wait.
 #[inline]
-pub fn has_backlog(core: &Core) -> bool {
+pub(crate) fn has_backlog(core: &Core) -> bool {
     core.node.evictions.owed_bytes.load(Ordering::Relaxed) > OWED_BYTES_MAX
 }
 
@@ -367,7 +367,7 @@ fn excess_bytes(core: &Core) -> u64 {
 
 /// Records that memory usage is back within the limit, or above it with eviction disabled, in case no command notices. One
 /// core calls this several times a second. It evicts nothing, because the other cores' published scores may be stale.
-pub fn check_memory(core: &Core) {
+pub(crate) fn check_memory(core: &Core) {
     let is_above = core.conditions.memory_limited && excess_bytes(core) > 0;
     if !is_above || core.config.maxmemory_policy == MaxmemoryPolicy::NoEviction || core.config.import_mode {
         note_excess(core, is_above);
@@ -467,7 +467,7 @@ fn request_eviction(core: &Core, mesh: &mut Mesh, to: ShardId, bytes: u64) {
 
 /// Publishes this core's best score and number of evictable keys for cores that need memory. Call it after the turn's
 /// commands have run, when keys return, and before the shard leaves: a stale score of 0 makes the node refuse writes.
-pub fn publish_candidate(core: &Core) {
+pub(crate) fn publish_candidate(core: &Core) {
     let Some(shard) = core.shard.as_ref().filter(|_| core.config.maxmemory > 0) else { return };
     let evictable = shard.evictable();
     let frees = !shard.trash.is_empty() || !core.scratch.trash.is_empty();

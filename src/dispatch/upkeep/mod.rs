@@ -1,8 +1,8 @@
 //! Work on the shard that no command asks for: [`evict`]ion, expiry, freeing memory ([`reclaim`]), and the slices of a [`snapshot`].
 
-pub mod evict;
-pub mod reclaim;
-pub mod snapshot;
+pub(crate) mod evict;
+pub(crate) mod reclaim;
+pub(crate) mod snapshot;
 
 use crate::core::Core;
 use crate::dispatch::mesh::Mesh;
@@ -15,7 +15,7 @@ use kvshard::keyspace::expire::CycleBudget;
 const EXPIRE_SHARE_PERCENT: u64 = 25;
 
 /// Removes expired keys in slices: continues while a slice finds many, within this turn's time budget.
-pub fn expire_cycle(core: &mut Core, mesh: &mut Mesh, locks: &ShardLocks) {
+pub(crate) fn expire_cycle(core: &mut Core, mesh: &mut Mesh, locks: &ShardLocks) {
     let began = core.clock.nanos();
     let Some(shard) = &mut core.shard else { return };
     // Logging may not have started when loading has just finished: a key removed then would reappear at the next start.
@@ -46,7 +46,7 @@ pub fn expire_cycle(core: &mut Core, mesh: &mut Mesh, locks: &ShardLocks) {
 
 /// Logs a warning, once per value form, if replicas or the append-only file have received commands that Redis 7.0 does not
 /// know. Replicas do not report their versions.
-pub fn warn_of_newer_forms(core: &mut Core) {
+pub(crate) fn warn_of_newer_forms(core: &mut Core) {
     let Some(shard) = &mut core.shard else { return };
     for (number, form, key) in shard.take_newer_forms() {
         if shard.effects.enabled && core.node.persistence.is_untold(form) {

@@ -23,7 +23,7 @@ const WORTH_INTERRUPTING: u64 = 64 << 20;
 
 /// What a core has freed, and whether it was idle at the last cron run.
 #[derive(Default)]
-pub struct Reclaimer {
+pub(crate) struct Reclaimer {
     /// Commands and reads so far.
     processed: u64,
     /// There have been commands or reads since memory was last tidied.
@@ -37,7 +37,7 @@ pub struct Reclaimer {
 
 impl Reclaimer {
     /// Frees a slice of the deleted values. True if the next one is to follow at once.
-    pub fn free_trash(&mut self, core: &mut Core) -> bool {
+    pub(crate) fn free_trash(&mut self, core: &mut Core) -> bool {
         let mut has_more = false;
         for shard in core.shard.iter_mut().chain([&mut core.scratch]).filter(|shard| !shard.trash.is_empty()) {
             let trash = &mut shard.trash;
@@ -61,7 +61,7 @@ impl Reclaimer {
 
     /// Returns free memory to the system when the core has just become idle or much has been freed, unless there is too much
     /// memory to search.
-    pub fn purge(&mut self, core: &Core) {
+    pub(crate) fn purge(&mut self, core: &Core) {
         if self.has_trash {
             return;
         }

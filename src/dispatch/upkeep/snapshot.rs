@@ -36,7 +36,7 @@ const WAITING_BYTES_MIN: usize = 256 << 10;
 /// Bytes by which changes that cannot be paused may exceed twice a shard's limit. Then they wait for the coordinator.
 const WAITING_EXCESS_BYTES: usize = 512 << 10;
 /// Polling interval while the coordinator's queue is full.
-pub const COORDINATOR_LOOK: Duration = Duration::from_millis(1);
+pub(crate) const COORDINATOR_LOOK: Duration = Duration::from_millis(1);
 /// A core that has run no command for so many nanoseconds has no clients for which its cut would have to make way.
 const QUIET_NANOS: u64 = 5_000_000;
 /// Most bytes that such a core queues for the coordinator: enough to go on encoding while the coordinator syncs the file.
@@ -50,7 +50,7 @@ thread_local! {
 
 /// This core's part of the snapshot under way.
 #[derive(Default)]
-pub struct CutStream {
+pub(crate) struct CutStream {
     /// The coordinator's queue is full.
     waits: bool,
 
@@ -66,7 +66,7 @@ impl CutStream {
     /// Writes a slice of this shard's cut, if one is in progress and a slice is due; true if there is more to do at once. A core
     /// that is serving commands then pauses the cut for as long as the slice took, for the sake of its clients and other users of
     /// its CPU: a save that used the whole CPU would finish sooner, but clients would wait milliseconds to be scheduled.
-    pub fn advance(&mut self, core: &mut Core) -> bool {
+    pub(crate) fn advance(&mut self, core: &mut Core) -> bool {
         if !core.is_cutting() {
             self.rests_until = None;
             core.watch_waiting_records();
@@ -89,7 +89,7 @@ impl CutStream {
     }
 
     /// The longest that the core may sleep before its cut needs attention, if there is a limit.
-    pub fn rest(&self, core: &Core) -> Option<Duration> {
+    pub(crate) fn rest(&self, core: &Core) -> Option<Duration> {
         if self.waits {
             return Some(COORDINATOR_LOOK);
         }
@@ -136,7 +136,7 @@ impl CutStream {
 
 /// Makes the cut: every shard starts its snapshot, and the coordinator is told what to expect. Returns the number of the
 /// [last save](Phase::LastSave) during which the shards stay claimed, if this is one.
-pub fn cut(core: &mut Core, shards: &mut [Box<Shard>], saving: Saving) -> Option<u32> {
+pub(crate) fn cut(core: &mut Core, shards: &mut [Box<Shard>], saving: Saving) -> Option<u32> {
     let persistence = &core.node.persistence;
     let flow = Arc::new(Flow::new(core.config.maxmemory));
     let (sender, pieces) = PieceSender::new(flow.clone());

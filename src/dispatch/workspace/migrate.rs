@@ -18,7 +18,7 @@ use kvshard::settings::Replica;
 use kvshard::shard::READ_ONLY;
 
 /// Keys in transit to another node. Meanwhile they are absent from the workspace.
-pub struct InTransit {
+pub(crate) struct InTransit {
     /// The keys are also kept on this node (COPY).
     copies: bool,
     /// The session in which MIGRATE was called. A script may have another database than its client.
@@ -35,7 +35,7 @@ const WEIGHT_MAX: usize = 4000;
 impl Workspace {
     /// Takes MIGRATE's keys out of the workspace, and returns the job that sends them; the transaction must wait for that job.
     /// If none of the keys exists, replies at once.
-    pub fn take_keys(
+    pub(crate) fn take_keys(
         &mut self,
         core: &mut Core,
 
@@ -72,12 +72,12 @@ impl Workspace {
     }
 
     /// Whether keys are on their way to another node. That may take as long as MIGRATE's timeout.
-    pub fn is_migrating(&self) -> bool {
+    pub(crate) fn is_migrating(&self) -> bool {
         self.in_transit.is_some()
     }
 
     /// Completes MIGRATE after the target has answered or the transfer has failed, if keys are in transit. Its reply goes to `out`.
-    pub fn end_migration(&mut self, host: &mut Host, out: &mut Vec<u8>) {
+    pub(crate) fn end_migration(&mut self, host: &mut Host, out: &mut Vec<u8>) {
         let Some(InTransit { copies, session, hidden, outcome }) = self.in_transit.take().map(|keys| *keys) else { return };
         let Moved { entries, has_it, error } = outcome.try_recv().expect("the transaction goes on when the outcome is there");
         let mut words = Vec::with_capacity(1 + entries.len());
@@ -120,7 +120,7 @@ impl Workspace {
 }
 
 /// Encodes the keys of a transfer, on the worker if they are large, and has the peers executor send them.
-pub fn send(host: &mut Host, mut transfer: Box<Transfer>, gathering_id: (u32, u32)) {
+pub(crate) fn send(host: &mut Host, mut transfer: Box<Transfer>, gathering_id: (u32, u32)) {
     let (now, core) = (host.core.now, host.core.id);
     let values = || transfer.entries.iter().map(OwnedEntry::value);
     if !values().any(|value| value.outweighs(WEIGHT_MAX)) && values().map(Value::encoding_weight).sum::<usize>() < WEIGHT_MAX {

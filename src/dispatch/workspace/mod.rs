@@ -3,7 +3,7 @@
 //! Granted entries are put into a scratch shard, where the ordinary handlers run ([`scratch`]); granted shards are used as they
 //! are ([`whole`]). A workspace knows nothing of whose commands it runs, or of how it got its locks.
 
-pub mod migrate;
+pub(crate) mod migrate;
 mod scratch;
 mod serve;
 mod whole;
@@ -21,10 +21,10 @@ use kvshard::keyspace::waiters::DbKey;
 use kvshard::{Effects, Flags, Outcome, Settings, Shard, ShardId};
 use std::sync::atomic::Ordering;
 
-pub use scratch::SpareShards;
+pub(crate) use scratch::SpareShards;
 
 #[derive(Default)]
-pub struct Workspace {
+pub(crate) struct Workspace {
     pub place: Workplace,
     /// The effects so far. `None`: none are kept, or they stay in this core's own shard.
     pub log: Option<TxnLog>,
@@ -45,7 +45,7 @@ pub struct Workspace {
 
 /// The shards of a workspace.
 #[derive(Default)]
-pub enum Workplace {
+pub(crate) enum Workplace {
     /// This core's own shard.
     #[default]
     Own,
@@ -56,7 +56,7 @@ pub enum Workplace {
     All(AllShards),
 }
 
-pub struct AllShards {
+pub(crate) struct AllShards {
     #[expect(clippy::vec_box, reason = "a shard is large, and moves as its box")]
     pub shards: Vec<Box<Shard>>,
     /// Keys that the commands have filled and that blocked clients wait for, each with its shard, in the order they were filled.
@@ -68,7 +68,7 @@ pub struct AllShards {
 impl Workspace {
     /// Brings a transaction's grants together, which are in the order of their shards, and opens its log. `has_new_segments`:
     /// [`Workspace::begin_segments`] follows.
-    pub fn open(core: &Core, spare: &mut SpareShards, grants: Vec<Grant>, has_new_segments: bool) -> Workspace {
+    pub(crate) fn open(core: &Core, spare: &mut SpareShards, grants: Vec<Grant>, has_new_segments: bool) -> Workspace {
         // New segments are made only for commands that affect all shards, and for cuts, which change nothing.
         let is_divided = core.has_segments() && !has_new_segments;
         let seen = || grants.iter().map(|grant| (grant.shard_id, grant.log_end)).collect();
@@ -94,7 +94,7 @@ impl Workspace {
 
     /// Makes new segments the node's. The workspace must have all shards. `is_blind`: the commands do not depend on the data that
     /// they find.
-    pub fn begin_segments(&mut self, core: &Core, segments: Vec<Segment>, is_blind: bool) {
+    pub(crate) fn begin_segments(&mut self, core: &Core, segments: Vec<Segment>, is_blind: bool) {
         let Workplace::All(all) = &mut self.place else { unreachable!("segments change while one core holds all shards") };
         let (persistence, records) = (&core.node.persistence, core.is_feeding() || !segments.is_empty());
         self.log.iter_mut().filter(|_| !is_blind).for_each(|log| log.begins_after(persistence.segments()));
@@ -109,12 +109,18 @@ impl Workspace {
     }
 
     /// Whether the workspace has all shards, and would log a command in their present segments.
-    pub fn lacks_new_segments(&self, core: &Core) -> bool {
+    pub(crate) fn lacks_new_segments(&self, core: &Core) -> bool {
         matches!(&self.place, Workplace::All(all) if all.segments.is_none()) && core.has_segments()
     }
 
     /// What goes back to each shard of `locks`. `freeze`: see [`Returned::Shard`].
-    pub fn close(&mut self, core: &mut Core, spare: &mut SpareShards, locks: &LockSet, freeze: Option<u32>) -> Vec<Returned> {
+    pub(crate) fn close(
+        &mut self,
+        core: &mut Core,
+        spare: &mut SpareShards,
+        locks: &LockSet,
+        freeze: Option<u32>,
+    ) -> Vec<Returned> {
         match std::mem::take(&mut self.place) {
             Workplace::Scratch(scratch) => spare.close(core, scratch, locks).into_iter().map(Returned::Entries).collect(),
             Workplace::All(AllShards { shards, segments, .. }) => {
@@ -129,20 +135,20 @@ impl Workspace {
     }
 
     /// Keeps the keyspace events so far apart from those of a script that may be rolled back. `own`: the shard of this core.
-    pub fn collect_events(&mut self, own: &mut Option<Box<Shard>>) {
+    pub(crate) fn collect_events(&mut self, own: &mut Option<Box<Shard>>) {
         if !self.has_all_shards() {
             let mut newest = self.only_shard(own).take_events();
             self.events.append(&mut newest);
         }
     }
 
-    pub fn take_events(&mut self, own: &mut Option<Box<Shard>>) -> Vec<KeyspaceEvent> {
+    pub(crate) fn take_events(&mut self, own: &mut Option<Box<Shard>>) -> Vec<KeyspaceEvent> {
         self.collect_events(own);
         std::mem::take(&mut self.events)
     }
 
     /// Runs a command where its keys are. Its reply is appended to `out`, and its effects go to the log.
-    pub fn execute(&mut self, core: &mut Core, run: &Execution<'_>, out: &mut Vec<u8>) -> Outcome {
+    pub(crate) fn execute(&mut self, core: &mut Core, run: &Execution<'_>, out: &mut Vec<u8>) -> Outcome {
         let Workspace { place, log, events, now, .. } = self;
         run.run(*now.get_or_insert(core.now), &mut core.counters, out, |request, out| match place {
             Workplace::Own => {
@@ -169,7 +175,7 @@ impl Workspace {
 
     /// Like [`Workspace::execute`], but the effects may be hidden from the log or from replicas (`redis.set_repl`).
     #[inline(always)]
-    pub fn execute_hidden(&mut self, core: &mut Core, run: &Execution<'_>, hidden: Hidden, out: &mut Vec<u8>) -> Outcome {
+    pub(crate) fn execute_hidden(&mut self, core: &mut Core, run: &Execution<'_>, hidden: Hidden, out: &mut Vec<u8>) -> Outcome {
         // Only writes are hidden: the log and replicas must always see the expired keys that a read removes.
         let hides = hidden != Hidden::default() && run.command.flags().has(Flags::WRITE);
         if hides {
@@ -185,7 +191,7 @@ impl Workspace {
         outcome
     }
 
-    pub fn hide_effects(&mut self, core: &mut Core, hidden: Hidden) {
+    pub(crate) fn hide_effects(&mut self, core: &mut Core, hidden: Hidden) {
         match self.place {
             Workplace::Own | Workplace::Taken(_) => self.only_shard(&mut core.shard).effects.hidden = hidden,
             Workplace::Scratch(_) | Workplace::All(_) => self.log.iter_mut().for_each(|log| log.hide(hidden)),
@@ -193,7 +199,7 @@ impl Workspace {
     }
 
     /// What a node command gets: the whole shards that are away from their cores, and the effects unless these are in a shard.
-    pub fn for_node_command(&mut self) -> (&mut [Box<Shard>], Option<&mut Effects>) {
+    pub(crate) fn for_node_command(&mut self) -> (&mut [Box<Shard>], Option<&mut Effects>) {
         match &mut self.place {
             Workplace::Own => (&mut [], None),
             Workplace::Taken(shard) => (std::slice::from_mut(shard), None),
@@ -203,7 +209,7 @@ impl Workspace {
     }
 
     /// Takes the effects and events that a node command has left in the shards.
-    pub fn collect_from_shards(&mut self) {
+    pub(crate) fn collect_from_shards(&mut self) {
         let Workplace::All(all) = &mut self.place else { return };
         for (id, shard) in ShardId::all(all.shards.len()).zip(&mut all.shards) {
             self.log.iter_mut().for_each(|log| log.take_from_shard(id, shard));
@@ -213,7 +219,7 @@ impl Workspace {
 
     /// Gives the shards the core's settings, which CONFIG SET may have changed amid a transaction. The role and the pause stay as
     /// they were when the transaction was admitted.
-    pub fn follow_settings(&mut self, newest: &Settings) {
+    pub(crate) fn follow_settings(&mut self, newest: &Settings) {
         let shards = match &mut self.place {
             Workplace::Own => return,
             Workplace::Taken(shard) | Workplace::Scratch(shard) => std::slice::from_mut(shard),
@@ -226,7 +232,7 @@ impl Workspace {
     }
 
     /// The shard in which a key is. `own`: that of this core.
-    pub fn shard_of<'a>(&'a mut self, own: &'a mut Option<Box<Shard>>, key: &[u8]) -> &'a mut Shard {
+    pub(crate) fn shard_of<'a>(&'a mut self, own: &'a mut Option<Box<Shard>>, key: &[u8]) -> &'a mut Shard {
         match &mut self.place {
             Workplace::Own => own.as_mut().expect("local commands run with the shard in place"),
             Workplace::Taken(shard) | Workplace::Scratch(shard) => shard,
@@ -238,23 +244,23 @@ impl Workspace {
     }
 
     /// The shard of a workspace that does not have all shards.
-    pub fn only_shard<'a>(&'a mut self, own: &'a mut Option<Box<Shard>>) -> &'a mut Shard {
+    pub(crate) fn only_shard<'a>(&'a mut self, own: &'a mut Option<Box<Shard>>) -> &'a mut Shard {
         debug_assert!(!self.has_all_shards());
         self.shard_of(own, b"")
     }
 
     /// The value of a key, if the workspace has all shards.
-    pub fn value_in_shards(&self, db: usize, key: &[u8]) -> Option<Value<'_>> {
+    pub(crate) fn value_in_shards(&self, db: usize, key: &[u8]) -> Option<Value<'_>> {
         let Workplace::All(AllShards { shards, .. }) = &self.place else { return None };
         let key = shards[0].hasher.key(key);
         shards[shards[0].hasher.shard_of(key.slot)].dbs()[db].value(&key)
     }
 
-    pub fn has_all_shards(&self) -> bool {
+    pub(crate) fn has_all_shards(&self) -> bool {
         matches!(self.place, Workplace::All(_))
     }
 
-    pub fn is_scratch(&self) -> bool {
+    pub(crate) fn is_scratch(&self) -> bool {
         matches!(self.place, Workplace::Scratch(_))
     }
 }

@@ -14,7 +14,7 @@ const SPARE_MAX: usize = 4;
 /// Empty shards for transactions to work in.
 #[derive(Default)]
 #[expect(clippy::vec_box, reason = "a shard is large, and moves as its box")]
-pub struct SpareShards(Vec<Box<Shard>>);
+pub(crate) struct SpareShards(Vec<Box<Shard>>);
 
 impl SpareShards {
     pub(super) fn open(&mut self, core: &Core) -> Box<Shard> {
@@ -34,13 +34,13 @@ impl SpareShards {
         returned
     }
 
-    pub fn trim(&mut self) {
+    pub(crate) fn trim(&mut self) {
         self.0.truncate(SPARE_MAX);
     }
 }
 
 /// Prepares an empty shard for the entries of other shards. `is_tracked`: some client caches keys.
-pub fn begin(scratch: &mut Shard, settings: &Settings, is_tracked: bool, keeps_effects: bool) {
+pub(crate) fn begin(scratch: &mut Shard, settings: &Settings, is_tracked: bool, keeps_effects: bool) {
     scratch.settings.clone_from(settings);
     scratch.begin_recording();
     if is_tracked {
@@ -50,7 +50,7 @@ pub fn begin(scratch: &mut Shard, settings: &Settings, is_tracked: bool, keeps_e
 }
 
 /// Empties a scratch shard. Returns what goes back to each shard of `locks`.
-pub fn end(scratch: &mut Shard, locks: &LockSet) -> Vec<ReturnedEntries> {
+pub(crate) fn end(scratch: &mut Shard, locks: &LockSet) -> Vec<ReturnedEntries> {
     let take = |(_, scope): &(ShardId, Scope)| match scope {
         Scope::Keys { keys, db } => ReturnedEntries { entries: Entries::take(scratch, keys, *db), ..ReturnedEntries::default() },
         Scope::Shard => unreachable!("whole shards are not in a scratch shard"),

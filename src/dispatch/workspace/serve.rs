@@ -13,7 +13,7 @@ use std::sync::atomic::Ordering;
 
 impl Workspace {
     /// Serves the clients, and returns their answers with their cores. These follow the transaction's own reply.
-    pub fn serve_blocked(&mut self, host: &mut Host) -> Vec<(ShardId, Answer)> {
+    pub(crate) fn serve_blocked(&mut self, host: &mut Host) -> Vec<(ShardId, Answer)> {
         let is_ready = match &self.place {
             Workplace::Scratch(scratch) => scratch.waiters.has_ready(),
             Workplace::All(all) => !all.filled.is_empty(),

@@ -15,7 +15,7 @@ use kvshard::{Outcome, Reply, Request, Shard, ShardId};
 use std::ops::Range;
 
 /// Runs one command while this core holds every shard. Also returns the shards that it may have changed.
-pub fn run_on_all(
+pub(crate) fn run_on_all(
     shards: &mut [Box<Shard>],
     scratch: &mut Shard,
     command: &'static Registered,

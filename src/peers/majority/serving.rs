@@ -61,19 +61,19 @@ pub(super) struct Serving {
 }
 
 impl Serving {
-    pub fn is_off(&self) -> bool {
+    pub(crate) fn is_off(&self) -> bool {
         self.service == Service::Async && self.term.is_none() && self.orders.is_empty()
     }
 
-    pub fn is_confirmed(&self) -> bool {
+    pub(crate) fn is_confirmed(&self) -> bool {
         self.is_confirmed
     }
 
-    pub fn note_replaced(&mut self, now: i64) {
+    pub(crate) fn note_replaced(&mut self, now: i64) {
         self.hides_data_until = now + REPLACED_MS;
     }
 
-    pub fn first_undurable(&mut self) -> Option<Offset> {
+    pub(crate) fn first_undurable(&mut self) -> Option<Offset> {
         while self.undurable.front().is_some_and(|(_, until)| until.is_over()) {
             self.undurable.pop_front();
         }

@@ -33,16 +33,16 @@ impl Default for Storage {
 }
 
 impl Storage {
-    pub fn of(saved: Saved) -> Storage {
+    pub(crate) fn of(saved: Saved) -> Storage {
         Storage { is_binding: saved.retention != Retention::None, saved: Some(saved), ..Storage::default() }
     }
 
-    pub fn resume(&mut self, retention: Retention) {
+    pub(crate) fn resume(&mut self, retention: Retention) {
         self.retention = retention;
     }
 
     /// The file's [`Retention::Below`].
-    pub fn bound(&self) -> Option<Offset> {
+    pub(crate) fn bound(&self) -> Option<Offset> {
         if let Retention::Below(bound) = self.saved.as_ref()?.retention { Some(bound) } else { None }
     }
 
@@ -65,7 +65,7 @@ impl Storage {
         self.retry_ms.is_none() || (!self.is_binding && self.retention == Retention::None)
     }
 
-    pub fn remove(&mut self, disk: &mut dyn FileLayer) {
+    pub(crate) fn remove(&mut self, disk: &mut dyn FileLayer) {
         let removed = disk.remove(Path::new(FILE_NAME)).and_then(|()| disk.sync_directory(Path::new(".")));
         if let Some(error) = removed.err().filter(|_| self.is_binding) {
             log::warning(&format!("Can't remove the outdated {FILE_NAME}: {error}"));
@@ -106,7 +106,7 @@ impl<T: Transport> Peers<T> {
     }
 
     /// To be called last, when the cores have ended. The next start checks that the data files are complete.
-    pub fn close(&mut self) {
+    pub(crate) fn close(&mut self) {
         let Some(group) = self.majority.group.as_ref().filter(|group| group.status().has_group()) else { return };
         let storage = &mut self.majority.storage;
         if storage.retention == Retention::None {

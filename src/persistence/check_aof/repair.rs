@@ -16,7 +16,7 @@ use std::path::{Path, PathBuf};
 const CHUNK_BYTES: u64 = 1 << 20;
 
 /// A file that was checked.
-pub struct Checked {
+pub(crate) struct Checked {
     /// As printed.
     pub name: String,
     pub path: PathBuf,
@@ -28,14 +28,14 @@ pub struct Checked {
 }
 
 /// A file as a start reads it.
-pub struct Reading {
+pub(crate) struct Reading {
     /// Up to the first damage.
     pub contents: Contents,
     pub damage: Option<String>,
 }
 
 /// Reads the commands in `range` of a file. `segment`: its number in the manifest, if that is known.
-pub fn read_as_start(path: &Path, range: Range<u64>, segment: Option<SegmentSeq>) -> io::Result<Reading> {
+pub(crate) fn read_as_start(path: &Path, range: Range<u64>, segment: Option<SegmentSeq>) -> io::Result<Reading> {
     let mut file = File::open(path)?;
     file.seek(SeekFrom::Start(range.start))?;
     let (mut file, mut chunk) = (file.take(range.end - range.start), Vec::new());

@@ -5,7 +5,7 @@ use crate::exchange::ConnectionId;
 use crate::exchange::replication::Tenure;
 use crate::reactor::{Kernel, Output};
 
-pub struct Uncommitted {
+pub(crate) struct Uncommitted {
     pub ticket: u64,
     pub tenure: Tenure,
     pub output: Output,

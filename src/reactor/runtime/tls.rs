@@ -17,7 +17,7 @@ const WAITING_BYTES_MAX: usize = 128 << 10;
 const WARNING_PAUSE_MS: i64 = 1000;
 
 #[derive(Default)]
-pub struct Secured {
+pub(crate) struct Secured {
     /// The connections whose handshake has input, each with its generation.
     handshakes: VecDeque<(ConnectionId, u32)>,
     /// The plain bytes of one receive.

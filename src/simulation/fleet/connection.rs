@@ -6,7 +6,7 @@ use crate::simulation::kernel::ClientEnd;
 use crate::simulation::workload;
 use std::time::Duration;
 
-pub struct Connection {
+pub(crate) struct Connection {
     pub node: usize,
     /// The socket's index in the node's world; `None`: the client is not connected.
     socket: Option<usize>,
@@ -17,7 +17,7 @@ pub struct Connection {
 }
 
 /// The outcome of a pipeline.
-pub enum Heard {
+pub(crate) enum Heard {
     /// Replies are missing, or no pipeline is under way.
     Nothing,
     Replies(Vec<Vec<u8>>),
@@ -26,16 +26,16 @@ pub enum Heard {
 }
 
 impl Connection {
-    pub fn to(node: usize) -> Connection {
+    pub(crate) fn to(node: usize) -> Connection {
         Connection { node, socket: None, due: 0, replies: Vec::new(), sent_at: Duration::ZERO }
     }
 
-    pub fn waits(&self) -> bool {
+    pub(crate) fn waits(&self) -> bool {
         self.due > 0
     }
 
     /// Sends a pipeline. Returns false if the node does not listen.
-    pub fn send(&mut self, fleet: &Fleet, lines: &[String]) -> bool {
+    pub(crate) fn send(&mut self, fleet: &Fleet, lines: &[String]) -> bool {
         if self.socket.is_some_and(|socket| fleet.worlds[self.node].borrow().sockets[socket].is_closed) {
             self.leave(fleet);
         }
@@ -48,7 +48,7 @@ impl Connection {
         true
     }
 
-    pub fn hear(&mut self, fleet: &Fleet) -> Heard {
+    pub(crate) fn hear(&mut self, fleet: &Fleet) -> Heard {
         let Some(socket) = self.socket.filter(|_| self.waits()) else { return Heard::Nothing };
         let is_closed = {
             let socket = &mut fleet.worlds[self.node].borrow_mut().sockets[socket];
@@ -69,7 +69,7 @@ impl Connection {
     }
 
     /// Checks that the node, while it was healthy, has not let the client wait for longer than [`BOUND`].
-    pub fn check_wait(&self, fleet: &Fleet) -> Result<(), String> {
+    pub(crate) fn check_wait(&self, fleet: &Fleet) -> Result<(), String> {
         let host = &fleet.hosts[self.node];
         if self.waits() && host.is_healthy() && now() > self.sent_at.max(host.healthy_from) + BOUND {
             return Err(format!("node {} is healthy, and has not answered within {BOUND:?}", port_of(self.node)));
@@ -78,7 +78,7 @@ impl Connection {
     }
 
     /// Closes the connection without waiting for replies.
-    pub fn close(&mut self, fleet: &Fleet, end: ClientEnd) {
+    pub(crate) fn close(&mut self, fleet: &Fleet, end: ClientEnd) {
         if let Some(socket) = self.socket {
             let world = &mut *fleet.worlds[self.node].borrow_mut();
             world.client_ends(socket, end);
@@ -87,7 +87,7 @@ impl Connection {
         *self = Connection::to(self.node);
     }
 
-    pub fn leave(&mut self, fleet: &Fleet) {
+    pub(crate) fn leave(&mut self, fleet: &Fleet) {
         self.close(fleet, ClientEnd::Reset);
     }
 }

@@ -14,29 +14,29 @@ struct Write {
     partner: Option<(usize, usize)>,
 }
 
-pub struct Counters {
+pub(crate) struct Counters {
     /// For each counter, its writes in order.
     writes: Vec<Vec<Write>>,
     /// A logical clock that orders the writers' sends and reads.
     moment: u64,
 }
 
-pub fn key(counter: usize) -> String {
+pub(crate) fn key(counter: usize) -> String {
     format!("counter{counter}")
 }
 
 impl Counters {
-    pub fn new(count: usize) -> Counters {
+    pub(crate) fn new(count: usize) -> Counters {
         Counters { writes: (0..count).map(|_| Vec::new()).collect(), moment: 0 }
     }
 
     /// The counters' values once all writes have run.
-    pub fn latest(&self) -> Vec<usize> {
+    pub(crate) fn latest(&self) -> Vec<usize> {
         self.writes.iter().map(Vec::len).collect()
     }
 
     /// Records an increment of `counter`, in one transaction with an increment of `partner`. Returns the commands to send.
-    pub fn write(&mut self, counter: usize, partner: Option<usize>) -> Vec<String> {
+    pub(crate) fn write(&mut self, counter: usize, partner: Option<usize>) -> Vec<String> {
         self.moment += 1;
         let after = |counter: usize| (counter, self.writes[counter].len() + 1);
         let (own, other) = (after(counter), partner.map(after));
@@ -52,7 +52,7 @@ impl Counters {
     }
 
     /// Records that the writer of these counters has all its replies.
-    pub fn acknowledge(&mut self, counters: Range<usize>) {
+    pub(crate) fn acknowledge(&mut self, counters: Range<usize>) {
         self.moment += 1;
         for writes in &mut self.writes[counters] {
             let open = writes.iter_mut().rev().take_while(|write| write.acknowledged == u64::MAX);
@@ -61,7 +61,7 @@ impl Counters {
     }
 
     /// Checks the values of all counters, read in one command.
-    pub fn check(&self, found: &[usize]) -> Result<(), String> {
+    pub(crate) fn check(&self, found: &[usize]) -> Result<(), String> {
         let mut newest = (0, 0);
         for (counter, (&value, writes)) in found.iter().zip(&self.writes).enumerate() {
             let run = writes.get(..value).ok_or_else(|| format!("{} is {value} after {} writes", key(counter), writes.len()))?;

@@ -60,7 +60,7 @@ impl Workload for Visitors {
     }
 }
 
-pub fn history(fleet: &mut Fleet) -> Result<(), String> {
+pub(crate) fn history(fleet: &mut Fleet) -> Result<(), String> {
     let connections = SHARD.into_iter().chain([NEWCOMER]).map(|node| (Connection::to(node), 0)).collect();
     let visitors = &mut Visitors { connections, round: 0, next_visit: now() };
     add_nodes(fleet);

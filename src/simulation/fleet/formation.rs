@@ -3,12 +3,16 @@
 use super::{Fleet, Workload, port_of};
 use crate::simulation::workload;
 
-pub const SHARDS: usize = 3;
+pub(crate) const SHARDS: usize = 3;
 /// Each shard's slots. The first has the hash tags `b` and `f`, the second `c` and `g`, and the third `a`.
 const RANGES: [&str; SHARDS] = ["0 5460", "5461 10922", "10923 16383"];
 
 /// Makes the first nodes primaries, and each further node a replica of `primary_of` it. Returns the nodes' ids.
-pub fn form(fleet: &mut Fleet, clients: &mut impl Workload, primary_of: fn(usize) -> usize) -> Result<Vec<String>, String> {
+pub(crate) fn form(
+    fleet: &mut Fleet,
+    clients: &mut impl Workload,
+    primary_of: fn(usize) -> usize,
+) -> Result<Vec<String>, String> {
     let mut ids = Vec::new();
     for node in 0..fleet.hosts.len() {
         let id = fleet.order(clients, node, "CLUSTER MYID")?;

@@ -16,7 +16,7 @@ use std::time::Duration;
 /// How often the threads that poll are run after another thread has run. They also send messages to each other.
 const POLLS: u8 = 2;
 
-pub struct Host {
+pub(crate) struct Host {
     /// `None`: the node is down. Declared before `world` so that it is dropped first: the world owns its directory.
     life: Option<Life>,
     world: Rc<RefCell<World>>,
@@ -38,7 +38,7 @@ pub struct Host {
 
 impl Host {
     /// The node starts with the host's first step.
-    pub fn new(world: Rc<RefCell<World>>, config: Config) -> Host {
+    pub(crate) fn new(world: Rc<RefCell<World>>, config: Config) -> Host {
         let (healthy_from, period, next_step) = (now(), Duration::ZERO, now());
         Host {
             life: None,
@@ -54,40 +54,40 @@ impl Host {
         }
     }
 
-    pub fn life(&self) -> Option<&Life> {
+    pub(crate) fn life(&self) -> Option<&Life> {
         self.life.as_ref()
     }
 
-    pub fn life_mut(&mut self) -> Option<&mut Life> {
+    pub(crate) fn life_mut(&mut self) -> Option<&mut Life> {
         self.life.as_mut()
     }
 
-    pub fn is_healthy(&self) -> bool {
+    pub(crate) fn is_healthy(&self) -> bool {
         self.life.is_some() && now() >= self.healthy_from && !self.has_halted_cores
     }
 
-    pub fn is_replica(&self) -> bool {
+    pub(crate) fn is_replica(&self) -> bool {
         self.life().is_some_and(|life| life.node.replication.is_replica())
     }
 
-    pub fn check_alive(&self) -> Result<(), String> {
+    pub(crate) fn check_alive(&self) -> Result<(), String> {
         self.life().and_then(Life::end).map_or(Ok(()), |end| Err(format!("node {} has ended: {end:?}", self.config.port)))
     }
 
     /// For the next `time`, the node takes one step in each `period`. It stalls if the two are equal.
-    pub fn slow_down(&mut self, time: Duration, period: Duration) {
+    pub(crate) fn slow_down(&mut self, time: Duration, period: Duration) {
         story::note(|| format!("node {} takes a step each {period:?}, for {time:?}", self.config.port));
         (self.healthy_from, self.period, self.next_step) = (now() + time, period, now() + period.min(time));
     }
 
     /// Lets a node that is slow or down go on at once.
-    pub fn resume(&mut self) {
+    pub(crate) fn resume(&mut self) {
         self.healthy_from = self.healthy_from.min(now());
         self.next_step = now();
     }
 
     /// Ends the node's process, and starts it again after `time`.
-    pub fn crash(&mut self, worlds: &Worlds, end: End, time: Duration) {
+    pub(crate) fn crash(&mut self, worlds: &Worlds, end: End, time: Duration) {
         let port = self.config.port;
         story::note(|| format!("node {port} ends: {end:?}, for {time:?}"));
         (self.life, self.has_halted_cores) = (None, false);
@@ -111,7 +111,7 @@ impl Host {
     }
 
     /// The time at which the node has work again, unless something arrives before.
-    pub fn next_deadline(&self) -> Option<Duration> {
+    pub(crate) fn next_deadline(&self) -> Option<Duration> {
         match self.life() {
             Some(life) if self.next_step <= now() => life.next_deadline().filter(|due| !self.has_halted_cores || *due > now()),
             _ => Some(self.next_step),
@@ -119,7 +119,7 @@ impl Host {
     }
 
     /// Runs a thread, an action of the kernel or a connection, chosen at random. Returns false if there is nothing to do now.
-    pub fn step(&mut self, worlds: &Worlds, random: &mut Random) -> bool {
+    pub(crate) fn step(&mut self, worlds: &Worlds, random: &mut Random) -> bool {
         if now() < self.next_step {
             return false;
         }

@@ -17,7 +17,7 @@ use std::time::Duration;
 const STRING_BYTES_MAX: usize = 6000;
 const LIST_ITEMS_MAX: usize = 3000;
 
-pub struct Key {
+pub(crate) struct Key {
     pub name: String,
     pub slot: SlotId,
     is_list: bool,
@@ -26,7 +26,7 @@ pub struct Key {
 }
 
 #[derive(Clone, Copy, Debug)]
-pub enum Operation {
+pub(crate) enum Operation {
     Read,
     /// Only for strings.
     Set(usize),
@@ -35,16 +35,16 @@ pub enum Operation {
 }
 
 impl Key {
-    pub fn new(name: String, is_list: bool) -> Key {
+    pub(crate) fn new(name: String, is_list: bool) -> Key {
         Key { slot: SlotId::of_key(name.as_bytes()), name, is_list, lengths: [0].into() }
     }
 
     /// A write that gives an empty key a large value.
-    pub fn filling(&self, random: &mut Random) -> Operation {
+    pub(crate) fn filling(&self, random: &mut Random) -> Operation {
         Operation::Append(1 + random.below(if self.is_list { LIST_ITEMS_MAX } else { STRING_BYTES_MAX }))
     }
 
-    pub fn line(&self, operation: Operation) -> String {
+    pub(crate) fn line(&self, operation: Operation) -> String {
         let name = &self.name;
         match (operation, self.is_list) {
             (Operation::Read, false) => format!("STRLEN {name}"),
@@ -57,7 +57,7 @@ impl Key {
     }
 
     /// Checks the reply to an operation, and applies the operation to the model.
-    pub fn answered(&mut self, operation: Operation, reply: &[u8]) -> Result<(), String> {
+    pub(crate) fn answered(&mut self, operation: Operation, reply: &[u8]) -> Result<(), String> {
         let outcomes = self.lengths.iter().map(|length| operation.on(*length));
         let fitting: BTreeSet<usize> =
             outcomes.filter(|(_, right)| right.as_bytes() == reply).map(|(length, _)| length).collect();
@@ -90,7 +90,7 @@ impl Operation {
 
 /// What the history currently asks of its clients.
 #[derive(Default)]
-pub struct Rules {
+pub(crate) struct Rules {
     /// Clients send nothing new.
     pub rests: bool,
     /// Clients hardly pause between their commands.
@@ -101,7 +101,7 @@ pub struct Rules {
     pub keeps_keys: bool,
 }
 
-pub struct Client {
+pub(crate) struct Client {
     pub keys: Vec<Key>,
     /// One to each node.
     connections: Vec<Connection>,
@@ -114,16 +114,16 @@ pub struct Client {
 }
 
 impl Client {
-    pub fn new(keys: Vec<Key>, nodes: usize) -> Client {
+    pub(crate) fn new(keys: Vec<Key>, nodes: usize) -> Client {
         let connections = (0..nodes).map(Connection::to).collect();
         Client { keys, connections, node: 0, asks: false, current: None, sends_at: Duration::ZERO }
     }
 
-    pub fn is_idle(&self) -> bool {
+    pub(crate) fn is_idle(&self) -> bool {
         self.current.is_none()
     }
 
-    pub fn act(&mut self, fleet: &mut Fleet, rules: &Rules) -> Result<(), String> {
+    pub(crate) fn act(&mut self, fleet: &mut Fleet, rules: &Rules) -> Result<(), String> {
         let Some((key, operation)) = self.current else {
             if !rules.rests && (rules.hurries || now() >= self.sends_at) {
                 self.current = Some(self.choose(&mut fleet.random, rules));
@@ -191,7 +191,7 @@ impl Client {
 }
 
 /// The node that a MOVED or ASK names.
-pub fn redirected_to(reply: &[u8]) -> Option<usize> {
+pub(crate) fn redirected_to(reply: &[u8]) -> Option<usize> {
     let text = workload::text(reply);
     let (_, port) = text.rsplit_once(':').filter(|_| text.starts_with("-MOVED") || text.starts_with("-ASK"))?;
     Some(port.trim().parse::<usize>().ok()? - 1)

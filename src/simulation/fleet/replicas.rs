@@ -25,7 +25,7 @@ const ROUNDS: usize = 3;
 /// The longest that a replica is slow or down.
 const FAULT_MAX: Duration = Duration::from_secs(3);
 
-pub fn history(fleet: &mut Fleet) -> Result<(), String> {
+pub(crate) fn history(fleet: &mut Fleet) -> Result<(), String> {
     let mut clients = Clients::new();
     add_node(fleet, None);
     let fill: Vec<String> = (0..BALLAST_KEYS).map(|at| format!("SETRANGE ballast{at} {BALLAST_BYTES} x")).collect();

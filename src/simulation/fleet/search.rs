@@ -21,7 +21,7 @@ const INDEXES: [(&str, &str); 2] = [
     ("json", "ON JSON SCHEMA $.owner AS owner TAG $.n AS n NUMERIC $.word AS word TEXT $.v AS v"),
 ];
 
-pub fn history(fleet: &mut Fleet) -> Result<(), String> {
+pub(crate) fn history(fleet: &mut Fleet) -> Result<(), String> {
     let mut clients = Clients { all: (0..CLIENTS).map(Client::new).collect(), primary: 0, generation: 0, rests: true };
     for _ in 0..2 {
         let preamble = ("aof-use-rdb-preamble", *fleet.random.pick(&["yes", "no"]));

@@ -31,12 +31,12 @@ const FAULT_MAX: Duration = Duration::from_secs(8);
 const HURRIED_STEPS: u64 = 4000;
 
 /// Three primaries with `appendfsync always`, which come back from their files.
-pub fn with_restarts(fleet: &mut Fleet) -> Result<(), String> {
+pub(crate) fn with_restarts(fleet: &mut Fleet) -> Result<(), String> {
     history(fleet, 0, &[("appendonly", "yes"), ("appendfsync", "always")])
 }
 
 /// The two shards between which slots move have a replica each, which replaces a primary that crashes.
-pub fn with_failovers(fleet: &mut Fleet) -> Result<(), String> {
+pub(crate) fn with_failovers(fleet: &mut Fleet) -> Result<(), String> {
     let logs = *fleet.random.pick(&["yes", "no"]);
     history(fleet, 2, &[("appendonly", logs), ("cluster-migration-barrier", "9")])
 }
@@ -70,7 +70,7 @@ fn replica_of(fleet: &Fleet, node: usize) -> Option<usize> {
 }
 
 /// Whether a reply to CLUSTER GETSLOTMIGRATIONS lists a migration that has not ended.
-pub fn is_migrating(jobs: &str) -> bool {
+pub(crate) fn is_migrating(jobs: &str) -> bool {
     ["connecting", "snapshotting", "waiting-to-pause", "failover-paused"].iter().any(|state| jobs.contains(state))
 }
 

@@ -17,7 +17,7 @@ use std::collections::BTreeMap;
 /// Operation and step.
 type StepId = (u64, u32);
 
-pub struct InFragments {
+pub(crate) struct InFragments {
     session: Session,
     args: ArgsBuf,
     hasher: KeyHasher,

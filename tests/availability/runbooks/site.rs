@@ -10,23 +10,23 @@ use std::path::Path;
 use std::sync::Mutex;
 
 #[derive(Default)]
-pub struct Site {
+pub(crate) struct Site {
     pub certificates: Option<Certificates>,
     /// Each server's plain port and TLS port.
     ports: Mutex<Vec<(u16, u16)>>,
 }
 
 impl Site {
-    pub fn open() -> Site {
+    pub(crate) fn open() -> Site {
         Site::default()
     }
 
-    pub fn secured() -> Site {
+    pub(crate) fn secured() -> Site {
         Site { certificates: Some(Certificates::new()), ..Site::default() }
     }
 
     /// Calls `start` with `options` and those for TLS.
-    pub fn start(&self, options: &[&str], start: impl FnOnce(&[&str]) -> Server) -> Server {
+    pub(crate) fn start(&self, options: &[&str], start: impl FnOnce(&[&str]) -> Server) -> Server {
         let Some(certificates) = &self.certificates else { return start(options) };
         let (port, files) = (free_port(), certificates.directives());
         let (text, files) = (port.to_string(), files.iter().map(String::as_str).collect::<Vec<_>>());
@@ -36,18 +36,18 @@ impl Site {
         server
     }
 
-    pub fn node(&self, program: Program) -> Server {
+    pub(crate) fn node(&self, program: Program) -> Server {
         self.start(FOLLOWING, |options| Server::start(program, options))
     }
 
-    pub fn sentinel(&self, program: Program, file: &Path) -> Server {
+    pub(crate) fn sentinel(&self, program: Program, file: &Path) -> Server {
         let sentinel = self.start(&[&file.to_string_lossy(), "--sentinel"], |options| Server::start(program, options));
         hurry(&mut with_password(&sentinel));
         sentinel
     }
 
     /// The file of a Sentinel that monitors `primary`, and is too patient to fail over by itself.
-    pub fn sentinel_file(&self, primary: &Server) -> String {
+    pub(crate) fn sentinel_file(&self, primary: &Server) -> String {
         let mut text = monitoring(self.announced_port(primary), 2);
         text += &format!("sentinel down-after-milliseconds {NAME} 30000\nsentinel failover-timeout {NAME} 15000\n");
         if self.certificates.is_some() {
@@ -57,20 +57,20 @@ impl Site {
     }
 
     /// Gives the nodes the password, if the site has one.
-    pub fn protect(&self, nodes: &[Server]) {
+    pub(crate) fn protect(&self, nodes: &[Server]) {
         for node in nodes.iter().filter(|_| self.certificates.is_some()) {
             ok(&mut node.client(), &format!("CONFIG SET masterauth {PASSWORD} requirepass {PASSWORD}"));
         }
     }
 
     /// The port under which other servers and the operator know a server.
-    pub fn announced_port(&self, server: &Server) -> u16 {
+    pub(crate) fn announced_port(&self, server: &Server) -> u16 {
         let ports = self.ports.lock().expect("not poisoned");
         ports.iter().find(|(plain, _)| *plain == server.port).map_or(server.port, |(_, tls)| *tls)
     }
 
     /// The plain port of the server that a Sentinel has named.
-    pub fn plain_port(&self, announced: u16) -> u16 {
+    pub(crate) fn plain_port(&self, announced: u16) -> u16 {
         let ports = self.ports.lock().expect("not poisoned");
         ports.iter().find(|(_, tls)| *tls == announced).map_or(announced, |(plain, _)| *plain)
     }

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 /// What a run consists of.
 #[derive(Clone, Copy)]
-pub struct Plan {
+pub(crate) struct Plan {
     pub groups: &'static [(usize, Group)],
     pub cores: usize,
     pub resp3: bool,
@@ -79,17 +79,17 @@ struct Pair {
 }
 
 /// A run beside redis-server 7.0.
-pub fn run(name: &str, plan: Plan) {
+pub(crate) fn run(name: &str, plan: Plan) {
     run_beside(name, plan, Server::redis);
 }
 
 /// A run beside Redis 7.4, the version that kvcore reports by default.
-pub fn run_default(name: &str, plan: Plan) {
+pub(crate) fn run_default(name: &str, plan: Plan) {
     run_beside(name, plan, |options| Server::start(Program::Later(Later::Redis74), options));
 }
 
 /// A run beside Redis 8.8.
-pub fn run_later(name: &str, plan: Plan) {
+pub(crate) fn run_later(name: &str, plan: Plan) {
     run_beside(name, plan, Server::later_redis);
 }
 

@@ -131,7 +131,7 @@ fn only(here: &[String], there: &[String]) -> String {
 }
 
 /// Compares what is counted and shown of generated commands, `steps` of them unless `KVCORE_STEPS` says otherwise.
-pub fn run(name: &str, reference: Program, groups: &[(usize, Group)], cores: usize, steps: u64) {
+pub(crate) fn run(name: &str, reference: Program, groups: &[(usize, Group)], cores: usize, steps: u64) {
     let (seed, extra) =
         (seed(), ["--enable-debug-command", "yes", "--slowlog-log-slower-than", "0", "--slowlog-max-len", "1000"]);
     let mut g = Gen::new(seed);
@@ -186,7 +186,7 @@ fn outline(client: &mut Client, request: &str) -> Vec<String> {
 }
 
 /// After a generated workload INFO has the reference's sections in their order, and all its fields but those that are `absent`.
-pub fn run_outline(reference: Program, groups: &[(usize, Group)], absent: &[&'static str]) {
+pub(crate) fn run_outline(reference: Program, groups: &[(usize, Group)], absent: &[&'static str]) {
     let (mut sides, mut g) = (sides(reference, 2, &[]), Gen::new(seed()));
     for _ in 0..STEPS_BETWEEN_FLUSHES {
         let commands = some_commands(groups, &mut g, false);
@@ -224,7 +224,7 @@ const WAITS: &[&[&str]] = &[
 ];
 
 /// Compares what is counted of commands that wait, while they do and afterwards.
-pub fn run_waits(reference: Program, cores: usize) {
+pub(crate) fn run_waits(reference: Program, cores: usize) {
     let extra = ["--slowlog-log-slower-than", "0"];
     let mut sides = sides(reference, cores, &extra);
     let mut report = String::new();

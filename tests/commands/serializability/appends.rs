@@ -88,7 +88,7 @@ fn perform(client: &mut Client, mut parts: Vec<Part>, form: Form) -> Block {
     Block { parts, began, ended }
 }
 
-pub fn run(server: &mut Server, duration: Duration) {
+pub(crate) fn run(server: &mut Server, duration: Duration) {
     let (end, seed) = (Instant::now() + duration, seed());
     let history = Mutex::new(Vec::new());
     std::thread::scope(|scope| {

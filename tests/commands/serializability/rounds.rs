@@ -307,7 +307,7 @@ fn show(history: &[Operation]) {
     }
 }
 
-pub fn run(server: &mut Server, duration: Duration) {
+pub(crate) fn run(server: &mut Server, duration: Duration) {
     let (end, seed) = (Instant::now() + duration, seed());
     let mut clients: Vec<Client> = (0..CLIENTS).map(|_| server.client()).collect();
     let (mut random, mut value, mut rounds) = (Random::new(seed), 0, 0);

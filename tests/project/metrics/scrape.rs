@@ -5,16 +5,16 @@ use std::collections::BTreeMap;
 use crate::harness::http;
 
 /// The body of a response with the status 200. `credentials`: `user:password`, or empty.
-pub fn get(port: u16, path: &str, credentials: &str) -> Option<String> {
+pub(crate) fn get(port: u16, path: &str, credentials: &str) -> Option<String> {
     let login = if credentials.is_empty() { String::new() } else { http::basic(credentials) + "\r\n" };
     // In HTTP/1.0 no server sends its body in chunks.
     let answer = http::send(port, format!("GET {path} HTTP/1.0\r\nHost: 127.0.0.1\r\n{login}\r\n").as_bytes())?;
     (answer.status == 200).then_some(answer.body)
 }
 
-pub type Labels = BTreeMap<String, String>;
+pub(crate) type Labels = BTreeMap<String, String>;
 
-pub struct Scrape {
+pub(crate) struct Scrape {
     pub text: String,
     /// By name and labels.
     pub series: BTreeMap<(String, Labels), f64>,
@@ -24,13 +24,13 @@ pub struct Scrape {
 
 impl Scrape {
     #[track_caller]
-    pub fn of(port: u16) -> Scrape {
+    pub(crate) fn of(port: u16) -> Scrape {
         Scrape::with(port, "")
     }
 
     /// Fails if a series is there twice.
     #[track_caller]
-    pub fn with(port: u16, credentials: &str) -> Scrape {
+    pub(crate) fn with(port: u16, credentials: &str) -> Scrape {
         let text = get(port, "/metrics", credentials).expect("metrics are served");
         let (mut series, mut types) = (BTreeMap::new(), BTreeMap::new());
         for line in text.lines() {
@@ -46,14 +46,14 @@ impl Scrape {
     }
 
     /// The values of a metric's series that have these labels.
-    pub fn all(&self, metric: &str, wanted: &[(&str, &str)]) -> Vec<f64> {
+    pub(crate) fn all(&self, metric: &str, wanted: &[(&str, &str)]) -> Vec<f64> {
         let has = |labels: &Labels| wanted.iter().all(|(name, value)| labels.get(*name).is_some_and(|other| other == value));
         self.series.iter().filter(|((name, labels), _)| name == metric && has(labels)).map(|(_, value)| *value).collect()
     }
 
     /// The value of the only such series.
     #[track_caller]
-    pub fn one(&self, metric: &str, wanted: &[(&str, &str)]) -> f64 {
+    pub(crate) fn one(&self, metric: &str, wanted: &[(&str, &str)]) -> f64 {
         let all = self.all(metric, wanted);
         assert_eq!(all.len(), 1, "{metric} {wanted:?}");
         all[0]

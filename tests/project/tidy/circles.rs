@@ -16,7 +16,7 @@ struct Crate {
 }
 
 /// The circles among files, given as (path below `src/`, text without comments and tests). Each is a line such as `a -> b -> a`.
-pub fn circles(files: &[(String, String)]) -> Vec<String> {
+pub(crate) fn circles(files: &[(String, String)]) -> Vec<String> {
     let imports = imports(files);
     let (mut done, mut found) = (BTreeSet::new(), Vec::new());
     for module in imports.keys().filter(|module| !module.is_empty()) {
@@ -26,7 +26,7 @@ pub fn circles(files: &[(String, String)]) -> Vec<String> {
 }
 
 /// The circles with files of different rooms (folders, or single files, directly below `src/`): one line for each import that closes one.
-pub fn circles_between_rooms(files: &[(String, String)]) -> Vec<String> {
+pub(crate) fn circles_between_rooms(files: &[(String, String)]) -> Vec<String> {
     let imports = imports(files);
     let mut found = Vec::new();
     for (module, used) in imports.iter().filter(|(module, _)| !module.is_empty()) {
@@ -38,7 +38,7 @@ pub fn circles_between_rooms(files: &[(String, String)]) -> Vec<String> {
 }
 
 /// The modules that each module uses.
-pub fn imports(files: &[(String, String)]) -> BTreeMap<Names, BTreeSet<Names>> {
+pub(crate) fn imports(files: &[(String, String)]) -> BTreeMap<Names, BTreeSet<Names>> {
     let code = files.iter().map(|(path, text)| (module(path), text.clone())).collect();
     let mut all = Crate { code, imports: BTreeMap::new() };
     for (module, code) in &all.code {

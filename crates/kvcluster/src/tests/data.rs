@@ -22,7 +22,7 @@ const TRIES: usize = 50;
 
 /// A node's data and its cores' slot map.
 #[derive(Default)]
-pub struct Data {
+pub(crate) struct Data {
     pub values: BTreeMap<u16, u64>,
     /// The replication offset.
     pub offset: u64,
@@ -32,17 +32,17 @@ pub struct Data {
 }
 
 impl Data {
-    pub fn set(&mut self, slot: u16, value: u64) {
+    pub(crate) fn set(&mut self, slot: u16, value: u64) {
         self.values.insert(slot, value);
         self.offset += 1;
     }
 
-    pub fn drop_slots(&mut self, slots: &[SlotId]) {
+    pub(crate) fn drop_slots(&mut self, slots: &[SlotId]) {
         self.values.retain(|slot, _| !slots.contains(&SlotId(*slot)));
         self.offset += 1;
     }
 
-    pub fn export(&mut self, order: &Export) {
+    pub(crate) fn export(&mut self, order: &Export) {
         match order {
             Export::Begin(slots) => self.leaving = slots.iter().map(|slot| (slot.0, None)).collect(),
             Export::Next { .. } => {}
@@ -50,12 +50,12 @@ impl Data {
         }
     }
 
-    pub fn is_exporting(&self) -> bool {
+    pub(crate) fn is_exporting(&self) -> bool {
         !self.leaving.is_empty()
     }
 
     /// The next keys for the other node.
-    pub fn exported(&mut self) -> Exported {
+    pub(crate) fn exported(&mut self) -> Exported {
         let changed = |(slot, sent): (&u16, &Option<u64>)| {
             self.values.get(slot).copied().filter(|value| Some(*value) != *sent).map(|value| (*slot, value))
         };
@@ -83,7 +83,7 @@ struct Last {
 
 /// The clients' record of acknowledged writes.
 #[derive(Default)]
-pub struct Clients {
+pub(crate) struct Clients {
     last: BTreeMap<u16, Last>,
     writes: u64,
     /// Per node: whether it is in a manual failover and has all of its primary's data.

@@ -17,17 +17,17 @@ use kvshard::random::Random;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-pub const TIMEOUT_MS: i64 = 1000;
+pub(crate) const TIMEOUT_MS: i64 = 1000;
 const TICK_MS: i64 = 100;
 /// Retry interval for traffic blocked by a partition.
 const RETRY_MS: i64 = 100;
-pub const PORT: u16 = 7000;
+pub(crate) const PORT: u16 = 7000;
 const DELAY_MS: u64 = 5;
 
-pub type Host = usize;
+pub(crate) type Host = usize;
 
 #[derive(Default)]
-pub struct Member {
+pub(crate) struct Member {
     /// `None`: the process does not run.
     pub machine: Option<Cluster>,
     /// The contents of nodes.conf: as last written, and as last fsynced.
@@ -49,7 +49,7 @@ pub struct Member {
 
 /// Which of a node's files survive until its next start.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Files {
+pub(crate) enum Files {
     All,
     /// The machine has failed: what was not synced is gone.
     Synced,
@@ -71,7 +71,7 @@ enum Event {
     Exports(Host, u64),
 }
 
-pub struct World {
+pub(crate) struct World {
     pub now: i64,
     pub random: Random,
     events: BTreeMap<(i64, u64), Event>,
@@ -107,7 +107,7 @@ pub struct World {
 }
 
 impl World {
-    pub fn new(seed: u64, hosts: usize) -> World {
+    pub(crate) fn new(seed: u64, hosts: usize) -> World {
         World::with_files(seed, TIMEOUT_MS, vec![None; hosts])
     }
 
@@ -150,7 +150,7 @@ impl World {
     }
 
     /// A cluster that all nodes know already: each primary has a replica.
-    pub fn restarted(seed: u64, timeout_ms: i64, primaries: usize) -> World {
+    pub(crate) fn restarted(seed: u64, timeout_ms: i64, primaries: usize) -> World {
         let hosts = primaries * 2;
         let line = |host: usize, own: usize| {
             let (id, ip, epoch, myself) =
@@ -169,7 +169,7 @@ impl World {
     }
 
     /// A cluster of so many primaries, each with so many replicas; it works when this returns.
-    pub fn with_cluster(seed: u64, primaries: usize, replicas: usize) -> World {
+    pub(crate) fn with_cluster(seed: u64, primaries: usize, replicas: usize) -> World {
         let hosts = primaries * (1 + replicas);
         let mut world = World::new(seed, hosts);
         for host in 0..hosts {
@@ -199,7 +199,7 @@ impl World {
 
     // ---- processes ----
 
-    pub fn start(&mut self, host: Host, files: Files) {
+    pub(crate) fn start(&mut self, host: Host, files: Files) {
         let member = &mut self.members[host];
         match files {
             Files::All => {}
@@ -220,7 +220,7 @@ impl World {
         self.after(0, Event::Tick(host, start));
     }
 
-    pub fn stop(&mut self, host: Host) {
+    pub(crate) fn stop(&mut self, host: Host) {
         self.members[host].machine = None;
         let ends = (host, 0, ClientId(0))..(host + 1, 0, ClientId(0));
         let gone: Vec<End> = self.wires.range(ends).map(|(end, _)| *end).collect();
@@ -228,23 +228,23 @@ impl World {
     }
 
     /// Whether its process exists.
-    pub fn is_up(&self, host: Host) -> bool {
+    pub(crate) fn is_up(&self, host: Host) -> bool {
         self.members[host].machine.is_some()
     }
 
-    pub fn works(&self, host: Host) -> bool {
+    pub(crate) fn works(&self, host: Host) -> bool {
         self.is_up(host) && !self.members[host].is_frozen
     }
 
-    pub fn machine(&self, host: Host) -> &Cluster {
+    pub(crate) fn machine(&self, host: Host) -> &Cluster {
         self.members[host].machine.as_ref().expect("it runs")
     }
 
-    pub fn id(&self, host: Host) -> String {
+    pub(crate) fn id(&self, host: Host) -> String {
         self.machine(host).topology.own().id.to_string()
     }
 
-    pub fn ask(&mut self, host: Host, request: ClusterHandler, words: &str) -> Result<String, String> {
+    pub(crate) fn ask(&mut self, host: Host, request: ClusterHandler, words: &str) -> Result<String, String> {
         let words: Vec<&[u8]> = ["CLUSTER"].into_iter().chain(words.split(' ')).map(str::as_bytes).collect();
         let (args, mut out) = (ArgsBuf::from_slices(&words), Vec::new());
         let values = &self.members[host].data.values;
@@ -258,11 +258,11 @@ impl World {
     }
 
     #[track_caller]
-    pub fn ok(&mut self, host: Host, request: ClusterHandler, words: &str) {
+    pub(crate) fn ok(&mut self, host: Host, request: ClusterHandler, words: &str) {
         assert_eq!(self.ask(host, request, words), Ok("+OK\r\n".to_owned()), "{words}");
     }
 
-    pub fn configure(&mut self, host: Host, change: impl FnOnce(&mut Config)) {
+    pub(crate) fn configure(&mut self, host: Host, change: impl FnOnce(&mut Config)) {
         let mut config = (*self.config).clone();
         change(&mut config);
         self.with(host, |machine, _| machine.configure(Arc::new(config)));
@@ -275,7 +275,7 @@ impl World {
         self.events.insert((self.now + ms, self.count), event);
     }
 
-    pub fn run(&mut self, ms: i64) {
+    pub(crate) fn run(&mut self, ms: i64) {
         let end = self.now + ms;
         while let Some(entry) = self.events.first_entry().filter(|entry| entry.key().0 <= end) {
             let ((at, _), event) = entry.remove_entry();
@@ -287,13 +287,13 @@ impl World {
 
     /// Runs until `done` holds, for at most `ms`. Returns the elapsed time.
     #[track_caller]
-    pub fn run_until(&mut self, ms: i64, done: impl Fn(&World) -> bool) -> i64 {
+    pub(crate) fn run_until(&mut self, ms: i64, done: impl Fn(&World) -> bool) -> i64 {
         self.run_in_steps_until(50, ms, done)
     }
 
     /// As [`World::run_until`], but stops in the very millisecond.
     #[track_caller]
-    pub fn run_finely_until(&mut self, ms: i64, done: impl Fn(&World) -> bool) -> i64 {
+    pub(crate) fn run_finely_until(&mut self, ms: i64, done: impl Fn(&World) -> bool) -> i64 {
         self.run_in_steps_until(1, ms, done)
     }
 
@@ -308,7 +308,7 @@ impl World {
     }
 
     /// The last lines of the logs; all of them with `KVCORE_AS_IS=1`.
-    pub fn story(&self, lines: usize) -> String {
+    pub(crate) fn story(&self, lines: usize) -> String {
         let lines = if std::env::var_os("KVCORE_AS_IS").is_some() { usize::MAX } else { lines };
         let last = &self.told[self.told.len().saturating_sub(lines)..];
         last.iter().map(|(at, host, line)| format!("{at} node {host}: {line}\n")).collect()
@@ -528,21 +528,21 @@ impl World {
     }
 
     /// Separates `hosts` from all other hosts, in both directions.
-    pub fn cut_off(&mut self, hosts: &[Host]) {
+    pub(crate) fn cut_off(&mut self, hosts: &[Host]) {
         for other in (0..self.members.len()).filter(|other| !hosts.contains(other)) {
             self.cut.extend(hosts.iter().flat_map(|host| [(*host, other), (other, *host)]));
         }
     }
 
     /// Heals the network and resumes suspended processes.
-    pub fn calm(&mut self) {
+    pub(crate) fn calm(&mut self) {
         self.cut.clear();
         (self.delay_ms, self.loss) = (DELAY_MS, 0);
         self.members.iter_mut().for_each(|member| member.is_frozen = false);
     }
 
     /// Acts as an administrator: reintroduces with CLUSTER MEET every node that knows no other node.
-    pub fn bring_back(&mut self) {
+    pub(crate) fn bring_back(&mut self) {
         let is_alone = |world: &World, host: Host| world.machine(host).topology.len() == 1;
         let known = (0..self.members.len()).find(|host| !is_alone(self, *host)).expect("some know each other");
         for host in 0..self.members.len() {
@@ -555,26 +555,26 @@ impl World {
     // ---- invariants ----
 
     /// CLUSTER MIGRATESLOTS for some of the slots that a node has.
-    pub fn move_slots(&mut self, from: Host, to: Host) -> Result<String, String> {
+    pub(crate) fn move_slots(&mut self, from: Host, to: Host) -> Result<String, String> {
         let (first, last) = self.machine(from).topology.own().slots.ranges().first().copied().unwrap_or_default();
         let (last, to) = (last.min(first + 200), self.id(to));
         self.ask(from, Cluster::migrate_slots, &format!("migrateslots slotsrange {first} {last} node {to}"))
     }
 
     /// CLUSTER MIGRATION IMPORT for the slots that `move_slots` would choose.
-    pub fn import_slots(&mut self, to: Host, from: Host) -> Result<String, String> {
+    pub(crate) fn import_slots(&mut self, to: Host, from: Host) -> Result<String, String> {
         let (first, last) = self.machine(from).topology.own().slots.ranges().first().copied().unwrap_or_default();
         self.ask(to, Cluster::migration, &format!("migration import {first} {}", last.min(first + 200)))
     }
 
     /// The id of the slot's owner according to node `seen_by`.
-    pub fn owner(&self, seen_by: Host, slot: u16) -> Option<String> {
+    pub(crate) fn owner(&self, seen_by: Host, slot: u16) -> Option<String> {
         let topology = &self.machine(seen_by).topology;
         topology.owner(SlotId(slot)).map(|owner| topology.get(owner).id.to_string())
     }
 
     /// Why the nodes that run do not agree, or do not work; `None`: all is well.
-    pub fn disagreement(&self) -> Option<String> {
+    pub(crate) fn disagreement(&self) -> Option<String> {
         let up: Vec<Host> = (0..self.members.len()).filter(|host| self.is_up(*host)).collect();
         let slots = |host: Host| {
             self.machine(host).topology.iter().filter(|(_, node)| !node.slots.is_empty()).map(|(_, node)| (node.id, &node.slots))
@@ -603,7 +603,7 @@ impl World {
     }
 
     /// No two nodes may claim a slot with one epoch.
-    pub fn check_claims(&self) {
+    pub(crate) fn check_claims(&self) {
         let mut claims: BTreeMap<u64, Vec<Host>> = BTreeMap::new();
         for host in (0..self.members.len()).filter(|host| self.is_up(*host)) {
             let own = self.machine(host).topology.own();
@@ -620,7 +620,7 @@ impl World {
 }
 
 /// The slots of a primary, or of its replicas, in a new cluster.
-pub fn slots_of(host: Host, primaries: usize) -> (usize, usize) {
+pub(crate) fn slots_of(host: Host, primaries: usize) -> (usize, usize) {
     let primary = host % primaries;
     (primary * 16384 / primaries, (primary + 1) * 16384 / primaries - 1)
 }

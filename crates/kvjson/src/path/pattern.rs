@@ -24,7 +24,7 @@ pub(super) struct Pattern {
 }
 
 impl Pattern {
-    pub fn new(text: &[u8], budget: &mut Budget) -> Result<Pattern, Error> {
+    pub(crate) fn new(text: &[u8], budget: &mut Budget) -> Result<Pattern, Error> {
         if text.len() > TEXT_BYTES_MAX {
             return Err(Error::PathLimit { most: TEXT_BYTES_MAX, what: "bytes in a regular expression" });
         }
@@ -43,7 +43,7 @@ impl Pattern {
     }
 
     /// Whether the node is a string with a match. At worst that takes time by the string's length times the automaton's size.
-    pub fn is_in(&self, node: Node<'_>, budget: &mut Budget) -> Result<bool, Error> {
+    pub(crate) fn is_in(&self, node: Node<'_>, budget: &mut Budget) -> Result<bool, Error> {
         let (Some(regex), View::Str(string)) = (&self.regex, node.view()) else { return Ok(false) };
         budget.spend(string.len() * (1 + self.bytes / AUTOMATON_BYTES_PER_STEP)).map(|()| regex.is_match(string))
     }

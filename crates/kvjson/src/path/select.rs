@@ -29,12 +29,12 @@ pub(super) struct Walk<'a, 'b> {
 
 impl<'a, 'b> Walk<'a, 'b> {
     #[inline]
-    pub fn new(root: Node<'a>, budget: &'b mut Budget) -> Self {
+    pub(crate) fn new(root: Node<'a>, budget: &'b mut Budget) -> Self {
         Walk { root, budget, location: SmallVec::new(), pattern: None }
     }
 
     #[inline]
-    pub fn run(&mut self, segments: &[Segment], mut found: impl FnMut(&[u32], Node<'a>)) -> Result<(), Error> {
+    pub(crate) fn run(&mut self, segments: &[Segment], mut found: impl FnMut(&[u32], Node<'a>)) -> Result<(), Error> {
         self.walk(self.root, segments, &mut |location, node| {
             found(location, node);
             MATCH_STEPS + location.len() / 2 + node.size() / BYTES_PER_STEP

@@ -9,12 +9,12 @@ const MALFORMED: &str = "is neither HOST:PORT, nor a URL with redis://, rediss:/
 
 /// Where a server listens.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Endpoint {
+pub(crate) enum Endpoint {
     Tcp { host: String, port: u16 },
     Unix(PathBuf),
 }
 
-pub struct Address {
+pub(crate) struct Address {
     pub endpoint: Endpoint,
     pub has_tls: bool,
     pub user: Option<Vec<u8>>,
@@ -23,7 +23,7 @@ pub struct Address {
 
 impl Address {
     /// An error completes the sentence "address A …".
-    pub fn parse(text: &str) -> Result<Address, &'static str> {
+    pub(crate) fn parse(text: &str) -> Result<Address, &'static str> {
         if text.starts_with(['/', '.']) || (text.contains('/') && !text.contains([':', '@'])) {
             return Ok(Address { endpoint: Endpoint::Unix(text.into()), has_tls: false, user: None, password: None });
         }
@@ -65,7 +65,7 @@ fn tcp(authority: &str) -> Option<Endpoint> {
 
 impl Endpoint {
     /// An endpoint that the server at this one has named. An empty host is that server's own.
-    pub fn neighbour(&self, host: &str, port: &str) -> Option<Endpoint> {
+    pub(crate) fn neighbour(&self, host: &str, port: &str) -> Option<Endpoint> {
         let host = match (host, self) {
             ("", Endpoint::Tcp { host, .. }) => host,
             ("", Endpoint::Unix(_)) => "127.0.0.1",

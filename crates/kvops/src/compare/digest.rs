@@ -8,7 +8,7 @@ use crate::client::Value;
 use std::hash::{DefaultHasher, Hash, Hasher};
 
 impl Look<'_> {
-    pub async fn digest(&self, side: usize) -> u64 {
+    pub(crate) async fn digest(&self, side: usize) -> u64 {
         let ask = |command: Command| self.rounds.ask(side, command);
         let mut slices = Slices::of_unknown_size(self.rounds).await;
         let (kind, expiry) = (ask(self.command("TYPE")), ask(self.command("PEXPIRETIME")));
@@ -79,7 +79,7 @@ impl Look<'_> {
     }
 }
 
-pub fn hash(content: impl Hash) -> u64 {
+pub(crate) fn hash(content: impl Hash) -> u64 {
     let mut hasher = DefaultHasher::new();
     content.hash(&mut hasher);
     hasher.finish()

@@ -24,7 +24,7 @@ pub struct Extensions {
 
 impl Look<'_> {
     /// Compares a key that has the extension type `kind` on both sides.
-    pub async fn dumps(&self, kind: &[u8]) -> Found {
+    pub(crate) async fn dumps(&self, kind: &[u8]) -> Found {
         let unreadable = |why| Finding::Unreadable(format!("a value of the type {} cannot be compared {why}", printable(kind)));
         let estimate = self.estimate().await;
         if let Some(name) = filters::scan_command(kind).filter(|_| estimate.is_none_or(|bytes| bytes > SLICE_BYTES)) {
@@ -50,7 +50,7 @@ impl Look<'_> {
     }
 
     /// A hash of one side's payload, or only of its size if that is large.
-    pub async fn digest_of_dump(&self, side: usize, kind: &[u8]) -> u64 {
+    pub(crate) async fn digest_of_dump(&self, side: usize, kind: &[u8]) -> u64 {
         if let Some(name) = filters::scan_command(kind) {
             return self.hash_of_filter(side, name).await.unwrap_or_default();
         }

@@ -10,7 +10,7 @@ const CHUNK_BYTES_MAX: usize = 16 << 20;
 const BLOCK_BYTES: usize = 4 << 10;
 
 /// The command that reads a value of this type in chunks, if there is one.
-pub fn scan_command(kind: &[u8]) -> Option<&'static str> {
+pub(crate) fn scan_command(kind: &[u8]) -> Option<&'static str> {
     match kind {
         b"MBbloom--" => Some("BF.SCANDUMP"),
         b"MBbloomCF" => Some("CF.SCANDUMP"),
@@ -20,7 +20,7 @@ pub fn scan_command(kind: &[u8]) -> Option<&'static str> {
 
 impl Look<'_> {
     /// A hash of one side's header and bits. Equal filters have equal hashes.
-    pub async fn hash_of_filter(&self, side: usize, name: &'static str) -> Found<u64> {
+    pub(crate) async fn hash_of_filter(&self, side: usize, name: &'static str) -> Found<u64> {
         let _reservation = self.rounds.reserve(CHUNK_BYTES_MAX).await;
         let (mut hasher, mut cursor, mut pending) = (DefaultHasher::new(), 0, Vec::new());
         loop {

@@ -16,7 +16,7 @@ const COUNTED_MAX: usize = 50_000;
 const GONE: Value = Value::Integer(-2);
 
 impl Look<'_> {
-    pub async fn hash(&self) -> Found {
+    pub(crate) async fn hash(&self) -> Found {
         let estimate = self.estimate();
         let lengths = self.both(self.command("HLEN")).await?.map(|length| length.text().parse::<usize>());
         let [Ok(of_a), Ok(of_b)] = lengths else { return Err(malformed("HLEN")) };
@@ -66,7 +66,7 @@ impl Look<'_> {
     }
 
     /// False: all fields have expired, so the hash counts as absent.
-    pub async fn has_live_field(&self, side: usize) -> Found<bool> {
+    pub(crate) async fn has_live_field(&self, side: usize) -> Found<bool> {
         let (mut slices, mut cursor) = (Slices::of_unknown_size(self.rounds).await, Some(0));
         while let Some(entries) = self.scan(side, "HSCAN", &mut cursor, &mut slices).await? {
             if self.field_expiries(side, &names(&entries)).await?.iter().any(|expiry| *expiry != GONE) {
@@ -87,7 +87,7 @@ impl Look<'_> {
         }
     }
 
-    pub fn field_expiries_command(&self, fields: &[&[u8]]) -> Command {
+    pub(crate) fn field_expiries_command(&self, fields: &[&[u8]]) -> Command {
         self.command("HPEXPIRETIME").with(["FIELDS"]).with(numbers([fields.len()])).with(fields)
     }
 }

@@ -7,12 +7,12 @@
 //! sparse: 00xxxxxx (x + 1 zeros) | 01xxxxxx xxxxxxxx (x + 1 zeros) | 1vvvvvxx (x + 1 registers of v + 1)
 //! ```
 
-pub const MAGIC: &[u8] = b"HYLL";
+pub(crate) const MAGIC: &[u8] = b"HYLL";
 const HEADER_BYTES: usize = 16;
 const REGISTERS: usize = 16384;
 const DENSE_BYTES: usize = REGISTERS * 6 / 8;
 /// The longest encoding takes two bytes for each register.
-pub const BYTES_MAX: usize = HEADER_BYTES + 2 * REGISTERS;
+pub(crate) const BYTES_MAX: usize = HEADER_BYTES + 2 * REGISTERS;
 
 struct Sketch {
     /// `None`: the cache is stale.
@@ -21,7 +21,7 @@ struct Sketch {
 }
 
 /// False also if one of them is no valid HyperLogLog.
-pub fn are_same(a: &[u8], b: &[u8]) -> bool {
+pub(crate) fn are_same(a: &[u8], b: &[u8]) -> bool {
     decode(a).zip(decode(b)).is_some_and(|(a, b)| a.registers == b.registers && a.count.zip(b.count).is_none_or(|(a, b)| a == b))
 }
 

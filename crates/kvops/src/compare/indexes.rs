@@ -14,7 +14,7 @@ const OPTIONS: [&str; 6] = ["WEIGHT", "SEPARATOR", "algorithm", "data_type", "di
 /// The parts of a definition, each under the words that name it to the user.
 type Definition = BTreeMap<String, Vec<String>>;
 
-pub async fn compare(sides: &mut [Side<'_>; 2], report: &mut Report) -> Result<(), Trouble> {
+pub(crate) async fn compare(sides: &mut [Side<'_>; 2], report: &mut Report) -> Result<(), Trouble> {
     let (Some(a), Some(b)) = (definitions(&mut sides[0]).await?, definitions(&mut sides[1]).await?) else { return Ok(()) };
     for name in a.keys().chain(b.keys().filter(|name| !a.contains_key(*name))) {
         let difference = match (a.get(name), b.get(name)) {

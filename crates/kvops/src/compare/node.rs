@@ -24,7 +24,7 @@ const WINDOW_BYTES_MAX: usize = 48 << 10;
 const FRAMING_BYTES: usize = 10;
 
 /// How the servers of one side are reached.
-pub struct Access {
+pub(crate) struct Access {
     /// `A` or `B`.
     pub name: &'static str,
     pub address: Address,
@@ -34,7 +34,7 @@ pub struct Access {
 
 /// A command on one key.
 #[derive(Clone)]
-pub struct Command {
+pub(crate) struct Command {
     /// With its subcommand, after a space.
     pub name: &'static str,
     pub key: Vec<u8>,
@@ -42,11 +42,11 @@ pub struct Command {
 }
 
 impl Command {
-    pub fn new(name: &'static str, key: &[u8]) -> Command {
+    pub(crate) fn new(name: &'static str, key: &[u8]) -> Command {
         Command { name, key: key.to_vec(), arguments: Vec::new() }
     }
 
-    pub fn with(mut self, arguments: impl IntoIterator<Item = impl AsRef<[u8]>>) -> Command {
+    pub(crate) fn with(mut self, arguments: impl IntoIterator<Item = impl AsRef<[u8]>>) -> Command {
         self.arguments.extend(arguments.into_iter().map(|argument| argument.as_ref().to_vec()));
         self
     }
@@ -56,7 +56,7 @@ impl Command {
     }
 }
 
-pub struct Node {
+pub(crate) struct Node {
     pub endpoint: Endpoint,
     /// Tells whether two addresses lead to one process. Empty if the server has none.
     pub run_id: String,
@@ -75,7 +75,7 @@ pub struct Node {
 }
 
 impl Node {
-    pub async fn open(access: &Access, endpoint: Endpoint) -> Result<Node, Trouble> {
+    pub(crate) async fn open(access: &Access, endpoint: Endpoint) -> Result<Node, Trouble> {
         let label = format!("{} ({endpoint})", access.name);
         let client = connect(access, &endpoint).await.map_err(|error| format!("{label}: cannot connect: {error}"))?;
         let mut node = Node {
@@ -146,7 +146,7 @@ impl Node {
     }
 
     /// One step of SCAN: the next cursor, and keys.
-    pub async fn scan(&mut self, database: u32, cursor: u64, count: usize) -> Result<(u64, Vec<Vec<u8>>), Trouble> {
+    pub(crate) async fn scan(&mut self, database: u32, cursor: u64, count: usize) -> Result<(u64, Vec<Vec<u8>>), Trouble> {
         if !self.select(database).await? {
             return Ok((0, Vec::new()));
         }
@@ -160,7 +160,7 @@ impl Node {
     }
 
     /// The replies to these commands. A command that is paired with true follows ASKING.
-    pub async fn pipeline(&mut self, database: u32, commands: &[(&Command, bool)]) -> Result<Vec<Value>, Trouble> {
+    pub(crate) async fn pipeline(&mut self, database: u32, commands: &[(&Command, bool)]) -> Result<Vec<Value>, Trouble> {
         if !commands.is_empty() && !self.select(database).await? {
             // Nothing else is asked about a key that is absent.
             let absent =
@@ -212,14 +212,14 @@ impl Node {
     }
 
     /// The reply to a command that must not fail.
-    pub async fn demand(&mut self, words: &[&str]) -> Result<Value, Trouble> {
+    pub(crate) async fn demand(&mut self, words: &[&str]) -> Result<Value, Trouble> {
         match self.call(words).await? {
             Value::Error(error) => Err(self.fault(format!("{}: {}", words[0], printable(&error)))),
             reply => Ok(reply),
         }
     }
 
-    pub async fn call(&mut self, words: &[impl AsRef<[u8]>]) -> Result<Value, Trouble> {
+    pub(crate) async fn call(&mut self, words: &[impl AsRef<[u8]>]) -> Result<Value, Trouble> {
         self.client.queue(words);
         self.reply().await
     }
@@ -228,7 +228,7 @@ impl Node {
         within(self.timeout, self.client.reply()).await.map_err(|error| self.fault(error))
     }
 
-    pub fn fault(&self, why: impl Display) -> Trouble {
+    pub(crate) fn fault(&self, why: impl Display) -> Trouble {
         format!("{}: {why}", self.label)
     }
 }

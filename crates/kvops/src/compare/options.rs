@@ -1,5 +1,7 @@
 //! The command line of `--compare`, and what it means for each side.
 
+#![allow(rustdoc::broken_intra_doc_links, reason = "the comments are the text of --help")]
+
 use super::Trouble;
 use super::address::Address;
 use super::node::Access;

@@ -10,7 +10,7 @@ use std::io::{self, Write};
 use std::time::Duration;
 
 /// Of the two sides.
-pub const NAMES: [&str; 2] = ["A", "B"];
+pub(crate) const NAMES: [&str; 2] = ["A", "B"];
 /// Longest name or error that is shown whole.
 const SHOWN_BYTES_MAX: usize = 256;
 /// SCAN may return a key twice. So many listed keys are remembered, in order to list them once.
@@ -18,14 +18,14 @@ const REMEMBERED_MAX: usize = 100_000;
 
 /// Why a key is listed.
 #[derive(Clone, Copy)]
-pub enum Kind {
+pub(crate) enum Kind {
     Different,
     /// It differed at each look, but both sides changed between the looks.
     Changing,
     Unreadable,
 }
 
-pub struct Report {
+pub(crate) struct Report {
     /// Hidden unless standard error is a terminal.
     bar: ProgressBar,
     /// Keys that the scans of each side have returned.
@@ -39,19 +39,19 @@ pub struct Report {
 
 impl Report {
     /// `keys`: how many both sides have together.
-    pub fn new(keys: u64) -> Report {
+    pub(crate) fn new(keys: u64) -> Report {
         let style = ProgressStyle::with_template("{wide_bar} {percent}% of {human_len} keys in A and B, {eta} left");
         let bar = ProgressBar::new(keys).with_style(style.expect("a valid template")).with_finish(ProgressFinish::AndClear);
         bar.enable_steady_tick(Duration::from_millis(200));
         Report { bar, scanned: [0; 2], listed: [0; 3], has_different_index: false, remembered: HashSet::new() }
     }
 
-    pub fn count_scanned(&mut self, side: usize, keys: usize) {
+    pub(crate) fn count_scanned(&mut self, side: usize, keys: usize) {
         self.scanned[side] += keys as u64;
         self.bar.inc(keys as u64);
     }
 
-    pub fn list(&mut self, kind: Kind, database: u32, key: &[u8], text: &str) -> Result<(), Trouble> {
+    pub(crate) fn list(&mut self, kind: Kind, database: u32, key: &[u8], text: &str) -> Result<(), Trouble> {
         let hash = self.remembered.hasher().hash_one((database, key));
         if self.remembered.contains(&hash) {
             return Ok(());
@@ -64,17 +64,17 @@ impl Report {
         self.bar.suspend(|| print(&format!("{word:<10} db{database} {}: {text}", quoted(key))))
     }
 
-    pub fn list_index(&mut self, name: &[u8], text: &str) -> Result<(), Trouble> {
+    pub(crate) fn list_index(&mut self, name: &[u8], text: &str) -> Result<(), Trouble> {
         self.has_different_index = true;
         self.bar.suspend(|| print(&format!("different  index {}: {text}", quoted(name))))
     }
 
-    pub fn has_differences(&self) -> bool {
+    pub(crate) fn has_differences(&self) -> bool {
         self.has_different_index || self.listed[Kind::Different as usize] > 0
     }
 
     /// Prints the summary.
-    pub fn finish(self, allows_changing: bool) -> Result<Verdict, Trouble> {
+    pub(crate) fn finish(self, allows_changing: bool) -> Result<Verdict, Trouble> {
         self.bar.finish_and_clear();
         let ([a, b], [different, changing, unreadable]) = (self.scanned, self.listed);
         let (verdict, sentence) = match self.listed {
@@ -95,18 +95,18 @@ fn print(line: &str) -> Result<(), Trouble> {
 }
 
 /// Prints a line on standard error. If that fails, there is nobody to tell.
-pub fn say(line: &str) {
+pub(crate) fn say(line: &str) {
     let _ = writeln!(io::stderr(), "{line}");
 }
 
 /// A name in quotes, as redis-cli reads it.
-pub fn quoted(name: &[u8]) -> String {
+pub(crate) fn quoted(name: &[u8]) -> String {
     let (shown, rest) = shortened(name);
     format!("\"{}\"{rest}", shown.escape_ascii())
 }
 
 /// A server's text without anything that a terminal would interpret.
-pub fn printable(text: impl AsRef<[u8]>) -> String {
+pub(crate) fn printable(text: impl AsRef<[u8]>) -> String {
     let (shown, rest) = shortened(text.as_ref());
     shown.escape_ascii().to_string().replace("\\'", "'") + &rest
 }

@@ -17,7 +17,7 @@ use std::task::Poll;
 const ROUND_BYTES_MAX: usize = 4 << 20;
 
 #[derive(Default)]
-pub struct Rounds {
+pub(crate) struct Rounds {
     queues: [RefCell<Queue>; 2],
     /// The sum of all reservations.
     reserved_bytes: Cell<usize>,
@@ -31,14 +31,14 @@ struct Queue {
 }
 
 /// The right to ask for so many bytes in each round, until this is dropped.
-pub struct Reservation<'a> {
+pub(crate) struct Reservation<'a> {
     rounds: &'a Rounds,
     bytes: usize,
 }
 
 impl Rounds {
     /// Runs the futures to their ends, and returns their results in order.
-    pub async fn run<T>(
+    pub(crate) async fn run<T>(
         &self,
         [a, b]: &mut [Side<'_>; 2],
         database: u32,
@@ -54,7 +54,7 @@ impl Rounds {
     }
 
     /// Queues a command at once, so that several can go in one round before the first is awaited.
-    pub fn ask(&self, side: usize, command: Command) -> impl Future<Output = Value> + use<> {
+    pub(crate) fn ask(&self, side: usize, command: Command) -> impl Future<Output = Value> + use<> {
         let (reply, mut queue) = (Rc::new(Cell::new(None)), self.queues[side].borrow_mut());
         queue.commands.push(command);
         queue.replies.push(reply.clone());
@@ -62,7 +62,7 @@ impl Rounds {
     }
 
     /// Waits until the rounds have room for so many bytes. More than a round holds are granted when nothing else is reserved.
-    pub async fn reserve(&self, bytes: usize) -> Reservation<'_> {
+    pub(crate) async fn reserve(&self, bytes: usize) -> Reservation<'_> {
         let bytes = bytes.min(ROUND_BYTES_MAX);
         poll_fn(|_| if self.reserved_bytes.get() + bytes <= ROUND_BYTES_MAX { Poll::Ready(()) } else { Poll::Pending }).await;
         self.reserved_bytes.set(self.reserved_bytes.get() + bytes);
@@ -85,7 +85,7 @@ impl Drop for Reservation<'_> {
 }
 
 /// The results of all futures, in order. Each poll polls every future that has not ended, woken or not.
-pub async fn join_all<T>(futures: impl Iterator<Item = impl Future<Output = T>>) -> Vec<T> {
+pub(crate) async fn join_all<T>(futures: impl Iterator<Item = impl Future<Output = T>>) -> Vec<T> {
     let mut running: Vec<_> = futures.map(Box::pin).enumerate().collect();
     let mut results: Vec<Option<T>> = running.iter().map(|_| None).collect();
     poll_fn(|context| {

@@ -15,7 +15,7 @@ const REDIRECTS_MAX: u32 = 16;
 /// Each further redirect waits this much longer, so that the nodes can come to agree.
 const REDIRECT_PAUSE: Duration = Duration::from_millis(10);
 
-pub struct Side<'a> {
+pub(crate) struct Side<'a> {
     access: &'a Access,
     /// The first is the one that the user has named. If that is a cluster's replica, it stands in for its primary.
     pub nodes: Vec<Node>,
@@ -38,7 +38,7 @@ struct Routed {
 }
 
 impl<'a> Side<'a> {
-    pub async fn open(access: &'a Access) -> Result<Side<'a>, Trouble> {
+    pub(crate) async fn open(access: &'a Access) -> Result<Side<'a>, Trouble> {
         let mut nodes = vec![Node::open(access, access.address.endpoint.clone()).await?];
         let (mut routes, mut owners) = (Vec::new(), Vec::new());
         if nodes[0].is_clustered {
@@ -59,12 +59,12 @@ impl<'a> Side<'a> {
     }
 
     /// How many keys the scans will find, if none come or go.
-    pub fn keys(&self) -> u64 {
+    pub(crate) fn keys(&self) -> u64 {
         self.scanned.iter().flat_map(|node| self.nodes[*node].keys.values().copied()).fold(0, u64::saturating_add)
     }
 
     /// Whether a slot has another node than at the start. Its keys may then have escaped the scans.
-    pub async fn has_moved_slots(&mut self) -> Result<bool, Trouble> {
+    pub(crate) async fn has_moved_slots(&mut self) -> Result<bool, Trouble> {
         if self.has_heard_ask {
             say(&format!(
                 "Warning: a slot of {} is being migrated. Keys that moved during the scan may be missed.",
@@ -75,7 +75,7 @@ impl<'a> Side<'a> {
     }
 
     /// The replies to these commands, in their order. None of them is a redirect.
-    pub async fn ask(&mut self, database: u32, commands: &[Command]) -> Result<Vec<Value>, Trouble> {
+    pub(crate) async fn ask(&mut self, database: u32, commands: &[Command]) -> Result<Vec<Value>, Trouble> {
         let mut replies = vec![Value::Nil; commands.len()];
         let route = |(index, command): (usize, &Command)| {
             let node = if self.routes.is_empty() { 0 } else { self.routes[slot_of(&command.key)] };
@@ -127,7 +127,7 @@ impl<'a> Side<'a> {
 }
 
 /// A primary and its replica in one cluster have all other shards in common, and comparing those would prove nothing.
-pub fn leave_out_shared_nodes(sides: &mut [Side<'_>; 2]) {
+pub(crate) fn leave_out_shared_nodes(sides: &mut [Side<'_>; 2]) {
     let identity = |node: &Node| if node.run_id.is_empty() { node.endpoint.to_string() } else { node.run_id.clone() };
     let [a, b] = sides.each_ref().map(|side| side.nodes.iter().map(identity).collect::<BTreeSet<_>>());
     if a == b {

@@ -12,7 +12,7 @@ use crate::client::Value;
 const ID_MAX: &[u8] = b"18446744073709551615-18446744073709551615";
 
 impl Look<'_> {
-    pub async fn stream(&self) -> Found {
+    pub(crate) async fn stream(&self) -> Found {
         let (_, mut slices) = self.measure("XLEN").await?;
         let (infos, groups) = (self.both(self.command("XINFO STREAM")), self.both(self.command("XINFO GROUPS")));
         same_fields(&["last-generated-id", "entries-added", "max-deleted-entry-id"], "", infos.await?.each_ref())?;

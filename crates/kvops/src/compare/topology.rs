@@ -6,9 +6,9 @@ use super::node::Node;
 use crate::client::Value;
 use std::collections::BTreeMap;
 
-pub const SLOTS: usize = 16384;
+pub(crate) const SLOTS: usize = 16384;
 
-pub struct Topology {
+pub(crate) struct Topology {
     /// By their ids. Those without slots are included: one that imports its first slot has keys already.
     pub primaries: BTreeMap<String, Endpoint>,
     /// The id of each slot's primary.
@@ -19,7 +19,7 @@ pub struct Topology {
 }
 
 impl Topology {
-    pub async fn read(node: &mut Node) -> Result<Topology, Trouble> {
+    pub(crate) async fn read(node: &mut Node) -> Result<Topology, Trouble> {
         let (nodes, slots) = (node.demand(&["CLUSTER", "NODES"]).await?, node.demand(&["CLUSTER", "SLOTS"]).await?);
         let topology = Topology::parse(&node.endpoint, &nodes.text(), &slots);
         let topology = topology.ok_or_else(|| node.fault("its description of the cluster is malformed"))?;
@@ -56,7 +56,7 @@ impl Topology {
     }
 }
 
-pub fn slot_of(key: &[u8]) -> usize {
+pub(crate) fn slot_of(key: &[u8]) -> usize {
     static CRC: crc::Crc<u16> = crc::Crc::<u16>::new(&crc::CRC_16_XMODEM);
     let tag = key.iter().position(|byte| *byte == b'{').and_then(|open| {
         let rest = &key[open + 1..];

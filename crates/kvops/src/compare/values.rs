@@ -17,7 +17,7 @@ use std::time::Instant;
 /// So much of a string is read before its length is known.
 const HEAD_BYTES: usize = 2 << 10;
 /// The size at which a slice aims. One element is always read whole.
-pub const SLICE_BYTES: usize = 256 << 10;
+pub(crate) const SLICE_BYTES: usize = 256 << 10;
 /// Most elements of the first slice, whose size rests on the server's estimate, and of any slice.
 const SLICE_ELEMENTS_FIRST: usize = 32;
 const SLICE_ELEMENTS_MAX: usize = 512;
@@ -26,7 +26,7 @@ const SLICE_ELEMENTS_MAX: usize = 512;
 const OF_CHANGED_KEYS: [&str; 4] = ["WRONGTYPE", "NOGROUP", "ERR no such key", "ERR not found"];
 
 /// Why a key does not count as the same.
-pub enum Finding {
+pub(crate) enum Finding {
     Difference {
         text: String,
         /// A hash of the place of the difference, and of what both sides have there.
@@ -37,9 +37,9 @@ pub enum Finding {
     Trouble(Trouble),
 }
 
-pub type Found<T = ()> = Result<T, Finding>;
+pub(crate) type Found<T = ()> = Result<T, Finding>;
 
-pub struct Look<'a> {
+pub(crate) struct Look<'a> {
     pub rounds: &'a Rounds,
     pub key: &'a [u8],
     pub tolerance_ms: u32,
@@ -47,17 +47,17 @@ pub struct Look<'a> {
 }
 
 /// How many elements to ask for next.
-pub struct Slices<'a> {
+pub(crate) struct Slices<'a> {
     pub count: usize,
     _reservation: Reservation<'a>,
 }
 
 /// Of the differences in a set or a hash, the one with the smallest member: the order of a scan may vary between looks.
 #[derive(Default)]
-pub struct Smallest(Option<(Vec<u8>, Finding)>);
+pub(crate) struct Smallest(Option<(Vec<u8>, Finding)>);
 
 impl<'a> Look<'a> {
-    pub async fn compare(&self) -> Found {
+    pub(crate) async fn compare(&self) -> Found {
         let (types, expiries) = (self.both(self.command("TYPE")), self.both(self.command("PEXPIRETIME")));
         let (mut types, expiries) = (types.await?, expiries.await?);
         if self.same_outside(&types, &expiries).is_err() {
@@ -170,7 +170,7 @@ impl<'a> Look<'a> {
     }
 
     /// The next items of one side's set or hash, at least one. `None`, also in `cursor`: the scan has ended.
-    pub async fn scan(
+    pub(crate) async fn scan(
         &self,
         side: usize,
         name: &'static str,
@@ -191,27 +191,27 @@ impl<'a> Look<'a> {
     }
 
     /// The number of elements, which `name` tells and which must be the same on both sides, and the plan for reading them.
-    pub async fn measure(&self, name: &'static str) -> Found<(usize, Slices<'a>)> {
+    pub(crate) async fn measure(&self, name: &'static str) -> Found<(usize, Slices<'a>)> {
         let estimate = self.estimate();
         let length = same_length(self.both(self.command(name)).await?)?;
         Ok((length, self.plan(length, estimate.await).await))
     }
 
     /// Queues the question for the value's size, bytes. `None`: both servers refuse MEMORY, as hosted ones may.
-    pub fn estimate(&self) -> impl Future<Output = Option<usize>> {
+    pub(crate) fn estimate(&self) -> impl Future<Output = Option<usize>> {
         let [a, b] = [0, 1].map(|side| self.rounds.ask(side, self.command("MEMORY USAGE")));
         async { [a.await, b.await].iter().filter_map(|reply| reply.text().parse().ok()).max() }
     }
 
     /// The slices for a value of `length` elements. Without an estimate they begin with one element.
-    pub async fn plan(&self, length: usize, estimate: Option<usize>) -> Slices<'a> {
+    pub(crate) async fn plan(&self, length: usize, estimate: Option<usize>) -> Slices<'a> {
         let element_bytes = estimate.map_or(SLICE_BYTES, |bytes| bytes / length.max(1)).max(1);
         let reservation = self.rounds.reserve(estimate.unwrap_or(SLICE_BYTES).min(SLICE_BYTES).max(element_bytes)).await;
         Slices { count: (SLICE_BYTES / element_bytes).clamp(1, SLICE_ELEMENTS_FIRST), _reservation: reservation }
     }
 
     /// The replies are milliseconds since 1970, -1 for no expiry, or -2 for what is gone.
-    pub fn same_expiry(&self, place: impl Fn() -> String, replies: [&Value; 2]) -> Found {
+    pub(crate) fn same_expiry(&self, place: impl Fn() -> String, replies: [&Value; 2]) -> Found {
         let [&Value::Integer(a), &Value::Integer(b)] = replies else { return Err(malformed("PEXPIRETIME")) };
         if a == b || (a >= 0 && b >= 0 && a.abs_diff(b) <= self.tolerance_ms.into()) {
             return Ok(());
@@ -221,22 +221,22 @@ impl<'a> Look<'a> {
         Err(difference(format!("{} is {} in A, {} in B{apart}", place(), shown(a), shown(b)), place(), &[a, b]))
     }
 
-    pub fn command(&self, name: &'static str) -> Command {
+    pub(crate) fn command(&self, name: &'static str) -> Command {
         Command::new(name, self.key)
     }
 
     /// Queues a command for both sides.
-    pub fn both(&self, command: Command) -> impl Future<Output = Found<[Value; 2]>> {
+    pub(crate) fn both(&self, command: Command) -> impl Future<Output = Found<[Value; 2]>> {
         let (a, b) = (self.one(0, command.clone()), self.one(1, command));
         async { Ok([a.await?, b.await?]) }
     }
 
-    pub fn one(&self, side: usize, command: Command) -> impl Future<Output = Found<Value>> {
+    pub(crate) fn one(&self, side: usize, command: Command) -> impl Future<Output = Found<Value>> {
         let (name, reply) = (command.name, self.rounds.ask(side, command));
         async move { self.checked(side, name, reply.await) }
     }
 
-    pub fn checked(&self, side: usize, name: &str, reply: Value) -> Found<Value> {
+    pub(crate) fn checked(&self, side: usize, name: &str, reply: Value) -> Found<Value> {
         match reply {
             Value::Error(error) if OF_CHANGED_KEYS.iter().any(|code| error.starts_with(code)) => Err(changed()),
             Value::Error(error) => {
@@ -248,12 +248,12 @@ impl<'a> Look<'a> {
 }
 
 impl<'a> Slices<'a> {
-    pub async fn of_unknown_size(rounds: &'a Rounds) -> Slices<'a> {
+    pub(crate) async fn of_unknown_size(rounds: &'a Rounds) -> Slices<'a> {
         Slices { count: 1, _reservation: rounds.reserve(SLICE_BYTES).await }
     }
 
     /// Sizes the next slice by the replies for the last one.
-    pub fn adapt(&mut self, replies: &[Value]) {
+    pub(crate) fn adapt(&mut self, replies: &[Value]) {
         fn bytes(value: &Value) -> usize {
             size_of::<Value>() + value.bytes().len() + value.items().iter().map(bytes).sum::<usize>()
         }
@@ -263,24 +263,24 @@ impl<'a> Slices<'a> {
 }
 
 impl Smallest {
-    pub fn offer(&mut self, member: &[u8], finding: Finding) {
+    pub(crate) fn offer(&mut self, member: &[u8], finding: Finding) {
         if self.0.as_ref().is_none_or(|(smallest, _)| member < &smallest[..]) {
             self.0 = Some((member.to_vec(), finding));
         }
     }
 
-    pub fn result(self) -> Found {
+    pub(crate) fn result(self) -> Found {
         self.0.map_or(Ok(()), |(_, finding)| Err(finding))
     }
 }
 
 /// `contents` is what each side has at `place`.
-pub fn difference(text: String, place: impl Hash, contents: &[impl Hash; 2]) -> Finding {
+pub(crate) fn difference(text: String, place: impl Hash, contents: &[impl Hash; 2]) -> Finding {
     Finding::Difference { text, fingerprint: hash((place, contents)) }
 }
 
 /// For numbers and names, which may be shown.
-pub fn same(place: &str, [a, b]: [&Value; 2]) -> Found {
+pub(crate) fn same(place: &str, [a, b]: [&Value; 2]) -> Found {
     let shown = |value: &Value| if let Value::Integer(number) = value { number.to_string() } else { printable(value.bytes()) };
     if a == b { Ok(()) } else { Err(difference(format!("{place} is {} in A, {} in B", shown(a), shown(b)), place, &[a, b])) }
 }
@@ -301,7 +301,7 @@ fn same_bytes(start: usize, slices: &[Value; 2]) -> Found {
 }
 
 /// The items of a reply, which has so many unless the key has changed.
-pub fn exactly(reply: &Value, count: usize) -> Found<&[Value]> {
+pub(crate) fn exactly(reply: &Value, count: usize) -> Found<&[Value]> {
     Some(reply.items()).filter(|items| items.len() == count).ok_or_else(changed)
 }
 
@@ -310,10 +310,10 @@ fn changed() -> Finding {
     difference("it changed while it was read".to_owned(), Instant::now(), &[(); 2])
 }
 
-pub fn malformed(name: &str) -> Finding {
+pub(crate) fn malformed(name: &str) -> Finding {
     Finding::Trouble(format!("a reply to {name} is malformed"))
 }
 
-pub fn numbers<const N: usize>(numbers: [usize; N]) -> [String; N] {
+pub(crate) fn numbers<const N: usize>(numbers: [usize; N]) -> [String; N] {
     numbers.map(|number| number.to_string())
 }

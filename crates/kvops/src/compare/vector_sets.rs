@@ -8,7 +8,7 @@ use crate::client::Value;
 
 impl Look<'_> {
     /// Both have as many elements, so they are the same if one has all of the other's.
-    pub async fn vector_set(&self) -> Found {
+    pub(crate) async fn vector_set(&self) -> Found {
         let infos = self.both(self.command("VINFO")).await?;
         for name in ["quant-type", "vector-dim", "projection-input-dim"] {
             if let [Some(a), Some(b)] = infos.each_ref().map(|info| info.field(name)) {
@@ -33,7 +33,7 @@ impl Look<'_> {
         }
     }
 
-    pub async fn digest_of_vector_set(&self, side: usize, slices: &mut Slices<'_>) -> u64 {
+    pub(crate) async fn digest_of_vector_set(&self, side: usize, slices: &mut Slices<'_>) -> u64 {
         let (mut digest, mut last) = (hash(self.rounds.ask(side, self.command("VINFO")).await), None);
         loop {
             let names = self.rounds.ask(side, self.range(last.as_ref(), slices.count)).await;

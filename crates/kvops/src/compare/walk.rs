@@ -60,7 +60,7 @@ struct Walk<'a, 'b> {
     suspects_bytes: usize,
 }
 
-pub async fn compare_all(
+pub(crate) async fn compare_all(
     sides: &mut [Side<'_>; 2],
     options: &Options,
     extensions: Extensions,

@@ -12,7 +12,7 @@ use std::net::IpAddr;
 
 /// What is known of an HTTP connection.
 #[derive(Clone, Copy)]
-pub struct Caller {
+pub(crate) struct Caller {
     pub addresses: Addresses,
     pub needs_certificate: bool,
     /// It has shown a certificate that the node trusts.
@@ -20,7 +20,7 @@ pub struct Caller {
 }
 
 /// The connections on which one request is answered, logged in as its user.
-pub struct Clients {
+pub(crate) struct Clients {
     pub node: Client,
     /// `None`: there is no embedded Sentinel, or it has ended or does not know the user.
     pub sentinel: Option<Client>,
@@ -31,7 +31,7 @@ struct Credentials {
     password: Vec<u8>,
 }
 
-pub async fn log_in(node: &Node, caller: Caller, headers: &HeaderMap) -> Result<Clients, Refusal> {
+pub(crate) async fn log_in(node: &Node, caller: Caller, headers: &HeaderMap) -> Result<Clients, Refusal> {
     if caller.needs_certificate && !caller.has_certificate {
         return Err(Refusal(StatusCode::FORBIDDEN, "A client certificate is needed, because tls-auth-clients is yes.".into()));
     }

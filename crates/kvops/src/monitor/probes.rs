@@ -11,12 +11,12 @@ use std::time::Duration;
 const CORE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Whether the loops of all cores turn. They do during a load and beside a long script too.
-pub async fn alive(node: &Node) -> Result<Response, Refusal> {
+pub(crate) async fn alive(node: &Node) -> Result<Response, Refusal> {
     ask_cores(node).await.map(|_| text_response("alive"))
 }
 
 /// Whether clients should be sent here. `query` may ask for a role.
-pub async fn ready(node: &Node, query: &str) -> Result<Response, Refusal> {
+pub(crate) async fn ready(node: &Node, query: &str) -> Result<Response, Refusal> {
     let mut wanted = None;
     for (name, value) in form_urlencoded::parse(query.as_bytes()) {
         wanted = Some(match (&*name, &*value) {

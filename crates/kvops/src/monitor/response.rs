@@ -6,7 +6,7 @@ use hyper::StatusCode;
 use hyper::header::{self, HeaderValue};
 use std::io;
 
-pub type Response = hyper::Response<Full<Bytes>>;
+pub(crate) type Response = hyper::Response<Full<Bytes>>;
 
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; base-uri 'none'; \
                       form-action 'self'; frame-ancestors 'none'";
@@ -35,7 +35,7 @@ impl From<Refusal> for Response {
     }
 }
 
-pub fn response(content_type: &'static str, body: impl Into<Bytes>) -> Response {
+pub(crate) fn response(content_type: &'static str, body: impl Into<Bytes>) -> Response {
     let mut response = Response::new(Full::new(body.into()));
     let headers = [
         (header::CONTENT_TYPE, content_type),
@@ -49,6 +49,6 @@ pub fn response(content_type: &'static str, body: impl Into<Bytes>) -> Response 
 }
 
 /// One line of plain text.
-pub fn text_response(line: impl Into<String>) -> Response {
+pub(crate) fn text_response(line: impl Into<String>) -> Response {
     response("text/plain; charset=utf-8", line.into() + "\n")
 }

@@ -11,7 +11,7 @@ use std::time::Duration;
 /// Longer than Prometheus waits by default. A node under `CLIENT PAUSE ALL` answers nothing.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(15);
 
-pub async fn answer(node: &Node, caller: Caller, request: Parts) -> Response {
+pub(crate) async fn answer(node: &Node, caller: Caller, request: Parts) -> Response {
     let answered = within(ANSWER_TIMEOUT, async { Ok(route(node, caller, &request).await) }).await;
     answered.map_err(Refusal::from).flatten().unwrap_or_else(Response::from)
 }

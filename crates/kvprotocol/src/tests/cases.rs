@@ -4,7 +4,7 @@ use super::verdict::Verdict;
 use crate::ProtocolError::{self, *};
 use crate::limits::{LINE_BYTES_MAX, Limits, UNAUTHENTICATED_BULK_BYTES_MAX};
 
-pub struct Case {
+pub(crate) struct Case {
     pub name: &'static str,
     pub stream: Vec<u8>,
     pub limits: Limits,
@@ -260,7 +260,7 @@ fn errors() -> Vec<Case> {
     cases
 }
 
-pub fn all() -> Vec<Case> {
+pub(crate) fn all() -> Vec<Case> {
     let mut complete = complete();
     for case in &mut complete {
         case.expected.consumed = case.stream.len();

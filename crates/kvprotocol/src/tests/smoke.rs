@@ -11,14 +11,14 @@ const SEED: u64 = 0x6b76_636f_7265_0001;
 const SEED_BYTES_MAX: usize = 400;
 
 /// Xorshift: all the randomness a test needs, the same on every machine.
-pub struct Random(u64);
+pub(crate) struct Random(u64);
 
 impl Random {
-    pub fn new(seed: u64) -> Self {
+    pub(crate) fn new(seed: u64) -> Self {
         Random(seed)
     }
 
-    pub fn below(&mut self, bound: usize) -> usize {
+    pub(crate) fn below(&mut self, bound: usize) -> usize {
         self.0 ^= self.0 << 13;
         self.0 ^= self.0 >> 7;
         self.0 ^= self.0 << 17;
@@ -26,12 +26,12 @@ impl Random {
     }
 }
 
-pub fn seeds() -> Vec<Vec<u8>> {
+pub(crate) fn seeds() -> Vec<Vec<u8>> {
     cases::all().into_iter().map(|case| case.stream).filter(|stream| (1..SEED_BYTES_MAX).contains(&stream.len())).collect()
 }
 
 /// One or two seeds, changed in up to four places.
-pub fn mutated(seeds: &[Vec<u8>], random: &mut Random) -> Vec<u8> {
+pub(crate) fn mutated(seeds: &[Vec<u8>], random: &mut Random) -> Vec<u8> {
     const TOKENS: [&[u8]; 22] = [
         b"\r\n",
         b"\r",

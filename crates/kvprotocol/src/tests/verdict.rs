@@ -2,6 +2,8 @@
 //!
 //! Used by the unit tests and by the fuzz target.
 
+#![cfg_attr(any(test, not(feature = "fuzz")), allow(unreachable_pub, reason = "a target in fuzz/ uses this"))]
+
 use crate::{Args, Limits, Parsed, Parser, ProtocolError};
 
 /// What the parser finds in a stream.

@@ -32,7 +32,7 @@ pub(super) enum HandshakeStage {
 
 impl HandshakeStage {
     /// The line to log if the connection closes before the reply.
-    pub fn no_response(self) -> &'static str {
+    pub(crate) fn no_response(self) -> &'static str {
         match self {
             HandshakeStage::Psync => "Master did not reply to PSYNC, will try later",
             _ => "Master did not respond to command during SYNC handshake",

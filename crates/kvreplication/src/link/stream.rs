@@ -40,22 +40,22 @@ pub(super) struct Stream {
 pub(super) struct NoLine;
 
 impl Stream {
-    pub fn clear(&mut self) {
+    pub(crate) fn clear(&mut self) {
         *self = Stream { bytes: std::mem::take(&mut self.bytes), ..Stream::default() };
         self.bytes.clear();
         self.bytes.shrink_to(KEPT_BYTES_MAX);
     }
 
-    pub fn receive(&mut self, bytes: &[u8]) {
+    pub(crate) fn receive(&mut self, bytes: &[u8]) {
         self.bytes.extend_from_slice(bytes);
     }
 
-    pub fn waiting(&self) -> &[u8] {
+    pub(crate) fn waiting(&self) -> &[u8] {
         self.bytes.get(self.at..).unwrap_or_default()
     }
 
     /// The next line without its end; `None`: its end was not received yet.
-    pub fn line(&mut self, bytes_max: usize) -> Result<Option<Vec<u8>>, NoLine> {
+    pub(crate) fn line(&mut self, bytes_max: usize) -> Result<Option<Vec<u8>>, NoLine> {
         let waiting = self.waiting();
         match memchr::memchr(b'\n', waiting) {
             Some(end) if end <= bytes_max => {
@@ -80,7 +80,7 @@ impl Stream {
     }
 
     /// The next bytes, at most `bytes_max`.
-    pub fn take(&mut self, bytes_max: usize) -> Vec<u8> {
+    pub(crate) fn take(&mut self, bytes_max: usize) -> Vec<u8> {
         let waiting = self.waiting();
         let taken = waiting[..waiting.len().min(bytes_max)].to_vec();
         self.use_up(taken.len());
@@ -110,7 +110,7 @@ impl Stream {
     }
 
     /// Drops an incomplete command or MULTI at the end, when the connection is lost. True: commands of a MULTI were fetched already.
-    pub fn drop_unfinished(&mut self) -> bool {
+    pub(crate) fn drop_unfinished(&mut self) -> bool {
         let in_block = self.in_block;
         self.bytes.truncate(self.boundary);
         self.at = self.boundary;

@@ -30,26 +30,26 @@ enum End {
 }
 
 impl Transfer {
-    pub fn new(goal: Option<(ReplId, Offset)>, now: i64) -> Transfer {
+    pub(crate) fn new(goal: Option<(ReplId, Offset)>, now: i64) -> Transfer {
         Transfer { goal, end: End::Unknown, to: LoadTo::Disk, began_ms: now, read: 0, is_cut_off: false }
     }
 
-    pub fn history(&self) -> Option<ReplId> {
+    pub(crate) fn history(&self) -> Option<ReplId> {
         self.goal.map(|(id, _)| id)
     }
 
     /// Whether the first line was received.
-    pub fn has_begun(&self) -> bool {
+    pub(crate) fn has_begun(&self) -> bool {
         !matches!(self.end, End::Unknown)
     }
 
     /// Whether it is being loaded while it is received.
-    pub fn is_loading(&self) -> bool {
+    pub(crate) fn is_loading(&self) -> bool {
         self.has_begun() && self.to != LoadTo::Disk
     }
 
     /// `master_sync_total_bytes`.
-    pub fn total(&self) -> i64 {
+    pub(crate) fn total(&self) -> i64 {
         match self.end {
             End::Unknown => -1,
             End::After(bytes) => i64::try_from(bytes).unwrap_or(i64::MAX),
@@ -58,7 +58,7 @@ impl Transfer {
     }
 
     /// The line to log if the connection closes before the data set is complete.
-    pub fn broken_line(&self, reason: &str) -> String {
+    pub(crate) fn broken_line(&self, reason: &str) -> String {
         match self.has_begun() {
             false => format!("I/O error reading bulk count from MASTER: {reason}"),
             true if self.is_loading() => format!("Failed trying to load the MASTER synchronization DB from socket: {reason}"),

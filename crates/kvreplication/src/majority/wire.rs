@@ -90,23 +90,23 @@ impl<T: Display> Display for Optional<T> {
 pub(super) struct Words<'a>(&'a str);
 
 impl<'a> Words<'a> {
-    pub fn of(text: &'a [u8]) -> Option<Words<'a>> {
+    pub(crate) fn of(text: &'a [u8]) -> Option<Words<'a>> {
         let is_plain = text.len() <= MESSAGE_BYTES_MAX && text.iter().all(|byte| (b' '..=b'~').contains(byte));
         std::str::from_utf8(text).ok().filter(|_| is_plain).map(Words)
     }
 
-    pub fn word(&mut self) -> Option<&'a str> {
+    pub(crate) fn word(&mut self) -> Option<&'a str> {
         let (word, rest) = self.0.split_once(' ')?;
         self.0 = rest;
         Some(word)
     }
 
-    pub fn number(&mut self) -> Option<u64> {
+    pub(crate) fn number(&mut self) -> Option<u64> {
         self.word()?.parse().ok().filter(|number| *number < NUMBER_MAX)
     }
 
     /// A word that can stand in a field of INFO.
-    pub fn name(&mut self) -> Option<String> {
+    pub(crate) fn name(&mut self) -> Option<String> {
         self.word().filter(|word| (1..=NAME_BYTES_MAX).contains(&word.len()) && !word.contains([',', '='])).map(str::to_owned)
     }
 
@@ -118,7 +118,7 @@ impl<'a> Words<'a> {
         if self.0.starts_with("- ") { self.word().map(|_| None) } else { read(self).map(Some) }
     }
 
-    pub fn status(&mut self) -> Option<Status> {
+    pub(crate) fn status(&mut self) -> Option<Status> {
         Some(Status {
             id: MemberId(self.number()?),
             term: self.number()?,

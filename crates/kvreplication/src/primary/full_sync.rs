@@ -31,7 +31,7 @@ pub(super) enum Snapshot {
 }
 
 impl Snapshot {
-    pub fn is_streamed(self) -> bool {
+    pub(crate) fn is_streamed(self) -> bool {
         matches!(self, Snapshot::Streamed { .. })
     }
 }

@@ -89,7 +89,7 @@ impl Input {
     /// Parses bytes from the replica and passes its acknowledgements to `seen`. Replicas send only acknowledgements and empty
     /// lines. As in Redis, a command that needs a reply is an error. An incomplete command has the same size limit as for an
     /// unauthenticated client.
-    pub fn acks(&mut self, bytes: &[u8], mut seen: impl FnMut(Ack)) -> Result<(), Nonsense> {
+    pub(crate) fn acks(&mut self, bytes: &[u8], mut seen: impl FnMut(Ack)) -> Result<(), Nonsense> {
         let (limits, mut args, mut at) = (Limits::default().for_client(false), Args::new(), 0);
         self.bytes.extend_from_slice(bytes);
         loop {
@@ -149,7 +149,7 @@ fn vouched(word: &[u8]) -> Option<(member::Ack, u64)> {
 }
 
 impl Replica {
-    pub fn new(about: About, is_old: bool, state: State, now: i64) -> Replica {
+    pub(crate) fn new(about: About, is_old: bool, state: State, now: i64) -> Replica {
         Replica {
             about,
             is_old,
@@ -169,26 +169,26 @@ impl Replica {
         }
     }
 
-    pub fn contents(&self) -> Contents {
+    pub(crate) fn contents(&self) -> Contents {
         self.about.contents
     }
 
-    pub fn name(&self) -> String {
+    pub(crate) fn name(&self) -> String {
         self.about.name()
     }
 
     /// Whether the backlog has to keep the stream from `place` on for this replica.
-    pub fn needs_stream(&self) -> bool {
+    pub(crate) fn needs_stream(&self) -> bool {
         let begun = matches!(self.state, State::WaitsForEnd | State::File { .. } | State::Online { .. });
         begun && !self.about.rdb_only
     }
 
-    pub fn is_online(&self) -> bool {
+    pub(crate) fn is_online(&self) -> bool {
         matches!(self.state, State::Online { .. })
     }
 
     /// The state's name in INFO; `None`: INFO does not show the replica.
-    pub fn state_name(&self) -> Option<&'static str> {
+    pub(crate) fn state_name(&self) -> Option<&'static str> {
         match self.state {
             State::WaitsForCut | State::WaitsForEnd => Some("wait_bgsave"),
             State::File { .. } => Some("send_bulk"),
@@ -198,24 +198,24 @@ impl Replica {
     }
 
     /// Seconds since its last acknowledgement or newline.
-    pub fn lag_s(&self, now: i64) -> i64 {
+    pub(crate) fn lag_s(&self, now: i64) -> i64 {
         if self.is_online() { now.saturating_sub(self.heard_ms).max(0) / 1000 } else { 0 }
     }
 
     /// Bytes of the stream that were emitted but not yet written. 0 while the replica waits for its snapshot: a snapshot in
     /// flight uses no backlog memory.
-    pub fn stream_in_flight(&self) -> u64 {
+    pub(crate) fn stream_in_flight(&self) -> u64 {
         if self.state == (State::Online { until_ack: false }) { self.in_flight } else { 0 }
     }
 
     /// Counts bytes that were emitted for the replica.
-    pub fn gave_out(&mut self, bytes: u64, now: i64) {
+    pub(crate) fn gave_out(&mut self, bytes: u64, now: i64) {
         self.in_flight += bytes;
         self.stuck_since.get_or_insert(now);
     }
 
     /// Counts bytes that were written to its connection.
-    pub fn sent(&mut self, bytes: u64, now: i64) {
+    pub(crate) fn sent(&mut self, bytes: u64, now: i64) {
         self.in_flight = self.in_flight.saturating_sub(bytes);
         self.buffered = self.buffered.min(self.in_flight);
         self.stuck_since = (self.in_flight > 0).then_some(now);

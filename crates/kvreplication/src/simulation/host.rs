@@ -15,21 +15,21 @@ use kvshard::Effects;
 use std::collections::{BTreeMap, VecDeque};
 
 /// Each key's value is a hash of the changes applied to it, so it reflects their order and number.
-pub type Data = BTreeMap<u64, u64>;
+pub(crate) type Data = BTreeMap<u64, u64>;
 
 /// Keys per database, and the number of databases. Keys are numbered consecutively across databases.
 const KEYS: u64 = 3;
 const DATABASES: u64 = 2;
 
 /// One change: a key, and the number that is mixed into its value.
-pub type Change = (u64, u64);
+pub(crate) type Change = (u64, u64);
 
-pub fn change(data: &mut Data, (key, by): Change) {
+pub(crate) fn change(data: &mut Data, (key, by): Change) {
     let value = data.entry(key).or_default();
     *value = value.wrapping_mul(1_000_003).wrapping_add(by + 1);
 }
 
-pub struct Host {
+pub(crate) struct Host {
     pub machine: Replicator,
     pub data: Data,
     /// Parts of the primary's stream that the shards have not run.
@@ -67,7 +67,7 @@ struct StreamClient {
     db_before_block: u64,
 }
 
-pub struct Saving {
+pub(crate) struct Saving {
     pub target: Target,
     pub next_at: i64,
     /// The data set at the cut and how much of it was sent, once the cut is made.
@@ -91,7 +91,7 @@ impl Load {
 }
 
 impl Host {
-    pub fn new(now: i64, random: &mut Random) -> Host {
+    pub(crate) fn new(now: i64, random: &mut Random) -> Host {
         let config = primary::Config {
             repl_diskless_sync: random.chance(50),
             repl_diskless_sync_delay_s: random.below(2) as u32,
@@ -132,7 +132,7 @@ impl Host {
         }
     }
 
-    pub fn endpoint(&self) -> &Endpoint {
+    pub(crate) fn endpoint(&self) -> &Endpoint {
         self.machine.endpoint()
     }
 
@@ -141,7 +141,7 @@ impl Host {
     }
 
     /// Clients write, if the shards let them: one key, or two at once, which are on different shards.
-    pub fn write(&mut self, now: i64, random: &mut Random, out: &mut Vec<Output>) {
+    pub(crate) fn write(&mut self, now: i64, random: &mut Random, out: &mut Vec<Output>) {
         if self.mode.is_replica || self.is_loading() {
             return;
         }
@@ -164,7 +164,7 @@ impl Host {
     }
 
     /// Runs up to `count` parts of the stream on the shards.
-    pub fn apply(&mut self, now: i64, count: usize, out: &mut Vec<Output>) {
+    pub(crate) fn apply(&mut self, now: i64, count: usize, out: &mut Vec<Output>) {
         let mut applied = (0, Offset(0));
         for StreamPart { bytes, end, .. } in self.parts.drain(..count.min(self.parts.len())) {
             if std::mem::take(&mut self.skips_next) {
@@ -181,7 +181,7 @@ impl Host {
     }
 
     /// The shards take the mode that was ordered, when it is time.
-    pub fn switch(&mut self, now: i64, out: &mut Vec<Output>) {
+    pub(crate) fn switch(&mut self, now: i64, out: &mut Vec<Output>) {
         let is_loading = self.is_loading();
         if let Some((_, mode)) = self.ordered.take_if(|(at, _)| *at <= now && !is_loading) {
             self.mode = mode;
@@ -189,7 +189,7 @@ impl Host {
         }
     }
 
-    pub fn look_at_disk(&mut self, now: i64, out: &mut Vec<Output>) {
+    pub(crate) fn look_at_disk(&mut self, now: i64, out: &mut Vec<Output>) {
         let on_disk = self.machine.endpoint().link().applied();
         if self.appends && self.synced_at <= now {
             self.synced_at = now + 1000;
@@ -198,12 +198,12 @@ impl Host {
     }
 
     /// Issues REPLICAOF. The command is refused while the node loads, and is retried until accepted.
-    pub fn follow(&mut self, now: i64, primary: Option<usize>, out: &mut Vec<Output>) {
+    pub(crate) fn follow(&mut self, now: i64, primary: Option<usize>, out: &mut Vec<Output>) {
         self.replica_of = Some(primary);
         self.try_to_follow(now, out);
     }
 
-    pub fn try_to_follow(&mut self, now: i64, out: &mut Vec<Output>) {
+    pub(crate) fn try_to_follow(&mut self, now: i64, out: &mut Vec<Output>) {
         let is_loading = self.is_loading();
         if let Some(primary) = self.replica_of.take_if(|_| !is_loading) {
             self.machine.replica_of(now, primary.map(address), out).expect("nobody fails over");
@@ -211,14 +211,14 @@ impl Host {
     }
 
     /// Saves the data and its stream position for a restart.
-    pub fn save(&mut self) {
+    pub(crate) fn save(&mut self) {
         if self.loads.is_empty() {
             self.disk = Some((self.data.clone(), self.position()));
         }
     }
 
     /// Replaces the host with a new process, which may load the old one's save.
-    pub fn restarted(&mut self, now: i64, follows: Option<usize>, random: &mut Random, out: &mut Vec<Output>) {
+    pub(crate) fn restarted(&mut self, now: i64, follows: Option<usize>, random: &mut Random, out: &mut Vec<Output>) {
         let disk = self.disk.take().filter(|_| random.chance(75));
         *self = Host::new(now, random);
         let stored = disk.and_then(|(data, position)| {
@@ -238,7 +238,7 @@ impl Host {
 
     // ---- carrying out outputs ----
 
-    pub fn perform(&mut self, now: i64, output: Output, random: &mut Random) {
+    pub(crate) fn perform(&mut self, now: i64, output: Output, random: &mut Random) {
         match output {
             Output::Apply(part) => self.parts.push_back(part),
             Output::ForgetStream => {
@@ -251,13 +251,13 @@ impl Host {
         }
     }
 
-    pub fn begin_saving(&mut self, now: i64, target: Target, contents: Contents, random: &mut Random) {
+    pub(crate) fn begin_saving(&mut self, now: i64, target: Target, contents: Contents, random: &mut Random) {
         assert!(!contents.is_filtered() && self.saving.is_none(), "one at a time");
         self.saving = Some(Saving { target, next_at: now + random.below(300) as i64, bytes: None, fails: random.chance(5) });
     }
 
     /// The save's next step, if it is due.
-    pub fn go_on_saving(&mut self, now: i64, random: &mut Random, out: &mut Vec<Output>) {
+    pub(crate) fn go_on_saving(&mut self, now: i64, random: &mut Random, out: &mut Vec<Output>) {
         let Some(saving) = &mut self.saving else { return };
         if saving.next_at > now {
             return;
@@ -293,7 +293,7 @@ impl Host {
         self.machine.step_replicas(now, input, out);
     }
 
-    pub fn give_up_saving(&mut self, now: i64, out: &mut Vec<Output>) {
+    pub(crate) fn give_up_saving(&mut self, now: i64, out: &mut Vec<Output>) {
         if self.saving.take().is_some() {
             self.machine.step_replicas(now, primary::Input::SnapshotFailed, out);
         }
@@ -324,7 +324,7 @@ impl Host {
         }
     }
 
-    pub fn go_on_loading(&mut self, now: i64, out: &mut Vec<Output>) {
+    pub(crate) fn go_on_loading(&mut self, now: i64, out: &mut Vec<Output>) {
         let is_due = self.loads.front().is_some_and(|load| load.ends_at.is_some_and(|at| at <= now));
         let Some(load) = is_due.then(|| self.loads.pop_front()).flatten() else { return };
         let loaded = match load.fails {
@@ -344,7 +344,7 @@ impl Host {
     }
 
     /// The history id and offset that the host's data corresponds to, if known.
-    pub fn place(&self) -> Option<(ReplId, Offset)> {
+    pub(crate) fn place(&self) -> Option<(ReplId, Offset)> {
         let position = if self.loads.is_empty() { self.position() } else { None };
         position.map(|position| (position.id, position.offset))
     }
@@ -376,7 +376,7 @@ impl StreamClient {
     }
 }
 
-pub fn address(host: usize) -> Address {
+pub(crate) fn address(host: usize) -> Address {
     Address { host: host.to_string(), port: 7000 }
 }
 

@@ -9,6 +9,8 @@
 //!
 //! Used by the unit tests and by the fuzz targets.
 
+#![cfg_attr(any(test, not(feature = "fuzz")), allow(unreachable_pub, reason = "a target in fuzz/ uses this"))]
+
 use crate::endpoint::{Endpoint, Output};
 use crate::history::{Offset, Position, ReplId};
 use crate::link::{self, Link, LoadTo};

@@ -23,7 +23,7 @@ impl Output {
     /// # Safety
     /// Called by Lua. Each method can raise an error, so while the `Output` lives, the Rust frames up to Lua must hold nothing
     /// that needs to be dropped.
-    pub unsafe fn new(lua: *mut lua_State) -> Output {
+    pub(crate) unsafe fn new(lua: *mut lua_State) -> Output {
         // SAFETY: the caller's promise.
         unsafe {
             let host = Host::of(lua);
@@ -37,7 +37,7 @@ impl Output {
         unsafe { &mut (*self.host).text }
     }
 
-    pub fn add(&mut self, bytes: &[u8]) {
+    pub(crate) fn add(&mut self, bytes: &[u8]) {
         // SAFETY: as promised to `new`.
         unsafe {
             let room = (*self.host).memory_max.saturating_sub((*self.host).memory_used) / 2;
@@ -50,30 +50,30 @@ impl Output {
         self.text().extend_from_slice(bytes);
     }
 
-    pub fn clear(&mut self) {
+    pub(crate) fn clear(&mut self) {
         self.text().clear();
     }
 
     /// Lets the host look at the clock from time to time.
-    pub fn count_steps(&mut self, steps: usize) {
+    pub(crate) fn count_steps(&mut self, steps: usize) {
         // SAFETY: as promised to `new`; nobody borrows the buffer.
         unsafe { count_steps(self.lua, steps) }
     }
 
     /// Pushes the text.
-    pub fn push(&mut self) {
+    pub(crate) fn push(&mut self) {
         // SAFETY: as promised to `new`. Lua copies the text, and does not know the buffer.
         unsafe { push(self.lua, &(*self.host).text) }
     }
 
     /// Pushes the text, and ends.
-    pub fn finish(mut self) {
+    pub(crate) fn finish(mut self) {
         self.push();
         self.release();
     }
 
     /// Frees the buffer if it is large.
-    pub fn release(mut self) {
+    pub(crate) fn release(mut self) {
         self.text().clear();
         self.text().shrink_to(KEPT_BYTES);
     }

@@ -11,26 +11,26 @@ pub(super) struct Best<T> {
 }
 
 impl<T> Best<T> {
-    pub fn new(capacity: usize) -> Self {
+    pub(crate) fn new(capacity: usize) -> Self {
         Best { items: BTreeMap::new(), capacity, bytes: 0 }
     }
 
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.items.len()
     }
 
     /// About the memory of the items. The first takes a node with room for eleven.
-    pub fn bytes(&self) -> usize {
+    pub(crate) fn bytes(&self) -> usize {
         self.bytes + if self.items.is_empty() { 0 } else { 10 * size_of::<(OrderKey, T, usize)>() }
     }
 
     /// Whether an item with this key would stay.
-    pub fn admits(&self, key: &OrderKey) -> bool {
+    pub(crate) fn admits(&self, key: &OrderKey) -> bool {
         self.items.len() < self.capacity || self.last_key().is_some_and(|last| key < last)
     }
 
     /// Replaces an item with the same key.
-    pub fn insert(&mut self, key: OrderKey, item: T, item_bytes: usize) {
+    pub(crate) fn insert(&mut self, key: OrderKey, item: T, item_bytes: usize) {
         let bytes = size_of::<OrderKey>() + key.len() + item_bytes;
         let mut gone = self.items.insert(key, (item, bytes));
         if self.items.len() > self.capacity {
@@ -40,12 +40,12 @@ impl<T> Best<T> {
     }
 
     /// Drops the last item, and keeps no more items than are left from now on.
-    pub fn shrink(&mut self) {
+    pub(crate) fn shrink(&mut self) {
         self.pop_last();
         self.capacity = self.items.len();
     }
 
-    pub fn truncate_after(&mut self, key: &OrderKey) {
+    pub(crate) fn truncate_after(&mut self, key: &OrderKey) {
         while self.last_key().is_some_and(|last| last > key) {
             self.pop_last();
         }
@@ -55,21 +55,21 @@ impl<T> Best<T> {
         self.bytes -= self.items.pop_last().map_or(0, |(_, (_, bytes))| bytes);
     }
 
-    pub fn first_key(&self) -> Option<&OrderKey> {
+    pub(crate) fn first_key(&self) -> Option<&OrderKey> {
         self.items.first_key_value().map(|(key, _)| key)
     }
 
-    pub fn last_key(&self) -> Option<&OrderKey> {
+    pub(crate) fn last_key(&self) -> Option<&OrderKey> {
         self.items.last_key_value().map(|(key, _)| key)
     }
 
-    pub fn pop_first(&mut self) -> Option<(OrderKey, T)> {
+    pub(crate) fn pop_first(&mut self) -> Option<(OrderKey, T)> {
         let (key, (item, bytes)) = self.items.pop_first()?;
         self.bytes -= bytes;
         Some((key, item))
     }
 
-    pub fn into_items(self) -> impl Iterator<Item = T> {
+    pub(crate) fn into_items(self) -> impl Iterator<Item = T> {
         self.items.into_values().map(|(item, _)| item)
     }
 }

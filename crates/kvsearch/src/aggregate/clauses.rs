@@ -12,7 +12,7 @@ pub(super) const GROUPINGS_MAX: usize = 16;
 const SORTED_ROWS_DEFAULT: usize = 10;
 
 #[derive(Default)]
-pub struct Clauses<'a>(pub(super) Vec<Clause<'a>>);
+pub(crate) struct Clauses<'a>(pub(super) Vec<Clause<'a>>);
 
 pub(super) enum Clause<'a> {
     LoadAll,
@@ -46,7 +46,7 @@ pub(super) struct Sort<'a> {
 
 impl<'a> Clauses<'a> {
     /// Reads a clause if one is next: LOAD, APPLY, FILTER, GROUPBY, SORTBY or LIMIT.
-    pub fn read(&mut self, arguments: &mut Arguments<'a>, settings: &Settings) -> Result<bool, Error> {
+    pub(crate) fn read(&mut self, arguments: &mut Arguments<'a>, settings: &Settings) -> Result<bool, Error> {
         let expression = |arguments: &mut Arguments<'a>| arguments.word().map_err(|bad| bad.of("APPLY/FILTER"));
         if arguments.accept("LOAD") {
             self.read_load(arguments)?;
@@ -133,7 +133,7 @@ impl<'a> Clauses<'a> {
 
 impl Reduce<'_> {
     /// The name after AS, or else the one that Redis makes up.
-    pub fn column_name(&self) -> Vec<u8> {
+    pub(crate) fn column_name(&self) -> Vec<u8> {
         let args = || self.args.iter().map(bare).collect::<Vec<_>>().join(&b',');
         self.name.map_or_else(|| [b"__generated_alias", self.function, &args()].concat().to_ascii_lowercase(), <[u8]>::to_vec)
     }

@@ -39,7 +39,7 @@ pub(super) enum Source {
 
 impl Source {
     /// For `__key`, a field of the schema, a field of a hash, or a JSON path.
-    pub fn new(definition: &Definition, name: &[u8]) -> Source {
+    pub(crate) fn new(definition: &Definition, name: &[u8]) -> Source {
         match definition.field(name) {
             Some((at, field))
                 if field.kind == FieldKind::Numeric && !field.no_index && definition.source == schema::Source::Hash =>
@@ -56,7 +56,7 @@ impl Source {
     }
 
     /// The value that a SORTABLE field has without a LOAD.
-    pub fn sortable(at: usize, field: &Field) -> Option<Source> {
+    pub(crate) fn sortable(at: usize, field: &Field) -> Option<Source> {
         match field.kind {
             FieldKind::Numeric if field.sortable => Some(Source::IndexedNumber(at)),
             FieldKind::Text(_) | FieldKind::Tag(_) if field.sortable => Some(Source::SortableText(at)),

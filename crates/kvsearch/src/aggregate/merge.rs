@@ -14,7 +14,7 @@ use std::sync::Arc;
 /// What it costs to look at the first row or group of one shard.
 const COMPARE_NANOS: usize = 30;
 
-pub struct Merge {
+pub(crate) struct Merge {
     pipeline: Arc<Pipeline>,
     /// The caller's rows, which the first stage has not seen.
     given: std::vec::IntoIter<Row>,
@@ -40,7 +40,7 @@ impl Merge {
     }
 
     /// Runs all stages on rows from [`Pipeline::load`]. Their order breaks ties.
-    pub fn of_rows(pipeline: &Arc<Pipeline>, rows: Vec<Row>) -> Merge {
+    pub(crate) fn of_rows(pipeline: &Arc<Pipeline>, rows: Vec<Row>) -> Merge {
         Merge {
             pipeline: pipeline.clone(),
             given: rows.into_iter(),
@@ -54,7 +54,7 @@ impl Merge {
     }
 
     /// Gives the result to `then`, after as many pauses as it takes.
-    pub fn run(
+    pub(crate) fn run(
         mut self,
         context: &mut Context<'_>,
         reply: &mut Reply<'_>,

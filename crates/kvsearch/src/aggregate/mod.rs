@@ -10,7 +10,7 @@
 
 mod best;
 mod clauses;
-pub mod hybrid;
+pub(crate) mod hybrid;
 mod load;
 mod merge;
 mod order;
@@ -21,10 +21,10 @@ mod reducer;
 mod reduction;
 mod scope;
 mod sum;
-pub mod table;
+pub(crate) mod table;
 #[cfg(test)]
 mod tests;
 
-pub use clauses::Clauses;
-pub use passes::{Fetched, Pass};
-pub use pipeline::Pipeline;
+pub(crate) use clauses::Clauses;
+pub(crate) use passes::{Fetched, Pass};
+pub(crate) use pipeline::Pipeline;

@@ -7,10 +7,10 @@ use kvshard::Error;
 use kvshard::number::sort_key;
 
 /// Encoded values, one after another.
-pub type OrderKey = smallvec::SmallVec<[u8; 32]>;
+pub(crate) type OrderKey = smallvec::SmallVec<[u8; 32]>;
 
 #[derive(Clone, Copy, Debug)]
-pub struct SortKey {
+pub(crate) struct SortKey {
     pub column: usize,
     pub is_descending: bool,
 }
@@ -25,7 +25,7 @@ const MATCHES: u8 = 6;
 const MISSING: u8 = 0xFF;
 
 /// Where a row stands in a sort. Its rank breaks ties, in the direction of the last key as in Redis.
-pub fn place(keys: &[SortKey], row: &[Value], rank: &[u8], work: &mut Work) -> Result<OrderKey, Error> {
+pub(crate) fn place(keys: &[SortKey], row: &[Value], rank: &[u8], work: &mut Work) -> Result<OrderKey, Error> {
     let mut out = OrderKey::new();
     for key in keys {
         work.add(row[key.column].bytes())?;
@@ -39,7 +39,7 @@ pub fn place(keys: &[SortKey], row: &[Value], rank: &[u8], work: &mut Work) -> R
 }
 
 /// The rank of a document: the nearest neighbour first, then the shorter key, then by bytes.
-pub fn rank(distance: Option<f64>, key: &[u8]) -> OrderKey {
+pub(crate) fn rank(distance: Option<f64>, key: &[u8]) -> OrderKey {
     let mut out = distance.map_or_else(OrderKey::new, |distance| identity([&Value::Number(distance)]));
     out.extend_from_slice(&(key.len() as u32).to_be_bytes());
     out.extend_from_slice(key);
@@ -47,7 +47,7 @@ pub fn rank(distance: Option<f64>, key: &[u8]) -> OrderKey {
 }
 
 /// Equal only for values that replies show alike.
-pub fn identity<'a>(values: impl IntoIterator<Item = &'a Value>) -> OrderKey {
+pub(crate) fn identity<'a>(values: impl IntoIterator<Item = &'a Value>) -> OrderKey {
     let mut out = OrderKey::new();
     values.into_iter().for_each(|value| encode(value, &mut out));
     out

@@ -20,7 +20,7 @@ pub(super) const HELD_BYTES_MAX: usize = if cfg!(test) { 8 << 20 } else { 1 << 3
 /// What an insertion into a large B-tree costs, in the unit of [`Work`].
 const INSERT_WORK: usize = 250;
 
-pub struct Partial {
+pub(crate) struct Partial {
     pub(super) pipeline: Arc<Pipeline>,
     pub(super) stage: usize,
     /// Which of a match's distances orders the rows.
@@ -179,7 +179,7 @@ impl Groups {
 }
 
 impl Group {
-    pub fn bytes(&self) -> usize {
+    pub(crate) fn bytes(&self) -> usize {
         row_bytes(&self.values) + self.reductions.iter().map(Reduction::bytes).sum::<usize>()
     }
 }

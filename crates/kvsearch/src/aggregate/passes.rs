@@ -15,7 +15,7 @@ use kvshard::{Error, Reply};
 use std::sync::Arc;
 
 /// The next pass of an aggregation.
-pub struct Pass {
+pub(crate) struct Pass {
     query: Arc<Query>,
     pipeline: Arc<Pipeline>,
     /// The place of the last row of earlier passes, and the number of their rows.
@@ -23,7 +23,7 @@ pub struct Pass {
     taken: usize,
 }
 
-pub struct Fetched {
+pub(crate) struct Fetched {
     pub table: Table,
     /// `None`: these are the last rows.
     pub next: Option<Pass>,
@@ -32,12 +32,12 @@ pub struct Fetched {
 }
 
 impl Pass {
-    pub fn first(query: Query, pipeline: Arc<Pipeline>) -> Pass {
+    pub(crate) fn first(query: Query, pipeline: Arc<Pipeline>) -> Pass {
         Pass { query: Arc::new(query), pipeline, after: OrderKey::new(), taken: 0 }
     }
 
     /// Gives the rows to `then`. It may stop after `rows_min` of them, unless a later stage needs all.
-    pub fn run(
+    pub(crate) fn run(
         self,
         context: &Context<'_>,
         rows_min: usize,

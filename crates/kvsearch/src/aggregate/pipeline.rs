@@ -13,7 +13,7 @@ use kvshard::{Args, Error};
 use std::ops::Range;
 use std::sync::Arc;
 
-pub struct Pipeline {
+pub(crate) struct Pipeline {
     pub(super) dialect: u8,
     /// How many of the first columns the caller fills.
     pub(super) given: usize,
@@ -56,7 +56,12 @@ pub(super) struct Grouping {
 
 impl Pipeline {
     /// `given` names the first columns, which come from the query: distances and scores.
-    pub fn new(clauses: &Clauses<'_>, definition: &Definition, given: &[&[u8]], dialect: u8) -> Result<Arc<Pipeline>, Error> {
+    pub(crate) fn new(
+        clauses: &Clauses<'_>,
+        definition: &Definition,
+        given: &[&[u8]],
+        dialect: u8,
+    ) -> Result<Arc<Pipeline>, Error> {
         let mut scope = Scope::of_documents(definition);
         given.iter().try_for_each(|name| scope.add(name).map(drop))?;
         let (mut stages, mut steps, mut first_scope) = (Vec::new(), Vec::new(), None);
@@ -97,7 +102,7 @@ impl Pipeline {
     }
 
     /// The whole row of a match, for a caller that fills the given columns and orders the rows itself.
-    pub fn load(&self, hit: &Hit<'_>, work: &mut Work) -> Result<Row, Error> {
+    pub(crate) fn load(&self, hit: &Hit<'_>, work: &mut Work) -> Result<Row, Error> {
         let mut row = vec![Value::Missing; self.width];
         load::fill(&self.early_loads, hit, self.dialect, &mut row, work)?;
         load::fill(&self.late_loads, hit, self.dialect, &mut row, work)?;

@@ -37,7 +37,7 @@ pub(super) struct Collect {
 }
 
 impl Reducer {
-    pub fn parse(reduce: &Reduce<'_>, scope: &mut Scope<'_>) -> Result<Reducer, Error> {
+    pub(crate) fn parse(reduce: &Reduce<'_>, scope: &mut Scope<'_>) -> Result<Reducer, Error> {
         let (function, arguments) =
             (String::from_utf8_lossy(reduce.function).to_ascii_uppercase(), &mut Arguments::new(reduce.args));
         let mut column = |arguments: &mut Arguments<'_>| {
@@ -75,7 +75,7 @@ impl Reducer {
             .map_or(Ok(reducer), |word| Err(Error::repeating("Unknown argument `", word, &format!("` for {function}"))))
     }
 
-    pub fn column(&self) -> Option<usize> {
+    pub(crate) fn column(&self) -> Option<usize> {
         use Reducer::*;
         match *self {
             Count | Collect(_) => None,

@@ -25,7 +25,7 @@ pub(super) enum Reduction {
 }
 
 impl Reduction {
-    pub fn new(reducer: &Reducer) -> Reduction {
+    pub(crate) fn new(reducer: &Reducer) -> Reduction {
         let values = |capacity| Reduction::Values(Best::new(capacity));
         match reducer {
             Reducer::Count => Reduction::Count(0),
@@ -44,7 +44,7 @@ impl Reduction {
         }
     }
 
-    pub fn add(&mut self, reducer: &Reducer, row: &[Value], rank: &[u8], work: &mut Work) -> Result<(), Error> {
+    pub(crate) fn add(&mut self, reducer: &Reducer, row: &[Value], rank: &[u8], work: &mut Work) -> Result<(), Error> {
         let value = reducer.column().map_or(&Value::Null, |column| &row[column]);
         work.add(value.bytes())?;
         match self {
@@ -70,7 +70,7 @@ impl Reduction {
     }
 
     /// Takes in another shard's reduction. Returns false if the budget is spent first, and `other` holds the rest.
-    pub fn merge(&mut self, other: &mut Reduction, budget: &mut Budget) -> bool {
+    pub(crate) fn merge(&mut self, other: &mut Reduction, budget: &mut Budget) -> bool {
         match (self, other) {
             (Reduction::Count(count), Reduction::Count(other)) => *count += *other,
             (Reduction::Min(min), Reduction::Min(other)) => *min = min.min(*other),
@@ -97,7 +97,7 @@ impl Reduction {
     }
 
     /// As in Redis, the sum of no numbers is NaN, and their minimum is infinite.
-    pub fn finish(self, reducer: &Reducer) -> Value {
+    pub(crate) fn finish(self, reducer: &Reducer) -> Value {
         Value::Number(match (self, reducer) {
             (Reduction::Count(count), _) => count as f64,
             (Reduction::Min(number) | Reduction::Max(number), _) => number,
@@ -124,7 +124,7 @@ impl Reduction {
     }
 
     /// About the memory that the reduction takes.
-    pub fn bytes(&self) -> usize {
+    pub(crate) fn bytes(&self) -> usize {
         size_of::<Reduction>()
             + match self {
                 Reduction::Numbers(numbers) => size_of_val(&numbers[..]),

@@ -25,12 +25,12 @@ pub(super) struct Scope<'a> {
 }
 
 impl<'a> Scope<'a> {
-    pub fn of_documents(definition: &'a Definition) -> Self {
+    pub(crate) fn of_documents(definition: &'a Definition) -> Self {
         Scope { definition: Some(definition), ..Scope::default() }
     }
 
     /// Adds a column that the caller or a GROUPBY fills.
-    pub fn add(&mut self, name: &[u8]) -> Result<usize, Error> {
+    pub(crate) fn add(&mut self, name: &[u8]) -> Result<usize, Error> {
         if self.by_name.insert(Text::from_slice(name), self.columns.len()).is_some() {
             return Err(Error::repeating("Property `", name, "` specified more than once"));
         }
@@ -39,13 +39,13 @@ impl<'a> Scope<'a> {
     }
 
     /// The column that an APPLY writes.
-    pub fn assign(&mut self, name: &[u8]) -> Result<usize, Error> {
+    pub(crate) fn assign(&mut self, name: &[u8]) -> Result<usize, Error> {
         self.implicit.remove(name);
         self.used(name).map_or_else(|| self.add(name), Ok)
     }
 
     /// The column that a step reads. A field of the schema needs no LOAD, and after `LOAD *` no field does.
-    pub fn read(&mut self, name: &[u8]) -> Result<Option<usize>, Error> {
+    pub(crate) fn read(&mut self, name: &[u8]) -> Result<Option<usize>, Error> {
         let known = self.used(name);
         let (None, Some(definition)) = (known, self.definition) else { return Ok(known) };
         let source = match definition.field(name) {
@@ -60,7 +60,7 @@ impl<'a> Scope<'a> {
     }
 
     /// The column that an expression reads.
-    pub fn read_in_expression(&mut self, name: &[u8]) -> Result<usize, Error> {
+    pub(crate) fn read_in_expression(&mut self, name: &[u8]) -> Result<usize, Error> {
         if name == MATCHED_TERMS && self.definition.is_some() {
             let known = self.loads.values().find(|load| matches!(load.source, Source::MatchedTerms)).map(|load| load.column);
             return Ok(known.unwrap_or_else(|| self.add_unnamed(Column::Hidden, Source::MatchedTerms)));
@@ -69,7 +69,7 @@ impl<'a> Scope<'a> {
     }
 
     /// Reads the list of a SORTBY.
-    pub fn sort_keys(&mut self, list: Args<'_>) -> Result<Vec<SortKey>, Error> {
+    pub(crate) fn sort_keys(&mut self, list: Args<'_>) -> Result<Vec<SortKey>, Error> {
         let mut keys: Vec<SortKey> = Vec::new();
         for word in list.iter() {
             match keys.last_mut() {
@@ -86,7 +86,7 @@ impl<'a> Scope<'a> {
     }
 
     /// Loads `source` as `name`, unless there is such a property.
-    pub fn load(&mut self, source: &[u8], name: &[u8]) -> Result<(), Error> {
+    pub(crate) fn load(&mut self, source: &[u8], name: &[u8]) -> Result<(), Error> {
         if self.implicit.remove(name) {
             self.hide(name);
         }
@@ -97,18 +97,18 @@ impl<'a> Scope<'a> {
         Ok(())
     }
 
-    pub fn load_all(&mut self) {
+    pub(crate) fn load_all(&mut self) {
         self.loads_all = true;
     }
 
     /// The names of the properties, in the order of their columns.
-    pub fn names(&mut self) -> Result<Vec<Text>, Error> {
+    pub(crate) fn names(&mut self) -> Result<Vec<Text>, Error> {
         let names = self.columns.iter().filter_map(|column| if let Column::Named(name) = column { Some(name) } else { None });
         names.map(|name| self.copied.add(size_of::<Text>() + name.len()).map(|()| name.clone())).collect()
     }
 
     /// Ends the scope, and returns what its rows take from their documents.
-    pub fn take_loads(&mut self) -> Vec<Load> {
+    pub(crate) fn take_loads(&mut self) -> Vec<Load> {
         if self.loads_all {
             let first = std::mem::take(&mut self.implicit);
             for name in &first {

@@ -8,7 +8,7 @@ use smallvec::SmallVec;
 const LARGE: f64 = f64::from_bits((1023 + 900) << 52);
 
 #[derive(Clone, Default, Debug)]
-pub struct Sum {
+pub(crate) struct Sum {
     small: Expansion,
     large: Expansion,
     /// The sum of the terms that are infinite or NaN.
@@ -16,7 +16,7 @@ pub struct Sum {
 }
 
 impl Sum {
-    pub fn add(&mut self, term: f64) {
+    pub(crate) fn add(&mut self, term: f64) {
         if term.abs() < LARGE {
             self.small.add(term);
         } else if term.is_finite() {
@@ -27,19 +27,19 @@ impl Sum {
     }
 
     /// Adds the product with its rounding error.
-    pub fn add_product(&mut self, left: f64, right: f64) {
+    pub(crate) fn add_product(&mut self, left: f64, right: f64) {
         let product = left * right;
         self.add(product);
         self.add(left.mul_add(right, -product));
     }
 
-    pub fn merge(&mut self, other: &Sum) {
+    pub(crate) fn merge(&mut self, other: &Sum) {
         other.small.0.iter().for_each(|part| self.small.add(*part));
         other.large.0.iter().for_each(|part| self.large.add(*part));
         self.not_finite += other.not_finite;
     }
 
-    pub fn total(&self) -> f64 {
+    pub(crate) fn total(&self) -> f64 {
         self.large.rounded() * LARGE + self.small.rounded() + self.not_finite
     }
 
@@ -52,7 +52,7 @@ impl Sum {
 }
 
 /// The standard deviation of a sample, from `n Σx² - (Σx)²`. The extra bits make up for the cancellation in this formula.
-pub fn deviation(count: u64, sum: &Sum, squares: &Sum) -> f64 {
+pub(crate) fn deviation(count: u64, sum: &Sum, squares: &Sum) -> f64 {
     if count < 2 {
         return 0.0;
     }

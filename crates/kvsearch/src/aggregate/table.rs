@@ -6,11 +6,11 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 /// A value for each column.
-pub type Row = Vec<Value>;
+pub(crate) type Row = Vec<Value>;
 
 /// How replies show a column.
 #[derive(Clone, Debug)]
-pub enum Column {
+pub(crate) enum Column {
     Named(Text),
     /// `LOAD *`: a map, whose entries are shown like columns.
     AllFields,
@@ -18,7 +18,7 @@ pub enum Column {
 }
 
 #[derive(Default)]
-pub struct Table {
+pub(crate) struct Table {
     pub columns: Arc<[Column]>,
     pub rows: VecDeque<Row>,
     /// How many rows there were before the last LIMIT.
@@ -27,7 +27,7 @@ pub struct Table {
 
 impl Table {
     /// Writes a row as a map.
-    pub fn write_row(&self, row: &[Value], reply: &mut Reply<'_>) {
+    pub(crate) fn write_row(&self, row: &[Value], reply: &mut Reply<'_>) {
         let named = self.columns.iter().zip(row).filter_map(|(column, value)| match column {
             Column::Named(name) if !value.is_missing() => Some((name, value)),
             _ => None,
@@ -45,18 +45,18 @@ impl Table {
     }
 
     /// The bytes of the names, which a reply repeats for each row.
-    pub fn name_bytes(&self) -> usize {
+    pub(crate) fn name_bytes(&self) -> usize {
         self.columns.iter().map(|column| if let Column::Named(name) = column { name.len() } else { 0 }).sum()
     }
 
     /// Removes up to `count` rows from the start.
-    pub fn take(&mut self, count: usize) -> Table {
+    pub(crate) fn take(&mut self, count: usize) -> Table {
         let rows = self.rows.drain(..count.min(self.rows.len())).collect();
         Table { columns: self.columns.clone(), rows, total: self.total }
     }
 }
 
 /// About the memory of a row.
-pub fn row_bytes(row: &[Value]) -> usize {
+pub(crate) fn row_bytes(row: &[Value]) -> usize {
     size_of::<Row>() + row.iter().map(Value::bytes).sum::<usize>()
 }

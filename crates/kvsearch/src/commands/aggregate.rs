@@ -12,7 +12,7 @@ use crate::query::{Options, Query};
 use kvshard::command::{Arg, ArgFlags, ArgKind, Command};
 use kvshard::{Args, Error, Reply, Spec};
 
-pub const COMMANDS: &[&SearchCommand] = &[&AGGREGATE, &CURSOR];
+pub(crate) const COMMANDS: &[&SearchCommand] = &[&AGGREGATE, &CURSOR];
 
 const WRITE_ROW_NANOS: usize = 150;
 

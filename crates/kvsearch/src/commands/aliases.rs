@@ -7,7 +7,7 @@ use crate::command::{Context, SearchAction, SearchCommand};
 use kvshard::command::Command;
 use kvshard::{Args, Error, Reply, Spec};
 
-pub const COMMANDS: &[&SearchCommand] = &[
+pub(crate) const COMMANDS: &[&SearchCommand] = &[
     &ALIASADD,
     &variant(&ALIASADD, "ft._aliasaddifnx", add_if_missing),
     &variant(&ALIASADD, "_ft._aliasaddifnx", add_if_missing),

@@ -9,19 +9,19 @@ use kvshard::command::{ArgsBuf, Command};
 use kvshard::{Args, Error, Reply, Spec};
 
 /// The command under another name, and with another handler.
-pub const fn variant(command: &SearchCommand, name: &'static str, run: Handler) -> SearchCommand {
+pub(crate) const fn variant(command: &SearchCommand, name: &'static str, run: Handler) -> SearchCommand {
     Command { spec: Spec { name, ..command.spec }, run }
 }
 
 /// Replaces the catalog. The effect is `args` under the name `effect`.
-pub fn change(catalog: Catalog, effect: &str, args: Args<'_>) -> SearchAction {
+pub(crate) fn change(catalog: Catalog, effect: &str, args: Args<'_>) -> SearchAction {
     let mut effect = ArgsBuf::from_slices(&[effect.as_bytes()]);
     args.from(1).iter().for_each(|arg| effect.push(arg));
     SearchAction::Change(Box::new(CatalogChange { catalog, effect, deletes: None }))
 }
 
 /// Answers OK without a change.
-pub fn unchanged(reply: &mut Reply<'_>) -> Result<SearchAction, Error> {
+pub(crate) fn unchanged(reply: &mut Reply<'_>) -> Result<SearchAction, Error> {
     reply.ok();
     Ok(SearchAction::Done)
 }

@@ -8,7 +8,7 @@ use crate::schema::{Definition, Field};
 use kvshard::command::{AclCategory, Arg, ArgFlags, ArgKind, ArgsBuf, Command};
 use kvshard::{Args, Error, Reply, Spec};
 
-pub const COMMANDS: &[&SearchCommand] = &[
+pub(crate) const COMMANDS: &[&SearchCommand] = &[
     &CREATE,
     &variant(&CREATE, "ft._createifnx", create_if_missing),
     &variant(&CREATE, "_ft._createifnx", create_if_missing),

@@ -9,7 +9,7 @@ use kvshard::{Args, Error, Reply, Spec};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-pub const COMMANDS: &[&SearchCommand] = &[&GET, &MGET];
+pub(crate) const COMMANDS: &[&SearchCommand] = &[&GET, &MGET];
 
 const LOOKUP_NANOS: usize = 100;
 

@@ -6,7 +6,7 @@ use crate::command::SearchCommand;
 use kvshard::Spec;
 use kvshard::command::{Arg, ArgFlags, ArgKind, Command};
 
-pub const COMMANDS: &[&SearchCommand] = &[&HYBRID];
+pub(crate) const COMMANDS: &[&SearchCommand] = &[&HYBRID];
 
 const SCORE_NAME: Arg = Arg::option("name", "YIELD_SCORE_AS", ArgKind::String);
 const SEARCH: &[Arg] = &[string("query"), Arg::option("scorer", "SCORER", ArgKind::String), SCORE_NAME];

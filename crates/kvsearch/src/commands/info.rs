@@ -12,7 +12,7 @@ use kvshard::reply::Aggregate;
 use kvshard::{Args, Error, Reply, Spec};
 use std::sync::Arc;
 
-pub const COMMANDS: &[&SearchCommand] = &[&INFO];
+pub(crate) const COMMANDS: &[&SearchCommand] = &[&INFO];
 
 /// How many slices FT.INFO gives to a backfill. A small index is then complete in the first reply, as clients expect.
 const BACKFILL_SLICES: usize = 8;

@@ -7,7 +7,7 @@ use crate::command::{Context, Handler, Round, SearchAction, SearchCommand, Slice
 use kvshard::command::{Arg, ArgFlags, ArgKind, ArgsBuf};
 use kvshard::{Args, Command, Error, Reply, Spec};
 
-pub const COMMANDS: &[&SearchCommand] = &[&PROFILE];
+pub(crate) const COMMANDS: &[&SearchCommand] = &[&PROFILE];
 
 const KINDS: &[Arg] =
     &[Arg::new("search", ArgKind::PureToken).token("SEARCH"), Arg::new("aggregate", ArgKind::PureToken).token("AGGREGATE")];

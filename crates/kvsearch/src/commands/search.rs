@@ -6,7 +6,7 @@ use crate::results::{self, SearchRequest};
 use kvshard::command::{Arg, ArgKind};
 use kvshard::{Args, Command, Error, Reply, Spec};
 
-pub const COMMANDS: &[&SearchCommand] = &[&SEARCH, &EXPLAIN, &EXPLAINCLI];
+pub(crate) const COMMANDS: &[&SearchCommand] = &[&SEARCH, &EXPLAIN, &EXPLAINCLI];
 
 const DIALECT: Arg = Arg::option("dialect", "DIALECT", ArgKind::Integer);
 const FIELDS: Arg = Arg::option("fields", "FIELDS", COUNTED);

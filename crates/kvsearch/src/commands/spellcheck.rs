@@ -18,7 +18,7 @@ use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::sync::Arc;
 
-pub const COMMANDS: &[&SearchCommand] = &[&SPELLCHECK];
+pub(crate) const COMMANDS: &[&SearchCommand] = &[&SPELLCHECK];
 
 /// For all words of a query together.
 const CORRECTIONS_MAX: usize = 10_000;

@@ -7,7 +7,7 @@ use kvshard::{Args, Command, Error, Reply, Spec};
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-pub const COMMANDS: &[&SearchCommand] = &[&TAGVALS];
+pub(crate) const COMMANDS: &[&SearchCommand] = &[&TAGVALS];
 
 /// How many tags are merged before other clients are served.
 const SLICE_TAGS: usize = 2048;

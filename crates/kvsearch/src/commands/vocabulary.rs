@@ -10,7 +10,7 @@ use crate::text::fold;
 use kvshard::command::{Arg, ArgFlags, Command};
 use kvshard::{Args, Error, Reply, Spec};
 
-pub const COMMANDS: &[&SearchCommand] = &[
+pub(crate) const COMMANDS: &[&SearchCommand] = &[
     &SYNUPDATE,
     &variant(&SYNUPDATE, "_ft.synupdate", add_synonyms),
     &SYNDUMP,

@@ -15,7 +15,7 @@ pub(super) const PARTS_MAX: usize = 1 << 16;
 const MATCHED_TERMS_MAX: f64 = 100.0;
 
 #[derive(Debug)]
-pub struct Function {
+pub(crate) struct Function {
     pub(super) name: &'static str,
     pub(super) arity: RangeInclusive<usize>,
     run: Run,

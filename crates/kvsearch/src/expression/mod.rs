@@ -6,6 +6,6 @@ mod time;
 mod tree;
 mod value;
 
-pub use parse::{MATCHED_TERMS, parse};
-pub use tree::{Expression, Work};
-pub use value::{Text, Value};
+pub(crate) use parse::{MATCHED_TERMS, parse};
+pub(crate) use tree::{Expression, Work};
+pub(crate) use value::{Text, Value};

@@ -15,7 +15,7 @@ const DEPTH_MAX: usize = 64;
 const BYTES_MAX: usize = 256 << 10;
 
 /// The property that the function `matched_terms` reads. No expression can name it.
-pub const MATCHED_TERMS: &[u8] = b"matched_terms()";
+pub(crate) const MATCHED_TERMS: &[u8] = b"matched_terms()";
 
 const COMPARISON: u8 = 3;
 const POWER: u8 = 6;
@@ -43,7 +43,7 @@ const OPERATORS: [(&str, u8, Operator); 14] = [
 /// Gives the column of a property.
 type Resolve<'a> = &'a mut dyn FnMut(&[u8]) -> Result<usize, Error>;
 
-pub fn parse(text: &[u8], resolve: Resolve<'_>) -> Result<Expression, Error> {
+pub(crate) fn parse(text: &[u8], resolve: Resolve<'_>) -> Result<Expression, Error> {
     if text.len() > BYTES_MAX {
         return Err(Error::Owned(format!("An expression is limited to {BYTES_MAX} bytes")));
     }

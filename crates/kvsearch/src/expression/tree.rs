@@ -13,10 +13,10 @@ pub(super) const WORK_BYTES_MAX: usize = 64 << 20;
 
 /// The bytes of the values that have been read and made for a row.
 #[derive(Default)]
-pub struct Work(usize);
+pub(crate) struct Work(usize);
 
 impl Work {
-    pub fn add(&mut self, bytes: usize) -> Result<(), Error> {
+    pub(crate) fn add(&mut self, bytes: usize) -> Result<(), Error> {
         // An index's filter decides what is data, and must not depend on the moment.
         if Account::current() == Account::Queries {
             crate::memory::check_row(self.0, bytes)?;
@@ -31,13 +31,13 @@ impl Work {
     }
 
     /// An estimate of the time for the row.
-    pub fn nanos(&self) -> usize {
+    pub(crate) fn nanos(&self) -> usize {
         100 + self.0
     }
 }
 
 #[derive(Clone, Debug)]
-pub enum Expression {
+pub(crate) enum Expression {
     Literal(Value),
     Property {
         column: usize,
@@ -55,7 +55,7 @@ pub enum Expression {
 }
 
 #[derive(Clone, Copy, Debug)]
-pub enum Operator {
+pub(crate) enum Operator {
     Or,
     And,
     Equal,
@@ -65,7 +65,7 @@ pub enum Operator {
 }
 
 impl Expression {
-    pub fn evaluate<'a>(&'a self, row: &'a [Value], work: &mut Work) -> Result<Cow<'a, Value>, Error> {
+    pub(crate) fn evaluate<'a>(&'a self, row: &'a [Value], work: &mut Work) -> Result<Cow<'a, Value>, Error> {
         let value = match self {
             Expression::Literal(value) => Cow::Borrowed(value),
             Expression::Property { column, name } if row[*column].is_missing() => {
@@ -107,7 +107,7 @@ impl Expression {
     }
 
     /// Lets the operands of operators be missing. Such an operand is false, and so is any comparison with it.
-    pub fn allow_missing_operands(&mut self) {
+    pub(crate) fn allow_missing_operands(&mut self) {
         match self {
             Expression::Literal(_) | Expression::Property { .. } | Expression::Optional(_) => {}
             Expression::Not(operand) | Expression::Exists(operand) => operand.allow_missing_operands(),

@@ -8,10 +8,10 @@ use std::borrow::Cow;
 use std::cmp::Ordering;
 
 /// Bytes that need no allocation if they are few.
-pub type Text = SmallVec<[u8; 24]>;
+pub(crate) type Text = SmallVec<[u8; 24]>;
 
 #[derive(Clone, PartialEq, Debug, Default)]
-pub enum Value {
+pub(crate) enum Value {
     /// The document lacks the property. Replies leave it out.
     #[default]
     Missing,
@@ -25,24 +25,24 @@ pub enum Value {
 }
 
 impl Value {
-    pub fn text(bytes: &[u8]) -> Value {
+    pub(crate) fn text(bytes: &[u8]) -> Value {
         Value::Text(Text::from_slice(bytes))
     }
 
-    pub fn boolean(value: bool) -> Value {
+    pub(crate) fn boolean(value: bool) -> Value {
         Value::Number(value.into())
     }
 
-    pub fn is_missing(&self) -> bool {
+    pub(crate) fn is_missing(&self) -> bool {
         matches!(self, Value::Missing)
     }
 
     /// The value that expressions see.
-    pub fn first_match(&self) -> &Value {
+    pub(crate) fn first_match(&self) -> &Value {
         if let Value::Matches(matches) = self { &matches.0 } else { self }
     }
 
-    pub fn is_true(&self) -> bool {
+    pub(crate) fn is_true(&self) -> bool {
         match self {
             Value::Missing | Value::Null => false,
             Value::Number(number) => *number != 0.0,
@@ -54,7 +54,7 @@ impl Value {
     }
 
     /// A number, or a text that spells one.
-    pub fn to_number(&self) -> Option<f64> {
+    pub(crate) fn to_number(&self) -> Option<f64> {
         match self.first_match() {
             Value::Number(number) => Some(*number),
             Value::Text(text) => parse_f64(text),
@@ -62,12 +62,12 @@ impl Value {
         }
     }
 
-    pub fn as_text(&self) -> Option<&[u8]> {
+    pub(crate) fn as_text(&self) -> Option<&[u8]> {
         if let Value::Text(text) = self { Some(text) } else { None }
     }
 
     /// Empty for all but texts and numbers.
-    pub fn to_text(&self) -> Cow<'_, [u8]> {
+    pub(crate) fn to_text(&self) -> Cow<'_, [u8]> {
         match self {
             Value::Number(number) => number_text(*number).into(),
             _ => self.as_text().unwrap_or_default().into(),
@@ -93,7 +93,7 @@ impl Value {
     }
 
     /// About the memory that the value takes.
-    pub fn bytes(&self) -> usize {
+    pub(crate) fn bytes(&self) -> usize {
         size_of::<Value>()
             + match self {
                 Value::Text(text) if text.spilled() => text.len(),
@@ -104,7 +104,7 @@ impl Value {
             }
     }
 
-    pub fn write(&self, reply: &mut Reply<'_>) {
+    pub(crate) fn write(&self, reply: &mut Reply<'_>) {
         match self {
             Value::Missing | Value::Null => reply.null(),
             Value::Matches(matches) => reply.bulk(&matches.1),

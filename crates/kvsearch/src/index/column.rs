@@ -5,7 +5,7 @@ use kvshard::table::prefetch;
 /// Ids in a page.
 pub const PAGE: u32 = 256;
 
-pub struct Column<T> {
+pub(crate) struct Column<T> {
     pages: Vec<Page<T>>,
     /// The capacity of all pages.
     capacity: usize,
@@ -24,12 +24,12 @@ impl<T> Default for Column<T> {
 
 impl<T> Column<T> {
     #[inline]
-    pub fn get(&self, id: u32) -> Option<&T> {
+    pub(crate) fn get(&self, id: u32) -> Option<&T> {
         self.pages.get((id / PAGE) as usize)?.slots.get((id % PAGE) as usize)?.as_ref()
     }
 
     #[inline]
-    pub fn prefetch(&self, id: u32) {
+    pub(crate) fn prefetch(&self, id: u32) {
         if let Some(slot) = self.pages.get((id / PAGE) as usize).and_then(|page| page.slots.get((id % PAGE) as usize)) {
             let first = std::ptr::from_ref(slot).cast::<u8>();
             prefetch(first);
@@ -37,12 +37,12 @@ impl<T> Column<T> {
         }
     }
 
-    pub fn get_mut(&mut self, id: u32) -> Option<&mut T> {
+    pub(crate) fn get_mut(&mut self, id: u32) -> Option<&mut T> {
         self.pages.get_mut((id / PAGE) as usize)?.slots.get_mut((id % PAGE) as usize)?.as_mut()
     }
 
     /// Sets or removes a value, and returns the old one.
-    pub fn replace(&mut self, id: u32, value: Option<T>) -> Option<T> {
+    pub(crate) fn replace(&mut self, id: u32, value: Option<T>) -> Option<T> {
         let Some(value) = value else { return self.take(id) };
         let (number, at) = ((id / PAGE) as usize, (id % PAGE) as usize);
         if self.pages.len() <= number {
@@ -59,7 +59,7 @@ impl<T> Column<T> {
         old
     }
 
-    pub fn take(&mut self, id: u32) -> Option<T> {
+    pub(crate) fn take(&mut self, id: u32) -> Option<T> {
         let page = self.pages.get_mut((id / PAGE) as usize)?;
         let old = page.slots.get_mut((id % PAGE) as usize)?.take()?;
         page.used -= 1;
@@ -73,12 +73,12 @@ impl<T> Column<T> {
     }
 
     /// Without the memory that the values point to.
-    pub fn bytes(&self) -> usize {
+    pub(crate) fn bytes(&self) -> usize {
         self.capacity * size_of::<Option<T>>() + self.pages.capacity() * size_of::<Page<T>>()
     }
 
     /// Frees a page. Returns whether none is left.
-    pub fn free_some(&mut self) -> bool {
+    pub(crate) fn free_some(&mut self) -> bool {
         self.capacity -= self.pages.pop().map_or(0, |page| page.slots.len());
         self.pages.is_empty()
     }

@@ -10,7 +10,7 @@ use kvshard::number::parse_f64;
 use smallvec::{SmallVec, smallvec};
 use std::borrow::Cow;
 
-pub enum Content<'a> {
+pub(crate) enum Content<'a> {
     /// The document lacks the field.
     Missing,
     /// TEXT and TAG. Without elements also JSON's null and an empty array, for any field.
@@ -27,7 +27,7 @@ const SHOWN_BYTES_MAX: usize = 256;
 
 impl<'a> Content<'a> {
     /// The error is the indexing failure that FT.INFO shows.
-    pub fn read(document: Document<'a>, field: &Field) -> Result<Self, String> {
+    pub(crate) fn read(document: Document<'a>, field: &Field) -> Result<Self, String> {
         let (Document::Json(root), Some(path)) = (document, &field.identifier.path) else {
             return document.first(&field.identifier).map_or(Ok(Content::Missing), |text| from_text(text, &field.kind));
         };
@@ -41,11 +41,11 @@ impl<'a> Content<'a> {
         }
     }
 
-    pub fn strings(&self) -> &[Cow<'a, [u8]>] {
+    pub(crate) fn strings(&self) -> &[Cow<'a, [u8]>] {
         if let Content::Strings(strings) = self { strings } else { &[] }
     }
 
-    pub fn numbers(&self) -> &[f64] {
+    pub(crate) fn numbers(&self) -> &[f64] {
         if let Content::Numbers(numbers) = self { numbers } else { &[] }
     }
 }

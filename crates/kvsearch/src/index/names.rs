@@ -11,7 +11,7 @@ use smallvec::SmallVec;
 /// The end of a bucket's chain.
 const NONE: u32 = u32::MAX;
 
-pub struct Names<T> {
+pub(crate) struct Names<T> {
     entries: Column<Entry<T>>,
     /// The first id of each chain.
     buckets: Vec<u32>,
@@ -38,15 +38,15 @@ impl<T> Default for Names<T> {
 }
 
 impl<T> Names<T> {
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.len
     }
 
-    pub fn bytes(&self) -> usize {
+    pub(crate) fn bytes(&self) -> usize {
         self.entries.bytes() + self.buckets.capacity() * size_of::<u32>() + self.spilled_bytes
     }
 
-    pub fn find(&self, name: &[u8]) -> Option<u32> {
+    pub(crate) fn find(&self, name: &[u8]) -> Option<u32> {
         let hash = self.hash(name) as u32;
         let mut id = *self.buckets.get(self.bucket(hash))?;
         loop {
@@ -59,38 +59,38 @@ impl<T> Names<T> {
     }
 
     #[inline]
-    pub fn get(&self, id: u32) -> Option<(&[u8], &T)> {
+    pub(crate) fn get(&self, id: u32) -> Option<(&[u8], &T)> {
         self.entries.get(id).map(|entry| (&*entry.name, &entry.value))
     }
 
-    pub fn prefetch(&self, id: u32) {
+    pub(crate) fn prefetch(&self, id: u32) {
         self.entries.prefetch(id);
     }
 
     /// Empty for a free id.
-    pub fn name(&self, id: u32) -> &[u8] {
+    pub(crate) fn name(&self, id: u32) -> &[u8] {
         self.get(id).map_or(&[], |(name, _)| name)
     }
 
-    pub fn get_mut(&mut self, id: u32) -> Option<&mut T> {
+    pub(crate) fn get_mut(&mut self, id: u32) -> Option<&mut T> {
         self.entries.get_mut(id).map(|entry| &mut entry.value)
     }
 
     /// Adds a name that the table does not have.
-    pub fn insert(&mut self, name: &[u8], value: T) -> u32 {
+    pub(crate) fn insert(&mut self, name: &[u8], value: T) -> u32 {
         self.insert_at(self.free.min().unwrap_or(self.len as u32), name, value)
     }
 
     /// Whether [`Names::insert_at`] can use the id.
-    pub fn is_free(&self, id: u32) -> bool {
+    pub(crate) fn is_free(&self, id: u32) -> bool {
         self.free.contains(id) || (self.free.is_empty() && id as usize == self.len)
     }
 
-    pub fn hash(&self, name: &[u8]) -> u64 {
+    pub(crate) fn hash(&self, name: &[u8]) -> u64 {
         self.hasher.hash_one(name)
     }
 
-    pub fn insert_at(&mut self, id: u32, name: &[u8], value: T) -> u32 {
+    pub(crate) fn insert_at(&mut self, id: u32, name: &[u8], value: T) -> u32 {
         self.free.remove(id);
         self.len += 1;
         if self.len > self.buckets.len() {
@@ -106,7 +106,7 @@ impl<T> Names<T> {
         id
     }
 
-    pub fn remove(&mut self, id: u32) -> Option<T> {
+    pub(crate) fn remove(&mut self, id: u32) -> Option<T> {
         let entry = self.entries.take(id)?;
         // The chain now ends at the removed entry. Both of its parts are linked anew.
         let bucket = self.bucket(entry.hash);
@@ -130,7 +130,7 @@ impl<T> Names<T> {
     }
 
     /// Frees a part of a table that is no longer used. Returns whether no entry is left.
-    pub fn free_some(&mut self) -> bool {
+    pub(crate) fn free_some(&mut self) -> bool {
         self.entries.free_some()
     }
 

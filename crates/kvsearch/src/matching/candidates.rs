@@ -18,14 +18,14 @@ const TEST_COST: usize = 60;
 const ID_COST: usize = 5;
 
 #[derive(Default)]
-pub struct Candidates {
+pub(crate) struct Candidates {
     pub ids: RoaringBitmap,
     /// Some of them may not match.
     pub needs_test: bool,
 }
 
 /// What the bitmaps come from.
-pub struct Sources<'a> {
+pub(crate) struct Sources<'a> {
     pub query: &'a Query,
     pub vocabulary: &'a Vocabulary,
     pub index: &'a Index,
@@ -34,7 +34,7 @@ pub struct Sources<'a> {
 
 /// The nodes that are being worked on, from the root down.
 #[derive(Default)]
-pub struct Gathering(Vec<Frame>);
+pub(crate) struct Gathering(Vec<Frame>);
 
 struct Frame {
     node: NodeId,
@@ -70,7 +70,7 @@ struct Estimate {
 
 impl Gathering {
     /// Runs one slice. `None`: not done yet.
-    pub fn run(&mut self, sources: &Sources<'_>, budget: &mut Budget) -> Option<Candidates> {
+    pub(crate) fn run(&mut self, sources: &Sources<'_>, budget: &mut Budget) -> Option<Candidates> {
         while !budget.is_spent() {
             let mut frame = self.0.pop().unwrap_or_else(|| sources.open(sources.query.root, budget));
             let kind = &sources.query.nodes[frame.node].kind;

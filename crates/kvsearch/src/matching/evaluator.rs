@@ -17,7 +17,7 @@ pub const DOCUMENT_COST_MAX: usize = 100_000_000;
 const CURSORS_MAX: usize = 256;
 
 /// Lives for one slice, and gets the documents by rising id.
-pub struct Evaluator<'a> {
+pub(crate) struct Evaluator<'a> {
     query: &'a Query,
     vocabulary: &'a Vocabulary,
     scoring: Scoring,
@@ -50,7 +50,7 @@ struct Need {
 }
 
 impl<'a> Evaluator<'a> {
-    pub fn new(query: &'a Query, vocabulary: &'a Vocabulary, scoring: Scoring, view: View<'a>, version: u64) -> Self {
+    pub(crate) fn new(query: &'a Query, vocabulary: &'a Vocabulary, scoring: Scoring, view: View<'a>, version: u64) -> Self {
         let (id, is_changed, text, measures, spread, positions, explanations, cost, error) = Default::default();
         Evaluator {
             query,
@@ -72,7 +72,7 @@ impl<'a> Evaluator<'a> {
     }
 
     /// Asks for the memory that these documents will need. Cache misses are most of a query's time, and so they overlap.
-    pub fn prefetch(&self, ids: &[u32], were_matches: bool) {
+    pub(crate) fn prefetch(&self, ids: &[u32], were_matches: bool) {
         /// Further lookups are not considered, so that this stays cheap.
         const LOOKUPS_MAX: usize = 16;
         let index = self.view.index;
@@ -100,7 +100,7 @@ impl<'a> Evaluator<'a> {
 
     /// The score, if the document matches. `was_match`: it is known to have matched when the query began.
     #[inline(always)]
-    pub fn evaluate(&mut self, id: u32, record: &Record, was_match: bool) -> Option<f64> {
+    pub(crate) fn evaluate(&mut self, id: u32, record: &Record, was_match: bool) -> Option<f64> {
         self.cost = 40;
         // A key that is younger than the query is left out. It may have had another id, and been counted under that.
         if record.added > self.version {

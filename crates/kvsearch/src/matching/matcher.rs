@@ -15,7 +15,7 @@ use kvshard::Error;
 use roaring::RoaringBitmap;
 use std::sync::Arc;
 
-pub struct Matcher {
+pub(crate) struct Matcher {
     pub query: Arc<Query>,
     shards: usize,
     has_synonyms: bool,
@@ -50,29 +50,29 @@ struct Neighbour {
 }
 
 impl Matcher {
-    pub fn new(query: Arc<Query>, shards: usize) -> Matcher {
+    pub(crate) fn new(query: Arc<Query>, shards: usize) -> Matcher {
         let has_synonyms = query.lookups.iter().any(|lookup| Derived::of(lookup.target.text()) == Some(Derived::SynonymGroup));
         let (scoring, vocabulary, walk) = (Scoring::new(&query), Vocabulary::default(), Walk::default());
         Matcher { query, shards, has_synonyms, start: None, stage: Stage::Bind, vocabulary, scoring, walk }
     }
 
-    pub fn is_done(&self) -> bool {
+    pub(crate) fn is_done(&self) -> bool {
         matches!(self.stage, Stage::Done)
     }
 
     /// Whether a pattern has more terms than it may stand for.
-    pub fn is_truncated(&self) -> bool {
+    pub(crate) fn is_truncated(&self) -> bool {
         self.vocabulary.bindings.iter().any(|binding| binding.cut.is_some())
     }
 
     /// Goes on by collecting these matches and no others.
-    pub fn select(&mut self, ids: RoaringBitmap) {
+    pub(crate) fn select(&mut self, ids: RoaringBitmap) {
         self.walk = Walk { candidates: Candidates { ids, needs_test: false }, is_closed: true, next: 0 };
         self.stage = Stage::Collect;
     }
 
     /// Runs one slice, and returns whether the matcher is done or waits for the others.
-    pub fn run(&mut self, slice: &mut Slice<'_>, collector: &mut impl Collector) -> Result<bool, Error> {
+    pub(crate) fn run(&mut self, slice: &mut Slice<'_>, collector: &mut impl Collector) -> Result<bool, Error> {
         let (shard, now, budget) = (slice.shard, slice.now, &mut slice.budget);
         if self.has_synonyms {
             slice.indexes.complete_synonyms(self.query.definition.id, shard, now, budget);
@@ -93,7 +93,7 @@ impl Matcher {
     }
 
     /// Shares what the matchers of all shards wait for. They are at the same stage.
-    pub fn exchange(all: &mut [&mut Matcher]) {
+    pub(crate) fn exchange(all: &mut [&mut Matcher]) {
         let query = all[0].query.clone();
         let (mut peak, mut neighbours) = (0.0f64, Vec::new());
         for (shard, matcher) in all.iter_mut().enumerate() {

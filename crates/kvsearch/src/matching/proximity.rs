@@ -3,7 +3,7 @@
 use crate::query::Proximity;
 
 /// Whether one position can be chosen from each list so that they are close enough. Consumes the lists.
-pub fn is_near(lists: &mut [&[u32]], proximity: Proximity) -> bool {
+pub(crate) fn is_near(lists: &mut [&[u32]], proximity: Proximity) -> bool {
     if lists.len() < 2 {
         return true;
     }
@@ -12,7 +12,7 @@ pub fn is_near(lists: &mut [&[u32]], proximity: Proximity) -> bool {
 }
 
 /// The square root of the summed squares of the least distances between neighbouring lists.
-pub fn spread(lists: &[&[u32]]) -> u64 {
+pub(crate) fn spread(lists: &[&[u32]]) -> u64 {
     lists.windows(2).map(|pair| u64::from(least_distance(pair[0], pair[1])).pow(2)).fold(0, u64::saturating_add).isqrt()
 }
 

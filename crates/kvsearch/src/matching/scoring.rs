@@ -8,7 +8,7 @@ const K1: f64 = 1.2f32 as f64;
 
 /// What a query needs to compute for its scores.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Effort {
+pub(crate) enum Effort {
     /// All scores are 0, or equal and hidden.
     None,
     /// The clauses do not affect the order of the matches, which is that of the query `*`. It needs no statistics.
@@ -17,7 +17,7 @@ pub enum Effort {
 }
 
 #[derive(Clone, Copy)]
-pub struct Scoring {
+pub(crate) struct Scoring {
     pub scorer: Scorer,
     pub effort: Effort,
     /// The highest score of all matches, for BM25STD.NORM.
@@ -29,7 +29,7 @@ pub struct Scoring {
 
 /// What the scorers use of a document.
 #[derive(Clone, Copy, Default)]
-pub struct Measures {
+pub(crate) struct Measures {
     pub score: f64,
     pub length: u32,
     pub frequency_max: u32,
@@ -37,7 +37,7 @@ pub struct Measures {
 
 /// A term in a document.
 #[derive(Clone, Copy)]
-pub struct Evidence {
+pub(crate) struct Evidence {
     pub weight: f64,
     pub idf: f64,
     pub frequency: f64,
@@ -51,7 +51,7 @@ pub struct Explanation {
 }
 
 impl Scoring {
-    pub fn new(query: &Query) -> Scoring {
+    pub(crate) fn new(query: &Query) -> Scoring {
         let (scorer, tanh_factor) = (query.scorer.unwrap_or_default(), query.tanh_factor as f64);
         let mut scoring =
             Scoring { scorer, effort: Effort::Clauses, peak: 1.0, documents: 1, average_length: 100.0, tanh_factor };
@@ -74,16 +74,16 @@ impl Scoring {
         scoring
     }
 
-    pub fn disabled(self) -> Scoring {
+    pub(crate) fn disabled(self) -> Scoring {
         Scoring { effort: Effort::None, ..self }
     }
 
-    pub fn needs_statistics(&self) -> bool {
+    pub(crate) fn needs_statistics(&self) -> bool {
         self.effort == Effort::Clauses && self.scorer != Scorer::DisMax
     }
 
     /// Takes the statistics of the node, and computes the IDF of each term.
-    pub fn prepare(&mut self, vocabulary: &mut Vocabulary) {
+    pub(crate) fn prepare(&mut self, vocabulary: &mut Vocabulary) {
         self.documents = vocabulary.documents.max(1);
         self.average_length = vocabulary.total_length as f64 / self.documents as f64;
         vocabulary
@@ -94,7 +94,7 @@ impl Scoring {
     }
 
     /// Whether a clause without terms counts as one occurrence of a term with the IDF 1.
-    pub fn counts(&self, kind: &Kind) -> bool {
+    pub(crate) fn counts(&self, kind: &Kind) -> bool {
         match kind {
             Kind::All => true,
             Kind::Numeric { .. } | Kind::Geo { .. } | Kind::Shape { .. } => !self.is_standard(),
@@ -108,11 +108,11 @@ impl Scoring {
     }
 
     /// Whether the score is divided by the distance between the words.
-    pub fn uses_spread(&self) -> bool {
+    pub(crate) fn uses_spread(&self) -> bool {
         matches!(self.scorer, Scorer::Bm25 | Scorer::TfIdf | Scorer::TfIdfDocNorm)
     }
 
-    pub fn idf(&self, with_term: usize) -> f64 {
+    pub(crate) fn idf(&self, with_term: usize) -> f64 {
         let with_term = with_term.clamp(1, self.documents);
         match self.is_standard() {
             true => (1.0 + ((self.documents - with_term) as f64 + 0.5) / (with_term as f64 + 0.5)).ln(),
@@ -121,7 +121,7 @@ impl Scoring {
     }
 
     #[inline]
-    pub fn term(&self, Evidence { weight, idf, frequency }: Evidence, measures: Measures) -> f64 {
+    pub(crate) fn term(&self, Evidence { weight, idf, frequency }: Evidence, measures: Measures) -> f64 {
         match self.scorer {
             Scorer::TfIdf | Scorer::TfIdfDocNorm => weight * frequency * idf,
             Scorer::Bm25 => weight * idf * frequency / (frequency + K1 * (0.5 + 0.5 * self.average_length)),
@@ -136,7 +136,7 @@ impl Scoring {
 
     /// The score of a document whose clauses add up to `sum`. Never NaN.
     #[inline]
-    pub fn total(&self, sum: f64, spread: u64, measures: Measures) -> f64 {
+    pub(crate) fn total(&self, sum: f64, spread: u64, measures: Measures) -> f64 {
         let total = match self.scorer {
             Scorer::Bm25Std => measures.score * sum,
             Scorer::Bm25StdNorm => measures.score * sum / self.peak,
@@ -150,7 +150,7 @@ impl Scoring {
         if total.is_nan() { 0.0 } else { total }
     }
 
-    pub fn explain_term(&self, name: &str, evidence: Evidence, measures: Measures) -> String {
+    pub(crate) fn explain_term(&self, name: &str, evidence: Evidence, measures: Measures) -> String {
         let (score, Evidence { weight, idf, frequency }) = (self.term(evidence, measures), evidence);
         let (length, average) = (measures.length, self.average_length);
         match self.scorer {
@@ -169,7 +169,7 @@ impl Scoring {
         }
     }
 
-    pub fn explain_sum(&self, weight: f64, sum: f64) -> String {
+    pub(crate) fn explain_sum(&self, weight: f64, sum: f64) -> String {
         match self.scorer {
             Scorer::TfIdf | Scorer::TfIdfDocNorm => format!("(Weight {weight:.2} * total children TFIDF {sum:.2})"),
             Scorer::DisMax => format!("{:.2} = Weight {weight:.2} * children DISMAX {sum:.2}", weight * sum),
@@ -177,7 +177,7 @@ impl Scoring {
         }
     }
 
-    pub fn explain_total(&self, sum: f64, spread: u64, measures: Measures) -> String {
+    pub(crate) fn explain_total(&self, sum: f64, spread: u64, measures: Measures) -> String {
         let product = format!("{sum:.2} * document score {:.2}", measures.score);
         match self.scorer {
             Scorer::Bm25Std => format!("Final BM25 : words BM25 {product}"),
@@ -210,7 +210,7 @@ impl Scoring {
 }
 
 /// The score of HAMMING.
-pub fn similarity(first: &[u8], second: &[u8]) -> f64 {
+pub(crate) fn similarity(first: &[u8], second: &[u8]) -> f64 {
     if first.len() != second.len() || first.is_empty() {
         return 0.0;
     }

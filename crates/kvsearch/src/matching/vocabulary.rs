@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 const SIEVE_WORDS: usize = 256;
 
 #[derive(Default)]
-pub struct Vocabulary {
+pub(crate) struct Vocabulary {
     /// One for each lookup of the query.
     pub bindings: Vec<Binding>,
     pub documents: usize,
@@ -25,7 +25,7 @@ pub struct Vocabulary {
 }
 
 #[derive(Default)]
-pub struct Binding {
+pub(crate) struct Binding {
     /// Exactly one for a term. For a pattern, this shard's terms in order.
     pub terms: SmallVec<[BoundTerm; 1]>,
     /// The first term that a pattern matches and no longer stands for.
@@ -34,7 +34,7 @@ pub struct Binding {
     sieve: Vec<u64>,
 }
 
-pub struct BoundTerm {
+pub(crate) struct BoundTerm {
     /// Only for a pattern.
     pub name: Vec<u8>,
     /// Valid for the documents that have not changed since the query began: they keep their terms, and so the ids, alive.
@@ -44,7 +44,7 @@ pub struct BoundTerm {
     pub idf: f64,
 }
 
-pub fn dictionary(index: &Index, source: Source) -> &Dictionary {
+pub(crate) fn dictionary(index: &Index, source: Source) -> &Dictionary {
     match source {
         Source::Text(_) => &index.texts.dictionary,
         Source::Tag { field } => &index.fields[field].tags().expect("a query has tags only for TAG fields").dictionary,
@@ -52,13 +52,13 @@ pub fn dictionary(index: &Index, source: Source) -> &Dictionary {
 }
 
 /// Whether a pattern stands for a term, apart from the limit of expansions.
-pub fn expands_to(query: &Query, source: Source, pattern: &Pattern, term: &[u8]) -> bool {
+pub(crate) fn expands_to(query: &Query, source: Source, pattern: &Pattern, term: &[u8]) -> bool {
     pattern.matches(term) && !is_too_short(query, pattern) && term >= first_term(source)
 }
 
 impl Vocabulary {
     /// Looks up the terms for one slice, and returns whether all are found.
-    pub fn bind(&mut self, query: &Query, index: &Index, budget: &mut Budget) -> bool {
+    pub(crate) fn bind(&mut self, query: &Query, index: &Index, budget: &mut Budget) -> bool {
         (self.documents, self.total_length) = (index.len(), index.texts.total_length());
         while !budget.is_spent() {
             let resume = self.resume.take();
@@ -100,7 +100,7 @@ impl Vocabulary {
     }
 
     /// Gives each shard the counts of the whole node, and cuts the terms of each pattern at the same place.
-    pub fn merge(all: &mut [&mut Vocabulary], query: &Query) {
+    pub(crate) fn merge(all: &mut [&mut Vocabulary], query: &Query) {
         let totals = (all.iter().map(|own| own.documents).sum(), all.iter().map(|own| own.total_length).sum());
         all.iter_mut().for_each(|own| (own.documents, own.total_length) = totals);
         for (at, lookup) in query.lookups.iter().enumerate() {
@@ -126,12 +126,17 @@ impl Vocabulary {
 
 impl Binding {
     /// False only if no term of the pattern has this id.
-    pub fn may_have(&self, id: u32) -> bool {
+    pub(crate) fn may_have(&self, id: u32) -> bool {
         self.sieve.get(id as usize / 64 % SIEVE_WORDS).is_some_and(|word| word >> (id % 64) & 1 == 1)
     }
 
     /// The lists of documents of the n-th term.
-    pub fn postings<'a>(&self, n: usize, index: &'a Index, source: Source) -> impl Iterator<Item = &'a Postings> + use<'a> {
+    pub(crate) fn postings<'a>(
+        &self,
+        n: usize,
+        index: &'a Index,
+        source: Source,
+    ) -> impl Iterator<Item = &'a Postings> + use<'a> {
         self.terms[n]
             .id
             .and_then(|id| dictionary(index, source).term(id))

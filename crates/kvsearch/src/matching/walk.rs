@@ -11,7 +11,7 @@ const STRIDE: u32 = 64 * PAGE;
 const PREFETCHED: usize = 32;
 
 #[derive(Default)]
-pub struct Walk {
+pub(crate) struct Walk {
     pub candidates: Candidates,
     /// No other document can become a match by changing.
     pub is_closed: bool,
@@ -22,7 +22,7 @@ impl Walk {
     /// Runs one slice, and returns whether the walk has ended. `version` is that of the query's start.
     ///
     /// `visit` gets a few ids at a time. If it spends the budget, it returns the last id that it has visited.
-    pub fn run<E>(
+    pub(crate) fn run<E>(
         &mut self,
         documents: &Documents,
         version: u64,

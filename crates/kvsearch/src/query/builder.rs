@@ -11,15 +11,16 @@ use kvshard::Error;
 use std::sync::Arc;
 
 /// The most bytes of a query, with each use of a parameter or of a group of synonyms counted.
-pub const QUERY_BYTES_MAX: usize = 8 << 20;
+pub(crate) const QUERY_BYTES_MAX: usize = 8 << 20;
 /// The most patterns, shapes and vector clauses. The client's core merges the terms of all patterns in one step.
-pub const COSTLY_CLAUSES_MAX: usize = 512;
+pub(crate) const COSTLY_CLAUSES_MAX: usize = 512;
 /// The longest wildcard or fuzzy pattern. Testing a term costs the product of both lengths.
-pub const PATTERN_BYTES_MAX: usize = 256;
+pub(crate) const PATTERN_BYTES_MAX: usize = 256;
 
-pub const NO_EMPTY: Error = Error::Text("Use `INDEXEMPTY` in field creation in order to index and query for empty strings");
+pub(crate) const NO_EMPTY: Error =
+    Error::Text("Use `INDEXEMPTY` in field creation in order to index and query for empty strings");
 
-pub struct Builder<'a> {
+pub(crate) struct Builder<'a> {
     pub query: Query,
     pub definition: &'a Definition,
     pub options: &'a Options,
@@ -35,7 +36,7 @@ pub struct Builder<'a> {
 }
 
 impl<'a> Builder<'a> {
-    pub fn new(definition: &'a Arc<Definition>, options: &'a Options, settings: &Settings) -> Self {
+    pub(crate) fn new(definition: &'a Arc<Definition>, options: &'a Options, settings: &Settings) -> Self {
         let query = Query {
             definition: definition.clone(),
             nodes: Vec::new(),
@@ -68,12 +69,12 @@ impl<'a> Builder<'a> {
         }
     }
 
-    pub fn push(&mut self, kind: Kind) -> NodeId {
+    pub(crate) fn push(&mut self, kind: Kind) -> NodeId {
         self.query.nodes.push(Node { kind, weight: 1.0, fields: self.scope });
         self.query.nodes.len() - 1
     }
 
-    pub fn count_bytes(&mut self, bytes: usize) -> Result<(), Error> {
+    pub(crate) fn count_bytes(&mut self, bytes: usize) -> Result<(), Error> {
         self.bytes += bytes;
         if self.bytes > QUERY_BYTES_MAX {
             return Err(Error::Owned(format!("The query has more than {QUERY_BYTES_MAX} bytes, with its parameters")));
@@ -81,7 +82,7 @@ impl<'a> Builder<'a> {
         Ok(())
     }
 
-    pub fn count_costly_clause(&mut self) -> Result<(), Error> {
+    pub(crate) fn count_costly_clause(&mut self) -> Result<(), Error> {
         self.costly_clauses += 1;
         if self.costly_clauses > COSTLY_CLAUSES_MAX {
             return Err(Error::Owned(format!(
@@ -92,7 +93,7 @@ impl<'a> Builder<'a> {
     }
 
     /// The text of a token, or the value of its parameter.
-    pub fn value(&mut self, token: Token<'a>) -> Result<&'a [u8], Error> {
+    pub(crate) fn value(&mut self, token: Token<'a>) -> Result<&'a [u8], Error> {
         let name = match (token.class, token.text) {
             (Class::Parameter, _) if self.options.dialect == 1 => return Err(token.error("Syntax error")),
             (Class::Parameter, name) | (Class::Wildcard, [b'$', name @ ..]) => name,
@@ -103,7 +104,7 @@ impl<'a> Builder<'a> {
     }
 
     /// The position of a field of the kind. `None`: it has NOINDEX, or dialect 1 overlooks that there is no such field.
-    pub fn field(&self, token: Token<'_>, kind: &str) -> Result<Option<usize>, Error> {
+    pub(crate) fn field(&self, token: Token<'_>, kind: &str) -> Result<Option<usize>, Error> {
         match self.definition.field(&unescape(token.text)) {
             Some((at, field)) if field.kind.name() == kind => Ok(Some(at).filter(|_| !field.no_index)),
             _ if self.options.dialect == 1 => Ok(None),
@@ -112,16 +113,16 @@ impl<'a> Builder<'a> {
         }
     }
 
-    pub fn language(&self) -> Language {
+    pub(crate) fn language(&self) -> Language {
         self.options.language.unwrap_or(self.definition.language)
     }
 
-    pub fn is_stop_word(&self, word: &[u8]) -> bool {
+    pub(crate) fn is_stop_word(&self, word: &[u8]) -> bool {
         !self.options.keeps_stop_words && self.definition.is_stop_word(word)
     }
 
     /// The term or pattern of a token, in lower case unless `keeps_case`.
-    pub fn target(&mut self, token: Token<'a>, keeps_case: bool) -> Result<Target, Error> {
+    pub(crate) fn target(&mut self, token: Token<'a>, keeps_case: bool) -> Result<Target, Error> {
         let text = self.value(token)?;
         let text = if keeps_case { text.into() } else { fold(text) };
         Ok(match token.stars {
@@ -133,7 +134,7 @@ impl<'a> Builder<'a> {
         })
     }
 
-    pub fn lookup(&mut self, source: Source, target: Target) -> Result<usize, Error> {
+    pub(crate) fn lookup(&mut self, source: Source, target: Target) -> Result<usize, Error> {
         if let Target::Pattern(pattern) = &target {
             self.count_costly_clause()?;
             if matches!(pattern, Pattern::Wildcard(text) | Pattern::Fuzzy(text, _) if text.len() > PATTERN_BYTES_MAX) {
@@ -144,7 +145,7 @@ impl<'a> Builder<'a> {
         Ok(self.query.lookups.len() - 1)
     }
 
-    pub fn text(&mut self, target: Target) -> Result<NodeId, Error> {
+    pub(crate) fn text(&mut self, target: Target) -> Result<NodeId, Error> {
         let is_named = self.scope != FieldMask::MAX && self.scope != 0;
         if target.text().is_empty() && is_named && self.scope & mask_of(self.definition, |field, _| field.index_empty) == 0 {
             return Err(NO_EMPTY);
@@ -155,7 +156,7 @@ impl<'a> Builder<'a> {
     }
 
     /// Replaces each word by the union of itself, its groups of synonyms, its sound and its stem.
-    pub fn expand_words(&mut self) -> Result<(), Error> {
+    pub(crate) fn expand_words(&mut self) -> Result<(), Error> {
         let (definition, options) = (self.definition, self.options);
         let uses = |expander| options.expander == Expander::All || options.expander == expander;
         let (phonetic, unstemmed) = (mask_of(definition, |_, text| text.phonetic), mask_of(definition, |_, text| text.no_stem));

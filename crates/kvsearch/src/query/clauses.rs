@@ -11,7 +11,7 @@ use kvshard::family::geo::geohash::Position;
 use kvshard::number::{parse_f64, parse_i64};
 
 /// The tokens that give a value.
-pub const VALUES: &[Class] = &[Class::Word, Class::Number, Class::Parameter];
+pub(crate) const VALUES: &[Class] = &[Class::Word, Class::Number, Class::Parameter];
 const NUMBERS: &[Class] = &[Class::Number, Class::Parameter];
 const UNITS: [(&str, f64); 4] = [("m", 1.0), ("km", 1000.0), ("ft", 0.3048), ("mi", 1609.34)];
 
@@ -19,7 +19,7 @@ type Attribute<'a> = (&'a [u8], &'a [u8]);
 
 impl<'a> Builder<'a> {
     /// What follows `@field:{`.
-    pub fn tags(&mut self, name: Token<'a>, tokens: &mut Tokens<'a>) -> Result<Kind, Error> {
+    pub(crate) fn tags(&mut self, name: Token<'a>, tokens: &mut Tokens<'a>) -> Result<Kind, Error> {
         let field = self.field(name, "TAG")?;
         let keeps_case =
             field.is_some_and(|at| matches!(self.definition.fields[at].kind, FieldKind::Tag(tag) if tag.case_sensitive));
@@ -44,7 +44,7 @@ impl<'a> Builder<'a> {
     }
 
     /// What follows `@field:[`.
-    pub fn bracket(&mut self, name: Token<'a>, tokens: &mut Tokens<'a>) -> Result<Kind, Error> {
+    pub(crate) fn bracket(&mut self, name: Token<'a>, tokens: &mut Tokens<'a>) -> Result<Kind, Error> {
         let has_parameters = self.options.dialect > 1;
         let kind = if has_parameters && tokens.accept_keyword("VECTOR_RANGE") {
             let radius = self.bound(tokens, "Invalid numeric value")?.value;
@@ -75,7 +75,7 @@ impl<'a> Builder<'a> {
     }
 
     /// What follows the field in `@field>=1`.
-    pub fn comparison(&mut self, name: Token<'a>, tokens: &mut Tokens<'a>) -> Result<Kind, Error> {
+    pub(crate) fn comparison(&mut self, name: Token<'a>, tokens: &mut Tokens<'a>) -> Result<Kind, Error> {
         let operator = tokens.take().text;
         if tokens.peek().class == Class::Sign(b'(') {
             return Err(tokens.syntax_error());
@@ -90,7 +90,7 @@ impl<'a> Builder<'a> {
     }
 
     /// What follows `ismissing`.
-    pub fn missing(&mut self, tokens: &mut Tokens<'a>) -> Result<Kind, Error> {
+    pub(crate) fn missing(&mut self, tokens: &mut Tokens<'a>) -> Result<Kind, Error> {
         tokens.require(b'(')?;
         let name = tokens.one_of(&[Class::Field])?;
         let (at, field) = self.definition.field(&unescape(name.text)).ok_or_else(|| name.error("Unknown field"))?;
@@ -101,7 +101,7 @@ impl<'a> Builder<'a> {
     }
 
     /// What follows `=>[`.
-    pub fn nearest(&mut self, tokens: &mut Tokens<'a>) -> Result<(), Error> {
+    pub(crate) fn nearest(&mut self, tokens: &mut Tokens<'a>) -> Result<(), Error> {
         if !tokens.accept_keyword("KNN") {
             return Err(tokens.syntax_error());
         }
@@ -121,7 +121,7 @@ impl<'a> Builder<'a> {
     }
 
     /// Reads any number of `=>{$name: value; ...}`.
-    pub fn attributes(&mut self, tokens: &mut Tokens<'a>) -> Result<Vec<Attribute<'a>>, Error> {
+    pub(crate) fn attributes(&mut self, tokens: &mut Tokens<'a>) -> Result<Vec<Attribute<'a>>, Error> {
         let mut attributes = Vec::new();
         while tokens.accept_arrow(b'{') {
             while !tokens.accept(b'}') {
@@ -138,7 +138,7 @@ impl<'a> Builder<'a> {
     }
 
     /// The node's words are those from `first_word` on.
-    pub fn set_attributes(&mut self, node: NodeId, first_word: usize, attributes: &[Attribute<'a>]) -> Result<(), Error> {
+    pub(crate) fn set_attributes(&mut self, node: NodeId, first_word: usize, attributes: &[Attribute<'a>]) -> Result<(), Error> {
         let mut phonetic = None;
         for &(name, value) in attributes {
             let invalid = || Error::repeating("Invalid value (", value, &format!(") for `{}`", name.escape_ascii()));
@@ -169,7 +169,7 @@ impl<'a> Builder<'a> {
     }
 
     /// The clauses of the options INKEYS, FILTER and GEOFILTER.
-    pub fn option_clauses(&mut self) -> Result<Vec<Kind>, Error> {
+    pub(crate) fn option_clauses(&mut self) -> Result<Vec<Kind>, Error> {
         let name = |text| Token { class: Class::Field, text, stars: (false, false), offset: 0 };
         let mut kinds = Vec::new();
         if let Some(mut keys) = self.options.in_keys.clone() {

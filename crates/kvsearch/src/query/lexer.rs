@@ -3,10 +3,10 @@
 use kvshard::Error;
 
 /// The most tokens of a query. Parsing is not sliced, and takes some tens of milliseconds at this limit.
-pub const TOKENS_MAX: usize = 1 << 17;
+pub(crate) const TOKENS_MAX: usize = 1 << 17;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Class {
+pub(crate) enum Class {
     Word,
     Number,
     Quoted,
@@ -25,7 +25,7 @@ pub enum Class {
 }
 
 #[derive(Clone, Copy)]
-pub struct Token<'a> {
+pub(crate) struct Token<'a> {
     pub class: Class,
     /// Without quotes, stars, `$` and `@`, but with its escapes.
     pub text: &'a [u8],
@@ -34,14 +34,14 @@ pub struct Token<'a> {
     pub offset: usize,
 }
 
-pub struct Tokens<'a> {
+pub(crate) struct Tokens<'a> {
     /// The last is [`Class::End`].
     list: Vec<Token<'a>>,
     next: usize,
 }
 
 impl<'a> Tokens<'a> {
-    pub fn new(query: &'a [u8], dialect: u8) -> Result<Self, Error> {
+    pub(crate) fn new(query: &'a [u8], dialect: u8) -> Result<Self, Error> {
         let (mut list, mut offset) = (Vec::<Token<'a>>::with_capacity(16), 0);
         let mut lexer = Lexer { dialect, unclosed: Vec::new() };
         while offset < query.len() {
@@ -70,50 +70,50 @@ impl<'a> Tokens<'a> {
         Ok(Tokens { list, next: 0 })
     }
 
-    pub fn peek(&self) -> Token<'a> {
+    pub(crate) fn peek(&self) -> Token<'a> {
         self.ahead(0)
     }
 
-    pub fn ahead(&self, count: usize) -> Token<'a> {
+    pub(crate) fn ahead(&self, count: usize) -> Token<'a> {
         self.list[(self.next + count).min(self.list.len() - 1)]
     }
 
-    pub fn take(&mut self) -> Token<'a> {
+    pub(crate) fn take(&mut self) -> Token<'a> {
         let token = self.peek();
         self.next += usize::from(token.class != Class::End);
         token
     }
 
     /// Takes the next token if it is this sign.
-    pub fn accept(&mut self, sign: u8) -> bool {
+    pub(crate) fn accept(&mut self, sign: u8) -> bool {
         let is_next = self.peek().class == Class::Sign(sign);
         self.next += usize::from(is_next);
         is_next
     }
 
-    pub fn accept_keyword(&mut self, keyword: &str) -> bool {
+    pub(crate) fn accept_keyword(&mut self, keyword: &str) -> bool {
         let is_next = self.peek().is(&[Class::Word]) && self.peek().text.eq_ignore_ascii_case(keyword.as_bytes());
         self.next += usize::from(is_next);
         is_next
     }
 
     /// Takes `=>` and the bracket if they are next.
-    pub fn accept_arrow(&mut self, bracket: u8) -> bool {
+    pub(crate) fn accept_arrow(&mut self, bracket: u8) -> bool {
         let is_next = self.peek().class == Class::Arrow && self.ahead(1).class == Class::Sign(bracket);
         self.next += 2 * usize::from(is_next);
         is_next
     }
 
-    pub fn require(&mut self, sign: u8) -> Result<(), Error> {
+    pub(crate) fn require(&mut self, sign: u8) -> Result<(), Error> {
         self.one_of(&[Class::Sign(sign)]).map(drop)
     }
 
-    pub fn one_of(&mut self, classes: &[Class]) -> Result<Token<'a>, Error> {
+    pub(crate) fn one_of(&mut self, classes: &[Class]) -> Result<Token<'a>, Error> {
         if self.peek().is(classes) { Ok(self.take()) } else { Err(self.syntax_error()) }
     }
 
     /// The error for the next token. It names the last token that is no sign.
-    pub fn syntax_error(&self) -> Error {
+    pub(crate) fn syntax_error(&self) -> Error {
         let near =
             self.list[..=self.next].iter().rfind(|token| !matches!(token.class, Class::Sign(_) | Class::Comparison | Class::End));
         Token { text: near.map_or(&[], |near| near.text), ..self.peek() }.error("Syntax error")
@@ -122,17 +122,17 @@ impl<'a> Tokens<'a> {
 
 impl Token<'_> {
     /// Whether the token has one of the classes, and no star.
-    pub fn is(self, classes: &[Class]) -> bool {
+    pub(crate) fn is(self, classes: &[Class]) -> bool {
         classes.contains(&self.class) && self.stars == (false, false)
     }
 
-    pub fn error(self, message: &str) -> Error {
+    pub(crate) fn error(self, message: &str) -> Error {
         Error::repeating(&format!("{message} at offset {} near ", self.offset), self.text, "")
     }
 }
 
 /// Removes the backslashes that precede punctuation or white space.
-pub fn unescape(text: &[u8]) -> Vec<u8> {
+pub(crate) fn unescape(text: &[u8]) -> Vec<u8> {
     let (mut plain, mut at) = (Vec::with_capacity(text.len()), 0);
     while at < text.len() {
         at += usize::from(is_escape(&text[at..]));

@@ -24,7 +24,7 @@ use kvshard::Error;
 use std::sync::Arc;
 
 /// How deep parentheses and operators may nest. Parsing and matching recurse.
-pub const DEPTH_MAX: usize = 256;
+pub(crate) const DEPTH_MAX: usize = 256;
 /// The greatest edit distance of a fuzzy term, as in Redis.
 const FUZZY_MAX: usize = 3;
 

@@ -12,9 +12,9 @@ use std::collections::BinaryHeap;
 use std::sync::Arc;
 
 /// A shard with at most so many rows loads them before it knows which of them are on the page.
-pub const EARLY_ROWS_MAX: usize = 32;
+pub(crate) const EARLY_ROWS_MAX: usize = 32;
 
-pub struct Best {
+pub(crate) struct Best {
     pub request: Arc<SearchRequest>,
     /// The worst is on top.
     pub rows: BinaryHeap<Box<Row>>,
@@ -25,7 +25,7 @@ pub struct Best {
     rows_max: usize,
 }
 
-pub struct Row {
+pub(crate) struct Row {
     value: SortValue<'static>,
     is_descending: bool,
     pub key: SmallVec<[u8; 48]>,
@@ -45,7 +45,7 @@ enum SortValue<'a> {
 }
 
 impl Best {
-    pub fn new(request: &Arc<SearchRequest>, shard: usize) -> Best {
+    pub(crate) fn new(request: &Arc<SearchRequest>, shard: usize) -> Best {
         let rows_max = request.offset.saturating_add(request.count);
         let mut best = Best { request: request.clone(), rows: BinaryHeap::new(), matches: 0, is_page: false, shard, rows_max };
         if best.cuts_nearest() {

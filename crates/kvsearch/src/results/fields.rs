@@ -12,13 +12,13 @@ use kvshard::{Error, Reply};
 use std::borrow::Cow;
 
 /// The most names of RETURN. A document is loaded within one slice.
-pub const RETURNED_MAX: usize = 2048;
+pub(crate) const RETURNED_MAX: usize = 2048;
 
 /// The most bytes that they may load of a document, unless that is only a few times the longest value.
 const RETURNED_BYTES_MAX: usize = 64 << 20;
 const REPEATS_MAX: usize = 4;
 
-pub struct Fields {
+pub(crate) struct Fields {
     /// As in Redis, distances come first and then the field of SORTBY.
     named: Vec<(Vec<u8>, Origin)>,
     /// There is no RETURN, so the whole document follows.
@@ -35,7 +35,7 @@ enum Origin {
 
 impl Fields {
     /// `returned` are the arguments of RETURN.
-    pub fn new(
+    pub(crate) fn new(
         query: &Query,
         returned: Option<&[&[u8]]>,
         sort_by: Option<&[u8]>,
@@ -71,7 +71,7 @@ impl Fields {
         Ok(Fields { named, shows_all: returned.is_none(), markup, dialect })
     }
 
-    pub fn write(
+    pub(crate) fn write(
         &self,
         definition: &Definition,
         key: &[u8],

@@ -13,14 +13,14 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 
 /// The longest tag or separator. Each is repeated for every matching word.
-pub const MARK_BYTES_MAX: usize = 256;
+pub(crate) const MARK_BYTES_MAX: usize = 256;
 /// LEN counts words of this many bytes.
 const WORD_BYTES: usize = 6;
 /// Matching words that are further apart are in different fragments.
 const FRAGMENT_GAP_MAX: usize = 8;
 
 #[derive(Default)]
-pub struct Markup {
+pub(crate) struct Markup {
     /// Each with the positions of its fields in the schema; none stands for all.
     tags: Vec<(BTreeSet<usize>, [Vec<u8>; 2])>,
     summaries: Vec<(BTreeSet<usize>, Summary)>,
@@ -42,7 +42,7 @@ struct Match {
 
 impl Markup {
     /// Takes the next option if it is HIGHLIGHT or SUMMARIZE, and returns whether it was.
-    pub fn read(&mut self, args: &mut Arguments<'_>, definition: &Definition) -> Result<bool, Error> {
+    pub(crate) fn read(&mut self, args: &mut Arguments<'_>, definition: &Definition) -> Result<bool, Error> {
         let Some(option) = ["HIGHLIGHT", "SUMMARIZE"].into_iter().find(|option| args.accept(option)) else { return Ok(false) };
         if definition.options.no_highlights {
             return Err(Error::Text("Cannot use HIGHLIGHT/SUMMARIZE because NOOFSETS was specified at index level"));
@@ -78,12 +78,12 @@ impl Markup {
         }
     }
 
-    pub fn is_wanted(&self) -> bool {
+    pub(crate) fn is_wanted(&self) -> bool {
         !self.tags.is_empty() || !self.summaries.is_empty()
     }
 
     /// Takes the terms to mark from the query.
-    pub fn aim_at(&mut self, query: &Query) {
+    pub(crate) fn aim_at(&mut self, query: &Query) {
         if !self.is_wanted() {
             return;
         }
@@ -96,7 +96,7 @@ impl Markup {
     }
 
     /// The value of a field as the reply shows it. `None`: unchanged. Words beyond the limit of work stay unmarked.
-    pub fn apply(
+    pub(crate) fn apply(
         &self,
         definition: &Definition,
         language: Language,

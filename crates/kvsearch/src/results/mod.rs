@@ -9,5 +9,5 @@ mod highlight;
 mod page;
 mod request;
 
-pub use page::search;
-pub use request::SearchRequest;
+pub(crate) use page::search;
+pub(crate) use request::SearchRequest;

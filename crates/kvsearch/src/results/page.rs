@@ -13,7 +13,7 @@ use std::sync::Arc;
 /// How many rows are merged before other clients are served.
 const SLICE_ROWS: usize = 1024;
 
-pub fn search(request: SearchRequest, query: Query, shards: usize) -> SearchAction {
+pub(crate) fn search(request: SearchRequest, query: Query, shards: usize) -> SearchAction {
     let request = Arc::new(request);
     matching::run(query, (0..shards).map(|shard| Best::new(&request, shard)).collect(), move |mut found, _, reply| {
         if let Some(k) = request.nearest.filter(|_| shards > 1 && found.collectors[0].cuts_nearest()) {

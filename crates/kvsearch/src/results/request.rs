@@ -9,7 +9,7 @@ use crate::schema::{Definition, FieldKind};
 use kvshard::{Args, Error, Reply, Version};
 use std::sync::Arc;
 
-pub struct SearchRequest {
+pub(crate) struct SearchRequest {
     pub(super) offset: usize,
     pub(super) count: usize,
     pub(super) order: Order,
@@ -63,7 +63,7 @@ impl SearchRequest {
     }
 
     /// `args` start with the query.
-    pub fn parse(
+    pub(crate) fn parse(
         definition: &Arc<Definition>,
         args: Args<'_>,
         context: &mut Context<'_>,

@@ -15,7 +15,7 @@ use std::sync::Arc;
 /// More indexed TEXT fields than these imply MAXTEXTFIELDS.
 const NARROW_TEXT_FIELDS_MAX: usize = 32;
 
-pub const TEMPORARY_UNSUPPORTED: Error = Error::Text("TEMPORARY is not supported");
+pub(crate) const TEMPORARY_UNSUPPORTED: Error = Error::Text("TEMPORARY is not supported");
 
 impl Definition {
     /// Reads all that follows the name in FT.CREATE.
@@ -156,7 +156,7 @@ fn parse_option_of_kind(field: &mut Field, arguments: &mut Arguments<'_>) -> Res
 }
 
 /// NUL stands for no separator.
-pub fn parse_separator(word: &[u8]) -> Result<Option<u8>, Error> {
+pub(crate) fn parse_separator(word: &[u8]) -> Result<Option<u8>, Error> {
     match *word {
         [byte] => Ok(Some(byte).filter(|byte| *byte != 0)),
         _ => Err(Error::repeating("Tag separator must be a single character. Got `", word, "`")),

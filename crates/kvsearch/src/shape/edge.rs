@@ -23,7 +23,7 @@ pub struct Bounds {
 }
 
 #[derive(Clone, Copy, Debug)]
-pub struct Edge {
+pub(crate) struct Edge {
     /// The lesser end.
     pub west: Point,
     pub east: Point,
@@ -33,7 +33,7 @@ pub struct Edge {
 }
 
 /// What two edges have in common.
-pub enum Contact {
+pub(crate) enum Contact {
     /// A point in the interior of both.
     Cross,
     /// An end of one of them.
@@ -61,7 +61,7 @@ impl Bounds {
 
 impl Edge {
     /// The edges that lead from one point to another: none if these are equal, and two across the antimeridian.
-    pub fn between(from: Point, to: Point, ring: u32, system: CoordinateSystem) -> impl Iterator<Item = Edge> {
+    pub(crate) fn between(from: Point, to: Point, ring: u32, system: CoordinateSystem) -> impl Iterator<Item = Edge> {
         let (mut exit, mut entry) = (to, to);
         if system == Spherical && (from.x - to.x).abs() > 180.0 {
             let y = [from, to].iter().find(|end| end.x.abs() == 180.0).map(|end| end.y).unwrap_or_else(|| {
@@ -74,7 +74,7 @@ impl Edge {
         ends.map(|(a, b)| if a < b { (a, b) } else { (b, a) }).map(move |(west, east)| Edge { west, east, ring, system })
     }
 
-    pub fn bounds(&self) -> Bounds {
+    pub(crate) fn bounds(&self) -> Bounds {
         let ends = Bounds::of(self.west).union(Bounds::of(self.east));
         if self.system == Flat || self.west.x == self.east.x {
             return ends;
@@ -88,7 +88,7 @@ impl Edge {
     }
 
     /// 1 if a point is to the left of the line from `west` to `east`, and so above it; -1 to the right; 0 on it.
-    pub fn side(&self, point: Point) -> i8 {
+    pub(crate) fn side(&self, point: Point) -> i8 {
         let (a, b) = (self.west, self.east);
         let (area, scale) = match self.system {
             Flat => {
@@ -105,11 +105,11 @@ impl Edge {
     }
 
     /// Whether a point of the edge's line is on the edge.
-    pub fn spans(&self, point: Point) -> bool {
+    pub(crate) fn spans(&self, point: Point) -> bool {
         self.west <= point && point <= self.east
     }
 
-    pub fn contact(&self, other: &Edge) -> Option<Contact> {
+    pub(crate) fn contact(&self, other: &Edge) -> Option<Contact> {
         let ends = [(self, other.west), (self, other.east), (other, self.west), (other, self.east)];
         let sides = ends.map(|(edge, end)| edge.side(end));
         if sides == [1, -1, -1, 1] || sides == [-1, 1, 1, -1] {
@@ -126,7 +126,7 @@ impl Edge {
     }
 
     /// The point halfway between two points of the edge.
-    pub fn midpoint(&self, a: Point, b: Point) -> Point {
+    pub(crate) fn midpoint(&self, a: Point, b: Point) -> Point {
         if self.system == Flat || a.x == b.x {
             return Point { x: a.x.midpoint(b.x), y: a.y.midpoint(b.y) };
         }
@@ -136,7 +136,7 @@ impl Edge {
 }
 
 /// The latitude of the pole that a ring on the sphere encloses, if the ring goes around the axis: the nearer pole's.
-pub fn enclosed_pole(steps: impl Iterator<Item = (Point, Point)>) -> Option<f64> {
+pub(crate) fn enclosed_pole(steps: impl Iterator<Item = (Point, Point)>) -> Option<f64> {
     let (mut turn, mut area) = (0.0, 0.0);
     for (from, to) in steps {
         let east = to.x - from.x;

@@ -35,7 +35,7 @@ struct Ring {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Location {
+pub(crate) enum Location {
     Inside,
     Boundary,
     Outside,
@@ -43,7 +43,7 @@ pub enum Location {
 
 /// Estimated nanoseconds.
 #[derive(Default)]
-pub struct Work(usize);
+pub(crate) struct Work(usize);
 
 /// Where the parts of one polygon's boundary are in another polygon.
 #[derive(Default)]
@@ -54,7 +54,7 @@ struct Course {
 }
 
 impl Work {
-    pub fn nanos(&self) -> usize {
+    pub(crate) fn nanos(&self) -> usize {
         BOX_NANOS + self.0
     }
 }

@@ -4,19 +4,19 @@ use super::{Point, ShapeError};
 use crate::schema::CoordinateSystem;
 
 /// The points of all rings of a polygon together.
-pub const POINTS_MAX: usize = 100_000;
+pub(crate) const POINTS_MAX: usize = 100_000;
 /// Products of two differences of coordinates stay finite.
 const COORDINATE_MAX: f64 = 1e150;
 
 const SYNTAX: ShapeError = "invalid well-known text";
 
-pub enum Geometry {
+pub(crate) enum Geometry {
     Point(Point),
     /// The shell and then the holes. No ring is empty.
     Polygon(Vec<Vec<Point>>),
 }
 
-pub fn parse(text: &[u8], system: CoordinateSystem) -> Result<Geometry, ShapeError> {
+pub(crate) fn parse(text: &[u8], system: CoordinateSystem) -> Result<Geometry, ShapeError> {
     let mut parser = Parser { rest: text, system, points: 0 };
     let geometry = match parser.word() {
         word if word.eq_ignore_ascii_case(b"POINT") => match parser.list(Parser::point)?[..] {

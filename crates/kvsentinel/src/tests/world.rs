@@ -14,8 +14,8 @@ use kvshard::keyspace::ClientId;
 use kvshard::random::Random;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-pub const DOWN_AFTER_MS: i64 = 1000;
-pub const FAILOVER_TIMEOUT_MS: i64 = 5000;
+pub(crate) const DOWN_AFTER_MS: i64 = 1000;
+pub(crate) const FAILOVER_TIMEOUT_MS: i64 = 5000;
 const TICK_MS: i64 = 100;
 /// Interval between steps of the replication model.
 const STREAM_MS: i64 = 100;
@@ -25,9 +25,9 @@ const RETRY_MS: i64 = 100;
 const LEASE_MS: i64 = 100;
 
 /// A host index: the Sentinels come first, then the nodes.
-pub type Host = usize;
+pub(crate) type Host = usize;
 
-pub struct Node {
+pub(crate) struct Node {
     pub is_up: bool,
     /// The host that this node replicates from; `None`: it is a primary.
     pub follows: Option<Host>,
@@ -80,7 +80,7 @@ enum Event {
     Back(Key),
 }
 
-pub struct World {
+pub(crate) struct World {
     pub now: i64,
     pub random: Random,
     events: BTreeMap<(i64, u64), Event>,
@@ -97,7 +97,7 @@ pub struct World {
 }
 
 impl World {
-    pub fn new(seed: u64, sentinels: usize, nodes: usize, quorum: usize) -> World {
+    pub(crate) fn new(seed: u64, sentinels: usize, nodes: usize, quorum: usize) -> World {
         let node = |host: usize| Node {
             is_up: true,
             follows: (host > 0).then_some(sentinels),
@@ -139,7 +139,7 @@ impl World {
 
     // ---- what happens to machines ----
 
-    pub fn start_sentinel(&mut self, host: Host) {
+    pub(crate) fn start_sentinel(&mut self, host: Host) {
         let seed = self.random.next();
         let outside = Outside { resolve: |_| None, is_executable: |_| true };
         let now = self.clock(host);
@@ -154,17 +154,17 @@ impl World {
         self.perform(host);
     }
 
-    pub fn stop_sentinel(&mut self, host: Host) {
+    pub(crate) fn stop_sentinel(&mut self, host: Host) {
         self.sentinels[host].machine = None;
         self.wires.retain(|(own, _, _), _| *own != host);
         self.drop_wires_to(host);
     }
 
-    pub fn is_running(&self, host: Host) -> bool {
+    pub(crate) fn is_running(&self, host: Host) -> bool {
         self.sentinels[host].machine.is_some()
     }
 
-    pub fn stop_node(&mut self, node: usize) {
+    pub(crate) fn stop_node(&mut self, node: usize) {
         let host = self.sentinels.len() + node;
         self.nodes[node].is_up = false;
         self.wires.retain(|(own, _, _), _| *own != host);
@@ -172,7 +172,7 @@ impl World {
     }
 
     /// Starts a stopped node with the role in its configuration file.
-    pub fn start_node(&mut self, node: usize) {
+    pub(crate) fn start_node(&mut self, node: usize) {
         let run_id = self.random.next();
         let node = &mut self.nodes[node];
         if !node.is_up {
@@ -209,7 +209,7 @@ impl World {
     }
 
     /// A clock jumps.
-    pub fn turn_clock(&mut self, host: Host, by_ms: i64) {
+    pub(crate) fn turn_clock(&mut self, host: Host, by_ms: i64) {
         self.sentinels[host].skew_ms += by_ms;
     }
 
@@ -223,7 +223,7 @@ impl World {
         self.later(delay_ms, event);
     }
 
-    pub fn run_for(&mut self, time_ms: i64) {
+    pub(crate) fn run_for(&mut self, time_ms: i64) {
         let end = self.now + time_ms;
         while let Some(entry) = self.events.first_entry().filter(|entry| entry.key().0 <= end) {
             self.now = entry.key().0;
@@ -277,12 +277,12 @@ impl World {
     }
 
     /// A dump of the node's lease state, for failure messages.
-    pub fn lease_of(&self, node: usize) -> String {
+    pub(crate) fn lease_of(&self, node: usize) -> String {
         format!("node {node} at {}: {:#?}", self.now, self.nodes[node].holder)
     }
 
     /// The nodes that take writes at this moment, if all are fenced.
-    pub fn writable(&self) -> Vec<usize> {
+    pub(crate) fn writable(&self) -> Vec<usize> {
         let takes_writes = |node: &Node| {
             node.is_up && !node.is_stopped && node.follows.is_none() && node.holder.lease(self.now).until_ms >= self.now
         };
@@ -448,7 +448,7 @@ impl World {
     }
 
     /// Runs a client request on a Sentinel and returns the reply.
-    pub fn request(&mut self, host: Host, request: SentinelHandler, words: &[&[u8]]) -> Result<Vec<u8>, String> {
+    pub(crate) fn request(&mut self, host: Host, request: SentinelHandler, words: &[&[u8]]) -> Result<Vec<u8>, String> {
         let (mut out, now) = (Vec::new(), self.clock(host));
         let machine = self.sentinels[host].machine.as_mut().expect("it runs");
         let args = ArgsBuf::from_slices(words);
@@ -541,7 +541,7 @@ impl World {
     }
 
     /// Injects `text` into the reply stream of every connection.
-    pub fn inject(&mut self, text: &str) {
+    pub(crate) fn inject(&mut self, text: &str) {
         for key in self.wires.keys().copied().collect::<Vec<_>>() {
             self.wires.get_mut(&key).into_iter().for_each(|wire| wire.back.extend_from_slice(text.as_bytes()));
             self.soon(Event::Back(key));
@@ -551,7 +551,7 @@ impl World {
     // ---- invariants ----
 
     /// The node that a Sentinel calls the primary.
-    pub fn primary_of(&mut self, host: Host) -> usize {
+    pub(crate) fn primary_of(&mut self, host: Host) -> usize {
         let reply = self
             .request(host, Sentinel::primary_address, &[b"SENTINEL", b"get-master-addr-by-name", b"m"])
             .expect("it is monitored");
@@ -563,7 +563,7 @@ impl World {
     }
 
     /// Why the Sentinels and the nodes do not agree on one primary; `None`: they do.
-    pub fn disagreement(&mut self) -> Option<String> {
+    pub(crate) fn disagreement(&mut self) -> Option<String> {
         let first = self.sentinels.len();
         let primaries: BTreeSet<usize> = (0..first).map(|host| self.primary_of(host)).collect();
         if primaries.len() != 1 {
@@ -575,7 +575,7 @@ impl World {
         (!follows.iter().enumerate().all(is_right)).then(|| format!("the primary is {primary}, and the nodes follow {follows:?}"))
     }
 
-    pub fn names(&self, host: Host) -> Vec<&'static str> {
+    pub(crate) fn names(&self, host: Host) -> Vec<&'static str> {
         self.told.iter().filter(|(own, _, _)| *own == host).map(|(_, name, _)| *name).collect()
     }
 }

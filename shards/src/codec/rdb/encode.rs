@@ -166,12 +166,12 @@ pub(super) struct Encoder<'a> {
 }
 
 impl<'a> Encoder<'a> {
-    pub fn new(out: &'a mut Vec<u8>, compression: Compression) -> Self {
+    pub(crate) fn new(out: &'a mut Vec<u8>, compression: Compression) -> Self {
         Encoder { out, compression, drain: None }
     }
 
     /// An encoder whose buffer stays short, however long the elements are.
-    pub fn draining(sink: &'a mut Sink<'_>, compression: Compression) -> Self {
+    pub(crate) fn draining(sink: &'a mut Sink<'_>, compression: Compression) -> Self {
         let (out, drain) = sink.split();
         Encoder { out, compression, drain: Some(drain) }
     }
@@ -186,7 +186,7 @@ impl<'a> Encoder<'a> {
         write_length(len as u64, self.out);
     }
 
-    pub fn item(&mut self, item: Item<'_>) {
+    pub(crate) fn item(&mut self, item: Item<'_>) {
         match item {
             Item::Int(int) if write_integer(int, self.out) => {}
             item => item.with_bytes(|bytes| self.string(bytes)),
@@ -223,7 +223,7 @@ impl<'a> Encoder<'a> {
     }
 
     /// Writes a chunk of a list as [`nodes_of_chunk`] nodes.
-    pub fn list_chunk(&mut self, list: &List, index: usize) {
+    pub(crate) fn list_chunk(&mut self, list: &List, index: usize) {
         let elements = list.chunk_elements(index);
         let is_divided = nodes_of_chunk(list, index) == elements.remaining();
         let mut node = Writer::default();
@@ -299,7 +299,7 @@ impl<'a> Encoder<'a> {
         hash.for_each(&mut |field, value| self.pair(field, value));
     }
 
-    pub fn pair(&mut self, field: Item<'_>, value: Item<'_>) {
+    pub(crate) fn pair(&mut self, field: Item<'_>, value: Item<'_>) {
         self.item(field);
         self.item(value);
     }
@@ -323,12 +323,12 @@ impl<'a> Encoder<'a> {
         timed.iter().for_each(|field| self.timed_field(field, first_ms));
     }
 
-    pub fn timed_field(&mut self, (field, value, at_ms): Field<'_>, first_ms: i64) {
+    pub(crate) fn timed_field(&mut self, (field, value, at_ms): Field<'_>, first_ms: i64) {
         write_length(at_ms.map_or(0, |at_ms| (at_ms - first_ms + 1) as u64), self.out);
         self.pair(field, value);
     }
 
-    pub fn valkey_field(&mut self, (field, value, at_ms): Field<'_>) {
+    pub(crate) fn valkey_field(&mut self, (field, value, at_ms): Field<'_>) {
         self.pair(field, value);
         self.out.extend_from_slice(&at_ms.unwrap_or(-1).to_le_bytes());
     }
@@ -362,20 +362,20 @@ impl<'a> Encoder<'a> {
     }
 
     /// Begins with the greatest member: redis-server then inserts each at the head when it loads the file.
-    pub fn scored_members(&mut self, zset: &SortedSet, ranks: Range<usize>) {
+    pub(crate) fn scored_members(&mut self, zset: &SortedSet, ranks: Range<usize>) {
         for (member, score) in zset.range(ranks, Direction::Descending) {
             self.item(member);
             self.out.extend_from_slice(&score.to_le_bytes());
         }
     }
 
-    pub fn stream_block(&mut self, block: &Block, dialect: Dialect) {
+    pub(crate) fn stream_block(&mut self, block: &Block, dialect: Dialect) {
         let first = block.entries().next().map(|entry| entry.id).unwrap_or_default();
         self.string(&first.to_bytes());
         self.string(&listpack_of(block, first, dialect));
     }
 
-    pub fn behind_entries(&mut self, stream: &Stream) {
+    pub(crate) fn behind_entries(&mut self, stream: &Stream) {
         let (log, kind) = (&stream.log, value_type(Value::Stream(stream), Dialect::Redis));
         self.length(log.len());
         [log.last_id, log.first(), log.max_deleted_id].into_iter().for_each(|id| self.id(id));

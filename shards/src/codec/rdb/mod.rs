@@ -7,7 +7,7 @@
 //!          c3: compressed length, length, LZF data
 //! ```
 //!
-//! Only values: [`file`] handles the rest of an RDB file. Writes the format of redis-server 7.0,
+//! Only values: [`mod@file`] handles the rest of an RDB file. Writes the format of redis-server 7.0,
 //! except for hashes with expiring fields (7.4, or Valkey 9), streams with producers (8.6) and streams with released entries (8.8).
 //! Reads the formats of any Redis up to 8.8 and of Valkey 9. Of arrays and the types of modules it reads and writes those
 //! that [`TYPES`](crate::types::TYPES) lists.
@@ -94,53 +94,53 @@ fn module_name(id: u64) -> String {
 
 /// The value types that RDB files number.
 mod kind {
-    pub const STRING: u8 = 0;
-    pub const LIST: u8 = 1;
-    pub const SET: u8 = 2;
-    pub const ZSET: u8 = 3;
-    pub const HASH: u8 = 4;
-    pub const ZSET_2: u8 = 5;
-    pub const MODULE_BEFORE_RELEASE: u8 = 6;
-    pub const MODULE: u8 = 7;
-    pub const HASH_ZIPMAP: u8 = 9;
-    pub const LIST_ZIPLIST: u8 = 10;
-    pub const SET_INTSET: u8 = 11;
-    pub const ZSET_ZIPLIST: u8 = 12;
-    pub const HASH_ZIPLIST: u8 = 13;
-    pub const LIST_QUICKLIST: u8 = 14;
-    pub const STREAM_LISTPACKS: u8 = 15;
-    pub const HASH_LISTPACK: u8 = 16;
-    pub const ZSET_LISTPACK: u8 = 17;
-    pub const LIST_QUICKLIST_2: u8 = 18;
-    pub const STREAM_LISTPACKS_2: u8 = 19;
+    pub(crate) const STRING: u8 = 0;
+    pub(crate) const LIST: u8 = 1;
+    pub(crate) const SET: u8 = 2;
+    pub(crate) const ZSET: u8 = 3;
+    pub(crate) const HASH: u8 = 4;
+    pub(crate) const ZSET_2: u8 = 5;
+    pub(crate) const MODULE_BEFORE_RELEASE: u8 = 6;
+    pub(crate) const MODULE: u8 = 7;
+    pub(crate) const HASH_ZIPMAP: u8 = 9;
+    pub(crate) const LIST_ZIPLIST: u8 = 10;
+    pub(crate) const SET_INTSET: u8 = 11;
+    pub(crate) const ZSET_ZIPLIST: u8 = 12;
+    pub(crate) const HASH_ZIPLIST: u8 = 13;
+    pub(crate) const LIST_QUICKLIST: u8 = 14;
+    pub(crate) const STREAM_LISTPACKS: u8 = 15;
+    pub(crate) const HASH_LISTPACK: u8 = 16;
+    pub(crate) const ZSET_LISTPACK: u8 = 17;
+    pub(crate) const LIST_QUICKLIST_2: u8 = 18;
+    pub(crate) const STREAM_LISTPACKS_2: u8 = 19;
     /// Since Redis 7.2; only read, as the next two.
-    pub const SET_LISTPACK: u8 = 20;
-    pub const STREAM_LISTPACKS_3: u8 = 21;
+    pub(crate) const SET_LISTPACK: u8 = 20;
+    pub(crate) const STREAM_LISTPACKS_3: u8 = 21;
     /// A hash with fields that expire: in Valkey 9 and, in another form, in the release candidates of Redis 7.4.
-    pub const HASH_TIMED_EARLY: u8 = 22;
-    pub const HASH_LISTPACK_TIMED_EARLY: u8 = 23;
+    pub(crate) const HASH_TIMED_EARLY: u8 = 22;
+    pub(crate) const HASH_LISTPACK_TIMED_EARLY: u8 = 23;
     /// The same since Redis 7.4.
-    pub const HASH_TIMED: u8 = 24;
-    pub const HASH_LISTPACK_TIMED: u8 = 25;
+    pub(crate) const HASH_TIMED: u8 = 24;
+    pub(crate) const HASH_LISTPACK_TIMED: u8 = 25;
     /// Since Redis 8.6.
-    pub const STREAM_LISTPACKS_4: u8 = 26;
+    pub(crate) const STREAM_LISTPACKS_4: u8 = 26;
     /// Since Redis 8.8.
-    pub const STREAM_LISTPACKS_5: u8 = 27;
-    pub const ARRAY: u8 = 28;
+    pub(crate) const STREAM_LISTPACKS_5: u8 = 27;
+    pub(crate) const ARRAY: u8 = 28;
 
-    pub const fn is_stream(kind: u8) -> bool {
+    pub(crate) const fn is_stream(kind: u8) -> bool {
         matches!(kind, STREAM_LISTPACKS | STREAM_LISTPACKS_2 | STREAM_LISTPACKS_3 | STREAM_LISTPACKS_4 | STREAM_LISTPACKS_5)
     }
 }
 
 /// The tags in front of the fields of a module type's value.
 mod module_field {
-    pub const END: u64 = 0;
-    pub const SIGNED: u64 = 1;
-    pub const UNSIGNED: u64 = 2;
-    pub const FLOAT: u64 = 3;
-    pub const DOUBLE: u64 = 4;
-    pub const STRING: u64 = 5;
+    pub(crate) const END: u64 = 0;
+    pub(crate) const SIGNED: u64 = 1;
+    pub(crate) const UNSIGNED: u64 = 2;
+    pub(crate) const FLOAT: u64 = 3;
+    pub(crate) const DOUBLE: u64 = 4;
+    pub(crate) const STRING: u64 = 5;
 }
 
 /// The kinds of nodes of a quicklist: a single element, or a listpack of elements.

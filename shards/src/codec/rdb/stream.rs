@@ -80,7 +80,12 @@ fn read_nodes(count: u64, reader: &mut Reader<'_>, limits: &BlockLimits) -> Resu
 }
 
 /// `earlier`: the entries of the [`StreamNodes`] that were taken out of the value, in their order.
-pub fn decode_stream(kind: u8, earlier: Vec<Log>, reader: &mut Reader<'_>, limits: &BlockLimits) -> Result<Stream, CodecError> {
+pub(crate) fn decode_stream(
+    kind: u8,
+    earlier: Vec<Log>,
+    reader: &mut Reader<'_>,
+    limits: &BlockLimits,
+) -> Result<Stream, CodecError> {
     let mut stream = Stream::default();
     let last = read_nodes(reader.length()?, reader, limits)?;
     if !earlier.into_iter().chain([last]).all(|entries| stream.log.append(entries)) {

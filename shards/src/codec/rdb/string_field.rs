@@ -20,12 +20,12 @@ pub(super) struct StringField {
 }
 
 impl StringField {
-    pub fn new(compression: Compression) -> Self {
+    pub(crate) fn new(compression: Compression) -> Self {
         StringField { compression, pending: Vec::new(), plain: 0, written: 0 }
     }
 
     /// Appends all of a value.
-    pub fn encode(mut self, value: &dyn DataType, out: &mut Vec<u8>) {
+    pub(crate) fn encode(mut self, value: &dyn DataType, out: &mut Vec<u8>) {
         let (start, mut next) = (out.len(), Some(Position::START));
         while let Some(from) = next {
             next = self.advance(value, from, BLOCK_BYTES, out);
@@ -36,7 +36,7 @@ impl StringField {
     }
 
     /// Appends the next part of what follows the head. The arguments are those of [`DataType::encode`].
-    pub fn advance(&mut self, value: &dyn DataType, from: Position, want: usize, out: &mut Vec<u8>) -> Option<Position> {
+    pub(crate) fn advance(&mut self, value: &dyn DataType, from: Position, want: usize, out: &mut Vec<u8>) -> Option<Position> {
         let next = value.encode(from, want, &mut ValueWriter::new(&mut self.pending, Compression::None));
         let (start, len) = (out.len(), self.pending.len());
         let is_complete = next.is_none() && self.plain + len >= BLOCK_BYTES;
@@ -56,7 +56,7 @@ impl StringField {
     }
 
     /// Appends the module's id and the string's length; a string shorter than a block also itself.
-    pub fn head(&self, value: &dyn DataType, out: &mut Vec<u8>) {
+    pub(crate) fn head(&self, value: &dyn DataType, out: &mut Vec<u8>) {
         let mut writer = ValueWriter::new(out, self.compression);
         writer.length(value.identity().rdb_id.module_id().expect("only a module's value is one string"));
         if self.plain == 0 {

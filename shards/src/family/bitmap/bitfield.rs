@@ -12,7 +12,7 @@ use crate::reply::Reply;
 use crate::settings::NotifyFlags;
 use crate::undo::{Image, Recorder};
 
-pub static BITFIELD: ShardCommand = Command {
+pub(crate) static BITFIELD: ShardCommand = Command {
     spec: Spec {
         name: "bitfield",
         group: Group::Bitmap,
@@ -160,7 +160,7 @@ fn bitfield(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     Ok(())
 }
 
-pub static BITFIELD_RO: ShardCommand = Command {
+pub(crate) static BITFIELD_RO: ShardCommand = Command {
     spec: Spec {
         name: "bitfield_ro",
         group: Group::Bitmap,

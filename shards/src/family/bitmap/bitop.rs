@@ -17,7 +17,7 @@ use crate::vector::bits::{self, Logic};
 /// Bytes of a block: few enough that the reads of all sources overlap.
 const BLOCK: usize = 2 << 10;
 
-pub static BITOP: ShardCommand = Command {
+pub(crate) static BITOP: ShardCommand = Command {
     spec: Spec {
         name: "bitop",
         group: Group::Bitmap,

@@ -12,10 +12,10 @@ use crate::number::parse_i64;
 use crate::reply::Reply;
 use crate::settings::NotifyFlags;
 
-pub static COMMANDS: &[&ShardCommand] =
+pub(crate) static COMMANDS: &[&ShardCommand] =
     &[&SETBIT, &GETBIT, &scan::BITCOUNT, &scan::BITPOS, &bitop::BITOP, &bitfield::BITFIELD, &bitfield::BITFIELD_RO];
 
-pub static SETBIT: ShardCommand = Command {
+pub(crate) static SETBIT: ShardCommand = Command {
     spec: Spec {
         name: "setbit",
         group: Group::Bitmap,
@@ -64,7 +64,7 @@ fn setbit(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     Ok(())
 }
 
-pub static GETBIT: ShardCommand = Command {
+pub(crate) static GETBIT: ShardCommand = Command {
     spec: Spec {
         name: "getbit",
         group: Group::Bitmap,

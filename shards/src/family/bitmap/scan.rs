@@ -9,7 +9,7 @@ use crate::number::parse_i64;
 use crate::reply::Reply;
 use crate::vector::{Level, bits};
 
-pub static BITCOUNT: ShardCommand = Command {
+pub(crate) static BITCOUNT: ShardCommand = Command {
     spec: Spec {
         name: "bitcount",
         group: Group::Bitmap,
@@ -86,7 +86,7 @@ fn count_range(a: Args<'_>, len: usize) -> Result<Option<(usize, usize)>, Error>
     Ok(Unit::parse(a, 4)?.clip(start, end, len))
 }
 
-pub static BITPOS: ShardCommand = Command {
+pub(crate) static BITPOS: ShardCommand = Command {
     spec: Spec {
         name: "bitpos",
         group: Group::Bitmap,

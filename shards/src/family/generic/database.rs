@@ -11,7 +11,7 @@ use crate::keyspace::slot::{SLOTS, SlotId};
 use crate::number::parse_i64;
 use crate::reply::Reply;
 
-pub static DBSIZE: ShardCommand = Command {
+pub(crate) static DBSIZE: ShardCommand = Command {
     spec: Spec {
         name: "dbsize",
         group: Group::Server,
@@ -42,7 +42,7 @@ const MODE: &[Arg] = &[Arg::new(
 .renamed("flush-type")
 .flags(ArgFlags::OPTIONAL)];
 
-pub static FLUSHDB: ShardCommand = Command {
+pub(crate) static FLUSHDB: ShardCommand = Command {
     spec: Spec {
         name: "flushdb",
         group: Group::Server,
@@ -70,7 +70,7 @@ fn flushdb(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
 }
 
 /// From Valkey 9. Replicas and files get a DEL for each key.
-pub static CLUSTER_FLUSHSLOT: ShardCommand = Command {
+pub(crate) static CLUSTER_FLUSHSLOT: ShardCommand = Command {
     spec: Spec {
         name: "cluster|flushslot",
         group: Group::Cluster,
@@ -100,7 +100,7 @@ fn flush_slot(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult
 
 /// From Redis 8.4, whose primaries send it to replicas and files when slots have moved away. kvcore removes such keys by itself,
 /// with a DEL for each.
-pub static TRIMSLOTS: ShardCommand = Command {
+pub(crate) static TRIMSLOTS: ShardCommand = Command {
     spec: Spec {
         name: "trimslots",
         group: Group::Server,
@@ -146,7 +146,7 @@ fn drop_slots(x: &mut Exec<'_>, slots: impl Iterator<Item = u16>, r: &mut Reply<
     r.ok();
 }
 
-pub static FLUSHALL: ShardCommand = Command {
+pub(crate) static FLUSHALL: ShardCommand = Command {
     spec: Spec {
         name: "flushall",
         group: Group::Server,
@@ -186,7 +186,7 @@ fn flushed(x: &mut Exec<'_>, r: &mut Reply<'_>, removed: usize) {
     r.ok();
 }
 
-pub static SWAPDB: ShardCommand = Command {
+pub(crate) static SWAPDB: ShardCommand = Command {
     spec: Spec {
         name: "swapdb",
         group: Group::Server,

@@ -21,7 +21,7 @@ use crate::value::Object;
 use ahash::RandomState;
 use std::sync::atomic::Ordering;
 
-pub static DUMP: ShardCommand = Command {
+pub(crate) static DUMP: ShardCommand = Command {
     spec: Spec {
         name: "dump",
         group: Group::Generic,
@@ -89,7 +89,7 @@ const RESTORING: Spec = Spec {
     ..Spec::DEFAULT
 };
 
-pub static RESTORE: ShardCommand = Command {
+pub(crate) static RESTORE: ShardCommand = Command {
     spec: Spec {
         name: "restore",
         group: Group::Generic,
@@ -102,7 +102,7 @@ pub static RESTORE: ShardCommand = Command {
     run: restore,
 };
 
-pub static RESTORE_ASKING: ShardCommand = Command {
+pub(crate) static RESTORE_ASKING: ShardCommand = Command {
     spec: Spec {
         name: "restore-asking",
         group: Group::Server,

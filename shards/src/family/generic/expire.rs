@@ -9,7 +9,7 @@ use crate::settings::NotifyFlags;
 use crate::shard::deletion;
 use crate::undo::reported;
 
-pub static EXPIRE: ShardCommand = Command {
+pub(crate) static EXPIRE: ShardCommand = Command {
     spec: Spec {
         name: "expire",
         group: Group::Generic,
@@ -44,7 +44,7 @@ fn expire(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     set_expiry(x, a, r, Unit::Seconds, x.now)
 }
 
-pub static PEXPIRE: ShardCommand = Command {
+pub(crate) static PEXPIRE: ShardCommand = Command {
     spec: Spec {
         name: "pexpire",
         group: Group::Generic,
@@ -80,7 +80,7 @@ fn pexpire(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     set_expiry(x, a, r, Unit::Milliseconds, x.now)
 }
 
-pub static EXPIREAT: ShardCommand = Command {
+pub(crate) static EXPIREAT: ShardCommand = Command {
     spec: Spec {
         name: "expireat",
         group: Group::Generic,
@@ -116,7 +116,7 @@ fn expireat(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     set_expiry(x, a, r, Unit::Seconds, 0)
 }
 
-pub static PEXPIREAT: ShardCommand = Command {
+pub(crate) static PEXPIREAT: ShardCommand = Command {
     spec: Spec {
         name: "pexpireat",
         group: Group::Generic,
@@ -168,7 +168,7 @@ pub(crate) struct Condition {
 }
 
 impl Condition {
-    pub fn parse(a: Args<'_>) -> Result<Self, Error> {
+    pub(crate) fn parse(a: Args<'_>) -> Result<Self, Error> {
         let mut condition = Condition::default();
         for option in a.iter() {
             let flag = match option.to_ascii_lowercase().as_slice() {
@@ -190,7 +190,7 @@ impl Condition {
     }
 
     /// Whether the options allow the new expiry. For GT and LT a key without expiry counts as one that expires after any time.
-    pub fn allows(&self, present: Option<i64>, at_ms: i64) -> bool {
+    pub(crate) fn allows(&self, present: Option<i64>, at_ms: i64) -> bool {
         match present {
             None => !self.some && !self.greater,
             Some(present) => !self.none && (!self.greater || at_ms > present) && (!self.less || at_ms < present),
@@ -228,7 +228,7 @@ fn set_expiry(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>, unit: Unit, base
     Ok(())
 }
 
-pub static TTL: ShardCommand = Command {
+pub(crate) static TTL: ShardCommand = Command {
     spec: Spec {
         name: "ttl",
         group: Group::Generic,
@@ -249,7 +249,7 @@ fn ttl(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     tell_expiry(x, a, r, Unit::Seconds, x.now)
 }
 
-pub static PTTL: ShardCommand = Command {
+pub(crate) static PTTL: ShardCommand = Command {
     spec: Spec {
         name: "pttl",
         group: Group::Generic,
@@ -271,7 +271,7 @@ fn pttl(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     tell_expiry(x, a, r, Unit::Milliseconds, x.now)
 }
 
-pub static EXPIRETIME: ShardCommand = Command {
+pub(crate) static EXPIRETIME: ShardCommand = Command {
     spec: Spec {
         name: "expiretime",
         group: Group::Generic,
@@ -291,7 +291,7 @@ fn expiretime(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult
     tell_expiry(x, a, r, Unit::Seconds, 0)
 }
 
-pub static PEXPIRETIME: ShardCommand = Command {
+pub(crate) static PEXPIRETIME: ShardCommand = Command {
     spec: Spec {
         name: "pexpiretime",
         group: Group::Generic,
@@ -326,7 +326,7 @@ fn tell_expiry(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>, unit: Unit, bas
     Ok(())
 }
 
-pub static PERSIST: ShardCommand = Command {
+pub(crate) static PERSIST: ShardCommand = Command {
     spec: Spec {
         name: "persist",
         group: Group::Generic,

@@ -14,7 +14,7 @@ use crate::reply::{Aggregate, Reply};
 use crate::shard::Shard;
 use crate::table::Cursor;
 
-pub static RANDOMKEY: ShardCommand = Command {
+pub(crate) static RANDOMKEY: ShardCommand = Command {
     spec: Spec {
         name: "randomkey",
         group: Group::Generic,
@@ -55,7 +55,7 @@ fn randomkey(x: &mut Exec<'_>, _: Args<'_>, r: &mut Reply<'_>) -> CommandResult 
     Ok(())
 }
 
-pub static KEYS: ShardCommand = Command {
+pub(crate) static KEYS: ShardCommand = Command {
     spec: Spec {
         name: "keys",
         group: Group::Generic,
@@ -96,7 +96,7 @@ fn keys(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     Ok(())
 }
 
-pub static SCAN: ShardCommand = Command {
+pub(crate) static SCAN: ShardCommand = Command {
     spec: Spec {
         name: "scan",
         group: Group::Generic,

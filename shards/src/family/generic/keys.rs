@@ -32,7 +32,7 @@ pub static DEL: ShardCommand = Command {
     run: del,
 };
 
-pub static UNLINK: ShardCommand = Command {
+pub(crate) static UNLINK: ShardCommand = Command {
     spec: Spec {
         name: "unlink",
         group: Group::Generic,
@@ -66,7 +66,7 @@ fn del(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
 }
 
 /// The deletion that old clients of search use. The key leaves every index as after DEL, so the index is not looked up.
-pub static FT_DEL: ShardCommand = Command {
+pub(crate) static FT_DEL: ShardCommand = Command {
     spec: Spec {
         name: "ft.del",
         group: Group::Search,
@@ -98,7 +98,7 @@ fn ft_del(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     Ok(())
 }
 
-pub static EXISTS: ShardCommand = Command {
+pub(crate) static EXISTS: ShardCommand = Command {
     spec: Spec {
         name: "exists",
         group: Group::Generic,
@@ -123,7 +123,7 @@ fn exists(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     Ok(())
 }
 
-pub static TOUCH: ShardCommand = Command {
+pub(crate) static TOUCH: ShardCommand = Command {
     spec: Spec {
         name: "touch",
         group: Group::Generic,
@@ -150,7 +150,7 @@ fn touch(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     Ok(())
 }
 
-pub static TYPE: ShardCommand = Command {
+pub(crate) static TYPE: ShardCommand = Command {
     spec: Spec {
         name: "type",
         group: Group::Generic,
@@ -170,7 +170,7 @@ fn key_type(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     Ok(())
 }
 
-pub static RENAME: ShardCommand = Command {
+pub(crate) static RENAME: ShardCommand = Command {
     spec: Spec {
         name: "rename",
         group: Group::Generic,
@@ -196,7 +196,7 @@ fn rename(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     Ok(())
 }
 
-pub static RENAMENX: ShardCommand = Command {
+pub(crate) static RENAMENX: ShardCommand = Command {
     spec: Spec {
         name: "renamenx",
         group: Group::Generic,
@@ -271,7 +271,7 @@ fn is_single_in_cluster(x: &Exec<'_>) -> bool {
 
 const SAME_OBJECT: Error = Error::Text("ERR source and destination objects are the same");
 
-pub static COPY: ShardCommand = Command {
+pub(crate) static COPY: ShardCommand = Command {
     spec: Spec {
         name: "copy",
         spans_databases: true,
@@ -339,7 +339,7 @@ fn copy(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     Ok(())
 }
 
-pub static MOVE: ShardCommand = Command {
+pub(crate) static MOVE: ShardCommand = Command {
     spec: Spec {
         name: "move",
         spans_databases: true,

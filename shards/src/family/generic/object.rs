@@ -12,7 +12,7 @@ use crate::settings::EvictionPolicy;
 use crate::value::Set;
 use crate::{Change, Settings};
 
-pub static OBJECT: ShardCommand = Command {
+pub(crate) static OBJECT: ShardCommand = Command {
     spec: Spec {
         name: "object",
         group: Group::Generic,
@@ -43,7 +43,7 @@ fn look(x: &mut Exec<'_>, key: &Key<'_>) -> bool {
     found
 }
 
-pub static OBJECT_ENCODING: ShardCommand = Command {
+pub(crate) static OBJECT_ENCODING: ShardCommand = Command {
     spec: Spec {
         name: "object|encoding",
         group: Group::Generic,
@@ -99,7 +99,7 @@ pub fn encoding(value: Value<'_>, settings: &Settings) -> &'static str {
     }
 }
 
-pub static OBJECT_FREQ: ShardCommand = Command {
+pub(crate) static OBJECT_FREQ: ShardCommand = Command {
     spec: Spec {
         name: "object|freq",
         group: Group::Generic,
@@ -133,7 +133,7 @@ fn object_freq(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResul
     Ok(())
 }
 
-pub static OBJECT_IDLETIME: ShardCommand = Command {
+pub(crate) static OBJECT_IDLETIME: ShardCommand = Command {
     spec: Spec {
         name: "object|idletime",
         group: Group::Generic,
@@ -167,7 +167,7 @@ fn object_idletime(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandR
     Ok(())
 }
 
-pub static OBJECT_REFCOUNT: ShardCommand = Command {
+pub(crate) static OBJECT_REFCOUNT: ShardCommand = Command {
     spec: Spec {
         name: "object|refcount",
         group: Group::Generic,
@@ -201,7 +201,7 @@ fn object_refcount(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandR
 /// Redis shares the objects of integers from 0 to below this.
 const SHARED_INTEGERS: i64 = 10_000;
 
-pub static OBJECT_HELP: ShardCommand = Command {
+pub(crate) static OBJECT_HELP: ShardCommand = Command {
     spec: Spec {
         name: "object|help",
         group: Group::Generic,
@@ -234,7 +234,7 @@ fn object_help(_: &mut Exec<'_>, _: Args<'_>, r: &mut Reply<'_>) -> CommandResul
     Ok(())
 }
 
-pub static MEMORY_USAGE: ShardCommand = Command {
+pub(crate) static MEMORY_USAGE: ShardCommand = Command {
     spec: Spec {
         name: "memory|usage",
         group: Group::Server,

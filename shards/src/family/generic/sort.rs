@@ -28,7 +28,7 @@ use std::cmp::Ordering;
 use std::collections::BTreeSet;
 use std::ops::Range;
 
-pub static SORT: ShardCommand = Command {
+pub(crate) static SORT: ShardCommand = Command {
     spec: Spec {
         name: "sort",
         dynamic_keys: Some(PATTERN_KEYS),
@@ -47,7 +47,7 @@ pub static SORT: ShardCommand = Command {
     run: sort,
 };
 
-pub static SORT_RO: ShardCommand = Command {
+pub(crate) static SORT_RO: ShardCommand = Command {
     spec: Spec {
         name: "sort_ro",
         dynamic_keys: Some(PATTERN_KEYS),

@@ -1,6 +1,6 @@
 //! Positions on the globe, kept as the scores of sorted sets.
 //!
-//! [`geohash`] is the arithmetic, [`query`] the search for members in an area, [`search`] the commands that ask for one.
+//! [`mod@geohash`] is the arithmetic, [`query`] the search for members in an area, [`search`] the commands that ask for one.
 
 pub mod geohash;
 mod polygon;

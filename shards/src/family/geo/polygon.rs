@@ -7,11 +7,11 @@ use crate::error::Error;
 use crate::number::parse_i64;
 
 /// At least three vertices.
-pub struct Polygon(Vec<Position>);
+pub(crate) struct Polygon(Vec<Position>);
 
 impl Polygon {
     /// Reads the number of vertices at `at`, then the vertices.
-    pub fn parse(a: Args<'_>, at: usize) -> Result<Polygon, Error> {
+    pub(crate) fn parse(a: Args<'_>, at: usize) -> Result<Polygon, Error> {
         let count = parse_i64(a.at(at)).ok_or(Error::Text("ERR invalid number of vertices"))?;
         let count = usize::try_from(count).ok().filter(|count| (3..=(a.len() - at - 1) / 2).contains(count));
         let count = count.ok_or(Error::Text("ERR GEOSEARCH BYPOLYGON must have at least 3 vertices"))?;
@@ -19,12 +19,12 @@ impl Polygon {
     }
 
     /// Number of arguments that the polygon was parsed from.
-    pub fn words(&self) -> usize {
+    pub(crate) fn words(&self) -> usize {
         1 + 2 * self.0.len()
     }
 
     /// The origin for distances: the mean of the vertices in 3D, projected onto the globe.
-    pub fn center(&self) -> Position {
+    pub(crate) fn center(&self) -> Position {
         let (mut x, mut y, mut z) = (0.0_f64, 0.0_f64, 0.0_f64);
         for vertex in &self.0 {
             let (longitude, latitude) = (vertex.longitude.to_radians(), vertex.latitude.to_radians());
@@ -35,7 +35,7 @@ impl Polygon {
         Position { longitude: y.atan2(x).to_degrees(), latitude: z.atan2(x.hypot(y)).to_degrees() }
     }
 
-    pub fn bounds(&self) -> Area {
+    pub(crate) fn bounds(&self) -> Area {
         let nothing = Area { west: f64::MAX, east: f64::MIN, south: f64::MAX, north: f64::MIN };
         self.0.iter().fold(nothing, |area, vertex| Area {
             west: area.west.min(vertex.longitude),
@@ -46,7 +46,7 @@ impl Polygon {
     }
 
     /// Even-odd rule: a ray going east from an inside point crosses an odd number of edges.
-    pub fn contains(&self, point: Position) -> bool {
+    pub(crate) fn contains(&self, point: Position) -> bool {
         let is_crossed = |(from, to): &(&Position, &Position)| {
             let share = (point.latitude - from.latitude) / (to.latitude - from.latitude);
             (from.latitude > point.latitude) != (to.latitude > point.latitude)

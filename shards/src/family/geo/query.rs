@@ -17,7 +17,7 @@ use crate::value::sorted_set::{Direction, ScoreRange};
 
 /// The forms of the arguments, which depend on the command.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Form {
+pub(crate) enum Form {
     /// GEORADIUS: the center and the radius stand at fixed places.
     Radius { storable: bool },
     /// GEORADIUSBYMEMBER
@@ -29,7 +29,7 @@ pub enum Form {
 }
 
 /// A member inside the area.
-pub struct Point<'s> {
+pub(crate) struct Point<'s> {
     pub member: Item<'s>,
     pub score: f64,
     position: Position,
@@ -37,7 +37,7 @@ pub struct Point<'s> {
     pub distance: f64,
 }
 
-pub struct Query<'a> {
+pub(crate) struct Query<'a> {
     center: Position,
     shape: Shape,
     /// Takes the place of the shape.
@@ -57,7 +57,7 @@ pub struct Query<'a> {
 }
 
 impl<'a> Query<'a> {
-    pub fn parse(a: Args<'a>, form: Form, set: Option<&SortedSet>) -> Result<Self, Error> {
+    pub(crate) fn parse(a: Args<'a>, form: Form, set: Option<&SortedSet>) -> Result<Self, Error> {
         let mut query = Query {
             center: Position { longitude: 0.0, latitude: 0.0 },
             shape: Shape::Circle { radius: 0.0 },
@@ -202,7 +202,7 @@ impl<'a> Query<'a> {
 
     /// The members in the area, in the order and number that the command asks for. Without an order they come in that of the
     /// cells and their scores.
-    pub fn find<'s>(&self, set: &'s SortedSet) -> Vec<Point<'s>> {
+    pub(crate) fn find<'s>(&self, set: &'s SortedSet) -> Vec<Point<'s>> {
         let enough = if self.any { self.count } else { usize::MAX };
         let mut found = Vec::new();
         let cells = self.polygon.as_ref().map(|polygon| polygon.bounds().cells());
@@ -250,7 +250,7 @@ impl<'a> Query<'a> {
         }
     }
 
-    pub fn reply(&self, found: &[Point<'_>], r: &mut Reply<'_>) {
+    pub(crate) fn reply(&self, found: &[Point<'_>], r: &mut Reply<'_>) {
         let details = [self.with_distance, self.with_score, self.with_position].into_iter().filter(|&with| with).count();
         r.array(found.len());
         for point in found {
@@ -273,7 +273,7 @@ impl<'a> Query<'a> {
 
 /// The position of the key under which GEORADIUS or GEORADIUSBYMEMBER stores its result: after the last STORE or STOREDIST. The
 /// options begin at argument `first`.
-pub fn stored_at(a: Args<'_>, first: usize) -> Option<usize> {
+pub(crate) fn stored_at(a: Args<'_>, first: usize) -> Option<usize> {
     let (mut at, mut stored_at) = (first, None);
     while at + 1 < a.len() {
         let stores = a.is(at, "store") || a.is(at, "storedist");

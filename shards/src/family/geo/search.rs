@@ -77,7 +77,7 @@ const BY: Arg = Arg::new(
     ]),
 );
 
-pub static GEOSEARCH: ShardCommand = Command {
+pub(crate) static GEOSEARCH: ShardCommand = Command {
     spec: Spec {
         name: "geosearch",
         group: Group::Geo,
@@ -99,7 +99,7 @@ fn geosearch(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult 
     search(x, a, Form::Search, r)
 }
 
-pub static GEOSEARCHSTORE: ShardCommand = Command {
+pub(crate) static GEOSEARCHSTORE: ShardCommand = Command {
     spec: Spec {
         name: "geosearchstore",
         group: Group::Geo,
@@ -140,7 +140,7 @@ const STORE: Arg = Arg::new(
 .flags(ArgFlags::OPTIONAL)
 .new_form();
 
-pub static GEORADIUS: ShardCommand = Command {
+pub(crate) static GEORADIUS: ShardCommand = Command {
     spec: Spec {
         name: "georadius",
         group: Group::Geo,
@@ -183,7 +183,7 @@ fn georadius(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult 
     search(x, a, Form::Radius { storable: true }, r)
 }
 
-pub static GEORADIUS_RO: ShardCommand = Command {
+pub(crate) static GEORADIUS_RO: ShardCommand = Command {
     spec: Spec {
         name: "georadius_ro",
         group: Group::Geo,
@@ -217,7 +217,7 @@ fn georadius_ro(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResu
     search(x, a, Form::Radius { storable: false }, r)
 }
 
-pub static GEORADIUSBYMEMBER: ShardCommand = Command {
+pub(crate) static GEORADIUSBYMEMBER: ShardCommand = Command {
     spec: Spec {
         name: "georadiusbymember",
         group: Group::Geo,
@@ -259,7 +259,7 @@ fn georadiusbymember(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> Comman
     search(x, a, Form::RadiusByMember { storable: true }, r)
 }
 
-pub static GEORADIUSBYMEMBER_RO: ShardCommand = Command {
+pub(crate) static GEORADIUSBYMEMBER_RO: ShardCommand = Command {
     spec: Spec {
         name: "georadiusbymember_ro",
         group: Group::Geo,

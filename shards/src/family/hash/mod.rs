@@ -9,7 +9,7 @@ mod write;
 use crate::command::KeyAccess;
 use crate::exec::ShardCommand;
 
-pub static COMMANDS: &[&ShardCommand] = &[
+pub(crate) static COMMANDS: &[&ShardCommand] = &[
     &write::HSET,
     &write::HSETNX,
     &write::HMSET,

@@ -11,7 +11,7 @@ use crate::reply::Reply;
 use crate::value::Fields;
 use crate::value::item::Item;
 
-pub static HRANDFIELD: ShardCommand = Command {
+pub(crate) static HRANDFIELD: ShardCommand = Command {
     spec: Spec {
         name: "hrandfield",
         group: Group::Hash,

@@ -11,7 +11,7 @@ use crate::table::Cursor;
 use crate::value::Fields;
 use crate::value::item::Item;
 
-pub static HGET: ShardCommand = Command {
+pub(crate) static HGET: ShardCommand = Command {
     spec: Spec {
         name: "hget",
         group: Group::Hash,
@@ -38,7 +38,7 @@ fn hget(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     Ok(())
 }
 
-pub static HMGET: ShardCommand = Command {
+pub(crate) static HMGET: ShardCommand = Command {
     spec: Spec {
         name: "hmget",
         group: Group::Hash,
@@ -86,7 +86,7 @@ fn write_value(hash: Option<Fields<'_>>, field: &[u8], r: &mut Reply<'_>) {
     }
 }
 
-pub static HGETALL: ShardCommand = Command {
+pub(crate) static HGETALL: ShardCommand = Command {
     spec: Spec {
         name: "hgetall",
         group: Group::Hash,
@@ -116,7 +116,7 @@ fn hgetall(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     Ok(())
 }
 
-pub static HKEYS: ShardCommand = Command {
+pub(crate) static HKEYS: ShardCommand = Command {
     spec: Spec {
         name: "hkeys",
         group: Group::Hash,
@@ -143,7 +143,7 @@ fn hkeys(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     Ok(())
 }
 
-pub static HVALS: ShardCommand = Command {
+pub(crate) static HVALS: ShardCommand = Command {
     spec: Spec {
         name: "hvals",
         group: Group::Hash,
@@ -170,7 +170,7 @@ fn hvals(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     Ok(())
 }
 
-pub static HLEN: ShardCommand = Command {
+pub(crate) static HLEN: ShardCommand = Command {
     spec: Spec {
         name: "hlen",
         group: Group::Hash,
@@ -192,7 +192,7 @@ fn hlen(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     Ok(())
 }
 
-pub static HEXISTS: ShardCommand = Command {
+pub(crate) static HEXISTS: ShardCommand = Command {
     spec: Spec {
         name: "hexists",
         group: Group::Hash,
@@ -219,7 +219,7 @@ fn hexists(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     Ok(())
 }
 
-pub static HSTRLEN: ShardCommand = Command {
+pub(crate) static HSTRLEN: ShardCommand = Command {
     spec: Spec {
         name: "hstrlen",
         group: Group::Hash,
@@ -246,7 +246,7 @@ fn hstrlen(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     Ok(())
 }
 
-pub static HSCAN: ShardCommand = Command {
+pub(crate) static HSCAN: ShardCommand = Command {
     spec: Spec {
         name: "hscan",
         group: Group::Hash,

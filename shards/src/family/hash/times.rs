@@ -65,7 +65,7 @@ const TELLING: Spec = Spec {
     ..Spec::DEFAULT
 };
 
-pub static HEXPIRE: ShardCommand = Command {
+pub(crate) static HEXPIRE: ShardCommand = Command {
     spec: Spec {
         name: "hexpire",
         summary: "Sets how many seconds fields of a hash have left to live.",
@@ -80,7 +80,7 @@ fn hexpire(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     set_times(x, a, r, Unit::Seconds, x.now)
 }
 
-pub static HPEXPIRE: ShardCommand = Command {
+pub(crate) static HPEXPIRE: ShardCommand = Command {
     spec: Spec {
         name: "hpexpire",
         summary: "Sets how many milliseconds fields of a hash have left to live.",
@@ -95,7 +95,7 @@ fn hpexpire(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     set_times(x, a, r, Unit::Milliseconds, x.now)
 }
 
-pub static HEXPIREAT: ShardCommand = Command {
+pub(crate) static HEXPIREAT: ShardCommand = Command {
     spec: Spec {
         name: "hexpireat",
         summary: "Sets the time, in seconds since 1970, at which fields of a hash expire.",
@@ -110,7 +110,7 @@ fn hexpireat(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult 
     set_times(x, a, r, Unit::Seconds, 0)
 }
 
-pub static HPEXPIREAT: ShardCommand = Command {
+pub(crate) static HPEXPIREAT: ShardCommand = Command {
     spec: Spec {
         name: "hpexpireat",
         summary: "Sets the time, in milliseconds since 1970, at which fields of a hash expire.",
@@ -237,7 +237,7 @@ pub(super) const NO_NUMBER: &str = "ERR Number of fields must be a positive inte
 
 const VARYING: &[(Change, Revision)] = &[(Change::FieldTtlTips, Revision::Tips(&["nondeterministic_output"]))];
 
-pub static HTTL: ShardCommand = Command {
+pub(crate) static HTTL: ShardCommand = Command {
     spec: Spec {
         name: "httl",
         summary: "Tells how many seconds fields of a hash have left to live.",
@@ -251,7 +251,7 @@ fn httl(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     times(x, a, r, Unit::Seconds, x.now)
 }
 
-pub static HPTTL: ShardCommand = Command {
+pub(crate) static HPTTL: ShardCommand = Command {
     spec: Spec {
         name: "hpttl",
         summary: "Tells how many milliseconds fields of a hash have left to live.",
@@ -265,7 +265,7 @@ fn hpttl(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     times(x, a, r, Unit::Milliseconds, x.now)
 }
 
-pub static HEXPIRETIME: ShardCommand = Command {
+pub(crate) static HEXPIRETIME: ShardCommand = Command {
     spec: Spec { name: "hexpiretime", summary: "Tells when fields of a hash expire, in seconds since 1970.", ..TELLING },
     run: hexpiretime,
 };
@@ -274,7 +274,7 @@ fn hexpiretime(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResul
     times(x, a, r, Unit::Seconds, 0)
 }
 
-pub static HPEXPIRETIME: ShardCommand = Command {
+pub(crate) static HPEXPIRETIME: ShardCommand = Command {
     spec: Spec { name: "hpexpiretime", summary: "Tells when fields of a hash expire, in milliseconds since 1970.", ..TELLING },
     run: hpexpiretime,
 };
@@ -299,7 +299,7 @@ fn times(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>, unit: Unit, base_ms: 
     Ok(())
 }
 
-pub static HPERSIST: ShardCommand = Command {
+pub(crate) static HPERSIST: ShardCommand = Command {
     spec: Spec {
         name: "hpersist",
         summary: "Makes fields of a hash stay that would expire.",

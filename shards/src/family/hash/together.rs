@@ -29,7 +29,7 @@ fn time_option(x: &Exec<'_>, a: Args<'_>, at: usize) -> Result<Option<i64>, Erro
     parse_time(x, a.at(at + 1), *unit, if *is_relative { x.now } else { 0 }).map(Some)
 }
 
-pub static HGETEX: ShardCommand = Command {
+pub(crate) static HGETEX: ShardCommand = Command {
     spec: Spec {
         name: "hgetex",
         group: Group::Hash,
@@ -114,7 +114,7 @@ fn write_value(hash: Option<&Hash>, field: &[u8], r: &mut Reply<'_>) {
     }
 }
 
-pub static HGETDEL: ShardCommand = Command {
+pub(crate) static HGETDEL: ShardCommand = Command {
     spec: Spec {
         name: "hgetdel",
         group: Group::Hash,
@@ -154,7 +154,7 @@ fn hgetdel(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     Ok(())
 }
 
-pub static HSETEX: ShardCommand = Command {
+pub(crate) static HSETEX: ShardCommand = Command {
     spec: Spec {
         name: "hsetex",
         group: Group::Hash,

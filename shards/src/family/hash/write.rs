@@ -12,7 +12,7 @@ use crate::value::hash::{Hash, HashLimits};
 use crate::value::item::Item;
 use crate::value::{Fields, Object};
 
-pub static HSET: ShardCommand = Command {
+pub(crate) static HSET: ShardCommand = Command {
     spec: Spec {
         name: "hset",
         group: Group::Hash,
@@ -43,7 +43,7 @@ fn hset(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     Ok(())
 }
 
-pub static HMSET: ShardCommand = Command {
+pub(crate) static HMSET: ShardCommand = Command {
     spec: Spec {
         name: "hmset",
         group: Group::Hash,
@@ -144,7 +144,7 @@ fn make_or_edit<R>(
     Ok(result)
 }
 
-pub static HSETNX: ShardCommand = Command {
+pub(crate) static HSETNX: ShardCommand = Command {
     spec: Spec {
         name: "hsetnx",
         group: Group::Hash,
@@ -173,7 +173,7 @@ fn hsetnx(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     Ok(())
 }
 
-pub static HDEL: ShardCommand = Command {
+pub(crate) static HDEL: ShardCommand = Command {
     spec: Spec {
         name: "hdel",
         group: Group::Hash,
@@ -220,7 +220,7 @@ fn hdel(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     Ok(())
 }
 
-pub static HINCRBY: ShardCommand = Command {
+pub(crate) static HINCRBY: ShardCommand = Command {
     spec: Spec {
         name: "hincrby",
         group: Group::Hash,
@@ -259,7 +259,7 @@ fn hincrby(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     Ok(())
 }
 
-pub static HINCRBYFLOAT: ShardCommand = Command {
+pub(crate) static HINCRBYFLOAT: ShardCommand = Command {
     spec: Spec {
         name: "hincrbyfloat",
         group: Group::Hash,

@@ -9,7 +9,7 @@ use crate::exec::{Exec, ShardCommand};
 use crate::reply::Reply;
 use crate::vector::registers::REGISTERS;
 
-pub static PFDEBUG: ShardCommand = Command {
+pub(crate) static PFDEBUG: ShardCommand = Command {
     spec: Spec {
         name: "pfdebug",
         group: Group::HyperLogLog,
@@ -70,7 +70,7 @@ fn decoded(value: &[u8]) -> String {
     Runs::new(&value[HEADER..]).map(run).collect::<Vec<_>>().join(" ")
 }
 
-pub static PFSELFTEST: ShardCommand = Command {
+pub(crate) static PFSELFTEST: ShardCommand = Command {
     spec: Spec {
         name: "pfselftest",
         group: Group::HyperLogLog,

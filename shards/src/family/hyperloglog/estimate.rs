@@ -13,24 +13,24 @@ const RANK_BITS: u32 = 64 - REGISTER_BITS;
 const SEED: u64 = 0xADC8_3B19;
 
 /// The register of an element, and its rank: 1 to [`RANK_BITS`] + 1.
-pub fn place(element: &[u8]) -> (usize, u8) {
+pub(crate) fn place(element: &[u8]) -> (usize, u8) {
     let hash = murmur_64a(element, SEED);
     let rest = hash >> REGISTER_BITS | 1 << RANK_BITS;
     ((hash as usize) & (REGISTERS - 1), rest.trailing_zeros() as u8 + 1)
 }
 
 /// How many registers have each rank. (Six bits hold more ranks than there are; a value made by hand may contain those.)
-pub struct Histogram(pub [u64; RANKS]);
+pub(crate) struct Histogram(pub [u64; RANKS]);
 
 impl Histogram {
-    pub fn of_registers(registers: &Registers) -> Self {
+    pub(crate) fn of_registers(registers: &Registers) -> Self {
         Histogram(registers::histogram(Level::new(), registers))
     }
 }
 
 /// The improved estimator of Otmar Ertl, "New cardinality estimation algorithms for HyperLogLog sketches"
 /// (arXiv:1702.01284), algorithm 6, which needs no bias correction.
-pub fn estimate(histogram: &Histogram) -> u64 {
+pub(crate) fn estimate(histogram: &Histogram) -> u64 {
     /// 1 / (2 ln 2)
     const ALPHA: f64 = 0.721_347_520_444_481_7;
     let registers = REGISTERS as f64;

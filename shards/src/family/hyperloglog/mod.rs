@@ -18,9 +18,9 @@ use crate::settings::NotifyFlags;
 use crate::vector::registers::{REGISTERS, Registers};
 use estimate::{Histogram, estimate, place};
 
-pub static COMMANDS: &[&ShardCommand] = &[&PFADD, &PFCOUNT, &PFMERGE, &debug::PFDEBUG, &debug::PFSELFTEST];
+pub(crate) static COMMANDS: &[&ShardCommand] = &[&PFADD, &PFCOUNT, &PFMERGE, &debug::PFDEBUG, &debug::PFSELFTEST];
 
-pub static PFADD: ShardCommand = Command {
+pub(crate) static PFADD: ShardCommand = Command {
     spec: Spec {
         name: "pfadd",
         group: Group::HyperLogLog,
@@ -58,7 +58,7 @@ fn pfadd(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     Ok(())
 }
 
-pub static PFCOUNT: ShardCommand = Command {
+pub(crate) static PFCOUNT: ShardCommand = Command {
     spec: Spec {
         name: "pfcount",
         group: Group::HyperLogLog,
@@ -104,7 +104,7 @@ fn pfcount(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     Ok(())
 }
 
-pub static PFMERGE: ShardCommand = Command {
+pub(crate) static PFMERGE: ShardCommand = Command {
     spec: Spec {
         name: "pfmerge",
         group: Group::HyperLogLog,

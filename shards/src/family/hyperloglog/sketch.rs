@@ -20,7 +20,7 @@ use crate::error::Error;
 use crate::vector::registers::{self, PackedRegisters, RANKS, REGISTERS, Registers};
 use crate::vector::{Level, bits};
 
-pub const HEADER: usize = 16;
+pub(crate) const HEADER: usize = 16;
 const ENCODING: usize = 4;
 const COUNT: usize = 8;
 const DENSE: u8 = 0;
@@ -28,9 +28,9 @@ const SPARSE: u8 = 1;
 const DENSE_LEN: usize = HEADER + size_of::<PackedRegisters>();
 
 /// A new value: sparse, all registers in one run, its count known to be 0.
-pub const EMPTY: [u8; HEADER + 2] = *b"HYLL\x01\0\0\0\0\0\0\0\0\0\0\0\x7F\xFF";
+pub(crate) const EMPTY: [u8; HEADER + 2] = *b"HYLL\x01\0\0\0\0\0\0\0\0\0\0\0\x7F\xFF";
 
-pub const NOT_A_SKETCH: Error = Error::Text("WRONGTYPE Key is not a valid HyperLogLog string value.");
+pub(crate) const NOT_A_SKETCH: Error = Error::Text("WRONGTYPE Key is not a valid HyperLogLog string value.");
 const CORRUPTED: Error = Error::Text("INVALIDOBJ Corrupted HLL object detected");
 
 const SPARSE_RANK_MAX: u8 = 32;
@@ -40,7 +40,7 @@ const RANK_BIT: u8 = 0x80;
 const LONG_ZEROS_BIT: u8 = 0x40;
 
 /// `value` itself, if it has the form of a HyperLogLog.
-pub fn check(value: &[u8]) -> Result<&[u8], Error> {
+pub(crate) fn check(value: &[u8]) -> Result<&[u8], Error> {
     let sound = value.len() >= HEADER
         && value.starts_with(b"HYLL")
         && match value[ENCODING] {
@@ -50,22 +50,22 @@ pub fn check(value: &[u8]) -> Result<&[u8], Error> {
     if sound { Ok(value) } else { Err(NOT_A_SKETCH) }
 }
 
-pub fn is_dense(value: &[u8]) -> bool {
+pub(crate) fn is_dense(value: &[u8]) -> bool {
     value[ENCODING] == DENSE
 }
 
 // ---- the remembered count ----
 
-pub fn remembered_count(value: &[u8]) -> Option<u64> {
+pub(crate) fn remembered_count(value: &[u8]) -> Option<u64> {
     let count = value[COUNT..HEADER].iter().rev().fold(0, |count, &byte| count << 8 | u64::from(byte));
     (count >> 63 == 0).then_some(count)
 }
 
-pub fn remember_count(value: &mut [u8], count: u64) {
+pub(crate) fn remember_count(value: &mut [u8], count: u64) {
     value[COUNT..HEADER].copy_from_slice(&count.to_le_bytes());
 }
 
-pub fn forget_count(value: &mut [u8]) {
+pub(crate) fn forget_count(value: &mut [u8]) {
     value[HEADER - 1] |= 0x80;
 }
 
@@ -73,7 +73,7 @@ pub fn forget_count(value: &mut [u8]) {
 
 /// One run of a sparse value.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Run {
+pub(crate) struct Run {
     /// 0 for runs of zeros.
     pub rank: u8,
     /// Registers.
@@ -83,11 +83,11 @@ pub struct Run {
 }
 
 /// The runs of a sparse value's registers. A code cut off at the end counts as followed by a zero byte.
-pub struct Runs<'a>(&'a [u8]);
+pub(crate) struct Runs<'a>(&'a [u8]);
 
 impl<'a> Runs<'a> {
     /// `codes` is the value without its header.
-    pub fn new(codes: &'a [u8]) -> Self {
+    pub(crate) fn new(codes: &'a [u8]) -> Self {
         Runs(codes)
     }
 }
@@ -111,7 +111,7 @@ impl Iterator for Runs<'_> {
     }
 }
 
-pub fn histogram(value: &[u8]) -> Result<Histogram, Error> {
+pub(crate) fn histogram(value: &[u8]) -> Result<Histogram, Error> {
     if is_dense(value) {
         let mut registers = Box::new([0; REGISTERS]);
         merge_into(value, &mut registers)?;
@@ -127,7 +127,7 @@ pub fn histogram(value: &[u8]) -> Result<Histogram, Error> {
 }
 
 /// Raises each register to the value's rank, where that is larger.
-pub fn merge_into(value: &[u8], registers: &mut Registers) -> Result<(), Error> {
+pub(crate) fn merge_into(value: &[u8], registers: &mut Registers) -> Result<(), Error> {
     if is_dense(value) {
         registers::merge(Level::new(), value[HEADER..].try_into().map_err(|_| NOT_A_SKETCH)?, registers);
         return Ok(());
@@ -150,7 +150,7 @@ pub fn merge_into(value: &[u8], registers: &mut Registers) -> Result<(), Error> 
 // ---- changing ----
 
 /// Raises one register to `rank`; false if it had that rank or a higher one.
-pub fn raise(value: &mut Vec<u8>, register: usize, rank: u8, sparse_max: usize) -> Result<bool, Error> {
+pub(crate) fn raise(value: &mut Vec<u8>, register: usize, rank: u8, sparse_max: usize) -> Result<bool, Error> {
     debug_assert!(register < REGISTERS && rank < 64);
     if is_dense(value) {
         return Ok(raise_dense(value, register, rank));
@@ -160,7 +160,7 @@ pub fn raise(value: &mut Vec<u8>, register: usize, rank: u8, sparse_max: usize) 
 
 /// Raises every register to its rank in `registers`, none of which may be lower than the value's. The bytes are those that
 /// [`raise`] would give for one register after the other.
-pub fn raise_all(value: &mut Vec<u8>, registers: &Registers, sparse_max: usize) -> Result<(), Error> {
+pub(crate) fn raise_all(value: &mut Vec<u8>, registers: &Registers, sparse_max: usize) -> Result<(), Error> {
     let (mut place, mut next) = (RunStart::start(), 0);
     while !is_dense(value) {
         let Some(zeros) = bits::find_other(Level::new(), &registers[next..], 0) else { return Ok(()) };
@@ -171,7 +171,7 @@ pub fn raise_all(value: &mut Vec<u8>, registers: &Registers, sparse_max: usize) 
 }
 
 /// Turns a sparse value into a dense one; false if it was dense. The remembered count stays.
-pub fn make_dense(value: &mut Vec<u8>) -> Result<bool, Error> {
+pub(crate) fn make_dense(value: &mut Vec<u8>) -> Result<bool, Error> {
     if is_dense(value) {
         return Ok(false);
     }

@@ -20,7 +20,7 @@ const READ: Spec = Spec {
     ..Spec::DEFAULT
 };
 
-pub static LLEN: ShardCommand = Command {
+pub(crate) static LLEN: ShardCommand = Command {
     spec: Spec {
         name: "llen",
         group: Group::List,
@@ -41,7 +41,7 @@ fn llen(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     Ok(())
 }
 
-pub static LINDEX: ShardCommand = Command {
+pub(crate) static LINDEX: ShardCommand = Command {
     spec: Spec {
         name: "lindex",
         summary: "Reads the element at an index.",
@@ -64,7 +64,7 @@ fn lindex(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     Ok(())
 }
 
-pub static LRANGE: ShardCommand = Command {
+pub(crate) static LRANGE: ShardCommand = Command {
     spec: Spec {
         name: "lrange",
         summary: "Reads the elements between two indexes.",
@@ -96,7 +96,7 @@ fn span(start: i64, stop: i64, len: usize) -> (usize, usize) {
     (first, end.saturating_sub(first))
 }
 
-pub static LPOS: ShardCommand = Command {
+pub(crate) static LPOS: ShardCommand = Command {
     spec: Spec {
         name: "lpos",
         since: "6.0.6",
@@ -192,7 +192,7 @@ fn search_options(x: &Exec<'_>, a: Args<'_>) -> Result<Search, Error> {
     Ok(search)
 }
 
-pub static LSET: ShardCommand = Command {
+pub(crate) static LSET: ShardCommand = Command {
     spec: Spec {
         name: "lset",
         group: Group::List,
@@ -228,7 +228,7 @@ fn lset(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     Ok(())
 }
 
-pub static LINSERT: ShardCommand = Command {
+pub(crate) static LINSERT: ShardCommand = Command {
     spec: Spec {
         name: "linsert",
         group: Group::List,
@@ -295,7 +295,7 @@ fn linsert(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     Ok(())
 }
 
-pub static LREM: ShardCommand = Command {
+pub(crate) static LREM: ShardCommand = Command {
     spec: Spec {
         name: "lrem",
         group: Group::List,
@@ -349,7 +349,7 @@ fn lrem(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     Ok(())
 }
 
-pub static LTRIM: ShardCommand = Command {
+pub(crate) static LTRIM: ShardCommand = Command {
     spec: Spec {
         name: "ltrim",
         group: Group::List,

@@ -22,7 +22,7 @@ use crate::value::chunk::End;
 use crate::value::item::Item;
 use crate::value::list::ListLimit;
 
-pub static COMMANDS: &[&ShardCommand] = &[
+pub(crate) static COMMANDS: &[&ShardCommand] = &[
     &push::LPUSH,
     &push::RPUSH,
     &push::LPUSHX,

@@ -24,7 +24,7 @@ const POP: Spec = Spec {
     ..Spec::DEFAULT
 };
 
-pub static LPOP: ShardCommand = Command {
+pub(crate) static LPOP: ShardCommand = Command {
     spec: Spec {
         name: "lpop",
         summary: "Takes the first element of a list, or the first few.",
@@ -34,7 +34,7 @@ pub static LPOP: ShardCommand = Command {
     run: |x, a, r| pop(x, a, r, End::Front),
 };
 
-pub static RPOP: ShardCommand = Command {
+pub(crate) static RPOP: ShardCommand = Command {
     spec: Spec {
         name: "rpop",
         summary: "Takes the last element of a list, or the last few.",
@@ -88,7 +88,7 @@ fn write_popped(list: &mut List, end: End, count: Option<usize>, r: &mut Reply<'
     popped
 }
 
-pub static LMPOP: ShardCommand = Command {
+pub(crate) static LMPOP: ShardCommand = Command {
     spec: Spec {
         name: "lmpop",
         group: Group::List,
@@ -180,7 +180,7 @@ const BLOCKING_POP: Spec = Spec {
     ..Spec::DEFAULT
 };
 
-pub static BLPOP: ShardCommand = Command {
+pub(crate) static BLPOP: ShardCommand = Command {
     spec: Spec {
         name: "blpop",
         summary: "Takes the first element of the first of several lists that has any, waiting for one if none has.",
@@ -190,7 +190,7 @@ pub static BLPOP: ShardCommand = Command {
     run: |x, a, r| blocking_pop(x, a, r, End::Front),
 };
 
-pub static BRPOP: ShardCommand = Command {
+pub(crate) static BRPOP: ShardCommand = Command {
     spec: Spec {
         name: "brpop",
         summary: "Takes the last element of the first of several lists that has any, waiting for one if none has.",
@@ -220,7 +220,7 @@ fn pop_or_wait(
     Ok(())
 }
 
-pub static BLMPOP: ShardCommand = Command {
+pub(crate) static BLMPOP: ShardCommand = Command {
     spec: Spec {
         name: "blmpop",
         group: Group::List,

@@ -22,7 +22,7 @@ const PUSH: Spec = Spec {
     ..Spec::DEFAULT
 };
 
-pub static LPUSH: ShardCommand = Command {
+pub(crate) static LPUSH: ShardCommand = Command {
     spec: Spec {
         name: "lpush",
         summary: "Puts elements in front of a list, which is made if there is none.",
@@ -33,7 +33,7 @@ pub static LPUSH: ShardCommand = Command {
     run: |x, a, r| push(x, a, r, End::Front, false),
 };
 
-pub static RPUSH: ShardCommand = Command {
+pub(crate) static RPUSH: ShardCommand = Command {
     spec: Spec {
         name: "rpush",
         summary: "Puts elements behind a list, which is made if there is none.",
@@ -44,7 +44,7 @@ pub static RPUSH: ShardCommand = Command {
     run: |x, a, r| push(x, a, r, End::Back, false),
 };
 
-pub static LPUSHX: ShardCommand = Command {
+pub(crate) static LPUSHX: ShardCommand = Command {
     spec: Spec {
         name: "lpushx",
         since: "2.2.0",
@@ -56,7 +56,7 @@ pub static LPUSHX: ShardCommand = Command {
     run: |x, a, r| push(x, a, r, End::Front, true),
 };
 
-pub static RPUSHX: ShardCommand = Command {
+pub(crate) static RPUSHX: ShardCommand = Command {
     spec: Spec {
         name: "rpushx",
         since: "2.2.0",

@@ -25,7 +25,7 @@ const MOVE: Spec = Spec {
 
 const BLOCKING_MOVE: Spec = Spec { flags: Flags::WRITE.with(Flags::DENYOOM).with(Flags::NOSCRIPT).with(Flags::BLOCKING), ..MOVE };
 
-pub static LMOVE: ShardCommand = Command {
+pub(crate) static LMOVE: ShardCommand = Command {
     spec: Spec {
         name: "lmove",
         since: "6.2.0",
@@ -73,7 +73,7 @@ fn lmove(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     Ok(())
 }
 
-pub static RPOPLPUSH: ShardCommand = Command {
+pub(crate) static RPOPLPUSH: ShardCommand = Command {
     spec: Spec {
         name: "rpoplpush",
         since: "1.2.0",
@@ -95,7 +95,7 @@ fn rpoplpush(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult 
     Ok(())
 }
 
-pub static BLMOVE: ShardCommand = Command {
+pub(crate) static BLMOVE: ShardCommand = Command {
     spec: Spec {
         name: "blmove",
         since: "6.2.0",
@@ -128,7 +128,7 @@ fn blmove(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     Ok(())
 }
 
-pub static BRPOPLPUSH: ShardCommand = Command {
+pub(crate) static BRPOPLPUSH: ShardCommand = Command {
     spec: Spec {
         name: "brpoplpush",
         since: "2.2.0",

@@ -15,7 +15,7 @@ use crate::value::Object;
 use crate::value::item::Item;
 use crate::value::set::{Set, SetLimits, difference, difference_set, intersect, union};
 
-pub static SINTER: ShardCommand = Command {
+pub(crate) static SINTER: ShardCommand = Command {
     spec: Spec {
         name: "sinter",
         group: Group::Set,
@@ -44,7 +44,7 @@ fn sinter(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     Ok(())
 }
 
-pub static SINTERSTORE: ShardCommand = Command {
+pub(crate) static SINTERSTORE: ShardCommand = Command {
     spec: Spec {
         name: "sinterstore",
         group: Group::Set,
@@ -77,7 +77,7 @@ fn sinterstore(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResul
     Ok(())
 }
 
-pub static SINTERCARD: ShardCommand = Command {
+pub(crate) static SINTERCARD: ShardCommand = Command {
     spec: Spec {
         name: "sintercard",
         group: Group::Set,
@@ -128,7 +128,7 @@ fn intersect_all<'a>(sets: Vec<Option<&'a Set>>, visit: &mut dyn FnMut(Item<'a>)
     }
 }
 
-pub static SUNION: ShardCommand = Command {
+pub(crate) static SUNION: ShardCommand = Command {
     spec: Spec {
         name: "sunion",
         group: Group::Set,
@@ -158,7 +158,7 @@ fn sunion(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     Ok(())
 }
 
-pub static SUNIONSTORE: ShardCommand = Command {
+pub(crate) static SUNIONSTORE: ShardCommand = Command {
     spec: Spec {
         name: "sunionstore",
         group: Group::Set,
@@ -187,7 +187,7 @@ fn union_of<'x>(x: &'x mut Exec<'_>, keys: Args<'_>, limits: &SetLimits) -> Resu
     Ok(union(&sets, limits))
 }
 
-pub static SDIFF: ShardCommand = Command {
+pub(crate) static SDIFF: ShardCommand = Command {
     spec: Spec {
         name: "sdiff",
         group: Group::Set,
@@ -214,7 +214,7 @@ fn sdiff(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     Ok(())
 }
 
-pub static SDIFFSTORE: ShardCommand = Command {
+pub(crate) static SDIFFSTORE: ShardCommand = Command {
     spec: Spec {
         name: "sdiffstore",
         group: Group::Set,

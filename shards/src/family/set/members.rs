@@ -11,7 +11,7 @@ use crate::settings::NotifyFlags;
 use crate::table::Cursor;
 use crate::value::set::Set;
 
-pub static SADD: ShardCommand = Command {
+pub(crate) static SADD: ShardCommand = Command {
     spec: Spec {
         name: "sadd",
         group: Group::Set,
@@ -41,7 +41,7 @@ fn sadd(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     Ok(())
 }
 
-pub static SREM: ShardCommand = Command {
+pub(crate) static SREM: ShardCommand = Command {
     spec: Spec {
         name: "srem",
         group: Group::Set,
@@ -79,7 +79,7 @@ fn srem(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     Ok(())
 }
 
-pub static SMOVE: ShardCommand = Command {
+pub(crate) static SMOVE: ShardCommand = Command {
     spec: Spec {
         name: "smove",
         group: Group::Set,
@@ -141,7 +141,7 @@ fn smove(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     Ok(())
 }
 
-pub static SCARD: ShardCommand = Command {
+pub(crate) static SCARD: ShardCommand = Command {
     spec: Spec {
         name: "scard",
         group: Group::Set,
@@ -161,7 +161,7 @@ fn scard(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     Ok(())
 }
 
-pub static SISMEMBER: ShardCommand = Command {
+pub(crate) static SISMEMBER: ShardCommand = Command {
     spec: Spec {
         name: "sismember",
         group: Group::Set,
@@ -183,7 +183,7 @@ fn sismember(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult 
     Ok(())
 }
 
-pub static SMISMEMBER: ShardCommand = Command {
+pub(crate) static SMISMEMBER: ShardCommand = Command {
     spec: Spec {
         name: "smismember",
         group: Group::Set,
@@ -208,7 +208,7 @@ fn smismember(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult
     Ok(())
 }
 
-pub static SMEMBERS: ShardCommand = Command {
+pub(crate) static SMEMBERS: ShardCommand = Command {
     spec: Spec {
         name: "smembers",
         group: Group::Set,
@@ -234,7 +234,7 @@ fn smembers(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     Ok(())
 }
 
-pub static SSCAN: ShardCommand = Command {
+pub(crate) static SSCAN: ShardCommand = Command {
     spec: Spec {
         name: "sscan",
         group: Group::Set,

@@ -11,7 +11,7 @@ use crate::keyspace::{Expiry, Key, NewValue};
 use crate::value::Object;
 use crate::value::set::{Set, SetLimits};
 
-pub static COMMANDS: &[&ShardCommand] = &[
+pub(crate) static COMMANDS: &[&ShardCommand] = &[
     &members::SADD,
     &members::SREM,
     &members::SMOVE,

@@ -15,7 +15,7 @@ use crate::value::Object;
 use crate::value::item::Item;
 use crate::value::set::Set;
 
-pub static SPOP: ShardCommand = Command {
+pub(crate) static SPOP: ShardCommand = Command {
     spec: Spec {
         name: "spop",
         group: Group::Set,
@@ -126,7 +126,7 @@ fn pop_some(x: &mut Exec<'_>, key: &Key<'_>, count: usize, staying: usize, r: &m
     Ok(())
 }
 
-pub static SRANDMEMBER: ShardCommand = Command {
+pub(crate) static SRANDMEMBER: ShardCommand = Command {
     spec: Spec {
         name: "srandmember",
         group: Group::Set,

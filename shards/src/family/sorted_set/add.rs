@@ -11,7 +11,7 @@ use crate::settings::NotifyFlags;
 use crate::value::sorted_set::{AddOptions, Added};
 use crate::value::{Object, SortedSet};
 
-pub static ZADD: ShardCommand = Command {
+pub(crate) static ZADD: ShardCommand = Command {
     spec: Spec {
         name: "zadd",
         group: Group::SortedSet,
@@ -58,7 +58,7 @@ fn zadd(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     add(x, a, AddOptions::default(), r)
 }
 
-pub static ZINCRBY: ShardCommand = Command {
+pub(crate) static ZINCRBY: ShardCommand = Command {
     spec: Spec {
         name: "zincrby",
         group: Group::SortedSet,

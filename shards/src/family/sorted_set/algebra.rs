@@ -11,7 +11,7 @@ use hashbrown::HashMap;
 use std::cmp::Ordering;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Operation {
+pub(crate) enum Operation {
     Union,
     Intersection,
     Difference,
@@ -59,13 +59,13 @@ fn number(score: f64) -> f64 {
 
 /// What the command does with the result.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Use {
+pub(crate) enum Use {
     Reply,
     Store,
     Count,
 }
 
-pub struct Query<'a> {
+pub(crate) struct Query<'a> {
     keys: Args<'a>,
     operation: Operation,
     weights: Vec<f64>,
@@ -77,7 +77,7 @@ pub struct Query<'a> {
 
 impl<'a> Query<'a> {
     /// The number of keys stands at `at`. The keys' types are checked before the options, as redis-server does.
-    pub fn parse(x: &mut Exec<'_>, a: Args<'a>, at: usize, operation: Operation, usage: Use) -> Result<Self, Error> {
+    pub(crate) fn parse(x: &mut Exec<'_>, a: Args<'a>, at: usize, operation: Operation, usage: Use) -> Result<Self, Error> {
         let count = parse_i64(a.at(at)).ok_or(Error::NotInteger)?;
         if count < 1 {
             return Err(Error::Owned(format!("ERR at least 1 input key is needed for '{}' command", x.spec.name)));
@@ -130,7 +130,7 @@ impl<'a> Query<'a> {
 
     /// The inputs with their weights. For unions and intersections they are sorted by size, which is faster and does not change
     /// the result.
-    pub fn sources<'s>(&self, x: &'s Exec<'_>) -> Vec<(Source<'s>, f64)> {
+    pub(crate) fn sources<'s>(&self, x: &'s Exec<'_>) -> Vec<(Source<'s>, f64)> {
         let mut sources: Vec<_> = self.keys.iter().map(|name| Source::of(x, name)).zip(self.weights.iter().copied()).collect();
         if self.operation != Operation::Difference {
             sources.sort_by_key(|(source, _)| source.len());
@@ -139,7 +139,7 @@ impl<'a> Query<'a> {
     }
 
     /// The result in order.
-    pub fn result<'s>(&self, x: &'s Exec<'_>) -> Vec<(f64, Item<'s>)> {
+    pub(crate) fn result<'s>(&self, x: &'s Exec<'_>) -> Vec<(f64, Item<'s>)> {
         let sources = self.sources(x);
         let mut result = match self.operation {
             Operation::Union => self.unite(&sources, x.shard.hasher.state().clone()),
@@ -172,7 +172,7 @@ impl<'a> Query<'a> {
     }
 
     /// Visits the members that all inputs have, until `visit` returns false.
-    pub fn intersect<'s>(&self, sources: &[(Source<'s>, f64)], mut visit: impl FnMut(Item<'s>, f64) -> bool) {
+    pub(crate) fn intersect<'s>(&self, sources: &[(Source<'s>, f64)], mut visit: impl FnMut(Item<'s>, f64) -> bool) {
         let Some(((smallest, first_weight), others)) = sources.split_first() else { return };
         smallest.for_each(|member, score| {
             let joined = member.with_bytes(|bytes| {

@@ -8,7 +8,7 @@ use std::ops::Range;
 
 /// What a range is made of.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum RangeKind {
+pub(crate) enum RangeKind {
     Rank,
     Score,
     Lex,
@@ -16,7 +16,7 @@ pub enum RangeKind {
 
 /// A range of members.
 #[derive(Clone, Copy, PartialEq, Debug)]
-pub enum Bounds<'a> {
+pub(crate) enum Bounds<'a> {
     /// First and last index; negative ones count from the end.
     Rank(i64, i64),
     Score(ScoreRange),
@@ -24,7 +24,7 @@ pub enum Bounds<'a> {
 }
 
 impl<'a> Bounds<'a> {
-    pub fn parse(kind: RangeKind, min: &'a [u8], max: &'a [u8]) -> Result<Self, Error> {
+    pub(crate) fn parse(kind: RangeKind, min: &'a [u8], max: &'a [u8]) -> Result<Self, Error> {
         match kind {
             RangeKind::Rank => {
                 let index = |text| parse_i64(text).ok_or(Error::NotInteger);
@@ -36,7 +36,7 @@ impl<'a> Bounds<'a> {
     }
 
     /// The ascending ranks of the range's members; with `reverse`, indexes count from the highest member.
-    pub fn ranks(&self, set: &SortedSet, reverse: bool) -> Range<usize> {
+    pub(crate) fn ranks(&self, set: &SortedSet, reverse: bool) -> Range<usize> {
         match self {
             Bounds::Rank(first, last) => {
                 let ranks = indexes(*first, *last, set.len());
@@ -50,7 +50,7 @@ impl<'a> Bounds<'a> {
 
     /// Whether the ranks follow from the set's members and scores alone. Those of a lexical range among unequal scores depend on
     /// the encoding, which may be another on a replica or after a restart.
-    pub fn is_reproducible(&self, set: &SortedSet) -> bool {
+    pub(crate) fn is_reproducible(&self, set: &SortedSet) -> bool {
         let score = |rank| set.by_rank(rank).map(|(_, score)| score);
         !matches!(self, Bounds::Lex(_)) || score(0) == score(set.len().saturating_sub(1))
     }
@@ -64,12 +64,12 @@ fn indexes(first: i64, last: i64, len: usize) -> Range<usize> {
 }
 
 /// The inclusive indexes that select `ranks`, as arguments.
-pub fn as_indexes(ranks: &Range<usize>) -> [String; 2] {
+pub(crate) fn as_indexes(ranks: &Range<usize>) -> [String; 2] {
     let indexes = if ranks.is_empty() { [1, 0] } else { [ranks.start, ranks.end - 1] };
     indexes.map(|index| index.to_string())
 }
 
-pub fn parse_scores(min: &[u8], max: &[u8]) -> Result<ScoreRange, Error> {
+pub(crate) fn parse_scores(min: &[u8], max: &[u8]) -> Result<ScoreRange, Error> {
     let ((min, min_excluded), (max, max_excluded)) =
         score_bound(min).zip(score_bound(max)).ok_or(Error::Text("ERR min or max is not a float"))?;
     Ok(ScoreRange { min, max, min_excluded, max_excluded })
@@ -98,7 +98,7 @@ fn out_of_range(text: &[u8]) -> Option<f64> {
     if decimal { std::str::from_utf8(text).ok()?.parse().ok() } else { None }
 }
 
-pub fn parse_members<'a>(min: &'a [u8], max: &'a [u8]) -> Result<LexRange<'a>, Error> {
+pub(crate) fn parse_members<'a>(min: &'a [u8], max: &'a [u8]) -> Result<LexRange<'a>, Error> {
     let (min, max) = lex_bound(min).zip(lex_bound(max)).ok_or(Error::Text("ERR min or max not valid string range item"))?;
     Ok(LexRange { min, max })
 }

@@ -28,7 +28,7 @@ const AGGREGATE: Arg = Arg::new(
 .token("AGGREGATE")
 .flags(ArgFlags::OPTIONAL);
 
-pub static ZUNION: ShardCommand = Command {
+pub(crate) static ZUNION: ShardCommand = Command {
     spec: Spec {
         name: "zunion",
         group: Group::SortedSet,
@@ -56,7 +56,7 @@ fn zunion(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     combine(x, a, Operation::Union, r)
 }
 
-pub static ZINTER: ShardCommand = Command {
+pub(crate) static ZINTER: ShardCommand = Command {
     spec: Spec {
         name: "zinter",
         group: Group::SortedSet,
@@ -84,7 +84,7 @@ fn zinter(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     combine(x, a, Operation::Intersection, r)
 }
 
-pub static ZDIFF: ShardCommand = Command {
+pub(crate) static ZDIFF: ShardCommand = Command {
     spec: Spec {
         name: "zdiff",
         group: Group::SortedSet,
@@ -113,7 +113,7 @@ fn combine(x: &mut Exec<'_>, a: Args<'_>, operation: Operation, r: &mut Reply<'_
     Ok(())
 }
 
-pub static ZINTERCARD: ShardCommand = Command {
+pub(crate) static ZINTERCARD: ShardCommand = Command {
     spec: Spec {
         name: "zintercard",
         group: Group::SortedSet,
@@ -141,7 +141,7 @@ fn zintercard(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult
     Ok(())
 }
 
-pub static ZUNIONSTORE: ShardCommand = Command {
+pub(crate) static ZUNIONSTORE: ShardCommand = Command {
     spec: Spec {
         name: "zunionstore",
         group: Group::SortedSet,
@@ -164,7 +164,7 @@ fn zunionstore(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResul
     combine_and_store(x, a, Operation::Union, "zunionstore", r)
 }
 
-pub static ZINTERSTORE: ShardCommand = Command {
+pub(crate) static ZINTERSTORE: ShardCommand = Command {
     spec: Spec {
         name: "zinterstore",
         group: Group::SortedSet,
@@ -187,7 +187,7 @@ fn zinterstore(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResul
     combine_and_store(x, a, Operation::Intersection, "zinterstore", r)
 }
 
-pub static ZDIFFSTORE: ShardCommand = Command {
+pub(crate) static ZDIFFSTORE: ShardCommand = Command {
     spec: Spec {
         name: "zdiffstore",
         group: Group::SortedSet,

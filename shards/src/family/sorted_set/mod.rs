@@ -22,7 +22,7 @@ use crate::reply::Reply;
 use crate::value::item::Item;
 use crate::value::sorted_set::Limits;
 
-pub static COMMANDS: &[&ShardCommand] = &[
+pub(crate) static COMMANDS: &[&ShardCommand] = &[
     &add::ZADD,
     &add::ZINCRBY,
     &remove::ZREM,

@@ -35,7 +35,7 @@ enum Form {
     KeyPairs,
 }
 
-pub static ZPOPMIN: ShardCommand = Command {
+pub(crate) static ZPOPMIN: ShardCommand = Command {
     spec: Spec {
         name: "zpopmin",
         group: Group::SortedSet,
@@ -57,7 +57,7 @@ fn zpopmin(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     pop_command(x, a, End::Min, r)
 }
 
-pub static ZPOPMAX: ShardCommand = Command {
+pub(crate) static ZPOPMAX: ShardCommand = Command {
     spec: Spec {
         name: "zpopmax",
         group: Group::SortedSet,
@@ -103,7 +103,7 @@ fn pop_command(x: &mut Exec<'_>, a: Args<'_>, end: End, r: &mut Reply<'_>) -> Co
     Ok(())
 }
 
-pub static ZMPOP: ShardCommand = Command {
+pub(crate) static ZMPOP: ShardCommand = Command {
     spec: Spec {
         name: "zmpop",
         group: Group::SortedSet,
@@ -140,7 +140,7 @@ fn zmpop(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     Ok(())
 }
 
-pub static BZPOPMIN: ShardCommand = Command {
+pub(crate) static BZPOPMIN: ShardCommand = Command {
     spec: Spec {
         name: "bzpopmin",
         group: Group::SortedSet,
@@ -163,7 +163,7 @@ fn bzpopmin(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     blocking_pop(x, a, End::Min, r)
 }
 
-pub static BZPOPMAX: ShardCommand = Command {
+pub(crate) static BZPOPMAX: ShardCommand = Command {
     spec: Spec {
         name: "bzpopmax",
         group: Group::SortedSet,
@@ -194,7 +194,7 @@ fn blocking_pop(x: &mut Exec<'_>, a: Args<'_>, end: End, r: &mut Reply<'_>) -> C
     Ok(())
 }
 
-pub static BZMPOP: ShardCommand = Command {
+pub(crate) static BZMPOP: ShardCommand = Command {
     spec: Spec {
         name: "bzmpop",
         group: Group::SortedSet,

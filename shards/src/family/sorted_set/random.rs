@@ -13,7 +13,7 @@ use crate::reply::Reply;
 use crate::value::SortedSet;
 use std::collections::BTreeSet;
 
-pub static ZRANDMEMBER: ShardCommand = Command {
+pub(crate) static ZRANDMEMBER: ShardCommand = Command {
     spec: Spec {
         name: "zrandmember",
         group: Group::SortedSet,

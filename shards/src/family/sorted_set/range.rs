@@ -14,7 +14,7 @@ use crate::value::sorted_set::Direction;
 use crate::value::{Object, SortedSet};
 use std::ops::Range;
 
-pub static ZRANGE: ShardCommand = Command {
+pub(crate) static ZRANGE: ShardCommand = Command {
     spec: Spec {
         name: "zrange",
         group: Group::SortedSet,
@@ -59,7 +59,7 @@ fn zrange(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     read_range(x, a, None, None, r)
 }
 
-pub static ZREVRANGE: ShardCommand = Command {
+pub(crate) static ZREVRANGE: ShardCommand = Command {
     spec: Spec {
         name: "zrevrange",
         group: Group::SortedSet,
@@ -86,7 +86,7 @@ fn zrevrange(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult 
     read_range(x, a, Some(RangeKind::Rank), Some(Direction::Descending), r)
 }
 
-pub static ZRANGEBYSCORE: ShardCommand = Command {
+pub(crate) static ZRANGEBYSCORE: ShardCommand = Command {
     spec: Spec {
         name: "zrangebyscore",
         group: Group::SortedSet,
@@ -121,7 +121,7 @@ fn zrangebyscore(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandRes
     read_range(x, a, Some(RangeKind::Score), Some(Direction::Ascending), r)
 }
 
-pub static ZREVRANGEBYSCORE: ShardCommand = Command {
+pub(crate) static ZREVRANGEBYSCORE: ShardCommand = Command {
     spec: Spec {
         name: "zrevrangebyscore",
         group: Group::SortedSet,
@@ -156,7 +156,7 @@ fn zrevrangebyscore(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> Command
     read_range(x, a, Some(RangeKind::Score), Some(Direction::Descending), r)
 }
 
-pub static ZRANGEBYLEX: ShardCommand = Command {
+pub(crate) static ZRANGEBYLEX: ShardCommand = Command {
     spec: Spec {
         name: "zrangebylex",
         group: Group::SortedSet,
@@ -189,7 +189,7 @@ fn zrangebylex(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResul
     read_range(x, a, Some(RangeKind::Lex), Some(Direction::Ascending), r)
 }
 
-pub static ZREVRANGEBYLEX: ShardCommand = Command {
+pub(crate) static ZREVRANGEBYLEX: ShardCommand = Command {
     spec: Spec {
         name: "zrevrangebylex",
         group: Group::SortedSet,
@@ -241,7 +241,7 @@ fn read_range(
     Ok(())
 }
 
-pub static ZRANGESTORE: ShardCommand = Command {
+pub(crate) static ZRANGESTORE: ShardCommand = Command {
     spec: Spec {
         name: "zrangestore",
         group: Group::SortedSet,

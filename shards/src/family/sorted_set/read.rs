@@ -9,7 +9,7 @@ use crate::number::write_double;
 use crate::reply::Reply;
 use crate::table::Cursor;
 
-pub static ZCARD: ShardCommand = Command {
+pub(crate) static ZCARD: ShardCommand = Command {
     spec: Spec {
         name: "zcard",
         group: Group::SortedSet,
@@ -31,7 +31,7 @@ fn zcard(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     Ok(())
 }
 
-pub static ZSCORE: ShardCommand = Command {
+pub(crate) static ZSCORE: ShardCommand = Command {
     spec: Spec {
         name: "zscore",
         group: Group::SortedSet,
@@ -57,7 +57,7 @@ fn zscore(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     Ok(())
 }
 
-pub static ZMSCORE: ShardCommand = Command {
+pub(crate) static ZMSCORE: ShardCommand = Command {
     spec: Spec {
         name: "zmscore",
         group: Group::SortedSet,
@@ -87,7 +87,7 @@ fn zmscore(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     Ok(())
 }
 
-pub static ZRANK: ShardCommand = Command {
+pub(crate) static ZRANK: ShardCommand = Command {
     spec: Spec {
         name: "zrank",
         group: Group::SortedSet,
@@ -114,7 +114,7 @@ fn zrank(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     rank(x, a, false, r)
 }
 
-pub static ZREVRANK: ShardCommand = Command {
+pub(crate) static ZREVRANK: ShardCommand = Command {
     spec: Spec {
         name: "zrevrank",
         group: Group::SortedSet,
@@ -169,7 +169,7 @@ fn rank(x: &mut Exec<'_>, a: Args<'_>, reverse: bool, r: &mut Reply<'_>) -> Comm
     Ok(())
 }
 
-pub static ZCOUNT: ShardCommand = Command {
+pub(crate) static ZCOUNT: ShardCommand = Command {
     spec: Spec {
         name: "zcount",
         group: Group::SortedSet,
@@ -190,7 +190,7 @@ fn zcount(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     count(x, a, RangeKind::Score, r)
 }
 
-pub static ZLEXCOUNT: ShardCommand = Command {
+pub(crate) static ZLEXCOUNT: ShardCommand = Command {
     spec: Spec {
         name: "zlexcount",
         group: Group::SortedSet,
@@ -218,7 +218,7 @@ fn count(x: &mut Exec<'_>, a: Args<'_>, kind: RangeKind, r: &mut Reply<'_>) -> C
     Ok(())
 }
 
-pub static ZSCAN: ShardCommand = Command {
+pub(crate) static ZSCAN: ShardCommand = Command {
     spec: Spec {
         name: "zscan",
         group: Group::SortedSet,

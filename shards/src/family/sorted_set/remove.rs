@@ -8,7 +8,7 @@ use crate::reply::Reply;
 use crate::settings::NotifyFlags;
 use crate::undo::{Image, Recorder};
 
-pub static ZREM: ShardCommand = Command {
+pub(crate) static ZREM: ShardCommand = Command {
     spec: Spec {
         name: "zrem",
         group: Group::SortedSet,
@@ -44,7 +44,7 @@ fn zrem(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     Ok(())
 }
 
-pub static ZREMRANGEBYRANK: ShardCommand = Command {
+pub(crate) static ZREMRANGEBYRANK: ShardCommand = Command {
     spec: Spec {
         name: "zremrangebyrank",
         group: Group::SortedSet,
@@ -66,7 +66,7 @@ fn zremrangebyrank(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandR
     remove_range(x, a, RangeKind::Rank, "zremrangebyrank", r)
 }
 
-pub static ZREMRANGEBYSCORE: ShardCommand = Command {
+pub(crate) static ZREMRANGEBYSCORE: ShardCommand = Command {
     spec: Spec {
         name: "zremrangebyscore",
         group: Group::SortedSet,
@@ -88,7 +88,7 @@ fn zremrangebyscore(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> Command
     remove_range(x, a, RangeKind::Score, "zremrangebyscore", r)
 }
 
-pub static ZREMRANGEBYLEX: ShardCommand = Command {
+pub(crate) static ZREMRANGEBYLEX: ShardCommand = Command {
     spec: Spec {
         name: "zremrangebylex",
         group: Group::SortedSet,

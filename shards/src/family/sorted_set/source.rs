@@ -9,7 +9,7 @@ use crate::value::{Set, SortedSet};
 
 /// One input.
 #[derive(Clone, Copy)]
-pub enum Source<'a> {
+pub(crate) enum Source<'a> {
     Missing,
     Sorted(&'a SortedSet),
     Set(&'a Set),
@@ -17,7 +17,7 @@ pub enum Source<'a> {
 
 impl<'a> Source<'a> {
     /// Looks every key up as a read does, and refuses other types.
-    pub fn check(x: &mut Exec<'_>, keys: Args<'_>) -> Result<(), Error> {
+    pub(crate) fn check(x: &mut Exec<'_>, keys: Args<'_>) -> Result<(), Error> {
         for name in keys.iter() {
             match x.get(&x.key(name)) {
                 None | Some(Value::SortedSet(_) | Value::Set(_)) => {}
@@ -28,7 +28,7 @@ impl<'a> Source<'a> {
     }
 
     /// The value of a key that [`Source::check`] has accepted.
-    pub fn of(x: &'a Exec<'_>, name: &[u8]) -> Self {
+    pub(crate) fn of(x: &'a Exec<'_>, name: &[u8]) -> Self {
         match x.looked_up(&x.key(name)) {
             Some(Value::SortedSet(set)) => Source::Sorted(set),
             Some(Value::Set(set)) => Source::Set(set),
@@ -36,7 +36,7 @@ impl<'a> Source<'a> {
         }
     }
 
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         match self {
             Source::Missing => 0,
             Source::Sorted(set) => set.len(),
@@ -44,7 +44,7 @@ impl<'a> Source<'a> {
         }
     }
 
-    pub fn score(&self, member: &[u8]) -> Option<f64> {
+    pub(crate) fn score(&self, member: &[u8]) -> Option<f64> {
         match self {
             Source::Missing => None,
             Source::Sorted(set) => set.score(member),
@@ -53,7 +53,7 @@ impl<'a> Source<'a> {
     }
 
     /// Visits every member until `visit` returns false.
-    pub fn for_each(&self, mut visit: impl FnMut(Item<'a>, f64) -> bool) {
+    pub(crate) fn for_each(&self, mut visit: impl FnMut(Item<'a>, f64) -> bool) {
         match self {
             Source::Missing => {}
             Source::Sorted(set) => {

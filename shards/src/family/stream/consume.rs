@@ -100,7 +100,7 @@ fn consumer_of(group: &mut Group, name: &[u8], now: i64) -> (ConsumerId, bool) {
     (id, known.is_none())
 }
 
-pub static XREADGROUP: ShardCommand = Command {
+pub(crate) static XREADGROUP: ShardCommand = Command {
     spec: Spec {
         name: "xreadgroup",
         summary: "Delivers new entries to a consumer of a group, waiting for some if there are none; or shows those that it has.",
@@ -310,7 +310,7 @@ fn write_history(
     Done::default()
 }
 
-pub static XACK: ShardCommand = Command {
+pub(crate) static XACK: ShardCommand = Command {
     spec: Spec {
         name: "xack",
         summary: "Acknowledges entries: they are not pending any more.",
@@ -342,7 +342,7 @@ fn xack(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     Ok(())
 }
 
-pub static XPENDING: ShardCommand = Command {
+pub(crate) static XPENDING: ShardCommand = Command {
     spec: Spec {
         name: "xpending",
         summary: "Shows which entries of a group are pending.",
@@ -438,7 +438,7 @@ fn write_summary(r: &mut Reply<'_>, group: &Group) {
     }
 }
 
-pub static XCLAIM: ShardCommand = Command {
+pub(crate) static XCLAIM: ShardCommand = Command {
     spec: Spec {
         name: "xclaim",
         summary: "Gives pending entries to another consumer.",
@@ -595,7 +595,7 @@ fn claimed(x: &mut Exec<'_>, key: &Key<'_>, a: Args<'_>, mut done: Done) {
     done.tell(x, key, a.at(2), a.at(3));
 }
 
-pub static XAUTOCLAIM: ShardCommand = Command {
+pub(crate) static XAUTOCLAIM: ShardCommand = Command {
     spec: Spec {
         name: "xautoclaim",
         since: "6.2.0",

@@ -15,7 +15,7 @@ use crate::settings::NotifyFlags;
 use crate::value::stream::{Group, StreamId};
 use crate::value::{Object, Stream};
 
-pub static XGROUP: ShardCommand = Command {
+pub(crate) static XGROUP: ShardCommand = Command {
     spec: Spec {
         name: "xgroup",
         group: CommandGroup::Stream,
@@ -46,7 +46,7 @@ const SUBCOMMAND: Spec = Spec {
 const ID: ArgKind =
     ArgKind::OneOf(&[Arg::new("id", ArgKind::String), Arg::new("new_id", ArgKind::PureToken).renamed("new-id").token("$")]);
 
-pub static XGROUP_CREATE: ShardCommand = Command {
+pub(crate) static XGROUP_CREATE: ShardCommand = Command {
     spec: Spec {
         name: "xgroup|create",
         summary: "Makes a consumer group.",
@@ -142,7 +142,7 @@ fn find<'x>(x: &'x mut Exec<'_>, key: &Key<'_>, name: &[u8]) -> Result<(&'x mut 
     Ok((stream, last_id))
 }
 
-pub static XGROUP_SETID: ShardCommand = Command {
+pub(crate) static XGROUP_SETID: ShardCommand = Command {
     spec: Spec {
         name: "xgroup|setid",
         summary: "Sets the last entry that a group has read.",
@@ -180,7 +180,7 @@ fn set_id(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     Ok(())
 }
 
-pub static XGROUP_DESTROY: ShardCommand = Command {
+pub(crate) static XGROUP_DESTROY: ShardCommand = Command {
     spec: Spec {
         name: "xgroup|destroy",
         summary: "Removes a consumer group.",
@@ -210,7 +210,7 @@ fn destroy(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     Ok(())
 }
 
-pub static XGROUP_CREATECONSUMER: ShardCommand = Command {
+pub(crate) static XGROUP_CREATECONSUMER: ShardCommand = Command {
     spec: Spec {
         name: "xgroup|createconsumer",
         since: "6.2.0",
@@ -234,7 +234,7 @@ fn create_consumer(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandR
     Ok(())
 }
 
-pub static XGROUP_DELCONSUMER: ShardCommand = Command {
+pub(crate) static XGROUP_DELCONSUMER: ShardCommand = Command {
     spec: Spec {
         name: "xgroup|delconsumer",
         summary: "Removes a consumer from a group, with its pending entries.",
@@ -257,7 +257,7 @@ fn delete_consumer(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandR
     Ok(())
 }
 
-pub static XGROUP_HELP: ShardCommand = Command {
+pub(crate) static XGROUP_HELP: ShardCommand = Command {
     spec: Spec {
         name: "xgroup|help",
         group: CommandGroup::Stream,

@@ -12,7 +12,7 @@ use crate::reply::Reply;
 use crate::value::Stream;
 use crate::value::stream::{Consumer, ConsumerId, Group, Log, Pending, Producers, StreamId};
 
-pub static XINFO: ShardCommand = Command {
+pub(crate) static XINFO: ShardCommand = Command {
     spec: Spec {
         name: "xinfo",
         group: CommandGroup::Stream,
@@ -36,7 +36,7 @@ const SUBCOMMAND: Spec = Spec {
     ..Spec::DEFAULT
 };
 
-pub static XINFO_STREAM: ShardCommand = Command {
+pub(crate) static XINFO_STREAM: ShardCommand = Command {
     spec: Spec {
         name: "xinfo|stream",
         summary: "Shows what is known of a stream.",
@@ -194,7 +194,7 @@ fn write_consumer(r: &mut Reply<'_>, group: &Group, id: ConsumerId, consumer: &C
     }
 }
 
-pub static XINFO_GROUPS: ShardCommand = Command {
+pub(crate) static XINFO_GROUPS: ShardCommand = Command {
     spec: Spec {
         name: "xinfo|groups",
         summary: "Shows the groups of a stream.",
@@ -219,7 +219,7 @@ fn groups(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     Ok(())
 }
 
-pub static XINFO_CONSUMERS: ShardCommand = Command {
+pub(crate) static XINFO_CONSUMERS: ShardCommand = Command {
     spec: Spec {
         name: "xinfo|consumers",
         summary: "Shows the consumers of a group.",
@@ -249,7 +249,7 @@ fn consumers(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult 
     Ok(())
 }
 
-pub static XINFO_HELP: ShardCommand = Command {
+pub(crate) static XINFO_HELP: ShardCommand = Command {
     spec: Spec {
         name: "xinfo|help",
         summary: "Shows the subcommands.",

@@ -44,12 +44,12 @@ pub(super) struct Message<'a> {
 
 impl<'a> Message<'a> {
     /// `option`: the arguments found by [`parse_option`]. `fields`: alternating names and values.
-    pub fn new(option: Args<'a>, fields: Args<'_>) -> Self {
+    pub(crate) fn new(option: Args<'a>, fields: Args<'_>) -> Self {
         Message { producer: option.at(1), name: option.get(2).map_or_else(|| digest(fields).into(), Cow::from) }
     }
 
     /// If the message is a duplicate, counts it and returns the id of the original entry.
-    pub fn repeats(&self, x: &mut Exec<'_>, key: &Key<'_>) -> Result<Option<StreamId>, Error> {
+    pub(crate) fn repeats(&self, x: &mut Exec<'_>, key: &Key<'_>) -> Result<Option<StreamId>, Error> {
         let now = x.now;
         let Some(producers) = x.stream_mut(key)?.and_then(|stream| stream.producers.as_mut()) else { return Ok(None) };
         let entry = producers.find(self.producer, &self.name, now);
@@ -57,7 +57,7 @@ impl<'a> Message<'a> {
         Ok(entry)
     }
 
-    pub fn record(&self, x: &mut Exec<'_>, key: &Key<'_>, entry: StreamId) -> CommandResult {
+    pub(crate) fn record(&self, x: &mut Exec<'_>, key: &Key<'_>, entry: StreamId) -> CommandResult {
         // Uses the entry's time, so that a replica sweeps the same producers.
         let now = x.now.min(entry.ms.try_into().unwrap_or(i64::MAX));
         change_producers(x, key, |producers| {
@@ -105,7 +105,7 @@ const OF_PRODUCERS: Spec = Spec {
     ..Spec::DEFAULT
 };
 
-pub static XCFGSET: ShardCommand = Command {
+pub(crate) static XCFGSET: ShardCommand = Command {
     spec: Spec {
         name: "xcfgset",
         since: "8.6.0",
@@ -153,7 +153,7 @@ fn xcfgset(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     Ok(())
 }
 
-pub static XIDMPRECORD: ShardCommand = Command {
+pub(crate) static XIDMPRECORD: ShardCommand = Command {
     spec: Spec {
         name: "xidmprecord",
         since: "8.6.2",

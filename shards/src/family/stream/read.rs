@@ -21,7 +21,7 @@ use crate::value::stream::{Group as ConsumerGroup, StreamId};
 
 pub(super) const READ: KeyAccess = KeyAccess::RO.with(KeyAccess::ACCESS);
 
-pub static XLEN: ShardCommand = Command {
+pub(crate) static XLEN: ShardCommand = Command {
     spec: Spec {
         name: "xlen",
         group: Group::Stream,
@@ -55,7 +55,7 @@ const RANGE: Spec = Spec {
     ..Spec::DEFAULT
 };
 
-pub static XRANGE: ShardCommand = Command {
+pub(crate) static XRANGE: ShardCommand = Command {
     spec: Spec {
         name: "xrange",
         summary: "Reads the entries of an interval of ids.",
@@ -70,7 +70,7 @@ pub static XRANGE: ShardCommand = Command {
     run: |x, a, r| range(x, a, r, [2, 3], false),
 };
 
-pub static XREVRANGE: ShardCommand = Command {
+pub(crate) static XREVRANGE: ShardCommand = Command {
     spec: Spec {
         name: "xrevrange",
         summary: "Reads the entries of an interval of ids, the newest first.",
@@ -140,7 +140,7 @@ const UNBALANCED: Error =
 
 impl<'a> Reading<'a> {
     /// Reads the arguments of a client's command.
-    pub fn of(x: &Exec<'_>, a: Args<'a>, of_group: bool) -> Result<Self, Error> {
+    pub(crate) fn of(x: &Exec<'_>, a: Args<'a>, of_group: bool) -> Result<Self, Error> {
         Reading::parse(a, of_group, x.now, x.settings().version).map_err(|error| {
             let ids = match of_group {
                 _ if error != UNBALANCED || !x.has(Change::UnbalancedNamesCommand) => return error,
@@ -205,12 +205,12 @@ impl<'a> Reading<'a> {
     }
 
     /// How many entries of a stream the client gets.
-    pub fn most(&self, x: &Exec<'_>) -> usize {
+    pub(crate) fn most(&self, x: &Exec<'_>) -> usize {
         if self.count == 0 && x.is_served() && !x.has(Change::BlockedRunsAgain) { SERVED_MAX } else { at_most(self.count) }
     }
 
     /// Finishes a reply of `streams` streams. If there are none, blocks the client or, without BLOCK, replies null.
-    pub fn finish(&self, x: &mut Exec<'_>, r: &mut Reply<'_>, at: Deferred, streams: usize) {
+    pub(crate) fn finish(&self, x: &mut Exec<'_>, r: &mut Reply<'_>, at: Deferred, streams: usize) {
         match self.block_ms {
             _ if streams > 0 => r.finish(at, if r.resp3 { Aggregate::Map } else { Aggregate::Array }, streams),
             Some(timeout_ms) => {
@@ -300,7 +300,7 @@ pub fn args_to_repeat(a: Args<'_>, last_id: impl Fn(&[u8]) -> StreamId) -> ArgsB
 /// Special id that requests the stream's last entry.
 const LAST: &[u8] = b"+";
 
-pub static XREAD: ShardCommand = Command {
+pub(crate) static XREAD: ShardCommand = Command {
     spec: Spec {
         name: "xread",
         group: Group::Stream,

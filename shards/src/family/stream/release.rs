@@ -7,7 +7,7 @@ use crate::error::{CommandResult, Error};
 use crate::exec::{Exec, ShardCommand};
 use crate::reply::Reply;
 
-pub static XNACK: ShardCommand = Command {
+pub(crate) static XNACK: ShardCommand = Command {
     spec: Spec {
         name: "xnack",
         group: Group::Stream,

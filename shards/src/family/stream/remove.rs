@@ -52,7 +52,7 @@ impl Removed {
     /// Removes the oldest entries that the groups allow to be deleted. As in Redis, entries that must stay are skipped, but the
     /// search ends with the first block that is not entirely beyond the threshold (before it, with `whole_blocks`). A non-zero
     /// `limit` stops it before a block that would take the total above `limit` entries.
-    pub fn trim(stream: &mut Stream, keep: Keep, references: References, whole_blocks: bool, limit: u64) -> Removed {
+    pub(crate) fn trim(stream: &mut Stream, keep: Keep, references: References, whole_blocks: bool, limit: u64) -> Removed {
         let mut removed = Removed::default();
         let blocks = superfluous(stream, keep, whole_blocks);
         let is_enough = |stream: &Stream| matches!(keep, Keep::Newest(count) if stream.log.len() as u64 <= count);
@@ -71,7 +71,7 @@ impl Removed {
     }
 
     /// Records the effects: an XACK for each group, then XDEL.
-    pub fn give_effects(mut self, x: &mut Exec<'_>, key: &Key<'_>) {
+    pub(crate) fn give_effects(mut self, x: &mut Exec<'_>, key: &Key<'_>) {
         x.effect_is_not_own_text();
         if !x.wants_effects() {
             return;
@@ -183,7 +183,7 @@ const IDS: Arg = Arg::new(
 )
 .token("IDS");
 
-pub static XDELEX: ShardCommand = Command {
+pub(crate) static XDELEX: ShardCommand = Command {
     spec: Spec {
         name: "xdelex",
         group: Group::Stream,
@@ -217,7 +217,7 @@ fn xdelex(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     Ok(())
 }
 
-pub static XACKDEL: ShardCommand = Command {
+pub(crate) static XACKDEL: ShardCommand = Command {
     spec: Spec {
         name: "xackdel",
         group: Group::Stream,

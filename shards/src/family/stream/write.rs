@@ -40,7 +40,7 @@ const TRIM: [Arg; 4] = [
 
 const REFERENCES_ADDED: (&str, &str) = ("8.2.0", "Options `KEEPREF`, `DELREF` and `ACKED`.");
 
-pub static XADD: ShardCommand = Command {
+pub(crate) static XADD: ShardCommand = Command {
     spec: Spec {
         name: "xadd",
         group: Group::Stream,
@@ -354,7 +354,7 @@ const LIMIT_MAX: u64 = 1_000_000;
 /// Default LIMIT, in entries, if the number of entries per node is unlimited.
 const LIMIT_WITHOUT_NODES: u64 = 10_000;
 
-pub static XTRIM: ShardCommand = Command {
+pub(crate) static XTRIM: ShardCommand = Command {
     spec: Spec {
         name: "xtrim",
         group: Group::Stream,
@@ -402,7 +402,7 @@ fn xtrim(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     Ok(())
 }
 
-pub static XDEL: ShardCommand = Command {
+pub(crate) static XDEL: ShardCommand = Command {
     spec: Spec {
         name: "xdel",
         group: Group::Stream,
@@ -441,7 +441,7 @@ fn xdel(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     Ok(())
 }
 
-pub static XSETID: ShardCommand = Command {
+pub(crate) static XSETID: ShardCommand = Command {
     spec: Spec {
         name: "xsetid",
         group: Group::Stream,

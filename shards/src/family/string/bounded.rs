@@ -9,7 +9,7 @@ use crate::number::{LongDouble, parse_i64};
 use crate::reply::Reply;
 use crate::settings::NotifyFlags;
 
-pub static INCREX: ShardCommand = Command {
+pub(crate) static INCREX: ShardCommand = Command {
     spec: Spec {
         name: "increx",
         group: Group::String,

@@ -9,7 +9,7 @@ use crate::number::{LongDouble, parse_i64};
 use crate::reply::Reply;
 use crate::settings::NotifyFlags;
 
-pub static INCR: ShardCommand = Command {
+pub(crate) static INCR: ShardCommand = Command {
     spec: Spec {
         name: "incr",
         group: Group::String,
@@ -28,7 +28,7 @@ fn incr(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     add(x, a, 1, r)
 }
 
-pub static DECR: ShardCommand = Command {
+pub(crate) static DECR: ShardCommand = Command {
     spec: Spec {
         name: "decr",
         group: Group::String,
@@ -47,7 +47,7 @@ fn decr(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     add(x, a, -1, r)
 }
 
-pub static INCRBY: ShardCommand = Command {
+pub(crate) static INCRBY: ShardCommand = Command {
     spec: Spec {
         name: "incrby",
         group: Group::String,
@@ -67,7 +67,7 @@ fn incrby(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     add(x, a, increment, r)
 }
 
-pub static DECRBY: ShardCommand = Command {
+pub(crate) static DECRBY: ShardCommand = Command {
     spec: Spec {
         name: "decrby",
         group: Group::String,
@@ -116,7 +116,7 @@ fn add(x: &mut Exec<'_>, a: Args<'_>, increment: i64, r: &mut Reply<'_>) -> Comm
     Ok(())
 }
 
-pub static INCRBYFLOAT: ShardCommand = Command {
+pub(crate) static INCRBYFLOAT: ShardCommand = Command {
     spec: Spec {
         name: "incrbyfloat",
         group: Group::String,
@@ -153,7 +153,7 @@ fn incrbyfloat(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResul
     Ok(())
 }
 
-pub static APPEND: ShardCommand = Command {
+pub(crate) static APPEND: ShardCommand = Command {
     spec: Spec {
         name: "append",
         group: Group::String,
@@ -192,7 +192,7 @@ fn append(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     Ok(())
 }
 
-pub static SETRANGE: ShardCommand = Command {
+pub(crate) static SETRANGE: ShardCommand = Command {
     spec: Spec {
         name: "setrange",
         group: Group::String,

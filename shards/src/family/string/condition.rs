@@ -32,7 +32,7 @@ pub(super) struct Condition<'a> {
 
 impl<'a> Condition<'a> {
     /// The options' arguments, for COMMAND DOCS.
-    pub const ARGS: [Arg; 4] = [
+    pub(crate) const ARGS: [Arg; 4] = [
         Arg::new("ifeq-value", ArgKind::String).token("IFEQ"),
         Arg::new("ifne-value", ArgKind::String).token("IFNE"),
         Arg::new("ifdeq-digest", ArgKind::String).token("IFDEQ"),
@@ -41,13 +41,13 @@ impl<'a> Condition<'a> {
 
     /// Reads IFEQ, IFNE, IFDEQ or IFDNE at argument `at`, and the operand that follows. `earlier` is the command's previous such
     /// option, which may only be repeated in the same form.
-    pub fn parse(a: Args<'a>, at: usize, earlier: Option<Condition<'_>>) -> Option<Self> {
+    pub(crate) fn parse(a: Args<'a>, at: usize, earlier: Option<Condition<'_>>) -> Option<Self> {
         let condition = Condition { comparison: comparison(a.get(at)?)?, operand: a.get(at + 1)? };
         earlier.is_none_or(|earlier| earlier.comparison == condition.comparison).then_some(condition)
     }
 
     /// Whether the value meets the condition. A key that does not exist differs from every string.
-    pub fn is_met_by(self, value: Option<Value<'_>>) -> Result<bool, Error> {
+    pub(crate) fn is_met_by(self, value: Option<Value<'_>>) -> Result<bool, Error> {
         let wants_equal = matches!(self.comparison, Comparison::Equal | Comparison::EqualDigest);
         let Some(value) = value else { return Ok(!wants_equal) };
         let mut buffer = StringBuffer::default();
@@ -86,7 +86,7 @@ fn digest_of(bytes: &[u8]) -> String {
     format!("{:016x}", xxh3_64(bytes))
 }
 
-pub static DIGEST: ShardCommand = Command {
+pub(crate) static DIGEST: ShardCommand = Command {
     spec: Spec {
         name: "digest",
         group: Group::String,
@@ -111,7 +111,7 @@ fn digest(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     Ok(())
 }
 
-pub static DELEX: ShardCommand = Command {
+pub(crate) static DELEX: ShardCommand = Command {
     spec: Spec {
         name: "delex",
         group: Group::String,
@@ -159,7 +159,7 @@ fn delex(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     Ok(())
 }
 
-pub static DELIFEQ: ShardCommand = Command {
+pub(crate) static DELIFEQ: ShardCommand = Command {
     spec: Spec {
         name: "delifeq",
         group: Group::String,

@@ -12,7 +12,7 @@ use crate::shard::deletion;
 use crate::undo::reported;
 use crate::value::LongString;
 
-pub static GET: ShardCommand = Command {
+pub(crate) static GET: ShardCommand = Command {
     spec: Spec {
         name: "get",
         group: Group::String,
@@ -40,7 +40,7 @@ fn get(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     Ok(())
 }
 
-pub static MGET: ShardCommand = Command {
+pub(crate) static MGET: ShardCommand = Command {
     spec: Spec {
         name: "mget",
         group: Group::String,
@@ -73,7 +73,7 @@ fn mget(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     Ok(())
 }
 
-pub static GETDEL: ShardCommand = Command {
+pub(crate) static GETDEL: ShardCommand = Command {
     spec: Spec {
         name: "getdel",
         group: Group::String,
@@ -123,7 +123,7 @@ pub(super) const EXPIRATION: Arg = Arg::new(
 )
 .flags(ArgFlags::OPTIONAL);
 
-pub static GETEX: ShardCommand = Command {
+pub(crate) static GETEX: ShardCommand = Command {
     spec: Spec {
         name: "getex",
         group: Group::String,
@@ -207,7 +207,7 @@ impl<'a> GetExOptions<'a> {
     }
 }
 
-pub static GETRANGE: ShardCommand = Command {
+pub(crate) static GETRANGE: ShardCommand = Command {
     spec: Spec {
         name: "getrange",
         group: Group::String,
@@ -239,7 +239,7 @@ fn getrange(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     Ok(())
 }
 
-pub static SUBSTR: ShardCommand = Command {
+pub(crate) static SUBSTR: ShardCommand = Command {
     spec: Spec {
         name: "substr",
         group: Group::String,
@@ -256,7 +256,7 @@ pub static SUBSTR: ShardCommand = Command {
     run: getrange,
 };
 
-pub static STRLEN: ShardCommand = Command {
+pub(crate) static STRLEN: ShardCommand = Command {
     spec: Spec {
         name: "strlen",
         group: Group::String,

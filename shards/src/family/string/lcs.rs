@@ -14,7 +14,7 @@ use crate::reply::{Aggregate, Reply};
 /// Lengths are counted in 32 bits.
 const LEN_END: usize = u32::MAX as usize - 1;
 
-pub static LCS: ShardCommand = Command {
+pub(crate) static LCS: ShardCommand = Command {
     spec: Spec {
         name: "lcs",
         group: Group::String,

@@ -20,7 +20,7 @@ use crate::number::parse_i64;
 use crate::reply::Reply;
 use crate::value::Object;
 
-pub static COMMANDS: &[&ShardCommand] = &[
+pub(crate) static COMMANDS: &[&ShardCommand] = &[
     &get::GET,
     &get::MGET,
     &get::GETDEL,

@@ -15,7 +15,7 @@ use crate::reply::Reply;
 use crate::settings::NotifyFlags;
 use crate::undo::reported;
 
-pub static SET: ShardCommand = Command {
+pub(crate) static SET: ShardCommand = Command {
     spec: Spec {
         name: "set",
         group: Group::String,
@@ -200,7 +200,7 @@ fn tell_expiry(x: &mut Exec<'_>, key: &Key<'_>, bytes: &[u8], expiry: Expiry) {
     }
 }
 
-pub static SETNX: ShardCommand = Command {
+pub(crate) static SETNX: ShardCommand = Command {
     spec: Spec {
         name: "setnx",
         group: Group::String,
@@ -227,7 +227,7 @@ fn setnx(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     Ok(())
 }
 
-pub static SETEX: ShardCommand = Command {
+pub(crate) static SETEX: ShardCommand = Command {
     spec: Spec {
         name: "setex",
         group: Group::String,
@@ -249,7 +249,7 @@ fn setex(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     set_for(x, a, r, ExpiryForm::Seconds)
 }
 
-pub static PSETEX: ShardCommand = Command {
+pub(crate) static PSETEX: ShardCommand = Command {
     spec: Spec {
         name: "psetex",
         group: Group::String,
@@ -278,7 +278,7 @@ fn set_for(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>, form: ExpiryForm) -
     Ok(())
 }
 
-pub static GETSET: ShardCommand = Command {
+pub(crate) static GETSET: ShardCommand = Command {
     spec: Spec {
         name: "getset",
         group: Group::String,
@@ -303,7 +303,7 @@ fn getset(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     Ok(())
 }
 
-pub static MSET: ShardCommand = Command {
+pub(crate) static MSET: ShardCommand = Command {
     spec: Spec {
         name: "mset",
         group: Group::String,
@@ -344,7 +344,7 @@ fn set_pairs(x: &mut Exec<'_>, a: Args<'_>) {
     }
 }
 
-pub static MSETNX: ShardCommand = Command {
+pub(crate) static MSETNX: ShardCommand = Command {
     spec: Spec {
         name: "msetnx",
         group: Group::String,
@@ -379,7 +379,7 @@ fn msetnx(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     Ok(())
 }
 
-pub static MSETEX: ShardCommand = Command {
+pub(crate) static MSETEX: ShardCommand = Command {
     spec: Spec {
         name: "msetex",
         group: Group::String,

@@ -18,7 +18,7 @@ const SECOND_NS: i64 = 1_000_000_000;
 const USAGE: Error =
     Error::Text("Cell error: Store error: Usage: cl.throttle <key> <max_burst> <count per period> <period> [<quantity>]");
 
-pub static THROTTLE: ShardCommand = Command {
+pub(crate) static THROTTLE: ShardCommand = Command {
     spec: Spec {
         name: "cl.throttle",
         group: Group::String,

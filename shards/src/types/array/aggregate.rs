@@ -23,7 +23,7 @@ const OPERATIONS: &[Arg] = &[
     word("used", "USED"),
 ];
 
-pub static AROP: ShardCommand = Command {
+pub(crate) static AROP: ShardCommand = Command {
     spec: Spec {
         name: "arop",
         summary: "Sums, compares, combines or counts the elements in a range of an array.",

@@ -102,7 +102,7 @@ impl DataType for Array {
     }
 }
 
-pub fn decode(reader: &mut Reader<'_>, _: &Decoding<'_>) -> Result<Box<dyn DataType>, CodecError> {
+pub(crate) fn decode(reader: &mut Reader<'_>, _: &Decoding<'_>) -> Result<Box<dyn DataType>, CodecError> {
     let (count, mut array) = (reader.length()?, Array::default());
     array.cursor = match reader.length()? {
         0 => 0,

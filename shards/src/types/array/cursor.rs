@@ -14,7 +14,7 @@ use crate::exec::{Exec, ShardCommand};
 use crate::number::parse_i64;
 use crate::reply::Reply;
 
-pub static ARINSERT: ShardCommand = Command {
+pub(crate) static ARINSERT: ShardCommand = Command {
     spec: Spec {
         name: "arinsert",
         summary: "Sets elements at an array's cursor and advances it; the array is made if there is none.",
@@ -40,7 +40,7 @@ fn arinsert(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     Ok(())
 }
 
-pub static ARRING: ShardCommand = Command {
+pub(crate) static ARRING: ShardCommand = Command {
     spec: Spec {
         name: "arring",
         summary: "Adds elements to an array as to a ring of a given size, in which they replace the oldest.",
@@ -94,7 +94,7 @@ fn newest_index(array: &Array) -> u64 {
     array.cursor.checked_sub(1).unwrap_or_else(|| array.length() - 1)
 }
 
-pub static ARSEEK: ShardCommand = Command {
+pub(crate) static ARSEEK: ShardCommand = Command {
     spec: Spec {
         name: "arseek",
         summary: "Moves an array's cursor.",
@@ -119,7 +119,7 @@ fn arseek(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     Ok(())
 }
 
-pub static ARNEXT: ShardCommand = Command {
+pub(crate) static ARNEXT: ShardCommand = Command {
     spec: Spec {
         name: "arnext",
         summary: "Returns an array's cursor: the index of the next insertion.",
@@ -137,7 +137,7 @@ fn arnext(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     Ok(())
 }
 
-pub static ARLASTITEMS: ShardCommand = Command {
+pub(crate) static ARLASTITEMS: ShardCommand = Command {
     spec: Spec {
         name: "arlastitems",
         summary: "Reads the positions before an array's cursor, which hold the latest insertions.",

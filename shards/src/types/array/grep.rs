@@ -25,7 +25,7 @@ const PREDICATES: &[Arg] = &[
 const OPTIONS: &[Arg] =
     &[word("and", "AND"), word("or", "OR"), LIMIT, word("withvalues", "WITHVALUES"), word("nocase", "NOCASE")];
 
-pub static ARGREP: ShardCommand = Command {
+pub(crate) static ARGREP: ShardCommand = Command {
     spec: Spec {
         name: "argrep",
         summary: "Finds the elements in a range of an array that equal, contain or match texts.",

@@ -8,24 +8,24 @@ use crate::undo::{Image, Recorder};
 use crate::value::item::Item;
 use std::ops::RangeInclusive;
 
-pub fn of_set(before: &mut Recorder<'_>, a: Args<'_>) -> Option<Image> {
+pub(crate) fn of_set(before: &mut Recorder<'_>, a: Args<'_>) -> Option<Image> {
     of_ranges(before, vec![run(parse_index(a.at(2)).ok()?, a.from(3))])
 }
 
-pub fn of_insert(before: &mut Recorder<'_>, a: Args<'_>) -> Option<Image> {
+pub(crate) fn of_insert(before: &mut Recorder<'_>, a: Args<'_>) -> Option<Image> {
     of_ranges(before, vec![run(before.extension::<Array>()?.cursor, a.from(2))])
 }
 
-pub fn of_indexes<'a>(before: &mut Recorder<'_>, indexes: impl Iterator<Item = &'a [u8]>) -> Option<Image> {
+pub(crate) fn of_indexes<'a>(before: &mut Recorder<'_>, indexes: impl Iterator<Item = &'a [u8]>) -> Option<Image> {
     of_ranges(before, parse_indexes(indexes).ok()?.into_iter().map(|index| index..=index).collect())
 }
 
-pub fn of_delete_ranges(before: &mut Recorder<'_>, a: Args<'_>) -> Option<Image> {
+pub(crate) fn of_delete_ranges(before: &mut Recorder<'_>, a: Args<'_>) -> Option<Image> {
     let ends = parse_indexes(a.from(2).iter()).ok()?;
     of_ranges(before, ends.as_chunks().0.iter().map(|&[from, to]| from.min(to)..=from.max(to)).collect())
 }
 
-pub fn of_ring(before: &mut Recorder<'_>, a: Args<'_>) -> Option<Image> {
+pub(crate) fn of_ring(before: &mut Recorder<'_>, a: Args<'_>) -> Option<Image> {
     let size = u64::try_from(parse_i64(a.at(2))?).ok()?;
     let array = before.extension::<Array>()?;
     let first = array.cursor.checked_rem(size)?;
@@ -36,7 +36,7 @@ pub fn of_ring(before: &mut Recorder<'_>, a: Args<'_>) -> Option<Image> {
 }
 
 /// The elements of these ranges, and the cursor.
-pub fn of_ranges(before: &mut Recorder<'_>, ranges: Vec<RangeInclusive<u64>>) -> Option<Image> {
+pub(crate) fn of_ranges(before: &mut Recorder<'_>, ranges: Vec<RangeInclusive<u64>>) -> Option<Image> {
     let array = before.extension::<Array>()?;
     let cursor = array.cursor;
     before.spend(size_of_val(&ranges[..]))?;

@@ -20,7 +20,7 @@ const SPARSE_MAX: u64 = 10;
 /// The least capacity of a sparse slice, and of the upper level of a directory.
 const CAPACITY_MIN: u64 = 4;
 
-pub static ARINFO: ShardCommand = Command {
+pub(crate) static ARINFO: ShardCommand = Command {
     spec: Spec {
         name: "arinfo",
         summary: "Describes an array.",

@@ -31,7 +31,7 @@ static IDENTITY: Identity = Identity {
     digest_number: 7,
 };
 
-pub static ARRAY: Description = Description {
+pub(crate) static ARRAY: Description = Description {
     identity: &IDENTITY,
     decode: codec::decode,
     commands: &[

@@ -16,14 +16,14 @@ const LOST_BITS: u64 = 0b11;
 const DOUBLE_BYTES_MAX: usize = 32;
 
 #[derive(Clone, Copy, PartialEq, Debug)]
-pub enum Number {
+pub(crate) enum Number {
     Integer(i64),
     Double(f64),
 }
 
 impl Number {
     /// The number whose text is exactly `value`, if Redis holds it as one.
-    pub fn of(value: &[u8]) -> Option<Number> {
+    pub(crate) fn of(value: &[u8]) -> Option<Number> {
         if let Some(integer) = parse_i64(value) {
             return INTEGERS.contains(&integer).then_some(Number::Integer(integer));
         }
@@ -35,7 +35,7 @@ impl Number {
     }
 
     /// Calls `f` with the number's text. A whole double ends in `.0`.
-    pub fn with_text<R>(self, f: impl FnOnce(&[u8]) -> R) -> R {
+    pub(crate) fn with_text<R>(self, f: impl FnOnce(&[u8]) -> R) -> R {
         match self {
             Number::Integer(integer) => f(itoa::Buffer::new().format(integer).as_bytes()),
             Number::Double(double) => {

@@ -14,16 +14,16 @@
 use crate::defrag::Mover;
 use std::ops::{Range, RangeInclusive};
 
-pub const COUNT_MAX: usize = 128;
+pub(crate) const COUNT_MAX: usize = 128;
 /// Most bytes of values in a page with several elements.
-pub const TEXT_BYTES_MAX: usize = 8 << 10;
+pub(crate) const TEXT_BYTES_MAX: usize = 8 << 10;
 const _: () = assert!(TEXT_BYTES_MAX <= u16::MAX as usize, "a start has 16 bits");
 
 /// An element's position in a page, or else the position that it would get.
-pub type Lookup = Result<usize, usize>;
+pub(crate) type Lookup = Result<usize, usize>;
 
 #[derive(Clone, Default)]
-pub struct Page {
+pub(crate) struct Page {
     /// The index of the first element; meaningless in an empty page.
     first: u64,
     /// Bytes for each element in `offsets`, little-endian. 0: the indexes are consecutive.
@@ -34,40 +34,40 @@ pub struct Page {
 }
 
 impl Page {
-    pub fn count(&self) -> usize {
+    pub(crate) fn count(&self) -> usize {
         self.starts.len()
     }
 
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.starts.is_empty()
     }
 
-    pub fn heap_bytes(&self) -> usize {
+    pub(crate) fn heap_bytes(&self) -> usize {
         self.offsets.capacity() + self.starts.capacity() * size_of::<u16>() + self.text.capacity()
     }
 
-    pub fn defragment(&mut self, mover: &mut Mover) {
+    pub(crate) fn defragment(&mut self, mover: &mut Mover) {
         mover.vec(&mut self.offsets);
         mover.vec(&mut self.starts);
         mover.vec(&mut self.text);
     }
 
-    pub fn index(&self, at: usize) -> u64 {
+    pub(crate) fn index(&self, at: usize) -> u64 {
         if self.width == 0 {
             return self.first + at as u64;
         }
         self.first + self.offsets[at * self.width..][..self.width].iter().rfold(0, |offset, &byte| offset << 8 | u64::from(byte))
     }
 
-    pub fn last_index(&self) -> Option<u64> {
+    pub(crate) fn last_index(&self) -> Option<u64> {
         self.count().checked_sub(1).map(|at| self.index(at))
     }
 
-    pub fn value(&self, at: usize) -> &[u8] {
+    pub(crate) fn value(&self, at: usize) -> &[u8] {
         &self.text[self.start(at)..self.start(at + 1)]
     }
 
-    pub fn find(&self, index: u64) -> Lookup {
+    pub(crate) fn find(&self, index: u64) -> Lookup {
         let Some(offset) = index.checked_sub(self.first) else { return Err(0) };
         if self.width == 0 {
             return if offset < self.count() as u64 { Ok(offset as usize) } else { Err(self.count()) };
@@ -81,18 +81,18 @@ impl Page {
     }
 
     /// The positions of the elements whose indexes are in a range, which must not be empty.
-    pub fn positions(&self, indexes: &RangeInclusive<u64>) -> Range<usize> {
+    pub(crate) fn positions(&self, indexes: &RangeInclusive<u64>) -> Range<usize> {
         self.find(*indexes.start()).unwrap_or_else(|at| at)..self.find(*indexes.end()).map_or_else(|at| at, |at| at + 1)
     }
 
     /// Whether the page stays within its limits if a value of `value_bytes` is put at `place`.
-    pub fn fits(&self, place: Lookup, value_bytes: usize) -> bool {
+    pub(crate) fn fits(&self, place: Lookup, value_bytes: usize) -> bool {
         let (count, replaced) = place.map_or((self.count() + 1, 0), |at| (self.count(), self.value(at).len()));
         count == 1 || count <= COUNT_MAX && self.text.len() - replaced + value_bytes <= TEXT_BYTES_MAX
     }
 
     /// Sets an element. `place` is what [`Page::find`] returns for `index`, and the value must [fit](Page::fits).
-    pub fn put(&mut self, place: Lookup, index: u64, value: &[u8]) {
+    pub(crate) fn put(&mut self, place: Lookup, index: u64, value: &[u8]) {
         debug_assert!(self.fits(place, value.len()));
         let at = place.unwrap_or_else(|at| {
             self.insert_index(at, index);
@@ -104,7 +104,7 @@ impl Page {
         self.replace_text(at..at + 1, value);
     }
 
-    pub fn remove(&mut self, positions: Range<usize>) {
+    pub(crate) fn remove(&mut self, positions: Range<usize>) {
         if positions.is_empty() {
             return;
         }
@@ -116,7 +116,7 @@ impl Page {
     }
 
     /// Moves the elements from position `at` on to a new page.
-    pub fn split_off(&mut self, at: usize) -> Page {
+    pub(crate) fn split_off(&mut self, at: usize) -> Page {
         if at == 0 {
             return std::mem::take(self);
         }
@@ -129,17 +129,17 @@ impl Page {
     }
 
     /// Whether the page holds less than a quarter of what it may.
-    pub fn is_underfilled(&self) -> bool {
+    pub(crate) fn is_underfilled(&self) -> bool {
         self.count() < COUNT_MAX / 4 && self.text.len() < TEXT_BYTES_MAX / 4
     }
 
     /// Whether both pages fit into one with room to spare, so that the next insertion does not split it again.
-    pub fn can_join(&self, other: &Page) -> bool {
+    pub(crate) fn can_join(&self, other: &Page) -> bool {
         self.count() + other.count() <= COUNT_MAX * 3 / 4 && self.text.len() + other.text.len() <= TEXT_BYTES_MAX * 3 / 4
     }
 
     /// Appends elements of another page. They must fit, and their indexes must be greater than those of this page.
-    pub fn extend(&mut self, other: &Page, positions: Range<usize>) {
+    pub(crate) fn extend(&mut self, other: &Page, positions: Range<usize>) {
         let own = (0..self.count()).map(|at| self.index(at));
         let indexes: Vec<u64> = own.chain(positions.clone().map(|at| other.index(at))).collect();
         let (text, end) = (other.start(positions.start)..other.start(positions.end), self.text.len());
@@ -206,7 +206,7 @@ impl Page {
     }
 
     #[cfg(test)]
-    pub fn check_invariants(&self) {
+    pub(crate) fn check_invariants(&self) {
         assert!(self.count() <= COUNT_MAX && (self.count() == 1 || self.text.len() <= TEXT_BYTES_MAX));
         assert_eq!(self.offsets.len(), self.count() * self.width);
         assert!((1..self.count()).all(|at| self.index(at - 1) < self.index(at)));

@@ -13,7 +13,7 @@ use crate::reply::{Aggregate, Reply};
 /// Most positions that ARGETRANGE returns. Its reply has a null for each empty one, so the elements do not bound its length.
 const RANGE_MAX: u64 = 1_000_000;
 
-pub static ARGET: ShardCommand = Command {
+pub(crate) static ARGET: ShardCommand = Command {
     spec: Spec { name: "arget", summary: "Reads an element of an array.", arity: 3, args: &[KEY, INDEX], ..READING_FAST },
     run: arget,
 };
@@ -25,7 +25,7 @@ fn arget(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     Ok(())
 }
 
-pub static ARMGET: ShardCommand = Command {
+pub(crate) static ARMGET: ShardCommand = Command {
     spec: Spec {
         name: "armget",
         summary: "Reads several elements of an array.",
@@ -49,7 +49,7 @@ fn armget(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     Ok(())
 }
 
-pub static ARGETRANGE: ShardCommand = Command {
+pub(crate) static ARGETRANGE: ShardCommand = Command {
     spec: Spec {
         name: "argetrange",
         summary: "Reads a range of an array, with a null for each empty position.",
@@ -73,7 +73,7 @@ fn argetrange(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult
 }
 
 /// Writes a value or a null for each position from `from` to `to`, in either direction.
-pub fn write_positions(array: &Array, from: u64, to: u64, r: &mut Reply<'_>) {
+pub(crate) fn write_positions(array: &Array, from: u64, to: u64, r: &mut Reply<'_>) {
     let mut written = 0;
     for (index, value) in array.walk(from, to) {
         (written..index.abs_diff(from)).for_each(|_| r.null());
@@ -83,7 +83,7 @@ pub fn write_positions(array: &Array, from: u64, to: u64, r: &mut Reply<'_>) {
     (written..=to.abs_diff(from)).for_each(|_| r.null());
 }
 
-pub static ARSCAN: ShardCommand = Command {
+pub(crate) static ARSCAN: ShardCommand = Command {
     spec: Spec {
         name: "arscan",
         summary: "Lists the elements in a range of an array with their indexes.",
@@ -113,7 +113,7 @@ fn arscan(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     Ok(())
 }
 
-pub static ARLEN: ShardCommand = Command {
+pub(crate) static ARLEN: ShardCommand = Command {
     spec: Spec { name: "arlen", summary: "Returns an array's greatest index plus one.", arity: 2, ..READING_FAST },
     run: arlen,
 };
@@ -123,7 +123,7 @@ fn arlen(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     Ok(())
 }
 
-pub static ARCOUNT: ShardCommand = Command {
+pub(crate) static ARCOUNT: ShardCommand = Command {
     spec: Spec { name: "arcount", summary: "Counts the elements of an array.", arity: 2, ..READING_FAST },
     run: arcount,
 };

@@ -13,7 +13,7 @@ use regex_automata::util::syntax;
 use regex_automata::{Input, meta};
 
 /// Most memory for the automata of all expressions of one command.
-pub const MEMORY_BYTES_MAX: usize = 16 << 20;
+pub(crate) const MEMORY_BYTES_MAX: usize = 16 << 20;
 /// Most memory for one automaton. This also bounds the work for each byte of a value.
 const AUTOMATON_BYTES_MAX: usize = 1 << 20;
 /// Most memory for the states that one expression caches while it searches.
@@ -24,14 +24,14 @@ const REPETITIONS_MAX: u32 = 255;
 
 const EMPTY: &str = "(?:)";
 
-pub struct Regex {
+pub(crate) struct Regex {
     automaton: meta::Regex,
     cache: meta::Cache,
 }
 
 impl Regex {
     /// Compiles a pattern, and takes its memory from `budget_bytes`.
-    pub fn new(pattern: &[u8], ignores_case: bool, budget_bytes: &mut usize) -> Result<Regex, Error> {
+    pub(crate) fn new(pattern: &[u8], ignores_case: bool, budget_bytes: &mut usize) -> Result<Regex, Error> {
         if pattern.is_empty() {
             return Err(Error::Text("ERR regular expression is empty"));
         }
@@ -49,7 +49,7 @@ impl Regex {
         Ok(Regex { cache: automaton.create_cache(), automaton })
     }
 
-    pub fn is_match(&mut self, value: &[u8]) -> bool {
+    pub(crate) fn is_match(&mut self, value: &[u8]) -> bool {
         self.automaton.search_half_with(&mut self.cache, &Input::new(value).earliest(true)).is_some()
     }
 }

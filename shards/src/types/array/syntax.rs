@@ -7,7 +7,7 @@ use crate::error::{Error, until_nul};
 use crate::number::parse_i64;
 use crate::reply::Reply;
 
-pub const READING: Spec = Spec {
+pub(crate) const READING: Spec = Spec {
     group: Group::Extension(&IDENTITY),
     since: "8.8.0",
     flags: Flags::READONLY,
@@ -15,44 +15,44 @@ pub const READING: Spec = Spec {
     args: &[KEY],
     ..Spec::DEFAULT
 };
-pub const READING_FAST: Spec = Spec { flags: Flags::READONLY.with(Flags::FAST), ..READING };
-pub const SETTING: Spec = Spec {
+pub(crate) const READING_FAST: Spec = Spec { flags: Flags::READONLY.with(Flags::FAST), ..READING };
+pub(crate) const SETTING: Spec = Spec {
     complexity: "O(N) in the number of values",
     flags: Flags::WRITE.with(Flags::DENYOOM).with(Flags::FAST),
     keys: &[KeySpec::one(1, KeyAccess::RW.with(KeyAccess::UPDATE))],
     ..READING
 };
 
-pub const KEY: Arg = Arg::new("key", ArgKind::Key(0));
-pub const INDEX: Arg = Arg::new("index", ArgKind::Integer);
-pub const START: Arg = Arg::new("start", ArgKind::Integer);
-pub const END: Arg = Arg::new("end", ArgKind::Integer);
-pub const VALUE: Arg = Arg::new("value", ArgKind::String);
-pub const VALUES: Arg = VALUE.flags(ArgFlags::MULTIPLE);
-pub const LIMIT: Arg = Arg::new("limit", ArgKind::Integer).token("LIMIT");
+pub(crate) const KEY: Arg = Arg::new("key", ArgKind::Key(0));
+pub(crate) const INDEX: Arg = Arg::new("index", ArgKind::Integer);
+pub(crate) const START: Arg = Arg::new("start", ArgKind::Integer);
+pub(crate) const END: Arg = Arg::new("end", ArgKind::Integer);
+pub(crate) const VALUE: Arg = Arg::new("value", ArgKind::String);
+pub(crate) const VALUES: Arg = VALUE.flags(ArgFlags::MULTIPLE);
+pub(crate) const LIMIT: Arg = Arg::new("limit", ArgKind::Integer).token("LIMIT");
 
 const INVALID_INDEX: Error = Error::Text("ERR invalid array index");
 
-pub const fn word(name: &'static str, token: &'static str) -> Arg {
+pub(crate) const fn word(name: &'static str, token: &'static str) -> Arg {
     Arg::new(name, ArgKind::PureToken).token(token)
 }
 
-pub fn parse_index(text: &[u8]) -> Result<u64, Error> {
+pub(crate) fn parse_index(text: &[u8]) -> Result<u64, Error> {
     Some(parse_cursor(text)?).filter(|index| *index <= INDEX_MAX).ok_or(INVALID_INDEX)
 }
 
-pub fn parse_indexes<'a>(texts: impl Iterator<Item = &'a [u8]>) -> Result<Vec<u64>, Error> {
+pub(crate) fn parse_indexes<'a>(texts: impl Iterator<Item = &'a [u8]>) -> Result<Vec<u64>, Error> {
     texts.map(parse_index).collect()
 }
 
 /// The two indexes that follow the key.
-pub fn parse_range(a: Args<'_>) -> Result<(u64, u64), Error> {
+pub(crate) fn parse_range(a: Args<'_>) -> Result<(u64, u64), Error> {
     Ok((parse_index(a.at(2))?, parse_index(a.at(3))?))
 }
 
 /// An index, or the number behind the last one. A number that is not in its plain form is read as by strtoull, which takes blanks
 /// and a sign before it, and wraps it around if it is negative.
-pub fn parse_cursor(text: &[u8]) -> Result<u64, Error> {
+pub(crate) fn parse_cursor(text: &[u8]) -> Result<u64, Error> {
     if let Some(plain) = parse_i64(text) {
         return u64::try_from(plain).map_err(|_| INVALID_INDEX);
     }
@@ -64,13 +64,13 @@ pub fn parse_cursor(text: &[u8]) -> Result<u64, Error> {
     .map_err(|_| INVALID_INDEX)
 }
 
-pub fn parse_limit(text: &[u8]) -> Result<usize, Error> {
+pub(crate) fn parse_limit(text: &[u8]) -> Result<usize, Error> {
     let limit = parse_i64(text).ok_or(Error::NotInteger)?;
     usize::try_from(limit).ok().filter(|limit| *limit > 0).ok_or(Error::Text("ERR LIMIT must be positive"))
 }
 
 /// An index or a length. Beyond the range of RESP's integers it is a big number, and in RESP2 a string.
-pub fn write_index(index: u64, r: &mut Reply<'_>) {
+pub(crate) fn write_index(index: u64, r: &mut Reply<'_>) {
     match i64::try_from(index) {
         Ok(index) => r.integer(index),
         Err(_) if r.resp3 => r.encoded(format!("({index}\r\n").as_bytes()),
@@ -78,13 +78,13 @@ pub fn write_index(index: u64, r: &mut Reply<'_>) {
     }
 }
 
-pub fn write_element((index, value): Element<'_>, r: &mut Reply<'_>) {
+pub(crate) fn write_element((index, value): Element<'_>, r: &mut Reply<'_>) {
     r.array(2);
     write_index(index, r);
     r.bulk(value);
 }
 
-pub fn write_value(value: Option<&[u8]>, r: &mut Reply<'_>) {
+pub(crate) fn write_value(value: Option<&[u8]>, r: &mut Reply<'_>) {
     match value {
         Some(value) => r.bulk(value),
         None => r.null(),

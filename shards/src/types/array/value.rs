@@ -12,13 +12,13 @@ use std::collections::BTreeMap;
 use std::ops::{Bound, RangeInclusive};
 
 /// The greatest index. The length of an array, which is one more, still has 64 bits.
-pub const INDEX_MAX: u64 = u64::MAX - 1;
+pub(crate) const INDEX_MAX: u64 = u64::MAX - 1;
 
 /// An index and its value.
-pub type Element<'a> = (u64, &'a [u8]);
+pub(crate) type Element<'a> = (u64, &'a [u8]);
 
 #[derive(Clone, Default)]
-pub struct Array {
+pub(crate) struct Array {
     head: Page,
     /// The further pages, by their bounds.
     rest: BTreeMap<u64, Page>,
@@ -29,31 +29,31 @@ pub struct Array {
 
 impl Array {
     /// The number of elements.
-    pub fn count(&self) -> usize {
+    pub(crate) fn count(&self) -> usize {
         self.count
     }
 
     /// The greatest index that has an element, plus one.
-    pub fn length(&self) -> u64 {
+    pub(crate) fn length(&self) -> u64 {
         self.rest.last_key_value().map_or(&self.head, |(_, page)| page).last_index().map_or(0, |last| last + 1)
     }
 
     /// Whether the elements have to move before the array is a ring of this size.
-    pub fn needs_resizing(&self, size: u64) -> bool {
+    pub(crate) fn needs_resizing(&self, size: u64) -> bool {
         let length = self.length();
         let has_wrapped = (1..length).contains(&self.cursor);
         size < length || (size > length && has_wrapped)
     }
 
     /// O(pages).
-    pub fn heap_bytes(&self) -> usize {
+    pub(crate) fn heap_bytes(&self) -> usize {
         // The nodes of the tree are about two thirds full.
         let tree = self.rest.len() * size_of::<(u64, Page)>() * 3 / 2;
         tree + self.head.heap_bytes() + self.rest.values().map(Page::heap_bytes).sum::<usize>()
     }
 
     /// Moves the page of an index, and returns the next page's bound.
-    pub fn defragment_page(&mut self, index: u64, mover: &mut Mover) -> Option<u64> {
+    pub(crate) fn defragment_page(&mut self, index: u64, mover: &mut Mover) -> Option<u64> {
         if index == 0 {
             mover.map(&mut self.rest);
         }
@@ -61,26 +61,26 @@ impl Array {
         self.rest.range((Bound::Excluded(index), Bound::Unbounded)).next().map(|(bound, _)| *bound)
     }
 
-    pub fn get(&self, index: u64) -> Option<&[u8]> {
+    pub(crate) fn get(&self, index: u64) -> Option<&[u8]> {
         let (_, page) = self.page(index);
         page.find(index).ok().map(|at| page.value(at))
     }
 
     /// The elements of a range, which must not be empty.
-    pub fn range(&self, indexes: RangeInclusive<u64>) -> impl DoubleEndedIterator<Item = Element<'_>> {
+    pub(crate) fn range(&self, indexes: RangeInclusive<u64>) -> impl DoubleEndedIterator<Item = Element<'_>> {
         let later = self.rest.range(bounds_within(&indexes)).map(|(_, page)| page);
         let pages = std::iter::once(self.page(*indexes.start()).1).chain(later);
         pages.flat_map(move |page| page.positions(&indexes).map(|at| (page.index(at), page.value(at))))
     }
 
     /// The elements from `from` to `to`, both included; backwards if `from` is the greater.
-    pub fn walk(&self, from: u64, to: u64) -> impl Iterator<Item = Element<'_>> {
+    pub(crate) fn walk(&self, from: u64, to: u64) -> impl Iterator<Item = Element<'_>> {
         let mut elements = self.range(from.min(to)..=from.max(to));
         std::iter::from_fn(move || if from <= to { elements.next() } else { elements.next_back() })
     }
 
     /// Sets an element; true if the index had none.
-    pub fn set(&mut self, index: u64, value: &[u8]) -> bool {
+    pub(crate) fn set(&mut self, index: u64, value: &[u8]) -> bool {
         assert!(index <= INDEX_MAX, "commands and the decoder check their indexes");
         loop {
             let page = self.page_mut(index);
@@ -103,7 +103,7 @@ impl Array {
     }
 
     /// Removes the elements of a range, which must not be empty, and returns their number.
-    pub fn remove(&mut self, indexes: RangeInclusive<u64>) -> usize {
+    pub(crate) fn remove(&mut self, indexes: RangeInclusive<u64>) -> usize {
         let (before, start, end) = (self.count, *indexes.start(), *indexes.end());
         // Of the pages whose bounds are in the range, only the last can have elements behind it.
         let last_bound = self.page(end).0;
@@ -124,7 +124,7 @@ impl Array {
     }
 
     /// Drops pages from the end until at least `budget` elements are gone; true if only the first page is left.
-    pub fn drop_pages(&mut self, budget: usize) -> bool {
+    pub(crate) fn drop_pages(&mut self, budget: usize) -> bool {
         let goal = self.count.saturating_sub(budget.max(1));
         while self.count > goal
             && let Some((_, page)) = self.rest.pop_last()

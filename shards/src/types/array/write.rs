@@ -11,7 +11,7 @@ use crate::keyspace::Key;
 use crate::reply::Reply;
 use std::ops::RangeInclusive;
 
-pub static ARSET: ShardCommand = Command {
+pub(crate) static ARSET: ShardCommand = Command {
     spec: Spec {
         name: "arset",
         summary: "Sets consecutive elements of an array, which is made if there is none.",
@@ -29,7 +29,7 @@ fn arset(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     set(x, a.at(1), (start..end).zip(values.iter()), r)
 }
 
-pub static ARMSET: ShardCommand = Command {
+pub(crate) static ARMSET: ShardCommand = Command {
     spec: Spec {
         name: "armset",
         summary: "Sets elements at any indexes of an array, which is made if there is none.",
@@ -64,14 +64,14 @@ fn set<'a>(x: &mut Exec<'_>, name: &[u8], elements: impl Iterator<Item = (u64, &
 }
 
 /// Reports changed elements. The keyspace event has the command's name.
-pub fn report(x: &mut Exec<'_>, key: &Key<'_>, changes: usize) {
+pub(crate) fn report(x: &mut Exec<'_>, key: &Key<'_>, changes: usize) {
     x.changed_by(key, changes as u64);
     x.event(IDENTITY.event_class, x.spec.name, key);
 }
 
 const DELETING: Spec = Spec { keys: &[KeySpec::one(1, KeyAccess::RW.with(KeyAccess::DELETE))], ..SETTING };
 
-pub static ARDEL: ShardCommand = Command {
+pub(crate) static ARDEL: ShardCommand = Command {
     spec: Spec {
         name: "ardel",
         summary: "Removes elements from an array, and the array with its last element.",
@@ -90,7 +90,7 @@ fn ardel(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     remove(x, a.at(1), indexes.into_iter().map(|index| index..=index), r)
 }
 
-pub static ARDELRANGE: ShardCommand = Command {
+pub(crate) static ARDELRANGE: ShardCommand = Command {
     spec: Spec {
         name: "ardelrange",
         summary: "Removes the elements in ranges of an array, and the array with its last element.",

@@ -19,7 +19,7 @@ use crate::types::{Allowance, DataType, Decoding, Identity};
 const CHAIN_WIDTHS: [usize; 4] = [8, 4, 4, 4];
 const SUB_FILTER_WIDTHS: [usize; 8] = [8, 8, 8, 8, 8, 4, 8, 1];
 
-pub const BAD_DATA: Error = Error::Text("ERR received bad data");
+pub(crate) const BAD_DATA: Error = Error::Text("ERR received bad data");
 const DAMAGED: CodecError = CodecError::Damaged("invalid or too large Bloom filter");
 
 impl Filter for Bloom {
@@ -69,7 +69,7 @@ impl Filter for Bloom {
     }
 }
 
-pub fn decode(reader: &mut Reader<'_>, decoding: &Decoding<'_>) -> Result<Box<dyn DataType>, CodecError> {
+pub(crate) fn decode(reader: &mut Reader<'_>, decoding: &Decoding<'_>) -> Result<Box<dyn DataType>, CodecError> {
     let (_items, count) = (reader.module_unsigned()?, reader.module_unsigned()?);
     let options = if decoding.version >= 2 { reader.module_unsigned()? } else { 0 };
     let expansion = if decoding.version >= 4 { reader.module_unsigned()? } else { 2 };
@@ -94,7 +94,7 @@ pub fn decode(reader: &mut Reader<'_>, decoding: &Decoding<'_>) -> Result<Box<dy
 }
 
 /// The filter that a header describes, with no bit set.
-pub fn from_header(mut header: &[u8], allowance: Allowance) -> Result<Bloom, Error> {
+pub(crate) fn from_header(mut header: &[u8], allowance: Allowance) -> Result<Bloom, Error> {
     let [items, count, options, expansion] = split_fields(&mut header, CHAIN_WIDTHS).ok_or(BAD_DATA)?;
     let mut filter = begin_chain(count, options, expansion).ok_or(BAD_DATA)?;
     for _ in 0..count {

@@ -20,7 +20,7 @@ static IDENTITY: Identity = Identity {
     digest_number: 5,
 };
 
-pub static BLOOM: Description = Description {
+pub(crate) static BLOOM: Description = Description {
     identity: &IDENTITY,
     decode: codec::decode,
     commands: &[

@@ -17,12 +17,12 @@ const DESCRIBING: Spec = Spec { complexity: "O(N) in the number of sub-filters",
 const CHAIN_BYTES: usize = 32;
 const SUB_FILTER_BYTES: usize = 64;
 
-pub static EXISTS: ShardCommand = Command {
+pub(crate) static EXISTS: ShardCommand = Command {
     spec: Spec { name: "bf.exists", member_at: 2, summary: "Tells whether a Bloom filter may have an item.", ..READING },
     run: exists::<Bloom>,
 };
 
-pub static MEXISTS: ShardCommand = Command {
+pub(crate) static MEXISTS: ShardCommand = Command {
     spec: Spec {
         name: "bf.mexists",
         summary: "Tells for each item whether a Bloom filter may have it.",
@@ -33,7 +33,7 @@ pub static MEXISTS: ShardCommand = Command {
     run: mexists::<Bloom>,
 };
 
-pub static CARD: ShardCommand = Command {
+pub(crate) static CARD: ShardCommand = Command {
     spec: Spec {
         name: "bf.card",
         summary: "Counts the items that were added to a Bloom filter.",
@@ -57,7 +57,7 @@ const FIGURES: &[Arg] = &[
     Arg::new("expansion", ArgKind::PureToken).token("EXPANSION"),
 ];
 
-pub static INFO: ShardCommand = Command {
+pub(crate) static INFO: ShardCommand = Command {
     spec: Spec {
         name: "bf.info",
         summary: "Describes a Bloom filter.",
@@ -103,7 +103,7 @@ fn info(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     Ok(())
 }
 
-pub static DEBUG: ShardCommand = Command {
+pub(crate) static DEBUG: ShardCommand = Command {
     spec: Spec { name: "bf.debug", summary: "Describes the sub-filters of a Bloom filter.", ..DESCRIBING },
     run: debug,
 };
@@ -134,7 +134,7 @@ fn rate_text(rate: f64) -> String {
     }
 }
 
-pub static SCANDUMP: ShardCommand = Command {
+pub(crate) static SCANDUMP: ShardCommand = Command {
     spec: Spec {
         name: "bf.scandump",
         summary: "Returns the next chunk of a Bloom filter.",

@@ -12,16 +12,16 @@ use crate::types::paged::Paged;
 use smallvec::SmallVec;
 
 /// The bits of [`Bloom::options`]. A new filter has `EXACT_SIZE` and `WIDE_HASH`; one from an early RedisBloom may lack them.
-pub mod option {
+pub(crate) mod option {
     /// A sub-filter is not rounded up to a power of two.
-    pub const EXACT_SIZE: u32 = 1;
+    pub(crate) const EXACT_SIZE: u32 = 1;
     /// The hashes have 64 bits, not 32.
-    pub const WIDE_HASH: u32 = 4;
-    pub const NONSCALING: u32 = 8;
+    pub(crate) const WIDE_HASH: u32 = 4;
+    pub(crate) const NONSCALING: u32 = 8;
 }
 
 /// An error rate that is halved so often is 0. This bounds the sub-filters, and the hashes of each.
-pub const HALVINGS_MAX: u64 = 1075;
+pub(crate) const HALVINGS_MAX: u64 = 1075;
 /// ln 2 and its square, with the 15 digits that give Redis's sizes.
 #[allow(clippy::approx_constant)]
 const LN_2: f64 = 0.693_147_180_559_945;
@@ -33,7 +33,7 @@ const BITS_AT_ONCE: usize = 4;
 const PREFETCHED_BYTES_MIN: usize = 2 << 20;
 
 #[derive(Clone)]
-pub struct Bloom {
+pub(crate) struct Bloom {
     pub options: u32,
     /// The factor from one sub-filter's capacity to the next one's.
     pub expansion: u32,
@@ -41,7 +41,7 @@ pub struct Bloom {
 }
 
 #[derive(Clone)]
-pub struct SubFilter {
+pub(crate) struct SubFilter {
     pub shape: Shape,
     pub items: u64,
     pub array: Paged,
@@ -50,7 +50,7 @@ pub struct SubFilter {
 
 /// The parameters of a sub-filter.
 #[derive(Clone, Copy)]
-pub struct Shape {
+pub(crate) struct Shape {
     pub capacity: u64,
     pub error_rate: f64,
     pub bits_per_item: f64,
@@ -61,23 +61,23 @@ pub struct Shape {
 }
 
 impl Bloom {
-    pub fn scales(&self) -> bool {
+    pub(crate) fn scales(&self) -> bool {
         self.options & option::NONSCALING == 0
     }
 
-    pub fn items(&self) -> u64 {
+    pub(crate) fn items(&self) -> u64 {
         self.chain.iter().fold(0, |sum, sub| sum.wrapping_add(sub.items))
     }
 
     #[inline]
-    pub fn has(&self, item: &[u8]) -> bool {
+    pub(crate) fn has(&self, item: &[u8]) -> bool {
         let hashes = self.hash(item);
         self.chain.iter().rev().any(|sub| sub.has(hashes))
     }
 
     /// Prefetches an item's bits in the newest sub-filter, which is the largest.
     #[inline]
-    pub fn prefetch_bits(&self, item: &[u8]) {
+    pub(crate) fn prefetch_bits(&self, item: &[u8]) {
         let Some(sub) = self.chain.last().filter(|sub| sub.array.len() >= PREFETCHED_BYTES_MIN) else { return };
         let hashes = self.hash(item);
         for first in (0..sub.shape.hashes).step_by(BITS_AT_ONCE) {
@@ -86,7 +86,7 @@ impl Bloom {
     }
 
     /// Fails if a limit forbids the sub-filter that the item needs.
-    pub fn add(&mut self, item: &[u8], allowance: Allowance) -> Result<Added, Error> {
+    pub(crate) fn add(&mut self, item: &[u8], allowance: Allowance) -> Result<Added, Error> {
         let hashes = self.hash(item);
         let (newest, older) = self.chain.split_last_mut().expect("a filter has a sub-filter");
         if older.iter().rev().any(|sub| sub.has(hashes)) {
@@ -108,7 +108,7 @@ impl Bloom {
     }
 
     /// Appends an empty sub-filter of a valid shape.
-    pub fn grow(&mut self, shape: Shape, allowance: Allowance) -> Result<&mut SubFilter, Error> {
+    pub(crate) fn grow(&mut self, shape: Shape, allowance: Allowance) -> Result<&mut SubFilter, Error> {
         let array = self.new_array(shape.bits / 8, allowance)?;
         let modulus = Modulus::new(if shape.power > 0 { 1 << shape.power } else { shape.bits });
         self.chain.push(SubFilter { shape, items: 0, array, modulus });
@@ -168,7 +168,7 @@ impl SubFilter {
 
 impl Shape {
     /// `None`: the capacity or the error rate is 0, or the bits cannot be counted in 64 bits.
-    pub fn new(mut capacity: u64, error_rate: f64, options: u32) -> Option<Shape> {
+    pub(crate) fn new(mut capacity: u64, error_rate: f64, options: u32) -> Option<Shape> {
         let bits_per_item = -error_rate.ln() / LN_2_SQUARED;
         let needed = capacity as f64 * bits_per_item;
         let (mut bits, mut power) = ((needed as u64).max(1), 0);
@@ -183,7 +183,7 @@ impl Shape {
     }
 
     /// Whether a sub-filter with an array of `bytes` can have this shape, which comes from outside.
-    pub fn is_valid(&self, bytes: u64) -> bool {
+    pub(crate) fn is_valid(&self, bytes: u64) -> bool {
         bytes.checked_mul(8) == Some(self.bits)
             && self.bits.checked_ilog2().is_some_and(|most| self.power <= most.into())
             && (self.error_rate > 0.0 && self.error_rate < 1.0)

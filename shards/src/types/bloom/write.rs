@@ -56,7 +56,7 @@ fn is_rate(rate: &f64) -> bool {
     *rate > 0.0 && *rate < 1.0
 }
 
-pub static RESERVE: ShardCommand = Command {
+pub(crate) static RESERVE: ShardCommand = Command {
     spec: Spec {
         name: "bf.reserve",
         summary: "Creates an empty Bloom filter.",
@@ -92,17 +92,17 @@ fn reserve(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     commands::reserve(x, a, r, |allowance| plan.create(allowance))
 }
 
-pub static ADD: ShardCommand = Command {
+pub(crate) static ADD: ShardCommand = Command {
     spec: Spec { name: "bf.add", member_at: 2, summary: "Adds an item to a Bloom filter.", ..WRITING },
     run: |x, a, r| add(x, a, r, Items::One, Some(Plan::of_directives(x))),
 };
 
-pub static MADD: ShardCommand = Command {
+pub(crate) static MADD: ShardCommand = Command {
     spec: Spec { name: "bf.madd", summary: "Adds items to a Bloom filter.", arity: -3, args: &[KEY, ITEMS], ..WRITING },
     run: |x, a, r| add(x, a, r, Items::From(2), Some(Plan::of_directives(x))),
 };
 
-pub static INSERT: ShardCommand = Command {
+pub(crate) static INSERT: ShardCommand = Command {
     spec: Spec {
         name: "bf.insert",
         summary: "Adds items to a Bloom filter, with parameters for a new one.",
@@ -159,7 +159,7 @@ fn add(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>, items: Items, plan: Opt
     commands::add_items(x, (a, items), r, |_| plan.ok_or(NOT_FOUND)?.create(allowance), |_| Ok(()), add_one)
 }
 
-pub static LOADCHUNK: ShardCommand = Command {
+pub(crate) static LOADCHUNK: ShardCommand = Command {
     spec: Spec {
         name: "bf.loadchunk",
         summary: "Loads a chunk that BF.SCANDUMP has returned.",

@@ -61,7 +61,7 @@ impl DataType for CountMin {
     }
 }
 
-pub fn decode(reader: &mut Reader<'_>, _: &Decoding<'_>) -> Result<Box<dyn DataType>, CodecError> {
+pub(crate) fn decode(reader: &mut Reader<'_>, _: &Decoding<'_>) -> Result<Box<dyn DataType>, CodecError> {
     let (width, depth, count) = (reader.module_unsigned()?, reader.module_unsigned()?, reader.module_unsigned()?);
     let counters = Paged::decode(reader)?;
     if CountMin::bytes_for(width, depth) != Some(counters.len() as u64) {

@@ -15,7 +15,7 @@ use smallvec::SmallVec;
 const CREATING: Spec = Spec { arity: 4, acl: AclCategory::FAST, ..writing(&IDENTITY) };
 const NO_KEY: Error = Error::Text("CMS: key does not exist");
 
-pub static INITBYDIM: ShardCommand = Command {
+pub(crate) static INITBYDIM: ShardCommand = Command {
     spec: Spec {
         name: "cms.initbydim",
         summary: "Creates a Count-Min sketch with a width and a depth.",
@@ -30,7 +30,7 @@ fn given_dimensions(a: Args<'_>) -> Result<(u64, u64), Error> {
     Ok((positive(2, "CMS: invalid width")? as u64, positive(3, "CMS: invalid depth")? as u64))
 }
 
-pub static INITBYPROB: ShardCommand = Command {
+pub(crate) static INITBYPROB: ShardCommand = Command {
     spec: Spec {
         name: "cms.initbyprob",
         summary: "Creates a Count-Min sketch for an error, and a probability of exceeding it.",
@@ -67,7 +67,7 @@ fn create(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>, dimensions: Result<(
     Ok(())
 }
 
-pub static INCRBY: ShardCommand = Command {
+pub(crate) static INCRBY: ShardCommand = Command {
     spec: Spec {
         name: "cms.incrby",
         summary: "Adds to the counts of items in a Count-Min sketch.",
@@ -101,7 +101,7 @@ fn incrby(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     Ok(())
 }
 
-pub static MERGE: ShardCommand = Command {
+pub(crate) static MERGE: ShardCommand = Command {
     spec: Spec {
         name: "cms.merge",
         summary: "Sets a Count-Min sketch to the weighted sum of others.",
@@ -152,7 +152,7 @@ fn sources_and_weights(a: Args<'_>) -> Result<(Args<'_>, Args<'_>), Error> {
     }
 }
 
-pub static QUERY: ShardCommand = Command {
+pub(crate) static QUERY: ShardCommand = Command {
     spec: Spec {
         name: "cms.query",
         summary: "Estimates the counts of items in a Count-Min sketch.",
@@ -171,7 +171,7 @@ fn query(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     Ok(())
 }
 
-pub static INFO: ShardCommand = Command {
+pub(crate) static INFO: ShardCommand = Command {
     spec: Spec { name: "cms.info", summary: "Describes a Count-Min sketch.", acl: AclCategory::FAST, ..reading(&IDENTITY) },
     run: info,
 };

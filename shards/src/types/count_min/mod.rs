@@ -19,7 +19,7 @@ static IDENTITY: Identity = Identity {
     digest_number: 5,
 };
 
-pub static COUNT_MIN: Description = Description {
+pub(crate) static COUNT_MIN: Description = Description {
     identity: &IDENTITY,
     decode: codec::decode,
     commands: &[

@@ -6,7 +6,7 @@ use crate::types::sketch::cells;
 const COUNTER_BYTES: usize = size_of::<u32>();
 
 #[derive(Clone)]
-pub struct CountMin {
+pub(crate) struct CountMin {
     /// At least 1, as is the depth.
     pub width: u32,
     pub depth: u32,
@@ -18,16 +18,16 @@ pub struct CountMin {
 
 impl CountMin {
     /// The size of the counters. `None`: there are none, or the size overflows.
-    pub fn bytes_for(width: u64, depth: u64) -> Option<u64> {
+    pub(crate) fn bytes_for(width: u64, depth: u64) -> Option<u64> {
         width.checked_mul(depth)?.checked_mul(COUNTER_BYTES as u64).filter(|bytes| *bytes > 0)
     }
 
-    pub fn estimate(&self, item: &[u8]) -> u32 {
+    pub(crate) fn estimate(&self, item: &[u8]) -> u32 {
         cells(item, self.width, self.depth).map(|cell| u32::from_le_bytes(*self.counters.get(cell))).fold(u32::MAX, u32::min)
     }
 
     /// Returns the item's new estimate.
-    pub fn add(&mut self, item: &[u8], increment: u64) -> u32 {
+    pub(crate) fn add(&mut self, item: &[u8], increment: u64) -> u32 {
         self.count = self.count.wrapping_add(increment);
         let (increment, mut estimate) = (increment.try_into().unwrap_or(u32::MAX), u32::MAX);
         for cell in cells(item, self.width, self.depth) {
@@ -41,7 +41,7 @@ impl CountMin {
 
     /// The sum of sketches of equal dimensions, each times its weight. `None`: there is no sketch, a result is negative or too
     /// large, or a step leaves the range of `i64`. Pages that no source has written are skipped.
-    pub fn weighted_sum(sources: &[(&CountMin, i64)]) -> Option<CountMin> {
+    pub(crate) fn weighted_sum(sources: &[(&CountMin, i64)]) -> Option<CountMin> {
         let add_count = |sum: i64, (source, weight): &(&CountMin, i64)| {
             sum.checked_add((i128::from(source.count) * i128::from(*weight)).try_into().ok()?)
         };

@@ -55,7 +55,7 @@ impl Filter for Cuckoo {
     }
 }
 
-pub fn decode(reader: &mut Reader<'_>, decoding: &Decoding<'_>) -> Result<Box<dyn DataType>, CodecError> {
+pub(crate) fn decode(reader: &mut Reader<'_>, decoding: &Decoding<'_>) -> Result<Box<dyn DataType>, CodecError> {
     let (count, buckets, items) = (reader.module_unsigned()?, reader.module_unsigned()?, reader.module_unsigned()?);
     let field_or = |reader: &mut Reader<'_>, earlier| if decoding.version >= 4 { reader.module_unsigned() } else { Ok(earlier) };
     let deleted = field_or(reader, 0)?;
@@ -76,7 +76,7 @@ pub fn decode(reader: &mut Reader<'_>, decoding: &Decoding<'_>) -> Result<Box<dy
 }
 
 /// The filter that a header describes, with all slots empty.
-pub fn from_header(mut header: &[u8], allowance: Allowance) -> Result<Cuckoo, Error> {
+pub(crate) fn from_header(mut header: &[u8], allowance: Allowance) -> Result<Cuckoo, Error> {
     let [items, buckets, deleted, count, bucket_size, kicks, expansion] =
         split_fields(&mut header, WIDTHS).filter(|_| header.is_empty()).ok_or(Error::Text("Invalid header"))?;
     let shape = Shape { buckets, bucket_size, kicks, expansion };

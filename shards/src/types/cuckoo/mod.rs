@@ -21,7 +21,7 @@ static IDENTITY: Identity = Identity {
     digest_number: 5,
 };
 
-pub static CUCKOO: Description = Description {
+pub(crate) static CUCKOO: Description = Description {
     identity: &IDENTITY,
     decode: codec::decode,
     commands: &[

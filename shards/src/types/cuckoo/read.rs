@@ -18,12 +18,12 @@ const DESCRIBING: Spec = Spec { complexity: "O(N) in the number of sub-filters",
 const CHAIN_BYTES: usize = 40;
 const TABLE_BYTES: usize = 16;
 
-pub static EXISTS: ShardCommand = Command {
+pub(crate) static EXISTS: ShardCommand = Command {
     spec: Spec { name: "cf.exists", summary: "Tells whether a cuckoo filter may have an item.", ..READING },
     run: exists::<Cuckoo>,
 };
 
-pub static MEXISTS: ShardCommand = Command {
+pub(crate) static MEXISTS: ShardCommand = Command {
     spec: Spec {
         name: "cf.mexists",
         summary: "Tells for each item whether a cuckoo filter may have it.",
@@ -34,7 +34,7 @@ pub static MEXISTS: ShardCommand = Command {
     run: mexists::<Cuckoo>,
 };
 
-pub static COUNT: ShardCommand = Command {
+pub(crate) static COUNT: ShardCommand = Command {
     spec: Spec { name: "cf.count", summary: "Estimates how often a cuckoo filter has an item.", ..READING },
     run: count,
 };
@@ -45,7 +45,7 @@ fn count(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     Ok(())
 }
 
-pub static INFO: ShardCommand = Command {
+pub(crate) static INFO: ShardCommand = Command {
     spec: Spec { name: "cf.info", summary: "Describes a cuckoo filter.", acl: AclCategory::FAST, ..DESCRIBING },
     run: info,
 };
@@ -70,7 +70,7 @@ fn info(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     Ok(())
 }
 
-pub static DEBUG: ShardCommand =
+pub(crate) static DEBUG: ShardCommand =
     Command { spec: Spec { name: "cf.debug", summary: "Describes a cuckoo filter in one line.", ..DESCRIBING }, run: debug };
 
 fn debug(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
@@ -80,7 +80,7 @@ fn debug(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     Ok(())
 }
 
-pub static SCANDUMP: ShardCommand = Command {
+pub(crate) static SCANDUMP: ShardCommand = Command {
     spec: Spec {
         name: "cf.scandump",
         summary: "Returns the next chunk of a cuckoo filter.",

@@ -6,11 +6,11 @@ use crate::murmur::{FACTOR_32, murmur_64a};
 use crate::types::paged::Paged;
 use std::ops::Range;
 
-pub const EMPTY: u8 = 0;
+pub(crate) const EMPTY: u8 = 0;
 
 /// What a filter knows of an item.
 #[derive(Clone, Copy)]
-pub struct Probe {
+pub(crate) struct Probe {
     pub fingerprint: u8,
     /// Its low bits are the number of the first bucket.
     pub hash: u64,
@@ -18,20 +18,20 @@ pub struct Probe {
 
 impl Probe {
     #[inline]
-    pub fn of(item: &[u8]) -> Probe {
+    pub(crate) fn of(item: &[u8]) -> Probe {
         let hash = murmur_64a(item, 0);
         Probe { fingerprint: (hash % 255 + 1) as u8, hash }
     }
 
     /// The hashes of the two buckets, which may be the same bucket.
     #[inline]
-    pub fn hashes(self) -> [u64; 2] {
+    pub(crate) fn hashes(self) -> [u64; 2] {
         [self.hash, self.hash ^ (u64::from(self.fingerprint) * u64::from(FACTOR_32))]
     }
 }
 
 #[derive(Clone)]
-pub struct Table {
+pub(crate) struct Table {
     pub slots: Paged,
     pub buckets: u64,
     pub bucket_size: usize,
@@ -40,7 +40,7 @@ pub struct Table {
 impl Table {
     /// The first slot of the item's buckets that has `content`.
     #[inline]
-    pub fn find(&self, probe: Probe, content: u8) -> Option<usize> {
+    pub(crate) fn find(&self, probe: Probe, content: u8) -> Option<usize> {
         let [first, second] = probe.hashes();
         self.slots.prefetch(self.bucket(second).start);
         self.find_in(first, content).or_else(|| self.find_in(second, content))
@@ -48,30 +48,30 @@ impl Table {
 
     /// The same for one bucket.
     #[inline]
-    pub fn find_in(&self, hash: u64, content: u8) -> Option<usize> {
+    pub(crate) fn find_in(&self, hash: u64, content: u8) -> Option<usize> {
         let bucket = self.bucket(hash);
         Some(bucket.start + self.slots.parts(bucket).flatten().position(|slot| *slot == content)?)
     }
 
     /// As in Redis, a fingerprint counts twice if the item's buckets are the same.
-    pub fn count(&self, probe: Probe) -> usize {
+    pub(crate) fn count(&self, probe: Probe) -> usize {
         let slots = probe.hashes().into_iter().flat_map(|hash| self.slots.parts(self.bucket(hash))).flatten();
         slots.filter(|slot| **slot == probe.fingerprint).count()
     }
 
     /// Replaces `old` in one of the item's buckets. False: neither has it.
-    pub fn replace(&mut self, probe: Probe, old: u8, new: u8) -> bool {
+    pub(crate) fn replace(&mut self, probe: Probe, old: u8, new: u8) -> bool {
         self.find(probe, old).map(|slot| self.swap(slot, new)).is_some()
     }
 
     /// Returns the slot's former content.
-    pub fn swap(&mut self, slot: usize, content: u8) -> u8 {
+    pub(crate) fn swap(&mut self, slot: usize, content: u8) -> u8 {
         std::mem::replace(self.slots.get_mut(slot), [content])[0]
     }
 
     /// Adds an item whose buckets are full, by kicking up to `kicks` fingerprints to their other buckets. False: that has not
     /// made room, and all are back in their slots.
-    pub fn kick_in(&mut self, mut homeless: Probe, kicks: usize) -> bool {
+    pub(crate) fn kick_in(&mut self, mut homeless: Probe, kicks: usize) -> bool {
         for kick in 0..kicks {
             homeless.fingerprint = self.swap(self.victim(homeless, kick), homeless.fingerprint);
             homeless.hash = homeless.hashes()[1];

@@ -11,18 +11,18 @@ use crate::types::paged::PAGE_BYTES;
 use smallvec::SmallVec;
 
 /// The most sub-filters. A lookup visits each, and a header of a fixed length can ask for all.
-pub const TABLES_MAX: usize = 4096;
-pub const BUCKET_SIZE_MAX: u64 = 255;
-pub const KICKS_MAX: u64 = 65_535;
+pub(crate) const TABLES_MAX: usize = 4096;
+pub(crate) const BUCKET_SIZE_MAX: u64 = 255;
+pub(crate) const KICKS_MAX: u64 = 65_535;
 /// A deletion compacts the filter when the deletions are more than this share of the items.
 const DELETED_SHARE_MAX: f64 = 0.1;
 /// The most buckets that [`Vacancies`] remembers.
 const REMEMBERED_MAX: u64 = 1 << 16;
 
-pub const TOO_MANY_TABLES: Error = Error::Text("Maximum expansions reached");
+pub(crate) const TOO_MANY_TABLES: Error = Error::Text("Maximum expansions reached");
 
 #[derive(Clone)]
-pub struct Cuckoo {
+pub(crate) struct Cuckoo {
     pub shape: Shape,
     /// Both counts wrap around, as LOADCHUNK can set them to anything.
     pub items: u64,
@@ -32,7 +32,7 @@ pub struct Cuckoo {
 }
 
 #[derive(Clone, Copy)]
-pub struct Shape {
+pub(crate) struct Shape {
     /// The buckets of the first table.
     pub buckets: u64,
     pub bucket_size: u64,
@@ -44,7 +44,7 @@ pub struct Shape {
 
 impl Shape {
     /// Whether a filter of so many tables can have this shape, which comes from outside.
-    pub fn is_valid(&self, tables: u64) -> bool {
+    pub(crate) fn is_valid(&self, tables: u64) -> bool {
         self.buckets.is_power_of_two()
             && (1..=BUCKET_SIZE_MAX).contains(&self.bucket_size)
             && (1..=KICKS_MAX).contains(&self.kicks)
@@ -56,26 +56,26 @@ impl Shape {
 
 /// How far a compaction goes, from the newest table on.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Compaction {
+pub(crate) enum Compaction {
     WhileTablesEmpty,
     AllTables,
 }
 
 impl Cuckoo {
     /// An empty filter of a valid shape.
-    pub fn new(shape: Shape, tables: u64, allowance: Allowance) -> Result<Cuckoo, Error> {
+    pub(crate) fn new(shape: Shape, tables: u64, allowance: Allowance) -> Result<Cuckoo, Error> {
         let mut filter = Cuckoo { shape, items: 0, deleted: 0, tables: SmallVec::new() };
         (0..tables).try_for_each(|_| filter.grow(allowance))?;
         Ok(filter)
     }
 
     #[inline]
-    pub fn has(&self, probe: Probe) -> bool {
+    pub(crate) fn has(&self, probe: Probe) -> bool {
         self.tables.iter().any(|table| table.find(probe, probe.fingerprint).is_some())
     }
 
     /// Adds the item even if it is present. Fails if a limit forbids the table that it needs.
-    pub fn add(&mut self, probe: Probe, allowance: Allowance) -> Result<Added, Error> {
+    pub(crate) fn add(&mut self, probe: Probe, allowance: Allowance) -> Result<Added, Error> {
         while !self.tables.iter_mut().rev().any(|table| table.replace(probe, EMPTY, probe.fingerprint))
             && !self.tables.last_mut().is_some_and(|table| table.kick_in(probe, self.shape.kicks as usize))
         {
@@ -89,7 +89,7 @@ impl Cuckoo {
     }
 
     /// Removes one occurrence. False: there is none.
-    pub fn remove(&mut self, probe: Probe) -> bool {
+    pub(crate) fn remove(&mut self, probe: Probe) -> bool {
         if !self.tables.iter_mut().rev().any(|table| table.replace(probe, probe.fingerprint, EMPTY)) {
             return false;
         }
@@ -100,7 +100,7 @@ impl Cuckoo {
         true
     }
 
-    pub fn compact(&mut self, extent: Compaction) {
+    pub(crate) fn compact(&mut self, extent: Compaction) {
         let mut vacancies = Vacancies(vec![(0, 0); self.shape.buckets.min(REMEMBERED_MAX) as usize]);
         for number in (1..self.tables.len()).rev() {
             let (older, rest) = self.tables.split_at_mut(number);

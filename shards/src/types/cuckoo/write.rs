@@ -32,7 +32,7 @@ enum Duplicates {
     Skip,
 }
 
-pub static RESERVE: ShardCommand = Command {
+pub(crate) static RESERVE: ShardCommand = Command {
     spec: Spec {
         name: "cf.reserve",
         summary: "Creates an empty cuckoo filter.",
@@ -81,22 +81,22 @@ fn create(capacity: u64, plan: &FilterSettings, allowance: Allowance) -> Result<
     Cuckoo::new(shape, 1, allowance)
 }
 
-pub static ADD: ShardCommand = Command {
+pub(crate) static ADD: ShardCommand = Command {
     spec: Spec { name: "cf.add", summary: "Adds an item to a cuckoo filter.", ..WRITING },
     run: |x, a, r| add(x, a, r, Items::One, Duplicates::Add, Some(x.settings().filters.cf_initial_size)),
 };
 
-pub static ADDNX: ShardCommand = Command {
+pub(crate) static ADDNX: ShardCommand = Command {
     spec: Spec { name: "cf.addnx", summary: "Adds an item to a cuckoo filter that does not have it.", ..WRITING },
     run: |x, a, r| add(x, a, r, Items::One, Duplicates::Skip, Some(x.settings().filters.cf_initial_size)),
 };
 
-pub static INSERT: ShardCommand = Command {
+pub(crate) static INSERT: ShardCommand = Command {
     spec: Spec { name: "cf.insert", summary: "Adds items to a cuckoo filter.", ..INSERTING },
     run: |x, a, r| insert(x, a, r, Duplicates::Add),
 };
 
-pub static INSERTNX: ShardCommand = Command {
+pub(crate) static INSERTNX: ShardCommand = Command {
     spec: Spec { name: "cf.insertnx", summary: "Adds those items to a cuckoo filter that it does not have.", ..INSERTING },
     run: |x, a, r| insert(x, a, r, Duplicates::Skip),
 };
@@ -151,7 +151,7 @@ fn add(
     })
 }
 
-pub static DEL: ShardCommand = Command {
+pub(crate) static DEL: ShardCommand = Command {
     spec: Spec { name: "cf.del", summary: "Removes one occurrence of an item from a cuckoo filter.", ..SHRINKING },
     run: del,
 };
@@ -168,7 +168,7 @@ fn del(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
 }
 
 /// Redis flags this command as read-only, which lets a replica's client make it differ from its primary.
-pub static COMPACT: ShardCommand = Command {
+pub(crate) static COMPACT: ShardCommand = Command {
     spec: Spec {
         name: "cf.compact",
         summary: "Moves the items of a cuckoo filter to its older sub-filters.",
@@ -190,7 +190,7 @@ fn compact(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     Ok(())
 }
 
-pub static LOADCHUNK: ShardCommand = Command {
+pub(crate) static LOADCHUNK: ShardCommand = Command {
     spec: Spec {
         name: "cf.loadchunk",
         summary: "Loads a chunk that CF.SCANDUMP has returned.",

@@ -15,22 +15,22 @@ const CHUNK_BYTES_MAX: usize = 16 << 20;
 /// The items of a command that are prefetched together.
 const BATCH_ITEMS: usize = 16;
 
-pub const KEY: Arg = Arg::new("key", ArgKind::Key(0));
-pub const ITEM: Arg = Arg::new("item", ArgKind::String);
-pub const ITEMS: Arg = ITEM.flags(ArgFlags::MULTIPLE);
-pub const CAPACITY: Arg = Arg::new("capacity", ArgKind::Integer);
-pub const EXPANSION: Arg = Arg::option("expansion", "EXPANSION", ArgKind::Integer);
-pub const NOCREATE: Arg = Arg::option("nocreate", "NOCREATE", ArgKind::PureToken);
-pub const ITERATOR: Arg = Arg::new("iterator", ArgKind::Integer);
-pub const DATA: Arg = Arg::new("data", ArgKind::String);
+pub(crate) const KEY: Arg = Arg::new("key", ArgKind::Key(0));
+pub(crate) const ITEM: Arg = Arg::new("item", ArgKind::String);
+pub(crate) const ITEMS: Arg = ITEM.flags(ArgFlags::MULTIPLE);
+pub(crate) const CAPACITY: Arg = Arg::new("capacity", ArgKind::Integer);
+pub(crate) const EXPANSION: Arg = Arg::option("expansion", "EXPANSION", ArgKind::Integer);
+pub(crate) const NOCREATE: Arg = Arg::option("nocreate", "NOCREATE", ArgKind::PureToken);
+pub(crate) const ITERATOR: Arg = Arg::new("iterator", ArgKind::Integer);
+pub(crate) const DATA: Arg = Arg::new("data", ArgKind::String);
 
-pub const NOT_FOUND: Error = Error::Text("ERR not found");
-pub const KEY_EXISTS: Error = Error::Text("ERR item exists");
-pub const BAD_CAPACITY: Error = Error::Text("Bad capacity");
-pub const UNKNOWN_ARGUMENT: Error = Error::Text("Unknown argument received");
+pub(crate) const NOT_FOUND: Error = Error::Text("ERR not found");
+pub(crate) const KEY_EXISTS: Error = Error::Text("ERR item exists");
+pub(crate) const BAD_CAPACITY: Error = Error::Text("Bad capacity");
+pub(crate) const UNKNOWN_ARGUMENT: Error = Error::Text("Unknown argument received");
 
 /// The spec of a command that looks for one item.
-pub const fn reading(identity: &'static Identity) -> Spec {
+pub(crate) const fn reading(identity: &'static Identity) -> Spec {
     Spec {
         group: Group::Extension(identity),
         complexity: "O(N) for each item, where N is the number of sub-filters",
@@ -43,31 +43,31 @@ pub const fn reading(identity: &'static Identity) -> Spec {
 }
 
 /// The spec of a command that adds one item.
-pub const fn writing(identity: &'static Identity) -> Spec {
+pub(crate) const fn writing(identity: &'static Identity) -> Spec {
     let flags = Flags::WRITE.with(Flags::DENYOOM).with(Flags::MODULE);
     Spec { flags, keys: const { &[KeySpec::one(1, KeyAccess::RW.with(KeyAccess::UPDATE))] }, ..reading(identity) }
 }
 
-pub fn within(number: i64, range: RangeInclusive<u64>) -> Option<u64> {
+pub(crate) fn within(number: i64, range: RangeInclusive<u64>) -> Option<u64> {
     u64::try_from(number).ok().filter(|number| range.contains(number))
 }
 
-pub fn parse_within(word: &[u8], range: RangeInclusive<u64>) -> Option<u64> {
+pub(crate) fn parse_within(word: &[u8], range: RangeInclusive<u64>) -> Option<u64> {
     within(parse_i64(word)?, range)
 }
 
 /// Where an option of RESERVE first occurs. As in Redis, unknown words do not matter.
-pub fn find_option(a: Args<'_>, name: &str) -> Option<usize> {
+pub(crate) fn find_option(a: Args<'_>, name: &str) -> Option<usize> {
     (2..a.len()).find(|at| a.is(*at, name))
 }
 
 /// The filter at the command's key, which must exist.
-pub fn existing<'x, F: Filter>(x: &'x mut Exec<'_>, a: Args<'_>) -> Result<&'x F, Error> {
+pub(crate) fn existing<'x, F: Filter>(x: &'x mut Exec<'_>, a: Args<'_>) -> Result<&'x F, Error> {
     x.extension(&x.key(a.at(1)))?.ok_or(NOT_FOUND)
 }
 
 /// As in Redis, a key of another type has no items.
-pub fn exists<F: Filter>(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
+pub(crate) fn exists<F: Filter>(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     let filter = existing::<F>(x, a).ok();
     for at in 2..a.len() {
         filter.into_iter().for_each(|filter| prefetch_batch(filter, a, 2, at));
@@ -76,13 +76,13 @@ pub fn exists<F: Filter>(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> Co
     Ok(())
 }
 
-pub fn mexists<F: Filter>(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
+pub(crate) fn mexists<F: Filter>(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     r.array(a.len() - 2);
     exists::<F>(x, a, r)
 }
 
 /// Replies to SCANDUMP. False, with nothing written, if the iterator is at no chunk.
-pub fn write_chunk(filter: &impl Filter, iterator: i64, r: &mut Reply<'_>) -> Result<bool, Error> {
+pub(crate) fn write_chunk(filter: &impl Filter, iterator: i64, r: &mut Reply<'_>) -> Result<bool, Error> {
     if iterator == 0 {
         r.array(2);
         r.integer(1);
@@ -101,7 +101,7 @@ pub fn write_chunk(filter: &impl Filter, iterator: i64, r: &mut Reply<'_>) -> Re
 }
 
 /// Creates an empty filter at the command's key, which must not exist.
-pub fn reserve<F: Filter>(
+pub(crate) fn reserve<F: Filter>(
     x: &mut Exec<'_>,
     a: Args<'_>,
     r: &mut Reply<'_>,
@@ -128,7 +128,7 @@ fn log_creation<F: Filter>(x: &mut Exec<'_>, key: &Key<'_>, filter: &F) {
 
 /// Where a command has its items.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Items {
+pub(crate) enum Items {
     /// The argument after the key.
     One,
     /// All arguments from this one on. The reply is an array.
@@ -138,7 +138,7 @@ pub enum Items {
 /// Adds a command's items. `new` makes the filter if the key does not exist, and `check` may refuse the whole command. `add`
 /// adds one item and replies for it; if it fails, its error ends the array, and the remaining items are left out.
 #[inline]
-pub fn add_items<F: Filter>(
+pub(crate) fn add_items<F: Filter>(
     x: &mut Exec<'_>,
     (a, items): (Args<'_>, Items),
     r: &mut Reply<'_>,

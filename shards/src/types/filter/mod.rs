@@ -3,7 +3,7 @@
 //! SCANDUMP and LOADCHUNK move the header, and then the arrays in chunks. Their iterator is 1 for the header; for a chunk it is one
 //! more than the offset of the chunk's end, with the arrays laid end to end.
 
-pub mod commands;
+pub(crate) mod commands;
 mod storage;
 
 use super::paged::Paged;
@@ -12,11 +12,11 @@ use crate::codec::rdb::ValueWriter;
 use crate::error::Error;
 
 /// The most bytes in all arrays of a filter. It bounds the work that a short header can cause.
-pub const FILTER_BYTES_MAX: u64 = 16_000_000_000;
+pub(crate) const FILTER_BYTES_MAX: u64 = 16_000_000_000;
 /// The largest capacity that a command may ask for, as in Redis.
-pub const CAPACITY_MAX: u64 = 1 << 30;
+pub(crate) const CAPACITY_MAX: u64 = 1 << 30;
 /// The largest factor from one sub-filter to the next, as in Redis.
-pub const EXPANSION_MAX: u64 = 1 << 15;
+pub(crate) const EXPANSION_MAX: u64 = 1 << 15;
 
 /// Every filter is a [`DataType`](super::DataType).
 pub trait Filter: Clone + Send + 'static {
@@ -70,7 +70,7 @@ pub trait Filter: Clone + Send + 'static {
 
 /// What became of an item that was to be added. Only `New` has changed the filter.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Added {
+pub(crate) enum Added {
     New,
     Present,
     /// There is no room, and the filter's own parameters allow no further sub-filter.
@@ -78,7 +78,7 @@ pub enum Added {
 }
 
 /// Takes little-endian numbers of these widths, in bytes, from the front of a header.
-pub fn split_fields<const N: usize>(header: &mut &[u8], widths: [usize; N]) -> Option<[u64; N]> {
+pub(crate) fn split_fields<const N: usize>(header: &mut &[u8], widths: [usize; N]) -> Option<[u64; N]> {
     let mut fields = [[0; 8]; N];
     for (field, width) in fields.iter_mut().zip(widths) {
         field[..width].copy_from_slice(header.split_off(..width)?);
@@ -87,7 +87,7 @@ pub fn split_fields<const N: usize>(header: &mut &[u8], widths: [usize; N]) -> O
 }
 
 /// The reverse of [`split_fields`].
-pub fn join_fields<const N: usize>(fields: [u64; N], widths: [usize; N]) -> impl Iterator<Item = u8> {
+pub(crate) fn join_fields<const N: usize>(fields: [u64; N], widths: [usize; N]) -> impl Iterator<Item = u8> {
     fields.into_iter().zip(widths).flat_map(|(field, width)| field.to_le_bytes().into_iter().take(width))
 }
 

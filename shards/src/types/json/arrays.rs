@@ -13,7 +13,7 @@ use kvjson::{Document, Edit, Node, Path, View};
 const INDEX: Arg = Arg::new("index", ArgKind::Integer);
 const VALUES: Arg = VALUE.flags(ArgFlags::MULTIPLE);
 
-pub static ARRAPPEND: ShardCommand = Command {
+pub(crate) static ARRAPPEND: ShardCommand = Command {
     spec: Spec {
         name: "json.arrappend",
         summary: "Appends values to the JSON arrays at a path.",
@@ -24,7 +24,7 @@ pub static ARRAPPEND: ShardCommand = Command {
     run: |x, a, r| if a.len() > 3 { insert(x, a, r, None) } else { Err(Error::wrong_arity(x.spec.name)) },
 };
 
-pub static ARRINSERT: ShardCommand = Command {
+pub(crate) static ARRINSERT: ShardCommand = Command {
     spec: Spec {
         name: "json.arrinsert",
         summary: "Inserts values into the JSON arrays at a path.",
@@ -52,7 +52,7 @@ fn insert(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>, index: Option<i64>) 
     results.write(r, NO_ARRAY, write_count)
 }
 
-pub static ARRPOP: ShardCommand = Command {
+pub(crate) static ARRPOP: ShardCommand = Command {
     spec: Spec {
         name: "json.arrpop",
         summary: "Removes and returns an element of the JSON arrays at a path.",
@@ -86,7 +86,7 @@ fn arrpop(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     results.write(r, NO_ARRAY, |popped, r| write_or_null(popped, r, |popped, r| format.write(popped.root(), r)))
 }
 
-pub static ARRTRIM: ShardCommand = Command {
+pub(crate) static ARRTRIM: ShardCommand = Command {
     spec: Spec {
         name: "json.arrtrim",
         summary: "Keeps only a range of the JSON arrays at a path.",

@@ -16,7 +16,7 @@ use kvjson::{Budget, Document, Edit, Editor, Limits, Location, Matches, Node, Pa
 use smallvec::SmallVec;
 
 /// A document that a command is changing.
-pub struct Change<'a> {
+pub(crate) struct Change<'a> {
     pub document: &'a mut Document,
     pub limits: &'static Limits,
     /// Removed values, which are freed in slices if they are large.
@@ -29,7 +29,7 @@ pub struct Change<'a> {
 
 /// What `maxmemory` leaves to a command.
 #[derive(Clone, Copy)]
-pub struct Room {
+pub(crate) struct Room {
     allowance: Allowance,
     matches_max: usize,
     /// The size of the copies that were admitted so far. The value for a path's first match is not a copy.
@@ -38,14 +38,14 @@ pub struct Room {
 
 impl Room {
     /// For changes that were admitted before.
-    pub const UNLIMITED: Room = Room { allowance: Allowance::LOADING, matches_max: usize::MAX, copied: 0 };
+    pub(crate) const UNLIMITED: Room = Room { allowance: Allowance::LOADING, matches_max: usize::MAX, copied: 0 };
 
-    pub fn of(x: &Exec<'_>) -> Room {
+    pub(crate) fn of(x: &Exec<'_>) -> Room {
         Room { allowance: x.allowance(), matches_max: matches_max(&x.repeats()), copied: 0 }
     }
 
     /// Checks copies of `size` for a document that has `held` bytes.
-    pub fn admit(&mut self, held: usize, size: usize) -> CommandResult {
+    pub(crate) fn admit(&mut self, held: usize, size: usize) -> CommandResult {
         self.copied += size;
         self.allowance.admit_expansion(held, self.copied)
     }
@@ -54,7 +54,7 @@ impl Room {
 impl Change<'_> {
     /// Runs `work` on a key's document, and reports a change with `event`. `None`: the key does not exist.
     #[inline]
-    pub fn run<T>(
+    pub(crate) fn run<T>(
         x: &mut Exec<'_>,
         key: &Key<'_>,
         event: &'static str,
@@ -78,7 +78,7 @@ impl Change<'_> {
     }
 
     #[inline]
-    pub fn locate(&self, path: &Path) -> Result<Matches<'_>, Error> {
+    pub(crate) fn locate(&self, path: &Path) -> Result<Matches<'_>, Error> {
         Ok(path.locate(
             self.document.root(),
             &mut Budget::new(self.document.size(), self.limits).with_matches(self.room.matches_max),
@@ -86,7 +86,7 @@ impl Change<'_> {
     }
 
     /// Checks that the document may grow by `size`, in equal parts at so many `places`, and may have this depth.
-    pub fn admit(&mut self, Growth { size, depth }: Growth, places: usize) -> CommandResult {
+    pub(crate) fn admit(&mut self, Growth { size, depth }: Growth, places: usize) -> CommandResult {
         if depth > self.limits.depth {
             Err(kvjson::Error::TooDeep.into())
         } else if size > self.limits.size.saturating_sub(self.document.size()) {
@@ -96,31 +96,31 @@ impl Change<'_> {
         }
     }
 
-    pub fn edit(&mut self, location: &[u32], edit: Edit<'_>) {
+    pub(crate) fn edit(&mut self, location: &[u32], edit: Edit<'_>) {
         self.editor().edit(location, edit);
         self.has_changed = true;
     }
 
-    pub fn editor(&mut self) -> Editor<'_> {
+    pub(crate) fn editor(&mut self) -> Editor<'_> {
         Editor::new(self.document, &mut self.garbage, self.reverts.as_mut())
     }
 }
 
-pub fn report(x: &mut Exec<'_>, key: &Key<'_>, event: &'static str) {
+pub(crate) fn report(x: &mut Exec<'_>, key: &Key<'_>, event: &'static str) {
     x.changed(key);
     x.event(IDENTITY.event_class, event, key);
 }
 
 /// The size and the levels of containers that an edit adds at its location.
 #[derive(Clone, Copy, Default)]
-pub struct Growth {
+pub(crate) struct Growth {
     pub size: usize,
     pub depth: usize,
 }
 
 impl Growth {
     /// The growth of a document with this edit at each of the locations.
-    pub fn at<'a>(self, locations: impl Iterator<Item = &'a Location>) -> Growth {
+    pub(crate) fn at<'a>(self, locations: impl Iterator<Item = &'a Location>) -> Growth {
         let add = |sum: Growth, location: &Location| Growth {
             size: sum.size.saturating_add(self.size),
             depth: sum.depth.max(location.len() + self.depth),
@@ -130,7 +130,7 @@ impl Growth {
 }
 
 /// A command that edits each match of one type.
-pub struct Update<'a> {
+pub(crate) struct Update<'a> {
     pub key: &'a [u8],
     pub path: &'a [u8],
     pub event: &'static str,
@@ -138,16 +138,16 @@ pub struct Update<'a> {
 }
 
 /// The edit for a match, and its result. `None`: the match has another type.
-pub type Planned<'a, T> = Result<Option<(Edit<'a>, T)>, Error>;
+pub(crate) type Planned<'a, T> = Result<Option<(Edit<'a>, T)>, Error>;
 
 /// For each match its result, or `None` if it has another type.
-pub struct Results<T> {
+pub(crate) struct Results<T> {
     pub each: SmallVec<[Option<T>; 1]>,
     pub is_legacy: bool,
 }
 
 impl Update<'_> {
-    pub fn run<'e, T>(&self, x: &mut Exec<'_>, plan: impl Fn(View<'_>) -> Planned<'e, T>) -> Result<Results<T>, Error> {
+    pub(crate) fn run<'e, T>(&self, x: &mut Exec<'_>, plan: impl Fn(View<'_>) -> Planned<'e, T>) -> Result<Results<T>, Error> {
         let update = |change: &mut Change<'_>| {
             let path = Path::from_bytes(self.path)?;
             let (mut each, mut edits) = (SmallVec::<[Option<T>; 1]>::new(), SmallVec::<[(Location, usize); 1]>::new());
@@ -178,7 +178,7 @@ impl Update<'_> {
 
 impl<T> Results<T> {
     /// Writes all results; for a legacy path the last one, or fails with `missing`.
-    pub fn write(self, r: &mut Reply<'_>, missing: Error, write: impl Fn(T, &mut Reply<'_>)) -> CommandResult {
+    pub(crate) fn write(self, r: &mut Reply<'_>, missing: Error, write: impl Fn(T, &mut Reply<'_>)) -> CommandResult {
         if self.is_legacy {
             write(self.each.into_iter().flatten().next_back().ok_or(missing)?, r);
         } else {

@@ -88,7 +88,7 @@ fn position(document: &Document, offset: usize) -> Option<Position> {
     (offset < document.size()).then_some(Position { stage: 0, index: offset as u64 })
 }
 
-pub fn decode(reader: &mut Reader<'_>, decoding: &Decoding<'_>) -> Result<Box<dyn DataType>, CodecError> {
+pub(crate) fn decode(reader: &mut Reader<'_>, decoding: &Decoding<'_>) -> Result<Box<dyn DataType>, CodecError> {
     let document = match decoding.version {
         0 => {
             let mut text = Vec::new();
@@ -116,14 +116,14 @@ fn parse_parts(mut text: LongText<'_, '_>) -> Result<Document, CodecError> {
 
 /// The types of nodes in version 0.
 mod node {
-    pub const NULL: u64 = 1;
-    pub const STRING: u64 = 2;
-    pub const FLOAT: u64 = 4;
-    pub const INTEGER: u64 = 8;
-    pub const BOOLEAN: u64 = 16;
-    pub const OBJECT: u64 = 32;
-    pub const ARRAY: u64 = 64;
-    pub const MEMBER: u64 = 128;
+    pub(crate) const NULL: u64 = 1;
+    pub(crate) const STRING: u64 = 2;
+    pub(crate) const FLOAT: u64 = 4;
+    pub(crate) const INTEGER: u64 = 8;
+    pub(crate) const BOOLEAN: u64 = 16;
+    pub(crate) const OBJECT: u64 = 32;
+    pub(crate) const ARRAY: u64 = 64;
+    pub(crate) const MEMBER: u64 = 128;
 }
 
 /// Reads a node of version 0, with up to `depth` levels of containers.

@@ -11,8 +11,8 @@ use kvjson::{Edit, Node, Number, Path, View};
 
 const DELETES: Spec = Spec { summary: "Removes the JSON values at a path.", ..WRITES };
 
-pub static DEL: ShardCommand = Command { spec: Spec { name: "json.del", ..DELETES }, run: del };
-pub static FORGET: ShardCommand = Command { spec: Spec { name: "json.forget", ..DELETES }, run: del };
+pub(crate) static DEL: ShardCommand = Command { spec: Spec { name: "json.del", ..DELETES }, run: del };
+pub(crate) static FORGET: ShardCommand = Command { spec: Spec { name: "json.forget", ..DELETES }, run: del };
 
 /// The key goes with its root, or with the root's last entry.
 fn del(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
@@ -36,7 +36,7 @@ fn del(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     Ok(())
 }
 
-pub static CLEAR: ShardCommand = Command {
+pub(crate) static CLEAR: ShardCommand = Command {
     spec: Spec {
         name: "json.clear",
         since: "2.0.0",

@@ -11,7 +11,7 @@ use kvjson::{Layout, Nodes, Path};
 use smallvec::SmallVec;
 use std::collections::BTreeSet;
 
-pub static GET: ShardCommand = Command {
+pub(crate) static GET: ShardCommand = Command {
     spec: Spec {
         name: "json.get",
         summary: "Reads the JSON values at one or more paths.",
@@ -60,7 +60,7 @@ fn get(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     Ok(())
 }
 
-pub static MGET: ShardCommand = Command {
+pub(crate) static MGET: ShardCommand = Command {
     spec: Spec {
         name: "json.mget",
         summary: "Reads the JSON values at a path in several keys.",

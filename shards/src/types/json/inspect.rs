@@ -12,7 +12,7 @@ use kvjson::{Array, Node, Nodes, Object, Path, View};
 
 const NO_OBJECT: Error = Error::Text("ERR Path does not exist or not an object");
 
-pub static TYPE: ShardCommand = Command {
+pub(crate) static TYPE: ShardCommand = Command {
     spec: Spec { name: "json.type", summary: "Returns the types of the JSON values at a path.", ..READS },
     run: type_of,
 };
@@ -41,7 +41,7 @@ fn type_of(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     Ok(())
 }
 
-pub static STRLEN: ShardCommand = Command {
+pub(crate) static STRLEN: ShardCommand = Command {
     spec: Spec { name: "json.strlen", summary: "Returns the lengths in bytes of the JSON strings at a path.", ..READS },
     run: strlen,
 };
@@ -51,7 +51,7 @@ fn strlen(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     Question { other_type: EXPECTED_STRING, ..Question::of(x, a)? }.answer(r, len, write_count)
 }
 
-pub static ARRLEN: ShardCommand = Command {
+pub(crate) static ARRLEN: ShardCommand = Command {
     spec: Spec { name: "json.arrlen", summary: "Returns the lengths of the JSON arrays at a path.", ..READS },
     run: arrlen,
 };
@@ -60,7 +60,7 @@ fn arrlen(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     Question { other_type: NO_ARRAY, ..Question::of(x, a)? }.answer(r, |node| array(node).map(Array::len), write_count)
 }
 
-pub static OBJLEN: ShardCommand = Command {
+pub(crate) static OBJLEN: ShardCommand = Command {
     spec: Spec { name: "json.objlen", summary: "Counts the members of the JSON objects at a path.", ..READS },
     run: objlen,
 };
@@ -71,7 +71,7 @@ fn objlen(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     question.answer(r, |node| object(node).map(Object::len), write_count)
 }
 
-pub static OBJKEYS: ShardCommand = Command {
+pub(crate) static OBJKEYS: ShardCommand = Command {
     spec: Spec { name: "json.objkeys", summary: "Returns the names in the JSON objects at a path.", ..READS },
     run: objkeys,
 };
@@ -83,14 +83,14 @@ fn objkeys(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     })
 }
 
-pub static RESP: ShardCommand = Command {
+pub(crate) static RESP: ShardCommand = Command {
     spec: Spec { name: "json.resp", summary: "Returns the JSON values at a path as nested replies.", ..READS },
     run: |x, a, r| Question { no_key: Ok(()), ..Question::of(x, a)? }.answer(r, Some, write_resp),
 };
 
 const RANGE: &[Arg] = &[Arg::new("start", ArgKind::Integer), Arg::new("stop", ArgKind::Integer).flags(ArgFlags::OPTIONAL)];
 
-pub static ARRINDEX: ShardCommand = Command {
+pub(crate) static ARRINDEX: ShardCommand = Command {
     spec: Spec {
         name: "json.arrindex",
         summary: "Finds a value in the JSON arrays at a path.",
@@ -120,7 +120,7 @@ fn arrindex(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
 
 const MEMORY: Arg = Arg::new("memory", ArgKind::Block(&[KEY, OPTIONAL_PATH])).token("MEMORY");
 
-pub static DEBUG: ShardCommand = Command {
+pub(crate) static DEBUG: ShardCommand = Command {
     spec: Spec {
         name: "json.debug",
         summary: "Returns the memory of the JSON values at a path.",

@@ -17,12 +17,12 @@ const USUAL_BYTES_PER_BYTE: usize = 2;
 const MATCH_BYTES: usize = 32;
 const MATCHES_MIN: usize = 1 << 19;
 
-pub fn matches_max(repeats: &Repeats) -> usize {
+pub(crate) fn matches_max(repeats: &Repeats) -> usize {
     (repeats.left() / MATCH_BYTES).max(MATCHES_MIN)
 }
 
 /// One command's reading of one document.
-pub struct Reading<'a> {
+pub(crate) struct Reading<'a> {
     root: Node<'a>,
     budget: Budget,
     repeats: Repeats,
@@ -33,7 +33,7 @@ pub struct Reading<'a> {
 impl<'a> Reading<'a> {
     /// `None`: the key does not exist.
     #[inline]
-    pub fn of(x: &'a mut Exec<'_>, key: &[u8]) -> Result<Option<Self>, Error> {
+    pub(crate) fn of(x: &'a mut Exec<'_>, key: &[u8]) -> Result<Option<Self>, Error> {
         let mut repeats = x.repeats();
         let Some(root) = root_of(x, key)? else { return Ok(None) };
         let budget = Budget::new(root.size(), &Limits::CLIENT).with_matches(matches_max(&repeats));
@@ -42,14 +42,14 @@ impl<'a> Reading<'a> {
     }
 
     #[inline]
-    pub fn select(&mut self, path: &Path) -> Result<Nodes<'a>, kvjson::Error> {
+    pub(crate) fn select(&mut self, path: &Path) -> Result<Nodes<'a>, kvjson::Error> {
         let nodes = path.select_within(self.root, &mut self.budget)?;
         self.matched += nodes.iter().map(|node| node.size() - 1).sum::<usize>();
         Ok(nodes)
     }
 
     /// Writes an array with an element for each of the selected `nodes`.
-    pub fn write_each(
+    pub(crate) fn write_each(
         &mut self,
         nodes: &[Node<'a>],
         r: &mut Reply<'_>,
@@ -64,7 +64,7 @@ impl<'a> Reading<'a> {
 
     /// Writes a text of selected nodes.
     #[inline]
-    pub fn write_text(&self, layout: Layout<'_>, r: &mut Reply<'_>, write: impl FnOnce(&mut Writer<'_>)) -> CommandResult {
+    pub(crate) fn write_text(&self, layout: Layout<'_>, r: &mut Reply<'_>, write: impl FnOnce(&mut Writer<'_>)) -> CommandResult {
         let fixed_max = TEXT_BYTES + TEXT_BYTES_PER_BYTE * self.root.size();
         let len_max = if self.overlaps() { fixed_max.min(self.repeats.left()) } else { fixed_max };
         r.bulk_with(|out| {
@@ -80,7 +80,7 @@ impl<'a> Reading<'a> {
     }
 
     /// Whether the matches are larger than the document.
-    pub fn overlaps(&self) -> bool {
+    pub(crate) fn overlaps(&self) -> bool {
         self.matched > self.root.size()
     }
 }

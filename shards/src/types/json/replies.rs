@@ -7,7 +7,7 @@ use std::convert::Infallible;
 
 /// The option FORMAT, which needs RESP3.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Format {
+pub(crate) enum Format {
     Text,
     /// EXPAND1: strings and containers are JSON text, and other values are RESP.
     Scalars,
@@ -17,7 +17,7 @@ pub enum Format {
 
 impl Format {
     /// `text` is the command's word for [`Format::Text`].
-    pub fn parse(word: &[u8], text: &str, r: &Reply<'_>) -> Result<Format, Error> {
+    pub(crate) fn parse(word: &[u8], text: &str, r: &Reply<'_>) -> Result<Format, Error> {
         match word {
             _ if !r.resp3 => Err(Error::Text("ERR FORMAT argument is not supported on RESP2")),
             b"EXPAND" => Ok(Format::Expanded),
@@ -27,7 +27,7 @@ impl Format {
         }
     }
 
-    pub fn write(self, node: Node<'_>, r: &mut Reply<'_>) {
+    pub(crate) fn write(self, node: Node<'_>, r: &mut Reply<'_>) {
         match (self, node.view()) {
             (Format::Text, _) | (Format::Scalars, View::Str(_) | View::Array(_) | View::Object(_)) => {
                 write_text(r, |out| node.write(out))
@@ -50,7 +50,7 @@ impl Format {
 }
 
 /// The form of JSON.RESP.
-pub fn write_resp(node: Node<'_>, r: &mut Reply<'_>) {
+pub(crate) fn write_resp(node: Node<'_>, r: &mut Reply<'_>) {
     match node.view() {
         View::Bool(value) => r.simple(if value { "true" } else { "false" }),
         View::Str(string) => r.bulk(string),
@@ -71,27 +71,31 @@ pub fn write_resp(node: Node<'_>, r: &mut Reply<'_>) {
     }
 }
 
-pub fn write_text(r: &mut Reply<'_>, write: impl FnOnce(&mut Vec<u8>)) {
+pub(crate) fn write_text(r: &mut Reply<'_>, write: impl FnOnce(&mut Vec<u8>)) {
     let Ok(()) = r.bulk_with::<Infallible>(|out| {
         write(out);
         Ok(())
     });
 }
 
-pub fn write_number(number: Number, r: &mut Reply<'_>) {
+pub(crate) fn write_number(number: Number, r: &mut Reply<'_>) {
     if let Number::Int(int) = number { r.integer(int) } else { r.double(number.to_f64()) }
 }
 
-pub fn write_count(count: usize, r: &mut Reply<'_>) {
+pub(crate) fn write_count(count: usize, r: &mut Reply<'_>) {
     r.integer(count as i64);
 }
 
-pub fn write_or_null<T>(result: Option<T>, r: &mut Reply<'_>, write: impl Fn(T, &mut Reply<'_>)) {
+pub(crate) fn write_or_null<T>(result: Option<T>, r: &mut Reply<'_>, write: impl Fn(T, &mut Reply<'_>)) {
     if let Some(result) = result { write(result, r) } else { r.null() }
 }
 
 /// An array with a result or a null for each match.
-pub fn write_each<T>(results: impl ExactSizeIterator<Item = Option<T>>, r: &mut Reply<'_>, write: impl Fn(T, &mut Reply<'_>)) {
+pub(crate) fn write_each<T>(
+    results: impl ExactSizeIterator<Item = Option<T>>,
+    r: &mut Reply<'_>,
+    write: impl Fn(T, &mut Reply<'_>),
+) {
     r.array(results.len());
     results.for_each(|result| write_or_null(result, r, &write));
 }

@@ -13,17 +13,17 @@ const COMPUTES: Spec = Spec { arity: 4, args: &[KEY, PATH, Arg::new("value", Arg
 /// The difference between the longest and the shortest form of a number.
 const NUMBER_GROWTH: Growth = Growth { size: 8, depth: 0 };
 
-pub static NUMINCRBY: ShardCommand = Command {
+pub(crate) static NUMINCRBY: ShardCommand = Command {
     spec: Spec { name: "json.numincrby", summary: "Adds to the JSON numbers at a path.", ..COMPUTES },
     run: |x, a, r| Arithmetic { event: "json.numincrby", ints: i64::checked_add, floats: std::ops::Add::add }.run(x, a, r),
 };
 
-pub static NUMMULTBY: ShardCommand = Command {
+pub(crate) static NUMMULTBY: ShardCommand = Command {
     spec: Spec { name: "json.nummultby", summary: "Multiplies the JSON numbers at a path.", ..COMPUTES },
     run: |x, a, r| Arithmetic { event: "json.nummultby", ints: i64::checked_mul, floats: std::ops::Mul::mul }.run(x, a, r),
 };
 
-pub static NUMPOWBY: ShardCommand = Command {
+pub(crate) static NUMPOWBY: ShardCommand = Command {
     spec: Spec { name: "json.numpowby", summary: "Raises the JSON numbers at a path to a power.", ..COMPUTES },
     run: |x, a, r| Arithmetic { event: "json.numpowby", ints: checked_power, floats: f64::powf }.run(x, a, r),
 };
@@ -76,7 +76,7 @@ fn write_list(numbers: &[Option<Number>], out: &mut Vec<u8>) {
     out.push(b']');
 }
 
-pub static TOGGLE: ShardCommand = Command {
+pub(crate) static TOGGLE: ShardCommand = Command {
     spec: Spec {
         name: "json.toggle",
         since: "2.0.0",
@@ -99,7 +99,7 @@ fn toggle(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     })
 }
 
-pub static STRAPPEND: ShardCommand = Command {
+pub(crate) static STRAPPEND: ShardCommand = Command {
     spec: Spec {
         name: "json.strappend",
         summary: "Appends to the JSON strings at a path.",

@@ -15,7 +15,7 @@ use std::collections::{BTreeMap, BTreeSet, btree_map::Entry};
 
 const NOT_AT_ROOT: Error = Error::Text("ERR new objects must be created at the root");
 
-pub static SET: ShardCommand = Command {
+pub(crate) static SET: ShardCommand = Command {
     spec: Spec {
         name: "json.set",
         summary: "Sets the JSON values at a path.",
@@ -37,7 +37,7 @@ pub static SET: ShardCommand = Command {
     run: |x, a, r| set_or_merge(x, a, r, Action::Set),
 };
 
-pub static MERGE: ShardCommand = Command {
+pub(crate) static MERGE: ShardCommand = Command {
     spec: Spec {
         name: "json.merge",
         since: "2.6.0",
@@ -92,7 +92,7 @@ fn options(spec: &Spec, a: Args<'_>, action: Action) -> Result<(Condition, Optio
     Ok((condition, precision))
 }
 
-pub static MSET: ShardCommand = Command {
+pub(crate) static MSET: ShardCommand = Command {
     spec: Spec {
         name: "json.mset",
         since: "2.6.0",

@@ -8,15 +8,15 @@ use crate::number::parse_i64;
 use crate::undo::reported;
 use kvjson::{Document, Limits, Node};
 
-pub const KEY: Arg = Arg::new("key", ArgKind::Key(0));
-pub const PATH: Arg = Arg::new("path", ArgKind::String);
-pub const OPTIONAL_PATH: Arg = PATH.flags(ArgFlags::OPTIONAL);
-pub const VALUE: Arg = Arg::new("value", ArgKind::String);
+pub(crate) const KEY: Arg = Arg::new("key", ArgKind::Key(0));
+pub(crate) const PATH: Arg = Arg::new("path", ArgKind::String);
+pub(crate) const OPTIONAL_PATH: Arg = PATH.flags(ArgFlags::OPTIONAL);
+pub(crate) const VALUE: Arg = Arg::new("value", ArgKind::String);
 
-pub const READ: KeyAccess = KeyAccess::RO.with(KeyAccess::ACCESS);
-pub const UPDATE: KeyAccess = KeyAccess::RW.with(KeyAccess::UPDATE);
+pub(crate) const READ: KeyAccess = KeyAccess::RO.with(KeyAccess::ACCESS);
+pub(crate) const UPDATE: KeyAccess = KeyAccess::RW.with(KeyAccess::UPDATE);
 
-pub const READS: Spec = Spec {
+pub(crate) const READS: Spec = Spec {
     group: Group::Extension(&IDENTITY),
     complexity: "O(N) where N is the size of the values that the path visits, and of the arguments",
     arity: -2,
@@ -25,17 +25,17 @@ pub const READS: Spec = Spec {
     args: &[KEY, OPTIONAL_PATH],
     ..Spec::DEFAULT
 };
-pub const WRITES: Spec =
+pub(crate) const WRITES: Spec =
     Spec { flags: Flags::WRITE.with(Flags::MODULE), keys: &[KeySpec::one(1, UPDATE)], before_image: Some(reported), ..READS };
-pub const GROWS: Spec = Spec { flags: WRITES.flags.with(Flags::DENYOOM), ..WRITES };
+pub(crate) const GROWS: Spec = Spec { flags: WRITES.flags.with(Flags::DENYOOM), ..WRITES };
 /// For a write whose reply shows a part of the document.
-pub const WRITES_AND_SHOWS: Spec = Spec { keys: &[KeySpec::one(1, UPDATE.with(KeyAccess::ACCESS))], ..WRITES };
+pub(crate) const WRITES_AND_SHOWS: Spec = Spec { keys: &[KeySpec::one(1, UPDATE.with(KeyAccess::ACCESS))], ..WRITES };
 
-pub const OTHER_TYPE: Error = Error::Text("Existing key has wrong Redis type");
-pub const NO_KEY: Error = Error::Text("ERR could not perform this operation on a key that doesn't exist");
-pub const NO_PATH: Error = Error::Text("ERR Path does not exist");
-pub const NO_ARRAY: Error = Error::Text("ERR Path does not exist or not an array");
-pub const EXPECTED_STRING: Error = Error::Text("WRONGTYPE wrong type of path value - expected string");
+pub(crate) const OTHER_TYPE: Error = Error::Text("Existing key has wrong Redis type");
+pub(crate) const NO_KEY: Error = Error::Text("ERR could not perform this operation on a key that doesn't exist");
+pub(crate) const NO_PATH: Error = Error::Text("ERR Path does not exist");
+pub(crate) const NO_ARRAY: Error = Error::Text("ERR Path does not exist or not an array");
+pub(crate) const EXPECTED_STRING: Error = Error::Text("WRONGTYPE wrong type of path value - expected string");
 
 impl From<kvjson::Error> for Error {
     #[cold]
@@ -46,31 +46,31 @@ impl From<kvjson::Error> for Error {
     }
 }
 
-pub const fn word(name: &'static str, token: &'static str) -> Arg {
+pub(crate) const fn word(name: &'static str, token: &'static str) -> Arg {
     Arg::new(name, ArgKind::PureToken).token(token)
 }
 
-pub fn limits(x: &Exec<'_>) -> &'static Limits {
+pub(crate) fn limits(x: &Exec<'_>) -> &'static Limits {
     if x.is_replayed() { &Limits::REPLAY } else { &Limits::CLIENT }
 }
 
 /// The root of a key's document, for reading.
 #[inline]
-pub fn root_of<'a>(x: &'a mut Exec<'_>, key: &[u8]) -> Result<Option<Node<'a>>, Error> {
+pub(crate) fn root_of<'a>(x: &'a mut Exec<'_>, key: &[u8]) -> Result<Option<Node<'a>>, Error> {
     Ok(x.extension(&x.key(key)).map_err(|_| OTHER_TYPE)?.map(Document::root))
 }
 
 /// The argument at a position, or the legacy path of the root.
-pub fn path_at(a: Args<'_>, at: usize) -> &[u8] {
+pub(crate) fn path_at(a: Args<'_>, at: usize) -> &[u8] {
     a.get(at).unwrap_or(b".")
 }
 
-pub fn integer(text: &[u8]) -> Result<i64, Error> {
+pub(crate) fn integer(text: &[u8]) -> Result<i64, Error> {
     parse_i64(text).ok_or(Error::Text("Couldn't parse as integer"))
 }
 
 /// A value that is used, but not stored.
-pub fn operand(text: &[u8]) -> Result<Document, Error> {
+pub(crate) fn operand(text: &[u8]) -> Result<Document, Error> {
     Document::parse(text).map_err(|error| match error {
         kvjson::Error::Syntax(message) => Error::Owned(format!("ERR {message}")),
         error => error.into(),
@@ -78,6 +78,6 @@ pub fn operand(text: &[u8]) -> Result<Document, Error> {
 }
 
 /// An index that counts from the end if it is negative, and stops at the first element.
-pub fn from_either_end(index: i64, len: usize) -> usize {
+pub(crate) fn from_either_end(index: i64, len: usize) -> usize {
     usize::try_from(index).unwrap_or(len.saturating_sub(index.unsigned_abs() as usize))
 }

@@ -82,7 +82,7 @@ impl DataType for Suggestions {
     }
 }
 
-pub fn decode(reader: &mut Reader<'_>, decoding: &Decoding<'_>) -> Result<Box<dyn DataType>, CodecError> {
+pub(crate) fn decode(reader: &mut Reader<'_>, decoding: &Decoding<'_>) -> Result<Box<dyn DataType>, CodecError> {
     let mut all = Suggestions::default();
     for _ in 0..reader.module_unsigned()? {
         let (text, score, payload) = (reader.module_string()?, reader.module_double()? as f32, reader.module_string()?);

@@ -25,7 +25,7 @@ const KEY: Arg = Arg::new("key", ArgKind::Key(0));
 const STRING: Arg = Arg::new("string", ArgKind::String);
 const INVALID_SCORE: Error = Error::Text("ERR invalid score");
 
-pub static SUGADD: ShardCommand = Command {
+pub(crate) static SUGADD: ShardCommand = Command {
     spec: Spec {
         name: "ft.sugadd",
         summary: "Adds a suggestion to a dictionary, or changes its score.",
@@ -80,7 +80,7 @@ fn sugadd(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     Ok(())
 }
 
-pub static SUGDEL: ShardCommand = Command {
+pub(crate) static SUGDEL: ShardCommand = Command {
     spec: Spec {
         name: "ft.sugdel",
         summary: "Removes a suggestion.",
@@ -106,7 +106,7 @@ fn sugdel(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     Ok(())
 }
 
-pub static SUGGET: ShardCommand = Command {
+pub(crate) static SUGGET: ShardCommand = Command {
     spec: Spec {
         name: "ft.sugget",
         summary: "Returns the best suggestions that complete a prefix.",
@@ -165,7 +165,7 @@ fn parse_most(word: Option<&[u8]>) -> Result<usize, Error> {
     }
 }
 
-pub static SUGLEN: ShardCommand = Command {
+pub(crate) static SUGLEN: ShardCommand = Command {
     spec: Spec { name: "ft.suglen", summary: "Counts the suggestions of a dictionary.", arity: 2, args: &[KEY], ..READING },
     run: suglen,
 };

@@ -12,7 +12,7 @@ const EXACT_SCORE: f32 = 2_147_483_648.0;
 /// e⁻².
 const EDIT_FACTOR: f64 = 0.135_335_283_236_612_7;
 
-pub struct PrefixQuery {
+pub(crate) struct PrefixQuery {
     /// In lower case.
     prefix: String,
     pub is_fuzzy: bool,
@@ -21,12 +21,12 @@ pub struct PrefixQuery {
 }
 
 impl PrefixQuery {
-    pub fn new(prefix: &str) -> PrefixQuery {
+    pub(crate) fn new(prefix: &str) -> PrefixQuery {
         PrefixQuery { prefix: fold(prefix), is_fuzzy: false, most: 5 }
     }
 
     /// The completions with their scores, the best first.
-    pub fn run<'a>(&self, all: &'a Suggestions) -> Vec<(&'a Suggestion, f32)> {
+    pub(crate) fn run<'a>(&self, all: &'a Suggestions) -> Vec<(&'a Suggestion, f32)> {
         let rank = |score: f32, place: Place| (Reverse(sort_key(score.into())), place);
         let exact = Suggestion::new(self.prefix.as_bytes(), 0.0, b"").and_then(|exact| all.find(&exact).ok());
         let mut best = BinaryHeap::new();

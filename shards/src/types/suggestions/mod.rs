@@ -22,7 +22,7 @@ static IDENTITY: Identity = Identity {
     digest_number: 5,
 };
 
-pub static SUGGESTIONS: Description = Description {
+pub(crate) static SUGGESTIONS: Description = Description {
     identity: &IDENTITY,
     decode: codec::decode,
     commands: &[&commands::SUGADD, &commands::SUGDEL, &commands::SUGGET, &commands::SUGLEN],

@@ -6,18 +6,18 @@
 use crate::defrag::Mover;
 
 /// As in Redis.
-pub const CHARACTERS_MAX: usize = 255;
+pub(crate) const CHARACTERS_MAX: usize = 255;
 const PAGE_LEN_MAX: usize = 128;
 
 #[derive(Clone, Default)]
-pub struct Suggestions {
+pub(crate) struct Suggestions {
     /// None is empty.
     pages: Vec<Page>,
     count: usize,
 }
 
 #[derive(Clone, Default)]
-pub struct Page {
+pub(crate) struct Page {
     pub entries: Vec<Suggestion>,
     pub score_max: f32,
     pub characters_min: u8,
@@ -26,7 +26,7 @@ pub struct Page {
 }
 
 #[derive(Clone)]
-pub struct Suggestion {
+pub(crate) struct Suggestion {
     /// The text in lower case, the text itself unless that is the same, and the payload.
     bytes: Box<[u8]>,
     /// Never NaN.
@@ -37,16 +37,16 @@ pub struct Suggestion {
 }
 
 /// A page's number, and a position in that page.
-pub type Place = (usize, usize);
+pub(crate) type Place = (usize, usize);
 
 /// Converts each character to lower case, whatever its neighbours are.
-pub fn fold(text: &str) -> String {
+pub(crate) fn fold(text: &str) -> String {
     text.chars().flat_map(|character| character.to_lowercase().take(1)).collect()
 }
 
 impl Suggestion {
     /// `None` if the text is empty or too long. Bytes that are not UTF-8 become U+FFFD.
-    pub fn new(text: &[u8], score: f32, payload: &[u8]) -> Option<Suggestion> {
+    pub(crate) fn new(text: &[u8], score: f32, payload: &[u8]) -> Option<Suggestion> {
         let text = (text.len() <= 4 * CHARACTERS_MAX).then(|| String::from_utf8_lossy(text))?;
         let characters = Some(text.chars().count()).filter(|count| (1..=CHARACTERS_MAX).contains(count))? as u8;
         let folded = fold(&text);
@@ -61,16 +61,16 @@ impl Suggestion {
         })
     }
 
-    pub fn folded(&self) -> &[u8] {
+    pub(crate) fn folded(&self) -> &[u8] {
         &self.bytes[..self.folded_end.into()]
     }
 
-    pub fn text(&self) -> &[u8] {
+    pub(crate) fn text(&self) -> &[u8] {
         if self.folded_end == self.text_end { self.folded() } else { &self.bytes[self.folded_end.into()..self.text_end.into()] }
     }
 
     /// Empty if there is none.
-    pub fn payload(&self) -> &[u8] {
+    pub(crate) fn payload(&self) -> &[u8] {
         &self.bytes[self.text_end.into()..]
     }
 
@@ -80,38 +80,38 @@ impl Suggestion {
 }
 
 impl Suggestions {
-    pub fn count(&self) -> usize {
+    pub(crate) fn count(&self) -> usize {
         self.count
     }
 
-    pub fn pages(&self) -> &[Page] {
+    pub(crate) fn pages(&self) -> &[Page] {
         &self.pages
     }
 
-    pub fn heap_bytes(&self) -> usize {
+    pub(crate) fn heap_bytes(&self) -> usize {
         let pages = self.pages.iter().map(|page| page.bytes + page.entries.capacity() * size_of::<Suggestion>());
         self.pages.capacity() * size_of::<Page>() + pages.sum::<usize>()
     }
 
     /// The place of the first suggestion for which `is_before` does not hold; or the end of the last page.
-    pub fn seek(&self, is_before: impl Fn(&Suggestion) -> bool) -> Place {
+    pub(crate) fn seek(&self, is_before: impl Fn(&Suggestion) -> bool) -> Place {
         let Some((_, others)) = self.pages.split_last() else { return (0, 0) };
         let page = others.partition_point(|page| page.entries.last().is_some_and(&is_before));
         (page, self.pages[page].entries.partition_point(is_before))
     }
 
-    pub fn get(&self, (page, at): Place) -> Option<&Suggestion> {
+    pub(crate) fn get(&self, (page, at): Place) -> Option<&Suggestion> {
         self.pages.get(page)?.entries.get(at)
     }
 
     /// The place of the suggestion with the same text; or, as the error, the place where it belongs.
-    pub fn find(&self, wanted: &Suggestion) -> Result<Place, Place> {
+    pub(crate) fn find(&self, wanted: &Suggestion) -> Result<Place, Place> {
         let place = self.seek(|entry| entry.order() < wanted.order());
         if self.get(place).is_some_and(|entry| entry.text() == wanted.text()) { Ok(place) } else { Err(place) }
     }
 
     /// Adds or replaces a suggestion. The old payload stays unless there is a new one.
-    pub fn set(&mut self, new: Suggestion) {
+    pub(crate) fn set(&mut self, new: Suggestion) {
         if self.pages.is_empty() {
             self.pages = vec![Page::default()];
         }
@@ -133,7 +133,7 @@ impl Suggestions {
         self.pages[page].summarize();
     }
 
-    pub fn remove(&mut self, (page, at): Place) {
+    pub(crate) fn remove(&mut self, (page, at): Place) {
         let entries = &mut self.pages[page].entries;
         entries.remove(at);
         entries.shrink_to(2 * entries.len().next_power_of_two());
@@ -147,7 +147,7 @@ impl Suggestions {
     }
 
     /// Drops pages with about `budget` suggestions, and at least one page.
-    pub fn drop_pages(&mut self, budget: usize) {
+    pub(crate) fn drop_pages(&mut self, budget: usize) {
         let goal = self.count.saturating_sub(budget.max(1));
         while let Some(page) = self.pages.pop_if(|_| self.count > goal) {
             self.count -= page.entries.len();
@@ -155,7 +155,7 @@ impl Suggestions {
     }
 
     /// Moves the blocks of a page; false if there is no such page.
-    pub fn defragment_page(&mut self, page: usize, mover: &mut Mover) -> bool {
+    pub(crate) fn defragment_page(&mut self, page: usize, mover: &mut Mover) -> bool {
         if page == 0 {
             mover.vec(&mut self.pages);
         }

@@ -77,7 +77,7 @@ impl DataType for TDigest {
     }
 }
 
-pub fn decode(reader: &mut Reader<'_>, _: &Decoding<'_>) -> Result<Box<dyn DataType>, CodecError> {
+pub(crate) fn decode(reader: &mut Reader<'_>, _: &Decoding<'_>) -> Result<Box<dyn DataType>, CodecError> {
     let (compression, min, max) = (reader.module_double()?, reader.module_double()?, reader.module_double()?);
     let (capacity, count, unmerged) = (reader.module_signed()?, reader.module_signed()?, reader.module_signed()?);
     let passes = reader.module_signed()? as u64;

@@ -8,7 +8,7 @@ use super::value::{Centroid, TDigest, within};
 use smallvec::SmallVec;
 
 /// Takes one pass over the centroids to build. An estimate then takes a binary search.
-pub struct Distribution<'a> {
+pub(crate) struct Distribution<'a> {
     digest: &'a TDigest,
     /// The position of each centroid's centre.
     centres: SmallVec<[f64; 128]>,
@@ -22,7 +22,7 @@ struct Point {
 
 impl<'a> Distribution<'a> {
     /// `None`: the digest is empty.
-    pub fn of(digest: &'a TDigest) -> Option<Self> {
+    pub(crate) fn of(digest: &'a TDigest) -> Option<Self> {
         let mut end = 0.0;
         let centres = digest.centroids.iter().map(|centroid| {
             end += centroid.weight;
@@ -31,12 +31,12 @@ impl<'a> Distribution<'a> {
         (!digest.centroids.is_empty()).then(|| Distribution { digest, centres: centres.collect() })
     }
 
-    pub fn is_single(&self) -> bool {
+    pub(crate) fn is_single(&self) -> bool {
         self.digest.observations == 1.0
     }
 
     /// The value below which this fraction of the observations lies.
-    pub fn quantile(&self, fraction: f64) -> f64 {
+    pub(crate) fn quantile(&self, fraction: f64) -> f64 {
         let position = fraction * self.digest.observations;
         if position < 1.0 {
             return self.digest.min;
@@ -57,7 +57,7 @@ impl<'a> Distribution<'a> {
     }
 
     /// The fraction of the observations that are smaller than `value`, plus half of those that equal it.
-    pub fn cdf(&self, value: f64) -> f64 {
+    pub(crate) fn cdf(&self, value: f64) -> f64 {
         let &TDigest { ref centroids, observations, min, max, .. } = self.digest;
         if value < min || value > max {
             return f64::from(value > max);
@@ -80,24 +80,24 @@ impl<'a> Distribution<'a> {
     }
 
     /// The number of observations below `value`, as in [`Self::cdf`] and with a half rounded down; -1 below the minimum.
-    pub fn rank(&self, value: f64) -> i64 {
+    pub(crate) fn rank(&self, value: f64) -> i64 {
         if value < self.digest.min { -1 } else { (self.cdf(value) * self.digest.observations - 0.5).ceil() as i64 }
     }
 
     /// As [`Self::rank`], from the maximum down.
-    pub fn reverse_rank(&self, value: f64) -> i64 {
+    pub(crate) fn reverse_rank(&self, value: f64) -> i64 {
         let total = self.digest.observations;
         if value > self.digest.max { -1 } else { (total - (self.cdf(value) * total).round()) as i64 }
     }
 
     /// The value with this rank; an infinity if there is no such rank.
-    pub fn by_rank(&self, rank: f64) -> f64 {
+    pub(crate) fn by_rank(&self, rank: f64) -> f64 {
         let total = self.digest.observations;
         if rank >= total { f64::INFINITY } else { self.quantile(rank / total) }
     }
 
     /// As [`Self::by_rank`], from the maximum down.
-    pub fn by_reverse_rank(&self, rank: f64) -> f64 {
+    pub(crate) fn by_reverse_rank(&self, rank: f64) -> f64 {
         match self.digest.observations {
             _ if rank == 0.0 => self.digest.max,
             total if rank >= total => f64::NEG_INFINITY,
@@ -106,7 +106,7 @@ impl<'a> Distribution<'a> {
     }
 
     /// The mean of the observations between two quantiles.
-    pub fn trimmed_mean(&self, low: f64, high: f64) -> f64 {
+    pub(crate) fn trimmed_mean(&self, low: f64, high: f64) -> f64 {
         let (from, to) = ((low * self.digest.observations).floor(), (high * self.digest.observations).ceil());
         let parts = self.digest.centroids.iter().enumerate().map(|(at, centroid)| {
             let weight = centroid.weight.min(self.start(at + 1) - from).min(to - self.start(at)).max(0.0);

@@ -24,7 +24,7 @@ static IDENTITY: Identity = Identity {
 
 const NO_KEY: Error = Error::Text("ERR T-Digest: key does not exist");
 
-pub static T_DIGEST: Description = Description {
+pub(crate) static T_DIGEST: Description = Description {
     identity: &IDENTITY,
     decode: codec::decode,
     commands: &[

@@ -22,7 +22,7 @@ const ESTIMATING: Spec = Spec {
 /// The rank of any value in an empty digest.
 const NO_RANK: i64 = -2;
 
-pub static INFO: ShardCommand =
+pub(crate) static INFO: ShardCommand =
     Command { spec: Spec { name: "tdigest.info", summary: "Describes a t-digest.", ..READING }, run: info };
 
 fn info(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
@@ -46,17 +46,17 @@ fn info(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     Ok(())
 }
 
-pub static MIN: ShardCommand = Command {
+pub(crate) static MIN: ShardCommand = Command {
     spec: Spec { name: "tdigest.min", summary: "Returns the smallest observation of a t-digest.", ..READING },
     run: |x, a, r| find(x, a).map(|digest| r.double(if digest.centroids.is_empty() { f64::NAN } else { digest.min })),
 };
 
-pub static MAX: ShardCommand = Command {
+pub(crate) static MAX: ShardCommand = Command {
     spec: Spec { name: "tdigest.max", summary: "Returns the largest observation of a t-digest.", ..READING },
     run: |x, a, r| find(x, a).map(|digest| r.double(if digest.centroids.is_empty() { f64::NAN } else { digest.max })),
 };
 
-pub static QUANTILE: ShardCommand = Command {
+pub(crate) static QUANTILE: ShardCommand = Command {
     spec: Spec {
         name: "tdigest.quantile",
         summary: "Estimates the values at quantiles.",
@@ -68,22 +68,22 @@ pub static QUANTILE: ShardCommand = Command {
     },
 };
 
-pub static CDF: ShardCommand = Command {
+pub(crate) static CDF: ShardCommand = Command {
     spec: Spec { name: "tdigest.cdf", summary: "Estimates the fraction of observations below each value.", ..ESTIMATING },
     run: |x, a, r| estimate(x, a, r, parse_cdf, |r, all, value| r.double(unless_single(all, |all| all.cdf(value)))),
 };
 
-pub static RANK: ShardCommand = Command {
+pub(crate) static RANK: ShardCommand = Command {
     spec: Spec { name: "tdigest.rank", summary: "Estimates the number of observations below each value.", ..ESTIMATING },
     run: |x, a, r| estimate(x, a, r, parse_value, |r, all, value| r.integer(all.map_or(NO_RANK, |all| all.rank(value)))),
 };
 
-pub static REVRANK: ShardCommand = Command {
+pub(crate) static REVRANK: ShardCommand = Command {
     spec: Spec { name: "tdigest.revrank", summary: "Estimates the number of observations above each value.", ..ESTIMATING },
     run: |x, a, r| estimate(x, a, r, parse_value, |r, all, value| r.integer(all.map_or(NO_RANK, |all| all.reverse_rank(value)))),
 };
 
-pub static BYRANK: ShardCommand = Command {
+pub(crate) static BYRANK: ShardCommand = Command {
     spec: Spec {
         name: "tdigest.byrank",
         summary: "Estimates the values at ranks, from the smallest up.",
@@ -93,7 +93,7 @@ pub static BYRANK: ShardCommand = Command {
     run: |x, a, r| estimate(x, a, r, parse_rank, |r, all, rank| r.double(all.map_or(f64::NAN, |all| all.by_rank(rank)))),
 };
 
-pub static BYREVRANK: ShardCommand = Command {
+pub(crate) static BYREVRANK: ShardCommand = Command {
     spec: Spec {
         name: "tdigest.byrevrank",
         summary: "Estimates the values at ranks, from the largest down.",
@@ -103,7 +103,7 @@ pub static BYREVRANK: ShardCommand = Command {
     run: |x, a, r| estimate(x, a, r, parse_rank, |r, all, rank| r.double(all.map_or(f64::NAN, |all| all.by_reverse_rank(rank)))),
 };
 
-pub static TRIMMED_MEAN: ShardCommand = Command {
+pub(crate) static TRIMMED_MEAN: ShardCommand = Command {
     spec: Spec {
         name: "tdigest.trimmed_mean",
         summary: "Estimates the mean of the observations between two quantiles.",

@@ -9,10 +9,10 @@ use crate::number::sort_key;
 use std::f64::consts::TAU;
 
 /// Weights are doubles, whose sums are exact up to here.
-pub const OBSERVATIONS_MAX: f64 = ((1u64 << 53) - 1) as f64;
+pub(crate) const OBSERVATIONS_MAX: f64 = ((1u64 << 53) - 1) as f64;
 
 #[derive(Clone, Copy)]
-pub struct Centroid {
+pub(crate) struct Centroid {
     /// Finite.
     pub mean: f64,
     /// The number of observations: an integer of at least 1.
@@ -28,7 +28,7 @@ impl Centroid {
 }
 
 #[derive(Clone)]
-pub struct TDigest {
+pub(crate) struct TDigest {
     pub compression: u32,
     /// Sorted by their means, which are within `min..=max`.
     pub centroids: Vec<Centroid>,
@@ -41,22 +41,22 @@ pub struct TDigest {
 }
 
 impl TDigest {
-    pub fn new(compression: u32) -> TDigest {
+    pub(crate) fn new(compression: u32) -> TDigest {
         TDigest { compression, centroids: Vec::new(), observations: 0.0, min: f64::MAX, max: f64::MIN, passes: 0 }
     }
 
     /// The number of centroids that Redis reserves, and the most that it loads.
-    pub fn capacity(&self) -> usize {
+    pub(crate) fn capacity(&self) -> usize {
         6 * self.compression as usize + 10
     }
 
     /// The digest's size at its capacity, as Redis counts it.
-    pub fn reserved_bytes(&self) -> u64 {
+    pub(crate) fn reserved_bytes(&self) -> u64 {
         (80 + self.capacity() * size_of::<Centroid>()) as u64
     }
 
     /// Adds all of the centroids, or none.
-    pub fn add(&mut self, new: &[Centroid]) -> Result<(), Error> {
+    pub(crate) fn add(&mut self, new: &[Centroid]) -> Result<(), Error> {
         if self.observations + new.iter().map(|centroid| centroid.weight).sum::<f64>() > OBSERVATIONS_MAX {
             return Err(Error::Text("ERR T-Digest: overflow detected"));
         }
@@ -76,7 +76,7 @@ impl TDigest {
     }
 
     /// Sorts centroids in without merging them, behind those with the same mean.
-    pub fn insert(&mut self, new: &[Centroid]) {
+    pub(crate) fn insert(&mut self, new: &[Centroid]) {
         for &Centroid { mean, weight } in new {
             // Unlike `f64::min`, this chooses between 0 and -0 in the same way on all machines.
             self.min = if mean < self.min { mean } else { self.min };
@@ -95,7 +95,7 @@ impl TDigest {
     ///
     /// With N observations, a pass leaves up to about 4 ln N / ln(1 + 2π ln N / compression) centroids. That exceeds the capacity
     /// only for a compression below 6, and is then at most 40.
-    pub fn fit_capacity(&mut self) {
+    pub(crate) fn fit_capacity(&mut self) {
         while self.centroids.len() > self.capacity() {
             let pair_weight = |at: &usize| (self.centroids[at - 1].weight + self.centroids[*at].weight) as u64;
             let at = (1..self.centroids.len()).min_by_key(pair_weight).expect("the capacity is at least 2");
@@ -131,7 +131,7 @@ impl TDigest {
 }
 
 /// Repairs a computed mean of two centroids: rounding can put it outside of them, and huge numbers overflow.
-pub fn within(mean: f64, left: Centroid, right: Centroid) -> f64 {
+pub(crate) fn within(mean: f64, left: Centroid, right: Centroid) -> f64 {
     let share = |part: Centroid| part.mean * (part.weight / (left.weight + right.weight));
     if mean.is_finite() { mean } else { share(left) + share(right) }.clamp(left.mean, right.mean)
 }

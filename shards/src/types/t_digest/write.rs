@@ -19,7 +19,7 @@ const WRITING: Spec = Spec { since: "2.4.0", ..writing(&IDENTITY) };
 const COMPRESSION: Arg = Arg::new("compression", ArgKind::Integer).token("COMPRESSION").flags(ArgFlags::OPTIONAL);
 const WRONG_KEYWORD: Error = Error::Text("ERR T-Digest: wrong keyword");
 
-pub static CREATE: ShardCommand = Command {
+pub(crate) static CREATE: ShardCommand = Command {
     spec: Spec {
         name: "tdigest.create",
         summary: "Creates an empty t-digest.",
@@ -50,7 +50,7 @@ fn create(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     Ok(())
 }
 
-pub static ADD: ShardCommand = Command {
+pub(crate) static ADD: ShardCommand = Command {
     spec: Spec {
         name: "tdigest.add",
         summary: "Adds observations to a t-digest.",
@@ -76,7 +76,7 @@ fn add(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     Ok(())
 }
 
-pub static MERGE: ShardCommand = Command {
+pub(crate) static MERGE: ShardCommand = Command {
     spec: Spec {
         name: "tdigest.merge",
         summary: "Merges t-digests into one.",
@@ -127,7 +127,7 @@ fn merge(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     Ok(())
 }
 
-pub static RESET: ShardCommand = Command {
+pub(crate) static RESET: ShardCommand = Command {
     spec: Spec { name: "tdigest.reset", summary: "Empties a t-digest.", acl: AclCategory::FAST, ..WRITING },
     run: reset,
 };

@@ -11,7 +11,7 @@ use crate::reply::Reply;
 use crate::settings::NotifyFlags;
 use crate::types::{DataType, Decoding, Description, Digest, Examples, Identity, Position, RdbId};
 
-pub static IDENTITY: Identity = Identity {
+pub(crate) static IDENTITY: Identity = Identity {
     name: "test-pile",
     group: "module",
     acl_category: Some("pile"),
@@ -23,7 +23,7 @@ pub static IDENTITY: Identity = Identity {
     digest_number: 5,
 };
 
-pub static PILE: Description = Description {
+pub(crate) static PILE: Description = Description {
     identity: &IDENTITY,
     decode,
     commands: &[&PUSH, &POP, &LABEL, &SHOW],
@@ -37,7 +37,7 @@ pub static PILE: Description = Description {
 };
 
 #[derive(Clone, Default)]
-pub struct Pile {
+pub(crate) struct Pile {
     pub label: i64,
     pub items: Vec<Box<[u8]>>,
 }

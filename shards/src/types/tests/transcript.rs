@@ -6,7 +6,7 @@ use crate::family::generic::{canonical_payload, dump_payload};
 use crate::family::testing::{Session, words};
 
 /// Each line is `request => reply`, in the notation of [`Session::run`] and in RESP3. The reply to DUMP is a quoted word.
-pub fn replay(transcript: &str) {
+pub(crate) fn replay(transcript: &str) {
     let (mut s, mut differences) = (Session::new(), Vec::new());
     (s.resp3, s.shard.settings.version) = (true, Version(8, 8, 0));
     for (number, line) in (1..).zip(transcript.lines()) {

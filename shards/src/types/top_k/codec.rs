@@ -106,7 +106,7 @@ fn record(list: &TopK, place: usize) -> Record {
     [entry.fingerprint, entry.item.len() as u32, 0, 0, entry.count, padding].map(u32::to_le_bytes)
 }
 
-pub fn decode(reader: &mut Reader<'_>, decoding: &Decoding<'_>) -> Result<Box<dyn DataType>, CodecError> {
+pub(crate) fn decode(reader: &mut Reader<'_>, decoding: &Decoding<'_>) -> Result<Box<dyn DataType>, CodecError> {
     let (k, width, depth) = (reader.module_unsigned()?, reader.module_unsigned()?, reader.module_unsigned()?);
     let (decay, buckets, records) = (reader.module_double()?, Paged::decode(reader)?, reader.module_string()?.into_bytes());
     let has_buckets = TopK::bytes_for(width, depth) == Some(buckets.len() as u64);

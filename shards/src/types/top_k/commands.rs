@@ -32,7 +32,7 @@ const INVALID_INCREMENT: Error = Error::Text(
 const PARAMETERS: &[Arg] =
     &[Arg::new("width", ArgKind::Integer), Arg::new("depth", ArgKind::Integer), Arg::new("decay", ArgKind::Double)];
 
-pub static RESERVE: ShardCommand = Command {
+pub(crate) static RESERVE: ShardCommand = Command {
     spec: Spec {
         name: "topk.reserve",
         summary: "Creates an empty Top-K list.",
@@ -84,7 +84,7 @@ fn reserve(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     Ok(())
 }
 
-pub static ADD: ShardCommand = Command {
+pub(crate) static ADD: ShardCommand = Command {
     spec: Spec {
         name: "topk.add",
         summary: "Counts items, and returns those that they expel from a Top-K list.",
@@ -104,7 +104,7 @@ fn add(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     Ok(())
 }
 
-pub static INCRBY: ShardCommand = Command {
+pub(crate) static INCRBY: ShardCommand = Command {
     spec: Spec {
         name: "topk.incrby",
         summary: "Adds to the counts of items, and returns those that they expel from a Top-K list.",
@@ -142,7 +142,7 @@ fn write_expelled(item: Option<&[u8]>, r: &mut Reply<'_>) {
     }
 }
 
-pub static QUERY: ShardCommand = Command {
+pub(crate) static QUERY: ShardCommand = Command {
     spec: Spec {
         name: "topk.query",
         summary: "Tells whether items are in a Top-K list.",
@@ -159,7 +159,7 @@ fn query(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     Ok(())
 }
 
-pub static COUNT: ShardCommand = Command {
+pub(crate) static COUNT: ShardCommand = Command {
     spec: Spec { name: "topk.count", summary: "Estimates the counts of items.", complexity: "O(depth) for each item", ..ASKING },
     run: count,
 };
@@ -171,7 +171,7 @@ fn count(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     Ok(())
 }
 
-pub static LIST: ShardCommand = Command {
+pub(crate) static LIST: ShardCommand = Command {
     spec: Spec {
         name: "topk.list",
         summary: "Returns the items of a Top-K list, the most frequent first.",
@@ -203,7 +203,7 @@ fn list(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     Ok(())
 }
 
-pub static INFO: ShardCommand = Command {
+pub(crate) static INFO: ShardCommand = Command {
     spec: Spec { name: "topk.info", summary: "Describes a Top-K list.", acl: AclCategory::FAST, ..reading(&IDENTITY) },
     run: info,
 };

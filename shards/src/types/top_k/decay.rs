@@ -8,7 +8,7 @@ use crate::random::Random;
 const DRAWN_MAX: usize = 16;
 
 #[derive(PartialEq, Eq, Debug)]
-pub enum Outcome {
+pub(crate) enum Outcome {
     /// The bucket keeps its item, with this count.
     Kept(u32),
     /// The count has reached 0. The bucket goes to the other item, and counts the last successful hit and all later ones.
@@ -17,7 +17,7 @@ pub enum Outcome {
 
 /// `count` is at least 1, and `decay` is above 0 and at most 1.
 #[inline]
-pub fn hit(mut count: u32, mut hits: u32, decay: f64, random: &mut Random) -> Outcome {
+pub(crate) fn hit(mut count: u32, mut hits: u32, decay: f64, random: &mut Random) -> Outcome {
     for _ in 0..DRAWN_MAX {
         if hits == 0 {
             return Outcome::Kept(count);

@@ -9,14 +9,14 @@ use hashbrown::HashTable;
 
 /// The default is a vacant place. It differs from the empty item, whose fingerprint is not 0.
 #[derive(Clone, Default)]
-pub struct Entry {
+pub(crate) struct Entry {
     pub item: Box<[u8]>,
     pub fingerprint: u32,
     pub count: u32,
 }
 
 impl Entry {
-    pub fn is_vacant(&self) -> bool {
+    pub(crate) fn is_vacant(&self) -> bool {
         self.item.is_empty() && self.fingerprint == 0
     }
 
@@ -27,7 +27,7 @@ impl Entry {
 
 /// An entry stays in its *slot*, to which the index refers, while its *place* in the heap changes.
 #[derive(Clone)]
-pub struct Heap {
+pub(crate) struct Heap {
     /// By slot.
     entries: Vec<Entry>,
     /// The place of each slot.
@@ -42,10 +42,10 @@ pub struct Heap {
 
 impl Heap {
     /// About the bytes for each of the k places, without its item.
-    pub const PLACE_BYTES: usize = size_of::<Entry>() + 4 * size_of::<u32>();
+    pub(crate) const PLACE_BYTES: usize = size_of::<Entry>() + 4 * size_of::<u32>();
 
     /// Takes at least one entry, in the order of their places. The repetition of an item becomes vacant.
-    pub fn new(entries: impl ExactSizeIterator<Item = Entry>, hasher: RandomState) -> Heap {
+    pub(crate) fn new(entries: impl ExactSizeIterator<Item = Entry>, hasher: RandomState) -> Heap {
         let (k, slots) = (entries.len(), Vec::from_iter(0..entries.len() as u32));
         let index = HashTable::with_capacity(k);
         let mut heap = Heap { entries: vec![Entry::default(); k], places: slots.clone(), slots, index, hasher, item_bytes: 0 };
@@ -57,34 +57,34 @@ impl Heap {
         heap
     }
 
-    pub fn k(&self) -> usize {
+    pub(crate) fn k(&self) -> usize {
         self.entries.len()
     }
 
-    pub fn bytes(&self) -> usize {
+    pub(crate) fn bytes(&self) -> usize {
         self.k() * Heap::PLACE_BYTES + self.item_bytes
     }
 
-    pub fn at(&self, place: usize) -> &Entry {
+    pub(crate) fn at(&self, place: usize) -> &Entry {
         &self.entries[self.slots[place] as usize]
     }
 
     /// In the order of their places.
-    pub fn entries(&self) -> impl Iterator<Item = &Entry> {
+    pub(crate) fn entries(&self) -> impl Iterator<Item = &Entry> {
         (0..self.k()).map(|place| self.at(place))
     }
 
     /// The count with which an item gets into the list.
-    pub fn threshold(&self) -> u32 {
+    pub(crate) fn threshold(&self) -> u32 {
         self.at(0).count
     }
 
-    pub fn contains(&self, item: &[u8], fingerprint: u32) -> bool {
+    pub(crate) fn contains(&self, item: &[u8], fingerprint: u32) -> bool {
         self.find((item, fingerprint)).is_some()
     }
 
     /// Lists an item with this count, if that reaches the threshold. Returns the item that it expels.
-    pub fn offer(&mut self, item: &[u8], fingerprint: u32, count: u32) -> Option<Box<[u8]>> {
+    pub(crate) fn offer(&mut self, item: &[u8], fingerprint: u32, count: u32) -> Option<Box<[u8]>> {
         if count < self.threshold() {
             return None;
         }
@@ -99,13 +99,13 @@ impl Heap {
     }
 
     /// Frees up to `budget` items; true if none is left. Afterwards the heap can only be freed.
-    pub fn free_some(&mut self, budget: usize) -> bool {
+    pub(crate) fn free_some(&mut self, budget: usize) -> bool {
         self.entries.truncate(self.k().saturating_sub(budget.max(1)));
         self.entries.is_empty()
     }
 
     /// Moves the item of a slot, which need not exist, and with the first one the arrays. Returns whether there are more slots.
-    pub fn defragment(&mut self, slot: usize, mover: &mut Mover) -> bool {
+    pub(crate) fn defragment(&mut self, slot: usize, mover: &mut Mover) -> bool {
         if slot == 0 {
             mover.vec(&mut self.entries);
             mover.vec(&mut self.places);

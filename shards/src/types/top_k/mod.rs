@@ -21,7 +21,7 @@ static IDENTITY: Identity = Identity {
     digest_number: 5,
 };
 
-pub static TOP_K: Description = Description {
+pub(crate) static TOP_K: Description = Description {
     identity: &IDENTITY,
     decode: codec::decode,
     commands: &[

@@ -15,7 +15,7 @@ const BUCKET_BYTES: usize = 8;
 const FINGERPRINT_SEED: u32 = 1919;
 
 #[derive(Clone)]
-pub struct TopK {
+pub(crate) struct TopK {
     /// At least 1, as is the depth.
     pub width: u32,
     pub depth: u32,
@@ -30,16 +30,16 @@ pub struct TopK {
 
 impl TopK {
     /// The size of the buckets. `None`: there are none, or the size overflows.
-    pub fn bytes_for(width: u64, depth: u64) -> Option<u64> {
+    pub(crate) fn bytes_for(width: u64, depth: u64) -> Option<u64> {
         width.checked_mul(depth)?.checked_mul(BUCKET_BYTES as u64).filter(|bytes| *bytes > 0)
     }
 
-    pub fn is_decay(number: f64) -> bool {
+    pub(crate) fn is_decay(number: f64) -> bool {
         number > 0.0 && number <= 1.0
     }
 
     /// Returns the item that this one expels from the list.
-    pub fn add(&mut self, item: &[u8], increment: u32) -> Option<Box<[u8]>> {
+    pub(crate) fn add(&mut self, item: &[u8], increment: u32) -> Option<Box<[u8]>> {
         let (fingerprint, mut estimate) = (murmur_32(item, FINGERPRINT_SEED), 0);
         self.additions = self.additions.wrapping_add(1);
         let mut random = Random::new(u64::from(self.additions) << 32 | u64::from(fingerprint));
@@ -60,12 +60,12 @@ impl TopK {
         self.heap.offer(item, fingerprint, estimate)
     }
 
-    pub fn is_listed(&self, item: &[u8]) -> bool {
+    pub(crate) fn is_listed(&self, item: &[u8]) -> bool {
         self.heap.contains(item, murmur_32(item, FINGERPRINT_SEED))
     }
 
     /// The highest count in the item's buckets. As in Redis, it is 0 for a listed item that has decayed below the list's threshold.
-    pub fn estimate(&self, item: &[u8]) -> u32 {
+    pub(crate) fn estimate(&self, item: &[u8]) -> u32 {
         let fingerprint = murmur_32(item, FINGERPRINT_SEED);
         let buckets = cells(item, self.width, self.depth).map(|cell| unpack(*self.buckets.get(cell)));
         let highest = buckets.filter(|(holder, _)| *holder == fingerprint).map(|(_, count)| count).fold(0, u32::max);

@@ -164,7 +164,7 @@ fn scales(vector: &Vector) -> u64 {
     u64::from(vector.range.to_bits()) << 32 | u64::from(vector.norm.to_bits())
 }
 
-pub fn decode(reader: &mut Reader<'_>, _: &Decoding<'_>) -> Result<Box<dyn DataType>, CodecError> {
+pub(crate) fn decode(reader: &mut Reader<'_>, _: &Decoding<'_>) -> Result<Box<dyn DataType>, CodecError> {
     let (dim, count) = (within(reader, DIMS)?, within(reader, 0..=ELEMENTS_MAX)?);
     let options = within(reader, MS.start() << 8..=MS.end() << 8 | 0xFF)?;
     let quantization = *[Quantization::Float, Quantization::Int8, Quantization::Binary].get(options & 0xFF).ok_or(INVALID)?;

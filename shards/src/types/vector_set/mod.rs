@@ -27,7 +27,7 @@ static IDENTITY: Identity = Identity {
     digest_number: 5,
 };
 
-pub static VECTOR_SET: Description = Description {
+pub(crate) static VECTOR_SET: Description = Description {
     identity: &IDENTITY,
     decode: codec::decode,
     commands: &[

@@ -15,7 +15,7 @@ use std::collections::BTreeMap;
 const FAST: Spec = Spec { flags: READING.flags.with(Flags::FAST), ..READING };
 const COUNT: Arg = Arg::new("count", ArgKind::Integer).flags(ArgFlags::OPTIONAL);
 
-pub static VCARD: ShardCommand = Command {
+pub(crate) static VCARD: ShardCommand = Command {
     spec: Spec { name: "vcard", summary: "Counts the elements of a vector set.", arity: 2, args: &[KEY], ..FAST },
     run: vcard,
 };
@@ -25,7 +25,7 @@ fn vcard(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     Ok(())
 }
 
-pub static VDIM: ShardCommand = Command {
+pub(crate) static VDIM: ShardCommand = Command {
     spec: Spec { name: "vdim", summary: "Returns the dimension of a vector set.", arity: 2, args: &[KEY], ..FAST },
     run: vdim,
 };
@@ -35,7 +35,7 @@ fn vdim(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     Ok(())
 }
 
-pub static VISMEMBER: ShardCommand = Command {
+pub(crate) static VISMEMBER: ShardCommand = Command {
     spec: Spec {
         name: "vismember",
         summary: "Tells whether a vector set has an element.",
@@ -52,7 +52,7 @@ fn vismember(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult 
     Ok(())
 }
 
-pub static VGETATTR: ShardCommand = Command {
+pub(crate) static VGETATTR: ShardCommand = Command {
     spec: Spec { name: "vgetattr", summary: "Returns an element's attributes.", arity: 3, args: &[KEY, ELEMENT], ..FAST },
     run: vgetattr,
 };
@@ -62,7 +62,7 @@ fn vgetattr(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     Ok(())
 }
 
-pub static VEMB: ShardCommand = Command {
+pub(crate) static VEMB: ShardCommand = Command {
     spec: Spec {
         name: "vemb",
         summary: "Returns an element's vector.",
@@ -97,7 +97,7 @@ fn vemb(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     Ok(())
 }
 
-pub static VLINKS: ShardCommand = Command {
+pub(crate) static VLINKS: ShardCommand = Command {
     spec: Spec {
         name: "vlinks",
         summary: "Returns an element's neighbours on each level of the graph.",
@@ -134,7 +134,7 @@ fn vlinks(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     Ok(())
 }
 
-pub static VINFO: ShardCommand =
+pub(crate) static VINFO: ShardCommand =
     Command { spec: Spec { name: "vinfo", summary: "Describes a vector set.", arity: 2, args: &[KEY], ..FAST }, run: vinfo };
 
 fn vinfo(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
@@ -163,7 +163,7 @@ fn vinfo(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     Ok(())
 }
 
-pub static VRANDMEMBER: ShardCommand = Command {
+pub(crate) static VRANDMEMBER: ShardCommand = Command {
     spec: Spec {
         name: "vrandmember",
         summary: "Returns random elements of a vector set.",
@@ -225,7 +225,7 @@ fn shuffled(size: u64, mut random: Random) -> impl Iterator<Item = u64> {
     })
 }
 
-pub static VRANGE: ShardCommand = Command {
+pub(crate) static VRANGE: ShardCommand = Command {
     spec: Spec {
         name: "vrange",
         summary: "Returns the elements of a vector set in a lexicographical range.",

@@ -18,7 +18,7 @@ const DEFAULT_COUNT: usize = 10;
 const DEFAULT_EF: usize = 100;
 const DEFAULT_FILTER_EF_PER_HIT: usize = 100;
 
-pub static VSIM: ShardCommand = Command {
+pub(crate) static VSIM: ShardCommand = Command {
     spec: Spec {
         name: "vsim",
         summary: "Returns the elements of a vector set that are most similar to a vector or an element.",

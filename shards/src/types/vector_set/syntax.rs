@@ -9,7 +9,7 @@ use crate::reply::Reply;
 use kvvector::set::{Projection, floats};
 use std::ops::RangeInclusive;
 
-pub const READING: Spec = Spec {
+pub(crate) const READING: Spec = Spec {
     group: Group::Extension(&IDENTITY),
     since: "8.0.0",
     flags: Flags::READONLY.with(Flags::MODULE),
@@ -17,29 +17,29 @@ pub const READING: Spec = Spec {
     ..Spec::DEFAULT
 };
 
-pub const KEY: Arg = Arg::new("key", ArgKind::Key(0));
-pub const ELEMENT: Arg = Arg::new("element", ArgKind::String);
-pub const FP32: Arg = Arg::new("blob", ArgKind::String).token("FP32");
-pub const VALUES: Arg = Arg::new(
+pub(crate) const KEY: Arg = Arg::new("key", ArgKind::Key(0));
+pub(crate) const ELEMENT: Arg = Arg::new("element", ArgKind::String);
+pub(crate) const FP32: Arg = Arg::new("blob", ArgKind::String).token("FP32");
+pub(crate) const VALUES: Arg = Arg::new(
     "values",
     ArgKind::Block(&[Arg::new("num", ArgKind::Integer), Arg::new("value", ArgKind::Double).flags(ArgFlags::MULTIPLE)]),
 )
 .token("VALUES");
 
-pub const INVALID_VECTOR: Error = Error::Text("ERR invalid vector specification");
+pub(crate) const INVALID_VECTOR: Error = Error::Text("ERR invalid vector specification");
 /// Redis's bounds.
 const EFS: RangeInclusive<usize> = 1..=1_000_000;
 
-pub fn parse_within(word: &[u8], bounds: RangeInclusive<usize>) -> Option<usize> {
+pub(crate) fn parse_within(word: &[u8], bounds: RangeInclusive<usize>) -> Option<usize> {
     usize::try_from(parse_i64(word)?).ok().filter(|number| bounds.contains(number))
 }
 
-pub fn parse_ef(word: &[u8]) -> Result<usize, Error> {
+pub(crate) fn parse_ef(word: &[u8]) -> Result<usize, Error> {
     parse_within(word, EFS).ok_or(Error::Text("ERR invalid EF"))
 }
 
 /// Reads `FP32 blob` or `VALUES count value …`, and returns the arguments behind it too.
-pub fn parse_vector(a: Args<'_>) -> Option<(Vec<f32>, Args<'_>)> {
+pub(crate) fn parse_vector(a: Args<'_>) -> Option<(Vec<f32>, Args<'_>)> {
     let first = a.get(1)?;
     if a.is(0, "fp32") {
         return (first.len().is_multiple_of(4) && DIMS.contains(&(first.len() / 4))).then(|| (floats(first), a.from(2)));
@@ -48,7 +48,7 @@ pub fn parse_vector(a: Args<'_>) -> Option<(Vec<f32>, Args<'_>)> {
     Some(((2..end).map(|at| Some(parse_f64(a.get(at)?)? as f32)).collect::<Option<_>>()?, a.from(end)))
 }
 
-pub fn project(projection: &Projection, components: &[f32]) -> Result<Vec<f32>, Error> {
+pub(crate) fn project(projection: &Projection, components: &[f32]) -> Result<Vec<f32>, Error> {
     match (components.len(), projection.input_dim()) {
         (got, dim) if got == dim => Ok(projection.apply(components)),
         (got, dim) => {
@@ -57,21 +57,21 @@ pub fn project(projection: &Projection, components: &[f32]) -> Result<Vec<f32>, 
     }
 }
 
-pub fn wrong_dim(got: usize, dim: usize) -> Error {
+pub(crate) fn wrong_dim(got: usize, dim: usize) -> Error {
     Error::Owned(format!("ERR Vector dimension mismatch - got {got} but set has {dim}"))
 }
 
 /// Redis names these commands in upper case.
-pub fn wrong_arity(a: Args<'_>) -> Error {
+pub(crate) fn wrong_arity(a: Args<'_>) -> Error {
     Error::wrong_arity(&String::from_utf8_lossy(a.at(0)).to_uppercase())
 }
 
 /// The similarity of a cosine distance: 1 for the same direction, 0 for the opposite.
-pub fn score(distance: f32) -> f64 {
+pub(crate) fn score(distance: f32) -> f64 {
     1.0 - f64::from(distance) / 2.0
 }
 
-pub fn bulk_or_null(r: &mut Reply<'_>, text: Option<&[u8]>) {
+pub(crate) fn bulk_or_null(r: &mut Reply<'_>, text: Option<&[u8]>) {
     match text {
         Some(text) => r.bulk(text),
         None => r.null(),

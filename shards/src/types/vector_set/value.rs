@@ -7,25 +7,25 @@ use kvvector::set::{Projection, Set, Shape, Vector};
 use std::ops::{Range, RangeInclusive};
 
 /// Redis's bounds.
-pub const DIMS: RangeInclusive<usize> = 1..=65_536;
-pub const MS: RangeInclusive<usize> = 4..=4096;
+pub(crate) const DIMS: RangeInclusive<usize> = 1..=65_536;
+pub(crate) const MS: RangeInclusive<usize> = 4..=4096;
 /// Nodes have 32 bits.
-pub const ELEMENTS_MAX: usize = u32::MAX as usize;
+pub(crate) const ELEMENTS_MAX: usize = u32::MAX as usize;
 
 #[derive(Clone)]
-pub struct VectorSet {
+pub(crate) struct VectorSet {
     pub elements: Elements,
     pub vectors: Set,
     pub projection: Option<Projection>,
 }
 
 impl VectorSet {
-    pub fn new(shape: Shape, m: usize, projection: Option<Projection>) -> VectorSet {
+    pub(crate) fn new(shape: Shape, m: usize, projection: Option<Projection>) -> VectorSet {
         VectorSet { elements: Elements::default(), vectors: Set::new(shape, m), projection }
     }
 
     /// Adds or replaces an element, and returns whether it is new. Its old attributes stay unless there are new ones.
-    pub fn put(&mut self, name: &[u8], vector: &Vector, attributes: Option<&[u8]>, ef: usize) -> bool {
+    pub(crate) fn put(&mut self, name: &[u8], vector: &Vector, attributes: Option<&[u8]>, ef: usize) -> bool {
         let old = self.elements.find(name);
         let node = old.filter(|&node| self.vectors.vector(node) == *vector).unwrap_or_else(|| {
             let kept = old.map(|node| self.remove(node)).unwrap_or_default();
@@ -39,13 +39,13 @@ impl VectorSet {
     }
 
     /// Returns the element's attributes. The last element gets its node.
-    pub fn remove(&mut self, node: u32) -> Box<[u8]> {
+    pub(crate) fn remove(&mut self, node: u32) -> Box<[u8]> {
         self.vectors.swap_remove(node);
         self.elements.swap_remove(node)
     }
 
     /// Moves the blocks of one element, or after the last a part of the tree of names.
-    pub fn defragment_some(&mut self, from: Progress, mover: &mut Mover) -> Option<Progress> {
+    pub(crate) fn defragment_some(&mut self, from: Progress, mover: &mut Mover) -> Option<Progress> {
         if from.stage > 0 {
             return self.elements.by_name.defragment(from, mover);
         } else if from.index >= self.vectors.count() as u128 {
@@ -70,7 +70,7 @@ struct Element {
 }
 
 /// The names and attributes.
-pub struct Elements {
+pub(crate) struct Elements {
     by_node: Pages<Element>,
     by_name: BPlusTree<u32>,
     with_attributes: usize,
@@ -90,43 +90,43 @@ impl Clone for Elements {
 }
 
 impl Elements {
-    pub fn name(&self, node: u32) -> &[u8] {
+    pub(crate) fn name(&self, node: u32) -> &[u8] {
         &self.by_node.row(node)[0].name
     }
 
-    pub fn attributes(&self, node: u32) -> Option<&[u8]> {
+    pub(crate) fn attributes(&self, node: u32) -> Option<&[u8]> {
         Some(&*self.by_node.row(node)[0].attributes).filter(|text| !text.is_empty())
     }
 
     /// How many elements have attributes.
-    pub fn with_attributes(&self) -> usize {
+    pub(crate) fn with_attributes(&self) -> usize {
         self.with_attributes
     }
 
     /// The length of all names and attributes.
-    pub fn text_bytes(&self) -> usize {
+    pub(crate) fn text_bytes(&self) -> usize {
         self.text_bytes
     }
 
-    pub fn bytes(&self) -> usize {
+    pub(crate) fn bytes(&self) -> usize {
         self.by_node.bytes() + self.by_name.bytes() + self.text_bytes
     }
 
-    pub fn find(&self, name: &[u8]) -> Option<u32> {
+    pub(crate) fn find(&self, name: &[u8]) -> Option<u32> {
         self.by_name.get(self.by_name.find(|&node| self.name(node).cmp(name)).ok()?)
     }
 
     /// The rank of the first name for which `is_before` is false.
-    pub fn rank(&self, is_before: impl Fn(&[u8]) -> bool) -> usize {
+    pub(crate) fn rank(&self, is_before: impl Fn(&[u8]) -> bool) -> usize {
         self.by_name.partition_point(|&node| is_before(self.name(node)))
     }
 
-    pub fn names(&self, ranks: Range<usize>) -> impl Iterator<Item = &[u8]> {
+    pub(crate) fn names(&self, ranks: Range<usize>) -> impl Iterator<Item = &[u8]> {
         self.by_name.range(ranks).map(|node| self.name(node))
     }
 
     /// Returns the new node; `None` if the name exists.
-    pub fn push(&mut self, name: &[u8], attributes: Box<[u8]>) -> Option<u32> {
+    pub(crate) fn push(&mut self, name: &[u8], attributes: Box<[u8]>) -> Option<u32> {
         let node = self.by_name.len() as u32;
         self.by_name.insert(node, |&other, _| (*self.by_node.row(other)[0].name).cmp(name)).then_some(())?;
         self.by_node.get_mut(node).name = name.into();
@@ -135,7 +135,7 @@ impl Elements {
         Some(node)
     }
 
-    pub fn replace_attributes(&mut self, node: u32, new: Box<[u8]>) -> Box<[u8]> {
+    pub(crate) fn replace_attributes(&mut self, node: u32, new: Box<[u8]>) -> Box<[u8]> {
         let old = &mut self.by_node.get_mut(node).attributes;
         self.with_attributes = self.with_attributes + usize::from(old.is_empty()) - usize::from(new.is_empty());
         self.text_bytes = self.text_bytes + new.len() - old.len();
@@ -143,7 +143,7 @@ impl Elements {
     }
 
     /// Frees one element of a set that is no longer used.
-    pub fn free_last(&mut self) {
+    pub(crate) fn free_last(&mut self) {
         self.by_name.pop_last();
         self.discard(self.by_name.len() as u32);
     }

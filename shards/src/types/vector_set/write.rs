@@ -28,7 +28,7 @@ const QUANTIZATIONS: &[Arg] = &[
     Arg::new("bin", ArgKind::PureToken).token("BIN"),
 ];
 
-pub static VADD: ShardCommand = Command {
+pub(crate) static VADD: ShardCommand = Command {
     spec: Spec {
         name: "vadd",
         summary: "Adds an element to a vector set, or replaces its vector.",
@@ -153,7 +153,7 @@ impl<'a> Addition<'a> {
     }
 }
 
-pub static VREM: ShardCommand = Command {
+pub(crate) static VREM: ShardCommand = Command {
     spec: Spec { name: "vrem", summary: "Removes an element from a vector set.", arity: 3, args: &[KEY, ELEMENT], ..WRITING },
     run: vrem,
 };
@@ -162,7 +162,7 @@ fn vrem(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     change_element(x, a, r, |set, node| drop(set.remove(node)))
 }
 
-pub static VSETATTR: ShardCommand = Command {
+pub(crate) static VSETATTR: ShardCommand = Command {
     spec: Spec {
         name: "vsetattr",
         summary: "Sets or removes the attributes of an element of a vector set.",

@@ -8,9 +8,9 @@ use crate::defrag::Mover;
 use std::cmp::Ordering;
 
 /// Items a leaf holds: with 8-byte items and the length a leaf is 512 bytes, an exact size class of the allocator.
-pub const LEAF_MAX: usize = 63;
+pub(crate) const LEAF_MAX: usize = 63;
 /// Children an inner node holds: 1000 bytes with 8-byte items.
-pub const INNER_MAX: usize = 31;
+pub(crate) const INNER_MAX: usize = 31;
 
 /// A full node moves entries to a sibling only if at least one in this many of the sibling's slots is free. With fewer, the
 /// sibling would soon be full too.
@@ -24,26 +24,26 @@ const STRIDE: usize = 8;
 const _: () = assert!(LEAF_MAX / SHIFT_FRACTION >= 2 && INNER_MAX / SHIFT_FRACTION >= 2);
 const _: () = assert!(size_of::<Leaf<u64>>() <= 512 && size_of::<Inner<u64>>() <= 1024);
 
-pub struct Leaf<T> {
+pub(crate) struct Leaf<T> {
     items: [T; LEAF_MAX],
     len: u16,
 }
 
-pub struct Inner<T> {
+pub(crate) struct Inner<T> {
     firsts: [T; INNER_MAX],
     counts: [usize; INNER_MAX],
     children: [Option<Node<T>>; INNER_MAX],
     len: u16,
 }
 
-pub enum Node<T> {
+pub(crate) enum Node<T> {
     Leaf(Box<Leaf<T>>),
     Inner(Box<Inner<T>>),
 }
 
 /// How many nodes a tree has; kept by every function that makes or drops one.
 #[derive(Default, Debug, PartialEq, Eq)]
-pub struct Tally {
+pub(crate) struct Tally {
     pub leaves: usize,
     pub inners: usize,
 }
@@ -51,13 +51,13 @@ pub struct Tally {
 /// Where in a full subtree the new item belongs. When the subtree is split for an item at the edge of the tree, the node towards
 /// the middle stays full.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Edge {
+pub(crate) enum Edge {
     Start,
     Middle,
     End,
 }
 
-pub enum Inserted {
+pub(crate) enum Inserted {
     Done,
     /// The subtree has an item that compares equal. Nothing was changed.
     Exists,
@@ -70,18 +70,18 @@ impl<T: Copy> Leaf<T> {
         Leaf { items: [fill; LEAF_MAX], len: 0 }
     }
 
-    pub fn with(item: T) -> Self {
+    pub(crate) fn with(item: T) -> Self {
         Leaf { items: [item; LEAF_MAX], len: 1 }
     }
 
-    pub fn items(&self) -> &[T] {
+    pub(crate) fn items(&self) -> &[T] {
         &self.items[..self.len as usize]
     }
 
     /// The place of the item for which `probe` returns `Equal`, or where it would be inserted. Compares every eighth item, then
     /// those in between. These are more comparisons than a binary search needs, but they do not depend on each other, so that
     /// their cache misses overlap.
-    pub fn search(&self, probe: &impl Fn(&T) -> Ordering) -> Result<usize, usize> {
+    pub(crate) fn search(&self, probe: &impl Fn(&T) -> Ordering) -> Result<usize, usize> {
         let items = self.items();
         let before = |items: &[T]| items.iter().filter(|item| probe(item).is_lt()).count();
         let strides = items.chunks_exact(STRIDE).filter(|stride| probe(&stride[STRIDE - 1]).is_lt()).count();
@@ -143,7 +143,7 @@ impl<T: Copy> Inner<T> {
     }
 
     /// The node above a root that has become full.
-    pub fn above(root: Node<T>, count: usize) -> Self {
+    pub(crate) fn above(root: Node<T>, count: usize) -> Self {
         let mut inner = Inner::empty(root.first());
         inner.counts[0] = count;
         inner.children[0] = Some(root);
@@ -151,7 +151,7 @@ impl<T: Copy> Inner<T> {
         inner
     }
 
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.len as usize
     }
 
@@ -159,7 +159,7 @@ impl<T: Copy> Inner<T> {
         &self.counts[..self.len()]
     }
 
-    pub fn child(&self, i: usize) -> &Node<T> {
+    pub(crate) fn child(&self, i: usize) -> &Node<T> {
         self.children[i].as_ref().expect("children below len are present")
     }
 
@@ -167,19 +167,19 @@ impl<T: Copy> Inner<T> {
         self.children[i].as_mut().expect("children below len are present")
     }
 
-    pub fn take_only_child(&mut self) -> Node<T> {
+    pub(crate) fn take_only_child(&mut self) -> Node<T> {
         debug_assert!(self.len == 1);
         self.len = 0;
         self.children[0].take().expect("children below len are present")
     }
 
     /// The last child whose first item satisfies `before`; the first child if none does.
-    pub fn child_by(&self, before: impl Fn(&T) -> bool) -> usize {
+    pub(crate) fn child_by(&self, before: impl Fn(&T) -> bool) -> usize {
         self.firsts[1..self.len()].partition_point(before)
     }
 
     /// The child that holds the item of this rank, and the rank within it.
-    pub fn child_of_rank(&self, mut rank: usize) -> (usize, usize) {
+    pub(crate) fn child_of_rank(&self, mut rank: usize) -> (usize, usize) {
         let mut i = 0;
         while rank >= self.counts[i] {
             rank -= self.counts[i];
@@ -188,7 +188,7 @@ impl<T: Copy> Inner<T> {
         (i, rank)
     }
 
-    pub fn count_before(&self, i: usize) -> usize {
+    pub(crate) fn count_before(&self, i: usize) -> usize {
         self.counts[..i].iter().sum()
     }
 
@@ -409,7 +409,7 @@ impl<T: Copy> Inner<T> {
 
 impl<T: Copy> Node<T> {
     /// Entries, not items.
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         match self {
             Node::Leaf(leaf) => leaf.len as usize,
             Node::Inner(inner) => inner.len(),
@@ -417,7 +417,7 @@ impl<T: Copy> Node<T> {
     }
 
     /// The smallest item; the node must not be empty.
-    pub fn first(&self) -> T {
+    pub(crate) fn first(&self) -> T {
         match self {
             Node::Leaf(leaf) => leaf.items[0],
             Node::Inner(inner) => inner.firsts[0],
@@ -425,7 +425,7 @@ impl<T: Copy> Node<T> {
     }
 
     /// `probe` tells how an item of the tree compares with the new one.
-    pub fn insert(&mut self, item: T, probe: &impl Fn(&T) -> Ordering, tally: &mut Tally) -> Inserted {
+    pub(crate) fn insert(&mut self, item: T, probe: &impl Fn(&T) -> Ordering, tally: &mut Tally) -> Inserted {
         match self {
             Node::Leaf(leaf) => leaf.insert(item, probe),
             Node::Inner(inner) => inner.insert(item, probe, tally),
@@ -433,7 +433,7 @@ impl<T: Copy> Node<T> {
     }
 
     /// Removes `count` items from rank `start` on. Never compares, so `visit` may free what an item points to.
-    pub fn drain(&mut self, start: usize, count: usize, tally: &mut Tally, visit: &mut impl FnMut(T)) {
+    pub(crate) fn drain(&mut self, start: usize, count: usize, tally: &mut Tally, visit: &mut impl FnMut(T)) {
         match self {
             Node::Leaf(leaf) => leaf.drain(start, count, visit),
             Node::Inner(inner) => inner.drain(start, count, tally, visit),
@@ -442,7 +442,7 @@ impl<T: Copy> Node<T> {
 
     /// Replaces the item for which `probe` returns `Equal` by `item`, which must have the same place in the order. Returns the
     /// old item.
-    pub fn replace(&mut self, item: T, probe: &impl Fn(&T) -> Ordering) -> Option<T> {
+    pub(crate) fn replace(&mut self, item: T, probe: &impl Fn(&T) -> Ordering) -> Option<T> {
         match self {
             Node::Leaf(leaf) => {
                 let at = leaf.search(probe).ok()?;
@@ -453,7 +453,7 @@ impl<T: Copy> Node<T> {
     }
 
     /// Moves the nodes on the way to the item of this rank. Returns how many items its leaf has from that one on.
-    pub fn defragment(&mut self, rank: usize, mover: &mut Mover) -> usize {
+    pub(crate) fn defragment(&mut self, rank: usize, mover: &mut Mover) -> usize {
         match self {
             Node::Leaf(leaf) => usize::from(mover.boxed(leaf).len) - rank,
             Node::Inner(inner) => {
@@ -464,7 +464,7 @@ impl<T: Copy> Node<T> {
     }
 
     /// Empties up to `budget` leaves from the end; returns the number of items removed.
-    pub fn free_last_leaves(&mut self, budget: &mut usize, tally: &mut Tally) -> usize {
+    pub(crate) fn free_last_leaves(&mut self, budget: &mut usize, tally: &mut Tally) -> usize {
         match self {
             Node::Leaf(leaf) => {
                 *budget -= 1;
@@ -499,7 +499,7 @@ impl<T: Copy> Node<T> {
     }
 
     /// Checks the subtree, adds its nodes to `tally`, and returns its number of items and its height.
-    pub fn check(&self, compare: &impl Fn(&T, &T) -> Ordering, tally: &mut Tally) -> (usize, usize)
+    pub(crate) fn check(&self, compare: &impl Fn(&T, &T) -> Ordering, tally: &mut Tally) -> (usize, usize)
     where
         T: PartialEq,
     {
@@ -538,7 +538,7 @@ impl<T: Copy> Node<T> {
 }
 
 impl Tally {
-    pub fn forget<T>(&mut self, node: &Node<T>) {
+    pub(crate) fn forget<T>(&mut self, node: &Node<T>) {
         match node {
             Node::Leaf(_) => self.leaves -= 1,
             Node::Inner(_) => self.inners -= 1,

@@ -19,12 +19,12 @@ pub(super) struct Needle<'a> {
 }
 
 impl<'a> Needle<'a> {
-    pub fn new(value: &'a [u8]) -> Self {
+    pub(crate) fn new(value: &'a [u8]) -> Self {
         Needle { value: Encoded::new(value), bytes: Vec::new() }
     }
 
     /// False if the chunk does not have the value.
-    pub fn may_be_in(&mut self, chunk: &Chunk) -> bool {
+    pub(crate) fn may_be_in(&mut self, chunk: &Chunk) -> bool {
         if chunk.count() < RULED_OUT_MIN {
             return true;
         }

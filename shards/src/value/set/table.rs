@@ -14,7 +14,7 @@ use crate::value::member::{OwnedBlock, sample};
 use ahash::RandomState;
 
 /// Most candidates of [`SetTable::sieve`].
-pub const BATCH: usize = 64;
+pub(crate) const BATCH: usize = 64;
 /// Fewer members are likely to be in the cache after their first use, and searching twice in order to prefetch them would not pay.
 const UNCACHED_MIN: usize = 4096;
 const INLINE: u64 = 1;

@@ -22,12 +22,12 @@ const INT_MAX: f64 = 9_007_199_254_740_992.0;
 
 /// Where a member stands, and its score.
 #[derive(Clone, Copy)]
-pub struct Found {
+pub(crate) struct Found {
     pub pos: Pos,
     pub score: f64,
 }
 
-pub fn score_of(item: Item<'_>) -> f64 {
+pub(crate) fn score_of(item: Item<'_>) -> f64 {
     match item {
         Item::Int(int) => int as f64,
         Item::Bytes(&[a, b, c, d] | &[0, a, b, c, d]) => f64::from(f32::from_le_bytes([a, b, c, d])),
@@ -62,12 +62,12 @@ fn compare(item: Item<'_>, member: &[u8]) -> Ordering {
 }
 
 /// Members with their scores from the first on.
-pub fn pairs(packed: &Packed) -> Pairs<'_> {
+pub(crate) fn pairs(packed: &Packed) -> Pairs<'_> {
     Pairs(packed.iter())
 }
 
 #[derive(Clone)]
-pub struct Pairs<'a>(Iter<'a>);
+pub(crate) struct Pairs<'a>(Iter<'a>);
 
 impl<'a> Iterator for Pairs<'a> {
     type Item = (Item<'a>, f64);
@@ -79,19 +79,19 @@ impl<'a> Iterator for Pairs<'a> {
     }
 }
 
-pub fn find(packed: &Packed, member: &[u8]) -> Option<Found> {
+pub(crate) fn find(packed: &Packed, member: &[u8]) -> Option<Found> {
     let pos = packed.find(member, 2)?;
     let score = score_of(packed.at(packed.next(pos)?)?);
     Some(Found { pos, score })
 }
 
 /// The rank and score of a member.
-pub fn rank(packed: &Packed, member: &[u8]) -> Option<(usize, f64)> {
+pub(crate) fn rank(packed: &Packed, member: &[u8]) -> Option<(usize, f64)> {
     pairs(packed).enumerate().find(|(_, (item, _))| item.eq_bytes(member)).map(|(rank, (_, score))| (rank, score))
 }
 
 /// Adds a member that is not there. The caller has made sure that it fits.
-pub fn insert(packed: &mut Packed, member: &[u8], score: f64) {
+pub(crate) fn insert(packed: &mut Packed, member: &[u8], score: f64) {
     let before = |&(item, other): &(Item<'_>, f64)| other < score || (other == score && compare(item, member).is_lt());
     let rank = pairs(packed).take_while(before).count();
     let pos = packed.seek(2 * rank).unwrap_or_else(|| packed.end());
@@ -100,7 +100,7 @@ pub fn insert(packed: &mut Packed, member: &[u8], score: f64) {
 }
 
 /// Appends a member, which must be new and sort last; false if it does not fit.
-pub fn append(packed: &mut Packed, member: Item<'_>, score: f64) -> bool {
+pub(crate) fn append(packed: &mut Packed, member: Item<'_>, score: f64) -> bool {
     let pushed = match member {
         Item::Int(int) => packed.push_int(int),
         Item::Bytes(bytes) => packed.push(bytes),
@@ -108,22 +108,22 @@ pub fn append(packed: &mut Packed, member: Item<'_>, score: f64) -> bool {
     pushed && with_score(score, |bytes| packed.push(bytes))
 }
 
-pub fn remove(packed: &mut Packed, pos: Pos) {
+pub(crate) fn remove(packed: &mut Packed, pos: Pos) {
     packed.remove(pos, 2);
 }
 
-pub fn remove_ranks(packed: &mut Packed, ranks: Range<usize>) {
+pub(crate) fn remove_ranks(packed: &mut Packed, ranks: Range<usize>) {
     if let Some(pos) = packed.seek(2 * ranks.start) {
         packed.remove(pos, 2 * ranks.len());
     }
 }
 
-pub fn score_ranks(packed: &Packed, range: &ScoreRange) -> Range<usize> {
+pub(crate) fn score_ranks(packed: &Packed, range: &ScoreRange) -> Range<usize> {
     let start = pairs(packed).take_while(|&(_, score)| range.is_above(score)).count();
     start..start + pairs(packed).skip(start).take_while(|&(_, score)| !range.is_below(score)).count()
 }
 
-pub fn lex_ranks(packed: &Packed, range: &LexRange<'_>) -> Range<usize> {
+pub(crate) fn lex_ranks(packed: &Packed, range: &LexRange<'_>) -> Range<usize> {
     let above = |(item, _): &(Item<'_>, f64)| item.with_bytes(|member| range.is_above(member));
     let below = |(item, _): &(Item<'_>, f64)| item.with_bytes(|member| range.is_below(member));
     let start = pairs(packed).take_while(above).count();

@@ -21,7 +21,7 @@ const LEAF_ITEMS: usize = 64;
 const SEARCH_WORK: usize = 50;
 
 /// A sorted set's large form.
-pub struct Tree {
+pub(crate) struct Tree {
     /// Owns the blocks.
     table: PointerTable<OwnedScored>,
     /// Every item points to a block of `table`. An item is added after its block and removed before it.
@@ -118,7 +118,7 @@ fn take_out_of_order(order: &mut BPlusTree<Ranked>, block: Scored<'_>) {
 }
 
 /// Blocks by rank, from either end.
-pub struct Ranks<'a>(bptree::Range<'a, Ranked>);
+pub(crate) struct Ranks<'a>(bptree::Range<'a, Ranked>);
 
 impl<'a> Iterator for Ranks<'a> {
     type Item = Scored<'a>;
@@ -140,16 +140,16 @@ impl DoubleEndedIterator for Ranks<'_> {
 
 impl Tree {
     /// Without members, but with a table for `len` of them.
-    pub fn with_capacity(len: usize, hasher: RandomState) -> Self {
+    pub(crate) fn with_capacity(len: usize, hasher: RandomState) -> Self {
         Tree { table: PointerTable::with_capacity(len), order: BPlusTree::new(), hasher, block_bytes: 0 }
     }
 
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.order.len()
     }
 
     /// Heap bytes of everything.
-    pub fn bytes(&self) -> usize {
+    pub(crate) fn bytes(&self) -> usize {
         size_of::<Tree>() + self.table.bytes() + self.order.bytes() + self.block_bytes
     }
 
@@ -163,14 +163,14 @@ impl Tree {
         self.table.get(self.place(member), |block| block.member() == member)
     }
 
-    pub fn score(&self, member: &[u8]) -> Option<f64> {
+    pub(crate) fn score(&self, member: &[u8]) -> Option<f64> {
         self.find(member).map(Scored::score)
     }
 
     /// Changes the score of a member. `change` returns the new score for the present one, or `None` to keep it. If the set does
     /// not have the member the error is its place, with which [`Tree::insert`] can add it.
     #[inline]
-    pub fn update(&mut self, member: &[u8], change: impl FnOnce(f64) -> Option<f64>) -> Result<(), Place> {
+    pub(crate) fn update(&mut self, member: &[u8], change: impl FnOnce(f64) -> Option<f64>) -> Result<(), Place> {
         let place = self.place(member);
         let Some(block) = self.table.get(place, |block| block.member() == member) else { return Err(place) };
         let Some(score) = change(block.score()) else { return Ok(()) };
@@ -193,14 +193,14 @@ impl Tree {
     }
 
     /// Adds a new member. `place` must come from [`Tree::update`].
-    pub fn insert(&mut self, place: Place, member: &[u8], score: f64) {
+    pub(crate) fn insert(&mut self, place: Place, member: &[u8], score: f64) {
         let item = self.put_in_table(place, member, score);
         // SAFETY: the item points to the block that has just come into the table.
         unsafe { put_in_order(&mut self.order, item, score, member) };
     }
 
     /// Adds a new member that comes after all others in the order.
-    pub fn push_last(&mut self, member: &[u8], score: f64) {
+    pub(crate) fn push_last(&mut self, member: &[u8], score: f64) {
         let item = self.put_in_table(self.place(member), member, score);
         // SAFETY: an order's items point to live blocks, and so does this one.
         debug_assert!(self.order.last().is_none_or(|last| unsafe { last.compare(item.key(), score, member) }.is_lt()));
@@ -218,11 +218,11 @@ impl Tree {
         item
     }
 
-    pub fn add_new(&mut self, member: &[u8], score: f64) {
+    pub(crate) fn add_new(&mut self, member: &[u8], score: f64) {
         self.insert(self.place(member), member, score);
     }
 
-    pub fn remove(&mut self, member: &[u8]) -> Option<f64> {
+    pub(crate) fn remove(&mut self, member: &[u8]) -> Option<f64> {
         // If removing the item panics the block is leaked: the order may still point to it.
         let old = ManuallyDrop::new(self.table.remove(self.place(member), |block| block.member() == member)?);
         take_out_of_order(&mut self.order, old.block());
@@ -232,7 +232,7 @@ impl Tree {
     }
 
     /// Removes the members of these ranks.
-    pub fn remove_ranks(&mut self, ranks: Range<usize>) {
+    pub(crate) fn remove_ranks(&mut self, ranks: Range<usize>) {
         // The order is moved out of the tree while blocks are freed. If anything panics here, the tree is left without items that
         // point to freed blocks.
         let mut order = std::mem::take(&mut self.order);
@@ -246,22 +246,22 @@ impl Tree {
         self.order = order;
     }
 
-    pub fn rank(&self, member: &[u8]) -> Option<(usize, f64)> {
+    pub(crate) fn rank(&self, member: &[u8]) -> Option<(usize, f64)> {
         let block = self.find(member)?;
         // SAFETY: the order's items point to live blocks.
         let rank = self.order.find(unsafe { probe(block) }).ok()?;
         Some((rank, block.score()))
     }
 
-    pub fn ranks(&self, ranks: Range<usize>) -> Ranks<'_> {
+    pub(crate) fn ranks(&self, ranks: Range<usize>) -> Ranks<'_> {
         Ranks(self.order.range(ranks))
     }
 
-    pub fn by_rank(&self, rank: usize) -> Option<(&[u8], f64)> {
+    pub(crate) fn by_rank(&self, rank: usize) -> Option<(&[u8], f64)> {
         self.ranks(rank..rank + 1).next().map(|block| (block.member(), block.score()))
     }
 
-    pub fn score_ranks(&self, range: &ScoreRange) -> Range<usize> {
+    pub(crate) fn score_ranks(&self, range: &ScoreRange) -> Range<usize> {
         let (min, max) = (key_of(range.min), key_of(range.max));
         let start = self.score_rank(min, |score| range.is_above(score));
         let end = self.score_rank(max, |score| !range.is_below(score));
@@ -279,7 +279,7 @@ impl Tree {
         })
     }
 
-    pub fn lex_ranks(&self, range: &LexRange<'_>) -> Range<usize> {
+    pub(crate) fn lex_ranks(&self, range: &LexRange<'_>) -> Range<usize> {
         // SAFETY: the order's items point to live blocks.
         let rank = |holds: &dyn Fn(&[u8]) -> bool| self.order.partition_point(|item| holds(unsafe { item.block() }.member()));
         let start = rank(&|member| range.is_above(member));
@@ -287,22 +287,22 @@ impl Tree {
         start..end.max(start)
     }
 
-    pub fn random(&self, random: &mut Random) -> Option<(&[u8], f64)> {
+    pub(crate) fn random(&self, random: &mut Random) -> Option<(&[u8], f64)> {
         self.table.random(random).map(|block| (block.member(), block.score()))
     }
 
-    pub fn scan(&self, cursor: Cursor, want: usize, visit: &mut impl FnMut(&[u8], f64)) -> Option<Cursor> {
+    pub(crate) fn scan(&self, cursor: Cursor, want: usize, visit: &mut impl FnMut(&[u8], f64)) -> Option<Cursor> {
         self.table.scan(cursor, want, &mut |block| visit(block.member(), block.score()))
     }
 
     /// The table, for prefetching. [`KeyHasher::member`](crate::keyspace::KeyHasher::member) computes the places of members.
     #[inline]
-    pub fn table(&self) -> &Table {
+    pub(crate) fn table(&self) -> &Table {
         self.table.words()
     }
 
     /// Moves some of the blocks. Returns where to go on; `None` at the end.
-    pub fn defragment(&mut self, from: Progress, mover: &mut Mover) -> Option<Progress> {
+    pub(crate) fn defragment(&mut self, from: Progress, mover: &mut Mover) -> Option<Progress> {
         if from.stage > 0 {
             return self.order.defragment(from, mover);
         }
@@ -319,7 +319,7 @@ impl Tree {
     }
 
     /// Frees about `budget` members; true when nothing is left.
-    pub fn free_some(&mut self, budget: usize) -> bool {
+    pub(crate) fn free_some(&mut self, budget: usize) -> bool {
         if !self.order.is_empty() {
             self.order.free_some(budget / LEAF_ITEMS + 1);
             return false;
@@ -327,7 +327,7 @@ impl Tree {
         self.table.drain_some(budget, &mut drop)
     }
 
-    pub fn check_invariants(&self) {
+    pub(crate) fn check_invariants(&self) {
         // SAFETY: the order's items point to live blocks.
         self.order.check_invariants(|a, b| unsafe { probe(b.block()) }(a));
         self.table.check_invariants(&|block| self.place(block.member()).position);

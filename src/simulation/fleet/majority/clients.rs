@@ -20,7 +20,7 @@ const HURRIED_PAUSE_MAX: Duration = Duration::from_millis(10);
 const REDIRECTS_MAX: usize = 3;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Job {
+pub(crate) enum Job {
     Write,
     /// Only a primary answers, as the client does not send READONLY.
     ReadInCluster,
@@ -28,7 +28,7 @@ pub enum Job {
     ReadInGroup,
 }
 
-pub struct Client {
+pub(crate) struct Client {
     pub job: Job,
     /// The node to which the client returns after redirects.
     pub home: usize,
@@ -57,22 +57,22 @@ enum Sent {
 }
 
 impl Client {
-    pub fn new(job: Job, home: usize) -> Client {
+    pub(crate) fn new(job: Job, home: usize) -> Client {
         let connection = Connection::to(home);
         Client { job, home, rests: true, served: 0, hurries_until_served: 0, connection, sends_at: now(), pending: None }
     }
 
-    pub fn is_idle(&self) -> bool {
+    pub(crate) fn is_idle(&self) -> bool {
         self.pending.is_none()
     }
 
     /// Lets the client send now, and hardly pause after the next `commands` that succeed.
-    pub fn hurry(&mut self, commands: usize) {
+    pub(crate) fn hurry(&mut self, commands: usize) {
         self.sends_at = now();
         self.hurries_until_served = self.served + commands;
     }
 
-    pub fn act(&mut self, fleet: &mut Fleet, ledgers: &mut [Ledger]) -> Result<(), String> {
+    pub(crate) fn act(&mut self, fleet: &mut Fleet, ledgers: &mut [Ledger]) -> Result<(), String> {
         match self.connection.hear(fleet) {
             Heard::Nothing => {}
             Heard::Closed => {
@@ -185,7 +185,7 @@ impl Client {
 }
 
 /// The strings of these replies. A missing key counts as empty.
-pub fn values(replies: &[Vec<u8>]) -> Vec<&[u8]> {
+pub(crate) fn values(replies: &[Vec<u8>]) -> Vec<&[u8]> {
     replies.iter().map(|reply| workload::bulk(reply).unwrap_or_default()).collect()
 }
 

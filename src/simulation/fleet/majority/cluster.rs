@@ -43,7 +43,7 @@ struct Move {
     target: usize,
 }
 
-pub fn history(fleet: &mut Fleet) -> Result<(), String> {
+pub(crate) fn history(fleet: &mut Fleet) -> Result<(), String> {
     let mut cluster = Cluster::start(fleet)?;
     let tag = fleet.random.below(TAGS.len());
     let without_move = fleet.random.below(3);

@@ -8,10 +8,10 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 /// The length of a fault that only ends by [`Faults::heal`].
-pub const UNTIL_HEALED: Duration = Duration::from_secs(3600);
+pub(crate) const UNTIL_HEALED: Duration = Duration::from_secs(3600);
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Harm {
+pub(crate) enum Harm {
     Isolation,
     /// The node cannot reach some of the others.
     Partition,
@@ -26,7 +26,7 @@ pub enum Harm {
     EmptyRestart,
 }
 
-pub struct Faults {
+pub(crate) struct Faults {
     /// Members keep their votes over a crash: they have `appendfsync always`.
     pub is_durable: bool,
     /// The nodes that may have lost their votes since the group was last whole, and how many may do so.
@@ -41,7 +41,7 @@ pub struct Faults {
 }
 
 impl Faults {
-    pub fn new(size: usize, is_durable: bool) -> Faults {
+    pub(crate) fn new(size: usize, is_durable: bool) -> Faults {
         Faults {
             is_durable,
             voteless: BTreeSet::new(),
@@ -52,17 +52,17 @@ impl Faults {
         }
     }
 
-    pub fn are_over(&self) -> bool {
+    pub(crate) fn are_over(&self) -> bool {
         self.active.is_empty()
     }
 
     /// Records that the group is whole, so that other nodes may lose their votes.
-    pub fn restore_votes(&mut self) {
+    pub(crate) fn restore_votes(&mut self) {
         self.voteless.clear();
     }
 
     /// Harms a node for some `time`, unless it is down or would lose one vote too many.
-    pub fn strike(&mut self, fleet: &mut Fleet, victim: usize, harm: Harm, time: Duration) {
+    pub(crate) fn strike(&mut self, fleet: &mut Fleet, victim: usize, harm: Harm, time: Duration) {
         let Some(life) = fleet.hosts[victim].life() else { return };
         // A disk that fails during the start ends the process.
         if harm == Harm::FailingDisk && !life.has_begun() {
@@ -114,7 +114,7 @@ impl Faults {
     }
 
     /// Replaces all partitions by one between two sides. A node on neither side reaches both.
-    pub fn split(&mut self, fleet: &Fleet, side: &[usize], others: &[usize]) {
+    pub(crate) fn split(&mut self, fleet: &Fleet, side: &[usize], others: &[usize]) {
         self.cuts = side.iter().flat_map(|one| others.iter().map(|other| (*one, *other, now() + UNTIL_HEALED))).collect();
         self.apply_cuts(fleet);
     }
@@ -126,7 +126,7 @@ impl Faults {
     }
 
     /// Ends the faults that are `due` by then.
-    pub fn expire(&mut self, fleet: &mut Fleet, due: Duration) {
+    pub(crate) fn expire(&mut self, fleet: &mut Fleet, due: Duration) {
         if self.cuts.extract_if(.., |(.., until)| *until <= due).count() > 0 {
             self.apply_cuts(fleet);
         }
@@ -142,7 +142,7 @@ impl Faults {
     }
 
     /// Ends all faults. Returns the nodes whose disks have failed.
-    pub fn heal(&mut self, fleet: &mut Fleet) -> BTreeSet<usize> {
+    pub(crate) fn heal(&mut self, fleet: &mut Fleet) -> BTreeSet<usize> {
         self.expire(fleet, Duration::MAX);
         fleet.hosts.iter_mut().for_each(|host| host.resume());
         std::mem::take(&mut self.failed_disks)

@@ -80,7 +80,7 @@ struct Group {
     misled: BTreeSet<usize>,
 }
 
-pub fn history(fleet: &mut Fleet) -> Result<(), String> {
+pub(crate) fn history(fleet: &mut Fleet) -> Result<(), String> {
     use Scenario::*;
     let mut group = Group::start(fleet);
     group.await_whole(fleet)?;

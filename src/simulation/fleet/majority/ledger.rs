@@ -6,14 +6,14 @@
 
 use std::ops::Range;
 
-pub const KEYS: usize = 3;
+pub(crate) const KEYS: usize = 3;
 /// The bytes that a write appends: five digits and a comma.
 const ENTRY_BYTES: usize = 6;
 
 /// For each key, a number of entries.
-pub type Lengths = [usize; KEYS];
+pub(crate) type Lengths = [usize; KEYS];
 
-pub struct Ledger {
+pub(crate) struct Ledger {
     /// What the keys' names begin with.
     prefix: String,
     writes: Vec<Write>,
@@ -30,36 +30,36 @@ struct Write {
 }
 
 /// The text that a write appends.
-pub fn entry(write: usize) -> String {
+pub(crate) fn entry(write: usize) -> String {
     format!("{write:05},")
 }
 
 impl Ledger {
-    pub fn new(prefix: &str) -> Ledger {
+    pub(crate) fn new(prefix: &str) -> Ledger {
         Ledger { prefix: prefix.to_owned(), writes: Vec::new(), entries: Default::default() }
     }
 
-    pub fn name(&self, key: usize) -> String {
+    pub(crate) fn name(&self, key: usize) -> String {
         format!("{}{key}", self.prefix)
     }
 
     /// The keys as the arguments of a command.
-    pub fn names(&self, keys: Range<usize>) -> String {
+    pub(crate) fn names(&self, keys: Range<usize>) -> String {
         keys.map(|key| self.name(key)).collect::<Vec<_>>().join(" ")
     }
 
     /// The entries that a command must find if it is sent now.
-    pub fn floor(&self) -> Lengths {
+    pub(crate) fn floor(&self) -> Lengths {
         self.entries.each_ref().map(Vec::len)
     }
 
     /// Records that a write is sent, and returns its number.
-    pub fn begin(&mut self, keys: Range<usize>) -> usize {
+    pub(crate) fn begin(&mut self, keys: Range<usize>) -> usize {
         self.writes.push(Write { keys, floor: self.floor(), positions: [None; KEYS], is_refused: false });
         self.writes.len() - 1
     }
 
-    pub fn refuse(&mut self, write: usize) -> Result<(), String> {
+    pub(crate) fn refuse(&mut self, write: usize) -> Result<(), String> {
         self.writes[write].is_refused = true;
         match self.writes[write].positions.iter().position(Option::is_some) {
             Some(key) => Err(format!("write {write} is refused after it was read in {}", self.name(key))),
@@ -68,7 +68,7 @@ impl Ledger {
     }
 
     /// Checks and records the lengths that a write's APPENDs have returned.
-    pub fn acknowledge(&mut self, write: usize, lengths_bytes: &[usize]) -> Result<(), String> {
+    pub(crate) fn acknowledge(&mut self, write: usize, lengths_bytes: &[usize]) -> Result<(), String> {
         let keys = self.writes[write].keys.clone();
         if lengths_bytes.len() != keys.len() || lengths_bytes.iter().any(|bytes| *bytes == 0 || bytes % ENTRY_BYTES != 0) {
             return Err(format!("write {write} to {} returns the lengths {lengths_bytes:?}", self.names(keys)));
@@ -77,7 +77,7 @@ impl Ledger {
     }
 
     /// Checks and records the values that one command has read from a primary. `floor` is from when the command was sent.
-    pub fn observe(&mut self, keys: Range<usize>, floor: Lengths, values: &[&[u8]]) -> Result<(), String> {
+    pub(crate) fn observe(&mut self, keys: Range<usize>, floor: Lengths, values: &[&[u8]]) -> Result<(), String> {
         if values.len() != keys.len() {
             return Err(format!("{} values for {}", values.len(), self.names(keys)));
         }

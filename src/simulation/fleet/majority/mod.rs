@@ -5,9 +5,9 @@
 //! The harness learns roles and seats only from INFO ([`status`]), as an operator does.
 
 mod clients;
-pub mod cluster;
+pub(crate) mod cluster;
 mod faults;
-pub mod group;
+pub(crate) mod group;
 mod ledger;
 mod status;
 

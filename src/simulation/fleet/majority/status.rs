@@ -2,17 +2,17 @@
 
 use crate::simulation::fleet::port_of;
 
-pub const INFO: &str = "INFO replication";
+pub(crate) const INFO: &str = "INFO replication";
 
 #[derive(Debug)]
-pub struct Status {
+pub(crate) struct Status {
     pub node: usize,
     /// Without any fields if the node has not answered.
     info: String,
 }
 
 impl Status {
-    pub fn new(node: usize, reply: &[u8]) -> Status {
+    pub(crate) fn new(node: usize, reply: &[u8]) -> Status {
         Status { node, info: String::from_utf8_lossy(reply).replace("\r\n", " ") }
     }
 
@@ -20,41 +20,41 @@ impl Status {
         self.info.split(' ').find_map(|line| line.strip_prefix(name)?.strip_prefix(':')).unwrap_or_default()
     }
 
-    pub fn term(&self) -> Option<u64> {
+    pub(crate) fn term(&self) -> Option<u64> {
         self.field("kvcore_majority_term").parse().ok()
     }
 
-    pub fn leads(&self) -> bool {
+    pub(crate) fn leads(&self) -> bool {
         self.field("kvcore_majority_state") == "leader"
     }
 
-    pub fn is_voter(&self) -> bool {
+    pub(crate) fn is_voter(&self) -> bool {
         self.field("kvcore_majority_voter") == "1"
     }
 
     /// Whether the node was a primary from this status until a `later` one. To return to that role takes a new term.
-    pub fn is_primary_until(&self, later: &Status) -> bool {
+    pub(crate) fn is_primary_until(&self, later: &Status) -> bool {
         self.field("role") == "master" && later.field("role") == "master" && self.term() == later.term()
     }
 
-    pub fn follows(&self, node: usize) -> bool {
+    pub(crate) fn follows(&self, node: usize) -> bool {
         self.field("master_port").parse() == Ok(port_of(node))
     }
 
     /// Whether this node's roster has a seat for `node`.
-    pub fn seats(&self, node: usize) -> bool {
+    pub(crate) fn seats(&self, node: usize) -> bool {
         let port = format!(",port={},", port_of(node));
         self.info.split(' ').any(|line| line.starts_with("kvcore_member") && line.contains(&port))
     }
 }
 
 /// The leader with the highest term.
-pub fn leader(group: &[Status]) -> Option<&Status> {
+pub(crate) fn leader(group: &[Status]) -> Option<&Status> {
     group.iter().filter(|status| status.leads()).max_by_key(|status| status.term())
 }
 
 /// The members of a group that is whole, the leader first. Spares must follow the leader too.
-pub fn whole(group: &[Status], size: usize) -> Option<Vec<usize>> {
+pub(crate) fn whole(group: &[Status], size: usize) -> Option<Vec<usize>> {
     let leader = leader(group)?;
     let is_linked = |status: &Status| status.follows(leader.node) && status.field("master_link_status") == "up";
     let is_member = |status: &&Status| {

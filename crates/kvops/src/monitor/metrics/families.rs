@@ -8,14 +8,14 @@ use prometheus::proto::{Bucket, Counter, Gauge, Histogram, LabelPair, Metric, Me
 use std::collections::BTreeMap;
 
 /// Most label sets of one metric. More than there are commands.
-pub const SERIES_MAX: usize = 1024;
+pub(crate) const SERIES_MAX: usize = 1024;
 /// A longer label value is cut. A host name has at most 253.
 const LABEL_CHARS_MAX: usize = 256;
 
-pub type Labels<'a> = &'a [(&'static str, &'a str)];
+pub(crate) type Labels<'a> = &'a [(&'static str, &'a str)];
 
 #[derive(Default)]
-pub struct Families {
+pub(crate) struct Families {
     by_name: BTreeMap<String, Family>,
     /// Series beyond [`SERIES_MAX`].
     dropped: usize,
@@ -26,7 +26,7 @@ struct Family {
     series: BTreeMap<Vec<(&'static str, String)>, Sample>,
 }
 
-pub enum Sample {
+pub(crate) enum Sample {
     Gauge(f64),
     Counter(f64),
     /// The points are quantiles with their values.
@@ -35,7 +35,7 @@ pub enum Sample {
     Histogram(Distribution),
 }
 
-pub struct Distribution {
+pub(crate) struct Distribution {
     pub count: f64,
     pub sum: f64,
     pub points: Vec<(f64, f64)>,
@@ -43,17 +43,17 @@ pub struct Distribution {
 
 impl Families {
     /// Without a value there is no series.
-    pub fn gauge(&mut self, name: &str, help: &str, labels: Labels<'_>, value: impl Into<Option<f64>>) {
+    pub(crate) fn gauge(&mut self, name: &str, help: &str, labels: Labels<'_>, value: impl Into<Option<f64>>) {
         value.into().into_iter().for_each(|value| self.add(name, help, labels, Sample::Gauge(value)));
     }
 
     /// Without a value there is no series.
-    pub fn counter(&mut self, name: &str, help: &str, labels: Labels<'_>, value: impl Into<Option<f64>>) {
+    pub(crate) fn counter(&mut self, name: &str, help: &str, labels: Labels<'_>, value: impl Into<Option<f64>>) {
         value.into().into_iter().for_each(|value| self.add(name, help, labels, Sample::Counter(value)));
     }
 
     /// Counters with the same labels are added up. Of other samples the first stays.
-    pub fn add(&mut self, name: &str, help: &str, labels: Labels<'_>, sample: Sample) {
+    pub(crate) fn add(&mut self, name: &str, help: &str, labels: Labels<'_>, sample: Sample) {
         let new = || Family { help: help.to_owned(), series: BTreeMap::new() };
         let series = &mut self.by_name.entry(name.to_owned()).or_insert_with(new).series;
         let labels: Vec<_> = labels.iter().map(|(name, value)| (*name, value.chars().take(LABEL_CHARS_MAX).collect())).collect();
@@ -66,7 +66,7 @@ impl Families {
         }
     }
 
-    pub fn into_text(mut self) -> prometheus::Result<String> {
+    pub(crate) fn into_text(mut self) -> prometheus::Result<String> {
         let help = "Series that were left out, because their metric has too many.";
         self.gauge("kvcore_scrape_dropped_series", help, &[], self.dropped as f64);
         let mut text = String::new();
@@ -142,7 +142,7 @@ fn bucket((bound, count): (f64, f64)) -> Bucket {
 }
 
 /// 1 or 0.
-pub fn flag(is_set: bool) -> f64 {
+pub(crate) fn flag(is_set: bool) -> f64 {
     f64::from(u8::from(is_set))
 }
 

@@ -26,7 +26,7 @@ const COMMAND_LOGS: [(&str, &str); 3] = [
     ("large-reply", "redis_commandlog_large_reply_length"),
 ];
 
-pub async fn answer(node: &Node, mut clients: Clients) -> Result<Response, Refusal> {
+pub(crate) async fn answer(node: &Node, mut clients: Clients) -> Result<Response, Refusal> {
     let mut scrape = Scrape::default();
     scrape.node(&mut clients.node).await?;
     if node.connect_sentinel.is_some() {

@@ -1,7 +1,7 @@
 //! Which of INFO's plain fields redis_exporter has, and under which names. All names get the prefix `redis_`.
 
 /// Gauges that are named as their fields.
-pub const GAUGES: &[&str] = &[
+pub(crate) const GAUGES: &[&str] = &[
     "process_id",
     "uptime_in_seconds",
     "hz",
@@ -64,7 +64,7 @@ pub const GAUGES: &[&str] = &[
 ];
 
 /// Fields and their gauges.
-pub const RENAMED_GAUGES: &[(&str, &str)] = &[
+pub(crate) const RENAMED_GAUGES: &[(&str, &str)] = &[
     ("maxclients", "max_clients"),
     ("client_recent_max_input_buffer", "client_recent_max_input_buffer_bytes"),
     ("client_recent_max_output_buffer", "client_recent_max_output_buffer_bytes"),
@@ -120,7 +120,7 @@ pub const RENAMED_GAUGES: &[(&str, &str)] = &[
 ];
 
 /// Fields and their counters.
-pub const COUNTERS: &[(&str, &str)] = &[
+pub(crate) const COUNTERS: &[(&str, &str)] = &[
     ("used_cpu_sys", "cpu_sys_seconds_total"),
     ("used_cpu_user", "cpu_user_seconds_total"),
     ("used_cpu_sys_children", "cpu_sys_children_seconds_total"),

@@ -64,7 +64,7 @@ const OF_MEMBERS: &[Row] = &[
     ("lag_bytes", "kvcore_member_lag_bytes", "Bytes of the stream by which a member is behind."),
 ];
 
-pub fn info(out: &mut Families, info: &Fields<'_>) {
+pub(crate) fn info(out: &mut Families, info: &Fields<'_>) {
     let labels = [("version", info.text("kvcore_version")), ("io_backend", info.text("multiplexing_api"))];
     out.gauge("kvcore_build_info", "Describes the program by labels.", &labels, 1.0);
     rows(out, OF_NODE, &[], info);

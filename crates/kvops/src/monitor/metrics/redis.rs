@@ -6,7 +6,7 @@ use crate::client::Value;
 use crate::info::{Fields, number};
 
 /// The directives that are shown, and their gauges. A scrape reads only these and [`OTHER_DIRECTIVES`], and so no password.
-pub const DIRECTIVES: &[(&str, &str)] = &[
+pub(crate) const DIRECTIVES: &[(&str, &str)] = &[
     ("io-threads", "redis_config_io_threads"),
     ("maxclients", "redis_config_maxclients"),
     ("maxmemory", "redis_config_maxmemory"),
@@ -18,7 +18,7 @@ pub const DIRECTIVES: &[(&str, &str)] = &[
     ("commandlog-reply-larger-than", "redis_commandlog_reply_larger_than"),
     ("commandlog-large-reply-max-len", "redis_commandlog_large_reply_max_len"),
 ];
-pub const OTHER_DIRECTIVES: [&str; 2] = ["databases", "client-output-buffer-limit"];
+pub(crate) const OTHER_DIRECTIVES: [&str; 2] = ["databases", "client-output-buffer-limit"];
 
 /// Most of `latency-tracking-info-percentiles` that are shown.
 const PERCENTILES_MAX: usize = 16;
@@ -26,7 +26,7 @@ const PERCENTILES_MAX: usize = 16;
 const DATABASES_DEFAULT: usize = 16;
 
 /// All that follows from INFO alone.
-pub fn info(out: &mut Families, info: &Fields<'_>) {
+pub(crate) fn info(out: &mut Families, info: &Fields<'_>) {
     for (field, name) in names::GAUGES.iter().map(|field| (*field, *field)).chain(names::RENAMED_GAUGES.iter().copied()) {
         out.gauge(&format!("redis_{name}"), &format!("INFO's {field}."), &[], info.number(field));
     }
@@ -99,7 +99,7 @@ fn commands(out: &mut Families, info: &Fields<'_>) {
 }
 
 /// The databases with keys, and then the empty ones, as far as there is room.
-pub fn databases(out: &mut Families, info: &Fields<'_>, config: &Fields<'_>) {
+pub(crate) fn databases(out: &mut Families, info: &Fields<'_>, config: &Fields<'_>) {
     let configured = config.number("databases").map_or(DATABASES_DEFAULT, |count| count as usize);
     let count = if info.text("cluster_enabled") == "1" { 1 } else { configured };
     let used: Vec<_> = info.numbered("db").into_iter().map(|(number, facts)| (format!("db{number}"), facts)).collect();
@@ -120,7 +120,7 @@ pub fn databases(out: &mut Families, info: &Fields<'_>, config: &Fields<'_>) {
     }
 }
 
-pub fn config(out: &mut Families, config: &Fields<'_>) {
+pub(crate) fn config(out: &mut Families, config: &Fields<'_>) {
     for (directive, name) in DIRECTIVES {
         out.gauge(name, &format!("The directive {directive}."), &[], config.number(directive));
     }
@@ -136,7 +136,7 @@ pub fn config(out: &mut Families, config: &Fields<'_>) {
 }
 
 /// From CLUSTER INFO.
-pub fn cluster(out: &mut Families, reply: &Value) {
+pub(crate) fn cluster(out: &mut Families, reply: &Value) {
     for (field, value) in Fields::of_lines(&reply.text()).prefixed("cluster_") {
         let name = match field {
             "stats_messages_sent" => "messages_sent_total".to_owned(),
@@ -148,7 +148,7 @@ pub fn cluster(out: &mut Families, reply: &Value) {
 }
 
 /// From SLOWLOG GET 1.
-pub fn last_slow_command(out: &mut Families, reply: &Value) {
+pub(crate) fn last_slow_command(out: &mut Families, reply: &Value) {
     let Value::Array(entries) = reply else { return };
     let part = |index| entries.first().and_then(|entry| item(entry, index)).unwrap_or_default();
     out.gauge("redis_slowlog_last_id", "Id of the slow log's newest entry.", &[], part(0));
@@ -156,7 +156,7 @@ pub fn last_slow_command(out: &mut Families, reply: &Value) {
 }
 
 /// From LATENCY LATEST.
-pub fn latency_spikes(out: &mut Families, reply: &Value) {
+pub(crate) fn latency_spikes(out: &mut Families, reply: &Value) {
     for event in reply.items() {
         let name = event.items().first().map(Value::text).unwrap_or_default();
         let (labels, seconds) = ([("event_name", &*name)], item(event, 2).map(|ms| ms / 1e3));
@@ -166,7 +166,7 @@ pub fn latency_spikes(out: &mut Families, reply: &Value) {
 }
 
 /// From LATENCY HISTOGRAM.
-pub fn latency_histograms(out: &mut Families, info: &Fields<'_>, reply: &Value) {
+pub(crate) fn latency_histograms(out: &mut Families, info: &Fields<'_>, reply: &Value) {
     for (command, details) in reply.pairs() {
         let command = command.text();
         let (Some(count), Some(buckets)) = (details.field("calls").and_then(integer), details.field("histogram_usec")) else {
@@ -179,7 +179,7 @@ pub fn latency_histograms(out: &mut Families, info: &Fields<'_>, reply: &Value) 
     }
 }
 
-pub fn integer(reply: &Value) -> Option<f64> {
+pub(crate) fn integer(reply: &Value) -> Option<f64> {
     if let Value::Integer(value) = reply { Some(*value as f64) } else { None }
 }
 

@@ -18,7 +18,7 @@ const OF_PRIMARIES: [(&str, &str, f64); 6] = [
     ("last-ok-ping-reply", "last_ok_ping_reply_seconds", 1e3),
 ];
 
-pub async fn ask(scrape: &mut Scrape, client: &mut Client, info: &Fields<'_>) -> io::Result<()> {
+pub(crate) async fn ask(scrape: &mut Scrape, client: &mut Client, info: &Fields<'_>) -> io::Result<()> {
     from_info(&mut scrape.out, info);
     client.queue(&["SENTINEL", "MASTERS"]);
     let primaries = scrape.reply(client, "sentinel|masters").await?;

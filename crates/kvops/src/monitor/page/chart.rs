@@ -10,7 +10,7 @@ const WIDTH: u32 = 999;
 const HEIGHT: u32 = 400;
 
 /// A filled line from 0 up to `top`. `label` says in words what it shows.
-pub fn chart(runs: &[Run], top: f64, label: &str) -> Markup {
+pub(crate) fn chart(runs: &[Run], top: f64, label: &str) -> Markup {
     let mut drawing = String::new();
     if draw(&mut drawing, runs, top).is_err() {
         drawing.clear();
@@ -23,7 +23,7 @@ pub fn chart(runs: &[Run], top: f64, label: &str) -> Markup {
     }
 }
 
-pub fn peak(runs: &[Run]) -> f64 {
+pub(crate) fn peak(runs: &[Run]) -> f64 {
     runs.iter().flatten().map(|(_, value)| *value).fold(0.0, f64::max)
 }
 

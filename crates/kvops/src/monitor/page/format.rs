@@ -4,22 +4,22 @@
 const TEXT_CHARS_MAX: usize = 200;
 
 /// A whole number with separators: 1,234,567.
-pub fn whole(number: f64) -> String {
+pub(crate) fn whole(number: f64) -> String {
     let digits = (number as u64).to_string();
     let groups: Vec<_> = digits.as_bytes().rchunks(3).rev().map(String::from_utf8_lossy).collect();
     groups.join(",")
 }
 
 /// "1 key", "2 keys".
-pub fn counted(number: f64, noun: &str) -> String {
+pub(crate) fn counted(number: f64, noun: &str) -> String {
     format!("{} {noun}{}", whole(number), if number == 1.0 { "" } else { "s" })
 }
 
-pub fn bytes(number: f64) -> String {
+pub(crate) fn bytes(number: f64) -> String {
     scaled(number, 1024.0, &["B", "KiB", "MiB", "GiB", "TiB"])
 }
 
-pub fn micros(number: f64) -> String {
+pub(crate) fn micros(number: f64) -> String {
     if number < 10.0 { format!("{number:.1}\u{a0}µs") } else { scaled(number, 1000.0, &["µs", "ms", "s"]) }
 }
 
@@ -33,7 +33,7 @@ fn scaled(number: f64, step: f64, units: &[&str]) -> String {
     format!("{number:.decimals$}\u{a0}{}", units[unit])
 }
 
-pub fn seconds(number: f64) -> String {
+pub(crate) fn seconds(number: f64) -> String {
     match number as u64 {
         seconds @ ..120 => format!("{seconds}\u{a0}s"),
         seconds @ ..7200 => format!("{}\u{a0}min", seconds / 60),
@@ -43,20 +43,20 @@ pub fn seconds(number: f64) -> String {
 }
 
 /// `part` of `all`, from 0 to 1.
-pub fn share(part: f64, all: f64) -> f64 {
+pub(crate) fn share(part: f64, all: f64) -> f64 {
     if all > 0.0 { (part / all).clamp(0.0, 1.0) } else { 0.0 }
 }
 
-pub fn percent(share: f64) -> String {
+pub(crate) fn percent(share: f64) -> String {
     format!("{:.0}%", 100.0 * share)
 }
 
-pub fn address(host: &str, port: &str) -> String {
+pub(crate) fn address(host: &str, port: &str) -> String {
     text(&if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") })
 }
 
 /// Text that a client or a peer has chosen, cut short. Control characters and those that change the direction of writing are spelt out.
-pub fn text(foreign: &str) -> String {
+pub(crate) fn text(foreign: &str) -> String {
     let mut shown = String::new();
     for (index, character) in foreign.chars().enumerate() {
         if index == TEXT_CHARS_MAX {

@@ -14,14 +14,14 @@ const STEP_MIN: Duration = Duration::from_millis(800);
 const STEP_MAX: Duration = Duration::from_secs(10);
 
 #[derive(Default)]
-pub struct History {
+pub(crate) struct History {
     /// The oldest is first.
     samples: VecDeque<Sample>,
     /// The CPU time of each core at the latest sample.
     cpu_micros: Vec<f64>,
 }
 
-pub struct Sample {
+pub(crate) struct Sample {
     at: Instant,
     pub commands_per_second: f64,
     pub memory_bytes: f64,
@@ -32,11 +32,11 @@ pub struct Sample {
 }
 
 /// Points of a line without gaps: a place in the span from 0 to 1, and a value.
-pub type Run = Vec<(f64, f64)>;
+pub(crate) type Run = Vec<(f64, f64)>;
 
 impl Sample {
     /// Without loads, which take two samples.
-    pub fn of(info: &Fields<'_>, now: Instant) -> Sample {
+    pub(crate) fn of(info: &Fields<'_>, now: Instant) -> Sample {
         let kibibytes = info.amount("instantaneous_input_kbps") + info.amount("instantaneous_output_kbps");
         Sample {
             at: now,
@@ -50,7 +50,7 @@ impl Sample {
 }
 
 impl History {
-    pub fn record(&mut self, info: &Fields<'_>, now: Instant) {
+    pub(crate) fn record(&mut self, info: &Fields<'_>, now: Instant) {
         let step = self.samples.back().map(|latest| now - latest.at);
         if step.is_some_and(|step| step < STEP_MIN) {
             return;
@@ -66,11 +66,11 @@ impl History {
     }
 
     /// The time from the left edge of a chart to its right edge.
-    pub fn span(&self) -> Duration {
+    pub(crate) fn span(&self) -> Duration {
         self.samples.front().zip(self.samples.back()).map_or(SPAN_MIN, |(first, last)| (last.at - first.at).max(SPAN_MIN))
     }
 
-    pub fn runs(&self, value: impl Fn(&Sample) -> Option<f64>) -> Vec<Run> {
+    pub(crate) fn runs(&self, value: impl Fn(&Sample) -> Option<f64>) -> Vec<Run> {
         let Some(latest) = self.samples.back() else { return Vec::new() };
         let points: Vec<_> = self.samples.iter().filter_map(|sample| Some((latest.at - sample.at, value(sample)?))).collect();
         let place = |&(age, value): &(Duration, f64)| (1.0 - age.div_duration_f64(self.span()), value);
@@ -78,7 +78,7 @@ impl History {
     }
 
     /// A core's mean load in up to `samples` of the latest samples. `None`: it has not been measured since the last gap.
-    pub fn load(&self, core: usize, samples: usize) -> Option<f64> {
+    pub(crate) fn load(&self, core: usize, samples: usize) -> Option<f64> {
         let loads: Vec<f64> =
             self.samples.iter().rev().take(samples).map_while(|sample| sample.loads.get(core).copied()).collect();
         (!loads.is_empty()).then(|| loads.iter().sum::<f64>() / loads.len() as f64)

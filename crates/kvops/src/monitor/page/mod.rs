@@ -44,7 +44,7 @@ enum Occasion {
     Update(Shown),
 }
 
-pub async fn document(node: &Node, caller: Caller, headers: &HeaderMap) -> Result<Response, Refusal> {
+pub(crate) async fn document(node: &Node, caller: Caller, headers: &HeaderMap) -> Result<Response, Refusal> {
     let parts = parts(node, caller, headers, Occasion::Load).await?;
     let page = html! {
         (DOCTYPE)
@@ -73,20 +73,20 @@ pub async fn document(node: &Node, caller: Caller, headers: &HeaderMap) -> Resul
 }
 
 /// The contents of `main`. Keys and values are sent only with `keys=yes`.
-pub async fn update(node: &Node, caller: Caller, headers: &HeaderMap, query: &str) -> Result<Response, Refusal> {
+pub(crate) async fn update(node: &Node, caller: Caller, headers: &HeaderMap, query: &str) -> Result<Response, Refusal> {
     let shown = if query.split('&').any(|pair| pair == "keys=yes") { Shown::WithKeys } else { Shown::WithoutKeys };
     Ok(response(HTML, parts(node, caller, headers, Occasion::Update(shown)).await?.into_string()))
 }
 
-pub fn style() -> Response {
+pub(crate) fn style() -> Response {
     response("text/css; charset=utf-8", include_str!("assets/style.css"))
 }
 
-pub fn script() -> Response {
+pub(crate) fn script() -> Response {
     response("text/javascript; charset=utf-8", include_str!("assets/refresh.js"))
 }
 
-pub fn icon() -> Response {
+pub(crate) fn icon() -> Response {
     response("image/svg+xml", include_str!("assets/icon.svg"))
 }
 

@@ -9,7 +9,7 @@ use std::collections::HashSet;
 const FINDINGS_MAX: usize = 6;
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub enum Level {
+pub(crate) enum Level {
     Good,
     Notice,
     Warning,
@@ -17,7 +17,7 @@ pub enum Level {
 }
 
 #[derive(Clone)]
-pub struct Finding {
+pub(crate) struct Finding {
     level: Level,
     /// Screen readers announce each change of it, so figures belong in `detail`.
     title: String,
@@ -26,7 +26,7 @@ pub struct Finding {
 
 impl Level {
     /// The style sheet gives each class a sign as well as a colour.
-    pub fn class(self) -> &'static str {
+    pub(crate) fn class(self) -> &'static str {
         match self {
             Level::Good => "good",
             Level::Notice => "notice",
@@ -37,13 +37,13 @@ impl Level {
 }
 
 impl Finding {
-    pub fn new(level: Level, title: impl AsRef<str>, detail: impl AsRef<str>) -> Finding {
+    pub(crate) fn new(level: Level, title: impl AsRef<str>, detail: impl AsRef<str>) -> Finding {
         Finding { level, title: format::text(title.as_ref()), detail: format::text(detail.as_ref()) }
     }
 }
 
 /// `facts`: what kind of node this is, in a few words each. Of findings with one title, the first is shown.
-pub fn render(mut findings: Vec<Finding>, facts: &[String]) -> Markup {
+pub(crate) fn render(mut findings: Vec<Finding>, facts: &[String]) -> Markup {
     let mut titles = HashSet::new();
     findings.retain(|finding| titles.insert(finding.title.clone()));
     findings.sort_by_key(|finding| Reverse(finding.level));

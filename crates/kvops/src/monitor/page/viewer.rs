@@ -26,7 +26,7 @@ thread_local! {
 
 /// Requests with the same credentials may overlap: no borrow lasts over an await.
 #[derive(Default)]
-pub struct Viewer {
+pub(crate) struct Viewer {
     pub history: RefCell<History>,
     /// By command and subcommand: when it was refused, and the error.
     refusals: RefCell<HashMap<String, (Instant, String)>>,
@@ -34,14 +34,14 @@ pub struct Viewer {
     panels: RefCell<HashMap<&'static str, (Instant, Panel)>>,
 }
 
-pub enum Failure {
+pub(crate) enum Failure {
     Io(io::Error),
     /// The node's error.
     Refused(String),
 }
 
 impl Viewer {
-    pub fn of(headers: &HeaderMap) -> Rc<Viewer> {
+    pub(crate) fn of(headers: &HeaderMap) -> Rc<Viewer> {
         let key = HASHER.with(|hasher| hasher.hash_one(headers.get(AUTHORIZATION)));
         VIEWERS.with_borrow_mut(|viewers| {
             let known = viewers.iter().position(|(other, _)| *other == key).and_then(|index| viewers.remove(index));
@@ -54,12 +54,12 @@ impl Viewer {
         })
     }
 
-    pub fn forget_refusals(&self) {
+    pub(crate) fn forget_refusals(&self) {
         self.refusals.borrow_mut().clear();
     }
 
     /// Runs a command, unless the user has lately been told that it is forbidden or does not exist.
-    pub async fn ask(&self, client: &mut Client, words: &[&str]) -> Result<Value, Failure> {
+    pub(crate) async fn ask(&self, client: &mut Client, words: &[&str]) -> Result<Value, Failure> {
         let command = words[..words.len().min(2)].join(" ");
         if let Some((_, error)) = self.refusals.borrow().get(&command).filter(|(at, _)| at.elapsed() < REFUSAL_PAUSE) {
             return Err(Failure::Refused(error.clone()));
@@ -76,7 +76,7 @@ impl Viewer {
     }
 
     /// The panel that `make` has last made, unless that is `period` ago.
-    pub async fn cached(
+    pub(crate) async fn cached(
         &self,
         section: &'static str,
         period: Duration,

@@ -6,37 +6,37 @@ use maud::{Markup, html};
 
 /// The contents of a section, and what it adds to the verdict.
 #[derive(Clone, Default)]
-pub struct Panel {
+pub(crate) struct Panel {
     /// A few words beside the title.
     pub summary: String,
     pub body: Markup,
     pub findings: Vec<Finding>,
 }
 
-pub enum Column {
+pub(crate) enum Column {
     Text(&'static str),
     /// Aligned to the right.
     Number(&'static str),
 }
 
 impl Panel {
-    pub fn note(text: &str) -> Panel {
+    pub(crate) fn note(text: &str) -> Panel {
         Panel { body: note(text), ..Panel::default() }
     }
 
     /// In place of a section whose command the node has refused.
-    pub fn refused(error: &str) -> Panel {
+    pub(crate) fn refused(error: &str) -> Panel {
         let what = if error.starts_with("NOPERM") { "Your user may not see this." } else { "The node does not tell this now." };
         Panel { body: html! { p.note { (what) br; code { (format::text(error)) } } }, ..Panel::default() }
     }
 }
 
-pub fn note(text: &str) -> Markup {
+pub(crate) fn note(text: &str) -> Markup {
     html! { p.note { (text) } }
 }
 
 /// Where it is too wide, a table scrolls by itself, also by keyboard. `all`: how many rows there are, shown or not.
-pub fn table(label: &str, columns: &[Column], rows: impl IntoIterator<Item = Markup>, all: usize) -> Markup {
+pub(crate) fn table(label: &str, columns: &[Column], rows: impl IntoIterator<Item = Markup>, all: usize) -> Markup {
     let rows: Vec<_> = rows.into_iter().collect();
     html! {
         div.scroll tabindex="0" role="group" aria-label=(label) {
@@ -54,25 +54,25 @@ pub fn table(label: &str, columns: &[Column], rows: impl IntoIterator<Item = Mar
     }
 }
 
-pub fn left_out(shown: usize, all: usize) -> Markup {
+pub(crate) fn left_out(shown: usize, all: usize) -> Markup {
     html! { @if all > shown { p.more { (format::whole((all - shown) as f64)) " more not shown." } } }
 }
 
 /// A cell with text that a client or a peer has chosen.
-pub fn foreign(text: &str) -> Markup {
+pub(crate) fn foreign(text: &str) -> Markup {
     let text = format::text(text);
     html! { td { @if text.is_empty() { span.muted { "–" } } @else { span.foreign title=(text) { (text) } } } }
 }
 
 /// Shows a share from 0 to 1. The figure must stand beside it.
-pub fn bar(share: f64) -> Markup {
+pub(crate) fn bar(share: f64) -> Markup {
     html! { svg.bar aria-hidden="true" { rect width=(format!("{:.1}%", 100.0 * share)) height="100%" {} } }
 }
 
-pub fn state(level: Level, text: &str) -> Markup {
+pub(crate) fn state(level: Level, text: &str) -> Markup {
     html! { span class={ "state " (level.class()) } { (format::text(text)) } }
 }
 
-pub fn figures(figures: &[(&str, String)]) -> Markup {
+pub(crate) fn figures(figures: &[(&str, String)]) -> Markup {
     html! { dl.figures { @for (name, value) in figures { div { dt { (name) } dd { (value) } } } } }
 }

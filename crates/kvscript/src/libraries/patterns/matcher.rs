@@ -38,25 +38,25 @@ impl<'a> Matcher<'a> {
     /// # Safety
     /// Called by Lua. Each method can raise an error, so while the `Matcher` lives, the Rust frames up to Lua must hold nothing
     /// that needs to be dropped.
-    pub unsafe fn new(lua: *mut lua_State, source: &'a [u8], pattern: &'a [u8]) -> Matcher<'a> {
+    pub(crate) unsafe fn new(lua: *mut lua_State, source: &'a [u8], pattern: &'a [u8]) -> Matcher<'a> {
         // SAFETY: the caller's promise.
         let host = unsafe { Host::of(lua) };
         Matcher { lua, host, source, pattern, brackets: [Bracket::Open { start: 0 }; CAPTURES_MAX], count: 0 }
     }
 
     /// Where the match that begins at `start` ends.
-    pub fn match_at(&mut self, start: usize) -> Option<usize> {
+    pub(crate) fn match_at(&mut self, start: usize) -> Option<usize> {
         self.count = 0;
         self.matches(start, 0)
     }
 
     /// Captures of the last match.
-    pub fn captures(&self) -> usize {
+    pub(crate) fn captures(&self) -> usize {
         self.count
     }
 
     /// A capture of the last match; the first one of a pattern without any is the whole match.
-    pub fn capture(&self, index: usize, start: usize, end: usize) -> Capture<'a> {
+    pub(crate) fn capture(&self, index: usize, start: usize, end: usize) -> Capture<'a> {
         match self.brackets[..self.count].get(index) {
             None if index == 0 => Capture::Text(&self.source[start..end]),
             None => self.fail(c"invalid capture index"),
@@ -72,7 +72,7 @@ impl<'a> Matcher<'a> {
     }
 
     /// Lets the host look at the clock from time to time.
-    pub fn count_steps(&mut self, steps: usize) {
+    pub(crate) fn count_steps(&mut self, steps: usize) {
         // SAFETY: as promised to `new`.
         unsafe { count_steps(self.lua, steps) }
     }

@@ -53,7 +53,7 @@ struct Match {
 }
 
 impl Window {
-    pub fn for_shards(plan: &Arc<Plan>, query: usize, shards: usize) -> Vec<Window> {
+    pub(crate) fn for_shards(plan: &Arc<Plan>, query: usize, shards: usize) -> Vec<Window> {
         (0..shards).map(|_| Window { plan: plan.clone(), matches: Best::new(plan.windows[query]) }).collect()
     }
 }
@@ -101,12 +101,12 @@ struct Fused {
 }
 
 impl Fusion {
-    pub fn new(plan: Arc<Plan>, windows: [Vec<Window>; 2]) -> Fusion {
+    pub(crate) fn new(plan: Arc<Plan>, windows: [Vec<Window>; 2]) -> Fusion {
         Fusion { plan, windows, ranks: [0; 2], by_key: BTreeMap::new(), by_score: BTreeMap::new(), rows: Vec::new() }
     }
 
     /// Runs one slice, and returns whether `rows` is complete.
-    pub fn run(&mut self, mut budget: Budget) -> bool {
+    pub(crate) fn run(&mut self, mut budget: Budget) -> bool {
         while !budget.is_spent() {
             budget.spend(INSERT_NANOS + COMPARE_NANOS * self.windows[TEXT].len());
             if !(self.take_match(TEXT) || self.take_match(VECTOR) || self.complete_row()) {

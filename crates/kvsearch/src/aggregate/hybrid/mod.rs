@@ -22,7 +22,7 @@ const WRITE_ROW_NANOS: usize = 150;
 const KEY: &[u8] = b"__key";
 const SCORE: &[u8] = b"__score";
 
-pub fn run(context: &mut Context<'_>, args: Args<'_>, _: &mut Reply<'_>) -> Result<SearchAction, Error> {
+pub(crate) fn run(context: &mut Context<'_>, args: Args<'_>, _: &mut Reply<'_>) -> Result<SearchAction, Error> {
     let definition = context.whole_index(args.at(1))?;
     let mut request = HybridRequest::parse(args.from(2), context.settings)?;
     context.timeout_ms = request.timeout_ms.unwrap_or(context.timeout_ms);

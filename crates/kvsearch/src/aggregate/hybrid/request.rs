@@ -59,7 +59,7 @@ pub(super) enum Method {
 
 impl<'a> HybridRequest<'a> {
     /// `args` starts behind the index's name.
-    pub fn parse(args: Args<'a>, settings: &Settings) -> Result<HybridRequest<'a>, Error> {
+    pub(crate) fn parse(args: Args<'a>, settings: &Settings) -> Result<HybridRequest<'a>, Error> {
         let (arguments, mut options) = (&mut Arguments::new(args), Options::new(settings));
         (options.dialect, options.is_scored) = (options.dialect.max(2), true);
         // The number of queries is optional, and always two.
@@ -96,14 +96,14 @@ impl<'a> HybridRequest<'a> {
         Ok(HybridRequest { text, text_score_name, similarity, combination, clauses, options, timeout_ms, is_unsorted })
     }
 
-    pub fn text_query(&self, definition: &Arc<Definition>, settings: &Settings) -> Result<Query, Error> {
+    pub(crate) fn text_query(&self, definition: &Arc<Definition>, settings: &Settings) -> Result<Query, Error> {
         let mut query = Query::parse(self.text, definition, &self.options, settings)?;
         query.unscore_tags();
         without_vectors(query, "SEARCH")
     }
 
     /// The query yields one distance, by the returned metric.
-    pub fn vector_query(&self, definition: &Arc<Definition>, settings: &Settings) -> Result<(Query, Metric), Error> {
+    pub(crate) fn vector_query(&self, definition: &Arc<Definition>, settings: &Settings) -> Result<(Query, Metric), Error> {
         let Similarity { field, vector, k, radius, ref attributes, filter, .. } = self.similarity;
         let Some((at, FieldKind::Vector(options))) = definition.field(field).map(|(at, field)| (at, &field.kind)) else {
             return Err(Error::repeating("Expected a VECTOR field `", field, "`"));

@@ -5,7 +5,7 @@ use kvshard::random::Random;
 
 /// A hash has at most one text and one number. JSON has arrays.
 #[derive(Clone, Debug)]
-pub struct Document {
+pub(crate) struct Document {
     /// Tells the states of a key apart.
     pub revision: usize,
     /// The values of the fields `t` and `u`, as words.
@@ -18,7 +18,7 @@ pub struct Document {
 }
 
 #[derive(Clone, Debug)]
-pub enum Clause {
+pub(crate) enum Clause {
     /// The field, or 2 for any; and a pattern with `*`.
     Word(usize, String),
     Fuzzy(String),
@@ -38,10 +38,10 @@ pub enum Clause {
     Or(Vec<Clause>),
 }
 
-pub struct Dice(pub Random);
+pub(crate) struct Dice(pub Random);
 
 impl Dice {
-    pub fn below(&mut self, end: usize) -> usize {
+    pub(crate) fn below(&mut self, end: usize) -> usize {
         self.0.below(end as u64) as usize
     }
 
@@ -59,7 +59,7 @@ impl Dice {
         format!("{before}{}{after}", self.word())
     }
 
-    pub fn document(&mut self, revision: usize, is_json: bool) -> Document {
+    pub(crate) fn document(&mut self, revision: usize, is_json: bool) -> Document {
         let most = if is_json { 3 } else { 1 };
         Document {
             revision,
@@ -71,7 +71,7 @@ impl Dice {
         }
     }
 
-    pub fn clause(&mut self, depth: usize) -> Clause {
+    pub(crate) fn clause(&mut self, depth: usize) -> Clause {
         match self.below(if depth == 0 { 9 } else { 20 }) {
             0 | 1 => Clause::Word(self.below(3), self.pattern()),
             2 => Clause::Fuzzy(self.word()),
@@ -89,7 +89,7 @@ impl Dice {
     }
 }
 
-pub fn create_index(node: &mut Node, is_json: bool) {
+pub(crate) fn create_index(node: &mut Node, is_json: bool) {
     let vector = "v VECTOR FLAT 6 TYPE FLOAT32 DIM 1 DISTANCE_METRIC L2";
     let fields = ["t TEXT", "u TEXT WEIGHT 2", "g TAG INDEXMISSING", "n NUMERIC", "l GEO", "r NUMERIC", vector];
     let schema = fields.map(|field| if is_json { format!("$.{} AS {field}", &field[..1]) } else { field.into() }).join(" ");
@@ -98,7 +98,7 @@ pub fn create_index(node: &mut Node, is_json: bool) {
 
 impl Document {
     /// Updates the key in place, and removes its expiry.
-    pub fn write(&self, node: &mut Node, key: &str, is_json: bool) {
+    pub(crate) fn write(&self, node: &mut Node, key: &str, is_json: bool) {
         let Document { revision, tags, numbers, longitude, vector, .. } = self;
         let [t, u] = self.texts.each_ref().map(|values| values.iter().map(|words| words.join(" ")).collect::<Vec<_>>());
         if is_json {
@@ -122,7 +122,7 @@ impl Document {
 }
 
 impl Clause {
-    pub fn text(&self) -> String {
+    pub(crate) fn text(&self) -> String {
         let join = |parts: &[Clause], by| format!("({})", parts.iter().map(Clause::text).collect::<Vec<_>>().join(by));
         match self {
             Clause::Word(field, pattern) => format!("{}{pattern}", ["@t:", "@u:", ""][*field]),
@@ -141,7 +141,7 @@ impl Clause {
         }
     }
 
-    pub fn matches(&self, document: &Document) -> bool {
+    pub(crate) fn matches(&self, document: &Document) -> bool {
         let glob = |pattern: &str, word: &str| kvshard::glob::matches(pattern.as_bytes(), word.as_bytes(), false);
         match self {
             Clause::Word(field, pattern) => document.words(*field).any(|word| glob(pattern, word)),

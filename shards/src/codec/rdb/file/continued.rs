@@ -22,12 +22,12 @@ struct State<'a> {
 }
 
 impl<'a> Continued<'a> {
-    pub fn new(beginning: &'a [u8], more: MoreBytes<'a>, crc: Option<u64>) -> Self {
+    pub(crate) fn new(beginning: &'a [u8], more: MoreBytes<'a>, crc: Option<u64>) -> Self {
         Continued(RefCell::new(State { beginning, more, chunk: Vec::new(), at: 0, crc }))
     }
 
     /// The checksum of the bytes that were read, and how many of the last chunk were not.
-    pub fn finish(self) -> (Option<u64>, usize) {
+    pub(crate) fn finish(self) -> (Option<u64>, usize) {
         let State { chunk, at, crc, .. } = self.0.into_inner();
         (crc.map(|crc| crc64(crc, &chunk[..at])), chunk.len() - at)
     }

@@ -36,22 +36,22 @@ const CHECKSUM_BYTES: usize = 8;
 
 pub(super) mod opcode {
     /// Since Redis 8.6.
-    pub const KEY_METADATA: u8 = 0xF3;
+    pub(crate) const KEY_METADATA: u8 = 0xF3;
     /// The same number since Valkey 9.
-    pub const SLOT_IMPORT: u8 = 0xF3;
+    pub(crate) const SLOT_IMPORT: u8 = 0xF3;
     /// Only in files of clusters, since version 12.
-    pub const SLOT_INFO: u8 = 0xF4;
-    pub const FUNCTION: u8 = 0xF5;
-    pub const FUNCTION_BEFORE_RELEASE: u8 = 0xF6;
-    pub const MODULE_AUX: u8 = 0xF7;
-    pub const IDLE: u8 = 0xF8;
-    pub const FREQUENCY: u8 = 0xF9;
-    pub const AUX: u8 = 0xFA;
-    pub const RESIZE_DB: u8 = 0xFB;
-    pub const EXPIRY_MS: u8 = 0xFC;
-    pub const EXPIRY_S: u8 = 0xFD;
-    pub const SELECT_DB: u8 = 0xFE;
-    pub const END: u8 = 0xFF;
+    pub(crate) const SLOT_INFO: u8 = 0xF4;
+    pub(crate) const FUNCTION: u8 = 0xF5;
+    pub(crate) const FUNCTION_BEFORE_RELEASE: u8 = 0xF6;
+    pub(crate) const MODULE_AUX: u8 = 0xF7;
+    pub(crate) const IDLE: u8 = 0xF8;
+    pub(crate) const FREQUENCY: u8 = 0xF9;
+    pub(crate) const AUX: u8 = 0xFA;
+    pub(crate) const RESIZE_DB: u8 = 0xFB;
+    pub(crate) const EXPIRY_MS: u8 = 0xFC;
+    pub(crate) const EXPIRY_S: u8 = 0xFD;
+    pub(crate) const SELECT_DB: u8 = 0xFE;
+    pub(crate) const END: u8 = 0xFF;
 }
 
 /// Whether the checksum is computed (`rdbchecksum`).

@@ -37,14 +37,14 @@ enum Syntax {
 use Syntax::{Bytes, Count, Counted, Element, Key, Length, Module, Score, String as Text, Times};
 
 /// The parts of a token after its first byte.
-pub struct Form(&'static [Syntax]);
+pub(crate) struct Form(&'static [Syntax]);
 
 const PENDING: Syntax = Times(&[Bytes(16), Bytes(8), Length]);
 const PRODUCERS: Syntax = Times(&[Text, Times(&[Text, Length, Length])]);
 const NODES: Syntax = Times(&[Text, Text]);
 
 /// The form of the token that begins with `first`; `None` if there is none.
-pub fn form(first: u8, dialect: Dialect) -> Option<Form> {
+pub(crate) fn form(first: u8, dialect: Dialect) -> Option<Form> {
     Some(Form(match first {
         // Strings, and all that is packed into one.
         0 | 9..=13 | 16 | 17 | 20 => &[Key, Text],
@@ -116,7 +116,7 @@ pub fn form(first: u8, dialect: Dialect) -> Option<Form> {
 /// The size of a token of the commonest form, a short key and a value that is one string not too long, if all of it has come.
 /// `None`: use the [`Skipper`].
 #[inline]
-pub fn short_record(token: &[u8]) -> Option<usize> {
+pub(crate) fn short_record(token: &[u8]) -> Option<usize> {
     let (&[kind, key_len], rest) = token.split_first_chunk::<2>()?;
     if !matches!(kind, 0 | 9..=13 | 16 | 17 | 20) || key_len >= 0x40 {
         return None;
@@ -135,7 +135,7 @@ pub fn short_record(token: &[u8]) -> Option<usize> {
 
 /// What is known of a token's size.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum TokenSize {
+pub(crate) enum TokenSize {
     /// Its size.
     Done(usize),
     /// The token has at least this many bytes, more than have been received.
@@ -156,7 +156,7 @@ struct Frame {
 }
 
 /// Finds the ends of tokens, one after another.
-pub struct Skipper {
+pub(crate) struct Skipper {
     /// How many bytes of the token belong to complete parts.
     at: usize,
     /// Where the last read began that failed or lacked bytes.
@@ -182,7 +182,7 @@ impl Default for Skipper {
 
 impl Skipper {
     /// Begins a token. The next part is the one after the token's first byte.
-    pub fn begin(&mut self, form: Form) {
+    pub(crate) fn begin(&mut self, form: Form) {
         self.at = 1;
         self.stopped_at = 1;
         self.key_end = 0;
@@ -191,16 +191,16 @@ impl Skipper {
     }
 
     /// Where the token's key ends; 0 if it was not read yet.
-    pub fn key_end(&self) -> usize {
+    pub(crate) fn key_end(&self) -> usize {
         self.key_end
     }
 
-    pub fn stopped_at(&self) -> usize {
+    pub(crate) fn stopped_at(&self) -> usize {
         self.stopped_at
     }
 
     /// Continues a token. `token` has all of its bytes received so far. An error says what is damaged.
-    pub fn advance(&mut self, token: &[u8]) -> Result<TokenSize, &'static str> {
+    pub(crate) fn advance(&mut self, token: &[u8]) -> Result<TokenSize, &'static str> {
         let mut cursor = Cursor { data: token, at: self.at, inflated: 0 };
         match self.walk(&mut cursor) {
             Ok(()) => Ok(TokenSize::Done(cursor.at)),
@@ -263,7 +263,7 @@ impl Skipper {
 }
 
 /// The bytes that decompression adds to a value. `body`: its type, then the value, without a key. Counts up to any damage.
-pub fn inflated_bytes(body: &[u8], dialect: Dialect) -> usize {
+pub(crate) fn inflated_bytes(body: &[u8], dialect: Dialect) -> usize {
     let Some(Form([Key, parts @ ..])) = body.first().and_then(|kind| form(*kind, dialect)) else { return 0 };
     let mut skipper = Skipper::default();
     let mut cursor = Cursor { data: body, at: 1, inflated: 0 };

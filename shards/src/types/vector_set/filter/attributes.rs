@@ -8,7 +8,7 @@ use super::operators::Value;
 use std::borrow::Cow;
 
 /// `None` if the field is missing or malformed, or holds an object.
-pub fn field<'a>(json: &'a [u8], name: &[u8]) -> Option<Value<'a>> {
+pub(crate) fn field<'a>(json: &'a [u8], name: &[u8]) -> Option<Value<'a>> {
     let (mut cursor, mut separator) = (Cursor(json), "{");
     while cursor.eat(separator) && cursor.peek() == Some(b'"') {
         if cursor.quoted().filter(|_| cursor.eat(":"))? == name {

@@ -3,7 +3,7 @@
 use super::cursor::Cursor;
 use super::operators::{Operator, SPELLINGS, Value};
 
-pub enum Token<'a> {
+pub(crate) enum Token<'a> {
     Literal(Value<'a>),
     Field(&'a [u8]),
     Operator(Operator),
@@ -11,7 +11,7 @@ pub enum Token<'a> {
     Close,
 }
 
-pub fn tokens<'a>(cursor: &mut Cursor<'a>) -> Option<Vec<Token<'a>>> {
+pub(crate) fn tokens<'a>(cursor: &mut Cursor<'a>) -> Option<Vec<Token<'a>>> {
     let mut tokens = Vec::new();
     while let Some(first) = cursor.peek() {
         let expects_value = matches!(tokens.last(), None | Some(Token::Operator(_) | Token::Open));

@@ -15,10 +15,10 @@ use smallvec::SmallVec;
 use std::borrow::Cow;
 
 /// An expression's tokens in postfix order.
-pub struct Filter<'a>(Vec<Token<'a>>);
+pub(crate) struct Filter<'a>(Vec<Token<'a>>);
 
 impl<'a> Filter<'a> {
-    pub fn compile(text: &'a [u8]) -> Result<Self, Error> {
+    pub(crate) fn compile(text: &'a [u8]) -> Result<Self, Error> {
         let mut cursor = Cursor(until_nul(text));
         lexer::tokens(&mut cursor).and_then(postfix).map(Filter).ok_or_else(|| {
             Error::repeating(
@@ -30,7 +30,7 @@ impl<'a> Filter<'a> {
     }
 
     /// False too if the attributes lack any field that the expression names.
-    pub fn admits(&self, json: &[u8]) -> bool {
+    pub(crate) fn admits(&self, json: &[u8]) -> bool {
         self.evaluate(json) == Some(true)
     }
 

@@ -6,7 +6,7 @@ use Operator::*;
 use std::borrow::Cow;
 
 #[derive(Clone)]
-pub enum Value<'a> {
+pub(crate) enum Value<'a> {
     Null,
     Number(f64),
     Text(Cow<'a, [u8]>),
@@ -14,7 +14,7 @@ pub enum Value<'a> {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Operator {
+pub(crate) enum Operator {
     Or,
     And,
     Equal,
@@ -34,7 +34,7 @@ pub enum Operator {
 }
 
 /// Each comes before its prefixes.
-pub const SPELLINGS: &[(&str, Operator)] = &[
+pub(crate) const SPELLINGS: &[(&str, Operator)] = &[
     ("or", Or),
     ("||", Or),
     ("and", And),
@@ -58,11 +58,11 @@ pub const SPELLINGS: &[(&str, Operator)] = &[
 
 impl Operator {
     /// Whether this operator takes the operand between it and the next.
-    pub fn runs_before(self, next: Operator) -> bool {
+    pub(crate) fn runs_before(self, next: Operator) -> bool {
         self.precedence() >= next.precedence() && (self, next) != (Power, Power)
     }
 
-    pub fn apply(self, left: &Value<'_>, right: &Value<'_>) -> f64 {
+    pub(crate) fn apply(self, left: &Value<'_>, right: &Value<'_>) -> f64 {
         match self {
             Or => (left.is_true() || right.is_true()).into(),
             And => (left.is_true() && right.is_true()).into(),
@@ -97,7 +97,7 @@ impl Operator {
 }
 
 impl Value<'_> {
-    pub fn is_true(&self) -> bool {
+    pub(crate) fn is_true(&self) -> bool {
         match self {
             Value::Null => false,
             Value::Number(number) => *number != 0.0,

@@ -4,9 +4,9 @@ use crate::monitor::admission::{ENDING, LOADING};
 use crate::monitor::page::verdict::{Finding, Level};
 use crate::monitor::{Admission, Outcome, Role, Status, Wait};
 
-pub const PAUSED: &str = "Writes are paused";
+pub(crate) const PAUSED: &str = "Writes are paused";
 
-pub fn findings(status: Status, Admission { read, write }: &Admission) -> Vec<Finding> {
+pub(crate) fn findings(status: Status, Admission { read, write }: &Admission) -> Vec<Finding> {
     let mut findings = Vec::new();
     if status.is_ending {
         findings.push(Finding::new(Level::Warning, ENDING, "It may first wait for its replicas, and save."));

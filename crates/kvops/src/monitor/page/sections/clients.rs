@@ -31,7 +31,7 @@ struct Group<'a> {
     latest: Option<(u64, &'a str)>,
 }
 
-pub async fn panel(viewer: &Viewer, client: &mut Client, info: Option<&Fields<'_>>) -> Result<Panel, Failure> {
+pub(crate) async fn panel(viewer: &Viewer, client: &mut Client, info: Option<&Fields<'_>>) -> Result<Panel, Failure> {
     let period = match info.map(|info| info.amount("connected_clients")) {
         Some(count) if count > CLIENTS_MAX => {
             return Ok(Panel::note(&format!("Listing {} connections would hold up the node.", whole(count))));

@@ -37,7 +37,7 @@ struct Member<'a> {
     moving: usize,
 }
 
-pub async fn panel(viewer: &Viewer, client: &mut Client) -> Result<Panel, Failure> {
+pub(crate) async fn panel(viewer: &Viewer, client: &mut Client) -> Result<Panel, Failure> {
     let make = async {
         let nodes = viewer.ask(client, &["CLUSTER", "NODES"]).await?;
         let info = viewer.ask(client, &["CLUSTER", "INFO"]).await?;

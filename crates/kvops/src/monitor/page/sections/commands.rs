@@ -13,7 +13,7 @@ use std::time::SystemTime;
 const ROWS_MAX: usize = 8;
 const ERRORS_MAX: usize = 4;
 
-pub fn totals(info: &Fields<'_>) -> Panel {
+pub(crate) fn totals(info: &Fields<'_>) -> Panel {
     let mut commands: Vec<_> = info.prefixed("cmdstat_").map(|(name, counts)| (name, Fields::of_list(counts))).collect();
     commands.sort_by(|a, b| b.1.amount("usec").total_cmp(&a.1.amount("usec")));
     let all_micros = commands.iter().map(|(_, command)| command.amount("usec")).sum();
@@ -43,7 +43,7 @@ pub fn totals(info: &Fields<'_>) -> Panel {
     Panel { summary: "By total time since the start or reset".into(), body, findings: Vec::new() }
 }
 
-pub async fn slow_log(viewer: &Viewer, client: &mut Client, shown: Shown) -> Result<Panel, Failure> {
+pub(crate) async fn slow_log(viewer: &Viewer, client: &mut Client, shown: Shown) -> Result<Panel, Failure> {
     let reply = viewer.ask(client, &["SLOWLOG", "GET", &ROWS_MAX.to_string()]).await?;
     if reply.items().is_empty() {
         return Ok(Panel::note("No command has been slow."));

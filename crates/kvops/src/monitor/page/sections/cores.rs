@@ -20,7 +20,7 @@ const SCALES: [f64; 3] = [0.1, 0.25, 0.5];
 /// The load is even if the least loaded core has this share of the busiest one's.
 const EVEN_SHARE: f64 = 0.6;
 
-pub fn panel(info: &Fields<'_>, history: &History) -> Panel {
+pub(crate) fn panel(info: &Fields<'_>, history: &History) -> Panel {
     let mut cores: Vec<_> = info.lists("core").map(|(id, core)| (id as usize, core)).collect();
     let loads: Vec<_> = cores.iter().filter_map(|(id, _)| history.load(*id, SAMPLES)).collect();
     let (summary, finding) = judge(&loads, info.amount("kvcore_shards_merged") > 0.0);

@@ -12,7 +12,7 @@ use std::time::SystemTime;
 const ROWS_MAX: usize = 8;
 
 /// `events`: the newest is first.
-pub fn panel(events: &[Event]) -> Panel {
+pub(crate) fn panel(events: &[Event]) -> Panel {
     let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs_f64();
     let row = |event: &Event| {
         let level = match event.kind {

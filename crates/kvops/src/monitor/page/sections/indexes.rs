@@ -9,7 +9,7 @@ use maud::html;
 
 const ROWS_MAX: usize = 8;
 
-pub fn panel(info: &Fields<'_>) -> Panel {
+pub(crate) fn panel(info: &Fields<'_>) -> Panel {
     let mut indexes: Vec<_> = info.lists("search_index").map(|(_, index)| index).collect();
     indexes.sort_by(|a, b| {
         a.amount("indexed").total_cmp(&b.amount("indexed")).then(b.amount("bytes").total_cmp(&a.amount("bytes")))

@@ -8,7 +8,7 @@ use crate::monitor::page::widgets::Column::{Number, Text};
 use crate::monitor::page::widgets::{Panel, figures, foreign, state, table};
 use maud::{Markup, html};
 
-pub fn panel(info: &Fields<'_>) -> Panel {
+pub(crate) fn panel(info: &Fields<'_>) -> Panel {
     let members: Vec<_> = info.lists("kvcore_member").map(|(_, member)| member).collect();
     let columns = [Text("Member"), Text("State"), Number("Offset"), Number("Behind")];
     let body = html! {

@@ -22,7 +22,7 @@ const ACCOUNTS: [(&str, &str); 9] = [
     ("other", "The node itself"),
 ];
 
-pub fn panel(info: &Fields<'_>, admission: &Admission) -> Panel {
+pub(crate) fn panel(info: &Fields<'_>, admission: &Admission) -> Panel {
     let (used, limit, policy) = (info.amount("used_memory"), info.amount("maxmemory"), info.text("maxmemory_policy"));
     let plain = info.amount("kvcore_compressed_plain_bytes");
     let body = html! {

@@ -28,7 +28,7 @@ use std::time::Instant;
 
 /// Whether the user has asked for text that may contain keys and values.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Shown {
+pub(crate) enum Shown {
     WithoutKeys,
     WithKeys,
 }
@@ -42,7 +42,7 @@ struct Sections {
 }
 
 /// The verdict and all sections. `info`: the reply of INFO, or its error.
-pub async fn render(
+pub(crate) async fn render(
     node: &Node,
     clients: &mut Clients,
     viewer: &Viewer,

@@ -14,7 +14,7 @@ const CLIENTS_SHARE_HIGH: f64 = 0.9;
 /// A chart's top edge, as a multiple of its highest value.
 const HEADROOM: f64 = 1.15;
 
-pub fn facts(info: &Fields<'_>) -> Vec<String> {
+pub(crate) fn facts(info: &Fields<'_>) -> Vec<String> {
     let role = match (info.text("redis_mode"), info.text("role")) {
         ("sentinel", _) => "Sentinel",
         (_, "slave") => "Replica",
@@ -29,7 +29,7 @@ pub fn facts(info: &Fields<'_>) -> Vec<String> {
     ]
 }
 
-pub fn findings(info: &Fields<'_>) -> Vec<Finding> {
+pub(crate) fn findings(info: &Fields<'_>) -> Vec<Finding> {
     let mut findings = Vec::new();
     if matches!(info.text("paused_actions"), "write" | "all") {
         let why = match info.text("paused_reason") {
@@ -50,7 +50,7 @@ pub fn findings(info: &Fields<'_>) -> Vec<Finding> {
     findings
 }
 
-pub fn tiles(info: &Fields<'_>, history: &History) -> Markup {
+pub(crate) fn tiles(info: &Fields<'_>, history: &History) -> Markup {
     let tile = |title: &str, value: fn(&Sample) -> f64, show: fn(f64) -> String, below: String| {
         let runs = history.runs(|sample| Some(value(sample)));
         let now = value(&Sample::of(info, Instant::now()));

@@ -6,7 +6,7 @@ use crate::monitor::page::verdict::{Finding, Level};
 use crate::monitor::page::widgets::{Panel, bar, figures};
 use maud::{Markup, html};
 
-pub fn panel(info: &Fields<'_>) -> Panel {
+pub(crate) fn panel(info: &Fields<'_>) -> Panel {
     let failures = [
         ("rdb_last_bgsave_status", Level::Problem, "The last save has failed"),
         ("aof_last_write_status", Level::Problem, "The append-only file cannot be written"),
@@ -30,7 +30,7 @@ pub fn panel(info: &Fields<'_>) -> Panel {
 }
 
 /// A bar for each long job that is running.
-pub fn progress(info: &Fields<'_>) -> Markup {
+pub(crate) fn progress(info: &Fields<'_>) -> Markup {
     let job = |title: &str, [done, all]: [&str; 2], show: fn(f64) -> String, rest: String| {
         let (done, all) = (info.amount(done), info.amount(all));
         html! {

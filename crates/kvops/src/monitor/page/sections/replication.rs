@@ -14,7 +14,7 @@ const REPLICAS_MAX: usize = 16;
 /// A replica acknowledges once a second. After so long without, it counts as lagging.
 const LAG_SECONDS_HIGH: f64 = 5.0;
 
-pub fn panel(info: &Fields<'_>, shown: Shown) -> Panel {
+pub(crate) fn panel(info: &Fields<'_>, shown: Shown) -> Panel {
     let mut replicas: Vec<_> = info.lists("slave").map(|(_, replica)| replica).collect();
     replicas.sort_by_key(|replica| Reverse(condition(replica).0));
     let rows = replicas.iter().take(REPLICAS_MAX).map(|replica| {

@@ -21,7 +21,7 @@ const PERIOD: Duration = Duration::from_millis(800);
 struct Instance<'a>(&'a Value);
 
 /// `client`: `None` if the login at the embedded Sentinel has failed.
-pub async fn panel(viewer: &Viewer, client: Option<&mut Client>) -> Result<Panel, Failure> {
+pub(crate) async fn panel(viewer: &Viewer, client: Option<&mut Client>) -> Result<Panel, Failure> {
     let client = client.ok_or_else(|| Failure::Refused("The embedded Sentinel has ended, or does not know your user.".into()))?;
     viewer.cached("sentinel", PERIOD, look(viewer, client)).await
 }

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 const PERIOD: Duration = Duration::from_secs(30);
 
-pub async fn panel(node: &Node, viewer: &Viewer, client: &mut Client) -> Result<Panel, Failure> {
+pub(crate) async fn panel(node: &Node, viewer: &Viewer, client: &mut Client) -> Result<Panel, Failure> {
     let make = async {
         // No command makes the report. Who may read the node's settings may read the machine's too.
         viewer.ask(client, &["CONFIG", "GET", "maxclients"]).await?;

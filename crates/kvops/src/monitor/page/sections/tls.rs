@@ -14,7 +14,7 @@ const LEFT_SECONDS_LOW: f64 = 14.0 * 86_400.0;
 /// A certificate's name in INFO, and on the page.
 const CERTIFICATES: [(&str, &str); 3] = [("server", "server"), ("client", "client"), ("ca", "CA")];
 
-pub fn panel(info: &Fields<'_>, status: Status) -> Panel {
+pub(crate) fn panel(info: &Fields<'_>, status: Status) -> Panel {
     let Encryption { tls_port, plain_port, client_certificates, for_replication, for_cluster } = status.encryption;
     let left = |(field, name)| Some((name, info.number(&format!("tls_{field}_cert_expires_in_seconds"))?));
     let certificates: Vec<_> = CERTIFICATES.into_iter().filter_map(left).collect();

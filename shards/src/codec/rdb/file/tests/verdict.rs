@@ -7,7 +7,7 @@ use crate::codec::rdb::{Compression, ValueLimits, dump_payload, encode_value, va
 
 /// The result of reading a file.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Verdict {
+pub(crate) struct Verdict {
     /// A line for each event.
     pub events: Vec<String>,
     pub end: Option<End>,
@@ -17,7 +17,7 @@ pub struct Verdict {
 }
 
 /// Feeds `file` cut at the ascending offsets `cuts`.
-pub fn judge(file: &[u8], cuts: impl IntoIterator<Item = usize>, limits: &ValueLimits) -> Verdict {
+pub(crate) fn judge(file: &[u8], cuts: impl IntoIterator<Item = usize>, limits: &ValueLimits) -> Verdict {
     let mut cuts = cuts.into_iter().peekable();
     if cuts.peek().is_none() {
         assert!(
