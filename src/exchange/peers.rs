@@ -4,7 +4,7 @@ use super::Asker;
 use super::durability::{Mark, Until};
 use crate::acl::User;
 use crossbeam_channel::{Receiver, Sender};
-use kvcluster::export::Exported;
+use kvcluster::Exported;
 use kvconfig::structures::PrimaryAddress;
 use kvmachine::Address;
 use kvreplication::backlog::Chunk;

@@ -4,20 +4,18 @@
 
 use super::Peers;
 use super::sentinel::act;
-use super::transport::Purpose;
-use super::transport::{Ends, Transport, ip_of};
+use super::transport::{Ends, Purpose, Transport, ip_of};
 use crate::exchange::coordinator::ToCore;
 use crate::exchange::peers::ClusterQuestion;
 use crate::exchange::phase::Phase;
 use crate::exchange::replication::Service;
 use crate::observe::{events, log};
 use crate::system::process;
-use kvcluster::export::Exported;
 use kvcluster::node::CorePorts;
 use kvcluster::requests::Question;
 use kvcluster::slot_map::SlotMap;
 use kvcluster::slots::SlotSet;
-use kvcluster::{Cluster, EventKind, Output, Progress, config_file};
+use kvcluster::{Cluster, EventKind, Exported, Output, Progress, config_file};
 use kvconfig::Config;
 use kvconfig::rewrite::replace_file;
 use kvconfig::structures::{PrimaryAddress, os_reason};

@@ -117,7 +117,9 @@ struct Line {
 /// Parses nodes.conf. `Ok(None)`: the file is empty, as happens if the node was stopped during its first start. An error names
 /// the invalid line and the reason.
 pub fn read(now: i64, text: &str) -> Result<Option<Stored>, String> {
-    let (mut nodes, mut epochs, mut in_transit) = (Vec::new(), [0, 0], SlotSet::default());
+    let mut nodes = Vec::new();
+    let mut epochs = [0, 0];
+    let mut in_transit = SlotSet::default();
     let mut is_unsynchronized = false;
     for (number, line) in text.lines().enumerate().filter(|(_, line)| !line.trim().is_empty()) {
         let words: Vec<&str> = line.split_ascii_whitespace().collect();
@@ -226,7 +228,8 @@ fn read_node(now: i64, words: &[&str]) -> Result<Line, String> {
         node.flags.set(flag.ok_or_else(|| format!("unknown flag '{name}'"))?.0, true);
     }
     let happened = |text: &str| if text == "0" { 0 } else { now };
-    (node.ping_sent_ms, node.pong_received_ms) = (happened(ping), happened(pong));
+    node.ping_sent_ms = happened(ping);
+    node.pong_received_ms = happened(pong);
     node.failed_ms = if node.has_failed() { now } else { 0 };
     let primary = if *primary == "-" { None } else { Some(read_id(primary)?) };
     // A replica's line has its primary's epoch.
@@ -281,7 +284,8 @@ mod tests {
 
     #[test]
     fn a_file_of_redis_is_read_and_written_as_it_was() {
-        let (second, third) = ("a".repeat(40), "b".repeat(40));
+        let second = "a".repeat(40);
+        let third = "b".repeat(40);
         let text = format!(
             "{OWN} 127.0.0.1:7000@17000,host-1 myself,master - 0 0 3 connected 0-5460 5462 [5-<-{second}] [7->-{second}]\n\
              {second} 127.0.0.1:7001@17001 master - 0 0 2 disconnected 5461\n\

@@ -253,7 +253,8 @@ impl Packet {
         };
         let kind = Kind::ALL.get(usize::from(u16_at(bytes, 12))).map(|(kind, _)| *kind);
         let extensions = if head.is_extended { u16_at(bytes, 2214) } else { 0 };
-        let (body, entries) = (&bytes[HEAD_BYTES..], u16_at(bytes, 14));
+        let body = &bytes[HEAD_BYTES..];
+        let entries = u16_at(bytes, 14);
         let (body, expected) = match kind {
             Some(Kind::Ping | Kind::Pong | Kind::Meet) => read_beat(body, usize::from(entries), extensions),
             Some(Kind::Fail) => (body.get(..ID_BYTES).map(|id| Body::Fail(NodeId::parse(id))), ID_BYTES),
@@ -266,7 +267,8 @@ impl Packet {
         match body.filter(|_| bytes.len() == HEAD_BYTES + expected) {
             Some(body) => Ok(Some(Packet { kind, head, body })),
             None => {
-                let (name, expected) = (kind.map_or("unknown", Kind::name), HEAD_BYTES + expected);
+                let name = kind.map_or("unknown", Kind::name);
+                let expected = HEAD_BYTES + expected;
                 let text = format!("Received invalid {name} packet of length {} but expected length {expected}", bytes.len());
                 Err(Malformed { text, is_fatal: false })
             }
@@ -427,7 +429,8 @@ fn read_beat(body: &[u8], entries: usize, count: u16) -> Read {
 
 fn read_publish(body: &[u8]) -> Read {
     let Some((lengths, text)) = body.split_at_checked(8) else { return (None, 8) };
-    let (channel, message) = (u32_at(lengths, 0) as usize, u32_at(lengths, 4) as usize);
+    let channel = u32_at(lengths, 0) as usize;
+    let message = u32_at(lengths, 4) as usize;
     let read = text.split_at_checked(channel).filter(|(_, rest)| rest.len() == message);
     (read.map(|(channel, message)| Body::Publish { channel: channel.into(), message: message.into() }), 8 + channel + message)
 }

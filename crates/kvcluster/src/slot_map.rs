@@ -1,14 +1,14 @@
 //! The cores' routing table: which node serves a slot, and which error a client gets from the wrong node.
 //!
-//! [`Cluster`] builds a new map on every change; the cores install it between two turns. All keys of a slot are on one core,
+//! [`Cluster`](crate::Cluster) builds a new map on every change; the cores install it between two turns. All keys of a slot are on one core,
 //! which makes the final decision for each command on them, so commands on a slot never run under conflicting maps.
 
-use super::Cluster;
 use super::client_address::{Family, Reach};
-use super::copies::KeyId;
 use super::node::{CorePorts, Node};
 use super::slots::SlotSet;
 use super::topology::NodeKey;
+use super::view::View;
+use super::view::copies::KeyId;
 use kvconfig::Config;
 use kvconfig::values::EndpointType;
 use kvshard::Error;
@@ -122,13 +122,15 @@ pub const DOWN: Error = Error::Text("CLUSTERDOWN The cluster is down");
 pub const DOWN_FOR_WRITES: Error = Error::Text("CLUSTERDOWN The cluster is down and only accepts read commands");
 
 impl SlotMap {
-    pub(super) fn of(cluster: &Cluster) -> SlotMap {
-        let (topology, config) = (&cluster.topology, &cluster.config);
+    /// `imported`: slots that their source may still reclaim.
+    pub(crate) fn of<'a>(view: &'a View, imported: impl Iterator<Item = &'a SlotSet>, version: u64) -> SlotMap {
+        let topology = &view.topology;
+        let config = view.config();
         let indexes: BTreeMap<NodeKey, Index> = topology.iter().map(|(key, _)| key).zip(0..).collect();
         let own_key = topology.own_key();
         let shard = topology.primary_of(own_key).map_or(NOBODY, |primary| indexes[&primary]);
         let own = indexes[&own_key];
-        let is_up = cluster.health.is_up;
+        let is_up = view.is_up();
         let mut owners = vec![NOBODY; usize::from(SLOTS)];
         for (key, node) in topology.iter() {
             for (first, last) in node.slots.ranges() {
@@ -137,15 +139,15 @@ impl SlotMap {
         }
         // The bus may name the new owner before the target's reply ends the migration.
         let is_own = |slot: &SlotId| topology.own().slots.contains(*slot);
-        let imported = cluster.handovers.iter().map(|handover| &handover.slots);
-        let in_handover: SlotSet = imported.chain(cluster.exports.closed()).flat_map(SlotSet::iter).filter(is_own).collect();
+
+        let in_handover: SlotSet = imported.chain(view.closed_slots()).flat_map(SlotSet::iter).filter(is_own).collect();
         let mut plain = if is_up { topology.own().slots.clone() } else { SlotSet::default() };
         let moving = topology.migrating.keys().chain(topology.importing.keys()).copied();
         for slot in moving.chain(in_handover.iter()) {
             plain.remove(slot);
         }
         SlotMap {
-            version: cluster.map_version,
+            version,
             plain,
             owners: owners.into(),
             endpoints: topology.iter().map(|(_, node)| Endpoint::of(node, config)).collect(),
@@ -158,7 +160,7 @@ impl SlotMap {
             channels_when_down: config.cluster_allow_pubsubshard_when_down,
             in_handover,
             closed: Vec::new(),
-            read_only: cluster.doubtful_copies(),
+            read_only: view.doubtful_copies(),
         }
     }
 

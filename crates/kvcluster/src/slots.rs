@@ -79,7 +79,8 @@ impl SlotSet {
 
     /// Runs of neighbouring slots: the first and the last slot of each.
     pub fn ranges(&self) -> Vec<(u16, u16)> {
-        let (mut ranges, mut began) = (Vec::new(), None);
+        let mut ranges = Vec::new();
+        let mut began = None;
         // Fast path: every replica's set is empty.
         if self.is_empty() {
             return ranges;

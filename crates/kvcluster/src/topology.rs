@@ -30,7 +30,8 @@ pub(crate) struct Topology {
 impl Topology {
     /// A cluster of one node.
     pub(crate) fn new(own: Node) -> Topology {
-        let (mut nodes, id) = (Slab::new(), own.id);
+        let mut nodes = Slab::new();
+        let id = own.id;
         let own = NodeKey(nodes.insert(own) as u32);
         Topology {
             nodes,
@@ -233,7 +234,8 @@ mod tests {
     #[test]
     fn a_slot_has_one_owner() {
         let mut topology = Topology::new(node(b'a', Flags::MYSELF.with(Flags::PRIMARY)));
-        let (own, other) = (topology.own_key(), topology.add(node(b'b', Flags::PRIMARY)));
+        let own = topology.own_key();
+        let other = topology.add(node(b'b', Flags::PRIMARY));
         (0..10).for_each(|slot| topology.assign(SlotId(slot), Some(own)));
         topology.assign(SlotId(5), Some(other));
         topology.check_invariants();

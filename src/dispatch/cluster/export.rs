@@ -15,7 +15,7 @@ use crate::dispatch::locks::Ticket;
 use crate::dispatch::mesh::transfer::{Release, Returned, ReturnedEntries};
 use crate::dispatch::offload::Completion;
 use crate::exchange::peers::ToPeers;
-use kvcluster::export::{Export, Exported};
+use kvcluster::{Export, Exported};
 use kvheap::Account;
 use kvshard::Shard;
 use kvshard::codec::commands::{PartStart, write_expiry, write_part};

@@ -4,8 +4,8 @@
 //! and manual failovers. Only writes made just before a primary *failed* may be lost, because replication is asynchronous.
 
 use super::world::{Host, World, slots_of};
-use crate::export::{Export, Exported};
 use crate::slot_map::SlotMap;
+use crate::{Export, Exported};
 use kvshard::ShardId;
 use kvshard::effects::write_command;
 use kvshard::keyspace::slot::{SLOTS, SlotId};
@@ -108,10 +108,13 @@ impl World {
             let Some(primary) = self.members[host].follows.filter(|_| self.works(host)) else { continue };
             let is_cut = self.cut.contains(&(host, primary)) || self.cut.contains(&(primary, host));
             if self.works(primary) && !is_cut && self.random.below(3) > 0 {
-                let (values, offset) = (self.members[primary].data.values.clone(), self.members[primary].data.offset);
+                let values = self.members[primary].data.values.clone();
+                let offset = self.members[primary].data.offset;
                 let now = self.now;
                 let replica = &mut self.members[host];
-                (replica.data.values, replica.data.offset, replica.heard_ms) = (values, offset, now);
+                replica.data.values = values;
+                replica.data.offset = offset;
+                replica.heard_ms = now;
                 replica.is_linked = true;
             }
         }
@@ -138,7 +141,8 @@ impl World {
         if last.replaced.contains(&host) {
             return;
         }
-        let (other, wanted) = (last.host, last.value);
+        let other = last.host;
+        let wanted = last.value;
         let is_whole = other == host && has == wanted;
         assert!(is_whole, "node {host} serves slot {slot} with {has:?}, node {other} has {wanted:?}:\n{}", self.story(60));
         self.clients.writes += 1;
@@ -156,7 +160,7 @@ impl World {
             *exact = false;
         } else if line.starts_with("Failover election won") {
             let is_exact = std::mem::take(exact);
-            for slot in self.machine(host).topology.own().slots.iter().collect::<Vec<_>>() {
+            for slot in self.machine(host).view.topology.own().slots.iter().collect::<Vec<_>>() {
                 self.hand_over(host, slot, is_exact && !self.has_failed_unheard(slot, host));
             }
         } else if let Some((ranges, _)) = line.trim_start_matches("Slots").split_once(" begin to move") {

@@ -5,20 +5,22 @@ mod valkey;
 mod world;
 
 use super::Cluster;
-use super::export::Outcome;
+use super::migration::job::{Outcome, reclaim_delay_ms};
 use super::node::Node;
 use super::packet::{Body, GOSSIP_BYTES, HEAD_BYTES, Head, Kind, Packet};
-use super::slot_map::{ByKeys, SlotAccess, SlotMap, Verdict};
+use super::slot_map::{ByKeys, SlotAccess, Verdict};
 use kvshard::keyspace::slot::SlotId;
 use std::env;
 use world::{Files, Host, PORT, TIMEOUT_MS, World, slots_of};
 
 #[test]
 fn a_replica_follows_its_primary_to_an_address_that_only_gossip_tells() {
-    let (mut world, primary, replica) = (World::with_cluster(1, 3, 1), 0, 3);
+    let mut world = World::with_cluster(1, 3, 1);
+    let primary = 0;
+    let replica = 3;
     world.cut.extend([(primary, replica), (replica, primary)]);
     let member = &mut world.members[replica];
-    let topology = &mut member.machine.as_mut().unwrap().topology;
+    let topology = &mut member.machine.as_mut().unwrap().view.topology;
     topology.get_mut(topology.own().primary.unwrap()).place.port += 1;
     member.follows = None;
     world.run_until(10 * TIMEOUT_MS, |world| world.members[replica].follows == Some(primary));
@@ -29,7 +31,7 @@ fn nodes_that_meet_become_a_cluster() {
     let world = World::with_cluster(1, 3, 1);
     assert_eq!(world.disagreement(), None);
     assert_eq!(
-        world.machine(4).topology.own().primary.map(|key| world.machine(4).topology.get(key).id.to_string()),
+        world.machine(4).view.topology.own().primary.map(|key| world.machine(4).view.topology.get(key).id.to_string()),
         Some(world.id(1))
     );
 }
@@ -37,8 +39,9 @@ fn nodes_that_meet_become_a_cluster() {
 #[test]
 fn a_replica_replaces_a_primary_that_fails_and_that_follows_it_when_it_returns() {
     let mut world = World::with_cluster(2, 3, 1);
-    let (old, new) = (world.id(0), world.id(3));
-    let shard = |world: &World, host| world.machine(host).topology.own().shard_id;
+    let old = world.id(0);
+    let new = world.id(3);
+    let shard = |world: &World, host| world.machine(host).view.topology.own().shard_id;
     let shards = [0, 1, 2].map(|host| shard(&world, host));
     assert!(shards[0] != shards[1] && shards[0] == shard(&world, 3));
     world.run(1000);
@@ -95,7 +98,8 @@ fn the_log_has_the_names_that_people_use() {
 fn a_manual_failover_loses_nothing() {
     for seed in 0..30 {
         let mut world = World::with_cluster(seed, 3, 2);
-        let (delay, pause) = (world.random.below(2000) as i64, world.random.below(15) as i64);
+        let delay = world.random.below(2000) as i64;
+        let pause = world.random.below(15) as i64;
         world.run(delay);
         world.ok(3, Cluster::fail_over, "failover");
         world.run(pause);
@@ -113,9 +117,12 @@ fn a_manual_failover_ends_with_its_primary_s_pause() {
     let mut world = World::with_cluster(3, 3, 1);
     // The voters have moved on to an epoch that the replica has not heard of.
     world.cut = [(1, 3), (2, 3), (1, 0), (2, 0)].into();
-    (1..3).for_each(|host| world.members[host].machine.as_mut().expect("it runs").current_epoch += 2);
+    for host in 1..3 {
+        let Cluster { view, out, .. } = world.members[host].machine.as_mut().expect("it runs");
+        view.raise_current_epoch(out, view.current_epoch() + 2);
+    }
     world.ok(3, Cluster::fail_over, "failover");
-    world.run_finely_until(300, |world| world.machine(3).manual.can_start);
+    world.run_finely_until(300, |world| world.machine(3).failover.is_ordered());
     world.run(20);
     world.calm();
     world.stop(0);
@@ -128,11 +135,14 @@ fn a_manual_failover_ends_with_its_primary_s_pause() {
 #[test]
 fn a_primary_that_hands_over_refuses_what_would_raise_its_epoch() {
     let mut world = World::with_cluster(3, 3, 1);
-    let (old, new, source, slot) = (world.id(0), world.id(3), world.id(2), 16383);
+    let old = world.id(0);
+    let new = world.id(3);
+    let source = world.id(2);
+    let slot = 16383;
     world.ok(0, Cluster::set_slot, &format!("setslot {slot} importing {source}"));
     world.ok(3, Cluster::fail_over, "failover");
     world.run_finely_until(1000, |world| !world.machine(3).is_replica());
-    assert!(world.machine(0).is_handing_over());
+    assert!(world.machine(0).failover.is_handing_over());
 
     let refusal = Err("TRYAGAIN A manual failover is in progress".to_owned());
     assert_eq!(world.ask(0, Cluster::set_slot, &format!("setslot {slot} node {old}")), refusal);
@@ -148,8 +158,9 @@ fn a_source_that_loses_its_slots_between_two_ticks_does_not_hand_them_over() {
     world.move_slots(0, 1).expect("node 0 has slots");
     world.run_finely_until(5000, |world| world.members[0].is_paused);
     let source = world.members[0].machine.as_mut().expect("it runs");
-    let successor = source.topology.iter().find(|(_, node)| node.primary == Some(source.topology.own_key())).map(|(key, _)| key);
-    source.topology.assign(SlotId(0), successor);
+    let successor =
+        source.view.topology.iter().find(|(_, node)| node.primary == Some(source.view.topology.own_key())).map(|(key, _)| key);
+    source.view.topology.assign(SlotId(0), successor);
     world.run_finely_until(5000, |world| !world.machine(0).exports.is_any());
     assert_ne!(world.owner(1, 0), Some(world.id(1)), "{}", world.story(10));
 }
@@ -159,7 +170,7 @@ fn a_source_that_loses_its_slots_between_two_ticks_does_not_hand_them_over() {
 #[test]
 fn a_replica_s_epoch_is_not_taken_for_its_former_slots() {
     let mut world = World::with_cluster(3, 3, 1);
-    let head = Head { sender: world.machine(1).head().sender, config_epoch: 100, ..world.machine(3).head() };
+    let head = Head { sender: world.head(1).sender, config_epoch: 100, ..world.head(3) };
     let body = Body::Publish { channel: b"news".as_slice().into(), message: b"late".as_slice().into() };
     assert_eq!(deliver(&mut world, 2, Packet { kind: Some(Kind::Publish), head, body }).config_epoch, 2);
 }
@@ -167,7 +178,7 @@ fn a_replica_s_epoch_is_not_taken_for_its_former_slots() {
 #[test]
 fn a_heartbeat_from_before_an_election_does_not_demote_the_winner() {
     let mut world = World::with_cluster(3, 3, 1);
-    let head = world.machine(3).head();
+    let head = world.head(3);
     world.ok(3, Cluster::fail_over, "failover");
     world.run(1000);
     let body = Body::Beat { gossip: Vec::new(), extensions: Default::default() };
@@ -177,11 +188,11 @@ fn a_heartbeat_from_before_an_election_does_not_demote_the_winner() {
 /// Gives `host` a packet on its link from the packet's sender. Returns its view of the sender afterwards.
 fn deliver(world: &mut World, host: Host, packet: Packet) -> &Node {
     let machine = world.members[host].machine.as_mut().expect("it runs");
-    let sender = packet.head.sender.and_then(|id| machine.topology.find(id)).expect("a known node");
-    let before = machine.counts.received;
-    machine.received(world.now, machine.topology.get(sender).inbound.expect("a link"), &packet.write());
-    assert_ne!(machine.counts.received, before);
-    machine.topology.get(sender)
+    let sender = packet.head.sender.and_then(|id| machine.view.topology.find(id)).expect("a known node");
+    let before = machine.bus.counts().received;
+    machine.received(world.now, machine.view.topology.get(sender).inbound.expect("a link"), &packet.write());
+    assert_ne!(machine.bus.counts().received, before);
+    machine.view.topology.get(sender)
 }
 
 #[test]
@@ -189,8 +200,8 @@ fn a_minority_serves_nobody() {
     let mut world = World::with_cluster(4, 3, 1);
     world.cut_off(&[0]);
     world.run(TIMEOUT_MS * 2 + 500);
-    assert!(!world.machine(0).health.is_up);
-    world.run_until(20_000, |world| world.members[3].follows.is_none() && world.machine(3).health.is_up);
+    assert!(!world.machine(0).view.is_up());
+    world.run_until(20_000, |world| world.members[3].follows.is_none() && world.machine(3).view.is_up());
     world.cut.clear();
     world.run_until(30_000, |world| world.disagreement().is_none());
     assert_eq!(world.members[0].follows, Some(3));
@@ -205,16 +216,16 @@ fn a_forgotten_node_stays_away_and_clusters_do_not_merge() {
     world.ok(0, Cluster::forget_node, &format!("forget {gone}"));
     world.run(10_000);
     world.ok(1, Cluster::forget_node, &format!("forget {gone}"));
-    assert!((0..5).all(|host| world.machine(host).topology.len() == 5), "{}", world.story(30));
+    assert!((0..5).all(|host| world.machine(host).view.topology.len() == 5), "{}", world.story(30));
     // The forgotten node still knows the others, but cannot rejoin by itself.
     world.start(5, Files::All);
     world.run(10_000);
-    assert!((0..5).all(|host| world.machine(host).topology.len() == 5));
+    assert!((0..5).all(|host| world.machine(host).view.topology.len() == 5));
     // An explicit MEET brings it back and overrides the earlier FORGET.
     world.ok(0, Cluster::meet, &format!("meet 10.0.0.5 {PORT}"));
     world.run(10_000);
-    assert_eq!(world.machine(0).topology.len(), 6, "{}", world.story(30));
-    world.run_until(90_000, |world| (0..5).all(|host| world.machine(host).topology.len() == 6));
+    assert_eq!(world.machine(0).view.topology.len(), 6, "{}", world.story(30));
+    world.run_until(90_000, |world| (0..5).all(|host| world.machine(host).view.topology.len() == 6));
 }
 
 #[test]
@@ -233,7 +244,8 @@ fn replicas_stay_where_they_are_wanted() {
         let mut world = World::with_cluster(6, 3, 2);
         for host in 0..9 {
             world.configure(host, |config| {
-                (config.cluster_migration_barrier, config.cluster_allow_replica_migration) = (barrier, allows);
+                config.cluster_migration_barrier = barrier;
+                config.cluster_allow_replica_migration = allows;
             });
         }
         [3, 6].into_iter().for_each(|host| world.stop(host));
@@ -294,21 +306,22 @@ fn a_link_that_is_not_read_is_closed() {
 #[test]
 fn slots_move_by_hand() {
     let mut world = World::with_cluster(7, 2, 0);
-    let (from, to) = (world.id(0), world.id(1));
+    let from = world.id(0);
+    let to = world.id(1);
     world.ok(1, Cluster::set_slot, &format!("setslot 5 importing {from}"));
     world.ok(0, Cluster::set_slot, &format!("setslot 5 migrating {to}"));
-    let map = |world: &World, host| SlotMap::of(world.machine(host));
+
     let wanted = SlotAccess { asks: true, ..SlotAccess::default() };
     let ask = "ASK 5 10.0.0.1:7000".to_owned();
-    assert_eq!(map(&world, 0).verdict(SlotId(5), SlotAccess::default()), Verdict::ByKeys(ByKeys::Leaving(ask.clone())));
+    assert_eq!(world.map(0).verdict(SlotId(5), SlotAccess::default()), Verdict::ByKeys(ByKeys::Leaving(ask.clone())));
     assert_eq!(ByKeys::Leaving(ask.clone()).refusal(0, 1).map(|error| error.text().into_owned()), Some(ask));
-    assert_eq!(map(&world, 1).verdict(SlotId(5), wanted), Verdict::Serve);
-    assert!(matches!(map(&world, 1).verdict(SlotId(5), SlotAccess::default()), Verdict::Refuse(_)));
+    assert_eq!(world.map(1).verdict(SlotId(5), wanted), Verdict::Serve);
+    assert!(matches!(world.map(1).verdict(SlotId(5), SlotAccess::default()), Verdict::Refuse(_)));
     for host in [1, 0] {
         world.ok(host, Cluster::set_slot, &format!("setslot 5 node {to}"));
     }
     world.run_until(5000, |world| world.disagreement().is_none());
-    assert_eq!(map(&world, 1).verdict(SlotId(5), SlotAccess::default()), Verdict::Serve);
+    assert_eq!(world.map(1).verdict(SlotId(5), SlotAccess::default()), Verdict::Serve);
     assert_eq!(world.owner(0, 5), Some(to));
 }
 
@@ -320,9 +333,9 @@ fn clients_stop_waiting_as_soon_as_the_bus_names_the_new_owner() {
         assert_eq!(world.move_slots(0, 1), Ok("+OK\r\n".to_owned()));
         let target = Some(world.id(1));
         world.run_finely_until(5000, |world| world.owner(0, 0) == target);
-        heard_first += usize::from(world.machine(0).exports.closed().is_some());
+        heard_first += usize::from(world.machine(0).view.closed_slots().is_some());
         let moved = Verdict::Refuse(kvshard::Error::Owned("MOVED 0 10.0.0.1:7000".to_owned()));
-        assert_eq!(SlotMap::of(world.machine(0)).verdict(SlotId(0), SlotAccess::default()), moved, "seed {seed}");
+        assert_eq!(world.map(0).verdict(SlotId(0), SlotAccess::default()), moved, "seed {seed}");
     }
     assert!(heard_first > 0, "the target's reply always came first");
 }
@@ -351,7 +364,8 @@ fn a_target_that_returns_does_not_win_reclaimed_slots() {
     for (from, to) in [(0, 1), (1, 0), (1, 2), (2, 1), (2, 0), (0, 2)] {
         let mut world = World::with_cluster(7, 3, 0);
         (0..3).for_each(|host| world.configure(host, |config| config.cluster_require_full_coverage = false));
-        let (slot, source) = (slots_of(from, 3).0 as u16, Some(world.id(from)));
+        let slot = slots_of(from, 3).0 as u16;
+        let source = Some(world.id(from));
         assert_eq!(world.move_slots(from, to), Ok("+OK\r\n".to_owned()));
         let end_is_sent = (0..5000).any(|_| {
             world.run(1);
@@ -404,7 +418,7 @@ fn a_source_that_is_replaced_at_the_end_neither_reclaims_nor_hands_over() {
         world.run(200);
         recover(&mut world);
         assert_eq!([0, 5000].map(|slot| world.owner(2, slot)), [3, 3].map(|host| Some(world.id(host))));
-        assert_eq!(world.machine(1).imports[0].outcome, Some(Outcome::Failed), "{}", world.story(20));
+        assert_eq!(world.machine(1).imports.jobs()[0].outcome, Some(Outcome::Failed), "{}", world.story(20));
     }
 }
 
@@ -424,7 +438,7 @@ fn a_late_end_does_not_take_reclaimed_slots() {
     world.run(2000);
     recover(&mut world);
     assert_eq!(world.owner(2, 0), Some(world.id(0)));
-    assert_eq!(world.machine(1).imports[0].outcome, Some(Outcome::Failed), "{}", world.story(20));
+    assert_eq!(world.machine(1).imports.jobs()[0].outcome, Some(Outcome::Failed), "{}", world.story(20));
 }
 
 /// END arrives just before the source reclaims the slots. No epoch tells the target of that yet, only the time that END has taken.
@@ -433,10 +447,10 @@ fn an_end_that_may_cross_the_reclaim_is_refused() {
     for (eighths, outcome, owner) in [(1, Outcome::Success, 1), (7, Outcome::Failed, 0)] {
         let mut world = World::with_cluster(7, 3, 1);
         hold_back_end(&mut world);
-        let delay_ms = world.machine(0).reclaim_delay_ms() / 8 * eighths;
+        let delay_ms = reclaim_delay_ms(&world.machine(0).view) / 8 * eighths;
         world.run(delay_ms);
         recover(&mut world);
-        assert_eq!(world.machine(1).imports[0].outcome, Some(outcome), "{}", world.story(20));
+        assert_eq!(world.machine(1).imports.jobs()[0].outcome, Some(outcome), "{}", world.story(20));
         assert_eq!(world.owner(2, 0), Some(world.id(owner)));
     }
 }
@@ -535,7 +549,8 @@ fn slots_come_that_were_asked_for() {
     ] {
         assert_eq!(refused(&mut world, 0, words).as_deref(), Some(error), "{words}");
     }
-    let (first, second) = (world.id(0), world.id(1));
+    let first = world.id(0);
+    let second = world.id(1);
     let name = world.ask(1, Cluster::migration, "migration import 0 10 20 20").expect("a name");
     assert!(refused(&mut world, 1, "import 30 40").is_some_and(|error| error.contains("already in progress")));
     world.run_until(5000, |world| world.owner(0, 20) == Some(second.clone()) && world.disagreement().is_none());
@@ -564,11 +579,11 @@ fn hostile_bytes_change_nothing() {
         let at = world.random.below(bytes.len() as u64) as usize;
         bytes[at] = world.random.next() as u8;
     };
-    let head = world.machine(1).head();
+    let head = world.head(1);
     let extensions = super::packet::Extensions {
         forgotten: vec![(head.sender.expect("its name"), u64::MAX)],
         shard_id: head.sender,
-        wanted: head.sender.map(|id| (id, world.machine(0).topology.own().slots.clone())),
+        wanted: head.sender.map(|id| (id, world.machine(0).view.topology.own().slots.clone())),
         ..Default::default()
     };
     let good = Packet {
@@ -585,7 +600,7 @@ fn hostile_bytes_change_nothing() {
         machine.accepted(now, connection, "10.9.9.9".to_owned(), "10.0.0.0".to_owned());
         machine.received(now, connection, &bytes);
         machine.closed(now, connection);
-        machine.topology.check_invariants();
+        machine.view.topology.check_invariants();
         // Discard the replies: the connection has no peer.
         let _unsent = machine.take_outputs();
     }
@@ -704,7 +719,8 @@ fn seeds(number: u64) -> std::ops::Range<u64> {
 fn fail_somehow(world: &mut World) {
     let hosts = world.members.len();
     let draw = |world: &mut World| world.random.below(hosts as u64) as usize;
-    let (host, other) = (draw(world), draw(world));
+    let host = draw(world);
+    let other = draw(world);
     let can_spare = |world: &World| (0..hosts).filter(|host| world.works(*host)).count() > hosts / 2 + 1;
     match world.random.below(18) {
         0 | 1 if world.is_up(host) && can_spare(world) => world.stop(host),

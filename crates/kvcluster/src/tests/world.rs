@@ -3,9 +3,10 @@
 //! The state machine is the production code. Data is a model: see `data`.
 
 use super::data::{Clients, Data};
-use crate::export::Export;
+use crate::packet::Head;
 use crate::requests::{ClusterHandler, Known, Question, ranges_named};
-use crate::{Cluster, Output, Progress, config_file};
+use crate::slot_map::SlotMap;
+use crate::{Cluster, Export, Output, Progress, config_file};
 use kvconfig::Config;
 use kvmachine::wire::Reply;
 use kvmachine::{Action, Level};
@@ -153,8 +154,10 @@ impl World {
     pub(crate) fn restarted(seed: u64, timeout_ms: i64, primaries: usize) -> World {
         let hosts = primaries * 2;
         let line = |host: usize, own: usize| {
-            let (id, ip, epoch, myself) =
-                (format!("{host:040x}"), ip(host), host % primaries + 1, if host == own { "myself," } else { "" });
+            let id = format!("{host:040x}");
+            let ip = ip(host);
+            let epoch = host % primaries + 1;
+            let myself = if host == own { "myself," } else { "" };
             let (first, last) = slots_of(host, primaries);
             match host < primaries {
                 true => format!("{id} {ip}:{PORT} {myself}master - 0 0 {epoch} connected {first}-{last}\n"),
@@ -181,8 +184,9 @@ impl World {
             world.ok(primary, Cluster::add_ranges, &format!("addslotsrange {first} {last}"));
         }
         world.deal_slots(primaries);
-        world
-            .run_until(60_000, |world| (0..hosts).all(|host| world.machine(host).topology.len() == hosts && world.settled(host)));
+        world.run_until(60_000, |world| {
+            (0..hosts).all(|host| world.machine(host).view.topology.len() == hosts && world.settled(host))
+        });
         for host in primaries..hosts {
             let id = world.id(host % primaries);
             world.ok(host, Cluster::replicate, &format!("replicate {id}"));
@@ -194,7 +198,7 @@ impl World {
     }
 
     fn settled(&self, host: Host) -> bool {
-        self.machine(host).topology.iter().all(|(_, node)| !node.is_in_handshake())
+        self.machine(host).view.topology.iter().all(|(_, node)| !node.is_in_handshake())
     }
 
     // ---- processes ----
@@ -214,7 +218,10 @@ impl World {
         member.start += 1;
         member.is_linked = false;
         member.follows = machine.primary_address().and_then(|address| host_of(&address.host));
-        (member.is_paused, member.is_frozen, member.machine, member.heard_ms) = (false, false, Some(machine), self.now);
+        member.is_paused = false;
+        member.is_frozen = false;
+        member.machine = Some(machine);
+        member.heard_ms = self.now;
         let start = member.start;
         self.perform(host);
         self.after(0, Event::Tick(host, start));
@@ -240,13 +247,25 @@ impl World {
         self.members[host].machine.as_ref().expect("it runs")
     }
 
+    /// The header that a node's next packet would have.
+    pub(crate) fn head(&self, host: Host) -> Head {
+        let machine = self.machine(host);
+        machine.bus.head(&machine.view)
+    }
+
+    pub(crate) fn map(&self, host: Host) -> SlotMap {
+        let machine = self.machine(host);
+        SlotMap::of(&machine.view, machine.imports.unconfirmed(), machine.map_version)
+    }
+
     pub(crate) fn id(&self, host: Host) -> String {
-        self.machine(host).topology.own().id.to_string()
+        self.machine(host).view.topology.own().id.to_string()
     }
 
     pub(crate) fn ask(&mut self, host: Host, request: ClusterHandler, words: &str) -> Result<String, String> {
         let words: Vec<&[u8]> = ["CLUSTER"].into_iter().chain(words.split(' ')).map(str::as_bytes).collect();
-        let (args, mut out) = (ArgsBuf::from_slices(&words), Vec::new());
+        let args = ArgsBuf::from_slices(&words);
+        let mut out = Vec::new();
         let values = &self.members[host].data.values;
         let known = Known { keys: values.len(), count_in_slot: keys_in(args.args(), values), ..Known::default() };
         let question = Question { args: args.args(), known: &known };
@@ -279,7 +298,8 @@ impl World {
         let end = self.now + ms;
         while let Some(entry) = self.events.first_entry().filter(|entry| entry.key().0 <= end) {
             let ((at, _), event) = entry.remove_entry();
-            (self.now, self.steps) = (at, self.steps + 1);
+            self.now = at;
+            self.steps = self.steps + 1;
             self.handle(event);
         }
         self.now = end;
@@ -354,7 +374,8 @@ impl World {
     }
 
     fn tell_progress(&mut self, host: Host) {
-        let (now, member) = (self.now, &mut self.members[host]);
+        let now = self.now;
+        let member = &mut self.members[host];
         let progress = Progress {
             offset: member.data.offset,
             silence_ms: now - member.heard_ms,
@@ -502,7 +523,7 @@ impl World {
 
     fn note(&mut self, host: Host, level: Level, line: String) {
         if line.starts_with("Failover election won") {
-            let epoch = self.machine(host).topology.own().config_epoch;
+            let epoch = self.machine(host).view.topology.own().config_epoch;
             let other = self.winners.insert(epoch, host);
             assert_eq!(other, None, "two nodes have won epoch {epoch}:\n{}", self.story(50));
         }
@@ -537,13 +558,14 @@ impl World {
     /// Heals the network and resumes suspended processes.
     pub(crate) fn calm(&mut self) {
         self.cut.clear();
-        (self.delay_ms, self.loss) = (DELAY_MS, 0);
+        self.delay_ms = DELAY_MS;
+        self.loss = 0;
         self.members.iter_mut().for_each(|member| member.is_frozen = false);
     }
 
     /// Acts as an administrator: reintroduces with CLUSTER MEET every node that knows no other node.
     pub(crate) fn bring_back(&mut self) {
-        let is_alone = |world: &World, host: Host| world.machine(host).topology.len() == 1;
+        let is_alone = |world: &World, host: Host| world.machine(host).view.topology.len() == 1;
         let known = (0..self.members.len()).find(|host| !is_alone(self, *host)).expect("some know each other");
         for host in 0..self.members.len() {
             if is_alone(self, host) {
@@ -556,20 +578,21 @@ impl World {
 
     /// CLUSTER MIGRATESLOTS for some of the slots that a node has.
     pub(crate) fn move_slots(&mut self, from: Host, to: Host) -> Result<String, String> {
-        let (first, last) = self.machine(from).topology.own().slots.ranges().first().copied().unwrap_or_default();
-        let (last, to) = (last.min(first + 200), self.id(to));
+        let (first, last) = self.machine(from).view.topology.own().slots.ranges().first().copied().unwrap_or_default();
+        let last = last.min(first + 200);
+        let to = self.id(to);
         self.ask(from, Cluster::migrate_slots, &format!("migrateslots slotsrange {first} {last} node {to}"))
     }
 
     /// CLUSTER MIGRATION IMPORT for the slots that `move_slots` would choose.
     pub(crate) fn import_slots(&mut self, to: Host, from: Host) -> Result<String, String> {
-        let (first, last) = self.machine(from).topology.own().slots.ranges().first().copied().unwrap_or_default();
+        let (first, last) = self.machine(from).view.topology.own().slots.ranges().first().copied().unwrap_or_default();
         self.ask(to, Cluster::migration, &format!("migration import {first} {}", last.min(first + 200)))
     }
 
     /// The id of the slot's owner according to node `seen_by`.
     pub(crate) fn owner(&self, seen_by: Host, slot: u16) -> Option<String> {
-        let topology = &self.machine(seen_by).topology;
+        let topology = &self.machine(seen_by).view.topology;
         topology.owner(SlotId(slot)).map(|owner| topology.get(owner).id.to_string())
     }
 
@@ -577,25 +600,30 @@ impl World {
     pub(crate) fn disagreement(&self) -> Option<String> {
         let up: Vec<Host> = (0..self.members.len()).filter(|host| self.is_up(*host)).collect();
         let slots = |host: Host| {
-            self.machine(host).topology.iter().filter(|(_, node)| !node.slots.is_empty()).map(|(_, node)| (node.id, &node.slots))
+            self.machine(host)
+                .view
+                .topology
+                .iter()
+                .filter(|(_, node)| !node.slots.is_empty())
+                .map(|(_, node)| (node.id, &node.slots))
         };
         for host in &up {
             let machine = self.machine(*host);
-            if !machine.health.is_up {
+            if !machine.view.is_up() {
                 return Some(format!("the cluster is down for node {host}"));
             }
             if !slots(*host).eq(slots(up[0])) {
                 return Some(format!("nodes {} and {host} disagree on slots", up[0]));
             }
-            let own = machine.topology.own();
-            let follows = own.primary.map(|primary| machine.topology.get(primary).id.to_string());
+            let own = machine.view.topology.own();
+            let follows = own.primary.map(|primary| machine.view.topology.get(primary).id.to_string());
             let model = self.members[*host]
                 .follows
-                .and_then(|other| Some(self.members[other].machine.as_ref()?.topology.own().id.to_string()));
+                .and_then(|other| Some(self.members[other].machine.as_ref()?.view.topology.own().id.to_string()));
             if follows != model {
                 return Some(format!("node {host} follows {follows:?}, its data {model:?}"));
             }
-            if own.primary.is_some_and(|primary| machine.topology.get(primary).slots.is_empty()) {
+            if own.primary.is_some_and(|primary| machine.view.topology.get(primary).slots.is_empty()) {
                 return Some(format!("node {host} follows a node without slots"));
             }
         }
@@ -606,10 +634,10 @@ impl World {
     pub(crate) fn check_claims(&self) {
         let mut claims: BTreeMap<u64, Vec<Host>> = BTreeMap::new();
         for host in (0..self.members.len()).filter(|host| self.is_up(*host)) {
-            let own = self.machine(host).topology.own();
+            let own = self.machine(host).view.topology.own();
             let same = claims.entry(own.config_epoch).or_default();
             for other in same.iter().filter(|_| own.is_primary()) {
-                let others = &self.machine(*other).topology.own().slots;
+                let others = &self.machine(*other).view.topology.own().slots;
                 let both = own.slots.iter().find(|slot| others.contains(*slot));
                 let epoch = own.config_epoch;
                 assert_eq!(both, None, "nodes {host} and {other} claim a slot with epoch {epoch}:\n{}", self.story(50));

@@ -3,12 +3,13 @@
 //! If a client deleted such a key here, it would be sent to the target and find it again. So the shard commits which keys it is
 //! about to send. After a failure or an election these are read-only until they have moved.
 
-use super::Cluster;
+use super::View;
+use crate::output::Outbox;
 use kvshard::codec::crc64::crc64;
 use kvshard::keyspace::slot::SlotId;
 use std::collections::BTreeSet;
 
-/// Keeps the shard's [record](Cluster::slot_record) small.
+/// Keeps the shard's [record](crate::Cluster::slot_record) small.
 const KEYS_MAX: usize = 50_000;
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -31,12 +32,11 @@ pub(super) enum CopyState {
     Doubtful,
 }
 
-impl Cluster {
-    /// Notes keys that are about to be sent. False: there are too many.
-    pub fn begin_copies(&mut self, keys: &[KeyId]) -> bool {
+impl View {
+    pub(crate) fn begin_copies(&mut self, out: &mut Outbox, keys: &[KeyId]) -> bool {
         let slot = keys.first().map(|key| key.slot);
         self.copies.retain(|key, state| *state != CopyState::Moved || Some(key.slot) != slot);
-        self.is_map_old = true;
+        out.renew_map();
         let new: Vec<KeyId> = keys
             .iter()
             .copied()
@@ -47,14 +47,25 @@ impl Cluster {
         fits
     }
 
-    pub fn end_copies(&mut self, keys: &[KeyId], have_moved: bool) {
+    pub(crate) fn end_copies(&mut self, out: &mut Outbox, keys: &[KeyId], have_moved: bool) {
         for key in keys {
             self.copies.entry(*key).and_modify(|state| *state = if have_moved { CopyState::Moved } else { CopyState::Doubtful });
         }
-        self.is_map_old |= !have_moved;
+        if !have_moved {
+            out.renew_map();
+        }
     }
 
-    pub(super) fn doubtful_copies(&self) -> BTreeSet<KeyId> {
+    pub(crate) fn doubtful_copies(&self) -> BTreeSet<KeyId> {
         self.copies.iter().filter(|(_, state)| **state == CopyState::Doubtful).map(|(key, _)| *key).collect()
+    }
+
+    pub(crate) fn copied_keys(&self) -> impl Iterator<Item = &KeyId> {
+        self.copies.keys()
+    }
+
+    /// After an election nobody knows which of these keys have moved.
+    pub(crate) fn doubt_copies(&mut self, keys: Vec<KeyId>) {
+        self.copies = keys.into_iter().map(|key| (key, CopyState::Doubtful)).collect();
     }
 }

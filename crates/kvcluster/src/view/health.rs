@@ -1,7 +1,8 @@
 //! The cluster state (ok or fail) as this node sees it. While the cluster is down, the node refuses clients.
 
-use super::node::Flags;
-use super::{Cluster, EventKind, Output};
+use super::View;
+use crate::node::Flags;
+use crate::output::{EventKind, Outbox, Output};
 use kvmachine::Level;
 use kvshard::keyspace::slot::SLOTS;
 
@@ -13,25 +14,25 @@ const REJOIN_MAX_MS: i64 = 5000;
 
 #[derive(Default)]
 pub(super) struct Health {
-    pub is_up: bool,
+    is_up: bool,
     /// The state must be recomputed at the end of the current event.
     pub is_due: bool,
     /// Number of primaries that have slots.
-    pub size: usize,
+    size: usize,
     /// At least one node is flagged as suspected (PFAIL).
-    pub has_suspects: bool,
+    has_suspects: bool,
     /// When the state was first computed, and when a majority of the primaries was last unreachable; milliseconds since 1970.
     since_ms: Option<i64>,
     minority_ms: i64,
 }
 
-impl Cluster {
+impl View {
     /// How many primaries have to agree.
-    pub(super) fn quorum(&self) -> usize {
+    pub(crate) fn quorum(&self) -> usize {
         self.health.size / 2 + 1
     }
 
-    pub(super) fn update_health(&mut self) {
+    pub(crate) fn update_health(&mut self, out: &mut Outbox) {
         let now = self.now;
         let with_slots = || self.topology.iter().filter(|(_, node)| node.is_voter());
         self.health.size = with_slots().count();
@@ -54,14 +55,44 @@ impl Cluster {
         let rejoin_ms = self.timeout_ms().clamp(REJOIN_MIN_MS, REJOIN_MAX_MS);
         let is_early = is_up && is_primary && now - self.health.minority_ms < rejoin_ms;
         if is_up != self.health.is_up && !is_early {
-            self.log(Level::Warning, format!("Cluster state changed: {}", if is_up { "ok" } else { "fail" }));
+            out.log(Level::Warning, format!("Cluster state changed: {}", if is_up { "ok" } else { "fail" }));
             let (kind, text) = if is_up {
                 (EventKind::Success, "The cluster is up.")
             } else {
                 (EventKind::Trouble, "The cluster has gone down.")
             };
-            self.out.push(Output::Event(kind, text.to_owned()));
-            (self.health.is_up, self.is_map_old) = (is_up, true);
+            out.push(Output::Event(kind, text.to_owned()));
+            self.health.is_up = is_up;
+            out.renew_map();
+        }
+    }
+
+    pub(crate) fn is_up(&self) -> bool {
+        self.health.is_up
+    }
+
+    /// Number of primaries that have slots.
+    pub(crate) fn voters(&self) -> usize {
+        self.health.size
+    }
+
+    pub(crate) fn has_suspects(&self) -> bool {
+        self.health.has_suspects
+    }
+
+    pub(crate) fn note_suspect(&mut self) {
+        self.health.is_due = true;
+        self.health.has_suspects = true;
+    }
+
+    /// An outage can end by time alone, so it is checked again at each tick.
+    pub(crate) fn doubt_outage(&mut self) {
+        self.health.is_due |= !self.health.is_up;
+    }
+
+    pub(crate) fn update_health_if_due(&mut self, out: &mut Outbox) {
+        if std::mem::take(&mut self.health.is_due) {
+            self.update_health(out);
         }
     }
 }

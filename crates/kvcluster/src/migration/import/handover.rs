@@ -3,15 +3,20 @@
 //! A target may stall or be cut off before its claim has left. The source then reclaims the slots, and writes that the target had
 //! acknowledged would be lost.
 
-use super::node::NodeId;
-use super::packet::{Head, Kind};
-use super::slots::SlotSet;
-use super::topology::NodeKey;
-use super::{Cluster, TICK_MS};
+use super::Imports;
+use crate::TICK_MS;
+use crate::bus::Bus;
+use crate::migration::job;
+use crate::node::NodeId;
+use crate::output::Outbox;
+use crate::packet::{Head, Kind};
+use crate::slots::SlotSet;
+use crate::topology::{NodeKey, Topology};
+use crate::view::View;
 
 /// Imported slots that their source may still claim. Their clients wait.
 pub(super) struct Handover {
-    pub slots: SlotSet,
+    slots: SlotSet,
     source: NodeId,
     /// The source has reserved this epoch, so a heartbeat with a lower current epoch is from before the migration.
     epoch: u64,
@@ -19,50 +24,63 @@ pub(super) struct Handover {
     ticks_left: u64,
 }
 
-impl Cluster {
+impl Imports {
     /// Call this after the claim is broadcast, so that the answers to the pings reflect it.
-    pub(super) fn begin_handover(&mut self, source: NodeId, slots: SlotSet, epoch: u64) {
-        let ticks_left = self.reclaim_delay_ms().unsigned_abs() / TICK_MS;
+    pub(super) fn begin_handover(
+        &mut self,
+        view: &mut View,
+        bus: &mut Bus,
+        out: &mut Outbox,
+        source: NodeId,
+        slots: SlotSet,
+        epoch: u64,
+    ) {
+        let ticks_left = job::reclaim_delay_ms(view).unsigned_abs() / TICK_MS;
         self.handovers.push(Handover { slots, source, epoch, ticks_left });
-        self.established().into_iter().for_each(|(link, _)| self.beat(link, Kind::Ping));
+        view.established().into_iter().for_each(|(link, _)| bus.beat(view, out, link, Kind::Ping));
     }
 
     /// Ends the handovers whose source, by this heartbeat, has given the slots up.
-    pub(super) fn confirm_handovers(&mut self, sender: NodeKey, head: &Head) {
-        self.end_handovers(|cluster, handover| {
+    pub(crate) fn confirm_handovers(&mut self, view: &View, out: &mut Outbox, sender: NodeKey, head: &Head) {
+        self.end_handovers(view, out, |topology, handover| {
             // A replica advertises its primary's slots.
-            let follows = head.primary == Some(cluster.topology.own().id);
-            handover.source == cluster.topology.get(sender).id
+            let follows = head.primary == Some(topology.own().id);
+            handover.source == topology.get(sender).id
                 && head.current_epoch >= handover.epoch
                 && (follows || handover.slots.is_disjoint(&head.slots))
         });
     }
 
     /// Ends the handovers that need no answer any more, and pings the sources of the others.
-    pub(super) fn watch_handovers(&mut self) {
+    pub(crate) fn watch_handovers(&mut self, view: &mut View, bus: &mut Bus, out: &mut Outbox) {
         if self.handovers.is_empty() {
             return;
         }
-        if self.topology.iter().filter(|(_, node)| node.is_voter() && node.ping_sent_ms == 0).count() >= self.quorum() {
+        if view.topology.iter().filter(|(_, node)| node.is_voter() && node.ping_sent_ms == 0).count() >= view.quorum() {
             self.handovers.iter_mut().for_each(|handover| handover.ticks_left -= 1);
         }
-        self.end_handovers(|Cluster { topology, .. }, handover| {
+        self.end_handovers(view, out, |topology, handover| {
             let has_failed = topology.find(handover.source).is_none_or(|source| topology.get(source).has_failed());
             let is_lost = handover.slots.is_disjoint(&topology.own().slots);
             has_failed || is_lost || handover.ticks_left == 0
         });
-        for (link, key) in self.established() {
-            let node = self.topology.get(key);
+        for (link, key) in view.established() {
+            let node = view.topology.get(key);
             if node.ping_sent_ms == 0 && self.handovers.iter().any(|handover| handover.source == node.id) {
-                self.beat(link, Kind::Ping);
+                bus.beat(view, out, link, Kind::Ping);
             }
         }
     }
 
-    fn end_handovers(&mut self, is_over: impl Fn(&Cluster, &Handover) -> bool) {
-        while let Some(at) = self.handovers.iter().position(|handover| is_over(self, handover)) {
+    fn end_handovers(&mut self, view: &View, out: &mut Outbox, is_over: impl Fn(&Topology, &Handover) -> bool) {
+        while let Some(at) = self.handovers.iter().position(|handover| is_over(&view.topology, handover)) {
             self.handovers.remove(at);
-            self.is_map_old = true;
+            out.renew_map();
         }
+    }
+
+    /// Imported slots that their sources may still reclaim.
+    pub(crate) fn unconfirmed(&self) -> impl Iterator<Item = &SlotSet> {
+        self.handovers.iter().map(|handover| &handover.slots)
     }
 }

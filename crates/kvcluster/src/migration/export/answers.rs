@@ -20,7 +20,8 @@ impl Answers {
     pub(crate) fn next(&mut self, bytes: &mut &[u8]) -> Option<Result<(), String>> {
         loop {
             let skipped = self.string.min(bytes.len());
-            (self.string, *bytes) = (self.string - skipped, &bytes[skipped..]);
+            self.string = self.string - skipped;
+            *bytes = &bytes[skipped..];
             let end = memchr::memchr(b'\n', bytes);
             let part = bytes.split_off(..end.map_or(bytes.len(), |end| end + 1))?;
             self.line.extend_from_slice(&part[..part.len().min(LINE_MAX - self.line.len())]);
@@ -50,7 +51,8 @@ mod tests {
     fn replies_are_counted_however_they_are_cut() {
         let replies = b"+OK\r\n$4\r\n\r\n-x\r\n*2\r\n*1\r\n$0\r\n\r\n$-1\r\n*0\r\n*-1\r\n-ERR no\r\n:1\r\n";
         for size in 1..=replies.len() {
-            let (mut answers, mut found) = (Answers::default(), Vec::new());
+            let mut answers = Answers::default();
+            let mut found = Vec::new();
             replies.chunks(size).for_each(|mut bytes| found.extend(std::iter::from_fn(|| answers.next(&mut bytes))));
             assert_eq!(found, [Ok(()), Ok(()), Ok(()), Ok(()), Ok(()), Err("ERR no".to_owned()), Ok(())], "{size}");
         }
