@@ -75,7 +75,8 @@ impl Core {
 
     /// Sends a connection to a core that has fewer of its kind. True: it is to run its command there.
     pub(crate) fn moves_before(&mut self, affinity: Affinity, index: ConnectionId) -> bool {
-        let (cores, connection) = (&self.node.per_core, &mut self.connections[index]);
+        let cores = &self.node.per_core;
+        let connection = &mut self.connections[index];
         let of = |core: ShardId| affinity.count(&cores[core]);
         let may_move = of(self.id) >= affinity.imbalance_max() && connection.may_move() && !connection.link.has_chosen_core;
         let fewest = may_move.then(|| ShardId::all(cores.len()).min_by_key(|core| of(*core))).flatten();

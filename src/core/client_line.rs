@@ -10,7 +10,8 @@ use std::io::Write;
 
 /// A connection's line, with its newline.
 pub(crate) fn line(connection: &Connection, now: i64, args_bytes: usize, version: Version) -> Vec<u8> {
-    let (link, client) = (&connection.link, &connection.client);
+    let link = &connection.link;
+    let client = &connection.client;
     let seconds = |since_ms: i64| now / 1000 - since_ms / 1000;
     let subscriptions = client.subscriptions.as_deref();
     let subscribed = subscriptions.map_or((0, 0, 0), |s| (s.channels.len(), s.patterns.len(), s.shard_channels.len()));
@@ -64,7 +65,8 @@ pub(crate) fn line(connection: &Connection, now: i64, args_bytes: usize, version
 
 /// The letters for a connection's state, `N` for none.
 pub(crate) fn flags(connection: &Connection) -> String {
-    let (link, client) = (&connection.link, &connection.client);
+    let link = &connection.link;
+    let client = &connection.client;
     let letters = [
         ('O', client.special.has(Special::MONITOR)),
         ('P', client.is_subscribed()),

@@ -231,7 +231,10 @@ impl Gather {
 
     /// As [`Gather::all`], with results of any type.
     pub(crate) fn of_parts(job: Arc<dyn Fn(&mut Core) -> JobResult + Send + Sync>, finish: Finish) -> Gather {
-        let (on, needs, asks, own_part) = (On::AllCores, Needs::Nothing, AsksPeers::Nothing, OwnPart::AtOnce);
+        let on = On::AllCores;
+        let needs = Needs::Nothing;
+        let asks = AsksPeers::Nothing;
+        let own_part = OwnPart::AtOnce;
         Gather { on, needs, asks, own_part, outlives_client: false, is_deferred: false, job, finish }
     }
 
@@ -298,7 +301,8 @@ impl Gather {
     /// For a job that must have the shard. If any of a core's keys are still away after the wait, the job does not run there, and
     /// the command fails with BUSY or `SHARD_IS_AWAY`.
     pub(crate) fn requiring_whole_shard(self) -> Gather {
-        let (job, finish) = (self.job, self.finish);
+        let job = self.job;
+        let finish = self.finish;
         let job = Arc::new(move |core: &mut Core| -> JobResult {
             match core.whole_shard() {
                 Some(_) => job(core),

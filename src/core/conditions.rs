@@ -217,7 +217,8 @@ impl Core {
 
     /// The persistence error for which writes must be refused, if any.
     fn disk_error(&self, awaits_base: bool) -> Option<DiskError> {
-        let (persistence, config) = (&self.node.persistence, &self.config);
+        let persistence = &self.node.persistence;
+        let config = &self.config;
         let rdb_failed = persistence.rdb_failed.load(Ordering::Relaxed);
         if rdb_failed && config.stop_writes_on_bgsave_error && !config.save.is_empty() {
             return Some(DiskError::Rdb);

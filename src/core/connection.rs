@@ -131,7 +131,8 @@ impl Connection {
 
     /// Whether the connection can move to another core: neither this core nor a shard keeps state for it.
     pub(crate) fn may_move(&self) -> bool {
-        let (link, client) = (&self.link, &self.client);
+        let link = &self.link;
+        let client = &self.client;
         let is_free = !link.closing && !link.input_ended && link.fd >= 0 && !link.is_direct && !link.is_handshaking();
         let has_state =
             client.transaction.is_some() || client.subscriptions.is_some() || client.about.is_some() || client.session.imports;
@@ -183,7 +184,8 @@ impl Connection {
             Stall::Blocked => self.client.blocked.as_ref().and_then(|blocked| blocked.place),
             _ => None,
         };
-        let (reorder, out) = (&mut self.link.reorder, &mut self.link.out);
+        let reorder = &mut self.link.reorder;
+        let out = &mut self.link.out;
         if reorder.is_empty() {
             write(out);
         } else if let Some(place) = blocked {

@@ -150,7 +150,8 @@ pub(crate) fn bucket_end(bucket: usize) -> u64 {
     if bucket < 8 {
         return ((bucket as u64 + 1) << 7) - 1;
     }
-    let (magnitude, step) = (bucket as u32 / 8 - 1 + STEP_BITS, bucket as u64 % 8);
+    let magnitude = bucket as u32 / 8 - 1 + STEP_BITS;
+    let step = bucket as u64 % 8;
     ((((8 + step + 1) << (magnitude - STEP_BITS)) << 7) - 1).max(1)
 }
 

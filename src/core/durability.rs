@@ -81,7 +81,8 @@ impl Core {
     /// Whether a subscriber may still have held messages, which must be delivered before its subscription ends. Only those count
     /// that were held at the first call: under load the queue never becomes empty.
     pub(crate) fn owes_messages(&mut self, index: ConnectionId) -> bool {
-        let (LaterMessages { queue, shown }, client) = (&self.later_messages, &mut self.connections[index].client);
+        let LaterMessages { queue, shown } = &self.later_messages;
+        let client = &mut self.connections[index].client;
         let owed = client.owed_messages.take().unwrap_or(shown + queue.len() as u64);
         client.owed_messages = Some(owed).filter(|owed| owed > shown && client.is_subscribed());
         client.owed_messages.is_some()

@@ -161,7 +161,8 @@ mod tests {
         assert!(heaviest.0.len() <= KEPT_MAX);
         let found = Heaviest::joined([&heaviest, &heaviest].into_iter(), 2);
         assert_eq!(found.iter().map(|(key, _)| *key).collect::<Vec<_>>(), [&b"heavy"[..], b"less"]);
-        let (share, all) = (found[0].1 / 2, 300_000 / (KEPT_MAX as u64 / 2));
+        let share = found[0].1 / 2;
+        let all = 300_000 / (KEPT_MAX as u64 / 2);
         assert!((100_000 - all..=100_000).contains(&share), "{share}");
     }
 

@@ -215,8 +215,10 @@ impl Link {
         } else if self.long_end == 0 {
             let mut query = Account::Shared.within(|| Vec::with_capacity(self.pending_input() + missing + SHARED_SLACK));
             query.extend_from_slice(&self.query[self.query_at..]);
-            (self.long_end, self.sends_long) = (query.len() + missing, true);
-            (self.query, self.query_at) = (query, 0);
+            self.long_end = query.len() + missing;
+            self.sends_long = true;
+            self.query = query;
+            self.query_at = 0;
         }
     }
 

@@ -493,7 +493,8 @@ impl Log {
                 AppendFsync::No => false,
             };
             if due || is_done || (flush && self.queue.is_empty()) {
-                let (segment, until) = (segment.clone(), *until);
+                let segment = segment.clone();
+                let until = *until;
                 self.syncing = Some(Syncing { until, segment: segment.seq, began_ms: now_ms, delayed: false });
                 return Some(LogOperation::Sync { segment });
             }
@@ -503,7 +504,9 @@ impl Log {
             return None;
         }
         let mut chunk = self.queue.pop_front()?;
-        let (segment, offset, bytes) = (chunk.segment.clone(), chunk.segment.len(), std::mem::take(&mut chunk.bytes));
+        let segment = chunk.segment.clone();
+        let offset = chunk.segment.len();
+        let bytes = std::mem::take(&mut chunk.bytes);
         self.writing = Some(Writing { chunk, len: bytes.len(), through, began_ms: now_ms });
         let how = match through {
             true => How::Through,

@@ -568,7 +568,8 @@ impl Core {
     pub(crate) fn shard_returned(&mut self, mut shard: Box<Shard>) {
         assert!(self.shard.is_none(), "a shard comes back to the core that has granted it");
         // The role may have changed while the shard was away, and this core not have noticed: no write may slip in between.
-        let (active_expire, replica) = (shard.settings.active_expire, self.role(&self.config));
+        let active_expire = shard.settings.active_expire;
+        let replica = self.role(&self.config);
         shard.settings = Settings { active_expire, replica, ..self.settings.clone() };
         // While it was away the log may have been switched on or off, or a load have begun.
         shard.effects.enabled = self.records_effects();

@@ -70,7 +70,8 @@ impl Registry {
         node_commands: impl Iterator<Item = &'static NodeCommand>,
         script_commands: &[&'static ScriptCommand],
     ) -> Self {
-        let (mut by_name, mut all) = (ByName::default(), Vec::new());
+        let mut by_name = ByName::default();
+        let mut all = Vec::new();
         let mut register = |spec: &Spec, run, subcommands| {
             let spec: &'static Spec = Box::leak(Box::new(spec.in_version(version)));
             let registered: &'static Registered =
@@ -134,7 +135,8 @@ impl Registry {
 
     /// `rename-command`: an empty new name removes the command.
     pub(crate) fn rename(&mut self, from: &[u8], to: &[u8]) -> Result<(), RenameError> {
-        let (from, to) = (from.to_ascii_lowercase(), to.to_ascii_lowercase());
+        let from = from.to_ascii_lowercase();
+        let to = to.to_ascii_lowercase();
         let command = self.by_name.remove(&from).ok_or(RenameError::NoSuchCommand)?;
         if self.by_name.get(&to).is_some() {
             return Err(RenameError::NameTaken);

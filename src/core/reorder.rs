@@ -194,7 +194,8 @@ impl Reorder {
         for entry in &mut self.entries {
             if let Entry::Held { start, end } = entry {
                 let reply = &old[*start..*end];
-                (*start, *end) = (self.held.len(), self.held.len() + reply.len());
+                *start = self.held.len();
+                *end = self.held.len() + reply.len();
                 self.held.extend_from_slice(reply);
             }
         }
@@ -254,7 +255,8 @@ mod tests {
 
     #[test]
     fn a_message_overtakes_only_the_reply_that_its_client_waits_for() {
-        let (mut reorder, mut out) = (Reorder::default(), Vec::new());
+        let mut reorder = Reorder::default();
+        let mut out = Vec::new();
         let first = reorder.await_reply();
         let start = reorder.held().len();
         reorder.held().extend_from_slice(b"subscribed ");
@@ -271,7 +273,8 @@ mod tests {
     /// Regression: such replies counted against the client's output limit, and their memory stayed with the connection.
     #[test]
     fn replies_that_have_left_are_freed() {
-        let (mut reorder, reply) = (Reorder::default(), |round: u8| vec![round; KEPT_BYTES_MAX / 3]);
+        let mut reorder = Reorder::default();
+        let reply = |round: u8| vec![round; KEPT_BYTES_MAX / 3];
         let mut awaited = Vec::new();
         for round in 0..50 {
             awaited.push(reorder.await_reply());

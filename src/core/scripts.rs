@@ -62,7 +62,8 @@ impl Script {
     pub(crate) fn new(text: &[u8]) -> Result<Script, Error> {
         let shebang = Shebang::of_script(text).map_err(|error| Error::Owned(format!("ERR {error}")))?;
         let digest = Sha1::digest(text).into();
-        let (name, reach) = (hex::encode(digest), Arc::default());
+        let name = hex::encode(digest);
+        let reach = Arc::default();
         Ok(Script {
             digest,
             name,
@@ -178,7 +179,8 @@ impl ScriptCache {
     /// Adds a script. `stays`: it was loaded by SCRIPT LOAD.
     fn add(&self, script: Arc<Script>, stays: bool) -> Arc<Script> {
         let mut cached = self.cached();
-        let (digest, is_new) = (script.digest, !cached.scripts.contains_key(&script.digest));
+        let digest = script.digest;
+        let is_new = !cached.scripts.contains_key(&script.digest);
         let script = cached.scripts.entry(digest).or_insert(script).clone();
         cached.bytes += if is_new { script.bytes() } else { 0 };
         if stays && !is_new {
@@ -303,7 +305,8 @@ impl Scripts {
     fn look_at_flushes(&mut self, cache: &ScriptCache) {
         let flushes = cache.flushes.load(Ordering::Acquire);
         if flushes != self.flushes {
-            (self.flushes, self.known) = (flushes, HashMap::default());
+            self.flushes = flushes;
+            self.known = HashMap::default();
             // Drop the interpreters to free the flushed scripts' memory.
             self.idle.clear();
         }
@@ -443,7 +446,9 @@ impl Scripts {
         let version = newest.version();
         if version != self.functions_version {
             self.stale_libraries += (version - self.functions_version) as usize;
-            (self.functions, self.functions_version, self.called) = (newest.get(), version, HashMap::default());
+            self.functions = newest.get();
+            self.functions_version = version;
+            self.called = HashMap::default();
             self.prune_libraries();
         }
     }
@@ -524,7 +529,8 @@ mod tests {
 
     #[test]
     fn a_script_is_confined_if_all_its_commands_use_only_declared_keys() {
-        let (cache, mut scripts) = (ScriptCache::default(), Scripts::new(&Config::default()));
+        let cache = ScriptCache::default();
+        let mut scripts = Scripts::new(&Config::default());
         for (call, is_confined) in [
             ("'SET', KEYS[1], ARGV[1]", true),
             ("'rename', KEYS[1], KEYS[2]", true),
@@ -546,8 +552,9 @@ mod tests {
 
     #[test]
     fn scripts_are_the_nodes() {
-        let (cache, mut one, mut other) =
-            (ScriptCache::default(), Scripts::new(&Config::default()), Scripts::new(&Config::default()));
+        let cache = ScriptCache::default();
+        let mut one = Scripts::new(&Config::default());
+        let mut other = Scripts::new(&Config::default());
         let script = one.of_text((&cache, &REGISTRY), b"return 1", true, 1).expect("it compiles");
         assert_eq!(script.name, "e0e1f9fabfc9d4800c877a703b823ac0578ff8db");
         assert!(other.find(&cache, &script.digest).is_some());
@@ -564,7 +571,8 @@ mod tests {
 
     #[test]
     fn a_core_unloads_the_libraries_that_were_replaced() {
-        let (newest, mut core) = (NewestFunctions::default(), Scripts::new(&Config::default()));
+        let newest = NewestFunctions::default();
+        let mut core = Scripts::new(&Config::default());
         for round in 0..200 {
             let code = format!("#!lua name=l{0}\nredis.register_function('f{0}', function() return {round} end)", round % 20);
             let library = core.load_library(&newest, code.as_bytes(), 1, u128::MAX).expect("it loads");
@@ -582,12 +590,14 @@ mod tests {
     /// Regression: a core kept its copy of an evicted script, so EVAL did not add it again, and other cores answered NOSCRIPT.
     #[test]
     fn the_least_recently_used_script_is_evicted_on_all_cores() {
-        let (cache, mut one, mut other) =
-            (ScriptCache::default(), Scripts::new(&Config::default()), Scripts::new(&Config::default()));
+        let cache = ScriptCache::default();
+        let mut one = Scripts::new(&Config::default());
+        let mut other = Scripts::new(&Config::default());
         let eval = |core: &mut Scripts, text: &str| {
             core.of_text((&cache, &REGISTRY), text.as_bytes(), false, 1).expect("it compiles").digest
         };
-        let (hot, cold) = (eval(&mut one, "return 'hot'"), eval(&mut one, "return 'cold'"));
+        let hot = eval(&mut one, "return 'hot'");
+        let cold = eval(&mut one, "return 'cold'");
         for number in 0..2 * EVALS_MAX {
             eval(&mut other, &format!("return {number}"));
             assert!(one.find(&cache, &hot).is_some());

@@ -143,7 +143,8 @@ mod tests {
 
     #[test]
     fn connections_go_on_when_their_own_wait_is_over() {
-        let (mut stalled, mut connections) = (Stalled::default(), Connections::default());
+        let mut stalled = Stalled::default();
+        let mut connections = Connections::default();
         for what in [WaitsFor::PauseEnd, WaitsFor::NextTurn, WaitsFor::Retry, WaitsFor::NextTurn, WaitsFor::NextTurn] {
             let index = connections.insert(Connection::new(ClientId(1), -1, 1, String::new(), String::new(), false, 0));
             stalled.add(index, &mut connections[index], what);

@@ -29,7 +29,8 @@ impl Core {
     pub(crate) fn begin_commands(&mut self) {
         self.last_stamp = self.clock.nanos();
         if self.last_stamp >= self.now_is_old_at {
-            (self.now, self.now_is_old_at) = (wall_ms(), self.last_stamp + NOW_NANOS_MAX);
+            self.now = wall_ms();
+            self.now_is_old_at = self.last_stamp + NOW_NANOS_MAX;
         }
     }
 
@@ -64,7 +65,8 @@ impl Core {
     /// whose threshold it reached. The entries lack the client's details.
     #[cold]
     pub(crate) fn slow_entry(&mut self, command: &'static Registered, args: Args<'_>, used: &SlotUse) -> Option<SlowEntry> {
-        let (at, nanos) = (self.now / 1000, used.nanos);
+        let at = self.now / 1000;
+        let nanos = used.nanos;
         if self.latency.wants(nanos) {
             let event = if command.flags().has(Flags::FAST) { "fast-command" } else { "command" };
             self.latency.add(event, at, nanos / 1_000_000);

@@ -288,7 +288,8 @@ impl Core {
         for index in self.caches.hearers.clone() {
             let client = &self.connections[index].client;
             let Some(tracking) = &client.tracking else { continue };
-            let (no_loop, id) = (tracking.no_loop, client.id());
+            let no_loop = tracking.no_loop;
+            let id = client.id();
             let of_prefix = |prefix: &[u8]| -> Vec<Arc<[u8]>> {
                 let from = changed.range::<[u8], _>((Bound::Included(prefix), Bound::Unbounded));
                 let keys = from.take_while(|(key, _)| key.starts_with(prefix));
@@ -304,7 +305,8 @@ impl Core {
     fn tell_cache(&mut self, index: ConnectionId, message: Message) {
         let connection = &mut self.connections[index];
         let waits = connection.awaits_values();
-        let (own, resp3) = (connection.client.id(), connection.client.session.resp3);
+        let own = connection.client.id();
+        let resp3 = connection.client.session.resp3;
         let Some(tracking) = &mut connection.client.tracking else { return };
         if waits {
             if tracking.held.len() < HELD_MAX {

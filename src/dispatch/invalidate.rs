@@ -121,7 +121,8 @@ const TRACKED_BYTES: usize = 256;
 
 /// Enforces `tracking-table-max-keys` for the node: the shard with the most tracked keys evicts some. Near the clients' budget all do.
 fn limit_tracked_keys(core: &mut Core) {
-    let (own, node) = (core.id, &core.node);
+    let own = core.id;
+    let node = &core.node;
     let Some(shard) = &mut core.shard else { return };
     // No race: a client that enables tracking is counted in `tracking_clients` before it can read from this shard.
     if shard.tracking.keys() > 0 && node.tracking_clients.load(Ordering::SeqCst) == 0 {
@@ -132,7 +133,8 @@ fn limit_tracked_keys(core: &mut Core) {
     {
         shard.tracking.forget_some(FORGOTTEN_MIN.max(shard.tracking.keys() / 64), &mut shard.random);
     }
-    let (keys, most) = (shard.tracking.keys(), core.config.tracking_table_max_keys as usize);
+    let keys = shard.tracking.keys();
+    let most = core.config.tracking_table_max_keys as usize;
     node.per_core[own].tracked_keys.store(keys, Ordering::Relaxed);
     let all = || node.each_core().map(|(id, core)| (id, core.tracked_keys.load(Ordering::Relaxed)));
     let surplus = all().map(|(_, keys)| keys).sum::<usize>().saturating_sub(most);

@@ -40,7 +40,8 @@ impl Default for Offloads {
 impl Offloads {
     /// Runs `work` on the worker. A [`ToCore::Offloaded`] announces its result.
     pub(crate) fn start(&self, core: &Core, work: impl FnOnce() -> Completion + Send + 'static) {
-        let (id, completions) = (core.id, self.0.clone());
+        let id = core.id;
+        let completions = self.0.clone();
         core.node.worker.add(move |to_cores| {
             // The receiver is gone only if the node is shutting down.
             let _gone = completions.send(work());

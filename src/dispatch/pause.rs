@@ -36,7 +36,8 @@ impl Pauses {
 
     /// Does `task` once every core has refreshed its gate, and a pause, if there is one, is in effect.
     pub(crate) fn begin(&mut self, host: &mut Host, txns: &mut Transactions, task: NodeTask) {
-        let (pause, cores) = (PauseId { core: host.core.id, number: self.next_number }, host.core.node.cores);
+        let pause = PauseId { core: host.core.id, number: self.next_number };
+        let cores = host.core.node.cores;
         host.core.refresh_conditions();
         if cores == 1 {
             return wait_for_running_commands(host, txns, task);

@@ -39,7 +39,8 @@ pub(crate) fn events(core: &mut Core, mesh: &mut Mesh, events: Vec<Event>, until
     if events.is_empty() {
         return;
     }
-    let (notify, events) = (core.settings.notify, Arc::new(events));
+    let notify = core.settings.notify;
+    let events = Arc::new(events);
     let until = until.unwrap_or_else(|| core.until_durable());
     for to in ShardId::all(core.node.cores) {
         let receiver = &core.node.per_core[to];
@@ -47,7 +48,8 @@ pub(crate) fn events(core: &mut Core, mesh: &mut Mesh, events: Vec<Event>, until
             continue;
         }
         let number = receiver.events_sent.fetch_add(1, Ordering::SeqCst);
-        let (events, until) = (events.clone(), until.clone());
+        let events = events.clone();
+        let until = until.clone();
         let show = move |core: &mut Core| {
             core.show(&until, move |core| {
                 if !core.hears_event(number) {
@@ -138,7 +140,8 @@ fn tell_monitors(core: &mut Core, mesh: &mut Mesh, line: String, command: &'stat
         kvprotocol::quote(arg, &mut line);
     }
     line.extend_from_slice(b"\r\n");
-    let (line, until) = (Arc::new(line), core.until_durable());
+    let line = Arc::new(line);
+    let until = core.until_durable();
     let job: Job = Arc::new(move |core: &mut Core| {
         let line = line.clone();
         core.show(&until, move |core| core.tell_monitors(&line));

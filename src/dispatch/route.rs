@@ -64,7 +64,8 @@ impl Router<'_> {
         key: Option<KeyHint>,
         uses: &mut Vec<KeyUse>,
     ) -> Route {
-        let (hasher, own) = (&self.host.core.hasher, self.host.core.id);
+        let hasher = &self.host.core.hasher;
+        let own = self.host.core.id;
         let target =
             key.map_or_else(|| keys::target(command, args, hasher, own, uses), |key| Target::One(hasher.shard_of(key.slot)));
         let joined = self.unanswered(index);
@@ -163,7 +164,8 @@ impl Router<'_> {
     }
 
     fn shape_of(&self, command: &'static Registered, args: Args<'_>, target: Target) -> Shape {
-        let (spec, writes) = (command.spec, command.flags().has(Flags::WRITE));
+        let spec = command.spec;
+        let writes = command.flags().has(Flags::WRITE);
         let is_global = matches!(command.plan, Plan::AllShards(_) | Plan::Cursor);
         let kind = match target {
             _ if command.flags().has(Flags::BLOCKING) || keys::has_long_value(spec, args) || (is_global && writes) => None,
@@ -177,12 +179,16 @@ impl Router<'_> {
     }
 
     fn shape_of_queue(&self, client: &Client, transaction: &Transaction, uses: &mut Vec<KeyUse>) -> Shape {
-        let (hasher, own) = (&self.host.core.hasher, self.host.core.id);
-        let (mut kind, mut writes, mut fills) = (GroupKind::Fragments, false, 0);
+        let hasher = &self.host.core.hasher;
+        let own = self.host.core.id;
+        let mut kind = GroupKind::Fragments;
+        let mut writes = false;
+        let mut fills = 0;
         let mut is_own = transaction.watched.iter().all(|(_, key)| hasher.shard_of(SlotId::of_key(key)) == own);
         let mut is_solo = !transaction.watched.is_empty() || transaction.queue.is_empty() || self.host.core.conditions.monitored;
         for (command, args) in &transaction.queue {
-            let (args, flags) = (args.args(), command.flags());
+            let args = args.args();
+            let flags = command.flags();
             let target = keys::target(command, args, hasher, own, uses);
             // A script may use any key, and the commands before it cannot be taken back.
             let needs_all = command.is_script() || flags.has(Flags::SHOWS_KEYSPACE) || keys::is_about_all(command, args);
@@ -228,7 +234,8 @@ impl Router<'_> {
 
     /// The kind of group that a client's work joins. `None`: it needs checks that are made for one transaction at a time.
     fn kind_for(&self, client: &Client, shape: Shape) -> Option<GroupKind> {
-        let (node, kind) = (&self.host.core.node, shape.kind?);
+        let node = &self.host.core.node;
+        let kind = shape.kind?;
         let kind = if orders_events(&self.host.core, shape.writes) { kind.max(GroupKind::Keys) } else { kind };
         let is_solo = self.host.core.has_all_keys()
             || (self.host.core.slots().is_some() && !self.may_group_in_cluster(client, kind))

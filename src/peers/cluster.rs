@@ -205,7 +205,8 @@ impl<T: Transport> Peers<T> {
         let Some(member) = self.cluster.as_ref().filter(|_| !self.machine.endpoint().is_replica()) else { return };
         let (epoch, slots) = member.machine.claim();
         if epoch > before && self.machine.endpoint().primary().has_only_own_kind() {
-            let (id, slots) = (member.id(), slots.clone());
+            let id = member.id();
+            let slots = slots.clone();
             self.announce(&["CLAIM", &id, &epoch.to_string()], &slots);
         }
     }
@@ -282,7 +283,8 @@ impl<T: Transport> Peers<T> {
         self.stream_on();
         let ClusterQuestion { request, args, resp3, known } = question;
         let question = Question { args: args.args(), known };
-        let (mut bytes, epoch) = (Vec::new(), self.cluster.as_ref().map_or(0, |member| member.machine.claim().0));
+        let mut bytes = Vec::new();
+        let epoch = self.cluster.as_ref().map_or(0, |member| member.machine.claim().0);
         self.step_cluster(|machine, now| {
             let mut reply = Reply::new(&mut bytes, *resp3);
             if let Err(error) = machine.ask(now, *request, &question, &mut reply) {
@@ -326,7 +328,8 @@ impl<T: Transport> Peers<T> {
             member.is_dropping_all = true;
             self.to_cores.tell(ShardId::FIRST, ToCore::DropAllKeys);
         }
-        let (map, slots) = (member.early_map.take(), std::mem::take(&mut member.early_drops));
+        let map = member.early_map.take();
+        let slots = std::mem::take(&mut member.early_drops);
         map.into_iter().for_each(|map| self.publish_map(map));
         if !slots.is_empty() {
             self.perform_for_cluster(Output::DropKeys(slots));
@@ -390,7 +393,8 @@ impl<T: Transport> Peers<T> {
                 let (channel, message): (Arc<[u8]>, Arc<[u8]>) = (channel.into(), message.into());
                 for (core, figures) in self.node.each_core() {
                     if figures.subscriptions.load(Ordering::SeqCst) > 0 {
-                        let (channel, message) = (channel.clone(), message.clone());
+                        let channel = channel.clone();
+                        let message = message.clone();
                         self.to_cores.tell(core, ToCore::Publish { is_shard, channel, message });
                     }
                 }
@@ -431,7 +435,8 @@ impl<T: Transport> Peers<T> {
             Ok(()) if member.file.replaced.len() < REPLACED_MAX => {}
             Ok(()) => self.close_replaced_files(),
             Err(error) if self.config.cluster_config_save_behavior == ClusterSaving::BestEffort => {
-                let (shown, why) = (member.file.path.display(), os_reason(&error));
+                let shown = member.file.path.display();
+                let why = os_reason(&error);
                 if !had_failed {
                     log::warning(&format!(
                         "Can't update cluster config file {shown}: {why}. Going on, and trying again each second."
@@ -441,7 +446,8 @@ impl<T: Transport> Peers<T> {
                 member.machine.save_failed();
             }
             Err(error) => {
-                let (shown, why) = (member.file.path.display(), os_reason(&error));
+                let shown = member.file.path.display();
+                let why = os_reason(&error);
                 log::warning(&format!("Fatal: can't update cluster config file {shown}: {why}"));
                 std::process::exit(1);
             }

@@ -168,7 +168,8 @@ async fn serve(
     let mailbox = node.replication.mailbox();
     let failed = |error| format!("the bell of the queue: {error}");
     let mut bell = tasks::stream_of(bell.into()).map_err(failed)?;
-    let (mut last_round, mut cpu_nanos) = (clock::Moment::now(), clock::thread_cpu_nanos());
+    let mut last_round = clock::Moment::now();
+    let mut cpu_nanos = clock::thread_cpu_nanos();
     loop {
         let mut has_stream = false;
         for message in first.take().into_iter().chain(messages.try_iter()) {

@@ -9,7 +9,8 @@ use kvsentinel::lease::Lease;
 impl<T: Transport> Peers<T> {
     /// Asks the Sentinels for a lease, if fencing is on and the node is a primary.
     pub(super) fn look_at_lease(&mut self) {
-        let (node, asks) = (self.node.clone(), self.config.sentinel_fencing && !self.machine.endpoint().is_replica());
+        let node = self.node.clone();
+        let asks = self.config.sentinel_fencing && !self.machine.endpoint().is_replica();
         let new_id = || node.new_client_id();
         self.holder.tick(node.steady_ms(), asks, &self.config.sentinel_fencing_auth, new_id);
         self.perform_for_lease();
@@ -26,7 +27,8 @@ impl<T: Transport> Peers<T> {
         let now = self.node.steady_ms();
         let lease = self.holder.lease(now);
         self.node.replication.set_lease(lease);
-        let (is_fenced, sentinels) = (lease.until_ms < now, lease.sentinels);
+        let is_fenced = lease.until_ms < now;
+        let sentinels = lease.sentinels;
         if std::mem::replace(&mut self.is_fenced, is_fenced) != is_fenced && !self.machine.endpoint().is_replica() {
             let text = match is_fenced {
                 true => format!("Writes are refused: only {sentinels} Sentinels confirm that this node is the master."),

@@ -338,7 +338,8 @@ impl<T: Transport> Peers<T> {
     fn load_bytes(&mut self, bytes: Vec<u8>) {
         match &mut self.following.transfer {
             Transfer::ToFile(to) => {
-                let (offset, room) = (to.len, BEGINNING_BYTES - to.beginning.len());
+                let offset = to.len;
+                let room = BEGINNING_BYTES - to.beginning.len();
                 to.beginning.extend_from_slice(&bytes[..room.min(bytes.len())]);
                 to.len += bytes.len() as u64;
                 if let (_, Err(error)) = self.disk.write(&to.file, bytes, offset) {

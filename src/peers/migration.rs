@@ -100,13 +100,15 @@ impl Migrations {
     fn send(&mut self, now: i64, mut sent: Sent, new_id: impl FnOnce() -> ClientId) {
         let known = self.ways.iter().find(|(_, way)| way.to == sent.transfer.to).map(|(connection, _)| *connection);
         let connection = known.unwrap_or_else(|| {
-            let (connection, to) = (new_id(), sent.transfer.to.clone());
+            let connection = new_id();
+            let to = sent.transfer.to.clone();
             self.actions.push(Action::Connect { connection, to: to.clone() });
             self.ways.insert(connection, Way { to, db: None, used_ms: now, received: Vec::new(), sent: VecDeque::new() });
             connection
         });
         let way = self.ways.get_mut(&connection).expect("it was found or made");
-        let (mut bytes, transfer) = (Vec::new(), &sent.transfer);
+        let mut bytes = Vec::new();
+        let transfer = &sent.transfer;
         let mut prelude = |words: &[&[u8]]| {
             write_command(&mut bytes, words.iter().copied());
             sent.preludes += 1;
@@ -121,7 +123,8 @@ impl Migrations {
         let preludes = (!bytes.is_empty()).then(|| bytes.into());
         self.actions
             .extend(preludes.into_iter().chain(transfer.commands.clone()).map(|bytes| Action::Send { connection, bytes }));
-        (way.db, way.used_ms) = (Some(transfer.db), now);
+        way.db = Some(transfer.db);
+        way.used_ms = now;
         way.sent.push_back(sent);
     }
 
@@ -226,7 +229,8 @@ mod tests {
         let (outcome, heard) = bounded(1);
         let to = Address { host: "h".to_owned(), port: 1 };
         let entries = (0..keys).map(|_| OwnedEntry::new(b"k", NewValue::Integer(1), None)).collect();
-        let (auth, commands) = (vec![b"pw".to_vec()], None);
+        let auth = vec![b"pw".to_vec()];
+        let commands = None;
         (
             Transfer {
                 to,
@@ -251,7 +255,8 @@ mod tests {
 
     #[test]
     fn what_was_taken_and_what_was_not() {
-        let (mut migrations, (first, heard)) = (Migrations::default(), transfer(0, 3));
+        let mut migrations = Migrations::default();
+        let (first, heard) = transfer(0, 3);
         migrations.begin(0, first, ASKER, || ClientId(7));
         migrations.received(1, ClientId(7), b"+OK\r\n+OK\r\n+OK\r\n-BUSYKEY Tar");
         assert!(heard.is_empty());
@@ -263,7 +268,8 @@ mod tests {
 
     #[test]
     fn a_connection_that_was_closed_meanwhile_is_made_again_once() {
-        let (mut migrations, (first, heard)) = (Migrations::default(), transfer(0, 1));
+        let mut migrations = Migrations::default();
+        let (first, heard) = transfer(0, 1);
         migrations.begin(0, first, ASKER, || ClientId(7));
         migrations.closed(1, ClientId(7), || ClientId(8));
         assert!(heard.is_empty() && migrations.has(ClientId(8)));
@@ -273,7 +279,8 @@ mod tests {
 
     #[test]
     fn silence_ends_by_the_timeout() {
-        let (mut migrations, (first, heard)) = (Migrations::default(), transfer(0, 1));
+        let mut migrations = Migrations::default();
+        let (first, heard) = transfer(0, 1);
         migrations.begin(0, first, ASKER, || ClientId(7));
         migrations.tick(50);
         assert!(heard.is_empty());

@@ -130,7 +130,8 @@ impl<T: Transport> Peers<T> {
             let _gone = position.send(at);
         }
         if for_replicas {
-            (self.replicas.pieces, self.replicas.is_whole) = (VecDeque::new(), false);
+            self.replicas.pieces = VecDeque::new();
+            self.replicas.is_whole = false;
             self.machine.snapshot_begun(self.now, &mut self.outputs);
             self.settle();
             self.announce_disposable(true);
@@ -323,7 +324,8 @@ impl<T: Transport> Peers<T> {
             self.replicas.ending = None;
             return;
         }
-        let (now, place) = (self.now, ending.place);
+        let now = self.now;
+        let place = ending.place;
         let is_over = now >= ending.until_ms;
         if !ending.is_paused && !is_over {
             return;

@@ -156,7 +156,8 @@ impl<T: Transport> Driver<T> {
         log::write(level, &format!("{name} {text}"));
         super::events::of_sentinel(name, &text);
         if level != Level::Debug {
-            let (channel, message) = (name.as_bytes().into(), text.into_bytes().into());
+            let channel = name.as_bytes().into();
+            let message = text.into_bytes().into();
             self.to_cores.tell(ShardId::FIRST, ToCore::Publish { is_shard: false, channel, message });
         }
     }

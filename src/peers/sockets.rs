@@ -114,7 +114,8 @@ impl Transport for Sockets {
     }
 
     fn adopt(&mut self, connection: ClientId, socket: OwnedFd, tls: Option<Box<Session>>) -> io::Result<()> {
-        let (own, stream) = (Socket::from(socket.try_clone()?), tasks::stream_of(socket)?);
+        let own = Socket::from(socket.try_clone()?);
+        let stream = tasks::stream_of(socket)?;
         if self.node.current_config().repl_disable_tcp_nodelay {
             let _sooner_with = own.set_tcp_nodelay(false);
         }
@@ -277,7 +278,8 @@ async fn resolve(host: String, port: u16) -> io::Result<Vec<SocketAddr>> {
     if let Ok(ip) = host.parse::<IpAddr>() {
         return Ok(vec![SocketAddr::new(ip, port)]);
     }
-    let (answer, mut backoff) = (resolver::resolve(&host), Backoff::default());
+    let answer = resolver::resolve(&host);
+    let mut backoff = Backoff::default();
     loop {
         match answer.try_recv() {
             Ok(found) => return Ok(found.map_err(io::Error::other)?.into_iter().map(|ip| SocketAddr::new(ip, port)).collect()),
@@ -302,7 +304,8 @@ impl Backoff {
 
 /// Connects from the address `source` (`bind-source-addr`).
 async fn connect_from(source: &str, addresses: &[SocketAddr], patience: Duration) -> io::Result<Socket> {
-    let (sources, mut failure) = (resolve(source.to_owned(), 0).await?, io::Error::from(io::ErrorKind::AddrNotAvailable));
+    let sources = resolve(source.to_owned(), 0).await?;
+    let mut failure = io::Error::from(io::ErrorKind::AddrNotAvailable);
     for address in addresses {
         let Some(own) = sources.iter().find(|own| own.is_ipv4() == address.is_ipv4()) else { continue };
         match connect_bound(*own, *address, patience).await {
@@ -336,7 +339,8 @@ async fn connect_bound(own: SocketAddr, to: SocketAddr, patience: Duration) -> i
 type Tls = Option<Rc<RefCell<Box<Session>>>>;
 
 fn serve(line: Line, stream: Stream, tls: Option<Box<Session>>, posted: Receiver<Post>) {
-    let ((reads, socket), tls) = (io::split(stream), tls.map(|session| Rc::new(RefCell::new(session))));
+    let (reads, socket) = io::split(stream);
+    let tls = tls.map(|session| Rc::new(RefCell::new(session)));
     line.send_due(&tls);
     spawn(read(line.clone(), reads, tls.clone()));
     spawn(write(line, Writer { socket, tls }, posted));

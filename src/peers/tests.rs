@@ -61,7 +61,8 @@ impl Script {
         };
         let (replication, _) = Replication::new(new_id(), &config);
         let (to_coordinator, _) = crossbeam_channel::unbounded();
-        let (mode, registry) = (Mode::Standalone, commands::registry(Mode::Standalone));
+        let mode = Mode::Standalone;
+        let registry = commands::registry(Mode::Standalone);
         let node = Arc::new(new_node(mode, config, None, 1, registry, to_coordinator, replication));
         let (to_core, inbox) = crossbeam_channel::unbounded();
         let to_cores = ToCores::new(vec![to_core], Arc::new(|_| {}));
@@ -120,7 +121,8 @@ fn replicas_attach_are_fed_and_acknowledge() {
     let mut script = Script::new();
     script.attach(7, "?", -1);
     let pending = script.node.replication.take_pending(true);
-    let (mode, snapshot) = (pending.mode.expect("the stream is wanted"), pending.snapshot);
+    let mode = pending.mode.expect("the stream is wanted");
+    let snapshot = pending.snapshot;
     assert!(mode.feeds && !mode.is_replica && snapshot.is_some());
     script.node.replication.set_mode(mode);
     script.take(ToPeers::Switched);

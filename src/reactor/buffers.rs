@@ -153,7 +153,8 @@ impl BufferPool {
     ) -> Option<Result<(usize, Option<Received>), E>> {
         let Free::Own(free) = &mut self.free else { unreachable!("the kernel chooses from a shared pool") };
         let id = *free.last()?;
-        let (offset, len) = (usize::from(id) * self.buffer_bytes as usize, self.buffer_bytes as usize);
+        let offset = usize::from(id) * self.buffer_bytes as usize;
+        let len = self.buffer_bytes as usize;
         // SAFETY: the range lies in the mapping, which is initialised (zeroed); a free buffer of our own is known to
         // no one else, neither as a `Received` nor to the kernel.
         let buffer = unsafe { std::slice::from_raw_parts_mut(self.memory.base.as_ptr().add(offset), len) };
@@ -233,7 +234,8 @@ mod tests {
         let (_, one) = pool.fill(write(b"one")).unwrap().unwrap();
         let (_, two) = pool.fill(write(b"two")).unwrap().unwrap();
         assert!(pool.fill(write(b"three")).is_none());
-        let (one, two) = (one.unwrap(), two.unwrap());
+        let one = one.unwrap();
+        let two = two.unwrap();
         assert_eq!((pool.bytes(&one), pool.bytes(&two)), (&b"one"[..], &b"two"[..]));
         pool.recycle(one);
         assert_eq!(pool.available(), 1);

@@ -72,7 +72,9 @@ impl Coalescer {
         self.wanted = if percent >= enough && self.active >= ACTIVE_MIN { batch.min(MOST) } else { 1 };
         self.within = Duration::from_micros(2 * u64::from(self.active)).min(WITHIN_MAX);
         self.window = self.window.wrapping_add(1).max(1);
-        (self.began, self.cpu_at_begin, self.active) = (now, cpu, 0);
+        self.began = now;
+        self.cpu_at_begin = cpu;
+        self.active = 0;
     }
 }
 
@@ -88,7 +90,8 @@ mod tests {
                 *mark = coalescer.note(*mark);
                 *mark = coalescer.note(*mark);
             }
-            let (now, cpu) = (coalescer.began + 10_000_000, coalescer.cpu_at_begin + 100_000 * busy_percent);
+            let now = coalescer.began + 10_000_000;
+            let cpu = coalescer.cpu_at_begin + 100_000 * busy_percent;
             coalescer.wanted(now, || cpu);
         }
         coalescer.wanted

@@ -73,7 +73,8 @@ impl Epoll {
     pub(crate) fn new() -> io::Result<Epoll> {
         // SAFETY: no pointers are passed, and a new descriptor belongs to no one else.
         let epoll = unsafe { OwnedFd::from_raw_fd(syscalls::checked(libc::epoll_create1(libc::EPOLL_CLOEXEC))?) };
-        let (wake, limits) = (Wake::new(None)?, Limits::default());
+        let wake = Wake::new(None)?;
+        let limits = Limits::default();
         // Every write is a new edge, so the counter is never read.
         control(&epoll, libc::EPOLL_CTL_ADD, wake.eventfd(), READABLE | libc::EPOLLET as u32)?;
         Ok(Epoll {
@@ -347,7 +348,8 @@ mod tests {
 
     #[test]
     fn a_receive_goes_on_until_it_is_cancelled_or_the_peer_closes() {
-        let (mut epoll, (fd, mut peer)) = (Epoll::new().unwrap(), pair());
+        let mut epoll = Epoll::new().unwrap();
+        let (fd, mut peer) = pair();
         epoll.recv(fd, A);
         assert_eq!(turn(&mut epoll), []);
         peer.write_all(b"abc").unwrap();
@@ -366,7 +368,8 @@ mod tests {
 
     #[test]
     fn a_fast_sender_gets_a_bounded_part_of_a_turn() {
-        let (mut epoll, (fd, mut peer)) = (Epoll::new().unwrap(), pair());
+        let mut epoll = Epoll::new().unwrap();
+        let (fd, mut peer) = pair();
         peer.write_all(&vec![0; (REPEATS_MAX as usize + 1) * Limits::default().buffer_bytes as usize]).unwrap();
         epoll.recv(fd, A);
         assert_eq!([turn(&mut epoll).len(), turn(&mut epoll).len()], [REPEATS_MAX as usize, 1]);
@@ -375,10 +378,13 @@ mod tests {
 
     #[test]
     fn a_send_ends_when_all_is_taken_or_the_socket_is_closed() {
-        let (mut epoll, (fd, mut peer)) = (Epoll::new().unwrap(), pair());
+        let mut epoll = Epoll::new().unwrap();
+        let (fd, mut peer) = pair();
         let bytes: Vec<u8> = (0..3_000_000u32).map(|at| (at % 251) as u8).collect();
         epoll.send(fd, bytes.clone(), 5, A);
-        let (mut got, mut buffer, mut ended) = (Vec::new(), vec![0; 1 << 20], Vec::new());
+        let mut got = Vec::new();
+        let mut buffer = vec![0; 1 << 20];
+        let mut ended = Vec::new();
         while got.len() < bytes.len() - 5 {
             ended.extend(turn(&mut epoll));
             let len = peer.read(&mut buffer).unwrap();
@@ -396,7 +402,8 @@ mod tests {
 
     #[test]
     fn an_accept_ends_when_its_socket_is_shut_down_and_closed() {
-        let (mut epoll, listener) = (Epoll::new().unwrap(), TcpListener::bind("127.0.0.1:0").unwrap());
+        let mut epoll = Epoll::new().unwrap();
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         epoll.accept(listener.as_raw_fd(), A);
         let _client = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
         epoll.submit_and_wait(None).unwrap();
@@ -410,8 +417,10 @@ mod tests {
 
     #[test]
     fn files_are_written_beside_the_loop_which_is_woken() {
-        let (mut epoll, path) = (Epoll::new().unwrap(), tempfile::NamedTempFile::new().unwrap());
-        let (writable, read_only) = (Arc::new(path.reopen().unwrap()), Arc::new(File::open(path.path()).unwrap()));
+        let mut epoll = Epoll::new().unwrap();
+        let path = tempfile::NamedTempFile::new().unwrap();
+        let writable = Arc::new(path.reopen().unwrap());
+        let read_only = Arc::new(File::open(path.path()).unwrap());
         let mut outcome = |begin: &dyn Fn(&mut Epoll)| {
             begin(&mut epoll);
             loop {

@@ -55,7 +55,8 @@ impl FileThreads {
     pub(crate) fn begin(&mut self, task: FileTask) {
         let (thread, name) = if task.write.is_some() { (&mut self.writer, "write") } else { (&mut self.syncer, "sync") };
         if thread.is_none() {
-            let ((tasks, queue), reporter) = (unbounded(), self.reporter.clone());
+            let (tasks, queue) = unbounded();
+            let reporter = self.reporter.clone();
             let serve = move || queue.into_iter().for_each(|task| reporter.run(task));
             *thread = std::thread::Builder::new().name(format!("kvcore-{name}")).spawn(serve).ok().map(|_| tasks);
         }

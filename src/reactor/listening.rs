@@ -88,7 +88,9 @@ mod tests {
     #[test]
     fn sockets_are_replaced_or_stay() {
         let names = |names: &[&str]| names.iter().map(|name| name.to_string()).collect::<Vec<_>>();
-        let (any, one, absent) = (names(&["*"]), names(&["127.0.0.1"]), names(&["10.9.9.9"]));
+        let any = names(&["*"]);
+        let one = names(&["127.0.0.1"]);
+        let absent = names(&["10.9.9.9"]);
         let first = listener::listen(&options(&any, 18421), &mut |_| {}).unwrap();
         let listening = Listening::new(18421, first);
         assert!(answers("127.0.0.1", 18421) && answers("127.0.0.2", 18421));

@@ -371,7 +371,8 @@ impl Ring {
         let nothing_to_take = self.spilled.is_empty() && self.uring.completion().is_empty();
         let sleep = nothing_to_take && timeout != Some(Duration::ZERO);
         let queue = self.uring.submission();
-        let (queued, due) = (queue.len() as u32, queue.taskrun() || queue.cq_overflow());
+        let queued = queue.len() as u32;
+        let due = queue.taskrun() || queue.cq_overflow();
         drop(queue);
         if queued == 0 && !sleep && !due {
             return Ok(());
@@ -423,7 +424,9 @@ impl Ring {
     }
 
     fn interpret(&mut self, entry: &cqueue::Entry) -> Option<Completion> {
-        let (user_data, result, flags) = (entry.user_data(), entry.result(), entry.flags());
+        let user_data = entry.user_data();
+        let result = entry.result();
+        let flags = entry.flags();
         let index = user_data as u32 as usize;
         let more = cqueue::more(flags);
         match (user_data >> 56) as u8 {
@@ -475,7 +478,8 @@ impl Ring {
     fn land(&mut self, index: usize, result: Result<usize, Errno>) -> Option<Completion> {
         let moved = *result.as_ref().unwrap_or(&0);
         let Flight { fd, ending, task, .. } = &mut self.flights[index];
-        let (fd, ending) = (*fd, *ending);
+        let fd = *fd;
+        let ending = *ending;
         match task {
             Task::Out { sink: Sink::Disk { written: written @ None, .. }, done, .. } => {
                 *done += moved;

@@ -482,7 +482,8 @@ fn measure_round_trips() {
     println!("round trip, blocking socket: {} ns", trips(address));
     plain.join().unwrap();
     for (name, features) in feature_sets() {
-        let (connections, rounds) = (50, 200);
+        let connections = 50;
+        let rounds = 200;
         let counts = run_echo(name, features, Limits::default(), connections, rounds, 1);
         println!("server CPU, 50 connections, without {name}: {} ns", counts.cpu_us * 1000 / (connections * rounds) as u64);
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
@@ -559,7 +560,8 @@ fn waits_for_so_many_completions_or_so_long() {
 
     // One completion of three: the call returns after `within`, long before the timeout.
     pairs[0].1.write_all(b"x").unwrap();
-    let (began, within) = (Instant::now(), Duration::from_millis(30));
+    let began = Instant::now();
+    let within = Duration::from_millis(30);
     ring.submit_and_coalesce(Some(PATIENCE), 3, within).unwrap();
     assert_eq!(take(&mut ring), 1);
     assert!(began.elapsed() < PATIENCE / 2);
@@ -617,7 +619,8 @@ fn sends_of_one_call_end_at_once_whatever_their_sockets_do() {
 #[test]
 fn a_single_receive_keeps_to_its_size_and_can_be_cancelled() {
     for (without, features) in feature_sets() {
-        let (mut ring, token) = (Ring::new(&features).unwrap(), Token::new(RECV, 0, 0));
+        let mut ring = Ring::new(&features).unwrap();
+        let token = Token::new(RECV, 0, 0);
         let (fd, mut peer) = connect(&TcpListener::bind("127.0.0.1:0").unwrap());
         ring.recv_once(fd, 4, token);
         ring.cancel(token);

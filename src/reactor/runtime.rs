@@ -341,7 +341,9 @@ impl<K: Kernel> Runtime<K> {
     /// Gives a new connection to a core.
     fn welcome(&mut self, fd: RawFd, listener: &Listener, access: Access) {
         let _account = Account::Other.enter();
-        let (core, is_direct, has_tls) = (&mut self.engine.host.core, access == Access::Direct, access == Access::Tls);
+        let core = &mut self.engine.host.core;
+        let is_direct = access == Access::Direct;
+        let has_tls = access == Access::Tls;
         let surplus = core.node.connections().checked_sub(core.config.maxclients as usize);
         let may_shake_hands = has_tls && surplus.is_none_or(|surplus| surplus < SURPLUS_MAX);
         let tls = may_shake_hands.then(|| core.node.tls.get()).flatten().map(|context| context.accept_client());
@@ -357,7 +359,9 @@ impl<K: Kernel> Runtime<K> {
         let is_unix = listener.path().is_some();
         let id = core.node.new_client_id();
         let to = if is_direct { core.id } else { balance::core_for_new(core) };
-        let (peer, local, is_surplus) = (endpoints.peer, endpoints.local, surplus.is_some());
+        let peer = endpoints.peer;
+        let local = endpoints.local;
+        let is_surplus = surplus.is_some();
         clients::hand_over(
             core,
             &mut self.engine.host.mesh,
@@ -380,7 +384,8 @@ impl<K: Kernel> Runtime<K> {
             let Some(connection) = self.engine.host.core.connections.get_mut(index) else { continue };
             if !connection.link.receiving && connection.wants_input() {
                 connection.link.receiving = true;
-                let (fd, token) = (connection.link.fd, Token::new(kind::RECEIVE, connection.generation, index.0));
+                let fd = connection.link.fd;
+                let token = Token::new(kind::RECEIVE, connection.generation, index.0);
                 match connection.link.pending_input() {
                     _ if connection.link.sends_long && connection.stall == Stall::None && connection.link.tls.is_none() => {
                         self.ring.recv_once(fd, HEAD_READ_BYTES, token)
@@ -396,16 +401,18 @@ impl<K: Kernel> Runtime<K> {
         let Completion { token, result, more, received, bytes } = completion;
         let index = ConnectionId(token.index());
         let connection = self.engine.host.core.connections.get(index).filter(|c| is_of(token, c.generation));
-        let (current, has_tls) = (connection.is_some(), connection.is_some_and(|c| c.link.tls.is_some()));
+        let current = connection.is_some();
+        let has_tls = connection.is_some_and(|c| c.link.tls.is_some());
         if has_tls {
             self.received_encrypted(token, more, received, bytes);
         } else if let Some(received) = received {
             if current {
                 let link = &mut self.engine.host.core.connections[index].link;
                 link.active_in = self.coalescer.note(link.active_in);
-                let (bytes, pending) = (self.ring.bytes(&received), link.pending_input());
-                let (becomes_long, sent_long) =
-                    ((pending + 1..=pending + bytes.len()).contains(&LONG_INPUT_BYTES), link.sends_long);
+                let bytes = self.ring.bytes(&received);
+                let pending = link.pending_input();
+                let becomes_long = (pending + 1..=pending + bytes.len()).contains(&LONG_INPUT_BYTES);
+                let sent_long = link.sends_long;
                 self.engine.receive(index, bytes);
                 let sends_long =
                     self.engine.host.core.connections.get(index).is_some_and(|connection| connection.link.sends_long);
@@ -561,7 +568,8 @@ impl<K: Kernel> Runtime<K> {
         let before = link.queued_bytes();
         while link.queued_bytes() > 0 && link.sending == 0 {
             let pieces: Vec<_> = link.queued_slices().take(PIECES_MAX).collect();
-            let (sent, all) = (self.ring.send_vectored_now(link.fd, &pieces), pieces.iter().map(|piece| piece.len()).sum());
+            let sent = self.ring.send_vectored_now(link.fd, &pieces);
+            let all = pieces.iter().map(|piece| piece.len()).sum();
             link.dequeue(sent);
             let next = link
                 .queued_slices()

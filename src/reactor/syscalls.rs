@@ -34,7 +34,8 @@ pub(crate) fn send_vectored_now(fd: RawFd, pieces: &[io::IoSlice<'_>]) -> usize 
     // SAFETY: zeroes are a valid message without address. `IoSlice` has the layout of `iovec`, and the pieces are only read.
     let sent = unsafe {
         let mut message: libc::msghdr = std::mem::zeroed();
-        (message.msg_iov, message.msg_iovlen) = (pieces.as_ptr().cast_mut().cast(), pieces.len() as _);
+        message.msg_iov = pieces.as_ptr().cast_mut().cast();
+        message.msg_iovlen = pieces.len() as _;
         libc::sendmsg(fd, &message, SEND_NOW)
     };
     usize::try_from(sent).unwrap_or(0)

@@ -74,12 +74,14 @@ impl ColdWalk {
         let rest_ms = if config.compress_idle_ms > 0 { config.compress_idle_ms.into() } else { UNDO_REST_MS };
         if self.walk.is_none() && core.last_stamp >= self.ended_nanos + (rest_ms * 1_000_000).max(self.keys * REST_NANOS_PER_KEY)
         {
-            (self.walk, self.is_undoing) = (Some(Walk::default()), true);
+            self.walk = Some(Walk::default());
+            self.is_undoing = true;
         }
         if !self.has_work() || !shard.may_compress() {
             return;
         }
-        let (was_walking, mut sample) = (self.walk.is_some(), None);
+        let was_walking = self.walk.is_some();
+        let mut sample = None;
         let (_, nanos) = run_slice(&core.clock, config.active_defrag_cycle_us, || self.step(shard, config, &mut sample));
         shard.stats.compression_nanos += nanos;
         // The next command must not be charged for this time.
@@ -87,7 +89,9 @@ impl ColdWalk {
         self.pace.set_share(config.active_defrag_cycle_max);
         self.pace.charge(core.last_stamp, nanos);
         if was_walking && self.walk.is_none() {
-            (self.ended_nanos, self.keys, self.is_active) = (core.last_stamp, shard.key_count() as u64, !self.is_undoing);
+            self.ended_nanos = core.last_stamp;
+            self.keys = shard.key_count() as u64;
+            self.is_active = !self.is_undoing;
         }
         sample.into_iter().for_each(|sample| self.train(core, sample));
     }
@@ -109,7 +113,8 @@ impl ColdWalk {
     }
 
     fn train(&mut self, core: &Core, sample: Sample) {
-        let (id, (sender, receiver)) = (core.id, bounded(1));
+        let id = core.id;
+        let (sender, receiver) = bounded(1);
         self.training = Some(receiver);
         core.node.worker.add(move |to_cores| {
             memory::map_large_c_blocks();
@@ -123,7 +128,8 @@ impl ColdWalk {
 
 /// Whether values may become plain. A cache is always about full, and its next write evicts the excess; other nodes would refuse it.
 fn has_room(config: &Config) -> bool {
-    let (limit, margin) = (config.maxmemory, config.maxmemory / 100);
+    let limit = config.maxmemory;
+    let margin = config.maxmemory / 100;
     let evicts = config.maxmemory_policy != MaxmemoryPolicy::NoEviction;
     limit == 0 || memory::counted() < if evicts { limit.saturating_add(margin) } else { limit - margin }
 }

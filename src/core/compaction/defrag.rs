@@ -69,14 +69,18 @@ impl Backoff {
 
     fn end_cycle(&mut self, pinned: usize, now: i64) {
         let retry_ms = if pinned > self.marked / 2 { 2 * self.retry_ms } else { 0 };
-        (self.pinned, self.ended_ms, self.retry_ms) = (pinned, now, retry_ms.clamp(RETRY_MS_MIN, RETRY_MS_MAX));
+        self.pinned = pinned;
+        self.ended_ms = now;
+        self.retry_ms = retry_ms.clamp(RETRY_MS_MIN, RETRY_MS_MAX);
     }
 }
 
 /// The share of a core's time that freeing `gain` bytes is worth, percent; 0 if none.
 fn effort(config: &Config, gain: u64, used: u64) -> u32 {
-    let (lower, upper) = (config.active_defrag_threshold_lower, config.active_defrag_threshold_upper);
-    let (least, most) = (config.active_defrag_cycle_min, config.active_defrag_cycle_max);
+    let lower = config.active_defrag_threshold_lower;
+    let upper = config.active_defrag_threshold_upper;
+    let least = config.active_defrag_cycle_min;
+    let most = config.active_defrag_cycle_max;
     let excess = ((used + gain).saturating_sub(config.maxmemory).min(gain) * 100).checked_div(config.maxmemory).unwrap_or(0);
     match u32::try_from(gain * 100 / used.max(1)).unwrap_or(u32::MAX) {
         percent if !config.activedefrag || gain < config.active_defrag_ignore_bytes || percent < lower => 0,
@@ -130,7 +134,8 @@ impl Defragmenter {
             Phase::Idle if cycles.begun.load(Acquire) == self.joined => {}
             Phase::Idle => {
                 slabs::flush_cache();
-                (self.phase, self.joined) = (Phase::Walking(Walk::default()), self.joined + 1);
+                self.phase = Phase::Walking(Walk::default());
+                self.joined = self.joined + 1;
             }
             Phase::Marking(sweep) => {
                 if finishes(core, sweep, slabs::mark_some) {
@@ -240,7 +245,8 @@ mod tests {
 
     #[test]
     fn blocks_that_cannot_move_are_tried_ever_more_seldom_but_hide_no_new_gain() {
-        let (mut backoff, mut cycles) = (Backoff { marked: 100, ..Backoff::default() }, 0);
+        let mut backoff = Backoff { marked: 100, ..Backoff::default() };
+        let mut cycles = 0;
         for now in (0..3_600_000).step_by(100) {
             if backoff.gain(100, now) > 0 {
                 backoff.end_cycle(100, now);

@@ -38,9 +38,11 @@ impl Pace {
 
 /// Repeats a step for about `micros`, at least once. Returns whether it has more to do, and the nanoseconds taken.
 pub(crate) fn run_slice(clock: &Clock, micros: u32, mut step: impl FnMut() -> bool) -> (bool, u64) {
-    let (began, limit) = (clock.nanos(), u64::from(micros) * 1000);
+    let began = clock.nanos();
+    let limit = u64::from(micros) * 1000;
     loop {
-        let (has_more, nanos) = (step(), clock.nanos() - began);
+        let has_more = step();
+        let nanos = clock.nanos() - began;
         if !has_more || nanos >= limit {
             return (has_more, nanos);
         }
@@ -54,11 +56,14 @@ mod tests {
     #[test]
     fn slices_take_their_share_whatever_the_length_of_a_turn() {
         for (percent, turn) in [(1, 7), (25, 7), (25, 1100), (75, 100)] {
-            let (mut pace, mut now, mut worked) = (Pace::default(), 50_000_000, 0);
+            let mut pace = Pace::default();
+            let mut now = 50_000_000;
+            let mut worked = 0;
             pace.set_share(percent);
             while now < 60_000_000 {
                 if pace.is_due(now) {
-                    (now, worked) = (now + 500, worked + 500);
+                    now = now + 500;
+                    worked = worked + 500;
                     pace.charge(now, 500);
                 }
                 now += turn;

@@ -68,8 +68,10 @@ mod tests {
             let (mut compressor, decompressor) =
                 train(&Sample { bytes: values.concat(), lengths: values.iter().map(Vec::len).collect() });
             assert_eq!(compressor.compress(&noise(5000), &mut [0; 160]), None);
-            let (plain, mut frame) = (record(5000), [0; 200]);
-            let (len, mut restored) = (compressor.compress(&plain, &mut frame).unwrap(), vec![0; plain.len()]);
+            let plain = record(5000);
+            let mut frame = [0; 200];
+            let len = compressor.compress(&plain, &mut frame).unwrap();
+            let mut restored = vec![0; plain.len()];
             decompressor.decompress(&frame[..len], &mut restored);
             assert!(restored == plain && ((kind, count) != (0, 1000) || len < plain.len() / 2), "{kind} {count}: {len}");
         }

@@ -139,7 +139,8 @@ pub(crate) fn refusal(node: Conditions, any: impl Fn(Flags) -> bool, all: impl F
 
 /// Runs all checks other than those of `check_form`.
 pub(crate) fn check(connection: &Connection, command: &'static Registered, args: Args<'_>, node: Conditions) -> Verdict {
-    let (flags, special) = (command.flags(), connection.client.special);
+    let flags = command.flags();
+    let special = connection.client.special;
     if special.has(Special::LOADER) {
         return if connection.client.in_multi() && !flags.has(Flags::NO_QUEUE) { Verdict::Queue } else { Verdict::Run };
     }
@@ -154,7 +155,8 @@ pub(crate) fn check(connection: &Connection, command: &'static Registered, args:
     {
         return Verdict::Deny(denied);
     }
-    let (any, all) = (|flags| runs_any(connection, command, flags), |flag| runs_while(connection, command, flag));
+    let any = |flags| runs_any(connection, command, flags);
+    let all = |flag| runs_while(connection, command, flag);
     if matches!(node.service, Service::Waiting | Service::Refusing)
         && !node.phase.hides_data()
         && runs_on_data(connection, command)
@@ -260,7 +262,8 @@ pub(crate) fn log_denied(
     context: Context,
 ) {
     let object = denied.object(command.spec, args);
-    let (user, line) = (&core.connections[index].client.user, core.describe_client(index).into_bytes());
+    let user = &core.connections[index].client.user;
+    let line = core.describe_client(index).into_bytes();
     let entry = Entry::new(denied.into(), context, object, &user.name, core.now, line);
     core.node.acl_log().add(entry, core.config.acllog_max_len as usize);
 }
@@ -274,7 +277,8 @@ pub(crate) fn redirect_to_primary(core: &Core) -> Option<Error> {
 
 /// Marks a connection that runs a write: the reply must not be sent once another node may be the primary.
 pub(crate) fn note_write(core: &mut Core, index: ConnectionId, command: &'static Registered) {
-    let (is_replica, connection) = (core.is_replica(), &mut core.connections[index]);
+    let is_replica = core.is_replica();
+    let connection = &mut core.connections[index];
     let is_client = !connection.client.special.has(Special::LOADER) && !is_replica;
     connection.link.owes_writes |= is_client && runs_any(connection, command, Flags::WRITE);
     if is_client && runs_writing_script(connection, command) {
@@ -335,10 +339,8 @@ mod tests {
 
     #[test]
     fn a_pause_holds_what_may_write_even_before_it_is_queued() {
-        let (writes, all) = (
-            Conditions { paused: Some(true), ..Conditions::default() },
-            Conditions { paused: Some(false), ..Conditions::default() },
-        );
+        let writes = Conditions { paused: Some(true), ..Conditions::default() };
+        let all = Conditions { paused: Some(false), ..Conditions::default() };
         let mut client = connection(0);
         assert_eq!(verdict(&client, "get x", writes), Verdict::Run);
         for words in ["set x 1", "publish x 1"] {
@@ -386,7 +388,8 @@ mod tests {
         let text = |args: &[&[u8]]| unknown_command(ArgsBuf::from_slices(args).args(), Version::BASE).text().into_owned();
         assert_eq!(text(&[b"foo"]), "ERR unknown command 'foo', with args beginning with: ");
         assert_eq!(text(&[b"foo", b"a", b"", b"b\0c"]), "ERR unknown command 'foo', with args beginning with: 'a' '' 'b' ");
-        let (long, cut) = ([b'x'; 200], "x".repeat(128));
+        let long = [b'x'; 200];
+        let cut = "x".repeat(128);
         assert_eq!(text(&[&long, &long, b"y"]), format!("ERR unknown command '{cut}', with args beginning with: '{cut}' "));
         let shown = format!("'{}' '{}' ", "x".repeat(100), "x".repeat(25));
         assert_eq!(

@@ -146,7 +146,8 @@ pub(crate) fn redirection(
     args: Args<'_>,
     script_writes: bool,
 ) -> Option<Error> {
-    let (client, map) = (&core.connections[index].client, core.slots().cloned()?);
+    let client = &core.connections[index].client;
+    let map = core.slots().cloned()?;
     let is_stranger = client.special.has(Special::UNAUTHENTICATED) && !command.flags().has(Flags::NO_AUTH);
     let is_denied = client.special.has(Special::RESTRICTED) && client.may_send(command, args).is_err();
     // The gate refuses the latter two.
@@ -177,7 +178,8 @@ pub(crate) fn refusal_of_slot<'a>(
     session: Session,
     mut commands: impl Iterator<Item = (&'static Registered, Args<'a>)> + Clone,
 ) -> Option<Error> {
-    let (map, shard) = (core.slots()?, core.shard.as_deref()?);
+    let map = core.slots()?;
+    let shard = core.shard.as_deref()?;
     if session.is_loader {
         return None;
     }

@@ -130,7 +130,8 @@ impl Balancer {
     /// Takes over a connection from another core; `None` if the move was cancelled.
     pub(crate) fn arrive(&mut self, host: &mut Host, connection: Option<Box<Connection>>) {
         if let Some(mut connection) = connection {
-            (connection.generation, connection.link.active_in) = (host.core.new_generation(), 0);
+            connection.generation = host.core.new_generation();
+            connection.link.active_in = 0;
             let index = host.core.add_connection(*connection);
             cancel_move(&mut host.core, index);
             self.restart_measurement(&host.core);
@@ -146,7 +147,8 @@ impl Balancer {
     /// A wake pays only if this core can do something else meanwhile, and if the messages take longer than the wake does or this
     /// core has no time to spare.
     pub(crate) fn next_to_wake(&self, host: &mut Host, has_work: bool) -> Option<ShardId> {
-        let (command, has_clients) = (host.slice.command, self.has_several_clients(host.core.last_stamp));
+        let command = host.slice.command;
+        let has_clients = self.has_several_clients(host.core.last_stamp);
         let is_full = has_work && self.is_full();
         let is_worth_it = |sleeper: Sleeper, has_others: bool| {
             let is_long = command.of(sleeper.commands) >= SLICE_NANOS_MIN;

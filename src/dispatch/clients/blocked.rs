@@ -104,7 +104,8 @@ impl BlockedClients {
         (command, args): (&'static Registered, Args<'_>),
         wait: Wait,
     ) {
-        let (own, session) = (host.core.id, host.core.connections[index].client.session);
+        let own = host.core.id;
+        let session = host.core.connections[index].client.session;
         let waiter = add_waiter(&mut host.core, own, session, (command, args), wait);
         let blocked = on_keys(&host.core, command, wait, waiter, vec![own]);
         self.set_blocked(host, index, blocked);
@@ -112,7 +113,8 @@ impl BlockedClients {
 
     /// Handles the notice from core `from` that a command of one of this core's clients has blocked there.
     pub(crate) fn waits_elsewhere(&mut self, host: &mut Host, from: ShardId, origin: Origin, wait: Wait, waiter: &Arc<Waiter>) {
-        let (index, place) = (origin.index, origin.place);
+        let index = origin.index;
+        let place = origin.place;
         let connection = host.core.connections.get(index).filter(|connection| connection.generation == origin.generation);
         let Some(connection) = connection.filter(|connection| connection.stall == Stall::AwaitingBlock(place)) else {
             // The client was served meanwhile, or has disconnected; in that case nobody else would remove its waiter.
@@ -136,7 +138,8 @@ impl BlockedClients {
         needs_log: bool,
     ) {
         let command = host.core.connections[index].client.last_command.expect("it runs");
-        let (deadline_ms, shards) = (deadline_after(&host.core, timeout_ms), Vec::new());
+        let deadline_ms = deadline_after(&host.core, timeout_ms);
+        let shards = Vec::new();
         self.set_blocked(
             host,
             index,
@@ -189,7 +192,8 @@ impl BlockedClients {
             return;
         }
         connection.link.query.clear();
-        (connection.link.query_at, connection.link.long_end) = (0, 0);
+        connection.link.query_at = 0;
+        connection.link.long_end = 0;
         if may_end == Some(true) {
             self.unblock(host, index, Some(b""));
         }
@@ -331,8 +335,10 @@ pub(crate) fn on_keys(
     waiter: Arc<Waiter>,
     shards: Vec<ShardId>,
 ) -> Blocked {
-    let (deadline_ms, on_timeout) = (deadline_after(core, wait.timeout_ms), Some(wait.on_timeout));
-    let (claimed, waiter) = (waiter.claimed.clone(), Some(waiter));
+    let deadline_ms = deadline_after(core, wait.timeout_ms);
+    let on_timeout = Some(wait.on_timeout);
+    let claimed = waiter.claimed.clone();
+    let waiter = Some(waiter);
     Blocked { deadline_ms, on_timeout, claimed, place: None, shards, command, waiter, needs_log: false, tries_again: false }
 }
 
@@ -376,7 +382,9 @@ pub(crate) mod tests {
         let command = commands::registry(Mode::Standalone).find(args.args()).expect("exists");
         let wait = Wait { awaited: Awaited::List, timeout_ms: 0, on_timeout: TimeoutReply::NullArray };
         let Run::Shard(definition) = command.run else { panic!("BLPOP runs on a shard") };
-        let (claimed, client, spec) = (Arc::default(), ClientId(client), &definition.spec);
+        let claimed = Arc::default();
+        let client = ClientId(client);
+        let spec = &definition.spec;
         let waiter = Arc::new(Waiter {
             client,
             core: ShardId::FIRST,
@@ -388,7 +396,8 @@ pub(crate) mod tests {
             claimed: Arc::clone(&claimed),
             remote: true.into(),
         });
-        let (on_timeout, shards) = (Some(wait.on_timeout), vec![ShardId(1)]);
+        let on_timeout = Some(wait.on_timeout);
+        let shards = vec![ShardId(1)];
         (
             waiter.clone(),
             Blocked {
@@ -423,8 +432,10 @@ pub(crate) mod tests {
 
     #[test]
     fn a_command_is_tried_once_for_all_that_has_been_filled_meanwhile() {
-        let (mut clients, mut connection) = (BlockedClients::default(), connection(1, Stall::None));
-        let ((waiter, blocked), (earlier, _)) = (blpop(1, 0), blpop(1, 0));
+        let mut clients = BlockedClients::default();
+        let mut connection = connection(1, Stall::None);
+        let (waiter, blocked) = blpop(1, 0);
+        let (earlier, _) = blpop(1, 0);
         assert!(clients.begin(ConnectionId(0), &mut connection, blocked).is_none());
         assert!(clients.note_ready(&mut connection, &earlier).is_none(), "that wait is over");
         assert!(clients.note_ready(&mut connection, &waiter).is_some_and(|command| command.spec.name == "blpop"));
@@ -433,8 +444,11 @@ pub(crate) mod tests {
 
     #[test]
     fn a_key_may_be_filled_before_the_wait_is_known() {
-        let (mut clients, mut connection) = (BlockedClients::default(), connection(1, Stall::AwaitingBlock(0)));
-        let ((waiter, blocked), (earlier, _), (other, _)) = (blpop(1, 0), blpop(1, 0), blpop(2, 0));
+        let mut clients = BlockedClients::default();
+        let mut connection = connection(1, Stall::AwaitingBlock(0));
+        let (waiter, blocked) = blpop(1, 0);
+        let (earlier, _) = blpop(1, 0);
+        let (other, _) = blpop(2, 0);
         for ready in [&waiter, &waiter, &earlier, &other] {
             assert!(clients.note_ready(&mut connection, ready).is_none());
         }
@@ -446,7 +460,8 @@ pub(crate) mod tests {
 
     #[test]
     fn late_news_of_an_earlier_wait_is_not_kept() {
-        let (mut clients, mut connection) = (BlockedClients::default(), connection(1, Stall::AwaitingBlock(0)));
+        let mut clients = BlockedClients::default();
+        let mut connection = connection(1, Stall::AwaitingBlock(0));
         let (earlier, _) = blpop(1, 0);
         assert!(earlier.claim() && clients.note_ready(&mut connection, &earlier).is_none());
         assert!(clients.is_at_rest());

@@ -53,8 +53,10 @@ pub(crate) fn evict_clients(core: &mut Core) {
         return;
     };
     let node = core.node.clone();
-    let (own, cores) = (&node.per_core[core.id], || node.each_core());
-    let (mut bytes, mut evictable) = (0, BinaryHeap::new());
+    let own = &node.per_core[core.id];
+    let cores = || node.each_core();
+    let mut bytes = 0;
+    let mut evictable = BinaryHeap::new();
     for (index, connection) in core.connections.iter().filter(|(_, client)| !client.client.special.has(Special::LOADER)) {
         let size = connection.memory() as u64;
         bytes += size;

@@ -57,7 +57,10 @@ pub(crate) fn adopt(core: &mut Core, adopted: Adopted) {
 
 /// Takes over a connection of the thread of `metrics-port`, also beyond `maxclients`: that is when metrics are needed.
 pub(crate) fn adopt_monitor(core: &mut Core, mesh: &mut Mesh, socket: OwnedFd, peer: SocketAddr, local: SocketAddr) {
-    let (id, fd, peer, local) = (core.node.new_client_id(), socket.into_raw_fd(), peer.to_string(), local.to_string());
+    let id = core.node.new_client_id();
+    let fd = socket.into_raw_fd();
+    let peer = peer.to_string();
+    let local = local.to_string();
     let adopted = Adopted { id, fd, peer, local, is_unix: false, is_direct: false, tls: None, is_surplus: false };
     hand_over(core, mesh, core.id, adopted);
 }
@@ -75,7 +78,9 @@ pub(crate) fn finish_handshake(core: &mut Core, index: ConnectionId) {
     }
     let names = tls.session.peer_names(core.config.tls_auth_clients_user);
     let user = names.iter().find_map(|name| core.users().get(name.as_bytes()).filter(|user| user.is_enabled).cloned());
-    let (connection, config, now) = (&mut core.connections[index], &core.config, core.now);
+    let connection = &mut core.connections[index];
+    let config = &core.config;
+    let now = core.now;
     match (user, names.first()) {
         (Some(user), _) => connection.client.log_in(&user),
         (None, Some(name)) => {
@@ -119,8 +124,9 @@ pub(crate) fn hand_to_peers(host: &mut Host, blocked: &mut BlockedClients, index
 /// Forgets a connection whose socket is gone or about to go.
 pub(crate) fn connection_ended(host: &mut Host, blocked: &mut BlockedClients, index: ConnectionId) {
     let Some(connection) = host.core.connections.get_mut(index) else { return };
-    let (id, generation, is_loader) =
-        (connection.client.id(), connection.generation, connection.client.special.has(Special::LOADER));
+    let id = connection.client.id();
+    let generation = connection.generation;
+    let is_loader = connection.client.special.has(Special::LOADER);
     let imports = connection.client.session.imports;
     let watched = connection.client.transaction.take().map(|transaction| transaction.watched).unwrap_or_default();
     if let Some(blocked) = &connection.client.blocked {

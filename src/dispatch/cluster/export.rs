@@ -94,7 +94,8 @@ impl Commands {
     fn ask<T>(&mut self, db: usize, write: impl FnOnce(&mut Vec<u8>) -> T) -> T {
         self.select(db);
         write_command(&mut self.commands, [&b"ASKING"[..]].into_iter());
-        let (start, result) = (self.commands.len(), write(&mut self.commands));
+        let start = self.commands.len();
+        let result = write(&mut self.commands);
         self.replies += 1 + usize::from(self.commands.len() > start);
         result
     }
@@ -105,7 +106,8 @@ impl Commands {
 
     fn restore(&mut self, (db, key): &DbKey, value: Value<'_>, expiry: Option<i64>) {
         self.select(*db);
-        let (at_ms, payload) = (expiry.unwrap_or(0).to_string(), dump_payload(value, self.dialect));
+        let at_ms = expiry.unwrap_or(0).to_string();
+        let payload = dump_payload(value, self.dialect);
         write_command(
             &mut self.commands,
             [b"RESTORE-ASKING", &**key, at_ms.as_bytes(), &payload, b"REPLACE", b"ABSTTL"].into_iter(),
@@ -147,7 +149,8 @@ impl Exporting {
             }
         }
         if self.keys.is_empty() {
-            (self.keys, self.has_all) = (shard.export.as_mut()?.take_some(), true);
+            self.keys = shard.export.as_mut()?.take_some();
+            self.has_all = true;
             // They come in a hash set's order, which a simulation's seed does not decide.
             #[cfg(test)]
             self.keys.sort_unstable();
@@ -176,7 +179,8 @@ impl Exporting {
 
     /// Writes the next part of a large value. Returns its key instead if the value needs a snapshot.
     fn write_part(&mut self, shard: &mut Shard, partly: PartialCopy, batch: &mut Commands) -> Option<DbKey> {
-        let (db, key) = (partly.key.0, &*partly.key.1);
+        let db = partly.key.0;
+        let key = &*partly.key.1;
         let changes = shard.journals.get(db, key).and_then(|journal| Some(journal.commands.as_ref()?.len()));
         let value = match &partly.snapshot {
             Some(snapshot) => Some(snapshot.value()),
@@ -215,7 +219,8 @@ impl Exporting {
 
     /// Clears the shard's migration state and discards the partly copied value.
     fn clear(&mut self, shard: &mut Shard) {
-        (shard.export, shard.journals) = (None, Journals::default());
+        shard.export = None;
+        shard.journals = Journals::default();
         self.partly.take().and_then(|partly| partly.snapshot).into_iter().for_each(|snapshot| shard.trash.discard(snapshot));
     }
 }
@@ -233,8 +238,8 @@ impl MovingSlots {
     pub(crate) fn export(&mut self, core: &Core, what: Export) {
         match (what, &mut self.exporting) {
             (Export::Begin(slots), exporting) => {
-                let (slots, partly) =
-                    (core.own_slots(slots.iter().copied()), exporting.take().and_then(|earlier| earlier.partly));
+                let slots = core.own_slots(slots.iter().copied());
+                let partly = exporting.take().and_then(|earlier| earlier.partly);
                 *exporting = Some(Exporting { slots, partly, is_wanted: true, ..Exporting::default() });
             }
             (Export::Next { is_last }, Some(exporting)) => (exporting.is_wanted, exporting.is_last) = (true, is_last),
@@ -270,7 +275,8 @@ impl MovingSlots {
             return false;
         }
         exporting.is_wanted = false;
-        let (left, Commands { commands, replies, .. }) = (exporting.left(shard, &batch), batch);
+        let left = exporting.left(shard, &batch);
+        let Commands { commands, replies, .. } = batch;
         host.core.tell_peers(ToPeers::Exported(Exported { core: host.core.id, commands, replies, left, is_flushed }));
         false
     }

@@ -48,7 +48,8 @@ impl MovingSlots {
         if self.slots_to_drop.is_empty() || !host.queue.locks().is_quiet() {
             return;
         }
-        let (mut left, map) = (DROPPED_A_TURN, host.core.slots().cloned());
+        let mut left = DROPPED_A_TURN;
+        let map = host.core.slots().cloned();
         let Some(shard) = &mut host.core.shard else { return };
         while let Some(slot) = self.slots_to_drop.last().copied().filter(|_| left > 0) {
             // The node may have regained the slot.
@@ -86,7 +87,8 @@ pub(crate) fn redirect_waiting(host: &mut Host) {
 
 /// Reports to the peers executor the slots in which this core has keys.
 pub(crate) fn report_slots(host: &mut Host) {
-    let (own, node) = (host.core.own_slots(kvcluster::slots::all()), host.core.node.clone());
+    let own = host.core.own_slots(kvcluster::slots::all());
+    let node = host.core.node.clone();
     host.with_shard_or_later(move |shard| {
         let slots = own.iter().zip(shard.count_in_slots(&own)).filter(|(_, keys)| *keys > 0).map(|(slot, _)| *slot);
         node.replication.tell(ToPeers::SlotsWithKeys(slots.collect()));

@@ -24,7 +24,8 @@ pub(crate) fn check_replication(host: &mut Host, txns: &mut Transactions, pauses
         return;
     }
     let node = host.core.node.clone();
-    let (replication, persistence) = (&node.replication, &node.persistence);
+    let replication = &node.replication;
+    let persistence = &node.persistence;
     if persistence.phase() != Phase::Serving {
         return;
     }

@@ -80,7 +80,8 @@ impl Saves {
 /// Starts a background save if a save point is due or a BGSAVE is scheduled.
 pub(crate) fn check_save_points(core: &mut Core) {
     let node = core.node.clone();
-    let (persistence, now_s) = (&node.persistence, core.now / 1000);
+    let persistence = &node.persistence;
+    let now_s = core.now / 1000;
     if persistence.may_save().is_err() {
         return;
     }
@@ -112,7 +113,8 @@ pub(crate) fn check_save_points(core: &mut Core) {
 /// this several times a second.
 pub(crate) fn check_appending(host: &mut Host, txns: &mut Transactions) {
     let node = host.core.node.clone();
-    let (persistence, logging) = (&node.persistence, host.core.is_logging());
+    let persistence = &node.persistence;
+    let logging = host.core.is_logging();
     if persistence.phase() != Phase::Serving {
         return;
     }
@@ -128,7 +130,8 @@ pub(crate) fn check_appending(host: &mut Host, txns: &mut Transactions) {
     aof.begins_anew &= logging;
     let may_try = aof.consecutive_failures == 0 || host.core.now - aof.last_try_ms > RETRY_MS;
     let percentage = u64::from(host.core.config.auto_aof_rewrite_percentage);
-    let (base, least) = (aof.base_bytes.max(1), host.core.config.auto_aof_rewrite_min_size);
+    let base = aof.base_bytes.max(1);
+    let least = host.core.config.auto_aof_rewrite_min_size;
     let scheduled = std::mem::take(&mut aof.scheduled);
     drop(aof);
     let bytes = node.aof_bytes();

@@ -59,7 +59,8 @@ fn refuses_unsafe_shutdown(core: &Core, options: ShutdownOptions) -> bool {
 
 /// Whether the shutdown must wait for replicas to catch up. SHUTDOWN NOW cuts short a wait that an earlier SHUTDOWN began.
 fn waits_for_replicas(host: &mut Host, txns: &mut Transactions, pauses: &mut Pauses, options: ShutdownOptions) -> bool {
-    let (node, now) = (host.core.node.clone(), host.core.now);
+    let node = host.core.node.clone();
+    let now = host.core.now;
     if !node.replication.is_served() || node.shutdown.has_waited() {
         return false;
     }
@@ -104,6 +105,7 @@ fn waits_for_save(core: &Core, options: ShutdownOptions) -> bool {
             Saving::Foreground(_) | Saving::Replicas { .. } | Saving::Shutdown | Saving::Reload(_) => {}
         }
     }
-    (rdb.scheduled, rdb.after_flush) = (false, false);
+    rdb.scheduled = false;
+    rdb.after_flush = false;
     true
 }

@@ -63,7 +63,8 @@ impl Engine {
             let error = Error::Text("EXECABORT Transaction discarded because of previous errors.");
             return self.host.core.reply_with(index, |reply| reply.error(&error));
         }
-        let (host, txns) = (&mut self.host, &mut self.txns);
+        let host = &mut self.host;
+        let txns = &mut self.txns;
         if let Route::Group(kind @ GroupKind::Fragments) = route {
             let commands = queue.iter().map(|(command, args)| (*command, args.args(), None));
             return self.groups.join_scatter(host, txns, index, (kind, true), commands);

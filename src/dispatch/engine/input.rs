@@ -132,7 +132,8 @@ impl Engine {
         link.query = query;
         link.query_at = used;
         if used == link.query.len() {
-            (link.query, link.query_at) = (Vec::new(), 0);
+            link.query = Vec::new();
+            link.query_at = 0;
         } else if used > link.query.len() / 2 {
             link.query.drain(..used);
             link.query_at = 0;
@@ -364,7 +365,8 @@ impl Engine {
         args: Args<'_>,
         key: Option<KeyHint>,
     ) -> Option<bool> {
-        let (verdict, core) = (self.check_gate(index, command, args, key), &mut self.host.core);
+        let verdict = self.check_gate(index, command, args, key);
+        let core = &mut self.host.core;
         let refusal = match verdict {
             Verdict::Run => {
                 if core.conditions.is_leased {
@@ -408,7 +410,8 @@ impl Engine {
 
     #[cold]
     fn check_gate(&mut self, index: ConnectionId, command: &'static Registered, args: Args<'_>, key: Option<KeyHint>) -> Verdict {
-        let (Host { core, mesh, queue, evictor, .. }, scripts) = (&mut self.host, &mut self.scripts);
+        let Host { core, mesh, queue, evictor, .. } = &mut self.host;
+        let scripts = &mut self.scripts;
         let special = core.connections[index].client.special;
         if special.has(Special::CACHING) {
             core.pass_caching(index, core.connections[index].client.last_command);

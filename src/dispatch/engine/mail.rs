@@ -79,7 +79,8 @@ impl Engine {
     }
 
     pub(super) fn handle_answer(&mut self, from: ShardId, answer: Answer) {
-        let (host, txns) = (&mut self.host, &mut self.txns);
+        let host = &mut self.host;
+        let txns = &mut self.txns;
         match answer {
             Answer::Batch(mut batch) => {
                 host.slice.command.note(batch.nanos, batch.items.len());
@@ -115,7 +116,8 @@ impl Engine {
 
     /// Runs a script on this core's shard for a connection of any core.
     pub(super) fn run_script_item(&mut self, item: &Item, args: Args<'_>, replies: &mut Replies) {
-        let (caller, command) = (Caller::elsewhere(item.origin, item.session), item.command);
+        let caller = Caller::elsewhere(item.origin, item.session);
+        let command = item.command;
         match self.host.refusal_of_item(item, args) {
             // The pause before a handover lets scripts pass that only read. A transaction can wait for the outcome.
             Some(NOT_YET) if item.may_restart => {
@@ -243,7 +245,8 @@ impl Engine {
 
     /// Runs the steps of a load, as far as they can run and this turn's budget lasts. True if any has run.
     fn continue_loading(&mut self) -> bool {
-        let (mut any, mut spent_bytes) = (false, 0);
+        let mut any = false;
+        let mut spent_bytes = 0;
         while spent_bytes < BYTES_A_TURN
             && let Some((load, bytes)) = self.loader.next_step(&mut self.host)
         {
@@ -252,7 +255,8 @@ impl Engine {
                 self.loader.check_client(&self.host.core);
             }
             self.settle();
-            (any, spent_bytes) = (true, spent_bytes + bytes);
+            any = true;
+            spent_bytes = spent_bytes + bytes;
         }
         any
     }

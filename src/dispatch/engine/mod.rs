@@ -70,7 +70,8 @@ impl Engine {
         let (balancer, blocked, watchdog, gatherings, txns, pauses, groups) = Default::default();
         let (saves, loader, applier, cluster, pipeline, delayed, reply, http_warned_ms, certificates_seen_ms) =
             Default::default();
-        let (scripts, host) = (ScriptRunner::new(&core.config), Host::new(core, mesh));
+        let scripts = ScriptRunner::new(&core.config);
+        let host = Host::new(core, mesh);
         Engine {
             host,
             balancer,

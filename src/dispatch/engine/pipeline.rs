@@ -185,7 +185,8 @@ impl Pipeline {
     pub(crate) fn prefetch_reads<'a>(&mut self, core: &Core, reads: impl Iterator<Item = (ConnectionId, &'a [u8])>) {
         let Some(shard) = core.shard.as_deref() else { return };
         let limits = Limits::new(u64::MAX, u64::MAX, true);
-        let (mut wanted, mut count) = ([None; READS_MAX], 0);
+        let mut wanted = [None; READS_MAX];
+        let mut count = 0;
         for (index, bytes) in reads.take(READS_MAX) {
             // With pending input the read may begin in the middle of a command, and with TLS it is still encrypted.
             let connection = core.connections.get(index).filter(|c| c.link.pending_input() == 0 && c.link.tls.is_none());

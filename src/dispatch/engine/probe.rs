@@ -24,7 +24,8 @@ impl Engine {
     }
 
     fn outcome(&self, words: &[&[u8]]) -> Result<Outcome, Error> {
-        let (node, args) = (&self.host.core.node, ArgsBuf::from_slices(words));
+        let node = &self.host.core.node;
+        let args = ArgsBuf::from_slices(words);
         // A Sentinel has no such commands.
         let Some(command) = node.registry.find_written(args.args()) else { return Ok(Outcome::Runs) };
         let wanted = SlotAccess { writes: command.flags().has(Flags::WRITE), reads_replica: true, ..SlotAccess::default() };

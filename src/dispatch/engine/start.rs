@@ -84,7 +84,8 @@ impl Engine {
     /// long commands, the other cores would otherwise get their next command only when this core has run one of its own.
     #[inline]
     fn is_delayed(&self, index: ConnectionId, route: Route, command: &'static Registered, args: Args<'_>) -> bool {
-        let (expected, connection) = (self.host.slice.command, &self.host.core.connections[index]);
+        let expected = self.host.slice.command;
+        let connection = &self.host.core.connections[index];
         self.host.slice.is_filled_by(expected.of(LONG_COMMANDS_A_SLICE))
             && (route == Route::Local || route == Route::Remote(self.host.core.id))
             && expected.of(self.delayed) < TURN_NANOS_MAX
@@ -149,7 +150,8 @@ impl Engine {
         call: Result<ScriptCall, Error>,
         key: Option<KeyHint>,
     ) -> Option<Vec<u8>> {
-        let (host, body) = (&mut self.host, || Body::of_command(caller, command, args.to_buf(), None));
+        let host = &mut self.host;
+        let body = || Body::of_command(caller, command, args.to_buf(), None);
         match self.scripts.run_on_shard(host, caller, (command, args), call, key) {
             OnShard::Replied(reply) => return Some(reply),
             OnShard::NeedsShard => {
@@ -232,7 +234,8 @@ impl Engine {
         let core = &mut self.host.core;
         let may_be_held = core.holds_replies();
         let connection = &mut core.connections[index];
-        let (session, silent) = (connection.client.session, connection.client.special.has(Special::REPLY_MODE));
+        let session = connection.client.session;
+        let silent = connection.client.special.has(Special::REPLY_MODE);
         let reply_max = match session.output_max(&core.config.client_output_buffer_limit) {
             _ if silent => 0,
             usize::MAX => usize::MAX,
@@ -286,7 +289,8 @@ impl Engine {
         is_confined: bool,
     ) -> Option<Item> {
         let core = &mut self.host.core;
-        let (session, is_own) = (core.connections[index].client.session, shard == core.id);
+        let session = core.connections[index].client.session;
+        let is_own = shard == core.id;
         if is_own && core.is_refused_as_busy(session) {
             let error = core.busy_error();
             self.refuse(index, Some(command), &error);
@@ -317,8 +321,8 @@ impl Engine {
         }
         let mut bytes = std::mem::take(&mut self.reply);
         bytes.clear();
-        let (session, is_shown) =
-            (self.host.core.connections[index].client.session, self.host.core.connections[index].client.shows_reply());
+        let session = self.host.core.connections[index].client.session;
+        let is_shown = self.host.core.connections[index].client.shows_reply();
         let reply_max = session.output_max(&self.host.core.config.client_output_buffer_limit);
         let mut reply = Reply::bounded(&mut bytes, session.resp3, reply_max);
         let action = node::call(&mut self.host, &mut self.scripts.cache, index, (command, args), None, &mut reply);
@@ -392,7 +396,8 @@ impl Engine {
             Action::Close => self.host.core.close(index, true),
             Action::Leave(request) => {
                 let connection = &mut self.host.core.connections[index];
-                (connection.link.closing, connection.link.leaving) = (true, Some(request));
+                connection.link.closing = true;
+                connection.link.leaving = Some(request);
                 self.host.core.io.push(Io::CancelReceive, index);
                 self.host.core.io.push(Io::Close, index);
             }

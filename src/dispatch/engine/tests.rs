@@ -85,7 +85,8 @@ fn the_expiry_cycle_spares_a_locked_key() {
 
 #[test]
 fn nobody_is_served_from_a_locked_key() {
-    let ((mut engine, _to_peers), (waiter, _)) = (lone_engine(), blpop(1, 0));
+    let (mut engine, _to_peers) = lone_engine();
+    let (waiter, _) = blpop(1, 0);
     waiter.remote.store(false, Ordering::Relaxed);
     shard(&mut engine).waiters.add(waiter.clone(), [&b"a"[..]].into_iter());
     run_on(shard(&mut engine), "RPUSH a 1");
@@ -146,7 +147,8 @@ fn the_expiry_cycle_breaks_a_watch() {
 #[test]
 fn writing_and_deleting_a_granted_key_breaks_a_watch_from_after_its_expiry() {
     let (mut engine, _to_peers) = lone_engine();
-    let (mut scratch, shard) = (engine.host.core.new_scratch(), shard(&mut engine));
+    let mut scratch = engine.host.core.new_scratch();
+    let shard = shard(&mut engine);
     run_on(shard, "SET a 1 PXAT 5");
     shard.watch_key(ClientId(1), 0, b"a", 1000);
     let _granted = shard.take_entry(0, &shard.hasher.key(b"a"));
@@ -161,7 +163,8 @@ fn a_write_that_has_left_the_queue_stays_out_during_a_pause() {
     let (mut engine, _to_peers) = lone_engine();
     engine.host.core.node.persistence.open();
     run_on(shard(&mut engine), "SET a 1");
-    let (ticket, (index, _)) = (engine.host.queue.lock_now(b"a"), engine.host.core.add_internal_client(ClientId(1)));
+    let ticket = engine.host.queue.lock_now(b"a");
+    let (index, _) = engine.host.core.add_internal_client(ClientId(1));
     engine.host.core.connections[index].client.session.is_loader = false;
     engine.host.core.refresh_conditions();
     engine.receive(index, b"FLUSHDB\r\n");
@@ -285,7 +288,8 @@ fn a_command_from_another_core_is_not_refused_for_a_load_that_has_ended() {
 #[test]
 fn a_write_is_not_refused_for_a_failed_save_that_has_been_made_up_for() {
     let (mut engine, _to_peers) = lone_engine();
-    let (node, index) = (engine.host.core.node.clone(), engine.host.core.connections.insert(connection()));
+    let node = engine.host.core.node.clone();
+    let index = engine.host.core.connections.insert(connection());
     node.persistence.open();
     node.persistence.rdb_failed.store(true, Ordering::Relaxed);
     engine.host.core.refresh_conditions();
@@ -438,7 +442,8 @@ fn a_client_that_is_served_before_its_wait_is_known_leaves_the_queue() {
 fn a_blocked_client_is_served_only_after_a_load() {
     for is_remote in [false, true] {
         let (mut engine, _to_peers) = lone_engine();
-        let (node, (waiter, blocked)) = (engine.host.core.node.clone(), blpop(9, 0));
+        let node = engine.host.core.node.clone();
+        let (waiter, blocked) = blpop(9, 0);
         waiter.remote.store(is_remote, Ordering::Relaxed);
         let index = engine.host.core.add_connection(connection());
         engine.blocked.set_blocked(&mut engine.host, index, Blocked { shards: vec![ShardId::FIRST], ..blocked });
@@ -466,7 +471,8 @@ fn a_blocked_client_is_served_only_after_a_load() {
 fn a_pause_waits_for_running_commands_when_a_load_begins() {
     for phase in [Phase::Loading, Phase::LoadingBeside { shows_old: true }] {
         let (mut engine, _to_peers) = lone_engine();
-        let (ticket, index) = (engine.host.queue.lock_now(b"a"), engine.host.core.add_connection(connection()));
+        let ticket = engine.host.queue.lock_now(b"a");
+        let index = engine.host.core.add_connection(connection());
         engine.host.core.node.persistence.close_for_another(phase);
         engine.receive(index, b"CLIENT PAUSE 100000 WRITE\r\n");
         engine.finish_work();
@@ -521,7 +527,8 @@ fn full(maxmemory_policy: MaxmemoryPolicy) -> Engine {
 #[test]
 fn a_transaction_that_needs_memory_is_refused_when_it_has_its_keys() {
     for (line, keys) in [("SET b 1", 1), ("DEL a", 0)] {
-        let (mut engine, args) = (full(MaxmemoryPolicy::NoEviction), ArgsBuf::from_line(line));
+        let mut engine = full(MaxmemoryPolicy::NoEviction);
+        let args = ArgsBuf::from_line(line);
         let (index, _) = engine.host.core.add_internal_client(ClientId(1));
         engine.host.core.connections[index].client.session.is_loader = false;
         let body =

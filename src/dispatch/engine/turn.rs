@@ -28,7 +28,8 @@ impl Engine {
         host.slice.begin_replies(host.core.last_stamp);
         host.core.refresh_conditions();
         self.settle();
-        let (host, txns) = (&mut self.host, &mut self.txns);
+        let host = &mut self.host;
+        let txns = &mut self.txns;
         self.blocked.time_out(host);
         cluster::redirect_waiting(host);
         host.serve_left();

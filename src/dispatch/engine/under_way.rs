@@ -6,7 +6,8 @@ use crate::dispatch::Engine;
 
 impl Engine {
     pub(super) fn under_way(&self) -> Vec<&'static str> {
-        let (core, shard) = (&self.host.core, self.host.core.shard.as_deref());
+        let core = &self.host.core;
+        let shard = self.host.core.shard.as_deref();
         let any = |is_it: fn(&Connection) -> bool| core.clients().any(|(_, connection)| is_it(connection));
         let all = [
             ("locks", !self.host.queue.locks().is_quiet() || self.host.queue.has_work()),

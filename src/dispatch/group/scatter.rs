@@ -95,10 +95,13 @@ impl Scatter {
         (hasher, pool): (&KeyHasher, &mut Pool<Fragments>),
     ) {
         self.positions.resize(usize::from(hasher.shards()), 0);
-        let (txn, first_step, first_entry) = (self.txns.len() as u32, self.steps.len(), self.order.len());
+        let txn = self.txns.len() as u32;
+        let first_step = self.steps.len();
+        let first_entry = self.order.len();
         for (command, args, key) in commands {
             let key = key.or_else(|| keys::only_key(command, args, hasher));
-            let (step, first) = (self.steps.len() as u32, self.order.len());
+            let step = self.steps.len() as u32;
+            let first = self.order.len();
             let fragment = |span| Fragment {
                 command,
                 session,
@@ -121,7 +124,8 @@ impl Scatter {
                         let Key { slot, place, .. } = hasher.key(args.at(at));
                         let batch = self.batch_for(hasher.shard_of(slot), pool);
                         if batch.list.last().is_none_or(|last| last.step != step) {
-                            let (span, hashed) = (batch.args.push(args.slice(0, 1)), batch.keys.len() as u16);
+                            let span = batch.args.push(args.slice(0, 1));
+                            let hashed = batch.keys.len() as u16;
                             batch.push(Fragment { keys: (hashed, hashed), ..fragment(span) });
                         }
                         let Fragment { span, keys, .. } = batch.list.last_mut().expect("just looked at");
@@ -176,7 +180,8 @@ impl Reusable for Scatter {
         self.steps.clear();
         self.order.clear();
         self.replies.clear();
-        (self.terms, self.weight) = (Terms::default(), 0);
+        self.terms = Terms::default();
+        self.weight = 0;
     }
 }
 
@@ -209,7 +214,8 @@ impl<'a, E> Reader<'a, E> {
         };
         let start = if self.next == 0 { 0 } else { self.fragment().result.reply_end };
         let replies = if self.batch.long_replies.is_empty() { &self.batch.replies[..] } else { &self.batch.long_replies };
-        (self.reply, self.next) = (&replies[start..fragment.result.reply_end], self.next + 1);
+        self.reply = &replies[start..fragment.result.reply_end];
+        self.next = self.next + 1;
         self.reply_len = self.reply.len();
         true
     }
@@ -261,7 +267,8 @@ impl<'a, E: Iterator<Item = Effect<'a>>> Merger<'a, E> {
     fn whole_args(&self, step: &ScatteredCommand) -> ArgsBuf {
         let first = self.readers[self.involved[0]].args();
         let (Target::Several, Some(per_key)) = (step.target, step.command.spec.fragments) else { return first.to_buf() };
-        let (mut whole, mut next) = (first.slice(0, 1).to_buf(), vec![1; self.readers.len()]);
+        let mut whole = first.slice(0, 1).to_buf();
+        let mut next = vec![1; self.readers.len()];
         for batch in self.scatter.order[step.order.clone()].iter().map(|&batch| usize::from(batch)) {
             self.readers[batch].args().slice(next[batch], next[batch] + per_key.step).iter().for_each(|arg| whole.push(arg));
             next[batch] += per_key.step;
@@ -397,11 +404,15 @@ impl Groups {
 /// Writes the replies of a group, and counts its commands. Returns its effects for replicas, if it `feeds` them.
 fn merge_replies(core: &mut Core, scatter: &Scatter, feeds: bool, replies: &mut Replies) -> Option<Effects> {
     let reader = |batch| Reader { batch, next: 0, reply: &[], reply_len: 0, effects: Fragments::held_effects(batch) };
-    let (readers, stream) = (scatter.returned().map(reader).collect(), feeds.then(Effects::default));
+    let readers = scatter.returned().map(reader).collect();
+    let stream = feeds.then(Effects::default);
     let mut merger =
         Merger { scatter, readers, involved: Vec::new(), parts: Vec::new(), shared: Vec::new(), stream, served: Vec::new() };
     for txn in &scatter.txns {
-        let (start, mut news, mut refusal, mut redirect) = (replies.bytes.len(), ReplyExtras::default(), None, None);
+        let start = replies.bytes.len();
+        let mut news = ReplyExtras::default();
+        let mut refusal = None;
+        let mut redirect = None;
         if txn.is_exec {
             Reply::new(&mut replies.bytes, false).array(txn.steps.len());
         }
@@ -415,7 +426,8 @@ fn merge_replies(core: &mut Core, scatter: &Scatter, feeds: bool, replies: &mut 
             redirect =
                 redirect.or(merger.fragments().find(|reader| reader.fragment().result.is_redirected).map(|reader| reader.reply));
             news.overflowed |= merger.fragments().any(|reader| reader.fragment().result.overflowed);
-            let (begins, shared) = (replies.bytes.len(), merger.shared.len());
+            let begins = replies.bytes.len();
+            let shared = merger.shared.len();
             if refusal.is_some() || redirect.is_some() {
                 continue;
             }
@@ -524,8 +536,9 @@ impl Scatter {
                 merger.begin_step(at);
                 merger.whole_args(&self.steps[at])
             };
-            let (txn_id, first_step, commands) =
-                (self.terms.id.number(), txn.steps.start as u32, txn.steps.clone().map(whole).collect());
+            let txn_id = self.terms.id.number();
+            let first_step = txn.steps.start as u32;
+            let commands = txn.steps.clone().map(whole).collect();
             if !txn.session.is_loader {
                 tell(Trace::Split { txn_id, first_step, session: txn.session, commands, hasher });
             }

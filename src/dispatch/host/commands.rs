@@ -65,7 +65,8 @@ impl Host {
                 break;
             }
             *done += 1;
-            let (args, start) = (args.args(*span), replies.len());
+            let args = args.args(*span);
+            let start = replies.len();
             let is_throttled = queue::is_ahead_of(&self.core, &self.mesh, from);
             if !is_throttled && !self.queue.has_to_queue(&self.core, item.session.client, item.command, args) {
                 if item.command.is_script() {
@@ -250,7 +251,11 @@ pub(crate) fn new_waiter(
     wait: Wait,
 ) -> Waiter {
     let Run::Shard(command) = command.run else { unreachable!("only shard commands wait") };
-    let (Session { client, resp3, .. }, db, awaited) = (session, session.db as usize, wait.awaited);
-    let (args, claimed, remote) = (shard.args_to_repeat(db, awaited, args), Arc::default(), AtomicBool::new(false));
+    let Session { client, resp3, .. } = session;
+    let db = session.db as usize;
+    let awaited = wait.awaited;
+    let args = shard.args_to_repeat(db, awaited, args);
+    let claimed = Arc::default();
+    let remote = AtomicBool::new(false);
     Waiter { client, core, spec: &command.spec, args, db, resp3, awaited, claimed, remote }
 }

@@ -107,7 +107,8 @@ pub(crate) fn on_one(
     request: Request<'_>,
     out: &mut Vec<u8>,
 ) -> Outcome {
-    let (start, args) = (out.len(), request.args);
+    let start = out.len();
+    let args = request.args;
     let outcome = shard.execute(request, out);
     if command.plan == Plan::Cursor {
         scan::rewrite_cursor(args, out, start, id, &shard.hasher);
@@ -129,7 +130,8 @@ impl Host {
     #[inline]
     pub(crate) fn after_command(&mut self) {
         if let Some(shard) = self.core.shard.as_ref() {
-            let (events, ready) = (shard.has_events(), shard.waiters.has_ready());
+            let events = shard.has_events();
+            let ready = shard.waiters.has_ready();
             if events {
                 publish::shard_events(&mut self.core, &mut self.mesh);
             }

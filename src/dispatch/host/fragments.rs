@@ -57,7 +57,9 @@ impl Host {
         fragments.each_key(|db, key| shard.dbs()[db].prefetch(key));
         fragments.each_key(|db, key| shard.dbs()[db].prefetch_entry(key));
         self.core.last_stamp = self.core.clock.nanos();
-        let (began, mut first, mut client_began) = (self.core.last_stamp, 0, 0);
+        let began = self.core.last_stamp;
+        let mut first = 0;
+        let mut client_began = 0;
         while let Some(&Fragment { txn, session, .. }) = fragments.list.get(first) {
             let end = first + fragments.list[first..].iter().take_while(|fragment| fragment.txn == txn).count();
             if first > 0 && fragments.list[first - 1].session.client != session.client {
@@ -89,7 +91,8 @@ impl Host {
         if self.core.slots().is_some() && redirect_txn(&self.core, fragments, range.clone()) {
             return;
         }
-        let (last, is_grouped) = (range.end - 1, fragments.held.is_none() && range.len() > 1);
+        let last = range.end - 1;
+        let is_grouped = fragments.held.is_none() && range.len() > 1;
         self.core.shard.iter_mut().filter(|_| is_grouped).for_each(|shard| shard.effects.begin());
         range.for_each(|at| self.run_fragment(fragments, at, client_began));
         let shard = self.core.shard.as_deref_mut().expect("an unclaimed shard is in place");
@@ -114,7 +117,8 @@ impl Host {
         let Fragments { terms, args, list, keys: hashed, replies, held, .. } = fragments;
         let Fragment { command, session, key, keys: (from, to), span, writes, .. } = list[at];
         let prefetched = &hashed[from.into()..to.into()];
-        let (core, args) = (&mut self.core, args.args(span));
+        let core = &mut self.core;
+        let args = args.args(span);
         let shard = core.shard.as_deref_mut().expect("an unclaimed shard is in place");
         let keys = if terms.is_barrier { shard.dbs()[session.db as usize].len() } else { 0 };
         let reply_max = match session.output_max(&core.config.client_output_buffer_limit) {
@@ -167,7 +171,8 @@ impl Host {
             return;
         }
         self.core.now = crate::observe::clock::wall_ms();
-        let (shard, mut served) = (self.core.shard.as_deref_mut().expect("its keys are locked"), Vec::new());
+        let shard = self.core.shard.as_deref_mut().expect("its keys are locked");
+        let mut served = Vec::new();
         let is_foreign: IsLocked<'_> = &|key| !self.queue.locks().is_holder(held.ticket, key);
         let changes = shard.serve_ready(self.core.now, Some(is_foreign), &mut served);
         held.effects.append(&mut shard.effects);

@@ -62,7 +62,8 @@ impl Host {
     }
 
     pub(crate) fn end_granted_script(&mut self, item: &Item, replies: Box<Replies>) {
-        (self.is_granting, self.runs_late) = (false, false);
+        self.is_granting = false;
+        self.runs_late = false;
         self.send_replies(item.origin.core, replies);
         self.grant_locks();
     }
@@ -112,7 +113,8 @@ impl Host {
             }
             Work::Job { target, job, .. } => self.run_job(target, &job),
             Work::Fragments(mut fragments) => {
-                (fragments.is_withdrawn, fragments.refusal) = (error.is_none(), error.cloned());
+                fragments.is_withdrawn = error.is_none();
+                fragments.refusal = error.cloned();
                 fragments.list.iter_mut().for_each(|fragment| fragment.result.is_refused = error.is_some());
                 self.mesh.answer(fragments.terms.id.core, Answer::Fragments(fragments));
             }
@@ -127,7 +129,8 @@ impl Host {
         let granted = match scope {
             Scope::Shard => Granted::Shard(self.grant_shard()),
             Scope::Keys { keys, db } => {
-                let (entries, mut waiters) = (Entries::take(shard, &keys, db), Vec::new());
+                let entries = Entries::take(shard, &keys, db);
+                let mut waiters = Vec::new();
                 for key in keys.iter().filter(|_| !shard.waiters.is_empty()) {
                     db.map_or(0..shard.dbs().len(), |db| db..db + 1).for_each(|db| shard.waiters.grant(db, key, &mut waiters));
                 }

@@ -60,7 +60,8 @@ impl Host {
     pub(crate) fn new(core: Core, mesh: Mesh) -> Host {
         let (log, evictor, offloads, cut, reclaimer, compaction, jobs) = Default::default();
         let (is_turn_due, is_granting, runs_late, is_maintenance_due, is_slice_due) = Default::default();
-        let (slice, queue) = (Slice::new(core.has_all_keys()), WorkQueue::new(core.hasher.clone()));
+        let slice = Slice::new(core.has_all_keys());
+        let queue = WorkQueue::new(core.hasher.clone());
         Host {
             core,
             mesh,

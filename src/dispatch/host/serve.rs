@@ -73,7 +73,8 @@ impl Host {
 
     /// Sends an error to a blocked client of any core whose keys this node no longer serves. The caller has claimed the client.
     pub(crate) fn release_waiter(&mut self, waiter: &Waiter, error: &Error) {
-        let (core, mut reply) = (&mut self.core, Vec::new());
+        let core = &mut self.core;
+        let mut reply = Vec::new();
         Reply::new(&mut reply, waiter.resp3).error(error);
         core.counters.replied(&reply);
         let command = core.node.registry.defined_by(waiter.spec);

@@ -25,7 +25,8 @@ impl Host {
         self.begin_slice();
         self.core.refresh_conditions();
         self.log.poll(&mut self.core, &mut self.mesh);
-        let (own, end) = (self.evictor.replace_allowance(Allowance::default()), self.mesh.receive());
+        let own = self.evictor.replace_allowance(Allowance::default());
+        let end = self.mesh.receive();
         // The senders may have used a newer slot map.
         self.core.follow_slots();
         while let Some((from, message)) = self.next_message(end, Message::is_stealable) {

@@ -60,7 +60,8 @@ pub(crate) fn rewrite_cursor(args: Args<'_>, out: &mut Vec<u8>, start: usize, sh
     if cursor == 0 && only_shard(args, hasher).is_some() {
         return;
     }
-    let (end, mut head) = (out.len() - keys.len(), Vec::new());
+    let end = out.len() - keys.len();
+    let mut head = Vec::new();
     write_cursor(&mut head, node_cursor(cursor, shard, hasher));
     out.splice(start..end, head);
 }
@@ -82,7 +83,11 @@ pub(crate) fn merge_first_call<'a>(
     hasher: &KeyHasher,
     reply: &mut Reply<'_>,
 ) {
-    let (wanted, mut examined, mut next, mut found, mut lists) = (count(args), 0, 0, 0, Vec::new());
+    let wanted = count(args);
+    let mut examined = 0;
+    let mut next = 0;
+    let mut found = 0;
+    let mut lists = Vec::new();
     for (shard, (part, keys)) in
         ShardId::all(hasher.shards().into()).zip(parts).take_while(|(shard, (_, keys))| is_in_first_call(args, *shard, *keys))
     {
@@ -90,7 +95,8 @@ pub(crate) fn merge_first_call<'a>(
         let (header, elements) = first_line(array).expect("the keys follow the cursor");
         found += parse_u64(&header[1..]).expect("an array begins with its length");
         lists.push(elements);
-        (examined, next) = (examined + keys, node_cursor(cursor, shard, hasher));
+        examined = examined + keys;
+        next = node_cursor(cursor, shard, hasher);
         if cursor != 0 || examined > wanted {
             break;
         }

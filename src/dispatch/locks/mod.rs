@@ -148,7 +148,8 @@ impl<W> Locks<W> {
     }
 
     fn enter(&mut self, mut keys: Vec<LockId>, work: W) {
-        let (ticket, mut blockers) = (Ticket(self.requests.vacant_key()), 0);
+        let ticket = Ticket(self.requests.vacant_key());
+        let mut blockers = 0;
         keys.retain(|&key| match self.queues.entry(key) {
             Entry::Vacant(free) => {
                 free.insert(KeyQueue { first: ticket, rest: VecDeque::new() });

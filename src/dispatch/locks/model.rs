@@ -129,7 +129,8 @@ impl World<'_> {
             }
         }
         if refusals > 0 {
-            (self.progress[txn].posted, self.progress[txn].has_retried) = (None, true);
+            self.progress[txn].posted = None;
+            self.progress[txn].has_retried = true;
         }
         Ok(())
     }
@@ -180,8 +181,10 @@ impl World<'_> {
 fn check(txns: &[Txn], is_disordered: bool) -> Result<usize, String> {
     let locks = Locks::new(KeyHasher::new([1, 2, 3, 4], 1));
     let shard = Shard { mailbox: VecDeque::new(), locks, holders: Vec::new(), history: Vec::new() };
-    let (progress, shards) = (vec![Progress::default(); txns.len()], vec![shard; txns[0].keys.len()]);
-    let (mut open, mut seen) = (vec![World { txns, progress, shards, postings: 0, is_disordered }], HashSet::new());
+    let progress = vec![Progress::default(); txns.len()];
+    let shards = vec![shard; txns[0].keys.len()];
+    let mut open = vec![World { txns, progress, shards, postings: 0, is_disordered }];
+    let mut seen = HashSet::new();
     while let Some(world) = open.pop() {
         let next = world.successors()?;
         let has_ended = (0..txns.len()).all(|txn| world.progress[txn].parts_run == world.parts(txn).len());

@@ -60,7 +60,8 @@ pub(crate) struct Savepoint(usize, Vec<(ShardId, usize)>);
 impl TxnLog {
     /// `is_divided`: each effect is logged in the segment of its key's shard.
     pub(crate) fn new(seen: Vec<(ShardId, LogEnd)>, is_feeding: bool, is_divided: bool) -> Self {
-        let (whole, parts) = ((is_feeding || !is_divided).then(Effects::default), is_divided.then(Divided::default));
+        let whole = (is_feeding || !is_divided).then(Effects::default);
+        let parts = is_divided.then(Divided::default);
         TxnLog { whole, parts, seen, ..TxnLog::default() }
     }
 

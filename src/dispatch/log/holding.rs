@@ -139,8 +139,11 @@ mod tests {
         #[test]
         fn replies_leave_when_what_they_show_is_durable(turns in proptest::collection::vec(turn(), 1..30)) {
             let mut connection = Connection::new(ClientId(1), -1, 7, String::new(), String::new(), false, 0);
-            let (mut holding, mut awaited) = (Holding::default(), VecDeque::new());
-            let (mut newest, mut durable, mut is_due) = (0u64, 0u64, false);
+            let mut holding = Holding::default();
+            let mut awaited = VecDeque::new();
+            let mut newest = 0u64;
+            let mut durable = 0u64;
+            let mut is_due = false;
             let end = Turn { synced: Some(u64::MAX), changes: false, replies: false, drops: false, is_sending: false };
             for Turn { synced, changes, replies, drops, is_sending } in turns.into_iter().chain([end]) {
                 let refused_at = if synced.is_some() { 0 } else { newest };
@@ -174,7 +177,8 @@ mod tests {
     #[test]
     fn a_reply_behind_another_core_s_waits_for_the_log() {
         let mut connection = Connection::new(ClientId(1), -1, 7, String::new(), String::new(), false, 0);
-        let (mut holding, place) = (Holding::default(), connection.link.reorder.await_reply());
+        let mut holding = Holding::default();
+        let place = connection.link.reorder.await_reply();
         connection.link.reorder.held().extend_from_slice(b"own");
         connection.link.reorder.held_reply(0);
         holding.hold_output(5, ID, &mut connection);
@@ -211,7 +215,8 @@ mod tests {
     #[test]
     fn what_follows_the_dropped_reply_of_a_parked_command_waits_for_it() {
         let mut connection = Connection::new(ClientId(1), -1, 7, String::new(), String::new(), false, 0);
-        let (mut holding, place) = (Holding::default(), connection.link.reorder.await_reply());
+        let mut holding = Holding::default();
+        let place = connection.link.reorder.await_reply();
         connection.link.reorder.discard(place);
         assert!(!connection.link.take_reply(place, b"+OK"));
         holding.hold_output(2, ID, &mut connection);

@@ -137,7 +137,8 @@ impl LogWriter {
                 Completed::Progress
             });
         }
-        let (policy, now) = (core.config.appendfsync, core.now);
+        let policy = core.config.appendfsync;
+        let now = core.now;
         let flush_sleep = core.flush_sleep;
         if flush_sleep.is_zero() || flush {
             return core.log.next_operation(now, policy, flush);

@@ -66,7 +66,8 @@ impl Arena {
             self.long_bytes += owner.len();
             return Span { base: self.long.len() - 1, ranges: (0, 0) };
         }
-        let (mut span, (bytes, ranges)) = (self.begin(), args.packed());
+        let mut span = self.begin();
+        let (bytes, ranges) = args.packed();
         self.bytes.extend_from_slice(bytes);
         self.ranges.extend_from_slice(ranges);
         span.ranges.1 += ranges.len() as u32;
@@ -166,7 +167,10 @@ impl Reusable for Batch {
         self.args.clear();
         self.items.clear();
         self.replies.clear();
-        (self.weight, self.has_scripts, self.done, self.nanos) = (0, false, 0, 0);
+        self.weight = 0;
+        self.has_scripts = false;
+        self.done = 0;
+        self.nanos = 0;
     }
 }
 

@@ -130,7 +130,8 @@ impl Fragments {
         if self.terms.is_barrier {
             return LockRequest::Shard;
         }
-        let (mut ids, mut uses) = (Vec::with_capacity(self.len()), Vec::new());
+        let mut ids = Vec::with_capacity(self.len());
+        let mut uses = Vec::new();
         for (command, args) in self.commands() {
             if let Plan::OneKey(at) = command.plan {
                 ids.extend(args.get(at).map(|key| locks.id(key)));
@@ -178,6 +179,9 @@ impl Reusable for Fragments {
         self.keys.clear();
         self.replies.clear();
         self.long_replies = Bytes::new();
-        (self.refusal, self.is_withdrawn, self.held, self.nanos) = (None, false, None, 0);
+        self.refusal = None;
+        self.is_withdrawn = false;
+        self.held = None;
+        self.nanos = 0;
     }
 }

@@ -326,9 +326,12 @@ impl Mesh {
             ..Transfer::default()
         });
         self.counters.messages += self.requests.iter().filter(|(target, _)| *target != self.own).count() as u64;
-        let (mut messages, mut locked, first) = (self.requests.drain(..).peekable(), Vec::new(), self.sleepers.len());
+        let mut messages = self.requests.drain(..).peekable();
+        let mut locked = Vec::new();
+        let first = self.sleepers.len();
         while let Some(&(core, _)) = messages.peek() {
-            let (mailbox, mut sleeper) = (&self.mailboxes[core], Sleeper { core, may_steal: true, commands: 0 });
+            let mailbox = &self.mailboxes[core];
+            let mut sleeper = Sleeper { core, may_steal: true, commands: 0 };
             let mut queue = mailbox.lock();
             while let Some((_, message)) = messages.next_if(|(target, _)| *target == core) {
                 sleeper.may_steal &= message.is_stealable();
@@ -344,7 +347,8 @@ impl Mesh {
             locked.extend(self.is_ordered.then_some(queue));
         }
         drop((locked, messages));
-        (self.is_ordered, self.is_revealing) = (false, false);
+        self.is_ordered = false;
+        self.is_revealing = false;
         // Pairs with the fence in `sleep`: either the sleeper sees the message, or this sees that it sleeps.
         fence(Ordering::SeqCst);
         let is_awake = |sleeper: &mut Sleeper| !self.mailboxes[sleeper.core].asleep.load(Ordering::Relaxed);

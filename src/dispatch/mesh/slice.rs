@@ -65,7 +65,8 @@ pub(crate) struct Slice {
 impl Slice {
     /// For a core that has all keys only clients wait, and they can wait for a turn.
     pub(crate) fn new(has_all_keys: bool) -> Slice {
-        let (nanos, none) = (if has_all_keys { TURN_NANOS_MAX } else { SLICE_NANOS_MIN }, Average::default());
+        let nanos = if has_all_keys { TURN_NANOS_MAX } else { SLICE_NANOS_MIN };
+        let none = Average::default();
         Slice { nanos, nanos_min: nanos, ends_at: 0, flushes_at: 0, overhead: none, command: none, transaction: none }
     }
 

@@ -89,7 +89,8 @@ struct Gathering {
 impl Gatherings {
     /// Sends a command's job. The reply goes to its client or, as [`Event::Gathered`], to `parent`.
     pub(crate) fn begin(&mut self, host: &mut Host, query: Query, parent: Option<Parent>) {
-        let (mut caller, connection) = (Caller::of(&host.core, query.index), &mut host.core.connections[query.index]);
+        let mut caller = Caller::of(&host.core, query.index);
+        let connection = &mut host.core.connections[query.index];
         if parent.is_none() && query.gather.needs == Needs::Subscribers {
             let origin = host.mesh.reserve_reply(query.index, connection);
             connection.link.published = Some(origin.place);
@@ -113,7 +114,8 @@ impl Gatherings {
     }
 
     fn begin_for(&mut self, host: &mut Host, caller: Caller, query: Query, parent: Option<Parent>) {
-        let (Query { gather, command, args, nanos, .. }, own) = (query, host.core.id);
+        let Query { gather, command, args, nanos, .. } = query;
+        let own = host.core.id;
         let Gather { on, needs, asks, own_part, job, finish, outlives_client, is_deferred } = gather;
         let cores = match on {
             On::AllCores => ShardId::all(host.core.node.cores).collect(),
@@ -124,7 +126,8 @@ impl Gatherings {
         let due = cores.len() + usize::from(!matches!(asks, AsksPeers::Nothing));
         let may_wait = !parent.is_some_and(|parent| parent.holds_keys) || needs == Needs::Subscribers;
         let needs = if may_wait { needs } else { Needs::Nothing };
-        let (results, pins_connections) = ((0..due).map(|_| None).collect(), needs.pins_connections());
+        let results = (0..due).map(|_| None).collect();
+        let pins_connections = needs.pins_connections();
         let gathering = Gathering {
             caller,
             parent,
@@ -175,7 +178,8 @@ impl Gatherings {
     pub(crate) fn job_done(&mut self, host: &mut Host, (id, position): JobTarget, result: JobResult, nanos: u64) {
         host.mesh.count_answer();
         let Some(Awaited::Results(gathering)) = self.all.get(id) else { return };
-        (gathering.results[position], gathering.job_nanos) = (Some(result), gathering.job_nanos.max(nanos));
+        gathering.results[position] = Some(result);
+        gathering.job_nanos = gathering.job_nanos.max(nanos);
         self.count_answer(host, id);
     }
 
@@ -205,7 +209,8 @@ impl Gatherings {
             host.core.node.gatherings.fetch_sub(1, Ordering::SeqCst);
         }
         let Gathering { caller, parent, command, args, results, finish, is_deferred, .. } = gathering;
-        let (began, mut out) = (host.core.clock.nanos(), Vec::new());
+        let began = host.core.clock.nanos();
+        let mut out = Vec::new();
         let nanos = |core: &Core| gathering.nanos + gathering.job_nanos + (core.clock.nanos() - began);
         let resp3 = caller.connection(&host.core).map(|connection| connection.client.session.resp3);
         if resp3.is_some() || gathering.outlives_client {

@@ -35,7 +35,8 @@ pub(crate) fn call(
         Some(space) => reveal(host, command, space, &until),
         None => host.core.queue_held_messages(index),
     }
-    let (in_exec, told_micros) = (space.is_some(), space.as_ref().and_then(|space| space.told_micros));
+    let in_exec = space.is_some();
+    let told_micros = space.as_ref().and_then(|space| space.told_micros);
     let (shards, effects) = space.as_deref_mut().map(Workspace::for_node_command).unwrap_or_default();
     let mut call =
         Call { core: &mut host.core, scripts, connection: index, args, command, in_exec, effects, shards, until, told_micros };

@@ -193,7 +193,8 @@ impl Applier {
         if !is_held && !is_loading {
             self.begin_next();
         }
-        let (replication, is_between_parts) = (&core.node.replication, self.is_between_parts());
+        let replication = &core.node.replication;
+        let is_between_parts = self.is_between_parts();
         replication.is_within_part.store(!is_between_parts, Ordering::Release);
         replication.is_stream_held.store(is_held && is_between_parts, Ordering::Release);
         let may_go = |next: &Stretch| has_consumed(&core.connections[index]) && !(is_mesh_full && next.divided.is_some());

@@ -206,7 +206,8 @@ impl Loader {
         let Some(begun) = self.begun.as_mut().filter(|begun| !begun.faulty) else { return };
         let shard = core.shard.as_mut().expect("looked at before every step");
         let progress = &core.node.persistence.load;
-        let (mut counts, mut records) = ([0; 3], Records::new(batch));
+        let mut counts = [0; 3];
+        let mut records = Records::new(batch);
         let mut group: Vec<Record<'_>> = Vec::with_capacity(GROUP);
         let result = loop {
             // Prefetch the table memory for a group of keys before inserting the first: the file's order is unrelated to the
@@ -310,7 +311,8 @@ impl Loader {
         self.check_client(core);
         let index = self.loading_client(core).filter(|_| self.begun.as_ref().is_some_and(|begun| !begun.faulty))?;
         let link = &mut core.connections[index].link;
-        (link.query, link.query_at) = (bytes, 0);
+        link.query = bytes;
+        link.query_at = 0;
         Some(index)
     }
 

@@ -122,7 +122,8 @@ pub(super) fn admit_script(host: &mut Host, flags: ScriptFlags, session: Session
         return Ok(false);
     }
     let lack = host.lack_of_memory(true).filter(|_| !flags.has(ScriptFlags::ALLOW_OOM));
-    let (writes, is_out_of_memory) = (declares_writes(flags), lack.is_some());
+    let writes = declares_writes(flags);
+    let is_out_of_memory = lack.is_some();
     if writes && let Some(error) = lack {
         return Err(error);
     }
@@ -151,7 +152,9 @@ pub(super) fn refusal_in_script(
     rules: &Rules,
 ) -> Result<&'static Registered, Error> {
     let command = found.ok_or(UNKNOWN)?;
-    let (flags, node, session) = (command.flags(), core.conditions, rules.session);
+    let flags = command.flags();
+    let node = core.conditions;
+    let session = rules.session;
     if !command.subcommands.is_empty() && args.len() >= 2 {
         return Err(UNKNOWN);
     }
@@ -195,7 +198,9 @@ pub(super) fn check_slots(
     if core.slots().is_none() || rules.session.is_loader {
         return Ok(());
     }
-    let (mut keys, db, now) = (command.keys(args), rules.session.db as usize, space.now.unwrap_or(core.now));
+    let mut keys = command.keys(args);
+    let db = rules.session.db as usize;
+    let now = space.now.unwrap_or(core.now);
     let Some(slot) = keys.first().map(|key| SlotId::of_key(key)) else { return Ok(()) };
     keys.retain(|key| space.shard_of(&mut core.shard, key).living(db, key, now).is_some());
     match slots::refusal_of_slots(core, rules.session, [(command, args)].into_iter(), |_, key| keys.contains(&key)) {

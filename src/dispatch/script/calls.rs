@@ -53,7 +53,9 @@ impl ScriptRunner {
         let declared = args.slice(KEYS_AT, KEYS_AT + running.keys);
         let mut step = match running.to_start.take() {
             Some(callable) => {
-                let (name, keys, session) = (running.program.name().as_bytes(), running.keys, running.rules.caller.session);
+                let name = running.program.name().as_bytes();
+                let keys = running.keys;
+                let session = running.rules.caller.session;
                 let reply_max = session.output_max(&host.core.config.client_output_buffer_limit);
                 running.interpreter.start(
                     callable,
@@ -139,7 +141,8 @@ impl ScriptRunner {
         if let Run::Node(_) = command.run {
             return self.run_node_command(host, space, running, command);
         }
-        let (session, began) = (rules.session, host.core.clock.nanos());
+        let session = rules.session;
+        let began = host.core.clock.nanos();
         host.core.last_stamp = began;
         let key = running
             .first_key
@@ -259,7 +262,8 @@ fn keep_for_undo(
     if keys::is_about_all(command, args) || command.spec.spans_databases {
         return Availability::Never;
     }
-    let (db, now) = (rules.session.db, space.now.unwrap_or(host.core.now));
+    let db = rules.session.db;
+    let now = space.now.unwrap_or(host.core.now);
     for &used in Keys::of(command.spec, args).uses() {
         let key = args.at(used.index);
         let is_declared = || declared.contains(key);

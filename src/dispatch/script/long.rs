@@ -40,7 +40,8 @@ impl ScriptRunner {
     /// Records and publishes a long-running script. Called each time the script uses up its time slice, or waits for another node.
     pub(crate) fn note_long(&mut self, core: &Core, txn: PendingId, running: &Running, args: Args<'_>, space: &Workspace) {
         if self.long_script() != Some(txn) {
-            let (began_ms, is_busy) = (space.now.unwrap_or_default(), self.long.as_ref().is_some_and(|long| long.is_busy));
+            let began_ms = space.now.unwrap_or_default();
+            let is_busy = self.long.as_ref().is_some_and(|long| long.is_busy);
             if self.long.replace(LongScript { txn, began_ms, is_busy }).is_none() {
                 core.node.long_scripts.fetch_add(1, Ordering::Relaxed);
             }
@@ -83,7 +84,8 @@ impl ScriptRunner {
             log::warning("Lua script killed by user with SCRIPT KILL.");
             running.interpreter.kill();
         }
-        let (elapsed, threshold) = (core.now - long.began_ms, core.config.busy_reply_threshold);
+        let elapsed = core.now - long.began_ms;
+        let threshold = core.config.busy_reply_threshold;
         if elapsed >= STILL_TIME_MS || long.is_busy {
             space.told_micros = None;
         }

@@ -197,7 +197,8 @@ impl ScriptRunner {
             Err(error) => return OnShard::Replied(refuse(&mut host.core, caller, (command, args), &error)),
         };
         running.first_key = key.filter(|key| key.at as usize == KEYS_AT);
-        let (is_confined, mut space) = (running.program.is_confined(), Workspace::default());
+        let is_confined = running.program.is_confined();
+        let mut space = Workspace::default();
         running.undo =
             (!is_confined && (is_one_of_several || host.queue.locks().has_keys() || host.runs_late())).then(Undo::default);
         let shard = host.core.shard.as_mut().expect("the script is queued otherwise");
@@ -244,7 +245,8 @@ impl ScriptRunner {
         let mut running = Box::new(begun.map_err(|error| refuse(&mut host.core, caller, (command, args), &error))?);
         running.rules.is_in_exec = is_in_exec;
         if let Workplace::Scratch(scratch) = &space.place {
-            (running.undo, running.tentative.stats) = (Some(Undo::default()), scratch.stats);
+            running.undo = Some(Undo::default());
+            running.tentative.stats = scratch.stats;
             running.savepoint = (space.log.as_ref().map(|log| log.savepoint()).unwrap_or_default(), scratch.recorded_len());
         }
         space.log.iter_mut().filter(|_| !is_in_exec).for_each(TxnLog::begin);
@@ -341,7 +343,8 @@ impl ScriptRunner {
     /// Updates the statistics for a finished script and returns its reply, which is empty if it exceeded the client's output
     /// limit.
     fn end(&mut self, host: &mut Host, mut running: Running, command: &'static Registered, args: Args<'_>) -> Vec<u8> {
-        let (caller, reply) = (running.rules.caller, std::mem::take(running.interpreter.output()));
+        let caller = running.rules.caller;
+        let reply = std::mem::take(running.interpreter.output());
         if reply.is_empty() {
             caller.close_for_output(&mut host.core);
         }

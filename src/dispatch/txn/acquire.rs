@@ -45,7 +45,8 @@ impl Transactions {
     /// Tries a blocked client's command again; it stays blocked meanwhile.
     pub(crate) fn retry_blocked(&mut self, host: &mut Host, index: ConnectionId, command: &'static Registered, waiter: &Waiter) {
         let mut caller = Caller::of(&host.core, index);
-        (caller.session.db, caller.session.resp3) = (waiter.db as u32, waiter.resp3);
+        caller.session.db = waiter.db as u32;
+        caller.session.resp3 = waiter.resp3;
         let body = Body::of_command(caller, command, waiter.args.clone(), None);
         self.begin_on_keys(host, Body { form: Form::Retry(waiter.claimed.clone()), ..body }, &[]);
     }
@@ -68,8 +69,8 @@ impl Transactions {
     }
 
     fn begin(&mut self, host: &mut Host, task: Task, locks: LockSet, segments: Option<Vec<Segment>>) {
-        let (plan, id) =
-            (Box::new(Plan { task, locks, segments, sequence: self.begun, attempt: 0 }), self.all.reserve(host.core.id));
+        let plan = Box::new(Plan { task, locks, segments, sequence: self.begun, attempt: 0 });
+        let id = self.all.reserve(host.core.id);
         self.begun += 1;
         host.core.counters.mesh.solos += u64::from(plan.task.kind().is_none());
         // A group runs once it has asked, so it must not ask behind the back of a pause.
@@ -86,7 +87,9 @@ impl Transactions {
 
     /// Asks every shard for what the transaction needs of it.
     fn ask(&mut self, host: &mut Host, id: PendingId, plan: Box<Plan>) {
-        let (due, attempt, check_watch) = (plan.locks.len(), plan.attempt, plan.task.bodies().next().and_then(Body::watcher));
+        let due = plan.locks.len();
+        let attempt = plan.attempt;
+        let check_watch = plan.task.bodies().next().and_then(Body::watcher);
         let may_be_refused = plan.task.may_fail() || plan.task.kind() != Some(GroupKind::Keys);
         let awaits_log = matches!(plan.task, Task::Node(_)) || plan.segments.is_some();
         for (shard, scope) in &plan.locks {
@@ -177,7 +180,8 @@ impl Transactions {
             return None;
         }
         grants.sort_unstable_by_key(|grant| grant.shard_id);
-        let (Plan { task, locks, segments, .. }, tickets) = (*plan, grants.iter().map(|grant| grant.ticket).collect());
+        let Plan { task, locks, segments, .. } = *plan;
+        let tickets = grants.iter().map(|grant| grant.ticket).collect();
         let is_watch_broken = grants.iter().any(|grant| host.core.now > grant.watch_holds_until);
         let first_segment = segments.as_ref().and_then(|segments| Some(segments.first()?.seq));
         let mut space = Workspace::open(&host.core, &mut self.spare, grants, segments.is_some());
@@ -231,7 +235,10 @@ fn busy_shard(core: &Core, plan: &Plan) -> Option<ShardId> {
 /// The keys that commands and a client's watches need. Without keys: an empty set on this core's shard, as a transaction runs when
 /// its last grant arrives.
 fn locks_of<'a>(core: &Core, bodies: impl Iterator<Item = &'a Body>, watched: &'a [(usize, Box<[u8]>)]) -> LockSet {
-    let (mut keys, mut uses, mut only_db, mut spans_databases) = (Vec::new(), Vec::new(), None, false);
+    let mut keys = Vec::new();
+    let mut uses = Vec::new();
+    let mut only_db = None;
+    let mut spans_databases = false;
     for body in bodies {
         let db = body.caller.session.db as usize;
         for (command, args) in body.commands() {

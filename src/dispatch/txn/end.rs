@@ -28,11 +28,14 @@ impl Transactions {
         if matches!(run.space.place, Workplace::Taken(_)) {
             return self.end_taken(host, run, end);
         }
-        let (caller, mut answered, mut waiter) = (run.body.caller, Answered::default(), None);
+        let caller = run.body.caller;
+        let mut answered = Answered::default();
+        let mut waiter = None;
         let bytes = std::mem::take(&mut run.out);
         match (&end, &run.body.form, &mut run.group) {
             (_, _, Some(group)) => {
-                (answered.replies, answered.served) = (std::mem::take(&mut group.replies), std::mem::take(&mut group.served));
+                answered.replies = std::mem::take(&mut group.replies);
+                answered.served = std::mem::take(&mut group.served);
                 group.client_began = 0;
             }
             _ if caller.origin.is_none() && !caller.is_alive(&host.core) => {}
@@ -83,7 +86,8 @@ impl Transactions {
         (locks, tickets): (LockSet, Vec<Ticket>),
     ) {
         let Workplace::All(AllShards { shards, .. }) = &mut space.place else { unreachable!("such a task has all shards") };
-        let (mut freeze, mut answered) = (None, Answered::default());
+        let mut freeze = None;
+        let mut answered = Answered::default();
         match task {
             NodeTask::Call(work) => work(host, shards),
             NodeTask::Cut(saving) => freeze = snapshot::cut(&mut host.core, shards, saving),
@@ -148,8 +152,8 @@ fn block(host: &mut Host, Run { body, space, locks, .. }: &Run, wait: Wait) -> A
     // Serving a command that only takes elements needs one shard at a time; one that also puts them elsewhere needs both.
     let is_remote = keys::awaited_keys(command.spec, args).len() < command.keys(args).len() && host.core.hasher.shards() > 1;
     let waiter = new_waiter(scratch, host.core.id, body.caller.session, (command, args), wait);
-    let (waiter, shards) =
-        (Arc::new(Waiter { remote: is_remote.into(), ..waiter }), locks.iter().map(|(shard, _)| *shard).collect());
+    let waiter = Arc::new(Waiter { remote: is_remote.into(), ..waiter });
+    let shards = locks.iter().map(|(shard, _)| *shard).collect();
     host.mesh.emit(Event::Blocked { index: body.caller.index, command, wait, waiter: waiter.clone(), shards });
     waiter
 }

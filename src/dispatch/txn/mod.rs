@@ -186,7 +186,8 @@ impl Transactions {
         body: Body,
         suspended: Suspended,
     ) -> Option<(Query, Parent)> {
-        let (Suspended { script, space, ticket, query }, id) = (suspended, self.all.reserve(core.id));
+        let Suspended { script, space, ticket, query } = suspended;
+        let id = self.all.reserve(core.id);
         if query.is_none() || space.is_migrating() {
             scripts.note_long(core, id, &script, body.commands[0].1.args(), &space);
         }

@@ -52,7 +52,8 @@ impl Transactions {
             Task::Node(_) => return if self.is_out_of_turn(plan) { Recheck::Paused } else { Recheck::Run },
         };
         let only_reads = only_reads(core, scripts, &plan.task);
-        let (is_paused, Caller { index, session, .. }) = (holds_back(core.conditions, &plan.task, only_reads), body.caller);
+        let is_paused = holds_back(core.conditions, &plan.task, only_reads);
+        let Caller { index, session, .. } = body.caller;
         if matches!(body.form, Form::Retry(_)) {
             // Of the node's states, only a pause or a load keeps a blocked client from being served.
             return match core.connections[index].client.denied_wait().filter(|_| core.config.has(Change::BlockedRunsAgain)) {

@@ -82,7 +82,8 @@ impl Run {
     pub(crate) fn admit(&mut self, core: &mut Core, recheck: Recheck, is_watch_broken: bool) {
         #[cfg(test)]
         if let Some(client) = self.body.watcher() {
-            let (broken, now) = (is_watch_broken, core.now);
+            let broken = is_watch_broken;
+            let now = core.now;
             // An EXEC that is not run forgets what was watched, too.
             tell(if recheck == Recheck::Run { Trace::Exec { client, broken, now } } else { Trace::Unwatched { client } });
         }
@@ -115,13 +116,15 @@ impl Run {
         mut resumed: Option<(Suspension, Wake)>,
     ) -> RunProgress {
         host.core.begin_commands();
-        let (turn_ends, mut began) = (host.core.last_stamp + TURN_NANOS_MAX, host.core.last_stamp);
+        let turn_ends = host.core.last_stamp + TURN_NANOS_MAX;
+        let mut began = host.core.last_stamp;
         loop {
             let step = self.run_body(host, scripts, Some(id), resumed.take());
             let (RunProgress::Ends(End::Replied), Some(group)) = (&step, &mut self.group) else { return step };
             group.served.extend(self.space.serve_blocked(host));
             self.space.collect_events(&mut host.core.shard);
-            let (now, caller) = (host.core.last_stamp, self.body.caller);
+            let now = host.core.last_stamp;
+            let caller = self.body.caller;
             host.slice.transaction.note(now - std::mem::replace(&mut began, now), 1);
             group.replies.push(caller.origin.expect("a transaction in a group has a place"), &mut self.out);
             let may_continue = now <= turn_ends || group.kind == GroupKind::Keys;
@@ -129,7 +132,10 @@ impl Run {
             if next.caller.session.client != caller.session.client {
                 group.client_began = group.replies.len();
             }
-            (self.body, self.next, self.space.now, self.space.told_micros) = (next, 0, None, None);
+            self.body = next;
+            self.next = 0;
+            self.space.now = None;
+            self.space.told_micros = None;
             let recheck = recheck::in_group(host, group.kind, &self.body);
             self.admit(&mut host.core, recheck, false);
             if now > turn_ends {
@@ -167,7 +173,8 @@ impl Run {
                 }
             }
             // Not a copy: a value may be huge.
-            let (command, args) = (self.body.commands[self.next - 1].0, std::mem::take(&mut self.body.commands[self.next - 1].1));
+            let command = self.body.commands[self.next - 1].0;
+            let args = std::mem::take(&mut self.body.commands[self.next - 1].1);
             let step = match command.run {
                 Handler::Shard(_) => self.run_on_keys(host, command, args.args()),
                 Handler::Node(_) => self.run_on_node(host, &mut scripts.cache, command, args.args()),
@@ -226,7 +233,8 @@ impl Run {
     /// Checks the latest of EXEC's commands just before it runs, and shows it to monitors. The user or its rules may have changed
     /// since it was queued, even within the transaction. False: it may not run, and has its error.
     fn may_run_queued(&mut self, Host { core, mesh, .. }: &mut Host) -> bool {
-        let (caller, (command, args)) = (self.body.caller, &self.body.commands[self.next - 1]);
+        let caller = self.body.caller;
+        let (command, args) = &self.body.commands[self.next - 1];
         // Transactions in a group were checked when they joined it, and are not shown.
         let Some(Connection { client, .. }) = caller.connection(core).filter(|_| caller.origin.is_none()) else { return true };
         if client.special.has(Special::RESTRICTED)
@@ -246,7 +254,8 @@ impl Run {
     }
 
     fn run_on_keys(&mut self, host: &mut Host, command: &'static Registered, args: Args<'_>) -> Option<RunProgress> {
-        let (caller, session) = (self.body.caller, self.body.caller.session);
+        let caller = self.body.caller;
+        let session = self.body.caller.session;
         let may_block = !self.body.is_exec() && !session.is_loader;
         // A dropped reply does not count against the limit for the rest of the transaction: the client gets none of these replies.
         let earlier = self.out.len() + self.group.as_ref().map_or(0, |group| group.replies.len() - group.client_began);
@@ -272,15 +281,18 @@ impl Run {
         command: &'static Registered,
         args: Args<'_>,
     ) -> Option<RunProgress> {
-        let (caller, mut bytes) = (self.body.caller, Vec::new());
-        let (index, session) = (caller.index, caller.connection(&host.core)?.client.session);
+        let caller = self.body.caller;
+        let mut bytes = Vec::new();
+        let index = caller.index;
+        let session = caller.connection(&host.core)?.client.session;
         let most = session.output_max(&host.core.config.client_output_buffer_limit);
         let mut reply = Reply::bounded(&mut bytes, session.resp3, most.saturating_sub(self.out.len()));
         let action = match node::call(host, scripts, index, (command, args), Some(&mut self.space), &mut reply) {
             Action::Move(keys) => self.space.take_keys(&mut host.core, *keys, caller.session, Hidden::default(), &mut reply),
             action => action,
         };
-        let (overflowed, nanos) = (reply.is_dropped(), host.core.lap());
+        let overflowed = reply.is_dropped();
+        let nanos = host.core.lap();
         if !matches!(action, Action::Gather(_)) {
             node::count(host, Some(index), command, args, nanos, &bytes);
         }
@@ -328,14 +340,16 @@ impl Run {
 
     /// Hands the latest command and the scratch shard to the worker, if the command has a long value. True if it does.
     fn offload(&mut self, host: &Host, id: PendingId) -> bool {
-        let ((command, args), session) = (&mut self.body.commands[self.next - 1], self.body.caller.session);
+        let (command, args) = &mut self.body.commands[self.next - 1];
+        let session = self.body.caller.session;
         let Handler::Shard(definition) = command.run else { return false };
         if !keys::has_long_value(command.spec, args.args()) || host.core.is_loading() || !self.space.is_scratch() {
             return false;
         }
         let Workplace::Scratch(mut scratch) = std::mem::take(&mut self.space.place) else { unreachable!("checked") };
         let name_and_key = args.args().slice(0, 2).to_buf();
-        let (args, now) = (std::mem::replace(args, name_and_key), *self.space.now.get_or_insert(host.core.now));
+        let args = std::mem::replace(args, name_and_key);
+        let now = *self.space.now.get_or_insert(host.core.now);
         host.offloads.start(&host.core, move || {
             let mut reply = Vec::new();
             let outcome = scratch.execute(session.request(definition, args.args(), now), &mut reply);
@@ -347,7 +361,9 @@ impl Run {
     fn complete_offloaded(&mut self, host: &mut Host, Offloaded { mut scratch, args, reply, outcome }: Offloaded) {
         self.space.log.iter_mut().for_each(|log| log.take_from_scratch(&mut scratch));
         self.space.place = Workplace::Scratch(scratch);
-        let (command, session, counted) = (self.body.commands[self.next - 1].0, self.body.caller.session, Counted::Call);
+        let command = self.body.commands[self.next - 1].0;
+        let session = self.body.caller.session;
+        let counted = Counted::Call;
         let run = Execution { command, args: args.args(), session, may_block: false, key: None, reply_max: usize::MAX, counted };
         host.core.last_stamp = host.core.clock.nanos();
         let outcome = run.run(self.space.now.unwrap_or(host.core.now), &mut host.core.counters, &mut self.out, |_, out| {
@@ -362,7 +378,8 @@ impl Run {
 
 /// Runs EXEC's commands at once. Their keys, and those that the client watches, are on this core's shard, and free.
 pub(crate) fn exec_on_shard(host: &mut Host, scripts: &mut ScriptRunner, body: Body) {
-    let (shard, index) = (host.core.shard.as_mut().expect("free keys are in place"), body.caller.index);
+    let shard = host.core.shard.as_mut().expect("free keys are in place");
+    let index = body.caller.index;
     let is_watch_broken = body.watcher().is_some_and(|client| shard.watch_is_broken(client, host.core.now));
     body.watcher().into_iter().for_each(|client| shard.watch.unwatch(client));
     shard.effects.begin();

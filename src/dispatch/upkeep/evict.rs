@@ -117,7 +117,8 @@ impl Evictor {
     /// Frees memory for a command that may need some.
     #[inline]
     pub(crate) fn free_memory(&mut self, core: &mut Core, mesh: &mut Mesh, locks: &ShardLocks) -> Headroom {
-        let (limit, cores) = (core.config.maxmemory, core.node.cores as u64);
+        let limit = core.config.maxmemory;
+        let cores = core.node.cores as u64;
         let Allowance { of_limit, until_bytes, until_nanos } = self.allowance;
         if of_limit == limit && memory::data_of_this_thread() < until_bytes && core.last_stamp < until_nanos {
             return Headroom::Enough;
@@ -211,8 +212,11 @@ impl Evictor {
 
     /// Evicts keys of this core until `bytes` are freed, another core has a better candidate, or the time limit is reached.
     fn evict_here(&mut self, core: &mut Core, locks: &ShardLocks, bytes: u64, limit_nanos: u64) -> Stopped {
-        let (began, before, mut evicted) = (core.clock.nanos(), memory::data_of_this_thread(), 0u64);
-        let (mut stopped, mut best) = (Stopped::Done, 0);
+        let began = core.clock.nanos();
+        let before = memory::data_of_this_thread();
+        let mut evicted = 0u64;
+        let mut stopped = Stopped::Done;
+        let mut best = 0;
         let left = || bytes.saturating_add_signed(memory::data_of_this_thread() - before);
         while left() > 0 {
             // Values evicted or deleted earlier count only once they are freed.
@@ -257,7 +261,8 @@ impl Evictor {
     pub(crate) fn continue_eviction(&mut self, core: &mut Core, mesh: &mut Mesh, locks: &ShardLocks) -> bool {
         if core.shard_is_busy() {
             // The script may never end, so the other cores must free the memory.
-            let (node, own) = (&core.node, core.id);
+            let node = &core.node;
+            let own = core.id;
             node.evictions.owed_bytes.fetch_sub(node.take_asked(own), Ordering::Relaxed);
         }
         if !core.conditions.memory_limited || core.shard.is_none() {
@@ -423,14 +428,17 @@ fn best_core(core: &mut Core, lead: u64) -> Option<ShardId> {
             return Some(core.id);
         }
     }
-    let (mut best, mut keys, mut chosen) = (0, 0, None);
+    let mut best = 0;
+    let mut keys = 0;
+    let mut chosen = None;
     for (at, published) in cores.iter().enumerate() {
         let (score, evictable) = published.candidate();
         if score == 0 || score < best {
             continue;
         }
         if score > best {
-            (best, keys) = (score, 0);
+            best = score;
+            keys = 0;
         }
         let share = evictable.max(1) as u64;
         keys += share;
@@ -519,7 +527,8 @@ mod tests {
     #[test]
     fn evicting_a_watched_key_breaks_the_transaction() {
         let mut host = full(MaxmemoryPolicy::AllkeysRandom);
-        let (client, now) = (ClientId(1), host.core.now);
+        let client = ClientId(1);
+        let now = host.core.now;
         shard(&mut host).watch_key(client, 0, b"a", now);
         assert!(!shard(&mut host).watch_is_broken(client, now));
         host.evictor.evict_here(&mut host.core, host.queue.locks(), 1 << 20, u64::MAX);

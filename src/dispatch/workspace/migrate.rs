@@ -44,7 +44,8 @@ impl Workspace {
         hidden: Hidden,
         r: &mut Reply<'_>,
     ) -> Action {
-        let (now, db) = (*self.now.get_or_insert(core.now), session.db as usize);
+        let now = *self.now.get_or_insert(core.now);
+        let db = session.db as usize;
         // The shards may have a new role before this core's gate has it.
         if self.shard_of(&mut core.shard, b"").settings.replica == Replica::ReadOnly && !session.is_loader {
             r.error(&READ_ONLY);
@@ -121,7 +122,8 @@ impl Workspace {
 
 /// Encodes the keys of a transfer, on the worker if they are large, and has the peers executor send them.
 pub(crate) fn send(host: &mut Host, mut transfer: Box<Transfer>, gathering_id: (u32, u32)) {
-    let (now, core) = (host.core.now, host.core.id);
+    let now = host.core.now;
+    let core = host.core.id;
     let values = || transfer.entries.iter().map(OwnedEntry::value);
     if !values().any(|value| value.outweighs(WEIGHT_MAX)) && values().map(Value::encoding_weight).sum::<usize>() < WEIGHT_MAX {
         transfer.encode(now);

@@ -96,7 +96,8 @@ impl Workspace {
     /// they find.
     pub(crate) fn begin_segments(&mut self, core: &Core, segments: Vec<Segment>, is_blind: bool) {
         let Workplace::All(all) = &mut self.place else { unreachable!("segments change while one core holds all shards") };
-        let (persistence, records) = (&core.node.persistence, core.is_feeding() || !segments.is_empty());
+        let persistence = &core.node.persistence;
+        let records = core.is_feeding() || !segments.is_empty();
         self.log.iter_mut().filter(|_| !is_blind).for_each(|log| log.begins_after(persistence.segments()));
         persistence.set_segments(segments.iter().map(|segment| segment.seq).collect());
         persistence.logging.store(!segments.is_empty(), Ordering::Release);

@@ -56,7 +56,8 @@ pub(crate) fn end(scratch: &mut Shard, locks: &LockSet) -> Vec<ReturnedEntries> 
         Scope::Shard => unreachable!("whole shards are not in a scratch shard"),
     };
     let mut returned: Vec<ReturnedEntries> = locks.iter().map(take).collect();
-    let (changes, notes) = (scratch.end_recording(), scratch.tracking.end_notes());
+    let changes = scratch.end_recording();
+    let notes = scratch.tracking.end_notes();
     let owner = |key: &[u8]| {
         let shard = scratch.hasher.shard_of(SlotId::of_key(key));
         locks.binary_search_by_key(&shard, |(shard, _)| *shard).expect("a transaction keeps to its keys")

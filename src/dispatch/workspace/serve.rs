@@ -30,8 +30,10 @@ impl Workspace {
             return Vec::new();
         }
         host.core.now = wall_ms();
-        let (began, now) = (host.core.clock.nanos(), host.core.now);
-        let (mut served, mut changes) = (Vec::new(), 0);
+        let began = host.core.clock.nanos();
+        let now = host.core.now;
+        let mut served = Vec::new();
+        let mut changes = 0;
         match &mut self.place {
             Workplace::Scratch(scratch) => {
                 // Clients that need keys beyond the granted ones are reported by their shard once it has its keys back.
@@ -41,7 +43,8 @@ impl Workspace {
                 self.events.append(&mut scratch.take_events());
             }
             Workplace::All(AllShards { shards, filled, .. }) => {
-                let (mut filled, are_joined) = (std::mem::take(filled), host.core.config.has(Change::BlockedRunsAgain));
+                let mut filled = std::mem::take(filled);
+                let are_joined = host.core.config.has(Change::BlockedRunsAgain);
                 if are_joined {
                     filled.sort_by_key(|(shard, _)| *shard);
                     leave_to_own_cores(&filled, shards);

@@ -44,20 +44,26 @@ fn run_on_each(
     request: Request<'_>,
     out: &mut Vec<u8>,
 ) -> Outcome {
-    let (mut total, mut bytes, mut ranges) = (Outcome::default(), Vec::new(), Vec::with_capacity(shards.len()));
+    let mut total = Outcome::default();
+    let mut bytes = Vec::new();
+    let mut ranges = Vec::with_capacity(shards.len());
     for (id, shard) in ShardId::all(shards.len()).zip(shards.iter_mut()) {
-        let (start, keys) = (bytes.len(), shard.dbs()[request.db].len());
+        let start = bytes.len();
+        let keys = shard.dbs()[request.db].len();
         if !total.failed && merge::is_needed(command, request.args, id, keys) {
             let outcome = shard.execute(Request { ..request }, &mut bytes);
-            (total.dirty, total.flushed) = (total.dirty + outcome.dirty, total.flushed.max(outcome.flushed));
-            (total.failed, total.overflowed) = (outcome.failed, total.overflowed || outcome.overflowed);
+            total.dirty = total.dirty + outcome.dirty;
+            total.flushed = total.flushed.max(outcome.flushed);
+            total.failed = outcome.failed;
+            total.overflowed = total.overflowed || outcome.overflowed;
         }
         ranges.push((start..bytes.len(), keys));
     }
     if !total.overflowed {
         let parts: Vec<ShardReply<'_>> =
             ranges.into_iter().map(|(range, keys)| ShardReply { reply: &bytes[range], keys }).collect();
-        let (start, mut reply) = (out.len(), Reply::bounded(out, request.resp3, request.reply_max));
+        let start = out.len();
+        let mut reply = Reply::bounded(out, request.resp3, request.reply_max);
         merge::of_all_shards(command, request.args, &parts, (&scratch.hasher, &mut scratch.random), &mut reply);
         total.overflowed = reply.is_dropped();
         total.reply_bytes = out.len() - start;
@@ -144,7 +150,8 @@ mod tests {
                 let key = hasher.key(name.as_bytes());
                 shards[hasher.shard_of(key.slot)].install(0, OwnedEntry::new(key.bytes, NewValue::Integer(1), None));
             }
-            let (mut found, mut cursor) = (HashSet::new(), 0);
+            let mut found = HashSet::new();
+            let mut cursor = 0;
             loop {
                 let (next, keys) = scan(&registry, &mut shards, &mut scratch, cursor);
                 assert!(next < 10u64.pow(14) && (next > cursor || next == 0), "{count} shards: {next} after {cursor}");

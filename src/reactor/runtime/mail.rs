@@ -139,7 +139,8 @@ impl<K: Kernel> Runtime<K> {
 
     /// Sends the output of the connections that are not about to get more in this turn.
     pub(super) fn flush_replies(&mut self) {
-        let (hold, core) = (self.engine.host.core.hold_position(), &mut self.engine.host.core);
+        let hold = self.engine.host.core.hold_position();
+        let core = &mut self.engine.host.core;
         let mut due = core.io.take(Io::Flush);
         due.extract_if(.., |index| core.connections.get(*index).is_some_and(|connection| connection.expects_more_output()))
             .for_each(|index| core.io.push(Io::Flush, index));

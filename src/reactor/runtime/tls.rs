@@ -73,7 +73,8 @@ impl Secured {
             let Some((index, generation)) = self.handshakes.pop_front() else { break };
             let connection = engine.host.core.connections.get_mut(index).filter(|connection| connection.generation == generation);
             if let Some(tls) = connection.and_then(|connection| connection.link.tls.as_mut()) {
-                let (bytes, is_at_end) = (std::mem::take(&mut tls.waiting), tls.is_at_end);
+                let bytes = std::mem::take(&mut tls.waiting);
+                let is_at_end = tls.is_at_end;
                 self.decrypt(engine, index, &bytes, is_at_end);
             }
         }
@@ -83,12 +84,14 @@ impl Secured {
     fn decrypt(&mut self, engine: &mut Engine, index: ConnectionId, bytes: &[u8], is_at_end: bool) {
         let link = &mut engine.host.core.connections[index].link;
         let Some(tls) = link.tls.as_mut().filter(|_| !link.closing || link.leaving.is_some()) else { return };
-        let (was_handshaking, session) = (tls.session.is_handshaking(), &mut tls.session);
+        let was_handshaking = tls.session.is_handshaking();
+        let session = &mut tls.session;
         self.plain.clear();
         if let Err(why) = Account::Other.within(|| session.decrypt(bytes, &mut self.plain)) {
             return self.fail(engine, index, &why);
         }
-        let (has_output, has_ended) = (session.has_output(), (is_at_end || session.has_ended()) && !link.input_ended);
+        let has_output = session.has_output();
+        let has_ended = (is_at_end || session.has_ended()) && !link.input_ended;
         if was_handshaking && !session.is_handshaking() {
             clients::finish_handshake(&mut engine.host.core, index);
         }
