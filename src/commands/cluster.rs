@@ -160,8 +160,8 @@ const ABOUT_NODE: Spec =
 
 fn question(c: &mut Call<'_>, request: ClusterHandler) -> Result<ClusterQuestion, Error> {
     of_cluster(c)?;
-    let asked_core = Some(c.core.id).filter(|_| c.connection().link.is_direct);
-    let (own_ip, reach) = (ip_of(&c.connection().link.local), c.client().session.reach);
+    let asked_core = Some(c.core.id).filter(|_| c.connection().link.placement.is_direct());
+    let (own_ip, reach) = (ip_of(c.connection().link.socket.local()), c.client().session.reach);
     let known =
         Known { asked_core: asked_core.map(ShardId::index), own_ip, reach, client: Some(c.client().id()), ..Known::default() };
     Ok(ClusterQuestion { request, args: c.args.to_buf(), resp3: c.client().session.resp3, known })

@@ -105,7 +105,7 @@ fn set(c: &mut Call<'_>, _r: &mut Reply<'_>) -> Result<Action, Error> {
 /// Changes directives on all cores, and answers OK.
 pub(super) fn set_pairs(c: &mut Call<'_>, pairs: &[(&[u8], &[u8])]) -> Result<Action, Error> {
     let context =
-        SetContext { local_client: c.connection().link.is_local(), loading: c.core.node.persistence.phase().is_loading() };
+        SetContext { local_client: c.connection().link.socket.is_local(), loading: c.core.node.persistence.phase().is_loading() };
     change(&c.core.node, pairs, context)?;
     let job = |core: &mut Core| core.apply_config(core.node.current_config());
     let gather = Gather::all_ok(job);

@@ -13,7 +13,7 @@ pub(crate) fn container(_c: &mut Call<'_>, _r: &mut Reply<'_>) -> Result<Action,
 
 /// Whether a directive lets this client use a command that is off by default.
 pub(crate) fn check_protected(c: &mut Call<'_>, command: &str, directive: &str, allowed: ProtectedAction) -> Result<(), Error> {
-    if allowed.allows(c.connection().link.is_local()) {
+    if allowed.allows(c.connection().link.socket.is_local()) {
         return Ok(());
     }
     Err(Error::Owned(format!(

@@ -225,13 +225,13 @@ pub(crate) static SPUBLISH: NodeCommand = Command {
 };
 
 fn publish(c: &mut Call<'_>, r: &mut Reply<'_>, shard: bool) -> Result<Action, Error> {
-    if !c.in_exec && c.connection().link.awaits_other_than_publish() && !c.client().special.has(Special::LOADER) {
+    if !c.in_exec && c.connection().link.output.awaits_other_than_publish() && !c.client().special.has(Special::LOADER) {
         // Subscribers may rely on the client's earlier writes on other cores: those must have run and, with `always`, be on disk.
         return Ok(Action::NotYet);
     }
     let (channel, message) = (c.args.at(1), c.args.at(2));
     if c.core.config.sentinel_fencing && channel == HELLO_CHANNEL {
-        let own_address = c.connection().link.local.clone();
+        let own_address = c.connection().link.socket.local().into();
         c.core.tell_peers(ToPeers::Hello { message: message.into(), own_address });
     }
     if c.core.slots().is_some() {
@@ -252,7 +252,8 @@ fn publish(c: &mut Call<'_>, r: &mut Reply<'_>, shard: bool) -> Result<Action, E
     }
     let (channel, message): (Box<[u8]>, Box<[u8]>) = (channel.into(), message.into());
     let job = move |core: &mut Core| core.publish(&until, shard, &channel, &message);
-    let waits = c.client().is_subscribed() || c.client().special.has(Special::LOADER) || c.connection().link.awaits_enough();
+    let waits =
+        c.client().is_subscribed() || c.client().special.has(Special::LOADER) || c.connection().link.output.awaits_enough();
     let needs = if waits { Needs::Nothing } else { Needs::Subscribers };
     if unread.is_empty() {
         return Ok(Action::Gather(Gather::all(job, sum_of).on(cores).needing(needs)));
@@ -268,7 +269,7 @@ fn publish(c: &mut Call<'_>, r: &mut Reply<'_>, shard: bool) -> Result<Action, E
 /// SUBSCRIBE before they publish on another connection. Once is enough for all commands that have arrived together.
 fn cores_to_read(c: &mut Call<'_>) -> Vec<kvshard::ShardId> {
     let (own, now, link) = (c.core.id, c.core.now, &mut c.core.connections[c.connection].link);
-    if c.in_exec || std::mem::replace(&mut link.ordered_input, link.total_net_in) == link.total_net_in {
+    if c.in_exec || !link.input.take_unordered() {
         return Vec::new();
     }
     c.core.node.each_core().filter(|(id, core)| *id != own && core.expects_subscribers(now)).map(|(id, _)| id).collect()

@@ -47,7 +47,7 @@ pub(crate) static REPLCONF: NodeCommand = Command {
 fn replconf(c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
     if c.args.len() == 3 && c.args.is(1, "member") {
         let message = Message::parse(c.args.at(2)).ok_or(Error::Text("ERR Malformed message of a member"))?;
-        let local_ip = c.connection().link.local_ip();
+        let local_ip = c.connection().link.socket.local_ip();
         return Ok(Action::Gather(Gather::of_peers(Question::Member(MemberRequest { message, local_ip }))));
     }
     let args: Vec<&[u8]> = c.args.iter().skip(1).collect();
@@ -133,7 +133,7 @@ fn leave(c: &mut Call<'_>, request: SyncRequest) -> Result<Action, Error> {
         return Err(error);
     }
     let link = &c.connection().link;
-    if link.pending_output() > 0 || !link.reorder.is_empty() {
+    if link.output.pending() > 0 || link.output.awaits_replies() {
         return Err(Error::Text("ERR SYNC and PSYNC are invalid with pending output"));
     }
     Ok(Action::Leave(Box::new(request)))
@@ -237,7 +237,7 @@ fn failover(c: &mut Call<'_>, _r: &mut Reply<'_>) -> Result<Action, Error> {
         return Err(IN_STREAM);
     }
     if c.args.len() == 2 && c.args.is(1, "recover") {
-        return Ok(Action::Gather(Gather::of_peers(Question::Recover { local_ip: c.connection().link.local_ip() })));
+        return Ok(Action::Gather(Gather::of_peers(Question::Recover { local_ip: c.connection().link.socket.local_ip() })));
     }
     if c.core.slots().is_some() {
         return Err(Error::Text("ERR FAILOVER not allowed in cluster mode. Use CLUSTER FAILOVER command instead."));
@@ -288,7 +288,7 @@ fn wait(c: &mut Call<'_>, _r: &mut Reply<'_>) -> Result<Action, Error> {
 /// Blocks the client until `replicas` replicas, and the `disks` asked for, have its writes. Its earlier commands on other cores
 /// must have ended first.
 fn block(c: &mut Call<'_>, replicas: u64, timeout_ms: i64, disks: Option<Disks>) -> Action {
-    if !c.connection().link.reorder.is_empty() {
+    if c.connection().link.output.awaits_replies() {
         return Action::NotYet;
     }
     let (asker, claimed) = (c.asker(), Arc::new(AtomicBool::new(false)));

@@ -52,13 +52,13 @@ impl Core {
     #[inline]
     pub(crate) fn bind(&mut self, index: ConnectionId) {
         if self.hasher.is_merged() {
-            self.connections[index].link.bound_until_ms = self.now + BOUND_MS;
+            self.connections[index].link.placement.bind(self.now + BOUND_MS);
         }
     }
 
     #[inline]
     pub(crate) fn is_bound(&self, index: ConnectionId) -> bool {
-        self.hasher.is_merged() && self.connections[index].link.bound_until_ms > self.now
+        self.hasher.is_merged() && self.connections[index].link.placement.is_bound(self.now)
     }
 
     /// Sends a bound connection to the first core, if it can move.
@@ -78,10 +78,11 @@ impl Core {
         let cores = &self.node.per_core;
         let connection = &mut self.connections[index];
         let of = |core: ShardId| affinity.count(&cores[core]);
-        let may_move = of(self.id) >= affinity.imbalance_max() && connection.may_move() && !connection.link.has_chosen_core;
+        let may_move =
+            of(self.id) >= affinity.imbalance_max() && connection.may_move() && !connection.link.placement.has_chosen_core();
         let fewest = may_move.then(|| ShardId::all(cores.len()).min_by_key(|core| of(*core))).flatten();
         let Some(to) = fewest.filter(|to| of(*to) + affinity.imbalance_max() <= of(self.id)) else { return false };
-        connection.link.has_chosen_core = true;
+        connection.link.placement.note_choice();
         self.begin_move(index, to);
         true
     }

@@ -23,9 +23,9 @@ const STUCK_MS: i64 = 2000;
 
 /// Whether a client's commands may wait until it reads. One whose input is no longer received may be unable to read.
 pub(crate) fn may_await_reading(connection: &Connection) -> bool {
-    connection.link.pending_output() > UNREAD_BYTES
-        && !connection.link.closing
-        && connection.link.pending_input() <= STALLED_INPUT_MAX
+    connection.link.output.pending() > UNREAD_BYTES
+        && !connection.link.closing.has_begun()
+        && connection.link.input.pending() <= STALLED_INPUT_MAX
 }
 
 /// Stalls a client that has much to read, if the clients' memory is scarce, or whose replies pile up behind one from another core.
@@ -39,7 +39,7 @@ pub(crate) fn pace(core: &mut Core, index: ConnectionId) {
     {
         if budget::is_tight(Account::Clients) {
             core.stall(index, WaitsFor::Reading);
-        } else if connection.link.reorder.held_bytes() > UNREAD_BYTES {
+        } else if connection.link.output.reorder.held_bytes() > UNREAD_BYTES {
             core.stall(index, WaitsFor::Replies);
         }
     }
@@ -67,10 +67,9 @@ pub(crate) fn limit_output(core: &mut Core, index: ConnectionId) -> bool {
         return false;
     }
     let link = &mut core.connections[index].link;
-    let unread = link.pending_output();
-    let piled_up = link.meter.piled_up(link.total_net_out + (unread - link.sending) as u64, unread as u64);
+    let piled_up = link.output.piled_up();
     // One long string is shared with its key: closing its reader would free nothing.
-    let own = piled_up.max(link.copied_output() as u64);
+    let own = piled_up.max(link.output.copied_bytes() as u64);
     let is_over = own >= LARGE_BYTES as u64 && has_too_much_output(core, &core.connections[index], piled_up);
     if is_over {
         evict(core, index);
@@ -88,7 +87,7 @@ pub(crate) fn limit_late_output(core: &mut Core, index: ConnectionId, bytes: usi
         limit_output(core, index);
     }
     if is_closed(&core.connections[index]) {
-        core.connections[index].link.out = Vec::new();
+        drop(core.connections[index].link.output.take_buffer());
     }
 }
 
@@ -129,9 +128,9 @@ pub(crate) fn evict_stuck(core: &mut Core) {
 fn is_stuck(connection: &Connection, now: i64) -> bool {
     let link = &connection.link;
     // Otherwise the node is what the client waits for.
-    let is_to_blame = link.sending > 0
-        || connection.stall == Stall::None && (link.pending_input() > 0 || connection.client.transaction.is_some());
-    is_to_blame && is_limited(connection) && now - link.last_interaction_ms > STUCK_MS
+    let is_to_blame = link.output.is_sending()
+        || connection.stall == Stall::None && (link.input.pending() > 0 || connection.client.transaction.is_some());
+    is_to_blame && is_limited(connection) && now - link.last_interaction_ms() > STUCK_MS
 }
 
 pub(crate) fn evict(core: &mut Core, index: ConnectionId) {
@@ -141,7 +140,7 @@ pub(crate) fn evict(core: &mut Core, index: ConnectionId) {
 }
 
 fn is_closed(connection: &Connection) -> bool {
-    connection.link.closing && !connection.link.close_after_output
+    connection.link.closing.is_aborted()
 }
 
 fn is_limited(connection: &Connection) -> bool {
@@ -154,8 +153,7 @@ fn memory(connection: &Connection) -> usize {
 
 /// The memory of a client's request or transaction, or of its longest unread reply, bytes.
 fn indivisible(Connection { link, client, .. }: &Connection) -> usize {
-    let reply = if link.pending_output() > 0 { link.meter.burst() as usize } else { 0 };
-    reply.max(link.query.capacity() + client.heap_bytes())
+    link.output.longest_unread().max(link.input.capacity() + client.heap_bytes())
 }
 
 /// The node's largest request or reply, which may be this client's, bytes.

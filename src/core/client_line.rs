@@ -20,34 +20,41 @@ pub(crate) fn line(connection: &Connection, now: i64, args_bytes: usize, version
     let watched = if version.has(Change::ClientWatchField) { format!(" watch={watched}") } else { String::new() };
     let mut line = Vec::with_capacity(256);
     // Writing to a vector does not fail.
-    let _ = write!(line, "id={} addr={} laddr={} fd={} name=", client.id().0, link.peer, link.local, link.fd);
+    let _ = write!(
+        line,
+        "id={} addr={} laddr={} fd={} name=",
+        client.id().0,
+        link.socket.peer(),
+        link.socket.local(),
+        link.socket.fd()
+    );
     line.extend_from_slice(client.name.as_deref().unwrap_or_default());
     let _ = write!(
         line,
         " age={} idle={} flags={} db={} sub={} psub={} ssub={} multi={}{watched} qbuf={} qbuf-free={} argv-mem={} multi-mem={}",
-        seconds(link.created_ms),
-        seconds(link.last_interaction_ms),
+        seconds(link.socket.created_ms()),
+        seconds(link.last_interaction_ms()),
         flags(connection),
         client.db(),
         subscribed.0,
         subscribed.1,
         subscribed.2,
         transaction.map_or(-1, |transaction| transaction.queue.len() as i64),
-        link.pending_input() + link.in_hand,
-        link.query.capacity() - link.query.len(),
+        link.input.used(),
+        link.input.free(),
         args_bytes,
         transaction.map_or(0, |transaction| transaction.queue_bytes),
     );
     let _ = write!(
         line,
         " rbs={} rbp={} obl={} oll={} omem={} tot-mem={} events={} cmd={} user=",
-        link.out.capacity(),
-        link.out.len(),
-        link.out.len(),
-        link.reorder.len() + usize::from(link.sending > 0),
-        link.pending_output() - link.out.len(),
+        link.output.capacity(),
+        link.output.buffered().len(),
+        link.output.buffered().len(),
+        link.output.reorder.len() + usize::from(link.output.is_sending()),
+        link.output.pending() - link.output.buffered().len(),
         connection.memory() + args_bytes,
-        ["", "r", "w", "rw"][usize::from(link.receiving) + 2 * usize::from(link.sending > 0)],
+        ["", "r", "w", "rw"][usize::from(link.input.is_receiving()) + 2 * usize::from(link.output.is_sending())],
         client.last_command.map_or("NULL", |command| command.spec.name),
     );
     line.extend_from_slice(&client.user.name);
@@ -76,9 +83,9 @@ pub(crate) fn flags(connection: &Connection) -> String {
         ('t', client.tracking.is_some()),
         ('R', client.tracking.as_ref().is_some_and(|tracking| tracking.is_broken)),
         ('B', client.tracking.as_ref().is_some_and(|tracking| tracking.mode == Mode::Broadcast)),
-        ('c', link.closing && link.close_after_output),
-        ('A', link.closing && !link.close_after_output),
-        ('U', link.is_unix),
+        ('c', link.closing.is_draining()),
+        ('A', link.closing.is_aborted()),
+        ('U', link.socket.is_unix()),
         ('e', client.no_evict),
         ('T', client.session.no_touch),
         ('I', client.session.imports),

@@ -40,15 +40,6 @@ impl Tickets {
     }
 }
 
-/// A connection's dealings with the leader.
-#[derive(Clone, Copy, Default)]
-pub(crate) struct Obligation {
-    /// The tenure of the oldest command on data whose reply has not left.
-    pub owed: Option<Tenure>,
-    /// The client has had this node as its primary, so it expects no stale reads.
-    was_served: bool,
-}
-
 impl Core {
     /// The ticket for all replies that are complete now.
     pub(crate) fn ticket(&mut self) -> u64 {
@@ -67,11 +58,11 @@ impl Core {
 
     /// Notes that a client's next reply shows data. False: the client is closed, as it takes this replica for the primary.
     pub(crate) fn admit_to_data(&mut self, index: ConnectionId) -> bool {
-        let obligation = &mut self.connections[index].link.obligation;
+        let obligations = &mut self.connections[index].link.obligations;
         if let Service::Open(tenure) = self.conditions.service {
-            obligation.owed.get_or_insert(tenure);
-            obligation.was_served = true;
-        } else if obligation.was_served && self.conditions.redirects && self.config.commits_by_majority() {
+            obligations.owe_commit(tenure);
+            obligations.note_served();
+        } else if obligations.was_served() && self.conditions.redirects && self.config.commits_by_majority() {
             self.close(index, true);
             return false;
         }
@@ -84,16 +75,16 @@ impl Core {
             let has_begun = matches!(connection.stall, Stall::Pending | Stall::AwaitingBlock(_) | Stall::Blocked);
             let is_on_data =
                 connection.client.last_command.is_some_and(|last| last.is_on_data() || last.flags().has(Flags::RUNS_QUEUE));
-            (has_begun || !connection.link.reorder.is_empty()) && is_on_data
+            (has_begun || connection.link.output.awaits_replies()) && is_on_data
         };
         for index in self.clients_with(is_under_way) {
-            self.connections[index].link.obligation.owed.get_or_insert(tenure);
+            self.connections[index].link.obligations.owe_commit(tenure);
         }
     }
 
     pub(crate) fn end_tenure(&mut self, tenure: Tenure) {
         self.refresh_conditions();
-        for index in self.clients_with(|connection| connection.link.obligation.owed.is_some_and(|owed| owed <= tenure)) {
+        for index in self.clients_with(|connection| connection.link.obligations.tenure().is_some_and(|owed| owed <= tenure)) {
             self.close(index, false);
         }
     }

@@ -102,38 +102,38 @@ impl Connection {
     /// limit: otherwise its EOF, which follows all its input, would go unnoticed.
     pub(crate) fn wants_input(&self) -> bool {
         let takes_more = matches!(self.stall, Stall::None | Stall::Blocked | Stall::Paused);
-        !self.link.input_ended
-            && !self.link.awaits_buffer
-            && !self.link.closing
+        self.link.input.is_open()
+            && !self.link.closing.has_begun()
             && !matches!(self.stall, Stall::Moving(_))
-            && (takes_more || self.link.pending_input() <= STALLED_INPUT_MAX)
+            && (takes_more || self.link.input.pending() <= STALLED_INPUT_MAX)
     }
 
     /// Called when output has been taken for a send. Replies to writes are owed only as long as any reply is still to come.
     #[inline]
     pub(crate) fn note_sending(&mut self, now: i64) {
         let link = &mut self.link;
-        link.last_interaction_ms = now;
-        if link.owes_writes | link.may_have_written | link.owes_scripts_since_ms.is_some() | link.obligation.owed.is_some() {
-            let owes_replies = !link.out.is_empty() || !link.reorder.is_empty() || self.stall != Stall::None;
-            if !owes_replies && link.queued_bytes() == 0 {
-                link.owes_writes = false;
-                link.owes_scripts_since_ms = None;
-            }
-            // A command that waits at the gate has not begun.
+        link.note_interaction(now);
+        if link.obligations.any() {
             let is_running = matches!(self.stall, Stall::Pending | Stall::AwaitingBlock(_) | Stall::Blocked);
-            if !is_running && link.reorder.is_empty() && link.sendable_output() == 0 {
-                link.obligation.owed = None;
-            }
-            link.may_have_written &= owes_replies || link.held.is_some();
+            link.obligations.settle(&link.output, self.stall != Stall::None, is_running);
         }
+    }
+
+    /// Forgets [`Connection::joined`] if that transaction has been answered.
+    #[inline]
+    pub(crate) fn forget_answered(&mut self) {
+        self.joined.take_if(|joined| self.link.output.reorder.has_passed(joined.place));
     }
 
     /// Whether the connection can move to another core: neither this core nor a shard keeps state for it.
     pub(crate) fn may_move(&self) -> bool {
         let link = &self.link;
         let client = &self.client;
-        let is_free = !link.closing && !link.input_ended && link.fd >= 0 && !link.is_direct && !link.is_handshaking();
+        let is_free = !link.closing.has_begun()
+            && !link.input.has_ended()
+            && link.socket.fd() >= 0
+            && !link.placement.is_direct()
+            && !link.is_handshaking();
         let has_state =
             client.transaction.is_some() || client.subscriptions.is_some() || client.about.is_some() || client.session.imports;
         let is_told_of_changes = client.tracking.is_some() || client.hears_for_others;
@@ -164,15 +164,15 @@ impl Connection {
     /// Whether the rest of the turn is likely to add to the output: messages, or the reply to a request that has arrived in part.
     pub(crate) fn expects_more_output(&self) -> bool {
         let listens = self.client.is_subscribed() || self.client.special.has(Special::MONITOR);
-        listens || (self.stall == Stall::None && self.link.pending_input() > 0)
+        listens || (self.stall == Stall::None && self.link.input.pending() > 0)
     }
 
     /// Whether the output is to wait for replies of other cores, to leave with them in one send.
     pub(crate) fn holds_output(&mut self) -> bool {
-        let awaits_long = self.may_wait_long();
-        let has_more_soon = self.awaits_keys() || (self.awaits_script() && self.link.pending_input() > 0);
-        let is_little = self.link.sendable_output() < BEFORE_OPERATION_MAX;
-        self.link.waits_for_replies(awaits_long) || (has_more_soon && is_little && !self.link.closing)
+        let awaits_long = self.may_wait_long() || self.link.closing.has_begun();
+        let has_more_soon = self.awaits_keys() || (self.awaits_script() && self.link.input.pending() > 0);
+        let is_little = self.link.output.sendable() < BEFORE_OPERATION_MAX;
+        self.link.output.waits_for_replies(awaits_long) || (has_more_soon && is_little && !self.link.closing.has_begun())
     }
 
     /// Appends an out-of-band message to the output. The message waits for earlier replies, or it could overtake, say, the
@@ -184,16 +184,9 @@ impl Connection {
             Stall::Blocked => self.client.blocked.as_ref().and_then(|blocked| blocked.place),
             _ => None,
         };
-        let reorder = &mut self.link.reorder;
-        let out = &mut self.link.out;
-        if reorder.is_empty() {
-            write(out);
-        } else if let Some(place) = blocked {
-            write(reorder.message_before(place, out));
-        } else {
-            let start = reorder.held().len();
-            write(reorder.held());
-            reorder.held_reply(start);
+        match blocked {
+            Some(place) => self.link.output.write_before(place, write),
+            None => self.link.output.write(write),
         }
     }
 
@@ -204,7 +197,7 @@ impl Connection {
 
     /// The client's replica details (REPLCONF), created with only its address on first use.
     pub(crate) fn about_mut(&mut self) -> &mut About {
-        let ip = self.link.peer_ip();
+        let ip = self.link.socket.peer_ip();
         self.client.about.get_or_insert_with(|| Box::new(About { peer_ip: ip.to_owned(), ..About::default() }))
     }
 }

@@ -156,7 +156,7 @@ mod tests {
     fn check_late_recipient(listen: impl Fn(&mut Core, ConnectionId), send: impl Fn(&mut Core, &Until)) {
         let core = &mut lone_engine().0.host.core;
         let [early, late] = [1, 2].map(|id| connect(core, id));
-        let output = |core: &Core| [early, late].map(|index| core.connections[index].link.pending_output());
+        let output = |core: &Core| [early, late].map(|index| core.connections[index].link.output.pending());
         let [first, second] = [(); 2].map(|()| Undurable::default());
         listen(core, early);
         send(core, &first.until());

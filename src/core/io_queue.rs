@@ -50,9 +50,7 @@ impl IoQueue {
 
 impl Core {
     pub(crate) fn want_flush(&mut self, index: ConnectionId) {
-        let connection = &mut self.connections[index];
-        if !connection.link.flush_wanted {
-            connection.link.flush_wanted = true;
+        if self.connections[index].link.output.want_flush() {
             self.io.push(Io::Flush, index);
         }
     }
@@ -60,10 +58,7 @@ impl Core {
     /// Closes a connection at the end of this turn. With `after_output`, its pending output is sent first.
     pub(crate) fn close(&mut self, index: ConnectionId, after_output: bool) {
         if let Some(connection) = self.connections.get_mut(index) {
-            let link = &mut connection.link;
-            // Output that has been given up is not flushed any more, so a later call must not wait for it.
-            link.close_after_output = after_output && (link.close_after_output || !link.closing);
-            link.closing = true;
+            connection.link.closing.begin(after_output);
             self.io.push(Io::Close, index);
         }
     }

@@ -107,6 +107,6 @@ impl Core {
     /// [`Core::hold_position`], unless the disk fails and the connection has only read.
     #[inline]
     pub(crate) fn hold_of(&self, index: ConnectionId, hold: Option<u64>) -> Option<u64> {
-        hold.filter(|_| !self.log.is_refused() || self.connections[index].link.may_have_written)
+        hold.filter(|_| !self.log.is_refused() || self.connections[index].link.obligations.may_have_written())
     }
 }

@@ -23,7 +23,6 @@ pub(crate) mod link;
 pub(crate) mod log;
 mod logging;
 mod output;
-mod output_meter;
 pub(crate) mod pubsub;
 pub(crate) mod registry;
 pub(crate) mod reorder;
@@ -371,7 +370,7 @@ impl Core {
         let mut connection = Connection::new(id, -1, generation, String::new(), String::new(), true, self.now);
         connection.client.become_loader();
         // There is no socket whose receive could be armed.
-        connection.link.receiving = true;
+        connection.link.input.set_receiving(true);
         (self.connections.insert(connection), generation)
     }
 
@@ -477,7 +476,7 @@ impl Core {
 
     /// Appends an out-of-band message to a connection's output. A closing connection gets none, or its output might never drain.
     pub(crate) fn push_to(&mut self, index: ConnectionId, write: impl FnOnce(&mut Vec<u8>)) {
-        if let Some(connection) = self.connections.get_mut(index).filter(|connection| !connection.link.closing) {
+        if let Some(connection) = self.connections.get_mut(index).filter(|connection| !connection.link.closing.has_begun()) {
             connection.push(write);
             self.want_flush(index);
         }

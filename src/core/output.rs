@@ -36,13 +36,7 @@ impl Core {
         if connection.client.special.has(Special::REPLY_MODE) && connection.reply_dropped() {
             return self.want_flush(index);
         }
-        if connection.link.reorder.is_empty() {
-            connection.link.out.extend_from_slice(bytes);
-        } else {
-            let start = connection.link.reorder.held().len();
-            connection.link.reorder.held().extend_from_slice(bytes);
-            connection.link.reorder.held_reply(start);
-        }
+        connection.link.output.write(|buffer| buffer.extend_from_slice(bytes));
         self.want_flush(index);
         self.release_messages(index);
     }
@@ -51,13 +45,13 @@ impl Core {
     /// double the memory.
     pub(crate) fn take_reply(&mut self, index: ConnectionId, reply: Vec<u8>) {
         let connection = &mut self.connections[index];
-        let is_first = connection.link.out.is_empty()
-            && connection.link.reorder.is_empty()
+        let is_first = connection.link.output.buffered().is_empty()
+            && !connection.link.output.awaits_replies()
             && !connection.client.special.has(Special::REPLY_MODE);
         if reply.len() < TAKEN_BYTES_MIN || !is_first {
             return self.append_reply(index, &reply);
         }
-        connection.link.out = Account::Clients.adopt(reply);
+        connection.link.output.set_buffer(Account::Clients.adopt(reply));
         self.want_flush(index);
     }
 
@@ -68,7 +62,7 @@ impl Core {
         if self.config.appendfsync == AppendFsync::Always
             && let Some(index) = self.connection_of(client)
         {
-            self.connections[index].link.has_absent_reply = true;
+            self.connections[index].link.output.note_absent_reply();
             self.want_flush(index);
         }
     }
@@ -77,14 +71,13 @@ impl Core {
     /// the lease has ended, as a new primary may lack these writes. True if the client was closed.
     pub(crate) fn check_output(&mut self, index: ConnectionId) -> bool {
         let Some(connection) = self.connections.get_mut(index) else { return true };
-        if connection.link.closing && !connection.link.close_after_output {
+        if connection.link.closing.is_aborted() {
             return true;
         }
-        let link = &connection.link;
+        let obligations = &connection.link.obligations;
         let has_script_written =
             |since_ms| self.node.each_core().any(|(_, core)| core.script_write_ms.load(Ordering::Relaxed) >= since_ms);
-        let is_late = (link.owes_writes || link.owes_scripts_since_ms.is_some()) && self.node.is_lease_over(0);
-        if is_late && (link.owes_writes || link.owes_scripts_since_ms.is_some_and(has_script_written)) {
+        if obligations.may_need_lease() && self.node.is_lease_over(0) && obligations.needs_lease(has_script_written) {
             log::warning(&format!(
                 "Client {} is closed: its writes came too late for their answers to be true.",
                 log::user_data(&self.describe_client(index))
@@ -92,17 +85,12 @@ impl Core {
             self.close(index, false);
             return true;
         }
-        let pending = connection.link.pending_output() as u64;
+        let pending = connection.link.output.pending() as u64;
         let limits = &self.config.client_output_buffer_limit;
         let limit = if connection.client.is_subscribed() { limits.pubsub } else { limits.normal };
         let hard = limit.hard_bytes > 0 && pending > limit.hard_bytes;
-        let above_soft = limit.soft_bytes > 0 && pending > limit.soft_bytes;
-        if !above_soft {
-            connection.link.soft_limit_since_ms = 0;
-        } else if connection.link.soft_limit_since_ms == 0 {
-            connection.link.soft_limit_since_ms = self.now.max(1);
-        }
-        let soft = above_soft && self.now - connection.link.soft_limit_since_ms > limit.soft_seconds as i64 * 1000;
+        let above_soft_ms = connection.link.output.above_soft_limit_ms(limit.soft_bytes, self.now);
+        let soft = above_soft_ms.is_some_and(|ms| ms > limit.soft_seconds as i64 * 1000);
         if hard || soft {
             self.close_for_output(index);
         }
@@ -112,7 +100,7 @@ impl Core {
     /// Closes a client whose unread output exceeds, or would exceed, its limit.
     #[cold]
     pub(crate) fn close_for_output(&mut self, index: ConnectionId) {
-        if self.connections[index].link.closing && !self.connections[index].link.close_after_output {
+        if self.connections[index].link.closing.is_aborted() {
             return;
         }
         let shown = self.describe_client(index);
@@ -134,7 +122,9 @@ impl Connection {
     /// reply would have.
     pub(crate) fn reply_dropped(&mut self) -> bool {
         let is_dropped = self.reply_mode_passed();
-        self.link.has_absent_reply |= is_dropped;
+        if is_dropped {
+            self.link.output.note_absent_reply();
+        }
         is_dropped
     }
 

@@ -107,7 +107,7 @@ impl Core {
             self.keep_slow(*also, index);
         }
         if let Some(connection) = index.and_then(|index| self.connections.get(index)) {
-            entry.address = connection.link.peer.to_string();
+            entry.address = connection.link.socket.peer().to_string();
             entry.client_name = connection.client.name.as_deref().map(<[u8]>::to_vec).unwrap_or_default();
         }
         self.logs[entry.reason as usize].add(entry);

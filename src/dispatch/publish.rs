@@ -115,8 +115,8 @@ pub(crate) fn show_to_monitors(
 ) {
     let connection = &core.connections[index];
     let micros = crate::observe::clock::wall_micros();
-    let path = connection.link.peer.strip_suffix(":0").filter(|_| connection.link.is_unix);
-    let from = path.map_or_else(|| connection.link.peer.to_string(), |path| format!("unix:{path}"));
+    let path = connection.link.socket.peer().strip_suffix(":0").filter(|_| connection.link.socket.is_unix());
+    let from = path.map_or_else(|| connection.link.socket.peer().to_string(), |path| format!("unix:{path}"));
     let line = format!("+{}.{:06} [{} {from}]", micros / 1_000_000, micros % 1_000_000, connection.client.db());
     tell_monitors(core, mesh, line, command, args);
     let connection = &mut core.connections[index];

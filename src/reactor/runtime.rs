@@ -376,18 +376,21 @@ impl<K: Kernel> Runtime<K> {
     fn arm_receives(&mut self) {
         for index in self.engine.host.core.io.take(Io::CancelReceive) {
             let Some(connection) = self.engine.host.core.connections.get(index) else { continue };
-            if connection.link.receiving && !connection.wants_input() {
+            if connection.link.input.is_receiving() && !connection.wants_input() {
                 self.ring.cancel(Token::new(kind::RECEIVE, connection.generation, index.0));
             }
         }
         for index in self.engine.host.core.io.take(Io::Receive) {
             let Some(connection) = self.engine.host.core.connections.get_mut(index) else { continue };
-            if !connection.link.receiving && connection.wants_input() {
-                connection.link.receiving = true;
-                let fd = connection.link.fd;
+            if !connection.link.input.is_receiving() && connection.wants_input() {
+                connection.link.input.set_receiving(true);
+                let fd = connection.link.socket.fd();
                 let token = Token::new(kind::RECEIVE, connection.generation, index.0);
-                match connection.link.pending_input() {
-                    _ if connection.link.sends_long && connection.stall == Stall::None && connection.link.tls.is_none() => {
+                match connection.link.input.pending() {
+                    _ if connection.link.input.sends_long()
+                        && connection.stall == Stall::None
+                        && connection.link.tls.is_none() =>
+                    {
                         self.ring.recv_once(fd, HEAD_READ_BYTES, token)
                     }
                     ..LONG_INPUT_BYTES => self.ring.recv(fd, token),
@@ -410,12 +413,12 @@ impl<K: Kernel> Runtime<K> {
                 let link = &mut self.engine.host.core.connections[index].link;
                 link.active_in = self.coalescer.note(link.active_in);
                 let bytes = self.ring.bytes(&received);
-                let pending = link.pending_input();
+                let pending = link.input.pending();
                 let becomes_long = (pending + 1..=pending + bytes.len()).contains(&LONG_INPUT_BYTES);
-                let sent_long = link.sends_long;
+                let sent_long = link.input.sends_long();
                 self.engine.receive(index, bytes);
                 let sends_long =
-                    self.engine.host.core.connections.get(index).is_some_and(|connection| connection.link.sends_long);
+                    self.engine.host.core.connections.get(index).is_some_and(|connection| connection.link.input.sends_long());
                 if more && (becomes_long || (sends_long && !sent_long)) {
                     self.ring.cancel(token);
                 }
@@ -430,14 +433,14 @@ impl<K: Kernel> Runtime<K> {
         if more {
             return;
         }
-        connection.link.receiving = false;
+        connection.link.input.set_receiving(false);
         match result {
             Ok(0) | Err(RESET | BROKEN_PIPE) if has_tls => drop(self.secured.receive(&mut self.engine, index, &[])),
             Ok(0) | Err(RESET | BROKEN_PIPE) => self.engine.end_input(index),
             Ok(_) | Err(Errno::NOBUFS | Errno::CANCELED) => {
                 let link = &mut connection.link;
-                if link.lacks_long() && !link.closing && !has_tls {
-                    let len = self.ring.recv_now(link.fd, &mut link.query, IN_PLACE_BYTES_MAX);
+                if link.input.lacks_long() && !link.closing.has_begun() && !has_tls {
+                    let len = self.ring.recv_now(link.socket.fd(), link.input.buffer_to_fill(), IN_PLACE_BYTES_MAX);
                     // The client may have sent these bytes after the mail was read.
                     self.read_mail();
                     self.engine.receive_in_place(index, len);
@@ -449,7 +452,7 @@ impl<K: Kernel> Runtime<K> {
                 self.engine.host.core.close(index, false);
             }
         }
-        if self.engine.host.core.connections.get(index).is_some_and(|connection| connection.link.leaving.is_some()) {
+        if self.engine.host.core.connections.get(index).is_some_and(|connection| connection.link.closing.hands_over()) {
             self.engine.host.core.io.push(Io::Close, index);
         }
     }
@@ -474,8 +477,8 @@ impl<K: Kernel> Runtime<K> {
 
     fn flush_connection(&mut self, index: ConnectionId, hold: Option<u64>) {
         let Some(connection) = self.engine.host.core.connections.get_mut(index) else { return };
-        connection.link.flush_wanted = false;
-        if connection.link.closing {
+        connection.link.output.begin_flush();
+        if connection.link.closing.has_begun() {
             // The connection's last pending reply may have arrived without producing output, so check again whether it can close.
             self.engine.host.core.io.push(Io::Close, index);
         }
@@ -484,44 +487,43 @@ impl<K: Kernel> Runtime<K> {
         }
         let hold = self.engine.host.core.hold_of(index, hold);
         let connection = &mut self.engine.host.core.connections[index];
-        let awaits_replies = connection.link.sending == 0 && connection.link.sendable_output() > 0 && connection.holds_output();
-        if (connection.link.sending > 0 || connection.link.queued_bytes() > 0) && hold.is_none() && connection.link.held.is_none()
+        let awaits_replies =
+            !connection.link.output.is_sending() && connection.link.output.sendable() > 0 && connection.holds_output();
+        if (connection.link.output.is_sending() || connection.link.output.queued_bytes() > 0)
+            && hold.is_none()
+            && !connection.link.output.is_held()
         {
-            connection.link.queue_output();
+            connection.link.output.queue_buffer();
         }
         match &connection.link.tls {
-            _ if connection.link.sending > 0 => {}
-            _ if connection.link.queued_bytes() > 0 && connection.link.obligation.owed.is_some() => {
+            _ if connection.link.output.is_sending() => {}
+            _ if connection.link.output.queued_bytes() > 0 && connection.link.obligations.tenure().is_some() => {
                 self.add_queued(index, COMMITTED_BYTES_MAX)
             }
-            None if connection.link.queued_bytes() > 0 && !awaits_replies => self.send_queued(index),
-            Some(tls) if connection.link.queued_bytes() > 0 || tls.session.has_output() => {
+            None if connection.link.output.queued_bytes() > 0 && !awaits_replies => self.send_queued(index),
+            Some(tls) if connection.link.output.queued_bytes() > 0 || tls.session.has_output() => {
                 self.add_queued(index, ENCRYPTED_BYTES_MAX)
             }
             _ => {}
         }
         let connection = &mut self.engine.host.core.connections[index];
-        connection.link.unsent = connection.link.out.len() + connection.link.reorder.held_bytes();
-        if connection.link.out.is_empty() || connection.link.sending > 0 || awaits_replies {
+        connection.link.output.mark_unsent();
+        if connection.link.output.buffered().is_empty() || connection.link.output.is_sending() || awaits_replies {
             // The output cannot be sent yet. Record the log position now: it may be sent in a later turn that has no hold of its
             // own.
             hold.into_iter().for_each(|position| self.engine.host.log.hold_output(&mut self.engine.host.core, index, position));
-            self.engine.host.core.connections[index].link.has_absent_reply = false;
+            self.engine.host.core.connections[index].link.output.forget_absent_reply();
             return;
         }
-        let sendable = if hold.is_none() && connection.link.held.is_none() {
-            connection.link.out.len()
+        let sendable = if hold.is_none() && !connection.link.output.is_held() {
+            connection.link.output.buffered().len()
         } else {
             self.engine.host.log.sendable(&mut self.engine.host.core, index, hold)
         };
         if sendable == 0 {
             return;
         }
-        let connection = &mut self.engine.host.core.connections[index];
-        let link = &mut connection.link;
-        let rest = if sendable < link.out.len() { link.out.split_off(sendable) } else { Vec::new() };
-        let out = std::mem::replace(&mut link.out, rest);
-        link.unsent -= out.len();
+        let out = self.engine.host.core.connections[index].link.output.take_front(sendable);
         self.add_output(index, out);
     }
 
@@ -529,23 +531,23 @@ impl<K: Kernel> Runtime<K> {
     fn add_queued(&mut self, index: ConnectionId, bytes_max: usize) {
         let link = &mut self.engine.host.core.connections[index].link;
         let mut bytes = Vec::new();
-        for piece in link.queued_slices() {
+        for piece in link.output.queued_slices() {
             bytes.extend_from_slice(&piece[..piece.len().min(bytes_max - bytes.len())]);
             if bytes.len() == bytes_max {
                 break;
             }
         }
-        link.dequeue(bytes.len());
+        link.output.dequeue(bytes.len());
         self.add_output(index, bytes);
     }
 
     /// Adds a connection's output to the next [`Runtime::send_outputs`].
     fn add_output(&mut self, index: ConnectionId, mut bytes: Vec<u8>) {
         let core = &mut self.engine.host.core;
-        let owed = core.connections[index].link.obligation.owed;
+        let owed = core.connections[index].link.obligations.tenure();
         core.connections[index].note_sending(core.now);
         let Connection { link, generation, .. } = &mut core.connections[index];
-        link.total_net_out += bytes.len() as u64;
+        link.output.count_sent(bytes.len() as u64);
         core.counters.net_output_bytes += bytes.len() as u64;
         core.counters.writes_processed += 1;
         if let Some(tls) = &mut link.tls {
@@ -553,8 +555,8 @@ impl<K: Kernel> Runtime<K> {
             tls.session.encrypt(&plain, &mut bytes);
             core.spare_output.give_back(plain);
         }
-        link.sending = bytes.len();
-        let output = Output { fd: link.fd, bytes, done: 0, token: Token::new(kind::SEND, *generation, index.0) };
+        link.output.begin_send(bytes.len());
+        let output = Output { fd: link.socket.fd(), bytes, done: 0, token: Token::new(kind::SEND, *generation, index.0) };
         match owed {
             Some(tenure) => self.uncommitted.push_back(Uncommitted { ticket: core.ticket(), tenure, output }),
             None => self.outputs.push(output),
@@ -565,27 +567,28 @@ impl<K: Kernel> Runtime<K> {
     fn send_queued(&mut self, index: ConnectionId) {
         let core = &mut self.engine.host.core;
         let Connection { link, generation, .. } = &mut core.connections[index];
-        let before = link.queued_bytes();
-        while link.queued_bytes() > 0 && link.sending == 0 {
-            let pieces: Vec<_> = link.queued_slices().take(PIECES_MAX).collect();
-            let sent = self.ring.send_vectored_now(link.fd, &pieces);
+        let before = link.output.queued_bytes();
+        while link.output.queued_bytes() > 0 && !link.output.is_sending() {
+            let pieces: Vec<_> = link.output.queued_slices().take(PIECES_MAX).collect();
+            let sent = self.ring.send_vectored_now(link.socket.fd(), &pieces);
             let all = pieces.iter().map(|piece| piece.len()).sum();
-            link.dequeue(sent);
+            link.output.dequeue(sent);
             let next = link
+                .output
                 .queued_slices()
                 .next()
                 .filter(|_| sent < all)
                 .map(|piece| piece[..piece.len().min(WAITING_BYTES_MAX)].to_vec());
             if let Some(bytes) = next {
-                link.dequeue(bytes.len());
-                link.sending = bytes.len();
-                self.ring.send(link.fd, bytes, 0, Token::new(kind::SEND, *generation, index.0));
+                link.output.dequeue(bytes.len());
+                link.output.begin_send(bytes.len());
+                self.ring.send(link.socket.fd(), bytes, 0, Token::new(kind::SEND, *generation, index.0));
             }
         }
-        let sent = (before - link.queued_bytes()) as u64;
-        link.total_net_out += sent;
-        if link.out.is_empty() {
-            core.spare_output.give_back(std::mem::take(&mut link.out));
+        let sent = (before - link.output.queued_bytes()) as u64;
+        link.output.count_sent(sent);
+        if link.output.buffered().is_empty() {
+            core.spare_output.give_back(link.output.take_buffer());
         }
         core.connections[index].note_sending(core.now);
         core.counters.net_output_bytes += sent;
@@ -619,20 +622,20 @@ impl<K: Kernel> Runtime<K> {
         let Some(connection) = self.engine.host.core.connections.get_mut(index).filter(|c| is_of(token, c.generation)) else {
             return;
         };
-        connection.link.last_interaction_ms = self.engine.host.core.now;
+        connection.link.note_interaction(self.engine.host.core.now);
         if more {
             return;
         }
-        connection.link.sending = 0;
+        connection.link.output.end_send();
         match result {
             Ok(_) => {}
             // What the client has sent still runs. The end of its input then closes the connection.
-            Err(RESET | BROKEN_PIPE) => connection.link.dequeue(connection.link.queued_bytes()),
+            Err(RESET | BROKEN_PIPE) => connection.link.output.dequeue(connection.link.output.queued_bytes()),
             Err(errno) => {
                 if errno != Errno::CANCELED {
                     log::verbose(&format!("Error writing to client: {errno}"));
                 }
-                connection.link.out.clear();
+                drop(connection.link.output.take_buffer());
                 return self.engine.host.core.close(index, false);
             }
         }
@@ -642,12 +645,12 @@ impl<K: Kernel> Runtime<K> {
     /// Called when a connection's socket has taken all bytes of a send.
     fn continue_output(&mut self, index: ConnectionId) {
         let connection = &mut self.engine.host.core.connections[index];
-        connection.link.sending = 0;
+        connection.link.output.end_send();
         let has_own_output = connection.link.tls.as_ref().is_some_and(|tls| tls.session.has_output());
-        if connection.link.out.is_empty() && connection.link.queued_bytes() == 0 && !has_own_output {
-            let unused = std::mem::take(&mut connection.link.out);
+        if connection.link.output.buffered().is_empty() && connection.link.output.queued_bytes() == 0 && !has_own_output {
+            let unused = connection.link.output.take_buffer();
             self.engine.host.core.spare_output.give_back(unused);
-            if connection.link.closing {
+            if connection.link.closing.has_begun() {
                 self.engine.host.core.io.push(Io::Close, index);
             }
         } else {
@@ -658,22 +661,22 @@ impl<K: Kernel> Runtime<K> {
     fn close_connections(&mut self) {
         for index in self.engine.host.core.io.take(Io::Close) {
             let Some(connection) = self.engine.host.core.connections.get_mut(index) else { continue };
-            if !connection.link.closing || connection.client.in_transaction {
+            if !connection.link.closing.has_begun() || connection.client.in_transaction {
                 continue;
             }
-            let output_due = !connection.link.reorder.is_empty() || connection.stall == Stall::Pending;
-            let output_left = connection.link.pending_output() > 0 || output_due;
-            if connection.link.close_after_output && output_left {
+            let output_due = connection.link.output.awaits_replies() || connection.stall == Stall::Pending;
+            let output_left = connection.link.output.pending() > 0 || output_due;
+            if connection.link.closing.is_draining() && output_left {
                 continue;
             }
-            let fd = connection.link.fd;
-            if connection.link.leaving.is_some() {
-                if !connection.link.receiving && !output_left {
+            let fd = connection.link.socket.fd();
+            if connection.link.closing.hands_over() {
+                if !connection.link.input.is_receiving() && !output_left {
                     self.engine.end_connection(index, Some(self.ring.give_away(fd)));
                 }
                 continue;
             }
-            if let Some(tls) = connection.link.tls.as_mut().filter(|_| connection.link.sending == 0) {
+            if let Some(tls) = connection.link.tls.as_mut().filter(|_| !connection.link.output.is_sending()) {
                 self.ring.send_now(fd, &tls.session.farewell());
             }
             self.engine.end_connection(index, None);
@@ -732,7 +735,7 @@ impl<K: Kernel> Runtime<K> {
             self.serve_log(true);
         }
         self.flush_output();
-        let fds: Vec<RawFd> = self.engine.host.core.clients().map(|(_, connection)| connection.link.fd).collect();
+        let fds: Vec<RawFd> = self.engine.host.core.clients().map(|(_, connection)| connection.link.socket.fd()).collect();
         self.ring.submit_and_wait(Some(Duration::from_millis(1)))?;
         fds.into_iter().for_each(|fd| self.ring.close(fd));
         self.ring.submit();

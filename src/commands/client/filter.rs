@@ -246,7 +246,7 @@ impl<'a> Subject<'a> {
     /// The peer's address and the local address.
     fn addresses(self) -> (&'a str, &'a str) {
         match self {
-            Subject::Client(connection) => (&connection.link.peer, &connection.link.local),
+            Subject::Client(connection) => (connection.link.socket.peer(), connection.link.socket.local()),
             Subject::Peer(peer) => (&peer.peer, &peer.local),
         }
     }
@@ -292,7 +292,7 @@ impl<'a> Subject<'a> {
     /// When the connection was made and when it was last used, milliseconds since 1970.
     fn times_ms(self) -> (i64, i64) {
         match self {
-            Subject::Client(connection) => (connection.link.created_ms, connection.link.last_interaction_ms),
+            Subject::Client(connection) => (connection.link.socket.created_ms(), connection.link.last_interaction_ms()),
             // Other nodes are never silent for long.
             Subject::Peer(peer) => (peer.created_ms, i64::MAX),
         }

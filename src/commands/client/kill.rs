@@ -97,7 +97,9 @@ fn kill(c: &mut Call<'_>, _r: &mut Reply<'_>) -> Result<Action, Error> {
     let kills_caller = filter.spares_caller == Some(false) && filter.fits(Subject::Client(c.connection()), now);
     let job = move |core: &mut Core| {
         let fits = |connection: &Connection| {
-            connection.client.id() != caller && !connection.link.closing && filter.fits(Subject::Client(connection), now)
+            connection.client.id() != caller
+                && !connection.link.closing.has_begun()
+                && filter.fits(Subject::Client(connection), now)
         };
         let killed: Vec<ConnectionId> =
             core.clients().filter(|(_, connection)| fits(connection)).map(|(index, _)| index).collect();

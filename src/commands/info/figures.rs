@@ -88,7 +88,7 @@ impl ClientFigures {
         let mut figures = ClientFigures::default();
         for (_, connection) in core.clients() {
             figures.connected += 1;
-            figures.active += usize::from(core.now - connection.link.last_interaction_ms < ACTIVE_MS);
+            figures.active += usize::from(core.now - connection.link.last_interaction_ms() < ACTIVE_MS);
             // As in redis-server, clients whose command waits for the end of a pause count as blocked.
             figures.blocked += usize::from(matches!(connection.stall, Stall::Blocked | Stall::Paused));
             figures.with_timeout +=
@@ -97,8 +97,8 @@ impl ClientFigures {
             let watched = connection.client.transaction.as_ref().map_or(0, |transaction| transaction.watched.len());
             figures.watching += usize::from(watched > 0);
             figures.watched_keys += watched;
-            figures.input_max = figures.input_max.max(connection.link.query.capacity());
-            figures.output_max = figures.output_max.max(connection.link.pending_output());
+            figures.input_max = figures.input_max.max(connection.link.input.capacity());
+            figures.output_max = figures.output_max.max(connection.link.output.pending());
             figures.memory += connection.memory();
         }
         figures

@@ -280,9 +280,11 @@ pub(crate) fn note_write(core: &mut Core, index: ConnectionId, command: &'static
     let is_replica = core.is_replica();
     let connection = &mut core.connections[index];
     let is_client = !connection.client.special.has(Special::LOADER) && !is_replica;
-    connection.link.owes_writes |= is_client && runs_any(connection, command, Flags::WRITE);
+    if is_client && runs_any(connection, command, Flags::WRITE) {
+        connection.link.obligations.owe_write();
+    }
     if is_client && runs_writing_script(connection, command) {
-        connection.link.owes_scripts_since_ms.get_or_insert_with(|| core.node.steady_ms());
+        connection.link.obligations.owe_script(|| core.node.steady_ms());
     }
 }
 

@@ -161,7 +161,7 @@ impl Balancer {
 /// The connections that were used within the last `nanos`.
 fn busy_connections(core: &Core, nanos: u64) -> impl Iterator<Item = (ConnectionId, &Connection)> {
     let since = core.now - (nanos / 1_000_000) as i64;
-    core.connections.iter().filter(move |(_, connection)| connection.link.last_interaction_ms >= since)
+    core.connections.iter().filter(move |(_, connection)| connection.link.last_interaction_ms() >= since)
 }
 
 /// Those of them that can move now.
@@ -200,11 +200,15 @@ pub(crate) fn move_connections(core: &mut Core, mesh: &mut Mesh) {
         let is_asked = core.node.gatherings.load(Ordering::SeqCst) > 0;
         let link = &connection.link;
         // Do not wait for a send in flight: the client may not read again until it has sent all its requests.
-        if link.sending > 0 || !connection.may_move() || is_asked {
+        if link.output.is_sending() || !connection.may_move() || is_asked {
             cancel_move(core, index);
-        } else if link.receiving || link.flush_wanted || link.pending_output() > 0 || !link.reorder.is_empty() {
+        } else if link.input.is_receiving()
+            || link.output.is_flush_wanted()
+            || link.output.pending() > 0
+            || link.output.awaits_replies()
+        {
             core.io.push(Io::Move, index);
-        } else if link.held.is_some() {
+        } else if link.output.is_held() {
             // After a dropped reply, later output waits for a position of this core's log, which means nothing to another core.
             cancel_move(core, index);
         } else {
@@ -244,7 +248,7 @@ mod tests {
     fn after_move(prepare: impl FnOnce(&mut Core, ConnectionId)) -> Option<Stall> {
         let host = &mut crate::simulation::node::lone_engine().0.host;
         let mut connection = Connection::new(ClientId(1), i32::MAX, 1, String::new(), String::new(), false, 0);
-        connection.link.receiving = false;
+        connection.link.input.set_receiving(false);
         let index = host.core.add_connection(connection);
         prepare(&mut host.core, index);
         host.core.begin_move(index, ShardId::FIRST);
@@ -265,7 +269,12 @@ mod tests {
     /// On another core the position might never come, and the client would get no more replies.
     #[test]
     fn a_connection_that_waits_for_the_log_stays() {
-        assert_eq!(after_move(|core, index| core.connections[index].link.held = Some((9, 0))), Some(Stall::None));
+        let hold = |core: &mut Core, index| {
+            let output = &mut core.connections[index].link.output;
+            output.note_absent_reply();
+            assert!(output.hold_all(9));
+        };
+        assert_eq!(after_move(hold), Some(Stall::None));
     }
 
     /// Another core would take it for queued, and never send its output.

@@ -170,11 +170,11 @@ impl BlockedClients {
             // The permission may have been revoked since the command passed the gate.
             connection.client.guard_wait();
         }
-        if connection.link.closing {
+        if connection.link.closing.has_begun() {
             host.core.close(index, false);
-        } else if connection.link.input_ended {
+        } else if connection.link.input.has_ended() {
             self.abandon_wait(host, index);
-        } else if !connection.link.receiving {
+        } else if !connection.link.input.is_receiving() {
             host.core.io.push(Io::Receive, index);
         }
         if let Some(waiter) = ready_early {
@@ -191,9 +191,7 @@ impl BlockedClients {
         if may_end == Some(false) {
             return;
         }
-        connection.link.query.clear();
-        connection.link.query_at = 0;
-        connection.link.long_end = 0;
+        connection.link.input.discard();
         if may_end == Some(true) {
             self.unblock(host, index, Some(b""));
         }
@@ -226,7 +224,7 @@ impl BlockedClients {
         match connection.stall {
             // Served within the batch in which it blocked: the notice that it blocked is still in flight, and will be ignored.
             Stall::AwaitingBlock(place) if connection.client.blocked.is_none() => {
-                connection.link.fill(place, reply);
+                connection.link.output.fill(place, reply);
                 connection.stall = Stall::None;
                 self.forget(client);
                 host.core.stalled.resume(index);
@@ -249,7 +247,7 @@ impl BlockedClients {
         if let Some(reply) = reply {
             match blocked.place {
                 Some(place) => {
-                    connection.link.fill(place, reply);
+                    connection.link.output.fill(place, reply);
                     host.core.want_flush(index);
                 }
                 None => host.core.append_reply(index, reply),

@@ -5,7 +5,6 @@ use crate::core::client::Special;
 use crate::core::client_budget;
 use crate::core::connection::Stall;
 use crate::core::io_queue::Io;
-use crate::core::link::LONG_ARGUMENT;
 use crate::core::shared::PerCore;
 use crate::core::stalled::WaitsFor;
 use crate::exchange::ConnectionId;
@@ -60,7 +59,7 @@ pub(crate) fn evict_clients(core: &mut Core) {
     for (index, connection) in core.connections.iter().filter(|(_, client)| !client.client.special.has(Special::LOADER)) {
         let size = connection.memory() as u64;
         bytes += size;
-        if !connection.client.no_evict && !connection.link.closing {
+        if !connection.client.no_evict && !connection.link.closing.has_begun() {
             evictable.push((size, index));
         }
     }
@@ -98,8 +97,8 @@ fn check_idle(core: &mut Core, index: ConnectionId) {
     let waits = connection.client.blocked.is_some() || matches!(connection.stall, Stall::Paused | Stall::AwaitingBlock(_));
     let exempt =
         waits || connection.client.is_subscribed() || connection.client.special.0 & (Special::MONITOR | Special::LOADER) != 0;
-    let is_silent = timeout_ms > 0 && core.now - connection.link.last_interaction_ms > timeout_ms;
-    if connection.link.is_handshaking() && core.now - connection.link.created_ms > HANDSHAKE_MS_MAX {
+    let is_silent = timeout_ms > 0 && core.now - connection.link.last_interaction_ms() > timeout_ms;
+    if connection.link.is_handshaking() && core.now - connection.link.socket.created_ms() > HANDSHAKE_MS_MAX {
         log::verbose("Closing a client that does not finish its TLS handshake");
         core.close(index, false);
     } else if is_silent && !exempt && !core.stalled.is_throttled(index) {
@@ -111,16 +110,16 @@ fn check_idle(core: &mut Core, index: ConnectionId) {
 /// Prepares a connection for the `missing` bytes of an argument, or lets it wait until there is memory for them.
 pub(crate) fn expect_argument(core: &mut Core, index: ConnectionId, missing: usize) {
     let connection = &core.connections[index];
-    let begins_long = missing >= LONG_ARGUMENT && connection.link.long_end == 0 && connection.stall == Stall::None;
+    let begins_long = connection.link.input.begins_long(missing) && connection.stall == Stall::None;
     let waits = begins_long && client_budget::lacks_input_buffer(core, connection);
     let link = &mut core.connections[index].link;
-    link.awaits_buffer = waits;
+
     if waits {
-        link.sends_long = true;
+        link.input.await_buffer();
         core.stall(index, WaitsFor::Retry);
         core.io.push(Io::CancelReceive, index);
     } else {
-        link.expect_argument(missing);
+        link.input.expect_argument(missing);
     }
 }
 
@@ -130,7 +129,7 @@ pub(crate) fn limit_input(core: &mut Core, index: ConnectionId) {
     if connection.stall == Stall::None {
         return;
     }
-    let pending = connection.link.pending_input();
+    let pending = connection.link.input.pending();
     if pending as u64 > core.config.client_query_buffer_limit {
         let shown = core.describe_client(index);
         crate::observe::log::warning(&format!(
@@ -139,9 +138,7 @@ pub(crate) fn limit_input(core: &mut Core, index: ConnectionId) {
         ));
         core.counters.query_buffer_limit_disconnections += 1;
         core.close(index, false);
-    } else if connection.wants_input()
-        && client_budget::holds_too_much(connection, pending.saturating_sub(connection.link.long_end))
-    {
+    } else if connection.wants_input() && client_budget::holds_too_much(connection, connection.link.input.pending_beyond_long()) {
         client_budget::evict(core, index);
     } else if !connection.wants_input() {
         core.io.push(Io::CancelReceive, index);

@@ -11,7 +11,7 @@ use crate::core::client::Special;
 use crate::core::client_line;
 use crate::core::connection::{Connection, Stall};
 use crate::core::io_queue::Io;
-use crate::core::link::Tls;
+use crate::core::link::{Placement, Tls};
 use crate::dispatch::host::Host;
 use crate::dispatch::mesh::Mesh;
 use crate::dispatch::mesh::message::{Adopted, MeshRequest};
@@ -39,9 +39,10 @@ pub(crate) fn adopt(core: &mut Core, adopted: Adopted) {
     let _account = Account::Other.enter();
     let Adopted { id, fd, peer, local, is_unix, is_direct, tls, is_surplus } = adopted;
     let mut connection = Connection::new(id, fd, core.new_generation(), peer, local, is_unix, core.now);
-    connection.link.is_direct = is_direct;
+    connection.link.placement = Placement::new(is_direct);
     connection.client.log_out(core.users());
-    let is_denied = core.config.protected_mode && core.users().default_user().needs_no_password && !connection.link.is_local();
+    let is_denied =
+        core.config.protected_mode && core.users().default_user().needs_no_password && !connection.link.socket.is_local();
     let refusal = is_surplus.then_some(TOO_MANY_CLIENTS).or(is_denied.then_some(DENIED));
     let has_tls = tls.is_some();
     connection.client.session.reach.has_tls = has_tls;
@@ -95,18 +96,18 @@ pub(crate) fn finish_handshake(core: &mut Core, index: ConnectionId) {
 /// Hands a connection over to the peers executor, if it has requested that. Called when the connection has nothing in flight.
 pub(crate) fn hand_to_peers(host: &mut Host, blocked: &mut BlockedClients, index: ConnectionId, socket: OwnedFd) {
     let connection = &mut host.core.connections[index];
-    if let Some(request) = connection.link.leaving.take() {
+    if let Some(request) = connection.link.closing.take_handover() {
         let about = std::mem::take(connection.about_mut());
         let client = PeerConnection {
             id: connection.client.id().0,
-            peer: connection.link.peer.to_string(),
-            local: connection.link.local.to_string(),
+            peer: connection.link.socket.peer().to_string(),
+            local: connection.link.socket.local().to_string(),
             name: connection.client.name.as_deref().unwrap_or_default().to_vec(),
             user: connection.client.user.clone(),
             is_primary: false,
-            created_ms: connection.link.created_ms,
+            created_ms: connection.link.socket.created_ms(),
         };
-        let input = connection.link.query.split_off(connection.link.query_at);
+        let input = connection.link.input.take_pending();
         let tls = connection.link.tls.take().map(|tls| tls.session);
         connection_ended(host, blocked, index);
         host.core.seal_and_feed();

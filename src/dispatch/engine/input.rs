@@ -44,31 +44,27 @@ impl Engine {
         self.host.core.move_if_bound(index);
         self.hold_back(index);
         let connection = &mut self.host.core.connections[index];
-        connection.link.last_interaction_ms = self.host.core.now;
+        connection.link.note_interaction(self.host.core.now);
         self.balancer.note_input(index, self.host.core.last_stamp);
-        connection.link.total_net_in += bytes.len() as u64;
+        connection.link.input.count_received(bytes.len());
         self.host.core.counters.net_input_bytes += bytes.len() as u64;
         self.host.core.counters.reads_processed += 1;
-        if connection.link.closing {
+        if connection.link.closing.has_begun() {
             return;
         }
-        if connection.link.out.capacity() == 0 {
-            connection.link.out = self.host.core.spare_output.take();
+        if connection.link.output.capacity() == 0 {
+            connection.link.output.set_buffer(self.host.core.spare_output.take());
         }
-        if connection.link.pending_input() == 0 && connection.stall == Stall::None {
-            connection.link.in_hand = bytes.len();
-            connection.link.sends_long = false;
+        if connection.link.input.pending() == 0 && connection.stall == Stall::None {
+            connection.link.input.begin_read(bytes.len());
             let used = self.consume(index, bytes, None);
             let Some(connection) = self.host.core.connections.get_mut(index) else { return };
-            connection.link.in_hand = 0;
+            connection.link.input.end_read(&bytes[used..]);
             if used < bytes.len() {
-                connection.link.query.clear();
-                connection.link.query_at = 0;
-                connection.link.query.extend_from_slice(&bytes[used..]);
                 limits::expect_argument(&mut self.host.core, index, std::mem::take(&mut self.pipeline.missing));
             }
         } else {
-            connection.link.query.extend_from_slice(bytes);
+            connection.link.input.append(bytes);
             self.input_has_grown(index);
         }
     }
@@ -86,7 +82,7 @@ impl Engine {
     /// Handles `len` bytes that were received straight into a connection's input buffer.
     pub(crate) fn receive_in_place(&mut self, index: ConnectionId, len: usize) {
         let core = &mut self.host.core;
-        core.connections[index].link.total_net_in += len as u64;
+        core.connections[index].link.input.count_received(len);
         core.counters.net_input_bytes += len as u64;
         self.input_has_grown(index);
     }
@@ -107,37 +103,26 @@ impl Engine {
         }
         self.host.core.tell_held(index);
         let connection = &mut self.host.core.connections[index];
-        if connection.link.closing || connection.link.pending_input() == 0 {
-            if connection.link.closing {
+        if connection.link.closing.has_begun() || connection.link.input.pending() == 0 {
+            if connection.link.closing.has_begun() {
                 self.host.core.io.push(Io::Close, index);
-            } else if connection.link.input_ended {
+            } else if connection.link.input.has_ended() {
                 self.host.core.close(index, true);
             }
             return;
         }
-        let mut query = std::mem::take(&mut connection.link.query);
-        let start = std::mem::take(&mut connection.link.query_at);
-        let used = match connection.link.long_end {
-            end if end > 0 && query.len() >= end => self.consume_long(index, &mut query),
-            _ => start + self.consume(index, &query[start..], None),
-        };
+        let is_long = connection.link.input.finish_long();
+        let (mut query, start) = connection.link.input.take();
+        let used =
+            if is_long { self.consume_long(index, &mut query) } else { start + self.consume(index, &query[start..], None) };
         let Some(connection) = self.host.core.connections.get_mut(index) else { return };
-        if !connection.link.receiving {
+        if !connection.link.input.is_receiving() {
             self.host.core.io.push(Io::Receive, index);
         }
         let has_run_all = connection.stall == Stall::None && !self.pipeline.was_interrupted;
-        let is_over = connection.link.input_ended && has_run_all && !connection.link.closing;
+        let is_over = connection.link.input.has_ended() && has_run_all && !connection.link.closing.has_begun();
         // Nothing can have been added meanwhile: input comes through `receive` only.
-        let link = &mut connection.link;
-        link.query = query;
-        link.query_at = used;
-        if used == link.query.len() {
-            link.query = Vec::new();
-            link.query_at = 0;
-        } else if used > link.query.len() / 2 {
-            link.query.drain(..used);
-            link.query_at = 0;
-        }
+        connection.link.input.put_back(query, used);
         limits::expect_argument(&mut self.host.core, index, std::mem::take(&mut self.pipeline.missing));
         if is_over {
             self.host.core.close(index, true);
@@ -147,7 +132,6 @@ impl Engine {
     /// Runs the commands in a buffer that was made for a long argument, and that they may keep. Returns how much of `query` is
     /// consumed.
     fn consume_long(&mut self, index: ConnectionId, query: &mut Vec<u8>) -> usize {
-        self.host.core.connections[index].link.long_end = 0;
         let buffer = kvshard::value::shareable(std::mem::take(query));
         let used = self.consume(index, &buffer, Some(&buffer));
         // An incomplete request may be long, and must not be copied again and again.
@@ -158,7 +142,7 @@ impl Engine {
     /// Handles end of input. Commands received before it are still run and answered, unless the client is blocked or paused.
     pub(crate) fn end_input(&mut self, index: ConnectionId) {
         let connection = &mut self.host.core.connections[index];
-        connection.link.input_ended = true;
+        connection.link.input.end();
         match connection.stall {
             Stall::Blocked | Stall::Paused => self.blocked.abandon_wait(&mut self.host, index),
             // There may be more to run when the stall ends, or in this very turn.
@@ -206,10 +190,10 @@ impl Engine {
                 if done {
                     used = parsed.end;
                 }
-                if connection.link.new_output() > TURN_OUTPUT_MAX || self.host.core.last_stamp > turn_ends {
+                if connection.link.output.new_bytes() > TURN_OUTPUT_MAX || self.host.core.last_stamp > turn_ends {
                     self.end_client_turn(index);
                 }
-                if self.host.core.connections[index].link.closing {
+                if self.host.core.connections[index].link.closing.has_begun() {
                     self.pipeline = pipeline;
                     return input.len();
                 }
@@ -220,7 +204,7 @@ impl Engine {
             }
             pipeline.scripts_ahead = if pipeline.was_interrupted { 0 } else { (pipeline.scripts_ahead + 1).min(PIPELINE_MAX) };
             if pipeline.was_interrupted {
-                self.host.core.connections[index].link.parser.reset();
+                self.host.core.connections[index].link.input.parser.reset();
                 if used < input.len()
                     && matches!(self.host.core.connections[index].stall, Stall::Pending | Stall::AwaitingBlock(_))
                 {
@@ -252,7 +236,10 @@ impl Engine {
         let core = &mut self.host.core;
         client_budget::limit_output(core, index);
         let connection = &core.connections[index];
-        if connection.stall == Stall::None && !connection.link.closing && !connection.client.special.has(Special::LOADER) {
+        if connection.stall == Stall::None
+            && !connection.link.closing.has_begun()
+            && !connection.client.special.has(Special::LOADER)
+        {
             core.stall(index, WaitsFor::NextTurn);
         }
     }
@@ -345,8 +332,9 @@ impl Engine {
         }
         if command.flags().any(keys::MAY_WRITE | Flags::RUNS_QUEUE) {
             let connection = &mut self.host.core.connections[index];
-            connection.link.may_have_written |=
-                !self.host.core.conditions.read_only && gate::runs_any(connection, command, keys::MAY_WRITE);
+            if !self.host.core.conditions.read_only && gate::runs_any(connection, command, keys::MAY_WRITE) {
+                connection.link.obligations.note_writer();
+            }
         }
         let started = self.start(index, command, args, key, uses);
         // Monitors see EXEC after the commands that it runs.
@@ -519,7 +507,7 @@ impl Engine {
         crate::observe::log::verbose(&format!(
             "Protocol error ({text}) from client: id={} addr={}",
             connection.client.id().0,
-            connection.link.peer
+            connection.link.socket.peer()
         ));
         if text.is_empty() {
             core.counters.query_buffer_limit_disconnections += 1;

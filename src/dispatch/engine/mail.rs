@@ -276,12 +276,12 @@ impl Engine {
     fn apply_stretch(&mut self) -> bool {
         let (has_advanced, next) = self.applier.advance(&mut self.host);
         if let Some((index, Stretch { bytes, divided })) = next {
-            match divided.filter(|divided| self.router().admits_divided(index, divided)) {
+            self.host.core.connections[index].forget_answered();
+            match divided.filter(|divided| self.router(index).admits_divided(divided)) {
                 Some(divided) => self.groups.post_divided(&mut self.host, &mut self.txns, index, divided),
                 None => {
                     let link = &mut self.host.core.connections[index].link;
-                    link.query = bytes.into();
-                    link.query_at = 0;
+                    link.input.replace(bytes.into());
                     self.continue_input(index);
                 }
             }

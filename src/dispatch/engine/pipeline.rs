@@ -107,7 +107,7 @@ impl Pipeline {
         };
         let mut at = from;
         while at < input.len() && self.commands.len() < most {
-            match connection.link.parser.parse(&input[at..], &limits, &mut self.parse_args) {
+            match connection.link.input.parser.parse(&input[at..], &limits, &mut self.parse_args) {
                 Parsed::Incomplete { need } => return (at, Rest::Partial(need)),
                 Parsed::Empty { consumed } => at += consumed,
                 Parsed::Fatal(error) => return (at, Rest::Error(error)),
@@ -189,7 +189,7 @@ impl Pipeline {
         let mut count = 0;
         for (index, bytes) in reads.take(READS_MAX) {
             // With pending input the read may begin in the middle of a command, and with TLS it is still encrypted.
-            let connection = core.connections.get(index).filter(|c| c.link.pending_input() == 0 && c.link.tls.is_none());
+            let connection = core.connections.get(index).filter(|c| c.link.input.pending() == 0 && c.link.tls.is_none());
             let Some(connection) = connection else { continue };
             let Parsed::Command { .. } = Parser::new().parse(bytes, &limits, &mut self.parse_args) else { continue };
             let args = Args::new(self.parse_args.bytes(bytes), self.parse_args.ranges());

@@ -11,6 +11,7 @@ use crate::core::scripts::ScriptCall;
 use crate::core::session::Session;
 use crate::core::stalled::WaitsFor;
 use crate::dispatch::clients::balance;
+use crate::dispatch::host::Host;
 use crate::dispatch::host::execute::{Counted, Execution};
 use crate::dispatch::keys::{self, KeyHint, Target};
 use crate::dispatch::mesh::batch::Item;
@@ -18,7 +19,7 @@ use crate::dispatch::mesh::pending::Caller;
 use crate::dispatch::mesh::slice::TURN_NANOS_MAX;
 use crate::dispatch::node::gather::Query;
 use crate::dispatch::queue::Work;
-use crate::dispatch::route::{self, Route, Router};
+use crate::dispatch::route::{Route, Router};
 use crate::dispatch::script::OnShard;
 use crate::dispatch::txn::task::Body;
 use crate::dispatch::{Engine, node, publish};
@@ -41,14 +42,18 @@ impl Engine {
         key: Option<KeyHint>,
         uses: &mut Vec<KeyUse>,
     ) -> bool {
-        if self.host.core.connections[index].link.awaits_search() && !keys::is_search(command) && !keys::is_harmless(command) {
+        if self.host.core.connections[index].link.output.awaits_search()
+            && !keys::is_search(command)
+            && !keys::is_harmless(command)
+        {
             self.host.core.stall(index, WaitsFor::Replies);
             return false;
         }
+        self.host.core.connections[index].forget_answered();
         if command.is_script() {
             return self.start_script(index, command, args, key, uses);
         }
-        let route = self.router().route(index, command, args, key, uses);
+        let route = self.router(index).route(command, args, key, uses);
         let connection = &mut self.host.core.connections[index];
         if let Route::Wait(what) = route {
             self.host.core.stall(index, what);
@@ -76,8 +81,9 @@ impl Engine {
     }
 
     #[inline]
-    pub(super) fn router(&mut self) -> Router<'_> {
-        Router { host: &mut self.host, groups: &self.groups }
+    pub(super) fn router(&self, index: ConnectionId) -> Router<'_> {
+        let Host { core, queue, mesh, .. } = &self.host;
+        Router { core, connection: &core.connections[index], queue, mesh, groups: &self.groups }
     }
 
     /// Whether a command for this core's shard waits in its queue until the rest of the client's input is routed. In a pipeline of
@@ -91,9 +97,9 @@ impl Engine {
             && expected.of(self.delayed) < TURN_NANOS_MAX
             && !keys::is_about_all(command, args)
             && !command.flags().has(Flags::BLOCKING)
-            && !connection.link.reorder.is_empty()
+            && connection.link.output.awaits_replies()
             && !connection.client.session.is_loader
-            && !route::keeps_order(&self.host.core, &connection.client, true)
+            && !self.router(index).orders_writes()
     }
 
     /// Runs the commands that were [put off](Engine::is_delayed), after the other cores have got theirs.
@@ -116,7 +122,7 @@ impl Engine {
         uses: &mut Vec<KeyUse>,
     ) -> bool {
         let call = self.scripts.look_up(&mut self.host.core, command, args);
-        let route = call.as_ref().map_or(Route::Local, |call| self.router().route_script(index, (command, args), call, uses));
+        let route = call.as_ref().map_or(Route::Local, |call| self.router(index).route_script(command, args, call, uses));
         let connection = &mut self.host.core.connections[index];
         if let Route::Wait(what) = route {
             self.host.core.stall(index, what);
@@ -194,9 +200,8 @@ impl Engine {
     ) {
         match route {
             Route::Remote(shard) => {
+                let is_confined = script.is_some_and(|script| self.router(index).keeps_its_place(&script));
                 let core = &mut self.host.core;
-                let is_confined =
-                    script.is_some_and(|script| route::keeps_its_place(core, &core.connections[index].client, &script));
                 // Other cores cannot steal a script, so each one wakes a core that has time to sleep.
                 if command.is_script() && core.hasher.shards() > 1 && (!is_confined || balance::has_time(core, shard)) {
                     core.note_entangled(index);
@@ -239,17 +244,14 @@ impl Engine {
         let reply_max = match session.output_max(&core.config.client_output_buffer_limit) {
             _ if silent => 0,
             usize::MAX => usize::MAX,
-            most => most.saturating_sub(connection.link.pending_output()),
+            most => most.saturating_sub(connection.link.output.pending()),
         };
-        let is_unheld = connection.link.held.is_none() && !may_be_held;
-        let direct = connection.link.reorder.is_empty() && !silent;
-        let out = match (silent, direct) {
-            (true, _) => {
-                self.reply.clear();
-                &mut self.reply
-            }
-            (_, true) => &mut connection.link.out,
-            (_, false) => connection.link.reorder.held(),
+        let is_unheld = !connection.link.output.is_held() && !may_be_held;
+        let out = if silent {
+            self.reply.clear();
+            &mut self.reply
+        } else {
+            connection.link.output.next_reply()
         };
         let start = out.len();
         let run = Execution { command, args, session, may_block: !session.is_loader, key, reply_max, counted: Counted::Call };
@@ -257,10 +259,8 @@ impl Engine {
         let outcome = run.run_sharing(core.id, shard, core.now, &mut core.counters, out, !silent && is_unheld);
         let string = if outcome.is_shared { shard.shared_reply.take() } else { None };
         if outcome.wait.is_none() {
-            if direct {
-                string.into_iter().for_each(|string| connection.link.push_shared(string));
-            } else if !silent {
-                connection.link.hold_reply(start, string);
+            if !silent {
+                connection.link.output.end_reply(start, string);
             }
             if !silent || connection.reply_dropped() {
                 core.want_flush(index);
@@ -301,7 +301,7 @@ impl Engine {
         // The client's later commands must not overtake one that may lose its place in the order, or that a save delays.
         let may_restart = command.is_script() && !is_confined;
         if is_confined {
-            core.connections[index].link.sent_script = Some(origin.place);
+            core.connections[index].link.output.note_script(origin.place);
         }
         if may_block || may_restart || keys::is_about_all(command, args) || (is_own && core.is_cutting()) {
             core.connections[index].stall = Stall::AwaitingBlock(origin.place);
@@ -395,9 +395,7 @@ impl Engine {
             Action::Unwatch => self.unwatch(index),
             Action::Close => self.host.core.close(index, true),
             Action::Leave(request) => {
-                let connection = &mut self.host.core.connections[index];
-                connection.link.closing = true;
-                connection.link.leaving = Some(request);
+                self.host.core.connections[index].link.closing.hand_over(request);
                 self.host.core.io.push(Io::CancelReceive, index);
                 self.host.core.io.push(Io::Close, index);
             }

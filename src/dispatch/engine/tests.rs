@@ -253,7 +253,7 @@ fn a_script_that_is_under_way_when_its_slot_closes_waits() {
     );
     let is_answered = |engine: &mut Engine| {
         engine.finish_work();
-        engine.host.core.connections[index].link.reorder.is_empty()
+        !engine.host.core.connections[index].link.output.awaits_replies()
     };
     assert!(!is_answered(&mut engine));
     engine.host.core.set_slots(cluster.new_map());
@@ -271,7 +271,7 @@ fn a_command_from_another_core_is_not_refused_for_a_load_that_has_ended() {
         core: engine.host.core.id,
         index: crate::exchange::ConnectionId(0),
         generation: 1,
-        place: connection.link.reorder.await_reply(),
+        place: connection.link.output.reorder.await_reply(),
     };
     let session = connection.client.session;
     let item = Item { origin, session, command, may_block: false, may_restart: false, is_barrier: false, key: None };
@@ -294,10 +294,10 @@ fn a_write_is_not_refused_for_a_failed_save_that_has_been_made_up_for() {
     node.persistence.rdb_failed.store(true, Ordering::Relaxed);
     engine.host.core.refresh_conditions();
     engine.receive(index, b"SET key value\r\n");
-    assert!(std::mem::take(&mut engine.host.core.connections[index].link.out).starts_with(b"-MISCONF"));
+    assert!(engine.host.core.connections[index].link.output.take_buffer().starts_with(b"-MISCONF"));
     node.persistence.rdb_failed.store(false, Ordering::Relaxed);
     engine.receive(index, b"SET key value\r\n");
-    assert_eq!(engine.host.core.connections[index].link.out, b"+OK\r\n");
+    assert_eq!(engine.host.core.connections[index].link.output.buffered(), b"+OK\r\n");
 }
 
 /// The bytes are unchecked: the client may be unauthenticated, or gone.
@@ -322,7 +322,12 @@ fn no_input_has_an_effect() {
         });
     }
     let link = &engine.host.core.connections[index].link;
-    assert!(link.out.is_empty() && link.pending_input() == 0 && link.parser.heap_bytes() == 0 && !link.closing);
+    assert!(
+        link.output.buffered().is_empty()
+            && link.input.pending() == 0
+            && link.input.parser.heap_bytes() == 0
+            && !link.closing.has_begun()
+    );
     assert!(engine.host.core.shard.as_ref().is_some_and(|shard| shard.dbs()[0].is_empty()));
 }
 
@@ -352,7 +357,7 @@ fn what_a_transaction_does_is_one_group() {
     for line in ["MULTI", "SET a 1", "SET b 1", "EXEC"] {
         write_command(&mut query, ArgsBuf::from_line(line).args().iter());
     }
-    engine.host.core.connections[client].link.query = query;
+    engine.host.core.connections[client].link.input.replace(query);
     engine.continue_input(client);
     let mut stream = Rope::default();
     let effects = &engine.host.core.shard.as_ref().expect("nothing is away").effects;
@@ -373,9 +378,9 @@ fn a_failed_select_fails_the_load_only_if_it_is_in_the_file() {
     let select = b"*2\r\n$6\r\nSELECT\r\n$2\r\n99\r\n";
 
     let (stream, _) = engine.host.core.add_internal_client(ClientId::PRIMARY);
-    engine.host.core.connections[stream].link.query = select.to_vec();
+    engine.host.core.connections[stream].link.input.replace(select.to_vec());
     engine.continue_input(stream);
-    assert_eq!(engine.host.core.connections[stream].link.pending_input(), 0);
+    assert_eq!(engine.host.core.connections[stream].link.input.pending(), 0);
     assert!(reported.is_empty());
 
     engine.loader.push(Load::Commands(select.to_vec()));
@@ -427,12 +432,12 @@ fn a_kill_that_comes_just_after_its_script_has_ended_is_dropped() {
 fn a_client_that_is_served_before_its_wait_is_known_leaves_the_queue() {
     let (mut engine, _to_peers) = lone_engine();
     let mut connection = connection();
-    connection.stall = Stall::AwaitingBlock(connection.link.reorder.await_reply());
+    connection.stall = Stall::AwaitingBlock(connection.link.output.reorder.await_reply());
     let index = engine.host.core.add_connection(connection);
     engine.host.core.shard.as_mut().expect("nothing is away").waiters.add(blpop(9, 0).0, [&b"key"[..]].into_iter());
     engine.handle_answer(ShardId::FIRST, Answer::Ready { waiter: blpop(9, 0).0 });
     engine.blocked.served(&mut engine.host, ClientId(9), b"reply", None);
-    assert_eq!(engine.host.core.connections[index].link.out, b"reply");
+    assert_eq!(engine.host.core.connections[index].link.output.buffered(), b"reply");
     assert!(engine.blocked.is_at_rest());
     assert!(engine.host.core.shard.expect("nothing is away").waiters.is_empty());
 }
@@ -458,7 +463,7 @@ fn a_blocked_client_is_served_only_after_a_load() {
             engine.host.core.refresh_conditions();
             engine.host.serve_left();
             engine.finish_work();
-            !engine.host.core.connections[index].link.out.is_empty()
+            !engine.host.core.connections[index].link.output.buffered().is_empty()
         };
         assert!(!is_served(&mut engine), "remote: {is_remote}");
         node.persistence.open();
@@ -476,10 +481,10 @@ fn a_pause_waits_for_running_commands_when_a_load_begins() {
         engine.host.core.node.persistence.close_for_another(phase);
         engine.receive(index, b"CLIENT PAUSE 100000 WRITE\r\n");
         engine.finish_work();
-        assert!(engine.host.core.connections[index].link.out.is_empty(), "{phase:?}");
+        assert!(engine.host.core.connections[index].link.output.buffered().is_empty(), "{phase:?}");
         engine.host.release(Release::new(ticket, Returned::Nothing));
         engine.finish_work();
-        assert!(!engine.host.core.connections[index].link.out.is_empty(), "{phase:?}");
+        assert!(!engine.host.core.connections[index].link.output.buffered().is_empty(), "{phase:?}");
     }
 }
 

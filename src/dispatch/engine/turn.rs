@@ -83,8 +83,8 @@ impl Engine {
         let Host { core, mesh, .. } = &mut self.host;
         core.stalled.end(&mut core.connections, |connection, what| match what {
             _ if !is_meant(what) => false,
-            WaitsFor::Retry | WaitsFor::Credit => !mesh.is_full() && !connection.link.awaits_enough(),
-            WaitsFor::Replies => connection.link.reorder.is_empty(),
+            WaitsFor::Retry | WaitsFor::Credit => !mesh.is_full() && !connection.link.output.awaits_enough(),
+            WaitsFor::Replies => !connection.link.output.awaits_replies(),
             WaitsFor::NextTurn => true,
             WaitsFor::DrainEnd => !core.conditions.is_draining,
             WaitsFor::Reading => !client_budget::may_await_reading(connection),

@@ -174,7 +174,7 @@ impl Host {
             // A shared part would take the replies before it past the hold.
             if may_be_held
                 && alive
-                && self.core.connections[index].link.reorder.has_shared()
+                && self.core.connections[index].link.output.reorder.has_shared()
                 && let Some(position) = self.core.hold_position()
             {
                 self.log.hold_next_output(&mut self.core, index, position);
@@ -182,17 +182,17 @@ impl Host {
             let Some(connection) = self.core.connections.get_mut(index).filter(|_| alive) else { continue };
             let most = || connection.client.session.output_max(&self.core.config.client_output_buffer_limit);
             let overflowed =
-                overflowed || ((reply.len() > LONG_REPLY || !shared.is_empty()) && connection.link.pending_output() > most());
+                overflowed || ((reply.len() > LONG_REPLY || !shared.is_empty()) && connection.link.output.pending() > most());
             let is_shown = match shared.is_empty() {
-                _ if overflowed => connection.link.take_reply(place, &[]),
-                true => connection.link.take_reply(place, reply),
-                false => connection.link.take_shared(place, reply, shared, may_be_held),
+                _ if overflowed => connection.link.output.take_reply(place, &[]),
+                true => connection.link.output.take_reply(place, reply),
+                false => connection.link.output.take_shared(place, reply, shared, may_be_held),
             };
             if connection.stall == Stall::AwaitingBlock(place) {
                 connection.stall = Stall::None;
                 self.core.stalled.resume(index);
             }
-            if connection.link.copied_output() > LONG_REPLY {
+            if connection.link.output.copied_bytes() > LONG_REPLY {
                 client_budget::limit_late_output(&mut self.core, index, replies.bytes.len());
             }
             self.core.want_flush(index);

@@ -1,6 +1,6 @@
 //! What a core holds back until its log is durable up to some position: the output of connections, and answers to other cores.
 //!
-//! Only a prefix of a connection's output waits for a log position ([`Link::held`](crate::core::link::Link::held)). Output
+//! Only a prefix of a connection's output waits for a log position ([`Output::release`](crate::core::link::Output::release)). Output
 //! appended later gets its own position when the prefix is released. So one (position, length) pair per connection is enough, and
 //! output is sent in order.
 //!
@@ -38,10 +38,7 @@ impl Holding {
 
     /// Holds all of a connection's output, which could not be sent yet anyway, and any output that follows a dropped reply.
     pub(crate) fn hold_output(&mut self, position: u64, index: ConnectionId, connection: &mut Connection) {
-        let link = &mut connection.link;
-        let has_output = !link.out.is_empty() || link.has_replies_beside_output();
-        if has_output && link.held.is_none_or(|(held, _)| held < position) {
-            link.held = Some((position, 0));
+        if connection.link.output.hold_all(position) {
             self.hold(position, Held::Connection { index, generation: connection.generation });
         }
     }
@@ -55,37 +52,17 @@ impl Holding {
         index: ConnectionId,
         connection: &mut Connection,
     ) -> usize {
-        let link = &mut connection.link;
-        let free = match link.held {
-            Some((held, _)) if held > durable => return 0,
-            Some((_, len)) => len,
-            None => 0,
-        };
-        let len = link.out.len();
-        let has_new_replies = len > free || link.has_replies_beside_output();
-        link.has_absent_reply = false;
-        match position {
-            Some(position) if has_new_replies => {
-                link.held = Some((position, len - free));
-                self.hold(position, Held::Connection { index, generation: connection.generation });
-                free
-            }
-            _ => {
-                link.held = None;
-                len
-            }
+        let Some(sendable) = connection.link.output.release(durable, position) else { return 0 };
+        if let Some(position) = position.filter(|_| connection.link.output.is_held()) {
+            self.hold(position, Held::Connection { index, generation: connection.generation });
         }
+        sendable
     }
 
     /// Pops the next item whose position is at most `durable`.
     pub(crate) fn next_durable(&mut self, durable: u64) -> Option<Held> {
         self.queue.front().filter(|(position, _)| *position <= durable)?;
         self.queue.pop_front().map(|(_, held)| held)
-    }
-
-    /// Ends a connection's hold if it covers no bytes and the log is durable up to its position. Other holds end when their bytes are sent.
-    pub(crate) fn end_empty_hold(durable: u64, connection: &mut Connection) {
-        connection.link.held.take_if(|&mut (position, len)| position <= durable && len == 0);
     }
 
     /// Removes and returns what must not wait for a failing disk: all answers, and the connections for which `only_reads` holds.
@@ -150,27 +127,27 @@ mod tests {
                 durable = newest.min(durable.saturating_add(synced.unwrap_or(0)));
                 while let Some(held) = holding.next_durable(durable) {
                     is_due |= matches!(held, Held::Connection { index: ID, generation: 7 });
-                    Holding::end_empty_hold(durable, &mut connection);
+                    connection.link.output.end_empty_hold(durable);
                 }
                 newest += u64::from(changes);
                 let position = (newest > durable.max(refused_at)).then_some(newest);
                 if replies && drops {
-                    connection.link.has_absent_reply = true;
+                    connection.link.output.note_absent_reply();
                 } else if replies {
-                    connection.link.out.push(b'.');
+                    connection.link.output.write(|buffer| buffer.push(b'.'));
                     awaited.push_back(position.unwrap_or(0));
                 }
                 is_due |= replies;
-                if is_sending || connection.link.out.is_empty() {
+                if is_sending || connection.link.output.buffered().is_empty() {
                     position.into_iter().for_each(|position| holding.hold_output(position, ID, &mut connection));
-                    connection.link.has_absent_reply = false;
+                    connection.link.output.forget_absent_reply();
                 } else if std::mem::take(&mut is_due) {
                     let sendable = holding.sendable(position, durable, ID, &mut connection);
-                    connection.link.out.drain(..sendable);
+                    connection.link.output.mark_unsent(); connection.link.output.take_front(sendable);
                     prop_assert!(awaited.drain(..sendable).all(|position| position <= durable));
                 }
             }
-            prop_assert!(connection.link.out.is_empty() && connection.link.held.is_none() && holding.is_at_rest());
+            prop_assert!(connection.link.output.buffered().is_empty() && !connection.link.output.is_held() && holding.is_at_rest());
         }
     }
 
@@ -178,11 +155,11 @@ mod tests {
     fn a_reply_behind_another_core_s_waits_for_the_log() {
         let mut connection = Connection::new(ClientId(1), -1, 7, String::new(), String::new(), false, 0);
         let mut holding = Holding::default();
-        let place = connection.link.reorder.await_reply();
-        connection.link.reorder.held().extend_from_slice(b"own");
-        connection.link.reorder.held_reply(0);
+        let place = connection.link.output.reorder.await_reply();
+        connection.link.output.reorder.held().extend_from_slice(b"own");
+        connection.link.output.reorder.held_reply(0);
         holding.hold_output(5, ID, &mut connection);
-        connection.link.fill(place, b"other");
+        connection.link.output.fill(place, b"other");
         assert_eq!([4, 5].map(|durable| holding.sendable(None, durable, ID, &mut connection)), [0, 8]);
     }
 
@@ -190,11 +167,12 @@ mod tests {
     fn a_dropped_reply_is_waited_for_although_earlier_ones_leave_in_its_turn() {
         let mut connection = Connection::new(ClientId(1), -1, 7, String::new(), String::new(), false, 0);
         let mut holding = Holding::default();
-        connection.link.out = b"earlier".to_vec();
+        connection.link.output.set_buffer(b"earlier".to_vec());
         assert_eq!(holding.sendable(Some(4), 3, ID, &mut connection), 0);
-        connection.link.has_absent_reply = true;
+        connection.link.output.note_absent_reply();
         assert_eq!(holding.sendable(Some(5), 4, ID, &mut connection), 7);
-        connection.link.out = b"later".to_vec();
+        connection.link.output.take_buffer();
+        connection.link.output.set_buffer(b"later".to_vec());
         assert_eq!([4, 5].map(|durable| holding.sendable(None, durable, ID, &mut connection)), [0, 5]);
     }
 
@@ -204,9 +182,9 @@ mod tests {
         let mut holding = Holding::default();
         holding.hold_output(2, ID, &mut connection);
         assert!(holding.is_at_rest(), "there is nothing to wait");
-        connection.link.has_absent_reply = true;
+        connection.link.output.note_absent_reply();
         holding.hold_output(2, ID, &mut connection);
-        connection.link.out.push(b'.');
+        connection.link.output.write(|buffer| buffer.push(b'.'));
         assert_eq!(holding.sendable(None, 1, ID, &mut connection), 0);
         assert!(matches!(holding.next_durable(2), Some(Held::Connection { index: ID, generation: 7 })));
         assert_eq!(holding.sendable(None, 2, ID, &mut connection), 1);
@@ -216,11 +194,11 @@ mod tests {
     fn what_follows_the_dropped_reply_of_a_parked_command_waits_for_it() {
         let mut connection = Connection::new(ClientId(1), -1, 7, String::new(), String::new(), false, 0);
         let mut holding = Holding::default();
-        let place = connection.link.reorder.await_reply();
-        connection.link.reorder.discard(place);
-        assert!(!connection.link.take_reply(place, b"+OK"));
+        let place = connection.link.output.reorder.await_reply();
+        connection.link.output.reorder.discard(place);
+        assert!(!connection.link.output.take_reply(place, b"+OK"));
         holding.hold_output(2, ID, &mut connection);
-        connection.link.out.push(b'.');
+        connection.link.output.write(|buffer| buffer.push(b'.'));
         assert_eq!([1, 2].map(|durable| holding.sendable(None, durable, ID, &mut connection)), [0, 1]);
     }
 

@@ -114,7 +114,7 @@ impl LogWriter {
             Held::Answer { to, answer } => mesh.answer(to, answer),
             Held::Connection { index, generation } => {
                 if let Some(connection) = core.connections.get_mut(index).filter(|found| found.generation == generation) {
-                    Holding::end_empty_hold(core.log.durable(), connection);
+                    connection.link.output.end_empty_hold(core.log.durable());
                     core.want_flush(index);
                 }
             }
@@ -195,14 +195,16 @@ impl LogWriter {
     fn release_readers(&mut self, core: &mut Core, mesh: &mut Mesh) {
         let connections = &core.connections;
         let only_reads = |index, generation| {
-            connections.get(index).is_none_or(|found| found.generation != generation || !found.link.may_have_written)
+            connections
+                .get(index)
+                .is_none_or(|found| found.generation != generation || !found.link.obligations.may_have_written())
         };
         let mut told = Vec::new();
         for held in self.holding.take_unwritten(only_reads) {
             match held {
                 Held::Connection { index, generation } => {
                     let connection = core.connections.get_mut(index).filter(|found| found.generation == generation);
-                    connection.into_iter().for_each(|connection| connection.link.held = None);
+                    connection.into_iter().for_each(|connection| connection.link.output.end_hold());
                 }
                 Held::Answer { to, .. } if told.contains(&to) => {}
                 Held::Answer { to, .. } => {
@@ -228,7 +230,8 @@ impl LogWriter {
     pub(crate) fn hold_writers(&mut self, core: &mut Core, position: Option<Until>) {
         core.seal();
         position.into_iter().for_each(|position| core.log.depend_on(position));
-        let is_writer = |connection: &Connection| connection.link.may_have_written && !connection.client.session.is_loader;
+        let is_writer =
+            |connection: &Connection| connection.link.obligations.may_have_written() && !connection.client.session.is_loader;
         let writers: Vec<ConnectionId> =
             core.connections.iter().filter(|(_, connection)| is_writer(connection)).map(|(index, _)| index).collect();
         let Some(position) = core.log.pending_end() else { return };
@@ -238,9 +241,9 @@ impl LogWriter {
 
     /// Holds a connection's output until `position` is durable, even if it has none yet.
     pub(crate) fn hold_next_output(&mut self, core: &mut Core, index: ConnectionId, position: u64) {
-        core.connections[index].link.has_absent_reply = true;
+        core.connections[index].link.output.note_absent_reply();
         self.hold_output(core, index, position);
-        core.connections[index].link.has_absent_reply = false;
+        core.connections[index].link.output.forget_absent_reply();
     }
 
     /// Checks whether a new base has replaced the data that a failed fsync may have lost.

@@ -171,7 +171,7 @@ pub(crate) struct Adopted {
     pub peer: String,
     pub local: String,
     pub is_unix: bool,
-    /// See [`Link::is_direct`](crate::core::link::Link::is_direct).
+    /// See [`Placement::is_direct`](crate::core::link::Placement::is_direct).
     pub is_direct: bool,
     pub tls: Option<Box<crate::tls::Session>>,
     /// The client is beyond `maxclients`. It is told so after its handshake.

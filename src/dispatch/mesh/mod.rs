@@ -257,9 +257,9 @@ impl Mesh {
     /// Reserves the place of a connection's reply that comes later.
     #[inline]
     pub(crate) fn reserve_reply(&mut self, index: ConnectionId, connection: &mut Connection) -> Origin {
-        let place = connection.link.reorder.await_reply();
+        let place = connection.link.output.reorder.await_reply();
         if connection.client.special.has(Special::REPLY_MODE) && connection.reply_mode_passed() {
-            connection.link.reorder.discard(place);
+            connection.link.output.reorder.discard(place);
         }
         self.expect_answers(1);
         Origin { core: self.own, index, generation: connection.generation, place }

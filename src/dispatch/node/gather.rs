@@ -93,14 +93,14 @@ impl Gatherings {
         let connection = &mut host.core.connections[query.index];
         if parent.is_none() && query.gather.needs == Needs::Subscribers {
             let origin = host.mesh.reserve_reply(query.index, connection);
-            connection.link.published = Some(origin.place);
+            connection.link.output.note_publish(origin.place);
             caller = Caller::placed(origin, caller.session);
         } else if parent.is_none()
             && self.is_short_search(query.command)
-            && connection.link.reorder.len() < PIPELINED_SEARCHES_MAX
+            && connection.link.output.reorder.len() < PIPELINED_SEARCHES_MAX
         {
             let origin = host.mesh.reserve_reply(query.index, connection);
-            connection.link.sent_search = Some(origin.place);
+            connection.link.output.note_search(origin.place);
             caller = Caller::placed(origin, caller.session);
         } else if parent.is_none() {
             connection.stall = Stall::Pending;

@@ -90,7 +90,7 @@ impl Applier {
 
     /// Checks the connection's progress. Returns the number of newly applied parts and the end offset of the last one.
     fn take_applied(&mut self, connection: &Connection) -> Option<(usize, u64)> {
-        let reorder = &connection.link.reorder;
+        let reorder = &connection.link.output.reorder;
         if has_consumed(connection)
             && self.stretches.is_empty()
             && let Some(end) = self.current.take()
@@ -158,7 +158,8 @@ impl Applier {
     #[inline]
     pub(crate) fn is_due(&self, Host { core, mesh, .. }: &Host) -> bool {
         let Some(connection) = self.client(core).map(|index| &core.connections[index]) else { return false };
-        let is_applied = |(last, _): &(Option<ReplyPlace>, u64)| last.is_none_or(|last| connection.link.reorder.has_passed(last));
+        let is_applied =
+            |(last, _): &(Option<ReplyPlace>, u64)| last.is_none_or(|last| connection.link.output.reorder.has_passed(last));
         self.outstanding.front().is_some_and(is_applied)
             || (self.current.is_some() && has_consumed(connection) && !mesh.is_full())
     }
@@ -204,7 +205,7 @@ impl Applier {
 }
 
 fn has_consumed(connection: &Connection) -> bool {
-    connection.link.pending_input() == 0 && connection.stall == Stall::None
+    connection.link.input.pending() == 0 && connection.stall == Stall::None
 }
 
 #[cfg(test)]
@@ -219,15 +220,15 @@ mod tests {
         let next = |applier: &mut Applier| applier.begin_next().and_then(|()| applier.stretches.pop_front());
 
         // The first part stalls, then is consumed; a reply from another core is outstanding.
-        connection.link.query = next(&mut applier).expect("a part").bytes.into();
+        connection.link.input.replace(next(&mut applier).expect("a part").bytes.into());
         assert!(applier.take_applied(&connection).is_none() && next(&mut applier).is_none());
-        connection.link.query.clear();
-        let owed = connection.link.reorder.await_reply();
+        connection.link.input.discard();
+        let owed = connection.link.output.reorder.await_reply();
         assert!(applier.take_applied(&connection).is_none() && !applier.is_between_parts());
 
         // The second part starts meanwhile. Its replies are ready, but queued behind the outstanding one.
         assert!(next(&mut applier).is_some() && applier.take_applied(&connection).is_none());
-        connection.link.fill(owed, b"");
+        connection.link.output.fill(owed, b"");
         assert_eq!(applier.take_applied(&connection), Some((2, 20)));
         assert!(applier.is_between_parts() && !applier.is_empty());
 

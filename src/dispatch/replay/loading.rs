@@ -119,8 +119,7 @@ impl Loader {
             Load::Commands(bytes) => return self.give_commands(&mut host.core, bytes),
             Load::LongCommand(bytes) => {
                 let index = self.give_commands(&mut host.core, bytes)?;
-                let link = &mut host.core.connections[index].link;
-                link.long_end = link.query.len();
+                host.core.connections[index].link.input.mark_long();
                 return Some(index);
             }
             Load::Flush => self.report(LoadReport::Done),
@@ -278,9 +277,9 @@ impl Loader {
     /// Whether the client that runs commands is ready for this step.
     fn client_is_idle(&self, core: &Core, next: &Load) -> bool {
         let Some(connection) = self.loading_client(core).and_then(|index| core.connections.get(index)) else { return true };
-        let taken = connection.link.pending_input() == 0 && connection.stall == Stall::None;
+        let taken = connection.link.input.pending() == 0 && connection.stall == Stall::None;
         // More commands may run while replies from other cores are still in flight.
-        taken && (matches!(next, Load::Commands(_)) || connection.link.reorder.is_empty())
+        taken && (matches!(next, Load::Commands(_)) || !connection.link.output.awaits_replies())
     }
 
     fn loading_client(&self, core: &Core) -> Option<ConnectionId> {
@@ -311,14 +310,13 @@ impl Loader {
         self.check_client(core);
         let index = self.loading_client(core).filter(|_| self.begun.as_ref().is_some_and(|begun| !begun.faulty))?;
         let link = &mut core.connections[index].link;
-        link.query = bytes;
-        link.query_at = 0;
+        link.input.replace(bytes);
         Some(index)
     }
 
     /// Fails the load if the client that runs its commands has ended.
     pub(crate) fn check_client(&mut self, core: &Core) {
-        let has_ended = self.loading_client(core).is_none_or(|index| core.connections[index].link.closing);
+        let has_ended = self.loading_client(core).is_none_or(|index| core.connections[index].link.closing.has_begun());
         if has_ended && self.begun.as_ref().is_some_and(|begun| !begun.faulty) {
             self.refuse_load("a command has ended the client that runs the file".to_owned());
         }

@@ -100,7 +100,7 @@ impl Run {
         let caller = self.body.caller;
         if caller.is_alive(core) {
             let connection = &mut core.connections[caller.index];
-            if std::mem::replace(&mut connection.client.in_transaction, keeps) && connection.link.closing {
+            if std::mem::replace(&mut connection.client.in_transaction, keeps) && connection.link.closing.has_begun() {
                 core.io.push(Io::Close, caller.index);
             }
         }

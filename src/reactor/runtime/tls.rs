@@ -44,7 +44,7 @@ impl Secured {
     /// the input has become long.
     pub(super) fn receive(&mut self, engine: &mut Engine, index: ConnectionId, bytes: &[u8]) -> bool {
         let connection = &mut engine.host.core.connections[index];
-        let (before, Some(tls)) = (connection.link.pending_input(), &mut connection.link.tls) else { return false };
+        let (before, Some(tls)) = (connection.link.input.pending(), &mut connection.link.tls) else { return false };
         if tls.session.is_handshaking() {
             if tls.waiting.is_empty() && !tls.is_at_end {
                 self.handshakes.push_back((index, connection.generation));
@@ -59,7 +59,7 @@ impl Secured {
         } else {
             self.decrypt(engine, index, bytes, bytes.is_empty());
         }
-        let after = engine.host.core.connections.get(index).map_or(0, |connection| connection.link.pending_input());
+        let after = engine.host.core.connections.get(index).map_or(0, |connection| connection.link.input.pending());
         before < LONG_INPUT_BYTES && after >= LONG_INPUT_BYTES
     }
 
@@ -83,7 +83,7 @@ impl Secured {
 
     fn decrypt(&mut self, engine: &mut Engine, index: ConnectionId, bytes: &[u8], is_at_end: bool) {
         let link = &mut engine.host.core.connections[index].link;
-        let Some(tls) = link.tls.as_mut().filter(|_| !link.closing || link.leaving.is_some()) else { return };
+        let Some(tls) = link.tls.as_mut().filter(|_| !link.closing.has_begun() || link.closing.hands_over()) else { return };
         let was_handshaking = tls.session.is_handshaking();
         let session = &mut tls.session;
         self.plain.clear();
@@ -91,7 +91,7 @@ impl Secured {
             return self.fail(engine, index, &why);
         }
         let has_output = session.has_output();
-        let has_ended = (is_at_end || session.has_ended()) && !link.input_ended;
+        let has_ended = (is_at_end || session.has_ended()) && !link.input.has_ended();
         if was_handshaking && !session.is_handshaking() {
             clients::finish_handshake(&mut engine.host.core, index);
         }
@@ -111,9 +111,12 @@ impl Secured {
         let core = &mut engine.host.core;
         if core.now >= self.next_warning_ms {
             self.next_warning_ms = core.now + WARNING_PAUSE_MS;
-            log::warning(&format!("Error on a client's TLS connection: {why} (addr={})", core.connections[index].link.peer));
+            log::warning(&format!(
+                "Error on a client's TLS connection: {why} (addr={})",
+                core.connections[index].link.socket.peer()
+            ));
         }
-        core.connections[index].link.leaving = None;
+        core.connections[index].link.closing.take_handover();
         core.close(index, false);
     }
 }

@@ -25,7 +25,7 @@ fn replies(cores: &mut [Engine; 2], client: ConnectionId) -> String {
     loop {
         cores.iter_mut().for_each(Engine::finish_work);
         if !cores[0].host.mesh.has_mail() {
-            let out = std::mem::take(&mut cores[0].host.core.connections[client].link.out);
+            let out = cores[0].host.core.connections[client].link.output.take_buffer();
             return String::from_utf8_lossy(&out).replace("\r\n", " ");
         }
     }

@@ -1,0 +1,92 @@
+//! What a connection's unsent replies depend on: the Sentinels' lease, a majority of the members, a disk that works.
+
+use super::Output;
+use crate::exchange::replication::Tenure;
+
+#[derive(Default)]
+pub(crate) struct Obligations {
+    /// With `sentinel-fencing`: replies to writes may be pending, and must not be sent once the lease has expired.
+    owes_writes: bool,
+    /// The same for scripts, if any has written since this time (by `Node::steady_ms`), when the first of them was admitted.
+    owes_scripts_since_ms: Option<i64>,
+    /// A command that may write has begun, and not all replies have left since. Other clients do not wait for a failing disk.
+    may_have_written: bool,
+    /// The tenure of the oldest command on data whose reply has not left.
+    tenure: Option<Tenure>,
+    /// The client has had this node as the leader of a majority, so it expects no stale reads.
+    was_served: bool,
+}
+
+impl Obligations {
+    #[inline]
+    pub(crate) fn owe_write(&mut self) {
+        self.owes_writes = true;
+    }
+
+    #[inline]
+    pub(crate) fn owe_script(&mut self, steady_ms: impl FnOnce() -> i64) {
+        self.owes_scripts_since_ms.get_or_insert_with(steady_ms);
+    }
+
+    #[inline]
+    pub(crate) fn may_need_lease(&self) -> bool {
+        self.owes_writes || self.owes_scripts_since_ms.is_some()
+    }
+
+    /// Whether a reply acknowledges a write. `has_script_written`: whether any script has, since the given time.
+    #[inline]
+    pub(crate) fn needs_lease(&self, has_script_written: impl FnOnce(i64) -> bool) -> bool {
+        self.owes_writes || self.owes_scripts_since_ms.is_some_and(has_script_written)
+    }
+
+    #[inline]
+    pub(crate) fn note_writer(&mut self) {
+        self.may_have_written = true;
+    }
+
+    #[inline]
+    pub(crate) fn may_have_written(&self) -> bool {
+        self.may_have_written
+    }
+
+    /// Makes the replies wait for a majority, in this tenure unless they belong to an older one.
+    #[inline]
+    pub(crate) fn owe_commit(&mut self, tenure: Tenure) {
+        self.tenure.get_or_insert(tenure);
+    }
+
+    #[inline]
+    pub(crate) fn tenure(&self) -> Option<Tenure> {
+        self.tenure
+    }
+
+    #[inline]
+    pub(crate) fn note_served(&mut self) {
+        self.was_served = true;
+    }
+
+    #[inline]
+    pub(crate) fn was_served(&self) -> bool {
+        self.was_served
+    }
+
+    #[inline]
+    pub(crate) fn any(&self) -> bool {
+        self.may_need_lease() | self.may_have_written | self.tenure.is_some()
+    }
+
+    /// Ends the obligations whose replies have all been taken for a send. `is_stalled`: the next command waits, and (`is_running`)
+    /// has passed the gate.
+    #[inline]
+    pub(crate) fn settle(&mut self, output: &Output, is_stalled: bool, is_running: bool) {
+        let owes_replies = !output.buffered().is_empty() || output.awaits_replies() || is_stalled;
+        if !owes_replies && output.queued_bytes() == 0 {
+            self.owes_writes = false;
+            self.owes_scripts_since_ms = None;
+        }
+        if !is_running && !output.awaits_replies() && output.sendable() == 0 {
+            self.tenure = None;
+        }
+        self.may_have_written &= owes_replies || output.is_held();
+    }
+}

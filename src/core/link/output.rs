@@ -1,0 +1,537 @@
+//! A connection's output. Replies leave in the order of their commands, through four stages:
+//!
+//! ```text
+//! reorder (behind replies of other cores) ─▶ buffer (a prefix may be held for the log) ─▶ queued ─▶ with the kernel
+//! ```
+
+use super::meter::OutputMeter;
+use crate::core::reorder::{Reorder, ReplyPlace};
+use bytes::{Buf, Bytes};
+use std::collections::VecDeque;
+use std::io::IoSlice;
+
+/// Minimum size at which output is queued as a separate piece while a send is in flight, bytes.
+const QUEUED_MIN: usize = 64 << 10;
+/// Output of at least this size is sent without waiting for replies of other cores, bytes.
+const HELD_OUTPUT_MAX: usize = 64 << 10;
+/// Limit on the replies that one connection may await from other cores at once: initial, minimum and maximum value.
+const AWAITED_FIRST: u16 = 256;
+const AWAITED_MIN: u16 = 16;
+const AWAITED_MAX: u16 = 4096;
+/// A reply from another core that is longer than this halves that limit, bytes.
+pub(crate) const LONG_REPLY: usize = 16 << 10;
+
+pub(crate) struct Output {
+    /// Replies that wait for those of other cores, which are due before them.
+    pub reorder: Reorder,
+    /// Output that may be sent.
+    buffer: Vec<u8>,
+    /// The place in `reorder` of the latest PUBLISH that went to other cores.
+    published: Option<ReplyPlace>,
+    /// The place of a script that was sent to its shard, and for which the connection does not wait.
+    sent_script: Option<ReplyPlace>,
+    /// The same for the latest search. Only further searches may begin before it is answered.
+    sent_search: Option<ReplyPlace>,
+    /// `(position, len)`: the first `len` bytes of `buffer` wait until the log is durable up to `position`. `None`: no output waits.
+    held: Option<(u64, usize)>,
+    /// A command has run in this turn whose reply is suppressed by CLIENT REPLY, or comes in a later turn. Further output must
+    /// wait for the log as that reply would have.
+    has_absent_reply: bool,
+    /// The last of the awaited replies that the output waits for; see [`Output::waits_for_replies`].
+    held_until: Option<ReplyPlace>,
+    /// Bytes handed to the kernel and not yet sent.
+    sending: usize,
+    /// Output that goes after what is being sent and before `buffer`. `None` unless the client reads slowly, or gets a long value.
+    queued: Option<Box<Queued>>,
+    /// Bytes of `buffer` that could not be sent when that was last tried.
+    unsent: usize,
+    meter: OutputMeter,
+    /// Current limit on replies awaited from other cores at once; it shrinks while they are long.
+    awaited_max: u16,
+    /// The connection is in the list of those whose output is to be sent.
+    is_flush_wanted: bool,
+    /// Since when the output has been above its soft limit, milliseconds since 1970; 0: it is not.
+    soft_limit_since_ms: i64,
+    /// Bytes sent since the connection began.
+    sent: u64,
+}
+
+/// A large amount of unread output, kept in pieces: a single buffer would be copied whenever it grows, and values are shared.
+#[derive(Default)]
+struct Queued {
+    pieces: VecDeque<Bytes>,
+    bytes: usize,
+}
+
+impl Output {
+    pub(super) fn new() -> Self {
+        Output {
+            reorder: Reorder::default(),
+            buffer: Vec::new(),
+            published: None,
+            sent_script: None,
+            sent_search: None,
+            held: None,
+            has_absent_reply: false,
+            held_until: None,
+            sending: 0,
+            queued: None,
+            unsent: 0,
+            meter: OutputMeter::default(),
+            awaited_max: AWAITED_FIRST,
+            is_flush_wanted: false,
+            soft_limit_since_ms: 0,
+            sent: 0,
+        }
+    }
+
+    // ---- replies of this core ----
+
+    /// Appends a reply or a message, behind the replies that are still awaited.
+    #[inline]
+    pub(crate) fn write(&mut self, write: impl FnOnce(&mut Vec<u8>)) {
+        let start = self.next_reply().len();
+        write(self.next_reply());
+        self.end_reply(start, None);
+    }
+
+    /// Like [`Output::write`], but ahead of the reply at `place`.
+    #[inline]
+    pub(crate) fn write_before(&mut self, place: ReplyPlace, write: impl FnOnce(&mut Vec<u8>)) {
+        if self.reorder.is_empty() {
+            write(&mut self.buffer)
+        } else {
+            write(self.reorder.message_before(place, &mut self.buffer))
+        }
+    }
+
+    /// The buffer to which a command appends its reply. [`Output::end_reply`] follows.
+    #[inline]
+    pub(crate) fn next_reply(&mut self) -> &mut Vec<u8> {
+        if self.reorder.is_empty() { &mut self.buffer } else { self.reorder.held() }
+    }
+
+    /// Ends the reply that began at `start`. `string` completes the bulk string whose header that is.
+    #[inline]
+    pub(crate) fn end_reply(&mut self, start: usize, string: Option<Bytes>) {
+        if !self.reorder.is_empty() {
+            self.hold_reply(start, string);
+        } else if let Some(string) = string {
+            self.push_shared(string);
+        }
+    }
+
+    #[inline]
+    fn hold_reply(&mut self, start: usize, string: Option<Bytes>) {
+        let Some(string) = string else { return self.reorder.held_reply(start) };
+        let at = self.reorder.held().len() - start;
+        self.reorder.held().extend_from_slice(b"\r\n");
+        self.reorder.held_reply(start);
+        self.reorder.share(self.reorder.youngest(), at, string);
+    }
+
+    /// Completes the bulk string whose header ends `buffer`, without copying it. None of `buffer` may have to be held.
+    fn push_shared(&mut self, string: Bytes) {
+        self.queue_copy();
+        self.queue(string);
+        self.unsent = 0;
+        self.buffer.extend_from_slice(b"\r\n");
+    }
+
+    #[inline]
+    pub(crate) fn buffered(&self) -> &[u8] {
+        &self.buffer
+    }
+
+    #[inline]
+    pub(crate) fn capacity(&self) -> usize {
+        self.buffer.capacity()
+    }
+
+    /// Takes a buffer in place of an empty one: a spare one, or a long reply.
+    #[inline]
+    pub(crate) fn set_buffer(&mut self, buffer: Vec<u8>) {
+        debug_assert!(self.buffer.is_empty());
+        self.buffer = buffer;
+    }
+
+    /// Takes the buffer away, with any replies in it.
+    #[inline]
+    pub(crate) fn take_buffer(&mut self) -> Vec<u8> {
+        std::mem::take(&mut self.buffer)
+    }
+
+    // ---- replies of other cores ----
+
+    #[inline]
+    pub(crate) fn note_publish(&mut self, place: ReplyPlace) {
+        self.published = Some(place);
+    }
+
+    #[inline]
+    pub(crate) fn note_script(&mut self, place: ReplyPlace) {
+        self.sent_script = Some(place);
+    }
+
+    #[inline]
+    pub(crate) fn note_search(&mut self, place: ReplyPlace) {
+        self.sent_search = Some(place);
+    }
+
+    #[inline]
+    pub(crate) fn awaits_replies(&self) -> bool {
+        !self.reorder.is_empty()
+    }
+
+    /// Whether no more commands may be sent to other cores before some are answered.
+    #[inline]
+    pub(crate) fn awaits_enough(&self) -> bool {
+        self.reorder.len() >= usize::from(self.awaited_max)
+    }
+
+    #[inline]
+    pub(crate) fn awaits_sent_script(&self) -> bool {
+        !self.reorder.is_empty() && self.sent_script.is_some_and(|place| !self.reorder.has_passed(place))
+    }
+
+    #[inline]
+    pub(crate) fn awaits_search(&mut self) -> bool {
+        self.sent_search.take_if(|place| self.reorder.has_passed(*place));
+        self.sent_search.is_some()
+    }
+
+    /// Whether replies are awaited to anything but a run of PUBLISH commands.
+    pub(crate) fn awaits_other_than_publish(&self) -> bool {
+        !self.reorder.is_empty() && self.published != Some(self.reorder.youngest())
+    }
+
+    /// Delivers the reply for a reserved place; false if CLIENT REPLY has suppressed it.
+    #[inline]
+    pub(crate) fn fill(&mut self, place: ReplyPlace, reply: &[u8]) -> bool {
+        let is_shown = self.reorder.fill(place, reply, &mut self.buffer);
+        if let Some(parts) = self.reorder.take_passed() {
+            self.insert_shared(parts);
+        }
+        // The command may have run on this core, after it was parked or blocked.
+        self.has_absent_reply |= !is_shown;
+        is_shown
+    }
+
+    /// Takes a reply from another core; false if it is discarded. Long replies lower the limit on awaited replies, so that no
+    /// client makes another core produce many of them in a row.
+    #[inline]
+    pub(crate) fn take_reply(&mut self, place: ReplyPlace, reply: &[u8]) -> bool {
+        let is_shown = self.fill(place, reply);
+        if reply.len() > LONG_REPLY {
+            self.awaited_max = (self.awaited_max / 2).max(AWAITED_MIN);
+        } else if self.awaited_max < AWAITED_MAX {
+            self.awaited_max += 1;
+        }
+        is_shown
+    }
+
+    /// Like [`Output::take_reply`], for a reply into which `shared` parts are to be inserted, each at its position. They are copied if
+    /// output `may_be_held` for the disk.
+    pub(crate) fn take_shared(
+        &mut self,
+        place: ReplyPlace,
+        reply: &[u8],
+        shared: Vec<(usize, Bytes)>,
+        may_be_held: bool,
+    ) -> bool {
+        if may_be_held {
+            return self.take_reply(place, &with_parts(reply, &shared));
+        }
+        self.awaited_max = (self.awaited_max / 2).max(AWAITED_MIN);
+        shared.into_iter().for_each(|(at, part)| self.reorder.share(place, at, part));
+        self.fill(place, reply)
+    }
+
+    /// Inserts parts into `buffer`, each at its position.
+    #[inline(never)]
+    fn insert_shared(&mut self, parts: Vec<(usize, Bytes)>) {
+        if self.held.is_some() {
+            self.buffer = with_parts(&self.buffer, &parts);
+            return;
+        }
+        let mut done = 0;
+        for (at, part) in parts {
+            if at > done {
+                self.queue(Bytes::copy_from_slice(&self.buffer[done..at]));
+            }
+            self.queue(part);
+            done = at;
+        }
+        self.buffer.drain(..done);
+        self.unsent = self.reorder.held_bytes();
+    }
+
+    /// Whether the output should wait for other cores' replies to commands of the same batch, so that all go out in one send. The
+    /// output does not wait for later commands' replies, and does not wait at all if a reply may take long (`awaits_long`).
+    pub(crate) fn waits_for_replies(&mut self, awaits_long: bool) -> bool {
+        if self.reorder.is_empty() || awaits_long || self.sendable() >= HELD_OUTPUT_MAX {
+            self.held_until = None;
+            return false;
+        }
+        let until = *self.held_until.get_or_insert_with(|| self.reorder.youngest());
+        let waits = !self.reorder.has_passed(until);
+        if !waits {
+            self.held_until = None;
+        }
+        waits
+    }
+
+    // ---- waiting for the log ----
+
+    #[inline]
+    pub(crate) fn is_held(&self) -> bool {
+        self.held.is_some()
+    }
+
+    /// A command has run whose reply is not in the buffer in this turn.
+    #[inline]
+    pub(crate) fn note_absent_reply(&mut self) {
+        self.has_absent_reply = true;
+    }
+
+    /// Call this once the output is held as such a reply would be.
+    #[inline]
+    pub(crate) fn forget_absent_reply(&mut self) {
+        self.has_absent_reply = false;
+    }
+
+    /// Whether commands have run whose replies are not in `buffer`: absent ones, or ones behind another core's.
+    fn has_replies_beside_buffer(&self) -> bool {
+        self.has_absent_reply || self.reorder.held_bytes() > 0
+    }
+
+    /// Holds all output until the log is durable up to `position`. False: there is none, or it waits for so long already.
+    #[inline]
+    pub(crate) fn hold_all(&mut self, position: u64) -> bool {
+        let has_output = !self.buffer.is_empty() || self.has_replies_beside_buffer();
+        let is_new = has_output && self.held.is_none_or(|(held, _)| held < position);
+        if is_new {
+            self.held = Some((position, 0));
+        }
+        is_new
+    }
+
+    /// How many buffered bytes may leave now that the log is durable up to `durable`; the others are held until `position`.
+    /// `None`: the earlier hold goes on.
+    #[inline]
+    pub(crate) fn release(&mut self, durable: u64, position: Option<u64>) -> Option<usize> {
+        let free = match self.held {
+            Some((held, _)) if held > durable => return None,
+            Some((_, len)) => len,
+            None => 0,
+        };
+        let len = self.buffer.len();
+        let has_new_replies = len > free || self.has_replies_beside_buffer();
+        self.has_absent_reply = false;
+        self.held = position.filter(|_| has_new_replies).map(|position| (position, len - free));
+        Some(if self.is_held() { free } else { len })
+    }
+
+    /// Ends a hold that covers no bytes, if the log is durable up to its position. Other holds end when their bytes are sent.
+    #[inline]
+    pub(crate) fn end_empty_hold(&mut self, durable: u64) {
+        self.held.take_if(|&mut (position, len)| position <= durable && len == 0);
+    }
+
+    #[inline]
+    pub(crate) fn end_hold(&mut self) {
+        self.held = None;
+    }
+
+    // ---- sending ----
+
+    /// Asks for a flush. False: one has been asked for already.
+    #[inline]
+    pub(crate) fn want_flush(&mut self) -> bool {
+        !std::mem::replace(&mut self.is_flush_wanted, true)
+    }
+
+    pub(crate) fn is_flush_wanted(&self) -> bool {
+        self.is_flush_wanted
+    }
+
+    #[inline]
+    pub(crate) fn begin_flush(&mut self) {
+        self.is_flush_wanted = false;
+    }
+
+    /// Makes the output so far count no more for [`Output::new_bytes`].
+    #[inline]
+    pub(crate) fn mark_unsent(&mut self) {
+        self.unsent = self.buffer.len() + self.reorder.held_bytes();
+    }
+
+    /// Takes the first `len` buffered bytes for a send, after [`Output::mark_unsent`].
+    #[inline]
+    pub(crate) fn take_front(&mut self, len: usize) -> Vec<u8> {
+        let rest = if len < self.buffer.len() { self.buffer.split_off(len) } else { Vec::new() };
+        let front = std::mem::replace(&mut self.buffer, rest);
+        self.unsent -= front.len();
+        front
+    }
+
+    #[inline]
+    pub(crate) fn is_sending(&self) -> bool {
+        self.sending > 0
+    }
+
+    #[inline]
+    pub(crate) fn begin_send(&mut self, bytes: usize) {
+        self.sending = bytes;
+    }
+
+    #[inline]
+    pub(crate) fn end_send(&mut self) {
+        self.sending = 0;
+    }
+
+    #[inline]
+    pub(crate) fn count_sent(&mut self, bytes: u64) {
+        self.sent += bytes;
+    }
+
+    fn queue(&mut self, piece: Bytes) {
+        let queued = self.queued.get_or_insert_default();
+        queued.bytes += piece.len();
+        queued.pieces.push_back(piece);
+    }
+
+    /// Moves `buffer` to the queue: if it is large, or can be sent at once with what is there. None of it may be held.
+    pub(crate) fn queue_buffer(&mut self) {
+        debug_assert!(self.held.is_none());
+        if self.buffer.len() >= QUEUED_MIN {
+            let out = std::mem::take(&mut self.buffer);
+            self.queue(out.into());
+        } else if self.sending == 0 && !self.buffer.is_empty() {
+            self.queue_copy();
+        }
+    }
+
+    fn queue_copy(&mut self) {
+        self.queue(Bytes::copy_from_slice(&self.buffer));
+        self.buffer.clear();
+    }
+
+    /// The pieces of the queue.
+    pub(crate) fn queued_slices(&self) -> impl Iterator<Item = IoSlice<'_>> {
+        self.queued.iter().flat_map(|queued| &queued.pieces).map(|piece| IoSlice::new(piece))
+    }
+
+    /// Removes so many bytes from the front of the queue.
+    pub(crate) fn dequeue(&mut self, mut bytes: usize) {
+        let Some(queued) = &mut self.queued else { return };
+        queued.bytes -= bytes;
+        while let Some(piece) = queued.pieces.front_mut().filter(|_| bytes > 0) {
+            let taken = bytes.min(piece.len());
+            piece.advance(taken);
+            bytes -= taken;
+            if piece.is_empty() {
+                queued.pieces.pop_front();
+            }
+        }
+        self.queued.take_if(|queued| queued.bytes == 0);
+    }
+
+    // ---- sizes and limits ----
+
+    /// Bytes of output that have come since output was last sent.
+    #[inline]
+    pub(crate) fn new_bytes(&self) -> usize {
+        (self.buffer.len() + self.reorder.held_bytes()).saturating_sub(self.unsent)
+    }
+
+    /// Bytes of output in the connection's own buffers.
+    #[inline]
+    pub(crate) fn copied_bytes(&self) -> usize {
+        self.buffer.len() + self.reorder.copied_bytes()
+    }
+
+    /// Bytes of output that the client has not read: buffered, waiting for earlier replies, or handed to the kernel.
+    pub(crate) fn pending(&self) -> usize {
+        self.buffer.len() + self.sending + self.queued_bytes() + self.reorder.held_bytes()
+    }
+
+    /// Bytes of output that are in order, and not with the kernel yet.
+    pub(crate) fn sendable(&self) -> usize {
+        self.buffer.len() + self.queued_bytes()
+    }
+
+    pub(crate) fn queued_bytes(&self) -> usize {
+        self.queued.as_ref().map_or(0, |queued| queued.bytes)
+    }
+
+    #[inline]
+    pub(crate) fn heap_bytes(&self) -> usize {
+        self.pending() - self.buffer.len() + self.capacity()
+    }
+
+    /// The unread bytes without their largest part; see [`OutputMeter`].
+    #[inline]
+    pub(crate) fn piled_up(&mut self) -> u64 {
+        let unread = self.pending();
+        self.meter.piled_up(self.sent + (unread - self.sending) as u64, unread as u64)
+    }
+
+    /// The length of the longest reply that may be unread.
+    #[inline]
+    pub(crate) fn longest_unread(&self) -> usize {
+        if self.pending() > 0 { self.meter.burst() as usize } else { 0 }
+    }
+
+    /// For how many milliseconds the unread output has been above `soft_bytes`. `None`: it is not, or that limit is 0.
+    #[inline]
+    pub(crate) fn above_soft_limit_ms(&mut self, soft_bytes: u64, now: i64) -> Option<i64> {
+        if soft_bytes == 0 || self.pending() as u64 <= soft_bytes {
+            self.soft_limit_since_ms = 0;
+            return None;
+        }
+        if self.soft_limit_since_ms == 0 {
+            self.soft_limit_since_ms = now.max(1);
+        }
+        Some(now - self.soft_limit_since_ms)
+    }
+}
+
+/// A copy of `bytes` with parts inserted, each at its position.
+fn with_parts(bytes: &[u8], parts: &[(usize, Bytes)]) -> Vec<u8> {
+    let mut whole = Vec::with_capacity(bytes.len() + parts.iter().map(|(_, part)| part.len()).sum::<usize>());
+    let mut done = 0;
+    for (at, part) in parts {
+        whole.extend_from_slice(&bytes[done..*at]);
+        whole.extend_from_slice(part);
+        done = *at;
+    }
+    whole.extend_from_slice(&bytes[done..]);
+    whole
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// With `always`, later replies must wait for the write whose reply is not shown.
+    #[test]
+    fn a_reply_that_is_discarded_counts_as_dropped() {
+        let mut output = Output::new();
+        let place = output.reorder.await_reply();
+        output.reorder.discard(place);
+        assert!(!output.fill(place, b"+OK\r\n") && output.has_absent_reply);
+    }
+
+    #[test]
+    fn the_time_above_the_soft_limit_begins_anew_when_the_client_has_read() {
+        let mut output = Output::new();
+        for began in [100, 200] {
+            output.write(|buffer| buffer.extend_from_slice(b"long"));
+            assert_eq!(output.above_soft_limit_ms(3, began), Some(0));
+            assert_eq!(output.above_soft_limit_ms(3, began + 50), Some(50));
+            output.take_buffer();
+            assert_eq!(output.above_soft_limit_ms(3, began + 60), None);
+        }
+    }
+}

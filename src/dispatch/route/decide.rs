@@ -1,0 +1,247 @@
+//! The rules of routing, as a pure function of facts about the work, its core and its client.
+
+use crate::core::connection::GroupKind;
+use crate::core::stalled::WaitsFor;
+use crate::dispatch::keys::Target;
+use kvshard::ShardId;
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Route {
+    /// At once, on this core's shard.
+    Local,
+    /// In the batch for this shard. For this core's own shard: in the queue of its locks.
+    Remote(ShardId),
+    /// In this core's open group of a kind.
+    Group(GroupKind),
+    /// As a transaction of its own that locks these shards or its keys on them, while the connection waits.
+    Solo(Target),
+    /// On no shard.
+    Node,
+    /// The command is routed again when the wait is over.
+    Wait(WaitsFor),
+}
+
+/// What a client wants to run.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Task {
+    Command(Shape),
+    /// `is_confined`: the script can use no key that it has not declared.
+    Script {
+        shape: Shape,
+        is_confined: bool,
+    },
+    Exec(Shape),
+    /// A command of the node. `is_harmless`: it may overtake its client's earlier work.
+    Node {
+        is_harmless: bool,
+    },
+}
+
+/// How work uses the data.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Shape {
+    pub target: Target,
+    /// The first kind of group that can run it. `None`: no group can.
+    pub kind: Option<GroupKind>,
+    pub writes: bool,
+    /// All its keys are on the client's core, and need not wait for a lock or for a save.
+    pub is_free: bool,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(super) struct CoreFacts {
+    pub id: ShardId,
+    pub has_all_keys: bool,
+    pub is_in_cluster: bool,
+    /// Writes cause keyspace events on several shards. These have to come in the order of the commands and of their keys, which
+    /// only the origin core knows.
+    pub orders_events: bool,
+    /// A script of any core has exceeded `busy-reply-threshold`.
+    pub has_busy_script: bool,
+    /// Monitors are shown a script when it starts, and a pause lets those pass that do not write.
+    pub admits_scripts_singly: bool,
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct ClientFacts {
+    /// The client applies the stream of this node's primary.
+    pub is_primary: bool,
+    pub is_tracking: bool,
+    /// In a cluster, its transactions may have keys of several slots.
+    pub may_cross_slots: bool,
+    /// The kind of group of its unanswered transaction, and whether that group takes more.
+    pub joined: Option<GroupKind>,
+    pub is_group_open: bool,
+    /// It awaits replies of other cores; and (`awaits_script`) one of them is a script's.
+    pub awaits_replies: bool,
+    pub awaits_script: bool,
+    /// The client, or its core, has as much under way to other cores as it may.
+    pub lacks_credit: bool,
+}
+
+#[inline]
+pub(super) fn route(task: Task, core: CoreFacts, client: ClientFacts) -> Route {
+    let is_first = client.joined.is_none();
+    let route = match task {
+        // SCRIPT FLUSH must not overtake a script that is on its way.
+        Task::Node { is_harmless } if is_harmless || (is_first && !client.awaits_script) => Route::Node,
+        Task::Node { .. } => Route::Wait(WaitsFor::Replies),
+        Task::Command(shape) | Task::Script { shape, .. } | Task::Exec(shape) if is_first && shape.is_free => Route::Local,
+        Task::Command(shape @ Shape { target: Target::One(shard), .. }) if is_first => {
+            let is_ordered = shard != core.id && keeps_order(shape.writes, core, client);
+            kind_for(shape, core, client).filter(|_| is_ordered).map_or(Route::Remote(shard), Route::Group)
+        }
+        Task::Script { shape: Shape { target: Target::One(shard), writes, .. }, is_confined } => {
+            // If the shard's core ran it again with all shards, it could overtake commands that this core has for a third one.
+            let may_overtake = shard != core.id && client.awaits_replies && !keeps_its_place(is_confined, writes, core, client);
+            if is_first && !may_overtake { Route::Remote(shard) } else { Route::Wait(WaitsFor::Replies) }
+        }
+        Task::Command(shape) | Task::Script { shape, .. } | Task::Exec(shape) => behind(shape, core, client),
+    };
+    if client.lacks_credit && matches!(route, Route::Remote(_) | Route::Group(_)) { Route::Wait(WaitsFor::Credit) } else { route }
+}
+
+/// The route of a transaction, which must not overtake its client's unanswered one.
+fn behind(shape: Shape, core: CoreFacts, client: ClientFacts) -> Route {
+    let has_events = shape.writes && core.orders_events;
+    match (client.joined, kind_for(shape, core, client)) {
+        (None, None) => Route::Solo(shape.target),
+        (None, Some(kind)) => Route::Group(kind),
+        (Some(joined), Some(kind)) if joined.includes(kind) && client.is_group_open => Route::Group(joined),
+        (Some(joined), Some(kind)) if !joined.may_retry() && !has_events => Route::Group(kind),
+        (Some(_), _) => Route::Wait(WaitsFor::Replies),
+    }
+}
+
+/// The kind of group that a client's work joins. `None`: it needs checks that are made for one transaction at a time.
+pub(super) fn kind_for(shape: Shape, core: CoreFacts, client: ClientFacts) -> Option<GroupKind> {
+    let kind = shape.kind?;
+    let kind = if shape.writes && core.orders_events { kind.max(GroupKind::Keys) } else { kind };
+    let is_solo = core.has_all_keys
+            || (core.is_in_cluster && !may_group_in_cluster(kind, client))
+            // It has to get BUSY without failing or delaying others.
+            || core.has_busy_script
+            // Its reply has to wait for its client's own invalidations.
+            || (shape.writes && client.is_tracking)
+            || (core.admits_scripts_singly && kind >= GroupKind::Scripts);
+    (!is_solo).then_some(kind)
+}
+
+/// Slots may move while a group waits. A transaction in one slot has all its fragments on one shard, which checks the slot again.
+fn may_group_in_cluster(kind: GroupKind, client: ClientFacts) -> bool {
+    kind == GroupKind::ScatterRead || (kind == GroupKind::Fragments && !client.may_cross_slots) || client.is_primary
+}
+
+/// Whether a script travels to its shard in its client's pipeline, like a command. Otherwise the client waits for it.
+pub(super) fn keeps_its_place(is_confined: bool, writes: bool, core: CoreFacts, client: ClientFacts) -> bool {
+    // The pause before a slot's handover lets a script pass that only reads. It then has to wait at the shard.
+    let may_await_slot = !writes && core.is_in_cluster;
+    is_confined && !may_await_slot && !keeps_order(writes, core, client)
+}
+
+/// Whether a command on one other shard needs a place in the order of transactions. The primary's commands do: a reader must
+/// not see one of them without the earlier ones, whatever their keys are.
+pub(super) fn keeps_order(writes: bool, core: CoreFacts, client: ClientFacts) -> bool {
+    client.is_primary || (writes && core.orders_events)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::GroupKind::{AllShards, Fragments, Keys, ScatterRead, Scripts};
+    use super::Route::{Group, Local, Node, Remote, Solo, Wait};
+    use super::*;
+
+    #[test]
+    fn each_case_has_its_route() {
+        let own = ShardId::FIRST;
+        let other = ShardId::at(1);
+        let write = |target, kind| Shape { target, kind: Some(kind), writes: true, is_free: false };
+        let here = write(Target::One(own), Fragments);
+        let there = write(Target::One(other), Fragments);
+        let set_free = Task::Command(Shape { is_free: true, ..here });
+        let set_locked = Task::Command(here);
+        let set_there = Task::Command(there);
+        let get_there = Task::Command(Shape { writes: false, ..there });
+        let blpop_there = Task::Command(Shape { kind: None, ..there });
+        let mset = Task::Command(write(Target::Several, Fragments));
+        let lmove = Task::Command(write(Target::Several, Keys));
+        let dbsize = Task::Command(Shape { writes: false, ..write(Target::AllShards, ScatterRead) });
+        let script = |target, is_confined| Task::Script { shape: write(target, Scripts), is_confined };
+        let reading_script = Task::Script { shape: Shape { writes: false, ..there }, is_confined: true };
+        let ping = Task::Node { is_harmless: true };
+        let script_flush = Task::Node { is_harmless: false };
+
+        let split = CoreFacts {
+            id: own,
+            has_all_keys: false,
+            is_in_cluster: false,
+            orders_events: false,
+            has_busy_script: false,
+            admits_scripts_singly: false,
+        };
+        let events = CoreFacts { orders_events: true, ..split };
+        let cluster = CoreFacts { is_in_cluster: true, ..split };
+        let monitored = CoreFacts { admits_scripts_singly: true, ..split };
+
+        let idle = ClientFacts::default();
+        let pipelining = ClientFacts { awaits_replies: true, ..idle };
+        let primary = ClientFacts { is_primary: true, ..idle };
+        let tracking = ClientFacts { is_tracking: true, ..idle };
+        let full = ClientFacts { lacks_credit: true, ..pipelining };
+        let in_closed = |kind| ClientFacts { joined: Some(kind), ..pipelining };
+        let in_open = |kind| ClientFacts { is_group_open: true, ..in_closed(kind) };
+
+        let waits = Wait(WaitsFor::Replies);
+        let solo = Solo(Target::Several);
+        let cases = [
+            (set_free, split, idle, Local),
+            (set_free, events, full, Local),
+            (set_locked, events, primary, Remote(own)),
+            (set_there, split, pipelining, Remote(other)),
+            (set_there, split, full, Wait(WaitsFor::Credit)),
+            (set_there, split, primary, Group(Fragments)),
+            (set_there, events, idle, Group(Keys)),
+            (get_there, events, idle, Remote(other)),
+            (blpop_there, events, idle, Remote(other)),
+            (mset, split, idle, Group(Fragments)),
+            (mset, split, full, Wait(WaitsFor::Credit)),
+            (mset, split, tracking, solo),
+            (mset, CoreFacts { has_busy_script: true, ..split }, idle, solo),
+            (dbsize, split, tracking, Group(ScatterRead)),
+            (Task::Exec(there), split, idle, Group(Fragments)),
+            (Task::Exec(here), CoreFacts { has_all_keys: true, ..split }, idle, Solo(here.target)),
+            // In a cluster.
+            (mset, cluster, idle, Group(Fragments)),
+            (mset, cluster, ClientFacts { may_cross_slots: true, ..idle }, solo),
+            (lmove, cluster, idle, solo),
+            (lmove, cluster, primary, Group(Keys)),
+            (dbsize, cluster, idle, Group(ScatterRead)),
+            // Behind the client's own transaction.
+            (set_free, split, in_open(AllShards), Group(AllShards)),
+            (set_free, split, in_closed(Keys), Group(Fragments)),
+            (set_free, split, in_closed(Scripts), waits),
+            (set_free, events, in_closed(Keys), waits),
+            (lmove, split, in_open(Fragments), Group(Keys)),
+            (blpop_there, split, in_open(Keys), waits),
+            // Scripts.
+            (script(there.target, false), split, idle, Remote(other)),
+            (script(there.target, false), split, pipelining, waits),
+            (script(here.target, false), split, pipelining, Remote(own)),
+            (script(there.target, true), split, pipelining, Remote(other)),
+            (script(there.target, true), events, pipelining, waits),
+            (script(there.target, true), split, in_open(Scripts), waits),
+            (reading_script, cluster, pipelining, waits),
+            (script(Target::Several, true), split, idle, Group(Scripts)),
+            (script(Target::Several, true), monitored, idle, solo),
+            (lmove, monitored, idle, Group(Keys)),
+            // Commands of the node.
+            (ping, split, in_open(Keys), Node),
+            (script_flush, split, full, Node),
+            (script_flush, split, in_open(Keys), waits),
+            (script_flush, split, ClientFacts { awaits_script: true, ..pipelining }, waits),
+        ];
+        for (task, core, client, expected) in cases {
+            assert_eq!(route(task, core, client), expected, "{task:?}\n{core:?}\n{client:?}");
+        }
+    }
+}

@@ -1,0 +1,217 @@
+//! Decides where and when a command, or the transaction that EXEC starts, runs. `docs/design/transactions.md` has the table.
+//!
+//! A [`Router`] collects the facts and changes nothing; [`decide`] has the rules.
+
+mod decide;
+
+use super::group::{DividedRun, Groups};
+use super::keys::{self, KeyHint, Target};
+use super::locks::LockId;
+use super::mesh::Mesh;
+use super::queue::WorkQueue;
+use crate::core::Core;
+use crate::core::client::{Client, Special, Transaction};
+use crate::core::connection::{Connection, GroupKind};
+use crate::core::registry::{Plan, Registered, Run};
+use crate::core::scripts::ScriptCall;
+use decide::{ClientFacts, CoreFacts, Shape, Task};
+use kvshard::command::{AclCategory, KeyUse};
+use kvshard::keyspace::ClientId;
+use kvshard::keyspace::slot::SlotId;
+use kvshard::settings::NotifyFlags;
+use kvshard::{Args, Flags};
+use std::sync::atomic::Ordering;
+
+pub(crate) use decide::Route;
+
+/// The types whose keys clients can wait for, and commands that move keys of any type.
+const FILLS: AclCategory =
+    AclCategory::LIST.with(AclCategory::SORTEDSET).with(AclCategory::GEO).with(AclCategory::STREAM).with(AclCategory::KEYSPACE);
+
+/// What the routes of a connection's commands depend on. Call [`Connection::forget_answered`] before asking for one.
+pub(crate) struct Router<'a> {
+    pub core: &'a Core,
+    pub connection: &'a Connection,
+    pub queue: &'a WorkQueue,
+    pub mesh: &'a Mesh,
+    pub groups: &'a Groups,
+}
+
+impl Router<'_> {
+    /// The route of a command other than a script. `key`: its only key.
+    #[inline]
+    pub(crate) fn route(
+        &self,
+        command: &'static Registered,
+        args: Args<'_>,
+        key: Option<KeyHint>,
+        uses: &mut Vec<KeyUse>,
+    ) -> Route {
+        let hasher = &self.core.hasher;
+        let client = &self.connection.client;
+        let target = key.map_or_else(
+            || keys::target(command, args, hasher, self.core.id, uses),
+            |key| Target::One(hasher.shard_of(key.slot)),
+        );
+        let task = match target {
+            // Most commands need no further fact.
+            _ if self.connection.joined.is_none() && self.is_free(command, args, target) => return Route::Local,
+            Target::Node if command.flags().has(Flags::RUNS_QUEUE) && client.in_multi() => {
+                let transaction = client.transaction.as_deref().expect("the client is in MULTI");
+                if transaction.failed {
+                    return Route::Local;
+                }
+                Task::Exec(self.shape_of_queue(client, transaction, uses))
+            }
+            Target::Node => Task::Node { is_harmless: keys::is_harmless(command) },
+            _ => Task::Command(self.shape_of(command, args, target)),
+        };
+        decide::route(task, self.core_facts(), self.client_facts())
+    }
+
+    pub(crate) fn route_script(
+        &self,
+        command: &'static Registered,
+        args: Args<'_>,
+        call: &ScriptCall,
+        uses: &mut Vec<KeyUse>,
+    ) -> Route {
+        let is_confined = call.program.is_confined();
+        let target = match keys::target(command, args, &self.core.hasher, self.core.id, uses) {
+            target @ Target::One(_) if is_confined || self.core.hasher.shards() == 1 => target,
+            _ if call.program.needs_all() => Target::AllShards,
+            target => target,
+        };
+        let kind = if target == Target::AllShards { GroupKind::AllShards } else { GroupKind::Scripts };
+        let shape = Shape { target, kind: Some(kind), writes: !call.is_read_only, is_free: self.is_free(command, args, target) };
+        decide::route(Task::Script { shape, is_confined }, self.core_facts(), self.client_facts())
+    }
+
+    /// Whether the primary's commands would take the route for which another core has prepared them.
+    pub(crate) fn admits_divided(&self, run: &DividedRun) -> bool {
+        let Connection { client, link, joined, .. } = self.connection;
+        let conditions = &self.core.conditions;
+        let shape = Shape { target: Target::Several, kind: Some(GroupKind::Fragments), writes: true, is_free: false };
+        run.continues(client)
+            && decide::kind_for(shape, self.core_facts(), self.client_facts()) == shape.kind
+            && joined.is_none_or(|joined| !joined.kind.may_retry())
+            && !(conditions.monitored || conditions.is_draining || link.closing.has_begun())
+            && self.core.node.spanning_waiters.load(Ordering::Relaxed) == 0
+    }
+
+    /// See [`decide::keeps_its_place`].
+    pub(crate) fn keeps_its_place(&self, call: &ScriptCall) -> bool {
+        decide::keeps_its_place(call.program.is_confined(), !call.is_read_only, self.core_facts(), self.client_facts())
+    }
+
+    /// Whether the client's writes [keep their order](decide::keeps_order) across shards.
+    pub(crate) fn orders_writes(&self) -> bool {
+        decide::keeps_order(true, self.core_facts(), self.client_facts())
+    }
+
+    #[inline]
+    fn core_facts(&self) -> CoreFacts {
+        let core = self.core;
+        let notify = core.settings.notify;
+        CoreFacts {
+            id: core.id,
+            has_all_keys: core.has_all_keys(),
+            is_in_cluster: core.slots().is_some(),
+            orders_events: notify.any(NotifyFlags::OF_WRITES) && notify.any(NotifyFlags::CHANNELS) && !core.hasher.is_merged(),
+            has_busy_script: core.node.long_scripts.load(Ordering::Relaxed) > 0,
+            admits_scripts_singly: core.conditions.monitored || core.conditions.paused.is_some(),
+        }
+    }
+
+    #[inline]
+    fn client_facts(&self) -> ClientFacts {
+        let Connection { client, link, joined, .. } = self.connection;
+        ClientFacts {
+            is_primary: client.id() == ClientId::PRIMARY,
+            is_tracking: client.tracking.is_some(),
+            may_cross_slots: self.core.config.cluster_allow_cross_slot || client.session.imports,
+            joined: joined.map(|joined| joined.kind),
+            is_group_open: joined.is_some_and(|joined| self.groups.is_open(joined)),
+            awaits_replies: link.output.awaits_replies(),
+            awaits_script: link.output.awaits_sent_script(),
+            lacks_credit: self.mesh.is_full() || link.output.awaits_enough(),
+        }
+    }
+
+    /// See [`Shape::is_free`].
+    #[inline]
+    fn is_free(&self, command: &'static Registered, args: Args<'_>, target: Target) -> bool {
+        target == Target::One(self.core.id) && !self.queue.has_to_queue(self.core, self.connection.client.id(), command, args)
+    }
+
+    /// The shape of a command that cannot run at once.
+    fn shape_of(&self, command: &'static Registered, args: Args<'_>, target: Target) -> Shape {
+        let spec = command.spec;
+        let writes = command.flags().has(Flags::WRITE);
+        let is_global = matches!(command.plan, Plan::AllShards(_) | Plan::Cursor);
+        let kind = match target {
+            _ if command.flags().has(Flags::BLOCKING) || keys::has_long_value(spec, args) || (is_global && writes) => None,
+            Target::AllShards if is_global => Some(GroupKind::ScatterRead),
+            Target::AllShards => Some(GroupKind::AllShards),
+            Target::One(_) if keys::is_about_all(command, args) => None,
+            Target::Several if !spec.fragments.is_some_and(|per_key| per_key.fits(args)) => Some(self.kind_that_locks(command)),
+            Target::One(_) | Target::Several | Target::Node => Some(GroupKind::Fragments),
+        };
+        Shape { target, kind, writes, is_free: false }
+    }
+
+    fn shape_of_queue(&self, client: &Client, transaction: &Transaction, uses: &mut Vec<KeyUse>) -> Shape {
+        let hasher = &self.core.hasher;
+        let own = self.core.id;
+        let mut kind = GroupKind::Fragments;
+        let mut writes = false;
+        let mut fills = 0;
+        let mut is_own = transaction.watched.iter().all(|(_, key)| hasher.shard_of(SlotId::of_key(key)) == own);
+        let mut is_solo = !transaction.watched.is_empty() || transaction.queue.is_empty() || self.core.conditions.monitored;
+        for (command, args) in &transaction.queue {
+            let args = args.args();
+            let flags = command.flags();
+            let target = keys::target(command, args, hasher, own, uses);
+            // A script may use any key, and the commands before it cannot be taken back.
+            let needs_all = command.is_script() || flags.has(Flags::SHOWS_KEYSPACE) || keys::is_about_all(command, args);
+            let is_denied =
+                client.special.has(Special::RESTRICTED) && command.is_allowed(&client.user, args, client.session.db).is_err();
+            let may_flush = matches!(command.plan, Plan::AllShards(_)) && flags.has(Flags::WRITE);
+            is_solo |= matches!(command.run, Run::Node(_)) || is_denied || may_flush || keys::has_long_value(command.spec, args);
+            is_own &= target == Target::One(own) && !needs_all;
+            writes |= flags.has(Flags::WRITE) || command.is_script();
+            fills += usize::from(flags.has(Flags::WRITE) && command.spec.acl.any(FILLS));
+            kind = kind.max(match target {
+                _ if needs_all => GroupKind::AllShards,
+                Target::Several if !command.spec.fragments.is_some_and(|per_key| per_key.fits(args)) => {
+                    self.kind_that_locks(command)
+                }
+                _ => GroupKind::Fragments,
+            });
+        }
+        // A client that waits for keys of several shards gets the one that is filled first.
+        if fills > 1 && self.core.node.spanning_waiters.load(Ordering::Relaxed) > 0 {
+            kind = kind.max(GroupKind::Keys);
+        }
+        let is_free = is_own && self.are_free(client, transaction);
+        let several = if kind == GroupKind::AllShards { Target::AllShards } else { Target::Several };
+        Shape { target: if is_own { Target::One(own) } else { several }, kind: (!is_solo).then_some(kind), writes, is_free }
+    }
+
+    /// The kind of group for a command that needs keys of several shards together. One that may turn out to
+    /// [move a large value](crate::dispatch::log::large_move) has to be able to ask again.
+    fn kind_that_locks(&self, command: &Registered) -> GroupKind {
+        if keys::may_move(command) && self.core.has_segments() { GroupKind::Scripts } else { GroupKind::Keys }
+    }
+
+    /// Whether a transaction on this core's shard need not wait for a lock or for a save.
+    fn are_free(&self, client: &Client, transaction: &Transaction) -> bool {
+        let watched =
+            transaction.watched.iter().map(|(_, key)| self.queue.locks().id(key)).chain([LockId::of_client(client.id())]);
+        self.queue.locks().are_free(watched)
+            && !transaction
+                .queue
+                .iter()
+                .any(|(command, args)| self.queue.has_to_queue(self.core, client.id(), command, args.args()))
+    }
+}
