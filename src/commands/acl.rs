@@ -112,7 +112,7 @@ fn tell_cores(c: &mut Call<'_>, answer: impl FnOnce(&mut Reply<'_>) + 'static) -
         answer(reply);
         // The caller's own user may have been deleted.
         if parts.contains(&true) {
-            core.close(index, true);
+            core.connections.close(index, true);
         }
         Ok(())
     };
@@ -304,7 +304,7 @@ fn show_log(c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
     let count = number_or(c.args, LOG_ENTRIES_DEFAULT)?;
     let entries = c.core.node.acl_log().newest(usize::try_from(count).unwrap_or(0));
     r.array(entries.len());
-    entries.iter().for_each(|entry| show_entry(r, entry, c.core.now, c.core.config.redis_version));
+    entries.iter().for_each(|entry| show_entry(r, entry, c.core.time.now(), c.core.config.redis_version));
     Ok(Action::Done)
 }
 

@@ -128,7 +128,7 @@ fn cluster_scan(c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
         let first = |home| (at.0..end).map(SlotId).find(|slot| shard.hasher.home_of(*slot) == home);
         let firsts = shard.hasher.homes_in(core.id).filter_map(first);
         let place = |slot| (slot, if slot == at { from } else { 0 });
-        let scan = |slot| scan_slots(shard, db, place(slot), end, &ScanOptions { count, ..options }, core.now);
+        let scan = |slot| scan_slots(shard, db, place(slot), end, &ScanOptions { count, ..options }, core.time.now());
         firsts.map(scan).chain([SlotScan::default()]).map(|scan| (end, scan)).collect()
     };
     let finish = move |_: &mut Core, _: ConnectionId, parts: Vec<Vec<(u16, SlotScan)>>, r: &mut Reply<'_>| {

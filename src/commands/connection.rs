@@ -178,7 +178,7 @@ fn authenticate(c: &mut Call<'_>, name: &[u8], password: &[u8]) -> Result<(), Er
         c.client().log_in(&user);
         return Ok(());
     }
-    let (now, version) = (c.core.now, c.core.config.redis_version);
+    let (now, version) = (c.core.time.now(), c.core.config.redis_version);
     let entry = Entry::new(Reason::Auth, Context::of(c.in_exec), c.args.at(0), name, now, line(c.connection(), now, 0, version));
     c.core.node.acl_log().add(entry, c.core.config.acllog_max_len as usize);
     Err(WRONG_PASSWORD)
@@ -318,7 +318,7 @@ fn reset(c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
     c.core.set_monitor(index, false);
     c.core.unsubscribe_all(index);
     let users = c.core.users().clone();
-    c.core.end_tracking(index);
+    c.core.caches.end_tracking(&c.core.node, &mut c.core.connections, index);
     let client = c.client();
     client.log_out(&users);
     client.session.db = 0;

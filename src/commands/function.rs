@@ -338,7 +338,7 @@ pub(crate) static FUNCTION_STATS: NodeCommand = Command {
                 r.bulk(b"command");
                 r.array(facts.command.args().len());
                 facts.command.args().iter().for_each(|word| r.bulk(word));
-                r.integer_entry("duration_ms", c.core.now - facts.began_ms);
+                r.integer_entry("duration_ms", c.core.time.now() - facts.began_ms);
             }
         }
         let functions = c.core.node.functions.get();

@@ -143,15 +143,14 @@ fn is_here(core: &Core, slot: SlotId) -> bool {
 }
 
 fn start(c: &mut Call<'_>, _r: &mut Reply<'_>) -> Result<Action, Error> {
-    if c.core.hot_keys.as_ref().is_some_and(|keys| keys.is_counting()) {
+    if c.core.profiler.hot_keys().is_some_and(|keys| keys.is_counting()) {
         return Err(Error::Text("ERR hotkey tracking session already in progress"));
     }
-    let (wanted, now) = (parse(c.core, c.args)?, c.core.now);
+    let (wanted, now) = (parse(c.core, c.args)?, c.core.time.now());
     *c.core.node.hot_keys_cpu.lock().unwrap_or_else(PoisonError::into_inner) = CpuTime::of(libc::RUSAGE_SELF);
     let job = move |core: &mut Core| {
         let random = core.random.clone();
-        core.hot_keys = Some(Box::new(HotKeys::begin(wanted.clone(), now, random)));
-        core.choose_notable();
+        core.profiler.set_hot_keys(&core.config, Some(HotKeys::begin(wanted.clone(), now, random)));
     };
     Ok(Action::Gather(Gather::all_ok(job)))
 }
@@ -168,16 +167,13 @@ static STOP: NodeCommand = Command {
 };
 
 fn stop(c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
-    if !c.core.hot_keys.as_ref().is_some_and(|keys| keys.is_counting()) {
+    if !c.core.profiler.hot_keys().is_some_and(|keys| keys.is_counting()) {
         r.null();
         return Ok(Action::Done);
     }
-    let now = c.core.now;
+    let now = c.core.time.now();
     let job = move |core: &mut Core| {
-        if let Some(keys) = &mut core.hot_keys {
-            keys.end(now);
-        }
-        core.choose_notable();
+        core.profiler.end_hot_keys(&core.config, now);
     };
     Ok(Action::Gather(Gather::all_ok(job)))
 }
@@ -194,10 +190,10 @@ static RESET: NodeCommand = Command {
 };
 
 fn reset(c: &mut Call<'_>, _r: &mut Reply<'_>) -> Result<Action, Error> {
-    if c.core.hot_keys.as_ref().is_some_and(|keys| keys.is_counting()) {
+    if c.core.profiler.hot_keys().is_some_and(|keys| keys.is_counting()) {
         return Err(Error::Text("ERR hotkey tracking session in progress, stop tracking first"));
     }
-    Ok(Action::Gather(Gather::all_ok(|core| core.hot_keys = None)))
+    Ok(Action::Gather(Gather::all_ok(|core| core.profiler.set_hot_keys(&core.config, None))))
 }
 
 static GET: NodeCommand = Command {
@@ -213,11 +209,11 @@ static GET: NodeCommand = Command {
 };
 
 fn get(c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
-    if c.core.hot_keys.is_none() {
+    if c.core.profiler.hot_keys().is_none() {
         r.null();
         return Ok(Action::Done);
     }
-    let job = |core: &mut Core| core.hot_keys.as_deref().cloned();
+    let job = |core: &mut Core| core.profiler.hot_keys().cloned();
     Ok(Action::Gather(Gather::all(job, |core, _, parts: Vec<Option<HotKeys>>, r| {
         let parts: Vec<HotKeys> = parts.into_iter().flatten().collect();
         match parts.is_empty() {
@@ -258,7 +254,7 @@ fn write(core: &Core, parts: &[HotKeys], r: &mut Reply<'_>) {
         figures.push((names[2], of(&all) as i64));
     }
     figures.push(("collection-start-time-unix-ms", *began_ms));
-    figures.push(("collection-duration-ms", ended_ms.unwrap_or(core.now) - began_ms));
+    figures.push(("collection-duration-ms", ended_ms.unwrap_or(core.time.now()) - began_ms));
     if wanted.by_time {
         let (now, before) =
             (CpuTime::of(libc::RUSAGE_SELF), *core.node.hot_keys_cpu.lock().unwrap_or_else(PoisonError::into_inner));

@@ -47,8 +47,8 @@ struct CoreFigures {
 
 fn part(core: &mut Core) -> CoreFigures {
     CoreFigures {
-        clients: core.clients().map(|(_, connection)| connection.memory()).sum(),
-        connections: core.clients().count(),
+        clients: core.connections.clients().map(|(_, connection)| connection.memory()).sum(),
+        connections: core.connections.clients().count(),
         databases: core.keyspace_facts().databases.iter().map(|db| (db.keys, db.table_bytes)).collect(),
     }
 }
@@ -73,7 +73,7 @@ impl Usage {
     fn new(core: &Core, parts: &[CoreFigures]) -> Usage {
         let accounts = memory::balances();
         let used = accounts.total();
-        let peak = core.node.peak_memory.note(used, core.now);
+        let peak = core.node.peak_memory.note(used, core.time.now());
         let mut databases = vec![(0, 0); core.config.database_count() as usize];
         for (all, one) in parts.iter().flat_map(|part| databases_with(&part.databases)) {
             let (keys, bytes): &mut (u64, u64) = &mut databases[all];

@@ -45,7 +45,7 @@ pub(crate) fn refusal(busy: Busy) -> Error {
 /// Only the client that called SAVE waits; Redis makes all clients wait.
 fn save(c: &mut Call<'_>, _r: &mut Reply<'_>) -> Result<Action, Error> {
     let saving = Saving::Foreground(c.asker());
-    c.core.node.persistence.begin_save(saving, c.core.now / 1000).map_err(refusal)?;
+    c.core.node.persistence.begin_save(saving, c.core.time.now() / 1000).map_err(refusal)?;
     c.core.to_save.push(saving);
     Ok(Action::Await)
 }
@@ -80,7 +80,7 @@ fn bgsave(c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
     if c.args.len() > 2 || (c.args.len() == 2 && !c.args.is(1, "schedule")) {
         return Err(Error::Syntax);
     }
-    let (persistence, now_s) = (&c.core.node.persistence, c.core.now / 1000);
+    let (persistence, now_s) = (&c.core.node.persistence, c.core.time.now() / 1000);
     // As in Redis, a save ordered inside a transaction begins after it: the file has all of the transaction's changes.
     let begun = if c.in_exec { persistence.may_save() } else { persistence.begin_save(Saving::Background, now_s) };
     let is_scheduled = match begun {
@@ -134,7 +134,7 @@ pub(crate) static BGREWRITEAOF: NodeCommand = Command {
 fn bgrewriteaof(c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
     let persistence = &c.core.node.persistence;
     let saving = Saving::Rewrite { first_kept: 0 };
-    match persistence.begin_save(saving, c.core.now / 1000) {
+    match persistence.begin_save(saving, c.core.time.now() / 1000) {
         Ok(()) => {
             log::notice(&format!("Background append only file rewriting started by pid {}", std::process::id()));
             c.core.to_rewrite = true;

@@ -96,7 +96,7 @@ fn subscribe(c: &mut Call<'_>, r: &mut Reply<'_>, kind: Kind) -> Result<Action, 
     if c.in_exec && kind == Kind::ShardChannel {
         return Err(Error::Text("ERR SSUBSCRIBE isn't allowed for a DENY BLOCKING client"));
     }
-    c.core.node.per_core[c.core.id].expect_subscribers(c.core.now);
+    c.core.node.per_core[c.core.id].expect_subscribers(c.core.time.now());
     for name in c.args.from(1).iter() {
         c.core.subscribe(kind, name, c.connection);
         confirm(c, r, kind.words().0, kind, Some(name));
@@ -186,7 +186,7 @@ fn send_confirmations(c: &mut Call<'_>, r: &mut Reply<'_>) {
         return;
     }
     let confirmations = std::mem::take(r.out);
-    c.core.push_to(c.connection, |out| out.extend_from_slice(&confirmations));
+    c.core.connections.push_to(c.connection, |out| out.extend_from_slice(&confirmations));
     if c.client().reply_mode == ReplyMode::Skip {
         c.client().set_reply_mode(ReplyMode::On);
     }
@@ -268,7 +268,7 @@ fn publish(c: &mut Call<'_>, r: &mut Reply<'_>, shard: bool) -> Result<Action, E
 /// The other cores that have to read their sockets before a message is published. Some clients do not wait for the reply to
 /// SUBSCRIBE before they publish on another connection. Once is enough for all commands that have arrived together.
 fn cores_to_read(c: &mut Call<'_>) -> Vec<kvshard::ShardId> {
-    let (own, now, link) = (c.core.id, c.core.now, &mut c.core.connections[c.connection].link);
+    let (own, now, link) = (c.core.id, c.core.time.now(), &mut c.core.connections[c.connection].link);
     if c.in_exec || !link.input.take_unordered() {
         return Vec::new();
     }

@@ -277,7 +277,7 @@ fn wait(c: &mut Call<'_>, _r: &mut Reply<'_>) -> Result<Action, Error> {
         ));
     }
     let replicas = parse_i64(c.args.at(1)).ok_or(Error::NotInteger)?;
-    let timeout_ms = integer_timeout_ms(c.args.at(2), c.core.now, c.core.config.redis_version)?;
+    let timeout_ms = integer_timeout_ms(c.args.at(2), c.core.time.now(), c.core.config.redis_version)?;
     if c.in_exec {
         // A transaction cannot wait: the reply is the number of replicas that are up to date now.
         return Ok(Action::Gather(once_published(|core, reply| reply.integer(core.node.replication.caught_up() as i64))));
@@ -327,7 +327,7 @@ fn waitaof(c: &mut Call<'_>, _r: &mut Reply<'_>) -> Result<Action, Error> {
     };
     let replicas = parse_i64(c.args.at(2)).and_then(|number| u64::try_from(number).ok());
     let replicas = replicas.ok_or(Error::Text("ERR value is out of range, must be positive"))?;
-    let timeout_ms = integer_timeout_ms(c.args.at(3), c.core.now, c.core.config.redis_version)?;
+    let timeout_ms = integer_timeout_ms(c.args.at(3), c.core.time.now(), c.core.config.redis_version)?;
     if c.core.node.replication.is_replica() {
         return Err(Error::Text(
             "ERR WAITAOF cannot be used with replica instances. Please also note that writes to replicas are just local and are not \

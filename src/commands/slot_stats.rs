@@ -111,7 +111,7 @@ fn slot_stats(c: &mut Call<'_>, _r: &mut Reply<'_>) -> Result<Action, Error> {
     let first = wanted.first;
     // For each slot in the range: its key count and resource usage.
     let count = move |core: &mut Core| {
-        let mut parts: Vec<(usize, SlotUse)> = range.iter().map(|slot| (0, core.slot_uses.of(*slot))).collect();
+        let mut parts: Vec<(usize, SlotUse)> = range.iter().map(|slot| (0, core.profiler.slot_uses.of(*slot))).collect();
         let own = core.own_slots(range.iter().copied());
         let keys = core.shard.as_ref().map_or_else(Vec::new, |shard| shard.count_in_slots(&own));
         own.into_iter().zip(keys).for_each(|(slot, keys)| parts[usize::from(slot.0 - first)].0 = keys);

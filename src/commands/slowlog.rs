@@ -79,7 +79,7 @@ fn max_len(core: &Core, reason: Reason) -> usize {
 /// Answers the newest entries of a log.
 pub(super) fn newest_of(core: &Core, reason: Reason, count: i64) -> Action {
     let wanted = usize::try_from(count).unwrap_or(usize::MAX).min(max_len(core, reason));
-    let job = move |core: &mut Core| core.logs[reason as usize].entries().take(wanted).cloned().collect::<Vec<_>>();
+    let job = move |core: &mut Core| core.profiler.logs[reason as usize].entries().take(wanted).cloned().collect::<Vec<_>>();
     Action::Gather(Gather::all(job, move |_, _, parts, r| {
         let entries = newest(parts, wanted);
         r.array(entries.len());
@@ -125,7 +125,7 @@ pub(crate) static SLOWLOG_LEN: NodeCommand = Command {
 /// Answers how many entries a log has.
 pub(super) fn len_of(reason: Reason) -> Action {
     Action::Gather(Gather::all(
-        move |core| core.logs[reason as usize].len(),
+        move |core| core.profiler.logs[reason as usize].len(),
         move |core, _, parts, r| {
             // Each core keeps as many entries as the log may have. The merged log has no more than that.
             r.integer(parts.into_iter().sum::<usize>().min(max_len(core, reason)) as i64);
@@ -151,7 +151,7 @@ pub(crate) static SLOWLOG_RESET: NodeCommand = Command {
 };
 
 pub(super) fn empty(reason: Reason) -> Action {
-    Action::Gather(Gather::all_ok(move |core| core.logs[reason as usize].clear()))
+    Action::Gather(Gather::all_ok(move |core| core.profiler.logs[reason as usize].clear()))
 }
 
 pub(crate) static SLOWLOG_HELP: NodeCommand = Command {

@@ -137,7 +137,7 @@ fn watch(c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
     // An acknowledged MSET may still be in flight to these cores; its changes must be applied before the WATCH.
     let needs = Needs::Keys(needed.clone());
     let job = move |core: &mut crate::core::Core| {
-        let (own, now) = (core.id, core.now);
+        let (own, now) = (core.id, core.time.now());
         let shard = core.shard.as_mut().ok_or_else(|| core.node.busy_error_of(own))?;
         for key in &needed.1 {
             if shard.hasher.shard_of(SlotId::of_key(key)) == own {

@@ -52,13 +52,13 @@ impl Core {
     #[inline]
     pub(crate) fn bind(&mut self, index: ConnectionId) {
         if self.hasher.is_merged() {
-            self.connections[index].link.placement.bind(self.now + BOUND_MS);
+            self.connections[index].link.placement.bind(self.time.now() + BOUND_MS);
         }
     }
 
     #[inline]
     pub(crate) fn is_bound(&self, index: ConnectionId) -> bool {
-        self.hasher.is_merged() && self.connections[index].link.placement.is_bound(self.now)
+        self.hasher.is_merged() && self.connections[index].link.placement.is_bound(self.time.now())
     }
 
     /// Sends a bound connection to the first core, if it can move.
@@ -69,7 +69,7 @@ impl Core {
             && self.connections[index].stall == Stall::None
             && self.connections[index].may_move()
         {
-            self.begin_move(index, ShardId::FIRST);
+            self.connections.begin_move(index, ShardId::FIRST);
         }
     }
 
@@ -83,7 +83,7 @@ impl Core {
         let fewest = may_move.then(|| ShardId::all(cores.len()).min_by_key(|core| of(*core))).flatten();
         let Some(to) = fewest.filter(|to| of(*to) + affinity.imbalance_max() <= of(self.id)) else { return false };
         connection.link.placement.note_choice();
-        self.begin_move(index, to);
+        self.connections.begin_move(index, to);
         true
     }
 }

@@ -38,9 +38,9 @@ pub(crate) fn pace(core: &mut Core, index: ConnectionId) {
         && is_limited(connection)
     {
         if budget::is_tight(Account::Clients) {
-            core.stall(index, WaitsFor::Reading);
+            core.connections.stall(index, WaitsFor::Reading);
         } else if connection.link.output.reorder.held_bytes() > UNREAD_BYTES {
-            core.stall(index, WaitsFor::Replies);
+            core.connections.stall(index, WaitsFor::Replies);
         }
     }
 }
@@ -109,7 +109,11 @@ pub(crate) fn evict_stuck(core: &mut Core) {
     if !budget::is_tight(Account::Clients) {
         return core.own_state().largest_buffers.store(0, Relaxed);
     }
-    let large = core.clients().map(|(index, connection)| (memory(connection), index)).filter(|(bytes, _)| *bytes >= LARGE_BYTES);
+    let large = core
+        .connections
+        .clients()
+        .map(|(index, connection)| (memory(connection), index))
+        .filter(|(bytes, _)| *bytes >= LARGE_BYTES);
     let mut large: Vec<_> = large.collect();
     large.sort_unstable();
     let largest = large.iter().map(|(_, index)| indivisible(&core.connections[*index])).max();
@@ -118,7 +122,7 @@ pub(crate) fn evict_stuck(core: &mut Core) {
     let needed = balances.of(Account::Clients).max(2 * balances.of(Account::Shared));
     let mut excess = needed.saturating_sub(balances.budget(Account::Clients));
     for (bytes, index) in large.into_iter().rev() {
-        if excess > 0 && is_stuck(&core.connections[index], core.now) {
+        if excess > 0 && is_stuck(&core.connections[index], core.time.now()) {
             evict(core, index);
             excess = excess.saturating_sub(bytes as u64);
         }
@@ -136,7 +140,7 @@ fn is_stuck(connection: &Connection, now: i64) -> bool {
 pub(crate) fn evict(core: &mut Core, index: ConnectionId) {
     log::notice(&format!("Evicting client: {}", log::user_data(&core.describe_client(index))));
     core.counters.evicted_clients += 1;
-    core.close(index, false);
+    core.connections.close(index, false);
 }
 
 fn is_closed(connection: &Connection) -> bool {

@@ -63,7 +63,7 @@ impl Core {
             obligations.owe_commit(tenure);
             obligations.note_served();
         } else if obligations.was_served() && self.conditions.redirects && self.config.commits_by_majority() {
-            self.close(index, true);
+            self.connections.close(index, true);
             return false;
         }
         true
@@ -85,11 +85,11 @@ impl Core {
     pub(crate) fn end_tenure(&mut self, tenure: Tenure) {
         self.refresh_conditions();
         for index in self.clients_with(|connection| connection.link.obligations.tenure().is_some_and(|owed| owed <= tenure)) {
-            self.close(index, false);
+            self.connections.close(index, false);
         }
     }
 
     fn clients_with(&self, is_meant: impl Fn(&Connection) -> bool) -> Vec<ConnectionId> {
-        self.clients().filter(|(_, connection)| is_meant(connection)).map(|(index, _)| index).collect()
+        self.connections.clients().filter(|(_, connection)| is_meant(connection)).map(|(index, _)| index).collect()
     }
 }

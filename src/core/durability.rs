@@ -149,7 +149,7 @@ mod tests {
     use kvshard::keyspace::ClientId;
 
     fn connect(core: &mut Core, id: u64) -> ConnectionId {
-        core.connections.insert(Connection::new(ClientId(id), -1, 1, String::new(), String::new(), false, 0))
+        core.connections.add(Connection::new(ClientId(id), -1, 1, String::new(), String::new(), false, 0))
     }
 
     /// Has one client `listen` before a message is held and one after, and checks that only the first gets it.

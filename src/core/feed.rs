@@ -56,7 +56,7 @@ impl Core {
             self.feed.effects(&shard.effects);
         }
         shard.effects.keep_for_files();
-        self.log.append(self.now, &mut shard.effects);
+        self.log.append(self.time.now(), &mut shard.effects);
         if let Some(open) = open {
             shard.effects = open;
         }
@@ -103,7 +103,7 @@ impl Core {
     /// Like [`Core::seal_and_feed`], just before replies are sent. Their barrier goes with the changes, which saves a round.
     #[inline]
     pub(crate) fn feed_before_replies(&mut self) {
-        if self.conditions.service != Service::Async && self.io.has(Io::Flush) {
+        if self.conditions.service != Service::Async && self.connections.io.has(Io::Flush) {
             self.seal();
             if self.feed.pending.is_some() {
                 let until = self.until_durable();

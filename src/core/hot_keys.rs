@@ -1,7 +1,7 @@
 //! HOTKEYS: finds the keys whose commands take the most time and bytes on this core.
 //!
 //! A command's time and bytes are divided among its keys. Each core counts separately; the reply has the sums. This costs nothing
-//! while it is off, because counting uses the existing branch for notable commands (`Core::is_notable`).
+//! while it is off, because counting uses the existing branch for notable commands (`Profiler::is_notable`).
 
 use super::slot_use::SlotUse;
 use hashbrown::HashMap;

@@ -35,6 +35,7 @@ pub(crate) mod shared;
 pub(crate) mod slot_use;
 pub(crate) mod spare;
 pub(crate) mod stalled;
+pub(crate) mod time;
 pub(crate) mod timing;
 #[cfg(test)]
 pub(crate) mod trace;
@@ -47,21 +48,15 @@ use crate::exchange::durability::{Mark, Until};
 use crate::exchange::peers::ToPeers;
 use crate::exchange::persistence::Saving;
 use crate::exchange::slots::NewestSlots;
-use crate::observe::clock::{Clock, thread_cpu_nanos, wall_ms};
-use crate::observe::latency::LatencyMonitor;
+use crate::observe::clock::{thread_cpu_nanos, wall_ms};
 use crate::observe::memory;
 use crate::observe::rates::Rates;
-use crate::observe::slowlog::{REASONS, Reason, SlowLog};
 use crate::persistence::checkpoint::Checkpoint;
 use client::{Client, NO_LOG_TO_WAIT_FOR, Special};
 use conditions::Conditions;
-use connection::Connection;
 use connections::Connections;
 use counters::Counters;
 use crossbeam_channel::Receiver;
-use hashbrown::HashMap;
-use hot_keys::HotKeys;
-use io_queue::IoQueue;
 use kvcluster::slot_map::{Closed, SlotMap};
 use kvconfig::Config;
 use kvheap::Account;
@@ -78,10 +73,11 @@ use pubsub::{EventOrder, PubSub};
 use shared::Node;
 use slot_use::SlotUse;
 use spare::SpareBuffers;
-use stalled::Stalled;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
+use time::CoreTime;
+use timing::Profiler;
 
 pub(crate) struct Core {
     pub id: ShardId,
@@ -89,11 +85,6 @@ pub(crate) struct Core {
     pub config: Arc<Config>,
     users: Arc<Users>,
     pub connections: Connections,
-    by_client: HashMap<ClientId, ConnectionId>,
-    /// Connections whose next command waits.
-    pub stalled: Stalled,
-    /// The generation of the latest connection.
-    generation: u32,
     /// See [`Core::refresh_conditions`]. `has_conditions`: any of them forces every command through the gate's full checks.
     pub conditions: Conditions,
     pub has_conditions: bool,
@@ -120,28 +111,11 @@ pub(crate) struct Core {
     /// Connections with MONITOR.
     monitors: Vec<durability::Recipient>,
     pub counters: Counters,
-    /// By [`Reason`].
-    pub logs: [SlowLog; REASONS],
-    /// Commands that take at least this many nanoseconds are inspected when they end, for the slow log and the latency monitor. 0
-    /// while slot or key statistics are collected. Set by [`Core::choose_notable`].
-    noted_nanos: u64,
-    /// The corresponding threshold for the size of a request or reply, bytes.
-    noted_bytes: u64,
-    /// HOTKEYS state. `None`: no collection is running, and there are no results.
-    pub hot_keys: Option<Box<HotKeys>>,
-    pub slot_uses: slot_use::SlotUses,
-    pub latency: LatencyMonitor,
-    /// Milliseconds since 1970, as of this turn of the loop; read again within a turn that takes long.
-    pub now: i64,
-    pub clock: Clock,
-    /// End of the last measured command, nanoseconds on `clock`.
-    pub last_stamp: u64,
-    /// Once `last_stamp` reaches this value, [`Core::begin_commands`] reads the wall clock again.
-    now_is_old_at: u64,
+    pub profiler: Profiler,
+    pub time: CoreTime,
     pub spare_output: SpareBuffers,
     /// Short replies are written here before they go to their connection.
     reply_buffer: Vec<u8>,
-    pub io: IoQueue,
     /// Blocked clients, already claimed, to be released (CLIENT UNBLOCK): with an error or as if timed out.
     pub to_unblock: Vec<(ClientId, Option<&'static str>)>,
     /// Keyspace statistics as of the last time the shard left.
@@ -265,9 +239,6 @@ impl Core {
             config: config.clone(),
             users: node.current_users(),
             connections: Default::default(),
-            by_client: HashMap::new(),
-            stalled: Stalled::default(),
-            generation: 0,
             conditions: Conditions::default(),
             has_conditions: false,
             is_replica: false,
@@ -282,22 +253,13 @@ impl Core {
             catalog: Default::default(),
             pubsub: PubSub::default(),
             events: EventOrder::default(),
-            caches: Default::default(),
+            caches: tracking::Caches::new(id),
             monitors: Vec::new(),
             counters: Counters::new(node.registry.all().len()),
-            logs: Default::default(),
-            noted_bytes: u64::MAX,
-            hot_keys: None,
-            noted_nanos: 0,
-            slot_uses: Default::default(),
-            latency: LatencyMonitor::default(),
-            now: wall_ms(),
-            clock: Clock::new(),
-            last_stamp: 0,
-            now_is_old_at: 0,
+            profiler: Profiler::new(),
+            time: CoreTime::new(),
             spare_output: SpareBuffers::default(),
             reply_buffer: Vec::new(),
-            io: IoQueue::default(),
             to_unblock: Vec::new(),
 
             facts_while_away: KeyspaceFacts::default(),
@@ -358,36 +320,6 @@ impl Core {
         !self.inbox.is_empty()
     }
 
-    /// The generation for a connection that is about to be added.
-    pub(crate) fn new_generation(&mut self) -> u32 {
-        self.generation = self.generation.wrapping_add(1);
-        self.generation
-    }
-
-    /// Creates a client without a socket, whose replies nobody reads. Returns its index and generation.
-    pub(crate) fn add_internal_client(&mut self, id: ClientId) -> (ConnectionId, u32) {
-        let generation = self.new_generation();
-        let mut connection = Connection::new(id, -1, generation, String::new(), String::new(), true, self.now);
-        connection.client.become_loader();
-        // There is no socket whose receive could be armed.
-        connection.link.input.set_receiving(true);
-        (self.connections.insert(connection), generation)
-    }
-
-    pub(crate) fn add_connection(&mut self, connection: Connection) -> ConnectionId {
-        let _account = Account::Other.enter();
-        let client = connection.client.id();
-        let index = self.connections.insert(connection);
-        self.by_client.insert(client, index);
-        index
-    }
-
-    pub(crate) fn remove_connection(&mut self, index: ConnectionId) -> Connection {
-        let connection = self.connections.remove(index);
-        self.by_client.remove(&connection.client.id());
-        connection
-    }
-
     /// Adds to this core's count of changes since startup. Only this core writes the counter; other cores read it.
     #[inline]
     pub(crate) fn count_dirty(&self, changes: u64) {
@@ -395,17 +327,12 @@ impl Core {
         dirty.store(dirty.load(Ordering::Relaxed) + changes, Ordering::Relaxed);
     }
 
-    /// The connections of clients.
-    pub(crate) fn clients(&self) -> impl Iterator<Item = (ConnectionId, &Connection)> {
-        self.connections.iter().filter(|(_, connection)| !connection.client.special.has(Special::LOADER))
-    }
-
     /// Switches to the newest slot map.
     #[cold]
     pub(crate) fn adopt_slots(&mut self) {
         let (Some(newest), Some(own)) = (&self.node.slots, &self.slots) else { return };
         let newest = newest.map().closing(&self.closed_slots);
-        self.slot_uses.reset(|slot| newest.has_channels(slot) != own.has_channels(slot));
+        self.profiler.slot_uses.reset(|slot| newest.has_channels(slot) != own.has_channels(slot));
         self.slots_are_new |= newest.version != own.version;
         self.slots = Some(newest);
     }
@@ -470,18 +397,6 @@ impl Core {
         self.whole_shard().map_or(own.len(), |shard| shard.count_in_slots(&own).iter().sum())
     }
 
-    pub(crate) fn connection_of(&self, client: ClientId) -> Option<ConnectionId> {
-        self.by_client.get(&client).copied()
-    }
-
-    /// Appends an out-of-band message to a connection's output. A closing connection gets none, or its output might never drain.
-    pub(crate) fn push_to(&mut self, index: ConnectionId, write: impl FnOnce(&mut Vec<u8>)) {
-        if let Some(connection) = self.connections.get_mut(index).filter(|connection| !connection.link.closing.has_begun()) {
-            connection.push(write);
-            self.want_flush(index);
-        }
-    }
-
     /// Delivers a published message to this core's subscribers; returns their number. Call it through [`Core::show`].
     pub(crate) fn deliver(&mut self, shard: bool, channel: &[u8], message: &[u8]) -> usize {
         let mut receivers = self.pubsub.receivers(shard, channel);
@@ -490,7 +405,7 @@ impl Core {
             let mut sent = Vec::new();
             pubsub::write_message(&mut sent, false, shard, None, channel, message);
             let used = SlotUse { bytes_out: (sent.len() * receivers.len()) as u64, ..SlotUse::default() };
-            self.slot_uses.add(SlotId::of_key(channel), &used);
+            self.profiler.slot_uses.add(SlotId::of_key(channel), &used);
         }
         for (durability::Recipient { connection: index, .. }, pattern) in &receivers {
             let resp3 = self.connections[*index].client.session.resp3;
@@ -543,7 +458,7 @@ impl Core {
     pub(crate) fn tell_monitors(&mut self, line: &[u8]) {
         for monitor in self.monitors.clone() {
             if self.later_messages.is_for(monitor) {
-                self.push_to(monitor.connection, |out| out.extend_from_slice(line));
+                self.connections.push_to(monitor.connection, |out| out.extend_from_slice(line));
             }
         }
     }
@@ -583,8 +498,8 @@ impl Core {
     pub(crate) fn reset_statistics(&mut self) {
         self.counters.reset();
         self.node.scripts.evicted.store(0, Ordering::Relaxed);
-        self.rates = Rates::new(self.now);
-        self.slot_uses.reset(|_| true);
+        self.rates = Rates::new(self.time.now());
+        self.profiler.slot_uses.reset(|_| true);
         self.scratch.stats = Stats::default();
         self.facts_while_away.stats = Stats::default();
         match &mut self.shard {
@@ -619,13 +534,11 @@ impl Core {
     /// Updates the periodically sampled statistics; called several times a second. `scripts_bytes`: the memory of the
     /// interpreters.
     pub(crate) fn sample_figures(&mut self, scripts_bytes: usize) {
-        if self.hot_keys.as_mut().is_some_and(|keys| keys.end_in_time(self.now)) {
-            self.choose_notable();
-        }
+        self.profiler.watch_hot_keys(&self.config, self.time.now());
         let cpu = thread_cpu_nanos();
         self.counters.turns_nanos += self.counters.sampled_cpu_nanos.replace(cpu).map_or(0, |before| cpu.saturating_sub(before));
         let Counters { commands_processed, net_input_bytes, net_output_bytes, turns, turns_nanos, .. } = self.counters;
-        self.rates.sample(self.now, [commands_processed, net_input_bytes, net_output_bytes, turns, turns_nanos]);
+        self.rates.sample(self.time.now(), [commands_processed, net_input_bytes, net_output_bytes, turns, turns_nanos]);
         let published = &self.node.per_core[self.id];
         published.scripts_bytes.store(scripts_bytes as u64, Ordering::Relaxed);
         published.log_bytes.store(self.log.bytes(), Ordering::Relaxed);
@@ -633,7 +546,7 @@ impl Core {
         published.log_delays.store(self.log.delayed_syncs, Ordering::Relaxed);
         published.log_syncs.store(u64::from(self.log.is_syncing()), Ordering::Relaxed);
         if self.id == ShardId::FIRST {
-            self.node.peak_memory.note(memory::used(), self.now);
+            self.node.peak_memory.note(memory::used(), self.time.now());
         }
     }
 
@@ -678,16 +591,6 @@ impl Core {
             shard.settings = Settings { active_expire: shard.settings.active_expire, ..settings.clone() };
         }
         self.settings = settings;
-        let limits = [
-            (Reason::Slow, config.slowlog_log_slower_than, config.slowlog_max_len),
-            (Reason::LargeRequest, config.commandlog_request_larger_than, config.commandlog_large_request_max_len),
-            (Reason::LargeReply, config.commandlog_reply_larger_than, config.commandlog_large_reply_max_len),
-        ];
-        for (reason, threshold, max) in limits {
-            let next_id = self.node.next_log_ids[reason as usize].load(Ordering::Relaxed);
-            self.logs[reason as usize].configure(threshold, max as usize, next_id);
-        }
-        self.latency.threshold_ms = config.latency_monitor_threshold;
         self.counters.tracking = config.latency_tracking;
         self.counters.counts_ended_waits = config.has(Change::BlockedRunsAgain);
         self.log.set_timestamps(config.aof_timestamp_enabled);
@@ -707,29 +610,13 @@ impl Core {
             self.to_unblock.extend(claimed.map(|client| (client.id(), Some(NO_LOG_TO_WAIT_FOR))));
         }
         self.config = config;
-        self.choose_notable();
+        self.profiler.configure(&self.node, &self.config);
         // `requirepass` is the default user's password.
         self.follow_users(None);
         // The limit may be lower now: make this core check for eviction soon.
         if self.config.maxmemory > 0 {
             self.node.ask_for_room(self.id, 1);
         }
-    }
-
-    /// Recomputes `noted_nanos` and `noted_bytes`. Call it when the settings behind them change.
-    pub(crate) fn choose_notable(&mut self) {
-        let counts_slots = self.config.cluster_enabled && self.config.cluster_slot_stats_enabled.are_on();
-        let counts_keys = self.hot_keys.as_ref().is_some_and(|keys| keys.is_counting());
-        let least = |reason: Reason| self.logs[reason as usize].least();
-        let least_nanos = least(Reason::Slow).saturating_mul(1000).min(self.latency.least_nanos());
-        self.noted_nanos = if counts_slots || counts_keys { 0 } else { least_nanos };
-        self.noted_bytes = least(Reason::LargeRequest).min(least(Reason::LargeReply));
-    }
-
-    /// Whether a finished command needs inspection, given its duration and the size of its request or reply.
-    #[inline]
-    pub(crate) fn is_notable(&self, nanos: u64, bytes: usize) -> bool {
-        nanos >= self.noted_nanos || bytes as u64 >= self.noted_bytes
     }
 
     /// Adopts the node's current ACL users, and closes connections whose user was deleted or has lost access to a subscribed
@@ -741,11 +628,11 @@ impl Core {
         let outdated: Vec<ConnectionId> = outdated.collect();
         self.users = users;
         if self.config.has(Change::BlockedRunsAgain) {
-            self.clients().for_each(|(_, connection)| connection.client.guard_wait());
+            self.connections.clients().for_each(|(_, connection)| connection.client.guard_wait());
         }
         let (callers, others): (Vec<ConnectionId>, Vec<ConnectionId>) =
             outdated.into_iter().partition(|&index| Some(self.connections[index].client.id()) == caller);
-        others.into_iter().for_each(|index| self.close(index, false));
+        others.into_iter().for_each(|index| self.connections.close(index, false));
         if self.id == ShardId::FIRST {
             let users = self.users.clone();
             self.node.replication.kill(|peer| !peer.is_primary && users.same(&peer.user).is_none());

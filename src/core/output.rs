@@ -34,10 +34,10 @@ impl Core {
         }
         let connection = &mut self.connections[index];
         if connection.client.special.has(Special::REPLY_MODE) && connection.reply_dropped() {
-            return self.want_flush(index);
+            return self.connections.want_flush(index);
         }
         connection.link.output.write(|buffer| buffer.extend_from_slice(bytes));
-        self.want_flush(index);
+        self.connections.want_flush(index);
         self.release_messages(index);
     }
 
@@ -52,7 +52,7 @@ impl Core {
             return self.append_reply(index, &reply);
         }
         connection.link.output.set_buffer(Account::Clients.adopt(reply));
-        self.want_flush(index);
+        self.connections.want_flush(index);
     }
 
     /// Call this when a client of this core has written to this core's log, and its reply may come in a later turn. If the disk
@@ -60,10 +60,10 @@ impl Core {
     #[inline]
     pub(crate) fn hold_later_reply(&mut self, client: ClientId) {
         if self.config.appendfsync == AppendFsync::Always
-            && let Some(index) = self.connection_of(client)
+            && let Some(index) = self.connections.of_client(client)
         {
             self.connections[index].link.output.note_absent_reply();
-            self.want_flush(index);
+            self.connections.want_flush(index);
         }
     }
 
@@ -82,14 +82,14 @@ impl Core {
                 "Client {} is closed: its writes came too late for their answers to be true.",
                 log::user_data(&self.describe_client(index))
             ));
-            self.close(index, false);
+            self.connections.close(index, false);
             return true;
         }
         let pending = connection.link.output.pending() as u64;
         let limits = &self.config.client_output_buffer_limit;
         let limit = if connection.client.is_subscribed() { limits.pubsub } else { limits.normal };
         let hard = limit.hard_bytes > 0 && pending > limit.hard_bytes;
-        let above_soft_ms = connection.link.output.above_soft_limit_ms(limit.soft_bytes, self.now);
+        let above_soft_ms = connection.link.output.above_soft_limit_ms(limit.soft_bytes, self.time.now());
         let soft = above_soft_ms.is_some_and(|ms| ms > limit.soft_seconds as i64 * 1000);
         if hard || soft {
             self.close_for_output(index);
@@ -107,12 +107,12 @@ impl Core {
         let shown = log::user_data(&shown);
         log::warning(&format!("Client {shown} scheduled to be closed ASAP for overcoming of output buffer limits."));
         self.counters.output_buffer_limit_disconnections += 1;
-        self.close(index, false);
+        self.connections.close(index, false);
     }
 
     /// A client as CLIENT LIST shows it, for the log.
     pub(crate) fn describe_client(&self, index: ConnectionId) -> String {
-        let line = client_line::line(&self.connections[index], self.now, 0, self.config.redis_version);
+        let line = client_line::line(&self.connections[index], self.time.now(), 0, self.config.redis_version);
         String::from_utf8_lossy(line.trim_ascii_end()).into_owned()
     }
 }

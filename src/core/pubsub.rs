@@ -162,7 +162,7 @@ impl Core {
                 let client = &self.connections[index].client;
                 let left = client.subscriptions.as_ref().map_or(0, |subscriptions| subscriptions.count(Kind::ShardChannel));
                 let resp3 = client.session.resp3;
-                self.push_to(index, |out| {
+                self.connections.push_to(index, |out| {
                     let mut reply = Reply::new(out, resp3);
                     reply.push(3);
                     reply.bulk(Kind::ShardChannel.words().1.as_bytes());
@@ -179,11 +179,11 @@ impl Core {
         let connection = &mut self.connections[index];
         let is_held = connection.awaits_values() && self.config.has(Change::ReplyBeforeOwnMessage);
         if let Some(held) = connection.client.held_messages.take_if(|held| !is_held || held.len() > HELD_BYTES_MAX) {
-            self.push_to(index, |out| out.extend_from_slice(&held));
+            self.connections.push_to(index, |out| out.extend_from_slice(&held));
         }
         match is_held {
             true => write(self.connections[index].client.held_messages.get_or_insert_default()),
-            false => self.push_to(index, write),
+            false => self.connections.push_to(index, write),
         }
     }
 
@@ -199,7 +199,7 @@ impl Core {
     /// Puts held messages behind the replies so far, before a command that may end subscriptions or change the protocol.
     pub(crate) fn queue_held_messages(&mut self, index: ConnectionId) {
         if let Some(held) = self.connections[index].client.held_messages.take() {
-            self.push_to(index, |out| out.extend_from_slice(&held));
+            self.connections.push_to(index, |out| out.extend_from_slice(&held));
         }
     }
 
@@ -207,6 +207,26 @@ impl Core {
     pub(crate) fn subscribing_cores(&self) -> Vec<ShardId> {
         let figures = self.node.per_core.iter().map(|core| core.subscriptions.load(Ordering::SeqCst));
         figures.enumerate().filter(|&(_, subscriptions)| subscriptions > 0).map(|(core, _)| ShardId::at(core)).collect()
+    }
+
+    /// Whether keyspace events wait for earlier ones.
+    #[cfg(test)]
+    pub(crate) fn has_early_events(&self) -> bool {
+        !self.events.is_at_rest()
+    }
+
+    /// Whether this core's subscribers hear the event with this number.
+    pub(crate) fn hears_event(&self, number: u64) -> bool {
+        number >= self.events.first_heard
+    }
+
+    /// Calls `show` once all events with lower numbers have been delivered. Each number occurs once.
+    pub(crate) fn in_order(&mut self, number: u64, show: impl FnOnce(&mut Core) + Send + 'static) {
+        self.events.early.insert(number, Box::new(show));
+        while let Some(show) = self.events.early.remove(&self.events.next) {
+            self.events.next += 1;
+            show(self);
+        }
     }
 }
 
@@ -305,28 +325,6 @@ pub(crate) struct EventOrder {
 impl EventOrder {
     pub(crate) fn is_at_rest(&self) -> bool {
         self.early.is_empty()
-    }
-}
-
-impl Core {
-    /// Whether keyspace events wait for earlier ones.
-    #[cfg(test)]
-    pub(crate) fn has_early_events(&self) -> bool {
-        !self.events.is_at_rest()
-    }
-
-    /// Whether this core's subscribers hear the event with this number.
-    pub(crate) fn hears_event(&self, number: u64) -> bool {
-        number >= self.events.first_heard
-    }
-
-    /// Calls `show` once all events with lower numbers have been delivered. Each number occurs once.
-    pub(crate) fn in_order(&mut self, number: u64, show: impl FnOnce(&mut Core) + Send + 'static) {
-        self.events.early.insert(number, Box::new(show));
-        while let Some(show) = self.events.early.remove(&self.events.next) {
-            self.events.next += 1;
-            show(self);
-        }
     }
 }
 

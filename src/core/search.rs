@@ -169,7 +169,7 @@ pub(crate) fn has_upkeep(core: &Core) -> bool {
 
 /// A job: does a slice of backfilling and freeing, unless keys are away. A backfill would miss those.
 pub(crate) fn upkeep(core: &mut Core) {
-    let now = core.now;
+    let now = core.time.now();
     let Some(shard) = core.whole_shard_mut() else { return };
     follow_settings(shard);
     shard.with_follower(|search: &mut ShardSearch, shard| {
@@ -184,7 +184,7 @@ pub(crate) fn upkeep(core: &mut Core) {
 /// Drops idle cursors and an outdated catalog, and follows `search-build-indexes`. Call this several times a second.
 pub(crate) fn maintain(core: &mut Core) {
     if core.id == ShardId::FIRST {
-        core.node.search.cursors.expire(core.now);
+        core.node.search.cursors.expire(core.time.now());
         // Cursors may have borrowed room that the data needs by now. A query fails before it takes this much.
         while budget::is_limited() && has_overdrawn() && core.node.search.cursors.evict() {}
     }

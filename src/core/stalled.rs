@@ -1,9 +1,8 @@
 //! Connections whose next command waits for a condition that triggers no notification, so the core polls it once a turn.
 
-use super::Core;
 use super::connection::{Connection, Stall};
-use super::connections::Connections;
 use crate::exchange::ConnectionId;
+use slab::Slab;
 use std::collections::VecDeque;
 
 /// What a connection's next command waits for.
@@ -108,9 +107,9 @@ impl Stalled {
     }
 
     /// Resumes the connections for whose wait `is_over` returns true.
-    pub(crate) fn end(&mut self, connections: &mut Connections, is_over: impl Fn(&Connection, WaitsFor) -> bool) {
+    pub(super) fn end(&mut self, connections: &mut Slab<Connection>, is_over: impl Fn(&Connection, WaitsFor) -> bool) {
         self.waiting.retain(|&(index, what)| {
-            let connection = &mut connections[index];
+            let connection = &mut connections[index.0 as usize];
             let is_over = is_over(connection, what);
             // The connection may be stalled for another reason by now, such as a move to another core.
             if is_over && connection.stall == what.stall() {
@@ -122,43 +121,30 @@ impl Stalled {
     }
 }
 
-impl Core {
-    /// Stalls a connection until its wait is over.
-    pub(crate) fn stall(&mut self, index: ConnectionId, what: WaitsFor) {
-        self.stalled.add(index, &mut self.connections[index], what);
-    }
-
-    /// Ends a connection's stall. It goes on with its input later in this turn, or in the next.
-    pub(crate) fn resume(&mut self, index: ConnectionId) {
-        self.connections[index].stall = Stall::None;
-        self.stalled.resume(index);
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::core::connections::Connections;
     use kvshard::ShardId;
     use kvshard::keyspace::ClientId;
 
     #[test]
     fn connections_go_on_when_their_own_wait_is_over() {
-        let mut stalled = Stalled::default();
         let mut connections = Connections::default();
         for what in [WaitsFor::PauseEnd, WaitsFor::NextTurn, WaitsFor::Retry, WaitsFor::NextTurn, WaitsFor::NextTurn] {
-            let index = connections.insert(Connection::new(ClientId(1), -1, 1, String::new(), String::new(), false, 0));
-            stalled.add(index, &mut connections[index], what);
+            let index = connections.add(Connection::new(ClientId(1), -1, 1, String::new(), String::new(), false, 0));
+            connections.stall(index, what);
         }
         let ids = [0, 1, 2, 3, 4].map(ConnectionId);
         connections[ids[3]].stall = Stall::Moving(ShardId(1));
         connections.remove(ids[4]);
-        stalled.forget(ids[4]);
-        assert!(stalled.waits_for_turn(ids[1]) && !stalled.waits_for_turn(ids[2]));
-        stalled.end(&mut connections, |_, what| what == WaitsFor::NextTurn);
-        assert_eq!(stalled.resumed, [ids[1]]);
-        assert!(!stalled.has(WaitsFor::NextTurn) && stalled.has(WaitsFor::Retry));
-        stalled.end(&mut connections, |_, _| true);
-        assert_eq!(stalled.resumed, [ids[1], ids[0], ids[2]]);
+        connections.stalled.forget(ids[4]);
+        assert!(connections.stalled.waits_for_turn(ids[1]) && !connections.stalled.waits_for_turn(ids[2]));
+        connections.end_stalls(|_, what| what == WaitsFor::NextTurn);
+        assert_eq!(connections.stalled.resumed, [ids[1]]);
+        assert!(!connections.stalled.has(WaitsFor::NextTurn) && connections.stalled.has(WaitsFor::Retry));
+        connections.end_stalls(|_, _| true);
+        assert_eq!(connections.stalled.resumed, [ids[1], ids[0], ids[2]]);
         let stalls: Vec<_> = connections.iter().map(|(_, connection)| connection.stall).collect();
         assert_eq!(stalls, [Stall::None, Stall::None, Stall::None, Stall::Moving(ShardId(1))]);
     }

@@ -1,43 +1,112 @@
 //! The duration of commands, and where it is recorded: the slow log, the latency monitor, and the statistics of keys and slots.
 
 use super::Core;
+use super::hot_keys::HotKeys;
 use super::registry::Registered;
-use super::slot_use::SlotUse;
+use super::shared::Node;
+use super::slot_use::{SlotUse, SlotUses};
 use crate::exchange::ConnectionId;
-use crate::observe::clock::wall_ms;
-use crate::observe::slowlog::{Reason, SlowEntry, shortened};
+use crate::observe::latency::LatencyMonitor;
+use crate::observe::slowlog::{REASONS, Reason, SlowEntry, SlowLog, shortened};
+use kvconfig::Config;
 use kvshard::command::ArgsBuf;
 use kvshard::keyspace::slot::SlotId;
 use kvshard::{Args, Flags};
 use std::sync::atomic::Ordering;
 
-/// Greatest age of `Core::now` when newly received commands begin, nanoseconds.
-const NOW_NANOS_MAX: u64 = 500_000;
+pub(crate) struct Profiler {
+    /// By [`Reason`].
+    pub logs: [SlowLog; REASONS],
+    /// Commands that take at least this many nanoseconds are inspected when they end, for the slow log and the latency monitor. 0
+    /// while slot or key statistics are collected. Set by `Profiler::choose_notable`.
+    noted_nanos: u64,
+    /// The corresponding threshold for the size of a request or reply, bytes.
+    noted_bytes: u64,
+    /// HOTKEYS state. `None`: no collection is running, and there are no results.
+    hot_keys: Option<Box<HotKeys>>,
+    pub slot_uses: SlotUses,
+    pub latency: LatencyMonitor,
+}
 
-impl Core {
-    /// Nanoseconds since `last_stamp`, which becomes the present moment.
-    #[inline]
-    pub(crate) fn lap(&mut self) -> u64 {
-        let stamp = self.clock.nanos();
-        stamp - std::mem::replace(&mut self.last_stamp, stamp)
-    }
-
-    /// Starts timing newly received commands, and refreshes `Core::now` if it is stale. The commands may have been sent after the
-    /// turn began, while a slow command ran: with the turn's timestamp their keys would expire early, and a client's lock would
-    /// end before its holder expects.
-    #[inline]
-    pub(crate) fn begin_commands(&mut self) {
-        self.last_stamp = self.clock.nanos();
-        if self.last_stamp >= self.now_is_old_at {
-            self.now = wall_ms();
-            self.now_is_old_at = self.last_stamp + NOW_NANOS_MAX;
+impl Profiler {
+    pub(super) fn new() -> Self {
+        Profiler {
+            logs: Default::default(),
+            noted_nanos: 0,
+            noted_bytes: u64::MAX,
+            hot_keys: None,
+            slot_uses: Default::default(),
+            latency: LatencyMonitor::default(),
         }
     }
 
+    pub(super) fn configure(&mut self, node: &Node, config: &Config) {
+        let limits = [
+            (Reason::Slow, config.slowlog_log_slower_than, config.slowlog_max_len),
+            (Reason::LargeRequest, config.commandlog_request_larger_than, config.commandlog_large_request_max_len),
+            (Reason::LargeReply, config.commandlog_reply_larger_than, config.commandlog_large_reply_max_len),
+        ];
+        for (reason, threshold, max) in limits {
+            let next_id = node.next_log_ids[reason as usize].load(Ordering::Relaxed);
+            self.logs[reason as usize].configure(threshold, max as usize, next_id);
+        }
+        self.latency.threshold_ms = config.latency_monitor_threshold;
+        self.choose_notable(config);
+    }
+
+    pub(crate) fn hot_keys(&self) -> Option<&HotKeys> {
+        self.hot_keys.as_deref()
+    }
+
+    /// Begins a collection, or forgets the last one.
+    pub(crate) fn set_hot_keys(&mut self, config: &Config, keys: Option<HotKeys>) {
+        self.hot_keys = keys.map(Box::new);
+        self.choose_notable(config);
+    }
+
+    pub(crate) fn end_hot_keys(&mut self, config: &Config, now: i64) {
+        if let Some(keys) = &mut self.hot_keys {
+            keys.end(now);
+        }
+        self.choose_notable(config);
+    }
+
+    /// Ends a collection whose time is over.
+    pub(super) fn watch_hot_keys(&mut self, config: &Config, now: i64) {
+        if self.hot_keys.as_mut().is_some_and(|keys| keys.end_in_time(now)) {
+            self.choose_notable(config);
+        }
+    }
+
+    /// Tells the latency monitor of something that has taken `nanos`.
+    pub(crate) fn note_latency(&mut self, event: &'static str, now: i64, nanos: u64) {
+        if self.latency.wants(nanos) {
+            self.latency.add(event, now / 1000, nanos / 1_000_000);
+        }
+    }
+
+    /// Recomputes `noted_nanos` and `noted_bytes`. Call it when the settings behind them change.
+    fn choose_notable(&mut self, config: &Config) {
+        let counts_slots = config.cluster_enabled && config.cluster_slot_stats_enabled.are_on();
+        let counts_keys = self.hot_keys.as_ref().is_some_and(|keys| keys.is_counting());
+        let least = |reason: Reason| self.logs[reason as usize].least();
+        let least_nanos = least(Reason::Slow).saturating_mul(1000).min(self.latency.least_nanos());
+        self.noted_nanos = if counts_slots || counts_keys { 0 } else { least_nanos };
+        self.noted_bytes = least(Reason::LargeRequest).min(least(Reason::LargeReply));
+    }
+
+    /// Whether a finished command needs inspection, given its duration and the size of its request or reply.
+    #[inline]
+    pub(crate) fn is_notable(&self, nanos: u64, bytes: usize) -> bool {
+        nanos >= self.noted_nanos || bytes as u64 >= self.noted_bytes
+    }
+}
+
+impl Core {
     /// Adds a command's resource usage to its keys (HOTKEYS) and, if they all share one slot, to that slot. `slot`: that slot, if
     /// known.
     pub(crate) fn count_use(&mut self, command: &'static Registered, args: Args<'_>, slot: Option<SlotId>, used: &SlotUse) {
-        if let Some(hot_keys) = self.hot_keys.as_mut().filter(|keys| keys.is_counting()) {
+        if let Some(hot_keys) = self.profiler.hot_keys.as_mut().filter(|keys| keys.is_counting()) {
             hot_keys.count(&command.keys(args), used);
         }
         if !self.config.cluster_slot_stats_enabled.are_on() {
@@ -49,7 +118,7 @@ impl Core {
             keys.iter().all(|key| SlotId::of_key(key) == slot).then_some(slot)
         });
         if let Some(slot) = slot.filter(|_| self.slots().is_some()) {
-            self.slot_uses.add(slot, used);
+            self.profiler.slot_uses.add(slot, used);
         }
     }
 
@@ -65,20 +134,20 @@ impl Core {
     /// whose threshold it reached. The entries lack the client's details.
     #[cold]
     pub(crate) fn slow_entry(&mut self, command: &'static Registered, args: Args<'_>, used: &SlotUse) -> Option<SlowEntry> {
-        let at = self.now / 1000;
+        let at = self.time.now() / 1000;
         let nanos = used.nanos;
-        if self.latency.wants(nanos) {
+        if self.profiler.latency.wants(nanos) {
             let event = if command.flags().has(Flags::FAST) { "fast-command" } else { "command" };
-            self.latency.add(event, at, nanos / 1_000_000);
+            self.profiler.latency.add(event, at, nanos / 1_000_000);
         }
         if command.flags().has(Flags::SKIP_SLOWLOG) {
             return None;
         }
-        if self.logs[Reason::Slow as usize].wants(nanos / 1000) {
+        if self.profiler.logs[Reason::Slow as usize].wants(nanos / 1000) {
             self.counters.was_slow(command.index, nanos / 1000);
         }
         let amounts = [(Reason::LargeReply, used.bytes_out), (Reason::LargeRequest, used.bytes_in), (Reason::Slow, nanos / 1000)];
-        amounts.into_iter().filter(|(reason, amount)| self.logs[*reason as usize].wants(*amount)).fold(
+        amounts.into_iter().filter(|(reason, amount)| self.profiler.logs[*reason as usize].wants(*amount)).fold(
             None,
             |also, (reason, amount)| {
                 Some(SlowEntry {
@@ -110,6 +179,6 @@ impl Core {
             entry.address = connection.link.socket.peer().to_string();
             entry.client_name = connection.client.name.as_deref().map(<[u8]>::to_vec).unwrap_or_default();
         }
-        self.logs[entry.reason as usize].add(entry);
+        self.profiler.logs[entry.reason as usize].add(entry);
     }
 }

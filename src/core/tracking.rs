@@ -7,10 +7,12 @@
 use super::Core;
 use super::client::{Blocked, Client, Special};
 use super::connection::{Connection, Stall};
+use super::connections::Connections;
 use super::registry::Registered;
+use super::shared::Node;
 use crate::exchange::ConnectionId;
-use kvshard::keyspace::ClientId;
 use kvshard::keyspace::tracking::Prefixes;
+use kvshard::keyspace::{ClientId, KeyHasher};
 use kvshard::{Reply, ShardId};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
@@ -94,8 +96,9 @@ pub(crate) enum Invalidation {
 }
 
 /// A core's tracking state, apart from that of each client.
-#[derive(Default)]
 pub(crate) struct Caches {
+    /// The core that serves the clients.
+    core: ShardId,
     /// Changed keys for BCAST clients, each with the client that changed it last. Sent at the end of the turn.
     broadcast: BTreeMap<Arc<[u8]>, Option<ClientId>>,
     /// The connections in BCAST mode.
@@ -114,6 +117,20 @@ pub(crate) struct Caches {
 }
 
 impl Caches {
+    pub(super) fn new(core: ShardId) -> Caches {
+        Caches {
+            core,
+            broadcast: BTreeMap::new(),
+            hearers: BTreeSet::new(),
+            own_prefixes: Prefixes::default(),
+            flushes: Vec::new(),
+            told_flushes: 0,
+            outbox: Vec::new(),
+            wanted: BTreeMap::new(),
+            is_changed: false,
+        }
+    }
+
     /// Whether there is nothing to send to clients or other cores.
     #[inline]
     pub(crate) fn is_quiet(&self) -> bool {
@@ -123,6 +140,163 @@ impl Caches {
     /// Number of different prefixes, over all cores.
     pub(crate) fn prefixes(&self) -> usize {
         self.wanted.values().flat_map(|(_, prefixes)| prefixes.iter()).collect::<BTreeSet<_>>().len()
+    }
+
+    /// CLIENT TRACKING ON. The client keeps its earlier prefixes.
+    pub(crate) fn begin_tracking(
+        &mut self,
+        node: &Node,
+        connections: &mut Connections,
+        index: ConnectionId,
+        mut tracking: Tracking,
+    ) {
+        let client = &mut connections[index].client;
+        let mut before = client.tracking.take();
+        let known = before.as_mut().map(|before| std::mem::take(&mut before.prefixes)).unwrap_or_default();
+        for prefix in std::mem::replace(&mut tracking.prefixes, known) {
+            if !tracking.prefixes.contains(&prefix) {
+                self.own_prefixes.add(&prefix);
+                tracking.prefixes.insert(prefix);
+            }
+        }
+        let is_broadcast = tracking.mode == Mode::Broadcast;
+        let new = client.tracking.insert(Box::new(tracking));
+        match before {
+            // Messages may have been held back during this very command.
+            Some(before) => new.held = before.held,
+            None => {
+                node.tracking_clients.fetch_add(1, Ordering::SeqCst);
+                node.per_core[self.core].tracking_clients.fetch_add(1, Ordering::Relaxed);
+            }
+        }
+        client.note_caching(self.core);
+        if is_broadcast {
+            self.hearers.insert(index);
+        }
+    }
+
+    /// Handles CLIENT TRACKING OFF or a disconnect. Shards forget the keys that the client has read when these keys change.
+    pub(crate) fn end_tracking(&mut self, node: &Node, connections: &mut Connections, index: ConnectionId) {
+        let client = &mut connections[index].client;
+        let Some(tracking) = client.tracking.take() else { return };
+        client.note_caching(self.core);
+        node.tracking_clients.fetch_sub(1, Ordering::SeqCst);
+        node.per_core[self.core].tracking_clients.fetch_sub(1, Ordering::Relaxed);
+        if tracking.mode == Mode::Broadcast {
+            self.hearers.remove(&index);
+            tracking.prefixes.iter().for_each(|prefix| self.own_prefixes.remove(prefix));
+            self.is_changed = true;
+        }
+    }
+
+    /// Sets CLIENT CACHING for the next command, or clears it (`None`) after that command.
+    pub(crate) fn set_caching(&self, connections: &mut Connections, index: ConnectionId, caching: Option<&'static Registered>) {
+        let client = &mut connections[index].client;
+        client.tracking.iter_mut().for_each(|tracking| tracking.caching = caching);
+        client.note_caching(self.core);
+    }
+
+    /// Clears CLIENT CACHING after a command, unless that was a CLIENT subcommand or a transaction is still open. `last`: the
+    /// finished command; `None`: there is no such command.
+    #[cold]
+    pub(crate) fn pass_caching(&self, connections: &mut Connections, index: ConnectionId, last: Option<&'static Registered>) {
+        let client = &connections[index].client;
+        let given = client.tracking.as_ref().and_then(|tracking| tracking.caching);
+        let was_about_clients = given.zip(last).is_some_and(|(given, last)| given.container() == last.container());
+        if !was_about_clients && !client.in_multi() {
+            self.set_caching(connections, index, None);
+        }
+    }
+
+    /// Handles an invalidation for clients of this core.
+    pub(crate) fn invalidate(&mut self, node: &Node, hasher: &KeyHasher, connections: &mut Connections, news: Invalidation) {
+        match news {
+            Invalidation::Read { client, key, by } => {
+                let Some(index) = connections.of_client(client) else { return };
+                let Some(tracking) = &connections[index].client.tracking else { return };
+                // Ignore keys that the client read before it switched to BCAST.
+                if tracking.mode != Mode::Broadcast && !(tracking.no_loop && by == Some(client)) {
+                    self.tell_cache(connections, index, Message::Keys(vec![key]));
+                }
+            }
+            Invalidation::Broadcast { key, by } => _ = self.broadcast.insert(key, by),
+            Invalidation::Flushed { shard, flushes } => self.note_flush(node, hasher, connections, shard, flushes),
+            Invalidation::Redirected { to, of, from, message } => {
+                if !tell_for_another(connections, to, &message) {
+                    self.outbox.push((from, Invalidation::RedirectGone { of }));
+                }
+            }
+            Invalidation::RedirectGone { of } => {
+                connections.of_client(of).into_iter().for_each(|index| redirect_is_gone(connections, index))
+            }
+        }
+    }
+
+    /// Notifies clients of a flush once all shards have reported it. By then all replies with old values have arrived, and one
+    /// message covers all shards.
+    fn note_flush(&mut self, node: &Node, hasher: &KeyHasher, connections: &mut Connections, shard: ShardId, flushes: u64) {
+        self.flushes.resize(node.cores, 0);
+        self.flushes[shard] = flushes;
+        let by_all = self.flushes.iter().take(hasher.shards().into()).min().copied().unwrap_or(0);
+        if by_all > self.told_flushes {
+            self.told_flushes = by_all;
+            let clients = connections.iter().filter(|(_, connection)| connection.client.tracking.is_some());
+            let clients: Vec<ConnectionId> = clients.map(|(index, _)| index).collect();
+            clients.into_iter().for_each(|index| self.tell_cache(connections, index, Message::All));
+        }
+    }
+
+    /// Tells the clients in BCAST mode of all keys of this turn: one message for each of a client's prefixes.
+    pub(crate) fn tell_hearers(&mut self, connections: &mut Connections) {
+        let changed = std::mem::take(&mut self.broadcast);
+        if changed.is_empty() {
+            return;
+        }
+        for index in self.hearers.clone() {
+            let client = &connections[index].client;
+            let Some(tracking) = &client.tracking else { continue };
+            let no_loop = tracking.no_loop;
+            let id = client.id();
+            let of_prefix = |prefix: &[u8]| -> Vec<Arc<[u8]>> {
+                let from = changed.range::<[u8], _>((Bound::Included(prefix), Bound::Unbounded));
+                let keys = from.take_while(|(key, _)| key.starts_with(prefix));
+                keys.filter(|(_, by)| !(no_loop && **by == Some(id))).map(|(key, _)| key.clone()).collect()
+            };
+            let messages = tracking.prefixes.iter().map(|prefix| of_prefix(prefix)).filter(|keys| !keys.is_empty());
+            let messages: Vec<Vec<Arc<[u8]>>> = messages.collect();
+            messages.into_iter().for_each(|keys| self.tell_cache(connections, index, Message::Keys(keys)));
+        }
+    }
+
+    /// Sends an invalidation to a client. Holds it back while a reply that may contain the old values is pending.
+    fn tell_cache(&mut self, connections: &mut Connections, index: ConnectionId, message: Message) {
+        let connection = &mut connections[index];
+        let waits = connection.awaits_values();
+        let own = connection.client.id();
+        let resp3 = connection.client.session.resp3;
+        let Some(tracking) = &mut connection.client.tracking else { return };
+        if waits {
+            if tracking.held.len() < HELD_MAX {
+                tracking.held.push(message);
+            } else {
+                tracking.held = vec![Message::All];
+            }
+            return;
+        }
+        match tracking.redirect {
+            None if resp3 => connections.push_to(index, |out| write_push(out, &message)),
+            // RESP2 has no push messages.
+            None => {}
+            Some(Redirect { client, core }) if core == self.core => {
+                let is_there = tell_for_another(connections, client, &message);
+                if !is_there {
+                    redirect_is_gone(connections, index);
+                }
+            }
+            Some(Redirect { client, core }) => {
+                self.outbox.push((core, Invalidation::Redirected { to: client, of: own, from: self.core, message }));
+            }
+        }
     }
 }
 
@@ -150,73 +324,11 @@ impl Connection {
 }
 
 impl Core {
-    // ---- what clients choose ----
-
-    /// CLIENT TRACKING ON. The client keeps its earlier prefixes.
-    pub(crate) fn begin_tracking(&mut self, index: ConnectionId, mut tracking: Tracking) {
-        let client = &mut self.connections[index].client;
-        let mut before = client.tracking.take();
-        let known = before.as_mut().map(|before| std::mem::take(&mut before.prefixes)).unwrap_or_default();
-        for prefix in std::mem::replace(&mut tracking.prefixes, known) {
-            if !tracking.prefixes.contains(&prefix) {
-                self.caches.own_prefixes.add(&prefix);
-                tracking.prefixes.insert(prefix);
-            }
-        }
-        let is_broadcast = tracking.mode == Mode::Broadcast;
-        let new = client.tracking.insert(Box::new(tracking));
-        match before {
-            // Messages may have been held back during this very command.
-            Some(before) => new.held = before.held,
-            None => {
-                self.node.tracking_clients.fetch_add(1, Ordering::SeqCst);
-                self.node.per_core[self.id].tracking_clients.fetch_add(1, Ordering::Relaxed);
-            }
-        }
-        client.note_caching(self.id);
-        if is_broadcast {
-            self.caches.hearers.insert(index);
-        }
-    }
-
-    /// Handles CLIENT TRACKING OFF or a disconnect. Shards forget the keys that the client has read when these keys change.
-    pub(crate) fn end_tracking(&mut self, index: ConnectionId) {
-        let client = &mut self.connections[index].client;
-        let Some(tracking) = client.tracking.take() else { return };
-        client.note_caching(self.id);
-        self.node.tracking_clients.fetch_sub(1, Ordering::SeqCst);
-        self.node.per_core[self.id].tracking_clients.fetch_sub(1, Ordering::Relaxed);
-        if tracking.mode == Mode::Broadcast {
-            self.caches.hearers.remove(&index);
-            tracking.prefixes.iter().for_each(|prefix| self.caches.own_prefixes.remove(prefix));
-            self.caches.is_changed = true;
-        }
-    }
-
-    /// Sets CLIENT CACHING for the next command, or clears it (`None`) after that command.
-    pub(crate) fn set_caching(&mut self, index: ConnectionId, caching: Option<&'static Registered>) {
-        let client = &mut self.connections[index].client;
-        client.tracking.iter_mut().for_each(|tracking| tracking.caching = caching);
-        client.note_caching(self.id);
-    }
-
-    /// Clears CLIENT CACHING after a command, unless that was a CLIENT subcommand or a transaction is still open. `last`: the
-    /// finished command; `None`: there is no such command.
-    #[cold]
-    pub(crate) fn pass_caching(&mut self, index: ConnectionId, last: Option<&'static Registered>) {
-        let client = &self.connections[index].client;
-        let given = client.tracking.as_ref().and_then(|tracking| tracking.caching);
-        let was_about_clients = given.zip(last).is_some_and(|(given, last)| given.container() == last.container());
-        if !was_about_clients && !client.in_multi() {
-            self.set_caching(index, None);
-        }
-    }
-
     /// Returns the BCAST prefixes of this core's clients under a new version. All cores must pass the result to
     /// [`Core::want_prefixes`].
     pub(crate) fn wanted_prefixes(&mut self) -> (ShardId, u64, Prefixes) {
         self.caches.is_changed = false;
-        let core = self.id;
+        let core = self.caches.core;
         let version = self.caches.wanted.get(&core).map_or(1, |(version, _)| version + 1);
         let prefixes = self.caches.own_prefixes.clone();
         self.want_prefixes(core, version, &prefixes);
@@ -239,140 +351,47 @@ impl Core {
         shard.tracking.set_broadcasts(wanted.map(|(core, (_, prefixes))| (*core, prefixes.clone())).collect());
     }
 
-    // ---- delivering invalidations ----
-
-    /// Handles an invalidation for clients of this core.
-    pub(crate) fn invalidate(&mut self, news: Invalidation) {
-        match news {
-            Invalidation::Read { client, key, by } => {
-                let Some(index) = self.connection_of(client) else { return };
-                let Some(tracking) = &self.connections[index].client.tracking else { return };
-                // Ignore keys that the client read before it switched to BCAST.
-                if tracking.mode != Mode::Broadcast && !(tracking.no_loop && by == Some(client)) {
-                    self.tell_cache(index, Message::Keys(vec![key]));
-                }
-            }
-            Invalidation::Broadcast { key, by } => _ = self.caches.broadcast.insert(key, by),
-            Invalidation::Flushed { shard, flushes } => self.note_flush(shard, flushes),
-            Invalidation::Redirected { to, of, from, message } => {
-                if !self.tell_for_another(to, &message) {
-                    self.caches.outbox.push((from, Invalidation::RedirectGone { of }));
-                }
-            }
-            Invalidation::RedirectGone { of } => {
-                self.connection_of(of).into_iter().for_each(|index| self.redirect_is_gone(index))
-            }
-        }
-    }
-
-    /// Notifies clients of a flush once all shards have reported it. By then all replies with old values have arrived, and one
-    /// message covers all shards.
-    fn note_flush(&mut self, shard: ShardId, flushes: u64) {
-        self.caches.flushes.resize(self.node.cores, 0);
-        self.caches.flushes[shard] = flushes;
-        let by_all = self.caches.flushes.iter().take(self.hasher.shards().into()).min().copied().unwrap_or(0);
-        if by_all > self.caches.told_flushes {
-            self.caches.told_flushes = by_all;
-            let clients = self.connections.iter().filter(|(_, connection)| connection.client.tracking.is_some());
-            let clients: Vec<ConnectionId> = clients.map(|(index, _)| index).collect();
-            clients.into_iter().for_each(|index| self.tell_cache(index, Message::All));
-        }
-    }
-
-    /// Tells the clients in BCAST mode of all keys of this turn: one message for each of a client's prefixes.
-    pub(crate) fn tell_hearers(&mut self) {
-        let changed = std::mem::take(&mut self.caches.broadcast);
-        if changed.is_empty() {
-            return;
-        }
-        for index in self.caches.hearers.clone() {
-            let client = &self.connections[index].client;
-            let Some(tracking) = &client.tracking else { continue };
-            let no_loop = tracking.no_loop;
-            let id = client.id();
-            let of_prefix = |prefix: &[u8]| -> Vec<Arc<[u8]>> {
-                let from = changed.range::<[u8], _>((Bound::Included(prefix), Bound::Unbounded));
-                let keys = from.take_while(|(key, _)| key.starts_with(prefix));
-                keys.filter(|(_, by)| !(no_loop && **by == Some(id))).map(|(key, _)| key.clone()).collect()
-            };
-            let messages = tracking.prefixes.iter().map(|prefix| of_prefix(prefix)).filter(|keys| !keys.is_empty());
-            let messages: Vec<Vec<Arc<[u8]>>> = messages.collect();
-            messages.into_iter().for_each(|keys| self.tell_cache(index, Message::Keys(keys)));
-        }
-    }
-
-    /// Sends an invalidation to a client. Holds it back while a reply that may contain the old values is pending.
-    fn tell_cache(&mut self, index: ConnectionId, message: Message) {
-        let connection = &mut self.connections[index];
-        let waits = connection.awaits_values();
-        let own = connection.client.id();
-        let resp3 = connection.client.session.resp3;
-        let Some(tracking) = &mut connection.client.tracking else { return };
-        if waits {
-            if tracking.held.len() < HELD_MAX {
-                tracking.held.push(message);
-            } else {
-                tracking.held = vec![Message::All];
-            }
-            return;
-        }
-        match tracking.redirect {
-            None if resp3 => self.push_to(index, |out| write_push(out, &message)),
-            // RESP2 has no push messages.
-            None => {}
-            Some(Redirect { client, core }) if core == self.id => {
-                let is_there = self.tell_for_another(client, &message);
-                if !is_there {
-                    self.redirect_is_gone(index);
-                }
-            }
-            Some(Redirect { client, core }) => {
-                self.caches.outbox.push((core, Invalidation::Redirected { to: client, of: own, from: self.id, message }));
-            }
-        }
-    }
-
     /// Sends the held messages and invalidations, once the client has its reply or no longer waits for values.
     #[inline]
     pub(crate) fn tell_held(&mut self, index: ConnectionId) {
         self.release_messages(index);
         let tracking = self.connections[index].client.tracking.as_mut();
         let held = tracking.map(|tracking| std::mem::take(&mut tracking.held)).unwrap_or_default();
-        held.into_iter().for_each(|message| self.tell_cache(index, message));
+        held.into_iter().for_each(|message| self.caches.tell_cache(&mut self.connections, index, message));
     }
+}
 
-    /// Delivers a redirected invalidation to a client of this core. False: that client has disconnected.
-    fn tell_for_another(&mut self, to: ClientId, message: &Message) -> bool {
-        let Some(index) = self.connection_of(to) else { return false };
-        let client = &self.connections[index].client;
-        if client.session.resp3 {
-            self.push_to(index, |out| write_push(out, message));
-        } else if client.is_subscribed() {
-            self.push_to(index, |out| {
-                let mut reply = Reply::new(out, false);
-                reply.array(3);
-                reply.bulk(b"message");
-                reply.bulk(CHANNEL);
-                write_keys(&mut reply, message);
-            });
-        }
-        true
+/// Delivers a redirected invalidation to a client of this core. False: that client has disconnected.
+fn tell_for_another(connections: &mut Connections, to: ClientId, message: &Message) -> bool {
+    let Some(index) = connections.of_client(to) else { return false };
+    let client = &connections[index].client;
+    if client.session.resp3 {
+        connections.push_to(index, |out| write_push(out, message));
+    } else if client.is_subscribed() {
+        connections.push_to(index, |out| {
+            let mut reply = Reply::new(out, false);
+            reply.array(3);
+            reply.bulk(b"message");
+            reply.bulk(CHANNEL);
+            write_keys(&mut reply, message);
+        });
     }
+    true
+}
 
-    fn redirect_is_gone(&mut self, index: ConnectionId) {
-        let client = &mut self.connections[index].client;
-        let resp3 = client.session.resp3;
-        let Some(tracking) = &mut client.tracking else { return };
-        let Some(redirect) = tracking.redirect else { return };
-        tracking.is_broken = true;
-        if resp3 {
-            self.push_to(index, |out| {
-                let mut reply = Reply::new(out, true);
-                reply.push(2);
-                reply.bulk(b"tracking-redir-broken");
-                reply.integer(redirect.client.0 as i64);
-            });
-        }
+fn redirect_is_gone(connections: &mut Connections, index: ConnectionId) {
+    let client = &mut connections[index].client;
+    let resp3 = client.session.resp3;
+    let Some(tracking) = &mut client.tracking else { return };
+    let Some(redirect) = tracking.redirect else { return };
+    tracking.is_broken = true;
+    if resp3 {
+        connections.push_to(index, |out| {
+            let mut reply = Reply::new(out, true);
+            reply.push(2);
+            reply.bulk(b"tracking-redir-broken");
+            reply.integer(redirect.client.0 as i64);
+        });
     }
 }
 

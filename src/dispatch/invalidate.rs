@@ -21,7 +21,7 @@
 //!
 //! A connection with tracking never moves to another core, nor does one that receives another's invalidations. One that has
 //! switched tracking off may move, as it has dropped its cache. Each shard reports FLUSHALL and similar commands, and clients are
-//! notified once, after all shards have reported (`Core::note_flush`). Shards do not track the reads of a client in BCAST mode;
+//! notified once, after all shards have reported (`Caches::note_flush`). Shards do not track the reads of a client in BCAST mode;
 //! it gets its OK once all shards know its prefixes.
 //!
 //! A RESP2 client receives invalidations on another connection, which is not ordered with its replies. As with Redis, the client
@@ -57,7 +57,7 @@ pub(crate) fn send_invalidations(core: &mut Core, mesh: &mut Mesh, log: &mut Log
 fn forward(core: &mut Core, mesh: &mut Mesh, log: &mut LogWriter) {
     limit_tracked_keys(core);
     collect(core, mesh);
-    core.tell_hearers();
+    core.caches.tell_hearers(&mut core.connections);
     if core.caches.is_changed {
         let (from, version, prefixes) = core.wanted_prefixes();
         let job: Job = Arc::new(move |other| {
@@ -112,7 +112,7 @@ fn tell_core(core: &mut Core, mesh: &mut Mesh, to: ShardId, news: Invalidation) 
         // The reply to a blocked client may be among them.
         mesh.answer(to, Answer::Invalidated(vec![news]));
     } else {
-        core.invalidate(news);
+        core.caches.invalidate(&core.node, &core.hasher, &mut core.connections, news);
     }
 }
 

@@ -121,7 +121,7 @@ pub(crate) fn show_to_monitors(
     tell_monitors(core, mesh, line, command, args);
     let connection = &mut core.connections[index];
     if mesh.is_full() && connection.stall == Stall::None {
-        core.stall(index, WaitsFor::Retry);
+        core.connections.stall(index, WaitsFor::Retry);
     }
 }
 

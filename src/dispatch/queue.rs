@@ -159,7 +159,7 @@ impl WorkQueue {
     fn push_attempt(&mut self, core: &mut Core, request: LockRequest, work: Work, attempt: u32) {
         let (gives_up_nanos, must_wait) = match &request {
             LockRequest::Keys(ids) => (u64::MAX, !self.locks.are_free(ids.iter().copied())),
-            LockRequest::Shard => (core.clock.nanos() + patience_nanos(attempt), !self.locks.is_quiet()),
+            LockRequest::Shard => (core.time.nanos() + patience_nanos(attempt), !self.locks.is_quiet()),
         };
         core.counters.mesh.lock_waits += u64::from(must_wait);
         self.locks.request(request, Queued { work, gives_up_nanos, attempt });

@@ -178,7 +178,7 @@ impl<K: Kernel> Runtime<K> {
         self.post(self.engine.has_turns_due_at_once());
         self.flush_output();
         self.close_connections();
-        if self.engine.host.core.io.has(Io::Move) {
+        if self.engine.host.core.connections.io.has(Io::Move) {
             balance::move_connections(&mut self.engine.host.core, &mut self.engine.host.mesh);
         }
         if self.engine.host.mesh.has_outgoing() {
@@ -208,7 +208,7 @@ impl<K: Kernel> Runtime<K> {
         if busy || self.engine.has_turns_due() || !host.log.may_sleep(&host.core) || !host.mesh.sleep() {
             return self.ring.submit_and_wait(Some(Duration::ZERO));
         }
-        let began = self.engine.host.core.clock.nanos();
+        let began = self.engine.host.core.time.nanos();
         let wanted = self.coalescer.wanted(began, clock::thread_cpu_nanos);
         // Clients are waiting for the fsync or the majority, so do not delay its completion.
         let wanted = if self.engine.host.core.log.writes_through() || !self.uncommitted.is_empty() { 1 } else { wanted };
@@ -220,12 +220,12 @@ impl<K: Kernel> Runtime<K> {
             sleep()
         };
         self.engine.host.mesh.awake();
-        self.engine.note_sleep(self.engine.host.core.clock.nanos() - began);
+        self.engine.note_sleep(self.engine.host.core.time.nanos() - began);
         slept
     }
 
     fn run_cron(&mut self) {
-        let now = self.engine.host.core.now;
+        let now = self.engine.host.core.time.now();
         let period = 1000 / i64::from(self.engine.host.core.config.hz.max(1));
         if now - self.last_cron_ms >= period {
             self.last_cron_ms = now;
@@ -333,7 +333,7 @@ impl<K: Kernel> Runtime<K> {
                     log::warning(&format!("Error accepting a client connection: {errno}"));
                 }
                 self.paused_listeners.push(index);
-                self.accept_again_ms = self.engine.host.core.now + ACCEPT_PAUSE_MS;
+                self.accept_again_ms = self.engine.host.core.time.now() + ACCEPT_PAUSE_MS;
             }
         }
     }
@@ -374,13 +374,13 @@ impl<K: Kernel> Runtime<K> {
     /// again. A cancelled receive counts as armed until its last completion, which re-arms it if the connection wants input by
     /// then.
     fn arm_receives(&mut self) {
-        for index in self.engine.host.core.io.take(Io::CancelReceive) {
+        for index in self.engine.host.core.connections.io.take(Io::CancelReceive) {
             let Some(connection) = self.engine.host.core.connections.get(index) else { continue };
             if connection.link.input.is_receiving() && !connection.wants_input() {
                 self.ring.cancel(Token::new(kind::RECEIVE, connection.generation, index.0));
             }
         }
-        for index in self.engine.host.core.io.take(Io::Receive) {
+        for index in self.engine.host.core.connections.io.take(Io::Receive) {
             let Some(connection) = self.engine.host.core.connections.get_mut(index) else { continue };
             if !connection.link.input.is_receiving() && connection.wants_input() {
                 connection.link.input.set_receiving(true);
@@ -445,15 +445,15 @@ impl<K: Kernel> Runtime<K> {
                     self.read_mail();
                     self.engine.receive_in_place(index, len);
                 }
-                self.engine.host.core.io.push(Io::Receive, index);
+                self.engine.host.core.connections.io.push(Io::Receive, index);
             }
             Err(errno) => {
                 log::verbose(&format!("Reading from client: {errno}"));
-                self.engine.host.core.close(index, false);
+                self.engine.host.core.connections.close(index, false);
             }
         }
         if self.engine.host.core.connections.get(index).is_some_and(|connection| connection.link.closing.hands_over()) {
-            self.engine.host.core.io.push(Io::Close, index);
+            self.engine.host.core.connections.io.push(Io::Close, index);
         }
     }
 
@@ -465,8 +465,8 @@ impl<K: Kernel> Runtime<K> {
         let hold = self.engine.host.core.hold_position();
         // A connection that could send only part of its output is queued again, so that it starts waiting for whatever holds back
         // the rest.
-        while self.engine.host.core.io.has(Io::Flush) {
-            for indices in self.engine.host.core.io.take(Io::Flush).chunks(OUTPUTS_MAX) {
+        while self.engine.host.core.connections.io.has(Io::Flush) {
+            for indices in self.engine.host.core.connections.io.take(Io::Flush).chunks(OUTPUTS_MAX) {
                 indices.iter().for_each(|&index| self.flush_connection(index, hold));
                 self.send_outputs();
             }
@@ -480,7 +480,7 @@ impl<K: Kernel> Runtime<K> {
         connection.link.output.begin_flush();
         if connection.link.closing.has_begun() {
             // The connection's last pending reply may have arrived without producing output, so check again whether it can close.
-            self.engine.host.core.io.push(Io::Close, index);
+            self.engine.host.core.connections.io.push(Io::Close, index);
         }
         if self.engine.host.core.check_output(index) {
             return;
@@ -545,7 +545,7 @@ impl<K: Kernel> Runtime<K> {
     fn add_output(&mut self, index: ConnectionId, mut bytes: Vec<u8>) {
         let core = &mut self.engine.host.core;
         let owed = core.connections[index].link.obligations.tenure();
-        core.connections[index].note_sending(core.now);
+        core.connections[index].note_sending(core.time.now());
         let Connection { link, generation, .. } = &mut core.connections[index];
         link.output.count_sent(bytes.len() as u64);
         core.counters.net_output_bytes += bytes.len() as u64;
@@ -590,7 +590,7 @@ impl<K: Kernel> Runtime<K> {
         if link.output.buffered().is_empty() {
             core.spare_output.give_back(link.output.take_buffer());
         }
-        core.connections[index].note_sending(core.now);
+        core.connections[index].note_sending(core.time.now());
         core.counters.net_output_bytes += sent;
         core.counters.writes_processed += 1;
     }
@@ -622,7 +622,7 @@ impl<K: Kernel> Runtime<K> {
         let Some(connection) = self.engine.host.core.connections.get_mut(index).filter(|c| is_of(token, c.generation)) else {
             return;
         };
-        connection.link.note_interaction(self.engine.host.core.now);
+        connection.link.note_interaction(self.engine.host.core.time.now());
         if more {
             return;
         }
@@ -636,7 +636,7 @@ impl<K: Kernel> Runtime<K> {
                     log::verbose(&format!("Error writing to client: {errno}"));
                 }
                 drop(connection.link.output.take_buffer());
-                return self.engine.host.core.close(index, false);
+                return self.engine.host.core.connections.close(index, false);
             }
         }
         self.continue_output(index);
@@ -651,15 +651,15 @@ impl<K: Kernel> Runtime<K> {
             let unused = connection.link.output.take_buffer();
             self.engine.host.core.spare_output.give_back(unused);
             if connection.link.closing.has_begun() {
-                self.engine.host.core.io.push(Io::Close, index);
+                self.engine.host.core.connections.io.push(Io::Close, index);
             }
         } else {
-            self.engine.host.core.want_flush(index);
+            self.engine.host.core.connections.want_flush(index);
         }
     }
 
     fn close_connections(&mut self) {
-        for index in self.engine.host.core.io.take(Io::Close) {
+        for index in self.engine.host.core.connections.io.take(Io::Close) {
             let Some(connection) = self.engine.host.core.connections.get_mut(index) else { continue };
             if !connection.link.closing.has_begun() || connection.client.in_transaction {
                 continue;
@@ -690,9 +690,9 @@ impl<K: Kernel> Runtime<K> {
     /// in the logs of all its shards.
     fn end_together(&mut self) -> std::io::Result<()> {
         let node = self.engine.host.core.node.clone();
-        let until = self.engine.host.core.clock.nanos() + LAST_MAIL_NANOS;
+        let until = self.engine.host.core.time.nanos() + LAST_MAIL_NANOS;
         let mut is_quiet = false;
-        while node.shutdown.quiet() < node.cores && self.engine.host.core.clock.nanos() < until {
+        while node.shutdown.quiet() < node.cores && self.engine.host.core.time.nanos() < until {
             self.read_last_mail();
             self.serve_log(true);
             self.engine.host.post_all();
@@ -711,7 +711,7 @@ impl<K: Kernel> Runtime<K> {
     /// Handles the completions of log operations and sends during shutdown. Client input is ignored, because new commands would
     /// not be logged.
     fn complete_output(&mut self) {
-        self.engine.host.core.now = clock::wall_ms();
+        self.engine.host.core.time.refresh();
         while let Some(completion) = self.ring.next_completion() {
             match completion.token.kind() {
                 kind::LOG => self.logged(completion),
@@ -727,15 +727,16 @@ impl<K: Kernel> Runtime<K> {
         if !self.engine.host.core.node.persistence.phase().is_last_save() {
             self.end_together()?;
         }
-        let until = self.engine.host.core.clock.nanos() + LAST_WRITES_NANOS;
+        let until = self.engine.host.core.time.nanos() + LAST_WRITES_NANOS;
         self.serve_log(true);
-        while !self.engine.host.core.log.is_idle(true) && self.engine.host.core.clock.nanos() < until {
+        while !self.engine.host.core.log.is_idle(true) && self.engine.host.core.time.nanos() < until {
             self.ring.submit_and_wait(Some(Duration::from_millis(10)))?;
             self.complete_output();
             self.serve_log(true);
         }
         self.flush_output();
-        let fds: Vec<RawFd> = self.engine.host.core.clients().map(|(_, connection)| connection.link.socket.fd()).collect();
+        let fds: Vec<RawFd> =
+            self.engine.host.core.connections.clients().map(|(_, connection)| connection.link.socket.fd()).collect();
         self.ring.submit_and_wait(Some(Duration::from_millis(1)))?;
         fds.into_iter().for_each(|fd| self.ring.close(fd));
         self.ring.submit();

@@ -93,7 +93,7 @@ fn kill(c: &mut Call<'_>, _r: &mut Reply<'_>) -> Result<Action, Error> {
         true => Filter::of_address(c.args.at(2)),
         false => Filter::parse(c.args, c.core.users(), c.core.config.database_count(), client_id)?,
     };
-    let (caller, now) = (c.client().id(), c.core.now);
+    let (caller, now) = (c.client().id(), c.core.time.now());
     let kills_caller = filter.spares_caller == Some(false) && filter.fits(Subject::Client(c.connection()), now);
     let job = move |core: &mut Core| {
         let fits = |connection: &Connection| {
@@ -102,8 +102,8 @@ fn kill(c: &mut Call<'_>, _r: &mut Reply<'_>) -> Result<Action, Error> {
                 && filter.fits(Subject::Client(connection), now)
         };
         let killed: Vec<ConnectionId> =
-            core.clients().filter(|(_, connection)| fits(connection)).map(|(index, _)| index).collect();
-        killed.iter().for_each(|&index| core.close(index, false));
+            core.connections.clients().filter(|(_, connection)| fits(connection)).map(|(index, _)| index).collect();
+        killed.iter().for_each(|&index| core.connections.close(index, false));
         killed.len()
             + if core.id == ShardId::FIRST { core.node.replication.kill(|peer| filter.fits(Subject::Peer(peer), now)) } else { 0 }
     };
@@ -118,7 +118,7 @@ fn kill(c: &mut Call<'_>, _r: &mut Reply<'_>) -> Result<Action, Error> {
             reply.integer(killed as i64)
         }
         if kills_caller {
-            core.close(index, true);
+            core.connections.close(index, true);
         }
         Ok(())
     };

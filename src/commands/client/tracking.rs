@@ -185,7 +185,7 @@ fn tracking(c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
     };
     // The redirect target stays on its core from now on.
     let find = move |core: &mut Core| -> JobResult {
-        let found = core.connection_of(id);
+        let found = core.connections.of_client(id);
         found.into_iter().for_each(|index| core.connections[index].client.hears_for_others = true);
         Box::new(found.is_some())
     };
@@ -219,13 +219,13 @@ fn switch(
     r: &mut Reply<'_>,
 ) -> Result<Option<Gather>, Error> {
     if !options.is_on {
-        core.end_tracking(index);
+        core.caches.end_tracking(&core.node, &mut core.connections, index);
         r.ok();
         return Ok(None);
     }
     let tracking = options.chosen(redirect, core.connections[index].client.tracking.as_deref())?;
     let is_broadcast = tracking.mode == Mode::Broadcast;
-    core.begin_tracking(index, tracking);
+    core.caches.begin_tracking(&core.node, &mut core.connections, index, tracking);
     if !is_broadcast {
         r.ok();
         return Ok(None);
@@ -269,7 +269,7 @@ fn caching(c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
     } else if mode != Mode::OptOut {
         return Err(Error::Text("ERR CLIENT CACHING NO is only valid when tracking is enabled in OPTOUT mode."));
     }
-    c.core.set_caching(c.connection, Some(c.command));
+    c.core.caches.set_caching(&mut c.core.connections, c.connection, Some(c.command));
     r.ok();
     Ok(Action::Done)
 }

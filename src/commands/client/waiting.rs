@@ -51,7 +51,7 @@ fn unblock(c: &mut Call<'_>, _r: &mut Reply<'_>) -> Result<Action, Error> {
     let id = kvshard::number::parse_i64(c.args.at(2)).ok_or(Error::NotInteger)?;
     let client = ClientId(id as u64);
     let job = move |core: &mut Core| {
-        let Some(index) = core.connection_of(client) else { return false };
+        let Some(index) = core.connections.of_client(client) else { return false };
         let Some(blocked) = core.connections[index].client.blocked.as_ref().filter(|blocked| blocked.claim()) else {
             return false;
         };
@@ -107,7 +107,7 @@ fn pause(c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
         4 => return Err(Error::Text("ERR CLIENT PAUSE mode must be WRITE or ALL")),
         _ => return Err(help::wrong_form(c.args)),
     };
-    let now = c.core.now;
+    let now = c.core.time.now();
     let timeout = integer_timeout_ms(c.args.at(2), now, c.core.config.redis_version)?;
     // As in Redis 7.0, a deadline that overflows 64 bits wraps into the past.
     let until_ms = if timeout == 0 { 0 } else { now.wrapping_add(timeout) };

@@ -27,7 +27,7 @@ fn about_key<T: Send + 'static>(
 ) -> Result<Action, Error> {
     let (db, name) = (c.client().db(), name.to_vec());
     let owner = c.core.hasher.shard_of(SlotId::of_key(&name));
-    let job = move |core: &mut Core| look(core.shard.as_mut().expect("the job waits for the shard"), db, &name, core.now);
+    let job = move |core: &mut Core| look(core.shard.as_mut().expect("the job waits for the shard"), db, &name, core.time.now());
     let gather = Gather::all(job, move |_, _, parts, r| answer(parts.into_iter().next().flatten().ok_or(Error::NoSuchKey)?, r));
     on_shards(c, gather.on(vec![owner]))
 }
@@ -144,7 +144,7 @@ pub(crate) fn populate(c: &mut Call<'_>, args: Args<'_>, _r: &mut Reply<'_>) -> 
     }
     let db = c.client().db();
     let job = move |core: &mut Core| {
-        let (own, now) = (core.id, core.now);
+        let (own, now) = (core.id, core.time.now());
         let shard = core.shard.as_mut().expect("the job waits for the shard");
         for number in 0..count {
             let mut name = [&prefix, format!(":{number}").as_bytes()].concat();
@@ -179,7 +179,7 @@ fn close_for_loading(c: &mut Call<'_>, saving: Saving) -> Result<(), Error> {
     if c.in_exec {
         return Err(Error::Text("ERR This DEBUG subcommand is not allowed inside a transaction"));
     }
-    c.core.node.persistence.begin_save(saving, c.core.now / 1000).map_err(refusal)
+    c.core.node.persistence.begin_save(saving, c.core.time.now() / 1000).map_err(refusal)
 }
 
 fn order_when_still(order: Order) -> Action {

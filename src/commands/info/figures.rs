@@ -86,9 +86,9 @@ impl CoreFigures {
 impl ClientFigures {
     fn of(core: &Core) -> Self {
         let mut figures = ClientFigures::default();
-        for (_, connection) in core.clients() {
+        for (_, connection) in core.connections.clients() {
             figures.connected += 1;
-            figures.active += usize::from(core.now - connection.link.last_interaction_ms() < ACTIVE_MS);
+            figures.active += usize::from(core.time.now() - connection.link.last_interaction_ms() < ACTIVE_MS);
             // As in redis-server, clients whose command waits for the end of a pause count as blocked.
             figures.blocked += usize::from(matches!(connection.stall, Stall::Blocked | Stall::Paused));
             figures.with_timeout +=
@@ -155,7 +155,7 @@ impl Figures {
         if memory::counted() <= core.config.maxmemory {
             core.node.evictions.exceeded.note(false, || core.node.uptime_micros());
         }
-        let memory_peak = core.node.peak_memory.note(memory.total(), core.now);
+        let memory_peak = core.node.peak_memory.note(memory.total(), core.time.now());
         let mut counters = Counters::new(core.node.registry.all().len());
         let (mut stats, mut clients, mut rates) = (Stats::default(), ClientFigures::default(), [0; 5]);
         let mut databases = vec![DatabaseFacts::default(); core.config.database_count() as usize];
@@ -172,7 +172,7 @@ impl Figures {
         Figures {
             node: core.node.clone(),
             config: core.config.clone(),
-            now: core.now,
+            now: core.time.now(),
             counters,
             stats,
             clients,
@@ -186,7 +186,7 @@ impl Figures {
             shard_channels: distinct(|part| &part.shard_channels),
             patterns: distinct(|part| &part.patterns),
             tracked_prefixes: core.caches.prefixes(),
-            counts_hot_keys: core.hot_keys.as_ref().map(|keys| keys.is_counting()),
+            counts_hot_keys: core.profiler.hot_keys().map(|keys| keys.is_counting()),
             memory,
             memory_peak,
             key_sizes: KeySizes::default(),

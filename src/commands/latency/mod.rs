@@ -58,7 +58,7 @@ fn from_monitors(
     answer: impl FnOnce(&Core, LatencyMonitor, &mut Reply<'_>) -> Result<(), Error> + 'static,
 ) -> Result<Action, Error> {
     Ok(Action::Gather(Gather::all(
-        |core| core.latency.clone(),
+        |core| core.profiler.latency.clone(),
         move |core, _, parts, r| {
             let mut all = LatencyMonitor::default();
             parts.iter().for_each(|part| all.merge(part));
@@ -123,7 +123,7 @@ fn graph_command(c: &mut Call<'_>, _r: &mut Reply<'_>) -> Result<Action, Error> 
         let name = word(&asked);
         let no_samples = || Error::repeating("ERR No samples available for event '", &asked, "'");
         let event = monitor.event(&name).ok_or_else(no_samples)?;
-        r.verbatim("txt", graph::draw(&name, event, core.now / 1000).as_bytes());
+        r.verbatim("txt", graph::draw(&name, event, core.time.now() / 1000).as_bytes());
         Ok(())
     })
 }
@@ -143,7 +143,7 @@ pub(crate) static LATENCY_RESET: NodeCommand = Command {
 
 fn reset(c: &mut Call<'_>, _r: &mut Reply<'_>) -> Result<Action, Error> {
     let names: Vec<String> = c.args.from(2).iter().map(word).collect();
-    let job = move |core: &mut Core| core.latency.reset((!names.is_empty()).then_some(&names));
+    let job = move |core: &mut Core| core.profiler.latency.reset((!names.is_empty()).then_some(&names));
     Ok(Action::Gather(Gather::all(job, |_, _, parts, r| {
         // An event that several cores have recorded counts once.
         let events: BTreeSet<&str> = parts.into_iter().flatten().collect();
@@ -159,7 +159,7 @@ pub(crate) static LATENCY_DOCTOR: NodeCommand = Command {
 
 fn doctor(_c: &mut Call<'_>, _r: &mut Reply<'_>) -> Result<Action, Error> {
     from_monitors(|core, monitor, r| {
-        r.verbatim("txt", report::write(&monitor, &core.config, core.now / 1000).as_bytes());
+        r.verbatim("txt", report::write(&monitor, &core.config, core.time.now() / 1000).as_bytes());
         Ok(())
     })
 }

@@ -49,7 +49,8 @@ fn apply(
     let (node, catalog) = (c.core.node.clone(), Arc::new(catalog));
     let mut documents = Vec::new();
     if let Some(index) = deletes {
-        let (definition, now) = (node.search.catalog.get().get(index).cloned().expect("the handler has found it"), c.core.now);
+        let (definition, now) =
+            (node.search.catalog.get().get(index).cloned().expect("the handler has found it"), c.core.time.now());
         invocation.check_deletion(&definition)?;
         // The log and the primary's stream have a deletion for each document.
         if !c.core.config.search_build_indexes && !c.core.connections[c.connection].client.session.is_loader {

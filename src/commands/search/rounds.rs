@@ -37,7 +37,7 @@ pub(crate) fn scatter(mut invocation: Invocation, Round { tasks, then }: Round, 
         let tasks = tasks.collect::<Result<Vec<_>, _>>()?.into_iter().flatten().collect();
         reply.version = core.config.redis_version;
         match invocation.with_context(core, |context| then(tasks, context, reply))? {
-            SearchAction::Round(_) if is_pause && core.now > deadline_ms => Err(TIMED_OUT),
+            SearchAction::Round(_) if is_pause && core.time.now() > deadline_ms => Err(TIMED_OUT),
             SearchAction::Round(next) => Ok(Some(scatter(invocation, next, core))),
             SearchAction::Done => Ok(None),
             SearchAction::Change(_) => unreachable!("only a handler changes the catalog"),
@@ -56,7 +56,7 @@ pub(crate) fn scatter(mut invocation: Invocation, Round { tasks, then }: Round, 
 }
 
 fn run_parked(core: &mut Core, parked: &mut Parked, deadline_ms: i64) -> Sliced {
-    let began = core.clock.nanos();
+    let began = core.time.nanos();
     let outcome: Outcome = loop {
         let home = ShardId::at(core.id.index() + parked.done);
         let is_done = match core.whole_shard_mut() {
@@ -67,9 +67,9 @@ fn run_parked(core: &mut Core, parked: &mut Parked, deadline_ms: i64) -> Sliced 
         match is_done {
             Err(error) => break Err(error),
             Ok(true) if parked.done == parked.tasks.len() => break Ok(std::mem::take(&mut parked.tasks)),
-            Ok(true) if core.clock.nanos() - began < SLICE_NANOS => {}
+            Ok(true) if core.time.nanos() - began < SLICE_NANOS => {}
             Ok(_) => {
-                parked.nanos += core.clock.nanos() - began;
+                parked.nanos += core.time.nanos() - began;
                 return Sliced::Unfinished;
             }
         }

@@ -40,7 +40,7 @@ impl ColdWalk {
     #[inline]
     pub(crate) fn advance(&mut self, core: &mut Core) {
         self.is_active |= core.config.compress_idle_ms > 0;
-        if self.is_active && self.pace.is_due(core.last_stamp) {
+        if self.is_active && self.pace.is_due(core.time.last_stamp()) {
             self.slice(core);
         }
     }
@@ -56,7 +56,7 @@ impl ColdWalk {
 
     pub(crate) fn rest(&self, core: &Core) -> Option<Duration> {
         let can_go_on = self.has_work() && core.shard.as_deref().is_some_and(Shard::may_compress);
-        can_go_on.then(|| self.pace.rest(core.clock.nanos()))
+        can_go_on.then(|| self.pace.rest(core.time.nanos()))
     }
 
     fn has_work(&self) -> bool {
@@ -72,7 +72,8 @@ impl ColdWalk {
             self.training = None;
         }
         let rest_ms = if config.compress_idle_ms > 0 { config.compress_idle_ms.into() } else { UNDO_REST_MS };
-        if self.walk.is_none() && core.last_stamp >= self.ended_nanos + (rest_ms * 1_000_000).max(self.keys * REST_NANOS_PER_KEY)
+        if self.walk.is_none()
+            && core.time.last_stamp() >= self.ended_nanos + (rest_ms * 1_000_000).max(self.keys * REST_NANOS_PER_KEY)
         {
             self.walk = Some(Walk::default());
             self.is_undoing = true;
@@ -82,14 +83,14 @@ impl ColdWalk {
         }
         let was_walking = self.walk.is_some();
         let mut sample = None;
-        let (_, nanos) = run_slice(&core.clock, config.active_defrag_cycle_us, || self.step(shard, config, &mut sample));
+        let (_, nanos) = run_slice(&core.time, config.active_defrag_cycle_us, || self.step(shard, config, &mut sample));
         shard.stats.compression_nanos += nanos;
         // The next command must not be charged for this time.
-        core.last_stamp = core.clock.nanos();
+        core.time.stamp();
         self.pace.set_share(config.active_defrag_cycle_max);
-        self.pace.charge(core.last_stamp, nanos);
+        self.pace.charge(core.time.last_stamp(), nanos);
         if was_walking && self.walk.is_none() {
-            self.ended_nanos = core.last_stamp;
+            self.ended_nanos = core.time.last_stamp();
             self.keys = shard.key_count() as u64;
             self.is_active = !self.is_undoing;
         }

@@ -116,18 +116,18 @@ impl Defragmenter {
     pub(crate) fn advance(&mut self, core: &mut Core, wake_all: impl Fn()) {
         let cycles = &core.node.defrag;
         if !core.node.is_embedded() {
-            cycles.waste.watch(core.now, core.config.maxmemory, cycles.effort.load(Relaxed) > 0);
+            cycles.waste.watch(core.time.now(), core.config.maxmemory, cycles.effort.load(Relaxed) > 0);
         }
         let looked_ms = cycles.looked_ms.load(Relaxed);
-        if core.now.abs_diff(looked_ms) >= LOOK_MS
-            && cycles.looked_ms.compare_exchange(looked_ms, core.now, Relaxed, Relaxed).is_ok()
+        if core.time.now().abs_diff(looked_ms) >= LOOK_MS
+            && cycles.looked_ms.compare_exchange(looked_ms, core.time.now(), Relaxed, Relaxed).is_ok()
         {
             self.look(core, &wake_all);
         }
-        if let Some(sweep) = self.releasing.as_mut().filter(|_| core.last_stamp >= self.release_nanos) {
+        if let Some(sweep) = self.releasing.as_mut().filter(|_| core.time.last_stamp() >= self.release_nanos) {
             match finishes(core, sweep, slabs::release_some) {
                 true => self.releasing = None,
-                false => self.release_nanos = core.clock.nanos() + u64::from(SWEEP_MICROS) * 1000,
+                false => self.release_nanos = core.time.nanos() + u64::from(SWEEP_MICROS) * 1000,
             }
         }
         match &mut self.phase {
@@ -155,7 +155,7 @@ impl Defragmenter {
             Phase::Unmarking(sweep) => {
                 if finishes(core, sweep, slabs::unmark_some) {
                     let mut backoff = cycles.backoff.lock().unwrap_or_else(PoisonError::into_inner);
-                    backoff.end_cycle(sweep.bytes, core.now);
+                    backoff.end_cycle(sweep.bytes, core.time.now());
                     cycles.running.note(false, || core.node.uptime_micros());
                     cycles.effort.store(0, Relaxed);
                     self.phase = Phase::Idle;
@@ -178,7 +178,7 @@ impl Defragmenter {
         self.releasing.get_or_insert_default();
         let cycles = &core.node.defrag;
         let Ok(mut backoff) = cycles.backoff.try_lock() else { return };
-        let effort = effort(&core.config, backoff.gain(slabs::usage().reclaimable, core.now) as u64, memory::counted());
+        let effort = effort(&core.config, backoff.gain(slabs::usage().reclaimable, core.time.now()) as u64, memory::counted());
         // A cycle frees most at its end, so it does not slow down before.
         let before = cycles.effort.load(Relaxed);
         cycles.effort.store(before.min(3 * core.config.active_defrag_cycle_max).max(effort), Relaxed);
@@ -196,7 +196,7 @@ impl Defragmenter {
             _ if self.releasing.is_some() => Some(REST_MIN),
             Phase::Idle => (core.node.defrag.begun.load(Relaxed) != self.joined).then_some(REST_MIN),
             Phase::Marking(_) | Phase::Unmarking(_) => Some(REST_MIN),
-            Phase::Walking(_) => core.shard.is_some().then(|| self.pace.rest(core.clock.nanos())),
+            Phase::Walking(_) => core.shard.is_some().then(|| self.pace.rest(core.time.nanos())),
         }
     }
 }
@@ -205,23 +205,21 @@ impl Defragmenter {
 #[inline(never)]
 fn finishes(core: &Core, sweep: &mut Sweep, step: fn(&mut Sweep) -> bool) -> bool {
     let micros = if slabs::is_under_pressure() { PRESSED_SWEEP_MICROS } else { SWEEP_MICROS };
-    !step(sweep) || !run_slice(&core.clock, micros, || step(sweep)).0
+    !step(sweep) || !run_slice(&core.time, micros, || step(sweep)).0
 }
 
 /// Does a slice of the walk, if it is due; false at the end.
 #[inline(never)]
 fn continue_walk(core: &mut Core, walk: &mut Walk, pace: &mut Pace) -> bool {
     pace.set_share(core.node.defrag.effort.load(Relaxed));
-    let Some(shard) = core.shard.as_mut().filter(|_| pace.is_due(core.last_stamp)) else { return true };
+    let Some(shard) = core.shard.as_mut().filter(|_| pace.is_due(core.time.last_stamp())) else { return true };
     let budget = core.config.active_defrag_max_scan_fields.min(STEP_BLOCKS_MAX) as usize;
     let step = || shard.defragment(walk, Mover::new(slabs::is_marked, budget));
-    let (has_more, nanos) = run_slice(&core.clock, core.config.active_defrag_cycle_us, step);
+    let (has_more, nanos) = run_slice(&core.time, core.config.active_defrag_cycle_us, step);
     // The next command must not be charged for this time.
-    core.last_stamp = core.clock.nanos();
-    pace.charge(core.last_stamp, nanos);
-    if core.latency.wants(nanos) {
-        core.latency.add("active-defrag-cycle", core.now / 1000, nanos / 1_000_000);
-    }
+    core.time.stamp();
+    pace.charge(core.time.last_stamp(), nanos);
+    core.profiler.note_latency("active-defrag-cycle", core.time.now(), nanos);
     has_more
 }
 

@@ -1,6 +1,6 @@
 //! Holds background work to a share of a core's time.
 
-use crate::observe::clock::Clock;
+use crate::core::time::CoreTime;
 use std::time::Duration;
 
 /// Shorter sleeps cost more than they yield.
@@ -37,12 +37,12 @@ impl Pace {
 }
 
 /// Repeats a step for about `micros`, at least once. Returns whether it has more to do, and the nanoseconds taken.
-pub(crate) fn run_slice(clock: &Clock, micros: u32, mut step: impl FnMut() -> bool) -> (bool, u64) {
-    let began = clock.nanos();
+pub(crate) fn run_slice(time: &CoreTime, micros: u32, mut step: impl FnMut() -> bool) -> (bool, u64) {
+    let began = time.nanos();
     let limit = u64::from(micros) * 1000;
     loop {
         let has_more = step();
-        let nanos = clock.nanos() - began;
+        let nanos = time.nanos() - began;
         if !has_more || nanos >= limit {
             return (has_more, nanos);
         }

@@ -264,7 +264,7 @@ pub(crate) fn log_denied(
     let object = denied.object(command.spec, args);
     let user = &core.connections[index].client.user;
     let line = core.describe_client(index).into_bytes();
-    let entry = Entry::new(denied.into(), context, object, &user.name, core.now, line);
+    let entry = Entry::new(denied.into(), context, object, &user.name, core.time.now(), line);
     core.node.acl_log().add(entry, core.config.acllog_max_len as usize);
 }
 

@@ -164,7 +164,7 @@ pub(crate) fn redirection(
     match &core.shard {
         // MIGRATE may hold keys that are not free. A command that waits for its keys is checked again afterwards.
         Some(shard) if needed.keys.iter().all(own) && locks.are_free(needed.keys.iter().map(|key| locks.id(key.name))) => {
-            needed.refusal(&map, exists(shard, core.now))
+            needed.refusal(&map, exists(shard, core.time.now()))
         }
         _ if matches!(needed.verdict(&map), Verdict::ByKeys(_)) => None,
         _ => needed.refusal(&map, |_, _| true),
@@ -183,7 +183,7 @@ pub(crate) fn refusal_of_slot<'a>(
     if session.is_loader {
         return None;
     }
-    let refusal = Needed::of(&core.config, session, commands.clone()).refusal(map, exists(shard, core.now));
+    let refusal = Needed::of(&core.config, session, commands.clone()).refusal(map, exists(shard, core.time.now()));
     // A read that was admitted before the slot left sees the data as it was then.
     refusal.filter(|error| {
         *error != NOT_YET || commands.any(|(command, _)| command.flags().has(Flags::WRITE) || command.is_script())

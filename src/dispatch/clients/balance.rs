@@ -77,7 +77,7 @@ impl Balancer {
 
     /// Publishes this core's load, and gives connections away if it is too high.
     pub(crate) fn balance(&mut self, core: &mut Core) {
-        let now = core.clock.nanos();
+        let now = core.time.nanos();
         let passed = now - self.began;
         if core.node.cores == 1 || passed < if self.is_shifting { SHIFTING_NANOS } else { MEASURED_NANOS } {
             return;
@@ -96,7 +96,7 @@ impl Balancer {
             && percent + load_of(core, ShardId::FIRST) < TAKES_PERCENT
         {
             // The first core has all keys, and time for these connections too.
-            movable_connections(core, passed).into_iter().for_each(|index| core.begin_move(index, ShardId::FIRST));
+            movable_connections(core, passed).into_iter().for_each(|index| core.connections.begin_move(index, ShardId::FIRST));
         }
     }
 
@@ -116,23 +116,22 @@ impl Balancer {
         core.node.per_core[to].load_percent.store(own, Ordering::Relaxed);
         self.is_shifting = true;
         // Evenly spaced, because neighbours often belong to one application.
-        (1..=count).for_each(|nth| core.begin_move(movable[nth * movable.len() / count - 1], to));
+        (1..=count).for_each(|nth| core.connections.begin_move(movable[nth * movable.len() / count - 1], to));
     }
 
     /// Begins a short measurement of the load, unless one is under way: the time before new connections came says nothing.
     fn restart_measurement(&mut self, core: &Core) {
         if !self.is_shifting {
-            *self =
-                Balancer { began: core.clock.nanos(), cpu_at_begin: thread_cpu_nanos(), slept: 0, is_shifting: true, ..*self };
+            *self = Balancer { began: core.time.nanos(), cpu_at_begin: thread_cpu_nanos(), slept: 0, is_shifting: true, ..*self };
         }
     }
 
     /// Takes over a connection from another core; `None` if the move was cancelled.
     pub(crate) fn arrive(&mut self, host: &mut Host, connection: Option<Box<Connection>>) {
         if let Some(mut connection) = connection {
-            connection.generation = host.core.new_generation();
+            connection.generation = host.core.connections.new_generation();
             connection.link.active_in = 0;
-            let index = host.core.add_connection(*connection);
+            let index = host.core.connections.add(*connection);
             cancel_move(&mut host.core, index);
             self.restart_measurement(&host.core);
         }
@@ -148,7 +147,7 @@ impl Balancer {
     /// core has no time to spare.
     pub(crate) fn next_to_wake(&self, host: &mut Host, has_work: bool) -> Option<ShardId> {
         let command = host.slice.command;
-        let has_clients = self.has_several_clients(host.core.last_stamp);
+        let has_clients = self.has_several_clients(host.core.time.last_stamp());
         let is_full = has_work && self.is_full();
         let is_worth_it = |sleeper: Sleeper, has_others: bool| {
             let is_long = command.of(sleeper.commands) >= SLICE_NANOS_MIN;
@@ -160,13 +159,13 @@ impl Balancer {
 
 /// The connections that were used within the last `nanos`.
 fn busy_connections(core: &Core, nanos: u64) -> impl Iterator<Item = (ConnectionId, &Connection)> {
-    let since = core.now - (nanos / 1_000_000) as i64;
+    let since = core.time.now() - (nanos / 1_000_000) as i64;
     core.connections.iter().filter(move |(_, connection)| connection.link.last_interaction_ms() >= since)
 }
 
 /// Those of them that can move now.
 fn movable_connections(core: &Core, nanos: u64) -> Vec<ConnectionId> {
-    let may_stall = |index, stall| stall == Stall::None || core.stalled.waits_for_turn(index);
+    let may_stall = |index, stall| stall == Stall::None || core.connections.stalled.waits_for_turn(index);
     let movable =
         busy_connections(core, nanos).filter(|&(index, connection)| connection.may_move() && may_stall(index, connection.stall));
     movable.map(|(index, _)| index).collect()
@@ -194,7 +193,7 @@ pub(crate) fn core_for_new(core: &Core) -> ShardId {
 /// Transfers the connections chosen for moving, once their last replies are sent. Called at the end of a turn.
 #[cold]
 pub(crate) fn move_connections(core: &mut Core, mesh: &mut Mesh) {
-    for index in core.io.take(Io::Move) {
+    for index in core.connections.io.take(Io::Move) {
         let Some(connection) = core.connections.get(index) else { continue };
         let Stall::Moving(to) = connection.stall else { continue };
         let is_asked = core.node.gatherings.load(Ordering::SeqCst) > 0;
@@ -207,7 +206,7 @@ pub(crate) fn move_connections(core: &mut Core, mesh: &mut Mesh) {
             || link.output.pending() > 0
             || link.output.awaits_replies()
         {
-            core.io.push(Io::Move, index);
+            core.connections.io.push(Io::Move, index);
         } else if link.output.is_held() {
             // After a dropped reply, later output waits for a position of this core's log, which means nothing to another core.
             cancel_move(core, index);
@@ -218,8 +217,8 @@ pub(crate) fn move_connections(core: &mut Core, mesh: &mut Mesh) {
 }
 
 fn cancel_move(core: &mut Core, index: ConnectionId) {
-    core.resume(index);
-    core.io.push(Io::Receive, index);
+    core.connections.resume(index);
+    core.connections.io.push(Io::Receive, index);
 }
 
 fn move_away(core: &mut Core, mesh: &mut Mesh, index: ConnectionId, to: ShardId) {
@@ -231,8 +230,8 @@ fn move_away(core: &mut Core, mesh: &mut Mesh, index: ConnectionId, to: ShardId)
         cancel_move(core, index);
         return mesh.request(to, MeshRequest::Arrive(None));
     }
-    let connection = core.remove_connection(index);
-    core.stalled.forget(index);
+    let connection = core.connections.remove(index);
+    core.connections.stalled.forget(index);
     node.per_core[to].connections.fetch_add(1, Ordering::Relaxed);
     node.per_core[core.id].connections.fetch_sub(1, Ordering::Relaxed);
     mesh.request(to, MeshRequest::Arrive(Some(Box::new(connection))));
@@ -249,9 +248,9 @@ mod tests {
         let host = &mut crate::simulation::node::lone_engine().0.host;
         let mut connection = Connection::new(ClientId(1), i32::MAX, 1, String::new(), String::new(), false, 0);
         connection.link.input.set_receiving(false);
-        let index = host.core.add_connection(connection);
+        let index = host.core.connections.add(connection);
         prepare(&mut host.core, index);
-        host.core.begin_move(index, ShardId::FIRST);
+        host.core.connections.begin_move(index, ShardId::FIRST);
         move_connections(&mut host.core, &mut host.mesh);
         host.core.connections.get(index).map(|connection| connection.stall)
     }
@@ -280,6 +279,6 @@ mod tests {
     /// Another core would take it for queued, and never send its output.
     #[test]
     fn a_connection_that_is_queued_for_a_flush_moves_later() {
-        assert_eq!(after_move(Core::want_flush), Some(Stall::Moving(ShardId::FIRST)));
+        assert_eq!(after_move(|core, index| core.connections.want_flush(index)), Some(Stall::Moving(ShardId::FIRST)));
     }
 }

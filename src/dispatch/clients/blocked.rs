@@ -171,11 +171,11 @@ impl BlockedClients {
             connection.client.guard_wait();
         }
         if connection.link.closing.has_begun() {
-            host.core.close(index, false);
+            host.core.connections.close(index, false);
         } else if connection.link.input.has_ended() {
             self.abandon_wait(host, index);
         } else if !connection.link.input.is_receiving() {
-            host.core.io.push(Io::Receive, index);
+            host.core.connections.io.push(Io::Receive, index);
         }
         if let Some(waiter) = ready_early {
             host.mesh.answer(host.core.id, Answer::Ready { waiter });
@@ -195,16 +195,15 @@ impl BlockedClients {
         if may_end == Some(true) {
             self.unblock(host, index, Some(b""));
         }
-        host.core.close(index, true);
+        host.core.connections.close(index, true);
     }
 
     /// Delivers the reply to a client that waits for the coordinator or for other nodes.
     pub(crate) fn answered_elsewhere(&mut self, core: &mut Core, to: Asker, reply: &[u8]) {
         let Some(connection) = core.connections.get_mut(to.index).filter(|c| c.generation == to.generation) else { return };
         let blocked = self.end(to.index, connection).filter(|_| core.counters.counts_ended_waits);
-        connection.stall = Stall::None;
-        core.stalled.resume(to.index);
         let command = connection.client.last_command;
+        core.connections.resume(to.index);
         if let Some(blocked) = blocked {
             core.counters.gave_up(blocked.command.index, reply);
         } else if let Some(command) = command.filter(|_| Ending::of_reply(reply) == Ending::Failed) {
@@ -216,7 +215,7 @@ impl BlockedClients {
 
     /// Delivers the reply to a blocked client; the sender has claimed the client.
     pub(crate) fn served(&mut self, host: &mut Host, client: ClientId, reply: &[u8], slow: Option<Box<SlowEntry>>) {
-        let Some(index) = host.core.connection_of(client) else { return };
+        let Some(index) = host.core.connections.of_client(client) else { return };
         if let Some(entry) = slow {
             host.core.keep_slow(*entry, Some(index));
         }
@@ -227,8 +226,8 @@ impl BlockedClients {
                 connection.link.output.fill(place, reply);
                 connection.stall = Stall::None;
                 self.forget(client);
-                host.core.stalled.resume(index);
-                host.core.want_flush(index);
+                host.core.connections.stalled.resume(index);
+                host.core.connections.want_flush(index);
                 // If a transaction served the client, its shard still has the waiter. Only the notice would name that shard, so
                 // tell them all.
                 ShardId::all(host.core.node.cores).for_each(|shard| host.end_wait_on(shard, client));
@@ -243,12 +242,12 @@ impl BlockedClients {
         let Some(connection) = host.core.connections.get_mut(index) else { return };
         let Some(blocked) = self.end(index, connection) else { return };
         let client = connection.client.id();
-        host.core.stalled.resume(index);
+        host.core.connections.stalled.resume(index);
         if let Some(reply) = reply {
             match blocked.place {
                 Some(place) => {
-                    connection.link.output.fill(place, reply);
-                    host.core.want_flush(index);
+                    host.core.connections[index].link.output.fill(place, reply);
+                    host.core.connections.want_flush(index);
                 }
                 None => host.core.append_reply(index, reply),
             }
@@ -266,7 +265,7 @@ impl BlockedClients {
 
     /// Answers the clients whose timeout has expired.
     pub(crate) fn time_out(&mut self, host: &mut Host) {
-        while let Some(index) = self.next_timed_out(host.core.now) {
+        while let Some(index) = self.next_timed_out(host.core.time.now()) {
             self.end_wait(host, index);
         }
     }
@@ -302,7 +301,7 @@ impl BlockedClients {
         }
         host.core.counters.replied(&reply);
         host.core.counters.gave_up(blocked.command.index, &reply);
-        let is_logged = host.core.counters.counts_ended_waits && host.core.is_notable(0, reply.len());
+        let is_logged = host.core.counters.counts_ended_waits && host.core.profiler.is_notable(0, reply.len());
         if let Some(waiter) = blocked.waiter.clone().filter(|_| is_logged) {
             let used = SlotUse { bytes_out: reply.len() as u64, ..SlotUse::default() };
             host.core.log_slow(blocked.command, waiter.args.args(), &used, Some(index));
@@ -313,14 +312,14 @@ impl BlockedClients {
     /// Answers the clients that a job or a change of role has claimed.
     pub(crate) fn release_claimed(&mut self, host: &mut Host) {
         for (client, error) in std::mem::take(&mut host.core.to_unblock) {
-            host.core.connection_of(client).into_iter().for_each(|index| self.end_claimed_wait(host, index, error));
+            host.core.connections.of_client(client).into_iter().for_each(|index| self.end_claimed_wait(host, index, error));
         }
     }
 
     /// Handles a ready key on another shard, when serving the blocked client takes several shards. Returns the client's connection
     /// and command if that is to be retried as a transaction. If it blocks again, the client keeps its positions in the wait queues.
     pub(crate) fn ready(&mut self, core: &mut Core, waiter: &Arc<Waiter>) -> Option<(ConnectionId, &'static Registered)> {
-        let index = core.connection_of(waiter.client)?;
+        let index = core.connections.of_client(waiter.client)?;
         Some((index, self.note_ready(&mut core.connections[index], waiter)?))
     }
 }
@@ -355,7 +354,7 @@ pub(crate) fn follow_layout(core: &mut Core) {
 
 /// As in [`Blocked::deadline_ms`]; `timeout_ms` is 0 if there is none.
 fn deadline_after(core: &Core, timeout_ms: i64) -> i64 {
-    if timeout_ms == 0 { 0 } else { core.now.saturating_add(timeout_ms) }
+    if timeout_ms == 0 { 0 } else { core.time.now().saturating_add(timeout_ms) }
 }
 
 #[cfg(test)]

@@ -97,13 +97,13 @@ fn check_idle(core: &mut Core, index: ConnectionId) {
     let waits = connection.client.blocked.is_some() || matches!(connection.stall, Stall::Paused | Stall::AwaitingBlock(_));
     let exempt =
         waits || connection.client.is_subscribed() || connection.client.special.0 & (Special::MONITOR | Special::LOADER) != 0;
-    let is_silent = timeout_ms > 0 && core.now - connection.link.last_interaction_ms() > timeout_ms;
-    if connection.link.is_handshaking() && core.now - connection.link.socket.created_ms() > HANDSHAKE_MS_MAX {
+    let is_silent = timeout_ms > 0 && core.time.now() - connection.link.last_interaction_ms() > timeout_ms;
+    if connection.link.is_handshaking() && core.time.now() - connection.link.socket.created_ms() > HANDSHAKE_MS_MAX {
         log::verbose("Closing a client that does not finish its TLS handshake");
-        core.close(index, false);
-    } else if is_silent && !exempt && !core.stalled.is_throttled(index) {
+        core.connections.close(index, false);
+    } else if is_silent && !exempt && !core.connections.stalled.is_throttled(index) {
         crate::observe::log::verbose("Closing idle client");
-        core.close(index, false);
+        core.connections.close(index, false);
     }
 }
 
@@ -116,8 +116,8 @@ pub(crate) fn expect_argument(core: &mut Core, index: ConnectionId, missing: usi
 
     if waits {
         link.input.await_buffer();
-        core.stall(index, WaitsFor::Retry);
-        core.io.push(Io::CancelReceive, index);
+        core.connections.stall(index, WaitsFor::Retry);
+        core.connections.io.push(Io::CancelReceive, index);
     } else {
         link.input.expect_argument(missing);
     }
@@ -137,10 +137,10 @@ pub(crate) fn limit_input(core: &mut Core, index: ConnectionId) {
             crate::observe::log::user_data(&shown)
         ));
         core.counters.query_buffer_limit_disconnections += 1;
-        core.close(index, false);
+        core.connections.close(index, false);
     } else if connection.wants_input() && client_budget::holds_too_much(connection, connection.link.input.pending_beyond_long()) {
         client_budget::evict(core, index);
     } else if !connection.wants_input() {
-        core.io.push(Io::CancelReceive, index);
+        core.connections.io.push(Io::CancelReceive, index);
     }
 }

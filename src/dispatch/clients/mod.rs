@@ -30,7 +30,7 @@ pub(crate) const TOO_MANY_CLIENTS: &str = "-ERR max number of clients reached\r\
 /// Passes an accepted connection to core `to`.
 pub(crate) fn hand_over(core: &mut Core, mesh: &mut Mesh, to: ShardId, adopted: Adopted) {
     core.node.per_core[to].connections.fetch_add(1, Ordering::Relaxed);
-    core.node.per_core[to].expect_subscribers(core.now);
+    core.node.per_core[to].expect_subscribers(core.time.now());
     if to == core.id { adopt(core, adopted) } else { mesh.request(to, MeshRequest::Adopt(Box::new(adopted))) }
 }
 
@@ -38,7 +38,7 @@ pub(crate) fn hand_over(core: &mut Core, mesh: &mut Mesh, to: ShardId, adopted: 
 pub(crate) fn adopt(core: &mut Core, adopted: Adopted) {
     let _account = Account::Other.enter();
     let Adopted { id, fd, peer, local, is_unix, is_direct, tls, is_surplus } = adopted;
-    let mut connection = Connection::new(id, fd, core.new_generation(), peer, local, is_unix, core.now);
+    let mut connection = Connection::new(id, fd, core.connections.new_generation(), peer, local, is_unix, core.time.now());
     connection.link.placement = Placement::new(is_direct);
     connection.client.log_out(core.users());
     let is_denied =
@@ -47,10 +47,10 @@ pub(crate) fn adopt(core: &mut Core, adopted: Adopted) {
     let has_tls = tls.is_some();
     connection.client.session.reach.has_tls = has_tls;
     connection.link.tls = tls.map(|session| Box::new(Tls { session, waiting: Vec::new(), is_at_end: false, refusal }));
-    let index = core.add_connection(connection);
+    let index = core.connections.add(connection);
     core.counters.connections_received += u64::from(!is_surplus);
     core.counters.rejected_connections += u64::from(refusal.is_some());
-    core.io.push(Io::Receive, index);
+    core.connections.io.push(Io::Receive, index);
     if let Some(refusal) = refusal.filter(|_| !has_tls) {
         reject(core, index, refusal);
     }
@@ -67,8 +67,8 @@ pub(crate) fn adopt_monitor(core: &mut Core, mesh: &mut Mesh, socket: OwnedFd, p
 }
 
 fn reject(core: &mut Core, index: ConnectionId, error: &str) {
-    core.push_to(index, |out| out.extend_from_slice(error.as_bytes()));
-    core.close(index, true);
+    core.connections.push_to(index, |out| out.extend_from_slice(error.as_bytes()));
+    core.connections.close(index, true);
 }
 
 /// A client's handshake is over: it is sent away, or logged in as the user that its certificate names.
@@ -81,7 +81,7 @@ pub(crate) fn finish_handshake(core: &mut Core, index: ConnectionId) {
     let user = names.iter().find_map(|name| core.users().get(name.as_bytes()).filter(|user| user.is_enabled).cloned());
     let connection = &mut core.connections[index];
     let config = &core.config;
-    let now = core.now;
+    let now = core.time.now();
     match (user, names.first()) {
         (Some(user), _) => connection.client.log_in(&user),
         (None, Some(name)) => {
@@ -141,10 +141,10 @@ pub(crate) fn connection_ended(host: &mut Host, blocked: &mut BlockedClients, in
     blocked.forget(id);
     host.forget_watched(id, &watched);
     host.core.unsubscribe_all(index);
-    host.core.end_tracking(index);
+    host.core.caches.end_tracking(&host.core.node, &mut host.core.connections, index);
     host.core.set_monitor(index, false);
-    host.core.stalled.forget(index);
-    host.core.remove_connection(index);
+    host.core.connections.stalled.forget(index);
+    host.core.connections.remove(index);
     if !is_loader {
         host.core.node.per_core[host.core.id].connections.fetch_sub(1, Ordering::Relaxed);
     }

@@ -269,7 +269,7 @@ impl MovingSlots {
         }
         let mut batch = Commands { dialect: host.core.config.dialect(), ..Commands::default() };
         let is_flushed = shard.export.as_ref().is_some_and(|export| export.is_flushed);
-        if !is_flushed && let Some(key) = exporting.fill(shard, host.core.now, &mut batch) {
+        if !is_flushed && let Some(key) = exporting.fill(shard, host.core.time.now(), &mut batch) {
             debug_assert_eq!(batch.replies, 0, "values change between batches");
             self.begin_snapshot_of(host, key);
             return false;

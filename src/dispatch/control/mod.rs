@@ -41,7 +41,7 @@ pub(crate) fn check_replication(host: &mut Host, txns: &mut Transactions, pauses
     }
     if let Some((target, contents)) = snapshot {
         let saving = Saving::Replicas { streamed: target == Target::Sockets, contents };
-        if persistence.begin_save(saving, host.core.now / 1000).is_ok() {
+        if persistence.begin_save(saving, host.core.time.now() / 1000).is_ok() {
             log::notice(match target {
                 Target::Sockets => "Background RDB transfer started",
                 Target::Disk => "Background saving started",

@@ -81,7 +81,7 @@ impl Saves {
 pub(crate) fn check_save_points(core: &mut Core) {
     let node = core.node.clone();
     let persistence = &node.persistence;
-    let now_s = core.now / 1000;
+    let now_s = core.time.now() / 1000;
     if persistence.may_save().is_err() {
         return;
     }
@@ -128,7 +128,7 @@ pub(crate) fn check_appending(host: &mut Host, txns: &mut Transactions) {
     }
     let mut aof = persistence.aof();
     aof.begins_anew &= logging;
-    let may_try = aof.consecutive_failures == 0 || host.core.now - aof.last_try_ms > RETRY_MS;
+    let may_try = aof.consecutive_failures == 0 || host.core.time.now() - aof.last_try_ms > RETRY_MS;
     let percentage = u64::from(host.core.config.auto_aof_rewrite_percentage);
     let base = aof.base_bytes.max(1);
     let least = host.core.config.auto_aof_rewrite_min_size;
@@ -144,7 +144,7 @@ pub(crate) fn check_appending(host: &mut Host, txns: &mut Transactions) {
         check_save_points(&mut host.core);
     }
     if !(begins || scheduled || grown || doubts)
-        || persistence.begin_save(Saving::Rewrite { first_kept: 0 }, host.core.now / 1000).is_err()
+        || persistence.begin_save(Saving::Rewrite { first_kept: 0 }, host.core.time.now() / 1000).is_err()
     {
         return;
     }

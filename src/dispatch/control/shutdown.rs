@@ -29,7 +29,7 @@ pub(crate) fn check_shutdown(host: &mut Host, txns: &mut Transactions, pauses: &
     }
     let is_wanted = options.save || !(options.no_save || host.core.config.save.is_empty());
     let saves = is_wanted && node.mode.has_data();
-    let begin = || saves.then(|| node.persistence.begin_save(Saving::Shutdown, host.core.now / 1000));
+    let begin = || saves.then(|| node.persistence.begin_save(Saving::Shutdown, host.core.time.now() / 1000));
     let Some(begun) = node.shutdown.if_pending(begin) else { return };
     match begun {
         Some(Ok(())) => {
@@ -60,7 +60,7 @@ fn refuses_unsafe_shutdown(core: &Core, options: ShutdownOptions) -> bool {
 /// Whether the shutdown must wait for replicas to catch up. SHUTDOWN NOW cuts short a wait that an earlier SHUTDOWN began.
 fn waits_for_replicas(host: &mut Host, txns: &mut Transactions, pauses: &mut Pauses, options: ShutdownOptions) -> bool {
     let node = host.core.node.clone();
-    let now = host.core.now;
+    let now = host.core.time.now();
     if !node.replication.is_served() || node.shutdown.has_waited() {
         return false;
     }

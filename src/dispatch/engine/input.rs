@@ -44,8 +44,8 @@ impl Engine {
         self.host.core.move_if_bound(index);
         self.hold_back(index);
         let connection = &mut self.host.core.connections[index];
-        connection.link.note_interaction(self.host.core.now);
-        self.balancer.note_input(index, self.host.core.last_stamp);
+        connection.link.note_interaction(self.host.core.time.now());
+        self.balancer.note_input(index, self.host.core.time.last_stamp());
         connection.link.input.count_received(bytes.len());
         self.host.core.counters.net_input_bytes += bytes.len() as u64;
         self.host.core.counters.reads_processed += 1;
@@ -75,7 +75,7 @@ impl Engine {
         let core = &mut self.host.core;
         client_budget::pace(core, index);
         if core.conditions.is_draining && core.connections.get(index).is_some_and(|connection| connection.stall == Stall::None) {
-            core.stall(index, WaitsFor::DrainEnd);
+            core.connections.stall(index, WaitsFor::DrainEnd);
         }
     }
 
@@ -105,9 +105,9 @@ impl Engine {
         let connection = &mut self.host.core.connections[index];
         if connection.link.closing.has_begun() || connection.link.input.pending() == 0 {
             if connection.link.closing.has_begun() {
-                self.host.core.io.push(Io::Close, index);
+                self.host.core.connections.io.push(Io::Close, index);
             } else if connection.link.input.has_ended() {
-                self.host.core.close(index, true);
+                self.host.core.connections.close(index, true);
             }
             return;
         }
@@ -116,16 +116,17 @@ impl Engine {
         let used =
             if is_long { self.consume_long(index, &mut query) } else { start + self.consume(index, &query[start..], None) };
         let Some(connection) = self.host.core.connections.get_mut(index) else { return };
-        if !connection.link.input.is_receiving() {
-            self.host.core.io.push(Io::Receive, index);
-        }
+
         let has_run_all = connection.stall == Stall::None && !self.pipeline.was_interrupted;
         let is_over = connection.link.input.has_ended() && has_run_all && !connection.link.closing.has_begun();
         // Nothing can have been added meanwhile: input comes through `receive` only.
         connection.link.input.put_back(query, used);
+        if !connection.link.input.is_receiving() {
+            self.host.core.connections.io.push(Io::Receive, index);
+        }
         limits::expect_argument(&mut self.host.core, index, std::mem::take(&mut self.pipeline.missing));
         if is_over {
-            self.host.core.close(index, true);
+            self.host.core.connections.close(index, true);
         }
     }
 
@@ -172,8 +173,8 @@ impl Engine {
         while used < input.len() {
             let (parsed_to, rest) = pipeline.parse(&mut self.host.core, index, input, used);
             pipeline.fetch_ahead(&self.host.core, index, input);
-            self.host.core.begin_commands();
-            let turn_ends = *turn_ends.get_or_insert(self.host.core.last_stamp + TURN_NANOS_MAX);
+            self.host.core.time.begin_commands();
+            let turn_ends = *turn_ends.get_or_insert(self.host.core.time.last_stamp() + TURN_NANOS_MAX);
             for at in 0..pipeline.commands.len() {
                 let parsed = pipeline.commands[at];
                 let args = parsed.args(input, &pipeline.inline_text, &pipeline.ranges).within(owner);
@@ -190,7 +191,7 @@ impl Engine {
                 if done {
                     used = parsed.end;
                 }
-                if connection.link.output.new_bytes() > TURN_OUTPUT_MAX || self.host.core.last_stamp > turn_ends {
+                if connection.link.output.new_bytes() > TURN_OUTPUT_MAX || self.host.core.time.last_stamp() > turn_ends {
                     self.end_client_turn(index);
                 }
                 if self.host.core.connections[index].link.closing.has_begun() {
@@ -240,7 +241,7 @@ impl Engine {
             && !connection.link.closing.has_begun()
             && !connection.client.special.has(Special::LOADER)
         {
-            core.stall(index, WaitsFor::NextTurn);
+            core.connections.stall(index, WaitsFor::NextTurn);
         }
     }
 
@@ -266,7 +267,7 @@ impl Engine {
         let started = match refused {
             None => self.command(index, found, args, key, uses),
             Some((_, NOT_YET)) => {
-                self.host.core.stall(index, WaitsFor::Retry);
+                self.host.core.connections.stall(index, WaitsFor::Retry);
                 false
             }
             // ASK tells that a key is not here.
@@ -288,7 +289,7 @@ impl Engine {
     fn ask_when_committed(&mut self, index: ConnectionId, command: &'static Registered, ask: &Error) -> bool {
         match self.host.core.conditions.service {
             Service::Waiting => {
-                self.host.core.stall(index, WaitsFor::Retry);
+                self.host.core.connections.stall(index, WaitsFor::Retry);
                 return false;
             }
             Service::Refusing => self.redirect(index, command, &Error::Text(NO_MAJORITY)),
@@ -376,7 +377,7 @@ impl Engine {
         };
         match &refusal {
             Ok(error) => self.refuse(index, Some(command), error),
-            Err(what) => core.stall(index, *what),
+            Err(what) => core.connections.stall(index, *what),
         }
         Some(refusal.is_ok())
     }
@@ -402,7 +403,8 @@ impl Engine {
         let scripts = &mut self.scripts;
         let special = core.connections[index].client.special;
         if special.has(Special::CACHING) {
-            core.pass_caching(index, core.connections[index].client.last_command);
+            let last = core.connections[index].client.last_command;
+            core.caches.pass_caching(&mut core.connections, index, last);
         }
         if !special.has(Special::LOADER) {
             core.refresh_if_refusing();
@@ -449,11 +451,11 @@ impl Engine {
     #[cold]
     fn drop_http(&mut self, index: ConnectionId) {
         let core = &mut self.host.core;
-        if core.now - self.http_warned_ms > gate::HTTP_WARNING_PAUSE_MS {
+        if core.time.now() - self.http_warned_ms > gate::HTTP_WARNING_PAUSE_MS {
             crate::observe::log::warning(gate::HTTP_WARNING);
-            self.http_warned_ms = core.now;
+            self.http_warned_ms = core.time.now();
         }
-        core.close(index, false);
+        core.connections.close(index, false);
     }
 
     /// Replies an error to a command that was not run.
@@ -472,7 +474,7 @@ impl Engine {
             );
         }
         if self.host.core.connections[index].client.special.has(Special::CACHING) {
-            self.host.core.pass_caching(index, command);
+            self.host.core.caches.pass_caching(&mut self.host.core.connections, index, command);
         }
         if command.is_some_and(|command| command.flags().has(Flags::RUNS_QUEUE)) {
             return self.abort_exec(index, error);
@@ -516,6 +518,6 @@ impl Engine {
         error.write_reply(&mut out);
         core.counters.replied(&out);
         core.append_reply(index, &out);
-        core.close(index, true);
+        core.connections.close(index, true);
     }
 }

@@ -100,7 +100,9 @@ impl Engine {
                     txns.retry_blocked(host, index, command, &waiter);
                 }
             }
-            Answer::Invalidated(news) => news.into_iter().for_each(|news| host.core.invalidate(news)),
+            Answer::Invalidated(news) => news.into_iter().for_each(|news| {
+                host.core.caches.invalidate(&host.core.node, &host.core.hasher, &mut host.core.connections, news)
+            }),
         }
     }
 
@@ -217,9 +219,13 @@ impl Engine {
                 ToCore::TellSlots => cluster::report_slots(&mut self.host),
                 ToCore::DropKeys(slots) => self.cluster.drop_keys(&self.host.core, &slots),
                 ToCore::DropAllKeys => cluster::drop_all_keys(&mut self.host, &mut self.txns),
-                ToCore::CloseClient(id) => {
-                    self.host.core.connection_of(id).into_iter().for_each(|index| self.host.core.close(index, false))
-                }
+                ToCore::CloseClient(id) => self
+                    .host
+                    .core
+                    .connections
+                    .of_client(id)
+                    .into_iter()
+                    .for_each(|index| self.host.core.connections.close(index, false)),
                 ToCore::Export(what) => self.cluster.export(&self.host.core, what),
                 ToCore::Reply { to, reply } => self.blocked.answered_elsewhere(&mut self.host.core, to, &reply),
                 ToCore::Publish { is_shard, channel, message } => {

@@ -30,7 +30,7 @@ impl Engine {
         let Some(command) = node.registry.find_written(args.args()) else { return Ok(Outcome::Runs) };
         let wanted = SlotAccess { writes: command.flags().has(Flags::WRITE), reads_replica: true, ..SlotAccess::default() };
         self.host.core.slots().and_then(|map| map.refusal_in_shard(wanted)).map_or(Ok(()), Err)?;
-        let client = Connection::new(ClientId(0), -1, 1, String::new(), String::new(), false, self.host.core.now);
+        let client = Connection::new(ClientId(0), -1, 1, String::new(), String::new(), false, self.host.core.time.now());
         let is_paused =
             match gate::check(&client, command, args.args(), Conditions { loads_briefly: false, ..self.host.core.conditions }) {
                 Verdict::Refuse(error) => return Err(error),

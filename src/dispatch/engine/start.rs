@@ -46,7 +46,7 @@ impl Engine {
             && !keys::is_search(command)
             && !keys::is_harmless(command)
         {
-            self.host.core.stall(index, WaitsFor::Replies);
+            self.host.core.connections.stall(index, WaitsFor::Replies);
             return false;
         }
         self.host.core.connections[index].forget_answered();
@@ -56,7 +56,7 @@ impl Engine {
         let route = self.router(index).route(command, args, key, uses);
         let connection = &mut self.host.core.connections[index];
         if let Route::Wait(what) = route {
-            self.host.core.stall(index, what);
+            self.host.core.connections.stall(index, what);
             return false;
         }
         let before = connection.client.last_command.replace(command);
@@ -125,7 +125,7 @@ impl Engine {
         let route = call.as_ref().map_or(Route::Local, |call| self.router(index).route_script(command, args, call, uses));
         let connection = &mut self.host.core.connections[index];
         if let Route::Wait(what) = route {
-            self.host.core.stall(index, what);
+            self.host.core.connections.stall(index, what);
             return false;
         }
         connection.client.last_command = Some(command);
@@ -256,14 +256,14 @@ impl Engine {
         let start = out.len();
         let run = Execution { command, args, session, may_block: !session.is_loader, key, reply_max, counted: Counted::Call };
         let shard = core.shard.as_mut().expect("free keys are in place");
-        let outcome = run.run_sharing(core.id, shard, core.now, &mut core.counters, out, !silent && is_unheld);
+        let outcome = run.run_sharing(core.id, shard, core.time.now(), &mut core.counters, out, !silent && is_unheld);
         let string = if outcome.is_shared { shard.shared_reply.take() } else { None };
         if outcome.wait.is_none() {
             if !silent {
                 connection.link.output.end_reply(start, string);
             }
             if !silent || connection.reply_dropped() {
-                core.want_flush(index);
+                core.connections.want_flush(index);
             }
         }
         if outcome.overflowed && !silent {
@@ -327,11 +327,11 @@ impl Engine {
         let mut reply = Reply::bounded(&mut bytes, session.resp3, reply_max);
         let action = node::call(&mut self.host, &mut self.scripts.cache, index, (command, args), None, &mut reply);
         let overflowed = reply.is_dropped() && is_shown;
-        let nanos = self.host.core.lap();
+        let nanos = self.host.core.time.lap();
         if matches!(action, Action::NotYet) {
             let connection = &mut self.host.core.connections[index];
             if !matches!(connection.stall, Stall::Moving(_)) {
-                self.host.core.stall(index, WaitsFor::Retry);
+                self.host.core.connections.stall(index, WaitsFor::Retry);
             }
             self.reply = bytes;
             return false;
@@ -393,11 +393,11 @@ impl Engine {
                 self.gatherings.defer(&mut self.host, caller, reply.to_vec());
             }
             Action::Unwatch => self.unwatch(index),
-            Action::Close => self.host.core.close(index, true),
+            Action::Close => self.host.core.connections.close(index, true),
             Action::Leave(request) => {
                 self.host.core.connections[index].link.closing.hand_over(request);
-                self.host.core.io.push(Io::CancelReceive, index);
-                self.host.core.io.push(Io::Close, index);
+                self.host.core.connections.io.push(Io::CancelReceive, index);
+                self.host.core.connections.io.push(Io::Close, index);
             }
         }
     }

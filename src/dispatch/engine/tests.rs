@@ -77,7 +77,7 @@ fn the_expiry_cycle_spares_a_locked_key() {
     let (mut engine, _to_peers) = lone_engine();
     ["SET a 1 PXAT 5", "SET b 1 PXAT 5"].into_iter().for_each(|line| run_on(shard(&mut engine), line));
     engine.host.queue.lock_now(b"a");
-    engine.host.core.now = 1000;
+    engine.host.core.time.set_now(1000);
     (0..100).for_each(|_| engine.cron());
     let shard = shard(&mut engine);
     assert_eq!([b"a", b"b"].map(|key| shard.dbs()[0].contains(&shard.hasher.key(key))), [true, false]);
@@ -99,7 +99,7 @@ fn nobody_is_served_from_a_locked_key() {
 fn a_shard_that_has_missed_the_cron_is_tended_before_it_is_granted_again() {
     let (mut engine, _to_peers) = lone_engine();
     run_on(shard(&mut engine), "SET a 1 PXAT 5");
-    engine.host.core.now = 1000;
+    engine.host.core.time.set_now(1000);
     let from = FROM;
     for _ in 0..2 {
         let acquire =
@@ -139,7 +139,7 @@ fn the_expiry_cycle_breaks_a_watch() {
     let (mut engine, _to_peers) = lone_engine();
     run_on(shard(&mut engine), "SET a 1 PXAT 5");
     shard(&mut engine).watch_key(ClientId(1), 0, b"a", 0);
-    engine.host.core.now = 1000;
+    engine.host.core.time.set_now(1000);
     engine.cron();
     assert!(shard(&mut engine).key_count() == 0 && shard(&mut engine).watch_is_broken(ClientId(1), 1000));
 }
@@ -164,7 +164,7 @@ fn a_write_that_has_left_the_queue_stays_out_during_a_pause() {
     engine.host.core.node.persistence.open();
     run_on(shard(&mut engine), "SET a 1");
     let ticket = engine.host.queue.lock_now(b"a");
-    let (index, _) = engine.host.core.add_internal_client(ClientId(1));
+    let (index, _) = engine.host.core.connections.add_internal_client(ClientId(1), engine.host.core.time.now());
     engine.host.core.connections[index].client.session.is_loader = false;
     engine.host.core.refresh_conditions();
     engine.receive(index, b"FLUSHDB\r\n");
@@ -232,7 +232,7 @@ fn a_script_that_is_under_way_when_its_slot_closes_waits() {
     let mut cluster = Cluster::new(1 << 40, 1, Arc::new(config), None);
     cluster.open(1 << 40, &[]);
     cluster.tick(2 << 40);
-    let (index, _) = engine.host.core.add_internal_client(ClientId(1));
+    let (index, _) = engine.host.core.connections.add_internal_client(ClientId(1), engine.host.core.time.now());
     engine.host.core.connections[index].client.session.is_loader = false;
     let args = ArgsBuf::from_line("EVAL_RO return(7) 1 a");
     let command = REGISTRY.find(args.args()).expect("a command");
@@ -289,7 +289,7 @@ fn a_command_from_another_core_is_not_refused_for_a_load_that_has_ended() {
 fn a_write_is_not_refused_for_a_failed_save_that_has_been_made_up_for() {
     let (mut engine, _to_peers) = lone_engine();
     let node = engine.host.core.node.clone();
-    let index = engine.host.core.connections.insert(connection());
+    let index = engine.host.core.connections.add(connection());
     node.persistence.open();
     node.persistence.rdb_failed.store(true, Ordering::Relaxed);
     engine.host.core.refresh_conditions();
@@ -304,7 +304,7 @@ fn a_write_is_not_refused_for_a_failed_save_that_has_been_made_up_for() {
 #[test]
 fn no_input_has_an_effect() {
     let (mut engine, _to_peers) = lone_engine();
-    let (index, _) = engine.host.core.add_internal_client(ClientId(1));
+    let (index, _) = engine.host.core.connections.add_internal_client(ClientId(1), engine.host.core.time.now());
     let requests = [
         "*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$1\r\nv\r\n",
         "*1\r\n$3\r\nGET\r\n",
@@ -352,7 +352,7 @@ fn a_transaction_follows_what_its_core_did_in_the_replication_stream() {
 fn what_a_transaction_does_is_one_group() {
     let (mut engine, _to_peers) = lone_engine();
     engine.host.core.shard.as_mut().expect("nothing is away").effects.enabled = true;
-    let (client, _) = engine.host.core.add_internal_client(ClientId(9));
+    let (client, _) = engine.host.core.connections.add_internal_client(ClientId(9), engine.host.core.time.now());
     let mut query = Vec::new();
     for line in ["MULTI", "SET a 1", "SET b 1", "EXEC"] {
         write_command(&mut query, ArgsBuf::from_line(line).args().iter());
@@ -377,7 +377,7 @@ fn a_failed_select_fails_the_load_only_if_it_is_in_the_file() {
     engine.read_inbox();
     let select = b"*2\r\n$6\r\nSELECT\r\n$2\r\n99\r\n";
 
-    let (stream, _) = engine.host.core.add_internal_client(ClientId::PRIMARY);
+    let (stream, _) = engine.host.core.connections.add_internal_client(ClientId::PRIMARY, engine.host.core.time.now());
     engine.host.core.connections[stream].link.input.replace(select.to_vec());
     engine.continue_input(stream);
     assert_eq!(engine.host.core.connections[stream].link.input.pending(), 0);
@@ -433,7 +433,7 @@ fn a_client_that_is_served_before_its_wait_is_known_leaves_the_queue() {
     let (mut engine, _to_peers) = lone_engine();
     let mut connection = connection();
     connection.stall = Stall::AwaitingBlock(connection.link.output.reorder.await_reply());
-    let index = engine.host.core.add_connection(connection);
+    let index = engine.host.core.connections.add(connection);
     engine.host.core.shard.as_mut().expect("nothing is away").waiters.add(blpop(9, 0).0, [&b"key"[..]].into_iter());
     engine.handle_answer(ShardId::FIRST, Answer::Ready { waiter: blpop(9, 0).0 });
     engine.blocked.served(&mut engine.host, ClientId(9), b"reply", None);
@@ -450,7 +450,7 @@ fn a_blocked_client_is_served_only_after_a_load() {
         let node = engine.host.core.node.clone();
         let (waiter, blocked) = blpop(9, 0);
         waiter.remote.store(is_remote, Ordering::Relaxed);
-        let index = engine.host.core.add_connection(connection());
+        let index = engine.host.core.connections.add(connection());
         engine.blocked.set_blocked(&mut engine.host, index, Blocked { shards: vec![ShardId::FIRST], ..blocked });
         let shard = engine.host.core.shard.as_mut().expect("nothing is away");
         shard.waiters.add(waiter.clone(), [&b"key"[..]].into_iter());
@@ -477,7 +477,7 @@ fn a_pause_waits_for_running_commands_when_a_load_begins() {
     for phase in [Phase::Loading, Phase::LoadingBeside { shows_old: true }] {
         let (mut engine, _to_peers) = lone_engine();
         let ticket = engine.host.queue.lock_now(b"a");
-        let index = engine.host.core.add_connection(connection());
+        let index = engine.host.core.connections.add(connection());
         engine.host.core.node.persistence.close_for_another(phase);
         engine.receive(index, b"CLIENT PAUSE 100000 WRITE\r\n");
         engine.finish_work();
@@ -534,7 +534,7 @@ fn a_transaction_that_needs_memory_is_refused_when_it_has_its_keys() {
     for (line, keys) in [("SET b 1", 1), ("DEL a", 0)] {
         let mut engine = full(MaxmemoryPolicy::NoEviction);
         let args = ArgsBuf::from_line(line);
-        let (index, _) = engine.host.core.add_internal_client(ClientId(1));
+        let (index, _) = engine.host.core.connections.add_internal_client(ClientId(1), engine.host.core.time.now());
         engine.host.core.connections[index].client.session.is_loader = false;
         let body =
             Body::of_command(Caller::of(&engine.host.core, index), REGISTRY.find(args.args()).expect("a command"), args, None);

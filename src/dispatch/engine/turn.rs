@@ -25,7 +25,7 @@ impl Engine {
         host.core.counters.turns += 1;
         host.is_turn_due = false;
         host.begin_slice();
-        host.slice.begin_replies(host.core.last_stamp);
+        host.slice.begin_replies(host.core.time.last_stamp());
         host.core.refresh_conditions();
         self.settle();
         let host = &mut self.host;
@@ -81,7 +81,7 @@ impl Engine {
     #[inline]
     pub(super) fn resume_stalled(&mut self, is_meant: impl Fn(WaitsFor) -> bool) {
         let Host { core, mesh, .. } = &mut self.host;
-        core.stalled.end(&mut core.connections, |connection, what| match what {
+        core.connections.end_stalls(|connection, what| match what {
             _ if !is_meant(what) => false,
             WaitsFor::Retry | WaitsFor::Credit => !mesh.is_full() && !connection.link.output.awaits_enough(),
             WaitsFor::Replies => !connection.link.output.awaits_replies(),
@@ -94,11 +94,11 @@ impl Engine {
 
     /// Resumes the connections whose stall has ended, while the slice lasts. True if there were any.
     pub(crate) fn resume_connections(&mut self) -> bool {
-        if !self.host.core.stalled.has_resumed() {
+        if !self.host.core.connections.stalled.has_resumed() {
             return false;
         }
-        for _ in 0..self.host.core.stalled.resumed() {
-            self.host.core.stalled.next_resumed().into_iter().for_each(|index| self.continue_input(index));
+        for _ in 0..self.host.core.connections.stalled.resumed() {
+            self.host.core.connections.stalled.next_resumed().into_iter().for_each(|index| self.continue_input(index));
             if self.host.is_slice_over() {
                 break;
             }
@@ -120,7 +120,7 @@ impl Engine {
 
     /// Whether commands are ready to run on this core.
     pub(crate) fn has_turns_due_at_once(&self) -> bool {
-        self.txns.has_granted() || self.host.core.stalled.has_resumed() || self.host.mesh.has_received()
+        self.txns.has_granted() || self.host.core.connections.stalled.has_resumed() || self.host.mesh.has_received()
     }
 
     /// How long the core may sleep if no event arrives.
@@ -133,16 +133,18 @@ impl Engine {
             return SHORT_SLEEP;
         }
         let cron = 1000 / u64::from(self.host.core.config.hz.max(1));
-        let deadline =
-            self.blocked.next_deadline().map_or(cron, |deadline| deadline.saturating_sub(self.host.core.now).max(0) as u64);
+        let deadline = self
+            .blocked
+            .next_deadline()
+            .map_or(cron, |deadline| deadline.saturating_sub(self.host.core.time.now()).max(0) as u64);
         let pause_until = self.host.core.node.pause.until_ms.load(Ordering::Relaxed);
         // Poll soon for a pause that has no deadline, and for whatever else stalled clients and barriers wait for.
         let pause_end = if self.host.core.conditions.is_throttled
-            || self.host.core.stalled.has_polling()
+            || self.host.core.connections.stalled.has_polling()
             || self.host.queue.locks().has_backlog()
         {
             1
-        } else if !self.host.core.stalled.has_paused() && !self.txns.has_waiting() {
+        } else if !self.host.core.connections.stalled.has_paused() && !self.txns.has_waiting() {
             cron
         } else {
             (pause_until - wall_ms()).max(1) as u64
@@ -214,10 +216,10 @@ impl Engine {
 
     fn check_certificates(&mut self) {
         let interval_ms = i64::from(self.host.core.config.tls_auto_reload_interval) * 1000;
-        if interval_ms > 0 && self.host.core.now - self.certificates_seen_ms >= interval_ms {
-            self.certificates_seen_ms = self.host.core.now;
+        if interval_ms > 0 && self.host.core.time.now() - self.certificates_seen_ms >= interval_ms {
+            self.certificates_seen_ms = self.host.core.time.now();
             self.host.core.node.tls.reload_if_changed();
         }
-        self.host.core.node.tls.get().inspect(|context| context.warn_of_expiry(self.host.core.now as u64 / 1000));
+        self.host.core.node.tls.get().inspect(|context| context.warn_of_expiry(self.host.core.time.now() as u64 / 1000));
     }
 }

@@ -8,7 +8,7 @@ impl Engine {
     pub(super) fn under_way(&self) -> Vec<&'static str> {
         let core = &self.host.core;
         let shard = self.host.core.shard.as_deref();
-        let any = |is_it: fn(&Connection) -> bool| core.clients().any(|(_, connection)| is_it(connection));
+        let any = |is_it: fn(&Connection) -> bool| core.connections.clients().any(|(_, connection)| is_it(connection));
         let all = [
             ("locks", !self.host.queue.locks().is_quiet() || self.host.queue.has_work()),
             ("transactions or gatherings", !self.txns.is_at_rest() || !self.gatherings.is_at_rest()),
@@ -19,15 +19,15 @@ impl Engine {
             ("values that are not freed", shard.is_some_and(|shard| !shard.trash.is_empty()) || !core.scratch.trash.is_empty()),
             ("entries in the scratch shard", core.scratch.dbs().iter().any(|db| !db.is_empty())),
             ("stalled connections", any(|connection| connection.stall != Stall::None)),
-            ("connections that go on with their input", core.stalled.has_resumed()),
+            ("connections that go on with their input", core.connections.stalled.has_resumed()),
             ("blocked clients", any(|connection| connection.client.blocked.is_some())),
             ("replies that are awaited", any(|connection| connection.link.output.awaits_replies())),
             ("output that is held", any(|connection| connection.link.output.is_held())),
             ("answers that wait for the log", !self.host.log.is_at_rest()),
             ("deadlines, or clients that were served early", !self.blocked.is_at_rest()),
             ("requests that are not answered", self.host.mesh.awaits_answers()),
-            ("connections that wait for room", self.host.core.stalled.has_polling()),
-            ("paused connections", self.host.core.stalled.has_paused()),
+            ("connections that wait for room", self.host.core.connections.stalled.has_polling()),
+            ("paused connections", self.host.core.connections.stalled.has_paused()),
             ("jobs that wait for connections", self.host.awaits_arrivals()),
             ("groups", !self.groups.is_at_rest()),
             ("work for later rooms", self.has_left_work()),

@@ -473,7 +473,7 @@ fn count_step<'a, E: Iterator<Item = Effect<'a>>>(
     let nanos = merger.fragments().map(|reader| reader.fragment().result.nanos).sum();
     core.counters.called(step.command.index, nanos, Ending::of_reply(reply));
     core.counters.replied(reply);
-    if core.is_notable(nanos, reply_bytes.max(merger.fragments().map(|reader| reader.args().extent()).sum())) {
+    if core.profiler.is_notable(nanos, reply_bytes.max(merger.fragments().map(|reader| reader.args().extent()).sum())) {
         let args = merger.whole_args(step);
         let bytes_out = if txn.session.is_loader { 0 } else { reply_bytes as u64 };
         let used = SlotUse { nanos, bytes_in: request_bytes(args.args()), bytes_out };

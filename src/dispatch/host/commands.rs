@@ -52,8 +52,8 @@ impl Host {
             keyed().for_each(|(db, key)| shard.dbs()[db].prefetch(&key));
             keyed().for_each(|(db, key)| shard.dbs()[db].prefetch_entry(&key));
         }
-        self.core.begin_commands();
-        self.core.last_stamp
+        self.core.time.begin_commands();
+        self.core.time.last_stamp()
     }
 
     /// Runs or queues the next commands of a batch from core `from`, for up to a slice. Stops at a script that need not wait, and
@@ -61,7 +61,7 @@ impl Host {
     pub(crate) fn run_items(&mut self, from: ShardId, batch: &mut Batch, began: u64) -> Option<(Item, Span)> {
         let Batch { args, items, replies, done, .. } = batch;
         for (item, span) in &items[*done..] {
-            if self.slice.is_filled_by(self.core.last_stamp - began) {
+            if self.slice.is_filled_by(self.core.time.last_stamp() - began) {
                 break;
             }
             *done += 1;
@@ -86,7 +86,7 @@ impl Host {
 
     /// Returns a batch to core `from`. If commands are left, the replies so far go ahead, and the batch stays the next message.
     pub(crate) fn end_batch(&mut self, from: ShardId, mut batch: Box<Batch>, began: u64) {
-        batch.nanos += self.core.last_stamp - began;
+        batch.nanos += self.core.time.last_stamp() - began;
         invalidate::attach(&mut self.core, &mut self.mesh, from, &mut batch.replies);
         let answer = if batch.done < batch.items.len() {
             let replies = Box::new(std::mem::take(&mut batch.replies));
@@ -109,7 +109,7 @@ impl Host {
         let core = &mut self.core;
         let shard = core.shard.as_mut().expect("queued otherwise: the shard is in place");
         let start = replies.bytes.len();
-        let outcome = run.run_sharing(core.id, shard, core.now, &mut core.counters, &mut replies.bytes, true);
+        let outcome = run.run_sharing(core.id, shard, core.time.now(), &mut core.counters, &mut replies.bytes, true);
         let mut shared = Vec::new();
         if let Some(string) = shard.shared_reply.take() {
             shared.push((replies.bytes.len() - start, string));
@@ -189,18 +189,20 @@ impl Host {
                 false => connection.link.output.take_shared(place, reply, shared, may_be_held),
             };
             if connection.stall == Stall::AwaitingBlock(place) {
-                connection.stall = Stall::None;
-                self.core.stalled.resume(index);
+                self.core.connections.resume(index);
             }
-            if connection.link.output.copied_bytes() > LONG_REPLY {
+            if self.core.connections[index].link.output.copied_bytes() > LONG_REPLY {
                 client_budget::limit_late_output(&mut self.core, index, replies.bytes.len());
             }
-            self.core.want_flush(index);
+            self.core.connections.want_flush(index);
             if overflowed && is_shown {
                 self.core.close_for_output(index);
             }
         }
-        replies.invalidations.drain(..).for_each(|news| self.core.invalidate(news));
+        replies
+            .invalidations
+            .drain(..)
+            .for_each(|news| self.core.caches.invalidate(&self.core.node, &self.core.hasher, &mut self.core.connections, news));
     }
 
     /// Sends the reply of a transaction or a gathering to its caller.
@@ -210,9 +212,9 @@ impl Host {
             replies.push(origin, &mut reply);
             self.send_replies(origin.core, replies);
         } else if caller.is_alive(&self.core) {
-            self.core.resume(caller.index);
+            self.core.connections.resume(caller.index);
             // Earlier replies may have been held for this one, even if this one is suppressed.
-            self.core.want_flush(caller.index);
+            self.core.connections.want_flush(caller.index);
             self.core.take_reply(caller.index, reply);
         }
     }

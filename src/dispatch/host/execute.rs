@@ -146,7 +146,7 @@ impl Host {
     #[inline]
     pub(crate) fn account(&mut self, run: &Execution<'_>, outcome: &Outcome) -> Option<Box<SlowEntry>> {
         let Execution { command, counted, .. } = *run;
-        let nanos = self.core.lap();
+        let nanos = self.core.time.lap();
         let core = &mut self.core;
         if outcome.failed && run.session.is_loader {
             skip_or_exit(core, run.session.client);
@@ -159,7 +159,7 @@ impl Host {
                 Counted::Retry => core.counters.resumed(command.index, nanos, Ending::of(outcome)),
                 Counted::Elsewhere => core.counters.took_part(command.index, nanos),
             }
-            if core.is_notable(nanos, outcome.reply_bytes.max(run.args.extent())) {
+            if core.profiler.is_notable(nanos, outcome.reply_bytes.max(run.args.extent())) {
                 slow = inspect(&mut self.core, run, outcome, nanos);
             }
         }

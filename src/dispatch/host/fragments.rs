@@ -56,8 +56,8 @@ impl Host {
         fragments.refusal = self.core.is_loading().then_some(LOADING).or(is_read_only.then_some(READ_ONLY));
         fragments.each_key(|db, key| shard.dbs()[db].prefetch(key));
         fragments.each_key(|db, key| shard.dbs()[db].prefetch_entry(key));
-        self.core.last_stamp = self.core.clock.nanos();
-        let began = self.core.last_stamp;
+        self.core.time.stamp();
+        let began = self.core.time.last_stamp();
         let mut first = 0;
         let mut client_began = 0;
         while let Some(&Fragment { txn, session, .. }) = fragments.list.get(first) {
@@ -68,7 +68,7 @@ impl Host {
             self.run_txn(&mut fragments, first..end, client_began);
             first = end;
         }
-        fragments.nanos = self.core.last_stamp - began;
+        fragments.nanos = self.core.time.last_stamp() - began;
         fragments.held.iter_mut().for_each(|held| held.effects.end());
         self.core.counters.mesh.bytes += fragments.replies.len() as u64;
         if fragments.replies.len() >= SHARED_REPLIES_MIN {
@@ -150,7 +150,7 @@ impl Host {
         if outcome.failed && session.is_loader {
             skip_or_exit(core, session.client);
         }
-        let nanos = self.core.lap();
+        let nanos = self.core.time.lap();
         list[at].result = FragmentResult {
             reply_end: replies.len(),
             effects,
@@ -170,14 +170,14 @@ impl Host {
         if !self.may_serve() {
             return;
         }
-        self.core.now = crate::observe::clock::wall_ms();
+        self.core.time.refresh();
         let shard = self.core.shard.as_deref_mut().expect("its keys are locked");
         let mut served = Vec::new();
         let is_foreign: IsLocked<'_> = &|key| !self.queue.locks().is_holder(held.ticket, key);
-        let changes = shard.serve_ready(self.core.now, Some(is_foreign), &mut served);
+        let changes = shard.serve_ready(self.core.time.now(), Some(is_foreign), &mut served);
         held.effects.append(&mut shard.effects);
         self.core.count_dirty(changes);
-        let nanos = self.core.lap() / served.len().max(1) as u64;
+        let nanos = self.core.time.lap() / served.len().max(1) as u64;
         held.served.extend(served.into_iter().map(|one| self.answer_of(one, nanos)));
     }
 }

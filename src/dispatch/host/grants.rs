@@ -48,7 +48,7 @@ impl Host {
     /// Unlocks the keys of a command that is about to run: it runs at once, and others are granted only afterwards.
     fn begin_granted(&mut self, ticket: Ticket) -> Box<Replies> {
         self.queue.release(ticket);
-        self.core.begin_commands();
+        self.core.time.begin_commands();
         Box::default()
     }
 
@@ -87,7 +87,7 @@ impl Host {
         self.queue.encode_unsaved(&mut self.core);
         self.queue.retry_postponed();
         self.grant_locks();
-        let now = self.core.clock.nanos();
+        let now = self.core.time.nanos();
         self.queue.withdraw_barriers(now).into_iter().for_each(|work| self.reject(work, None));
         self.queue.retry_barriers(&mut self.core, now);
         self.grant_locks();

@@ -83,16 +83,16 @@ impl Host {
 
     /// Runs a job at once, and sends its result to `target`, if there is one.
     pub(crate) fn run_job(&mut self, target: Option<JobTarget>, job: &Job) {
-        let began = self.core.clock.nanos();
+        let began = self.core.time.nanos();
         self.core.note_locked_keys(self.queue.locks().has_keys());
         let result = job(&mut self.core);
         self.core.refresh_conditions();
         let Some(target @ (id, _)) = target else { return };
-        self.core.last_stamp = self.core.clock.nanos();
+        self.core.time.stamp();
         match result.downcast().map_or_else(|result| Sliced::Finished { result, earlier_nanos: 0 }, |sliced| *sliced) {
             Sliced::Unfinished => self.jobs.unfinished.push_back((target, job.clone())),
             Sliced::Finished { result, earlier_nanos } => {
-                let nanos = earlier_nanos + (self.core.last_stamp - began);
+                let nanos = earlier_nanos + (self.core.time.last_stamp() - began);
                 self.mesh.answer(id.core, Answer::JobDone { target, result, nanos });
             }
         }

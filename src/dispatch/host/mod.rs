@@ -25,7 +25,6 @@ use crate::dispatch::upkeep::evict::{self, Evictor};
 use crate::dispatch::upkeep::reclaim::Reclaimer;
 use crate::dispatch::upkeep::snapshot::CutStream;
 use crate::dispatch::{invalidate, upkeep};
-use crate::observe::clock::wall_ms;
 use kvshard::rope::Rope;
 use kvshard::{Error, ShardId};
 use std::sync::atomic::Ordering;
@@ -85,15 +84,15 @@ impl Host {
     /// Begins a [slice](super::mesh::slice), and reads the time by which its commands go.
     #[inline]
     pub(crate) fn begin_slice(&mut self) {
-        self.core.now = wall_ms();
-        self.core.last_stamp = self.core.clock.nanos();
-        self.slice.begin(self.core.last_stamp);
+        self.core.time.refresh();
+        self.core.time.stamp();
+        self.slice.begin(self.core.time.last_stamp());
     }
 
     /// Whether the slice was over when the last command ended.
     #[inline]
     pub(crate) fn is_slice_over(&self) -> bool {
-        self.slice.is_over(self.core.last_stamp)
+        self.slice.is_over(self.core.time.last_stamp())
     }
 
     /// The next message up to `end`, if it `fits`.
@@ -125,7 +124,7 @@ impl Host {
             MeshRequest::Committed => self.log.poll(&mut self.core, &mut self.mesh),
             MeshRequest::Errand(errand) => {
                 errand(&mut self.core, &mut self.mesh);
-                self.core.last_stamp = self.core.clock.nanos();
+                self.core.time.stamp();
             }
             MeshRequest::Unwait(client) => self.end_wait_on(self.core.id, client),
             MeshRequest::Unwatch(client) => self.unwatch_on(self.core.id, client),
@@ -235,7 +234,7 @@ impl Host {
 
     /// Whether there is work for the next turn even if nothing arrives.
     pub(crate) fn has_turns_due(&self) -> bool {
-        let has_input = self.core.stalled.has(WaitsFor::NextTurn) || self.core.stalled.has_resumed();
+        let has_input = self.core.connections.stalled.has(WaitsFor::NextTurn) || self.core.connections.stalled.has_resumed();
         has_input || self.is_turn_due || self.jobs.are_due() || self.mesh.has_outgoing() || self.has_left_work()
     }
 }

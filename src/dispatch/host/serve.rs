@@ -10,7 +10,6 @@ use crate::core::slot_use::SlotUse;
 use crate::dispatch::mesh::message::{Answer, MeshRequest};
 use crate::dispatch::publish;
 use crate::exchange::phase::Phase;
-use crate::observe::clock::wall_ms;
 use crate::observe::slowlog::SlowEntry;
 use kvshard::keyspace::ClientId;
 use kvshard::keyspace::IsLocked;
@@ -40,14 +39,14 @@ impl Host {
             return;
         }
         // A key may have expired since the command that filled it was read.
-        self.core.now = wall_ms();
+        self.core.time.refresh();
         let Some(shard) = &mut self.core.shard else { return };
-        let began = self.core.clock.nanos();
+        let began = self.core.time.nanos();
         let is_locked: IsLocked<'_> = &|key| self.queue.locks().holds(key);
-        let changes = shard.serve_ready(self.core.now, (!self.queue.locks().is_quiet()).then_some(is_locked), &mut served);
+        let changes = shard.serve_ready(self.core.time.now(), (!self.queue.locks().is_quiet()).then_some(is_locked), &mut served);
         self.core.count_dirty(changes);
         publish::shard_events(&mut self.core, &mut self.mesh);
-        let nanos = (self.core.clock.nanos() - began) / served.len().max(1) as u64;
+        let nanos = (self.core.time.nanos() - began) / served.len().max(1) as u64;
         for one in served {
             match self.answer_of(one, nanos) {
                 (to, answer @ Answer::Served { .. }) if to != self.core.id => {
@@ -63,7 +62,11 @@ impl Host {
         match served {
             Served::Done { waiter, keys: _keys, reply } => {
                 #[cfg(test)]
-                crate::core::trace::tell(crate::core::trace::Event::Served { waiter: &waiter, keys: &_keys, now: self.core.now });
+                crate::core::trace::tell(crate::core::trace::Event::Served {
+                    waiter: &waiter,
+                    keys: &_keys,
+                    now: self.core.time.now(),
+                });
                 let slow = count_served(&mut self.core, &waiter, nanos, &reply);
                 (waiter.core, Answer::Served { client: waiter.client, reply, slow })
             }
@@ -79,7 +82,7 @@ impl Host {
         core.counters.replied(&reply);
         let command = core.node.registry.defined_by(waiter.spec);
         command.iter().for_each(|command| core.counters.gave_up(command.index, &reply));
-        let is_logged = core.counters.counts_ended_waits && core.is_notable(0, reply.len());
+        let is_logged = core.counters.counts_ended_waits && core.profiler.is_notable(0, reply.len());
         let used = SlotUse { bytes_out: reply.len() as u64, ..SlotUse::default() };
         let slow = command.filter(|_| is_logged).and_then(|command| core.slow_entry(command, waiter.args.args(), &used));
         self.mesh.answer(waiter.core, Answer::Served { client: waiter.client, reply, slow: slow.map(Box::new) });
@@ -100,7 +103,7 @@ fn count_served(core: &mut Core, waiter: &Waiter, nanos: u64, reply: &[u8]) -> O
     core.counters.replied(reply);
     let command = core.node.registry.defined_by(waiter.spec)?;
     core.counters.resumed(command.index, nanos, Ending::of_reply(reply));
-    if !core.is_notable(nanos, reply.len()) {
+    if !core.profiler.is_notable(nanos, reply.len()) {
         return None;
     }
     let used = SlotUse { nanos, bytes_in: 0, bytes_out: reply.len() as u64 };

@@ -54,6 +54,11 @@ impl Host {
         let must_evict =
             self.core.conditions.memory_limited && core.node.per_core[core.id].asked_bytes.load(Ordering::Relaxed) > 0;
         let has_work = self.has_turns_due() || self.mesh.has_received() || self.has_slices() || self.queue.locks().has_backlog();
-        is_written && !core.io.needs_ring() && !must_evict && !has_work && !self.core.is_cutting() && self.log.may_sleep(core)
+        is_written
+            && !core.connections.io.needs_ring()
+            && !must_evict
+            && !has_work
+            && !self.core.is_cutting()
+            && self.log.may_sleep(core)
     }
 }

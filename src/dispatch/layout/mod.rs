@@ -65,11 +65,11 @@ enum Stage {
 impl Switcher {
     /// Publishes this core's work and, on the first core, consults the policy. Call this several times a second.
     pub(crate) fn measure(&mut self, core: &Core) {
-        let passed = core.last_stamp.saturating_sub(self.measured_nanos);
+        let passed = core.time.last_stamp().saturating_sub(self.measured_nanos);
         if core.node.cores == 1 || passed < MEASURED_NANOS {
             return;
         }
-        self.measured_nanos = core.last_stamp;
+        self.measured_nanos = core.time.last_stamp();
         let before = std::mem::replace(&mut self.totals, totals(core));
         core.node
             .layout
@@ -81,7 +81,7 @@ impl Switcher {
         } else if core.id == ShardId::FIRST && self.prefers_merged == is_merged && !core.is_loading() {
             let files = if core.is_logging() { core.node.persistence.aof().settled.files } else { 0 };
             self.prefers_merged ^= self.policy.wants_switch(&Measurement {
-                now_ms: (core.last_stamp / 1_000_000) as i64,
+                now_ms: (core.time.last_stamp() / 1_000_000) as i64,
                 is_merged,
                 workload: core.node.layout.workload(),
                 are_clients_spread: core.node.layout.are_clients_spread(),
@@ -105,14 +105,14 @@ impl Switcher {
         };
         match self.stage {
             Stage::Idle if wants_merged != host.core.hasher.is_merged() => self.prepare(host, txns),
-            Stage::Draining { until_nanos } if host.core.last_stamp > until_nanos => self.give_up(host),
+            Stage::Draining { until_nanos } if host.core.time.last_stamp() > until_nanos => self.give_up(host),
             _ => {}
         }
     }
 
     #[cold]
     fn prepare(&mut self, host: &mut Host, txns: &mut Transactions) {
-        if host.core.last_stamp < self.retry_nanos || !is_possible(&host.core) {
+        if host.core.time.last_stamp() < self.retry_nanos || !is_possible(&host.core) {
             return;
         }
         if !switch::are_right(&host.core, &self.segments) {
@@ -122,7 +122,8 @@ impl Switcher {
             self.stage = Stage::AwaitingSegments;
             return txns.order_for_layout(&host.core);
         }
-        self.stage = Stage::Draining { until_nanos: host.core.last_stamp + (DRAIN_NANOS << self.failures.min(DRAIN_DOUBLINGS)) };
+        self.stage =
+            Stage::Draining { until_nanos: host.core.time.last_stamp() + (DRAIN_NANOS << self.failures.min(DRAIN_DOUBLINGS)) };
         set_draining(host, true);
     }
 
@@ -158,7 +159,7 @@ impl Switcher {
 
     #[cold]
     fn give_up(&mut self, host: &mut Host) {
-        self.retry_nanos = host.core.last_stamp + (RETRY_NANOS << self.failures.min(RETRY_DOUBLINGS));
+        self.retry_nanos = host.core.time.last_stamp() + (RETRY_NANOS << self.failures.min(RETRY_DOUBLINGS));
         self.failures += 1;
         self.stage = Stage::Idle;
         set_draining(host, false);

@@ -69,6 +69,6 @@ fn begin_segments(hosts: &mut [&mut Host], segments: Vec<Segment>) {
     for (host, segment) in hosts.iter_mut().zip(segments) {
         let core = &mut host.core;
         core.log.switch(Some(segment), core.config.aof_timestamp_enabled);
-        core.log.append_operation(core.now, &Operation { id, parts: &parts, redundancy: Redundancy::Full });
+        core.log.append_operation(core.time.now(), &Operation { id, parts: &parts, redundancy: Redundancy::Full });
     }
 }

@@ -221,6 +221,7 @@ pub(crate) fn log_record(core: &mut Core, logged: &Logged) {
         effects,
     });
     let parts: Vec<SegmentPart<'_>> = parts.collect();
-    core.log.append_operation(core.now, &spanning::Operation { id: logged.id, parts: &parts, redundancy: logged.redundancy });
+    core.log
+        .append_operation(core.time.now(), &spanning::Operation { id: logged.id, parts: &parts, redundancy: logged.redundancy });
     logged.latch.iter().for_each(|latch| core.log.await_commit(latch.clone()));
 }

@@ -76,7 +76,7 @@ impl LogWriter {
     #[inline]
     pub(crate) fn poll(&mut self, core: &mut Core, mesh: &mut Mesh) {
         if core.log.is_dependent() || core.log.is_refused() {
-            core.log.poll(core.now, core.config.appendfsync, core.node.persistence.aof_error().is_some());
+            core.log.poll(core.time.now(), core.config.appendfsync, core.node.persistence.aof_error().is_some());
             self.release_durable(core, mesh);
             if core.log.is_refused() && core.config.appendfsync == AppendFsync::Always {
                 self.release_readers(core, mesh);
@@ -115,7 +115,7 @@ impl LogWriter {
             Held::Connection { index, generation } => {
                 if let Some(connection) = core.connections.get_mut(index).filter(|found| found.generation == generation) {
                     connection.link.output.end_empty_hold(core.log.durable());
-                    core.want_flush(index);
+                    core.connections.want_flush(index);
                 }
             }
         }
@@ -138,7 +138,7 @@ impl LogWriter {
             });
         }
         let policy = core.config.appendfsync;
-        let now = core.now;
+        let now = core.time.now();
         let flush_sleep = core.flush_sleep;
         if flush_sleep.is_zero() || flush {
             return core.log.next_operation(now, policy, flush);
@@ -167,7 +167,7 @@ impl LogWriter {
     /// Tells the log of a completion or a refusal, and releases what waits no longer.
     pub(crate) fn advance(&mut self, core: &mut Core, mesh: &mut Mesh, go_on: impl FnOnce(&mut Log, i64) -> Completed) {
         let was_failing = core.log.is_failing();
-        match go_on(&mut core.log, core.now) {
+        match go_on(&mut core.log, core.time.now()) {
             Completed::Progress => {
                 self.release_durable(core, mesh);
                 core.count_synced_marks();

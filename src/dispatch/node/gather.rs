@@ -209,9 +209,9 @@ impl Gatherings {
             host.core.node.gatherings.fetch_sub(1, Ordering::SeqCst);
         }
         let Gathering { caller, parent, command, args, results, finish, is_deferred, .. } = gathering;
-        let began = host.core.clock.nanos();
+        let began = host.core.time.nanos();
         let mut out = Vec::new();
-        let nanos = |core: &Core| gathering.nanos + gathering.job_nanos + (core.clock.nanos() - began);
+        let nanos = |core: &Core| gathering.nanos + gathering.job_nanos + (core.time.nanos() - began);
         let resp3 = caller.connection(&host.core).map(|connection| connection.client.session.resp3);
         if resp3.is_some() || gathering.outlives_client {
             let mut reply = Reply::new(&mut out, resp3 == Some(true));

@@ -104,7 +104,7 @@ pub(crate) fn count(
     }
     host.core.counters.called(command.index, nanos, ending);
     host.core.counters.replied(reply);
-    if !is_for_script && host.core.is_notable(nanos, reply.len().max(args.extent())) {
+    if !is_for_script && host.core.profiler.is_notable(nanos, reply.len().max(args.extent())) {
         let used = SlotUse { nanos, bytes_in: request_bytes(args), bytes_out: reply.len() as u64 };
         host.core.count_use(command, args, None, &used);
         host.core.log_slow(command, args, &used, index);

@@ -151,7 +151,8 @@ impl Applier {
     }
 
     fn connect(&mut self, core: &mut Core) -> ConnectionId {
-        self.client(core).unwrap_or_else(|| self.client.insert(core.add_internal_client(ClientId::PRIMARY)).0)
+        self.client(core)
+            .unwrap_or_else(|| self.client.insert(core.connections.add_internal_client(ClientId::PRIMARY, core.time.now())).0)
     }
 
     /// Whether answers that came late in a turn let the stream go on.

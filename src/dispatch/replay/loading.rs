@@ -188,7 +188,7 @@ impl Loader {
         let Some(reports) = self.begun.as_ref().map(|begun| begun.reports.clone()) else { return };
         txns.with_all_shards(host, move |host, shards| {
             search::adopt_on_all(&host.core.node, shards, &catalog);
-            shards.iter_mut().for_each(|shard| shard.take_beside(host.core.now));
+            shards.iter_mut().for_each(|shard| shard.take_beside(host.core.time.now()));
             // The receiver is gone only if the coordinator is shutting down.
             let _gone = reports.send(LoadReport::Done);
         });
@@ -222,7 +222,7 @@ impl Loader {
                 }
             }
             let taken = group.drain(..).try_for_each(|record| {
-                let taken = shard.load(db, &record, &begun.decoder, begun.rules, core.now)?;
+                let taken = shard.load(db, &record, &begun.decoder, begun.rules, core.time.now())?;
                 counts[taken as usize] += 1;
                 if taken == Taken::Empty && progress.empty_skipped.fetch_add(1, Ordering::Relaxed) < EMPTY_KEYS_NAMED {
                     log::notice(&format!(
@@ -251,7 +251,7 @@ impl Loader {
         let Some(begun) = self.begun.as_mut().filter(|begun| !begun.faulty) else { return };
         let shard = core.shard.as_mut().expect("looked at before every step");
         let progress = &core.node.persistence.load;
-        let count = match shard.load_decoded(db, key, begun.rules, core.now) {
+        let count = match shard.load_decoded(db, key, begun.rules, core.time.now()) {
             Ok(Taken::Loaded) => &progress.keys_loaded,
             Ok(Taken::Expired) => &progress.keys_expired,
             Ok(Taken::Empty) => &progress.empty_skipped,
@@ -290,7 +290,7 @@ impl Loader {
     /// Every file begins as a new client does: in the first database, outside of a transaction.
     fn begin_file(&mut self, host: &mut Host, blocked: &mut BlockedClients) {
         self.forget_client(host, blocked);
-        let client = host.core.add_internal_client(ClientId(u64::MAX));
+        let client = host.core.connections.add_internal_client(ClientId(u64::MAX), host.core.time.now());
         if let Some(begun) = &mut self.begun {
             begun.client = Some(client);
         }

@@ -200,7 +200,7 @@ pub(super) fn check_slots(
     }
     let mut keys = command.keys(args);
     let db = rules.session.db as usize;
-    let now = space.now.unwrap_or(core.now);
+    let now = space.now.unwrap_or(core.time.now());
     let Some(slot) = keys.first().map(|key| SlotId::of_key(key)) else { return Ok(()) };
     keys.retain(|key| space.shard_of(&mut core.shard, key).living(db, key, now).is_some());
     match slots::refusal_of_slots(core, rules.session, [(command, args)].into_iter(), |_, key| keys.contains(&key)) {
@@ -248,7 +248,7 @@ pub(super) fn allowed_in_script(
     let client = rules.session.client;
     let args = args.to_buf();
     let log: Job = Arc::new(move |core| {
-        if let Some(index) = core.connection_of(client) {
+        if let Some(index) = core.connections.of_client(client) {
             gate::log_denied(core, index, command, args.args(), denied, Context::Script);
         }
         Box::new(())

@@ -48,8 +48,8 @@ impl ScriptRunner {
     pub(super) fn drive(&mut self, host: &mut Host, space: &mut Workspace, running: &mut Running, args: Args<'_>) -> Stop {
         #[cfg(test)]
         let _turn = crate::core::trace::TurnGuard::script(running.id());
-        space.now.get_or_insert(host.core.now);
-        let until = *running.until_nanos.get_or_insert_with(|| host.core.clock.nanos() + SLICE_NANOS);
+        space.now.get_or_insert(host.core.time.now());
+        let until = *running.until_nanos.get_or_insert_with(|| host.core.time.nanos() + SLICE_NANOS);
         let declared = args.slice(KEYS_AT, KEYS_AT + running.keys);
         let mut step = match running.to_start.take() {
             Some(callable) => {
@@ -76,7 +76,7 @@ impl ScriptRunner {
         loop {
             match step {
                 YieldReason::Ended => return Stop::Ended,
-                YieldReason::Slice => host.core.last_stamp = host.core.clock.nanos(),
+                YieldReason::Slice => _ = host.core.time.stamp(),
                 YieldReason::Log(level) => log_line(level, running.interpreter.reply()),
                 YieldReason::MayRun => admission::check_acl(&host.core, running),
                 YieldReason::Command => {
@@ -85,7 +85,7 @@ impl ScriptRunner {
                     }
                 }
             }
-            if host.core.last_stamp > until {
+            if host.core.time.last_stamp() > until {
                 running.until_nanos = None;
                 return Stop::Slice;
             }
@@ -142,8 +142,7 @@ impl ScriptRunner {
             return self.run_node_command(host, space, running, command);
         }
         let session = rules.session;
-        let began = host.core.clock.nanos();
-        host.core.last_stamp = began;
+        let began = host.core.time.stamp();
         let key = running
             .first_key
             .filter(|_| command.plan == Plan::OneKey(1) && args.get(1) == declared.get(0))
@@ -165,8 +164,8 @@ impl ScriptRunner {
         if let Some(entry) = host.account(&run, &Outcome { dirty: 0, flushed: Flushed::Nothing, ..outcome }) {
             tentative.log_later(*entry);
         }
-        host.core.counters.nested_nanos += host.core.last_stamp - began;
-        undo.iter().for_each(|_| tentative.count(Some(command), Some(host.core.last_stamp - began), reply));
+        host.core.counters.nested_nanos += host.core.time.last_stamp() - began;
+        undo.iter().for_each(|_| tentative.count(Some(command), Some(host.core.time.last_stamp() - began), reply));
         None
     }
 
@@ -192,7 +191,7 @@ impl ScriptRunner {
         }
         let hidden = running.interpreter.hidden();
         let (args, out) = running.interpreter.exchange();
-        let began = host.core.clock.nanos();
+        let began = host.core.time.nanos();
         let mut reply = Reply::new(out, running.rules.session.resp3);
         space.hide_effects(&mut host.core, hidden);
         let mut action = node::call(host, &mut self.cache, index, (command, args), Some(space), &mut reply);
@@ -204,7 +203,7 @@ impl ScriptRunner {
         running.rules.session.db = host.core.connections[index].client.session.db;
         match action {
             Action::Done => {
-                let nanos = host.core.clock.nanos() - began;
+                let nanos = host.core.time.nanos() - began;
                 host.core.counters.called(command.index, nanos, Ending::of_reply(out));
                 host.core.counters.replied(out);
                 super::slow_in_script(&mut host.core, command, args, nanos, out)
@@ -229,7 +228,7 @@ impl ScriptRunner {
         if let Some((index, _)) = self.client.filter(is_there) {
             return index;
         }
-        let client = core.add_internal_client(SCRIPTS_CLIENT);
+        let client = core.connections.add_internal_client(SCRIPTS_CLIENT, core.time.now());
         self.client = Some(client);
         client.0
     }
@@ -263,7 +262,7 @@ fn keep_for_undo(
         return Availability::Never;
     }
     let db = rules.session.db;
-    let now = space.now.unwrap_or(host.core.now);
+    let now = space.now.unwrap_or(host.core.time.now());
     for &used in Keys::of(command.spec, args).uses() {
         let key = args.at(used.index);
         let is_declared = || declared.contains(key);

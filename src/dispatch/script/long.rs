@@ -84,7 +84,7 @@ impl ScriptRunner {
             log::warning("Lua script killed by user with SCRIPT KILL.");
             running.interpreter.kill();
         }
-        let elapsed = core.now - long.began_ms;
+        let elapsed = core.time.now() - long.began_ms;
         let threshold = core.config.busy_reply_threshold;
         if elapsed >= STILL_TIME_MS || long.is_busy {
             space.told_micros = None;

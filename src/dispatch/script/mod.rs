@@ -304,7 +304,7 @@ impl ScriptRunner {
         let seed = host.core.random.next();
         let (mut interpreter, callable) = self.cache.take(&program, seed)?;
         self.cache.load_json_settings(&host.core.node.scripts, &mut interpreter);
-        let began_nanos = host.core.clock.nanos();
+        let began_nanos = host.core.time.nanos();
 
         let caches = caller.session.caches.filter(|_| host.core.config.has(Change::TracksScriptReads));
         let rules = Rules {
@@ -365,8 +365,8 @@ impl ScriptRunner {
         if outcome.has_changed() {
             host.changed(&outcome);
         }
-        host.core.last_stamp = host.core.clock.nanos();
-        let nanos = host.core.last_stamp - began_nanos;
+        host.core.time.stamp();
+        let nanos = host.core.time.last_stamp() - began_nanos;
         host.core.counters.called(command.index, nanos, Ending::of_reply(&reply));
         if !is_counted {
             host.core.counters.replied(&reply);
@@ -452,7 +452,7 @@ pub(crate) fn show_held_messages(host: &mut Host, token: Option<Undurable>) {
 fn refuse(core: &mut Core, caller: Caller, (command, args): (&'static Registered, Args<'_>), error: &Error) -> Vec<u8> {
     let mut reply = Vec::new();
     Reply::new(&mut reply, caller.session.resp3).error(error);
-    let nanos = core.lap();
+    let nanos = core.time.lap();
     core.counters.called(command.index, nanos, Ending::Failed);
     core.counters.replied(&reply);
     if caller.session.is_loader {
@@ -466,7 +466,7 @@ fn refuse(core: &mut Core, caller: Caller, (command, args): (&'static Registered
 /// The entry for the slow log about a script, or about a node command in it, if there is to be one.
 #[inline]
 fn slow_in_script(core: &mut Core, command: &'static Registered, args: Args<'_>, nanos: u64, reply: &[u8]) -> Option<SlowEntry> {
-    if !core.is_notable(nanos, reply.len().max(args.extent())) {
+    if !core.profiler.is_notable(nanos, reply.len().max(args.extent())) {
         return None;
     }
     core.slow_entry(command, args, &SlotUse { nanos, bytes_in: request_bytes(args), bytes_out: reply.len() as u64 })

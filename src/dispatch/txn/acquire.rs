@@ -124,7 +124,7 @@ impl Transactions {
                 self.fail_as_busy(host, id, *plan, shard);
             }
             None if holds_shards => {
-                let until_nanos = host.core.clock.nanos() + backoff_nanos(plan.attempt);
+                let until_nanos = host.core.time.nanos() + backoff_nanos(plan.attempt);
                 self.wait(id, Box::new(Plan { attempt: plan.attempt + 1, ..*plan }), until_nanos);
             }
             None => self.wait(id, plan, 0),
@@ -145,7 +145,7 @@ impl Transactions {
             let only_reads = recheck::only_reads(&mut host.core, scripts, &plan.task);
             match busy_shard(&host.core, &plan) {
                 Some(shard) if plan.task.may_fail() => self.fail_as_busy(host, id, *plan, shard),
-                None if host.core.clock.nanos() >= until_nanos && !self.is_held_back(&host.core, &plan, only_reads) => {
+                None if host.core.time.nanos() >= until_nanos && !self.is_held_back(&host.core, &plan, only_reads) => {
                     self.ask(host, id, plan)
                 }
                 _ => {
@@ -182,7 +182,7 @@ impl Transactions {
         grants.sort_unstable_by_key(|grant| grant.shard_id);
         let Plan { task, locks, segments, .. } = *plan;
         let tickets = grants.iter().map(|grant| grant.ticket).collect();
-        let is_watch_broken = grants.iter().any(|grant| host.core.now > grant.watch_holds_until);
+        let is_watch_broken = grants.iter().any(|grant| host.core.time.now() > grant.watch_holds_until);
         let first_segment = segments.as_ref().and_then(|segments| Some(segments.first()?.seq));
         let mut space = Workspace::open(&host.core, &mut self.spare, grants, segments.is_some());
         if let Some(segments) = segments {

@@ -83,7 +83,7 @@ impl Run {
         #[cfg(test)]
         if let Some(client) = self.body.watcher() {
             let broken = is_watch_broken;
-            let now = core.now;
+            let now = core.time.now();
             // An EXEC that is not run forgets what was watched, too.
             tell(if recheck == Recheck::Run { Trace::Exec { client, broken, now } } else { Trace::Unwatched { client } });
         }
@@ -101,7 +101,7 @@ impl Run {
         if caller.is_alive(core) {
             let connection = &mut core.connections[caller.index];
             if std::mem::replace(&mut connection.client.in_transaction, keeps) && connection.link.closing.has_begun() {
-                core.io.push(Io::Close, caller.index);
+                core.connections.io.push(Io::Close, caller.index);
             }
         }
     }
@@ -115,15 +115,15 @@ impl Run {
         id: PendingId,
         mut resumed: Option<(Suspension, Wake)>,
     ) -> RunProgress {
-        host.core.begin_commands();
-        let turn_ends = host.core.last_stamp + TURN_NANOS_MAX;
-        let mut began = host.core.last_stamp;
+        host.core.time.begin_commands();
+        let turn_ends = host.core.time.last_stamp() + TURN_NANOS_MAX;
+        let mut began = host.core.time.last_stamp();
         loop {
             let step = self.run_body(host, scripts, Some(id), resumed.take());
             let (RunProgress::Ends(End::Replied), Some(group)) = (&step, &mut self.group) else { return step };
             group.served.extend(self.space.serve_blocked(host));
             self.space.collect_events(&mut host.core.shard);
-            let now = host.core.last_stamp;
+            let now = host.core.time.last_stamp();
             let caller = self.body.caller;
             host.slice.transaction.note(now - std::mem::replace(&mut began, now), 1);
             group.replies.push(caller.origin.expect("a transaction in a group has a place"), &mut self.out);
@@ -292,7 +292,7 @@ impl Run {
             action => action,
         };
         let overflowed = reply.is_dropped();
-        let nanos = host.core.lap();
+        let nanos = host.core.time.lap();
         if !matches!(action, Action::Gather(_)) {
             node::count(host, Some(index), command, args, nanos, &bytes);
         }
@@ -309,7 +309,7 @@ impl Run {
                     Box::new(Query { index, gather, command, args: args.to_buf(), nanos }),
                 ));
             }
-            Action::Close => host.core.close(index, true),
+            Action::Close => host.core.connections.close(index, true),
             _ => {}
         }
         None
@@ -349,7 +349,7 @@ impl Run {
         let Workplace::Scratch(mut scratch) = std::mem::take(&mut self.space.place) else { unreachable!("checked") };
         let name_and_key = args.args().slice(0, 2).to_buf();
         let args = std::mem::replace(args, name_and_key);
-        let now = *self.space.now.get_or_insert(host.core.now);
+        let now = *self.space.now.get_or_insert(host.core.time.now());
         host.offloads.start(&host.core, move || {
             let mut reply = Vec::new();
             let outcome = scratch.execute(session.request(definition, args.args(), now), &mut reply);
@@ -365,11 +365,12 @@ impl Run {
         let session = self.body.caller.session;
         let counted = Counted::Call;
         let run = Execution { command, args: args.args(), session, may_block: false, key: None, reply_max: usize::MAX, counted };
-        host.core.last_stamp = host.core.clock.nanos();
-        let outcome = run.run(self.space.now.unwrap_or(host.core.now), &mut host.core.counters, &mut self.out, |_, out| {
-            out.extend_from_slice(&reply);
-            outcome
-        });
+        host.core.time.stamp();
+        let outcome =
+            run.run(self.space.now.unwrap_or(host.core.time.now()), &mut host.core.counters, &mut self.out, |_, out| {
+                out.extend_from_slice(&reply);
+                outcome
+            });
         let slow = host.account(&run, &outcome);
         self.body.caller.keep_slow(&mut host.core, slow.map(|entry| *entry));
         host.core.node.worker.discard(args);
@@ -380,7 +381,7 @@ impl Run {
 pub(crate) fn exec_on_shard(host: &mut Host, scripts: &mut ScriptRunner, body: Body) {
     let shard = host.core.shard.as_mut().expect("free keys are in place");
     let index = body.caller.index;
-    let is_watch_broken = body.watcher().is_some_and(|client| shard.watch_is_broken(client, host.core.now));
+    let is_watch_broken = body.watcher().is_some_and(|client| shard.watch_is_broken(client, host.core.time.now()));
     body.watcher().into_iter().for_each(|client| shard.watch.unwatch(client));
     shard.effects.begin();
     let mut run = Run::new(body, None, Workspace::default(), Vec::new(), Vec::new());

@@ -101,7 +101,7 @@ impl Transactions {
                 let persistence = &host.core.node.persistence;
                 persistence.rdb().has_ended();
                 let mut aof = persistence.aof();
-                aof.last_try_ms = host.core.now;
+                aof.last_try_ms = host.core.time.now();
                 aof.rewrite_failed();
             }
         }

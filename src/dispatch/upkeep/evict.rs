@@ -120,7 +120,7 @@ impl Evictor {
         let limit = core.config.maxmemory;
         let cores = core.node.cores as u64;
         let Allowance { of_limit, until_bytes, until_nanos } = self.allowance;
-        if of_limit == limit && memory::data_of_this_thread() < until_bytes && core.last_stamp < until_nanos {
+        if of_limit == limit && memory::data_of_this_thread() < until_bytes && core.time.last_stamp() < until_nanos {
             return Headroom::Enough;
         }
         let free = limit.checked_sub(memory::counted());
@@ -131,7 +131,7 @@ impl Evictor {
                 .max(if evicts { (limit / cores / ALLOWED_PER_LIMIT).clamp(LEFT_BYTES_MAX, ALLOWED_BYTES_MAX) } else { 0 }),
             _ => 0,
         };
-        let until_nanos = if bytes > 0 { core.last_stamp + ALLOWANCE_NANOS } else { 0 };
+        let until_nanos = if bytes > 0 { core.time.last_stamp() + ALLOWANCE_NANOS } else { 0 };
         self.allowance =
             Allowance { of_limit: limit, until_bytes: memory::data_of_this_thread().saturating_add_unsigned(bytes), until_nanos };
         headroom
@@ -165,7 +165,7 @@ impl Evictor {
         if !may_evict(core) || core.node.per_core.iter().take(core.hasher.shards().into()).all(|core| core.is_busy()) {
             return Headroom::Enough;
         }
-        let began = core.clock.nanos();
+        let began = core.time.nanos();
         let limit_nanos = time_limit_nanos(core.config.maxmemory_eviction_tenacity);
         let headroom = loop {
             let excess = excess_bytes(core);
@@ -181,7 +181,7 @@ impl Evictor {
                 divide_eviction(core, mesh, due);
                 break Headroom::Coming;
             }
-            let is_in_time = core.clock.nanos() - began <= limit_nanos;
+            let is_in_time = core.time.nanos() - began <= limit_nanos;
             if best != core.id || !is_in_time || core.shard.is_none() {
                 request_eviction(core, mesh, best, due);
                 break Headroom::Coming;
@@ -202,17 +202,15 @@ impl Evictor {
             matches!(headroom, Headroom::Nowhere | Headroom::Busy(_))
                 || headroom == Headroom::Coming && excess_bytes(core) > allowed,
         );
-        let nanos = core.clock.nanos() - began;
-        if core.latency.wants(nanos) {
-            core.latency.add("eviction-cycle", core.now / 1000, nanos / 1_000_000);
-        }
+        let nanos = core.time.nanos() - began;
+        core.profiler.note_latency("eviction-cycle", core.time.now(), nanos);
         publish::pending_events(core, mesh);
         headroom
     }
 
     /// Evicts keys of this core until `bytes` are freed, another core has a better candidate, or the time limit is reached.
     fn evict_here(&mut self, core: &mut Core, locks: &ShardLocks, bytes: u64, limit_nanos: u64) -> Stopped {
-        let began = core.clock.nanos();
+        let began = core.time.nanos();
         let before = memory::data_of_this_thread();
         let mut evicted = 0u64;
         let mut stopped = Stopped::Done;
@@ -222,7 +220,7 @@ impl Evictor {
             // Values evicted or deleted earlier count only once they are freed.
             let frees = free_some(core);
             let looks = frees || evicted.is_multiple_of(KEYS_A_LOOK) && evicted > 0;
-            if looks && core.clock.nanos() - began > limit_nanos {
+            if looks && core.time.nanos() - began > limit_nanos {
                 stopped = Stopped::Late(left());
                 break;
             }
@@ -234,11 +232,11 @@ impl Evictor {
                 best = others.map(|(_, other)| other.candidate().0).max().unwrap_or(0);
             }
             let Some(shard) = &mut core.shard else { break };
-            let score = shard.best_score(core.now);
+            let score = shard.best_score(core.time.now());
             if score == 0 || score < best {
                 break;
             }
-            if !shard.evict_one(core.now, &|key| locks.holds(key) || self.arriving_keys.contains(key)) {
+            if !shard.evict_one(core.time.now(), &|key| locks.holds(key) || self.arriving_keys.contains(key)) {
                 // If only imported keys are left, no later eviction will make room either.
                 if shard.evictable() > 0 && shard.evictable() <= self.arriving_keys.len() {
                     self.fail_imports(core, "The keys do not fit into maxmemory");
@@ -310,7 +308,7 @@ impl Evictor {
         let credit = self.evicted;
         self.evicted = credit.saturating_sub(draws).min(DRAWS_A_TURN);
         for _ in 0..draws.saturating_sub(credit).min(DRAWS_A_TURN) {
-            shard.draw_candidates(core.now);
+            shard.draw_candidates(core.time.now());
         }
     }
 
@@ -420,7 +418,7 @@ fn best_core(core: &mut Core, lead: u64) -> Option<ShardId> {
     let cores = &core.node.per_core;
     if let Some(shard) = &mut core.shard {
         let frees = !shard.trash.is_empty() || !core.scratch.trash.is_empty();
-        let score = if frees { NOT_LOOKED } else { shard.best_score(core.now) };
+        let score = if frees { NOT_LOOKED } else { shard.best_score(core.time.now()) };
         cores[core.id].publish_candidate(score, shard.evictable());
         let is_random = shard.settings.maxmemory_policy.is_random();
         if score > 0 && !is_random && lead < lead_max(shard.evictable()) && cores.iter().all(|other| other.candidate().0 <= score)
@@ -528,7 +526,7 @@ mod tests {
     fn evicting_a_watched_key_breaks_the_transaction() {
         let mut host = full(MaxmemoryPolicy::AllkeysRandom);
         let client = ClientId(1);
-        let now = host.core.now;
+        let now = host.core.time.now();
         shard(&mut host).watch_key(client, 0, b"a", now);
         assert!(!shard(&mut host).watch_is_broken(client, now));
         host.evictor.evict_here(&mut host.core, host.queue.locks(), 1 << 20, u64::MAX);

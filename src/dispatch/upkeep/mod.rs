@@ -16,7 +16,7 @@ const EXPIRE_SHARE_PERCENT: u64 = 25;
 
 /// Removes expired keys in slices: continues while a slice finds many, within this turn's time budget.
 pub(crate) fn expire_cycle(core: &mut Core, mesh: &mut Mesh, locks: &ShardLocks) {
-    let began = core.clock.nanos();
+    let began = core.time.nanos();
     let Some(shard) = &mut core.shard else { return };
     // Logging may not have started when loading has just finished: a key removed then would reappear at the next start.
     let is_loading = core.conditions.phase.hides_data();
@@ -28,19 +28,17 @@ pub(crate) fn expire_cycle(core: &mut Core, mesh: &mut Mesh, locks: &ShardLocks)
     let budget_nanos = 10_000_000 * share / u64::from(core.config.hz.max(1));
     let is_locked = |key: &[u8]| locks.is_wanted(key);
     let before = shard.stats;
-    while shard.expire_cycle(core.now, CycleBudget::of_effort(effort), &is_locked).more {
-        if core.clock.nanos() - began > budget_nanos {
+    while shard.expire_cycle(core.time.now(), CycleBudget::of_effort(effort), &is_locked).more {
+        if core.time.nanos() - began > budget_nanos {
             shard.stats.expired_time_cap_reached += 1;
             break;
         }
     }
-    let nanos = core.clock.nanos() - began;
+    let nanos = core.time.nanos() - began;
     shard.stats.expired_keys_active += shard.stats.expired_keys - before.expired_keys;
     shard.stats.expired_fields_active += shard.stats.expired_fields - before.expired_fields;
     shard.stats.expire_cycle_nanos += nanos;
-    if core.latency.wants(nanos) {
-        core.latency.add("expire-cycle", core.now / 1000, nanos / 1_000_000);
-    }
+    core.profiler.note_latency("expire-cycle", core.time.now(), nanos);
     publish::pending_events(core, mesh);
 }
 

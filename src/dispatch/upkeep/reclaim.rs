@@ -41,14 +41,14 @@ impl Reclaimer {
         let mut has_more = false;
         for shard in core.shard.iter_mut().chain([&mut core.scratch]).filter(|shard| !shard.trash.is_empty()) {
             let trash = &mut shard.trash;
-            let began = core.clock.nanos();
+            let began = core.time.nanos();
             for _ in 0..FREE_BUDGET / STEP_BUDGET {
                 trash.free_some(STEP_BUDGET);
-                if trash.is_empty() || core.clock.nanos() - began >= SLICE_NANOS {
+                if trash.is_empty() || core.time.nanos() - began >= SLICE_NANOS {
                     break;
                 }
             }
-            self.trash_nanos += core.clock.nanos() - began;
+            self.trash_nanos += core.time.nanos() - began;
             has_more |= !trash.is_empty();
         }
         self.has_trash = has_more;

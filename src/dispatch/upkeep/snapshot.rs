@@ -72,7 +72,7 @@ impl CutStream {
             core.watch_waiting_records();
             return false;
         }
-        let began = core.clock.nanos();
+        let began = core.time.nanos();
         if self.rests_until.is_some_and(|until| began < until) && !core.is_cut_full() {
             return false;
         }
@@ -82,7 +82,7 @@ impl CutStream {
         }
         let is_quiet = began >= self.quiet_from;
         let more = self.write_slice(core, is_quiet);
-        let ended = core.clock.nanos();
+        let ended = core.time.nanos();
         self.rests_until = more.then_some(if is_quiet { ended } else { ended + (ended - began) });
         core.watch_waiting_records();
         more && (is_quiet || core.is_cut_full())
@@ -93,7 +93,7 @@ impl CutStream {
         if self.waits {
             return Some(COORDINATOR_LOOK);
         }
-        self.rests_until.map(|until| Duration::from_nanos(until.saturating_sub(core.clock.nanos())))
+        self.rests_until.map(|until| Duration::from_nanos(until.saturating_sub(core.time.nanos())))
     }
 
     fn write_slice(&mut self, core: &mut Core, is_quiet: bool) -> bool {
@@ -220,7 +220,7 @@ fn cut_form(core: &Core, shard: &Shard, saving: Saving, waiting_bytes_max: usize
     CutForm {
         encoding: Encoding { compression, dialect },
         policy: shard.settings.maxmemory_policy,
-        now: core.now,
+        now: core.time.now(),
         slice_weight,
         is_for_commands,
         waiting_bytes_max,

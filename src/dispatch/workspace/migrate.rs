@@ -44,7 +44,7 @@ impl Workspace {
         hidden: Hidden,
         r: &mut Reply<'_>,
     ) -> Action {
-        let now = *self.now.get_or_insert(core.now);
+        let now = *self.now.get_or_insert(core.time.now());
         let db = session.db as usize;
         // The shards may have a new role before this core's gate has it.
         if self.shard_of(&mut core.shard, b"").settings.replica == Replica::ReadOnly && !session.is_loader {
@@ -98,7 +98,7 @@ impl Workspace {
         if !copies && args.args().len() > 1 {
             let command = host.core.node.registry.defined_by(&DEL.spec).expect("DEL is a command of every node with data");
             let args = args.args();
-            host.core.last_stamp = host.core.clock.nanos();
+            host.core.time.stamp();
             let run = Execution {
                 command,
                 args,
@@ -122,7 +122,7 @@ impl Workspace {
 
 /// Encodes the keys of a transfer, on the worker if they are large, and has the peers executor send them.
 pub(crate) fn send(host: &mut Host, mut transfer: Box<Transfer>, gathering_id: (u32, u32)) {
-    let now = host.core.now;
+    let now = host.core.time.now();
     let core = host.core.id;
     let values = || transfer.entries.iter().map(OwnedEntry::value);
     if !values().any(|value| value.outweighs(WEIGHT_MAX)) && values().map(Value::encoding_weight).sum::<usize>() < WEIGHT_MAX {

@@ -151,7 +151,7 @@ impl Workspace {
     /// Runs a command where its keys are. Its reply is appended to `out`, and its effects go to the log.
     pub(crate) fn execute(&mut self, core: &mut Core, run: &Execution<'_>, out: &mut Vec<u8>) -> Outcome {
         let Workspace { place, log, events, now, .. } = self;
-        run.run(*now.get_or_insert(core.now), &mut core.counters, out, |request, out| match place {
+        run.run(*now.get_or_insert(core.time.now()), &mut core.counters, out, |request, out| match place {
             Workplace::Own => {
                 let shard = core.shard.as_mut().expect("local commands run with the shard in place");
                 on_one(core.id, shard, run.command, request, out)

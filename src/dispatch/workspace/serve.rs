@@ -4,7 +4,6 @@
 use super::{AllShards, Workplace, Workspace};
 use crate::dispatch::host::Host;
 use crate::dispatch::mesh::message::Answer;
-use crate::observe::clock::wall_ms;
 use hashbrown::HashMap;
 use kvshard::keyspace::waiters::DbKey;
 use kvshard::serve::Served;
@@ -29,9 +28,9 @@ impl Workspace {
             }
             return Vec::new();
         }
-        host.core.now = wall_ms();
-        let began = host.core.clock.nanos();
-        let now = host.core.now;
+        host.core.time.refresh();
+        let began = host.core.time.nanos();
+        let now = host.core.time.now();
         let mut served = Vec::new();
         let mut changes = 0;
         match &mut self.place {
@@ -60,7 +59,7 @@ impl Workspace {
             Workplace::Own | Workplace::Taken(_) => {}
         }
         host.core.count_dirty(changes);
-        let nanos = (host.core.clock.nanos() - began) / served.len().max(1) as u64;
+        let nanos = (host.core.time.nanos() - began) / served.len().max(1) as u64;
         served.into_iter().map(|one| host.answer_of(one, nanos)).collect()
     }
 }

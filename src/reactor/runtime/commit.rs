@@ -27,7 +27,7 @@ impl<K: Kernel> Runtime<K> {
             let index = ConnectionId(output.token.index());
             match core.connections.get(index).filter(|connection| is_of(output.token, connection.generation)) {
                 Some(_) if tenure == current => self.outputs.push(output),
-                Some(_) => core.close(index, false),
+                Some(_) => core.connections.close(index, false),
                 None => {}
             }
             if self.outputs.len() == OUTPUTS_MAX {

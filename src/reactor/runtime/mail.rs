@@ -7,7 +7,6 @@ use super::{OUTPUTS_MAX, Runtime, perform};
 use crate::core::io_queue::Io;
 use crate::dispatch::host::Host;
 use crate::dispatch::upkeep::evict;
-use crate::observe::clock::wall_ms;
 use crate::reactor::Kernel;
 use crate::reactor::idle::Purpose;
 use crate::wait;
@@ -48,7 +47,7 @@ impl<K: Kernel> Runtime<K> {
             if !(self.read_mail() | self.engine.run_granted_transactions() | self.engine.resume_connections()) {
                 return false;
             }
-            let now = self.engine.host.core.clock.nanos();
+            let now = self.engine.host.core.time.nanos();
             if self.engine.host.slice.are_replies_due(now) {
                 self.engine.read_light_mail();
                 return true;
@@ -88,7 +87,7 @@ impl<K: Kernel> Runtime<K> {
     fn end_slice(&mut self) {
         self.engine.read_light_mail();
         self.post(true);
-        let now = self.engine.host.core.clock.nanos();
+        let now = self.engine.host.core.time.nanos();
         if self.engine.host.slice.are_replies_due(now) {
             self.flush_replies();
             self.engine.host.slice.begin_replies(now);
@@ -114,13 +113,13 @@ impl<K: Kernel> Runtime<K> {
         }
         evict::publish_candidate(&self.engine.host.core);
         self.engine.host.core.feed_before_replies();
-        let began = has_work.then(|| self.engine.host.core.clock.nanos());
+        let began = has_work.then(|| self.engine.host.core.time.nanos());
         // A client that has its reply may go to another core at once, and must come behind what this core has sent there.
         self.engine.host.post_all();
         let posts = self.engine.host.mesh.take_posts();
         if let Some(began) = began {
             let Host { core, slice, .. } = &mut self.engine.host;
-            slice.note_overhead(core.clock.nanos() - began, posts, core.log.writes() - written);
+            slice.note_overhead(core.time.nanos() - began, posts, core.log.writes() - written);
         }
         self.wake_sleepers(has_work);
     }
@@ -141,9 +140,14 @@ impl<K: Kernel> Runtime<K> {
     pub(super) fn flush_replies(&mut self) {
         let hold = self.engine.host.core.hold_position();
         let core = &mut self.engine.host.core;
-        let mut due = core.io.take(Io::Flush);
-        due.extract_if(.., |index| core.connections.get(*index).is_some_and(|connection| connection.expects_more_output()))
-            .for_each(|index| core.io.push(Io::Flush, index));
+        let mut due = core.connections.io.take(Io::Flush);
+        due.retain(|&index| {
+            let waits = core.connections.get(index).is_some_and(|connection| connection.expects_more_output());
+            if waits {
+                core.connections.io.push(Io::Flush, index);
+            }
+            !waits
+        });
         for indices in due.chunks(OUTPUTS_MAX) {
             indices.iter().for_each(|&index| self.flush_connection(index, hold));
             self.send_outputs();
@@ -156,10 +160,10 @@ impl<K: Kernel> Runtime<K> {
         while let Some(core) = self.engine.balancer.next_to_wake(&mut self.engine.host, has_work) {
             has_woken |= self.engine.host.mesh.wake_of(core).map(|wake| self.ring.wake(wake)).is_some();
         }
-        if has_woken && (has_work || self.engine.host.core.io.has(Io::Flush)) {
+        if has_woken && (has_work || self.engine.host.core.connections.io.has(Io::Flush)) {
             self.ring.submit();
             // The woken thread may have taken this one's CPU.
-            self.engine.host.core.now = wall_ms();
+            self.engine.host.core.time.refresh();
         }
     }
 

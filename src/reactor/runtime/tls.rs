@@ -96,7 +96,7 @@ impl Secured {
             clients::finish_handshake(&mut engine.host.core, index);
         }
         if has_output {
-            engine.host.core.want_flush(index);
+            engine.host.core.connections.want_flush(index);
         }
         if !self.plain.is_empty() {
             engine.receive(index, &self.plain);
@@ -109,14 +109,14 @@ impl Secured {
     #[cold]
     fn fail(&mut self, engine: &mut Engine, index: ConnectionId, why: &str) {
         let core = &mut engine.host.core;
-        if core.now >= self.next_warning_ms {
-            self.next_warning_ms = core.now + WARNING_PAUSE_MS;
+        if core.time.now() >= self.next_warning_ms {
+            self.next_warning_ms = core.time.now() + WARNING_PAUSE_MS;
             log::warning(&format!(
                 "Error on a client's TLS connection: {why} (addr={})",
                 core.connections[index].link.socket.peer()
             ));
         }
         core.connections[index].link.closing.take_handover();
-        core.close(index, false);
+        core.connections.close(index, false);
     }
 }

@@ -16,7 +16,7 @@ fn two_cores() -> ([Engine; 2], ConnectionId) {
     let (mut cores, _to_peers) = engines::<2>();
     cores[0].host.core.node.persistence.open();
     cores.iter_mut().for_each(|engine| engine.host.core.refresh_conditions());
-    let client = cores[0].host.core.add_connection(connection());
+    let client = cores[0].host.core.connections.add(connection());
     (cores, client)
 }
 
@@ -102,7 +102,7 @@ fn a_watched_key_that_expires_after_its_grant_breaks_the_transaction() {
         cores[0].receive(client, b"EXEC\r\n");
         cores.iter_mut().for_each(Engine::finish_work);
         let end = cores[0].collect_mail().expect("the second core has granted its key");
-        cores[0].host.core.now = now;
+        cores[0].host.core.time.set_now(now);
         cores[0].read_mail(end);
         cores[0].run_granted_transactions();
         assert_eq!(replies(&mut cores, client), expected);
