@@ -7,6 +7,7 @@
 use super::Core;
 use super::client::Special;
 use super::connection::{Connection, STALLED_INPUT_MAX, Stall};
+use super::connections::Connections;
 use super::stalled::WaitsFor;
 use crate::exchange::ConnectionId;
 use crate::observe::log;
@@ -30,17 +31,17 @@ pub(crate) fn may_await_reading(connection: &Connection) -> bool {
 
 /// Stalls a client that has much to read, if the clients' memory is scarce, or whose replies pile up behind one from another core.
 #[inline]
-pub(crate) fn pace(core: &mut Core, index: ConnectionId) {
+pub(crate) fn pace(connections: &mut Connections, index: ConnectionId) {
     if budget::is_limited()
-        && let Some(connection) = core.connections.get(index)
+        && let Some(connection) = connections.get(index)
         && connection.stall == Stall::None
         && may_await_reading(connection)
         && is_limited(connection)
     {
         if budget::is_tight(Account::Clients) {
-            core.connections.stall(index, WaitsFor::Reading);
+            connections.stall(index, WaitsFor::Reading);
         } else if connection.link.output.reorder.held_bytes() > UNREAD_BYTES {
-            core.connections.stall(index, WaitsFor::Replies);
+            connections.stall(index, WaitsFor::Replies);
         }
     }
 }

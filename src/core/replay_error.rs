@@ -2,7 +2,9 @@
 
 use super::Core;
 use super::counters::Counters;
+use super::shared::Node;
 use crate::observe::log;
+use kvconfig::Config;
 use kvconfig::values::PropagationErrorBehavior;
 use kvshard::keyspace::ClientId;
 
@@ -13,7 +15,7 @@ const LOGGED_ERROR_MAX: usize = 4096;
 #[cold]
 pub(crate) fn handle(core: &mut Core, client: ClientId, name: &str, reply: &[u8]) {
     tell_error(&mut core.counters, client, name, reply);
-    skip_or_exit(core, client);
+    skip_or_exit(&core.node, &core.config, client);
 }
 
 /// Logs and counts an error reply to a command from an append-only file or the primary, as Redis does; no client receives it.
@@ -31,12 +33,12 @@ pub(crate) fn tell_error(counters: &mut Counters, client: ClientId, name: &str, 
 /// Obeys `propagation-error-behavior`. To be called before the command counts as applied, so that the node never acknowledges the
 /// command as if it had run.
 #[cold]
-pub(crate) fn skip_or_exit(core: &Core, client: ClientId) {
+pub(crate) fn skip_or_exit(node: &Node, config: &Config, client: ClientId) {
     let is_of_primary = client == ClientId::PRIMARY;
-    let exits = match core.config.propagation_error_behavior {
+    let exits = match config.propagation_error_behavior {
         PropagationErrorBehavior::Ignore => false,
         // As in Redis, a writable replica goes on: its own clients may have caused the error.
-        _ if is_of_primary => core.config.replica_read_only,
+        _ if is_of_primary => config.replica_read_only,
         behavior => behavior == PropagationErrorBehavior::Panic,
     };
     if exits {
@@ -44,6 +46,6 @@ pub(crate) fn skip_or_exit(core: &Core, client: ClientId) {
         std::process::exit(1);
     }
     if is_of_primary {
-        core.node.replication.note_skipped_write();
+        node.replication.note_skipped_write();
     }
 }

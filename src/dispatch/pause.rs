@@ -16,6 +16,8 @@ use super::mesh::message::{Answer, MeshRequest, PauseId};
 use super::txn::Transactions;
 use super::txn::task::NodeTask;
 use crate::core::Core;
+use crate::core::shared::Node;
+use crate::dispatch::mesh::Mesh;
 use hashbrown::HashMap;
 use kvshard::ShardId;
 
@@ -48,12 +50,12 @@ impl Pauses {
     }
 
     /// Handles another core's notice that its gate is closed; all its earlier requests have arrived.
-    pub(crate) fn gate_closed(&mut self, host: &mut Host, pause: PauseId) {
+    pub(crate) fn gate_closed(&mut self, node: &Node, mesh: &mut Mesh, pause: PauseId) {
         let closed = self.closed.entry(pause).or_default();
         *closed += 1;
-        if *closed == host.core.node.cores - 1 {
+        if *closed == node.cores - 1 {
             self.closed.remove(&pause);
-            host.mesh.answer(pause.core, Answer::GatesClosed(pause));
+            mesh.answer(pause.core, Answer::GatesClosed(pause));
         }
     }
 

@@ -16,7 +16,11 @@ use super::mesh::fragments::Fragments;
 use super::mesh::message::{Job, JobTarget};
 use super::mesh::transfer::{Acquire, Release, Returned, Scope};
 use crate::core::Core;
+use crate::core::conditions::Conditions;
+use crate::core::counters::Counters;
+use crate::core::log::Log;
 use crate::core::registry::{Plan, Registered};
+use crate::core::time::CoreTime;
 use crate::exchange::phase::Phase;
 use kvshard::command::ArgsBuf;
 use kvshard::keyspace::{ClientId, KeyHasher, KeyName};
@@ -132,7 +136,7 @@ impl WorkQueue {
     }
 
     /// Queues work. It runs when the host next takes what is granted.
-    pub(crate) fn push(&mut self, core: &mut Core, work: Work) {
+    pub(crate) fn push(&mut self, counters: &mut Counters, time: &CoreTime, work: Work) {
         let request = match &work {
             Work::Command { item, args } if item.is_barrier || keys::is_about_all(item.command, args.args()) => {
                 LockRequest::Shard
@@ -153,15 +157,15 @@ impl WorkQueue {
             },
         };
         let attempt = if let Work::Acquire(acquire) = &work { acquire.attempt } else { 0 };
-        self.push_attempt(core, request, work, attempt);
+        self.push_attempt(counters, time, request, work, attempt);
     }
 
-    fn push_attempt(&mut self, core: &mut Core, request: LockRequest, work: Work, attempt: u32) {
+    fn push_attempt(&mut self, counters: &mut Counters, time: &CoreTime, request: LockRequest, work: Work, attempt: u32) {
         let (gives_up_nanos, must_wait) = match &request {
             LockRequest::Keys(ids) => (u64::MAX, !self.locks.are_free(ids.iter().copied())),
-            LockRequest::Shard => (core.time.nanos() + patience_nanos(attempt), !self.locks.is_quiet()),
+            LockRequest::Shard => (time.nanos() + patience_nanos(attempt), !self.locks.is_quiet()),
         };
-        core.counters.mesh.lock_waits += u64::from(must_wait);
+        counters.mesh.lock_waits += u64::from(must_wait);
         self.locks.request(request, Queued { work, gives_up_nanos, attempt });
     }
 
@@ -192,7 +196,7 @@ impl WorkQueue {
     }
 
     fn must_wait(&self, core: &Core, mesh: &Mesh, work: &Work) -> bool {
-        let is_throttled = matches!(work, Work::Command { item, .. } if is_ahead_of(core, mesh, item.origin.core));
+        let is_throttled = matches!(work, Work::Command { item, .. } if is_ahead_of(&core.log, mesh, item.origin.core));
         // An earlier script may just have taken the shard.
         is_throttled || self.returned_early.is_some() || unsaved_key(core, work).is_some()
     }
@@ -213,8 +217,8 @@ impl WorkQueue {
     }
 
     /// Frees the shard if the last save for which it was frozen is over.
-    pub(crate) fn thaw(&mut self, core: &Core) {
-        let phase = core.conditions.phase;
+    pub(crate) fn thaw(&mut self, conditions: &Conditions) {
+        let phase = conditions.phase;
         if let Some((_, ticket)) = self.frozen.take_if(|(save, _)| phase != Phase::LastSave(*save)) {
             self.locks.release(ticket);
         }
@@ -255,7 +259,8 @@ impl WorkQueue {
             _ => false,
         };
         let due: Vec<_> = self.withdrawn.extract_if(.., |(at, _, work)| *at <= now && !is_paused(work)).collect();
-        due.into_iter().for_each(|(_, attempt, work)| self.push_attempt(core, LockRequest::Shard, work, attempt));
+        due.into_iter()
+            .for_each(|(_, attempt, work)| self.push_attempt(&mut core.counters, &core.time, LockRequest::Shard, work, attempt));
     }
 
     /// Takes out the work that waits for the whole shard, or behind such work, and that may fail.
@@ -305,8 +310,8 @@ impl WorkQueue {
 /// Whether core `to` has to consume replies before this core makes more for it. Those that wait for a failing disk do not
 /// count: reads must go on.
 #[inline]
-pub(crate) fn is_ahead_of(core: &Core, mesh: &Mesh, to: ShardId) -> bool {
-    mesh.is_ahead_of(to) && !core.log.is_refused()
+pub(crate) fn is_ahead_of(log: &Log, mesh: &Mesh, to: ShardId) -> bool {
+    mesh.is_ahead_of(to) && !log.is_refused()
 }
 
 /// A large value that a command may change and that the running save has not encoded yet. The shard would do that in one

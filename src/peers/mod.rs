@@ -171,7 +171,9 @@ impl<T: Transport> Peers<T> {
         self.configure();
         self.fit_memory();
         self.machine.endpoint_mut().primary_mut().is_ending = self.node.shutdown.until_ms() != 0;
-        self.machine.is_stream_stopped &= self.node.shutdown.until_ms() != 0;
+        if self.node.shutdown.until_ms() == 0 {
+            self.machine.resume_stream();
+        }
         let save = self.other_save();
         self.machine.step_replicas(now, primary::Input::OtherSave(save), &mut self.outputs);
         self.machine.tick(now, &mut self.outputs);

@@ -333,7 +333,7 @@ impl<T: Transport> Peers<T> {
         let (all, lagging) = self.machine.endpoint().primary().lagging(place, now);
         if lagging.is_empty() || is_over {
             self.machine.endpoint_mut().primary_mut().is_ending = true;
-            self.machine.is_stream_stopped = self.machine.endpoint().is_replica();
+            self.machine.stop_stream();
             let is_draining = self.machine.endpoint().link().is_up() && !self.machine.is_data_settled();
             if !is_over && (is_draining || !self.checkpoint()) {
                 return;

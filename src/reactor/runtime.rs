@@ -511,14 +511,15 @@ impl<K: Kernel> Runtime<K> {
         if connection.link.output.buffered().is_empty() || connection.link.output.is_sending() || awaits_replies {
             // The output cannot be sent yet. Record the log position now: it may be sent in a later turn that has no hold of its
             // own.
-            hold.into_iter().for_each(|position| self.engine.host.log.hold_output(&mut self.engine.host.core, index, position));
+            hold.into_iter()
+                .for_each(|position| self.engine.host.log.hold_output(&mut self.engine.host.core.connections, index, position));
             self.engine.host.core.connections[index].link.output.forget_absent_reply();
             return;
         }
         let sendable = if hold.is_none() && !connection.link.output.is_held() {
             connection.link.output.buffered().len()
         } else {
-            self.engine.host.log.sendable(&mut self.engine.host.core, index, hold)
+            self.engine.host.log.sendable(&mut self.engine.host.core.connections, &self.engine.host.core.log, index, hold)
         };
         if sendable == 0 {
             return;

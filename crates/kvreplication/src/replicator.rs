@@ -89,7 +89,7 @@ pub struct Replicator {
     /// Number of aborted loads for which a call of [`Replicator::loaded`] is still expected.
     loads_given_up: usize,
     /// The node is shutting down, so its files are to have all that it acknowledges.
-    pub is_stream_stopped: bool,
+    is_stream_stopped: bool,
 
     // ---- the shards' mode ----
     /// The arguments of REPLICAOF commands that have not taken effect, the oldest first; `None`: NO ONE.
@@ -185,6 +185,16 @@ impl Replicator {
         let link = self.endpoint.link();
         link.wants_bytes()
             && if link.is_up() { self.applying.has_room() && !self.is_stream_stopped } else { self.applying.is_done() }
+    }
+
+    /// Makes a replica that shuts down apply no more of its primary's stream.
+    pub fn stop_stream(&mut self) {
+        self.is_stream_stopped = self.endpoint.is_replica();
+    }
+
+    /// No shutdown is under way any more.
+    pub fn resume_stream(&mut self) {
+        self.is_stream_stopped = false;
     }
 
     // ---- the start ----

@@ -11,6 +11,7 @@ use super::pace::{Pace, REST_MIN, run_slice};
 use super::waste::Waste;
 use crate::core::Core;
 use crate::core::shared::Exceeded;
+use crate::core::time::CoreTime;
 use crate::observe::{memory, slabs};
 use kvconfig::Config;
 use kvheap::Sweep;
@@ -125,7 +126,7 @@ impl Defragmenter {
             self.look(core, &wake_all);
         }
         if let Some(sweep) = self.releasing.as_mut().filter(|_| core.time.last_stamp() >= self.release_nanos) {
-            match finishes(core, sweep, slabs::release_some) {
+            match finishes(&core.time, sweep, slabs::release_some) {
                 true => self.releasing = None,
                 false => self.release_nanos = core.time.nanos() + u64::from(SWEEP_MICROS) * 1000,
             }
@@ -135,10 +136,10 @@ impl Defragmenter {
             Phase::Idle => {
                 slabs::flush_cache();
                 self.phase = Phase::Walking(Walk::default());
-                self.joined = self.joined + 1;
+                self.joined += 1;
             }
             Phase::Marking(sweep) => {
-                if finishes(core, sweep, slabs::mark_some) {
+                if finishes(&core.time, sweep, slabs::mark_some) {
                     cycles.backoff.lock().unwrap_or_else(PoisonError::into_inner).marked = sweep.bytes;
                     cycles.walkers.store(core.node.cores, Relaxed);
                     cycles.begun.fetch_add(1, Release);
@@ -153,7 +154,7 @@ impl Defragmenter {
                 }
             }
             Phase::Unmarking(sweep) => {
-                if finishes(core, sweep, slabs::unmark_some) {
+                if finishes(&core.time, sweep, slabs::unmark_some) {
                     let mut backoff = cycles.backoff.lock().unwrap_or_else(PoisonError::into_inner);
                     backoff.end_cycle(sweep.bytes, core.time.now());
                     cycles.running.note(false, || core.node.uptime_micros());
@@ -203,9 +204,9 @@ impl Defragmenter {
 
 /// Does a slice of a sweep; true if that was the last.
 #[inline(never)]
-fn finishes(core: &Core, sweep: &mut Sweep, step: fn(&mut Sweep) -> bool) -> bool {
+fn finishes(time: &CoreTime, sweep: &mut Sweep, step: fn(&mut Sweep) -> bool) -> bool {
     let micros = if slabs::is_under_pressure() { PRESSED_SWEEP_MICROS } else { SWEEP_MICROS };
-    !step(sweep) || !run_slice(&core.time, micros, || step(sweep)).0
+    !step(sweep) || !run_slice(time, micros, || step(sweep)).0
 }
 
 /// Does a slice of the walk, if it is due; false at the end.

@@ -62,8 +62,8 @@ mod tests {
             pace.set_share(percent);
             while now < 60_000_000 {
                 if pace.is_due(now) {
-                    now = now + 500;
-                    worked = worked + 500;
+                    now += 500;
+                    worked += 500;
                     pace.charge(now, 500);
                 }
                 now += turn;

@@ -10,6 +10,7 @@ use crate::core::client::{Special, Transaction};
 use crate::core::conditions::Conditions;
 use crate::core::connection::Connection;
 use crate::core::registry::Registered;
+use crate::core::shared::Node;
 use crate::dispatch::keys;
 use crate::exchange::ConnectionId;
 use crate::exchange::phase::Phase;
@@ -269,8 +270,8 @@ pub(crate) fn log_denied(
 }
 
 /// The REDIRECT error with the primary's address. `None` while a failover to another node is in progress.
-pub(crate) fn redirect_to_primary(core: &Core) -> Option<Error> {
-    let facts = core.node.replication.facts();
+pub(crate) fn redirect_to_primary(node: &Node) -> Option<Error> {
+    let facts = node.replication.facts();
     let primary = facts.upstream.as_ref().filter(|_| facts.failover == NO_FAILOVER)?;
     Some(Error::Owned(format!("REDIRECT {}:{}", primary.host, primary.port)))
 }

@@ -9,10 +9,13 @@
 
 use crate::core::Core;
 use crate::core::connection::{Connection, Stall};
+use crate::core::connections::Connections;
 use crate::core::io_queue::Io;
+use crate::core::shared::Node;
+use crate::core::time::CoreTime;
 use crate::dispatch::host::Host;
 use crate::dispatch::mesh::message::MeshRequest;
-use crate::dispatch::mesh::slice::{SLICE_NANOS_MIN, TURN_NANOS_MAX};
+use crate::dispatch::mesh::slice::{SLICE_NANOS_MIN, Slice, TURN_NANOS_MAX};
 use crate::dispatch::mesh::{Mesh, Sleeper};
 use crate::exchange::ConnectionId;
 use crate::observe::clock::thread_cpu_nanos;
@@ -93,7 +96,7 @@ impl Balancer {
         } else if core.hasher.is_merged()
             && core.id != ShardId::FIRST
             && !core.config.spread_connections
-            && percent + load_of(core, ShardId::FIRST) < TAKES_PERCENT
+            && percent + load_of(&core.node, ShardId::FIRST) < TAKES_PERCENT
         {
             // The first core has all keys, and time for these connections too.
             movable_connections(core, passed).into_iter().for_each(|index| core.connections.begin_move(index, ShardId::FIRST));
@@ -120,9 +123,9 @@ impl Balancer {
     }
 
     /// Begins a short measurement of the load, unless one is under way: the time before new connections came says nothing.
-    fn restart_measurement(&mut self, core: &Core) {
+    fn restart_measurement(&mut self, time: &CoreTime) {
         if !self.is_shifting {
-            *self = Balancer { began: core.time.nanos(), cpu_at_begin: thread_cpu_nanos(), slept: 0, is_shifting: true, ..*self };
+            *self = Balancer { began: time.nanos(), cpu_at_begin: thread_cpu_nanos(), slept: 0, is_shifting: true, ..*self };
         }
     }
 
@@ -132,8 +135,8 @@ impl Balancer {
             connection.generation = host.core.connections.new_generation();
             connection.link.active_in = 0;
             let index = host.core.connections.add(*connection);
-            cancel_move(&mut host.core, index);
-            self.restart_measurement(&host.core);
+            cancel_move(&mut host.core.connections, index);
+            self.restart_measurement(&host.core.time);
         }
         if host.core.node.per_core[host.core.id].arriving.fetch_sub(1, Ordering::SeqCst) == 1 {
             host.run_jobs_after_arrivals();
@@ -145,15 +148,15 @@ impl Balancer {
     ///
     /// A wake pays only if this core can do something else meanwhile, and if the messages take longer than the wake does or this
     /// core has no time to spare.
-    pub(crate) fn next_to_wake(&self, host: &mut Host, has_work: bool) -> Option<ShardId> {
-        let command = host.slice.command;
-        let has_clients = self.has_several_clients(host.core.time.last_stamp());
+    pub(crate) fn next_to_wake(&self, time: &CoreTime, mesh: &mut Mesh, slice: &Slice, has_work: bool) -> Option<ShardId> {
+        let command = slice.command;
+        let has_clients = self.has_several_clients(time.last_stamp());
         let is_full = has_work && self.is_full();
         let is_worth_it = |sleeper: Sleeper, has_others: bool| {
             let is_long = command.of(sleeper.commands) >= SLICE_NANOS_MIN;
             !sleeper.may_steal || (is_long && (has_work || has_clients || has_others)) || (is_full && !has_others)
         };
-        host.mesh.next_sleeper_if(is_worth_it).map(|sleeper| sleeper.core)
+        mesh.next_sleeper_if(is_worth_it).map(|sleeper| sleeper.core)
     }
 }
 
@@ -172,13 +175,13 @@ fn movable_connections(core: &Core, nanos: u64) -> Vec<ConnectionId> {
 }
 
 /// A core's last measured load, percent.
-pub(crate) fn load_of(core: &Core, other: ShardId) -> u64 {
-    core.node.per_core[other].load_percent.load(Ordering::Relaxed)
+pub(crate) fn load_of(node: &Node, other: ShardId) -> u64 {
+    node.per_core[other].load_percent.load(Ordering::Relaxed)
 }
 
 /// Whether a core's load is low enough for it to take more connections.
 pub(crate) fn has_time(core: &Core, other: ShardId) -> bool {
-    load_of(core, other) < TAKES_PERCENT
+    load_of(&core.node, other) < TAKES_PERCENT
 }
 
 /// The core for a new connection.
@@ -200,7 +203,7 @@ pub(crate) fn move_connections(core: &mut Core, mesh: &mut Mesh) {
         let link = &connection.link;
         // Do not wait for a send in flight: the client may not read again until it has sent all its requests.
         if link.output.is_sending() || !connection.may_move() || is_asked {
-            cancel_move(core, index);
+            cancel_move(&mut core.connections, index);
         } else if link.input.is_receiving()
             || link.output.is_flush_wanted()
             || link.output.pending() > 0
@@ -209,16 +212,16 @@ pub(crate) fn move_connections(core: &mut Core, mesh: &mut Mesh) {
             core.connections.io.push(Io::Move, index);
         } else if link.output.is_held() {
             // After a dropped reply, later output waits for a position of this core's log, which means nothing to another core.
-            cancel_move(core, index);
+            cancel_move(&mut core.connections, index);
         } else {
             move_away(core, mesh, index, to);
         }
     }
 }
 
-fn cancel_move(core: &mut Core, index: ConnectionId) {
-    core.connections.resume(index);
-    core.connections.io.push(Io::Receive, index);
+fn cancel_move(connections: &mut Connections, index: ConnectionId) {
+    connections.resume(index);
+    connections.io.push(Io::Receive, index);
 }
 
 fn move_away(core: &mut Core, mesh: &mut Mesh, index: ConnectionId, to: ShardId) {
@@ -227,7 +230,7 @@ fn move_away(core: &mut Core, mesh: &mut Mesh, index: ConnectionId, to: ShardId)
     // connection in transit.
     node.per_core[to].arriving.fetch_add(1, Ordering::SeqCst);
     if node.gatherings.load(Ordering::SeqCst) > 0 {
-        cancel_move(core, index);
+        cancel_move(&mut core.connections, index);
         return mesh.request(to, MeshRequest::Arrive(None));
     }
     let connection = core.connections.remove(index);

@@ -7,10 +7,12 @@
 use crate::core::Core;
 use crate::core::client::Blocked;
 use crate::core::connection::{Connection, Stall};
+use crate::core::connections::Connections;
 use crate::core::counters::Ending;
 use crate::core::io_queue::Io;
 use crate::core::registry::Registered;
 use crate::core::slot_use::SlotUse;
+use crate::core::time::CoreTime;
 use crate::dispatch::host::{Host, add_waiter};
 use crate::dispatch::mesh::batch::Origin;
 use crate::dispatch::mesh::message::Answer;
@@ -107,7 +109,7 @@ impl BlockedClients {
         let own = host.core.id;
         let session = host.core.connections[index].client.session;
         let waiter = add_waiter(&mut host.core, own, session, (command, args), wait);
-        let blocked = on_keys(&host.core, command, wait, waiter, vec![own]);
+        let blocked = on_keys(&host.core.time, command, wait, waiter, vec![own]);
         self.set_blocked(host, index, blocked);
     }
 
@@ -124,7 +126,7 @@ impl BlockedClients {
             return;
         };
         let command = connection.client.last_command.expect("a command was sent");
-        let blocked = Blocked { place: Some(place), ..on_keys(&host.core, command, wait, waiter.clone(), vec![from]) };
+        let blocked = Blocked { place: Some(place), ..on_keys(&host.core.time, command, wait, waiter.clone(), vec![from]) };
         self.set_blocked(host, index, blocked);
     }
 
@@ -138,7 +140,7 @@ impl BlockedClients {
         needs_log: bool,
     ) {
         let command = host.core.connections[index].client.last_command.expect("it runs");
-        let deadline_ms = deadline_after(&host.core, timeout_ms);
+        let deadline_ms = deadline_after(&host.core.time, timeout_ms);
         let shards = Vec::new();
         self.set_blocked(
             host,
@@ -318,21 +320,25 @@ impl BlockedClients {
 
     /// Handles a ready key on another shard, when serving the blocked client takes several shards. Returns the client's connection
     /// and command if that is to be retried as a transaction. If it blocks again, the client keeps its positions in the wait queues.
-    pub(crate) fn ready(&mut self, core: &mut Core, waiter: &Arc<Waiter>) -> Option<(ConnectionId, &'static Registered)> {
-        let index = core.connections.of_client(waiter.client)?;
-        Some((index, self.note_ready(&mut core.connections[index], waiter)?))
+    pub(crate) fn ready(
+        &mut self,
+        connections: &mut Connections,
+        waiter: &Arc<Waiter>,
+    ) -> Option<(ConnectionId, &'static Registered)> {
+        let index = connections.of_client(waiter.client)?;
+        Some((index, self.note_ready(&mut connections[index], waiter)?))
     }
 }
 
 /// The wait of a client whose command has blocked on keys of `shards`.
 pub(crate) fn on_keys(
-    core: &Core,
+    time: &CoreTime,
     command: &'static Registered,
     wait: Wait,
     waiter: Arc<Waiter>,
     shards: Vec<ShardId>,
 ) -> Blocked {
-    let deadline_ms = deadline_after(core, wait.timeout_ms);
+    let deadline_ms = deadline_after(time, wait.timeout_ms);
     let on_timeout = Some(wait.on_timeout);
     let claimed = waiter.claimed.clone();
     let waiter = Some(waiter);
@@ -353,8 +359,8 @@ pub(crate) fn follow_layout(core: &mut Core) {
 }
 
 /// As in [`Blocked::deadline_ms`]; `timeout_ms` is 0 if there is none.
-fn deadline_after(core: &Core, timeout_ms: i64) -> i64 {
-    if timeout_ms == 0 { 0 } else { core.time.now().saturating_add(timeout_ms) }
+fn deadline_after(time: &CoreTime, timeout_ms: i64) -> i64 {
+    if timeout_ms == 0 { 0 } else { time.now().saturating_add(timeout_ms) }
 }
 
 #[cfg(test)]

@@ -6,12 +6,12 @@ pub(crate) mod blocked;
 pub(crate) mod limits;
 
 use crate::acl;
-use crate::core::Core;
 use crate::core::client::Special;
-use crate::core::client_line;
 use crate::core::connection::{Connection, Stall};
+use crate::core::connections::Connections;
 use crate::core::io_queue::Io;
 use crate::core::link::{Placement, Tls};
+use crate::core::{Core, client_line};
 use crate::dispatch::host::Host;
 use crate::dispatch::mesh::Mesh;
 use crate::dispatch::mesh::message::{Adopted, MeshRequest};
@@ -21,8 +21,7 @@ use blocked::BlockedClients;
 use kvheap::Account;
 use kvshard::ShardId;
 use std::net::SocketAddr;
-use std::os::fd::IntoRawFd;
-use std::os::fd::OwnedFd;
+use std::os::fd::{IntoRawFd, OwnedFd};
 use std::sync::atomic::Ordering;
 
 pub(crate) const TOO_MANY_CLIENTS: &str = "-ERR max number of clients reached\r\n";
@@ -52,7 +51,7 @@ pub(crate) fn adopt(core: &mut Core, adopted: Adopted) {
     core.counters.rejected_connections += u64::from(refusal.is_some());
     core.connections.io.push(Io::Receive, index);
     if let Some(refusal) = refusal.filter(|_| !has_tls) {
-        reject(core, index, refusal);
+        reject(&mut core.connections, index, refusal);
     }
 }
 
@@ -66,16 +65,16 @@ pub(crate) fn adopt_monitor(core: &mut Core, mesh: &mut Mesh, socket: OwnedFd, p
     hand_over(core, mesh, core.id, adopted);
 }
 
-fn reject(core: &mut Core, index: ConnectionId, error: &str) {
-    core.connections.push_to(index, |out| out.extend_from_slice(error.as_bytes()));
-    core.connections.close(index, true);
+fn reject(connections: &mut Connections, index: ConnectionId, error: &str) {
+    connections.push_to(index, |out| out.extend_from_slice(error.as_bytes()));
+    connections.close(index, true);
 }
 
 /// A client's handshake is over: it is sent away, or logged in as the user that its certificate names.
 pub(crate) fn finish_handshake(core: &mut Core, index: ConnectionId) {
     let Some(tls) = &core.connections[index].link.tls else { return };
     if let Some(refusal) = tls.refusal {
-        return reject(core, index, refusal);
+        return reject(&mut core.connections, index, refusal);
     }
     let names = tls.session.peer_names(core.config.tls_auth_clients_user);
     let user = names.iter().find_map(|name| core.users().get(name.as_bytes()).filter(|user| user.is_enabled).cloned());

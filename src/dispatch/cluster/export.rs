@@ -13,7 +13,8 @@ use crate::core::Core;
 use crate::dispatch::host::Host;
 use crate::dispatch::locks::Ticket;
 use crate::dispatch::mesh::transfer::{Release, Returned, ReturnedEntries};
-use crate::dispatch::offload::Completion;
+use crate::dispatch::offload::{Completion, Offloads};
+use crate::dispatch::queue::WorkQueue;
 use crate::exchange::peers::ToPeers;
 use kvcluster::{Export, Exported};
 use kvheap::Account;
@@ -249,7 +250,7 @@ impl MovingSlots {
     }
 
     /// Continues the export. True if there is more to do.
-    pub(crate) fn continue_export(&mut self, host: &mut Host) -> bool {
+    pub(crate) fn continue_export(&mut self, core: &mut Core, queue: &mut WorkQueue, offloads: &mut Offloads) -> bool {
         if self.snapshotting.is_some() {
             return false;
         }
@@ -257,7 +258,7 @@ impl MovingSlots {
             return false;
         };
         // A key that is away would be missed.
-        let Some(shard) = host.core.shard.as_mut().filter(|_| host.queue.locks().is_quiet()) else { return true };
+        let Some(shard) = core.shard.as_mut().filter(|_| queue.locks().is_quiet()) else { return true };
         if exporting.has_ended {
             exporting.clear(shard);
             self.exporting = None;
@@ -267,28 +268,28 @@ impl MovingSlots {
             exporting.clear(shard);
             shard.export = Some(Box::new(SlotExport::new(exporting.slots.iter().copied(), shard.dbs().len())));
         }
-        let mut batch = Commands { dialect: host.core.config.dialect(), ..Commands::default() };
+        let mut batch = Commands { dialect: core.config.dialect(), ..Commands::default() };
         let is_flushed = shard.export.as_ref().is_some_and(|export| export.is_flushed);
-        if !is_flushed && let Some(key) = exporting.fill(shard, host.core.time.now(), &mut batch) {
+        if !is_flushed && let Some(key) = exporting.fill(shard, core.time.now(), &mut batch) {
             debug_assert_eq!(batch.replies, 0, "values change between batches");
-            self.begin_snapshot_of(host, key);
+            self.begin_snapshot_of(core, queue, offloads, key);
             return false;
         }
         exporting.is_wanted = false;
         let left = exporting.left(shard, &batch);
         let Commands { commands, replies, .. } = batch;
-        host.core.tell_peers(ToPeers::Exported(Exported { core: host.core.id, commands, replies, left, is_flushed }));
+        core.tell_peers(ToPeers::Exported(Exported { core: core.id, commands, replies, left, is_flushed }));
         false
     }
 
     /// Snapshots a value on another thread. Only clients that use its key wait meanwhile.
-    fn begin_snapshot_of(&mut self, host: &mut Host, key: DbKey) {
-        let ticket = host.queue.lock_now(&key.1);
-        let shard = host.core.shard.as_mut().expect("the locks are quiet");
+    fn begin_snapshot_of(&mut self, core: &mut Core, queue: &mut WorkQueue, offloads: &mut Offloads, key: DbKey) {
+        let ticket = queue.lock_now(&key.1);
+        let shard = core.shard.as_mut().expect("the locks are quiet");
         let entry = shard.take_entry(key.0, &shard.hasher.key(&key.1)).expect("its value was just looked at");
         shard.journals.begin(&key);
         self.snapshotting = Some(Snapshotting { ticket, key });
-        host.offloads.start(&host.core, move || Completion::Snapshot {
+        offloads.start(core, move || Completion::Snapshot {
             copy: Account::Saves.within(|| entry.value().to_entry(b"", None)),
             entry,
         });

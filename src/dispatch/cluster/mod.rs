@@ -4,7 +4,9 @@ mod export;
 
 use crate::core::Core;
 use crate::dispatch::host::Host;
+use crate::dispatch::mesh::Mesh;
 use crate::dispatch::publish;
+use crate::dispatch::queue::WorkQueue;
 use crate::dispatch::txn::Transactions;
 use crate::exchange::durability::Until;
 use crate::exchange::peers::ToPeers;
@@ -44,13 +46,13 @@ impl MovingSlots {
 
     /// Deletes some keys of the slots in `slots_to_drop`. The core sleeps briefly between two calls, so that threads that wake on
     /// its CPU need not wait for the scheduler's next tick.
-    pub(crate) fn continue_dropping(&mut self, host: &mut Host) {
-        if self.slots_to_drop.is_empty() || !host.queue.locks().is_quiet() {
+    pub(crate) fn continue_dropping(&mut self, core: &mut Core, mesh: &mut Mesh, queue: &WorkQueue) {
+        if self.slots_to_drop.is_empty() || !queue.locks().is_quiet() {
             return;
         }
         let mut left = DROPPED_A_TURN;
-        let map = host.core.slots().cloned();
-        let Some(shard) = &mut host.core.shard else { return };
+        let map = core.slots().cloned();
+        let Some(shard) = &mut core.shard else { return };
         while let Some(slot) = self.slots_to_drop.last().copied().filter(|_| left > 0) {
             // The node may have regained the slot.
             let stays = map.as_ref().is_some_and(|map| map.has_keys(slot));
@@ -60,8 +62,8 @@ impl MovingSlots {
                 self.slots_to_drop.pop();
             }
         }
-        host.core.count_dirty((DROPPED_A_TURN - left) as u64);
-        publish::pending_events(&mut host.core, &mut host.mesh);
+        core.count_dirty((DROPPED_A_TURN - left) as u64);
+        publish::pending_events(core, mesh);
     }
 }
 

@@ -2,7 +2,9 @@
 
 use crate::core::Core;
 use crate::core::command::Reloading;
+use crate::core::shared::Node;
 use crate::dispatch::host::Host;
+use crate::dispatch::mesh::Mesh;
 use crate::dispatch::pause::Pauses;
 use crate::dispatch::txn::Transactions;
 use crate::dispatch::txn::task::NodeTask;
@@ -33,7 +35,7 @@ impl Saves {
     pub(crate) fn begin(&mut self, host: &mut Host, txns: &mut Transactions, pauses: &mut Pauses) {
         if !self.are_due(&host.core)
             || host.core.node.persistence.cutting_shards.load(Ordering::Acquire) > 0
-            || !self.is_stream_held(host)
+            || !self.is_stream_held(&host.core.node, &host.mesh)
         {
             return;
         }
@@ -56,8 +58,8 @@ impl Saves {
 
     /// On a replica, requests a pause of the primary's stream, and returns whether it has stopped at a known offset until the
     /// cut. Always true on a primary.
-    fn is_stream_held(&mut self, host: &mut Host) -> bool {
-        let replication = &host.core.node.replication;
+    fn is_stream_held(&mut self, node: &Node, mesh: &Mesh) -> bool {
+        let replication = &node.replication;
         if !self.holds_stream {
             if !replication.is_replica() {
                 return true;
@@ -65,7 +67,7 @@ impl Saves {
             self.holds_stream = true;
             replication.is_stream_held.store(false, Ordering::Relaxed);
             replication.stream_holds.fetch_add(1, Ordering::Release);
-            host.mesh.ring_all();
+            mesh.ring_all();
         }
         let is_held = replication.is_stream_held.load(Ordering::Acquire);
         self.holds_stream &= !is_held;

@@ -1,13 +1,14 @@
 //! The steps from a request to shut down to the last save.
 
 use crate::core::Core;
-use crate::core::shared::{ShutdownOptions, tell_end_failed};
+use crate::core::shared::{Node, ShutdownOptions, tell_end_failed};
 use crate::dispatch::host::Host;
 use crate::dispatch::pause::Pauses;
 use crate::dispatch::txn::Transactions;
 use crate::exchange::peers::ToPeers;
 use crate::exchange::persistence::{Busy, Saving};
 use crate::observe::{log, supervisor};
+use kvconfig::Config;
 use std::sync::atomic::Ordering;
 
 /// Shuts the node down if requested: at once, or after a last save, during which no write is admitted.
@@ -23,7 +24,7 @@ pub(crate) fn check_shutdown(host: &mut Host, txns: &mut Transactions, pauses: &
     }
     if refuses_unsafe_shutdown(&host.core, options)
         || waits_for_replicas(host, txns, pauses, options)
-        || (!ends_script && waits_for_save(&host.core, options))
+        || (!ends_script && waits_for_save(&host.core.node, &host.core.config, options))
     {
         return;
     }
@@ -78,12 +79,11 @@ fn waits_for_replicas(host: &mut Host, txns: &mut Transactions, pauses: &mut Pau
 
 /// Whether a running save keeps the node from shutting down. Aborts the save, or cancels the shutdown if the initial AOF is
 /// not written yet.
-fn waits_for_save(core: &Core, options: ShutdownOptions) -> bool {
-    let node = &core.node;
+fn waits_for_save(node: &Node, config: &Config, options: ShutdownOptions) -> bool {
     let mut rdb = node.persistence.rdb();
     // With `appendonly no`, BGREWRITEAOF writes a file that is not loaded at startup.
     let is_rewriting = rdb.running.is_some_and(|running| matches!(running.saving, Saving::Rewrite { .. }));
-    let appends = core.config.appendonly;
+    let appends = config.appendonly;
     let is_first = (is_rewriting && appends && !node.persistence.is_founded.load(Ordering::Acquire))
         || node.persistence.is_to_begin_appending(appends);
     if is_first && !options.force {

@@ -73,7 +73,7 @@ impl Engine {
     #[inline]
     fn hold_back(&mut self, index: ConnectionId) {
         let core = &mut self.host.core;
-        client_budget::pace(core, index);
+        client_budget::pace(&mut core.connections, index);
         if core.conditions.is_draining && core.connections.get(index).is_some_and(|connection| connection.stall == Stall::None) {
             core.connections.stall(index, WaitsFor::DrainEnd);
         }
@@ -370,7 +370,7 @@ impl Engine {
                 return Some(true);
             }
             Verdict::Refuse(error) => Ok(error),
-            Verdict::Redirect => gate::redirect_to_primary(core).ok_or(WaitsFor::Retry),
+            Verdict::Redirect => gate::redirect_to_primary(&core.node).ok_or(WaitsFor::Retry),
             Verdict::Deny(denied) => Ok(gate::deny(core, index, command, args, denied)),
             Verdict::Pause => Err(if core.conditions.is_throttled { WaitsFor::ThrottleEnd } else { WaitsFor::PauseEnd }),
             Verdict::Soon => Err(WaitsFor::Retry),
@@ -437,13 +437,13 @@ impl Engine {
         }
         // The core that gets the command in a batch frees memory itself.
         let is_batched = core.connections[index].joined.is_none() && verdict == Verdict::Run;
-        if is_batched && key.is_some_and(|key| core.hasher.shard_of(key.slot) != core.id) && !evict::has_backlog(core) {
+        if is_batched && key.is_some_and(|key| core.hasher.shard_of(key.slot) != core.id) && !evict::has_backlog(&core.node) {
             return verdict;
         }
         match evictor.free_memory_or_wait(core, mesh, queue.locks()) {
             _ if special.has(Special::LOADER) => verdict,
             None => Verdict::Soon,
-            Some(headroom) => evict::refusal_for(core, headroom).map_or(verdict, Verdict::Refuse),
+            Some(headroom) => evict::refusal_for(&core.node, headroom).map_or(verdict, Verdict::Refuse),
         }
     }
 

@@ -66,7 +66,7 @@ impl Engine {
         match request {
             MeshRequest::Batch(batch) if batch.has_scripts => self.run_batch_with_scripts(from, batch),
             MeshRequest::CloseGate(pause) => self.close_gate(pause),
-            MeshRequest::GateClosed(pause) => self.pauses.gate_closed(&mut self.host, pause),
+            MeshRequest::GateClosed(pause) => self.pauses.gate_closed(&self.host.core.node, &mut self.host.mesh, pause),
             MeshRequest::Adopt(adopted) => clients::adopt(&mut self.host.core, *adopted),
             MeshRequest::Arrive(connection) => self.balancer.arrive(&mut self.host, connection),
             MeshRequest::Job { needs: Needs::Nothing | Needs::AllKeys, .. } | MeshRequest::Tell(_) => {
@@ -96,7 +96,7 @@ impl Engine {
             Answer::JobDone { target, result, nanos } => self.gatherings.job_done(host, target, result, nanos),
             Answer::Served { client, reply, slow } => self.blocked.served(host, client, &reply, slow),
             Answer::Ready { waiter } => {
-                if let Some((index, command)) = self.blocked.ready(&mut host.core, &waiter) {
+                if let Some((index, command)) = self.blocked.ready(&mut host.core.connections, &waiter) {
                     txns.retry_blocked(host, index, command, &waiter);
                 }
             }
@@ -125,7 +125,7 @@ impl Engine {
             Some(NOT_YET) if item.may_restart => {
                 self.txns.begin_on_all(&mut self.host, Body::of_command(caller, command, args.to_buf(), None))
             }
-            Some(error) => host::refuse_item(&mut self.host.core, item, &error, replies),
+            Some(error) => host::refuse_item(&mut self.host.core.counters, item, &error, replies),
             None => {
                 let call = self.scripts.look_up(&mut self.host.core, command, args);
                 if let Some(mut reply) = self.run_script(caller, (command, args), call, item.key) {
@@ -170,7 +170,7 @@ impl Engine {
         self.groups.close(&mut self.host, &mut self.txns, GroupKind::Fragments);
         if self.host.mesh.may_post_early() {
             self.host.mesh.post_requests();
-            while let Some(core) = self.balancer.next_to_wake(&mut self.host, true) {
+            while let Some(core) = self.balancer.next_to_wake(&self.host.core.time, &mut self.host.mesh, &self.host.slice, true) {
                 self.host.mesh.wake_of(core).into_iter().for_each(|wake| wake.wake_from_outside());
             }
         }
@@ -258,11 +258,11 @@ impl Engine {
         {
             if let Some(index) = self.loader.run(&mut self.host, &mut self.blocked, &mut self.txns, load) {
                 self.continue_input(index);
-                self.loader.check_client(&self.host.core);
+                self.loader.check_client(&self.host.core.connections);
             }
             self.settle();
             any = true;
-            spent_bytes = spent_bytes + bytes;
+            spent_bytes += bytes;
         }
         any
     }

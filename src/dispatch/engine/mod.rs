@@ -132,7 +132,7 @@ impl Engine {
             Event::Answer(answer) => self.handle_answer(self.host.core.id, answer),
             Event::BlockedOn { from, origin, wait, waiter } => self.blocked.waits_elsewhere(host, from, origin, wait, &waiter),
             Event::Blocked { index, command, wait, waiter, shards } => {
-                let blocked = blocked::on_keys(&host.core, command, wait, waiter, shards);
+                let blocked = blocked::on_keys(&host.core.time, command, wait, waiter, shards);
                 self.blocked.set_blocked(host, index, blocked);
             }
             Event::Gathered { txn, reply } => self.txns.wake(txn, Wake::Gathered(reply)),

@@ -42,7 +42,7 @@ impl Engine {
             return Err(self.host.core.busy_error());
         }
         if command.flags().has(Flags::DENYOOM) {
-            evict::refusal_for(&self.host.core, evict::forecast(&self.host.core)).map_or(Ok(()), Err)?;
+            evict::refusal_for(&self.host.core.node, evict::forecast(&self.host.core)).map_or(Ok(()), Err)?;
         }
         let wait = if self.host.core.conditions.is_throttled { Wait::Throttle } else { Wait::Pause };
         Ok(if is_paused { Outcome::Waits(wait) } else { Outcome::Runs })

@@ -71,8 +71,13 @@ impl Engine {
             Route::Local | Route::Remote(_) if self.is_delayed(index, route, command, args) => {
                 self.delayed += 1;
                 let item = self.item(index, self.host.core.id, (command, args), key, false);
-                item.into_iter()
-                    .for_each(|item| self.host.queue.push(&mut self.host.core, Work::Command { item, args: args.to_buf() }));
+                item.into_iter().for_each(|item| {
+                    self.host.queue.push(
+                        &mut self.host.core.counters,
+                        &self.host.core.time,
+                        Work::Command { item, args: args.to_buf() },
+                    )
+                });
             }
             Route::Local => self.run_here(index, command, args, key),
             _ => self.start_elsewhere(index, route, (command, args), key, None),

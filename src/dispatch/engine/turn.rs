@@ -49,8 +49,9 @@ impl Engine {
         busy |= self.txns.wake_long_script(&self.host, &mut self.scripts);
         self.settle();
         self.resume_stalled(|_| true);
-        self.cluster.continue_dropping(&mut self.host);
-        busy |= self.host.work_on_shard() | self.cluster.continue_export(&mut self.host);
+        self.cluster.continue_dropping(&mut self.host.core, &mut self.host.mesh, &self.host.queue);
+        busy |= self.host.work_on_shard()
+            | self.cluster.continue_export(&mut self.host.core, &mut self.host.queue, &mut self.host.offloads);
         #[cfg(test)]
         crate::core::trace::tell(crate::core::trace::Event::Turn {
             core: self.host.core.id,
@@ -104,7 +105,7 @@ impl Engine {
             }
         }
         // Other waits are polled every millisecond; memory that other cores are freeing is worth polling for without a pause.
-        self.host.is_turn_due |= evict::has_backlog(&self.host.core);
+        self.host.is_turn_due |= evict::has_backlog(&self.host.core.node);
         true
     }
 

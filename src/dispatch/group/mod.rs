@@ -23,6 +23,7 @@ mod stream;
 pub(crate) use stream::{DividedRun, Stretch, divide};
 
 use crate::core::connection::{GroupKind, Joined};
+use crate::core::connections::Connections;
 use crate::core::session::Session;
 use crate::dispatch::clients::balance;
 use crate::dispatch::host::Host;
@@ -30,6 +31,7 @@ use crate::dispatch::mesh;
 use crate::dispatch::mesh::batch::{Origin, Pool};
 use crate::dispatch::mesh::fragments::Fragments;
 use crate::dispatch::mesh::pending::Pending;
+use crate::dispatch::mesh::slice::Slice;
 use crate::dispatch::txn::Transactions;
 use crate::dispatch::txn::task::{Body, Group};
 use crate::exchange::ConnectionId;
@@ -93,7 +95,7 @@ impl Groups {
     /// Adds a connection's transaction to the open group of a kind that locks its keys.
     pub(crate) fn join_locking(&mut self, host: &mut Host, txns: &mut Transactions, kind: GroupKind, mut body: Body) {
         host.core.note_entangled(body.caller.index);
-        if self.fills_slice(host, body.caller.index, kind) {
+        if self.fills_slice(&host.core.connections, &host.slice, body.caller.index, kind) {
             self.close(host, txns, kind);
         }
         body.caller.origin = Some(self.join(host, txns, body.caller.index, kind).0);
@@ -110,13 +112,13 @@ impl Groups {
 
     /// Whether the open group of a kind that locks keys should take no further transaction of this connection. A group holds all
     /// its keys until its last transaction has run, and other cores' groups may wait for any of them.
-    fn fills_slice(&self, host: &Host, index: ConnectionId, kind: GroupKind) -> bool {
+    fn fills_slice(&self, connections: &Connections, slice: &Slice, index: ConnectionId, kind: GroupKind) -> bool {
         let Some(Open::Locking(group)) = &self.open[kind as usize] else { return false };
         let has_joined = |joined: Joined| joined.kind == kind && self.is_open(joined);
         kind != GroupKind::AllShards
-            && host.slice.is_filled_by(host.slice.transaction.of(group.len()))
+            && slice.is_filled_by(slice.transaction.of(group.len()))
             // A later group could overtake one that is posted again.
-            && !(kind.may_retry() && host.core.connections[index].joined.is_some_and(has_joined))
+            && !(kind.may_retry() && connections[index].joined.is_some_and(has_joined))
     }
 
     fn join(&mut self, host: &mut Host, txns: &mut Transactions, index: ConnectionId, kind: GroupKind) -> (Origin, Session) {
@@ -153,7 +155,7 @@ impl Groups {
         self.closed[kind as usize] = self.closed[kind as usize].wrapping_add(1);
         host.core.counters.mesh.groups += 1;
         match open {
-            Open::Scatter(scatter) => self.post(host, scatter),
+            Open::Scatter(scatter) => self.post(&host.core, &mut host.mesh, scatter),
             Open::Locking(group) => txns.begin_group(host, group),
         }
     }

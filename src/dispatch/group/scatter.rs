@@ -15,6 +15,7 @@ use crate::dispatch::host::Host;
 use crate::dispatch::keys::merge::{self, ShardReply};
 use crate::dispatch::keys::{self, KeyHint, Target};
 use crate::dispatch::log::effects::TxnLog;
+use crate::dispatch::mesh::Mesh;
 use crate::dispatch::mesh::batch::{Origin, Pool, Replies, ReplyExtras, Reusable};
 use crate::dispatch::mesh::fragments::{Fragment, FragmentResult, Fragments, Terms};
 use crate::dispatch::mesh::message::MeshRequest;
@@ -215,7 +216,7 @@ impl<'a, E> Reader<'a, E> {
         let start = if self.next == 0 { 0 } else { self.fragment().result.reply_end };
         let replies = if self.batch.long_replies.is_empty() { &self.batch.replies[..] } else { &self.batch.long_replies };
         self.reply = &replies[start..fragment.result.reply_end];
-        self.next = self.next + 1;
+        self.next += 1;
         self.reply_len = self.reply.len();
         true
     }
@@ -333,17 +334,17 @@ impl<'a, E: Iterator<Item = Effect<'a>>> Merger<'a, E> {
 
 impl Groups {
     /// Sends the batches of a group to their shards.
-    pub(super) fn post(&mut self, host: &mut Host, mut scatter: Box<Scatter>) {
-        let id = self.scattered.reserve(host.core.id);
-        scatter.terms = Terms { id, now: wall_ms(), replica_read_only: host.core.config.replica_read_only, ..scatter.terms };
+    pub(super) fn post(&mut self, core: &Core, mesh: &mut Mesh, mut scatter: Box<Scatter>) {
+        let id = self.scattered.reserve(core.id);
+        scatter.terms = Terms { id, now: wall_ms(), replica_read_only: core.config.replica_read_only, ..scatter.terms };
         #[cfg(test)]
-        scatter.trace(&host.core.hasher);
+        scatter.trace(&core.hasher);
         scatter.due = scatter.batches.len();
-        host.mesh.expect_answers(scatter.due);
+        mesh.expect_answers(scatter.due);
         for (shard, batch) in &mut scatter.batches {
             let mut batch = batch.take().expect("the group is posted once");
             batch.terms = scatter.terms;
-            host.mesh.request(*shard, MeshRequest::Fragments(batch));
+            mesh.request(*shard, MeshRequest::Fragments(batch));
         }
         self.scattered.put(id, scatter);
     }
@@ -479,7 +480,7 @@ fn count_step<'a, E: Iterator<Item = Effect<'a>>>(
         let used = SlotUse { nanos, bytes_in: request_bytes(args.args()), bytes_out };
         core.count_use(step.command, args.args(), None, &used);
         let caller = Caller::placed(txn.origin, txn.session);
-        core.log_slow(step.command, args.args(), &used, caller.is_alive(core).then_some(caller.index));
+        core.log_slow(step.command, args.args(), &used, caller.is_alive(&core.connections).then_some(caller.index));
     }
 }
 

@@ -24,6 +24,7 @@ use kvheap::Account;
 use kvprotocol::{Limits, Parsed, Parser};
 use kvshard::command::{Databases, KeyUse};
 use kvshard::effects::MULTI;
+use kvshard::keyspace::KeyHasher;
 use kvshard::{Args, Flags, ShardId};
 use std::ops::Range;
 
@@ -154,7 +155,7 @@ impl StreamReader<'_> {
                 }
                 Some(command) => {
                     let key = keys::only_key(command, args, &core.hasher);
-                    is_divisible &= falls_into_fragments(core, (command, args, key), &mut self.uses);
+                    is_divisible &= falls_into_fragments(&core.hasher, (command, args, key), &mut self.uses);
                     self.queue.push((command, bytes, self.ranges.len()..self.ranges.len() + args.len(), key));
                     self.ranges.extend_from_slice(self.args.ranges());
                 }
@@ -167,7 +168,7 @@ impl StreamReader<'_> {
     }
 }
 
-fn falls_into_fragments(core: &Core, (command, args, key): Command<'_>, uses: &mut Vec<KeyUse>) -> bool {
+fn falls_into_fragments(hasher: &KeyHasher, (command, args, key): Command<'_>, uses: &mut Vec<KeyUse>) -> bool {
     let flags = command.flags();
     let is_plain_write = matches!(command.run, Run::Shard(_)) && flags.has(Flags::WRITE) && !flags.has(Flags::BLOCKING);
     is_plain_write
@@ -175,5 +176,5 @@ fn falls_into_fragments(core: &Core, (command, args, key): Command<'_>, uses: &m
         && !keys::has_long_value(command.spec, args)
         && (key.is_some()
             || command.spec.fragments.is_some_and(|per_key| per_key.fits(args))
-            || matches!(keys::target(command, args, &core.hasher, NOBODY.core, uses), Target::One(_)))
+            || matches!(keys::target(command, args, hasher, NOBODY.core, uses), Target::One(_)))
 }

@@ -2,12 +2,12 @@
 
 use super::Host;
 use super::execute::{Counted, Execution};
-use crate::core::Core;
-use crate::core::client_budget;
 use crate::core::connection::Stall;
+use crate::core::counters::Counters;
 use crate::core::link::LONG_REPLY;
 use crate::core::registry::{Registered, Run};
 use crate::core::session::Session;
+use crate::core::{Core, client_budget};
 use crate::dispatch::admission::{gate, slots};
 use crate::dispatch::mesh::batch::{Batch, Item, Origin, Replies, ReplyExtras, Span};
 use crate::dispatch::mesh::message::{Answer, Event, MeshRequest, Message};
@@ -67,7 +67,7 @@ impl Host {
             *done += 1;
             let args = args.args(*span);
             let start = replies.len();
-            let is_throttled = queue::is_ahead_of(&self.core, &self.mesh, from);
+            let is_throttled = queue::is_ahead_of(&self.core.log, &self.mesh, from);
             if !is_throttled && !self.queue.has_to_queue(&self.core, item.session.client, item.command, args) {
                 if item.command.is_script() {
                     return Some((*item, *span));
@@ -75,7 +75,7 @@ impl Host {
                 self.run_item(item, args, replies);
             } else if self.core.is_refused_as_busy(item.session) {
                 let busy = self.core.busy_error();
-                refuse_item(&mut self.core, item, &busy, replies);
+                refuse_item(&mut self.core.counters, item, &busy, replies);
             } else {
                 self.queue_work(Work::Command { item: *item, args: args.to_buf() });
             }
@@ -101,7 +101,7 @@ impl Host {
     /// Runs one command, other than a script, on this core's shard for a connection of any core.
     pub(super) fn run_item(&mut self, item: &Item, args: Args<'_>, replies: &mut Replies) {
         if let Some(error) = self.refusal_of_item(item, args) {
-            return refuse_item(&mut self.core, item, &error, replies);
+            return refuse_item(&mut self.core.counters, item, &error, replies);
         }
         let Item { command, session, may_block, key, .. } = *item;
         let reply_max = session.output_max(&self.core.config.client_output_buffer_limit);
@@ -177,7 +177,7 @@ impl Host {
                 && self.core.connections[index].link.output.reorder.has_shared()
                 && let Some(position) = self.core.hold_position()
             {
-                self.log.hold_next_output(&mut self.core, index, position);
+                self.log.hold_next_output(&mut self.core.connections, index, position);
             }
             let Some(connection) = self.core.connections.get_mut(index).filter(|_| alive) else { continue };
             let most = || connection.client.session.output_max(&self.core.config.client_output_buffer_limit);
@@ -211,7 +211,7 @@ impl Host {
             let mut replies = Box::new(Replies::default());
             replies.push(origin, &mut reply);
             self.send_replies(origin.core, replies);
-        } else if caller.is_alive(&self.core) {
+        } else if caller.is_alive(&self.core.connections) {
             self.core.connections.resume(caller.index);
             // Earlier replies may have been held for this one, even if this one is suppressed.
             self.core.connections.want_flush(caller.index);
@@ -236,11 +236,11 @@ pub(crate) fn add_waiter(
 
 /// Answers a command that is not run.
 #[cold]
-pub(crate) fn refuse_item(core: &mut Core, item: &Item, error: &Error, replies: &mut Replies) {
+pub(crate) fn refuse_item(counters: &mut Counters, item: &Item, error: &Error, replies: &mut Replies) {
     let start = replies.bytes.len();
     Reply::new(&mut replies.bytes, item.session.resp3).error(error);
-    core.counters.commands[item.command.index].rejected += 1;
-    core.counters.error_reply(&replies.bytes[start..]);
+    counters.commands[item.command.index].rejected += 1;
+    counters.error_reply(&replies.bytes[start..]);
     replies.end(item.origin, None);
 }
 

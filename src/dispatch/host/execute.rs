@@ -149,7 +149,7 @@ impl Host {
         let nanos = self.core.time.lap();
         let core = &mut self.core;
         if outcome.failed && run.session.is_loader {
-            skip_or_exit(core, run.session.client);
+            skip_or_exit(&core.node, &core.config, run.session.client);
         }
         let mut slow = None;
         // Commands replayed from files during loading are not counted.

@@ -148,7 +148,7 @@ impl Host {
             tell(Trace::Fragment { txn_id: terms.id.number(), step: list[at].step, shard: core.id, now: terms.now });
         }
         if outcome.failed && session.is_loader {
-            skip_or_exit(core, session.client);
+            skip_or_exit(&core.node, &core.config, session.client);
         }
         let nanos = self.core.time.lap();
         list[at].result = FragmentResult {

@@ -18,7 +18,7 @@ use kvshard::{Error, Shard, ShardId};
 impl Host {
     /// Queues work, and runs it if it need not wait.
     pub(crate) fn queue_work(&mut self, work: Work) {
-        self.queue.push(&mut self.core, work);
+        self.queue.push(&mut self.core.counters, &self.core.time, work);
         self.grant_locks();
     }
 
@@ -83,7 +83,7 @@ impl Host {
     }
 
     fn retry_waiting(&mut self) {
-        self.queue.thaw(&self.core);
+        self.queue.thaw(&self.core.conditions);
         self.queue.encode_unsaved(&mut self.core);
         self.queue.retry_postponed();
         self.grant_locks();
@@ -108,7 +108,7 @@ impl Host {
         match work {
             Work::Command { item, .. } => {
                 let mut replies = Box::new(Replies::default());
-                refuse_item(&mut self.core, &item, error.expect("a command is refused with an error"), &mut replies);
+                refuse_item(&mut self.core.counters, &item, error.expect("a command is refused with an error"), &mut replies);
                 self.send_replies(item.origin.core, replies);
             }
             Work::Job { target, job, .. } => self.run_job(target, &job),

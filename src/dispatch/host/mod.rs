@@ -168,7 +168,7 @@ impl Host {
     pub(crate) fn lack_of_memory(&mut self, needs: bool) -> Option<Error> {
         let freed = (self.core.conditions.memory_limited && needs)
             .then(|| self.evictor.free_memory(&mut self.core, &mut self.mesh, self.queue.locks()))?;
-        evict::refusal_for(&self.core, freed)
+        evict::refusal_for(&self.core.node, freed)
     }
 
     /// Does a turn's slice of indexing, saving, evicting and freeing; true if there is more to do at once. If the shard is away, the slice
@@ -210,7 +210,7 @@ impl Host {
     pub(crate) fn trim(&mut self) {
         self.mesh.trim();
         self.queue.trim();
-        self.reclaimer.purge(&self.core);
+        self.reclaimer.purge(&self.core.counters);
     }
 
     /// Whether the shard has long work that is done a slice at a time.

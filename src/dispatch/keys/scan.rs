@@ -95,7 +95,7 @@ pub(crate) fn merge_first_call<'a>(
         let (header, elements) = first_line(array).expect("the keys follow the cursor");
         found += parse_u64(&header[1..]).expect("an array begins with its length");
         lists.push(elements);
-        examined = examined + keys;
+        examined += keys;
         next = node_cursor(cursor, shard, hasher);
         if cursor != 0 || examined > wanted {
             break;

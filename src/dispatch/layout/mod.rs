@@ -17,6 +17,7 @@ use super::clients::balance;
 use super::host::Host;
 use super::txn::Transactions;
 use crate::core::Core;
+use crate::core::counters::Counters;
 use crate::core::layout::{BUCKETS, Workload};
 use crate::exchange::durability::Segment;
 use crate::exchange::phase::Phase;
@@ -70,7 +71,7 @@ impl Switcher {
             return;
         }
         self.measured_nanos = core.time.last_stamp();
-        let before = std::mem::replace(&mut self.totals, totals(core));
+        let before = std::mem::replace(&mut self.totals, totals(&core.counters));
         core.node
             .layout
             .publish(core.id, self.totals.combined(&before, |now, before| (now - before).max(0.0) * 1e9 / passed as f64));
@@ -85,7 +86,7 @@ impl Switcher {
                 is_merged,
                 workload: core.node.layout.workload(),
                 are_clients_spread: core.node.layout.are_clients_spread(),
-                first_load_percent: balance::load_of(core, core.id),
+                first_load_percent: balance::load_of(&core.node, core.id),
                 segment_sets: files / core.node.cores,
             });
         }
@@ -183,8 +184,7 @@ fn is_possible(core: &Core) -> bool {
     node.cores > 1 && !core.config.core_ports && is_serving && !is_copying && !is_held_up
 }
 
-fn totals(core: &Core) -> Workload {
-    let counters = &core.counters;
+fn totals(counters: &Counters) -> Workload {
     let nanos = counters.commands.iter().map(|command| command.nanos).sum::<u64>().saturating_sub(counters.nested_nanos);
     let mut totals = Workload {
         entangled: counters.entangled as f64,

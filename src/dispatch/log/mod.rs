@@ -12,8 +12,8 @@ pub(crate) mod large_move;
 
 use crate::core::Core;
 use crate::core::connection::Connection;
-use crate::core::log::Log;
-use crate::core::log::{Completed, LogOperation};
+use crate::core::connections::Connections;
+use crate::core::log::{Completed, Log, LogOperation};
 use crate::dispatch::mesh::Mesh;
 use crate::dispatch::mesh::message::{Answer, Job, MeshRequest};
 use crate::dispatch::publish;
@@ -55,13 +55,13 @@ impl LogWriter {
     }
 
     /// How many bytes of a connection's output may be sent, given `hold` from [`Core::hold_position`]; the rest is held.
-    pub(crate) fn sendable(&mut self, core: &mut Core, index: ConnectionId, hold: Option<u64>) -> usize {
-        self.holding.sendable(hold, core.log.durable(), index, &mut core.connections[index])
+    pub(crate) fn sendable(&mut self, connections: &mut Connections, log: &Log, index: ConnectionId, hold: Option<u64>) -> usize {
+        self.holding.sendable(hold, log.durable(), index, &mut connections[index])
     }
 
     /// Holds a connection's output until `position` is durable, even though it cannot be sent yet anyway.
-    pub(crate) fn hold_output(&mut self, core: &mut Core, index: ConnectionId, position: u64) {
-        self.holding.hold_output(position, index, &mut core.connections[index]);
+    pub(crate) fn hold_output(&mut self, connections: &mut Connections, index: ConnectionId, position: u64) {
+        self.holding.hold_output(position, index, &mut connections[index]);
     }
 
     /// Sends an answer that reveals this shard's state, once that state is durable.
@@ -105,17 +105,17 @@ impl LogWriter {
             }
         }
         while let Some(held) = self.holding.next_durable(durable) {
-            self.pass_on(core, mesh, held);
+            self.pass_on(&mut core.connections, &core.log, mesh, held);
         }
     }
 
-    fn pass_on(&mut self, core: &mut Core, mesh: &mut Mesh, held: Held) {
+    fn pass_on(&mut self, connections: &mut Connections, log: &Log, mesh: &mut Mesh, held: Held) {
         match held {
             Held::Answer { to, answer } => mesh.answer(to, answer),
             Held::Connection { index, generation } => {
-                if let Some(connection) = core.connections.get_mut(index).filter(|found| found.generation == generation) {
-                    connection.link.output.end_empty_hold(core.log.durable());
-                    core.connections.want_flush(index);
+                if let Some(connection) = connections.get_mut(index).filter(|found| found.generation == generation) {
+                    connection.link.output.end_empty_hold(log.durable());
+                    connections.want_flush(index);
                 }
             }
         }
@@ -216,7 +216,7 @@ impl LogWriter {
                     }
                 }
             }
-            self.pass_on(core, mesh, held);
+            self.pass_on(&mut core.connections, &core.log, mesh, held);
         }
     }
 
@@ -236,14 +236,14 @@ impl LogWriter {
             core.connections.iter().filter(|(_, connection)| is_writer(connection)).map(|(index, _)| index).collect();
         let Some(position) = core.log.pending_end() else { return };
         self.owed_until = position;
-        writers.into_iter().for_each(|index| self.hold_next_output(core, index, position));
+        writers.into_iter().for_each(|index| self.hold_next_output(&mut core.connections, index, position));
     }
 
     /// Holds a connection's output until `position` is durable, even if it has none yet.
-    pub(crate) fn hold_next_output(&mut self, core: &mut Core, index: ConnectionId, position: u64) {
-        core.connections[index].link.output.note_absent_reply();
-        self.hold_output(core, index, position);
-        core.connections[index].link.output.forget_absent_reply();
+    pub(crate) fn hold_next_output(&mut self, connections: &mut Connections, index: ConnectionId, position: u64) {
+        connections[index].link.output.note_absent_reply();
+        self.hold_output(connections, index, position);
+        connections[index].link.output.forget_absent_reply();
     }
 
     /// Checks whether a new base has replaced the data that a failed fsync may have lost.

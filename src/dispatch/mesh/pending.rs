@@ -3,6 +3,7 @@
 use super::batch::Origin;
 use crate::core::Core;
 use crate::core::connection::{Connection, Stall};
+use crate::core::connections::Connections;
 use crate::core::session::Session;
 use crate::exchange::ConnectionId;
 use crate::observe::slowlog::SlowEntry;
@@ -117,24 +118,24 @@ impl Caller {
     }
 
     /// The caller's connection, if that is on this core and still there.
-    pub(crate) fn connection(self, core: &Core) -> Option<&Connection> {
-        core.connections.get(self.index).filter(|connection| connection.generation == self.generation)
+    pub(crate) fn connection(self, connections: &Connections) -> Option<&Connection> {
+        connections.get(self.index).filter(|connection| connection.generation == self.generation)
     }
 
-    pub(crate) fn is_alive(self, core: &Core) -> bool {
-        self.connection(core).is_some()
+    pub(crate) fn is_alive(self, connections: &Connections) -> bool {
+        self.connection(connections).is_some()
     }
 
     /// Adds entries about the caller's commands to the slow log.
     #[inline]
     pub(crate) fn keep_slow(self, core: &mut Core, entries: impl IntoIterator<Item = SlowEntry>) {
-        entries.into_iter().for_each(|entry| core.keep_slow(entry, self.is_alive(core).then_some(self.index)));
+        entries.into_iter().for_each(|entry| core.keep_slow(entry, self.is_alive(&core.connections).then_some(self.index)));
     }
 
     /// Disconnects the caller after a reply has exceeded its output limit, unless it has turned replies off.
     #[cold]
     pub(crate) fn close_for_output(self, core: &mut Core) {
-        if self.connection(core).is_some_and(|connection| connection.client.shows_reply()) {
+        if self.connection(&core.connections).is_some_and(|connection| connection.client.shows_reply()) {
             core.close_for_output(self.index);
         }
     }

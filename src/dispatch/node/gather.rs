@@ -212,7 +212,7 @@ impl Gatherings {
         let began = host.core.time.nanos();
         let mut out = Vec::new();
         let nanos = |core: &Core| gathering.nanos + gathering.job_nanos + (core.time.nanos() - began);
-        let resp3 = caller.connection(&host.core).map(|connection| connection.client.session.resp3);
+        let resp3 = caller.connection(&host.core.connections).map(|connection| connection.client.session.resp3);
         if resp3.is_some() || gathering.outlives_client {
             let mut reply = Reply::new(&mut out, resp3 == Some(true));
             match finish(&mut host.core, caller.index, results.into_iter().flatten().collect(), &mut reply) {
@@ -249,7 +249,7 @@ impl Gatherings {
 
     /// Emits [`Event::Settled`] once the peers executor has completed all changes that were begun so far.
     pub(crate) fn defer(&mut self, host: &mut Host, caller: Caller, reply: Vec<u8>) {
-        if caller.is_alive(&host.core) {
+        if caller.is_alive(&host.core.connections) {
             host.core.connections[caller.index].stall = Stall::Pending;
             // The command may be part of a script that has written to this core's shard.
             host.core.hold_later_reply(caller.session.client);

@@ -7,12 +7,14 @@
 //! ones. The core reports the first record or command that cannot be loaded, and ignores all that follow it.
 
 use crate::core::connection::Stall;
+use crate::core::connections::Connections;
 use crate::core::registry::Registered;
-use crate::core::replay_error;
-use crate::core::{Core, compaction, search};
+use crate::core::shared::Node;
+use crate::core::{Core, compaction, replay_error, search};
 use crate::dispatch::clients;
 use crate::dispatch::clients::blocked::BlockedClients;
 use crate::dispatch::host::Host;
+use crate::dispatch::queue::WorkQueue;
 use crate::dispatch::txn::Transactions;
 use crate::exchange::ConnectionId;
 use crate::exchange::coordinator::{BeginLoad, Fault, Load, LoadReport, LoadTo};
@@ -76,7 +78,11 @@ impl Loader {
     /// The next step, if it can run now, with its bytes of records or commands.
     pub(crate) fn next_step(&mut self, host: &mut Host) -> Option<(Load, usize)> {
         self.is_held_back = self.has_steps() && self.waits_for_memory(&host.core);
-        let load = self.steps.front().is_some_and(|load| self.may_load(host, load)).then(|| self.steps.pop_front())??;
+        let load = self
+            .steps
+            .front()
+            .is_some_and(|load| self.may_load(&mut host.core, &host.queue, load))
+            .then(|| self.steps.pop_front())??;
         let bytes = match &load {
             Load::Records { batch: bytes, .. } | Load::Commands(bytes) | Load::LongCommand(bytes) => bytes.len(),
             Load::Compress(_) => COMPRESSION_STEP_BYTES,
@@ -116,9 +122,9 @@ impl Loader {
                 host.core.node.persistence.load.applied_bytes.fetch_add(nodes.bytes_len() as u64, Ordering::Relaxed);
             }
             Load::File => self.begin_file(host, blocked),
-            Load::Commands(bytes) => return self.give_commands(&mut host.core, bytes),
+            Load::Commands(bytes) => return self.give_commands(&host.core.node, &mut host.core.connections, bytes),
             Load::LongCommand(bytes) => {
-                let index = self.give_commands(&mut host.core, bytes)?;
+                let index = self.give_commands(&host.core.node, &mut host.core.connections, bytes)?;
                 host.core.connections[index].link.input.mark_long();
                 return Some(index);
             }
@@ -139,16 +145,16 @@ impl Loader {
         None
     }
 
-    fn may_load(&self, host: &mut Host, load: &Load) -> bool {
+    fn may_load(&self, core: &mut Core, queue: &WorkQueue, load: &Load) -> bool {
         // The shard may be away for a transaction that began before.
-        host.core.shard.is_some()
+        core.shard.is_some()
             && match load {
                 // The files to load may need data that the log has not written yet. And a cancelled transaction returns the keys
                 // that it was granted from this shard; they must not end up in the loaded data.
-                Load::Begin(_) => host.queue.locks().is_quiet() && host.core.log_is_written(),
+                Load::Begin(_) => queue.locks().is_quiet() && core.log_is_written(),
                 _ if self.is_held_back => false,
                 Load::Records { .. } | Load::Decoded { .. } | Load::StreamNodes(..) => true,
-                _ => self.client_is_idle(&host.core, load),
+                _ => self.client_is_idle(&core.connections, load),
             }
     }
 
@@ -275,16 +281,16 @@ impl Loader {
     // ---- commands ----
 
     /// Whether the client that runs commands is ready for this step.
-    fn client_is_idle(&self, core: &Core, next: &Load) -> bool {
-        let Some(connection) = self.loading_client(core).and_then(|index| core.connections.get(index)) else { return true };
+    fn client_is_idle(&self, connections: &Connections, next: &Load) -> bool {
+        let Some(connection) = self.loading_client(connections).and_then(|index| connections.get(index)) else { return true };
         let taken = connection.link.input.pending() == 0 && connection.stall == Stall::None;
         // More commands may run while replies from other cores are still in flight.
         taken && (matches!(next, Load::Commands(_)) || !connection.link.output.awaits_replies())
     }
 
-    fn loading_client(&self, core: &Core) -> Option<ConnectionId> {
+    fn loading_client(&self, connections: &Connections) -> Option<ConnectionId> {
         let (index, generation) = self.begun.as_ref()?.client?;
-        core.connections.get(index).filter(|connection| connection.generation == generation).map(|_| index)
+        connections.get(index).filter(|connection| connection.generation == generation).map(|_| index)
     }
 
     /// Every file begins as a new client does: in the first database, outside of a transaction.
@@ -297,7 +303,7 @@ impl Loader {
     }
 
     fn forget_client(&mut self, host: &mut Host, blocked: &mut BlockedClients) {
-        if let Some(index) = self.loading_client(&host.core) {
+        if let Some(index) = self.loading_client(&host.core.connections) {
             clients::connection_ended(host, blocked, index);
         }
         if let Some(begun) = &mut self.begun {
@@ -305,18 +311,18 @@ impl Loader {
         }
     }
 
-    fn give_commands(&mut self, core: &mut Core, bytes: Vec<u8>) -> Option<ConnectionId> {
-        core.node.persistence.load.applied_bytes.fetch_add(bytes.len() as u64, Ordering::Relaxed);
-        self.check_client(core);
-        let index = self.loading_client(core).filter(|_| self.begun.as_ref().is_some_and(|begun| !begun.faulty))?;
-        let link = &mut core.connections[index].link;
+    fn give_commands(&mut self, node: &Node, connections: &mut Connections, bytes: Vec<u8>) -> Option<ConnectionId> {
+        node.persistence.load.applied_bytes.fetch_add(bytes.len() as u64, Ordering::Relaxed);
+        self.check_client(connections);
+        let index = self.loading_client(connections).filter(|_| self.begun.as_ref().is_some_and(|begun| !begun.faulty))?;
+        let link = &mut connections[index].link;
         link.input.replace(bytes);
         Some(index)
     }
 
     /// Fails the load if the client that runs its commands has ended.
-    pub(crate) fn check_client(&mut self, core: &Core) {
-        let has_ended = self.loading_client(core).is_none_or(|index| core.connections[index].link.closing.has_begun());
+    pub(crate) fn check_client(&mut self, connections: &Connections) {
+        let has_ended = self.loading_client(connections).is_none_or(|index| connections[index].link.closing.has_begun());
         if has_ended && self.begun.as_ref().is_some_and(|begun| !begun.faulty) {
             self.refuse_load("a command has ended the client that runs the file".to_owned());
         }
@@ -325,7 +331,7 @@ impl Loader {
     /// Fails the load if connection `index` runs its file. An error in the primary's stream, which can still be applied while a
     /// data set is loaded beside the present one, says nothing about that data set.
     pub(crate) fn node_command_failed(&mut self, core: &mut Core, index: ConnectionId, command: &Registered, reply: &[u8]) {
-        if self.loading_client(core) == Some(index) {
+        if self.loading_client(&core.connections) == Some(index) {
             self.refuse_load(format!("'{}' can't be run", command.spec.name));
         } else {
             replay_error::handle(core, ClientId::PRIMARY, command.spec.name, reply);

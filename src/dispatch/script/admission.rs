@@ -6,6 +6,7 @@ use crate::acl::Context;
 use crate::core::Core;
 use crate::core::registry::Registered;
 use crate::core::session::Session;
+use crate::core::shared::Node;
 use crate::dispatch::admission::gate::{self, OUT_OF_MEMORY};
 use crate::dispatch::admission::slots;
 use crate::dispatch::host::Host;
@@ -15,6 +16,7 @@ use crate::dispatch::mesh::message::{Job, MeshRequest};
 use crate::dispatch::workspace::Workspace;
 use crate::exchange::ConnectionId;
 use kvcluster::slot_map;
+use kvconfig::Config;
 use kvscript::ScriptFlags;
 use kvshard::family::stream;
 use kvshard::keyspace::slot::SlotId;
@@ -261,12 +263,12 @@ pub(super) fn allowed_in_script(
 }
 
 /// `redis.acl_check_cmd`.
-pub(super) fn check_acl(core: &Core, running: &mut Running) {
+pub(super) fn check_acl(node: &Node, config: &Config, running: &mut Running) {
     let (args, out) = running.interpreter.exchange();
     let mut reply = Reply::new(out, false);
-    match core.node.registry.find(args).filter(|command| command.subcommands.is_empty() || args.len() == 1) {
+    match node.registry.find(args).filter(|command| command.subcommands.is_empty() || args.len() == 1) {
         None => reply.error(&Error::Text("ERR Invalid command passed to redis.acl_check_cmd()")),
-        Some(command) if !command.spec.arity_matches(args.len()) && core.config.has(Change::AclCheckMindsArity) => {
+        Some(command) if !command.spec.arity_matches(args.len()) && config.has(Change::AclCheckMindsArity) => {
             reply.error(&Error::Text("ERR Wrong number of args for redis.acl_check_cmd()"))
         }
         Some(command) => {

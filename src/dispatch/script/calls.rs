@@ -78,7 +78,7 @@ impl ScriptRunner {
                 YieldReason::Ended => return Stop::Ended,
                 YieldReason::Slice => _ = host.core.time.stamp(),
                 YieldReason::Log(level) => log_line(level, running.interpreter.reply()),
-                YieldReason::MayRun => admission::check_acl(&host.core, running),
+                YieldReason::MayRun => admission::check_acl(&host.core.node, &host.core.config, running),
                 YieldReason::Command => {
                     if let Some(stop) = self.run_command(host, space, running, declared) {
                         return stop;

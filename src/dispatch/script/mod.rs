@@ -22,17 +22,17 @@ mod users;
 
 use super::publish;
 use crate::acl::User;
-use crate::core::Core;
 use crate::core::counters::Ending;
 use crate::core::registry::{Registered, Run};
-use crate::core::replay_error;
 use crate::core::scripts::{KEYS_AT, Program, ScriptCall, Scripts};
 use crate::core::session::Session;
 use crate::core::slot_use::{SlotUse, request_bytes};
+use crate::core::{Core, replay_error};
 use crate::dispatch::host::Host;
 use crate::dispatch::keys::KeyHint;
 use crate::dispatch::locks::Ticket;
 use crate::dispatch::log::effects::{Savepoint, TxnLog};
+use crate::dispatch::mesh::Mesh;
 use crate::dispatch::mesh::pending::{Caller, PendingId};
 use crate::dispatch::node::gather::Query;
 use crate::dispatch::workspace::{Workplace, Workspace};
@@ -211,7 +211,7 @@ impl ScriptRunner {
                 running.commit(&mut host.core, &mut space);
                 let reply = self.end(host, running, command, args);
                 host.after_command();
-                show_held_messages(host, space.undurable);
+                show_held_messages(&mut host.core, &mut host.mesh, space.undurable);
                 OnShard::Replied(reply)
             }
             Stop::Slice if may_suspend(host) => suspend(host, space, running, None),
@@ -443,9 +443,9 @@ fn suspend(host: &mut Host, mut space: Workspace, running: Running, query: Optio
 }
 
 /// Delivers what a script on this core's shard has published, once its effects, which are complete now, are on disk.
-pub(crate) fn show_held_messages(host: &mut Host, token: Option<Undurable>) {
-    if token.is_some_and(|token| !host.core.keep_until_durable(token)) {
-        publish::announce_durable(&mut host.core, &mut host.mesh);
+pub(crate) fn show_held_messages(core: &mut Core, mesh: &mut Mesh, token: Option<Undurable>) {
+    if token.is_some_and(|token| !core.keep_until_durable(token)) {
+        publish::announce_durable(core, mesh);
     }
 }
 

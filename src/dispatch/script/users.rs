@@ -18,7 +18,7 @@ pub(crate) struct KnownUsers(HashMap<u64, Arc<User>>);
 impl KnownUsers {
     /// The caller's user. `None`: it may do everything.
     pub(crate) fn restricted(&mut self, core: &Core, caller: Caller) -> Result<Option<Arc<User>>, Error> {
-        if let Some(connection) = caller.connection(core) {
+        if let Some(connection) = caller.connection(&core.connections) {
             return Ok(connection.client.special.has(Special::RESTRICTED).then(|| connection.client.user.clone()));
         }
         let Some(id) = caller.session.restricted_user.map(|number| number.get() - 1) else { return Ok(None) };

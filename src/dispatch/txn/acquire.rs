@@ -7,7 +7,9 @@ use super::{Plan, Transaction, Transactions, Wake, recheck, segments};
 use crate::core::Core;
 use crate::core::connection::GroupKind;
 use crate::core::registry::Registered;
+use crate::core::shared::Node;
 use crate::dispatch::host::Host;
+use crate::dispatch::mesh::Mesh;
 use crate::dispatch::mesh::message::MeshRequest;
 use crate::dispatch::mesh::pending::{Caller, PendingId};
 use crate::dispatch::mesh::transfer::{Acquire, Grant, LockSet, Release, Scope, lock_set};
@@ -76,7 +78,7 @@ impl Transactions {
         // A group runs once it has asked, so it must not ask behind the back of a pause.
         match plan.task.kind().is_some_and(GroupKind::may_retry) && self.is_held_back(&host.core, &plan, false) {
             true => self.wait(id, plan, 0),
-            false => self.ask(host, id, plan),
+            false => self.ask(&mut host.mesh, id, plan),
         }
     }
 
@@ -86,7 +88,7 @@ impl Transactions {
     }
 
     /// Asks every shard for what the transaction needs of it.
-    fn ask(&mut self, host: &mut Host, id: PendingId, plan: Box<Plan>) {
+    fn ask(&mut self, mesh: &mut Mesh, id: PendingId, plan: Box<Plan>) {
         let due = plan.locks.len();
         let attempt = plan.attempt;
         let check_watch = plan.task.bodies().next().and_then(Body::watcher);
@@ -94,9 +96,9 @@ impl Transactions {
         let awaits_log = matches!(plan.task, Task::Node(_)) || plan.segments.is_some();
         for (shard, scope) in &plan.locks {
             let acquire = Acquire { from: id, scope: scope.clone(), check_watch, may_be_refused, attempt, awaits_log };
-            host.mesh.request(*shard, MeshRequest::Acquire(Box::new(acquire)));
+            mesh.request(*shard, MeshRequest::Acquire(Box::new(acquire)));
         }
-        host.mesh.expect_answers(due);
+        mesh.expect_answers(due);
         self.all.put(id, Transaction::Acquiring { plan, due, grants: Some(Vec::with_capacity(due)) });
     }
 
@@ -120,7 +122,7 @@ impl Transactions {
             }
             // Later commands of its clients may have run by now.
             None if plan.task.kind() == Some(GroupKind::Keys) => {
-                let shard = busy_shard(&host.core, &plan).unwrap_or(plan.locks[0].0);
+                let shard = busy_shard(&host.core.node, &plan).unwrap_or(plan.locks[0].0);
                 self.fail_as_busy(host, id, *plan, shard);
             }
             None if holds_shards => {
@@ -143,10 +145,10 @@ impl Transactions {
                 unreachable!("it lives until it has run")
             };
             let only_reads = recheck::only_reads(&mut host.core, scripts, &plan.task);
-            match busy_shard(&host.core, &plan) {
+            match busy_shard(&host.core.node, &plan) {
                 Some(shard) if plan.task.may_fail() => self.fail_as_busy(host, id, *plan, shard),
                 None if host.core.time.nanos() >= until_nanos && !self.is_held_back(&host.core, &plan, only_reads) => {
-                    self.ask(host, id, plan)
+                    self.ask(&mut host.mesh, id, plan)
                 }
                 _ => {
                     self.wait(id, plan, until_nanos);
@@ -192,7 +194,7 @@ impl Transactions {
         match task {
             Task::Client(body, group) => {
                 let mut run = Box::new(Run::new(body, group, space, locks, tickets));
-                run.admit(&mut host.core, recheck, is_watch_broken);
+                run.admit(&mut host.core.counters, &host.core.time, recheck, is_watch_broken);
                 Some(run)
             }
             Task::Node(task) => {
@@ -219,7 +221,7 @@ pub(super) fn fail(host: &mut Host, task: Task, refusal: &Recheck) {
     }
     group.iter().for_each(|group| host.mesh.settle(group.weight));
     for mut body in [first].into_iter().chain(group.into_iter().flat_map(|group| group.queue)) {
-        let reply = body.cancel(&mut host.core, refusal);
+        let reply = body.cancel(&mut host.core.counters, refusal);
         host.answer_caller(body.caller, reply);
     }
 }
@@ -228,8 +230,8 @@ fn return_grants(host: &mut Host, grants: impl IntoIterator<Item = Grant>) {
     grants.into_iter().for_each(|grant| host.send_release(grant.shard_id, Release::untouched(grant.ticket, grant.granted)));
 }
 
-fn busy_shard(core: &Core, plan: &Plan) -> Option<ShardId> {
-    plan.locks.iter().map(|(shard, _)| *shard).find(|shard| core.node.per_core[*shard].is_busy())
+fn busy_shard(node: &Node, plan: &Plan) -> Option<ShardId> {
+    plan.locks.iter().map(|(shard, _)| *shard).find(|shard| node.per_core[*shard].is_busy())
 }
 
 /// The keys that commands and a client's watches need. Without keys: an empty set on this core's shard, as a transaction runs when

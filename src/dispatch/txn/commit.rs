@@ -11,7 +11,9 @@
 use super::{Transaction, Transactions};
 use crate::core::Core;
 use crate::dispatch::host::Host;
+use crate::dispatch::log::LogWriter;
 use crate::dispatch::log::effects::{self, TxnLog};
+use crate::dispatch::mesh::Mesh;
 use crate::dispatch::mesh::batch::Replies;
 use crate::dispatch::mesh::message::{Answer, Event, MeshRequest};
 use crate::dispatch::mesh::pending::{Caller, PendingId};
@@ -64,7 +66,7 @@ impl Transactions {
         let pending = log.as_ref().map(TxnLog::pending_shards).unwrap_or_default();
         let logged = log.and_then(|log| effects::logged(&host.core, log)).map(Arc::new);
         let awaited = awaited_logs(&host.core, logged.as_deref(), pending);
-        let undurable = if_awaited(host, undurable, !awaited.is_empty());
+        let undurable = if_awaited(&mut host.core, &mut host.mesh, undurable, !awaited.is_empty());
         publish::events(&mut host.core, &mut host.mesh, events, undurable.as_ref().map(Undurable::until));
 
         let confirms = |shard: ShardId| awaits_invalidations || awaited.contains(&shard);
@@ -96,7 +98,7 @@ impl Transactions {
             if undurable.is_some_and(|undurable| undurable.is_awaited()) {
                 publish::announce_durable(&mut host.core, &mut host.mesh);
             }
-            hold_remote_writers(host, &answered);
+            hold_remote_writers(&mut host.core, &mut host.mesh, &host.log, &answered);
             answer_all(host, *answered);
         }
     }
@@ -117,10 +119,10 @@ fn awaited_logs(core: &Core, logged: Option<&Logged>, mut pending: Vec<ShardId>)
 }
 
 /// Returns the durability token if the transaction waits for a log. Otherwise drops it, so that it keeps nobody waiting.
-fn if_awaited(host: &mut Host, undurable: Option<Undurable>, awaits_log: bool) -> Option<Undurable> {
+fn if_awaited(core: &mut Core, mesh: &mut Mesh, undurable: Option<Undurable>, awaits_log: bool) -> Option<Undurable> {
     if !awaits_log && undurable.as_ref().is_some_and(Undurable::is_awaited) {
         drop(undurable);
-        publish::announce_durable(&mut host.core, &mut host.mesh);
+        publish::announce_durable(core, mesh);
         return None;
     }
     undurable.filter(|_| awaits_log)
@@ -128,16 +130,16 @@ fn if_awaited(host: &mut Host, undurable: Option<Undurable>, awaits_log: bool) -
 
 /// While the disk fails, confirmations come without waiting for it and hold only this core's clients. Passes that on to the other
 /// cores whose clients are about to be answered.
-fn hold_remote_writers(host: &mut Host, Answered { last, served, .. }: &Answered) {
+fn hold_remote_writers(core: &mut Core, mesh: &mut Mesh, log: &LogWriter, Answered { last, served, .. }: &Answered) {
     let caller = match last {
         Some(LastReply::Complete(caller, _) | LastReply::Deferred(caller, _)) => caller.origin.map(|origin| origin.core),
         Some(LastReply::Served(..)) | None => None,
     };
-    let own = host.core.id;
+    let own = core.id;
     let mut cores = served.iter().map(|(to, _)| *to).chain(caller).filter(|&to| to != own).peekable();
-    let Some(position) = cores.peek().and_then(|_| host.log.owed_position(&mut host.core)) else { return };
+    let Some(position) = cores.peek().and_then(|_| log.owed_position(core)) else { return };
     for to in cores.collect::<BTreeSet<_>>() {
-        host.mesh.request(to, MeshRequest::HoldWriters(position.clone()));
+        mesh.request(to, MeshRequest::HoldWriters(position.clone()));
     }
 }
 

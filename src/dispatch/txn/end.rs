@@ -38,7 +38,7 @@ impl Transactions {
                 answered.served = std::mem::take(&mut group.served);
                 group.client_began = 0;
             }
-            _ if caller.origin.is_none() && !caller.is_alive(&host.core) => {}
+            _ if caller.origin.is_none() && !caller.is_alive(&host.core.connections) => {}
             (End::RolledBack(_), ..) => {}
             (End::Blocked(_), Form::Retry(_), _) => keep_waiting(&mut host.core, caller.index),
             (End::Blocked(wait), ..) => waiter = Some(block(host, &run, *wait)),
@@ -125,7 +125,7 @@ impl Transactions {
             shard.effects.end();
         }
         host.release(Release::new(tickets[0], Returned::Shard { shard, freeze: None, log_switch: None }));
-        script::show_held_messages(host, space.undurable);
+        script::show_held_messages(&mut host.core, &mut host.mesh, space.undurable);
         match end {
             End::RolledBack(restart) => self.restart_script(host, body, restart, None),
             _ if space.is_deferred => host.mesh.emit(Event::Deferred { caller: body.caller, reply: out }),
@@ -170,7 +170,7 @@ fn keep_waiting(core: &mut Core, index: ConnectionId) {
 /// Whether a transaction may change keys of other cores that its own client caches.
 fn may_invalidate_caller(core: &Core, Run { body, locks, .. }: &Run) -> bool {
     // Only a client's own core knows whether it tracks.
-    let may_track = || body.caller.connection(core).is_none_or(|connection| connection.client.tracking.is_some());
+    let may_track = || body.caller.connection(&core.connections).is_none_or(|connection| connection.client.tracking.is_some());
     let may_write = || body.commands.iter().any(|(command, _)| command.is_script() || command.flags().has(Flags::WRITE));
     core.node.tracking_clients.load(Ordering::Relaxed) > 0
         && may_track()

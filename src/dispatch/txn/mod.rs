@@ -157,7 +157,7 @@ impl Transactions {
             Transaction::Suspended(run, suspension) => (run, Some((suspension, wake))),
             _ => unreachable!("only a transaction that has its locks is woken"),
         };
-        run.keep_connection(&mut host.core, false);
+        run.keep_connection(&mut host.core.connections, false);
         let (suspension, query) = match run.advance(host, scripts, id, resumed) {
             RunProgress::Ends(end) => {
                 self.all.remove(id);
@@ -172,7 +172,7 @@ impl Transactions {
             }
         };
         self.yielded.extend(matches!(suspension, Suspension::Turn).then_some(id));
-        run.keep_connection(&mut host.core, true);
+        run.keep_connection(&mut host.core.connections, true);
         let holds_keys = !matches!(&run.locks[..], [(_, Scope::Keys { keys, .. })] if keys.is_empty());
         self.all.put(id, Transaction::Suspended(run, suspension));
         query.map(|query| (query, Parent { id, holds_keys }))

@@ -14,6 +14,7 @@ use super::{Plan, Transaction, Transactions};
 use crate::core::Core;
 use crate::core::conditions::Conditions;
 use crate::core::connection::GroupKind;
+use crate::core::counters::Counters;
 use crate::dispatch::admission::{gate, slots};
 use crate::dispatch::host::Host;
 use crate::dispatch::keys;
@@ -95,7 +96,7 @@ impl Transactions {
 /// Rechecks a group's transaction that is about to run. A pause has waited for the group, so it does not matter.
 pub(crate) fn in_group(host: &mut Host, kind: GroupKind, body: &Body) -> Recheck {
     // Only the connection knows what the user of a script may do.
-    if kind.may_retry() && !body.caller.is_alive(&host.core) {
+    if kind.may_retry() && !body.caller.is_alive(&host.core.connections) {
         return Recheck::Void;
     }
     let is_checked = host.core.has_conditions && !body.caller.session.is_loader;
@@ -119,7 +120,7 @@ pub(crate) fn value_in<'a>(grants: &'a [Grant], db: usize, key: &[u8]) -> Option
 
 /// Whether a client that waits for the reply has disconnected or, if it is blocked, was answered by somebody else.
 fn is_void(core: &Core, body: &Body) -> bool {
-    match (body.caller.connection(core), &body.form) {
+    match (body.caller.connection(&core.connections), &body.form) {
         _ if body.caller.origin.is_some() => false,
         (None, _) => true,
         (Some(connection), Form::Retry(claimed)) => {
@@ -141,7 +142,7 @@ fn holds_back(node: Conditions, task: &Task, only_reads: bool) -> bool {
 
 impl Body {
     /// Cancels the commands unless `recheck` lets them run. Returns the error reply, if there is one.
-    pub(super) fn cancel(&mut self, core: &mut Core, recheck: &Recheck) -> Vec<u8> {
+    pub(super) fn cancel(&mut self, counters: &mut Counters, recheck: &Recheck) -> Vec<u8> {
         let mut out = Vec::new();
         let mut reply = Reply::new(&mut out, self.caller.session.resp3);
         match recheck {
@@ -150,14 +151,14 @@ impl Body {
             Recheck::Refused(error) if self.is_exec() => reply.error(&gate::exec_abort(error)),
             Recheck::Refused(error) | Recheck::Failed(error) => {
                 reply.error(error);
-                self.commands.iter().take(1).for_each(|(command, _)| core.counters.commands[command.index].rejected += 1);
+                self.commands.iter().take(1).for_each(|(command, _)| counters.commands[command.index].rejected += 1);
             }
         }
         if let Form::Exec { shown, .. } = &mut self.form {
             *shown = None;
         }
         self.commands.clear();
-        core.counters.replied(&out);
+        counters.replied(&out);
         out
     }
 }

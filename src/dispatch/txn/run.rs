@@ -12,9 +12,12 @@ use crate::core::Core;
 use crate::core::client::Special;
 use crate::core::command::Action;
 use crate::core::connection::{Connection, GroupKind};
+use crate::core::connections::Connections;
+use crate::core::counters::Counters;
 use crate::core::io_queue::Io;
 use crate::core::registry::{Registered, Run as Handler};
 use crate::core::scripts::Scripts;
+use crate::core::time::CoreTime;
 #[cfg(test)]
 use crate::core::trace::{Event as Trace, TurnGuard, tell};
 use crate::dispatch::admission::gate;
@@ -26,7 +29,7 @@ use crate::dispatch::mesh::pending::{Caller, PendingId};
 use crate::dispatch::mesh::slice::TURN_NANOS_MAX;
 use crate::dispatch::mesh::transfer::LockSet;
 use crate::dispatch::node::gather::Query;
-use crate::dispatch::offload::{Completion, Offloaded};
+use crate::dispatch::offload::{Completion, Offloaded, Offloads};
 use crate::dispatch::script::{InTransaction, Restart, Running, ScriptRunner};
 use crate::dispatch::workspace::{Workplace, Workspace};
 use crate::dispatch::{keys, node, publish};
@@ -79,16 +82,16 @@ impl Run {
     }
 
     /// Lets the commands run, or gives the client the reply of those that do not.
-    pub(crate) fn admit(&mut self, core: &mut Core, recheck: Recheck, is_watch_broken: bool) {
+    pub(crate) fn admit(&mut self, counters: &mut Counters, time: &CoreTime, recheck: Recheck, is_watch_broken: bool) {
         #[cfg(test)]
         if let Some(client) = self.body.watcher() {
             let broken = is_watch_broken;
-            let now = core.time.now();
+            let now = time.now();
             // An EXEC that is not run forgets what was watched, too.
             tell(if recheck == Recheck::Run { Trace::Exec { client, broken, now } } else { Trace::Unwatched { client } });
         }
         if recheck != Recheck::Run {
-            self.out = self.body.cancel(core, &recheck);
+            self.out = self.body.cancel(counters, &recheck);
         } else if is_watch_broken {
             self.body.commands.clear();
             Reply::new(&mut self.out, self.body.caller.session.resp3).null_array();
@@ -96,12 +99,12 @@ impl Run {
     }
 
     /// Defers the closing of the caller's connection while the run is suspended, or (not `keeps`) catches up on it.
-    pub(crate) fn keep_connection(&self, core: &mut Core, keeps: bool) {
+    pub(crate) fn keep_connection(&self, connections: &mut Connections, keeps: bool) {
         let caller = self.body.caller;
-        if caller.is_alive(core) {
-            let connection = &mut core.connections[caller.index];
+        if caller.is_alive(connections) {
+            let connection = &mut connections[caller.index];
             if std::mem::replace(&mut connection.client.in_transaction, keeps) && connection.link.closing.has_begun() {
-                core.connections.io.push(Io::Close, caller.index);
+                connections.io.push(Io::Close, caller.index);
             }
         }
     }
@@ -137,7 +140,7 @@ impl Run {
             self.space.now = None;
             self.space.told_micros = None;
             let recheck = recheck::in_group(host, group.kind, &self.body);
-            self.admit(&mut host.core, recheck, false);
+            self.admit(&mut host.core.counters, &host.core.time, recheck, false);
             if now > turn_ends {
                 return RunProgress::Waits(Suspension::Turn);
             }
@@ -168,7 +171,7 @@ impl Run {
                 if self.body.is_exec() && !self.may_run_queued(host) {
                     continue;
                 }
-                if id.is_some_and(|id| self.offload(host, id)) {
+                if id.is_some_and(|id| self.offload(&host.core, &host.offloads, id)) {
                     return RunProgress::Waits(Suspension::Command);
                 }
             }
@@ -194,7 +197,7 @@ impl Run {
             tell(Trace::Block { client: self.body.caller.session.client, ends: true });
         }
         if let Form::Exec { shown: Some((exec, args)), .. } = &self.body.form
-            && self.body.caller.is_alive(&host.core)
+            && self.body.caller.is_alive(&host.core.connections)
         {
             publish::feed_monitors(&mut host.core, &mut host.mesh, self.body.caller.index, exec, args.args());
         }
@@ -217,7 +220,7 @@ impl Run {
                 self.space.begin_segments(&host.core, opened.unwrap_or_default(), false);
             }
         }
-        if self.body.is_exec() && self.body.caller.origin.is_none() && self.body.caller.is_alive(&host.core) {
+        if self.body.is_exec() && self.body.caller.origin.is_none() && self.body.caller.is_alive(&host.core.connections) {
             // The command may have changed the session or the configuration.
             self.body.caller = Caller::of(&host.core, self.body.caller.index);
             self.space.follow_settings(&host.core.settings);
@@ -236,7 +239,9 @@ impl Run {
         let caller = self.body.caller;
         let (command, args) = &self.body.commands[self.next - 1];
         // Transactions in a group were checked when they joined it, and are not shown.
-        let Some(Connection { client, .. }) = caller.connection(core).filter(|_| caller.origin.is_none()) else { return true };
+        let Some(Connection { client, .. }) = caller.connection(&core.connections).filter(|_| caller.origin.is_none()) else {
+            return true;
+        };
         if client.special.has(Special::RESTRICTED)
             && let Err(denied) = client.may_send(command, args.args())
         {
@@ -284,7 +289,7 @@ impl Run {
         let caller = self.body.caller;
         let mut bytes = Vec::new();
         let index = caller.index;
-        let session = caller.connection(&host.core)?.client.session;
+        let session = caller.connection(&host.core.connections)?.client.session;
         let most = session.output_max(&host.core.config.client_output_buffer_limit);
         let mut reply = Reply::bounded(&mut bytes, session.resp3, most.saturating_sub(self.out.len()));
         let action = match node::call(host, scripts, index, (command, args), Some(&mut self.space), &mut reply) {
@@ -339,18 +344,18 @@ impl Run {
     }
 
     /// Hands the latest command and the scratch shard to the worker, if the command has a long value. True if it does.
-    fn offload(&mut self, host: &Host, id: PendingId) -> bool {
+    fn offload(&mut self, core: &Core, offloads: &Offloads, id: PendingId) -> bool {
         let (command, args) = &mut self.body.commands[self.next - 1];
         let session = self.body.caller.session;
         let Handler::Shard(definition) = command.run else { return false };
-        if !keys::has_long_value(command.spec, args.args()) || host.core.is_loading() || !self.space.is_scratch() {
+        if !keys::has_long_value(command.spec, args.args()) || core.is_loading() || !self.space.is_scratch() {
             return false;
         }
         let Workplace::Scratch(mut scratch) = std::mem::take(&mut self.space.place) else { unreachable!("checked") };
         let name_and_key = args.args().slice(0, 2).to_buf();
         let args = std::mem::replace(args, name_and_key);
-        let now = *self.space.now.get_or_insert(host.core.time.now());
-        host.offloads.start(&host.core, move || {
+        let now = *self.space.now.get_or_insert(core.time.now());
+        offloads.start(core, move || {
             let mut reply = Vec::new();
             let outcome = scratch.execute(session.request(definition, args.args(), now), &mut reply);
             Completion::Command(id, Box::new(Offloaded { scratch, args, reply, outcome }))
@@ -385,7 +390,7 @@ pub(crate) fn exec_on_shard(host: &mut Host, scripts: &mut ScriptRunner, body: B
     body.watcher().into_iter().for_each(|client| shard.watch.unwatch(client));
     shard.effects.begin();
     let mut run = Run::new(body, None, Workspace::default(), Vec::new(), Vec::new());
-    run.admit(&mut host.core, Recheck::Run, is_watch_broken);
+    run.admit(&mut host.core.counters, &host.core.time, Recheck::Run, is_watch_broken);
     let step = run.run_body(host, scripts, None, None);
     assert!(matches!(step, RunProgress::Ends(End::Replied)), "commands on keys run through");
     host.core.shard.iter_mut().for_each(|shard| shard.effects.end());

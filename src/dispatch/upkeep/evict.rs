@@ -17,6 +17,7 @@
 
 use crate::core::Core;
 use crate::core::registry::Registered;
+use crate::core::shared::Node;
 use crate::dispatch::admission::gate::OUT_OF_MEMORY;
 use crate::dispatch::mesh::Mesh;
 use crate::dispatch::mesh::message::MeshRequest;
@@ -26,6 +27,7 @@ use crate::exchange::peers::ToPeers;
 use crate::observe::memory;
 use hashbrown::HashSet;
 use kvcluster::slot_map::SlotMap;
+use kvconfig::Config;
 use kvconfig::values::MaxmemoryPolicy;
 use kvshard::keyspace::evict::NOT_LOOKED;
 use kvshard::keyspace::slot::SlotId;
@@ -127,7 +129,7 @@ impl Evictor {
         let headroom = if free.is_some() { Headroom::Enough } else { self.evict(core, mesh, locks) };
         let evicts = core.config.maxmemory_policy != MaxmemoryPolicy::NoEviction;
         let bytes = match headroom {
-            Headroom::Enough | Headroom::Coming if cores > 1 && !has_backlog(core) => (free.unwrap_or(0) / cores)
+            Headroom::Enough | Headroom::Coming if cores > 1 && !has_backlog(&core.node) => (free.unwrap_or(0) / cores)
                 .max(if evicts { (limit / cores / ALLOWED_PER_LIMIT).clamp(LEFT_BYTES_MAX, ALLOWED_BYTES_MAX) } else { 0 }),
             _ => 0,
         };
@@ -141,7 +143,7 @@ impl Evictor {
     /// command is admitted whenever eviction has made up for the last, so clients neither outrun eviction nor wait for all of it.
     pub(crate) fn free_memory_or_wait(&mut self, core: &mut Core, mesh: &mut Mesh, locks: &ShardLocks) -> Option<Headroom> {
         let headroom = self.free_memory(core, mesh, locks);
-        if headroom != Headroom::Coming || !has_backlog(core) {
+        if headroom != Headroom::Coming || !has_backlog(&core.node) {
             self.admitted_at_bytes = None;
             return Some(headroom);
         }
@@ -168,7 +170,7 @@ impl Evictor {
         let began = core.time.nanos();
         let limit_nanos = time_limit_nanos(core.config.maxmemory_eviction_tenacity);
         let headroom = loop {
-            let excess = excess_bytes(core);
+            let excess = excess_bytes(&core.config);
             if excess == 0 {
                 break Headroom::Enough;
             }
@@ -198,9 +200,9 @@ impl Evictor {
         // Memory that cores may owe while they evict does not count as excess.
         let allowed = if core.node.cores > 1 { LEFT_BYTES_MAX + OWED_BYTES_MAX } else { 0 };
         note_excess(
-            core,
+            &core.node,
             matches!(headroom, Headroom::Nowhere | Headroom::Busy(_))
-                || headroom == Headroom::Coming && excess_bytes(core) > allowed,
+                || headroom == Headroom::Coming && excess_bytes(&core.config) > allowed,
         );
         let nanos = core.time.nanos() - began;
         core.profiler.note_latency("eviction-cycle", core.time.now(), nanos);
@@ -277,7 +279,7 @@ impl Evictor {
             return false;
         }
         let bytes = core.node.take_asked(core.id);
-        let due = bytes.min(excess_bytes(core));
+        let due = bytes.min(excess_bytes(&core.config));
         if due > 0
             && may_evict(core)
             && let Stopped::Late(left) =
@@ -343,42 +345,41 @@ impl Evictor {
 
 /// What [`Evictor::free_memory`] would return, without evicting anything.
 pub(crate) fn forecast(core: &Core) -> Headroom {
-    let is_above = core.conditions.memory_limited && may_evict(core) && excess_bytes(core) > 0;
+    let is_above = core.conditions.memory_limited && may_evict(core) && excess_bytes(&core.config) > 0;
     if is_above { result_without_candidate(core) } else { Headroom::Enough }
 }
 
 /// The error for a command that needs memory. `None`: it may run.
 #[inline]
-pub(crate) fn refusal_for(core: &Core, headroom: Headroom) -> Option<Error> {
+pub(crate) fn refusal_for(node: &Node, headroom: Headroom) -> Option<Error> {
     match headroom {
         Headroom::Enough | Headroom::Coming => None,
         Headroom::Nowhere => Some(Error::Text(OUT_OF_MEMORY)),
-        Headroom::Busy(shard) => Some(core.node.busy_error_of(shard)),
+        Headroom::Busy(shard) => Some(node.busy_error_of(shard)),
     }
 }
 
 /// Whether cores owe so much memory that clients may have to wait.
 #[inline]
-pub(crate) fn has_backlog(core: &Core) -> bool {
-    core.node.evictions.owed_bytes.load(Ordering::Relaxed) > OWED_BYTES_MAX
+pub(crate) fn has_backlog(node: &Node) -> bool {
+    node.evictions.owed_bytes.load(Ordering::Relaxed) > OWED_BYTES_MAX
 }
 
 /// Data beyond the limit, bytes.
-fn excess_bytes(core: &Core) -> u64 {
-    memory::counted().saturating_sub(core.config.maxmemory)
+fn excess_bytes(config: &Config) -> u64 {
+    memory::counted().saturating_sub(config.maxmemory)
 }
 
 /// Records that memory usage is back within the limit, or above it with eviction disabled, in case no command notices. One
 /// core calls this several times a second. It evicts nothing, because the other cores' published scores may be stale.
 pub(crate) fn check_memory(core: &Core) {
-    let is_above = core.conditions.memory_limited && excess_bytes(core) > 0;
+    let is_above = core.conditions.memory_limited && excess_bytes(&core.config) > 0;
     if !is_above || core.config.maxmemory_policy == MaxmemoryPolicy::NoEviction || core.config.import_mode {
-        note_excess(core, is_above);
+        note_excess(&core.node, is_above);
     }
 }
 
-fn note_excess(core: &Core, is_above: bool) {
-    let node = &core.node;
+fn note_excess(node: &Node, is_above: bool) {
     node.evictions.exceeded.note(is_above, || node.uptime_micros());
 }
 

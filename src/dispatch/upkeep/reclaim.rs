@@ -2,6 +2,7 @@
 //! [compaction](crate::core::compaction)'s.
 
 use crate::core::Core;
+use crate::core::counters::Counters;
 use crate::observe::memory;
 
 /// Elements of deleted values that one turn frees.
@@ -61,11 +62,11 @@ impl Reclaimer {
 
     /// Returns free memory to the system when the core has just become idle or much has been freed, unless there is too much
     /// memory to search.
-    pub(crate) fn purge(&mut self, core: &Core) {
+    pub(crate) fn purge(&mut self, counters: &Counters) {
         if self.has_trash {
             return;
         }
-        let processed = core.counters.commands_processed + core.counters.reads_processed;
+        let processed = counters.commands_processed + counters.reads_processed;
         let used = memory::used();
         let freed = self.used_most.saturating_sub(used);
         let is_at_rest = processed == self.processed;

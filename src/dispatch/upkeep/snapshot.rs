@@ -9,14 +9,15 @@
 //! in the file, so none may be acknowledged.
 
 use crate::core::Core;
-use crate::exchange::coordinator::Snapshot;
-use crate::exchange::coordinator::{Order, QUEUED_BYTES_MAX};
+use crate::core::time::CoreTime;
+use crate::exchange::coordinator::{Order, QUEUED_BYTES_MAX, Snapshot};
 use crate::exchange::peers::ToPeers;
 use crate::exchange::persistence::Saving;
 use crate::exchange::phase::Phase;
 use crate::exchange::pieces::{Flow, Piece, PieceSender, Restraint};
 use crate::observe::{log, memory};
 use crossbeam_channel::bounded;
+use kvconfig::Config;
 use kvshard::codec::rdb::{Compression, Dialect, Encoding, RDB_VERSION};
 use kvshard::keyspace::cut::CutForm;
 use kvshard::{Shard, ShardId};
@@ -141,7 +142,7 @@ pub(crate) fn cut(core: &mut Core, shards: &mut [Box<Shard>], saving: Saving) ->
     let flow = Arc::new(Flow::new(core.config.maxmemory));
     let (sender, pieces) = PieceSender::new(flow.clone());
     let most = ((memory::used() as usize / WAITING_PART).min(flow.budget_bytes() / 4) / shards.len()).max(WAITING_BYTES_MIN);
-    let mut form = cut_form(core, &shards[0], saving, 2 * most + WAITING_EXCESS_BYTES);
+    let mut form = cut_form(&core.config, &core.time, &shards[0], saving, 2 * most + WAITING_EXCESS_BYTES);
     let Encoding { compression, dialect } = form.encoding;
     let mut databases = vec![(0, 0); shards[0].dbs().len()];
     let without_data = matches!(saving, Saving::Replicas { contents, .. } if contents.without_data);
@@ -205,14 +206,14 @@ pub(crate) fn cut(core: &mut Core, shards: &mut [Box<Shard>], saving: Saving) ->
     }
 }
 
-fn cut_form(core: &Core, shard: &Shard, saving: Saving, waiting_bytes_max: usize) -> CutForm {
-    let is_for_commands = matches!(saving, Saving::Rewrite { .. }) && !core.config.aof_use_rdb_preamble;
-    let compression = if core.config.rdbcompression && !is_for_commands { Compression::Lzf } else { Compression::None };
+fn cut_form(config: &Config, time: &CoreTime, shard: &Shard, saving: Saving, waiting_bytes_max: usize) -> CutForm {
+    let is_for_commands = matches!(saving, Saving::Rewrite { .. }) && !config.aof_use_rdb_preamble;
+    let compression = if config.rdbcompression && !is_for_commands { Compression::Lzf } else { Compression::None };
     let dialect = match saving {
         Saving::Replicas { contents, .. } => contents.dialect,
         // The coordinator turns these records into commands.
         _ if is_for_commands => Dialect::Redis,
-        _ => core.config.dialect(),
+        _ => config.dialect(),
     };
     let slice_weight = SLICE_WEIGHT;
     #[cfg(test)]
@@ -220,7 +221,7 @@ fn cut_form(core: &Core, shard: &Shard, saving: Saving, waiting_bytes_max: usize
     CutForm {
         encoding: Encoding { compression, dialect },
         policy: shard.settings.maxmemory_policy,
-        now: core.time.now(),
+        now: time.now(),
         slice_weight,
         is_for_commands,
         waiting_bytes_max,

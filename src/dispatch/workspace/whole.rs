@@ -52,7 +52,7 @@ fn run_on_each(
         let keys = shard.dbs()[request.db].len();
         if !total.failed && merge::is_needed(command, request.args, id, keys) {
             let outcome = shard.execute(Request { ..request }, &mut bytes);
-            total.dirty = total.dirty + outcome.dirty;
+            total.dirty += outcome.dirty;
             total.flushed = total.flushed.max(outcome.flushed);
             total.failed = outcome.failed;
             total.overflowed = total.overflowed || outcome.overflowed;

@@ -157,7 +157,12 @@ impl<K: Kernel> Runtime<K> {
     /// Wakes the sleepers with new messages whose work this core is not going to steal.
     fn wake_sleepers(&mut self, has_work: bool) {
         let mut has_woken = false;
-        while let Some(core) = self.engine.balancer.next_to_wake(&mut self.engine.host, has_work) {
+        while let Some(core) = self.engine.balancer.next_to_wake(
+            &self.engine.host.core.time,
+            &mut self.engine.host.mesh,
+            &self.engine.host.slice,
+            has_work,
+        ) {
             has_woken |= self.engine.host.mesh.wake_of(core).map(|wake| self.ring.wake(wake)).is_some();
         }
         if has_woken && (has_work || self.engine.host.core.connections.io.has(Io::Flush)) {

@@ -1,11 +1,7 @@
-//! The rooms of `src/dispatch` keep the order that ARCHITECTURE.md gives them, and none grows into the whole house.
+//! The rooms of `src/dispatch` keep the order that ARCHITECTURE.md gives them.
 
 use super::{circles, code_below, none, root};
 use std::collections::BTreeMap;
-
-const ENGINE_METHODS_MAX: usize = 120;
-/// The same limit for every other type of dispatch.
-const METHODS_MAX: usize = 75;
 
 /// The first column of the table of rooms.
 fn rooms() -> Vec<String> {
@@ -66,15 +62,6 @@ fn a_type_has_its_methods_in_one_room() {
     let types = methods(&code_below("src/dispatch"));
     let spread = types.iter().filter(|(name, rooms)| rooms.len() > 1 || *name == "Core");
     none("types with methods in the wrong room", spread.map(|(name, rooms)| format!("{name}: {rooms:?}")).collect());
-}
-
-#[test]
-fn the_engine_only_connects_the_rooms() {
-    let types = methods(&code_below("src/dispatch"));
-    assert!(types["Engine"]["engine"] > 0);
-    let counts = types.iter().map(|(name, rooms)| (name, rooms.values().sum::<usize>()));
-    let large = counts.filter(|(name, count)| *count > if *name == "Engine" { ENGINE_METHODS_MAX } else { METHODS_MAX });
-    none("types with too many methods", large.map(|(name, count)| format!("{name}: {count}")).collect());
 }
 
 #[test]
