@@ -59,8 +59,17 @@ pub(crate) struct HotKeys {
 impl HotKeys {
     pub(crate) fn begin(wanted: HotKeysOptions, now: i64, random: Random) -> HotKeys {
         let sums = Sums::default();
-        let (by_time, by_bytes) = Default::default();
-        HotKeys { wanted, began_ms: now, ended_ms: None, all: sums, selected: sums, sampled: sums, by_time, by_bytes, random }
+        HotKeys {
+            wanted,
+            began_ms: now,
+            ended_ms: None,
+            all: sums,
+            selected: sums,
+            sampled: sums,
+            by_time: Default::default(),
+            by_bytes: Default::default(),
+            random,
+        }
     }
 
     pub(crate) fn is_counting(&self) -> bool {

@@ -424,7 +424,8 @@ impl Core {
             return 0;
         }
         let receivers = self.pubsub.receivers(shard, channel).len();
-        let (channel, message): (Box<[u8]>, Box<[u8]>) = (channel.into(), message.into());
+        let channel: Box<[u8]> = channel.into();
+        let message: Box<[u8]> = message.into();
         self.show(until, move |core| {
             core.deliver(shard, &channel, &message);
         });

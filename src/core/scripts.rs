@@ -287,18 +287,17 @@ fn load_function(library: &Library, at: usize, interpreter: &mut Interpreter) ->
 
 impl Scripts {
     pub(crate) fn new(config: &Config) -> Scripts {
-        let (known, idle, functions, json, libraries, stale_libraries, called) = Default::default();
         Scripts {
             options: interpreter_options(config, MEMORY_MAX),
-            known,
+            known: HashMap::default(),
             flushes: 0,
-            idle,
-            functions,
+            idle: Vec::new(),
+            functions: Arc::default(),
             functions_version: 0,
-            libraries,
-            stale_libraries,
-            called,
-            json,
+            libraries: HashMap::default(),
+            stale_libraries: 0,
+            called: HashMap::default(),
+            json: (JsonSettings::default(), 0),
         }
     }
 

@@ -90,8 +90,15 @@ impl Work {
 
 impl WorkQueue {
     pub(crate) fn new(hasher: KeyHasher) -> WorkQueue {
-        let (postponed, scripts, withdrawn) = Default::default();
-        WorkQueue { locks: Locks::new(hasher), postponed, retries: 0, scripts, withdrawn, frozen: None, returned_early: None }
+        WorkQueue {
+            locks: Locks::new(hasher),
+            postponed: VecDeque::default(),
+            retries: 0,
+            scripts: VecDeque::default(),
+            withdrawn: Vec::new(),
+            frozen: None,
+            returned_early: None,
+        }
     }
 
     #[inline]

@@ -116,8 +116,16 @@ impl Member {
         })?;
         let mut machine = Cluster::new(now, seed, Arc::new(config.clone()), stored);
         machine.set_cores(cores, core_ports);
-        let (early_map, drops_all, is_dropping_all, early_drops, announced) = Default::default();
-        Ok(Member { machine, file, opening: Opening::Loads, early_map, drops_all, is_dropping_all, early_drops, announced })
+        Ok(Member {
+            machine,
+            file,
+            opening: Opening::Loads,
+            early_map: None,
+            drops_all: false,
+            is_dropping_all: false,
+            early_drops: Vec::new(),
+            announced: SlotSet::default(),
+        })
     }
 
     /// The node has loaded a primary's data set.
@@ -390,7 +398,8 @@ impl<T: Transport> Peers<T> {
                 }
             }
             Output::Publish { is_shard, channel, message } => {
-                let (channel, message): (Arc<[u8]>, Arc<[u8]>) = (channel.into(), message.into());
+                let channel: Arc<[u8]> = channel.into();
+                let message: Arc<[u8]> = message.into();
                 for (core, figures) in self.node.each_core() {
                     if figures.subscriptions.load(Ordering::SeqCst) > 0 {
                         let channel = channel.clone();

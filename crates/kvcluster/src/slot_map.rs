@@ -112,6 +112,11 @@ impl ByKeys {
     }
 }
 
+/// Whether an error is the redirection of [`ByKeys::Leaving`], which tells that a key is not here.
+pub fn is_ask(error: &Error) -> bool {
+    error.text().starts_with("ASK ")
+}
+
 const TRY_AGAIN: Error = Error::Text("TRYAGAIN Multiple keys request during rehashing of slot");
 /// Usually not sent to the client, which waits for the next map instead.
 pub const NOT_YET: Error = Error::Text("TRYAGAIN The slot is being taken over by another node");

@@ -131,6 +131,7 @@ impl Backlog {
     }
 
     /// `repl_backlog_histlen`.
+    #[allow(clippy::len_without_is_empty, reason = "an empty backlog is no special case")]
     pub fn len(&self) -> u64 {
         self.end.since(self.start)
     }

@@ -23,7 +23,7 @@ use crate::dispatch::{Engine, publish};
 use crate::exchange::ConnectionId;
 use crate::exchange::replication::{NO_MAJORITY, Service};
 use bytes::Bytes;
-use kvcluster::slot_map::NOT_YET;
+use kvcluster::slot_map::{NOT_YET, is_ask};
 use kvheap::Account;
 use kvprotocol::ProtocolError;
 use kvshard::command::KeyUse;
@@ -270,8 +270,7 @@ impl Engine {
                 self.host.core.connections.stall(index, WaitsFor::Retry);
                 false
             }
-            // ASK tells that a key is not here.
-            Some((command, error)) if self.host.core.conditions.service != Service::Async && error.text().starts_with("ASK ") => {
+            Some((command, error)) if self.host.core.conditions.service != Service::Async && is_ask(&error) => {
                 self.ask_when_committed(index, command, &error)
             }
             Some((command, error)) => {

@@ -67,21 +67,20 @@ pub(crate) struct Engine {
 
 impl Engine {
     pub(crate) fn new(core: Core, mesh: Mesh) -> Self {
-        let (balancer, blocked, watchdog, gatherings, txns, pauses, groups) = Default::default();
         let (saves, loader, applier, cluster, pipeline, delayed, reply, http_warned_ms, certificates_seen_ms) =
             Default::default();
         let scripts = ScriptRunner::new(&core.config);
         let host = Host::new(core, mesh);
         Engine {
             host,
-            balancer,
-            blocked,
-            watchdog,
-            gatherings,
+            balancer: Balancer::default(),
+            blocked: BlockedClients::default(),
+            watchdog: Watchdog::default(),
+            gatherings: Gatherings::default(),
             scripts,
-            txns,
-            pauses,
-            groups,
+            txns: Transactions::default(),
+            pauses: Pauses::default(),
+            groups: Groups::default(),
             saves,
             loader,
             applier,

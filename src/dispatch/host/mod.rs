@@ -57,8 +57,6 @@ pub(crate) struct Host {
 
 impl Host {
     pub(crate) fn new(core: Core, mesh: Mesh) -> Host {
-        let (log, evictor, offloads, cut, reclaimer, compaction, jobs) = Default::default();
-        let (is_turn_due, is_granting, runs_late, is_maintenance_due, is_slice_due) = Default::default();
         let slice = Slice::new(core.has_all_keys());
         let queue = WorkQueue::new(core.hasher.clone());
         Host {
@@ -66,18 +64,18 @@ impl Host {
             mesh,
             slice,
             queue,
-            log,
-            evictor,
-            offloads,
-            is_turn_due,
-            cut,
-            reclaimer,
-            compaction,
-            jobs,
-            is_granting,
-            runs_late,
-            is_maintenance_due,
-            is_slice_due,
+            log: LogWriter::default(),
+            evictor: Evictor::default(),
+            offloads: Offloads::default(),
+            is_turn_due: false,
+            cut: CutStream::default(),
+            reclaimer: Reclaimer::default(),
+            compaction: Compaction::default(),
+            jobs: jobs::WaitingJobs::default(),
+            is_granting: false,
+            runs_late: false,
+            is_maintenance_due: false,
+            is_slice_due: false,
         }
     }
 

@@ -79,8 +79,14 @@ struct Waiting<W> {
 
 impl<W> Locks<W> {
     pub(crate) fn new(hasher: KeyHasher) -> Self {
-        let (backlog, ready) = Default::default();
-        Locks { hasher, backlog, queues: HashMap::new(), requests: Slab::new(), ready, claim: None }
+        Locks {
+            hasher,
+            backlog: VecDeque::default(),
+            queues: HashMap::new(),
+            requests: Slab::new(),
+            ready: VecDeque::default(),
+            claim: None,
+        }
     }
 
     #[inline]

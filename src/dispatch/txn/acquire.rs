@@ -194,7 +194,7 @@ impl Transactions {
         match task {
             Task::Client(body, group) => {
                 let mut run = Box::new(Run::new(body, group, space, locks, tickets));
-                run.admit(&mut host.core.counters, &host.core.time, recheck, is_watch_broken);
+                run.admit(&mut host.core, recheck, is_watch_broken);
                 Some(run)
             }
             Task::Node(task) => {

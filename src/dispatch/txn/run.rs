@@ -13,11 +13,9 @@ use crate::core::client::Special;
 use crate::core::command::Action;
 use crate::core::connection::{Connection, GroupKind};
 use crate::core::connections::Connections;
-use crate::core::counters::Counters;
 use crate::core::io_queue::Io;
 use crate::core::registry::{Registered, Run as Handler};
 use crate::core::scripts::Scripts;
-use crate::core::time::CoreTime;
 #[cfg(test)]
 use crate::core::trace::{Event as Trace, TurnGuard, tell};
 use crate::dispatch::admission::gate;
@@ -82,16 +80,16 @@ impl Run {
     }
 
     /// Lets the commands run, or gives the client the reply of those that do not.
-    pub(crate) fn admit(&mut self, counters: &mut Counters, time: &CoreTime, recheck: Recheck, is_watch_broken: bool) {
+    pub(crate) fn admit(&mut self, core: &mut Core, recheck: Recheck, is_watch_broken: bool) {
         #[cfg(test)]
         if let Some(client) = self.body.watcher() {
             let broken = is_watch_broken;
-            let now = time.now();
+            let now = core.time.now();
             // An EXEC that is not run forgets what was watched, too.
             tell(if recheck == Recheck::Run { Trace::Exec { client, broken, now } } else { Trace::Unwatched { client } });
         }
         if recheck != Recheck::Run {
-            self.out = self.body.cancel(counters, &recheck);
+            self.out = self.body.cancel(&mut core.counters, &recheck);
         } else if is_watch_broken {
             self.body.commands.clear();
             Reply::new(&mut self.out, self.body.caller.session.resp3).null_array();
@@ -140,7 +138,7 @@ impl Run {
             self.space.now = None;
             self.space.told_micros = None;
             let recheck = recheck::in_group(host, group.kind, &self.body);
-            self.admit(&mut host.core.counters, &host.core.time, recheck, false);
+            self.admit(&mut host.core, recheck, false);
             if now > turn_ends {
                 return RunProgress::Waits(Suspension::Turn);
             }
@@ -390,7 +388,7 @@ pub(crate) fn exec_on_shard(host: &mut Host, scripts: &mut ScriptRunner, body: B
     body.watcher().into_iter().for_each(|client| shard.watch.unwatch(client));
     shard.effects.begin();
     let mut run = Run::new(body, None, Workspace::default(), Vec::new(), Vec::new());
-    run.admit(&mut host.core.counters, &host.core.time, Recheck::Run, is_watch_broken);
+    run.admit(&mut host.core, Recheck::Run, is_watch_broken);
     let step = run.run_body(host, scripts, None, None);
     assert!(matches!(step, RunProgress::Ends(End::Replied)), "commands on keys run through");
     host.core.shard.iter_mut().for_each(|shard| shard.effects.end());

@@ -132,8 +132,16 @@ impl Body {
 
 impl Group {
     pub(crate) fn new(kind: GroupKind) -> Box<Group> {
-        let (queue, replies, served) = Default::default();
-        Box::new(Group { kind, queue, replies, client_began: 0, served, may_write: false, has_loader: false, weight: 0 })
+        Box::new(Group {
+            kind,
+            queue: VecDeque::default(),
+            replies: Replies::default(),
+            client_began: 0,
+            served: Vec::new(),
+            may_write: false,
+            has_loader: false,
+            weight: 0,
+        })
     }
 
     /// Adds a transaction whose commands have this [weight](crate::dispatch::mesh::weight).

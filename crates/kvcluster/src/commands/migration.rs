@@ -217,7 +217,7 @@ impl Cluster {
     /// SYNCSLOTS BEGIN, KEEP, END or CANCEL, followed by the source node's id, the migration id and the slot ranges. END has the
     /// config epoch for this node before the ranges.
     ///
-    /// The source retries after TRYAGAIN (BEGIN) and CLUSTERDOWN (END). [`NO_SUCH_MIGRATION`] tells it that the import has ended
+    /// The source retries after TRYAGAIN (BEGIN) and CLUSTERDOWN (END). `NO_SUCH_MIGRATION` tells it that the import has ended
     /// without the slots.
     pub fn sync_slots(&mut self, question: &Question<'_>, r: &mut Reply<'_>) -> Result<(), Error> {
         let may_claim = self.check_epoch_may_rise().is_ok();

@@ -299,7 +299,7 @@ impl World {
         while let Some(entry) = self.events.first_entry().filter(|entry| entry.key().0 <= end) {
             let ((at, _), event) = entry.remove_entry();
             self.now = at;
-            self.steps = self.steps + 1;
+            self.steps += 1;
             self.handle(event);
         }
         self.now = end;

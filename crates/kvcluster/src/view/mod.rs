@@ -202,7 +202,8 @@ impl View {
     /// Marks nodes.conf, the slot map and the cluster state as out of date.
     pub(crate) fn changed(&mut self, out: &mut Outbox) {
         if self.is_open && !self.is_replica() {
-            (self.abandoned, self.dropped) = (self.still_gone(&self.abandoned), self.still_gone(&self.dropped));
+            self.abandoned = self.still_gone(&self.abandoned);
+            self.dropped = self.still_gone(&self.dropped);
             self.copies.retain(|key, _| self.topology.migrating.contains_key(&key.slot));
         }
         out.save();

@@ -20,7 +20,7 @@ impl Answers {
     pub(crate) fn next(&mut self, bytes: &mut &[u8]) -> Option<Result<(), String>> {
         loop {
             let skipped = self.string.min(bytes.len());
-            self.string = self.string - skipped;
+            self.string -= skipped;
             *bytes = &bytes[skipped..];
             let end = memchr::memchr(b'\n', bytes);
             let part = bytes.split_off(..end.map_or(bytes.len(), |end| end + 1))?;
