@@ -5,6 +5,7 @@
 
 use crate::harness::busy::{Busy, key_of, slow_read};
 use crate::harness::following::{ONE, REDIS, THREE, TWO, check_same};
+use crate::harness::layout::SPLIT;
 use crate::harness::{self, Client, PATIENCE, Server, Value, encode, ok, wait_until, words};
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -441,23 +442,30 @@ fn of_cores(client: &mut Client, cores: usize, name: &str) -> Vec<usize> {
 
 /// Commands for a sleeping core's keys do not wake that core, also if they are logged. A core whose sync is under way does
 /// its work itself, so the log is not synced here.
+///
+/// Each request waits until the cores sleep. A core that has lost its CPU on the way there is awake, and wakes the other one with
+/// its answer; under requests without a pause that can repeat itself for hundreds of them.
 #[test]
 fn a_core_that_sleeps_is_left_asleep() {
     const ROUNDS: i64 = 500;
     for options in [["--appendonly", "no"], ["--maxmemory", "1gb"], ["--appendonly", "yes"]] {
-        let server = Server::start(TWO, &[&options[..], &["--appendfsync", "no"]].concat());
+        let server = Server::start(TWO, &[options, ["--appendfsync", "no"], SPLIT].concat());
         let mut client = server.client();
         let [here, there] = [0, 1].map(|core| key_of(core, 2, "key"));
         let before = server.info_number("kvcore_mesh_wakes");
+        let await_sleep = || wait_until("the cores sleep", || server.is_asleep());
         for round in 0..ROUNDS {
+            await_sleep();
             let replies = client.pipeline(&[vec!["SET", &there, "7"], vec!["INCR", &there], vec!["GET", &there]]);
             assert_eq!(replies, [Value::ok(), Value::Integer(8), Value::bulk("8")], "round {round}");
+            await_sleep();
             ok(&mut client, &format!("RENAME {there} {here}"));
+            await_sleep();
             assert_eq!(client.run(&format!("DEL {here} {there}")), Value::Integer(1));
         }
         // Now and then a core is awake for its own purposes, and falls asleep before its answer.
         let wakes = server.info_number("kvcore_mesh_wakes") - before;
-        assert!(wakes < ROUNDS, "{options:?}: {wakes} wakes for {} round trips", 3 * ROUNDS);
+        assert!(wakes < ROUNDS / 2, "{options:?}: {wakes} wakes for {} round trips", 3 * ROUNDS);
     }
 }
 

@@ -255,6 +255,11 @@ impl Server {
         }
     }
 
+    /// Whether no thread runs or waits for a CPU.
+    pub(crate) fn is_asleep(&self) -> bool {
+        self.thread_states().iter().all(|state| state == "S")
+    }
+
     /// `R`, `S`, `T` … for each thread.
     fn thread_states(&self) -> Vec<String> {
         let threads = fs::read_dir(format!("/proc/{}/task", self.child.id())).expect("a running process");
