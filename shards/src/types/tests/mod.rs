@@ -434,7 +434,9 @@ fn a_large_value_is_freed_in_slices() {
                 slices += 1;
                 assert!(slices <= weight + 10, "{}: freeing does not end", description.identity.name);
             }
-            assert_eq!(slices > 1, !is_one_block(description), "{}: {slices} slices", description.identity.name);
+            // The table of a flushed database takes a slice of its own.
+            let is_at_once = slices <= 1 + usize::from(removal == "FLUSHALL");
+            assert_eq!(is_at_once, is_one_block(description), "{}: {slices} slices", description.identity.name);
             assert_eq!(s.shard.trash.freed, 1, "{}", description.identity.name);
         }
     }
