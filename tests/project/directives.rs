@@ -314,7 +314,9 @@ fn code() -> String {
         }
     }
     let mut all = String::new();
-    gather(&Path::new(env!("CARGO_MANIFEST_DIR")).join("src"), &mut all);
+    for folder in ["src", "crates/kvcluster", "crates/kvconfig", "crates/kvreplication", "crates/kvsentinel"] {
+        gather(&Path::new(env!("CARGO_MANIFEST_DIR")).join(folder), &mut all);
+    }
     all
 }
 
