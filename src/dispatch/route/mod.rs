@@ -64,6 +64,10 @@ impl Router<'_> {
                 Task::Exec(self.shape_of_queue(client, transaction, uses))
             }
             Target::Node => Task::Node { is_harmless: keys::is_harmless(command) },
+            // It travels in a batch, so no kind of group has to be found.
+            Target::One(_) if self.connection.joined.is_none() && !self.orders_writes() => {
+                Task::Command(Shape { target, kind: None, writes: command.flags().has(Flags::WRITE), is_free: false })
+            }
             _ => Task::Command(self.shape_of(command, args, target)),
         };
         decide::route(task, self.core_facts(), self.client_facts())
