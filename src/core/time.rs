@@ -1,5 +1,4 @@
-//! A core's time: the wall time by which keys expire, and the stamps by which commands are measured. Both are read rarely, as a
-//! reading costs as much as a part of a command.
+//! A core's time: the wall time by which keys expire, and the stamps by which commands are measured.
 
 use crate::observe::clock::{Clock, wall_ms};
 
@@ -21,6 +20,7 @@ impl CoreTime {
         CoreTime { now: wall_ms(), clock: Clock::new(), last_stamp: 0, now_is_old_at: 0 }
     }
 
+    /// The wall time when it was last read, milliseconds since 1970.
     #[inline]
     pub(crate) fn now(&self) -> i64 {
         self.now
@@ -43,6 +43,7 @@ impl CoreTime {
         self.clock.nanos()
     }
 
+    /// When the running measurement began, nanoseconds on the steady clock.
     #[inline]
     pub(crate) fn last_stamp(&self) -> u64 {
         self.last_stamp

@@ -136,10 +136,8 @@ impl Core {
     pub(crate) fn slow_entry(&mut self, command: &'static Registered, args: Args<'_>, used: &SlotUse) -> Option<SlowEntry> {
         let at = self.time.now() / 1000;
         let nanos = used.nanos;
-        if self.profiler.latency.wants(nanos) {
-            let event = if command.flags().has(Flags::FAST) { "fast-command" } else { "command" };
-            self.profiler.latency.add(event, at, nanos / 1_000_000);
-        }
+        let event = if command.flags().has(Flags::FAST) { "fast-command" } else { "command" };
+        self.profiler.note_latency(event, self.time.now(), nanos);
         if command.flags().has(Flags::SKIP_SLOWLOG) {
             return None;
         }
