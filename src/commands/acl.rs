@@ -61,9 +61,9 @@ pub(crate) static CAT: NodeCommand = Command {
 };
 
 fn cat(c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
-    let commands = c.core.users().commands();
+    let commands = c.core.view.users().commands();
     let names: Vec<&str> = match c.args.get(2) {
-        None => commands.categories_in(c.core.config.redis_version).map(|category| category.name).collect(),
+        None => commands.categories_in(c.core.view.config().redis_version).map(|category| category.name).collect(),
         Some(_) if c.args.len() > 3 => return Err(wrong_form(c.args)),
         Some(name) => {
             let shown = &name[..name.len().min(128)];
@@ -95,8 +95,8 @@ pub(crate) static SETUSER: NodeCommand = Command {
 
 fn set_user(c: &mut Call<'_>, _r: &mut Reply<'_>) -> Result<Action, Error> {
     let (name, rules) = (c.args.at(2), c.args.from(3).iter().collect::<Vec<_>>());
-    let all_channels = allows_all_channels(&c.core.config);
-    c.core.node.change_users(|users| users.set(name, &rules, all_channels))?;
+    let all_channels = allows_all_channels(c.core.view.config());
+    c.core.view.node().change_users(|users| users.set(name, &rules, all_channels))?;
     Ok(tell_cores(c, |reply| reply.ok()))
 }
 
@@ -139,7 +139,7 @@ fn delete_users(c: &mut Call<'_>, _r: &mut Reply<'_>) -> Result<Action, Error> {
     if names.iter().any(|name| name == b"default") {
         return Err(Error::Text("ERR The 'default' user cannot be removed"));
     }
-    let deleted = c.core.node.change_users(|users| names.iter().filter(|name| users.remove(name)).count());
+    let deleted = c.core.view.node().change_users(|users| names.iter().filter(|name| users.remove(name)).count());
     Ok(tell_cores(c, move |reply| reply.integer(deleted as i64)))
 }
 
@@ -159,12 +159,12 @@ pub(crate) static GETUSER: NodeCommand = Command {
 };
 
 fn get_user(c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
-    let users = c.core.users();
+    let users = c.core.view.users();
     let Some(user) = users.get(c.args.at(2)) else {
         r.null();
         return Ok(Action::Done);
     };
-    let version = c.core.config.redis_version;
+    let version = c.core.view.config().redis_version;
     let (flags, passwords) = (user.flags(version), user.passwords());
     // Clients of Redis do not expect `databases`.
     let fields = 3 + usize::from(user.selectors().iter().any(|selector| selector.databases.is_some()));
@@ -208,7 +208,7 @@ pub(crate) static LIST: NodeCommand = Command {
         ..SPEC
     },
     run: |c, r| {
-        let lines = c.core.users().lines(c.core.config.redis_version);
+        let lines = c.core.view.users().lines(c.core.view.config().redis_version);
         r.array(lines.len());
         lines.for_each(|line| r.bulk(&[b"user ", &*line].concat()));
         Ok(Action::Done)
@@ -225,7 +225,7 @@ pub(crate) static USERS: NodeCommand = Command {
         ..SPEC
     },
     run: |c, r| {
-        let users = c.core.users().iter();
+        let users = c.core.view.users().iter();
         r.array(users.len());
         users.for_each(|user| r.bulk(&user.name));
         Ok(Action::Done)
@@ -297,14 +297,14 @@ fn show_log(c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
         return Err(wrong_form(c.args));
     }
     if c.args.is(2, "reset") {
-        c.core.node.acl_log().clear();
+        c.core.view.node().acl_log().clear();
         r.ok();
         return Ok(Action::Done);
     }
     let count = number_or(c.args, LOG_ENTRIES_DEFAULT)?;
-    let entries = c.core.node.acl_log().newest(usize::try_from(count).unwrap_or(0));
+    let entries = c.core.view.node().acl_log().newest(usize::try_from(count).unwrap_or(0));
     r.array(entries.len());
-    entries.iter().for_each(|entry| show_entry(r, entry, c.core.time.now(), c.core.config.redis_version));
+    entries.iter().for_each(|entry| show_entry(r, entry, c.core.view.now(), c.core.view.config().redis_version));
     Ok(Action::Done)
 }
 
@@ -348,15 +348,15 @@ pub(crate) static DRYRUN: NodeCommand = Command {
 
 fn dry_run(c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
     let (name, line) = (c.args.at(2), c.args.from(3));
-    let user = c.core.users().get(name).ok_or_else(|| Error::repeating("ERR User '", name, "' not found"))?;
-    let command = c.core.node.registry.find(line).filter(|command| line.len() == 1 || command.subcommands.is_empty());
+    let user = c.core.view.users().get(name).ok_or_else(|| Error::repeating("ERR User '", name, "' not found"))?;
+    let command = c.core.view.node().registry.find(line).filter(|command| line.len() == 1 || command.subcommands.is_empty());
     let command = command.ok_or_else(|| Error::repeating("ERR Command '", line.at(0), "' not found"))?;
     if !command.spec.arity_matches(line.len()) {
         return Err(Error::wrong_arity(command.spec.name));
     }
     match command.is_allowed(user, line, c.core.connections[c.connection].client.session.db) {
         Ok(()) => r.ok(),
-        Err(denied) => r.bulk(&denied.explanation(command.spec, line, name, c.core.config.redis_version)),
+        Err(denied) => r.bulk(&denied.explanation(command.spec, line, name, c.core.view.config().redis_version)),
     }
     Ok(Action::Done)
 }
@@ -374,13 +374,13 @@ pub(crate) static LOAD: NodeCommand = Command {
 };
 
 fn load(c: &mut Call<'_>, _r: &mut Reply<'_>) -> Result<Action, Error> {
-    let config = c.core.config.clone();
+    let config = c.core.view.config().clone();
     has_file(&config)?;
     let read = |users: &mut Users| {
         *users = from_file(users, &config)?;
         Ok(())
     };
-    c.core.node.change_users(read).map_err(|errors: String| Error::Owned(format!("ERR {errors}")))?;
+    c.core.view.node().change_users(read).map_err(|errors: String| Error::Owned(format!("ERR {errors}")))?;
     Ok(tell_cores(c, |reply| reply.ok()))
 }
 
@@ -416,10 +416,15 @@ pub(crate) static SAVE: NodeCommand = Command {
 };
 
 fn save(c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
-    has_file(&c.core.config)?;
-    let text: Vec<u8> =
-        c.core.users().lines(c.core.config.redis_version).flat_map(|line| [b"user ", &*line, b"\n"].concat()).collect();
-    if let Err(error) = replace_file(c.core.config.aclfile.path(), &text, true, |_| Ok(())) {
+    has_file(c.core.view.config())?;
+    let text: Vec<u8> = c
+        .core
+        .view
+        .users()
+        .lines(c.core.view.config().redis_version)
+        .flat_map(|line| [b"user ", &*line, b"\n"].concat())
+        .collect();
+    if let Err(error) = replace_file(c.core.view.config().aclfile.path(), &text, true, |_| Ok(())) {
         log::warning(&format!("Writing ACL file for ACL SAVE: {}", os_reason(&error)));
         return Err(Error::Text(
             "ERR There was an error trying to save the ACLs. Please check the server logs for more information",

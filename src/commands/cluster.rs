@@ -67,7 +67,7 @@ const DISABLED: Error = Error::Text("ERR This instance has cluster support disab
 pub(super) const SPEC: Spec = Spec { group: Group::Cluster, since: "3.0.0", route: Route::Node, ..Spec::DEFAULT };
 
 pub(super) fn of_cluster(c: &Call<'_>) -> Result<(), Error> {
-    if c.core.slots().is_some() { Ok(()) } else { Err(DISABLED) }
+    if c.core.view.slots().is_some() { Ok(()) } else { Err(DISABLED) }
 }
 
 // ---- connection state ----
@@ -160,7 +160,7 @@ const ABOUT_NODE: Spec =
 
 fn question(c: &mut Call<'_>, request: ClusterHandler) -> Result<ClusterQuestion, Error> {
     of_cluster(c)?;
-    let asked_core = Some(c.core.id).filter(|_| c.connection().link.placement.is_direct());
+    let asked_core = Some(c.core.view.id()).filter(|_| c.connection().link.placement.is_direct());
     let (own_ip, reach) = (ip_of(c.connection().link.socket.local()), c.client().session.reach);
     let known =
         Known { asked_core: asked_core.map(ShardId::index), own_ip, reach, client: Some(c.client().id()), ..Known::default() };
@@ -175,7 +175,7 @@ pub(super) fn tell(c: &mut Call<'_>, request: ClusterHandler) -> Result<Action, 
 /// Handles a command that is not a client's. From the primary's stream it goes to the state machine; in an append-only file it
 /// is out of date.
 fn tell_if_of_primary(c: &mut Call<'_>, request: ClusterHandler, r: &mut Reply<'_>) -> Result<Action, Error> {
-    if c.client().id() == ClientId::PRIMARY && c.core.slots().is_some() {
+    if c.client().id() == ClientId::PRIMARY && c.core.view.slots().is_some() {
         return tell(c, request);
     }
     r.ok();
@@ -188,19 +188,20 @@ fn tell_if_of_primary(c: &mut Call<'_>, request: ClusterHandler, r: &mut Reply<'
 fn ask_with_keys(c: &mut Call<'_>, request: ClusterHandler, slot: Option<SlotId>) -> Result<Action, Error> {
     let asking = count_and_ask(question(c, request)?, slot);
     // An importing slot is not this node's to give up.
-    if slot.zip(c.core.slots()).is_some_and(|(slot, map)| map.is_importing(slot)) {
+    if slot.zip(c.core.view.slots()).is_some_and(|(slot, map)| map.is_importing(slot)) {
         return Ok(Action::Gather(asking));
     }
     let closed = slot.map_or(Closed::All, Closed::Slot);
-    let next = move |_| asking.finally(move |core| core.open_slots(closed));
-    let closing = Gather::all_then(move |core| core.close_slots(closed), next);
+    let next = move |_| asking.finally(move |core| core.view.open_slots(&mut core.profiler, closed));
+    let closing = Gather::all_then(move |core| core.view.close_slots(&mut core.profiler, closed), next);
     Ok(Action::Gather(Gather { outlives_client: true, ..closing.awaiting_all_keys() }))
 }
 
 /// Adds the key counts to a question, and asks it. A shard whose keys are away counts as not empty.
 fn count_and_ask(mut question: ClusterQuestion, slot: Option<SlotId>) -> Gather {
-    let count =
-        move |core: &mut Core| (core.whole_shard().map_or(1, |shard| shard.key_count()), core.count_in_slots(slot.into_iter()));
+    let count = move |core: &mut Core| {
+        (core.store.whole_shard().map_or(1, |shard| shard.key_count()), core.store.count_in_slots(&core.view, slot.into_iter()))
+    };
     let next = move |counts: Vec<(usize, usize)>| {
         let (keys, in_slot): (Vec<usize>, Vec<usize>) = counts.into_iter().unzip();
         (question.known.keys, question.known.count_in_slot) = (keys.iter().sum(), in_slot.iter().sum());
@@ -329,8 +330,8 @@ static COUNTKEYSINSLOT: NodeCommand = Command {
             Ok(())
         };
         let db = c.client().db();
-        let count = move |core: &mut Core| core.shard.as_ref().map_or(0, |shard| shard.dbs()[db].count_in_slot(slot));
-        let owner = c.core.hasher.shard_of(slot);
+        let count = move |core: &mut Core| core.store.shard().map_or(0, |shard| shard.dbs()[db].count_in_slot(slot));
+        let owner = c.core.view.hasher().shard_of(slot);
         Ok(Action::Gather(Gather::all(count, finish).on(vec![owner]).requiring_whole_shard()))
     },
 };
@@ -356,13 +357,13 @@ fn keys_in_slot(c: &mut Call<'_>, _r: &mut Reply<'_>) -> Result<Action, Error> {
         return Err(Error::Text("ERR Invalid slot or number of keys"));
     };
     let db = c.client().db();
-    let find = move |core: &mut Core| core.shard.as_ref().map_or_else(Vec::new, |shard| shard.dbs()[db].keys_in_slot(slot, most));
+    let find = move |core: &mut Core| core.store.shard().map_or_else(Vec::new, |shard| shard.dbs()[db].keys_in_slot(slot, most));
     let finish = |_: &mut Core, _: ConnectionId, keys: Vec<Vec<KeyName>>, r: &mut Reply<'_>| {
         r.array(keys.iter().map(Vec::len).sum());
         keys.iter().flatten().for_each(|key| r.bulk(key));
         Ok(())
     };
-    let owner = c.core.hasher.shard_of(slot);
+    let owner = c.core.view.hasher().shard_of(slot);
     Ok(Action::Gather(Gather::all(find, finish).on(vec![owner]).requiring_whole_shard()))
 }
 
@@ -562,7 +563,7 @@ fn sync_slots(c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
     let slots = ranges_named(c.args, 5)?;
     // Later commands on this connection replay the other node's effects.
     c.client().session.imports = true;
-    let count = move |core: &mut Core| core.count_in_slots(slots.iter().copied());
+    let count = move |core: &mut Core| core.store.count_in_slots(&core.view, slots.iter().copied());
     let next = move |counts: Vec<usize>| {
         question.known.count_in_slot = counts.iter().sum();
         Gather::of_peers(Question::Cluster(question))

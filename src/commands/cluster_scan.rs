@@ -113,22 +113,22 @@ fn cluster_scan(c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
         let next = if at < only { beginning_of(only) } else { THE_END.to_owned() };
         return Ok(answer(r, &next, &[]));
     }
-    let hasher = &c.core.hasher;
+    let hasher = c.core.view.hasher();
     let own_layout = format!("{:x}", hasher.layout());
     let from = if layout == own_layout { number } else { 0 };
-    let cores = if only.is_some() { vec![hasher.shard_of(at)] } else { ShardId::all(c.core.node.cores).collect() };
+    let cores = if only.is_some() { vec![hasher.shard_of(at)] } else { ShardId::all(c.core.view.node().cores).collect() };
     let (db, count) = (c.client().db(), options.count.min(COUNT_MAX).div_ceil(cores.len()));
     let scan = move |core: &mut Core| {
         // Use this core's current view of the node's consecutive slots: it may have removed the keys of other slots.
-        let is_here = |slot: u16| core.slots().is_some_and(|map| map.has_channels(SlotId(slot)));
+        let is_here = |slot: u16| core.view.slots().is_some_and(|map| map.has_channels(SlotId(slot)));
         let last = if only.is_some() { at.0 + 1 } else { SLOTS };
         let end = (at.0..last).find(|slot| !is_here(*slot)).unwrap_or(last);
         let options = ScanOptions::parse(others.args(), 2, Scanned::Keys).expect("they were parsed before");
-        let shard = core.shard.as_ref().expect("the job has waited for it");
+        let shard = core.store.shard().expect("the job has waited for it");
         let first = |home| (at.0..end).map(SlotId).find(|slot| shard.hasher.home_of(*slot) == home);
-        let firsts = shard.hasher.homes_in(core.id).filter_map(first);
+        let firsts = shard.hasher.homes_in(core.view.id()).filter_map(first);
         let place = |slot| (slot, if slot == at { from } else { 0 });
-        let scan = |slot| scan_slots(shard, db, place(slot), end, &ScanOptions { count, ..options }, core.time.now());
+        let scan = |slot| scan_slots(shard, db, place(slot), end, &ScanOptions { count, ..options }, core.view.now());
         firsts.map(scan).chain([SlotScan::default()]).map(|scan| (end, scan)).collect()
     };
     let finish = move |_: &mut Core, _: ConnectionId, parts: Vec<Vec<(u16, SlotScan)>>, r: &mut Reply<'_>| {

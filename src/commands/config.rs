@@ -60,7 +60,7 @@ pub(crate) static CONFIG_GET: NodeCommand = Command {
 
 fn get(c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
     let patterns: Vec<&[u8]> = c.args.from(2).iter().collect();
-    let found = c.core.config.get(&patterns);
+    let found = c.core.view.config().get(&patterns);
     r.map(found.len());
     for (name, value) in found {
         r.bulk(&name);
@@ -104,13 +104,15 @@ fn set(c: &mut Call<'_>, _r: &mut Reply<'_>) -> Result<Action, Error> {
 
 /// Changes directives on all cores, and answers OK.
 pub(super) fn set_pairs(c: &mut Call<'_>, pairs: &[(&[u8], &[u8])]) -> Result<Action, Error> {
-    let context =
-        SetContext { local_client: c.connection().link.socket.is_local(), loading: c.core.node.persistence.phase().is_loading() };
-    change(&c.core.node, pairs, context)?;
-    let job = |core: &mut Core| core.apply_config(core.node.current_config());
+    let context = SetContext {
+        local_client: c.connection().link.socket.is_local(),
+        loading: c.core.view.node().persistence.phase().is_loading(),
+    };
+    change(c.core.view.node(), pairs, context)?;
+    let job = |core: &mut Core| core.apply_config(core.view.node().current_config());
     let gather = Gather::all_ok(job);
     // The cluster's state machine must also have the new configuration before the client continues.
-    Ok(Action::Gather(if c.core.slots().is_some() { gather.asking_peers() } else { gather }))
+    Ok(Action::Gather(if c.core.view.slots().is_some() { gather.asking_peers() } else { gather }))
 }
 
 /// Changes the node's configuration and applies what concerns the whole process rather than one core.
@@ -197,7 +199,7 @@ pub(crate) static CONFIG_REWRITE: NodeCommand = Command {
 };
 
 fn rewrite_file(c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
-    rewrite_with(&c.core.node, rewrite::Extent::default())?;
+    rewrite_with(c.core.view.node(), rewrite::Extent::default())?;
     r.ok();
     Ok(Action::Done)
 }
@@ -232,10 +234,10 @@ pub(crate) static CONFIG_RESETSTAT: NodeCommand = Command {
 };
 
 fn reset_statistics(c: &mut Call<'_>, _r: &mut Reply<'_>) -> Result<Action, Error> {
-    c.core.node.replication.reset_counts();
-    c.core.node.evictions.exceeded.reset();
-    c.core.node.defrag.running.reset();
-    c.core.node.acl_log().counts.fill(0);
+    c.core.view.node().replication.reset_counts();
+    c.core.view.node().evictions.exceeded.reset();
+    c.core.view.node().defrag.running.reset();
+    c.core.view.node().acl_log().counts.fill(0);
     Ok(Action::Gather(Gather::all_ok(Core::reset_statistics)))
 }
 

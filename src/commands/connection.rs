@@ -38,9 +38,9 @@ fn ping(c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
     }
     // Other clients may still use the other shards. A Sentinel asks for the whole node, and kills the script or fails over.
     if c.client().name.as_ref().is_some_and(|name| name.starts_with(b"sentinel-") && name.ends_with(b"-cmd"))
-        && let Some((shard, _)) = c.core.node.each_core().find(|(_, core)| core.is_busy())
+        && let Some((shard, _)) = c.core.view.node().each_core().find(|(_, core)| core.is_busy())
     {
-        return Err(c.core.node.busy_error_of(shard));
+        return Err(c.core.view.node().busy_error_of(shard));
     }
     let client = c.client();
     if client.is_subscribed() && !client.session.resp3 {
@@ -97,8 +97,8 @@ fn select(c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
     if i32::try_from(number).is_err() {
         return Err(Error::Text("ERR value is out of range, value must between -2147483648 and 2147483647"));
     }
-    let databases = c.core.config.database_count() as usize;
-    if c.core.slots().is_some() && databases == 1 && number != 0 {
+    let databases = c.core.view.config().database_count() as usize;
+    if c.core.view.slots().is_some() && databases == 1 && number != 0 {
         return Err(Error::Text("ERR SELECT is not allowed in cluster mode"));
     }
     let db = usize::try_from(number).ok().filter(|&db| db < databases).ok_or(Error::Text("ERR DB index is out of range"))?;
@@ -130,7 +130,7 @@ pub(crate) static QUIT: NodeCommand = Command {
 };
 
 fn quit(c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
-    if c.core.owes_messages(c.connection) {
+    if c.core.subscribers.owes_messages(&mut c.core.connections, c.connection) {
         return Ok(Action::NotYet);
     }
     r.ok();
@@ -160,7 +160,7 @@ pub(crate) static AUTH: NodeCommand = Command {
 
 fn auth(c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
     match c.args.len() {
-        2 if c.core.users().default_user().needs_no_password => Err(Error::Text(
+        2 if c.core.view.users().default_user().needs_no_password => Err(Error::Text(
             "ERR AUTH <password> called without any password configured for the default user. Are you sure your configuration is correct?",
         )),
         2 => authenticate(c, b"default", c.args.at(1)),
@@ -173,14 +173,14 @@ fn auth(c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
 
 /// Logs the client in as the user `name`.
 fn authenticate(c: &mut Call<'_>, name: &[u8], password: &[u8]) -> Result<(), Error> {
-    let user = c.core.users().get(name).filter(|user| user.admits(password)).cloned();
+    let user = c.core.view.users().get(name).filter(|user| user.admits(password)).cloned();
     if let Some(user) = user {
         c.client().log_in(&user);
         return Ok(());
     }
-    let (now, version) = (c.core.time.now(), c.core.config.redis_version);
+    let (now, version) = (c.core.view.now(), c.core.view.config().redis_version);
     let entry = Entry::new(Reason::Auth, Context::of(c.in_exec), c.args.at(0), name, now, line(c.connection(), now, 0, version));
-    c.core.node.acl_log().add(entry, c.core.config.acllog_max_len as usize);
+    c.core.view.node().acl_log().add(entry, c.core.view.config().acllog_max_len as usize);
     Err(WRONG_PASSWORD)
 }
 
@@ -226,9 +226,9 @@ fn hello(c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
         },
     };
     follow_options(c)?;
-    let node = &c.core.node;
-    let (mode, version_told) = (node.mode, c.core.config.redis_version.to_string());
-    let zone = Some(c.core.config.availability_zone.to_vec()).filter(|zone| !zone.is_empty());
+    let node = c.core.view.node();
+    let (mode, version_told) = (node.mode, c.core.view.config().redis_version.to_string());
+    let zone = Some(c.core.view.config().availability_zone.to_vec()).filter(|zone| !zone.is_empty());
     let role = mode.has_data().then(|| if node.replication.is_replica() { "replica" } else { "master" });
     let client = c.client();
     if let Some(version) = version {
@@ -251,7 +251,7 @@ fn hello(c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
         reply.bulk(value.as_bytes());
     }
     reply.bulk(b"modules");
-    if c.core.config.has(Change::ModulesInHello) {
+    if c.core.view.config().has(Change::ModulesInHello) {
         super::module::write_list(&mut reply)
     } else {
         reply.array(0)
@@ -265,7 +265,7 @@ fn hello(c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
 
 /// Carries out HELLO's options AUTH and SETNAME. Fails if the client is not authenticated afterwards.
 fn follow_options(c: &mut Call<'_>) -> Result<(), Error> {
-    let is_atomic = c.core.config.has(Change::HelloAllOrNothing);
+    let is_atomic = c.core.view.config().has(Change::HelloAllOrNothing);
     let (mut at, mut login, mut name) = (2, None, None);
     while let Some(option) = c.args.get(at) {
         if c.args.is(at, "auth") && at + 2 < c.args.len() {
@@ -312,13 +312,13 @@ pub(crate) static RESET: NodeCommand = Command {
 /// Resets everything except NO-EVICT and the library's name and version (CLIENT SETINFO).
 fn reset(c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
     let index = c.connection;
-    if c.core.owes_messages(index) {
+    if c.core.subscribers.owes_messages(&mut c.core.connections, index) {
         return Ok(Action::NotYet);
     }
     c.core.set_monitor(index, false);
-    c.core.unsubscribe_all(index);
-    let users = c.core.users().clone();
-    c.core.caches.end_tracking(&c.core.node, &mut c.core.connections, index);
+    c.core.subscribers.unsubscribe_all(&c.core.view, &mut c.core.connections, index);
+    let users = c.core.view.users().clone();
+    c.core.caches.end_tracking(c.core.view.node(), &mut c.core.connections, index);
     let client = c.client();
     client.log_out(&users);
     client.session.db = 0;

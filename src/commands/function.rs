@@ -2,9 +2,9 @@
 
 use super::help;
 use super::script::{FLUSH_MODE, KEYS, NUMKEYS, READS, REST, RUNS, check_key_count};
-use crate::core::Core;
 use crate::core::command::{Action, Call, NodeCommand, ScriptCommand};
 use crate::core::scripts::{KEYS_AT, NO_FUNCTION, Program, ScriptCall, Scripts};
+use crate::core::shared::Node;
 use crate::core::shared::busy_error;
 use crate::exchange::functions::{Functions, Library};
 use kvshard::codec::rdb::{PayloadError, libraries_payload, read_payload};
@@ -35,7 +35,7 @@ const COMPLEXITY: &str = "Depends on the function that is executed.";
 
 pub(crate) static FCALL: ScriptCommand = Command {
     spec: Spec { name: "fcall", since: "7.0.0", summary: "Calls a function.", complexity: COMPLEXITY, args: CALLED, ..RUNS },
-    run: |c, s, a| wanted(c, s, a, false),
+    run: |n, _, s, a| wanted(n, s, a, false),
 };
 
 pub(crate) static FCALL_RO: ScriptCommand = Command {
@@ -46,11 +46,11 @@ pub(crate) static FCALL_RO: ScriptCommand = Command {
         args: CALLED,
         ..READS
     },
-    run: |c, s, a| wanted(c, s, a, true),
+    run: |n, _, s, a| wanted(n, s, a, true),
 };
 
-fn wanted(core: &mut Core, scripts: &mut Scripts, args: Args<'_>, is_read_only: bool) -> Result<ScriptCall, Error> {
-    let (library, at) = scripts.function(&core.node.functions, args.at(1)).ok_or(NO_FUNCTION)?;
+fn wanted(node: &Node, scripts: &mut Scripts, args: Args<'_>, is_read_only: bool) -> Result<ScriptCall, Error> {
+    let (library, at) = scripts.function(&node.functions, args.at(1)).ok_or(NO_FUNCTION)?;
     let keys = parse_i64(args.at(KEYS_AT - 1)).ok_or(Error::Text("ERR Bad number of keys provided"))?;
     Ok(ScriptCall { program: Program::Function { library, at }, keys: check_key_count(args, keys)?, is_read_only })
 }
@@ -75,14 +75,14 @@ pub(crate) static FUNCTION: NodeCommand = Command {
 
 /// Changes the libraries atomically on all cores.
 fn change(c: &mut Call<'_>, change: impl FnOnce(&mut Functions) -> Result<(), Error>) -> Result<(), Error> {
-    let mut functions = Functions::clone(&c.core.node.functions.get());
+    let mut functions = Functions::clone(&c.core.view.node().functions.get());
     change(&mut functions)?;
     replace(c, functions);
     Ok(())
 }
 
 fn replace(c: &mut Call<'_>, functions: Functions) {
-    c.core.node.functions.set(functions);
+    c.core.view.node().functions.set(functions);
     c.record(c.args);
     #[cfg(test)]
     if !c.client().session.is_loader {
@@ -93,10 +93,12 @@ fn replace(c: &mut Call<'_>, functions: Functions) {
 fn load_library(c: &mut Call<'_>, code: &[u8]) -> Result<Arc<Library>, Error> {
     let most_ms = if c.client().session.is_loader { u128::MAX } else { LOAD_MS_MAX };
     if !c.client().session.is_loader && kvheap::budget::is_tight(kvheap::Account::Scripts) {
-        crate::core::scripts::check_room(c.core.node.functions.get().libraries().map(|library| library.source().len()).sum())?;
+        crate::core::scripts::check_room(
+            c.core.view.node().functions.get().libraries().map(|library| library.source().len()).sum(),
+        )?;
     }
-    let seed = c.core.random.next();
-    c.scripts.load_library(&c.core.node.functions, code, seed, most_ms).map(Arc::new)
+    let seed = c.core.store.random.next();
+    c.scripts.load_library(&c.core.view.node().functions, code, seed, most_ms).map(Arc::new)
 }
 
 pub(crate) static FUNCTION_LOAD: NodeCommand = Command {
@@ -191,7 +193,7 @@ pub(crate) static FUNCTION_DUMP: NodeCommand = Command {
         ..SPEC
     },
     run: |c, r| {
-        let functions = c.core.node.functions.get();
+        let functions = c.core.view.node().functions.get();
         r.bulk(&libraries_payload(functions.libraries().map(|library| &*library.code)));
         Ok(Action::Done)
     },
@@ -284,7 +286,7 @@ fn list(c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
         }
         at += 1;
     }
-    let functions = c.core.node.functions.get();
+    let functions = c.core.view.node().functions.get();
     let shown = |library: &&Arc<Library>| pattern.is_none_or(|pattern| glob::matches(pattern, library.name.as_bytes(), true));
     let libraries: Vec<&Arc<Library>> = functions.libraries().filter(shown).collect();
     r.array(libraries.len());
@@ -324,7 +326,7 @@ pub(crate) static FUNCTION_STATS: NodeCommand = Command {
         ..SPEC
     },
     run: |c, r| {
-        let running = c.core.node.per_core.iter().find_map(|core| core.script());
+        let running = c.core.view.node().per_core.iter().find_map(|core| core.script());
         if running.as_ref().is_some_and(|facts| !facts.is_function) {
             return Err(busy_error(false));
         }
@@ -338,10 +340,10 @@ pub(crate) static FUNCTION_STATS: NodeCommand = Command {
                 r.bulk(b"command");
                 r.array(facts.command.args().len());
                 facts.command.args().iter().for_each(|word| r.bulk(word));
-                r.integer_entry("duration_ms", c.core.time.now() - facts.began_ms);
+                r.integer_entry("duration_ms", c.core.view.now() - facts.began_ms);
             }
         }
-        let functions = c.core.node.functions.get();
+        let functions = c.core.view.node().functions.get();
         r.bulk(b"engines");
         r.map(1);
         r.bulk(b"LUA");
@@ -362,7 +364,7 @@ pub(crate) static FUNCTION_KILL: NodeCommand = Command {
         ..SPEC
     },
     run: |c, r| {
-        c.core.node.kill_script(true)?;
+        c.core.view.node().kill_script(true)?;
         r.ok();
         Ok(Action::Done)
     },

@@ -103,7 +103,7 @@ fn parse(core: &Core, args: Args<'_>) -> Result<HotKeysOptions, Error> {
         } else if args.is(at, "sample") {
             wanted.sample = number(value, 1..=i32::MAX.into(), "ERR SAMPLE ratio must be positive")? as u32;
         } else if args.is(at, "slots") {
-            if core.slots().is_none() {
+            if core.view.slots().is_none() {
                 return Err(Error::Text("ERR SLOTS parameter cannot be used in non-cluster mode"));
             }
             if wanted.slots.is_some() {
@@ -139,18 +139,18 @@ fn slots(core: &Core, words: Args<'_>, count: usize) -> Result<Vec<u16>, Error> 
 
 /// Whether the node has the slot; without a cluster it has all.
 fn is_here(core: &Core, slot: SlotId) -> bool {
-    core.slots().is_none_or(|map| map.has_channels(slot))
+    core.view.slots().is_none_or(|map| map.has_channels(slot))
 }
 
 fn start(c: &mut Call<'_>, _r: &mut Reply<'_>) -> Result<Action, Error> {
     if c.core.profiler.hot_keys().is_some_and(|keys| keys.is_counting()) {
         return Err(Error::Text("ERR hotkey tracking session already in progress"));
     }
-    let (wanted, now) = (parse(c.core, c.args)?, c.core.time.now());
-    *c.core.node.hot_keys_cpu.lock().unwrap_or_else(PoisonError::into_inner) = CpuTime::of(libc::RUSAGE_SELF);
+    let (wanted, now) = (parse(c.core, c.args)?, c.core.view.now());
+    *c.core.view.node().hot_keys_cpu.lock().unwrap_or_else(PoisonError::into_inner) = CpuTime::of(libc::RUSAGE_SELF);
     let job = move |core: &mut Core| {
-        let random = core.random.clone();
-        core.profiler.set_hot_keys(&core.config, Some(HotKeys::begin(wanted.clone(), now, random)));
+        let random = core.store.random.clone();
+        core.profiler.set_hot_keys(core.view.config(), Some(HotKeys::begin(wanted.clone(), now, random)));
     };
     Ok(Action::Gather(Gather::all_ok(job)))
 }
@@ -171,9 +171,9 @@ fn stop(c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
         r.null();
         return Ok(Action::Done);
     }
-    let now = c.core.time.now();
+    let now = c.core.view.now();
     let job = move |core: &mut Core| {
-        core.profiler.end_hot_keys(&core.config, now);
+        core.profiler.end_hot_keys(core.view.config(), now);
     };
     Ok(Action::Gather(Gather::all_ok(job)))
 }
@@ -193,7 +193,7 @@ fn reset(c: &mut Call<'_>, _r: &mut Reply<'_>) -> Result<Action, Error> {
     if c.core.profiler.hot_keys().is_some_and(|keys| keys.is_counting()) {
         return Err(Error::Text("ERR hotkey tracking session in progress, stop tracking first"));
     }
-    Ok(Action::Gather(Gather::all_ok(|core| core.profiler.set_hot_keys(&core.config, None))))
+    Ok(Action::Gather(Gather::all_ok(|core| core.profiler.set_hot_keys(core.view.config(), None))))
 }
 
 static GET: NodeCommand = Command {
@@ -254,10 +254,10 @@ fn write(core: &Core, parts: &[HotKeys], r: &mut Reply<'_>) {
         figures.push((names[2], of(&all) as i64));
     }
     figures.push(("collection-start-time-unix-ms", *began_ms));
-    figures.push(("collection-duration-ms", ended_ms.unwrap_or(core.time.now()) - began_ms));
+    figures.push(("collection-duration-ms", ended_ms.unwrap_or(core.view.now()) - began_ms));
     if wanted.by_time {
         let (now, before) =
-            (CpuTime::of(libc::RUSAGE_SELF), *core.node.hot_keys_cpu.lock().unwrap_or_else(PoisonError::into_inner));
+            (CpuTime::of(libc::RUSAGE_SELF), *core.view.node().hot_keys_cpu.lock().unwrap_or_else(PoisonError::into_inner));
         figures.push(("total-cpu-time-user-ms", now.user.saturating_sub(before.user) as i64 / 1000));
         figures.push(("total-cpu-time-sys-ms", now.system.saturating_sub(before.system) as i64 / 1000));
     }

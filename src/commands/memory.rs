@@ -49,7 +49,7 @@ fn part(core: &mut Core) -> CoreFigures {
     CoreFigures {
         clients: core.connections.clients().map(|(_, connection)| connection.memory()).sum(),
         connections: core.connections.clients().count(),
-        databases: core.keyspace_facts().databases.iter().map(|db| (db.keys, db.table_bytes)).collect(),
+        databases: core.store.keyspace_facts().databases.iter().map(|db| (db.keys, db.table_bytes)).collect(),
     }
 }
 
@@ -73,8 +73,8 @@ impl Usage {
     fn new(core: &Core, parts: &[CoreFigures]) -> Usage {
         let accounts = memory::balances();
         let used = accounts.total();
-        let peak = core.node.peak_memory.note(used, core.time.now());
-        let mut databases = vec![(0, 0); core.config.database_count() as usize];
+        let peak = core.view.node().peak_memory.note(used, core.view.now());
+        let mut databases = vec![(0, 0); core.view.config().database_count() as usize];
         for (all, one) in parts.iter().flat_map(|part| databases_with(&part.databases)) {
             let (keys, bytes): &mut (u64, u64) = &mut databases[all];
             *keys += one.0 as u64;
@@ -87,7 +87,7 @@ impl Usage {
             startup: budget::startup(),
             resident: memory::resident().unwrap_or(0),
             clients: parts.iter().map(|part| part.clients as u64).sum(),
-            stream: core.node.replication.stream_bytes(),
+            stream: core.view.node().replication.stream_bytes(),
             connections: parts.iter().map(|part| part.connections as u64).sum(),
             databases,
         }

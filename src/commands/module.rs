@@ -92,7 +92,7 @@ pub(crate) static MODULE_LOADEX: NodeCommand = Command {
 };
 
 fn load(c: &mut Call<'_>, _r: &mut Reply<'_>) -> Result<Action, Error> {
-    check_protected(c, "MODULE", "enable-module-command", c.core.config.enable_module_command)?;
+    check_protected(c, "MODULE", "enable-module-command", c.core.view.config().enable_module_command)?;
     log::warning(&format!("Module {} is not loaded: kvcore loads no modules", String::from_utf8_lossy(c.args.at(2))));
     Err(Error::Text("ERR Error loading the extension. Please check the server logs."))
 }
@@ -107,7 +107,7 @@ pub(crate) static MODULE_UNLOAD: NodeCommand = Command {
         ..SPEC
     },
     run: |c, _| {
-        check_protected(c, "MODULE", "enable-module-command", c.core.config.enable_module_command)?;
+        check_protected(c, "MODULE", "enable-module-command", c.core.view.config().enable_module_command)?;
         Err(Error::Text(match modules::by_name(c.args.at(2)) {
             Some(_) => "ERR Error unloading module: the module exports one or more module-side data types, can't unload",
             None => "ERR Error unloading module: no such module with that name",

@@ -33,7 +33,7 @@ fn monitor(c: &mut Call<'_>, _r: &mut Reply<'_>) -> Result<Action, Error> {
     if c.client().special.has(Special::MONITOR) {
         return Ok(Action::Done);
     }
-    let seat = Seat::take(&c.core.node);
+    let seat = Seat::take(c.core.view.node());
     let finish = move |core: &mut Core, index: ConnectionId, _: Vec<()>, reply: &mut Reply<'_>| {
         seat.keep();
         core.set_monitor(index, true);

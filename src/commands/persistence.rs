@@ -45,8 +45,8 @@ pub(crate) fn refusal(busy: Busy) -> Error {
 /// Only the client that called SAVE waits; Redis makes all clients wait.
 fn save(c: &mut Call<'_>, _r: &mut Reply<'_>) -> Result<Action, Error> {
     let saving = Saving::Foreground(c.asker());
-    c.core.node.persistence.begin_save(saving, c.core.time.now() / 1000).map_err(refusal)?;
-    c.core.to_save.push(saving);
+    c.core.view.node().persistence.begin_save(saving, c.core.view.now() / 1000).map_err(refusal)?;
+    c.core.requests.save(saving);
     Ok(Action::Await)
 }
 
@@ -80,7 +80,7 @@ fn bgsave(c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
     if c.args.len() > 2 || (c.args.len() == 2 && !c.args.is(1, "schedule")) {
         return Err(Error::Syntax);
     }
-    let (persistence, now_s) = (&c.core.node.persistence, c.core.time.now() / 1000);
+    let (persistence, now_s) = (&c.core.view.node().persistence, c.core.view.now() / 1000);
     // As in Redis, a save ordered inside a transaction begins after it: the file has all of the transaction's changes.
     let begun = if c.in_exec { persistence.may_save() } else { persistence.begin_save(Saving::Background, now_s) };
     let is_scheduled = match begun {
@@ -94,7 +94,7 @@ fn bgsave(c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
         r.simple("Background saving scheduled");
     } else {
         log::notice(&format!("Background saving started by pid {}", std::process::id()));
-        c.core.to_save.push(Saving::Background);
+        c.core.requests.save(Saving::Background);
         r.simple("Background saving started");
     }
     Ok(Action::Done)
@@ -102,7 +102,7 @@ fn bgsave(c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
 
 /// Stops the running background save, also one for replicas; or else unschedules the next one.
 fn cancel_bgsave(c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
-    let persistence = &c.core.node.persistence;
+    let persistence = &c.core.view.node().persistence;
     // While the lock is held no other save can begin, which the flag would then stop.
     let mut rdb = persistence.rdb();
     if rdb.running.is_some_and(|running| matches!(running.saving, Saving::Background | Saving::Replicas { .. })) {
@@ -132,12 +132,12 @@ pub(crate) static BGREWRITEAOF: NodeCommand = Command {
 };
 
 fn bgrewriteaof(c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
-    let persistence = &c.core.node.persistence;
+    let persistence = &c.core.view.node().persistence;
     let saving = Saving::Rewrite { first_kept: 0 };
-    match persistence.begin_save(saving, c.core.time.now() / 1000) {
+    match persistence.begin_save(saving, c.core.view.now() / 1000) {
         Ok(()) => {
             log::notice(&format!("Background append only file rewriting started by pid {}", std::process::id()));
-            c.core.to_rewrite = true;
+            c.core.requests.rewrite();
             r.simple("Background append only file rewriting started");
         }
         Err(Busy::Saving(Saving::Rewrite { .. })) => {
@@ -167,6 +167,6 @@ pub(crate) static LASTSAVE: NodeCommand = Command {
 };
 
 fn lastsave(c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
-    r.integer(c.core.node.persistence.last_save.load(Ordering::Relaxed));
+    r.integer(c.core.view.node().persistence.last_save.load(Ordering::Relaxed));
     Ok(Action::Done)
 }

@@ -96,9 +96,9 @@ fn subscribe(c: &mut Call<'_>, r: &mut Reply<'_>, kind: Kind) -> Result<Action, 
     if c.in_exec && kind == Kind::ShardChannel {
         return Err(Error::Text("ERR SSUBSCRIBE isn't allowed for a DENY BLOCKING client"));
     }
-    c.core.node.per_core[c.core.id].expect_subscribers(c.core.time.now());
+    c.core.view.own_state().expect_subscribers(c.core.view.now());
     for name in c.args.from(1).iter() {
-        c.core.subscribe(kind, name, c.connection);
+        c.core.subscribers.subscribe(&c.core.view, &mut c.core.connections, kind, name, c.connection);
         confirm(c, r, kind.words().0, kind, Some(name));
     }
     send_confirmations(c, r);
@@ -150,7 +150,7 @@ pub(crate) static SUNSUBSCRIBE: NodeCommand = Command {
 };
 
 fn unsubscribe(c: &mut Call<'_>, r: &mut Reply<'_>, kind: Kind) -> Result<Action, Error> {
-    if !c.in_exec && c.core.owes_messages(c.connection) {
+    if !c.in_exec && c.core.subscribers.owes_messages(&mut c.core.connections, c.connection) {
         return Ok(Action::NotYet);
     }
     let names: Vec<Box<[u8]>> = if c.args.len() > 1 {
@@ -159,7 +159,7 @@ fn unsubscribe(c: &mut Call<'_>, r: &mut Reply<'_>, kind: Kind) -> Result<Action
         c.client().subscriptions.as_ref().map(|subscriptions| subscriptions.names(kind)).unwrap_or_default()
     };
     for name in &names {
-        c.core.unsubscribe(kind, name, c.connection);
+        c.core.subscribers.unsubscribe(&c.core.view, &mut c.core.connections, kind, name, c.connection);
         confirm(c, r, kind.words().1, kind, Some(name));
     }
     if names.is_empty() {
@@ -230,23 +230,23 @@ fn publish(c: &mut Call<'_>, r: &mut Reply<'_>, shard: bool) -> Result<Action, E
         return Ok(Action::NotYet);
     }
     let (channel, message) = (c.args.at(1), c.args.at(2));
-    if c.core.config.sentinel_fencing && channel == HELLO_CHANNEL {
+    if c.core.view.config().sentinel_fencing && channel == HELLO_CHANNEL {
         let own_address = c.connection().link.socket.local().into();
         c.core.tell_peers(ToPeers::Hello { message: message.into(), own_address });
     }
-    if c.core.slots().is_some() {
+    if c.core.view.slots().is_some() {
         // Replicas receive the message over the cluster bus, like the other nodes.
         c.core.tell_peers(ToPeers::Broadcast { is_shard: shard, channel: channel.into(), message: message.into() });
     } else {
         let db = c.core.connections[c.connection].client.db();
         let taken = c.shards.first_mut().map(|shard| &mut shard.effects);
-        c.core.feed_command(db, c.args, c.effects.as_deref_mut().or(taken));
+        c.core.journal.feed_command(&c.core.view, &mut c.core.store, db, c.args, c.effects.as_deref_mut().or(taken));
     }
-    let (mut cores, unread) = (c.core.subscribing_cores(), cores_to_read(c));
+    let (mut cores, unread) = (c.core.view.subscribing_cores(), cores_to_read(c));
     let until = c.until_shown();
-    // While its connection waits for a job, the publisher's own message is held back: see `Core::push_message`.
-    let holds_own = !c.in_exec && c.client().is_subscribed() && c.core.config.has(Change::ReplyBeforeOwnMessage);
-    if !holds_own && unread.is_empty() && cores.iter().all(|&core| core == c.core.id) {
+    // While its connection waits for a job, the publisher's own message is held back: see `Connections::push_message`.
+    let holds_own = !c.in_exec && c.client().is_subscribed() && c.core.view.config().has(Change::ReplyBeforeOwnMessage);
+    if !holds_own && unread.is_empty() && cores.iter().all(|&core| core == c.core.view.id()) {
         r.integer(c.core.publish(&until, shard, channel, message) as i64);
         return Ok(Action::Done);
     }
@@ -268,11 +268,11 @@ fn publish(c: &mut Call<'_>, r: &mut Reply<'_>, shard: bool) -> Result<Action, E
 /// The other cores that have to read their sockets before a message is published. Some clients do not wait for the reply to
 /// SUBSCRIBE before they publish on another connection. Once is enough for all commands that have arrived together.
 fn cores_to_read(c: &mut Call<'_>) -> Vec<kvshard::ShardId> {
-    let (own, now, link) = (c.core.id, c.core.time.now(), &mut c.core.connections[c.connection].link);
+    let (own, now, link) = (c.core.view.id(), c.core.view.now(), &mut c.core.connections[c.connection].link);
     if c.in_exec || !link.input.take_unordered() {
         return Vec::new();
     }
-    c.core.node.each_core().filter(|(id, core)| *id != own && core.expects_subscribers(now)).map(|(id, _)| id).collect()
+    c.core.view.node().each_core().filter(|(id, core)| *id != own && core.expects_subscribers(now)).map(|(id, _)| id).collect()
 }
 
 fn sum_of(_: &mut Core, _: ConnectionId, parts: Vec<usize>, r: &mut Reply<'_>) -> Result<(), Error> {
@@ -334,7 +334,7 @@ fn channels(c: &mut Call<'_>, shard: bool) -> Result<Action, Error> {
         return Err(help::wrong_form(c.args));
     }
     let pattern: Option<Box<[u8]>> = c.args.get(2).map(Box::from);
-    let job = move |core: &mut Core| core.pubsub.channels(shard, pattern.as_deref());
+    let job = move |core: &mut Core| core.subscribers.pubsub().channels(shard, pattern.as_deref());
     let finish = |_: &mut Core, _: ConnectionId, parts: Vec<Vec<Box<[u8]>>>, r: &mut Reply<'_>| {
         let channels = union(parts);
         r.array(channels.len());
@@ -383,8 +383,9 @@ pub(crate) static PUBSUB_SHARDNUMSUB: NodeCommand = Command {
 fn numsub(c: &mut Call<'_>, shard: bool) -> Result<Action, Error> {
     let channels: Vec<Box<[u8]>> = c.args.from(2).iter().map(Box::from).collect();
     let asked = channels.clone();
-    let job =
-        move |core: &mut Core| -> Vec<usize> { asked.iter().map(|channel| core.pubsub.subscribers(shard, channel)).collect() };
+    let job = move |core: &mut Core| -> Vec<usize> {
+        asked.iter().map(|channel| core.subscribers.pubsub().subscribers(shard, channel)).collect()
+    };
     let finish = move |_: &mut Core, _: ConnectionId, parts: Vec<Vec<usize>>, r: &mut Reply<'_>| {
         r.array(channels.len() * 2);
         for (at, channel) in channels.iter().enumerate() {
@@ -409,7 +410,7 @@ pub(crate) static PUBSUB_NUMPAT: NodeCommand = Command {
 };
 
 fn numpat(_c: &mut Call<'_>, _r: &mut Reply<'_>) -> Result<Action, Error> {
-    let job = |core: &mut Core| -> Vec<Box<[u8]>> { core.pubsub.patterns().map(Box::from).collect() };
+    let job = |core: &mut Core| -> Vec<Box<[u8]>> { core.subscribers.pubsub().patterns().map(Box::from).collect() };
     let finish = |_: &mut Core, _: ConnectionId, parts: Vec<Vec<Box<[u8]>>>, r: &mut Reply<'_>| {
         r.integer(union(parts).len() as i64);
         Ok(())

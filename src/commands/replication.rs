@@ -104,7 +104,7 @@ const IN_STREAM: Error = Error::Text("ERR Command not allowed in a replication s
 /// Why the node cannot accept a replica now; the connection then stays a normal client's. The executor for other nodes checks
 /// again, as the answer may have changed when it gets the request.
 fn refusal(core: &Core, about: &About, request: &SyncRequest) -> Option<Error> {
-    let replication = &core.node.replication;
+    let replication = &core.view.node().replication;
     let asks_failover = matches!(request, SyncRequest::Psync { failover: true, .. });
     if asks_failover {
         return (!replication.is_replica()).then_some(Error::Text("ERR PSYNC FAILOVER can't be sent to a master."));
@@ -189,7 +189,7 @@ fn replicaof(c: &mut Call<'_>, _r: &mut Reply<'_>) -> Result<Action, Error> {
     if c.client().special.has(Special::LOADER) {
         return Err(IN_STREAM);
     }
-    if c.core.slots().is_some() {
+    if c.core.view.slots().is_some() {
         return Err(Error::Text("ERR REPLICAOF not allowed in cluster mode."));
     }
     let args = c.args;
@@ -239,7 +239,7 @@ fn failover(c: &mut Call<'_>, _r: &mut Reply<'_>) -> Result<Action, Error> {
     if c.args.len() == 2 && c.args.is(1, "recover") {
         return Ok(Action::Gather(Gather::of_peers(Question::Recover { local_ip: c.connection().link.socket.local_ip() })));
     }
-    if c.core.slots().is_some() {
+    if c.core.view.slots().is_some() {
         return Err(Error::Text("ERR FAILOVER not allowed in cluster mode. Use CLUSTER FAILOVER command instead."));
     }
     let args: Vec<&[u8]> = c.args.iter().skip(1).collect();
@@ -270,17 +270,17 @@ pub(crate) static WAIT: NodeCommand = Command {
 };
 
 fn wait(c: &mut Call<'_>, _r: &mut Reply<'_>) -> Result<Action, Error> {
-    if c.core.node.replication.is_replica() {
+    if c.core.view.node().replication.is_replica() {
         return Err(Error::Text(
             "ERR WAIT cannot be used with replica instances. Please also note that since Redis 4.0 if a replica is configured to be \
              writable (which is not the default) writes to replicas are just local and are not propagated.",
         ));
     }
     let replicas = parse_i64(c.args.at(1)).ok_or(Error::NotInteger)?;
-    let timeout_ms = integer_timeout_ms(c.args.at(2), c.core.time.now(), c.core.config.redis_version)?;
+    let timeout_ms = integer_timeout_ms(c.args.at(2), c.core.view.now(), c.core.view.config().redis_version)?;
     if c.in_exec {
         // A transaction cannot wait: the reply is the number of replicas that are up to date now.
-        return Ok(Action::Gather(once_published(|core, reply| reply.integer(core.node.replication.caught_up() as i64))));
+        return Ok(Action::Gather(once_published(|core, reply| reply.integer(core.view.node().replication.caught_up() as i64))));
     }
     Ok(block(c, replicas.max(0) as u64, timeout_ms, None))
 }
@@ -327,21 +327,21 @@ fn waitaof(c: &mut Call<'_>, _r: &mut Reply<'_>) -> Result<Action, Error> {
     };
     let replicas = parse_i64(c.args.at(2)).and_then(|number| u64::try_from(number).ok());
     let replicas = replicas.ok_or(Error::Text("ERR value is out of range, must be positive"))?;
-    let timeout_ms = integer_timeout_ms(c.args.at(3), c.core.time.now(), c.core.config.redis_version)?;
-    if c.core.node.replication.is_replica() {
+    let timeout_ms = integer_timeout_ms(c.args.at(3), c.core.view.now(), c.core.view.config().redis_version)?;
+    if c.core.view.node().replication.is_replica() {
         return Err(Error::Text(
             "ERR WAITAOF cannot be used with replica instances. Please also note that writes to replicas are just local and are not \
              propagated.",
         ));
     }
-    let appends = c.core.config.appendonly;
+    let appends = c.core.view.config().appendonly;
     if needs_own && !appends {
         return Err(Error::Text(crate::core::client::NO_LOG_TO_WAIT_FOR));
     }
     if c.in_exec {
         return Ok(Action::Gather(how_far_on_disk()));
     }
-    let mark = appends.then(|| Mark::new(c.core.node.cores));
+    let mark = appends.then(|| Mark::new(c.core.view.node().cores));
     Ok(block(c, replicas, timeout_ms, Some(Disks { needs_own, mark })))
 }
 
@@ -349,13 +349,13 @@ fn waitaof(c: &mut Call<'_>, _r: &mut Reply<'_>) -> Result<Action, Error> {
 fn how_far_on_disk() -> Gather {
     let job = |core: &mut Core| {
         core.seal();
-        core.log.is_synced()
+        core.journal.log.is_synced()
     };
     Gather::all(job, |core, _, synced, reply| {
-        let is_own = core.config.appendonly && core.node.persistence.is_appended() && !synced.contains(&false);
+        let is_own = core.view.config().appendonly && core.view.node().persistence.is_appended() && !synced.contains(&false);
         reply.array(2);
         reply.integer(is_own.into());
-        reply.integer(core.node.replication.caught_up_on_disk() as i64);
+        reply.integer(core.view.node().replication.caught_up_on_disk() as i64);
         Ok(())
     })
     .asking_peers()
@@ -391,7 +391,7 @@ fn role(_c: &mut Call<'_>, _r: &mut Reply<'_>) -> Result<Action, Error> {
 
 /// A primary's offset, and each replica's address and offset; or a replica's primary, and the state of the link to it.
 fn write_role(core: &Core, r: &mut Reply<'_>) {
-    let replication = &core.node.replication;
+    let replication = &core.view.node().replication;
     let facts = replication.facts();
     if let Some(upstream) = &facts.upstream {
         r.array(5);

@@ -3,12 +3,13 @@
 //! These handlers only identify the script; `dispatch::script` runs it.
 
 use super::{function, help};
-use crate::core::Core;
 use crate::core::command::{Action, Call, NodeCommand, ScriptCommand};
 use crate::core::scripts::{KEYS_AT, NO_SCRIPT, Program, Script, ScriptCall, Scripts};
+use crate::core::shared::Node;
 use kvscript::digest_of_hex;
 use kvshard::command::{AclCategory, Arg, ArgFlags, ArgKind, Command, KeyAccess};
 use kvshard::number::parse_i64;
+use kvshard::random::Random;
 use kvshard::{Args, Error, Flags, Group, KeySpec, Route, Spec};
 use std::sync::Arc;
 
@@ -58,7 +59,7 @@ const BY_DIGEST: &[Arg] = &[Arg::new("sha1", ArgKind::String), NUMKEYS, KEYS, RE
 
 pub(crate) static EVAL: ScriptCommand = Command {
     spec: Spec { name: "eval", since: "2.6.0", summary: "Runs a Lua script.", ..RUNS },
-    run: |c, s, a| by_text(c, s, a, false),
+    run: |n, r, s, a| by_text(n, r, s, a, false),
 };
 
 pub(crate) static EVALSHA: ScriptCommand = Command {
@@ -70,12 +71,12 @@ pub(crate) static EVALSHA: ScriptCommand = Command {
         keys: &[WRITTEN],
         ..RUNS
     },
-    run: |c, s, a| by_digest(c, s, a, false),
+    run: |n, _, s, a| by_digest(n, s, a, false),
 };
 
 pub(crate) static EVAL_RO: ScriptCommand = Command {
     spec: Spec { name: "eval_ro", summary: "Runs a Lua script that may not write.", ..READS },
-    run: |c, s, a| by_text(c, s, a, true),
+    run: |n, r, s, a| by_text(n, r, s, a, true),
 };
 
 pub(crate) static EVALSHA_RO: ScriptCommand = Command {
@@ -86,7 +87,7 @@ pub(crate) static EVALSHA_RO: ScriptCommand = Command {
         keys: &[READ],
         ..READS
     },
-    run: |c, s, a| by_digest(c, s, a, true),
+    run: |n, _, s, a| by_digest(n, s, a, true),
 };
 
 /// How many of the arguments are keys.
@@ -102,19 +103,25 @@ pub(super) fn check_key_count(args: Args<'_>, keys: i64) -> Result<usize, Error>
 }
 
 /// Finds or adds the script with this text. `stays`: never evict it (SCRIPT LOAD).
-fn script_of(core: &mut Core, scripts: &mut Scripts, text: &[u8], stays: bool) -> Result<Arc<Script>, Error> {
-    scripts.of_text((&core.node.scripts, &core.node.registry), text, stays, core.random.next())
+fn script_of(node: &Node, random: &mut Random, scripts: &mut Scripts, text: &[u8], stays: bool) -> Result<Arc<Script>, Error> {
+    scripts.of_text((&node.scripts, &node.registry), text, stays, random.next())
 }
 
-fn by_text(core: &mut Core, scripts: &mut Scripts, args: Args<'_>, is_read_only: bool) -> Result<ScriptCall, Error> {
+fn by_text(
+    node: &Node,
+    random: &mut Random,
+    scripts: &mut Scripts,
+    args: Args<'_>,
+    is_read_only: bool,
+) -> Result<ScriptCall, Error> {
     let keys = count_keys(args)?;
-    Ok(ScriptCall { program: Program::Script(script_of(core, scripts, args.at(1), false)?), keys, is_read_only })
+    Ok(ScriptCall { program: Program::Script(script_of(node, random, scripts, args.at(1), false)?), keys, is_read_only })
 }
 
-fn by_digest(core: &mut Core, scripts: &mut Scripts, args: Args<'_>, is_read_only: bool) -> Result<ScriptCall, Error> {
+fn by_digest(node: &Node, scripts: &mut Scripts, args: Args<'_>, is_read_only: bool) -> Result<ScriptCall, Error> {
     let digest = digest_of_hex(args.at(1)).ok_or(NO_SCRIPT)?;
     let keys = count_keys(args)?;
-    let script = scripts.find(&core.node.scripts, &digest).ok_or(NO_SCRIPT)?;
+    let script = scripts.find(&node.scripts, &digest).ok_or(NO_SCRIPT)?;
     Ok(ScriptCall { program: Program::Script(script), keys, is_read_only })
 }
 
@@ -146,14 +153,14 @@ pub(crate) static SCRIPT_LOAD: NodeCommand = Command {
         ..SPEC
     },
     run: |c, r| {
-        let script = script_of(c.core, c.scripts, c.args.at(2), true)?;
+        let script = script_of(c.core.view.node(), &mut c.core.store.random, c.scripts, c.args.at(2), true)?;
         r.bulk(script.name.as_bytes());
         Ok(Action::Done)
     },
 };
 
 fn named(c: &Call<'_>, digest: &[u8]) -> Option<Arc<Script>> {
-    c.core.node.scripts.find(&digest_of_hex(digest)?)
+    c.core.view.node().scripts.find(&digest_of_hex(digest)?)
 }
 
 pub(crate) static SCRIPT_EXISTS: NodeCommand = Command {
@@ -207,7 +214,7 @@ pub(crate) static SCRIPT_FLUSH: NodeCommand = Command {
         if c.args.len() > 3 || (c.args.len() == 3 && !is_known) {
             return Err(Error::Text("ERR SCRIPT FLUSH only support SYNC|ASYNC option"));
         }
-        c.core.node.scripts.flush();
+        c.core.view.node().scripts.flush();
         r.ok();
         Ok(Action::Done)
     },
@@ -223,7 +230,7 @@ pub(crate) static SCRIPT_KILL: NodeCommand = Command {
         ..SPEC
     },
     run: |c, r| {
-        c.core.node.kill_script(false)?;
+        c.core.view.node().kill_script(false)?;
         r.ok();
         Ok(Action::Done)
     },

@@ -47,7 +47,7 @@ const ONLY_HERE: Flags = Flags::SENTINEL.with(Flags::ONLY_SENTINEL);
 /// Has the Sentinel handle the command.
 fn ask(c: &mut Call<'_>, request: SentinelHandler) -> Result<Action, Error> {
     let (args, resp3, asker) = (c.args.to_buf(), c.client().session.resp3, c.asker());
-    c.core.node.replication.tell(ToPeers::AskSentinel { request, args, resp3, asker });
+    c.core.view.node().replication.tell(ToPeers::AskSentinel { request, args, resp3, asker });
     Ok(Action::Await)
 }
 

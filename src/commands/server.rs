@@ -27,7 +27,7 @@ pub(crate) static TIME: NodeCommand = Command {
 };
 
 fn time(c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
-    let micros = match c.core.config.has(kvshard::Change::TimeStandsInBlocks) {
+    let micros = match c.core.view.config().has(kvshard::Change::TimeStandsInBlocks) {
         true => *c.told_micros.get_or_insert_with(clock::wall_micros),
         false => clock::wall_micros(),
     };
@@ -70,10 +70,10 @@ fn lolwut(c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
         let columns = number(first)?.unwrap_or(DRAWING_COLUMNS);
         let rows = number(first + 1)?.unwrap_or(DRAWING_ROWS);
         number(first + 2)?;
-        let cores = c.core.node.cores;
+        let cores = c.core.view.node().cores;
         drawing = hills(cores, columns.clamp(1, DRAWING_COLUMNS_MAX) as usize, rows.clamp(1, DRAWING_ROWS_MAX) as usize);
     }
-    drawing.push_str(&format!("Redis ver. {}\n", c.core.config.redis_version));
+    drawing.push_str(&format!("Redis ver. {}\n", c.core.view.config().redis_version));
     r.verbatim("txt", drawing.as_bytes());
     Ok(Action::Done)
 }
@@ -167,22 +167,22 @@ impl ShutdownRequest {
 /// The client gets no reply if the node ends: its connection closes. It gets an error if the shutdown is aborted or the last save
 /// fails.
 fn shutdown(c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
-    let shutdown = &c.core.node.shutdown;
+    let shutdown = &c.core.view.node().shutdown;
     match ShutdownRequest::parse(c.args.from(1))? {
         ShutdownRequest::Abort if shutdown.abort() => {
             log::notice("Shutdown manually aborted.");
-            if c.core.node.persistence.phase().is_last_save() {
-                c.core.node.persistence.give_up.store(true, Ordering::Relaxed);
+            if c.core.view.node().persistence.phase().is_last_save() {
+                c.core.view.node().persistence.give_up.store(true, Ordering::Relaxed);
             }
             // If the coordinator is gone, the node has ended already.
-            let _gone = c.core.node.to_coordinator.send(Order::CallOffShutdown);
+            let _gone = c.core.view.node().to_coordinator.send(Order::CallOffShutdown);
             r.ok();
             Ok(Action::Done)
         }
         // Too late: this connection closes with all others.
         ShutdownRequest::Abort if shutdown.is_requested() => Ok(Action::Await),
         ShutdownRequest::Abort => Err(Error::Text("ERR No shutdown in progress.")),
-        ShutdownRequest::Begin(options) if options.failover && c.core.slots().is_none() => {
+        ShutdownRequest::Begin(options) if options.failover && c.core.view.slots().is_none() => {
             Err(Error::Text("ERR SHUTDOWN FAILOVER is only supported in cluster mode."))
         }
         ShutdownRequest::Begin(options) => {

@@ -104,7 +104,7 @@ impl Selection {
 
 fn slot_stats(c: &mut Call<'_>, _r: &mut Reply<'_>) -> Result<Action, Error> {
     of_cluster(c)?;
-    let shown = if c.core.config.cluster_slot_stats_enabled.are_on() { METRICS.len() } else { 1 };
+    let shown = if c.core.view.config().cluster_slot_stats_enabled.are_on() { METRICS.len() } else { 1 };
     let wanted = Selection::parse(c.args, shown)?;
     let range = slots::all().skip(wanted.first.into()).take(usize::from(wanted.last - wanted.first) + 1);
     let range: Vec<SlotId> = range.collect();
@@ -112,8 +112,8 @@ fn slot_stats(c: &mut Call<'_>, _r: &mut Reply<'_>) -> Result<Action, Error> {
     // For each slot in the range: its key count and resource usage.
     let count = move |core: &mut Core| {
         let mut parts: Vec<(usize, SlotUse)> = range.iter().map(|slot| (0, core.profiler.slot_uses.of(*slot))).collect();
-        let own = core.own_slots(range.iter().copied());
-        let keys = core.shard.as_ref().map_or_else(Vec::new, |shard| shard.count_in_slots(&own));
+        let own = core.view.own_slots(range.iter().copied());
+        let keys = core.store.shard().map_or_else(Vec::new, |shard| shard.count_in_slots(&own));
         own.into_iter().zip(keys).for_each(|(slot, keys)| parts[usize::from(slot.0 - first)].0 = keys);
         parts
     };
@@ -126,7 +126,7 @@ fn slot_stats(c: &mut Call<'_>, _r: &mut Reply<'_>) -> Result<Action, Error> {
             }
         }
         let figures = sums.into_iter().map(|(keys, used)| [keys as u64, used.nanos / 1000, used.bytes_in, used.bytes_out]);
-        let is_here = |slot: u16| core.slots().is_some_and(|map| map.has_channels(SlotId(slot)));
+        let is_here = |slot: u16| core.view.slots().is_some_and(|map| map.has_channels(SlotId(slot)));
         let mut slots: Vec<(u16, Figures)> = (first..).zip(figures).filter(|(slot, _)| is_here(*slot)).collect();
         if let Some(metric) = wanted.order_by {
             slots.sort_by(|(_, one), (_, other)| match wanted.is_ascending {

@@ -68,7 +68,7 @@ pub(super) fn count(word: &[u8]) -> Result<i64, Error> {
 
 /// How many entries a log may have, over all cores.
 fn max_len(core: &Core, reason: Reason) -> usize {
-    let config = &core.config;
+    let config = core.view.config();
     (match reason {
         Reason::Slow => config.slowlog_max_len,
         Reason::LargeRequest => config.commandlog_large_request_max_len,

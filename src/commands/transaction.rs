@@ -128,7 +128,7 @@ fn watch(c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
             watched.push((db, key.clone()));
         }
     }
-    let hasher = &c.core.hasher;
+    let hasher = c.core.view.hasher();
     let mut cores: Vec<ShardId> = keys.iter().map(|key| hasher.shard_of(SlotId::of_key(key))).collect();
     cores.sort_unstable();
     cores.dedup();
@@ -137,8 +137,8 @@ fn watch(c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
     // An acknowledged MSET may still be in flight to these cores; its changes must be applied before the WATCH.
     let needs = Needs::Keys(needed.clone());
     let job = move |core: &mut crate::core::Core| {
-        let (own, now) = (core.id, core.time.now());
-        let shard = core.shard.as_mut().ok_or_else(|| core.node.busy_error_of(own))?;
+        let (own, now) = (core.view.id(), core.view.now());
+        let shard = core.store.shard_mut().ok_or_else(|| core.view.node().busy_error_of(own))?;
         for key in &needed.1 {
             if shard.hasher.shard_of(SlotId::of_key(key)) == own {
                 #[cfg(test)]

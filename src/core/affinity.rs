@@ -5,9 +5,11 @@
 //!
 //! While the shards are merged, a connection whose requests cannot travel in batches is *bound* to the first core for a while.
 
-use super::Core;
 use super::connection::Stall;
+use super::connections::Connections;
+use super::counters::Counters;
 use super::shared::PerCore;
+use super::view::CoreView;
 use crate::exchange::ConnectionId;
 use kvshard::ShardId;
 use std::sync::atomic::Ordering;
@@ -40,50 +42,47 @@ impl Affinity {
     }
 }
 
-impl Core {
+impl Connections {
     /// Notes that a connection's request has cost more than a place in a batch.
     #[inline]
-    pub(crate) fn note_entangled(&mut self, index: ConnectionId) {
-        self.counters.entangled += u64::from(self.hasher.shards() > 1);
-        self.bind(index);
+    pub(crate) fn note_entangled(&mut self, view: &CoreView, counters: &mut Counters, index: ConnectionId) {
+        counters.entangled += u64::from(view.hasher().shards() > 1);
+        self.bind(view, index);
     }
 
     /// Notes that a connection would not have had to wait on a core with all keys.
     #[inline]
-    pub(crate) fn bind(&mut self, index: ConnectionId) {
-        if self.hasher.is_merged() {
-            self.connections[index].link.placement.bind(self.time.now() + BOUND_MS);
+    pub(crate) fn bind(&mut self, view: &CoreView, index: ConnectionId) {
+        if view.hasher().is_merged() {
+            self[index].link.placement.bind(view.now() + BOUND_MS);
         }
     }
 
     #[inline]
-    pub(crate) fn is_bound(&self, index: ConnectionId) -> bool {
-        self.hasher.is_merged() && self.connections[index].link.placement.is_bound(self.time.now())
+    pub(crate) fn is_bound(&self, view: &CoreView, index: ConnectionId) -> bool {
+        view.hasher().is_merged() && self[index].link.placement.is_bound(view.now())
     }
 
     /// Sends a bound connection to the first core, if it can move.
     #[inline]
-    pub(crate) fn move_if_bound(&mut self, index: ConnectionId) {
-        if self.id != ShardId::FIRST
-            && self.is_bound(index)
-            && self.connections[index].stall == Stall::None
-            && self.connections[index].may_move()
+    pub(crate) fn move_if_bound(&mut self, view: &CoreView, index: ConnectionId) {
+        if view.id() != ShardId::FIRST && self.is_bound(view, index) && self[index].stall == Stall::None && self[index].may_move()
         {
-            self.connections.begin_move(index, ShardId::FIRST);
+            self.begin_move(index, ShardId::FIRST);
         }
     }
 
     /// Sends a connection to a core that has fewer of its kind. True: it is to run its command there.
-    pub(crate) fn moves_before(&mut self, affinity: Affinity, index: ConnectionId) -> bool {
-        let cores = &self.node.per_core;
-        let connection = &mut self.connections[index];
+    pub(crate) fn moves_before(&mut self, view: &CoreView, affinity: Affinity, index: ConnectionId) -> bool {
+        let cores = &view.node().per_core;
+        let connection = &mut self[index];
         let of = |core: ShardId| affinity.count(&cores[core]);
         let may_move =
-            of(self.id) >= affinity.imbalance_max() && connection.may_move() && !connection.link.placement.has_chosen_core();
+            of(view.id()) >= affinity.imbalance_max() && connection.may_move() && !connection.link.placement.has_chosen_core();
         let fewest = may_move.then(|| ShardId::all(cores.len()).min_by_key(|core| of(*core))).flatten();
-        let Some(to) = fewest.filter(|to| of(*to) + affinity.imbalance_max() <= of(self.id)) else { return false };
+        let Some(to) = fewest.filter(|to| of(*to) + affinity.imbalance_max() <= of(view.id())) else { return false };
         connection.link.placement.note_choice();
-        self.connections.begin_move(index, to);
+        self.begin_move(index, to);
         true
     }
 }

@@ -37,7 +37,7 @@ pub(crate) struct Client {
     pub in_transaction: bool,
     pub subscriptions: Option<Box<Subscriptions>>,
     /// The client's next command ends subscriptions, and waits until the core has shown this many held messages in all; see
-    /// [`Core::owes_messages`](super::Core::owes_messages).
+    /// [`Subscribers::owes_messages`](super::Subscribers::owes_messages).
     pub(super) owed_messages: Option<u64>,
     /// Published messages that wait for the reply of the client's running command. `None`: there are none.
     #[expect(clippy::box_collection, reason = "few clients ever have any")]

@@ -4,11 +4,12 @@
 //! time. A client is closed where waiting cannot bound its memory. One request or reply of the node may exceed the budget while it
 //! moves, so that every value that fits `maxmemory` can be written and read.
 
-use super::Core;
 use super::client::Special;
 use super::connection::{Connection, STALLED_INPUT_MAX, Stall};
 use super::connections::Connections;
+use super::counters::Counters;
 use super::stalled::WaitsFor;
+use super::view::CoreView;
 use crate::exchange::ConnectionId;
 use crate::observe::log;
 use kvheap::Account;
@@ -47,12 +48,12 @@ pub(crate) fn pace(connections: &mut Connections, index: ConnectionId) {
 }
 
 /// Whether a long argument has to wait for its buffer.
-pub(crate) fn lacks_input_buffer(core: &Core, connection: &Connection) -> bool {
+pub(crate) fn lacks_input_buffer(view: &CoreView, connection: &Connection) -> bool {
     // Clients that have queued long arguments would wait for each other.
     let has_queue = connection.client.transaction.as_ref().is_some_and(|transaction| transaction.queue_bytes >= LARGE_BYTES);
     budget::is_limited() && is_limited(connection) && !has_queue && {
         let balances = Balances::read();
-        balances.of(Account::Shared) > balances.budget(Account::Clients) / 2 + largest(core, connection)
+        balances.of(Account::Shared) > balances.budget(Account::Clients) / 2 + largest(view, connection)
     }
 }
 
@@ -63,17 +64,17 @@ pub(crate) fn holds_too_much(connection: &Connection, bytes: usize) -> bool {
 
 /// Closes a client whose output has grown beyond the budget. True if it has.
 #[inline]
-pub(crate) fn limit_output(core: &mut Core, index: ConnectionId) -> bool {
+pub(crate) fn limit_output(view: &CoreView, connections: &mut Connections, counters: &mut Counters, index: ConnectionId) -> bool {
     if !budget::is_limited() {
         return false;
     }
-    let link = &mut core.connections[index].link;
+    let link = &mut connections[index].link;
     let piled_up = link.output.piled_up();
     // One long string is shared with its key: closing its reader would free nothing.
     let own = piled_up.max(link.output.copied_bytes() as u64);
-    let is_over = own >= LARGE_BYTES as u64 && has_too_much_output(core, &core.connections[index], piled_up);
+    let is_over = own >= LARGE_BYTES as u64 && has_too_much_output(view, &connections[index], piled_up);
     if is_over {
-        evict(core, index);
+        evict(view, connections, counters, index);
     }
     is_over
 }
@@ -81,19 +82,25 @@ pub(crate) fn limit_output(core: &mut Core, index: ConnectionId) -> bool {
 /// [`limit_output`] after a reply whose command has waited or has run on another core, and that has come in a buffer of `bytes`. Any
 /// number of these may come before the next flush, so a closed client's output is freed at once.
 #[cold]
-pub(crate) fn limit_late_output(core: &mut Core, index: ConnectionId, bytes: usize) {
+pub(crate) fn limit_late_output(
+    view: &CoreView,
+    connections: &mut Connections,
+    counters: &mut Counters,
+    index: ConnectionId,
+    bytes: usize,
+) {
     if budget::is_limited() {
         // That buffer is still there, beside the copy.
-        core.own_state().largest_buffers.fetch_max(2 * bytes as u64, Relaxed);
-        limit_output(core, index);
+        view.own_state().largest_buffers.fetch_max(2 * bytes as u64, Relaxed);
+        limit_output(view, connections, counters, index);
     }
-    if is_closed(&core.connections[index]) {
-        drop(core.connections[index].link.output.take_buffer());
+    if is_closed(&connections[index]) {
+        drop(connections[index].link.output.take_buffer());
     }
 }
 
 #[cold]
-fn has_too_much_output(core: &Core, connection: &Connection, piled_up: u64) -> bool {
+fn has_too_much_output(view: &CoreView, connection: &Connection, piled_up: u64) -> bool {
     // Not the long strings, which replies mostly share with keys. An account that has borrowed the headroom is the one to give way.
     let buffers = Account::Clients.bytes();
     if !is_limited(connection) || buffers.max(piled_up) <= budget::headroom() {
@@ -102,29 +109,26 @@ fn has_too_much_output(core: &Core, connection: &Connection, piled_up: u64) -> b
     let balances = Balances::read();
     let budget = balances.budget(Account::Clients).max(budget::headroom());
     // A buffer grows by doubling.
-    piled_up.min(balances.of(Account::Clients)).max(buffers) > budget + 2 * largest(core, connection)
+    piled_up.min(balances.of(Account::Clients)).max(buffers) > budget + 2 * largest(view, connection)
 }
 
 /// Closes this core's stuck clients, the largest first, while they keep others waiting. Call this several times a second.
-pub(crate) fn evict_stuck(core: &mut Core) {
+pub(crate) fn evict_stuck(view: &CoreView, connections: &mut Connections, counters: &mut Counters) {
     if !budget::is_tight(Account::Clients) {
-        return core.own_state().largest_buffers.store(0, Relaxed);
+        return view.own_state().largest_buffers.store(0, Relaxed);
     }
-    let large = core
-        .connections
-        .clients()
-        .map(|(index, connection)| (memory(connection), index))
-        .filter(|(bytes, _)| *bytes >= LARGE_BYTES);
+    let large =
+        connections.clients().map(|(index, connection)| (memory(connection), index)).filter(|(bytes, _)| *bytes >= LARGE_BYTES);
     let mut large: Vec<_> = large.collect();
     large.sort_unstable();
-    let largest = large.iter().map(|(_, index)| indivisible(&core.connections[*index])).max();
-    core.own_state().largest_buffers.store(largest.unwrap_or(0) as u64, Relaxed);
+    let largest = large.iter().map(|(_, index)| indivisible(&connections[*index])).max();
+    view.own_state().largest_buffers.store(largest.unwrap_or(0) as u64, Relaxed);
     let balances = Balances::read();
     let needed = balances.of(Account::Clients).max(2 * balances.of(Account::Shared));
     let mut excess = needed.saturating_sub(balances.budget(Account::Clients));
     for (bytes, index) in large.into_iter().rev() {
-        if excess > 0 && is_stuck(&core.connections[index], core.time.now()) {
-            evict(core, index);
+        if excess > 0 && is_stuck(&connections[index], view.now()) {
+            evict(view, connections, counters, index);
             excess = excess.saturating_sub(bytes as u64);
         }
     }
@@ -138,10 +142,10 @@ fn is_stuck(connection: &Connection, now: i64) -> bool {
     is_to_blame && is_limited(connection) && now - link.last_interaction_ms() > STUCK_MS
 }
 
-pub(crate) fn evict(core: &mut Core, index: ConnectionId) {
-    log::notice(&format!("Evicting client: {}", log::user_data(&core.describe_client(index))));
-    core.counters.evicted_clients += 1;
-    core.connections.close(index, false);
+pub(crate) fn evict(view: &CoreView, connections: &mut Connections, counters: &mut Counters, index: ConnectionId) {
+    log::notice(&format!("Evicting client: {}", log::user_data(&connections.describe_client(view, index))));
+    counters.evicted_clients += 1;
+    connections.close(index, false);
 }
 
 fn is_closed(connection: &Connection) -> bool {
@@ -162,7 +166,7 @@ fn indivisible(Connection { link, client, .. }: &Connection) -> usize {
 }
 
 /// The node's largest request or reply, which may be this client's, bytes.
-fn largest(core: &Core, connection: &Connection) -> u64 {
-    core.own_state().largest_buffers.fetch_max(indivisible(connection) as u64, Relaxed);
-    core.node.per_core.iter().map(|core| core.largest_buffers.load(Relaxed)).max().unwrap_or(0)
+fn largest(view: &CoreView, connection: &Connection) -> u64 {
+    view.own_state().largest_buffers.fetch_max(indivisible(connection) as u64, Relaxed);
+    view.node().per_core.iter().map(|core| core.largest_buffers.load(Relaxed)).max().unwrap_or(0)
 }

@@ -8,6 +8,7 @@ use super::client::Client;
 use super::connection::Connection;
 use super::registry::Registered;
 use super::scripts::{ScriptCall, Scripts};
+use super::shared::Node;
 use crate::exchange::Asker;
 use crate::exchange::ConnectionId;
 use crate::exchange::durability::{Mark, Until};
@@ -15,6 +16,7 @@ use crate::exchange::peers::{MovedKeys, Question, Transfer};
 use kvreplication::primary::request::SyncRequest;
 use kvshard::command::Command;
 use kvshard::keyspace::ClientId;
+use kvshard::random::Random;
 use kvshard::{Args, Effects, Error, Reply, Shard, ShardId};
 use std::any::Any;
 use std::sync::Arc;
@@ -24,7 +26,7 @@ pub(crate) type NodeHandler = fn(&mut Call<'_>, &mut Reply<'_>) -> Result<Action
 pub(crate) type NodeCommand = Command<NodeHandler>;
 
 /// A command that runs a script; its handler selects the script.
-pub(crate) type ScriptCommand = Command<fn(&mut Core, &mut Scripts, Args<'_>) -> Result<ScriptCall, Error>>;
+pub(crate) type ScriptCommand = Command<fn(&Node, &mut Random, &mut Scripts, Args<'_>) -> Result<ScriptCall, Error>>;
 
 /// One call of a node command.
 pub(crate) struct Call<'a> {
@@ -50,20 +52,20 @@ impl Call<'_> {
     /// Where to send a reply that another core or thread writes later.
     pub(crate) fn asker(&self) -> Asker {
         let generation = self.core.connections[self.connection].generation;
-        Asker { core: self.core.id, index: self.connection, generation }
+        Asker { core: self.core.view.id(), index: self.connection, generation }
     }
 
     /// All shards, in order, for a command with the flag `SHOWS_KEYSPACE` in a transaction or script. Panics for any other.
     pub(crate) fn held_shards(&mut self) -> &mut [Box<Shard>] {
-        let shards = if self.shards.is_empty() { self.core.shard.as_mut_slice() } else { &mut *self.shards };
-        assert_eq!(shards.len(), usize::from(self.core.hasher.shards()), "the command holds all shards");
+        let shards = if self.shards.is_empty() { self.core.store.as_mut_slice() } else { &mut *self.shards };
+        assert_eq!(shards.len(), usize::from(self.core.view.hasher().shards()), "the command holds all shards");
         shards
     }
 
     /// Logs and replicates a change of the data set that has no key. The command holds all shards.
     pub(crate) fn record(&mut self, effect: Args<'_>) {
         let db = self.client().db();
-        self.core.count_dirty(1);
+        self.core.view.count_dirty(1);
         let effects = &mut self.held_shards()[0].effects;
         if effects.enabled {
             effects.push(db, None, effect.iter());
@@ -304,9 +306,9 @@ impl Gather {
         let job = self.job;
         let finish = self.finish;
         let job = Arc::new(move |core: &mut Core| -> JobResult {
-            match core.whole_shard() {
+            match core.store.whole_shard() {
                 Some(_) => job(core),
-                None => Box::new(core.shard_away_error()),
+                None => Box::new(core.view.shard_away_error()),
             }
         });
         let finish: Finish = Box::new(move |core, connection, parts, reply| {

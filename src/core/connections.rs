@@ -1,14 +1,16 @@
 //! The connections of one core, by their ids, and what they wait for: the reactor, or the end of a stall.
 
-use super::client::Special;
+use super::client::{Blocked, Special};
 use super::connection::{Connection, Stall};
+use super::counters::Counters;
 use super::io_queue::{Io, IoQueue};
 use super::stalled::{Stalled, WaitsFor};
+use super::view::CoreView;
 use crate::exchange::ConnectionId;
 use hashbrown::HashMap;
 use kvheap::Account;
-use kvshard::ShardId;
 use kvshard::keyspace::ClientId;
+use kvshard::{Reply, ShardId};
 use slab::Slab;
 use std::ops::{Index, IndexMut};
 
@@ -21,6 +23,10 @@ pub(crate) struct Connections {
     /// Connections whose next command waits.
     pub stalled: Stalled,
     pub io: IoQueue,
+    /// Short replies are written here before they go to their connection.
+    reply_buffer: Vec<u8>,
+    /// Blocked clients, already claimed, to be released (CLIENT UNBLOCK): with an error or as if timed out.
+    claimed: Vec<(ClientId, Option<&'static str>)>,
 }
 
 impl Connections {
@@ -134,6 +140,45 @@ impl Connections {
     pub(crate) fn resume(&mut self, index: ConnectionId) {
         self[index].stall = Stall::None;
         self.stalled.resume(index);
+    }
+
+    /// Claims the blocked clients that are meant, so that they are released with `error`.
+    pub(super) fn claim_blocked(&mut self, is_meant: impl Fn(&Blocked) -> bool, error: &'static str) {
+        let clients = self.slab.iter().map(|(_, connection)| &connection.client);
+        let claimed =
+            clients.filter(|client| client.blocked.as_ref().is_some_and(|blocked| is_meant(blocked) && blocked.claim()));
+        self.claimed.extend(claimed.map(|client| (client.id(), Some(error))));
+    }
+
+    /// Has a blocked client released that the caller has claimed.
+    pub(crate) fn add_claimed(&mut self, client: ClientId, error: Option<&'static str>) {
+        self.claimed.push((client, error));
+    }
+
+    #[inline]
+    pub(crate) fn has_claimed(&self) -> bool {
+        !self.claimed.is_empty()
+    }
+
+    pub(crate) fn take_claimed(&mut self) -> Vec<(ClientId, Option<&'static str>)> {
+        std::mem::take(&mut self.claimed)
+    }
+
+    /// Writes an immediate reply, queued behind any replies that are still outstanding.
+    pub(crate) fn reply_with(
+        &mut self,
+        view: &CoreView,
+        counters: &mut Counters,
+        index: ConnectionId,
+        write: impl FnOnce(&mut Reply<'_>),
+    ) {
+        let resp3 = self[index].client.session.resp3;
+        let mut bytes = std::mem::take(&mut self.reply_buffer);
+        bytes.clear();
+        write(&mut Reply::new(&mut bytes, resp3));
+        counters.replied(&bytes);
+        self.append_reply(view, index, &bytes);
+        self.reply_buffer = bytes;
     }
 }
 

@@ -346,6 +346,7 @@ impl Log {
     fn update_durable(&mut self) {
         let written = self.first_unwritten().map_or(self.last, |chunk| chunk.number - 1);
         self.durable = self.dependencies.advance(written.max(self.waived));
+        assert!(self.durable <= self.last, "only what was appended becomes durable");
         self.is_dependent &= self.durable < self.last;
     }
 

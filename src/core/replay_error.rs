@@ -1,8 +1,8 @@
 //! A command of the primary or of an append-only file has failed: [`tell_error`] logs that, and [`skip_or_exit`] draws the consequence.
 
-use super::Core;
 use super::counters::Counters;
 use super::shared::Node;
+use super::view::CoreView;
 use crate::observe::log;
 use kvconfig::Config;
 use kvconfig::values::PropagationErrorBehavior;
@@ -13,9 +13,9 @@ const LOGGED_ERROR_MAX: usize = 4096;
 
 /// Both steps, for a caller that has the whole core and the reply at the same time.
 #[cold]
-pub(crate) fn handle(core: &mut Core, client: ClientId, name: &str, reply: &[u8]) {
-    tell_error(&mut core.counters, client, name, reply);
-    skip_or_exit(&core.node, &core.config, client);
+pub(crate) fn handle(view: &CoreView, counters: &mut Counters, client: ClientId, name: &str, reply: &[u8]) {
+    tell_error(counters, client, name, reply);
+    skip_or_exit(view.node(), view.config(), client);
 }
 
 /// Logs and counts an error reply to a command from an append-only file or the primary, as Redis does; no client receives it.

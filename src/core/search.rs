@@ -3,8 +3,9 @@
 //! The catalog is part of the data set. Every shard holds it, and it changes only while one core holds all shards or while the node
 //! loads. The first shard publishes it for the handlers, which touch no shard.
 
-use super::Core;
 use super::shared::Node;
+use super::store::Store;
+use super::view::CoreView;
 use crate::exchange::newest::Newest;
 use kvheap::Account;
 use kvheap::budget::{self, Balances};
@@ -142,19 +143,19 @@ fn follow_settings(shard: &mut Shard) {
 }
 
 #[inline]
-fn of_core(core: &Core) -> Option<&ShardSearch> {
-    core.shard.as_ref()?.follower()
+fn of_core(store: &Store) -> Option<&ShardSearch> {
+    store.shard()?.follower()
 }
 
 /// Whether a backfill may be under way, or waits for memory.
 #[inline]
-pub(crate) fn may_need_memory(core: &Core) -> bool {
-    of_core(core).is_some_and(|search| search.has_upkeep() || search.indexes.iter().any(|indexes| indexes.is_out_of_memory))
+pub(crate) fn may_need_memory(store: &Store) -> bool {
+    of_core(store).is_some_and(|search| search.has_upkeep() || search.indexes.iter().any(|indexes| indexes.is_out_of_memory))
 }
 
 /// Stops or resumes backfills.
-pub(crate) fn set_out_of_memory(core: &mut Core, is_out_of_memory: bool) {
-    if let Some(shard) = &mut core.shard {
+pub(crate) fn set_out_of_memory(store: &mut Store, is_out_of_memory: bool) {
+    if let Some(shard) = store.shard_mut() {
         shard.with_follower(|search: &mut ShardSearch, _| {
             search.indexes.iter_mut().for_each(|indexes| indexes.is_out_of_memory = is_out_of_memory)
         });
@@ -163,14 +164,14 @@ pub(crate) fn set_out_of_memory(core: &mut Core, is_out_of_memory: bool) {
 
 /// Whether [`upkeep`] has anything to do.
 #[inline]
-pub(crate) fn has_upkeep(core: &Core) -> bool {
-    of_core(core).is_some_and(|search| search.has_upkeep() || search.is_needless())
+pub(crate) fn has_upkeep(store: &Store) -> bool {
+    of_core(store).is_some_and(|search| search.has_upkeep() || search.is_needless())
 }
 
 /// A job: does a slice of backfilling and freeing, unless keys are away. A backfill would miss those.
-pub(crate) fn upkeep(core: &mut Core) {
-    let now = core.time.now();
-    let Some(shard) = core.whole_shard_mut() else { return };
+pub(crate) fn upkeep(view: &CoreView, store: &mut Store) {
+    let now = view.now();
+    let Some(shard) = store.whole_shard_mut() else { return };
     follow_settings(shard);
     shard.with_follower(|search: &mut ShardSearch, shard| {
         let mut budget = SLICE;
@@ -182,14 +183,14 @@ pub(crate) fn upkeep(core: &mut Core) {
 }
 
 /// Drops idle cursors and an outdated catalog, and follows `search-build-indexes`. Call this several times a second.
-pub(crate) fn maintain(core: &mut Core) {
-    if core.id == ShardId::FIRST {
-        core.node.search.cursors.expire(core.time.now());
+pub(crate) fn maintain(view: &CoreView, store: &mut Store) {
+    if view.id() == ShardId::FIRST {
+        view.node().search.cursors.expire(view.now());
         // Cursors may have borrowed room that the data needs by now. A query fails before it takes this much.
-        while budget::is_limited() && has_overdrawn() && core.node.search.cursors.evict() {}
+        while budget::is_limited() && has_overdrawn() && view.node().search.cursors.evict() {}
     }
-    core.catalog.newest(&core.node);
-    if let Some(shard) = &mut core.shard {
+    store.catalog.newest(view.node());
+    if let Some(shard) = store.shard_mut() {
         follow_settings(shard);
     }
 }

@@ -106,7 +106,7 @@ pub(crate) struct PerCore {
     /// When the core last got a connection or a subscription, milliseconds since 1970.
     newcomer_ms: AtomicI64,
     pub tracking_clients: AtomicUsize,
-    /// Batches of keyspace events sent to the core so far; see [`EventOrder`](super::pubsub::EventOrder).
+    /// Batches of keyspace events sent to the core so far; see [`subscribers`](super::subscribers).
     pub events_sent: AtomicU64,
     /// Changes since the start. Every write adds to it, so other cores must not read anything else in its cache line.
     pub dirty: CachePadded<AtomicU64>,

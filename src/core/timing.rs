@@ -1,12 +1,17 @@
 //! The duration of commands, and where it is recorded: the slow log, the latency monitor, and the statistics of keys and slots.
 
 use super::Core;
+use super::connections::Connections;
+use super::counters::Counters;
 use super::hot_keys::HotKeys;
 use super::registry::Registered;
 use super::shared::Node;
 use super::slot_use::{SlotUse, SlotUses};
+use super::view::CoreView;
 use crate::exchange::ConnectionId;
+use crate::observe::clock::wall_ms;
 use crate::observe::latency::LatencyMonitor;
+use crate::observe::rates::Rates;
 use crate::observe::slowlog::{REASONS, Reason, SlowEntry, SlowLog, shortened};
 use kvconfig::Config;
 use kvshard::command::ArgsBuf;
@@ -26,6 +31,8 @@ pub(crate) struct Profiler {
     hot_keys: Option<Box<HotKeys>>,
     pub slot_uses: SlotUses,
     pub latency: LatencyMonitor,
+    /// Per second: commands, bytes received, bytes sent, turns, and their nanoseconds.
+    pub rates: Rates<5>,
 }
 
 impl Profiler {
@@ -37,6 +44,7 @@ impl Profiler {
             hot_keys: None,
             slot_uses: Default::default(),
             latency: LatencyMonitor::default(),
+            rates: Rates::new(wall_ms()),
         }
     }
 
@@ -100,16 +108,21 @@ impl Profiler {
     pub(crate) fn is_notable(&self, nanos: u64, bytes: usize) -> bool {
         nanos >= self.noted_nanos || bytes as u64 >= self.noted_bytes
     }
-}
 
-impl Core {
     /// Adds a command's resource usage to its keys (HOTKEYS) and, if they all share one slot, to that slot. `slot`: that slot, if
     /// known.
-    pub(crate) fn count_use(&mut self, command: &'static Registered, args: Args<'_>, slot: Option<SlotId>, used: &SlotUse) {
-        if let Some(hot_keys) = self.profiler.hot_keys.as_mut().filter(|keys| keys.is_counting()) {
+    pub(crate) fn count_use(
+        &mut self,
+        view: &CoreView,
+        command: &'static Registered,
+        args: Args<'_>,
+        slot: Option<SlotId>,
+        used: &SlotUse,
+    ) {
+        if let Some(hot_keys) = self.hot_keys.as_mut().filter(|keys| keys.is_counting()) {
             hot_keys.count(&command.keys(args), used);
         }
-        if !self.config.cluster_slot_stats_enabled.are_on() {
+        if !view.config().cluster_slot_stats_enabled.are_on() {
             return;
         }
         let slot = slot.or_else(|| {
@@ -117,46 +130,45 @@ impl Core {
             let slot = SlotId::of_key(keys.first()?);
             keys.iter().all(|key| SlotId::of_key(key) == slot).then_some(slot)
         });
-        if let Some(slot) = slot.filter(|_| self.slots().is_some()) {
-            self.profiler.slot_uses.add(slot, used);
-        }
-    }
-
-    /// Logs a slow or large command of a client of this core. `index`: its connection, if still open.
-    #[cold]
-    pub(crate) fn log_slow(&mut self, command: &'static Registered, args: Args<'_>, used: &SlotUse, index: Option<ConnectionId>) {
-        if let Some(entry) = self.slow_entry(command, args, used) {
-            self.keep_slow(entry, index);
+        if let Some(slot) = slot.filter(|_| view.slots().is_some()) {
+            self.slot_uses.add(slot, used);
         }
     }
 
     /// Handles a slow or large command: records a latency event on this core, where it ran, and returns an entry for each log
     /// whose threshold it reached. The entries lack the client's details.
     #[cold]
-    pub(crate) fn slow_entry(&mut self, command: &'static Registered, args: Args<'_>, used: &SlotUse) -> Option<SlowEntry> {
-        let at = self.time.now() / 1000;
+    pub(crate) fn slow_entry(
+        &mut self,
+        view: &CoreView,
+        counters: &mut Counters,
+        command: &'static Registered,
+        args: Args<'_>,
+        used: &SlotUse,
+    ) -> Option<SlowEntry> {
+        let at = view.now() / 1000;
         let nanos = used.nanos;
         let event = if command.flags().has(Flags::FAST) { "fast-command" } else { "command" };
-        self.profiler.note_latency(event, self.time.now(), nanos);
+        self.note_latency(event, view.now(), nanos);
         if command.flags().has(Flags::SKIP_SLOWLOG) {
             return None;
         }
-        if self.profiler.logs[Reason::Slow as usize].wants(nanos / 1000) {
-            self.counters.was_slow(command.index, nanos / 1000);
+        if self.logs[Reason::Slow as usize].wants(nanos / 1000) {
+            counters.was_slow(command.index, nanos / 1000);
         }
         let amounts = [(Reason::LargeReply, used.bytes_out), (Reason::LargeRequest, used.bytes_in), (Reason::Slow, nanos / 1000)];
-        amounts.into_iter().filter(|(reason, amount)| self.profiler.logs[*reason as usize].wants(*amount)).fold(
+        amounts.into_iter().filter(|(reason, amount)| self.logs[*reason as usize].wants(*amount)).fold(
             None,
             |also, (reason, amount)| {
                 Some(SlowEntry {
                     reason,
-                    id: self.node.next_log_ids[reason as usize].fetch_add(1, Ordering::Relaxed),
+                    id: view.node().next_log_ids[reason as usize].fetch_add(1, Ordering::Relaxed),
                     at,
                     amount,
                     args: shortened(
-                        command.redacted(args, self.config.redis_version).as_ref().map_or(args, ArgsBuf::args),
-                        self.config.slowlog_entry_max_argc as usize,
-                        self.config.slowlog_entry_max_string_len as usize,
+                        command.redacted(args, view.config().redis_version).as_ref().map_or(args, ArgsBuf::args),
+                        view.config().slowlog_entry_max_argc as usize,
+                        view.config().slowlog_entry_max_string_len as usize,
                     ),
                     address: String::new(),
                     client_name: Vec::new(),
@@ -169,14 +181,24 @@ impl Core {
     /// Adds `entry` and the entries chained to it to this core's logs, with the name and address of the client at `index`.
     /// `index` is `None` if the client has disconnected.
     #[cold]
-    pub(crate) fn keep_slow(&mut self, mut entry: SlowEntry, index: Option<ConnectionId>) {
+    pub(crate) fn keep_slow(&mut self, connections: &Connections, mut entry: SlowEntry, index: Option<ConnectionId>) {
         if let Some(also) = entry.also.take() {
-            self.keep_slow(*also, index);
+            self.keep_slow(connections, *also, index);
         }
-        if let Some(connection) = index.and_then(|index| self.connections.get(index)) {
+        if let Some(connection) = index.and_then(|index| connections.get(index)) {
             entry.address = connection.link.socket.peer().to_string();
             entry.client_name = connection.client.name.as_deref().map(<[u8]>::to_vec).unwrap_or_default();
         }
-        self.profiler.logs[entry.reason as usize].add(entry);
+        self.logs[entry.reason as usize].add(entry);
+    }
+}
+
+impl Core {
+    /// Logs a slow or large command of a client of this core. `index`: its connection, if still open.
+    #[cold]
+    pub(crate) fn log_slow(&mut self, command: &'static Registered, args: Args<'_>, used: &SlotUse, index: Option<ConnectionId>) {
+        if let Some(entry) = self.profiler.slow_entry(&self.view, &mut self.counters, command, args, used) {
+            self.profiler.keep_slow(&self.connections, entry, index);
+        }
     }
 }

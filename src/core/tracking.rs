@@ -4,12 +4,13 @@
 //! `dispatch::invalidate` explains how invalidations travel, and why none overtakes the reply that
 //! it invalidates. This module delivers them, on the client's own connection (RESP3) or on that of another client.
 
-use super::Core;
 use super::client::{Blocked, Client, Special};
 use super::connection::{Connection, Stall};
 use super::connections::Connections;
 use super::registry::Registered;
 use super::shared::Node;
+use super::store::Store;
+use super::view::CoreView;
 use crate::exchange::ConnectionId;
 use kvshard::keyspace::tracking::Prefixes;
 use kvshard::keyspace::{ClientId, KeyHasher};
@@ -323,41 +324,41 @@ impl Connection {
     }
 }
 
-impl Core {
+impl Caches {
     /// Returns the BCAST prefixes of this core's clients under a new version. All cores must pass the result to
-    /// [`Core::want_prefixes`].
-    pub(crate) fn wanted_prefixes(&mut self) -> (ShardId, u64, Prefixes) {
-        self.caches.is_changed = false;
-        let core = self.caches.core;
-        let version = self.caches.wanted.get(&core).map_or(1, |(version, _)| version + 1);
-        let prefixes = self.caches.own_prefixes.clone();
-        self.want_prefixes(core, version, &prefixes);
+    /// [`Caches::want_prefixes`].
+    pub(crate) fn wanted_prefixes(&mut self, store: &mut Store) -> (ShardId, u64, Prefixes) {
+        self.is_changed = false;
+        let core = self.core;
+        let version = self.wanted.get(&core).map_or(1, |(version, _)| version + 1);
+        let prefixes = self.own_prefixes.clone();
+        self.want_prefixes(store, core, version, &prefixes);
         (core, version, prefixes)
     }
 
     /// Records the BCAST prefixes of a core's clients, unless the same or a higher version is already known.
-    pub(crate) fn want_prefixes(&mut self, core: ShardId, version: u64, prefixes: &Prefixes) {
-        let known = self.caches.wanted.entry(core).or_default();
+    pub(crate) fn want_prefixes(&mut self, store: &mut Store, core: ShardId, version: u64, prefixes: &Prefixes) {
+        let known = self.wanted.entry(core).or_default();
         if known.0 < version {
             *known = (version, prefixes.clone());
-            self.tell_shard_of_caches();
+            self.tell_shard_of_caches(store);
         }
     }
 
     /// Passes the BCAST prefixes to the shard, if it is in place. Must be called again when the shard returns.
-    pub(crate) fn tell_shard_of_caches(&mut self) {
-        let Some(shard) = self.shard.as_mut().filter(|_| !self.caches.wanted.is_empty()) else { return };
-        let wanted = self.caches.wanted.iter().filter(|(_, (_, prefixes))| !prefixes.is_empty());
+    pub(crate) fn tell_shard_of_caches(&self, store: &mut Store) {
+        let Some(shard) = store.shard_mut().filter(|_| !self.wanted.is_empty()) else { return };
+        let wanted = self.wanted.iter().filter(|(_, (_, prefixes))| !prefixes.is_empty());
         shard.tracking.set_broadcasts(wanted.map(|(core, (_, prefixes))| (*core, prefixes.clone())).collect());
     }
 
     /// Sends the held messages and invalidations, once the client has its reply or no longer waits for values.
     #[inline]
-    pub(crate) fn tell_held(&mut self, index: ConnectionId) {
-        self.release_messages(index);
-        let tracking = self.connections[index].client.tracking.as_mut();
+    pub(crate) fn tell_held(&mut self, view: &CoreView, connections: &mut Connections, index: ConnectionId) {
+        connections.release_messages(view, index);
+        let tracking = connections[index].client.tracking.as_mut();
         let held = tracking.map(|tracking| std::mem::take(&mut tracking.held)).unwrap_or_default();
-        held.into_iter().for_each(|message| self.caches.tell_cache(&mut self.connections, index, message));
+        held.into_iter().for_each(|message| self.tell_cache(connections, index, message));
     }
 }
 

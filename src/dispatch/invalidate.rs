@@ -11,7 +11,7 @@
 //! |---|---|
 //! | on the client's own core | the reply is in the client's output since the command ran, and messages are written at the end of a turn |
 //! | on another core, in a group, or by a command that waits for locks | the reply has its place in the output since the command was sent; messages stand behind all such places |
-//! | by a transaction outside of a group | there is no place for the reply, but the connection waits (`Stall::Pending`), and its messages wait with it ([`Core::tell_held`](crate::core::Core::tell_held)) |
+//! | by a transaction outside of a group | there is no place for the reply, but the connection waits (`Stall::Pending`), and its messages wait with it ([`Caches::tell_held`](crate::core::tracking::Caches::tell_held)) |
 //! | by a script | the same; also if the script was sent to another core, as messages may go before the reply of a client that waits there |
 //! | under `appendfsync always` | all this holds while replies wait for the disk: a place stays one, and transactions end when their client is answered |
 //!
@@ -35,7 +35,10 @@ use super::mesh::Mesh;
 use super::mesh::batch::Replies;
 use super::mesh::message::{Answer, Job};
 use crate::core::Core;
-use crate::core::tracking::Invalidation;
+use crate::core::connections::Connections;
+use crate::core::store::Store;
+use crate::core::tracking::{Caches, Invalidation};
+use crate::core::view::CoreView;
 use kvheap::{Account, budget};
 use kvshard::ShardId;
 use kvshard::keyspace::tracking::News;
@@ -48,20 +51,20 @@ const FORGOTTEN_MIN: usize = 1000;
 /// Sends pending invalidations to tracking clients. Called at the end of a turn, and before a release is confirmed.
 #[inline]
 pub(crate) fn send_invalidations(core: &mut Core, mesh: &mut Mesh, log: &mut LogWriter) {
-    let has_news = core.shard.as_ref().is_some_and(|shard| shard.tracking.has_news() || shard.tracking.keys() > 0);
+    let has_news = core.store.shard().is_some_and(|shard| shard.tracking.has_news() || shard.tracking.keys() > 0);
     if has_news || !core.caches.is_quiet() {
         forward(core, mesh, log);
     }
 }
 
 fn forward(core: &mut Core, mesh: &mut Mesh, log: &mut LogWriter) {
-    limit_tracked_keys(core);
+    limit_tracked_keys(&core.view, &mut core.store);
     collect(core, mesh);
     core.caches.tell_hearers(&mut core.connections);
     if core.caches.is_changed {
-        let (from, version, prefixes) = core.wanted_prefixes();
-        let job: Job = Arc::new(move |other| {
-            other.want_prefixes(from, version, &prefixes);
+        let (from, version, prefixes) = core.caches.wanted_prefixes(&mut core.store);
+        let job: Job = Arc::new(move |core| {
+            core.caches.want_prefixes(&mut core.store, from, version, &prefixes);
             Box::new(())
         });
         mesh.tell_others(&job);
@@ -70,28 +73,45 @@ fn forward(core: &mut Core, mesh: &mut Mesh, log: &mut LogWriter) {
         return;
     }
     let mut by_core: Vec<Vec<Invalidation>> = Vec::new();
-    by_core.resize_with(core.node.cores, Vec::new);
+    by_core.resize_with(core.view.node().cores, Vec::new);
     std::mem::take(&mut core.caches.outbox).into_iter().for_each(|(core, news)| by_core[core].push(news));
     for (to, news) in ShardId::all(by_core.len()).zip(by_core).filter(|(_, news)| !news.is_empty()) {
-        log.answer_when_durable(core, mesh, to, Answer::Invalidated(news));
+        log.answer_when_durable(&core.view, &mut core.store, &mut core.journal, mesh, to, Answer::Invalidated(news));
     }
 }
 
 /// Takes the shard's invalidations: delivers those for this core's clients, and queues the others for their cores. Must be
 /// called before the shard leaves the core.
 pub(crate) fn collect(core: &mut Core, mesh: &mut Mesh) {
-    let Some(shard) = core.shard.as_mut().filter(|shard| shard.tracking.has_news()) else { return };
-    let own = core.id;
+    let Some(shard) = core.store.shard_mut().filter(|shard| shard.tracking.has_news()) else { return };
+    let own = core.view.id();
     for one in shard.tracking.take_news() {
         match one {
             News::Read { reader, key, by } => {
-                tell_core(core, mesh, reader.core, Invalidation::Read { client: reader.client, key, by });
+                tell_core(
+                    &core.view,
+                    &mut core.connections,
+                    &mut core.caches,
+                    mesh,
+                    reader.core,
+                    Invalidation::Read { client: reader.client, key, by },
+                );
             }
-            News::Broadcast { core: to, key, by } => tell_core(core, mesh, to, Invalidation::Broadcast { key, by }),
-            News::Flushed(_) if core.node.tracking_clients.load(Ordering::SeqCst) == 0 => {}
+            News::Broadcast { core: to, key, by } => {
+                tell_core(&core.view, &mut core.connections, &mut core.caches, mesh, to, Invalidation::Broadcast { key, by })
+            }
+            News::Flushed(_) if core.view.node().tracking_clients.load(Ordering::SeqCst) == 0 => {}
             News::Flushed(flushes) => {
-                ShardId::all(core.node.cores)
-                    .for_each(|to| tell_core(core, mesh, to, Invalidation::Flushed { shard: own, flushes }));
+                ShardId::all(core.view.node().cores).for_each(|to| {
+                    tell_core(
+                        &core.view,
+                        &mut core.connections,
+                        &mut core.caches,
+                        mesh,
+                        to,
+                        Invalidation::Flushed { shard: own, flushes },
+                    )
+                });
             }
         }
     }
@@ -105,14 +125,21 @@ pub(crate) fn attach(core: &mut Core, mesh: &mut Mesh, to: ShardId, replies: &mu
 }
 
 /// Passes an invalidation to the core `to`, which may be this one.
-fn tell_core(core: &mut Core, mesh: &mut Mesh, to: ShardId, news: Invalidation) {
-    if to != core.id {
-        core.caches.outbox.push((to, news));
+fn tell_core(
+    view: &CoreView,
+    connections: &mut Connections,
+    caches: &mut Caches,
+    mesh: &mut Mesh,
+    to: ShardId,
+    news: Invalidation,
+) {
+    if to != view.id() {
+        caches.outbox.push((to, news));
     } else if mesh.has_events() {
         // The reply to a blocked client may be among them.
         mesh.answer(to, Answer::Invalidated(vec![news]));
     } else {
-        core.caches.invalidate(&core.node, &core.hasher, &mut core.connections, news);
+        caches.invalidate(view.node(), view.hasher(), connections, news);
     }
 }
 
@@ -120,10 +147,10 @@ fn tell_core(core: &mut Core, mesh: &mut Mesh, to: ShardId, news: Invalidation) 
 const TRACKED_BYTES: usize = 256;
 
 /// Enforces `tracking-table-max-keys` for the node: the shard with the most tracked keys evicts some. Near the clients' budget all do.
-fn limit_tracked_keys(core: &mut Core) {
-    let own = core.id;
-    let node = &core.node;
-    let Some(shard) = &mut core.shard else { return };
+fn limit_tracked_keys(view: &CoreView, store: &mut Store) {
+    let own = view.id();
+    let node = view.node();
+    let Some(shard) = store.shard_mut() else { return };
     // No race: a client that enables tracking is counted in `tracking_clients` before it can read from this shard.
     if shard.tracking.keys() > 0 && node.tracking_clients.load(Ordering::SeqCst) == 0 {
         shard.tracking.forget_all();
@@ -134,7 +161,7 @@ fn limit_tracked_keys(core: &mut Core) {
         shard.tracking.forget_some(FORGOTTEN_MIN.max(shard.tracking.keys() / 64), &mut shard.random);
     }
     let keys = shard.tracking.keys();
-    let most = core.config.tracking_table_max_keys as usize;
+    let most = view.config().tracking_table_max_keys as usize;
     node.per_core[own].tracked_keys.store(keys, Ordering::Relaxed);
     let all = || node.each_core().map(|(id, core)| (id, core.tracked_keys.load(Ordering::Relaxed)));
     let surplus = all().map(|(_, keys)| keys).sum::<usize>().saturating_sub(most);

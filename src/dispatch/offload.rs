@@ -1,7 +1,7 @@
 //! Computations that a core hands to the [worker](crate::exchange::worker), and their results.
 
 use super::mesh::pending::PendingId;
-use crate::core::Core;
+use crate::core::view::CoreView;
 use crate::exchange::coordinator::ToCore;
 use crate::exchange::peers::Transfer;
 use crossbeam_channel::{Receiver, Sender, unbounded};
@@ -39,10 +39,10 @@ impl Default for Offloads {
 
 impl Offloads {
     /// Runs `work` on the worker. A [`ToCore::Offloaded`] announces its result.
-    pub(crate) fn start(&self, core: &Core, work: impl FnOnce() -> Completion + Send + 'static) {
-        let id = core.id;
+    pub(crate) fn start(&self, view: &CoreView, work: impl FnOnce() -> Completion + Send + 'static) {
+        let id = view.id();
         let completions = self.0.clone();
-        core.node.worker.add(move |to_cores| {
+        view.node().worker.add(move |to_cores| {
             // The receiver is gone only if the node is shutting down.
             let _gone = completions.send(work());
             to_cores.tell(id, ToCore::Offloaded);

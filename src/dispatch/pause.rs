@@ -11,12 +11,12 @@
 //!
 //! A transaction that has not got its locks when the pause begins runs after it: see `txn/recheck.rs`.
 
-use super::host::Host;
-use super::mesh::message::{Answer, MeshRequest, PauseId};
+use super::mesh::message::{Answer, Event, MeshRequest, PauseId};
 use super::txn::Transactions;
 use super::txn::task::NodeTask;
 use crate::core::Core;
 use crate::core::shared::Node;
+use crate::core::view::CoreView;
 use crate::dispatch::mesh::Mesh;
 use hashbrown::HashMap;
 use kvshard::ShardId;
@@ -32,21 +32,27 @@ pub(crate) struct Pauses {
 
 impl Pauses {
     /// Calls `then` once a pause that has begun is in effect, that is, no paused command is still running.
-    pub(crate) fn when_paused(&mut self, host: &mut Host, txns: &mut Transactions, then: impl FnOnce(&mut Core) + 'static) {
-        self.begin(host, txns, NodeTask::Call(Box::new(move |host, _| then(&mut host.core))));
+    pub(crate) fn when_paused(
+        &mut self,
+        core: &mut Core,
+        mesh: &mut Mesh,
+        txns: &mut Transactions,
+        then: impl FnOnce(&mut Core) + 'static,
+    ) {
+        self.begin(core, mesh, txns, NodeTask::Call(Box::new(move |core, _, _| then(core))));
     }
 
     /// Does `task` once every core has refreshed its gate, and a pause, if there is one, is in effect.
-    pub(crate) fn begin(&mut self, host: &mut Host, txns: &mut Transactions, task: NodeTask) {
-        let pause = PauseId { core: host.core.id, number: self.next_number };
-        let cores = host.core.node.cores;
-        host.core.refresh_conditions();
+    pub(crate) fn begin(&mut self, core: &mut Core, mesh: &mut Mesh, txns: &mut Transactions, task: NodeTask) {
+        let pause = PauseId { core: core.view.id(), number: self.next_number };
+        let cores = core.view.node().cores;
+        core.refresh_conditions();
         if cores == 1 {
-            return wait_for_running_commands(host, txns, task);
+            return wait_for_running_commands(&core.view, mesh, txns, task);
         }
         self.next_number = pause.number.wrapping_add(1);
         self.asked.insert(pause.number, (task, cores));
-        ShardId::all(cores).for_each(|core| host.mesh.request(core, MeshRequest::CloseGate(pause)));
+        ShardId::all(cores).for_each(|core| mesh.request(core, MeshRequest::CloseGate(pause)));
     }
 
     /// Handles another core's notice that its gate is closed; all its earlier requests have arrived.
@@ -60,14 +66,14 @@ impl Pauses {
     }
 
     /// One more core has heard from all others.
-    pub(crate) fn gates_closed(&mut self, host: &mut Host, txns: &mut Transactions, pause: PauseId) {
+    pub(crate) fn gates_closed(&mut self, core: &mut Core, mesh: &mut Mesh, txns: &mut Transactions, pause: PauseId) {
         let Some((_, due)) = self.asked.get_mut(&pause.number) else { return };
         *due -= 1;
         if *due == 0
             && let Some((task, _)) = self.asked.remove(&pause.number)
         {
-            host.core.refresh_conditions();
-            wait_for_running_commands(host, txns, task);
+            core.refresh_conditions();
+            wait_for_running_commands(&core.view, mesh, txns, task);
         }
     }
 
@@ -78,9 +84,9 @@ impl Pauses {
 
 /// The second step. A client skips it only if nothing is paused. The node's phase is no reason: commands that were admitted before
 /// a load may still run, and SHUTDOWN ABORT lets the writes run that the last save has parked.
-fn wait_for_running_commands(host: &mut Host, txns: &mut Transactions, task: NodeTask) {
+fn wait_for_running_commands(view: &CoreView, mesh: &mut Mesh, txns: &mut Transactions, task: NodeTask) {
     match task {
-        NodeTask::Reply(caller, reply) if host.core.conditions.paused.is_none() => host.answer_caller(caller, reply),
-        task => txns.begin_for_node(host, task),
+        NodeTask::Reply(caller, reply) if view.conditions().paused.is_none() => mesh.emit(Event::Replied { caller, reply }),
+        task => txns.begin_for_node(view, mesh, task),
     }
 }

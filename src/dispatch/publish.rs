@@ -1,14 +1,17 @@
 //! Messages to subscribers and monitors on all cores.
 //!
 //! With `appendfsync always` they are notified of a change only once it is on disk, as in Redis: see
-//! [`durability`](crate::core::durability).
+//! [`durability`](crate::core::journal::durability).
 
 use super::mesh::Mesh;
 use super::mesh::message::{Job, MeshRequest};
 use crate::core::Core;
 use crate::core::connection::Stall;
+use crate::core::connections::Connections;
 use crate::core::registry::Registered;
 use crate::core::stalled::WaitsFor;
+use crate::core::subscribers::{Message, Subscribers};
+use crate::core::view::CoreView;
 use crate::exchange::ConnectionId;
 use crate::exchange::durability::Until;
 use crate::exchange::peers::ToPeers;
@@ -21,7 +24,7 @@ use std::sync::atomic::Ordering;
 /// Publishes the keyspace events of this core's shard, if it has any.
 #[inline]
 pub(crate) fn pending_events(core: &mut Core, mesh: &mut Mesh) {
-    if core.shard.as_ref().is_some_and(|shard| shard.has_events()) {
+    if core.store.shard().is_some_and(|shard| shard.has_events()) {
         shard_events(core, mesh);
     }
 }
@@ -29,7 +32,7 @@ pub(crate) fn pending_events(core: &mut Core, mesh: &mut Mesh) {
 /// Publishes the keyspace events of this core's shard.
 #[cold]
 pub(crate) fn shard_events(core: &mut Core, mesh: &mut Mesh) {
-    let Some(shard) = &mut core.shard else { return };
+    let Some(shard) = core.store.shard_mut() else { return };
     let taken = shard.take_events();
     events(core, mesh, taken, None);
 }
@@ -39,32 +42,34 @@ pub(crate) fn events(core: &mut Core, mesh: &mut Mesh, events: Vec<Event>, until
     if events.is_empty() {
         return;
     }
-    let notify = core.settings.notify;
+    let notify = core.view.settings().notify;
     let events = Arc::new(events);
     let until = until.unwrap_or_else(|| core.until_durable());
-    for to in ShardId::all(core.node.cores) {
-        let receiver = &core.node.per_core[to];
+    for to in ShardId::all(core.view.node().cores) {
+        let receiver = &core.view.node().per_core[to];
         if receiver.subscriptions.load(Ordering::SeqCst) == 0 {
             continue;
         }
         let number = receiver.events_sent.fetch_add(1, Ordering::SeqCst);
         let events = events.clone();
         let until = until.clone();
-        let show = move |core: &mut Core| {
-            core.show(&until, move |core| {
-                if !core.hears_event(number) {
-                    return;
-                }
-                for event in events.iter() {
-                    event.for_each_message(notify, |channel, message| _ = core.deliver(false, channel, message));
-                }
-            });
-        };
-        if to == core.id {
-            core.in_order(number, show);
+        if to == core.view.id() {
+            core.subscribers.show_in_order(
+                &core.view,
+                &mut core.connections,
+                number,
+                until,
+                Message::Events { number, events, notify },
+            );
         } else {
             let job: Job = Arc::new(move |core| {
-                core.in_order(number, show.clone());
+                core.subscribers.show_in_order(
+                    &core.view,
+                    &mut core.connections,
+                    number,
+                    until.clone(),
+                    Message::Events { number, events: events.clone(), notify },
+                );
                 Box::new(())
             });
             mesh.request(to, MeshRequest::Tell(job));
@@ -74,18 +79,18 @@ pub(crate) fn events(core: &mut Core, mesh: &mut Mesh, events: Vec<Event>, until
 
 /// Notifies the peers executor and the cores with subscribers or monitors that more changes of this core, or of its
 /// transactions, are on disk.
-pub(crate) fn announce_durable(core: &mut Core, mesh: &mut Mesh) {
-    let node = core.node.clone();
+pub(crate) fn announce_durable(view: &CoreView, connections: &mut Connections, subscribers: &mut Subscribers, mesh: &mut Mesh) {
+    let node = view.node();
     if node.replication.is_served() {
         node.replication.tell(ToPeers::Durable);
     }
-    core.show_later_messages();
+    subscribers.show_later_messages(view, connections);
     let is_monitored = node.monitors.load(Ordering::Relaxed) > 0;
     let job: Job = Arc::new(|core| {
-        core.show_later_messages();
+        core.subscribers.show_later_messages(&core.view, &mut core.connections);
         Box::new(())
     });
-    for to in ShardId::all(node.cores).filter(|&to| to != core.id) {
+    for to in ShardId::all(node.cores).filter(|&to| to != view.id()) {
         if is_monitored || node.per_core[to].subscriptions.load(Ordering::SeqCst) > 0 {
             mesh.request(to, MeshRequest::Tell(job.clone()));
         }
@@ -134,7 +139,7 @@ pub(crate) fn show_of_script(core: &mut Core, mesh: &mut Mesh, db: u32, command:
 
 fn tell_monitors(core: &mut Core, mesh: &mut Mesh, line: String, command: &'static Registered, args: Args<'_>) {
     let mut line = line.into_bytes();
-    let redacted = command.redacted(args, core.config.redis_version);
+    let redacted = command.redacted(args, core.view.config().redis_version);
     for arg in redacted.as_ref().map_or(args, ArgsBuf::args).iter() {
         line.push(b' ');
         kvprotocol::quote(arg, &mut line);
@@ -143,8 +148,7 @@ fn tell_monitors(core: &mut Core, mesh: &mut Mesh, line: String, command: &'stat
     let line = Arc::new(line);
     let until = core.until_durable();
     let job: Job = Arc::new(move |core: &mut Core| {
-        let line = line.clone();
-        core.show(&until, move |core| core.tell_monitors(&line));
+        core.subscribers.show(&core.view, &mut core.connections, &until, Message::MonitorLine(line.clone()));
         Box::new(())
     });
     mesh.tell_others(&job);

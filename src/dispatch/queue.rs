@@ -15,12 +15,14 @@ use super::mesh::batch::Item;
 use super::mesh::fragments::Fragments;
 use super::mesh::message::{Job, JobTarget};
 use super::mesh::transfer::{Acquire, Release, Returned, Scope};
-use crate::core::Core;
-use crate::core::conditions::Conditions;
 use crate::core::counters::Counters;
+use crate::core::journal::Journal;
 use crate::core::log::Log;
 use crate::core::registry::{Plan, Registered};
+use crate::core::store::Store;
 use crate::core::time::CoreTime;
+use crate::core::view::CoreView;
+use crate::core::view::conditions::Conditions;
 use crate::exchange::phase::Phase;
 use kvshard::command::ArgsBuf;
 use kvshard::keyspace::{ClientId, KeyHasher, KeyName};
@@ -128,8 +130,8 @@ impl WorkQueue {
 
     /// Whether a command for this core's shard has to go through the queue.
     #[inline]
-    pub(crate) fn has_to_queue(&self, core: &Core, client: ClientId, command: &'static Registered, args: Args<'_>) -> bool {
-        (!self.locks.is_quiet() && self.meets_lock(client, command, args)) || unsaved_key_of(core, command, args).is_some()
+    pub(crate) fn has_to_queue(&self, store: &Store, client: ClientId, command: &'static Registered, args: Args<'_>) -> bool {
+        (!self.locks.is_quiet() && self.meets_lock(client, command, args)) || unsaved_key_of(store, command, args).is_some()
     }
 
     #[inline(never)]
@@ -177,13 +179,13 @@ impl WorkQueue {
     }
 
     /// The next work that has its locks and may run now, other than a script.
-    pub(crate) fn next_granted(&mut self, core: &Core, mesh: &Mesh) -> Option<(Ticket, Work)> {
+    pub(crate) fn next_granted(&mut self, store: &Store, journal: &Journal, mesh: &Mesh) -> Option<(Ticket, Work)> {
         loop {
             let retried = (self.retries > 0).then(|| self.postponed.pop_front()).flatten().inspect(|_| self.retries -= 1);
             let (ticket, work) = retried.or_else(|| self.locks.grant_next().map(|(ticket, queued)| (ticket, queued.work)))?;
             if work.is_script() {
                 self.scripts.push_back((ticket, work));
-            } else if self.must_wait(core, mesh, &work) {
+            } else if self.must_wait(store, journal, mesh, &work) {
                 self.postponed.push_back((ticket, work));
             } else {
                 return Some((ticket, work));
@@ -192,20 +194,20 @@ impl WorkQueue {
     }
 
     /// The next script that has its locks and may run now.
-    pub(crate) fn next_script(&mut self, core: &Core, mesh: &Mesh) -> Option<(Ticket, Item, ArgsBuf)> {
+    pub(crate) fn next_script(&mut self, store: &Store, journal: &Journal, mesh: &Mesh) -> Option<(Ticket, Item, ArgsBuf)> {
         loop {
             match self.scripts.pop_front()? {
-                (ticket, work) if self.must_wait(core, mesh, &work) => self.postponed.push_back((ticket, work)),
+                (ticket, work) if self.must_wait(store, journal, mesh, &work) => self.postponed.push_back((ticket, work)),
                 (ticket, Work::Command { item, args }) => return Some((ticket, item, args)),
                 _ => unreachable!("a script is a command"),
             }
         }
     }
 
-    fn must_wait(&self, core: &Core, mesh: &Mesh, work: &Work) -> bool {
-        let is_throttled = matches!(work, Work::Command { item, .. } if is_ahead_of(&core.log, mesh, item.origin.core));
+    fn must_wait(&self, store: &Store, journal: &Journal, mesh: &Mesh, work: &Work) -> bool {
+        let is_throttled = matches!(work, Work::Command { item, .. } if is_ahead_of(&journal.log, mesh, item.origin.core));
         // An earlier script may just have taken the shard.
-        is_throttled || self.returned_early.is_some() || unsaved_key(core, work).is_some()
+        is_throttled || self.returned_early.is_some() || unsaved_key(store, work).is_some()
     }
 
     /// Unlocks what granted work holds.
@@ -232,10 +234,10 @@ impl WorkQueue {
     }
 
     /// Encodes a slice of the first value that work waits for, if the save has room for it.
-    pub(crate) fn encode_unsaved(&self, core: &mut Core) {
-        let key = self.postponed.iter().find_map(|(_, work)| unsaved_key(core, work)).map(KeyName::from_slice);
-        let key = key.filter(|_| core.node.persistence.admits_slice());
-        if let Some((key, shard)) = key.zip(core.shard.as_mut()) {
+    pub(crate) fn encode_unsaved(&self, view: &CoreView, store: &mut Store) {
+        let key = self.postponed.iter().find_map(|(_, work)| unsaved_key(store, work)).map(KeyName::from_slice);
+        let key = key.filter(|_| view.node().persistence.admits_slice());
+        if let Some((key, shard)) = key.zip(store.shard_mut()) {
             let _has_more = shard.cut_ahead(&key);
         }
     }
@@ -257,17 +259,16 @@ impl WorkQueue {
     }
 
     /// Queues the withdrawn barriers whose time has come.
-    pub(crate) fn retry_barriers(&mut self, core: &mut Core, now: u64) {
+    pub(crate) fn retry_barriers(&mut self, view: &CoreView, counters: &mut Counters, now: u64) {
         // A pause has not waited for the commands that had left the queue.
-        let is_paused = |work: &Work| match (work, core.conditions.paused) {
+        let is_paused = |work: &Work| match (work, view.conditions().paused) {
             (Work::Command { item, .. }, Some(writes_only)) if !item.session.is_loader => {
                 !writes_only || item.command.flags().any(keys::MAY_WRITE)
             }
             _ => false,
         };
         let due: Vec<_> = self.withdrawn.extract_if(.., |(at, _, work)| *at <= now && !is_paused(work)).collect();
-        due.into_iter()
-            .for_each(|(_, attempt, work)| self.push_attempt(&mut core.counters, &core.time, LockRequest::Shard, work, attempt));
+        due.into_iter().for_each(|(_, attempt, work)| self.push_attempt(counters, &view.time, LockRequest::Shard, work, attempt));
     }
 
     /// Takes out the work that waits for the whole shard, or behind such work, and that may fail.
@@ -324,8 +325,8 @@ pub(crate) fn is_ahead_of(log: &Log, mesh: &Mesh, to: ShardId) -> bool {
 /// A large value that a command may change and that the running save has not encoded yet. The shard would do that in one
 /// step, while all its clients wait.
 #[inline]
-fn unsaved_key_of<'a>(core: &Core, command: &'static Registered, args: Args<'a>) -> Option<&'a [u8]> {
-    let shard = core.shard.as_deref().filter(|shard| shard.is_cutting() && !command.flags().has(Flags::READONLY))?;
+fn unsaved_key_of<'a>(store: &Store, command: &'static Registered, args: Args<'a>) -> Option<&'a [u8]> {
+    let shard = store.shard().filter(|shard| shard.is_cutting() && !command.flags().has(Flags::READONLY))?;
     match command.spec.only_key_at() {
         Some(at) => args.get(at).filter(|key| shard.owes_large(key)),
         None => command.keys(args).into_iter().find(|key| shard.owes_large(key)),
@@ -333,11 +334,11 @@ fn unsaved_key_of<'a>(core: &Core, command: &'static Registered, args: Args<'a>)
 }
 
 /// Like [`unsaved_key_of`]. Granting an entry counts as a change.
-fn unsaved_key<'a>(core: &Core, work: &'a Work) -> Option<&'a [u8]> {
-    let shard = core.shard.as_deref().filter(|shard| shard.is_cutting())?;
+fn unsaved_key<'a>(store: &Store, work: &'a Work) -> Option<&'a [u8]> {
+    let shard = store.shard().filter(|shard| shard.is_cutting())?;
     match work {
-        Work::Command { item, args } => unsaved_key_of(core, item.command, args.args()),
-        Work::Fragments(fragments) => fragments.commands().find_map(|(command, args)| unsaved_key_of(core, command, args)),
+        Work::Command { item, args } => unsaved_key_of(store, item.command, args.args()),
+        Work::Fragments(fragments) => fragments.commands().find_map(|(command, args)| unsaved_key_of(store, command, args)),
         Work::Acquire(acquire) => match &acquire.scope {
             Scope::Keys { keys, .. } => keys.iter().map(|key| &**key).find(|key| shard.owes_large(key)),
             Scope::Shard => None,

@@ -146,7 +146,7 @@ pub(crate) enum ToPeers {
     Exit,
 }
 
-/// A core has replies that wait for a majority; see [`commit`](crate::core::commit).
+/// A core has replies that wait for a majority; see [`commit`](crate::core::journal::commit).
 pub(crate) struct Barrier {
     pub core: ShardId,
     pub ticket: u64,

@@ -3,15 +3,14 @@
 //! A replica places one between two parts of the stream: at each tick, and whenever its primary waits for the disk. A primary's
 //! cores write at their own pace, so it places one only when none has written for a while.
 
-use super::Peers;
-use super::transport::Transport;
+use super::context::Context;
 use crate::exchange::coordinator::ToCore;
 use crate::exchange::durability::Mark;
 use crate::exchange::phase::Phase;
 use crate::persistence::checkpoint::Checkpoint;
 use crate::persistence::spanning::SegmentSeq;
 use kvreplication::history::{Offset, Position, ReplId};
-use kvreplication::link::Input;
+use kvreplication::replicator::Replicator;
 use kvshard::ShardId;
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -50,62 +49,54 @@ impl Checkpoints {
         self.awaited.clear();
         self.on_disk = None;
     }
-}
 
-impl<T: Transport> Peers<T> {
-    pub(super) fn tick_checkpoints(&mut self) {
-        self.checkpoints.quiet_ticks = self.checkpoints.quiet_ticks.saturating_add(1);
-        if self.machine.endpoint().is_replica() || self.checkpoints.quiet_ticks >= QUIET_TICKS {
-            self.checkpoint();
+    pub(super) fn tick(&mut self, context: &Context, machine: &Replicator) {
+        self.quiet_ticks = self.quiet_ticks.saturating_add(1);
+        if machine.endpoint().is_replica() || self.quiet_ticks >= QUIET_TICKS {
+            self.place(context, machine);
         }
     }
 
-    /// Counts the checkpoints that are synced, and tells the primary. Call this when no output is left.
-    pub(super) fn look_at_disk(&mut self) {
-        let is_replica = self.machine.endpoint().is_replica();
-        let syncs = self.config.syncs_always();
-        let checkpoints = &mut self.checkpoints;
-        if std::mem::replace(&mut checkpoints.regime, (is_replica, syncs)) != (is_replica, syncs) || !self.config.appendonly {
-            checkpoints.reset();
+    /// Notes how much of the stream is on disk. True: a further checkpoint is due.
+    pub(super) fn count_synced(&mut self, context: &Context, machine: &Replicator, is_in_group: bool) -> bool {
+        let is_replica = machine.endpoint().is_replica();
+        let syncs = context.config.syncs_always();
+
+        if std::mem::replace(&mut self.regime, (is_replica, syncs)) != (is_replica, syncs) || !context.config.appendonly {
+            self.reset();
         }
-        while checkpoints.awaited.front().is_some_and(|(_, mark)| mark.is_synced() && self.node.persistence.is_appended()) {
-            checkpoints.on_disk = checkpoints.awaited.pop_front().map(|(offset, _)| offset);
+        while self.awaited.front().is_some_and(|(_, mark)| mark.is_synced() && context.node.persistence.is_appended()) {
+            self.on_disk = self.awaited.pop_front().map(|(offset, _)| offset);
         }
-        let link = self.machine.endpoint().link();
-        let is_asked = link.awaited_on_disk() > checkpoints.last.as_ref().map(|(position, ..)| position.offset);
-        let is_due = syncs && checkpoints.awaited.is_empty() && (is_replica || checkpoints.on_disk.is_none());
-        if link.is_up() && link.on_disk() != checkpoints.on_disk {
-            self.machine.step_link(self.now, Input::OnDisk(checkpoints.on_disk), &mut self.outputs);
-            self.perform();
-        }
-        if is_asked || (is_due && self.is_in_group()) {
-            self.checkpoint();
-        }
+        let link = machine.endpoint().link();
+        let is_asked = link.awaited_on_disk() > self.last.as_ref().map(|(position, ..)| position.offset);
+        let is_due = syncs && self.awaited.is_empty() && (is_replica || self.on_disk.is_none());
+        is_asked || (is_due && is_in_group)
     }
 
     /// Has the logs record the present position. True: they have it, or there is none.
-    pub(super) fn checkpoint(&mut self) -> bool {
-        if !self.config.appendonly || self.node.persistence.phase() != Phase::Serving {
+    pub(super) fn place(&mut self, context: &Context, machine: &Replicator) -> bool {
+        if !context.config.appendonly || context.node.persistence.phase() != Phase::Serving {
             return true;
         }
-        let Some(position) = self.machine.next_position() else { return true };
-        let segment = self.node.persistence.segments().first().copied();
-        let checkpoints = &mut self.checkpoints;
-        if let Some((last, last_segment, mark)) = &checkpoints.last
+        let Some(position) = machine.next_position() else { return true };
+        let segment = context.node.persistence.segments().first().copied();
+
+        if let Some((last, last_segment, mark)) = &self.last
             && (!mark.is_placed() || (*last == position && *last_segment == segment && !mark.is_inexact()))
         {
             return mark.is_placed();
         }
-        let mark = Mark::new(self.node.cores);
-        checkpoints.last = Some((position, segment, mark.clone()));
-        checkpoints.awaited.truncate(AWAITED_MAX - 1);
-        checkpoints.awaited.push_back((position.offset, mark.clone()));
-        let checkpoint = Checkpoint { position, is_of_replica: self.machine.endpoint().is_replica() };
+        let mark = Mark::new(context.node.cores);
+        self.last = Some((position, segment, mark.clone()));
+        self.awaited.truncate(AWAITED_MAX - 1);
+        self.awaited.push_back((position.offset, mark.clone()));
+        let checkpoint = Checkpoint { position, is_of_replica: machine.endpoint().is_replica() };
         if checkpoint.is_of_replica {
-            self.to_cores.tell(ShardId::FIRST, ToCore::Mark(mark, (position.id != ReplId::NONE).then_some(checkpoint)));
+            context.to_cores.tell(ShardId::FIRST, ToCore::Mark(mark, (position.id != ReplId::NONE).then_some(checkpoint)));
         } else {
-            for core in ShardId::all(self.node.cores) {
-                self.to_cores.tell(core, ToCore::MarkIfQuiet { mark: mark.clone(), checkpoint, feeds: checkpoints.feeds });
+            for core in ShardId::all(context.node.cores) {
+                context.to_cores.tell(core, ToCore::MarkIfQuiet { mark: mark.clone(), checkpoint, feeds: self.feeds });
             }
         }
         false

@@ -5,7 +5,7 @@
 //! on, so a node without replication spends no time on it.
 
 use super::Peers;
-use super::cluster::Member;
+use super::member::Member;
 use super::sentinel::Driver;
 use super::sockets::Sockets;
 use super::tasks::{self, Scheduler};

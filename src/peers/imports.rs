@@ -4,8 +4,8 @@
 //! The source's orders wait for the replicas' acknowledgements: KEEP, so that it sends no faster than they apply; END, so that they
 //! have all keys; and the reply to END, so that they know of the claim.
 
-use super::cluster::Member;
 use super::majority::Waiter;
+use super::member::Member;
 use super::transport::Transport;
 use super::{Asking, Peers};
 use crate::exchange::peers::ClusterQuestion;
@@ -41,10 +41,10 @@ fn moves_slots(question: &ClusterQuestion) -> bool {
 
 impl<T: Transport> Peers<T> {
     pub(super) fn take_cluster_question(&mut self, question: Box<ClusterQuestion>, asking: Asking) {
-        if (self.is_in_group() || self.config.commits_by_majority()) && moves_slots(&question) {
+        if (self.majority.is_in_group() || self.context.config.commits_by_majority()) && moves_slots(&question) {
             // A replica must not tell a source that an import has failed.
-            if !self.serves() && (self.leads_shard() || !question.args.args().is(1, "setslot")) {
-                return self.reply(asking, format!("-{NO_MAJORITY}\r\n").into_bytes());
+            if !self.majority.serves() && (self.leads_shard() || !question.args.args().is(1, "setslot")) {
+                return self.context.reply(asking, format!("-{NO_MAJORITY}\r\n").into_bytes());
             }
             let reply = self.ask_cluster(&question);
             return self.await_majority(Waiter::Reply(asking, reply));
@@ -57,7 +57,9 @@ impl<T: Transport> Peers<T> {
 
     /// Ends the waits that are acknowledged or overdue.
     pub(super) fn end_ack_waits(&mut self) {
-        while let Some(at) = self.ack_waits.iter().position(|wait| self.now >= wait.until_ms || self.is_replicated(wait.place)) {
+        while let Some(at) =
+            self.ack_waits.iter().position(|wait| self.context.now >= wait.until_ms || self.is_replicated(wait.place))
+        {
             let AckWait { held, asking, place, .. } = self.ack_waits.remove(at);
             self.release(held, asking, place);
         }
@@ -69,20 +71,20 @@ impl<T: Transport> Peers<T> {
         if self.is_replicated(place) {
             return self.release(held, asking, place);
         }
-        self.ack_waits.push(AckWait { held, asking, place, until_ms: self.now + WAIT_MAX_MS });
-        self.machine.request_acks(self.now, &mut self.outputs);
+        self.ack_waits.push(AckWait { held, asking, place, until_ms: self.context.now + WAIT_MAX_MS });
+        self.machine.request_acks(self.context.now, &mut self.outputs);
         self.settle();
     }
 
     fn release(&mut self, held: Held, asking: Asking, place: Offset) {
         match held {
-            Held::Reply(reply) => self.reply(asking, reply),
+            Held::Reply(reply) => self.context.reply(asking, reply),
             Held::Order(mut question) => {
                 question.known.has_lagging_replica = !self.is_replicated(place);
                 let reply = self.ask_cluster(&question);
                 match is_order(&question, "end") && reply.starts_with(b"+") {
                     true => self.hold_for_acks(Held::Reply(reply), asking),
-                    false => self.reply(asking, reply),
+                    false => self.context.reply(asking, reply),
                 }
             }
         }

@@ -9,6 +9,7 @@ use crate::exchange::replication::Replication;
 use crate::node::new_node;
 use crate::persistence::disk::Disk;
 use crossbeam_channel::Receiver;
+use kvconfig::Config;
 use kvconfig::Mode;
 use kvconfig::structures::PrimaryAddress;
 use kvmachine::Address;

@@ -12,7 +12,7 @@ use kvshard::keyspace::ClientId;
 
 impl<T: Transport> Peers<T> {
     pub(super) fn take_transfer(&mut self, transfer: Box<Transfer>, asking: Asking) {
-        if !self.is_in_group() {
+        if !self.majority.is_in_group() {
             return self.begin_transfer(*transfer, asking);
         }
         let keys: Vec<KeyId> = transfer.entries.iter().map(|entry| KeyId::of(entry.key())).collect();
@@ -20,7 +20,7 @@ impl<T: Transport> Peers<T> {
         self.step_cluster(|cluster, _| fits = cluster.begin_copies(&keys));
         if !fits {
             self.refuse_transfer(*transfer, asking, "ERR Too many keys at once for replication-commit majority");
-        } else if self.serves() {
+        } else if self.majority.serves() {
             self.await_majority(Waiter::Transfer(transfer, asking));
         } else {
             self.refuse_transfer(*transfer, asking, crate::exchange::replication::NO_MAJORITY);
@@ -28,7 +28,8 @@ impl<T: Transport> Peers<T> {
     }
 
     pub(super) fn begin_transfer(&mut self, transfer: Transfer, asking: Asking) {
-        self.migrations.begin(self.now, transfer, (asking.core, asking.gathering_id), || self.node.new_client_id());
+        self.migrations
+            .begin(self.context.now, transfer, (asking.core, asking.gathering_id), || self.context.node.new_client_id());
         self.perform_for_migrations();
     }
 
@@ -39,25 +40,25 @@ impl<T: Transport> Peers<T> {
 
     pub(super) fn perform_for_migrations(&mut self) {
         let (actions, done) = self.migrations.take();
-        self.migrations.count_in(&self.node.migrate_sockets);
+        self.migrations.count_in(&self.context.node.migrate_sockets);
         for action in actions {
             match action {
                 // A key that arrived after the end of a partition could replace a newer value.
-                Action::Close(connection) if self.is_in_group() => self.transport.reset(connection),
+                Action::Close(connection) if self.majority.is_in_group() => self.transport.reset(connection),
                 action => sentinel::act(&mut self.transport, action, Purpose::Cluster),
             }
         }
         for done in done {
-            if self.is_in_group() {
+            if self.majority.is_in_group() {
                 self.step_cluster(|cluster, _| cluster.end_copies(&done.keys, done.have_moved));
             }
             let (core, gathering_id) = done.asker;
-            self.to_cores.tell(core, ToCore::Published { gathering_id, reply: None });
+            self.context.to_cores.tell(core, ToCore::Published { gathering_id, reply: None });
         }
     }
 
     pub(super) fn migration_closed(&mut self, connection: ClientId) {
-        self.migrations.closed(self.now, connection, || self.node.new_client_id());
+        self.migrations.closed(self.context.now, connection, || self.context.node.new_client_id());
         self.perform_for_migrations();
     }
 }

@@ -352,7 +352,9 @@ impl std::error::Error for StoreError {}
 /// Atomically replaces the file `name` in `directory` with `manifest`: a power failure leaves either the old or the new file
 /// intact. The temporary file is `temp-<name>`.
 pub(crate) fn store(files: &mut impl FileLayer, directory: &Path, name: &str, manifest: &Manifest) -> Result<(), StoreError> {
-    let (temporary, path) = (directory.join(format!("temp-{name}")), directory.join(name));
+    assert!(manifest.incremental.is_sorted_by(|a, b| a.seq < b.seq), "a start refuses segments that are out of order");
+    let temporary = directory.join(format!("temp-{name}"));
+    let path = directory.join(name);
     files.write_durably(&temporary, &manifest.print()).map_err(|error| StoreError::Write(temporary.clone(), error))?;
     files.rename(&temporary, &path).map_err(|error| StoreError::Rename(temporary, path, error))?;
     files.sync_directory(directory).map_err(|error| StoreError::SyncDirectory(directory.to_owned(), error))

@@ -42,7 +42,7 @@ impl IdleHosts {
 
     /// Lets other threads use `host` while `sleep` runs. Returns when the last of them is done.
     pub(crate) fn offer<T>(&self, host: &mut Host, purpose: Purpose, sleep: impl FnOnce() -> T) -> T {
-        let offer = Offer(&self.0[host.core.id]);
+        let offer = Offer(&self.0[host.core.view.id()]);
         // SAFETY: only the lifetime is extended. `offer` removes the reference before this call returns or unwinds, and waits for
         // the lock to do so. It is lent out only under that lock, and `host` is not used here meanwhile.
         *wait::lock(&offer.0.0) = Some((unsafe { NonNull::from(host).as_mut() }, purpose));

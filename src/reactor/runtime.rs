@@ -162,7 +162,7 @@ impl<K: Kernel> Runtime<K> {
             busy |= self.exchange();
             self.arm_receives();
             self.end_turn();
-            if self.engine.host.core.node.shutdown.is_requested() {
+            if self.engine.host.core.view.node().shutdown.is_requested() {
                 return self.finish();
             }
             self.run_cron();
@@ -179,7 +179,8 @@ impl<K: Kernel> Runtime<K> {
         self.flush_output();
         self.close_connections();
         if self.engine.host.core.connections.io.has(Io::Move) {
-            balance::move_connections(&mut self.engine.host.core, &mut self.engine.host.mesh);
+            let core = &mut self.engine.host.core;
+            balance::move_connections(&core.view, &mut core.connections, &mut self.engine.host.mesh);
         }
         if self.engine.host.mesh.has_outgoing() {
             self.engine.host.post_all();
@@ -205,13 +206,13 @@ impl<K: Kernel> Runtime<K> {
 
     fn sleep(&mut self, busy: bool) -> std::io::Result<()> {
         let host = &self.engine.host;
-        if busy || self.engine.has_turns_due() || !host.log.may_sleep(&host.core) || !host.mesh.sleep() {
+        if busy || self.engine.has_turns_due() || !host.log.may_sleep(&host.core.view, &host.core.journal) || !host.mesh.sleep() {
             return self.ring.submit_and_wait(Some(Duration::ZERO));
         }
-        let began = self.engine.host.core.time.nanos();
+        let began = self.engine.host.core.view.time.nanos();
         let wanted = self.coalescer.wanted(began, clock::thread_cpu_nanos);
         // Clients are waiting for the fsync or the majority, so do not delay its completion.
-        let wanted = if self.engine.host.core.log.writes_through() || !self.uncommitted.is_empty() { 1 } else { wanted };
+        let wanted = if self.engine.host.core.journal.log.writes_through() || !self.uncommitted.is_empty() { 1 } else { wanted };
         let timeout = self.engine.sleep();
         let mut sleep = || self.ring.submit_and_coalesce(Some(timeout), wanted, self.coalescer.within());
         let slept = if self.engine.allows_stealing() {
@@ -220,13 +221,13 @@ impl<K: Kernel> Runtime<K> {
             sleep()
         };
         self.engine.host.mesh.awake();
-        self.engine.note_sleep(self.engine.host.core.time.nanos() - began);
+        self.engine.note_sleep(self.engine.host.core.view.time.nanos() - began);
         slept
     }
 
     fn run_cron(&mut self) {
-        let now = self.engine.host.core.time.now();
-        let period = 1000 / i64::from(self.engine.host.core.config.hz.max(1));
+        let now = self.engine.host.core.view.now();
+        let period = 1000 / i64::from(self.engine.host.core.view.config().hz.max(1));
         if now - self.last_cron_ms >= period {
             self.last_cron_ms = now;
             self.engine.cron();
@@ -333,7 +334,7 @@ impl<K: Kernel> Runtime<K> {
                     log::warning(&format!("Error accepting a client connection: {errno}"));
                 }
                 self.paused_listeners.push(index);
-                self.accept_again_ms = self.engine.host.core.time.now() + ACCEPT_PAUSE_MS;
+                self.accept_again_ms = self.engine.host.core.view.now() + ACCEPT_PAUSE_MS;
             }
         }
     }
@@ -344,26 +345,28 @@ impl<K: Kernel> Runtime<K> {
         let core = &mut self.engine.host.core;
         let is_direct = access == Access::Direct;
         let has_tls = access == Access::Tls;
-        let surplus = core.node.connections().checked_sub(core.config.maxclients as usize);
+        let surplus = core.view.node().connections().checked_sub(core.view.config().maxclients as usize);
         let may_shake_hands = has_tls && surplus.is_none_or(|surplus| surplus < SURPLUS_MAX);
-        let tls = may_shake_hands.then(|| core.node.tls.get()).flatten().map(|context| context.accept_client());
+        let tls = may_shake_hands.then(|| core.view.node().tls.get()).flatten().map(|context| context.accept_client());
         if tls.is_none() && (has_tls || surplus.is_some()) {
             core.counters.rejected_connections += 1;
             syscalls::send_now(fd, if has_tls { b"" } else { TOO_MANY_CLIENTS.as_bytes() });
             return self.ring.close(fd);
         }
-        if let Err(error) = self.ring.set_up_accepted(fd, core.config.tcp_keepalive) {
+        if let Err(error) = self.ring.set_up_accepted(fd, core.view.config().tcp_keepalive) {
             log::verbose(&format!("Setting up a client's socket: {error}"));
         }
         let endpoints = listener::endpoints(fd, listener);
         let is_unix = listener.path().is_some();
-        let id = core.node.new_client_id();
-        let to = if is_direct { core.id } else { balance::core_for_new(core) };
+        let id = core.view.node().new_client_id();
+        let to = if is_direct { core.view.id() } else { balance::core_for_new(&core.view) };
         let peer = endpoints.peer;
         let local = endpoints.local;
         let is_surplus = surplus.is_some();
         clients::hand_over(
-            core,
+            &core.view,
+            &mut core.connections,
+            &mut core.counters,
             &mut self.engine.host.mesh,
             to,
             Adopted { id, fd, peer, local, is_unix, is_direct, tls, is_surplus },
@@ -374,14 +377,15 @@ impl<K: Kernel> Runtime<K> {
     /// again. A cancelled receive counts as armed until its last completion, which re-arms it if the connection wants input by
     /// then.
     fn arm_receives(&mut self) {
-        for index in self.engine.host.core.connections.io.take(Io::CancelReceive) {
-            let Some(connection) = self.engine.host.core.connections.get(index) else { continue };
+        let core = &mut self.engine.host.core;
+        for index in core.connections.io.take(Io::CancelReceive) {
+            let Some(connection) = core.connections.get(index) else { continue };
             if connection.link.input.is_receiving() && !connection.wants_input() {
                 self.ring.cancel(Token::new(kind::RECEIVE, connection.generation, index.0));
             }
         }
-        for index in self.engine.host.core.connections.io.take(Io::Receive) {
-            let Some(connection) = self.engine.host.core.connections.get_mut(index) else { continue };
+        for index in core.connections.io.take(Io::Receive) {
+            let Some(connection) = core.connections.get_mut(index) else { continue };
             if !connection.link.input.is_receiving() && connection.wants_input() {
                 connection.link.input.set_receiving(true);
                 let fd = connection.link.socket.fd();
@@ -471,8 +475,8 @@ impl<K: Kernel> Runtime<K> {
                 self.send_outputs();
             }
         }
-        self.engine.host.core.log.turn_ends();
-        self.engine.host.core.tickets.expire();
+        self.engine.host.core.journal.log.turn_ends();
+        self.engine.host.core.journal.tickets.expire();
     }
 
     fn flush_connection(&mut self, index: ConnectionId, hold: Option<u64>) {
@@ -482,10 +486,11 @@ impl<K: Kernel> Runtime<K> {
             // The connection's last pending reply may have arrived without producing output, so check again whether it can close.
             self.engine.host.core.connections.io.push(Io::Close, index);
         }
-        if self.engine.host.core.check_output(index) {
+        if self.engine.host.core.connections.check_output(&self.engine.host.core.view, &mut self.engine.host.core.counters, index)
+        {
             return;
         }
-        let hold = self.engine.host.core.hold_of(index, hold);
+        let hold = self.engine.host.core.journal.hold_of(&self.engine.host.core.connections, index, hold);
         let connection = &mut self.engine.host.core.connections[index];
         let awaits_replies =
             !connection.link.output.is_sending() && connection.link.output.sendable() > 0 && connection.holds_output();
@@ -519,7 +524,7 @@ impl<K: Kernel> Runtime<K> {
         let sendable = if hold.is_none() && !connection.link.output.is_held() {
             connection.link.output.buffered().len()
         } else {
-            self.engine.host.log.sendable(&mut self.engine.host.core.connections, &self.engine.host.core.log, index, hold)
+            self.engine.host.log.sendable(&mut self.engine.host.core.connections, &self.engine.host.core.journal.log, index, hold)
         };
         if sendable == 0 {
             return;
@@ -546,7 +551,7 @@ impl<K: Kernel> Runtime<K> {
     fn add_output(&mut self, index: ConnectionId, mut bytes: Vec<u8>) {
         let core = &mut self.engine.host.core;
         let owed = core.connections[index].link.obligations.tenure();
-        core.connections[index].note_sending(core.time.now());
+        core.connections[index].note_sending(core.view.now());
         let Connection { link, generation, .. } = &mut core.connections[index];
         link.output.count_sent(bytes.len() as u64);
         core.counters.net_output_bytes += bytes.len() as u64;
@@ -559,7 +564,11 @@ impl<K: Kernel> Runtime<K> {
         link.output.begin_send(bytes.len());
         let output = Output { fd: link.socket.fd(), bytes, done: 0, token: Token::new(kind::SEND, *generation, index.0) };
         match owed {
-            Some(tenure) => self.uncommitted.push_back(Uncommitted { ticket: core.ticket(), tenure, output }),
+            Some(tenure) => self.uncommitted.push_back(Uncommitted {
+                ticket: core.journal.ticket(&core.view, &mut core.store),
+                tenure,
+                output,
+            }),
             None => self.outputs.push(output),
         }
     }
@@ -591,7 +600,7 @@ impl<K: Kernel> Runtime<K> {
         if link.output.buffered().is_empty() {
             core.spare_output.give_back(link.output.take_buffer());
         }
-        core.connections[index].note_sending(core.time.now());
+        core.connections[index].note_sending(core.view.now());
         core.counters.net_output_bytes += sent;
         core.counters.writes_processed += 1;
     }
@@ -616,14 +625,15 @@ impl<K: Kernel> Runtime<K> {
 
     fn sent(&mut self, completion: Completion) {
         let Completion { token, result, more, bytes, .. } = completion;
+        let core = &mut self.engine.host.core;
         if let Some(bytes) = bytes {
-            self.engine.host.core.spare_output.give_back(bytes);
+            core.spare_output.give_back(bytes);
         }
         let index = ConnectionId(token.index());
-        let Some(connection) = self.engine.host.core.connections.get_mut(index).filter(|c| is_of(token, c.generation)) else {
+        let Some(connection) = core.connections.get_mut(index).filter(|c| is_of(token, c.generation)) else {
             return;
         };
-        connection.link.note_interaction(self.engine.host.core.time.now());
+        connection.link.note_interaction(core.view.now());
         if more {
             return;
         }
@@ -637,7 +647,7 @@ impl<K: Kernel> Runtime<K> {
                     log::verbose(&format!("Error writing to client: {errno}"));
                 }
                 drop(connection.link.output.take_buffer());
-                return self.engine.host.core.connections.close(index, false);
+                return core.connections.close(index, false);
             }
         }
         self.continue_output(index);
@@ -645,17 +655,18 @@ impl<K: Kernel> Runtime<K> {
 
     /// Called when a connection's socket has taken all bytes of a send.
     fn continue_output(&mut self, index: ConnectionId) {
-        let connection = &mut self.engine.host.core.connections[index];
+        let core = &mut self.engine.host.core;
+        let connection = &mut core.connections[index];
         connection.link.output.end_send();
         let has_own_output = connection.link.tls.as_ref().is_some_and(|tls| tls.session.has_output());
         if connection.link.output.buffered().is_empty() && connection.link.output.queued_bytes() == 0 && !has_own_output {
             let unused = connection.link.output.take_buffer();
-            self.engine.host.core.spare_output.give_back(unused);
+            core.spare_output.give_back(unused);
             if connection.link.closing.has_begun() {
-                self.engine.host.core.connections.io.push(Io::Close, index);
+                core.connections.io.push(Io::Close, index);
             }
         } else {
-            self.engine.host.core.connections.want_flush(index);
+            core.connections.want_flush(index);
         }
     }
 
@@ -690,10 +701,10 @@ impl<K: Kernel> Runtime<K> {
     /// At shutdown, keeps serving the other cores until all have finished their work in flight. Every acknowledged write is then
     /// in the logs of all its shards.
     fn end_together(&mut self) -> std::io::Result<()> {
-        let node = self.engine.host.core.node.clone();
-        let until = self.engine.host.core.time.nanos() + LAST_MAIL_NANOS;
+        let node = self.engine.host.core.view.node().clone();
+        let until = self.engine.host.core.view.time.nanos() + LAST_MAIL_NANOS;
         let mut is_quiet = false;
-        while node.shutdown.quiet() < node.cores && self.engine.host.core.time.nanos() < until {
+        while node.shutdown.quiet() < node.cores && self.engine.host.core.view.time.nanos() < until {
             self.read_last_mail();
             self.serve_log(true);
             self.engine.host.post_all();
@@ -712,7 +723,7 @@ impl<K: Kernel> Runtime<K> {
     /// Handles the completions of log operations and sends during shutdown. Client input is ignored, because new commands would
     /// not be logged.
     fn complete_output(&mut self) {
-        self.engine.host.core.time.refresh();
+        self.engine.host.core.view.time.refresh();
         while let Some(completion) = self.ring.next_completion() {
             match completion.token.kind() {
                 kind::LOG => self.logged(completion),
@@ -725,12 +736,12 @@ impl<K: Kernel> Runtime<K> {
     /// Shuts the core down: writes the rest of the log, sends the remaining output, and closes all connections.
     fn finish(mut self) -> std::io::Result<()> {
         // After the last save all shards are still claimed, so no work is in flight between cores.
-        if !self.engine.host.core.node.persistence.phase().is_last_save() {
+        if !self.engine.host.core.view.node().persistence.phase().is_last_save() {
             self.end_together()?;
         }
-        let until = self.engine.host.core.time.nanos() + LAST_WRITES_NANOS;
+        let until = self.engine.host.core.view.time.nanos() + LAST_WRITES_NANOS;
         self.serve_log(true);
-        while !self.engine.host.core.log.is_idle(true) && self.engine.host.core.time.nanos() < until {
+        while !self.engine.host.core.journal.log.is_idle(true) && self.engine.host.core.view.time.nanos() < until {
             self.ring.submit_and_wait(Some(Duration::from_millis(10)))?;
             self.complete_output();
             self.serve_log(true);

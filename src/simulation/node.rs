@@ -23,7 +23,7 @@ use crate::observe::clock;
 use crate::observe::clock::simulated::{WORKED, now};
 use crate::observe::story;
 use crate::peers::Peers;
-use crate::peers::cluster::Member;
+use crate::peers::member::Member;
 use crate::peers::transport::Owner;
 use crate::persistence::disk::FileLayer;
 use crate::reactor::Wake;
@@ -247,6 +247,18 @@ pub(crate) fn run_on(shard: &mut Shard, line: &str) {
     shard.execute(Session::NOBODY.request(command_of(args.args().at(0)), args.args(), 0), &mut Vec::new());
 }
 
+/// The shared state of a node without threads, and the receiver of its messages to `Peers`.
+pub(crate) fn bare_node(config: Config, cores: usize) -> (Arc<Node>, Receiver<ToPeers>) {
+    let (replication, to_peers) = Replication::new(new_id(&mut Random::new(1)), &config);
+    let node = new_node(Mode::Standalone, config, None, cores, REGISTRY.clone(), crossbeam_channel::unbounded().0, replication);
+    (Arc::new(node), to_peers)
+}
+
+/// The mesh of a node's only core.
+pub(crate) fn lone_mesh() -> Mesh {
+    Mesh::new(ShardId::FIRST, Arc::new([Mailbox::new(Wake::simulated())]))
+}
+
 /// Builds the engine of a one-core node for tests of single steps, and the receiver of its messages to `Peers`.
 pub(crate) fn lone_engine() -> (Engine, Receiver<ToPeers>) {
     let ([engine], to_peers) = engines();
@@ -255,9 +267,7 @@ pub(crate) fn lone_engine() -> (Engine, Receiver<ToPeers>) {
 
 /// Like [`lone_engine`], for a node with several cores.
 pub(crate) fn engines<const CORES: usize>() -> ([Engine; CORES], Receiver<ToPeers>) {
-    let (mode, config, registry) = (Mode::Standalone, Config::default(), REGISTRY.clone());
-    let (replication, to_peers) = Replication::new(new_id(&mut Random::new(1)), &config);
-    let node = Arc::new(new_node(mode, config, None, CORES, registry, crossbeam_channel::unbounded().0, replication));
+    let (node, to_peers) = bare_node(Config::default(), CORES);
     let mailboxes: Arc<[Mailbox]> = ShardId::all(CORES).map(|_| Mailbox::new(Wake::simulated())).collect();
     let hasher = KeyHasher::new([1, 2, 3, 4], node.partition);
     let engine = |id| {

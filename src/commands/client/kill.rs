@@ -91,9 +91,9 @@ fn kill(c: &mut Call<'_>, _r: &mut Reply<'_>) -> Result<Action, Error> {
     let old_form = c.args.len() == 3;
     let filter = match old_form {
         true => Filter::of_address(c.args.at(2)),
-        false => Filter::parse(c.args, c.core.users(), c.core.config.database_count(), client_id)?,
+        false => Filter::parse(c.args, c.core.view.users(), c.core.view.config().database_count(), client_id)?,
     };
-    let (caller, now) = (c.client().id(), c.core.time.now());
+    let (caller, now) = (c.client().id(), c.core.view.now());
     let kills_caller = filter.spares_caller == Some(false) && filter.fits(Subject::Client(c.connection()), now);
     let job = move |core: &mut Core| {
         let fits = |connection: &Connection| {
@@ -105,7 +105,11 @@ fn kill(c: &mut Call<'_>, _r: &mut Reply<'_>) -> Result<Action, Error> {
             core.connections.clients().filter(|(_, connection)| fits(connection)).map(|(index, _)| index).collect();
         killed.iter().for_each(|&index| core.connections.close(index, false));
         killed.len()
-            + if core.id == ShardId::FIRST { core.node.replication.kill(|peer| filter.fits(Subject::Peer(peer), now)) } else { 0 }
+            + if core.view.id() == ShardId::FIRST {
+                core.view.node().replication.kill(|peer| filter.fits(Subject::Peer(peer), now))
+            } else {
+                0
+            }
     };
     let finish = move |core: &mut Core, index: ConnectionId, parts: Vec<usize>, reply: &mut Reply<'_>| {
         let killed = parts.into_iter().sum::<usize>() + usize::from(kills_caller);

@@ -56,8 +56,8 @@ pub(crate) static INFO: NodeCommand = Command {
 };
 
 fn info(c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
-    let (args, now) = (args_bytes(c.args), c.core.time.now());
-    let version = c.core.config.redis_version;
+    let (args, now) = (args_bytes(c.args), c.core.view.now());
+    let version = c.core.view.config().redis_version;
     r.verbatim("txt", &line(c.connection(), now, args, version));
     Ok(Action::Done)
 }
@@ -134,28 +134,28 @@ fn client_id(word: &[u8], _is_first: bool) -> Result<u64, Error> {
 type Lines = Vec<(u64, Vec<u8>)>;
 
 fn list(c: &mut Call<'_>, _r: &mut Reply<'_>) -> Result<Action, Error> {
-    let filter = Filter::parse(c.args, c.core.users(), c.core.config.database_count(), client_id)?;
+    let filter = Filter::parse(c.args, c.core.view.users(), c.core.view.config().database_count(), client_id)?;
     let (caller, args) = (c.client().id(), args_bytes(c.args));
     let order = filter.ids().map(<[u64]>::to_vec);
     let of_peers = filter.clone();
     let job = move |core: &mut Core| -> Lines {
         let is_spared = |connection: &Connection| filter.spares_caller == Some(true) && connection.client.id() == caller;
         let clients = core.connections.clients().map(|(_, connection)| connection).filter(|connection| !is_spared(connection));
-        let listed = clients.filter(|connection| filter.fits(Subject::Client(connection), core.time.now()));
+        let listed = clients.filter(|connection| filter.fits(Subject::Client(connection), core.view.now()));
         let args_of = |id: ClientId| if id == caller { args } else { 0 };
         listed
             .map(|connection| {
                 (
                     connection.client.id().0,
-                    line(connection, core.time.now(), args_of(connection.client.id()), core.config.redis_version),
+                    line(connection, core.view.now(), args_of(connection.client.id()), core.view.config().redis_version),
                 )
             })
             .collect()
     };
     let finish = move |core: &mut Core, _: ConnectionId, mut parts: Vec<Lines>, reply: &mut Reply<'_>| {
-        let peers = &core.node.replication.facts().connections;
-        let listed = peers.iter().filter(|peer| of_peers.fits(Subject::Peer(peer), core.time.now()));
-        parts.push(listed.map(|peer| (peer.id, format!("{}\n", peer.line(core.time.now())).into_bytes())).collect());
+        let peers = &core.view.node().replication.facts().connections;
+        let listed = peers.iter().filter(|peer| of_peers.fits(Subject::Peer(peer), core.view.now()));
+        parts.push(listed.map(|peer| (peer.id, format!("{}\n", peer.line(core.view.now())).into_bytes())).collect());
         reply.verbatim("txt", &joined(parts, order.as_deref()));
         Ok(())
     };

@@ -186,7 +186,7 @@ pub(crate) static IMPORT_SOURCE: NodeCommand = Command {
         ..NO_TOUCH.spec
     },
     run: |c, r| {
-        if !c.core.config.import_mode && !c.args.is(2, "off") {
+        if !c.core.view.config().import_mode && !c.args.is(2, "off") {
             return Err(Error::Text("ERR Server is not in import mode"));
         }
         c.client().session.imports = on_or_off(c.args)?;

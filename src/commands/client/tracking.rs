@@ -176,7 +176,7 @@ fn check_overlaps(new: &[Box<[u8]>], known: &BTreeSet<Box<[u8]>>) -> Result<(), 
 
 fn tracking(c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
     let (options, result) = Options::parse(c.args);
-    if options.is_on && !c.in_exec && c.core.moves_before(Affinity::Tracking, c.connection) {
+    if options.is_on && !c.in_exec && c.core.connections.moves_before(&c.core.view, Affinity::Tracking, c.connection) {
         return Ok(Action::NotYet);
     }
     let Some(id) = options.redirect else {
@@ -219,19 +219,19 @@ fn switch(
     r: &mut Reply<'_>,
 ) -> Result<Option<Gather>, Error> {
     if !options.is_on {
-        core.caches.end_tracking(&core.node, &mut core.connections, index);
+        core.caches.end_tracking(core.view.node(), &mut core.connections, index);
         r.ok();
         return Ok(None);
     }
     let tracking = options.chosen(redirect, core.connections[index].client.tracking.as_deref())?;
     let is_broadcast = tracking.mode == Mode::Broadcast;
-    core.caches.begin_tracking(&core.node, &mut core.connections, index, tracking);
+    core.caches.begin_tracking(core.view.node(), &mut core.connections, index, tracking);
     if !is_broadcast {
         r.ok();
         return Ok(None);
     }
-    let (own, version, prefixes) = core.wanted_prefixes();
-    let tell = move |core: &mut Core| core.want_prefixes(own, version, &prefixes);
+    let (own, version, prefixes) = core.caches.wanted_prefixes(&mut core.store);
+    let tell = move |core: &mut Core| core.caches.want_prefixes(&mut core.store, own, version, &prefixes);
     Ok(Some(Gather::all(tell, |_, _, _: Vec<()>, reply| {
         reply.ok();
         Ok(())

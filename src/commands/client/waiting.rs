@@ -59,7 +59,7 @@ fn unblock(c: &mut Call<'_>, _r: &mut Reply<'_>) -> Result<Action, Error> {
             // In Redis 7.0, a blocked call that another client ends counts as failed, whatever its own client is told.
             core.counters.took(blocked.command.index, 0, Ending::Failed);
         }
-        core.to_unblock.push((client, error));
+        core.connections.add_claimed(client, error);
         true
     };
     let finish = move |core: &mut Core, _: ConnectionId, parts: Vec<bool>, reply: &mut Reply<'_>| {
@@ -107,11 +107,11 @@ fn pause(c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
         4 => return Err(Error::Text("ERR CLIENT PAUSE mode must be WRITE or ALL")),
         _ => return Err(help::wrong_form(c.args)),
     };
-    let now = c.core.time.now();
-    let timeout = integer_timeout_ms(c.args.at(2), now, c.core.config.redis_version)?;
+    let now = c.core.view.now();
+    let timeout = integer_timeout_ms(c.args.at(2), now, c.core.view.config().redis_version)?;
     // As in Redis 7.0, a deadline that overflows 64 bits wraps into the past.
     let until_ms = if timeout == 0 { 0 } else { now.wrapping_add(timeout) };
-    let pause = &c.core.node.pause;
+    let pause = &c.core.view.node().pause;
     let stricter = pause.active(now) == Some(false);
     pause.writes_only.store(writes_only && !stricter, Ordering::SeqCst);
     pause.until_ms.fetch_max(until_ms, Ordering::SeqCst);
@@ -133,7 +133,7 @@ pub(crate) static UNPAUSE: NodeCommand = Command {
 };
 
 fn unpause(c: &mut Call<'_>, _r: &mut Reply<'_>) -> Result<Action, Error> {
-    c.core.node.pause.until_ms.store(0, Ordering::SeqCst);
+    c.core.view.node().pause.until_ms.store(0, Ordering::SeqCst);
     Ok(noticed_everywhere())
 }
 

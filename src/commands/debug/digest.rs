@@ -144,7 +144,7 @@ fn of_shard(shard: &Shard) -> Vec<(bool, Digest)> {
 }
 
 fn of_core(core: &mut Core) -> Vec<(bool, Digest)> {
-    of_shard(core.shard.as_ref().expect("the job waits for the shard"))
+    of_shard(core.store.shard().expect("the job waits for the shard"))
 }
 
 /// The digest of a key's value, zeros if there is no such key.
@@ -191,7 +191,7 @@ pub(crate) fn of_keys(c: &mut Call<'_>, args: Args<'_>, _r: &mut Reply<'_>) -> R
     let (db, keys) = (c.client().db(), args.to_buf());
     let len = args.len();
     let job = move |core: &mut Core| {
-        let shard = core.shard.as_ref().expect("the job waits for the shard");
+        let shard = core.store.shard().expect("the job waits for the shard");
         keys.args().iter().map(|key| of_key(shard, db, key)).collect::<Vec<Digest>>()
     };
     on_shards(

@@ -26,8 +26,9 @@ fn about_key<T: Send + 'static>(
     answer: fn(T, &mut Reply<'_>) -> Result<(), Error>,
 ) -> Result<Action, Error> {
     let (db, name) = (c.client().db(), name.to_vec());
-    let owner = c.core.hasher.shard_of(SlotId::of_key(&name));
-    let job = move |core: &mut Core| look(core.shard.as_mut().expect("the job waits for the shard"), db, &name, core.time.now());
+    let owner = c.core.view.hasher().shard_of(SlotId::of_key(&name));
+    let job =
+        move |core: &mut Core| look(core.store.shard_mut().expect("the job waits for the shard"), db, &name, core.view.now());
     let gather = Gather::all(job, move |_, _, parts, r| answer(parts.into_iter().next().flatten().ok_or(Error::NoSuchKey)?, r));
     on_shards(c, gather.on(vec![owner]))
 }
@@ -85,10 +86,10 @@ fn describe(shard: &mut Shard, db: usize, name: &[u8], now: i64) -> Option<Strin
 
 pub(crate) fn table_stats(c: &mut Call<'_>, args: Args<'_>, _r: &mut Reply<'_>) -> Result<Action, Error> {
     let number = parse_i64(args.at(0)).ok_or(Error::NotInteger)?;
-    let databases = c.core.config.database_count() as usize;
+    let databases = c.core.view.config().database_count() as usize;
     let db = usize::try_from(number).ok().filter(|&db| db < databases).ok_or(Error::Text("ERR Out of range database"))?;
     let job = move |core: &mut Core| {
-        let db: &Db = &core.shard.as_ref().expect("the job waits for the shard").dbs()[db];
+        let db: &Db = &core.store.shard().expect("the job waits for the shard").dbs()[db];
         (db.len(), db.volatile(), db.table_bytes())
     };
     on_shards(
@@ -139,13 +140,13 @@ pub(crate) fn populate(c: &mut Call<'_>, args: Args<'_>, _r: &mut Reply<'_>) -> 
     let count = positive(args.at(0))?;
     let prefix = args.get(1).unwrap_or(b"key").to_vec();
     let size = args.get(2).map_or(Ok(0), positive)?;
-    if size > c.core.config.proto_max_bulk_len {
+    if size > c.core.view.config().proto_max_bulk_len {
         return Err(Error::StringTooLong);
     }
     let db = c.client().db();
     let job = move |core: &mut Core| {
-        let (own, now) = (core.id, core.time.now());
-        let shard = core.shard.as_mut().expect("the job waits for the shard");
+        let (own, now) = (core.view.id(), core.view.now());
+        let shard = core.store.shard_mut().expect("the job waits for the shard");
         for number in 0..count {
             let mut name = [&prefix, format!(":{number}").as_bytes()].concat();
             name.truncate(POPULATED_KEY_MAX);
@@ -170,7 +171,7 @@ fn populated_value(number: u64, size: usize) -> Vec<u8> {
 pub(crate) fn load_append_only(c: &mut Call<'_>, _args: Args<'_>, _r: &mut Reply<'_>) -> Result<Action, Error> {
     let asker = c.asker();
     close_for_loading(c, Saving::Reload(Reload { asker, empties: true, replaces: false }))?;
-    c.core.node.persistence.rdb().has_ended();
+    c.core.view.node().persistence.rdb().has_ended();
     Ok(order_when_still(Order::ReloadAppendOnly(asker)))
 }
 
@@ -179,13 +180,13 @@ fn close_for_loading(c: &mut Call<'_>, saving: Saving) -> Result<(), Error> {
     if c.in_exec {
         return Err(Error::Text("ERR This DEBUG subcommand is not allowed inside a transaction"));
     }
-    c.core.node.persistence.begin_save(saving, c.core.time.now() / 1000).map_err(refusal)
+    c.core.view.node().persistence.begin_save(saving, c.core.view.now() / 1000).map_err(refusal)
 }
 
 fn order_when_still(order: Order) -> Action {
     Action::Reload(Box::new(move |core| {
         // If the coordinator is gone the node is ending.
-        let _gone = core.node.to_coordinator.send(order);
+        let _gone = core.view.node().to_coordinator.send(order);
     }))
 }
 
@@ -203,9 +204,9 @@ pub(crate) fn reload(c: &mut Call<'_>, args: Args<'_>, _r: &mut Reply<'_>) -> Re
     let saving = Saving::Reload(reload);
     close_for_loading(c, saving)?;
     if saves {
-        return Ok(Action::Reload(Box::new(move |core| core.to_save.push(saving))));
+        return Ok(Action::Reload(Box::new(move |core| core.requests.save(saving))));
     }
-    c.core.node.persistence.rdb().has_ended();
+    c.core.view.node().persistence.rdb().has_ended();
     Ok(order_when_still(Order::Reload(reload)))
 }
 

@@ -90,7 +90,7 @@ const SUBCOMMANDS: &[Subcommand] = &[
 const REFUSED: &[&str] = &["assert", "crash-and-recover", "leak", "oom", "panic", "restart", "segfault"];
 
 fn debug(c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
-    check_protected(c, "DEBUG", "enable-debug-command", c.core.config.enable_debug_command)?;
+    check_protected(c, "DEBUG", "enable-debug-command", c.core.view.config().enable_debug_command)?;
     let args = c.args;
     if let Some(word) = REFUSED.iter().find(|word| args.is(1, word)) {
         return Err(Error::Owned(format!("ERR DEBUG {} is refused: it would end or damage the server", word.to_uppercase())));
@@ -122,16 +122,16 @@ fn leading_number(word: &[u8]) -> i64 {
 /// Sleeps for that many microseconds before each write to the append-only file, to simulate a slow disk.
 fn sleep_before_writes(_c: &mut Call<'_>, args: Args<'_>, _r: &mut Reply<'_>) -> Result<Action, Error> {
     let pause = Duration::from_micros(leading_number(args.at(0)).max(0) as u64);
-    Ok(Action::Gather(Gather::all_ok(move |core| core.flush_sleep = pause)))
+    Ok(Action::Gather(Gather::all_ok(move |core| core.requests.flush_sleep = pause)))
 }
 
 fn pause_cron(_c: &mut Call<'_>, args: Args<'_>, _r: &mut Reply<'_>) -> Result<Action, Error> {
     let is_paused = leading_number(args.at(0)) != 0;
-    Ok(Action::Gather(Gather::all_ok(move |core| core.is_cron_paused = is_paused)))
+    Ok(Action::Gather(Gather::all_ok(move |core| core.requests.is_cron_paused = is_paused)))
 }
 
 fn rewrite_whole_file(c: &mut Call<'_>, _args: Args<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
-    rewrite_with(&c.core.node, Extent { defaults: true, ..Extent::default() })?;
+    rewrite_with(c.core.view.node(), Extent { defaults: true, ..Extent::default() })?;
     done(r)
 }
 
@@ -159,7 +159,7 @@ fn log_message(_c: &mut Call<'_>, args: Args<'_>, r: &mut Reply<'_>) -> Result<A
 fn sleep(c: &mut Call<'_>, args: Args<'_>, _r: &mut Reply<'_>) -> Result<Action, Error> {
     let seconds = parse_f64(args.at(0)).unwrap_or(0.0);
     let pause = Duration::try_from_secs_f64(seconds).unwrap_or_default();
-    c.core.node.replication.sleep(pause);
+    c.core.view.node().replication.sleep(pause);
     let answer = |_: &mut _, _, _, r: &mut Reply<'_>| {
         r.ok();
         Ok(())
@@ -170,7 +170,7 @@ fn sleep(c: &mut Call<'_>, args: Args<'_>, _r: &mut Reply<'_>) -> Result<Action,
 fn set_active_expire(c: &mut Call<'_>, args: Args<'_>, _r: &mut Reply<'_>) -> Result<Action, Error> {
     let on = leading_number(args.at(0)) != 0;
     let job = move |core: &mut Core| {
-        let shard = core.shard.as_mut().expect("the job waits for the shard");
+        let shard = core.store.shard_mut().expect("the job waits for the shard");
         shard.settings.active_expire = on;
     };
     on_shards(c, Gather::all_ok(job))
@@ -178,7 +178,7 @@ fn set_active_expire(c: &mut Call<'_>, args: Args<'_>, _r: &mut Reply<'_>) -> Re
 
 /// Sets whether scripts may run commands that are normally forbidden in scripts.
 fn allow_all_in_scripts(c: &mut Call<'_>, args: Args<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
-    c.core.node.scripts.allows_all.store(leading_number(args.at(0)) != 0, Ordering::Relaxed);
+    c.core.view.node().scripts.allows_all.store(leading_number(args.at(0)) != 0, Ordering::Relaxed);
     done(r)
 }
 

@@ -3,9 +3,9 @@
 use super::figures::Figures;
 use super::lines;
 use crate::acl::Reason;
-use crate::core::DatabaseFacts;
 use crate::core::connection::GroupKind;
 use crate::core::counters::{CommandCounters, percentile};
+use crate::core::facts::DatabaseFacts;
 use kvshard::Change;
 use std::fmt::Write;
 use std::sync::atomic::Ordering;

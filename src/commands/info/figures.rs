@@ -1,10 +1,11 @@
 //! The figures behind INFO: what one core knows, and the sum over all of them.
 
+use crate::core::Core;
 use crate::core::connection::Stall;
 use crate::core::counters::Counters;
+use crate::core::facts::{DatabaseFacts, KeyspaceFacts};
 use crate::core::log::SyncTimes;
 use crate::core::shared::Node;
-use crate::core::{Core, DatabaseFacts, KeyspaceFacts};
 use crate::observe::cpu::CpuTime;
 use crate::observe::memory;
 use hashbrown::HashSet;
@@ -59,21 +60,21 @@ pub(crate) struct ClientFigures {
 
 impl CoreFigures {
     pub(crate) fn take(core: &mut Core, wanted: ExtraFigures) -> Self {
-        let mut keyspace = core.keyspace_facts();
-        keyspace.stats.add(&core.scratch.stats);
-        let names = |shard| if wanted.channels { core.pubsub.channels(shard, None) } else { Vec::new() };
+        let mut keyspace = core.store.keyspace_facts();
+        keyspace.stats.add(&core.store.scratch().stats);
+        let names = |shard| if wanted.channels { core.subscribers.pubsub().channels(shard, None) } else { Vec::new() };
         CoreFigures {
             counters: if wanted.per_command { core.counters.clone() } else { core.counters.totals() },
             clients: ClientFigures::of(core),
-            rates: core.rates.per_second(),
+            rates: core.profiler.rates.per_second(),
             table_bytes: keyspace.table_bytes,
-            awaited_keys: core.shard.as_ref().map_or((0, 0), |shard| (shard.waiters.keys(), shard.waiters.keys_of_groups())),
+            awaited_keys: core.store.shard().map_or((0, 0), |shard| (shard.waiters.keys(), shard.waiters.keys_of_groups())),
             commands_nanos: core.counters.commands.iter().map(|command| command.nanos).sum(),
             cpu: CpuTime::of(libc::RUSAGE_THREAD),
-            sync_times: core.log.sync_times,
+            sync_times: core.journal.log.sync_times,
             channels: names(false),
             shard_channels: names(true),
-            patterns: core.pubsub.patterns().map(Box::from).collect(),
+            patterns: core.subscribers.pubsub().patterns().map(Box::from).collect(),
             keyspace,
         }
     }
@@ -88,7 +89,7 @@ impl ClientFigures {
         let mut figures = ClientFigures::default();
         for (_, connection) in core.connections.clients() {
             figures.connected += 1;
-            figures.active += usize::from(core.time.now() - connection.link.last_interaction_ms() < ACTIVE_MS);
+            figures.active += usize::from(core.view.now() - connection.link.last_interaction_ms() < ACTIVE_MS);
             // As in redis-server, clients whose command waits for the end of a pause count as blocked.
             figures.blocked += usize::from(matches!(connection.stall, Stall::Blocked | Stall::Paused));
             figures.with_timeout +=
@@ -152,13 +153,13 @@ impl Figures {
     /// Adds up the cores' figures; `core` is the asking one.
     pub(crate) fn of(core: &Core, cores: Vec<CoreFigures>) -> Self {
         let memory = memory::balances();
-        if memory::counted() <= core.config.maxmemory {
-            core.node.evictions.exceeded.note(false, || core.node.uptime_micros());
+        if memory::counted() <= core.view.config().maxmemory {
+            core.view.node().evictions.exceeded.note(false, || core.view.node().uptime_micros());
         }
-        let memory_peak = core.node.peak_memory.note(memory.total(), core.time.now());
-        let mut counters = Counters::new(core.node.registry.all().len());
+        let memory_peak = core.view.node().peak_memory.note(memory.total(), core.view.now());
+        let mut counters = Counters::new(core.view.node().registry.all().len());
         let (mut stats, mut clients, mut rates) = (Stats::default(), ClientFigures::default(), [0; 5]);
-        let mut databases = vec![DatabaseFacts::default(); core.config.database_count() as usize];
+        let mut databases = vec![DatabaseFacts::default(); core.view.config().database_count() as usize];
         for part in &cores {
             counters.add(&part.counters);
             stats.add(&part.keyspace.stats);
@@ -170,15 +171,15 @@ impl Figures {
         }
         let distinct = |names: fn(&CoreFigures) -> &[Box<[u8]>]| cores.iter().flat_map(names).collect::<HashSet<_>>().len();
         Figures {
-            node: core.node.clone(),
-            config: core.config.clone(),
-            now: core.time.now(),
+            node: core.view.node().clone(),
+            config: core.view.config().clone(),
+            now: core.view.now(),
             counters,
             stats,
             clients,
             rates,
             databases,
-            dirty: core.node.unsaved_changes(),
+            dirty: core.view.node().unsaved_changes(),
             table_bytes: cores.iter().map(|part| part.table_bytes).sum(),
             trash_pending: cores.iter().map(|part| part.keyspace.trash_pending).sum(),
             trash_freed: cores.iter().map(|part| part.keyspace.trash_freed).sum(),

@@ -18,8 +18,8 @@ fn slice(cursors: Vec<Option<SizesCursor>>, mut sum: KeySizes, then: Box<dyn FnO
     let job = move |core: &mut Core| {
         let mut sizes = KeySizes::default();
         // If a long-running script holds the shard, the core is asked again.
-        let next =
-            cursors[core.id].and_then(|at| core.shard.as_ref().map_or(Some(at), |shard| sizes.count(shard, at, KEYS_A_TURN)));
+        let next = cursors[core.view.id()]
+            .and_then(|at| core.store.shard().map_or(Some(at), |shard| sizes.count(shard, at, KEYS_A_TURN)));
         (next, sizes)
     };
     let gather = Gather::all_then(job, move |parts| {

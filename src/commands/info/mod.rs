@@ -109,16 +109,16 @@ fn chosen(sections: &'static [Section], words: Args<'_>, version: Version) -> Ve
 }
 
 fn info(c: &mut Call<'_>, _r: &mut Reply<'_>) -> Result<Action, Error> {
-    let sections = match c.core.node.mode {
+    let sections = match c.core.view.node().mode {
         Mode::Standalone | Mode::Cluster => SECTIONS,
         Mode::Sentinel => SENTINEL_SECTIONS,
     };
-    let chosen = chosen(sections, c.args.from(1), c.core.config.redis_version);
+    let chosen = chosen(sections, c.args.from(1), c.core.view.config().redis_version);
     let has = |name| chosen.iter().any(|section| section.name == name);
     let wanted = ExtraFigures { per_command: has("commandstats") || has("latencystats"), channels: has("stats") };
     Ok(Action::Gather(match (has("keysizes"), c.in_exec) {
         (false, _) => written(chosen, wanted, KeySizes::default()),
-        (true, false) => key_sizes::counted(c.core.node.cores, move |sizes| written(chosen, wanted, sizes)),
+        (true, false) => key_sizes::counted(c.core.view.node().cores, move |sizes| written(chosen, wanted, sizes)),
         (true, true) => return Err(Error::Text("ERR INFO keysizes is not available inside a transaction or a script")),
     }))
 }
@@ -135,7 +135,7 @@ fn written(chosen: Vec<&'static Section>, wanted: ExtraFigures, key_sizes: KeySi
             }
             (section.write)(&figures, &mut text);
         }
-        match core.node.mode {
+        match core.view.node().mode {
             Mode::Standalone | Mode::Cluster => reply.verbatim("txt", text.as_bytes()),
             // As redis-sentinel does.
             Mode::Sentinel => reply.bulk(text.as_bytes()),

@@ -62,7 +62,7 @@ pub(crate) static COMMAND: NodeCommand = Command {
 };
 
 fn command(c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
-    let commands = commands(&c.core.node.registry);
+    let commands = commands(&c.core.view.node().registry);
     r.array(commands.len());
     commands.into_iter().for_each(|command| describe::info(r, command));
     Ok(Action::Done)
@@ -72,7 +72,7 @@ pub(crate) static COMMAND_COUNT: NodeCommand =
     Command { spec: Spec { name: "command|count", summary: "Counts the commands.", arity: 2, ..COMMON }, run: count };
 
 fn count(c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
-    r.integer(c.core.node.registry.len() as i64);
+    r.integer(c.core.view.node().registry.len() as i64);
     Ok(Action::Done)
 }
 
@@ -129,7 +129,7 @@ fn list(c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
         5 if args.is(2, "filterby") && args.is(3, "pattern") => Filter::Pattern(args.at(4)),
         _ => return Err(Error::Syntax),
     };
-    let commands = commands(&c.core.node.registry);
+    let commands = commands(&c.core.view.node().registry);
     let all = commands.iter().flat_map(|command| std::iter::once(command).chain(&command.subcommands));
     let taken: Vec<&str> = all.filter(|command| filter.takes(command.spec)).map(|command| command.spec.name).collect();
     r.array(taken.len());
@@ -157,7 +157,7 @@ fn info(c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
     }
     r.array(c.args.len() - 2);
     for name in c.args.from(2).iter() {
-        match c.core.node.registry.by_full_name(name) {
+        match c.core.view.node().registry.by_full_name(name) {
             Some(command) => describe::info(r, command),
             None => r.null(),
         }
@@ -180,7 +180,7 @@ pub(crate) static COMMAND_DOCS: NodeCommand = Command {
 };
 
 fn docs(c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
-    let registry = &c.core.node.registry;
+    let registry = &c.core.view.node().registry;
     let asked: Vec<&'static Registered> = match c.args.len() {
         2 => commands(registry),
         _ => c.args.from(2).iter().filter_map(|name| registry.by_full_name(name)).collect(),
@@ -242,7 +242,7 @@ fn get_keys_and_flags(c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Err
 fn keys_of_line(c: &Call<'_>) -> Result<Vec<KeyUse>, Error> {
     const UNKNOWN: Error = Error::Text("ERR Invalid command specified");
     let line = c.args.from(2);
-    let command = c.core.node.registry.find(line).ok_or(UNKNOWN)?;
+    let command = c.core.view.node().registry.find(line).ok_or(UNKNOWN)?;
     if line.len() > 1 && !command.subcommands.is_empty() {
         return Err(UNKNOWN);
     }

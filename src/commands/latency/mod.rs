@@ -123,7 +123,7 @@ fn graph_command(c: &mut Call<'_>, _r: &mut Reply<'_>) -> Result<Action, Error> 
         let name = word(&asked);
         let no_samples = || Error::repeating("ERR No samples available for event '", &asked, "'");
         let event = monitor.event(&name).ok_or_else(no_samples)?;
-        r.verbatim("txt", graph::draw(&name, event, core.time.now() / 1000).as_bytes());
+        r.verbatim("txt", graph::draw(&name, event, core.view.now() / 1000).as_bytes());
         Ok(())
     })
 }
@@ -159,7 +159,7 @@ pub(crate) static LATENCY_DOCTOR: NodeCommand = Command {
 
 fn doctor(_c: &mut Call<'_>, _r: &mut Reply<'_>) -> Result<Action, Error> {
     from_monitors(|core, monitor, r| {
-        r.verbatim("txt", report::write(&monitor, &core.config, core.time.now() / 1000).as_bytes());
+        r.verbatim("txt", report::write(&monitor, core.view.config(), core.view.now() / 1000).as_bytes());
         Ok(())
     })
 }
@@ -180,7 +180,7 @@ pub(crate) static LATENCY_HISTOGRAM: NodeCommand = Command {
 type Histogram = Box<[u32; BUCKETS]>;
 
 fn histogram(c: &mut Call<'_>, _r: &mut Reply<'_>) -> Result<Action, Error> {
-    let registry = &c.core.node.registry;
+    let registry = &c.core.view.node().registry;
     let commands: Vec<&'static Registered> = match c.args.len() {
         2 => registry.all().to_vec(),
         _ => {

@@ -65,7 +65,7 @@ fn get(c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
             r.array(2);
         }
         r.simple(option);
-        r.bulk(&c.core.config.get(&[directive.as_bytes()])[0].1);
+        r.bulk(&c.core.view.config().get(&[directive.as_bytes()])[0].1);
     }
     Ok(Action::Done)
 }

@@ -43,9 +43,9 @@ impl Invocation {
             command: c.command,
             session: client.session,
             user: (!client.user.is_free()).then(|| client.user.clone()),
-            began_ms: c.core.time.now(),
-            began_nanos: c.core.time.last_stamp(),
-            timeout_ms: c.core.config.search_timeout,
+            began_ms: c.core.view.now(),
+            began_nanos: c.core.view.time.last_stamp(),
+            timeout_ms: c.core.view.config().search_timeout,
             slots: RefCell::default(),
         }
     }
@@ -61,8 +61,8 @@ impl Invocation {
         core: &mut Core,
         call: impl FnOnce(&mut Context<'_>) -> Result<T, Error>,
     ) -> Result<T, Error> {
-        core.follow_slots();
-        let map = core.slots().filter(|_| !self.session.is_loader).cloned();
+        core.view.follow_slots(&mut core.profiler);
+        let map = core.view.slots().filter(|_| !self.session.is_loader).cloned();
         if let Some(map) = &map {
             self.slots.borrow().iter().try_for_each(|slot| self.check_slot(map, *slot))?;
         }
@@ -73,13 +73,13 @@ impl Invocation {
             self.check_slot(map, slot)
         };
         let mut context = Context {
-            catalog: core.catalog.newest(&core.node),
-            settings: &config::settings(&core.config),
-            cursors: &core.node.search.cursors,
-            shards: core.node.cores,
+            catalog: core.store.catalog.newest(core.view.node()),
+            settings: &config::settings(core.view.config()),
+            cursors: &core.view.node().search.cursors,
+            shards: core.view.node().cores,
             db: self.session.db as usize,
-            now: core.time.now(),
-            elapsed_ms: (core.time.nanos() - self.began_nanos) as f64 / 1e6,
+            now: core.view.now(),
+            elapsed_ms: (core.view.time.nanos() - self.began_nanos) as f64 / 1e6,
             may_read: &|prefix| self.may_use(prefix, Access::READ),
             covers: &covers,
             batch_bytes: kvsearch::memory::batch_bytes,

@@ -46,14 +46,14 @@ fn apply(
     invocation: &Invocation,
     CatalogChange { catalog, effect, deletes }: CatalogChange,
 ) -> Result<(), Error> {
-    let (node, catalog) = (c.core.node.clone(), Arc::new(catalog));
+    let (node, catalog) = (c.core.view.node().clone(), Arc::new(catalog));
     let mut documents = Vec::new();
     if let Some(index) = deletes {
         let (definition, now) =
-            (node.search.catalog.get().get(index).cloned().expect("the handler has found it"), c.core.time.now());
+            (node.search.catalog.get().get(index).cloned().expect("the handler has found it"), c.core.view.now());
         invocation.check_deletion(&definition)?;
         // The log and the primary's stream have a deletion for each document.
-        if !c.core.config.search_build_indexes && !c.core.connections[c.connection].client.session.is_loader {
+        if !c.core.view.config().search_build_indexes && !c.core.connections[c.connection].client.session.is_loader {
             return Err(kvsearch::Indexes::DISABLED);
         }
         for (id, shard) in (0..).map(ShardId).zip(c.held_shards()) {
@@ -65,7 +65,7 @@ fn apply(
     for (shard, keys) in c.held_shards().iter_mut().zip(&documents) {
         keys.iter().for_each(|key| shard.drop_key(0, key));
     }
-    c.core.count_dirty(documents.iter().map(|keys| keys.len() as u64).sum());
+    c.core.view.count_dirty(documents.iter().map(|keys| keys.len() as u64).sum());
     Ok(())
 }
 

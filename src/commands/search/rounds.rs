@@ -35,41 +35,43 @@ pub(crate) fn scatter(mut invocation: Invocation, Round { tasks, then }: Round, 
     let finish: Finish = Box::new(move |core, _, parts, reply| {
         let tasks = parts.into_iter().filter_map(|part| part.downcast::<Outcome>().ok()).map(|outcome| *outcome);
         let tasks = tasks.collect::<Result<Vec<_>, _>>()?.into_iter().flatten().collect();
-        reply.version = core.config.redis_version;
+        reply.version = core.view.config().redis_version;
         match invocation.with_context(core, |context| then(tasks, context, reply))? {
-            SearchAction::Round(_) if is_pause && core.time.now() > deadline_ms => Err(TIMED_OUT),
+            SearchAction::Round(_) if is_pause && core.view.now() > deadline_ms => Err(TIMED_OUT),
             SearchAction::Round(next) => Ok(Some(scatter(invocation, next, core))),
             SearchAction::Done => Ok(None),
             SearchAction::Change(_) => unreachable!("only a handler changes the catalog"),
         }
     });
     if is_pause {
-        return Gather::of_parts(Arc::new(|_| Box::new(())), finish).on(vec![core.id]).in_next_turn();
+        return Gather::of_parts(Arc::new(|_| Box::new(())), finish).on(vec![core.view.id()]).in_next_turn();
     }
-    let shards = ShardId::all(core.hasher.shards().into());
+    let shards = ShardId::all(core.view.hasher().shards().into());
     let mut tasks = tasks.into_iter();
-    let park = |shard| Parked { tasks: tasks.by_ref().take(core.hasher.homes_in(shard).count()).collect(), ..Parked::default() };
+    let park =
+        |shard| Parked { tasks: tasks.by_ref().take(core.view.hasher().homes_in(shard).count()).collect(), ..Parked::default() };
     // Only a shard's own core takes its lock.
     let parked: Vec<_> = shards.clone().map(park).map(Mutex::new).collect();
-    let job = move |core: &mut Core| -> JobResult { Box::new(run_parked(core, &mut wait::lock(&parked[core.id]), deadline_ms)) };
+    let job =
+        move |core: &mut Core| -> JobResult { Box::new(run_parked(core, &mut wait::lock(&parked[core.view.id()]), deadline_ms)) };
     Gather::of_parts(Arc::new(job), finish).on(shards.collect()).needing(Needs::Shard).together()
 }
 
 fn run_parked(core: &mut Core, parked: &mut Parked, deadline_ms: i64) -> Sliced {
-    let began = core.time.nanos();
+    let began = core.view.time.nanos();
     let outcome: Outcome = loop {
-        let home = ShardId::at(core.id.index() + parked.done);
-        let is_done = match core.whole_shard_mut() {
+        let home = ShardId::at(core.view.id().index() + parked.done);
+        let is_done = match core.store.whole_shard_mut() {
             Some(shard) => run_slice(shard, home, &mut *parked.tasks[parked.done], deadline_ms),
-            None => Err(core.shard_away_error()),
+            None => Err(core.view.shard_away_error()),
         };
         parked.done += usize::from(is_done == Ok(true));
         match is_done {
             Err(error) => break Err(error),
             Ok(true) if parked.done == parked.tasks.len() => break Ok(std::mem::take(&mut parked.tasks)),
-            Ok(true) if core.time.nanos() - began < SLICE_NANOS => {}
+            Ok(true) if core.view.time.nanos() - began < SLICE_NANOS => {}
             Ok(_) => {
-                parked.nanos += core.time.nanos() - began;
+                parked.nanos += core.view.time.nanos() - began;
                 return Sliced::Unfinished;
             }
         }
@@ -100,7 +102,7 @@ pub(crate) fn run_on_held_shards(
     loop {
         let Round { mut tasks, then } = round;
         for (home, task) in ShardId::all(tasks.len()).zip(&mut tasks) {
-            let shard = if c.core.hasher.is_merged() { ShardId::FIRST } else { home };
+            let shard = if c.core.view.hasher().is_merged() { ShardId::FIRST } else { home };
             while !run_slice(&mut c.held_shards()[shard], home, &mut **task, invocation.deadline_ms())? {}
         }
         round = match invocation.with_context(c.core, |context| then(tasks, context, reply))? {

@@ -513,7 +513,7 @@ mod tests {
     /// A core that had ended the load would log a replayed command, such as a FLUSHDB, as a new write.
     #[test]
     fn no_core_ends_a_failed_load_while_commands_may_come() {
-        let node = crate::simulation::node::lone_engine().0.host.core.node.clone();
+        let node = crate::simulation::node::bare_node(Default::default(), 1).0;
         let [(to_first, _stuck), (to_second, steps)] = [(); 2].map(|()| unbounded());
         let to_cores = ToCores::new(vec![to_first, to_second], std::sync::Arc::new(|_| {}));
         let coordinator = Coordinator::new(node, unbounded().1, to_cores);
@@ -526,7 +526,7 @@ mod tests {
     /// A core that is behind would empty its shard after clients have written to it.
     #[test]
     fn a_failed_load_ends_when_all_cores_have_ended_it() {
-        let node = crate::simulation::node::lone_engine().0.host.core.node.clone();
+        let node = crate::simulation::node::bare_node(Default::default(), 1).0;
         let (inbox, steps) = unbounded();
         let coordinator = Coordinator::new(node, unbounded().1, ToCores::new(vec![inbox], std::sync::Arc::new(|_| {})));
         let session = Session::begin(&coordinator, 0, LoadRules::default(), LoadTo::EmptiedShards);

@@ -301,7 +301,7 @@ mod tests {
     use super::*;
     use crate::persistence::segment::Line;
     use crate::persistence::testing::Owned;
-    use crate::simulation::node::lone_engine;
+    use crate::simulation::node::bare_node;
     use crate::simulation::random::Random;
     use std::io;
     use std::os::unix::fs::FileExt;
@@ -313,9 +313,9 @@ mod tests {
         let (stem, directory, mut files) = ("file".to_owned(), folder.path().to_owned(), Manifest::default());
         let entries = files.open_segments(&stem, 1, 1).expect("there are numbers left");
         std::fs::write(entries[0].path(&directory), "").expect("written");
-        let (engine, mut disk) = (lone_engine().0, Noting::default());
+        let (node, mut disk) = (bare_node(Default::default(), 1).0, Noting::default());
         let place = AofLocation { manifest: directory.join("file.manifest"), directory, stem };
-        assert!(repair(&mut disk, &engine.host.core.node, &Config::default(), &place, &files, None).is_ok());
+        assert!(repair(&mut disk, &node, &Config::default(), &place, &files, None).is_ok());
         assert_eq!(disk.0, ["sync".to_owned(), format!("sync {}", folder.path().display()), "sync .".to_owned()]);
     }
 
@@ -331,7 +331,7 @@ mod tests {
         let text = [head.clone(), Line::after(SegmentSeq(first.seq), head.len() as u64)].concat();
         std::fs::write(path(&second), &text).expect("written");
         let place = AofLocation { manifest: directory.join("file.manifest"), directory, stem };
-        let node = lone_engine().0.host.core.node.clone();
+        let node = bare_node(Default::default(), 1).0;
         for _start in 0..2 {
             assert!(repair(&mut Noting::default(), &node, &Config::default(), &place, &files, None).is_ok());
             assert_eq!(std::fs::read(path(&second)).expect("read"), [&text, SETTLED].concat());
@@ -416,7 +416,7 @@ mod tests {
         let entries = files.open_segments(&stem, 1, 9).expect("there are numbers left");
         let paths: Vec<_> = entries.iter().map(|entry| entry.path(&directory)).collect();
         let place = AofLocation { manifest: directory.join("file.manifest"), directory, stem };
-        let (node, config) = (lone_engine().0.host.core.node.clone(), Config::default());
+        let (node, config) = (bare_node(Default::default(), 1).0, Config::default());
         for seed in 0..60 {
             let texts = after_a_power_cut(&mut Random::new(seed));
             // Runs two startups; returns whether the first succeeds, and the files after the second.

@@ -2,7 +2,8 @@
 
 use super::pace::{Pace, run_slice};
 use super::zstd;
-use crate::core::Core;
+use crate::core::store::Store;
+use crate::core::view::CoreView;
 use crate::observe::clock::thread_cpu_nanos;
 use crate::observe::memory;
 use crossbeam_channel::{Receiver, bounded};
@@ -38,25 +39,25 @@ pub(crate) struct ColdWalk {
 
 impl ColdWalk {
     #[inline]
-    pub(crate) fn advance(&mut self, core: &mut Core) {
-        self.is_active |= core.config.compress_idle_ms > 0;
-        if self.is_active && self.pace.is_due(core.time.last_stamp()) {
-            self.slice(core);
+    pub(crate) fn advance(&mut self, view: &mut CoreView, store: &mut Store) {
+        self.is_active |= view.config().compress_idle_ms > 0;
+        if self.is_active && self.pace.is_due(view.time.last_stamp()) {
+            self.slice(view, store);
         }
     }
 
-    pub(crate) fn maintain(&mut self, core: &mut Core) {
-        let Some(shard) = &mut core.shard else { return };
-        if core.config.compress_idle_ms == 0 {
+    pub(crate) fn maintain(&mut self, view: &CoreView, store: &mut Store) {
+        let Some(shard) = store.shard_mut() else { return };
+        if view.config().compress_idle_ms == 0 {
             shard.dictionaries.stop();
         }
         shard.stats.decompressions += shard.dictionaries.tidy();
         self.has_hot = self.is_active;
     }
 
-    pub(crate) fn rest(&self, core: &Core) -> Option<Duration> {
-        let can_go_on = self.has_work() && core.shard.as_deref().is_some_and(Shard::may_compress);
-        can_go_on.then(|| self.pace.rest(core.time.nanos()))
+    pub(crate) fn rest(&self, view: &CoreView, store: &Store) -> Option<Duration> {
+        let can_go_on = self.has_work() && store.shard().is_some_and(Shard::may_compress);
+        can_go_on.then(|| self.pace.rest(view.time.nanos()))
     }
 
     fn has_work(&self) -> bool {
@@ -64,8 +65,8 @@ impl ColdWalk {
     }
 
     #[inline(never)]
-    fn slice(&mut self, core: &mut Core) {
-        let (Some(shard), config) = (core.shard.as_deref_mut(), &core.config) else { return };
+    fn slice(&mut self, view: &mut CoreView, store: &mut Store) {
+        let (Some(shard), config) = (store.shard_mut(), view.config()) else { return };
         if let Some((codec, nanos)) = self.training.as_ref().and_then(|training| training.try_recv().ok()) {
             shard.dictionaries.install(codec);
             shard.stats.compression_nanos += nanos;
@@ -73,7 +74,7 @@ impl ColdWalk {
         }
         let rest_ms = if config.compress_idle_ms > 0 { config.compress_idle_ms.into() } else { UNDO_REST_MS };
         if self.walk.is_none()
-            && core.time.last_stamp() >= self.ended_nanos + (rest_ms * 1_000_000).max(self.keys * REST_NANOS_PER_KEY)
+            && view.time.last_stamp() >= self.ended_nanos + (rest_ms * 1_000_000).max(self.keys * REST_NANOS_PER_KEY)
         {
             self.walk = Some(Walk::default());
             self.is_undoing = true;
@@ -81,20 +82,21 @@ impl ColdWalk {
         if !self.has_work() || !shard.may_compress() {
             return;
         }
+        let share = config.active_defrag_cycle_max;
         let was_walking = self.walk.is_some();
         let mut sample = None;
-        let (_, nanos) = run_slice(&core.time, config.active_defrag_cycle_us, || self.step(shard, config, &mut sample));
+        let (_, nanos) = run_slice(&view.time, config.active_defrag_cycle_us, || self.step(shard, config, &mut sample));
         shard.stats.compression_nanos += nanos;
         // The next command must not be charged for this time.
-        core.time.stamp();
-        self.pace.set_share(config.active_defrag_cycle_max);
-        self.pace.charge(core.time.last_stamp(), nanos);
+        view.time.stamp();
+        self.pace.set_share(share);
+        self.pace.charge(view.time.last_stamp(), nanos);
         if was_walking && self.walk.is_none() {
-            self.ended_nanos = core.time.last_stamp();
+            self.ended_nanos = view.time.last_stamp();
             self.keys = shard.key_count() as u64;
             self.is_active = !self.is_undoing;
         }
-        sample.into_iter().for_each(|sample| self.train(core, sample));
+        sample.into_iter().for_each(|sample| self.train(view, sample));
     }
 
     /// True if more can be done at once.
@@ -113,11 +115,11 @@ impl ColdWalk {
         sample.is_none()
     }
 
-    fn train(&mut self, core: &Core, sample: Sample) {
-        let id = core.id;
+    fn train(&mut self, view: &CoreView, sample: Sample) {
+        let id = view.id();
         let (sender, receiver) = bounded(1);
         self.training = Some(receiver);
-        core.node.worker.add(move |to_cores| {
+        view.node().worker.add(move |to_cores| {
             memory::map_large_c_blocks();
             let began = thread_cpu_nanos();
             // The receiver is gone only if the node is shutting down.

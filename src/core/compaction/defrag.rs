@@ -9,9 +9,11 @@
 
 use super::pace::{Pace, REST_MIN, run_slice};
 use super::waste::Waste;
-use crate::core::Core;
 use crate::core::shared::Exceeded;
+use crate::core::store::Store;
 use crate::core::time::CoreTime;
+use crate::core::timing::Profiler;
+use crate::core::view::CoreView;
 use crate::observe::{memory, slabs};
 use kvconfig::Config;
 use kvheap::Sweep;
@@ -114,21 +116,21 @@ enum Phase {
 
 impl Defragmenter {
     #[inline]
-    pub(crate) fn advance(&mut self, core: &mut Core, wake_all: impl Fn()) {
-        let cycles = &core.node.defrag;
-        if !core.node.is_embedded() {
-            cycles.waste.watch(core.time.now(), core.config.maxmemory, cycles.effort.load(Relaxed) > 0);
+    pub(crate) fn advance(&mut self, view: &mut CoreView, store: &mut Store, profiler: &mut Profiler, wake_all: impl Fn()) {
+        let cycles = &view.node().defrag;
+        if !view.node().is_embedded() {
+            cycles.waste.watch(view.now(), view.config().maxmemory, cycles.effort.load(Relaxed) > 0);
         }
         let looked_ms = cycles.looked_ms.load(Relaxed);
-        if core.time.now().abs_diff(looked_ms) >= LOOK_MS
-            && cycles.looked_ms.compare_exchange(looked_ms, core.time.now(), Relaxed, Relaxed).is_ok()
+        if view.now().abs_diff(looked_ms) >= LOOK_MS
+            && cycles.looked_ms.compare_exchange(looked_ms, view.now(), Relaxed, Relaxed).is_ok()
         {
-            self.look(core, &wake_all);
+            self.look(view, &wake_all);
         }
-        if let Some(sweep) = self.releasing.as_mut().filter(|_| core.time.last_stamp() >= self.release_nanos) {
-            match finishes(&core.time, sweep, slabs::release_some) {
+        if let Some(sweep) = self.releasing.as_mut().filter(|_| view.time.last_stamp() >= self.release_nanos) {
+            match finishes(&view.time, sweep, slabs::release_some) {
                 true => self.releasing = None,
-                false => self.release_nanos = core.time.nanos() + u64::from(SWEEP_MICROS) * 1000,
+                false => self.release_nanos = view.time.nanos() + u64::from(SWEEP_MICROS) * 1000,
             }
         }
         match &mut self.phase {
@@ -139,25 +141,25 @@ impl Defragmenter {
                 self.joined += 1;
             }
             Phase::Marking(sweep) => {
-                if finishes(&core.time, sweep, slabs::mark_some) {
+                if finishes(&view.time, sweep, slabs::mark_some) {
                     cycles.backoff.lock().unwrap_or_else(PoisonError::into_inner).marked = sweep.bytes;
-                    cycles.walkers.store(core.node.cores, Relaxed);
+                    cycles.walkers.store(view.node().cores, Relaxed);
                     cycles.begun.fetch_add(1, Release);
                     self.phase = Phase::Idle;
                     wake_all();
                 }
             }
             Phase::Walking(walk) => {
-                if !core.config.activedefrag || !continue_walk(core, walk, &mut self.pace) {
-                    let is_last = core.node.defrag.walkers.fetch_sub(1, AcqRel) == 1;
+                if !view.config().activedefrag || !continue_walk(view, store, profiler, walk, &mut self.pace) {
+                    let is_last = view.node().defrag.walkers.fetch_sub(1, AcqRel) == 1;
                     self.phase = if is_last { Phase::Unmarking(Sweep::default()) } else { Phase::Idle };
                 }
             }
             Phase::Unmarking(sweep) => {
-                if finishes(&core.time, sweep, slabs::unmark_some) {
+                if finishes(&view.time, sweep, slabs::unmark_some) {
                     let mut backoff = cycles.backoff.lock().unwrap_or_else(PoisonError::into_inner);
-                    backoff.end_cycle(sweep.bytes, core.time.now());
-                    cycles.running.note(false, || core.node.uptime_micros());
+                    backoff.end_cycle(sweep.bytes, view.now());
+                    cycles.running.note(false, || view.node().uptime_micros());
                     cycles.effort.store(0, Relaxed);
                     self.phase = Phase::Idle;
                 }
@@ -166,9 +168,9 @@ impl Defragmenter {
     }
 
     #[cold]
-    fn look(&mut self, core: &Core, wake_all: &dyn Fn()) {
+    fn look(&mut self, view: &CoreView, wake_all: &dyn Fn()) {
         // The heap is the process's. A Sentinel beside a data node would end that node's evacuations.
-        if core.node.is_embedded() {
+        if view.node().is_embedded() {
             return;
         }
         slabs::age();
@@ -177,13 +179,13 @@ impl Defragmenter {
             slabs::age();
         }
         self.releasing.get_or_insert_default();
-        let cycles = &core.node.defrag;
+        let cycles = &view.node().defrag;
         let Ok(mut backoff) = cycles.backoff.try_lock() else { return };
-        let effort = effort(&core.config, backoff.gain(slabs::usage().reclaimable, core.time.now()) as u64, memory::counted());
+        let effort = effort(view.config(), backoff.gain(slabs::usage().reclaimable, view.now()) as u64, memory::counted());
         // A cycle frees most at its end, so it does not slow down before.
         let before = cycles.effort.load(Relaxed);
-        cycles.effort.store(before.min(3 * core.config.active_defrag_cycle_max).max(effort), Relaxed);
-        cycles.running.note(before.max(effort) > 0, || core.node.uptime_micros());
+        cycles.effort.store(before.min(3 * view.config().active_defrag_cycle_max).max(effort), Relaxed);
+        cycles.running.note(before.max(effort) > 0, || view.node().uptime_micros());
         if before == 0 && effort > 0 {
             assert!(matches!(self.phase, Phase::Idle), "one cycle at a time");
             self.phase = Phase::Marking(Sweep::default());
@@ -192,12 +194,12 @@ impl Defragmenter {
         }
     }
 
-    pub(crate) fn rest(&self, core: &Core) -> Option<Duration> {
+    pub(crate) fn rest(&self, view: &CoreView, store: &Store) -> Option<Duration> {
         match self.phase {
             _ if self.releasing.is_some() => Some(REST_MIN),
-            Phase::Idle => (core.node.defrag.begun.load(Relaxed) != self.joined).then_some(REST_MIN),
+            Phase::Idle => (view.node().defrag.begun.load(Relaxed) != self.joined).then_some(REST_MIN),
             Phase::Marking(_) | Phase::Unmarking(_) => Some(REST_MIN),
-            Phase::Walking(_) => core.shard.is_some().then(|| self.pace.rest(core.time.nanos())),
+            Phase::Walking(_) => store.shard().is_some().then(|| self.pace.rest(view.time.nanos())),
         }
     }
 }
@@ -211,16 +213,16 @@ fn finishes(time: &CoreTime, sweep: &mut Sweep, step: fn(&mut Sweep) -> bool) ->
 
 /// Does a slice of the walk, if it is due; false at the end.
 #[inline(never)]
-fn continue_walk(core: &mut Core, walk: &mut Walk, pace: &mut Pace) -> bool {
-    pace.set_share(core.node.defrag.effort.load(Relaxed));
-    let Some(shard) = core.shard.as_mut().filter(|_| pace.is_due(core.time.last_stamp())) else { return true };
-    let budget = core.config.active_defrag_max_scan_fields.min(STEP_BLOCKS_MAX) as usize;
+fn continue_walk(view: &mut CoreView, store: &mut Store, profiler: &mut Profiler, walk: &mut Walk, pace: &mut Pace) -> bool {
+    pace.set_share(view.node().defrag.effort.load(Relaxed));
+    let Some(shard) = store.shard_mut().filter(|_| pace.is_due(view.time.last_stamp())) else { return true };
+    let budget = view.config().active_defrag_max_scan_fields.min(STEP_BLOCKS_MAX) as usize;
     let step = || shard.defragment(walk, Mover::new(slabs::is_marked, budget));
-    let (has_more, nanos) = run_slice(&core.time, core.config.active_defrag_cycle_us, step);
+    let (has_more, nanos) = run_slice(&view.time, view.config().active_defrag_cycle_us, step);
     // The next command must not be charged for this time.
-    core.time.stamp();
-    pace.charge(core.time.last_stamp(), nanos);
-    core.profiler.note_latency("active-defrag-cycle", core.time.now(), nanos);
+    view.time.stamp();
+    pace.charge(view.time.last_stamp(), nanos);
+    profiler.note_latency("active-defrag-cycle", view.now(), nanos);
     has_more
 }
 

@@ -8,7 +8,9 @@ mod pace;
 mod waste;
 mod zstd;
 
-use super::Core;
+use super::store::Store;
+use super::timing::Profiler;
+use super::view::CoreView;
 use crate::observe::{memory, slabs};
 use crate::wait;
 use kvconfig::Config;
@@ -36,19 +38,19 @@ pub(crate) struct Compaction {
 impl Compaction {
     /// Does the slices that are due. `wake_all` makes all cores take a turn.
     #[inline]
-    pub(crate) fn advance(&mut self, core: &mut Core, wake_all: impl Fn()) {
-        self.defrag.advance(core, wake_all);
-        self.cold.advance(core);
+    pub(crate) fn advance(&mut self, view: &mut CoreView, store: &mut Store, profiler: &mut Profiler, wake_all: impl Fn()) {
+        self.defrag.advance(view, store, profiler, wake_all);
+        self.cold.advance(view, store);
     }
 
     /// Call this several times a second.
-    pub(crate) fn maintain(&mut self, core: &mut Core) {
+    pub(crate) fn maintain(&mut self, view: &CoreView, store: &mut Store) {
         slabs::flush_cache();
-        self.cold.maintain(core);
+        self.cold.maintain(view, store);
     }
 
     /// The time until the next slice. `None`: no work is under way that could go on.
-    pub(crate) fn rest(&self, core: &Core) -> Option<Duration> {
-        self.defrag.rest(core).into_iter().chain(self.cold.rest(core)).min()
+    pub(crate) fn rest(&self, view: &CoreView, store: &Store) -> Option<Duration> {
+        self.defrag.rest(view, store).into_iter().chain(self.cold.rest(view, store)).min()
     }
 }

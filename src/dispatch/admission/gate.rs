@@ -5,12 +5,13 @@
 
 use crate::acl::{Context, Denied, Entry};
 use crate::commands::persistence::LOADING;
-use crate::core::Core;
 use crate::core::client::{Special, Transaction};
-use crate::core::conditions::Conditions;
 use crate::core::connection::Connection;
+use crate::core::connections::Connections;
 use crate::core::registry::Registered;
 use crate::core::shared::Node;
+use crate::core::view::CoreView;
+use crate::core::view::conditions::Conditions;
 use crate::dispatch::keys;
 use crate::exchange::ConnectionId;
 use crate::exchange::phase::Phase;
@@ -246,16 +247,24 @@ fn allowed_while_subscribed(command: &'static Registered) -> bool {
 
 /// Records that a client may not run its own command, and returns the error for it.
 #[cold]
-pub(crate) fn deny(core: &mut Core, index: ConnectionId, command: &'static Registered, args: Args<'_>, denied: Denied) -> Error {
-    core.connections[index].client.last_command = Some(command);
-    log_denied(core, index, command, args, denied, Context::of(core.connections[index].client.in_multi()));
-    denied.error(command.spec, &core.connections[index].client.user.name, core.config.redis_version)
+pub(crate) fn deny(
+    view: &CoreView,
+    connections: &mut Connections,
+    index: ConnectionId,
+    command: &'static Registered,
+    args: Args<'_>,
+    denied: Denied,
+) -> Error {
+    connections[index].client.last_command = Some(command);
+    log_denied(view, connections, index, command, args, denied, Context::of(connections[index].client.in_multi()));
+    denied.error(command.spec, &connections[index].client.user.name, view.config().redis_version)
 }
 
 /// Records a denied command in ACL LOG. `context`: where the command was issued.
 #[cold]
 pub(crate) fn log_denied(
-    core: &mut Core,
+    view: &CoreView,
+    connections: &Connections,
     index: ConnectionId,
     command: &Registered,
     args: Args<'_>,
@@ -263,10 +272,10 @@ pub(crate) fn log_denied(
     context: Context,
 ) {
     let object = denied.object(command.spec, args);
-    let user = &core.connections[index].client.user;
-    let line = core.describe_client(index).into_bytes();
-    let entry = Entry::new(denied.into(), context, object, &user.name, core.time.now(), line);
-    core.node.acl_log().add(entry, core.config.acllog_max_len as usize);
+    let user = &connections[index].client.user;
+    let line = connections.describe_client(view, index).into_bytes();
+    let entry = Entry::new(denied.into(), context, object, &user.name, view.now(), line);
+    view.node().acl_log().add(entry, view.config().acllog_max_len as usize);
 }
 
 /// The REDIRECT error with the primary's address. `None` while a failover to another node is in progress.
@@ -277,15 +286,15 @@ pub(crate) fn redirect_to_primary(node: &Node) -> Option<Error> {
 }
 
 /// Marks a connection that runs a write: the reply must not be sent once another node may be the primary.
-pub(crate) fn note_write(core: &mut Core, index: ConnectionId, command: &'static Registered) {
-    let is_replica = core.is_replica();
-    let connection = &mut core.connections[index];
+pub(crate) fn note_write(view: &CoreView, connections: &mut Connections, index: ConnectionId, command: &'static Registered) {
+    let is_replica = view.is_replica();
+    let connection = &mut connections[index];
     let is_client = !connection.client.special.has(Special::LOADER) && !is_replica;
     if is_client && runs_any(connection, command, Flags::WRITE) {
         connection.link.obligations.owe_write();
     }
     if is_client && runs_writing_script(connection, command) {
-        connection.link.obligations.owe_script(|| core.node.steady_ms());
+        connection.link.obligations.owe_script(|| view.node().steady_ms());
     }
 }
 

@@ -8,8 +8,11 @@
 
 use crate::core::Core;
 use crate::core::client::Special;
+use crate::core::connections::Connections;
 use crate::core::registry::{Plan, Registered};
 use crate::core::session::Session;
+use crate::core::store::Store;
+use crate::core::view::CoreView;
 use crate::dispatch::keys::KeyHint;
 use crate::dispatch::queue::ShardLocks;
 use crate::exchange::ConnectionId;
@@ -113,8 +116,8 @@ fn exists(shard: &Shard, now: i64) -> impl Fn(usize, &[u8]) -> bool {
 
 /// Whether a command needs the full cluster check: its slot is not served here unconditionally, or it may have several keys.
 #[inline]
-pub(crate) fn may_be_elsewhere(core: &Core, command: &'static Registered, key: Option<KeyHint>) -> bool {
-    match (core.slots(), key) {
+pub(crate) fn may_be_elsewhere(view: &CoreView, command: &'static Registered, key: Option<KeyHint>) -> bool {
+    match (view.slots(), key) {
         (None, _) => false,
         (Some(map), Some(key)) => !map.is_plain(key.slot),
         (Some(_), None) => !command.spec.keys.is_empty() || command.flags().has(Flags::RUNS_QUEUE),
@@ -123,14 +126,14 @@ pub(crate) fn may_be_elsewhere(core: &Core, command: &'static Registered, key: O
 
 /// Whether a client's command runs as if there were no cluster.
 #[inline]
-pub(crate) fn is_plainly_here(core: &Core, index: ConnectionId, key: Option<KeyHint>) -> bool {
-    let Some(map) = core.slots() else { return true };
-    key.is_some_and(|key| map.is_plain(key.slot)) && !core.connections[index].client.special.has(Special::ASKS)
+pub(crate) fn is_plainly_here(view: &CoreView, connections: &Connections, index: ConnectionId, key: Option<KeyHint>) -> bool {
+    let Some(map) = view.slots() else { return true };
+    key.is_some_and(|key| map.is_plain(key.slot)) && !connections[index].client.special.has(Special::ASKS)
 }
 
 /// Whether a command on one key implies ASKING, and is served. A node that imports a slot gets one for each key.
-pub(crate) fn is_import(core: &Core, command: &Registered, key: Option<KeyHint>) -> bool {
-    let Some((map, key)) = core.slots().zip(key) else { return false };
+pub(crate) fn is_import(view: &CoreView, command: &Registered, key: Option<KeyHint>) -> bool {
+    let Some((map, key)) = view.slots().zip(key) else { return false };
     let wanted = SlotAccess { asks: true, writes: true, ..SlotAccess::default() };
     command.flags().has(Flags::ASKING) && map.verdict(key.slot, wanted) == Verdict::Serve
 }
@@ -147,7 +150,7 @@ pub(crate) fn redirection(
     script_writes: bool,
 ) -> Option<Error> {
     let client = &core.connections[index].client;
-    let map = core.slots().cloned()?;
+    let map = core.view.slots().cloned()?;
     let is_stranger = client.special.has(Special::UNAUTHENTICATED) && !command.flags().has(Flags::NO_AUTH);
     let is_denied = client.special.has(Special::RESTRICTED) && client.may_send(command, args).is_err();
     // The gate refuses the latter two.
@@ -156,15 +159,17 @@ pub(crate) fn redirection(
     }
     let queue = client.transaction.as_deref().filter(|transaction| transaction.open).map(|transaction| &transaction.queue);
     let mut needed = match queue.filter(|_| command.flags().has(Flags::RUNS_QUEUE)) {
-        Some(queue) => Needed::of(&core.config, client.session, queue.iter().map(|(command, args)| (*command, args.args()))),
-        None => Needed::of(&core.config, client.session, [(command, args)].into_iter()),
+        Some(queue) => {
+            Needed::of(core.view.config(), client.session, queue.iter().map(|(command, args)| (*command, args.args())))
+        }
+        None => Needed::of(core.view.config(), client.session, [(command, args)].into_iter()),
     };
     needed.wanted.writes |= script_writes;
-    let own = |key: &NeededKey<'_>| core.hasher.shard_of(key.slot) == core.id;
-    match &core.shard {
+    let own = |key: &NeededKey<'_>| core.view.hasher().shard_of(key.slot) == core.view.id();
+    match core.store.shard() {
         // MIGRATE may hold keys that are not free. A command that waits for its keys is checked again afterwards.
         Some(shard) if needed.keys.iter().all(own) && locks.are_free(needed.keys.iter().map(|key| locks.id(key.name))) => {
-            needed.refusal(&map, exists(shard, core.time.now()))
+            needed.refusal(&map, exists(shard, core.view.now()))
         }
         _ if matches!(needed.verdict(&map), Verdict::ByKeys(_)) => None,
         _ => needed.refusal(&map, |_, _| true),
@@ -174,16 +179,17 @@ pub(crate) fn redirection(
 /// The cluster error, if any, for the commands of a client of any core that are about to run on this core's shard.
 #[cold]
 pub(crate) fn refusal_of_slot<'a>(
-    core: &Core,
+    view: &CoreView,
+    store: &Store,
     session: Session,
     mut commands: impl Iterator<Item = (&'static Registered, Args<'a>)> + Clone,
 ) -> Option<Error> {
-    let map = core.slots()?;
-    let shard = core.shard.as_deref()?;
+    let map = view.slots()?;
+    let shard = store.shard()?;
     if session.is_loader {
         return None;
     }
-    let refusal = Needed::of(&core.config, session, commands.clone()).refusal(map, exists(shard, core.time.now()));
+    let refusal = Needed::of(view.config(), session, commands.clone()).refusal(map, exists(shard, view.now()));
     // A read that was admitted before the slot left sees the data as it was then.
     refusal.filter(|error| {
         *error != NOT_YET || commands.any(|(command, _)| command.flags().has(Flags::WRITE) || command.is_script())
@@ -194,11 +200,11 @@ pub(crate) fn refusal_of_slot<'a>(
 /// database.
 #[cold]
 pub(crate) fn refusal_of_slots<'a>(
-    core: &Core,
+    view: &CoreView,
     session: Session,
     commands: impl Iterator<Item = (&'static Registered, Args<'a>)>,
     exists: impl Fn(usize, &[u8]) -> bool,
 ) -> Option<Error> {
-    let map = core.slots().filter(|_| !session.is_loader)?;
-    Needed::of(&core.config, session, commands).refusal(map, exists)
+    let map = view.slots().filter(|_| !session.is_loader)?;
+    Needed::of(view.config(), session, commands).refusal(map, exists)
 }

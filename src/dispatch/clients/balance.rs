@@ -7,13 +7,12 @@
 //! A connection moves only while it has nothing in flight and no gathering (a query to several cores) is running: each core
 //! reports its own connections, so one that moved meanwhile would be missed or counted twice.
 
-use crate::core::Core;
 use crate::core::connection::{Connection, Stall};
 use crate::core::connections::Connections;
 use crate::core::io_queue::Io;
 use crate::core::shared::Node;
 use crate::core::time::CoreTime;
-use crate::dispatch::host::Host;
+use crate::core::view::CoreView;
 use crate::dispatch::mesh::message::MeshRequest;
 use crate::dispatch::mesh::slice::{SLICE_NANOS_MIN, Slice, TURN_NANOS_MAX};
 use crate::dispatch::mesh::{Mesh, Sleeper};
@@ -79,10 +78,10 @@ impl Balancer {
     }
 
     /// Publishes this core's load, and gives connections away if it is too high.
-    pub(crate) fn balance(&mut self, core: &mut Core) {
-        let now = core.time.nanos();
+    pub(crate) fn balance(&mut self, view: &CoreView, connections: &mut Connections) {
+        let now = view.time.nanos();
         let passed = now - self.began;
-        if core.node.cores == 1 || passed < if self.is_shifting { SHIFTING_NANOS } else { MEASURED_NANOS } {
+        if view.node().cores == 1 || passed < if self.is_shifting { SHIFTING_NANOS } else { MEASURED_NANOS } {
             return;
         }
         let cpu = thread_cpu_nanos();
@@ -90,36 +89,38 @@ impl Balancer {
         let worked = cpu - self.cpu_at_begin;
         let percent = worked * 100 / (worked + self.slept).max(1);
         *self = Balancer { began: now, cpu_at_begin: cpu, slept: 0, percent, is_shifting: false, ..*self };
-        core.node.per_core[core.id].load_percent.store(percent, Ordering::Relaxed);
+        view.own_state().load_percent.store(percent, Ordering::Relaxed);
         if percent >= FULL_PERCENT {
-            self.give_connections_away(core, percent, passed);
-        } else if core.hasher.is_merged()
-            && core.id != ShardId::FIRST
-            && !core.config.spread_connections
-            && percent + load_of(&core.node, ShardId::FIRST) < TAKES_PERCENT
+            self.give_connections_away(view, connections, percent, passed);
+        } else if view.hasher().is_merged()
+            && view.id() != ShardId::FIRST
+            && !view.config().spread_connections
+            && percent + load_of(view.node(), ShardId::FIRST) < TAKES_PERCENT
         {
             // The first core has all keys, and time for these connections too.
-            movable_connections(core, passed).into_iter().for_each(|index| core.connections.begin_move(index, ShardId::FIRST));
+            movable_connections(view, connections, passed)
+                .into_iter()
+                .for_each(|index| connections.begin_move(index, ShardId::FIRST));
         }
     }
 
     /// Gives busy connections to the core with the least to do.
     #[cold]
-    fn give_connections_away(&mut self, core: &mut Core, own: u64, passed_nanos: u64) {
-        let others = core.node.each_core().filter(|&(other, _)| other != core.id);
+    fn give_connections_away(&mut self, view: &CoreView, connections: &mut Connections, own: u64, passed_nanos: u64) {
+        let others = view.node().each_core().filter(|&(other, _)| other != view.id());
         let loads = others.map(|(core, figures)| (figures.load_percent.load(Ordering::Relaxed), core));
         let Some((other, to)) = loads.min().filter(|&(load, _)| load + GAP_PERCENT <= own) else { return };
-        let mut movable = movable_connections(core, passed_nanos);
-        movable.retain(|&index| !core.is_bound(index));
-        let count = share_to_give(busy_connections(core, passed_nanos).count(), own, other).min(movable.len());
+        let mut movable = movable_connections(view, connections, passed_nanos);
+        movable.retain(|&index| !connections.is_bound(view, index));
+        let count = share_to_give(busy_connections(view, connections, passed_nanos).count(), own, other).min(movable.len());
         if count == 0 {
             return;
         }
         // Until the other core has measured again, further full cores must not choose it too.
-        core.node.per_core[to].load_percent.store(own, Ordering::Relaxed);
+        view.node().per_core[to].load_percent.store(own, Ordering::Relaxed);
         self.is_shifting = true;
         // Evenly spaced, because neighbours often belong to one application.
-        (1..=count).for_each(|nth| core.connections.begin_move(movable[nth * movable.len() / count - 1], to));
+        (1..=count).for_each(|nth| connections.begin_move(movable[nth * movable.len() / count - 1], to));
     }
 
     /// Begins a short measurement of the load, unless one is under way: the time before new connections came says nothing.
@@ -129,18 +130,16 @@ impl Balancer {
         }
     }
 
-    /// Takes over a connection from another core; `None` if the move was cancelled.
-    pub(crate) fn arrive(&mut self, host: &mut Host, connection: Option<Box<Connection>>) {
+    /// Takes over a connection from another core; `None` if the move was cancelled. True: no further one is on its way.
+    pub(crate) fn arrive(&mut self, view: &CoreView, connections: &mut Connections, connection: Option<Box<Connection>>) -> bool {
         if let Some(mut connection) = connection {
-            connection.generation = host.core.connections.new_generation();
+            connection.generation = connections.new_generation();
             connection.link.active_in = 0;
-            let index = host.core.connections.add(*connection);
-            cancel_move(&mut host.core.connections, index);
-            self.restart_measurement(&host.core.time);
+            let index = connections.add(*connection);
+            cancel_move(connections, index);
+            self.restart_measurement(&view.time);
         }
-        if host.core.node.per_core[host.core.id].arriving.fetch_sub(1, Ordering::SeqCst) == 1 {
-            host.run_jobs_after_arrivals();
-        }
+        view.own_state().arriving.fetch_sub(1, Ordering::SeqCst) == 1
     }
 
     /// The next sleeper with new messages that is to be woken, instead of stealing its work. `has_work`: this core has more to do
@@ -161,16 +160,20 @@ impl Balancer {
 }
 
 /// The connections that were used within the last `nanos`.
-fn busy_connections(core: &Core, nanos: u64) -> impl Iterator<Item = (ConnectionId, &Connection)> {
-    let since = core.time.now() - (nanos / 1_000_000) as i64;
-    core.connections.iter().filter(move |(_, connection)| connection.link.last_interaction_ms() >= since)
+fn busy_connections<'a>(
+    view: &CoreView,
+    connections: &'a Connections,
+    nanos: u64,
+) -> impl Iterator<Item = (ConnectionId, &'a Connection)> {
+    let since = view.now() - (nanos / 1_000_000) as i64;
+    connections.iter().filter(move |(_, connection)| connection.link.last_interaction_ms() >= since)
 }
 
 /// Those of them that can move now.
-fn movable_connections(core: &Core, nanos: u64) -> Vec<ConnectionId> {
-    let may_stall = |index, stall| stall == Stall::None || core.connections.stalled.waits_for_turn(index);
-    let movable =
-        busy_connections(core, nanos).filter(|&(index, connection)| connection.may_move() && may_stall(index, connection.stall));
+fn movable_connections(view: &CoreView, connections: &Connections, nanos: u64) -> Vec<ConnectionId> {
+    let may_stall = |index, stall| stall == Stall::None || connections.stalled.waits_for_turn(index);
+    let movable = busy_connections(view, connections, nanos)
+        .filter(|&(index, connection)| connection.may_move() && may_stall(index, connection.stall));
     movable.map(|(index, _)| index).collect()
 }
 
@@ -180,14 +183,14 @@ pub(crate) fn load_of(node: &Node, other: ShardId) -> u64 {
 }
 
 /// Whether a core's load is low enough for it to take more connections.
-pub(crate) fn has_time(core: &Core, other: ShardId) -> bool {
-    load_of(&core.node, other) < TAKES_PERCENT
+pub(crate) fn has_time(view: &CoreView, other: ShardId) -> bool {
+    load_of(view.node(), other) < TAKES_PERCENT
 }
 
 /// The core for a new connection.
-pub(crate) fn core_for_new(core: &Core) -> ShardId {
-    let cores = || core.node.each_core();
-    let has_time = |load: u64| load < TAKES_PERCENT && !core.config.spread_connections;
+pub(crate) fn core_for_new(view: &CoreView) -> ShardId {
+    let cores = || view.node().each_core();
+    let has_time = |load: u64| load < TAKES_PERCENT && !view.config().spread_connections;
     let first = cores().find(|(_, core)| has_time(core.load_percent.load(Ordering::Relaxed)));
     let fewest = || cores().min_by_key(|(_, core)| core.connections.load(Ordering::Relaxed));
     first.or_else(fewest).map_or(ShardId::FIRST, |(core, _)| core)
@@ -195,26 +198,26 @@ pub(crate) fn core_for_new(core: &Core) -> ShardId {
 
 /// Transfers the connections chosen for moving, once their last replies are sent. Called at the end of a turn.
 #[cold]
-pub(crate) fn move_connections(core: &mut Core, mesh: &mut Mesh) {
-    for index in core.connections.io.take(Io::Move) {
-        let Some(connection) = core.connections.get(index) else { continue };
+pub(crate) fn move_connections(view: &CoreView, connections: &mut Connections, mesh: &mut Mesh) {
+    for index in connections.io.take(Io::Move) {
+        let Some(connection) = connections.get(index) else { continue };
         let Stall::Moving(to) = connection.stall else { continue };
-        let is_asked = core.node.gatherings.load(Ordering::SeqCst) > 0;
+        let is_asked = view.node().gatherings.load(Ordering::SeqCst) > 0;
         let link = &connection.link;
         // Do not wait for a send in flight: the client may not read again until it has sent all its requests.
         if link.output.is_sending() || !connection.may_move() || is_asked {
-            cancel_move(&mut core.connections, index);
+            cancel_move(connections, index);
         } else if link.input.is_receiving()
             || link.output.is_flush_wanted()
             || link.output.pending() > 0
             || link.output.awaits_replies()
         {
-            core.connections.io.push(Io::Move, index);
+            connections.io.push(Io::Move, index);
         } else if link.output.is_held() {
             // After a dropped reply, later output waits for a position of this core's log, which means nothing to another core.
-            cancel_move(&mut core.connections, index);
+            cancel_move(connections, index);
         } else {
-            move_away(core, mesh, index, to);
+            move_away(view, connections, mesh, index, to);
         }
     }
 }
@@ -224,38 +227,37 @@ fn cancel_move(connections: &mut Connections, index: ConnectionId) {
     connections.io.push(Io::Receive, index);
 }
 
-fn move_away(core: &mut Core, mesh: &mut Mesh, index: ConnectionId, to: ShardId) {
-    let node = core.node.clone();
+fn move_away(view: &CoreView, connections: &mut Connections, mesh: &mut Mesh, index: ConnectionId, to: ShardId) {
+    let node = view.node();
     // Pairs with the start of a gathering: either this core sees the gathering, or the core that runs its job sees the
     // connection in transit.
     node.per_core[to].arriving.fetch_add(1, Ordering::SeqCst);
     if node.gatherings.load(Ordering::SeqCst) > 0 {
-        cancel_move(&mut core.connections, index);
+        cancel_move(connections, index);
         return mesh.request(to, MeshRequest::Arrive(None));
     }
-    let connection = core.connections.remove(index);
-    core.connections.stalled.forget(index);
+    let connection = connections.remove(index);
+    connections.stalled.forget(index);
     node.per_core[to].connections.fetch_add(1, Ordering::Relaxed);
-    node.per_core[core.id].connections.fetch_sub(1, Ordering::Relaxed);
+    node.per_core[view.id()].connections.fetch_sub(1, Ordering::Relaxed);
     mesh.request(to, MeshRequest::Arrive(Some(Box::new(connection))));
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::core::Core;
-    use kvshard::keyspace::ClientId;
+    use crate::core::testing;
+    use crate::simulation::node::lone_mesh;
 
     /// Tries to move a connection that `prepare` has changed. Returns its stall if it is still on its core.
-    fn after_move(prepare: impl FnOnce(&mut Core, ConnectionId)) -> Option<Stall> {
-        let host = &mut crate::simulation::node::lone_engine().0.host;
-        let mut connection = Connection::new(ClientId(1), i32::MAX, 1, String::new(), String::new(), false, 0);
-        connection.link.input.set_receiving(false);
-        let index = host.core.connections.add(connection);
-        prepare(&mut host.core, index);
-        host.core.connections.begin_move(index, ShardId::FIRST);
-        move_connections(&mut host.core, &mut host.mesh);
-        host.core.connections.get(index).map(|connection| connection.stall)
+    fn after_move(prepare: impl FnOnce(&mut Connections, ConnectionId)) -> Option<Stall> {
+        let connections = &mut Connections::default();
+        let index = testing::connect(connections, 1);
+        connections[index].link.input.set_receiving(false);
+        prepare(connections, index);
+        connections.begin_move(index, ShardId::FIRST);
+        move_connections(&testing::view(Default::default()), connections, &mut lone_mesh());
+        connections.get(index).map(|connection| connection.stall)
     }
 
     #[test]
@@ -271,8 +273,8 @@ mod tests {
     /// On another core the position might never come, and the client would get no more replies.
     #[test]
     fn a_connection_that_waits_for_the_log_stays() {
-        let hold = |core: &mut Core, index| {
-            let output = &mut core.connections[index].link.output;
+        let hold = |connections: &mut Connections, index| {
+            let output = &mut connections[index].link.output;
             output.note_absent_reply();
             assert!(output.hold_all(9));
         };
@@ -282,6 +284,6 @@ mod tests {
     /// Another core would take it for queued, and never send its output.
     #[test]
     fn a_connection_that_is_queued_for_a_flush_moves_later() {
-        assert_eq!(after_move(|core, index| core.connections.want_flush(index)), Some(Stall::Moving(ShardId::FIRST)));
+        assert_eq!(after_move(Connections::want_flush), Some(Stall::Moving(ShardId::FIRST)));
     }
 }

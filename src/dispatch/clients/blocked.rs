@@ -8,12 +8,15 @@ use crate::core::Core;
 use crate::core::client::Blocked;
 use crate::core::connection::{Connection, Stall};
 use crate::core::connections::Connections;
-use crate::core::counters::Ending;
+use crate::core::counters::{Counters, Ending};
 use crate::core::io_queue::Io;
 use crate::core::registry::Registered;
 use crate::core::slot_use::SlotUse;
 use crate::core::time::CoreTime;
-use crate::dispatch::host::{Host, add_waiter};
+use crate::core::tracking::Caches;
+use crate::core::view::CoreView;
+use crate::dispatch::host::add_waiter;
+use crate::dispatch::mesh::Mesh;
 use crate::dispatch::mesh::batch::Origin;
 use crate::dispatch::mesh::message::Answer;
 use crate::exchange::peers::ToPeers;
@@ -101,49 +104,62 @@ impl BlockedClients {
     /// Blocks a client of this core on keys of this core's shard.
     pub(crate) fn block(
         &mut self,
-        host: &mut Host,
+        core: &mut Core,
+        mesh: &mut Mesh,
         index: ConnectionId,
         (command, args): (&'static Registered, Args<'_>),
         wait: Wait,
     ) {
-        let own = host.core.id;
-        let session = host.core.connections[index].client.session;
-        let waiter = add_waiter(&mut host.core, own, session, (command, args), wait);
-        let blocked = on_keys(&host.core.time, command, wait, waiter, vec![own]);
-        self.set_blocked(host, index, blocked);
+        let own = core.view.id();
+        let session = core.connections[index].client.session;
+        let waiter = add_waiter(&mut core.store, own, session, (command, args), wait);
+        let blocked = on_keys(&core.view.time, command, wait, waiter, vec![own]);
+        self.set_blocked(&core.view, &mut core.connections, &mut core.caches, mesh, index, blocked);
     }
 
     /// Handles the notice from core `from` that a command of one of this core's clients has blocked there.
-    pub(crate) fn waits_elsewhere(&mut self, host: &mut Host, from: ShardId, origin: Origin, wait: Wait, waiter: &Arc<Waiter>) {
+    pub(crate) fn waits_elsewhere(
+        &mut self,
+        core: &mut Core,
+        mesh: &mut Mesh,
+        from: ShardId,
+        origin: Origin,
+        wait: Wait,
+        waiter: &Arc<Waiter>,
+    ) {
         let index = origin.index;
         let place = origin.place;
-        let connection = host.core.connections.get(index).filter(|connection| connection.generation == origin.generation);
+        let connection = core.connections.get(index).filter(|connection| connection.generation == origin.generation);
         let Some(connection) = connection.filter(|connection| connection.stall == Stall::AwaitingBlock(place)) else {
             // The client was served meanwhile, or has disconnected; in that case nobody else would remove its waiter.
             if waiter.claim() {
-                host.end_wait_on(from, waiter.client);
+                mesh.end_wait_on(from, waiter.client);
             }
             return;
         };
         let command = connection.client.last_command.expect("a command was sent");
-        let blocked = Blocked { place: Some(place), ..on_keys(&host.core.time, command, wait, waiter.clone(), vec![from]) };
-        self.set_blocked(host, index, blocked);
+        let blocked = Blocked { place: Some(place), ..on_keys(&core.view.time, command, wait, waiter.clone(), vec![from]) };
+        self.set_blocked(&core.view, &mut core.connections, &mut core.caches, mesh, index, blocked);
     }
 
     /// Blocks a client that waits for other nodes; the peers executor tracks the wait.
     pub(crate) fn block_elsewhere(
         &mut self,
-        host: &mut Host,
+        core: &mut Core,
+        mesh: &mut Mesh,
         index: ConnectionId,
         timeout_ms: i64,
         claimed: Arc<AtomicBool>,
         needs_log: bool,
     ) {
-        let command = host.core.connections[index].client.last_command.expect("it runs");
-        let deadline_ms = deadline_after(&host.core.time, timeout_ms);
+        let command = core.connections[index].client.last_command.expect("it runs");
+        let deadline_ms = deadline_after(&core.view.time, timeout_ms);
         let shards = Vec::new();
         self.set_blocked(
-            host,
+            &core.view,
+            &mut core.connections,
+            &mut core.caches,
+            mesh,
             index,
             Blocked {
                 deadline_ms,
@@ -160,135 +176,163 @@ impl BlockedClients {
     }
 
     /// Begins a client's wait.
-    pub(crate) fn set_blocked(&mut self, host: &mut Host, index: ConnectionId, blocked: Blocked) {
+    pub(crate) fn set_blocked(
+        &mut self,
+        view: &CoreView,
+        connections: &mut Connections,
+        caches: &mut Caches,
+        mesh: &mut Mesh,
+        index: ConnectionId,
+        blocked: Blocked,
+    ) {
         if blocked.shards.len() > 1 {
-            host.core.node.spanning_waiters.fetch_add(1, Ordering::Relaxed);
+            view.node().spanning_waiters.fetch_add(1, Ordering::Relaxed);
         }
-        let connection = &mut host.core.connections[index];
+        let connection = &mut connections[index];
         let ready_early = self.begin(index, connection, blocked);
-        host.core.tell_held(index);
-        let connection = &host.core.connections[index];
-        if host.core.config.has(Change::BlockedRunsAgain) {
+        caches.tell_held(view, connections, index);
+        let connection = &connections[index];
+        if view.config().has(Change::BlockedRunsAgain) {
             // The permission may have been revoked since the command passed the gate.
             connection.client.guard_wait();
         }
         if connection.link.closing.has_begun() {
-            host.core.connections.close(index, false);
+            connections.close(index, false);
         } else if connection.link.input.has_ended() {
-            self.abandon_wait(host, index);
+            self.abandon_wait(view, connections, mesh, index);
         } else if !connection.link.input.is_receiving() {
-            host.core.connections.io.push(Io::Receive, index);
+            connections.io.push(Io::Receive, index);
         }
         if let Some(waiter) = ready_early {
-            host.mesh.answer(host.core.id, Answer::Ready { waiter });
+            mesh.answer(view.id(), Answer::Ready { waiter });
         }
     }
 
     /// Handles end of input from a waiting client. As in redis-server, neither the waiting command nor those after it get a
     /// reply; earlier commands still do. If another party has just claimed the client, proceeds as if that reply had arrived
     /// before the end of input.
-    pub(crate) fn abandon_wait(&mut self, host: &mut Host, index: ConnectionId) {
-        let connection = &mut host.core.connections[index];
+    pub(crate) fn abandon_wait(&mut self, view: &CoreView, connections: &mut Connections, mesh: &mut Mesh, index: ConnectionId) {
+        let connection = &mut connections[index];
         let may_end = connection.client.blocked.as_ref().map(|blocked| blocked.claim());
         if may_end == Some(false) {
             return;
         }
         connection.link.input.discard();
         if may_end == Some(true) {
-            self.unblock(host, index, Some(b""));
+            self.unblock(view, connections, mesh, index, Some(b""));
         }
-        host.core.connections.close(index, true);
+        connections.close(index, true);
     }
 
     /// Delivers the reply to a client that waits for the coordinator or for other nodes.
-    pub(crate) fn answered_elsewhere(&mut self, core: &mut Core, to: Asker, reply: &[u8]) {
-        let Some(connection) = core.connections.get_mut(to.index).filter(|c| c.generation == to.generation) else { return };
-        let blocked = self.end(to.index, connection).filter(|_| core.counters.counts_ended_waits);
+    pub(crate) fn answered_elsewhere(
+        &mut self,
+        view: &CoreView,
+        connections: &mut Connections,
+        counters: &mut Counters,
+        to: Asker,
+        reply: &[u8],
+    ) {
+        let Some(connection) = connections.get_mut(to.index).filter(|c| c.generation == to.generation) else { return };
+        let blocked = self.end(to.index, connection).filter(|_| counters.counts_ended_waits);
         let command = connection.client.last_command;
-        core.connections.resume(to.index);
+        connections.resume(to.index);
         if let Some(blocked) = blocked {
-            core.counters.gave_up(blocked.command.index, reply);
+            counters.gave_up(blocked.command.index, reply);
         } else if let Some(command) = command.filter(|_| Ending::of_reply(reply) == Ending::Failed) {
-            core.counters.commands[command.index].failed += 1;
+            counters.commands[command.index].failed += 1;
         }
-        core.counters.replied(reply);
-        core.append_reply(to.index, reply);
+        counters.replied(reply);
+        connections.append_reply(view, to.index, reply);
     }
 
     /// Delivers the reply to a blocked client; the sender has claimed the client.
-    pub(crate) fn served(&mut self, host: &mut Host, client: ClientId, reply: &[u8], slow: Option<Box<SlowEntry>>) {
-        let Some(index) = host.core.connections.of_client(client) else { return };
+    pub(crate) fn served(
+        &mut self,
+        core: &mut Core,
+        mesh: &mut Mesh,
+        client: ClientId,
+        reply: &[u8],
+        slow: Option<Box<SlowEntry>>,
+    ) {
+        let Some(index) = core.connections.of_client(client) else { return };
         if let Some(entry) = slow {
-            host.core.keep_slow(*entry, Some(index));
+            core.profiler.keep_slow(&core.connections, *entry, Some(index));
         }
-        let connection = &mut host.core.connections[index];
+        let connection = &mut core.connections[index];
         match connection.stall {
             // Served within the batch in which it blocked: the notice that it blocked is still in flight, and will be ignored.
             Stall::AwaitingBlock(place) if connection.client.blocked.is_none() => {
                 connection.link.output.fill(place, reply);
                 connection.stall = Stall::None;
                 self.forget(client);
-                host.core.connections.stalled.resume(index);
-                host.core.connections.want_flush(index);
+                core.connections.stalled.resume(index);
+                core.connections.want_flush(index);
                 // If a transaction served the client, its shard still has the waiter. Only the notice would name that shard, so
                 // tell them all.
-                ShardId::all(host.core.node.cores).for_each(|shard| host.end_wait_on(shard, client));
+                ShardId::all(core.view.node().cores).for_each(|shard| mesh.end_wait_on(shard, client));
             }
-            _ => self.unblock(host, index, Some(reply)),
+            _ => self.unblock(&core.view, &mut core.connections, mesh, index, Some(reply)),
         }
     }
 
     /// Ends a client's wait and notifies the shards or the peers executor that track it. `reply` is `None` when the client is
     /// disconnecting.
-    pub(crate) fn unblock(&mut self, host: &mut Host, index: ConnectionId, reply: Option<&[u8]>) {
-        let Some(connection) = host.core.connections.get_mut(index) else { return };
+    pub(crate) fn unblock(
+        &mut self,
+        view: &CoreView,
+        connections: &mut Connections,
+        mesh: &mut Mesh,
+        index: ConnectionId,
+        reply: Option<&[u8]>,
+    ) {
+        let Some(connection) = connections.get_mut(index) else { return };
         let Some(blocked) = self.end(index, connection) else { return };
         let client = connection.client.id();
-        host.core.connections.stalled.resume(index);
+        connections.stalled.resume(index);
         if let Some(reply) = reply {
             match blocked.place {
                 Some(place) => {
-                    host.core.connections[index].link.output.fill(place, reply);
-                    host.core.connections.want_flush(index);
+                    connections[index].link.output.fill(place, reply);
+                    connections.want_flush(index);
                 }
-                None => host.core.append_reply(index, reply),
+                None => connections.append_reply(view, index, reply),
             }
         }
         if blocked.on_timeout.is_none() {
-            host.core.node.replication.tell(ToPeers::EndWait { claimed: blocked.claimed, answers: false });
+            view.node().replication.tell(ToPeers::EndWait { claimed: blocked.claimed, answers: false });
         }
         if blocked.shards.len() > 1 {
-            host.core.node.spanning_waiters.fetch_sub(1, Ordering::Relaxed);
+            view.node().spanning_waiters.fetch_sub(1, Ordering::Relaxed);
         }
         for shard in blocked.shards {
-            host.end_wait_on(shard, client);
+            mesh.end_wait_on(shard, client);
         }
     }
 
     /// Answers the clients whose timeout has expired.
-    pub(crate) fn time_out(&mut self, host: &mut Host) {
-        while let Some(index) = self.next_timed_out(host.core.time.now()) {
-            self.end_wait(host, index);
+    pub(crate) fn time_out(&mut self, core: &mut Core, mesh: &mut Mesh) {
+        while let Some(index) = self.next_timed_out(core.view.now()) {
+            self.end_wait(core, mesh, index);
         }
     }
 
     /// Times out a blocked client, unless its reply is already in flight.
-    fn end_wait(&mut self, host: &mut Host, index: ConnectionId) {
-        if host
-            .core
+    fn end_wait(&mut self, core: &mut Core, mesh: &mut Mesh, index: ConnectionId) {
+        if core
             .connections
             .get(index)
             .and_then(|connection| connection.client.blocked.as_ref())
             .is_some_and(|blocked| blocked.claim())
         {
-            self.end_claimed_wait(host, index, None);
+            self.end_claimed_wait(core, mesh, index, None);
         }
     }
 
     /// Answers a blocked client that this core has claimed, with `error` or the timeout reply. If the wait has no fixed timeout
     /// reply, the peers executor answers.
-    pub(crate) fn end_claimed_wait(&mut self, host: &mut Host, index: ConnectionId, error: Option<&str>) {
-        let Some(connection) = host.core.connections.get(index) else { return };
+    pub(crate) fn end_claimed_wait(&mut self, core: &mut Core, mesh: &mut Mesh, index: ConnectionId, error: Option<&str>) {
+        let Some(connection) = core.connections.get(index) else { return };
         let Some(blocked) = &connection.client.blocked else { return };
         let mut reply = Vec::new();
         let mut writer = kvshard::Reply::new(&mut reply, connection.client.session.resp3);
@@ -298,23 +342,23 @@ impl BlockedClients {
             (None, Some(TimeoutReply::NullArray)) => writer.null_array(),
             (None, None) => {
                 let claimed = blocked.claimed.clone();
-                return host.core.node.replication.tell(ToPeers::EndWait { claimed, answers: true });
+                return core.view.node().replication.tell(ToPeers::EndWait { claimed, answers: true });
             }
         }
-        host.core.counters.replied(&reply);
-        host.core.counters.gave_up(blocked.command.index, &reply);
-        let is_logged = host.core.counters.counts_ended_waits && host.core.profiler.is_notable(0, reply.len());
+        core.counters.replied(&reply);
+        core.counters.gave_up(blocked.command.index, &reply);
+        let is_logged = core.counters.counts_ended_waits && core.profiler.is_notable(0, reply.len());
         if let Some(waiter) = blocked.waiter.clone().filter(|_| is_logged) {
             let used = SlotUse { bytes_out: reply.len() as u64, ..SlotUse::default() };
-            host.core.log_slow(blocked.command, waiter.args.args(), &used, Some(index));
+            core.log_slow(blocked.command, waiter.args.args(), &used, Some(index));
         }
-        self.unblock(host, index, Some(&reply));
+        self.unblock(&core.view, &mut core.connections, mesh, index, Some(&reply));
     }
 
     /// Answers the clients that a job or a change of role has claimed.
-    pub(crate) fn release_claimed(&mut self, host: &mut Host) {
-        for (client, error) in std::mem::take(&mut host.core.to_unblock) {
-            host.core.connections.of_client(client).into_iter().for_each(|index| self.end_claimed_wait(host, index, error));
+    pub(crate) fn release_claimed(&mut self, core: &mut Core, mesh: &mut Mesh) {
+        for (client, error) in core.connections.take_claimed() {
+            core.connections.of_client(client).into_iter().for_each(|index| self.end_claimed_wait(core, mesh, index, error));
         }
     }
 
@@ -346,14 +390,14 @@ pub(crate) fn on_keys(
 }
 
 /// Updates the waits of this core's clients after the shards were merged or split.
-pub(crate) fn follow_layout(core: &mut Core) {
-    for blocked in core.connections.iter_mut().filter_map(|(_, connection)| connection.client.blocked.as_mut()) {
+pub(crate) fn follow_layout(view: &CoreView, connections: &mut Connections) {
+    for blocked in connections.iter_mut().filter_map(|(_, connection)| connection.client.blocked.as_mut()) {
         let Some(waiter) = &blocked.waiter else { continue };
         let keys = blocked.command.keys(waiter.args.args());
-        let shards: BTreeSet<ShardId> = keys.into_iter().map(|key| core.hasher.shard_of(SlotId::of_key(key))).collect();
+        let shards: BTreeSet<ShardId> = keys.into_iter().map(|key| view.hasher().shard_of(SlotId::of_key(key))).collect();
         waiter.remote.fetch_or(shards.len() > 1 && waiter.has_destination(), Ordering::Relaxed);
-        core.node.spanning_waiters.fetch_add(usize::from(shards.len() > 1), Ordering::Relaxed);
-        core.node.spanning_waiters.fetch_sub(usize::from(blocked.shards.len() > 1), Ordering::Relaxed);
+        view.node().spanning_waiters.fetch_add(usize::from(shards.len() > 1), Ordering::Relaxed);
+        view.node().spanning_waiters.fetch_sub(usize::from(blocked.shards.len() > 1), Ordering::Relaxed);
         blocked.shards = shards.into_iter().collect();
     }
 }
@@ -415,6 +459,20 @@ pub(crate) mod tests {
                 tries_again: false,
             },
         )
+    }
+
+    #[test]
+    fn the_end_of_a_wait_answers_the_client_and_tells_its_shard() {
+        let view = crate::core::testing::view(Default::default());
+        let mut mesh = crate::simulation::node::lone_mesh();
+        let mut connections = Connections::default();
+        let mut clients = BlockedClients::default();
+        let index = connections.add(connection(1, Stall::None));
+        clients.begin(index, &mut connections[index], Blocked { shards: vec![ShardId::FIRST], ..blpop(1, 10).1 });
+        clients.unblock(&view, &mut connections, &mut mesh, index, Some(b"reply"));
+        assert_eq!(connections[index].link.output.buffered(), b"reply");
+        assert!(matches!(mesh.next_event(), Some(crate::dispatch::mesh::message::Event::WaitEnded(ClientId(1)))));
+        assert!(clients.is_at_rest() && connections.stalled.has_resumed());
     }
 
     #[test]

@@ -1,12 +1,14 @@
 //! Limits on connections: idle time, unfinished handshakes, buffered input, and the memory of all clients together.
 
-use crate::core::Core;
 use crate::core::client::Special;
 use crate::core::client_budget;
 use crate::core::connection::Stall;
+use crate::core::connections::Connections;
+use crate::core::counters::Counters;
 use crate::core::io_queue::Io;
 use crate::core::shared::PerCore;
 use crate::core::stalled::WaitsFor;
+use crate::core::view::CoreView;
 use crate::exchange::ConnectionId;
 use crate::observe::log;
 use kvshard::ShardId;
@@ -28,15 +30,15 @@ pub(crate) struct Watchdog {
 impl Watchdog {
     /// Enforces idle timeouts and time-based output limits. Each call checks some of the connections, so that each is checked
     /// once a second.
-    pub(crate) fn check_clients(&mut self, core: &mut Core) {
-        let places = core.connections.capacity();
-        let part = (places / core.config.hz.max(1) as usize + 1).max(CHECKED_MIN).min(places);
+    pub(crate) fn check_clients(&mut self, view: &CoreView, connections: &mut Connections, counters: &mut Counters) {
+        let places = connections.capacity();
+        let part = (places / view.config().hz.max(1) as usize + 1).max(CHECKED_MIN).min(places);
         for _ in 0..part {
             self.checked_to = (self.checked_to + 1) % places;
             let index = ConnectionId(self.checked_to as u32);
-            if core.connections.get(index).is_some() {
-                check_idle(core, index);
-                core.check_output(index);
+            if connections.get(index).is_some() {
+                check_idle(view, connections, index);
+                connections.check_output(view, counters, index);
             }
         }
     }
@@ -44,19 +46,19 @@ impl Watchdog {
 
 /// Evicts the largest clients while all clients together use more than `maxmemory-clients`. Each core evicts only its own,
 /// and only while it has the largest client of the node.
-pub(crate) fn evict_clients(core: &mut Core) {
-    let Some(most) = core.config.client_bytes_max() else {
-        let own = &core.node.per_core[core.id];
+pub(crate) fn evict_clients(view: &CoreView, connections: &mut Connections, counters: &mut Counters) {
+    let Some(most) = view.config().client_bytes_max() else {
+        let own = view.own_state();
         own.clients_bytes.store(0, Ordering::Relaxed);
         own.largest_client.store(0, Ordering::Relaxed);
         return;
     };
-    let node = core.node.clone();
-    let own = &node.per_core[core.id];
+    let node = view.node();
+    let own = &node.per_core[view.id()];
     let cores = || node.each_core();
     let mut bytes = 0;
     let mut evictable = BinaryHeap::new();
-    for (index, connection) in core.connections.iter().filter(|(_, client)| !client.client.special.has(Special::LOADER)) {
+    for (index, connection) in connections.iter().filter(|(_, client)| !client.client.special.has(Special::LOADER)) {
         let size = connection.memory() as u64;
         bytes += size;
         if !connection.client.no_evict && !connection.link.closing.has_begun() {
@@ -70,77 +72,97 @@ pub(crate) fn evict_clients(core: &mut Core) {
         let Some((size, index)) = largest else { return };
         let is_larger = |(id, other): (ShardId, &PerCore)| {
             let theirs = other.largest_client.load(Ordering::Relaxed);
-            theirs > size || (theirs == size && id < core.id)
+            theirs > size || (theirs == size && id < view.id())
         };
         let total: u64 = cores().map(|(_, core)| core.clients_bytes.load(Ordering::Relaxed)).sum();
         if total < most || cores().any(is_larger) {
             return;
         }
-        client_budget::evict(core, index);
+        client_budget::evict(view, connections, counters, index);
         bytes -= size;
     }
 }
 
 /// Evicts a client at once if it alone reaches `maxmemory-clients`. True if it was evicted.
-pub(crate) fn limit_client(core: &mut Core, index: ConnectionId) -> bool {
-    let (Some(most), connection) = (core.config.client_bytes_max(), &core.connections[index]) else { return false };
+pub(crate) fn limit_client(view: &CoreView, connections: &mut Connections, counters: &mut Counters, index: ConnectionId) -> bool {
+    let (Some(most), connection) = (view.config().client_bytes_max(), &connections[index]) else { return false };
     let is_too_large = !connection.client.no_evict && connection.memory() as u64 >= most;
     if is_too_large {
-        client_budget::evict(core, index);
+        client_budget::evict(view, connections, counters, index);
     }
     is_too_large
 }
 
-fn check_idle(core: &mut Core, index: ConnectionId) {
-    let connection = &core.connections[index];
-    let timeout_ms = i64::from(core.config.timeout) * 1000;
+fn check_idle(view: &CoreView, connections: &mut Connections, index: ConnectionId) {
+    let connection = &connections[index];
+    let timeout_ms = i64::from(view.config().timeout) * 1000;
     let waits = connection.client.blocked.is_some() || matches!(connection.stall, Stall::Paused | Stall::AwaitingBlock(_));
     let exempt =
         waits || connection.client.is_subscribed() || connection.client.special.0 & (Special::MONITOR | Special::LOADER) != 0;
-    let is_silent = timeout_ms > 0 && core.time.now() - connection.link.last_interaction_ms() > timeout_ms;
-    if connection.link.is_handshaking() && core.time.now() - connection.link.socket.created_ms() > HANDSHAKE_MS_MAX {
+    let is_silent = timeout_ms > 0 && view.now() - connection.link.last_interaction_ms() > timeout_ms;
+    if connection.link.is_handshaking() && view.now() - connection.link.socket.created_ms() > HANDSHAKE_MS_MAX {
         log::verbose("Closing a client that does not finish its TLS handshake");
-        core.connections.close(index, false);
-    } else if is_silent && !exempt && !core.connections.stalled.is_throttled(index) {
+        connections.close(index, false);
+    } else if is_silent && !exempt && !connections.stalled.is_throttled(index) {
         crate::observe::log::verbose("Closing idle client");
-        core.connections.close(index, false);
+        connections.close(index, false);
     }
 }
 
 /// Prepares a connection for the `missing` bytes of an argument, or lets it wait until there is memory for them.
-pub(crate) fn expect_argument(core: &mut Core, index: ConnectionId, missing: usize) {
-    let connection = &core.connections[index];
+pub(crate) fn expect_argument(view: &CoreView, connections: &mut Connections, index: ConnectionId, missing: usize) {
+    let connection = &connections[index];
     let begins_long = connection.link.input.begins_long(missing) && connection.stall == Stall::None;
-    let waits = begins_long && client_budget::lacks_input_buffer(core, connection);
-    let link = &mut core.connections[index].link;
+    let waits = begins_long && client_budget::lacks_input_buffer(view, connection);
+    let link = &mut connections[index].link;
 
     if waits {
         link.input.await_buffer();
-        core.connections.stall(index, WaitsFor::Retry);
-        core.connections.io.push(Io::CancelReceive, index);
+        connections.stall(index, WaitsFor::Retry);
+        connections.io.push(Io::CancelReceive, index);
     } else {
         link.input.expect_argument(missing);
     }
 }
 
 /// Limits the input that this core buffers for a stalled connection.
-pub(crate) fn limit_input(core: &mut Core, index: ConnectionId) {
-    let connection = &mut core.connections[index];
+pub(crate) fn limit_input(view: &CoreView, connections: &mut Connections, counters: &mut Counters, index: ConnectionId) {
+    let connection = &mut connections[index];
     if connection.stall == Stall::None {
         return;
     }
     let pending = connection.link.input.pending();
-    if pending as u64 > core.config.client_query_buffer_limit {
-        let shown = core.describe_client(index);
+    if pending as u64 > view.config().client_query_buffer_limit {
+        let shown = connections.describe_client(view, index);
         crate::observe::log::warning(&format!(
             "Closing client that reached max query buffer length: {}",
             crate::observe::log::user_data(&shown)
         ));
-        core.counters.query_buffer_limit_disconnections += 1;
-        core.connections.close(index, false);
+        counters.query_buffer_limit_disconnections += 1;
+        connections.close(index, false);
     } else if connection.wants_input() && client_budget::holds_too_much(connection, connection.link.input.pending_beyond_long()) {
-        client_budget::evict(core, index);
+        client_budget::evict(view, connections, counters, index);
     } else if !connection.wants_input() {
-        core.connections.io.push(Io::CancelReceive, index);
+        connections.io.push(Io::CancelReceive, index);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::core::testing;
+    use kvconfig::Config;
+
+    #[test]
+    fn a_silent_client_is_closed_after_the_timeout_unless_the_node_keeps_it_waiting() {
+        let mut view = testing::view(Config { timeout: 2, ..Config::default() });
+        for (now, stall, is_closed) in [(2000, Stall::None, false), (2001, Stall::None, true), (2001, Stall::Paused, false)] {
+            let mut connections = Connections::default();
+            let index = testing::connect(&mut connections, 1);
+            connections[index].stall = stall;
+            view.time.set_now(now);
+            check_idle(&view, &mut connections, index);
+            assert_eq!(connections[index].link.closing.has_begun(), is_closed, "{now} {stall:?}");
+        }
     }
 }

@@ -5,14 +5,16 @@ pub(crate) mod balance;
 pub(crate) mod blocked;
 pub(crate) mod limits;
 
+use super::mesh::message::Event;
 use crate::acl;
 use crate::core::client::Special;
 use crate::core::connection::{Connection, Stall};
 use crate::core::connections::Connections;
+use crate::core::counters::Counters;
 use crate::core::io_queue::Io;
 use crate::core::link::{Placement, Tls};
+use crate::core::view::CoreView;
 use crate::core::{Core, client_line};
-use crate::dispatch::host::Host;
 use crate::dispatch::mesh::Mesh;
 use crate::dispatch::mesh::message::{Adopted, MeshRequest};
 use crate::exchange::ConnectionId;
@@ -27,42 +29,61 @@ use std::sync::atomic::Ordering;
 pub(crate) const TOO_MANY_CLIENTS: &str = "-ERR max number of clients reached\r\n";
 
 /// Passes an accepted connection to core `to`.
-pub(crate) fn hand_over(core: &mut Core, mesh: &mut Mesh, to: ShardId, adopted: Adopted) {
-    core.node.per_core[to].connections.fetch_add(1, Ordering::Relaxed);
-    core.node.per_core[to].expect_subscribers(core.time.now());
-    if to == core.id { adopt(core, adopted) } else { mesh.request(to, MeshRequest::Adopt(Box::new(adopted))) }
+pub(crate) fn hand_over(
+    view: &CoreView,
+    connections: &mut Connections,
+    counters: &mut Counters,
+    mesh: &mut Mesh,
+    to: ShardId,
+    adopted: Adopted,
+) {
+    view.node().per_core[to].connections.fetch_add(1, Ordering::Relaxed);
+    view.node().per_core[to].expect_subscribers(view.now());
+    if to == view.id() {
+        adopt(view, connections, counters, adopted)
+    } else {
+        mesh.request(to, MeshRequest::Adopt(Box::new(adopted)))
+    }
 }
 
 /// Takes over an accepted connection.
-pub(crate) fn adopt(core: &mut Core, adopted: Adopted) {
+pub(crate) fn adopt(view: &CoreView, connections: &mut Connections, counters: &mut Counters, adopted: Adopted) {
     let _account = Account::Other.enter();
     let Adopted { id, fd, peer, local, is_unix, is_direct, tls, is_surplus } = adopted;
-    let mut connection = Connection::new(id, fd, core.connections.new_generation(), peer, local, is_unix, core.time.now());
+    let mut connection = Connection::new(id, fd, connections.new_generation(), peer, local, is_unix, view.now());
     connection.link.placement = Placement::new(is_direct);
-    connection.client.log_out(core.users());
+    connection.client.log_out(view.users());
     let is_denied =
-        core.config.protected_mode && core.users().default_user().needs_no_password && !connection.link.socket.is_local();
+        view.config().protected_mode && view.users().default_user().needs_no_password && !connection.link.socket.is_local();
     let refusal = is_surplus.then_some(TOO_MANY_CLIENTS).or(is_denied.then_some(DENIED));
     let has_tls = tls.is_some();
     connection.client.session.reach.has_tls = has_tls;
     connection.link.tls = tls.map(|session| Box::new(Tls { session, waiting: Vec::new(), is_at_end: false, refusal }));
-    let index = core.connections.add(connection);
-    core.counters.connections_received += u64::from(!is_surplus);
-    core.counters.rejected_connections += u64::from(refusal.is_some());
-    core.connections.io.push(Io::Receive, index);
+    let index = connections.add(connection);
+    counters.connections_received += u64::from(!is_surplus);
+    counters.rejected_connections += u64::from(refusal.is_some());
+    connections.io.push(Io::Receive, index);
     if let Some(refusal) = refusal.filter(|_| !has_tls) {
-        reject(&mut core.connections, index, refusal);
+        reject(connections, index, refusal);
     }
 }
 
 /// Takes over a connection of the thread of `metrics-port`, also beyond `maxclients`: that is when metrics are needed.
-pub(crate) fn adopt_monitor(core: &mut Core, mesh: &mut Mesh, socket: OwnedFd, peer: SocketAddr, local: SocketAddr) {
-    let id = core.node.new_client_id();
+pub(crate) fn adopt_monitor(
+    view: &CoreView,
+    connections: &mut Connections,
+    counters: &mut Counters,
+    mesh: &mut Mesh,
+    socket: OwnedFd,
+    peer: SocketAddr,
+    local: SocketAddr,
+) {
+    let id = view.node().new_client_id();
     let fd = socket.into_raw_fd();
     let peer = peer.to_string();
     let local = local.to_string();
     let adopted = Adopted { id, fd, peer, local, is_unix: false, is_direct: false, tls: None, is_surplus: false };
-    hand_over(core, mesh, core.id, adopted);
+    hand_over(view, connections, counters, mesh, view.id(), adopted);
 }
 
 fn reject(connections: &mut Connections, index: ConnectionId, error: &str) {
@@ -71,30 +92,36 @@ fn reject(connections: &mut Connections, index: ConnectionId, error: &str) {
 }
 
 /// A client's handshake is over: it is sent away, or logged in as the user that its certificate names.
-pub(crate) fn finish_handshake(core: &mut Core, index: ConnectionId) {
-    let Some(tls) = &core.connections[index].link.tls else { return };
+pub(crate) fn finish_handshake(view: &CoreView, connections: &mut Connections, index: ConnectionId) {
+    let Some(tls) = &connections[index].link.tls else { return };
     if let Some(refusal) = tls.refusal {
-        return reject(&mut core.connections, index, refusal);
+        return reject(connections, index, refusal);
     }
-    let names = tls.session.peer_names(core.config.tls_auth_clients_user);
-    let user = names.iter().find_map(|name| core.users().get(name.as_bytes()).filter(|user| user.is_enabled).cloned());
-    let connection = &mut core.connections[index];
-    let config = &core.config;
-    let now = core.time.now();
+    let names = tls.session.peer_names(view.config().tls_auth_clients_user);
+    let user = names.iter().find_map(|name| view.users().get(name.as_bytes()).filter(|user| user.is_enabled).cloned());
+    let connection = &mut connections[index];
+    let config = view.config();
+    let now = view.now();
     match (user, names.first()) {
         (Some(user), _) => connection.client.log_in(&user),
         (None, Some(name)) => {
             let client = client_line::line(connection, now, 0, config.redis_version);
             let entry = acl::Entry::new(acl::Reason::Certificate, acl::Context::TopLevel, b"", name.as_bytes(), now, client);
-            core.node.acl_log().add(entry, config.acllog_max_len as usize);
+            view.node().acl_log().add(entry, config.acllog_max_len as usize);
         }
         (None, None) => {}
     }
 }
 
 /// Hands a connection over to the peers executor, if it has requested that. Called when the connection has nothing in flight.
-pub(crate) fn hand_to_peers(host: &mut Host, blocked: &mut BlockedClients, index: ConnectionId, socket: OwnedFd) {
-    let connection = &mut host.core.connections[index];
+pub(crate) fn hand_to_peers(
+    core: &mut Core,
+    mesh: &mut Mesh,
+    blocked: &mut BlockedClients,
+    index: ConnectionId,
+    socket: OwnedFd,
+) {
+    let connection = &mut core.connections[index];
     if let Some(request) = connection.link.closing.take_handover() {
         let about = std::mem::take(connection.about_mut());
         let client = PeerConnection {
@@ -108,9 +135,9 @@ pub(crate) fn hand_to_peers(host: &mut Host, blocked: &mut BlockedClients, index
         };
         let input = connection.link.input.take_pending();
         let tls = connection.link.tls.take().map(|tls| tls.session);
-        connection_ended(host, blocked, index);
-        host.core.seal_and_feed();
-        host.core.node.replication.tell(ToPeers::Adopt(Box::new(ReplicaConnection {
+        connection_ended(core, mesh, blocked, index);
+        core.seal_and_feed();
+        core.view.node().replication.tell(ToPeers::Adopt(Box::new(ReplicaConnection {
             socket,
             tls,
             client,
@@ -122,8 +149,8 @@ pub(crate) fn hand_to_peers(host: &mut Host, blocked: &mut BlockedClients, index
 }
 
 /// Forgets a connection whose socket is gone or about to go.
-pub(crate) fn connection_ended(host: &mut Host, blocked: &mut BlockedClients, index: ConnectionId) {
-    let Some(connection) = host.core.connections.get_mut(index) else { return };
+pub(crate) fn connection_ended(core: &mut Core, mesh: &mut Mesh, blocked: &mut BlockedClients, index: ConnectionId) {
+    let Some(connection) = core.connections.get_mut(index) else { return };
     let id = connection.client.id();
     let generation = connection.generation;
     let is_loader = connection.client.special.has(Special::LOADER);
@@ -134,21 +161,21 @@ pub(crate) fn connection_ended(host: &mut Host, blocked: &mut BlockedClients, in
     }
     if matches!(connection.stall, Stall::AwaitingBlock(_)) {
         // The command may be blocked on the core that it was sent to, with the notice still in flight.
-        ShardId::all(host.core.node.cores).for_each(|shard| host.end_wait_on(shard, id));
+        ShardId::all(core.view.node().cores).for_each(|shard| mesh.end_wait_on(shard, id));
     }
-    blocked.unblock(host, index, None);
+    blocked.unblock(&core.view, &mut core.connections, mesh, index, None);
     blocked.forget(id);
-    host.forget_watched(id, &watched);
-    host.core.unsubscribe_all(index);
-    host.core.caches.end_tracking(&host.core.node, &mut host.core.connections, index);
-    host.core.set_monitor(index, false);
-    host.core.connections.stalled.forget(index);
-    host.core.connections.remove(index);
+    mesh.emit(Event::Disconnected { client: id, watched });
+    core.subscribers.unsubscribe_all(&core.view, &mut core.connections, index);
+    core.caches.end_tracking(core.view.node(), &mut core.connections, index);
+    core.set_monitor(index, false);
+    core.connections.stalled.forget(index);
+    core.connections.remove(index);
     if !is_loader {
-        host.core.node.per_core[host.core.id].connections.fetch_sub(1, Ordering::Relaxed);
+        core.view.own_state().connections.fetch_sub(1, Ordering::Relaxed);
     }
     if imports {
-        host.core.node.replication.tell(ToPeers::ImportClosed(id));
+        core.view.node().replication.tell(ToPeers::ImportClosed(id));
     }
     debug_assert!(generation != 0);
 }

@@ -10,6 +10,8 @@
 
 use super::MovingSlots;
 use crate::core::Core;
+use crate::core::store::Store;
+use crate::core::view::CoreView;
 use crate::dispatch::host::Host;
 use crate::dispatch::locks::Ticket;
 use crate::dispatch::mesh::transfer::{Release, Returned, ReturnedEntries};
@@ -236,10 +238,10 @@ fn write_expiries(shard: &mut Shard, batch: &mut Commands) {
 }
 
 impl MovingSlots {
-    pub(crate) fn export(&mut self, core: &Core, what: Export) {
+    pub(crate) fn export(&mut self, view: &CoreView, what: Export) {
         match (what, &mut self.exporting) {
             (Export::Begin(slots), exporting) => {
-                let slots = core.own_slots(slots.iter().copied());
+                let slots = view.own_slots(slots.iter().copied());
                 let partly = exporting.take().and_then(|earlier| earlier.partly);
                 *exporting = Some(Exporting { slots, partly, is_wanted: true, ..Exporting::default() });
             }
@@ -250,7 +252,7 @@ impl MovingSlots {
     }
 
     /// Continues the export. True if there is more to do.
-    pub(crate) fn continue_export(&mut self, core: &mut Core, queue: &mut WorkQueue, offloads: &mut Offloads) -> bool {
+    pub(crate) fn continue_export(&mut self, core: &mut Core, queue: &mut WorkQueue, offloads: &Offloads) -> bool {
         if self.snapshotting.is_some() {
             return false;
         }
@@ -258,7 +260,7 @@ impl MovingSlots {
             return false;
         };
         // A key that is away would be missed.
-        let Some(shard) = core.shard.as_mut().filter(|_| queue.locks().is_quiet()) else { return true };
+        let Some(shard) = core.store.shard_mut().filter(|_| queue.locks().is_quiet()) else { return true };
         if exporting.has_ended {
             exporting.clear(shard);
             self.exporting = None;
@@ -268,28 +270,28 @@ impl MovingSlots {
             exporting.clear(shard);
             shard.export = Some(Box::new(SlotExport::new(exporting.slots.iter().copied(), shard.dbs().len())));
         }
-        let mut batch = Commands { dialect: core.config.dialect(), ..Commands::default() };
+        let mut batch = Commands { dialect: core.view.config().dialect(), ..Commands::default() };
         let is_flushed = shard.export.as_ref().is_some_and(|export| export.is_flushed);
-        if !is_flushed && let Some(key) = exporting.fill(shard, core.time.now(), &mut batch) {
+        if !is_flushed && let Some(key) = exporting.fill(shard, core.view.now(), &mut batch) {
             debug_assert_eq!(batch.replies, 0, "values change between batches");
-            self.begin_snapshot_of(core, queue, offloads, key);
+            self.begin_snapshot_of(&core.view, &mut core.store, queue, offloads, key);
             return false;
         }
         exporting.is_wanted = false;
         let left = exporting.left(shard, &batch);
         let Commands { commands, replies, .. } = batch;
-        core.tell_peers(ToPeers::Exported(Exported { core: core.id, commands, replies, left, is_flushed }));
+        core.tell_peers(ToPeers::Exported(Exported { core: core.view.id(), commands, replies, left, is_flushed }));
         false
     }
 
     /// Snapshots a value on another thread. Only clients that use its key wait meanwhile.
-    fn begin_snapshot_of(&mut self, core: &mut Core, queue: &mut WorkQueue, offloads: &mut Offloads, key: DbKey) {
+    fn begin_snapshot_of(&mut self, view: &CoreView, store: &mut Store, queue: &mut WorkQueue, offloads: &Offloads, key: DbKey) {
         let ticket = queue.lock_now(&key.1);
-        let shard = core.shard.as_mut().expect("the locks are quiet");
+        let shard = store.shard_mut().expect("the locks are quiet");
         let entry = shard.take_entry(key.0, &shard.hasher.key(&key.1)).expect("its value was just looked at");
         shard.journals.begin(&key);
         self.snapshotting = Some(Snapshotting { ticket, key });
-        offloads.start(core, move || Completion::Snapshot {
+        offloads.start(view, move || Completion::Snapshot {
             copy: Account::Saves.within(|| entry.value().to_entry(b"", None)),
             entry,
         });
@@ -309,15 +311,15 @@ impl MovingSlots {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::simulation::node::lone_engine;
+    use crate::core::testing;
     use kvshard::keyspace::NewValue;
     use std::collections::BTreeSet;
 
     /// Listing all keys of a slot in one turn would keep the core from serving clients.
     #[test]
     fn the_keys_of_a_crowded_slot_are_listed_a_few_at_a_time() {
-        let (mut engine, _to_peers) = lone_engine();
-        let shard = engine.host.core.shard.as_mut().expect("nothing is away");
+        let mut store = testing::store(&testing::view(Default::default()), &[]);
+        let shard = store.shard_mut().expect("nothing is away");
         let name = |number: usize| format!("{{tag}}{number}").into_bytes().into();
         let mut left: BTreeSet<DbKey> = (0..10_000).map(|number| (number % 2, name(number))).collect();
         left.iter().for_each(|(db, key)| shard.install(*db, OwnedEntry::new(key, NewValue::Integer(1), None)));

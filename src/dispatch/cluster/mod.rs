@@ -2,10 +2,14 @@
 
 mod export;
 
+use super::host::release_waiter;
+use super::upkeep::evict::Evictor;
 use crate::core::Core;
+use crate::core::store::Store;
+use crate::core::subscribers::Message;
+use crate::core::view::CoreView;
 use crate::dispatch::host::Host;
 use crate::dispatch::mesh::Mesh;
-use crate::dispatch::publish;
 use crate::dispatch::queue::WorkQueue;
 use crate::dispatch::txn::Transactions;
 use crate::exchange::durability::Until;
@@ -40,19 +44,20 @@ impl MovingSlots {
     }
 
     /// Schedules the deletion of the keys in `slots`; each turn deletes some.
-    pub(crate) fn drop_keys(&mut self, core: &Core, slots: &[SlotId]) {
-        self.slots_to_drop.extend(core.own_slots(slots.iter().copied()));
+    pub(crate) fn drop_keys(&mut self, view: &CoreView, slots: &[SlotId]) {
+        self.slots_to_drop.extend(view.own_slots(slots.iter().copied()));
     }
 
     /// Deletes some keys of the slots in `slots_to_drop`. The core sleeps briefly between two calls, so that threads that wake on
     /// its CPU need not wait for the scheduler's next tick.
-    pub(crate) fn continue_dropping(&mut self, core: &mut Core, mesh: &mut Mesh, queue: &WorkQueue) {
+    /// True if the shard may have events.
+    pub(crate) fn continue_dropping(&mut self, view: &CoreView, store: &mut Store, queue: &WorkQueue) -> bool {
         if self.slots_to_drop.is_empty() || !queue.locks().is_quiet() {
-            return;
+            return false;
         }
         let mut left = DROPPED_A_TURN;
-        let map = core.slots().cloned();
-        let Some(shard) = &mut core.shard else { return };
+        let map = view.slots().cloned();
+        let Some(shard) = store.shard_mut() else { return false };
         while let Some(slot) = self.slots_to_drop.last().copied().filter(|_| left > 0) {
             // The node may have regained the slot.
             let stays = map.as_ref().is_some_and(|map| map.has_keys(slot));
@@ -62,18 +67,18 @@ impl MovingSlots {
                 self.slots_to_drop.pop();
             }
         }
-        core.count_dirty((DROPPED_A_TURN - left) as u64);
-        publish::pending_events(core, mesh);
+        view.count_dirty((DROPPED_A_TURN - left) as u64);
+        true
     }
 }
 
 /// After the slot map has changed, unblocks or unsubscribes the clients whose keys or channels are in slots that this node
 /// has lost.
-pub(crate) fn redirect_waiting(host: &mut Host) {
-    if host.core.shard.is_none() || !host.core.take_slot_change() {
+pub(crate) fn redirect_waiting(core: &mut Core, mesh: &mut Mesh, evictor: &mut Evictor) {
+    if core.store.shard().is_none() || !core.view.take_slot_change() {
         return;
     }
-    let (Some(map), Some(shard)) = (host.core.slots().cloned(), &mut host.core.shard) else { return };
+    let (Some(map), Some(shard)) = (core.view.slots().cloned(), core.store.shard_mut()) else { return };
     let refusal = |waiter: &Waiter| {
         let key = kvshard::keyspace::waiters::awaited_keys(waiter.spec, waiter.args.args()).first().copied()?;
         map.refusal_to_wait(SlotId::of_key(waiter.args.args().at(key)), SlotAccess { writes: true, ..SlotAccess::default() })
@@ -81,16 +86,18 @@ pub(crate) fn redirect_waiting(host: &mut Host) {
     let refused = shard.waiters.all().into_iter().filter_map(|waiter| Some((refusal(&waiter)?, waiter)));
     let released: Vec<_> = refused.filter(|(_, waiter)| waiter.claim()).collect();
     released.iter().for_each(|(_, waiter)| shard.waiters.remove(waiter.client));
-    host.evictor.follow_imports(&map);
+    evictor.follow_imports(&map);
     // Behind the messages that wait for the disk: their publishers have counted the subscribers.
-    host.core.show(&Until::default(), Core::leave_channels);
-    released.iter().for_each(|(error, waiter)| host.release_waiter(waiter, error));
+    core.subscribers.show(&core.view, &mut core.connections, &Until::default(), Message::SlotsChanged);
+    released
+        .iter()
+        .for_each(|(error, waiter)| release_waiter(&core.view, &mut core.counters, &mut core.profiler, mesh, waiter, error));
 }
 
 /// Reports to the peers executor the slots in which this core has keys.
 pub(crate) fn report_slots(host: &mut Host) {
-    let own = host.core.own_slots(kvcluster::slots::all());
-    let node = host.core.node.clone();
+    let own = host.core.view.own_slots(kvcluster::slots::all());
+    let node = host.core.view.node().clone();
     host.with_shard_or_later(move |shard| {
         let slots = own.iter().zip(shard.count_in_slots(&own)).filter(|(_, keys)| *keys > 0).map(|(slot, _)| *slot);
         node.replication.tell(ToPeers::SlotsWithKeys(slots.collect()));
@@ -98,12 +105,12 @@ pub(crate) fn report_slots(host: &mut Host) {
 }
 
 /// Deletes all keys of the node at once, and reports that to the peers executor.
-pub(crate) fn drop_all_keys(host: &mut Host, txns: &mut Transactions) {
-    txns.with_all_shards(host, |Host { core, .. }, shards| {
+pub(crate) fn drop_all_keys(view: &CoreView, mesh: &mut Mesh, txns: &mut Transactions) {
+    txns.with_all_shards(view, mesh, |core, _, shards| {
         for slot in kvcluster::slots::all() {
-            let dropped = shards[core.hasher.shard_of(slot)].drop_slot(slot, usize::MAX);
-            core.count_dirty(dropped as u64);
+            let dropped = shards[core.view.hasher().shard_of(slot)].drop_slot(slot, usize::MAX);
+            core.view.count_dirty(dropped as u64);
         }
-        core.node.replication.tell(ToPeers::AllKeysDropped);
+        core.view.node().replication.tell(ToPeers::AllKeysDropped);
     });
 }

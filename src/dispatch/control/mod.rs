@@ -4,8 +4,10 @@
 pub(crate) mod saves;
 pub(crate) mod shutdown;
 
-use crate::core::conditions::INSTANCE_STATE_CHANGED;
-use crate::dispatch::host::Host;
+use super::host::release_waiter;
+use super::mesh::Mesh;
+use crate::core::Core;
+use crate::core::view::conditions::INSTANCE_STATE_CHANGED;
 use crate::dispatch::pause::Pauses;
 use crate::dispatch::txn::Transactions;
 use crate::exchange::peers::ToPeers;
@@ -19,11 +21,11 @@ use kvshard::Shard;
 use std::sync::atomic::Ordering;
 
 /// Handles the peers executor's requests for a pause, a role change or a snapshot. The first core calls this every turn.
-pub(crate) fn check_replication(host: &mut Host, txns: &mut Transactions, pauses: &mut Pauses) {
-    if !host.core.node.replication.has_pending() {
+pub(crate) fn check_replication(core: &mut Core, mesh: &mut Mesh, txns: &mut Transactions, pauses: &mut Pauses) {
+    if !core.view.node().replication.has_pending() {
         return;
     }
-    let node = host.core.node.clone();
+    let node = core.view.node().clone();
     let replication = &node.replication;
     let persistence = &node.persistence;
     if persistence.phase() != Phase::Serving {
@@ -31,22 +33,22 @@ pub(crate) fn check_replication(host: &mut Host, txns: &mut Transactions, pauses
     }
     let PendingRequests { mode, snapshot, pause } = replication.take_pending(persistence.may_save().is_ok());
     if let Some(number) = pause {
-        pauses.when_paused(host, txns, move |core| core.tell_peers(ToPeers::WritesPaused(number)));
+        pauses.when_paused(core, mesh, txns, move |core| core.tell_peers(ToPeers::WritesPaused(number)));
     }
     if let Some(mode) = mode {
-        txns.with_all_shards(host, move |host, shards| {
-            switch(host, shards, mode);
-            host.core.node.replication.tell(ToPeers::Switched);
+        txns.with_all_shards(&core.view, mesh, move |core, mesh, shards| {
+            switch(core, mesh, shards, mode);
+            core.view.node().replication.tell(ToPeers::Switched);
         });
     }
     if let Some((target, contents)) = snapshot {
         let saving = Saving::Replicas { streamed: target == Target::Sockets, contents };
-        if persistence.begin_save(saving, host.core.time.now() / 1000).is_ok() {
+        if persistence.begin_save(saving, core.view.now() / 1000).is_ok() {
             log::notice(match target {
                 Target::Sockets => "Background RDB transfer started",
                 Target::Disk => "Background saving started",
             });
-            host.core.to_save.push(saving);
+            core.requests.save(saving);
         } else {
             replication.request(|pending| pending.snapshot = pending.snapshot.or(snapshot));
         }
@@ -54,21 +56,23 @@ pub(crate) fn check_replication(host: &mut Host, txns: &mut Transactions, pauses
 }
 
 /// Changes the node's replication mode, on all shards at once.
-fn switch(host: &mut Host, shards: &mut [Box<Shard>], mode: Mode) {
-    let node = host.core.node.clone();
+fn switch(core: &mut Core, mesh: &mut Mesh, shards: &mut [Box<Shard>], mode: Mode) {
+    let node = core.view.node().clone();
     let was_replica = node.replication.is_replica();
     node.replication.set_mode(mode);
     if node.replication.is_replica() && !was_replica {
         // Release the blocked clients: on a replica no client fills their keys.
         let waiting = shards.iter_mut().flat_map(|shard| shard.waiters.drain());
-        waiting.filter(|waiter| waiter.claim()).for_each(|waiter| host.release_waiter(&waiter, &INSTANCE_STATE_CHANGED));
+        waiting.filter(|waiter| waiter.claim()).for_each(|waiter| {
+            release_waiter(&core.view, &mut core.counters, &mut core.profiler, mesh, &waiter, &INSTANCE_STATE_CHANGED)
+        });
     }
     if was_replica && !mode.is_replica {
         node.replication.has_gap.store(false, Ordering::Release);
-        host.core.log.annotate(PROMOTED);
+        core.journal.log.annotate(PROMOTED);
     }
     let records = mode.feeds || node.persistence.logging.load(Ordering::Acquire);
-    let replica = node.replication.role(&host.core.config);
+    let replica = node.replication.role(core.view.config());
     for shard in shards {
         shard.effects.enabled = records;
         shard.settings.replica = replica;

@@ -2,8 +2,9 @@
 
 use crate::core::Core;
 use crate::core::command::Reloading;
+use crate::core::requests::Requests;
 use crate::core::shared::Node;
-use crate::dispatch::host::Host;
+use crate::core::view::CoreView;
 use crate::dispatch::mesh::Mesh;
 use crate::dispatch::pause::Pauses;
 use crate::dispatch::txn::Transactions;
@@ -32,28 +33,35 @@ pub(crate) struct Saves {
 
 impl Saves {
     /// Starts the saves requested on this core, once all shards have finished the previous cut.
-    pub(crate) fn begin(&mut self, host: &mut Host, txns: &mut Transactions, pauses: &mut Pauses) {
-        if !self.are_due(&host.core)
-            || host.core.node.persistence.cutting_shards.load(Ordering::Acquire) > 0
-            || !self.is_stream_held(&host.core.node, &host.mesh)
+    pub(crate) fn begin(&mut self, core: &mut Core, mesh: &mut Mesh, txns: &mut Transactions, pauses: &mut Pauses) {
+        if !self.are_due(&core.requests)
+            || core.view.node().persistence.cutting_shards.load(Ordering::Acquire) > 0
+            || !self.is_stream_held(core.view.node(), mesh)
         {
             return;
         }
         if let Some(reload) = self.reload.take() {
             // The node is loading, so the next part of the stream waits without the hold.
-            host.core.node.replication.release_stream();
-            return pauses.when_paused(host, txns, reload);
+            core.view.node().replication.release_stream();
+            return pauses.when_paused(core, mesh, txns, reload);
         }
-        if std::mem::take(&mut host.core.to_rewrite) {
-            txns.begin_rewrite(host, "background rewrite");
+        if core.requests.take_rewrite() {
+            txns.begin_rewrite(&core.view, mesh, "background rewrite");
         }
-        std::mem::take(&mut host.core.to_save).into_iter().for_each(|saving| txns.begin_for_node(host, NodeTask::Cut(saving)));
+        core.requests.take_saves().into_iter().for_each(|saving| txns.begin_for_node(&core.view, mesh, NodeTask::Cut(saving)));
     }
 
     /// Calls `reload` once no command runs any more. On a replica that includes the rest of the part of the stream in progress.
-    pub(crate) fn begin_reload(&mut self, host: &mut Host, txns: &mut Transactions, pauses: &mut Pauses, reload: Reloading) {
+    pub(crate) fn begin_reload(
+        &mut self,
+        core: &mut Core,
+        mesh: &mut Mesh,
+        txns: &mut Transactions,
+        pauses: &mut Pauses,
+        reload: Reloading,
+    ) {
         self.reload = Some(reload);
-        self.begin(host, txns, pauses);
+        self.begin(core, mesh, txns, pauses);
     }
 
     /// On a replica, requests a pause of the primary's stream, and returns whether it has stopped at a known offset until the
@@ -74,16 +82,16 @@ impl Saves {
         is_held
     }
 
-    pub(crate) fn are_due(&self, core: &Core) -> bool {
-        core.to_rewrite || !core.to_save.is_empty() || self.reload.is_some()
+    pub(crate) fn are_due(&self, requests: &Requests) -> bool {
+        requests.has_saves() || self.reload.is_some()
     }
 }
 
 /// Starts a background save if a save point is due or a BGSAVE is scheduled.
-pub(crate) fn check_save_points(core: &mut Core) {
-    let node = core.node.clone();
+pub(crate) fn check_save_points(view: &CoreView, requests: &mut Requests) {
+    let node = view.node();
     let persistence = &node.persistence;
-    let now_s = core.time.now() / 1000;
+    let now_s = view.now() / 1000;
     if persistence.may_save().is_err() {
         return;
     }
@@ -95,7 +103,7 @@ pub(crate) fn check_save_points(core: &mut Core) {
     let since_s = now_s - persistence.last_save.load(Ordering::Relaxed);
     let may_try = !persistence.rdb_failed.load(Ordering::Relaxed) || now_s - last_try_s > RETRY_SECONDS;
     let due = |point: &&SavePoint| changes >= point.changes && since_s > point.seconds as i64;
-    let point = core.config.save.iter().find(due).filter(|_| may_try);
+    let point = view.config().save.iter().find(due).filter(|_| may_try);
     if let Some(point) = point {
         log::notice(&format!("{} changes in {} seconds. Saving...", point.changes, point.seconds));
     }
@@ -107,33 +115,33 @@ pub(crate) fn check_save_points(core: &mut Core) {
             persistence.rdb().scheduled = false;
         }
         log::notice(&format!("Background saving started by pid {}", std::process::id()));
-        core.to_save.push(Saving::Background);
+        requests.save(Saving::Background);
     }
 }
 
 /// Switches logging on or off to match the configuration, and starts a rewrite when the file has grown. The first core calls
 /// this several times a second.
-pub(crate) fn check_appending(host: &mut Host, txns: &mut Transactions) {
-    let node = host.core.node.clone();
+pub(crate) fn check_appending(view: &CoreView, requests: &mut Requests, mesh: &mut Mesh, txns: &mut Transactions) {
+    let node = view.node();
     let persistence = &node.persistence;
-    let logging = host.core.is_logging();
+    let logging = view.is_logging();
     if persistence.phase() != Phase::Serving {
         return;
     }
-    let appends = host.core.config.appendonly;
+    let appends = view.config().appendonly;
     let begins_anew = persistence.aof().begins_anew;
     if logging && (!appends || begins_anew) && !txns.is_stopping_to_append() {
-        return stop_appending(host, txns, None);
+        return stop_appending(view, mesh, txns, None);
     }
     if persistence.may_save().is_err() || txns.is_stopping_to_append() {
         return;
     }
     let mut aof = persistence.aof();
     aof.begins_anew &= logging;
-    let may_try = aof.consecutive_failures == 0 || host.core.time.now() - aof.last_try_ms > RETRY_MS;
-    let percentage = u64::from(host.core.config.auto_aof_rewrite_percentage);
+    let may_try = aof.consecutive_failures == 0 || view.now() - aof.last_try_ms > RETRY_MS;
+    let percentage = u64::from(view.config().auto_aof_rewrite_percentage);
     let base = aof.base_bytes.max(1);
-    let least = host.core.config.auto_aof_rewrite_min_size;
+    let least = view.config().auto_aof_rewrite_min_size;
     let scheduled = std::mem::take(&mut aof.scheduled);
     drop(aof);
     let bytes = node.aof_bytes();
@@ -143,10 +151,10 @@ pub(crate) fn check_appending(host: &mut Host, txns: &mut Transactions) {
     let doubts = logging && may_try && persistence.has_doubts();
     if grown && !(scheduled || doubts) {
         // A save that is due comes first: after a failed one writes are refused, and rewrites may follow each other without a gap.
-        check_save_points(&mut host.core);
+        check_save_points(view, requests);
     }
     if !(begins || scheduled || grown || doubts)
-        || persistence.begin_save(Saving::Rewrite { first_kept: 0 }, host.core.time.now() / 1000).is_err()
+        || persistence.begin_save(Saving::Rewrite { first_kept: 0 }, view.now() / 1000).is_err()
     {
         return;
     }
@@ -156,14 +164,33 @@ pub(crate) fn check_appending(host: &mut Host, txns: &mut Transactions) {
         log::notice(&format!("Starting automatic rewriting of AOF on {growth}% growth"));
     }
     log::notice(&format!("Background append only file rewriting started by pid {}", std::process::id()));
-    host.core.to_rewrite = true;
+    requests.rewrite();
 }
 
 /// Cancels a rewrite, and starts a transaction that switches all logs off. `done` is dropped once it holds all shards.
-pub(crate) fn stop_appending(host: &mut Host, txns: &mut Transactions, done: Option<Sender<()>>) {
-    let persistence = &host.core.node.persistence;
+pub(crate) fn stop_appending(view: &CoreView, mesh: &mut Mesh, txns: &mut Transactions, done: Option<Sender<()>>) {
+    let persistence = &view.node().persistence;
     if matches!(persistence.may_save(), Err(Busy::Saving(Saving::Rewrite { .. }))) {
         persistence.give_up.store(true, Ordering::Relaxed);
     }
-    txns.begin_for_node(host, NodeTask::StopAppending(done));
+    txns.begin_for_node(view, mesh, NodeTask::StopAppending(done));
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::core::testing;
+    use kvconfig::Config;
+
+    #[test]
+    fn a_save_point_needs_both_its_changes_and_its_time() {
+        for (changes, seconds, is_due) in [(99, 301, false), (100, 300, false), (100, 301, true)] {
+            let mut view = testing::view(Config::default());
+            let mut requests = Requests::new(crossbeam_channel::never());
+            view.count_dirty(changes);
+            view.time.set_now((view.node().persistence.last_save.load(Ordering::Relaxed) + seconds) * 1000);
+            check_save_points(&view, &mut requests);
+            assert_eq!(requests.has_saves(), is_due, "{changes} changes in {seconds} s");
+        }
+    }
 }

@@ -2,7 +2,8 @@
 
 use crate::core::Core;
 use crate::core::shared::{Node, ShutdownOptions, tell_end_failed};
-use crate::dispatch::host::Host;
+use crate::core::view::CoreView;
+use crate::dispatch::mesh::Mesh;
 use crate::dispatch::pause::Pauses;
 use crate::dispatch::txn::Transactions;
 use crate::exchange::peers::ToPeers;
@@ -12,9 +13,9 @@ use kvconfig::Config;
 use std::sync::atomic::Ordering;
 
 /// Shuts the node down if requested: at once, or after a last save, during which no write is admitted.
-pub(crate) fn check_shutdown(host: &mut Host, txns: &mut Transactions, pauses: &mut Pauses) {
-    let Some(options) = host.core.node.shutdown.wanted() else { return };
-    let node = host.core.node.clone();
+pub(crate) fn check_shutdown(core: &mut Core, mesh: &mut Mesh, txns: &mut Transactions, pauses: &mut Pauses) {
+    let Some(options) = core.view.node().shutdown.wanted() else { return };
+    let node = core.view.node().clone();
     let phase = node.persistence.phase();
     // No save makes progress while a script holds a shard, and SHUTDOWN NOSAVE is the only way to stop a script that has
     // written.
@@ -22,57 +23,63 @@ pub(crate) fn check_shutdown(host: &mut Host, txns: &mut Transactions, pauses: &
     if node.shutdown.is_requested() || node.shutdown.is_aborted() || (phase.is_last_save() && !ends_script) {
         return;
     }
-    if refuses_unsafe_shutdown(&host.core, options)
-        || waits_for_replicas(host, txns, pauses, options)
-        || (!ends_script && waits_for_save(&host.core.node, &host.core.config, options))
+    if refuses_unsafe_shutdown(&core.view, options)
+        || waits_for_replicas(core, mesh, txns, pauses, options)
+        || (!ends_script && waits_for_save(core.view.node(), core.view.config(), options))
     {
         return;
     }
-    let is_wanted = options.save || !(options.no_save || host.core.config.save.is_empty());
+    let is_wanted = options.save || !(options.no_save || core.view.config().save.is_empty());
     let saves = is_wanted && node.mode.has_data();
-    let begin = || saves.then(|| node.persistence.begin_save(Saving::Shutdown, host.core.time.now() / 1000));
+    let begin = || saves.then(|| node.persistence.begin_save(Saving::Shutdown, core.view.now() / 1000));
     let Some(begun) = node.shutdown.if_pending(begin) else { return };
     match begun {
         Some(Ok(())) => {
             log::notice("Saving the final RDB snapshot before exiting.");
             supervisor::tell("STATUS=Saving the final RDB snapshot");
-            host.core.to_save.push(Saving::Shutdown);
+            core.requests.save(Saving::Shutdown);
         }
         // Another save has just started: retry in the next turn.
         Some(Err(Busy::Saving(_))) => {}
         // Do not save while loading: a partial data set must not replace the complete file.
         None | Some(Err(Busy::Loading)) => {
             node.shutdown.decide();
-            host.mesh.ring_all();
+            mesh.ring_all();
         }
     }
 }
 
 /// Cancels a SHUTDOWN SAFE if the cluster needs this node. True if it does.
-fn refuses_unsafe_shutdown(core: &Core, options: ShutdownOptions) -> bool {
-    let is_refused = options.safe && !options.force && core.slots().is_some_and(|map| map.is_voter());
-    if is_refused && core.node.shutdown.abort() {
+fn refuses_unsafe_shutdown(view: &CoreView, options: ShutdownOptions) -> bool {
+    let is_refused = options.safe && !options.force && view.slots().is_some_and(|map| map.is_voter());
+    if is_refused && view.node().shutdown.abort() {
         tell_end_failed("This master has slots, and the cluster may go down without it. Can't exit.");
-        core.node.replication.tell(ToPeers::CallOffShutdown);
+        view.node().replication.tell(ToPeers::CallOffShutdown);
     }
     is_refused
 }
 
 /// Whether the shutdown must wait for replicas to catch up. SHUTDOWN NOW cuts short a wait that an earlier SHUTDOWN began.
-fn waits_for_replicas(host: &mut Host, txns: &mut Transactions, pauses: &mut Pauses, options: ShutdownOptions) -> bool {
-    let node = host.core.node.clone();
-    let now = host.core.time.now();
+fn waits_for_replicas(
+    core: &mut Core,
+    mesh: &mut Mesh,
+    txns: &mut Transactions,
+    pauses: &mut Pauses,
+    options: ShutdownOptions,
+) -> bool {
+    let node = core.view.node().clone();
+    let now = core.view.now();
     if !node.replication.is_served() || node.shutdown.has_waited() {
         return false;
     }
-    let waits_ms = if options.now { 0 } else { i64::from(host.core.config.shutdown_timeout) * 1000 };
+    let waits_ms = if options.now { 0 } else { i64::from(core.view.config().shutdown_timeout) * 1000 };
     let waits_until = node.shutdown.until_ms();
     if waits_until == 0 || (options.now && waits_until > now) {
         let until_ms = now + waits_ms;
         node.shutdown.wait_for_replicas(until_ms);
         // The deadline applies even if the pause never takes effect.
-        host.core.tell_peers(ToPeers::Ending { until_ms, is_paused: false });
-        pauses.when_paused(host, txns, move |core| core.tell_peers(ToPeers::Ending { until_ms, is_paused: true }));
+        core.tell_peers(ToPeers::Ending { until_ms, is_paused: false });
+        pauses.when_paused(core, mesh, txns, move |core| core.tell_peers(ToPeers::Ending { until_ms, is_paused: true }));
     }
     true
 }

@@ -35,7 +35,7 @@ impl Engine {
         let transaction = connection.client.transaction.get_or_insert_default();
         transaction.queue_bytes += args.iter().map(|arg| arg.len() + 8).sum::<usize>();
         if command.spec.databases == Databases::Selects && !transaction.failed {
-            let selected = Selected { db: connection.client.session.db, count: core.config.database_count() };
+            let selected = Selected { db: connection.client.session.db, count: core.view.config().database_count() };
             transaction.db = selected.named(args.at(1)).or(transaction.db);
         }
         transaction.queue.push((command, args.to_buf()));
@@ -53,11 +53,11 @@ impl Engine {
     pub(super) fn exec(&mut self, index: ConnectionId, route: Route, command: &'static Registered, args: Args<'_>) {
         let Transaction { queue, watched, failed, .. } = self.take_transaction(index);
         let session = self.host.core.connections[index].client.session;
-        node::count(&mut self.host, Some(index), command, args, 0, b"");
+        node::count(&mut self.host.core, &mut self.host.mesh, Some(index), command, args, 0, b"");
         if failed {
             self.host.forget_watched(session.client, &watched);
             self.host.core.counters.commands[command.index].failed += 1;
-            if self.host.core.conditions.monitored {
+            if self.host.core.view.conditions().monitored {
                 publish::feed_monitors(&mut self.host.core, &mut self.host.mesh, index, command, args);
             }
             let error = Error::Text("EXECABORT Transaction discarded because of previous errors.");
@@ -67,23 +67,23 @@ impl Engine {
         let txns = &mut self.txns;
         if let Route::Group(kind @ GroupKind::Fragments) = route {
             let commands = queue.iter().map(|(command, args)| (*command, args.args(), None));
-            return self.groups.join_scatter(host, txns, index, (kind, true), commands);
+            return self.groups.join_scatter(&mut host.core, &mut host.mesh, txns, index, (kind, true), commands);
         }
         let form = Form::Exec {
             is_watching: !watched.is_empty(),
-            shown: host.core.conditions.monitored.then(|| (command, args.to_buf())),
+            shown: host.core.view.conditions().monitored.then(|| (command, args.to_buf())),
         };
         let needs_segments = queue.iter().any(|(command, _)| keys::flushes(command));
-        let mut body = Body { caller: Caller::of(&host.core, index), commands: queue, form, needs_segments };
+        let mut body = Body { caller: Caller::of(&host.core.connections, index), commands: queue, form, needs_segments };
         if let Route::Solo(_) = route {
             host.core.note_entangled(index);
-            body.caller = Caller::waiting(&mut host.core, index);
+            body.caller = Caller::waiting(&mut host.core.connections, index);
         }
         match route {
             Route::Local => exec_on_shard(host, &mut self.scripts, body),
-            Route::Group(kind) => self.groups.join_locking(host, txns, kind, body),
-            Route::Solo(Target::AllShards) => txns.begin_on_all(host, body),
-            Route::Solo(_) => txns.begin_on_keys(host, body, &watched),
+            Route::Group(kind) => self.groups.join_locking(&mut host.core, &mut host.mesh, &host.slice, txns, kind, body),
+            Route::Solo(Target::AllShards) => txns.begin_on_all(&host.core.view, &host.core.connections, &mut host.mesh, body),
+            Route::Solo(_) => txns.begin_on_keys(&host.core.view, &host.core.connections, &mut host.mesh, body, &watched),
             Route::Remote(_) | Route::Node | Route::Wait(_) => unreachable!("a transaction has no such route"),
         }
     }

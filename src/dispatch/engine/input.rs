@@ -6,12 +6,12 @@
 use super::pipeline::{PIPELINE_MAX, Rest};
 use crate::core::client::Special;
 use crate::core::client_budget;
-use crate::core::conditions::Conditions;
 use crate::core::connection::Stall;
 use crate::core::io_queue::Io;
 use crate::core::registry::Registered;
 use crate::core::replay_error;
 use crate::core::stalled::WaitsFor;
+use crate::core::view::conditions::Conditions;
 use crate::dispatch::admission::gate::{self, Verdict};
 use crate::dispatch::admission::slots;
 use crate::dispatch::clients::limits;
@@ -19,6 +19,7 @@ use crate::dispatch::host::Host;
 use crate::dispatch::keys::{self, KeyHint};
 use crate::dispatch::mesh::slice::TURN_NANOS_MAX;
 use crate::dispatch::upkeep::evict;
+use crate::dispatch::upkeep::evict::Evictor;
 use crate::dispatch::{Engine, publish};
 use crate::exchange::ConnectionId;
 use crate::exchange::replication::{NO_MAJORITY, Service};
@@ -36,16 +37,16 @@ const TURN_OUTPUT_MAX: usize = 256 << 10;
 impl Engine {
     /// See [`Pipeline::prefetch_reads`](super::pipeline::Pipeline::prefetch_reads).
     pub(crate) fn prefetch_reads<'a>(&mut self, reads: impl Iterator<Item = (ConnectionId, &'a [u8])>) {
-        self.pipeline.prefetch_reads(&self.host.core, reads);
+        self.pipeline.prefetch_reads(&self.host.core.view, &self.host.core.store, &self.host.core.connections, reads);
     }
 
     /// Handles bytes received on a connection.
     pub(crate) fn receive(&mut self, index: ConnectionId, bytes: &[u8]) {
-        self.host.core.move_if_bound(index);
+        self.host.core.connections.move_if_bound(&self.host.core.view, index);
         self.hold_back(index);
         let connection = &mut self.host.core.connections[index];
-        connection.link.note_interaction(self.host.core.time.now());
-        self.balancer.note_input(index, self.host.core.time.last_stamp());
+        connection.link.note_interaction(self.host.core.view.now());
+        self.balancer.note_input(index, self.host.core.view.time.last_stamp());
         connection.link.input.count_received(bytes.len());
         self.host.core.counters.net_input_bytes += bytes.len() as u64;
         self.host.core.counters.reads_processed += 1;
@@ -61,7 +62,12 @@ impl Engine {
             let Some(connection) = self.host.core.connections.get_mut(index) else { return };
             connection.link.input.end_read(&bytes[used..]);
             if used < bytes.len() {
-                limits::expect_argument(&mut self.host.core, index, std::mem::take(&mut self.pipeline.missing));
+                limits::expect_argument(
+                    &self.host.core.view,
+                    &mut self.host.core.connections,
+                    index,
+                    std::mem::take(&mut self.pipeline.missing),
+                );
             }
         } else {
             connection.link.input.append(bytes);
@@ -74,7 +80,9 @@ impl Engine {
     fn hold_back(&mut self, index: ConnectionId) {
         let core = &mut self.host.core;
         client_budget::pace(&mut core.connections, index);
-        if core.conditions.is_draining && core.connections.get(index).is_some_and(|connection| connection.stall == Stall::None) {
+        if core.view.conditions().is_draining
+            && core.connections.get(index).is_some_and(|connection| connection.stall == Stall::None)
+        {
             core.connections.stall(index, WaitsFor::DrainEnd);
         }
     }
@@ -88,8 +96,8 @@ impl Engine {
     }
 
     fn input_has_grown(&mut self, index: ConnectionId) {
-        if !limits::limit_client(&mut self.host.core, index) {
-            limits::limit_input(&mut self.host.core, index);
+        if !limits::limit_client(&self.host.core.view, &mut self.host.core.connections, &mut self.host.core.counters, index) {
+            limits::limit_input(&self.host.core.view, &mut self.host.core.connections, &mut self.host.core.counters, index);
             self.continue_input(index);
         }
     }
@@ -101,7 +109,7 @@ impl Engine {
         if connection.stall != Stall::None {
             return;
         }
-        self.host.core.tell_held(index);
+        self.host.core.caches.tell_held(&self.host.core.view, &mut self.host.core.connections, index);
         let connection = &mut self.host.core.connections[index];
         if connection.link.closing.has_begun() || connection.link.input.pending() == 0 {
             if connection.link.closing.has_begun() {
@@ -124,7 +132,12 @@ impl Engine {
         if !connection.link.input.is_receiving() {
             self.host.core.connections.io.push(Io::Receive, index);
         }
-        limits::expect_argument(&mut self.host.core, index, std::mem::take(&mut self.pipeline.missing));
+        limits::expect_argument(
+            &self.host.core.view,
+            &mut self.host.core.connections,
+            index,
+            std::mem::take(&mut self.pipeline.missing),
+        );
         if is_over {
             self.host.core.connections.close(index, true);
         }
@@ -145,7 +158,9 @@ impl Engine {
         let connection = &mut self.host.core.connections[index];
         connection.link.input.end();
         match connection.stall {
-            Stall::Blocked | Stall::Paused => self.blocked.abandon_wait(&mut self.host, index),
+            Stall::Blocked | Stall::Paused => {
+                self.blocked.abandon_wait(&self.host.core.view, &mut self.host.core.connections, &mut self.host.mesh, index)
+            }
             // There may be more to run when the stall ends, or in this very turn.
             _ => self.continue_input(index),
         }
@@ -167,18 +182,18 @@ impl Engine {
         let mut used = 0;
         let mut pipeline = std::mem::take(&mut self.pipeline);
         // A command answered before the client sent this input may have changed the slot map, even within this turn.
-        self.host.core.follow_slots();
+        self.host.core.view.follow_slots(&mut self.host.core.profiler);
         let mut turn_ends = None;
         pipeline.was_interrupted = false;
         while used < input.len() {
-            let (parsed_to, rest) = pipeline.parse(&mut self.host.core, index, input, used);
-            pipeline.fetch_ahead(&self.host.core, index, input);
-            self.host.core.time.begin_commands();
-            let turn_ends = *turn_ends.get_or_insert(self.host.core.time.last_stamp() + TURN_NANOS_MAX);
+            let (parsed_to, rest) = pipeline.parse(&self.host.core.view, &mut self.host.core.connections, index, input, used);
+            pipeline.fetch_ahead(&self.host.core.view, &self.host.core.store, &self.host.core.connections, index, input);
+            self.host.core.view.time.begin_commands();
+            let turn_ends = *turn_ends.get_or_insert(self.host.core.view.time.last_stamp() + TURN_NANOS_MAX);
             for at in 0..pipeline.commands.len() {
                 let parsed = pipeline.commands[at];
                 let args = parsed.args(input, &pipeline.inline_text, &pipeline.ranges).within(owner);
-                let done = match slots::is_plainly_here(&self.host.core, index, parsed.key) {
+                let done = match slots::is_plainly_here(&self.host.core.view, &self.host.core.connections, index, parsed.key) {
                     true => self.command(index, parsed.command, args, parsed.key, &mut pipeline.uses),
                     false => self.command_in_cluster(index, parsed.command, args, parsed.key, &mut pipeline.uses),
                 };
@@ -191,7 +206,7 @@ impl Engine {
                 if done {
                     used = parsed.end;
                 }
-                if connection.link.output.new_bytes() > TURN_OUTPUT_MAX || self.host.core.time.last_stamp() > turn_ends {
+                if connection.link.output.new_bytes() > TURN_OUTPUT_MAX || self.host.core.view.time.last_stamp() > turn_ends {
                     self.end_client_turn(index);
                 }
                 if self.host.core.connections[index].link.closing.has_begun() {
@@ -209,7 +224,7 @@ impl Engine {
                 if used < input.len()
                     && matches!(self.host.core.connections[index].stall, Stall::Pending | Stall::AwaitingBlock(_))
                 {
-                    self.host.core.bind(index);
+                    self.host.core.connections.bind(&self.host.core.view, index);
                 }
                 break;
             }
@@ -235,7 +250,7 @@ impl Engine {
     #[cold]
     fn end_client_turn(&mut self, index: ConnectionId) {
         let core = &mut self.host.core;
-        client_budget::limit_output(core, index);
+        client_budget::limit_output(&core.view, &mut core.connections, &mut core.counters, index);
         let connection = &core.connections[index];
         if connection.stall == Stall::None
             && !connection.link.closing.has_begun()
@@ -259,8 +274,8 @@ impl Engine {
             self.host.core.connections[index].client.begin_asked();
         }
         let is_judged = |command: &&'static Registered| {
-            slots::may_be_elsewhere(&self.host.core, command, key)
-                && !slots::is_import(&self.host.core, command, key)
+            slots::may_be_elsewhere(&self.host.core.view, command, key)
+                && !slots::is_import(&self.host.core.view, command, key)
                 && gate::check_form(command, args).is_ok()
         };
         let refused = found.filter(is_judged).and_then(|command| Some((command, self.redirection(index, command, args)?)));
@@ -270,7 +285,7 @@ impl Engine {
                 self.host.core.connections.stall(index, WaitsFor::Retry);
                 false
             }
-            Some((command, error)) if self.host.core.conditions.service != Service::Async && is_ask(&error) => {
+            Some((command, error)) if self.host.core.view.conditions().service != Service::Async && is_ask(&error) => {
                 self.ask_when_committed(index, command, &error)
             }
             Some((command, error)) => {
@@ -286,14 +301,14 @@ impl Engine {
 
     #[cold]
     fn ask_when_committed(&mut self, index: ConnectionId, command: &'static Registered, ask: &Error) -> bool {
-        match self.host.core.conditions.service {
+        match self.host.core.view.conditions().service {
             Service::Waiting => {
                 self.host.core.connections.stall(index, WaitsFor::Retry);
                 return false;
             }
             Service::Refusing => self.redirect(index, command, &Error::Text(NO_MAJORITY)),
             Service::Async | Service::Open(_) => {
-                self.host.core.admit_to_data(index);
+                self.host.core.connections.admit_to_data(&self.host.core.view, index);
                 self.redirect(index, command, ask);
             }
         }
@@ -314,7 +329,7 @@ impl Engine {
             if gate::is_http(args.at(0)) {
                 self.drop_http(index);
             } else {
-                self.refuse(index, None, &gate::unknown_command(args, self.host.core.config.redis_version));
+                self.refuse(index, None, &gate::unknown_command(args, self.host.core.view.config().redis_version));
             }
             return true;
         };
@@ -326,19 +341,19 @@ impl Engine {
         }
         let connection = &self.host.core.connections[index];
         let is_gated =
-            connection.client.special.0 != 0 || self.host.core.has_conditions || connection.client.transaction.is_some();
+            connection.client.special.0 != 0 || self.host.core.view.has_conditions() || connection.client.transaction.is_some();
         if is_gated && let Some(is_done) = self.stop_at_gate(index, command, args, key) {
             return is_done;
         }
         if command.flags().any(keys::MAY_WRITE | Flags::RUNS_QUEUE) {
             let connection = &mut self.host.core.connections[index];
-            if !self.host.core.conditions.read_only && gate::runs_any(connection, command, keys::MAY_WRITE) {
+            if !self.host.core.view.conditions().read_only && gate::runs_any(connection, command, keys::MAY_WRITE) {
                 connection.link.obligations.note_writer();
             }
         }
         let started = self.start(index, command, args, key, uses);
         // Monitors see EXEC after the commands that it runs.
-        if started && self.host.core.conditions.monitored && !command.flags().has(Flags::RUNS_QUEUE) {
+        if started && self.host.core.view.conditions().monitored && !command.flags().has(Flags::RUNS_QUEUE) {
             publish::feed_monitors(&mut self.host.core, &mut self.host.mesh, index, command, args);
         }
         started
@@ -357,21 +372,23 @@ impl Engine {
         let core = &mut self.host.core;
         let refusal = match verdict {
             Verdict::Run => {
-                if core.conditions.is_leased {
-                    gate::note_write(core, index, command);
+                if core.view.conditions().is_leased {
+                    gate::note_write(&core.view, &mut core.connections, index, command);
                 }
-                let is_watched = core.conditions.service != Service::Async || core.config.commits_by_majority();
-                return (is_watched && gate::runs_on_data(&core.connections[index], command) && !core.admit_to_data(index))
-                    .then_some(true);
+                let is_watched = core.view.conditions().service != Service::Async || core.view.config().commits_by_majority();
+                return (is_watched
+                    && gate::runs_on_data(&core.connections[index], command)
+                    && !core.connections.admit_to_data(&core.view, index))
+                .then_some(true);
             }
             Verdict::Queue => {
                 self.queue(index, command, args);
                 return Some(true);
             }
             Verdict::Refuse(error) => Ok(error),
-            Verdict::Redirect => gate::redirect_to_primary(&core.node).ok_or(WaitsFor::Retry),
-            Verdict::Deny(denied) => Ok(gate::deny(core, index, command, args, denied)),
-            Verdict::Pause => Err(if core.conditions.is_throttled { WaitsFor::ThrottleEnd } else { WaitsFor::PauseEnd }),
+            Verdict::Redirect => gate::redirect_to_primary(core.view.node()).ok_or(WaitsFor::Retry),
+            Verdict::Deny(denied) => Ok(gate::deny(&core.view, &mut core.connections, index, command, args, denied)),
+            Verdict::Pause => Err(if core.view.conditions().is_throttled { WaitsFor::ThrottleEnd } else { WaitsFor::PauseEnd }),
             Verdict::Soon => Err(WaitsFor::Retry),
         };
         match &refusal {
@@ -385,7 +402,8 @@ impl Engine {
     fn redirection(&mut self, index: ConnectionId, command: &'static Registered, args: Args<'_>) -> Option<Error> {
         let Host { core, queue, .. } = &mut self.host;
         let reads_replica = core.connections[index].client.session.reads_replica;
-        let script_writes = reads_replica && command.is_script() && self.scripts.declares_writes(core, command, args);
+        let script_writes =
+            reads_replica && command.is_script() && self.scripts.declares_writes(&core.view, &mut core.store, command, args);
         slots::redirection(core, queue.locks(), index, command, args, script_writes)
     }
 
@@ -393,12 +411,12 @@ impl Engine {
     #[cold]
     fn find_by_original_name(&self, index: ConnectionId, args: Args<'_>) -> Option<&'static Registered> {
         let is_loader = self.host.core.connections[index].client.special.has(Special::LOADER);
-        if is_loader { self.host.core.node.registry.find_written(args) } else { None }
+        if is_loader { self.host.core.view.node().registry.find_written(args) } else { None }
     }
 
     #[cold]
     fn check_gate(&mut self, index: ConnectionId, command: &'static Registered, args: Args<'_>, key: Option<KeyHint>) -> Verdict {
-        let Host { core, mesh, queue, evictor, .. } = &mut self.host;
+        let core = &mut self.host.core;
         let scripts = &mut self.scripts;
         let special = core.connections[index].client.special;
         if special.has(Special::CACHING) {
@@ -408,24 +426,26 @@ impl Engine {
         if !special.has(Special::LOADER) {
             core.refresh_if_refusing();
         }
-        let mut verdict = gate::check(&core.connections[index], command, args, core.conditions);
+        let mut verdict = gate::check(&core.connections[index], command, args, core.view.conditions());
         if verdict == Verdict::Pause
-            && core.conditions.paused == Some(true)
-            && scripts.client_only_reads(core, index, command, args)
+            && core.view.conditions().paused == Some(true)
+            && scripts.client_only_reads(&core.view, &mut core.store, &core.connections, index, command, args)
         {
-            verdict = gate::check(&core.connections[index], command, args, Conditions { paused: None, ..core.conditions });
+            verdict = gate::check(&core.connections[index], command, args, Conditions { paused: None, ..core.view.conditions() });
         }
-        if core.has_conditions
+        if core.view.has_conditions()
             && matches!(verdict, Verdict::Run | Verdict::Queue)
-            && let Some(error) = scripts.refusal_in_transaction(core, index, command, args)
+            && let Some(error) =
+                scripts.refusal_in_transaction(&core.view, &mut core.store, &core.connections, index, command, args)
         {
             return Verdict::Refuse(error);
         }
         let needs_memory = match verdict {
-            _ if !core.conditions.memory_limited => false,
+            _ if !core.view.conditions().memory_limited => false,
             Verdict::Run => gate::runs_any(&core.connections[index], command, Flags::DENYOOM),
-            Verdict::Queue if core.config.has(Change::QueuesReadsWithoutMemory) => {
-                command.flags().has(Flags::DENYOOM) || (command.is_script() && scripts.needs_memory(core, command, args))
+            Verdict::Queue if core.view.config().has(Change::QueuesReadsWithoutMemory) => {
+                command.flags().has(Flags::DENYOOM)
+                    || (command.is_script() && scripts.needs_memory(&core.view, &mut core.store, command, args))
             }
             // Any command queued for EXEC takes memory.
             Verdict::Queue => true,
@@ -436,13 +456,16 @@ impl Engine {
         }
         // The core that gets the command in a batch frees memory itself.
         let is_batched = core.connections[index].joined.is_none() && verdict == Verdict::Run;
-        if is_batched && key.is_some_and(|key| core.hasher.shard_of(key.slot) != core.id) && !evict::has_backlog(&core.node) {
+        if is_batched
+            && key.is_some_and(|key| core.view.hasher().shard_of(key.slot) != core.view.id())
+            && !evict::has_backlog(core.view.node())
+        {
             return verdict;
         }
-        match evictor.free_memory_or_wait(core, mesh, queue.locks()) {
+        match self.host.evict(Evictor::free_memory_or_wait) {
             _ if special.has(Special::LOADER) => verdict,
             None => Verdict::Soon,
-            Some(headroom) => evict::refusal_for(&core.node, headroom).map_or(verdict, Verdict::Refuse),
+            Some(headroom) => evict::refusal_for(self.host.core.view.node(), headroom).map_or(verdict, Verdict::Refuse),
         }
     }
 
@@ -450,9 +473,9 @@ impl Engine {
     #[cold]
     fn drop_http(&mut self, index: ConnectionId) {
         let core = &mut self.host.core;
-        if core.time.now() - self.http_warned_ms > gate::HTTP_WARNING_PAUSE_MS {
+        if core.view.now() - self.http_warned_ms > gate::HTTP_WARNING_PAUSE_MS {
             crate::observe::log::warning(gate::HTTP_WARNING);
-            self.http_warned_ms = core.time.now();
+            self.http_warned_ms = core.view.now();
         }
         core.connections.close(index, false);
     }
@@ -460,28 +483,30 @@ impl Engine {
     /// Replies an error to a command that was not run.
     #[cold]
     pub(super) fn refuse(&mut self, index: ConnectionId, command: Option<&'static Registered>, error: &Error) {
+        let core = &mut self.host.core;
         if let Some(command) = command {
-            self.host.core.counters.commands[command.index].rejected += 1;
+            core.counters.commands[command.index].rejected += 1;
         }
-        let session = self.host.core.connections[index].client.session;
+        let session = core.connections[index].client.session;
         if session.is_loader {
             replay_error::handle(
-                &mut self.host.core,
+                &core.view,
+                &mut core.counters,
                 session.client,
                 command.map_or("<unknown>", |command| command.spec.name),
                 error.text().as_bytes(),
             );
         }
-        if self.host.core.connections[index].client.special.has(Special::CACHING) {
-            self.host.core.caches.pass_caching(&mut self.host.core.connections, index, command);
+        if core.connections[index].client.special.has(Special::CACHING) {
+            core.caches.pass_caching(&mut core.connections, index, command);
         }
         if command.is_some_and(|command| command.flags().has(Flags::RUNS_QUEUE)) {
             return self.abort_exec(index, error);
         }
-        if let Some(transaction) = &mut self.host.core.connections[index].client.transaction {
+        if let Some(transaction) = &mut core.connections[index].client.transaction {
             transaction.failed |= transaction.open;
         }
-        self.host.core.reply_with(index, |reply| reply.error(error));
+        core.reply_with(index, |reply| reply.error(error));
     }
 
     /// Replies with a cluster error. If the command belongs to a transaction, none of the transaction runs.
@@ -516,7 +541,7 @@ impl Engine {
         let mut out = Vec::new();
         error.write_reply(&mut out);
         core.counters.replied(&out);
-        core.append_reply(index, &out);
+        core.connections.append_reply(&core.view, index, &out);
         core.connections.close(index, true);
     }
 }

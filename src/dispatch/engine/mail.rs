@@ -45,7 +45,7 @@ impl Engine {
     /// Handles the messages up to `end`, or up to the first that does not `fit`, while the slice lasts.
     fn read_messages(&mut self, end: u64, fits: impl Fn(&Message) -> bool) {
         // The senders may have used a newer slot map.
-        self.host.core.follow_slots();
+        self.host.core.view.follow_slots(&mut self.host.core.profiler);
         self.settle();
         while let Some((from, message)) = self.host.next_message(end, &fits) {
             match message {
@@ -66,9 +66,15 @@ impl Engine {
         match request {
             MeshRequest::Batch(batch) if batch.has_scripts => self.run_batch_with_scripts(from, batch),
             MeshRequest::CloseGate(pause) => self.close_gate(pause),
-            MeshRequest::GateClosed(pause) => self.pauses.gate_closed(&self.host.core.node, &mut self.host.mesh, pause),
-            MeshRequest::Adopt(adopted) => clients::adopt(&mut self.host.core, *adopted),
-            MeshRequest::Arrive(connection) => self.balancer.arrive(&mut self.host, connection),
+            MeshRequest::GateClosed(pause) => self.pauses.gate_closed(self.host.core.view.node(), &mut self.host.mesh, pause),
+            MeshRequest::Adopt(adopted) => {
+                clients::adopt(&self.host.core.view, &mut self.host.core.connections, &mut self.host.core.counters, *adopted)
+            }
+            MeshRequest::Arrive(connection) => {
+                if self.balancer.arrive(&self.host.core.view, &mut self.host.core.connections, connection) {
+                    self.host.run_jobs_after_arrivals();
+                }
+            }
             MeshRequest::Job { needs: Needs::Nothing | Needs::AllKeys, .. } | MeshRequest::Tell(_) => {
                 // The job may measure memory.
                 self.pipeline.trim();
@@ -92,16 +98,16 @@ impl Engine {
             Answer::Granted(grant) => txns.shard_has_answered(host, grant.id, Some(*grant)),
             Answer::Refused { id } => txns.shard_has_answered(host, id, None),
             Answer::Confirmed { id } => txns.confirmed(host, id),
-            Answer::GatesClosed(pause) => self.pauses.gates_closed(host, txns, pause),
+            Answer::GatesClosed(pause) => self.pauses.gates_closed(&mut host.core, &mut host.mesh, txns, pause),
             Answer::JobDone { target, result, nanos } => self.gatherings.job_done(host, target, result, nanos),
-            Answer::Served { client, reply, slow } => self.blocked.served(host, client, &reply, slow),
+            Answer::Served { client, reply, slow } => self.blocked.served(&mut host.core, &mut host.mesh, client, &reply, slow),
             Answer::Ready { waiter } => {
                 if let Some((index, command)) = self.blocked.ready(&mut host.core.connections, &waiter) {
-                    txns.retry_blocked(host, index, command, &waiter);
+                    txns.retry_blocked(&host.core.view, &host.core.connections, &mut host.mesh, index, command, &waiter);
                 }
             }
             Answer::Invalidated(news) => news.into_iter().for_each(|news| {
-                host.core.caches.invalidate(&host.core.node, &host.core.hasher, &mut host.core.connections, news)
+                host.core.caches.invalidate(host.core.view.node(), host.core.view.hasher(), &mut host.core.connections, news)
             }),
         }
     }
@@ -122,12 +128,15 @@ impl Engine {
         let command = item.command;
         match self.host.refusal_of_item(item, args) {
             // The pause before a handover lets scripts pass that only read. A transaction can wait for the outcome.
-            Some(NOT_YET) if item.may_restart => {
-                self.txns.begin_on_all(&mut self.host, Body::of_command(caller, command, args.to_buf(), None))
-            }
+            Some(NOT_YET) if item.may_restart => self.txns.begin_on_all(
+                &self.host.core.view,
+                &self.host.core.connections,
+                &mut self.host.mesh,
+                Body::of_command(caller, command, args.to_buf(), None),
+            ),
             Some(error) => host::refuse_item(&mut self.host.core.counters, item, &error, replies),
             None => {
-                let call = self.scripts.look_up(&mut self.host.core, command, args);
+                let call = self.scripts.look_up(&self.host.core.view, &mut self.host.core.store, command, args);
                 if let Some(mut reply) = self.run_script(caller, (command, args), call, item.key) {
                     replies.push(item.origin, &mut reply);
                     self.scripts.cache.recycle(reply);
@@ -139,8 +148,10 @@ impl Engine {
     /// Closes this core's gate to the commands that a new pause covers, and notifies the other cores.
     fn close_gate(&mut self, pause: PauseId) {
         self.host.core.refresh_conditions();
-        GroupKind::ALL.into_iter().for_each(|kind| self.groups.close(&mut self.host, &mut self.txns, kind));
-        let others = ShardId::all(self.host.core.node.cores).filter(|&core| core != self.host.core.id);
+        GroupKind::ALL.into_iter().for_each(|kind| {
+            self.groups.close(&self.host.core.view, &self.host.core.connections, &mut self.host.mesh, &mut self.txns, kind)
+        });
+        let others = ShardId::all(self.host.core.view.node().cores).filter(|&core| core != self.host.core.view.id());
         others.for_each(|core| self.host.mesh.request(core, MeshRequest::GateClosed(pause)));
     }
 
@@ -149,7 +160,7 @@ impl Engine {
     pub(crate) fn close_groups(&mut self) {
         for kind in GroupKind::ALL {
             if self.groups.is_due(&self.txns, kind) {
-                self.groups.close(&mut self.host, &mut self.txns, kind);
+                self.groups.close(&self.host.core.view, &self.host.core.connections, &mut self.host.mesh, &mut self.txns, kind);
             }
         }
     }
@@ -167,10 +178,18 @@ impl Engine {
     /// Posts the requests so far, and wakes the cores that are worth it.
     #[inline(never)]
     pub(super) fn post_amid_input(&mut self) {
-        self.groups.close(&mut self.host, &mut self.txns, GroupKind::Fragments);
+        self.groups.close(
+            &self.host.core.view,
+            &self.host.core.connections,
+            &mut self.host.mesh,
+            &mut self.txns,
+            GroupKind::Fragments,
+        );
         if self.host.mesh.may_post_early() {
             self.host.mesh.post_requests();
-            while let Some(core) = self.balancer.next_to_wake(&self.host.core.time, &mut self.host.mesh, &self.host.slice, true) {
+            while let Some(core) =
+                self.balancer.next_to_wake(&self.host.core.view.time, &mut self.host.mesh, &self.host.slice, true)
+            {
                 self.host.mesh.wake_of(core).into_iter().for_each(|wake| wake.wake_from_outside());
             }
         }
@@ -185,51 +204,60 @@ impl Engine {
     /// Handles the messages in the inbox. True if there were any.
     pub(crate) fn read_inbox(&mut self) -> bool {
         let mut any = false;
-        while let Some(message) = self.host.core.next_message() {
+        while let Some(message) = self.host.core.requests.next_message() {
+            let core = &mut self.host.core;
+            let mesh = &mut self.host.mesh;
             match message {
                 ToCore::Append { segment, done } => {
-                    self.host.core.log.switch(Some(*segment), self.host.core.config.aof_timestamp_enabled);
+                    core.journal.log.switch(Some(*segment), core.view.config().aof_timestamp_enabled);
                     // No client writes yet, but the shard may be away for a pause.
-                    let records_effects = self.host.core.records_effects();
-                    self.host.core.shard.iter_mut().for_each(|shard| shard.effects.enabled = records_effects);
+                    let records_effects = core.journal.records_effects(&core.view);
+                    core.store.shard_mut().into_iter().for_each(|shard| shard.effects.enabled = records_effects);
                     drop(done);
                 }
-                ToCore::StopAppending { done } => saves::stop_appending(&mut self.host, &mut self.txns, Some(done)),
+                ToCore::StopAppending { done } => saves::stop_appending(&core.view, mesh, &mut self.txns, Some(done)),
                 ToCore::Segments(opened) => self.txns.segments_opened(&mut self.host, opened),
-                ToCore::Apply { bytes, db, end } => self.applier.push(&mut self.host, ReceivedPart { bytes, db, end }),
-                ToCore::Mark(mark, checkpoint) => self.applier.push_mark(mark, checkpoint),
-                ToCore::MarkIfQuiet { mark, checkpoint, feeds } => {
-                    self.host.core.mark_if_quiet(&mark, self.host.queue.locks().is_quiet().then_some(checkpoint), feeds)
+                ToCore::Apply { bytes, db, end } => {
+                    self.applier.push(&core.view, &mut core.connections, mesh, ReceivedPart { bytes, db, end })
                 }
-                ToCore::Committed { ticket, tenure } => self.host.core.tickets.take_back(ticket, tenure),
-                ToCore::TenureBegins(tenure) => self.host.core.begin_tenure(tenure),
-                ToCore::TenureEnds(tenure) => self.host.core.end_tenure(tenure),
-                ToCore::ForgetStream => self.applier.forget(&mut self.host, &mut self.blocked),
+                ToCore::Mark(mark, checkpoint) => self.applier.push_mark(mark, checkpoint),
+                ToCore::MarkIfQuiet { mark, checkpoint, feeds } => core.journal.mark_if_quiet(
+                    &core.view,
+                    &mut core.store,
+                    &mark,
+                    self.host.queue.locks().is_quiet().then_some(checkpoint),
+                    feeds,
+                ),
+                ToCore::Committed { ticket, tenure } => core.journal.tickets.take_back(ticket, tenure),
+                ToCore::TenureBegins(tenure) => core.connections.begin_tenure(tenure),
+                ToCore::TenureEnds(tenure) => {
+                    core.refresh_conditions();
+                    core.connections.end_tenure(tenure);
+                }
+                ToCore::ForgetStream => self.applier.forget(core, mesh, &mut self.blocked),
                 ToCore::Connect { socket, peer, local } => {
-                    clients::adopt_monitor(&mut self.host.core, &mut self.host.mesh, socket, peer, local)
+                    clients::adopt_monitor(&core.view, &mut core.connections, &mut core.counters, mesh, socket, peer, local)
                 }
                 ToCore::Probe { answer } => drop(answer.try_send(self.admission())),
-                ToCore::Configure => self.host.core.apply_config(self.host.core.node.current_config()),
+                ToCore::Configure => core.apply_config(core.view.node().current_config()),
                 ToCore::Load(load) => self.loader.push(load),
                 ToCore::Published { gathering_id, reply } => {
-                    self.host.core.follow_slots();
+                    core.view.follow_slots(&mut core.profiler);
                     self.gatherings.peers_have_answered(&mut self.host, gathering_id, reply)
                 }
                 ToCore::Offloaded => self.take_completion(),
                 ToCore::TellSlots => cluster::report_slots(&mut self.host),
-                ToCore::DropKeys(slots) => self.cluster.drop_keys(&self.host.core, &slots),
-                ToCore::DropAllKeys => cluster::drop_all_keys(&mut self.host, &mut self.txns),
-                ToCore::CloseClient(id) => self
-                    .host
-                    .core
-                    .connections
-                    .of_client(id)
-                    .into_iter()
-                    .for_each(|index| self.host.core.connections.close(index, false)),
-                ToCore::Export(what) => self.cluster.export(&self.host.core, what),
-                ToCore::Reply { to, reply } => self.blocked.answered_elsewhere(&mut self.host.core, to, &reply),
+                ToCore::DropKeys(slots) => self.cluster.drop_keys(&core.view, &slots),
+                ToCore::DropAllKeys => cluster::drop_all_keys(&core.view, mesh, &mut self.txns),
+                ToCore::CloseClient(id) => {
+                    core.connections.of_client(id).into_iter().for_each(|index| core.connections.close(index, false))
+                }
+                ToCore::Export(what) => self.cluster.export(&core.view, what),
+                ToCore::Reply { to, reply } => {
+                    self.blocked.answered_elsewhere(&core.view, &mut core.connections, &mut core.counters, to, &reply)
+                }
                 ToCore::Publish { is_shard, channel, message } => {
-                    self.host.core.publish(&Default::default(), is_shard, &channel, &message);
+                    core.publish(&Default::default(), is_shard, &channel, &message);
                 }
             }
             self.settle();
@@ -243,7 +271,7 @@ impl Engine {
         match self.host.offloads.take() {
             Completion::Command(id, offloaded) => self.txns.wake(id, Wake::Offloaded(offloaded)),
             Completion::Transfer(gathering_id, transfer) => {
-                self.host.core.tell_peers(ToPeers::Migrate { transfer, core: self.host.core.id, gathering_id });
+                self.host.core.tell_peers(ToPeers::Migrate { transfer, core: self.host.core.view.id(), gathering_id });
             }
             Completion::Snapshot { entry, copy } => self.cluster.finish_snapshot(&mut self.host, entry, copy),
         }
@@ -254,9 +282,11 @@ impl Engine {
         let mut any = false;
         let mut spent_bytes = 0;
         while spent_bytes < BYTES_A_TURN
-            && let Some((load, bytes)) = self.loader.next_step(&mut self.host)
+            && let Some((load, bytes)) = self.loader.next_step(&mut self.host.core, &self.host.queue)
         {
-            if let Some(index) = self.loader.run(&mut self.host, &mut self.blocked, &mut self.txns, load) {
+            if let Some(index) =
+                self.loader.run(&mut self.host.core, &mut self.host.mesh, &mut self.blocked, &mut self.txns, load)
+            {
                 self.continue_input(index);
                 self.loader.check_client(&self.host.core.connections);
             }
@@ -280,11 +310,13 @@ impl Engine {
 
     #[inline]
     fn apply_stretch(&mut self) -> bool {
-        let (has_advanced, next) = self.applier.advance(&mut self.host);
+        let (has_advanced, next) = self.applier.advance(&mut self.host.core, &mut self.host.mesh, &mut self.host.log);
         if let Some((index, Stretch { bytes, divided })) = next {
             self.host.core.connections[index].forget_answered();
             match divided.filter(|divided| self.router(index).admits_divided(divided)) {
-                Some(divided) => self.groups.post_divided(&mut self.host, &mut self.txns, index, divided),
+                Some(divided) => {
+                    self.groups.post_divided(&mut self.host.core, &mut self.host.mesh, &mut self.txns, index, divided)
+                }
                 None => {
                     let link = &mut self.host.core.connections[index].link;
                     link.input.replace(bytes.into());

@@ -69,7 +69,7 @@ impl Engine {
     pub(crate) fn new(core: Core, mesh: Mesh) -> Self {
         let (saves, loader, applier, cluster, pipeline, delayed, reply, http_warned_ms, certificates_seen_ms) =
             Default::default();
-        let scripts = ScriptRunner::new(&core.config);
+        let scripts = ScriptRunner::new(core.view.config());
         let host = Host::new(core, mesh);
         Engine {
             host,
@@ -110,8 +110,8 @@ impl Engine {
     #[inline(never)]
     fn do_left_work(&mut self) {
         loop {
-            if !self.host.core.to_unblock.is_empty() {
-                self.blocked.release_claimed(&mut self.host);
+            if self.host.core.connections.has_claimed() {
+                self.blocked.release_claimed(&mut self.host.core, &mut self.host.mesh);
             } else if let Some(event) = self.host.mesh.next_event() {
                 self.handle_event(event);
             } else if let Some((item, args, mut replies)) = self.host.begin_granted_script() {
@@ -128,27 +128,46 @@ impl Engine {
     fn handle_event(&mut self, event: Event) {
         let host = &mut self.host;
         match event {
-            Event::Answer(answer) => self.handle_answer(self.host.core.id, answer),
-            Event::BlockedOn { from, origin, wait, waiter } => self.blocked.waits_elsewhere(host, from, origin, wait, &waiter),
+            Event::Answer(answer) => self.handle_answer(self.host.core.view.id(), answer),
+            Event::BlockedOn { from, origin, wait, waiter } => {
+                self.blocked.waits_elsewhere(&mut host.core, &mut host.mesh, from, origin, wait, &waiter)
+            }
             Event::Blocked { index, command, wait, waiter, shards } => {
-                let blocked = blocked::on_keys(&host.core.time, command, wait, waiter, shards);
-                self.blocked.set_blocked(host, index, blocked);
+                let blocked = blocked::on_keys(&host.core.view.time, command, wait, waiter, shards);
+                self.blocked.set_blocked(
+                    &host.core.view,
+                    &mut host.core.connections,
+                    &mut host.core.caches,
+                    &mut host.mesh,
+                    index,
+                    blocked,
+                );
             }
+            Event::WaitEnded(client) => host.remove_waiter(client),
             Event::Gathered { txn, reply } => self.txns.wake(txn, Wake::Gathered(reply)),
-            Event::Deferred { caller, reply } => self.gatherings.defer(host, caller, reply),
-            Event::Settled { caller, reply } => self.pauses.begin(host, &mut self.txns, NodeTask::Reply(caller, reply)),
-            Event::LayoutSegments(segments) => self.switcher.segments_opened(host, segments),
-            Event::ReplayFailed { index, command, reply } => {
-                self.loader.node_command_failed(&mut host.core, index, command, &reply)
+            Event::Deferred { caller, reply } => self.gatherings.defer(&mut host.core, &mut host.mesh, caller, reply),
+            Event::Settled { caller, reply } => {
+                self.pauses.begin(&mut host.core, &mut host.mesh, &mut self.txns, NodeTask::Reply(caller, reply))
             }
+            Event::Replied { caller, reply } => host.answer_caller(caller, reply),
+            Event::Disconnected { client, watched } => host.forget_watched(client, &watched),
+            Event::LayoutSegments(segments) => self.switcher.segments_opened(&mut host.core, &host.mesh, segments),
+            Event::ReplayFailed { index, command, reply } => self.loader.node_command_failed(
+                &host.core.view,
+                &host.core.connections,
+                &mut host.core.counters,
+                index,
+                command,
+                &reply,
+            ),
         }
     }
 
     /// Forgets a connection whose socket is gone or about to go. `socket`: it goes to the peers executor with the connection.
     pub(crate) fn end_connection(&mut self, index: ConnectionId, socket: Option<OwnedFd>) {
         match socket {
-            Some(socket) => clients::hand_to_peers(&mut self.host, &mut self.blocked, index, socket),
-            None => clients::connection_ended(&mut self.host, &mut self.blocked, index),
+            Some(socket) => clients::hand_to_peers(&mut self.host.core, &mut self.host.mesh, &mut self.blocked, index, socket),
+            None => clients::connection_ended(&mut self.host.core, &mut self.host.mesh, &mut self.blocked, index),
         }
         self.settle();
     }

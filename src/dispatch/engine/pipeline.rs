@@ -8,9 +8,11 @@
 //! runs any command, and the misses overlap. Cost: the first command of each read is parsed and hashed twice. Prefetching has no
 //! effect on any reply.
 
-use crate::core::Core;
 use crate::core::client::Special;
+use crate::core::connections::Connections;
 use crate::core::registry::Registered;
+use crate::core::store::Store;
+use crate::core::view::CoreView;
 use crate::dispatch::keys::{self, KeyHint};
 use crate::exchange::ConnectionId;
 use kvprotocol::{Limits, Parsed, Parser, ProtocolError};
@@ -87,13 +89,20 @@ impl Pipeline {
     }
 
     /// Parses whole commands from `input[from..]`. Returns where it stopped, and why.
-    pub(crate) fn parse(&mut self, core: &mut Core, index: ConnectionId, input: &[u8], from: usize) -> (usize, Rest) {
+    pub(crate) fn parse(
+        &mut self,
+        view: &CoreView,
+        connections: &mut Connections,
+        index: ConnectionId,
+        input: &[u8],
+        from: usize,
+    ) -> (usize, Rest) {
         self.commands.clear();
         self.ranges.clear();
-        let has_all_keys = core.has_all_keys();
-        let connection = &mut core.connections[index];
+        let has_all_keys = view.has_all_keys();
+        let connection = &mut connections[index];
         let authenticated = !connection.client.special.has(Special::UNAUTHENTICATED);
-        let config = &core.config;
+        let config = view.config();
         let limits = match connection.client.special.has(Special::LOADER) {
             true => Limits::new(u64::MAX, u64::MAX, true),
             false => Limits::new(config.proto_max_bulk_len, config.client_query_buffer_limit, authenticated),
@@ -139,17 +148,24 @@ impl Pipeline {
 
     /// Looks up the commands, hashes their keys, and prefetches the keys' memory.
     #[inline]
-    pub(crate) fn fetch_ahead(&mut self, core: &Core, index: ConnectionId, input: &[u8]) {
+    pub(crate) fn fetch_ahead(
+        &mut self,
+        view: &CoreView,
+        store: &Store,
+        connections: &Connections,
+        index: ConnectionId,
+        input: &[u8],
+    ) {
         let Pipeline { commands, ranges, inline_text, members, .. } = self;
         let several = commands.len() > 1;
-        let hasher = &core.hasher;
-        let own = core.id;
+        let hasher = view.hasher();
+        let own = view.id();
         // Prefetching gains nothing for a single command.
-        let db = core.shard.as_deref().filter(|_| several).map(|shard| &shard.dbs()[core.connections[index].client.db()]);
+        let db = store.shard().filter(|_| several).map(|shard| &shard.dbs()[connections[index].client.db()]);
         members.clear();
         for (position, parsed) in commands.iter_mut().enumerate() {
             let args = parsed.args(input, inline_text, ranges);
-            parsed.command = core.node.registry.find(args);
+            parsed.command = view.node().registry.find(args);
             let Some(command) = parsed.command else { continue };
             parsed.key = keys::only_key(command, args, hasher);
             let Some(key) = parsed.key else { continue };
@@ -182,19 +198,25 @@ impl Pipeline {
     }
 
     /// Prefetches the key of each read's first command, if this core owns it. `reads`: connection index and received bytes.
-    pub(crate) fn prefetch_reads<'a>(&mut self, core: &Core, reads: impl Iterator<Item = (ConnectionId, &'a [u8])>) {
-        let Some(shard) = core.shard.as_deref() else { return };
+    pub(crate) fn prefetch_reads<'a>(
+        &mut self,
+        view: &CoreView,
+        store: &Store,
+        connections: &Connections,
+        reads: impl Iterator<Item = (ConnectionId, &'a [u8])>,
+    ) {
+        let Some(shard) = store.shard() else { return };
         let limits = Limits::new(u64::MAX, u64::MAX, true);
         let mut wanted = [None; READS_MAX];
         let mut count = 0;
         for (index, bytes) in reads.take(READS_MAX) {
             // With pending input the read may begin in the middle of a command, and with TLS it is still encrypted.
-            let connection = core.connections.get(index).filter(|c| c.link.input.pending() == 0 && c.link.tls.is_none());
+            let connection = connections.get(index).filter(|c| c.link.input.pending() == 0 && c.link.tls.is_none());
             let Some(connection) = connection else { continue };
             let Parsed::Command { .. } = Parser::new().parse(bytes, &limits, &mut self.parse_args) else { continue };
             let args = Args::new(self.parse_args.bytes(bytes), self.parse_args.ranges());
-            let hint = core.node.registry.find(args).and_then(|command| keys::only_key(command, args, &shard.hasher));
-            if let Some(hint) = hint.filter(|hint| shard.hasher.shard_of(hint.slot) == core.id) {
+            let hint = view.node().registry.find(args).and_then(|command| keys::only_key(command, args, &shard.hasher));
+            if let Some(hint) = hint.filter(|hint| shard.hasher.shard_of(hint.slot) == view.id()) {
                 wanted[count] = Some((&shard.dbs()[connection.client.db()], hint));
                 count += 1;
             }

@@ -3,8 +3,8 @@
 //! The two commands pass the checks of a client's command in the same order (slot, gate, busy script, memory), but are not run. They
 //! change no counter and evict no key.
 
-use crate::core::conditions::Conditions;
 use crate::core::connection::Connection;
+use crate::core::view::conditions::Conditions;
 use crate::dispatch::Engine;
 use crate::dispatch::admission::gate::{self, Verdict};
 use crate::dispatch::upkeep::evict;
@@ -18,33 +18,38 @@ impl Engine {
     #[cold]
     pub(crate) fn admission(&mut self) -> Admission {
         self.host.core.refresh_conditions();
-        evict::publish_candidate(&self.host.core);
+        evict::publish_candidate(&self.host.core.view, &self.host.core.store);
         let outcome = |words: &[&[u8]]| self.outcome(words).unwrap_or_else(|error| Outcome::Refused(error.text().into_owned()));
         Admission { read: outcome(&[b"get", b"key"]), write: outcome(&[b"set", b"key", b"value"]) }
     }
 
     fn outcome(&self, words: &[&[u8]]) -> Result<Outcome, Error> {
-        let node = &self.host.core.node;
+        let core = &self.host.core;
+        let node = core.view.node();
         let args = ArgsBuf::from_slices(words);
         // A Sentinel has no such commands.
         let Some(command) = node.registry.find_written(args.args()) else { return Ok(Outcome::Runs) };
         let wanted = SlotAccess { writes: command.flags().has(Flags::WRITE), reads_replica: true, ..SlotAccess::default() };
-        self.host.core.slots().and_then(|map| map.refusal_in_shard(wanted)).map_or(Ok(()), Err)?;
-        let client = Connection::new(ClientId(0), -1, 1, String::new(), String::new(), false, self.host.core.time.now());
-        let is_paused =
-            match gate::check(&client, command, args.args(), Conditions { loads_briefly: false, ..self.host.core.conditions }) {
-                Verdict::Refuse(error) => return Err(error),
-                Verdict::Pause | Verdict::Soon => true,
-                // The latter three are for clients in a state of their own.
-                Verdict::Run | Verdict::Queue | Verdict::Deny(_) | Verdict::Redirect => false,
-            };
-        if node.per_core[self.host.core.id].is_busy() {
-            return Err(self.host.core.busy_error());
+        core.view.slots().and_then(|map| map.refusal_in_shard(wanted)).map_or(Ok(()), Err)?;
+        let client = Connection::new(ClientId(0), -1, 1, String::new(), String::new(), false, core.view.now());
+        let is_paused = match gate::check(
+            &client,
+            command,
+            args.args(),
+            Conditions { loads_briefly: false, ..self.host.core.view.conditions() },
+        ) {
+            Verdict::Refuse(error) => return Err(error),
+            Verdict::Pause | Verdict::Soon => true,
+            // The latter three are for clients in a state of their own.
+            Verdict::Run | Verdict::Queue | Verdict::Deny(_) | Verdict::Redirect => false,
+        };
+        if node.per_core[core.view.id()].is_busy() {
+            return Err(core.view.busy_error());
         }
         if command.flags().has(Flags::DENYOOM) {
-            evict::refusal_for(&self.host.core.node, evict::forecast(&self.host.core)).map_or(Ok(()), Err)?;
+            evict::refusal_for(core.view.node(), evict::forecast(&core.view)).map_or(Ok(()), Err)?;
         }
-        let wait = if self.host.core.conditions.is_throttled { Wait::Throttle } else { Wait::Pause };
+        let wait = if core.view.conditions().is_throttled { Wait::Throttle } else { Wait::Pause };
         Ok(if is_paused { Outcome::Waits(wait) } else { Outcome::Runs })
     }
 }

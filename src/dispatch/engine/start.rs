@@ -70,11 +70,11 @@ impl Engine {
             _ if command.flags().has(Flags::RUNS_QUEUE) => self.exec(index, route, command, args),
             Route::Local | Route::Remote(_) if self.is_delayed(index, route, command, args) => {
                 self.delayed += 1;
-                let item = self.item(index, self.host.core.id, (command, args), key, false);
+                let item = self.item(index, self.host.core.view.id(), (command, args), key, false);
                 item.into_iter().for_each(|item| {
                     self.host.queue.push(
                         &mut self.host.core.counters,
-                        &self.host.core.time,
+                        &self.host.core.view.time,
                         Work::Command { item, args: args.to_buf() },
                     )
                 });
@@ -98,7 +98,7 @@ impl Engine {
         let expected = self.host.slice.command;
         let connection = &self.host.core.connections[index];
         self.host.slice.is_filled_by(expected.of(LONG_COMMANDS_A_SLICE))
-            && (route == Route::Local || route == Route::Remote(self.host.core.id))
+            && (route == Route::Local || route == Route::Remote(self.host.core.view.id()))
             && expected.of(self.delayed) < TURN_NANOS_MAX
             && !keys::is_about_all(command, args)
             && !command.flags().has(Flags::BLOCKING)
@@ -126,7 +126,7 @@ impl Engine {
         key: Option<KeyHint>,
         uses: &mut Vec<KeyUse>,
     ) -> bool {
-        let call = self.scripts.look_up(&mut self.host.core, command, args);
+        let call = self.scripts.look_up(&self.host.core.view, &mut self.host.core.store, command, args);
         let route = call.as_ref().map_or(Route::Local, |call| self.router(index).route_script(command, args, call, uses));
         let connection = &mut self.host.core.connections[index];
         if let Route::Wait(what) = route {
@@ -134,19 +134,19 @@ impl Engine {
             return false;
         }
         connection.client.last_command = Some(command);
-        if self.host.core.conditions.monitored {
+        if self.host.core.view.conditions().monitored {
             publish::show_to_monitors(&mut self.host.core, &mut self.host.mesh, index, command, args);
         }
         if route != Route::Local {
             self.start_elsewhere(index, route, (command, args), key, call.ok());
             return true;
         }
-        let caller = Caller::of(&self.host.core, index);
+        let caller = Caller::of(&self.host.core.connections, index);
         // Stall first: what the script publishes to its own client has to follow the reply.
         let stall = std::mem::replace(&mut self.host.core.connections[index].stall, Stall::Pending);
         if let Some(reply) = self.run_script(caller, (command, args), call, key) {
             self.host.core.connections[index].stall = stall;
-            self.host.core.append_reply(index, &reply);
+            self.host.core.connections.append_reply(&self.host.core.view, index, &reply);
             self.scripts.cache.recycle(reply);
         }
         true
@@ -178,14 +178,15 @@ impl Engine {
                     }),
                     None => {
                         host.core.connections[caller.index].stall = Stall::None;
-                        self.item(caller.index, self.host.core.id, (command, args), key, false)
+                        self.item(caller.index, self.host.core.view.id(), (command, args), key, false)
                     }
                 };
-                item.into_iter().for_each(|item| self.host.send_item(self.host.core.id, Item { is_barrier: true, ..item }, args));
+                item.into_iter()
+                    .for_each(|item| self.host.send_item(self.host.core.view.id(), Item { is_barrier: true, ..item }, args));
             }
-            OnShard::NeedsAllShards => self.txns.begin_on_all(host, body()),
+            OnShard::NeedsAllShards => self.txns.begin_on_all(&host.core.view, &host.core.connections, &mut host.mesh, body()),
             OnShard::Suspended(suspended) => {
-                if let Some((query, parent)) = self.txns.adopt_script(&host.core, &mut self.scripts, body(), *suspended) {
+                if let Some((query, parent)) = self.txns.adopt_script(&host.core.view, &mut self.scripts, body(), *suspended) {
                     self.gatherings.begin(host, query, Some(parent));
                 }
             }
@@ -208,20 +209,28 @@ impl Engine {
                 let is_confined = script.is_some_and(|script| self.router(index).keeps_its_place(&script));
                 let core = &mut self.host.core;
                 // Other cores cannot steal a script, so each one wakes a core that has time to sleep.
-                if command.is_script() && core.hasher.shards() > 1 && (!is_confined || balance::has_time(core, shard)) {
+                if command.is_script()
+                    && core.view.hasher().shards() > 1
+                    && (!is_confined || balance::has_time(&core.view, shard))
+                {
                     core.note_entangled(index);
                 }
                 let item = self.item(index, shard, (command, args), key, is_confined);
                 item.into_iter().for_each(|item| self.host.send_item(shard, item, args));
             }
-            Route::Group(kind @ (GroupKind::Fragments | GroupKind::ScatterRead)) => {
-                self.groups.join_scatter(&mut self.host, &mut self.txns, index, (kind, false), [(command, args, key)].into_iter())
-            }
+            Route::Group(kind @ (GroupKind::Fragments | GroupKind::ScatterRead)) => self.groups.join_scatter(
+                &mut self.host.core,
+                &mut self.host.mesh,
+                &mut self.txns,
+                index,
+                (kind, false),
+                [(command, args, key)].into_iter(),
+            ),
             Route::Group(kind) => {
                 // A library may be replaced before the group runs.
                 let script = script.filter(|script| !script.program.is_function());
-                let body = Body::of_command(Caller::of(&self.host.core, index), command, args.to_buf(), script);
-                self.groups.join_locking(&mut self.host, &mut self.txns, kind, body);
+                let body = Body::of_command(Caller::of(&self.host.core.connections, index), command, args.to_buf(), script);
+                self.groups.join_locking(&mut self.host.core, &mut self.host.mesh, &self.host.slice, &mut self.txns, kind, body);
             }
             Route::Solo(target) => self.start_alone(index, target == Target::AllShards, command, args),
             Route::Local | Route::Node | Route::Wait(_) => unreachable!("the caller handles these"),
@@ -230,11 +239,12 @@ impl Engine {
 
     /// Starts a command as a transaction of its own, for which its connection waits.
     fn start_alone(&mut self, index: ConnectionId, needs_all_shards: bool, command: &'static Registered, args: Args<'_>) {
-        self.host.core.note_entangled(index);
-        let body = Body::of_command(Caller::waiting(&mut self.host.core, index), command, args.to_buf(), None);
+        let core = &mut self.host.core;
+        core.note_entangled(index);
+        let body = Body::of_command(Caller::waiting(&mut core.connections, index), command, args.to_buf(), None);
         match needs_all_shards {
-            true => self.txns.begin_on_all(&mut self.host, body),
-            false => self.txns.begin_on_keys(&mut self.host, body, &[]),
+            true => self.txns.begin_on_all(&core.view, &core.connections, &mut self.host.mesh, body),
+            false => self.txns.begin_on_keys(&core.view, &core.connections, &mut self.host.mesh, body, &[]),
         }
     }
 
@@ -242,11 +252,11 @@ impl Engine {
     #[inline]
     fn run_here(&mut self, index: ConnectionId, command: &'static Registered, args: Args<'_>, key: Option<KeyHint>) {
         let core = &mut self.host.core;
-        let may_be_held = core.holds_replies();
+        let may_be_held = core.journal.holds_replies(&core.view);
         let connection = &mut core.connections[index];
         let session = connection.client.session;
         let silent = connection.client.special.has(Special::REPLY_MODE);
-        let reply_max = match session.output_max(&core.config.client_output_buffer_limit) {
+        let reply_max = match session.output_max(&core.view.config().client_output_buffer_limit) {
             _ if silent => 0,
             usize::MAX => usize::MAX,
             most => most.saturating_sub(connection.link.output.pending()),
@@ -260,8 +270,8 @@ impl Engine {
         };
         let start = out.len();
         let run = Execution { command, args, session, may_block: !session.is_loader, key, reply_max, counted: Counted::Call };
-        let shard = core.shard.as_mut().expect("free keys are in place");
-        let outcome = run.run_sharing(core.id, shard, core.time.now(), &mut core.counters, out, !silent && is_unheld);
+        let shard = core.store.shard_mut().expect("free keys are in place");
+        let outcome = run.run_sharing(core.view.id(), shard, core.view.now(), &mut core.counters, out, !silent && is_unheld);
         let string = if outcome.is_shared { shard.shared_reply.take() } else { None };
         if outcome.wait.is_none() {
             if !silent {
@@ -275,10 +285,10 @@ impl Engine {
             self.host.core.close_for_output(index);
         }
         if let Some(entry) = self.host.finish(&run, &outcome) {
-            self.host.core.keep_slow(*entry, Some(index));
+            self.host.core.profiler.keep_slow(&self.host.core.connections, *entry, Some(index));
         }
         if let Some(wait) = outcome.wait {
-            self.blocked.block(&mut self.host, index, (command, args), wait);
+            self.blocked.block(&mut self.host.core, &mut self.host.mesh, index, (command, args), wait);
         }
     }
 
@@ -295,9 +305,9 @@ impl Engine {
     ) -> Option<Item> {
         let core = &mut self.host.core;
         let session = core.connections[index].client.session;
-        let is_own = shard == core.id;
-        if is_own && core.is_refused_as_busy(session) {
-            let error = core.busy_error();
+        let is_own = shard == core.view.id();
+        if is_own && core.view.is_refused_as_busy(session) {
+            let error = core.view.busy_error();
             self.refuse(index, Some(command), &error);
             return None;
         }
@@ -308,7 +318,7 @@ impl Engine {
         if is_confined {
             core.connections[index].link.output.note_script(origin.place);
         }
-        if may_block || may_restart || keys::is_about_all(command, args) || (is_own && core.is_cutting()) {
+        if may_block || may_restart || keys::is_about_all(command, args) || (is_own && core.store.is_cutting()) {
             core.connections[index].stall = Stall::AwaitingBlock(origin.place);
         }
         let client = &core.connections[index].client;
@@ -321,18 +331,18 @@ impl Engine {
     /// Runs a node command for a connection. False: it must be retried later.
     fn run_node_command(&mut self, index: ConnectionId, command: &'static Registered, args: Args<'_>) -> bool {
         let subscribes = command.flags().has(Flags::SUBSCRIBED) && command.spec.channels != Channels::None;
-        if subscribes && self.host.core.moves_before(Affinity::Subscription, index) {
+        if subscribes && self.host.core.connections.moves_before(&self.host.core.view, Affinity::Subscription, index) {
             return false;
         }
         let mut bytes = std::mem::take(&mut self.reply);
         bytes.clear();
         let session = self.host.core.connections[index].client.session;
         let is_shown = self.host.core.connections[index].client.shows_reply();
-        let reply_max = session.output_max(&self.host.core.config.client_output_buffer_limit);
+        let reply_max = session.output_max(&self.host.core.view.config().client_output_buffer_limit);
         let mut reply = Reply::bounded(&mut bytes, session.resp3, reply_max);
         let action = node::call(&mut self.host, &mut self.scripts.cache, index, (command, args), None, &mut reply);
         let overflowed = reply.is_dropped() && is_shown;
-        let nanos = self.host.core.time.lap();
+        let nanos = self.host.core.view.time.lap();
         if matches!(action, Action::NotYet) {
             let connection = &mut self.host.core.connections[index];
             if !matches!(connection.stall, Stall::Moving(_)) {
@@ -345,14 +355,14 @@ impl Engine {
             // Counted when the other cores have answered.
             Action::Gather(_) | Action::HoldKeys | Action::HoldAll => {}
             Action::Block { .. } => self.host.core.counters.called(command.index, nanos, Ending::Waits),
-            _ => node::count(&mut self.host, Some(index), command, args, nanos, &bytes),
+            _ => node::count(&mut self.host.core, &mut self.host.mesh, Some(index), command, args, nanos, &bytes),
         }
-        if command.flags().has(Flags::RUNS_QUEUE) && self.host.core.conditions.monitored {
+        if command.flags().has(Flags::RUNS_QUEUE) && self.host.core.view.conditions().monitored {
             publish::feed_monitors(&mut self.host.core, &mut self.host.mesh, index, command, args);
         }
         if self.host.core.connections.get(index).is_some() {
             if !matches!(action, Action::Deferred) {
-                self.host.core.append_reply(index, &bytes);
+                self.host.core.connections.append_reply(&self.host.core.view, index, &bytes);
             }
             self.act(index, action, (command, args), nanos, &bytes);
         }
@@ -386,16 +396,25 @@ impl Engine {
                 self.host.mesh.ring_all();
             }
             Action::Block { timeout_ms, claimed, mark, needs_log } => {
-                self.blocked.block_elsewhere(&mut self.host, index, timeout_ms, claimed, needs_log);
-                mark.into_iter().for_each(|mark| self.host.log.mark_logs(&mut self.host.core, &mut self.host.mesh, mark, None));
+                self.blocked.block_elsewhere(&mut self.host.core, &mut self.host.mesh, index, timeout_ms, claimed, needs_log);
+                mark.into_iter().for_each(|mark| {
+                    self.host.log.mark_logs(
+                        &self.host.core.view,
+                        &mut self.host.core.store,
+                        &mut self.host.core.journal,
+                        &mut self.host.mesh,
+                        mark,
+                        None,
+                    )
+                });
             }
             Action::Reload(then) => {
                 self.host.core.connections[index].stall = Stall::Pending;
-                self.saves.begin_reload(&mut self.host, &mut self.txns, &mut self.pauses, then);
+                self.saves.begin_reload(&mut self.host.core, &mut self.host.mesh, &mut self.txns, &mut self.pauses, then);
             }
             Action::Deferred => {
-                let caller = Caller::of(&self.host.core, index);
-                self.gatherings.defer(&mut self.host, caller, reply.to_vec());
+                let caller = Caller::of(&self.host.core.connections, index);
+                self.gatherings.defer(&mut self.host.core, &mut self.host.mesh, caller, reply.to_vec());
             }
             Action::Unwatch => self.unwatch(index),
             Action::Close => self.host.core.connections.close(index, true),

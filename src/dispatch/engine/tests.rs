@@ -65,7 +65,7 @@ impl Engine {
 }
 
 fn shard(engine: &mut Engine) -> &mut Shard {
-    engine.host.core.shard.as_mut().expect("the shard is in place")
+    engine.host.core.store.shard_mut().expect("the shard is in place")
 }
 
 fn connection() -> Connection {
@@ -77,7 +77,7 @@ fn the_expiry_cycle_spares_a_locked_key() {
     let (mut engine, _to_peers) = lone_engine();
     ["SET a 1 PXAT 5", "SET b 1 PXAT 5"].into_iter().for_each(|line| run_on(shard(&mut engine), line));
     engine.host.queue.lock_now(b"a");
-    engine.host.core.time.set_now(1000);
+    engine.host.core.view.time.set_now(1000);
     (0..100).for_each(|_| engine.cron());
     let shard = shard(&mut engine);
     assert_eq!([b"a", b"b"].map(|key| shard.dbs()[0].contains(&shard.hasher.key(key))), [true, false]);
@@ -99,7 +99,7 @@ fn nobody_is_served_from_a_locked_key() {
 fn a_shard_that_has_missed_the_cron_is_tended_before_it_is_granted_again() {
     let (mut engine, _to_peers) = lone_engine();
     run_on(shard(&mut engine), "SET a 1 PXAT 5");
-    engine.host.core.time.set_now(1000);
+    engine.host.core.view.time.set_now(1000);
     let from = FROM;
     for _ in 0..2 {
         let acquire =
@@ -117,11 +117,11 @@ fn a_shard_that_has_missed_the_cron_is_tended_before_it_is_granted_again() {
 #[test]
 fn a_mode_switch_that_was_refused_is_not_overtaken_by_the_next() {
     let (mut engine, _to_peers) = lone_engine();
-    let node = engine.host.core.node.clone();
+    let node = engine.host.core.view.node().clone();
     node.persistence.open();
     let switch = |engine: &mut Engine, feeds, is_over: fn(&Engine) -> bool| {
         node.replication.request(|pending| pending.mode = Some(Mode { feeds, is_replica: false }));
-        control::check_replication(&mut engine.host, &mut engine.txns, &mut engine.pauses);
+        control::check_replication(&mut engine.host.core, &mut engine.host.mesh, &mut engine.txns, &mut engine.pauses);
         while !is_over(engine) {
             engine.host.poll_locks();
             engine.finish_work();
@@ -139,7 +139,7 @@ fn the_expiry_cycle_breaks_a_watch() {
     let (mut engine, _to_peers) = lone_engine();
     run_on(shard(&mut engine), "SET a 1 PXAT 5");
     shard(&mut engine).watch_key(ClientId(1), 0, b"a", 0);
-    engine.host.core.time.set_now(1000);
+    engine.host.core.view.time.set_now(1000);
     engine.cron();
     assert!(shard(&mut engine).key_count() == 0 && shard(&mut engine).watch_is_broken(ClientId(1), 1000));
 }
@@ -147,7 +147,7 @@ fn the_expiry_cycle_breaks_a_watch() {
 #[test]
 fn writing_and_deleting_a_granted_key_breaks_a_watch_from_after_its_expiry() {
     let (mut engine, _to_peers) = lone_engine();
-    let mut scratch = engine.host.core.new_scratch();
+    let mut scratch = engine.host.core.store.new_scratch(&engine.host.core.view);
     let shard = shard(&mut engine);
     run_on(shard, "SET a 1 PXAT 5");
     shard.watch_key(ClientId(1), 0, b"a", 1000);
@@ -161,10 +161,10 @@ fn writing_and_deleting_a_granted_key_breaks_a_watch_from_after_its_expiry() {
 #[test]
 fn a_write_that_has_left_the_queue_stays_out_during_a_pause() {
     let (mut engine, _to_peers) = lone_engine();
-    engine.host.core.node.persistence.open();
+    engine.host.core.view.node().persistence.open();
     run_on(shard(&mut engine), "SET a 1");
     let ticket = engine.host.queue.lock_now(b"a");
-    let (index, _) = engine.host.core.connections.add_internal_client(ClientId(1), engine.host.core.time.now());
+    let (index, _) = engine.host.core.connections.add_internal_client(ClientId(1), engine.host.core.view.now());
     engine.host.core.connections[index].client.session.is_loader = false;
     engine.host.core.refresh_conditions();
     engine.receive(index, b"FLUSHDB\r\n");
@@ -173,7 +173,7 @@ fn a_write_that_has_left_the_queue_stays_out_during_a_pause() {
     }
     engine.host.release(Release::new(ticket, Returned::Nothing));
     for (is_paused, keys) in [(true, 1), (false, 0)] {
-        engine.host.core.node.replication.pauses_writes.store(is_paused, Ordering::Release);
+        engine.host.core.view.node().replication.pauses_writes.store(is_paused, Ordering::Release);
         engine.host.core.refresh_conditions();
         std::thread::sleep(Duration::from_nanos(backoff_nanos(0)));
         engine.host.poll_locks();
@@ -185,25 +185,27 @@ fn a_write_that_has_left_the_queue_stays_out_during_a_pause() {
 #[test]
 fn a_shard_s_effects_are_in_the_stream_before_it_is_granted_whole() {
     let (mut engine, to_peers) = lone_engine();
-    engine.host.core.node.replication.feeding.store(true, Ordering::Release);
+    engine.host.core.view.node().replication.feeding.store(true, Ordering::Release);
     shard(&mut engine).effects = groups(&[&[(0, "INCR a")]]);
     let from = FROM;
     let acquire = Acquire { from, scope: Scope::Shard, check_watch: None, may_be_refused: false, attempt: 0, awaits_log: false };
     engine.host.queue_work(Work::Acquire(Box::new(acquire)));
-    assert!(engine.host.core.shard.is_none() && to_peers.try_iter().any(|message| matches!(message, ToPeers::Feed { .. })));
+    assert!(
+        engine.host.core.store.shard().is_none() && to_peers.try_iter().any(|message| matches!(message, ToPeers::Feed { .. }))
+    );
 }
 
 /// SWAPDB is logged in new segments. It must not survive a power cut in which the old segments lose the data that it moved.
 #[test]
 fn a_transaction_in_new_segments_says_what_it_saw_of_the_old_ones() {
     let (engine, _to_peers) = lone_engine();
-    let persistence = &engine.host.core.node.persistence;
+    let persistence = &engine.host.core.view.node().persistence;
     persistence.logging.store(true, Ordering::Release);
     persistence.set_segments([SegmentSeq(2)].into());
     let mut log = TxnLog::new(vec![(ShardId::FIRST, LogEnd { bytes: 70, is_pending: false })], false, false);
     log.begins_after([SegmentSeq(1)].into());
     log.whole().expect("it is undivided").push(0, None, ArgsBuf::from_slices(&[b"SWAPDB", b"0", b"1"]).args().iter());
-    let logged = effects::logged(&engine.host.core, log).expect("it has changed something");
+    let logged = effects::logged(&engine.host.core.view, log).expect("it has changed something");
     let seen: Vec<_> = logged.parts.iter().map(|(segment, bytes, _)| (segment.0, *bytes)).collect();
     assert_eq!(seen, [(2, 0), (1, 70)]);
 }
@@ -213,30 +215,35 @@ fn a_transaction_in_new_segments_says_what_it_saw_of_the_old_ones() {
 fn a_transaction_on_another_shard_waits_for_that_shard_s_log() {
     let ([mut engine, _other], _to_peers) = crate::simulation::node::engines::<2>();
     let file = tempfile::tempfile().expect("a temporary file");
-    engine.host.core.log.switch(Some(Segment { file: file.into(), seq: SegmentSeq(1), bytes: Default::default() }), false);
-    engine.host.core.node.persistence.logging.store(true, Ordering::Release);
-    engine.host.core.node.persistence.set_segments([SegmentSeq(3), SegmentSeq(4)].into());
+    engine
+        .host
+        .core
+        .journal
+        .log
+        .switch(Some(Segment { file: file.into(), seq: SegmentSeq(1), bytes: Default::default() }), false);
+    engine.host.core.view.node().persistence.logging.store(true, Ordering::Release);
+    engine.host.core.view.node().persistence.set_segments([SegmentSeq(3), SegmentSeq(4)].into());
     let mut log = TxnLog::with_whole(None);
     log.add_part(ShardId(1), LogEnd { bytes: 70, is_pending: false }, groups(&[&[(0, "SET a 1")]]));
     let releases = vec![(ShardId(1), Release::new(engine.host.queue.lock_now(b"a"), Returned::Nothing))];
     engine.txns.commit(&mut engine.host, Commit { log: Some(log), releases, ..Commit::default() });
-    assert!(engine.host.core.log.waiting_bytes() == 0 && engine.host.mesh.awaits_answers());
+    assert!(engine.host.core.journal.log.waiting_bytes() == 0 && engine.host.mesh.awaits_answers());
 }
 
 /// Regression: its client got TRYAGAIN.
 #[test]
 fn a_script_that_is_under_way_when_its_slot_closes_waits() {
     let (mut engine, _to_peers) = lone_engine();
-    engine.host.core.node.persistence.open();
+    engine.host.core.view.node().persistence.open();
     let config = Config { cluster_enabled: true, cluster_single_node: true, ..Config::default() };
     let mut cluster = Cluster::new(1 << 40, 1, Arc::new(config), None);
     cluster.open(1 << 40, &[]);
     cluster.tick(2 << 40);
-    let (index, _) = engine.host.core.connections.add_internal_client(ClientId(1), engine.host.core.time.now());
+    let (index, _) = engine.host.core.connections.add_internal_client(ClientId(1), engine.host.core.view.now());
     engine.host.core.connections[index].client.session.is_loader = false;
     let args = ArgsBuf::from_line("EVAL_RO return(7) 1 a");
     let command = REGISTRY.find(args.args()).expect("a command");
-    engine.host.core.set_slots(cluster.new_map().closing(&[Closed::All]));
+    engine.host.core.view.set_slots(cluster.new_map().closing(&[Closed::All]));
     let origin = engine.host.mesh.reserve_reply(index, &mut engine.host.core.connections[index]);
     engine.host.send_item(
         ShardId::FIRST,
@@ -256,7 +263,7 @@ fn a_script_that_is_under_way_when_its_slot_closes_waits() {
         !engine.host.core.connections[index].link.output.awaits_replies()
     };
     assert!(!is_answered(&mut engine));
-    engine.host.core.set_slots(cluster.new_map());
+    engine.host.core.view.set_slots(cluster.new_map());
     assert!(is_answered(&mut engine) && engine.host.core.counters.commands[command.index].rejected == 0);
 }
 
@@ -264,11 +271,11 @@ fn a_script_that_is_under_way_when_its_slot_closes_waits() {
 #[test]
 fn a_command_from_another_core_is_not_refused_for_a_load_that_has_ended() {
     let (mut engine, _to_peers) = lone_engine();
-    let node = engine.host.core.node.clone();
+    let node = engine.host.core.view.node().clone();
     let command = node.registry.find(ArgsBuf::from_line("GET key").args()).expect("exists");
     let mut connection = connection();
     let origin = Origin {
-        core: engine.host.core.id,
+        core: engine.host.core.view.id(),
         index: crate::exchange::ConnectionId(0),
         generation: 1,
         place: connection.link.output.reorder.await_reply(),
@@ -288,7 +295,7 @@ fn a_command_from_another_core_is_not_refused_for_a_load_that_has_ended() {
 #[test]
 fn a_write_is_not_refused_for_a_failed_save_that_has_been_made_up_for() {
     let (mut engine, _to_peers) = lone_engine();
-    let node = engine.host.core.node.clone();
+    let node = engine.host.core.view.node().clone();
     let index = engine.host.core.connections.add(connection());
     node.persistence.open();
     node.persistence.rdb_failed.store(true, Ordering::Relaxed);
@@ -304,7 +311,7 @@ fn a_write_is_not_refused_for_a_failed_save_that_has_been_made_up_for() {
 #[test]
 fn no_input_has_an_effect() {
     let (mut engine, _to_peers) = lone_engine();
-    let (index, _) = engine.host.core.connections.add_internal_client(ClientId(1), engine.host.core.time.now());
+    let (index, _) = engine.host.core.connections.add_internal_client(ClientId(1), engine.host.core.view.now());
     let requests = [
         "*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$1\r\nv\r\n",
         "*1\r\n$3\r\nGET\r\n",
@@ -328,15 +335,17 @@ fn no_input_has_an_effect() {
             && link.input.parser.heap_bytes() == 0
             && !link.closing.has_begun()
     );
-    assert!(engine.host.core.shard.as_ref().is_some_and(|shard| shard.dbs()[0].is_empty()));
+    assert!(engine.host.core.store.shard().is_some_and(|shard| shard.dbs()[0].is_empty()));
 }
 
 #[test]
 fn a_transaction_follows_what_its_core_did_in_the_replication_stream() {
     let (mut engine, to_peers) = lone_engine();
-    engine.host.core.node.replication.feeding.store(true, Ordering::Release);
-    engine.host.core.shard.as_mut().expect("nothing is away").effects = groups(&[&[(0, "SET a before")]]);
-    engine.host.core.feed_transaction(None, || Encoded::groups(&groups(&[&[(0, "SET a after")]])));
+    engine.host.core.view.node().replication.feeding.store(true, Ordering::Release);
+    engine.host.core.store.shard_mut().expect("nothing is away").effects = groups(&[&[(0, "SET a before")]]);
+    engine.host.core.journal.feed_transaction(&engine.host.core.view, &mut engine.host.core.store, None, || {
+        Encoded::groups(&groups(&[&[(0, "SET a after")]]))
+    });
     let mut stream = Rope::default();
     for message in to_peers.try_iter() {
         let ToPeers::Feed { done, .. } = message else { continue };
@@ -351,8 +360,8 @@ fn a_transaction_follows_what_its_core_did_in_the_replication_stream() {
 #[test]
 fn what_a_transaction_does_is_one_group() {
     let (mut engine, _to_peers) = lone_engine();
-    engine.host.core.shard.as_mut().expect("nothing is away").effects.enabled = true;
-    let (client, _) = engine.host.core.connections.add_internal_client(ClientId(9), engine.host.core.time.now());
+    engine.host.core.store.shard_mut().expect("nothing is away").effects.enabled = true;
+    let (client, _) = engine.host.core.connections.add_internal_client(ClientId(9), engine.host.core.view.now());
     let mut query = Vec::new();
     for line in ["MULTI", "SET a 1", "SET b 1", "EXEC"] {
         write_command(&mut query, ArgsBuf::from_line(line).args().iter());
@@ -360,7 +369,7 @@ fn what_a_transaction_does_is_one_group() {
     engine.host.core.connections[client].link.input.replace(query);
     engine.continue_input(client);
     let mut stream = Rope::default();
-    let effects = &engine.host.core.shard.as_ref().expect("nothing is away").effects;
+    let effects = &engine.host.core.store.shard().expect("nothing is away").effects;
     Encoded::groups(effects).expect("the transaction has changed keys").write_to(&mut Some(0), &mut stream);
     let text = String::from_utf8_lossy(stream.tail());
     let words: Vec<&str> = text.lines().filter(|line| line.bytes().all(|byte| byte.is_ascii_uppercase())).collect();
@@ -377,7 +386,7 @@ fn a_failed_select_fails_the_load_only_if_it_is_in_the_file() {
     engine.read_inbox();
     let select = b"*2\r\n$6\r\nSELECT\r\n$2\r\n99\r\n";
 
-    let (stream, _) = engine.host.core.connections.add_internal_client(ClientId::PRIMARY, engine.host.core.time.now());
+    let (stream, _) = engine.host.core.connections.add_internal_client(ClientId::PRIMARY, engine.host.core.view.now());
     engine.host.core.connections[stream].link.input.replace(select.to_vec());
     engine.continue_input(stream);
     assert_eq!(engine.host.core.connections[stream].link.input.pending(), 0);
@@ -393,11 +402,11 @@ fn a_failed_select_fails_the_load_only_if_it_is_in_the_file() {
 fn no_command_gets_busy_after_the_script_has_ended() {
     let (mut engine, _to_peers) = lone_engine();
     let session = Session { is_loader: false, ..Session::NOBODY };
-    engine.host.core.own_state().begin_busy(ShardId(1));
+    engine.host.core.view.own_state().begin_busy(ShardId(1));
     engine.host.refuse_if_busy();
-    assert!(engine.host.core.is_refused_as_busy(session));
-    engine.host.core.own_state().end_busy(ShardId(1));
-    assert!(!engine.host.core.is_refused_as_busy(session));
+    assert!(engine.host.core.view.is_refused_as_busy(session));
+    engine.host.core.view.own_state().end_busy(ShardId(1));
+    assert!(!engine.host.core.view.is_refused_as_busy(session));
 }
 
 /// Regression: only work that was waiting when the core first saw the busy script was refused.
@@ -405,7 +414,7 @@ fn no_command_gets_busy_after_the_script_has_ended() {
 fn a_transaction_that_comes_late_does_not_wait_for_a_busy_script() {
     let (mut engine, _to_peers) = lone_engine();
     engine.host.queue.claim_for_script();
-    engine.host.core.own_state().begin_busy(ShardId(1));
+    engine.host.core.view.own_state().begin_busy(ShardId(1));
     engine.host.refuse_if_busy();
     let from = FROM;
     engine.host.queue_work(Work::Acquire(Box::new(Acquire {
@@ -424,8 +433,8 @@ fn a_transaction_that_comes_late_does_not_wait_for_a_busy_script() {
 #[test]
 fn a_kill_that_comes_just_after_its_script_has_ended_is_dropped() {
     let (engine, _to_peers) = lone_engine();
-    assert!(!engine.host.core.own_state().request_kill());
-    assert!(!engine.host.core.own_state().take_kill());
+    assert!(!engine.host.core.view.own_state().request_kill());
+    assert!(!engine.host.core.view.own_state().take_kill());
 }
 
 #[test]
@@ -434,12 +443,13 @@ fn a_client_that_is_served_before_its_wait_is_known_leaves_the_queue() {
     let mut connection = connection();
     connection.stall = Stall::AwaitingBlock(connection.link.output.reorder.await_reply());
     let index = engine.host.core.connections.add(connection);
-    engine.host.core.shard.as_mut().expect("nothing is away").waiters.add(blpop(9, 0).0, [&b"key"[..]].into_iter());
+    engine.host.core.store.shard_mut().expect("nothing is away").waiters.add(blpop(9, 0).0, [&b"key"[..]].into_iter());
     engine.handle_answer(ShardId::FIRST, Answer::Ready { waiter: blpop(9, 0).0 });
-    engine.blocked.served(&mut engine.host, ClientId(9), b"reply", None);
+    engine.blocked.served(&mut engine.host.core, &mut engine.host.mesh, ClientId(9), b"reply", None);
+    engine.do_left_work();
     assert_eq!(engine.host.core.connections[index].link.output.buffered(), b"reply");
     assert!(engine.blocked.is_at_rest());
-    assert!(engine.host.core.shard.expect("nothing is away").waiters.is_empty());
+    assert!(engine.host.core.store.shard().expect("nothing is away").waiters.is_empty());
 }
 
 /// Regression: the client got the element, and the load put it back.
@@ -447,12 +457,19 @@ fn a_client_that_is_served_before_its_wait_is_known_leaves_the_queue() {
 fn a_blocked_client_is_served_only_after_a_load() {
     for is_remote in [false, true] {
         let (mut engine, _to_peers) = lone_engine();
-        let node = engine.host.core.node.clone();
+        let node = engine.host.core.view.node().clone();
         let (waiter, blocked) = blpop(9, 0);
         waiter.remote.store(is_remote, Ordering::Relaxed);
         let index = engine.host.core.connections.add(connection());
-        engine.blocked.set_blocked(&mut engine.host, index, Blocked { shards: vec![ShardId::FIRST], ..blocked });
-        let shard = engine.host.core.shard.as_mut().expect("nothing is away");
+        engine.blocked.set_blocked(
+            &engine.host.core.view,
+            &mut engine.host.core.connections,
+            &mut engine.host.core.caches,
+            &mut engine.host.mesh,
+            index,
+            Blocked { shards: vec![ShardId::FIRST], ..blocked },
+        );
+        let shard = engine.host.core.store.shard_mut().expect("nothing is away");
         shard.waiters.add(waiter.clone(), [&b"key"[..]].into_iter());
         run_on(shard, "RPUSH key element");
         node.persistence.close_for_another(Phase::Loading);
@@ -478,7 +495,7 @@ fn a_pause_waits_for_running_commands_when_a_load_begins() {
         let (mut engine, _to_peers) = lone_engine();
         let ticket = engine.host.queue.lock_now(b"a");
         let index = engine.host.core.connections.add(connection());
-        engine.host.core.node.persistence.close_for_another(phase);
+        engine.host.core.view.node().persistence.close_for_another(phase);
         engine.receive(index, b"CLIENT PAUSE 100000 WRITE\r\n");
         engine.finish_work();
         assert!(engine.host.core.connections[index].link.output.buffered().is_empty(), "{phase:?}");
@@ -493,17 +510,20 @@ fn a_pause_waits_for_running_commands_when_a_load_begins() {
 fn a_cut_within_a_part_gets_no_offset() {
     for is_reported in [false, true] {
         let (mut engine, to_peers) = lone_engine();
-        engine.host.core.node.replication.set_mode(Mode { feeds: false, is_replica: true });
-        engine
-            .applier
-            .push(&mut engine.host, ReceivedPart { bytes: b"*2\r\n$4\r\nINCR\r\n$1\r\na\r\n".to_vec(), db: 0, end: 21 });
+        engine.host.core.view.node().replication.set_mode(Mode { feeds: false, is_replica: true });
+        engine.applier.push(
+            &engine.host.core.view,
+            &mut engine.host.core.connections,
+            &mut engine.host.mesh,
+            ReceivedPart { bytes: b"*2\r\n$4\r\nINCR\r\n$1\r\na\r\n".to_vec(), db: 0, end: 21 },
+        );
         engine.apply_stream();
         if is_reported {
             engine.apply_stream();
         }
-        engine.txns.begin_for_node(&mut engine.host, NodeTask::Cut(Saving::Background));
+        engine.txns.begin_for_node(&engine.host.core.view, &mut engine.host.mesh, NodeTask::Cut(Saving::Background));
         engine.finish_work();
-        assert!(engine.host.core.shard.as_ref().is_some_and(|shard| shard.is_cutting() && shard.key_count() == 1));
+        assert!(engine.host.core.store.shard().is_some_and(|shard| shard.is_cutting() && shard.key_count() == 1));
         assert_eq!(to_peers.try_iter().any(|message| matches!(message, ToPeers::Cut { .. })), is_reported);
     }
 }
@@ -512,9 +532,11 @@ fn a_cut_within_a_part_gets_no_offset() {
 fn the_stream_before_a_new_data_set_is_forgotten() {
     let (mut engine, _to_peers) = lone_engine();
     let part = |end| ReceivedPart { bytes: b"*2\r\n$4\r\nINCR\r\n$1\r\na\r\n".to_vec(), db: 0, end };
-    [24, 48].map(part).into_iter().for_each(|part| engine.applier.push(&mut engine.host, part));
+    [24, 48].map(part).into_iter().for_each(|part| {
+        engine.applier.push(&engine.host.core.view, &mut engine.host.core.connections, &mut engine.host.mesh, part)
+    });
     assert!(engine.apply_stream(), "the first part is begun, the second one waits");
-    engine.applier.forget(&mut engine.host, &mut engine.blocked);
+    engine.applier.forget(&mut engine.host.core, &mut engine.host.mesh, &mut engine.blocked);
     assert!(!engine.apply_stream());
 }
 
@@ -524,7 +546,7 @@ fn full(maxmemory_policy: MaxmemoryPolicy) -> Engine {
     run_on(shard(&mut engine), "SET a 1");
     engine.host.core.apply_config(Arc::new(Config { maxmemory: 1, maxmemory_policy, ..Config::default() }));
     engine.host.core.refresh_conditions();
-    evict::publish_candidate(&engine.host.core);
+    evict::publish_candidate(&engine.host.core.view, &engine.host.core.store);
     engine
 }
 
@@ -534,11 +556,15 @@ fn a_transaction_that_needs_memory_is_refused_when_it_has_its_keys() {
     for (line, keys) in [("SET b 1", 1), ("DEL a", 0)] {
         let mut engine = full(MaxmemoryPolicy::NoEviction);
         let args = ArgsBuf::from_line(line);
-        let (index, _) = engine.host.core.connections.add_internal_client(ClientId(1), engine.host.core.time.now());
+        let (index, _) = engine.host.core.connections.add_internal_client(ClientId(1), engine.host.core.view.now());
         engine.host.core.connections[index].client.session.is_loader = false;
-        let body =
-            Body::of_command(Caller::of(&engine.host.core, index), REGISTRY.find(args.args()).expect("a command"), args, None);
-        engine.txns.begin_on_all(&mut engine.host, body);
+        let body = Body::of_command(
+            Caller::of(&engine.host.core.connections, index),
+            REGISTRY.find(args.args()).expect("a command"),
+            args,
+            None,
+        );
+        engine.txns.begin_on_all(&engine.host.core.view, &engine.host.core.connections, &mut engine.host.mesh, body);
         engine.finish_work();
         assert_eq!(shard(&mut engine).key_count(), keys, "{line}");
     }
@@ -549,9 +575,9 @@ fn a_transaction_that_needs_memory_is_refused_when_it_has_its_keys() {
 fn the_keys_of_a_busy_script_are_evictable_as_soon_as_it_ends() {
     let mut engine = full(MaxmemoryPolicy::AllkeysRandom);
     let _away = engine.host.take_shard();
-    engine.host.core.node.per_core[0].begin_busy(ShardId(1));
+    engine.host.core.view.node().per_core[0].begin_busy(ShardId(1));
     engine.host.refuse_if_busy();
     engine.host.work_on_shard();
-    engine.host.core.node.per_core[0].end_busy(ShardId(1));
+    engine.host.core.view.node().per_core[0].end_busy(ShardId(1));
     assert_eq!(engine.host.lack_of_memory(true), None);
 }

@@ -7,6 +7,7 @@ use crate::dispatch::clients::limits;
 use crate::dispatch::control::{self, saves, shutdown};
 use crate::dispatch::host::Host;
 use crate::dispatch::layout;
+use crate::dispatch::publish;
 use crate::dispatch::upkeep::evict;
 use crate::dispatch::upkeep::snapshot::COORDINATOR_LOOK;
 use crate::dispatch::{Engine, cluster};
@@ -23,47 +24,50 @@ impl Engine {
     pub(crate) fn turn(&mut self) -> bool {
         let host = &mut self.host;
         host.core.counters.turns += 1;
-        host.is_turn_due = false;
+        host.core.requests.is_turn_due = false;
         host.begin_slice();
-        host.slice.begin_replies(host.core.time.last_stamp());
+        host.slice.begin_replies(host.core.view.time.last_stamp());
         host.core.refresh_conditions();
         self.settle();
         let host = &mut self.host;
         let txns = &mut self.txns;
-        self.blocked.time_out(host);
-        cluster::redirect_waiting(host);
+        self.blocked.time_out(&mut host.core, &mut host.mesh);
+        cluster::redirect_waiting(&mut host.core, &mut host.mesh, &mut host.evictor);
         host.serve_left();
         host.poll_locks();
-        if host.core.id == ShardId::FIRST {
-            shutdown::check_shutdown(host, txns, &mut self.pauses);
-            control::check_replication(host, txns, &mut self.pauses);
-            self.switcher.advance(host, txns);
+        if host.core.view.id() == ShardId::FIRST {
+            shutdown::check_shutdown(&mut host.core, &mut host.mesh, txns, &mut self.pauses);
+            control::check_replication(&mut host.core, &mut host.mesh, txns, &mut self.pauses);
+            self.switcher.advance(&mut host.core, &host.mesh, txns);
         }
         host.run_due_jobs();
         if self.balancer.is_shifting() {
-            self.balancer.balance(&mut host.core);
+            self.balancer.balance(&host.core.view, &mut host.core.connections);
         }
         let mut busy = txns.retry(host, &mut self.scripts);
         self.settle();
         self.host.refuse_if_busy();
-        busy |= self.txns.wake_long_script(&self.host, &mut self.scripts);
+        busy |= self.txns.wake_long_script(&self.host.core.view, &self.host.mesh, &mut self.scripts);
         self.settle();
         self.resume_stalled(|_| true);
-        self.cluster.continue_dropping(&mut self.host.core, &mut self.host.mesh, &self.host.queue);
+        let Host { core, mesh, queue, .. } = &mut self.host;
+        if self.cluster.continue_dropping(&core.view, &mut core.store, queue) {
+            publish::pending_events(core, mesh);
+        }
         busy |= self.host.work_on_shard()
-            | self.cluster.continue_export(&mut self.host.core, &mut self.host.queue, &mut self.host.offloads);
+            | self.cluster.continue_export(&mut self.host.core, &mut self.host.queue, &self.host.offloads);
         #[cfg(test)]
         crate::core::trace::tell(crate::core::trace::Event::Turn {
-            core: self.host.core.id,
+            core: self.host.core.view.id(),
             under_way: self.under_way(),
-            shard: self.host.core.shard.as_deref(),
+            shard: self.host.core.store.shard(),
         });
         busy
     }
 
     /// Starts the saves that were requested on this core.
     pub(crate) fn begin_saves(&mut self) {
-        self.saves.begin(&mut self.host, &mut self.txns, &mut self.pauses);
+        self.saves.begin(&mut self.host.core, &mut self.host.mesh, &mut self.txns, &mut self.pauses);
     }
 
     /// Runs transactions that have their keys, while the slice lasts. True if there were any.
@@ -87,9 +91,9 @@ impl Engine {
             WaitsFor::Retry | WaitsFor::Credit => !mesh.is_full() && !connection.link.output.awaits_enough(),
             WaitsFor::Replies => !connection.link.output.awaits_replies(),
             WaitsFor::NextTurn => true,
-            WaitsFor::DrainEnd => !core.conditions.is_draining,
+            WaitsFor::DrainEnd => !core.view.conditions().is_draining,
             WaitsFor::Reading => !client_budget::may_await_reading(connection),
-            WaitsFor::PauseEnd | WaitsFor::ThrottleEnd => !core.conditions.is_still(),
+            WaitsFor::PauseEnd | WaitsFor::ThrottleEnd => !core.view.conditions().is_still(),
         });
     }
 
@@ -105,7 +109,7 @@ impl Engine {
             }
         }
         // Other waits are polled every millisecond; memory that other cores are freeing is worth polling for without a pause.
-        self.host.is_turn_due |= evict::has_backlog(&self.host.core.node);
+        self.host.core.requests.is_turn_due |= evict::has_backlog(self.host.core.view.node());
         true
     }
 
@@ -116,7 +120,7 @@ impl Engine {
             || self.txns.has_turns_due()
             || self.scripts.long_script().is_some()
             || has_groups
-            || self.applier.is_due(&self.host)
+            || self.applier.is_due(&self.host.core.connections, &self.host.mesh)
     }
 
     /// Whether commands are ready to run on this core.
@@ -126,21 +130,21 @@ impl Engine {
 
     /// How long the core may sleep if no event arrives.
     pub(crate) fn sleep(&self) -> Duration {
-        if self.host.core.conditions.is_draining
+        if self.host.core.view.conditions().is_draining
             || self.host.has_slices()
             || self.cluster.has_keys_to_drop()
             || self.loader.is_held_back()
         {
             return SHORT_SLEEP;
         }
-        let cron = 1000 / u64::from(self.host.core.config.hz.max(1));
+        let cron = 1000 / u64::from(self.host.core.view.config().hz.max(1));
         let deadline = self
             .blocked
             .next_deadline()
-            .map_or(cron, |deadline| deadline.saturating_sub(self.host.core.time.now()).max(0) as u64);
-        let pause_until = self.host.core.node.pause.until_ms.load(Ordering::Relaxed);
+            .map_or(cron, |deadline| deadline.saturating_sub(self.host.core.view.now()).max(0) as u64);
+        let pause_until = self.host.core.view.node().pause.until_ms.load(Ordering::Relaxed);
         // Poll soon for a pause that has no deadline, and for whatever else stalled clients and barriers wait for.
-        let pause_end = if self.host.core.conditions.is_throttled
+        let pause_end = if self.host.core.view.conditions().is_throttled
             || self.host.core.connections.stalled.has_polling()
             || self.host.queue.locks().has_backlog()
         {
@@ -151,7 +155,7 @@ impl Engine {
             (pause_until - wall_ms()).max(1) as u64
         };
         let wanted = Duration::from_millis(cron.min(deadline + u64::from(deadline > 0)).min(pause_end));
-        let rest = if self.saves.are_due(&self.host.core) { Some(COORDINATOR_LOOK) } else { self.host.rest() };
+        let rest = if self.saves.are_due(&self.host.core.requests) { Some(COORDINATOR_LOOK) } else { self.host.rest() };
         rest.map_or(wanted, |rest| rest.min(wanted))
     }
 
@@ -172,7 +176,7 @@ impl Engine {
     /// Whether the shards are about to be merged or split, and this core is ready for that.
     #[inline]
     pub(crate) fn is_drained(&self) -> bool {
-        self.host.core.conditions.is_draining
+        self.host.core.view.conditions().is_draining
             && layout::is_at_rest(&self.host)
             && self.txns.is_at_rest()
             && self.groups.is_at_rest()
@@ -189,22 +193,22 @@ impl Engine {
 
     /// Periodic work, `hz` times a second: expiry, limits, published statistics.
     pub(crate) fn cron(&mut self) {
-        if self.host.core.is_cron_paused {
+        if self.host.core.requests.is_cron_paused {
             return;
         }
         self.host.core.sample_figures(self.scripts.cache.memory());
-        self.host.core.show_later_messages();
+        self.host.core.subscribers.show_later_messages(&self.host.core.view, &mut self.host.core.connections);
         self.host.maintain_shard();
-        self.watchdog.check_clients(&mut self.host.core);
-        limits::evict_clients(&mut self.host.core);
-        client_budget::evict_stuck(&mut self.host.core);
-        self.balancer.balance(&mut self.host.core);
-        self.switcher.measure(&self.host.core);
+        self.watchdog.check_clients(&self.host.core.view, &mut self.host.core.connections, &mut self.host.core.counters);
+        limits::evict_clients(&self.host.core.view, &mut self.host.core.connections, &mut self.host.core.counters);
+        client_budget::evict_stuck(&self.host.core.view, &mut self.host.core.connections, &mut self.host.core.counters);
+        self.balancer.balance(&self.host.core.view, &mut self.host.core.connections);
+        self.switcher.measure(&self.host.core.view, &self.host.core.counters);
         self.txns.free_stream_of_segments(&mut self.host);
-        if self.host.core.id == ShardId::FIRST {
-            saves::check_appending(&mut self.host, &mut self.txns);
-            saves::check_save_points(&mut self.host.core);
-            evict::check_memory(&self.host.core);
+        if self.host.core.view.id() == ShardId::FIRST {
+            saves::check_appending(&self.host.core.view, &mut self.host.core.requests, &mut self.host.mesh, &mut self.txns);
+            saves::check_save_points(&self.host.core.view, &mut self.host.core.requests);
+            evict::check_memory(&self.host.core.view);
             self.check_certificates();
         }
         self.pipeline.trim();
@@ -216,11 +220,12 @@ impl Engine {
     }
 
     fn check_certificates(&mut self) {
-        let interval_ms = i64::from(self.host.core.config.tls_auto_reload_interval) * 1000;
-        if interval_ms > 0 && self.host.core.time.now() - self.certificates_seen_ms >= interval_ms {
-            self.certificates_seen_ms = self.host.core.time.now();
-            self.host.core.node.tls.reload_if_changed();
+        let core = &mut self.host.core;
+        let interval_ms = i64::from(core.view.config().tls_auto_reload_interval) * 1000;
+        if interval_ms > 0 && core.view.now() - self.certificates_seen_ms >= interval_ms {
+            self.certificates_seen_ms = core.view.now();
+            core.view.node().tls.reload_if_changed();
         }
-        self.host.core.node.tls.get().inspect(|context| context.warn_of_expiry(self.host.core.time.now() as u64 / 1000));
+        core.view.node().tls.get().inspect(|context| context.warn_of_expiry(core.view.now() as u64 / 1000));
     }
 }

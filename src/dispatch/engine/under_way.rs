@@ -7,7 +7,7 @@ use crate::dispatch::Engine;
 impl Engine {
     pub(super) fn under_way(&self) -> Vec<&'static str> {
         let core = &self.host.core;
-        let shard = self.host.core.shard.as_deref();
+        let shard = self.host.core.store.shard();
         let any = |is_it: fn(&Connection) -> bool| core.connections.clients().any(|(_, connection)| is_it(connection));
         let all = [
             ("locks", !self.host.queue.locks().is_quiet() || self.host.queue.has_work()),
@@ -16,8 +16,8 @@ impl Engine {
             ("pauses that are not answered", !self.pauses.is_at_rest()),
             ("a shard that is away", shard.is_none()),
             ("clients that wait for keys", shard.is_some_and(|shard| !shard.waiters.is_empty())),
-            ("values that are not freed", shard.is_some_and(|shard| !shard.trash.is_empty()) || !core.scratch.trash.is_empty()),
-            ("entries in the scratch shard", core.scratch.dbs().iter().any(|db| !db.is_empty())),
+            ("values that are not freed", core.store.has_trash()),
+            ("entries in the scratch shard", core.store.scratch().dbs().iter().any(|db| !db.is_empty())),
             ("stalled connections", any(|connection| connection.stall != Stall::None)),
             ("connections that go on with their input", core.connections.stalled.has_resumed()),
             ("blocked clients", any(|connection| connection.client.blocked.is_some())),
@@ -33,7 +33,7 @@ impl Engine {
             ("work for later rooms", self.has_left_work()),
             ("mail that has not left", self.host.mesh.has_outgoing()),
             ("commands that count as under way", self.host.mesh.has_commands_in_flight()),
-            ("events that have come early", core.has_early_events()),
+            ("events that have come early", core.subscribers.has_early_events()),
         ];
         all.into_iter().filter(|(_, is_there)| *is_there).map(|(what, _)| what).collect()
     }

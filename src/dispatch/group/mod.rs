@@ -22,11 +22,13 @@ mod stream;
 
 pub(crate) use stream::{DividedRun, Stretch, divide};
 
+use super::mesh::Mesh;
+use crate::core::Core;
 use crate::core::connection::{GroupKind, Joined};
 use crate::core::connections::Connections;
 use crate::core::session::Session;
+use crate::core::view::CoreView;
 use crate::dispatch::clients::balance;
-use crate::dispatch::host::Host;
 use crate::dispatch::mesh;
 use crate::dispatch::mesh::batch::{Origin, Pool};
 use crate::dispatch::mesh::fragments::Fragments;
@@ -66,47 +68,56 @@ impl Groups {
     /// Adds a connection's transaction to the open group of a kind that runs in fragments.
     pub(crate) fn join_scatter<'a>(
         &mut self,
-        host: &mut Host,
+        core: &mut Core,
+        mesh: &mut Mesh,
         txns: &mut Transactions,
         index: ConnectionId,
         (kind, is_exec): (GroupKind, bool),
         commands: impl Iterator<Item = scatter::Command<'a>> + Clone,
     ) {
-        let (origin, session) = self.join(host, txns, index, kind);
+        let (origin, session) = self.join(&core.view, &mut core.connections, mesh, txns, index, kind);
         // To divide the primary's commands on this core can take longer than to run them.
-        if session.client == ClientId::PRIMARY && !balance::has_time(&host.core, host.core.id) {
-            host.core.note_entangled(index);
+        if session.client == ClientId::PRIMARY && !balance::has_time(&core.view, core.view.id()) {
+            core.note_entangled(index);
         }
         let Open::Scatter(scatter) = self.open[kind as usize].get_or_insert_with(|| Open::Scatter(self.spare_scatters.take()))
         else {
             unreachable!("this kind runs in fragments")
         };
         let weight = commands.clone().map(|(_, args, _)| mesh::weight(args)).sum();
-        host.mesh.count_unposted(commands.clone().count());
+        mesh.count_unposted(commands.clone().count());
         let writes = commands.clone().any(|(command, ..)| command.flags().has(Flags::WRITE));
-        scatter.add((origin, session), (is_exec, writes), commands, (&host.core.hasher, &mut self.spare_batches));
+        scatter.add((origin, session), (is_exec, writes), commands, (core.view.hasher(), &mut self.spare_batches));
         scatter.weight += weight;
-        host.mesh.reserve(weight);
+        mesh.reserve(weight);
         if scatter.len() >= TRANSACTIONS_MAX || scatter.weight >= BYTES_MAX {
-            self.close(host, txns, kind);
+            self.close(&core.view, &core.connections, mesh, txns, kind);
         }
     }
 
     /// Adds a connection's transaction to the open group of a kind that locks its keys.
-    pub(crate) fn join_locking(&mut self, host: &mut Host, txns: &mut Transactions, kind: GroupKind, mut body: Body) {
-        host.core.note_entangled(body.caller.index);
-        if self.fills_slice(&host.core.connections, &host.slice, body.caller.index, kind) {
-            self.close(host, txns, kind);
+    pub(crate) fn join_locking(
+        &mut self,
+        core: &mut Core,
+        mesh: &mut Mesh,
+        slice: &Slice,
+        txns: &mut Transactions,
+        kind: GroupKind,
+        mut body: Body,
+    ) {
+        core.note_entangled(body.caller.index);
+        if self.fills_slice(&core.connections, slice, body.caller.index, kind) {
+            self.close(&core.view, &core.connections, mesh, txns, kind);
         }
-        body.caller.origin = Some(self.join(host, txns, body.caller.index, kind).0);
+        body.caller.origin = Some(self.join(&core.view, &mut core.connections, mesh, txns, body.caller.index, kind).0);
         let Open::Locking(group) = self.open[kind as usize].get_or_insert_with(|| Open::Locking(Group::new(kind))) else {
             unreachable!("this kind locks its keys")
         };
         let weight = body.commands().map(|(_, args)| mesh::weight(args)).sum();
         group.push(body, weight);
-        host.mesh.reserve(weight);
+        mesh.reserve(weight);
         if group.len() >= TRANSACTIONS_MAX || group.weight >= BYTES_MAX {
-            self.close(host, txns, kind);
+            self.close(&core.view, &core.connections, mesh, txns, kind);
         }
     }
 
@@ -121,13 +132,21 @@ impl Groups {
             && !(kind.may_retry() && connections[index].joined.is_some_and(has_joined))
     }
 
-    fn join(&mut self, host: &mut Host, txns: &mut Transactions, index: ConnectionId, kind: GroupKind) -> (Origin, Session) {
+    fn join(
+        &mut self,
+        view: &CoreView,
+        connections: &mut Connections,
+        mesh: &mut Mesh,
+        txns: &mut Transactions,
+        index: ConnectionId,
+        kind: GroupKind,
+    ) -> (Origin, Session) {
         // The connection's earlier transactions must be posted first.
-        let earlier = host.core.connections[index].joined.filter(|joined| joined.kind != kind && self.is_open(*joined));
-        earlier.into_iter().for_each(|joined| self.close(host, txns, joined.kind));
-        host.core.counters.mesh.transactions[kind as usize] += 1;
-        let connection = &mut host.core.connections[index];
-        let origin = host.mesh.reserve_reply(index, connection);
+        let earlier = connections[index].joined.filter(|joined| joined.kind != kind && self.is_open(*joined));
+        earlier.into_iter().for_each(|joined| self.close(view, connections, mesh, txns, joined.kind));
+        mesh.counters_mut().transactions[kind as usize] += 1;
+        let connection = &mut connections[index];
+        let origin = mesh.reserve_reply(index, connection);
         connection.joined = Some(Joined { place: origin.place, kind, group: self.closed[kind as usize] });
         (origin, connection.client.session)
     }
@@ -150,13 +169,20 @@ impl Groups {
     }
 
     /// Gives the open group of a kind its place in the order. It leaves with the next post.
-    pub(crate) fn close(&mut self, host: &mut Host, txns: &mut Transactions, kind: GroupKind) {
+    pub(crate) fn close(
+        &mut self,
+        view: &CoreView,
+        connections: &Connections,
+        mesh: &mut Mesh,
+        txns: &mut Transactions,
+        kind: GroupKind,
+    ) {
         let Some(open) = self.open[kind as usize].take() else { return };
         self.closed[kind as usize] = self.closed[kind as usize].wrapping_add(1);
-        host.core.counters.mesh.groups += 1;
+        mesh.counters_mut().groups += 1;
         match open {
-            Open::Scatter(scatter) => self.post(&host.core, &mut host.mesh, scatter),
-            Open::Locking(group) => txns.begin_group(host, group),
+            Open::Scatter(scatter) => self.post(view, mesh, scatter),
+            Open::Locking(group) => txns.begin_group(view, connections, mesh, group),
         }
     }
 

@@ -10,6 +10,8 @@ use crate::core::counters::Ending;
 use crate::core::registry::Registered;
 use crate::core::session::Session;
 use crate::core::slot_use::{SlotUse, request_bytes};
+use crate::core::store::Store;
+use crate::core::view::CoreView;
 use crate::dispatch::admission::gate;
 use crate::dispatch::host::Host;
 use crate::dispatch::keys::merge::{self, ShardReply};
@@ -277,7 +279,7 @@ impl<'a, E: Iterator<Item = Effect<'a>>> Merger<'a, E> {
         whole
     }
 
-    fn write_reply(&mut self, step: &ScatteredCommand, core: &mut Core, reply: &mut Reply<'_>) {
+    fn write_reply(&mut self, step: &ScatteredCommand, view: &CoreView, store: &mut Store, reply: &mut Reply<'_>) {
         let merge = step.command.spec.fragments.map(|per_key| per_key.merge);
         if let [only] = self.involved[..]
             && step.target != Target::AllShards
@@ -303,7 +305,7 @@ impl<'a, E: Iterator<Item = Effect<'a>>> Merger<'a, E> {
         match merge {
             Some(merge) => merge::join(merge, &self.parts, reply),
             None => {
-                merge::of_all_shards(step.command, self.readers[0].args(), &self.parts, (&core.hasher, &mut core.random), reply)
+                merge::of_all_shards(step.command, self.readers[0].args(), &self.parts, (view.hasher(), &mut store.random), reply)
             }
         }
     }
@@ -334,11 +336,11 @@ impl<'a, E: Iterator<Item = Effect<'a>>> Merger<'a, E> {
 
 impl Groups {
     /// Sends the batches of a group to their shards.
-    pub(super) fn post(&mut self, core: &Core, mesh: &mut Mesh, mut scatter: Box<Scatter>) {
-        let id = self.scattered.reserve(core.id);
-        scatter.terms = Terms { id, now: wall_ms(), replica_read_only: core.config.replica_read_only, ..scatter.terms };
+    pub(super) fn post(&mut self, view: &CoreView, mesh: &mut Mesh, mut scatter: Box<Scatter>) {
+        let id = self.scattered.reserve(view.id());
+        scatter.terms = Terms { id, now: wall_ms(), replica_read_only: view.config().replica_read_only, ..scatter.terms };
         #[cfg(test)]
-        scatter.trace(&core.hasher);
+        scatter.trace(view.hasher());
         scatter.due = scatter.batches.len();
         mesh.expect_answers(scatter.due);
         for (shard, batch) in &mut scatter.batches {
@@ -370,17 +372,17 @@ impl Groups {
             return self.end_unread(host, txns, scatter, origin);
         }
         if scatter.is_withdrawn() {
-            txns.begin_group(host, scatter.to_group());
+            txns.begin_group(&host.core.view, &host.core.connections, &mut host.mesh, scatter.to_group());
         } else {
             host.mesh.settle(scatter.weight);
             let mut replies = std::mem::take(&mut scatter.replies);
             let is_held = scatter.returned().any(|batch| batch.held.is_some());
-            let feeds = is_held && host.core.is_feeding();
+            let feeds = is_held && host.core.view.is_feeding();
             let stream = merge_replies(&mut host.core, &scatter, feeds, &mut replies);
             if is_held {
                 commit(host, txns, &mut scatter, stream, replies);
             } else {
-                host.take_replies(host.core.id, &mut replies);
+                host.take_replies(host.core.view.id(), &mut replies);
                 scatter.replies = replies;
             }
         }
@@ -395,7 +397,7 @@ impl Groups {
         let is_held = scatter.returned().any(|batch| batch.held.is_some());
         match is_held {
             true => commit(host, txns, &mut scatter, None, replies),
-            false => host.take_replies(host.core.id, &mut replies),
+            false => host.take_replies(host.core.view.id(), &mut replies),
         }
         // Only the statistics need the results.
         host.mesh.delegate(&mut self.turn, move |core, _| drop(merge_replies(core, &scatter, false, &mut Replies::default())));
@@ -433,9 +435,9 @@ fn merge_replies(core: &mut Core, scatter: &Scatter, feeds: bool, replies: &mut 
                 continue;
             }
             if !news.overflowed {
-                merger.write_reply(step, core, &mut Reply::new(&mut replies.bytes, txn.session.resp3));
+                merger.write_reply(step, &core.view, &mut core.store, &mut Reply::new(&mut replies.bytes, txn.session.resp3));
             }
-            if !core.is_loading() {
+            if !core.view.is_loading() {
                 let shared_bytes = merger.shared[shared..].iter().map(|(_, part)| part.len()).sum();
                 count_step(core, &merger, step, txn, &replies.bytes[begins..], shared_bytes);
             }
@@ -478,7 +480,7 @@ fn count_step<'a, E: Iterator<Item = Effect<'a>>>(
         let args = merger.whole_args(step);
         let bytes_out = if txn.session.is_loader { 0 } else { reply_bytes as u64 };
         let used = SlotUse { nanos, bytes_in: request_bytes(args.args()), bytes_out };
-        core.count_use(step.command, args.args(), None, &used);
+        core.profiler.count_use(&core.view, step.command, args.args(), None, &used);
         let caller = Caller::placed(txn.origin, txn.session);
         core.log_slow(step.command, args.args(), &used, caller.is_alive(&core.connections).then_some(caller.index));
     }
@@ -495,7 +497,7 @@ fn commit(host: &mut Host, txns: &mut Transactions, scatter: &mut Scatter, strea
         ending.answered.served.extend(held.served);
         ending.releases.push((shard, Release::new(held.ticket, Returned::Nothing)));
     }
-    txns.commit(host, Commit { log: Some(log), undurable: host.core.undurable_transaction(), ..ending });
+    txns.commit(host, Commit { log: Some(log), undurable: host.core.view.undurable_transaction(), ..ending });
 }
 
 impl Scatter {

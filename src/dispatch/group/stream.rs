@@ -12,10 +12,11 @@ use crate::core::client::Client;
 use crate::core::connection::GroupKind;
 use crate::core::registry::{Registered, Run};
 use crate::core::session::Session;
+use crate::core::view::CoreView;
 use crate::dispatch::admission::gate;
-use crate::dispatch::host::Host;
 use crate::dispatch::keys::{self, KeyHint, Target};
 use crate::dispatch::mesh;
+use crate::dispatch::mesh::Mesh;
 use crate::dispatch::mesh::batch::{Origin, Pool};
 use crate::dispatch::txn::Transactions;
 use crate::exchange::ConnectionId;
@@ -60,27 +61,34 @@ impl DividedRun {
 
 impl Groups {
     /// Gives a run its place in the order, behind the earlier commands of the primary's connection.
-    pub(crate) fn post_divided(&mut self, host: &mut Host, txns: &mut Transactions, index: ConnectionId, run: DividedRun) {
+    pub(crate) fn post_divided(
+        &mut self,
+        core: &mut Core,
+        mesh: &mut Mesh,
+        txns: &mut Transactions,
+        index: ConnectionId,
+        run: DividedRun,
+    ) {
         let DividedRun { mut scatter, last_db, .. } = run;
         let kind = GroupKind::Fragments;
-        self.close(host, txns, kind);
-        scatter.only_reply = Some(self.join(host, txns, index, kind).0);
-        host.core.counters.mesh.transactions[kind as usize] += scatter.len() as u64 - 1;
-        host.core.connections[index].client.session.db = last_db;
-        host.mesh.reserve(scatter.weight);
+        self.close(&core.view, &core.connections, mesh, txns, kind);
+        scatter.only_reply = Some(self.join(&core.view, &mut core.connections, mesh, txns, index, kind).0);
+        core.counters.mesh.transactions[kind as usize] += scatter.len() as u64 - 1;
+        core.connections[index].client.session.db = last_db;
+        mesh.reserve(scatter.weight);
         self.open[kind as usize] = Some(Open::Scatter(scatter));
-        self.close(host, txns, kind);
+        self.close(&core.view, &core.connections, mesh, txns, kind);
     }
 }
 
 /// Cuts a part of the stream into stretches. `session`: the primary's, before the part.
-pub(crate) fn divide(core: &Core, mut session: Session, part: &Bytes) -> Vec<Stretch> {
+pub(crate) fn divide(view: &CoreView, mut session: Session, part: &Bytes) -> Vec<Stretch> {
     let _account = Account::Mesh.enter();
     let mut reader = StreamReader { input: part, ..StreamReader::default() };
     let mut stretches = Vec::new();
     let mut taken = 0;
-    while reader.at < part.len() && !core.hasher.is_merged() {
-        let (range, run) = reader.next_run(core, &mut session);
+    while reader.at < part.len() && !view.hasher().is_merged() {
+        let (range, run) = reader.next_run(view, &mut session);
         if run.scatter.len() >= RUN_MIN {
             stretches.push(Stretch { bytes: part.slice(taken..range.start), divided: None });
             taken = range.end;
@@ -107,17 +115,17 @@ type Queued<'a> = (&'static Registered, &'a [u8], Range<usize>, Option<KeyHint>)
 
 impl StreamReader<'_> {
     /// Reads transactions up to and including the first that does not fall into fragments. Returns those before it.
-    fn next_run(&mut self, core: &Core, session: &mut Session) -> (Range<usize>, DividedRun) {
+    fn next_run(&mut self, view: &CoreView, session: &mut Session) -> (Range<usize>, DividedRun) {
         let mut run = DividedRun::new(session.db);
         let mut range = self.at..self.at;
-        while let Some(is_exec) = self.next_transaction(core, session) {
+        while let Some(is_exec) = self.next_transaction(view, session) {
             let commands = self
                 .queue
                 .iter()
                 .map(|(command, bytes, ranges, key)| (*command, Args::new(bytes, &self.ranges[ranges.clone()]), *key));
             if !self.queue.is_empty() {
                 run.scatter.weight += commands.clone().map(|(_, args, _)| mesh::weight(args)).sum::<usize>();
-                run.scatter.add((NOBODY, *session), (is_exec, true), commands, (&core.hasher, &mut Pool::default()));
+                run.scatter.add((NOBODY, *session), (is_exec, true), commands, (view.hasher(), &mut Pool::default()));
             }
             run.last_db = session.db;
             range.end = self.at;
@@ -126,7 +134,7 @@ impl StreamReader<'_> {
     }
 
     /// Fills the queue, which stays empty for SELECT. Returns whether the commands are those of an EXEC; `None`: they need another route.
-    fn next_transaction(&mut self, core: &Core, session: &mut Session) -> Option<bool> {
+    fn next_transaction(&mut self, view: &CoreView, session: &mut Session) -> Option<bool> {
         self.queue.clear();
         self.ranges.clear();
         let mut is_divisible = true;
@@ -140,8 +148,8 @@ impl StreamReader<'_> {
             };
             self.at += consumed;
             let args = Args::new(self.args.bytes(bytes), self.args.ranges());
-            match core
-                .node
+            match view
+                .node()
                 .registry
                 .find(args)
                 .filter(|command| gate::check_form(command, args).is_ok() && !self.args.is_inline())
@@ -149,13 +157,13 @@ impl StreamReader<'_> {
                 Some(_) if !is_in_multi && bytes[..consumed].eq_ignore_ascii_case(MULTI) => is_in_multi = true,
                 Some(command) if command.flags().has(Flags::RUNS_QUEUE) => return (is_in_multi && is_divisible).then_some(true),
                 Some(command) if command.spec.databases == Databases::Selects => {
-                    let db = Selected { db: session.db, count: core.config.database_count() }.named(args.at(1));
+                    let db = Selected { db: session.db, count: view.config().database_count() }.named(args.at(1));
                     is_divisible &= !is_in_multi && db.is_some();
                     session.db = db.unwrap_or(session.db);
                 }
                 Some(command) => {
-                    let key = keys::only_key(command, args, &core.hasher);
-                    is_divisible &= falls_into_fragments(&core.hasher, (command, args, key), &mut self.uses);
+                    let key = keys::only_key(command, args, view.hasher());
+                    is_divisible &= falls_into_fragments(view.hasher(), (command, args, key), &mut self.uses);
                     self.queue.push((command, bytes, self.ranges.len()..self.ranges.len() + args.len(), key));
                     self.ranges.extend_from_slice(self.args.ranges());
                 }

@@ -2,12 +2,13 @@
 
 use super::Host;
 use super::execute::{Counted, Execution};
+use crate::core::client_budget;
 use crate::core::connection::Stall;
 use crate::core::counters::Counters;
 use crate::core::link::LONG_REPLY;
 use crate::core::registry::{Registered, Run};
 use crate::core::session::Session;
-use crate::core::{Core, client_budget};
+use crate::core::store::Store;
 use crate::dispatch::admission::{gate, slots};
 use crate::dispatch::mesh::batch::{Batch, Item, Origin, Replies, ReplyExtras, Span};
 use crate::dispatch::mesh::message::{Answer, Event, MeshRequest, Message};
@@ -37,7 +38,7 @@ impl Host {
     /// Sends a command to another core's shard, or queues it on this core's.
     #[inline]
     pub(crate) fn send_item(&mut self, shard: ShardId, item: Item, args: Args<'_>) {
-        if shard == self.core.id {
+        if shard == self.core.view.id() {
             self.queue_work(Work::Command { item, args: args.to_buf() });
         } else {
             self.mesh.send_command(shard, item, args);
@@ -47,13 +48,13 @@ impl Host {
 
     /// Prefetches the keys of a batch. Returns the time for [`Host::run_items`] and [`Host::end_batch`].
     pub(crate) fn begin_batch(&mut self, Batch { items, done, .. }: &Batch) -> u64 {
-        if let Some(shard) = self.core.shard.as_deref().filter(|_| items.len() > 1 && *done == 0) {
+        if let Some(shard) = self.core.store.shard().filter(|_| items.len() > 1 && *done == 0) {
             let keyed = || items.iter().filter_map(|(item, _)| Some((item.session.db as usize, item.key?.without_name())));
             keyed().for_each(|(db, key)| shard.dbs()[db].prefetch(&key));
             keyed().for_each(|(db, key)| shard.dbs()[db].prefetch_entry(&key));
         }
-        self.core.time.begin_commands();
-        self.core.time.last_stamp()
+        self.core.view.time.begin_commands();
+        self.core.view.time.last_stamp()
     }
 
     /// Runs or queues the next commands of a batch from core `from`, for up to a slice. Stops at a script that need not wait, and
@@ -61,20 +62,20 @@ impl Host {
     pub(crate) fn run_items(&mut self, from: ShardId, batch: &mut Batch, began: u64) -> Option<(Item, Span)> {
         let Batch { args, items, replies, done, .. } = batch;
         for (item, span) in &items[*done..] {
-            if self.slice.is_filled_by(self.core.time.last_stamp() - began) {
+            if self.slice.is_filled_by(self.core.view.time.last_stamp() - began) {
                 break;
             }
             *done += 1;
             let args = args.args(*span);
             let start = replies.len();
-            let is_throttled = queue::is_ahead_of(&self.core.log, &self.mesh, from);
-            if !is_throttled && !self.queue.has_to_queue(&self.core, item.session.client, item.command, args) {
+            let is_throttled = queue::is_ahead_of(&self.core.journal.log, &self.mesh, from);
+            if !is_throttled && !self.queue.has_to_queue(&self.core.store, item.session.client, item.command, args) {
                 if item.command.is_script() {
                     return Some((*item, *span));
                 }
                 self.run_item(item, args, replies);
-            } else if self.core.is_refused_as_busy(item.session) {
-                let busy = self.core.busy_error();
+            } else if self.core.view.is_refused_as_busy(item.session) {
+                let busy = self.core.view.busy_error();
                 refuse_item(&mut self.core.counters, item, &busy, replies);
             } else {
                 self.queue_work(Work::Command { item: *item, args: args.to_buf() });
@@ -86,7 +87,7 @@ impl Host {
 
     /// Returns a batch to core `from`. If commands are left, the replies so far go ahead, and the batch stays the next message.
     pub(crate) fn end_batch(&mut self, from: ShardId, mut batch: Box<Batch>, began: u64) {
-        batch.nanos += self.core.time.last_stamp() - began;
+        batch.nanos += self.core.view.time.last_stamp() - began;
         invalidate::attach(&mut self.core, &mut self.mesh, from, &mut batch.replies);
         let answer = if batch.done < batch.items.len() {
             let replies = Box::new(std::mem::take(&mut batch.replies));
@@ -95,7 +96,7 @@ impl Host {
         } else {
             Answer::Batch(batch)
         };
-        self.log.answer_when_durable(&mut self.core, &mut self.mesh, from, answer);
+        self.answer_when_durable(from, answer);
     }
 
     /// Runs one command, other than a script, on this core's shard for a connection of any core.
@@ -104,18 +105,19 @@ impl Host {
             return refuse_item(&mut self.core.counters, item, &error, replies);
         }
         let Item { command, session, may_block, key, .. } = *item;
-        let reply_max = session.output_max(&self.core.config.client_output_buffer_limit);
+        let reply_max = session.output_max(&self.core.view.config().client_output_buffer_limit);
         let run = Execution { command, args, session, may_block, key, reply_max, counted: Counted::Call };
         let core = &mut self.core;
-        let shard = core.shard.as_mut().expect("queued otherwise: the shard is in place");
+        let shard = core.store.shard_mut().expect("queued otherwise: the shard is in place");
         let start = replies.bytes.len();
-        let outcome = run.run_sharing(core.id, shard, core.time.now(), &mut core.counters, &mut replies.bytes, true);
+        let outcome = run.run_sharing(core.view.id(), shard, core.view.now(), &mut core.counters, &mut replies.bytes, true);
         let mut shared = Vec::new();
         if let Some(string) = shard.shared_reply.take() {
             shared.push((replies.bytes.len() - start, string));
             replies.bytes.extend_from_slice(b"\r\n");
         }
-        let waits = outcome.wait.map(|wait| (wait, add_waiter(&mut self.core, item.origin.core, session, (command, args), wait)));
+        let waits =
+            outcome.wait.map(|wait| (wait, add_waiter(&mut self.core.store, item.origin.core, session, (command, args), wait)));
         let slow = self.finish(&run, &outcome);
         let overflowed = outcome.overflowed;
         let has_news = waits.is_some() || slow.is_some() || overflowed || !shared.is_empty();
@@ -126,46 +128,49 @@ impl Host {
     /// has passed the gate, but the node's state or the slot may have changed since.
     #[inline]
     pub(crate) fn refusal_of_item(&mut self, item: &Item, args: Args<'_>) -> Option<Error> {
-        if self.core.has_conditions && !item.session.is_loader {
+        if self.core.view.has_conditions() && !item.session.is_loader {
             self.core.refresh_if_refusing();
             if let Some(error) = self.refusal_of_demands(Demands::of([item.command].into_iter())) {
                 return Some(error);
             }
         }
-        let may_be_elsewhere = slots::may_be_elsewhere(&self.core, item.command, item.key);
-        may_be_elsewhere.then(|| slots::refusal_of_slot(&self.core, item.session, [(item.command, args)].into_iter()))?
+        let may_be_elsewhere = slots::may_be_elsewhere(&self.core.view, item.command, item.key);
+        may_be_elsewhere.then(|| {
+            slots::refusal_of_slot(&self.core.view, &self.core.store, item.session, [(item.command, args)].into_iter())
+        })?
     }
 
     /// The error, if any, with which the node refuses commands at this moment. Frees memory if they need some.
     pub(crate) fn refusal_of_demands(&mut self, Demands { any, all }: Demands) -> Option<Error> {
-        let refusal = gate::refusal(self.core.conditions, |flags| any.any(flags), |flag| all.has(flag));
+        let refusal = gate::refusal(self.core.view.conditions(), |flags| any.any(flags), |flag| all.has(flag));
         refusal.or_else(|| self.lack_of_memory(any.has(Flags::DENYOOM)))
     }
 
     /// Sends replies to core `to`, which serves their clients and may be this core.
     pub(crate) fn send_replies(&mut self, to: ShardId, mut replies: Box<Replies>) {
-        if to == self.core.id {
+        if to == self.core.view.id() {
             return self.take_replies(to, &mut replies);
         }
         self.mesh.produced(to, replies.len());
         invalidate::attach(&mut self.core, &mut self.mesh, to, &mut replies);
-        self.log.answer_when_durable(&mut self.core, &mut self.mesh, to, Answer::Replies(replies));
+        self.answer_when_durable(to, Answer::Replies(replies));
     }
 
     /// Delivers the replies from core `from` to this core's clients.
     pub(crate) fn take_replies(&mut self, from: ShardId, replies: &mut Replies) {
         self.mesh.consumed(from, replies.len());
-        let may_be_held = self.core.holds_replies();
+        let core = &mut self.core;
+        let may_be_held = core.journal.holds_replies(&core.view);
         let mut start = 0;
         for item in replies.items.drain(..) {
             let reply = &replies.bytes[start..item.end];
             start = item.end;
             self.mesh.count_answer();
             let Origin { index, generation, place, .. } = item.origin;
-            let alive = self.core.connections.get(index).is_some_and(|c| c.generation == generation);
+            let alive = core.connections.get(index).is_some_and(|c| c.generation == generation);
             let ReplyExtras { waits, slow, overflowed, shared } = item.news.map_or_else(ReplyExtras::default, |news| *news);
             if let Some(entry) = slow {
-                self.core.keep_slow(*entry, alive.then_some(index));
+                core.profiler.keep_slow(&core.connections, *entry, alive.then_some(index));
             }
             if let Some((wait, waiter)) = waits {
                 self.mesh.emit(Event::BlockedOn { from, origin: item.origin, wait, waiter });
@@ -174,13 +179,13 @@ impl Host {
             // A shared part would take the replies before it past the hold.
             if may_be_held
                 && alive
-                && self.core.connections[index].link.output.reorder.has_shared()
-                && let Some(position) = self.core.hold_position()
+                && core.connections[index].link.output.reorder.has_shared()
+                && let Some(position) = core.hold_position()
             {
-                self.log.hold_next_output(&mut self.core.connections, index, position);
+                self.log.hold_next_output(&mut core.connections, index, position);
             }
-            let Some(connection) = self.core.connections.get_mut(index).filter(|_| alive) else { continue };
-            let most = || connection.client.session.output_max(&self.core.config.client_output_buffer_limit);
+            let Some(connection) = core.connections.get_mut(index).filter(|_| alive) else { continue };
+            let most = || connection.client.session.output_max(&core.view.config().client_output_buffer_limit);
             let overflowed =
                 overflowed || ((reply.len() > LONG_REPLY || !shared.is_empty()) && connection.link.output.pending() > most());
             let is_shown = match shared.is_empty() {
@@ -189,20 +194,26 @@ impl Host {
                 false => connection.link.output.take_shared(place, reply, shared, may_be_held),
             };
             if connection.stall == Stall::AwaitingBlock(place) {
-                self.core.connections.resume(index);
+                core.connections.resume(index);
             }
-            if self.core.connections[index].link.output.copied_bytes() > LONG_REPLY {
-                client_budget::limit_late_output(&mut self.core, index, replies.bytes.len());
+            if core.connections[index].link.output.copied_bytes() > LONG_REPLY {
+                client_budget::limit_late_output(
+                    &core.view,
+                    &mut core.connections,
+                    &mut core.counters,
+                    index,
+                    replies.bytes.len(),
+                );
             }
-            self.core.connections.want_flush(index);
+            core.connections.want_flush(index);
             if overflowed && is_shown {
-                self.core.close_for_output(index);
+                core.close_for_output(index);
             }
         }
         replies
             .invalidations
             .drain(..)
-            .for_each(|news| self.core.caches.invalidate(&self.core.node, &self.core.hasher, &mut self.core.connections, news));
+            .for_each(|news| core.caches.invalidate(core.view.node(), core.view.hasher(), &mut core.connections, news));
     }
 
     /// Sends the reply of a transaction or a gathering to its caller.
@@ -215,20 +226,20 @@ impl Host {
             self.core.connections.resume(caller.index);
             // Earlier replies may have been held for this one, even if this one is suppressed.
             self.core.connections.want_flush(caller.index);
-            self.core.take_reply(caller.index, reply);
+            self.core.connections.take_reply(&self.core.view, caller.index, reply);
         }
     }
 }
 
 /// Registers a client of core `from` as waiting for keys of this shard, on which its command has just run.
 pub(crate) fn add_waiter(
-    core: &mut Core,
+    store: &mut Store,
     from: ShardId,
     session: Session,
     (command, args): (&Registered, Args<'_>),
     wait: Wait,
 ) -> Arc<Waiter> {
-    let shard = core.shard.as_mut().expect("the command has just run on it");
+    let shard = store.shard_mut().expect("the command has just run on it");
     let waiter = Arc::new(new_waiter(shard, from, session, (command, args), wait));
     shard.waiters.add(waiter.clone(), keys::awaited_keys(command.spec, args).into_iter());
     waiter

@@ -4,12 +4,13 @@
 //! error; [`Host::finish`] measures the time, counts the call and the changes, publishes events and serves blocked clients.
 
 use super::Host;
-use crate::core::Core;
 use crate::core::counters::{Counters, Ending};
 use crate::core::registry::{Plan, Registered, Run};
 use crate::core::replay_error::{skip_or_exit, tell_error};
 use crate::core::session::Session;
 use crate::core::slot_use::{SlotUse, request_bytes};
+use crate::core::timing::Profiler;
+use crate::core::view::CoreView;
 use crate::dispatch::keys::{KeyHint, scan};
 use crate::dispatch::publish;
 use crate::observe::slowlog::SlowEntry;
@@ -118,7 +119,7 @@ pub(crate) fn on_one(
 
 impl Host {
     /// Finishes a run on this core's shard after its reply is queued: updates statistics, publishes events and serves blocked
-    /// clients. Returns the command's slow log entry, if any; see [`Core::keep_slow`].
+    /// clients. Returns the command's slow log entry, if any; see [`Profiler::keep_slow`].
     #[inline]
     pub(crate) fn finish(&mut self, run: &Execution<'_>, outcome: &Outcome) -> Option<Box<SlowEntry>> {
         let slow = self.account(run, outcome);
@@ -129,7 +130,7 @@ impl Host {
     /// Publishes the events of the commands that have just run on this core's shard, and serves blocked clients.
     #[inline]
     pub(crate) fn after_command(&mut self) {
-        if let Some(shard) = self.core.shard.as_ref() {
+        if let Some(shard) = self.core.store.shard() {
             let events = shard.has_events();
             let ready = shard.waiters.has_ready();
             if events {
@@ -146,27 +147,27 @@ impl Host {
     #[inline]
     pub(crate) fn account(&mut self, run: &Execution<'_>, outcome: &Outcome) -> Option<Box<SlowEntry>> {
         let Execution { command, counted, .. } = *run;
-        let nanos = self.core.time.lap();
+        let nanos = self.core.view.time.lap();
         let core = &mut self.core;
         if outcome.failed && run.session.is_loader {
-            skip_or_exit(&core.node, &core.config, run.session.client);
+            skip_or_exit(core.view.node(), core.view.config(), run.session.client);
         }
         let mut slow = None;
         // Commands replayed from files during loading are not counted.
-        if !core.is_loading() {
+        if !core.view.is_loading() {
             match counted {
                 Counted::Call => core.counters.called(command.index, nanos, Ending::of(outcome)),
                 Counted::Retry => core.counters.resumed(command.index, nanos, Ending::of(outcome)),
                 Counted::Elsewhere => core.counters.took_part(command.index, nanos),
             }
             if core.profiler.is_notable(nanos, outcome.reply_bytes.max(run.args.extent())) {
-                slow = inspect(&mut self.core, run, outcome, nanos);
+                slow = inspect(&self.core.view, &mut self.core.counters, &mut self.core.profiler, run, outcome, nanos);
             }
         }
         if outcome.has_changed() {
             self.changed(outcome);
             if run.session.imports {
-                self.evictor.note_import(&self.core, command, run.args);
+                self.evictor.note_import(&self.core.view, command, run.args);
             }
         }
         slow
@@ -175,7 +176,7 @@ impl Host {
     /// Counts changes, and handles their effect on snapshots and on imports of slots.
     #[inline]
     pub(crate) fn changed(&mut self, outcome: &Outcome) {
-        self.core.count_dirty(outcome.dirty);
+        self.core.view.count_dirty(outcome.dirty);
         self.core.watch_waiting_records();
         if outcome.flushed != Flushed::Nothing {
             self.after_flush(outcome.flushed);
@@ -184,24 +185,32 @@ impl Host {
 
     #[cold]
     fn after_flush(&mut self, flushed: Flushed) {
-        self.evictor.fail_imports(&self.core, "Data was flushed");
-        if flushed == Flushed::All && !self.core.is_loading() {
-            self.core.node.persistence.flushed_all(!self.core.config.save.is_empty());
+        let core = &mut self.core;
+        self.evictor.fail_imports(&core.view, "Data was flushed");
+        if flushed == Flushed::All && !core.view.is_loading() {
+            core.view.node().persistence.flushed_all(!core.view.config().save.is_empty());
         }
     }
 }
 
 /// Records a command whose duration or size reached the threshold of some log or statistic.
 #[cold]
-fn inspect(core: &mut Core, run: &Execution<'_>, outcome: &Outcome, nanos: u64) -> Option<Box<SlowEntry>> {
+fn inspect(
+    view: &CoreView,
+    counters: &mut Counters,
+    profiler: &mut Profiler,
+    run: &Execution<'_>,
+    outcome: &Outcome,
+    nanos: u64,
+) -> Option<Box<SlowEntry>> {
     let Execution { command, args, session, key, counted, .. } = *run;
     let bytes_in = if counted == Counted::Retry { 0 } else { request_bytes(args) };
     let bytes_out = if session.is_loader { 0 } else { outcome.reply_bytes as u64 };
     let used = SlotUse { nanos, bytes_in, bytes_out };
     if counted != Counted::Elsewhere {
-        core.count_use(command, args, key.map(|key| key.slot), &used);
+        profiler.count_use(view, command, args, key.map(|key| key.slot), &used);
     }
     // A command that blocks is logged when it is served.
     let is_call = outcome.wait.is_none() && counted != Counted::Elsewhere;
-    if is_call { core.slow_entry(command, args, &used).map(Box::new) } else { None }
+    if is_call { profiler.slow_entry(view, counters, command, args, &used).map(Box::new) } else { None }
 }

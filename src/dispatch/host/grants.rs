@@ -18,7 +18,7 @@ use kvshard::{Error, Shard, ShardId};
 impl Host {
     /// Queues work, and runs it if it need not wait.
     pub(crate) fn queue_work(&mut self, work: Work) {
-        self.queue.push(&mut self.core.counters, &self.core.time, work);
+        self.queue.push(&mut self.core.counters, &self.core.view.time, work);
         self.grant_locks();
     }
 
@@ -27,7 +27,7 @@ impl Host {
         if std::mem::replace(&mut self.is_granting, true) {
             return;
         }
-        while let Some((ticket, work)) = self.queue.next_granted(&self.core, &self.mesh) {
+        while let Some((ticket, work)) = self.queue.next_granted(&self.core.store, &self.core.journal, &self.mesh) {
             match work {
                 Work::Command { item, args } => {
                     let mut replies = self.begin_granted(ticket);
@@ -48,13 +48,13 @@ impl Host {
     /// Unlocks the keys of a command that is about to run: it runs at once, and others are granted only afterwards.
     fn begin_granted(&mut self, ticket: Ticket) -> Box<Replies> {
         self.queue.release(ticket);
-        self.core.time.begin_commands();
+        self.core.view.time.begin_commands();
         Box::default()
     }
 
     /// The next script whose locks have become free. The caller runs it, and then calls [`Host::end_granted_script`].
     pub(crate) fn begin_granted_script(&mut self) -> Option<(Item, ArgsBuf, Box<Replies>)> {
-        let (ticket, item, args) = self.queue.next_script(&self.core, &self.mesh)?;
+        let (ticket, item, args) = self.queue.next_script(&self.core.store, &self.core.journal, &self.mesh)?;
         let replies = self.begin_granted(ticket);
         self.is_granting = true;
         self.runs_late = !item.is_barrier && !self.queue.locks().is_quiet();
@@ -83,21 +83,21 @@ impl Host {
     }
 
     fn retry_waiting(&mut self) {
-        self.queue.thaw(&self.core.conditions);
-        self.queue.encode_unsaved(&mut self.core);
+        self.queue.thaw(&self.core.view.conditions());
+        self.queue.encode_unsaved(&self.core.view, &mut self.core.store);
         self.queue.retry_postponed();
         self.grant_locks();
-        let now = self.core.time.nanos();
+        let now = self.core.view.time.nanos();
         self.queue.withdraw_barriers(now).into_iter().for_each(|work| self.reject(work, None));
-        self.queue.retry_barriers(&mut self.core, now);
+        self.queue.retry_barriers(&self.core.view, &mut self.core.counters, now);
         self.grant_locks();
     }
 
     /// If a busy script holds this core's shard, answers the work that waits for it. Work that cannot fail keeps waiting. Call this
     /// on every turn: work may have begun to wait between two busy scripts, or come late.
     pub(crate) fn refuse_if_busy(&mut self) {
-        if self.core.refresh_busy() {
-            let error = self.core.busy_error();
+        if self.core.view.refresh_busy() {
+            let error = self.core.view.busy_error();
             self.queue.withdraw_fallible().into_iter().for_each(|work| self.reject(work, Some(&error)));
         }
     }
@@ -124,7 +124,7 @@ impl Host {
 
     /// Hands over what a transaction needs; it is locked for that transaction already.
     fn grant(&mut self, ticket: Ticket, Acquire { from: id, scope, check_watch, awaits_log, .. }: Acquire) {
-        let shard = self.core.shard.as_mut().expect("an unclaimed shard is in place");
+        let shard = self.core.store.shard_mut().expect("an unclaimed shard is in place");
         let watch_holds_until = check_watch.map_or(i64::MAX, |client| shard.watch_holds_until(client));
         let granted = match scope {
             Scope::Shard => Granted::Shard(self.grant_shard()),
@@ -135,40 +135,47 @@ impl Host {
                     db.map_or(0..shard.dbs().len(), |db| db..db + 1).for_each(|db| shard.waiters.grant(db, key, &mut waiters));
                 }
                 #[cfg(test)]
-                tell(Trace::Granted { core: self.core.id, ticket: ticket.number(), entries: entries.list.len() });
+                tell(Trace::Granted { core: self.core.view.id(), ticket: ticket.number(), entries: entries.list.len() });
                 Granted::Entries { entries, waiters }
             }
         };
-        let grant = Grant { id, shard_id: self.core.id, ticket, granted, watch_holds_until, log_end: self.core.log_end() };
+        let grant = Grant {
+            id,
+            shard_id: self.core.view.id(),
+            ticket,
+            granted,
+            watch_holds_until,
+            log_end: self.core.journal.log_end(&self.core.view, &mut self.core.store),
+        };
         let answer = Answer::Granted(Box::new(grant));
         if awaits_log { self.answer_origin(id.core, answer) } else { self.mesh.grant(id.core, answer) }
     }
 
     /// Answers a transaction once the changes that it has seen here are durable. This core's own output waits for that anyway.
     pub(super) fn answer_origin(&mut self, origin: ShardId, answer: Answer) {
-        if origin == self.core.id {
+        if origin == self.core.view.id() {
             return self.mesh.answer(origin, answer);
         }
-        self.log.answer_when_durable(&mut self.core, &mut self.mesh, origin, answer);
+        self.answer_when_durable(origin, answer);
     }
 
     /// Takes the shard from the core, after passing on what others must know of it while it is away. Panics if it is away already.
     pub(crate) fn take_shard(&mut self) -> Box<Shard> {
-        invalidate::collect(&mut self.core, &mut self.mesh);
-        evict::publish_candidate(&self.core);
-        let mut shard = self.core.shard.take().expect("an unclaimed shard is in place");
-        self.core.take_effects(&mut shard);
-        self.core.shard_leaves(&shard);
-        shard
+        let core = &mut self.core;
+        invalidate::collect(core, &mut self.mesh);
+        evict::publish_candidate(&core.view, &core.store);
+        core.seal();
+        core.store.take_shard()
     }
 
     fn grant_shard(&mut self) -> Box<Shard> {
         let mut shard = self.take_shard();
+        let core = &mut self.core;
         // The origin core may be this core, and may fix a place in the stream before the turn ends.
-        self.core.send_feed();
+        core.journal.send_feed(&core.view, &mut core.store);
         // The shard may be requested for a pause, so refresh the pause state: see `pause`.
-        self.core.refresh_conditions();
-        shard.settings.keeps_expired = self.core.settings.keeps_expired;
+        core.refresh_conditions();
+        shard.settings.keeps_expired = core.view.settings().keeps_expired;
         shard
     }
 
@@ -177,7 +184,7 @@ impl Host {
         if release.record.as_ref().is_some_and(|record| record.latch.is_some()) {
             // The mailboxes give such transactions one order in all logs.
             self.mesh.post_atomically();
-        } else if shard == self.core.id {
+        } else if shard == self.core.view.id() {
             return self.release(release);
         }
         self.mesh.request(shard, MeshRequest::Release(Box::new(release)));
@@ -192,20 +199,23 @@ impl Host {
                 LogSwitch::To(segment) => Some(*segment),
                 LogSwitch::Off => None,
             };
-            self.core.log.switch(segment, self.core.config.aof_timestamp_enabled);
+            self.core.journal.log.switch(segment, self.core.view.config().aof_timestamp_enabled);
         }
-        release.record.iter().for_each(|record| effects::log_record(&mut self.core, record));
+        release
+            .record
+            .iter()
+            .for_each(|record| effects::log_record(&self.core.view, &mut self.core.store, &mut self.core.journal, record));
         let is_shard_back = matches!(release.returned, Returned::Shard { freeze: None, .. });
         for Release { ticket, returned, confirm, .. } in self.queue.due_releases(release) {
             self.put_back(ticket, returned);
             let Some(id) = confirm else { continue };
             self.send_invalidations();
-            self.log.answer_when_durable(&mut self.core, &mut self.mesh, id.core, Answer::Confirmed { id });
+            self.answer_when_durable(id.core, Answer::Confirmed { id });
         }
         if is_shard_back {
             self.catch_up_with_shard();
         }
-        evict::publish_candidate(&self.core);
+        evict::publish_candidate(&self.core.view, &self.core.store);
         self.serve_left();
         self.grant_locks();
     }
@@ -216,19 +226,19 @@ impl Host {
             Returned::Shard { shard, freeze, .. } => {
                 self.core.shard_returned(shard);
                 publish::shard_events(&mut self.core, &mut self.mesh);
-                self.is_turn_due |= self.core.is_cutting();
+                self.core.requests.is_turn_due |= self.core.store.is_cutting();
                 if let Some(save) = freeze {
                     return self.queue.freeze(save, ticket).into_iter().for_each(|job| self.reject(job, None));
                 }
             }
             // A transaction without keys here has not kept others from claiming the shard, and returns nothing.
             Returned::Entries(returned) => {
-                match &mut self.core.shard {
+                match self.core.store.shard_mut() {
                     Some(shard) => returned.install(shard),
                     None => assert!(returned.entries.list.is_empty(), "a shard with locked keys is in place"),
                 }
                 #[cfg(test)]
-                tell(Trace::Granted { core: self.core.id, ticket: ticket.number(), entries: 0 });
+                tell(Trace::Granted { core: self.core.view.id(), ticket: ticket.number(), entries: 0 });
             }
             Returned::Nothing => {}
         }

@@ -37,10 +37,10 @@ impl WaitingJobs {
 
 impl Host {
     pub(crate) fn run_job_or_queue(&mut self, target: JobTarget, needs: Needs, job: Job) {
-        if needs.pins_connections() && self.core.own_state().arriving.load(Ordering::SeqCst) > 0 {
+        if needs.pins_connections() && self.core.view.own_state().arriving.load(Ordering::SeqCst) > 0 {
             return self.jobs.for_arrivals.push((target, needs, job));
         }
-        let may_wait = !self.queue.locks().is_quiet() && !self.queue.is_frozen() && !self.core.shard_is_busy();
+        let may_wait = !self.queue.locks().is_quiet() && !self.queue.is_frozen() && !self.core.view.shard_is_busy();
         match needs {
             Needs::Input => self.jobs.for_input.push((target, Needs::Subscribers, job)),
             Needs::AllKeys | Needs::Shard if may_wait => self.queue_work(Work::Job { target: Some(target), job, locks: None }),
@@ -83,16 +83,17 @@ impl Host {
 
     /// Runs a job at once, and sends its result to `target`, if there is one.
     pub(crate) fn run_job(&mut self, target: Option<JobTarget>, job: &Job) {
-        let began = self.core.time.nanos();
-        self.core.note_locked_keys(self.queue.locks().has_keys());
-        let result = job(&mut self.core);
-        self.core.refresh_conditions();
+        let core = &mut self.core;
+        let began = core.view.time.nanos();
+        core.store.note_locked_keys(self.queue.locks().has_keys());
+        let result = job(core);
+        core.refresh_conditions();
         let Some(target @ (id, _)) = target else { return };
-        self.core.time.stamp();
+        core.view.time.stamp();
         match result.downcast().map_or_else(|result| Sliced::Finished { result, earlier_nanos: 0 }, |sliced| *sliced) {
             Sliced::Unfinished => self.jobs.unfinished.push_back((target, job.clone())),
             Sliced::Finished { result, earlier_nanos } => {
-                let nanos = earlier_nanos + (self.core.time.last_stamp() - began);
+                let nanos = earlier_nanos + (core.view.time.last_stamp() - began);
                 self.mesh.answer(id.core, Answer::JobDone { target, result, nanos });
             }
         }
@@ -107,11 +108,11 @@ impl Host {
     fn with_shard_after(&mut self, lock: Option<LockId>, act: impl Fn(&mut Shard) + Send + Sync + 'static) {
         let locks = self.queue.locks();
         let is_free = lock.map_or(!locks.has_backlog(), |lock| locks.are_free([lock].into_iter())) || self.queue.is_frozen();
-        if let Some(shard) = self.core.shard.as_mut().filter(|_| is_free) {
+        if let Some(shard) = self.core.store.shard_mut().filter(|_| is_free) {
             return act(shard);
         }
         let job: Job = Arc::new(move |core| {
-            core.shard.iter_mut().for_each(|shard| act(shard));
+            core.store.shard_mut().into_iter().for_each(&act);
             Box::new(())
         });
         self.queue_work(Work::Job { target: None, job, locks: Some(Vec::from_iter(lock)) });
@@ -121,8 +122,10 @@ impl Host {
     pub(crate) fn forget_watched(&mut self, client: ClientId, watched: &[(usize, Box<[u8]>)]) {
         #[cfg(test)]
         crate::core::trace::tell(crate::core::trace::Event::Unwatched { client });
-        let mut shards: Vec<ShardId> =
-            watched.iter().map(|(_, key)| self.core.hasher.shard_of(kvshard::keyspace::slot::SlotId::of_key(key))).collect();
+        let mut shards: Vec<ShardId> = watched
+            .iter()
+            .map(|(_, key)| self.core.view.hasher().shard_of(kvshard::keyspace::slot::SlotId::of_key(key)))
+            .collect();
         shards.sort_unstable();
         shards.dedup();
         shards.into_iter().for_each(|shard| self.unwatch_on(shard, client));
@@ -130,7 +133,7 @@ impl Host {
 
     /// Removes a client's watches from a shard, after a WATCH of that client that still waits for its keys.
     pub(crate) fn unwatch_on(&mut self, shard: ShardId, client: ClientId) {
-        match shard == self.core.id {
+        match shard == self.core.view.id() {
             true => self.with_shard_after(Some(LockId::of_client(client)), move |shard| shard.watch.unwatch(client)),
             false => self.mesh.request(shard, MeshRequest::Unwatch(client)),
         }
@@ -140,12 +143,12 @@ impl Host {
 /// Does a slice of the indexes' upkeep, once no key is away. True if the next one can follow at once.
 #[inline]
 pub(super) fn keep_up_indexes(host: &mut Host) -> bool {
-    if search::may_need_memory(&host.core) {
+    if search::may_need_memory(&host.core.store) {
         let is_out_of_memory = host.lack_of_memory(true).is_some();
-        search::set_out_of_memory(&mut host.core, is_out_of_memory);
+        search::set_out_of_memory(&mut host.core.store, is_out_of_memory);
     }
     // The queue has the only other reference.
-    if !search::has_upkeep(&host.core) || host.jobs.index_upkeep.as_ref().is_some_and(|job| Arc::strong_count(job) > 1) {
+    if !search::has_upkeep(&host.core.store) || host.jobs.index_upkeep.as_ref().is_some_and(|job| Arc::strong_count(job) > 1) {
         return false;
     }
     let job = host
@@ -153,7 +156,7 @@ pub(super) fn keep_up_indexes(host: &mut Host) -> bool {
         .index_upkeep
         .get_or_insert_with(|| {
             Arc::new(|core| {
-                search::upkeep(core);
+                search::upkeep(&core.view, &mut core.store);
                 Box::new(())
             })
         })

@@ -11,9 +11,14 @@ mod jobs;
 mod serve;
 pub(crate) mod steal;
 
+use super::mesh::message::Answer;
+use super::publish;
+use super::queue::ShardLocks;
 use crate::core::compaction::Compaction;
 use crate::core::log::LogOperation;
 use crate::core::stalled::WaitsFor;
+use crate::core::store::Store;
+use crate::core::view::CoreView;
 use crate::core::{Core, search};
 use crate::dispatch::log::LogWriter;
 use crate::dispatch::mesh::Mesh;
@@ -31,6 +36,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 pub(crate) use commands::{Demands, add_waiter, new_waiter, refuse_item};
+pub(crate) use serve::{answer_of, release_waiter};
 
 pub(crate) struct Host {
     pub core: Core,
@@ -41,8 +47,6 @@ pub(crate) struct Host {
     pub evictor: Evictor,
     pub compaction: Compaction,
     pub offloads: Offloads,
-    /// Something has happened that may have left work for the next turn.
-    pub is_turn_due: bool,
     cut: CutStream,
     reclaimer: Reclaimer,
     jobs: jobs::WaitingJobs,
@@ -57,8 +61,8 @@ pub(crate) struct Host {
 
 impl Host {
     pub(crate) fn new(core: Core, mesh: Mesh) -> Host {
-        let slice = Slice::new(core.has_all_keys());
-        let queue = WorkQueue::new(core.hasher.clone());
+        let slice = Slice::new(core.view.has_all_keys());
+        let queue = WorkQueue::new(core.view.hasher().clone());
         Host {
             core,
             mesh,
@@ -67,7 +71,7 @@ impl Host {
             log: LogWriter::default(),
             evictor: Evictor::default(),
             offloads: Offloads::default(),
-            is_turn_due: false,
+
             cut: CutStream::default(),
             reclaimer: Reclaimer::default(),
             compaction: Compaction::default(),
@@ -82,22 +86,22 @@ impl Host {
     /// Begins a [slice](super::mesh::slice), and reads the time by which its commands go.
     #[inline]
     pub(crate) fn begin_slice(&mut self) {
-        self.core.time.refresh();
-        self.core.time.stamp();
-        self.slice.begin(self.core.time.last_stamp());
+        self.core.view.time.refresh();
+        self.core.view.time.stamp();
+        self.slice.begin(self.core.view.time.last_stamp());
     }
 
     /// Whether the slice was over when the last command ended.
     #[inline]
     pub(crate) fn is_slice_over(&self) -> bool {
-        self.slice.is_over(self.core.time.last_stamp())
+        self.slice.is_over(self.core.view.time.last_stamp())
     }
 
     /// The next message up to `end`, if it `fits`.
     #[inline]
     pub(crate) fn next_message(&mut self, end: u64, fits: impl FnOnce(&Message) -> bool) -> Option<(ShardId, Message)> {
         let (from, message) = (!self.mesh.has_handled(end)).then(|| self.mesh.next_if(fits))??;
-        self.is_turn_due |= !message.is_routine();
+        self.core.requests.is_turn_due |= !message.is_routine();
         Some((from, message))
     }
 
@@ -122,12 +126,18 @@ impl Host {
             MeshRequest::Committed => self.log.poll(&mut self.core, &mut self.mesh),
             MeshRequest::Errand(errand) => {
                 errand(&mut self.core, &mut self.mesh);
-                self.core.time.stamp();
+                self.core.view.time.stamp();
             }
-            MeshRequest::Unwait(client) => self.end_wait_on(self.core.id, client),
-            MeshRequest::Unwatch(client) => self.unwatch_on(self.core.id, client),
-            MeshRequest::HoldWriters(position) => self.log.hold_writers(&mut self.core, Some(position)),
-            MeshRequest::Evict => _ = self.evictor.continue_eviction(&mut self.core, &mut self.mesh, self.queue.locks()),
+            MeshRequest::Unwait(client) => self.remove_waiter(client),
+            MeshRequest::Unwatch(client) => self.unwatch_on(self.core.view.id(), client),
+            MeshRequest::HoldWriters(position) => self.log.hold_writers(
+                &self.core.view,
+                &mut self.core.store,
+                &mut self.core.journal,
+                &mut self.core.connections,
+                Some(position),
+            ),
+            MeshRequest::Evict => _ = self.evict(Evictor::continue_eviction),
             MeshRequest::CloseGate(_) | MeshRequest::GateClosed(_) | MeshRequest::Adopt(_) | MeshRequest::Arrive(_) => {
                 unreachable!("the engine handles pauses and connections")
             }
@@ -138,6 +148,12 @@ impl Host {
     pub(crate) fn post_all(&mut self) {
         self.mesh.post_all();
         self.core.counters.mesh.add(&self.mesh.take_counters());
+    }
+
+    /// See [`LogWriter::answer_when_durable`].
+    fn answer_when_durable(&mut self, to: ShardId, answer: Answer) {
+        let Core { view, store, journal, .. } = &mut self.core;
+        self.log.answer_when_durable(view, store, journal, &mut self.mesh, to, answer);
     }
 
     /// The next write or fsync for the log, if any.
@@ -161,24 +177,35 @@ impl Host {
         invalidate::send_invalidations(&mut self.core, &mut self.mesh, &mut self.log);
     }
 
+    /// Runs a step of the evictor, and tells the latency monitor and the subscribers what it has evicted.
+    #[inline]
+    pub(crate) fn evict<T>(&mut self, step: impl FnOnce(&mut Evictor, &CoreView, &mut Store, &mut Mesh, &ShardLocks) -> T) -> T {
+        let core = &mut self.core;
+        let outcome = step(&mut self.evictor, &core.view, &mut core.store, &mut self.mesh, self.queue.locks());
+        if let Some(nanos) = self.evictor.take_cycle() {
+            core.profiler.note_latency("eviction-cycle", core.view.now(), nanos);
+            publish::pending_events(core, &mut self.mesh);
+        }
+        outcome
+    }
+
     /// Frees memory for a command that `needs` some. Returns the command's error if there is none to free.
     #[inline]
     pub(crate) fn lack_of_memory(&mut self, needs: bool) -> Option<Error> {
-        let freed = (self.core.conditions.memory_limited && needs)
-            .then(|| self.evictor.free_memory(&mut self.core, &mut self.mesh, self.queue.locks()))?;
-        evict::refusal_for(&self.core.node, freed)
+        let freed = (self.core.view.conditions().memory_limited && needs).then(|| self.evict(Evictor::free_memory))?;
+        evict::refusal_for(self.core.view.node(), freed)
     }
 
     /// Does a turn's slice of indexing, saving, evicting and freeing; true if there is more to do at once. If the shard is away, the slice
     /// is done when it returns: transactions on all shards that follow each other closely would starve this work otherwise.
     pub(crate) fn work_on_shard(&mut self) -> bool {
-        self.is_slice_due = self.core.shard.is_none();
-        self.compaction.advance(&mut self.core, || self.mesh.ring_all());
+        self.is_slice_due = self.core.store.shard().is_none();
+        self.compaction.advance(&mut self.core.view, &mut self.core.store, &mut self.core.profiler, || self.mesh.ring_all());
         let has_more = jobs::keep_up_indexes(self)
             | self.cut.advance(&mut self.core)
-            | self.evictor.continue_eviction(&mut self.core, &mut self.mesh, self.queue.locks())
-            | self.reclaimer.free_trash(&mut self.core);
-        has_more | self.core.shard.as_mut().is_some_and(|shard| shard.tracking.free_some())
+            | self.evict(Evictor::continue_eviction)
+            | self.reclaimer.free_trash(&self.core.view, &mut self.core.store);
+        has_more | self.core.store.shard_mut().is_some_and(|shard| shard.tracking.free_some())
     }
 
     /// Does the work that the shard has missed while it was away.
@@ -194,14 +221,18 @@ impl Host {
     /// Does the periodic work that needs the shard. If the shard is away, the work is done when it returns: a core that only
     /// transactions on all shards wake is without its shard whenever its cron runs.
     pub(crate) fn maintain_shard(&mut self) {
-        self.is_maintenance_due = self.core.shard.is_none();
-        upkeep::expire_cycle(&mut self.core, &mut self.mesh, self.queue.locks());
-        self.compaction.maintain(&mut self.core);
-        search::maintain(&mut self.core);
-        let Some(shard) = &mut self.core.shard else { return };
+        let core = &mut self.core;
+        self.is_maintenance_due = core.store.shard().is_none();
+        if let Some(nanos) = upkeep::expire_cycle(&core.view, &mut core.store, self.queue.locks()) {
+            core.profiler.note_latency("expire-cycle", core.view.now(), nanos);
+            publish::pending_events(core, &mut self.mesh);
+        }
+        self.compaction.maintain(&core.view, &mut core.store);
+        search::maintain(&core.view, &mut core.store);
+        let Some(shard) = core.store.shard_mut() else { return };
         shard.waiters.look_for_claims();
-        self.core.node.per_core[self.core.id].keys.store(shard.key_count(), Ordering::Relaxed);
-        upkeep::warn_of_newer_forms(&mut self.core);
+        core.view.own_state().keys.store(shard.key_count(), Ordering::Relaxed);
+        upkeep::warn_of_newer_forms(&core.view, &mut core.store);
     }
 
     /// Frees the buffers that an idle core does not need, and returns free memory to the system. Call this several times a second.
@@ -213,26 +244,30 @@ impl Host {
 
     /// Whether the shard has long work that is done a slice at a time.
     pub(crate) fn has_slices(&self) -> bool {
-        self.core.shard.iter().chain([&self.core.scratch]).any(|shard| !shard.trash.is_empty())
-            || self.queue.has_work()
-            || search::has_upkeep(&self.core)
+        self.core.store.has_trash() || self.queue.has_work() || search::has_upkeep(&self.core.store)
     }
 
     /// The longest that the core may sleep before its log, or its part of a snapshot or of compaction, needs attention, if there is
     /// a limit.
     pub(crate) fn rest(&self) -> Option<Duration> {
-        self.cut.rest(&self.core).into_iter().chain(self.compaction.rest(&self.core)).chain(self.core.log.rest()).min()
+        let core = &self.core;
+        self.cut
+            .rest(&core.view)
+            .into_iter()
+            .chain(self.compaction.rest(&core.view, &core.store))
+            .chain(core.journal.log.rest())
+            .min()
     }
 
     /// Whether the host has left work for the engine to do at once.
     #[inline]
     pub(crate) fn has_left_work(&self) -> bool {
-        self.mesh.has_events() | self.queue.has_scripts() | !self.core.to_unblock.is_empty()
+        self.mesh.has_events() | self.queue.has_scripts() | self.core.connections.has_claimed()
     }
 
     /// Whether there is work for the next turn even if nothing arrives.
     pub(crate) fn has_turns_due(&self) -> bool {
         let has_input = self.core.connections.stalled.has(WaitsFor::NextTurn) || self.core.connections.stalled.has_resumed();
-        has_input || self.is_turn_due || self.jobs.are_due() || self.mesh.has_outgoing() || self.has_left_work()
+        has_input || self.core.requests.is_turn_due || self.jobs.are_due() || self.mesh.has_outgoing() || self.has_left_work()
     }
 }

@@ -4,16 +4,16 @@
 //! delivers the replies.
 
 use super::Host;
-use crate::core::Core;
-use crate::core::counters::Ending;
+use crate::core::counters::{Counters, Ending};
 use crate::core::slot_use::SlotUse;
-use crate::dispatch::mesh::message::{Answer, MeshRequest};
+use crate::core::timing::Profiler;
+use crate::core::view::CoreView;
+use crate::dispatch::mesh::Mesh;
+use crate::dispatch::mesh::message::Answer;
 use crate::dispatch::publish;
-use crate::exchange::phase::Phase;
 use crate::observe::slowlog::SlowEntry;
-use kvshard::keyspace::ClientId;
-use kvshard::keyspace::IsLocked;
 use kvshard::keyspace::waiters::Waiter;
+use kvshard::keyspace::{ClientId, IsLocked};
 use kvshard::serve::Served;
 use kvshard::{Error, Reply, ShardId};
 
@@ -21,92 +21,96 @@ impl Host {
     /// Serves clients that became ready without a command filling their keys, because a client ahead of them left the queue.
     #[inline]
     pub(crate) fn serve_left(&mut self) {
-        if self.core.shard.as_ref().is_some_and(|shard| shard.waiters.has_ready()) {
+        if self.core.store.shard().is_some_and(|shard| shard.waiters.has_ready()) {
             self.serve_blocked();
         }
-    }
-
-    /// Serving changes data, so keys stay ready until a pause is over. The same goes for a load, from the moment that the node is
-    /// closed for it: the load would undo the change, and later commands in a file may empty the keys.
-    pub(crate) fn may_serve(&self) -> bool {
-        self.core.conditions.paused.is_none() && self.core.conditions.phase != Phase::Loading && !self.core.is_loading()
     }
 
     /// Serves the clients whose keys were filled on this core's shard.
     pub(super) fn serve_blocked(&mut self) {
         let mut served = Vec::new();
-        if !self.may_serve() {
+        if !self.core.view.may_serve() {
             return;
         }
         // A key may have expired since the command that filled it was read.
-        self.core.time.refresh();
-        let Some(shard) = &mut self.core.shard else { return };
-        let began = self.core.time.nanos();
+        self.core.view.time.refresh();
+        let Some(shard) = self.core.store.shard_mut() else { return };
+        let began = self.core.view.time.nanos();
         let is_locked: IsLocked<'_> = &|key| self.queue.locks().holds(key);
-        let changes = shard.serve_ready(self.core.time.now(), (!self.queue.locks().is_quiet()).then_some(is_locked), &mut served);
-        self.core.count_dirty(changes);
+        let changes = shard.serve_ready(self.core.view.now(), (!self.queue.locks().is_quiet()).then_some(is_locked), &mut served);
+        self.core.view.count_dirty(changes);
         publish::shard_events(&mut self.core, &mut self.mesh);
-        let nanos = (self.core.time.nanos() - began) / served.len().max(1) as u64;
+        let nanos = (self.core.view.time.nanos() - began) / served.len().max(1) as u64;
         for one in served {
-            match self.answer_of(one, nanos) {
-                (to, answer @ Answer::Served { .. }) if to != self.core.id => {
-                    self.log.answer_when_durable(&mut self.core, &mut self.mesh, to, answer)
-                }
+            match answer_of(&self.core.view, &mut self.core.counters, &mut self.core.profiler, one, nanos) {
+                (to, answer @ Answer::Served { .. }) if to != self.core.view.id() => self.answer_when_durable(to, answer),
                 (to, answer) => self.mesh.answer(to, answer),
             }
         }
     }
 
-    /// Builds the answer for a served client, with the core to send it to. `nanos`: the time that serving took.
-    pub(crate) fn answer_of(&mut self, served: Served, nanos: u64) -> (ShardId, Answer) {
-        match served {
-            Served::Done { waiter, keys: _keys, reply } => {
-                #[cfg(test)]
-                crate::core::trace::tell(crate::core::trace::Event::Served {
-                    waiter: &waiter,
-                    keys: &_keys,
-                    now: self.core.time.now(),
-                });
-                let slow = count_served(&mut self.core, &waiter, nanos, &reply);
-                (waiter.core, Answer::Served { client: waiter.client, reply, slow })
-            }
-            Served::Remote { waiter } => (waiter.core, Answer::Ready { waiter }),
-        }
-    }
-
-    /// Sends an error to a blocked client of any core whose keys this node no longer serves. The caller has claimed the client.
-    pub(crate) fn release_waiter(&mut self, waiter: &Waiter, error: &Error) {
-        let core = &mut self.core;
-        let mut reply = Vec::new();
-        Reply::new(&mut reply, waiter.resp3).error(error);
-        core.counters.replied(&reply);
-        let command = core.node.registry.defined_by(waiter.spec);
-        command.iter().for_each(|command| core.counters.gave_up(command.index, &reply));
-        let is_logged = core.counters.counts_ended_waits && core.profiler.is_notable(0, reply.len());
-        let used = SlotUse { bytes_out: reply.len() as u64, ..SlotUse::default() };
-        let slow = command.filter(|_| is_logged).and_then(|command| core.slow_entry(command, waiter.args.args(), &used));
-        self.mesh.answer(waiter.core, Answer::Served { client: waiter.client, reply, slow: slow.map(Box::new) });
-    }
-
-    /// Removes a client from the waiters of `shard`.
-    pub(crate) fn end_wait_on(&mut self, shard: ShardId, client: ClientId) {
-        if shard == self.core.id {
-            self.with_shard_or_later(move |shard| shard.waiters.remove(client));
-        } else {
-            self.mesh.request(shard, MeshRequest::Unwait(client));
-        }
+    /// Removes a client from the waiters of this core's shard.
+    pub(crate) fn remove_waiter(&mut self, client: ClientId) {
+        self.with_shard_or_later(move |shard| shard.waiters.remove(client));
     }
 }
 
 /// Adds the `nanos` spent serving a client to its call.
-fn count_served(core: &mut Core, waiter: &Waiter, nanos: u64, reply: &[u8]) -> Option<Box<SlowEntry>> {
-    core.counters.replied(reply);
-    let command = core.node.registry.defined_by(waiter.spec)?;
-    core.counters.resumed(command.index, nanos, Ending::of_reply(reply));
-    if !core.profiler.is_notable(nanos, reply.len()) {
+fn count_served(
+    view: &CoreView,
+    counters: &mut Counters,
+    profiler: &mut Profiler,
+    waiter: &Waiter,
+    nanos: u64,
+    reply: &[u8],
+) -> Option<Box<SlowEntry>> {
+    counters.replied(reply);
+    let command = view.node().registry.defined_by(waiter.spec)?;
+    counters.resumed(command.index, nanos, Ending::of_reply(reply));
+    if !profiler.is_notable(nanos, reply.len()) {
         return None;
     }
     let used = SlotUse { nanos, bytes_in: 0, bytes_out: reply.len() as u64 };
-    core.count_use(command, waiter.args.args(), None, &used);
-    core.slow_entry(command, waiter.args.args(), &used).map(Box::new)
+    profiler.count_use(view, command, waiter.args.args(), None, &used);
+    profiler.slow_entry(view, counters, command, waiter.args.args(), &used).map(Box::new)
+}
+
+/// Builds the answer for a served client, with the core to send it to. `nanos`: the time that serving took.
+pub(crate) fn answer_of(
+    view: &CoreView,
+    counters: &mut Counters,
+    profiler: &mut Profiler,
+    served: Served,
+    nanos: u64,
+) -> (ShardId, Answer) {
+    match served {
+        Served::Done { waiter, keys: _keys, reply } => {
+            #[cfg(test)]
+            crate::core::trace::tell(crate::core::trace::Event::Served { waiter: &waiter, keys: &_keys, now: view.now() });
+            let slow = count_served(view, counters, profiler, &waiter, nanos, &reply);
+            (waiter.core, Answer::Served { client: waiter.client, reply, slow })
+        }
+        Served::Remote { waiter } => (waiter.core, Answer::Ready { waiter }),
+    }
+}
+
+/// Sends an error to a blocked client of any core whose keys this node no longer serves. The caller has claimed the client.
+pub(crate) fn release_waiter(
+    view: &CoreView,
+    counters: &mut Counters,
+    profiler: &mut Profiler,
+    mesh: &mut Mesh,
+    waiter: &Waiter,
+    error: &Error,
+) {
+    let mut reply = Vec::new();
+    Reply::new(&mut reply, waiter.resp3).error(error);
+    counters.replied(&reply);
+    let command = view.node().registry.defined_by(waiter.spec);
+    command.iter().for_each(|command| counters.gave_up(command.index, &reply));
+    let is_logged = counters.counts_ended_waits && profiler.is_notable(0, reply.len());
+    let used = SlotUse { bytes_out: reply.len() as u64, ..SlotUse::default() };
+    let slow =
+        command.filter(|_| is_logged).and_then(|command| profiler.slow_entry(view, counters, command, waiter.args.args(), &used));
+    mesh.answer(waiter.core, Answer::Served { client: waiter.client, reply, slow: slow.map(Box::new) });
 }

@@ -15,9 +15,9 @@ impl Host {
     /// Whether the host's state lets other cores steal its work during the sleep that is about to begin.
     pub(crate) fn allows_stealing(&self) -> bool {
         // Such work needs the shard in place when the core is awake, so the core must see it come back.
-        let has_own_work = self.has_slices() || self.core.is_cutting() || self.queue.needs_own_thread();
-        let log = &self.core.log;
-        self.core.node.cores > 1 && log.is_idle(false) && !log.is_failing() && !log.is_refused() && !has_own_work
+        let has_own_work = self.has_slices() || self.core.store.is_cutting() || self.queue.needs_own_thread();
+        let log = &self.core.journal.log;
+        self.core.view.node().cores > 1 && log.is_idle(false) && !log.is_failing() && !log.is_refused() && !has_own_work
     }
 
     /// Handles a sleeping core's messages, for up to a slice.
@@ -28,7 +28,7 @@ impl Host {
         let own = self.evictor.replace_allowance(Allowance::default());
         let end = self.mesh.receive();
         // The senders may have used a newer slot map.
-        self.core.follow_slots();
+        self.core.view.follow_slots(&mut self.core.profiler);
         while let Some((from, message)) = self.next_message(end, Message::is_stealable) {
             let Message::Request(request) = message else { unreachable!("answers are for the core's own thread") };
             self.handle(from, request);
@@ -43,22 +43,22 @@ impl Host {
 
     /// Sends the answers, after the thief has written what it can of the log. False: the core has to wake up.
     pub(crate) fn end_stealing(&mut self) -> bool {
-        let is_written = self.core.log.is_idle(false);
+        let is_written = self.core.journal.log.is_idle(false);
         // With `always` the answers are held until the disk has their changes.
-        if is_written || self.core.config.appendfsync == AppendFsync::Always {
-            evict::publish_candidate(&self.core);
+        if is_written || self.core.view.config().appendfsync == AppendFsync::Always {
+            evict::publish_candidate(&self.core.view, &self.core.store);
             self.core.seal_and_feed();
             self.post_all();
         }
         let core = &self.core;
         let must_evict =
-            self.core.conditions.memory_limited && core.node.per_core[core.id].asked_bytes.load(Ordering::Relaxed) > 0;
+            self.core.view.conditions().memory_limited && core.view.own_state().asked_bytes.load(Ordering::Relaxed) > 0;
         let has_work = self.has_turns_due() || self.mesh.has_received() || self.has_slices() || self.queue.locks().has_backlog();
         is_written
             && !core.connections.io.needs_ring()
             && !must_evict
             && !has_work
-            && !self.core.is_cutting()
-            && self.log.may_sleep(core)
+            && !self.core.store.is_cutting()
+            && self.log.may_sleep(&core.view, &core.journal)
     }
 }

@@ -15,10 +15,13 @@ pub(crate) use switch::is_at_rest;
 
 use super::clients::balance;
 use super::host::Host;
+use super::mesh::Mesh;
 use super::txn::Transactions;
 use crate::core::Core;
 use crate::core::counters::Counters;
 use crate::core::layout::{BUCKETS, Workload};
+use crate::core::store::Store;
+use crate::core::view::CoreView;
 use crate::exchange::durability::Segment;
 use crate::exchange::phase::Phase;
 use crate::observe::clock::thread_cpu_nanos;
@@ -65,87 +68,87 @@ enum Stage {
 
 impl Switcher {
     /// Publishes this core's work and, on the first core, consults the policy. Call this several times a second.
-    pub(crate) fn measure(&mut self, core: &Core) {
-        let passed = core.time.last_stamp().saturating_sub(self.measured_nanos);
-        if core.node.cores == 1 || passed < MEASURED_NANOS {
+    pub(crate) fn measure(&mut self, view: &CoreView, counters: &Counters) {
+        let passed = view.time.last_stamp().saturating_sub(self.measured_nanos);
+        if view.node().cores == 1 || passed < MEASURED_NANOS {
             return;
         }
-        self.measured_nanos = core.time.last_stamp();
-        let before = std::mem::replace(&mut self.totals, totals(&core.counters));
-        core.node
+        self.measured_nanos = view.time.last_stamp();
+        let before = std::mem::replace(&mut self.totals, totals(counters));
+        view.node()
             .layout
-            .publish(core.id, self.totals.combined(&before, |now, before| (now - before).max(0.0) * 1e9 / passed as f64));
-        let is_merged = core.hasher.is_merged();
-        if core.config.merge_shards != MergeShards::Auto {
+            .publish(view.id(), self.totals.combined(&before, |now, before| (now - before).max(0.0) * 1e9 / passed as f64));
+        let is_merged = view.hasher().is_merged();
+        if view.config().merge_shards != MergeShards::Auto {
             self.policy = Policy::default();
             self.prefers_merged = is_merged;
-        } else if core.id == ShardId::FIRST && self.prefers_merged == is_merged && !core.is_loading() {
-            let files = if core.is_logging() { core.node.persistence.aof().settled.files } else { 0 };
+        } else if view.id() == ShardId::FIRST && self.prefers_merged == is_merged && !view.is_loading() {
+            let files = if view.is_logging() { view.node().persistence.aof().settled.files } else { 0 };
             self.prefers_merged ^= self.policy.wants_switch(&Measurement {
-                now_ms: (core.time.last_stamp() / 1_000_000) as i64,
+                now_ms: (view.time.last_stamp() / 1_000_000) as i64,
                 is_merged,
-                workload: core.node.layout.workload(),
-                are_clients_spread: core.node.layout.are_clients_spread(),
-                first_load_percent: balance::load_of(&core.node, core.id),
-                segment_sets: files / core.node.cores,
+                workload: view.node().layout.workload(),
+                are_clients_spread: view.node().layout.are_clients_spread(),
+                first_load_percent: balance::load_of(view.node(), view.id()),
+                segment_sets: files / view.node().cores,
             });
         }
     }
 
     /// Takes the next step towards the wanted layout. The first core calls this in every turn.
     #[inline]
-    pub(crate) fn advance(&mut self, host: &mut Host, txns: &mut Transactions) {
+    pub(crate) fn advance(&mut self, core: &mut Core, mesh: &Mesh, txns: &mut Transactions) {
         #[cfg(test)]
-        if host.core.node.layout.is_to_switch.swap(false, Relaxed) {
-            self.prefers_merged = !host.core.hasher.is_merged();
+        if core.view.node().layout.is_to_switch.swap(false, Relaxed) {
+            self.prefers_merged = !core.view.hasher().is_merged();
             self.retry_nanos = 0;
         }
-        let wants_merged = match host.core.config.merge_shards {
+        let wants_merged = match core.view.config().merge_shards {
             MergeShards::Auto => self.prefers_merged,
             choice => choice == MergeShards::Yes,
         };
         match self.stage {
-            Stage::Idle if wants_merged != host.core.hasher.is_merged() => self.prepare(host, txns),
-            Stage::Draining { until_nanos } if host.core.time.last_stamp() > until_nanos => self.give_up(host),
+            Stage::Idle if wants_merged != core.view.hasher().is_merged() => self.prepare(core, mesh, txns),
+            Stage::Draining { until_nanos } if core.view.time.last_stamp() > until_nanos => self.give_up(core, mesh),
             _ => {}
         }
     }
 
     #[cold]
-    fn prepare(&mut self, host: &mut Host, txns: &mut Transactions) {
-        if host.core.time.last_stamp() < self.retry_nanos || !is_possible(&host.core) {
+    fn prepare(&mut self, core: &mut Core, mesh: &Mesh, txns: &mut Transactions) {
+        if core.view.time.last_stamp() < self.retry_nanos || !is_possible(&core.view, &core.store) {
             return;
         }
-        if !switch::are_right(&host.core, &self.segments) {
+        if !switch::are_right(&core.view, &self.segments) {
             self.segments.clear();
         }
-        if host.core.is_logging() && self.segments.is_empty() {
+        if core.view.is_logging() && self.segments.is_empty() {
             self.stage = Stage::AwaitingSegments;
-            return txns.order_for_layout(&host.core);
+            return txns.order_for_layout(&core.view);
         }
         self.stage =
-            Stage::Draining { until_nanos: host.core.time.last_stamp() + (DRAIN_NANOS << self.failures.min(DRAIN_DOUBLINGS)) };
-        set_draining(host, true);
+            Stage::Draining { until_nanos: core.view.time.last_stamp() + (DRAIN_NANOS << self.failures.min(DRAIN_DOUBLINGS)) };
+        set_draining(core, mesh, true);
     }
 
     /// `None`: the coordinator could not create them.
-    pub(crate) fn segments_opened(&mut self, host: &mut Host, segments: Option<Vec<Segment>>) {
-        let Some(segments) = segments else { return self.give_up(host) };
+    pub(crate) fn segments_opened(&mut self, core: &mut Core, mesh: &Mesh, segments: Option<Vec<Segment>>) {
+        let Some(segments) = segments else { return self.give_up(core, mesh) };
         self.segments = segments;
         self.stage = Stage::Idle;
-        host.is_turn_due = true;
+        core.requests.is_turn_due = true;
     }
 
     /// Switches, unless a message or a change of the log has come in between. `hosts`: all, in order, of cores that are at rest.
     pub(crate) fn try_switch(&mut self, hosts: &mut [&mut Host]) {
-        let node = hosts[0].core.node.clone();
+        let node = hosts[0].core.view.node().clone();
         let mut partition = node.layout.lock();
-        if !switch::are_right(&hosts[0].core, &self.segments) || !is_possible(&hosts[0].core) {
-            return self.give_up(hosts[0]);
+        if !switch::are_right(&hosts[0].core.view, &self.segments) || !is_possible(&hosts[0].core.view, &hosts[0].core.store) {
+            return self.give_up(&mut hosts[0].core, &hosts[0].mesh);
         }
         if hosts.iter().all(|host| is_at_rest(host)) {
             switch::switch(hosts, std::mem::take(&mut self.segments));
-            *partition = partition.merged(hosts[0].core.hasher.is_merged());
+            *partition = partition.merged(hosts[0].core.view.hasher().is_merged());
             node.layout.count_switch();
             log::notice(if partition.is_merged() {
                 "Merged the shards on the first core."
@@ -154,34 +157,35 @@ impl Switcher {
             });
             self.stage = Stage::Idle;
             self.failures = 0;
-            set_draining(hosts[0], false);
+            set_draining(&mut hosts[0].core, &hosts[0].mesh, false);
         }
     }
 
     #[cold]
-    fn give_up(&mut self, host: &mut Host) {
-        self.retry_nanos = host.core.time.last_stamp() + (RETRY_NANOS << self.failures.min(RETRY_DOUBLINGS));
+    fn give_up(&mut self, core: &mut Core, mesh: &Mesh) {
+        self.retry_nanos = core.view.time.last_stamp() + (RETRY_NANOS << self.failures.min(RETRY_DOUBLINGS));
         self.failures += 1;
         self.stage = Stage::Idle;
-        set_draining(host, false);
+        set_draining(core, mesh, false);
     }
 }
 
-fn set_draining(host: &mut Host, is_draining: bool) {
-    host.core.node.layout.set_draining(is_draining);
-    host.core.refresh_conditions();
-    host.is_turn_due = true;
-    host.mesh.ring_all();
+fn set_draining(core: &mut Core, mesh: &Mesh, is_draining: bool) {
+    core.view.node().layout.set_draining(is_draining);
+    core.refresh_conditions();
+    core.requests.is_turn_due = true;
+    mesh.ring_all();
 }
 
 /// Whether nothing is known to keep the cores from coming to rest. With `core-ports`, clients choose a key's core themselves.
-fn is_possible(core: &Core) -> bool {
-    let node = &core.node;
-    let is_copying = core.shard.as_ref().is_some_and(|shard| shard.is_cutting() || shard.export.is_some());
+fn is_possible(view: &CoreView, store: &Store) -> bool {
+    let node = view.node();
+    let is_copying = store.shard().is_some_and(|shard| shard.is_cutting() || shard.export.is_some());
     let is_serving =
         node.persistence.phase() == Phase::Serving && node.shutdown.wanted().is_none() && node.persistence.aof_error().is_none();
-    let is_held_up = node.long_scripts.load(Relaxed) > 0 || (core.conditions.paused.is_some() && !core.conditions.is_throttled);
-    node.cores > 1 && !core.config.core_ports && is_serving && !is_copying && !is_held_up
+    let is_held_up =
+        node.long_scripts.load(Relaxed) > 0 || (view.conditions().paused.is_some() && !view.conditions().is_throttled);
+    node.cores > 1 && !view.config().core_ports && is_serving && !is_copying && !is_held_up
 }
 
 fn totals(counters: &Counters) -> Workload {

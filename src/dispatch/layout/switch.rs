@@ -1,6 +1,7 @@
 //! The switch itself: one thread has the hosts of all cores, and nothing is under way between them.
 
-use crate::core::{Core, search};
+use crate::core::search;
+use crate::core::view::CoreView;
 use crate::dispatch::clients::blocked;
 use crate::dispatch::host::Host;
 use crate::dispatch::mesh::slice::Slice;
@@ -14,28 +15,28 @@ use std::sync::atomic::Ordering::Relaxed;
 /// Whether a host has nothing under way that depends on where the keys are.
 pub(crate) fn is_at_rest(host: &Host) -> bool {
     let Host { core, mesh, queue, log, evictor, .. } = host;
-    let has_messages = mesh.has_mail() || mesh.has_outgoing() || mesh.awaits_answers() || core.has_messages();
+    let has_messages = mesh.has_mail() || mesh.has_outgoing() || mesh.awaits_answers() || core.requests.has_messages();
     let has_work = !queue.locks().is_quiet() || queue.has_work() || host.has_left_work() || evictor.has_arriving_keys();
-    let awaits_disk = core.log.is_pending() || core.log.is_failing() || !log.is_at_rest();
-    !has_messages && !has_work && !awaits_disk && core.shard.as_ref().is_some_and(|shard| shard.is_at_rest())
+    let awaits_disk = core.journal.log.is_pending() || core.journal.log.is_failing() || !log.is_at_rest();
+    !has_messages && !has_work && !awaits_disk && core.store.shard().is_some_and(|shard| shard.is_at_rest())
 }
 
 /// Whether `segments` are what a switch needs now: none without a log, and otherwise a set that is loaded after the present one.
-pub(crate) fn are_right(core: &Core, segments: &[Segment]) -> bool {
+pub(crate) fn are_right(view: &CoreView, segments: &[Segment]) -> bool {
     match segments.first() {
-        None => !core.is_logging(),
-        Some(first) => core.is_logging() && core.node.persistence.segments().iter().all(|present| *present < first.seq),
+        None => !view.is_logging(),
+        Some(first) => view.is_logging() && view.node().persistence.segments().iter().all(|present| *present < first.seq),
     }
 }
 
 /// Merges the shards, or splits them if they are merged.
 pub(crate) fn switch(hosts: &mut [&mut Host], segments: Vec<Segment>) {
-    let node = hosts[0].core.node.clone();
+    let node = hosts[0].core.view.node().clone();
     hosts.iter_mut().for_each(|host| host.core.seal_and_feed());
     if !segments.is_empty() {
         begin_segments(hosts, segments);
     }
-    let mut shards: Vec<_> = hosts.iter_mut().map(|host| host.core.shard.as_deref_mut().expect("it is at rest")).collect();
+    let mut shards: Vec<_> = hosts.iter_mut().map(|host| host.core.store.shard_mut().expect("it is at rest")).collect();
     match shards[0].hasher.is_merged() {
         true => layout::split(&mut shards),
         false => layout::merge(&mut shards),
@@ -47,12 +48,10 @@ pub(crate) fn switch(hosts: &mut [&mut Host], segments: Vec<Segment>) {
     }
     let hasher = shards[0].hasher.clone();
     for host in hosts {
-        host.core.hasher = hasher.clone();
-        host.core.scratch.hasher = hasher.clone();
-        host.core.recheck_slots();
-        host.slice = Slice::new(host.core.has_all_keys());
-        blocked::follow_layout(&mut host.core);
-        evict::publish_candidate(&host.core);
+        host.core.follow_layout(&hasher);
+        host.slice = Slice::new(host.core.view.has_all_keys());
+        blocked::follow_layout(&host.core.view, &mut host.core.connections);
+        evict::publish_candidate(&host.core.view, &host.core.store);
     }
 }
 
@@ -61,14 +60,14 @@ pub(crate) fn switch(hosts: &mut [&mut Host], segments: Vec<Segment>) {
 fn begin_segments(hosts: &mut [&mut Host], segments: Vec<Segment>) {
     let nothing = Effects::default();
     let part = |segment, seen_bytes| SegmentPart { segment, seen_bytes, effects: &nothing };
-    let old = hosts.iter().filter_map(|host| Some(part(host.core.log.segment()?, host.core.log.bytes())));
+    let old = hosts.iter().filter_map(|host| Some(part(host.core.journal.log.segment()?, host.core.journal.log.bytes())));
     let parts: Vec<_> = old.chain(segments.iter().map(|segment| part(segment.seq, 0))).collect();
-    let persistence = &hosts[0].core.node.persistence;
+    let persistence = &hosts[0].core.view.node().persistence;
     let id = OperationId(persistence.next_operation.fetch_add(1, Relaxed));
     persistence.set_segments(segments.iter().map(|segment| segment.seq).collect());
     for (host, segment) in hosts.iter_mut().zip(segments) {
         let core = &mut host.core;
-        core.log.switch(Some(segment), core.config.aof_timestamp_enabled);
-        core.log.append_operation(core.time.now(), &Operation { id, parts: &parts, redundancy: Redundancy::Full });
+        core.journal.log.switch(Some(segment), core.view.config().aof_timestamp_enabled);
+        core.journal.log.append_operation(core.view.now(), &Operation { id, parts: &parts, redundancy: Redundancy::Full });
     }
 }

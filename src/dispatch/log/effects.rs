@@ -4,7 +4,9 @@
 //! If several segments get a block, the first names all others, and each of these names the first: a start can thus tell whether all
 //! have survived.
 
-use crate::core::Core;
+use crate::core::journal::Journal;
+use crate::core::store::Store;
+use crate::core::view::CoreView;
 use crate::dispatch::mesh::transfer::Logged;
 use crate::exchange::commit::CommitLatch;
 use crate::exchange::durability::LogEnd;
@@ -169,14 +171,14 @@ impl TxnLog {
 
 /// Converts a transaction's effects into the form in which its shards log them; `None` if there is nothing to log. Call this
 /// while its locks are held, so that transactions that share a key get increasing ids in execution order.
-pub(crate) fn logged(core: &Core, log: TxnLog) -> Option<Logged> {
-    if !core.is_logging() {
+pub(crate) fn logged(view: &CoreView, log: TxnLog) -> Option<Logged> {
+    if !view.is_logging() {
         return None;
     }
     let is_divided = log.parts.is_some();
     // These shards get a block even without effects. The transaction must not outlive the changes that it has seen, and no write in
     // new segments must outlive the transaction that has begun them.
-    let witnesses = if is_divided { log.pending_shards() } else { ShardId::all(core.hasher.shards().into()).collect() };
+    let witnesses = if is_divided { log.pending_shards() } else { ShardId::all(view.hasher().shards().into()).collect() };
     let TxnLog { whole, parts, seen, before, .. } = log;
     let mut parts =
         parts.map_or_else(|| whole.map(|whole| (ShardId::FIRST, whole)).into_iter().collect(), |divided| divided.parts);
@@ -195,7 +197,7 @@ pub(crate) fn logged(core: &Core, log: TxnLog) -> Option<Logged> {
             parts.insert(at, (shard, Effects::default()));
         }
     }
-    let persistence = &core.node.persistence;
+    let persistence = &view.node().persistence;
     let segments = persistence.segments();
     let seen = |shard: ShardId| seen.iter().find(|(of, _)| *of == shard).map(|(_, end)| *end).unwrap_or_default();
     let written_bytes = |end: LogEnd| if is_divided && !end.is_pending { end.bytes } else { 0 };
@@ -213,15 +215,16 @@ pub(crate) fn logged(core: &Core, log: TxnLog) -> Option<Logged> {
 }
 
 /// Appends this shard's part of a transaction to the log, after the shard's earlier effects.
-pub(crate) fn log_record(core: &mut Core, logged: &Logged) {
-    core.seal();
+pub(crate) fn log_record(view: &CoreView, store: &mut Store, journal: &mut Journal, logged: &Logged) {
+    journal.seal(view, store);
     let parts = logged.parts.iter().map(|(segment, seen_bytes, effects)| SegmentPart {
         segment: *segment,
         seen_bytes: *seen_bytes,
         effects,
     });
     let parts: Vec<SegmentPart<'_>> = parts.collect();
-    core.log
-        .append_operation(core.time.now(), &spanning::Operation { id: logged.id, parts: &parts, redundancy: logged.redundancy });
-    logged.latch.iter().for_each(|latch| core.log.await_commit(latch.clone()));
+    journal
+        .log
+        .append_operation(view.now(), &spanning::Operation { id: logged.id, parts: &parts, redundancy: logged.redundancy });
+    logged.latch.iter().for_each(|latch| journal.log.await_commit(latch.clone()));
 }

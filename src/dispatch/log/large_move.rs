@@ -5,8 +5,8 @@
 //! then begins new segments instead, as SWAPDB does: at their beginning every earlier write is loaded, and the command can stand as
 //! it was sent. That costs a few syncs and a moment with all shards, whatever the size.
 
-use crate::core::Core;
 use crate::core::registry::Registered;
+use crate::core::view::CoreView;
 use crate::dispatch::keys;
 use kvshard::keyspace::Value;
 use kvshard::keyspace::slot::SlotId;
@@ -20,15 +20,15 @@ const SETS_MAX: usize = 64;
 
 /// Whether a command is about to move a large value to another shard's segment. `value_of` finds a key's value.
 pub(crate) fn is_large<'v>(
-    core: &Core,
+    view: &CoreView,
     command: &Registered,
     args: Args<'_>,
     value_of: impl FnOnce(&[u8]) -> Option<Value<'v>>,
 ) -> bool {
-    let shard_of = |at| -> ShardId { core.hasher.shard_of(SlotId::of_key(args.at(at))) };
+    let shard_of = |at| -> ShardId { view.hasher().shard_of(SlotId::of_key(args.at(at))) };
     keys::may_move(command)
-        && core.has_segments()
+        && view.has_segments()
         && shard_of(1) != shard_of(2)
         && value_of(args.at(1)).is_some_and(|value| value.weight() >= WEIGHT_MIN)
-        && core.node.persistence.aof().settled.files < SETS_MAX * core.node.cores
+        && view.node().persistence.aof().settled.files < SETS_MAX * view.node().cores
 }

@@ -4,7 +4,7 @@
 //! log position and held until that position is on disk: connection output, answers to other cores, and the completion of a
 //! transaction. Under the other policies that holds only behind a transaction of several logs. The core itself never blocks.
 //! Messages to subscribers and the replication stream are sent at once and held by the receiver: see
-//! [`durability`](crate::core::durability).
+//! [`durability`](crate::core::journal::durability).
 
 pub(crate) mod effects;
 mod holding;
@@ -13,7 +13,11 @@ pub(crate) mod large_move;
 use crate::core::Core;
 use crate::core::connection::Connection;
 use crate::core::connections::Connections;
+use crate::core::journal::Journal;
 use crate::core::log::{Completed, Log, LogOperation};
+use crate::core::store::Store;
+use crate::core::subscribers::Subscribers;
+use crate::core::view::CoreView;
 use crate::dispatch::mesh::Mesh;
 use crate::dispatch::mesh::message::{Answer, Job, MeshRequest};
 use crate::dispatch::publish;
@@ -45,16 +49,24 @@ impl LogWriter {
     }
 
     /// Makes every core record `mark` in its log, after this core's earlier requests.
-    pub(crate) fn mark_logs(&mut self, core: &mut Core, mesh: &mut Mesh, mark: Arc<Mark>, checkpoint: Option<Checkpoint>) {
-        core.mark_log(&mark, checkpoint);
+    pub(crate) fn mark_logs(
+        &mut self,
+        view: &CoreView,
+        store: &mut Store,
+        journal: &mut Journal,
+        mesh: &mut Mesh,
+        mark: Arc<Mark>,
+        checkpoint: Option<Checkpoint>,
+    ) {
+        journal.mark_log(view, store, &mark, checkpoint);
         let job: Job = Arc::new(move |core| {
-            core.mark_log(&mark, checkpoint);
+            core.journal.mark_log(&core.view, &mut core.store, &mark, checkpoint);
             Box::new(())
         });
         mesh.tell_others(&job);
     }
 
-    /// How many bytes of a connection's output may be sent, given `hold` from [`Core::hold_position`]; the rest is held.
+    /// How many bytes of a connection's output may be sent, given `hold` from [`Journal::hold_position`]; the rest is held.
     pub(crate) fn sendable(&mut self, connections: &mut Connections, log: &Log, index: ConnectionId, hold: Option<u64>) -> usize {
         self.holding.sendable(hold, log.durable(), index, &mut connections[index])
     }
@@ -65,8 +77,16 @@ impl LogWriter {
     }
 
     /// Sends an answer that reveals this shard's state, once that state is durable.
-    pub(crate) fn answer_when_durable(&mut self, core: &mut Core, mesh: &mut Mesh, to: ShardId, answer: Answer) {
-        match core.hold_position() {
+    pub(crate) fn answer_when_durable(
+        &mut self,
+        view: &CoreView,
+        store: &mut Store,
+        journal: &mut Journal,
+        mesh: &mut Mesh,
+        to: ShardId,
+        answer: Answer,
+    ) {
+        match journal.hold_position(view, store) {
             Some(position) => self.holding.hold_answer(position, to, answer),
             None => mesh.answer(to, answer),
         }
@@ -75,10 +95,14 @@ impl LogWriter {
     /// Releases what has waited for other cores' logs, and no longer needs to.
     #[inline]
     pub(crate) fn poll(&mut self, core: &mut Core, mesh: &mut Mesh) {
-        if core.log.is_dependent() || core.log.is_refused() {
-            core.log.poll(core.time.now(), core.config.appendfsync, core.node.persistence.aof_error().is_some());
+        if core.journal.log.is_dependent() || core.journal.log.is_refused() {
+            core.journal.log.poll(
+                core.view.now(),
+                core.view.config().appendfsync,
+                core.view.node().persistence.aof_error().is_some(),
+            );
             self.release_durable(core, mesh);
-            if core.log.is_refused() && core.config.appendfsync == AppendFsync::Always {
+            if core.journal.log.is_refused() && core.view.config().appendfsync == AppendFsync::Always {
                 self.release_readers(core, mesh);
             }
         }
@@ -86,26 +110,26 @@ impl LogWriter {
 
     /// Sees to it that a core that is about to sleep is woken for [`LogWriter::poll`]. False: that is due now.
     #[inline]
-    pub(crate) fn may_sleep(&self, core: &Core) -> bool {
-        (self.is_at_rest() && !core.is_awaited()) || core.log.wake_at_commit(core.id)
+    pub(crate) fn may_sleep(&self, view: &CoreView, journal: &Journal) -> bool {
+        (self.is_at_rest() && !journal.is_awaited()) || journal.log.wake_at_commit(view.id())
     }
 
     /// Releases the output and answers whose log position has become durable.
     fn release_durable(&mut self, core: &mut Core, mesh: &mut Mesh) {
-        let durable = core.log.durable();
-        if core.reach_awaited(durable) {
-            publish::announce_durable(core, mesh);
+        let durable = core.journal.log.durable();
+        if core.journal.reach_awaited(durable) {
+            publish::announce_durable(&core.view, &mut core.connections, &mut core.subscribers, mesh);
         }
-        if core.log.take_dependents() {
+        if core.journal.log.take_dependents() {
             mesh.nudge_others();
         }
-        while let Some(sleeper) = core.log.next_sleeper() {
-            if sleeper != core.id {
+        while let Some(sleeper) = core.journal.log.next_sleeper() {
+            if sleeper != core.view.id() {
                 mesh.request(sleeper, MeshRequest::Committed);
             }
         }
         while let Some(held) = self.holding.next_durable(durable) {
-            self.pass_on(&mut core.connections, &core.log, mesh, held);
+            self.pass_on(&mut core.connections, &core.journal.log, mesh, held);
         }
     }
 
@@ -126,24 +150,24 @@ impl LogWriter {
     /// The next write or fsync for the log, if any.
     pub(crate) fn next_operation(&mut self, core: &mut Core, mesh: &mut Mesh, flush: bool) -> Option<LogOperation> {
         core.seal();
-        if core.log.doubtful().is_some() {
+        if core.journal.log.doubtful().is_some() {
             self.check_new_base(core, mesh);
         }
         self.poll(core, mesh);
-        if core.log.is_left_failing() {
+        if core.journal.log.is_left_failing() {
             log::warning("Giving up what could not be written to the AOF file, as appending has stopped.");
             self.advance(core, mesh, |log, _| {
                 log.abandon();
                 Completed::Progress
             });
         }
-        let policy = core.config.appendfsync;
-        let now = core.time.now();
-        let flush_sleep = core.flush_sleep;
+        let policy = core.view.config().appendfsync;
+        let now = core.view.now();
+        let flush_sleep = core.requests.flush_sleep;
         if flush_sleep.is_zero() || flush {
-            return core.log.next_operation(now, policy, flush);
+            return core.journal.log.next_operation(now, policy, flush);
         }
-        if policy == AppendFsync::Always && core.log.waiting_bytes() > 0 {
+        if policy == AppendFsync::Always && core.journal.log.waiting_bytes() > 0 {
             // DEBUG AOF-FLUSH-SLEEP simulates a slow disk: delay the write without blocking the core.
             let due_ms = *self.flush_due_ms.get_or_insert(now + flush_sleep.as_millis() as i64);
             if now < due_ms {
@@ -151,7 +175,7 @@ impl LogWriter {
             }
             self.flush_due_ms = None;
         }
-        let next = core.log.next_operation(now, policy, flush);
+        let next = core.journal.log.next_operation(now, policy, flush);
         if policy != AppendFsync::Always && matches!(next, Some(LogOperation::Write { .. })) {
             crate::wait::sleep(flush_sleep);
         }
@@ -161,31 +185,31 @@ impl LogWriter {
     /// The next write for the log, if a thread can do it without this core's ring.
     pub(crate) fn next_direct_write(&mut self, core: &mut Core, mesh: &mut Mesh) -> Option<LogOperation> {
         core.seal();
-        core.log.has_direct_write(core.config.appendfsync).then(|| self.next_operation(core, mesh, false))?
+        core.journal.log.has_direct_write(core.view.config().appendfsync).then(|| self.next_operation(core, mesh, false))?
     }
 
     /// Tells the log of a completion or a refusal, and releases what waits no longer.
     pub(crate) fn advance(&mut self, core: &mut Core, mesh: &mut Mesh, go_on: impl FnOnce(&mut Log, i64) -> Completed) {
-        let was_failing = core.log.is_failing();
-        match go_on(&mut core.log, core.time.now()) {
+        let was_failing = core.journal.log.is_failing();
+        match go_on(&mut core.journal.log, core.view.now()) {
             Completed::Progress => {
                 self.release_durable(core, mesh);
-                core.count_synced_marks();
+                core.journal.count_synced_marks(&core.view);
             }
             Completed::Failed { errno, writing } => {
                 let what = if writing { "Error writing to the AOF file" } else { "Fail to fsync the AOF file" };
                 log::warning(&format!("{what}: {}", os_reason(&std::io::Error::from_raw_os_error(errno))));
-                let persistence = &core.node.persistence;
+                let persistence = &core.view.node().persistence;
                 persistence.aof_errno.store(errno, Ordering::Release);
-                if let Some(segment) = core.log.doubtful() {
+                if let Some(segment) = core.journal.log.doubtful() {
                     persistence.doubtful_segment.fetch_max(segment.0, Ordering::AcqRel);
                 }
                 self.poll(core, mesh);
             }
         }
-        let is_failing = core.log.is_failing();
+        let is_failing = core.journal.log.is_failing();
         if is_failing != was_failing {
-            publish_failure(core, mesh, is_failing);
+            publish_failure(&core.view, &mut core.connections, &mut core.subscribers, mesh, is_failing);
         }
     }
 
@@ -209,34 +233,41 @@ impl LogWriter {
                 Held::Answer { to, .. } if told.contains(&to) => {}
                 Held::Answer { to, .. } => {
                     told.push(to);
-                    if to == core.id {
-                        self.hold_writers(core, None);
-                    } else if let Some(position) = core.position_for_dependent() {
+                    if to == core.view.id() {
+                        self.hold_writers(&core.view, &mut core.store, &mut core.journal, &mut core.connections, None);
+                    } else if let Some(position) = core.journal.position_for_dependent(&core.view) {
                         mesh.request(to, MeshRequest::HoldWriters(position));
                     }
                 }
             }
-            self.pass_on(&mut core.connections, &core.log, mesh, held);
+            self.pass_on(&mut core.connections, &core.journal.log, mesh, held);
         }
     }
 
     /// What writers on other cores have to wait for, if this core may have got a confirmation without waiting for the disk.
-    pub(crate) fn owed_position(&self, core: &mut Core) -> Option<Until> {
-        (self.owed_until > core.log.durable()).then(|| core.position_for_dependent())?
+    pub(crate) fn owed_position(&self, view: &CoreView, journal: &mut Journal) -> Option<Until> {
+        (self.owed_until > journal.log.durable()).then(|| journal.position_for_dependent(view))?
     }
 
     /// Makes the clients that await replies to writes wait for this core's log, and that for `position` of another core's.
     #[cold]
-    pub(crate) fn hold_writers(&mut self, core: &mut Core, position: Option<Until>) {
-        core.seal();
-        position.into_iter().for_each(|position| core.log.depend_on(position));
+    pub(crate) fn hold_writers(
+        &mut self,
+        view: &CoreView,
+        store: &mut Store,
+        journal: &mut Journal,
+        connections: &mut Connections,
+        position: Option<Until>,
+    ) {
+        journal.seal(view, store);
+        position.into_iter().for_each(|position| journal.log.depend_on(position));
         let is_writer =
             |connection: &Connection| connection.link.obligations.may_have_written() && !connection.client.session.is_loader;
         let writers: Vec<ConnectionId> =
-            core.connections.iter().filter(|(_, connection)| is_writer(connection)).map(|(index, _)| index).collect();
-        let Some(position) = core.log.pending_end() else { return };
+            connections.iter().filter(|(_, connection)| is_writer(connection)).map(|(index, _)| index).collect();
+        let Some(position) = journal.log.pending_end() else { return };
         self.owed_until = position;
-        writers.into_iter().for_each(|index| self.hold_next_output(&mut core.connections, index, position));
+        writers.into_iter().for_each(|index| self.hold_next_output(connections, index, position));
     }
 
     /// Holds a connection's output until `position` is durable, even if it has none yet.
@@ -249,7 +280,7 @@ impl LogWriter {
     /// Checks whether a new base has replaced the data that a failed fsync may have lost.
     #[cold]
     fn check_new_base(&mut self, core: &mut Core, mesh: &mut Mesh) {
-        let first_kept = core.node.persistence.first_kept.load(Ordering::Acquire);
+        let first_kept = core.view.node().persistence.first_kept.load(Ordering::Acquire);
         self.advance(core, mesh, |log, _| {
             log.is_founded_anew(SegmentSeq(first_kept));
             Completed::Progress
@@ -259,14 +290,20 @@ impl LogWriter {
 
 /// Publishes whether this core's log is failing. The node refuses writes while any core's log is.
 #[cold]
-fn publish_failure(core: &mut Core, mesh: &mut Mesh, is_failing: bool) {
-    let persistence = &core.node.persistence;
+fn publish_failure(
+    view: &CoreView,
+    connections: &mut Connections,
+    subscribers: &mut Subscribers,
+    mesh: &mut Mesh,
+    is_failing: bool,
+) {
+    let persistence = &view.node().persistence;
     if is_failing {
         if persistence.failing_logs.fetch_add(1, Ordering::AcqRel) == 0 {
             events::note(events::Kind::Trouble, "Writing to the append-only file has failed.");
         }
         mesh.nudge_others();
-        publish::announce_durable(core, mesh);
+        publish::announce_durable(view, connections, subscribers, mesh);
     } else if persistence.failing_logs.fetch_sub(1, Ordering::AcqRel) == 1 {
         log::warning("AOF write error looks solved, Redis can write again.");
         events::note(events::Kind::Success, "Writing to the append-only file works again.");

@@ -224,12 +224,18 @@ pub(crate) enum Event {
     BlockedOn { from: ShardId, origin: Origin, wait: Wait, waiter: Arc<Waiter> },
     /// A transaction's command has blocked on keys of these shards.
     Blocked { index: ConnectionId, command: &'static Registered, wait: Wait, waiter: Arc<Waiter>, shards: Vec<ShardId> },
+    /// A client no longer waits for keys of this core's shard.
+    WaitEnded(ClientId),
     /// A node command of a transaction has its reply.
     Gathered { txn: PendingId, reply: Vec<u8> },
     /// A complete reply has to wait until its command's effect is in force: see [`gather`](crate::dispatch::node::gather).
     Deferred { caller: Caller, reply: Vec<u8> },
     /// Such a reply waits only for the cores' gates: see [`pause`](crate::dispatch::pause).
     Settled { caller: Caller, reply: Vec<u8> },
+    /// The gates are refreshed, and nothing is paused: the reply may leave.
+    Replied { caller: Caller, reply: Vec<u8> },
+    /// A connection has ended, whose client has watched these keys.
+    Disconnected { client: ClientId, watched: Vec<(usize, Box<[u8]>)> },
     /// The segments for a switch of the [layout](crate::dispatch::layout). `None`: they could not be created.
     LayoutSegments(Option<Vec<crate::exchange::durability::Segment>>),
     /// A node command from a file or from the primary has failed.

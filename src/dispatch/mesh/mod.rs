@@ -27,6 +27,7 @@ use crate::reactor::Wake;
 use crate::wait::simulated::{self, Transfer};
 use batch::{Batch, Item, Origin, Pool};
 use kvheap::{Account, budget};
+use kvshard::keyspace::ClientId;
 use kvshard::{Args, ShardId};
 use message::{Answer, Event, Job, MeshRequest, Message};
 use std::collections::VecDeque;
@@ -238,6 +239,11 @@ impl Mesh {
     pub(crate) fn nudge_others(&mut self) {
         let own = self.own;
         ShardId::all(self.peers.len()).filter(|&core| core != own).for_each(|core| self.nudge(core));
+    }
+
+    /// Has a client removed from the waiters of `shard`, which may be this core's.
+    pub(crate) fn end_wait_on(&mut self, shard: ShardId, client: ClientId) {
+        if shard == self.own { self.emit(Event::WaitEnded(client)) } else { self.request(shard, MeshRequest::Unwait(client)) }
     }
 
     /// Leaves work to a later room of this core. The engine hands it over before it takes the next command or message.
@@ -461,6 +467,12 @@ impl Mesh {
             (budget::share(Account::Mesh) as usize / self.peers.len()).clamp(IN_FLIGHT_BYTES_MIN, IN_FLIGHT_BYTES_MAX);
         self.spare.trim();
         self.received.shrink_to(QUEUED_MAX / 16);
+    }
+
+    /// For the rooms that count their transactions and groups.
+    #[inline]
+    pub(crate) fn counters_mut(&mut self) -> &mut MeshCounters {
+        &mut self.counters
     }
 
     /// What this core has sent since the last call.

@@ -1,10 +1,12 @@
 //! Work that waits for answers, the ids by which the answers find it, and the client that it serves.
 
 use super::batch::Origin;
-use crate::core::Core;
 use crate::core::connection::{Connection, Stall};
 use crate::core::connections::Connections;
+use crate::core::counters::Counters;
 use crate::core::session::Session;
+use crate::core::timing::Profiler;
+use crate::core::view::CoreView;
 use crate::exchange::ConnectionId;
 use crate::observe::slowlog::SlowEntry;
 use kvshard::ShardId;
@@ -96,15 +98,15 @@ pub(crate) struct Caller {
 }
 
 impl Caller {
-    pub(crate) fn of(core: &Core, index: ConnectionId) -> Caller {
-        let connection = &core.connections[index];
+    pub(crate) fn of(connections: &Connections, index: ConnectionId) -> Caller {
+        let connection = &connections[index];
         Caller { index, generation: connection.generation, session: connection.client.session, origin: None }
     }
 
     /// Stalls a connection until the work that is begun for the returned caller has answered.
-    pub(crate) fn waiting(core: &mut Core, index: ConnectionId) -> Caller {
-        core.connections[index].stall = Stall::Pending;
-        Caller::of(core, index)
+    pub(crate) fn waiting(connections: &mut Connections, index: ConnectionId) -> Caller {
+        connections[index].stall = Stall::Pending;
+        Caller::of(connections, index)
     }
 
     /// A client whose connection is out of reach: its script was sent to its shard.
@@ -128,15 +130,22 @@ impl Caller {
 
     /// Adds entries about the caller's commands to the slow log.
     #[inline]
-    pub(crate) fn keep_slow(self, core: &mut Core, entries: impl IntoIterator<Item = SlowEntry>) {
-        entries.into_iter().for_each(|entry| core.keep_slow(entry, self.is_alive(&core.connections).then_some(self.index)));
+    pub(crate) fn keep_slow(
+        self,
+        connections: &Connections,
+        profiler: &mut Profiler,
+        entries: impl IntoIterator<Item = SlowEntry>,
+    ) {
+        entries
+            .into_iter()
+            .for_each(|entry| profiler.keep_slow(connections, entry, self.is_alive(connections).then_some(self.index)));
     }
 
     /// Disconnects the caller after a reply has exceeded its output limit, unless it has turned replies off.
     #[cold]
-    pub(crate) fn close_for_output(self, core: &mut Core) {
-        if self.connection(&core.connections).is_some_and(|connection| connection.client.shows_reply()) {
-            core.close_for_output(self.index);
+    pub(crate) fn close_for_output(self, view: &CoreView, connections: &mut Connections, counters: &mut Counters) {
+        if self.connection(connections).is_some_and(|connection| connection.client.shows_reply()) {
+            connections.close_for_output(view, counters, self.index);
         }
     }
 }

@@ -20,6 +20,7 @@ use crate::core::connection::Stall;
 use crate::core::registry::Registered;
 use crate::dispatch::host::Host;
 use crate::dispatch::keys;
+use crate::dispatch::mesh::Mesh;
 use crate::dispatch::mesh::batch::Replies;
 use crate::dispatch::mesh::message::{Event, JobTarget, MeshRequest};
 use crate::dispatch::mesh::pending::{Caller, Pending, PendingId};
@@ -89,8 +90,9 @@ struct Gathering {
 impl Gatherings {
     /// Sends a command's job. The reply goes to its client or, as [`Event::Gathered`], to `parent`.
     pub(crate) fn begin(&mut self, host: &mut Host, query: Query, parent: Option<Parent>) {
-        let mut caller = Caller::of(&host.core, query.index);
-        let connection = &mut host.core.connections[query.index];
+        let core = &mut host.core;
+        let mut caller = Caller::of(&core.connections, query.index);
+        let connection = &mut core.connections[query.index];
         if parent.is_none() && query.gather.needs == Needs::Subscribers {
             let origin = host.mesh.reserve_reply(query.index, connection);
             connection.link.output.note_publish(origin.place);
@@ -105,7 +107,7 @@ impl Gatherings {
         } else if parent.is_none() {
             connection.stall = Stall::Pending;
         }
-        host.core.counters.entangled += u64::from(query.gather.needs == Needs::Shard && host.core.hasher.shards() > 1);
+        core.counters.entangled += u64::from(query.gather.needs == Needs::Shard && core.view.hasher().shards() > 1);
         self.begin_for(host, caller, query, parent);
     }
 
@@ -115,14 +117,17 @@ impl Gatherings {
 
     fn begin_for(&mut self, host: &mut Host, caller: Caller, query: Query, parent: Option<Parent>) {
         let Query { gather, command, args, nanos, .. } = query;
-        let own = host.core.id;
+        let own = host.core.view.id();
         let Gather { on, needs, asks, own_part, job, finish, outlives_client, is_deferred } = gather;
         let cores = match on {
-            On::AllCores => ShardId::all(host.core.node.cores).collect(),
+            On::AllCores => ShardId::all(host.core.view.node().cores).collect(),
             On::Cores(cores) => cores,
         };
-        let asks =
-            if matches!(asks, AsksPeers::Figures) && !host.core.node.replication.is_served() { AsksPeers::Nothing } else { asks };
+        let asks = if matches!(asks, AsksPeers::Figures) && !host.core.view.node().replication.is_served() {
+            AsksPeers::Nothing
+        } else {
+            asks
+        };
         let due = cores.len() + usize::from(!matches!(asks, AsksPeers::Nothing));
         let may_wait = !parent.is_some_and(|parent| parent.holds_keys) || needs == Needs::Subscribers;
         let needs = if may_wait { needs } else { Needs::Nothing };
@@ -144,7 +149,7 @@ impl Gatherings {
         };
         let id = self.all.add(own, Awaited::Results(Box::new(gathering)));
         if pins_connections {
-            host.core.node.gatherings.fetch_add(1, Ordering::SeqCst);
+            host.core.view.node().gatherings.fetch_add(1, Ordering::SeqCst);
         }
         let gathering_id = (id.index, id.generation);
         match asks {
@@ -185,7 +190,7 @@ impl Gatherings {
 
     /// Called when the peers executor has published its state, or has a reply.
     pub(crate) fn peers_have_answered(&mut self, host: &mut Host, (index, generation): (u32, u32), reply: Option<Vec<u8>>) {
-        let id = PendingId { core: host.core.id, index, generation };
+        let id = PendingId { core: host.core.view.id(), index, generation };
         if let (Some(reply), Some(Awaited::Results(gathering))) = (reply, self.all.get(id)) {
             *gathering.results.last_mut().expect("there is a place for the answer") = Some(Box::new(reply));
         }
@@ -206,12 +211,12 @@ impl Gatherings {
             None => return,
         };
         if gathering.pins_connections {
-            host.core.node.gatherings.fetch_sub(1, Ordering::SeqCst);
+            host.core.view.node().gatherings.fetch_sub(1, Ordering::SeqCst);
         }
         let Gathering { caller, parent, command, args, results, finish, is_deferred, .. } = gathering;
-        let began = host.core.time.nanos();
+        let began = host.core.view.time.nanos();
         let mut out = Vec::new();
-        let nanos = |core: &Core| gathering.nanos + gathering.job_nanos + (core.time.nanos() - began);
+        let nanos = |core: &Core| gathering.nanos + gathering.job_nanos + (core.view.time.nanos() - began);
         let resp3 = caller.connection(&host.core.connections).map(|connection| connection.client.session.resp3);
         if resp3.is_some() || gathering.outlives_client {
             let mut reply = Reply::new(&mut out, resp3 == Some(true));
@@ -233,10 +238,10 @@ impl Gatherings {
         if keys::is_search(command) {
             self.search.get_or_insert(Average::starting_at(nanos.min(2 * SHORT_SEARCH_NANOS))).note(nanos, 1);
         }
-        super::count(host, resp3.map(|_| caller.index), command, args.args(), nanos, &out);
+        super::count(&mut host.core, &mut host.mesh, resp3.map(|_| caller.index), command, args.args(), nanos, &out);
         match (parent, caller.origin) {
             (Some(parent), _) => host.mesh.emit(Event::Gathered { txn: parent.id, reply: out }),
-            _ if is_deferred => self.defer(host, caller, out),
+            _ if is_deferred => self.defer(&mut host.core, &mut host.mesh, caller, out),
             (None, Some(origin)) => {
                 let mut replies = Replies::default();
                 replies.bytes = out;
@@ -248,17 +253,21 @@ impl Gatherings {
     }
 
     /// Emits [`Event::Settled`] once the peers executor has completed all changes that were begun so far.
-    pub(crate) fn defer(&mut self, host: &mut Host, caller: Caller, reply: Vec<u8>) {
-        if caller.is_alive(&host.core.connections) {
-            host.core.connections[caller.index].stall = Stall::Pending;
+    pub(crate) fn defer(&mut self, core: &mut Core, mesh: &mut Mesh, caller: Caller, reply: Vec<u8>) {
+        if caller.is_alive(&core.connections) {
+            core.connections[caller.index].stall = Stall::Pending;
             // The command may be part of a script that has written to this core's shard.
-            host.core.hold_later_reply(caller.session.client);
+            core.connections.hold_later_reply(&core.view, caller.session.client);
         }
-        if !host.core.node.replication.is_served() {
-            return host.mesh.emit(Event::Settled { caller, reply });
+        if !core.view.node().replication.is_served() {
+            return mesh.emit(Event::Settled { caller, reply });
         }
-        let PendingId { core, index, generation } = self.all.add(host.core.id, Awaited::Settled(caller, reply));
-        host.core.tell_peers(ToPeers::Ask { question: Box::new(Question::Settled), core, gathering_id: (index, generation) });
+        let id = self.all.add(core.view.id(), Awaited::Settled(caller, reply));
+        core.tell_peers(ToPeers::Ask {
+            question: Box::new(Question::Settled),
+            core: id.core,
+            gathering_id: (id.index, id.generation),
+        });
     }
 
     pub(crate) fn is_at_rest(&self) -> bool {

@@ -2,10 +2,12 @@
 
 pub(crate) mod gather;
 
-use crate::core::KeyspaceFacts;
+use super::mesh::Mesh;
+use crate::core::Core;
 use crate::core::client::Special;
 use crate::core::command::{Action, Call, Gather};
 use crate::core::counters::Ending;
+use crate::core::facts::KeyspaceFacts;
 use crate::core::registry::{Registered, Run};
 use crate::core::scripts::Scripts;
 use crate::core::slot_use::{SlotUse, request_bytes};
@@ -33,14 +35,14 @@ pub(crate) fn call(
     let until = space.as_ref().and_then(|space| space.undurable.as_ref()).map(Undurable::until);
     match space.as_deref_mut() {
         Some(space) => reveal(host, command, space, &until),
-        None => host.core.queue_held_messages(index),
+        None => host.core.connections.queue_held_messages(index),
     }
     let in_exec = space.is_some();
     let told_micros = space.as_ref().and_then(|space| space.told_micros);
     let (shards, effects) = space.as_deref_mut().map(Workspace::for_node_command).unwrap_or_default();
     let mut call =
         Call { core: &mut host.core, scripts, connection: index, args, command, in_exec, effects, shards, until, told_micros };
-    reply.version = call.core.config.redis_version;
+    reply.version = call.core.view.config().redis_version;
     let account = if command.flags().has(Flags::ADMIN) { Account::Other } else { Account::Clients };
     let result = account.within(|| (node_command.run)(&mut call, reply));
     let told_micros = call.told_micros;
@@ -63,17 +65,17 @@ pub(crate) fn call(
 /// Lets a node command see, or come behind, what its transaction has done so far.
 fn reveal(host: &mut Host, command: &Registered, space: &mut Workspace, until: &Option<Until>) {
     if command.flags().has(Flags::PUBSUB) {
-        let events = space.take_events(&mut host.core.shard);
+        let events = space.take_events(host.core.store.shard_mut());
         publish::events(&mut host.core, &mut host.mesh, events, until.clone());
     }
     match &space.place {
         _ if !command.flags().has(Flags::SHOWS_KEYSPACE) => {}
         Workplace::Own | Workplace::Scratch(_) => {}
-        Workplace::Taken(shard) => host.core.shard_leaves(shard),
+        Workplace::Taken(shard) => host.core.store.shard_leaves(shard),
         Workplace::All(all) => {
             let facts: Vec<_> = all.shards.iter().map(|shard| KeyspaceFacts::of(shard)).collect();
             let job: Job = Arc::new(move |core| {
-                facts.get(core.id.index()).into_iter().for_each(|facts| core.remember_facts(facts.clone()));
+                facts.get(core.view.id().index()).into_iter().for_each(|facts| core.store.remember_facts(facts.clone()));
                 Box::new(())
             });
             host.mesh.tell_others(&job);
@@ -84,7 +86,8 @@ fn reveal(host: &mut Host, command: &Registered, space: &mut Workspace, until: &
 
 /// Records the statistics of a finished node command. `index`: its connection, if still open.
 pub(crate) fn count(
-    host: &mut Host,
+    core: &mut Core,
+    mesh: &mut Mesh,
     index: Option<ConnectionId>,
     command: &'static Registered,
     args: Args<'_>,
@@ -92,21 +95,21 @@ pub(crate) fn count(
     reply: &[u8],
 ) {
     let ending = Ending::of_reply(reply);
-    let client = index.and_then(|index| host.core.connections.get(index)).map(|connection| &connection.client);
+    let client = index.and_then(|index| core.connections.get(index)).map(|connection| &connection.client);
     // The client that runs node commands for scripts has no socket either, but has the session of the script's client.
     let is_for_script = client.is_some_and(|client| client.special.has(Special::LOADER));
     if let Some(index) = index.filter(|_| client.is_some_and(|client| client.session.is_loader)) {
         if ending == Ending::Failed {
             // For example a failed SELECT: the commands that follow would go to the wrong database.
-            host.mesh.emit(Event::ReplayFailed { index, command, reply: reply.to_vec() });
+            mesh.emit(Event::ReplayFailed { index, command, reply: reply.to_vec() });
         }
         return;
     }
-    host.core.counters.called(command.index, nanos, ending);
-    host.core.counters.replied(reply);
-    if !is_for_script && host.core.profiler.is_notable(nanos, reply.len().max(args.extent())) {
+    core.counters.called(command.index, nanos, ending);
+    core.counters.replied(reply);
+    if !is_for_script && core.profiler.is_notable(nanos, reply.len().max(args.extent())) {
         let used = SlotUse { nanos, bytes_in: request_bytes(args), bytes_out: reply.len() as u64 };
-        host.core.count_use(command, args, None, &used);
-        host.core.log_slow(command, args, &used, index);
+        core.profiler.count_use(&core.view, command, args, None, &used);
+        core.log_slow(command, args, &used, index);
     }
 }

@@ -9,12 +9,17 @@
 
 use crate::core::Core;
 use crate::core::connection::{Connection, Stall};
+use crate::core::connections::Connections;
+use crate::core::journal::Journal;
 use crate::core::reorder::ReplyPlace;
 use crate::core::session::Session;
+use crate::core::store::Store;
+use crate::core::view::CoreView;
 use crate::dispatch::clients;
 use crate::dispatch::clients::blocked::BlockedClients;
 use crate::dispatch::group::{Stretch, divide};
-use crate::dispatch::host::Host;
+use crate::dispatch::log::LogWriter;
+use crate::dispatch::mesh::Mesh;
 use crate::exchange::ConnectionId;
 use crate::exchange::durability::Mark;
 use crate::exchange::peers::ToPeers;
@@ -106,15 +111,21 @@ impl Applier {
 
 impl Applier {
     /// Queues a received part of the stream.
-    pub(crate) fn push(&mut self, host: &mut Host, ReceivedPart { bytes, db, end }: ReceivedPart) {
-        if host.core.has_all_keys() || !DIVIDED_BYTES.contains(&bytes.len()) {
+    pub(crate) fn push(
+        &mut self,
+        view: &CoreView,
+        connections: &mut Connections,
+        mesh: &mut Mesh,
+        ReceivedPart { bytes, db, end }: ReceivedPart,
+    ) {
+        if view.has_all_keys() || !DIVIDED_BYTES.contains(&bytes.len()) {
             return self.queue.push_back((QueuedPart::Whole(bytes), end));
         }
-        let index = self.connect(&mut host.core);
-        let session = Session { db, ..host.core.connections[index].client.session };
+        let index = self.connect(view, connections);
+        let session = Session { db, ..connections[index].client.session };
         let (sender, stretches) = bounded(1);
-        host.mesh.delegate(&mut self.turn, move |core, mesh| {
-            let _stream_has_ended = sender.send(divide(core, session, &Bytes::from(bytes)));
+        mesh.delegate(&mut self.turn, move |core, mesh| {
+            let _stream_has_ended = sender.send(divide(&core.view, session, &Bytes::from(bytes)));
             mesh.nudge(ShardId::FIRST);
         });
         self.queue.push_back((QueuedPart::Dividing(stretches), end));
@@ -125,40 +136,40 @@ impl Applier {
     }
 
     /// Places the marks that are due.
-    fn place_marks(&mut self, Host { core, mesh, log, .. }: &mut Host) -> bool {
+    fn place_marks(&mut self, core: &mut Core, mesh: &mut Mesh, log: &mut LogWriter) -> bool {
         let before = self.queue.len();
         while let Some((QueuedPart::Mark(mark, checkpoint), _)) = self.queue.front().filter(|_| self.is_between_parts()) {
-            let replication = &core.node.replication;
+            let replication = &core.view.node().replication;
             let is_valid = replication.is_replica() && !replication.has_gap.load(Ordering::Acquire);
-            log.mark_logs(core, mesh, mark.clone(), checkpoint.filter(|_| is_valid));
+            log.mark_logs(&core.view, &mut core.store, &mut core.journal, mesh, mark.clone(), checkpoint.filter(|_| is_valid));
             self.queue.pop_front();
         }
         self.queue.len() < before
     }
 
     /// Ends the stream and discards the parts that have not been started.
-    pub(crate) fn forget(&mut self, host: &mut Host, blocked: &mut BlockedClients) {
-        if let Some(index) = self.client(&host.core) {
-            clients::connection_ended(host, blocked, index);
+    pub(crate) fn forget(&mut self, core: &mut Core, mesh: &mut Mesh, blocked: &mut BlockedClients) {
+        if let Some(index) = self.client(&core.connections) {
+            clients::connection_ended(core, mesh, blocked, index);
         }
         *self = Applier::default();
-        host.core.node.replication.is_within_part.store(false, Ordering::Release);
+        core.view.node().replication.is_within_part.store(false, Ordering::Release);
     }
 
-    fn client(&self, core: &Core) -> Option<ConnectionId> {
+    fn client(&self, connections: &Connections) -> Option<ConnectionId> {
         let (index, generation) = self.client?;
-        core.connections.get(index).filter(|connection| connection.generation == generation).map(|_| index)
+        connections.get(index).filter(|connection| connection.generation == generation).map(|_| index)
     }
 
-    fn connect(&mut self, core: &mut Core) -> ConnectionId {
-        self.client(core)
-            .unwrap_or_else(|| self.client.insert(core.connections.add_internal_client(ClientId::PRIMARY, core.time.now())).0)
+    fn connect(&mut self, view: &CoreView, connections: &mut Connections) -> ConnectionId {
+        self.client(connections)
+            .unwrap_or_else(|| self.client.insert(connections.add_internal_client(ClientId::PRIMARY, view.now())).0)
     }
 
     /// Whether answers that came late in a turn let the stream go on.
     #[inline]
-    pub(crate) fn is_due(&self, Host { core, mesh, .. }: &Host) -> bool {
-        let Some(connection) = self.client(core).map(|index| &core.connections[index]) else { return false };
+    pub(crate) fn is_due(&self, connections: &Connections, mesh: &Mesh) -> bool {
+        let Some(connection) = self.client(connections).map(|index| &connections[index]) else { return false };
         let is_applied =
             |(last, _): &(Option<ReplyPlace>, u64)| last.is_none_or(|last| connection.link.output.reorder.has_passed(last));
         self.outstanding.front().is_some_and(is_applied)
@@ -167,14 +178,19 @@ impl Applier {
 
     /// Continues applying the stream. Returns whether it has made progress, and the connection's next commands.
     #[inline]
-    pub(crate) fn advance(&mut self, host: &mut Host) -> (bool, Option<(ConnectionId, Stretch)>) {
-        let core = &mut host.core;
-        let is_held = core.id == ShardId::FIRST && core.node.replication.stream_holds.load(Ordering::Acquire) > 0;
+    pub(crate) fn advance(
+        &mut self,
+        core: &mut Core,
+        mesh: &mut Mesh,
+        log: &mut LogWriter,
+    ) -> (bool, Option<(ConnectionId, Stretch)>) {
+        let is_held = core.view.id() == ShardId::FIRST && core.view.node().replication.stream_holds.load(Ordering::Acquire) > 0;
         if self.is_empty() && !is_held {
             return (false, None);
         }
-        let (has_advanced, next) = self.apply_parts(core, is_held, host.mesh.is_full());
-        (self.place_marks(host) || has_advanced, next)
+        let (has_advanced, next) =
+            self.apply_parts(&core.view, &mut core.store, &mut core.journal, &mut core.connections, is_held, mesh.is_full());
+        (self.place_marks(core, mesh, log) || has_advanced, next)
     }
 
     /// Whether a mark waits for the part that is being consumed.
@@ -183,23 +199,31 @@ impl Applier {
         matches!(self.queue.front(), Some((QueuedPart::Mark(..), _)))
     }
 
-    fn apply_parts(&mut self, core: &mut Core, is_held: bool, is_mesh_full: bool) -> (bool, Option<(ConnectionId, Stretch)>) {
-        let index = self.connect(core);
-        let applied = self.take_applied(&core.connections[index]);
+    fn apply_parts(
+        &mut self,
+        view: &CoreView,
+        store: &mut Store,
+        journal: &mut Journal,
+        connections: &mut Connections,
+        is_held: bool,
+        is_mesh_full: bool,
+    ) -> (bool, Option<(ConnectionId, Stretch)>) {
+        let index = self.connect(view, connections);
+        let applied = self.take_applied(&connections[index]);
         if let Some((parts, end)) = applied {
-            core.tell_peers(ToPeers::Applied { parts, end });
+            journal.tell_peers(view, store, ToPeers::Applied { parts, end });
         }
         // During DEBUG RELOAD or DEBUG LOADAOF on a replica the next part must wait: the data set being loaded would not contain
         // it.
-        let is_loading = core.node.persistence.phase() == Phase::Loading;
+        let is_loading = view.node().persistence.phase() == Phase::Loading;
         if !is_held && !is_loading {
             self.begin_next();
         }
-        let replication = &core.node.replication;
+        let replication = &view.node().replication;
         let is_between_parts = self.is_between_parts();
         replication.is_within_part.store(!is_between_parts, Ordering::Release);
         replication.is_stream_held.store(is_held && is_between_parts, Ordering::Release);
-        let may_go = |next: &Stretch| has_consumed(&core.connections[index]) && !(is_mesh_full && next.divided.is_some());
+        let may_go = |next: &Stretch| has_consumed(&connections[index]) && !(is_mesh_full && next.divided.is_some());
         let next = if self.stretches.front().is_some_and(may_go) { self.stretches.pop_front() } else { None };
         (applied.is_some() || next.is_some(), next.map(|next| (index, next)))
     }

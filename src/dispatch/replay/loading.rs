@@ -8,12 +8,15 @@
 
 use crate::core::connection::Stall;
 use crate::core::connections::Connections;
+use crate::core::counters::Counters;
 use crate::core::registry::Registered;
 use crate::core::shared::Node;
+use crate::core::store::Store;
+use crate::core::view::CoreView;
 use crate::core::{Core, compaction, replay_error, search};
 use crate::dispatch::clients;
 use crate::dispatch::clients::blocked::BlockedClients;
-use crate::dispatch::host::Host;
+use crate::dispatch::mesh::Mesh;
 use crate::dispatch::queue::WorkQueue;
 use crate::dispatch::txn::Transactions;
 use crate::exchange::ConnectionId;
@@ -76,13 +79,9 @@ impl Loader {
     }
 
     /// The next step, if it can run now, with its bytes of records or commands.
-    pub(crate) fn next_step(&mut self, host: &mut Host) -> Option<(Load, usize)> {
-        self.is_held_back = self.has_steps() && self.waits_for_memory(&host.core);
-        let load = self
-            .steps
-            .front()
-            .is_some_and(|load| self.may_load(&mut host.core, &host.queue, load))
-            .then(|| self.steps.pop_front())??;
+    pub(crate) fn next_step(&mut self, core: &mut Core, queue: &WorkQueue) -> Option<(Load, usize)> {
+        self.is_held_back = self.has_steps() && self.waits_for_memory(&core.view, &core.store);
+        let load = self.steps.front().is_some_and(|load| self.may_load(core, queue, load)).then(|| self.steps.pop_front())??;
         let bytes = match &load {
             Load::Records { batch: bytes, .. } | Load::Commands(bytes) | Load::LongCommand(bytes) => bytes.len(),
             Load::Compress(_) => COMPRESSION_STEP_BYTES,
@@ -99,7 +98,8 @@ impl Loader {
     /// Runs a step. If it returns a connection, the caller runs that one's input, and then calls [`Loader::check_client`].
     pub(crate) fn run(
         &mut self,
-        host: &mut Host,
+        core: &mut Core,
+        mesh: &mut Mesh,
         blocked: &mut BlockedClients,
         txns: &mut Transactions,
         load: Load,
@@ -108,36 +108,38 @@ impl Loader {
             slabs::release_all();
         }
         match load {
-            Load::Begin(begin) => self.begin_load(&mut host.core, begin),
-            Load::Records { db, batch } => self.load_records(&mut host.core, db, &batch),
-            Load::Decoded { db, key } => self.load_decoded(&mut host.core, db, key),
-            Load::SendDecoder(to) => _ = to.send(decoder_of(&host.core)),
+            Load::Begin(begin) => self.begin_load(core, begin),
+            Load::Records { db, batch } => self.load_records(&core.view, &mut core.store, db, &batch),
+            Load::Decoded { db, key } => self.load_decoded(&core.view, &mut core.store, db, key),
+            Load::SendDecoder(to) => _ = to.send(decoder_of(&core.view, &core.store)),
             Load::Dictionaries(others) => {
-                host.core.shard.as_mut().expect("looked at before every step").dictionaries.adopt(*others)
+                core.store.shard_mut().expect("looked at before every step").dictionaries.adopt(*others)
             }
-            Load::Compress(walk) => self.compress(&mut host.core, walk),
+            Load::Compress(walk) => self.compress(&core.view, &mut core.store, walk),
             Load::StreamNodes(nodes, decoded) => {
                 // The send fails only if the coordinator has given up.
                 self.begun.iter().for_each(|begun| _ = decoded.send(nodes.decode(&begun.decoder.limits.stream)));
-                host.core.node.persistence.load.applied_bytes.fetch_add(nodes.bytes_len() as u64, Ordering::Relaxed);
+                core.view.node().persistence.load.applied_bytes.fetch_add(nodes.bytes_len() as u64, Ordering::Relaxed);
             }
-            Load::File => self.begin_file(host, blocked),
-            Load::Commands(bytes) => return self.give_commands(&host.core.node, &mut host.core.connections, bytes),
+            Load::File => self.begin_file(core, mesh, blocked),
+            Load::Commands(bytes) => return self.give_commands(core.view.node(), &mut core.connections, bytes),
             Load::LongCommand(bytes) => {
-                let index = self.give_commands(&host.core.node, &mut host.core.connections, bytes)?;
-                host.core.connections[index].link.input.mark_long();
+                let index = self.give_commands(core.view.node(), &mut core.connections, bytes)?;
+                core.connections[index].link.input.mark_long();
                 return Some(index);
             }
             Load::Flush => self.report(LoadReport::Done),
             Load::Drain { done } => drop(done),
-            Load::TakeBeside(catalog) => self.take_beside(host, txns, catalog),
-            Load::Catalog(catalog) => {
-                host.core.shard.iter_mut().for_each(|shard| search::adopt(&host.core.node, host.core.id, shard, &catalog))
-            }
+            Load::TakeBeside(catalog) => self.take_beside(&core.view, mesh, txns, catalog),
+            Load::Catalog(catalog) => core
+                .store
+                .shard_mut()
+                .into_iter()
+                .for_each(|shard| search::adopt(core.view.node(), core.view.id(), shard, &catalog)),
             Load::End { keeps } => {
-                self.forget_client(host, blocked);
-                self.end_load(&mut host.core, keeps);
-                host.core.set_loading(false);
+                self.forget_client(core, mesh, blocked);
+                self.end_load(&mut core.store, keeps);
+                core.set_loading(false);
                 self.report(LoadReport::Done);
                 self.begun = None;
             }
@@ -147,11 +149,11 @@ impl Loader {
 
     fn may_load(&self, core: &mut Core, queue: &WorkQueue, load: &Load) -> bool {
         // The shard may be away for a transaction that began before.
-        core.shard.is_some()
+        core.store.shard().is_some()
             && match load {
                 // The files to load may need data that the log has not written yet. And a cancelled transaction returns the keys
                 // that it was granted from this shard; they must not end up in the loaded data.
-                Load::Begin(_) => queue.locks().is_quiet() && core.log_is_written(),
+                Load::Begin(_) => queue.locks().is_quiet() && core.journal.log_is_written(&core.view, &mut core.store),
                 _ if self.is_held_back => false,
                 Load::Records { .. } | Load::Decoded { .. } | Load::StreamNodes(..) => true,
                 _ => self.client_is_idle(&core.connections, load),
@@ -159,10 +161,10 @@ impl Loader {
     }
 
     /// Whether the former data set, or values that the file has deleted, must be freed first. The memory may have no room for both.
-    fn waits_for_memory(&self, core: &Core) -> bool {
+    fn waits_for_memory(&self, view: &CoreView, store: &Store) -> bool {
         self.begun.as_ref().is_some_and(|begun| begun.to != LoadTo::Beside)
-            && core.config.maxmemory > 0
-            && core.shard.as_ref().is_some_and(|shard| !shard.trash.is_empty())
+            && view.config().maxmemory > 0
+            && store.shard().is_some_and(|shard| !shard.trash.is_empty())
     }
 
     fn begin_load(&mut self, core: &mut Core, begin: BeginLoad) {
@@ -170,18 +172,26 @@ impl Loader {
         if to != LoadTo::Beside {
             core.set_loading(true);
         }
-        let shard = core.shard.as_mut().expect("looked at before every step");
+        let shard = core.store.shard_mut().expect("looked at before every step");
         match to {
             LoadTo::Shards => {}
             LoadTo::EmptiedShards => _ = shard.flush_all(),
             LoadTo::Beside => shard.begin_beside(),
         }
-        let must_release = to == LoadTo::EmptiedShards && core.config.maxmemory > 0;
-        self.begun = Some(LoadState { rules, to, decoder: decoder_of(core), reports, faulty: false, must_release, client: None });
+        let must_release = to == LoadTo::EmptiedShards && core.view.config().maxmemory > 0;
+        self.begun = Some(LoadState {
+            rules,
+            to,
+            decoder: decoder_of(&core.view, &core.store),
+            reports,
+            faulty: false,
+            must_release,
+            client: None,
+        });
     }
 
-    fn end_load(&mut self, core: &mut Core, keeps: bool) {
-        let (Some(shard), Some(begun)) = (&mut core.shard, &self.begun) else { return };
+    fn end_load(&mut self, store: &mut Store, keeps: bool) {
+        let (Some(shard), Some(begun)) = (store.shard_mut(), &self.begun) else { return };
         match begun.to {
             _ if keeps => {}
             LoadTo::Shards | LoadTo::EmptiedShards => _ = shard.flush_all(),
@@ -190,11 +200,11 @@ impl Loader {
     }
 
     /// Replaces the data set with the one that was loaded beside it.
-    fn take_beside(&mut self, host: &mut Host, txns: &mut Transactions, catalog: Arc<Catalog>) {
+    fn take_beside(&mut self, view: &CoreView, mesh: &mut Mesh, txns: &mut Transactions, catalog: Arc<Catalog>) {
         let Some(reports) = self.begun.as_ref().map(|begun| begun.reports.clone()) else { return };
-        txns.with_all_shards(host, move |host, shards| {
-            search::adopt_on_all(&host.core.node, shards, &catalog);
-            shards.iter_mut().for_each(|shard| shard.take_beside(host.core.time.now()));
+        txns.with_all_shards(view, mesh, move |core, _, shards| {
+            search::adopt_on_all(core.view.node(), shards, &catalog);
+            shards.iter_mut().for_each(|shard| shard.take_beside(core.view.now()));
             // The receiver is gone only if the coordinator is shutting down.
             let _gone = reports.send(LoadReport::Done);
         });
@@ -207,10 +217,10 @@ impl Loader {
         }
     }
 
-    fn load_records(&mut self, core: &mut Core, db: usize, batch: &[u8]) {
+    fn load_records(&mut self, view: &CoreView, store: &mut Store, db: usize, batch: &[u8]) {
         let Some(begun) = self.begun.as_mut().filter(|begun| !begun.faulty) else { return };
-        let shard = core.shard.as_mut().expect("looked at before every step");
-        let progress = &core.node.persistence.load;
+        let shard = store.shard_mut().expect("looked at before every step");
+        let progress = &view.node().persistence.load;
         let mut counts = [0; 3];
         let mut records = Records::new(batch);
         let mut group: Vec<Record<'_>> = Vec::with_capacity(GROUP);
@@ -228,7 +238,7 @@ impl Loader {
                 }
             }
             let taken = group.drain(..).try_for_each(|record| {
-                let taken = shard.load(db, &record, &begun.decoder, begun.rules, core.time.now())?;
+                let taken = shard.load(db, &record, &begun.decoder, begun.rules, view.now())?;
                 counts[taken as usize] += 1;
                 if taken == Taken::Empty && progress.empty_skipped.fetch_add(1, Ordering::Relaxed) < EMPTY_KEYS_NAMED {
                     log::notice(&format!(
@@ -253,11 +263,11 @@ impl Loader {
         }
     }
 
-    fn load_decoded(&mut self, core: &mut Core, db: usize, key: DecodedKey<'_>) {
+    fn load_decoded(&mut self, view: &CoreView, store: &mut Store, db: usize, key: DecodedKey<'_>) {
         let Some(begun) = self.begun.as_mut().filter(|begun| !begun.faulty) else { return };
-        let shard = core.shard.as_mut().expect("looked at before every step");
-        let progress = &core.node.persistence.load;
-        let count = match shard.load_decoded(db, key, begun.rules, core.time.now()) {
+        let shard = store.shard_mut().expect("looked at before every step");
+        let progress = &view.node().persistence.load;
+        let count = match shard.load_decoded(db, key, begun.rules, view.now()) {
             Ok(Taken::Loaded) => &progress.keys_loaded,
             Ok(Taken::Expired) => &progress.keys_expired,
             Ok(Taken::Empty) => &progress.empty_skipped,
@@ -269,9 +279,9 @@ impl Loader {
         count.fetch_add(1, Ordering::Relaxed);
     }
 
-    fn compress(&mut self, core: &mut Core, mut walk: Box<Walk>) {
-        let shard = core.shard.as_mut().expect("looked at before every step");
-        if compaction::training_for_loads(&core.config).is_some_and(|train| shard.compress_loaded(&mut walk, train)) {
+    fn compress(&mut self, view: &CoreView, store: &mut Store, mut walk: Box<Walk>) {
+        let shard = store.shard_mut().expect("looked at before every step");
+        if compaction::training_for_loads(view.config()).is_some_and(|train| shard.compress_loaded(&mut walk, train)) {
             self.steps.push_front(Load::Compress(walk));
         } else {
             self.report(LoadReport::Done);
@@ -294,17 +304,17 @@ impl Loader {
     }
 
     /// Every file begins as a new client does: in the first database, outside of a transaction.
-    fn begin_file(&mut self, host: &mut Host, blocked: &mut BlockedClients) {
-        self.forget_client(host, blocked);
-        let client = host.core.connections.add_internal_client(ClientId(u64::MAX), host.core.time.now());
+    fn begin_file(&mut self, core: &mut Core, mesh: &mut Mesh, blocked: &mut BlockedClients) {
+        self.forget_client(core, mesh, blocked);
+        let client = core.connections.add_internal_client(ClientId(u64::MAX), core.view.now());
         if let Some(begun) = &mut self.begun {
             begun.client = Some(client);
         }
     }
 
-    fn forget_client(&mut self, host: &mut Host, blocked: &mut BlockedClients) {
-        if let Some(index) = self.loading_client(&host.core.connections) {
-            clients::connection_ended(host, blocked, index);
+    fn forget_client(&mut self, core: &mut Core, mesh: &mut Mesh, blocked: &mut BlockedClients) {
+        if let Some(index) = self.loading_client(&core.connections) {
+            clients::connection_ended(core, mesh, blocked, index);
         }
         if let Some(begun) = &mut self.begun {
             begun.client = None;
@@ -330,11 +340,19 @@ impl Loader {
 
     /// Fails the load if connection `index` runs its file. An error in the primary's stream, which can still be applied while a
     /// data set is loaded beside the present one, says nothing about that data set.
-    pub(crate) fn node_command_failed(&mut self, core: &mut Core, index: ConnectionId, command: &Registered, reply: &[u8]) {
-        if self.loading_client(&core.connections) == Some(index) {
+    pub(crate) fn node_command_failed(
+        &mut self,
+        view: &CoreView,
+        connections: &Connections,
+        counters: &mut Counters,
+        index: ConnectionId,
+        command: &Registered,
+        reply: &[u8],
+    ) {
+        if self.loading_client(connections) == Some(index) {
             self.refuse_load(format!("'{}' can't be run", command.spec.name));
         } else {
-            replay_error::handle(core, ClientId::PRIMARY, command.spec.name, reply);
+            replay_error::handle(view, counters, ClientId::PRIMARY, command.spec.name, reply);
         }
     }
 
@@ -347,10 +365,10 @@ impl Loader {
     }
 }
 
-fn decoder_of(core: &Core) -> RecordDecoder {
-    let shard = core.shard.as_ref().expect("looked at before every step");
+fn decoder_of(view: &CoreView, store: &Store) -> RecordDecoder {
+    let shard = store.shard().expect("looked at before every step");
     RecordDecoder {
         limits: ValueLimits::new(&shard.settings, shard.hasher.state()),
-        train: compaction::training_for_loads(&core.config),
+        train: compaction::training_for_loads(view.config()),
     }
 }

@@ -47,10 +47,10 @@ impl Router<'_> {
         key: Option<KeyHint>,
         uses: &mut Vec<KeyUse>,
     ) -> Route {
-        let hasher = &self.core.hasher;
+        let hasher = self.core.view.hasher();
         let client = &self.connection.client;
         let target = key.map_or_else(
-            || keys::target(command, args, hasher, self.core.id, uses),
+            || keys::target(command, args, hasher, self.core.view.id(), uses),
             |key| Target::One(hasher.shard_of(key.slot)),
         );
         let task = match target {
@@ -81,8 +81,8 @@ impl Router<'_> {
         uses: &mut Vec<KeyUse>,
     ) -> Route {
         let is_confined = call.program.is_confined();
-        let target = match keys::target(command, args, &self.core.hasher, self.core.id, uses) {
-            target @ Target::One(_) if is_confined || self.core.hasher.shards() == 1 => target,
+        let target = match keys::target(command, args, self.core.view.hasher(), self.core.view.id(), uses) {
+            target @ Target::One(_) if is_confined || self.core.view.hasher().shards() == 1 => target,
             _ if call.program.needs_all() => Target::AllShards,
             target => target,
         };
@@ -94,13 +94,13 @@ impl Router<'_> {
     /// Whether the primary's commands would take the route for which another core has prepared them.
     pub(crate) fn admits_divided(&self, run: &DividedRun) -> bool {
         let Connection { client, link, joined, .. } = self.connection;
-        let conditions = &self.core.conditions;
+        let conditions = &self.core.view.conditions();
         let shape = Shape { target: Target::Several, kind: Some(GroupKind::Fragments), writes: true, is_free: false };
         run.continues(client)
             && decide::kind_for(shape, self.core_facts(), self.client_facts()) == shape.kind
             && joined.is_none_or(|joined| !joined.kind.may_retry())
             && !(conditions.monitored || conditions.is_draining || link.closing.has_begun())
-            && self.core.node.spanning_waiters.load(Ordering::Relaxed) == 0
+            && self.core.view.node().spanning_waiters.load(Ordering::Relaxed) == 0
     }
 
     /// See [`decide::keeps_its_place`].
@@ -116,14 +116,16 @@ impl Router<'_> {
     #[inline]
     fn core_facts(&self) -> CoreFacts {
         let core = self.core;
-        let notify = core.settings.notify;
+        let notify = core.view.settings().notify;
         CoreFacts {
-            id: core.id,
-            has_all_keys: core.has_all_keys(),
-            is_in_cluster: core.slots().is_some(),
-            orders_events: notify.any(NotifyFlags::OF_WRITES) && notify.any(NotifyFlags::CHANNELS) && !core.hasher.is_merged(),
-            has_busy_script: core.node.long_scripts.load(Ordering::Relaxed) > 0,
-            admits_scripts_singly: core.conditions.monitored || core.conditions.paused.is_some(),
+            id: core.view.id(),
+            has_all_keys: core.view.has_all_keys(),
+            is_in_cluster: core.view.slots().is_some(),
+            orders_events: notify.any(NotifyFlags::OF_WRITES)
+                && notify.any(NotifyFlags::CHANNELS)
+                && !core.view.hasher().is_merged(),
+            has_busy_script: core.view.node().long_scripts.load(Ordering::Relaxed) > 0,
+            admits_scripts_singly: core.view.conditions().monitored || core.view.conditions().paused.is_some(),
         }
     }
 
@@ -133,7 +135,7 @@ impl Router<'_> {
         ClientFacts {
             is_primary: client.id() == ClientId::PRIMARY,
             is_tracking: client.tracking.is_some(),
-            may_cross_slots: self.core.config.cluster_allow_cross_slot || client.session.imports,
+            may_cross_slots: self.core.view.config().cluster_allow_cross_slot || client.session.imports,
             joined: joined.map(|joined| joined.kind),
             is_group_open: joined.is_some_and(|joined| self.groups.is_open(joined)),
             awaits_replies: link.output.awaits_replies(),
@@ -145,7 +147,8 @@ impl Router<'_> {
     /// See [`Shape::is_free`].
     #[inline]
     fn is_free(&self, command: &'static Registered, args: Args<'_>, target: Target) -> bool {
-        target == Target::One(self.core.id) && !self.queue.has_to_queue(self.core, self.connection.client.id(), command, args)
+        target == Target::One(self.core.view.id())
+            && !self.queue.has_to_queue(&self.core.store, self.connection.client.id(), command, args)
     }
 
     /// The shape of a command that cannot run at once.
@@ -165,13 +168,14 @@ impl Router<'_> {
     }
 
     fn shape_of_queue(&self, client: &Client, transaction: &Transaction, uses: &mut Vec<KeyUse>) -> Shape {
-        let hasher = &self.core.hasher;
-        let own = self.core.id;
+        let hasher = self.core.view.hasher();
+        let own = self.core.view.id();
         let mut kind = GroupKind::Fragments;
         let mut writes = false;
         let mut fills = 0;
         let mut is_own = transaction.watched.iter().all(|(_, key)| hasher.shard_of(SlotId::of_key(key)) == own);
-        let mut is_solo = !transaction.watched.is_empty() || transaction.queue.is_empty() || self.core.conditions.monitored;
+        let mut is_solo =
+            !transaction.watched.is_empty() || transaction.queue.is_empty() || self.core.view.conditions().monitored;
         for (command, args) in &transaction.queue {
             let args = args.args();
             let flags = command.flags();
@@ -194,7 +198,7 @@ impl Router<'_> {
             });
         }
         // A client that waits for keys of several shards gets the one that is filled first.
-        if fills > 1 && self.core.node.spanning_waiters.load(Ordering::Relaxed) > 0 {
+        if fills > 1 && self.core.view.node().spanning_waiters.load(Ordering::Relaxed) > 0 {
             kind = kind.max(GroupKind::Keys);
         }
         let is_free = is_own && self.are_free(client, transaction);
@@ -205,7 +209,7 @@ impl Router<'_> {
     /// The kind of group for a command that needs keys of several shards together. One that may turn out to
     /// [move a large value](crate::dispatch::log::large_move) has to be able to ask again.
     fn kind_that_locks(&self, command: &Registered) -> GroupKind {
-        if keys::may_move(command) && self.core.has_segments() { GroupKind::Scripts } else { GroupKind::Keys }
+        if keys::may_move(command) && self.core.view.has_segments() { GroupKind::Scripts } else { GroupKind::Keys }
     }
 
     /// Whether a transaction on this core's shard need not wait for a lock or for a save.
@@ -216,6 +220,6 @@ impl Router<'_> {
             && !transaction
                 .queue
                 .iter()
-                .any(|(command, args)| self.queue.has_to_queue(self.core, client.id(), command, args.args()))
+                .any(|(command, args)| self.queue.has_to_queue(&self.core.store, client.id(), command, args.args()))
     }
 }

@@ -4,14 +4,18 @@ use super::calls::NOT_FROM_SCRIPTS;
 use super::{Rules, Running, ScriptRunner, Stop};
 use crate::acl::Context;
 use crate::core::Core;
+use crate::core::connections::Connections;
 use crate::core::registry::Registered;
 use crate::core::session::Session;
 use crate::core::shared::Node;
+use crate::core::store::Store;
+use crate::core::view::CoreView;
 use crate::dispatch::admission::gate::{self, OUT_OF_MEMORY};
 use crate::dispatch::admission::slots;
 use crate::dispatch::host::Host;
 use crate::dispatch::keys;
 use crate::dispatch::log::large_move;
+use crate::dispatch::mesh::Mesh;
 use crate::dispatch::mesh::message::{Job, MeshRequest};
 use crate::dispatch::workspace::Workspace;
 use crate::exchange::ConnectionId;
@@ -62,59 +66,74 @@ impl ScriptRunner {
     /// The error for a client in MULTI that queues or executes a script that declares writes while the node accepts no writes.
     pub(crate) fn refusal_in_transaction(
         &mut self,
-        core: &mut Core,
+        view: &CoreView,
+        store: &mut Store,
+        connections: &Connections,
         index: ConnectionId,
         command: &'static Registered,
         args: Args<'_>,
     ) -> Option<Error> {
-        let client = &core.connections[index].client;
+        let client = &connections[index].client;
         let queue = &client.transaction.as_ref().filter(|_| client.in_multi() && !client.session.is_loader)?.queue;
-        let error = gate::refusal(core.conditions, |flags| Flags::WRITE.any(flags), |_| true)?;
+        let error = gate::refusal(view.conditions(), |flags| Flags::WRITE.any(flags), |_| true)?;
         let scripts = match command.flags().has(Flags::RUNS_QUEUE) {
             true => queue.iter().filter(|(queued, _)| queued.is_script()).cloned().collect(),
             false => Vec::from_iter(command.is_script().then(|| (command, args.to_buf()))),
         };
-        scripts.iter().any(|(command, args)| self.declares_writes(core, command, args.args())).then_some(error)
+        scripts.iter().any(|(command, args)| self.declares_writes(view, store, command, args.args())).then_some(error)
     }
 
-    pub(crate) fn declares_writes(&mut self, core: &mut Core, command: &'static Registered, args: Args<'_>) -> bool {
-        self.look_up(core, command, args).is_ok_and(|call| declares_writes(call.program.flags()))
+    pub(crate) fn declares_writes(
+        &mut self,
+        view: &CoreView,
+        store: &mut Store,
+        command: &'static Registered,
+        args: Args<'_>,
+    ) -> bool {
+        self.look_up(view, store, command, args).is_ok_and(|call| declares_writes(call.program.flags()))
     }
 
     /// Whether the script counts as needing memory before it has run.
-    pub(crate) fn needs_memory(&mut self, core: &mut Core, command: &'static Registered, args: Args<'_>) -> bool {
+    pub(crate) fn needs_memory(
+        &mut self,
+        view: &CoreView,
+        store: &mut Store,
+        command: &'static Registered,
+        args: Args<'_>,
+    ) -> bool {
         let needs = |flags: ScriptFlags| declares_writes(flags) && !flags.has(ScriptFlags::ALLOW_OOM);
-        self.look_up(core, command, args).is_ok_and(|call| needs(call.program.flags()))
+        self.look_up(view, store, command, args).is_ok_and(|call| needs(call.program.flags()))
     }
 
     /// Whether those of the commands that may write, going by their definitions, are all scripts flagged `no-writes`.
     pub(crate) fn only_read<'a>(
         &mut self,
-        core: &mut Core,
+        view: &CoreView,
+        store: &mut Store,
         commands: impl Iterator<Item = (&'static Registered, Args<'a>)>,
     ) -> bool {
         commands.filter(|(command, _)| command.flags().any(keys::MAY_WRITE)).all(|(command, args)| {
             command.is_script()
-                && self.look_up(core, command, args).is_ok_and(|call| call.program.flags().has(ScriptFlags::NO_WRITES))
+                && self.look_up(view, store, command, args).is_ok_and(|call| call.program.flags().has(ScriptFlags::NO_WRITES))
         })
     }
 
     /// Like [`ScriptRunner::only_read`], for a client's command or, if that is EXEC, for its queue.
     pub(crate) fn client_only_reads(
         &mut self,
-        core: &mut Core,
+        view: &CoreView,
+        store: &mut Store,
+        connections: &Connections,
         index: ConnectionId,
         command: &'static Registered,
         args: Args<'_>,
     ) -> bool {
         if !command.flags().has(Flags::RUNS_QUEUE) {
-            return self.only_read(core, [(command, args)].into_iter());
+            return self.only_read(view, store, [(command, args)].into_iter());
         }
-        let transaction = core.connections[index].client.transaction.take();
+        let transaction = &connections[index].client.transaction;
         let queue = transaction.iter().flat_map(|transaction| &transaction.queue);
-        let are_harmless = self.only_read(core, queue.map(|(command, args)| (*command, args.args())));
-        core.connections[index].client.transaction = transaction;
-        are_harmless
+        self.only_read(view, store, queue.map(|(command, args)| (*command, args.args())))
     }
 }
 
@@ -132,15 +151,16 @@ pub(super) fn admit_script(host: &mut Host, flags: ScriptFlags, session: Session
     // The command is admitted as if it had the script's flags.
     let any = |any| writes && Flags::WRITE.any(any);
     let all = |flag| flag != Flags::STALE || flags.has(ScriptFlags::ALLOW_STALE);
-    if let Some(error) = gate::refusal(host.core.conditions, any, all) {
+    let core = &mut host.core;
+    if let Some(error) = gate::refusal(core.view.conditions(), any, all) {
         return Err(error);
     }
     // The shard may have a new role before this core has noticed the change.
-    let role = host.core.shard.as_ref().map_or_else(|| host.core.role(&host.core.config), |shard| shard.settings.replica);
+    let role = core.store.shard().map_or_else(|| core.view.role(core.view.config()), |shard| shard.settings.replica);
     if writes && role == Replica::ReadOnly {
         return Err(READ_ONLY);
     }
-    if flags.has(ScriptFlags::NO_CLUSTER) && host.core.config.cluster_enabled {
+    if flags.has(ScriptFlags::NO_CLUSTER) && core.view.config().cluster_enabled {
         return Err(NO_CLUSTER);
     }
     if writes && is_read_only { Err(WRITES) } else { Ok(is_out_of_memory) }
@@ -148,14 +168,14 @@ pub(super) fn admit_script(host: &mut Host, flags: ScriptFlags, session: Session
 
 /// Checks a command that a script wants to run. Returns the command, or the error that refuses it.
 pub(super) fn refusal_in_script(
-    core: &Core,
+    view: &CoreView,
     found: Option<&'static Registered>,
     args: Args<'_>,
     rules: &Rules,
 ) -> Result<&'static Registered, Error> {
     let command = found.ok_or(UNKNOWN)?;
     let flags = command.flags();
-    let node = core.conditions;
+    let node = view.conditions();
     let session = rules.session;
     if !command.subcommands.is_empty() && args.len() >= 2 {
         return Err(UNKNOWN);
@@ -163,10 +183,10 @@ pub(super) fn refusal_in_script(
     if !command.spec.arity_matches(args.len()) {
         return Err(WRONG_ARITY);
     }
-    if flags.has(Flags::NOSCRIPT) && !core.node.scripts.allows_all.load(Ordering::Relaxed) {
+    if flags.has(Flags::NOSCRIPT) && !view.node().scripts.allows_all.load(Ordering::Relaxed) {
         return Err(NOT_FROM_SCRIPTS);
     }
-    if flags.has(Flags::BLOCKING) && !core.config.has(Change::BlockingInScripts) && stream::is_to_block(args) {
+    if flags.has(Flags::BLOCKING) && !view.config().has(Change::BlockingInScripts) && stream::is_to_block(args) {
         return Err(Error::repeating("ERR ", args.at(0), " command is not allowed with BLOCK option from scripts"));
     }
     if node.stale && !session.is_loader && !flags.has(Flags::STALE) {
@@ -191,48 +211,49 @@ pub(super) fn refusal_in_script(
 /// script's workspace.
 #[inline]
 pub(super) fn check_slots(
-    core: &mut Core,
+    view: &CoreView,
+    store: &mut Store,
     space: &mut Workspace,
     rules: &mut Rules,
     command: &'static Registered,
     args: Args<'_>,
 ) -> Result<(), Error> {
-    if core.slots().is_none() || rules.session.is_loader {
+    if view.slots().is_none() || rules.session.is_loader {
         return Ok(());
     }
     let mut keys = command.keys(args);
     let db = rules.session.db as usize;
-    let now = space.now.unwrap_or(core.time.now());
+    let now = space.now.unwrap_or(view.now());
     let Some(slot) = keys.first().map(|key| SlotId::of_key(key)) else { return Ok(()) };
-    keys.retain(|key| space.shard_of(&mut core.shard, key).living(db, key, now).is_some());
-    match slots::refusal_of_slots(core, rules.session, [(command, args)].into_iter(), |_, key| keys.contains(&key)) {
+    keys.retain(|key| space.shard_of(store.shard_mut(), key).living(db, key, now).is_some());
+    match slots::refusal_of_slots(view, rules.session, [(command, args)].into_iter(), |_, key| keys.contains(&key)) {
         None => {}
         Some(slot_map::DOWN) => return Err(DOWN),
         Some(slot_map::DOWN_FOR_WRITES) => return Err(DOWN_FOR_WRITES),
-        Some(error) if core.config.has(Change::ClusterScriptErrors) => return Err(cause(command, &error)),
+        Some(error) if view.config().has(Change::ClusterScriptErrors) => return Err(cause(command, &error)),
         Some(_) => return Err(NOT_HERE),
     }
     // A script with a shebang is limited to one slot, unless its flags allow more.
-    let may_span =
-        rules.flags.has(ScriptFlags::COMPATIBLE.with(ScriptFlags::ALLOW_CROSS_SLOT_KEYS)) || core.config.cluster_allow_cross_slot;
+    let may_span = rules.flags.has(ScriptFlags::COMPATIBLE.with(ScriptFlags::ALLOW_CROSS_SLOT_KEYS))
+        || view.config().cluster_allow_cross_slot;
     if may_span || *rules.slot.get_or_insert(slot) == slot { Ok(()) } else { Err(CROSS_SLOT) }
 }
 
 /// How a script that holds all shards gets new segments, if this command is to be logged in such: see [`keys::flushes`].
 pub(super) fn for_segments(
-    core: &Core,
+    view: &CoreView,
     space: &Workspace,
     rules: &Rules,
     command: &'static Registered,
     args: Args<'_>,
 ) -> Option<Stop> {
-    if !space.lacks_new_segments(core) {
+    if !space.lacks_new_segments(view) {
         return None;
     }
     // A restart leaves the shards free while the files are created, but earlier writes can't be rolled back.
     match !(rules.has_written || rules.has_published || rules.is_in_exec) {
         true => (keys::flushes(command)
-            || large_move::is_large(core, command, args, |key| space.value_in_shards(rules.session.db as usize, key)))
+            || large_move::is_large(view, command, args, |key| space.value_in_shards(rules.session.db as usize, key)))
         .then_some(Stop::Leaves),
         false => keys::flushes(command).then_some(Stop::NeedsSegments),
     }
@@ -240,7 +261,8 @@ pub(super) fn for_segments(
 
 /// Whether the script's user may run the command.
 pub(super) fn allowed_in_script(
-    Host { core, mesh, .. }: &mut Host,
+    core: &mut Core,
+    mesh: &mut Mesh,
     rules: &Rules,
     command: &'static Registered,
     args: Args<'_>,
@@ -251,15 +273,15 @@ pub(super) fn allowed_in_script(
     let args = args.to_buf();
     let log: Job = Arc::new(move |core| {
         if let Some(index) = core.connections.of_client(client) {
-            gate::log_denied(core, index, command, args.args(), denied, Context::Script);
+            gate::log_denied(&core.view, &core.connections, index, command, args.args(), denied, Context::Script);
         }
         Box::new(())
     });
-    match rules.caller.origin.filter(|origin| origin.core != core.id) {
+    match rules.caller.origin.filter(|origin| origin.core != core.view.id()) {
         Some(origin) => mesh.request(origin.core, MeshRequest::Tell(log)),
         None => drop(log(core)),
     }
-    Err(denied.error_in_script(command.spec, &user.name, core.config.redis_version))
+    Err(denied.error_in_script(command.spec, &user.name, core.view.config().redis_version))
 }
 
 /// `redis.acl_check_cmd`.

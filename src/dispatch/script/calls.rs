@@ -1,15 +1,16 @@
 //! The interpreter's loop, and the commands that a script calls.
 
-use super::SLICE_NANOS;
 use super::declared::Declared;
 use super::tentative::Tentative;
-use super::{Rules, Running, ScriptRunner, Stop, admission};
+use super::{Rules, Running, SLICE_NANOS, ScriptRunner, Stop, admission};
 use crate::acl::{Keys, User};
 use crate::core::Core;
 use crate::core::command::Action;
+use crate::core::connections::Connections;
 use crate::core::counters::Ending;
 use crate::core::registry::{Plan, Registered, Run};
 use crate::core::scripts::{KEYS_AT, log_line};
+use crate::core::view::CoreView;
 use crate::dispatch::host::Host;
 use crate::dispatch::host::execute::{Counted, Execution};
 use crate::dispatch::keys::{self, KeyHint};
@@ -48,15 +49,15 @@ impl ScriptRunner {
     pub(super) fn drive(&mut self, host: &mut Host, space: &mut Workspace, running: &mut Running, args: Args<'_>) -> Stop {
         #[cfg(test)]
         let _turn = crate::core::trace::TurnGuard::script(running.id());
-        space.now.get_or_insert(host.core.time.now());
-        let until = *running.until_nanos.get_or_insert_with(|| host.core.time.nanos() + SLICE_NANOS);
+        space.now.get_or_insert(host.core.view.now());
+        let until = *running.until_nanos.get_or_insert_with(|| host.core.view.time.nanos() + SLICE_NANOS);
         let declared = args.slice(KEYS_AT, KEYS_AT + running.keys);
         let mut step = match running.to_start.take() {
             Some(callable) => {
                 let name = running.program.name().as_bytes();
                 let keys = running.keys;
                 let session = running.rules.caller.session;
-                let reply_max = session.output_max(&host.core.config.client_output_buffer_limit);
+                let reply_max = session.output_max(&host.core.view.config().client_output_buffer_limit);
                 running.interpreter.start(
                     callable,
                     &Start {
@@ -76,16 +77,16 @@ impl ScriptRunner {
         loop {
             match step {
                 YieldReason::Ended => return Stop::Ended,
-                YieldReason::Slice => _ = host.core.time.stamp(),
+                YieldReason::Slice => _ = host.core.view.time.stamp(),
                 YieldReason::Log(level) => log_line(level, running.interpreter.reply()),
-                YieldReason::MayRun => admission::check_acl(&host.core.node, &host.core.config, running),
+                YieldReason::MayRun => admission::check_acl(host.core.view.node(), host.core.view.config(), running),
                 YieldReason::Command => {
                     if let Some(stop) = self.run_command(host, space, running, declared) {
                         return stop;
                     }
                 }
             }
-            if host.core.time.last_stamp() > until {
+            if host.core.view.time.last_stamp() > until {
                 running.until_nanos = None;
                 return Stop::Slice;
             }
@@ -100,10 +101,11 @@ impl ScriptRunner {
         rules.session.resp3 = interpreter.wants_resp3();
         let hidden = interpreter.hidden();
         let (args, reply) = interpreter.exchange();
-        let found = host.core.node.registry.find(args);
-        let admitted = admission::refusal_in_script(&host.core, found, args, rules).and_then(|command| {
-            admission::allowed_in_script(host, rules, command, args)?;
-            if hidden != Default::default() && command.flags().has(Flags::WRITE) && host.core.config.commits_by_majority() {
+        let found = host.core.view.node().registry.find(args);
+        let admitted = admission::refusal_in_script(&host.core.view, found, args, rules).and_then(|command| {
+            admission::allowed_in_script(&mut host.core, &mut host.mesh, rules, command, args)?;
+            if hidden != Default::default() && command.flags().has(Flags::WRITE) && host.core.view.config().commits_by_majority()
+            {
                 return Err(Error::Text("ERR redis.set_repl cannot hide writes with replication-commit majority"));
             }
             if program.is_confined() && !known.cover(command, args) {
@@ -115,12 +117,12 @@ impl ScriptRunner {
                 Availability::Yes => {}
                 Availability::NotNow => return Ok(Err(Stop::MeetsLock)),
                 Availability::Never => {
-                    program.reach().needs_all.fetch_or(host.core.hasher.shards() > 1, Ordering::Relaxed);
+                    program.reach().needs_all.fetch_or(host.core.view.hasher().shards() > 1, Ordering::Relaxed);
                     return Ok(Err(Stop::Leaves));
                 }
             }
-            admission::check_slots(&mut host.core, space, rules, command, args)?;
-            Ok(admission::for_segments(&host.core, space, rules, command, args).map_or(Ok(command), Err))
+            admission::check_slots(&host.core.view, &mut host.core.store, space, rules, command, args)?;
+            Ok(admission::for_segments(&host.core.view, space, rules, command, args).map_or(Ok(command), Err))
         });
         let command = match admitted {
             Ok(Err(stop)) => return Some(stop),
@@ -133,7 +135,7 @@ impl ScriptRunner {
                 return None;
             }
         };
-        let is_shown = host.core.conditions.monitored && !command.flags().any(Flags::SKIP_MONITOR | Flags::ADMIN);
+        let is_shown = host.core.view.conditions().monitored && !command.flags().any(Flags::SKIP_MONITOR | Flags::ADMIN);
         if is_shown && (!tentative.show_later(rules.session.db, command, args) || undo.is_none()) {
             flush_monitor_lines(&mut host.core, &mut host.mesh, tentative);
         }
@@ -142,20 +144,20 @@ impl ScriptRunner {
             return self.run_node_command(host, space, running, command);
         }
         let session = rules.session;
-        let began = host.core.time.stamp();
+        let began = host.core.view.time.stamp();
         let key = running
             .first_key
             .filter(|_| command.plan == Plan::OneKey(1) && args.get(1) == declared.get(0))
             .map(|key| KeyHint { at: 1, ..key });
         let run = Execution { command, args, session, may_block: false, key, reply_max: usize::MAX, counted: Counted::Call };
-        let outcome = space.execute_hidden(&mut host.core, &run, hidden, reply);
+        let outcome = space.execute_hidden(&host.core.view, &mut host.core.store, &mut host.core.counters, &run, hidden, reply);
         // For CLIENT TRACKING in Redis 7.0, any read by the script counts as a read of all declared keys.
         if let Some(core) =
             rules.caller.session.caches.filter(|_| session.caches.is_none() && command.flags().has(Flags::READONLY))
             && !std::mem::replace(&mut running.has_tracked_keys, true)
         {
             let reader = Reader { client: session.client, core };
-            declared.iter().for_each(|key| space.shard_of(&mut host.core.shard, key).was_read(key, reader));
+            declared.iter().for_each(|key| space.shard_of(host.core.store.shard_mut(), key).was_read(key, reader));
         }
         // A change ends the tracking of its key.
         running.has_tracked_keys &= !outcome.has_changed();
@@ -164,8 +166,8 @@ impl ScriptRunner {
         if let Some(entry) = host.account(&run, &Outcome { dirty: 0, flushed: Flushed::Nothing, ..outcome }) {
             tentative.log_later(*entry);
         }
-        host.core.counters.nested_nanos += host.core.time.last_stamp() - began;
-        undo.iter().for_each(|_| tentative.count(Some(command), Some(host.core.time.last_stamp() - began), reply));
+        host.core.counters.nested_nanos += host.core.view.time.last_stamp() - began;
+        undo.iter().for_each(|_| tentative.count(Some(command), Some(host.core.view.time.last_stamp() - began), reply));
         None
     }
 
@@ -180,9 +182,9 @@ impl ScriptRunner {
         running.rules.has_published |= command.flags().has(Flags::MAY_REPLICATE);
         // Subscribers must not hear of the script's writes before these are in the log. A transaction has its token from the start.
         if running.rules.has_published && space.undurable.is_none() {
-            space.undurable = host.core.undurable_transaction();
+            space.undurable = host.core.view.undurable_transaction();
         }
-        let index = self.client(&mut host.core);
+        let index = self.client(&host.core.view, &mut host.core.connections);
         let client = &mut host.core.connections[index].client;
         client.session = running.rules.session;
         let user = running.rules.restricted.as_ref().unwrap_or(User::unlimited());
@@ -191,24 +193,32 @@ impl ScriptRunner {
         }
         let hidden = running.interpreter.hidden();
         let (args, out) = running.interpreter.exchange();
-        let began = host.core.time.nanos();
+        let began = host.core.view.time.nanos();
         let mut reply = Reply::new(out, running.rules.session.resp3);
-        space.hide_effects(&mut host.core, hidden);
+        space.hide_effects(&mut host.core.store, hidden);
         let mut action = node::call(host, &mut self.cache, index, (command, args), Some(space), &mut reply);
-        space.hide_effects(&mut host.core, Default::default());
+        space.hide_effects(&mut host.core.store, Default::default());
         if let Action::Move(keys) = action {
-            action = space.take_keys(&mut host.core, *keys, running.rules.session, hidden, &mut reply);
+            action = space.take_keys(&host.core.view, &mut host.core.store, *keys, running.rules.session, hidden, &mut reply);
         }
         // SELECT applies to the script's later commands, not to its client.
         running.rules.session.db = host.core.connections[index].client.session.db;
         match action {
             Action::Done => {
-                let nanos = host.core.time.nanos() - began;
+                let nanos = host.core.view.time.nanos() - began;
                 host.core.counters.called(command.index, nanos, Ending::of_reply(out));
                 host.core.counters.replied(out);
-                super::slow_in_script(&mut host.core, command, args, nanos, out)
-                    .into_iter()
-                    .for_each(|entry| running.tentative.log_later(entry));
+                super::slow_in_script(
+                    &host.core.view,
+                    &mut host.core.counters,
+                    &mut host.core.profiler,
+                    command,
+                    args,
+                    nanos,
+                    out,
+                )
+                .into_iter()
+                .for_each(|entry| running.tentative.log_later(entry));
                 running.undo.iter().for_each(|_| running.tentative.count(Some(command), Some(nanos), out));
                 None
             }
@@ -221,14 +231,14 @@ impl ScriptRunner {
         }
     }
 
-    fn client(&mut self, core: &mut Core) -> ConnectionId {
+    fn client(&mut self, view: &CoreView, connections: &mut Connections) -> ConnectionId {
         let is_there = |&(index, generation): &(ConnectionId, u32)| {
-            core.connections.get(index).is_some_and(|connection| connection.generation == generation)
+            connections.get(index).is_some_and(|connection| connection.generation == generation)
         };
         if let Some((index, _)) = self.client.filter(is_there) {
             return index;
         }
-        let client = core.connections.add_internal_client(SCRIPTS_CLIENT, core.time.now());
+        let client = connections.add_internal_client(SCRIPTS_CLIENT, view.now());
         self.client = Some(client);
         client.0
     }
@@ -262,11 +272,11 @@ fn keep_for_undo(
         return Availability::Never;
     }
     let db = rules.session.db;
-    let now = space.now.unwrap_or(host.core.time.now());
+    let now = space.now.unwrap_or(host.core.view.now());
     for &used in Keys::of(command.spec, args).uses() {
         let key = args.at(used.index);
         let is_declared = || declared.contains(key);
-        let shard_of = |key: &[u8]| host.core.hasher.shard_of(SlotId::of_key(key));
+        let shard_of = |key: &[u8]| host.core.view.hasher().shard_of(SlotId::of_key(key));
         let is_free = || !host.queue.locks().is_wanted(key) && !host.runs_late();
         let is_here = match space.place {
             Workplace::Scratch(_) => db == rules.caller.session.db && is_declared(),
@@ -274,7 +284,7 @@ fn keep_for_undo(
             Workplace::Own if !is_free() && !is_declared() => return Availability::NotNow,
             _ => true,
         };
-        if !is_here || !undo.keep(space.only_shard(&mut host.core.shard), db as usize, (command.spec, args), used, now) {
+        if !is_here || !undo.keep(space.only_shard(host.core.store.shard_mut()), db as usize, (command.spec, args), used, now) {
             return Availability::Never;
         }
     }

@@ -6,11 +6,11 @@
 //! script that runs on granted keys restarts with all shards.
 
 use super::{Running, ScriptRunner};
-use crate::core::Core;
 use crate::core::shared::ScriptFacts;
 #[cfg(test)]
 use crate::core::trace::{Event as Trace, tell};
-use crate::dispatch::host::Host;
+use crate::core::view::CoreView;
+use crate::dispatch::mesh::Mesh;
 use crate::dispatch::mesh::pending::PendingId;
 use crate::dispatch::mesh::transfer::LockSet;
 use crate::dispatch::workspace::Workspace;
@@ -38,14 +38,14 @@ impl ScriptRunner {
     }
 
     /// Records and publishes a long-running script. Called each time the script uses up its time slice, or waits for another node.
-    pub(crate) fn note_long(&mut self, core: &Core, txn: PendingId, running: &Running, args: Args<'_>, space: &Workspace) {
+    pub(crate) fn note_long(&mut self, view: &CoreView, txn: PendingId, running: &Running, args: Args<'_>, space: &Workspace) {
         if self.long_script() != Some(txn) {
             let began_ms = space.now.unwrap_or_default();
             let is_busy = self.long.as_ref().is_some_and(|long| long.is_busy);
             if self.long.replace(LongScript { txn, began_ms, is_busy }).is_none() {
-                core.node.long_scripts.fetch_add(1, Ordering::Relaxed);
+                view.node().long_scripts.fetch_add(1, Ordering::Relaxed);
             }
-            core.own_state().set_script(Some(ScriptFacts {
+            view.own_state().set_script(Some(ScriptFacts {
                 name: running.program.name().to_owned(),
                 command: args.to_buf(),
                 began_ms,
@@ -54,38 +54,39 @@ impl ScriptRunner {
                 is_of_primary: running.rules.session.is_loader,
             }));
         } else if running.rules.has_written {
-            core.own_state().script_has_written();
+            view.own_state().script_has_written();
         }
     }
 
     /// Clears the long-running state when this transaction's script has ended or must restart.
-    pub(super) fn end_long(&mut self, host: &Host, txn: PendingId) {
+    pub(super) fn end_long(&mut self, view: &CoreView, mesh: &Mesh, txn: PendingId) {
         let Some(long) = self.long.take_if(|long| long.txn == txn) else { return };
-        host.core.own_state().set_script(None);
-        host.core.node.long_scripts.fetch_sub(1, Ordering::Relaxed);
+        view.own_state().set_script(None);
+        view.node().long_scripts.fetch_sub(1, Ordering::Relaxed);
         if long.is_busy {
-            host.core.node.per_core.iter().for_each(|core| core.end_busy(host.core.id));
+            view.node().per_core.iter().for_each(|core| core.end_busy(view.id()));
             #[cfg(test)]
-            tell(Trace::Busy { core: host.core.id, is_busy: false });
-            host.mesh.ring_all();
+            tell(Trace::Busy { core: view.id(), is_busy: false });
+            mesh.ring_all();
         }
     }
 
     /// Obeys SCRIPT KILL, and marks the shards in `locks` as busy when the long-running script has exceeded the threshold.
     pub(crate) fn watch_long(
         &mut self,
-        Host { core, mesh, .. }: &Host,
+        view: &CoreView,
+        mesh: &Mesh,
         running: &mut Running,
         space: &mut Workspace,
         locks: &LockSet,
     ) {
         let Some(long) = &mut self.long else { return };
-        if core.own_state().take_kill() && !running.rules.has_written {
+        if view.own_state().take_kill() && !running.rules.has_written {
             log::warning("Lua script killed by user with SCRIPT KILL.");
             running.interpreter.kill();
         }
-        let elapsed = core.time.now() - long.began_ms;
-        let threshold = core.config.busy_reply_threshold;
+        let elapsed = view.now() - long.began_ms;
+        let threshold = view.config().busy_reply_threshold;
         if elapsed >= STILL_TIME_MS || long.is_busy {
             space.told_micros = None;
         }
@@ -97,9 +98,9 @@ impl ScriptRunner {
                 "Slow script detected: still in execution after {elapsed} milliseconds. You can try killing the script using the {command} \
                  command. Script name is: {name}."
             ));
-            locks.iter().for_each(|(shard, _)| core.node.per_core[*shard].begin_busy(core.id));
+            locks.iter().for_each(|(shard, _)| view.node().per_core[*shard].begin_busy(view.id()));
             #[cfg(test)]
-            tell(Trace::Busy { core: core.id, is_busy: true });
+            tell(Trace::Busy { core: view.id(), is_busy: true });
             mesh.ring_all();
         }
     }

@@ -22,11 +22,15 @@ mod users;
 
 use super::publish;
 use crate::acl::User;
-use crate::core::counters::Ending;
+use crate::core::connections::Connections;
+use crate::core::counters::{Counters, Ending};
 use crate::core::registry::{Registered, Run};
 use crate::core::scripts::{KEYS_AT, Program, ScriptCall, Scripts};
 use crate::core::session::Session;
 use crate::core::slot_use::{SlotUse, request_bytes};
+use crate::core::store::Store;
+use crate::core::timing::Profiler;
+use crate::core::view::CoreView;
 use crate::core::{Core, replay_error};
 use crate::dispatch::host::Host;
 use crate::dispatch::keys::KeyHint;
@@ -173,9 +177,15 @@ impl ScriptRunner {
     }
 
     /// The script or function that a command names.
-    pub(crate) fn look_up(&mut self, core: &mut Core, command: &'static Registered, args: Args<'_>) -> Result<ScriptCall, Error> {
+    pub(crate) fn look_up(
+        &mut self,
+        view: &CoreView,
+        store: &mut Store,
+        command: &'static Registered,
+        args: Args<'_>,
+    ) -> Result<ScriptCall, Error> {
         let Run::Script(definition) = command.run else { unreachable!("only commands that run scripts come here") };
-        (definition.run)(core, &mut self.cache, args)
+        (definition.run)(view.node(), &mut store.random, &mut self.cache, args)
     }
 
     /// Runs a script on this core's shard, which is in place with the declared keys.
@@ -188,27 +198,37 @@ impl ScriptRunner {
         call: Result<ScriptCall, Error>,
         key: Option<KeyHint>,
     ) -> OnShard {
-        let is_one_of_several = !host.core.has_all_keys();
+        let is_one_of_several = !host.core.view.has_all_keys();
         if is_one_of_several && call.as_ref().is_ok_and(|call| call.program.needs_all() && !call.program.is_confined()) {
             return OnShard::NeedsAllShards;
         }
         let mut running = match call.and_then(|call| self.begin(host, caller, call, args)) {
             Ok(running) => running,
-            Err(error) => return OnShard::Replied(refuse(&mut host.core, caller, (command, args), &error)),
+            Err(error) => {
+                return OnShard::Replied(refuse(
+                    &mut host.core.view,
+                    &host.core.connections,
+                    &mut host.core.counters,
+                    &mut host.core.profiler,
+                    caller,
+                    (command, args),
+                    &error,
+                ));
+            }
         };
         running.first_key = key.filter(|key| key.at as usize == KEYS_AT);
         let is_confined = running.program.is_confined();
         let mut space = Workspace::default();
         running.undo =
             (!is_confined && (is_one_of_several || host.queue.locks().has_keys() || host.runs_late())).then(Undo::default);
-        let shard = host.core.shard.as_mut().expect("the script is queued otherwise");
+        let shard = host.core.store.shard_mut().expect("the script is queued otherwise");
         shard.effects.begin();
         running.tentative.stats = shard.stats;
         let may_suspend = |host: &Host| is_confined || !host.queue.locks().has_keys();
         match self.drive(host, &mut space, &mut running, args) {
             Stop::Ended => {
-                host.core.shard.iter_mut().for_each(|shard| shard.effects.end());
-                running.commit(&mut host.core, &mut space);
+                host.core.store.shard_mut().into_iter().for_each(|shard| shard.effects.end());
+                running.commit(&mut host.core.store, &mut space);
                 let reply = self.end(host, running, command, args);
                 host.after_command();
                 show_held_messages(&mut host.core, &mut host.mesh, space.undurable);
@@ -217,9 +237,9 @@ impl ScriptRunner {
             Stop::Slice if may_suspend(host) => suspend(host, space, running, None),
             Stop::Asks(query) if may_suspend(host) => suspend(host, space, running, Some(query)),
             stop => {
-                self.roll_back(&mut host.core, &mut space, running);
+                self.roll_back(&mut host.core.store, &mut host.core.counters, &mut space, running);
                 // At the end of the queue it could come behind a pause that waits for the shard. A transaction checks for that.
-                if matches!(stop, Stop::Leaves) || host.core.conditions.paused.is_some() {
+                if matches!(stop, Stop::Leaves) || host.core.view.conditions().paused.is_some() {
                     OnShard::NeedsAllShards
                 } else {
                     OnShard::NeedsShard
@@ -240,9 +260,19 @@ impl ScriptRunner {
         (command, args): (&'static Registered, Args<'_>),
         call: Option<ScriptCall>,
     ) -> Result<Box<Running>, Vec<u8>> {
-        let call = call.map_or_else(|| self.look_up(&mut host.core, command, args), Ok);
+        let call = call.map_or_else(|| self.look_up(&host.core.view, &mut host.core.store, command, args), Ok);
         let begun = call.and_then(|call| self.begin(host, caller, call, args));
-        let mut running = Box::new(begun.map_err(|error| refuse(&mut host.core, caller, (command, args), &error))?);
+        let mut running = Box::new(begun.map_err(|error| {
+            refuse(
+                &mut host.core.view,
+                &host.core.connections,
+                &mut host.core.counters,
+                &mut host.core.profiler,
+                caller,
+                (command, args),
+                &error,
+            )
+        })?);
         running.rules.is_in_exec = is_in_exec;
         if let Workplace::Scratch(scratch) = &space.place {
             running.undo = Some(Undo::default());
@@ -268,26 +298,31 @@ impl ScriptRunner {
         match stop {
             Stop::NeedsSegments => {
                 running.rules.has_written = true;
-                self.note_long(&host.core, txn, &running, args, space);
+                self.note_long(&host.core.view, txn, &running, args, space);
                 InTransaction::NeedsSegments(running)
             }
             Stop::Slice if may_wait => {
-                self.note_long(&host.core, txn, &running, args, space);
+                self.note_long(&host.core.view, txn, &running, args, space);
                 InTransaction::Yields(running)
             }
             Stop::Asks(query) if may_wait => {
                 if space.is_migrating() {
-                    self.note_long(&host.core, txn, &running, args, space);
+                    self.note_long(&host.core.view, txn, &running, args, space);
                 }
                 InTransaction::Asks(running, query)
             }
             Stop::Ended | Stop::Slice | Stop::Asks(_) | Stop::MeetsLock | Stop::Leaves => {
-                self.end_long(host, txn);
+                self.end_long(&host.core.view, &host.mesh, txn);
                 space.log.iter_mut().filter(|_| !running.rules.is_in_exec).for_each(TxnLog::end);
                 if !matches!(stop, Stop::Ended) {
-                    return InTransaction::RolledBack(self.roll_back(&mut host.core, space, *running));
+                    return InTransaction::RolledBack(self.roll_back(
+                        &mut host.core.store,
+                        &mut host.core.counters,
+                        space,
+                        *running,
+                    ));
                 }
-                running.commit(&mut host.core, space);
+                running.commit(&mut host.core.store, space);
                 let reply = self.end(host, *running, command, args);
                 out.extend_from_slice(&reply);
                 self.cache.recycle(reply);
@@ -300,21 +335,22 @@ impl ScriptRunner {
     fn begin(&mut self, host: &mut Host, caller: Caller, call: ScriptCall, args: Args<'_>) -> Result<Running, Error> {
         let ScriptCall { program, keys, is_read_only } = call;
         let is_out_of_memory = admission::admit_script(host, program.flags(), caller.session, is_read_only)?;
-        let restricted = self.users.restricted(&host.core, caller)?;
-        let seed = host.core.random.next();
+        let core = &mut host.core;
+        let restricted = self.users.restricted(&core.view, &core.connections, caller)?;
+        let seed = core.store.random.next();
         let (mut interpreter, callable) = self.cache.take(&program, seed)?;
-        self.cache.load_json_settings(&host.core.node.scripts, &mut interpreter);
-        let began_nanos = host.core.time.nanos();
+        self.cache.load_json_settings(&core.view.node().scripts, &mut interpreter);
+        let began_nanos = core.view.time.nanos();
 
-        let caches = caller.session.caches.filter(|_| host.core.config.has(Change::TracksScriptReads));
+        let caches = caller.session.caches.filter(|_| core.view.config().has(Change::TracksScriptReads));
         let rules = Rules {
             caller,
             session: Session { resp3: false, caches, ..caller.session },
             restricted,
             flags: program.flags(),
-            slot: (keys > 0 && host.core.slots().is_some()).then(|| SlotId::of_key(args.at(KEYS_AT))),
+            slot: (keys > 0 && core.view.slots().is_some()).then(|| SlotId::of_key(args.at(KEYS_AT))),
             is_read_only: is_read_only || program.flags().has(ScriptFlags::NO_WRITES),
-            shard: host.core.id,
+            shard: core.view.id(),
             has_written: false,
             has_published: false,
             is_out_of_memory,
@@ -346,10 +382,10 @@ impl ScriptRunner {
         let caller = running.rules.caller;
         let reply = std::mem::take(running.interpreter.output());
         if reply.is_empty() {
-            caller.close_for_output(&mut host.core);
+            caller.close_for_output(&host.core.view, &mut host.core.connections, &mut host.core.counters);
         }
-        if host.core.conditions.is_leased && running.rules.has_written {
-            host.core.own_state().script_write_ms.store(host.core.node.steady_ms(), Ordering::Relaxed);
+        if host.core.view.conditions().is_leased && running.rules.has_written {
+            host.core.view.own_state().script_write_ms.store(host.core.view.node().steady_ms(), Ordering::Relaxed);
         }
         let is_counted = running.interpreter.error_is_counted();
         #[cfg(test)]
@@ -358,45 +394,46 @@ impl ScriptRunner {
             tell(Trace::Script { script: running.id(), session: caller.session, args });
         }
         calls::flush_monitor_lines(&mut host.core, &mut host.mesh, &mut running.tentative);
-        caller.keep_slow(&mut host.core, running.tentative.take_slow());
+        caller.keep_slow(&host.core.connections, &mut host.core.profiler, running.tentative.take_slow());
         let Running { mut interpreter, outcome, began_nanos, .. } = running;
-        self.cache.store_json_settings(&host.core.node.scripts, &mut interpreter);
+        self.cache.store_json_settings(&host.core.view.node().scripts, &mut interpreter);
         self.cache.give_back(interpreter);
         if outcome.has_changed() {
             host.changed(&outcome);
         }
-        host.core.time.stamp();
-        let nanos = host.core.time.last_stamp() - began_nanos;
+        host.core.view.time.stamp();
+        let nanos = host.core.view.time.last_stamp() - began_nanos;
         host.core.counters.called(command.index, nanos, Ending::of_reply(&reply));
         if !is_counted {
             host.core.counters.replied(&reply);
         }
         if caller.session.is_loader && Ending::of_reply(&reply) == Ending::Failed {
-            replay_error::handle(&mut host.core, caller.session.client, command.spec.name, &reply);
+            replay_error::handle(&host.core.view, &mut host.core.counters, caller.session.client, command.spec.name, &reply);
         }
-        let slow = slow_in_script(&mut host.core, command, args, nanos, &reply);
-        caller.keep_slow(&mut host.core, slow);
+        let slow =
+            slow_in_script(&host.core.view, &mut host.core.counters, &mut host.core.profiler, command, args, nanos, &reply);
+        caller.keep_slow(&host.core.connections, &mut host.core.profiler, slow);
         reply
     }
 
     /// Aborts a script, and rolls its changes back. One that holds all shards restarts only if it has not written, and only to get
     /// new log segments.
-    fn roll_back(&mut self, core: &mut Core, space: &mut Workspace, mut running: Running) -> Restart {
+    fn roll_back(&mut self, store: &mut Store, counters: &mut Counters, space: &mut Workspace, mut running: Running) -> Restart {
         #[cfg(test)]
         {
             use crate::core::trace::{Event as Trace, tell};
             tell(Trace::ScriptBreaksOff { script: running.id(), undone: running.undo.is_some() });
         }
         if let Some(undo) = running.undo.take() {
-            running.tentative.take_back(&mut core.counters);
+            running.tentative.take_back(counters);
             match &mut space.place {
                 Workplace::Scratch(scratch) => {
                     scratch.truncate_recording(running.savepoint.1);
                     space.log.iter_mut().for_each(|log| log.roll_back(&running.savepoint.0));
                 }
-                _ => drop(space.only_shard(&mut core.shard).effects.split_off_group()),
+                _ => drop(space.only_shard(store.shard_mut()).effects.split_off_group()),
             }
-            let shard = space.only_shard(&mut core.shard);
+            let shard = space.only_shard(store.shard_mut());
             let _unheard = shard.take_events();
             shard.stats = running.tentative.stats;
             undo.take_back(shard);
@@ -418,9 +455,9 @@ impl Running {
         self.repeats_call = true;
     }
 
-    fn commit(&mut self, core: &mut Core, space: &mut Workspace) {
+    fn commit(&mut self, store: &mut Store, space: &mut Workspace) {
         if let Some(undo) = self.undo.take() {
-            undo.commit(space.only_shard(&mut core.shard));
+            undo.commit(space.only_shard(store.shard_mut()));
         }
     }
 
@@ -435,7 +472,7 @@ impl Running {
 fn suspend(host: &mut Host, mut space: Workspace, running: Running, query: Option<Box<Query>>) -> OnShard {
     let ticket = host.queue.claim_for_script();
     // The script's invalidations so far are sent now, although it may still be rolled back.
-    if let (Some(undo), Some(shard)) = (&running.undo, &mut host.core.shard) {
+    if let (Some(undo), Some(shard)) = (&running.undo, host.core.store.shard_mut()) {
         undo.disown_changes(shard);
     }
     space.place = Workplace::Taken(host.take_shard());
@@ -444,30 +481,52 @@ fn suspend(host: &mut Host, mut space: Workspace, running: Running, query: Optio
 
 /// Delivers what a script on this core's shard has published, once its effects, which are complete now, are on disk.
 pub(crate) fn show_held_messages(core: &mut Core, mesh: &mut Mesh, token: Option<Undurable>) {
-    if token.is_some_and(|token| !core.keep_until_durable(token)) {
-        publish::announce_durable(core, mesh);
+    if token.is_some_and(|token| !core.journal.keep_until_durable(&core.view, &mut core.store, token)) {
+        publish::announce_durable(&core.view, &mut core.connections, &mut core.subscribers, mesh);
     }
 }
 
-fn refuse(core: &mut Core, caller: Caller, (command, args): (&'static Registered, Args<'_>), error: &Error) -> Vec<u8> {
+fn refuse(
+    view: &mut CoreView,
+    connections: &Connections,
+    counters: &mut Counters,
+    profiler: &mut Profiler,
+    caller: Caller,
+    (command, args): (&'static Registered, Args<'_>),
+    error: &Error,
+) -> Vec<u8> {
     let mut reply = Vec::new();
     Reply::new(&mut reply, caller.session.resp3).error(error);
-    let nanos = core.time.lap();
-    core.counters.called(command.index, nanos, Ending::Failed);
-    core.counters.replied(&reply);
+    let nanos = view.time.lap();
+    counters.called(command.index, nanos, Ending::Failed);
+    counters.replied(&reply);
     if caller.session.is_loader {
-        replay_error::handle(core, caller.session.client, command.spec.name, &reply);
+        replay_error::handle(view, counters, caller.session.client, command.spec.name, &reply);
     }
-    let slow = slow_in_script(core, command, args, nanos, &reply);
-    caller.keep_slow(core, slow);
+    let slow = slow_in_script(view, counters, profiler, command, args, nanos, &reply);
+    caller.keep_slow(connections, profiler, slow);
     reply
 }
 
 /// The entry for the slow log about a script, or about a node command in it, if there is to be one.
 #[inline]
-fn slow_in_script(core: &mut Core, command: &'static Registered, args: Args<'_>, nanos: u64, reply: &[u8]) -> Option<SlowEntry> {
-    if !core.profiler.is_notable(nanos, reply.len().max(args.extent())) {
+fn slow_in_script(
+    view: &CoreView,
+    counters: &mut Counters,
+    profiler: &mut Profiler,
+    command: &'static Registered,
+    args: Args<'_>,
+    nanos: u64,
+    reply: &[u8],
+) -> Option<SlowEntry> {
+    if !profiler.is_notable(nanos, reply.len().max(args.extent())) {
         return None;
     }
-    core.slow_entry(command, args, &SlotUse { nanos, bytes_in: request_bytes(args), bytes_out: reply.len() as u64 })
+    profiler.slow_entry(
+        view,
+        counters,
+        command,
+        args,
+        &SlotUse { nanos, bytes_in: request_bytes(args), bytes_out: reply.len() as u64 },
+    )
 }

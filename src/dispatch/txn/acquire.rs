@@ -6,8 +6,10 @@ use super::task::{Body, Form, Group, NodeTask, Task};
 use super::{Plan, Transaction, Transactions, Wake, recheck, segments};
 use crate::core::Core;
 use crate::core::connection::GroupKind;
+use crate::core::connections::Connections;
 use crate::core::registry::Registered;
 use crate::core::shared::Node;
+use crate::core::view::CoreView;
 use crate::dispatch::host::Host;
 use crate::dispatch::mesh::Mesh;
 use crate::dispatch::mesh::message::MeshRequest;
@@ -24,62 +26,109 @@ use std::sync::Arc;
 
 impl Transactions {
     /// Begins a client's commands on their keys, and on the keys that it watches.
-    pub(crate) fn begin_on_keys(&mut self, host: &mut Host, body: Body, watched: &[(usize, Box<[u8]>)]) {
-        let locks = locks_of(&host.core, [&body].into_iter(), watched);
-        self.begin(host, Task::Client(body, None), locks, None);
+    pub(crate) fn begin_on_keys(
+        &mut self,
+        view: &CoreView,
+        connections: &Connections,
+        mesh: &mut Mesh,
+        body: Body,
+        watched: &[(usize, Box<[u8]>)],
+    ) {
+        let locks = locks_of(view, [&body].into_iter(), watched);
+        self.begin(view, connections, mesh, Task::Client(body, None), locks, None);
     }
 
     /// Begins a client's commands on all shards.
-    pub(crate) fn begin_on_all(&mut self, host: &mut Host, body: Body) {
-        self.begin_with_segments(host, Task::Client(body, None));
+    pub(crate) fn begin_on_all(&mut self, view: &CoreView, connections: &Connections, mesh: &mut Mesh, body: Body) {
+        self.begin_with_segments(view, connections, mesh, Task::Client(body, None));
     }
 
-    pub(crate) fn begin_for_node(&mut self, host: &mut Host, task: NodeTask) {
+    pub(crate) fn begin_for_node(&mut self, view: &CoreView, mesh: &mut Mesh, task: NodeTask) {
         let segments = matches!(task, NodeTask::StopAppending(_)).then(Vec::new);
-        self.begin_on_shards(host, Task::Node(task), segments);
+        let (id, plan) = self.plan(view, mesh, Task::Node(task), whole_shards(view.node().cores), segments);
+        self.ask(mesh, id, plan);
     }
 
     /// Calls `work` once this core holds all shards.
-    pub(crate) fn with_all_shards(&mut self, host: &mut Host, work: impl FnOnce(&mut Host, &mut [Box<Shard>]) + 'static) {
-        self.begin_for_node(host, NodeTask::Call(Box::new(work)));
+    pub(crate) fn with_all_shards(
+        &mut self,
+        view: &CoreView,
+        mesh: &mut Mesh,
+        work: impl FnOnce(&mut Core, &mut Mesh, &mut [Box<Shard>]) + 'static,
+    ) {
+        self.begin_for_node(view, mesh, NodeTask::Call(Box::new(work)));
     }
 
     /// Tries a blocked client's command again; it stays blocked meanwhile.
-    pub(crate) fn retry_blocked(&mut self, host: &mut Host, index: ConnectionId, command: &'static Registered, waiter: &Waiter) {
-        let mut caller = Caller::of(&host.core, index);
+    pub(crate) fn retry_blocked(
+        &mut self,
+        view: &CoreView,
+        connections: &Connections,
+        mesh: &mut Mesh,
+        index: ConnectionId,
+        command: &'static Registered,
+        waiter: &Waiter,
+    ) {
+        let mut caller = Caller::of(connections, index);
         caller.session.db = waiter.db as u32;
         caller.session.resp3 = waiter.resp3;
         let body = Body::of_command(caller, command, waiter.args.clone(), None);
-        self.begin_on_keys(host, Body { form: Form::Retry(waiter.claimed.clone()), ..body }, &[]);
+        self.begin_on_keys(view, connections, mesh, Body { form: Form::Retry(waiter.claimed.clone()), ..body }, &[]);
     }
 
     /// Asks the shards for everything that a group's transactions need, if any are left.
-    pub(crate) fn begin_group(&mut self, host: &mut Host, mut group: Box<Group>) {
-        let Some(first) = group.queue.pop_front() else { return host.mesh.settle(group.weight) };
+    pub(crate) fn begin_group(&mut self, view: &CoreView, connections: &Connections, mesh: &mut Mesh, mut group: Box<Group>) {
+        let Some(first) = group.queue.pop_front() else { return mesh.settle(group.weight) };
         let task = Task::Client(first, Some(group));
         if task.kind() == Some(GroupKind::AllShards) || task.needs_segments() {
-            return self.begin_with_segments(host, task);
+            return self.begin_with_segments(view, connections, mesh, task);
         }
-        let locks = locks_of(&host.core, task.bodies(), &[]);
-        self.begin(host, task, locks, None);
+        let locks = locks_of(view, task.bodies(), &[]);
+        self.begin(view, connections, mesh, task, locks, None);
     }
 
     /// Begins a task on whole shards: a client's on those that have keys, and the node's on every core's.
-    pub(super) fn begin_on_shards(&mut self, host: &mut Host, task: Task, segments: Option<Vec<Segment>>) {
-        let count = if matches!(task, Task::Node(_)) { host.core.node.cores } else { host.core.hasher.shards().into() };
-        self.begin(host, task, ShardId::all(count).map(|shard| (shard, Scope::Shard)).collect(), segments);
+    pub(super) fn begin_on_shards(
+        &mut self,
+        view: &CoreView,
+        connections: &Connections,
+        mesh: &mut Mesh,
+        task: Task,
+        segments: Option<Vec<Segment>>,
+    ) {
+        let count = if matches!(task, Task::Node(_)) { view.node().cores } else { view.hasher().shards().into() };
+        self.begin(view, connections, mesh, task, whole_shards(count), segments);
     }
 
-    fn begin(&mut self, host: &mut Host, task: Task, locks: LockSet, segments: Option<Vec<Segment>>) {
-        let plan = Box::new(Plan { task, locks, segments, sequence: self.begun, attempt: 0 });
-        let id = self.all.reserve(host.core.id);
-        self.begun += 1;
-        host.core.counters.mesh.solos += u64::from(plan.task.kind().is_none());
+    fn begin(
+        &mut self,
+        view: &CoreView,
+        connections: &Connections,
+        mesh: &mut Mesh,
+        task: Task,
+        locks: LockSet,
+        segments: Option<Vec<Segment>>,
+    ) {
+        let (id, plan) = self.plan(view, mesh, task, locks, segments);
         // A group runs once it has asked, so it must not ask behind the back of a pause.
-        match plan.task.kind().is_some_and(GroupKind::may_retry) && self.is_held_back(&host.core, &plan, false) {
+        match plan.task.kind().is_some_and(GroupKind::may_retry) && self.is_held_back(view, connections, &plan, false) {
             true => self.wait(id, plan, 0),
-            false => self.ask(&mut host.mesh, id, plan),
+            false => self.ask(mesh, id, plan),
         }
+    }
+
+    fn plan(
+        &mut self,
+        view: &CoreView,
+        mesh: &mut Mesh,
+        task: Task,
+        locks: LockSet,
+        segments: Option<Vec<Segment>>,
+    ) -> (PendingId, Box<Plan>) {
+        mesh.counters_mut().solos += u64::from(task.kind().is_none());
+        let plan = Box::new(Plan { task, locks, segments, sequence: self.begun, attempt: 0 });
+        self.begun += 1;
+        (self.all.reserve(view.id()), plan)
     }
 
     fn wait(&mut self, id: PendingId, plan: Box<Plan>, until_nanos: u64) {
@@ -122,11 +171,11 @@ impl Transactions {
             }
             // Later commands of its clients may have run by now.
             None if plan.task.kind() == Some(GroupKind::Keys) => {
-                let shard = busy_shard(&host.core.node, &plan).unwrap_or(plan.locks[0].0);
+                let shard = busy_shard(host.core.view.node(), &plan).unwrap_or(plan.locks[0].0);
                 self.fail_as_busy(host, id, *plan, shard);
             }
             None if holds_shards => {
-                let until_nanos = host.core.time.nanos() + backoff_nanos(plan.attempt);
+                let until_nanos = host.core.view.time.nanos() + backoff_nanos(plan.attempt);
                 self.wait(id, Box::new(Plan { attempt: plan.attempt + 1, ..*plan }), until_nanos);
             }
             None => self.wait(id, plan, 0),
@@ -145,9 +194,11 @@ impl Transactions {
                 unreachable!("it lives until it has run")
             };
             let only_reads = recheck::only_reads(&mut host.core, scripts, &plan.task);
-            match busy_shard(&host.core.node, &plan) {
+            match busy_shard(host.core.view.node(), &plan) {
                 Some(shard) if plan.task.may_fail() => self.fail_as_busy(host, id, *plan, shard),
-                None if host.core.time.nanos() >= until_nanos && !self.is_held_back(&host.core, &plan, only_reads) => {
+                None if host.core.view.time.nanos() >= until_nanos
+                    && !self.is_held_back(&host.core.view, &host.core.connections, &plan, only_reads) =>
+                {
                     self.ask(&mut host.mesh, id, plan)
                 }
                 _ => {
@@ -175,26 +226,28 @@ impl Transactions {
             self.wait(id, plan, 0);
             return None;
         }
-        if !segments::are_right(&host.core, &mut plan, &grants, recheck == Recheck::Run) {
+        if !segments::are_right(&host.core.view, &mut plan, &grants, recheck == Recheck::Run) {
             return_grants(host, grants);
             self.all.remove(id);
-            self.begin_with_segments(host, plan.task);
+            self.begin_with_segments(&host.core.view, &host.core.connections, &mut host.mesh, plan.task);
             return None;
         }
         grants.sort_unstable_by_key(|grant| grant.shard_id);
         let Plan { task, locks, segments, .. } = *plan;
         let tickets = grants.iter().map(|grant| grant.ticket).collect();
-        let is_watch_broken = grants.iter().any(|grant| host.core.time.now() > grant.watch_holds_until);
+        let is_watch_broken = grants.iter().any(|grant| host.core.view.now() > grant.watch_holds_until);
         let first_segment = segments.as_ref().and_then(|segments| Some(segments.first()?.seq));
-        let mut space = Workspace::open(&host.core, &mut self.spare, grants, segments.is_some());
+        let mut space = Workspace::open(&host.core.view, &host.core.store, &mut self.spare, grants, segments.is_some());
         if let Some(segments) = segments {
             let is_blind = task.kind().is_none() && task.bodies().flat_map(Body::commands).all(|(command, _)| command.spec.blind);
-            space.begin_segments(&host.core, segments, is_blind);
+            space.begin_segments(&host.core.view, segments, is_blind);
         }
         match task {
             Task::Client(body, group) => {
                 let mut run = Box::new(Run::new(body, group, space, locks, tickets));
-                run.admit(&mut host.core, recheck, is_watch_broken);
+                #[cfg(test)]
+                run.trace_watch(host.core.view.now(), &recheck, is_watch_broken);
+                run.admit(&mut host.core.counters, recheck, is_watch_broken);
                 Some(run)
             }
             Task::Node(task) => {
@@ -207,7 +260,7 @@ impl Transactions {
 
     fn fail_as_busy(&mut self, host: &mut Host, id: PendingId, plan: Plan, shard: ShardId) {
         self.all.remove(id);
-        fail(host, plan.task, &Recheck::Refused(host.core.node.busy_error_of(shard)));
+        fail(host, plan.task, &Recheck::Refused(host.core.view.node().busy_error_of(shard)));
     }
 }
 
@@ -217,13 +270,17 @@ pub(super) fn fail(host: &mut Host, task: Task, refusal: &Recheck) {
     if let Some(client) = first.watcher() {
         #[cfg(test)]
         crate::core::trace::tell(crate::core::trace::Event::Unwatched { client });
-        ShardId::all(host.core.node.cores).for_each(|shard| host.unwatch_on(shard, client));
+        ShardId::all(host.core.view.node().cores).for_each(|shard| host.unwatch_on(shard, client));
     }
     group.iter().for_each(|group| host.mesh.settle(group.weight));
     for mut body in [first].into_iter().chain(group.into_iter().flat_map(|group| group.queue)) {
         let reply = body.cancel(&mut host.core.counters, refusal);
         host.answer_caller(body.caller, reply);
     }
+}
+
+fn whole_shards(count: usize) -> LockSet {
+    ShardId::all(count).map(|shard| (shard, Scope::Shard)).collect()
 }
 
 fn return_grants(host: &mut Host, grants: impl IntoIterator<Item = Grant>) {
@@ -236,7 +293,7 @@ fn busy_shard(node: &Node, plan: &Plan) -> Option<ShardId> {
 
 /// The keys that commands and a client's watches need. Without keys: an empty set on this core's shard, as a transaction runs when
 /// its last grant arrives.
-fn locks_of<'a>(core: &Core, bodies: impl Iterator<Item = &'a Body>, watched: &'a [(usize, Box<[u8]>)]) -> LockSet {
+fn locks_of<'a>(view: &CoreView, bodies: impl Iterator<Item = &'a Body>, watched: &'a [(usize, Box<[u8]>)]) -> LockSet {
     let mut keys = Vec::new();
     let mut uses = Vec::new();
     let mut only_db = None;
@@ -253,5 +310,25 @@ fn locks_of<'a>(core: &Core, bodies: impl Iterator<Item = &'a Body>, watched: &'
         keys.push(key);
     }
     let db = only_db.filter(|_| !spans_databases);
-    if keys.is_empty() { vec![(core.id, Scope::Keys { keys: Arc::default(), db })] } else { lock_set(&core.hasher, keys, db) }
+    if keys.is_empty() { vec![(view.id(), Scope::Keys { keys: Arc::default(), db })] } else { lock_set(view.hasher(), keys, db) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::core::testing;
+    use crate::simulation::node::lone_mesh;
+
+    #[test]
+    fn tasks_for_the_node_keep_their_order() {
+        let view = testing::view(Default::default());
+        let mut mesh = lone_mesh();
+        let mut txns = Transactions::default();
+        txns.with_all_shards(&view, &mut mesh, |_, _, _| {});
+        txns.begin_for_node(&view, &mut mesh, NodeTask::StopAppending(None));
+        let plans = txns.all.iter().filter_map(Transaction::plan);
+        let held_back: Vec<bool> = plans.map(|plan| txns.is_held_back(&view, &Connections::default(), plan, false)).collect();
+        assert_eq!(held_back, [false, true]);
+        assert!(txns.is_stopping_to_append() && mesh.awaits_answers());
+    }
 }

@@ -6,9 +6,14 @@ use super::run::{End, Run};
 use super::task::{Body, Form, Group, NodeTask};
 use crate::core::Core;
 use crate::core::connection::GroupKind;
+use crate::core::connections::Connections;
+use crate::core::store::Store;
+use crate::core::tracking::Caches;
+use crate::core::view::CoreView;
 use crate::dispatch::host::{Host, new_waiter};
 use crate::dispatch::keys;
 use crate::dispatch::locks::Ticket;
+use crate::dispatch::mesh::Mesh;
 use crate::dispatch::mesh::message::Event;
 use crate::dispatch::mesh::transfer::{LockSet, Release, Returned, Scope};
 use crate::dispatch::script::{self, Restart};
@@ -40,8 +45,10 @@ impl Transactions {
             }
             _ if caller.origin.is_none() && !caller.is_alive(&host.core.connections) => {}
             (End::RolledBack(_), ..) => {}
-            (End::Blocked(_), Form::Retry(_), _) => keep_waiting(&mut host.core, caller.index),
-            (End::Blocked(wait), ..) => waiter = Some(block(host, &run, *wait)),
+            (End::Blocked(_), Form::Retry(_), _) => {
+                keep_waiting(&host.core.view, &mut host.core.connections, &mut host.core.caches, caller.index)
+            }
+            (End::Blocked(wait), ..) => waiter = Some(block(&host.core.view, &mut host.mesh, &run, *wait)),
             // Somebody else has answered the client, or its reply has exceeded the output limit.
             (End::Replied, Form::Retry(_), _) if bytes.is_empty() => {}
             (End::Replied, Form::Retry(claimed), _) => {
@@ -54,10 +61,12 @@ impl Transactions {
             (End::Replied, ..) if run.space.is_deferred => answered.last = Some(LastReply::Deferred(caller, bytes)),
             (End::Replied, ..) => answered.last = Some(LastReply::Complete(caller, bytes)),
         }
-        answered.served.extend(run.space.serve_blocked(host));
-        let awaits_invalidations = answered.last.is_some() && may_invalidate_caller(&host.core, &run);
+        answered.served.extend(run.space.serve_blocked(&mut host.core.view, &mut host.core.counters, &mut host.core.profiler));
+        let awaits_invalidations =
+            answered.last.is_some() && may_invalidate_caller(&host.core.view, &host.core.connections, &run);
         let Run { body, group, space, locks, tickets, .. } = run;
-        let mut commit = Commit { answered, awaits_invalidations, ..self.close(&mut host.core, space, (&locks, tickets), None) };
+        let mut commit =
+            Commit { answered, awaits_invalidations, ..self.close(&mut host.core.store, space, (&locks, tickets), None) };
         if let Some(waiter) = waiter {
             let mut awaited = keys::awaited_keys(waiter.spec, waiter.args.args());
             awaited.sort_unstable();
@@ -70,8 +79,8 @@ impl Transactions {
         self.commit(host, commit);
         body.watcher().into_iter().for_each(|client| locks.iter().for_each(|(shard, _)| host.unwatch_on(*shard, client)));
         match (end, group) {
-            (End::RolledBack(restart), group) => self.restart_script(host, body, restart, group),
-            (_, Some(group)) => self.begin_group(host, group),
+            (End::RolledBack(restart), group) => self.restart_script(&mut host.core, &mut host.mesh, body, restart, group),
+            (_, Some(group)) => self.begin_group(&host.core.view, &host.core.connections, &mut host.mesh, group),
             (_, None) => {}
         }
     }
@@ -88,31 +97,32 @@ impl Transactions {
         let Workplace::All(AllShards { shards, .. }) = &mut space.place else { unreachable!("such a task has all shards") };
         let mut freeze = None;
         let mut answered = Answered::default();
+        let core = &mut host.core;
         match task {
-            NodeTask::Call(work) => work(host, shards),
-            NodeTask::Cut(saving) => freeze = snapshot::cut(&mut host.core, shards, saving),
+            NodeTask::Call(work) => work(core, &mut host.mesh, shards),
+            NodeTask::Cut(saving) => freeze = snapshot::cut(&core.view, shards, saving),
             NodeTask::Rewrite { .. } => {
                 let first_kept = first_segment.expect("a rewrite has new segments").0;
-                freeze = snapshot::cut(&mut host.core, shards, Saving::Rewrite { first_kept });
+                freeze = snapshot::cut(&core.view, shards, Saving::Rewrite { first_kept });
             }
             NodeTask::StopAppending(done) => drop(done),
             NodeTask::Reply(caller, bytes) => answered.last = Some(LastReply::Complete(caller, bytes)),
         }
-        host.is_turn_due = true;
-        let commit = Commit { answered, ..self.close(&mut host.core, space, (&locks, tickets), freeze) };
+        core.requests.is_turn_due = true;
+        let commit = Commit { answered, ..self.close(&mut core.store, space, (&locks, tickets), freeze) };
         self.commit(host, commit);
     }
 
     /// Turns a workspace into the releases of its shards, in the order of `locks`.
     fn close(
         &mut self,
-        core: &mut Core,
+        store: &mut Store,
         mut space: Workspace,
         (locks, tickets): (&LockSet, Vec<Ticket>),
         freeze: Option<u32>,
     ) -> Commit {
-        let events = space.take_events(&mut core.shard);
-        let returned = tickets.into_iter().zip(space.close(core, &mut self.spare, locks, freeze));
+        let events = space.take_events(store.shard_mut());
+        let returned = tickets.into_iter().zip(space.close(store, &mut self.spare, locks, freeze));
         let releases =
             locks.iter().zip(returned).map(|((shard, _), (ticket, returned))| (*shard, Release::new(ticket, returned)));
         Commit { log: space.log, undurable: space.undurable, events, releases: releases.collect(), ..Commit::default() }
@@ -127,53 +137,53 @@ impl Transactions {
         host.release(Release::new(tickets[0], Returned::Shard { shard, freeze: None, log_switch: None }));
         script::show_held_messages(&mut host.core, &mut host.mesh, space.undurable);
         match end {
-            End::RolledBack(restart) => self.restart_script(host, body, restart, None),
+            End::RolledBack(restart) => self.restart_script(&mut host.core, &mut host.mesh, body, restart, None),
             _ if space.is_deferred => host.mesh.emit(Event::Deferred { caller: body.caller, reply: out }),
             _ => host.answer_caller(body.caller, out),
         }
     }
 
     /// Runs a script again with all shards, and after it the rest of its group.
-    fn restart_script(&mut self, host: &mut Host, mut body: Body, restart: Restart, group: Option<Box<Group>>) {
+    fn restart_script(&mut self, core: &mut Core, mesh: &mut Mesh, mut body: Body, restart: Restart, group: Option<Box<Group>>) {
         body.needs_segments = restart.needs_segments;
-        let Some(mut group) = group else { return self.begin_on_all(host, body) };
-        host.core.refresh_conditions();
+        let Some(mut group) = group else { return self.begin_on_all(&core.view, &core.connections, mesh, body) };
+        core.refresh_conditions();
         group.kind = GroupKind::AllShards;
         group.queue.push_front(body);
-        self.begin_group(host, group);
+        self.begin_group(&core.view, &core.connections, mesh, group);
     }
 }
 
 /// Has the caller marked as blocked, and returns the waiter to register with the shards. The event comes before any release: a
 /// shard may serve the client as soon as it has the waiter.
-fn block(host: &mut Host, Run { body, space, locks, .. }: &Run, wait: Wait) -> Arc<Waiter> {
+fn block(view: &CoreView, mesh: &mut Mesh, Run { body, space, locks, .. }: &Run, wait: Wait) -> Arc<Waiter> {
     let (command, args) = body.commands().last().expect("a blocking command is its transaction's only one");
     let Workplace::Scratch(scratch) = &space.place else { unreachable!("a blocking command locks only its keys") };
     // Serving a command that only takes elements needs one shard at a time; one that also puts them elsewhere needs both.
-    let is_remote = keys::awaited_keys(command.spec, args).len() < command.keys(args).len() && host.core.hasher.shards() > 1;
-    let waiter = new_waiter(scratch, host.core.id, body.caller.session, (command, args), wait);
+    let is_remote = keys::awaited_keys(command.spec, args).len() < command.keys(args).len() && view.hasher().shards() > 1;
+    let waiter = new_waiter(scratch, view.id(), body.caller.session, (command, args), wait);
     let waiter = Arc::new(Waiter { remote: is_remote.into(), ..waiter });
     let shards = locks.iter().map(|(shard, _)| *shard).collect();
-    host.mesh.emit(Event::Blocked { index: body.caller.index, command, wait, waiter: waiter.clone(), shards });
+    mesh.emit(Event::Blocked { index: body.caller.index, command, wait, waiter: waiter.clone(), shards });
     waiter
 }
 
 /// Records that the retry of a blocked client's command found nothing; the client stays blocked, and keeps its positions in the wait
 /// queues.
-fn keep_waiting(core: &mut Core, index: ConnectionId) {
-    if let Some(blocked) = &mut core.connections[index].client.blocked {
+fn keep_waiting(view: &CoreView, connections: &mut Connections, caches: &mut Caches, index: ConnectionId) {
+    if let Some(blocked) = &mut connections[index].client.blocked {
         blocked.tries_again = false;
     }
-    core.tell_held(index);
+    caches.tell_held(view, connections, index);
 }
 
 /// Whether a transaction may change keys of other cores that its own client caches.
-fn may_invalidate_caller(core: &Core, Run { body, locks, .. }: &Run) -> bool {
+fn may_invalidate_caller(view: &CoreView, connections: &Connections, Run { body, locks, .. }: &Run) -> bool {
     // Only a client's own core knows whether it tracks.
-    let may_track = || body.caller.connection(&core.connections).is_none_or(|connection| connection.client.tracking.is_some());
+    let may_track = || body.caller.connection(connections).is_none_or(|connection| connection.client.tracking.is_some());
     let may_write = || body.commands.iter().any(|(command, _)| command.is_script() || command.flags().has(Flags::WRITE));
-    core.node.tracking_clients.load(Ordering::Relaxed) > 0
+    view.node().tracking_clients.load(Ordering::Relaxed) > 0
         && may_track()
         && may_write()
-        && locks.iter().any(|(shard, _)| *shard != core.id)
+        && locks.iter().any(|(shard, _)| *shard != view.id())
 }

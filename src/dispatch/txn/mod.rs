@@ -26,8 +26,9 @@ pub(crate) mod task;
 
 pub(crate) use run::exec_on_shard;
 
-use crate::core::Core;
+use super::mesh::Mesh;
 use crate::core::connection::GroupKind;
+use crate::core::view::CoreView;
 use crate::dispatch::host::Host;
 use crate::dispatch::mesh::pending::{Pending, PendingId};
 use crate::dispatch::mesh::transfer::{Grant, LockSet, Scope};
@@ -136,12 +137,12 @@ impl Transactions {
     }
 
     /// Gives the long-running script its next time slice, unless it waits for an answer. True if there is such a script.
-    pub(crate) fn wake_long_script(&mut self, host: &Host, scripts: &mut ScriptRunner) -> bool {
+    pub(crate) fn wake_long_script(&mut self, view: &CoreView, mesh: &Mesh, scripts: &mut ScriptRunner) -> bool {
         let Some(id) = scripts.long_script() else { return false };
         let Some(Transaction::Suspended(run, Suspension::Script { script, awaits_answer })) = self.all.get(id) else {
             return false;
         };
-        scripts.watch_long(host, script, &mut run.space, &run.locks);
+        scripts.watch_long(view, mesh, script, &mut run.space, &run.locks);
         if !*awaits_answer {
             self.wake(id, Wake::Turn);
         }
@@ -167,7 +168,7 @@ impl Transactions {
             RunProgress::Waits(suspension) => (suspension, None),
             RunProgress::Asks(suspension, query) => (suspension, Some(*query)),
             RunProgress::NeedsSegments(script) => {
-                self.order_segments(&host.core, id, false, "a script's change of all cores");
+                self.order_segments(&host.core.view, id, false, "a script's change of all cores");
                 (Suspension::Script { script, awaits_answer: true }, None)
             }
         };
@@ -181,17 +182,17 @@ impl Transactions {
     /// Makes a transaction of a script that has taken this core's shard. Returns what it asks of other cores, if anything.
     pub(crate) fn adopt_script(
         &mut self,
-        core: &Core,
+        view: &CoreView,
         scripts: &mut ScriptRunner,
         body: Body,
         suspended: Suspended,
     ) -> Option<(Query, Parent)> {
         let Suspended { script, space, ticket, query } = suspended;
-        let id = self.all.reserve(core.id);
+        let id = self.all.reserve(view.id());
         if query.is_none() || space.is_migrating() {
-            scripts.note_long(core, id, &script, body.commands[0].1.args(), &space);
+            scripts.note_long(view, id, &script, body.commands[0].1.args(), &space);
         }
-        let run = Run { next: 1, ..Run::new(body, None, space, vec![(core.id, Scope::Shard)], vec![ticket]) };
+        let run = Run { next: 1, ..Run::new(body, None, space, vec![(view.id(), Scope::Shard)], vec![ticket]) };
         self.all.put(id, Transaction::Suspended(Box::new(run), Suspension::Script { script, awaits_answer: query.is_some() }));
         query.map(|query| (*query, Parent { id, holds_keys: true }))
     }

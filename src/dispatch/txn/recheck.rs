@@ -12,9 +12,11 @@
 use super::task::{Body, Form, Task};
 use super::{Plan, Transaction, Transactions};
 use crate::core::Core;
-use crate::core::conditions::Conditions;
 use crate::core::connection::GroupKind;
+use crate::core::connections::Connections;
 use crate::core::counters::Counters;
+use crate::core::view::CoreView;
+use crate::core::view::conditions::Conditions;
 use crate::dispatch::admission::{gate, slots};
 use crate::dispatch::host::Host;
 use crate::dispatch::keys;
@@ -48,40 +50,48 @@ impl Transactions {
         core.refresh_conditions();
         let body = match &plan.task {
             Task::Client(body, Some(group)) => return in_group(host, group.kind, body),
-            Task::Client(body, None) if is_void(core, body) => return Recheck::Void,
+            Task::Client(body, None) if is_void(&core.connections, body) => return Recheck::Void,
             Task::Client(body, None) => body,
             Task::Node(_) => return if self.is_out_of_turn(plan) { Recheck::Paused } else { Recheck::Run },
         };
         let only_reads = only_reads(core, scripts, &plan.task);
-        let is_paused = holds_back(core.conditions, &plan.task, only_reads);
+        let is_paused = holds_back(core.view.conditions(), &plan.task, only_reads);
         let Caller { index, session, .. } = body.caller;
         if matches!(body.form, Form::Retry(_)) {
             // Of the node's states, only a pause or a load keeps a blocked client from being served.
-            return match core.connections[index].client.denied_wait().filter(|_| core.config.has(Change::BlockedRunsAgain)) {
+            return match core.connections[index].client.denied_wait().filter(|_| core.view.config().has(Change::BlockedRunsAgain))
+            {
                 _ if is_paused => Recheck::Paused,
                 Some((denied, waiter)) => {
                     let waiter = waiter.clone();
-                    Recheck::Refused(gate::deny(core, index, body.commands[0].0, waiter.args.args(), denied))
+                    Recheck::Refused(gate::deny(
+                        &core.view,
+                        &mut core.connections,
+                        index,
+                        body.commands[0].0,
+                        waiter.args.args(),
+                        denied,
+                    ))
                 }
                 None => Recheck::Run,
             };
         }
-        match slots::refusal_of_slots(core, session, body.commands(), |db, key| value_in(grants, db, key).is_some()) {
+        match slots::refusal_of_slots(&core.view, session, body.commands(), |db, key| value_in(grants, db, key).is_some()) {
             Some(NOT_YET) => Recheck::Paused,
             Some(error) => Recheck::Failed(error),
-            None if !core.has_conditions || session.is_loader => Recheck::Run,
+            None if !core.view.has_conditions() || session.is_loader => Recheck::Run,
             None if is_paused => Recheck::Paused,
             None => host.refusal_of_demands(body.demands()).map_or(Recheck::Run, Recheck::Refused),
         }
     }
 
     /// Whether a transaction has to wait before it asks for its locks. `only_reads`: see [`only_reads`].
-    pub(super) fn is_held_back(&self, core: &Core, plan: &Plan, only_reads: bool) -> bool {
+    pub(super) fn is_held_back(&self, view: &CoreView, connections: &Connections, plan: &Plan, only_reads: bool) -> bool {
         let Task::Client(body, _) = &plan.task else { return self.is_out_of_turn(plan) };
-        let awaits_slot = || slots::refusal_of_slots(core, body.caller.session, body.commands(), |_, _| true) == Some(NOT_YET);
-        !is_void(core, body)
+        let awaits_slot = || slots::refusal_of_slots(view, body.caller.session, body.commands(), |_, _| true) == Some(NOT_YET);
+        !is_void(connections, body)
             && !body.caller.session.is_loader
-            && (holds_back(core.conditions, &plan.task, only_reads) || awaits_slot())
+            && (holds_back(view.conditions(), &plan.task, only_reads) || awaits_slot())
     }
 
     /// Whether a transaction is for no client, and an earlier such one of this core has not run yet. These keep their order although
@@ -99,13 +109,14 @@ pub(crate) fn in_group(host: &mut Host, kind: GroupKind, body: &Body) -> Recheck
     if kind.may_retry() && !body.caller.is_alive(&host.core.connections) {
         return Recheck::Void;
     }
-    let is_checked = host.core.has_conditions && !body.caller.session.is_loader;
+    let is_checked = host.core.view.has_conditions() && !body.caller.session.is_loader;
     is_checked.then(|| host.refusal_of_demands(body.demands())).flatten().map_or(Recheck::Run, Recheck::Refused)
 }
 
 /// Whether writes are paused, and a lone transaction has scripts flagged `no-writes` and nothing else that may write.
 pub(crate) fn only_reads(core: &mut Core, scripts: &mut ScriptRunner, task: &Task) -> bool {
-    core.conditions.paused == Some(true) && matches!(task, Task::Client(body, None) if scripts.only_read(core, body.commands()))
+    core.view.conditions().paused == Some(true)
+        && matches!(task, Task::Client(body, None) if scripts.only_read(&core.view, &mut core.store, body.commands()))
 }
 
 /// The value of a key among a transaction's grants.
@@ -119,8 +130,8 @@ pub(crate) fn value_in<'a>(grants: &'a [Grant], db: usize, key: &[u8]) -> Option
 }
 
 /// Whether a client that waits for the reply has disconnected or, if it is blocked, was answered by somebody else.
-fn is_void(core: &Core, body: &Body) -> bool {
-    match (body.caller.connection(&core.connections), &body.form) {
+fn is_void(connections: &Connections, body: &Body) -> bool {
+    match (body.caller.connection(connections), &body.form) {
         _ if body.caller.origin.is_some() => false,
         (None, _) => true,
         (Some(connection), Form::Retry(claimed)) => {

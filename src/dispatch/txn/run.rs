@@ -13,16 +13,19 @@ use crate::core::client::Special;
 use crate::core::command::Action;
 use crate::core::connection::{Connection, GroupKind};
 use crate::core::connections::Connections;
+use crate::core::counters::Counters;
 use crate::core::io_queue::Io;
 use crate::core::registry::{Registered, Run as Handler};
 use crate::core::scripts::Scripts;
 #[cfg(test)]
 use crate::core::trace::{Event as Trace, TurnGuard, tell};
+use crate::core::view::CoreView;
 use crate::dispatch::admission::gate;
 use crate::dispatch::host::Host;
 use crate::dispatch::host::execute::{Counted, Execution};
 use crate::dispatch::locks::Ticket;
 use crate::dispatch::log::effects::TxnLog;
+use crate::dispatch::mesh::Mesh;
 use crate::dispatch::mesh::pending::{Caller, PendingId};
 use crate::dispatch::mesh::slice::TURN_NANOS_MAX;
 use crate::dispatch::mesh::transfer::LockSet;
@@ -79,17 +82,18 @@ impl Run {
         Run { body, group, next: 0, out: Vec::new(), space, locks, tickets }
     }
 
-    /// Lets the commands run, or gives the client the reply of those that do not.
-    pub(crate) fn admit(&mut self, core: &mut Core, recheck: Recheck, is_watch_broken: bool) {
-        #[cfg(test)]
+    #[cfg(test)]
+    pub(super) fn trace_watch(&self, now: i64, recheck: &Recheck, broken: bool) {
         if let Some(client) = self.body.watcher() {
-            let broken = is_watch_broken;
-            let now = core.time.now();
             // An EXEC that is not run forgets what was watched, too.
-            tell(if recheck == Recheck::Run { Trace::Exec { client, broken, now } } else { Trace::Unwatched { client } });
+            tell(if *recheck == Recheck::Run { Trace::Exec { client, broken, now } } else { Trace::Unwatched { client } });
         }
+    }
+
+    /// Lets the commands run, or gives the client the reply of those that do not.
+    pub(crate) fn admit(&mut self, counters: &mut Counters, recheck: Recheck, is_watch_broken: bool) {
         if recheck != Recheck::Run {
-            self.out = self.body.cancel(&mut core.counters, &recheck);
+            self.out = self.body.cancel(counters, &recheck);
         } else if is_watch_broken {
             self.body.commands.clear();
             Reply::new(&mut self.out, self.body.caller.session.resp3).null_array();
@@ -116,15 +120,15 @@ impl Run {
         id: PendingId,
         mut resumed: Option<(Suspension, Wake)>,
     ) -> RunProgress {
-        host.core.time.begin_commands();
-        let turn_ends = host.core.time.last_stamp() + TURN_NANOS_MAX;
-        let mut began = host.core.time.last_stamp();
+        host.core.view.time.begin_commands();
+        let turn_ends = host.core.view.time.last_stamp() + TURN_NANOS_MAX;
+        let mut began = host.core.view.time.last_stamp();
         loop {
             let step = self.run_body(host, scripts, Some(id), resumed.take());
             let (RunProgress::Ends(End::Replied), Some(group)) = (&step, &mut self.group) else { return step };
-            group.served.extend(self.space.serve_blocked(host));
-            self.space.collect_events(&mut host.core.shard);
-            let now = host.core.time.last_stamp();
+            group.served.extend(self.space.serve_blocked(&mut host.core.view, &mut host.core.counters, &mut host.core.profiler));
+            self.space.collect_events(host.core.store.shard_mut());
+            let now = host.core.view.time.last_stamp();
             let caller = self.body.caller;
             host.slice.transaction.note(now - std::mem::replace(&mut began, now), 1);
             group.replies.push(caller.origin.expect("a transaction in a group has a place"), &mut self.out);
@@ -138,7 +142,9 @@ impl Run {
             self.space.now = None;
             self.space.told_micros = None;
             let recheck = recheck::in_group(host, group.kind, &self.body);
-            self.admit(&mut host.core, recheck, false);
+            #[cfg(test)]
+            self.trace_watch(host.core.view.now(), &recheck, false);
+            self.admit(&mut host.core.counters, recheck, false);
             if now > turn_ends {
                 return RunProgress::Waits(Suspension::Turn);
             }
@@ -166,10 +172,10 @@ impl Run {
         while script.is_some() || self.next < self.body.commands.len() {
             if script.is_none() {
                 self.next += 1;
-                if self.body.is_exec() && !self.may_run_queued(host) {
+                if self.body.is_exec() && !self.may_run_queued(&mut host.core, &mut host.mesh) {
                     continue;
                 }
-                if id.is_some_and(|id| self.offload(&host.core, &host.offloads, id)) {
+                if id.is_some_and(|id| self.offload(&host.core.view, &host.offloads, id)) {
                     return RunProgress::Waits(Suspension::Command);
                 }
             }
@@ -215,13 +221,13 @@ impl Run {
             Wake::Segments(opened) => {
                 script.iter_mut().for_each(|script| script.repeat_call());
                 self.space.log.iter_mut().for_each(TxnLog::join_parts);
-                self.space.begin_segments(&host.core, opened.unwrap_or_default(), false);
+                self.space.begin_segments(&host.core.view, opened.unwrap_or_default(), false);
             }
         }
         if self.body.is_exec() && self.body.caller.origin.is_none() && self.body.caller.is_alive(&host.core.connections) {
             // The command may have changed the session or the configuration.
-            self.body.caller = Caller::of(&host.core, self.body.caller.index);
-            self.space.follow_settings(&host.core.settings);
+            self.body.caller = Caller::of(&host.core.connections, self.body.caller.index);
+            self.space.follow_settings(host.core.view.settings());
         }
         self.space.end_migration(host, &mut reply);
         match &mut script {
@@ -233,7 +239,7 @@ impl Run {
 
     /// Checks the latest of EXEC's commands just before it runs, and shows it to monitors. The user or its rules may have changed
     /// since it was queued, even within the transaction. False: it may not run, and has its error.
-    fn may_run_queued(&mut self, Host { core, mesh, .. }: &mut Host) -> bool {
+    fn may_run_queued(&mut self, core: &mut Core, mesh: &mut Mesh) -> bool {
         let caller = self.body.caller;
         let (command, args) = &self.body.commands[self.next - 1];
         // Transactions in a group were checked when they joined it, and are not shown.
@@ -243,7 +249,7 @@ impl Run {
         if client.special.has(Special::RESTRICTED)
             && let Err(denied) = client.may_send(command, args.args())
         {
-            gate::log_denied(core, caller.index, command, args.args(), denied, Context::Multi);
+            gate::log_denied(&core.view, &core.connections, caller.index, command, args.args(), denied, Context::Multi);
             let start = self.out.len();
             Reply::new(&mut self.out, false).error(&denied.error_in_exec());
             core.counters.error_reply(&self.out[start..]);
@@ -262,18 +268,18 @@ impl Run {
         let may_block = !self.body.is_exec() && !session.is_loader;
         // A dropped reply does not count against the limit for the rest of the transaction: the client gets none of these replies.
         let earlier = self.out.len() + self.group.as_ref().map_or(0, |group| group.replies.len() - group.client_began);
-        let reply_max = match session.output_max(&host.core.config.client_output_buffer_limit) {
+        let reply_max = match session.output_max(&host.core.view.config().client_output_buffer_limit) {
             usize::MAX => usize::MAX,
             most => most.saturating_sub(earlier),
         };
         let counted = if matches!(self.body.form, Form::Retry(_)) { Counted::Retry } else { Counted::Call };
         let run = Execution { command, args, session, may_block, key: None, reply_max, counted };
-        let outcome = self.space.execute(&mut host.core, &run, &mut self.out);
+        let outcome = self.space.execute(&host.core.view, &mut host.core.store, &mut host.core.counters, &run, &mut self.out);
         if outcome.overflowed {
-            caller.close_for_output(&mut host.core);
+            caller.close_for_output(&host.core.view, &mut host.core.connections, &mut host.core.counters);
         }
         let slow = host.account(&run, &outcome);
-        caller.keep_slow(&mut host.core, slow.map(|entry| *entry));
+        caller.keep_slow(&host.core.connections, &mut host.core.profiler, slow.map(|entry| *entry));
         outcome.wait.map(|wait| RunProgress::Ends(End::Blocked(wait)))
     }
 
@@ -288,23 +294,25 @@ impl Run {
         let mut bytes = Vec::new();
         let index = caller.index;
         let session = caller.connection(&host.core.connections)?.client.session;
-        let most = session.output_max(&host.core.config.client_output_buffer_limit);
+        let most = session.output_max(&host.core.view.config().client_output_buffer_limit);
         let mut reply = Reply::bounded(&mut bytes, session.resp3, most.saturating_sub(self.out.len()));
         let action = match node::call(host, scripts, index, (command, args), Some(&mut self.space), &mut reply) {
-            Action::Move(keys) => self.space.take_keys(&mut host.core, *keys, caller.session, Hidden::default(), &mut reply),
+            Action::Move(keys) => {
+                self.space.take_keys(&host.core.view, &mut host.core.store, *keys, caller.session, Hidden::default(), &mut reply)
+            }
             action => action,
         };
         let overflowed = reply.is_dropped();
-        let nanos = host.core.time.lap();
+        let nanos = host.core.view.time.lap();
         if !matches!(action, Action::Gather(_)) {
-            node::count(host, Some(index), command, args, nanos, &bytes);
+            node::count(&mut host.core, &mut host.mesh, Some(index), command, args, nanos, &bytes);
         }
         self.out.extend_from_slice(&bytes);
         if overflowed {
-            caller.close_for_output(&mut host.core);
+            caller.close_for_output(&host.core.view, &mut host.core.connections, &mut host.core.counters);
         }
         // The command may have changed the database or the protocol for the following commands.
-        self.body.caller = Caller::of(&host.core, index);
+        self.body.caller = Caller::of(&host.core.connections, index);
         match action {
             Action::Gather(gather) => {
                 return Some(RunProgress::Asks(
@@ -342,18 +350,18 @@ impl Run {
     }
 
     /// Hands the latest command and the scratch shard to the worker, if the command has a long value. True if it does.
-    fn offload(&mut self, core: &Core, offloads: &Offloads, id: PendingId) -> bool {
+    fn offload(&mut self, view: &CoreView, offloads: &Offloads, id: PendingId) -> bool {
         let (command, args) = &mut self.body.commands[self.next - 1];
         let session = self.body.caller.session;
         let Handler::Shard(definition) = command.run else { return false };
-        if !keys::has_long_value(command.spec, args.args()) || core.is_loading() || !self.space.is_scratch() {
+        if !keys::has_long_value(command.spec, args.args()) || view.is_loading() || !self.space.is_scratch() {
             return false;
         }
         let Workplace::Scratch(mut scratch) = std::mem::take(&mut self.space.place) else { unreachable!("checked") };
         let name_and_key = args.args().slice(0, 2).to_buf();
         let args = std::mem::replace(args, name_and_key);
-        let now = *self.space.now.get_or_insert(core.time.now());
-        offloads.start(core, move || {
+        let now = *self.space.now.get_or_insert(view.now());
+        offloads.start(view, move || {
             let mut reply = Vec::new();
             let outcome = scratch.execute(session.request(definition, args.args(), now), &mut reply);
             Completion::Command(id, Box::new(Offloaded { scratch, args, reply, outcome }))
@@ -368,30 +376,32 @@ impl Run {
         let session = self.body.caller.session;
         let counted = Counted::Call;
         let run = Execution { command, args: args.args(), session, may_block: false, key: None, reply_max: usize::MAX, counted };
-        host.core.time.stamp();
+        host.core.view.time.stamp();
         let outcome =
-            run.run(self.space.now.unwrap_or(host.core.time.now()), &mut host.core.counters, &mut self.out, |_, out| {
+            run.run(self.space.now.unwrap_or(host.core.view.now()), &mut host.core.counters, &mut self.out, |_, out| {
                 out.extend_from_slice(&reply);
                 outcome
             });
         let slow = host.account(&run, &outcome);
-        self.body.caller.keep_slow(&mut host.core, slow.map(|entry| *entry));
-        host.core.node.worker.discard(args);
+        self.body.caller.keep_slow(&host.core.connections, &mut host.core.profiler, slow.map(|entry| *entry));
+        host.core.view.node().worker.discard(args);
     }
 }
 
 /// Runs EXEC's commands at once. Their keys, and those that the client watches, are on this core's shard, and free.
 pub(crate) fn exec_on_shard(host: &mut Host, scripts: &mut ScriptRunner, body: Body) {
-    let shard = host.core.shard.as_mut().expect("free keys are in place");
+    let shard = host.core.store.shard_mut().expect("free keys are in place");
     let index = body.caller.index;
-    let is_watch_broken = body.watcher().is_some_and(|client| shard.watch_is_broken(client, host.core.time.now()));
+    let is_watch_broken = body.watcher().is_some_and(|client| shard.watch_is_broken(client, host.core.view.now()));
     body.watcher().into_iter().for_each(|client| shard.watch.unwatch(client));
     shard.effects.begin();
     let mut run = Run::new(body, None, Workspace::default(), Vec::new(), Vec::new());
-    run.admit(&mut host.core, Recheck::Run, is_watch_broken);
+    #[cfg(test)]
+    run.trace_watch(host.core.view.now(), &Recheck::Run, is_watch_broken);
+    run.admit(&mut host.core.counters, Recheck::Run, is_watch_broken);
     let step = run.run_body(host, scripts, None, None);
     assert!(matches!(step, RunProgress::Ends(End::Replied)), "commands on keys run through");
-    host.core.shard.iter_mut().for_each(|shard| shard.effects.end());
-    host.core.take_reply(index, run.out);
+    host.core.store.shard_mut().into_iter().for_each(|shard| shard.effects.end());
+    host.core.connections.take_reply(&host.core.view, index, run.out);
     host.after_command();
 }

@@ -6,15 +6,16 @@
 //! orders new ones; each such retry means that another one has succeeded.
 
 use super::acquire::fail;
-use super::recheck::Recheck;
-use super::recheck::value_in;
+use super::recheck::{Recheck, value_in};
 use super::task::{NodeTask, Task};
 use super::{Plan, Transaction, Transactions, Wake};
 use crate::commands::persistence::LOADING;
-use crate::core::Core;
 use crate::core::connection::GroupKind;
+use crate::core::connections::Connections;
+use crate::core::view::CoreView;
 use crate::dispatch::host::Host;
 use crate::dispatch::log::large_move;
+use crate::dispatch::mesh::Mesh;
 use crate::dispatch::mesh::message::Event;
 use crate::dispatch::mesh::pending::PendingId;
 use crate::dispatch::mesh::transfer::Grant;
@@ -34,40 +35,40 @@ pub(super) enum OrderedBy {
 
 impl Transactions {
     /// Starts a rewrite that was already claimed. It replaces the existing append-only file, or creates the first one.
-    pub(crate) fn begin_rewrite(&mut self, host: &mut Host, why: &'static str) {
-        let begins_appending = !host.core.is_logging();
-        if begins_appending && !host.core.config.appendonly {
+    pub(crate) fn begin_rewrite(&mut self, view: &CoreView, mesh: &mut Mesh, why: &'static str) {
+        let begins_appending = !view.is_logging();
+        if begins_appending && !view.config().appendonly {
             // Logging is off, so the file consists of the base alone.
-            return self.begin_for_node(host, NodeTask::Cut(Saving::Rewrite { first_kept: i64::MAX }));
+            return self.begin_for_node(view, mesh, NodeTask::Cut(Saving::Rewrite { first_kept: i64::MAX }));
         }
-        let id = self.all.add(host.core.id, Transaction::AwaitingSegments(Task::Node(NodeTask::Rewrite { begins_appending })));
-        self.order_segments(&host.core, id, begins_appending, why);
+        let id = self.all.add(view.id(), Transaction::AwaitingSegments(Task::Node(NodeTask::Rewrite { begins_appending })));
+        self.order_segments(view, id, begins_appending, why);
     }
 
     /// Begins a task on all shards, with new segments if it needs them.
-    pub(super) fn begin_with_segments(&mut self, host: &mut Host, task: Task) {
+    pub(super) fn begin_with_segments(&mut self, view: &CoreView, connections: &Connections, mesh: &mut Mesh, task: Task) {
         if matches!(task, Task::Node(NodeTask::Rewrite { .. })) {
-            self.begin_rewrite(host, "rewrite");
-        } else if task.needs_segments() && host.core.has_segments() {
-            let id = self.all.add(host.core.id, Transaction::AwaitingSegments(task));
-            self.order_segments(&host.core, id, false, "a change of all cores");
+            self.begin_rewrite(view, mesh, "rewrite");
+        } else if task.needs_segments() && view.has_segments() {
+            let id = self.all.add(view.id(), Transaction::AwaitingSegments(task));
+            self.order_segments(view, id, false, "a change of all cores");
         } else {
-            self.begin_on_shards(host, task, None);
+            self.begin_on_shards(view, connections, mesh, task, None);
         }
     }
 
     /// Asks the coordinator to create new segments for transaction `id`.
-    pub(super) fn order_segments(&mut self, core: &Core, id: PendingId, turning_on: bool, why: &'static str) {
+    pub(super) fn order_segments(&mut self, view: &CoreView, id: PendingId, turning_on: bool, why: &'static str) {
         self.awaiting_segments.push_back(OrderedBy::Transaction(id));
         // If the coordinator is gone, the node is shutting down.
-        let _gone = core.node.to_coordinator.send(Order::OpenSegments { core: core.id, turning_on, why });
+        let _gone = view.node().to_coordinator.send(Order::OpenSegments { core: view.id(), turning_on, why });
     }
 
     /// Asks for segments that come as [`Event::LayoutSegments`].
-    pub(crate) fn order_for_layout(&mut self, core: &Core) {
+    pub(crate) fn order_for_layout(&mut self, view: &CoreView) {
         self.awaiting_segments.push_back(OrderedBy::Layout);
-        let _gone = core.node.to_coordinator.send(Order::OpenSegments {
-            core: core.id,
+        let _gone = view.node().to_coordinator.send(Order::OpenSegments {
+            core: view.id(),
             turning_on: false,
             why: "merging or splitting the shards",
         });
@@ -89,19 +90,21 @@ impl Transactions {
         }
         let Some(Transaction::AwaitingSegments(task)) = self.all.remove(id) else { unreachable!("it has ordered segments") };
         match (opened, &task) {
-            (Ok(segments), _) => self.begin_on_shards(host, task, Some(segments)),
+            (Ok(segments), _) => {
+                self.begin_on_shards(&host.core.view, &host.core.connections, &mut host.mesh, task, Some(segments))
+            }
             // A replica must apply its primary's commands even if its own disk fails. Its logs are switched off, and logging begins
             // again with a new base.
             (Err(_), Task::Client(body, _)) if body.caller.session.is_loader => {
-                self.begin_on_shards(host, task, Some(Vec::new()));
+                self.begin_on_shards(&host.core.view, &host.core.connections, &mut host.mesh, task, Some(Vec::new()));
             }
             (Err(error), Task::Client(..)) => fail(host, task, &Recheck::Failed(error)),
             (Err(_), Task::Node(_)) => {
-                host.core.node.replication.release_stream();
-                let persistence = &host.core.node.persistence;
+                host.core.view.node().replication.release_stream();
+                let persistence = &host.core.view.node().persistence;
                 persistence.rdb().has_ended();
                 let mut aof = persistence.aof();
-                aof.last_try_ms = host.core.time.now();
+                aof.last_try_ms = host.core.view.now();
                 aof.rewrite_failed();
             }
         }
@@ -111,7 +114,7 @@ impl Transactions {
     /// creates none then. It needs the shards that a script holds, and gets the end of a primary's data set only once the earlier
     /// stream is fully applied. Call this several times a second.
     pub(crate) fn free_stream_of_segments(&mut self, host: &mut Host) {
-        let phase = host.core.node.persistence.phase();
+        let phase = host.core.view.node().persistence.phase();
         for at in 0..self.awaiting_segments.len() {
             let OrderedBy::Transaction(id) = self.awaiting_segments[at] else { continue };
             let goes_on = match self.all.get(id) {
@@ -119,7 +122,7 @@ impl Transactions {
                 _ if !matches!(phase, Phase::LoadingBeside { .. }) => false,
                 Some(Transaction::AwaitingSegments(Task::Client(body, _))) => body.caller.session.is_loader,
                 _ => {
-                    host.core.node.replication.release_stream();
+                    host.core.view.node().replication.release_stream();
                     false
                 }
             };
@@ -138,9 +141,9 @@ impl Transactions {
 
 /// Whether a transaction that has all its grants has the segments that it needs. If not, its task says what it needs now. `runs`:
 /// its commands are admitted.
-pub(crate) fn are_right(core: &Core, plan: &mut Plan, grants: &[Grant], runs: bool) -> bool {
+pub(crate) fn are_right(view: &CoreView, plan: &mut Plan, grants: &[Grant], runs: bool) -> bool {
     if runs
-        && has_large_move(core, &plan.task, grants)
+        && has_large_move(view, &plan.task, grants)
         && let Task::Client(body, group) = &mut plan.task
     {
         body.needs_segments = true;
@@ -148,10 +151,10 @@ pub(crate) fn are_right(core: &Core, plan: &mut Plan, grants: &[Grant], runs: bo
         return false;
     }
     match (plan.segments.as_deref(), &plan.task) {
-        (None, task) => !(core.has_segments() && task.needs_segments()),
+        (None, task) => !(view.has_segments() && task.needs_segments()),
         (Some([]), _) => true,
-        (Some([first, ..]), _) if core.is_logging() => {
-            core.node.persistence.segments().last().is_none_or(|newest| *newest < first.seq)
+        (Some([first, ..]), _) if view.is_logging() => {
+            view.node().persistence.segments().last().is_none_or(|newest| *newest < first.seq)
         }
         (Some(_), Task::Node(task)) => matches!(task, NodeTask::Rewrite { begins_appending: true }),
         (Some(_), Task::Client(..)) => {
@@ -161,13 +164,13 @@ pub(crate) fn are_right(core: &Core, plan: &mut Plan, grants: &[Grant], runs: bo
     }
 }
 
-fn has_large_move(core: &Core, task: &Task, grants: &[Grant]) -> bool {
+fn has_large_move(view: &CoreView, task: &Task, grants: &[Grant]) -> bool {
     // A group of that kind cannot ask again: its clients' later commands may have run.
-    if !core.has_segments() || task.needs_segments() || task.kind() == Some(GroupKind::Keys) {
+    if !view.has_segments() || task.needs_segments() || task.kind() == Some(GroupKind::Keys) {
         return false;
     }
     task.bodies().any(|body| {
         let db = body.caller.session.db as usize;
-        body.commands().any(|(command, args)| large_move::is_large(core, command, args, |key| value_in(grants, db, key)))
+        body.commands().any(|(command, args)| large_move::is_large(view, command, args, |key| value_in(grants, db, key)))
     })
 }

@@ -1,10 +1,12 @@
 //! What a transaction does once it has its locks: a client's commands, those of a whole group, or something for the node.
 
+use crate::core::Core;
 use crate::core::connection::GroupKind;
 use crate::core::registry::Registered;
 use crate::core::scripts::ScriptCall;
-use crate::dispatch::host::{Demands, Host};
+use crate::dispatch::host::Demands;
 use crate::dispatch::keys;
+use crate::dispatch::mesh::Mesh;
 use crate::dispatch::mesh::batch::Replies;
 use crate::dispatch::mesh::message::Answer;
 use crate::dispatch::mesh::pending::Caller;
@@ -40,7 +42,7 @@ pub(crate) enum NodeTask {
     Reply(Caller, Vec<u8>),
 }
 
-pub(crate) type OnAllShards = Box<dyn FnOnce(&mut Host, &mut [Box<Shard>])>;
+pub(crate) type OnAllShards = Box<dyn FnOnce(&mut Core, &mut Mesh, &mut [Box<Shard>])>;
 
 /// Commands of one client that run as one.
 pub(crate) struct Body {

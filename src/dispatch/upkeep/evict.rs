@@ -15,13 +15,13 @@
 //!
 //! Cost while memory suffices: one look at the thread's own counter per command that may need more, and a few values published per turn.
 
-use crate::core::Core;
 use crate::core::registry::Registered;
 use crate::core::shared::Node;
+use crate::core::store::Store;
+use crate::core::view::CoreView;
 use crate::dispatch::admission::gate::OUT_OF_MEMORY;
 use crate::dispatch::mesh::Mesh;
 use crate::dispatch::mesh::message::MeshRequest;
-use crate::dispatch::publish;
 use crate::dispatch::queue::ShardLocks;
 use crate::exchange::peers::ToPeers;
 use crate::observe::memory;
@@ -68,6 +68,8 @@ pub(crate) struct Evictor {
     evicted: u64,
     /// Keys of importing slots that must not be evicted; see [`Evictor::note_import`].
     arriving_keys: HashSet<Box<[u8]>>,
+    /// See [`Evictor::take_cycle`].
+    cycle_nanos: Option<u64>,
 }
 
 /// A core's share of the free memory, which it may use without adding up all threads' counters again.
@@ -118,22 +120,22 @@ fn time_limit_nanos(tenacity: u32) -> u64 {
 impl Evictor {
     /// Frees memory for a command that may need some.
     #[inline]
-    pub(crate) fn free_memory(&mut self, core: &mut Core, mesh: &mut Mesh, locks: &ShardLocks) -> Headroom {
-        let limit = core.config.maxmemory;
-        let cores = core.node.cores as u64;
+    pub(crate) fn free_memory(&mut self, view: &CoreView, store: &mut Store, mesh: &mut Mesh, locks: &ShardLocks) -> Headroom {
+        let limit = view.config().maxmemory;
+        let cores = view.node().cores as u64;
         let Allowance { of_limit, until_bytes, until_nanos } = self.allowance;
-        if of_limit == limit && memory::data_of_this_thread() < until_bytes && core.time.last_stamp() < until_nanos {
+        if of_limit == limit && memory::data_of_this_thread() < until_bytes && view.time.last_stamp() < until_nanos {
             return Headroom::Enough;
         }
         let free = limit.checked_sub(memory::counted());
-        let headroom = if free.is_some() { Headroom::Enough } else { self.evict(core, mesh, locks) };
-        let evicts = core.config.maxmemory_policy != MaxmemoryPolicy::NoEviction;
+        let headroom = if free.is_some() { Headroom::Enough } else { self.evict(view, store, mesh, locks) };
+        let evicts = view.config().maxmemory_policy != MaxmemoryPolicy::NoEviction;
         let bytes = match headroom {
-            Headroom::Enough | Headroom::Coming if cores > 1 && !has_backlog(&core.node) => (free.unwrap_or(0) / cores)
+            Headroom::Enough | Headroom::Coming if cores > 1 && !has_backlog(view.node()) => (free.unwrap_or(0) / cores)
                 .max(if evicts { (limit / cores / ALLOWED_PER_LIMIT).clamp(LEFT_BYTES_MAX, ALLOWED_BYTES_MAX) } else { 0 }),
             _ => 0,
         };
-        let until_nanos = if bytes > 0 { core.time.last_stamp() + ALLOWANCE_NANOS } else { 0 };
+        let until_nanos = if bytes > 0 { view.time.last_stamp() + ALLOWANCE_NANOS } else { 0 };
         self.allowance =
             Allowance { of_limit: limit, until_bytes: memory::data_of_this_thread().saturating_add_unsigned(bytes), until_nanos };
         headroom
@@ -141,9 +143,15 @@ impl Evictor {
 
     /// Like `free_memory`, for a client's command at the gate. `None`: the command must wait because cores owe too much memory. One
     /// command is admitted whenever eviction has made up for the last, so clients neither outrun eviction nor wait for all of it.
-    pub(crate) fn free_memory_or_wait(&mut self, core: &mut Core, mesh: &mut Mesh, locks: &ShardLocks) -> Option<Headroom> {
-        let headroom = self.free_memory(core, mesh, locks);
-        if headroom != Headroom::Coming || !has_backlog(&core.node) {
+    pub(crate) fn free_memory_or_wait(
+        &mut self,
+        view: &CoreView,
+        store: &mut Store,
+        mesh: &mut Mesh,
+        locks: &ShardLocks,
+    ) -> Option<Headroom> {
+        let headroom = self.free_memory(view, store, mesh, locks);
+        if headroom != Headroom::Coming || !has_backlog(view.node()) {
             self.admitted_at_bytes = None;
             return Some(headroom);
         }
@@ -155,6 +163,12 @@ impl Evictor {
         has_gone_on.then_some(headroom)
     }
 
+    /// The duration of the eviction that has just run, if any, nanoseconds. The shard may have events then.
+    #[inline]
+    pub(crate) fn take_cycle(&mut self) -> Option<u64> {
+        self.cycle_nanos.take()
+    }
+
     /// Exchanges the allowance. One goes by the counter of one thread, so a thread that steals work brings its own.
     pub(crate) fn replace_allowance(&mut self, allowance: Allowance) -> Allowance {
         std::mem::replace(&mut self.allowance, allowance)
@@ -162,57 +176,55 @@ impl Evictor {
 
     /// Evicts keys on the cores with the best candidates, which may include this one.
     #[cold]
-    fn evict(&mut self, core: &mut Core, mesh: &mut Mesh, locks: &ShardLocks) -> Headroom {
+    fn evict(&mut self, view: &CoreView, store: &mut Store, mesh: &mut Mesh, locks: &ShardLocks) -> Headroom {
         // While busy scripts hold all shards, commands get BUSY, not OOM.
-        if !may_evict(core) || core.node.per_core.iter().take(core.hasher.shards().into()).all(|core| core.is_busy()) {
+        if !may_evict(view) || view.node().per_core.iter().take(view.hasher().shards().into()).all(|core| core.is_busy()) {
             return Headroom::Enough;
         }
-        let began = core.time.nanos();
-        let limit_nanos = time_limit_nanos(core.config.maxmemory_eviction_tenacity);
+        let began = view.time.nanos();
+        let limit_nanos = time_limit_nanos(view.config().maxmemory_eviction_tenacity);
         let headroom = loop {
-            let excess = excess_bytes(&core.config);
+            let excess = excess_bytes(view.config());
             if excess == 0 {
                 break Headroom::Enough;
             }
-            let Some(best) = best_core(core, self.lead) else { break result_without_candidate(core) };
-            let due = excess.saturating_sub(core.node.evictions.owed_bytes.load(Ordering::Relaxed));
-            if due == 0 || due <= LEFT_BYTES_MAX && core.node.cores > 1 {
+            let Some(best) = best_core(view, store, self.lead) else { break result_without_candidate(view) };
+            let due = excess.saturating_sub(view.node().evictions.owed_bytes.load(Ordering::Relaxed));
+            if due == 0 || due <= LEFT_BYTES_MAX && view.node().cores > 1 {
                 break Headroom::Coming;
             }
-            if due > DRAWN_BYTES_MAX && are_all_keys_alike(core, best) {
-                divide_eviction(core, mesh, due);
+            if due > DRAWN_BYTES_MAX && are_all_keys_alike(view, best) {
+                divide_eviction(view, mesh, due);
                 break Headroom::Coming;
             }
-            let is_in_time = core.time.nanos() - began <= limit_nanos;
-            if best != core.id || !is_in_time || core.shard.is_none() {
-                request_eviction(core, mesh, best, due);
+            let is_in_time = view.time.nanos() - began <= limit_nanos;
+            if best != view.id() || !is_in_time || store.shard().is_none() {
+                request_eviction(view, mesh, best, due);
                 break Headroom::Coming;
             }
             // Meanwhile no other core must evict for the same excess.
-            core.node.evictions.owed_bytes.fetch_add(due, Ordering::Relaxed);
-            let stopped = self.evict_here(core, locks, due, limit_nanos);
-            core.node.evictions.owed_bytes.fetch_sub(due, Ordering::Relaxed);
+            view.node().evictions.owed_bytes.fetch_add(due, Ordering::Relaxed);
+            let stopped = self.evict_here(view, store, locks, due, limit_nanos);
+            view.node().evictions.owed_bytes.fetch_sub(due, Ordering::Relaxed);
             if stopped == Stopped::Stuck {
-                request_eviction(core, mesh, best, due);
+                request_eviction(view, mesh, best, due);
                 break Headroom::Coming;
             }
         };
         // Memory that cores may owe while they evict does not count as excess.
-        let allowed = if core.node.cores > 1 { LEFT_BYTES_MAX + OWED_BYTES_MAX } else { 0 };
+        let allowed = if view.node().cores > 1 { LEFT_BYTES_MAX + OWED_BYTES_MAX } else { 0 };
         note_excess(
-            &core.node,
+            view.node(),
             matches!(headroom, Headroom::Nowhere | Headroom::Busy(_))
-                || headroom == Headroom::Coming && excess_bytes(&core.config) > allowed,
+                || headroom == Headroom::Coming && excess_bytes(view.config()) > allowed,
         );
-        let nanos = core.time.nanos() - began;
-        core.profiler.note_latency("eviction-cycle", core.time.now(), nanos);
-        publish::pending_events(core, mesh);
+        self.cycle_nanos = Some(view.time.nanos() - began);
         headroom
     }
 
     /// Evicts keys of this core until `bytes` are freed, another core has a better candidate, or the time limit is reached.
-    fn evict_here(&mut self, core: &mut Core, locks: &ShardLocks, bytes: u64, limit_nanos: u64) -> Stopped {
-        let began = core.time.nanos();
+    fn evict_here(&mut self, view: &CoreView, store: &mut Store, locks: &ShardLocks, bytes: u64, limit_nanos: u64) -> Stopped {
+        let began = view.time.nanos();
         let before = memory::data_of_this_thread();
         let mut evicted = 0u64;
         let mut stopped = Stopped::Done;
@@ -220,9 +232,9 @@ impl Evictor {
         let left = || bytes.saturating_add_signed(memory::data_of_this_thread() - before);
         while left() > 0 {
             // Values evicted or deleted earlier count only once they are freed.
-            let frees = free_some(core);
+            let frees = free_some(store);
             let looks = frees || evicted.is_multiple_of(KEYS_A_LOOK) && evicted > 0;
-            if looks && core.time.nanos() - began > limit_nanos {
+            if looks && view.time.nanos() - began > limit_nanos {
                 stopped = Stopped::Late(left());
                 break;
             }
@@ -230,18 +242,18 @@ impl Evictor {
                 continue;
             }
             if evicted.is_multiple_of(KEYS_A_LOOK) {
-                let others = core.node.each_core().filter(|&(other, _)| other != core.id);
+                let others = view.node().each_core().filter(|&(other, _)| other != view.id());
                 best = others.map(|(_, other)| other.candidate().0).max().unwrap_or(0);
             }
-            let Some(shard) = &mut core.shard else { break };
-            let score = shard.best_score(core.time.now());
+            let Some(shard) = store.shard_mut() else { break };
+            let score = shard.best_score(view.now());
             if score == 0 || score < best {
                 break;
             }
-            if !shard.evict_one(core.time.now(), &|key| locks.holds(key) || self.arriving_keys.contains(key)) {
+            if !shard.evict_one(view.now(), &|key| locks.holds(key) || self.arriving_keys.contains(key)) {
                 // If only imported keys are left, no later eviction will make room either.
                 if shard.evictable() > 0 && shard.evictable() <= self.arriving_keys.len() {
-                    self.fail_imports(core, "The keys do not fit into maxmemory");
+                    self.fail_imports(view, "The keys do not fit into maxmemory");
                 }
                 stopped = Stopped::Stuck;
                 break;
@@ -250,7 +262,7 @@ impl Evictor {
         }
         // Freeing a slice of a large value counts as progress too.
         let progress = evicted.max(1);
-        core.node.evictions.keys.fetch_add(progress, Ordering::Relaxed);
+        view.node().evictions.keys.fetch_add(progress, Ordering::Relaxed);
         self.evicted += progress;
         self.lead += evicted;
         stopped
@@ -258,50 +270,50 @@ impl Evictor {
 
     /// Frees the memory requested of this core, and samples candidates for other cores' evictions. True if there is more to do at
     /// once.
-    pub(crate) fn continue_eviction(&mut self, core: &mut Core, mesh: &mut Mesh, locks: &ShardLocks) -> bool {
-        if core.shard_is_busy() {
+    pub(crate) fn continue_eviction(&mut self, view: &CoreView, store: &mut Store, mesh: &mut Mesh, locks: &ShardLocks) -> bool {
+        if view.shard_is_busy() {
             // The script may never end, so the other cores must free the memory.
-            let node = &core.node;
-            let own = core.id;
+            let node = view.node();
+            let own = view.id();
             node.evictions.owed_bytes.fetch_sub(node.take_asked(own), Ordering::Relaxed);
         }
-        if !core.conditions.memory_limited || core.shard.is_none() {
+        if !view.conditions().memory_limited || store.shard().is_none() {
             return false;
         }
-        let evicted = core.node.evictions.keys.load(Ordering::Relaxed);
+        let evicted = view.node().evictions.keys.load(Ordering::Relaxed);
         if evicted != self.evictions_seen {
-            self.sample_candidates(core, evicted - self.evictions_seen);
+            self.sample_candidates(view, store, evicted - self.evictions_seen);
             self.evictions_seen = evicted;
         }
-        let asked_bytes = |core: &Core| core.own_state().asked_bytes.load(Ordering::Relaxed);
+        let asked_bytes = || view.own_state().asked_bytes.load(Ordering::Relaxed);
         // A throttle ends without a command that would ask again.
-        if asked_bytes(core) == 0 || core.conditions.is_throttled {
+        if asked_bytes() == 0 || view.conditions().is_throttled {
             return false;
         }
-        let bytes = core.node.take_asked(core.id);
-        let due = bytes.min(excess_bytes(&core.config));
+        let bytes = view.node().take_asked(view.id());
+        let due = bytes.min(excess_bytes(view.config()));
         if due > 0
-            && may_evict(core)
+            && may_evict(view)
             && let Stopped::Late(left) =
-                self.evict_here(core, locks, due, time_limit_nanos(core.config.maxmemory_eviction_tenacity))
-            && are_all_keys_alike(core, core.id)
+                self.evict_here(view, store, locks, due, time_limit_nanos(view.config().maxmemory_eviction_tenacity))
+            && are_all_keys_alike(view, view.id())
         {
             // The other cores have already freed their shares.
-            request_eviction(core, mesh, core.id, left);
+            request_eviction(view, mesh, view.id(), left);
         }
-        core.node.evictions.owed_bytes.fetch_sub(bytes, Ordering::Relaxed);
+        view.node().evictions.owed_bytes.fetch_sub(bytes, Ordering::Relaxed);
         // Any remaining excess goes to the core that has the best candidates by now.
         if due > 0 {
-            self.evict(core, mesh, locks);
+            self.evict(view, store, mesh, locks);
         }
-        asked_bytes(core) > 0
+        asked_bytes() > 0
     }
 
     /// Samples this core's share of candidates for `evictions` evictions on all cores. Its own evictions have sampled already.
     #[cold]
-    fn sample_candidates(&mut self, core: &mut Core, evictions: u64) {
-        let Some(shard) = &mut core.shard else { return };
-        let cores = &core.node.per_core;
+    fn sample_candidates(&mut self, view: &CoreView, store: &mut Store, evictions: u64) {
+        let Some(shard) = store.shard_mut() else { return };
+        let cores = &view.node().per_core;
         let keys = cores.iter().map(|core| core.candidate().1 as u64).sum::<u64>().max(1);
         // Round the fractional part up or down at random.
         let draws = (evictions * shard.evictable() as u64 + shard.random.below(keys)) / keys;
@@ -310,26 +322,26 @@ impl Evictor {
         let credit = self.evicted;
         self.evicted = credit.saturating_sub(draws).min(DRAWS_A_TURN);
         for _ in 0..draws.saturating_sub(credit).min(DRAWS_A_TURN) {
-            shard.draw_candidates(core.time.now());
+            shard.draw_candidates(view.now());
         }
     }
 
     /// Remembers the keys that the source of a slot migration builds with several commands. If such a key were evicted, the next
     /// command would create it again, with only a part of its value.
     #[cold]
-    pub(crate) fn note_import(&mut self, core: &Core, command: &'static Registered, args: Args<'_>) {
+    pub(crate) fn note_import(&mut self, view: &CoreView, command: &'static Registered, args: Args<'_>) {
         // A whole value comes in a command that implies ASKING.
-        let Some(map) = core.slots().filter(|_| !command.flags().has(Flags::ASKING)) else { return };
+        let Some(map) = view.slots().filter(|_| !command.flags().has(Flags::ASKING)) else { return };
         let keys = command.keys(args).into_iter().filter(|key| map.is_importing(SlotId::of_key(key)));
         self.arriving_keys.extend(keys.map(Box::from));
     }
 
     /// Fails the slot migrations to this node, because it has deleted keys that their sources will not send again.
     #[cold]
-    pub(crate) fn fail_imports(&mut self, core: &Core, why: &'static str) {
+    pub(crate) fn fail_imports(&mut self, view: &CoreView, why: &'static str) {
         self.arriving_keys.clear();
-        if core.slots().is_some() {
-            core.node.replication.tell(ToPeers::FailImports(why));
+        if view.slots().is_some() {
+            view.node().replication.tell(ToPeers::FailImports(why));
         }
     }
 
@@ -344,9 +356,9 @@ impl Evictor {
 }
 
 /// What [`Evictor::free_memory`] would return, without evicting anything.
-pub(crate) fn forecast(core: &Core) -> Headroom {
-    let is_above = core.conditions.memory_limited && may_evict(core) && excess_bytes(&core.config) > 0;
-    if is_above { result_without_candidate(core) } else { Headroom::Enough }
+pub(crate) fn forecast(view: &CoreView) -> Headroom {
+    let is_above = view.conditions().memory_limited && may_evict(view) && excess_bytes(view.config()) > 0;
+    if is_above { result_without_candidate(view) } else { Headroom::Enough }
 }
 
 /// The error for a command that needs memory. `None`: it may run.
@@ -372,10 +384,10 @@ fn excess_bytes(config: &Config) -> u64 {
 
 /// Records that memory usage is back within the limit, or above it with eviction disabled, in case no command notices. One
 /// core calls this several times a second. It evicts nothing, because the other cores' published scores may be stale.
-pub(crate) fn check_memory(core: &Core) {
-    let is_above = core.conditions.memory_limited && excess_bytes(&core.config) > 0;
-    if !is_above || core.config.maxmemory_policy == MaxmemoryPolicy::NoEviction || core.config.import_mode {
-        note_excess(&core.node, is_above);
+pub(crate) fn check_memory(view: &CoreView) {
+    let is_above = view.conditions().memory_limited && excess_bytes(view.config()) > 0;
+    if !is_above || view.config().maxmemory_policy == MaxmemoryPolicy::NoEviction || view.config().import_mode {
+        note_excess(view.node(), is_above);
     }
 }
 
@@ -386,13 +398,13 @@ fn note_excess(node: &Node, is_above: bool) {
 /// The data set must not change while clients are paused. The role is read afresh: the node may have become a replica during
 /// this turn, while the shard was away, and evictions after that would be in no replication stream. While a save holds memory
 /// of the data, writers wait for that instead.
-fn may_evict(core: &Core) -> bool {
-    !core.conditions.is_still() && !core.ignores_maxmemory() && !core.node.persistence.holds.any()
+fn may_evict(view: &CoreView) -> bool {
+    !view.conditions().is_still() && !view.ignores_maxmemory() && !view.node().persistence.holds.any()
 }
 
 /// The result of an eviction for which no core had a candidate.
-fn result_without_candidate(core: &Core) -> Headroom {
-    let cores = &core.node.per_core;
+fn result_without_candidate(view: &CoreView) -> Headroom {
+    let cores = &view.node().per_core;
     match cores.iter().position(|core| core.is_busy()) {
         Some(shard) => Headroom::Busy(ShardId::at(shard)),
         // A busy script has ended since the search.
@@ -402,10 +414,8 @@ fn result_without_candidate(core: &Core) -> Headroom {
 }
 
 /// Frees a slice of the evicted or deleted values; false if there are none.
-fn free_some(core: &mut Core) -> bool {
-    let shards = [core.shard.as_deref_mut(), Some(&mut *core.scratch)];
-    let full = shards.into_iter().flatten().find(|shard| !shard.trash.is_empty());
-    full.map(|shard| shard.trash.free_some(FREE_BUDGET)).is_some()
+fn free_some(store: &mut Store) -> bool {
+    store.with_trash().next().map(|shard| shard.trash.free_some(FREE_BUDGET)).is_some()
 }
 
 /// The [`Evictor::lead`] up to which a core with so many keys wins ties.
@@ -415,16 +425,16 @@ fn lead_max(keys: usize) -> u64 {
 
 /// The core with the best eviction candidate. Ties are broken at random, weighted by the number of keys, so that equal keys live
 /// equally long on all cores. While its `lead` is small this core wins them, as it need not ask anybody.
-fn best_core(core: &mut Core, lead: u64) -> Option<ShardId> {
-    let cores = &core.node.per_core;
-    if let Some(shard) = &mut core.shard {
-        let frees = !shard.trash.is_empty() || !core.scratch.trash.is_empty();
-        let score = if frees { NOT_LOOKED } else { shard.best_score(core.time.now()) };
-        cores[core.id].publish_candidate(score, shard.evictable());
+fn best_core(view: &CoreView, store: &mut Store, lead: u64) -> Option<ShardId> {
+    let cores = &view.node().per_core;
+    let frees = store.has_trash();
+    if let Some(shard) = store.shard_mut() {
+        let score = if frees { NOT_LOOKED } else { shard.best_score(view.now()) };
+        cores[view.id()].publish_candidate(score, shard.evictable());
         let is_random = shard.settings.maxmemory_policy.is_random();
         if score > 0 && !is_random && lead < lead_max(shard.evictable()) && cores.iter().all(|other| other.candidate().0 <= score)
         {
-            return Some(core.id);
+            return Some(view.id());
         }
     }
     let mut best = 0;
@@ -441,7 +451,7 @@ fn best_core(core: &mut Core, lead: u64) -> Option<ShardId> {
         }
         let share = evictable.max(1) as u64;
         keys += share;
-        if core.random.below(keys) < share {
+        if store.random.below(keys) < share {
             chosen = Some(ShardId::at(at));
         }
     }
@@ -449,104 +459,102 @@ fn best_core(core: &mut Core, lead: u64) -> Option<ShardId> {
 }
 
 /// Whether `best` was chosen purely by chance: there are several cores, the policy is random, and no core has values to free.
-fn are_all_keys_alike(core: &Core, best: ShardId) -> bool {
-    let node = &core.node;
-    let is_random = core.settings.maxmemory_policy.is_random();
+fn are_all_keys_alike(view: &CoreView, best: ShardId) -> bool {
+    let node = view.node();
+    let is_random = view.settings().maxmemory_policy.is_random();
     is_random && node.cores > 1 && node.per_core[best].candidate_score.load(Ordering::Relaxed) != NOT_LOOKED
 }
 
 /// Asks each core to free a share of `bytes`, in proportion to its number of keys.
-fn divide_eviction(core: &Core, mesh: &mut Mesh, bytes: u64) {
-    let keys: Vec<usize> = core.node.per_core.iter().map(|core| core.candidate().1).collect();
+fn divide_eviction(view: &CoreView, mesh: &mut Mesh, bytes: u64) {
+    let keys: Vec<usize> = view.node().per_core.iter().map(|core| core.candidate().1).collect();
     let bytes_a_key = bytes as f64 / keys.iter().sum::<usize>() as f64;
     for (to, keys) in ShardId::all(keys.len()).zip(keys).filter(|&(_, keys)| keys > 0) {
-        request_eviction(core, mesh, to, (bytes_a_key * keys as f64).ceil() as u64);
+        request_eviction(view, mesh, to, (bytes_a_key * keys as f64).ceil() as u64);
     }
 }
 
 /// Asks a core to free `bytes` as soon as it can.
-fn request_eviction(core: &Core, mesh: &mut Mesh, to: ShardId, bytes: u64) {
-    let is_first = core.node.ask_for_room(to, bytes);
-    if is_first && to != core.id {
+fn request_eviction(view: &CoreView, mesh: &mut Mesh, to: ShardId, bytes: u64) {
+    let is_first = view.node().ask_for_room(to, bytes);
+    if is_first && to != view.id() {
         mesh.request(to, MeshRequest::Evict);
     }
 }
 
 /// Publishes this core's best score and number of evictable keys for cores that need memory. Call it after the turn's
 /// commands have run, when keys return, and before the shard leaves: a stale score of 0 makes the node refuse writes.
-pub(crate) fn publish_candidate(core: &Core) {
-    let Some(shard) = core.shard.as_ref().filter(|_| core.config.maxmemory > 0) else { return };
+pub(crate) fn publish_candidate(view: &CoreView, store: &Store) {
+    let Some(shard) = store.shard().filter(|_| view.config().maxmemory > 0) else { return };
     let evictable = shard.evictable();
-    let frees = !shard.trash.is_empty() || !core.scratch.trash.is_empty();
+    let frees = store.has_trash();
     let score = match evictable {
         _ if frees => NOT_LOOKED,
         0 => 0,
         _ => shard.last_score(),
     };
-    core.node.per_core[core.id].publish_candidate(score, evictable);
+    view.own_state().publish_candidate(score, evictable);
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::dispatch::host::Host;
+    use crate::core::testing;
     use crate::exchange::replication::Mode;
-    use crate::simulation::node::{lone_engine, run_on};
-    use kvconfig::Config;
+    use crate::simulation::node::lone_mesh;
     use kvshard::Shard;
     use kvshard::keyspace::ClientId;
-    use std::sync::Arc;
 
-    fn shard(host: &mut Host) -> &mut Shard {
-        host.core.shard.as_mut().expect("the shard is in place")
+    fn shard(store: &mut Store) -> &mut Shard {
+        store.shard_mut().expect("the shard is in place")
     }
 
     /// A core with the key "a", above its memory limit.
-    fn full(maxmemory_policy: MaxmemoryPolicy) -> Host {
-        let mut host = lone_engine().0.host;
-        run_on(shard(&mut host), "SET a 1");
-        host.core.apply_config(Arc::new(Config { maxmemory: 1, maxmemory_policy, ..Config::default() }));
-        host.core.refresh_conditions();
-        publish_candidate(&host.core);
-        host
+    fn full() -> (CoreView, Store, ShardLocks) {
+        let view = testing::view(Config { maxmemory: 1, maxmemory_policy: MaxmemoryPolicy::AllkeysRandom, ..Config::default() });
+        let store = testing::store(&view, &["SET a 1"]);
+        let locks = ShardLocks::new(view.hasher().clone());
+        publish_candidate(&view, &store);
+        (view, store, locks)
     }
 
     #[test]
     fn a_core_that_is_asked_for_memory_evicts_nothing_during_a_pause() {
         for is_paused in [true, false] {
-            let mut host = full(MaxmemoryPolicy::AllkeysRandom);
-            host.core.node.replication.pauses_writes.store(is_paused, Ordering::Release);
-            host.core.refresh_conditions();
-            request_eviction(&host.core, &mut host.mesh, ShardId(0), 1 << 20);
-            host.work_on_shard();
-            assert_eq!(shard(&mut host).key_count(), usize::from(is_paused));
+            let (mut view, mut store, locks) = full();
+            let mut mesh = lone_mesh();
+            view.node().replication.pauses_writes.store(is_paused, Ordering::Release);
+            testing::refresh(&mut view);
+            request_eviction(&view, &mut mesh, ShardId(0), 1 << 20);
+            Evictor::default().continue_eviction(&view, &mut store, &mut mesh, &locks);
+            assert_eq!(shard(&mut store).key_count(), usize::from(is_paused));
         }
     }
 
     #[test]
     fn evicting_a_watched_key_breaks_the_transaction() {
-        let mut host = full(MaxmemoryPolicy::AllkeysRandom);
+        let (view, mut store, locks) = full();
         let client = ClientId(1);
-        let now = host.core.time.now();
-        shard(&mut host).watch_key(client, 0, b"a", now);
-        assert!(!shard(&mut host).watch_is_broken(client, now));
-        host.evictor.evict_here(&mut host.core, host.queue.locks(), 1 << 20, u64::MAX);
-        assert!(shard(&mut host).watch_is_broken(client, now));
+        shard(&mut store).watch_key(client, 0, b"a", view.now());
+        assert!(!shard(&mut store).watch_is_broken(client, view.now()));
+        Evictor::default().evict_here(&view, &mut store, &locks, 1 << 20, u64::MAX);
+        assert!(shard(&mut store).watch_is_broken(client, view.now()));
     }
 
     #[test]
     fn a_core_that_knows_of_no_limit_does_not_say_that_it_has_nothing() {
-        let host = lone_engine().0.host;
-        publish_candidate(&host.core);
-        assert_eq!(host.core.node.per_core[0].candidate_score.load(Ordering::Relaxed), NOT_LOOKED);
+        let view = testing::view(Config::default());
+        let core = crate::core::Core::new(view.id(), view.node(), view.hasher().clone(), 1, crossbeam_channel::never());
+        publish_candidate(&core.view, &core.store);
+        assert_eq!(view.own_state().candidate_score.load(Ordering::Relaxed), NOT_LOOKED);
     }
 
     #[test]
     fn a_node_evicts_nothing_from_the_moment_it_is_a_replica() {
-        let host = lone_engine().0.host;
-        assert!(may_evict(&host.core));
-        host.core.node.replication.set_mode(Mode { feeds: false, is_replica: true });
-        assert!(!may_evict(&host.core), "also before the core's next turn");
+        let view = testing::view(Config::default());
+        assert!(may_evict(&view));
+        view.node().replication.set_mode(Mode { feeds: false, is_replica: true });
+        assert!(!may_evict(&view), "also before the core's next turn");
     }
 
     #[test]

@@ -1,8 +1,9 @@
 //! Frees deleted values a slice at a time, and returns what mimalloc keeps of large blocks to the system. Slabs are
 //! [compaction](crate::core::compaction)'s.
 
-use crate::core::Core;
 use crate::core::counters::Counters;
+use crate::core::store::Store;
+use crate::core::view::CoreView;
 use crate::observe::memory;
 
 /// Elements of deleted values that one turn frees.
@@ -38,18 +39,18 @@ pub(crate) struct Reclaimer {
 
 impl Reclaimer {
     /// Frees a slice of the deleted values. True if the next one is to follow at once.
-    pub(crate) fn free_trash(&mut self, core: &mut Core) -> bool {
+    pub(crate) fn free_trash(&mut self, view: &CoreView, store: &mut Store) -> bool {
         let mut has_more = false;
-        for shard in core.shard.iter_mut().chain([&mut core.scratch]).filter(|shard| !shard.trash.is_empty()) {
+        for shard in store.with_trash() {
             let trash = &mut shard.trash;
-            let began = core.time.nanos();
+            let began = view.time.nanos();
             for _ in 0..FREE_BUDGET / STEP_BUDGET {
                 trash.free_some(STEP_BUDGET);
-                if trash.is_empty() || core.time.nanos() - began >= SLICE_NANOS {
+                if trash.is_empty() || view.time.nanos() - began >= SLICE_NANOS {
                     break;
                 }
             }
-            self.trash_nanos += core.time.nanos() - began;
+            self.trash_nanos += view.time.nanos() - began;
             has_more |= !trash.is_empty();
         }
         self.has_trash = has_more;

@@ -9,7 +9,9 @@
 //! in the file, so none may be acknowledged.
 
 use crate::core::Core;
+use crate::core::store::Store;
 use crate::core::time::CoreTime;
+use crate::core::view::CoreView;
 use crate::exchange::coordinator::{Order, QUEUED_BYTES_MAX, Snapshot};
 use crate::exchange::peers::ToPeers;
 use crate::exchange::persistence::Saving;
@@ -68,13 +70,13 @@ impl CutStream {
     /// that is serving commands then pauses the cut for as long as the slice took, for the sake of its clients and other users of
     /// its CPU: a save that used the whole CPU would finish sooner, but clients would wait milliseconds to be scheduled.
     pub(crate) fn advance(&mut self, core: &mut Core) -> bool {
-        if !core.is_cutting() {
+        if !core.store.is_cutting() {
             self.rests_until = None;
             core.watch_waiting_records();
             return false;
         }
-        let began = core.time.nanos();
-        if self.rests_until.is_some_and(|until| began < until) && !core.is_cut_full() {
+        let began = core.view.time.nanos();
+        if self.rests_until.is_some_and(|until| began < until) && !core.store.is_cut_full() {
             return false;
         }
         let commands = core.counters.commands_processed;
@@ -82,25 +84,25 @@ impl CutStream {
             self.quiet_from = began + QUIET_NANOS;
         }
         let is_quiet = began >= self.quiet_from;
-        let more = self.write_slice(core, is_quiet);
-        let ended = core.time.nanos();
+        let more = self.write_slice(&core.view, &mut core.store, is_quiet);
+        let ended = core.view.time.nanos();
         self.rests_until = more.then_some(if is_quiet { ended } else { ended + (ended - began) });
         core.watch_waiting_records();
-        more && (is_quiet || core.is_cut_full())
+        more && (is_quiet || core.store.is_cut_full())
     }
 
     /// The longest that the core may sleep before its cut needs attention, if there is a limit.
-    pub(crate) fn rest(&self, core: &Core) -> Option<Duration> {
+    pub(crate) fn rest(&self, view: &CoreView) -> Option<Duration> {
         if self.waits {
             return Some(COORDINATOR_LOOK);
         }
-        self.rests_until.map(|until| Duration::from_nanos(until.saturating_sub(core.time.nanos())))
+        self.rests_until.map(|until| Duration::from_nanos(until.saturating_sub(view.time.nanos())))
     }
 
-    fn write_slice(&mut self, core: &mut Core, is_quiet: bool) -> bool {
+    fn write_slice(&mut self, view: &CoreView, store: &mut Store, is_quiet: bool) -> bool {
         self.waits = false;
-        let Some(shard) = core.shard.as_mut().filter(|shard| shard.is_cutting()) else { return false };
-        let persistence = &core.node.persistence;
+        let Some(shard) = store.shard_mut().filter(|shard| shard.is_cutting()) else { return false };
+        let persistence = &view.node().persistence;
         let Some(to_coordinator) = persistence.rdb().pieces.clone().filter(|pieces| !pieces.flow().is_closed()) else {
             // The coordinator has stopped receiving: abandon the rest of the cut.
             shard.give_up_cut();
@@ -116,9 +118,9 @@ impl CutStream {
         }
         self.waits = match to_coordinator.flow().restraint() {
             Restraint::None => false,
-            Restraint::NoScans { shard } => shard != core.id,
+            Restraint::NoScans { shard } => shard != view.id(),
             Restraint::OnlyRecord { shard: first } => {
-                self.waits = first != core.id || !shard.continue_value();
+                self.waits = first != view.id() || !shard.continue_value();
                 return !self.waits;
             }
         };
@@ -137,12 +139,12 @@ impl CutStream {
 
 /// Makes the cut: every shard starts its snapshot, and the coordinator is told what to expect. Returns the number of the
 /// [last save](Phase::LastSave) during which the shards stay claimed, if this is one.
-pub(crate) fn cut(core: &mut Core, shards: &mut [Box<Shard>], saving: Saving) -> Option<u32> {
-    let persistence = &core.node.persistence;
-    let flow = Arc::new(Flow::new(core.config.maxmemory));
+pub(crate) fn cut(view: &CoreView, shards: &mut [Box<Shard>], saving: Saving) -> Option<u32> {
+    let persistence = &view.node().persistence;
+    let flow = Arc::new(Flow::new(view.config().maxmemory));
     let (sender, pieces) = PieceSender::new(flow.clone());
     let most = ((memory::used() as usize / WAITING_PART).min(flow.budget_bytes() / 4) / shards.len()).max(WAITING_BYTES_MIN);
-    let mut form = cut_form(&core.config, &core.time, &shards[0], saving, 2 * most + WAITING_EXCESS_BYTES);
+    let mut form = cut_form(view.config(), &view.time, &shards[0], saving, 2 * most + WAITING_EXCESS_BYTES);
     let Encoding { compression, dialect } = form.encoding;
     let mut databases = vec![(0, 0); shards[0].dbs().len()];
     let without_data = matches!(saving, Saving::Replicas { contents, .. } if contents.without_data);
@@ -166,22 +168,22 @@ pub(crate) fn cut(core: &mut Core, shards: &mut [Box<Shard>], saving: Saving) ->
     }
     // A cut that was begun on a primary has not paused the stream, and the node may have become a replica since. Without an offset
     // a file needs a full synchronization after a restart, and a snapshot for replicas is made again.
-    let is_within_part = core.node.replication.is_within_part.load(Ordering::Acquire);
-    let position = ((core.is_feeding() || core.node.replication.is_replica()) && !is_within_part).then(|| {
+    let is_within_part = view.node().replication.is_within_part.load(Ordering::Acquire);
+    let position = ((view.is_feeding() || view.node().replication.is_replica()) && !is_within_part).then(|| {
         let (position, at) = bounded(1);
         let for_replicas = matches!(saving, Saving::Replicas { .. });
-        core.node.replication.tell(ToPeers::Cut { for_replicas, position });
+        view.node().replication.tell(ToPeers::Cut { for_replicas, position });
         at
     });
     // Resume the primary's stream if it was paused for this cut.
-    core.node.replication.release_stream();
+    view.node().replication.release_stream();
     // Use an absolute path: the working directory may change before the file is complete.
-    let path = core.config.dir.resolve(core.config.dbfilename.path());
-    let changes = core.node.changes();
-    let key_delay_us = core.config.rdb_key_save_delay;
+    let path = view.config().dir.resolve(view.config().dbfilename.path());
+    let changes = view.node().changes();
+    let key_delay_us = view.config().rdb_key_save_delay;
     let without_functions = matches!(saving, Saving::Replicas { contents, .. } if contents.without_functions);
-    let functions = if without_functions { Arc::default() } else { core.node.functions.get() };
-    let catalog = if without_data { Arc::default() } else { core.node.search.catalog.get() };
+    let functions = if without_functions { Arc::default() } else { view.node().functions.get() };
+    let catalog = if without_data { Arc::default() } else { view.node().search.catalog.get() };
     let snapshot = Snapshot {
         saving,
         path,
@@ -199,7 +201,7 @@ pub(crate) fn cut(core: &mut Core, shards: &mut [Box<Shard>], saving: Saving) ->
         position,
     };
     // If the coordinator is gone, the node is shutting down; the cores will find the queue disconnected.
-    let _gone = core.node.to_coordinator.send(Order::Snapshot(Box::new(snapshot)));
+    let _gone = view.node().to_coordinator.send(Order::Snapshot(Box::new(snapshot)));
     match persistence.phase() {
         Phase::LastSave(number) if matches!(saving, Saving::Shutdown) => Some(number),
         _ => None,

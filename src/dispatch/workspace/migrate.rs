@@ -1,9 +1,10 @@
 //! The steps of MIGRATE within its transaction: the keys are locked, sent to the target node, and deleted once the target has them.
 
 use super::Workspace;
-use crate::core::Core;
 use crate::core::command::{Action, Gather};
 use crate::core::session::Session;
+use crate::core::store::Store;
+use crate::core::view::CoreView;
 use crate::dispatch::host::Host;
 use crate::dispatch::host::execute::{Counted, Execution};
 use crate::dispatch::offload::Completion;
@@ -37,23 +38,24 @@ impl Workspace {
     /// If none of the keys exists, replies at once.
     pub(crate) fn take_keys(
         &mut self,
-        core: &mut Core,
+        view: &CoreView,
+        store: &mut Store,
 
         wanted: MovedKeys,
         session: Session,
         hidden: Hidden,
         r: &mut Reply<'_>,
     ) -> Action {
-        let now = *self.now.get_or_insert(core.time.now());
+        let now = *self.now.get_or_insert(view.now());
         let db = session.db as usize;
         // The shards may have a new role before this core's gate has it.
-        if self.shard_of(&mut core.shard, b"").settings.replica == Replica::ReadOnly && !session.is_loader {
+        if self.shard_of(store.shard_mut(), b"").settings.replica == Replica::ReadOnly && !session.is_loader {
             r.error(&READ_ONLY);
             return Action::Done;
         }
         let mut entries = Vec::with_capacity(wanted.keys.args().len());
         for key in wanted.keys.args().iter() {
-            let shard = self.shard_of(&mut core.shard, key);
+            let shard = self.shard_of(store.shard_mut(), key);
             match shard.take_entry(db, &shard.hasher.key(key)) {
                 Some(entry) if shard.is_expired(entry.expiry(), now) => shard.install(db, entry),
                 living => entries.extend(living),
@@ -65,8 +67,8 @@ impl Workspace {
         }
         let (told, outcome) = bounded(1);
         let MovedKeys { to, db, auth, timeout_ms, copies, replaces, .. } = wanted;
-        let restore: &[u8] = if core.slots().is_some() { b"RESTORE-ASKING" } else { b"RESTORE" };
-        let dialect = core.config.dialect();
+        let restore: &[u8] = if view.slots().is_some() { b"RESTORE-ASKING" } else { b"RESTORE" };
+        let dialect = view.config().dialect();
         let transfer = Transfer { to, db, auth, entries, commands: None, restore, dialect, replaces, timeout_ms, outcome: told };
         self.in_transit = Some(Box::new(InTransit { copies, session, hidden, outcome }));
         Action::Gather(Gather::of_transfer(transfer))
@@ -90,15 +92,15 @@ impl Workspace {
             if is_deleted && matches!(entry.value(), Value::Long(_)) && entry.value().outweighs(WEIGHT_MAX) {
                 // A shard cannot free a string in slices, so it gets a short one to delete.
                 let short = OwnedEntry::new(entry.key(), NewValue::Integer(0), entry.expiry());
-                host.core.node.worker.discard(std::mem::replace(&mut entry, short));
+                host.core.view.node().worker.discard(std::mem::replace(&mut entry, short));
             }
-            self.shard_of(&mut host.core.shard, entry.key()).install(session.db as usize, entry);
+            self.shard_of(host.core.store.shard_mut(), entry.key()).install(session.db as usize, entry);
         }
         let end = out.len();
         if !copies && args.args().len() > 1 {
-            let command = host.core.node.registry.defined_by(&DEL.spec).expect("DEL is a command of every node with data");
+            let command = host.core.view.node().registry.defined_by(&DEL.spec).expect("DEL is a command of every node with data");
             let args = args.args();
-            host.core.time.stamp();
+            host.core.view.time.stamp();
             let run = Execution {
                 command,
                 args,
@@ -108,7 +110,14 @@ impl Workspace {
                 reply_max: usize::MAX,
                 counted: Counted::Elsewhere,
             };
-            let outcome = self.execute_hidden(&mut host.core, &run, hidden, &mut Vec::new());
+            let outcome = self.execute_hidden(
+                &host.core.view,
+                &mut host.core.store,
+                &mut host.core.counters,
+                &run,
+                hidden,
+                &mut Vec::new(),
+            );
             let _not_slow = host.account(&run, &outcome);
         }
         let mut reply = Reply::new(out, session.resp3);
@@ -122,14 +131,14 @@ impl Workspace {
 
 /// Encodes the keys of a transfer, on the worker if they are large, and has the peers executor send them.
 pub(crate) fn send(host: &mut Host, mut transfer: Box<Transfer>, gathering_id: (u32, u32)) {
-    let now = host.core.time.now();
-    let core = host.core.id;
+    let now = host.core.view.now();
+    let core = host.core.view.id();
     let values = || transfer.entries.iter().map(OwnedEntry::value);
     if !values().any(|value| value.outweighs(WEIGHT_MAX)) && values().map(Value::encoding_weight).sum::<usize>() < WEIGHT_MAX {
         transfer.encode(now);
         return host.core.tell_peers(ToPeers::Migrate { transfer, core, gathering_id });
     }
-    host.offloads.start(&host.core, move || {
+    host.offloads.start(&host.core.view, move || {
         transfer.encode(now);
         Completion::Transfer(gathering_id, transfer)
     });

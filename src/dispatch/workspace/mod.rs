@@ -8,7 +8,9 @@ mod scratch;
 mod serve;
 mod whole;
 
-use crate::core::Core;
+use crate::core::counters::Counters;
+use crate::core::store::Store;
+use crate::core::view::CoreView;
 use crate::dispatch::host::execute::{Execution, on_one};
 use crate::dispatch::log::effects::TxnLog;
 use crate::dispatch::mesh::transfer::{Grant, Granted, LockSet, LogSwitch, Returned};
@@ -68,16 +70,22 @@ pub(crate) struct AllShards {
 impl Workspace {
     /// Brings a transaction's grants together, which are in the order of their shards, and opens its log. `has_new_segments`:
     /// [`Workspace::begin_segments`] follows.
-    pub(crate) fn open(core: &Core, spare: &mut SpareShards, grants: Vec<Grant>, has_new_segments: bool) -> Workspace {
+    pub(crate) fn open(
+        view: &CoreView,
+        store: &Store,
+        spare: &mut SpareShards,
+        grants: Vec<Grant>,
+        has_new_segments: bool,
+    ) -> Workspace {
         // New segments are made only for commands that affect all shards, and for cuts, which change nothing.
-        let is_divided = core.has_segments() && !has_new_segments;
+        let is_divided = view.has_segments() && !has_new_segments;
         let seen = || grants.iter().map(|grant| (grant.shard_id, grant.log_end)).collect();
-        let log = core.keeps_effects().then(|| TxnLog::new(seen(), core.is_feeding(), is_divided));
+        let log = view.keeps_effects().then(|| TxnLog::new(seen(), view.is_feeding(), is_divided));
         let mut place = match grants[0].granted {
             Granted::Shard(_) => {
                 Workplace::All(AllShards { shards: Vec::with_capacity(grants.len()), filled: Vec::new(), segments: None })
             }
-            Granted::Entries { .. } => Workplace::Scratch(spare.open(core)),
+            Granted::Entries { .. } => Workplace::Scratch(spare.open(view, store)),
         };
         for grant in grants {
             match (grant.granted, &mut place) {
@@ -89,15 +97,15 @@ impl Workspace {
                 _ => unreachable!("all shards or none are granted whole"),
             }
         }
-        Workspace { place, log, undurable: core.undurable_transaction(), ..Workspace::default() }
+        Workspace { place, log, undurable: view.undurable_transaction(), ..Workspace::default() }
     }
 
     /// Makes new segments the node's. The workspace must have all shards. `is_blind`: the commands do not depend on the data that
     /// they find.
-    pub(crate) fn begin_segments(&mut self, core: &Core, segments: Vec<Segment>, is_blind: bool) {
+    pub(crate) fn begin_segments(&mut self, view: &CoreView, segments: Vec<Segment>, is_blind: bool) {
         let Workplace::All(all) = &mut self.place else { unreachable!("segments change while one core holds all shards") };
-        let persistence = &core.node.persistence;
-        let records = core.is_feeding() || !segments.is_empty();
+        let persistence = &view.node().persistence;
+        let records = view.is_feeding() || !segments.is_empty();
         self.log.iter_mut().filter(|_| !is_blind).for_each(|log| log.begins_after(persistence.segments()));
         persistence.set_segments(segments.iter().map(|segment| segment.seq).collect());
         persistence.logging.store(!segments.is_empty(), Ordering::Release);
@@ -110,20 +118,20 @@ impl Workspace {
     }
 
     /// Whether the workspace has all shards, and would log a command in their present segments.
-    pub(crate) fn lacks_new_segments(&self, core: &Core) -> bool {
-        matches!(&self.place, Workplace::All(all) if all.segments.is_none()) && core.has_segments()
+    pub(crate) fn lacks_new_segments(&self, view: &CoreView) -> bool {
+        matches!(&self.place, Workplace::All(all) if all.segments.is_none()) && view.has_segments()
     }
 
     /// What goes back to each shard of `locks`. `freeze`: see [`Returned::Shard`].
     pub(crate) fn close(
         &mut self,
-        core: &mut Core,
+        store: &mut Store,
         spare: &mut SpareShards,
         locks: &LockSet,
         freeze: Option<u32>,
     ) -> Vec<Returned> {
         match std::mem::take(&mut self.place) {
-            Workplace::Scratch(scratch) => spare.close(core, scratch, locks).into_iter().map(Returned::Entries).collect(),
+            Workplace::Scratch(scratch) => spare.close(store, scratch, locks).into_iter().map(Returned::Entries).collect(),
             Workplace::All(AllShards { shards, segments, .. }) => {
                 // An empty list of segments switches all logs off.
                 let mut segments = segments.map(Vec::into_iter);
@@ -136,35 +144,42 @@ impl Workspace {
     }
 
     /// Keeps the keyspace events so far apart from those of a script that may be rolled back. `own`: the shard of this core.
-    pub(crate) fn collect_events(&mut self, own: &mut Option<Box<Shard>>) {
+    pub(crate) fn collect_events(&mut self, own: Option<&mut Shard>) {
         if !self.has_all_shards() {
             let mut newest = self.only_shard(own).take_events();
             self.events.append(&mut newest);
         }
     }
 
-    pub(crate) fn take_events(&mut self, own: &mut Option<Box<Shard>>) -> Vec<KeyspaceEvent> {
+    pub(crate) fn take_events(&mut self, own: Option<&mut Shard>) -> Vec<KeyspaceEvent> {
         self.collect_events(own);
         std::mem::take(&mut self.events)
     }
 
     /// Runs a command where its keys are. Its reply is appended to `out`, and its effects go to the log.
-    pub(crate) fn execute(&mut self, core: &mut Core, run: &Execution<'_>, out: &mut Vec<u8>) -> Outcome {
+    pub(crate) fn execute(
+        &mut self,
+        view: &CoreView,
+        store: &mut Store,
+        counters: &mut Counters,
+        run: &Execution<'_>,
+        out: &mut Vec<u8>,
+    ) -> Outcome {
         let Workspace { place, log, events, now, .. } = self;
-        run.run(*now.get_or_insert(core.time.now()), &mut core.counters, out, |request, out| match place {
+        run.run(*now.get_or_insert(view.now()), counters, out, |request, out| match place {
             Workplace::Own => {
-                let shard = core.shard.as_mut().expect("local commands run with the shard in place");
-                on_one(core.id, shard, run.command, request, out)
+                let shard = store.shard_mut().expect("local commands run with the shard in place");
+                on_one(view.id(), shard, run.command, request, out)
             }
-            Workplace::Taken(shard) => on_one(core.id, shard, run.command, request, out),
+            Workplace::Taken(shard) => on_one(view.id(), shard, run.command, request, out),
             Workplace::Scratch(scratch) => {
                 let outcome = scratch.execute(request, out);
                 log.iter_mut().for_each(|log| log.take_from_scratch(scratch));
                 outcome
             }
             Workplace::All(AllShards { shards, filled, .. }) => {
-                let (outcome, used) = whole::run_on_all(shards, &mut core.scratch, run.command, request, log, out);
-                events.append(&mut core.scratch.take_events());
+                let (outcome, used) = whole::run_on_all(shards, store.scratch_mut(), run.command, request, log, out);
+                events.append(&mut store.scratch_mut().take_events());
                 for (at, shard) in used.clone().zip(&mut shards[used]) {
                     events.append(&mut shard.take_events());
                     filled.extend(shard.waiters.take_ready().into_iter().map(|key| (ShardId::at(at), key)));
@@ -176,25 +191,33 @@ impl Workspace {
 
     /// Like [`Workspace::execute`], but the effects may be hidden from the log or from replicas (`redis.set_repl`).
     #[inline(always)]
-    pub(crate) fn execute_hidden(&mut self, core: &mut Core, run: &Execution<'_>, hidden: Hidden, out: &mut Vec<u8>) -> Outcome {
+    pub(crate) fn execute_hidden(
+        &mut self,
+        view: &CoreView,
+        store: &mut Store,
+        counters: &mut Counters,
+        run: &Execution<'_>,
+        hidden: Hidden,
+        out: &mut Vec<u8>,
+    ) -> Outcome {
         // Only writes are hidden: the log and replicas must always see the expired keys that a read removes.
         let hides = hidden != Hidden::default() && run.command.flags().has(Flags::WRITE);
         if hides {
-            self.hide_effects(core, hidden);
-        } else if let (Workplace::Own, Some(shard), Some(now)) = (&self.place, &mut core.shard, self.now) {
+            self.hide_effects(store, hidden);
+        } else if let (Workplace::Own, Some(shard), Some(now)) = (&self.place, store.shard_mut(), self.now) {
             // The way of nearly all commands of scripts.
-            return run.run_on(core.id, shard, now, &mut core.counters, out);
+            return run.run_on(view.id(), shard, now, counters, out);
         }
-        let outcome = self.execute(core, run, out);
+        let outcome = self.execute(view, store, counters, run, out);
         if hides {
-            self.hide_effects(core, Hidden::default());
+            self.hide_effects(store, Hidden::default());
         }
         outcome
     }
 
-    pub(crate) fn hide_effects(&mut self, core: &mut Core, hidden: Hidden) {
+    pub(crate) fn hide_effects(&mut self, store: &mut Store, hidden: Hidden) {
         match self.place {
-            Workplace::Own | Workplace::Taken(_) => self.only_shard(&mut core.shard).effects.hidden = hidden,
+            Workplace::Own | Workplace::Taken(_) => self.only_shard(store.shard_mut()).effects.hidden = hidden,
             Workplace::Scratch(_) | Workplace::All(_) => self.log.iter_mut().for_each(|log| log.hide(hidden)),
         }
     }
@@ -233,9 +256,9 @@ impl Workspace {
     }
 
     /// The shard in which a key is. `own`: that of this core.
-    pub(crate) fn shard_of<'a>(&'a mut self, own: &'a mut Option<Box<Shard>>, key: &[u8]) -> &'a mut Shard {
+    pub(crate) fn shard_of<'a>(&'a mut self, own: Option<&'a mut Shard>, key: &[u8]) -> &'a mut Shard {
         match &mut self.place {
-            Workplace::Own => own.as_mut().expect("local commands run with the shard in place"),
+            Workplace::Own => own.expect("local commands run with the shard in place"),
             Workplace::Taken(shard) | Workplace::Scratch(shard) => shard,
             Workplace::All(AllShards { shards, .. }) => {
                 let owner = shards[0].hasher.shard_of(SlotId::of_key(key));
@@ -245,7 +268,7 @@ impl Workspace {
     }
 
     /// The shard of a workspace that does not have all shards.
-    pub(crate) fn only_shard<'a>(&'a mut self, own: &'a mut Option<Box<Shard>>) -> &'a mut Shard {
+    pub(crate) fn only_shard<'a>(&'a mut self, own: Option<&'a mut Shard>) -> &'a mut Shard {
         debug_assert!(!self.has_all_shards());
         self.shard_of(own, b"")
     }

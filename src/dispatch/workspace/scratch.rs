@@ -1,7 +1,8 @@
 //! An entry's trip through a scratch shard: it is taken from its shard, commands run on it beside entries of other shards, and it
 //! returns with the news of what has happened to it.
 
-use crate::core::Core;
+use crate::core::store::Store;
+use crate::core::view::CoreView;
 use crate::dispatch::mesh::transfer::{Entries, LockSet, ReturnedEntries, Scope};
 use kvshard::keyspace::slot::SlotId;
 use kvshard::keyspace::waiters::Waiters;
@@ -17,19 +18,19 @@ const SPARE_MAX: usize = 4;
 pub(crate) struct SpareShards(Vec<Box<Shard>>);
 
 impl SpareShards {
-    pub(super) fn open(&mut self, core: &Core) -> Box<Shard> {
-        let mut scratch = self.0.pop().unwrap_or_else(|| core.new_scratch());
-        scratch.hasher = core.hasher.clone();
-        begin(&mut scratch, &core.settings, core.node.tracking_clients.load(Ordering::SeqCst) > 0, core.keeps_effects());
+    pub(super) fn open(&mut self, view: &CoreView, store: &Store) -> Box<Shard> {
+        let mut scratch = self.0.pop().unwrap_or_else(|| store.new_scratch(view));
+        scratch.hasher = view.hasher().clone();
+        begin(&mut scratch, view.settings(), view.node().tracking_clients.load(Ordering::SeqCst) > 0, view.keeps_effects());
         // This core may not have noticed yet a role change that was made while all shards were in one place.
-        scratch.settings.replica = core.role(&core.config);
+        scratch.settings.replica = view.role(view.config());
         scratch
     }
 
-    pub(super) fn close(&mut self, core: &mut Core, mut scratch: Box<Shard>, locks: &LockSet) -> Vec<ReturnedEntries> {
+    pub(super) fn close(&mut self, store: &mut Store, mut scratch: Box<Shard>, locks: &LockSet) -> Vec<ReturnedEntries> {
         let returned = end(&mut scratch, locks);
         scratch.waiters = Waiters::default();
-        core.scratch.take_over(&mut scratch);
+        store.scratch_mut().take_over(&mut scratch);
         self.0.push(scratch);
         returned
     }

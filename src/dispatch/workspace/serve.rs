@@ -2,7 +2,10 @@
 //! of several shards is served as if they were on one.
 
 use super::{AllShards, Workplace, Workspace};
-use crate::dispatch::host::Host;
+use crate::core::counters::Counters;
+use crate::core::timing::Profiler;
+use crate::core::view::CoreView;
+use crate::dispatch::host::answer_of;
 use crate::dispatch::mesh::message::Answer;
 use hashbrown::HashMap;
 use kvshard::keyspace::waiters::DbKey;
@@ -12,7 +15,12 @@ use std::sync::atomic::Ordering;
 
 impl Workspace {
     /// Serves the clients, and returns their answers with their cores. These follow the transaction's own reply.
-    pub(crate) fn serve_blocked(&mut self, host: &mut Host) -> Vec<(ShardId, Answer)> {
+    pub(crate) fn serve_blocked(
+        &mut self,
+        view: &mut CoreView,
+        counters: &mut Counters,
+        profiler: &mut Profiler,
+    ) -> Vec<(ShardId, Answer)> {
         let is_ready = match &self.place {
             Workplace::Scratch(scratch) => scratch.waiters.has_ready(),
             Workplace::All(all) => !all.filled.is_empty(),
@@ -21,16 +29,16 @@ impl Workspace {
         if !is_ready {
             return Vec::new();
         }
-        if !host.may_serve() {
+        if !view.may_serve() {
             // Granted keys are marked ready when they are returned to their shards.
             if let Workplace::All(AllShards { shards, filled, .. }) = &mut self.place {
                 filled.drain(..).for_each(|(shard, key)| shards[shard].waiters.put_ready(key));
             }
             return Vec::new();
         }
-        host.core.time.refresh();
-        let began = host.core.time.nanos();
-        let now = host.core.time.now();
+        view.time.refresh();
+        let began = view.time.nanos();
+        let now = view.now();
         let mut served = Vec::new();
         let mut changes = 0;
         match &mut self.place {
@@ -43,7 +51,7 @@ impl Workspace {
             }
             Workplace::All(AllShards { shards, filled, .. }) => {
                 let mut filled = std::mem::take(filled);
-                let are_joined = host.core.config.has(Change::BlockedRunsAgain);
+                let are_joined = view.config().has(Change::BlockedRunsAgain);
                 if are_joined {
                     filled.sort_by_key(|(shard, _)| *shard);
                     leave_to_own_cores(&filled, shards);
@@ -58,9 +66,9 @@ impl Workspace {
             }
             Workplace::Own | Workplace::Taken(_) => {}
         }
-        host.core.count_dirty(changes);
-        let nanos = (host.core.time.nanos() - began) / served.len().max(1) as u64;
-        served.into_iter().map(|one| host.answer_of(one, nanos)).collect()
+        view.count_dirty(changes);
+        let nanos = (view.time.nanos() - began) / served.len().max(1) as u64;
+        served.into_iter().map(|one| answer_of(view, counters, profiler, one, nanos)).collect()
     }
 }
 

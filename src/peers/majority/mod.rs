@@ -7,6 +7,9 @@ mod serving;
 mod storage;
 mod talk;
 
+use super::checkpoints::Checkpoints;
+use super::context::Context;
+use super::member::Member;
 use super::transport::Transport;
 use super::{Asking, Peers};
 use crate::observe::{events, log};
@@ -18,10 +21,12 @@ use kvreplication::majority::channels::Channels;
 use kvreplication::majority::group::{Group, Local, NO_SHARD, News};
 use kvreplication::majority::member::{Phase, Status};
 use kvreplication::majority::saved::{Found, Saved};
+use kvreplication::replicator::Replicator;
 use serving::Serving;
-pub(super) use serving::Waiter;
 use std::sync::atomic::Ordering;
 use storage::Storage;
+
+pub(super) use serving::Waiter;
 
 #[derive(Default)]
 pub(super) struct Majority {
@@ -43,9 +48,9 @@ pub(super) struct Majority {
     is_stepping: bool,
 }
 
-impl<T: Transport> Peers<T> {
-    fn joined(&self) -> Option<&Group> {
-        self.majority.group.as_ref().filter(|group| group.status().has_group())
+impl Majority {
+    pub(super) fn joined(&self) -> Option<&Group> {
+        self.group.as_ref().filter(|group| group.status().has_group())
     }
 
     pub(super) fn is_in_group(&self) -> bool {
@@ -59,13 +64,51 @@ impl<T: Transport> Peers<T> {
     pub(super) fn mandate(&self) -> Mandate {
         match self.joined().map(Group::status) {
             None => Mandate::Unneeded,
-            Some(status) if status.leads() || (status.phase == Phase::Elected && self.majority.briefed == status.term) => {
-                Mandate::Held
-            }
+            Some(status) if status.leads() || (status.phase == Phase::Elected && self.briefed == status.term) => Mandate::Held,
             Some(_) => Mandate::Lacking,
         }
     }
 
+    fn local(&mut self, context: &Context, machine: &Replicator, checkpoints: &Checkpoints, member: Option<&Member>) -> Local {
+        let endpoint = machine.endpoint();
+        let link = endpoint.link();
+        let history = endpoint.primary().history();
+        let end = match endpoint.is_replica() {
+            true => link.position().filter(|_| link.skipped_writes() == 0).map(|position| (position.id, position.offset)),
+            false => Some((history.id(), history.offset())),
+        };
+        let kept = match endpoint.is_replica() {
+            true if context.config.syncs_always() => checkpoints.on_disk(),
+            true => Some(link.applied()),
+            false => {
+                let on_disk = self.serving.first_undurable().unwrap_or(history.offset());
+                let must_retain = context.config.syncs_always() && context.node.persistence.is_appended();
+                self.storage.bound().map(|bound| bound.min(on_disk)).or((!must_retain).then_some(on_disk))
+            }
+        };
+        Local {
+            size: context.config.commits_by_majority().then(|| context.config.members()),
+            end,
+            kept,
+            is_primary: !endpoint.is_replica() && !machine.is_changing() && machine.position().is_some(),
+            challenges: member.is_some_and(Member::challenges),
+            successor: endpoint.successor(),
+        }
+    }
+
+    pub(super) fn publish(&self, context: &Context) {
+        let group = self.group.as_ref().filter(|_| context.config.commits_by_majority() || self.is_in_group());
+        let info = group.map(|group| group.info(context.config.members(), self.serving.is_confirmed()));
+        context.node.replication.set_group_info(info.unwrap_or_default());
+        context
+            .node
+            .replication
+            .lacks_seat
+            .store(self.joined().is_some_and(|group| !group.status().is_voter()), Ordering::Relaxed);
+    }
+}
+
+impl<T: Transport> Peers<T> {
     /// The node has loaded its data, and was a member before.
     pub(super) fn rejoin(&mut self, saved: Saved, found: Found) {
         let id = saved.status.id;
@@ -76,13 +119,13 @@ impl<T: Transport> Peers<T> {
             false => "The files may lack writes that this member has acknowledged. It votes again once it has caught up.",
         });
         self.majority.storage.resume(saved.retention);
-        let group = Group::new(self.node.steady_ms(), saved.status, saved.shard, self.configured_primary());
-        self.machine.step_link(self.now, Input::Restrict(Trust::Nobody), &mut self.outputs);
-        self.machine.start_as_replica(self.now, stand_in(&group), Some(position), &mut self.outputs);
+        let group = Group::new(self.context.node.steady_ms(), saved.status, saved.shard, self.context.configured_primary());
+        self.machine.step_link(self.context.now, Input::Restrict(Trust::Nobody), &mut self.outputs);
+        self.machine.start_as_replica(self.context.now, stand_in(&group), Some(position), &mut self.outputs);
         self.majority.group = Some(group);
         self.majority.is_in_charge = true;
-        self.following.is_starting = false;
-        self.node.replication.has_started.store(true, Ordering::Release);
+        self.following.note_started();
+        self.context.node.replication.has_started.store(true, Ordering::Release);
         self.settle();
     }
 
@@ -90,34 +133,30 @@ impl<T: Transport> Peers<T> {
         self.machine.endpoint_mut().primary_mut().new_id()
     }
 
-    fn configured_primary(&self) -> Option<Address> {
-        self.node.current_config().replicaof.clone().map(super::following::address)
-    }
-
     fn shard(&self) -> String {
-        self.cluster.as_ref().map_or_else(|| NO_SHARD.to_owned(), super::cluster::Member::shard)
+        self.cluster.as_ref().map_or_else(|| NO_SHARD.to_owned(), Member::shard)
     }
 
     /// Takes REPLICAOF, or the cluster's decision. False: the node is in no group, and changes its role by itself.
     pub(super) fn designate(&mut self, primary: Option<Address>) -> bool {
-        if !self.config.commits_by_majority() && self.is_in_group() {
+        if !self.context.config.commits_by_majority() && self.majority.is_in_group() {
             self.leave_group();
         }
         let Some(group) = &mut self.majority.group else { return false };
-        group.designate(self.node.steady_ms(), primary.clone());
-        if self.is_in_group() {
-            self.remember(primary);
+        group.designate(self.context.node.steady_ms(), primary.clone());
+        if self.majority.is_in_group() {
+            self.context.remember(primary);
         }
-        self.is_in_group()
+        self.majority.is_in_group()
     }
 
     /// Notes a role that the node has taken by itself.
     pub(super) fn follows(&mut self, primary: Option<Address>) {
-        if !self.is_in_group() {
+        if !self.majority.is_in_group() {
             if !self.machine.is_changing() {
                 self.designate(primary.clone());
             }
-            self.remember(primary);
+            self.context.remember(primary);
         }
     }
 
@@ -131,7 +170,7 @@ impl<T: Transport> Peers<T> {
     fn leave_group(&mut self) {
         self.end_tenure();
         self.majority.group = None;
-        self.keep_channels();
+        self.majority.keep_channels(&self.context, &mut self.transport);
         self.release_role();
     }
 
@@ -140,28 +179,30 @@ impl<T: Transport> Peers<T> {
         if std::mem::take(&mut self.majority.is_in_charge) {
             log::notice("This node is in no group any more.");
             self.majority.briefed = 0;
-            self.majority.has_own_writes |= !self.config.commits_by_majority();
+            self.majority.has_own_writes |= !self.context.config.commits_by_majority();
             self.majority.storage.remove(self.disk.as_mut());
-            self.change_role(self.configured_primary());
+            self.change_role(self.context.configured_primary());
             self.trust(Trust::Any);
         }
     }
 
     /// Call this after every event.
     pub(super) fn step_group(&mut self) {
-        let is_wanted = self.config.commits_by_majority() && self.node.replication.has_started.load(Ordering::Acquire);
+        let is_wanted =
+            self.context.config.commits_by_majority() && self.context.node.replication.has_started.load(Ordering::Acquire);
         if self.majority.is_stepping || (self.majority.group.is_none() && !is_wanted && self.majority.serving.is_off()) {
             return;
         }
         self.majority.is_stepping = true;
         let is_astray =
             |group: &Group| !group.status().leads() && (group.primary().is_none() || !self.machine.endpoint().link().is_up());
-        if !is_wanted && self.joined().is_some_and(is_astray) {
+        if !is_wanted && self.majority.joined().is_some_and(is_astray) {
             self.leave_group();
         }
-        if is_wanted && self.majority.group.is_none() && !self.following.is_starting && !self.machine.is_changing() {
+        if is_wanted && self.majority.group.is_none() && !self.following.is_starting() && !self.machine.is_changing() {
             let status = Status::new(self.new_id().into());
-            self.majority.group = Some(Group::new(self.node.steady_ms(), status, self.shard(), self.configured_primary()));
+            self.majority.group =
+                Some(Group::new(self.context.node.steady_ms(), status, self.shard(), self.context.configured_primary()));
         }
         self.decide();
         self.serve();
@@ -172,12 +213,12 @@ impl<T: Transport> Peers<T> {
     }
 
     fn decide(&mut self) {
-        if self.config.commits_by_majority() && self.majority.group.is_some() {
-            self.machine.keep_backlog(self.now, &mut self.outputs);
+        if self.context.config.commits_by_majority() && self.majority.group.is_some() {
+            self.machine.keep_backlog(self.context.now, &mut self.outputs);
             self.perform();
         }
-        let local = self.local();
-        let now = self.node.steady_ms();
+        let local = self.majority.local(&self.context, &self.machine, &self.checkpoints, self.cluster.as_ref());
+        let now = self.context.node.steady_ms();
         let Some(group) = &mut self.majority.group else { return };
         self.machine.endpoint().primary().member_acks().for_each(|(ack, _)| group.take_ack(ack));
         group.step(now, local);
@@ -193,43 +234,16 @@ impl<T: Transport> Peers<T> {
         if (phase == Phase::Elected || group.status().leads()) && std::mem::replace(&mut self.majority.briefed, term) != term {
             let slots = group.status().roster.slots.clone();
             self.step_cluster(|cluster, now| cluster.take_mandate(now, &slots));
-        } else if primary != self.configured_primary() {
-            if self.configured_primary().is_none() {
+        } else if primary != self.context.configured_primary() {
+            if self.context.configured_primary().is_none() {
                 self.majority.serving.note_replaced(now);
             }
-            self.remember(primary);
-        }
-    }
-
-    fn local(&mut self) -> Local {
-        let endpoint = self.machine.endpoint();
-        let link = endpoint.link();
-        let history = endpoint.primary().history();
-        let end = match endpoint.is_replica() {
-            true => link.position().filter(|_| link.skipped_writes() == 0).map(|position| (position.id, position.offset)),
-            false => Some((history.id(), history.offset())),
-        };
-        let kept = match endpoint.is_replica() {
-            true if self.config.syncs_always() => self.checkpoints.on_disk(),
-            true => Some(link.applied()),
-            false => {
-                let on_disk = self.majority.serving.first_undurable().unwrap_or(history.offset());
-                let must_retain = self.config.syncs_always() && self.node.persistence.is_appended();
-                self.majority.storage.bound().map(|bound| bound.min(on_disk)).or((!must_retain).then_some(on_disk))
-            }
-        };
-        Local {
-            size: self.config.commits_by_majority().then(|| self.config.members()),
-            end,
-            kept,
-            is_primary: !endpoint.is_replica() && !self.machine.is_changing() && self.machine.position().is_some(),
-            challenges: self.cluster.as_ref().is_some_and(super::cluster::Member::challenges),
-            successor: endpoint.successor(),
+            self.context.remember(primary);
         }
     }
 
     fn assume_role(&mut self) {
-        let Some(group) = self.joined() else { return };
+        let Some(group) = self.majority.joined() else { return };
         let status = group.status();
         let link = self.machine.endpoint().link();
         let source = group.member().source().filter(|source| source.id != status.id);
@@ -253,16 +267,16 @@ impl<T: Transport> Peers<T> {
 
     fn trust(&mut self, trust: Trust) {
         if self.machine.endpoint().link().trust() != trust {
-            self.machine.step_link(self.now, Input::Restrict(trust), &mut self.outputs);
+            self.machine.step_link(self.context.now, Input::Restrict(trust), &mut self.outputs);
             self.perform();
         }
     }
 
     /// FAILOVER RECOVER.
     pub(super) fn recover(&mut self, local_ip: String, asking: Asking) {
-        let address = self.own_address(local_ip);
+        let address = self.majority.own_address(&self.context, local_ip);
         let outcome = match self.majority.group.as_mut().filter(|group| group.status().has_group()) {
-            Some(group) => group.recover(self.node.steady_ms(), address),
+            Some(group) => group.recover(self.context.node.steady_ms(), address),
             None => Err("This node is in no group of replication-commit majority".to_owned()),
         };
         if let Ok(text) = &outcome {
@@ -270,22 +284,16 @@ impl<T: Transport> Peers<T> {
             self.step_cluster(Cluster::recover);
         }
         self.settle();
-        self.reply(asking, outcome.map_or_else(|why| format!("-ERR {why}\r\n"), |text| format!("+{text}\r\n")).into_bytes());
+        self.context
+            .reply(asking, outcome.map_or_else(|why| format!("-ERR {why}\r\n"), |text| format!("+{text}\r\n")).into_bytes());
     }
 
     pub(super) fn tick_group(&mut self) {
         if self.majority.group.is_some() {
             self.check_majority();
         }
-        self.keep_channels();
-        self.publish_group();
-    }
-
-    pub(super) fn publish_group(&self) {
-        let group = self.majority.group.as_ref().filter(|_| self.config.commits_by_majority() || self.is_in_group());
-        let info = group.map(|group| group.info(self.config.members(), self.majority.serving.is_confirmed()));
-        self.node.replication.set_group_info(info.unwrap_or_default());
-        self.node.replication.lacks_seat.store(self.joined().is_some_and(|group| !group.status().is_voter()), Ordering::Relaxed);
+        self.majority.keep_channels(&self.context, &mut self.transport);
+        self.majority.publish(&self.context);
     }
 }
 

@@ -1,10 +1,12 @@
 //! What clients get from a member: their replies once a majority has confirmed them, or a refusal while there is no majority.
 
+use super::Majority;
 use crate::exchange::coordinator::ToCore;
 use crate::exchange::durability::Until;
 use crate::exchange::peers::{Barrier, Transfer};
 use crate::exchange::replication::{NO_MAJORITY, Service, Tenure};
 use crate::observe::{events, log};
+use crate::peers::context::Context;
 use crate::peers::transport::Transport;
 use crate::peers::{Asking, Peers};
 use kvheap::{Account, budget};
@@ -12,6 +14,7 @@ use kvreplication::history::Offset;
 use kvreplication::majority::barriers::{Barriers, Watermark};
 use kvreplication::majority::group::CHALLENGE_MS;
 use kvreplication::majority::member::Phase;
+use kvreplication::replicator::Replicator;
 use kvshard::ShardId;
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -81,14 +84,84 @@ impl Serving {
     }
 }
 
-impl<T: Transport> Peers<T> {
+impl Majority {
     /// Notes commands that go to the others while this node's own disk writes them.
-    pub(in crate::peers) fn note_undurable(&mut self, until: Until) {
+    pub(in crate::peers) fn note_undurable(&mut self, machine: &Replicator, until: Until) {
         if self.is_in_group() && !until.is_over() {
-            self.majority.serving.undurable.push_back((self.machine.endpoint().offset(), until));
+            self.serving.undurable.push_back((machine.endpoint().offset(), until));
         }
     }
 
+    /// Answers REPLICAOF once the node has its role.
+    pub(in crate::peers) fn await_role(&mut self, context: &Context, asking: Asking, leads: bool) {
+        self.serving.orders.push((asking, leads, context.node.steady_ms() + CHALLENGE_MS));
+    }
+
+    pub(in crate::peers) fn serves(&self) -> bool {
+        self.serving.is_confirmed
+    }
+
+    /// The last round that a majority has answered; `None`: no majority is attached.
+    fn agreed_round(&self, machine: &Replicator) -> Option<u64> {
+        let status = self.joined()?.status();
+        let acks = || machine.endpoint().primary().member_acks().filter(|(ack, _)| ack.term == status.term);
+        let round_of = |id| acks().filter(|(ack, _)| ack.id == id).map(|(_, round)| round).max();
+        status.roster.agreed(|id| if id == status.id { Some(u64::MAX) } else { round_of(id) })
+    }
+
+    /// Returns the waiters that a majority has confirmed, the latest first.
+    fn pass_barriers(&mut self, machine: &Replicator, now: i64) -> Vec<Waiter> {
+        let Some(offset) = self.joined().and_then(|group| group.member().commit()) else { return Vec::new() };
+        let round = self.agreed_round(machine).unwrap_or(0);
+        let serving = &mut self.serving;
+        let agreed = Watermark { offset, round, slots: serving.committed_slot_changes };
+        if serving.commit.replace(offset) < Some(offset) && serving.is_confirmed && serving.new_slots.is_none() {
+            serving.progress_ms = now;
+        }
+        let passed: Vec<Waiter> = std::iter::from_fn(|| serving.barriers.next_passed(agreed)).collect();
+        if !passed.is_empty() {
+            serving.progress_ms = now;
+            if !std::mem::replace(&mut serving.is_confirmed, true) {
+                let text = "A majority of the members confirms that this node is the master.";
+                log::notice(text);
+                events::note(events::Kind::Success, text);
+            }
+        }
+        // A core's last ticket stands for its earlier ones.
+        let mut woken = Vec::new();
+        let mut released = Vec::new();
+        for waiter in passed.into_iter().rev() {
+            match &waiter {
+                Waiter::Core(barrier) if woken.contains(&barrier.core) => continue,
+                Waiter::Core(barrier) => woken.push(barrier.core),
+                Waiter::Reply(..) | Waiter::Transfer(..) | Waiter::Heartbeat => {}
+            }
+            released.push(waiter);
+        }
+        released
+    }
+
+    fn service(&self, context: &Context, machine: &Replicator, now: i64) -> Service {
+        let serving = &self.serving;
+        let Some(group) = self.group.as_ref().filter(|_| context.config.commits_by_majority() || self.is_in_group()) else {
+            return Service::Async;
+        };
+        if group.primary().is_some() && machine.endpoint().is_replica() {
+            return if now < serving.hides_data_until { Service::Refusing } else { Service::Async };
+        }
+        let is_attached = serving.is_confirmed && self.agreed_round(machine).is_some();
+        let patience_ms = if is_attached && group.reaches_quorum() { BUSY_PATIENCE_MS } else { PATIENCE_MS };
+        let uncommitted = machine.endpoint().offset().since(serving.commit.unwrap_or_default());
+        let has_room = uncommitted <= UNCOMMITTED_BYTES_MAX.min(budget::share(Account::Replication) / 4);
+        match now - serving.progress_ms {
+            ..STALL_MS if is_attached && has_room => Service::Open(serving.tenure),
+            waited_ms if waited_ms < patience_ms => Service::Waiting,
+            _ => Service::Refusing,
+        }
+    }
+}
+
+impl<T: Transport> Peers<T> {
     pub(in crate::peers) fn await_majority(&mut self, waiter: Waiter) {
         match self.majority.serving.term {
             Some(_) => self.majority.serving.barriers.add(waiter),
@@ -96,20 +169,11 @@ impl<T: Transport> Peers<T> {
         }
     }
 
-    /// Answers REPLICAOF once the node has its role.
-    pub(in crate::peers) fn await_role(&mut self, asking: Asking, leads: bool) {
-        self.majority.serving.orders.push((asking, leads, self.node.steady_ms() + CHALLENGE_MS));
-    }
-
-    pub(in crate::peers) fn serves(&self) -> bool {
-        self.majority.serving.is_confirmed
-    }
-
     /// Call this when all that was fed is in the stream. `has_grown`: some of that has not been sent yet.
     pub(in crate::peers) fn place_barriers(&mut self, has_grown: bool) {
         let serving = &mut self.majority.serving;
         if serving.barriers.has_arrivals() {
-            let round = if has_grown { 0 } else { self.machine.begin_round(self.now, &mut self.outputs) };
+            let round = if has_grown { 0 } else { self.machine.begin_round(self.context.now, &mut self.outputs) };
             serving.barriers.place(Watermark { offset: self.machine.endpoint().offset(), round, slots: serving.slot_changes });
             self.perform();
             self.step_group();
@@ -134,7 +198,7 @@ impl<T: Transport> Peers<T> {
         let known =
             serving.new_slots.as_ref().map(|(slots, _)| slots).or(serving.is_confirmed.then_some(&group.status().roster.slots));
         if known != Some(&slots) {
-            self.machine.stream_on(self.now, &mut self.outputs);
+            self.machine.stream_on(self.context.now, &mut self.outputs);
             serving.new_slots = Some((slots, self.machine.endpoint().offset()));
             serving.slot_changes += 1;
             self.perform();
@@ -142,23 +206,23 @@ impl<T: Transport> Peers<T> {
     }
 
     pub(super) fn serve(&mut self) {
-        let now = self.node.steady_ms();
-        let nominee = self.joined().filter(|group| group.primary().is_none()).map(|group| group.status());
+        let now = self.context.node.steady_ms();
+        let nominee = self.majority.joined().filter(|group| group.primary().is_none()).map(|group| group.status());
         let term = nominee.filter(|status| status.leads() || status.phase == Phase::Elected).map(|status| status.term);
         if self.majority.serving.term != term {
             self.change_tenure(now, term);
         }
-        if term.is_some() && self.store_status() {
+        if term.is_some() && self.majority.store_status(&self.context, self.disk.as_mut(), &self.machine, &self.checkpoints) {
             self.commit_slots();
-            self.pass_barriers(now);
+            self.majority.pass_barriers(&self.machine, now).into_iter().for_each(|waiter| self.release_waiter(waiter));
         }
         let serving = &mut self.majority.serving;
         if serving.service == Service::Async || (serving.is_confirmed && serving.barriers.is_empty()) {
             serving.progress_ms = now;
         }
-        let service = self.service(now);
+        let service = self.majority.service(&self.context, &self.machine, now);
         let before = std::mem::replace(&mut self.majority.serving.service, service);
-        self.node.replication.set_service(service);
+        self.context.node.replication.set_service(service);
         if service == Service::Refusing && before != service && now >= self.majority.serving.hides_data_until {
             let text = "Commands on data are refused: no majority of the members confirms that this node is the master.";
             log::warning(text);
@@ -170,7 +234,7 @@ impl<T: Transport> Peers<T> {
     }
 
     fn change_tenure(&mut self, now: i64, term: Option<u64>) {
-        if self.is_in_group() || self.config.commits_by_majority() {
+        if self.majority.is_in_group() || self.context.config.commits_by_majority() {
             self.end_tenure();
         } else {
             self.majority.serving.barriers.take_all().into_iter().for_each(|waiter| self.release_waiter(waiter));
@@ -182,7 +246,8 @@ impl<T: Transport> Peers<T> {
         if term.is_some() {
             serving.progress_ms = now;
             serving.barriers.add(Waiter::Heartbeat);
-            ShardId::all(self.node.cores).for_each(|core| self.to_cores.tell(core, ToCore::TenureBegins(serving.tenure)));
+            ShardId::all(self.context.node.cores)
+                .for_each(|core| self.context.to_cores.tell(core, ToCore::TenureBegins(serving.tenure)));
             self.note_slots();
             self.stream_on();
         }
@@ -195,14 +260,15 @@ impl<T: Transport> Peers<T> {
             return;
         }
         if matches!(serving.service, Service::Open(_)) {
-            self.node.replication.set_service(Service::Waiting);
+            self.context.node.replication.set_service(Service::Waiting);
         }
-        ShardId::all(self.node.cores).for_each(|core| self.to_cores.tell(core, ToCore::TenureEnds(serving.tenure)));
+        ShardId::all(self.context.node.cores)
+            .for_each(|core| self.context.to_cores.tell(core, ToCore::TenureEnds(serving.tenure)));
         serving.tenure.0 += 1;
         serving.is_confirmed = false;
         for waiter in serving.barriers.take_all() {
             match waiter {
-                Waiter::Reply(asking, _) => self.reply(asking, UNDECIDED.into()),
+                Waiter::Reply(asking, _) => self.context.reply(asking, UNDECIDED.into()),
                 Waiter::Transfer(transfer, asking) => self.refuse_transfer(*transfer, asking, NO_MAJORITY),
                 waiter => self.release_waiter(waiter),
             }
@@ -214,9 +280,9 @@ impl<T: Transport> Peers<T> {
     fn release_waiter(&mut self, waiter: Waiter) {
         match waiter {
             Waiter::Core(Barrier { core, ticket }) => {
-                self.to_cores.tell(core, ToCore::Committed { ticket, tenure: self.majority.serving.tenure });
+                self.context.to_cores.tell(core, ToCore::Committed { ticket, tenure: self.majority.serving.tenure });
             }
-            Waiter::Reply(asking, reply) => self.reply(asking, reply),
+            Waiter::Reply(asking, reply) => self.context.reply(asking, reply),
             Waiter::Transfer(transfer, asking) => self.begin_transfer(*transfer, asking),
             Waiter::Heartbeat => {}
         }
@@ -238,68 +304,14 @@ impl<T: Transport> Peers<T> {
         }
     }
 
-    /// The last round that a majority has answered; `None`: no majority is attached.
-    fn agreed_round(&self) -> Option<u64> {
-        let status = self.joined()?.status();
-        let acks = || self.machine.endpoint().primary().member_acks().filter(|(ack, _)| ack.term == status.term);
-        let round_of = |id| acks().filter(|(ack, _)| ack.id == id).map(|(_, round)| round).max();
-        status.roster.agreed(|id| if id == status.id { Some(u64::MAX) } else { round_of(id) })
-    }
-
-    fn pass_barriers(&mut self, now: i64) {
-        let Some(offset) = self.joined().and_then(|group| group.member().commit()) else { return };
-        let round = self.agreed_round().unwrap_or(0);
-        let serving = &mut self.majority.serving;
-        let agreed = Watermark { offset, round, slots: serving.committed_slot_changes };
-        if serving.commit.replace(offset) < Some(offset) && serving.is_confirmed && serving.new_slots.is_none() {
-            serving.progress_ms = now;
-        }
-        let passed: Vec<Waiter> = std::iter::from_fn(|| serving.barriers.next_passed(agreed)).collect();
-        if !passed.is_empty() {
-            serving.progress_ms = now;
-            if !std::mem::replace(&mut serving.is_confirmed, true) {
-                let text = "A majority of the members confirms that this node is the master.";
-                log::notice(text);
-                events::note(events::Kind::Success, text);
-            }
-        }
-        // A core's last ticket stands for its earlier ones.
-        let mut woken = Vec::new();
-        for waiter in passed.into_iter().rev() {
-            match &waiter {
-                Waiter::Core(barrier) if woken.contains(&barrier.core) => continue,
-                Waiter::Core(barrier) => woken.push(barrier.core),
-                Waiter::Reply(..) | Waiter::Transfer(..) | Waiter::Heartbeat => {}
-            }
-            self.release_waiter(waiter);
-        }
-    }
-
-    fn service(&self, now: i64) -> Service {
-        let serving = &self.majority.serving;
-        let Some(group) = self.majority.group.as_ref().filter(|_| self.config.commits_by_majority() || self.is_in_group()) else {
-            return Service::Async;
-        };
-        if group.primary().is_some() && self.machine.endpoint().is_replica() {
-            return if now < serving.hides_data_until { Service::Refusing } else { Service::Async };
-        }
-        let is_attached = serving.is_confirmed && self.agreed_round().is_some();
-        let patience_ms = if is_attached && group.reaches_quorum() { BUSY_PATIENCE_MS } else { PATIENCE_MS };
-        let uncommitted = self.machine.endpoint().offset().since(serving.commit.unwrap_or_default());
-        let has_room = uncommitted <= UNCOMMITTED_BYTES_MAX.min(budget::share(Account::Replication) / 4);
-        match now - serving.progress_ms {
-            ..STALL_MS if is_attached && has_room => Service::Open(serving.tenure),
-            waited_ms if waited_ms < patience_ms => Service::Waiting,
-            _ => Service::Refusing,
-        }
-    }
-
     fn answer_orders(&mut self, now: i64) {
         for (asking, leads, until) in std::mem::take(&mut self.majority.serving.orders) {
-            let is_done = !self.is_in_group() || if leads { self.serves() } else { self.machine.endpoint().is_replica() };
+            let is_done =
+                !self.majority.is_in_group() || if leads { self.majority.serves() } else { self.machine.endpoint().is_replica() };
             if is_done || now >= until {
                 self.publish();
-                self.reply(asking, if is_done { "+OK\r\n".to_owned() } else { format!("-{NO_MAJORITY}\r\n") }.into_bytes());
+                self.context
+                    .reply(asking, if is_done { "+OK\r\n".to_owned() } else { format!("-{NO_MAJORITY}\r\n") }.into_bytes());
             } else {
                 self.majority.serving.orders.push((asking, leads, until));
             }

@@ -1,13 +1,17 @@
 //! Keeps `majority.conf` ahead of what the member tells others.
 
+use super::Majority;
 use crate::observe::log;
 use crate::peers::Peers;
+use crate::peers::checkpoints::Checkpoints;
+use crate::peers::context::Context;
 use crate::peers::transport::Transport;
 use crate::persistence::disk::FileLayer;
 use kvreplication::history::Offset;
 use kvreplication::majority::group::Group;
 use kvreplication::majority::member::Status;
 use kvreplication::majority::saved::{FILE_NAME, Retention, Saved};
+use kvreplication::replicator::Replicator;
 use std::io;
 use std::path::Path;
 
@@ -85,35 +89,46 @@ fn replace(disk: &mut dyn FileLayer, text: &str, syncs: bool) -> io::Result<()> 
     if syncs { disk.sync_directory(Path::new(".")) } else { Ok(()) }
 }
 
-impl<T: Transport> Peers<T> {
+impl Majority {
     /// Brings the file up to date. False: that has failed, and the member must say nothing.
-    pub(super) fn store_status(&mut self) -> bool {
-        let Some(group) = self.majority.group.as_ref().filter(|group| group.status().has_group()) else { return true };
-        let storage = &mut self.majority.storage;
+    pub(super) fn store_status(
+        &mut self,
+        context: &Context,
+        disk: &mut dyn FileLayer,
+        machine: &Replicator,
+        checkpoints: &Checkpoints,
+    ) -> bool {
+        let Some(group) = self.group.as_ref().filter(|group| group.status().has_group()) else { return true };
+        let storage = &mut self.storage;
         let status = group.status();
-        let is_synced = self.checkpoints.on_disk().is_some();
+        let is_synced = checkpoints.on_disk().is_some();
         storage.retention = match storage.retention {
-            _ if !self.config.syncs_always() => Retention::None,
+            _ if !context.config.syncs_always() => Retention::None,
             Retention::Below(bound) if status.leads() && bound >= status.log.offset.plus(BOUND_BYTES / 2) => {
                 Retention::Below(bound)
             }
             Retention::None if !is_synced => Retention::None,
             _ if status.leads() => Retention::Below(status.log.offset.plus(BOUND_BYTES)),
-            _ if is_synced && self.machine.endpoint().is_replica() => Retention::Checkpoints,
+            _ if is_synced && machine.endpoint().is_replica() => Retention::Checkpoints,
             unchanged => unchanged,
         };
-        storage.store(self.node.steady_ms(), group, self.disk.as_mut())
+        storage.store(context.node.steady_ms(), group, disk)
     }
 
+    fn store_closed(&mut self, context: &Context, disk: &mut dyn FileLayer, machine: &Replicator) {
+        let Some(group) = self.group.as_ref().filter(|group| group.status().has_group()) else { return };
+        let storage = &mut self.storage;
+        if storage.retention == Retention::None {
+            let is_replica = machine.endpoint().is_replica();
+            storage.retention = Retention::Closed(if is_replica { machine.place_of_shards() } else { machine.written() });
+            storage.store(context.node.steady_ms(), group, disk);
+        }
+    }
+}
+
+impl<T: Transport> Peers<T> {
     /// To be called last, when the cores have ended. The next start checks that the data files are complete.
     pub(crate) fn close(&mut self) {
-        let Some(group) = self.majority.group.as_ref().filter(|group| group.status().has_group()) else { return };
-        let storage = &mut self.majority.storage;
-        if storage.retention == Retention::None {
-            let is_replica = self.machine.endpoint().is_replica();
-            storage.retention =
-                Retention::Closed(if is_replica { self.machine.place_of_shards() } else { self.machine.written() });
-            storage.store(self.node.steady_ms(), group, self.disk.as_mut());
-        }
+        self.majority.store_closed(&self.context, self.disk.as_mut(), &self.machine);
     }
 }

@@ -1,7 +1,9 @@
 //! The messages between this member and the others.
 
+use super::Majority;
 use crate::exchange::peers::MemberRequest;
 use crate::observe::log;
+use crate::peers::context::Context;
 use crate::peers::sentinel::act;
 use crate::peers::transport::{Ends, Purpose, Transport, ip_of};
 use crate::peers::{Asking, Peers};
@@ -17,101 +19,48 @@ const MODE_IS_OFF: &str = "replication-commit is not majority on this node";
 impl<T: Transport> Peers<T> {
     /// Sends the acknowledgement and the messages that are due.
     pub(super) fn talk(&mut self) {
-        if !self.store_status() {
+        if !self.majority.store_status(&self.context, self.disk.as_mut(), &self.machine, &self.checkpoints) {
             return;
         }
         let Some(group) = &self.majority.group else { return };
         let news = group.news();
         if let Some(ack) = group.member().ack().filter(|ack| self.machine.endpoint().link().owes(*ack)) {
-            self.machine.step_link(self.now, Input::Vouch(ack), &mut self.outputs);
+            self.machine.step_link(self.context.now, Input::Vouch(ack), &mut self.outputs);
             self.perform();
         }
         if self.majority.told.replace(news) != Some(news) {
             self.majority.channels.note_news();
-            self.keep_channels();
+            self.majority.keep_channels(&self.context, &mut self.transport);
         }
-        self.majority.channels.send(self.node.steady_ms(), || self.majority.group.as_ref()?.message());
-        self.perform_for_channels();
-    }
-
-    pub(super) fn keep_channels(&mut self) {
-        let group = self.majority.group.as_ref().filter(|_| self.config.commits_by_majority() || self.is_in_group());
-        let contacts = group.map(Group::contacts).unwrap_or_default();
-        self.majority.channels.keep(self.node.steady_ms(), contacts, || self.node.new_client_id());
-        self.perform_for_channels();
-    }
-
-    fn perform_for_channels(&mut self) {
-        self.majority
-            .channels
-            .take_actions()
-            .into_iter()
-            .for_each(|action| act(&mut self.transport, action, Purpose::Replication));
-    }
-
-    /// The address that the node announces. `local_ip`: its end of a connection to another node.
-    pub(super) fn own_address(&self, local_ip: String) -> Address {
-        let config = &self.config;
-        let announced = [&config.replica_announce_ip, &config.cluster_announce_ip].into_iter().find(|host| !host.is_empty());
-        let known = self.majority.group.as_ref().and_then(Group::address).map(|address| address.host.clone());
-        let host = announced.map(|host| String::from_utf8_lossy(host).into_owned()).or(known).unwrap_or(local_ip);
-        let in_cluster = if config.tls_replication { config.cluster_announce_tls_port } else { config.cluster_announce_port };
-        let port = [config.replica_announce_port, in_cluster].into_iter().find(|port| *port > 0);
-        Address {
-            host: if host.is_empty() { "localhost".to_owned() } else { host },
-            port: port.unwrap_or(config.replication_port()),
-        }
-    }
-
-    fn learn_address(&mut self, local_ip: String) {
-        let address = self.own_address(local_ip);
-        self.majority.group.iter_mut().for_each(|group| group.set_address(address.clone()));
+        self.majority.channels.send(self.context.node.steady_ms(), || self.majority.group.as_ref()?.message());
+        self.majority.perform_for_channels(&mut self.transport);
     }
 
     fn hear(&mut self, message: Message, dialed: Option<&Address>) -> Result<(), &'static str> {
-        let is_wanted = self.config.commits_by_majority();
-        let group = self.majority.group.as_mut().ok_or(if is_wanted { "this node is still starting" } else { MODE_IS_OFF })?;
-        let own = group.status();
-        let roster = &message.status.roster;
-        let is_outdated = roster.group == own.roster.group && roster.rank() <= own.roster.rank();
-        if !own.has_group() && message.status.has_group() && !is_outdated {
-            let replication = &self.node.replication;
-            let has_own_writes = self.majority.has_own_writes || replication.started_async;
-            let was_member = roster.seats.values().any(|seat| Some(seat) == group.address());
-            if !is_wanted {
-                return Err(MODE_IS_OFF);
-            }
-            if group.primary().is_none() && (has_own_writes || !(was_member || replication.started_empty.load(Ordering::Acquire)))
-            {
-                return Err("this master has data of its own, which the group's would replace");
-            }
-        }
-        let heard = group.hear(self.node.steady_ms(), message, dialed);
+        let heard = self.majority.admit(&self.context, &message)?.hear(self.context.node.steady_ms(), message, dialed);
         self.settle();
         heard
     }
 
     /// REPLCONF MEMBER.
     pub(in crate::peers) fn answer_member(&mut self, MemberRequest { message, local_ip }: MemberRequest, asking: Asking) {
-        self.learn_address(local_ip);
-        let answer = self.hear(message, None).and_then(|()| match self.store_status() {
-            true => self.majority.group.as_ref().and_then(Group::message).map(|own| own.to_string()).ok_or(MODE_IS_OFF),
-            false => Err("this node can't store its state"),
+        self.majority.learn_address(&self.context, local_ip);
+        let answer = self.hear(message, None).and_then(|()| {
+            match self.majority.store_status(&self.context, self.disk.as_mut(), &self.machine, &self.checkpoints) {
+                true => self.majority.group.as_ref().and_then(Group::message).map(|own| own.to_string()).ok_or(MODE_IS_OFF),
+                false => Err("this node can't store its state"),
+            }
         });
         let reply = answer.map_or_else(|why| format!("-ERR {why}\r\n"), |text| format!("${}\r\n{text}\r\n", text.len()));
-        self.reply(asking, reply.into_bytes());
-    }
-
-    pub(in crate::peers) fn is_to_member(&self, connection: ClientId) -> bool {
-        self.majority.channels.address_of(connection).is_some()
+        self.context.reply(asking, reply.into_bytes());
     }
 
     pub(in crate::peers) fn member_connected(&mut self, connection: ClientId, connected: Result<Ends, String>) {
         let channels = &mut self.majority.channels;
         match connected {
             Ok(ends) => {
-                channels.connected(connection, &self.config.masteruser, &self.config.masterauth);
-                self.learn_address(ip_of(&ends.local));
+                channels.connected(connection, &self.context.config.masteruser, &self.context.config.masterauth);
+                self.majority.learn_address(&self.context, ip_of(&ends.local));
             }
             Err(_) => {
                 if let Some((group, address)) = self.majority.group.as_mut().zip(channels.address_of(connection)) {
@@ -135,9 +84,67 @@ impl<T: Transport> Peers<T> {
             None => self.talk(),
         }
     }
+}
 
-    pub(in crate::peers) fn member_closed(&mut self, connection: ClientId) {
-        self.majority.channels.closed(connection);
-        self.keep_channels();
+impl Majority {
+    pub(super) fn keep_channels(&mut self, context: &Context, transport: &mut impl Transport) {
+        let group = self.group.as_ref().filter(|_| context.config.commits_by_majority() || self.is_in_group());
+        let contacts = group.map(Group::contacts).unwrap_or_default();
+        self.channels.keep(context.node.steady_ms(), contacts, || context.node.new_client_id());
+        self.perform_for_channels(transport);
+    }
+
+    fn perform_for_channels(&mut self, transport: &mut impl Transport) {
+        self.channels.take_actions().into_iter().for_each(|action| act(transport, action, Purpose::Replication));
+    }
+
+    /// The address that the node announces. `local_ip`: its end of a connection to another node.
+    pub(super) fn own_address(&self, context: &Context, local_ip: String) -> Address {
+        let config = &context.config;
+        let announced = [&config.replica_announce_ip, &config.cluster_announce_ip].into_iter().find(|host| !host.is_empty());
+        let known = self.group.as_ref().and_then(Group::address).map(|address| address.host.clone());
+        let host = announced.map(|host| String::from_utf8_lossy(host).into_owned()).or(known).unwrap_or(local_ip);
+        let in_cluster = if config.tls_replication { config.cluster_announce_tls_port } else { config.cluster_announce_port };
+        let port = [config.replica_announce_port, in_cluster].into_iter().find(|port| *port > 0);
+        Address {
+            host: if host.is_empty() { "localhost".to_owned() } else { host },
+            port: port.unwrap_or(config.replication_port()),
+        }
+    }
+
+    fn learn_address(&mut self, context: &Context, local_ip: String) {
+        let address = self.own_address(context, local_ip);
+        self.group.iter_mut().for_each(|group| group.set_address(address.clone()));
+    }
+
+    /// The group, if it may hear this message.
+    fn admit(&mut self, context: &Context, message: &Message) -> Result<&mut Group, &'static str> {
+        let is_wanted = context.config.commits_by_majority();
+        let group = self.group.as_mut().ok_or(if is_wanted { "this node is still starting" } else { MODE_IS_OFF })?;
+        let own = group.status();
+        let roster = &message.status.roster;
+        let is_outdated = roster.group == own.roster.group && roster.rank() <= own.roster.rank();
+        if !own.has_group() && message.status.has_group() && !is_outdated {
+            let replication = &context.node.replication;
+            let has_own_writes = self.has_own_writes || replication.started_async;
+            let was_member = roster.seats.values().any(|seat| Some(seat) == group.address());
+            if !is_wanted {
+                return Err(MODE_IS_OFF);
+            }
+            if group.primary().is_none() && (has_own_writes || !(was_member || replication.started_empty.load(Ordering::Acquire)))
+            {
+                return Err("this master has data of its own, which the group's would replace");
+            }
+        }
+        Ok(group)
+    }
+
+    pub(in crate::peers) fn is_to_member(&self, connection: ClientId) -> bool {
+        self.channels.address_of(connection).is_some()
+    }
+
+    pub(in crate::peers) fn member_closed(&mut self, context: &Context, transport: &mut impl Transport, connection: ClientId) {
+        self.channels.closed(connection);
+        self.keep_channels(context, transport);
     }
 }

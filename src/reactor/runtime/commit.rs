@@ -1,4 +1,4 @@
-//! Output that waits for a majority: see [`commit`](crate::core::commit). To its connection it is a send in flight.
+//! Output that waits for a majority: see [`commit`](crate::core::journal::commit). To its connection it is a send in flight.
 
 use super::{OUTPUTS_MAX, Runtime, is_of};
 use crate::exchange::ConnectionId;
@@ -14,7 +14,7 @@ pub(crate) struct Uncommitted {
 impl<K: Kernel> Runtime<K> {
     #[inline]
     pub(super) fn send_committed(&mut self) {
-        while let Some((ticket, tenure)) = self.engine.host.core.tickets.next_returned() {
+        while let Some((ticket, tenure)) = self.engine.host.core.journal.tickets.next_returned() {
             self.send_up_to(ticket, tenure);
         }
     }

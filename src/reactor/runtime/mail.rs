@@ -21,18 +21,18 @@ impl<K: Kernel> Runtime<K> {
     /// Does a drained core's part in merging or splitting the shards: the first core needs the hosts of all others at once.
     #[cold]
     pub(super) fn await_switch(&mut self) {
-        if self.engine.host.core.id == ShardId::FIRST {
+        if self.engine.host.core.view.id() == ShardId::FIRST {
             self.idle.with_others(|others| self.engine.switch_layout(others));
             return;
         }
-        let node = self.engine.host.core.node.clone();
+        let node = self.engine.host.core.view.node().clone();
         let has_mail = self.engine.host.mesh.watch_mailbox();
         self.ring.submit();
         // Not in the ring, where each request of a client would end the sleep.
         self.idle.offer(&mut self.engine.host, Purpose::Switching, || {
             (0..PARKED_LOOKS).take_while(|_| node.layout.is_draining() && !has_mail()).for_each(|_| wait::sleep(PARKED_LOOK));
         });
-        self.engine.host.is_turn_due = true;
+        self.engine.host.core.requests.is_turn_due = true;
     }
 
     /// Posts this core's requests and handles its mail, as long as that lets its clients go on. True if replies are due before
@@ -47,7 +47,7 @@ impl<K: Kernel> Runtime<K> {
             if !(self.read_mail() | self.engine.run_granted_transactions() | self.engine.resume_connections()) {
                 return false;
             }
-            let now = self.engine.host.core.time.nanos();
+            let now = self.engine.host.core.view.time.nanos();
             if self.engine.host.slice.are_replies_due(now) {
                 self.engine.read_light_mail();
                 return true;
@@ -87,17 +87,17 @@ impl<K: Kernel> Runtime<K> {
     fn end_slice(&mut self) {
         self.engine.read_light_mail();
         self.post(true);
-        let now = self.engine.host.core.time.nanos();
+        let now = self.engine.host.core.view.time.nanos();
         if self.engine.host.slice.are_replies_due(now) {
             self.flush_replies();
             self.engine.host.slice.begin_replies(now);
         }
-        self.engine.host.core.tickets.expire();
+        self.engine.host.core.journal.tickets.expire();
         self.rouse_sleepers(true);
         self.ring.submit();
         // Writes would outrun a compaction that waited for the end of a long turn.
         let host = &mut self.engine.host;
-        host.compaction.advance(&mut host.core, || host.mesh.ring_all());
+        host.compaction.advance(&mut host.core.view, &mut host.core.store, &mut host.core.profiler, || host.mesh.ring_all());
         host.begin_slice();
     }
 
@@ -106,20 +106,21 @@ impl<K: Kernel> Runtime<K> {
     pub(super) fn post(&mut self, has_work: bool) {
         self.engine.close_groups();
         self.engine.host.send_invalidations();
-        let written = self.engine.host.core.log.writes();
-        if !self.engine.host.core.log.is_closed() {
+        let written = self.engine.host.core.journal.log.writes();
+        if !self.engine.host.core.journal.log.is_closed() {
             self.unlock_early();
             self.serve_log(false);
         }
-        evict::publish_candidate(&self.engine.host.core);
-        self.engine.host.core.feed_before_replies();
-        let began = has_work.then(|| self.engine.host.core.time.nanos());
+        evict::publish_candidate(&self.engine.host.core.view, &self.engine.host.core.store);
+        let core = &mut self.engine.host.core;
+        core.journal.feed_before_replies(&core.view, &mut core.store, &core.connections);
+        let began = has_work.then(|| self.engine.host.core.view.time.nanos());
         // A client that has its reply may go to another core at once, and must come behind what this core has sent there.
         self.engine.host.post_all();
         let posts = self.engine.host.mesh.take_posts();
         if let Some(began) = began {
             let Host { core, slice, .. } = &mut self.engine.host;
-            slice.note_overhead(core.time.nanos() - began, posts, core.log.writes() - written);
+            slice.note_overhead(core.view.time.nanos() - began, posts, core.journal.log.writes() - written);
         }
         self.wake_sleepers(has_work);
     }
@@ -129,7 +130,7 @@ impl<K: Kernel> Runtime<K> {
         let Host { core, mesh, .. } = &mut self.engine.host;
         if mesh.delays_locks() && mesh.may_post_early() {
             core.seal();
-            if core.log.has_direct_write(core.config.appendfsync) {
+            if core.journal.log.has_direct_write(core.view.config().appendfsync) {
                 core.seal_and_feed();
                 mesh.post_grants();
             }
@@ -158,7 +159,7 @@ impl<K: Kernel> Runtime<K> {
     fn wake_sleepers(&mut self, has_work: bool) {
         let mut has_woken = false;
         while let Some(core) = self.engine.balancer.next_to_wake(
-            &self.engine.host.core.time,
+            &self.engine.host.core.view.time,
             &mut self.engine.host.mesh,
             &self.engine.host.slice,
             has_work,
@@ -168,7 +169,7 @@ impl<K: Kernel> Runtime<K> {
         if has_woken && (has_work || self.engine.host.core.connections.io.has(Io::Flush)) {
             self.ring.submit();
             // The woken thread may have taken this one's CPU.
-            self.engine.host.core.time.refresh();
+            self.engine.host.core.view.time.refresh();
         }
     }
 

@@ -69,7 +69,7 @@ impl Secured {
         if self.handshakes.is_empty() {
             return false;
         }
-        for _ in 0..engine.host.core.config.max_new_tls_connections_per_cycle {
+        for _ in 0..engine.host.core.view.config().max_new_tls_connections_per_cycle {
             let Some((index, generation)) = self.handshakes.pop_front() else { break };
             let connection = engine.host.core.connections.get_mut(index).filter(|connection| connection.generation == generation);
             if let Some(tls) = connection.and_then(|connection| connection.link.tls.as_mut()) {
@@ -93,7 +93,7 @@ impl Secured {
         let has_output = session.has_output();
         let has_ended = (is_at_end || session.has_ended()) && !link.input.has_ended();
         if was_handshaking && !session.is_handshaking() {
-            clients::finish_handshake(&mut engine.host.core, index);
+            clients::finish_handshake(&engine.host.core.view, &mut engine.host.core.connections, index);
         }
         if has_output {
             engine.host.core.connections.want_flush(index);
@@ -109,8 +109,8 @@ impl Secured {
     #[cold]
     fn fail(&mut self, engine: &mut Engine, index: ConnectionId, why: &str) {
         let core = &mut engine.host.core;
-        if core.time.now() >= self.next_warning_ms {
-            self.next_warning_ms = core.time.now() + WARNING_PAUSE_MS;
+        if core.view.now() >= self.next_warning_ms {
+            self.next_warning_ms = core.view.now() + WARNING_PAUSE_MS;
             log::warning(&format!(
                 "Error on a client's TLS connection: {why} (addr={})",
                 core.connections[index].link.socket.peer()

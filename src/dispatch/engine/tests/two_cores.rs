@@ -14,7 +14,7 @@ use kvshard::effects::write_command;
 /// Two cores that serve, and a client of the first.
 fn two_cores() -> ([Engine; 2], ConnectionId) {
     let (mut cores, _to_peers) = engines::<2>();
-    cores[0].host.core.node.persistence.open();
+    cores[0].host.core.view.node().persistence.open();
     cores.iter_mut().for_each(|engine| engine.host.core.refresh_conditions());
     let client = cores[0].host.core.connections.add(connection());
     (cores, client)
@@ -35,7 +35,12 @@ fn replies(cores: &mut [Engine; 2], client: ConnectionId) -> String {
 fn a_stolen_write_is_answered_only_once_it_is_logged() {
     let ([mut thief, mut sleeper], client) = two_cores();
     let file = tempfile::tempfile().expect("a temporary file");
-    sleeper.host.core.log.switch(Some(Segment { file: file.into(), seq: SegmentSeq(1), bytes: Default::default() }), false);
+    sleeper
+        .host
+        .core
+        .journal
+        .log
+        .switch(Some(Segment { file: file.into(), seq: SegmentSeq(1), bytes: Default::default() }), false);
     shard(&mut sleeper).effects.enabled = true;
     thief.receive(client, b"SET a 1\r\n");
     thief.finish_work();
@@ -57,12 +62,17 @@ fn a_stolen_write_is_answered_only_once_it_is_logged() {
 fn a_transaction_is_logged_once_and_unlocks_before_the_write_but_is_answered_after_it() {
     for request in ["MSET a first b second\r\n", "MSETNX a first b second\r\n"] {
         let (mut cores, client) = two_cores();
-        let persistence = &cores[0].host.core.node.persistence;
+        let persistence = &cores[0].host.core.view.node().persistence;
         persistence.logging.store(true, std::sync::atomic::Ordering::Release);
         persistence.set_segments([SegmentSeq(1), SegmentSeq(2)].into());
         for (engine, seq) in cores.iter_mut().zip(1..) {
             let file = tempfile::tempfile().expect("a temporary file");
-            engine.host.core.log.switch(Some(Segment { file: file.into(), seq: SegmentSeq(seq), bytes: 0.into() }), false);
+            engine
+                .host
+                .core
+                .journal
+                .log
+                .switch(Some(Segment { file: file.into(), seq: SegmentSeq(seq), bytes: 0.into() }), false);
             shard(engine).effects.enabled = true;
         }
         cores[0].receive(client, request.as_bytes());
@@ -72,7 +82,7 @@ fn a_transaction_is_logged_once_and_unlocks_before_the_write_but_is_answered_aft
             assert!(
                 cores.iter_mut().all(|engine| engine.host.queue.locks().is_quiet() && engine.host.core.hold_position().is_some())
             );
-            assert!(cores[0].host.log.may_sleep(&cores[0].host.core));
+            assert!(cores[0].host.log.may_sleep(&cores[0].host.core.view, &cores[0].host.core.journal));
             let Some(LogOperation::Write { bytes, .. }) = cores[at].host.next_log_operation(false) else { panic!("a write") };
             logged += &String::from_utf8_lossy(&bytes.clone().into_vec());
             cores[at].host.log_written(Ok(bytes.len()), bytes);
@@ -102,7 +112,7 @@ fn a_watched_key_that_expires_after_its_grant_breaks_the_transaction() {
         cores[0].receive(client, b"EXEC\r\n");
         cores.iter_mut().for_each(Engine::finish_work);
         let end = cores[0].collect_mail().expect("the second core has granted its key");
-        cores[0].host.core.time.set_now(now);
+        cores[0].host.core.view.time.set_now(now);
         cores[0].read_mail(end);
         cores[0].run_granted_transactions();
         assert_eq!(replies(&mut cores, client), expected);
@@ -140,7 +150,7 @@ fn the_primary_s_stream_gives_the_same_data_wherever_its_parts_end() {
             let mut bytes = Vec::new();
             part.iter().for_each(|line| write_command(&mut bytes, ArgsBuf::from_line(line).args().iter()));
             let Engine { applier, host, .. } = &mut cores[0];
-            applier.push(host, ReceivedPart { bytes, db: 0, end: 0 });
+            applier.push(&host.core.view, &mut host.core.connections, &mut host.mesh, ReceivedPart { bytes, db: 0, end: 0 });
         }
         while {
             replies(&mut cores, client);

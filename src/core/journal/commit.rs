@@ -6,8 +6,11 @@
 //! A *tenure* is a time in which the node leads and has a majority. A command whose tenure ends before its commit may or may not
 //! count. No reply can say that, so its connection is closed.
 
-use super::Core;
-use super::connection::{Connection, Stall};
+use super::Journal;
+use crate::core::connection::{Connection, Stall};
+use crate::core::connections::Connections;
+use crate::core::store::Store;
+use crate::core::view::CoreView;
 use crate::exchange::ConnectionId;
 use crate::exchange::peers::{Barrier, ToPeers};
 use crate::exchange::replication::{Service, Tenure};
@@ -31,6 +34,7 @@ impl Tickets {
     }
 
     pub(crate) fn take_back(&mut self, ticket: u64, tenure: Tenure) {
+        assert!(ticket <= self.issued, "a majority confirms only what this core has asked for");
         self.returned.push_back((ticket, tenure));
     }
 
@@ -40,30 +44,32 @@ impl Tickets {
     }
 }
 
-impl Core {
+impl Journal {
     /// The ticket for all replies that are complete now.
-    pub(crate) fn ticket(&mut self) -> u64 {
+    pub(crate) fn ticket(&mut self, view: &CoreView, store: &mut Store) -> u64 {
         if !self.tickets.is_last_valid {
-            let barrier = self.new_barrier();
-            self.tell_peers(ToPeers::Barrier(barrier));
+            let barrier = self.new_barrier(view);
+            self.tell_peers(view, store, ToPeers::Barrier(barrier));
         }
         self.tickets.issued
     }
 
-    pub(super) fn new_barrier(&mut self) -> Barrier {
+    pub(super) fn new_barrier(&mut self, view: &CoreView) -> Barrier {
         self.tickets.issued += 1;
         self.tickets.is_last_valid = true;
-        Barrier { core: self.id, ticket: self.tickets.issued }
+        Barrier { core: view.id(), ticket: self.tickets.issued }
     }
+}
 
+impl Connections {
     /// Notes that a client's next reply shows data. False: the client is closed, as it takes this replica for the primary.
-    pub(crate) fn admit_to_data(&mut self, index: ConnectionId) -> bool {
-        let obligations = &mut self.connections[index].link.obligations;
-        if let Service::Open(tenure) = self.conditions.service {
+    pub(crate) fn admit_to_data(&mut self, view: &CoreView, index: ConnectionId) -> bool {
+        let obligations = &mut self[index].link.obligations;
+        if let Service::Open(tenure) = view.conditions().service {
             obligations.owe_commit(tenure);
             obligations.note_served();
-        } else if obligations.was_served() && self.conditions.redirects && self.config.commits_by_majority() {
-            self.connections.close(index, true);
+        } else if obligations.was_served() && view.conditions().redirects && view.config().commits_by_majority() {
+            self.close(index, true);
             return false;
         }
         true
@@ -78,18 +84,18 @@ impl Core {
             (has_begun || connection.link.output.awaits_replies()) && is_on_data
         };
         for index in self.clients_with(is_under_way) {
-            self.connections[index].link.obligations.owe_commit(tenure);
+            self[index].link.obligations.owe_commit(tenure);
         }
     }
 
+    /// Closes the clients that await replies of a tenure. Refresh the conditions first, so that no further command joins it.
     pub(crate) fn end_tenure(&mut self, tenure: Tenure) {
-        self.refresh_conditions();
         for index in self.clients_with(|connection| connection.link.obligations.tenure().is_some_and(|owed| owed <= tenure)) {
-            self.connections.close(index, false);
+            self.close(index, false);
         }
     }
 
     fn clients_with(&self, is_meant: impl Fn(&Connection) -> bool) -> Vec<ConnectionId> {
-        self.connections.clients().filter(|(_, connection)| is_meant(connection)).map(|(index, _)| index).collect()
+        self.clients().filter(|(_, connection)| is_meant(connection)).map(|(index, _)| index).collect()
     }
 }

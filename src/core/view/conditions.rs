@@ -1,9 +1,7 @@
 //! A core's copy of the node-wide state that decides whether commands run: pauses, loading, role, disk and memory.
 
-use super::Core;
-use super::connection::Connection;
-use super::session::Session;
-use super::shared::PerCore;
+use super::CoreView;
+use crate::core::session::Session;
 use crate::exchange::phase::Phase;
 use crate::exchange::replication::Service;
 use crate::observe::memory;
@@ -15,15 +13,14 @@ use std::sync::atomic::Ordering;
 
 /// Bytes of the replication stream that may be queued for the peers executor before writes are paused.
 const QUEUED_STREAM_MAX: usize = 32 << 20;
-/// Bytes of a core's log that may always wait for the disk.
-const WAITING_LOG_MIN: usize = 256 << 10;
 /// Clients get -LOADING only once loading has taken this long, or has read `BRIEF_LOAD_BYTES`. Until then they wait.
 const BRIEF_LOAD_MS: i64 = 1000;
 const BRIEF_LOAD_BYTES: u64 = 2 << 20;
 /// No write starts this close to the end of the lease, so that writes in progress are answered in time.
 const LAST_WRITES_MS: i64 = 50;
 
-const STATE_CHANGED: &str = "UNBLOCKED force unblock from blocking operation, instance state changed (master -> replica?)";
+pub(in crate::core) const STATE_CHANGED: &str =
+    "UNBLOCKED force unblock from blocking operation, instance state changed (master -> replica?)";
 pub(crate) const INSTANCE_STATE_CHANGED: Error = Error::Text(STATE_CHANGED);
 
 /// This core's copy of the node-wide state that affects every command. Only `Core::refresh_conditions` refreshes it, at least once a
@@ -111,11 +108,9 @@ impl Conditions {
     }
 }
 
-impl Core {
-    /// Refreshes what the gate knows of the node.
-    pub(crate) fn refresh_conditions(&mut self) {
-        self.follow_role();
-        self.watch_log();
+impl CoreView {
+    /// Reads the node's state anew. True if that changes whether expired keys have to stay.
+    pub(in crate::core) fn read_conditions(&mut self) -> bool {
         let node = &self.node;
         let replication = &node.replication;
         let phase = node.persistence.phase();
@@ -163,19 +158,7 @@ impl Core {
         // With a failed disk, a read that removed an expired key would have to wait for it.
         let awaits_disk = self.config.appendfsync == AppendFsync::Always && node.persistence.aof_error().is_some();
         let keeps_expired = self.conditions.is_still() || awaits_disk;
-        if keeps_expired != self.settings.keeps_expired {
-            self.set_keeps_expired(keeps_expired);
-        }
-        // Done last, so that writes that resume after a pause never use the slot map from before it.
-        self.follow_slots();
-    }
-
-    /// Refreshes a copy of the node's state that would refuse commands. Another thread may have ended the load, the disk error or
-    /// the like since this turn began, and told a client so: that client's next command must not be refused.
-    pub(crate) fn refresh_if_refusing(&mut self) {
-        if self.conditions.is_out_of_service() {
-            self.refresh_conditions();
-        }
+        std::mem::replace(&mut self.settings.keeps_expired, keeps_expired) != keeps_expired
     }
 
     fn loads_briefly(&self) -> bool {
@@ -184,7 +167,7 @@ impl Core {
         began_lately && read_bytes < BRIEF_LOAD_BYTES && self.config.key_load_delay == 0
     }
 
-    /// The role of the node as of the last [`Core::refresh_conditions`].
+    /// The role of the node as of the last [`CoreView::follow_role`].
     pub(crate) fn is_replica(&self) -> bool {
         self.is_replica
     }
@@ -194,25 +177,11 @@ impl Core {
         self.node.replication.is_replica() && self.config.replica_ignore_maxmemory
     }
 
-    /// Updates the rest of this core's state after a role change; the shards were switched together, while one core held them
-    /// all.
+    /// Reads the node's role anew. True if it has changed.
     #[inline]
-    fn follow_role(&mut self) {
-        if self.is_replica != self.node.replication.is_replica() {
-            self.change_role();
-        }
-    }
-
-    #[cold]
-    fn change_role(&mut self) {
-        self.is_replica = !self.is_replica;
-        self.apply_config(self.config.clone());
-        if self.is_replica {
-            let claims = |connection: &Connection| connection.client.blocked.as_ref().is_some_and(|blocked| blocked.claim());
-            let claimed = self.connections.iter().filter(|(_, connection)| claims(connection));
-            let errors = claimed.map(|(_, connection)| (connection.client.id(), Some(STATE_CHANGED)));
-            self.to_unblock.extend(errors);
-        }
+    pub(in crate::core) fn follow_role(&mut self) -> bool {
+        let is_replica = self.node.replication.is_replica();
+        std::mem::replace(&mut self.is_replica, is_replica) != is_replica
     }
 
     /// The persistence error for which writes must be refused, if any.
@@ -227,68 +196,10 @@ impl Core {
         persistence.aof_error().filter(|_| config.appendonly).or(without_base).map(DiskError::Aof)
     }
 
-    /// Switches to the newest slot map.
-    #[inline]
-    pub(crate) fn follow_slots(&mut self) {
-        if let (Some(newest), Some(own)) = (&self.node.slots, self.slots())
-            && newest.version() != own.version
-        {
-            self.adopt_slots();
-        }
-    }
-
-    /// Makes the node's writes wait while this core's log is beyond its part of the budget. A failing disk refuses them instead.
-    fn watch_log(&mut self) {
-        let most = || (budget::share(Account::Log) as usize / self.node.cores).max(WAITING_LOG_MIN);
-        let is_full = self.log.is_pending() && !self.log.is_failing() && self.log.waiting_bytes() > most();
-        match (std::mem::replace(&mut self.is_log_full, is_full), is_full) {
-            (false, true) => _ = self.node.full_logs.fetch_add(1, Ordering::Relaxed),
-            (true, false) => _ = self.node.full_logs.fetch_sub(1, Ordering::Relaxed),
-            _ => {}
-        }
-    }
-
-    /// When writers outpace the coordinator, the records of the keys that they change pile up in the shard. Above a limit the
-    /// node's writes pause until half of it is free again; reads continue. Writes already in flight may still exceed the limit.
-    #[inline]
-    pub(crate) fn watch_waiting_records(&mut self) {
-        let Some(shard) = self.shard.as_ref().filter(|shard| shard.is_cutting() || self.is_cut_full) else {
-            return;
-        };
-        let persistence = &self.node.persistence;
-        let most = persistence.waiting_bytes_max.load(Ordering::Relaxed);
-        let is_full = shard.cut_waiting_bytes() > if self.is_cut_full { most / 2 } else { most };
-        if is_full == self.is_cut_full {
-            return;
-        }
-        self.is_cut_full = is_full;
-        if is_full {
-            persistence.full_shards.fetch_add(1, Ordering::Relaxed);
-        } else {
-            persistence.full_shards.fetch_sub(1, Ordering::Relaxed);
-        }
-        self.refresh_conditions();
-    }
-
-    #[inline]
-    pub(crate) fn is_cutting(&self) -> bool {
-        self.shard.as_ref().is_some_and(|shard| shard.is_cutting())
-    }
-
-    /// Whether writes are paused because this core's shard has buffered too many records for a save.
-    pub(crate) fn is_cut_full(&self) -> bool {
-        self.is_cut_full
-    }
-
     /// Notes whether a busy script holds this core's shard, and returns that. Called once a turn.
     pub(crate) fn refresh_busy(&mut self) -> bool {
         self.shard_was_busy = self.own_state().is_busy();
         self.shard_was_busy
-    }
-
-    /// What this core publishes for the others.
-    pub(crate) fn own_state(&self) -> &PerCore {
-        &self.node.per_core[self.id]
     }
 
     /// Whether a script holds this core's shard and has exceeded `busy-reply-threshold`.
@@ -308,5 +219,13 @@ impl Core {
     #[cold]
     pub(crate) fn busy_error(&self) -> Error {
         self.node.busy_error_of(self.id)
+    }
+
+    /// Whether blocked clients may be served.
+    ///
+    /// Serving changes data, so keys stay ready until a pause is over. The same goes for a load, from the moment that the node is
+    /// closed for it: the load would undo the change, and later commands in a file may empty the keys.
+    pub(crate) fn may_serve(&self) -> bool {
+        self.conditions.paused.is_none() && self.conditions.phase != Phase::Loading && !self.is_loading()
     }
 }

@@ -1,0 +1,34 @@
+//! What all parts of [`Peers`](super::Peers) read, and their way to the cores.
+
+use super::Asking;
+use crate::core::shared::Node;
+use crate::exchange::coordinator::{ToCore, ToCores};
+use kvconfig::Config;
+use kvconfig::structures::PrimaryAddress;
+use kvmachine::Address;
+use kvshard::ShardId;
+use std::sync::Arc;
+
+pub(super) struct Context {
+    pub node: Arc<Node>,
+    pub to_cores: ToCores,
+    pub config: Arc<Config>,
+    /// The time of the event that is being handled, milliseconds since 1970.
+    pub now: i64,
+}
+
+impl Context {
+    pub(super) fn reply(&self, Asking { core, gathering_id }: Asking, reply: Vec<u8>) {
+        self.to_cores.tell(core, ToCore::Published { gathering_id, reply: Some(reply) });
+    }
+
+    /// Sets the directive `replicaof`, for CONFIG GET and CONFIG REWRITE.
+    pub(super) fn remember(&self, primary: Option<Address>) {
+        self.node.set_replicaof(primary.map(|Address { host, port }| PrimaryAddress { host, port }));
+        ShardId::all(self.to_cores.cores()).for_each(|core| self.to_cores.tell(core, ToCore::Configure));
+    }
+
+    pub(super) fn configured_primary(&self) -> Option<Address> {
+        self.node.current_config().replicaof.clone().map(super::following::address)
+    }
+}
