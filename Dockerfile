@@ -14,6 +14,7 @@ FROM scratch AS binary
 COPY --from=build /kvcore /kvcore
 
 FROM ${BASE_IMAGE}
+# redis-tools brings the libssl that kvcore links.
 # 999 owns the volumes of the official Redis image. The directories are open to all, because the container may run as any user.
 RUN groupadd --gid 999 kvcore && useradd --uid 999 --gid 999 --home-dir /data --shell /usr/sbin/nologin kvcore \
     && apt-get update && apt-get install --yes --no-install-recommends redis-tools \
