@@ -7,7 +7,7 @@ FROM ${BUILD_IMAGE} AS build
 WORKDIR /source
 COPY . .
 RUN for tool in cargo cc git perl make; do command -v $tool || { echo "BUILD_IMAGE lacks $tool" >&2; exit 1; }; done
-RUN cargo build --release --locked --bin kvcore && strip -o /kvcore target/release/kvcore
+RUN cargo build --release --locked --bin kvcore && cp target/release/kvcore /kvcore
 
 # --build-context binary=DIRECTORY replaces this stage by a directory with a file kvcore.
 FROM scratch AS binary

@@ -42,12 +42,12 @@ impl RoutedKeys {
 #[cfg(not(debug_assertions))]
 impl RoutedKeys {
     #[inline]
-    pub fn of(_: &Spec, _: Args<'_>) -> Self {
+    pub(crate) fn of(_: &Spec, _: Args<'_>) -> Self {
         RoutedKeys {}
     }
 
     #[inline]
-    pub fn check(&self, _: &Spec, _: &[u8]) {}
+    pub(crate) fn check(&self, _: &Spec, _: &[u8]) {}
 }
 
 #[cfg(all(test, debug_assertions))]
