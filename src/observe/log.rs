@@ -129,6 +129,8 @@ pub(crate) fn append(text: &str) {
     // A log that cannot be written must not stop the node.
     let _unwritable = match FILE.get() {
         Some(path) => append_to(path, text.as_bytes()),
+        // The test harness captures only what the macro prints.
+        None if cfg!(test) => return print!("{text}"),
         None if IS_OVER_BAR.load(Ordering::Relaxed) => io::stdout().write_all(format!("\r\x1b[2K{text}").as_bytes()),
         None => io::stdout().write_all(text.as_bytes()),
     };
