@@ -125,7 +125,11 @@ fn sort(g: &mut Gen) -> Step {
         args.push(b"ALPHA".to_vec());
     }
     if g.chance(25) && check == Check::Exact {
-        args.extend(command!["STORE", g.key(Kind::List)]);
+        let destination = g.key(Kind::List);
+        // Behind another command of a batch, Redis may refuse to sort numbers (see `Check::agrees`), and would then store nothing.
+        if alpha || !g.quiet {
+            args.extend(command!["STORE", destination]);
+        }
     }
     Step::new(args, check)
 }
