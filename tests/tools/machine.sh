@@ -80,6 +80,9 @@ lack() {
         crlf_fix) # Debian has added the fix to its 7.0.15, so the version does not tell.
             [[ $(ask_redis FUNCTION LIST $'first\r\nsecond') != *first ]] ||
                 echo "redis-server lets line breaks into its errors (CVE-2025-67733)" ;;
+        path_fix) # The same for this one.
+            [[ $(redis-check-aof "$(printf %04097d 0)" 2>&1) == *'exceeds PATH_MAX'* ]] ||
+                echo "redis-check-aof does not check the length of a path (CVE-2025-27151)" ;;
         sd_notify) ! grep -q 'compiled without libsystemd' "$(command -v redis-server)" || echo "redis-server is built without systemd" ;;
         later)
             for why in redis-7.4 redis-8.8 valkey-9.1; do
@@ -106,6 +109,8 @@ lack() {
                 echo "containers cannot be started, which takes root ($why)" ;;
         chromium) has chromium || echo "chromium is not installed (apt-get install chromium)" ;;
         ss) has ss || echo "ss is not installed (apt-get install iproute2)" ;;
+        mark) python3 -c 'import socket as s; s.socket().setsockopt(s.SOL_SOCKET, s.SO_MARK, 1)' 2>/dev/null ||
+            echo "a socket cannot be marked, which takes root" ;;
         script) has script || echo "script, of util-linux, is not installed" ;;
         seccomp)
             /usr/bin/python3 tests/tools/confine tests/tools/no-io-uring.json /bin/true 2>/dev/null ||
