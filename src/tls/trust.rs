@@ -87,16 +87,17 @@ impl Authorities {
     }
 
     fn check_1_2(&self, message: &[u8], der: &CertificateDer<'_>, signed: &DigitallySignedStruct) -> Verdict {
-        let key = public_key(der)?;
-        let key = RawPublicKeyEntity::try_from(&key).map_err(|_| CertificateError::BadEncoding)?;
-        let mut algorithms =
-            self.algorithms.mapping.iter().filter(|(scheme, _)| *scheme == signed.scheme).flat_map(|(_, all)| *all);
-        let is_right = algorithms.any(|algorithm| key.verify_signature(*algorithm, message, signed.signature()).is_ok());
-        is_right.then(HandshakeSignatureValid::assertion).ok_or(CertificateError::BadSignature.into())
+        with_public_key(der, |key| {
+            let key = RawPublicKeyEntity::try_from(key).map_err(|_| CertificateError::BadEncoding)?;
+            let mut algorithms =
+                self.algorithms.mapping.iter().filter(|(scheme, _)| *scheme == signed.scheme).flat_map(|(_, all)| *all);
+            let is_right = algorithms.any(|algorithm| key.verify_signature(*algorithm, message, signed.signature()).is_ok());
+            is_right.then(HandshakeSignatureValid::assertion).ok_or(CertificateError::BadSignature.into())
+        })
     }
 
     fn check_1_3(&self, message: &[u8], der: &CertificateDer<'_>, signed: &DigitallySignedStruct) -> Verdict {
-        rustls::crypto::verify_tls13_signature_with_raw_key(message, &public_key(der)?, signed, &self.algorithms)
+        with_public_key(der, |key| rustls::crypto::verify_tls13_signature_with_raw_key(message, key, signed, &self.algorithms))
     }
 }
 
@@ -154,6 +155,24 @@ fn refusal(why: X509VerifyResult) -> CertificateError {
 
 fn parse(der: &CertificateDer<'_>) -> Result<X509, Error> {
     X509::from_der(der).map_err(|_| CertificateError::BadEncoding.into())
+}
+
+/// Checks a signature with a certificate's key. OpenSSL 3.0 takes a millisecond to decode and encode a key, so it is asked only if the
+/// check fails with the key as it is written.
+fn with_public_key(der: &CertificateDer<'_>, check: impl Fn(&SubjectPublicKeyInfoDer<'_>) -> Verdict) -> Verdict {
+    written_key(der).and_then(|key| check(&key).ok()).map_or_else(|| check(&public_key(der)?), Ok)
+}
+
+/// `None`: the certificate is not in strict DER. This trusts nothing: webpki reads version 1 only as an anchor.
+fn written_key(der: &CertificateDer<'_>) -> Option<SubjectPublicKeyInfoDer<'static>> {
+    const SEQUENCE: u8 = 0x30;
+    let contents = webpki::anchor_from_trusted_cert(der).ok()?.subject_public_key_info;
+    let header: &[u8] = match u16::try_from(contents.len()).ok()?.to_be_bytes() {
+        [0, short @ ..0x80] => &[SEQUENCE, short],
+        [0, low] => &[SEQUENCE, 0x81, low],
+        [high, low] => &[SEQUENCE, 0x82, high, low],
+    };
+    Some([header, &contents].concat().into())
 }
 
 fn public_key(der: &CertificateDer<'_>) -> Result<SubjectPublicKeyInfoDer<'static>, Error> {
@@ -227,5 +246,36 @@ impl ClientCertVerifier for OfClients {
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
         self.authorities.algorithms.supported_schemes()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use openssl::ec::{EcGroup, EcKey};
+    use openssl::hash::MessageDigest;
+    use openssl::nid::Nid;
+    use openssl::pkey::PKey;
+    use openssl::rsa::Rsa;
+
+    /// The three keys have the three forms of a length.
+    #[test]
+    fn the_written_key_is_the_one_that_openssl_reads() -> Result<(), ErrorStack> {
+        let on_curve = |name| PKey::from_ec_key(EcKey::generate(&*EcGroup::from_curve_name(name)?)?);
+        for key in [on_curve(Nid::X9_62_PRIME256V1)?, on_curve(Nid::SECP521R1)?, PKey::from_rsa(Rsa::generate(2048)?)?] {
+            for version in [0, 2] {
+                let mut certificate = X509::builder()?;
+                let now = Asn1Time::days_from_now(0)?;
+                certificate.set_version(version)?;
+                certificate.set_not_before(&now)?;
+                certificate.set_not_after(&now)?;
+                certificate.set_pubkey(&key)?;
+                certificate.sign(&key, MessageDigest::sha256())?;
+                let der = certificate.build().to_der()?;
+                assert_eq!(written_key(&der[..].into()), Some(key.public_key_to_der()?.into()));
+                assert_eq!(written_key(&der[..der.len() - 1].into()), None);
+            }
+        }
+        Ok(())
     }
 }

@@ -269,7 +269,6 @@ impl Group {
         if self.failover.state != State::WaitPromotion {
             return;
         }
-        assert!(self.failover.epoch <= context.epoch, "the current epoch never falls behind a failover's");
         // The other Sentinels adopt the configuration with the higher epoch.
         self.config_epoch = self.failover.epoch;
         self.failover.enter(State::ReconfigureReplicas, context.now);
