@@ -3,6 +3,7 @@
 mod parse;
 mod pattern;
 mod select;
+mod sorted;
 mod syntax;
 
 use crate::edit::Location;

@@ -143,13 +143,13 @@ impl<'a> Parser<'a> {
 
     fn any(&mut self) -> Result<Filter, Error> {
         count(&mut self.nesting, NESTING_MAX, "levels of filters and parentheses")?;
-        let any = self.all().and_then(|first| self.list(first, "||", Self::all, Filter::Any));
+        let any = self.all().and_then(|first| self.list(first, "||", Self::all, Filter::any));
         self.nesting -= 1;
         any
     }
 
     fn all(&mut self) -> Result<Filter, Error> {
-        self.test().and_then(|first| self.list(first, "&&", Self::test, Filter::All))
+        self.test().and_then(|first| self.list(first, "&&", Self::test, Filter::all))
     }
 
     fn test(&mut self) -> Result<Filter, Error> {

@@ -1,6 +1,7 @@
 //! Finding the nodes that a path matches, depth first and within a [`Budget`].
 
 use super::pattern::Pattern;
+use super::sorted::Sorted;
 use super::syntax::{Filter, Operand, Operator, Segment};
 use crate::error::Error;
 use crate::limits::{Budget, Limits};
@@ -8,11 +9,15 @@ use crate::node::{Node, View};
 use crate::packed::ENTRIES_MAX;
 use smallvec::{SmallVec, smallvec};
 use std::cmp::Ordering;
+use std::collections::BTreeMap;
+use std::rc::Rc;
 
 /// What keeping a match costs. It limits the memory of the matches to a multiple of the document's.
 const MATCH_STEPS: usize = 16;
 /// Reading or comparing this much of a value costs a step.
 const BYTES_PER_STEP: usize = 8;
+/// Comparing each value with so many others is no join yet.
+const FEW_PARTNERS: usize = 8;
 /// The levels of a path together with those of the paths in its filters. It limits the recursion.
 const LEVELS_MAX: usize = Limits::REPLAY.depth + 64;
 
@@ -25,16 +30,20 @@ pub(super) struct Walk<'a, 'b> {
     location: SmallVec<[u32; 8]>,
     /// The last regular expression that came from the document, with its text.
     pattern: Option<Box<(Vec<u8>, Pattern)>>,
+    /// The nodes of the operands that do not depend on `@`, by the operands' addresses.
+    constants: BTreeMap<*const Operand, Rc<Sorted<'b>>>,
+    /// The results of the comparisons between two such operands, by the left one.
+    verdicts: BTreeMap<*const Operand, bool>,
 }
 
-impl<'a, 'b> Walk<'a, 'b> {
+impl<'a: 'b, 'b> Walk<'a, 'b> {
     #[inline]
     pub(crate) fn new(root: Node<'a>, budget: &'b mut Budget) -> Self {
-        Walk { root, budget, location: SmallVec::new(), pattern: None }
+        Walk { root, budget, location: SmallVec::new(), pattern: None, constants: BTreeMap::new(), verdicts: BTreeMap::new() }
     }
 
     #[inline]
-    pub(crate) fn run(&mut self, segments: &[Segment], mut found: impl FnMut(&[u32], Node<'a>)) -> Result<(), Error> {
+    pub(crate) fn run(&mut self, segments: &'b [Segment], mut found: impl FnMut(&[u32], Node<'a>)) -> Result<(), Error> {
         self.walk(self.root, segments, &mut |location, node| {
             found(location, node);
             MATCH_STEPS + location.len() / 2 + node.size() / BYTES_PER_STEP
@@ -42,7 +51,7 @@ impl<'a, 'b> Walk<'a, 'b> {
     }
 
     #[inline]
-    fn walk(&mut self, node: Node<'a>, segments: &[Segment], found: &mut Found<'a, '_>) -> Result<(), Error> {
+    fn walk(&mut self, node: Node<'a>, segments: &'b [Segment], found: &mut Found<'a, '_>) -> Result<(), Error> {
         match segments {
             [] => {
                 self.budget.keep_match()?;
@@ -52,7 +61,13 @@ impl<'a, 'b> Walk<'a, 'b> {
         }
     }
 
-    fn apply(&mut self, node: Node<'a>, segment: &Segment, rest: &[Segment], found: &mut Found<'a, '_>) -> Result<(), Error> {
+    fn apply(
+        &mut self,
+        node: Node<'a>,
+        segment: &'b Segment,
+        rest: &'b [Segment],
+        found: &mut Found<'a, '_>,
+    ) -> Result<(), Error> {
         if node.kind().is_none() {
             return Ok(());
         }
@@ -101,31 +116,95 @@ impl<'a, 'b> Walk<'a, 'b> {
     }
 
     /// A comparison holds if it holds for any pair of its operands' nodes. `!=` is the negation of `==`.
-    fn test(&mut self, filter: &Filter, current: Node<'a>) -> Result<bool, Error> {
+    fn test(&mut self, filter: &'b Filter, current: Node<'a>) -> Result<bool, Error> {
         self.budget.spend(1)?;
         match filter {
-            Filter::Any(filters) => any(filters, |filter| self.test(filter, current)),
-            Filter::All(filters) => any(filters, |filter| Ok(!self.test(filter, current)?)).map(|has_failed| !has_failed),
+            Filter::Any(filters) => any(filters, |filter| self.test_clause(filter, current)),
+            Filter::All(filters) => any(filters, |filter| Ok(!self.test_clause(filter, current)?)).map(|has_failed| !has_failed),
+            Filter::Exists(operand @ Operand::Root(_)) => Ok(!self.constant(operand)?.nodes().is_empty()),
             Filter::Exists(operand) => Ok(!self.nodes(operand, current)?.is_empty()),
             Filter::Search(operand, text, compiled) => {
                 let pattern = match compiled.get() {
                     Some(pattern) => pattern,
                     None => Pattern::new(text, self.budget).map(|pattern| compiled.get_or_init(|| pattern))?,
                 };
-                any(&self.nodes(operand, current)?, |node| pattern.is_in(*node, self.budget))
+                let search = |walk: &mut Self| any(&walk.nodes(operand, current)?, |node| pattern.is_in(*node, walk.budget));
+                if matches!(operand, Operand::Current(_)) { search(self) } else { self.once(operand, search) }
             }
             Filter::Compare(left, operator, right) => {
-                let (left, right) = (self.nodes(left, current)?, self.nodes(right, current)?);
-                let holds = any(&right, |right| any(&left, |left| self.compare(*left, *operator, *right)))?;
+                let test = |walk: &mut Self| walk.holds(left, *operator, right, current);
+                let is_constant = !matches!(left, Operand::Current(_)) && !matches!(right, Operand::Current(_));
+                let holds = if is_constant { self.once(left, test) } else { test(self) }?;
                 Ok(holds != (*operator == Operator::NotEqual))
             }
         }
     }
 
-    fn nodes<'n>(&mut self, operand: &'n Operand, current: Node<'a>) -> Result<SmallVec<[Node<'n>; 2]>, Error>
-    where
-        'a: 'n,
-    {
+    fn test_clause(&mut self, filter: &'b Filter, current: Node<'a>) -> Result<bool, Error> {
+        self.budget.allow_clause();
+        self.test(filter, current)
+    }
+
+    /// The result of a test that does not depend on `@`.
+    fn once(&mut self, left: *const Operand, test: impl FnOnce(&mut Self) -> Result<bool, Error>) -> Result<bool, Error> {
+        if let Some(&verdict) = self.verdicts.get(&left) {
+            return Ok(verdict);
+        }
+        test(self).inspect(|&verdict| _ = self.verdicts.insert(left, verdict))
+    }
+
+    fn holds(&mut self, left: &'b Operand, operator: Operator, right: &'b Operand, current: Node<'a>) -> Result<bool, Error> {
+        match (left, right) {
+            (_, Operand::Root(_) | Operand::Literals(_)) if operator != Operator::Search => {
+                let sorted = self.constant(right)?;
+                any(&self.nodes(left, current)?, |&left| {
+                    self.join(sorted.candidates(left, operator), |walk, right| walk.compare(left, operator, right))
+                })
+            }
+            (Operand::Root(_), Operand::Current(_)) if operator != Operator::Search => {
+                self.holds(right, operator.mirrored(), left, current)
+            }
+            (Operand::Root(_), Operand::Current(_)) => {
+                let texts = self.constant(left)?;
+                any(&self.nodes(right, current)?, |&right| {
+                    self.join(texts.nodes(), |walk, left| walk.compare(left, operator, right))
+                })
+            }
+            _ => {
+                let lefts = self.nodes(left, current)?;
+                let test = |walk: &mut Self, right| any(&lefts, |&left| walk.compare(left, operator, right));
+                match right {
+                    Operand::Root(_) => self.constant(right).and_then(|rights| self.join(rights.nodes(), test)),
+                    _ => self.nodes(right, current).and_then(|rights| self.join(&rights, test)),
+                }
+            }
+        }
+    }
+
+    /// Whether any node passes a test that is repeated for other values. All but the first few count as a join.
+    fn join(&mut self, nodes: &[Node<'b>], test: impl Fn(&mut Self, Node<'b>) -> Result<bool, Error>) -> Result<bool, Error> {
+        let (few, further) = nodes.split_at(nodes.len().min(FEW_PARTNERS));
+        Ok(any(few, |&node| test(self, node))?
+            || any(further, |&node| {
+                let before = self.budget.left();
+                let holds = test(self, node)?;
+                self.budget.count_join(1 + before - self.budget.left()).map(|()| holds)
+            })?)
+    }
+
+    fn constant(&mut self, operand: &'b Operand) -> Result<Rc<Sorted<'b>>, Error> {
+        if let Some(known) = self.constants.get(&std::ptr::from_ref(operand)) {
+            return Ok(known.clone());
+        }
+        let nodes = self.nodes(operand, self.root)?;
+        for node in &nodes {
+            self.budget.keep_match()?;
+            self.budget.spend(MATCH_STEPS + node.size() / BYTES_PER_STEP)?;
+        }
+        Ok(self.constants.entry(operand).or_insert(Rc::new(Sorted::new(nodes.into_vec()))).clone())
+    }
+
+    fn nodes(&mut self, operand: &'b Operand, current: Node<'a>) -> Result<SmallVec<[Node<'b>; 2]>, Error> {
         let mut nodes = SmallVec::new();
         let mut found = |_: &[u32], node: Node<'a>| {
             nodes.push(node);
@@ -133,6 +212,7 @@ impl<'a, 'b> Walk<'a, 'b> {
         };
         match operand {
             Operand::Literal(literal) => return Ok(smallvec![literal.root()]),
+            Operand::Literals(all) => return Ok(all.iter().map(|literal| literal.root()).collect()),
             Operand::Current(segments) => self.walk(current, segments, &mut found)?,
             Operand::Root(segments) => self.walk(self.root, segments, &mut found)?,
         }
@@ -165,7 +245,7 @@ fn resolve(index: i64, len: impl Fn() -> usize) -> usize {
     usize::try_from(index).unwrap_or_else(|_| len().saturating_sub(index.unsigned_abs() as usize))
 }
 
-fn any<T>(items: &[T], test: impl FnMut(&T) -> Result<bool, Error>) -> Result<bool, Error> {
+fn any<'i, T>(items: &'i [T], test: impl FnMut(&'i T) -> Result<bool, Error>) -> Result<bool, Error> {
     items.iter().map(test).find(|result| !matches!(result, Ok(false))).unwrap_or(Ok(false))
 }
 

@@ -40,6 +40,8 @@ pub(super) enum Filter {
 #[derive(Clone, Debug)]
 pub(super) enum Operand {
     Literal(Document),
+    /// The literals of `@.id == 1 || @.id == 2`.
+    Literals(Vec<Document>),
     /// A path from `@`.
     Current(Vec<Segment>),
     /// A path from `$`.
@@ -55,4 +57,48 @@ pub(super) enum Operator {
     Greater,
     GreaterOrEqual,
     Search,
+}
+
+impl Filter {
+    pub(super) fn any(clauses: Vec<Filter>) -> Filter {
+        Filter::Any(join_literals(clauses, Operator::Equal))
+    }
+
+    pub(super) fn all(clauses: Vec<Filter>) -> Filter {
+        Filter::All(join_literals(clauses, Operator::NotEqual))
+    }
+}
+
+impl Operator {
+    /// The operator for exchanged operands. Not for `=~`.
+    pub(super) fn mirrored(self) -> Operator {
+        match self {
+            Operator::Less => Operator::Greater,
+            Operator::LessOrEqual => Operator::GreaterOrEqual,
+            Operator::Greater => Operator::Less,
+            Operator::GreaterOrEqual => Operator::LessOrEqual,
+            Operator::Equal | Operator::NotEqual | Operator::Search => self,
+        }
+    }
+}
+
+/// Makes one clause of neighbours that compare the same member with a literal by `operator`.
+fn join_literals(mut clauses: Vec<Filter>, operator: Operator) -> Vec<Filter> {
+    clauses.dedup_by(|next, kept| {
+        let Filter::Compare(Operand::Current(path), next_operator, Operand::Literal(literal)) = next else { return false };
+        let Filter::Compare(Operand::Current(kept_path), kept_operator, literals) = kept else { return false };
+        match literals {
+            _ if [*next_operator, *kept_operator] != [operator; 2] || !is_same_member(path, kept_path) => return false,
+            Operand::Literal(first) => *literals = Operand::Literals(vec![first.clone(), literal.clone()]),
+            Operand::Literals(all) => all.push(literal.clone()),
+            Operand::Current(_) | Operand::Root(_) => return false,
+        }
+        true
+    });
+    clauses
+}
+
+fn is_same_member(first: &[Segment], second: &[Segment]) -> bool {
+    first.len() == second.len()
+        && first.iter().zip(second).all(|pair| matches!(pair, (Segment::Name(a), Segment::Name(b)) if a == b))
 }

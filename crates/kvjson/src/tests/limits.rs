@@ -50,7 +50,7 @@ fn the_work_of_a_path() {
     assert_eq!(count_matches("$..*..*", &deep), Ok(126 * 125 / 2));
     assert_eq!(count_matches("$..*..*..*..*", &deep), Err(Error::TooMuchWork));
     assert_eq!(count_matches(&format!("${}.a", "[0,0]".repeat(100)), &deep), Err(Error::TooMuchWork));
-    assert_eq!(count_matches("$[?$[?$[*].a]]", &wide), Err(Error::TooMuchWork));
+    assert_eq!(count_matches("$[?$[?$[*].a]]", &wide), Ok(0));
     assert_eq!(count_matches(&format!("$[?@=~'(?i){}']", r"\\p{Any}".repeat(500)), &deep), Err(Error::TooMuchWork));
     let restarting = format!("${}{}", format!("{}[?$", "[0]".repeat(120)).repeat(3), "]".repeat(3));
     assert_eq!(count_matches(&restarting, &deep), Err(Error::TooDeep));
@@ -61,4 +61,34 @@ fn the_work_of_a_path() {
 fn a_pass_over_a_large_document_is_within_the_budget() {
     let document = parsed(&format!("[{}0]", "0,".repeat(599_999)));
     assert_eq!(count_matches("$..*", &document), Ok(600_000));
+}
+
+#[test]
+fn wide_filters_and_joins_on_scalars_are_answered() {
+    let document =
+        parsed(&format!("[{}]", list(20_000, |at| format!(r#"{{"id":{at},"to":{}.0,"a":[{at}],"b":[-1,{at}]}}"#, 2 * at))));
+    let clauses = |joint, clause: fn(usize) -> String| (0..200).map(clause).collect::<Vec<_>>().join(joint);
+    for (filter, matches) in [
+        (clauses("||", |id| format!("@.id=={id}")), Ok(200)),
+        (clauses("&&", |id| format!("@.id!={id}")), Ok(19_800)),
+        (clauses("||", |id| format!("(@.id=={id}&&@.to>9)")), Ok(195)),
+        ("@.id==1||@.to==4||@.id>19998".into(), Ok(3)),
+        ("@.id==$[*].to".into(), Ok(10_000)),
+        ("$..to!=@.id".into(), Ok(10_000)),
+        ("@.to<$[*].id".into(), Ok(10_000)),
+        ("$[*].id<@.to".into(), Ok(19_999)),
+        ("$[*].id>=39999".into(), Ok(0)),
+        ("@.a==$[*].b".into(), Err(Error::TooMuchWork)),
+    ] {
+        assert_eq!(count_matches(&format!("$[?({filter})]"), &document), matches, "{filter}");
+    }
+}
+
+#[test]
+fn the_work_of_a_join_does_not_grow_with_the_document() {
+    let document = parsed(&format!("[{}]", list(5000, |at| format!("[[{at}]]"))));
+    let mut budget = crate::Budget::new(1 << 30, &Limits::CLIENT);
+    let before = budget.left();
+    assert!(crate::Path::parse("$[?@[0]==$[*]]").unwrap().select_within(document.root(), &mut budget).is_err());
+    assert!(before - budget.left() < 2 * Limits::CLIENT.join_steps);
 }
