@@ -100,6 +100,10 @@ fn a_large_value_that_moves_to_another_core_is_not_logged_again() {
         [(&here, &there), (&there, &here)].iter().for_each(|(from, to)| ok(&mut client, &format!("RENAME {from} {to}")))
     });
     assert!(files.read_dir().expect("a directory").count() < 140, "the files are not limited");
+    // So many files start a rewrite, which would delete them while they are copied.
+    crate::harness::wait_until("no rewrite runs", || {
+        ["aof_rewrite_scheduled", "aof_rewrite_in_progress"].iter().all(|field| server.info_number(field) == 0)
+    });
     check_loads(&server, "always");
 }
 
