@@ -373,7 +373,7 @@ pub(crate) fn new_node(
         replication,
         scripts: ScriptCache::default(),
         functions: NewestFunctions::default(),
-        search: Default::default(),
+        search: crate::core::search::NodeSearch::new(process::random_words()),
         slots: None,
         sentinel_info: Mutex::default(),
         to_coordinator,

@@ -17,7 +17,7 @@ fuzz_target!(|data: &[u8]| {
     let start = || Search::new(query.clone(), Goal::Nearest(k), Some(1));
     let (mut index, mut search) = (Index::new(format, Some(Parameters { m: 2, ef_construction: 4 })), start());
     for write in writes.chunks_exact(2 + vector.len()) {
-        index.set(write[0].into(), if write[1] % 4 == 0 { &[] } else { &write[2..] });
+        index.set(write[0].into(), if write[1] % 4 == 0 { &[] } else { &write[2..] }, kvvector::Linking::Now);
         if search.run(&index, &Scope { filter: None, accept: &|_| true, order: &|a, b| a.cmp(&b) }, &mut 500) {
             for hit in std::mem::replace(&mut search, start()).into_hits() {
                 assert_eq!(index.distance(&query, hit.id).map(f64::to_bits), Some(hit.distance.to_bits()));

@@ -129,6 +129,8 @@ changes! {
         IntersectionOverwrites,
     }
     (8, 0) => {
+        /// In an expression of search, a division by zero is infinite instead of NaN, and the empty text is not equal to 0.
+ StrictExpressions,
         /// HELLO names the built-in modules.
         ModulesInHello,
         /// Coordinates have the form of other doubles instead of 17 decimals.

@@ -20,7 +20,7 @@ pub(crate) use commands::Commands;
 pub(crate) use databases::Selected;
 pub(crate) use log::{Context, Entry, Log, Reason};
 pub(crate) use selector::{Access, Denied, Keys, Selector};
-pub(crate) use user::User;
+pub(crate) use user::{User, is_same};
 pub(crate) use users::{Unknown, Users};
 
 #[cfg(test)]

@@ -62,6 +62,21 @@ impl User {
         &UNLIMITED
     }
 
+    /// The user of the connections on which other nodes search. It has only the commands that need no authentication.
+    pub(crate) fn peer() -> &'static Arc<User> {
+        static PEER: LazyLock<Arc<User>> = LazyLock::new(|| {
+            Arc::new(User {
+                selectors: Vec::new(),
+                ..User::new(b"(cluster)", u64::MAX, Selector::new(&Commands::new(&[]), false))
+            })
+        });
+        &PEER
+    }
+
+    pub(crate) fn is_peer(&self) -> bool {
+        self.id == User::peer().id
+    }
+
     #[inline]
     pub(crate) fn is_free(&self) -> bool {
         self.is_free
@@ -78,7 +93,7 @@ impl User {
 
     /// Whether the user may run a command in database `db`; `command` is the number of the command that `spec` describes.
     pub(crate) fn check(&self, command: usize, spec: &Spec, args: Args<'_>, db: u32) -> Result<(), Denied> {
-        if self.is_free {
+        if self.is_free || (spec.flags.has(kvshard::Flags::NO_AUTH) && self.is_peer()) {
             return Ok(());
         }
         let (keys, selected) = (Keys::of(spec, args), Selected { db, count: self.databases });
@@ -215,6 +230,6 @@ fn parse_hash(digits: &[u8]) -> Result<Hash, RuleError> {
 }
 
 /// Compares two hashes in constant time.
-fn is_same(one: &Hash, other: &Hash) -> bool {
+pub(crate) fn is_same(one: &Hash, other: &Hash) -> bool {
     std::hint::black_box(one.iter().zip(other).fold(0, |difference, (one, other)| difference | (one ^ other))) == 0
 }

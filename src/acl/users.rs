@@ -78,7 +78,7 @@ impl Users {
 
     /// The current version of `user`. `None` if it was deleted, even if a new user has the same name.
     pub(crate) fn same(&self, user: &User) -> Option<&Arc<User>> {
-        self.get(&user.name).filter(|found| found.id == user.id)
+        self.get(&user.name).filter(|found| found.id == user.id).or(user.is_peer().then(User::peer))
     }
 
     /// The user of clients that have not authenticated.

@@ -145,7 +145,7 @@ fn migrate(c: &mut Call<'_>, _r: &mut Reply<'_>) -> Result<Action, Error> {
     let db = parse_i64(args.at(4)).ok_or(Error::NotInteger)?;
     if !c.in_exec {
         // The handler runs again once the keys are held.
-        return Ok(Action::HoldKeys);
+        return Ok(if c.core.view.node().search.moves.may_pass() { Action::HoldKeys } else { Action::NotYet });
     }
     let port = parse_i64(args.at(2)).and_then(|port| u16::try_from(port).ok()).unwrap_or_default();
     let (first, count) = options.keys;

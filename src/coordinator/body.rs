@@ -54,7 +54,12 @@ impl Body {
     }
 
     pub(crate) fn commands(functions: &Functions, catalog: &Catalog, out: &mut Vec<u8>) -> Body {
-        catalog.rewrite().iter().for_each(|command| write_command(out, command.args().iter()));
+        // Versions alone would keep a server without search from loading the file.
+        catalog
+            .rewrite()
+            .iter()
+            .filter(|_| catalog.has_definitions())
+            .for_each(|command| write_command(out, command.args().iter()));
         for library in functions.libraries() {
             write_command(out, [&b"FUNCTION"[..], b"LOAD", &library.code].into_iter());
         }

@@ -103,7 +103,7 @@ pub(crate) enum Action {
     /// The reply is complete, but other threads have yet to complete the command's effect. The client gets the reply, or that of
     /// its transaction or script, once the effect is in force.
     Deferred,
-    /// Try the command again when the connection's earlier commands have been answered, or when it has moved to another core.
+    /// Try the command again when the connection's earlier commands have been answered, when it has moved to another core, or soon.
     NotYet,
     /// Block the client until `claimed` is set or `timeout_ms` has passed (0: no limit). With a `mark`, every core notes it at
     /// the current end of its log. For `needs_log` see [`Blocked::needs_log`](super::client::Blocked::needs_log).
@@ -160,6 +160,8 @@ pub(crate) struct Gather {
     pub outlives_client: bool,
     /// The reply waits as for [`Action::Deferred`].
     pub is_deferred: bool,
+    /// It is a search, and the client's next ones may begin before it is answered.
+    pub may_overlap: bool,
 }
 
 /// Writes the reply, or returns the next gathering to run.
@@ -237,7 +239,7 @@ impl Gather {
         let needs = Needs::Nothing;
         let asks = AsksPeers::Nothing;
         let own_part = OwnPart::AtOnce;
-        Gather { on, needs, asks, own_part, outlives_client: false, is_deferred: false, job, finish }
+        Gather { on, needs, asks, own_part, outlives_client: false, is_deferred: false, may_overlap: false, job, finish }
     }
 
     /// Runs `job` on every core, and answers OK.

@@ -7,24 +7,62 @@ use super::shared::Node;
 use super::store::Store;
 use super::view::CoreView;
 use crate::exchange::newest::Newest;
+use crate::exchange::search::MoveGate;
+use crate::observe::log;
+use kvcluster::search::Secret;
 use kvheap::Account;
 use kvheap::budget::{self, Balances};
 use kvsearch::command::{Budget, Slice};
+use kvsearch::indexes::graphs;
+use kvsearch::indexes::graphs::{GraphWriter, SavedGraphs};
 use kvsearch::{Catalog, Cursors, Indexes};
+use kvshard::codec::rdb::Compression;
+use kvshard::codec::rdb::file::encode_aux;
 use kvshard::keyspace::KeyHasher;
 use kvshard::keyspace::feed::{FeedEvent, Follower};
 use kvshard::keyspace::slot::SlotId;
 use kvshard::{Shard, ShardId};
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
 
 /// Short in tests, so that the simulated node writes between the slices of a query.
 const SLICE: Budget = if cfg!(test) { Budget(2000) } else { Budget::SLICE };
 
 /// What all cores share.
-#[derive(Default)]
 pub(crate) struct NodeSearch {
     pub catalog: Arc<Newest<Catalog>>,
     pub cursors: Cursors,
+    pub moves: MoveGate,
+    secret: Secret,
+    /// The last replicas that were not kvcore were all older than Redis 8.
+    has_old_replicas: AtomicBool,
+}
+
+impl NodeSearch {
+    pub(crate) fn new(random: [u64; 4]) -> NodeSearch {
+        let secret = std::array::from_fn(|at| random[at / 8].to_le_bytes()[at % 8]);
+        NodeSearch {
+            catalog: Arc::default(),
+            cursors: Cursors::default(),
+            moves: MoveGate::default(),
+            secret,
+            has_old_replicas: false.into(),
+        }
+    }
+
+    /// Admits the connections on which other nodes search.
+    pub(crate) fn secret(&self) -> &Secret {
+        &self.secret
+    }
+
+    pub(crate) fn note_redis_replicas(&self, are_old: bool) {
+        self.has_old_replicas.store(are_old, Relaxed);
+    }
+
+    pub(crate) fn has_old_replicas(&self) -> bool {
+        self.has_old_replicas.load(Relaxed)
+    }
 }
 
 /// A core's reference to the node's catalog.
@@ -47,6 +85,8 @@ struct ShardSearch {
     /// For each home whose keys the shard has, in order.
     indexes: Vec<Indexes>,
     hasher: KeyHasher,
+    /// The graphs that the snapshot under way still lacks, each with its position in `indexes`.
+    unsaved: Vec<(usize, GraphWriter)>,
     /// `None` in all shards but the first.
     published: Option<Arc<Newest<Catalog>>>,
 }
@@ -107,7 +147,8 @@ pub(crate) fn adopt(node: &Node, id: ShardId, shard: &mut Shard, catalog: &Arc<C
 /// Makes `indexes` the follower of a shard, if there are any.
 fn install(node: &Node, id: ShardId, shard: &mut Shard, indexes: Vec<Indexes>) {
     let published = (id == ShardId::FIRST).then(|| node.search.catalog.clone());
-    let search = ShardSearch { catalog: node.search.catalog.get(), indexes, hasher: shard.hasher.clone(), published };
+    let search =
+        ShardSearch { catalog: node.search.catalog.get(), indexes, hasher: shard.hasher.clone(), unsaved: Vec::new(), published };
     shard.set_follower((!search.indexes.is_empty()).then(|| Box::new(search) as _));
 }
 
@@ -128,6 +169,51 @@ pub(crate) fn adopt_on_all(node: &Node, shards: &mut [Box<Shard>], catalog: &Arc
     ShardId::all(shards.len()).zip(shards).for_each(|(id, shard)| adopt(node, id, shard, catalog));
 }
 
+/// As [`adopt`], for the definitions of a file, whose keys follow.
+pub(crate) fn adopt_loaded(node: &Node, id: ShardId, shard: &mut Shard, catalog: &Arc<Catalog>) {
+    adopt(node, id, shard, catalog);
+    if shard.dbs()[0].is_empty() {
+        shard.with_follower(|search: &mut ShardSearch, _| search.indexes.iter_mut().for_each(Indexes::skip_backfills));
+    }
+}
+
+/// Gives the graphs of a file to the indexes of its keys.
+pub(crate) fn end_load(shard: &mut Shard, mut graphs: SavedGraphs) {
+    let _account = Account::Data.enter();
+    follow_settings(shard);
+    shard.with_follower(|search: &mut ShardSearch, _| {
+        for name in search.indexes.iter_mut().flat_map(|indexes| indexes.restore_graphs(&mut graphs)) {
+            log::notice(&format!(
+                "A saved graph of the index '{}' cannot be used, and is built again.",
+                log::user_data(&name.escape_ascii().to_string())
+            ));
+        }
+    });
+}
+
+/// At the cut of a snapshot. Only an RDB file `has_graphs`.
+pub(crate) fn begin_saving(shard: &mut Shard, has_graphs: bool) {
+    shard.with_follower(|search: &mut ShardSearch, _| {
+        let homes = search.indexes.iter().enumerate().filter(|_| has_graphs);
+        search.unsaved = homes.flat_map(|(at, indexes)| indexes.graph_writers().map(move |writer| (at, writer))).collect();
+    });
+}
+
+/// Appends the record of the next chunk of a graph. False if there is none.
+pub(crate) fn save_graph(shard: &mut Shard, records: &mut Vec<u8>) -> bool {
+    let _account = Account::Saves.enter();
+    let chunk = shard.with_follower(|search: &mut ShardSearch, _| {
+        loop {
+            let (at, writer) = search.unsaved.last_mut()?;
+            match search.indexes[*at].write_graph(writer) {
+                None => search.unsaved.pop(),
+                chunk => break chunk,
+            };
+        }
+    });
+    chunk.flatten().inspect(|chunk| encode_aux(graphs::AUX_NAME, chunk, Compression::None, records)).is_some()
+}
+
 /// Runs one slice of work on the indexes of one of a shard's homes. `None`: the shard has none.
 pub(crate) fn run_slice<T>(shard: &mut Shard, home: ShardId, now: i64, work: impl FnOnce(&mut Slice<'_>) -> T) -> Option<T> {
     follow_settings(shard);
@@ -138,7 +224,10 @@ pub(crate) fn run_slice<T>(shard: &mut Shard, home: ShardId, now: i64, work: imp
 
 fn follow_settings(shard: &mut Shard) {
     shard.with_follower(|search: &mut ShardSearch, shard| {
-        search.indexes.iter_mut().for_each(|indexes| indexes.set_disabled(!shard.settings.search_build_indexes))
+        for indexes in &mut search.indexes {
+            indexes.set_disabled(!shard.settings.search_build_indexes);
+            indexes.is_loading = shard.settings.loading;
+        }
     });
 }
 

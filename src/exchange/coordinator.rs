@@ -200,6 +200,8 @@ pub(crate) enum Load {
     TakeBeside(Arc<Catalog>),
     /// Index the keys that follow by these definitions.
     Catalog(Arc<Catalog>),
+    /// A chunk of a saved graph, for one of this core's homes.
+    Graph(Vec<u8>),
     /// Loading is over. If `keeps` is false, the loaded data is discarded. Answered like [`Load::Flush`].
     End { keeps: bool },
 }

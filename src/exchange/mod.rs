@@ -11,6 +11,7 @@
 //! | `replication` | | role, stream, links to other nodes |
 //! | `functions` | | the libraries of functions |
 //! | `newest` | | the cell for those, and for the catalog of indexes |
+//! | `search` | requests to other nodes | the gate at which MIGRATE waits for them |
 //! | `slots` | | which node of the cluster has which slot |
 //! | `durability` | | logs of the cores, and what waits for them |
 //!
@@ -26,6 +27,7 @@ pub(crate) mod persistence;
 pub(crate) mod phase;
 pub(crate) mod pieces;
 pub(crate) mod replication;
+pub(crate) mod search;
 pub(crate) mod slots;
 pub(crate) mod worker;
 

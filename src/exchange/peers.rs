@@ -174,6 +174,7 @@ pub(crate) enum Question {
     },
     Member(MemberRequest),
     Cluster(ClusterQuestion),
+    Search(super::search::SearchQuestion),
     /// Answered, without a reply, once no change of the node's role is pending.
     Settled,
 }

@@ -31,7 +31,14 @@ impl<T: Transport> Peers<T> {
             self.announce_disposable(false);
         }
         outputs.into_iter().for_each(|output| self.perform_for_cluster(output));
+        self.advance_search();
         self.step_group();
+    }
+
+    pub(super) fn advance_search(&mut self) {
+        if let Some(member) = &self.cluster {
+            self.search.advance(&self.context, member.machine(), &mut self.transport, self.migrations.is_sending());
+        }
     }
 
     /// Tells the replicas, in the stream, if the disposable slots have changed, or `again` for a replica that has just come. Other
@@ -81,6 +88,7 @@ impl<T: Transport> Peers<T> {
             offset: if has_no_position { 0 } else { self.machine.place_of_shards().0 },
             silence_ms: silence_s * 1000,
             mandate: self.majority.mandate(),
+            holds_slots: self.search.delays_moves(),
             leaderless_ms: self.majority.leaderless_ms(),
             has_skipped_writes: link.skipped_writes() > 0,
             is_linked: link.is_up() && !self.machine.is_changing(),
@@ -91,7 +99,11 @@ impl<T: Transport> Peers<T> {
     pub(super) fn look_at_cluster(&mut self) {
         let Some(member) = &mut self.cluster else { return };
         member.ask_for_slots(&self.context, self.following.is_starting());
-        self.step_cluster(Cluster::tick);
+        let advert = self.search.tick(&self.context, member.machine());
+        self.step_cluster(|machine, now| {
+            machine.advertise(advert);
+            machine.tick(now);
+        });
         self.cluster.iter_mut().for_each(|member| member.end_tick(&self.context));
     }
 

@@ -80,6 +80,10 @@ impl Migrations {
         self.ways.contains_key(&connection)
     }
 
+    pub(super) fn is_sending(&self) -> bool {
+        self.ways.values().any(|way| !way.sent.is_empty())
+    }
+
     /// Starts a transfer. `new_id` supplies the id if a new connection is needed.
     pub(crate) fn begin(&mut self, now: i64, transfer: Transfer, asker: Asker, new_id: impl FnOnce() -> ClientId) {
         self.send(now, Sent::new(now, transfer, asker), new_id);

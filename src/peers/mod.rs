@@ -30,6 +30,7 @@ pub(crate) mod member;
 pub(crate) mod migration;
 mod replicas;
 mod roles;
+mod search;
 pub(crate) mod sentinel;
 mod shutdown;
 mod snapshot_queue;
@@ -96,6 +97,7 @@ pub(crate) struct Peers<T> {
     /// `None`: the node is not in a cluster.
     cluster: Option<Member>,
     migrations: Migrations,
+    search: search::ClusterSearch,
     ack_waits: Vec<AckWait>,
     /// Operations that have asked [`Question::Settled`].
     awaiting_role: Vec<Asking>,
@@ -130,6 +132,7 @@ impl<T: Transport> Peers<T> {
         let link = Link::new(following::directives(&node, &following, cluster.as_ref()));
         Peers {
             fencing: Fencing::new(&node),
+            search: search::ClusterSearch::new(node.clone()),
             context: Context { node, to_cores, config, now },
             transport,
             disk,
@@ -263,6 +266,12 @@ impl<T: Transport> Peers<T> {
                 self.machine.endpoint_mut().primary_mut().started_empty =
                     self.context.node.replication.started_empty.load(Ordering::Acquire);
                 self.adopt(*replica);
+                self.machine
+                    .endpoint()
+                    .primary()
+                    .has_only_redis_7()
+                    .into_iter()
+                    .for_each(|are_old| self.context.node.search.note_redis_replicas(are_old));
             }
             ToPeers::Ask { question, core, gathering_id } => self.ask(*question, Asking { core, gathering_id }),
             ToPeers::Migrate { transfer, core, gathering_id } => self.take_transfer(transfer, Asking { core, gathering_id }),
@@ -286,6 +295,10 @@ impl<T: Transport> Peers<T> {
             Question::Member(request) => self.answer_member(request, asking),
             Question::Failover(ask) => self.fail_over(ask, asking),
             Question::Cluster(question) => self.take_cluster_question(Box::new(question), asking),
+            Question::Search(question) => {
+                self.search.ask(&self.context, question, asking);
+                self.advance_search();
+            }
             Question::Settled => {
                 self.awaiting_role.push(asking);
                 self.settle();
@@ -406,6 +419,9 @@ impl<T: Transport> Owner for Peers<T> {
                 self.migrations.not_connected(connection, &why);
                 self.perform_for_migrations();
             }
+        } else if self.search.has(connection) {
+            connected.err().iter().for_each(|why| self.search.closed(connection, why));
+            self.advance_search();
         } else if connected.is_ok() {
             self.fencing.connected(&self.context, &mut self.transport, &self.machine, connection);
         } else {
@@ -432,6 +448,9 @@ impl<T: Transport> Owner for Peers<T> {
         } else if self.migrations.has(connection) {
             self.migrations.received(self.context.now, connection, bytes);
             self.perform_for_migrations();
+        } else if self.search.has(connection) {
+            self.search.received(now, connection, bytes);
+            self.advance_search();
         } else {
             self.fencing.received(&self.context, &mut self.transport, &self.machine, connection, bytes);
         }
@@ -460,6 +479,9 @@ impl<T: Transport> Owner for Peers<T> {
             self.step_cluster(|machine, now| machine.closed(now, connection));
         } else if self.migrations.has(connection) {
             self.migration_closed(connection);
+        } else if self.search.has(connection) {
+            self.search.closed(connection, why);
+            self.advance_search();
         } else {
             self.fencing.closed(connection);
         }

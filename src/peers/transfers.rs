@@ -39,6 +39,7 @@ impl<T: Transport> Peers<T> {
     }
 
     pub(super) fn perform_for_migrations(&mut self) {
+        self.advance_search();
         let (actions, done) = self.migrations.take();
         self.migrations.count_in(&self.context.node.migrate_sockets);
         for action in actions {

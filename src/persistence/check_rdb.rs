@@ -7,6 +7,7 @@
 use crate::observe::clock::wall_ms;
 use ahash::RandomState;
 use kvsearch::Catalog;
+use kvsearch::indexes::graphs;
 use kvshard::Settings;
 use kvshard::codec::ValueLimits;
 use kvshard::codec::rdb::file::{Cause, Checksum, End, Event, FileError, FileReader, Reading, Record};
@@ -111,6 +112,7 @@ impl<W: Write> Check<'_, W> {
             };
             // A copy: the event borrows the reader, whose offset is needed below.
             let told = match event {
+                Event::Aux { name, .. } if *name == *graphs::AUX_NAME => continue,
                 Event::Aux { name, value } => Told::Line(joined(&[b"AUX FIELD ", text(&name), b" = '", text(&value), b"'"])),
                 Event::SelectDb(db) => {
                     self.db = db;

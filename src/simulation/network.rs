@@ -102,6 +102,11 @@ pub(crate) fn world(worlds: &Worlds, port: u16) -> RefMut<'_, World> {
     find(worlds, port).expect("a node is connected to another one")
 }
 
+/// Acts on the world at the other end of one of a node's connections, which may lead to the node itself.
+fn at_end<T>(worlds: &Worlds, own: &mut World, port: u16, act: impl FnOnce(&mut World) -> T) -> T {
+    if port == own.port { act(own) } else { act(&mut world(worlds, port)) }
+}
+
 /// The connections that can make progress, each as its node's port and its index in that node's list.
 pub(crate) fn ready(worlds: &Worlds) -> Vec<(u16, usize)> {
     worlds.iter().flat_map(|own| ready_of(worlds, &own.borrow())).collect()
@@ -118,7 +123,8 @@ pub(crate) fn ready_of(worlds: &Worlds, own: &World) -> Vec<(u16, usize)> {
             sends || ends || !socket.to_node.is_empty() || socket.client_end.is_some()
         }
         End::Made(port, Some(socket)) => {
-            let socket = &world(worlds, port).sockets[socket];
+            let other = (port != own.port).then(|| world(worlds, port));
+            let socket = &other.as_deref().unwrap_or(own).sockets[socket];
             !connection.posted.is_empty() || !socket.to_client.is_empty() || socket.is_closed
         }
         End::Made(_, None) | End::ShutDown(..) => true,
@@ -136,12 +142,12 @@ pub(crate) fn go_on(worlds: &Worlds, (port, at): (u16, usize), random: &mut Rand
     }
     match connection.end {
         End::Made(to, None) => connect(own, worlds, to, at),
-        End::Made(to, Some(socket)) => go_on_made(own, &mut world(worlds, to), at, socket, random),
+        End::Made(to, Some(socket)) => go_on_made(own, worlds, at, (to, socket), random),
         End::Accepted(socket) => go_on_accepted(own, at, socket, random),
         End::ShutDown(to, socket) => {
             own.network.connections.remove(at);
             if let Some(socket) = socket {
-                world(worlds, to).client_leaves(socket);
+                at_end(worlds, own, to, |other| other.client_leaves(socket));
             }
         }
     }
@@ -151,13 +157,18 @@ pub(crate) fn go_on(worlds: &Worlds, (port, at): (u16, usize), random: &mut Rand
 fn connect(own: &mut World, worlds: &Worlds, to: u16, at: usize) {
     let id = own.network.connections[at].id;
     let accept = if to > BUS_PORT_DISTANCE { accept_on_bus } else { World::connect };
-    let accepted = find(worlds, to % BUS_PORT_DISTANCE).and_then(|mut other| accept(&mut other).map(|socket| (other, socket)));
-    let Some((mut other, socket)) = accepted else {
+    let quietly = |other: &mut World| accept(other).inspect(|&socket| other.sockets[socket].is_quiet = true);
+    let port = to % BUS_PORT_DISTANCE;
+    let accepted = if to == own.port && own.network.has_bus {
+        quietly(own)
+    } else {
+        find(worlds, port).and_then(|mut other| quietly(&mut other))
+    };
+    let Some(socket) = accepted else {
         own.network.connections.remove(at);
         return own.network.tell(id, Event::Refused);
     };
-    other.sockets[socket].is_quiet = true;
-    own.network.connections[at].end = End::Made(other.port, Some(socket));
+    own.network.connections[at].end = End::Made(port, Some(socket));
     own.network.tell(id, Event::Connected(if own.network.has_bus { ends() } else { Ends::default() }));
 }
 
@@ -183,23 +194,23 @@ fn open(world: &mut World, id: ClientId, end: End) {
     world.network.connections.push(Connection { id, end, posted: VecDeque::new(), ends: false, is_slow });
 }
 
-fn go_on_made(own: &mut World, other: &mut World, at: usize, socket: usize, random: &mut Random) {
+fn go_on_made(own: &mut World, worlds: &Worlds, at: usize, (to, socket): (u16, usize), random: &mut Random) {
     let connection = &mut own.network.connections[at];
     let id = connection.id;
     if !connection.posted.is_empty() && random.chance(50) {
         let part = some_of(random, &mut connection.posted, usize::MAX);
-        other.client_sends(socket, &part);
+        at_end(worlds, own, to, |other| other.client_sends(socket, &part));
         own.network.tell(id, Event::Sent(part.len() as u64));
         return;
     }
-    let mut bytes = VecDeque::from(std::mem::take(&mut other.sockets[socket].to_client));
+    let mut bytes = VecDeque::from(at_end(worlds, own, to, |other| std::mem::take(&mut other.sockets[socket].to_client)));
     if !bytes.is_empty() {
         let part = some_of(random, &mut bytes, usize::MAX);
-        other.sockets[socket].to_client = bytes.into();
+        at_end(worlds, own, to, |other| other.sockets[socket].to_client = bytes.into());
         own.network.tell(id, Event::Received(part));
-    } else if other.sockets[socket].is_closed {
+    } else if at_end(worlds, own, to, |other| other.sockets[socket].is_closed) {
         own.network.connections.remove(at);
-        other.client_leaves(socket);
+        at_end(worlds, own, to, |other| other.client_leaves(socket));
         own.network.tell(id, Event::Closed);
     }
 }
@@ -251,13 +262,13 @@ pub(crate) fn cut(worlds: &Worlds, port: u16, random: &mut Random) {
             own.network.connections.push(connection);
             continue;
         };
-        let mut other = world(worlds, to);
-        let mut bytes = std::mem::take(&mut other.sockets[socket].to_client);
+
+        let mut bytes = at_end(worlds, own, to, |other| std::mem::take(&mut other.sockets[socket].to_client));
         bytes.truncate(random.up_to(bytes.len()));
         if !bytes.is_empty() {
             own.network.tell(connection.id, Event::Received(bytes));
         }
-        other.client_leaves(socket);
+        at_end(worlds, own, to, |other| other.client_leaves(socket));
         own.network.tell(connection.id, Event::Closed);
     }
 }
@@ -267,7 +278,7 @@ pub(crate) fn end(worlds: &Worlds, port: u16) {
     let own = &mut *world(worlds, port);
     for connection in std::mem::take(&mut own.network.connections) {
         if let End::Made(to, Some(socket)) | End::ShutDown(to, Some(socket)) = connection.end {
-            world(worlds, to).client_leaves(socket);
+            at_end(worlds, own, to, |other| other.client_leaves(socket));
         }
     }
 }
@@ -275,7 +286,9 @@ pub(crate) fn end(worlds: &Worlds, port: u16) {
 /// Lets the bytes that a node has sent outlast its process. Call this before [`end`], which discards them otherwise.
 pub(crate) fn linger(worlds: &Worlds, port: u16) {
     for connection in &world(worlds, port).network.connections {
-        if let End::Made(to, Some(socket)) = connection.end {
+        if let End::Made(to, Some(socket)) = connection.end
+            && to != port
+        {
             world(worlds, to).client_ends(socket, ClientEnd::Closed);
         }
     }

@@ -95,6 +95,7 @@ impl Life {
         node.tls = world.borrow().tls.clone();
         // A Sentinel chooses among equal replicas by their run ids.
         node.run_id = format!("{:040x}", seeds[0]);
+        node.search = crate::core::search::NodeSearch::new([seeds[0]; 4]);
         let (node, entrances, outside) = (Arc::new(node), entrances(&mut world.borrow_mut()), world.clone());
         let surroundings = Surroundings {
             kernel: |core: ShardId| SimulatedKernel::new(core.index(), world.clone()),

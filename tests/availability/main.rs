@@ -33,6 +33,7 @@ mod resharding;
 mod roles;
 mod runbooks;
 mod search;
+mod search_cluster;
 mod sentinel;
 mod sentinel_cases;
 mod sentinel_embedded;

@@ -1,6 +1,5 @@
-//! Indexes across restarts, replication and slot moves. `src/simulation/fleet/search.rs` adds faults and concurrent writers.
+//! Indexes across restarts and replication. `src/simulation/fleet/search.rs` adds faults and concurrent writers.
 
-use crate::harness::clusters::{gather, id, lone};
 use crate::harness::following::{ONE, THREE, TWO, caught_up};
 use crate::harness::{Server, ok, wait_until};
 
@@ -31,7 +30,7 @@ fn check(server: &Server) {
 }
 
 /// The keys that a search finds, or its error.
-fn keys(server: &Server, arguments: &str) -> String {
+pub(crate) fn keys(server: &Server, arguments: &str) -> String {
     let reply = server.client().run(&format!("FT.SEARCH {arguments} NOCONTENT"));
     if reply.is_error() { reply.text() } else { reply.items()[1..].iter().map(|key| key.text()).collect::<Vec<_>>().join(" ") }
 }
@@ -87,27 +86,77 @@ fn a_replica_gets_definitions_by_stream_and_by_snapshot() {
     check(&late);
 }
 
+/// Waits until the index `g` is built, and finds neighbours with so narrow a beam that they depend on the very links.
+fn neighbours(server: &Server) -> Vec<String> {
+    wait_until("the graph is complete", || server.client().run("INFO search").text().contains("indexed=1.0"));
+    (0..30).map(|at| keys(server, &format!("g \"*=>[KNN 5 @v $v]\" PARAMS 2 v {} DIALECT 2", vector(9000 + at)))).collect()
+}
+
+fn vector(seed: u64) -> String {
+    let mut random = kvshard::random::Random::new(seed + 1);
+    (0..32).map(|_| char::from(b'a' + random.below(26) as u8)).collect()
+}
+
+fn with_graph(extra: &[&str]) -> Server {
+    let server = Server::following(TWO, extra);
+    let mut client = server.client();
+    ok(&mut client, "FT.CREATE g SCHEMA v VECTOR HNSW 10 TYPE UINT8 DIM 32 DISTANCE_METRIC L2 M 4 EF_CONSTRUCTION 8");
+    (0..3000).for_each(|key| assert_eq!(client.run(&format!("HSET {key} v {}", vector(key))).integer(), 1));
+    server
+}
+
+/// A graph that is built again has other links, and few of the same results.
+fn is_same_graph(server: &Server, expected: &[String]) -> bool {
+    neighbours(server).iter().zip(expected).filter(|(found, expected)| found == expected).count() > expected.len() / 2
+}
+
 #[test]
-fn a_cluster_answers_completely_or_not_at_all() {
-    let [first, second] = [TWO, THREE].map(|program| lone(program, &[]));
-    gather(&[&first, &second]);
-    for node in [&first, &second] {
-        ok(&mut node.client(), "FT.CREATE all SCHEMA t TEXT");
-        ok(&mut node.client(), "FT.CREATE tagged PREFIX 1 {la2} SCHEMA t TEXT");
+fn a_graph_survives_restarts_and_reaches_replicas() {
+    for (append_only, save, load) in [("no", "SAVE", "disabled"), ("yes", "BGREWRITEAOF", "swapdb")] {
+        let mut server = with_graph(&["--appendonly", append_only, "--merge-shards", append_only]);
+        let expected = neighbours(&server);
+        assert!(!server.client().run(save).is_error());
+        wait_until("no rewrite runs", || server.info_number("aof_rewrite_in_progress") == 0);
+        server.kill();
+        server.start_again();
+        assert!(is_same_graph(&server, &expected), "after {save}");
+        for (program, keeps_graph) in [(TWO, true), (THREE, false)] {
+            let replica = Server::following(program, &["--repl-diskless-load", load]);
+            replica.follow(server.port);
+            caught_up(&server, &[&replica]);
+            assert_eq!(is_same_graph(&replica, &expected), keeps_graph, "{load}");
+        }
     }
-    let mut client = first.client();
-    client.run("HSET {la2}a t word");
-    client.run("HSET b t word");
-    assert_eq!([keys(&first, "all word"), keys(&first, "tagged word")], ["b {la2}a", "{la2}a"]);
-    ok(&mut client, &format!("CLUSTER SETSLOT 0 MIGRATING {}", id(&second)));
-    assert!(keys(&first, "tagged word").starts_with("TRYAGAIN") && keys(&first, "all word").contains("only a part"));
-    ok(&mut client, "CLUSTER SETSLOT 0 STABLE");
-    ok(&mut client, &format!("CLUSTER MIGRATESLOTS SLOTSRANGE 0 0 NODE {}", id(&second)));
-    wait_until("the slot has moved", || {
-        keys(&first, "tagged word").starts_with("MOVED 0 ") && keys(&second, "tagged word") == "{la2}a"
-    });
-    for line in ["FT.SEARCH all word", "FT.AGGREGATE all word", "FT.SPELLCHECK all wort", "FT.DROPINDEX all DD"] {
-        assert!(client.run(line).text().contains("only a part"), "{line}");
+}
+
+#[test]
+fn a_damaged_graph_is_built_again() {
+    let mut server = with_graph(&["--rdbchecksum", "no"]);
+    ok(&mut server.client(), "SAVE");
+    server.kill();
+    let path = server.dir.path().join("dump.rdb");
+    let mut bytes = std::fs::read(&path).unwrap();
+    let at = bytes.windows(12).position(|name| name == b"kvcore-graph").unwrap();
+    bytes[at + 200] ^= 1;
+    std::fs::write(&path, bytes).unwrap();
+    server.start_again();
+    assert!(neighbours(&server).iter().all(|keys| keys.split(' ').count() == 5));
+    assert!(server.log().contains("A saved graph of the index 'g' cannot be used"));
+}
+
+#[test]
+fn a_replica_gets_the_names_that_its_release_knows() {
+    use std::io::{BufRead, BufReader, Write};
+    for (capability, name) in [("psync2", "FT._CREATEIFNX"), ("rdb-channel-repl", "_FT._CREATEIFNX")] {
+        let primary = Server::following(TWO, &[]);
+        let mut socket = std::net::TcpStream::connect(("127.0.0.1", primary.port)).unwrap();
+        let mut lines = BufReader::new(socket.try_clone().unwrap()).split(b'\n').map(Result::unwrap);
+        for command in [format!("REPLCONF capa {capability}\r\n"), "PSYNC ? -1\r\n".into()] {
+            socket.write_all(command.as_bytes()).unwrap();
+            assert!(lines.any(|line| line.starts_with(b"+")));
+        }
+        wait_until("the replica is online", || primary.client().run("INFO replication").text().contains("state=online"));
+        ok(&mut primary.client(), "FT.CREATE i SCHEMA t TEXT");
+        assert_eq!(lines.find(|line| line.ends_with(b"IFNX\r")).unwrap().trim_ascii(), name.as_bytes());
     }
-    wait_until("the source has forgotten the key", || first.info_number("search_total_num_docs_in_indexes") == 1);
 }

@@ -406,6 +406,17 @@ fn cluster(made: &Certificates, other: Program) {
     assert_eq!(run(0, &format!("MIGRATE 127.0.0.1 {} b 0 20000", nodes[1].1)), "OK");
     wait_until("the replica has both keys", || run(2, "DBSIZE") == "2");
     assert!(run(0, "CLUSTER SHARDS").contains(&format!("port\n{}\ntls-port\n{}", nodes[1].0.port, nodes[1].1)));
+    assert_eq!([run(0, "-c HSET {a}h t word"), run(0, "FT.CREATE i SCHEMA t TEXT")], ["1", "OK"]);
+    let found = run(0, "FT.SEARCH i word NOCONTENT");
+    assert!(
+        if matches!(other, Program::Kvcore { .. }) { found == "1\n{a}h" } else { found.contains("not known to search") },
+        "{found}"
+    );
+}
+
+#[test]
+fn a_search_across_the_cluster_is_encrypted() {
+    cluster(&Certificates::new(), ONE);
 }
 
 #[test]

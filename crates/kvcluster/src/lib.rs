@@ -35,6 +35,7 @@ mod packet;
 mod placement;
 mod receive;
 pub mod requests;
+pub mod search;
 pub mod slot_map;
 pub mod slots;
 #[cfg(test)]
@@ -102,14 +103,14 @@ impl Cluster {
     pub fn take_outputs(&mut self) -> Vec<Output> {
         self.out.take(self.view.epochs(), || {
             self.map_version += 1;
-            Arc::new(SlotMap::of(&self.view, self.imports.unconfirmed(), self.map_version))
+            Arc::new(SlotMap::of(&self.view, self.imports.unconfirmed(), &self.imports.arriving().collect(), self.map_version))
         })
     }
 
     /// Builds a slot map from the current state, with a new version number.
     pub fn new_map(&mut self) -> Arc<SlotMap> {
         self.map_version += 1;
-        Arc::new(SlotMap::of(&self.view, self.imports.unconfirmed(), self.map_version))
+        Arc::new(SlotMap::of(&self.view, self.imports.unconfirmed(), &self.imports.arriving().collect(), self.map_version))
     }
 
     /// Whether the connection is a bus link or a slot migration connection.

@@ -3,6 +3,7 @@
 use super::client_address::{ClientAddress, Family};
 use super::slots::SlotSet;
 use super::topology::NodeKey;
+use crate::search::Advert;
 use kvconfig::{CORES_MAX, Config};
 use kvshard::keyspace::ClientId;
 use kvshard::keyspace::slot::{Partition, SlotId};
@@ -195,6 +196,7 @@ pub struct Node {
     /// The id shared by a primary and its replicas. `None` if unknown; redis-server 7.0 has no shard ids.
     pub shard_id: Option<NodeId>,
     pub core_ports: Option<CorePorts>,
+    pub advert: Option<Advert>,
     /// The node understands the packet extensions of Redis 7.2.
     pub takes_extensions: bool,
     /// The node runs kvcore, so packets in both directions may carry kvcore's own extensions.
@@ -243,6 +245,7 @@ impl Node {
             human_name: String::new(),
             shard_id: None,
             core_ports: None,
+            advert: None,
             takes_extensions: false,
             is_kvcore: false,
             is_member: false,

@@ -19,12 +19,14 @@
 //! kvcore sets a bit in byte 2255, which redis-server leaves 0, and sends its own extensions only to nodes that also set it:
 //! - The sender's core ports. Offset 0: the first port (u16); 2: the number of ports (u16); 4: unused.
 //! - Slots that the sender wants to import from the receiver. Offset 0: the migration id (40 bytes); 40: the slots (2048 bytes).
+//! - The sender's [`Advert`]. Offset 0: the digest (u64); 8: the secret (32 bytes).
 //!
 //! For any input, parsing fails only with [`Malformed`] and never allocates more than the input's length.
 
 use super::client_address::ClientAddress;
 use super::node::{CorePorts, Flags, ID_BYTES, NodeAddress, NodeId};
 use super::slots::{SET_BYTES, SlotSet};
+use crate::search::Advert;
 
 pub(crate) const HEAD_BYTES: usize = 2256;
 pub(crate) const GOSSIP_BYTES: usize = 104;
@@ -37,6 +39,7 @@ const FORGOTTEN: u16 = 2;
 const SHARD_ID: u16 = 3;
 const CORE_PORTS: u16 = 0x6B76;
 const WANTED: u16 = 0x6B77;
+const ADVERT: u16 = 0x6B78;
 /// Maximum length of a host name (as in DNS) and of a human-readable node name.
 const NAME_MAX: usize = 256;
 
@@ -125,6 +128,7 @@ pub(crate) struct Extensions {
     /// Meaningless if the sender is Redis.
     pub for_clients: ClientAddress,
     pub core_ports: Option<CorePorts>,
+    pub advert: Option<Advert>,
     /// Nodes removed by CLUSTER FORGET, each with the seconds left of its ban.
     pub forgotten: Vec<(NodeId, u64)>,
     /// Asks the receiver to migrate these slots to the sender, under this migration id.
@@ -345,7 +349,15 @@ impl Extensions {
         let shard = self.shard_id.map(|id| (SHARD_ID, id.as_bytes().to_vec()));
         let ports = self.core_ports.map(|ports| (CORE_PORTS, [ports.first, ports.cores].map(u16::to_be_bytes).concat()));
         let wanted = self.wanted.iter().map(|(id, slots)| (WANTED, [&id.as_bytes()[..], slots.as_bytes()].concat()));
-        names.chain(forgotten).chain(shard).chain(self.for_clients.extensions()).chain(ports).chain(wanted).collect()
+        let advert = self.advert.map(|advert| (ADVERT, [&advert.digest.to_be_bytes()[..], &advert.secret].concat()));
+        names
+            .chain(forgotten)
+            .chain(shard)
+            .chain(self.for_clients.extensions())
+            .chain(ports)
+            .chain(wanted)
+            .chain(advert)
+            .collect()
     }
 
     /// Parses one extension into `self`. Unknown types, e.g. from later versions, are ignored.
@@ -366,6 +378,10 @@ impl Extensions {
                 self.core_ports = Some(ports).filter(|ports| ports.are_possible());
             }
             WANTED if data.len() >= ID_BYTES + SET_BYTES => self.wanted = id_at(data, 0).map(|id| (id, slots_at(data, ID_BYTES))),
+            ADVERT => {
+                self.advert =
+                    data.get(8..).and_then(<[u8]>::first_chunk).map(|&secret| Advert { secret, digest: u64_at(data, 0) })
+            }
             _ => self.for_clients.take_extension(kind, data),
         }
     }
@@ -488,6 +504,7 @@ mod tests {
             core_ports: Some(CorePorts { first: 7100, cores: 4 }),
             forgotten: vec![(entry.node, 60), (entry.node, u64::MAX)],
             wanted: id.map(|id| (id, head.slots.clone())),
+            advert: Some(Advert { secret: [7; 32], digest: 9 }),
         };
         let bodies = [
             (Kind::Ping, Body::Beat { gossip: vec![entry.clone(), entry], extensions }),

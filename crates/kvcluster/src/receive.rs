@@ -111,6 +111,9 @@ impl Cluster {
         let node = self.view.topology.get_mut(sender);
         // redis-server 7.0 sets the extension flag only when it sends its host name.
         let is_later = head.is_extended && (said.hostname.is_empty() || said.shard_id.is_some());
+        // The heartbeats so far have had none of kvcore's own extensions.
+        let untold = node.link.filter(|_| head.is_of_kvcore && !node.is_kvcore);
+        node.advert = said.advert.or(node.advert).filter(|_| head.is_of_kvcore);
         node.is_kvcore = head.is_of_kvcore;
         node.takes_extensions = head.is_of_kvcore || is_later;
         let was_member_of = node.shard_id.filter(|_| node.is_member);
@@ -134,6 +137,9 @@ impl Cluster {
             self.view.changed(&mut self.out);
         }
         self.view.join_shard(&mut self.out);
+        if let Some(link) = untold.filter(|_| self.view.topology.own().advert.is_some()) {
+            self.bus.beat(&mut self.view, &mut self.out, link, Kind::Pong);
+        }
         if self.view.config().commits_by_majority() {
             self.follow_heir(sender);
         }

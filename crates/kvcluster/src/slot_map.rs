@@ -9,6 +9,7 @@ use super::slots::SlotSet;
 use super::topology::NodeKey;
 use super::view::View;
 use super::view::copies::KeyId;
+use crate::search::Coverage;
 use kvconfig::Config;
 use kvconfig::values::EndpointType;
 use kvshard::Error;
@@ -44,6 +45,10 @@ pub struct SlotMap {
     in_handover: SlotSet,
     /// See [`SlotMap::closing`].
     closed: Vec<Closed>,
+    /// Every slot is of this node's shard.
+    has_all_slots: bool,
+    coverage: Coverage,
+    other_primaries: usize,
 }
 
 /// Slots that the node gives up if they are empty. No key may be created between the count and that decision.
@@ -127,8 +132,13 @@ pub const DOWN: Error = Error::Text("CLUSTERDOWN The cluster is down");
 pub const DOWN_FOR_WRITES: Error = Error::Text("CLUSTERDOWN The cluster is down and only accepts read commands");
 
 impl SlotMap {
-    /// `imported`: slots that their source may still reclaim.
-    pub(crate) fn of<'a>(view: &'a View, imported: impl Iterator<Item = &'a SlotSet>, version: u64) -> SlotMap {
+    /// `imported`: slots that their source may still reclaim. `arriving`: those that it is still copying.
+    pub(crate) fn of<'a>(
+        view: &'a View,
+        imported: impl Iterator<Item = &'a SlotSet>,
+        arriving: &SlotSet,
+        version: u64,
+    ) -> SlotMap {
         let topology = &view.topology;
         let config = view.config();
         let indexes: BTreeMap<NodeKey, Index> = topology.iter().map(|(key, _)| key).zip(0..).collect();
@@ -154,6 +164,7 @@ impl SlotMap {
         SlotMap {
             version,
             plain,
+            has_all_slots: owners.iter().all(|&owner| owner == shard),
             owners: owners.into(),
             endpoints: topology.iter().map(|(_, node)| Endpoint::of(node, config)).collect(),
             own,
@@ -165,6 +176,8 @@ impl SlotMap {
             channels_when_down: config.cluster_allow_pubsubshard_when_down,
             in_handover,
             closed: Vec::new(),
+            coverage: Coverage::of(topology, arriving),
+            other_primaries: topology.iter().filter(|(key, node)| node.is_primary() && *key != own_key).count(),
             read_only: view.doubtful_copies(),
         }
     }
@@ -265,9 +278,19 @@ impl SlotMap {
         Verdict::Refuse(Error::Owned(self.elsewhere("MOVED", slot, owner, wanted.reach)))
     }
 
+    /// `None` on a replica, and while it is open whether a slot is this node's. Fails if the node serves no such request.
+    pub fn coverage(&self, writes: bool) -> Result<Option<&Coverage>, Error> {
+        let coverage = (self.is_primary() && self.in_handover.is_empty()).then_some(&self.coverage);
+        self.refusal_when_down(SlotAccess { writes, ..SlotAccess::default() }).map_or(Ok(coverage), Err)
+    }
+
+    pub fn other_primaries(&self) -> usize {
+        self.other_primaries
+    }
+
     /// Whether this node or its primary has all keys of the cluster.
     pub fn has_all_keys(&self) -> bool {
-        self.migrating.is_empty() && self.in_handover.is_empty() && self.owners.iter().all(|&owner| owner == self.shard)
+        self.migrating.is_empty() && self.in_handover.is_empty() && self.has_all_slots
     }
 
     /// The error for a command that needs all keys of a slot.

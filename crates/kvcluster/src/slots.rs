@@ -27,7 +27,7 @@ impl fmt::Debug for SlotSet {
 
 impl SlotSet {
     pub fn of_bytes(bytes: &[u8; SET_BYTES]) -> SlotSet {
-        let len = bytes.iter().map(|byte| byte.count_ones() as usize).sum();
+        let len = bytes.as_chunks().0.iter().map(|word| u64::from_le_bytes(*word).count_ones() as usize).sum();
         SlotSet { bits: Box::new(*bytes), len }
     }
 
@@ -66,6 +66,10 @@ impl SlotSet {
 
     pub fn is_disjoint(&self, other: &SlotSet) -> bool {
         self.bits.iter().zip(other.bits.iter()).all(|(own, others)| own & others == 0)
+    }
+
+    pub fn union(&self, other: &SlotSet) -> SlotSet {
+        SlotSet::of_bytes(&std::array::from_fn(|at| self.bits[at] | other.bits[at]))
     }
 
     /// The slots that are in exactly one of the two sets.

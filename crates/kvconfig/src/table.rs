@@ -33,7 +33,7 @@ const PREFETCHES: &str = "the keys of up to 64 commands are always prefetched";
 const LOG_OF_REDIS: &str = "the log has the format of redis-server";
 const ARRAYS_IN_PAGES: &str = "arrays are stored in pages, not in slices";
 const OTHER_INDEX: &str = "it tunes a mechanism that kvcore's indexes do not have";
-const NO_PARTS: &str = "a query gives its whole answer or an error";
+const NO_PARTS: &str = "a query that runs out of memory always fails";
 const NO_RDMA: &str = "there is no RDMA";
 const PLAIN_TCP: &str = "connections use plain TCP";
 const SHARES_LONG: &str = "long values are always sent without a copy";
@@ -204,7 +204,7 @@ directives! {
     search_min_prefix: usize = 2, "search-min-prefix", number(1, U32_MAX).own();
     search_cursor_max_idle: u64 = 300_000, "search-cursor-max-idle", number(1, U32_MAX).own();
     search_index_cursor_limit: usize = 128, "search-index-cursor-limit", number(0, U32_MAX).own();
-    search_on_timeout: QueryFailure = QueryFailure::Fail, "search-on-timeout", value().own().accepted(NO_PARTS);
+    search_on_timeout: QueryFailure = QueryFailure::Fail, "search-on-timeout", value().own();
     search_on_oom: QueryFailure = QueryFailure::Fail, "search-on-oom", value().own().accepted(NO_PARTS);
     search_workers: u64 = 0, "search-workers", number(0, I64_MAX).own().accepted(CORES_INSTEAD);
     search_min_operation_workers: u64 = 4, "search-min-operation-workers", number(0, I64_MAX).own().accepted(CORES_INSTEAD);

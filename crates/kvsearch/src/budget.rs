@@ -11,6 +11,11 @@ impl Budget {
         self.0 = self.0.saturating_sub(nanos);
     }
 
+    /// Gives the n-th repetition of work that writes have spoilt slices of 2^(n-1) times the size, so that writers cannot keep it from ending.
+    pub(crate) fn raise(&mut self, slice: Budget, repetition: u32) {
+        self.0 = self.0.max(slice.0.saturating_mul(2usize.saturating_pow(repetition) / 2));
+    }
+
     pub fn is_spent(self) -> bool {
         self.0 == 0
     }

@@ -4,6 +4,7 @@
 //! each shard, which the node runs in slices, and a continuation that gets the finished tasks. One shard is no special case.
 
 use crate::catalog::{Catalog, IndexId};
+use crate::cluster::{Ask, Role};
 use crate::cursors::Cursors;
 use crate::indexes::Indexes;
 use crate::settings::Settings;
@@ -17,6 +18,7 @@ pub type Handler = fn(&mut Context<'_>, Args<'_>, &mut Reply<'_>) -> Result<Sear
 pub type SearchCommand = Command<Handler>;
 
 /// What a handler or a continuation knows of the node and the client.
+#[derive(Clone)]
 pub struct Context<'a> {
     pub catalog: &'a Catalog,
     pub settings: &'a Settings,
@@ -31,6 +33,10 @@ pub struct Context<'a> {
     pub elapsed_ms: f64,
     /// Whether the client's user may read every key with this prefix.
     pub may_read: &'a dyn Fn(&[u8]) -> bool,
+    pub may_write: &'a dyn Fn(&[u8]) -> bool,
+    /// The command has been accepted before: it comes from the log, the primary or another node's catalog.
+    pub is_replay: bool,
+    pub role: Role,
     /// Fails if other nodes of a cluster may have keys with this prefix.
     pub covers: &'a dyn Fn(&[u8]) -> Result<(), Error>,
     /// See [`memory::batch_bytes`](crate::memory::batch_bytes).
@@ -38,6 +44,10 @@ pub struct Context<'a> {
     /// How long the whole command may take; 0: no limit. Starts as the setting, and a handler replaces it for the option TIMEOUT.
     /// The node checks it between slices, and fails the command.
     pub timeout_ms: u64,
+    /// `search-on-timeout`: a late query answers with the matches that it has.
+    pub returns_partial: bool,
+    /// Set by a handler that has taken a cursor out. The client's next command must wait for this one.
+    pub holds_cursor: bool,
 }
 
 /// What the node does after a handler or a continuation has returned.
@@ -48,15 +58,22 @@ pub enum SearchAction {
     Change(Box<CatalogChange>),
     /// Nothing is written yet.
     Round(Round),
+    /// Nothing is written yet. Only for a [`Role::Coordinator`].
+    Ask(Box<Ask>),
 }
 
 pub struct CatalogChange {
     pub catalog: Catalog,
-    /// The command for the log and for replicas.
-    pub effect: ArgsBuf,
-    /// A dropped index whose documents the node deletes.
+    /// The commands for the log and for replicas.
+    pub effects: Vec<ArgsBuf>,
+    /// An index of the former catalog whose documents the node deletes.
     pub deletes: Option<IndexId>,
 }
+
+/// What a command does with a result that it has waited for.
+pub trait Then<T>: FnOnce(T, &mut Context<'_>, &mut Reply<'_>) -> Result<SearchAction, Error> + 'static {}
+
+impl<T, F: FnOnce(T, &mut Context<'_>, &mut Reply<'_>) -> Result<SearchAction, Error> + 'static> Then<T> for F {}
 
 pub type Continuation = Box<dyn FnOnce(Vec<Box<dyn Task>>, &mut Context<'_>, &mut Reply<'_>) -> Result<SearchAction, Error>>;
 
@@ -69,10 +86,7 @@ pub struct Round {
 
 impl SearchAction {
     /// Runs a task on each shard, and then gives the tasks to `then`.
-    pub fn scatter<T: Task>(
-        tasks: impl IntoIterator<Item = T>,
-        then: impl FnOnce(Vec<T>, &mut Context<'_>, &mut Reply<'_>) -> Result<SearchAction, Error> + 'static,
-    ) -> SearchAction {
+    pub fn scatter<T: Task>(tasks: impl IntoIterator<Item = T>, then: impl Then<Vec<T>>) -> SearchAction {
         let own = |task: Box<dyn Task>| *(task as Box<dyn Any>).downcast::<T>().expect("a round returns its own tasks");
         SearchAction::Round(Round {
             tasks: tasks.into_iter().map(|task| Box::new(task) as Box<dyn Task>).collect(),
@@ -90,6 +104,11 @@ impl SearchAction {
 pub trait Task: Any + Send {
     /// Runs one slice, and returns whether the task is done. Between slices keys and indexes may change or go.
     fn run(&mut self, slice: &mut Slice<'_>) -> Result<bool, Error>;
+
+    /// The time is up. Returns whether the task will end soon with the part that it has.
+    fn stop(&mut self) -> bool {
+        false
+    }
 }
 
 /// A shard for one slice of work. None of its keys is away in a transaction.

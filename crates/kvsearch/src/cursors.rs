@@ -3,8 +3,9 @@
 //! A cursor holds finished rows, the pass that fetches further ones, and nothing of an index. It ends with its last row, with
 //! FT.CURSOR DEL, when it has been idle for too long, or when its memory is needed. Rows are freed outside the lock.
 
+use crate::aggregate::Pass;
 use crate::aggregate::table::Table;
-use crate::aggregate::{Fetched, Pass};
+use crate::arguments::{Arguments, BadArgument};
 use crate::schema::IndexId;
 use crate::settings::Settings;
 use kvshard::Error;
@@ -45,6 +46,25 @@ pub(crate) struct Cursor {
     read_at: i64,
 }
 
+impl CursorOptions {
+    pub(crate) fn read(arguments: &mut Arguments<'_>) -> Result<CursorOptions, Error> {
+        let mut options = CursorOptions::default();
+        let positive = |arguments: &mut Arguments<'_>, option| match arguments.unsigned() {
+            Ok(0) => Err(BadArgument::OutOfBounds.of(option)),
+            number => number.map_err(|bad| bad.of(option)),
+        };
+        loop {
+            if arguments.accept("COUNT") {
+                options.count = Some(positive(arguments, "COUNT")?);
+            } else if arguments.accept("MAXIDLE") {
+                options.max_idle_ms = Some(positive(arguments, "MAXIDLE")? as u64);
+            } else {
+                return Ok(options);
+            }
+        }
+    }
+}
+
 impl Cursors {
     pub fn len(&self) -> usize {
         self.lock().open.len()
@@ -82,6 +102,11 @@ impl Cursors {
         if cursor.table.rows.is_empty() && cursor.next.is_none() {
             return Ok((rows, 0));
         }
+        Ok((rows, self.keep(cursor, settings, now)?))
+    }
+
+    /// Returns the cursor's id.
+    pub(crate) fn keep(&self, mut cursor: Cursor, settings: &Settings, now: i64) -> Result<i64, Error> {
         let mut state = self.lock();
         if cursor.id == 0 {
             let limit = settings.index_cursor_limit;
@@ -94,7 +119,7 @@ impl Cursors {
         }
         let id = cursor.id;
         state.open.insert((cursor.index, id), Cursor { read_at: now, ..cursor });
-        Ok((rows, id))
+        Ok(id)
     }
 
     /// Returns whether there was such a cursor.
@@ -115,22 +140,21 @@ impl State {
 }
 
 impl Cursor {
-    pub(crate) fn new(index: IndexId, first: Pass, options: CursorOptions, settings: &Settings) -> Cursor {
+    pub(crate) fn new(index: IndexId, first: Option<Pass>, options: CursorOptions, settings: &Settings) -> Cursor {
         let max_idle_ms = settings.cursor_max_idle_ms;
-        Cursor { index, id: 0, table: Table::default(), next: Some(first), count: COUNT_DEFAULT, max_idle_ms, read_at: 0 }
-            .with(options)
+        Cursor { index, id: 0, table: Table::default(), next: first, count: COUNT_DEFAULT, max_idle_ms, read_at: 0 }.with(options)
     }
 
-    /// The pass that has to run before the next reply, with the number of missing rows.
+    /// The pass that has to run before the next reply, with the number of missing rows. One more row shows whether the reply is the last.
     pub(crate) fn take_pass(&mut self) -> Option<(Pass, usize)> {
-        let missing = self.count.saturating_sub(self.table.rows.len());
+        let missing = (self.count + 1).saturating_sub(self.table.rows.len());
         self.next.take_if(|_| missing > 0).map(|pass| (pass, missing))
     }
 
-    pub(crate) fn extend(&mut self, fetched: Fetched) {
-        let unread = std::mem::replace(&mut self.table, fetched.table);
+    pub(crate) fn extend(&mut self, table: Table, next: Option<Pass>) {
+        let unread = std::mem::replace(&mut self.table, table);
         unread.rows.into_iter().rev().for_each(|row| self.table.rows.push_front(row));
-        self.next = fetched.next;
+        self.next = next;
     }
 
     fn with(self, options: CursorOptions) -> Cursor {

@@ -1,10 +1,11 @@
 //! A key's value as a document: a hash without its expired fields, or JSON. Loads values as RETURN and LOAD show them.
 
+use crate::expression::Value;
 use crate::number::number_text;
 use crate::schema::{Definition, FieldKind, Identifier, Source};
 use kvjson::{Node, Path, View};
 use kvshard::Shard;
-use kvshard::keyspace::Value;
+use kvshard::keyspace;
 use kvshard::number::parse_f64;
 use kvshard::value::item::Item;
 use kvshard::value::{Fields, Hash};
@@ -55,9 +56,9 @@ impl<'a> Document<'a> {
         Document::new(definition.source, shard.living(0, key, now)?.0, now)
     }
 
-    pub fn new(source: Source, value: Value<'a>, now: i64) -> Option<Self> {
+    pub fn new(source: Source, value: keyspace::Value<'a>, now: i64) -> Option<Self> {
         match (source, value) {
-            (Source::Hash, Value::Hash(hash)) => {
+            (Source::Hash, keyspace::Value::Hash(hash)) => {
                 Some(Fields::new(hash, now)).filter(|fields| !fields.is_empty()).map(Document::Hash)
             }
             (Source::Hash, _) => None,
@@ -68,10 +69,19 @@ impl<'a> Document<'a> {
     /// Whether the index's FILTER, if any, accepts the document.
     pub fn passes_filter(self, definition: &Definition, key: &[u8]) -> bool {
         let value = |name: &[u8]| match definition.field(name) {
-            Some((_, field)) => self.first(&field.identifier),
-            None => self.first(&Selector::new(definition, name).identifier),
+            Some((_, field)) => self.value(&field.identifier, field.kind == FieldKind::Numeric, 1),
+            None => self.value(&Selector::new(definition, name).identifier, false, 1),
         };
         definition.filter.as_ref().is_none_or(|filter| filter.accepts(key, &value))
+    }
+
+    /// A value with its type, as expressions see it. `is_number`: the field of a hash is NUMERIC.
+    pub(crate) fn value(self, identifier: &Identifier, is_number: bool, dialect: u8) -> Option<Value> {
+        match self {
+            Document::Json(root) => matches(root, identifier, dialect),
+            Document::Hash(_) if is_number => parse_f64(&self.first(identifier)?).map(Value::Number),
+            Document::Hash(_) => Some(Value::text(&self.first(identifier)?)),
+        }
     }
 
     /// When the next field of a hash expires, in milliseconds since 1970.
@@ -146,4 +156,21 @@ impl<'a> Document<'a> {
             }
         }
     }
+}
+
+fn matches(root: Node<'_>, identifier: &Identifier, dialect: u8) -> Option<Value> {
+    let nodes = identifier.path.as_ref()?.select(root).ok()?;
+    let node = nodes.first()?;
+    let first = match node.view() {
+        View::Null => Value::Null,
+        View::Bool(value) => Value::boolean(value),
+        View::Str(text) => Value::text(text),
+        view => view.as_f64().map_or_else(|| Value::Text(node.to_text().into()), Value::Number),
+    };
+    if dialect < LISTS_DIALECT {
+        return Some(first);
+    }
+    let mut all = Vec::new();
+    kvjson::write_list(&nodes, &mut all);
+    Some(Value::Matches(Box::new((first, all.into()))))
 }

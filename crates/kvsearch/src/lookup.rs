@@ -8,14 +8,19 @@ use std::sync::Arc;
 impl<'a> Context<'a> {
     /// The index with this name or alias.
     pub fn index(&self, name: &[u8]) -> Result<&'a Arc<Definition>, Error> {
-        self.find_index(name)?.ok_or_else(|| Error::repeating("", name, ": no such index"))
+        self.find_index(name)?.ok_or_else(|| no_such_index(name))
     }
 
-    /// As [`Context::index`], for a command whose answer comes from the documents. In a cluster the node must have them all.
-    pub fn whole_index(&self, name: &[u8]) -> Result<&'a Arc<Definition>, Error> {
-        let definition = self.index(name)?;
-        definition.prefixes.iter().try_for_each(|prefix| (self.covers)(prefix))?;
-        Ok(definition)
+    /// Fails if other nodes of a cluster may have documents of the index.
+    pub(crate) fn check_whole(&self, definition: &Definition) -> Result<(), Error> {
+        definition.prefixes.iter().try_for_each(|prefix| (self.covers)(prefix))
+    }
+
+    pub(crate) fn check_deletion(&self, definition: &Definition) -> Result<(), Error> {
+        if definition.prefixes.iter().all(|prefix| (self.may_write)(prefix)) {
+            return Ok(());
+        }
+        Err(Error::Text("NOPERM User does not have the required permissions to delete the index's documents"))
     }
 
     /// As [`Context::index`], for commands that have another error for a missing index.
@@ -30,4 +35,8 @@ impl<'a> Context<'a> {
         }
         Err(Error::Text("NOPERM User does not have the required permissions to query the index"))
     }
+}
+
+pub(crate) fn no_such_index(name: &[u8]) -> Error {
+    Error::repeating("", name, ": no such index")
 }

@@ -7,6 +7,9 @@ pub(crate) fn number_text(value: f64) -> Vec<u8> {
     if value.abs() < i64::MAX as f64 && value as i64 as f64 == value {
         return (value as i64).to_string().into_bytes();
     }
+    if value.is_nan() && value.is_sign_negative() {
+        return b"-nan".to_vec();
+    }
     let scientific = format!("{value:.*e}", DIGITS as usize - 1);
     let Some((mantissa, exponent)) = scientific.split_once('e') else { return scientific.to_ascii_lowercase().into_bytes() };
     let exponent: i32 = exponent.parse().expect("an exponent is an integer");

@@ -1,6 +1,7 @@
 //! The node's settings for search. The defaults are those of Redis 8, except where a field says otherwise.
 
-use kvshard::Version;
+use crate::wire::{Decoder, Encoder, MALFORMED};
+use kvshard::{Error, Version};
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Settings {
@@ -36,5 +37,29 @@ impl Default for Settings {
             index_cursor_limit: 128,
             version: Version::DEFAULT,
         }
+    }
+}
+
+impl Settings {
+    /// Those that decide what a query means.
+    pub(crate) fn encode<'e>(&self, out: &'e mut Encoder) -> &'e mut Encoder {
+        let Version(major, minor, patch) = self.version;
+        out.bytes(&[self.default_dialect, major, minor, patch]);
+        [self.max_search_results, self.max_aggregate_results, self.max_prefix_expansions, self.min_prefix]
+            .into_iter()
+            .fold(out, Encoder::count)
+    }
+
+    pub(crate) fn decode(input: &mut Decoder<'_>) -> Result<Settings, Error> {
+        let &[default_dialect @ 1..=4, major, minor, patch] = input.bytes()? else { return Err(MALFORMED) };
+        Ok(Settings {
+            default_dialect,
+            version: Version(major, minor, patch),
+            max_search_results: input.count()?,
+            max_aggregate_results: input.count()?,
+            max_prefix_expansions: input.count()?,
+            min_prefix: input.count()?,
+            ..Settings::default()
+        })
     }
 }

@@ -1,14 +1,16 @@
 //! A node for tests: shards and a catalog without cores or sockets. A command runs to its end, slice by slice.
 
+use crate::cluster::{Answers, Role};
 use crate::command::{Budget, CatalogChange, Context, SearchAction, Slice, Task};
 use crate::{Catalog, Cursors, Indexes, Settings};
 use kvshard::command::{ArgsBuf, key_uses};
 use kvshard::keyspace::slot::SlotId;
 use kvshard::keyspace::{ClientId, KeyHasher};
-use kvshard::{Args, Error, Reply, Request, Shard};
+use kvshard::{Args, Error, Reply, Request, Shard, ShardId};
 use std::fmt;
 
 pub(crate) type Hook = Box<dyn FnMut(&mut Node)>;
+pub(crate) type Network = Box<dyn FnMut(&mut Node, crate::cluster::Request) -> Result<Answers, Error>>;
 
 pub(crate) struct Node {
     pub shards: Vec<Shard>,
@@ -27,6 +29,11 @@ pub(crate) struct Node {
     pub between: Option<Hook>,
     /// The effects of the changes of the catalog.
     pub effects: Vec<ArgsBuf>,
+    pub is_replay: bool,
+    /// So many slices of a command are in time. Later ones ask their task to stop.
+    pub slices_in_time: usize,
+    /// Makes the node a coordinator, and answers its requests.
+    pub network: Option<Network>,
 }
 
 /// A parsed reply. It is shown as `[1 doc:1 [f v]]`, `{name value}`, `nil` or `-error`.
@@ -45,9 +52,9 @@ pub(crate) enum Resp {
 
 impl Node {
     pub(crate) fn new(shards: usize) -> Node {
-        let shard = |_| {
+        let shard = |home| {
             let mut shard = Shard::new(KeyHasher::new([1, 2, 3, 4], shards as u16), 16, kvshard::Settings::default(), 42);
-            shard.set_follower(Some(Box::new(Indexes::default())));
+            shard.set_follower(Some(Box::new(Indexes::new(ShardId::at(home)))));
             shard
         };
         Node {
@@ -63,6 +70,9 @@ impl Node {
             batch_bytes: crate::memory::batch_bytes,
             between: None,
             effects: Vec::new(),
+            is_replay: false,
+            slices_in_time: usize::MAX,
+            network: None,
         }
     }
 
@@ -101,6 +111,15 @@ impl Node {
         self.call(&words.iter().map(Vec::as_slice).collect::<Vec<_>>())
     }
 
+    /// All rows of an aggregation with WITHCURSOR on the index `i`.
+    pub(crate) fn read_cursor(&mut self, line: &str) -> Vec<Resp> {
+        let first = Some(self.ask(line));
+        let next = |last: &Resp| {
+            (last.items()[1] != Resp::Integer(0)).then(|| self.ask(&format!("FT.CURSOR READ i {}", last.items()[1])))
+        };
+        std::iter::successors(first, next).flat_map(|reply| reply.items()[0].items()[1..].to_vec()).collect()
+    }
+
     pub(crate) fn call(&mut self, words: &[&[u8]]) -> Resp {
         let bytes = self.execute(ArgsBuf::from_slices(words).args());
         let mut rest = &bytes[..];
@@ -112,23 +131,43 @@ impl Node {
     /// Returns the bytes of the reply.
     pub(crate) fn execute(&mut self, args: Args<'_>) -> Vec<u8> {
         let Some(command) = crate::commands().find(|command| args.is(0, command.spec.name)) else { return self.on_keys(args) };
-        let mut out = Vec::new();
-        let mut step = match command.spec.arity_matches(args.len()) {
-            true => self.in_context(&mut out, |context, reply| (command.run)(context, args, reply)),
+        self.drive(|context, reply| match command.spec.arity_matches(args.len()) {
+            true => crate::cluster::execute(command, context, args, reply),
             false => Err(Error::wrong_arity(command.spec.name)),
-        };
-        while let Ok(SearchAction::Round(mut round)) = step {
-            assert!(out.is_empty(), "nothing is written before a round");
-            step = self
-                .run_tasks(&mut round.tasks)
-                .and_then(|()| self.in_context(&mut out, |context, reply| (round.then)(round.tasks, context, reply)));
+        })
+    }
+
+    /// Carries out the actions of a handler and its continuations, and returns the bytes of the reply.
+    pub(crate) fn drive(
+        &mut self,
+        handler: impl FnOnce(&mut Context<'_>, &mut Reply<'_>) -> Result<SearchAction, Error>,
+    ) -> Vec<u8> {
+        let mut out = Vec::new();
+        let mut step = self.in_context(&mut out, handler);
+        loop {
+            step = match step {
+                Ok(SearchAction::Done) => return out,
+                Ok(SearchAction::Change(change)) => {
+                    self.apply(*change);
+                    return out;
+                }
+                Err(error) => {
+                    Reply::new(&mut out, self.resp3).error(&error);
+                    return out;
+                }
+                _ if !out.is_empty() => panic!("nothing is written before a round"),
+                Ok(SearchAction::Round(mut round)) => self
+                    .run_tasks(&mut round.tasks)
+                    .and_then(|()| self.in_context(&mut out, |context, reply| (round.then)(round.tasks, context, reply))),
+                Ok(SearchAction::Ask(ask)) => {
+                    let mut network = self.network.take().expect("only a coordinator asks");
+                    let crate::cluster::Ask { request, then } = *ask;
+                    let answers = network(self, request);
+                    self.network = Some(network);
+                    self.in_context(&mut out, |context, reply| then(answers, context, reply))
+                }
+            };
         }
-        match step {
-            Ok(SearchAction::Change(change)) => self.apply(*change),
-            Ok(_) => {}
-            Err(error) => Reply::new(&mut out, self.resp3).error(&error),
-        }
-        out
     }
 
     pub(crate) fn adopt(&mut self, catalog: Catalog) {
@@ -158,7 +197,12 @@ impl Node {
             db: self.db,
             now: self.now,
             may_read: &|prefix| prefix.starts_with(self.readable),
-            covers: &|_| Ok(()),
+            may_write: &|_| true,
+            is_replay: self.is_replay,
+            returns_partial: false,
+            holds_cursor: false,
+            role: if self.network.is_some() { Role::Coordinator { primaries: 3 } } else { Role::Standalone },
+            covers: &|_| self.network.as_ref().map_or(Ok(()), |_| Err(Error::Text("in a cluster"))),
             elapsed_ms: 0.5,
             batch_bytes: self.batch_bytes,
             timeout_ms: self.settings.timeout_ms,
@@ -180,6 +224,10 @@ impl Node {
             let run = |indexes: &mut Indexes, shard: &Shard| tasks[at].run(&mut Slice { indexes, shard, now, budget });
             if !self.shards[at].with_follower(run).expect("each shard has indexes")? {
                 pending.push_back(at);
+                self.slices_in_time = self.slices_in_time.saturating_sub(1);
+                if self.slices_in_time == 0 && !tasks[at].stop() {
+                    return Err(Error::Text("late"));
+                }
             }
             self.run_hook();
         }
@@ -202,7 +250,7 @@ impl Node {
                 self.call(&[b"DEL", &key]);
             }
         }
-        self.effects.push(change.effect);
+        self.effects.extend(change.effects);
         self.adopt(change.catalog);
     }
 
@@ -260,7 +308,7 @@ impl Resp {
         &pair.unwrap_or_else(|| panic!("no {name} in {self}"))[1]
     }
 
-    fn parse(rest: &mut &[u8]) -> Resp {
+    pub(crate) fn parse(rest: &mut &[u8]) -> Resp {
         let end = rest.windows(2).position(|pair| pair == b"\r\n").expect("a whole reply");
         let (kind, line) = (rest[0], &rest[1..end]);
         *rest = &rest[end + 2..];

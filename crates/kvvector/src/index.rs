@@ -7,7 +7,9 @@ use crate::format::{DIM_MAX, Format};
 use crate::graph::{Graph, Parameters};
 use crate::multimap::{FREED_ENTRIES, MultiMap, TREE_ENTRY_BYTES};
 use crate::pages::Pages;
+use crate::saved::{Dump, Restoration, SavedGraph, Target};
 use crate::store::{Point, Query, Store};
+use roaring::RoaringBitmap;
 use std::collections::BTreeMap;
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -19,10 +21,24 @@ const FREED_NODES: usize = 8;
 /// would allocate them each time.
 const CLEARED_IDS_PER_NODE_MAX: usize = 4096;
 
+/// An insertion does this many steps of a due sweep, as much as one removal makes due. So tombstones do not pile up on a busy core.
+const SWEEP_STEPS: usize = 16;
+
+/// When a new vector gets its links. Until then, searches scan it.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Linking {
+    Now,
+    /// In [`Index::build`].
+    Later,
+}
+
 pub struct Index {
     pub(crate) store: Store,
-    /// Has the regular nodes that belong to a document.
+    /// A regular node that belongs to a document is in the graph or in `unlinked`.
     pub(crate) graph: Option<Graph>,
+    pub(crate) unlinked: RoaringBitmap,
+    /// While a saved graph is being adopted, no node is linked, swept or reused, and searches scan.
+    restoration: Option<Box<Restoration>>,
     /// From documents to their nodes.
     pub(crate) nodes: MultiMap,
     /// From nodes to their documents.
@@ -48,6 +64,8 @@ impl Index {
         Index {
             store: if graph.is_some() { Store::with_codes(format) } else { Store::new(format) },
             graph: graph.map(Graph::new),
+            unlinked: RoaringBitmap::new(),
+            restoration: None,
             nodes: MultiMap::new(),
             documents: MultiMap::new(),
             by_hash: BTreeMap::new(),
@@ -75,12 +93,12 @@ impl Index {
 
     /// Replaces a document's vectors by whole vectors that lie back to back. Those that it already has stay in place.
     /// Returns the estimated nanoseconds. Ids should be dense: each id below the highest takes 12 bytes.
-    pub fn set(&mut self, document: u32, vectors: &[u8]) -> usize {
+    pub fn set(&mut self, document: u32, vectors: &[u8], linking: Linking) -> usize {
         let vectors = vectors.chunks_exact(self.store.format.vector_bytes());
         assert!(vectors.remainder().is_empty(), "the caller checks the length");
         let mut nanos = 0;
         let old: Vec<u32> = self.nodes.values(document).collect();
-        let mut new: Vec<u32> = vectors.map(|vector| self.intern(vector, &mut nanos)).collect();
+        let mut new: Vec<u32> = vectors.map(|vector| self.intern(vector, linking, &mut nanos)).collect();
         new.sort_unstable();
         new.dedup();
         if new == old {
@@ -109,7 +127,58 @@ impl Index {
 
     /// Returns the estimated nanoseconds.
     pub fn remove(&mut self, document: u32) -> usize {
-        self.set(document, &[])
+        self.set(document, &[], Linking::Now)
+    }
+
+    /// How many vectors wait for their links.
+    pub fn backlog(&self) -> usize {
+        if self.restoration.is_some() { self.store.len().max(1) } else { self.unlinked.len() as usize }
+    }
+
+    /// Works off a little of the backlog. Returns the estimated nanoseconds, or `None` if there is no backlog.
+    pub fn build(&mut self) -> Option<usize> {
+        let graph = self.graph.as_mut()?;
+        if let Some(restoration) = &mut self.restoration {
+            if restoration.step(&mut Target { store: &self.store, by_hash: &self.by_hash, graph, unlinked: &mut self.unlinked }) {
+                self.restoration = None;
+            }
+            return Some(MAPS_NANOS + self.store.exact_nanos());
+        }
+        let node = self.unlinked.min()?;
+        self.unlinked.remove(node);
+        Some(MAPS_NANOS + graph.insert(&self.store, node) * self.store.estimate_nanos())
+    }
+
+    pub fn is_sweep_due(&self) -> bool {
+        self.restoration.is_none() && (!self.retired_nodes.is_empty() || self.graph.as_ref().is_some_and(Graph::is_sweep_due))
+    }
+
+    /// Does a step towards freeing removed vectors. Returns the estimated nanoseconds, or `None` if no step is due.
+    pub fn sweep(&mut self) -> Option<usize> {
+        if !self.is_sweep_due() {
+            return None;
+        }
+        self.free_retired();
+        let graph = self.graph.as_mut().filter(|graph| graph.is_sweep_due());
+        Some(
+            graph.map_or(4 * FREED_NODES, |graph| graph.sweep(&self.store, &mut self.retired_nodes))
+                * self.store.estimate_nanos(),
+        )
+    }
+
+    /// Begins to write the graph out; `None` if there is none.
+    pub fn dump(&self) -> Option<Dump> {
+        match &self.restoration {
+            Some(restoration) => Some(restoration.dump()),
+            None => self.graph.as_ref().map(Graph::end).filter(|&end| end > 0).map(Dump::of_nodes),
+        }
+    }
+
+    /// Lets [`Index::build`] take the links from a saved graph. False if that is damaged or of other parameters, or if linking has begun.
+    pub fn restore(&mut self, saved: SavedGraph) -> bool {
+        let Some(graph) = self.graph.as_ref().filter(|graph| graph.end() == 0) else { return false };
+        self.restoration = Restoration::new(saved, self.store.format, graph.parameters()).map(Box::new);
+        self.restoration.is_some()
     }
 
     /// The distance to the document's nearest vector; `None` if it has none, or the query has another format.
@@ -138,7 +207,7 @@ impl Index {
     }
 
     /// Finds or adds the node of a vector.
-    fn intern(&mut self, vector: &[u8], nanos: &mut usize) -> u32 {
+    fn intern(&mut self, vector: &[u8], linking: Linking, nanos: &mut usize) -> u32 {
         *nanos += MAPS_NANOS + 4 * self.store.exact_nanos();
         let hash = xxh3_64(vector) as u32;
         if let Some(&node) = self.by_hash.get(&hash).filter(|&&node| self.store.vector(node) == vector) {
@@ -149,7 +218,12 @@ impl Index {
         self.store.write(node, vector);
         self.by_hash.insert(hash, node);
         if let Some(graph) = self.graph.as_mut().filter(|_| self.store.is_regular(node)) {
-            *nanos += graph.insert(&self.store, node) * self.store.estimate_nanos();
+            if linking == Linking::Later || self.restoration.is_some() {
+                self.unlinked.insert(node);
+            } else {
+                *nanos += graph.insert(&self.store, node) * self.store.estimate_nanos();
+                *nanos += (0..SWEEP_STEPS).map_while(|_| self.sweep()).sum::<usize>();
+            }
         }
         node
     }
@@ -161,14 +235,18 @@ impl Index {
         if self.by_hash.get(&hash) == Some(&node) {
             self.by_hash.remove(&hash);
         }
+        self.unlinked.remove(node);
         match self.graph.as_mut().filter(|graph| graph.contains(node)) {
-            Some(graph) => *nanos += graph.remove(&self.store, node, &mut self.retired_nodes) * self.store.estimate_nanos(),
+            Some(graph) => graph.remove(node),
             None => self.retired_nodes.push(node),
         }
         self.free_retired();
     }
 
     fn free_retired(&mut self) {
+        if self.restoration.is_some() {
+            return;
+        }
         for node in self.retired_nodes.drain(self.retired_nodes.len().saturating_sub(FREED_NODES)..) {
             self.store.free(node);
             self.free_nodes.push(node);

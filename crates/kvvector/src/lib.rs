@@ -12,6 +12,7 @@ mod index;
 mod multimap;
 mod pages;
 mod prefetch;
+mod saved;
 mod search;
 pub mod set;
 mod store;
@@ -19,7 +20,8 @@ mod store;
 mod tests;
 
 pub use format::{DIM_MAX, Element, Format, Metric};
-pub use index::Index;
+pub use index::{Index, Linking};
 pub use pages::{Pages, ShouldMove};
+pub use saved::{Dump, SavedGraph};
 pub use search::{Goal, Hit, Scope, Search};
 pub use store::Query;

@@ -53,7 +53,7 @@ impl Data {
 
     fn write(&mut self, id: u32, vectors: u32) {
         let vectors: Vec<u8> = (0..vectors).flat_map(|_| self.vector()).collect();
-        self.index.set(id, &vectors);
+        self.index.set(id, &vectors, Linking::Now);
     }
 
     fn query(&mut self) -> Arc<Query> {
@@ -133,8 +133,8 @@ fn distances_follow_their_definitions() {
             for (metric, expected) in Metric::ALL.into_iter().zip([aa + bb - 2.0 * ab, 1.0 - ab, 1.0 - ab / (aa * bb).sqrt()]) {
                 let format = Format { element, dim, metric };
                 let (mut index, query) = (Index::new(format, GRAPH), Query::new(format, &encode(element, &a)).unwrap());
-                index.set(0, &encode(element, &a));
-                index.set(1, &encode(element, &b));
+                index.set(0, &encode(element, &a), Linking::Now);
+                index.set(1, &encode(element, &b), Linking::Now);
                 assert!(metric == Metric::Ip || index.distance(&query, 0) == Some(0.0), "{format:?}");
                 assert!((index.distance(&query, 1).unwrap() - expected).abs() <= 1e-5 * expected.abs(), "{format:?}");
             }
@@ -194,6 +194,8 @@ fn recall_holds_when_most_documents_go() {
         let by_region = data.brute_force(&query, &ALL);
         let ids: Vec<u32> = if is_by_region { by_region.iter().map(|hit| hit.id).collect() } else { (0..12_000).collect() };
         ids[2000..].iter().for_each(|&id| data.write(id, 0));
+        assert!(data.recall(30, &ALL).0 >= 0.93, "before the sweep");
+        while data.index.sweep().is_some() {}
         data.assert_graph_works("shrunk");
         ids[..2000].iter().for_each(|&id| data.write(id, 0));
         assert_eq!((data.index.len(), data.index.bytes()), (0, 0));
@@ -279,7 +281,7 @@ fn random_changes_keep_the_invariants() {
         for _ in 0..400 {
             let id = random.below(model.len() as u32);
             model[id as usize] = (0..random.below(4)).map(|_| &pool[random.below(150) as usize][..]).collect();
-            index.set(id, &model[id as usize].concat());
+            index.set(id, &model[id as usize].concat(), Linking::Now);
             index.graph.as_ref().unwrap().check_invariants();
             assert_eq!(index.len(), model.iter().filter(|vectors| !vectors.is_empty()).count());
         }
@@ -307,13 +309,100 @@ fn memory_follows_the_content() {
     let mut data = Data::new(384, Metric::Cosine, PLAIN, 0);
     let vector = data.vector();
     for id in [0, 1, 0, 1] {
-        data.index.set(id, &vector);
+        data.index.set(id, &vector, Linking::Now);
     }
     assert!(data.index.version == 2 && data.index.bytes() < 2500);
     (0..1000).for_each(|id| data.write(id, 1));
     assert!((1920..2600).contains(&(data.index.bytes() / 1000)));
     (100..1000).for_each(|id| data.write(id, 0));
+    while data.index.sweep().is_some() {}
     assert!(data.index.bytes() < 900_000);
     let steps = (0..).take_while(|_| !data.index.free_some()).count();
     assert!(steps > 8 && data.index.bytes() < 8000, "only the lists of free nodes are left");
+}
+
+impl Data {
+    /// The vectors of `Data::new`, in reverse order and without links.
+    fn unlinked(count: u32, keeps: fn(u32) -> bool) -> Data {
+        let mut data = Data::new(64, Metric::L2, PLAIN, 0);
+        let vectors: Vec<_> = (0..count).map(|id| (id, data.vector())).filter(|(id, _)| keeps(*id)).collect();
+        vectors.iter().rev().for_each(|(id, vector)| _ = data.index.set(*id, vector, Linking::Later));
+        data
+    }
+
+    fn chunks(&mut self, between: fn(&mut Data)) -> Vec<Vec<u8>> {
+        let mut dump = self.index.dump().unwrap();
+        std::iter::from_fn(|| dump.next_chunk(&self.index).inspect(|_| between(self))).collect()
+    }
+
+    fn restore(&mut self, chunks: &[Vec<u8>]) -> bool {
+        let mut saved = SavedGraph::default();
+        chunks.iter().for_each(|chunk| saved.add(chunk));
+        self.index.restore(saved)
+    }
+
+    fn build(&mut self) -> usize {
+        std::iter::from_fn(|| self.index.build()).sum()
+    }
+
+    fn churn(&mut self) {
+        for vectors in [0, 1].repeat(20) {
+            let id = self.random.below(4000);
+            self.write(id, vectors);
+        }
+    }
+}
+
+#[test]
+fn unlinked_vectors_are_found_at_every_stage_of_a_build() {
+    let mut data = Data::unlinked(4000, |_| true);
+    while data.index.backlog() > 0 {
+        assert!(data.recall(30, &ALL).0 >= 0.95, "with a backlog of {}", data.index.backlog());
+        (0..800).for_each(|_| _ = data.index.build());
+        data.churn();
+    }
+    data.assert_graph_works("built");
+}
+
+#[test]
+fn a_saved_graph_is_adopted_without_a_search() {
+    let mut original = Data::new(64, Metric::L2, PLAIN, 4000);
+    let [mut copy, mut second, mut rebuilt] = [(); 3].map(|()| Data::unlinked(4000, |_| true));
+    assert!(copy.restore(&original.chunks(|_| {})) && second.restore(&copy.chunks(|_| {})));
+    assert!(second.build() * 8 < rebuilt.build());
+    assert!((second.recall(10, &ALL).0 - original.recall(10, &ALL).0).abs() < 0.02);
+}
+
+#[test]
+fn a_graph_that_fits_only_in_part_keeps_the_recall() {
+    let chunks = Data::new(64, Metric::L2, PLAIN, 4000).chunks(Data::churn);
+    for keeps in [|_| true, |id| id % 5 > 0, |id| id % 2 > 0] as [fn(u32) -> bool; 3] {
+        let mut data = Data::unlinked(5000, keeps);
+        assert!(data.restore(&chunks));
+        while (0..2000).all(|_| data.index.build().is_some()) {
+            data.churn();
+            assert!(data.recall(30, &ALL).0 >= 0.93);
+        }
+        data.assert_graph_works("partial");
+    }
+}
+
+#[test]
+fn a_damaged_graph_is_refused_or_harmless() {
+    let chunks = Data::new(64, Metric::L2, PLAIN, 1000).chunks(|_| {});
+    assert!([&chunks[1..], &chunks[..1]].iter().all(|part| !Data::unlinked(9, |_| true).restore(part)));
+    assert!(!Data::new(64, Metric::Ip, PLAIN, 0).restore(&chunks));
+    let whole = Data::new(64, Metric::L2, PLAIN, 30).chunks(|_| {});
+    for at in 8..whole[0].len() {
+        let mut chunks = whole.clone();
+        let mut data = Data::unlinked(30, |_| true);
+        chunks[0][at] ^= 1;
+        assert!(!data.restore(&chunks));
+        let sum = xxhash_rust::xxh3::xxh3_64(&chunks[0][8..]);
+        chunks[0][..8].copy_from_slice(&sum.to_le_bytes());
+        data.restore(&chunks);
+        data.build();
+        assert!((0..30).all(|node| data.index.graph.as_ref().unwrap().contains(node)));
+        data.index.graph.as_ref().unwrap().check_invariants();
+    }
 }

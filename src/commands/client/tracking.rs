@@ -198,6 +198,7 @@ fn tracking(c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
     };
     let asks = AsksPeers::Nothing;
     let gather = Gather {
+        may_overlap: false,
         on: On::AllCores,
         needs: Needs::Nothing,
         outlives_client: false,

@@ -3,16 +3,17 @@
 
 mod config;
 mod context;
+mod peer;
 mod rounds;
 
 use crate::core::command::{Action, Call, NodeCommand};
 use crate::core::search;
 use context::Invocation;
 use kvsearch::Definition;
-use kvsearch::command::{Budget, CatalogChange, SearchAction};
-use kvshard::ShardId;
-use kvshard::command::Command;
-use kvshard::{Error, Flags, Reply, Shard, Spec};
+use kvsearch::command::{Budget, CatalogChange, Context, SearchAction};
+use kvshard::codec::rdb::Dialect;
+use kvshard::command::{ArgsBuf, Command};
+use kvshard::{Error, Flags, Reply, Shard, ShardId, Spec};
 use std::sync::{Arc, LazyLock};
 
 pub(crate) fn commands() -> impl Iterator<Item = &'static NodeCommand> {
@@ -21,37 +22,43 @@ pub(crate) fn commands() -> impl Iterator<Item = &'static NodeCommand> {
             |spec: Spec| -> NodeCommand { Command { spec: Spec { flags: spec.flags | Flags::SHOWS_KEYSPACE, ..spec }, run } };
         kvsearch::commands().map(|command| of(command.spec)).collect()
     });
-    COMMANDS.iter().chain([&config::FT_CONFIG])
+    COMMANDS.iter().chain([&config::FT_CONFIG, &peer::READ, &peer::WRITE])
 }
 
 fn run(c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
     let command = kvsearch::commands().find(|command| command.spec.name == c.command.spec.name).expect("it was registered");
-    let (mut invocation, start) = (Invocation::of(c), r.out.len());
-    match invocation.with_context(c.core, |context| (command.run)(context, c.args, r))? {
+    let args = c.args;
+    start(Invocation::of(c), c, r, |context, reply| kvsearch::cluster::execute(command, context, args, reply))
+}
+
+fn start(
+    mut invocation: Invocation,
+    c: &mut Call<'_>,
+    r: &mut Reply<'_>,
+    handler: impl FnOnce(&mut Context<'_>, &mut Reply<'_>) -> Result<SearchAction, Error>,
+) -> Result<Action, Error> {
+    let start = r.out.len();
+    match invocation.step(c.core, r, handler)? {
         SearchAction::Done => {}
         // Only a change that is valid stops the shards and begins new segments.
         SearchAction::Change(_) if !c.in_exec => {
             r.out.truncate(start);
             return Ok(Action::HoldAll);
         }
-        SearchAction::Change(change) => apply(c, &invocation, *change)?,
+        SearchAction::Change(change) => apply(c, *change)?,
         SearchAction::Round(round) if c.in_exec => rounds::run_on_held_shards(c, invocation, round, r)?,
-        SearchAction::Round(round) => return Ok(Action::Gather(rounds::scatter(invocation, round, c.core))),
+        action => return Ok(rounds::gather_for(invocation, action, c.core).map_or(Action::Done, Action::Gather)),
     }
     Ok(Action::Done)
 }
 
-fn apply(
-    c: &mut Call<'_>,
-    invocation: &Invocation,
-    CatalogChange { catalog, effect, deletes }: CatalogChange,
-) -> Result<(), Error> {
+fn apply(c: &mut Call<'_>, CatalogChange { catalog, effects, deletes }: CatalogChange) -> Result<(), Error> {
     let (node, catalog) = (c.core.view.node().clone(), Arc::new(catalog));
     let mut documents = Vec::new();
     if let Some(index) = deletes {
         let (definition, now) =
             (node.search.catalog.get().get(index).cloned().expect("the handler has found it"), c.core.view.now());
-        invocation.check_deletion(&definition)?;
+
         // The log and the primary's stream have a deletion for each document.
         if !c.core.view.config().search_build_indexes && !c.core.connections[c.connection].client.session.is_loader {
             return Err(kvsearch::Indexes::DISABLED);
@@ -61,7 +68,12 @@ fn apply(
         }
     }
     search::adopt_on_all(&node, c.held_shards(), &catalog);
-    c.record(effect.args());
+    // Redis Stack knows the effects only without their first underscore.
+    let skipped = usize::from(node.search.has_old_replicas() && c.core.view.config().dialect() != Dialect::Redis88);
+    for effect in &effects {
+        let words: Vec<_> = [&effect.args().at(0)[skipped..]].into_iter().chain(effect.args().from(1).iter()).collect();
+        c.record(ArgsBuf::from_slices(&words).args());
+    }
     for (shard, keys) in c.held_shards().iter_mut().zip(&documents) {
         keys.iter().for_each(|key| shard.drop_key(0, key));
     }
@@ -70,10 +82,11 @@ fn apply(
 }
 
 /// The keys of an index on one shard.
-fn keys_of(shard: &mut Shard, home: ShardId, definition: &Definition, now: i64) -> Vec<Box<[u8]>> {
+fn keys_of(shard: &mut Shard, home: ShardId, definition: &Arc<Definition>, now: i64) -> Vec<Box<[u8]>> {
     let keys = search::run_slice(shard, home, now, |slice| {
         // Without memory for the rest of a backfill, the documents so far are deleted, as in Redis.
-        let _out_of_memory = slice.indexes.ready(definition, slice.shard, now, &mut Budget(usize::MAX));
+        slice.budget = Budget(usize::MAX);
+        let _out_of_memory = kvsearch::indexes::Reader::new(definition, None).open(slice).map(drop);
         slice.indexes.keys(definition.id).map(Box::from).collect()
     });
     keys.unwrap_or_default()

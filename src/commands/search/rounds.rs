@@ -1,17 +1,20 @@
 //! Runs the rounds of a query: as sliced jobs on all cores, or at once on the shards that a transaction or script holds.
 
-use super::context::Invocation;
+use super::context::{Invocation, TimeLimit};
 use crate::core::command::{Call, Finish, Gather, JobResult, Needs, Sliced};
 use crate::core::{Core, search};
+use crate::exchange::peers::Question;
+use crate::exchange::search::{SearchQuestion, decode_outcome};
 use crate::observe::clock::wall_ms;
 use crate::wait;
 use kvguard::{Work, contain};
 use kvheap::Account;
+use kvsearch::cluster::Ask;
 use kvsearch::command::{Round, SearchAction, Task};
 use kvshard::{Error, Reply, Shard, ShardId};
 use std::sync::{Arc, Mutex};
 
-const TIMED_OUT: Error = Error::Text("Timeout limit was reached");
+const TIMED_OUT: Error = Error::Text(crate::exchange::search::TIMED_OUT);
 const DROPPED: Error = Error::Text("ERR The index was dropped while the command ran");
 
 /// What a core answers: the tasks of its shard's homes.
@@ -29,18 +32,40 @@ struct Parked {
     nanos: u64,
 }
 
+/// The gathering that a command waits for; `None` if its reply is complete.
+pub(super) fn gather_for(invocation: Invocation, action: SearchAction, core: &Core) -> Option<Gather> {
+    let may_overlap = invocation.may_overlap();
+    let gather = match action {
+        SearchAction::Done => return None,
+        SearchAction::Round(round) => scatter(invocation, round, core),
+        SearchAction::Ask(request) => ask(invocation, *request),
+        SearchAction::Change(_) => unreachable!("only a handler changes the catalog"),
+    };
+    Some(Gather { may_overlap, ..gather })
+}
+
+/// Sends a request to the primaries.
+fn ask(mut invocation: Invocation, Ask { request, then }: Ask) -> Gather {
+    let question = Question::Search(SearchQuestion::Ask(invocation.inquiry(request)));
+    let finish: Finish = Box::new(move |core, _, parts, reply| {
+        let outcome = parts.first().and_then(|part| part.downcast_ref::<Vec<u8>>()).expect("the peers answer each question");
+        let action = invocation.step(core, reply, |context, reply| then(decode_outcome(outcome), context, reply))?;
+        Ok(gather_for(invocation, action, core))
+    });
+    // No job runs, so connections are free to move between the cores.
+    Gather { finish, ..Gather::of_peers(question) }.needing(Needs::Input)
+}
+
 /// Sends a round to the cores. Its continuation writes the reply, or sends the next round.
-pub(crate) fn scatter(mut invocation: Invocation, Round { tasks, then }: Round, core: &Core) -> Gather {
-    let (deadline_ms, is_pause) = (invocation.deadline_ms(), tasks.is_empty());
+fn scatter(mut invocation: Invocation, Round { tasks, then }: Round, core: &Core) -> Gather {
+    let limit = invocation.limit();
+    let is_pause = tasks.is_empty();
     let finish: Finish = Box::new(move |core, _, parts, reply| {
         let tasks = parts.into_iter().filter_map(|part| part.downcast::<Outcome>().ok()).map(|outcome| *outcome);
         let tasks = tasks.collect::<Result<Vec<_>, _>>()?.into_iter().flatten().collect();
-        reply.version = core.view.config().redis_version;
-        match invocation.with_context(core, |context| then(tasks, context, reply))? {
-            SearchAction::Round(_) if is_pause && core.view.now() > deadline_ms => Err(TIMED_OUT),
-            SearchAction::Round(next) => Ok(Some(scatter(invocation, next, core))),
-            SearchAction::Done => Ok(None),
-            SearchAction::Change(_) => unreachable!("only a handler changes the catalog"),
+        match invocation.step(core, reply, |context, reply| then(tasks, context, reply))? {
+            SearchAction::Round(_) if is_pause && invocation.limit().fails_at(core.view.now()) => Err(TIMED_OUT),
+            action => Ok(gather_for(invocation, action, core)),
         }
     });
     if is_pause {
@@ -52,17 +77,16 @@ pub(crate) fn scatter(mut invocation: Invocation, Round { tasks, then }: Round, 
         |shard| Parked { tasks: tasks.by_ref().take(core.view.hasher().homes_in(shard).count()).collect(), ..Parked::default() };
     // Only a shard's own core takes its lock.
     let parked: Vec<_> = shards.clone().map(park).map(Mutex::new).collect();
-    let job =
-        move |core: &mut Core| -> JobResult { Box::new(run_parked(core, &mut wait::lock(&parked[core.view.id()]), deadline_ms)) };
+    let job = move |core: &mut Core| -> JobResult { Box::new(run_parked(core, &mut wait::lock(&parked[core.view.id()]), limit)) };
     Gather::of_parts(Arc::new(job), finish).on(shards.collect()).needing(Needs::Shard).together()
 }
 
-fn run_parked(core: &mut Core, parked: &mut Parked, deadline_ms: i64) -> Sliced {
+fn run_parked(core: &mut Core, parked: &mut Parked, limit: TimeLimit) -> Sliced {
     let began = core.view.time.nanos();
     let outcome: Outcome = loop {
         let home = ShardId::at(core.view.id().index() + parked.done);
         let is_done = match core.store.whole_shard_mut() {
-            Some(shard) => run_slice(shard, home, &mut *parked.tasks[parked.done], deadline_ms),
+            Some(shard) => run_slice(shard, home, &mut *parked.tasks[parked.done], limit),
             None => Err(core.view.shard_away_error()),
         };
         parked.done += usize::from(is_done == Ok(true));
@@ -81,12 +105,12 @@ fn run_parked(core: &mut Core, parked: &mut Parked, deadline_ms: i64) -> Sliced 
 }
 
 /// Returns whether the task is done.
-fn run_slice(shard: &mut Shard, home: ShardId, task: &mut dyn Task, deadline_ms: i64) -> Result<bool, Error> {
+fn run_slice(shard: &mut Shard, home: ShardId, task: &mut dyn Task, limit: TimeLimit) -> Result<bool, Error> {
     let _account = Account::Queries.enter();
     let before = Account::Queries.of_this_thread();
     let now = wall_ms();
     match search::run_slice(shard, home, now, |slice| contain(Work::Query, || task.run(slice))?).ok_or(DROPPED)? {
-        Ok(false) if now > deadline_ms => Err(TIMED_OUT),
+        Ok(false) if now > limit.deadline_ms && !(limit.returns_partial && task.stop()) => Err(TIMED_OUT),
         Ok(false) if Account::Queries.of_this_thread() > before => kvsearch::memory::check().map(|()| false),
         is_done => is_done,
     }
@@ -103,13 +127,15 @@ pub(crate) fn run_on_held_shards(
         let Round { mut tasks, then } = round;
         for (home, task) in ShardId::all(tasks.len()).zip(&mut tasks) {
             let shard = if c.core.view.hasher().is_merged() { ShardId::FIRST } else { home };
-            while !run_slice(&mut c.held_shards()[shard], home, &mut **task, invocation.deadline_ms())? {}
+            while !run_slice(&mut c.held_shards()[shard], home, &mut **task, invocation.limit())? {}
         }
-        round = match invocation.with_context(c.core, |context| then(tasks, context, reply))? {
-            SearchAction::Round(next) if next.tasks.is_empty() && wall_ms() > invocation.deadline_ms() => return Err(TIMED_OUT),
+        round = match invocation.step(c.core, reply, |context, reply| then(tasks, context, reply))? {
+            SearchAction::Round(next) if next.tasks.is_empty() && invocation.limit().fails_at(wall_ms()) => {
+                return Err(TIMED_OUT);
+            }
             SearchAction::Round(next) => next,
             SearchAction::Done => return Ok(()),
-            SearchAction::Change(_) => unreachable!("only a handler changes the catalog"),
+            SearchAction::Change(_) | SearchAction::Ask(_) => unreachable!("a query in a transaction reads this node alone"),
         };
     }
 }

@@ -12,6 +12,7 @@ use kvconfig::structures::os_reason;
 use kvreplication::history::{Position, StoredPosition};
 use kvscript::Interpreter;
 use kvsearch::Catalog;
+use kvsearch::indexes::graphs;
 use kvshard::ShardId;
 use kvshard::codec::SKIPS_CHECKSUMS;
 use kvshard::codec::rdb::file::{Cause, Checksum, End, Event, FileError, FileReader, Record};
@@ -97,6 +98,8 @@ impl Session<'_> {
                         batches.db = db as usize;
                     }
                     Event::SelectDb(_) | Event::ResizeDb { .. } => {}
+                    Event::Aux { name, value } if *name == *graphs::AUX_NAME => self.send_graph(batches.partition, &value)?,
+                    Event::Aux { name, value } if *name == *Catalog::EXTRAS_NAME => self.take_search_extras(&value),
                     Event::Aux { name, value } => self.take_aux(&name, &value),
                     Event::Function(code) => self.take_library(&code)?,
                     Event::ModuleAux { module, aux } => self.take_module_aux(&module, &aux)?,
@@ -147,10 +150,31 @@ impl Session<'_> {
             )));
         }
         Arc::make_mut(&mut self.catalog).load_aux(aux).map_err(|error| fatal(&error.to_string()))?;
+        self.publish_catalog();
+        Ok(())
+    }
+
+    fn take_search_extras(&mut self, value: &[u8]) {
+        if !Arc::make_mut(&mut self.catalog).load_extras(value) {
+            log::warning("The file's further options of search indexes are damaged, and are ignored.");
+        }
+        self.publish_catalog();
+    }
+
+    fn publish_catalog(&self) {
         if self.to != LoadTo::Beside {
             self.tell_all(|| Load::Catalog(self.catalog.clone()));
         }
-        Ok(())
+    }
+
+    /// Skips the graphs of homes that this node lacks.
+    fn send_graph(&mut self, partition: Partition, chunk: &[u8]) -> Result<(), LoadError> {
+        let Some(home) = graphs::home_of(chunk).filter(|&home| home < partition.homes().into()) else { return Ok(()) };
+        self.send(
+            if partition.is_merged() { ShardId::FIRST } else { ShardId::at(home) },
+            Load::Graph(chunk.to_vec()),
+            chunk.len(),
+        )
     }
 
     pub(super) fn await_bytes(&self, source: &mut Source) -> Result<(), LoadError> {

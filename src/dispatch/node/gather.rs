@@ -32,8 +32,10 @@ use kvshard::command::ArgsBuf;
 use kvshard::{Reply, ShardId};
 use std::sync::atomic::Ordering;
 
-/// While searches take less than this, a client's next ones begin before they are answered, up to so many.
+/// While searches take less than this, the exchange between the cores is most of their cost.
 const SHORT_SEARCH_NANOS: u64 = 50_000;
+/// While they take less than this, a client's next ones begin before they are answered, up to so many.
+const PIPELINED_SEARCH_NANOS: u64 = 1_000_000;
 const PIPELINED_SEARCHES_MAX: usize = 16;
 
 /// A node command that asks other cores.
@@ -98,7 +100,8 @@ impl Gatherings {
             connection.link.output.note_publish(origin.place);
             caller = Caller::placed(origin, caller.session);
         } else if parent.is_none()
-            && self.is_short_search(query.command)
+            && query.gather.may_overlap
+            && self.is_search_below(query.command, PIPELINED_SEARCH_NANOS)
             && connection.link.output.reorder.len() < PIPELINED_SEARCHES_MAX
         {
             let origin = host.mesh.reserve_reply(query.index, connection);
@@ -107,18 +110,19 @@ impl Gatherings {
         } else if parent.is_none() {
             connection.stall = Stall::Pending;
         }
-        core.counters.entangled += u64::from(query.gather.needs == Needs::Shard && core.view.hasher().shards() > 1);
+        let is_short = !keys::is_search(query.command) || self.is_search_below(query.command, SHORT_SEARCH_NANOS);
+        core.counters.entangled += u64::from(is_short && query.gather.needs == Needs::Shard && core.view.hasher().shards() > 1);
         self.begin_for(host, caller, query, parent);
     }
 
-    fn is_short_search(&self, command: &Registered) -> bool {
-        keys::is_search(command) && self.search.is_some_and(|search| search.of(1) < SHORT_SEARCH_NANOS)
+    fn is_search_below(&self, command: &Registered, nanos: u64) -> bool {
+        keys::is_search(command) && self.search.is_some_and(|search| search.of(1) < nanos)
     }
 
     fn begin_for(&mut self, host: &mut Host, caller: Caller, query: Query, parent: Option<Parent>) {
         let Query { gather, command, args, nanos, .. } = query;
         let own = host.core.view.id();
-        let Gather { on, needs, asks, own_part, job, finish, outlives_client, is_deferred } = gather;
+        let Gather { on, needs, asks, own_part, job, finish, outlives_client, is_deferred, .. } = gather;
         let cores = match on {
             On::AllCores => ShardId::all(host.core.view.node().cores).collect(),
             On::Cores(cores) => cores,
@@ -167,7 +171,7 @@ impl Gatherings {
             }
         }
         // Short searches travel with the rest of the slice.
-        let is_urgent = own_part == OwnPart::Together && !self.is_short_search(command);
+        let is_urgent = own_part == OwnPart::Together && !self.is_search_below(command, SHORT_SEARCH_NANOS);
         if is_urgent && cores.len() > 1 && (needs != Needs::Shard || host.mesh.may_post_early()) {
             host.core.seal_and_feed();
             host.mesh.post_requests();
@@ -236,7 +240,7 @@ impl Gatherings {
         }
         let nanos = nanos(&host.core);
         if keys::is_search(command) {
-            self.search.get_or_insert(Average::starting_at(nanos.min(2 * SHORT_SEARCH_NANOS))).note(nanos, 1);
+            self.search.get_or_insert(Average::starting_at(nanos.min(2 * PIPELINED_SEARCH_NANOS))).note(nanos, 1);
         }
         super::count(&mut host.core, &mut host.mesh, resp3.map(|_| caller.index), command, args.args(), nanos, &out);
         match (parent, caller.origin) {

@@ -23,7 +23,9 @@ use crate::exchange::ConnectionId;
 use crate::exchange::coordinator::{BeginLoad, Fault, Load, LoadReport, LoadTo};
 use crate::observe::{log, slabs};
 use crossbeam_channel::Sender;
+use kvheap::Account;
 use kvsearch::Catalog;
+use kvsearch::indexes::graphs::SavedGraphs;
 use kvshard::codec::ValueLimits;
 use kvshard::codec::rdb::file::{Record, Records};
 use kvshard::keyspace::ClientId;
@@ -61,6 +63,8 @@ struct LoadState {
     faulty: bool,
     /// The slabs of the former data set are to go back to the system once it is freed: other threads cannot use them.
     must_release: bool,
+    /// They are used once all keys are there.
+    graphs: SavedGraphs,
     /// The connection that runs commands, with its generation.
     client: Option<(ConnectionId, u32)>,
 }
@@ -83,7 +87,9 @@ impl Loader {
         self.is_held_back = self.has_steps() && self.waits_for_memory(&core.view, &core.store);
         let load = self.steps.front().is_some_and(|load| self.may_load(core, queue, load)).then(|| self.steps.pop_front())??;
         let bytes = match &load {
-            Load::Records { batch: bytes, .. } | Load::Commands(bytes) | Load::LongCommand(bytes) => bytes.len(),
+            Load::Records { batch: bytes, .. } | Load::Commands(bytes) | Load::Graph(bytes) | Load::LongCommand(bytes) => {
+                bytes.len()
+            }
             Load::Compress(_) => COMPRESSION_STEP_BYTES,
             Load::StreamNodes(nodes, _) => nodes.bytes_len(),
             _ => 0,
@@ -121,6 +127,10 @@ impl Loader {
                 self.begun.iter().for_each(|begun| _ = decoded.send(nodes.decode(&begun.decoder.limits.stream)));
                 core.view.node().persistence.load.applied_bytes.fetch_add(nodes.bytes_len() as u64, Ordering::Relaxed);
             }
+            Load::Graph(chunk) => {
+                self.begun.iter_mut().for_each(|begun| Account::Data.within(|| begun.graphs.add(&chunk)));
+                core.view.node().persistence.load.applied_bytes.fetch_add(chunk.len() as u64, Ordering::Relaxed);
+            }
             Load::File => self.begin_file(core, mesh, blocked),
             Load::Commands(bytes) => return self.give_commands(core.view.node(), &mut core.connections, bytes),
             Load::LongCommand(bytes) => {
@@ -135,11 +145,13 @@ impl Loader {
                 .store
                 .shard_mut()
                 .into_iter()
-                .for_each(|shard| search::adopt(core.view.node(), core.view.id(), shard, &catalog)),
+                .for_each(|shard| search::adopt_loaded(core.view.node(), core.view.id(), shard, &catalog)),
             Load::End { keeps } => {
                 self.forget_client(core, mesh, blocked);
                 self.end_load(&mut core.store, keeps);
                 core.set_loading(false);
+                let graphs = self.begun.as_mut().filter(|_| keeps).map(|begun| std::mem::take(&mut begun.graphs));
+                search::end_load(core.store.shard_mut().expect("looked at before every step"), graphs.unwrap_or_default());
                 self.report(LoadReport::Done);
                 self.begun = None;
             }
@@ -186,6 +198,7 @@ impl Loader {
             reports,
             faulty: false,
             must_release,
+            graphs: SavedGraphs::default(),
             client: None,
         });
     }

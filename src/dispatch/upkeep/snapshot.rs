@@ -8,10 +8,10 @@
 //! The cut of the last save before shutdown returns the shards to their cores but keeps them claimed: later changes would not be
 //! in the file, so none may be acknowledged.
 
-use crate::core::Core;
 use crate::core::store::Store;
 use crate::core::time::CoreTime;
 use crate::core::view::CoreView;
+use crate::core::{Core, search};
 use crate::exchange::coordinator::{Order, QUEUED_BYTES_MAX, Snapshot};
 use crate::exchange::peers::ToPeers;
 use crate::exchange::persistence::Saving;
@@ -125,7 +125,9 @@ impl CutStream {
             }
         };
         let mut records = Vec::new();
-        let step = shard.continue_cut(if self.waits { 0 } else { SLICE_ENTRIES }, PIECE_BYTES, &mut records);
+        // The graphs come first, while they differ least from the cut.
+        let scans = !self.waits && !search::save_graph(shard, &mut records);
+        let step = shard.continue_cut(if scans { SLICE_ENTRIES } else { 0 }, PIECE_BYTES, &mut records);
         let ended = step.ended;
         persistence.cutting_shards.fetch_sub(usize::from(ended), Ordering::Release);
         if ended || step.keys > 0 || !records.is_empty() {
@@ -155,6 +157,7 @@ pub(crate) fn cut(view: &CoreView, shards: &mut [Box<Shard>], saving: Saving) ->
         for (sum, db) in databases.iter_mut().zip(shard.dbs()) {
             *sum = (sum.0 + db.len() as u64, sum.1 + db.volatile() as u64);
         }
+        search::begin_saving(shard, !form.is_for_commands);
         shard.begin_cut(form, sender.outlet(id, persistence.holds.clone()));
     }
     persistence.waiting_bytes_max.store(most, Ordering::Relaxed);

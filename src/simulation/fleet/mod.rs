@@ -1,10 +1,11 @@
 //! Several simulated nodes as equals, with megabytes of data and peers that are slow: a primary with its replicas ([`replicas`]),
-//! a cluster whose slots move ([`slots`]) or whose primaries fail ([`failovers`]), two nodes with indexes ([`search`]), or
+//! a cluster whose slots move ([`slots`]) or whose primaries fail ([`failovers`]), nodes with indexes ([`search`], [`queue`], [`cluster_search`]), or
 //! groups that commit by [`majority`].
 //!
 //! The nodes are those of the main simulation, but there is no oracle. Clients know from their own writes which values
 //! a key may have. Time passes slowly while any node has work, so a long wait for a reply is the node's fault.
 
+mod cluster_search;
 mod connection;
 mod counters;
 mod failovers;
@@ -12,6 +13,7 @@ mod formation;
 mod host;
 mod keys;
 mod majority;
+mod queue;
 mod replicas;
 mod runs;
 mod search;

@@ -89,6 +89,16 @@ fn searches_find_what_a_scan_finds() {
 }
 
 #[test]
+fn pages_are_full_beside_writes() {
+    try_seeds("pages_are_full", super::queue::history, 3);
+}
+
+#[test]
+fn a_cluster_is_searched_as_one_node() {
+    try_seeds("a_cluster_is_searched", super::cluster_search::history, 3);
+}
+
+#[test]
 fn a_seed_repeats_a_fleet_s_history() {
     for history in [replicas::history, slots::with_restarts, search::history, majority::group::history] {
         // The folder has another name each time.

@@ -128,6 +128,7 @@ impl Bus {
         }
         if let Some(to) = to.filter(|to| to.is_kvcore) {
             extensions.core_ports = own.core_ports;
+            extensions.advert = own.advert;
             extensions.wanted = self.slot_request.iter().find(|(source, _)| *source == to.id).map(|(_, request)| request.clone());
         }
         self.send(view, out, connection, kind, Body::Beat { gossip, extensions });

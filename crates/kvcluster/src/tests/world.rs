@@ -255,7 +255,7 @@ impl World {
 
     pub(crate) fn map(&self, host: Host) -> SlotMap {
         let machine = self.machine(host);
-        SlotMap::of(&machine.view, machine.imports.unconfirmed(), machine.map_version)
+        SlotMap::of(&machine.view, machine.imports.unconfirmed(), &machine.imports.arriving().collect(), machine.map_version)
     }
 
     pub(crate) fn id(&self, host: Host) -> String {

@@ -44,6 +44,8 @@ pub struct Progress {
     pub mandate: Mandate,
     /// For how long a majority of the shard's members has had no leader.
     pub leaderless_ms: i64,
+    /// A search needs the slots to stay here for a moment.
+    pub holds_slots: bool,
 }
 
 /// Whether the members of this node's shard have elected it.

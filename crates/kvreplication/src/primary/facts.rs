@@ -95,6 +95,13 @@ impl Primary {
         following.peek().is_some() && following.all(|(_, replica)| replica.about.reads_any_dialect)
     }
 
+    /// Whether no following replica hints at Redis 8. `None` if all are kvcore.
+    pub fn has_only_redis_7(&self) -> Option<bool> {
+        let others =
+            self.replicas.iter().map(|(_, replica)| &replica.about).filter(|about| !about.rdb_only && !about.reads_any_dialect);
+        others.map(|about| !about.is_redis_8).reduce(|all, this| all && this)
+    }
+
     fn online(&self) -> impl Iterator<Item = &Replica> {
         self.replicas.iter().map(|(_, replica)| replica).filter(|replica| replica.is_online())
     }

@@ -20,6 +20,8 @@ pub struct About {
     pub psync2: bool,
     /// See [`ANY_DIALECT`].
     pub reads_any_dialect: bool,
+    /// `capa rdb-channel-repl`, which Redis sends since 8.0.
+    pub is_redis_8: bool,
     /// See [`KEEPS_DATA`].
     pub keeps_data: bool,
     /// See [`MEMBER`].
@@ -123,6 +125,7 @@ impl About {
                     // Redis tells no version. Every Redis 8 has this capability, and is taken for the newest.
                     if value.eq_ignore_ascii_case(b"rdb-channel-repl") {
                         self.contents.dialect = Dialect::Redis88;
+                        self.is_redis_8 = true;
                     }
                     None
                 }

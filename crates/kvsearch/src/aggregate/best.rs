@@ -24,6 +24,14 @@ impl<T> Best<T> {
         self.bytes + if self.items.is_empty() { 0 } else { 10 * size_of::<(OrderKey, T, usize)>() }
     }
 
+    pub(super) fn is_full(&self) -> bool {
+        self.items.len() >= self.capacity
+    }
+
+    pub(super) fn iter(&self) -> impl ExactSizeIterator<Item = (&OrderKey, &T)> {
+        self.items.iter().map(|(key, (item, _))| (key, item))
+    }
+
     /// Whether an item with this key would stay.
     pub(crate) fn admits(&self, key: &OrderKey) -> bool {
         self.items.len() < self.capacity || self.last_key().is_some_and(|last| key < last)
@@ -42,6 +50,11 @@ impl<T> Best<T> {
     /// Drops the last item, and keeps no more items than are left from now on.
     pub(crate) fn shrink(&mut self) {
         self.pop_last();
+        self.close();
+    }
+
+    /// Keeps no more items than it has now.
+    pub(super) fn close(&mut self) {
         self.capacity = self.items.len();
     }
 

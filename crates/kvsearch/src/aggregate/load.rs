@@ -1,12 +1,10 @@
 //! Fills the columns of a row from a match: from the index where that has the value, and else from the document.
 
-use crate::document::{Document, LISTS_DIALECT};
+use crate::document::Document;
 use crate::expression::{Text, Value, Work};
 use crate::matching::Hit;
 use crate::schema::{self, Definition, Field, FieldKind, Identifier};
-use kvjson::{Node, View};
 use kvshard::Error;
-use kvshard::number::parse_f64;
 use std::cell::LazyCell;
 use std::collections::BTreeSet;
 
@@ -55,6 +53,11 @@ impl Source {
         }
     }
 
+    /// The field of the schema whose index has the value.
+    pub(super) fn indexed_field(&self) -> Option<usize> {
+        if let Source::IndexedNumber(field) | Source::SortableText(field) = self { Some(*field) } else { None }
+    }
+
     /// The value that a SORTABLE field has without a LOAD.
     pub(crate) fn sortable(at: usize, field: &Field) -> Option<Source> {
         match field.kind {
@@ -76,11 +79,7 @@ pub(super) fn fill(loads: &[Load], hit: &Hit<'_>, dialect: u8, row: &mut [Value]
             Source::AllFields { first, except } => document.map(|document| all_fields(document, first, except, dialect)),
             Source::Document { identifier, is_number } => {
                 work.add(LOOKUP_WORK)?;
-                document.and_then(|document| match document {
-                    Document::Json(root) => matches(root, identifier, dialect),
-                    Document::Hash(_) if *is_number => parse_f64(&document.first(identifier)?).map(Value::Number),
-                    Document::Hash(_) => Some(Value::text(&document.first(identifier)?)),
-                })
+                document.and_then(|document| document.value(identifier, *is_number, dialect))
             }
         };
         row[load.column] = value.unwrap_or_default();
@@ -98,21 +97,4 @@ fn all_fields(document: Document<'_>, first: &BTreeSet<Text>, except: &BTreeSet<
     });
     fields.sort_by_key(|(name, _)| !first.contains(name));
     Value::Map(fields)
-}
-
-fn matches(root: Node<'_>, identifier: &Identifier, dialect: u8) -> Option<Value> {
-    let nodes = identifier.path.as_ref()?.select(root).ok()?;
-    let node = nodes.first()?;
-    let first = match node.view() {
-        View::Null => Value::Null,
-        View::Bool(value) => Value::boolean(value),
-        View::Str(text) => Value::text(text),
-        view => view.as_f64().map_or_else(|| Value::Text(node.to_text().into()), Value::Number),
-    };
-    if dialect < LISTS_DIALECT {
-        return Some(first);
-    }
-    let mut all = Vec::new();
-    kvjson::write_list(&nodes, &mut all);
-    Some(Value::Matches(Box::new((first, all.into()))))
 }

@@ -4,7 +4,7 @@ use super::partial::{Group, Partial, check_held};
 use super::pipeline::{End, Grouping, Pipeline, run_steps};
 use super::table::{Row, Table, row_bytes};
 use crate::budget::Budget;
-use crate::command::{Context, SearchAction};
+use crate::command::{Context, SearchAction, Then};
 use crate::expression::Work;
 use kvshard::{Error, Reply};
 use std::collections::VecDeque;
@@ -58,7 +58,7 @@ impl Merge {
         mut self,
         context: &mut Context<'_>,
         reply: &mut Reply<'_>,
-        then: impl FnOnce(Table, &mut Context<'_>, &mut Reply<'_>) -> Result<SearchAction, Error> + 'static,
+        then: impl Then<Table>,
     ) -> Result<SearchAction, Error> {
         let (pipeline, mut budget) = (self.pipeline.clone(), Budget::SLICE);
         while !budget.is_spent() {

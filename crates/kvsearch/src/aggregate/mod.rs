@@ -26,5 +26,5 @@ pub(crate) mod table;
 mod tests;
 
 pub(crate) use clauses::Clauses;
-pub(crate) use passes::{Fetched, Pass};
+pub(crate) use passes::Pass;
 pub(crate) use pipeline::Pipeline;

@@ -46,6 +46,11 @@ pub(crate) fn rank(distance: Option<f64>, key: &[u8]) -> OrderKey {
     out
 }
 
+/// The key in a [`rank`] without a distance.
+pub(crate) fn key_of(rank: &[u8]) -> Option<&[u8]> {
+    rank.get(size_of::<u32>()..)
+}
+
 /// Equal only for values that replies show alike.
 pub(crate) fn identity<'a>(values: impl IntoIterator<Item = &'a Value>) -> OrderKey {
     let mut out = OrderKey::new();

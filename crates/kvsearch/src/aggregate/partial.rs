@@ -3,13 +3,15 @@
 use super::best::Best;
 use super::load;
 use super::order::{self, OrderKey};
-use super::pipeline::{End, Grouping, Pipeline, run_steps};
+use super::pipeline::{End, Grouping, Pipeline, RowStep, run_steps};
 use super::reducer::Reducer;
 use super::reduction::Reduction;
-use super::table::{Row, row_bytes};
+use super::table::{Row, decode_row, encode_row, row_bytes};
 use crate::budget::Budget;
+use crate::cluster::Transfer;
 use crate::expression::{Value, Work};
-use crate::matching::{Collector, Hit};
+use crate::matching::{Collector, Demand, Hit, Ranking};
+use crate::wire::{Decoder, Encoder};
 use kvshard::Error;
 use smallvec::SmallVec;
 use std::collections::BTreeMap;
@@ -33,7 +35,7 @@ pub(crate) struct Partial {
     /// The memory of the last row, if that was not kept.
     spare: Row,
     batch: Batch,
-    /// Rows behind the last one have been left to a later pass.
+    /// Rows behind the last one may have been left to a later pass.
     is_cut_short: bool,
 }
 
@@ -42,8 +44,38 @@ pub(crate) struct Partial {
 pub(super) struct Batch {
     /// Earlier passes had the places up to this one.
     pub after: OrderKey,
+    /// So many rows are kept whatever their size.
     pub rows_min: usize,
+    pub rows_max: usize,
     pub bytes_max: usize,
+    /// The number of all rows is needed too.
+    pub counts: bool,
+}
+
+impl Batch {
+    pub(super) const ALL: Batch =
+        Batch { after: OrderKey::new_const(), rows_min: usize::MAX, rows_max: usize::MAX, bytes_max: usize::MAX, counts: true };
+
+    /// The batch of one of so many shards or nodes. Its rows have a margin for chance, so that one pass mostly suffices.
+    pub(super) fn share(&self, parts: usize) -> Batch {
+        let rows = self.rows_max.div_ceil(parts);
+        let rows_max = self.rows_max.min(rows.saturating_add(3 * rows.isqrt()));
+        Batch { rows_min: self.rows_min.div_ceil(parts), rows_max, bytes_max: self.bytes_max / parts, ..self.clone() }
+    }
+
+    pub(super) fn encode<'e>(&self, out: &'e mut Encoder) -> &'e mut Encoder {
+        out.bytes(&self.after).count(self.rows_min).count(self.rows_max).count(self.bytes_max).flag(self.counts)
+    }
+
+    pub(super) fn decode(input: &mut Decoder<'_>) -> Result<Batch, Error> {
+        Ok(Batch {
+            after: input.bytes()?.into(),
+            rows_min: input.count()?,
+            rows_max: input.count()?,
+            bytes_max: input.count()?,
+            counts: input.flag()?,
+        })
+    }
 }
 
 #[derive(Default)]
@@ -73,7 +105,7 @@ impl Partial {
             sorted: 0,
             groups: Groups::default(),
             spare: Row::new(),
-            batch: Batch { after: OrderKey::new(), rows_min: usize::MAX, bytes_max: usize::MAX },
+            batch: Batch::ALL,
             is_cut_short: false,
         }
     }
@@ -105,6 +137,10 @@ impl Partial {
                 self.rows.shrink();
                 self.is_cut_short = true;
             }
+            if self.rows.len() == self.batch.rows_max {
+                self.rows.close();
+                self.is_cut_short = true;
+            }
         }
         check_held(self.rows.bytes())
     }
@@ -126,18 +162,89 @@ impl Collector for Partial {
         Ok(())
     }
 
-    fn count(&mut self, matches: usize) -> bool {
+    fn demand(&self) -> Demand {
         let stage = &self.pipeline.stages[self.stage];
+        let Batch { ref after, rows_max, counts, .. } = self.batch;
         match &stage.end {
-            _ if !stage.steps.is_empty() || matches == 0 || self.sorted > 0 || !self.groups.by_key.is_empty() => return false,
-            End::Sort { window, .. } if window.is_empty() => self.sorted = matches,
-            End::Group(Grouping { columns, reducers }) if matches!((&columns[..], &reducers[..]), ([], [Reducer::Count])) => {
-                let group = Group { values: Row::new(), reductions: vec![Reduction::Count(matches as u64)] };
-                self.groups.by_key.insert(OrderKey::new(), group);
+            End::Group(Grouping { columns, reducers })
+                if stage.steps.is_empty() && columns.is_empty() && matches!(reducers[..], [Reducer::Count]) =>
+            {
+                Demand::Count
             }
-            _ => return false,
+            End::Group(_) => Demand::All,
+            End::Sort { .. } if counts && stage.steps.iter().any(|step| matches!(step, RowStep::Filter(_))) => Demand::All,
+            End::Sort { window, .. } if window.is_empty() => Demand::Count,
+            End::Sort { keys, window } => {
+                let order = match keys.first() {
+                    None => Some(Ranking::Key(order::key_of(after).map(Vec::from))),
+                    Some(key) => self
+                        .pipeline
+                        .indexed_number(key.column)
+                        .map(|field| Ranking::Number { field, is_descending: key.is_descending }),
+                };
+                order.map_or(Demand::All, |order| Demand::First { order, rows: window.end.min(rows_max), counts })
+            }
         }
-        true
+    }
+
+    fn is_full(&self) -> bool {
+        self.rows.is_full()
+    }
+
+    fn count(&mut self, matches: usize) {
+        match self.pipeline.stages[self.stage].end {
+            End::Sort { .. } => self.sorted = self.sorted.max(matches),
+            End::Group(_) if matches == 0 => {}
+            End::Group(_) => {
+                _ = self
+                    .groups
+                    .by_key
+                    .insert(OrderKey::new(), Group { values: Row::new(), reductions: vec![Reduction::Count(matches as u64)] })
+            }
+        }
+    }
+
+    fn last_field(&self) -> Option<usize> {
+        self.pipeline.last_field()
+    }
+}
+
+impl Transfer for Partial {
+    fn encode_head(&self, out: &mut Encoder) {
+        out.count(self.sorted).flag(self.is_cut_short);
+    }
+
+    fn decode_head(&mut self, input: &mut Decoder<'_>) -> Result<(), Error> {
+        self.sorted = input.addend()?;
+        self.is_cut_short = input.flag()?;
+        Ok(())
+    }
+
+    fn items(&self) -> usize {
+        self.rows.len() + self.groups.by_key.len()
+    }
+
+    fn encode_item(&mut self, out: &mut Encoder) {
+        if let Some((place, row)) = self.rows.pop_first() {
+            encode_row(&row, out.bytes(&place));
+        } else if let Some((key, group)) = self.groups.by_key.pop_first() {
+            encode_row(&group.values, out.bytes(&key));
+            group.reductions.iter().for_each(|reduction| reduction.encode(out));
+        }
+    }
+
+    fn decode_item(&mut self, input: &mut Decoder<'_>) -> Result<(), Error> {
+        let key = input.bytes()?.into();
+        if let End::Group(Grouping { columns, reducers }) = &self.pipeline.stages[self.stage].end {
+            let values = decode_row(columns.len(), input)?;
+            let reductions = reducers.iter().map(|reducer| Reduction::decode(reducer, input)).collect::<Result<_, _>>()?;
+            self.groups.by_key.insert(key, Group { values, reductions });
+        } else {
+            let row = decode_row(self.pipeline.width, input)?;
+            let bytes = row_bytes(&row);
+            self.rows.insert(key, row, bytes);
+        }
+        Ok(())
     }
 }
 

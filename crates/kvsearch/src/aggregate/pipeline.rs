@@ -9,7 +9,7 @@ use super::table::{Column, Row};
 use crate::expression::{self, Expression, Value, Work};
 use crate::matching::Hit;
 use crate::schema::Definition;
-use kvshard::{Args, Error};
+use kvshard::{Args, Error, Version};
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -61,12 +61,13 @@ impl Pipeline {
         definition: &Definition,
         given: &[&[u8]],
         dialect: u8,
-    ) -> Result<Arc<Pipeline>, Error> {
+        version: Version,
+    ) -> Result<Pipeline, Error> {
         let mut scope = Scope::of_documents(definition);
         given.iter().try_for_each(|name| scope.add(name).map(drop))?;
         let (mut stages, mut steps, mut first_scope) = (Vec::new(), Vec::new(), None);
         for clause in &clauses.0 {
-            let mut parse = |text| expression::parse(text, &mut |name| scope.read_in_expression(name));
+            let mut parse = |text| expression::parse(text, version, &mut |name| scope.read_in_expression(name));
             match clause {
                 Clause::LoadAll => scope.load_all(),
                 Clause::Load(loads) => loads.iter().try_for_each(|(source, name)| scope.load(source, name))?,
@@ -89,16 +90,20 @@ impl Pipeline {
         let documents = first_scope.as_mut().unwrap_or(&mut scope);
         let (early_loads, late_loads) = documents.take_loads().into_iter().partition(|load| load.is_used);
         let (width, given) = (documents.columns.len(), given.len());
-        Ok(Arc::new(Pipeline {
-            dialect,
-            given,
-            width,
-            early_loads,
-            late_loads,
-            stages,
-            tail: steps,
-            columns: scope.columns.into(),
-        }))
+        Ok(Pipeline { dialect, given, width, early_loads, late_loads, stages, tail: steps, columns: scope.columns.into() })
+    }
+
+    /// The last field of the schema that a row reads from the index.
+    pub(super) fn last_field(&self) -> Option<usize> {
+        self.early_loads.iter().chain(&self.late_loads).filter_map(|load| load.source.indexed_field()).max()
+    }
+
+    /// The NUMERIC field whose indexed value a column has at the end of the first stage.
+    pub(super) fn indexed_number(&self, column: usize) -> Option<usize> {
+        let load::Source::IndexedNumber(field) = self.early_loads.iter().find(|load| load.column == column)?.source else {
+            return None;
+        };
+        self.stages[0].steps.iter().all(|step| !matches!(step, RowStep::Apply(_, written) if *written == column)).then_some(field)
     }
 
     /// The whole row of a match, for a caller that fills the given columns and orders the rows itself.

@@ -6,6 +6,7 @@ use super::reducer::{Collect, Reducer};
 use super::sum::{Sum, deviation};
 use crate::budget::Budget;
 use crate::expression::{Value, Work};
+use crate::wire::{Decoder, Encoder};
 use kvshard::Error;
 use std::collections::BTreeSet;
 use xxhash_rust::xxh3::xxh3_64;
@@ -120,6 +121,41 @@ impl Reduction {
                 return Value::List(entries.take(collect.window.end).skip(collect.window.start).collect());
             }
             (Reduction::Values(best), _) => return Value::List(best.into_items().collect()),
+        })
+    }
+
+    pub(super) fn encode(&self, out: &mut Encoder) {
+        match self {
+            Reduction::Count(count) => out.number(*count),
+            Reduction::Moments(count, sum, squares) => {
+                squares.iter().fold(sum.encode(out.number(*count)), |out, squares| squares.encode(out))
+            }
+            Reduction::Min(number) | Reduction::Max(number) => out.double(*number),
+            Reduction::Numbers(numbers) => out.list(numbers.iter().copied(), Encoder::double),
+            Reduction::Values(best) => out.list(best.iter(), |out, (key, value)| value.encode(out.bytes(key))),
+        };
+    }
+
+    pub(super) fn decode(reducer: &Reducer, input: &mut Decoder<'_>) -> Result<Reduction, Error> {
+        Ok(match Reduction::new(reducer) {
+            Reduction::Count(_) => Reduction::Count(input.addend()? as u64),
+            Reduction::Moments(.., squares) => Reduction::Moments(
+                input.addend()? as u64,
+                Sum::decode(input)?,
+                squares.map(|_| Sum::decode(input).map(Box::new)).transpose()?,
+            ),
+            Reduction::Min(_) => Reduction::Min(input.double()?),
+            Reduction::Max(_) => Reduction::Max(input.double()?),
+            Reduction::Numbers(_) => Reduction::Numbers(input.list(Decoder::double)?),
+            Reduction::Values(mut best) => {
+                for _ in 0..input.count()? {
+                    let key = input.bytes()?.into();
+                    let value = Value::decode(input)?;
+                    let bytes = value.bytes();
+                    best.insert(key, value, bytes);
+                }
+                Reduction::Values(best)
+            }
         })
     }
 

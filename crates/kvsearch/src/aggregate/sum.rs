@@ -2,6 +2,8 @@
 //!
 //! A sum is kept as an expansion: doubles of growing magnitude whose bits do not overlap (Shewchuk's method). Usual data needs two.
 
+use crate::wire::{Decoder, Encoder, MALFORMED};
+use kvshard::Error;
 use smallvec::SmallVec;
 
 /// 2^900. Terms from here on are divided by it and summed apart, so that no order of the terms overflows.
@@ -40,7 +42,24 @@ impl Sum {
     }
 
     pub(crate) fn total(&self) -> f64 {
-        self.large.rounded() * LARGE + self.small.rounded() + self.not_finite
+        // The sign of a NaN depends on the order of the terms.
+        Some(self.large.rounded() * LARGE + self.small.rounded() + self.not_finite)
+            .filter(|total| !total.is_nan())
+            .unwrap_or(f64::NAN)
+    }
+
+    pub(super) fn encode<'e>(&self, out: &'e mut Encoder) -> &'e mut Encoder {
+        out.list(self.small.0.iter().copied(), Encoder::double)
+            .list(self.large.0.iter().copied(), Encoder::double)
+            .double(self.not_finite)
+    }
+
+    pub(super) fn decode(input: &mut Decoder<'_>) -> Result<Sum, Error> {
+        /// Parts do not overlap, so each has an exponent of its own.
+        const PARTS_MAX: usize = 2100;
+        let mut expansion =
+            || Some(Expansion(input.list(Decoder::double)?)).filter(|parts| parts.0.len() <= PARTS_MAX).ok_or(MALFORMED);
+        Ok(Sum { small: expansion()?, large: expansion()?, not_finite: input.double()? })
     }
 
     /// The total, and what its rounding has lost: about 106 bits.

@@ -1,7 +1,8 @@
 //! The rows that leave a pipeline.
 
 use crate::expression::{Text, Value};
-use kvshard::Reply;
+use crate::wire::{Decoder, Encoder, MALFORMED};
+use kvshard::{Error, Reply};
 use std::collections::VecDeque;
 use std::sync::Arc;
 
@@ -59,4 +60,12 @@ impl Table {
 /// About the memory of a row.
 pub(crate) fn row_bytes(row: &[Value]) -> usize {
     size_of::<Row>() + row.iter().map(Value::bytes).sum::<usize>()
+}
+
+pub(crate) fn encode_row(row: &[Value], out: &mut Encoder) {
+    out.list(row, |out, value| value.encode(out));
+}
+
+pub(crate) fn decode_row(width: usize, input: &mut Decoder<'_>) -> Result<Row, Error> {
+    Some(input.list(Value::decode)?).filter(|row: &Row| row.len() == width).ok_or(MALFORMED)
 }

@@ -22,7 +22,9 @@ fn filled(shards: usize, documents: usize) -> Node {
 #[test]
 fn replies_are_those_of_redis() {
     for shards in [1, 3] {
-        Node::new(shards).replay(include_str!("recorded.txt"));
+        let mut node = Node::new(shards);
+        node.settings.version = kvshard::Version(8, 0, 2);
+        node.replay(include_str!("recorded.txt"));
     }
 }
 

@@ -6,6 +6,7 @@ mod rdb;
 mod rewrite;
 #[cfg(test)]
 mod tests;
+pub(crate) mod versions;
 
 use crate::schema::Definition;
 use rpds::{RedBlackTreeMapSync, RedBlackTreeSetSync};
@@ -25,14 +26,20 @@ pub struct Catalog {
     aliases_by_index: RedBlackTreeSetSync<(IndexId, Box<[u8]>)>,
     /// Each has at least one word.
     dictionaries: RedBlackTreeMapSync<Box<[u8]>, Dictionary>,
+    /// Empty outside a cluster.
+    versions: RedBlackTreeMapSync<versions::Entry, u64>,
     /// The greatest id that this catalog or one before it has given.
     last_id: IndexId,
 }
 
 impl Catalog {
-    /// Whether there is neither an index nor a dictionary.
     pub fn is_empty(&self) -> bool {
-        self.indexes.is_empty() && self.dictionaries.is_empty()
+        !self.has_definitions() && self.versions.is_empty()
+    }
+
+    /// Whether there is an index or a dictionary.
+    pub fn has_definitions(&self) -> bool {
+        !self.indexes.is_empty() || !self.dictionaries.is_empty()
     }
 
     /// An empty successor, which gives none of this catalog's ids again.
@@ -114,7 +121,9 @@ impl Catalog {
     }
 
     pub(crate) fn set_dictionary(&mut self, name: &[u8], words: Dictionary) {
-        if words.is_empty() {
+        if name == versions::DICTIONARY {
+            self.set_versions(words.iter().map(|word| &**word));
+        } else if words.is_empty() {
             self.dictionaries.remove_mut(name);
         } else {
             self.dictionaries.insert_mut(name.into(), words);

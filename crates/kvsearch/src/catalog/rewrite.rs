@@ -1,4 +1,4 @@
-//! The commands that create a catalog, for a log without an RDB preamble.
+//! The commands that create a catalog, for a log without an RDB preamble and for other nodes.
 
 use super::Catalog;
 use crate::schema::{Definition, Field, FieldKind};
@@ -26,29 +26,60 @@ impl Catalog {
     pub fn rewrite(&self) -> Vec<ArgsBuf> {
         let mut commands = Vec::new();
         for definition in self.indexes() {
-            let mut command = create_command(definition);
-            for (at, field) in definition.fields.iter().enumerate() {
-                if at > 0 && FIELD_OPTIONS.iter().any(|option| field.identifier.text.eq_ignore_ascii_case(option.as_bytes())) {
-                    commands.push(command);
-                    command = ArgsBuf::from_slices(&[b"_FT._ALTERIFNX", &definition.name, b"SCHEMA", b"ADD"]);
-                }
-                push_field(&mut command, field);
-            }
-            commands.push(command);
-            for (term, groups) in definition.synonyms.iter() {
-                commands
-                    .extend(groups.iter().map(|group| ArgsBuf::from_slices(&[b"_FT.SYNUPDATE", &definition.name, group, term])));
-            }
-            let aliases = self.aliases_of(definition.id);
-            commands.extend(aliases.map(|alias| ArgsBuf::from_slices(&[b"_FT._ALIASADDIFNX", alias, &definition.name])));
+            commands.extend(define(definition, None));
+            commands.extend(self.aliases_of(definition.id).map(|alias| add_alias(alias, &definition.name)));
         }
         for (name, words) in self.dictionaries() {
-            let words: Vec<&[u8]> = words.iter().map(|word| &**word).collect();
-            let add = |words: &[&[u8]]| ArgsBuf::from_slices(&[&[b"_FT.DICTADD", name], words].concat());
-            commands.extend(words.chunks(WORDS_PER_COMMAND).map(add));
+            commands.extend(edit_dictionary(b"_FT.DICTADD", name, &Vec::from_iter(words)));
         }
+        commands.extend(edit_dictionary(b"_FT.DICTADD", super::versions::DICTIONARY, &self.version_words()));
         commands
     }
+}
+
+/// The commands that create an index, or add what an `earlier` revision lacks.
+pub(super) fn define(definition: &Definition, earlier: Option<&Definition>) -> Vec<ArgsBuf> {
+    let mut commands = Vec::new();
+    for (at, field) in definition.fields.iter().enumerate().skip(earlier.map_or(0, |earlier| earlier.fields.len())) {
+        let is_like_option = FIELD_OPTIONS.iter().any(|option| field.identifier.text.eq_ignore_ascii_case(option.as_bytes()));
+        let mut command = match commands.pop_if(|_| !is_like_option) {
+            Some(last) => last,
+            None if at == 0 => create_command(definition),
+            None => ArgsBuf::from_slices(&[b"_FT._ALTERIFNX", &definition.name, b"SCHEMA", b"ADD"]),
+        };
+        push_field(&mut command, field);
+        commands.push(command);
+    }
+    commands.extend(
+        synonyms_beyond(definition, earlier)
+            .map(|(group, term)| ArgsBuf::from_slices(&[b"_FT.SYNUPDATE", &definition.name, group, term])),
+    );
+    commands
+}
+
+/// Whether a definition differs from `earlier` only by further fields and synonyms.
+pub(super) fn extends(definition: &Definition, earlier: &Definition) -> bool {
+    let [new, old] = [definition, earlier].map(|definition| {
+        let mut command = create_command(definition);
+        definition.fields.iter().take(earlier.fields.len()).for_each(|field| push_field(&mut command, field));
+        command
+    });
+    new.args().iter().eq(old.args().iter()) && synonyms_beyond(earlier, Some(definition)).next().is_none()
+}
+
+pub(super) fn add_alias(alias: &[u8], index: &[u8]) -> ArgsBuf {
+    ArgsBuf::from_slices(&[b"_FT._ALIASADDIFNX", alias, index])
+}
+
+pub(super) fn edit_dictionary(edit: &[u8], name: &[u8], words: &[impl AsRef<[u8]>]) -> Vec<ArgsBuf> {
+    let chunks = words.chunks(WORDS_PER_COMMAND).map(|words| [edit, name].into_iter().chain(words.iter().map(AsRef::as_ref)));
+    chunks.map(|command| ArgsBuf::from_slices(&Vec::from_iter(command))).collect()
+}
+
+/// The pairs of a group and a term that `other` lacks.
+fn synonyms_beyond<'d>(definition: &'d Definition, other: Option<&Definition>) -> impl Iterator<Item = (&'d [u8], &'d [u8])> {
+    let pairs = definition.synonyms.iter().flat_map(|(term, groups)| groups.iter().map(move |group| (&**group, term)));
+    pairs.filter(move |(group, term)| other.is_none_or(|other| other.synonyms.groups_of(term).all(|known| known != *group)))
 }
 
 /// FT.CREATE up to its fields.

@@ -71,11 +71,67 @@ fn the_files_of_redis_are_read() {
 }
 
 #[test]
-fn an_epsilon_takes_the_later_version() {
-    let mut node = defined();
-    node.check(&[("FT.CREATE e SCHEMA v VECTOR HNSW 8 TYPE INT8 DIM 2 DISTANCE_METRIC L2 EPSILON 0.5", "OK")]);
-    let (records, kind) = (saved(&node.catalog), |catalog: &Catalog| catalog.named(b"e").unwrap().fields[0].kind.clone());
-    assert_eq!((records[0].version(), kind(&loaded(&records).unwrap())), (26, kind(&node.catalog)));
+fn options_that_redis_stack_has_no_place_for_are_kept_beside_its_record() {
+    let mut node = Node { is_replay: true, ..Node::new(1) };
+    node.check(&[
+        ("FT.CREATE e SCHEMA v VECTOR HNSW 8 TYPE FLOAT32 DIM 2 DISTANCE_METRIC L2 EPSILON 0.5", "OK"),
+        ("FT.CREATE s SCHEMA v VECTOR SVS-VAMANA 12 TYPE FLOAT16 DIM 2 DISTANCE_METRIC L2 COMPRESSION LeanVec4x8 REDUCE 1 GRAPH_MAX_DEGREE 41", "OK"),
+        ("FT.DICTADD __kvcore_versions 00000000000000007gone", "1"),
+        ("HSET k v 1234", "1"),
+        ("FT.SEARCH s '*=>[KNN 1 @v $v SEARCH_WINDOW_SIZE 20 USE_SEARCH_HISTORY ON]' PARAMS 2 v 1234 NOCONTENT DIALECT 2", "[1 k]"),
+    ]);
+    assert!(
+        node.run("FT.INFO s").contains("graph_max_degree 41 construction_window_size 200 compression LeanVec4x8 reduced_dim 1")
+    );
+    let records = saved(&node.catalog);
+    assert_eq!(records.iter().map(ModuleAux::version).collect::<Vec<_>>(), [23]);
+    let mut catalog = loaded(&records).unwrap();
+    let extras = node.catalog.extras().unwrap();
+    assert!((0..extras.len()).all(|len| !catalog.clone().load_extras(&extras[..len])) && catalog.load_extras(&extras));
+    assert_eq!(format!("{:?}", catalog.rewrite()), format!("{:?}", node.catalog.rewrite()));
+}
+
+fn only_a_user_of_an_alias_hides_it_behind_an_index() {
+    let mut node = Node::new(1);
+    node.check(&[("FT.CREATE i PREFIX 1 shop: SCHEMA f TAG", "OK"), ("FT.ALIASADD a i", "OK")]);
+    node.readable = b"guest:";
+    for create in ["FT.CREATE", "FT._CREATEIFNX", "_FT._CREATEIFNX"] {
+        assert!(node.run(&format!("{create} a PREFIX 1 guest: SCHEMA f TAG")).starts_with("-NOPERM"));
+    }
+    node.readable = b"shop:";
+    node.check(&[("FT.CREATE a PREFIX 1 shop: SCHEMA f TAG", "OK")]);
+}
+
+#[test]
+fn a_filter_sees_the_types_that_an_aggregation_sees() {
+    let mut node = Node::new(2);
+    for write in
+        [r#"JSON.SET j $ '{"yes":true,"no":false,"zero":0,"a":9,"b":10,"s":"9"}'"#, "HSET h yes 1 no '' zero 0 a 9 b 10 s 9"]
+    {
+        node.run(write);
+    }
+    for (source, path) in [("JSON", "$."), ("HASH", "")] {
+        let fields = [("yes", "TAG"), ("no", "TAG"), ("zero", "NUMERIC"), ("a", "NUMERIC"), ("b", "NUMERIC"), ("s", "TAG")];
+        let schema = fields.map(|(name, kind)| format!("{path}{name} AS {name} {kind}")).join(" ");
+        node.run(&format!("FT.CREATE {source} ON {source} SCHEMA {schema}"));
+        for (filter, count) in [
+            ("@yes", 1),
+            ("@no", 0),
+            ("!@no", 1),
+            ("@zero", 0),
+            ("@a<@b", 1),
+            ("@s<@b", 1),
+            (r#"@s<"10""#, 0),
+            (r#"@a=="9.0""#, 1),
+        ] {
+            node.check(&[
+                (&format!("FT.CREATE f ON {source} FILTER '{filter}' SCHEMA {schema}"), "OK"),
+                ("FT.SEARCH f * LIMIT 0 0", &format!("[{count}]")),
+                (&format!("FT.AGGREGATE {source} * FILTER '{filter}' LIMIT 0 0"), &format!("[{count}]")),
+                ("FT.DROPINDEX f", "OK"),
+            ]);
+        }
+    }
 }
 
 #[test]
@@ -189,7 +245,9 @@ fn a_damaged_record_is_refused_or_gives_a_catalog_that_can_be_saved() {
                 let mut fields = record.fields.to_vec();
                 fields[at] ^= flip;
                 let Ok(catalog) = load(&fields) else { continue };
-                assert_eq!(loaded(&saved(&catalog)).unwrap().encode_aux(), catalog.encode_aux());
+                let mut again = loaded(&saved(&catalog)).unwrap();
+                assert!(catalog.extras().is_none_or(|extras| again.load_extras(&extras)));
+                assert_eq!(again.encode_aux(), catalog.encode_aux());
             }
         }
     }

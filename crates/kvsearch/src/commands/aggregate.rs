@@ -3,10 +3,12 @@
 use super::spec::{COUNTED, INDEX, READS, string, switch};
 use crate::aggregate::table::Table;
 use crate::aggregate::{Clauses, Pass, Pipeline};
-use crate::arguments::{Arguments, BadArgument};
+use crate::arguments::Arguments;
 use crate::budget::Budget;
+use crate::cluster::Job;
 use crate::command::{Context, SearchAction, SearchCommand};
 use crate::cursors::{Cursor, CursorOptions};
+use crate::matching::Warnings;
 use crate::query::{Options, Query};
 
 use kvshard::command::{Arg, ArgFlags, ArgKind, Command};
@@ -70,14 +72,18 @@ static AGGREGATE: SearchCommand = Command {
 };
 
 pub(super) fn aggregate(context: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Result<SearchAction, Error> {
-    let definition = context.whole_index(args.at(1))?;
+    let job = Job::new(context, "ft.aggregate", args, reply)?;
+    let definition = &job.definition().clone();
+    let mut counts = true;
     let (mut options, mut clauses, mut cursor) = (Options::new(context.settings), Clauses::default(), None);
     let arguments = &mut Arguments::new(args.from(3));
     while let Some(word) = arguments.peek() {
         if arguments.accept("ADDSCORES") {
             options.is_scored = true;
+        } else if arguments.accept("WITHOUTCOUNT") {
+            counts = false;
         } else if arguments.accept("WITHCURSOR") {
-            cursor = Some(read_cursor_options(arguments)?);
+            cursor = Some(CursorOptions::read(arguments)?);
         } else if arguments.accept("TIMEOUT") {
             context.timeout_ms = arguments.unsigned().map_err(|_| Error::Text("TIMEOUT requires a non negative integer"))? as u64;
         } else if !(clauses.read(arguments, context.settings)? || read_default(arguments)? || options.read(arguments)?) {
@@ -90,22 +96,23 @@ pub(super) fn aggregate(context: &mut Context<'_>, args: Args<'_>, reply: &mut R
     }
     let query = Query::parse(args.at(2), definition, &options, context.settings)?;
     let given: Vec<&[u8]> = query.distance_names().chain(options.is_scored.then_some(&b"__score"[..])).collect();
-    let pipeline = Pipeline::new(&clauses, definition, &given, options.dialect)?;
-    let pass = Pass::first(query, pipeline);
-    match cursor {
+    let pipeline = Pipeline::new(&clauses, definition, &given, options.dialect, context.settings.version)?;
+    let is_part = job.is_part();
+    let pass = Pass::first(job, query, pipeline, counts);
+    match cursor.filter(|_| !is_part) {
         Some(options) => {
-            next_page(Cursor::new(definition.id, pass, options, context.settings), args.at(1).into(), false, context, reply)
+            next_page(Cursor::new(definition.id, Some(pass), options, context.settings), Warnings::default(), context, reply)
         }
-        None => Ok(pass
-            .run(context, usize::MAX, |fetched, _, reply| Ok(Page::new(fetched.table, None, fetched.is_truncated).write(reply)))),
+        None => {
+            pass.run(context, usize::MAX, |fetched, _, reply| Ok(Page::new(fetched.table, None, fetched.warnings).write(reply)))
+        }
     }
 }
 
-/// Replies with the next rows of a cursor of the index `name`, after as many passes as they take.
+/// Replies with the next rows of a cursor, after as many passes as they take.
 fn next_page(
     mut cursor: Cursor,
-    name: Box<[u8]>,
-    is_truncated: bool,
+    warnings: Warnings,
     context: &mut Context<'_>,
     reply: &mut Reply<'_>,
 ) -> Result<SearchAction, Error> {
@@ -113,41 +120,22 @@ fn next_page(
         let (table, id) = context.cursors.read(cursor, context.settings, context.now)?;
         // The rows have left the cursor, and a timeout would lose them.
         context.timeout_ms = 0;
-        return Ok(Page::new(table, Some(id), is_truncated).write(reply));
+        return Ok(Page::new(table, Some(id), warnings).write(reply));
     };
-    context.whole_index(&name)?;
-    Ok(pass.run(context, missing, move |fetched, context, reply| {
-        let is_truncated = fetched.is_truncated;
-        cursor.extend(fetched);
-        next_page(cursor, name, is_truncated, context, reply)
-    }))
+    pass.run(context, missing, move |fetched, context, reply| {
+        cursor.extend(fetched.table, fetched.next);
+        next_page(cursor, fetched.warnings, context, reply)
+    })
 }
 
-/// Reads an option that asks for what every reply has: an exact count, and values as strings.
+/// Reads an option that asks for the default: an exact count, and values as strings.
 fn read_default(arguments: &mut Arguments<'_>) -> Result<bool, Error> {
     if !arguments.accept("FORMAT") {
-        return Ok(arguments.accept("WITHCOUNT") || arguments.accept("WITHOUTCOUNT"));
+        return Ok(arguments.accept("WITHCOUNT"));
     }
     match arguments.word().map_err(|bad| bad.of("FORMAT"))? {
         format if format.eq_ignore_ascii_case(b"STRING") => Ok(true),
         format => Err(Error::repeating("FORMAT ", format, " is not supported")),
-    }
-}
-
-fn read_cursor_options(arguments: &mut Arguments<'_>) -> Result<CursorOptions, Error> {
-    let mut options = CursorOptions::default();
-    let positive = |arguments: &mut Arguments<'_>, option| match arguments.unsigned() {
-        Ok(0) => Err(BadArgument::OutOfBounds.of(option)),
-        number => number.map_err(|bad| bad.of(option)),
-    };
-    loop {
-        if arguments.accept("COUNT") {
-            options.count = Some(positive(arguments, "COUNT")?);
-        } else if arguments.accept("MAXIDLE") {
-            options.max_idle_ms = Some(positive(arguments, "MAXIDLE")? as u64);
-        } else {
-            return Ok(options);
-        }
     }
 }
 
@@ -179,13 +167,14 @@ fn cursor(context: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> R
     let id = arguments.integer().map_err(|_| Error::Text("Bad cursor ID"))?;
     match &args.at(1).to_ascii_uppercase()[..] {
         b"READ" => {
-            let options = read_cursor_options(arguments)?;
+            let options = CursorOptions::read(arguments)?;
             if let Some(word) = arguments.peek() {
                 return Err(Error::repeating("Unknown argument `", word, "`"));
             }
             let cursor = context.cursors.take(index, id, options, context.now);
             let cursor = cursor.ok_or_else(|| Error::Owned(format!("Cursor not found, id: {id}")))?;
-            return next_page(cursor, args.at(2).into(), false, context, reply);
+            context.holds_cursor = true;
+            return next_page(cursor, Warnings::default(), context, reply);
         }
         b"DEL" if context.cursors.delete(index, id) => reply.ok(),
         b"DEL" => return Err(Error::Text("Cursor does not exist")),
@@ -202,13 +191,12 @@ struct Page {
     encoded: Vec<u8>,
     /// The id to go on with. `None` without WITHCURSOR.
     cursor: Option<i64>,
-    warning: Option<&'static str>,
+    warnings: Warnings,
 }
 
 impl Page {
-    fn new(table: Table, cursor: Option<i64>, is_truncated: bool) -> Page {
-        let warning = is_truncated.then_some("Max prefix expansions limit was reached");
-        Page { count: table.rows.len(), table, encoded: Vec::new(), cursor, warning }
+    fn new(table: Table, cursor: Option<i64>, warnings: Warnings) -> Page {
+        Page { count: table.rows.len(), table, encoded: Vec::new(), cursor, warnings }
     }
 
     fn write(mut self, reply: &mut Reply<'_>) -> SearchAction {
@@ -242,7 +230,7 @@ impl Page {
     fn write_results(&self, reply: &mut Reply<'_>) {
         if !reply.resp3 {
             reply.array(1 + self.count);
-            reply.integer(self.table.total as i64);
+            reply.integer(self.table.total.max(self.count) as i64);
             return reply.encoded(&self.encoded);
         }
         reply.map(5);
@@ -252,9 +240,8 @@ impl Page {
         reply.array(self.count);
         reply.encoded(&self.encoded);
         reply.simple("total_results");
-        reply.integer(self.table.total as i64);
+        reply.integer(self.table.total.max(self.count) as i64);
         reply.simple("warning");
-        reply.array(self.warning.iter().len());
-        self.warning.iter().for_each(|warning| reply.simple(warning));
+        self.warnings.write(reply);
     }
 }

@@ -56,7 +56,7 @@ fn with_alias(context: &Context<'_>, alias: &[u8], name: &[u8]) -> Result<Catalo
     if *definition.name != *name {
         return Err(Error::Text("Unknown index name (or name is an alias itself)"));
     }
-    if context.catalog.named(alias).is_some() {
+    if context.catalog.named(alias).is_some() && !context.is_replay {
         return Err(Error::Text("Alias conflicts with an existing index name"));
     }
     let mut catalog = context.catalog.clone();

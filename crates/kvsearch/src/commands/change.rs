@@ -1,7 +1,7 @@
 //! What the commands that change the catalog share.
 //!
 //! Their effects have the names that Redis 8 sends to its replicas, such as _FT._CREATEIFNX, and do not fail when they are repeated.
-//! Older releases send them without the first underscore. A replica with RediSearch 8.0 crashes on those names.
+//! Older releases know them only without the first underscore, and RediSearch 8.0 crashes on those names, so the node chooses.
 
 use crate::catalog::Catalog;
 use crate::command::{CatalogChange, Handler, SearchAction, SearchCommand};
@@ -17,7 +17,7 @@ pub(crate) const fn variant(command: &SearchCommand, name: &'static str, run: Ha
 pub(crate) fn change(catalog: Catalog, effect: &str, args: Args<'_>) -> SearchAction {
     let mut effect = ArgsBuf::from_slices(&[effect.as_bytes()]);
     args.from(1).iter().for_each(|arg| effect.push(arg));
-    SearchAction::Change(Box::new(CatalogChange { catalog, effect, deletes: None }))
+    SearchAction::Change(Box::new(CatalogChange { catalog, effects: vec![effect], deletes: None }))
 }
 
 /// Answers OK without a change.

@@ -3,6 +3,7 @@
 use super::change::{change, unchanged, variant};
 use super::spec::{ADDS, COUNTED, INDEX, READS, REMOVES, string, switch};
 use crate::arguments::Arguments;
+use crate::cluster::Role;
 use crate::command::{CatalogChange, Context, SearchAction, SearchCommand};
 use crate::schema::{Definition, Field};
 use kvshard::command::{AclCategory, Arg, ArgFlags, ArgKind, ArgsBuf, Command};
@@ -71,6 +72,10 @@ fn create(context: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> R
     }
     if context.catalog.named(args.at(1)).is_some() {
         return Err(Error::Text("Index already exists"));
+    }
+    // The index would get the queries that are meant for the alias.
+    if let Some(hidden) = context.catalog.aliased(args.at(1)) {
+        context.check_access(hidden)?;
     }
     let mut catalog = context.catalog.clone();
     catalog.add(Definition::parse(args.at(1), &mut Arguments::new(args.from(2)))?);
@@ -189,14 +194,20 @@ fn remove(context: &Context<'_>, args: Args<'_>, default: Documents, reply: &mut
     };
     let deletes = match documents {
         Documents::Keep => None,
-        Documents::Delete => Some(context.whole_index(args.at(1))?.id),
+        Documents::Delete => {
+            if !matches!(context.role, Role::Coordinator { .. }) {
+                context.check_whole(definition)?;
+            }
+            context.check_deletion(definition)?;
+            Some(definition.id)
+        }
     };
     let mut catalog = context.catalog.clone();
     catalog.remove(definition);
     reply.ok();
     // Each deleted document has an effect of its own.
     let effect = ArgsBuf::from_slices(&[b"_FT._DROPINDEXIFX", &definition.name, b"_FORCEKEEPDOCS"]);
-    Ok(SearchAction::Change(Box::new(CatalogChange { catalog, effect, deletes })))
+    Ok(SearchAction::Change(Box::new(CatalogChange { catalog, effects: vec![effect], deletes })))
 }
 
 static LIST: SearchCommand = Command {

@@ -1,9 +1,10 @@
 //! FT.GET and FT.MGET, which old clients use to read indexed documents by their keys.
 
 use super::spec::{INDEX, READS, string};
+use crate::cluster::{Job, Transfer};
 use crate::command::{Context, SearchAction, SearchCommand, Slice, Task};
-use crate::document::Document;
-use crate::schema::Definition;
+use crate::indexes::Reader;
+use crate::wire::{Decoder, Encoder};
 use kvshard::command::{ArgFlags, ArgsBuf, Command};
 use kvshard::{Args, Error, Reply, Spec};
 use std::collections::BTreeMap;
@@ -15,7 +16,7 @@ const LOOKUP_NANOS: usize = 100;
 
 static GET: SearchCommand = Command {
     spec: Spec { name: "ft.get", summary: "Reads an indexed document.", arity: 3, args: &[INDEX, string("id")], ..READS },
-    run: |context, args, _| read(context, args, |_, _| {}),
+    run: |context, args, reply| read(context, args, reply, |_, _| {}),
 };
 
 static MGET: SearchCommand = Command {
@@ -26,12 +27,11 @@ static MGET: SearchCommand = Command {
         args: &[INDEX, string("id").flags(ArgFlags::MULTIPLE)],
         ..READS
     },
-    run: |context, args, _| read(context, args, |reply, len| reply.array(len)),
+    run: |context, args, reply| read(context, args, reply, |reply, len| reply.array(len)),
 };
 
-#[derive(Clone)]
 struct Read {
-    definition: Arc<Definition>,
+    reader: Reader,
     keys: Arc<ArgsBuf>,
     /// How many of the keys have been looked up.
     done: usize,
@@ -39,10 +39,16 @@ struct Read {
     found: BTreeMap<Vec<u8>, Vec<Vec<u8>>>,
 }
 
-fn read(context: &Context<'_>, args: Args<'_>, header: fn(&mut Reply<'_>, usize)) -> Result<SearchAction, Error> {
-    let (definition, keys) = (Arc::clone(context.whole_index(args.at(1))?), Arc::new(args.from(2).to_buf()));
-    let task = Read { definition, keys: Arc::clone(&keys), done: 0, found: BTreeMap::new() };
-    Ok(SearchAction::scatter(vec![task; context.shards], move |tasks, _, reply| {
+fn read(
+    context: &Context<'_>,
+    args: Args<'_>,
+    reply: &Reply<'_>,
+    header: fn(&mut Reply<'_>, usize),
+) -> Result<SearchAction, Error> {
+    let keys = Arc::new(args.from(2).to_buf());
+    let wanted = keys.clone();
+    let task = move |reader| Read { reader, keys: wanted.clone(), done: 0, found: BTreeMap::new() };
+    Job::new(context, "ft.mget", args, reply)?.gather(context, Vec::new(), task, move |tasks, _, reply| {
         header(reply, keys.args().len());
         for key in keys.args().iter() {
             if let Some(words) = tasks.iter().find_map(|task| task.found.get(key)) {
@@ -53,28 +59,43 @@ fn read(context: &Context<'_>, args: Args<'_>, header: fn(&mut Reply<'_>, usize)
             }
         }
         Ok(SearchAction::Done)
-    }))
+    })
 }
 
 impl Task for Read {
     fn run(&mut self, slice: &mut Slice<'_>) -> Result<bool, Error> {
-        let Some(index) = slice.indexes.ready(&self.definition, slice.shard, slice.now, &mut slice.budget)? else {
+        let Some((view, budget)) = self.reader.open(slice)? else {
             return Ok(false);
         };
-        while !slice.budget.is_spent() {
+        while !budget.is_spent() {
             let Some(key) = self.keys.args().get(self.done) else { return Ok(true) };
             self.done += 1;
-            slice.budget.spend(LOOKUP_NANOS);
-            if let Some(document) =
-                index.documents.find(key).and_then(|_| Document::find(&self.definition, slice.shard, key, slice.now))
+            budget.spend(LOOKUP_NANOS);
+            if let Some(document) = view.index.documents.find(key).filter(|&id| !view.hides(id)).and_then(|_| view.document(key))
             {
                 let mut words = Vec::new();
                 document.load_all(1, &mut |name, value| words.extend([name.to_vec(), value.to_vec()]));
-                slice.budget.spend(words.iter().map(|word| LOOKUP_NANOS + word.len()).sum());
+                budget.spend(words.iter().map(|word| LOOKUP_NANOS + word.len()).sum());
                 self.found.insert(key.to_vec(), words);
             }
         }
         Ok(false)
+    }
+}
+
+impl Transfer for Read {
+    fn items(&self) -> usize {
+        self.found.len()
+    }
+
+    fn encode_item(&mut self, out: &mut Encoder) {
+        let Some((key, words)) = self.found.pop_first() else { return };
+        out.bytes(&key).list(&words, |out, word| out.bytes(word));
+    }
+
+    fn decode_item(&mut self, input: &mut Decoder<'_>) -> Result<(), Error> {
+        self.found.insert(input.bytes()?.to_vec(), input.list(|input| input.bytes().map(Vec::from))?);
+        Ok(())
     }
 }
 

@@ -4,13 +4,17 @@
 //! such as a garbage collector, are 0.
 
 use super::spec::{INDEX, READS};
+use crate::cluster::{Job, Role, Transfer};
 use crate::command::{Context, SearchAction, SearchCommand, Slice, Task};
 use crate::index::{Failures, Figures};
+use crate::indexes::Reader;
+use crate::lookup::no_such_index;
 use crate::schema::{Definition, Field, FieldKind, Language};
+use crate::wire::{Decoder, Encoder};
+use kvguard::unguarded;
 use kvshard::command::Command;
 use kvshard::reply::Aggregate;
 use kvshard::{Args, Error, Reply, Spec};
-use std::sync::Arc;
 
 pub(crate) const COMMANDS: &[&SearchCommand] = &[&INFO];
 
@@ -29,40 +33,66 @@ static INFO: SearchCommand = Command {
 };
 
 struct Measure {
-    definition: Arc<Definition>,
+    reader: Reader,
     slices: usize,
     figures: Figures,
 }
 
 impl Task for Measure {
     fn run(&mut self, slice: &mut Slice<'_>) -> Result<bool, Error> {
-        // A backfill that waits for memory or is disabled is no error here: the figures show it.
-        let is_behind = matches!(slice.indexes.ready(&self.definition, slice.shard, slice.now, &mut slice.budget), Ok(None));
         self.slices += 1;
-        if is_behind && self.slices < BACKFILL_SLICES {
-            return Ok(false);
+        if self.slices <= BACKFILL_SLICES {
+            unguarded(|| slice.indexes.build(self.reader.definition().id, slice.shard, slice.now, &mut slice.budget));
         }
-        let figures = slice.indexes.figures(self.definition.id);
-        self.figures = figures.ok_or_else(|| Error::repeating("", &self.definition.name, ": no such index"))?;
+        let opened = if self.slices <= BACKFILL_SLICES { self.reader.open(slice) } else { self.reader.open_early(slice, &|| 0) };
+        let documents = match opened {
+            Ok(None) => return Ok(false),
+            Ok(Some((view, _))) => Some(view.documents()),
+            // A backfill that waits for memory or is disabled is no error here: the figures show it.
+            Err(_) => None,
+        };
+        let definition = self.reader.definition();
+        let figures = slice.indexes.figures(definition.id).ok_or_else(|| no_such_index(&definition.name))?;
+        self.figures = Figures { documents: documents.unwrap_or(figures.documents), ..figures };
         Ok(true)
     }
 }
 
-fn info(context: &mut Context<'_>, args: Args<'_>, _: &mut Reply<'_>) -> Result<SearchAction, Error> {
-    let definition = context.index(args.at(1))?;
-    context.timeout_ms = 0;
-    let task = |_| Measure { definition: definition.clone(), slices: 0, figures: Figures::default() };
-    Ok(SearchAction::scatter((0..context.shards).map(task), |tasks, context, reply| {
-        let (definition, mut figures) = (&tasks[0].definition, Figures::default());
-        tasks.iter().for_each(|task| figures.add(&task.figures));
-        write_map(reply, |map| {
-            write_definition(map, definition);
-            write_figures(map, &figures);
-            write_activity(map, definition, context);
-            write_failures(map, definition, &figures);
-        });
-        Ok(SearchAction::Done)
-    }))
+impl Transfer for Measure {
+    fn encode_head(&self, out: &mut Encoder) {
+        self.figures.encode(out);
+    }
+
+    fn decode_head(&mut self, input: &mut Decoder<'_>) -> Result<(), Error> {
+        Figures::decode(input).map(|figures| self.figures = figures)
+    }
+}
+
+fn info(context: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Result<SearchAction, Error> {
+    let job = match context.role {
+        Role::Member => Job::local(context.index(args.at(1))?),
+        _ => Job::new(context, "ft.info", args, reply)?,
+    };
+    if job.is_local(context)? {
+        context.timeout_ms = 0;
+    }
+    job.gather(
+        context,
+        Vec::new(),
+        |reader| Measure { reader, slices: 0, figures: Figures::default() },
+        |tasks, context, reply| {
+            let definition = tasks[0].reader.definition();
+            let mut figures = Figures::default();
+            tasks.iter().for_each(|task| figures.add(&task.figures));
+            write_map(reply, |map| {
+                write_definition(map, definition);
+                write_figures(map, &figures);
+                write_activity(map, definition, context);
+                write_failures(map, definition, &figures);
+            });
+            Ok(SearchAction::Done)
+        },
+    )
 }
 
 fn write_definition(map: &mut Map<'_, '_>, definition: &Definition) {
@@ -93,10 +123,7 @@ fn write_field(map: &mut Map<'_, '_>, field: &Field) {
         FieldKind::Text(text) => map.entry("WEIGHT").double(text.weight),
         FieldKind::Tag(tag) => map.text("SEPARATOR", tag.separator.as_slice()),
         FieldKind::GeoShape(system) => map.text("coord_system", system.name()),
-        FieldKind::Vector(options) => {
-            options.write_info(map.reply);
-            map.elements += 2 * options.info_pairs();
-        }
+        FieldKind::Vector(options) => map.elements += 2 * options.write_info(map.reply),
         FieldKind::Numeric | FieldKind::Geo => {}
     }
     if map.reply.resp3 {

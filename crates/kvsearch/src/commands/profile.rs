@@ -3,6 +3,7 @@
 use super::spec::{INDEX, READS, string, switch};
 use super::{aggregate, search};
 use crate::arguments::Arguments;
+use crate::cluster::Ask;
 use crate::command::{Context, Handler, Round, SearchAction, SearchCommand, Slice, Task};
 use kvshard::command::{Arg, ArgFlags, ArgKind, ArgsBuf};
 use kvshard::{Args, Command, Error, Reply, Spec};
@@ -64,6 +65,10 @@ impl Task for Measured {
         work.estimated_nanos += budget.0.saturating_sub(slice.budget.0);
         Ok(is_done)
     }
+
+    fn stop(&mut self) -> bool {
+        self.0.stop()
+    }
 }
 
 impl Profile {
@@ -77,11 +82,22 @@ impl Profile {
         let mut results = Vec::new();
         let mut inner = Reply::new(&mut results, reply.resp3);
         inner.version = reply.version;
-        let SearchAction::Round(round) = next(context, &mut inner)? else {
-            self.write(&results, context.elapsed_ms, reply);
-            return Ok(SearchAction::Done);
+        Ok(match next(context, &mut inner)? {
+            SearchAction::Round(round) => self.measure(round),
+            SearchAction::Ask(ask) => self.await_answers(*ask),
+            done => {
+                self.write(&results, context.elapsed_ms, reply);
+                done
+            }
+        })
+    }
+
+    /// Work that goes through other nodes counts only towards the total time.
+    fn await_answers(self, Ask { request, then }: Ask) -> SearchAction {
+        let then = move |answers, context: &mut Context<'_>, reply: &mut Reply<'_>| {
+            self.follow(context, reply, |context, reply| then(answers, context, reply))
         };
-        Ok(self.measure(round))
+        SearchAction::Ask(Box::new(Ask { request, then: Box::new(then) }))
     }
 
     fn measure(mut self, Round { tasks, then }: Round) -> SearchAction {

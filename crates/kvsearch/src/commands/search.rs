@@ -1,6 +1,7 @@
 //! FT.SEARCH, FT.EXPLAIN and FT.EXPLAINCLI.
 
 use super::spec::{COUNTED, INDEX, READS, string, switch};
+use crate::cluster::Job;
 use crate::command::{Context, SearchAction, SearchCommand};
 use crate::results::{self, SearchRequest};
 use kvshard::command::{Arg, ArgKind};
@@ -79,8 +80,9 @@ static EXPLAINCLI: SearchCommand = Command {
 };
 
 pub(super) fn search(context: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Result<SearchAction, Error> {
-    let (request, query) = SearchRequest::parse(context.whole_index(args.at(1))?, args.from(2), context, reply)?;
-    Ok(results::search(request, query, context.shards))
+    let job = Job::new(context, "ft.search", args, reply)?;
+    let (request, query) = SearchRequest::parse(job.definition(), args.from(2), context, reply)?;
+    results::search(context, job, request, query)
 }
 
 fn explain(context: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Result<SearchAction, Error> {

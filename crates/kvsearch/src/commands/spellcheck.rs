@@ -6,13 +6,15 @@
 use super::spec::{INDEX, READS, string, switch};
 use crate::arguments::Arguments;
 use crate::catalog::Dictionary;
+use crate::cluster::{Job, Transfer};
 use crate::command::{Context, SearchAction, SearchCommand, Slice, Task};
 use crate::index::FieldMask;
+use crate::indexes::Reader;
 use crate::query::{Options, Query};
-use crate::schema::Definition;
 use crate::text::{Pattern, fold};
+use crate::wire::{Decoder, Encoder};
 use kvshard::command::{Arg, ArgFlags, ArgKind, Command};
-use kvshard::{Args, Error, Reply, Spec};
+use kvshard::{Args, Error, Reply, ShardId, Spec};
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -52,9 +54,8 @@ type Words = Arc<[(Pattern, FieldMask)]>;
 type Corrections = BTreeMap<(usize, Vec<u8>), usize>;
 
 /// Finds the words that a shard or an excluded dictionary has.
-#[derive(Clone)]
 struct Recognize {
-    definition: Arc<Definition>,
+    reader: Reader,
     words: Words,
     excluded: Vec<Dictionary>,
     is_known: Vec<bool>,
@@ -62,7 +63,7 @@ struct Recognize {
 
 /// Finds corrections, in one walk for each word and source. The sources are the dictionaries, and then the shard's terms.
 struct Correct {
-    definition: Arc<Definition>,
+    reader: Reader,
     words: Words,
     included: Vec<Dictionary>,
     finished_walks: usize,
@@ -72,8 +73,8 @@ struct Correct {
     documents: usize,
 }
 
-fn spellcheck(context: &mut Context<'_>, args: Args<'_>, _: &mut Reply<'_>) -> Result<SearchAction, Error> {
-    let definition = Arc::clone(context.whole_index(args.at(1))?);
+fn spellcheck(context: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Result<SearchAction, Error> {
+    let job = Job::new(context, "ft.spellcheck", args, reply)?;
     let (mut arguments, mut options) = (Arguments::new(args.from(3)), Options::new(context.settings));
     let (mut distance, mut included, mut excluded) = (1, Vec::new(), Vec::new());
     while let Some(word) = arguments.peek() {
@@ -100,37 +101,52 @@ fn spellcheck(context: &mut Context<'_>, args: Args<'_>, _: &mut Reply<'_>) -> R
             return Err(Error::repeating("Unknown argument `", word, "`"));
         }
     }
-    let query = Query::parse(args.at(2), &definition, &options, context.settings)?;
+    let query = Query::parse(args.at(2), job.definition(), &options, context.settings)?;
     let words: Words =
         query.words().into_iter().map(|(word, fields)| (Pattern::Fuzzy(word.to_vec(), distance), fields)).collect();
-    let task = Recognize { definition, words, excluded, is_known: Vec::new() };
-    Ok(SearchAction::scatter(vec![task; context.shards], move |tasks, _, _| {
-        let unknown = tasks[0].words.iter().enumerate().filter(|(at, _)| !tasks.iter().any(|task| task.is_known[*at]));
-        let words: Words = unknown.map(|(_, word)| word.clone()).collect();
-        let tasks = tasks.into_iter().map(|task| Correct {
-            definition: task.definition,
-            words: Arc::clone(&words),
-            included: std::mem::take(&mut included),
-            finished_walks: 0,
-            last: Vec::new(),
-            corrections: Corrections::new(),
-            documents: 0,
-        });
-        Ok(SearchAction::scatter(tasks, merge))
-    }))
+    if let Some(mut step) = job.step() {
+        return correct(context, &job, &words, step.list(Decoder::flag)?, included);
+    }
+    let task = move |reader| Recognize { reader, words: words.clone(), excluded: excluded.clone(), is_known: Vec::new() };
+    job.clone().gather(context, Vec::new(), task, move |tasks, context, _| {
+        let is_known =
+            (0..tasks[0].words.len()).map(|at| tasks.iter().any(|task| task.is_known.get(at) == Some(&true))).collect();
+        correct(context, &job, &tasks[0].words, is_known, included)
+    })
+}
+
+fn correct(
+    context: &Context<'_>,
+    job: &Job,
+    words: &Words,
+    is_known: Vec<bool>,
+    included: Vec<Dictionary>,
+) -> Result<SearchAction, Error> {
+    let words: Words = words.iter().zip(&is_known).filter(|(_, is_known)| !**is_known).map(|(word, _)| word.clone()).collect();
+    let task = move |reader| Correct {
+        reader,
+        words: words.clone(),
+        included: included.clone(),
+        finished_walks: 0,
+        last: Vec::new(),
+        corrections: Corrections::new(),
+        documents: 0,
+    };
+    job.at_step(|out| out.list(is_known, Encoder::flag)).gather(context, Vec::new(), task, merge)
 }
 
 impl Task for Recognize {
     fn run(&mut self, slice: &mut Slice<'_>) -> Result<bool, Error> {
-        let Some(index) = slice.indexes.ready(&self.definition, slice.shard, slice.now, &mut slice.budget)? else {
+        let Some((view, budget)) = self.reader.open(slice)? else {
             return Ok(false);
         };
         for word in self.words[self.is_known.len()..].iter().map(|(pattern, _)| pattern.text()) {
-            if slice.budget.is_spent() {
+            if budget.is_spent() {
                 return Ok(false);
             }
-            self.is_known.push(index.word(word).is_some() || self.excluded.iter().any(|dictionary| dictionary.contains(word)));
-            slice.budget.spend(LOOKUP_NANOS * (1 + self.excluded.len()));
+            let is_indexed = view.index.word(word).is_some_and(|term| term.documents_in(FieldMask::MAX, view.foreign()) > 0);
+            self.is_known.push(is_indexed || self.excluded.iter().any(|dictionary| dictionary.contains(word)));
+            budget.spend(LOOKUP_NANOS * (1 + self.excluded.len()));
         }
         Ok(true)
     }
@@ -138,28 +154,31 @@ impl Task for Recognize {
 
 impl Task for Correct {
     fn run(&mut self, slice: &mut Slice<'_>) -> Result<bool, Error> {
-        let Some(index) = slice.indexes.ready(&self.definition, slice.shard, slice.now, &mut slice.budget)? else {
+        if slice.indexes.home() != ShardId::FIRST {
+            self.included.clear();
+        }
+        let Some((view, budget)) = self.reader.open(slice)? else {
             return Ok(false);
         };
-        self.documents = index.len();
+        self.documents = view.documents();
         let sources = self.included.len() + 1;
-        while !slice.budget.is_spent() {
-            slice.budget.spend(LOOKUP_NANOS);
+        while !budget.is_spent() {
+            budget.spend(LOOKUP_NANOS);
             let at = self.finished_walks / sources;
             let Some((pattern, fields)) = self.words.get(at) else { return Ok(true) };
             let rest = (Bound::Excluded(&*self.last), Bound::Unbounded);
             let next = match self.included.get(self.finished_walks % sources) {
                 Some(dictionary) => dictionary.range::<[u8], _>(rest).next().map(|word| (word.to_vec(), None)),
-                None => index.words_after(&self.last).next().map(|(word, term)| (word.to_vec(), Some(term))),
+                None => view.index.words_after(&self.last).next().map(|(word, term)| (word.to_vec(), Some(term))),
             };
             let Some((mut word, term)) = next else {
                 self.finished_walks += 1;
                 self.last.clear();
                 continue;
             };
-            slice.budget.spend(pattern.cost(&word));
+            budget.spend(pattern.cost(&word));
             match (pattern.test(&fold(&word)), term) {
-                (Ok(()), _) => match term.map(|term| term.documents_in(*fields)) {
+                (Ok(()), _) => match term.map(|term| term.documents_in(*fields, view.foreign())) {
                     Some(0) => {}
                     documents => add(&mut self.corrections, (at, word.clone()), documents.unwrap_or(0))?,
                 },
@@ -170,6 +189,29 @@ impl Task for Correct {
             self.last = word;
         }
         Ok(false)
+    }
+}
+
+impl Transfer for Recognize {
+    fn encode_head(&self, out: &mut Encoder) {
+        out.list(self.is_known.iter().copied(), Encoder::flag);
+    }
+
+    fn decode_head(&mut self, input: &mut Decoder<'_>) -> Result<(), Error> {
+        input.list(Decoder::flag).map(|is_known| self.is_known = is_known)
+    }
+}
+
+impl Transfer for Correct {
+    fn encode_head(&self, out: &mut Encoder) {
+        out.count(self.documents)
+            .list(&self.corrections, |out, ((at, word), documents)| out.count(*at).bytes(word).count(*documents));
+    }
+
+    fn decode_head(&mut self, input: &mut Decoder<'_>) -> Result<(), Error> {
+        self.documents = input.addend()?;
+        self.corrections = input.list(|input| Ok(((input.count()?, input.bytes()?.to_vec()), input.addend()?)))?;
+        Ok(())
     }
 }
 

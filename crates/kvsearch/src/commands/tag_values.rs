@@ -1,11 +1,14 @@
 //! FT.TAGVALS.
 
 use super::spec::{INDEX, READS, string};
+use crate::cluster::{Job, Transfer};
 use crate::command::{Context, SearchAction, SearchCommand, Slice, Task};
-use crate::schema::{Definition, FieldKind};
+use crate::index::FieldMask;
+use crate::indexes::Reader;
+use crate::schema::FieldKind;
+use crate::wire::{Decoder, Encoder};
 use kvshard::{Args, Command, Error, Reply, Spec};
 use std::collections::VecDeque;
-use std::sync::Arc;
 
 pub(crate) const COMMANDS: &[&SearchCommand] = &[&TAGVALS];
 
@@ -23,38 +26,54 @@ static TAGVALS: SearchCommand = Command {
     run: tag_values,
 };
 
-fn tag_values(context: &mut Context<'_>, args: Args<'_>, _: &mut Reply<'_>) -> Result<SearchAction, Error> {
-    let definition = context.whole_index(args.at(1))?;
-    let (field, found) = definition.field(args.at(2)).ok_or(Error::Text("No such field"))?;
+fn tag_values(context: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Result<SearchAction, Error> {
+    let job = Job::new(context, "ft.tagvals", args, reply)?;
+    let (field, found) = job.definition().field(args.at(2)).ok_or(Error::Text("No such field"))?;
     if !matches!(found.kind, FieldKind::Tag(_)) {
         return Err(Error::Text("Not a tag field"));
     }
-    let tasks = (0..context.shards).map(|_| Listing { definition: definition.clone(), field, tags: VecDeque::new() });
-    Ok(SearchAction::scatter(tasks, |listings, _, reply| Ok(merge(listings, Vec::new(), 0, reply))))
+    let task = move |reader| Listing { reader, field, next: Vec::new(), tags: VecDeque::new() };
+    job.gather(context, Vec::new(), task, |listings, _, reply| Ok(merge(listings, Vec::new(), 0, reply)))
 }
 
 /// The tags of one shard, in order.
 struct Listing {
-    definition: Arc<Definition>,
+    reader: Reader,
     field: usize,
+    /// Where the next slice goes on.
+    next: Vec<u8>,
     tags: VecDeque<Vec<u8>>,
 }
 
 impl Task for Listing {
     fn run(&mut self, slice: &mut Slice<'_>) -> Result<bool, Error> {
-        let Some(index) = slice.indexes.ready(&self.definition, slice.shard, slice.now, &mut slice.budget)? else {
+        let Some((view, budget)) = self.reader.open(slice)? else {
             return Ok(false);
         };
-        let Some(tags) = index.fields[self.field].tags() else { return Ok(true) };
-        let first = self.tags.back().map_or(Vec::new(), |last| [last, &[0][..]].concat());
-        for (tag, _) in tags.dictionary.starting_at(&first) {
-            if slice.budget.is_spent() {
+        let Some(tags) = view.index.fields[self.field].tags() else { return Ok(true) };
+        for (tag, term) in tags.dictionary.starting_at(&self.next) {
+            if budget.is_spent() {
+                self.next = tag.to_vec();
                 return Ok(false);
             }
-            self.tags.push_back(tag.to_vec());
-            slice.budget.spend(80 + tag.len() / 4);
+            self.tags.extend((term.documents_in(FieldMask::MAX, view.foreign()) > 0).then(|| tag.to_vec()));
+            budget.spend(80 + tag.len() / 4);
         }
         Ok(true)
+    }
+}
+
+impl Transfer for Listing {
+    fn items(&self) -> usize {
+        self.tags.len()
+    }
+
+    fn encode_item(&mut self, out: &mut Encoder) {
+        out.bytes(&self.tags.pop_front().unwrap_or_default());
+    }
+
+    fn decode_item(&mut self, input: &mut Decoder<'_>) -> Result<(), Error> {
+        input.bytes().map(|tag| self.tags.push_back(tag.to_vec()))
     }
 }
 

@@ -83,6 +83,9 @@ static DICTADD: SearchCommand = Command {
 };
 
 fn add_words(context: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Result<SearchAction, Error> {
+    if args.at(1) == crate::catalog::versions::DICTIONARY && !context.is_replay {
+        return Err(Error::Text("ERR The name of this dictionary is reserved"));
+    }
     Ok(edit(context, args, reply, "_FT.DICTADD", |words, word| words.insert_mut(word.into())))
 }
 

@@ -88,7 +88,7 @@ impl<'a> Call<'a> {
 
     /// As in Redis, a time before 1970 gives null.
     fn on_time(self, compute: fn(NaiveDateTime) -> i64) -> Result<Value, Error> {
-        let time = time::of(&self.values[0]).filter(|time| time.timestamp() >= 0);
+        let time = time::of(&self.values[0]).filter(|_| self.values[0].to_number() >= Some(0.0));
         Ok(time.map_or(Value::Null, |time| Value::Number(compute(time.naive_utc()) as f64)))
     }
 
@@ -136,7 +136,9 @@ fn occurrences(text: &[u8], part: &[u8]) -> usize {
 fn substr(call: Call<'_>) -> Result<Value, Error> {
     let within = |text: &[u8], at: i64| (if at < 0 { at + text.len() as i64 } else { at }).clamp(0, text.len() as i64) as usize;
     let text = call.text(0)?;
-    let rest = &text[within(text, call.integer(1)?)..];
+    let offset = call.integer(1)?;
+    // As in Redis, an offset before the beginning gives nothing.
+    let rest = if offset < -(text.len() as i64) { &[] } else { &text[within(text, offset)..] };
     Ok(Value::text(&rest[..within(rest, call.integer(2)?)]))
 }
 

@@ -5,8 +5,9 @@
 use super::functions::Function;
 use super::tree::{Expression, Operator};
 use super::value::{Text, Value};
-use kvshard::Error;
 use kvshard::number::parse_f64;
+use kvshard::version::Change;
+use kvshard::{Error, Version};
 use std::cmp::Ordering;
 use std::ops::RangeInclusive;
 
@@ -26,8 +27,8 @@ const TIMES: Operator = Operator::Arithmetic(|left, right| left * right);
 const OPERATORS: [(&str, u8, Operator); 14] = [
     ("||", 1, Operator::Or),
     ("&&", 2, Operator::And),
-    ("==", COMPARISON, Operator::Equal),
-    ("!=", COMPARISON, Operator::NotEqual),
+    ("==", COMPARISON, Operator::Equal { empty_is_zero: false }),
+    ("!=", COMPARISON, Operator::NotEqual { empty_is_zero: false }),
     ("<=", COMPARISON, Operator::Order(Ordering::is_le)),
     (">=", COMPARISON, Operator::Order(Ordering::is_ge)),
     ("<", COMPARISON, Operator::Order(Ordering::is_lt)),
@@ -40,14 +41,23 @@ const OPERATORS: [(&str, u8, Operator); 14] = [
     ("^", POWER, Operator::Arithmetic(f64::powf)),
 ];
 
+fn before_redis_8(symbol: &str) -> Option<Operator> {
+    match symbol {
+        "/" => Some(Operator::Arithmetic(|left, right| if right == 0.0 { f64::NAN } else { left / right })),
+        "==" => Some(Operator::Equal { empty_is_zero: true }),
+        "!=" => Some(Operator::NotEqual { empty_is_zero: true }),
+        _ => None,
+    }
+}
+
 /// Gives the column of a property.
 type Resolve<'a> = &'a mut dyn FnMut(&[u8]) -> Result<usize, Error>;
 
-pub(crate) fn parse(text: &[u8], resolve: Resolve<'_>) -> Result<Expression, Error> {
+pub(crate) fn parse(text: &[u8], version: Version, resolve: Resolve<'_>) -> Result<Expression, Error> {
     if text.len() > BYTES_MAX {
         return Err(Error::Owned(format!("An expression is limited to {BYTES_MAX} bytes")));
     }
-    let mut parser = Parser { text, rest: text.trim_ascii_start(), depth: 0, resolve };
+    let mut parser = Parser { text, rest: text.trim_ascii_start(), depth: 0, version, resolve };
     let expression = parser.expression(0)?;
     if parser.rest.is_empty() { Ok(expression) } else { Err(parser.syntax_error()) }
 }
@@ -57,6 +67,7 @@ struct Parser<'a> {
     /// Starts at the next token.
     rest: &'a [u8],
     depth: usize,
+    version: Version,
     resolve: Resolve<'a>,
 }
 
@@ -68,9 +79,11 @@ impl<'a> Parser<'a> {
         }
         self.depth += 1;
         let (first, mut rest) = (self.operand()?, Vec::new());
-        while let Some(&(_, precedence, operator)) =
+        while let Some(&(symbol, precedence, operator)) =
             OPERATORS.iter().find(|(symbol, precedence, _)| *precedence >= weakest && self.accept(symbol))
         {
+            let operator =
+                if self.version.has(Change::StrictExpressions) { operator } else { before_redis_8(symbol).unwrap_or(operator) };
             rest.push((operator, self.expression(if precedence == POWER { POWER } else { precedence + 1 })?));
         }
         self.depth -= 1;
@@ -212,15 +225,25 @@ mod tests {
 
     /// Every property has the value `property`.
     fn evaluate(text: &str, property: Value) -> String {
-        let value = parse(text.as_bytes(), &mut |_| Ok(0))
+        let value = parse(text.as_bytes(), Version::DEFAULT, &mut |_| Ok(0))
             .and_then(|tree| Ok(tree.evaluate(&[property], &mut Work::default())?.into_owned()));
         value.map_or_else(|error| error.text().into_owned(), |value| String::from_utf8_lossy(&value.to_text()).into_owned())
     }
 
     #[test]
     fn operators_need_no_spaces() {
-        for (text, want) in [("1+2*3^2", "19"), ("@n-1-1", "3"), ("-@n+.5", "-4.5"), ("1e+1-1", "9"), ("!@n<1&&inf>@a\\-b", "1")]
-        {
+        for (text, want) in [
+            ("1+2*3^2", "19"),
+            ("1/0", "nan"),
+            ("''==0", "1"),
+            ("2+''", "2"),
+            ("substr('ab',-9,1)", ""),
+            ("year('')", "1970"),
+            ("@n-1-1", "3"),
+            ("-@n+.5", "-4.5"),
+            ("1e+1-1", "9"),
+            ("!@n<1&&inf>@a\\-b", "1"),
+        ] {
             assert_eq!(evaluate(text, Value::Number(5.0)), want, "{text}");
         }
     }

@@ -28,7 +28,7 @@ pub(super) fn format(value: &Value, format: &[u8]) -> Result<Value, Error> {
     let as_in_libc = |item| if item == Item::Fixed(Fixed::TimezoneName) { Item::Literal("GMT") } else { item };
     let mut text = String::new();
     let written = time.format_with_items(StrftimeItems::new_lenient(format).map(as_in_libc)).write_to(&mut text);
-    Ok(written.map_or(Value::Null, |()| Value::text(text.as_bytes())))
+    Ok(if written.is_err() || text.is_empty() { Value::Null } else { Value::text(text.as_bytes()) })
 }
 
 /// As strptime and timegm: a time zone and further text are passed over, and a part that the format lacks is that of

@@ -58,8 +58,8 @@ pub(crate) enum Expression {
 pub(crate) enum Operator {
     Or,
     And,
-    Equal,
-    NotEqual,
+    Equal { empty_is_zero: bool },
+    NotEqual { empty_is_zero: bool },
     Order(fn(Ordering) -> bool),
     Arithmetic(fn(f64, f64) -> f64),
 }
@@ -128,13 +128,16 @@ impl Expression {
 impl Operator {
     fn apply(self, left: &Value, right: &Value) -> Result<Value, Error> {
         let number = |value: &Value| value.to_number().ok_or(Error::Text("Could not convert value to a number"));
-        let is_equal = || left.compare(right) == Ok(Some(Ordering::Equal));
+        let is_empty = |value: &Value| value.as_text() == Some(b"");
+        let is_equal = |empty_is_zero: bool| {
+            (empty_is_zero || is_empty(left) == is_empty(right)) && left.compare(right) == Ok(Some(Ordering::Equal))
+        };
         Ok(match self {
             Operator::Or | Operator::And => Value::boolean(right.is_true()),
             Operator::Arithmetic(compute) => Value::Number(compute(number(left)?, number(right)?)),
             _ if left.is_missing() || right.is_missing() => Value::boolean(false),
-            Operator::Equal => Value::boolean(is_equal()),
-            Operator::NotEqual => Value::boolean(!is_equal()),
+            Operator::Equal { empty_is_zero } => Value::boolean(is_equal(empty_is_zero)),
+            Operator::NotEqual { empty_is_zero } => Value::boolean(!is_equal(empty_is_zero)),
             Operator::Order(holds) => Value::boolean(left.compare(right)?.is_some_and(holds)),
         })
     }

@@ -1,6 +1,7 @@
 //! The value of a property or of an expression.
 
 use crate::number::number_text;
+use crate::wire::{Decoder, Encoder, MALFORMED};
 use kvshard::number::parse_f64;
 use kvshard::{Error, Reply};
 use smallvec::SmallVec;
@@ -53,10 +54,11 @@ impl Value {
         }
     }
 
-    /// A number, or a text that spells one.
+    /// A number, or a text that spells one. As in Redis, the empty text is 0.
     pub(crate) fn to_number(&self) -> Option<f64> {
         match self.first_match() {
             Value::Number(number) => Some(*number),
+            Value::Text(text) if text.is_empty() => Some(0.0),
             Value::Text(text) => parse_f64(text),
             _ => None,
         }
@@ -102,6 +104,38 @@ impl Value {
                 Value::Matches(matches) => matches.0.bytes() + matches.1.len(),
                 _ => 0,
             }
+    }
+
+    pub(crate) fn encode<'e>(&self, out: &'e mut Encoder) -> &'e mut Encoder {
+        match self {
+            Value::Missing => out.number(0),
+            Value::Null => out.number(1),
+            Value::Number(number) => out.number(2).double(*number),
+            Value::Text(text) => out.number(3).bytes(text),
+            Value::List(items) => out.number(4).list(items, |out, item| item.encode(out)),
+            Value::Map(pairs) => out.number(5).list(pairs, |out, (name, value)| value.encode(out.bytes(name))),
+            Value::Matches(matches) => matches.0.encode(out.number(6)).bytes(&matches.1),
+        }
+    }
+
+    pub(crate) fn decode(input: &mut Decoder<'_>) -> Result<Value, Error> {
+        /// More than the values of a first stage have.
+        const LEVELS_MAX: usize = 8;
+        Value::decode_levels(input, LEVELS_MAX)
+    }
+
+    fn decode_levels(input: &mut Decoder<'_>, levels: usize) -> Result<Value, Error> {
+        let inner = |input: &mut Decoder<'_>| Value::decode_levels(input, levels.checked_sub(1).ok_or(MALFORMED)?);
+        Ok(match input.number()? {
+            0 => Value::Missing,
+            1 => Value::Null,
+            2 => Value::Number(input.double()?),
+            3 => Value::text(input.bytes()?),
+            4 => Value::List(input.list(inner)?),
+            5 => Value::Map(input.list(|input| Ok((input.bytes()?.into(), inner(input)?)))?),
+            6 => Value::Matches(Box::new((inner(input)?, input.bytes()?.into()))),
+            _ => return Err(MALFORMED),
+        })
     }
 
     pub(crate) fn write(&self, reply: &mut Reply<'_>) {

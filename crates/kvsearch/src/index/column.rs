@@ -3,7 +3,7 @@
 use kvshard::table::prefetch;
 
 /// Ids in a page.
-pub const PAGE: u32 = 256;
+const PAGE: u32 = 256;
 
 pub(crate) struct Column<T> {
     pages: Vec<Page<T>>,

@@ -142,8 +142,9 @@ impl Term {
         self.documents as usize
     }
 
-    pub fn documents_in(&self, fields: FieldMask) -> usize {
-        if self.postings(!fields).next().is_none() {
+    /// Without the documents in `except`.
+    pub fn documents_in(&self, fields: FieldMask, except: &RoaringBitmap) -> usize {
+        if except.is_empty() && self.postings(!fields).next().is_none() {
             return self.documents();
         }
         let mut all = RoaringBitmap::new();
@@ -153,7 +154,7 @@ impl Term {
                 Postings::Many { ids, .. } => all |= &**ids,
             }
         }
-        all.len() as usize
+        all.difference_len(except) as usize
     }
 
     pub fn postings(&self, fields: FieldMask) -> impl Iterator<Item = &Postings> {
@@ -216,6 +217,14 @@ impl Postings {
         match self {
             Postings::Few(ids) => ids.len(),
             Postings::Many { len, .. } => *len as usize,
+        }
+    }
+
+    pub fn count_except(&self, except: &RoaringBitmap) -> usize {
+        match self {
+            _ if except.is_empty() => self.count(),
+            Postings::Few(ids) => ids.iter().filter(|&&id| !except.contains(id)).count(),
+            Postings::Many { ids, .. } => ids.difference_len(except) as usize,
         }
     }
 

@@ -1,46 +1,52 @@
-//! The documents of an index: their keys, their ids, and when they changed.
+//! The documents of an index: their keys, their ids, and which have changed.
 //!
-//! Each write raises the version. A query notes the version at its start, and so can tell which documents have changed since, and
-//! which ids have gone to other keys.
+//! Each write raises the version. A query pins the version at its start. From then on the changed ids are logged, and a removed key
+//! keeps its id. So an id means one key for a whole query, however often that is deleted and written.
 
-use super::column::PAGE;
 use super::names::Names;
+use kvshard::value::bptree::BPlusTree;
 use roaring::RoaringBitmap;
+use std::cmp::Ordering;
 use std::collections::VecDeque;
+use std::sync::Arc;
 
-/// So many removed keys can get their ids back. Clients replace a hash by DEL and HSET in a transaction, and a running query
-/// must take that for an update.
-const REMOVED_MAX: usize = 64;
+/// The most entries that one call drops from the log.
+const TRIMMED_MAX: usize = 64;
 
 #[derive(Default)]
 pub struct Documents {
+    /// Also those of removed keys that are still in the log.
     records: Names<Record>,
     ids: RoaringBitmap,
+    /// The ids in [`key_order`].
+    order: BPlusTree<u32>,
     version: u64,
-    /// For each page of ids, the version at which one of its documents was last updated or removed.
-    page_versions: Vec<u64>,
-    /// The latest first.
-    removed: VecDeque<Removed>,
+    /// The id that each of the latest versions has changed.
+    log: VecDeque<u32>,
+    /// The oldest first.
+    pins: VecDeque<Pin>,
 }
 
-struct Removed {
-    key_hash: u64,
-    id: u32,
-    added: u64,
-}
+/// A version, from which on the changes are logged while a clone lives.
+pub type Pin = Arc<u64>;
 
 pub struct Record {
-    /// The version at which the key got this id.
-    pub added: u64,
-    /// The version of the last write.
+    /// The version of the last write, or of the removal.
     pub written: u64,
     /// The document's own score.
     pub score: f32,
+    is_present: bool,
+}
+
+/// The order of matches that are otherwise equal: `doc:9` comes before `doc:10`.
+#[inline]
+pub fn key_order(first: &[u8], second: &[u8]) -> Ordering {
+    first.len().cmp(&second.len()).then_with(|| first.cmp(second))
 }
 
 impl Documents {
     pub fn count(&self) -> usize {
-        self.records.len()
+        self.order.len()
     }
 
     pub fn ids(&self) -> &RoaringBitmap {
@@ -52,12 +58,12 @@ impl Documents {
     }
 
     pub fn find(&self, key: &[u8]) -> Option<u32> {
-        self.records.find(key)
+        self.records.find(key).filter(|&id| self.get(id).is_some())
     }
 
     #[inline]
     pub fn get(&self, id: u32) -> Option<(&[u8], &Record)> {
-        self.records.get(id)
+        self.records.get(id).filter(|(_, record)| record.is_present)
     }
 
     #[inline]
@@ -70,53 +76,74 @@ impl Documents {
         self.records.name(id)
     }
 
-    /// The first id from `start` on and below `end` whose page has changed after `version`.
-    pub fn next_changed(&self, start: u32, end: u32, version: u64) -> Option<u32> {
-        let pages = (start / PAGE..end.div_ceil(PAGE)).zip(self.page_versions.get((start / PAGE) as usize..)?);
-        pages.filter(|&(_, &changed)| changed > version).map(|(page, _)| start.max(page * PAGE)).next()
+    /// The documents in the order of their keys, from behind `last`.
+    pub fn after(&self, last: Option<&[u8]>) -> impl Iterator<Item = u32> + use<'_> {
+        let start = last.map_or(0, |last| self.order.partition_point(|&id| key_order(self.key(id), last).is_le()));
+        self.order.range(start..self.order.len())
+    }
+
+    /// The ids that were written or removed after `version`, with repeats. The caller has pinned that version or an earlier one.
+    pub fn changed_since(&self, version: u64) -> impl Iterator<Item = u32> + use<'_> {
+        self.log.range(self.log.len() - (self.version - version) as usize..).copied()
+    }
+
+    pub(crate) fn pin(&mut self) -> Pin {
+        if self.pins.back().is_none_or(|pin| **pin < self.version) {
+            self.pins.push_back(Pin::new(self.version));
+        }
+        let pin = self.pins[self.pins.len() - 1].clone();
+        self.trim();
+        pin
     }
 
     pub(super) fn write(&mut self, key: &[u8], score: f32) -> u32 {
-        self.version += 1;
-        let id = self.find(key).unwrap_or_else(|| self.add(key));
-        let record = self.records.get_mut(id).expect("a key with an id has a record");
-        (record.written, record.score) = (self.version, score);
-        if record.added < self.version {
-            self.page_versions[(id / PAGE) as usize] = self.version;
+        let id =
+            self.records.find(key).unwrap_or_else(|| self.records.insert(key, Record { written: 0, score, is_present: false }));
+        if self.get(id).is_none() {
+            self.ids.insert(id);
+            self.order.insert(id, |&a, &b| key_order(self.records.name(a), self.records.name(b)));
         }
-        id
-    }
-
-    fn add(&mut self, key: &[u8]) -> u32 {
-        let (key_hash, record) = (self.records.hash(key), |added| Record { added, written: added, score: 0.0 });
-        let earlier = self.removed.iter().position(|removed| removed.key_hash == key_hash).and_then(|at| self.removed.remove(at));
-        let id = match earlier {
-            Some(Removed { id, added, .. }) if self.records.is_free(id) => self.records.insert_at(id, key, record(added)),
-            _ => self.records.insert(key, record(self.version)),
-        };
-        self.ids.insert(id);
-        self.page_versions.resize(self.page_versions.len().max((id / PAGE) as usize + 1), self.version);
+        self.change(id, Some(score));
         id
     }
 
     pub(super) fn remove(&mut self, id: u32) {
-        self.version += 1;
-        let key_hash = self.records.hash(self.key(id));
-        let Some(Record { added, .. }) = self.records.remove(id) else { return };
-        self.removed.truncate(REMOVED_MAX - 1);
-        self.removed.push_front(Removed { key_hash, id, added });
         self.ids.remove(id);
-        self.page_versions[(id / PAGE) as usize] = self.version;
-        if self.count() == 0 {
-            self.page_versions = Vec::new();
-        }
+        self.order.remove_by(|&other| key_order(self.records.name(other), self.records.name(id)));
+        self.change(id, None);
     }
 
     pub(super) fn bytes(&self) -> usize {
-        self.records.bytes() + self.page_versions.len() * (size_of::<u64>() + PAGE as usize / 8)
+        self.records.bytes() + self.order.bytes() + self.count() / 8 + self.log.len() * size_of::<u32>()
     }
 
     pub(super) fn free_some(&mut self) -> bool {
-        self.records.free_some()
+        self.records.free_some() && self.order.free_some(64)
+    }
+
+    /// Without a score the document is removed.
+    fn change(&mut self, id: u32, score: Option<f32>) {
+        self.version += 1;
+        let record = self.records.get_mut(id).expect("a key with an id has a record");
+        *record = Record { written: self.version, score: score.unwrap_or_default(), is_present: score.is_some() };
+        self.log.push_back(id);
+        self.trim();
+    }
+
+    /// Drops changes that no query needs, and frees the ids of the keys that they have removed.
+    fn trim(&mut self) {
+        while self.pins.front().is_some_and(|pin| Arc::strong_count(pin) == 1) {
+            self.pins.pop_front();
+        }
+        let oldest = self.pins.front().map_or(self.version, |pin| **pin);
+        for version in (self.version + 1 - self.log.len() as u64..oldest + 1).take(TRIMMED_MAX) {
+            let id = self.log.pop_front().expect("the log has each of its versions");
+            if self.records.get(id).is_some_and(|(_, record)| !record.is_present && record.written == version) {
+                self.records.remove(id);
+            }
+        }
+        if self.log.is_empty() {
+            self.log.shrink_to(TRIMMED_MAX);
+        }
     }
 }

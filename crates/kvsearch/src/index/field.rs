@@ -4,11 +4,11 @@ use super::column::Column;
 use super::content::Content;
 use super::figures::{Failures, Figures};
 use super::numbers::Numbers;
+use super::shapes::Shapes;
 use super::tags::Tags;
 use crate::schema::{Field, FieldKind};
-use crate::shape::Shape;
 use crate::text::fold;
-use crate::vector::VectorIndex;
+use crate::vector::{Linking, VectorIndex};
 use roaring::RoaringBitmap;
 use std::borrow::Cow;
 
@@ -27,10 +27,7 @@ enum Values {
     None,
     Tags(Box<Tags>),
     Numbers(Numbers),
-    Shapes {
-        shapes: Column<Shape>,
-        bytes: usize,
-    },
+    Shapes(Shapes),
     Vectors(Box<VectorIndex>),
 }
 
@@ -42,7 +39,7 @@ impl FieldIndex {
             FieldKind::Text(_) => Values::None,
             FieldKind::Tag(_) => Values::Tags(Box::default()),
             FieldKind::Geo => Values::Numbers(Numbers::default()),
-            FieldKind::GeoShape(_) => Values::Shapes { shapes: Column::default(), bytes: 0 },
+            FieldKind::GeoShape(_) => Values::Shapes(Shapes::default()),
             FieldKind::Vector(options) => Values::Vectors(Box::new(options.new_index())),
         };
         FieldIndex {
@@ -66,8 +63,12 @@ impl FieldIndex {
         if let Values::Vectors(vectors) = &self.values { Some(vectors) } else { None }
     }
 
-    pub fn shape(&self, id: u32) -> Option<&Shape> {
-        if let Values::Shapes { shapes, .. } = &self.values { shapes.get(id) } else { None }
+    pub(super) fn vectors_mut(&mut self) -> Option<&mut VectorIndex> {
+        if let Values::Vectors(vectors) = &mut self.values { Some(vectors) } else { None }
+    }
+
+    pub fn shapes(&self) -> Option<&Shapes> {
+        if let Values::Shapes(shapes) = &self.values { Some(shapes) } else { None }
     }
 
     pub fn sortable(&self, id: u32) -> Option<&[u8]> {
@@ -75,7 +76,7 @@ impl FieldIndex {
     }
 
     /// Replaces the values of a document. Returns the estimated nanoseconds.
-    pub(super) fn set(&mut self, id: u32, field: &Field, content: Content<'_>) -> usize {
+    pub(super) fn set(&mut self, id: u32, field: &Field, content: Content<'_>, linking: Linking) -> usize {
         if field.index_missing && matches!(content, Content::Missing) {
             self.missing.insert(id);
         } else {
@@ -93,13 +94,9 @@ impl FieldIndex {
                 numbers.set(id, content.numbers());
                 300 * (before + content.numbers().len())
             }
-            (Values::Shapes { shapes, bytes }, content) => {
-                let shape = if let Content::Shape(shape) = content { Some(*shape) } else { None };
-                let added = shape.as_ref().map_or(0, Shape::bytes);
-                *bytes = *bytes + added - shapes.replace(id, shape).as_ref().map_or(0, Shape::bytes);
-                50 * added
-            }
-            (Values::Vectors(vectors), Content::Vectors(blobs)) if !blobs.is_empty() => vectors.set(id, &blobs),
+            (Values::Shapes(shapes), Content::Shape(shape)) => shapes.set(id, Some(*shape)),
+            (Values::Shapes(shapes), _) => shapes.set(id, None),
+            (Values::Vectors(vectors), Content::Vectors(blobs)) if !blobs.is_empty() => vectors.set(id, &blobs, linking),
             (Values::Vectors(vectors), _) => vectors.remove(id),
         }
     }
@@ -114,7 +111,7 @@ impl FieldIndex {
 
     pub(super) fn remove(&mut self, id: u32, field: &Field) -> usize {
         self.set_sortable(id, field, None);
-        self.set(id, field, Content::Strings(Default::default()))
+        self.set(id, field, Content::Strings(Default::default()), Linking::Now)
     }
 
     pub(super) fn measure(&self, figures: &mut Figures) {
@@ -129,7 +126,7 @@ impl FieldIndex {
                 figures.records += numbers.records();
                 figures.inverted_bytes += numbers.bytes();
             }
-            Values::Shapes { shapes, bytes } => figures.shape_bytes += shapes.bytes() + bytes,
+            Values::Shapes(shapes) => figures.shape_bytes += shapes.bytes(),
             Values::Vectors(vectors) => figures.vector_bytes += vectors.bytes(),
         }
     }
@@ -140,7 +137,7 @@ impl FieldIndex {
                 Values::None => true,
                 Values::Tags(tags) => tags.free_some(),
                 Values::Numbers(numbers) => numbers.free_some(),
-                Values::Shapes { shapes, .. } => shapes.free_some(),
+                Values::Shapes(shapes) => shapes.free_some(),
                 Values::Vectors(vectors) => vectors.free_some(),
             }
     }

@@ -1,5 +1,8 @@
 //! The figures of an index, for FT.INFO.
 
+use crate::wire::{Decoder, Encoder};
+use kvshard::Error;
+
 #[derive(Clone, Default, PartialEq, Debug)]
 pub struct Figures {
     pub documents: usize,
@@ -18,7 +21,7 @@ pub struct Figures {
     pub vector_bytes: usize,
     pub shape_bytes: usize,
     pub is_backfilling: bool,
-    /// The keys that the last backfill has visited, and those that it has to visit in all.
+    /// The keys that the last backfill has visited, and those that it has to visit in all. Linking a vector counts as another visit.
     pub keys_scanned: usize,
     pub keys_to_scan: usize,
     pub failures: Failures,
@@ -37,22 +40,44 @@ pub struct Failures {
 impl Figures {
     /// Adds the figures of another shard.
     pub fn add(&mut self, other: &Figures) {
-        self.documents += other.documents;
-        self.terms += other.terms;
-        self.records += other.records;
-        self.bytes += other.bytes;
-        self.document_bytes += other.document_bytes;
-        self.inverted_bytes += other.inverted_bytes;
-        self.offset_bytes += other.offset_bytes;
-        self.sortable_bytes += other.sortable_bytes;
-        self.vector_bytes += other.vector_bytes;
-        self.shape_bytes += other.shape_bytes;
+        self.counts().into_iter().zip(other.clone().counts()).for_each(|(sum, count)| *sum += *count);
         self.is_backfilling |= other.is_backfilling;
-        self.keys_scanned += other.keys_scanned;
-        self.keys_to_scan += other.keys_to_scan;
         self.failures.add(&other.failures);
         self.field_failures.resize(self.field_failures.len().max(other.field_failures.len()), Failures::default());
         self.field_failures.iter_mut().zip(&other.field_failures).for_each(|(sum, other)| sum.add(other));
+    }
+
+    pub(crate) fn encode(&self, out: &mut Encoder) {
+        self.clone().counts().into_iter().for_each(|count| _ = out.count(*count));
+        self.failures.encode(out.flag(self.is_backfilling)).list(&self.field_failures, |out, failures| failures.encode(out));
+    }
+
+    pub(crate) fn decode(input: &mut Decoder<'_>) -> Result<Figures, Error> {
+        let mut figures = Figures::default();
+        figures.counts().into_iter().try_for_each(|count| input.addend().map(|read| *count = read))?;
+        Ok(Figures {
+            is_backfilling: input.flag()?,
+            failures: Failures::decode(input)?,
+            field_failures: input.list(Failures::decode)?,
+            ..figures
+        })
+    }
+
+    fn counts(&mut self) -> [&mut usize; 12] {
+        [
+            &mut self.documents,
+            &mut self.terms,
+            &mut self.records,
+            &mut self.bytes,
+            &mut self.document_bytes,
+            &mut self.inverted_bytes,
+            &mut self.offset_bytes,
+            &mut self.sortable_bytes,
+            &mut self.vector_bytes,
+            &mut self.shape_bytes,
+            &mut self.keys_scanned,
+            &mut self.keys_to_scan,
+        ]
     }
 
     /// How far the backfill has come, from 0 to 1. Below 1 until it has ended.
@@ -62,6 +87,18 @@ impl Figures {
 }
 
 impl Failures {
+    fn encode<'e>(&self, out: &'e mut Encoder) -> &'e mut Encoder {
+        out.count(self.count).bytes(self.last_error.as_bytes()).bytes(&self.last_key)
+    }
+
+    fn decode(input: &mut Decoder<'_>) -> Result<Failures, Error> {
+        Ok(Failures {
+            count: input.addend()?,
+            last_error: String::from_utf8_lossy(input.bytes()?).into(),
+            last_key: input.bytes()?.to_vec(),
+        })
+    }
+
     pub(super) fn add(&mut self, other: &Failures) {
         if other.count > 0 {
             *self = Failures { count: self.count + other.count, ..other.clone() };

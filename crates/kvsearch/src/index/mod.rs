@@ -11,20 +11,22 @@ mod field;
 mod figures;
 mod names;
 mod numbers;
+mod shapes;
 mod tags;
 mod texts;
 
-pub use column::PAGE;
 pub use dictionary::{Cursor, Dictionary, FieldMask, Postings, Term};
-pub use documents::{Documents, Record};
+pub use documents::{Documents, Pin, Record, key_order};
 pub use field::FieldIndex;
 pub use figures::{Failures, Figures};
 pub use numbers::{Numbers, Pair};
+pub use shapes::{ShapeScan, Shapes};
 pub use texts::{Occurrence, Text, Texts, terms_of_word, text_fields};
 
 use crate::document::Document;
 use crate::schema::{Definition, FieldKind, Language};
 use crate::text::Derived;
+use crate::vector::{Linking, VectorIndex};
 use content::Content;
 use kvguard::{Panicked, Work, contain};
 use kvshard::Shard;
@@ -43,6 +45,8 @@ pub struct Index {
     pub fields: Vec<FieldIndex>,
     /// When a document or the next field of its hash expires, in milliseconds since 1970.
     deadlines: Numbers,
+    /// The same for the fields alone. A query can pass over an expired key, but not over an expired field.
+    field_deadlines: Numbers,
     failures: Failures,
 }
 
@@ -62,7 +66,16 @@ impl From<Panicked> for Rejection {
 impl Index {
     pub(crate) fn new(definition: &Arc<Definition>) -> Index {
         let (documents, texts, fields, deadlines, failures) = Default::default();
-        let mut index = Index { definition: definition.clone(), generation: 0, documents, texts, fields, deadlines, failures };
+        let mut index = Index {
+            definition: definition.clone(),
+            generation: 0,
+            documents,
+            texts,
+            fields,
+            deadlines,
+            field_deadlines: Numbers::default(),
+            failures,
+        };
         index.define(definition);
         index
     }
@@ -102,7 +115,7 @@ impl Index {
             documents: self.len(),
             terms: self.texts.dictionary.terms(),
             records: self.texts.dictionary.records(),
-            document_bytes: self.documents.bytes() + self.deadlines.bytes(),
+            document_bytes: self.documents.bytes() + self.deadlines.bytes() + self.field_deadlines.bytes(),
             inverted_bytes: self.texts.dictionary.bytes(),
             offset_bytes: self.texts.bytes(),
             ..Figures::default()
@@ -117,12 +130,9 @@ impl Index {
         Figures { failures: self.failures.clone(), field_failures, ..self.measure() }
     }
 
-    /// Indexes a key as it is at `now`, or removes it if it is no document of this index. Returns the estimated nanoseconds.
-    pub(crate) fn write(&mut self, key: &[u8], value: Value<'_>, expiry: Option<i64>, now: i64) -> usize {
-        if !self.definition.covers(key) {
-            return 0;
-        }
-        self.try_write(key, value, expiry, now).unwrap_or_else(|Rejection { field, reason }| {
+    /// Indexes a covered key as it is at `now`, or removes it if it is no document of this index. Returns the estimated nanoseconds.
+    pub(crate) fn write(&mut self, key: &[u8], value: Value<'_>, expiry: Option<i64>, now: i64, linking: Linking) -> usize {
+        self.try_write(key, value, expiry, now, linking).unwrap_or_else(|Rejection { field, reason }| {
             let failure = Failures { count: 1, last_error: reason, last_key: key.to_vec() };
             self.failures.add(&failure);
             if let Some(at) = field {
@@ -132,7 +142,14 @@ impl Index {
         })
     }
 
-    fn try_write(&mut self, key: &[u8], value: Value<'_>, expiry: Option<i64>, now: i64) -> Result<usize, Rejection> {
+    fn try_write(
+        &mut self,
+        key: &[u8],
+        value: Value<'_>,
+        expiry: Option<i64>,
+        now: i64,
+        linking: Linking,
+    ) -> Result<usize, Rejection> {
         let definition = &*self.definition;
         let Some(document) = Document::new(definition.source, value, now) else { return Ok(self.remove(key)) };
         if !contain(Work::Document, || document.passes_filter(definition, key))? {
@@ -149,7 +166,9 @@ impl Index {
         let score = contain(Work::Document, || parse_f64(&document.first(definition.score_field.as_ref()?)?))?;
         let language = contain(Work::Document, || language_of(document, definition))?;
         let id = self.documents.write(key, score.unwrap_or(definition.score) as f32);
-        let deadline = expiry.into_iter().chain(document.next_expiry(now)).min();
+        let field_deadline = document.next_expiry(now);
+        let deadline = expiry.into_iter().chain(field_deadline).min();
+        self.field_deadlines.set(id, field_deadline.map(|at_ms| at_ms as f64).as_slice());
         self.deadlines.set(id, deadline.map(|at_ms| at_ms as f64).as_slice());
         let mut cost = 500 + self.texts.set(id, definition, language, &contents)?;
         for ((index, field), content) in self.fields.iter_mut().zip(&definition.fields).zip(contents) {
@@ -157,35 +176,66 @@ impl Index {
                 let position = if field.kind == FieldKind::Geo { document.first(&field.identifier) } else { None };
                 index.set_sortable(id, field, content.strings().first().or(position.as_ref()).map(|text| &**text));
             }
-            cost += 100 + index.set(id, field, content);
+            cost += 100 + index.set(id, field, content, linking);
         }
         Ok(cost)
     }
 
     /// Returns the estimated nanoseconds.
     pub(crate) fn remove(&mut self, key: &[u8]) -> usize {
-        let Some(id) = self.definition.covers(key).then(|| self.documents.find(key)).flatten() else { return 100 };
+        let Some(id) = self.documents.find(key) else { return 100 };
         self.documents.remove(id);
         self.deadlines.set(id, &[]);
+        self.field_deadlines.set(id, &[]);
         let fields = self.fields.iter_mut().zip(&self.definition.fields).map(|(index, field)| index.remove(id, field));
         500 + fields.sum::<usize>() + self.texts.replace(id, None)
     }
 
-    /// Applies one due expiry that the shard has not carried out yet, if there is one. Returns the estimated nanoseconds.
-    pub(crate) fn expire_next(&mut self, shard: &Shard, now: i64) -> Option<usize> {
-        let due = self.deadlines.least().filter(|next| shard.is_expired(Some(next.number as i64), now))?;
-        let key = self.documents.key(due.id).to_vec();
-        Some(match shard.living(0, &key, now) {
-            Some((value, expiry)) => self.write(&key, value, expiry, now),
+    /// A document of which the key or a field has expired, and that the shard has not changed yet.
+    pub(crate) fn overdue(&self, shard: &Shard, now: i64) -> Option<u32> {
+        first_due(&self.deadlines, shard, now)
+    }
+
+    /// As [`Index::overdue`], for fields alone.
+    pub(crate) fn with_overdue_field(&self, shard: &Shard, now: i64) -> Option<u32> {
+        first_due(&self.field_deadlines, shard, now)
+    }
+
+    pub(crate) fn is_overdue(&self, id: u32, shard: &Shard, now: i64) -> bool {
+        shard.is_expired(self.deadlines.first(id).map(|at_ms| at_ms as i64), now)
+    }
+
+    /// Applies the expiries of an overdue document. Returns the estimated nanoseconds.
+    pub(crate) fn expire(&mut self, id: u32, shard: &Shard, now: i64) -> usize {
+        let key = self.documents.key(id).to_vec();
+        match shard.living(0, &key, now) {
+            Some((value, expiry)) => self.write(&key, value, expiry, now, Linking::Now),
             None => self.remove(&key),
-        })
+        }
+    }
+
+    /// The VECTOR fields, with their positions in the schema.
+    pub(crate) fn vectors(&self) -> impl Iterator<Item = (usize, &VectorIndex)> {
+        self.fields.iter().enumerate().filter_map(|(at, field)| Some((at, field.vectors()?)))
+    }
+
+    pub(crate) fn vectors_mut(&mut self) -> impl Iterator<Item = (usize, &mut VectorIndex)> {
+        self.fields.iter_mut().enumerate().filter_map(|(at, field)| Some((at, field.vectors_mut()?)))
     }
 
     /// Frees a few hundred allocations of an index that is no longer used. Returns whether the rest is small.
     pub(crate) fn free_some(&mut self) -> bool {
         self.fields.pop_if(FieldIndex::free_some);
-        self.fields.is_empty() && self.texts.free_some() && self.deadlines.free_some() && self.documents.free_some()
+        self.fields.is_empty()
+            && self.texts.free_some()
+            && self.deadlines.free_some()
+            && self.field_deadlines.free_some()
+            && self.documents.free_some()
     }
+}
+
+fn first_due(deadlines: &Numbers, shard: &Shard, now: i64) -> Option<u32> {
+    deadlines.least().filter(|next| shard.is_expired(Some(next.number as i64), now)).map(|due| due.id)
 }
 
 /// The document's own language, if it names one that has a stemmer.

@@ -47,7 +47,7 @@ impl<T> Names<T> {
     }
 
     pub(crate) fn find(&self, name: &[u8]) -> Option<u32> {
-        let hash = self.hash(name) as u32;
+        let hash = self.hasher.hash_one(name) as u32;
         let mut id = *self.buckets.get(self.bucket(hash))?;
         loop {
             let entry = self.entries.get(id)?;
@@ -78,19 +78,7 @@ impl<T> Names<T> {
 
     /// Adds a name that the table does not have.
     pub(crate) fn insert(&mut self, name: &[u8], value: T) -> u32 {
-        self.insert_at(self.free.min().unwrap_or(self.len as u32), name, value)
-    }
-
-    /// Whether [`Names::insert_at`] can use the id.
-    pub(crate) fn is_free(&self, id: u32) -> bool {
-        self.free.contains(id) || (self.free.is_empty() && id as usize == self.len)
-    }
-
-    pub(crate) fn hash(&self, name: &[u8]) -> u64 {
-        self.hasher.hash_one(name)
-    }
-
-    pub(crate) fn insert_at(&mut self, id: u32, name: &[u8], value: T) -> u32 {
+        let id = self.free.min().unwrap_or(self.len as u32);
         self.free.remove(id);
         self.len += 1;
         if self.len > self.buckets.len() {
@@ -99,7 +87,7 @@ impl<T> Names<T> {
             let chain = std::mem::replace(&mut self.buckets[split], NONE);
             self.link(chain);
         }
-        let entry = Entry { name: SmallVec::from_slice(name), hash: self.hash(name) as u32, next: NONE, value };
+        let entry = Entry { name: SmallVec::from_slice(name), hash: self.hasher.hash_one(name) as u32, next: NONE, value };
         self.spilled_bytes += if entry.name.spilled() { name.len() } else { 0 };
         self.entries.replace(id, Some(entry));
         self.link(id);

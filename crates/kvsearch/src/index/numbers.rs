@@ -3,6 +3,7 @@
 use super::column::Column;
 use kvshard::number::sort_key;
 use kvshard::value::bptree::BPlusTree;
+use std::ops::RangeInclusive;
 
 #[derive(Default)]
 pub struct Numbers {
@@ -51,6 +52,30 @@ impl Numbers {
     pub fn range(&self, start: Pair, max: f64) -> impl ExactSizeIterator<Item = Pair> {
         let first = self.order.partition_point(|pair| pair.key() < start.key());
         self.order.range(first..first.max(self.order.partition_point(|pair| pair.number <= max)))
+    }
+
+    /// The pairs with numbers in `bounds`, ascending or descending, from behind `last`.
+    pub fn after(
+        &self,
+        bounds: &RangeInclusive<f64>,
+        is_descending: bool,
+        last: Option<Pair>,
+    ) -> impl Iterator<Item = Pair> + use<'_> {
+        let start = match last.filter(|_| !is_descending) {
+            Some(last) => self.order.partition_point(|pair| pair.key() <= last.key()),
+            None => self.order.partition_point(|pair| pair.number < *bounds.start()),
+        };
+        let end = match last.filter(|_| is_descending) {
+            Some(last) => self.order.partition_point(|pair| pair.key() < last.key()),
+            None => self.order.partition_point(|pair| pair.number <= *bounds.end()),
+        };
+        let mut pairs = self.order.range(start..end.max(start));
+        std::iter::from_fn(move || if is_descending { pairs.next_back() } else { pairs.next() })
+    }
+
+    /// Whether no document has several numbers.
+    pub fn is_single_valued(&self) -> bool {
+        self.further_len == 0
     }
 
     /// No number is NaN.

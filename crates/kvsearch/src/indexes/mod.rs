@@ -1,16 +1,26 @@
-//! The indexes of one shard. They follow its feed, and scan it or free their memory in slices. Only database 0 is indexed.
+//! The indexes of one shard. They follow its feed, and in slices they scan it, build graphs and free memory. Only database 0 is indexed.
+
+mod backfill;
+mod foreign;
+pub mod graphs;
+mod prefixes;
+mod reader;
+
+pub use reader::{Reader, View};
 
 use crate::budget::Budget;
 use crate::catalog::Catalog;
 use crate::index::{Figures, Index};
-use crate::schema::{Definition, IndexId};
-use kvguard::unguarded;
+use crate::schema::IndexId;
+use crate::vector::Linking;
+use backfill::Backfill;
 use kvheap::Account;
-use kvshard::ShardId;
 use kvshard::keyspace::feed::{FeedEvent, Follower};
-use kvshard::table::Cursor;
-use kvshard::{Error, Shard};
-use std::collections::BTreeMap;
+use kvshard::keyspace::slot::SlotId;
+use kvshard::{Error, Shard, ShardId};
+use prefixes::Prefixes;
+use roaring::RoaringBitmap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 /// The feed has no clock, so a write is indexed as if nothing had expired. A query applies the expiries first.
@@ -20,29 +30,24 @@ const FREEING_COST: usize = 20_000;
 
 #[derive(Default)]
 pub struct Indexes {
-    /// Set by the node while it is above `maxmemory` and can evict nothing. Backfills wait meanwhile.
+    /// Set by the node while it is above `maxmemory` and can evict nothing. Backfills and the building of graphs wait meanwhile.
     pub is_out_of_memory: bool,
+    /// Set by the node while it loads. No vector is linked meanwhile, as a saved graph may follow.
+    pub is_loading: bool,
     /// The home of the indexed keys. A merged shard has indexes for each.
     home: ShardId,
     /// The indexes are empty, and ignore the feed.
     is_disabled: bool,
     live: BTreeMap<IndexId, (Index, Backfill)>,
-    /// Whether a backfill ran at the last count; a query may have ended it since. Kept because a core asks in every turn.
-    is_backfilling: bool,
+    prefixes: Prefixes,
+    /// The slots that may have documents.
+    slots: RoaringBitmap,
+    /// The indexes that may have a backfill or vectors without links.
+    building: BTreeSet<IndexId>,
+    /// The indexes that may have removed vectors to free.
+    sweeping: BTreeSet<IndexId>,
     /// Dropped and flushed indexes that are still to be freed.
     dropped: Vec<Index>,
-}
-
-/// The scan for the keys that are older than the definition. By default it has ended.
-#[derive(Default)]
-struct Backfill {
-    cursor: Option<Cursor>,
-    /// Keys that the cursor has passed and that are still to be indexed. A key with a vector may take a whole slice.
-    pending: Vec<Box<[u8]>>,
-    /// The index lacks more than new synonyms, so every query waits.
-    is_essential: bool,
-    scanned: usize,
-    to_scan: usize,
 }
 
 impl Indexes {
@@ -68,29 +73,36 @@ impl Indexes {
     pub fn adopt(&mut self, catalog: &Catalog) {
         let _account = Account::Data.enter();
         let gone: Vec<IndexId> = self.live.keys().copied().filter(|&id| catalog.get(id).is_none()).collect();
-        self.dropped.extend(gone.iter().filter_map(|id| self.live.remove(id)).map(|(index, _)| index));
+        for (index, _) in gone.iter().filter_map(|id| self.live.remove(id)) {
+            self.prefixes.remove(&index.definition);
+            self.building.remove(&index.definition.id);
+            self.sweeping.remove(&index.definition.id);
+            self.dropped.push(index);
+        }
         for definition in catalog.indexes() {
             // A shard may miss a revision, and cannot tell then whether that one wanted a scan.
             let is_skipped = |next_revision| definition.options.skip_initial_scan && definition.revision == next_revision;
-            let (index, backfill) = self
-                .live
-                .entry(definition.id)
-                .or_insert_with(|| (Index::new(definition), if is_skipped(0) { Backfill::default() } else { Backfill::start() }));
-            if Arc::ptr_eq(&index.definition, definition) {
-                continue;
-            }
+            let (index, backfill) = self.live.entry(definition.id).or_insert_with(|| {
+                self.prefixes.add(definition);
+                (Index::new(definition), if is_skipped(0) { Backfill::default() } else { Backfill::start() })
+            });
             if index.definition.revision != definition.revision && !is_skipped(index.definition.revision + 1) {
-                let is_essential =
-                    (backfill.is_running() && backfill.is_essential) || index.fields.len() < definition.fields.len();
-                *backfill = Backfill { is_essential, ..Backfill::start() };
+                backfill.restart(index.fields.len());
             }
-            index.define(definition);
+            if !Arc::ptr_eq(&index.definition, definition) {
+                index.define(definition);
+            }
+            if backfill.is_running() {
+                self.building.insert(definition.id);
+            }
         }
-        self.count_backfills();
     }
 
-    fn count_backfills(&mut self) {
-        self.is_backfilling = !self.is_disabled && self.live.values().any(|(_, backfill)| backfill.is_running());
+    /// Ends the backfills of a shard without keys, which need no scan.
+    pub fn skip_backfills(&mut self) {
+        for id in &self.building {
+            self.live.entry(*id).and_modify(|(_, backfill)| *backfill = Backfill::default());
+        }
     }
 
     /// Whether there is no index, and nothing left to free.
@@ -99,19 +111,42 @@ impl Indexes {
     }
 
     pub fn has_upkeep(&self) -> bool {
-        !self.dropped.is_empty() || (!self.is_out_of_memory && self.is_backfilling)
+        !self.dropped.is_empty() || !self.sweeping.is_empty() || (!self.building.is_empty() && self.may_build())
     }
 
-    /// Frees and backfills for one slice.
+    /// Frees and builds for one slice.
     pub fn upkeep(&mut self, shard: &Shard, now: i64, budget: &mut Budget) {
         let _account = Account::Data.enter();
         while !self.dropped.is_empty() && !budget.is_spent() {
             self.dropped.pop_if(Index::free_some);
             budget.spend(FREEING_COST);
         }
-        if !self.is_out_of_memory && !self.is_disabled {
-            self.live.values_mut().for_each(|(index, backfill)| backfill.run(index, shard, self.home, now, budget));
-            self.count_backfills();
+        while let Some(&id) = self.sweeping.first().filter(|_| !budget.is_spent()) {
+            let (index, _) = self.live.get_mut(&id).expect("a dropped index is not swept");
+            match index.vectors_mut().find_map(|(_, vectors)| vectors.sweep()) {
+                Some(cost) => budget.spend(cost),
+                None => _ = self.sweeping.remove(&id),
+            }
+        }
+        // The newest first, so that a small index does not wait for a large graph.
+        while let Some(&id) = self.building.last().filter(|_| self.may_build() && !budget.is_spent()) {
+            self.build(id, shard, now, budget);
+        }
+    }
+
+    /// Backfills one index and links its vectors, until that is done or the budget is spent.
+    pub(crate) fn build(&mut self, id: IndexId, shard: &Shard, now: i64, budget: &mut Budget) {
+        let _account = Account::Data.enter();
+        while self.may_build() && self.building.contains(&id) && !budget.is_spent() {
+            let (index, backfill) = self.live.get_mut(&id).expect("a dropped index is not built");
+            if backfill.is_running() {
+                backfill.run(index, &mut self.slots, shard, self.home, now, budget);
+            } else if let Some(cost) = index.vectors_mut().find_map(|(_, vectors)| vectors.build()) {
+                budget.spend(cost);
+            } else {
+                self.building.remove(&id);
+                self.sweeping.insert(id);
+            }
         }
     }
 
@@ -121,8 +156,15 @@ impl Indexes {
 
     pub fn figures(&self, id: IndexId) -> Option<Figures> {
         let (index, backfill) = self.live.get(&id)?;
-        let (keys_scanned, keys_to_scan) = (backfill.scanned, backfill.to_scan);
-        Some(Figures { is_backfilling: backfill.is_running(), keys_scanned, keys_to_scan, ..index.figures() })
+        let (scanned, to_scan) = backfill.progress();
+        let backlog: usize = index.vectors().map(|(_, vectors)| vectors.backlog()).sum();
+        let linked = index.vectors().map(|(_, vectors)| vectors.len()).sum::<usize>().saturating_sub(backlog);
+        Some(Figures {
+            is_backfilling: backfill.is_running() || backlog > 0,
+            keys_scanned: scanned + linked,
+            keys_to_scan: to_scan + linked + backlog,
+            ..index.figures()
+        })
     }
 
     /// The keys that are indexed so far.
@@ -130,98 +172,44 @@ impl Indexes {
         self.live.get(&id).into_iter().flat_map(|(index, _)| index.documents.ids().iter().map(|id| index.documents.key(id)))
     }
 
-    /// The index, once it has all documents and no expired ones. `None`: the budget went into that, and the caller asks again.
-    pub fn ready(
-        &mut self,
-        definition: &Definition,
-        shard: &Shard,
-        now: i64,
-        budget: &mut Budget,
-    ) -> Result<Option<&Index>, Error> {
-        let _account = Account::Data.enter();
-        if self.is_disabled {
-            return Err(Indexes::DISABLED);
-        }
-        let live = self.live.get_mut(&definition.id).filter(|(index, _)| index.fields.len() >= definition.fields.len());
-        let (index, backfill) = live.ok_or_else(|| Error::repeating("", &definition.name, ": no such index"))?;
-        if backfill.is_running() && backfill.is_essential {
-            if self.is_out_of_memory {
-                return Err(Error::Text(
-                    "OOM the index is incomplete, and its backfill waits until used memory is below 'maxmemory'",
-                ));
-            }
-            unguarded(|| backfill.run(index, shard, self.home, now, budget));
-        }
-        while !budget.is_spent() {
-            match unguarded(|| index.expire_next(shard, now)) {
-                Some(cost) => budget.spend(cost),
-                None => return Ok(Some(index)),
-            }
-        }
-        Ok(None)
-    }
-
-    /// Continues a backfill for new synonyms, which [`Indexes::ready`] does not wait for. Leaves some budget only if it has ended.
-    pub fn complete_synonyms(&mut self, id: IndexId, shard: &Shard, now: i64, budget: &mut Budget) {
-        let _account = Account::Data.enter();
-        if let Some((index, backfill)) =
-            self.live.get_mut(&id).filter(|(_, backfill)| !backfill.is_essential && !self.is_disabled)
-        {
-            unguarded(|| backfill.run(index, shard, self.home, now, budget));
-        }
+    fn may_build(&self) -> bool {
+        !self.is_out_of_memory && !self.is_disabled && !self.is_loading
     }
 
     fn clear(&mut self, next: fn() -> Backfill) {
-        for (index, backfill) in self.live.values_mut() {
+        for (id, (index, backfill)) in &mut self.live {
             self.dropped.extend(Some(index.take()).filter(|old| !old.is_empty()));
             *backfill = next();
+            self.building.insert(*id);
         }
-        self.count_backfills();
+    }
+
+    /// Changes each index that covers the key.
+    fn change(&mut self, key: &[u8], change: impl Fn(&mut Index) -> usize) {
+        for id in self.prefixes.covering(key) {
+            let (index, _) = self.live.get_mut(&id).expect("a dropped index has no prefixes");
+            change(index);
+            self.slots.insert(SlotId::of_key(key).0.into());
+            for (_, vectors) in index.vectors() {
+                self.sweeping.extend(vectors.is_sweep_due().then_some(id));
+                self.building.extend((vectors.backlog() > 0).then_some(id));
+            }
+        }
     }
 }
 
 impl Follower for Indexes {
     fn follow(&mut self, event: FeedEvent<'_>) {
-        let indexes = self.live.values_mut().map(|(index, _)| index);
+        let linking = if self.is_loading { Linking::Later } else { Linking::Now };
         match event {
             _ if self.is_disabled => {}
             FeedEvent::Written { db: 0, key, value, expiry } => {
-                indexes.for_each(|index| _ = index.write(key, value, expiry, BEFORE_ALL_EXPIRIES))
+                self.change(key, |index| index.write(key, value, expiry, BEFORE_ALL_EXPIRIES, linking))
             }
-            FeedEvent::Removed { db: 0, key } => indexes.for_each(|index| _ = index.remove(key)),
+            FeedEvent::Removed { db: 0, key } => self.change(key, |index| index.remove(key)),
             FeedEvent::Flushed { db: 0 } => self.clear(Backfill::default),
             FeedEvent::Swapped { first, second } if (first == 0) != (second == 0) => self.clear(Backfill::start),
             _ => {}
-        }
-    }
-}
-
-impl Backfill {
-    fn start() -> Backfill {
-        Backfill { cursor: Some(Cursor::START), is_essential: true, ..Backfill::default() }
-    }
-
-    fn is_running(&self) -> bool {
-        self.cursor.is_some() || !self.pending.is_empty()
-    }
-
-    /// Returns when the backfill has ended or the budget is spent.
-    fn run(&mut self, index: &mut Index, shard: &Shard, home: ShardId, now: i64, budget: &mut Budget) {
-        while !budget.is_spent() {
-            if let Some(key) = self.pending.pop() {
-                let entry = shard.living(0, &key, now);
-                budget.spend(200 + entry.map_or(0, |(value, expiry)| index.write(&key, value, expiry, BEFORE_ALL_EXPIRIES)));
-                continue;
-            }
-            let Some(cursor) = self.cursor else { return };
-            let db = &shard.dbs()[0];
-            self.to_scan = db.len().div_ceil((shard.hasher.homes() / shard.hasher.shards()).into());
-            budget.spend(200);
-            self.cursor = db.scan_home(home, cursor, 32, &mut |entry| {
-                self.scanned += 1;
-                budget.spend(60 + 5 * index.definition.prefixes.len());
-                self.pending.extend(index.definition.covers(entry.key()).then(|| entry.key().into()));
-            });
         }
     }
 }

@@ -1,21 +1,26 @@
 //! Combines the bitmaps of a query's clauses, in slices.
 //!
-//! The result holds for the documents that do not change meanwhile. It may have too many: positions and shapes are not looked at,
+//! The result holds for the documents that do not change meanwhile. It may have too many: positions and the outlines of shapes are not looked at,
 //! and an intersection skips a clause that is quicker to test on its few candidates.
 
+use super::clauses::{ClauseTree, WIDE_MIN};
 use super::vocabulary::Vocabulary;
 use crate::budget::Budget;
-use crate::index::{Index, Numbers, Pair, Postings};
+use crate::index::{Index, Numbers, Pair, Postings, ShapeScan};
 use crate::query::{Circle, Kind, NodeId, Query};
+use crate::shape::Relation;
 use crate::vector::{Scope, VectorSearch};
 use kvshard::family::geo::geohash::{LATITUDE_MAX, Shape};
 use roaring::RoaringBitmap;
+use std::collections::BTreeMap;
 use std::ops::{Range, RangeInclusive};
 
 /// Estimated nanoseconds to test one clause on one document.
 const TEST_COST: usize = 60;
 /// Estimated nanoseconds to put one id into a bitmap.
 const ID_COST: usize = 5;
+/// Further clauses get no leaf in a [`ClauseTree`].
+const LEAF_BYTES_MAX: usize = 32 << 20;
 
 #[derive(Default)]
 pub(crate) struct Candidates {
@@ -32,12 +37,19 @@ pub(crate) struct Sources<'a> {
     pub shards: usize,
 }
 
-/// The nodes that are being worked on, from the root down.
 #[derive(Default)]
-pub(crate) struct Gathering(Vec<Frame>);
+pub(super) struct Gathering {
+    /// The nodes that are being worked on, from the root down.
+    frames: Vec<Frame>,
+    /// For the wide groups.
+    trees: BTreeMap<NodeId, ClauseTree>,
+    leaf_bytes: usize,
+}
 
 struct Frame {
     node: NodeId,
+    /// The position of the child that is being worked on.
+    child: usize,
     /// `None` before the first part.
     found: Option<Candidates>,
     rest: Rest,
@@ -45,7 +57,12 @@ struct Frame {
 
 /// What is left to do for a node. Lists are taken from their end.
 enum Rest {
-    Children(Vec<(Estimate, NodeId)>),
+    /// By their positions.
+    Children(Vec<(Estimate, usize)>),
+    Shapes {
+        field: usize,
+        scan: ShapeScan,
+    },
     Terms {
         lookups: Range<usize>,
         term: usize,
@@ -66,34 +83,59 @@ enum Rest {
 struct Estimate {
     documents: usize,
     nanos: usize,
+    /// How many tests a document may need.
+    clauses: usize,
 }
 
 impl Gathering {
     /// Runs one slice. `None`: not done yet.
     pub(crate) fn run(&mut self, sources: &Sources<'_>, budget: &mut Budget) -> Option<Candidates> {
         while !budget.is_spent() {
-            let mut frame = self.0.pop().unwrap_or_else(|| sources.open(sources.query.root, budget));
+            let mut frame = self.frames.pop().unwrap_or_else(|| sources.open(sources.query.root, budget));
             let kind = &sources.query.nodes[frame.node].kind;
             if let Some(child) = frame.next_child(kind) {
-                self.0.extend([frame, sources.open(child, budget)]);
+                self.frames.extend([frame, sources.open(child, budget)]);
                 continue;
             }
             if !frame.read(kind, sources, budget) {
-                self.0.push(frame);
+                self.frames.push(frame);
                 continue;
             }
             let mut found = frame.found.unwrap_or_default();
+            let parent_kind = self.frames.last().map(|parent| &sources.query.nodes[parent.node].kind);
+            // Such a clause is true and adds nothing, unless the document is a candidate of its operand.
+            if let (Some(Kind::And(clauses, _)), Kind::Not(_) | Kind::Optional(_)) = (parent_kind, kind) {
+                self.add_leaf(clauses.len(), &found.ids, budget);
+            }
             match kind {
                 Kind::And(children, Some(_)) => found.needs_test |= children.len() > 1,
+                Kind::Shape { .. } => found.needs_test = true,
+                Kind::Optional(_) => found = Candidates { ids: sources.index.documents.ids().clone(), needs_test: false },
                 Kind::Not(_) if found.needs_test => found.ids = sources.index.documents.ids().clone(),
                 Kind::Not(_) => found.ids = sources.index.documents.ids() - found.ids,
                 _ => {}
             }
-            let Some(parent) = self.0.last_mut() else { return Some(found) };
+            if let Some(Kind::Or(clauses)) = parent_kind {
+                self.add_leaf(clauses.len(), &found.ids, budget);
+            }
+            let Some(parent) = self.frames.last_mut() else { return Some(found) };
             budget.spend(bitmap_cost(&found.ids) + parent.found.as_ref().map_or(0, |sum| bitmap_cost(&sum.ids)));
             parent.add(&sources.query.nodes[parent.node].kind, found);
         }
         None
+    }
+
+    pub(super) fn into_trees(self) -> BTreeMap<NodeId, ClauseTree> {
+        self.trees
+    }
+
+    /// Notes the documents that the present child of the last frame concerns.
+    fn add_leaf(&mut self, clauses: usize, ids: &RoaringBitmap, budget: &mut Budget) {
+        if let Some(parent) = self.frames.last().filter(|_| clauses >= WIDE_MIN && self.leaf_bytes < LEAF_BYTES_MAX) {
+            self.leaf_bytes += ids.serialized_size();
+            self.trees.entry(parent.node).or_insert_with(|| ClauseTree::new(clauses)).add(parent.child, ids.clone());
+            budget.spend(4 * bitmap_cost(ids));
+        }
     }
 }
 
@@ -101,12 +143,13 @@ impl Frame {
     fn next_child(&mut self, kind: &Kind) -> Option<NodeId> {
         let Rest::Children(children) = &mut self.rest else { return None };
         if let (Kind::And(..), Some(found)) = (kind, &mut self.found) {
-            let testing = found.ids.len() as usize * TEST_COST * kind.children().len();
-            while children.pop_if(|(estimate, _)| testing <= estimate.nanos).is_some() {
-                found.needs_test |= testing > 0;
+            let testing = |estimate: &Estimate| found.ids.len() as usize * TEST_COST * (kind.children().len() + estimate.clauses);
+            while children.pop_if(|(estimate, _)| testing(estimate) <= estimate.nanos).is_some() {
+                found.needs_test |= !found.ids.is_empty();
             }
         }
-        children.pop().map(|(_, child)| child)
+        (_, self.child) = children.pop()?;
+        Some(kind.children()[self.child])
     }
 
     fn add(&mut self, kind: &Kind, part: Candidates) {
@@ -152,6 +195,9 @@ impl Frame {
                 }
                 ranges.is_empty()
             }
+            (Rest::Shapes { field, scan }, _) => {
+                index.fields[*field].shapes().is_none_or(|shapes| scan.run(shapes, &mut loose, budget))
+            }
             (Rest::Keys(rest), Kind::Keys(keys)) => {
                 let some = rest.take(budget.0 / TEST_COST + 1);
                 budget.spend(some.len() * TEST_COST);
@@ -175,6 +221,21 @@ impl Frame {
 }
 
 impl Sources<'_> {
+    /// The number of matches, if the index knows it without reading them.
+    pub(super) fn count(&self) -> Option<usize> {
+        let Kind::Numeric { field, min, max } = self.query.nodes[self.query.root].kind else { return None };
+        let (start, max) = pairs_of(min.up_to(max));
+        Some(self.numbers(field)).filter(|numbers| numbers.is_single_valued()).map(|numbers| numbers.range(start, max).len())
+    }
+
+    /// Whether testing any documents until `rows` of them match is likely to be much quicker than combining the bitmaps.
+    pub(super) fn prefers_tests(&self, rows: usize, budget: &mut Budget) -> bool {
+        let Estimate { documents, nanos, clauses } = self.estimate(self.query.root, budget);
+        let tested = rows.saturating_mul(self.index.len().div_ceil(documents.max(1)));
+        // Bitmaps of terms are so cheap that the risk of an uneven order does not pay.
+        nanos > self.index.len() && tested.saturating_mul(4 * TEST_COST * clauses) < nanos
+    }
+
     fn open(&self, node: NodeId, budget: &mut Budget) -> Frame {
         let (kind, mut found) = (&self.query.nodes[node].kind, None);
         budget.spend(100);
@@ -183,16 +244,19 @@ impl Sources<'_> {
             Rest::Children(Vec::new())
         };
         let rest = match kind {
-            Kind::All | Kind::Optional(_) => given(self.index.documents.ids(), false),
-            Kind::Shape { .. } => given(self.index.documents.ids(), true),
+            Kind::All => given(self.index.documents.ids(), false),
+            // The operand is read only for a tree of clauses.
+            Kind::Optional(_) if self.query.nodes.len() <= WIDE_MIN => Rest::Children(Vec::new()),
+            Kind::Shape { relation: Relation::Disjoint, .. } => given(self.index.documents.ids(), true),
+            Kind::Shape { field, shape, .. } => Rest::Shapes { field: *field, scan: ShapeScan::new(shape.bounds()) },
             Kind::Missing { field } => given(&self.index.fields[*field].missing, false),
             Kind::And(children, _) => {
-                let mut children: Vec<_> = children.iter().map(|&child| (self.estimate(child, budget), child)).collect();
+                let mut children: Vec<_> = children.iter().map(|&child| self.estimate(child, budget)).zip(0..).collect();
                 children.sort_unstable_by(|a, b| b.cmp(a));
                 Rest::Children(children)
             }
-            Kind::Nothing | Kind::Or(_) | Kind::Not(_) => {
-                Rest::Children(kind.children().iter().map(|&child| (Estimate::default(), child)).collect())
+            Kind::Nothing | Kind::Or(_) | Kind::Not(_) | Kind::Optional(_) => {
+                Rest::Children((0..kind.children().len()).map(|position| (Estimate::default(), position)).collect())
             }
             Kind::Text { lookup } => Rest::Terms { lookups: *lookup..lookup + 1, term: 0 },
             Kind::Tags(list) => Rest::Terms { lookups: list.lookups.clone(), term: 0 },
@@ -204,27 +268,28 @@ impl Sources<'_> {
                 Rest::Vectors { field: clause.field, search: Some(Box::new(clause.query.start(self.shards))) }
             }
         };
-        Frame { node, found, rest }
+        Frame { node, child: 0, found, rest }
     }
 
     /// How many candidates a node has, and how long it takes to find them.
     fn estimate(&self, node: NodeId, budget: &mut Budget) -> Estimate {
         let (kind, all) = (&self.query.nodes[node].kind, self.index.len());
-        let each = |documents, cost| Estimate { documents, nanos: 100 + documents * cost };
+        let each = |documents, cost| Estimate { documents, nanos: 100 + documents * cost, clauses: 1 };
         let count = |field: usize, (start, max)| self.numbers(field).range(start, max).len();
         let terms = |lookups: Range<usize>| {
             let terms = self.vocabulary.bindings[lookups].iter().flat_map(|binding| &binding.terms);
             let (documents, nanos) =
                 terms.fold((0, 0), |(sum, nanos), term| (sum + term.documents, nanos + 50 + term.documents / 16));
-            Estimate { documents, nanos }
+            Estimate { documents, nanos, clauses: 1 }
         };
         budget.spend(100);
-        let (mut least, mut sum) = (all, Estimate::default());
+        let mut least = all;
+        let mut sum = Estimate::default();
         for child in kind.children().iter().map(|&child| self.estimate(child, budget)) {
-            (least, sum) = (
-                least.min(child.documents),
-                Estimate { documents: sum.documents + child.documents, nanos: sum.nanos + child.nanos },
-            );
+            least = least.min(child.documents);
+            sum.documents += child.documents;
+            sum.nanos += child.nanos;
+            sum.clauses += child.clauses;
         }
         match kind {
             Kind::Nothing | Kind::Or(_) => sum,
@@ -235,7 +300,7 @@ impl Sources<'_> {
             Kind::Geo { field, circle } => each(cells(circle).into_iter().map(|cell| count(*field, cell)).sum(), TEST_COST),
             Kind::Keys(keys) => each(keys.len(), TEST_COST),
             Kind::VectorRange { .. } => each(all, TEST_COST / 4),
-            _ => Estimate { documents: all, nanos: sum.nanos + all / 16 },
+            _ => Estimate { documents: all, nanos: sum.nanos + all / 16, clauses: sum.clauses + 1 },
         }
     }
 

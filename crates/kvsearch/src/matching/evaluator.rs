@@ -1,29 +1,29 @@
 //! Tests and scores one document at a time, from the values that the index holds for it.
 
-use super::hit::View;
 use super::proximity::{is_near, spread};
 use super::scoring::{Effort, Evidence, Explanation, Measures, Scoring, similarity};
 use super::vocabulary::{Vocabulary, expands_to};
 use crate::index::{Cursor, Occurrence, Record, Text};
+use crate::indexes::View;
 use crate::query::{Kind, NodeId, Proximity, Query, Scorer, Source, TagList, Target};
 use crate::text::Derived;
 use kvshard::Error;
 use smallvec::SmallVec;
 
 /// The most estimated nanoseconds for one document, which is never divided between slices. It also bounds the positions held.
-pub const DOCUMENT_COST_MAX: usize = 100_000_000;
+pub(crate) const DOCUMENT_COST_MAX: usize = 100_000_000;
 
 /// Each slice opens cursors for so many lookups. Later ones are searched in the document's occurrences.
 const CURSORS_MAX: usize = 256;
 
-/// Lives for one slice, and gets the documents by rising id.
+/// Lives for one slice.
 pub(crate) struct Evaluator<'a> {
     query: &'a Query,
     vocabulary: &'a Vocabulary,
     scoring: Scoring,
     view: View<'a>,
-    /// The version of the index when the query began.
-    version: u64,
+    /// The ids have come in rising order so far, as the cursors need.
+    is_rising: bool,
     /// By lookup; opened on first use.
     cursors: Vec<Vec<Cursor<'a>>>,
     id: u32,
@@ -50,14 +50,14 @@ struct Need {
 }
 
 impl<'a> Evaluator<'a> {
-    pub(crate) fn new(query: &'a Query, vocabulary: &'a Vocabulary, scoring: Scoring, view: View<'a>, version: u64) -> Self {
+    pub(crate) fn new(query: &'a Query, vocabulary: &'a Vocabulary, scoring: Scoring, view: View<'a>) -> Self {
         let (id, is_changed, text, measures, spread, positions, explanations, cost, error) = Default::default();
         Evaluator {
             query,
             vocabulary,
             scoring,
             view,
-            version,
+            is_rising: true,
             cursors: Vec::new(),
             id,
             is_changed,
@@ -102,17 +102,19 @@ impl<'a> Evaluator<'a> {
     #[inline(always)]
     pub(crate) fn evaluate(&mut self, id: u32, record: &Record, was_match: bool) -> Option<f64> {
         self.cost = 40;
-        // A key that is younger than the query is left out. It may have had another id, and been counted under that.
-        if record.added > self.version {
+        if self.view.hides(id) {
             return None;
         }
-        self.is_changed = record.written > self.version;
+        self.is_changed = record.written > self.view.version;
         let need =
             Need { is_match: was_match && !self.is_changed, score: self.scoring.effort == Effort::Clauses, positions: false };
         if need.is_match && self.scoring.effort == Effort::None {
             return Some(0.0);
         }
-        (self.id, self.text, self.spread) = (id, self.view.index.texts.of(id), 1);
+        self.is_rising &= id >= self.id;
+        self.id = id;
+        self.text = self.view.index.texts.of(id);
+        self.spread = 1;
         let (length, frequency_max) = self.text.map_or((0, 0), |text| (text.length, text.frequency_max));
         self.measures = Measures { score: f64::from(record.score), length, frequency_max };
         self.positions.clear();
@@ -170,8 +172,11 @@ impl<'a> Evaluator<'a> {
                 index.fields[*field].numbers()?.of(id).inspect(|_| self.cost += 60).any(|geohash| circle.contains(geohash))
             }
             Kind::Shape { field, relation, shape } => {
-                let (is_related, cost) =
-                    index.fields[*field].shape(id)?.relates(*relation, shape).map_or_else(|reason| self.fail(reason), Some)?;
+                let (is_related, cost) = index.fields[*field]
+                    .shapes()?
+                    .get(id)?
+                    .relates(*relation, shape)
+                    .map_or_else(|reason| self.fail(reason), Some)?;
                 self.cost += cost;
                 is_related
             }
@@ -191,8 +196,13 @@ impl<'a> Evaluator<'a> {
         let has_lists = has_spread || proximity.is_some();
         let inner = Need { is_match: need.is_match && !is_union, positions: need.positions || has_lists, ..need };
         let (first_position, first_explanation) = (self.positions.len(), self.explanations.len());
-        let (mut sum, mut matched, mut ends) = (0.0, 0, SmallVec::<[usize; 8]>::new());
-        for &child in children {
+        let selected = self.vocabulary.trees.get(&id).filter(|_| !self.is_changed).map(|tree| tree.select(children, self.id));
+        let tested = selected.as_deref().unwrap_or(children);
+        self.cost += selected.as_ref().map_or(0, |_| 50 * children.len().ilog2() as usize);
+        let mut sum = 0.0;
+        let mut matched = if is_union { 0 } else { children.len() - tested.len() };
+        let mut ends = SmallVec::<[usize; 8]>::new();
+        for &child in tested {
             match self.node(child, inner) {
                 Some(_) if is_union && !inner.score && !inner.positions => return Some(0.0),
                 Some(part) => sum = self.add(sum, part, is_union),
@@ -205,7 +215,7 @@ impl<'a> Evaluator<'a> {
             }
         }
         let mut is_match = if is_union { matched > 0 } else { matched == children.len() };
-        if is_match && ends.len() > 1 {
+        if is_match && has_lists && matched > 1 {
             let positions = self.positions.len() - first_position;
             self.spend(10 * positions + proximity.and(self.text).map_or(0, |text| ends.len() * positions.min(text.len())))?;
             let mut lists = sorted_lists(&mut self.positions, first_position, &ends);
@@ -234,7 +244,7 @@ impl<'a> Evaluator<'a> {
             Target::Term(name) => {
                 let term = &self.vocabulary.bindings[at].terms[0];
                 let (id, text) = (if self.is_changed { texts.dictionary.find(name) } else { term.id }?, self.text?);
-                if !self.is_changed && !need.positions && at < CURSORS_MAX {
+                if !self.is_changed && !need.positions && at < CURSORS_MAX && self.is_rising {
                     let field = self.field_with(at, id, need)?;
                     if !text.may_repeat(id) {
                         return Some(self.score_word(name, weight, term.idf, texts.weight(field), need));

@@ -3,45 +3,60 @@
 use super::scoring::Explanation;
 use super::vocabulary::{dictionary, expands_to};
 use crate::budget::Budget;
+use crate::cluster::Transfer;
 use crate::document::Document;
-use crate::index::Index;
+use crate::indexes::View;
 use crate::query::{Query, Source, Target, VectorClause};
 use crate::text::Derived;
-use kvshard::{Error, Shard};
-use std::cmp::Ordering;
+use kvshard::Error;
 
-/// Takes the matches of one shard.
-pub trait Collector: Send + 'static {
-    /// Called once for each match, in no useful order.
+/// Takes the matches of one shard. With KNN these are the shard's k nearest, of which the command picks the nearest of all.
+pub(crate) trait Collector: Transfer + Send + 'static {
+    /// Called at most once for each match.
     fn collect(&mut self, hit: &Hit<'_>, budget: &mut Budget) -> Result<(), Error>;
 
-    /// Offers the number of all matches in place of the matches. Returns whether that is enough.
-    fn count(&mut self, _matches: usize) -> bool {
-        false
+    fn demand(&self) -> Demand {
+        Demand::All
     }
+
+    /// Whether a further match could only replace one that it has.
+    fn is_full(&self) -> bool;
+
+    /// Tells the number of all matches, if the collector has not got them all.
+    fn count(&mut self, _matches: usize) {}
+
+    /// The last field of the schema that it reads from the index.
+    fn last_field(&self) -> Option<usize>;
 
     /// The last moment at which the documents are as this slice has collected them.
     fn end_slice(&mut self, _view: View<'_>, _budget: &mut Budget) -> Result<(), Error> {
         Ok(())
     }
-
-    /// Whether the command takes the k nearest of each shard and picks the node's own, which saves a round.
-    fn cuts_nearest(&self) -> bool {
-        false
-    }
 }
 
-/// A shard and one of its indexes, for one slice.
-#[derive(Clone, Copy)]
-pub struct View<'a> {
-    pub index: &'a Index,
-    pub shard: &'a Shard,
-    /// Milliseconds since 1970.
-    pub now: i64,
+/// Which matches a collector needs. It may get more.
+pub(crate) enum Demand {
+    All,
+    Count,
+    /// The first in an order, until it is full at about `rows`. `counts`: also the number of all.
+    First {
+        order: Ranking,
+        rows: usize,
+        counts: bool,
+    },
 }
 
-pub struct Hit<'a> {
-    pub view: View<'a>,
+pub(crate) enum Ranking {
+    /// Ties go by key.
+    Score,
+    /// From behind a key.
+    Key(Option<Vec<u8>>),
+    /// By a NUMERIC field, with missing values last.
+    Number { field: usize, is_descending: bool },
+}
+
+pub(crate) struct Hit<'a> {
+    pub view: &'a View<'a>,
     pub id: u32,
     pub score: f64,
     /// In the order of the query's `distance_names`. `None` where the document is not within the range.
@@ -51,19 +66,9 @@ pub struct Hit<'a> {
     pub(super) query: &'a Query,
 }
 
-/// The order of matches that are otherwise equal: `doc:9` comes before `doc:10`.
-#[inline]
-pub fn key_order(first: &[u8], second: &[u8]) -> Ordering {
-    first.len().cmp(&second.len()).then_with(|| first.cmp(second))
-}
-
-impl<'a> View<'a> {
+impl View<'_> {
     /// Estimated nanoseconds.
     pub(super) const DISTANCE_COST: usize = 400;
-
-    pub fn document(self, key: &[u8]) -> Option<Document<'a>> {
-        Document::find(&self.index.definition, self.shard, key, self.now)
-    }
 
     /// `None` if the document has no vector, or none within the clause's range.
     pub(super) fn distance(self, clause: &VectorClause, id: u32) -> Option<f64> {
@@ -75,22 +80,22 @@ impl<'a> View<'a> {
 }
 
 impl<'a> Hit<'a> {
-    pub fn key(&self) -> &'a [u8] {
+    pub(crate) fn key(&self) -> &'a [u8] {
         self.key
     }
 
     /// The first value of a NUMERIC field, by its position in the schema.
-    pub fn number(&self, field: usize) -> Option<f64> {
+    pub(crate) fn number(&self, field: usize) -> Option<f64> {
         self.view.index.fields[field].numbers()?.first(self.id)
     }
 
     /// The first value of a SORTABLE field that is not NUMERIC; in lower case unless the field has UNF.
-    pub fn sortable_text(&self, field: usize) -> Option<&'a [u8]> {
+    pub(crate) fn sortable_text(&self, field: usize) -> Option<&'a [u8]> {
         self.view.index.fields[field].sortable(self.id)
     }
 
     /// The words and tags of the query that the document has. A pattern gives its first.
-    pub fn matched_terms(&self) -> Vec<&'a [u8]> {
+    pub(crate) fn matched_terms(&self) -> Vec<&'a [u8]> {
         let (index, text) = (self.view.index, self.view.index.texts.of(self.id));
         let lookups =
             self.query.lookups.iter().filter(|lookup| !lookup.is_negated && Derived::of(lookup.target.text()).is_none());
@@ -121,7 +126,7 @@ impl<'a> Hit<'a> {
         terms.collect()
     }
 
-    pub fn document(&self) -> Option<Document<'a>> {
+    pub(crate) fn document(&self) -> Option<Document<'a>> {
         self.view.document(self.key)
     }
 }

@@ -1,290 +1,272 @@
-//! One shard's way through a query. Where it needs the other shards' results, it stops until [`Matcher::exchange`].
+//! One shard's way through a query. Where it needs [`Totals`] that it lacks, it stops with its own part of them.
 
 use super::candidates::{Candidates, Gathering, Sources};
-use super::evaluator::Evaluator;
-use super::hit::{Collector, Hit, View, key_order};
+use super::hit::{Collector, Demand, Hit, Ranking};
+use super::nearest::Nearest;
+use super::ordered::OrderedScan;
 use super::scoring::{Effort, Scoring};
+use super::totals::{Statistics, Totals};
+use super::visitor::Visitor;
 use super::vocabulary::Vocabulary;
 use super::walk::Walk;
 use crate::budget::Budget;
-use crate::command::Slice;
+use crate::indexes::View;
 use crate::query::{Kind, Query, Scorer, Target};
-use crate::text::Derived;
-use crate::vector::{Scope, VectorSearch};
 use kvshard::Error;
 use roaring::RoaringBitmap;
 use std::sync::Arc;
 
-pub(crate) struct Matcher {
-    pub query: Arc<Query>,
+pub(super) struct Matcher {
+    query: Arc<Query>,
+    /// Those of this node.
     shards: usize,
-    has_synonyms: bool,
-    /// The generation of the index, and the version of its documents, at the first slice.
-    start: Option<(u64, u64)>,
+    /// `None`: no other shard takes part.
+    totals: Option<Arc<Totals>>,
     stage: Stage,
     vocabulary: Vocabulary,
     scoring: Scoring,
-    walk: Walk,
+    /// The number of matches, if the collector gets only the first.
+    count: Option<usize>,
 }
 
-/// In the order in which a query passes them. Most queries skip all from `Peak` to `AwaitNearest`.
+/// In the order in which a query passes them. Each query skips most.
 enum Stage {
     Bind,
     AwaitStatistics,
     Gather(Gathering),
     /// Finds the highest score.
-    Peak(f64),
-    AwaitPeak(f64),
-    /// Reduces the candidates to the matches, which are the filter of KNN.
-    Filter(RoaringBitmap),
-    Nearest(Box<VectorSearch>),
-    AwaitNearest(Vec<Neighbour>),
-    Collect,
+    Peak(Walk, f64),
+    AwaitPeak(Candidates, f64),
+    /// Reduces the candidates to the matches, for their number or as the filter of KNN.
+    Refine(Walk),
+    Nearest(Box<Nearest>),
+    Scan(OrderedScan),
+    Collect(Walk),
+    Revisit(Walk),
     Done,
 }
 
-struct Neighbour {
-    distance: f64,
-    key: Box<[u8]>,
-    id: u32,
-}
-
 impl Matcher {
-    pub(crate) fn new(query: Arc<Query>, shards: usize) -> Matcher {
-        let has_synonyms = query.lookups.iter().any(|lookup| Derived::of(lookup.target.text()) == Some(Derived::SynonymGroup));
-        let (scoring, vocabulary, walk) = (Scoring::new(&query), Vocabulary::default(), Walk::default());
-        Matcher { query, shards, has_synonyms, start: None, stage: Stage::Bind, vocabulary, scoring, walk }
+    pub(super) fn new(query: Arc<Query>, shards: usize, totals: Option<Arc<Totals>>) -> Matcher {
+        Matcher {
+            scoring: Scoring::new(&query),
+            query,
+            shards,
+            totals,
+            stage: Stage::Bind,
+            vocabulary: Vocabulary::default(),
+            count: None,
+        }
     }
 
-    pub(crate) fn is_done(&self) -> bool {
-        matches!(self.stage, Stage::Done)
+    pub(super) fn query(&self) -> &Query {
+        &self.query
     }
 
     /// Whether a pattern has more terms than it may stand for.
-    pub(crate) fn is_truncated(&self) -> bool {
+    pub(super) fn is_truncated(&self) -> bool {
         self.vocabulary.bindings.iter().any(|binding| binding.cut.is_some())
     }
 
-    /// Goes on by collecting these matches and no others.
-    pub(crate) fn select(&mut self, ids: RoaringBitmap) {
-        self.walk = Walk { candidates: Candidates { ids, needs_test: false }, is_closed: true, next: 0 };
-        self.stage = Stage::Collect;
-    }
-
-    /// Runs one slice, and returns whether the matcher is done or waits for the others.
-    pub(crate) fn run(&mut self, slice: &mut Slice<'_>, collector: &mut impl Collector) -> Result<bool, Error> {
-        let (shard, now, budget) = (slice.shard, slice.now, &mut slice.budget);
-        if self.has_synonyms {
-            slice.indexes.complete_synonyms(self.query.definition.id, shard, now, budget);
-        }
-        let Some(index) = slice.indexes.ready(&self.query.definition, shard, now, budget)? else { return Ok(false) };
-        let (generation, version) = *self.start.get_or_insert((index.generation, index.documents.version()));
-        if generation != index.generation {
-            return Err(Error::Text("The database was replaced while the query ran"));
-        }
-        loop {
-            match self.stage {
-                Stage::Done => return Ok(true),
-                Stage::AwaitStatistics | Stage::AwaitPeak(_) | Stage::AwaitNearest(_) => return Ok(true),
-                _ if budget.is_spent() => return Ok(false),
-                _ => self.advance(View { index, shard, now }, version, collector, budget)?,
+    /// This shard's part of the totals that it waits for, if it does.
+    pub(super) fn awaited(&self) -> Option<Totals> {
+        let totals = self.totals.as_ref()?;
+        match self.stage {
+            Stage::AwaitStatistics if totals.statistics.is_none() => {
+                Some(Totals { statistics: Some(Statistics::of(&self.vocabulary, &self.query)), peak: None })
             }
+            Stage::AwaitPeak(_, peak) if totals.peak.is_none() => Some(Totals { statistics: None, peak: Some(peak) }),
+            _ => None,
         }
     }
 
-    /// Shares what the matchers of all shards wait for. They are at the same stage.
-    pub(crate) fn exchange(all: &mut [&mut Matcher]) {
-        let query = all[0].query.clone();
-        let (mut peak, mut neighbours) = (0.0f64, Vec::new());
-        for (shard, matcher) in all.iter_mut().enumerate() {
-            match &mut matcher.stage {
-                Stage::AwaitPeak(own) => peak = peak.max(*own),
-                Stage::AwaitNearest(own) => neighbours.extend(own.drain(..).map(|neighbour| (shard, neighbour))),
-                _ => {}
-            }
-        }
-        match all[0].stage {
-            Stage::AwaitStatistics => {
-                Vocabulary::merge(&mut all.iter_mut().map(|matcher| &mut matcher.vocabulary).collect::<Vec<_>>(), &query);
-                all.iter_mut().for_each(|matcher| matcher.stage = matcher.after_statistics());
-            }
-            Stage::AwaitPeak(_) => {
-                all.iter_mut().for_each(|matcher| (matcher.scoring.peak, matcher.stage) = (peak, matcher.after_peak()))
-            }
-            _ => {
-                if let Some(k) = query.nearest.filter(|&k| k < neighbours.len()) {
-                    neighbours.select_nth_unstable_by(k, |(_, a), (_, b)| {
-                        a.distance.total_cmp(&b.distance).then_with(|| key_order(&a.key, &b.key))
-                    });
-                    neighbours.truncate(k);
-                }
-                all.iter_mut().for_each(|matcher| matcher.select(RoaringBitmap::new()));
-                neighbours.iter().for_each(|(shard, neighbour)| _ = all[*shard].walk.candidates.ids.insert(neighbour.id));
-            }
-        }
+    pub(super) fn learn(&mut self, totals: &Arc<Totals>) {
+        self.totals = Some(totals.clone());
     }
 
-    /// Works on the stage until it is complete or the budget is spent.
-    fn advance(
+    pub(super) fn is_done(&self) -> bool {
+        matches!(self.stage, Stage::Done)
+    }
+
+    /// Goes on by collecting these matches again, and no others.
+    pub(super) fn revisit(&mut self, ids: RoaringBitmap) {
+        self.stage = Stage::Revisit(Walk::closed(ids));
+    }
+
+    /// Looks for no further matches. False if it has all already.
+    pub(super) fn stop(&mut self) -> bool {
+        let is_searching = !matches!(self.stage, Stage::Revisit(_));
+        if is_searching {
+            self.stage = Stage::Done;
+        }
+        is_searching
+    }
+
+    /// Works on the stage until it is complete or the budget is spent. `slice` is the whole budget of a slice.
+    pub(super) fn advance(
         &mut self,
         view: View<'_>,
-        version: u64,
         collector: &mut impl Collector,
+        slice: Budget,
         budget: &mut Budget,
     ) -> Result<(), Error> {
-        let documents = &view.index.documents;
-        let is_exact = !self.walk.candidates.needs_test && self.walk.next == 0 && documents.version() == version;
-        self.stage = match std::mem::replace(&mut self.stage, Stage::Done) {
-            Stage::Bind if !self.vocabulary.bind(&self.query, view.index, budget) => Stage::Bind,
-            Stage::Bind if self.shards > 1 && self.needs_statistics() => Stage::AwaitStatistics,
-            Stage::Bind => self.after_statistics(),
-            Stage::Gather(mut gathering) => {
-                let sources =
-                    Sources { query: &self.query, vocabulary: &self.vocabulary, index: view.index, shards: self.shards };
-                gathering.run(&sources, budget).map_or(Stage::Gather(gathering), |candidates| self.after_gathering(candidates))
-            }
-            Stage::Peak(mut peak) => {
-                let is_done = self.visit(view, version, self.scoring, budget, |hit, _| {
-                    peak = peak.max(hit.score);
-                    Ok(())
-                })?;
-                if is_done { Stage::AwaitPeak(peak) } else { Stage::Peak(peak) }
-            }
-            Stage::Filter(_) if is_exact => self.start_nearest(),
-            Stage::Filter(mut ids) => {
-                let is_done = self.visit(view, version, self.scoring.disabled(), budget, |hit, _| {
-                    ids.insert(hit.id);
-                    Ok(())
-                })?;
-                if is_done {
-                    self.walk.candidates.ids = ids;
-                    self.start_nearest()
-                } else {
-                    Stage::Filter(ids)
-                }
-            }
-            Stage::Nearest(mut search) => match self.search(&mut search, view, version, budget) {
-                false => Stage::Nearest(search),
-                true if self.shards == 1 || collector.cuts_nearest() => {
-                    self.select(search.into_hits().iter().map(|hit| hit.id).collect());
-                    Stage::Collect
-                }
-                true => {
-                    let hits = search.into_hits().into_iter();
-                    Stage::AwaitNearest(
-                        hits.map(|hit| Neighbour { distance: hit.distance, key: documents.key(hit.id).into(), id: hit.id })
-                            .collect(),
-                    )
+        let stage = std::mem::replace(&mut self.stage, Stage::Done);
+        self.stage = match stage {
+            Stage::Bind if !self.vocabulary.bind(&self.query, view, budget) => Stage::Bind,
+            Stage::Bind if self.needs_statistics() => Stage::AwaitStatistics,
+            Stage::Bind | Stage::AwaitStatistics => self.plan(view, collector, budget),
+            Stage::Gather(mut gathering) => match gathering.run(&self.sources(view), budget) {
+                None => Stage::Gather(gathering),
+                Some(candidates) => {
+                    self.vocabulary.trees = gathering.into_trees();
+                    self.after_gathering(candidates, view, collector)
                 }
             },
-            Stage::Collect if is_exact && collector.count(self.walk.candidates.ids.len() as usize) => Stage::Done,
-            Stage::Collect if self.collect(view, version, collector, budget)? => Stage::Done,
-            stage => stage,
+            Stage::Peak(mut walk, mut peak) => {
+                let note = &mut |hit: &Hit<'_>, _: &mut Budget| {
+                    peak = peak.max(hit.score);
+                    Ok(())
+                };
+                match walk.run(&mut self.visitor(view), budget, note)? {
+                    true => Stage::AwaitPeak(Candidates { ids: walk.into_found(), needs_test: false }, peak),
+                    false => Stage::Peak(walk, peak),
+                }
+            }
+            Stage::AwaitPeak(candidates, own) => {
+                self.scoring.peak = self.totals.as_ref().and_then(|totals| totals.peak).unwrap_or(own);
+                self.after_peak(candidates, view, collector)
+            }
+            Stage::Refine(mut walk) => {
+                match walk.run(&mut self.tester(view), budget, &mut |_: &Hit<'_>, _: &mut Budget| Ok(()))? {
+                    true => self.after_refining(walk.into_found(), view, collector),
+                    false => Stage::Refine(walk),
+                }
+            }
+            stage => self.collect(stage, view, collector, slice, budget)?,
         };
         Ok(())
+    }
+
+    /// The stages that feed the collector.
+    fn collect(
+        &self,
+        mut stage: Stage,
+        view: View<'_>,
+        collector: &mut impl Collector,
+        slice: Budget,
+        budget: &mut Budget,
+    ) -> Result<Stage, Error> {
+        let mut visitor = self.visitor(view).with_distances();
+        let is_done = match &mut stage {
+            Stage::Nearest(nearest) => nearest.run(&self.query, [self.tester(view), visitor], collector, slice, budget)?,
+            Stage::Scan(scan) => return Ok(scan.run(&mut visitor, collector, budget)?.map_or(stage, Stage::Collect)),
+            Stage::Collect(walk) | Stage::Revisit(walk) => {
+                budget.raise(slice, walk.repetitions());
+                walk.run(&mut visitor, budget, &mut |hit: &Hit<'_>, budget: &mut Budget| collector.collect(hit, budget))?
+            }
+            _ => true,
+        };
+        if let (true, Stage::Collect(walk)) = (is_done, &mut stage) {
+            if collector.is_full() {
+                self.count.into_iter().for_each(|count| collector.count(count));
+            } else if walk.next_lap(&view.index.documents) {
+                budget.raise(slice, walk.repetitions());
+                return Ok(stage);
+            }
+        }
+        Ok(if is_done { Stage::Done } else { stage })
     }
 
     fn needs_statistics(&self) -> bool {
         self.scoring.needs_statistics() || self.query.lookups.iter().any(|lookup| matches!(lookup.target, Target::Pattern(_)))
     }
 
-    fn is_unfiltered(&self) -> bool {
-        matches!(self.query.nodes[self.query.root].kind, Kind::All)
+    fn needs_peak(&self) -> bool {
+        self.scoring.scorer == Scorer::Bm25StdNorm && self.scoring.effort == Effort::Clauses && !self.query.hides_scores
     }
 
-    fn after_statistics(&mut self) -> Stage {
+    /// What the collector needs, as far as an index has that order.
+    fn demand(&self, collector: &impl Collector) -> Demand {
+        match collector.demand() {
+            _ if self.query.nearest.is_some() => Demand::All,
+            Demand::First { order: Ranking::Score, .. } if self.scoring.effort != Effort::None => Demand::All,
+            demand => demand,
+        }
+    }
+
+    /// Takes the statistics, and decides whether the bitmaps are needed.
+    fn plan(&mut self, view: View<'_>, collector: &mut impl Collector, budget: &mut Budget) -> Stage {
+        if let Some(statistics) = self.totals.as_ref().and_then(|totals| totals.statistics.as_ref()) {
+            statistics.apply(&mut self.vocabulary, &self.query);
+        }
         if self.scoring.needs_statistics() {
             self.scoring.prepare(&mut self.vocabulary);
         }
-        if self.query.nearest.is_some() && self.is_unfiltered() {
-            self.start_nearest()
-        } else {
-            Stage::Gather(Gathering::default())
+        let sources = self.sources(view);
+        match (self.demand(collector), sources.count().filter(|_| !view.hides_any())) {
+            _ if self.query.nearest.is_some() && matches!(self.query.nodes[self.query.root].kind, Kind::All) => {
+                Stage::Nearest(Box::new(Nearest::new(None, self.shards)))
+            }
+            (Demand::Count, Some(count)) => {
+                collector.count(count);
+                Stage::Done
+            }
+            (Demand::First { order, rows, counts }, count)
+                if (count.is_some() || !counts) && !self.needs_peak() && sources.prefers_tests(rows, budget) =>
+            {
+                self.count = count;
+                let all = Candidates { ids: view.index.documents.ids().clone(), needs_test: true };
+                Stage::Scan(OrderedScan::new(order, all, &self.query, view))
+            }
+            _ => Stage::Gather(Gathering::default()),
         }
     }
 
-    fn after_gathering(&mut self, candidates: Candidates) -> Stage {
-        self.walk.candidates = candidates;
-        let is_normalized = self.scoring.scorer == Scorer::Bm25StdNorm && self.scoring.effort == Effort::Clauses;
-        if is_normalized && !self.query.hides_scores { Stage::Peak(0.0) } else { self.after_peak() }
+    fn after_gathering(&self, candidates: Candidates, view: View<'_>, collector: &impl Collector) -> Stage {
+        match self.totals.as_ref().and_then(|totals| totals.peak) {
+            Some(peak) => Stage::AwaitPeak(candidates, peak),
+            None if self.needs_peak() => Stage::Peak(Walk::new(candidates, RoaringBitmap::new(), view), 0.0),
+            None => self.after_peak(candidates, view, collector),
+        }
     }
 
-    fn after_peak(&mut self) -> Stage {
-        self.walk.next = 0;
-        if self.query.nearest.is_some() { Stage::Filter(RoaringBitmap::new()) } else { Stage::Collect }
-    }
-
-    fn start_nearest(&self) -> Stage {
-        Stage::Nearest(Box::new(self.query.nearest_clause().expect("the query has KNN").query.start(self.shards)))
-    }
-
-    fn search(&self, search: &mut VectorSearch, view: View<'_>, version: u64, budget: &mut Budget) -> bool {
-        let vectors = self.query.nearest_clause().and_then(|clause| view.index.fields[clause.field].vectors());
-        let documents = &view.index.documents;
-        let still_matches = |id| {
-            let mut evaluator = Evaluator::new(&self.query, &self.vocabulary, self.scoring.disabled(), view, version);
-            evaluator.evaluate(id, documents.get(id)?.1, true)
-        };
-        let scope = Scope {
-            filter: (!self.is_unfiltered()).then_some(&self.walk.candidates.ids),
-            accept: &|id| documents.version() == version || still_matches(id).is_some(),
-            order: &|a, b| key_order(documents.key(a), documents.key(b)),
-        };
-        search.run(vectors.expect("KNN has a VECTOR field"), &scope, budget)
-    }
-
-    fn collect(
-        &mut self,
-        view: View<'_>,
-        version: u64,
-        collector: &mut impl Collector,
-        budget: &mut Budget,
-    ) -> Result<bool, Error> {
-        let (query, mut distances) = (self.query.clone(), Vec::new());
-        let is_done = self.visit(view, version, self.scoring, budget, |hit, budget| {
-            if !query.vectors.is_empty() {
-                distances.clear();
-                distances.extend(
-                    query.vectors.iter().filter(|clause| clause.yields.is_some()).map(|clause| view.distance(clause, hit.id)),
-                );
-                budget.spend(distances.len() * View::DISTANCE_COST);
+    fn after_peak(&self, candidates: Candidates, view: View<'_>, collector: &impl Collector) -> Stage {
+        let has_many = |rows: usize| candidates.ids.len() as usize / 2 > rows;
+        match self.demand(collector) {
+            Demand::First { order, rows, counts: false } if has_many(rows) => {
+                Stage::Scan(OrderedScan::new(order, candidates, &self.query, view))
             }
-            let has_lost_vector = query.nearest.is_some() && distances.last() == Some(&None);
-            if has_lost_vector { Ok(()) } else { collector.collect(&Hit { distances: &distances, ..hit }, budget) }
-        })?;
-        collector.end_slice(view, budget)?;
-        Ok(is_done)
+            Demand::First { rows, .. } if has_many(rows) => Stage::Refine(Walk::refining(candidates, view)),
+            Demand::All | Demand::First { .. } if self.query.nearest.is_none() => {
+                Stage::Collect(Walk::new(candidates, RoaringBitmap::new(), view))
+            }
+            _ => Stage::Refine(Walk::refining(candidates, view)),
+        }
     }
 
-    /// Gives the next matches to `take`, without distances. Returns whether none is left.
-    fn visit(
-        &mut self,
-        view: View<'_>,
-        version: u64,
-        scoring: Scoring,
-        budget: &mut Budget,
-        mut take: impl FnMut(Hit<'_>, &mut Budget) -> Result<(), Error>,
-    ) -> Result<bool, Error> {
-        let mut evaluator = Evaluator::new(&self.query, &self.vocabulary, scoring, view, version);
-        let (documents, was_match) = (&view.index.documents, !self.walk.candidates.needs_test);
-        self.walk.run(documents, version, budget, |ids, budget| {
-            evaluator.prefetch(ids, was_match);
-            for &id in ids {
-                let Some((key, record)) = documents.get(id) else { continue };
-                let score = evaluator.evaluate(id, record, was_match);
-                budget.spend(evaluator.cost);
-                if let Some(error) = &evaluator.error {
-                    return Err(error.clone());
-                }
-                if let Some(score) = score {
-                    let explanation = evaluator.explanations.first();
-                    take(Hit { view, id, key, query: &self.query, score, distances: &[], explanation }, budget)?;
-                }
-                if budget.is_spent() {
-                    return Ok(Some(id));
-                }
+    fn after_refining(&mut self, ids: RoaringBitmap, view: View<'_>, collector: &mut impl Collector) -> Stage {
+        match self.demand(collector) {
+            Demand::All => Stage::Nearest(Box::new(Nearest::new(Some(ids), self.shards))),
+            Demand::Count => {
+                collector.count(ids.len() as usize);
+                Stage::Done
             }
-            Ok(None)
-        })
+            Demand::First { order, .. } => {
+                self.count = Some(ids.len() as usize);
+                Stage::Scan(OrderedScan::new(order, Candidates { ids, needs_test: false }, &self.query, view))
+            }
+        }
+    }
+
+    fn sources<'a>(&'a self, view: View<'a>) -> Sources<'a> {
+        Sources { query: &self.query, vocabulary: &self.vocabulary, index: view.index, shards: self.shards }
+    }
+
+    fn visitor<'a>(&'a self, view: View<'a>) -> Visitor<'a> {
+        Visitor::new(&self.query, &self.vocabulary, self.scoring, view)
+    }
+
+    fn tester<'a>(&'a self, view: View<'a>) -> Visitor<'a> {
+        Visitor::new(&self.query, &self.vocabulary, self.scoring.disabled(), view)
     }
 }

@@ -45,7 +45,7 @@ pub(crate) struct Evidence {
 
 /// A step in the computation of a score, for EXPLAINSCORE.
 #[derive(Clone)]
-pub struct Explanation {
+pub(crate) struct Explanation {
     pub text: String,
     pub parts: Vec<Explanation>,
 }

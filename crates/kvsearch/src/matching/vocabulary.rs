@@ -1,12 +1,12 @@
-//! The terms of a query in one shard, and the statistics that all shards add up.
-//!
-//! A pattern stands for its first terms in byte order, over the whole node. Those are among the first terms of each shard, so the
-//! shards' lists give the same terms and counts for any number of shards.
+//! The terms of a query in one shard.
 
+use super::clauses::ClauseTree;
 use crate::budget::Budget;
 use crate::index::{Dictionary, FieldMask, Index, Postings};
+use crate::indexes::View;
 use crate::query::{Kind, NodeId, Query, Source, Target};
 use crate::text::{Derived, Pattern};
+use roaring::RoaringBitmap;
 use smallvec::SmallVec;
 use std::collections::BTreeMap;
 
@@ -20,6 +20,8 @@ pub(crate) struct Vocabulary {
     pub total_length: u64,
     /// For each node, an equivalent one for unchanged documents: a union of which the shard has only one term is that term.
     pub shortcuts: Vec<NodeId>,
+    /// For the wide groups, once their candidates are known.
+    pub trees: BTreeMap<NodeId, ClauseTree>,
     /// Where the scan for the last binding's pattern goes on.
     resume: Option<Vec<u8>>,
 }
@@ -58,8 +60,9 @@ pub(crate) fn expands_to(query: &Query, source: Source, pattern: &Pattern, term:
 
 impl Vocabulary {
     /// Looks up the terms for one slice, and returns whether all are found.
-    pub(crate) fn bind(&mut self, query: &Query, index: &Index, budget: &mut Budget) -> bool {
-        (self.documents, self.total_length) = (index.len(), index.texts.total_length());
+    pub(crate) fn bind(&mut self, query: &Query, view: View<'_>, budget: &mut Budget) -> bool {
+        self.documents = view.documents();
+        self.total_length = view.total_length();
         while !budget.is_spent() {
             let resume = self.resume.take();
             let mut binding = self.bindings.pop_if(|_| resume.is_some()).unwrap_or_default();
@@ -67,18 +70,25 @@ impl Vocabulary {
                 self.shortcuts = (0..query.nodes.len()).map(|node| self.shortcut(query, node).unwrap_or(node)).collect();
                 return true;
             };
-            let dictionary = dictionary(index, lookup.source);
+            let dictionary = dictionary(view.index, lookup.source);
             budget.spend(300);
             match &lookup.target {
                 Target::Term(name) => {
                     let id = dictionary.find(name);
-                    let documents = id.and_then(|id| dictionary.term(id)).map_or(0, |term| term.documents());
+                    let documents =
+                        id.and_then(|id| dictionary.term(id)).map_or(0, |term| term.documents_in(FieldMask::MAX, view.foreign()));
                     binding.terms.push(BoundTerm { name: Vec::new(), id, documents, idf: 0.0 });
                 }
                 Target::Pattern(pattern) if is_too_short(query, pattern) => {}
                 Target::Pattern(pattern) => {
                     let first = resume.as_deref().unwrap_or(pattern.prefix().max(first_term(lookup.source)));
-                    let scan = Scan { dictionary, pattern, fields: lookup.source.fields(), most: query.expansions_max };
+                    let scan = Scan {
+                        dictionary,
+                        pattern,
+                        fields: lookup.source.fields(),
+                        most: query.expansions_max,
+                        foreign: view.foreign(),
+                    };
                     self.resume = scan.run(first, &mut binding, budget);
                 }
             }
@@ -97,30 +107,6 @@ impl Vocabulary {
             .filter(|&child| binding(child).is_none_or(|binding| binding.terms.iter().any(|term| term.id.is_some())));
         let only = present.next().filter(|_| present.next().is_none())?;
         (binding(only).is_some() && query.nodes[union].weight == 1.0 && !query.explains_scores).then_some(only)
-    }
-
-    /// Gives each shard the counts of the whole node, and cuts the terms of each pattern at the same place.
-    pub(crate) fn merge(all: &mut [&mut Vocabulary], query: &Query) {
-        let totals = (all.iter().map(|own| own.documents).sum(), all.iter().map(|own| own.total_length).sum());
-        all.iter_mut().for_each(|own| (own.documents, own.total_length) = totals);
-        for (at, lookup) in query.lookups.iter().enumerate() {
-            if let Target::Term(_) = lookup.target {
-                let documents = all.iter().map(|own| own.bindings[at].terms[0].documents).sum();
-                all.iter_mut().for_each(|own| own.bindings[at].terms[0].documents = documents);
-                continue;
-            }
-            let mut counts = BTreeMap::<Vec<u8>, usize>::new();
-            for term in all.iter().flat_map(|own| &own.bindings[at].terms) {
-                *counts.entry(term.name.clone()).or_default() += term.documents;
-            }
-            let cut =
-                all.iter().flat_map(|own| &own.bindings[at].cut).chain(counts.keys().nth(query.expansions_max)).min().cloned();
-            for binding in all.iter_mut().map(|own| &mut own.bindings[at]) {
-                binding.terms.retain(|term| cut.as_ref().is_none_or(|cut| term.name < *cut));
-                binding.terms.iter_mut().for_each(|term| term.documents = counts[&term.name]);
-                binding.cut.clone_from(&cut);
-            }
-        }
     }
 }
 
@@ -151,6 +137,7 @@ struct Scan<'a> {
     pattern: &'a Pattern,
     fields: FieldMask,
     most: usize,
+    foreign: &'a RoaringBitmap,
 }
 
 impl Scan<'_> {
@@ -175,7 +162,7 @@ impl Scan<'_> {
             match self.pattern.test(name) {
                 Err(Some(len)) => next.extend(self.pattern.skip(&name[..len])),
                 Err(None) => {}
-                Ok(()) if term.postings(self.fields).next().is_none() => {}
+                Ok(()) if term.postings(self.fields).all(|postings| postings.count_except(self.foreign) == 0) => {}
                 Ok(()) if binding.terms.len() == self.most => {
                     binding.cut = Some(name.to_vec());
                     return None;
@@ -183,9 +170,9 @@ impl Scan<'_> {
                 Ok(()) => {
                     // Other fields do not count: a shard that has the term only there does not report it.
                     let documents = if self.fields == FieldMask::MAX {
-                        term.documents()
+                        term.documents_in(self.fields, self.foreign)
                     } else {
-                        term.postings(self.fields).map(Postings::count).sum()
+                        term.postings(self.fields).map(|postings| postings.count_except(self.foreign)).sum()
                     };
                     let id = self.dictionary.find(name)?;
                     binding.terms.push(BoundTerm { name: name.to_vec(), id: Some(id), documents, idf: 0.0 });

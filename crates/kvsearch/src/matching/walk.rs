@@ -1,64 +1,89 @@
-//! Visits the candidates of a query by rising id, and with them the documents that have changed since the query began.
+//! Visits documents by rising id, in laps: first the candidates of a query, and then those that have changed meanwhile.
 
 use super::candidates::Candidates;
+use super::visitor::{BATCH, Take, Visitor};
 use crate::budget::Budget;
-use crate::index::{Documents, PAGE};
-
-/// The most ids of one step.
-const STRIDE: u32 = 64 * PAGE;
-
-/// How many documents are prefetched together.
-const PREFETCHED: usize = 32;
+use crate::index::Documents;
+use crate::indexes::View;
+use kvshard::Error;
+use roaring::RoaringBitmap;
 
 #[derive(Default)]
-pub(crate) struct Walk {
-    pub candidates: Candidates,
-    /// No other document can become a match by changing.
-    pub is_closed: bool,
-    pub next: u32,
+pub(super) struct Walk {
+    /// The documents of this lap, of which those below `next` are done.
+    lap: Candidates,
+    next: u32,
+    laps: u32,
+    /// The matches so far, and the rest of a lap that needs no test.
+    found: RoaringBitmap,
+    /// The version of the documents when this lap began.
+    version: u64,
 }
 
 impl Walk {
-    /// Runs one slice, and returns whether the walk has ended. `version` is that of the query's start.
-    ///
-    /// `visit` gets a few ids at a time. If it spends the budget, it returns the last id that it has visited.
-    pub(crate) fn run<E>(
-        &mut self,
-        documents: &Documents,
-        version: u64,
-        budget: &mut Budget,
-        mut visit: impl FnMut(&[u32], &mut Budget) -> Result<Option<u32>, E>,
-    ) -> Result<bool, E> {
-        let (ids, end) = (&self.candidates.ids, documents.ids().max().map_or(0, |last| last + 1));
-        // About a page of candidates at a time. A bitmap is read fastest in a whole range.
-        let span = (u64::from(end) * u64::from(PAGE) / ids.len().max(1)).clamp(PAGE.into(), STRIDE.into()) as u32;
-        let mut batch = Vec::new();
-        while self.next < end {
-            let mut stop = end.min(self.next.saturating_add(span));
-            if !self.is_closed && documents.version() != version {
-                stop = documents.next_changed(self.next, stop, version).unwrap_or(stop);
+    /// Visits the candidates, and the documents that have changed since the query began, except for those that are `found` already.
+    pub(super) fn new(mut candidates: Candidates, found: RoaringBitmap, view: View<'_>) -> Walk {
+        candidates.ids.extend(view.index.documents.changed_since(view.version));
+        candidates.ids -= &found;
+        let found = if candidates.needs_test { found } else { found | &candidates.ids };
+        Walk { lap: candidates, found, version: view.index.documents.version(), ..Walk::default() }
+    }
+
+    /// Visits only the candidates that may not match.
+    pub(super) fn refining(mut candidates: Candidates, view: View<'_>) -> Walk {
+        if candidates.needs_test || view.hides_any() {
+            return Walk::new(candidates, RoaringBitmap::new(), view);
+        }
+        view.index.documents.changed_since(view.version).for_each(|id| _ = candidates.ids.remove(id));
+        Walk::new(Candidates::default(), candidates.ids, view)
+    }
+
+    /// Visits earlier matches and no others.
+    pub(super) fn closed(ids: RoaringBitmap) -> Walk {
+        Walk { found: ids.clone(), lap: Candidates { ids, needs_test: false }, ..Walk::default() }
+    }
+
+    /// The matches, once a lap has ended.
+    pub(super) fn into_found(self) -> RoaringBitmap {
+        self.found
+    }
+
+    /// Runs one slice, and returns whether the lap has ended.
+    pub(super) fn run(&mut self, visitor: &mut Visitor<'_>, budget: &mut Budget, take: &mut impl Take) -> Result<bool, Error> {
+        let are_matches = !self.lap.needs_test;
+        let mut ids = self.lap.ids.range(self.next..);
+        let mut batch = [0; BATCH];
+        loop {
+            let len = batch.iter_mut().zip(&mut ids).map(|(cell, id)| *cell = id).count();
+            if len == 0 {
+                return Ok(true);
             }
-            batch.clear();
-            if stop == self.next {
-                stop = end.min((self.next / PAGE + 1).saturating_mul(PAGE));
-                let is_changed = |id| documents.get(id).is_some_and(|(_, record)| record.written > version);
-                batch.extend((self.next..stop).filter(|&id| ids.contains(id) || is_changed(id)));
-                budget.spend(10 * PAGE as usize);
-            } else {
-                ids.range(self.next..stop).for_each(|id| batch.push(id));
-            }
-            for some in batch.chunks(PREFETCHED) {
-                if let Some(last) = visit(some, budget)? {
-                    stop = last + 1;
-                    break;
+            visitor.prefetch(&batch[..len], are_matches);
+            for &id in &batch[..len] {
+                if budget.is_spent() {
+                    self.next = id;
+                    return Ok(false);
+                }
+                match (visitor.visit(id, are_matches, budget, take)?, are_matches) {
+                    (true, false) => _ = self.found.insert(id),
+                    (false, true) => _ = self.found.remove(id),
+                    _ => {}
                 }
             }
-            self.next = stop;
-            budget.spend(200);
-            if budget.is_spent() {
-                break;
-            }
         }
-        Ok(self.next >= end)
+    }
+
+    /// Begins a lap of the documents that may have become matches during the last one. False if there are none.
+    pub(super) fn next_lap(&mut self, documents: &Documents) -> bool {
+        let ids = documents.changed_since(self.version).filter(|&id| !self.found.contains(id)).collect();
+        self.lap = Candidates { ids, needs_test: true };
+        self.next = 0;
+        self.laps += 1;
+        self.version = documents.version();
+        !self.lap.ids.is_empty()
+    }
+
+    pub(super) fn repetitions(&self) -> u32 {
+        self.laps
     }
 }

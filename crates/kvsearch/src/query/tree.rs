@@ -1,10 +1,10 @@
 //! A parsed query. Its nodes are in one list, so that a shard can remember its place between slices.
 
 use super::options::Scorer;
-use crate::index::FieldMask;
+use crate::index::{FieldMask, text_fields};
 use crate::schema::Definition;
 use crate::shape::{Relation, Shape};
-use crate::text::Pattern;
+use crate::text::{Derived, Pattern};
 use crate::vector::VectorQuery;
 use kvshard::family::geo::geohash::Position;
 use std::ops::{Range, RangeInclusive};
@@ -148,6 +148,46 @@ impl Query {
 
     pub fn nearest_clause(&self) -> Option<&VectorClause> {
         self.nearest.and(self.vectors.last())
+    }
+
+    /// A range in which every match of `node` has a number of this field.
+    pub(crate) fn required_range(&self, field: usize, node: NodeId) -> Option<RangeInclusive<f64>> {
+        match &self.nodes[node].kind {
+            Kind::Numeric { field: own, min, max } if *own == field => Some(min.up_to(*max)),
+            Kind::And(children, _) => {
+                let ranges = children.iter().filter_map(|&child| self.required_range(field, child));
+                ranges.reduce(|a, b| a.start().max(*b.start())..=a.end().min(*b.end()))
+            }
+            _ => None,
+        }
+    }
+
+    /// How many of the schema's first fields decide the matches and the shown scores; more than there are if synonyms do.
+    pub(crate) fn fields_needed(&self) -> usize {
+        if self.lookups.iter().any(|lookup| Derived::of(lookup.target.text()) == Some(Derived::SynonymGroup)) {
+            return usize::MAX;
+        }
+        let mut texts = if self.scorer.is_some() && !self.hides_scores { FieldMask::MAX } else { 0 };
+        let mut last = self.vectors.iter().map(|clause| clause.field).max();
+        for node in &self.nodes {
+            match &node.kind {
+                Kind::Text { lookup } => texts |= self.lookups[*lookup].source.fields(),
+                Kind::Tags(list) => last = last.max(Some(list.field)),
+                Kind::Numeric { field, .. } | Kind::Geo { field, .. } | Kind::Shape { field, .. } | Kind::Missing { field } => {
+                    last = last.max(Some(*field))
+                }
+                Kind::All
+                | Kind::Nothing
+                | Kind::And(..)
+                | Kind::Or(_)
+                | Kind::Not(_)
+                | Kind::Optional(_)
+                | Kind::VectorRange { .. }
+                | Kind::Keys(_) => {}
+            }
+        }
+        let texts = text_fields(&self.definition).enumerate().filter(|(bit, _)| texts >> bit & 1 == 1);
+        texts.map(|(_, (field, _))| field).chain(last).max().map_or(0, |last| last + 1)
     }
 
     /// The plain words, each with the fields that it is looked for in.

@@ -2,7 +2,11 @@
 
 use super::request::{Order, SearchRequest};
 use crate::budget::Budget;
-use crate::matching::{Collector, Explanation, Hit, View, key_order};
+use crate::cluster::Transfer;
+use crate::index::key_order;
+use crate::indexes::View;
+use crate::matching::{Collector, Demand, Explanation, Hit, Ranking};
+use crate::wire::{Decoder, Encoder, MALFORMED};
 use kvshard::number::{double_text, sort_key};
 use kvshard::{Error, Reply, Version};
 use smallvec::SmallVec;
@@ -13,15 +17,16 @@ use std::sync::Arc;
 
 /// A shard with at most so many rows loads them before it knows which of them are on the page.
 pub(crate) const EARLY_ROWS_MAX: usize = 32;
+/// With more rows, a shard that has to load them all does so one by one, and not at the end of each slice.
+const BATCHED_ROWS_MAX: usize = 1024;
 
 pub(crate) struct Best {
     pub request: Arc<SearchRequest>,
     /// The worst is on top.
     pub rows: BinaryHeap<Box<Row>>,
     pub matches: usize,
-    /// Each match is known to be on the page.
-    pub is_page: bool,
-    shard: usize,
+    /// Each row is loaded in the slice that has found it.
+    pub is_eager: bool,
     rows_max: usize,
 }
 
@@ -29,7 +34,7 @@ pub(crate) struct Row {
     value: SortValue<'static>,
     is_descending: bool,
     pub key: SmallVec<[u8; 48]>,
-    pub shard: usize,
+
     pub id: u32,
     score: f64,
     pub distances: SmallVec<[Option<f64>; 1]>,
@@ -45,13 +50,10 @@ enum SortValue<'a> {
 }
 
 impl Best {
-    pub(crate) fn new(request: &Arc<SearchRequest>, shard: usize) -> Best {
-        let rows_max = request.offset.saturating_add(request.count);
-        let mut best = Best { request: request.clone(), rows: BinaryHeap::new(), matches: 0, is_page: false, shard, rows_max };
-        if best.cuts_nearest() {
-            best.rows_max = EARLY_ROWS_MAX;
-        }
-        best
+    /// `is_alone`: no other shard takes part.
+    pub(super) fn new(request: &Arc<SearchRequest>, is_eager: bool, is_alone: bool) -> Best {
+        let rows_max = request.nearest.filter(|_| !is_alone).unwrap_or(request.offset.saturating_add(request.count));
+        Best { request: request.clone(), rows: BinaryHeap::new(), matches: 0, is_eager, rows_max }
     }
 
     fn keep(&mut self, hit: &Hit<'_>, value: SortValue<'_>, budget: &mut Budget) -> Result<(), Error> {
@@ -64,15 +66,15 @@ impl Best {
             value,
             is_descending: self.request.flags.is_descending,
             key: SmallVec::from_slice(hit.key()),
-            shard: self.shard,
+
             id: hit.id,
             score: hit.score,
             distances: SmallVec::from_slice(hit.distances),
             explanation: hit.explanation.cloned(),
             encoded: Vec::new(),
         };
-        if self.is_page {
-            row.load(&self.request, hit.view, budget)?;
+        if self.is_eager && self.rows_max > BATCHED_ROWS_MAX {
+            row.load(&self.request, *hit.view, budget)?;
         }
         if self.rows.len() < self.rows_max {
             self.rows.push(Box::new(row));
@@ -107,28 +109,86 @@ impl Collector for Best {
         Ok(())
     }
 
-    fn count(&mut self, matches: usize) -> bool {
-        if self.rows_max == 0 {
-            self.matches = matches;
-        }
-        self.rows_max == 0
+    fn demand(&self) -> Demand {
+        let order = match self.request.order {
+            _ if self.rows_max == 0 => return Demand::Count,
+            Order::Score => Ranking::Score,
+            Order::Number(field) => Ranking::Number { field, is_descending: self.request.flags.is_descending },
+            Order::Distance(_) | Order::Sortable(_) | Order::Loaded(_) => return Demand::All,
+        };
+        Demand::First { order, rows: self.rows_max, counts: !self.request.flags.without_count }
+    }
+
+    fn is_full(&self) -> bool {
+        self.rows.len() == self.rows_max
+    }
+
+    fn count(&mut self, matches: usize) {
+        self.matches = self.matches.max(matches);
+    }
+
+    fn last_field(&self) -> Option<usize> {
+        if let Order::Number(field) | Order::Sortable(field) = self.request.order { Some(field) } else { None }
     }
 
     fn end_slice(&mut self, view: View<'_>, budget: &mut Budget) -> Result<(), Error> {
-        if self.rows.len() <= EARLY_ROWS_MAX {
+        if self.rows.len() <= if self.is_eager { BATCHED_ROWS_MAX } else { EARLY_ROWS_MAX } {
             let mut rows = std::mem::take(&mut self.rows).into_vec();
             rows.iter_mut().filter(|row| row.encoded.is_empty()).try_for_each(|row| row.load(&self.request, view, budget))?;
             self.rows = rows.into();
         }
         Ok(())
     }
+}
 
-    fn cuts_nearest(&self) -> bool {
-        self.request.nearest.is_some_and(|k| k <= EARLY_ROWS_MAX)
+impl Transfer for Best {
+    fn encode_head(&self, out: &mut Encoder) {
+        out.count(self.matches);
+    }
+
+    fn decode_head(&mut self, input: &mut Decoder<'_>) -> Result<(), Error> {
+        input.addend().map(|matches| self.matches = matches)
+    }
+
+    fn items(&self) -> usize {
+        self.rows.len()
+    }
+
+    fn encode_item(&mut self, out: &mut Encoder) {
+        let Some(row) = self.rows.pop() else { return };
+        match &row.value {
+            SortValue::Missing => out.number(0),
+            SortValue::Number(number) => out.number(1).double(*number),
+            SortValue::Text(text) => out.number(2).bytes(text),
+        };
+        out.bytes(&row.key).double(row.distance()).bytes(&row.encoded);
+    }
+
+    fn decode_item(&mut self, input: &mut Decoder<'_>) -> Result<(), Error> {
+        self.rows.push(Box::new(Row {
+            value: match input.number()? {
+                0 => SortValue::Missing,
+                1 => SortValue::Number(input.double()?),
+                _ => SortValue::Text(input.bytes()?.to_vec().into()),
+            },
+            key: input.bytes()?.into(),
+            distances: [Some(input.double()?)].into(),
+            encoded: Some(input.bytes()?).filter(|encoded| !encoded.is_empty()).ok_or(MALFORMED)?.to_vec(),
+            is_descending: self.request.flags.is_descending,
+            id: 0,
+            score: 0.0,
+            explanation: None,
+        }));
+        Ok(())
     }
 }
 
 impl Row {
+    /// That of KNN.
+    pub(super) fn distance(&self) -> f64 {
+        self.distances.last().copied().flatten().unwrap_or(f64::NAN)
+    }
+
     /// `Less` if this row comes first. A row without a value comes last in both directions.
     #[inline]
     fn compare(&self, value: &SortValue<'_>, key: &[u8]) -> Ordering {

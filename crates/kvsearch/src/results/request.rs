@@ -29,6 +29,8 @@ pub(super) struct Flags {
     pub with_payloads: bool,
     pub with_sort_keys: bool,
     pub is_descending: bool,
+    /// WITHOUTCOUNT: the count ends with the page.
+    pub without_count: bool,
 }
 
 /// What the results are sorted by. A field is given by its position in the schema.
@@ -155,9 +157,10 @@ impl<'a> Written<'a> {
             if !args.accept("STRING") {
                 return Err(Error::repeating("FORMAT ", args.word().map_err(|bad| bad.of("FORMAT"))?, " is not supported"));
             }
+        } else if args.accept("WITHOUTCOUNT") {
+            self.flags.without_count = true;
         } else {
-            // WITHOUTCOUNT allows an inexact count. The count is always exact.
-            return Ok(args.accept("WITHCOUNT") || args.accept("WITHOUTCOUNT"));
+            return Ok(args.accept("WITHCOUNT"));
         }
         Ok(true)
     }

@@ -2,7 +2,9 @@
 
 mod options;
 mod query;
+mod vamana;
 
-pub use kvvector::{Element, Goal, Hit, Index as VectorIndex, Metric, Scope};
+pub use kvvector::{Element, Goal, Hit, Index as VectorIndex, Linking, Metric, Scope};
 pub use options::{HnswOptions, VectorOptions};
 pub use query::{VectorQuery, VectorSearch};
+pub use vamana::Vamana;

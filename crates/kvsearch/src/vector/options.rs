@@ -1,5 +1,6 @@
 //! The options of a VECTOR field, and the values that such a field accepts.
 
+use super::vamana::Vamana;
 use crate::arguments::{Arguments, BadArgument};
 use kvshard::command::ArgsBuf;
 use kvshard::{Args, Error, Reply};
@@ -17,6 +18,7 @@ pub struct VectorOptions {
     pub metric: Metric,
     /// `None` for the algorithm FLAT.
     pub hnsw: Option<HnswOptions>,
+    pub vamana: Option<Vamana>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -38,10 +40,8 @@ impl VectorOptions {
     /// Reads `algorithm count name value …`, and returns how many arguments that was.
     pub fn parse(args: Args<'_>) -> Result<(VectorOptions, usize), Error> {
         let arguments = &mut Arguments::new(args);
-        if arguments.accept("SVS-VAMANA") {
-            return Err(Error::Text("The vector algorithm SVS-VAMANA is not supported; use HNSW or FLAT"));
-        }
-        let algorithm = one_of(arguments, &["FLAT", "HNSW"], |name| name).map_err(|bad| bad.of("vector similarity algorithm"))?;
+        let algorithm = one_of(arguments, &["FLAT", "HNSW", Vamana::NAME], |name| name)
+            .map_err(|bad| bad.of("vector similarity algorithm"))?;
         let count = arguments.unsigned().map_err(|bad| bad.of("vector similarity number of parameters"))?;
         if count % 2 == 1 {
             return Err(Error::Owned(format!(
@@ -49,11 +49,20 @@ impl VectorOptions {
                  (should be submitted as named arguments)"
             )));
         }
-        let (mut element, mut dim, mut metric, mut hnsw) = (None, None, None, (algorithm == "HNSW").then(HnswOptions::default));
+        let mut element = None;
+        let mut dim = None;
+        let mut metric = None;
+        let mut hnsw = (algorithm != "FLAT").then(HnswOptions::default);
+        let mut vamana = (algorithm == Vamana::NAME).then_some(Vamana::DEFAULT);
         for given in (0..count).step_by(2) {
             let word = arguments.word().map_err(|_| Error::Owned(format!("Expected {count} parameters but got {given}")))?;
             let name = String::from_utf8_lossy(word).to_ascii_uppercase();
             let bad = |bad: BadArgument| bad.of(format_args!("vector similarity {algorithm} index `{name}`"));
+            if let Some((vamana, graph)) = vamana.as_mut().zip(hnsw.as_mut())
+                && vamana.read(&name, arguments, graph).map_err(bad)?
+            {
+                continue;
+            }
             match (name.as_str(), &mut hnsw) {
                 ("TYPE", _) => element = Some(one_of(arguments, &Element::ALL, Element::name).map_err(bad)?),
                 ("DIM", _) => dim = Some(positive(arguments).map_err(bad)?),
@@ -63,9 +72,9 @@ impl VectorOptions {
                 ("BLOCK_SIZE", None) => drop(positive(arguments).map_err(bad)?),
                 // Hits always get their exact distances.
                 ("RERANK", Some(_)) => drop(one_of(arguments, &["TRUE"], |word| word).map_err(bad)?),
-                ("M", Some(hnsw)) => hnsw.m = positive(arguments).map_err(bad)?,
-                ("EF_CONSTRUCTION", Some(hnsw)) => hnsw.ef_construction = positive(arguments).map_err(bad)?,
-                ("EF_RUNTIME", Some(hnsw)) => hnsw.ef_runtime = positive(arguments).map_err(bad)?,
+                ("M", Some(hnsw)) if vamana.is_none() => hnsw.m = positive(arguments).map_err(bad)?,
+                ("EF_CONSTRUCTION", Some(hnsw)) if vamana.is_none() => hnsw.ef_construction = positive(arguments).map_err(bad)?,
+                ("EF_RUNTIME", Some(hnsw)) if vamana.is_none() => hnsw.ef_runtime = positive(arguments).map_err(bad)?,
                 ("EPSILON", Some(hnsw)) => hnsw.epsilon = arguments.double().map_err(bad)?,
                 _ => return Err(Error::repeating(&format!("Bad arguments for algorithm {algorithm}: "), word, "")),
             }
@@ -80,6 +89,7 @@ impl VectorOptions {
             dim: dim.ok_or_else(|| missing("DIM"))?,
             metric: metric.ok_or_else(|| missing("DISTANCE_METRIC"))?,
             hnsw,
+            vamana,
         };
         options.check()?;
         Ok((options, arguments.position()))
@@ -91,8 +101,8 @@ impl VectorOptions {
         let option = |name| format!("vector similarity {} index `{name}`", self.algorithm());
         for (name, value, min, max) in [
             ("DIM", self.dim, 1, DIM_MAX),
-            ("M", m, 2, M_MAX),
-            ("EF_CONSTRUCTION", ef_construction, 1, EF_CONSTRUCTION_MAX),
+            self.vamana.map_or(("M", m, 2, M_MAX), |_| ("GRAPH_MAX_DEGREE", 2 * m, 1, 2 * M_MAX)),
+            (self.vamana.map_or("EF_CONSTRUCTION", |_| "CONSTRUCTION_WINDOW_SIZE"), ef_construction, 1, EF_CONSTRUCTION_MAX),
             ("EF_RUNTIME", ef_runtime, 1, i64::MAX as usize),
         ] {
             if !(min..=max).contains(&value) {
@@ -103,38 +113,50 @@ impl VectorOptions {
     }
 
     pub fn algorithm(&self) -> &'static str {
-        if self.hnsw.is_some() { "HNSW" } else { "FLAT" }
+        if self.vamana.is_some() {
+            Vamana::NAME
+        } else if self.hnsw.is_some() {
+            "HNSW"
+        } else {
+            "FLAT"
+        }
     }
 
     /// Appends the arguments that [`VectorOptions::parse`] reads.
     pub fn write_args(&self, out: &mut ArgsBuf) {
         let common = format!("TYPE {} DIM {} DISTANCE_METRIC {}", self.element.name(), self.dim, self.metric.name());
-        let line = match self.hnsw {
-            None => format!("FLAT 6 {common}"),
-            Some(HnswOptions { m, ef_construction, ef_runtime, epsilon }) => {
-                format!("HNSW 14 {common} M {m} EF_CONSTRUCTION {ef_construction} EF_RUNTIME {ef_runtime} EPSILON {epsilon:?}")
+        let line = match (self.hnsw, self.vamana) {
+            (None, _) => common,
+            (Some(graph), Some(vamana)) => format!("{common}{} EPSILON {:?}", vamana.options(graph), graph.epsilon),
+            (Some(HnswOptions { m, ef_construction, ef_runtime, epsilon }), None) => {
+                format!("{common} M {m} EF_CONSTRUCTION {ef_construction} EF_RUNTIME {ef_runtime} EPSILON {epsilon:?}")
             }
         };
+        out.push(self.algorithm().as_bytes());
+        out.push(line.split(' ').count().to_string().as_bytes());
         line.split(' ').for_each(|word| out.push(word.as_bytes()));
     }
 
-    /// How many pairs [`VectorOptions::write_info`] writes.
-    pub fn info_pairs(&self) -> usize {
-        if self.hnsw.is_some() { 6 } else { 4 }
+    /// Whether version 23 of Redis's record cannot hold all options.
+    pub fn exceeds_record(&self) -> bool {
+        self.vamana.is_some() || self.hnsw.is_some_and(|hnsw| hnsw.epsilon != HnswOptions::default().epsilon)
     }
 
-    /// Writes the field's attributes for FT.INFO.
-    pub fn write_info(&self, reply: &mut Reply<'_>) {
+    /// Writes the field's attributes for FT.INFO, and returns the number of pairs.
+    pub fn write_info(&self, reply: &mut Reply<'_>) -> usize {
         ["algorithm", self.algorithm(), "data_type", self.element.name(), "dim"].iter().for_each(|word| reply.simple(word));
         reply.integer(self.dim as i64);
         reply.simple("distance_metric");
         reply.simple(self.metric.name());
-        if let Some(hnsw) = self.hnsw {
-            reply.simple("M");
-            reply.integer(hnsw.m as i64);
-            reply.simple("ef_construction");
-            reply.integer(hnsw.ef_construction as i64);
+        let Some(hnsw) = self.hnsw else { return 4 };
+        if let Some(vamana) = self.vamana {
+            return 4 + vamana.write_info(hnsw, self.dim, reply);
         }
+        reply.simple("M");
+        reply.integer(hnsw.m as i64);
+        reply.simple("ef_construction");
+        reply.integer(hnsw.ef_construction as i64);
+        6
     }
 
     pub fn new_index(&self) -> Index {
@@ -164,17 +186,21 @@ impl VectorOptions {
         if count == self.dim { Ok(()) } else { Err(format!("Invalid vector length. Expected {}, got {count}", self.dim)) }
     }
 
-    pub(super) fn format(&self) -> Format {
+    pub(crate) fn format(&self) -> Format {
         Format { element: self.element, dim: self.dim, metric: self.metric }
     }
 }
 
-fn one_of<T: Copy>(arguments: &mut Arguments<'_>, choices: &[T], name: impl Fn(T) -> &'static str) -> Result<T, BadArgument> {
+pub(super) fn one_of<T: Copy>(
+    arguments: &mut Arguments<'_>,
+    choices: &[T],
+    name: impl Fn(T) -> &'static str,
+) -> Result<T, BadArgument> {
     arguments.peek().ok_or(BadArgument::Missing)?;
     choices.iter().copied().find(|&choice| arguments.accept(name(choice))).ok_or(BadArgument::Unknown)
 }
 
-fn positive(arguments: &mut Arguments<'_>) -> Result<usize, BadArgument> {
+pub(super) fn positive(arguments: &mut Arguments<'_>) -> Result<usize, BadArgument> {
     Some(arguments.unsigned()?).filter(|&number| number > 0).ok_or(BadArgument::OutOfBounds)
 }
 
@@ -212,7 +238,8 @@ mod tests {
     #[test]
     fn an_error_names_its_cause() {
         for (line, cause) in [
-            ("SVS-VAMANA 6 TYPE FLOAT32 DIM 2 DISTANCE_METRIC L2", "SVS-VAMANA is not supported"),
+            ("SVS-VAMANA 8 TYPE FLOAT32 DIM 2 DISTANCE_METRIC L2 COMPRESSION zip", "`COMPRESSION`"),
+            ("SVS-VAMANA 8 TYPE FLOAT32 DIM 2 DISTANCE_METRIC L2 GRAPH_MAX_DEGREE 1025", "from 1 to 1024"),
             ("FLAT 2 M 4", "algorithm FLAT: M"),
             ("FLAT 4 TYPE FLOAT32 DIM 2", "without specifying DISTANCE_METRIC"),
             ("FLAT 4 TYPE FLOAT32", "Expected 4 parameters but got 2"),

@@ -20,6 +20,7 @@ pub struct VectorQuery {
     goal: Goal,
     /// The field's EF_RUNTIME; `None` for FLAT.
     default_ef: Option<usize>,
+    is_vamana: bool,
     attributes: Attributes,
 }
 
@@ -30,7 +31,7 @@ struct Attributes {
     epsilon: Option<f64>,
     policy: Option<Policy>,
     batch_size: Option<usize>,
-    /// Divides k among the nodes of a cluster. A query runs on one node, which as in Redis gets all of k.
+    /// Would let the nodes of a cluster find fewer than k each. They find k, so that the result is that of one node.
     shard_k_ratio: Option<f64>,
 }
 
@@ -79,6 +80,11 @@ impl VectorQuery {
         index.distance(&self.vector, document)
     }
 
+    /// As [`VectorQuery::start`], for another k.
+    pub fn start_nearest(&self, k: usize, shards: usize) -> VectorSearch {
+        VectorQuery { goal: Goal::Nearest(k), ..self.clone() }.start(shards)
+    }
+
     /// Starts the search of one of `shards` shards.
     pub fn start(&self, shards: usize) -> VectorSearch {
         let Attributes { ef_runtime, epsilon: given_epsilon, policy, batch_size, .. } = self.attributes;
@@ -102,7 +108,13 @@ impl VectorQuery {
             )));
         };
         let default_ef = options.hnsw.map(|hnsw| hnsw.ef_runtime);
-        Ok(VectorQuery { vector: Arc::new(vector), goal, default_ef, attributes: Attributes::default() })
+        Ok(VectorQuery {
+            vector: Arc::new(vector),
+            goal,
+            default_ef,
+            is_vamana: options.vamana.is_some(),
+            attributes: Attributes::default(),
+        })
     }
 
     fn read_attribute(&mut self, name: &[u8], value: &[u8]) -> Result<(), &'static str> {
@@ -110,6 +122,12 @@ impl VectorQuery {
         let count = parse_u64(value).filter(|&count| count > 0).map(|count| count as usize).ok_or(BAD_VALUE);
         let number = parse_f64(value).filter(|&number| number > 0.0);
         match &name.to_ascii_uppercase()[..] {
+            b"SEARCH_WINDOW_SIZE" if self.is_vamana => set_once(&mut given.ef_runtime, count?)?,
+            // They tune buffers that our graph does not have.
+            b"SEARCH_BUFFER_CAPACITY" if self.is_vamana => _ = count?,
+            b"USE_SEARCH_HISTORY" if self.is_vamana => {
+                _ = ["ON", "OFF", "AUTO"].iter().find(|word| value.eq_ignore_ascii_case(word.as_bytes())).ok_or(BAD_VALUE)?
+            }
             b"EF_RUNTIME" if has_graph && is_knn => set_once(&mut given.ef_runtime, count?)?,
             b"EPSILON" if has_graph && is_knn => return Err("range query attributes were sent for a non-range query"),
             b"EPSILON" if has_graph => set_once(&mut given.epsilon, number.ok_or(BAD_VALUE)?)?,

@@ -1,6 +1,6 @@
 //! The graph's memory: links, ring and entry point.
 //!
-//! A node's top level follows from its number, so a reused node keeps its rows, and a stale link always leads to an existing row.
+//! A node's top level never changes, so a reused node keeps its rows, and a stale link always leads to an existing row.
 //! A node has a row for each of its levels:
 //!
 //! ```text
@@ -8,7 +8,7 @@
 //! ```
 
 use super::candidate::Candidate;
-use super::topology::{State, Topology, draw_top};
+use super::topology::{State, Topology};
 use crate::multimap::{FREED_ENTRIES, TREE_ENTRY_BYTES};
 use crate::pages::Pages;
 use crate::prefetch::prefetch;
@@ -25,6 +25,7 @@ struct Node {
     /// The row of level 1 in `upper`; higher levels follow.
     upper_row: u32,
     top: u8,
+    has_rows: bool,
 }
 
 pub(super) struct Layers {
@@ -71,18 +72,23 @@ impl Layers {
         true
     }
 
-    /// Gives a free node empty rows, and returns its top level.
-    pub(super) fn prepare(&mut self, node: u32) -> u8 {
+    /// Gives a free node empty rows, and returns its top level: `wanted`, unless the node has had one before.
+    pub(super) fn prepare(&mut self, node: u32, wanted: u8) -> u8 {
         assert_eq!(self.state(node), State::Free);
-        let top = draw_top(&node.to_le_bytes(), self.m);
         let own = self.nodes.get_mut(node);
-        if own.top != top {
-            (own.top, own.upper_row) = (top, self.upper.len() as u32);
+        if !own.has_rows {
+            *own = Node { previous: node, upper_row: self.upper.len() as u32, top: wanted, has_rows: true };
         }
+        let top = own.top;
         for level in 0..=top {
             self.row_mut(node, level)[..LINKS].copy_from_slice(&[0, node]);
         }
         top
+    }
+
+    /// Allocates level 0 for the nodes up to this one.
+    pub(super) fn reserve(&mut self, node: u32) {
+        self.base.row_mut(node);
     }
 
     /// Makes a prepared node live. It follows `previous` in the ring, which is `None` only for the first node.

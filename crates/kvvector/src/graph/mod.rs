@@ -26,12 +26,12 @@ use layers::Layers;
 use select::{measure, select};
 use topology::Topology;
 
-/// Each removal sweeps this many live nodes. A tombstone lasts two sweeps at most, so there is at most one for 8 live nodes.
+/// Each removal makes the sweep of this many live nodes due. A tombstone lasts two sweeps at most, so there is then at most one for 8 live nodes.
 const SWEPT_LIVE_NODES: usize = 16;
-/// The most nodes that a removal looks at, where few are live.
+/// The most nodes that a step of the sweep looks at, where few are live.
 const SWEPT_NODES_MAX: usize = 4096;
-/// About how many distances a removal computes, in multiples of M.
-const REMOVAL_DISTANCES: usize = 128;
+/// About how many distances the replacement of a link computes, in multiples of M.
+const REPLACEMENT_DISTANCES: usize = 4;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Parameters {
@@ -46,6 +46,8 @@ pub struct Graph {
     layers: Layers,
     /// The next node of the sweep.
     cursor: u32,
+    /// How many live nodes the sweep has to pass for the removals so far.
+    due: usize,
     /// The tombstones from before this sweep. At its end no live node links to them.
     old_tombstones: Vec<u32>,
     new_tombstones: Vec<u32>,
@@ -54,7 +56,14 @@ pub struct Graph {
 impl Graph {
     pub fn new(parameters: Parameters) -> Graph {
         assert!(parameters.m >= 2, "each level has 1/m of the nodes below it");
-        Graph { parameters, layers: Layers::new(parameters.m), cursor: 0, old_tombstones: Vec::new(), new_tombstones: Vec::new() }
+        Graph {
+            parameters,
+            layers: Layers::new(parameters.m),
+            cursor: 0,
+            due: 0,
+            old_tombstones: Vec::new(),
+            new_tombstones: Vec::new(),
+        }
     }
 
     pub fn parameters(&self) -> Parameters {
@@ -67,7 +76,7 @@ impl Graph {
 
     /// Adds a node that is new or has been freed. Returns about how many distances that took.
     pub fn insert(&mut self, space: &impl Space, node: u32) -> usize {
-        let top = self.layers.prepare(node);
+        let top = self.layers.prepare(node, topology::draw_top(&node.to_le_bytes(), self.parameters.m));
         let probe = space.probe(node);
         let (mut nearest, mut distances) = (walk::descend(&self.layers, &probe, top), 0);
         for level in (0..=top).rev() {
@@ -79,29 +88,69 @@ impl Graph {
         distances
     }
 
-    /// Removes a node. The space must keep its vector until this or a later call appends the node to `freed`.
-    /// Returns about how many distances that took.
-    pub fn remove(&mut self, space: &impl Space, node: u32, freed: &mut Vec<u32>) -> usize {
+    /// Makes a node a tombstone. The space must keep its vector until [`Graph::sweep`] frees it.
+    pub fn remove(&mut self, node: u32) {
         self.layers.leave(node);
         self.new_tombstones.push(node);
-        let (mut swept, mut distances) = (0, REMOVAL_DISTANCES * self.parameters.m);
-        let end = self.layers.len().min(self.cursor as usize + SWEPT_NODES_MAX);
-        while (self.cursor as usize) < end && swept < SWEPT_LIVE_NODES {
-            if self.contains(self.cursor) {
-                for level in 0..=self.layers.top(self.cursor) {
-                    self.repair(space, self.cursor, level, &mut distances);
-                }
-                swept += 1;
-            }
-            self.cursor += 1;
+        self.due += SWEPT_LIVE_NODES;
+    }
+
+    pub fn is_sweep_due(&self) -> bool {
+        self.due > 0
+    }
+
+    /// Sweeps the next live node, and appends unused nodes to `freed`. Returns about how many distances that took.
+    pub fn sweep(&mut self, space: &impl Space, freed: &mut Vec<u32>) -> usize {
+        let mut distances = self.parameters.m;
+        let end = self.layers.len().min(self.cursor as usize + SWEPT_NODES_MAX) as u32;
+        let next = (self.cursor..end).find(|&node| self.contains(node));
+        if let Some(node) = next {
+            (0..=self.layers.top(node)).for_each(|level| self.repair(space, node, level, &mut distances));
         }
+        self.cursor = next.map_or(end, |node| node + 1);
+        self.due = self.due.saturating_sub(1);
         if self.cursor as usize == self.layers.len() {
             self.old_tombstones.iter().for_each(|&node| self.layers.free(node));
             freed.append(&mut self.old_tombstones);
             std::mem::swap(&mut self.old_tombstones, &mut self.new_tombstones);
             self.cursor = 0;
+            if self.old_tombstones.is_empty() {
+                self.due = 0;
+            }
         }
         distances
+    }
+
+    /// All nodes that the graph has ever had are below this.
+    pub(crate) fn end(&self) -> u32 {
+        self.layers.len() as u32
+    }
+
+    /// A node's links from level 0 up; no list for a free node.
+    pub(crate) fn lists(&self, node: u32) -> impl ExactSizeIterator<Item = &[u32]> {
+        let levels = if self.layers.state(node) == topology::State::Free { 0 } else { self.layers.top(node) + 1 };
+        (0..levels).map(move |level| self.layers.links(node, level))
+    }
+
+    /// `None` unless the node is live.
+    pub(crate) fn next_in_ring(&self, node: u32) -> Option<u32> {
+        self.contains(node).then(|| self.layers.successors(node, 0)[0])
+    }
+
+    pub(crate) fn reserve(&mut self, node: u32) {
+        self.layers.reserve(node);
+    }
+
+    /// Adds a node without links. It follows `previous` in the ring, if that is live.
+    pub(crate) fn restore_node(&mut self, node: u32, top: u8, previous: u32) {
+        self.layers.prepare(node, top);
+        self.layers.enter(node, if self.contains(previous) { Some(previous) } else { self.layers.entry() });
+    }
+
+    /// Adds a link to one of the node's levels. False if it exists or cannot exist.
+    pub(crate) fn restore_link(&mut self, node: u32, level: u8, target: u32) -> bool {
+        let is_possible = target != node && self.contains(target) && (level == 0 || self.layers.top(target) >= level);
+        is_possible && !self.layers.links(node, level).contains(&target) && self.layers.try_link(node, level, target)
     }
 
     /// Starts a search for all nodes within `radius`, and the `ef` nearest beyond it. It finds only nodes that `admits`.
@@ -156,6 +205,7 @@ impl Graph {
         if lost.is_empty() {
             return;
         }
+        *distances += REPLACEMENT_DISTANCES * self.parameters.m * lost.len();
         let is_new = |other: u32| other != node && self.contains(other) && !links.contains(&other);
         let probe = space.probe(node);
         let candidates = if 2 * lost.len() > links.len() {

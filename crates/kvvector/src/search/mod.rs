@@ -61,6 +61,8 @@ pub struct Search {
     walked: usize,
     /// The index's version when this attempt was planned.
     version: u64,
+    /// The nodes that were outside the graph then.
+    unlinked: RoaringBitmap,
     best: Best,
     phase: Phase,
 }
@@ -111,7 +113,17 @@ impl Search {
         };
         let ef = ef.filter(|_| query.is_regular()).map(|ef| ef.max(ef_min));
         let phase = if capacity == 0 { Phase::Done } else { Phase::Plan };
-        Search { query, goal, ef, walks_on_codes: true, walked: 0, version: 0, best: Best::new(capacity), phase }
+        Search {
+            query,
+            goal,
+            ef,
+            walks_on_codes: true,
+            walked: 0,
+            version: 0,
+            unlinked: RoaringBitmap::new(),
+            best: Best::new(capacity),
+            phase,
+        }
     }
 
     /// Works until `nanos` is spent, and at least one step. Returns whether the search is done.
@@ -155,9 +167,10 @@ impl Search {
         // The descent costs about as much as 16 places in the beam. To fill the beam, a walk passes the nodes outside the filter too.
         let (descent, candidates) = (16 * graph.parameters().m, slice.candidates());
         let expected = descent + ef * graph.parameters().m * slice.index.len() / candidates.max(1);
-        if (self.walked + expected) * SCAN_SPEEDUP >= candidates {
+        if (self.walked + expected + slice.index.backlog()) * SCAN_SPEEDUP >= candidates {
             return Phase::Scan(0);
         }
+        self.unlinked = slice.index.unlinked.clone();
         let radius = match self.goal {
             Goal::Nearest(_) => None,
             Goal::Within { radius, epsilon } => Some((radius + radius.abs() * epsilon) as f32),
@@ -190,7 +203,7 @@ impl Search {
         if !is_done {
             return if allowed == 0 { Phase::Scan(0) } else { Phase::Walk(walk) };
         }
-        let found = walk.take_found();
+        let mut found = walk.take_found();
         let (Some(first), Some(last)) = (found.first(), found.last()) else { return Phase::Scan(0) };
         let spread = last.distance() - first.distance();
         if !spread.is_normal() {
@@ -200,6 +213,7 @@ impl Search {
             self.walks_on_codes = false;
             Phase::Plan
         } else {
+            found.extend(self.unlinked.iter().map(|node| Candidate::new(f32::INFINITY, node)));
             Phase::Rerank(Rerank { found, at: 0, from: 0, seen: RoaringBitmap::new() })
         }
     }
@@ -207,7 +221,12 @@ impl Search {
     fn rerank(&mut self, slice: &mut Slice<'_>, mut rerank: Rerank) -> Phase {
         while let Some(node) = rerank.found.get(rerank.at).map(|candidate| candidate.node()) {
             let Some(document) = slice.index.documents.first_from(node, rerank.from).filter(|_| self.may_hit(slice, node)) else {
-                (rerank.at, rerank.from) = (rerank.at + 1, 0);
+                rerank.at += 1;
+                rerank.from = 0;
+                slice.spend(slice.index.store.estimate_nanos());
+                if *slice.nanos == 0 {
+                    return Phase::Rerank(rerank);
+                }
                 continue;
             };
             if let Some(next) = rerank.found.get(rerank.at + 1) {
@@ -261,9 +280,10 @@ impl Search {
                 }
                 let Some(distance) = index.distance_from(&slice.point, hit.id) else { return false };
                 hit.distance = distance;
-                is_within(distance, limit) && (scope.accept)(hit.id)
+                is_within(distance, limit)
             });
         }
+        self.best.hits.retain(|hit| (scope.accept)(hit.id));
         let Goal::Nearest(k) = self.goal else { return Phase::Done };
         if self.best.hits.len() < k && was_full {
             self.best.capacity *= 2;

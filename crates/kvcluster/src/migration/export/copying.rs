@@ -59,6 +59,7 @@ impl Exports {
         let Some(transfer) = &self.transfer else { return };
         let has_few = transfer.cores.iter().all(|core| core.left <= FEW_KEYS);
         match transfer.phase {
+            ExportPhase::Copies if view.progress().holds_slots => {}
             // A manual failover needs the write pause for itself.
             ExportPhase::Copies if has_few && !failover.is_handing_over() && view.is_epoch_confirmed(transfer.epoch) => {
                 self.transfer

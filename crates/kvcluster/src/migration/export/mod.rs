@@ -165,6 +165,10 @@ impl Exports {
         self.transfer.as_ref().is_some_and(|transfer| transfer.phase == ExportPhase::Ends)
     }
 
+    pub(crate) fn is_running(&self) -> bool {
+        self.transfer.is_some()
+    }
+
     /// The migration that is under way.
     pub(crate) fn running(&self) -> Option<&Job> {
         self.transfer.as_ref().and(self.current())

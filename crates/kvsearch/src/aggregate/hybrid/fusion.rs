@@ -2,15 +2,19 @@
 
 use super::request::Method;
 use crate::aggregate::best::Best;
+use crate::aggregate::merge::Merge;
 use crate::aggregate::order::{self, OrderKey};
 use crate::aggregate::partial::check_held;
 use crate::aggregate::pipeline::{End, Pipeline};
-use crate::aggregate::table::{Row, row_bytes};
+use crate::aggregate::table::{Column, Row, Table, decode_row, encode_row, row_bytes};
 use crate::budget::Budget;
+use crate::cluster::Transfer;
+use crate::command::{Context, SearchAction, Then};
 use crate::expression::{Text, Value, Work};
 use crate::matching::{Collector, Hit};
 use crate::vector::Metric;
-use kvshard::Error;
+use crate::wire::{Decoder, Encoder};
+use kvshard::{Error, Reply};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -34,6 +38,8 @@ pub(super) struct Plan {
     pub pipeline: Arc<Pipeline>,
     /// The first columns of a row.
     pub given: Vec<Given>,
+    /// As the reply shows them.
+    pub columns: Arc<[Column]>,
     pub method: Method,
     pub metric: Metric,
     /// How many matches of each query count.
@@ -53,8 +59,10 @@ struct Match {
 }
 
 impl Window {
-    pub(crate) fn for_shards(plan: &Arc<Plan>, query: usize, shards: usize) -> Vec<Window> {
-        (0..shards).map(|_| Window { plan: plan.clone(), matches: Best::new(plan.windows[query]) }).collect()
+    /// Makes the collectors for one of the queries.
+    pub(super) fn maker(plan: &Arc<Plan>, query: usize) -> impl Fn() -> Window + Clone + use<> {
+        let plan = plan.clone();
+        move || Window { plan: plan.clone(), matches: Best::new(plan.windows[query]) }
     }
 }
 
@@ -77,20 +85,44 @@ impl Collector for Window {
         check_held(self.matches.bytes())
     }
 
-    fn cuts_nearest(&self) -> bool {
-        true
+    fn is_full(&self) -> bool {
+        self.matches.is_full()
+    }
+
+    fn last_field(&self) -> Option<usize> {
+        self.plan.pipeline.last_field()
+    }
+}
+
+impl Transfer for Window {
+    fn items(&self) -> usize {
+        self.matches.len()
+    }
+
+    fn encode_item(&mut self, out: &mut Encoder) {
+        let Some((place, Match { key, score, row })) = self.matches.pop_first() else { return };
+        encode_row(&row, out.bytes(&place).bytes(&key).double(score));
+    }
+
+    fn decode_item(&mut self, input: &mut Decoder<'_>) -> Result<(), Error> {
+        let place = input.bytes()?.into();
+        let found =
+            Match { key: input.bytes()?.into(), score: input.double()?, row: decode_row(self.plan.pipeline.width, input)? };
+        let bytes = row_bytes(&found.row);
+        self.matches.insert(place, found, bytes);
+        Ok(())
     }
 }
 
 /// A match moves from `windows` through `by_key` and `by_score` to `rows`.
 pub(super) struct Fusion {
-    pub plan: Arc<Plan>,
+    plan: Arc<Plan>,
     windows: [Vec<Window>; 2],
     /// How many matches have been taken from each query's windows.
     ranks: [usize; 2],
     by_key: BTreeMap<Text, Fused>,
     by_score: BTreeMap<OrderKey, Row>,
-    pub rows: Vec<Row>,
+    rows: Vec<Row>,
 }
 
 struct Fused {
@@ -105,8 +137,23 @@ impl Fusion {
         Fusion { plan, windows, ranks: [0; 2], by_key: BTreeMap::new(), by_score: BTreeMap::new(), rows: Vec::new() }
     }
 
+    /// Passes the fused rows through the pipeline, and gives the result to `then`.
+    pub(super) fn run(
+        mut self,
+        context: &mut Context<'_>,
+        reply: &mut Reply<'_>,
+        then: impl Then<Table>,
+    ) -> Result<SearchAction, Error> {
+        if !self.advance(Budget::SLICE) {
+            return Ok(SearchAction::pause(move |context, reply| self.run(context, reply, then)));
+        }
+        let columns = self.plan.columns.clone();
+        Merge::of_rows(&self.plan.pipeline, self.rows)
+            .run(context, reply, |table, context, reply| then(Table { columns, ..table }, context, reply))
+    }
+
     /// Runs one slice, and returns whether `rows` is complete.
-    pub(crate) fn run(&mut self, mut budget: Budget) -> bool {
+    fn advance(&mut self, mut budget: Budget) -> bool {
         while !budget.is_spent() {
             budget.spend(INSERT_NANOS + COMPARE_NANOS * self.windows[TEXT].len());
             if !(self.take_match(TEXT) || self.take_match(VECTOR) || self.complete_row()) {

@@ -6,44 +6,66 @@ mod request;
 mod tests;
 
 use super::clauses::{Clause, Clauses, Sort};
-use super::merge::Merge;
 use super::pipeline::Pipeline;
 use super::table::{Column, Table};
 use crate::budget::Budget;
+use crate::cluster::Job;
 use crate::command::{Context, SearchAction};
+use crate::cursors::CursorOptions;
 use crate::matching;
+use crate::matching::Warnings;
+use crate::schema::IndexId;
+use crate::wire::MALFORMED;
 use fusion::{Fusion, Given, Plan, TEXT, VECTOR, Window};
 use kvshard::{Args, Error, Reply};
 use request::HybridRequest;
 use std::sync::Arc;
 
+/// The clauses of the two queries.
+const CLAUSES: [&str; 2] = ["SEARCH", "VSIM"];
 const LIMIT_DEFAULT: usize = 10;
 const WRITE_ROW_NANOS: usize = 150;
 const KEY: &[u8] = b"__key";
 const SCORE: &[u8] = b"__score";
 
-pub(crate) fn run(context: &mut Context<'_>, args: Args<'_>, _: &mut Reply<'_>) -> Result<SearchAction, Error> {
-    let definition = context.whole_index(args.at(1))?;
+pub(crate) fn run(context: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Result<SearchAction, Error> {
+    let job = Job::new(context, "ft.hybrid", args, reply)?;
+    let definition = job.definition();
     let mut request = HybridRequest::parse(args.from(2), context.settings)?;
     context.timeout_ms = request.timeout_ms.unwrap_or(context.timeout_ms);
     let text = request.text_query(definition, context.settings)?;
     let (vector, metric) = request.vector_query(definition, context.settings)?;
-    if !request.is_unsorted {
+    if !request.is_unsorted && request.cursor.is_none() {
         add_default_limit(&mut request.clauses);
     }
     let (names, given): (Vec<_>, _) = given_columns(&request).into_iter().unzip();
-    let pipeline = Pipeline::new(&request.clauses, definition, &names, request.options.dialect)?;
+    let pipeline = Pipeline::new(&request.clauses, definition, &names, request.options.dialect, context.settings.version)?;
     let columns = shown_columns(&request, &pipeline);
-    let (method, window) = (request.combination.method, request.combination.window);
+    // A cursor has the matches of one query, with that query's scores.
+    let cursor = request.cursor.map(|options| (definition.id, options));
+    let method = if cursor.is_some() { request::Method::Linear([1.0; 2]) } else { request.combination.method };
+    let window = request.combination.window;
     let windows = [window, window.min(vector.nearest.unwrap_or(window))];
-    let plan = Arc::new(Plan { pipeline, given, method, metric, windows });
-    Ok(matching::run(text, Window::for_shards(&plan, TEXT, context.shards), move |text, context, _| {
-        Ok(matching::run(vector, Window::for_shards(&plan, VECTOR, context.shards), move |vector, context, reply| {
-            let truncated = [text.is_truncated.then_some("SEARCH"), vector.is_truncated.then_some("VSIM")];
-            let answer = Answer { columns, truncated, rows: 0, encoded: Vec::new() };
-            answer.fuse(Fusion::new(plan, [text.collectors, vector.collectors]), context, reply)
-        }))
-    }))
+    let plan = Arc::new(Plan { pipeline: Arc::new(pipeline), given, columns, method, metric, windows });
+    let vector_job = job.at_step(|out| out.count(VECTOR));
+    if job.step().is_some() {
+        return matching::run(context, vector_job, vector.into(), Window::maker(&plan, VECTOR), |_, _, _| Err(MALFORMED));
+    }
+    matching::run(context, job, text.into(), Window::maker(&plan, TEXT), move |text, context, _| {
+        matching::run(context, vector_job, vector.into(), Window::maker(&plan, VECTOR), move |vector, context, reply| {
+            let answer = Answer { warnings: [text.warnings, vector.warnings], rows: 0, encoded: Vec::new() };
+            let Some((index, options)) = cursor else {
+                return Fusion::new(plan, [text.collectors, vector.collectors])
+                    .run(context, reply, |table, context, reply| Ok(answer.write(table, context, reply)));
+            };
+            let of_vector = Fusion::new(plan.clone(), [Vec::new(), vector.collectors]);
+            Fusion::new(plan, [text.collectors, Vec::new()]).run(context, reply, move |text, context, reply| {
+                of_vector.run(context, reply, move |vector, context, reply| {
+                    answer.open_cursors([text, vector], index, options, context, reply)
+                })
+            })
+        })
+    })
 }
 
 fn add_default_limit(clauses: &mut Clauses<'_>) {
@@ -85,23 +107,43 @@ fn shown_columns(request: &HybridRequest<'_>, pipeline: &Pipeline) -> Arc<[Colum
 
 /// The reply while it is being computed. The last slice writes it.
 struct Answer {
-    columns: Arc<[Column]>,
-    /// The clauses in which a pattern had too many terms.
-    truncated: [Option<&'static str>; 2],
+    /// Of each query.
+    warnings: [Warnings; 2],
     /// How many rows `encoded` has.
     rows: usize,
     encoded: Vec<u8>,
 }
 
 impl Answer {
-    fn fuse(self, mut fusion: Fusion, context: &mut Context<'_>, reply: &mut Reply<'_>) -> Result<SearchAction, Error> {
-        if !fusion.run(Budget::SLICE) {
-            return Ok(SearchAction::pause(move |context, reply| self.fuse(fusion, context, reply)));
-        }
-        Merge::of_rows(&fusion.plan.pipeline, fusion.rows).run(context, reply, move |mut table, context, reply| {
-            table.columns = self.columns.clone();
-            Ok(self.write(table, context, reply))
-        })
+    fn open_cursors(
+        &self,
+        [text, vector]: [Table; 2],
+        index: IndexId,
+        options: CursorOptions,
+        context: &Context<'_>,
+        reply: &mut Reply<'_>,
+    ) -> Result<SearchAction, Error> {
+        let open = |table| {
+            let mut cursor = crate::cursors::Cursor::new(index, None, options, context.settings);
+            cursor.extend(table, None);
+            context.cursors.keep(cursor, context.settings, context.now)
+        };
+        let first = open(text)?;
+        let second = open(vector).inspect_err(|_| _ = context.cursors.delete(index, first))?;
+        reply.map(3);
+        reply.integer_entry(CLAUSES[TEXT], first);
+        reply.integer_entry(CLAUSES[VECTOR], second);
+        self.write_warnings(reply);
+        Ok(SearchAction::Done)
+    }
+
+    fn write_warnings(&self, reply: &mut Reply<'_>) {
+        let of_clauses = self.warnings.iter().zip(CLAUSES);
+        let texts: Vec<_> =
+            of_clauses.flat_map(|(warnings, clause)| warnings.texts().map(move |text| format!("{text} ({clause})"))).collect();
+        reply.simple("warnings");
+        reply.array(texts.len());
+        texts.iter().for_each(|text| reply.simple(text));
     }
 
     fn write(mut self, mut table: Table, context: &Context<'_>, reply: &mut Reply<'_>) -> SearchAction {
@@ -121,11 +163,7 @@ impl Answer {
         reply.simple("results");
         reply.array(self.rows);
         reply.encoded(&self.encoded);
-        reply.simple("warnings");
-        reply.array(self.truncated.iter().flatten().count());
-        for clause in self.truncated.iter().flatten() {
-            reply.simple(&format!("Max prefix expansions limit was reached ({clause})"));
-        }
+        self.write_warnings(reply);
         reply.simple("execution_time");
         reply.double(context.elapsed_ms);
         SearchAction::Done

@@ -2,6 +2,7 @@
 
 use crate::aggregate::clauses::{Clauses, bare};
 use crate::arguments::{Arguments, BadArgument};
+use crate::cursors::CursorOptions;
 use crate::query::{Options, Query, Scorer};
 use crate::schema::{Definition, FieldKind};
 use crate::settings::Settings;
@@ -23,6 +24,7 @@ pub(super) struct HybridRequest<'a> {
     pub clauses: Clauses<'a>,
     pub options: Options,
     pub timeout_ms: Option<u64>,
+    pub cursor: Option<CursorOptions>,
     /// NOSORT: the rows may have any order, and there is no default LIMIT.
     pub is_unsorted: bool,
 }
@@ -76,13 +78,16 @@ impl<'a> HybridRequest<'a> {
         }
         let (similarity, combination) = (Similarity::read(arguments)?, Combination::read(arguments)?);
         let (mut clauses, mut timeout_ms, mut is_unsorted) = (Clauses::default(), None, false);
+        let mut cursor = None;
         while !arguments.is_empty() {
-            if let Some(name) = ["WITHCURSOR", "EXPLAINSCORE", "DIALECT"].iter().find(|name| arguments.accept(name)) {
+            if let Some(name) = ["EXPLAINSCORE", "DIALECT"].iter().find(|name| arguments.accept(name)) {
                 return Err(Error::Owned(format!("{name} is not supported in FT.HYBRID")));
             } else if let Some(limit) = value(arguments, "TIMEOUT", Arguments::unsigned)? {
                 timeout_ms = Some(limit as u64);
             } else if arguments.rest().is(0, "PARAMS") {
                 options.read(arguments)?;
+            } else if arguments.accept("WITHCURSOR") {
+                cursor = Some(CursorOptions::read(arguments)?);
             } else if arguments.accept("NOSORT") {
                 is_unsorted = true;
             } else if let Some(format) = value(arguments, "FORMAT", Arguments::word)? {
@@ -93,7 +98,7 @@ impl<'a> HybridRequest<'a> {
                 expect_end(arguments, "FT.HYBRID")?;
             }
         }
-        Ok(HybridRequest { text, text_score_name, similarity, combination, clauses, options, timeout_ms, is_unsorted })
+        Ok(HybridRequest { text, text_score_name, similarity, combination, clauses, options, timeout_ms, cursor, is_unsorted })
     }
 
     pub(crate) fn text_query(&self, definition: &Arc<Definition>, settings: &Settings) -> Result<Query, Error> {
@@ -130,7 +135,9 @@ impl<'a> Similarity<'a> {
         let mut word = || arguments.word().map_err(|bad| bad.of("VSIM"));
         let mut own = Similarity { field: bare(word()?), vector: word()?, ..Similarity::default() };
         if let Some(list) = &mut value(arguments, "KNN", Arguments::counted)?.map(Arguments::new) {
-            while once(list, "K", &mut own.k, Arguments::unsigned)? || own.read_option(list, &["EF_RUNTIME", "SHARD_K_RATIO"])? {}
+            while once(list, "K", &mut own.k, Arguments::unsigned)?
+                || own.read_option(list, &["EF_RUNTIME", "SEARCH_WINDOW_SIZE", "SHARD_K_RATIO"])?
+            {}
             expect_end(list, "KNN")?;
             own.k.filter(|&k| k > 0).ok_or(Error::Text("Invalid K value"))?;
         } else if let Some(list) = &mut value(arguments, "RANGE", Arguments::counted)?.map(Arguments::new) {

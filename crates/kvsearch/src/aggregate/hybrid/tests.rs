@@ -74,7 +74,6 @@ fn an_error_names_its_cause() {
         ("@v a FILTER '*=>[KNN 1 @v $q]' PARAMS 2 q a", "not allowed in FT.HYBRID FILTER"),
         ("@v a COMBINE FUNCTION 0", "`FUNCTION` in COMBINE"),
         ("@v a COMBINE LINEAR 2 ALPHA 1", "BETA"),
-        ("@v a WITHCURSOR", "WITHCURSOR is not supported"),
     ] {
         let reply = node.run(&format!("FT.HYBRID i SEARCH shoe VSIM {arguments}"));
         assert!(reply.starts_with('-') && reply.contains(cause), "{arguments}: {reply}");
@@ -94,4 +93,23 @@ fn damaged_commands_get_a_reply() {
             node.call(&[&words[..at], &[other.as_bytes()], &words[at + 1..]].concat());
         }
     }
+}
+
+#[test]
+fn each_query_gets_a_cursor() {
+    let mut node = Node::new(2);
+    node.run("FT.CREATE c SCHEMA t TEXT v VECTOR FLAT 6 TYPE UINT8 DIM 1 DISTANCE_METRIC L2");
+    for write in ["HSET a t red v 1", "HSET b t blue v 2"] {
+        node.run(write);
+    }
+    let line = "FT.HYBRID c SEARCH red SCORER DOCSCORE VSIM @v 2 WITHCURSOR COUNT 1";
+    node.settings.index_cursor_limit = 3;
+    let reply = node.ask(line);
+    assert!(node.run(line).contains("INDEX_CURSOR_LIMIT") && node.cursors.len() == 2);
+    let [text, vector] = ["SEARCH", "VSIM"].map(|clause| format!("FT.CURSOR READ c {}", reply.get(clause)));
+    node.check(&[
+        (&text, "[[1 [__key a __score 1]] 0]"),
+        (&vector, &format!("[[2 [__key b __score 1]] {}]", reply.get("VSIM"))),
+        (&vector, "[[2 [__key a __score 0.5]] 0]"),
+    ]);
 }

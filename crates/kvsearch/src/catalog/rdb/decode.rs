@@ -22,7 +22,6 @@ use std::sync::Arc;
 const OLDEST_VERSION: u16 = 17;
 const IDENTIFIERS_SINCE: u16 = 18;
 const COORDINATE_SYSTEMS_SINCE: u16 = 23;
-const INDEX_ALL_SINCE: u16 = 24;
 
 /// Why the search data of a file cannot be loaded.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -152,7 +151,7 @@ impl<'a> Decoder<'a> {
         definition.set_score(self.reader.module_double()?)?;
         let language = self.one_of("LANGUAGE", &numbers::LANGUAGES)?;
         definition.language = Language::parse(language.as_bytes(), Error::Text("Invalid language"))?;
-        definition.options.index_all = self.version >= INDEX_ALL_SINCE && self.number()? != 0;
+        definition.options.index_all = self.version >= numbers::INDEX_ALL_VERSION && self.number()? != 0;
         Ok(())
     }
 
@@ -204,7 +203,9 @@ impl<'a> Decoder<'a> {
             (algorithm, _) = (self.number()?, self.number()?);
         }
         if algorithm > algorithm::HNSW {
-            return Err(LoadError("vector algorithms other than FLAT and HNSW, such as SVS-VAMANA, are not supported".into()));
+            return Err(LoadError(
+                "Redis's record of SVS-VAMANA is not supported: drop the index there, and create it here".into(),
+            ));
         }
         let (element, dim) = (self.one_of("TYPE", &Element::ALL)?, self.number()? as usize);
         let metric = self.one_of("DISTANCE_METRIC", &Metric::ALL)?;
@@ -223,7 +224,7 @@ impl<'a> Decoder<'a> {
             }
             _ => return Err(CodecError::Damaged("unknown options of HNSW").into()),
         };
-        let options = VectorOptions { element, dim, metric, hnsw };
+        let options = VectorOptions { element, dim, metric, hnsw, vamana: None };
         options.check()?;
         Ok(options)
     }

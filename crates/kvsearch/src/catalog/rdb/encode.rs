@@ -1,9 +1,9 @@
-//! Writes the catalog as Redis 8 does.
+//! Writes the catalog as Redis does.
 
 use super::numbers::{self, algorithm, flag, kind, option, tag};
 use crate::catalog::Catalog;
 use crate::schema::{Definition, Field, FieldKind};
-use crate::vector::{HnswOptions, VectorOptions};
+use crate::vector::VectorOptions;
 use kvshard::codec::rdb::file::encode_module_aux;
 use kvshard::codec::rdb::module::ModuleAux;
 use kvshard::codec::rdb::{Compression, ValueWriter};
@@ -47,15 +47,14 @@ impl Catalog {
                 });
             });
         }
+        self.extras().iter().for_each(|extras| {
+            kvshard::codec::rdb::file::encode_aux(Catalog::EXTRAS_NAME, extras, Compression::None, &mut records)
+        });
         records
     }
 
     fn oldest_version(&self) -> u16 {
-        let has_epsilon = self.indexes().flat_map(|definition| &definition.fields).any(|field| match &field.kind {
-            FieldKind::Vector(VectorOptions { hnsw: Some(hnsw), .. }) => hnsw.epsilon != HnswOptions::default().epsilon,
-            _ => false,
-        });
-        if has_epsilon { numbers::EPSILON_VERSION } else { numbers::INDEXES_VERSION }
+        if self.indexes().any(|index| index.options.index_all) { numbers::INDEX_ALL_VERSION } else { numbers::INDEXES_VERSION }
     }
 }
 
@@ -84,7 +83,10 @@ impl Encoder<'_> {
         self.list(&definition.prefixes, |out, prefix| out.text(prefix));
         definition.rule_texts().into_iter().for_each(|text| self.list(text, Encoder::text));
         self.writer.module_double(definition.score);
-        self.numbers([number_of(&numbers::LANGUAGES, definition.language.name()), definition.options.index_all.into()]);
+        self.numbers([number_of(&numbers::LANGUAGES, definition.language.name())]);
+        if self.version >= numbers::INDEX_ALL_VERSION {
+            self.numbers([definition.options.index_all.into()]);
+        }
         if let Some(words) = &definition.stop_words {
             self.list(words.iter(), |out, word| out.writer.module_string(word));
         }
@@ -129,7 +131,7 @@ impl Encoder<'_> {
         counts.text += u64::from(field.is_indexed_text());
     }
 
-    fn vector(&mut self, field: &Field, &VectorOptions { element, dim, metric, hnsw }: &VectorOptions) {
+    fn vector(&mut self, field: &Field, &VectorOptions { element, dim, metric, hnsw, .. }: &VectorOptions) {
         self.numbers([Format { element, dim, metric }.vector_bytes() as u64]);
         match hnsw {
             None => self.numbers([algorithm::FLAT]),
@@ -138,11 +140,6 @@ impl Encoder<'_> {
         let has_several = field.identifier.path.as_ref().is_some_and(|path| !path.is_definite());
         self.numbers([number_of(&Element::ALL, element), dim as u64, number_of(&Metric::ALL, metric), has_several.into()]);
         match hnsw {
-            None if self.version == numbers::EPSILON_VERSION => {}
-            Some(hnsw) if self.version == numbers::EPSILON_VERSION => {
-                self.numbers([hnsw.m as u64, hnsw.ef_construction as u64, hnsw.ef_runtime as u64]);
-                self.writer.module_double(hnsw.epsilon);
-            }
             None => self.numbers([VECTOR_BLOCK; 2]),
             Some(hnsw) => self.numbers([VECTOR_BLOCK, hnsw.m as u64, hnsw.ef_construction as u64, hnsw.ef_runtime as u64]),
         }

@@ -20,6 +20,7 @@
 
 mod decode;
 mod encode;
+mod extras;
 mod numbers;
 
 pub use decode::LoadError;

@@ -3,10 +3,10 @@
 use crate::schema::CoordinateSystem;
 
 pub(crate) const INDEXES_TYPE: &[u8; 9] = b"ft_index0";
-/// That of Redis 8.0, which all later releases read.
-pub(crate) const INDEXES_VERSION: u16 = 24;
-/// That of Redis 8.8. It is written only if a field has an EPSILON of its own, which the older version cannot hold.
-pub(crate) const EPSILON_VERSION: u16 = 26;
+/// That of Redis Stack 7.4, which all later releases read.
+pub(super) const INDEXES_VERSION: u16 = 23;
+/// That of Redis 8.0. It is written only for INDEXALL.
+pub(super) const INDEX_ALL_VERSION: u16 = 24;
 pub(crate) const DICTIONARIES_TYPE: &[u8; 9] = b"scdtype00";
 pub(crate) const DICTIONARIES_VERSION: u16 = 1;
 

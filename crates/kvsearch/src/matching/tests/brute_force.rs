@@ -90,7 +90,8 @@ fn pages_equal_those_of_a_scan() {
         for _ in 0..100 {
             world.write(nodes);
             let clause = world.dice.clause(3);
-            let [k, count, offset] = [200, 100, 20].map(|end| world.dice.below(end));
+            let count_end = [5, 100][world.dice.below(2)];
+            let [k, count, offset] = [200, count_end, 20].map(|end| world.dice.below(end));
             let (mut query, mut found) = (clause.text(), world.scan(&clause));
             if k < 60 {
                 query = format!("({query})=>[KNN {k} @v $v]");
@@ -186,5 +187,29 @@ fn damaged_queries_are_answered_alike_by_any_number_of_shards() {
         let command: &[u8] = if dice.below(5) == 0 { b"FT.EXPLAINCLI" } else { b"FT.SEARCH" };
         let words: Vec<&[u8]> = [command, b"i", &query].into_iter().chain(options.split(' ').map(str::as_bytes)).collect();
         assert_eq!(nodes[0].call(&words), nodes[1].call(&words), "{}", query.escape_ascii());
+    }
+}
+
+#[test]
+fn the_first_rows_are_those_of_a_complete_run() {
+    for seed in seeds() {
+        let nodes = &mut [node(1, 250_000), node(3, 700)];
+        let mut world = World::new(seed, 600, nodes);
+        for steps in
+            ["", "SORTBY 2 @n DESC", "SORTBY 3 @n @r DESC", "FILTER @r%3 WITHOUTCOUNT", "APPLY -@r AS r SORTBY 1 @r"].repeat(8)
+        {
+            world.write(nodes);
+            let line = search(&world.dice.clause(1).text(), &format!("LOAD 1 __key {steps}")).replace("SEARCH", "AGGREGATE");
+            let all = nodes[0].ask(&format!("{line} LIMIT 0 9999"));
+            let from = usize::from(steps.contains("WITHOUTCOUNT"));
+            for node in nodes.iter_mut() {
+                assert_eq!(
+                    node.ask(&format!("{line} LIMIT 0 3")).items()[from..],
+                    all.items()[from..all.items().len().min(4)],
+                    "{line}"
+                );
+                assert_eq!(node.read_cursor(&format!("{line} LIMIT 0 9999 WITHCURSOR COUNT 7")), all.items()[1..], "{line}");
+            }
+        }
     }
 }

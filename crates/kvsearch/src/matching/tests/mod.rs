@@ -1,7 +1,9 @@
 //! Tests of indexing and queries, through the commands.
 
 mod brute_force;
+mod costs;
 mod limits;
-mod model;
+pub(crate) mod model;
 mod recorded;
+mod turnover;
 mod upkeep;

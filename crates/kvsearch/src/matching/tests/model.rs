@@ -83,6 +83,11 @@ impl Dice {
             8 => Clause::Ball(self.below(600)),
             9 | 10 => Clause::Not(Box::new(self.clause(depth - 1))),
             11 => Clause::Optional(Box::new(self.clause(depth - 1))),
+            12 if depth == 1 => Clause::Or(self.list(16, 40, |dice| Clause::And(dice.list(3, 3, |dice| dice.clause(0))))),
+            13 if depth == 1 => Clause::And(self.list(16, 40, |dice| match dice.below(8) {
+                0 => Clause::Not(Box::new(Clause::Word(0, dice.word()))),
+                _ => Clause::Optional(Box::new(dice.clause(0))),
+            })),
             12..16 => Clause::And(self.list(2, 3, |dice| dice.clause(depth - 1))),
             _ => Clause::Or(self.list(2, 3, |dice| dice.clause(depth - 1))),
         }

@@ -21,7 +21,7 @@ fn indexes(node: &Node) -> &Indexes {
 }
 
 /// Counts the slices and pauses of a command.
-fn slices(node: &mut Node, line: &str) -> usize {
+pub(super) fn slices(node: &mut Node, line: &str) -> usize {
     let count = Rc::new(Cell::new(0));
     let counter = count.clone();
     node.between = Some(Box::new(move |_| counter.set(counter.get() + 1)));
@@ -101,7 +101,7 @@ fn counts_around(writes: &[String]) -> BTreeSet<String> {
                 writes.iter().for_each(|line| _ = node.run(line))
             }
         }));
-        node.ask("FT.SEARCH i @g:{x} LIMIT 0 1").items()[0].to_string()
+        node.ask("FT.SEARCH i @g:{x} SORTBY g LIMIT 0 1").items()[0].to_string()
     };
     (0..8).map(count).collect()
 }
@@ -117,8 +117,7 @@ fn keys_that_are_deleted_and_written_at_once_are_not_missed() {
         let keys = (0..200).rev().take(count);
         Vec::from_iter(keys.clone().map(|key| format!("DEL {key}")).chain(keys.rev().map(|key| format!("HSET {key} g x"))))
     };
-    assert_eq!(counts_around(&replace(64)), ["200".into()].into());
-    assert!(counts_around(&replace(65)).contains("199"));
+    assert_eq!(counts_around(&replace(200)), ["200".into()].into());
 }
 
 #[test]
@@ -140,7 +139,7 @@ fn long_work_is_sliced() {
     assert_eq!(node.ask("FT.TAGVALS i g").items().len(), 3000);
     node.check(&[("FT.SEARCH i * SORTBY n DESC LIMIT 2998 5 RETURN 1 t", "[3000 1 [t w1] 0 [t w0]]")]);
     node.budget = Budget(1000);
-    for line in ["FT.SEARCH i *", "FT.SEARCH i *zz", "FT.SEARCH i @n:[0,inf] LIMIT 0 0", "FT.TAGVALS i g"] {
+    for line in ["FT.SEARCH i *", "FT.SEARCH i *zz", "FT.SEARCH i -@n:[0,inf] LIMIT 0 0", "FT.TAGVALS i g"] {
         assert!(slices(&mut node, line) > 10, "{line}");
     }
 }

@@ -21,7 +21,9 @@ mod writer;
 pub use continued::MoreBytes;
 pub use reader::{End, Event, FileReader, Record, Records};
 pub(super) use skip::inflated_bytes;
-pub use writer::{Access, FileWriter, Preamble, Replication, begin_record, encode_module_aux, encode_record, select_db};
+pub use writer::{
+    Access, FileWriter, Preamble, Replication, begin_record, encode_aux, encode_module_aux, encode_record, select_db,
+};
 
 use super::CodecError;
 

@@ -78,6 +78,13 @@ pub fn encode_module_aux(aux: &ModuleAux<'_>, out: &mut Vec<u8>) {
     write_length(module_field::END, out);
 }
 
+/// Appends an auxiliary field. It may stand between any two records, and servers skip a name that they do not know.
+pub fn encode_aux(name: &[u8], value: &[u8], compression: Compression, out: &mut Vec<u8>) {
+    out.push(opcode::AUX);
+    write_string(name, compression, out);
+    write_string(value, compression, out);
+}
+
 /// Appends the opcode that selects the database of the following records.
 pub fn select_db(db: u64, out: &mut Vec<u8>) {
     out.push(opcode::SELECT_DB);
@@ -127,11 +134,7 @@ impl FileWriter {
                     out.extend([&VALKEY_MAGIC[..], format!("{:03}", about.format).as_bytes()].concat())
                 }
             }
-            let mut aux = |name: &str, value: &str| {
-                out.push(opcode::AUX);
-                write_string(name.as_bytes(), compression, out);
-                write_string(value.as_bytes(), compression, out);
-            };
+            let mut aux = |name: &str, value: &str| encode_aux(name.as_bytes(), value.as_bytes(), compression, out);
             aux("redis-ver", about.redis_version);
             aux("redis-bits", &usize::BITS.to_string());
             aux("ctime", &about.created_s.to_string());

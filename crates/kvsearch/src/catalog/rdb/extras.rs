@@ -1,0 +1,53 @@
+//! What Redis's records have no place for, in an auxiliary field behind them that other servers skip.
+//!
+//! In the [wire format](crate::wire): 0, the words of the versions, and a list of index, field and options of VECTOR fields.
+
+use crate::catalog::Catalog;
+use crate::schema::{Definition, FieldKind};
+use crate::vector::VectorOptions;
+use crate::wire::{Decoder, Encoder, encode};
+use kvshard::command::ArgsBuf;
+use std::sync::Arc;
+
+impl Catalog {
+    pub const EXTRAS_NAME: &[u8] = b"kvcore-search";
+
+    /// `None` if there are none.
+    pub(crate) fn extras(&self) -> Option<Vec<u8>> {
+        let mut vectors = Vec::new();
+        for (index, field) in self.indexes().flat_map(|index| index.fields.iter().map(move |field| (index, field))) {
+            if let FieldKind::Vector(options) = &field.kind
+                && options.exceeds_record()
+            {
+                let mut words = ArgsBuf::from_slices(&[&index.name, &field.name]);
+                options.write_args(&mut words);
+                vectors.push(words);
+            }
+        }
+        let versions = self.version_words();
+        (!vectors.is_empty() || !versions.is_empty())
+            .then(|| encode(|out| out.count(0).list(&versions, |out, word| out.bytes(word)).list(&vectors, Encoder::command)))
+    }
+
+    /// Returns whether all could be read. The catalog is usable in either case.
+    pub fn load_extras(&mut self, value: &[u8]) -> bool {
+        self.read_extras(value).is_some()
+    }
+
+    fn read_extras(&mut self, value: &[u8]) -> Option<()> {
+        let mut input = Decoder::new(value.strip_prefix(&[0])?);
+        self.set_versions(input.list::<_, Vec<_>>(Decoder::bytes).ok()?.into_iter());
+        for words in input.list::<_, Vec<_>>(Decoder::command).ok()? {
+            let mut definition = Definition::clone(self.named(words.args().at(0))?);
+            let (at, _) = definition.field(words.args().get(1)?)?;
+            let (options, _) = VectorOptions::parse(words.args().from(2)).ok()?;
+            // The shards may have built the field already.
+            match &mut definition.fields[at].kind {
+                FieldKind::Vector(recorded) if recorded.format() == options.format() => *recorded = options,
+                _ => return None,
+            }
+            self.indexes.insert_mut(definition.id, Arc::new(definition));
+        }
+        Some(())
+    }
+}

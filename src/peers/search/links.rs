@@ -1,0 +1,185 @@
+//! Connections to the client ports of the primaries. Each carries one call at a time, so a slow query delays no other.
+
+use crate::exchange::search::{PEER, TIMED_OUT};
+use kvcluster::node::NodeId;
+use kvcluster::search::Secret;
+use kvmachine::{Action, Address};
+use kvreplication::backlog::Chunk;
+use kvshard::effects::write_command;
+use kvshard::keyspace::ClientId;
+use kvshard::number::parse_u64;
+use std::collections::{BTreeMap, VecDeque};
+
+/// An idle connection is closed after so many milliseconds.
+const KEPT_MS: i64 = 10_000;
+const LINE_BYTES_MAX: usize = 64 << 10;
+const STRING_BYTES_MAX: usize = 4 << 30;
+
+/// The one or two strings of a reply, or an error with its code.
+pub(super) type Outcome = Result<Vec<Vec<u8>>, String>;
+
+#[derive(Clone, PartialEq)]
+pub(super) struct Target {
+    pub id: NodeId,
+    pub address: Address,
+    pub secret: Secret,
+}
+
+pub(super) struct Call {
+    /// The number of the caller.
+    pub owner: u64,
+    pub bytes: Chunk,
+    pub deadline_ms: i64,
+    /// It may be sent again if an old connection turns out to be closed.
+    pub is_idempotent: bool,
+}
+
+struct Link {
+    target: Target,
+    /// AUTH has been answered.
+    is_admitted: bool,
+    call: Option<Call>,
+    received: Vec<u8>,
+    idle_since_ms: i64,
+}
+
+pub(super) struct Links {
+    new_id: Box<dyn FnMut() -> ClientId + Send>,
+    links: BTreeMap<ClientId, Link>,
+    actions: Vec<Action<Chunk>>,
+    outcomes: VecDeque<(u64, NodeId, Outcome)>,
+}
+
+impl Links {
+    pub(super) fn new(new_id: impl FnMut() -> ClientId + Send + 'static) -> Links {
+        Links { new_id: Box::new(new_id), links: BTreeMap::new(), actions: Vec::new(), outcomes: VecDeque::new() }
+    }
+
+    pub(super) fn has(&self, connection: ClientId) -> bool {
+        self.links.contains_key(&connection)
+    }
+
+    pub(super) fn take_actions(&mut self) -> Vec<Action<Chunk>> {
+        std::mem::take(&mut self.actions)
+    }
+
+    /// Each call has one, which comes with its owner and its node.
+    pub(super) fn next_outcome(&mut self) -> Option<(u64, NodeId, Outcome)> {
+        self.outcomes.pop_front()
+    }
+
+    pub(super) fn call(&mut self, target: &Target, call: Call) {
+        let Some((&connection, link)) = self.links.iter_mut().find(|(_, link)| link.call.is_none() && link.target == *target)
+        else {
+            return self.connect(target.clone(), call);
+        };
+        self.actions.push(Action::Send { connection, bytes: call.bytes.clone() });
+        link.call = Some(call);
+    }
+
+    pub(super) fn received(&mut self, now: i64, connection: ClientId, bytes: &[u8]) {
+        let Some(link) = self.links.get_mut(&connection) else { return };
+        link.received.extend_from_slice(bytes);
+        let outcome = match parse(&link.received) {
+            Ok(outcome) => outcome,
+            Err(Unread::Incomplete) if link.call.is_some() => return,
+            Err(_) => return self.give_up(connection, "its reply is malformed"),
+        };
+        link.received = Vec::new();
+        link.idle_since_ms = now;
+        match (std::mem::replace(&mut link.is_admitted, true), outcome) {
+            (true, outcome) => self.outcomes.extend(link.call.take().map(|call| (call.owner, link.target.id, outcome))),
+            (false, Ok(_)) => {
+                self.actions.extend(link.call.iter().map(|call| Action::Send { connection, bytes: call.bytes.clone() }))
+            }
+            (false, Err(why)) => self.give_up(connection, &why),
+        }
+    }
+
+    /// The connection has ended, or could not be made.
+    pub(super) fn closed(&mut self, connection: ClientId, why: &str) {
+        let Some(Link { target, call: Some(call), is_admitted, .. }) = self.links.remove(&connection) else { return };
+        match is_admitted && call.is_idempotent {
+            true => self.connect(target, Call { is_idempotent: false, ..call }),
+            false => self.outcomes.push_back((call.owner, target.id, Err(unreachable(&target.address, why)))),
+        }
+    }
+
+    /// Ends overdue calls and those to failing nodes, and closes idle connections.
+    pub(super) fn tick(&mut self, now: i64, is_failing: impl Fn(NodeId) -> bool) {
+        let end_of = |link: &Link| link.call.as_ref().map_or(link.idle_since_ms + KEPT_MS, |call| call.deadline_ms);
+        let over: Vec<_> =
+            self.links.iter().filter(|(_, link)| now >= end_of(link) || is_failing(link.target.id)).map(|(id, _)| *id).collect();
+        over.into_iter().for_each(|connection| self.give_up(connection, TIMED_OUT));
+    }
+
+    fn connect(&mut self, target: Target, call: Call) {
+        let connection = (self.new_id)();
+        self.actions.push(Action::Connect { connection, to: target.address.clone() });
+        self.actions.push(Action::Send { connection, bytes: command(&[PEER.as_bytes(), b"AUTH", &target.secret]) });
+        self.links
+            .insert(connection, Link { target, is_admitted: false, call: Some(call), received: Vec::new(), idle_since_ms: 0 });
+    }
+
+    fn give_up(&mut self, connection: ClientId, why: &str) {
+        self.actions.push(Action::Close(connection));
+        self.links.entry(connection).and_modify(|link| link.is_admitted = false);
+        self.closed(connection, why);
+    }
+}
+
+pub(super) fn command(words: &[&[u8]]) -> Chunk {
+    let mut bytes = Vec::new();
+    write_command(&mut bytes, words.iter().copied());
+    bytes.into()
+}
+
+pub(super) fn unreachable(address: &Address, why: &str) -> String {
+    format!("ERR The command needs the node {address}, which gives no answer: {why}")
+}
+
+#[derive(PartialEq, Debug)]
+enum Unread {
+    Incomplete,
+    Malformed,
+}
+
+fn parse(mut bytes: &[u8]) -> Result<Outcome, Unread> {
+    let mut strings = Vec::new();
+    let mut count = 1;
+    while strings.len() < count {
+        let Some(end) = memchr::memmem::find(bytes, b"\r\n") else {
+            return Err(if bytes.len() > LINE_BYTES_MAX { Unread::Malformed } else { Unread::Incomplete });
+        };
+        let line = &bytes[..end];
+        bytes = &bytes[end + 2..];
+        match line {
+            [b'-', text @ ..] => return Ok(Err(String::from_utf8_lossy(text).into())),
+            b"*2" if count == 1 => count = 2,
+            [b'$', digits @ ..] => {
+                let len =
+                    parse_u64(digits).map(|len| len as usize).filter(|&len| len <= STRING_BYTES_MAX).ok_or(Unread::Malformed)?;
+                strings.push(&bytes.split_off(..len + 2).ok_or(Unread::Incomplete)?[..len]);
+            }
+            _ => return Err(Unread::Malformed),
+        }
+    }
+    if bytes.is_empty() { Ok(Ok(strings.into_iter().map(Vec::from).collect())) } else { Err(Unread::Malformed) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_reply_is_read_whole_or_not_at_all() {
+        let reply = b"*2\r\n$0\r\n\r\n$3\r\na\r\n\r\n";
+        assert!((0..reply.len()).all(|len| parse(&reply[..len]) == Err(Unread::Incomplete)));
+        assert_eq!(parse(reply), Ok(Ok(vec![Vec::new(), b"a\r\n".to_vec()])));
+        for bad in
+            ["$-1\r\n", "$18446744073709551615\r\n", "*2\r\n*2\r\n", "$0\r\n\r\nx", "\r\n", &"x".repeat(LINE_BYTES_MAX + 1)]
+        {
+            assert_eq!(parse(bad.as_bytes()), Err(Unread::Malformed));
+        }
+    }
+}
