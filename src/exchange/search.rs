@@ -5,7 +5,7 @@
 //! _FT.PEER HOLD token milliseconds      replies once no key is moving, and keeps keys from leaving for so long
 //! _FT.PEER RELEASE token                fails with MOVING if a key has left all the same
 //! _FT.PEER LIST                         the keys of the slots that are migrating
-//! _FT.PEER REPAIR                       merges the catalogs; a node sends this to itself
+//! _FT.PEER REPAIR                       takes in the others' catalogs; a node sends this to itself
 //! _FT.PEER[WRITE] ASK|SHARE|HELD user command milliseconds request lists
 //! ```
 //!

@@ -240,6 +240,12 @@ fn the_checkpoints_of_format_9_open() {
     crate::harness::wait_until("the node has the position of its files", || server.info_number("master_repl_offset") == 164);
 }
 
+#[test]
+fn the_graphs_and_definitions_of_format_10_open() {
+    check_content("format-10", "no");
+    check_content("format-10", "yes");
+}
+
 /// Format 6 has this command only for sets above 2 GB, which make no small fixture.
 #[test]
 fn an_element_of_a_huge_vector_set_of_format_6_opens() {

@@ -220,6 +220,7 @@ impl Fanout {
                 names.as_ref().is_none_or(|names| names.iter().any(|name| **name == *primary.id.as_bytes()))
             }
             Audience::One(name) => **name == *primary.id.as_bytes(),
+            Audience::Own => primary.is_own,
         };
         let wanted: Vec<_> = around.cluster.primaries().filter(is_wanted).collect();
         let slots: usize = wanted.iter().map(|primary| primary.slots.len()).sum();
@@ -231,7 +232,7 @@ impl Fanout {
                 Err(if self.attempts < 2 * PROMPT_ATTEMPTS { MOVING } else { "CLUSTERDOWN Hash slot not served" }.into())
             }
             Audience::One(_) if wanted.is_empty() => Err("TRYAGAIN A primary has been replaced while the command ran".into()),
-            Audience::Owners(_) | Audience::One(_) => targets.collect(),
+            Audience::Owners(_) | Audience::One(_) | Audience::Own => targets.collect(),
         }
     }
 }

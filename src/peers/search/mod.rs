@@ -168,7 +168,7 @@ impl CatalogWatch {
         let version = context.node.search.catalog.version();
         if version != self.version {
             let digest = context.node.search.catalog.get().digest();
-            if digest == 0 && self.digest != 0 && context.now < *self.flushed_ms.get_or_insert(context.now) + FLUSH_GRACE_MS {
+            if digest == 0 && context.now < *self.flushed_ms.get_or_insert(context.now) + FLUSH_GRACE_MS {
                 return false;
             }
             *self = CatalogWatch { digest, version, flushed_ms: None, differing_ticks: 0, ..*self };

@@ -43,32 +43,42 @@ pub fn execute(
     }
 }
 
-/// Merges the catalogs of the reachable primaries, for a node that has noticed a difference.
+/// Merges the catalogs of the reachable primaries into that of a node that has noticed a difference.
+///
+/// It changes no other node, nor this one if its catalog changes meanwhile: either could undo a flush of all nodes.
 pub fn repair(context: &mut Context<'_>) -> SearchAction {
     context.timeout_ms = TIMEOUT_MS;
-    synchronize(context, |_, _, reply| answered(b"", reply))
+    let digest = context.catalog.digest();
+    compare_catalogs(context, move |(_, merged), _, reply| {
+        let Some(merged) = merged else { return answered(b"", reply) };
+        let request = encode(|out| write_catalog(out.flag(true).number(digest), &merged));
+        Ok(RequestKind::Merge.ask(Audience::Own, &request, |_, _, reply| answered(b"", reply)))
+    })
 }
 
 /// Merges the catalogs of the reachable primaries, and gives those nodes to `then`.
 pub(super) fn synchronize(context: &Context<'_>, then: impl Then<Vec<NodeName>>) -> SearchAction {
+    compare_catalogs(context, |(nodes, merged), context, reply| {
+        let Some(merged) = merged else { return then(nodes, context, reply) };
+        let request = encode(|out| write_catalog(out.flag(false), &merged));
+        Ok(RequestKind::Merge.ask(Audience::Reachable(Some(nodes)), &request, |answers, context, reply| {
+            then(answers?.into_iter().map(|(node, _)| node).collect(), context, reply)
+        }))
+    })
+}
+
+/// Gives `then` the reachable primaries, and the merger of their catalogs if those differ.
+fn compare_catalogs(context: &Context<'_>, then: impl Then<(Vec<NodeName>, Option<Catalog>)>) -> SearchAction {
     let own = context.catalog.clone();
-    RequestKind::Describe.ask(
-        Audience::Reachable(None),
-        &encode(|out| out.number(own.digest())),
-        move |answers, context, reply| {
-            let (nodes, descriptions): (Vec<_>, BTreeSet<_>) = answers?.into_iter().unzip();
-            if descriptions.iter().all(Vec::is_empty) {
-                return then(nodes, context, reply);
-            }
-            let mut merged = own;
-            for description in descriptions.iter().filter(|description| !description.is_empty()) {
-                merged = merged_with(&merged, &mut Decoder::new(description), context)?.catalog;
-            }
-            Ok(RequestKind::Merge.ask(Audience::Reachable(Some(nodes)), &description(&merged), |answers, context, reply| {
-                then(answers?.into_iter().map(|(node, _)| node).collect(), context, reply)
-            }))
-        },
-    )
+    let request = encode(|out| out.number(own.digest()));
+    RequestKind::Describe.ask(Audience::Reachable(None), &request, move |answers, context, reply| {
+        let (nodes, descriptions): (Vec<_>, BTreeSet<_>) = answers?.into_iter().unzip();
+        let mut merged = None;
+        for description in descriptions.iter().filter(|description| !description.is_empty()) {
+            merged = Some(merged_with(merged.as_ref().unwrap_or(&own), &mut Decoder::new(description), context)?.catalog);
+        }
+        then((nodes, merged), context, reply)
+    })
 }
 
 /// No node deletes a document unless all can be reached and allow it.
@@ -118,10 +128,15 @@ pub(super) fn follow(context: &Context<'_>, input: &mut Decoder<'_>, reply: &mut
 
 /// Answers with the catalog, unless it has the given digest.
 pub(super) fn describe(context: &Context<'_>, input: &mut Decoder<'_>, reply: &mut Reply<'_>) -> Result<SearchAction, Error> {
-    answered(&if input.number()? == context.catalog.digest() { Vec::new() } else { description(context.catalog) }, reply)
+    let is_known = input.number()? == context.catalog.digest();
+    answered(&encode(|out| if is_known { out } else { write_catalog(out, context.catalog) }), reply)
 }
 
+/// A request with a digest is only for the catalog that has it.
 pub(super) fn merge(context: &Context<'_>, input: &mut Decoder<'_>, reply: &mut Reply<'_>) -> Result<SearchAction, Error> {
+    if input.option(Decoder::number)?.is_some_and(|digest| digest != context.catalog.digest()) {
+        return answered(b"", reply);
+    }
     let change = merged_with(context.catalog, input, context)?;
     answered(b"", reply).map(|_| action_of(change))
 }
@@ -149,8 +164,8 @@ fn versioned(mut change: Box<CatalogChange>, context: &Context<'_>) -> Box<Catal
     change
 }
 
-fn description(catalog: &Catalog) -> Vec<u8> {
-    encode(|out| out.list(&catalog.rewrite(), Encoder::command))
+fn write_catalog<'e>(out: &'e mut Encoder, catalog: &Catalog) -> &'e mut Encoder {
+    out.list(&catalog.rewrite(), Encoder::command)
 }
 
 fn merged_with(own: &Catalog, description: &mut Decoder<'_>, context: &Context<'_>) -> Result<CatalogChange, Error> {

@@ -63,6 +63,8 @@ pub enum Audience {
     Reachable(Option<Vec<NodeName>>),
     /// This node has to answer, and gets the request only once.
     One(NodeName),
+    /// The coordinator itself.
+    Own,
 }
 
 /// The first byte of a request. A later release gives a new layout a new number.

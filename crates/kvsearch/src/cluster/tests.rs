@@ -45,6 +45,7 @@ impl Others {
                 Audience::Owners(_) if self.down.is_some() => return Err(Error::Text("down")),
                 Audience::Reachable(Some(names)) if !names.contains(&name) => continue,
                 Audience::One(one) if *one != name => continue,
+                Audience::Own if at != 2 => continue,
                 _ if self.down == Some(at) => continue,
                 _ => {}
             }
@@ -169,8 +170,9 @@ fn the_indexes_of_an_older_release_spread_and_replace_none() {
     change(&mut others.borrow_mut().nodes[0], "CREATE one SCHEMA t TEXT;CREATE both PREFIX 1 a SCHEMA t TEXT");
     change(&mut others.borrow_mut().nodes[1], "CREATE both PREFIX 1 b SCHEMA t TEXT");
     own.drive(|context, _| Ok(repair(context)));
-    assert!(others.borrow().nodes.iter().all(|node| node.catalog.digest() == own.catalog.digest()));
+    assert!(others.borrow().nodes[1].catalog.named(b"one").is_none(), "a repair changes no other node");
     own.check(&[("FT.SEARCH one *", "[0]"), ("FT.DICTADD __kvcore_versions x", "-ERR The name of this dictionary is reserved")]);
+    assert!(others.borrow().nodes.iter().all(|node| node.catalog.digest() == own.catalog.digest()));
     assert!(own.run("FT.SEARCH both *").contains("a different index"));
 }
 
