@@ -188,6 +188,8 @@ fn a_query_fails_at_its_budget_and_a_cursor_reads_any_result() {
         assert!(numbers.into_iter().eq(0..3000));
         leave_room(&server, 400 * MB);
         client.run("FT.AGGREGATE i * LOAD * WITHCURSOR COUNT 1");
+        assert!(used(&server, "queries") < MB, "rows are computed as they are read");
+        client.run("FT.AGGREGATE i * LOAD * SORTBY 1 @text MAX 3000 WITHCURSOR COUNT 1");
         assert!(used(&server, "queries") > HEADROOM);
         leave_room(&server, MB / 4);
         wait_until("the cursor gives its room back", || used(&server, "queries") < MB);

@@ -59,7 +59,7 @@ const SHOWN: &[(&[&str], &str, &str)] = &[
     (&["search-build-indexes"], "tests/commands/search.rs", "a_node_starts_without_building_its_indexes"),
     (&["search-timeout", "search-default-dialect", "search-min-prefix"], "tests/commands/search.rs", "settings_limit_queries"),
     (&["search-max-search-results", "search-max-aggregate-results"], "tests/commands/search.rs", "settings_limit_queries"),
-    (&["search-max-prefix-expansions"], "tests/commands/search.rs", "settings_limit_queries"),
+    (&["search-max-prefix-expansions", "search-on-timeout"], "tests/commands/search.rs", "settings_limit_queries"),
     (&["search-cursor-max-idle", "search-index-cursor-limit"], "tests/commands/search.rs", "settings_limit_queries"),
     (&["compress-idle-ms"], "tests/project/memory.rs", "cold_values_shrink_and_hot_ones_become_plain"),
     (

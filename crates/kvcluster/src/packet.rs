@@ -150,7 +150,7 @@ pub(crate) enum Body {
     /// PING, PONG and MEET.
     Beat {
         gossip: Vec<Gossip>,
-        extensions: Extensions,
+        extensions: Box<Extensions>,
     },
     /// The node that has failed; `None` if the field is not a valid node id.
     Fail(Option<NodeId>),
@@ -440,7 +440,7 @@ fn read_beat(body: &[u8], entries: usize, count: u16) -> Read {
             flags: Flags(u16_at(entry, 98)),
         })
     };
-    (Some(Body::Beat { gossip: entries.chunks(GOSSIP_BYTES).filter_map(read).collect(), extensions }), end)
+    (Some(Body::Beat { gossip: entries.chunks(GOSSIP_BYTES).filter_map(read).collect(), extensions: Box::new(extensions) }), end)
 }
 
 fn read_publish(body: &[u8]) -> Read {
@@ -507,8 +507,8 @@ mod tests {
             advert: Some(Advert { secret: [7; 32], digest: 9 }),
         };
         let bodies = [
-            (Kind::Ping, Body::Beat { gossip: vec![entry.clone(), entry], extensions }),
-            (Kind::Meet, Body::Beat { gossip: vec![], extensions: Extensions::default() }),
+            (Kind::Ping, Body::Beat { gossip: vec![entry.clone(), entry], extensions: Box::new(extensions) }),
+            (Kind::Meet, Body::Beat { gossip: vec![], extensions: Box::default() }),
             (Kind::Fail, Body::Fail(id)),
             (Kind::PublishShard, Body::Publish { channel: b"ch".to_vec(), message: b"message".to_vec() }),
             (Kind::Vote, Body::Nothing),

@@ -32,7 +32,7 @@ impl Cluster {
         }
         match (kind, body, sender) {
             (Some(kind @ (Kind::Ping | Kind::Pong | Kind::Meet)), Body::Beat { gossip, extensions }, _) => {
-                self.take_beat(connection, kind, sender, &head, &gossip, extensions);
+                self.take_beat(connection, kind, sender, &head, &gossip, *extensions);
             }
             (_, Body::Fail(failed), sender) => failure::take_failure(&mut self.view, &mut self.out, sender, &head, failed),
             (Some(kind), Body::Publish { channel, message }, Some(_)) => {

@@ -162,6 +162,20 @@ fn recall_holds_on_awkward_data() {
     }
 }
 
+#[test]
+fn a_beam_narrower_than_k_finds_k_with_less_work() {
+    let mut data = Data::new(16, Metric::L2, PLAIN, 12_000);
+    let query = data.query();
+    let [(whole, whole_nanos), (narrow, narrow_nanos)] = [1, 4].map(|shards| {
+        let mut search = Search::new(query.clone(), Goal::Nearest(100), Some(10)).in_one_of(shards);
+        let mut nanos = usize::MAX;
+        assert!(search.run(&data.index, &ALL, &mut nanos));
+        (search.into_hits(), usize::MAX - nanos)
+    });
+    assert!(narrow.len() == 100 && narrow_nanos < whole_nanos);
+    assert!(narrow.iter().filter(|hit| whole.contains(hit)).count() >= 80);
+}
+
 /// IP lacks this property: all nodes of such a cluster link to its few longest vectors.
 #[test]
 fn recall_holds_for_a_query_far_from_a_tight_cluster() {

@@ -131,7 +131,7 @@ impl Bus {
             extensions.advert = own.advert;
             extensions.wanted = self.slot_request.iter().find(|(source, _)| *source == to.id).map(|(_, request)| request.clone());
         }
-        self.send(view, out, connection, kind, Body::Beat { gossip, extensions });
+        self.send(view, out, connection, kind, Body::Beat { gossip, extensions: Box::new(extensions) });
     }
 
     /// Called once a second: samples a few nodes and pings the one with the oldest PONG.

@@ -589,7 +589,7 @@ fn hostile_bytes_change_nothing() {
     let good = Packet {
         kind: Some(Kind::Ping),
         head: Head { sender: super::node::NodeId::parse(&[b'0'; 40]), ..head },
-        body: Body::Beat { gossip: Vec::new(), extensions },
+        body: Body::Beat { gossip: Vec::new(), extensions: Box::new(extensions) },
     };
     for number in 0..2000 {
         let mut bytes = good.write();

@@ -91,6 +91,7 @@ fn options_that_redis_stack_has_no_place_for_are_kept_beside_its_record() {
     assert_eq!(format!("{:?}", catalog.rewrite()), format!("{:?}", node.catalog.rewrite()));
 }
 
+#[test]
 fn only_a_user_of_an_alias_hides_it_behind_an_index() {
     let mut node = Node::new(1);
     node.check(&[("FT.CREATE i PREFIX 1 shop: SCHEMA f TAG", "OK"), ("FT.ALIASADD a i", "OK")]);

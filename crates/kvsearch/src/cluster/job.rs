@@ -34,11 +34,11 @@ enum Side {
         command: Arc<[u8]>,
         step: Vec<u8>,
     },
-    Participant(Arc<Part>),
+    Participant(Arc<Assignment>),
 }
 
 /// What a coordinator has sent with its command.
-pub struct Part {
+pub struct Assignment {
     definition: Arc<Definition>,
     share: Arc<Share>,
     step: Vec<u8>,
@@ -174,7 +174,7 @@ pub(super) fn take_part(context: &mut Context<'_>, input: &mut Decoder<'_>, shar
         return Err(DIFFERENT);
     }
     context.returns_partial = input.flag()?;
-    let part = Part { definition, share: Arc::new(share), step: input.bytes()?.to_vec(), input: input.bytes()?.to_vec() };
+    let part = Assignment { definition, share: Arc::new(share), step: input.bytes()?.to_vec(), input: input.bytes()?.to_vec() };
     let mut unused = Vec::new();
     let mut form = Reply::new(&mut unused, resp3);
     form.version = settings.version;

@@ -11,8 +11,8 @@ mod tests;
 mod transfer;
 
 pub use definitions::{execute, repair};
+pub use job::Assignment;
 pub(crate) use job::Job;
-pub use job::Part;
 pub use share::{Share, list_keys};
 pub(crate) use transfer::Transfer;
 
@@ -33,7 +33,7 @@ pub enum Role {
         primaries: usize,
     },
     /// The command is another node's.
-    Participant(Arc<Part>),
+    Participant(Arc<Assignment>),
 }
 
 /// A node's id.
@@ -114,10 +114,8 @@ pub fn answer(
     }
 }
 
-/// The nodes that may have documents of an index.
 fn owners(definition: &Definition) -> Audience {
-    let slots = definition.prefixes.iter().map(|prefix| SlotId::of_prefix(prefix));
-    Audience::Owners(slots.reduce(|first, next| first.filter(|_| first == next)).flatten())
+    Audience::Owners(definition.slot())
 }
 
 /// Runs the handler of a command that another node has sent.

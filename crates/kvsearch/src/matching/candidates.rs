@@ -3,7 +3,7 @@
 //! The result holds for the documents that do not change meanwhile. It may have too many: positions and the outlines of shapes are not looked at,
 //! and an intersection skips a clause that is quicker to test on its few candidates.
 
-use super::clauses::{ClauseTree, WIDE_MIN};
+use super::clauses::{ClauseTree, RARE_MAX, WIDE_MIN};
 use super::vocabulary::Vocabulary;
 use crate::budget::Budget;
 use crate::index::{Index, Numbers, Pair, Postings, ShapeScan};
@@ -133,8 +133,8 @@ impl Gathering {
     fn add_leaf(&mut self, clauses: usize, ids: &RoaringBitmap, budget: &mut Budget) {
         if let Some(parent) = self.frames.last().filter(|_| clauses >= WIDE_MIN && self.leaf_bytes < LEAF_BYTES_MAX) {
             self.leaf_bytes += ids.serialized_size();
-            self.trees.entry(parent.node).or_insert_with(|| ClauseTree::new(clauses)).add(parent.child, ids.clone());
-            budget.spend(4 * bitmap_cost(ids));
+            self.trees.entry(parent.node).or_insert_with(|| ClauseTree::new(clauses)).add(parent.child, ids);
+            budget.spend(4 * bitmap_cost(ids) + 40 * ids.len().min(RARE_MAX) as usize);
         }
     }
 }
@@ -157,6 +157,8 @@ impl Frame {
         found.needs_test |= part.needs_test;
         match kind {
             Kind::And(..) => found.ids &= part.ids,
+            // A union would copy all that has been found.
+            _ if part.ids.len() <= RARE_MAX => found.ids.extend(part.ids),
             _ => found.ids |= part.ids,
         }
     }

@@ -84,7 +84,8 @@ impl<'a> Evaluator<'a> {
         if were_matches && self.scoring.effort == Effort::Document {
             return;
         }
-        let (mut terms, mut needs_all) = (SmallVec::<[u32; LOOKUPS_MAX]>::new(), false);
+        let mut terms = SmallVec::<[u32; LOOKUPS_MAX]>::new();
+        let mut needs_all = self.query.lookups.len() > LOOKUPS_MAX && self.scoring.effort == Effort::Clauses;
         for (lookup, binding) in self.query.lookups.iter().zip(&self.vocabulary.bindings).take(LOOKUPS_MAX) {
             match (lookup.source, &lookup.target) {
                 (Source::Tag { field }, _) => {

@@ -18,7 +18,7 @@ use std::sync::Arc;
 
 pub(super) struct Matcher {
     query: Arc<Query>,
-    /// Those of this node.
+    /// Those of this node that may have the index's documents.
     shards: usize,
     /// `None`: no other shard takes part.
     totals: Option<Arc<Totals>>,

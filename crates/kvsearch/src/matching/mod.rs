@@ -84,8 +84,8 @@ struct Run<F, T> {
 impl<C: Collector, F: Fn() -> C + Clone + 'static, T: Then<Found<C>>> Run<F, T> {
     /// Other nodes keep nothing between rounds, and begin anew with the totals so far.
     fn begin(self, context: &Context<'_>, totals: Option<Arc<Totals>>) -> Result<SearchAction, Error> {
-        let shards = context.shards;
-        let totals = totals.or_else(|| (shards > 1).then(Arc::default));
+        let shards = if self.job.definition().slot().is_some() { 1 } else { context.shards };
+        let totals = totals.or_else(|| (context.shards > 1).then(Arc::default));
         let input = encode(|out| totals.as_deref().unwrap_or(&Totals::default()).encode(out));
         let query = self.query.clone();
         let collector = self.collector.clone();

@@ -6,6 +6,7 @@ use super::language::Language;
 use super::synonyms::Synonyms;
 use kvjson::Path;
 use kvshard::Error;
+use kvshard::keyspace::slot::SlotId;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -125,6 +126,12 @@ impl Definition {
     /// The field that queries call `name`, with its position.
     pub fn field(&self, name: &[u8]) -> Option<(usize, &Field)> {
         self.fields.iter().enumerate().find(|(_, field)| *field.name == *name)
+    }
+
+    /// The slot of all its keys, if each prefix has the same hash tag.
+    pub(crate) fn slot(&self) -> Option<SlotId> {
+        let slots = self.prefixes.iter().map(|prefix| SlotId::of_prefix(prefix));
+        slots.reduce(|first, next| first.filter(|_| first == next)).flatten()
     }
 
     /// Whether `key` has one of the prefixes.

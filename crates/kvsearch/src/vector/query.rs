@@ -95,9 +95,7 @@ impl VectorQuery {
                 (Goal::Within { radius, epsilon: given_epsilon.unwrap_or(epsilon) }, RANGE_EF_MIN)
             }
         };
-        // A shard has only its share of the neighbours, in a smaller graph. With ef / √shards the recall stays that of one shard.
-        let share = |ef: usize| (ef.max(ef_min) as f64 / (shards as f64).sqrt()).ceil() as usize;
-        VectorSearch(Search::new(Arc::clone(&self.vector), goal, ef.map(share)))
+        VectorSearch(Search::new(Arc::clone(&self.vector), goal, ef.map(|ef| ef.max(ef_min))).in_one_of(shards))
     }
 
     fn new(options: &VectorOptions, goal: Goal, blob: &[u8]) -> Result<VectorQuery, Error> {

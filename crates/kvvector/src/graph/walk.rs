@@ -28,6 +28,9 @@ pub struct Walk {
     beam: BinaryHeap<Candidate>,
     /// The largest distance in the beam, once that is full.
     bound: Option<f32>,
+    /// The nearest nodes beyond the beam, whose links are not followed.
+    reserve: BinaryHeap<Candidate>,
+    reserve_max: usize,
     within_radius: Vec<Candidate>,
     /// The `ef` nearest nodes that were reached from a node with the same vector. In the beam they would crowd out all others.
     duplicates: BinaryHeap<Candidate>,
@@ -47,10 +50,17 @@ impl Walk {
             frontier,
             beam,
             bound: None,
+            reserve: BinaryHeap::new(),
+            reserve_max: 0,
             within_radius: Vec::new(),
             duplicates: BinaryHeap::new(),
             distances: 0,
         }
+    }
+
+    /// Finds so many nodes more than the beam holds.
+    pub fn with_reserve(self, nodes: usize) -> Walk {
+        Walk { reserve_max: nodes, ..self }
     }
 
     /// How many distances the walk has computed.
@@ -62,7 +72,7 @@ impl Walk {
     pub fn take_found(&mut self) -> Vec<Candidate> {
         let mut found = std::mem::take(&mut self.within_radius);
         let within = found.len();
-        found.extend(self.beam.drain());
+        found.extend(self.beam.drain().chain(self.reserve.drain()));
         found[within..].sort_unstable();
         found
     }
@@ -116,6 +126,8 @@ impl Walk {
                     self.add_duplicate(Candidate::new(distance, node), admits);
                 } else if self.bound.is_none_or(|bound| distance < bound) {
                     self.add(layers, Candidate::new(distance, node), admits);
+                } else if self.reserves(distance) && layers.state(node) == State::Live && admits(node) {
+                    self.add_to_reserve(Candidate::new(distance, node));
                 }
             }
             self.distances += count.max(1);
@@ -124,6 +136,18 @@ impl Walk {
             }
         }
         true
+    }
+
+    #[inline]
+    fn reserves(&self, distance: f32) -> bool {
+        self.reserve.len() < self.reserve_max || self.reserve.peek().is_some_and(|farthest| distance < farthest.distance())
+    }
+
+    fn add_to_reserve(&mut self, candidate: Candidate) {
+        if self.reserve.len() == self.reserve_max {
+            self.reserve.pop();
+        }
+        self.reserve.push(candidate);
     }
 
     fn add_duplicate(&mut self, candidate: Candidate, admits: &impl Fn(u32) -> bool) {
@@ -153,8 +177,12 @@ impl Walk {
             self.within_radius.push(candidate);
         } else if self.beam.len() < self.ef {
             self.beam.push(candidate);
-        } else if let Some(mut farthest) = self.beam.peek_mut() {
-            *farthest = candidate.min(*farthest);
+        } else {
+            let farther = self.beam.peek_mut().filter(|farthest| candidate < **farthest);
+            let displaced = farther.map_or(candidate, |mut farthest| std::mem::replace(&mut *farthest, candidate));
+            if self.reserves(displaced.distance()) {
+                self.add_to_reserve(displaced);
+            }
         }
         if self.beam.len() == self.ef {
             self.bound = self.beam.peek().map(|farthest| farthest.distance());

@@ -126,6 +126,13 @@ impl Search {
         }
     }
 
+    /// For an index with a random share of the documents, whose hits are merged with those of the other `shards`.
+    ///
+    /// It has only its share of the neighbours, in a smaller graph. With ef / √shards the recall stays that of one index.
+    pub fn in_one_of(self, shards: usize) -> Search {
+        Search { ef: self.ef.map(|ef| EF_MIN.max((ef as f64 / (shards as f64).sqrt()).ceil() as usize)), ..self }
+    }
+
     /// Works until `nanos` is spent, and at least one step. Returns whether the search is done.
     /// All calls get the same index. An index of another format than the query's has no hits.
     pub fn run(&mut self, index: &Index, scope: &Scope<'_>, nanos: &mut usize) -> bool {
@@ -163,7 +170,10 @@ impl Search {
     fn plan(&mut self, slice: &mut Slice<'_>) -> Phase {
         self.version = slice.index.version;
         self.best.hits.clear();
-        let (Some(graph), Some(ef @ ..=EF_MAX)) = (&slice.index.graph, self.ef) else { return Phase::Scan(0) };
+        let k = if let Goal::Nearest(k) = self.goal { k } else { 0 };
+        let (Some(graph), Some(ef @ ..=EF_MAX), ..=EF_MAX) = (&slice.index.graph, self.ef, k) else { return Phase::Scan(0) };
+        // The documents of a filter may all be in this shard.
+        let ef = if slice.scope.filter.is_some() { ef.max(k) } else { ef };
         // The descent costs about as much as 16 places in the beam. To fill the beam, a walk passes the nodes outside the filter too.
         let (descent, candidates) = (16 * graph.parameters().m, slice.candidates());
         let expected = descent + ef * graph.parameters().m * slice.index.len() / candidates.max(1);
@@ -176,7 +186,7 @@ impl Search {
             Goal::Within { radius, epsilon } => Some((radius + radius.abs() * epsilon) as f32),
         };
         slice.spend(descent * slice.index.store.estimate_nanos());
-        Phase::Walk(Box::new(graph.start(&self.probe(slice), ef, radius, &admits(slice))))
+        Phase::Walk(Box::new(graph.start(&self.probe(slice), ef, radius, &admits(slice)).with_reserve(k.saturating_sub(ef))))
     }
 
     fn scan(&mut self, slice: &mut Slice<'_>, documents: impl Iterator<Item = u32> + Clone) -> Phase {
