@@ -58,7 +58,6 @@ fn apply(c: &mut Call<'_>, CatalogChange { catalog, effects, deletes }: CatalogC
     if let Some(index) = deletes {
         let (definition, now) =
             (node.search.catalog.get().get(index).cloned().expect("the handler has found it"), c.core.view.now());
-
         // The log and the primary's stream have a deletion for each document.
         if !c.core.view.config().search_build_indexes && !c.core.connections[c.connection].client.session.is_loader {
             return Err(kvsearch::Indexes::DISABLED);

@@ -34,7 +34,6 @@ pub(crate) struct Row {
     value: SortValue<'static>,
     is_descending: bool,
     pub key: SmallVec<[u8; 48]>,
-
     pub id: u32,
     score: f64,
     pub distances: SmallVec<[Option<f64>; 1]>,
@@ -66,7 +65,6 @@ impl Best {
             value,
             is_descending: self.request.flags.is_descending,
             key: SmallVec::from_slice(hit.key()),
-
             id: hit.id,
             score: hit.score,
             distances: SmallVec::from_slice(hit.distances),
