@@ -38,7 +38,7 @@ pub(crate) enum SearchQuestion {
 
 /// A request of one of this node's clients.
 pub(crate) struct Inquiry {
-    pub request: kvsearch::cluster::Request,
+    pub request: kvsearch::cluster::NodeRequest,
     /// The names of the client's user and command. Without a command no permission is needed.
     pub user: Vec<u8>,
     pub command: &'static str,

@@ -10,7 +10,7 @@ use kvshard::{Args, Error, Reply, Request, Shard, ShardId};
 use std::fmt;
 
 pub(crate) type Hook = Box<dyn FnMut(&mut Node)>;
-pub(crate) type Network = Box<dyn FnMut(&mut Node, crate::cluster::Request) -> Result<Answers, Error>>;
+pub(crate) type Network = Box<dyn FnMut(&mut Node, crate::cluster::NodeRequest) -> Result<Answers, Error>>;
 
 pub(crate) struct Node {
     pub shards: Vec<Shard>,

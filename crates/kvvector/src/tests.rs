@@ -328,8 +328,10 @@ fn memory_follows_the_content() {
     assert!(data.index.version == 2 && data.index.bytes() < 2500);
     (0..1000).for_each(|id| data.write(id, 1));
     assert!((1920..2600).contains(&(data.index.bytes() / 1000)));
-    (100..1000).for_each(|id| data.write(id, 0));
-    while data.index.sweep().is_some() {}
+    for id in 100..1000 {
+        data.write(id, 0);
+        while data.index.sweep().is_some() {}
+    }
     assert!(data.index.bytes() < 900_000);
     let steps = (0..).take_while(|_| !data.index.free_some()).count();
     assert!(steps > 8 && data.index.bytes() < 8000, "only the lists of free nodes are left");

@@ -13,7 +13,7 @@ use kvcluster::slot_map::{SlotAccess, SlotMap};
 use kvconfig::values::QueryFailure;
 use kvguard::{Work, contain};
 use kvheap::Account;
-use kvsearch::cluster::{Request, Role};
+use kvsearch::cluster::{NodeRequest, Role};
 use kvsearch::command::{Context, SearchAction};
 use kvshard::keyspace::slot::SlotId;
 use kvshard::{Error, Reply};
@@ -108,7 +108,7 @@ impl Invocation {
         !self.holds_cursor
     }
 
-    pub(super) fn inquiry(&self, request: Request) -> Inquiry {
+    pub(super) fn inquiry(&self, request: NodeRequest) -> Inquiry {
         let limit_ms = self.limit().deadline_ms;
         Inquiry {
             user: self.user.name.to_vec(),

@@ -43,11 +43,11 @@ pub type NodeName = Box<[u8]>;
 pub type Answers = Vec<(NodeName, Vec<u8>)>;
 
 pub struct Ask {
-    pub request: Request,
+    pub request: NodeRequest,
     pub then: Box<dyn Then<Result<Answers, Error>>>,
 }
 
-pub struct Request {
+pub struct NodeRequest {
     pub audience: Audience,
     pub bytes: Vec<u8>,
     /// The answer may be a change of the data set.
@@ -89,7 +89,7 @@ impl RequestKind {
 
     fn ask(self, audience: Audience, body: &[u8], then: impl Then<Result<Answers, Error>>) -> SearchAction {
         let is_for_user = matches!(self, Self::Query | Self::MayDelete | Self::Delete | Self::Lead);
-        let request = Request { audience, bytes: [&[self as u8], body].concat(), writes: self.writes(), is_for_user };
+        let request = NodeRequest { audience, bytes: [&[self as u8], body].concat(), writes: self.writes(), is_for_user };
         SearchAction::Ask(Box::new(Ask { request, then: Box::new(then) }))
     }
 }

@@ -1,6 +1,6 @@
 //! A coordinator and two other nodes, against one node with the same data.
 
-use super::{Answers, Audience, Request, Share, answer, repair};
+use super::{Answers, Audience, NodeRequest, Share, answer, repair};
 use crate::catalog::versions::TOMBSTONES_MAX;
 use crate::matching::tests::model::{Dice, create_index};
 use crate::testing::{Node, Resp};
@@ -36,7 +36,7 @@ struct Others {
 }
 
 impl Others {
-    fn ask(&mut self, own: &mut Node, mut request: Request) -> Result<Answers, Error> {
+    fn ask(&mut self, own: &mut Node, mut request: NodeRequest) -> Result<Answers, Error> {
         let mut answers = Answers::new();
         (self.damage)(&mut request.bytes);
         for (at, node) in self.nodes.iter_mut().chain([own]).enumerate() {
