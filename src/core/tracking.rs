@@ -12,8 +12,8 @@ use super::shared::Node;
 use super::store::Store;
 use super::view::CoreView;
 use crate::exchange::ConnectionId;
+use kvshard::keyspace::ClientId;
 use kvshard::keyspace::tracking::Prefixes;
-use kvshard::keyspace::{ClientId, KeyHasher};
 use kvshard::{Reply, ShardId};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
@@ -89,7 +89,8 @@ pub(crate) enum Invalidation {
     /// A key has changed that matches the prefix of some BCAST client.
     Broadcast { key: Arc<[u8]>, by: Option<ClientId> },
     /// Databases of this shard have changed as a whole. `flushes`: how often that has happened so far.
-    Flushed { shard: ShardId, flushes: u64 },
+    /// `shards`: how many there were then. They may be merged or split before this arrives.
+    Flushed { shard: ShardId, shards: u16, flushes: u64 },
     /// A message for the client `to` about the cache of `of`, which is a client of the sender.
     Redirected { to: ClientId, of: ClientId, from: ShardId, message: Message },
     /// The redirect target of client `of` has disconnected.
@@ -210,7 +211,7 @@ impl Caches {
     }
 
     /// Handles an invalidation for clients of this core.
-    pub(crate) fn invalidate(&mut self, node: &Node, hasher: &KeyHasher, connections: &mut Connections, news: Invalidation) {
+    pub(crate) fn invalidate(&mut self, connections: &mut Connections, news: Invalidation) {
         match news {
             Invalidation::Read { client, key, by } => {
                 let Some(index) = connections.of_client(client) else { return };
@@ -221,7 +222,7 @@ impl Caches {
                 }
             }
             Invalidation::Broadcast { key, by } => _ = self.broadcast.insert(key, by),
-            Invalidation::Flushed { shard, flushes } => self.note_flush(node, hasher, connections, shard, flushes),
+            Invalidation::Flushed { shard, shards, flushes } => self.note_flush(connections, shard, shards.into(), flushes),
             Invalidation::Redirected { to, of, from, message } => {
                 if !tell_for_another(connections, to, &message) {
                     self.outbox.push((from, Invalidation::RedirectGone { of }));
@@ -235,10 +236,10 @@ impl Caches {
 
     /// Notifies clients of a flush once all shards have reported it. By then all replies with old values have arrived, and one
     /// message covers all shards.
-    fn note_flush(&mut self, node: &Node, hasher: &KeyHasher, connections: &mut Connections, shard: ShardId, flushes: u64) {
-        self.flushes.resize(node.cores, 0);
+    fn note_flush(&mut self, connections: &mut Connections, shard: ShardId, shards: usize, flushes: u64) {
+        self.flushes.resize(self.flushes.len().max(shards).max(shard.index() + 1), 0);
         self.flushes[shard] = flushes;
-        let by_all = self.flushes.iter().take(hasher.shards().into()).min().copied().unwrap_or(0);
+        let by_all = self.flushes.iter().take(shards).min().copied().unwrap_or(0);
         if by_all > self.told_flushes {
             self.told_flushes = by_all;
             let clients = connections.iter().filter(|(_, connection)| connection.client.tracking.is_some());
@@ -409,6 +410,21 @@ fn write_keys(reply: &mut Reply<'_>, message: &Message) {
         Message::Keys(keys) => {
             reply.array(keys.len());
             keys.iter().for_each(|key| reply.bulk(key));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_flush_is_told_when_the_shards_of_its_time_have_reported() {
+        let mut caches = Caches::new(ShardId::FIRST);
+        let connections = &mut Connections::default();
+        for (shard, shards, flushes, told) in [(0, 2, 1, 0), (1, 2, 1, 1), (0, 1, 2, 2), (1, 2, 3, 2), (0, 2, 3, 3)] {
+            caches.invalidate(connections, Invalidation::Flushed { shard: ShardId::at(shard), shards, flushes });
+            assert_eq!(caches.told_flushes, told);
         }
     }
 }

@@ -85,6 +85,7 @@ fn forward(core: &mut Core, mesh: &mut Mesh, log: &mut LogWriter) {
 pub(crate) fn collect(core: &mut Core, mesh: &mut Mesh) {
     let Some(shard) = core.store.shard_mut().filter(|shard| shard.tracking.has_news()) else { return };
     let own = core.view.id();
+    let shards = shard.hasher.shards();
     for one in shard.tracking.take_news() {
         match one {
             News::Read { reader, key, by } => {
@@ -109,7 +110,7 @@ pub(crate) fn collect(core: &mut Core, mesh: &mut Mesh) {
                         &mut core.caches,
                         mesh,
                         to,
-                        Invalidation::Flushed { shard: own, flushes },
+                        Invalidation::Flushed { shard: own, shards, flushes },
                     )
                 });
             }
@@ -139,7 +140,7 @@ fn tell_core(
         // The reply to a blocked client may be among them.
         mesh.answer(to, Answer::Invalidated(vec![news]));
     } else {
-        caches.invalidate(view.node(), view.hasher(), connections, news);
+        caches.invalidate(connections, news);
     }
 }
 

@@ -106,9 +106,9 @@ impl Engine {
                     txns.retry_blocked(&host.core.view, &host.core.connections, &mut host.mesh, index, command, &waiter);
                 }
             }
-            Answer::Invalidated(news) => news.into_iter().for_each(|news| {
-                host.core.caches.invalidate(host.core.view.node(), host.core.view.hasher(), &mut host.core.connections, news)
-            }),
+            Answer::Invalidated(news) => {
+                news.into_iter().for_each(|news| host.core.caches.invalidate(&mut host.core.connections, news))
+            }
         }
     }
 

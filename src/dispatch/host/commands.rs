@@ -210,10 +210,7 @@ impl Host {
                 core.close_for_output(index);
             }
         }
-        replies
-            .invalidations
-            .drain(..)
-            .for_each(|news| core.caches.invalidate(core.view.node(), core.view.hasher(), &mut core.connections, news));
+        replies.invalidations.drain(..).for_each(|news| core.caches.invalidate(&mut core.connections, news));
     }
 
     /// Sends the reply of a transaction or a gathering to its caller.
