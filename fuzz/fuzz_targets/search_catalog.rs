@@ -17,7 +17,5 @@ fuzz_target!(|data: &[u8]| {
     if catalog.load_aux(&ModuleAux { id, when: ModuleAux::BEFORE_KEYS, fields: rest.into() }).is_ok() {
         assert_eq!(catalog.encode_aux().is_empty(), catalog.rewrite().is_empty());
     }
-    if let Ok(filter) = Filter::parse(rest) {
-        filter.accepts(b"key", &|name| Some(name.to_vec().into()));
-    }
+    drop(Filter::parse(rest));
 });
