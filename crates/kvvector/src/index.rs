@@ -44,7 +44,7 @@ pub struct Index {
     /// From nodes to their documents.
     pub(crate) documents: MultiMap,
     /// Nodes by the hash of their vectors. After a collision only the later node is listed, and the other is no longer shared.
-    by_hash: BTreeMap<u32, u32>,
+    by_hash: BTreeMap<u64, u32>,
     free_nodes: Vec<u32>,
     /// Unused nodes whose vectors are yet to be freed. The graph returns many at once.
     retired_nodes: Vec<u32>,
@@ -187,7 +187,8 @@ impl Index {
     }
 
     pub fn bytes(&self) -> usize {
-        let maps = self.nodes.bytes() + self.documents.bytes() + self.changed_at.bytes() + self.by_hash.len() * TREE_ENTRY_BYTES;
+        let maps =
+            self.nodes.bytes() + self.documents.bytes() + self.changed_at.bytes() + self.by_hash.len() * TREE_ENTRY_BYTES * 3 / 2;
         let lists = (self.free_nodes.capacity() + self.retired_nodes.capacity()) * size_of::<u32>();
         maps + lists + self.store.bytes() + self.graph.as_ref().map_or(0, Graph::bytes)
     }
@@ -209,7 +210,7 @@ impl Index {
     /// Finds or adds the node of a vector.
     fn intern(&mut self, vector: &[u8], linking: Linking, nanos: &mut usize) -> u32 {
         *nanos += MAPS_NANOS + 4 * self.store.exact_nanos();
-        let hash = xxh3_64(vector) as u32;
+        let hash = xxh3_64(vector);
         if let Some(&node) = self.by_hash.get(&hash).filter(|&&node| self.store.vector(node) == vector) {
             return node;
         }
@@ -231,7 +232,7 @@ impl Index {
     /// Removes a node that belongs to no document.
     fn release(&mut self, node: u32, nanos: &mut usize) {
         *nanos += MAPS_NANOS + self.store.exact_nanos();
-        let hash = xxh3_64(self.store.vector(node)) as u32;
+        let hash = xxh3_64(self.store.vector(node));
         if self.by_hash.get(&hash) == Some(&node) {
             self.by_hash.remove(&hash);
         }

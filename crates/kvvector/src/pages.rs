@@ -40,10 +40,16 @@ impl<T: Clone + Default> Pages<T> {
     /// Adds rows of default values if the row does not exist yet.
     pub(crate) fn row_mut(&mut self, row: u32) -> &mut [T] {
         while self.rows <= row as usize {
-            self.grow(row as usize + 1);
+            let (page, len) = self.reserve(row as usize + 1);
+            page.resize(len, T::default());
         }
         let (page, start) = self.locate(row);
         &mut self.pages[page][start..start + self.width]
+    }
+
+    pub(crate) fn push(&mut self, row: &[T]) {
+        assert_eq!(row.len(), self.width);
+        self.reserve(self.rows + 1).0.extend_from_slice(row);
     }
 
     /// The first item of a row; the default value if there is no such row.
@@ -98,8 +104,8 @@ impl<T: Clone + Default> Pages<T> {
         ((row >> self.shift) as usize, (row & ((1 << self.shift) - 1)) as usize * self.width)
     }
 
-    /// Grows to `rows`, or to the end of a page if that comes first.
-    fn grow(&mut self, rows: usize) {
+    /// Grows to `rows`, or to the end of a page if that comes first. The caller fills the returned page to the returned length.
+    fn reserve(&mut self, rows: usize) -> (&mut Vec<T>, usize) {
         let number = self.rows >> self.shift;
         if number == self.pages.len() {
             self.pages.push(Vec::new());
@@ -108,7 +114,7 @@ impl<T: Clone + Default> Pages<T> {
         let capacity = self.rows.next_power_of_two().min(1 << self.shift) * self.width;
         let page = &mut self.pages[number];
         page.reserve_exact(capacity - page.len());
-        page.resize((self.rows - (number << self.shift)) * self.width, T::default());
+        (page, (self.rows - (number << self.shift)) * self.width)
     }
 }
 

@@ -144,7 +144,7 @@ impl<'a> SavedNode<'a> {
 /// The parts of the adopting index.
 pub(crate) struct Target<'a> {
     pub store: &'a Store,
-    pub by_hash: &'a BTreeMap<u32, u32>,
+    pub by_hash: &'a BTreeMap<u64, u32>,
     pub graph: &'a mut Graph,
     pub unlinked: &'a mut RoaringBitmap,
 }
@@ -218,9 +218,7 @@ impl Restoration {
     fn match_next(&mut self, target: &mut Target<'_>) -> bool {
         let number = self.nodes.len() as u32;
         let live = self.saved.node(number).filter(|saved| saved.next != NONE);
-        let node = live.and_then(|saved| {
-            target.by_hash.get(&(saved.hash as u32)).filter(|&&node| xxh3_64(target.store.vector(node)) == saved.hash)
-        });
+        let node = live.and_then(|saved| target.by_hash.get(&saved.hash));
         self.nodes.push(node.copied().unwrap_or(NONE));
         self.waiting.extend(live.map(|_| number));
         // Nodes enter in any order, and the first would allocate most of the graph at once.

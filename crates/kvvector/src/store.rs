@@ -94,7 +94,7 @@ impl Store {
         let Format { element, metric, .. } = self.format;
         let square = distance::dot(self.level, element, vector, vector);
         let row = self.vectors.len() as u32;
-        self.vectors.row_mut(row).copy_from_slice(vector);
+        self.vectors.push(vector);
         (*self.rows.get_mut(node), *self.nodes_by_row.get_mut(row)) = (row, node);
         *self.squares.get_mut(node) = square;
         if self.has_codes {

@@ -132,7 +132,7 @@ impl Reduction {
             }
             Reduction::Min(number) | Reduction::Max(number) => out.double(*number),
             Reduction::Numbers(numbers) => out.list(numbers.iter().copied(), Encoder::double),
-            Reduction::Values(best) => out.list(best.iter(), |out, (key, value)| value.encode(out.bytes(key))),
+            Reduction::Values(best) => best.iter().fold(out.count(best.len()), |out, (key, value)| value.encode(out.bytes(key))),
         };
     }
 
