@@ -72,6 +72,7 @@ impl MoveGate {
 }
 
 pub(crate) fn encode_outcome(outcome: &Result<Answers, String>) -> Vec<u8> {
+    let _account = kvheap::Account::Queries.enter();
     encode(|out| match outcome {
         Ok(answers) => out.flag(true).list(answers, |out, (node, answer)| out.bytes(node).bytes(answer)),
         Err(text) => out.flag(false).bytes(text.as_bytes()),

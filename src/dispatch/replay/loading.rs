@@ -128,7 +128,8 @@ impl Loader {
                 core.view.node().persistence.load.applied_bytes.fetch_add(nodes.bytes_len() as u64, Ordering::Relaxed);
             }
             Load::Graph(chunk) => {
-                self.begun.iter_mut().for_each(|begun| Account::Data.within(|| begun.graphs.add(&chunk)));
+                // Not data: until the graph is adopted, a full node would evict keys for its copy.
+                self.begun.iter_mut().for_each(|begun| Account::Other.within(|| begun.graphs.add(&chunk)));
                 core.view.node().persistence.load.applied_bytes.fetch_add(chunk.len() as u64, Ordering::Relaxed);
             }
             Load::File => self.begin_file(core, mesh, blocked),

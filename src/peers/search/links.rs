@@ -3,6 +3,7 @@
 use crate::exchange::search::{PEER, TIMED_OUT};
 use kvcluster::node::NodeId;
 use kvcluster::search::Secret;
+use kvheap::{Account, budget};
 use kvmachine::{Action, Address};
 use kvreplication::backlog::Chunk;
 use kvshard::effects::write_command;
@@ -79,6 +80,14 @@ impl Links {
 
     pub(super) fn received(&mut self, now: i64, connection: ClientId, bytes: &[u8]) {
         let Some(link) = self.links.get_mut(&connection) else { return };
+        let _account = Account::Queries.enter();
+        // The buffer doubles, and a complete reply is copied once.
+        let len = link.received.len() + bytes.len();
+        if len > link.received.capacity().max(LINE_BYTES_MAX) && budget::room(Account::Queries) < 3 * len as u64 {
+            let refusal = kvsearch::memory::EXHAUSTED.text().into();
+            self.outcomes.extend(link.call.take().map(|call| (call.owner, link.target.id, Err(refusal))));
+            return self.give_up(connection, "");
+        }
         link.received.extend_from_slice(bytes);
         let outcome = match parse(&link.received) {
             Ok(outcome) => outcome,
