@@ -12,6 +12,7 @@ use crate::observe::log;
 use kvcluster::search::Secret;
 use kvheap::Account;
 use kvheap::budget::{self, Balances};
+use kvsearch::cluster::Repeats;
 use kvsearch::command::{Budget, Slice};
 use kvsearch::indexes::graphs;
 use kvsearch::indexes::graphs::{GraphWriter, SavedGraphs};
@@ -22,9 +23,9 @@ use kvshard::keyspace::KeyHasher;
 use kvshard::keyspace::feed::{FeedEvent, Follower};
 use kvshard::keyspace::slot::SlotId;
 use kvshard::{Shard, ShardId};
-use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, Mutex, MutexGuard};
 
 /// Short in tests, so that the simulated node writes between the slices of a query.
 const SLICE: Budget = if cfg!(test) { Budget(2000) } else { Budget::SLICE };
@@ -34,9 +35,10 @@ pub(crate) struct NodeSearch {
     pub catalog: Arc<Newest<Catalog>>,
     pub cursors: Cursors,
     pub moves: MoveGate,
+    repeats: Mutex<Repeats>,
     secret: Secret,
-    /// The last replicas that were not kvcore were all older than Redis 8.
-    has_old_replicas: AtomicBool,
+    /// Whether the last replicas that were not kvcore included one older than Redis 8, and one of Redis 8.
+    redis_replicas: [AtomicBool; 2],
 }
 
 impl NodeSearch {
@@ -46,8 +48,9 @@ impl NodeSearch {
             catalog: Arc::default(),
             cursors: Cursors::default(),
             moves: MoveGate::default(),
+            repeats: Mutex::default(),
             secret,
-            has_old_replicas: false.into(),
+            redis_replicas: Default::default(),
         }
     }
 
@@ -56,12 +59,16 @@ impl NodeSearch {
         &self.secret
     }
 
-    pub(crate) fn note_redis_replicas(&self, are_old: bool) {
-        self.has_old_replicas.store(are_old, Relaxed);
+    pub(crate) fn repeats(&self) -> MutexGuard<'_, Repeats> {
+        crate::wait::lock(&self.repeats)
     }
 
-    pub(crate) fn has_old_replicas(&self) -> bool {
-        self.has_old_replicas.load(Relaxed)
+    pub(crate) fn note_redis_replicas(&self, releases: [bool; 2]) {
+        self.redis_replicas.iter().zip(releases).for_each(|(flag, is_there)| flag.store(is_there, Relaxed));
+    }
+
+    pub(crate) fn redis_replicas(&self) -> [bool; 2] {
+        self.redis_replicas.each_ref().map(|flag| flag.load(Relaxed))
     }
 }
 
@@ -179,7 +186,7 @@ pub(crate) fn adopt_loaded(node: &Node, id: ShardId, shard: &mut Shard, catalog:
 
 /// Gives the graphs of a file to the indexes of its keys.
 pub(crate) fn end_load(shard: &mut Shard, mut graphs: SavedGraphs) {
-    let _account = Account::Data.enter();
+    let _account = Account::Other.enter();
     follow_settings(shard);
     shard.with_follower(|search: &mut ShardSearch, _| {
         for name in search.indexes.iter_mut().flat_map(|indexes| indexes.restore_graphs(&mut graphs)) {

@@ -269,9 +269,9 @@ impl<T: Transport> Peers<T> {
                 self.machine
                     .endpoint()
                     .primary()
-                    .has_only_redis_7()
+                    .redis_releases()
                     .into_iter()
-                    .for_each(|are_old| self.context.node.search.note_redis_replicas(are_old));
+                    .for_each(|releases| self.context.node.search.note_redis_replicas(releases));
             }
             ToPeers::Ask { question, core, gathering_id } => self.ask(*question, Asking { core, gathering_id }),
             ToPeers::Migrate { transfer, core, gathering_id } => self.take_transfer(transfer, Asking { core, gathering_id }),

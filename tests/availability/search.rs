@@ -130,6 +130,21 @@ fn a_graph_survives_restarts_and_reaches_replicas() {
 }
 
 #[test]
+fn a_full_node_keeps_its_keys_and_its_graph_over_a_restart() {
+    let source = with_graph(&[]);
+    let limit = (source.info_number("used_memory") + (256 << 10)).to_string();
+    for policy in ["noeviction", "allkeys-lru"] {
+        let mut server = with_graph(&["--maxmemory", &limit, "--maxmemory-policy", policy]);
+        let expected = neighbours(&server);
+        ok(&mut server.client(), "SAVE");
+        server.kill();
+        server.start_again();
+        assert!(is_same_graph(&server, &expected), "{policy}");
+        assert_eq!(server.client().run("DBSIZE").integer(), 3000);
+    }
+}
+
+#[test]
 fn a_damaged_graph_is_built_again() {
     let mut server = with_graph(&["--rdbchecksum", "no"]);
     ok(&mut server.client(), "SAVE");
@@ -148,7 +163,7 @@ fn a_damaged_graph_is_built_again() {
 fn a_replica_gets_the_names_that_its_release_knows() {
     use std::io::{BufRead, BufReader, Write};
     for (capability, name) in [("psync2", "FT._CREATEIFNX"), ("rdb-channel-repl", "_FT._CREATEIFNX")] {
-        let primary = Server::following(TWO, &[]);
+        let primary = Server::following(TWO, &["--redis-version", "8.8.0", "--rdb-dialect", "redis-8.6"]);
         let mut socket = std::net::TcpStream::connect(("127.0.0.1", primary.port)).unwrap();
         let mut lines = BufReader::new(socket.try_clone().unwrap()).split(b'\n').map(Result::unwrap);
         for command in [format!("REPLCONF capa {capability}\r\n"), "PSYNC ? -1\r\n".into()] {
@@ -158,5 +173,10 @@ fn a_replica_gets_the_names_that_its_release_knows() {
         wait_until("the replica is online", || primary.client().run("INFO replication").text().contains("state=online"));
         ok(&mut primary.client(), "FT.CREATE i SCHEMA t TEXT");
         assert_eq!(lines.find(|line| line.ends_with(b"IFNX\r")).unwrap().trim_ascii(), name.as_bytes());
+        ok(&mut primary.client(), "FT.ALTER i SCHEMA ADD v VECTOR SVS-VAMANA 6 TYPE FLOAT32 DIM 2 DISTANCE_METRIC L2");
+        ok(&mut primary.client(), "SET last 1");
+        let algorithms =
+            lines.take_while(|line| line != b"last\r").filter(|line| line.starts_with(b"SVS") || line.starts_with(b"HNSW"));
+        assert_eq!(algorithms.collect::<Vec<_>>().concat(), b"SVS-VAMANA\rHNSW\r");
     }
 }

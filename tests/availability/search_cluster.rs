@@ -153,3 +153,33 @@ fn a_script_searches_its_own_node_completely_or_not_at_all() {
     }
     wait_until("the source has forgotten the key", || first.info_number("search_total_num_docs_in_indexes") == 1);
 }
+
+#[test]
+fn each_primary_accepts_a_change_of_a_tagged_index_once() {
+    let nodes = &filled(&[]).nodes;
+    let create = "FT.CREATE tagged PREFIX 1 {shop} SCHEMA t TEXT";
+    let rest = ["FT.ALTER tagged SCHEMA ADD n NUMERIC", "FT.ALIASADD a tagged", "FT.ALIASDEL a", "FT.DROPINDEX tagged DD"];
+    for line in [create].into_iter().chain(rest) {
+        for node in nodes {
+            ok(&mut node.client(), line);
+            assert!(node.client().run(line).is_error(), "{line}");
+        }
+    }
+    ok(&mut nodes[0].client(), create);
+    assert_eq!(nodes[1].client().run(&create.replace("TEXT", "TAG")).text(), "Index already exists");
+}
+
+#[test]
+fn answers_beyond_the_budget_of_queries_fail_the_query_alone() {
+    let cluster = filled(&["--maxmemory-policy", "allkeys-lru"]);
+    let node = &cluster.nodes[0];
+    let mut writer = cluster.client();
+    (0..DOCUMENTS).for_each(|key| _ = writer.run(&format!("HSET doc:{{a}}{key} t large blob {}", "x".repeat(200_000))));
+    let mut client = node.client();
+    let limit = node.info_number("used_memory") + (1 << 20);
+    ok(&mut client, &format!("CONFIG SET maxmemory {limit} maxmemory-headroom 16mb"));
+    assert!(client.run("FT.SEARCH i large LIMIT 0 1000").text().starts_with("OOM the query"));
+    assert_eq!(client.run("FT.SEARCH i large LIMIT 0 2").items().len(), 5);
+    assert!(node.info_number("used_memory_peak") < limit + (16 << 20));
+    assert_eq!(node.info_number("evicted_keys"), 0);
+}

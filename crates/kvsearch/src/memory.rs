@@ -5,7 +5,7 @@
 use kvheap::{Account, budget};
 use kvshard::Error;
 
-const EXHAUSTED: Error =
+pub const EXHAUSTED: Error =
     Error::Text("OOM the query needs more memory than the node can spare; use LIMIT or WITHCURSOR, or load fewer fields");
 
 /// A row up to this size is made without a look, bytes.

@@ -8,6 +8,7 @@ mod rounds;
 
 use crate::core::command::{Action, Call, NodeCommand};
 use crate::core::search;
+use crate::observe::log;
 use context::Invocation;
 use kvsearch::Definition;
 use kvsearch::command::{Budget, CatalogChange, Context, SearchAction};
@@ -28,7 +29,19 @@ pub(crate) fn commands() -> impl Iterator<Item = &'static NodeCommand> {
 fn run(c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
     let command = kvsearch::commands().find(|command| command.spec.name == c.command.spec.name).expect("it was registered");
     let args = c.args;
-    start(Invocation::of(c), c, r, |context, reply| kvsearch::cluster::execute(command, context, args, reply))
+    let action = start(Invocation::of(c), c, r, |context, reply| kvsearch::cluster::execute(command, context, args, reply));
+    if command.spec.flags.has(Flags::WRITE) {
+        let mut repeats = c.core.view.node().search.repeats();
+        match &action {
+            Ok(Action::Gather(_)) => repeats.note_sent(args),
+            Err(error) if !error.text().starts_with("NOPERM") && repeats.claim(args) => {
+                r.ok();
+                return Ok(Action::Done);
+            }
+            _ => {}
+        }
+    }
+    action
 }
 
 fn start(
@@ -52,7 +65,7 @@ fn start(
     Ok(Action::Done)
 }
 
-fn apply(c: &mut Call<'_>, CatalogChange { catalog, effects, deletes }: CatalogChange) -> Result<(), Error> {
+fn apply(c: &mut Call<'_>, CatalogChange { catalog, mut effects, deletes }: CatalogChange) -> Result<(), Error> {
     let (node, catalog) = (c.core.view.node().clone(), Arc::new(catalog));
     let mut documents = Vec::new();
     if let Some(index) = deletes {
@@ -66,9 +79,20 @@ fn apply(c: &mut Call<'_>, CatalogChange { catalog, effects, deletes }: CatalogC
             documents.push(shard.hasher.homes_in(id).flat_map(|home| keys_of(shard, home, &definition, now)).collect::<Vec<_>>());
         }
     }
+    let earlier = node.search.catalog.get();
+    if c.client().user.is_peer() {
+        effects.iter().for_each(|effect| node.search.repeats().note_applied(effect.args(), [&earlier, &catalog]));
+    }
+    effects.extend(catalog.fallbacks(&earlier));
     search::adopt_on_all(&node, c.held_shards(), &catalog);
     // Redis Stack knows the effects only without their first underscore.
-    let skipped = usize::from(node.search.has_old_replicas() && c.core.view.config().dialect() != Dialect::Redis88);
+    let [has_old, has_new] = node.search.redis_replicas();
+    let skipped = usize::from(has_old && !has_new && c.core.view.config().dialect() != Dialect::Redis88);
+    if has_old && skipped == 0 {
+        log::warning(
+            "A change of an index is sent in the form of Redis 8. A replica that runs Redis Stack gets it only by a full synchronization.",
+        );
+    }
     for effect in &effects {
         let words: Vec<_> = [&effect.args().at(0)[skipped..]].into_iter().chain(effect.args().from(1).iter()).collect();
         c.record(ArgsBuf::from_slices(&words).args());

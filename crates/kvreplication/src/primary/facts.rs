@@ -95,11 +95,15 @@ impl Primary {
         following.peek().is_some() && following.all(|(_, replica)| replica.about.reads_any_dialect)
     }
 
-    /// Whether no following replica hints at Redis 8. `None` if all are kvcore.
-    pub fn has_only_redis_7(&self) -> Option<bool> {
+    /// Whether any following replica gives no hint of Redis 8, and whether any gives one. `None` if all are kvcore.
+    pub fn redis_releases(&self) -> Option<[bool; 2]> {
         let others =
             self.replicas.iter().map(|(_, replica)| &replica.about).filter(|about| !about.rdb_only && !about.reads_any_dialect);
-        others.map(|about| !about.is_redis_8).reduce(|all, this| all && this)
+        others.fold(None, |seen, about| {
+            let mut seen = seen.unwrap_or([false; 2]);
+            seen[usize::from(about.is_redis_8)] = true;
+            Some(seen)
+        })
     }
 
     fn online(&self) -> impl Iterator<Item = &Replica> {

@@ -23,6 +23,13 @@ const FIELD_OPTIONS: [&str; 11] = [
 ];
 
 impl Catalog {
+    /// Commands to follow a change of `earlier` that Redis Stack refuses. They do nothing where the change was accepted.
+    pub fn fallbacks(&self, earlier: &Catalog) -> Vec<ArgsBuf> {
+        let pairs = self.indexes().map(|index| (index, earlier.get(index.id).map(|former| &**former)));
+        let grown = pairs.filter(|(index, former)| former.is_none_or(|former| former.fields.len() < index.fields.len()));
+        grown.filter_map(|(index, former)| Some(define(&index.for_redis_stack()?, former))).flatten().collect()
+    }
+
     pub fn rewrite(&self) -> Vec<ArgsBuf> {
         let mut commands = Vec::new();
         for definition in self.indexes() {
@@ -34,6 +41,24 @@ impl Catalog {
         }
         commands.extend(edit_dictionary(b"_FT.DICTADD", super::versions::DICTIONARY, &self.version_words()));
         commands
+    }
+}
+
+impl Definition {
+    pub(crate) fn commands(&self) -> Vec<ArgsBuf> {
+        define(self, None)
+    }
+
+    /// The definition with equivalents of the options that Redis Stack lacks; `None` if it has no such option.
+    fn for_redis_stack(&self) -> Option<Definition> {
+        let mut plain = self.clone();
+        let mut differs = std::mem::take(&mut plain.options.index_all);
+        for field in &mut plain.fields {
+            if let FieldKind::Vector(options) = &mut field.kind {
+                differs |= options.vamana.take().is_some();
+            }
+        }
+        differs.then_some(plain)
     }
 }
 

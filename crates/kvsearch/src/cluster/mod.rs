@@ -5,6 +5,7 @@
 
 mod definitions;
 mod job;
+mod repeats;
 mod share;
 #[cfg(test)]
 mod tests;
@@ -13,6 +14,7 @@ mod transfer;
 pub use definitions::{execute, repair};
 pub use job::Assignment;
 pub(crate) use job::Job;
+pub use repeats::Repeats;
 pub use share::{Share, list_keys};
 pub(crate) use transfer::Transfer;
 

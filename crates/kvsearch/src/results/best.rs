@@ -114,7 +114,7 @@ impl Collector for Best {
             Order::Number(field) => Ranking::Number { field, is_descending: self.request.flags.is_descending },
             Order::Distance(_) | Order::Sortable(_) | Order::Loaded(_) => return Demand::All,
         };
-        Demand::First { order, rows: self.rows_max, counts: !self.request.flags.without_count }
+        Demand::First { order, rows: self.rows_max, counts: true }
     }
 
     fn is_full(&self) -> bool {

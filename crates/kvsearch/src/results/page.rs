@@ -40,9 +40,8 @@ impl Search {
                 if let Some(k) = self.request.nearest.filter(|_| found.collectors.len() > 1) {
                     keep_nearest(&mut found.collectors, k);
                 }
-                let SearchRequest { offset, count, .. } = *self.request;
-                let matches_max = if self.request.flags.without_count && count > 0 { offset + count } else { usize::MAX };
-                let matches = matches_max.min(found.collectors.iter().map(|best| best.matches).sum());
+                let offset = self.request.offset;
+                let matches = found.collectors.iter().map(|best| best.matches).sum();
                 Ok(Merge::new(self, found, offset, matches).run(reply))
             },
         )

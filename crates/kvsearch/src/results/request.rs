@@ -29,8 +29,6 @@ pub(super) struct Flags {
     pub with_payloads: bool,
     pub with_sort_keys: bool,
     pub is_descending: bool,
-    /// WITHOUTCOUNT: the count ends with the page.
-    pub without_count: bool,
 }
 
 /// What the results are sorted by. A field is given by its position in the schema.
@@ -157,10 +155,8 @@ impl<'a> Written<'a> {
             if !args.accept("STRING") {
                 return Err(Error::repeating("FORMAT ", args.word().map_err(|bad| bad.of("FORMAT"))?, " is not supported"));
             }
-        } else if args.accept("WITHOUTCOUNT") {
-            self.flags.without_count = true;
         } else {
-            return Ok(args.accept("WITHCOUNT"));
+            return Ok(args.accept("WITHCOUNT") || args.accept("WITHOUTCOUNT"));
         }
         Ok(true)
     }
