@@ -53,6 +53,7 @@ impl Bench {
             imports: false,
             reads_all_keys: true,
             caches: None,
+            known_links: kvshard::keyspace::links::KnownLinks::All,
             first_key: None,
             prefetched: &[],
             reply_max: usize::MAX,

@@ -37,6 +37,7 @@ fn run(shard: &mut Shard, command: &'static ShardCommand, args: &ArgsBuf, first_
         no_touch: false,
         imports: false,
         reads_all_keys: true,
+        known_links: kvshard::keyspace::links::KnownLinks::All,
         caches: None,
         first_key,
         prefetched: &[],

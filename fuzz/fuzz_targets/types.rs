@@ -28,6 +28,7 @@ fn run(shard: &mut Shard, words: &[&[u8]]) -> Vec<u8> {
         imports: false,
         reads_all_keys: true,
         caches: None,
+        known_links: kvshard::keyspace::links::KnownLinks::All,
         first_key: None,
         prefetched: &[],
         reply_max: usize::MAX,

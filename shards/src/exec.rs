@@ -15,6 +15,7 @@ use crate::error::{CommandResult, Error};
 use crate::keyspace::db::EntryMut;
 use crate::keyspace::entry::Entry;
 use crate::keyspace::journal::Journals;
+use crate::keyspace::links::KnownLinks;
 use crate::keyspace::waiters::{Awaited, Wait};
 use crate::keyspace::{ClientId, Db, Expiry, Key, NewValue, OwnedEntry, Value, ValueMut, access};
 use crate::random::Random;
@@ -59,6 +60,7 @@ pub struct Exec<'s> {
     pub imports: bool,
     /// The client may read every key: SORT may use those that its patterns name.
     pub reads_all_keys: bool,
+    pub known_links: KnownLinks,
     /// See [`Request::may_share`](crate::Request::may_share).
     pub may_share: bool,
     /// See [`Request::prefetched`](crate::Request::prefetched).
@@ -176,6 +178,7 @@ impl<'s> Exec<'s> {
             no_touch: false,
             imports: false,
             reads_all_keys: true,
+            known_links: KnownLinks::All,
             may_share: false,
             owner: None,
             prefetched: &[],

@@ -30,6 +30,7 @@ pub mod reply;
 pub mod request;
 pub mod rope;
 pub(crate) mod routed;
+pub mod series_settings;
 pub mod serve;
 pub mod settings;
 pub mod shard;

@@ -3,6 +3,7 @@
 use crate::ShardId;
 use crate::command::{Args, DynamicKeys, Flags, KeyExists, key_uses};
 use crate::exec::{Exec, Outcome, ShardCommand};
+use crate::keyspace::links::KnownLinks;
 use crate::keyspace::tracking::Reader;
 use crate::keyspace::{ClientId, Key};
 use crate::reply::Reply;
@@ -23,6 +24,7 @@ pub struct Request<'a> {
     pub no_touch: bool,
     pub imports: bool,
     pub reads_all_keys: bool,
+    pub known_links: KnownLinks,
     /// The client's core, if the client uses client-side caching; see [`tracking`](crate::keyspace::tracking).
     pub caches: Option<ShardId>,
     /// The command's first key with its hash, if the caller has computed it already.
@@ -57,6 +59,7 @@ impl Shard {
         exec.may_block = request.may_block;
         exec.no_touch = request.no_touch;
         exec.imports = request.imports;
+        exec.known_links = request.known_links;
         exec.reads_all_keys = request.reads_all_keys;
         let mut outcome = exec.run(request.command.run, request.args, &mut reply);
         if request.caches.is_some() {

@@ -11,7 +11,7 @@
 //! checks them and claims the client. Until such a client has left the queue, the clients behind it are not served from that key.
 
 use crate::Change;
-use crate::command::{Args, ArgsBuf};
+use crate::command::{Args, ArgsBuf, Spec};
 use crate::exec::{Exec, Outcome};
 use crate::family::{blocking_command, stream};
 use crate::keyspace::waiters::{Awaited, DbKey, Waiter};
@@ -114,12 +114,17 @@ impl Shard {
     /// Whether this key lets a client blocked on a stream be served.
     fn has_news(&mut self, waiter: &Waiter, key: &Key<'_>, now: i64) -> bool {
         let mut exec = Exec::new(self, waiter.spec, waiter.db, now, waiter.client);
-        stream::has_news(waiter.args.args(), key.bytes, exec.peek(key), now)
+        match waiter.spec.tailing {
+            Some(tailing) => (tailing.has_news)(waiter.args.args(), exec.peek(key)),
+            None => stream::has_news(waiter.args.args(), key.bytes, exec.peek(key), now),
+        }
     }
 
     /// The command to rerun for a client that blocks with `args`. A stream's `$` is replaced by its current last id.
-    pub fn args_to_repeat(&self, db: usize, awaited: Awaited, args: Args<'_>) -> ArgsBuf {
-        if !awaited.is_stream() {
+    pub fn args_to_repeat(&self, db: usize, awaited: Awaited, spec: &Spec, args: Args<'_>) -> ArgsBuf {
+        if let Some(tailing) = spec.tailing {
+            return (tailing.args_to_repeat)(args, self.dbs[db].value(&self.hasher.key(args.at(1))));
+        } else if !awaited.is_stream() {
             return args.to_buf();
         }
         stream::args_to_repeat(args, |name| match self.dbs[db].value(&self.hasher.key(name)) {

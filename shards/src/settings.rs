@@ -2,6 +2,7 @@
 
 use crate::Version;
 use crate::codec::rdb::Dialect;
+use crate::series_settings::SeriesSettings;
 
 /// Encoding thresholds, eviction and expiry settings. Field names are Redis's directives.
 #[derive(Clone, Debug)]
@@ -22,6 +23,7 @@ pub struct Settings {
     pub stream_idmp_duration: u32,
     pub stream_idmp_maxsize: u32,
     pub filters: FilterSettings,
+    pub series: SeriesSettings,
     /// `redis-version`.
     pub version: Version,
     /// The format of DUMP payloads.
@@ -59,6 +61,8 @@ pub struct Settings {
     pub cluster_enabled: bool,
     /// For the indexes that follow the shard: if not set, they stay empty.
     pub search_build_indexes: bool,
+    /// Test hook: DUMP keeps the links of a value, so that the simulation can compare them.
+    pub dumps_links: bool,
     /// Test hook, called with the database index for each key that a shard removes by itself.
     pub removed: fn(Removal, usize, &[u8]),
     /// The same hook for expired hash fields. The hash is deleted with its last field.
@@ -120,6 +124,7 @@ impl Default for Settings {
             stream_idmp_duration: 100,
             stream_idmp_maxsize: 100,
             filters: FilterSettings::DEFAULT,
+            series: SeriesSettings::default(),
             version: Version::BASE,
             dialect: Dialect::Redis,
             import_mode: false,
@@ -141,6 +146,7 @@ impl Default for Settings {
             lazyfree_lazy_user_del: false,
             cluster_enabled: false,
             search_build_indexes: true,
+            dumps_links: false,
             removed: |_, _, _| {},
             fields_removed: |_, _, _| {},
         }

@@ -49,6 +49,8 @@ pub struct Shard {
     pub(crate) recorded: Option<Vec<Change>>,
     /// How many elements of `recorded` belong to effects that [`Shard::split_effects`] has divided already.
     pub(crate) split_until: usize,
+    /// What the segments of the log get instead of the last command's own effects, if that has used linked keys of several shards.
+    pub effects_by_key: Option<Box<Effects>>,
     pub(crate) cutting: Option<Cutting>,
     /// Set while slots of this shard are being copied to another node.
     pub export: Option<Box<SlotExport>>,
@@ -166,6 +168,7 @@ impl Shard {
             events: Vec::new(),
             recorded: None,
             split_until: 0,
+            effects_by_key: None,
             cutting: None,
             export: None,
             journals: Journals::default(),

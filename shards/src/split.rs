@@ -41,7 +41,9 @@ impl Shard {
         let mut effects = std::mem::take(&mut self.effects);
         let mut changed: Vec<_> = recorded.iter().skip(split_until).map(|change| (change.db, &*change.key)).collect();
         changed.sort_unstable();
-        for effect in effects.iter() {
+        // The effects without a description are then the deletions of expired keys.
+        let kept = effects.iter().filter(|effect| self.effects_by_key.is_none() || effect.spec.is_none());
+        for effect in kept.chain(self.effects_by_key.iter().flat_map(|by_key| by_key.iter())) {
             Division { shard: self, parts, db: effect.db, changed: &changed }.divide(effect);
         }
         effects.clear();

@@ -1,9 +1,7 @@
-//! Categories and commands that Redis, Valkey or the modules shipped with them have, and that a node or a Sentinel may lack.
+//! Commands that Redis, Valkey or the modules shipped with them have, and that a node or a Sentinel may lack.
 //!
 //! A rule about one of them changes no permission here. It is kept as it was given, so that a file of users loads, and still means
 //! the same when it goes back. Any other unknown name is a typing error.
-
-const CATEGORIES: &str = "timeseries";
 
 /// A common beginning, and the rest of each name.
 const COMMANDS: &[(&str, &str)] = &[
@@ -21,7 +19,8 @@ const COMMANDS: &[(&str, &str)] = &[
     ("tdigest.", "add byrank byrevrank cdf create info max merge min quantile rank reset revrank trimmed_mean"),
     (
         "ts.",
-        "add alter create createrule decrby del deleterule get incrby info madd mget mrange mrevrange queryindex range revrange",
+        "add alter create createrule decrby del deleterule get incrby info madd mget mrange mrevrange nrange nrevrange \
+         queryindex querylabels range read revrange",
     ),
     ("timeseries.", "clusterset refreshcluster"),
     (
@@ -36,11 +35,6 @@ const COMMANDS: &[(&str, &str)] = &[
     // A data node lacks these, but its embedded Sentinel has the same users, and a scrape of its metrics needs them.
     ("sentinel|", "ckquorum masters replicas sentinels"),
 ];
-
-/// `name` is in lower case, without `@`.
-pub(crate) fn is_category(name: &[u8]) -> bool {
-    is_listed(CATEGORIES, name)
-}
 
 /// `name` is in lower case. Any subcommand or first argument of a listed command counts.
 pub(crate) fn is_command(name: &[u8]) -> bool {

@@ -71,12 +71,9 @@ pub(crate) fn join_selectors<'a>(words: &[&'a [u8]]) -> Result<Vec<Vec<u8>>, &'a
     open.map_or(Ok(rules), |(first, _)| Err(first))
 }
 
-/// Whether a name in lower case is that of a category or command which only other servers have.
+/// Whether a name in lower case is that of a command which only other servers have.
 fn is_foreign(name: &[u8], commands: &Commands) -> bool {
-    match name {
-        [b'@', category @ ..] => foreign::is_category(category) && commands.category(category).is_none(),
-        _ => foreign::is_command(name) && !has_spaces(name) && commands.find(name).is_none(),
-    }
+    foreign::is_command(name) && !has_spaces(name) && commands.find(name).is_none()
 }
 
 /// The command that the rule `-name` denies. The commands of built-in modules are not divided into subcommands, so a rule

@@ -224,9 +224,16 @@ impl Selector {
                 && is_open(&key.pattern)
                 && (*key.pattern == *b"*" || glob::matches(&key.pattern, prefix, false))
         };
+        self.allows_in(command, 0) && (self.all_keys || self.keys.iter().any(covers))
+    }
+
+    pub(crate) fn allows_reading(&self, command: usize, db: u32, key: &[u8]) -> bool {
+        self.allows_in(command, db) && (self.all_keys || self.allows_key(key, Access::READ))
+    }
+
+    fn allows_in(&self, command: usize, db: u32) -> bool {
         (self.commands.has(command) || self.first_args.contains_key(&command))
-            && self.databases.as_ref().is_none_or(|allowed| allowed.has(0))
-            && (self.all_keys || self.keys.iter().any(covers))
+            && self.databases.as_ref().is_none_or(|allowed| allowed.has(db))
     }
 
     fn allows_by_first_arg(&self, command: usize, args: Args<'_>) -> bool {

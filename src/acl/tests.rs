@@ -69,8 +69,8 @@ fn later_versions_show_rules_as_given() {
 
 #[test]
 fn rules_about_what_only_other_servers_have_are_kept() {
-    let (mut users, rules) = (users(), "-@all +get +@timeseries -ts.get +ts.add +_ft.config|get");
-    set(&mut users, "u", &rules.replace("ts.add", "TS.ADD")).expect("good rules");
+    let (mut users, rules) = (users(), "-@all +get -search.clusterset +timeseries.clusterset +_ft.config|get");
+    set(&mut users, "u", &rules.replace("timeseries", "TIMESERIES")).expect("good rules");
     for version in [Version::BASE, LATER] {
         assert!(shown_in(version, &users, "u").ends_with(rules), "{version}");
     }

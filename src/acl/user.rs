@@ -112,6 +112,11 @@ impl User {
         self.is_free || self.selectors.iter().any(|selector| selector.allows_prefix(command, prefix, access))
     }
 
+    /// For a command that finds its keys by itself.
+    pub(crate) fn may_read_key(&self, command: usize, db: u32, key: &[u8]) -> bool {
+        self.is_free || self.selectors.iter().any(|selector| selector.allows_reading(command, db, key))
+    }
+
     /// Whether the password is one of the user's, and the user may log in. The running time reveals nothing about the passwords.
     pub(crate) fn admits(&self, password: &[u8]) -> bool {
         let given = hash(password);

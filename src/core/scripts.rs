@@ -261,7 +261,7 @@ fn uses_only_declared_keys(CallSite { command, are_keys }: &CallSite, registry: 
     let Some(command) = registry.by_word(command).filter(|command| command.subcommands.is_empty()) else { return false };
     let spec = command.spec;
     match (&command.run, command.plan) {
-        _ if spec.dynamic_keys.is_some() || spec.spans_databases => false,
+        _ if spec.dynamic_keys.is_some() || spec.linking.is_some() || spec.spans_databases => false,
         (Run::Shard(_), Plan::OneKey(at)) => at.checked_sub(1).and_then(|at| are_keys.get(at)) == Some(&true),
         (Run::Shard(_), Plan::Keys) => are_keys.iter().all(|is_key| *is_key),
         // TIME, which rate limiters ask for.

@@ -86,7 +86,7 @@ pub(crate) struct IndexFacts {
     pub figures: kvsearch::Figures,
 }
 
-/// The follower of a shard's feed. A shard with an empty catalog and nothing left to free has none.
+/// The follower of a shard's feed. A shard with an empty catalog, no index of labels and nothing left to free has none.
 struct ShardSearch {
     catalog: Arc<Catalog>,
     /// For each home whose keys the shard has, in order.
@@ -144,11 +144,18 @@ impl Follower for ShardSearch {
 
 /// Gives a shard a new catalog. The caller does this for all shards.
 pub(crate) fn adopt(node: &Node, id: ShardId, shard: &mut Shard, catalog: &Arc<Catalog>) {
-    if shard.follower::<ShardSearch>().is_none() && !catalog.is_empty() {
-        install(node, id, shard, shard.hasher.homes_in(id).map(Indexes::new).collect());
+    if !catalog.is_empty() {
+        follow(node, id, shard);
     }
     shard.with_follower(|search: &mut ShardSearch, _| search.adopt(catalog.clone()));
     follow_settings(shard);
+}
+
+/// Gives a shard its follower. A query by label needs one without a catalog.
+pub(crate) fn follow(node: &Node, id: ShardId, shard: &mut Shard) {
+    if shard.follower::<ShardSearch>().is_none() {
+        Account::Data.within(|| install(node, id, shard, shard.hasher.homes_in(id).map(Indexes::new).collect()));
+    }
 }
 
 /// Makes `indexes` the follower of a shard, if there are any.

@@ -7,6 +7,7 @@ use kvcluster::client_address::{Family, Reach};
 use kvconfig::structures::OutputLimits;
 use kvshard::exec::ShardCommand;
 use kvshard::keyspace::ClientId;
+use kvshard::keyspace::links::KnownLinks;
 use kvshard::{Args, Request, ShardId};
 use std::num::NonZeroU64;
 
@@ -25,6 +26,7 @@ pub(crate) struct Session {
     pub restricted_user: Option<NonZeroU64>,
     /// The client's user may read every key.
     pub reads_all_keys: bool,
+    pub known_links: KnownLinks,
     /// The client's core, if this command's reads are tracked for the client's cache (CLIENT TRACKING).
     pub caches: Option<ShardId>,
     /// The client has subscriptions, and with them another limit on its output.
@@ -49,6 +51,7 @@ impl Session {
         imports: false,
         restricted_user: None,
         reads_all_keys: true,
+        known_links: KnownLinks::All,
         caches: None,
         is_subscribed: false,
         reads_replica: false,
@@ -81,6 +84,7 @@ impl Session {
             imports,
             reads_all_keys,
             caches,
+            known_links: self.known_links,
             first_key: None,
             prefetched: &[],
             reply_max: usize::MAX,

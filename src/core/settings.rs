@@ -2,9 +2,10 @@
 
 use kvconfig::Config;
 use kvconfig::structures::KeyspaceEvents;
-use kvconfig::values::MaxmemoryPolicy;
+use kvconfig::values::{MaxmemoryPolicy, SampleEncoding};
 use kvshard::Settings;
 use kvshard::codec::rdb::STRING_BYTES_MAX;
+use kvshard::series_settings::{DuplicatePolicy, SeriesOptions, SeriesSettings};
 use kvshard::settings::{EvictionPolicy, FilterSettings, NotifyFlags, Replica};
 
 pub(crate) fn shard_settings(config: &Config) -> Settings {
@@ -30,6 +31,8 @@ pub(crate) fn shard_settings(config: &Config) -> Settings {
         #[cfg(not(test))]
         maxmemory: config.maxmemory,
         filters: filter_settings(config),
+        series: series_settings(config),
+        dumps_links: cfg!(test),
         proto_max_bulk_len: config.proto_max_bulk_len.min(STRING_BYTES_MAX),
         maxmemory_policy: eviction_policy(config.maxmemory_policy),
         maxmemory_samples: config.maxmemory_samples as usize,
@@ -56,6 +59,19 @@ pub(crate) fn shard_settings(config: &Config) -> Settings {
         #[cfg(not(test))]
         fields_removed: |_, _, _| {},
     }
+}
+
+fn series_settings(config: &Config) -> SeriesSettings {
+    let options = SeriesOptions {
+        retention_ms: config.ts_retention_policy,
+        chunk_bytes: config.ts_chunk_size_bytes.0,
+        is_compressed: config.ts_encoding == SampleEncoding::Compressed,
+        duplicates: DuplicatePolicy::named(config.ts_duplicate_policy.name().as_bytes())
+            .expect("the directive has the same names"),
+        ignored_ms: config.ts_ignore_max_time_diff,
+        ignored_difference: config.ts_ignore_max_val_diff.0,
+    };
+    SeriesSettings { options, policy: config.ts_compaction_policy.clone() }
 }
 
 fn filter_settings(config: &Config) -> FilterSettings {

@@ -100,6 +100,8 @@ pub(crate) struct PerCore {
     pub arriving: AtomicUsize,
     /// Percent of its time that the core has worked lately.
     pub load_percent: AtomicU64,
+    /// One more than the epoch of linked keys by which the core has routed commands that it has not posted yet; 0: none.
+    pub unposted_epoch: AtomicU64,
     pub subscriptions: AtomicUsize,
     /// With `sentinel-fencing`: when a script that had written last ended on this core, by [`Node::steady_ms`].
     pub script_write_ms: AtomicI64,

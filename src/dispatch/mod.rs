@@ -14,6 +14,7 @@ pub(crate) mod host;
 mod invalidate;
 pub(crate) mod keys;
 mod layout;
+mod links;
 mod locks;
 mod log;
 pub(crate) mod mesh;

@@ -139,6 +139,7 @@ impl WorkQueue {
         let are_free =
             |keys: &[&[u8]]| self.locks.are_free(keys.iter().map(|key| self.locks.id(key)).chain([LockId::of_client(client)]));
         match command.plan {
+            _ if !self.locks.are_free(self.locks.linked_ids(command, args)) => true,
             Plan::OneKey(at) => !are_free(args.get(at).as_slice()),
             _ => keys::is_about_all(command, args) || !are_free(&command.keys(args)),
         }
@@ -152,6 +153,7 @@ impl WorkQueue {
             }
             Work::Command { item, args } => {
                 let keys = item.command.keys(args.args()).into_iter().map(|key| self.locks.id(key));
+                let keys = keys.chain(self.locks.linked_ids(item.command, args.args()));
                 LockRequest::Keys(keys.chain([LockId::of_client(item.session.client)]).collect())
             }
             Work::Job { locks, .. } => locks.clone().map_or(LockRequest::Shard, LockRequest::Keys),

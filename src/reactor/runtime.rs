@@ -185,6 +185,7 @@ impl<K: Kernel> Runtime<K> {
         if self.engine.host.mesh.has_outgoing() {
             self.engine.host.post_all();
         }
+        self.engine.note_posted();
         self.rouse_sleepers(false);
     }
 

@@ -24,6 +24,7 @@ mod fleet;
 mod history;
 mod kernel;
 mod layout;
+mod linked;
 mod memory;
 mod network;
 pub(crate) mod node;

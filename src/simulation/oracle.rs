@@ -26,6 +26,7 @@ use kvconfig::Config;
 use kvshard::command::ArgsBuf;
 use kvshard::exec::ShardCommand;
 use kvshard::family::blocking_command;
+use kvshard::keyspace::links::KnownLinks;
 use kvshard::keyspace::waiters::Waiter;
 use kvshard::keyspace::{ClientId, KeyHasher, Value};
 use kvshard::settings::{Names, NotifyFlags, Removal};
@@ -597,7 +598,7 @@ impl Oracle {
     /// Runs a command. Returns its reply, whether it blocks, and the index of its effect in the history.
     fn execute(&mut self, request: Request<'_>) -> (Vec<u8>, bool, Option<usize>) {
         let mut reply = Vec::new();
-        let outcome = self.shard.execute(request, &mut reply);
+        let outcome = self.shard.execute(Request { known_links: KnownLinks::All, ..request }, &mut reply);
         self.note_access(request.client, request.args, request.args.iter().skip(1));
         let effect = self.has_run(request, &outcome, &reply);
         (reply, outcome.wait.is_some(), effect)
@@ -624,7 +625,11 @@ impl Oracle {
     }
 
     fn note_effect(&mut self, client: ClientId, db: usize, command: &ShardCommand, args: Args<'_>) -> usize {
-        let named: HashSet<&[u8]> = args.iter().skip(1).collect();
+        let mut linked = Vec::new();
+        args.iter()
+            .filter(|_| command.spec.linking.is_some())
+            .for_each(|key| self.shard.hasher.links().extend_with_linked(key, &mut linked));
+        let named: HashSet<&[u8]> = args.iter().skip(1).chain(linked.iter().map(|key| &**key)).collect();
         let concerns_all = !KEYS.iter().any(|key| named.contains(key.as_bytes()));
         let touched = workload::all_keys().enumerate().filter(|(_, (_, key))| concerns_all || named.contains(key.as_bytes()));
         let states: Vec<(usize, State)> = touched.map(|(at, (db, key))| (at, self.state(db, key))).collect();

@@ -341,6 +341,10 @@ impl Grammar {
         }
     }
 
+    pub(crate) fn with_transactions(self, transactions: usize) -> Grammar {
+        Grammar { transactions, ..self }
+    }
+
     /// Whether clients may shrink or drop a node's backlog.
     pub(crate) fn changes_backlog(&self) -> bool {
         self.administrating > 0 && self.directives.iter().any(|command| command.words[2].starts_with(b"repl-backlog"))
@@ -396,7 +400,10 @@ impl Grammar {
 
     /// Generates an EVAL that declares all, some or none of its keys.
     fn script(&self, random: &mut Random, in_multi: bool) -> Vec<Vec<u8>> {
-        let may_run = |(line, does): &&(&str, Does)| *does == Does::Nothing && !NOT_IN_SCRIPTS.contains(line);
+        // A command that is under way while a script links keys may get TRYAGAIN, which the oracle cannot foresee.
+        let has_rules = self.commands.iter().any(|(line, _)| line.starts_with("TS.CREATERULE"));
+        let links = |line: &str| has_rules && (line.starts_with("TS.CREATERULE") || line.starts_with("RENAME"));
+        let may_run = |(line, does): &&(&str, Does)| *does == Does::Nothing && !NOT_IN_SCRIPTS.contains(line) && !links(line);
         let all: Vec<&str> = self.commands.iter().filter(may_run).map(|(line, _)| *line).collect();
         let (mut keys, mut words) = (Vec::new(), Vec::new());
         let named = [100, 50, 0][random.below(3)];

@@ -194,8 +194,8 @@ fn expiries_of_fields_that_cannot_be_read_are_not_the_same() {
 fn a_type_that_cannot_be_read_is_not_the_same() {
     // No test server has the module, so GET answers for TYPE.
     let [a, b] = [(); 2].map(|()| Server::redis(&["--rename-command", "TYPE", "KIND", "--rename-command", "GET", "TYPE"]));
-    [&a, &b].iter().for_each(|server| write(server, &["SET series TSDB-TYPE"]));
-    compare(&a, &b).check(2, "unreadable db0 \"series\": values of the type TSDB-TYPE cannot be compared");
+    [&a, &b].iter().for_each(|server| write(server, &["SET series USDB-TYPE"]));
+    compare(&a, &b).check(2, "unreadable db0 \"series\": values of the type USDB-TYPE cannot be compared");
 }
 
 #[test]
@@ -225,6 +225,7 @@ fn filters_and_sketches_are_compared() {
         "CMS.INITBYDIM cms 99 3",
         "TOPK.RESERVE top 3",
         "TDIGEST.CREATE td",
+        "TS.CREATE ts LABELS l v",
     ];
     let adds = [
         "BF.ADD large @",
@@ -234,6 +235,7 @@ fn filters_and_sketches_are_compared() {
         "CMS.INCRBY cms @ 1",
         "TOPK.ADD top @",
         "TDIGEST.ADD td @",
+        "TS.ADD ts @ 1",
     ];
     let [a, b] = [ONE, TWO].map(|program| Server::start(program, &[]));
     let add = |server: &Server, item: &str| adds.iter().for_each(|line| write(server, &[&line.replace('@', item)]));

@@ -3,7 +3,7 @@
 
 use crate::harness::following::{caught_up, check_offsets, check_same};
 use crate::harness::{Client, PATIENCE, Program, Random, Server, Value, encode, fill, seed, setting, wait_until, words};
-use crate::later_data::of_redis;
+use crate::later_data::with_unknown_type;
 use std::io::{ErrorKind, Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::time::Duration;
@@ -261,9 +261,9 @@ fn a_replica_tells_what_it_cannot_load_and_pauses() {
         socket
     };
     replica.follow(listener.local_addr().unwrap().port());
-    let _refused = [(); 3].map(|()| synchronize(&of_redis("all-types.rdb")));
+    let _refused = [(); 3].map(|()| synchronize(&with_unknown_type("all-types.rdb")));
     replica.logs("The next full synchronization is tried in 2 seconds.");
-    assert!(replica.info("kvcore_master_sync_error").contains("TSDB-TYPE"), "{}", replica.log());
+    assert!(replica.info("kvcore_master_sync_error").contains("USDB-TYPE"), "{}", replica.log());
     let mut link = synchronize(&real_file());
     replica.linked();
     assert_eq!(replica.info("kvcore_master_sync_error"), "");

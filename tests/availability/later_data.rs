@@ -356,18 +356,29 @@ pub(crate) fn of_redis(name: &str) -> Vec<u8> {
     std::fs::read(Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/redis-8.8").join(name)).expect("a fixture")
 }
 
+/// That file with its time series as values of an unknown module, `USDB-TYPE`.
+pub(crate) fn with_unknown_type(name: &str) -> Vec<u8> {
+    let mut bytes = of_redis(name);
+    while let Some(at) = bytes.windows(4).position(|id| id == b"M \xc1\xf9") {
+        bytes[at] += 4;
+    }
+    bytes.truncate(bytes.len() - 8);
+    bytes.extend(kvshard::codec::crc64::crc64(0, &bytes).to_le_bytes());
+    bytes
+}
+
 #[test]
 fn a_file_with_types_that_are_absent_is_refused_with_their_keys() {
     let dir = tempfile::tempdir().unwrap();
-    std::fs::write(dir.path().join("dump.rdb"), of_redis("all-types.rdb")).unwrap();
+    std::fs::write(dir.path().join("dump.rdb"), with_unknown_type("all-types.rdb")).unwrap();
     let (code, log) = Server::kvcore_to_its_end(dir.path(), 2, &[]);
-    assert!(code == Some(1) && log.contains("'ts") && log.contains("TSDB-TYPE"), "{log}");
+    assert!(code == Some(1) && log.contains("'ts") && log.contains("USDB-TYPE"), "{log}");
     let checked = Command::new(kvcore_path()).arg("--check-rdb").arg(dir.path().join("dump.rdb")).output().unwrap();
     let report = String::from_utf8_lossy(&checked.stdout);
     assert!(!checked.status.success() && report.contains("'ts'") && report.contains("'ts2'"), "{report}");
 
-    let refusal = Server::kvcore(2, &[]).client().command(&[b"RESTORE", &b"key"[..], b"0", &of_redis("ts.dump")]);
-    assert!(refusal.is_error() && refusal.text().contains("TSDB-TYPE"), "{refusal}");
+    let refusal = Server::kvcore(2, &[]).client().command(&[b"RESTORE", &b"key"[..], b"0", &with_unknown_type("ts.dump")]);
+    assert!(refusal.is_error() && refusal.text().contains("USDB-TYPE"), "{refusal}");
 }
 
 #[test]
@@ -380,6 +391,7 @@ fn payloads_of_redis_modules_are_restored() {
         ("CMS.INCRBY cms a 3", "[:3]"),
         ("TOPK.QUERY tk a", "[:0]"),
         ("TDIGEST.RANK td 0 9", "[:-1, :3]"),
+        ("TS.DEL ts - +", ":1"),
         ("VCARD vs", ":1"),
         ("VDIM vr", ":2"),
     ] {

@@ -43,6 +43,7 @@ mod sentinel_partition;
 mod sentinel_safety;
 mod skipped_writes;
 mod slow_peers;
+mod time_series;
 mod tls;
 mod tls_files;
 mod tls_trust;

@@ -95,7 +95,7 @@ fn import(to: &Server, last_slot: u16) -> String {
 }
 
 /// Keys of slot 0 of each type: the group of its commands, and how they are made.
-const OF_ALL_TYPES: [(&str, &str); 21] = [
+const OF_ALL_TYPES: [(&str, &str); 22] = [
     ("stream", "XADD {la2}stream 1-1 field value"),
     ("string", "SET {la2}s value EX 1000"),
     ("bitmap", "SETBIT {la2}bits 70000 1"),
@@ -113,6 +113,7 @@ const OF_ALL_TYPES: [(&str, &str); 21] = [
     ("module", "CMS.INITBYDIM {la2}counts 100000 3"),
     ("module", "TOPK.RESERVE {la2}top 3"),
     ("module", "TDIGEST.CREATE {la2}digest"),
+    ("module", "TS.ADD {la2}series 1 2.5 LABELS l v"),
     ("module", "VADD {la2}vectors REDUCE 2 VALUES 3 1 2 3 a SETATTR {}"),
     ("string", "CL.THROTTLE {la2}limit 5 1 1000"),
     ("search", "FT.SUGADD {la2}words one 1.5 PAYLOAD p"),

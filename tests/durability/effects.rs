@@ -170,6 +170,7 @@ impl Tested {
             imports: false,
             reads_all_keys: true,
             caches: None,
+            known_links: kvshard::keyspace::links::KnownLinks::All,
             first_key: None,
             prefetched: &[],
             reply_max: usize::MAX,

@@ -21,6 +21,7 @@ mod reference;
 pub mod rewrite;
 #[cfg(test)]
 mod samples;
+pub mod series;
 pub mod structures;
 mod table;
 pub mod values;

@@ -16,6 +16,7 @@ pub const BUILT_IN: &[Module] = &[
     Module { name: "ReJSON", version: VERSION, prefixes: &["json."], files: &["rejson.so", "librejson.so", "libjson.so"] },
     Module { name: "search", version: VERSION, prefixes: &["ft.", "_ft."], files: &["redisearch.so", "libsearch.so"] },
     Module { name: "bf", version: VERSION, prefixes: &["bf.", "cf.", "cms.", "topk.", "tdigest."], files: &["redisbloom.so"] },
+    Module { name: "timeseries", version: 81_000, prefixes: &["ts.", "_ts."], files: &["redistimeseries.so"] },
     Module { name: "vectorset", version: 1, prefixes: &["v"], files: &["vset.so"] },
     Module { name: "redis-cell", version: 1, prefixes: &["cl."], files: &["libredis_cell.so"] },
 ];

@@ -4,9 +4,11 @@
 
 use super::checks;
 use super::directive::{Refusal, Setting, Spec, Unit, directives, memory, number, optional_text, value, words};
+use super::series::{ChunkSize, Tolerance};
 use super::structures::*;
 use super::values::*;
 use kvshard::Version;
+use kvshard::series_settings::CompactionPolicy;
 use std::fmt;
 
 const I32_MAX: i128 = i32::MAX as i128;
@@ -20,6 +22,7 @@ pub(crate) const HZ_MIN: u32 = 1;
 pub(crate) const HZ_MAX: u32 = 500;
 
 const NO_FORK: &str = "kvcore never forks a child";
+const LIKE_A_SEARCH: &str = "a query by label covers a cluster as a search does";
 const NO_JEMALLOC: &str = "kvcore does not use jemalloc";
 const CORES_INSTEAD: &str = "the number of threads is set by cores";
 const ALWAYS_LAZY: &str = "large values are always freed in slices";
@@ -193,6 +196,18 @@ directives! {
     cf_max_iterations: u64 = 20, "cf-max-iterations", number(1, 65_535).own();
     cf_expansion_factor: u64 = 1, "cf-expansion-factor", number(0, 32_768).own();
     cf_max_expansions: u64 = 32, "cf-max-expansions", number(1, 65_536).own();
+
+    // Time series.
+    ts_retention_policy: u64 = 0, "ts-retention-policy", number(0, I64_MAX).own();
+    ts_duplicate_policy: Duplicates = Duplicates::Block, "ts-duplicate-policy", value().own();
+    ts_compaction_policy: CompactionPolicy = CompactionPolicy::default(), "ts-compaction-policy", value().own();
+    ts_ignore_max_time_diff: u64 = 0, "ts-ignore-max-time-diff", number(0, I64_MAX).own();
+    ts_ignore_max_val_diff: Tolerance = Tolerance(0.0), "ts-ignore-max-val-diff", value().own();
+    ts_encoding: SampleEncoding = SampleEncoding::Compressed, "ts-encoding", value().own();
+    ts_chunk_size_bytes: ChunkSize = ChunkSize(4096), "ts-chunk-size-bytes", value().own();
+    ts_num_threads: u64 = 3, "ts-num-threads", number(1, 16).own().accepted(CORES_INSTEAD);
+    ts_libmr_protocol: Text = Text::new("INTERNAL"), "ts-libmr-protocol", value().own().accepted(LIKE_A_SEARCH);
+    ts_topology_events: bool = true, "ts-topology-events", value().own().accepted(LIKE_A_SEARCH);
 
     // Search.
     search_build_indexes: bool = true, "search-build-indexes", value().own();

@@ -245,6 +245,9 @@ choices! {
     DisklessLoad { Disabled = "disabled", OnEmptyDb = "on-empty-db", Swapdb = "swapdb", Flushdb = "flushdb", FlushBeforeLoad = "flush-before-load" }
     /// Whether the first core holds all keys.
     MergeShards { Auto = "auto", Yes = "yes", No = "no" }
+    /// What a time series does with a second sample at one time.
+    Duplicates { Block = "block", First = "first", Last = "last", Min = "min", Max = "max", Sum = "sum" }
+    SampleEncoding { Compressed = "compressed", Uncompressed = "uncompressed" }
     /// Whether cores are pinned to CPUs.
     Pinning { Auto = "auto", Yes = "yes", No = "no" }
     /// How the threads wait for sockets and files.

@@ -34,6 +34,8 @@ pub struct Context<'a> {
     /// Whether the client's user may read every key with this prefix.
     pub may_read: &'a dyn Fn(&[u8]) -> bool,
     pub may_write: &'a dyn Fn(&[u8]) -> bool,
+    /// Whether the user may read a key of a database.
+    pub may_read_key: &'a dyn Fn(usize, &[u8]) -> bool,
     /// The command has been accepted before: it comes from the log, the primary or another node's catalog.
     pub is_replay: bool,
     pub role: Role,

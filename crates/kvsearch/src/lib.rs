@@ -19,6 +19,7 @@ mod number;
 pub mod query;
 mod results;
 pub mod schema;
+mod series;
 pub mod settings;
 pub mod shape;
 #[cfg(test)]

@@ -4,12 +4,14 @@
 mod args;
 mod keys;
 mod legacy;
+mod linking;
 mod spec;
 
 pub use args::{Args, ArgsBuf, SHARED_SLACK};
 pub use keys::{BeginSearch, FindKeys, InvalidKeys, KeyAccess, KeySpec, KeyUse};
 pub use legacy::LegacyRange;
+pub use linking::Linking;
 pub use spec::{
     AclCategory, Arg, ArgFlags, ArgKind, Channels, Command, Databases, Divide, DynamicKeys, Flags, Group, KeyExists, Merge,
-    PerKey, Revision, Route, Spec, Split, SplitKeys, key_uses, listed_keys,
+    PerKey, Revision, Route, Spec, Split, SplitKeys, Tailing, key_uses, listed_keys,
 };

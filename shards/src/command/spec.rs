@@ -3,8 +3,9 @@
 //! COMMAND and its subcommands, arity errors, the admission checks, ACL categories, routing, and replication read it.
 //! Nothing else in the project decides by a command's name.
 
-use super::Args;
+use super::args::{Args, ArgsBuf};
 use super::keys::{BeginSearch, FindKeys, InvalidKeys, KeyAccess, KeySpec, KeyUse, uses_of};
+use super::linking::Linking;
 use crate::keyspace::Value;
 use crate::settings::Settings;
 use crate::types::{Identity, RdbId};
@@ -55,6 +56,10 @@ pub struct Spec {
     pub before_image: Option<ImageOf>,
     /// For commands that use further keys depending on the data (the patterns of SORT).
     pub dynamic_keys: Option<DynamicKeys>,
+    /// For commands that use the keys that are linked with theirs, or link keys.
+    pub linking: Option<Linking>,
+    /// For a blocking command of an extension type.
+    pub tailing: Option<&'static Tailing>,
     /// The command decodes a value in its arguments. If that is long, another thread runs the command.
     pub decodes_value: bool,
     /// Whether the argument at a position is secret, so that logs and MONITOR must not show it. `None`: no argument is.
@@ -133,6 +138,8 @@ impl Spec {
         blind: false,
         before_image: None,
         dynamic_keys: None,
+        linking: None,
+        tailing: None,
         decodes_value: false,
         is_secret: None,
         names_users: false,
@@ -218,6 +225,16 @@ pub enum Channels {
     All,
     /// All are patterns of channels.
     Patterns,
+}
+
+/// How a client waits for additions to its command's first key, which it reads like those to a stream.
+pub struct Tailing {
+    /// Whether the command can be answered, given the key's value.
+    pub has_news: fn(Args<'_>, Option<Value<'_>>) -> bool,
+    /// The command with a fixed position in place of one such as `$`.
+    pub args_to_repeat: fn(Args<'_>, Option<Value<'_>>) -> ArgsBuf,
+    /// The command that answers after the timeout. `None`: the reply is fixed.
+    pub args_at_timeout: fn(Args<'_>) -> Option<ArgsBuf>,
 }
 
 /// How to find keys that depend on the data.

@@ -123,6 +123,7 @@ impl Exec<'_> {
             match wait.on_timeout {
                 TimeoutReply::Null => reply.null(),
                 TimeoutReply::NullArray => reply.null_array(),
+                TimeoutReply::EmptyArray => reply.array(0),
             }
         }
     }

@@ -62,6 +62,7 @@ impl Session {
             imports: false,
             reads_all_keys: true,
             caches: None,
+            known_links: crate::keyspace::links::KnownLinks::All,
             first_key: None,
             prefetched: &[],
             reply_max: self.reply_max,
@@ -105,7 +106,7 @@ impl Session {
         let keys: Vec<_> = awaited_keys(&command.spec, args.args()).iter().map(|&at| args.args().at(at).to_vec()).collect();
         let claimed = Arc::new(AtomicBool::new(false));
         let awaited = self.awaited.expect("the command has just asked to wait");
-        let args = self.shard.args_to_repeat(self.db, awaited, args.args());
+        let args = self.shard.args_to_repeat(self.db, awaited, &command.spec, args.args());
         let waiter = Waiter {
             client: ClientId(client),
             core: ShardId::FIRST,

@@ -543,9 +543,18 @@ impl OwnedEntry {
     }
 
     /// The same value and expiry under another key.
-    pub fn renamed(self, key: &[u8]) -> Self {
+    pub fn renamed(mut self, key: &[u8]) -> Self {
+        self.extension_mut().into_iter().for_each(|value| value.rename(key));
         let expiry = self.expiry();
         self.rebuilt(Some(key), expiry)
+    }
+
+    #[inline]
+    pub(crate) fn extension_mut(&mut self) -> Option<&mut dyn DataType> {
+        let ValueMut::Extension(value) = matches!(self.value(), Value::Extension(_)).then(|| self.value_mut())? else {
+            return None;
+        };
+        Some(value)
     }
 
     fn rebuilt(self, key: Option<&[u8]>, expiry: Option<i64>) -> Self {

@@ -4,10 +4,12 @@
 //! position   home shard │ the slot's number within that │ the key's hash
 //! ```
 
+use super::links::LinkDirectory;
 use super::shard_id::ShardId;
 use super::slot::{Partition, SlotId};
 use crate::table::{Cursor, Place};
 use ahash::RandomState;
+use std::sync::Arc;
 
 /// A key with its slot and its place in the table, both computed from its hash. Computed once for each command.
 #[derive(Clone, Copy)]
@@ -26,6 +28,7 @@ pub struct KeyHasher {
     /// How many of a position's top bits hold the slot's home, and how many hold that and the slot's number within it.
     home_bits: u32,
     slot_bits: u32,
+    links: Arc<LinkDirectory>,
 }
 
 impl KeyHasher {
@@ -33,8 +36,10 @@ impl KeyHasher {
     pub fn new(seeds: [u64; 4], partition: impl Into<Partition>) -> Self {
         let partition = partition.into();
         let home_bits = partition.homes().next_power_of_two().trailing_zeros();
+        let state = RandomState::with_seeds(seeds[0], seeds[1], seeds[2], seeds[3]);
         KeyHasher {
-            state: RandomState::with_seeds(seeds[0], seeds[1], seeds[2], seeds[3]),
+            links: LinkDirectory::new(state.clone()),
+            state,
             partition,
             home_bits,
             slot_bits: home_bits + partition.numbers().next_power_of_two().trailing_zeros(),
@@ -49,6 +54,12 @@ impl KeyHasher {
     #[inline]
     pub fn key_in_slot<'a>(&self, bytes: &'a [u8], slot: SlotId) -> Key<'a> {
         Key { bytes, slot, place: Place::of_key(self.slot_position(slot), self.slot_bits, self.state.hash_one(bytes)) }
+    }
+
+    /// Shared by all clones.
+    #[inline]
+    pub fn links(&self) -> &Arc<LinkDirectory> {
+        &self.links
     }
 
     pub(super) fn home_bits(&self) -> u32 {
@@ -131,7 +142,7 @@ impl KeyHasher {
     }
 
     /// Changes the shards of keys. Their places stay.
-    pub(super) fn set_merged(&mut self, is_merged: bool) {
+    pub fn set_merged(&mut self, is_merged: bool) {
         self.partition = self.partition.merged(is_merged);
     }
 

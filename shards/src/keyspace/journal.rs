@@ -67,8 +67,7 @@ impl Journals {
         }
     }
 
-    #[cold]
-    fn break_off(&mut self, db: usize, key: &[u8]) {
+    pub(crate) fn break_off(&mut self, db: usize, key: &[u8]) {
         self.get(db, key).into_iter().for_each(|journal| journal.commands = None);
     }
 

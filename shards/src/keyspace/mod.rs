@@ -18,6 +18,7 @@ mod form;
 mod hasher;
 pub mod journal;
 pub mod layout;
+pub mod links;
 pub mod load;
 pub(crate) mod long_record;
 pub mod owed;

@@ -35,6 +35,7 @@ impl Awaited {
 pub enum TimeoutReply {
     Null,
     NullArray,
+    EmptyArray,
 }
 
 /// How a command's client is to be blocked.

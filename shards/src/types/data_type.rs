@@ -4,7 +4,9 @@ use super::Identity;
 use crate::codec::rdb::ValueWriter;
 use crate::command::ArgsBuf;
 use crate::defrag::{Mover, Progress};
+use crate::keyspace::links::LinkDirectory;
 use std::any::Any;
+use std::sync::Arc;
 
 /// The most bytes that a command may reserve in one piece. A string in a file, and a RESTORE with it, must stay below 4 GiB.
 pub const RESERVED_BYTES_MAX: u64 = 4_000_000_000;
@@ -38,6 +40,17 @@ pub trait DataType: Any + Send + Rebox {
 
     /// Gives a copy blocks of its own. Two keys must share nothing: they would take more memory after a load than they count now.
     fn unshare(&mut self) {}
+
+    /// Tells the value its new key.
+    fn rename(&mut self, _key: &[u8]) {}
+
+    /// Tells a decoded value its key, and lists its [links](crate::keyspace::links).
+    fn bind(&mut self, _key: &[u8], _directory: &Arc<LinkDirectory>) {}
+
+    /// A copy for DUMP, which leaves links out. `None`: the value has none.
+    fn without_links(&self) -> Option<Box<dyn DataType>> {
+        None
+    }
 
     /// Says that a command of a pipeline will soon use this argument (see [`Spec::member_at`](crate::Spec::member_at)).
     fn prefetch_member(&self, _member: &[u8]) {}

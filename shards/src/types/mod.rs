@@ -27,6 +27,7 @@ pub mod paged;
 mod sketch;
 mod suggestions;
 mod t_digest;
+pub mod time_series;
 mod top_k;
 mod vector_set;
 
@@ -36,6 +37,7 @@ pub use description::{Decode, Decoding, Description, Examples};
 pub use identity::{Identity, RdbId};
 pub use lookup::{acl_categories, is_extension, names};
 pub(crate) use lookup::{of_module_id, of_value_type};
+pub(crate) use time_series::{RESTORES_LINKS, rename_linked};
 
 /// All extension types.
 pub static TYPES: &[&Description] = &[
@@ -48,6 +50,7 @@ pub static TYPES: &[&Description] = &[
     &count_min::COUNT_MIN,
     &top_k::TOP_K,
     &t_digest::T_DIGEST,
+    &time_series::TIME_SERIES,
     #[cfg(test)]
     &tests::pile::PILE,
 ];

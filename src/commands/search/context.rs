@@ -161,6 +161,7 @@ impl Invocation {
             elapsed_ms: (core.view.time.nanos() - self.began_nanos) as f64 / 1e6,
             may_read: &|prefix| self.user.may_use_prefix(self.command.index, prefix, Access::READ),
             may_write: &|prefix| self.user.may_use_prefix(self.command.index, prefix, Access::WRITE),
+            may_read_key: &|db, key| self.user.may_read_key(self.command.index, db as u32, key),
             is_replay: self.session.is_loader,
             role: match (&self.scope, map.as_ref().map(|map| map.other_primaries())) {
                 (_, None) => Role::Standalone,

@@ -15,7 +15,6 @@ use kvshard::{Error, Reply, Shard, ShardId};
 use std::sync::{Arc, Mutex};
 
 const TIMED_OUT: Error = Error::Text(crate::exchange::search::TIMED_OUT);
-const DROPPED: Error = Error::Text("ERR The index was dropped while the command ran");
 
 /// What a core answers: the tasks of its shard's homes.
 type Outcome = Result<Vec<Box<dyn Task>>, Error>;
@@ -83,6 +82,7 @@ fn scatter(mut invocation: Invocation, Round { tasks, then }: Round, core: &Core
 
 fn run_parked(core: &mut Core, parked: &mut Parked, limit: TimeLimit) -> Sliced {
     let began = core.view.time.nanos();
+    core.store.whole_shard_mut().into_iter().for_each(|shard| search::follow(core.view.node(), core.view.id(), shard));
     let outcome: Outcome = loop {
         let home = ShardId::at(core.view.id().index() + parked.done);
         let is_done = match core.store.whole_shard_mut() {
@@ -109,7 +109,9 @@ fn run_slice(shard: &mut Shard, home: ShardId, task: &mut dyn Task, limit: TimeL
     let _account = Account::Queries.enter();
     let before = Account::Queries.of_this_thread();
     let now = wall_ms();
-    match search::run_slice(shard, home, now, |slice| contain(Work::Query, || task.run(slice))?).ok_or(DROPPED)? {
+    match search::run_slice(shard, home, now, |slice| contain(Work::Query, || task.run(slice))?)
+        .expect("the shard has a follower")
+    {
         Ok(false) if now > limit.deadline_ms && !(limit.returns_partial && task.stop()) => Err(TIMED_OUT),
         Ok(false) if Account::Queries.of_this_thread() > before => kvsearch::memory::check().map(|()| false),
         is_done => is_done,
@@ -123,10 +125,12 @@ pub(crate) fn run_on_held_shards(
     mut round: Round,
     reply: &mut Reply<'_>,
 ) -> Result<(), Error> {
+    let node = c.core.view.node().clone();
     loop {
         let Round { mut tasks, then } = round;
         for (home, task) in ShardId::all(tasks.len()).zip(&mut tasks) {
             let shard = if c.core.view.hasher().is_merged() { ShardId::FIRST } else { home };
+            search::follow(&node, shard, &mut c.held_shards()[shard]);
             while !run_slice(&mut c.held_shards()[shard], home, &mut **task, invocation.limit())? {}
         }
         round = match invocation.step(c.core, reply, |context, reply| then(tasks, context, reply))? {

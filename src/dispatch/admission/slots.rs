@@ -13,15 +13,15 @@ use crate::core::registry::{Plan, Registered};
 use crate::core::session::Session;
 use crate::core::store::Store;
 use crate::core::view::CoreView;
-use crate::dispatch::keys::KeyHint;
+use crate::dispatch::keys::{KeyHint, linked};
 use crate::dispatch::queue::ShardLocks;
 use crate::exchange::ConnectionId;
 use kvcluster::slot_map::{CROSS_SLOT, NOT_YET, SlotAccess, SlotMap, Verdict};
-use kvconfig::Config;
 use kvshard::command::{KeyAccess, KeyUse, key_uses};
 use kvshard::keyspace::slot::SlotId;
 use kvshard::number::parse_i64;
 use kvshard::{Args, Error, Flags, Shard};
+use std::borrow::Cow;
 
 /// The keys and kinds of access that a command, or a group that runs as one, needs from the cluster.
 struct Needed<'a> {
@@ -32,7 +32,7 @@ struct Needed<'a> {
 }
 
 struct NeededKey<'a> {
-    name: &'a [u8],
+    name: Cow<'a, [u8]>,
     slot: SlotId,
     /// The database in which the key is looked up. `None`: the name is not a key and only selects a slot.
     db: Option<usize>,
@@ -40,7 +40,8 @@ struct NeededKey<'a> {
 }
 
 impl<'a> Needed<'a> {
-    fn of(config: &Config, session: Session, commands: impl Iterator<Item = (&'static Registered, Args<'a>)>) -> Needed<'a> {
+    fn of(view: &CoreView, session: Session, commands: impl Iterator<Item = (&'static Registered, Args<'a>)>) -> Needed<'a> {
+        let config = view.config();
         let mut wanted = SlotAccess {
             asks: session.asks,
             reads_replica: session.reads_replica,
@@ -71,8 +72,18 @@ impl<'a> Needed<'a> {
             let is_key = |used: &KeyUse| !used.access.has(KeyAccess::NOT_KEY);
             keys.extend(uses.iter().map(|used| {
                 let name = args.at(used.index);
-                NeededKey { name, slot: SlotId::of_key(name), db: is_key(used).then_some(db), may_change }
+                NeededKey { name: name.into(), slot: SlotId::of_key(name), db: is_key(used).then_some(db), may_change }
             }));
+            // While a slot moves key by key, a rule's output would be lost if its destination were on the other node.
+            for name in linked(command, args, view.hasher()).iter().filter(|_| may_change) {
+                let slot = SlotId::of_key(name);
+                keys.extend((slot == keys[0].slot).then(|| NeededKey {
+                    name: name.to_vec().into(),
+                    slot,
+                    db: Some(db),
+                    may_change,
+                }));
+            }
         }
         wanted.has_several = keys.iter().any(|key| key.name != keys[0].name);
         Needed { keys, wanted, may_span: config.cluster_allow_cross_slot }
@@ -100,11 +111,11 @@ impl<'a> Needed<'a> {
             Verdict::Refuse(error) => Some(error),
             Verdict::Later => Some(NOT_YET),
             Verdict::ByKeys(by_keys) => {
-                let existing = self.keys.iter().filter(|key| key.db.is_none_or(|db| exists(db, key.name))).count();
+                let existing = self.keys.iter().filter(|key| key.db.is_none_or(|db| exists(db, &key.name))).count();
                 let mut changed = self.keys.iter().filter(|key| key.may_change);
                 by_keys
                     .refusal(existing, self.keys.len() - existing)
-                    .or_else(|| changed.find_map(|key| map.refusal_to_change(key.name)))
+                    .or_else(|| changed.find_map(|key| map.refusal_to_change(&key.name)))
             }
         }
     }
@@ -159,16 +170,14 @@ pub(crate) fn redirection(
     }
     let queue = client.transaction.as_deref().filter(|transaction| transaction.open).map(|transaction| &transaction.queue);
     let mut needed = match queue.filter(|_| command.flags().has(Flags::RUNS_QUEUE)) {
-        Some(queue) => {
-            Needed::of(core.view.config(), client.session, queue.iter().map(|(command, args)| (*command, args.args())))
-        }
-        None => Needed::of(core.view.config(), client.session, [(command, args)].into_iter()),
+        Some(queue) => Needed::of(&core.view, client.session, queue.iter().map(|(command, args)| (*command, args.args()))),
+        None => Needed::of(&core.view, client.session, [(command, args)].into_iter()),
     };
     needed.wanted.writes |= script_writes;
     let own = |key: &NeededKey<'_>| core.view.hasher().shard_of(key.slot) == core.view.id();
     match core.store.shard() {
         // MIGRATE may hold keys that are not free. A command that waits for its keys is checked again afterwards.
-        Some(shard) if needed.keys.iter().all(own) && locks.are_free(needed.keys.iter().map(|key| locks.id(key.name))) => {
+        Some(shard) if needed.keys.iter().all(own) && locks.are_free(needed.keys.iter().map(|key| locks.id(&key.name))) => {
             needed.refusal(&map, exists(shard, core.view.now()))
         }
         _ if matches!(needed.verdict(&map), Verdict::ByKeys(_)) => None,
@@ -189,7 +198,7 @@ pub(crate) fn refusal_of_slot<'a>(
     if session.is_loader {
         return None;
     }
-    let refusal = Needed::of(view.config(), session, commands.clone()).refusal(map, exists(shard, view.now()));
+    let refusal = Needed::of(view, session, commands.clone()).refusal(map, exists(shard, view.now()));
     // A read that was admitted before the slot left sees the data as it was then.
     refusal.filter(|error| {
         *error != NOT_YET || commands.any(|(command, _)| command.flags().has(Flags::WRITE) || command.is_script())
@@ -206,5 +215,5 @@ pub(crate) fn refusal_of_slots<'a>(
     exists: impl Fn(usize, &[u8]) -> bool,
 ) -> Option<Error> {
     let map = view.slots().filter(|_| !session.is_loader)?;
-    Needed::of(view.config(), session, commands).refusal(map, exists)
+    Needed::of(view, session, commands).refusal(map, exists)
 }

@@ -22,6 +22,7 @@ use crate::dispatch::mesh::message::Answer;
 use crate::exchange::peers::ToPeers;
 use crate::exchange::{Asker, ConnectionId};
 use crate::observe::slowlog::SlowEntry;
+use kvshard::command::ArgsBuf;
 use kvshard::keyspace::ClientId;
 use kvshard::keyspace::slot::SlotId;
 use kvshard::keyspace::waiters::{TimeoutReply, Wait, Waiter};
@@ -310,21 +311,17 @@ impl BlockedClients {
         }
     }
 
-    /// Answers the clients whose timeout has expired.
-    pub(crate) fn time_out(&mut self, core: &mut Core, mesh: &mut Mesh) {
-        while let Some(index) = self.next_timed_out(core.view.now()) {
-            self.end_wait(core, mesh, index);
-        }
-    }
-
-    /// Times out a blocked client, unless its reply is already in flight.
-    fn end_wait(&mut self, core: &mut Core, mesh: &mut Mesh, index: ConnectionId) {
-        if core
-            .connections
-            .get(index)
-            .and_then(|connection| connection.client.blocked.as_ref())
-            .is_some_and(|blocked| blocked.claim())
-        {
+    /// Answers the clients whose timeout has expired, unless their replies are in flight. Stops at one whose reply is that of another
+    /// command, which the caller has to start.
+    pub(crate) fn time_out(&mut self, core: &mut Core, mesh: &mut Mesh) -> Option<(ConnectionId, &'static Registered, ArgsBuf)> {
+        loop {
+            let index = self.next_timed_out(core.view.now())?;
+            let blocked = core.connections.get(index).and_then(|connection| connection.client.blocked.as_deref());
+            let Some(&Blocked { command, ref waiter, .. }) = blocked.filter(|blocked| blocked.claim()) else { continue };
+            if let Some(args) = command.spec.tailing.and_then(|tailing| (tailing.args_at_timeout)(waiter.as_ref()?.args.args())) {
+                self.unblock(&core.view, &mut core.connections, mesh, index, Some(b""));
+                return Some((index, command, args));
+            }
             self.end_claimed_wait(core, mesh, index, None);
         }
     }
@@ -340,6 +337,7 @@ impl BlockedClients {
             (Some(error), _) => writer.error_text(error),
             (None, Some(TimeoutReply::Null)) => writer.null(),
             (None, Some(TimeoutReply::NullArray)) => writer.null_array(),
+            (None, Some(TimeoutReply::EmptyArray)) => writer.array(0),
             (None, None) => {
                 let claimed = blocked.claimed.clone();
                 return core.view.node().replication.tell(ToPeers::EndWait { claimed, answers: true });

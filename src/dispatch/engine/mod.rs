@@ -18,6 +18,7 @@ mod turn;
 mod under_way;
 
 use super::layout::Switcher;
+use super::links::Announcements;
 use crate::core::Core;
 use crate::dispatch::clients;
 use crate::dispatch::clients::balance::Balancer;
@@ -55,6 +56,7 @@ pub(crate) struct Engine {
     applier: Applier,
     cluster: MovingSlots,
     switcher: Switcher,
+    announcements: Announcements,
     pipeline: Pipeline,
     /// How many commands of the input that is being read wait in the shard's queue for its end.
     delayed: usize,
@@ -86,6 +88,7 @@ impl Engine {
             applier,
             cluster,
             switcher: Switcher::default(),
+            announcements: Announcements::default(),
             pipeline,
             delayed,
             reply,

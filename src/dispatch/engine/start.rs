@@ -53,6 +53,13 @@ impl Engine {
         if command.is_script() {
             return self.start_script(index, command, args, key, uses);
         }
+        let core = &mut self.host.core;
+        if (command.spec.linking.is_some() || command.flags().has(Flags::RUNS_QUEUE))
+            && let Some(what) = self.announcements.prepare(&core.view, &mut core.connections[index], command, args)
+        {
+            core.connections.stall(index, what);
+            return false;
+        }
         let route = self.router(index).route(command, args, key, uses);
         let connection = &mut self.host.core.connections[index];
         if let Route::Wait(what) = route {
@@ -238,7 +245,13 @@ impl Engine {
     }
 
     /// Starts a command as a transaction of its own, for which its connection waits.
-    fn start_alone(&mut self, index: ConnectionId, needs_all_shards: bool, command: &'static Registered, args: Args<'_>) {
+    pub(super) fn start_alone(
+        &mut self,
+        index: ConnectionId,
+        needs_all_shards: bool,
+        command: &'static Registered,
+        args: Args<'_>,
+    ) {
         let core = &mut self.host.core;
         core.note_entangled(index);
         let body = Body::of_command(Caller::waiting(&mut core.connections, index), command, args.to_buf(), None);

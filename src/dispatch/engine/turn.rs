@@ -29,9 +29,12 @@ impl Engine {
         host.slice.begin_replies(host.core.view.time.last_stamp());
         host.core.refresh_conditions();
         self.settle();
+        self.note_posted();
+        while let Some((index, command, args)) = self.blocked.time_out(&mut self.host.core, &mut self.host.mesh) {
+            self.start_alone(index, false, command, args.args());
+        }
         let host = &mut self.host;
         let txns = &mut self.txns;
-        self.blocked.time_out(&mut host.core, &mut host.mesh);
         cluster::redirect_waiting(&mut host.core, &mut host.mesh, &mut host.evictor);
         host.serve_left();
         host.poll_locks();
@@ -63,6 +66,15 @@ impl Engine {
             shard: self.host.core.store.shard(),
         });
         busy
+    }
+
+    /// Lets commands that link keys go on, if they wait for this core. Call this after posting.
+    #[inline]
+    pub(crate) fn note_posted(&mut self) {
+        let has_groups = || GroupKind::ALL.into_iter().any(|kind| self.groups.is_due(&self.txns, kind));
+        if self.announcements.has_unposted() && !self.host.mesh.has_outgoing() && !has_groups() {
+            self.announcements.note_posted(&self.host.core.view);
+        }
     }
 
     /// Starts the saves that were requested on this core.
@@ -211,6 +223,8 @@ impl Engine {
             evict::check_memory(&self.host.core.view);
             self.check_certificates();
         }
+        let is_at_rest = self.has_finished_work() && self.txns.is_at_rest() && self.groups.is_at_rest();
+        self.announcements.trim(&self.host.core.view, &self.host.core.connections, is_at_rest);
         self.pipeline.trim();
         self.reply = Vec::new();
         self.groups.trim();

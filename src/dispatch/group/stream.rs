@@ -26,6 +26,7 @@ use kvprotocol::{Limits, Parsed, Parser};
 use kvshard::command::{Databases, KeyUse};
 use kvshard::effects::MULTI;
 use kvshard::keyspace::KeyHasher;
+use kvshard::keyspace::links::KnownLinks;
 use kvshard::{Args, Flags, ShardId};
 use std::ops::Range;
 
@@ -46,16 +47,18 @@ pub(crate) struct DividedRun {
     /// The selected database before and after them.
     first_db: u32,
     last_db: u32,
+    /// The links at the time at which none of the commands had any.
+    known_links: KnownLinks,
 }
 
 impl DividedRun {
-    fn new(db: u32) -> DividedRun {
-        DividedRun { scatter: Box::default(), first_db: db, last_db: db }
+    fn new(Session { db, known_links, .. }: Session) -> DividedRun {
+        DividedRun { scatter: Box::default(), first_db: db, last_db: db, known_links }
     }
 
     /// Whether the client is in the state that was assumed. A part may begin within MULTI.
-    pub(crate) fn continues(&self, client: &Client) -> bool {
-        !client.in_multi() && client.session.db == self.first_db
+    pub(crate) fn continues(&self, client: &Client, hasher: &KeyHasher) -> bool {
+        self.known_links == hasher.links().known_now() && !client.in_multi() && client.session.db == self.first_db
     }
 }
 
@@ -116,7 +119,8 @@ type Queued<'a> = (&'static Registered, &'a [u8], Range<usize>, Option<KeyHint>)
 impl StreamReader<'_> {
     /// Reads transactions up to and including the first that does not fall into fragments. Returns those before it.
     fn next_run(&mut self, view: &CoreView, session: &mut Session) -> (Range<usize>, DividedRun) {
-        let mut run = DividedRun::new(session.db);
+        session.known_links = view.hasher().links().known_now();
+        let mut run = DividedRun::new(*session);
         let mut range = self.at..self.at;
         while let Some(is_exec) = self.next_transaction(view, session) {
             let commands = self
@@ -163,7 +167,8 @@ impl StreamReader<'_> {
                 }
                 Some(command) => {
                     let key = keys::only_key(command, args, view.hasher());
-                    is_divisible &= falls_into_fragments(view.hasher(), (command, args, key), &mut self.uses);
+                    is_divisible &= falls_into_fragments(view.hasher(), (command, args, key), &mut self.uses)
+                        && !keys::has_links(command, args, view.settings(), view.hasher());
                     self.queue.push((command, bytes, self.ranges.len()..self.ranges.len() + args.len(), key));
                     self.ranges.extend_from_slice(self.args.ranges());
                 }

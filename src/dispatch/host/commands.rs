@@ -264,7 +264,7 @@ pub(crate) fn new_waiter(
     let Session { client, resp3, .. } = session;
     let db = session.db as usize;
     let awaited = wait.awaited;
-    let args = shard.args_to_repeat(db, awaited, args);
+    let args = shard.args_to_repeat(db, awaited, &command.spec, args);
     let claimed = Arc::default();
     let remote = AtomicBool::new(false);
     Waiter { client, core, spec: &command.spec, args, db, resp3, awaited, claimed, remote }

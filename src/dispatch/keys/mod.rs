@@ -6,9 +6,10 @@ pub(crate) mod scan;
 use crate::core::registry::{Plan, Registered};
 use crate::core::scripts::KEYS_AT;
 use kvshard::command::{KeyUse, Split, key_uses};
+use kvshard::keyspace::links::{Link, LinkedKey};
 use kvshard::keyspace::slot::SlotId;
 use kvshard::keyspace::{Key, KeyHasher, waiters};
-use kvshard::{Args, Flags, Group, ShardId, Spec, table};
+use kvshard::{Args, Flags, Group, Settings, ShardId, Spec, table};
 
 /// A command that decodes a value runs on another thread if its arguments take more than this. Few in tests, so that the
 /// simulated node has such commands.
@@ -69,6 +70,41 @@ pub(crate) fn target(
             }
         }
     }
+}
+
+/// The keys that a command may use because they are linked with its own. Another call may find others.
+#[inline]
+pub(crate) fn linked(command: &Registered, args: Args<'_>, hasher: &KeyHasher) -> Vec<LinkedKey> {
+    let mut found = Vec::new();
+    if command.spec.linking.is_some_and(|linking| !hasher.links().is_empty() && (linking.follows)(args)) {
+        command.keys(args).into_iter().for_each(|key| hasher.links().extend_with_linked(key, &mut found));
+    }
+    found
+}
+
+/// A command's target with its linked keys.
+#[inline]
+pub(crate) fn with_linked(target: Target, command: &Registered, args: Args<'_>, hasher: &KeyHasher) -> Target {
+    let Target::One(shard) = target else { return target };
+    let is_apart = |key: &LinkedKey| hasher.shard_of(SlotId::of_key(key)) != shard;
+    if command.spec.linking.is_some() && hasher.shards() > 1 && linked(command, args, hasher).iter().any(is_apart) {
+        Target::Several
+    } else {
+        target
+    }
+}
+
+/// Lists the pairs of keys that a command may link, while the result lives.
+#[inline]
+pub(crate) fn announce(command: &Registered, args: Args<'_>, settings: &Settings, hasher: &KeyHasher) -> Vec<Link> {
+    command.spec.linking.map(|linking| (linking.announce)(args, settings, hasher.links())).unwrap_or_default()
+}
+
+/// Whether a command may use linked keys, or link any.
+#[inline]
+pub(crate) fn has_links(command: &Registered, args: Args<'_>, settings: &Settings, hasher: &KeyHasher) -> bool {
+    command.spec.linking.is_some()
+        && !(linked(command, args, hasher).is_empty() && announce(command, args, settings, hasher).is_empty())
 }
 
 /// Whether another thread has to run a command (see [`Spec::decodes_value`]). A transaction can wait for it.

@@ -12,8 +12,11 @@
 #[cfg(test)]
 mod model;
 
+use super::keys;
+use crate::core::registry::Registered;
 use hashbrown::HashMap;
 use hashbrown::hash_map::Entry;
+use kvshard::Args;
 use kvshard::keyspace::{ClientId, KeyHasher};
 use slab::Slab;
 use std::collections::VecDeque;
@@ -92,6 +95,12 @@ impl<W> Locks<W> {
     #[inline]
     pub(crate) fn id(&self, key: &[u8]) -> LockId {
         LockId(self.hasher.member(key).position)
+    }
+
+    /// The locks of a command's linked keys.
+    #[inline]
+    pub(crate) fn linked_ids(&self, command: &Registered, args: Args<'_>) -> impl Iterator<Item = LockId> {
+        keys::linked(command, args, &self.hasher).into_iter().map(|key| self.id(&key))
     }
 
     /// Nothing is locked and nobody waits: the usual case, in which no key needs to be looked up here.

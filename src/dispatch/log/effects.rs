@@ -147,6 +147,7 @@ impl TxnLog {
             Some(divided) => scratch.split_effects(divided),
             None => scratch.effects.clear(),
         }
+        scratch.effects_by_key = None;
     }
 
     /// Takes the effects of the command that has just run on shard `id`, which the transaction holds whole.

@@ -138,6 +138,7 @@ impl Fragments {
             } else if key_uses(command.spec, args, &mut uses).is_ok() {
                 ids.extend(uses.iter().map(|used| locks.id(args.at(used.index))));
             }
+            ids.extend(locks.linked_ids(command, args));
             uses.clear();
         }
         LockRequest::Keys(ids)

@@ -53,6 +53,7 @@ impl Router<'_> {
             || keys::target(command, args, hasher, self.core.view.id(), uses),
             |key| Target::One(hasher.shard_of(key.slot)),
         );
+        let target = keys::with_linked(target, command, args, hasher);
         let task = match target {
             // Most commands need no further fact.
             _ if self.connection.joined.is_none() && self.is_free(command, args, target) => return Route::Local,
@@ -96,7 +97,7 @@ impl Router<'_> {
         let Connection { client, link, joined, .. } = self.connection;
         let conditions = &self.core.view.conditions();
         let shape = Shape { target: Target::Several, kind: Some(GroupKind::Fragments), writes: true, is_free: false };
-        run.continues(client)
+        run.continues(client, self.core.view.hasher())
             && decide::kind_for(shape, self.core_facts(), self.client_facts()) == shape.kind
             && joined.is_none_or(|joined| !joined.kind.may_retry())
             && !(conditions.monitored || conditions.is_draining || link.closing.has_begun())
@@ -179,7 +180,7 @@ impl Router<'_> {
         for (command, args) in &transaction.queue {
             let args = args.args();
             let flags = command.flags();
-            let target = keys::target(command, args, hasher, own, uses);
+            let target = keys::with_linked(keys::target(command, args, hasher, own, uses), command, args, hasher);
             // A script may use any key, and the commands before it cannot be taken back.
             let needs_all = command.is_script() || flags.has(Flags::SHOWS_KEYSPACE) || keys::is_about_all(command, args);
             let is_denied =

@@ -10,6 +10,7 @@ use crate::core::connections::Connections;
 use crate::core::counters::Ending;
 use crate::core::registry::{Plan, Registered, Run};
 use crate::core::scripts::{KEYS_AT, log_line};
+use crate::core::session::Session;
 use crate::core::view::CoreView;
 use crate::dispatch::host::Host;
 use crate::dispatch::host::execute::{Counted, Execution};
@@ -22,6 +23,7 @@ use crate::exchange::ConnectionId;
 use kvscript::{Start, YieldReason};
 use kvshard::exec::Flushed;
 use kvshard::keyspace::ClientId;
+use kvshard::keyspace::links::KnownLinks;
 use kvshard::keyspace::slot::SlotId;
 use kvshard::keyspace::tracking::Reader;
 use kvshard::undo::Undo;
@@ -143,7 +145,8 @@ impl ScriptRunner {
         if let Run::Node(_) = command.run {
             return self.run_node_command(host, space, running, command);
         }
-        let session = rules.session;
+        // A command with links runs only where the script has all keys.
+        let session = Session { known_links: KnownLinks::All, ..rules.session };
         let began = host.core.view.time.stamp();
         let key = running
             .first_key
@@ -268,7 +271,11 @@ fn keep_for_undo(
             Availability::Yes
         };
     }
-    if keys::is_about_all(command, args) || command.spec.spans_databases {
+    let shard = space.only_shard(host.core.store.shard_mut());
+    if keys::is_about_all(command, args)
+        || command.spec.spans_databases
+        || keys::has_links(command, args, &shard.settings, &shard.hasher)
+    {
         return Availability::Never;
     }
     let db = rules.session.db;

@@ -11,6 +11,7 @@ use crate::core::registry::Registered;
 use crate::core::shared::Node;
 use crate::core::view::CoreView;
 use crate::dispatch::host::Host;
+use crate::dispatch::keys;
 use crate::dispatch::mesh::Mesh;
 use crate::dispatch::mesh::message::MeshRequest;
 use crate::dispatch::mesh::pending::{Caller, PendingId};
@@ -20,6 +21,7 @@ use crate::dispatch::script::ScriptRunner;
 use crate::dispatch::workspace::Workspace;
 use crate::exchange::ConnectionId;
 use crate::exchange::durability::Segment;
+use kvshard::keyspace::KeyHasher;
 use kvshard::keyspace::waiters::Waiter;
 use kvshard::{Shard, ShardId};
 use std::sync::Arc;
@@ -79,7 +81,8 @@ impl Transactions {
     /// Asks the shards for everything that a group's transactions need, if any are left.
     pub(crate) fn begin_group(&mut self, view: &CoreView, connections: &Connections, mesh: &mut Mesh, mut group: Box<Group>) {
         let Some(first) = group.queue.pop_front() else { return mesh.settle(group.weight) };
-        let task = Task::Client(first, Some(group));
+        let mut task = Task::Client(first, Some(group));
+        task.renew_links(view.hasher());
         if task.kind() == Some(GroupKind::AllShards) || task.needs_segments() {
             return self.begin_with_segments(view, connections, mesh, task);
         }
@@ -190,7 +193,7 @@ impl Transactions {
             return any;
         }
         for id in std::mem::take(&mut self.waiting) {
-            let Some(Transaction::Waiting { plan, until_nanos }) = self.all.take(id) else {
+            let Some(Transaction::Waiting { mut plan, until_nanos }) = self.all.take(id) else {
                 unreachable!("it lives until it has run")
             };
             let only_reads = recheck::only_reads(&mut host.core, scripts, &plan.task);
@@ -199,6 +202,7 @@ impl Transactions {
                 None if host.core.view.time.nanos() >= until_nanos
                     && !self.is_held_back(&host.core.view, &host.core.connections, &plan, only_reads) =>
                 {
+                    add_new_links(host.core.view.hasher(), &mut plan);
                     self.ask(&mut host.mesh, id, plan)
                 }
                 _ => {
@@ -279,6 +283,21 @@ pub(super) fn fail(host: &mut Host, task: Task, refusal: &Recheck) {
     }
 }
 
+/// Keys may have been linked while a transaction had no place in the order.
+fn add_new_links(hasher: &KeyHasher, plan: &mut Plan) {
+    if let Scope::Keys { db, .. } = plan.locks[0].1
+        && plan.task.renew_links(hasher)
+    {
+        let linked = Vec::from_iter(
+            plan.task.bodies().flat_map(Body::commands).flat_map(|(command, args)| keys::linked(command, args, hasher)),
+        );
+        let held = plan.locks.iter().flat_map(|(_, scope)| if let Scope::Keys { keys, .. } = scope { &keys[..] } else { &[] });
+        if !linked.is_empty() {
+            plan.locks = lock_set(hasher, held.map(|key| &**key).chain(linked.iter().map(|key| &**key)).collect(), db);
+        }
+    }
+}
+
 fn whole_shards(count: usize) -> LockSet {
     ShardId::all(count).map(|shard| (shard, Scope::Shard)).collect()
 }
@@ -294,6 +313,7 @@ fn busy_shard(node: &Node, plan: &Plan) -> Option<ShardId> {
 /// The keys that commands and a client's watches need. Without keys: an empty set on this core's shard, as a transaction runs when
 /// its last grant arrives.
 fn locks_of<'a>(view: &CoreView, bodies: impl Iterator<Item = &'a Body>, watched: &'a [(usize, Box<[u8]>)]) -> LockSet {
+    let mut linked = Vec::new();
     let mut keys = Vec::new();
     let mut uses = Vec::new();
     let mut only_db = None;
@@ -303,8 +323,10 @@ fn locks_of<'a>(view: &CoreView, bodies: impl Iterator<Item = &'a Body>, watched
         for (command, args) in body.commands() {
             spans_databases |= *only_db.get_or_insert(db) != db || command.spec.spans_databases;
             keys.extend(command.keys_in(args, &mut uses));
+            linked.append(&mut keys::linked(command, args, view.hasher()));
         }
     }
+    keys.extend(linked.iter().map(|key| &**key));
     for (db, key) in watched {
         spans_databases |= *only_db.get_or_insert(*db) != *db;
         keys.push(key);

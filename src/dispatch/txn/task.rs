@@ -14,7 +14,7 @@ use crate::exchange::persistence::Saving;
 use crossbeam_channel::Sender;
 use kvheap::Account;
 use kvshard::command::ArgsBuf;
-use kvshard::keyspace::ClientId;
+use kvshard::keyspace::{ClientId, KeyHasher};
 use kvshard::{Args, Shard, ShardId};
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -89,6 +89,14 @@ impl Task {
     pub(crate) fn bodies(&self) -> impl Iterator<Item = &Body> {
         let (first, group) = if let Task::Client(body, group) = self { (Some(body), group.as_deref()) } else { (None, None) };
         first.into_iter().chain(group.into_iter().flat_map(|group| &group.queue))
+    }
+
+    /// Lets the commands use all present links, whose keys the caller then locks. False: there are none.
+    pub(super) fn renew_links(&mut self, hasher: &KeyHasher) -> bool {
+        let (Task::Client(first, group), false) = (self, hasher.links().is_empty()) else { return false };
+        let bodies = [first].into_iter().chain(group.iter_mut().flat_map(|group| &mut group.queue));
+        bodies.for_each(|body| body.caller.session.known_links = hasher.links().known_now());
+        true
     }
 
     pub(crate) fn needs_segments(&self) -> bool {

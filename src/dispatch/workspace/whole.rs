@@ -27,7 +27,12 @@ pub(crate) fn run_on_all(
         Plan::OneKey(at) => Target::One(scratch.hasher.shard_of(SlotId::of_key(request.args.at(at)))),
         _ => keys::target(command, request.args, &scratch.hasher, ShardId::FIRST, &mut Vec::new()),
     };
-    let (outcome, used) = match (target, command.plan) {
+    let _announced = keys::announce(command, request.args, &shards[0].settings, &scratch.hasher);
+    let request = Request {
+        known_links: command.spec.linking.map_or(request.known_links, |_| scratch.hasher.links().known_now()),
+        ..request
+    };
+    let (outcome, used) = match (keys::with_linked(target, command, request.args, &scratch.hasher), command.plan) {
         (Target::One(shard), _) => (on_one(shard, &mut shards[shard], command, request, out), shard.index()..shard.index() + 1),
         (_, Plan::AllShards(_) | Plan::Cursor) => (run_on_each(shards, scratch, command, request, out), 0..shards.len()),
         _ => (run_gathered(shards, scratch, command, request, log, out), 0..shards.len()),
@@ -92,7 +97,9 @@ fn run_gathered(
         }
         locks
     };
-    let mut locks = gather(shards, scratch, command.keys(request.args));
+    let linked = keys::linked(command, request.args, &scratch.hasher);
+    let mut locks =
+        gather(shards, scratch, command.keys(request.args).into_iter().chain(linked.iter().map(|key| &**key)).collect());
     if let Some(dynamic) = command.spec.dynamic_keys {
         let hasher = &shards[0].hasher;
         let exists = |name: &[u8]| {

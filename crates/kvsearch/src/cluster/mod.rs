@@ -16,7 +16,7 @@ pub use job::Assignment;
 pub(crate) use job::Job;
 pub use repeats::Repeats;
 pub use share::{Share, list_keys};
-pub(crate) use transfer::Transfer;
+pub(crate) use transfer::{Receiver, Sender, Transfer};
 
 use crate::command::{Context, SearchAction, Then};
 use crate::schema::Definition;
@@ -71,7 +71,7 @@ pub enum Audience {
 
 /// The first byte of a request. A later release gives a new layout a new number.
 #[derive(Clone, Copy, PartialEq)]
-enum RequestKind {
+pub(crate) enum RequestKind {
     Query,
     MayDelete,
     Delete,
@@ -79,18 +79,19 @@ enum RequestKind {
     Merge,
     Lead,
     Follow,
+    Series,
 }
 
 impl RequestKind {
-    const ALL: [RequestKind; 7] =
-        [Self::Query, Self::MayDelete, Self::Delete, Self::Describe, Self::Merge, Self::Lead, Self::Follow];
+    const ALL: [RequestKind; 8] =
+        [Self::Query, Self::MayDelete, Self::Delete, Self::Describe, Self::Merge, Self::Lead, Self::Follow, Self::Series];
 
     fn writes(self) -> bool {
         matches!(self, Self::Delete | Self::Merge | Self::Lead | Self::Follow)
     }
 
-    fn ask(self, audience: Audience, body: &[u8], then: impl Then<Result<Answers, Error>>) -> SearchAction {
-        let is_for_user = matches!(self, Self::Query | Self::MayDelete | Self::Delete | Self::Lead);
+    pub(crate) fn ask(self, audience: Audience, body: &[u8], then: impl Then<Result<Answers, Error>>) -> SearchAction {
+        let is_for_user = matches!(self, Self::Series | Self::Query | Self::MayDelete | Self::Delete | Self::Lead);
         let request = NodeRequest { audience, bytes: [&[self as u8], body].concat(), writes: self.writes(), is_for_user };
         SearchAction::Ask(Box::new(Ask { request, then: Box::new(then) }))
     }
@@ -107,6 +108,7 @@ pub fn answer(
     let input = &mut Decoder::new(request);
     match RequestKind::ALL.get(input.count()?).filter(|kind| kind.writes() == writes).ok_or(MALFORMED)? {
         RequestKind::Query => job::take_part(context, input, share.ok_or(MALFORMED)?),
+        RequestKind::Series => crate::series::take_part(context, input, share.ok_or(MALFORMED)?),
         RequestKind::MayDelete => definitions::delete(context, input, reply).map(|_| SearchAction::Done),
         RequestKind::Delete => definitions::delete(context, input, reply),
         RequestKind::Describe => definitions::describe(context, input, reply),

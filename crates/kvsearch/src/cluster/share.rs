@@ -43,7 +43,7 @@ fn mark(slot: SlotId, key: Option<&[u8]>) -> u64 {
 
 /// Replies with a string of 8 bytes for each of these slots and each of their keys.
 pub fn list_keys(context: &Context<'_>, slots: &[SlotId]) -> SearchAction {
-    let shards = if slots.is_empty() || context.catalog.indexes().len() == 0 { 0 } else { context.shards };
+    let shards = if slots.is_empty() { 0 } else { context.shards };
     let tasks = (0..shards).map(|_| Listing { slots: slots.to_vec(), cursor: Cursor::START, marks: Vec::new() });
     let of_slots: Vec<u8> = slots.iter().flat_map(|&slot| mark(slot, None).to_le_bytes()).collect();
     SearchAction::scatter(tasks, move |tasks, _, reply| {

@@ -29,18 +29,18 @@ pub(crate) trait Transfer {
     }
 }
 
-pub(super) struct Sender<T> {
+pub(crate) struct Sender<T> {
     tasks: Vec<T>,
     current: Option<T>,
     out: Encoder,
 }
 
 impl<T: Transfer + 'static> Sender<T> {
-    pub(super) fn new(tasks: Vec<T>) -> Self {
+    pub(crate) fn new(tasks: Vec<T>) -> Self {
         Sender { tasks, current: None, out: Encoder::default() }
     }
 
-    pub(super) fn run(mut self, reply: &mut Reply<'_>) -> SearchAction {
+    pub(crate) fn run(mut self, reply: &mut Reply<'_>) -> SearchAction {
         let mut budget = Budget::SLICE;
         while !budget.is_spent() {
             let before = self.out.written().len();
@@ -60,7 +60,7 @@ impl<T: Transfer + 'static> Sender<T> {
     }
 }
 
-pub(super) struct Receiver<T, F> {
+pub(crate) struct Receiver<T, F> {
     new_task: F,
     /// The last is read up to `position`.
     answers: Answers,
@@ -71,11 +71,11 @@ pub(super) struct Receiver<T, F> {
 }
 
 impl<T: Transfer + 'static, F: Fn() -> T + 'static> Receiver<T, F> {
-    pub(super) fn new(answers: Answers, new_task: F) -> Self {
+    pub(crate) fn new(answers: Answers, new_task: F) -> Self {
         Receiver { new_task, answers, position: 0, tasks: Vec::new(), items: 0 }
     }
 
-    pub(super) fn run(
+    pub(crate) fn run(
         mut self,
         context: &mut Context<'_>,
         reply: &mut Reply<'_>,

@@ -29,9 +29,10 @@ const COMMANDS: &[&[&SearchCommand]] = &[
     spellcheck::COMMANDS,
     tag_values::COMMANDS,
     vocabulary::COMMANDS,
+    crate::series::COMMANDS,
 ];
 
-/// All FT.* commands.
+/// All FT.* commands, and the queries of time series by label.
 pub fn commands() -> impl Iterator<Item = &'static SearchCommand> {
     COMMANDS.iter().copied().flatten().copied()
 }

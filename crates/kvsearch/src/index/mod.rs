@@ -32,6 +32,7 @@ use kvguard::{Panicked, Work, contain};
 use kvshard::Shard;
 use kvshard::keyspace::Value;
 use kvshard::number::parse_f64;
+pub(crate) use names::Names;
 use smallvec::SmallVec;
 use std::sync::Arc;
 

@@ -12,6 +12,7 @@ use crate::budget::Budget;
 use crate::catalog::Catalog;
 use crate::index::{Figures, Index};
 use crate::schema::IndexId;
+use crate::series::LabelIndexes;
 use crate::vector::Linking;
 use backfill::Backfill;
 use kvheap::Account;
@@ -48,6 +49,8 @@ pub struct Indexes {
     sweeping: BTreeSet<IndexId>,
     /// Dropped and flushed indexes that are still to be freed.
     dropped: Vec<Index>,
+    /// Time series are indexed in any database.
+    labels: LabelIndexes,
 }
 
 impl Indexes {
@@ -55,6 +58,10 @@ impl Indexes {
 
     pub fn new(home: ShardId) -> Indexes {
         Indexes { home, ..Indexes::default() }
+    }
+
+    pub(crate) fn labels(&mut self) -> &mut LabelIndexes {
+        &mut self.labels
     }
 
     pub fn home(&self) -> ShardId {
@@ -107,17 +114,21 @@ impl Indexes {
 
     /// Whether there is no index, and nothing left to free.
     pub fn is_empty(&self) -> bool {
-        self.live.is_empty() && self.dropped.is_empty()
+        self.live.is_empty() && self.labels.is_empty() && self.dropped.is_empty()
     }
 
     pub fn has_upkeep(&self) -> bool {
-        !self.dropped.is_empty() || !self.sweeping.is_empty() || (!self.building.is_empty() && self.may_build())
+        self.labels.has_dropped()
+            || !self.dropped.is_empty()
+            || !self.sweeping.is_empty()
+            || (!self.building.is_empty() && self.may_build())
     }
 
     /// Frees and builds for one slice.
     pub fn upkeep(&mut self, shard: &Shard, now: i64, budget: &mut Budget) {
         let _account = Account::Data.enter();
-        while !self.dropped.is_empty() && !budget.is_spent() {
+        while (!self.dropped.is_empty() || self.labels.has_dropped()) && !budget.is_spent() {
+            self.labels.free_some();
             self.dropped.pop_if(Index::free_some);
             budget.spend(FREEING_COST);
         }
@@ -200,6 +211,7 @@ impl Indexes {
 
 impl Follower for Indexes {
     fn follow(&mut self, event: FeedEvent<'_>) {
+        self.labels.follow(event);
         let linking = if self.is_loading { Linking::Later } else { Linking::Now };
         match event {
             _ if self.is_disabled => {}

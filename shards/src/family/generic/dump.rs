@@ -12,10 +12,11 @@ use crate::codec::{Decoded, Reader, SKIPS_CHECKSUMS, ValueLimits, decode_value};
 use crate::command::{AclCategory, Arg, ArgFlags, ArgKind, Args, Command, Flags, Group, KeyAccess, KeySpec, Spec};
 use crate::error::{CommandResult, Error};
 use crate::exec::{Exec, ShardCommand};
+use crate::keyspace::Value;
 use crate::number::parse_i64;
 use crate::reply::Reply;
 use crate::settings::{NotifyFlags, Settings};
-use crate::types::Allowance;
+use crate::types::{Allowance, RESTORES_LINKS};
 use crate::undo::reported;
 use crate::value::Object;
 use ahash::RandomState;
@@ -40,8 +41,11 @@ pub(crate) static DUMP: ShardCommand = Command {
 };
 
 fn dump(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
-    let dialect = x.settings().dialect;
+    let Settings { dialect, dumps_links, .. } = *x.settings();
     match x.get(&x.key(a.at(1))) {
+        Some(Value::Extension(value)) if !dumps_links => {
+            r.bulk(&dump_payload(Value::Extension(value.without_links().as_deref().unwrap_or(value)), dialect))
+        }
         Some(value) => r.bulk(&dump_payload(value, dialect)),
         None => r.null(),
     }
@@ -85,6 +89,7 @@ const RESTORING: Spec = Spec {
         Arg::new("frequency", ArgKind::Integer).token("FREQ").flags(ArgFlags::OPTIONAL).since("5.0.0"),
     ],
     decodes_value: true,
+    linking: Some(RESTORES_LINKS),
     history: &[("3.0.0", "Option `REPLACE`."), ("5.0.0", "Option `ABSTTL`."), ("5.0.0", "Options `IDLETIME` and `FREQ`.")],
     ..Spec::DEFAULT
 };
@@ -192,6 +197,7 @@ fn restore(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     let mut entry = value.into_entry(key.bytes, expiry);
     entry.set_access(options.access(x));
     x.shard.schemas.fit_entry(&mut entry);
+    entry.extension_mut().into_iter().for_each(|value| value.bind(key.bytes, x.shard.hasher.links()));
     // The client's payload may have a listpack that ends the process of another server that replays it.
     let own_payload =
         (x.wants_effects() && has_disputed(entry.value())).then(|| dump_payload(entry.value(), x.settings().dialect));

@@ -1,8 +1,8 @@
 //! Deleting, counting, renaming, copying and moving keys.
 
 use crate::command::{
-    AclCategory, Arg, ArgFlags, ArgKind, Args, Command, Databases, Flags, Group, KeyAccess, KeySpec, Merge, PerKey, Spec, Split,
-    SplitKeys,
+    AclCategory, Arg, ArgFlags, ArgKind, Args, Command, Databases, Flags, Group, KeyAccess, KeySpec, Linking, Merge, PerKey,
+    Spec, Split, SplitKeys,
 };
 use crate::error::{CommandResult, Error};
 use crate::exec::{Exec, ShardCommand};
@@ -10,6 +10,7 @@ use crate::keyspace::Value;
 use crate::number::parse_i64;
 use crate::reply::Reply;
 use crate::settings::NotifyFlags;
+use crate::types::rename_linked;
 use crate::undo::reported;
 
 pub static DEL: ShardCommand = Command {
@@ -185,6 +186,7 @@ pub(crate) static RENAME: ShardCommand = Command {
         args: &[Arg::new("key", ArgKind::Key(0)), Arg::new("newkey", ArgKind::Key(1))],
         split: Split::Moves,
         before_image: Some(reported),
+        linking: Some(Linking::RENAMES),
         ..Spec::DEFAULT
     },
     run: rename,
@@ -212,6 +214,7 @@ pub(crate) static RENAMENX: ShardCommand = Command {
         history: &[("3.2.0", "The same name twice is no error any more.")],
         split: Split::Moves,
         before_image: Some(reported),
+        linking: Some(Linking::RENAMES),
         ..Spec::DEFAULT
     },
     run: renamenx,
@@ -231,10 +234,12 @@ fn rename_to(x: &mut Exec<'_>, a: Args<'_>, only_if_free: bool) -> Result<bool, 
     if from.bytes == to.bytes || (only_if_free && x.exists(&to)) {
         return Ok(false);
     }
-    let Some(entry) = x.take(&from) else { return Err(Error::NoSuchKey) };
     let old_type = x.type_to_overwrite(&to);
-    x.delete(&to);
-    x.put(&to, entry.renamed(to.bytes));
+    rename_linked(x, [&from, &to], |x| {
+        let entry = x.take(&from).expect("the key has just been found");
+        x.delete(&to);
+        x.put(&to, entry.renamed(to.bytes));
+    })?;
     x.shard.inverses.renamed(x.db, from.bytes, to.bytes);
     x.changed(&from);
     x.changed_by(&to, 0);

@@ -115,7 +115,11 @@ fn digest(value: &dyn DataType) -> u64 {
 
 /// All that can be seen of a key: hashes of its DUMP and its digest, and the replies to the type's reading examples.
 fn state(description: &Description, s: &mut Session, key: &str) -> Option<(u64, u64, Vec<String>)> {
-    let (dump, digest) = (hashed(dump_payload(value(s, key)?, Dialect::Redis)), digest(extension(s, key)));
+    // An encoding may repeat its key.
+    let mut unnamed = value(s, key).map(|_| extension(s, key).copy())?;
+    unnamed.rename(b"");
+    let dump = hashed(dump_payload(Value::Extension(&*unnamed), Dialect::Redis));
+    let digest = digest(extension(s, key));
     let mut random = Random::new(3);
     Some((dump, digest, description.examples.read.iter().map(|example| s.run(&line(example, key, 0, &mut random))).collect()))
 }

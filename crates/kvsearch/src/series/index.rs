@@ -1,0 +1,116 @@
+//! The series of one home by their labels. The first query of a database scans it, and its index then follows the feed. So a node
+//! that nobody asks by label pays nothing.
+
+use super::filter::{LabelFilter, term};
+use crate::budget::Budget;
+use crate::index::Names;
+use kvheap::Account;
+use kvshard::keyspace::feed::{FeedEvent, Follower};
+use kvshard::table::Cursor;
+use kvshard::types::time_series::Series;
+use kvshard::{Shard, ShardId};
+use roaring::{MultiOps, RoaringBitmap};
+use std::collections::BTreeMap;
+use xxhash_rust::xxh3::xxh3_64;
+
+const KEY_NANOS: usize = 60;
+const LABEL_NANOS: usize = 300;
+const FREED_TERMS: usize = 256;
+
+#[derive(Default)]
+pub(crate) struct LabelIndexes {
+    by_db: BTreeMap<usize, LabelIndex>,
+    /// Those of flushed databases, still to be freed.
+    dropped: Vec<LabelIndex>,
+}
+
+#[derive(Default)]
+pub(super) struct LabelIndex {
+    /// For each series the hash of all its labels, and then their terms.
+    series: Names<Box<[u64]>>,
+    all: RoaringBitmap,
+    by_term: BTreeMap<u64, RoaringBitmap>,
+    /// `None` once the database is scanned.
+    cursor: Option<Cursor>,
+}
+
+impl LabelIndexes {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.by_db.is_empty() && !self.has_dropped()
+    }
+
+    pub(crate) fn has_dropped(&self) -> bool {
+        !self.dropped.is_empty()
+    }
+
+    pub(crate) fn free_some(&mut self) {
+        self.dropped.pop_if(|index| index.series.free_some() && (0..FREED_TERMS).any(|_| index.by_term.pop_last().is_none()));
+    }
+
+    /// `None`: the budget is spent before the index is complete, or there is no such database.
+    pub(super) fn open(&mut self, shard: &Shard, home: ShardId, db: usize, budget: &mut Budget) -> Option<&LabelIndex> {
+        let _account = Account::Data.enter();
+        let keys = shard.dbs().get(db)?;
+        let index = self.by_db.entry(db).or_insert_with(|| LabelIndex { cursor: Some(Cursor::START), ..LabelIndex::default() });
+        while let Some(cursor) = index.cursor.filter(|_| !budget.is_spent()) {
+            budget.spend(KEY_NANOS);
+            index.cursor = keys.scan_home(home, cursor, 32, &mut |entry| {
+                let series = Series::of(entry.value()).inspect(|series| index.set(entry.key(), Some(series)));
+                budget.spend(KEY_NANOS + series.map_or(0, |series| LABEL_NANOS * series.labels().iter().count()));
+            });
+        }
+        index.cursor.is_none().then_some(index)
+    }
+}
+
+impl Follower for LabelIndexes {
+    #[inline]
+    fn follow(&mut self, event: FeedEvent<'_>) {
+        match event {
+            FeedEvent::Written { db, key, value, .. } => {
+                self.by_db.get_mut(&db).into_iter().for_each(|index| index.set(key, Series::of(value)))
+            }
+            FeedEvent::Removed { db, key } => self.by_db.get_mut(&db).into_iter().for_each(|index| index.set(key, None)),
+            FeedEvent::Flushed { db } => self.dropped.extend(self.by_db.remove(&db)),
+            FeedEvent::Swapped { first, second } => {
+                let swapped = [(first, second), (second, first)].map(|(from, to)| Some((to, self.by_db.remove(&from)?)));
+                self.by_db.extend(swapped.into_iter().flatten());
+            }
+        }
+    }
+}
+
+impl LabelIndex {
+    /// The ids of all series that pass, and perhaps of others.
+    pub(super) fn candidates(&self, filter: &LabelFilter) -> RoaringBitmap {
+        let unions = filter.required_terms().map(|terms| terms.filter_map(|term| self.by_term.get(&term)).union());
+        unions.reduce(|all, next| all & next).unwrap_or_else(|| self.all.clone())
+    }
+
+    pub(super) fn key(&self, id: u32) -> Option<&[u8]> {
+        self.series.get(id).map(|(key, _)| key)
+    }
+
+    /// A series keeps its id while it has labels, so a running query does not miss it.
+    fn set(&mut self, key: &[u8], series: Option<&Series>) {
+        let labels = series.map(Series::labels).filter(|labels| !labels.as_bytes().is_empty());
+        let Some(id) = self.series.find(key).or_else(|| labels.map(|_| self.series.insert(key, Box::default()))) else { return };
+        let hashes = self.series.get_mut(id).expect("the series has this id");
+        let whole = labels.map(|labels| xxh3_64(labels.as_bytes()));
+        if hashes.first() == whole.as_ref() {
+            return;
+        }
+        for term in hashes.iter().skip(1) {
+            if self.by_term.get_mut(term).is_some_and(|ids| ids.remove(id) && ids.is_empty()) {
+                self.by_term.remove(term);
+            }
+        }
+        let Some(labels) = labels else {
+            self.all.remove(id);
+            return drop(self.series.remove(id));
+        };
+        *hashes = whole.into_iter().chain(labels.iter().map(term)).collect();
+        hashes[1..].iter().for_each(|&term| _ = self.by_term.entry(term).or_default().insert(id));
+        self.all.insert(id);
+    }
+}
