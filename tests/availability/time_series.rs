@@ -93,6 +93,18 @@ fn no_sample_fails_or_is_missed_while_a_destination_is_renamed() {
 }
 
 #[test]
+fn latest_counts_only_in_the_first_database_as_in_redis() {
+    let server = Server::kvcore(3, &[]);
+    let mut client = server.client();
+    for (db, expected) in [(0, 10), (2, 0)] {
+        run(&mut client, &format!("SELECT {db}; TS.CREATE s; TS.CREATE d LABELS l v; TS.CREATERULE s d AGGREGATION sum 10"));
+        run(&mut client, "TS.MADD s 1 1 s 11 1");
+        assert_eq!(client.run("TS.GET d LATEST").items()[0].integer(), expected);
+        assert_eq!(client.run("TS.MGET LATEST FILTER l=v").items()[0].items()[2].items()[0].integer(), expected);
+    }
+}
+
+#[test]
 fn a_reader_waits_for_enough_samples_a_timeout_or_a_deletion() {
     let server = Server::kvcore(3, &[]);
     let mut writer = server.client();

@@ -15,7 +15,7 @@ use crate::cluster::{Audience, Receiver, RequestKind, Role, Sender, Share};
 use crate::command::{Context, SearchAction, SearchCommand, Then};
 use crate::wire::{Decoder, MALFORMED, encode};
 use kvshard::command::{Arg, ArgFlags, ArgKind, Command};
-use kvshard::types::time_series::{FROM, RANGE_OPTIONS, READING, TO};
+use kvshard::types::time_series::{FROM, RANGE_OPTIONS, READING, TO, obeys_latest};
 use kvshard::{Args, Error, Reply, Route, Spec, Version};
 use merge::SortedSeries;
 use query::LabelQuery;
@@ -156,7 +156,8 @@ pub(crate) fn take_part(context: &Context<'_>, input: &mut Decoder<'_>, share: S
 fn read_own(job: Arc<SeriesJob>, context: &Context<'_>, then: impl Then<SortedSeries>) -> SearchAction {
     let homes = context.shards;
     let db = job.db;
-    let listings = job.query.has_latest.then(|| Vec::from_iter((0..homes).map(|_| ListSources::new(&job, homes))));
+    let has_latest = job.query.has_latest && obeys_latest(db);
+    let listings = has_latest.then(|| Vec::from_iter((0..homes).map(|_| ListSources::new(&job, homes))));
     let read = move |open: Arc<[OpenBuckets]>| {
         SearchAction::scatter(Vec::from_iter((0..homes).map(|_| ReadSeries::new(&job, &open))), |tasks, context, reply| {
             SortedSeries::default().add_all(job, tasks.into_iter().flat_map(|task| task.found), context, reply, then)

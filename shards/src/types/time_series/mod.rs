@@ -21,7 +21,7 @@ mod write;
 pub use aggregate::Accumulator;
 pub use labels::Labels;
 pub(crate) use linking::{RESTORES_LINKS, rename_linked};
-pub use read::RANGE_OPTIONS;
+pub use read::{RANGE_OPTIONS, obeys_latest};
 pub use samples::Sample;
 pub use scan::{RangeQuery, RangeScan};
 pub use value::Series;

@@ -53,8 +53,13 @@ pub(super) fn series<'x, 's>(x: &'x mut Exec<'s>, key: &[u8]) -> Result<(&'x Exe
     Ok((x, looked_up(x, key).ok_or(NO_KEY)?))
 }
 
+/// Redis ignores LATEST outside database 0, and its clients' tests expect that.
+pub fn obeys_latest(db: usize) -> bool {
+    db == 0
+}
+
 fn open_bucket(x: &Exec<'_>, series: &Series, is_wanted: bool) -> Option<Sample> {
-    let source = series.source.as_ref().filter(|source| is_wanted && source.is_known(x.known_links))?;
+    let source = series.source.as_ref().filter(|source| is_wanted && obeys_latest(x.db) && source.is_known(x.known_links))?;
     Series::of(x.looked_up(&x.shard.hasher.key(&source.key))?)?.open_bucket(&series.key)
 }
 
