@@ -147,7 +147,7 @@ impl Shard {
             return Ok(Taken::Expired);
         }
         entry.set_access(self.loaded_access(record.access, now));
-        self.schemas.fit_entry(&mut entry);
+        self.schemas.fit_entry(&mut entry, &self.settings, self.hasher.state());
         entry.extension_mut().into_iter().for_each(|value| value.bind(&record.key, self.hasher.links()));
         let key = self.hasher.key(&record.key);
         let replaced = self.load_target(db).put(&key, entry);

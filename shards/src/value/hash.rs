@@ -2,8 +2,9 @@
 //!
 //! A small hash is one allocation with alternating fields and values, which is searched from the beginning. If other hashes have
 //! the same fields it holds its values only (see [`schema`](super::schema)). A large hash is a table with one allocation for each
-//! field and its value. As in Redis, thresholds decide when a hash becomes large, and it stays large. Once a field gets a time to
-//! live, the hash permanently switches to another form (see [`timed`](super::timed)).
+//! field and its value. As in Redis, thresholds decide when a hash becomes large, and it stays large. A record that is large only by
+//! a long value may have a schema too, until it gains or loses a field. Once a field gets a time to live, the hash permanently
+//! switches to another form (see [`timed`](super::timed)).
 //!
 //! An expired field stays until the shard removes it. Reads on behalf of a client use [`Fields`](super::fields::Fields), which
 //! hides it.
@@ -54,6 +55,8 @@ impl HashLimits {
 
 /// Bytes that a small hash never exceeds, however the thresholds are set.
 const PACKED_BYTES_MAX: usize = 1 << 30;
+/// Bytes of values up to which a large hash may have a schema. A write moves the values behind its own.
+pub(super) const RECORD_BYTES_MAX: usize = 4096;
 
 impl Default for Hash {
     fn default() -> Self {
@@ -92,7 +95,8 @@ impl Hash {
 
     pub fn is_small(&self) -> bool {
         match self {
-            Hash::Packed(_) | Hash::Shared(..) => true,
+            Hash::Packed(_) => true,
+            Hash::Shared(schema, _) => schema.table_hasher().is_none(),
             Hash::Table(_) => false,
             Hash::Timed(timed) => timed.is_small(),
         }
@@ -101,9 +105,9 @@ impl Hash {
     /// The name that OBJECT ENCODING returns.
     pub fn encoding(&self) -> &'static str {
         match self {
-            Hash::Packed(_) | Hash::Shared(..) => "listpack",
-            Hash::Timed(timed) if timed.is_small() => "listpackex",
-            Hash::Table(_) | Hash::Timed(_) => "hashtable",
+            _ if !self.is_small() => "hashtable",
+            Hash::Timed(_) => "listpackex",
+            _ => "listpack",
         }
     }
 
@@ -189,6 +193,7 @@ impl Hash {
     /// Gives the hash the form in which fields may expire. A large one is not copied.
     fn make_timed(&mut self) -> &mut Timed {
         if !self.is_timed() {
+            self.make_whole();
             let timed = match std::mem::take(self) {
                 Hash::Table(fields) => Timed::of_members(fields),
                 small => Timed::of_pairs(small.pairs().into_iter().flatten()),
@@ -227,7 +232,8 @@ impl Hash {
     #[inline]
     fn make_room(&mut self, field_len: usize, value_len: usize, limits: &HashLimits) -> bool {
         let (Hash::Packed(packed) | Hash::Shared(_, packed)) = self else { return false };
-        if is_too_large(packed.encoded_bytes(), field_len, value_len, limits) {
+        let bytes = packed.encoded_bytes();
+        if is_too_large(bytes, field_len, value_len, limits) && (self.is_small() || bytes + value_len > RECORD_BYTES_MAX) {
             self.convert(limits);
             return true;
         }
@@ -256,7 +262,10 @@ impl Hash {
         if at.is_none() {
             self.make_whole();
         }
-        let (Hash::Packed(packed) | Hash::Shared(_, packed)) = self else { return };
+        let (Hash::Packed(packed) | Hash::Shared(_, packed)) = self else {
+            self.set(field, value, limits);
+            return;
+        };
         let written = match at {
             Some(at) => packed.replace(at, value),
             None => packed.push(field) && packed.push(value),
@@ -269,8 +278,10 @@ impl Hash {
 
     /// Gives a hash that uses a schema its own copy of the field names.
     fn make_whole(&mut self) {
-        if let Hash::Shared(schema, values) = self {
-            *self = Hash::Packed(Packed::in_turns(schema.names(), values));
+        let Hash::Shared(schema, values) = self else { return };
+        match schema.table_hasher() {
+            Some(hasher) => self.make_table(hasher),
+            None => *self = Hash::Packed(Packed::in_turns(schema.names(), values)),
         }
     }
 
@@ -293,8 +304,12 @@ impl Hash {
         if let Hash::Timed(timed) = self {
             timed.enlarge(&limits.hasher);
         }
+        self.make_table(&limits.hasher);
+    }
+
+    fn make_table(&mut self, hasher: &RandomState) {
         if let Some(pairs) = self.pairs() {
-            let mut fields = Members::new(limits.hasher.clone());
+            let mut fields = Members::new(hasher.clone());
             for (field, value) in pairs {
                 field.with_bytes(|field| value.with_bytes(|value| fields.put(field, value)));
             }

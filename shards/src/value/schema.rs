@@ -1,4 +1,4 @@
-//! Schemas: sequences of field names that many small hashes have in common, each kept once for the whole process.
+//! Schemas: sequences of field names that many hashes have in common, each kept once for the whole process.
 //!
 //! A schema is never freed: hashes of all shards refer to it without counting, and move from shard to shard. So the process keeps at
 //! most [`SCHEMAS_MAX`] schemas with names of at most [`NAMES_BYTES_MAX`] bytes, 4 MiB in all; hashes with other fields keep their
@@ -6,6 +6,7 @@
 
 use super::item::Encoded;
 use super::packed::{Packed, Pos};
+use ahash::RandomState;
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -22,13 +23,15 @@ struct Schema {
     /// A byte for each name that is different for most other names: a search compares it first.
     fingerprints: Box<[u8]>,
     places: Box<[Pos]>,
+    /// For a schema of large hashes: the hash function of the table that one of them becomes.
+    table_hasher: Option<Box<RandomState>>,
     /// The plain address of the names, without which a leak checker does not find them.
     #[cfg(test)]
     _start: Option<usize>,
 }
 
 impl Schema {
-    fn new(names: Packed) -> Schema {
+    fn new(names: Packed, table_hasher: Option<&RandomState>) -> Schema {
         let fingerprints = names.iter().map(|name| name.with_bytes(fingerprint)).collect();
         let places = std::iter::successors(names.first(), |&pos| names.next(pos)).collect();
         Schema {
@@ -40,6 +43,7 @@ impl Schema {
             names,
             fingerprints,
             places,
+            table_hasher: table_hasher.cloned().map(Box::new),
         }
     }
 }
@@ -69,6 +73,12 @@ impl SchemaId {
         &self.schema().names
     }
 
+    /// `None` if the schema's hashes are small.
+    #[inline]
+    pub(super) fn table_hasher(self) -> Option<&'static RandomState> {
+        self.schema().table_hasher.as_deref()
+    }
+
     pub(super) fn are_names<'a>(self, mut others: impl Iterator<Item = &'a [u8]>) -> bool {
         let Schema { names, places, .. } = self.schema();
         let is_next = |&place: &Pos| others.next().is_some_and(|name| names.is_at(place, &Encoded::new(name)));
@@ -84,9 +94,9 @@ impl SchemaId {
     }
 
     /// Makes a schema of the names; `None` when the process has [`SCHEMAS_MAX`] already.
-    pub(super) fn keep(names: Packed) -> Option<SchemaId> {
+    pub(super) fn keep(names: Packed, table_hasher: Option<&RandomState>) -> Option<SchemaId> {
         let claim = |count: usize| (count < SCHEMAS_MAX).then_some(count + 1);
         let index = KEPT_COUNT.fetch_update(Ordering::Relaxed, Ordering::Relaxed, claim).ok()?;
-        KEPT[index].set(Schema::new(names)).is_ok().then_some(SchemaId(index as u16))
+        KEPT[index].set(Schema::new(names, table_hasher)).is_ok().then_some(SchemaId(index as u16))
     }
 }

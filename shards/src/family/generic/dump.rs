@@ -196,7 +196,7 @@ fn restore(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     }
     let mut entry = value.into_entry(key.bytes, expiry);
     entry.set_access(options.access(x));
-    x.shard.schemas.fit_entry(&mut entry);
+    x.shard.schemas.fit_entry(&mut entry, &x.shard.settings, x.shard.hasher.state());
     entry.extension_mut().into_iter().for_each(|value| value.bind(key.bytes, x.shard.hasher.links()));
     // The client's payload may have a listpack that ends the process of another server that replays it.
     let own_payload =

@@ -82,7 +82,7 @@ fn set_fields(x: &mut Exec<'_>, a: Args<'_>) -> Result<i64, Error> {
     let key = x.key(a.at(1));
     let fields = (2..a.len()).step_by(2).map(|at| (a.at(at), a.at(at + 1)));
     let at_once =
-        |schemas: &Schemas, limits: &HashLimits| schemas.make(fields.clone(), limits).map(|hash| (hash.len() as i64, hash));
+        |schemas: &mut Schemas, limits: &HashLimits| schemas.make(fields.clone(), limits).map(|hash| (hash.len() as i64, hash));
     let one_by_one = |hash: &mut Hash, limits: &HashLimits| {
         Ok(fields.clone().map(|(field, value)| i64::from(hash.set(field, value, limits))).sum())
     };
@@ -109,7 +109,7 @@ fn make_or_edit<R>(
     x: &mut Exec<'_>,
     key: &Key<'_>,
     pairs: Option<Args<'_>>,
-    make: impl FnOnce(&Schemas, &HashLimits) -> Option<(R, Hash)>,
+    make: impl FnOnce(&mut Schemas, &HashLimits) -> Option<(R, Hash)>,
     edit: impl FnOnce(&mut Hash, &HashLimits) -> Result<R, Error>,
 ) -> Result<R, Error> {
     let limits = HashLimits::new(x.settings(), x.shard.hasher.state());
@@ -131,7 +131,7 @@ fn make_or_edit<R>(
         }
         return Ok(result);
     }
-    let (result, hash) = match make(&x.shard.schemas, &limits) {
+    let (result, hash) = match make(&mut x.shard.schemas, &limits) {
         Some(made) => made,
         None => {
             let mut hash = Hash::new();
