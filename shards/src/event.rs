@@ -17,7 +17,7 @@ pub struct Event {
     pub name: &'static str,
     pub db: usize,
     pub key: Box<[u8]>,
-    /// The fields of a hash that have changed. Empty unless one of [`NotifyFlags::SUBKEY_CHANNELS`] is on.
+    /// The fields of a hash, or members of a set, that have changed. Empty unless one of [`NotifyFlags::SUBKEY_CHANNELS`] is on.
     pub fields: Box<[Box<[u8]>]>,
 }
 

@@ -27,7 +27,7 @@ use crate::shard::{Shard, Stats};
 use crate::value::LongString;
 use crate::value::fitting::Schemas;
 use crate::value::timed::is_past;
-use crate::value::{Fields, Hash, List, Object, Set, SortedSet, Stream};
+use crate::value::{Fields, Hash, List, LiveSet, Object, Set, SortedSet, Stream};
 use crate::version::Change;
 use bytes::Bytes;
 use kvheap::Account;
@@ -424,10 +424,11 @@ impl<'s> Exec<'s> {
         }
     }
 
-    pub fn set(&mut self, key: &Key<'_>) -> Result<Option<&Set>, Error> {
+    pub fn set(&mut self, key: &Key<'_>) -> Result<Option<LiveSet<'_>>, Error> {
+        let now = self.fields_now();
         match self.get(key) {
             None => Ok(None),
-            Some(Value::Set(set)) => Ok(Some(set)),
+            Some(Value::Set(set)) => Ok(Some(LiveSet::new(set, now))),
             Some(_) => Err(Error::WrongType),
         }
     }
@@ -717,7 +718,7 @@ impl<'s> Exec<'s> {
 
     /// Whether this command removes the expired keys that it finds. A primary does. A replica keeps a key until its primary
     /// deletes it: commands of the primary still find the key, commands of clients do not. While CLIENT PAUSE stops writes, a
-    /// primary keeps the key too, and hides it. The same holds for hash fields.
+    /// primary keeps the key too, and hides it. The same holds for hash fields and set members.
     fn removes_expired(&self) -> bool {
         let writes = self.spec.flags.has(Flags::WRITE);
         match self.settings().replica {
@@ -729,31 +730,42 @@ impl<'s> Exec<'s> {
         }
     }
 
-    /// The time against which this command checks the expiry of hash [`Fields`].
+    /// The time against which this command checks the expiry of hash [`Fields`] and of the members of a [`LiveSet`].
     #[inline]
     pub fn fields_now(&self) -> i64 {
         if self.settings().loading || self.uses_expired() { i64::MIN } else { self.now }
     }
 
-    /// Removes the expired ones among `fields`, if this command is allowed to remove expired data.
+    /// Removes the expired ones among `fields`, of a hash or set, if this command is allowed to remove expired data.
     #[cold]
     pub fn expire_fields<'f>(&mut self, key: &Key<'_>, fields: impl Iterator<Item = &'f [u8]>) {
         let now = self.fields_now();
         if self.removes_expired()
-            && let Some(Value::Hash(hash)) = self.shard.dbs[self.db].value(key)
+            && let Some(timed) = self.shard.dbs[self.db].value(key).and_then(Value::timed)
         {
             let mut expired = ArgsBuf::default();
-            fields.filter(|field| is_past(hash.time_of(field).flatten(), now)).for_each(|field| expired.push(field));
+            fields
+                .filter(|field| timed.get(field).is_some_and(|(_, at_ms)| is_past(at_ms, now)))
+                .for_each(|field| expired.push(field));
             self.shard.remove_expired_fields(self.db, key, expired.args());
         }
     }
 
-    /// Removes up to [`EXPIRED_AT_ONCE`] expired fields of a hash, if this command is allowed to remove expired data.
+    /// Removes up to [`EXPIRED_AT_ONCE`] expired fields of a hash or members of a set, if this command is allowed to remove expired data.
     #[cold]
     pub fn expire_all_fields(&mut self, key: &Key<'_>) {
         let now = self.fields_now();
         if self.removes_expired() {
             self.shard.expire_fields(self.db, key, now, EXPIRED_AT_ONCE);
+        }
+    }
+
+    /// Removes all expired members, if the key is a set from which the command computes a value to store. Replicas and the
+    /// append-only file repeat such a command, and would count these members in.
+    pub fn expire_source_members(&mut self, key: &Key<'_>) {
+        let now = self.fields_now();
+        if matches!(self.looked_up(key), Some(Value::Set(set)) if LiveSet::new(set, now).is_overdue()) && self.removes_expired() {
+            while self.shard.expire_fields(self.db, key, now, EXPIRED_AT_ONCE) > 0 {}
         }
     }
 }

@@ -16,8 +16,8 @@ use crate::keyspace::{ClientId, Db, Expiry, Key, KeyHasher, KeyName, NewValue, N
 use crate::random::Random;
 use crate::settings::{EvictionPolicy, NotifyFlags, Removal, Settings};
 use crate::undo::inverses::Inverses;
+use crate::value::Object;
 use crate::value::fitting::Schemas;
-use crate::value::{Fields, Object};
 use kvheap::Account;
 use std::any::Any;
 
@@ -69,7 +69,7 @@ pub struct Stats {
     pub keyspace_hits: u64,
     pub keyspace_misses: u64,
     pub expired_keys: u64,
-    /// Fields of hashes that have expired (INFO's expired_subkeys).
+    /// Fields of hashes and members of sets that have expired (INFO's expired_subkeys).
     pub expired_fields: u64,
     /// Expired keys and fields found by the active expiry cycle, and the time spent in that cycle.
     pub expired_keys_active: u64,
@@ -245,10 +245,17 @@ impl Shard {
     }
 
     #[inline(never)]
-    pub(crate) fn push_hash_event(&mut self, name: &'static str, db: usize, key: &[u8], fields: &mut dyn Iterator<Item = &[u8]>) {
+    pub(crate) fn push_subkey_event(
+        &mut self,
+        class: NotifyFlags,
+        name: &'static str,
+        db: usize,
+        key: &[u8],
+        fields: &mut dyn Iterator<Item = &[u8]>,
+    ) {
         let _account = Account::Clients.enter();
         let fields = if self.notifies(NotifyFlags::SUBKEY_CHANNELS) { fields.map(Box::from).collect() } else { Box::default() };
-        self.events.push(Event { class: NotifyFlags::HASH, name, db, key: key.into(), fields });
+        self.events.push(Event { class, name, db, key: key.into(), fields });
     }
 
     pub fn has_events(&self) -> bool {
@@ -406,10 +413,10 @@ impl Shard {
         self.settings.is_expired(expiry, now)
     }
 
-    /// Whether the key, or a field of its hash, has expired, so that even a read may remove data.
+    /// Whether the key, or one of its fields or members, has expired, so that even a read may remove data.
     pub fn is_overdue(&self, db: usize, key: &Key<'_>, now: i64) -> bool {
         let Some(entry) = self.dbs[db].find(key) else { return false };
-        let has_overdue_fields = || matches!(entry.value(), Value::Hash(hash) if Fields::new(hash, now).is_overdue());
+        let has_overdue_fields = || entry.value().timed().is_some_and(|timed| timed.is_overdue(now));
         self.is_expired(entry.expiry(), now) || (!self.settings.loading && has_overdue_fields())
     }
 

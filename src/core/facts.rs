@@ -31,7 +31,7 @@ pub(crate) struct DatabaseFacts {
     pub expires: usize,
     pub average_ttl_ms: i64,
     /// Hashes that have fields with an expiry.
-    pub timed_hashes: usize,
+    pub timed_keys: usize,
     /// Bytes of the table itself, without the entries.
     pub table_bytes: usize,
 }
@@ -42,7 +42,7 @@ impl DatabaseFacts {
             keys: db.len(),
             expires: db.volatile(),
             average_ttl_ms: db.avg_ttl_ms,
-            timed_hashes: db.timed_hashes(),
+            timed_keys: db.timed_keys(),
             table_bytes: db.table_bytes(),
         }
     }
@@ -55,7 +55,7 @@ impl DatabaseFacts {
             keys: self.keys + other.keys,
             expires,
             average_ttl_ms: if expires == 0 { 0 } else { ((ttl_sum(self) + ttl_sum(other)) / expires as i128) as i64 },
-            timed_hashes: self.timed_hashes + other.timed_hashes,
+            timed_keys: self.timed_keys + other.timed_keys,
             table_bytes: self.table_bytes + other.table_bytes,
         }
     }

@@ -30,7 +30,6 @@ use kvshard::keyspace::links::KnownLinks;
 use kvshard::keyspace::waiters::Waiter;
 use kvshard::keyspace::{ClientId, KeyHasher, Value};
 use kvshard::settings::{Names, NotifyFlags, Removal};
-use kvshard::value::Fields;
 use kvshard::value::timed::is_past;
 use kvshard::{Args, Flags, Outcome, Request, Settings, Shard, ShardId, event};
 use std::cell::RefCell;
@@ -451,9 +450,9 @@ impl Oracle {
         let (db, key) = (fields.db, self.shard.hasher.key(&fields.key));
         let shown = format!("{} in database {db} loses the fields {}", workload::text(key.bytes), workload::shown(&fields.names));
         story::note(|| shown.clone());
-        let has_expired = |name: &Vec<u8>| match self.shard.dbs()[db].value(&key) {
-            Some(Value::Hash(hash)) => is_past(hash.time_of(name).flatten(), clock::wall_ms()),
-            _ => false,
+        let has_expired = |name: &Vec<u8>| {
+            let value = self.shard.dbs()[db].value(&key).and_then(Value::subkeys);
+            is_past(value.and_then(|value| value.time_of(name)).flatten(), clock::wall_ms())
         };
         if self.is_still() || !fields.names.iter().all(has_expired) {
             self.faults.push(format!("{shown} during a pause, or before their time"));
@@ -487,8 +486,8 @@ impl Oracle {
     fn living(&self, db: usize, now: i64, is_meant: impl Fn(&[u8]) -> bool) -> usize {
         let mut count = 0;
         self.shard.dbs()[db].for_each(|key, value, expiry| {
-            // A hash whose fields have all expired counts as gone.
-            let is_emptied = matches!(value, Value::Hash(hash) if Fields::new(hash, now).is_empty());
+            // A hash or set whose fields or members have all expired counts as gone.
+            let is_emptied = value.timed().is_some_and(|timed| timed.overdue(now) == value.weight());
             count += usize::from(is_meant(key) && !is_emptied && expiry.is_none_or(|expiry| expiry >= now));
         });
         count
@@ -515,12 +514,12 @@ impl Oracle {
         ran.push_back(Ran { args, reply, effect, living, reads, is_unsure, db, resp3, moment, ..Ran::default() });
     }
 
-    /// Whether a command reads a hash with expired fields while the node may be a replica. Its primary removes the fields, and
+    /// Whether a command reads a hash or set with expired fields while the node may be a replica. Its primary removes the fields, and
     /// the key with the last of them, but the oracle does not see what a node applies from the replication stream. A command that
     /// names no key, such as KEYS, reads all of them.
     fn is_unsure(&self, command: &ShardCommand, db: usize, args: Args<'_>) -> bool {
         let value = |key| self.shard.dbs()[db].value(&self.shard.hasher.key(key));
-        let is_overdue = |key| matches!(value(key), Some(Value::Hash(hash)) if Fields::new(hash, clock::wall_ms()).is_overdue());
+        let is_overdue = |key| value(key).and_then(Value::timed).is_some_and(|timed| timed.is_overdue(clock::wall_ms()));
         let is_read = |key: &&[u8]| args.iter().any(|arg| arg == *key) || !args.iter().any(is_key);
         self.may_follow
             && !command.spec.flags.has(Flags::WRITE)

@@ -11,7 +11,7 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 /// The default is a key that does not exist.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(crate) struct State {
-    /// Digest and expiry time of each part that can expire separately: the fields of a hash, sorted, or the whole of any other
+    /// Digest and expiry time of each part that can expire separately: the fields of a hash or members of a set, sorted, or the whole of any other
     /// value.
     pub parts: Vec<(u64, Option<i64>)>,
     /// Milliseconds since 1970.
@@ -25,6 +25,7 @@ impl State {
                 let fields = hash.iter().map(|(field, value)| (field.to_vec(), value.to_vec()));
                 fields.map(|pair| (hashed(&pair), hash.time_of(&pair.0).flatten())).collect()
             }
+            Value::Set(set) => set.iter().map(|member| (hashed(member.to_vec()), set.expiry_of(member))).collect(),
             Value::Stream(stream) => vec![(hashed((digest::of_value(value), positions(stream))), None)],
             // As in Redis, PFCOUNT on a replica notes its result in bytes 8 to 15 of the replica's own copy.
             Value::Short(bytes) if is_hyperloglog(bytes) => vec![(hashed(&bytes[16..]), None)],

@@ -83,6 +83,7 @@ const CHANGES: &[(&str, &str, &str)] = &[
     ("COPY list:3000 @", "LSET @ -1 x", "element 2999 differs"),
     ("COPY ints-2:3000 @", "SREM @ 2999; SADD @ 3000", "member \"2999\" is only in A"),
     ("SADD @ 1 2", "SADD @ other-encoding; SREM @ other-encoding", ""),
+    ("SADD @ a", "SADD @ b", "member \"b\" is only in B"),
     ("COPY hash:3000 @", "HSET @ element:2996 x", "field \"element:2996\" differs"),
     ("HSET @ a 1", "HSET @ b 1; HDEL @ a", "field \"a\" is only in A"),
     ("HSET @ a 1", "HSET @ b 1", "field \"b\" is only in B"),
@@ -188,6 +189,20 @@ fn expiries_of_fields_that_cannot_be_read_are_not_the_same() {
     compare(&a, &b).check(0, "the same");
     write(&a, &["HEXPIRE hash 9999 FIELDS 1 field"]);
     compare(&a, &b).check(2, "HPEXPIRETIME is renamed");
+}
+
+#[test]
+fn the_expiries_of_members_are_compared() {
+    let [a, b] = [(); 2].map(|()| Server::following(ONE, &[]));
+    [&a, &b].iter().for_each(|server| write(server, &["DEBUG SET-ACTIVE-EXPIRE 0", "SADD set stays"]));
+    write(&a, &["SADDEX set PX 1 MEMBERS 1 old", "SADDEX hollow PX 1 MEMBERS 1 old"]);
+    wait_until("the members have expired", || a.client().run("SMEMBERS hollow").items().is_empty());
+    [compare(&a, &b), compare(&b, &a)].iter().for_each(|outcome| outcome.check(0, "the same"));
+    write(&b, &["SPEXPIREAT set 4102444800000 MEMBERS 1 stays"]);
+    compare(&a, &b).check(1, "the expiry of member \"stays\" is none in A, 4102444800000 in B");
+    let renamed = Server::start(ONE, &["--rename-command", "SPEXPIRETIME", ""]);
+    write(&renamed, &["SADDEX set EX 9999 MEMBERS 1 stays"]);
+    compare(&renamed, &a).check(2, "SPEXPIRETIME is renamed");
 }
 
 #[test]

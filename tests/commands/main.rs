@@ -26,6 +26,7 @@ mod replies;
 mod scripts;
 mod search;
 mod serializability;
+mod set_members;
 mod sketches;
 mod tracking;
 mod vector_sets;

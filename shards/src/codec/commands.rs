@@ -2,7 +2,7 @@
 //! several shards.
 //!
 //! Forms are those of redis-server 7.0's rewrite: SET, RPUSH, SADD, ZADD, HMSET, at most [`ITEMS_PER_COMMAND`] items each, those of streams (see
-//! [`stream`](super::stream)), HPEXPIREAT for fields that expire, and PEXPIREAT for the expiry. An extension type gives its
+//! [`stream`](super::stream)), HPEXPIREAT and SPEXPIREAT for fields and members that expire, and PEXPIREAT for the expiry. An extension type gives its
 //! own commands, or is restored. There is no DEL in front; a caller that replaces a value must add it.
 
 use super::rdb::{Dialect, dump_payload};
@@ -14,9 +14,7 @@ use crate::number::write_f64;
 use crate::reply::Reply;
 use crate::table::Cursor;
 use crate::types::{DataType, Position};
-use crate::value::Hash;
 use crate::value::item::Item;
-use crate::value::timed::Timed;
 
 /// Elements, members or fields in one command.
 pub const ITEMS_PER_COMMAND: usize = 64;
@@ -77,10 +75,10 @@ pub fn write_value(key: &[u8], value: Value<'_>, expiry: Option<i64>, out: &mut 
         }
     }
     batches.finish();
-    if let Value::Hash(Hash::Timed(timed)) = value {
+    if let Some(timed) = value.timed() {
         let mut next = timed.next().map(|_| 0);
         while let Some(rank) = next {
-            next = write_times(key, timed, rank, out);
+            next = write_times(key, value, rank, out);
             ended(out.len());
         }
     }
@@ -95,15 +93,17 @@ pub fn write_expiry(key: &[u8], at_ms: i64, out: &mut Vec<u8>) {
     write_command(out, [&b"PEXPIREAT"[..], key, itoa::Buffer::new().format(at_ms).as_bytes()].into_iter());
 }
 
-/// Appends one HPEXPIREAT for the expiring field number `rank`, which must exist, and the following fields with the same time.
+/// Appends one HPEXPIREAT or SPEXPIREAT for the expiring subkey number `rank`, which must exist, and the following ones with the same time.
 /// Returns the next rank; `None` if there are no more.
-fn write_times(key: &[u8], timed: &Timed, rank: usize, out: &mut Vec<u8>) -> Option<usize> {
+fn write_times(key: &[u8], value: Value<'_>, rank: usize, out: &mut Vec<u8>) -> Option<usize> {
+    let timed = value.timed()?;
+    let vocabulary = value.subkeys()?.vocabulary();
     let (_, at_ms) = timed.timed_field(rank)?;
     let fields = (rank..).map_while(|rank| timed.timed_field(rank)).take_while(|(_, other)| *other == at_ms);
     let fields: Vec<_> = fields.take(ITEMS_PER_COMMAND).collect();
     let (mut time, mut count, mut words) = (itoa::Buffer::new(), itoa::Buffer::new(), ArgsBuf::default());
     let (time, count) = (time.format(at_ms).as_bytes(), count.format(fields.len()).as_bytes());
-    [b"HPEXPIREAT", key, time, b"FIELDS", count].into_iter().for_each(|word| words.push(word));
+    [vocabulary.expire_command, key, time, vocabulary.keyword.as_bytes(), count].into_iter().for_each(|word| words.push(word));
     fields.iter().for_each(|(field, _)| field.with_bytes(|field| words.push(field)));
     write_command(out, words.args().iter());
     let next = rank + fields.len();
@@ -133,7 +133,7 @@ const PART_BYTES: usize = 32 << 10;
 pub enum PartStart {
     First,
     Elements(Cursor),
-    /// The times of a hash's fields, from this number on.
+    /// The times of a hash's fields or a set's members, from this number on.
     Times(usize),
     Stream(StreamPart),
     Extension(Position),
@@ -143,9 +143,8 @@ pub enum PartStart {
 /// were the last.
 /// The collection must not change between two parts.
 pub fn write_part(key: &[u8], value: Value<'_>, from: PartStart, out: &mut Vec<u8>) -> Option<PartStart> {
-    let timed = if let Value::Hash(Hash::Timed(timed)) = value { Some(timed) } else { None };
-    if let (Some(timed), PartStart::Times(rank)) = (timed, from) {
-        return write_times(key, timed, rank, out).map(PartStart::Times);
+    if let PartStart::Times(rank) = from {
+        return write_times(key, value, rank, out).map(PartStart::Times);
     }
     let (start, from) = (from, if let PartStart::Elements(from) = from { from } else { Cursor::START });
     let mut words = ArgsBuf::default();
@@ -195,7 +194,7 @@ pub fn write_part(key: &[u8], value: Value<'_>, from: PartStart, out: &mut Vec<u
     if words.args().len() > 2 {
         write_command(out, words.args().iter());
     }
-    next.map(PartStart::Elements).or(timed.and_then(|timed| timed.next()).map(|_| PartStart::Times(0)))
+    next.map(PartStart::Elements).or(value.timed().and_then(|timed| timed.next()).map(|_| PartStart::Times(0)))
 }
 
 /// Writes items as commands of bounded size.

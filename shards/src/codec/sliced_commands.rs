@@ -11,12 +11,11 @@ use crate::number::write_f64;
 use crate::reply::Reply;
 use crate::table::Cursor;
 use crate::types::{DataType, Position};
-use crate::value::Hash;
 use crate::value::sorted_set::Direction;
 
 /// A longer string is written as several SETRANGE.
 const SET_BYTES_MAX: usize = 256 << 10;
-/// The weight of a command of a stream, of an extension type, or for the times of fields.
+/// The weight of a command of a stream, of an extension type, or for the times of subkeys.
 const COMMAND_WEIGHT: usize = 32;
 /// Bytes of a DUMP payload beside the value: type, version and checksum.
 const PAYLOAD_FRAME_BYTES: usize = 11;
@@ -76,11 +75,9 @@ impl SlicedCommands {
                 *end = start;
                 return start > 0;
             }
-            Stage::Elements { next, slice_len } => match (write_elements(key, value, *next, *slice_len, out), value) {
+            Stage::Elements { next, slice_len } => match (write_elements(key, value, *next, *slice_len, out), value.timed()) {
                 (Some(cursor), _) => *next = cursor,
-                (None, Value::Hash(Hash::Timed(timed))) if timed.next().is_some() => {
-                    self.stage = Stage::Parts(PartStart::Times(0))
-                }
+                (None, Some(timed)) if timed.next().is_some() => self.stage = Stage::Parts(PartStart::Times(0)),
                 (None, _) => return false,
             },
             Stage::Parts(next) => {

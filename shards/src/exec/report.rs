@@ -56,8 +56,20 @@ impl Exec<'_> {
     /// As [`Exec::event`], for a change of these fields of a hash.
     #[inline]
     pub fn hash_event<'f>(&mut self, name: &'static str, key: &Key<'_>, fields: impl IntoIterator<Item = &'f [u8]>) {
-        if self.shard.notifies(NotifyFlags::HASH) {
-            self.shard.push_hash_event(name, self.db, key.bytes, &mut fields.into_iter());
+        self.subkey_event(NotifyFlags::HASH, name, key, fields);
+    }
+
+    /// As [`Exec::event`], for a change of these fields of a hash or members of a set.
+    #[inline]
+    pub fn subkey_event<'f>(
+        &mut self,
+        class: NotifyFlags,
+        name: &'static str,
+        key: &Key<'_>,
+        subkeys: impl IntoIterator<Item = &'f [u8]>,
+    ) {
+        if self.shard.notifies(class) {
+            self.shard.push_subkey_event(class, name, self.db, key.bytes, &mut subkeys.into_iter());
         }
     }
 

@@ -16,6 +16,7 @@ mod set;
 mod sorted_set;
 pub mod stream;
 mod string;
+mod subkeys;
 
 use crate::command::{Flags, Spec};
 use crate::exec::ShardCommand;

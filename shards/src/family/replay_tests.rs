@@ -110,6 +110,18 @@ pub(super) const COMMANDS: &[&str] = &[
     "SUNIONSTORE $t $t $t",
     "SDIFFSTORE $t $t $t",
     "SUNIONSTORE $k $t",
+    "SADDEX $t PX $i MEMBERS 2 $m $m",
+    "SADDEX $t MNX EX 1 MEMBERS 1 $m",
+    "SADDEX $t MEMBERS 2 $m $m",
+    "SADDEX $t KEEPTTL MEMBERS 2 $m $m",
+    "SADDEX $t PXAT 5 MEMBERS 2 $m $m",
+    "SPEXPIRE $t $i MEMBERS 3 $m $m $m",
+    "SEXPIRE $t 1 LT MEMBERS 1 $m",
+    "SEXPIREAT $t 1700000009 MEMBERS 1 $m",
+    "SPEXPIREAT $t 5 XX MEMBERS 2 $m $m",
+    "SPERSIST $t MEMBERS 2 $m $m",
+    "SMISMEMBER $t $m $m",
+    "SRANDMEMBER $t 2",
     "ZADD $z $f $m $n $m",
     "ZADD $z XX CH $f $m",
     "ZADD $z GT $f $m",
@@ -243,7 +255,7 @@ pub(super) fn shown(value: Value<'_>, expiry: Option<i64>) -> String {
             let time = field.with_bytes(|field| hash.time_of(field)).flatten();
             parts.push(format!("{:?}={:?} {time:?}", field.to_vec(), value.to_vec()))
         }),
-        Value::Set(set) => set.for_each(&mut |member| parts.push(format!("{:?}", member.to_vec()))),
+        Value::Set(set) => set.for_each(&mut |member| parts.push(format!("{:?} {:?}", member.to_vec(), set.expiry_of(member)))),
         Value::SortedSet(zset) => {
             zset.iter().for_each(|(member, score)| parts.push(format!("{:?}@{}", member.to_vec(), score.to_bits())))
         }

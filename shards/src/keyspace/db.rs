@@ -15,7 +15,6 @@ use crate::ShardId;
 use crate::random::Random;
 use crate::table::{Cursor, Place, PointerTable, Table};
 use crate::types::Identity;
-use crate::value::Hash;
 use crate::value::compressed::HOT_READS;
 use crate::value::timed::Timed;
 use std::cell::Cell;
@@ -37,7 +36,7 @@ const CUT_STEP: usize = 32;
 /// Further hot strings wait for the next walk.
 const HOT_MAX: usize = 1024;
 
-/// Index entry of a hash with expiring fields: its earliest field expiry (milliseconds since 1970), and the place of its key.
+/// Index entry of a hash or set with expiring subkeys: their earliest expiry (milliseconds since 1970), and the place of its key.
 pub(crate) type Listed = (i64, Place);
 
 /// A database's values of one extension type. Their keys are not listed, as that would double the memory of the names.
@@ -53,8 +52,10 @@ struct Census {
 struct Listing {
     /// Number of entries with an expiry.
     volatile: usize,
-    /// Hashes with expiring fields, ordered by their earliest field expiry.
-    timed_hashes: BTreeSet<Listed>,
+    /// Hashes with expiring fields and sets with expiring members, ordered by their earliest such expiry.
+    timed: BTreeSet<Listed>,
+    /// The places of the sets among them.
+    timed_sets: BTreeSet<Place>,
     /// The keys of streams that have producers.
     produced: BTreeSet<Box<[u8]>>,
     /// The streams that may have released entries.
@@ -206,9 +207,9 @@ impl Db {
         self.listings.iter().map(|listing| listing.volatile).sum()
     }
 
-    /// Number of hashes with expiring fields.
-    pub fn timed_hashes(&self) -> usize {
-        self.listings.iter().map(|listing| listing.timed_hashes.len()).sum()
+    /// Number of hashes with expiring fields and of sets with expiring members.
+    pub fn timed_keys(&self) -> usize {
+        self.listings.iter().map(|listing| listing.timed.len()).sum()
     }
 
     /// Heap bytes of the table, without entries.
@@ -363,6 +364,7 @@ impl Db {
         }
         let (listed_ms, has_producers) = (new.list_fields(), new.entry().has_producers());
         let (may_have_released, extension_type) = (new.entry().may_have_released(), new.entry().extension_type());
+        let listed = listed_ms.map(|at_ms| (at_ms, matches!(new.value(), Value::Set(_))));
         let old = match self.table.replace(key.place, |entry| entry.key() == key.bytes, new) {
             Ok(old) => {
                 self.has_left(key, old.entry());
@@ -374,7 +376,7 @@ impl Db {
                 None
             }
         };
-        listed_ms.into_iter().for_each(|at_ms| self.list_hash(at_ms, key));
+        listed.into_iter().for_each(|(at_ms, is_set)| self.list_timed(at_ms, key, is_set));
         if has_producers {
             self.list_producers(key);
         }
@@ -399,8 +401,8 @@ impl Db {
         if old.has_expiry() {
             self.listing(key).volatile -= 1;
         }
-        if let Some(at_ms) = old.timed_hash().and_then(Timed::listed_ms) {
-            self.listing(key).timed_hashes.remove(&(at_ms, key.place));
+        if let Some(at_ms) = old.timed().and_then(Timed::listed_ms) {
+            self.unlist_timed(at_ms, key);
         }
         if old.has_producers() {
             self.listing(key).produced.remove(key.bytes);
@@ -431,9 +433,15 @@ impl Db {
         }
     }
 
-    fn list_hash(&mut self, at_ms: i64, key: &Key<'_>) {
-        self.listing(key).timed_hashes.insert((at_ms, key.place));
-        self.note_form(NewerForm::TimedHash, key);
+    fn list_timed(&mut self, at_ms: i64, key: &Key<'_>, is_set: bool) {
+        self.listing(key).timed.insert((at_ms, key.place));
+        self.listing(key).timed_sets.extend(is_set.then_some(key.place));
+        self.note_form(if is_set { NewerForm::TimedSet } else { NewerForm::TimedHash }, key);
+    }
+
+    fn unlist_timed(&mut self, at_ms: i64, key: &Key<'_>) {
+        self.listing(key).timed.remove(&(at_ms, key.place));
+        self.listing(key).timed_sets.remove(&key.place);
     }
 
     /// To be called when a stream has got its first producer.
@@ -462,31 +470,34 @@ impl Db {
     }
 
     fn newest_form_in<'a>(&'a self, listing: &'a Listing) -> Option<(NewerForm, Option<&'a [u8]>)> {
-        let timed = || Some((NewerForm::TimedHash, self.key_at(listing.timed_hashes.first()?.1)?));
+        let timed = || Some((NewerForm::TimedHash, self.key_at(listing.timed.first()?.1)?));
         let produced = || listing.produced.first().map(|key| (NewerForm::ProducedStream, &**key));
         let has_released =
             |key: &&[u8]| matches!(self.value(&self.hasher.key(key)), Some(Value::Stream(stream)) if stream.has_released());
         let released = listing.released.iter().map(|key| &**key).find(has_released);
-        let classic = released.map(|key| (NewerForm::ReleasedEntries, key)).or_else(produced).or_else(timed);
+        let timed_set = listing.timed_sets.first().and_then(|place| Some((NewerForm::TimedSet, self.key_at(*place)?)));
+        let classic = timed_set.or(released.map(|key| (NewerForm::ReleasedEntries, key))).or_else(produced).or_else(timed);
         let example = |census: &Census| self.key_at(census.example?);
         let extensions = listing.extensions.iter().map(|(identity, census)| (NewerForm::Extension(identity), example(census)));
         extensions.chain(classic.map(|(form, key)| (form, Some(key)))).max()
     }
 
-    /// Re-indexes a hash under its earliest field expiry. Call it after changing a hash whose fields may expire.
+    /// Re-indexes a hash or set under the earliest expiry of its subkeys. Call it after changing one whose subkeys may expire.
     pub fn list_fields(&mut self, key: &Key<'_>) {
-        let Some(ValueMut::Hash(Hash::Timed(timed))) = self.value_mut(key) else { return };
+        let Some(value) = self.value_mut(key) else { return };
+        let is_set = matches!(value, ValueMut::Set(_));
+        let Some(timed) = value.timed() else { return };
         let (before, now) = timed.list();
         if before != now {
-            before.into_iter().for_each(|at_ms| _ = self.listing(key).timed_hashes.remove(&(at_ms, key.place)));
-            now.into_iter().for_each(|at_ms| self.list_hash(at_ms, key));
+            before.into_iter().for_each(|at_ms| self.unlist_timed(at_ms, key));
+            now.into_iter().for_each(|at_ms| self.list_timed(at_ms, key, is_set));
         }
     }
 
-    /// The first hash after `after` in `timed_hashes` that has an expired field at `now`: its index entry and its key.
+    /// The first value after `after` in `timed` that has an expired subkey at `now`: its index entry and its key.
     pub(crate) fn next_overdue(&self, after: Option<Listed>, now: i64) -> Option<(Listed, &[u8])> {
         let from = after.map_or(Bound::Unbounded, Bound::Excluded);
-        let firsts = self.listings.iter().filter_map(|listing| listing.timed_hashes.range((from, Bound::Unbounded)).next());
+        let firsts = self.listings.iter().filter_map(|listing| listing.timed.range((from, Bound::Unbounded)).next());
         let &listed = firsts.min().filter(|(at_ms, _)| *at_ms < now)?;
         Some((listed, self.key_at(listed.1)?))
     }
@@ -750,14 +761,17 @@ impl Db {
         }
         assert_eq!((volatile, flagged), (self.volatile(), self.volatile()));
         let listed = |entry: Entry<'_>| {
-            let timed = entry.timed_hash()?;
+            let timed = entry.timed()?;
             assert_eq!(timed.listed_ms(), timed.next());
             Some((timed.next()?, self.hasher.key(entry.key()).place))
         };
         assert!(
             self.table.iter().filter_map(listed).collect::<BTreeSet<_>>()
-                == self.listings.iter().flat_map(|listing| listing.timed_hashes.clone()).collect()
+                == self.listings.iter().flat_map(|listing| listing.timed.clone()).collect()
         );
+        let sets = self.table.iter().filter(|entry| matches!(entry.value(), Value::Set(_))).filter_map(listed);
+        let listed_sets = self.listings.iter().flat_map(|listing| listing.timed_sets.clone());
+        assert!(sets.map(|(_, place)| place).collect::<BTreeSet<_>>() == listed_sets.collect());
         let produced = self.table.iter().filter(|entry| entry.has_producers()).map(|entry| entry.key().into());
         assert!(
             produced.collect::<BTreeSet<Box<[u8]>>>()

@@ -330,13 +330,10 @@ impl<'a> Entry<'a> {
         }
     }
 
-    /// The value, if it is a hash whose fields may expire.
+    /// See [`Value::timed`].
     #[inline]
-    pub(super) fn timed_hash(self) -> Option<&'a Timed> {
-        if self.kind() != Kind::Hash {
-            return None;
-        }
-        if let Value::Hash(Hash::Timed(timed)) = self.value() { Some(timed) } else { None }
+    pub(super) fn timed(self) -> Option<&'a Timed> {
+        if matches!(self.kind(), Kind::Hash | Kind::Set) { self.value().timed() } else { None }
     }
 
     /// Whether the value is a stream that has producers.
@@ -512,10 +509,10 @@ impl OwnedEntry {
         }
     }
 
-    /// For a hash with expiring fields: records the time under which a database indexes it, and returns that time.
+    /// For a value with expiring fields or members: records the time under which a database indexes it, and returns that time.
     pub(super) fn list_fields(&mut self) -> Option<i64> {
-        self.entry().timed_hash()?;
-        if let ValueMut::Hash(Hash::Timed(timed)) = self.value_mut() { timed.list().1 } else { None }
+        self.entry().timed()?;
+        self.value_mut().timed()?.list().1
     }
 
     pub fn expiry(&self) -> Option<i64> {

@@ -13,7 +13,7 @@
 //! The cycle skips keys that the caller reports as locked: an operation that is about to overwrite them already has its position
 //! in the log and the replication stream, so a deletion would be ordered after it.
 //!
-//! Hash fields are removed in order of expiry (see [`expire_fields`](super::expire_fields)), using up to half of the budget.
+//! Hash fields and set members are removed in order of expiry (see [`expire_fields`](super::expire_fields)), using up to half of the budget.
 //!
 //! A replica does not remove keys that its primary will delete. A writable replica removes keys whose expiry its own clients have
 //! set, as the primary does not know of them; a bit in the entry says so.

@@ -1,6 +1,6 @@
 //! The forms of values that Redis 7.0 cannot read. They decide the version of an RDB file, and what the log says about it.
 
-use crate::codec::rdb::{PRODUCERS_VERSION, RELEASED_VERSION, TIMED_VERSION};
+use crate::codec::rdb::{PRODUCERS_VERSION, RELEASED_VERSION, TIMED_SET_VERSION, TIMED_VERSION};
 use crate::types::Identity;
 use std::cmp::Ordering;
 
@@ -13,6 +13,7 @@ pub enum NewerForm {
     TimedHash,
     ProducedStream,
     ReleasedEntries,
+    TimedSet,
     Extension(&'static Identity),
 }
 
@@ -23,6 +24,7 @@ impl NewerForm {
             NewerForm::TimedHash => TIMED_VERSION,
             NewerForm::ProducedStream => PRODUCERS_VERSION,
             NewerForm::ReleasedEntries => RELEASED_VERSION,
+            NewerForm::TimedSet => TIMED_SET_VERSION,
             NewerForm::Extension(identity) => identity.rdb_version,
         }
     }
@@ -33,6 +35,7 @@ impl NewerForm {
             NewerForm::TimedHash => "a hash with fields that expire, which needs Redis 7.4 or Valkey 9",
             NewerForm::ProducedStream => "a stream with idempotent producers, which needs Redis 8.6",
             NewerForm::ReleasedEntries => "a stream with entries that XNACK has released, which needs Redis 8.8",
+            NewerForm::TimedSet => "a set with members that expire, which needs Redis 8.12",
             NewerForm::Extension(identity) => identity.requirement,
         };
         match key {

@@ -105,9 +105,9 @@ impl Writer<'_> {
     fn write(&mut self, key: &[u8], command: &[&[u8]]) {
         let Some(Journal { commands: Some(commands), .. }) = self.journals.get(self.number, key) else { return };
         let entry = self.db.find(&self.hasher.key(key));
-        // SET and HSETEX carry a value and its expiry in one command.
+        // SET, HSETEX and SADDEX carry a value and its expiry in one command.
         let may_have_times = entry.is_some_and(|entry| match entry.value() {
-            Value::Hash(hash) => hash.is_timed(),
+            value @ (Value::Hash(_) | Value::Set(_)) => value.timed().is_some(),
             _ => self.group == Group::String && entry.has_expiry(),
         });
         if may_have_times || commands.bytes_len() > BYTES_MAX {

@@ -1,6 +1,8 @@
 //! An entry's value as the rest of the shard sees it: borrowed, borrowed to be changed, or new.
 
 use crate::types::DataType;
+use crate::value::subkeys::Subkeys;
+use crate::value::timed::Timed;
 use crate::value::{Compressed, Hash, List, LongString, Object, Set, SortedSet, Stream};
 
 /// The integers that fit into an entry's header.
@@ -86,6 +88,27 @@ impl Value<'_> {
     }
 }
 
+impl<'a> Value<'a> {
+    /// The times of a hash or set that has, or had, fields or members that expire.
+    #[inline]
+    pub fn timed(self) -> Option<&'a Timed> {
+        match self {
+            Value::Hash(Hash::Timed(timed)) => Some(timed),
+            Value::Set(set) => set.times(),
+            _ => None,
+        }
+    }
+
+    /// The value, if it is a hash or a set.
+    pub fn subkeys(self) -> Option<&'a dyn Subkeys> {
+        match self {
+            Value::Hash(hash) => Some(hash),
+            Value::Set(set) => Some(set),
+            _ => None,
+        }
+    }
+}
+
 /// Number of string bytes that take as long to encode as one element.
 const BYTES_PER_ELEMENT: usize = 32;
 
@@ -101,6 +124,26 @@ pub enum ValueMut<'a> {
     SortedSet(&'a mut SortedSet),
     Stream(&'a mut Stream),
     Extension(&'a mut dyn DataType),
+}
+
+impl<'a> ValueMut<'a> {
+    /// As [`Value::timed`].
+    pub(super) fn timed(self) -> Option<&'a mut Timed> {
+        match self {
+            ValueMut::Hash(Hash::Timed(timed)) => Some(timed),
+            ValueMut::Set(set) => set.times_mut(),
+            _ => None,
+        }
+    }
+
+    /// As [`Value::subkeys`].
+    pub fn subkeys(self) -> Option<&'a mut dyn Subkeys> {
+        match self {
+            ValueMut::Hash(hash) => Some(hash),
+            ValueMut::Set(set) => Some(set),
+            _ => None,
+        }
+    }
 }
 
 /// An entry's integer, borrowed to be changed.

@@ -16,7 +16,7 @@ use crate::value::sorted_set::{Direction, Limits};
 use crate::value::stream::Log;
 use crate::value::stream::block::Block;
 use crate::value::stream::log::LogImage;
-use crate::value::{Hash, List, SortedSet};
+use crate::value::{Hash, List, Set, SortedSet};
 use ahash::RandomState;
 use std::ops::Range;
 
@@ -43,8 +43,8 @@ type Restore = Box<dyn FnOnce(ValueMut<'_>, &Settings) + Send>;
 enum Excerpt {
     Nothing,
     Fields(Vec<Field>),
-    /// Each with whether the set has it.
-    Members(Vec<(Vec<u8>, bool)>),
+    /// Each with its [`Set::time_of`].
+    Members(Vec<(Vec<u8>, Option<Option<i64>>)>),
     Scores(Vec<(Vec<u8>, Option<f64>)>),
     /// The elements at one end of a list, from the outside in, and how many others there are.
     Elements {
@@ -130,7 +130,7 @@ impl<'a> Recorder<'a> {
     pub fn members(&mut self, names: Args<'_>) -> Option<Image> {
         let Value::Set(set) = self.value else { return None };
         set.table()?;
-        let members = names.iter().map(|name| Some((self.copy(Item::Bytes(name))?, set.contains(name))));
+        let members = names.iter().map(|name| Some((self.copy(Item::Bytes(name))?, set.time_of(name))));
         let members = members.collect::<Option<Vec<_>>>()?;
         self.image(Excerpt::Members(members))
     }
@@ -198,8 +198,13 @@ impl Image {
         Image(Excerpt::Fields(names.iter().map(|name| Field::of(hash, name)).collect()))
     }
 
+    pub fn of_members<'n>(set: &Set, names: impl Iterator<Item = &'n [u8]>) -> Image {
+        Image(Excerpt::Members(names.map(|name| (name.to_vec(), set.time_of(name))).collect()))
+    }
+
+    /// For members that had no expiry.
     pub fn of_removed_members(names: Vec<Vec<u8>>) -> Image {
-        Image(Excerpt::Members(names.into_iter().map(|name| (name, true)).collect()))
+        Image(Excerpt::Members(names.into_iter().map(|name| (name, Some(None))).collect()))
     }
 
     pub fn of_list(restore: impl FnOnce(&mut List, ListLimit) + Send + 'static) -> Image {
@@ -252,10 +257,13 @@ impl Image {
             }
             (Excerpt::Members(members), ValueMut::Set(set)) => {
                 let limits = SetLimits::new(settings, hasher);
-                for (name, is_member) in members {
-                    match is_member {
-                        true => set.add(name, &limits),
-                        false => set.remove(name),
+                for (name, time) in members {
+                    match time {
+                        Some(at_ms) => {
+                            set.add(name, &limits);
+                            set.set_time(name, *at_ms, hasher)
+                        }
+                        None => set.remove(name),
                     };
                 }
             }

@@ -237,6 +237,13 @@ const WITH_IMAGES: &[&str] = &[
     "HGETDEL h FIELDS 2 ? ?",
     "HGETEX h EX ? FIELDS 1 ?",
     "HSETEX h FIELDS 1 ? ?",
+    "SEXPIRE s ? MEMBERS 1 m?",
+    "SPEXPIRE s ? MEMBERS 2 m? m?",
+    "SEXPIREAT s ? MEMBERS 1 m?",
+    "SPEXPIREAT s ?000000000000 MEMBERS 1 m? GT",
+    "SPERSIST s MEMBERS 2 m? m?",
+    "SADDEX s EX ? MEMBERS 2 m? m?",
+    "SADDEX s MEMBERS 1 m?",
     "SPOP s",
     "SPOP s ?",
     "APPEND b ?",
@@ -326,6 +333,7 @@ fn contents(s: &mut Session) -> Vec<String> {
         .into_iter()
         .flat_map(|key| [format!("PTTL {key}"), format!("OBJECT ENCODING {key}")]);
     let fields = (-3..15).flat_map(|field| [format!("HGET h {field}"), format!("HPTTL h FIELDS 1 {field}")]);
+    let fields = fields.chain((-3..15).flat_map(|member| ["s", "t"].map(|key| format!("SPTTL {key} MEMBERS 1 m{member}"))));
     let values = [
         "HLEN h",
         "SORT s ALPHA",

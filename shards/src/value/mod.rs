@@ -19,6 +19,7 @@ pub mod set;
 pub mod sorted_set;
 pub mod stream;
 mod string;
+pub mod subkeys;
 pub mod thin;
 pub mod timed;
 
@@ -26,7 +27,7 @@ pub use compressed::Compressed;
 pub use fields::Fields;
 pub use hash::Hash;
 pub use list::List;
-pub use set::Set;
+pub use set::{LiveSet, Set};
 pub use sorted_set::SortedSet;
 pub use stream::Stream;
 pub use string::{LongString, shareable};

@@ -1,4 +1,4 @@
-//! The form of a hash that has, or had, fields that expire.
+//! The form of a hash that has, or had, fields that expire. A [set](super::set) keeps the times of its members in one too.
 //!
 //! A field's expiry time is stored with the field: in a small hash as a third element after the value, in a large one in the
 //! field's own allocation. A large hash also keeps a sorted index of its times, each with the hash of the field's name, so that
@@ -188,6 +188,11 @@ impl Timed {
             Form::Packed(_) => self.iter().filter_map(|(.., at_ms)| at_ms).min(),
             Form::Table(_, order) => order.first().map(|(at_ms, _)| at_ms),
         }
+    }
+
+    /// Whether any field has expired at `now`.
+    pub fn is_overdue(&self, now: i64) -> bool {
+        is_past(self.next(), now)
     }
 
     /// How many fields have expired at `now`.

@@ -99,7 +99,12 @@ fn add_value(digest: &mut Digest, value: Value<'_>, expires: bool, version: Vers
         Value::Long(bytes) => digest.mix(bytes),
         Value::Compressed(string) => digest.mix(&string.to_vec()),
         Value::List(list) => list.iter().for_each(|item| digest.mix_item(item)),
-        Value::Set(set) => set.for_each(&mut |member| member.with_bytes(|bytes| digest.xor(bytes))),
+        Value::Set(set) => set.for_each(&mut |member| {
+            member.with_bytes(|bytes| digest.xor(bytes));
+            if set.expiry_of(member).is_some() {
+                member.with_bytes(|bytes| digest.xor(&[bytes, b"!!sexpire!!"].concat()));
+            }
+        }),
         Value::SortedSet(zset) => zset.iter().for_each(|(member, score)| {
             let mut pair = Digest::default();
             pair.mix_item(member);

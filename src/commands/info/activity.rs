@@ -215,9 +215,9 @@ pub(crate) fn latency_stats(f: &Figures, text: &mut String) {
 pub(crate) fn keyspace(f: &Figures, text: &mut String) {
     text.push_str("# Keyspace\r\n");
     for (db, facts) in f.databases.iter().enumerate().filter(|(_, facts)| facts.keys > 0) {
-        let DatabaseFacts { keys, expires, average_ttl_ms, timed_hashes, .. } = facts;
+        let DatabaseFacts { keys, expires, average_ttl_ms, timed_keys, .. } = facts;
         let _infallible =
-            write!(text, "db{db}:keys={keys},expires={expires},avg_ttl={average_ttl_ms},subexpiry={timed_hashes}\r\n");
+            write!(text, "db{db}:keys={keys},expires={expires},avg_ttl={average_ttl_ms},subexpiry={timed_keys}\r\n");
     }
 }
 

@@ -203,8 +203,8 @@ mod tests {
     #[test]
     fn times_to_live_are_weighed_by_their_keys() {
         let facts =
-            |keys, expires, average_ttl_ms| DatabaseFacts { keys, expires, average_ttl_ms, timed_hashes: 1, table_bytes: 0 };
-        let joined = |keys, expires, average_ttl_ms| DatabaseFacts { timed_hashes: 2, ..facts(keys, expires, average_ttl_ms) };
+            |keys, expires, average_ttl_ms| DatabaseFacts { keys, expires, average_ttl_ms, timed_keys: 1, table_bytes: 0 };
+        let joined = |keys, expires, average_ttl_ms| DatabaseFacts { timed_keys: 2, ..facts(keys, expires, average_ttl_ms) };
         assert_eq!(facts(5, 1, 100).joined(facts(7, 3, 500)), joined(12, 4, 400));
         assert_eq!(facts(5, 0, 0).joined(facts(7, 0, 0)), joined(12, 0, 0));
     }

@@ -3,6 +3,7 @@
 //! An error is hashed like any reply: the look before has met it already, or the key has changed its type.
 
 use super::node::Command;
+use super::subkeys::{FIELDS, MEMBERS, Subkeys};
 use super::values::{Look, SLICE_BYTES, Slices, numbers};
 use crate::client::Value;
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -17,8 +18,8 @@ impl Look<'_> {
             b"string" => self.digest_of_string(side).await,
             b"list" => self.digest_by_index(side, "LRANGE", &[], &mut slices).await,
             b"zset" => self.digest_by_index(side, "ZRANGE", &["WITHSCORES"], &mut slices).await,
-            b"set" => self.digest_by_scan(side, "SSCAN", &mut slices).await,
-            b"hash" => self.digest_by_scan(side, "HSCAN", &mut slices).await,
+            b"set" => self.digest_by_scan(side, &MEMBERS, &mut slices).await,
+            b"hash" => self.digest_by_scan(side, &FIELDS, &mut slices).await,
             // Entries cannot change without the counters.
             b"stream" => hash((ask(self.command("XINFO STREAM")).await, ask(self.command("XINFO GROUPS")).await)),
             b"vectorset" => self.digest_of_vector_set(side, &mut slices).await,
@@ -57,17 +58,13 @@ impl Look<'_> {
     }
 
     /// A sum, so that the order does not count.
-    async fn digest_by_scan(&self, side: usize, name: &'static str, slices: &mut Slices<'_>) -> u64 {
+    async fn digest_by_scan(&self, side: usize, kind: &Subkeys, slices: &mut Slices<'_>) -> u64 {
         let (mut digest, mut cursor) = (0u64, "0".to_owned());
         loop {
-            let reply = self.rounds.ask(side, self.command(name).with([&cursor, "COUNT", &slices.count.to_string()])).await;
+            let reply = self.rounds.ask(side, self.command(kind.scan).with([&cursor, "COUNT", &slices.count.to_string()])).await;
             let [next, items] = reply.items() else { return hash(reply) };
-            let mut expiries = Value::Nil;
-            if name == "HSCAN" {
-                let fields: Vec<&[u8]> = items.pairs().map(|(field, _)| field.bytes()).collect();
-                expiries = self.rounds.ask(side, self.field_expiries_command(&fields)).await;
-            }
-            for (index, entry) in items.items().chunks(if name == "HSCAN" { 2 } else { 1 }).enumerate() {
+            let expiries = self.rounds.ask(side, self.field_expiries_command(kind, &kind.names(items.items()))).await;
+            for (index, entry) in items.items().chunks(kind.width).enumerate() {
                 digest = digest.wrapping_add(hash((entry, expiries.items().get(index))));
             }
             cursor = next.text().into_owned();

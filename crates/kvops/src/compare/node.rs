@@ -137,10 +137,13 @@ impl Node {
         self.has_search = text.contains("\nmodule:name=search,");
         self.is_clustered = info.is("cluster_enabled");
         // Without the command all fields pass for permanent, which is right only on a server that has no others.
-        if info.lists("db").any(|(_, counts)| counts.amount("subexpiry") + counts.amount("keys_with_volatile_items") > 0.0)
-            && self.call(&["HPEXPIRETIME"]).await?.is_unknown_command()
-        {
-            return Err(self.fault("it has hash fields that expire, but HPEXPIRETIME is renamed or removed"));
+        if info.lists("db").any(|(_, counts)| counts.amount("subexpiry") + counts.amount("keys_with_volatile_items") > 0.0) {
+            if self.call(&["HPEXPIRETIME"]).await?.is_unknown_command() {
+                return Err(self.fault("it has hash fields that expire, but HPEXPIRETIME is renamed or removed"));
+            }
+            if self.call(&["SPEXPIRETIME"]).await?.is_unknown_command() && !self.call(&["SPTTL"]).await?.is_unknown_command() {
+                return Err(self.fault("it may have set members that expire, but SPEXPIRETIME is renamed or removed"));
+            }
         }
         Ok(())
     }

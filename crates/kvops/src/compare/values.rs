@@ -10,6 +10,7 @@ use super::hyperloglog;
 use super::node::Command;
 use super::report::{NAMES, printable, quoted};
 use super::rounds::{Reservation, Rounds};
+use super::subkeys::{FIELDS, MEMBERS, Subkeys};
 use crate::client::Value;
 use std::hash::Hash;
 use std::time::Instant;
@@ -62,7 +63,9 @@ impl<'a> Look<'a> {
         let (mut types, expiries) = (types.await?, expiries.await?);
         if self.same_outside(&types, &expiries).is_err() {
             for (side, kind) in types.iter_mut().enumerate() {
-                if kind.bytes() == b"hash" && !self.has_live_field(side).await? {
+                if let Some(subkeys) = Subkeys::of_type(kind.bytes())
+                    && !self.has_live_field(subkeys, side).await?
+                {
                     *kind = Value::Bytes(b"none".into());
                 }
             }
@@ -72,9 +75,9 @@ impl<'a> Look<'a> {
             b"none" => Ok(()),
             b"string" => self.string().await,
             b"list" => self.list().await,
-            b"set" => self.set().await,
+            b"set" => self.subkeys(&MEMBERS).await,
             b"zset" => self.sorted_set().await,
-            b"hash" => self.hash().await,
+            b"hash" => self.subkeys(&FIELDS).await,
             b"stream" => self.stream().await,
             b"vectorset" => self.vector_set().await,
             other if (self.extensions.has_name)(other) => self.dumps(other).await,
@@ -153,20 +156,6 @@ impl<'a> Look<'a> {
             slices.adapt(&replies);
         }
         Ok(())
-    }
-
-    /// Both have as many members, so they are the same if B has all of A's.
-    async fn set(&self) -> Found {
-        let ((_, mut slices), mut cursor, mut smallest) = (self.measure("SCARD").await?, Some(0), Smallest::default());
-        while let Some(members) = self.scan(0, "SSCAN", &mut cursor, &mut slices).await? {
-            let found = self.one(1, self.command("SMISMEMBER").with(members.iter().map(Value::bytes))).await?;
-            for (member, found) in members.iter().map(Value::bytes).zip(exactly(&found, members.len())?) {
-                if *found != Value::Integer(1) {
-                    smallest.offer(member, difference(format!("member {} is only in A", quoted(member)), member, &[1, 0]));
-                }
-            }
-        }
-        smallest.result()
     }
 
     /// The next items of one side's set or hash, at least one. `None`, also in `cursor`: the scan has ended.

@@ -132,6 +132,8 @@ fn any_value<'a>(
             }
             Object::Set(set)
         }
+        kind::SET_TIMED => Object::Set(timed_set(reader, limits)?),
+        kind::SET_LISTPACK_TIMED => Object::Set(packed_timed_set(reader, limits)?),
         kind::HASH => Object::Hash(hash(reader, limits)?),
         kind::HASH_ZIPMAP => Object::Hash(zipmap(&blob(reader)?, limits)?),
         kind::HASH_ZIPLIST => Object::Hash(packed_hash(Elements::ziplist(&blob(reader)?)?, limits)?),
@@ -263,6 +265,38 @@ fn set(reader: &mut Reader<'_>, limits: &ValueLimits) -> Result<Set, CodecError>
     Ok(set)
 }
 
+/// The earliest expiry, then the members, each after its time: 0 for none, or else 1 more than its offset from the earliest.
+fn timed_set(reader: &mut Reader<'_>, limits: &ValueLimits) -> Result<Set, CodecError> {
+    let first_ms = u64::from_le_bytes(reader.array()?);
+    let mut set = Set::new();
+    for _ in 0..reader.length()? {
+        let at_ms = reader.length()?.checked_sub(1).map_or(0, |offset| first_ms.saturating_add(offset));
+        reader.string()?.with_bytes(|member| add_timed(&mut set, member, at_ms, limits))?;
+    }
+    Ok(set)
+}
+
+/// The earliest expiry, then a listpack of the members, each followed by its time.
+fn packed_timed_set(reader: &mut Reader<'_>, limits: &ValueLimits) -> Result<Set, CodecError> {
+    let _first_ms = reader.stored(8)?;
+    let blob = blob(reader)?;
+    let mut elements = Elements::listpack(&blob)?;
+    let mut set = Set::new();
+    while let Some((member, time)) = elements.next_pair()? {
+        let Item::Int(at_ms) = time else { return Err(Damaged.into()) };
+        member.with_bytes(|member| add_timed(&mut set, member, at_ms as u64, limits))?;
+    }
+    Ok(set)
+}
+
+fn add_timed(set: &mut Set, member: &[u8], at_ms: u64, limits: &ValueLimits) -> Result<(), CodecError> {
+    only_new(set.add(member, &limits.set))?;
+    if let Some(at_ms) = field_time(at_ms)? {
+        set.set_time(member, Some(at_ms), &limits.hasher);
+    }
+    Ok(())
+}
+
 /// An intset: width and count (u32 each, little-endian), then the members.
 fn intset(blob: &[u8], limits: &ValueLimits) -> Result<Set, CodecError> {
     const DAMAGED: CodecError = CodecError::Damaged("damaged intset");
@@ -301,7 +335,7 @@ fn field_time(at_ms: u64) -> Result<Option<i64>, CodecError> {
     match i64::try_from(at_ms) {
         Ok(0) => Ok(None),
         Ok(at_ms) => Ok(Some(at_ms)),
-        Err(_) => Err(CodecError::Damaged("a field's time is out of range")),
+        Err(_) => Err(CodecError::Damaged("the time of a field or member is out of range")),
     }
 }
 

@@ -7,7 +7,7 @@ use super::string_field::StringField;
 use super::write::{Compression, ValueWriter, write_integer, write_length, write_string, write_string_head};
 use super::{
     Dialect, NODE_PACKED, NODE_PLAIN, PRODUCERS_VERSION, RDB_VERSION, RELEASED_VERSION, STREAM_READ_UNKNOWN, STREAM_SAME_NAMES,
-    TIMED_VERSION, kind, module_field,
+    TIMED_SET_VERSION, TIMED_VERSION, kind, module_field,
 };
 use crate::keyspace::Value;
 use crate::number::write_f64;
@@ -69,8 +69,9 @@ pub fn value_type(value: Value<'_>, dialect: Dialect) -> u8 {
                 kind::HASH
             }
         }
-        Value::Set(Set::Ints(_)) => kind::SET_INTSET,
-        Value::Set(Set::Packed(_) | Set::Table(_)) => kind::SET,
+        Value::Set(set) if set.has_times() => kind::SET_TIMED,
+        Value::Set(set) if matches!(set.plain(), Set::Ints(_)) => kind::SET_INTSET,
+        Value::Set(_) => kind::SET,
         Value::SortedSet(zset) if zset.encoding() == "listpack" && !has_disputed(value) => kind::ZSET_LISTPACK,
         Value::SortedSet(_) => kind::ZSET_2,
         Value::Stream(stream) if stream.has_released() => kind::STREAM_LISTPACKS_5,
@@ -84,6 +85,7 @@ pub fn value_type(value: Value<'_>, dialect: Dialect) -> u8 {
 pub fn version_of(value: Value<'_>) -> u16 {
     match value {
         Value::Hash(Hash::Timed(timed)) if timed.next().is_some() => TIMED_VERSION,
+        Value::Set(set) if set.has_times() => TIMED_SET_VERSION,
         Value::Stream(stream) if stream.has_released() => RELEASED_VERSION,
         Value::Stream(stream) if stream.producers.is_some() => PRODUCERS_VERSION,
         Value::Extension(value) => value.identity().rdb_version,
@@ -324,8 +326,18 @@ impl<'a> Encoder<'a> {
     }
 
     pub(crate) fn timed_field(&mut self, (field, value, at_ms): Field<'_>, first_ms: i64) {
-        write_length(at_ms.map_or(0, |at_ms| (at_ms - first_ms + 1) as u64), self.out);
+        self.time_offset(at_ms, first_ms);
         self.pair(field, value);
+    }
+
+    /// Writes a member of `set`, whose earliest expiry is `first_ms`.
+    pub(crate) fn timed_member(&mut self, set: &Set, member: Item<'_>, first_ms: i64) {
+        self.time_offset(set.expiry_of(member), first_ms);
+        self.item(member);
+    }
+
+    fn time_offset(&mut self, at_ms: Option<i64>, first_ms: i64) {
+        write_length(at_ms.map_or(0, |at_ms| (at_ms - first_ms + 1) as u64), self.out);
     }
 
     pub(crate) fn valkey_field(&mut self, (field, value, at_ms): Field<'_>) {
@@ -334,7 +346,12 @@ impl<'a> Encoder<'a> {
     }
 
     fn set(&mut self, set: &Set) {
-        if let Set::Ints(ints) = set {
+        if let Some(first_ms) = set.times().and_then(Timed::next) {
+            self.out.extend_from_slice(&first_ms.to_le_bytes());
+            self.length(set.len());
+            return set.for_each(&mut |member| self.timed_member(set, member, first_ms));
+        }
+        if let Set::Ints(ints) = set.plain() {
             let width = ints.iter().map(width_of).max().unwrap_or(2);
             let mut blob = Vec::with_capacity(8 + ints.len() * width);
             blob.extend_from_slice(&(width as u32).to_le_bytes());

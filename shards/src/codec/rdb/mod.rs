@@ -8,7 +8,8 @@
 //! ```
 //!
 //! Only values: [`mod@file`] handles the rest of an RDB file. Writes the format of redis-server 7.0,
-//! except for hashes with expiring fields (7.4, or Valkey 9), streams with producers (8.6) and streams with released entries (8.8).
+//! except for hashes with expiring fields (7.4, or Valkey 9), streams with producers (8.6), streams with released entries (8.8)
+//! and sets with expiring members (8.12).
 //! Reads the formats of any Redis up to 8.8 and of Valkey 9. Of arrays and the types of modules it reads and writes those
 //! that [`TYPES`](crate::types::TYPES) lists.
 
@@ -43,6 +44,8 @@ pub const TIMED_VERSION: u16 = 12;
 pub const PRODUCERS_VERSION: u16 = 13;
 /// The version that is written where a stream has released entries: that of Redis 8.8.
 pub const RELEASED_VERSION: u16 = 14;
+/// The version that is written where there is a set with members that expire: that of Redis 8.12.
+pub const TIMED_SET_VERSION: u16 = 17;
 /// The first version of Valkey's own, which Valkey 9 writes.
 pub const VALKEY_VERSION: u16 = 80;
 
@@ -122,6 +125,9 @@ mod kind {
     /// The same since Redis 7.4.
     pub(crate) const HASH_TIMED: u8 = 24;
     pub(crate) const HASH_LISTPACK_TIMED: u8 = 25;
+    /// A set with members that expire, since Redis 8.12. The listpack is only read.
+    pub(crate) const SET_LISTPACK_TIMED: u8 = 34;
+    pub(crate) const SET_TIMED: u8 = 35;
     /// Since Redis 8.6.
     pub(crate) const STREAM_LISTPACKS_4: u8 = 26;
     /// Since Redis 8.8.

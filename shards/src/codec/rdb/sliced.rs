@@ -136,9 +136,7 @@ impl Sliced {
 
     fn head(&self, value: Value<'_>, out: &mut Vec<u8>) {
         match (value, self.value_type) {
-            (Value::Hash(Hash::Timed(timed)), kind::HASH_TIMED) => {
-                out.extend_from_slice(&timed.next().unwrap_or_default().to_le_bytes());
-            }
+            (_, kind::HASH_TIMED | kind::SET_TIMED) => out.extend_from_slice(&first_ms(value).to_le_bytes()),
             (Value::Long(_) | Value::Stream(_), _) => {}
             (_, kind::ZSET_2 | kind::SET | kind::HASH | kind::HASH_TIMED_EARLY) => {}
             // The first slice has the head.
@@ -162,9 +160,13 @@ impl Sliced {
             (Value::List(list), _) => (start..end).for_each(|index| encoder.list_chunk(list, index)),
             (Value::SortedSet(zset), kind::ZSET_2) => encoder.scored_members(zset, self.len - end..self.len - start),
             (Value::Set(set), kind::SET) => next = set.scan(from, want, &mut |member| encoder.item(member)),
+            (Value::Set(set), kind::SET_TIMED) => {
+                let first_ms = first_ms(value);
+                next = set.scan(from, want, &mut |member| encoder.timed_member(set, member, first_ms));
+            }
             (Value::Hash(hash), kind::HASH) => next = hash.scan(from, want, &mut |field, value| encoder.pair(field, value)),
             (Value::Hash(Hash::Timed(timed)), kind::HASH_TIMED) => {
-                let first_ms = timed.next().unwrap_or_default();
+                let first_ms = first_ms(value);
                 next = timed.scan(from, want, &mut |field| encoder.timed_field(field, first_ms));
             }
             (Value::Hash(Hash::Timed(timed)), kind::HASH_TIMED_EARLY) => {
@@ -196,6 +198,11 @@ impl Sliced {
     }
 }
 
+/// The earliest expiry of a hash's fields or a set's members.
+fn first_ms(value: Value<'_>) -> i64 {
+    value.timed().and_then(|timed| timed.next()).unwrap_or_default()
+}
+
 #[cfg(test)]
 mod tests {
     use super::super::{Dialect, Reader, ValueLimits, decode_value};
@@ -215,7 +222,7 @@ mod tests {
         match entry.value() {
             Value::Hash(Hash::Timed(timed)) => elements.extend(timed.iter().map(|field| format!("{field:?}"))),
             Value::Hash(hash) => hash.for_each(&mut |field, value| elements.push(format!("{field:?} {value:?}"))),
-            Value::Set(set) => set.for_each(&mut |member| elements.push(format!("{member:?}"))),
+            Value::Set(set) => set.for_each(&mut |member| elements.push(format!("{member:?} {:?}", set.expiry_of(member)))),
             ordered => encode_value(ordered, Compression::None, &mut out),
         }
         elements.sort();

@@ -42,7 +42,9 @@ pub(super) fn contents(value: Value<'_>) -> Vec<(Vec<u8>, Vec<u8>)> {
             let time = field.with_bytes(|field| hash.time_of(field)).flatten();
             out.push((field.to_vec(), [value.to_vec(), time.map_or(Vec::new(), |at_ms| at_ms.to_le_bytes().into())].concat()));
         }),
-        Value::Set(set) => set.for_each(&mut |member| out.push((member.to_vec(), Vec::new()))),
+        Value::Set(set) => set.for_each(&mut |member| {
+            out.push((member.to_vec(), set.expiry_of(member).map_or(Vec::new(), |at_ms| at_ms.to_le_bytes().into())))
+        }),
         Value::SortedSet(zset) => {
             sort = false;
             zset.iter().for_each(|(member, score)| out.push((member.to_vec(), score.to_le_bytes().to_vec())));
@@ -114,7 +116,11 @@ pub(super) fn samples() -> Vec<OwnedEntry> {
         let mut timed = hash.clone();
         (0..n).step_by(3).for_each(|i| assert!(timed.set_time(&element(i), Some(1_700_000_000_000 + (i as i64 * 7919) % 1000))));
         let hashes = [hash, shared, timed].map(Object::Hash);
-        let others = [Object::List(list), Object::Set(set), Object::SortedSet(zset), Object::Set(ints)];
+        let mut timed_set = set.clone();
+        (0..n)
+            .step_by(3)
+            .for_each(|i| assert!(timed_set.set_time(&element(i), Some(1_700_000_000_000 + i as i64 % 7), &hasher())));
+        let others = [Object::List(list), Object::Set(timed_set), Object::Set(set), Object::SortedSet(zset), Object::Set(ints)];
         entries.extend(hashes.into_iter().chain(others).map(|object| entry(NewValue::Object(object))));
         entries.push(entry(NewValue::Object(Object::Stream(Box::new(stream(n))))));
         entries.push(entry(NewValue::Object(Object::Stream(Box::new(with_producer(stream(n % 10)))))));

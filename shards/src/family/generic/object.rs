@@ -77,7 +77,8 @@ const EMBSTR_MAX: usize = 44;
 /// The encoding by Redis's name.
 pub fn encoding(value: Value<'_>, settings: &Settings) -> &'static str {
     let is_small = |set: &Set| {
-        let mut fits = !matches!(set, Set::Ints(_)) && set.len() <= settings.set_max_listpack_entries;
+        let mut fits =
+            (set.has_times() || !matches!(set.plain(), Set::Ints(_))) && set.len() <= settings.set_max_listpack_entries;
         if fits {
             set.for_each(&mut |member| fits &= member.len() <= settings.set_max_listpack_value);
         }
@@ -86,6 +87,7 @@ pub fn encoding(value: Value<'_>, settings: &Settings) -> &'static str {
     let has_listpacks = settings.version.has(Change::ListpackEncodings);
     match value {
         Value::List(list) if has_listpacks && list.chunks() <= 1 => "listpack",
+        Value::Set(set) if set.has_times() && is_small(set) => "listpackex",
         Value::Set(set) if has_listpacks && is_small(set) => "listpack",
         Value::Integer(_) => "int",
         Value::Short(bytes) if bytes.len() <= EMBSTR_MAX => "embstr",

@@ -22,6 +22,7 @@ use crate::settings::Replica;
 use crate::settings::{NotifyFlags, Settings};
 use crate::undo::reported;
 use crate::value::list::ListLimit;
+use crate::value::set::LiveSet;
 use crate::value::sorted_set::Direction;
 use crate::value::{Fields, List, Object};
 use std::cmp::Ordering;
@@ -315,13 +316,17 @@ impl Weights {
 fn sort(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     let mut plan = Plan::parse(x.spec, x.settings(), x.reads_all_keys, a)?;
     let (key, may_block, mut elements) = (x.key(a.at(1)), x.may_block, Texts::default());
+    if plan.store.is_some() {
+        x.expire_source_members(&key);
+    }
+    let now = x.fields_now();
     if let Some(value) = x.get(&key) {
         // A result that is stored or returned to a script must not depend on the order of a hash table.
         if plan.unsorted && matches!(value, Value::Set(_)) && (plan.store.is_some() || !may_block) {
             (plan.unsorted, plan.alpha, plan.by) = (false, true, None);
         }
         let is_small = matches!(value, Value::SortedSet(zset) if !zset.is_large());
-        elements = load(value, plan.unsorted && plan.descending)?;
+        elements = load(value, plan.unsorted && plan.descending, now)?;
         // Nor may the stored order of members with equal weights depend on the table: replicas and files repeat the command.
         if plan.store.is_some() && plan.alpha && plan.by.is_some() && matches!(value, Value::Set(_)) {
             elements = elements.in_fixed_order();
@@ -378,7 +383,8 @@ fn enlarge(x: &mut Exec<'_>, key: &Key<'_>) {
 }
 
 /// The elements of a list, set or sorted set in their own order, or reversed (sets have no order to reverse).
-fn load(value: Value<'_>, backwards: bool) -> Result<Texts, Error> {
+/// Leaves out the members that have expired at `now`.
+fn load(value: Value<'_>, backwards: bool, now: i64) -> Result<Texts, Error> {
     let mut texts = Texts::default();
     let mut put = |item: crate::value::item::Item<'_>| {
         item.write_to(&mut texts.bytes);
@@ -387,7 +393,7 @@ fn load(value: Value<'_>, backwards: bool) -> Result<Texts, Error> {
     match value {
         Value::List(list) if backwards => list.iter_rev().for_each(put),
         Value::List(list) => list.iter().for_each(put),
-        Value::Set(set) => set.for_each(&mut put),
+        Value::Set(set) => LiveSet::new(set, now).for_each(&mut put),
         Value::SortedSet(zset) => {
             let direction = if backwards { Direction::Descending } else { Direction::Ascending };
             zset.range(0..zset.len(), direction).for_each(|(member, _)| put(member));
@@ -532,7 +538,7 @@ fn sort_pattern_keys(spec: &Spec, settings: &Settings, value: Value<'_>, a: Args
     if !patterns.iter().any(|pattern| matches!(pattern, Pattern::Key { .. })) {
         return Vec::new();
     }
-    let Ok(elements) = load(value, false) else { return Vec::new() };
+    let Ok(elements) = load(value, false, i64::MIN) else { return Vec::new() };
     let mut keys = BTreeSet::new();
     for index in 0..elements.len() {
         keys.extend(patterns.iter().filter_map(|pattern| pattern.key(elements.get(index))).filter(|key| exists(key)));

@@ -279,7 +279,7 @@ fn times_go_with_the_value() {
             ("PEXPIRE renamed 5000", ":1"),
             ("MOVE copied 1", ":1"),
         ]);
-        let timed = |s: &Session| s.shard.dbs.iter().map(|db| db.timed_hashes()).sum::<usize>();
+        let timed = |s: &Session| s.shard.dbs.iter().map(|db| db.timed_keys()).sum::<usize>();
         assert_eq!((s.run("HPTTL renamed FIELDS 2 a b"), timed(&s)), ("*2 :50 :-1".into(), 2));
         s.run("SWAPDB 0 1");
         assert_eq!(s.run("HPTTL copied FIELDS 2 a b"), "*2 :50 :-1");

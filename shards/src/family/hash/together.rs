@@ -1,33 +1,21 @@
 //! Commands that do two things with fields of a hash: read them and set their times (HGETEX), set their values and times (HSETEX), read and remove
 //! them (HGETDEL).
 
-use super::times::options_first;
-use super::times::{FIELDS, NO_NUMBER, named_fields, parse_time, settle, tell_removed, tell_times};
+use super::times::FIELDS;
 use super::write::edit;
 use crate::command::ArgsBuf;
 use crate::command::{AclCategory, Arg, ArgFlags, ArgKind, Args, Command, Flags, Group, KeyAccess, KeySpec, Spec};
 use crate::error::{CommandResult, Error};
 use crate::exec::{Exec, ShardCommand};
 use crate::family::elements::bulk_item;
-use crate::family::generic::Unit;
+use crate::family::subkeys::{
+    EXPIRATION, SEVERAL_EXPIRATIONS, is_expiration, named, options_first, settle, tell_removed, tell_times, time_option,
+};
 use crate::number::parse_i64;
 use crate::reply::Reply;
 use crate::settings::NotifyFlags;
 use crate::value::Hash;
-
-/// The expiry options: name, unit, and whether the time is relative to now.
-const TIMES: [(&str, Unit, bool); 4] = [
-    ("ex", Unit::Seconds, true),
-    ("px", Unit::Milliseconds, true),
-    ("exat", Unit::Seconds, false),
-    ("pxat", Unit::Milliseconds, false),
-];
-
-/// The expiry in milliseconds since 1970, if the argument at `at` is an expiry option. The option's value is the next argument.
-fn time_option(x: &Exec<'_>, a: Args<'_>, at: usize) -> Result<Option<i64>, Error> {
-    let Some((_, unit, is_relative)) = TIMES.iter().find(|(name, ..)| a.is(at, name)) else { return Ok(None) };
-    parse_time(x, a.at(at + 1), *unit, if *is_relative { x.now } else { 0 }).map(Some)
-}
+use crate::value::subkeys::OF_HASHES;
 
 pub(crate) static HGETEX: ShardCommand = Command {
     spec: Spec {
@@ -64,11 +52,11 @@ pub(crate) static HGETEX: ShardCommand = Command {
 fn hgetex(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     let key = x.key(a.at(1));
     x.hash_mut(&key)?;
-    let reordered = options_first(a, 2, 1, &["ex", "px", "exat", "pxat", "persist"]);
+    let reordered = options_first(a, &OF_HASHES, 2, 1, &["ex", "px", "exat", "pxat", "persist"]);
     let a = reordered.as_ref().map_or(a, ArgsBuf::args);
     let (at_ms, persists) = (time_option(x, a, 2)?, a.is(2, "persist"));
     let options = if at_ms.is_some() { 2 } else { usize::from(persists) };
-    let fields = named_fields(a, 2 + options, NO_NUMBER)?;
+    let fields = named(a, &OF_HASHES, 2 + options)?;
     x.expire_fields(&key, fields.iter());
     let is_past = at_ms.is_some_and(|at_ms| x.is_past(at_ms));
     let mut repeats = x.repeats();
@@ -93,8 +81,8 @@ fn hgetex(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     }
     match at_ms {
         _ if changed.is_empty() => return Ok(()),
-        Some(_) if is_past => tell_removed(x, &key, &changed),
-        Some(at_ms) => tell_times(x, &key, at_ms, a.from(a.len()), &changed),
+        Some(_) if is_past => tell_removed(x, &key, &OF_HASHES, &changed),
+        Some(at_ms) => tell_times(x, &key, &OF_HASHES, at_ms, a.from(a.len()), &changed),
         None => {
             x.changed_by(&key, changed.len() as u64);
             let mut count = itoa::Buffer::new();
@@ -103,7 +91,8 @@ fn hgetex(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
             x.hash_event("hpersist", &key, changed);
         }
     }
-    settle(x, &key)
+    settle(x, &key);
+    Ok(())
 }
 
 /// Replies with the value of a field, or with null.
@@ -135,7 +124,7 @@ pub(crate) static HGETDEL: ShardCommand = Command {
 fn hgetdel(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     let key = x.key(a.at(1));
     x.hash_mut(&key)?;
-    let fields = named_fields(a, 2, NO_NUMBER)?;
+    let fields = named(a, &OF_HASHES, 2)?;
     x.expire_fields(&key, fields.iter());
     r.array(fields.len());
     let (mut hash, mut effect) = (x.hash_mut(&key)?.map(|(hash, _)| hash), vec![&b"HDEL"[..], key.bytes]);
@@ -149,7 +138,7 @@ fn hgetdel(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
         x.changed_by(&key, effect.len() as u64 - 2);
         x.effect(&effect);
         x.hash_event("hdel", &key, effect[2..].iter().copied());
-        settle(x, &key)?;
+        settle(x, &key);
     }
     Ok(())
 }
@@ -180,17 +169,7 @@ pub(crate) static HSETEX: ShardCommand = Command {
                 ]),
             )
             .flags(ArgFlags::OPTIONAL),
-            Arg::new(
-                "expiration",
-                ArgKind::OneOf(&[
-                    Arg::new("seconds", ArgKind::Integer).token("EX"),
-                    Arg::new("milliseconds", ArgKind::Integer).token("PX"),
-                    Arg::new("unix-time-seconds", ArgKind::UnixTime).token("EXAT"),
-                    Arg::new("unix-time-milliseconds", ArgKind::UnixTime).token("PXAT"),
-                    Arg::new("keepttl", ArgKind::PureToken).token("KEEPTTL"),
-                ]),
-            )
-            .flags(ArgFlags::OPTIONAL),
+            EXPIRATION,
             Arg::new(
                 "fields",
                 ArgKind::Block(&[
@@ -224,9 +203,8 @@ impl<'a> SetOptions<'a> {
         let (mut options, mut at) = (SetOptions::default(), 2);
         while !a.is(at, "fields") {
             let is_timed = options.at_ms.is_some() || options.keeps_times;
-            let takes_time = a.is(at, "keepttl") || TIMES.iter().any(|(name, ..)| a.is(at, name));
-            if is_timed && takes_time {
-                return Err(Error::Text("ERR Only one of EX, PX, EXAT, PXAT or KEEPTTL arguments can be specified"));
+            if is_timed && is_expiration(a, at) {
+                return Err(SEVERAL_EXPIRATIONS);
             }
             let condition = [("fxx", true), ("fnx", false)].into_iter().find(|(name, _)| a.is(at, name));
             if condition.is_some() && options.fields_exist.is_some() {
@@ -273,7 +251,7 @@ impl<'a> SetOptions<'a> {
 }
 
 fn hsetex(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
-    let reordered = options_first(a, 2, 2, &["ex", "px", "exat", "pxat", "keepttl", "fnx", "fxx", "nx", "xx"]);
+    let reordered = options_first(a, &OF_HASHES, 2, 2, &["ex", "px", "exat", "pxat", "keepttl", "fnx", "fxx", "nx", "xx"]);
     let options = SetOptions::parse(x, reordered.as_ref().map_or(a, ArgsBuf::args))?;
     let (key, pairs) = (x.key(a.at(1)), options.pairs);
     x.hash_mut(&key)?;
@@ -293,11 +271,12 @@ fn hsetex(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
         }
         x.hash_event("hset", &key, fields.iter().copied());
         x.hash_mut(&key)?.into_iter().for_each(|(hash, _)| fields.iter().for_each(|field| _ = hash.remove(field)));
-        tell_removed(x, &key, &fields);
+        tell_removed(x, &key, &OF_HASHES, &fields);
         if !x.exists(&key) {
             x.event(NotifyFlags::GENERIC, "del", &key);
         }
-        return settle(x, &key);
+        settle(x, &key);
+        return Ok(());
     }
     edit(x, &key, pairs, |hash, limits| {
         for (field, value) in fields.iter().zip(pairs.iter().skip(1).step_by(2)) {

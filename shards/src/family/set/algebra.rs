@@ -1,4 +1,7 @@
-//! Intersection, union and difference: SINTER, SUNION, SDIFF, their STORE forms, and SINTERCARD.
+//! Intersection, union and difference: SINTER, SUNION, SDIFF, and their STORE and CARD forms.
+//!
+//! A stored member keeps its expiry. Of several, an intersection takes the earliest and a union the latest; a set in which the
+//! member has none does not count.
 
 use super::{READ, limits};
 use crate::Change;
@@ -13,7 +16,7 @@ use crate::settings::NotifyFlags;
 use crate::undo::reported;
 use crate::value::Object;
 use crate::value::item::Item;
-use crate::value::set::{Set, SetLimits, difference, difference_set, intersect, union};
+use crate::value::set::{LiveSet, Set, difference, difference_len, difference_set, intersect, union, union_len};
 
 pub(crate) static SINTER: ShardCommand = Command {
     spec: Spec {
@@ -35,7 +38,7 @@ pub(crate) static SINTER: ShardCommand = Command {
 fn sinter(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     let sets = read_sets(x, a.from(1))?;
     let (at, mut count) = (r.deferred(), 0);
-    intersect_all(sets, &mut |member| {
+    intersect_all(&sets, &mut |member| {
         bulk_item(r, member);
         count += 1;
         true
@@ -67,12 +70,13 @@ pub(crate) static SINTERSTORE: ShardCommand = Command {
 
 fn sinterstore(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     let (limits, mut result) = (limits(x), Vec::new());
-    let sets = read_sets(x, a.from(2))?;
-    intersect_all(sets, &mut |member| {
+    let sets = read_sources(x, a.from(2))?;
+    intersect_all(&sets, &mut |member| {
         result.push(member);
         true
     });
-    let result = Set::of(&result, &limits);
+    let mut result = Set::of(&result, &limits);
+    sets.iter().flatten().for_each(|source| result.inherit_times(source.set(), i64::min, &limits.hasher));
     store(x, a.at(1), result, "sinterstore", r);
     Ok(())
 }
@@ -99,31 +103,41 @@ pub(crate) static SINTERCARD: ShardCommand = Command {
 };
 
 fn sintercard(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
+    let (keys, most) = parse_counting(a, None)?;
+    let mut count = 0;
+    intersect_all(&read_sets(x, keys)?, &mut |_| {
+        count += 1;
+        count != most
+    });
+    r.integer(count as i64);
+    Ok(())
+}
+
+/// Parses `numkeys key… [LIMIT limit]`, where `flag` may stand among the options. Returns the keys, and where counting stops.
+fn parse_counting<'a>(a: Args<'a>, flag: Option<&str>) -> Result<(Args<'a>, usize), Error> {
     let keys = parse_i64(a.at(1)).filter(|&keys| keys > 0).and_then(|keys| usize::try_from(keys).ok());
     let keys = keys.ok_or(Error::Text("ERR numkeys should be greater than 0"))?;
     if keys > a.len() - 2 {
         return Err(Error::Text("ERR Number of keys can't be greater than number of args"));
     }
     let mut limit = 0;
-    for at in (2 + keys..a.len()).step_by(2) {
-        if !a.is(at, "limit") || at + 1 >= a.len() {
+    let mut at = 2 + keys;
+    while at < a.len() {
+        if a.is(at, "limit") && at + 1 < a.len() {
+            at += 1;
+            let number = parse_i64(a.at(at)).and_then(|limit| usize::try_from(limit).ok());
+            limit = number.ok_or(Error::Text("ERR LIMIT can't be negative"))?;
+        } else if !flag.is_some_and(|flag| a.is(at, flag)) {
             return Err(Error::Syntax);
         }
-        let number = parse_i64(a.at(at + 1)).and_then(|limit| usize::try_from(limit).ok());
-        limit = number.ok_or(Error::Text("ERR LIMIT can't be negative"))?;
+        at += 1;
     }
-    let (sets, mut count) = (read_sets(x, a.slice(2, 2 + keys))?, 0);
-    intersect_all(sets, &mut |_| {
-        count += 1;
-        count != limit
-    });
-    r.integer(count as i64);
-    Ok(())
+    Ok((a.slice(2, 2 + keys), if limit == 0 { usize::MAX } else { limit }))
 }
 
 /// Visits the common members of sets of which some may be missing, until `visit` returns false.
-fn intersect_all<'a>(sets: Vec<Option<&'a Set>>, visit: &mut dyn FnMut(Item<'a>) -> bool) {
-    if let Some(mut sets) = sets.into_iter().collect::<Option<Vec<_>>>() {
+fn intersect_all<'a>(sets: &[Option<LiveSet<'a>>], visit: &mut dyn FnMut(Item<'a>) -> bool) {
+    if let Some(mut sets) = sets.iter().copied().collect::<Option<Vec<_>>>() {
         intersect(&mut sets, visit);
     }
 }
@@ -147,7 +161,7 @@ pub(crate) static SUNION: ShardCommand = Command {
 
 fn sunion(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     let limits = limits(x);
-    let members = union_of(x, a.from(1), &limits)?;
+    let members = union(&existing(&read_sets(x, a.from(1))?), &limits);
     r.set(members.len());
     if Set::needs_table(&members, &limits) {
         members.into_iter().for_each(|member| bulk_item(r, member));
@@ -177,14 +191,41 @@ pub(crate) static SUNIONSTORE: ShardCommand = Command {
 
 fn sunionstore(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     let limits = limits(x);
-    let result = Set::of(&union_of(x, a.from(2), &limits)?, &limits);
+    let sets = existing(&read_sources(x, a.from(2))?);
+    let mut result = Set::of(&union(&sets, &limits), &limits);
+    sets.iter().for_each(|source| result.inherit_times(source.set(), i64::max, &limits.hasher));
     store(x, a.at(1), result, "sunionstore", r);
     Ok(())
 }
 
-fn union_of<'x>(x: &'x mut Exec<'_>, keys: Args<'_>, limits: &SetLimits) -> Result<Vec<Item<'x>>, Error> {
-    let sets: Vec<&Set> = read_sets(x, keys)?.into_iter().flatten().collect();
-    Ok(union(&sets, limits))
+pub(crate) static SUNIONCARD: ShardCommand = Command {
+    spec: Spec {
+        name: "sunioncard",
+        group: Group::Set,
+        since: "8.10.0",
+        summary: "Counts the members that any of the sets has, up to a limit.",
+        complexity: "O(N) by the members of all sets",
+        arity: -3,
+        flags: Flags::READONLY,
+        acl: AclCategory::SET,
+        keys: &[KeySpec::count(1, READ)],
+        args: &[
+            Arg::new("numkeys", ArgKind::Integer),
+            Arg::new("key", ArgKind::Key(0)).flags(ArgFlags::MULTIPLE),
+            Arg::new("approx", ArgKind::PureToken).token("APPROX").flags(ArgFlags::OPTIONAL),
+            Arg::new("limit", ArgKind::Integer).token("LIMIT").flags(ArgFlags::OPTIONAL),
+        ],
+        ..Spec::DEFAULT
+    },
+    run: sunioncard,
+};
+
+/// The count is exact also with APPROX.
+fn sunioncard(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
+    let (keys, most) = parse_counting(a, Some("approx"))?;
+    let limits = limits(x);
+    r.integer(union_len(&mut existing(&read_sets(x, keys)?), most, &limits) as i64);
+    Ok(())
 }
 
 pub(crate) static SDIFF: ShardCommand = Command {
@@ -233,12 +274,42 @@ pub(crate) static SDIFFSTORE: ShardCommand = Command {
 
 fn sdiffstore(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     let limits = limits(x);
-    let mut sets = read_sets(x, a.from(2))?.into_iter();
-    let result = match sets.next().flatten() {
-        Some(first) => difference_set(first, &mut sets.flatten().collect::<Vec<_>>(), &limits),
-        None => Set::new(),
-    };
+    let sets = read_sources(x, a.from(2))?;
+    let mut result = Set::new();
+    if let Some(first) = sets[0] {
+        result = difference_set(first, &mut existing(&sets[1..]), &limits);
+        result.inherit_times(first.set(), i64::min, &limits.hasher);
+    }
     store(x, a.at(1), result, "sdiffstore", r);
+    Ok(())
+}
+
+pub(crate) static SDIFFCARD: ShardCommand = Command {
+    spec: Spec {
+        name: "sdiffcard",
+        group: Group::Set,
+        since: "8.10.0",
+        summary: "Counts the members of the first set that none of the others has, up to a limit.",
+        complexity: "O(N) by the members of all sets",
+        arity: -3,
+        flags: Flags::READONLY,
+        acl: AclCategory::SET,
+        keys: &[KeySpec::count(1, READ)],
+        args: &[
+            Arg::new("numkeys", ArgKind::Integer),
+            Arg::new("key", ArgKind::Key(0)).flags(ArgFlags::MULTIPLE),
+            Arg::new("limit", ArgKind::Integer).token("LIMIT").flags(ArgFlags::OPTIONAL),
+        ],
+        ..Spec::DEFAULT
+    },
+    run: sdiffcard,
+};
+
+fn sdiffcard(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
+    let (keys, most) = parse_counting(a, None)?;
+    let limits = limits(x);
+    let sets = read_sets(x, keys)?;
+    r.integer(sets[0].map_or(0, |first| difference_len(first, &mut existing(&sets[1..]), most, &limits)) as i64);
     Ok(())
 }
 
@@ -253,16 +324,35 @@ fn subtract_all(x: &mut Exec<'_>, keys: Args<'_>, visit: &mut dyn FnMut(Item<'_>
 }
 
 /// The sets at `keys`, in their order, `None` where there is no key.
-fn read_sets<'x>(x: &'x mut Exec<'_>, keys: Args<'_>) -> Result<Vec<Option<&'x Set>>, Error> {
-    for key in keys.iter() {
-        x.set(&x.key(key))?;
+fn read_sets<'x>(x: &'x mut Exec<'_>, keys: Args<'_>) -> Result<Vec<Option<LiveSet<'x>>>, Error> {
+    look_up(x, keys)?;
+    Ok(looked_up(x, keys))
+}
+
+/// As [`read_sets`], for a result that is stored.
+fn read_sources<'x>(x: &'x mut Exec<'_>, keys: Args<'_>) -> Result<Vec<Option<LiveSet<'x>>>, Error> {
+    if look_up(x, keys)? {
+        keys.iter().for_each(|key| x.expire_source_members(&x.key(key)));
     }
-    let x = &*x;
+    Ok(looked_up(x, keys))
+}
+
+/// Looks every key up as a read does, and refuses other types. True if a set has expired members.
+fn look_up(x: &mut Exec<'_>, keys: Args<'_>) -> Result<bool, Error> {
+    keys.iter().try_fold(false, |any, key| Ok(x.set(&x.key(key))?.is_some_and(LiveSet::is_overdue) || any))
+}
+
+fn looked_up<'x>(x: &'x Exec<'_>, keys: Args<'_>) -> Vec<Option<LiveSet<'x>>> {
+    let now = x.fields_now();
     let set_at = |key| match x.looked_up(&x.key(key)) {
-        Some(Value::Set(set)) => Some(set),
+        Some(Value::Set(set)) => Some(LiveSet::new(set, now)),
         _ => None,
     };
-    Ok(keys.iter().map(set_at).collect())
+    keys.iter().map(set_at).collect()
+}
+
+fn existing<'a>(sets: &[Option<LiveSet<'a>>]) -> Vec<LiveSet<'a>> {
+    sets.iter().copied().flatten().collect()
 }
 
 /// Stores a result at `destination`, replacing any old value. If the result is empty the key is removed.

@@ -2,14 +2,16 @@
 
 use super::{READ, edit};
 use crate::command::{AclCategory, Arg, ArgFlags, ArgKind, Args, Command, Divide, Flags, Group, KeyAccess, KeySpec, Spec, Split};
-use crate::error::CommandResult;
+use crate::error::{CommandResult, Error};
 use crate::exec::{Exec, ShardCommand};
 use crate::family::elements::bulk_item;
 use crate::family::scan::{ScanOptions, ScanReply, Scanned, parse_cursor};
+use crate::keyspace::Value;
 use crate::reply::Reply;
 use crate::settings::NotifyFlags;
 use crate::table::Cursor;
-use crate::value::set::Set;
+use crate::value::set::{LiveSet, Set, SetLimits};
+use crate::value::timed::is_past;
 
 pub(crate) static SADD: ShardCommand = Command {
     spec: Spec {
@@ -32,7 +34,7 @@ pub(crate) static SADD: ShardCommand = Command {
 
 fn sadd(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     let key = x.key(a.at(1));
-    let added = edit(x, &key, |set, limits| a.from(2).iter().filter(|member| set.add(member, limits)).count())?;
+    let added = edit(x, &key, a.from(2), |set, limits| a.from(2).iter().filter(|member| set.add(member, limits)).count())?;
     if added > 0 {
         x.changed_by(&key, added as u64);
         x.event(NotifyFlags::SET, "sadd", &key);
@@ -62,7 +64,13 @@ pub(crate) static SREM: ShardCommand = Command {
 
 fn srem(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     let key = x.key(a.at(1));
-    let Some(set) = x.set_mut(&key)? else {
+    let mut found = x.set_mut(&key)?;
+    let has_times = found.as_ref().is_some_and(|set| set.has_times());
+    if has_times {
+        x.expire_fields(&key, a.from(2).iter());
+        found = x.set_mut(&key)?;
+    }
+    let Some(set) = found else {
         r.integer(0);
         return Ok(());
     };
@@ -74,6 +82,8 @@ fn srem(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     }
     if is_empty {
         x.delete_emptied(&key);
+    } else if has_times {
+        x.database().list_fields(&key);
     }
     r.integer(removed as i64);
     Ok(())
@@ -109,31 +119,48 @@ fn split_smove(division: &mut dyn Divide, a: Args<'_>) {
             division.push(&[command, name, a.at(3)]);
         }
     }
+    if let Some(Value::Set(set)) = division.held(a.at(2))
+        && let Some(Some(at_ms)) = set.time_of(a.at(3))
+        && division.has_changed(a.at(2))
+    {
+        division.push(&[b"SPEXPIREAT", a.at(2), itoa::Buffer::new().format(at_ms).as_bytes(), b"MEMBERS", b"1", a.at(3)]);
+    }
 }
 
 fn smove(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     let (source, destination, member) = (x.key(a.at(1)), x.key(a.at(2)), a.at(3));
-    let is_member = x.set_mut(&source).map(|set| set.map(|set| set.contains(member)));
+    let now = x.fields_now();
+    let live_time = |set: &mut Set| set.time_of(member).filter(|at_ms| !is_past(*at_ms, now));
+    let time = x.set_mut(&source).map(|set| set.map(live_time));
     // As in Redis, the destination is looked up first: it may have expired.
     let there = x.exists(&destination);
-    let Some(is_member) = is_member? else {
+    let Some(time) = time? else {
         r.integer(0);
         return Ok(());
     };
     if there {
         x.set_mut(&destination)?;
     }
-    if !is_member || source.bytes == destination.bytes {
-        r.integer(i64::from(is_member));
+    let Some(at_ms) = time.filter(|_| source.bytes != destination.bytes) else {
+        r.integer(i64::from(time.is_some()));
         return Ok(());
+    };
+    // Redis does not document what becomes of the time. A write that a primary has made cannot be refused.
+    if at_ms.is_some() && !x.is_replayed() {
+        return Err(Error::Text("ERR SMOVE of a member with an expiration is not supported; use SREM and SADDEX"));
     }
     let emptied = x.set_mut(&source)?.is_some_and(|set| set.remove(member) && set.is_empty());
     x.event(NotifyFlags::SET, "srem", &source);
     if emptied {
         x.delete_emptied(&source);
+    } else if at_ms.is_some() {
+        x.database().list_fields(&source);
     }
     x.changed(&source);
-    if edit(x, &destination, |set, limits| set.add(member, limits))? {
+    let add = |set: &mut Set, limits: &SetLimits| {
+        set.add(member, limits) && (at_ms.is_none() || set.set_time(member, at_ms, &limits.hasher))
+    };
+    if edit(x, &destination, a.from(3), add)? {
         x.changed(&destination);
         x.event(NotifyFlags::SET, "sadd", &destination);
     }
@@ -157,7 +184,8 @@ pub(crate) static SCARD: ShardCommand = Command {
 };
 
 fn scard(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
-    r.integer(x.set(&x.key(a.at(1)))?.map_or(0, Set::len) as i64);
+    // As in Redis, expired members count until they are removed.
+    r.integer(x.set(&x.key(a.at(1)))?.map_or(0, |live| live.set().len()) as i64);
     Ok(())
 }
 
@@ -178,8 +206,12 @@ pub(crate) static SISMEMBER: ShardCommand = Command {
 };
 
 fn sismember(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
-    let is_member = x.set(&x.key(a.at(1)))?.is_some_and(|set| set.contains(a.at(2)));
-    r.integer(i64::from(is_member));
+    let key = x.key(a.at(1));
+    let set = x.set(&key)?;
+    r.integer(i64::from(set.is_some_and(|set| set.contains(a.at(2)))));
+    if set.is_some_and(LiveSet::is_overdue) {
+        x.expire_fields(&key, a.from(2).iter());
+    }
     Ok(())
 }
 
@@ -202,9 +234,13 @@ pub(crate) static SMISMEMBER: ShardCommand = Command {
 };
 
 fn smismember(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
-    let set = x.set(&x.key(a.at(1)))?;
+    let key = x.key(a.at(1));
+    let set = x.set(&key)?;
     r.array(a.len() - 2);
     a.from(2).iter().for_each(|member| r.integer(i64::from(set.is_some_and(|set| set.contains(member)))));
+    if set.is_some_and(LiveSet::is_overdue) {
+        x.expire_fields(&key, a.from(2).iter());
+    }
     Ok(())
 }
 
@@ -227,7 +263,7 @@ pub(crate) static SMEMBERS: ShardCommand = Command {
 
 fn smembers(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     let set = x.set(&x.key(a.at(1)))?;
-    r.set(set.map_or(0, Set::len));
+    r.set(set.map_or(0, LiveSet::len));
     if let Some(set) = set {
         set.for_each(&mut |member| bulk_item(r, member));
     }

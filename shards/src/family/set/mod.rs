@@ -1,10 +1,12 @@
 //! Sets: distinct members under one key.
 
+mod add_timed;
 mod algebra;
 mod members;
 mod random;
+mod times;
 
-use crate::command::KeyAccess;
+use crate::command::{Args, KeyAccess};
 use crate::error::Error;
 use crate::exec::{Exec, ShardCommand};
 use crate::keyspace::{Expiry, Key, NewValue};
@@ -29,6 +31,18 @@ pub(crate) static COMMANDS: &[&ShardCommand] = &[
     &algebra::SUNIONSTORE,
     &algebra::SDIFF,
     &algebra::SDIFFSTORE,
+    &algebra::SUNIONCARD,
+    &algebra::SDIFFCARD,
+    &add_timed::SADDEX,
+    &times::SEXPIRE,
+    &times::SPEXPIRE,
+    &times::SEXPIREAT,
+    &times::SPEXPIREAT,
+    &times::STTL,
+    &times::SPTTL,
+    &times::SEXPIRETIME,
+    &times::SPEXPIRETIME,
+    &times::SPERSIST,
 ];
 
 /// How reading commands use their key: the reply contains data of the value.
@@ -38,11 +52,20 @@ fn limits(x: &Exec<'_>) -> SetLimits {
     SetLimits::new(x.settings(), x.shard.hasher.state())
 }
 
-/// Changes the set at `key`, which is created if it does not exist.
-fn edit<R>(x: &mut Exec<'_>, key: &Key<'_>, edit: impl FnOnce(&mut Set, &SetLimits) -> R) -> Result<R, Error> {
+/// Changes the set at `key`, which is created if it does not exist. First removes the expired ones among `members`.
+fn edit<R>(x: &mut Exec<'_>, key: &Key<'_>, members: Args<'_>, edit: impl FnOnce(&mut Set, &SetLimits) -> R) -> Result<R, Error> {
     let limits = limits(x);
-    if let Some(set) = x.set_mut(key)? {
-        return Ok(edit(set, &limits));
+    let mut found = x.set_mut(key)?;
+    if found.as_ref().is_some_and(|set| set.has_times()) {
+        x.expire_fields(key, members.iter());
+        found = x.set_mut(key)?;
+    }
+    if let Some(set) = found {
+        let result = edit(set, &limits);
+        if set.times().is_some() {
+            x.database().list_fields(key);
+        }
+        return Ok(result);
     }
     let mut set = Set::new();
     let result = edit(&mut set, &limits);
@@ -52,3 +75,5 @@ fn edit<R>(x: &mut Exec<'_>, key: &Key<'_>, edit: impl FnOnce(&mut Set, &SetLimi
 
 #[cfg(test)]
 mod tests;
+#[cfg(test)]
+mod timed_tests;

@@ -5,7 +5,8 @@ use crate::command::{AclCategory, Arg, ArgFlags, ArgKind, Args, Command, Flags, 
 use crate::error::{CommandResult, Error};
 use crate::exec::{Exec, ShardCommand};
 use crate::family::elements::{Draws, bulk_item, check_draws};
-use crate::keyspace::{Expiry, Key, NewValue};
+use crate::family::subkeys::settle;
+use crate::keyspace::{Expiry, Key, NewValue, Value};
 use crate::number::parse_i64;
 use crate::random::Random;
 use crate::reply::Reply;
@@ -13,7 +14,7 @@ use crate::settings::NotifyFlags;
 use crate::undo::Image;
 use crate::value::Object;
 use crate::value::item::Item;
-use crate::value::set::Set;
+use crate::value::set::{LiveSet, Set};
 
 pub(crate) static SPOP: ShardCommand = Command {
     spec: Spec {
@@ -44,7 +45,7 @@ fn spop(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
         _ => return Err(Error::Syntax),
     };
     let key = x.key(a.at(1));
-    let Some(size) = x.set_mut(&key)?.map(|set| set.len()) else {
+    let Some((size, has_times)) = x.set_mut(&key)?.map(|set| (set.len(), set.has_times())) else {
         if count.is_some() {
             r.set(0)
         } else {
@@ -53,6 +54,7 @@ fn spop(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
         return Ok(());
     };
     match count {
+        _ if has_times => pop_timed(x, &key, count, r),
         None => pop_one(x, &key, r),
         Some(0) => {
             r.set(0);
@@ -80,6 +82,36 @@ fn pop_one(x: &mut Exec<'_>, key: &Key<'_>, r: &mut Reply<'_>) -> CommandResult 
         x.delete_emptied(key);
     }
     x.changed(key);
+    Ok(())
+}
+
+/// Removes `count` members, or one, of a set in which some expire.
+#[cold]
+fn pop_timed(x: &mut Exec<'_>, key: &Key<'_>, count: Option<usize>, r: &mut Reply<'_>) -> CommandResult {
+    x.expire_all_fields(key);
+    let mut random = Random::new(x.shard.random.next());
+    let mut popped = Vec::new();
+    let now = x.fields_now();
+    if let Some(set) = x.set_mut(key)? {
+        let live = LiveSet::new(set, now);
+        let count = count.unwrap_or(1).min(live.len());
+        live.sample(count, &mut random, &mut |member| popped.push(member.to_vec()));
+    }
+    match count {
+        Some(_) => r.set(popped.len()),
+        None if popped.is_empty() => r.null(),
+        None => {}
+    }
+    popped.iter().for_each(|member| r.bulk(member));
+    let wants_image = x.shard.inverses.are_wanted();
+    let Some(set) = x.set_mut(key)?.filter(|_| !popped.is_empty()) else { return Ok(()) };
+    let image = wants_image.then(|| Image::of_members(set, popped.iter().map(Vec::as_slice)));
+    popped.iter().for_each(|member| _ = set.remove(member));
+    image.into_iter().for_each(|image| x.shard.inverses.changed(x.db, key.bytes, || image));
+    popped.iter().for_each(|member| x.effect(&[b"SREM", key.bytes, member]));
+    x.event(NotifyFlags::SET, "spop", key);
+    x.changed_by(key, popped.len() as u64);
+    settle(x, key);
     Ok(())
 }
 
@@ -153,7 +185,16 @@ fn srandmember(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResul
     };
     // A separate generator, as the set is borrowed from the shard meanwhile.
     let mut random = Random::new(x.shard.random.next());
-    let set = x.set(&x.key(a.at(1)))?;
+    let key = x.key(a.at(1));
+    let now = x.fields_now();
+    let mut set = x.set(&key)?;
+    if set.is_some_and(LiveSet::is_overdue) {
+        x.expire_all_fields(&key);
+        set = match x.looked_up(&key) {
+            Some(Value::Set(set)) => Some(LiveSet::new(set, now)).filter(|set| !set.is_empty()),
+            _ => None,
+        };
+    }
     let Some(set) = set else {
         if draws.is_some() {
             r.array(0)

@@ -16,10 +16,13 @@ pub(crate) enum Source<'a> {
 }
 
 impl<'a> Source<'a> {
-    /// Looks every key up as a read does, and refuses other types.
+    /// Looks every key up as a read does, and refuses other types. Like Redis, it refuses sets with members that expire.
     pub(crate) fn check(x: &mut Exec<'_>, keys: Args<'_>) -> Result<(), Error> {
         for name in keys.iter() {
             match x.get(&x.key(name)) {
+                Some(Value::Set(set)) if set.has_times() => {
+                    return Err(Error::Text("ERR operation not supported on a set with member expirations"));
+                }
                 None | Some(Value::SortedSet(_) | Value::Set(_)) => {}
                 Some(_) => return Err(Error::WrongType),
             }

@@ -48,8 +48,9 @@ fn text(number: u64) -> String {
     format!("{number}{}", "-order".repeat(100))
 }
 
-const GROWING: [&str; 10] = [
+const GROWING: [&str; 11] = [
     "SET key:# #",
+    "SADDEX brief EX 9# MEMBERS 1 m#",
     "SADD set m#",
     "SADD ids #",
     "HSET hash f# #",
@@ -115,8 +116,17 @@ fn moving_reaches_every_member_in_short_steps() {
 #[test]
 fn values_may_change_or_be_replaced_between_the_steps_of_moving() {
     let ([mut walked, mut plain], mut random, mut walk) = ([grown(900), grown(900)], Random::new(1), Walk::default());
-    let shrinking = ["DEL key:#", "SREM set m#", "HDEL hash f#", "HDEL timed f#", "ZREM zset m#", "LPOP list 2", "ARDEL array #"];
-    let keys = ["set", "hash", "timed", "zset", "list", "stream", "array"];
+    let shrinking = [
+        "DEL key:#",
+        "SREM set m#",
+        "SREM brief m#",
+        "HDEL hash f#",
+        "HDEL timed f#",
+        "ZREM zset m#",
+        "LPOP list 2",
+        "ARDEL array #",
+    ];
+    let keys = ["set", "brief", "hash", "timed", "zset", "list", "stream", "array"];
     for round in 0..20_000 {
         let mut pick = |from: &[&'static str]| from[random.below(from.len() as u64) as usize];
         let lines = match (pick(&keys), pick(&keys)) {

@@ -1,7 +1,8 @@
 //! Sets of byte strings.
 //!
 //! There are three forms: a sorted array if all members are integers; one allocation with all members for a few others; for
-//! anything larger a [`table`].
+//! anything larger a [`table`]. Once a member gets a time to live, the set also keeps [`times`]. An expired member stays until the
+//! shard removes it. Reads on behalf of a client use a [`LiveSet`], which hides it.
 //!
 //! To a client there are two encodings, as in Redis 7.0: `intset`, and `hashtable` for the other two. A set never goes back
 //! to a smaller form.
@@ -9,7 +10,9 @@
 //! Cost: integers, a binary search; few members, a walk; otherwise one table lookup.
 
 mod algebra;
+mod live;
 mod table;
+mod times;
 
 use super::intset::IntSet;
 use super::item::Item;
@@ -21,14 +24,18 @@ use crate::random::Random;
 use crate::settings::Settings;
 use crate::table::{Cursor, Table};
 use ahash::RandomState;
-pub use algebra::{difference, difference_set, intersect, union};
+pub use algebra::{difference, difference_len, difference_set, intersect, union, union_len};
+pub use live::LiveSet;
 use table::SetTable;
+use times::TimedSet;
 
 #[derive(Clone)]
 pub enum Set {
     Ints(IntSet),
     Packed(Packed),
     Table(Box<SetTable>),
+    /// Members may expire.
+    Timed(Box<TimedSet>),
 }
 
 const _: () = assert!(size_of::<Set>() <= 16);
@@ -85,6 +92,7 @@ impl Set {
             Set::Ints(ints) => ints.len(),
             Set::Packed(packed) => packed.len(),
             Set::Table(members) => members.len(),
+            Set::Timed(timed) => timed.members.len(),
         }
     }
 
@@ -95,14 +103,15 @@ impl Set {
     /// The table of a large one, for prefetching.
     #[inline]
     pub fn table(&self) -> Option<&Table> {
-        if let Set::Table(members) = self { Some(members.table()) } else { None }
+        if let Set::Table(members) = self.plain() { Some(members.table()) } else { None }
     }
 
     /// The name that OBJECT ENCODING returns.
     pub fn encoding(&self) -> &'static str {
         match self {
             Set::Ints(_) => "intset",
-            Set::Packed(_) | Set::Table(_) => "hashtable",
+            Set::Timed(timed) if !self.has_times() => timed.members.encoding(),
+            Set::Packed(_) | Set::Table(_) | Set::Timed(_) => "hashtable",
         }
     }
 
@@ -112,6 +121,7 @@ impl Set {
             Set::Ints(ints) => ints.bytes(),
             Set::Packed(packed) => packed.bytes(),
             Set::Table(members) => size_of::<SetTable>() + members.bytes(),
+            Set::Timed(timed) => timed.bytes(),
         }
     }
 
@@ -121,6 +131,7 @@ impl Set {
             Set::Ints(ints) => parse_i64(member).is_some_and(|int| ints.contains(int)),
             Set::Packed(packed) => packed.find(member, 1).is_some(),
             Set::Table(members) => members.contains(member),
+            Set::Timed(timed) => timed.members.contains(member),
         }
     }
 
@@ -136,11 +147,12 @@ impl Set {
     fn sieve(&self, candidates: &mut Vec<Item<'_>>, is_present: bool) {
         match self {
             Set::Table(members) => members.sieve(candidates, is_present),
+            Set::Timed(timed) => timed.members.sieve(candidates, is_present),
             Set::Ints(_) | Set::Packed(_) => candidates.retain(|&member| self.contains_item(member) == is_present),
         }
     }
 
-    /// True if the member is new.
+    /// True if the member is new. One that is there keeps its time.
     #[inline]
     pub fn add(&mut self, member: &[u8], limits: &SetLimits) -> bool {
         if let Set::Ints(ints) = self {
@@ -166,6 +178,7 @@ impl Set {
         }
         match self {
             Set::Table(members) => members.add(Item::Bytes(member)),
+            Set::Timed(timed) => timed.members.add(member, limits),
             Set::Ints(_) | Set::Packed(_) => unreachable!("made a table above"),
         }
     }
@@ -174,7 +187,7 @@ impl Set {
     pub fn add_item(&mut self, member: Item<'_>, limits: &SetLimits) -> bool {
         match self {
             Set::Table(members) => members.add(member),
-            Set::Ints(_) | Set::Packed(_) => member.with_bytes(|member| self.add(member, limits)),
+            Set::Ints(_) | Set::Packed(_) | Set::Timed(_) => member.with_bytes(|member| self.add(member, limits)),
         }
     }
 
@@ -184,6 +197,7 @@ impl Set {
             Set::Ints(ints) => parse_i64(member).is_some_and(|int| ints.remove(int)),
             Set::Packed(packed) => packed.find(member, 1).is_some_and(|at| packed.remove(at, 1)),
             Set::Table(members) => members.remove(member),
+            Set::Timed(timed) => timed.remove(member),
         }
     }
 
@@ -194,15 +208,17 @@ impl Set {
             Set::Ints(ints) => ints.iter().for_each(|int| visit(Item::Int(int))),
             Set::Packed(packed) => packed.iter().for_each(visit),
             Set::Table(members) => members.for_each(visit),
+            Set::Timed(timed) => timed.members.for_each(visit),
         }
     }
 
     /// Every member; integers ascend.
     pub fn iter(&self) -> impl Iterator<Item = Item<'_>> + '_ {
-        let (ints, packed, members) = match self {
+        let (ints, packed, members) = match self.plain() {
             Set::Ints(ints) => (Some(ints.iter().map(Item::Int)), None, None),
             Set::Packed(packed) => (None, Some(packed.iter()), None),
             Set::Table(members) => (None, None, Some(members.iter())),
+            Set::Timed(_) => unreachable!("the plain form has no times"),
         };
         ints.into_iter().flatten().chain(packed.into_iter().flatten()).chain(members.into_iter().flatten())
     }
@@ -213,6 +229,7 @@ impl Set {
             Set::Ints(ints) => ints.get(random.below(ints.len() as u64) as usize).map(Item::Int),
             Set::Packed(packed) => packed.get(random.below(packed.len() as u64) as usize),
             Set::Table(members) => members.random(random),
+            Set::Timed(timed) => timed.members.random(random),
         }
     }
 
@@ -230,6 +247,7 @@ impl Set {
                 packed.remove(at, 1)
             }
             Set::Table(members) => members.pop(random, visit),
+            Set::Timed(timed) => timed.pop(random, visit),
         }
     }
 
@@ -240,6 +258,7 @@ impl Set {
             Set::Ints(ints) => ints.iter().filter(|_| chooser.takes_next(random)).for_each(|int| visit(Item::Int(int))),
             Set::Packed(packed) => packed.iter().filter(|_| chooser.takes_next(random)).for_each(visit),
             Set::Table(members) => members.sample(count, random, visit),
+            Set::Timed(timed) => timed.members.sample(count, random, visit),
         }
     }
 
@@ -247,6 +266,7 @@ impl Set {
     pub fn scan(&self, cursor: Cursor, want: usize, visit: &mut dyn FnMut(Item<'_>)) -> Option<Cursor> {
         match self {
             Set::Table(members) => members.scan(cursor, want, visit),
+            Set::Timed(timed) => timed.members.scan(cursor, want, visit),
             Set::Ints(_) | Set::Packed(_) => {
                 self.for_each(visit);
                 None
@@ -260,6 +280,7 @@ impl Set {
             Set::Ints(ints) => ints.defragment(mover),
             Set::Packed(packed) => packed.defragment(mover),
             Set::Table(members) => return mover.boxed(members).defragment(from, mover),
+            Set::Timed(timed) => return mover.boxed(timed).defragment(from, mover),
         }
         None
     }
@@ -268,6 +289,7 @@ impl Set {
     pub fn free_some(&mut self, budget: usize) -> bool {
         match self {
             Set::Table(members) => members.free_some(budget),
+            Set::Timed(timed) => timed.free_some(budget),
             Set::Ints(_) | Set::Packed(_) => {
                 *self = Set::new();
                 true
@@ -287,6 +309,7 @@ impl Set {
                 }
             }
             Set::Table(members) => members.check_invariants(),
+            Set::Timed(timed) => timed.check_invariants(),
         }
     }
 
@@ -323,6 +346,7 @@ mod tests {
             Set::Ints(_) => "ints",
             Set::Packed(_) => "packed",
             Set::Table(_) => "table",
+            Set::Timed(_) => "timed",
         }
     }
 

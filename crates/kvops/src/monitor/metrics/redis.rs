@@ -116,7 +116,12 @@ pub(crate) fn databases(out: &mut Families, info: &Fields<'_>, config: &Fields<'
             facts.divided("avg_ttl", 1e3),
         );
         // The exporter takes the fourth figure for KeyDB's count of cached keys.
-        out.gauge("redis_db_keys_cached", "Hashes with fields that expire.", &labels, facts.number("subexpiry"));
+        out.gauge(
+            "redis_db_keys_cached",
+            "Hashes with fields, and sets with members, that expire.",
+            &labels,
+            facts.number("subexpiry"),
+        );
     }
 }
 

@@ -77,6 +77,9 @@ pub(crate) fn form(first: u8, dialect: Dialect) -> Option<Form> {
         23 => &[Key, Text],
         24 => &[Key, Bytes(8), Times(&[Length, Text, Text])],
         25 => &[Key, Bytes(8), Text],
+        // Sets with members that expire.
+        34 => &[Key, Bytes(8), Text],
+        35 => &[Key, Bytes(8), Times(&[Length, Text])],
         // What producers have sent.
         26 => {
             const CONSUMERS: Syntax = Times(&[Text, Bytes(8), Bytes(8), Times(&[Bytes(16)])]);
