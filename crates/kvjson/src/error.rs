@@ -23,6 +23,8 @@ pub enum Error {
         most: usize,
         what: &'static str,
     },
+    /// A projection stands where only a path may.
+    Projection,
     /// A path has spent its [`Budget`](crate::Budget).
     TooMuchWork,
     TooManyMatches,
@@ -50,6 +52,9 @@ impl fmt::Display for Error {
                 write!(f, "expected one of the following: {expected}")
             }
             Error::PathLimit { most, what } => write!(f, "the path has more than {most} {what}"),
+            Error::Projection => {
+                f.write_str("computed/projection expressions are only supported by JSON.GET/JSON.MGET/JSON.RESP")
+            }
             Error::TooManyMatches => f.write_str("the path has more matches than 'maxmemory' allows"),
             Error::TooMuchWork => f.write_str("the path visits the document's values too many times"),
             Error::Panicked => f.write_str(Panicked::TEXT),

@@ -4,7 +4,7 @@
 //! |---|---|---|
 //! | make a document | [`Document::parse`], [`Document::from_cbor`] | `parse`, `parts`, `cbor`, `build` |
 //! | read it | [`Node`], [`View`], [`Writer`] | `node`, `write`, `slices` |
-//! | find nodes | [`Path`] | `path/` |
+//! | find nodes, and compute with them | [`Path`], [`Query`] | `path/` |
 //! | change it | [`Document::edit`], [`Editor`] | `edit`, `editor`, `revert`, `paged` |
 //!
 //! `document`, `packed`, `names` and `number` describe the form in memory. `docs/design/json.md` gives the reasons.
@@ -39,7 +39,7 @@ pub use escape::write_string;
 pub use limits::{Budget, Limits};
 pub use node::{Array, Node, Object, View};
 pub use number::{Number, Precision};
-pub use path::{Matches, Nodes, Path, Target};
+pub use path::{Matches, Nodes, Path, Query, Selection, Target};
 pub use revert::Revert;
 pub use slices::BuildStep;
 pub use write::{Layout, Writer, write_list};

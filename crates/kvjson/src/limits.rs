@@ -56,8 +56,8 @@ impl Budget {
     }
 
     #[inline]
-    pub(crate) fn keep_match(&mut self) -> Result<(), Error> {
-        self.matches = self.matches.checked_sub(1).ok_or(Error::TooManyMatches)?;
+    pub(crate) fn keep_matches(&mut self, count: usize) -> Result<(), Error> {
+        self.matches = self.matches.checked_sub(count).ok_or(Error::TooManyMatches)?;
         Ok(())
     }
 

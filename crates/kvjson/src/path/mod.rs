@@ -1,10 +1,14 @@
-//! Paths as Redis 8.8 reads them: JSONPath, which begins with `$`, and the legacy form without it. This is not RFC 9535.
+//! Paths as Redis 8.10 reads them: JSONPath, which begins with `$`, and the legacy form without it. This is not RFC 9535.
 
+mod arithmetic;
+mod expression;
 mod parse;
 mod pattern;
+mod query;
 mod select;
 mod sorted;
 mod syntax;
+mod value;
 
 use crate::edit::Location;
 use crate::error::Error;
@@ -14,6 +18,8 @@ use kvguard::{Work, contain};
 use select::Walk;
 use smallvec::SmallVec;
 use syntax::{Segment, Segments};
+
+pub use query::{Query, Selection};
 
 pub type Nodes<'a> = SmallVec<[Node<'a>; 2]>;
 pub type Matches<'a> = SmallVec<[(Location, Node<'a>); 1]>;
@@ -39,24 +45,28 @@ impl Path {
         Path::from_bytes(text.as_bytes())
     }
 
+    /// Fails with [`Error::Projection`] for a text that only a [`Query`] can be.
     #[inline]
     pub fn from_bytes(text: &[u8]) -> Result<Path, Error> {
         let mut path = Path { segments: Segments::new(), is_legacy: Path::is_legacy_text(text) };
-        match text {
-            _ if Path::is_root_text(text) => {}
-            _ if path.is_legacy => contain(Work::Path, || parse::legacy(text, &mut path.segments))??,
-            _ => contain(Work::Path, || parse::json_path(text, &mut path.segments))??,
+        let parsed = match text {
+            _ if Path::is_root_text(text) => Ok(()),
+            _ if path.is_legacy => contain(Work::Path, || parse::legacy(text, &mut path.segments))?,
+            _ => contain(Work::Path, || parse::json_path(without_parentheses(text), &mut path.segments))?,
+        };
+        match parsed {
+            Ok(()) => Ok(path),
+            Err(error) => Err(refusal(text, error)),
         }
-        Ok(path)
     }
 
     /// As [`Path::is_legacy`], for a text that need not be valid.
     pub fn is_legacy_text(text: &[u8]) -> bool {
-        !matches!(text, [b'$'] | [b'$', b'.' | b'[', ..])
+        !matches!(without_parentheses(text), [b'$'] | [b'$', b'.' | b'[', ..])
     }
 
     pub fn is_root_text(text: &[u8]) -> bool {
-        matches!(text, b"$" | b".")
+        text == b"." || without_parentheses(text) == b"$"
     }
 
     pub fn is_legacy(&self) -> bool {
@@ -65,7 +75,7 @@ impl Path {
 
     /// Whether the path matches at most one node.
     pub fn is_definite(&self) -> bool {
-        self.segments.iter().all(|segment| matches!(segment, Segment::Name(_) | Segment::Index(_)))
+        self.segments.iter().all(Segment::is_definite)
     }
 
     /// Whether the path has no wildcard, descent or filter.
@@ -107,5 +117,26 @@ impl Path {
         let keep = |location: &[u32], node| matches.push((Location::from_slice(location), node));
         contain(Work::Path, || Walk::new(root, budget).run(&self.segments, keep))??;
         Ok(matches)
+    }
+}
+
+#[inline]
+fn without_parentheses(mut text: &[u8]) -> &[u8] {
+    while let [b'(', inner @ .., b')'] = text {
+        text = inner.trim_ascii();
+    }
+    text
+}
+
+/// The error for a text that is no path. `error` says why not.
+#[cold]
+fn refusal(text: &[u8], error: Error) -> Error {
+    if !matches!(error, Error::PathSyntax { .. }) {
+        return error;
+    }
+    match contain(Work::Path, || parse::projection(text)).unwrap_or(Err(Error::Panicked)) {
+        Ok(expression) if !expression.calls().is_empty() => Error::Projection,
+        Ok(_) | Err(Error::PathSyntax { .. }) => error,
+        Err(other) => other,
     }
 }

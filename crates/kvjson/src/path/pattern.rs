@@ -1,4 +1,4 @@
-//! The regular expressions of `=~`, in the syntax of Rust's `regex` as in Redis. An invalid one matches nothing.
+//! The regular expressions of `=~`, `match()` and `search()`, in the syntax of Rust's `regex` as in Redis. An invalid one matches nothing.
 
 use crate::error::Error;
 use crate::limits::Budget;
@@ -16,6 +16,13 @@ const COMPILE_STEPS_PER_BYTE: usize = 32;
 const FOLDING_STEPS: usize = 200_000;
 const AUTOMATON_BYTES_PER_STEP: usize = 16 << 10;
 
+/// How much of a string must match.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Extent {
+    Part,
+    Whole,
+}
+
 #[derive(Clone, Debug)]
 pub(super) struct Pattern {
     regex: Option<Regex>,
@@ -24,14 +31,21 @@ pub(super) struct Pattern {
 }
 
 impl Pattern {
-    pub(crate) fn new(text: &[u8], budget: &mut Budget) -> Result<Pattern, Error> {
+    pub(crate) fn new(text: &[u8], extent: Extent, budget: &mut Budget) -> Result<Pattern, Error> {
         if text.len() > TEXT_BYTES_MAX {
             return Err(Error::PathLimit { most: TEXT_BYTES_MAX, what: "bytes in a regular expression" });
         }
-        budget.spend(COMPILE_STEPS_MIN + COMPILE_STEPS_PER_BYTE * text.len() + FOLDING_STEPS * folded_classes(text))?;
+        let steps = COMPILE_STEPS_MIN + COMPILE_STEPS_PER_BYTE * text.len() + FOLDING_STEPS * folded_classes(text);
+        budget.spend(steps)?;
         let config = Regex::config().nfa_size_limit(Some(AUTOMATON_BYTES_MAX));
         let syntax = regex_automata::util::syntax::Config::new().nest_limit(NESTING_MAX);
-        let regex = match Regex::builder().configure(config).syntax(syntax).build(&String::from_utf8_lossy(text)) {
+        let mut text = String::from_utf8_lossy(text);
+        // Anchors around an invalid pattern such as `a)(b` would make it valid.
+        if extent == Extent::Whole && regex_automata::util::syntax::parse_with(&text, &syntax).is_ok() {
+            budget.spend(steps)?;
+            text = format!(r"\A(?:{text})\z").into();
+        }
+        let regex = match Regex::builder().configure(config).syntax(syntax).build(&text) {
             Err(error) if error.size_limit().is_some() => {
                 return Err(Error::PathLimit { most: AUTOMATON_BYTES_MAX, what: "bytes in a compiled regular expression" });
             }

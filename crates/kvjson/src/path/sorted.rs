@@ -1,27 +1,28 @@
 //! The nodes of an operand that is the same for every element of a filter. They are sorted once, so a comparison is a binary search.
 
 use super::syntax::Operator;
+use super::value::Value;
 use crate::{Node, View};
 use std::cmp::Ordering;
 
-pub(super) struct Sorted<'a>(Vec<Node<'a>>);
+pub(super) struct Sorted<'a>(Vec<Value<'a>>);
 
 impl<'a> Sorted<'a> {
-    pub(super) fn new(mut nodes: Vec<Node<'a>>) -> Self {
-        nodes.sort_unstable_by(|a, b| rough_order(*a, *b));
-        nodes.dedup();
+    pub(super) fn new(mut nodes: Vec<Value<'a>>) -> Self {
+        nodes.sort_unstable_by(|a, b| rough_order(a.node(), b.node()));
+        nodes.dedup_by(|a, b| a.node() == b.node());
         Sorted(nodes)
     }
 
-    pub(super) fn nodes(&self) -> &[Node<'a>] {
+    pub(super) fn nodes(&self) -> &[Value<'a>] {
         &self.0
     }
 
     /// The nodes that may stand in `left operator node`; for `!=` those that may be equal.
-    pub(super) fn candidates(&self, left: Node<'_>, operator: Operator) -> &[Node<'a>] {
-        let by_class = |node: &Node<'_>| class(node.view()).cmp(&class(left.view()));
-        let by_value = |node: &Node<'_>| rough_order(*node, left);
-        let between = |start: &dyn Fn(&Node<'_>) -> Ordering, end: &dyn Fn(&Node<'_>) -> Ordering| {
+    pub(super) fn candidates(&self, left: Node<'_>, operator: Operator) -> &[Value<'a>] {
+        let by_class = |value: &Value<'_>| class(value.node().view()).cmp(&class(left.view()));
+        let by_value = |value: &Value<'_>| rough_order(value.node(), left);
+        let between = |start: &dyn Fn(&Value<'_>) -> Ordering, end: &dyn Fn(&Value<'_>) -> Ordering| {
             &self.0[self.0.partition_point(|node| start(node).is_lt())..self.0.partition_point(|node| end(node).is_le())]
         };
         match operator {

@@ -1,7 +1,9 @@
 //! The syntax tree of a path.
 
+use super::expression::{Expression, Function};
 use super::pattern::Pattern;
 use crate::document::Document;
+use crate::node::View;
 use smallvec::SmallVec;
 use std::sync::OnceLock;
 
@@ -35,6 +37,11 @@ pub(super) enum Filter {
     Compare(Operand, Operator, Operand),
     /// `=~` with a literal. The first test compiles it, and pays for that from its budget.
     Search(Operand, Text, OnceLock<Pattern>),
+    Not(Box<Filter>),
+    /// An expression alone, which is more than an operand.
+    Holds(Expression),
+    /// Any test with two sides but a comparison of plain operands.
+    Relate(Box<[Expression; 2]>, Relation),
 }
 
 #[derive(Clone, Debug)]
@@ -59,6 +66,25 @@ pub(super) enum Operator {
     Search,
 }
 
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Relation {
+    Compare(Operator),
+    In,
+    NotIn,
+    SubsetOf,
+    AnyOf,
+    NoneOf,
+    Size,
+    Empty,
+}
+
+impl Segment {
+    /// Whether it matches at most one node.
+    pub(super) fn is_definite(&self) -> bool {
+        matches!(self, Segment::Name(_) | Segment::Index(_))
+    }
+}
+
 impl Filter {
     pub(super) fn any(clauses: Vec<Filter>) -> Filter {
         Filter::Any(join_literals(clauses, Operator::Equal))
@@ -66,6 +92,38 @@ impl Filter {
 
     pub(super) fn all(clauses: Vec<Filter>) -> Filter {
         Filter::All(join_literals(clauses, Operator::NotEqual))
+    }
+
+    /// A side that does not depend on `@` goes to the right if it can, where it is sorted once.
+    pub(super) fn relate(left: Expression, relation: Relation, right: Expression) -> Filter {
+        if let Relation::Compare(operator) = relation
+            && left.calls().is_empty()
+            && right.calls().is_empty()
+        {
+            return Filter::compare(left.into_first(), operator, right.into_first());
+        }
+        let [left, right] = [left, right].map(Expression::resolve_tilde);
+        match relation {
+            Relation::Compare(Operator::Search) => Filter::Holds(left.call(Function::Search, vec![right])),
+            Relation::Compare(operator) if left.is_constant() => {
+                Filter::Relate(Box::new([right, left]), Relation::Compare(operator.mirrored()))
+            }
+            Relation::AnyOf | Relation::NoneOf if left.is_constant() => Filter::Relate(Box::new([right, left]), relation),
+            _ => Filter::Relate(Box::new([left, right]), relation),
+        }
+    }
+
+    fn compare(left: Operand, operator: Operator, right: Operand) -> Filter {
+        if operator == Operator::Search && matches!(left, Operand::Literal(_)) {
+            // Redis searches only the document's strings.
+            return Filter::Any(Vec::new());
+        }
+        if let (Operator::Search, Operand::Literal(literal)) = (operator, &right)
+            && let View::Str(pattern) = literal.root().view()
+        {
+            return Filter::Search(left, pattern.into(), OnceLock::new());
+        }
+        Filter::Compare(left, operator, right)
     }
 }
 

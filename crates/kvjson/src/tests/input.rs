@@ -7,6 +7,7 @@ use proptest::sample::Index;
 
 const TEXT: &str = r#"{"a":[1,-2.5e3,null,true,{"b":"x\n\u00e9"}],"b":{"a":[],"c":18446744073709551615},"c":"x.*"}"#;
 const PATH: &str = r#"$..['a',"b"][?(@.b=~$.c && (@[0:-1:2]>=-1.5 || @..* != null) || @.b =~ "(?i)x+")][0,-1].*"#;
+const QUERY: &str = r#"$..[?!(@ in [1,{"b":'x'}]) && (-@[0] + 2) * 3 % 2 >= @.length() || match(@~, $.c) || @.* anyof $.a || @ size 2].append(concat($.c, 'é'), $.b.keys(), $.a.index(-1), sum($.a[:2]) / 0)"#;
 const CBOR: &[u8] = b"\xa2\x61a\x84\x38\x63\xf9\x3e\x00\xf6\xd8\x4d\x44\xff\xff\x2c\x01\x61b\xda\x00\x01\x00\x00\x42\x80\x3f";
 
 #[test]
@@ -90,5 +91,19 @@ proptest! {
     fn a_damaged_path_is_refused_or_runs(input in damaged(PATH.as_bytes())) {
         let result = count_matches(&String::from_utf8_lossy(&input), &parsed(TEXT));
         assert!(matches!(result, Ok(_) | Err(crate::Error::PathSyntax { .. })));
+    }
+
+    #[test]
+    fn a_damaged_query_is_refused_or_gives_json(input in damaged(QUERY.as_bytes())) {
+        let document = parsed(TEXT);
+        let budget = &mut crate::Budget::new(document.size(), &Limits::CLIENT);
+        match crate::Query::from_bytes(&input) {
+            Ok(query) => {
+                for node in query.select(document.root(), budget).unwrap().nodes().iter() {
+                    prop_assert!(Document::parse(&node.to_text()).unwrap().root() == *node);
+                }
+            }
+            Err(error) => prop_assert!(input != QUERY.as_bytes() && matches!(error, crate::Error::PathSyntax { .. }), "{error}"),
+        }
     }
 }

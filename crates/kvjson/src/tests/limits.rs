@@ -92,3 +92,57 @@ fn the_work_of_a_join_does_not_grow_with_the_document() {
     assert!(crate::Path::parse("$[?@[0]==$[*]]").unwrap().select_within(document.root(), &mut budget).is_err());
     assert!(before - budget.left() < 2 * Limits::CLIENT.join_steps);
 }
+
+fn count_values(query: &str, document: &Document, matches: usize) -> Result<usize, Error> {
+    let budget = &mut crate::Budget::new(document.size(), &Limits::CLIENT).with_matches(matches);
+    Ok(crate::Query::from_bytes(query.as_bytes())?.select(document.root(), budget)?.nodes().len())
+}
+
+#[test]
+fn the_form_of_an_expression() {
+    let check = |most: usize, query: fn(usize) -> String| {
+        assert_eq!(count_values(&query(most), &parsed("[0]"), 1 << 20), Ok(1));
+        assert!(matches!(count_values(&query(most + 1), &parsed("[0]"), 1 << 20), Err(Error::PathLimit { .. })));
+    };
+    check(99_999, |calls| format!("$[0]{}", " + 1".repeat(calls)));
+    check(99_999, |calls| format!("$[0]{}", ".abs()".repeat(calls)));
+    check(32, |levels| format!("{}$[0]{}", "abs(".repeat(levels), ")".repeat(levels)));
+    check(32, |levels| format!("{}$[0]{}", "(1 + ".repeat(levels), ")".repeat(levels)));
+    check(32, |levels| format!("{}$[0]", "- ".repeat(levels)));
+    check(31, |levels| format!("$[?{}@.a]", "!".repeat(levels)));
+    check(4096, |bytes| format!("match(concat('a'), '{}').append($[0]).first()", "a".repeat(bytes)));
+    assert!(count_values(&format!("$[?@ == {}]", nested(1_000_000)), &parsed("[0]"), 0).is_err());
+}
+
+#[test]
+fn what_does_not_depend_on_the_element_is_computed_once() {
+    let document = parsed(&format!(
+        r#"{{"a":[{}],"o":{{{}}}}}"#,
+        list(20_000, |at| at.to_string()),
+        list(20_000, |at| format!(r#""{at}":"{at}""#))
+    ));
+    for (path, matches) in [
+        ("$.a[?@ > avg($.a)]", 10_000),
+        ("$.a[?max($.a) - @ < 5]", 5),
+        ("$.a[?@ * 2 in $.a]", 10_000),
+        ("$.a[?$.a[*] == @ * 4]", 5000),
+        ("$.a[?$.a anyof @.append(-1)]", 20_000),
+        ("$.a[?$.a subsetof $.a]", 20_000),
+        ("$.o[?@ in $.o.keys()]", 20_000),
+        ("$.o[?match(@, '1.') || search(@, '^2.$')]", 20),
+    ] {
+        assert_eq!(count_values(path, &document, usize::MAX), Ok(matches), "{path}");
+    }
+    for path in ["$.a[?$.a.append(@) empty true]", "$.a[?$.a[*] in @]", "$.o[?search($.a[*], @)]"] {
+        assert_eq!(count_values(path, &document, usize::MAX), Err(Error::TooMuchWork), "{path}");
+    }
+}
+
+#[test]
+fn computed_values_count_as_matches_while_they_are_held() {
+    let document = parsed(&format!("[{}]", list(100, |_| format!("\"{}\"", "x".repeat(3200)))));
+    assert_eq!(count_values("$[?concat(@, @) empty true]", &document, 300), Ok(0));
+    assert_eq!(count_values("$[?concat(@, @, @) empty true]", &document, 300), Err(Error::TooManyMatches));
+    assert_eq!(count_values("$.append(1)", &document, 9000), Err(Error::TooManyMatches));
+    assert_eq!(count_values("$.append(1)", &document, 11_000), Ok(101));
+}

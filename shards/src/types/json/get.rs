@@ -7,7 +7,7 @@ use crate::command::{Arg, ArgFlags, ArgKind, Args, Command, KeySpec, Spec};
 use crate::error::{CommandResult, Error};
 use crate::exec::{Exec, ShardCommand};
 use crate::reply::Reply;
-use kvjson::{Layout, Nodes, Path};
+use kvjson::{Layout, Path, Query, Selection};
 use smallvec::SmallVec;
 use std::collections::BTreeSet;
 
@@ -47,12 +47,13 @@ fn get(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     }
     match (&mut Reading::of(x, a.at(1))?, format, &paths[..]) {
         (None, ..) => r.null(),
-        (Some(reading), Format::Text, [path]) => write_path(reading, &Path::from_bytes(path)?, layout, r)?,
+        (Some(reading), Format::Text, [path]) => write_path(reading, &Query::from_bytes(path)?, layout, r)?,
         (Some(reading), Format::Text, _) => write_paths(reading, &paths, layout, r)?,
         (Some(reading), ..) => {
             let selected = select_each(reading, &paths)?;
             r.array(selected.len());
-            for nodes in selected.into_iter().map(Option::unwrap_or_default) {
+            for selection in &selected {
+                let nodes = selection.as_ref().map(Selection::nodes).unwrap_or_default();
                 reading.write_each(&nodes, r, |node, r| format.write(node, r))?;
             }
         }
@@ -80,7 +81,7 @@ fn mget(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
         let mut reading = Reading::of(x, key).ok().flatten().filter(|_| !r.is_dropped());
         match reading.as_mut().zip(path.as_ref()).map(|(reading, path)| write_path(reading, path, Layout::default(), r)) {
             Some(Ok(())) => {}
-            Some(Err(error)) if error != NO_PATH => r.error(&error),
+            Some(Err(error)) if error != NO_PATH && !path.as_ref().is_some_and(Query::is_projection) => r.error(&error),
             _ => r.null(),
         }
         // Overlapping matches repeat data in any key.
@@ -91,8 +92,9 @@ fn mget(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
 }
 
 #[inline]
-fn write_path(reading: &mut Reading<'_>, path: &Path, layout: Layout<'_>, r: &mut Reply<'_>) -> CommandResult {
-    match (&reading.select(path)?[..], path.is_legacy()) {
+fn write_path(reading: &mut Reading<'_>, query: &Query, layout: Layout<'_>, r: &mut Reply<'_>) -> CommandResult {
+    let selection = reading.query(query)?;
+    match (&selection.nodes()[..], selection.is_legacy()) {
         ([], true) => Err(NO_PATH),
         ([first, ..], true) => reading.write_text(layout, r, |writer| writer.node(*first)),
         (nodes, false) => reading.write_text(layout, r, |writer| writer.list(nodes)),
@@ -101,27 +103,32 @@ fn write_path(reading: &mut Reading<'_>, path: &Path, layout: Layout<'_>, r: &mu
 
 /// An object with a member for each distinct path.
 fn write_paths(reading: &mut Reading<'_>, paths: &[&[u8]], layout: Layout<'_>, r: &mut Reply<'_>) -> CommandResult {
-    let (selected, is_legacy) = (select_each(reading, paths)?, paths.iter().all(|path| Path::is_legacy_text(path)));
-    if is_legacy && selected.iter().flatten().any(Nodes::is_empty) {
+    let selected = select_each(reading, paths)?;
+    let is_legacy =
+        paths.iter().zip(&selected).all(|(path, found)| found.as_ref().map_or(Path::is_legacy_text(path), Selection::is_legacy));
+    if is_legacy && selected.iter().flatten().any(|selection| selection.nodes().is_empty()) {
         return Err(NO_PATH);
     }
     let mut seen = BTreeSet::new();
-    let members =
-        paths.iter().zip(selected).filter_map(|(path, nodes)| Some((*path, nodes?))).filter(|(path, _)| seen.insert(*path));
+    let members = paths
+        .iter()
+        .zip(&selected)
+        .filter_map(|(path, found)| Some((*path, found.as_ref()?.nodes())))
+        .filter(|(path, _)| seen.insert(*path));
     reading.write_text(layout, r, |writer| {
         writer.object(members, |writer, nodes| if is_legacy { writer.node(nodes[0]) } else { writer.list(&nodes) });
     })
 }
 
 /// The matches of each well-formed path, within one budget.
-fn select_each<'a>(reading: &mut Reading<'a>, paths: &[&[u8]]) -> Result<Vec<Option<Nodes<'a>>>, Error> {
-    let mut select = |path: Path| reading.select(&path);
+fn select_each<'a>(reading: &mut Reading<'a>, paths: &[&[u8]]) -> Result<Vec<Option<Selection<'a>>>, Error> {
+    let mut select = |query: Query| reading.query(&query);
     paths.iter().map(|path| Ok(well_formed(path)?.map(&mut select).transpose()?)).collect()
 }
 
 /// With several keys or paths, Redis passes over a path that has a syntax error.
-fn well_formed(path: &[u8]) -> Result<Option<Path>, Error> {
-    match Path::from_bytes(path) {
+fn well_formed(path: &[u8]) -> Result<Option<Query>, Error> {
+    match Query::from_bytes(path) {
         Err(kvjson::Error::PathSyntax { .. }) => Ok(None),
         path => Ok(Some(path?)),
     }

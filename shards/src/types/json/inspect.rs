@@ -8,7 +8,7 @@ use crate::command::{Arg, ArgFlags, ArgKind, Args, Command, KeyAccess, KeySpec, 
 use crate::error::{CommandResult, Error};
 use crate::exec::{Exec, ShardCommand};
 use crate::reply::Reply;
-use kvjson::{Array, Node, Nodes, Object, Path, View};
+use kvjson::{Array, Node, Nodes, Object, Path, Query, View};
 
 const NO_OBJECT: Error = Error::Text("ERR Path does not exist or not an object");
 
@@ -85,8 +85,22 @@ fn objkeys(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
 
 pub(crate) static RESP: ShardCommand = Command {
     spec: Spec { name: "json.resp", summary: "Returns the JSON values at a path as nested replies.", ..READS },
-    run: |x, a, r| Question { no_key: Ok(()), ..Question::of(x, a)? }.answer(r, Some, write_resp),
+    run: resp,
 };
+
+fn resp(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
+    let Some(mut reading) = Reading::of(x, a.at(1))? else {
+        r.null();
+        return Ok(());
+    };
+    let selection = reading.query(&Query::from_bytes(path_at(a, 2))?)?;
+    match (&selection.nodes()[..], selection.is_legacy()) {
+        ([], true) => return Err(NO_PATH),
+        ([first, ..], true) => write_resp(*first, r),
+        (nodes, false) => reading.write_each(nodes, r, write_resp)?,
+    }
+    Ok(())
+}
 
 const RANGE: &[Arg] = &[Arg::new("start", ArgKind::Integer), Arg::new("stop", ArgKind::Integer).flags(ArgFlags::OPTIONAL)];
 

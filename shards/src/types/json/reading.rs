@@ -5,7 +5,7 @@ use crate::error::{CommandResult, Error};
 use crate::exec::Exec;
 use crate::expansion::{Repeats, TOO_MANY_REPEATS};
 use crate::reply::Reply;
-use kvjson::{Budget, Layout, Limits, Node, Nodes, Path, Writer};
+use kvjson::{Budget, Layout, Limits, Node, Nodes, Path, Query, Selection, Writer};
 
 /// A text may have this many bytes, and [`TEXT_BYTES_PER_BYTE`] more for each of the document's size. Only overlapping matches or a
 /// long layout can exceed that.
@@ -44,16 +44,24 @@ impl<'a> Reading<'a> {
     #[inline]
     pub(crate) fn select(&mut self, path: &Path) -> Result<Nodes<'a>, kvjson::Error> {
         let nodes = path.select_within(self.root, &mut self.budget)?;
-        self.matched += nodes.iter().map(|node| node.size() - 1).sum::<usize>();
+        self.count(&nodes);
         Ok(nodes)
     }
 
+    /// As [`Reading::select`], for the commands that also take a projection.
+    #[inline]
+    pub(crate) fn query(&mut self, query: &Query) -> Result<Selection<'a>, kvjson::Error> {
+        let selection = query.select(self.root, &mut self.budget)?;
+        self.count(&selection.nodes());
+        Ok(selection)
+    }
+
     /// Writes an array with an element for each of the selected `nodes`.
-    pub(crate) fn write_each(
+    pub(crate) fn write_each<'n>(
         &mut self,
-        nodes: &[Node<'a>],
+        nodes: &[Node<'n>],
         r: &mut Reply<'_>,
-        write: impl Fn(Node<'a>, &mut Reply<'_>),
+        write: impl Fn(Node<'n>, &mut Reply<'_>),
     ) -> CommandResult {
         r.array(nodes.len());
         nodes.iter().try_for_each(|node| {
@@ -82,5 +90,10 @@ impl<'a> Reading<'a> {
     /// Whether the matches are larger than the document.
     pub(crate) fn overlaps(&self) -> bool {
         self.matched > self.root.size()
+    }
+
+    #[inline]
+    fn count(&mut self, nodes: &[Node<'_>]) {
+        self.matched += nodes.iter().map(|node| node.size() - 1).sum::<usize>();
     }
 }

@@ -1,5 +1,7 @@
 //! Recorded replies and payloads of other servers, and what kvcore does in its own way.
 
+mod expressions;
+
 use crate::codec::rdb::{Compression, Reader, ValueWriter};
 use crate::command::ArgsBuf;
 use crate::family::testing::Session;

@@ -3,37 +3,23 @@
 //! ```text
 //! segments = { ( "." | ".." ) ( name | "*" | bracket ) | bracket }
 //! bracket  = "[" ( "*" | string { "," string } | integer { "," integer } | [integer] ":" [integer] [ ":" [step] ] | "?" any ) "]"
-//! any      = all { "||" all }
-//! all      = test { "&&" test }
-//! test     = "(" any ")" | operand [ operator operand ]
-//! operand  = ( "@" | "$" ) [name] segments | string | number | "true" | "false" | "null"
 //! ```
 //!
-//! Errors list what was expected in Redis's words.
+//! `filter` has the rule `any`. Errors list what was expected in Redis's words.
 
-use super::syntax::{Filter, Operand, Operator, Segment, Segments, Text};
-use crate::document::Document;
+mod filter;
+
+use super::expression::Expression;
+use super::syntax::{Operand, Segment, Segments, Text};
 use crate::error::Error;
-use crate::node::View;
-use std::sync::OnceLock;
 
-/// Filters and parentheses within each other.
+/// Filters, parentheses, signs and negations within each other.
 const NESTING_MAX: usize = 32;
-/// Segments, items of unions, and tests.
+/// Segments, items of unions, tests, calls and their arguments.
 const PARTS_MAX: usize = 100_000;
 
 const END: &str = "EOI, '..'";
 const SELECTOR: &str = "'<string>[,<string>,...]', '<number>', ['start:end:steps'], '*'";
-const OPERAND: &str = "decimal, from_current, from_root, boolean_true, boolean_false, null";
-const OPERATORS: [(&str, Operator); 7] = [
-    ("==", Operator::Equal),
-    ("!=", Operator::NotEqual),
-    ("<=", Operator::LessOrEqual),
-    (">=", Operator::GreaterOrEqual),
-    ("<", Operator::Less),
-    (">", Operator::Greater),
-    ("=~", Operator::Search),
-];
 
 /// For a text that begins with `$`.
 pub(super) fn json_path(text: &[u8], segments: &mut Segments) -> Result<(), Error> {
@@ -47,6 +33,16 @@ pub(super) fn legacy(text: &[u8], segments: &mut Segments) -> Result<(), Error> 
     let mut parser = Parser::new(text, "$.");
     segments.push(parser.after_dot()?);
     parser.finish(segments)
+}
+
+/// An expression that reads the document through `$`. In parentheses that may be a plain path.
+pub(super) fn projection(text: &[u8]) -> Result<Expression, Error> {
+    let mut parser = Parser::new(text, "");
+    let expression = parser.sum()?.resolve_tilde();
+    let has_root = expression.has_operand(|operand| matches!(operand, Operand::Root(_)));
+    let has_current = expression.has_operand(|operand| matches!(operand, Operand::Current(_)));
+    parser.skip_spaces();
+    if parser.rest.is_empty() && has_root && !has_current { Ok(expression) } else { Err(parser.expected(END)) }
 }
 
 struct Parser<'a> {
@@ -139,60 +135,6 @@ impl<'a> Parser<'a> {
             step @ 1.. => Ok(Segment::Slice { start, end, step: step as usize }),
             _ => Err(invalid),
         }
-    }
-
-    fn any(&mut self) -> Result<Filter, Error> {
-        count(&mut self.nesting, NESTING_MAX, "levels of filters and parentheses")?;
-        let any = self.all().and_then(|first| self.list(first, "||", Self::all, Filter::any));
-        self.nesting -= 1;
-        any
-    }
-
-    fn all(&mut self) -> Result<Filter, Error> {
-        self.test().and_then(|first| self.list(first, "&&", Self::test, Filter::all))
-    }
-
-    fn test(&mut self) -> Result<Filter, Error> {
-        if self.eat("(") {
-            let inner = self.any()?;
-            return if self.eat(")") { Ok(inner) } else { Err(self.expected("and, or")) };
-        }
-        let left = self.operand("single_filter")?;
-        let Some(&(_, operator)) = OPERATORS.iter().find(|(token, _)| self.eat(token)) else { return Ok(Filter::Exists(left)) };
-        let right = self.operand(OPERAND)?;
-        if operator == Operator::Search && matches!(left, Operand::Literal(_)) {
-            // Redis searches only the document's strings.
-            return Ok(Filter::Any(Vec::new()));
-        }
-        if let (Operator::Search, Operand::Literal(literal)) = (operator, &right)
-            && let View::Str(pattern) = literal.root().view()
-        {
-            return Ok(Filter::Search(left, pattern.into(), OnceLock::new()));
-        }
-        Ok(Filter::Compare(left, operator, right))
-    }
-
-    fn operand(&mut self, expected: &'static str) -> Result<Operand, Error> {
-        if self.eat("@") {
-            return self.inner_path().map(Operand::Current);
-        } else if self.eat("$") {
-            return self.inner_path().map(Operand::Root);
-        } else if let Some(string) = self.string() {
-            return Ok(Operand::Literal(Document::string(string.into_vec())));
-        }
-        let (start, invalid) = (self.rest, self.expected(expected));
-        let is_word = ["true", "false", "null"].iter().any(|word| self.eat(word));
-        if !is_word && self.integer().is_some() && matches!(self.rest, [b'.', b'0'..=b'9', ..]) {
-            self.eat(".");
-            self.take_while(|byte| byte.is_ascii_digit());
-        }
-        Document::parse(&start[..start.len() - self.rest.len()]).map(Operand::Literal).map_err(|_| invalid)
-    }
-
-    fn inner_path(&mut self) -> Result<Vec<Segment>, Error> {
-        let mut segments = Segments::from_iter(self.name().or_else(|| self.eat("*").then_some(Segment::Wildcard)));
-        self.segments(&mut segments)?;
-        Ok(segments.into_vec())
     }
 
     /// `first` alone, or joined with the items that follow it.

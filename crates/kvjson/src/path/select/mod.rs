@@ -1,8 +1,13 @@
 //! Finding the nodes that a path matches, depth first and within a [`Budget`].
 
-use super::pattern::Pattern;
+mod compute;
+mod relate;
+
+use super::expression::Expression;
+use super::pattern::{Extent, Pattern};
 use super::sorted::Sorted;
 use super::syntax::{Filter, Operand, Operator, Segment};
+use super::value::{Outcome, Value};
 use crate::error::Error;
 use crate::limits::{Budget, Limits};
 use crate::node::{Node, View};
@@ -29,17 +34,32 @@ pub(super) struct Walk<'a, 'b> {
     budget: &'b mut Budget,
     location: SmallVec<[u32; 8]>,
     /// The last regular expression that came from the document, with its text.
-    pattern: Option<Box<(Vec<u8>, Pattern)>>,
+    pattern: Option<Box<(Vec<u8>, Extent, Pattern)>>,
     /// The nodes of the operands that do not depend on `@`, by the operands' addresses.
     constants: BTreeMap<*const Operand, Rc<Sorted<'b>>>,
     /// The results of the comparisons between two such operands, by the left one.
     verdicts: BTreeMap<*const Operand, bool>,
+    /// What expressions give as far as they do not depend on `@`, and the sorted sets of those that do not at all.
+    outcomes: BTreeMap<*const Expression, Rc<Outcome<'b>>>,
+    sets: BTreeMap<*const Expression, Rc<[Sorted<'b>]>>,
+    /// The matches that the budget gets back when the running tests end.
+    held: usize,
 }
 
 impl<'a: 'b, 'b> Walk<'a, 'b> {
     #[inline]
     pub(crate) fn new(root: Node<'a>, budget: &'b mut Budget) -> Self {
-        Walk { root, budget, location: SmallVec::new(), pattern: None, constants: BTreeMap::new(), verdicts: BTreeMap::new() }
+        Walk {
+            root,
+            budget,
+            location: SmallVec::new(),
+            pattern: None,
+            constants: BTreeMap::new(),
+            verdicts: BTreeMap::new(),
+            outcomes: BTreeMap::new(),
+            sets: BTreeMap::new(),
+            held: 0,
+        }
     }
 
     #[inline]
@@ -54,7 +74,7 @@ impl<'a: 'b, 'b> Walk<'a, 'b> {
     fn walk(&mut self, node: Node<'a>, segments: &'b [Segment], found: &mut Found<'a, '_>) -> Result<(), Error> {
         match segments {
             [] => {
-                self.budget.keep_match()?;
+                self.budget.keep_matches(1)?;
                 self.budget.spend(found(&self.location, node))
             }
             [first, rest @ ..] => self.apply(node, first, rest, found),
@@ -126,7 +146,7 @@ impl<'a: 'b, 'b> Walk<'a, 'b> {
             Filter::Search(operand, text, compiled) => {
                 let pattern = match compiled.get() {
                     Some(pattern) => pattern,
-                    None => Pattern::new(text, self.budget).map(|pattern| compiled.get_or_init(|| pattern))?,
+                    None => Pattern::new(text, Extent::Part, self.budget).map(|pattern| compiled.get_or_init(|| pattern))?,
                 };
                 let search = |walk: &mut Self| any(&walk.nodes(operand, current)?, |node| pattern.is_in(*node, walk.budget));
                 if matches!(operand, Operand::Current(_)) { search(self) } else { self.once(operand, search) }
@@ -136,6 +156,12 @@ impl<'a: 'b, 'b> Walk<'a, 'b> {
                 let is_constant = !matches!(left, Operand::Current(_)) && !matches!(right, Operand::Current(_));
                 let holds = if is_constant { self.once(left, test) } else { test(self) }?;
                 Ok(holds != (*operator == Operator::NotEqual))
+            }
+            Filter::Not(inner) => self.test(inner, current).map(|holds| !holds),
+            Filter::Holds(expression) => self.releasing(|walk| walk.is_true(expression, current)),
+            Filter::Relate(sides, relation) => {
+                let test = |walk: &mut Self| walk.releasing(|walk| walk.relate(sides, *relation, current));
+                if sides.iter().all(Expression::is_constant) { self.once(sides[0].first(), test) } else { test(self) }
             }
         }
     }
@@ -158,7 +184,7 @@ impl<'a: 'b, 'b> Walk<'a, 'b> {
             (_, Operand::Root(_) | Operand::Literals(_)) if operator != Operator::Search => {
                 let sorted = self.constant(right)?;
                 any(&self.nodes(left, current)?, |&left| {
-                    self.join(sorted.candidates(left, operator), |walk, right| walk.compare(left, operator, right))
+                    self.join(sorted.candidates(left, operator), |walk, right| walk.compare(left, operator, right.node()))
                 })
             }
             (Operand::Root(_), Operand::Current(_)) if operator != Operator::Search => {
@@ -167,25 +193,27 @@ impl<'a: 'b, 'b> Walk<'a, 'b> {
             (Operand::Root(_), Operand::Current(_)) => {
                 let texts = self.constant(left)?;
                 any(&self.nodes(right, current)?, |&right| {
-                    self.join(texts.nodes(), |walk, left| walk.compare(left, operator, right))
+                    self.join(texts.nodes(), |walk, left| walk.compare(left.node(), operator, right))
                 })
             }
             _ => {
                 let lefts = self.nodes(left, current)?;
-                let test = |walk: &mut Self, right| any(&lefts, |&left| walk.compare(left, operator, right));
+                let test = |walk: &mut Self, right: Node<'_>| any(&lefts, |&left| walk.compare(left, operator, right));
                 match right {
-                    Operand::Root(_) => self.constant(right).and_then(|rights| self.join(rights.nodes(), test)),
-                    _ => self.nodes(right, current).and_then(|rights| self.join(&rights, test)),
+                    Operand::Root(_) => {
+                        self.constant(right).and_then(|rights| self.join(rights.nodes(), |walk, right| test(walk, right.node())))
+                    }
+                    _ => self.nodes(right, current).and_then(|rights| self.join(&rights, |walk, right| test(walk, *right))),
                 }
             }
         }
     }
 
     /// Whether any node passes a test that is repeated for other values. All but the first few count as a join.
-    fn join(&mut self, nodes: &[Node<'b>], test: impl Fn(&mut Self, Node<'b>) -> Result<bool, Error>) -> Result<bool, Error> {
+    fn join<T>(&mut self, nodes: &[T], test: impl Fn(&mut Self, &T) -> Result<bool, Error>) -> Result<bool, Error> {
         let (few, further) = nodes.split_at(nodes.len().min(FEW_PARTNERS));
-        Ok(any(few, |&node| test(self, node))?
-            || any(further, |&node| {
+        Ok(any(few, |node| test(self, node))?
+            || any(further, |node| {
                 let before = self.budget.left();
                 let holds = test(self, node)?;
                 self.budget.count_join(1 + before - self.budget.left()).map(|()| holds)
@@ -198,10 +226,14 @@ impl<'a: 'b, 'b> Walk<'a, 'b> {
         }
         let nodes = self.nodes(operand, self.root)?;
         for node in &nodes {
-            self.budget.keep_match()?;
+            self.budget.keep_matches(1)?;
             self.budget.spend(MATCH_STEPS + node.size() / BYTES_PER_STEP)?;
         }
-        Ok(self.constants.entry(operand).or_insert(Rc::new(Sorted::new(nodes.into_vec()))).clone())
+        Ok(self
+            .constants
+            .entry(operand)
+            .or_insert(Rc::new(Sorted::new(nodes.into_iter().map(Value::Borrowed).collect())))
+            .clone())
     }
 
     fn nodes(&mut self, operand: &'b Operand, current: Node<'a>) -> Result<SmallVec<[Node<'b>; 2]>, Error> {
@@ -231,13 +263,18 @@ impl<'a: 'b, 'b> Walk<'a, 'b> {
             Operator::GreaterOrEqual => order.is_some_and(Ordering::is_ge),
             Operator::Search => {
                 let View::Str(text) = right.view() else { return Ok(false) };
-                let known = match &mut self.pattern {
-                    Some(known) if known.0 == text => known,
-                    other => other.insert(Box::new((text.to_vec(), Pattern::new(text, self.budget)?))),
-                };
-                known.1.is_in(left, self.budget)?
+                self.find(text, Extent::Part, left)?
             }
         })
+    }
+
+    /// Whether a node matches a regular expression that is no literal.
+    fn find(&mut self, text: &[u8], extent: Extent, node: Node<'_>) -> Result<bool, Error> {
+        let known = match &mut self.pattern {
+            Some(known) if known.0 == text && known.1 == extent => known,
+            other => other.insert(Box::new((text.to_vec(), extent, Pattern::new(text, extent, self.budget)?))),
+        };
+        known.2.is_in(node, self.budget)
     }
 }
 
@@ -245,8 +282,8 @@ fn resolve(index: i64, len: impl Fn() -> usize) -> usize {
     usize::try_from(index).unwrap_or_else(|_| len().saturating_sub(index.unsigned_abs() as usize))
 }
 
-fn any<'i, T>(items: &'i [T], test: impl FnMut(&'i T) -> Result<bool, Error>) -> Result<bool, Error> {
-    items.iter().map(test).find(|result| !matches!(result, Ok(false))).unwrap_or(Ok(false))
+fn any<T>(items: impl IntoIterator<Item = T>, test: impl FnMut(T) -> Result<bool, Error>) -> Result<bool, Error> {
+    items.into_iter().map(test).find(|result| !matches!(result, Ok(false))).unwrap_or(Ok(false))
 }
 
 /// `None` for containers, and for scalars of different types.
