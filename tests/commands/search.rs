@@ -144,9 +144,11 @@ fn settings_limit_queries() {
         assert!(client.run(line).is_error() && client.run(&in_script(line)).is_error(), "{setting}");
         ok(&mut client, "CONFIG SET search-timeout 0");
     }
-    ok(&mut client, "CONFIG SET search-on-timeout return");
-    let groups = client.run("FT.AGGREGATE idx * TIMEOUT 1 LOAD * GROUPBY 1 @title LIMIT 0 1").items()[0].integer();
-    assert!((0..30_000).contains(&groups), "a part of the groups");
+    for policy in ["return", "return-strict", "RETURN_STRICT"] {
+        ok(&mut client, &format!("CONFIG SET search-on-timeout {policy}"));
+        let groups = client.run("FT.AGGREGATE idx * TIMEOUT 1 LOAD * GROUPBY 1 @title LIMIT 0 1").items()[0].integer();
+        assert!((0..30_000).contains(&groups), "a part of the groups");
+    }
     ok(&mut client, "CONFIG SET search-index-cursor-limit 1 search-cursor-max-idle 1");
     (0..2).for_each(|_| wait_until("the last cursor expires", || !client.run(cursor).is_error()));
     ok(&mut client, "CONFIG SET search-index-cursor-limit 0");

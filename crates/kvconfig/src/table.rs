@@ -232,6 +232,9 @@ directives! {
     search_fork_gc_sleep_before_exit: u64 = 0, "search-fork-gc-sleep-before-exit", number(0, I64_MAX).own().accepted(NO_FORK);
     search_gc_scan_size: u64 = 100, "search-gc-scan-size", number(0, I64_MAX).own().accepted(OTHER_INDEX);
     search_bg_index_sleep_gap: u64 = 100, "search-bg-index-sleep-gap", number(0, I64_MAX).own().accepted(OTHER_INDEX);
+    search_bg_index_sleep_duration_us: u64 = 1, "search-bg-index-sleep-duration-us", number(1, 999_999).own().accepted(OTHER_INDEX);
+    search_max_foreground_timeout_limit: u64 = 60_000, "search-_max-foreground-timeout-limit", number(0, I64_MAX).own().accepted("queries run in slices");
+    search_enable_unstable_features: bool = false, "search-enable-unstable-features", value().own().accepted("all features of search are always on");
     search_max_doctablesize: u64 = 1_000_000, "search-max-doctablesize", number(0, I64_MAX).own().accepted(OTHER_INDEX);
     search_tiered_hnsw_buffer_limit: u64 = 1024, "search-tiered-hnsw-buffer-limit", number(0, I64_MAX).own().accepted(OTHER_INDEX);
     search_union_iterator_heap: u64 = 20, "search-union-iterator-heap", number(0, I64_MAX).own().accepted(OTHER_INDEX);

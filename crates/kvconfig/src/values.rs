@@ -261,7 +261,7 @@ choices! {
     /// The form of the times in Valkey's log.
     TimestampFormat { Legacy = "legacy", Iso8601 = "iso8601", Milliseconds = "milliseconds" }
     /// What Redis does with a query that has run out of time or memory.
-    QueryFailure { Fail = "fail", Return = "return", ReturnStrict = "return-strict", Ignore = "ignore" }
+    QueryFailure { Fail = "fail", Return = "return", ReturnStrict = "return-strict" | "return_strict", Ignore = "ignore" }
     /// The field of a client's certificate that names its user.
     CertificateField { CommonName = "CN", Uri = "URI", Off = "off" }
     /// Whether TLS clients have to show a certificate.

@@ -15,6 +15,7 @@ const OPTIONS: &[(&str, &str)] = &[
     ("MAXPREFIXEXPANSIONS", "search-max-prefix-expansions"),
     ("TIMEOUT", "search-timeout"),
     ("ON_TIMEOUT", "search-on-timeout"),
+    ("_MAX_FOREGROUND_TIMEOUT_LIMIT", "search-_max-foreground-timeout-limit"),
     ("CURSOR_MAX_IDLE", "search-cursor-max-idle"),
     ("INDEX_CURSOR_LIMIT", "search-index-cursor-limit"),
     ("DEFAULT_DIALECT", "search-default-dialect"),

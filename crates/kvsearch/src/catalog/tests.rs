@@ -71,6 +71,26 @@ fn the_files_of_redis_are_read() {
 }
 
 #[test]
+fn languages_without_a_known_number_are_kept_beside_their_records() {
+    let mut node = Node::new(2);
+    for language in ["indonesian", "malay", "tagalog"] {
+        assert_eq!(node.run(&format!("FT.CREATE {language} LANGUAGE {language} SCHEMA t TEXT")), "OK");
+    }
+    node.check(&[
+        ("HSET k t 'membaca tumatakbo'", "1"),
+        ("FT.SEARCH malay baca NOCONTENT LANGUAGE malay", "[1 k]"),
+        ("FT.SEARCH tagalog tumatakbo NOCONTENT LANGUAGE tagalog", "[1 k]"),
+    ]);
+    let languages = |catalog: &Catalog| catalog.indexes().map(|index| index.language.name()).collect::<Vec<_>>();
+    let mut catalog = loaded(&saved(&node.catalog)).unwrap();
+    assert_eq!(languages(&catalog), ["indonesian", "indonesian", "english"]);
+    assert!(catalog.load_extras(&node.catalog.extras().unwrap()));
+    for catalog in [catalog, replayed(&node.catalog.rewrite())] {
+        assert_eq!(languages(&catalog), ["indonesian", "malay", "tagalog"]);
+    }
+}
+
+#[test]
 fn options_that_redis_stack_has_no_place_for_are_kept_beside_its_record() {
     let mut node = Node { is_replay: true, ..Node::new(1) };
     node.check(&[
@@ -168,6 +188,7 @@ fn a_dropped_index_takes_its_aliases_and_its_id_along() {
     ] {
         node.run("HSET k f v");
         node.check(&[("FT.CREATE i SCHEMA f TAG", "OK"), ("FT.ALIASADD a i", "OK"), ("FT.ALIASLIST i", "[a]")]);
+        assert!(node.run("FT.ALIASLIST a").starts_with("-Unknown index name"));
         ids.push(node.catalog.find(b"a").unwrap().id);
         node.check(&[(drop, "OK"), ("EXISTS k", keys), ("FT.DROPINDEX a", "-Unknown index name")]);
     }

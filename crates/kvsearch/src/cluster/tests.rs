@@ -11,7 +11,7 @@ use std::rc::Rc;
 
 /// A node's slots among each eight. The coordinator is the last.
 const OWNED: [u8; 3] = [0b111, 0b11_1000, 0b1100_0000];
-const COMMANDS: [&str; 12] = [
+const COMMANDS: [&str; 13] = [
     "FT.SEARCH i '#' WITHSCORES LIMIT 5 50 ...",
     "FT.SEARCH i '#' WITHSCORES EXPLAINSCORE SCORER BM25STD.NORM NOCONTENT ...",
     "FT.SEARCH i '#' SORTBY n DESC WITHSORTKEYS LIMIT 0 3 ...",
@@ -20,6 +20,7 @@ const COMMANDS: [&str; 12] = [
     "FT.AGGREGATE i '#' GROUPBY 1 @n REDUCE STDDEV 1 r REDUCE MIN 1 r REDUCE QUANTILE 2 r 0.5 REDUCE TOLIST 1 t REDUCE COUNT 0 ...",
     "FT.AGGREGATE i '(#)=>[KNN 7 @v $v]' GROUPBY 0 REDUCE SUM 1 r ...",
     r#"FT.HYBRID i SEARCH bb|cd* VSIM @v "\x00\x00\x00\x00" LOAD 3 @__key @__score @r"#,
+    "FT.AGGREGATE i '#' GROUPBY 1 @n REDUCE COLLECT 12 FIELDS 2 @__key @t SORTBY 3 @r DESC @t LIMIT 1 3 REDUCE COLLECT 4 FIELDS 1 @g DISTINCT ...",
     "FT.TAGVALS i g",
     "FT.MGET i 1 2 3 4 none",
     "FT.SPELLCHECK i 'bb bbx'",

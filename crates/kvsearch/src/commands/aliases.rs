@@ -2,7 +2,7 @@
 
 use super::change::{change, unchanged, variant};
 use super::spec::{ADDS, INDEX, READS, REMOVES, string};
-use crate::catalog::Catalog;
+use crate::catalog::{Catalog, IndexId};
 use crate::command::{Context, SearchAction, SearchCommand};
 use kvshard::command::Command;
 use kvshard::{Args, Error, Reply, Spec};
@@ -52,16 +52,22 @@ fn update(context: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> R
 }
 
 fn with_alias(context: &Context<'_>, alias: &[u8], name: &[u8]) -> Result<Catalog, Error> {
-    let definition = context.index(name)?;
-    if *definition.name != *name {
-        return Err(Error::Text("Unknown index name (or name is an alias itself)"));
-    }
+    let id = index_named(context, name)?;
     if context.catalog.named(alias).is_some() && !context.is_replay {
         return Err(Error::Text("Alias conflicts with an existing index name"));
     }
     let mut catalog = context.catalog.clone();
-    catalog.set_alias(alias, definition.id);
+    catalog.set_alias(alias, id);
     Ok(catalog)
+}
+
+/// An alias is no name here.
+fn index_named(context: &Context<'_>, name: &[u8]) -> Result<IndexId, Error> {
+    let definition = context.index(name)?;
+    if *definition.name != *name {
+        return Err(Error::Text("Unknown index name (or name is an alias itself)"));
+    }
+    Ok(definition.id)
 }
 
 static ALIASDEL: SearchCommand = Command {
@@ -94,7 +100,7 @@ static ALIASLIST: SearchCommand = Command {
 };
 
 fn list(context: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Result<SearchAction, Error> {
-    let id = context.index(args.at(1))?.id;
+    let id = index_named(context, args.at(1))?;
     reply.set(context.catalog.aliases_of(id).count());
     context.catalog.aliases_of(id).for_each(|alias| reply.bulk(alias));
     Ok(SearchAction::Done)

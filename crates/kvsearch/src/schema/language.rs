@@ -1,4 +1,4 @@
-//! The languages that have a stemmer.
+//! The languages of documents and queries.
 
 use kvshard::Error;
 
@@ -14,19 +14,22 @@ pub enum Language {
     German,
     Greek,
     Hungarian,
+    Indonesian,
     Italian,
+    Malay,
     Norwegian,
     Portuguese,
     Romanian,
     Russian,
     Spanish,
     Swedish,
+    Tagalog,
     Tamil,
     Turkish,
 }
 
 /// In the order of the enum.
-const NAMES: [(Language, &str); 19] = [
+const NAMES: [(Language, &str); 22] = [
     (Language::Arabic, "arabic"),
     (Language::Chinese, "chinese"),
     (Language::Danish, "danish"),
@@ -37,20 +40,22 @@ const NAMES: [(Language, &str); 19] = [
     (Language::German, "german"),
     (Language::Greek, "greek"),
     (Language::Hungarian, "hungarian"),
+    (Language::Indonesian, "indonesian"),
     (Language::Italian, "italian"),
+    (Language::Malay, "malay"),
     (Language::Norwegian, "norwegian"),
     (Language::Portuguese, "portuguese"),
     (Language::Romanian, "romanian"),
     (Language::Russian, "russian"),
     (Language::Spanish, "spanish"),
     (Language::Swedish, "swedish"),
+    (Language::Tagalog, "tagalog"),
     (Language::Tamil, "tamil"),
     (Language::Turkish, "turkish"),
 ];
 
 /// The further languages of Redis.
-const UNSUPPORTED: [&str; 10] =
-    ["armenian", "basque", "catalan", "hindi", "indonesian", "irish", "lithuanian", "nepali", "serbian", "yiddish"];
+const UNSUPPORTED: [&str; 9] = ["armenian", "basque", "catalan", "hindi", "irish", "lithuanian", "nepali", "serbian", "yiddish"];
 
 impl Language {
     /// Finds a language, without regard to case.

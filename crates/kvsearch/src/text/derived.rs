@@ -50,7 +50,8 @@ pub fn stem(word: &[u8], language: Language) -> Cow<'_, [u8]> {
     kvguard::injection_point(kvguard::Work::Word);
     let algorithm = match language {
         Language::Arabic => Algorithm::Arabic,
-        Language::Chinese => return Cow::Borrowed(word),
+        // Snowball has no algorithm for these.
+        Language::Chinese | Language::Tagalog => return Cow::Borrowed(word),
         Language::Danish => Algorithm::Danish,
         // Snowball 3 gave the name "Dutch" to another algorithm.
         Language::Dutch => Algorithm::DutchPorter,
@@ -60,6 +61,8 @@ pub fn stem(word: &[u8], language: Language) -> Cow<'_, [u8]> {
         Language::German => Algorithm::German,
         Language::Greek => Algorithm::Greek,
         Language::Hungarian => Algorithm::Hungarian,
+        // Redis stems Malay with this algorithm too.
+        Language::Indonesian | Language::Malay => Algorithm::Indonesian,
         Language::Italian => Algorithm::Italian,
         Language::Norwegian => Algorithm::Norwegian,
         Language::Portuguese => Algorithm::Portuguese,
@@ -92,9 +95,9 @@ mod tests {
     use Language::*;
     use proptest::prelude::*;
 
-    const LANGUAGES: [Language; 18] = [
-        Arabic, Danish, Dutch, English, Finnish, French, German, Greek, Hungarian, Italian, Norwegian, Portuguese, Romanian,
-        Russian, Spanish, Swedish, Tamil, Turkish,
+    const LANGUAGES: [Language; 19] = [
+        Arabic, Danish, Dutch, English, Finnish, French, German, Greek, Hungarian, Indonesian, Italian, Norwegian, Portuguese,
+        Romanian, Russian, Spanish, Swedish, Tamil, Turkish,
     ];
 
     #[test]
@@ -110,7 +113,8 @@ mod tests {
     /// Regression: the stemmer panicked at the Greek word.
     #[test]
     fn words_have_the_stems_of_snowball() {
-        for (language, word, want) in [(Greek, "αντίθετε", "ανετ"), (Dutch, "lichamelijke", "licham")] {
+        for (language, word, want) in [(Greek, "αντίθετε", "ανετ"), (Dutch, "lichamelijke", "licham"), (Malay, "membaca", "baca")]
+        {
             assert_eq!(String::from_utf8_lossy(&stem(word.as_bytes(), language)), want);
         }
     }

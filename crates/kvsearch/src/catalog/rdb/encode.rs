@@ -83,7 +83,7 @@ impl Encoder<'_> {
         self.list(&definition.prefixes, |out, prefix| out.text(prefix));
         definition.rule_texts().into_iter().for_each(|text| self.list(text, Encoder::text));
         self.writer.module_double(definition.score);
-        self.numbers([number_of(&numbers::LANGUAGES, definition.language.name())]);
+        self.numbers([number_of(&numbers::LANGUAGES, numbers::recorded_language(definition.language).name())]);
         if self.version >= numbers::INDEX_ALL_VERSION {
             self.numbers([definition.options.index_all.into()]);
         }

@@ -1,9 +1,11 @@
 //! What Redis's records have no place for, in an auxiliary field behind them that other servers skip.
 //!
 //! In the [wire format](crate::wire): 0, the words of the versions, and a list of index, field and options of VECTOR fields.
+//! If the record of an index names another language than its own, a list of index and language follows.
 
+use super::numbers::recorded_language;
 use crate::catalog::Catalog;
-use crate::schema::{Definition, FieldKind};
+use crate::schema::{Definition, FieldKind, Language};
 use crate::vector::VectorOptions;
 use crate::wire::{Decoder, Encoder, encode};
 use kvshard::command::ArgsBuf;
@@ -25,8 +27,17 @@ impl Catalog {
             }
         }
         let versions = self.version_words();
-        (!vectors.is_empty() || !versions.is_empty())
-            .then(|| encode(|out| out.count(0).list(&versions, |out, word| out.bytes(word)).list(&vectors, Encoder::command)))
+        let languages: Vec<_> = self.indexes().filter(|index| recorded_language(index.language) != index.language).collect();
+        if vectors.is_empty() && versions.is_empty() && languages.is_empty() {
+            return None;
+        }
+        Some(encode(|out| {
+            out.count(0).list(&versions, |out, word| out.bytes(word)).list(&vectors, Encoder::command);
+            if !languages.is_empty() {
+                out.list(&languages, |out, index| out.bytes(&index.name).bytes(index.language.name().as_bytes()));
+            }
+            out
+        }))
     }
 
     /// Returns whether all could be read. The catalog is usable in either case.
@@ -46,6 +57,13 @@ impl Catalog {
                 FieldKind::Vector(recorded) if recorded.format() == options.format() => *recorded = options,
                 _ => return None,
             }
+            self.indexes.insert_mut(definition.id, Arc::new(definition));
+        }
+        if input.rest().is_empty() {
+            return Some(());
+        }
+        for (index, language) in input.list::<_, Vec<_>>(|input| Ok((input.bytes()?, input.bytes()?))).ok()? {
+            let definition = Definition { language: Language::named(language)?, ..Definition::clone(self.named(index)?) };
             self.indexes.insert_mut(definition.id, Arc::new(definition));
         }
         Some(())

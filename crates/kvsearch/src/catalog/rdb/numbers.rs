@@ -1,6 +1,6 @@
 //! The numbers that stand for types, options and languages in a file.
 
-use crate::schema::CoordinateSystem;
+use crate::schema::{CoordinateSystem, Language};
 
 pub(crate) const INDEXES_TYPE: &[u8; 9] = b"ft_index0";
 /// That of Redis Stack 7.4, which all later releases read.
@@ -18,6 +18,15 @@ pub(crate) const LANGUAGES: [&str; 29] = [
     "hungarian", "italian", "indonesian", "irish", "lithuanian", "nepali", "norwegian", "portuguese", "romanian", "russian",
     "spanish", "swedish", "tamil", "turkish", "armenian", "serbian", "yiddish",
 ];
+
+/// The language that a record names. The numbers of Redis 8.10's two new ones are not known, so the extras have those.
+pub(super) fn recorded_language(language: Language) -> Language {
+    match language {
+        Language::Malay => Language::Indonesian,
+        Language::Tagalog => Language::English,
+        other => other,
+    }
+}
 
 /// The flags of an index. Those from `PHONETIC` on say that some field has the property.
 pub(crate) mod flag {
