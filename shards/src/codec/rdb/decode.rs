@@ -335,7 +335,7 @@ fn field_time(at_ms: u64) -> Result<Option<i64>, CodecError> {
     match i64::try_from(at_ms) {
         Ok(0) => Ok(None),
         Ok(at_ms) => Ok(Some(at_ms)),
-        Err(_) => Err(CodecError::Damaged("the time of a field or member is out of range")),
+        Err(_) => Err(CodecError::Damaged("a field's time is out of range")),
     }
 }
 
