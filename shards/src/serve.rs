@@ -1,7 +1,8 @@
 //! Serving blocked clients after a command, or a block of commands, has added elements to keys.
 //!
 //! Keys are handled in the order in which they received elements; the clients of a key in the order in which they were blocked,
-//! until the key is empty. Clients that read a stream are all served. To serve a client its command runs again: for that key
+//! until the key is empty. Clients that read a stream are all served, and one that needs a longer list is passed over.
+//! To serve a client its command runs again: for that key
 //! alone, or since [`Change::BlockedRunsAgain`] for all of its keys that are ready. Its other keys have nothing for it, and may be
 //! on other shards. Such a command may add elements to another key (BLMOVE), which is handled in the next round.
 //!
@@ -13,7 +14,7 @@
 use crate::Change;
 use crate::command::{Args, ArgsBuf, Spec};
 use crate::exec::{Exec, Outcome};
-use crate::family::{blocking_command, stream};
+use crate::family::{blocking_command, list, stream};
 use crate::keyspace::waiters::{Awaited, DbKey, Waiter};
 use crate::keyspace::{IsLocked, Key, Value};
 use crate::reply::Reply;
@@ -69,6 +70,7 @@ impl Shard {
         while let Some(waiter) = self.waiters.waiter(db, bytes, place) {
             let is_ready = match waiter.awaited {
                 Awaited::Stream | Awaited::StreamOrClaims => self.has_news(&waiter, &key, now),
+                Awaited::LongerList => self.is_long_enough(&waiter, &key, now),
                 awaited => match self.held(&waiter, &key, now) {
                     None if !has_readers => break,
                     held => held == Some(awaited),
@@ -118,6 +120,12 @@ impl Shard {
             Some(tailing) => (tailing.has_news)(waiter.args.args(), exec.peek(key)),
             None => stream::has_news(waiter.args.args(), key.bytes, exec.peek(key), now),
         }
+    }
+
+    /// Whether this key lets a client be served that waits for a list of some length.
+    fn is_long_enough(&mut self, waiter: &Waiter, key: &Key<'_>, now: i64) -> bool {
+        let mut exec = Exec::new(self, waiter.spec, waiter.db, now, waiter.client);
+        matches!(exec.peek(key), Some(Value::List(held)) if held.len() >= list::awaited_len(waiter.args.args()))
     }
 
     /// The command to rerun for a client that blocks with `args`. A stream's `$` is replaced by its current last id.

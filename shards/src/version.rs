@@ -170,6 +170,16 @@ changes! {
         /// DUMP payloads and files have [`Backlen::Shortest`](crate::codec::listpack::Backlen).
         ShortestBacklen,
     }
+    (8, 10) => {
+        /// An entry of SLOWLOG GET has the number of the command's arguments.
+        SlowLogArgumentCount,
+        /// COMMAND shows the flag `script_runner`.
+        ScriptRunnerFlag,
+    }
+    (8, 12) => {
+        /// An entry of SLOWLOG GET has a field for the command's CPU time.
+        SlowLogCpuTime,
+    }
     (9, 1) => {
         /// The same for the version that a Valkey replica reports.
         ShortestBacklenInValkey,

@@ -51,7 +51,7 @@ static GET: NodeCommand = Command {
     },
     run: |c, _| {
         let count = slowlog::count(c.args.at(2))?;
-        Ok(slowlog::newest_of(c.core, reason(c.args, 3)?, count))
+        Ok(slowlog::newest_of(c.core, reason(c.args, 3)?, count, kvshard::Version::BASE))
     },
 };
 

@@ -22,6 +22,7 @@ pub(crate) fn registry(mode: Mode) -> Registry {
 fn commands() -> impl Iterator<Item = &'static NodeCommand> {
     [
         acl::COMMANDS,
+        backup::COMMANDS,
         client::COMMANDS,
         cluster::COMMANDS,
         command_log::COMMANDS,
@@ -53,6 +54,7 @@ fn commands() -> impl Iterator<Item = &'static NodeCommand> {
 }
 
 pub(crate) mod acl;
+pub(crate) mod backup;
 pub(crate) mod client;
 pub(crate) mod cluster;
 pub(crate) mod cluster_scan;

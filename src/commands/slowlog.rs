@@ -8,7 +8,7 @@ use crate::core::Core;
 use crate::core::command::{Action, Call, Gather, NodeCommand};
 use crate::observe::slowlog::{Reason, SlowEntry};
 use kvshard::command::{Arg, ArgFlags, ArgKind, Command};
-use kvshard::{Error, Flags, Group, Reply, Route, Spec};
+use kvshard::{Change, Error, Flags, Group, Reply, Route, Spec, Version};
 
 pub(crate) static COMMANDS: &[&NodeCommand] = &[&SLOWLOG, &SLOWLOG_GET, &SLOWLOG_LEN, &SLOWLOG_RESET, &SLOWLOG_HELP];
 
@@ -57,7 +57,7 @@ fn get(c: &mut Call<'_>, _r: &mut Reply<'_>) -> Result<Action, Error> {
         None => GET_DEFAULT,
         Some(word) => self::count(word)?,
     };
-    Ok(newest_of(c.core, Reason::Slow, count))
+    Ok(newest_of(c.core, Reason::Slow, count, c.core.view.config().redis_version))
 }
 
 /// How many entries are wanted; -1: all.
@@ -76,14 +76,14 @@ fn max_len(core: &Core, reason: Reason) -> usize {
     }) as usize
 }
 
-/// Answers the newest entries of a log.
-pub(super) fn newest_of(core: &Core, reason: Reason, count: i64) -> Action {
+/// Answers the newest entries of a log, with the fields that `version` has.
+pub(super) fn newest_of(core: &Core, reason: Reason, count: i64, version: Version) -> Action {
     let wanted = usize::try_from(count).unwrap_or(usize::MAX).min(max_len(core, reason));
     let job = move |core: &mut Core| core.profiler.logs[reason as usize].entries().take(wanted).cloned().collect::<Vec<_>>();
     Action::Gather(Gather::all(job, move |_, _, parts, r| {
         let entries = newest(parts, wanted);
         r.array(entries.len());
-        entries.iter().for_each(|entry| write_entry(r, entry));
+        entries.iter().for_each(|entry| write_entry(r, entry, version));
         Ok(())
     }))
 }
@@ -96,8 +96,11 @@ fn newest(parts: Vec<Vec<SlowEntry>>, wanted: usize) -> Vec<SlowEntry> {
     entries
 }
 
-fn write_entry(r: &mut Reply<'_>, entry: &SlowEntry) {
-    r.array(6);
+fn write_entry(r: &mut Reply<'_>, entry: &SlowEntry, version: Version) {
+    // CPU time is not measured, for which Redis answers 0 too.
+    let later = [(Change::SlowLogArgumentCount, entry.arg_count as i64), (Change::SlowLogCpuTime, 0)];
+    let later = later.iter().filter(|(change, _)| version.has(*change));
+    r.array(6 + later.clone().count());
     r.integer(entry.id as i64);
     r.integer(entry.at);
     r.integer(entry.amount as i64);
@@ -105,6 +108,7 @@ fn write_entry(r: &mut Reply<'_>, entry: &SlowEntry) {
     entry.args.iter().for_each(|arg| r.bulk(arg));
     r.bulk(entry.address.as_bytes());
     r.bulk(&entry.client_name);
+    later.for_each(|(_, field)| r.integer(*field));
 }
 
 pub(crate) static SLOWLOG_LEN: NodeCommand = Command {

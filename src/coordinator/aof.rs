@@ -96,6 +96,10 @@ impl Aof {
         self.awaits_base = true;
     }
 
+    pub(crate) fn awaits_base(&self) -> bool {
+        self.awaits_base
+    }
+
     fn manifest_name(&self) -> String {
         format!("{}.manifest", self.stem)
     }

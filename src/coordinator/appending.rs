@@ -4,6 +4,7 @@ use super::Coordinator;
 use super::aof::{Aof, temporary_base};
 use super::loading::LoadError;
 use super::snapshot::{Form, SaveError, Target};
+use crate::exchange::backup::BackupState;
 use crate::exchange::coordinator::{Snapshot, ToCore};
 use crate::exchange::durability::Segment;
 use crate::observe::log;
@@ -95,6 +96,10 @@ impl Coordinator {
         first_kept: i64,
     ) -> Result<(), SaveError> {
         let format = if snapshot.is_for_commands { BaseFormat::Commands } else { BaseFormat::Rdb };
+        let is_for_backup = self.node.persistence.is_saving_for_backup();
+        if is_for_backup && !self.node.current_config().appendonly && self.aof().awaits_base() {
+            return self.write_base_of_temporary_log(disk, snapshot, format, first_kept);
+        }
         let aof = self.aof();
         aof.make_directory(disk).map_err(SaveError::Aof)?;
         let (base, form) = (aof.next_base(format).map_err(SaveError::Aof)?, form_of(format));
@@ -102,14 +107,15 @@ impl Coordinator {
         self.write(disk, snapshot, Target { temporary: &temporary, path: &base, form })?;
         let (temporary, name) = (temporary.display(), file_name(&base));
         log::notice(&format!("Successfully renamed the temporary AOF base file {temporary} into {name}"));
-        let disable_gc = self.node.current_config().aof_disable_auto_gc;
         let logging = self.node.persistence.logging.load(Ordering::Acquire);
         let cores = if logging { self.to_cores.cores() } else { 0 };
-        let aof = self.aof();
-        aof.replace_base(disk, format, first_kept).map_err(SaveError::Aof)?;
-        if !disable_gc {
-            aof.remove_history(disk);
+        self.aof().replace_base(disk, format, first_kept).map_err(SaveError::Aof)?;
+        self.node.persistence.aof().is_temporary = false;
+        self.remove_history(disk);
+        if is_for_backup {
+            self.pin_base(disk, &base, format, first_kept);
         }
+        let aof = self.aof();
         // As in Redis, growth counts from the size of all files. Otherwise the segments' headers could be enough for the next rewrite.
         let (settled, all) = (aof.settled(cores), aof.settled(0));
         // With appending off, no segments follow the base.
@@ -122,6 +128,37 @@ impl Coordinator {
         self.node.persistence.lacks_base.fetch_and(status.begins_anew, Ordering::Release);
         (status.settled, status.base_bytes) = (settled, all.bytes);
         Ok(())
+    }
+
+    /// Writes a base that only the backup gets. The stored manifest, which may be that of an older data set, stays as it is.
+    fn write_base_of_temporary_log(
+        &mut self,
+        disk: &mut impl FileLayer,
+        snapshot: &Snapshot,
+        format: BaseFormat,
+        first_kept: i64,
+    ) -> Result<(), SaveError> {
+        // The log may be switched off at any moment, and must then be known as temporary.
+        self.node.persistence.aof().is_temporary = true;
+        let base = temporary_base();
+        self.write(disk, snapshot, Target { temporary: &base, path: &base, form: form_of(format) })?;
+        self.pin_base(disk, &base, format, first_kept);
+        let _gone_already = disk.remove(&base);
+        Ok(())
+    }
+
+    pub(super) fn remove_temporary_log(&mut self, disk: &mut impl FileLayer) {
+        self.aof().forget_unstored(disk);
+    }
+
+    /// Removes the files that rewrites have replaced, unless a backup has yet to copy them.
+    pub(super) fn remove_history(&mut self, disk: &mut impl FileLayer) {
+        let is_needed = self.node.persistence.backup().state == BackupState::Incrementing;
+        let keeps = is_needed || self.node.current_config().aof_disable_auto_gc;
+        // The removal stores the manifest.
+        if !keeps && self.aof.is_some() && !self.aof().awaits_base() {
+            self.aof().remove_history(disk);
+        }
     }
 
     /// Cleans up after a failed rewrite. If the rewrite was to write the log's first base, its segments are deleted and the log

@@ -1,11 +1,12 @@
-//! The coordinator: a dedicated thread for node-wide work. It loads the data set at startup, writes snapshots, and maintains the
-//! append-only directory.
+//! The coordinator: a dedicated thread for node-wide work. It loads the data set at startup, writes snapshots and backups, and
+//! maintains the append-only directory.
 //!
 //! It may block on the disk indefinitely. The cores send it the pieces of their shards' cuts, and if the queue is full, a
 //! core keeps serving clients and resumes its cut later. [`pieces`](crate::exchange::pieces) has the exception.
 
 pub(crate) mod aof;
 mod appending;
+mod backup;
 mod body;
 pub(crate) mod loading;
 mod sequencer;
@@ -21,6 +22,7 @@ use crate::observe::{log, supervisor};
 use crate::persistence::disk::FileLayer;
 use crate::wait;
 use aof::Aof;
+use backup::Backup;
 use crossbeam_channel::{Receiver, Sender};
 use kvconfig::Config;
 use kvheap::Account;
@@ -38,11 +40,13 @@ pub(crate) struct Coordinator {
     pub to_cores: ToCores,
     /// `None` until the append-only directory is first used.
     aof: Option<Aof>,
+    /// `None`: no backup has begun, or its files have been removed.
+    backup: Option<Backup>,
 }
 
 impl Coordinator {
     pub(crate) fn new(node: Arc<Node>, orders: Receiver<Order>, to_cores: ToCores) -> Coordinator {
-        Coordinator { node, orders, put_off: VecDeque::new(), to_cores, aof: None }
+        Coordinator { node, orders, put_off: VecDeque::new(), to_cores, aof: None, backup: None }
     }
 
     /// Loads the data set, calls `loaded`, then executes orders until shutdown. An error is a message for the user, and stops the
@@ -53,7 +57,8 @@ impl Coordinator {
     pub(crate) fn run(mut self, disk: &mut impl FileLayer, barrier: Sender<()>, loaded: impl FnOnce()) -> Result<(), String> {
         let _account = Account::Saves.enter();
         let config = self.node.current_config();
-        let loads = self.node.mode.has_data() && (config.appendonly || config.dbfilename.path().exists());
+        let has_files = config.appendonly || config.dbfilename.path().exists() || !config.preload_file.is_empty();
+        let loads = self.node.mode.has_data() && has_files;
         if loads {
             self.node.persistence.close(Phase::Loading);
         }
@@ -76,23 +81,40 @@ impl Coordinator {
                 Order::LoadForReplica(load) => self.load_for_replica(disk, load),
                 Order::ReloadAppendOnly(asker) => self.reload_append_only(disk, asker),
                 Order::OpenSegments { core, turning_on, why } => self.open_segments(disk, core, turning_on, why),
+                Order::RemoveTemporaryLog => self.remove_temporary_log(disk),
+                Order::Backup(order) => self.serve_backup(disk, order),
                 Order::CallOffShutdown => self.node.call_off_shutdown(&self.to_cores),
                 Order::Exit => break,
             }
         }
+        self.node.persistence.backup().break_off("The node is shutting down");
+        self.remove_ended_backup(disk);
+        if self.node.persistence.aof().is_temporary {
+            self.remove_temporary_log(disk);
+        }
         Ok(())
     }
 
-    /// To be called between the steps of a save: creates the segments that clients and the primary's stream wait for. An error ends
-    /// the save.
+    /// To be called between the steps of a save: executes the orders that need not wait for its end. An error ends the save.
     fn attend(&mut self, disk: &mut impl FileLayer) -> Result<(), SaveError> {
+        self.serve_log(disk);
+        while let Some(at) = self.put_off.iter().position(|order| matches!(order, Order::Backup(_)))
+            && let Some(Order::Backup(order)) = self.put_off.remove(at)
+        {
+            self.serve_backup(disk, order);
+        }
+        if self.node.persistence.give_up.load(Ordering::Relaxed) { Err(SaveError::GivenUp) } else { Ok(()) }
+    }
+
+    /// Creates the segments that clients and the primary's stream wait for, and puts off the orders that do not concern the log.
+    fn serve_log(&mut self, disk: &mut impl FileLayer) {
         while let Ok(order) = self.orders.try_recv() {
             match order {
                 Order::OpenSegments { core, turning_on, why } => self.open_segments(disk, core, turning_on, why),
+                Order::RemoveTemporaryLog => self.remove_temporary_log(disk),
                 order => self.put_off.push_back(order),
             }
         }
-        if self.node.persistence.give_up.load(Ordering::Relaxed) { Err(SaveError::GivenUp) } else { Ok(()) }
     }
 
     /// Runs the startup steps that precede the first order.
@@ -114,8 +136,12 @@ impl Coordinator {
         let progress = &self.node.persistence.load;
         let is_empty = [&progress.keys_loaded, &progress.applied_bytes].iter().all(|figure| figure.load(Ordering::Relaxed) == 0);
         self.node.replication.started_empty.store(is_empty, Ordering::Release);
-        if self.node.current_config().appendonly {
+        let appends = self.node.current_config().appendonly;
+        if appends && config.preload_file.is_empty() {
             self.begin_appending(disk, manifest)?;
+        } else if appends {
+            // The directory holds another data set. The first core begins the log with a rewrite.
+            self.node.persistence.lacks_base.store(true, Ordering::Release);
         }
         let replication = &self.node.replication;
         if config.commits_by_majority() {

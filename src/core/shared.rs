@@ -5,6 +5,7 @@ use crate::acl::{self, Users};
 use crate::core::registry::Registry;
 use crate::core::scripts::ScriptCache;
 use crate::exchange::Asker;
+use crate::exchange::backup::BackupOrder;
 use crate::exchange::coordinator::{Order, ToCore, ToCores};
 use crate::exchange::functions::NewestFunctions;
 use crate::exchange::persistence::Persistence;
@@ -582,6 +583,13 @@ impl Node {
     /// Changes since the start.
     pub(crate) fn changes(&self) -> u64 {
         self.per_core.iter().map(|core| core.dirty.load(Ordering::Relaxed)).sum()
+    }
+
+    /// Fails a backup that depends on the log, which may lack changes from now on.
+    pub(crate) fn break_off_backup(&self, error: &str) {
+        if self.persistence.backup().break_off(error) {
+            let _gone = self.to_coordinator.send(Order::Backup(BackupOrder::RemoveFiles));
+        }
     }
 
     /// Bytes of the append-only file.

@@ -170,6 +170,7 @@ impl Profiler {
                         view.config().slowlog_entry_max_argc as usize,
                         view.config().slowlog_entry_max_string_len as usize,
                     ),
+                    arg_count: args.len(),
                     address: String::new(),
                     client_name: Vec::new(),
                     also: also.map(Box::new),

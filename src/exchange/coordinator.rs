@@ -5,6 +5,7 @@
 //! loading limits its bytes in flight, and there is at most one other message per waiting client.
 
 use super::Asker;
+use super::backup::BackupOrder;
 use super::durability::{Mark, Segment};
 use super::functions::Functions;
 use super::persistence::{Reload, Saving};
@@ -49,6 +50,9 @@ pub(crate) enum Order {
         turning_on: bool,
         why: &'static str,
     },
+    /// A [temporary log](super::persistence::AofStatus::is_temporary) has been switched off: remove its segments.
+    RemoveTemporaryLog,
+    Backup(BackupOrder),
     /// SHUTDOWN ABORT: tell the clients waiting in SHUTDOWN that it was aborted.
     CallOffShutdown,
     /// The node is shutting down: no more orders follow.

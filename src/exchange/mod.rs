@@ -6,6 +6,7 @@
 //! | `peers` | `ToPeers` to the executor for other nodes | |
 //! | `worker` | jobs for the worker | |
 //! | `persistence` | | saves, loading, the append-only file |
+//! | `backup` | `BackupOrder` to the coordinator | the state of the backup |
 //! | `pieces` | a snapshot's bytes, to the coordinator | their flow control |
 //! | `phase` | | whether the data set is served, loaded, or saved for the last time |
 //! | `replication` | | role, stream, links to other nodes |
@@ -17,6 +18,7 @@
 //!
 //! Nothing here knows how a core, the coordinator or the executor works; all three import from here.
 
+pub(crate) mod backup;
 pub(crate) mod commit;
 pub(crate) mod coordinator;
 pub(crate) mod durability;

@@ -4,6 +4,7 @@
 //! core's loop.
 
 use super::Asker;
+use super::backup::BackupStatus;
 use super::coordinator::QUEUED_BYTES_MAX;
 use super::phase::{Phase, SharedPhase};
 use super::pieces::{PieceSender, Restraint};
@@ -59,6 +60,8 @@ pub(crate) struct Persistence {
     pub load: LoadProgress,
     rdb: Mutex<RdbStatus>,
     aof: Mutex<AofStatus>,
+    /// No other lock is taken while this one is held.
+    backup: Mutex<BackupStatus>,
 }
 
 /// Progress of the current load, or the results of the last one.
@@ -147,6 +150,8 @@ pub(crate) struct AofStatus {
     pub last_failed: bool,
     /// The log has no base: appending must be switched off, and on again if `appendonly` is set.
     pub begins_anew: bool,
+    /// The log is on only for a backup, which has its base. No stored manifest lists its segments.
+    pub is_temporary: bool,
     pub rewrites: u64,
     pub consecutive_failures: u64,
     /// Milliseconds since 1970 of the last attempt.
@@ -186,13 +191,16 @@ pub(crate) struct Running {
     pub began: Moment,
     /// Number of keys at the cut; 0 before the cut.
     pub keys: u64,
+    /// The save is the rewrite that writes a backup's base.
+    pub is_for_backup: bool,
 }
 
 impl Persistence {
     /// Whether `appendonly` is set and the rewrite that creates the file, or begins it anew, is about to start.
     pub(crate) fn is_to_begin_appending(&self, appendonly: bool) -> bool {
         let aof = self.aof();
-        let is_begun = (self.logging.load(Ordering::Acquire) && !aof.begins_anew) || aof.consecutive_failures > 0;
+        let is_begun =
+            (self.logging.load(Ordering::Acquire) && !aof.begins_anew && !aof.is_temporary) || aof.consecutive_failures > 0;
         appendonly && !is_begun && self.phase() == Phase::Serving
     }
 
@@ -233,6 +241,7 @@ impl Persistence {
             load: LoadProgress::default(),
             rdb: Mutex::new(rdb),
             aof: Mutex::new(AofStatus { last_duration_s: -1, ..AofStatus::default() }),
+            backup: Mutex::default(),
         }
     }
 
@@ -277,6 +286,14 @@ impl Persistence {
 
     pub(crate) fn aof(&self) -> MutexGuard<'_, AofStatus> {
         self.aof.lock().unwrap_or_else(|poisoned| poisoned.into_inner())
+    }
+
+    pub(crate) fn backup(&self) -> MutexGuard<'_, BackupStatus> {
+        self.backup.lock().unwrap_or_else(|poisoned| poisoned.into_inner())
+    }
+
+    pub(crate) fn is_saving_for_backup(&self) -> bool {
+        self.rdb().running.is_some_and(|running| running.is_for_backup)
     }
 
     /// Resets the progress counters at the start of a load.
@@ -350,7 +367,7 @@ impl Persistence {
         // These saves may leave the RDB file as it is.
         rdb.after_flush &= matches!(saving, Saving::Rewrite { .. } | Saving::Replicas { .. });
         rdb.saves += u64::from(matches!(saving, Saving::Foreground(_) | Saving::Background));
-        rdb.running = Some(Running { saving, began: Moment::now(), keys: 0 });
+        rdb.running = Some(Running { saving, began: Moment::now(), keys: 0, is_for_backup: false });
         self.keys_written.store(0, Ordering::Relaxed);
         self.give_up.store(false, Ordering::Relaxed);
         match saving {

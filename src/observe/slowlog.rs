@@ -22,6 +22,8 @@ pub(crate) struct SlowEntry {
     /// What makes the command notable: how long it took in microseconds, or how many bytes it had.
     pub amount: u64,
     pub args: Vec<Vec<u8>>,
+    /// The number of arguments before they were shortened, with the command's name.
+    pub arg_count: usize,
     pub address: String,
     pub client_name: Vec<u8>,
     /// The same command's entry in the next log.
@@ -97,7 +99,17 @@ pub(crate) fn shortened(args: Args<'_>, args_max: usize, arg_bytes_max: usize) -
 #[cfg(test)]
 impl SlowEntry {
     pub(crate) fn of(reason: Reason, id: u64) -> SlowEntry {
-        SlowEntry { reason, id, at: 0, amount: 1, args: Vec::new(), address: String::new(), client_name: Vec::new(), also: None }
+        SlowEntry {
+            reason,
+            id,
+            at: 0,
+            amount: 1,
+            args: Vec::new(),
+            arg_count: 0,
+            address: String::new(),
+            client_name: Vec::new(),
+            also: None,
+        }
     }
 }
 

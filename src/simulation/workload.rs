@@ -186,6 +186,8 @@ const BLOCKING: &[&str] = &[
     "BLPOP l l l 0.03",
     "BLMOVE l l LEFT RIGHT 0.02",
     "BRPOPLPUSH l l 0.02",
+    "BLMOVEM l l LEFT RIGHT 0.03 EXACTLY 2 BULK",
+    "BZMOVE z z MIN 0.02 COUNT 2",
     "BLMPOP 0.01 2 l l LEFT",
     "BZPOPMIN z 0.01",
     "BZPOPMAX z z 0.02",

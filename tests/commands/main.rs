@@ -8,6 +8,7 @@ mod harness;
 mod acl;
 mod arrivals;
 mod bad_input;
+mod batches;
 mod command_metadata;
 mod cores;
 mod differential;

@@ -6,6 +6,7 @@ mod generated;
 mod harness;
 
 mod append_only;
+mod backups;
 mod check_aof;
 mod effects;
 mod fixtures;

@@ -16,6 +16,7 @@ const SERVICE: &str = "tests/project/directives/service.rs";
 const LATER: &str = "tests/project/directives/later.rs";
 const TLS: &str = "tests/availability/tls.rs";
 const SAVING: &str = "tests/durability/saving.rs";
+const BACKUPS: &str = "tests/durability/backups.rs";
 const FAULTS: &str = "tests/durability/saving_faults.rs";
 const LOADING: &str = "tests/durability/loading.rs";
 const ROLES: &str = "tests/availability/roles.rs";
@@ -219,6 +220,8 @@ const SHOWN: &[(&[&str], &str, &str)] = &[
     (&["auto-aof-rewrite-percentage"], LOADING, "a_directory_of_redis_is_the_same_in_kvcore"),
     (&["auto-aof-rewrite-min-size"], "tests/durability/append_only.rs", "generated_commands_survive_at_one_core"),
     (&["aof-load-truncated"], LOADING, "what_is_wrong_with_append_only_files_ends_the_start"),
+    (&["backupdirname", "backup-sealed-ttl"], BACKUPS, "each_subcommand_has_its_states"),
+    (&["preload-file"], BACKUPS, "a_preloaded_file_takes_the_place_of_the_nodes_own"),
     (&["aof-use-rdb-preamble", "aof-timestamp-enabled"], LOADING, "a_directory_of_redis_is_the_same_in_kvcore"),
     // Replication.
     (&["replicaof"], "tests/availability/replication.rs", "a_restarted_replica_continues"),

@@ -27,6 +27,19 @@ pub(crate) fn append_dirname(value: &[u8]) -> Result<(), &'static str> {
     }
 }
 
+pub(crate) fn backup_dirname(value: &[u8]) -> Result<(), &'static str> {
+    match value {
+        b"" => Err("backupdirname can't be empty"),
+        _ if is_path(value) => Err("backupdirname can't be a path, just a dirname"),
+        _ => Ok(()),
+    }
+}
+
+/// An operator who names the peers relies on the check, so the value must not be ignored.
+pub(crate) fn no_peer_name(value: &[u8]) -> Result<(), &'static str> {
+    if value.is_empty() { Ok(()) } else { Err("tls-expected-peer-name is not available in this version of kvcore") }
+}
+
 pub(crate) fn host_name(value: &[u8]) -> Result<(), &'static str> {
     if value.len() >= HOST_NAME_BYTES_MAX {
         return Err("Hostnames must be less than 256 characters");

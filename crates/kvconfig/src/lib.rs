@@ -16,6 +16,7 @@ mod checks;
 pub mod directive;
 pub mod load;
 pub mod modules;
+pub mod preload;
 #[cfg(test)]
 mod reference;
 pub mod rewrite;

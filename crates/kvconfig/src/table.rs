@@ -4,6 +4,7 @@
 
 use super::checks;
 use super::directive::{Refusal, Setting, Spec, Unit, directives, memory, number, optional_text, value, words};
+use super::preload;
 use super::series::{ChunkSize, Tolerance};
 use super::structures::*;
 use super::values::*;
@@ -283,6 +284,9 @@ directives! {
     aof_timestamp_enabled: bool = false, "aof-timestamp-enabled", value();
     aof_rewrite_incremental_fsync: bool = true, "aof-rewrite-incremental-fsync", value().accepted(STEADY_SYNC);
     aof_disable_auto_gc: bool = false, "aof-disable-auto-gc", value();
+    backupdirname: Text = Text::new("backupdir"), "backupdirname", value().own().immutable().check(checks::backup_dirname);
+    backup_sealed_ttl: u32 = 0, "backup-sealed-ttl", number(0, I32_MAX).own();
+    preload_file: Text = Text::default(), "preload-file", optional_text().own().immutable().check(preload::check);
 
     // Replication.
     replicaof: Option<PrimaryAddress> = None, "replicaof", words().alias("slaveof").immutable();
@@ -377,6 +381,9 @@ directives! {
     tls_session_cache_timeout: u32 = 300, "tls-session-cache-timeout", number(0, I32_MAX);
     tls_auth_clients_user: CertificateField = CertificateField::Off, "tls-auth-clients-user", value().own();
     tls_auto_reload_interval: u32 = 0, "tls-auto-reload-interval", number(0, I32_MAX).own();
+    tls_groups: Text = Text::default(), "tls-groups", optional_text().own().accepted("the groups for exchanging keys are fixed");
+    tls_expected_peer_name: Text = Text::default(), "tls-expected-peer-name",
+        optional_text().own().check(checks::no_peer_name).accepted("it must be empty: the names in other nodes' certificates are not checked");
 
     // Other directives of later servers.
     dual_channel_replication_enabled: bool = false, "dual-channel-replication-enabled", value().own().accepted(ONE_LINK);
@@ -394,6 +401,8 @@ directives! {
     array_sparse_kmin: u32 = 5, "array-sparse-kmin", number(0, 256).own().accepted(ARRAYS_IN_PAGES);
     vset_force_single_threaded_execution: bool = false, "vset-force-single-threaded-execution", value().own().accepted("a vector set is served by the core of its key");
     key_memory_histograms: bool = false, "key-memory-histograms", value().own().accepted("INFO keysizes counts elements, not bytes");
+    stream_stats: bool = false, "stream-stats", value().own().accepted("INFO has no histograms of streams");
+    off_cpu_tracking: bool = true, "off-cpu-tracking", value().own().accepted("the slow log does not measure CPU time");
     hash_seed: Text = Text::default(), "hash-seed", optional_text().own().immutable().accepted("each process has a random seed");
     mptcp: bool = false, "mptcp", value().own().immutable().accepted(PLAIN_TCP);
     repl_mptcp: bool = false, "repl-mptcp", value().own().immutable().accepted(PLAIN_TCP);

@@ -10,7 +10,7 @@ pub mod generic;
 pub mod geo;
 mod hash;
 mod hyperloglog;
-mod list;
+pub(crate) mod list;
 pub(crate) mod scan;
 mod set;
 mod sorted_set;

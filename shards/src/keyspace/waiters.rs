@@ -17,6 +17,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Awaited {
     List,
+    /// A list of the length that the command names (BLMOVEM with EXACTLY). Such clients are signalled on any change of the key.
+    LongerList,
     SortedSet,
     /// Stream entries are read, not popped. Clients blocked on a stream are signalled on any change of the key.
     Stream,
@@ -147,6 +149,7 @@ pub struct Waiters {
     by_client: HashMap<ClientId, Waiting>,
     /// Number of clients that are blocked on lists.
     lists: usize,
+    longer_lists: usize,
     sorted_sets: usize,
     streams: usize,
     /// Keys with blocked clients that have received elements, in the order in which they received them.
@@ -273,7 +276,7 @@ impl Waiters {
     /// Reports that a key has received elements, and the type of its value.
     pub fn filled(&mut self, db: usize, key: &[u8], awaited: Awaited) {
         let _account = Account::Clients.enter();
-        if *self.count(awaited) == 0 {
+        if *self.count(awaited) == 0 && self.longer_lists == 0 {
             return;
         }
         if let Some(queue) = self.by_key.get_mut(&Sought(db, key))
@@ -288,7 +291,7 @@ impl Waiters {
     #[inline]
     pub fn changed(&mut self, db: usize, key: &[u8]) {
         let _account = Account::Clients.enter();
-        if self.streams > 0 {
+        if self.streams > 0 || self.longer_lists > 0 {
             self.filled(db, key, Awaited::Stream);
         }
     }
@@ -351,6 +354,7 @@ impl Waiters {
     fn count(&mut self, awaited: Awaited) -> &mut usize {
         match awaited {
             Awaited::List => &mut self.lists,
+            Awaited::LongerList => &mut self.longer_lists,
             Awaited::SortedSet => &mut self.sorted_sets,
             Awaited::Stream | Awaited::StreamOrClaims => &mut self.streams,
         }

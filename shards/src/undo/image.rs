@@ -207,6 +207,11 @@ impl Image {
         Image(Excerpt::Members(names.into_iter().map(|name| (name, Some(None))).collect()))
     }
 
+    /// `scores`: members with the scores that they had, if any.
+    pub fn of_scores(scores: Vec<(Vec<u8>, Option<f64>)>) -> Image {
+        Image(Excerpt::Scores(scores))
+    }
+
     pub fn of_list(restore: impl FnOnce(&mut List, ListLimit) + Send + 'static) -> Image {
         let step: Restore = Box::new(|value, settings| {
             if let ValueMut::List(list) = value {
@@ -234,6 +239,7 @@ impl Image {
             + match &self.0 {
                 Excerpt::Step(_, bytes) => *bytes,
                 Excerpt::Members(members) => members.iter().map(|(name, _)| name.len() + OVERHEAD_BYTES).sum(),
+                Excerpt::Scores(scores) => scores.iter().map(|(name, _)| name.len() + OVERHEAD_BYTES).sum(),
                 Excerpt::Fields(fields) => fields.len() * OVERHEAD_BYTES,
                 _ => 0,
             }

@@ -257,6 +257,9 @@ const WITH_IMAGES: &[&str] = &[
     "BLMOVE l m LEFT LEFT 1",
     "BRPOPLPUSH l l 1",
     "LMOVE l l LEFT RIGHT",
+    "LMOVEM l m RIGHT LEFT COUNT ? BULK",
+    "LMOVEM l l LEFT LEFT COUNT ? OBO",
+    "BLMOVEM l l RIGHT LEFT 1 EXACTLY ? BULK",
     "LTRIM l ? ?",
     "LSET l ? ?",
     "LINSERT l BEFORE ? ?",
@@ -265,6 +268,9 @@ const WITH_IMAGES: &[&str] = &[
     "BZPOPMAX z 1",
     "ZMPOP 1 z MIN COUNT ?",
     "BZMPOP 1 1 z MAX COUNT ?",
+    "ZMOVE z y BYSCORE ? ?",
+    "BZMOVE y z MAX 1 COUNT ?",
+    "ZMOVEMEMBER z y MEMBERS 2 ? ?",
     "ARSET a ? x y",
     "ARMSET a ? x ? y",
     "ARDEL a ? ?",
@@ -329,7 +335,7 @@ fn collections(len: usize) -> Session {
 }
 
 fn contents(s: &mut Session) -> Vec<String> {
-    let keys = ["h", "s", "t", "z", "l", "m", "x", "b", "a", "g", "v", "j"]
+    let keys = ["h", "s", "t", "z", "y", "l", "m", "x", "b", "a", "g", "v", "j"]
         .into_iter()
         .flat_map(|key| [format!("PTTL {key}"), format!("OBJECT ENCODING {key}")]);
     let fields = (-3..15).flat_map(|field| [format!("HGET h {field}"), format!("HPTTL h FIELDS 1 {field}")]);
@@ -338,6 +344,7 @@ fn contents(s: &mut Session) -> Vec<String> {
         "HLEN h",
         "SORT s ALPHA",
         "ZRANGE z 0 -1 WITHSCORES",
+        "ZRANGE y 0 -1 WITHSCORES",
         "LRANGE l 0 -1",
         "XRANGE x - +",
         "XINFO STREAM x FULL COUNT 0",

@@ -302,6 +302,7 @@ pub(crate) fn persistence(f: &Figures, text: &mut String) {
         "aof_last_cow_size" => 0,
         "module_fork_in_progress" => 0,
         "module_fork_last_cow_size" => 0,
+        "backup_in_progress" => u8::from(persistence.backup().state.is_in_progress()),
     );
     let (settled, base) = (aof.settled.bytes, aof.base_bytes);
     drop(aof);

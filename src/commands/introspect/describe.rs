@@ -13,7 +13,9 @@ pub(crate) fn info(r: &mut Reply<'_>, command: &Registered) {
     r.bulk(spec.name.as_bytes());
     r.integer(spec.arity.into());
     let shown = |flag: &Flags| flags.with(movable).has(*flag);
-    names(r, Flags::NAMES.iter().filter(|(flag, name)| shown(flag) && !name.is_empty()).map(|(_, name)| *name));
+    let flag_names = Flags::NAMES.iter().filter(|(flag, name)| shown(flag) && !name.is_empty()).map(|(_, name)| *name);
+    let runs_scripts = command.is_script() && r.version.has(Change::ScriptRunnerFlag);
+    names(r, flag_names.chain(runs_scripts.then_some("script_runner")));
     r.integer(range.first.into());
     r.integer(range.last.into());
     r.integer(range.step.into());

@@ -32,6 +32,8 @@ pub(super) struct AofLocation {
     /// `appendfilename`: the prefix of the file names.
     pub stem: String,
     pub manifest: PathBuf,
+    /// The files are not the node's own, and must not be repaired.
+    pub is_read_only: bool,
 }
 
 impl AofLocation {
@@ -39,7 +41,7 @@ impl AofLocation {
         let directory = config.appenddirname.path().to_owned();
         let stem = config.appendfilename.path().display().to_string();
         let manifest = directory.join(format!("{stem}.manifest"));
-        AofLocation { directory, stem, manifest }
+        AofLocation { directory, stem, manifest, is_read_only: false }
     }
 
     fn manifest_name(&self) -> String {
@@ -49,8 +51,11 @@ impl AofLocation {
 
 /// Reads the manifest, if there is one. Also needed when the AOF is not loaded, as it may be enabled later.
 pub(super) fn manifest(config: &Config) -> Result<Manifest, LoadError> {
-    let AofLocation { manifest: path, .. } = AofLocation::of(config);
-    let text = match std::fs::read(&path) {
+    manifest_at(&AofLocation::of(config).manifest)
+}
+
+pub(super) fn manifest_at(path: &Path) -> Result<Manifest, LoadError> {
+    let text = match std::fs::read(path) {
         Ok(text) => text,
         Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => {
             return Ok(Manifest::default());
@@ -136,7 +141,7 @@ fn upgraded(disk: &mut impl FileLayer, place: &AofLocation, manifest: Manifest) 
 }
 
 /// Total size of all files in bytes. A missing file is fatal, as its contents are unknown.
-fn total_bytes(place: &AofLocation, manifest: &Manifest) -> Result<u64, LoadError> {
+pub(super) fn total_bytes(place: &AofLocation, manifest: &Manifest) -> Result<u64, LoadError> {
     manifest.load_order().try_fold(0, |sum, entry| {
         let path = entry.path(&place.directory);
         match std::fs::metadata(&path) {

@@ -14,6 +14,7 @@ mod aof;
 mod edits;
 mod huge;
 mod leftovers;
+mod preload;
 mod rdb;
 mod repair;
 mod replay;
@@ -36,6 +37,7 @@ use crate::persistence::spanning::OperationId;
 use crate::wait;
 use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, unbounded};
 use kvconfig::Config;
+use kvconfig::preload::Preload;
 use kvconfig::structures::os_reason;
 use kvreplication::history::StoredPosition;
 use kvreplication::majority::saved::{Found, Saved};
@@ -90,6 +92,9 @@ impl Coordinator {
     /// startup; the cores are then running.
     pub(super) fn load(&self, disk: &mut impl FileLayer, config: &Config, loads: bool) -> Result<Loaded, LoadError> {
         leftovers::remove(disk, Path::new("."));
+        if let Some(preload) = Preload::parse(&config.preload_file) {
+            return self.preload(disk, config, preload);
+        }
         if config.appendonly {
             let loaded = self.load_append_only(disk, LoadTo::Shards)?;
             warn_of_ignored_files(config, &loaded.manifest);
@@ -288,6 +293,7 @@ impl<'c> Session<'c> {
     fn begin(coordinator: &'c Coordinator, bytes: u64, rules: LoadRules, to: LoadTo) -> Self {
         let Coordinator { node, to_cores, .. } = coordinator;
         node.persistence.begin_load(clock::wall_ms() / 1000, bytes);
+        node.break_off_backup("Another data set was loaded");
         let catalog = node.search.catalog.get();
         let catalog = if to == LoadTo::Shards { catalog } else { Arc::new(catalog.cleared()) };
         let (sender, reports): (Sender<LoadReport>, _) = unbounded();

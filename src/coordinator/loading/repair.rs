@@ -118,6 +118,19 @@ pub(super) fn repair(
     Ok((recovery.next_operation, Found { exact, last_offset, is_append_only: true }))
 }
 
+/// Fails if the incremental files of `manifest` hold only a part of an operation.
+pub(super) fn verify(node: &Node, place: &AofLocation, manifest: &Manifest) -> Result<(), LoadError> {
+    let contents: Vec<_> = survey_all(node, place, manifest.incremental())?.into_iter().map(|file| file.contents).collect();
+    if recover(&contents).is_ok_and(|recovery| recovery.cuts.is_empty() && recovery.completions.is_empty()) {
+        return Ok(());
+    }
+    let path = place.manifest.display();
+    fatal(format!(
+        "The append only files of {path} are incomplete, and preload-file changes no file. Make a backup of the directory, then run \
+         kvcore --check-aof --fix {path}"
+    ))
+}
+
 /// Truncates and completes the files, in an order that gives the next startup the same result if this one is interrupted.
 ///
 /// Truncation comes first, since a completed file looks as if it had lost less. It goes from the last file to the first, since
@@ -257,6 +270,9 @@ pub(super) fn cut_tail(
             (offset, true)
         }
     };
+    if subject.place.is_read_only {
+        return subject.damaged(&"it ends unexpectedly, and preload-file changes no file", offset);
+    }
     if loses && !config.aof_load_truncated {
         return fatal(format!(
             "Unexpected end of file reading the append only file {name}, at offset {offset}. You can: 1) Make a backup of your AOF file, \
@@ -314,7 +330,7 @@ mod tests {
         let entries = files.open_segments(&stem, 1, 1).expect("there are numbers left");
         std::fs::write(entries[0].path(&directory), "").expect("written");
         let (node, mut disk) = (bare_node(Default::default(), 1).0, Noting::default());
-        let place = AofLocation { manifest: directory.join("file.manifest"), directory, stem };
+        let place = AofLocation { manifest: directory.join("file.manifest"), directory, stem, is_read_only: false };
         assert!(repair(&mut disk, &node, &Config::default(), &place, &files, None).is_ok());
         assert_eq!(disk.0, ["sync".to_owned(), format!("sync {}", folder.path().display()), "sync .".to_owned()]);
     }
@@ -330,7 +346,7 @@ mod tests {
         std::fs::write(path(&first), &head).expect("written");
         let text = [head.clone(), Line::after(SegmentSeq(first.seq), head.len() as u64)].concat();
         std::fs::write(path(&second), &text).expect("written");
-        let place = AofLocation { manifest: directory.join("file.manifest"), directory, stem };
+        let place = AofLocation { manifest: directory.join("file.manifest"), directory, stem, is_read_only: false };
         let node = bare_node(Default::default(), 1).0;
         for _start in 0..2 {
             assert!(repair(&mut Noting::default(), &node, &Config::default(), &place, &files, None).is_ok());
@@ -415,7 +431,7 @@ mod tests {
         let (stem, directory, mut files) = ("file".to_owned(), folder.path().to_owned(), Manifest::default());
         let entries = files.open_segments(&stem, 1, 9).expect("there are numbers left");
         let paths: Vec<_> = entries.iter().map(|entry| entry.path(&directory)).collect();
-        let place = AofLocation { manifest: directory.join("file.manifest"), directory, stem };
+        let place = AofLocation { manifest: directory.join("file.manifest"), directory, stem, is_read_only: false };
         let (node, config) = (bare_node(Default::default(), 1).0, Config::default());
         for seed in 0..60 {
             let texts = after_a_power_cut(&mut Random::new(seed));

@@ -9,6 +9,8 @@ use crate::dispatch::mesh::Mesh;
 use crate::dispatch::pause::Pauses;
 use crate::dispatch::txn::Transactions;
 use crate::dispatch::txn::task::NodeTask;
+use crate::exchange::backup::{BackupOrder, BackupState, BackupStatus};
+use crate::exchange::coordinator::Order;
 use crate::exchange::persistence::{Busy, Saving};
 use crate::exchange::phase::Phase;
 use crate::observe::log;
@@ -34,6 +36,9 @@ pub(crate) struct Saves {
 impl Saves {
     /// Starts the saves requested on this core, once all shards have finished the previous cut.
     pub(crate) fn begin(&mut self, core: &mut Core, mesh: &mut Mesh, txns: &mut Transactions, pauses: &mut Pauses) {
+        while let Some(asker) = core.requests.take_seal() {
+            txns.begin_for_node(&core.view, mesh, NodeTask::SealBackup(asker));
+        }
         if !self.are_due(&core.requests)
             || core.view.node().persistence.cutting_shards.load(Ordering::Acquire) > 0
             || !self.is_stream_held(core.view.node(), mesh)
@@ -119,8 +124,8 @@ pub(crate) fn check_save_points(view: &CoreView, requests: &mut Requests) {
     }
 }
 
-/// Switches logging on or off to match the configuration, and starts a rewrite when the file has grown. The first core calls
-/// this several times a second.
+/// Switches logging on or off to match the configuration and the backup, and starts a rewrite when the file has grown or a backup
+/// needs a base. The first core calls this several times a second.
 pub(crate) fn check_appending(view: &CoreView, requests: &mut Requests, mesh: &mut Mesh, txns: &mut Transactions) {
     let node = view.node();
     let persistence = &node.persistence;
@@ -130,7 +135,8 @@ pub(crate) fn check_appending(view: &CoreView, requests: &mut Requests, mesh: &m
     }
     let appends = view.config().appendonly;
     let begins_anew = persistence.aof().begins_anew;
-    if logging && (!appends || begins_anew) && !txns.is_stopping_to_append() {
+    let backup = check_backup(view);
+    if logging && (!(appends || backup.needs_log()) || begins_anew) && !txns.is_stopping_to_append() {
         return stop_appending(view, mesh, txns, None);
     }
     if persistence.may_save().is_err() || txns.is_stopping_to_append() {
@@ -143,20 +149,29 @@ pub(crate) fn check_appending(view: &CoreView, requests: &mut Requests, mesh: &m
     let base = aof.base_bytes.max(1);
     let least = view.config().auto_aof_rewrite_min_size;
     let scheduled = std::mem::take(&mut aof.scheduled);
+    let has_files = logging && !aof.is_temporary;
     drop(aof);
     let bytes = node.aof_bytes();
     let growth = (bytes * 100 / base).saturating_sub(100);
-    let grown = logging && may_try && percentage > 0 && bytes > least && growth >= percentage;
-    let begins = appends && !logging && may_try;
-    let doubts = logging && may_try && persistence.has_doubts();
+    let grown = has_files && may_try && percentage > 0 && bytes > least && growth >= percentage;
+    let begins = appends && !has_files && may_try;
+    let doubts = has_files && may_try && persistence.has_doubts();
+    let backs_up = backup == BackupState::Pending && !scheduled;
     if grown && !(scheduled || doubts) {
         // A save that is due comes first: after a failed one writes are refused, and rewrites may follow each other without a gap.
         check_save_points(view, requests);
     }
-    if !(begins || scheduled || grown || doubts)
+    if !(begins || scheduled || grown || doubts || backs_up)
         || persistence.begin_save(Saving::Rewrite { first_kept: 0 }, view.now() / 1000).is_err()
     {
         return;
+    }
+    if backs_up {
+        persistence.rdb().running.iter_mut().for_each(|running| running.is_for_backup = true);
+        let mut backup = persistence.backup();
+        if backup.state == BackupState::Pending {
+            backup.state = BackupState::Snapshotting;
+        }
     }
     if doubts {
         log::warning("Rewriting the AOF: a sync has failed, and what it was to bring to disk may be lost there");
@@ -165,6 +180,24 @@ pub(crate) fn check_appending(view: &CoreView, requests: &mut Requests, mesh: &m
     }
     log::notice(&format!("Background append only file rewriting started by pid {}", std::process::id()));
     requests.rewrite();
+}
+
+/// Ends a backup that cannot be completed, or that has been sealed for `backup-sealed-ttl`. Returns the backup's state.
+fn check_backup(view: &CoreView) -> BackupState {
+    let node = view.node();
+    let persistence = &node.persistence;
+    // Read first: a successful rewrite changes the state before it ends.
+    let is_saving = persistence.is_saving_for_backup();
+    let ttl_ms = i64::from(view.config().backup_sealed_ttl) * 1000;
+    let mut backup = persistence.backup();
+    match backup.state {
+        BackupState::Snapshotting if !is_saving => backup.fail("The base could not be written, see the server's log"),
+        state if state.needs_log() && persistence.aof_error().is_some() => backup.fail("The append-only log can't be written"),
+        BackupState::Sealed if ttl_ms > 0 && view.now() - backup.sealed_ms >= ttl_ms => *backup = BackupStatus::default(),
+        state => return state,
+    }
+    let _gone = node.to_coordinator.send(Order::Backup(BackupOrder::RemoveFiles));
+    backup.state
 }
 
 /// Cancels a rewrite, and starts a transaction that switches all logs off. `done` is dropped once it holds all shards.

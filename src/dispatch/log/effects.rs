@@ -88,6 +88,12 @@ impl TxnLog {
         self.seen.iter().filter(|(_, end)| end.is_pending).map(|(shard, _)| *shard).collect()
     }
 
+    /// The segment of each of the transaction's shards, and its length in bytes when the shard was granted.
+    pub(crate) fn ends(&self, view: &CoreView) -> Vec<(SegmentSeq, u64)> {
+        let segments = view.node().persistence.segments();
+        self.seen.iter().map(|(shard, end)| (segments[*shard], end.bytes)).collect()
+    }
+
     /// Encodes the effects for the replication stream.
     pub(crate) fn encoded(&self) -> Option<Encoded> {
         Encoded::groups(self.whole.as_ref()?)

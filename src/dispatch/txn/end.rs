@@ -20,6 +20,8 @@ use crate::dispatch::script::{self, Restart};
 use crate::dispatch::upkeep::snapshot;
 use crate::dispatch::workspace::{AllShards, Workplace, Workspace};
 use crate::exchange::ConnectionId;
+use crate::exchange::backup::BackupOrder;
+use crate::exchange::coordinator::Order;
 use crate::exchange::persistence::Saving;
 use crate::persistence::spanning::SegmentSeq;
 use kvshard::Flags;
@@ -104,6 +106,11 @@ impl Transactions {
             NodeTask::Rewrite { .. } => {
                 let first_kept = first_segment.expect("a rewrite has new segments").0;
                 freeze = snapshot::cut(&core.view, shards, Saving::Rewrite { first_kept });
+            }
+            NodeTask::SealBackup(asker) => {
+                let ends = space.log.as_ref().filter(|_| core.view.is_logging()).map(|log| log.ends(&core.view));
+                let _gone =
+                    core.view.node().to_coordinator.send(Order::Backup(BackupOrder::Seal(asker, ends.unwrap_or_default())));
             }
             NodeTask::StopAppending(done) => drop(done),
             NodeTask::Reply(caller, bytes) => answered.last = Some(LastReply::Complete(caller, bytes)),

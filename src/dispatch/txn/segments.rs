@@ -37,7 +37,7 @@ impl Transactions {
     /// Starts a rewrite that was already claimed. It replaces the existing append-only file, or creates the first one.
     pub(crate) fn begin_rewrite(&mut self, view: &CoreView, mesh: &mut Mesh, why: &'static str) {
         let begins_appending = !view.is_logging();
-        if begins_appending && !view.config().appendonly {
+        if begins_appending && !view.config().appendonly && !view.node().persistence.is_saving_for_backup() {
             // Logging is off, so the file consists of the base alone.
             return self.begin_for_node(view, mesh, NodeTask::Cut(Saving::Rewrite { first_kept: i64::MAX }));
         }

@@ -14,6 +14,7 @@ use crate::core::view::CoreView;
 use crate::dispatch::host::execute::{Execution, on_one};
 use crate::dispatch::log::effects::TxnLog;
 use crate::dispatch::mesh::transfer::{Grant, Granted, LockSet, LogSwitch, Returned};
+use crate::exchange::coordinator::Order;
 use crate::exchange::durability::{Segment, Undurable};
 use kvshard::effects::Hidden;
 use kvshard::event::Event as KeyspaceEvent;
@@ -108,6 +109,13 @@ impl Workspace {
         let records = view.is_feeding() || !segments.is_empty();
         self.log.iter_mut().filter(|_| !is_blind).for_each(|log| log.begins_after(persistence.segments()));
         persistence.set_segments(segments.iter().map(|segment| segment.seq).collect());
+        if segments.is_empty() {
+            // First, so that these orders precede those for the next log.
+            view.node().break_off_backup("The append-only log was switched off");
+            if std::mem::take(&mut persistence.aof().is_temporary) {
+                let _gone = view.node().to_coordinator.send(Order::RemoveTemporaryLog);
+            }
+        }
         persistence.logging.store(!segments.is_empty(), Ordering::Release);
         if segments.is_empty() {
             persistence.aof().begins_anew = false;

@@ -1,15 +1,18 @@
 //! The commands on lists.
 //!
 //! `push` has the commands that add elements at an end, `pop` those that remove them (also the blocking ones), `shift` those that
-//! move an element to another list, and `inside` those that read and edit by index and value. [`value::list`](crate::value::list)
-//! stores lists.
+//! move an element to another list, `batch` those that move several, and `inside` those that read and edit by index and value.
+//! [`value::list`](crate::value::list) stores lists.
 
+mod batch;
 mod inside;
 mod pop;
 mod push;
 mod shift;
 #[cfg(test)]
 mod tests;
+
+pub(crate) use batch::awaited_len;
 
 use crate::command::{Arg, ArgKind, Args};
 use crate::error::{CommandResult, Error};
@@ -37,6 +40,8 @@ pub(crate) static COMMANDS: &[&ShardCommand] = &[
     &shift::RPOPLPUSH,
     &shift::BLMOVE,
     &shift::BRPOPLPUSH,
+    &batch::LMOVEM,
+    &batch::BLMOVEM,
     &inside::LLEN,
     &inside::LINDEX,
     &inside::LRANGE,

@@ -12,7 +12,7 @@ use crate::undo::{Image, Recorder, reported};
 use crate::value::chunk::End;
 use crate::value::{List, Object};
 
-const MOVE: Spec = Spec {
+pub(super) const MOVE: Spec = Spec {
     group: Group::List,
     flags: Flags::WRITE.with(Flags::DENYOOM),
     acl: AclCategory::LIST,
@@ -123,7 +123,7 @@ fn blmove(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
         let ends = if x.is_served() { [word(from), word(to)] } else { [a.at(3), a.at(4)] };
         x.effect_of(&LMOVE.spec, &[b"LMOVE", a.at(1), a.at(2), ends[0], ends[1]]);
     } else {
-        wait(x, timeout_ms, r);
+        wait(x, Awaited::List, timeout_ms, r);
     }
     Ok(())
 }
@@ -152,15 +152,15 @@ fn brpoplpush(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult
     if shift(x, a, End::Back, End::Front, r)? {
         x.effect_of(&RPOPLPUSH.spec, &[b"RPOPLPUSH", a.at(1), a.at(2)]);
     } else {
-        wait(x, timeout_ms, r);
+        wait(x, Awaited::List, timeout_ms, r);
     }
     Ok(())
 }
 
 /// Blocks the client. If blocking is not allowed the reply is a single null; after a timeout it is a null array, as for BLPOP.
-fn wait(x: &mut Exec<'_>, timeout_ms: i64, r: &mut Reply<'_>) {
+pub(super) fn wait(x: &mut Exec<'_>, awaited: Awaited, timeout_ms: i64, r: &mut Reply<'_>) {
     if x.may_block {
-        x.wait(Wait { awaited: Awaited::List, timeout_ms, on_timeout: TimeoutReply::NullArray }, r);
+        x.wait(Wait { awaited, timeout_ms, on_timeout: TimeoutReply::NullArray }, r);
     } else {
         r.null();
     }

@@ -12,6 +12,7 @@ mod random;
 mod range;
 mod read;
 mod remove;
+mod shift;
 mod source;
 
 pub(super) use add::add_members;
@@ -58,6 +59,9 @@ pub(crate) static COMMANDS: &[&ShardCommand] = &[
     &pop::BZPOPMIN,
     &pop::BZPOPMAX,
     &pop::BZMPOP,
+    &shift::ZMOVE,
+    &shift::BZMOVE,
+    &shift::ZMOVEMEMBER,
 ];
 
 /// The present thresholds, for commands that may add members.

@@ -233,7 +233,7 @@ fn bzmpop(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     Ok(())
 }
 
-fn wait(x: &mut Exec<'_>, timeout_ms: i64, r: &mut Reply<'_>) {
+pub(super) fn wait(x: &mut Exec<'_>, timeout_ms: i64, r: &mut Reply<'_>) {
     x.wait(Wait { awaited: Awaited::SortedSet, timeout_ms, on_timeout: TimeoutReply::NullArray }, r);
 }
 
@@ -273,7 +273,7 @@ impl<'a> MultiPop<'a> {
 }
 
 /// Reads a number of at least `least`. For anything else the reply is the error `message`.
-fn count_from(text: &[u8], least: i64, message: &'static str) -> Result<usize, Error> {
+pub(super) fn count_from(text: &[u8], least: i64, message: &'static str) -> Result<usize, Error> {
     parse_i64(text).filter(|&number| number >= least).map(|number| number as usize).ok_or(Error::Text(message))
 }
 

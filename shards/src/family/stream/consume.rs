@@ -3,8 +3,9 @@
 //! Effects are those of redis-server: an XCLAIM for each delivered entry, with its full pending state. Its LASTID carries the
 //! group's read position.
 
+use super::allowance::Allowance;
 use super::group::{XGROUP_CREATECONSUMER, XGROUP_SETID};
-use super::read::{READ, Reading, STREAMS, find_keys, write_key};
+use super::read::{LIMITS_ADDED, MAXCOUNT, MAXSIZE, READ, Reading, STREAMS, find_keys, write_key};
 use super::{count, integer, no_group, parse_end, parse_id, parse_start, write_content, write_entry, write_id};
 use crate::command::{
     AclCategory, Arg, ArgFlags, ArgKind, Args, Command, Flags, Group as CommandGroup, KeyAccess, KeySpec, Spec,
@@ -117,12 +118,14 @@ pub(crate) static XREADGROUP: ShardCommand = Command {
             .renamed("group-block")
             .token("GROUP"),
             Arg::new("count", ArgKind::Integer).token("COUNT").flags(ArgFlags::OPTIONAL),
+            MAXCOUNT,
+            MAXSIZE,
             Arg::new("milliseconds", ArgKind::Integer).token("BLOCK").flags(ArgFlags::OPTIONAL),
             Arg::new("min-idle-time", ArgKind::Integer).token("CLAIM").flags(ArgFlags::OPTIONAL).since("8.4.0"),
             Arg::new("noack", ArgKind::PureToken).token("NOACK").flags(ArgFlags::OPTIONAL),
             Arg::new("streams", STREAMS).token("STREAMS"),
         ],
-        history: &[("8.4.0", "Option `CLAIM`.")],
+        history: &[("8.4.0", "Option `CLAIM`."), LIMITS_ADDED],
         ..OF_CONSUMERS
     },
     run: xreadgroup,
@@ -160,9 +163,15 @@ fn xreadgroup(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult
         let mut repeats = x.repeats();
         wanted.iter().try_for_each(|(key, after)| repeats.admit(key.bytes, || redelivered_bytes(x, &reading, key, *after)))?;
     }
-    let (at, most, now, mut streams) = (r.deferred(), reading.most(x), x.now, 0);
+    let at = r.deferred();
+    let now = x.now;
+    let mut allowance = reading.allowance(x);
+    let mut streams = 0;
     let (version, is_eager) = (x.settings().version, x.has(Change::ConsumerAtFirstRead));
     for (key, after) in wanted {
+        if !allowance.begin_stream(r) {
+            break;
+        }
         x.count_reading(&key);
         let Some((log, of)) = group_mut(x, &key, group)? else { continue };
         let has_idle = reading.claim_idle_ms.is_some_and(|idle_ms| after.is_none() && of.has_idle(log, now, idle_ms));
@@ -175,11 +184,12 @@ fn xreadgroup(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult
         streams += 1;
         write_key(r, key.bytes);
         let (id, is_new) = consumer_of(of, consumer, now);
-        let done = match after {
-            Some(after) => write_history(r, log, of, id, after, most, now),
-            None => Delivery { consumer: id, most, now, no_ack: reading.no_ack, claim_idle_ms: reading.claim_idle_ms, version }
-                .run(r, log, of),
-        };
+        let done =
+            match after {
+                Some(after) => write_history(r, log, of, id, after, &mut allowance, now),
+                None => Delivery { consumer: id, now, no_ack: reading.no_ack, claim_idle_ms: reading.claim_idle_ms, version }
+                    .run(r, log, of, &mut allowance),
+            };
         x.changed_quietly(&key, u64::from(after.is_none() || !is_eager));
         Done { has_consumer: is_new, no_ack: reading.no_ack, ..done }.tell(x, &key, group, consumer);
     }
@@ -207,7 +217,6 @@ fn check_group(x: &mut Exec<'_>, key: &Key<'_>, group: &[u8]) -> CommandResult {
 /// Delivers new entries to a consumer, preceded with CLAIM by idle pending ones.
 struct Delivery {
     consumer: ConsumerId,
-    most: usize,
     now: i64,
     no_ack: bool,
     claim_idle_ms: Option<i64>,
@@ -215,16 +224,18 @@ struct Delivery {
 }
 
 impl Delivery {
-    fn run(&self, r: &mut Reply<'_>, log: &Log, group: &mut Group) -> Done {
+    fn run(&self, r: &mut Reply<'_>, log: &Log, group: &mut Group, allowance: &mut Allowance) -> Done {
         let (at, before, mut done) = (r.deferred(), group.last_id, Done::default());
-        let mut written = self.claim_idle_ms.map_or(0, |idle_ms| self.claim(r, log, group, idle_ms, &mut done));
-        for entry in log.range(group.last_id.next().unwrap_or(StreamId::MAX), StreamId::MAX).take(self.most - written) {
+        self.claim(r, log, group, allowance, &mut done);
+        for entry in log.range(group.last_id.next().unwrap_or(StreamId::MAX), StreamId::MAX).take(allowance.entries_left()) {
+            if !allowance.take(r) {
+                break;
+            }
             group.reads(entry.id, log, self.version);
             match self.claim_idle_ms {
                 None => write_entry(r, &entry),
                 Some(_) => write_delivered(r, &entry, 0, 0),
             }
-            written += 1;
             if !self.no_ack {
                 let pending = Pending { id: entry.id, delivered_ms: self.now, deliveries: 1, consumer: self.consumer };
                 group.set_pending(pending);
@@ -235,22 +246,24 @@ impl Delivery {
         // A redis-server does not count the entries of a replayed claim as read.
         let is_told = self.no_ack || (group.last_id != before && self.version.has(Change::StreamLag));
         done.read = is_told.then_some((group.last_id, group.entries_read));
-        r.finish(at, Aggregate::Array, written);
+        r.finish(at, Aggregate::Array, allowance.taken_of_stream());
         done
     }
 
-    /// Redelivers entries that have been idle for at least `idle_ms`, oldest delivery first. Returns their number.
-    fn claim(&self, r: &mut Reply<'_>, log: &Log, group: &mut Group, idle_ms: i64, done: &mut Done) -> usize {
-        let ids = group.take_idle(log, self.now, idle_ms, self.most);
-        for id in &ids {
-            let (Some(entry), Some(before)) = (log.get(*id), group.pending().get(*id).copied()) else { continue };
+    /// With CLAIM, redelivers the entries that have been idle long enough, oldest delivery first.
+    fn claim(&self, r: &mut Reply<'_>, log: &Log, group: &mut Group, allowance: &mut Allowance, done: &mut Done) {
+        let Some(idle_ms) = self.claim_idle_ms else { return };
+        for id in group.take_idle(log, self.now, idle_ms, allowance.entries_left()) {
+            let (Some(entry), Some(before)) = (log.get(id), group.pending().get(id).copied()) else { continue };
+            if !allowance.take(r) {
+                break;
+            }
             write_delivered(r, &entry, self.now.wrapping_sub(before.delivery_time()), before.delivery_count());
             let deliveries = before.deliveries.saturating_add(1);
             let pending = Pending { delivered_ms: self.now, deliveries, consumer: self.consumer, ..before };
             group.set_pending(pending);
             done.claims.push((pending, group.last_id));
         }
-        ids.len()
     }
 }
 
@@ -288,13 +301,16 @@ fn write_history(
     group: &mut Group,
     consumer: ConsumerId,
     after: StreamId,
-    most: usize,
+    allowance: &mut Allowance,
     now: i64,
 ) -> Done {
     let from = after.next().unwrap_or_default();
-    let pending: Vec<Pending> = group.pending_from(from, Some(consumer)).take(most).copied().collect();
-    r.array(pending.len());
+    let pending: Vec<Pending> = group.pending_from(from, Some(consumer)).take(allowance.entries_left()).copied().collect();
+    let at = r.deferred();
     for pending in pending {
+        if !allowance.take(r) {
+            break;
+        }
         match log.get(pending.id) {
             Some(entry) => {
                 write_entry(r, &entry);
@@ -307,6 +323,7 @@ fn write_history(
             }
         }
     }
+    r.finish(at, Aggregate::Array, allowance.taken_of_stream());
     Done::default()
 }
 

@@ -3,6 +3,7 @@
 //! `write` has those that add and remove entries, `remove` those that remove them with regard to groups, `read` those that read them without a group (also waiting), `consume` those of a group's consumers, `group`
 //! XGROUP, `release` XNACK, `produce` what adds a message at most once, and `info` XINFO. [`value::stream`](crate::value::stream) stores streams.
 
+mod allowance;
 mod consume;
 mod group;
 mod info;

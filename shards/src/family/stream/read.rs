@@ -3,6 +3,7 @@
 //! Reading does not consume entries, so all blocked clients can be served. A blocked client is served if [`has_news`] is true for
 //! the changed key. A group's consumer is also answered if the group or the stream is deleted.
 
+use super::allowance::Allowance;
 use super::{at_most, count, parse_end, parse_id, parse_start, write_entry};
 use crate::Change;
 use crate::Version;
@@ -123,6 +124,9 @@ pub(super) struct Reading<'a> {
     pub group: Option<(&'a [u8], &'a [u8])>,
     /// Maximum entries per stream; 0: all.
     pub count: usize,
+    /// MAXCOUNT and MAXSIZE: maximum entries and bytes of the whole reply; `usize::MAX`: no limit.
+    total_count: usize,
+    total_bytes: usize,
     /// How long to wait, in milliseconds; 0: for ever. `None`: not at all.
     pub block_ms: Option<i64>,
     pub no_ack: bool,
@@ -157,8 +161,17 @@ impl<'a> Reading<'a> {
 
     fn parse(a: Args<'a>, of_group: bool, now: i64, version: Version) -> Result<Self, Error> {
         let nothing = a.from(a.len());
-        let mut reading =
-            Reading { group: None, count: 0, block_ms: None, no_ack: false, claim_idle_ms: None, keys: nothing, ids: nothing };
+        let mut reading = Reading {
+            group: None,
+            count: 0,
+            total_count: usize::MAX,
+            total_bytes: usize::MAX,
+            block_ms: None,
+            no_ack: false,
+            claim_idle_ms: None,
+            keys: nothing,
+            ids: nothing,
+        };
         let only_xreadgroup = |option: &str| {
             let error = format!("ERR The {option} option is only supported by XREADGROUP. You called XREAD instead.");
             if of_group { Ok(()) } else { Err(Error::Owned(error)) }
@@ -171,6 +184,12 @@ impl<'a> Reading<'a> {
                 at += 1;
             } else if more > 0 && a.is(at, "count") {
                 reading.count = count(a.at(at + 1))?;
+                at += 1;
+            } else if more > 0 && a.is(at, "maxcount") {
+                reading.total_count = positive(a.at(at + 1), "ERR MAXCOUNT must be a positive integer")?;
+                at += 1;
+            } else if more > 0 && a.is(at, "maxsize") {
+                reading.total_bytes = positive(a.at(at + 1), "ERR MAXSIZE must be a positive integer")?;
                 at += 1;
             } else if more > 0 && a.is(at, "claim") {
                 only_xreadgroup("CLAIM")?;
@@ -200,6 +219,7 @@ impl<'a> Reading<'a> {
         match reading.group {
             _ if reading.keys.is_empty() => Err(Error::Syntax),
             None if of_group => Err(Error::Text("ERR Missing GROUP option for XREADGROUP")),
+            _ if reading.total_count < reading.count => Err(Error::Text("ERR MAXCOUNT must be greater than or equal to COUNT")),
             _ => Ok(reading),
         }
     }
@@ -207,6 +227,10 @@ impl<'a> Reading<'a> {
     /// How many entries of a stream the client gets.
     pub(crate) fn most(&self, x: &Exec<'_>) -> usize {
         if self.count == 0 && x.is_served() && !x.has(Change::BlockedRunsAgain) { SERVED_MAX } else { at_most(self.count) }
+    }
+
+    pub(super) fn allowance(&self, x: &Exec<'_>) -> Allowance {
+        Allowance::new(self.most(x), self.total_count, self.total_bytes)
     }
 
     /// Finishes a reply of `streams` streams. If there are none, blocks the client or, without BLOCK, replies null.
@@ -222,6 +246,10 @@ impl<'a> Reading<'a> {
     }
 }
 
+fn positive(text: &[u8], error: &'static str) -> Result<usize, Error> {
+    Some(count(text)?).filter(|number| *number > 0).ok_or(Error::Text(error))
+}
+
 /// Begins the part of a reply that is about one stream; its entries follow.
 pub(super) fn write_key(r: &mut Reply<'_>, key: &[u8]) {
     if !r.resp3 {
@@ -234,7 +262,7 @@ pub(super) fn write_key(r: &mut Reply<'_>, key: &[u8]) {
 fn find_option(a: Args<'_>, option: &str) -> Option<usize> {
     let mut at = 1;
     while at < a.len() && !a.is(at, option) {
-        at += if a.is(at, "block") || a.is(at, "count") || a.is(at, "claim") {
+        at += if ["block", "count", "claim", "maxcount", "maxsize"].iter().any(|option| a.is(at, option)) {
             2
         } else if a.is(at, "group") {
             3
@@ -314,15 +342,23 @@ pub(crate) static XREAD: ShardCommand = Command {
         find_keys: Some(find_keys),
         args: &[
             Arg::new("count", ArgKind::Integer).token("COUNT").flags(ArgFlags::OPTIONAL),
+            MAXCOUNT,
+            MAXSIZE,
             Arg::new("milliseconds", ArgKind::Integer).token("BLOCK").flags(ArgFlags::OPTIONAL),
             Arg::new("streams", STREAMS).token("STREAMS"),
         ],
+        history: &[LIMITS_ADDED],
         ..Spec::DEFAULT
     },
     run: xread,
 };
 
 const STREAMS_FROM_1: KeySpec = KeySpec::first_half_after("STREAMS", 1, READ);
+
+pub(super) const MAXCOUNT: Arg =
+    Arg::new("maxcount", ArgKind::Integer).token("MAXCOUNT").flags(ArgFlags::OPTIONAL).since("8.10.0");
+pub(super) const MAXSIZE: Arg = Arg::new("maxsize", ArgKind::Integer).token("MAXSIZE").flags(ArgFlags::OPTIONAL).since("8.10.0");
+pub(super) const LIMITS_ADDED: (&str, &str) = ("8.10.0", "Options `MAXCOUNT` and `MAXSIZE`.");
 
 pub(super) const STREAMS: ArgKind = ArgKind::Block(&[
     Arg::new("key", ArgKind::Key(0)).flags(ArgFlags::MULTIPLE),
@@ -351,22 +387,31 @@ fn xread(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
             },
         ));
     }
-    let (at, most, mut streams) = (r.deferred(), reading.most(x), 0);
+    let at = r.deferred();
+    let mut allowance = reading.allowance(x);
+    let mut streams = 0;
     let mut repeats = x.repeats();
     for (name, after) in wanted {
+        if !allowance.begin_stream(r) {
+            break;
+        }
         let Some(stream) = x.stream(&x.key(name))?.filter(|stream| stream.log.newest() > after) else { continue };
         streams += 1;
         write_key(r, name);
-        write_after(r, stream, after, most);
+        write_after(r, stream, after, &mut allowance);
         repeats.note(name, r)?;
     }
     reading.finish(x, r, at, streams);
     Ok(())
 }
 
-fn write_after(r: &mut Reply<'_>, stream: &Stream, after: StreamId, most: usize) {
+fn write_after(r: &mut Reply<'_>, stream: &Stream, after: StreamId, allowance: &mut Allowance) {
     let at = r.deferred();
-    let entries = stream.log.range(after.next().unwrap_or(StreamId::MAX), StreamId::MAX).take(most);
-    let written = entries.map(|entry| write_entry(r, &entry)).count();
-    r.finish(at, Aggregate::Array, written);
+    for entry in stream.log.range(after.next().unwrap_or(StreamId::MAX), StreamId::MAX).take(allowance.entries_left()) {
+        if !allowance.take(r) {
+            break;
+        }
+        write_entry(r, &entry);
+    }
+    r.finish(at, Aggregate::Array, allowance.taken_of_stream());
 }
