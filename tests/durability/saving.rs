@@ -370,10 +370,12 @@ fn info_persistence_has_redis_s_fields_in_its_order() {
         let text = server.client().run("INFO persistence").text();
         text.lines().map(|line| line.split(':').next().unwrap_or("").to_owned()).collect::<Vec<_>>()
     };
-    // One is of Redis 8.
+    // Two are of Redis 8.
     let mut expected = fields(Program::Redis);
     let before = expected.iter().position(|name| name == "rdb_saves").expect("a field");
     expected.insert(before + 1, "rdb_saves_consecutive_failures".to_owned());
+    let last = expected.iter().position(|name| name == "module_fork_last_cow_size").expect("a field");
+    expected.insert(last + 1, "backup_in_progress".to_owned());
     assert_eq!(fields(Program::Kvcore { cores: 2 }), expected);
 }
 
