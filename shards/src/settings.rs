@@ -238,6 +238,7 @@ impl NotifyFlags {
     pub const SUBKEYEVENT: Self = Self(1 << 19); // T
     pub const SUBKEYSPACE_ITEM: Self = Self(1 << 20); // I
     pub const SUBKEYSPACE_EVENT: Self = Self(1 << 21); // V
+    pub const PATH_HASH: Self = Self(1 << 24); // p
     /// The channels that name a hash's fields.
     pub const SUBKEY_CHANNELS: Self =
         Self(Self::SUBKEYSPACE.0 | Self::SUBKEYEVENT.0 | Self::SUBKEYSPACE_ITEM.0 | Self::SUBKEYSPACE_EVENT.0);

@@ -29,6 +29,7 @@ const COMMANDS: &[(&str, &str)] = &[
          aliasupdate alter config create cursor del dictadd dictdel dictdump drop dropindex explain explaincli get hybrid info \
          mget profile search spellcheck sugadd sugdel sugget suglen synadd syndump synupdate tagvals",
     ),
+    ("config|", "info"),
     ("_ft.", "config debug"),
     ("search.", "clusterinfo clusterrefresh clusterset"),
     ("sentinel|", "get-primary-addr-by-name is-primary-down-by-addr primaries primary"),

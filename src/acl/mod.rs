@@ -1,6 +1,7 @@
 //! Users, and what each of them may do.
 //!
-//! Pure: no socket, clock or file. A user has passwords and selectors; a selector allows commands, keys, channels and databases. Rules
+//! Pure: no socket, clock or file. A user has passwords and selectors; a selector allows commands, keys, channels and databases. A
+//! role is a set of selectors that several users share. Rules
 //! (`+get`, `~key:*`) change a user and describe it. All users of a node form one immutable value ([`Users`]): a change creates a
 //! new value, which every core adopts before the requesting client gets its reply.
 //!
@@ -11,6 +12,7 @@ mod commands;
 mod databases;
 mod foreign;
 mod log;
+mod role;
 mod rules;
 mod selector;
 mod user;

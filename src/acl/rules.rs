@@ -4,6 +4,7 @@ use super::commands::Commands;
 use super::databases::DatabaseSet;
 use super::foreign;
 use super::selector::{Access, KeyPattern, Selector};
+use kvconfig::words;
 use kvshard::error::until_nul;
 use kvshard::{Change, Version};
 
@@ -18,6 +19,7 @@ pub(crate) enum RuleError {
     BadHash,
     FirstArgOfSubcommand,
     DatabaseOutOfRange,
+    NoSuchRole,
 }
 
 impl RuleError {
@@ -39,6 +41,7 @@ impl RuleError {
             }
             RuleError::FirstArgOfSubcommand => "Allowing first-arg of a subcommand is not supported",
             RuleError::DatabaseOutOfRange => "The provided database ID is out of range",
+            RuleError::NoSuchRole => "The role does not exist",
         }
     }
 }
@@ -69,6 +72,36 @@ pub(crate) fn join_selectors<'a>(words: &[&'a [u8]]) -> Result<Vec<Vec<u8>>, &'a
         }
     }
     open.map_or(Ok(rules), |(first, _)| Err(first))
+}
+
+/// Changes the selectors of a user or a role by one rule. `all_channels`: new selectors allow all channels.
+pub(super) fn apply_to_selectors(
+    selectors: &mut Vec<Selector>,
+    rule: &[u8],
+    commands: &Commands,
+    all_channels: bool,
+) -> Result<(), RuleError> {
+    match rule {
+        [] => {}
+        [b'(', rules @ .., b')'] => {
+            let mut selector = Selector::new(commands, all_channels);
+            let rules = words::split(rules).unwrap_or_default();
+            rules.iter().try_for_each(|rule| selector.apply(rule, commands))?;
+            selectors.push(selector);
+        }
+        _ if until_nul(rule).eq_ignore_ascii_case(b"clearselectors") => selectors.truncate(1),
+        _ => selectors[0].apply(rule, commands)?,
+    }
+    Ok(())
+}
+
+/// The rules that give a new user or role these selectors.
+pub(super) fn rules_of(selectors: &[Selector], commands: &Commands, version: Version) -> Vec<u8> {
+    let rules = |(at, selector): (usize, &Selector)| match at {
+        0 => selector.rules(commands, version),
+        _ => [b"(", &*selector.rules(commands, version), b")"].concat(),
+    };
+    selectors.iter().enumerate().map(rules).collect::<Vec<_>>().join(&b' ')
 }
 
 /// Whether a name in lower case is that of a command which only other servers have.

@@ -1,11 +1,11 @@
-//! One user: whether it is enabled, its passwords, and its selectors.
+//! One user: whether it is enabled, its passwords, its selectors and its roles.
 
 use super::commands::Commands;
 use super::databases::Selected;
-use super::rules::RuleError;
+use super::role::{self, AclRole, Roles};
+use super::rules::{RuleError, apply_to_selectors, rules_of};
 use super::selector::Access;
 use super::selector::{Denied, Keys, Selector, allows_channel};
-use kvconfig::words;
 use kvshard::error::until_nul;
 use kvshard::{Args, Change, Spec, Version};
 use sha2::{Digest, Sha256};
@@ -14,6 +14,9 @@ use std::sync::{Arc, LazyLock};
 
 /// Passwords are kept as their SHA-256.
 type Hash = [u8; 32];
+
+/// The beginning of the rule that lists a user's roles.
+const ROLE_RULE: &[u8] = b"role=";
 
 #[derive(Clone, Debug)]
 pub(crate) struct User {
@@ -28,6 +31,7 @@ pub(crate) struct User {
     passwords: Vec<Hash>,
     /// The first selector holds the rules outside of parentheses.
     selectors: Vec<Selector>,
+    roles: Vec<Arc<AclRole>>,
     /// The user may do everything, so the gate skips permission checks for its clients.
     is_free: bool,
     /// Whether SORT may use whatever keys its patterns name.
@@ -47,6 +51,7 @@ impl User {
             sanitizes: None,
             passwords: Vec::new(),
             selectors: vec![selector],
+            roles: Vec::new(),
             is_free: false,
             reads_all_keys: false,
             databases: 0,
@@ -98,7 +103,7 @@ impl User {
         }
         let (keys, selected) = (Keys::of(spec, args), Selected { db, count: self.databases });
         let mut reason = Denied::Database(0);
-        for selector in &self.selectors {
+        for selector in self.all_selectors() {
             match selector.check(command, spec, args, &keys, selected) {
                 Ok(()) => return Ok(()),
                 Err(denied) => reason = reason.max(denied),
@@ -109,12 +114,12 @@ impl User {
 
     /// Whether the command with this number may use every key of database 0 that has the prefix.
     pub(crate) fn may_use_prefix(&self, command: usize, prefix: &[u8], access: Access) -> bool {
-        self.is_free || self.selectors.iter().any(|selector| selector.allows_prefix(command, prefix, access))
+        self.is_free || self.all_selectors().any(|selector| selector.allows_prefix(command, prefix, access))
     }
 
     /// For a command that finds its keys by itself.
     pub(crate) fn may_read_key(&self, command: usize, db: u32, key: &[u8]) -> bool {
-        self.is_free || self.selectors.iter().any(|selector| selector.allows_reading(command, db, key))
+        self.is_free || self.all_selectors().any(|selector| selector.allows_reading(command, db, key))
     }
 
     /// Whether the password is one of the user's, and the user may log in. The running time reveals nothing about the passwords.
@@ -127,23 +132,36 @@ impl User {
     /// Whether this user still allows every subscription that `before`, its earlier version, allowed.
     pub(crate) fn keeps_channels_of(&self, before: &User) -> bool {
         let allowed: HashSet<&[u8]> = self.channels().map(|pattern| &**pattern).collect();
-        let has_all = |user: &User| user.selectors.iter().any(|selector| selector.all_channels);
+        let has_all = |user: &User| user.all_selectors().any(|selector| selector.all_channels);
         has_all(self) || (!has_all(before) && before.channels().all(|pattern| allowed.contains(&**pattern)))
     }
 
     /// Whether a subscription to a channel, or to a pattern of channels, may stay.
     pub(crate) fn may_hear(&self, channel: &[u8], is_pattern: bool) -> bool {
-        self.selectors.iter().any(|selector| selector.all_channels || allows_channel(&selector.channels, channel, is_pattern))
+        self.all_selectors().any(|selector| selector.all_channels || allows_channel(&selector.channels, channel, is_pattern))
+    }
+
+    /// The user's own selectors, then those of its roles. Any one of them can allow a command.
+    fn all_selectors(&self) -> impl Iterator<Item = &Selector> {
+        self.selectors.iter().chain(self.roles.iter().flat_map(|role| role.selectors()))
+    }
+
+    pub(crate) fn roles(&self) -> &[Arc<AclRole>] {
+        &self.roles
+    }
+
+    /// Replaces the earlier version of one of the user's roles.
+    pub(super) fn follow_role(&mut self, new: &Arc<AclRole>) {
+        self.roles.iter_mut().filter(|role| role.name() == new.name()).for_each(|role| *role = new.clone());
     }
 
     fn channels(&self) -> impl Iterator<Item = &Box<[u8]>> {
-        self.selectors.iter().flat_map(|selector| &selector.channels)
+        self.all_selectors().flat_map(|selector| &selector.channels)
     }
 
     /// Changes the user by one rule. `all_channels`: new selectors allow all channels.
-    pub(super) fn apply(&mut self, rule: &[u8], commands: &Commands, all_channels: bool) -> Result<(), RuleError> {
+    pub(super) fn apply(&mut self, rule: &[u8], commands: &Commands, roles: &Roles, all_channels: bool) -> Result<(), RuleError> {
         match (&*until_nul(rule).to_ascii_lowercase(), rule) {
-            (_, []) => {}
             (b"on", _) => self.is_enabled = true,
             (b"off", _) => self.is_enabled = false,
             (b"skip-sanitize-payload", _) => self.sanitizes = Some(false),
@@ -154,18 +172,13 @@ impl User {
             (_, [b'#', digits @ ..]) => self.add_password(parse_hash(digits)?),
             (_, [b'<', password @ ..]) => self.remove_password(hash(password))?,
             (_, [b'!', digits @ ..]) => self.remove_password(parse_hash(digits)?)?,
-            (_, [b'(', rules @ .., b')']) => {
-                let mut selector = Selector::new(commands, all_channels);
-                let rules = words::split(rules).unwrap_or_default();
-                rules.iter().try_for_each(|rule| selector.apply(rule, commands))?;
-                self.selectors.push(selector);
-            }
-            (b"clearselectors", _) => self.selectors.truncate(1),
+            (b"resetroles", _) => self.roles.clear(),
+            (lower, _) if lower.starts_with(ROLE_RULE) => self.roles = role::listed(roles, &rule[ROLE_RULE.len()..])?,
             (b"reset", _) => {
                 let selector = Selector::new(commands, all_channels);
                 *self = User { sanitizes: Some(true), ..User::new(&self.name, self.id, selector) };
             }
-            _ => self.selectors[0].apply(rule, commands)?,
+            _ => apply_to_selectors(&mut self.selectors, rule, commands, all_channels)?,
         }
         Ok(())
     }
@@ -173,11 +186,14 @@ impl User {
     /// Recomputes the cached flags. Call after applying rules.
     pub(super) fn settle(&mut self, commands: &Commands, databases: u32) {
         let sorts = |selector: &Selector| selector.commands.shared(&commands.with_dynamic_keys) > 0;
-        self.is_free = self.selectors.iter().any(|selector| selector.allows_everything(commands));
+        let selectors: Vec<&Selector> = self.all_selectors().collect();
+        let is_free = selectors.iter().any(|selector| selector.allows_everything(commands));
         // The flag holds in every database, so a selector that is limited to some must not lend it to another one.
         let reads = |selector: &Selector| selector.reads_all_keys() && sorts(selector);
-        self.reads_all_keys = self.selectors.iter().any(|selector| reads(selector) && selector.databases.is_none())
-            || (self.selectors.iter().any(reads) && self.selectors.iter().all(|selector| reads(selector) || !sorts(selector)));
+        self.reads_all_keys = selectors.iter().any(|selector| reads(selector) && selector.databases.is_none())
+            || (selectors.iter().any(|selector| reads(selector))
+                && selectors.iter().all(|selector| reads(selector) || !sorts(selector)));
+        self.is_free = is_free;
         self.databases = databases;
     }
 
@@ -207,6 +223,7 @@ impl User {
         self.passwords.iter().map(hex::encode)
     }
 
+    /// Without those of its roles.
     pub(crate) fn selectors(&self) -> &[Selector] {
         &self.selectors
     }
@@ -215,11 +232,9 @@ impl User {
     pub(crate) fn rules(&self, commands: &Commands, version: Version) -> Vec<u8> {
         let flags = self.flags(version).into_iter().map(|flag| flag.as_bytes().to_vec());
         let passwords = self.passwords().map(|digits| format!("#{digits}").into_bytes());
-        let selector = |(at, selector): (usize, &Selector)| match at {
-            0 => selector.rules(commands, version),
-            _ => [b"(", &*selector.rules(commands, version), b")"].concat(),
-        };
-        flags.chain(passwords).chain(self.selectors.iter().enumerate().map(selector)).collect::<Vec<_>>().join(&b' ')
+        let names: Vec<_> = self.roles.iter().map(|role| role.name()).collect();
+        let roles = (!names.is_empty()).then(|| [ROLE_RULE, &names.join(&b',')].concat());
+        flags.chain(passwords).chain([rules_of(&self.selectors, commands, version)]).chain(roles).collect::<Vec<_>>().join(&b' ')
     }
 }
 

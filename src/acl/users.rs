@@ -1,6 +1,7 @@
-//! All users of a node.
+//! All users and roles of a node.
 
 use super::commands::Commands;
+use super::role::{AclRole, Roles};
 use super::rules::{RuleError, has_spaces, join_selectors};
 use super::selector::Selector;
 use super::user::User;
@@ -8,6 +9,7 @@ use kvconfig::plain_text;
 use kvshard::error::until_nul;
 use kvshard::{Change, Error, Version};
 use rpds::RedBlackTreeMapSync;
+use std::collections::HashSet;
 use std::sync::Arc;
 
 const DEFAULT: &[u8] = b"default";
@@ -25,6 +27,7 @@ pub(crate) enum Unknown {
 pub(crate) struct Users {
     commands: Arc<Commands>,
     by_name: RedBlackTreeMapSync<Box<[u8]>, Arc<User>>,
+    roles: Roles,
     /// The id of the next new user.
     next_id: u64,
     unknown: Unknown,
@@ -37,7 +40,15 @@ pub(crate) struct Users {
 impl Users {
     /// Creates a set with only the default user, who may do everything. `password` is `requirepass`; empty means none.
     pub(crate) fn new(commands: Arc<Commands>, password: &[u8], unknown: Unknown) -> Users {
-        let mut users = Users { commands, by_name: Default::default(), next_id: 1, unknown, databases: 1, pinned_password: None };
+        let mut users = Users {
+            commands,
+            by_name: Default::default(),
+            roles: Roles::default(),
+            next_id: 1,
+            unknown,
+            databases: 1,
+            pinned_password: None,
+        };
         users.add_default();
         users.set_default_password(password);
         users
@@ -101,8 +112,7 @@ impl Users {
         if has_spaces(name) {
             return Err(Error::Text("ERR Usernames can't contain spaces or null characters"));
         }
-        let rules = join_selectors(rules)
-            .map_err(|first| Error::repeating("ERR Unmatched parenthesis in acl selector starting at '", first, "'."))?;
+        let rules = join_selectors(rules).map_err(unmatched)?;
         let mut user = self.get(name).map_or_else(|| self.new_user(name, all_channels), |user| User::clone(user));
         for rule in &rules {
             let refuse =
@@ -118,7 +128,12 @@ impl Users {
     }
 
     fn apply(&self, user: &mut User, rule: &[u8], all_channels: bool) -> Result<(), RuleError> {
-        match user.apply(rule, &self.commands, all_channels) {
+        self.excused(user.apply(rule, &self.commands, &self.roles, all_channels))
+    }
+
+    /// The result of a rule, without the error for a command that is to be left out.
+    fn excused(&self, result: Result<(), RuleError>) -> Result<(), RuleError> {
+        match result {
             Err(RuleError::UnknownCommand) if self.unknown == Unknown::LeftOut => Ok(()),
             result => result,
         }
@@ -135,6 +150,81 @@ impl Users {
         name != DEFAULT && self.by_name.remove_mut(name)
     }
 
+    pub(crate) fn role(&self, name: &[u8]) -> Option<&Arc<AclRole>> {
+        self.roles.get(name)
+    }
+
+    /// In the order of their names.
+    pub(crate) fn roles(&self) -> impl ExactSizeIterator<Item = &Arc<AclRole>> {
+        self.roles.values()
+    }
+
+    /// The users that have a role.
+    pub(crate) fn members(&self, role: &[u8]) -> impl Iterator<Item = &Arc<User>> {
+        self.iter().filter(move |user| user.roles().iter().any(|held| held.name() == role))
+    }
+
+    /// The roles as lines of a configuration file, without the word `role`.
+    pub(crate) fn role_lines(&self, version: Version) -> impl Iterator<Item = Vec<u8>> {
+        self.roles().map(move |role| role.line(&self.commands, version))
+    }
+
+    /// The lines of an ACL file: the roles, then the users.
+    pub(crate) fn file_lines(&self, version: Version) -> Vec<Vec<u8>> {
+        let roles = self.role_lines(version).map(|line| [b"role ", &*line].concat());
+        roles.chain(self.lines(version).map(|line| [b"user ", &*line].concat())).collect()
+    }
+
+    /// ACL SETROLE: applies all of the rules or none, creating the role if needed, and renews its users.
+    pub(crate) fn set_role(&mut self, name: &[u8], rules: &[&[u8]], all_channels: bool) -> Result<(), Error> {
+        let mut role = match self.role(name) {
+            Some(role) => AclRole::clone(role),
+            None => self.new_role(name, all_channels).map_err(|why| Error::Owned(format!("ERR {why}")))?,
+        };
+        for rule in &join_selectors(rules).map_err(unmatched)? {
+            let refuse =
+                |error: RuleError| Error::repeating("ERR Error in ACL SETROLE modifier '", rule, &format!("': {}", error.text()));
+            self.excused(role.apply(rule, &self.commands, all_channels)).map_err(refuse)?;
+        }
+        let role = Arc::new(role);
+        for mut user in self.members(name).map(|user| User::clone(user)).collect::<Vec<_>>() {
+            user.follow_role(&role);
+            self.put(user);
+        }
+        self.roles.insert_mut(name.into(), role);
+        Ok(())
+    }
+
+    fn new_role(&self, name: &[u8], all_channels: bool) -> Result<AclRole, &'static str> {
+        AclRole::new(name, Selector::new(&self.commands, all_channels))
+    }
+
+    /// ACL DELROLE: removes the roles, or none if a user has one of them. Returns how many there were.
+    pub(crate) fn remove_roles(&mut self, names: &[&[u8]]) -> Result<usize, Error> {
+        let held: HashSet<&[u8]> = self.iter().flat_map(|user| user.roles()).map(|role| role.name()).collect();
+        if let Some(name) = names.iter().find(|name| held.contains(*name)) {
+            return Err(Error::repeating("ERR Role '", name, "' is assigned to one or more users. Remove it from them first."));
+        }
+        Ok(names.iter().filter(|name| self.roles.remove_mut(**name)).count())
+    }
+
+    /// Applies a `role` line of the configuration or of an ACL file, without its first word. Errors quote no rule, which might be a password.
+    pub(crate) fn declare_role(&mut self, words: &[impl AsRef<[u8]>], all_channels: bool) -> Result<(), String> {
+        let words: Vec<&[u8]> = words.iter().map(AsRef::as_ref).collect();
+        let [name, rules @ ..] = &words[..] else { return Err("role requires a role name".to_owned()) };
+        let shown = name.escape_ascii();
+        let mut role = self.new_role(name, all_channels).map_err(|why| format!("invalid role name '{shown}': {why}"))?;
+        if self.role(name).is_some() {
+            return Err(format!("Duplicate role '{shown}' found"));
+        }
+        let refuse = |why: &str| format!("Error in role declaration '{shown}': {why}");
+        for rule in join_selectors(rules).map_err(|_| refuse("Unmatched parenthesis in selector definition"))? {
+            self.excused(role.apply(rule.trim_ascii(), &self.commands, all_channels)).map_err(|error| refuse(error.text()))?;
+        }
+        self.roles.insert_mut(role.name().into(), Arc::new(role));
+        Ok(())
+    }
+
     /// Applies a `user` line of the configuration. The default user is reset first; every other user may have only one line.
     pub(crate) fn declare(&mut self, words: &[Vec<u8>], all_channels: bool) -> Result<(), String> {
         let words: Vec<&[u8]> = words.iter().map(|word| &**word).collect();
@@ -149,10 +239,14 @@ impl Users {
     /// ACL LOAD: builds the replacement users from the text of an ACL file. Before [`Change::AclLoadKeepsClients`], all but
     /// the default user count as new users, even if the name existed before. `Err` describes the invalid lines.
     pub(crate) fn loaded(&self, text: &[u8], file: &str, all_channels: bool, version: Version) -> Result<Users, String> {
-        let mut users = Users { by_name: Default::default(), ..self.clone() };
+        let mut users = Users { by_name: Default::default(), roles: Roles::default(), ..self.clone() };
         let mut errors = String::new();
-        for (number, line) in plain_text(text).split(|&byte| byte == b'\n').enumerate() {
-            if let Err(error) = users.load_line(line.trim_ascii(), &format!("{file}:{}", number + 1), all_channels) {
+        let text = plain_text(text);
+        let mut lines: Vec<_> = text.split(|&byte| byte == b'\n').map(<[u8]>::trim_ascii).enumerate().collect();
+        // A user may stand before its roles.
+        lines.sort_by_key(|(_, line)| !line.starts_with(b"role "));
+        for (number, line) in lines {
+            if let Err(error) = users.load_line(line, &format!("{file}:{}", number + 1), all_channels) {
                 errors.push_str(&error);
             }
         }
@@ -182,6 +276,9 @@ impl Users {
             return Ok(());
         }
         let words: Vec<&[u8]> = line.split(|&byte| byte == b' ').collect();
+        if let [b"role", rest @ ..] = &words[..] {
+            return self.declare_role(rest, all_channels).map_err(|error| format!("{place}: {error}. "));
+        }
         let [b"user", name, rules @ ..] = &words[..] else {
             return Err(format!("{place} should start with user keyword followed by the username. "));
         };
@@ -214,4 +311,9 @@ impl Users {
         self.put(user);
         if errors.is_empty() { Ok(()) } else { Err(errors) }
     }
+}
+
+/// `first`: the word with the parenthesis.
+fn unmatched(first: &[u8]) -> Error {
+    Error::repeating("ERR Unmatched parenthesis in acl selector starting at '", first, "'.")
 }

@@ -3,7 +3,7 @@
 //! A change creates a new [`Users`], which every core adopts before the client gets its reply.
 
 use super::help::{container, write_help, wrong_form};
-use crate::acl::{Entry, Selector, Users};
+use crate::acl::{Commands, Entry, Selector, Users};
 use crate::core::Core;
 use crate::core::command::{Action, Call, Gather, NodeCommand};
 use crate::exchange::ConnectionId;
@@ -15,21 +15,23 @@ use kvconfig::structures::os_reason;
 use kvconfig::values::AclPubsubDefault;
 use kvshard::command::{Arg, ArgFlags, ArgKind, Command, Revision};
 use kvshard::number::parse_i64;
-use kvshard::{Args, Error, Flags, Group, Reply, Route, Spec};
+use kvshard::{Args, Error, Flags, Group, Reply, Route, Spec, Version};
+use sha2::{Digest, Sha256};
 use std::fs;
 
 pub(crate) static COMMANDS: &[&NodeCommand] =
-    &[&ACL, &CAT, &DELUSER, &DRYRUN, &GENPASS, &GETUSER, &HELP, &LIST, &LOAD, &LOG, &SAVE, &SETUSER, &USERS, &WHOAMI];
+    &[&ACL, &CAT, &DELUSER, &DIGEST, &DRYRUN, &GENPASS, &GETUSER, &HELP, &LIST, &LOAD, &LOG, &SAVE, &SETUSER, &USERS, &WHOAMI];
 
 /// Flags of subcommands open to everyone, and of those that administer users.
 const OPEN: Flags = Flags::NOSCRIPT.with(Flags::LOADING).with(Flags::STALE).with(Flags::SENTINEL);
-const ADMIN: Flags = OPEN.with(Flags::ADMIN);
+pub(super) const ADMIN: Flags = OPEN.with(Flags::ADMIN);
 
 /// For `..SPEC` in an item; name, summary, arity and flags are always written out.
 const SPEC: Spec = Spec { group: Group::Server, since: "6.0.0", route: Route::Node, ..Spec::DEFAULT };
 
 const OF_ALL_USERS: &str = "O(N) in the number of users";
 const USERNAME: Arg = Arg::new("username", ArgKind::String);
+pub(super) const RULES: Arg = Arg::new("rule", ArgKind::String).flags(ArgFlags::OPTIONAL.with(ArgFlags::MULTIPLE));
 
 const PASSWORD_BITS_DEFAULT: i64 = 256;
 const PASSWORD_BITS_MAX: i64 = 4096;
@@ -83,7 +85,7 @@ pub(crate) static SETUSER: NodeCommand = Command {
         complexity: "O(N) in the number of rules given",
         arity: -3,
         flags: ADMIN,
-        args: &[USERNAME, Arg::new("rule", ArgKind::String).flags(ArgFlags::OPTIONAL.with(ArgFlags::MULTIPLE))],
+        args: &[USERNAME, RULES],
         history: &[("6.2.0", "Patterns of channels."), ("7.0.0", "Selectors, and separate permissions to read and write keys.")],
         is_secret: Some(|_, index| index > 1),
         names_users: true,
@@ -106,7 +108,7 @@ pub(crate) fn allows_all_channels(config: &Config) -> bool {
 }
 
 /// Makes all cores adopt the new users, then replies.
-fn tell_cores(c: &mut Call<'_>, answer: impl FnOnce(&mut Reply<'_>) + 'static) -> Action {
+pub(super) fn tell_cores(c: &mut Call<'_>, answer: impl FnOnce(&mut Reply<'_>) + 'static) -> Action {
     let caller = c.client().id();
     let finish = move |core: &mut Core, index: ConnectionId, parts: Vec<bool>, reply: &mut Reply<'_>| {
         answer(reply);
@@ -166,11 +168,37 @@ fn get_user(c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
     };
     let version = c.core.view.config().redis_version;
     let (flags, passwords) = (user.flags(version), user.passwords());
-    // Clients of Redis do not expect `databases`.
-    let fields = 3 + usize::from(user.selectors().iter().any(|selector| selector.databases.is_some()));
+    // Clients of Redis expect neither `databases` nor `roles`.
+    let has_databases = user.selectors().iter().any(|selector| selector.databases.is_some());
+    let has_roles = !user.roles().is_empty();
+    r.map(6 + usize::from(has_databases) + usize::from(has_roles));
+    r.bulk(b"flags");
+    r.set(flags.len());
+    flags.iter().for_each(|flag| r.bulk(flag.as_bytes()));
+    r.bulk(b"passwords");
+    r.array(passwords.len());
+    passwords.for_each(|password| r.bulk(password.as_bytes()));
+    show_selectors(r, user.selectors(), has_databases, users.commands(), version);
+    if has_roles {
+        r.bulk(b"roles");
+        r.array(user.roles().len());
+        user.roles().iter().for_each(|role| r.bulk(role.name()));
+    }
+    Ok(Action::Done)
+}
+
+/// Writes four entries of a map, or five with `databases`: the first selector's rules, and `selectors` with the others.
+pub(super) fn show_selectors(
+    r: &mut Reply<'_>,
+    selectors: &[Selector],
+    has_databases: bool,
+    commands: &Commands,
+    version: Version,
+) {
+    let fields = 3 + usize::from(has_databases);
     let show_selector = |r: &mut Reply<'_>, selector: &Selector| {
         let rules = [
-            ("commands", selector.command_rules(users.commands(), version)),
+            ("commands", selector.command_rules(commands, version)),
             ("keys", selector.key_rules()),
             ("channels", selector.channel_rules()),
             ("databases", selector.database_rules()),
@@ -180,14 +208,7 @@ fn get_user(c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
             r.bulk(rules);
         }
     };
-    let [first, others @ ..] = user.selectors() else { unreachable!("a user has a selector from the beginning") };
-    r.map(3 + fields);
-    r.bulk(b"flags");
-    r.set(flags.len());
-    flags.iter().for_each(|flag| r.bulk(flag.as_bytes()));
-    r.bulk(b"passwords");
-    r.array(passwords.len());
-    passwords.for_each(|password| r.bulk(password.as_bytes()));
+    let [first, others @ ..] = selectors else { unreachable!("users and roles have a selector from the beginning") };
     show_selector(r, first);
     r.bulk(b"selectors");
     r.array(others.len());
@@ -195,22 +216,38 @@ fn get_user(c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
         r.map(fields);
         show_selector(r, selector);
     }
-    Ok(Action::Done)
 }
 
-pub(crate) static LIST: NodeCommand = Command {
+pub(crate) static DIGEST: NodeCommand = Command {
     spec: Spec {
-        name: "acl|list",
-        summary: "Shows all users as lines of a configuration file.",
+        name: "acl|digest",
+        since: "9.2.0",
+        summary: "Returns a fingerprint of all users and roles.",
         complexity: OF_ALL_USERS,
         arity: 2,
         flags: ADMIN,
         ..SPEC
     },
     run: |c, r| {
-        let lines = c.core.view.users().lines(c.core.view.config().redis_version);
+        let lines = c.core.view.users().file_lines(c.core.view.config().redis_version);
+        r.bulk(hex::encode(Sha256::digest(lines.join(&b'\n'))).as_bytes());
+        Ok(Action::Done)
+    },
+};
+
+pub(crate) static LIST: NodeCommand = Command {
+    spec: Spec {
+        name: "acl|list",
+        summary: "Shows all roles and users as lines of a configuration file.",
+        complexity: OF_ALL_USERS,
+        arity: 2,
+        flags: ADMIN,
+        ..SPEC
+    },
+    run: |c, r| {
+        let lines = c.core.view.users().file_lines(c.core.view.config().redis_version);
         r.array(lines.len());
-        lines.for_each(|line| r.bulk(&[b"user ", &*line].concat()));
+        lines.iter().for_each(|line| r.bulk(line));
         Ok(Action::Done)
     },
 };
@@ -308,7 +345,7 @@ fn show_log(c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
     Ok(Action::Done)
 }
 
-fn show_entry(r: &mut Reply<'_>, entry: &Entry, now: i64, version: kvshard::Version) {
+fn show_entry(r: &mut Reply<'_>, entry: &Entry, now: i64, version: Version) {
     let has_id = version.has(kvshard::Change::AclLogIds);
     r.map(if has_id { 10 } else { 7 });
     r.integer_entry("count", entry.count as i64);
@@ -417,13 +454,8 @@ pub(crate) static SAVE: NodeCommand = Command {
 
 fn save(c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
     has_file(c.core.view.config())?;
-    let text: Vec<u8> = c
-        .core
-        .view
-        .users()
-        .lines(c.core.view.config().redis_version)
-        .flat_map(|line| [b"user ", &*line, b"\n"].concat())
-        .collect();
+    let mut text = c.core.view.users().file_lines(c.core.view.config().redis_version).join(&b'\n');
+    text.push(b'\n');
     if let Err(error) = replace_file(c.core.view.config().aclfile.path(), &text, true, |_| Ok(())) {
         log::warning(&format!("Writing ACL file for ACL SAVE: {}", os_reason(&error)));
         return Err(Error::Text(
@@ -449,22 +481,32 @@ fn help(_c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
     let lines = [
         "CAT [<category>]",
         "    List the categories of commands, or the commands of one.",
+        "DELROLE <rolename> [<rolename> ...]",
+        "    Remove roles that no user has.",
         "DELUSER <username> [<username> ...]",
         "    Remove users, and close their connections.",
+        "DIGEST",
+        "    Return a fingerprint of all users and roles.",
         "DRYRUN <username> <command> [<arg> ...]",
         "    Say whether a user may run a command, without running it.",
+        "GETROLE <rolename>",
+        "    Show a role's rules and users.",
         "GETUSER <username>",
         "    Show a user's flags, passwords and rules.",
         "GENPASS [<bits>]",
         "    Make a password out of random bits, 256 by default.",
         "LIST",
-        "    Show all users as lines of a configuration file.",
+        "    Show all roles and users as lines of a configuration file.",
         "LOAD",
         "    Read the users from the ACL file again.",
         "LOG [<count> | RESET]",
         "    Show what users were refused lately, or forget it.",
+        "ROLES",
+        "    List the names of all roles.",
         "SAVE",
         "    Write the users into the ACL file.",
+        "SETROLE <rolename> [<rule> ...]",
+        "    Change a role by rules, or make one.",
         "SETUSER <username> <attribute> [<attribute> ...]",
         "    Change a user by rules, or make one.",
         "USERS",

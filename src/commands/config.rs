@@ -208,8 +208,8 @@ pub(super) fn rewrite_with(node: &Node, extent: rewrite::Extent<'_>) -> Result<(
     let Some(path) = &node.config_file else { return Err(Error::Text(rewrite::NO_FILE)) };
     // Under the lock, so that of two rewrites the later one has the newer values.
     let config = node.config.lock().unwrap_or_else(|poisoned| poisoned.into_inner());
-    let users = node.user_lines(&config);
-    if let Err(error) = rewrite::rewrite_file(path, &config, rewrite::Extent { users: Some(&users), ..extent }) {
+    let (users, roles) = node.user_and_role_lines(&config);
+    if let Err(error) = rewrite::rewrite_file(path, &config, rewrite::Extent { users: Some(&users), roles: &roles, ..extent }) {
         let reason = os_reason(&error);
         log::warning(&format!("CONFIG REWRITE failed: {reason}"));
         return Err(Error::Owned(format!("ERR Rewriting config file: {reason}")));

@@ -22,6 +22,7 @@ pub(crate) fn registry(mode: Mode) -> Registry {
 fn commands() -> impl Iterator<Item = &'static NodeCommand> {
     [
         acl::COMMANDS,
+        acl_roles::COMMANDS,
         backup::COMMANDS,
         client::COMMANDS,
         cluster::COMMANDS,
@@ -54,6 +55,7 @@ fn commands() -> impl Iterator<Item = &'static NodeCommand> {
 }
 
 pub(crate) mod acl;
+mod acl_roles;
 pub(crate) mod backup;
 pub(crate) mod client;
 pub(crate) mod cluster;

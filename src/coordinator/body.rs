@@ -10,7 +10,7 @@ use kvsearch::Catalog;
 use kvshard::Settings;
 use kvshard::codec::commands::write_value;
 use kvshard::codec::rdb::file::{Checksum, Event, FileError, FileReader, FileWriter, Preamble, Replication};
-use kvshard::codec::rdb::{RDB_VERSION, ValueLimits};
+use kvshard::codec::rdb::{Dialect, ValueLimits};
 use kvshard::effects::{select, write_command};
 
 /// Turns the cores' records into bytes of the file.
@@ -22,6 +22,8 @@ pub(crate) enum Body {
 /// Records as commands.
 pub(crate) struct Commands {
     limits: ValueLimits,
+    /// The header of a file in the dialect of the records.
+    header: String,
     /// The database that the commands so far have selected.
     selected: Option<usize>,
 }
@@ -53,7 +55,8 @@ impl Body {
         Body::Rdb(writer)
     }
 
-    pub(crate) fn commands(functions: &Functions, catalog: &Catalog, out: &mut Vec<u8>) -> Body {
+    /// Commands, of which the first go to `out`. `format`: the RDB version that the records need.
+    pub(crate) fn commands(functions: &Functions, catalog: &Catalog, format: u16, out: &mut Vec<u8>) -> Body {
         // Versions alone would keep a server without search from loading the file.
         catalog
             .rewrite()
@@ -65,7 +68,9 @@ impl Body {
         }
         // The values are only decoded to be written out again, so their encodings do not matter.
         let limits = ValueLimits::new(&Settings::default(), &RandomState::new());
-        Body::Commands(Box::new(Commands { limits, selected: None }))
+        let header =
+            if Dialect::of_version(format).is_valkey() { format!("VALKEY{format:03}") } else { format!("REDIS{format:04}") };
+        Body::Commands(Box::new(Commands { limits, header, selected: None }))
     }
 
     /// Appends the records of one piece.
@@ -98,8 +103,7 @@ impl Body {
 impl Commands {
     fn records(&mut self, records: &[u8], out: &mut Vec<u8>) -> Result<(), FileError> {
         let mut reader = FileReader::new(Checksum::Off);
-        let header = format!("REDIS{RDB_VERSION:04}");
-        let nothing_yet = reader.next(header.as_bytes())?;
+        let nothing_yet = reader.next(self.header.as_bytes())?;
         debug_assert!(nothing_yet.is_none(), "a header is no event");
         let mut db = 0;
         while let Some(event) = reader.next(records)? {
@@ -134,7 +138,7 @@ mod tests {
         select_db(0, &mut other);
         encode_record(b"c", Value::Integer(1), None, None, Compression::None, &mut other);
         let mut out = Vec::new();
-        let mut body = Body::commands(&Functions::default(), &Catalog::default(), &mut out);
+        let mut body = Body::commands(&Functions::default(), &Catalog::default(), kvshard::codec::rdb::RDB_VERSION, &mut out);
         [&piece, &piece, &other].into_iter().for_each(|piece| body.records(piece, &mut out));
         body.end(&mut out);
         let text = String::from_utf8(out).unwrap().replace("\r\n", " ");

@@ -295,7 +295,7 @@ fn write<D: FileLayer>(
     let mut output = Output::create(disk, temporary)?;
     let mut buffer = std::mem::take(&mut output.buffer);
     let mut body = match form {
-        Form::Commands => Body::commands(&snapshot.functions, &snapshot.catalog, &mut buffer),
+        Form::Commands => Body::commands(&snapshot.functions, &snapshot.catalog, snapshot.format, &mut buffer),
         _ => Body::rdb(checksum, form == Form::RdbBase, snapshot, &mut buffer),
     };
     collect(snapshot, &mut body, &mut buffer, written, &mut ToFile { output: &mut output, attend: &mut attend })?;

@@ -103,7 +103,7 @@ fn eviction_policy(policy: MaxmemoryPolicy) -> EvictionPolicy {
 }
 
 fn notify_flags(events: KeyspaceEvents) -> NotifyFlags {
-    const PAIRS: [(u32, NotifyFlags); 21] = [
+    const PAIRS: [(u32, NotifyFlags); 22] = [
         (KeyspaceEvents::GENERIC, NotifyFlags::GENERIC),
         (KeyspaceEvents::STRING, NotifyFlags::STRING),
         (KeyspaceEvents::LIST, NotifyFlags::LIST),
@@ -115,6 +115,7 @@ fn notify_flags(events: KeyspaceEvents) -> NotifyFlags {
         (KeyspaceEvents::STREAM, NotifyFlags::STREAM),
         (KeyspaceEvents::MODULE, NotifyFlags::MODULE),
         (KeyspaceEvents::ARRAY, NotifyFlags::ARRAY),
+        (KeyspaceEvents::PATH_HASH, NotifyFlags::PATH_HASH),
         (KeyspaceEvents::KEYSPACE, NotifyFlags::KEYSPACE),
         (KeyspaceEvents::KEYEVENT, NotifyFlags::KEYEVENT),
         (KeyspaceEvents::KEY_MISS, NotifyFlags::KEY_MISS),

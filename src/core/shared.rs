@@ -617,9 +617,13 @@ impl Node {
         change(Arc::make_mut(&mut current))
     }
 
-    /// The `user` lines of the configuration file. Empty if an `aclfile` is used.
-    pub(crate) fn user_lines(&self, config: &Config) -> Vec<Vec<u8>> {
-        if config.aclfile.is_empty() { self.current_users().lines(config.redis_version).collect() } else { Vec::new() }
+    /// The `user` and the `role` lines of the configuration file. Empty if an `aclfile` is used.
+    pub(crate) fn user_and_role_lines(&self, config: &Config) -> (Vec<Vec<u8>>, Vec<Vec<u8>>) {
+        if !config.aclfile.is_empty() {
+            return Default::default();
+        }
+        let users = self.current_users();
+        (users.lines(config.redis_version).collect(), users.role_lines(config.redis_version).collect())
     }
 
     pub(crate) fn acl_log(&self) -> MutexGuard<'_, acl::Log> {

@@ -1,4 +1,4 @@
-//! The initial ACL users, from the configuration's `user` lines or from an ACL file.
+//! The initial ACL users, from the configuration's `user` and `role` lines or from an ACL file.
 
 use crate::acl::{Unknown, Users};
 use crate::commands::acl::{allows_all_channels, from_file};
@@ -11,6 +11,9 @@ use std::collections::HashSet;
 /// Builds the default user and the users that the `user` lines declare.
 pub(super) fn declared(registry: &Registry, config: &Config, declared: &Declared, unknown: Unknown) -> Result<Users, LoadError> {
     let mut users = Users::new(registry.for_rules(), &config.requirepass, unknown).with_databases(config.database_count());
+    for line in &declared.roles {
+        users.declare_role(&line.words, allows_all_channels(config)).map_err(|reason| LoadError::at(&line.place, reason))?;
+    }
     let mut names = HashSet::new();
     for line in &declared.users {
         if !names.insert(line.words.first()) {
@@ -60,7 +63,7 @@ pub(super) fn or_of_file(users: Users, config: &Config, declared: &Declared) -> 
     if config.aclfile.is_empty() {
         return Ok(users);
     }
-    if !declared.users.is_empty() {
+    if !declared.users.is_empty() || !declared.roles.is_empty() {
         return Err("Configuring Redis with users defined in redis.conf and at the same setting an ACL file path is invalid. This setup is very \
                     likely to lead to configuration errors and security holes, please define either an ACL file or declare users directly in \
                     your redis.conf, but not both."

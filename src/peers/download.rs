@@ -3,6 +3,7 @@
 use super::context::Context;
 use crate::exchange::coordinator::{LoadTo, Order, Received, ReplicaLoad};
 use crate::persistence::disk::FileLayer;
+use crate::persistence::rdb_input::RdbInput;
 use crossbeam_channel::{Sender, unbounded};
 use kvreplication::link;
 use kvshard::codec::rdb::file::{Checksum, Event, FileReader};
@@ -43,8 +44,10 @@ struct DataSetFile {
 impl DataSetFile {
     fn has_keys(&self) -> bool {
         let mut reader = FileReader::new(Checksum::Off);
+        let mut input = RdbInput::new(&self.beginning[..]);
+        let beginning = input.next().unwrap_or_default();
         loop {
-            match reader.next(&self.beginning) {
+            match reader.next(beginning) {
                 Ok(Some(Event::End(_))) => return false,
                 Ok(Some(Event::Aux { .. } | Event::SelectDb(_) | Event::ResizeDb { .. })) => {}
                 // A damaged file is rejected elsewhere.

@@ -8,7 +8,7 @@ use crate::core::shared::Node;
 use crate::observe::{log, supervisor};
 use crossbeam_channel::Sender;
 use kvconfig::structures::PrimaryAddress;
-use kvconfig::values::DisklessLoad;
+use kvconfig::values::{DisklessLoad, ReplCompression};
 use kvmachine::Address;
 use kvreplication::link;
 use kvreplication::link::{HistoryChange, Link, Output};
@@ -181,6 +181,11 @@ pub(super) fn directives(node: &Node, following: &Following, member: Option<&Mem
         primary_node_id: member.and_then(Member::primary_id),
         keeps_data: following.keeps_data(node),
         is_member: config.commits_by_majority(),
+        codecs: match config.repl_compression {
+            ReplCompression::No => &[],
+            ReplCompression::Yes | ReplCompression::Lz4 => &["lz4"],
+            ReplCompression::Zstd => &["lz4", "zstd"],
+        },
         repl_timeout_s: config.repl_timeout,
         load_to: match config.repl_diskless_load {
             // Only loading from a file reveals an empty data set before the old data is dropped.

@@ -174,8 +174,8 @@ impl<T: Transport> Driver<T> {
         let Some(path) = &self.node.config_file else { return false };
         let lines = self.machine.lines();
         let config = self.node.current_config();
-        let users = self.node.user_lines(&config);
-        let extent = Extent { sentinel: Some(&lines), users: Some(&users), ..Extent::default() };
+        let (users, roles) = self.node.user_and_role_lines(&config);
+        let extent = Extent { sentinel: Some(&lines), users: Some(&users), roles: &roles, ..Extent::default() };
         let written = match self.node.is_embedded() {
             true => rewrite::rewrite_sentinel_lines(path, &lines),
             false => rewrite::rewrite_file(path, &config, extent),

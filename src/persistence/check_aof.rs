@@ -19,6 +19,7 @@ use std::path::{Path, PathBuf};
 use kvshard::number::leading_integer;
 
 use super::manifest::{LINE_BYTES_MAX as MANIFEST_LINE_BYTES_MAX, Manifest};
+use super::rdb_input;
 use super::segment::Line;
 use super::spanning::SegmentSeq;
 use crate::observe::log;
@@ -214,7 +215,7 @@ impl Check<'_> {
                 Ok(_) if line.starts_with(b"#") => {}
                 Ok(0) => return Ok(false),
                 Ok(_) if line.starts_with(b"*") => return Ok(false),
-                Ok(_) if line.starts_with(b"REDIS") || line.starts_with(b"VALKEY") => return Ok(false),
+                Ok(_) if rdb_input::begins_with_rdb(&line) => return Ok(false),
                 Ok(_) if line.starts_with(b"file") => return Ok(true),
                 Ok(_) => {}
                 Err(_) => return self.stop(&format!("Cannot read file: {}\n", path.display())),
@@ -226,7 +227,7 @@ impl Check<'_> {
         let mut start = Vec::new();
         // An RDB's header has eight bytes. Read errors are reported later, when the file is checked.
         let _unreadable = self.open_to_look(path)?.take(8).read_to_end(&mut start);
-        Ok(start.len() == 8 && (start.starts_with(b"REDIS") || start.starts_with(b"VALKEY")))
+        Ok(start.len() == 8 && rdb_input::begins_with_rdb(&start))
     }
 
     fn open_to_look(&mut self, path: &Path) -> Result<File, Stop> {

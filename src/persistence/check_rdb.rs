@@ -2,19 +2,22 @@
 //!
 //! Prints what redis-check-rdb 7.0.15 prints, for good files, for files that end early and for files that are no RDB. Errors
 //! inside values have kvcore's own messages, as Redis's messages cite its source lines. Keys that kvcore cannot hold are
-//! listed, and make the check fail. Memory is needed for the largest key only.
+//! listed, and make the check fail. Memory is needed for the largest key only. In a compressed file, offsets count the
+//! decompressed bytes.
 
+use super::rdb_input::RdbInput;
 use crate::observe::clock::wall_ms;
 use ahash::RandomState;
 use kvsearch::Catalog;
 use kvsearch::indexes::graphs;
 use kvshard::Settings;
 use kvshard::codec::ValueLimits;
+use kvshard::codec::envelope::EnvelopeError;
 use kvshard::codec::rdb::file::{Cause, Checksum, End, Event, FileError, FileReader, Reading, Record};
 use kvshard::codec::rdb::module::ModuleAux;
 use std::ffi::OsStr;
 use std::fs::File;
-use std::io::{self, Read, Write};
+use std::io::{self, BufReader, Read, Write};
 use std::os::unix::ffi::OsStrExt;
 
 /// Bytes read from the file at once.
@@ -80,35 +83,51 @@ struct Check<'a, W: Write> {
 }
 
 impl<W: Write> Check<'_, W> {
-    fn run(&mut self, mut file: impl Read) -> io::Result<bool> {
+    fn run(&mut self, file: impl Read) -> io::Result<bool> {
         let limits = ValueLimits::new(&Settings::default(), &RandomState::new());
         let mut reader = FileReader::new(Checksum::On);
-        let mut buffer = vec![0; CHUNK_BYTES];
-        loop {
-            // A read error counts as the end of the file, as in Redis.
-            let read = match file.read(&mut buffer) {
-                Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
-                read => read.unwrap_or(0),
+        let mut input = RdbInput::new(BufReader::with_capacity(CHUNK_BYTES, file));
+        let (end, has_rest) = loop {
+            let chunk = match input.next() {
+                Ok([]) => return reader.finish().map_or_else(|error| self.failed(&error), |()| Ok(true)),
+                Ok(chunk) => chunk,
+                Err(error) => return self.envelope_failed(reader.offset(), &error),
             };
-            if read == 0 {
-                return match reader.finish() {
-                    Ok(()) => Ok(true),
-                    Err(error) => self.failed(&error),
-                };
+            match self.chunk(&mut reader, chunk, &limits)? {
+                Ok(Some(end)) => break (end, !reader.rest(chunk).is_empty()),
+                Ok(None) => {}
+                Err(error) => return self.failed(&error),
             }
-            if let Some(is_good) = self.chunk(&mut reader, &buffer[..read], &limits)? {
-                return Ok(is_good);
-            }
+        };
+        if input.compressed_bytes().is_none() {
+            self.end = reader.offset();
+            return self.ended(end, reader.offset());
         }
+        match input.next() {
+            Ok([]) if !has_rest => self.line(reader.offset(), &[b"Compressed stream OK"])?,
+            Ok(_) => return self.envelope_failed(reader.offset(), &EnvelopeError::Damaged("bytes follow the RDB".to_owned())),
+            Err(error) => return self.envelope_failed(reader.offset(), &error),
+        }
+        self.end = input.compressed_bytes().unwrap_or_default();
+        self.ended(if end == End::ChecksumDisabled { End::ChecksumUnknown } else { end }, reader.offset())
     }
 
-    /// Reads events from `chunk`. Returns whether the file is good, once that is known.
-    fn chunk(&mut self, reader: &mut FileReader, chunk: &[u8], limits: &ValueLimits) -> io::Result<Option<bool>> {
+    fn envelope_failed(&mut self, offset: u64, error: &EnvelopeError) -> io::Result<bool> {
+        self.report(offset, error.to_string().as_bytes(), Reading::Checksum, None, None).map(|()| false)
+    }
+
+    /// Reads events from `chunk`. Returns the RDB's end if the chunk has it.
+    fn chunk(
+        &mut self,
+        reader: &mut FileReader,
+        chunk: &[u8],
+        limits: &ValueLimits,
+    ) -> io::Result<Result<Option<End>, FileError>> {
         loop {
             let event = match reader.next(chunk) {
                 Ok(Some(event)) => event,
-                Ok(None) => return Ok(None),
-                Err(error) => return self.failed(&error).map(Some),
+                Ok(None) => return Ok(Ok(None)),
+                Err(error) => return Ok(Err(error)),
             };
             // A copy: the event borrows the reader, whose offset is needed below.
             let told = match event {
@@ -122,14 +141,13 @@ impl<W: Write> Check<'_, W> {
                 Event::ResizeDb { .. } | Event::Function(_) => Told::Nothing,
                 Event::Key(record) => match self.key(&record, limits) {
                     Ok(told) => told,
-                    Err(error) => return self.failed(&error).map(Some),
+                    Err(error) => return Ok(Err(error)),
                 },
-                Event::End(end) => Told::End(end),
+                Event::End(end) => return Ok(Ok(Some(end))),
             };
             match told {
                 Told::Nothing => {}
                 Told::Line(line) => self.line(reader.offset(), &[&line])?,
-                Told::End(end) => return self.ended(end, reader.offset()).map(Some),
             }
         }
     }
@@ -161,7 +179,6 @@ impl<W: Write> Check<'_, W> {
     }
 
     fn ended(&mut self, end: End, offset: u64) -> io::Result<bool> {
-        self.end = offset;
         match end {
             End::ChecksumRight => self.line(offset, &[b"Checksum OK"])?,
             End::ChecksumDisabled => {
@@ -237,7 +254,6 @@ impl<W: Write> Check<'_, W> {
 enum Told {
     Nothing,
     Line(Vec<u8>),
-    End(End),
 }
 
 fn joined(parts: &[&[u8]]) -> Vec<u8> {

@@ -10,6 +10,7 @@ pub(crate) mod checkpoint;
 pub(crate) mod cut;
 pub(crate) mod disk;
 pub(crate) mod manifest;
+pub(crate) mod rdb_input;
 pub(crate) mod recovery;
 pub(crate) mod segment;
 pub(crate) mod spanning;

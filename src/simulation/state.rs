@@ -44,8 +44,9 @@ impl State {
     /// Builds the state from a DUMP payload.
     pub(crate) fn of_dump(dump: &[u8], expiry: Option<i64>) -> State {
         let limits = ValueLimits::new(&Settings::default(), &ahash::RandomState::with_seed(1));
-        let decoded =
-            decode_value(dump[0], Default::default(), &mut Reader::new(&dump[1..]), &limits).expect("DUMP gives a value");
+        let version = dump[dump.len() - 10..].first_chunk().expect("a version precedes the checksum");
+        let dialect = kvshard::codec::rdb::Dialect::of_version(u16::from_le_bytes(*version));
+        let decoded = decode_value(dump[0], dialect, &mut Reader::new(&dump[1..]), &limits).expect("DUMP gives a value");
         State::of(decoded.into_entry(b"", None).value(), expiry)
     }
 

@@ -47,4 +47,5 @@ mod time_series;
 mod tls;
 mod tls_files;
 mod tls_trust;
+mod valkey_compression;
 mod waiting;

@@ -95,7 +95,7 @@ fn import(to: &Server, last_slot: u16) -> String {
 }
 
 /// Keys of slot 0 of each type: the group of its commands, and how they are made.
-const OF_ALL_TYPES: [(&str, &str); 22] = [
+const OF_ALL_TYPES: [(&str, &str); 23] = [
     ("stream", "XADD {la2}stream 1-1 field value"),
     ("string", "SET {la2}s value EX 1000"),
     ("bitmap", "SETBIT {la2}bits 70000 1"),
@@ -116,6 +116,7 @@ const OF_ALL_TYPES: [(&str, &str); 22] = [
     ("module", "TS.ADD {la2}series 1 2.5 LABELS l v"),
     ("module", "VADD {la2}vectors REDUCE 2 VALUES 3 1 2 3 a SETATTR {}"),
     ("string", "CL.THROTTLE {la2}limit 5 1 1000"),
+    ("pathhash", "PHSET {la2}paths /a FIELDS 1 field value"),
     ("search", "FT.SUGADD {la2}words one 1.5 PAYLOAD p"),
     ("array", "ARMSET {la2}array 0 one 1 2 100000 2.5"),
 ];

@@ -6,6 +6,7 @@ mod generated;
 mod harness;
 
 mod acl;
+mod acl_roles;
 mod arrivals;
 mod bad_input;
 mod batches;

@@ -31,7 +31,7 @@ pub const INCLUDE_DEPTH_MAX: usize = 16;
 pub(super) const RETIRED: &[&str] = &["list-max-ziplist-entries", "list-max-ziplist-value", "lua-replicate-commands"];
 
 /// Directives that declare something instead of setting a value. They may occur any number of times.
-pub(super) const DECLARATIONS: &[&str] = &["include", "rename-command", "user", "loadmodule", "sentinel"];
+pub(super) const DECLARATIONS: &[&str] = &["include", "rename-command", "user", "role", "loadmodule", "sentinel"];
 
 const COMMENT_HINT: &str = "Hint: a comment must stand on its own line.";
 
@@ -85,6 +85,8 @@ pub struct Loaded {
 pub struct Declared {
     /// `user name rules…`
     pub users: Vec<Declaration>,
+    /// `role name rules…`
+    pub roles: Vec<Declaration>,
     /// `rename-command from to`
     pub renamed_commands: Vec<Declaration>,
     /// `loadmodule path arguments…`
@@ -348,6 +350,7 @@ impl Loader {
             (b"include", [path]) => return self.include(path, place),
             (b"rename-command", [_, _]) => self.loaded.declared.renamed_commands.push(kept()),
             (b"user", [_, ..]) => self.loaded.declared.users.push(kept()),
+            (b"role", [_, ..]) => self.loaded.declared.roles.push(kept()),
             (b"loadmodule", [_, ..]) => self.loaded.declared.modules.push(kept()),
             (b"sentinel", [_, ..]) => self.loaded.declared.sentinel.push(kept()),
             // From `--sentinel` on the command line, which `command_line` has handled.

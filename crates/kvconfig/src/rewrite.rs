@@ -39,6 +39,8 @@ pub struct Extent<'a> {
     /// `name rules…` of each ACL user, if users are kept in this file; empty if an ACL file keeps them. `None`: the old file's
     /// lines stay.
     pub users: Option<&'a [Vec<u8>]>,
+    /// The same for the ACL roles, which are written if `users` are.
+    pub roles: &'a [Vec<u8>],
     /// Whether to also write directives that have their default value.
     pub defaults: bool,
     /// A Sentinel's lines, which replace all `sentinel` lines of the old file; the lines of data directives stay unchanged.
@@ -76,6 +78,8 @@ pub fn rewritten(config: &Config, old: &[u8], extent: Extent) -> Vec<u8> {
         }
     }
     if let Some(users) = extent.users {
+        file.forget_on_success("role");
+        extent.roles.iter().for_each(|role| file.put("role", role, true));
         file.forget_on_success("user");
         users.iter().for_each(|user| file.put("user", user, true));
     }

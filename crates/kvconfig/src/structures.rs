@@ -190,7 +190,10 @@ impl KeyspaceEvents {
     pub const SUBKEYEVENT: u32 = 1 << 18;
     pub const SUBKEYSPACE_ITEM: u32 = 1 << 19;
     pub const SUBKEYSPACE_EVENT: u32 = 1 << 20;
-    /// What the letter A stands for in Redis 7.0. These are shown as A, and A includes [`Self::ARRAY`], so they imply that class.
+    pub const PATH_HASH: u32 = 1 << 24;
+    /// The classes of later servers that A includes.
+    const IMPLIED: u32 = Self::ARRAY | Self::PATH_HASH;
+    /// What the letter A stands for in Redis 7.0. These are shown as A, so they imply [`Self::IMPLIED`].
     pub const ALL: u32 = Self::KEYSPACE - 1;
 
     /// Letters and bits in the order they are printed; those from `K` on are printed beside an `A` too.
@@ -206,6 +209,7 @@ impl KeyspaceEvents {
         (b't', Self::STREAM),
         (b'd', Self::MODULE),
         (b'a', Self::ARRAY),
+        (b'p', Self::PATH_HASH),
         (b'n', Self::NEW_KEY),
         (b'o', Self::OVERWRITTEN),
         (b'c', Self::TYPE_CHANGED),
@@ -220,7 +224,7 @@ impl KeyspaceEvents {
 
     /// Whether any class in `classes` is switched on.
     pub fn any(self, classes: u32) -> bool {
-        let implied = if self.0 & Self::ALL == Self::ALL { Self::ARRAY } else { 0 };
+        let implied = if self.0 & Self::ALL == Self::ALL { Self::IMPLIED } else { 0 };
         (self.0 | implied) & classes != 0
     }
 }
@@ -229,7 +233,7 @@ impl Setting for KeyspaceEvents {
     fn text(&self, _: &Spec) -> Vec<u8> {
         let all = self.0 & Self::ALL == Self::ALL;
         // Redis shows neither the classes nor `n` beside an A. It hides `o` and `c` too, and so loses them in CONFIG REWRITE: here they are shown.
-        let covered = if all { Self::ALL | Self::NEW_KEY | Self::ARRAY } else { 0 };
+        let covered = if all { Self::ALL | Self::NEW_KEY | Self::IMPLIED } else { 0 };
         let letters = Self::LETTERS.iter().filter(|(_, bit)| self.0 & !covered & bit != 0).map(|(letter, _)| *letter);
         all.then_some(b'A').into_iter().chain(letters).collect()
     }

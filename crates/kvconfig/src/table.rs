@@ -1,4 +1,4 @@
-//! The table of directives: every one that Redis up to 8.8 or Valkey up to 9.1 knows, and kvcore's own. A directive exists here and nowhere
+//! The table of directives: every one that Redis up to 8.8 or Valkey up to 9.2 knows, and kvcore's own. A directive exists here and nowhere
 //! else; `directive.rs` explains a row. The order is that of the families below. An honoured directive also needs a line in
 //! `meanings.txt`, from which `reference.rs` makes the manual's page.
 
@@ -24,6 +24,9 @@ pub(crate) const HZ_MAX: u32 = 500;
 
 const NO_FORK: &str = "kvcore never forks a child";
 const LIKE_A_SEARCH: &str = "a query by label covers a cluster as a search does";
+const ONE_PRIORITY: &str = "all connections have the same priority";
+const HOT_KEYS_ON_DEMAND: &str = "HOTKEYS START begins the search for hot keys";
+const ONE_CERTIFICATE: &str = "all clients get the certificate in tls-cert-file";
 const NO_JEMALLOC: &str = "kvcore does not use jemalloc";
 const CORES_INSTEAD: &str = "the number of threads is set by cores";
 const ALWAYS_LAZY: &str = "large values are always freed in slices";
@@ -258,7 +261,7 @@ directives! {
         SavePoint { seconds: 60, changes: 10_000 },
     ], "save", words();
     dbfilename: Text = Text::new("dump.rdb"), "dbfilename", value().protected().check(checks::db_filename);
-    rdbcompression: bool = true, "rdbcompression", value();
+    rdbcompression: RdbCompression = RdbCompression::Yes, "rdbcompression", value();
     rdb_dialect: RdbDialect = RdbDialect::Redis, "rdb-dialect", value().own();
     rdbchecksum: bool = true, "rdbchecksum", value().immutable();
     rdb_del_sync_files: bool = false, "rdb-del-sync-files", value();
@@ -306,6 +309,7 @@ directives! {
     repl_timeout: u32 = 60, "repl-timeout", number(1, I32_MAX);
     repl_ping_replica_period: u32 = 10, "repl-ping-replica-period", number(1, I32_MAX).alias("repl-ping-slave-period");
     repl_disable_tcp_nodelay: bool = false, "repl-disable-tcp-nodelay", value();
+    repl_compression: ReplCompression = ReplCompression::No, "repl-compression", value().own();
     repl_diskless_sync: bool = true, "repl-diskless-sync", value();
     repl_diskless_sync_delay: u32 = 5, "repl-diskless-sync-delay", number(0, I32_MAX);
     repl_diskless_sync_max_replicas: u32 = 0, "repl-diskless-sync-max-replicas", number(0, I32_MAX);
@@ -352,7 +356,7 @@ directives! {
     cluster_allow_pubsubshard_when_down: bool = true, "cluster-allow-pubsubshard-when-down", value();
     cluster_allow_replica_migration: bool = true, "cluster-allow-replica-migration", value();
     cluster_migration_barrier: u32 = 1, "cluster-migration-barrier", number(0, I32_MAX);
-    cluster_replica_no_failover: bool = false, "cluster-replica-no-failover",
+    cluster_replica_no_failover: NoFailover = NoFailover::No, "cluster-replica-no-failover",
         value().alias("cluster-slave-no-failover");
     cluster_replica_validity_factor: u32 = 10, "cluster-replica-validity-factor",
         number(0, I32_MAX).alias("cluster-slave-validity-factor");
@@ -392,6 +396,20 @@ directives! {
     lookahead: u32 = 16, "lookahead", number(1, I32_MAX).own().accepted(PREFETCHES);
     prefetch_batch_max_size: u32 = 16, "prefetch-batch-max-size", number(0, 128).own().accepted(PREFETCHES);
     rdb_version_check: VersionCheck = VersionCheck::Strict, "rdb-version-check", value().own().accepted("a file of any version is read if it holds only known types");
+    forkless_infrastructure_enabled: bool = false, "forkless-infrastructure-enabled", value().own().immutable().accepted(NO_FORK);
+    forkless_policy: ForklessPolicy = ForklessPolicy::RequireFork, "forkless-policy", value().own().accepted(NO_FORK);
+    repl_throttling_enabled: bool = false, "repl-throttling-enabled", value().own().accepted("a slow replica never slows the writers");
+    priority_subnets: Addresses = Addresses(Vec::new()), "priority-subnets", words().own().accepted(ONE_PRIORITY);
+    priority_preemptive_poll_interval_us: u32 = 2000, "priority-preemptive-poll-interval-us", number(0, I32_MAX).own().accepted("other nodes are served by a thread of their own");
+    maxclients_reserved: u32 = 0, "maxclients-reserved", number(0, U32_MAX).own().accepted(ONE_PRIORITY);
+    maxmemory_scripts: MemoryOrPercent = MemoryOrPercent::Bytes(0), "maxmemory-scripts", memory(0, I64_MAX).unit(Unit::MemoryOrPercent).own().accepted("scripts have a fixed share of maxmemory");
+    hotkeys_top_k: u32 = 0, "hotkeys-top-k", number(0, 1000).own().accepted(HOT_KEYS_ON_DEMAND);
+    hotkeys_sampling_percentage: u32 = 1, "hotkeys-sampling-percentage", number(1, 100).own().accepted(HOT_KEYS_ON_DEMAND);
+    hotkeys_window_seconds: u32 = 1, "hotkeys-window-seconds", number(1, 300).own().accepted(HOT_KEYS_ON_DEMAND);
+    tls_alt_cert_file: Text = Text::default(), "tls-alt-cert-file", optional_text().own().accepted(ONE_CERTIFICATE);
+    tls_alt_key_file: Text = Text::default(), "tls-alt-key-file", optional_text().own().accepted(ONE_CERTIFICATE);
+    tls_alt_key_file_pass: Text = Text::default(), "tls-alt-key-file-pass", optional_text().own().sensitive().accepted(ONE_CERTIFICATE);
+    cluster_replica_priority: u32 = 0, "cluster-replica-priority", number(0, U32_MAX).own().accepted("replicas are ranked by their offsets and ids");
     log_format: LogFormat = LogFormat::Legacy, "log-format", value().own().accepted(LOG_OF_REDIS);
     log_timestamp_format: TimestampFormat = TimestampFormat::Legacy, "log-timestamp-format", value().own().accepted(LOG_OF_REDIS);
     active_defrag_cycle_us: u32 = 500, "active-defrag-cycle-us", number(0, 100_000).own();

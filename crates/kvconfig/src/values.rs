@@ -254,6 +254,14 @@ choices! {
     IoBackend { Auto = "auto", IoUring = "io_uring", Epoll = "epoll" }
     /// Whose format files and DUMP payloads have where Redis and Valkey differ.
     RdbDialect { Redis = "redis", Redis86 = "redis-8.6", Redis88 = "redis-8.8", Valkey = "valkey", Valkey90 = "valkey-9.0" }
+    /// How snapshots are compressed. Valkey's streaming codecs are only read, so all but `no` write LZF.
+    RdbCompression { Yes = "yes", No = "no", Lzf = "lzf", Lz4 = "lz4", Zstd = "zstd" }
+    /// The strongest codec that a replica offers to a Valkey primary.
+    ReplCompression { No = "no", Yes = "yes", Lz4 = "lz4", Zstd = "zstd" }
+    /// Whether Valkey saves without a child process.
+    ForklessPolicy { RequireFork = "require-fork", PreferForkless = "prefer-forkless" }
+    /// When a replica in a cluster does not take over by itself.
+    NoFailover { Yes = "yes", No = "no", IfEmpty = "if-empty" }
     /// Whether Valkey reads files of versions that it does not know.
     VersionCheck { Strict = "strict", Relaxed = "relaxed" }
     /// The form of Valkey's log lines.

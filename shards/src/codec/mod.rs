@@ -5,6 +5,7 @@
 
 pub mod commands;
 pub mod crc64;
+pub mod envelope;
 pub mod listpack;
 pub mod lzf;
 pub mod rdb;

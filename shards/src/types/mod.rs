@@ -24,6 +24,7 @@ mod identity;
 pub mod json;
 mod lookup;
 pub mod paged;
+mod path_hash;
 mod sketch;
 mod suggestions;
 mod t_digest;
@@ -45,6 +46,7 @@ pub static TYPES: &[&Description] = &[
     &bloom::BLOOM,
     &cuckoo::CUCKOO,
     &json::JSON,
+    &path_hash::PATH_HASH,
     &suggestions::SUGGESTIONS,
     &vector_set::VECTOR_SET,
     &count_min::COUNT_MIN,

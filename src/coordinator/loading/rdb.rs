@@ -8,18 +8,20 @@ use crate::core::scripts::interpreter_options;
 use crate::exchange::coordinator::{Load, LoadTo};
 use crate::exchange::functions::Library;
 use crate::observe::{clock, log};
+use crate::persistence::rdb_input::RdbInput;
 use kvconfig::structures::os_reason;
 use kvreplication::history::{Position, StoredPosition};
 use kvscript::Interpreter;
 use kvsearch::Catalog;
 use kvsearch::indexes::graphs;
 use kvshard::ShardId;
-use kvshard::codec::SKIPS_CHECKSUMS;
 use kvshard::codec::rdb::file::{Cause, Checksum, End, Event, FileError, FileReader, Record};
 use kvshard::codec::rdb::module::ModuleAux;
+use kvshard::codec::{SKIPS_CHECKSUMS, envelope};
 use kvshard::keyspace::load::LoadRules;
 use kvshard::keyspace::slot::{Partition, SlotId};
-use std::io;
+use std::fs::File;
+use std::io::{self, BufReader};
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -53,8 +55,8 @@ impl Coordinator {
 /// Reads the replication position from the fields before the file's first key. Errors are ignored here; loading reports them.
 pub(super) fn position_of(path: &Path) -> Option<Position> {
     let (mut reader, mut stored) = (FileReader::new(Checksum::Off), StoredPosition::default());
-    let mut source = Source::open(path).ok()?;
-    let chunk = source.next().ok()?;
+    let mut input = RdbInput::new(BufReader::new(File::open(path).ok()?));
+    let chunk = input.next().ok()?;
     while let Ok(Some(Event::Aux { name, value })) = reader.next(chunk) {
         stored.field(&name, &value);
     }
@@ -64,12 +66,27 @@ pub(super) fn position_of(path: &Path) -> Option<Position> {
 impl Session<'_> {
     /// Reads an RDB up to its end, and waits until it is installed. What follows in the file is left in the source.
     pub(super) fn read_rdb(&mut self, source: &mut Source) -> Result<(), LoadError> {
+        self.await_bytes(source)?;
+        if !source.beginning()?.starts_with(envelope::MAGIC) {
+            return self.read_records(source);
+        }
+        log::notice("The RDB is a compressed stream.");
+        source.open_envelope();
+        self.read_records(source)?;
+        // The frame's checksum follows the RDB's end.
+        self.expect_end(source)?;
+        source.close_envelope();
+        Ok(())
+    }
+
+    fn read_records(&mut self, source: &mut Source) -> Result<(), LoadError> {
         let config = self.node.current_config();
         let mut reader = FileReader::new(if config.rdbchecksum { Checksum::On } else { Checksum::Off });
         let mut batches = Batches::new(*self.node.layout.lock());
         let mut huge = HugeValues::new(self)?;
         let path = source.path.clone();
-        let rest = loop {
+        let is_compressed = source.is_in_envelope();
+        loop {
             self.await_bytes(source)?;
             let chunk = source.next_up_to(huge.chunk_bytes_max())?;
             if chunk.is_empty() {
@@ -104,20 +121,19 @@ impl Session<'_> {
                     Event::Function(code) => self.take_library(&code)?,
                     Event::ModuleAux { module, aux } => self.take_module_aux(&module, &aux)?,
                     Event::End(end) => {
-                        check_end(end)?;
+                        check_end(end, is_compressed)?;
                         rest = Some(reader.rest(chunk).len());
                         break;
                     }
                 }
             }
-            let offset = source.used_to();
-            self.read(offset - rest.unwrap_or(0) as u64)?;
-            if let Some(rest) = rest {
-                break rest;
+            source.keep(rest.unwrap_or(0));
+            self.read(source.used_to())?;
+            if rest.is_some() {
+                break;
             }
             huge.relieve(self, &mut reader, source, batches.db)?;
-        };
-        source.keep(rest);
+        }
         huge.finish(self);
         self.send_batches(&mut batches)?;
         self.flush()?;
@@ -265,10 +281,11 @@ fn number(text: &str) -> i64 {
     text.trim().parse().unwrap_or(0)
 }
 
-fn check_end(end: End) -> Result<(), LoadError> {
+fn check_end(end: End, is_compressed: bool) -> Result<(), LoadError> {
     match end {
         End::ChecksumRight | End::ChecksumUnknown => {}
         End::ChecksumWrong { .. } if SKIPS_CHECKSUMS.load(Ordering::Relaxed) => {}
+        End::ChecksumDisabled if is_compressed => {}
         End::ChecksumDisabled => log::warning("RDB file was saved with checksum disabled: no check performed."),
         End::ChecksumWrong { computed, claimed } => {
             log::warning(&format!("Wrong RDB checksum expected: ({computed:x}) but got ({claimed:x}). Aborting now."));

@@ -16,6 +16,7 @@ use crate::observe::{log, memory};
 use crate::persistence::aof_reader::{AofItem, AofReader, Command};
 use crate::persistence::disk::FileLayer;
 use crate::persistence::manifest::{Entry, Kind, Manifest};
+use crate::persistence::rdb_input::begins_with_rdb;
 use crate::persistence::segment::{Line, TimeMarks};
 use crate::persistence::staged::Joiner;
 use kvconfig::Config;
@@ -31,9 +32,6 @@ const COMMANDS_BYTES: usize = 64 << 10;
 const LONG_BYTES: usize = 1 << 20;
 /// Room in that allocation for the arguments that follow, such as an expiry.
 const LONG_TAIL_BYTES: usize = 64;
-const RDB_MAGIC: &[u8] = b"REDIS";
-/// The magic of RDB files from Valkey 9.0 and later.
-const VALKEY_MAGIC: &[u8] = b"VALKEY";
 
 impl Session<'_> {
     pub(super) fn load_files(
@@ -101,7 +99,7 @@ impl Session<'_> {
 
     /// Reads up to the next time mark, and returns its time; `None` at the file's end. `earlier`: the set's segments before this one.
     fn read_run(&mut self, reading: &mut Reading<'_>, earlier: &mut [Reading<'_>]) -> Result<Option<i64>, LoadError> {
-        if reading.source.offset() == 0 && (reading.source.begins_with(RDB_MAGIC)? || reading.source.begins_with(VALKEY_MAGIC)?) {
+        if reading.source.offset() == 0 && begins_with_rdb(reading.source.beginning()?) {
             reading.reader = AofReader::at(self.read_preamble(reading)?);
         }
         reading.commands.select_again();

@@ -213,7 +213,11 @@ pub(crate) fn cut(view: &CoreView, shards: &mut [Box<Shard>], saving: Saving) ->
 
 fn cut_form(config: &Config, time: &CoreTime, shard: &Shard, saving: Saving, waiting_bytes_max: usize) -> CutForm {
     let is_for_commands = matches!(saving, Saving::Rewrite { .. }) && !config.aof_use_rdb_preamble;
-    let compression = if config.rdbcompression && !is_for_commands { Compression::Lzf } else { Compression::None };
+    let compression = if config.rdbcompression != kvconfig::values::RdbCompression::No && !is_for_commands {
+        Compression::Lzf
+    } else {
+        Compression::None
+    };
     let dialect = match saving {
         Saving::Replicas { contents, .. } => contents.dialect,
         // The coordinator turns these records into commands.

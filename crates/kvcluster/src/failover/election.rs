@@ -14,6 +14,7 @@ use crate::packet::{Body, Head, Kind, Packet};
 use crate::topology::NodeKey;
 use crate::transits::Transits;
 use crate::view::{Mandate, View};
+use kvconfig::values::NoFailover;
 use kvmachine::Level;
 use kvshard::keyspace::ClientId;
 use std::collections::BTreeSet;
@@ -99,7 +100,7 @@ impl Failover {
         let is_manual = self.is_ordered();
         let failing = view.topology.get(primary);
         let is_lost = failing.has_failed() || view.is_leaderless();
-        let may_replace = is_manual || (is_lost && !view.config().cluster_replica_no_failover);
+        let may_replace = is_manual || (is_lost && !declines(view));
         if !may_replace || failing.slots.is_empty() {
             self.election.told = None;
             return;
@@ -281,6 +282,15 @@ fn has_old_data(view: &View) -> bool {
     // Discount the node timeout that it took to detect the primary's failure.
     let age_ms = view.progress().silence_ms - if view.progress().silence_ms > timeout_ms { timeout_ms } else { 0 };
     factor > 0 && age_ms > i64::from(view.config().repl_ping_replica_period) * 1000 + timeout_ms.saturating_mul(factor)
+}
+
+/// Whether `cluster-replica-no-failover` keeps this replica from an automatic failover.
+fn declines(view: &View) -> bool {
+    match view.config().cluster_replica_no_failover {
+        NoFailover::Yes => true,
+        NoFailover::No => false,
+        NoFailover::IfEmpty => view.progress().offset == 0,
+    }
 }
 
 /// How many replicas of the same primary go first: those with more of its data, and among equals those with smaller ids.

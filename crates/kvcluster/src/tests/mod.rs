@@ -271,9 +271,21 @@ fn a_replica_that_has_skipped_writes_is_elected_last() {
 }
 
 #[test]
+fn with_if_empty_a_replica_takes_over_only_if_it_has_data() {
+    let mut world = World::with_cluster(9, 3, 1);
+    world.configure(3, |config| config.cluster_replica_no_failover = kvconfig::values::NoFailover::IfEmpty);
+    world.stop(0);
+    world.members[3].data.offset = 0;
+    world.run(10_000);
+    assert_eq!(world.members[3].follows, Some(0));
+    world.members[3].data.offset = 1;
+    world.run_until(20_000, |world| world.members[3].follows.is_none());
+}
+
+#[test]
 fn a_replica_that_must_not_take_over_or_knows_too_little_does_not() {
     let mut world = World::with_cluster(9, 3, 1);
-    world.configure(3, |config| config.cluster_replica_no_failover = true);
+    world.configure(3, |config| config.cluster_replica_no_failover = kvconfig::values::NoFailover::Yes);
     world.stop(0);
     world.run(20_000);
     assert_eq!(world.members[3].follows, Some(0));

@@ -20,6 +20,7 @@ use copies::{CopyState, KeyId};
 use health::Health;
 use kvconfig::Config;
 use kvconfig::load::BUS_PORT_DISTANCE;
+use kvconfig::values::NoFailover;
 use kvmachine::{Address, LONGEST_MS};
 use kvshard::keyspace::ClientId;
 use kvshard::keyspace::slot::SlotId;
@@ -174,7 +175,7 @@ impl View {
         own.human_name = String::from_utf8_lossy(&config.cluster_announce_human_nodename).into_owned();
         own.for_clients = ClientAddress::configured(&config);
         let flags = own.flags;
-        own.flags.set(Flags::NO_FAILOVER, config.cluster_replica_no_failover);
+        own.flags.set(Flags::NO_FAILOVER, config.cluster_replica_no_failover == NoFailover::Yes);
         let is_same = own.place == place && own.hostname == hostname && own.flags == flags;
         own.place = place;
         own.hostname = hostname;

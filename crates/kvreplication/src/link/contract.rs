@@ -21,6 +21,8 @@ pub struct Config {
     pub keeps_data: bool,
     /// `replication-commit majority`.
     pub is_member: bool,
+    /// The codecs that the node offers to read (`repl-compression`), as capabilities of REPLCONF.
+    pub codecs: &'static [&'static str],
     pub repl_timeout_s: u32,
     pub load_to: LoadTo,
 }

@@ -110,6 +110,10 @@ impl Link {
 
     /// Whether more bytes may be received. False while a fully received data set is being loaded.
     pub fn wants_bytes(&self) -> bool {
-        !matches!(self.state, State::Loading(_))
+        match self.state {
+            State::Loading(_) => false,
+            State::Connected => !self.stream.has_compressed_bytes(),
+            _ => true,
+        }
     }
 }

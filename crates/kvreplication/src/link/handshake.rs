@@ -11,7 +11,7 @@ use kvshard::effects::write_command;
 pub(super) const LINE_BYTES_MAX: usize = 1024;
 
 /// The newest Valkey whose data is read. A Valkey primary takes a replica that names no version for one of 7.2.
-const VALKEY_READ: &[u8] = b"9.1.0";
+const VALKEY_READ: &[u8] = b"9.2.0";
 
 /// The command whose reply is waited for.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -191,6 +191,7 @@ impl Link {
         if config.is_member {
             words.extend([b"capa", MEMBER.as_bytes()]);
         }
+        words.extend(config.codecs.iter().flat_map(|codec| [b"capa", codec.as_bytes()]));
         bytes.extend(command(&words));
         bytes.extend(command(&[b"REPLCONF", b"version", VALKEY_READ]));
         out.push(Output::Send(bytes));

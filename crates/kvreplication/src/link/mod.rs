@@ -15,6 +15,7 @@
 //!
 //! Log lines are those of redis-server 7.0.15. Time is in milliseconds of any clock that does not go back.
 
+mod compressed;
 mod contract;
 pub mod facts;
 mod handshake;

@@ -7,15 +7,19 @@
 //!                                           ▲ boundary: the last place that is not between MULTI and EXEC
 //! ```
 
+use super::compressed::CompressedStream;
 use super::{Link, Output, State};
 use crate::history::Offset;
 use kvprotocol::{Args, Limits, Parsed, Parser};
+use kvshard::codec::envelope::{self, EnvelopeError};
 use std::ops::Range;
 
 /// Minimum number of consumed bytes at the buffer's start before the buffer is compacted.
 const MOVED_BYTES: usize = 64 << 10;
 /// Maximum capacity that an empty buffer keeps.
 const KEPT_BYTES_MAX: usize = 1 << 20;
+/// Decompression pauses when so many bytes were fetched, until the node's own stream has taken them.
+const UNTAKEN_BYTES_MAX: usize = 1 << 20;
 const ROUND_BYTES_MAX: usize = 24;
 
 #[derive(Debug, Default)]
@@ -33,6 +37,18 @@ pub(super) struct Stream {
     /// connection the link resumes before the MULTI.
     block_db: u32,
     parser: Parser,
+    form: StreamForm,
+}
+
+/// How the primary sends its commands on this connection.
+#[derive(Debug, Default)]
+enum StreamForm {
+    /// None of their bytes has come yet.
+    #[default]
+    Unknown,
+    Plain,
+    /// `Stream::bytes` has what was decompressed so far.
+    Compressed(CompressedStream),
 }
 
 /// A line is longer than allowed.
@@ -47,7 +63,37 @@ impl Stream {
     }
 
     pub(crate) fn receive(&mut self, bytes: &[u8]) {
-        self.bytes.extend_from_slice(bytes);
+        match &mut self.form {
+            StreamForm::Compressed(compressed) => compressed.receive(bytes),
+            StreamForm::Unknown | StreamForm::Plain => self.bytes.extend_from_slice(bytes),
+        }
+    }
+
+    /// Whether more can be decompressed from the bytes that were received.
+    pub(crate) fn has_compressed_bytes(&self) -> bool {
+        matches!(&self.form, StreamForm::Compressed(compressed) if !compressed.is_drained())
+    }
+
+    /// Looks at the first byte of the commands. No command begins as an envelope does.
+    #[cold]
+    fn find_form(&mut self) {
+        self.form = match self.waiting().first() {
+            None => StreamForm::Unknown,
+            Some(&first) if first == envelope::MAGIC[0] => {
+                StreamForm::Compressed(CompressedStream::new(self.bytes.split_off(self.at)))
+            }
+            Some(_) => StreamForm::Plain,
+        };
+    }
+
+    /// Adds a block of a compressed stream to the waiting bytes. False: there is none now.
+    fn decompress(&mut self) -> Result<bool, EnvelopeError> {
+        match &mut self.form {
+            StreamForm::Compressed(compressed) if self.boundary - self.taken < UNTAKEN_BYTES_MAX => {
+                compressed.advance(&mut self.bytes)
+            }
+            _ => Ok(false),
+        }
     }
 
     pub(crate) fn waiting(&self) -> &[u8] {
@@ -149,6 +195,26 @@ impl Link {
         if !matches!(self.state, State::Connected) || self.corruption.is_some() {
             return None;
         }
+        if matches!(self.stream.form, StreamForm::Unknown) {
+            self.stream.find_form();
+        }
+        loop {
+            if let Some(fetched) = self.fetch_waiting(args, out) {
+                return Some(fetched);
+            }
+            match self.stream.decompress() {
+                Ok(true) if self.corruption.is_none() => {}
+                Ok(_) => return None,
+                Err(error) => {
+                    self.corruption = Some(format!("Protocol error ({error}) from master"));
+                    return None;
+                }
+            }
+        }
+    }
+
+    #[inline]
+    fn fetch_waiting(&mut self, args: &mut Args, out: &mut Vec<Output>) -> Option<(Fetched, Range<usize>)> {
         let mut position = self.position?;
         while self.membership.sent.is_some() && self.stream.waiting().first() == Some(&b':') {
             match self.stream.take_round() {

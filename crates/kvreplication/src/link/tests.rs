@@ -97,7 +97,7 @@ fn a_first_synchronization_in_redis_words() {
     let conf = "*3\\r\\n$8\\r\\nREPLCONF\\r\\n$14\\r\\nlistening-port\\r\\n$4\\r\\n7001\\r\\n";
     let capa = "*7\\r\\n$8\\r\\nREPLCONF\\r\\n$4\\r\\ncapa\\r\\n$3\\r\\neof\\r\\n$4\\r\\ncapa\\r\\n$6\\r\\npsync2\\r\\n\
         $4\\r\\ncapa\\r\\n$11\\r\\nany-dialect\\r\\n";
-    let version = "*3\\r\\n$8\\r\\nREPLCONF\\r\\n$7\\r\\nversion\\r\\n$5\\r\\n9.1.0\\r\\n";
+    let version = "*3\\r\\n$8\\r\\nREPLCONF\\r\\n$7\\r\\nversion\\r\\n$5\\r\\n9.2.0\\r\\n";
     let wanted = ["Master replied to PING, replication can continue...", &format!("> {conf}{capa}{version}")];
     assert_eq!(script.receive("+PO").receive("NG\r\n").said(), wanted);
     let psync = "> *3\\r\\n$5\\r\\nPSYNC\\r\\n$1\\r\\n?\\r\\n$2\\r\\n-1\\r\\n";

@@ -115,6 +115,9 @@ fn any_value<'a>(
 ) -> Result<Decoded<'a>, CodecError> {
     let object = match kind {
         kind::STRING => return string(reader),
+        kind::PATH_HASH if dialect.is_valkey() => {
+            return Ok(Decoded::Object(Object::Extension(extension(kind, reader, limits)?)));
+        }
         kind::LIST | kind::LIST_ZIPLIST | kind::LIST_QUICKLIST | kind::LIST_QUICKLIST_2 => {
             Object::List(list(kind, reader, limits, grown)?)
         }

@@ -48,6 +48,8 @@ pub const RELEASED_VERSION: u16 = 14;
 pub const TIMED_SET_VERSION: u16 = 17;
 /// The first version of Valkey's own, which Valkey 9 writes.
 pub const VALKEY_VERSION: u16 = 80;
+/// The version that is written where there is a path hash: that of Valkey 9.2.
+pub const PATH_HASH_VERSION: u16 = 81;
 
 /// Redis and Valkey share the format up to version 11. From there on they give the same numbers to different things.
 /// Each has also changed its back length in listpacks without a new version. Readers take both forms, and so use only `Redis` and `Valkey`.
@@ -74,12 +76,15 @@ impl Dialect {
 
     /// The dialect for data that needs version `needed` of Redis's format, which may leave only one kind of reader.
     pub fn for_data(self, needed: u16) -> Dialect {
+        if needed > VALKEY_VERSION {
+            return Dialect::Valkey;
+        }
         if self == Dialect::Redis && needed >= RELEASED_VERSION { Dialect::Redis88 } else { self }
     }
 
     /// The version to write for data that needs version `needed` of Redis's format.
     pub fn version(self, needed: u16) -> u16 {
-        if self.is_valkey() && needed > RDB_VERSION { VALKEY_VERSION } else { needed }
+        if self.is_valkey() && needed > RDB_VERSION { needed.max(VALKEY_VERSION) } else { needed }
     }
 }
 
@@ -122,6 +127,8 @@ mod kind {
     /// A hash with fields that expire: in Valkey 9 and, in another form, in the release candidates of Redis 7.4.
     pub(crate) const HASH_TIMED_EARLY: u8 = 22;
     pub(crate) const HASH_LISTPACK_TIMED_EARLY: u8 = 23;
+    /// The same number since Valkey 9.2.
+    pub(crate) const PATH_HASH: u8 = 23;
     /// The same since Redis 7.4.
     pub(crate) const HASH_TIMED: u8 = 24;
     pub(crate) const HASH_LISTPACK_TIMED: u8 = 25;

@@ -124,9 +124,20 @@ fn state(description: &Description, s: &mut Session, key: &str) -> Option<(u64, 
     Some((dump, digest, description.examples.read.iter().map(|example| s.run(&line(example, key, 0, &mut random))).collect()))
 }
 
+/// An RDB version in whose dialect the value's type byte has its meaning.
+fn version_of(body: &[u8]) -> u16 {
+    super::of_value_type(body[0]).map_or(10, |description| description.identity.rdb_version)
+}
+
+/// The header of a file that can hold the type.
+fn header(description: &Description) -> Vec<u8> {
+    let is_valkey = Dialect::of_version(description.identity.rdb_version).is_valkey();
+    if is_valkey { b"VALKEY081".to_vec() } else { b"REDIS0010".to_vec() }
+}
+
 /// RESTORE of a type byte and an encoded value, with a right checksum.
 fn restore(s: &mut Session, key: &str, body: &[u8]) -> String {
-    let mut payload = [body, &[10, 0]].concat();
+    let mut payload = [body, &version_of(body).to_le_bytes()].concat();
     payload.extend(crc64(0, &payload).to_le_bytes());
     s.run_args(ArgsBuf::from_slices(&[b"RESTORE", key.as_bytes(), b"0", &payload, b"REPLACE"]).args())
 }
@@ -295,7 +306,7 @@ fn check_snapshots(shareable_bytes: Option<usize>) {
             is_for_commands: false,
             waiting_bytes_max: usize::MAX,
         };
-        let (mut file, mut found) = (b"REDIS0010".to_vec(), Vec::new());
+        let (mut file, mut found) = (header(description), Vec::new());
         let mut shared = Vec::new();
         let mut outlet = Collector::default();
         outlet.shareable_bytes = shareable_bytes;
@@ -333,7 +344,7 @@ fn check_snapshots(shareable_bytes: Option<usize>) {
 #[test]
 fn a_value_can_be_decoded_while_it_is_read() {
     for_each_value(|description, s| {
-        let mut file = b"REDIS0010".to_vec();
+        let mut file = header(description);
         let begun = file.len() + 12;
         encode_record(b"k", value(s, "k").unwrap(), None, None, Compression::Lzf, &mut file);
         for end in [file.len(), file.len() - 1, begun.midpoint(file.len())] {
@@ -451,7 +462,7 @@ fn truncated_input_is_refused() {
     for_each_value(|description, s| {
         let (body, limits) = (body(s), limits(s));
         for len in (1..body.len()).step_by(1 + body.len() / 200).chain([body.len() - 1]) {
-            let decoded = decode_value(body[0], Dialect::Redis, &mut Reader::new(&body[1..len]), &limits);
+            let decoded = decode_value(body[0], Dialect::of_version(version_of(&body)), &mut Reader::new(&body[1..len]), &limits);
             assert!(decoded.is_err(), "{}: {len} of {} bytes", description.identity.name, body.len());
         }
         assert_eq!(restore(s, "copy", &body[..body.len() - 1]), "-ERR Bad data format");

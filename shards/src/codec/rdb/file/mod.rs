@@ -41,6 +41,8 @@ pub(super) mod opcode {
     pub(crate) const KEY_METADATA: u8 = 0xF3;
     /// The same number since Valkey 9.
     pub(crate) const SLOT_IMPORT: u8 = 0xF3;
+    /// Since Valkey 9.2, for replicas that ask for it: a write that happened during a forkless synchronization.
+    pub(crate) const INLINE_COMMAND: u8 = 0xF2;
     /// Only in files of clusters, since version 12.
     pub(crate) const SLOT_INFO: u8 = 0xF4;
     pub(crate) const FUNCTION: u8 = 0xF5;
@@ -107,6 +109,8 @@ pub enum Cause {
     Value(CodecError),
     /// The file has a function in the form of a release candidate of Redis 7.0 (opcode f6).
     FunctionBeforeRelease,
+    /// The file has a command between its keys (opcode f2 of Valkey).
+    InlineCommand,
     /// The file is valid, but the key is something that kvcore cannot hold, such as "an array".
     Unsupported(String),
 }
@@ -120,6 +124,9 @@ impl std::fmt::Display for Cause {
             Cause::Value(CodecError::UnknownType(kind)) => write!(f, "Invalid object type: {kind}"),
             Cause::Value(error) => write!(f, "{error}"),
             Cause::FunctionBeforeRelease => f.write_str("Pre-release function format not supported"),
+            Cause::InlineCommand => {
+                f.write_str("Commands of a forkless synchronization (opcode 242) are not supported; SAVE on Valkey removes them")
+            }
             Cause::Unsupported(what) => write!(f, "kvcore cannot hold {what}"),
         }
     }

@@ -245,6 +245,7 @@ impl Cutter {
     fn no_form(&self, first: u8, offset: u64) -> Fault {
         let cause = match first {
             opcode::FUNCTION_BEFORE_RELEASE => Cause::FunctionBeforeRelease,
+            opcode::INLINE_COMMAND if self.dialect == Dialect::Valkey => Cause::InlineCommand,
             _ => Cause::Value(CodecError::UnknownType(first)),
         };
         Box::new(FileError { value_type: self.value_type, ..FileError::new(offset + 1, Reading::Type, cause) })

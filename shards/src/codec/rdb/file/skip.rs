@@ -46,6 +46,7 @@ const NODES: Syntax = Times(&[Text, Text]);
 /// The form of the token that begins with `first`; `None` if there is none.
 pub(crate) fn form(first: u8, dialect: Dialect) -> Option<Form> {
     Some(Form(match first {
+        opcode::INLINE_COMMAND if dialect == Dialect::Valkey => return None,
         // Strings, and all that is packed into one.
         0 | 9..=13 | 16 | 17 | 20 => &[Key, Text],
         1 | 2 | 14 => &[Key, Times(&[Text])],
@@ -74,6 +75,8 @@ pub(crate) fn form(first: u8, dialect: Dialect) -> Option<Form> {
         // Hashes with fields that expire.
         22 if dialect == Dialect::Valkey => &[Key, Times(&[Text, Text, Bytes(8)])],
         22 => &[Key, Times(&[Length, Text, Text])],
+        // A path hash: paths, each with its fields.
+        23 if dialect == Dialect::Valkey => &[Key, Times(&[Text, Times(&[Text, Text])])],
         23 => &[Key, Text],
         24 => &[Key, Bytes(8), Times(&[Length, Text, Text])],
         25 => &[Key, Bytes(8), Text],
