@@ -93,7 +93,7 @@ fn an_acl_file_has_the_roles() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("users.acl");
     fs::write(&file, "user ann on >secret role=reader\nrole reader +get ~a:*\n").unwrap();
-    let server = Server::kvcore(2, &["--aclfile", file.to_str().unwrap()]);
+    let server = Server::kvcore(2, &["--aclfile", file.to_str().unwrap(), "--redis-version", "7.4.0"]);
     let mut admin = server.client();
     let mut ann = member(&server);
     assert!(ann.run("GET a:1").is_null());

@@ -74,10 +74,10 @@ macro_rules! beside {
     };
 }
 
-/// BGSAVE takes CANCEL, CLUSTER REPLICATE takes NO ONE, and MOVE takes REPLACE.
-const OF_VALKEY: &[&str] = &["bgsave: arguments*", "cluster|replicate: arguments*", "move: arguments*"];
+/// BGSAVE takes CANCEL, and CLUSTER REPLICATE takes NO ONE.
+const OF_VALKEY: &[&str] = &["bgsave: arguments*", "cluster|replicate: arguments*"];
 
-// ZRANK takes WITHSCORE.
+// ZRANK takes WITHSCORE, and MOVE takes REPLACE.
 beside!(
     beside_7_0,
     Program::Redis,
@@ -111,7 +111,6 @@ const INFO_OF_8_8: &[&str] = &[
 const DOCS_OF_8_8: &[&str] = &[
     OF_VALKEY[0],
     OF_VALKEY[1],
-    OF_VALKEY[2],
     "cluster|syncslots: *",
     "trimslots: arguments*",
     // Valkey had it first.
