@@ -40,7 +40,7 @@ fn run(shard: &mut Shard, words: &[&[u8]]) -> Vec<u8> {
 
 fn run_example(shard: &mut Shard, line: &str, number: usize) {
     let number = number.to_string();
-    let words = line.split(' ').map(|word| if matches!(word, "n" | "v" | "i") { &number } else { word }.as_bytes());
+    let words = line.split(' ').map(|word| if matches!(word, "n" | "v" | "i" | "far") { &number } else { word }.as_bytes());
     run(shard, &words.collect::<Vec<_>>());
 }
 

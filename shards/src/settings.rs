@@ -32,6 +32,8 @@ pub struct Settings {
     pub import_mode: bool,
     /// Longest string value and longest bulk argument, bytes.
     pub proto_max_bulk_len: u64,
+    /// The bitmap commands write Roaring bitmaps instead of strings.
+    pub bitmap_default_roaring: bool,
     /// The limit of the whole node, bytes; 0: none. A shard only refuses reservations beyond it.
     pub maxmemory: u64,
     pub maxmemory_policy: EvictionPolicy,
@@ -129,6 +131,7 @@ impl Default for Settings {
             dialect: Dialect::Redis,
             import_mode: false,
             proto_max_bulk_len: 512 << 20,
+            bitmap_default_roaring: false,
             maxmemory: 0,
             maxmemory_policy: EvictionPolicy::NoEviction,
             maxmemory_samples: 5,

@@ -327,6 +327,7 @@ fn reset(c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
     (client.session.no_touch, client.session.imports) = (false, false);
     client.session.reads_replica = false;
     client.follows_redirects = false;
+    client.forget_fieldsets();
     client.set_reply_mode(ReplyMode::On);
     client.special.set(Special::TRANSACTION, false);
     client.note_subscriptions();

@@ -31,6 +31,7 @@ fn commands() -> impl Iterator<Item = &'static NodeCommand> {
         connection::COMMANDS,
         debug::COMMANDS,
         function::COMMANDS,
+        hash_import::COMMANDS,
         hot_keys::COMMANDS,
         info::COMMANDS,
         introspect::COMMANDS,
@@ -65,6 +66,7 @@ pub(crate) mod config;
 pub(crate) mod connection;
 pub(crate) mod debug;
 pub(crate) mod function;
+pub(crate) mod hash_import;
 pub(crate) mod help;
 pub(crate) mod hot_keys;
 pub(crate) mod info;

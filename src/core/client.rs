@@ -2,6 +2,7 @@
 //!
 //! Knows nothing of sockets and bytes. Most clients have no transaction, subscriptions or wait, so these are boxed.
 
+use super::fieldsets::Fieldsets;
 use super::pubsub::Subscriptions;
 use super::reorder::ReplyPlace;
 use super::session::Session;
@@ -9,10 +10,10 @@ use super::tracking::Tracking;
 use crate::acl::{Denied, User, Users};
 use crate::core::registry::Registered;
 use kvreplication::primary::request::About;
-use kvshard::command::ArgsBuf;
+use kvshard::command::{ArgsBuf, FieldsetUse};
 use kvshard::keyspace::ClientId;
 use kvshard::keyspace::waiters::{TimeoutReply, Waiter};
-use kvshard::{Args, ShardId};
+use kvshard::{Args, Error, ShardId};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -50,6 +51,8 @@ pub(crate) struct Client {
     pub last_command: Option<&'static Registered>,
     /// Replica details that the client has announced with REPLCONF. `None`: it has announced none.
     pub(super) about: Option<Box<About>>,
+    /// HIMPORT PREPARE. `None`: there are none.
+    fieldsets: Option<Box<Fieldsets>>,
 }
 
 /// Client states that require the gate's full checks.
@@ -71,6 +74,8 @@ impl Special {
     pub(crate) const RESTRICTED: u16 = 128;
     /// CLIENT CACHING was given.
     pub(crate) const CACHING: u16 = 256;
+    /// The client has fieldsets, to which its commands may have to be bound.
+    pub(crate) const FIELDSETS: u16 = 512;
 
     pub(crate) fn has(self, bit: u16) -> bool {
         self.0 & bit != 0
@@ -110,6 +115,8 @@ pub(crate) struct Transaction {
     pub queue_bytes: usize,
     /// The database that the last queued SELECT will choose. `None`: none is queued.
     pub db: Option<u32>,
+    /// The client's fieldsets as the queued commands will leave them. `None`: none of these changes them.
+    fieldsets: Option<Fieldsets>,
     /// Watched keys with their databases.
     pub watched: Vec<(usize, Box<[u8]>)>,
 }
@@ -172,6 +179,7 @@ impl Client {
             hears_for_others: false,
             last_command: None,
             about: None,
+            fieldsets: None,
         }
     }
 
@@ -246,6 +254,34 @@ impl Client {
         self.set_reply_mode(ReplyMode::Off);
     }
 
+    /// See [`Fieldsets::apply`].
+    pub(crate) fn change_fieldsets(&mut self, usage: FieldsetUse, args: Args<'_>) -> Result<usize, Error> {
+        let removed = self.fieldsets.get_or_insert_default().apply(usage, args);
+        self.fieldsets.take_if(|fieldsets| fieldsets.is_empty());
+        self.special.set(Special::FIELDSETS, self.fieldsets.is_some());
+        removed
+    }
+
+    pub(crate) fn forget_fieldsets(&mut self) {
+        self.fieldsets = None;
+        self.special.set(Special::FIELDSETS, false);
+    }
+
+    /// See [`Fieldsets::bind`]. For a command that the client sends now: in MULTI, after the queued ones.
+    pub(crate) fn bind(&self, command: &Registered, args: Args<'_>) -> Option<(&'static Registered, ArgsBuf)> {
+        let queued = self.transaction.as_ref().and_then(|transaction| transaction.fieldsets.as_ref());
+        queued.or(self.fieldsets.as_deref())?.bind(command, args)
+    }
+
+    /// Notes how a command that is being queued will change the fieldsets, for the commands behind it.
+    pub(crate) fn foresee_fieldsets(&mut self, command: &Registered, args: Args<'_>) {
+        if let Some(usage) = command.spec.fieldset.filter(|usage| *usage != FieldsetUse::Needs) {
+            let present = || self.fieldsets.as_deref().cloned().unwrap_or_default();
+            let queued = self.transaction.get_or_insert_default().fieldsets.get_or_insert_with(present);
+            let _exec_reports_errors = queued.apply(usage, args);
+        }
+    }
+
     pub(crate) fn in_multi(&self) -> bool {
         self.transaction.as_ref().is_some_and(|transaction| transaction.open)
     }
@@ -287,7 +323,7 @@ impl Client {
         self.special.set(Special::REPLY_MODE, mode != ReplyMode::On);
     }
 
-    /// Heap bytes of the queued transaction and the subscriptions, roughly.
+    /// Heap bytes of the queued transaction, the fieldsets and the subscriptions, roughly.
     pub(super) fn heap_bytes(&self) -> usize {
         let of_transaction = |transaction: &Transaction| {
             let watched = transaction.watched.iter().map(|(_, key)| size_of::<(usize, Box<[u8]>)>() + key.len());
@@ -295,6 +331,7 @@ impl Client {
         };
         let queued = self.transaction.as_deref().map_or(0, of_transaction);
         queued
+            + self.fieldsets.as_deref().map_or(0, Fieldsets::bytes)
             + self.held_messages.as_ref().map_or(0, |held| held.capacity())
             + self.subscriptions.as_deref().map_or(0, Subscriptions::memory)
     }

@@ -13,6 +13,7 @@ pub(crate) mod connection;
 pub(crate) mod connections;
 pub(crate) mod counters;
 pub(crate) mod facts;
+pub(crate) mod fieldsets;
 mod follow;
 pub(crate) mod hot_keys;
 pub(crate) mod io_queue;

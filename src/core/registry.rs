@@ -6,9 +6,10 @@
 use super::command::{NodeCommand, ScriptCommand};
 use crate::acl::{self, Denied, User};
 use kvconfig::Mode;
-use kvshard::command::{ArgsBuf, Merge};
+use kvshard::command::{ArgsBuf, FieldsetUse, Merge};
 use kvshard::command::{KeyUse, key_uses};
 use kvshard::exec::ShardCommand;
+use kvshard::family::import::HIMPORT_SET_BOUND;
 use kvshard::{Args, Change, Flags, Route, Spec, Version};
 use std::sync::Arc;
 
@@ -24,6 +25,8 @@ pub(crate) struct Registered {
     pub index: usize,
     pub plan: Plan,
     pub subcommands: Vec<&'static Registered>,
+    /// For a command that needs a fieldset: the form that has one. It shares the command's statistics and permissions.
+    pub bound: Option<&'static Registered>,
 }
 
 #[derive(Clone, Copy)]
@@ -73,9 +76,13 @@ impl Registry {
         let mut by_name = ByName::default();
         let mut all = Vec::new();
         let mut register = |spec: &Spec, run, subcommands| {
-            let spec: &'static Spec = Box::leak(Box::new(spec.in_version(version)));
-            let registered: &'static Registered =
-                Box::leak(Box::new(Registered { spec, run, index: all.len(), plan: plan(spec), subcommands }));
+            let leak = |spec: &Spec, run, subcommands, bound| -> &'static Registered {
+                let spec: &'static Spec = Box::leak(Box::new(spec.in_version(version)));
+                Box::leak(Box::new(Registered { spec, run, index: all.len(), plan: plan(spec), subcommands, bound }))
+            };
+            let bound = (spec.fieldset == Some(FieldsetUse::Needs))
+                .then(|| leak(&HIMPORT_SET_BOUND.spec, Run::Shard(&HIMPORT_SET_BOUND), Vec::new(), None));
+            let registered = leak(spec, run, subcommands, bound);
             all.push(registered);
             registered
         };
@@ -211,8 +218,11 @@ impl Registered {
         self.spec.name.split('|').next().unwrap_or(self.spec.name)
     }
 
-    /// The arguments with secrets replaced by `(redacted)`; `None` if the command never has secrets.
+    /// The arguments with secrets replaced by `(redacted)`, and without an appended fieldset; `None` if the command never has either.
     pub(crate) fn redacted(&self, args: Args<'_>, version: Version) -> Option<ArgsBuf> {
+        if self.spec.fieldset == Some(FieldsetUse::Bound) {
+            return Some(args.slice(0, args.len() - 1).to_buf());
+        }
         let is_secret = match self.spec.names_users && version.has(Change::RedactsUserNames) {
             true => |_: Args<'_>, index| index > 1,
             false => self.spec.is_secret?,

@@ -33,6 +33,7 @@ pub(crate) fn shard_settings(config: &Config) -> Settings {
         filters: filter_settings(config),
         series: series_settings(config),
         dumps_links: cfg!(test),
+        bitmap_default_roaring: config.bitmap_default_roaring,
         proto_max_bulk_len: config.proto_max_bulk_len.min(STRING_BYTES_MAX),
         maxmemory_policy: eviction_policy(config.maxmemory_policy),
         maxmemory_samples: config.maxmemory_samples as usize,

@@ -13,7 +13,7 @@ use kvsearch::indexes::graphs;
 use kvshard::Settings;
 use kvshard::codec::ValueLimits;
 use kvshard::codec::envelope::EnvelopeError;
-use kvshard::codec::rdb::file::{Cause, Checksum, End, Event, FileError, FileReader, Reading, Record};
+use kvshard::codec::rdb::file::{Cause, Checksum, End, Event, FileError, FileReader, Reading, Record, lost_protection};
 use kvshard::codec::rdb::module::ModuleAux;
 use std::ffi::OsStr;
 use std::fs::File;
@@ -99,6 +99,9 @@ impl<W: Write> Check<'_, W> {
                 Err(error) => return self.failed(&error),
             }
         };
+        if reader.protected_keys() > 0 {
+            self.line(reader.offset(), &[lost_protection(reader.protected_keys()).as_bytes()])?;
+        }
         if input.compressed_bytes().is_none() {
             self.end = reader.offset();
             return self.ended(end, reader.offset());
@@ -278,5 +281,6 @@ fn doing(reading: Reading) -> &'static str {
         Reading::Aux => "read-aux",
         Reading::ModuleAux => "read-module-aux",
         Reading::Function => "read-functions",
+        Reading::Template => "read-hash-template",
     }
 }

@@ -29,7 +29,7 @@ const LEFT_OUT: &[&str] = &[
     "replication-commit replication-members",
     // They change replies or data, and the oracle is not told when each core takes them over.
     "notify-keyspace-events stream-* hll-sparse-max-bytes import-mode replica-read-only replica-ignore-maxmemory replica-serve-stale-data",
-    "bf-* cf-* ts-*",
+    "bf-* cf-* ts-* bitmap-default-roaring",
 ];
 
 /// Directives with side effects that the checks must allow for.

@@ -668,7 +668,7 @@ impl Oracle {
             return if extras::is_unpredictable(args) { Expected::Anything } else { Expected::Success };
         }
         let Some(ran) = self.ran.get_mut(&client) else { return Expected::Nothing };
-        let is_this = |ran: &Ran| ran.args.args().iter().eq(args.iter().map(Vec::as_slice));
+        let is_this = |ran: &Ran| workload::as_sent(ran.args.args()).iter().eq(args.iter().map(Vec::as_slice));
         let Some(at) = ran.iter().position(is_this) else { return Expected::Nothing };
         // A client's commands for different cores run side by side: some that have run before this one may be answered later. Those for the same
         // key run in the order in which they were sent.

@@ -405,7 +405,8 @@ impl Grammar {
         // A command that is under way while a script links keys may get TRYAGAIN, which the oracle cannot foresee.
         let has_rules = self.commands.iter().any(|(line, _)| line.starts_with("TS.CREATERULE"));
         let links = |line: &str| has_rules && (line.starts_with("TS.CREATERULE") || line.starts_with("RENAME"));
-        let may_run = |(line, does): &&(&str, Does)| *does == Does::Nothing && !NOT_IN_SCRIPTS.contains(line) && !links(line);
+        let is_left_out = |line: &str| NOT_IN_SCRIPTS.contains(&line) || links(line) || line.starts_with("HIMPORT");
+        let may_run = |(line, does): &&(&str, Does)| *does == Does::Nothing && !is_left_out(line);
         let all: Vec<&str> = self.commands.iter().filter(may_run).map(|(line, _)| *line).collect();
         let (mut keys, mut words) = (Vec::new(), Vec::new());
         let named = [100, 50, 0][random.below(3)];
@@ -532,6 +533,12 @@ pub(crate) fn shown_args<'a>(words: impl Iterator<Item = &'a [u8]>) -> String {
 
 pub(crate) fn text(reply: &[u8]) -> String {
     String::from_utf8_lossy(&reply[..reply.len().min(300)]).replace("\r\n", " ")
+}
+
+/// A command's arguments without the fieldset that the node may have appended. No value of a simulated client has a zero byte.
+pub(crate) fn as_sent(args: Args<'_>) -> Args<'_> {
+    let is_bound = args.is(0, "himport") && args.at(args.len() - 1).contains(&0);
+    args.slice(0, args.len() - usize::from(is_bound))
 }
 
 /// Whether the node runs this command by itself, and the data set is not involved.

@@ -99,6 +99,7 @@ const OF_ALL_TYPES: [(&str, &str); 23] = [
     ("stream", "XADD {la2}stream 1-1 field value"),
     ("string", "SET {la2}s value EX 1000"),
     ("bitmap", "SETBIT {la2}bits 70000 1"),
+    ("bitmap", "BITCONVERT {la2}roaring"),
     ("hyperloglog", "PFADD {la2}hll a b c"),
     ("list", "RPUSH {la2}l 1 two 3"),
     ("set", "SADD {la2}set 1 2 three"),

@@ -16,6 +16,7 @@ mod differential;
 mod eval;
 mod expansion;
 mod hash_fields;
+mod hash_import;
 mod interleavings;
 mod keyspace;
 mod layout;

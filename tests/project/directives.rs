@@ -173,6 +173,7 @@ const SHOWN: &[(&[&str], &str, &str)] = &[
     (&["list-max-listpack-size", "set-max-intset-entries"], SERVICE, "encodings_change_at_their_limits"),
     (&["zset-max-listpack-entries", "zset-max-listpack-value"], SERVICE, "encodings_change_at_their_limits"),
     (&["set-max-listpack-entries", "set-max-listpack-value"], LATER, "sets_are_called_listpack_up_to_their_limits"),
+    (&["bitmap-default-roaring"], "tests/commands/hash_import.rs", "new_bitmaps_are_roaring_on_request"),
     (&["hll-sparse-max-bytes"], SERVICE, "encodings_change_at_their_limits"),
     (&["stream-node-max-entries", "stream-node-max-bytes"], SERVICE, "encodings_change_at_their_limits"),
     (&["stream-idmp-duration", "stream-idmp-maxsize"], NEWER, "a_message_is_added_once_on_replicas_and_after_restarts"),

@@ -38,6 +38,7 @@ const GOES_ON: &str = "a replica logs the error and continues";
 const ONE_LINK: &str = "a replica has one connection to its primary";
 const PREFETCHES: &str = "the keys of up to 64 commands are always prefetched";
 const LOG_OF_REDIS: &str = "the log has the format of redis-server";
+const SHARES_NAMES: &str = "hashes share their field names without being told to";
 const ARRAYS_IN_PAGES: &str = "arrays are stored in pages, not in slices";
 const OTHER_INDEX: &str = "it tunes a mechanism that kvcore's indexes do not have";
 const NO_PARTS: &str = "a query that runs out of memory always fails";
@@ -169,6 +170,7 @@ directives! {
         number(0, I64_MAX).alias("zset-max-ziplist-entries");
     zset_max_listpack_value: usize = 64, "zset-max-listpack-value", memory(0, I64_MAX).alias("zset-max-ziplist-value");
     hll_sparse_max_bytes: usize = 3000, "hll-sparse-max-bytes", memory(0, I64_MAX);
+    bitmap_default_roaring: bool = false, "bitmap-default-roaring", value().own();
     stream_node_max_bytes: usize = 4096, "stream-node-max-bytes", memory(0, I64_MAX);
     stream_node_max_entries: usize = 100, "stream-node-max-entries", number(0, I64_MAX);
     stream_idmp_duration: u32 = 100, "stream-idmp-duration", number(1, 86_400).own();
@@ -414,6 +416,11 @@ directives! {
     log_timestamp_format: TimestampFormat = TimestampFormat::Legacy, "log-timestamp-format", value().own().accepted(LOG_OF_REDIS);
     active_defrag_cycle_us: u32 = 500, "active-defrag-cycle-us", number(0, 100_000).own();
     aof_load_corrupt_tail_max_size: u64 = 0, "aof-load-corrupt-tail-max-size", memory(0, I64_MAX).own().accepted("only --check-aof --fix cuts off a damaged end");
+    hash_min_template_entries: u64 = 0, "hash-min-template-entries", number(0, I64_MAX).own().accepted(SHARES_NAMES);
+    hash_max_template_entries: u64 = 0, "hash-max-template-entries", number(0, I64_MAX).own().accepted(SHARES_NAMES);
+    hash_rdb_load_min_template_entries: u64 = 0, "hash-rdb-load-min-template-entries", number(0, I64_MAX).own().accepted(SHARES_NAMES);
+    hash_rdb_load_max_template_entries: u64 = 0, "hash-rdb-load-max-template-entries", number(0, I64_MAX).own().accepted(SHARES_NAMES);
+    hash_rdb_load_template_disassembly_threshold: u64 = 0, "hash-rdb-load-template-disassembly-threshold", number(0, I64_MAX).own().accepted(SHARES_NAMES);
     array_slice_size: u32 = 4096, "array-slice-size", number(256, 65_536).own().accepted(ARRAYS_IN_PAGES);
     array_sparse_kmax: u32 = 10, "array-sparse-kmax", number(0, 256).own().accepted(ARRAYS_IN_PAGES);
     array_sparse_kmin: u32 = 5, "array-sparse-kmin", number(0, 256).own().accepted(ARRAYS_IN_PAGES);

@@ -12,6 +12,6 @@ pub use keys::{BeginSearch, FindKeys, InvalidKeys, KeyAccess, KeySpec, KeyUse};
 pub use legacy::LegacyRange;
 pub use linking::Linking;
 pub use spec::{
-    AclCategory, Arg, ArgFlags, ArgKind, Channels, Command, Databases, Divide, DynamicKeys, Flags, Group, KeyExists, Merge,
-    PerKey, Revision, Route, Spec, Split, SplitKeys, Tailing, key_uses, listed_keys,
+    AclCategory, Arg, ArgFlags, ArgKind, Channels, Command, Databases, Divide, DynamicKeys, FieldsetUse, Flags, Group, KeyExists,
+    Merge, PerKey, Revision, Route, Spec, Split, SplitKeys, Tailing, key_uses, listed_keys,
 };

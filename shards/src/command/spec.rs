@@ -60,6 +60,8 @@ pub struct Spec {
     pub linking: Option<Linking>,
     /// For a blocking command of an extension type.
     pub tailing: Option<&'static Tailing>,
+    /// For the subcommands of HIMPORT.
+    pub fieldset: Option<FieldsetUse>,
     /// The command decodes a value in its arguments. If that is long, another thread runs the command.
     pub decodes_value: bool,
     /// Whether the argument at a position is secret, so that logs and MONITOR must not show it. `None`: no argument is.
@@ -140,6 +142,7 @@ impl Spec {
         dynamic_keys: None,
         linking: None,
         tailing: None,
+        fieldset: None,
         decodes_value: false,
         is_secret: None,
         names_users: false,
@@ -235,6 +238,18 @@ pub struct Tailing {
     pub args_to_repeat: fn(Args<'_>, Option<Value<'_>>) -> ArgsBuf,
     /// The command that answers after the timeout. `None`: the reply is fixed.
     pub args_at_timeout: fn(Args<'_>) -> Option<ArgsBuf>,
+}
+
+/// What a command has to do with the [fieldsets](crate::family::import) of its connection.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum FieldsetUse {
+    Prepares,
+    Discards,
+    DiscardsAll,
+    /// It names one. If the connection has that, the node runs the command's `Bound` form instead.
+    Needs,
+    /// Its last argument is a fieldset that the node has appended.
+    Bound,
 }
 
 /// How to find keys that depend on the data.

@@ -76,6 +76,11 @@ const CASES: &[(&str, &str, &str)] = &[
     ("SET k x", "BITOP DIFF k none none", "DEL k"),
     ("SET k x", "BITOP AND k none none", "BITOP AND k none none"),
     ("", "BITOP AND k none none", ""),
+    ("SET k x", "BITCONVERT k", "BITCONVERT k"),
+    ("BITCONVERT k", "BITCONVERT k", ""),
+    ("BITCONVERT k", "SETBIT k 70000 1", "SETBIT k 70000 1"),
+    ("SET a x;BITCONVERT a", "BITOP ONE k a", "BITOP ONE k a"),
+    ("SET a x", "BITROAROP NOT k a", "BITROAROP NOT k a"),
     ("", "PFADD k a b", "PFADD k a b"),
     ("PFADD k a b", "PFADD k b a", ""),
     ("", "PFADD k", "PFADD k"),
@@ -180,6 +185,8 @@ const CASES: &[(&str, &str, &str)] = &[
     // Hashes.
     ("", "HSET k f 1", "HSET k f 1"),
     ("HSET k f 1", "HSET k f 1", "HSET k f 1"),
+    // With a fieldset it is tested in tests/commands/hash_import.rs.
+    ("", "HIMPORT SET k unknown 1", ""),
     ("", "HMSET k f 2", "HMSET k f 2"),
     ("HSET k f 1", "HSETNX k f 3", ""),
     ("", "HSETNX k f 3", "HSETNX k f 3"),

@@ -18,6 +18,8 @@ pub mod stream;
 mod string;
 mod subkeys;
 
+pub use hash::import;
+
 use crate::command::{Flags, Spec};
 use crate::exec::ShardCommand;
 use crate::types::TYPES;

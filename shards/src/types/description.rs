@@ -40,6 +40,7 @@ pub struct Decoding<'a> {
 /// | `n` | a number from 0 to 8 |
 /// | `v` | a number from 0 to 29 |
 /// | `i` | only in `grow`: how often the line has run before |
+/// | `far` | only in `grow`: 100,000 times that |
 ///
 /// Replies and changes must follow from the value and the arguments alone, as the simulation compares them with those of a model.
 pub struct Examples {

@@ -14,6 +14,7 @@
 
 mod access;
 mod array;
+pub(crate) mod bitmap;
 mod bloom;
 mod count_min;
 mod cuckoo;
@@ -53,6 +54,7 @@ pub static TYPES: &[&Description] = &[
     &top_k::TOP_K,
     &t_digest::T_DIGEST,
     &time_series::TIME_SERIES,
+    &bitmap::BITMAP,
     #[cfg(test)]
     &tests::pile::PILE,
 ];

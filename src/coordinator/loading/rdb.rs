@@ -15,7 +15,7 @@ use kvscript::Interpreter;
 use kvsearch::Catalog;
 use kvsearch::indexes::graphs;
 use kvshard::ShardId;
-use kvshard::codec::rdb::file::{Cause, Checksum, End, Event, FileError, FileReader, Record};
+use kvshard::codec::rdb::file::{Cause, Checksum, End, Event, FileError, FileReader, Record, lost_protection};
 use kvshard::codec::rdb::module::ModuleAux;
 use kvshard::codec::{SKIPS_CHECKSUMS, envelope};
 use kvshard::keyspace::load::LoadRules;
@@ -133,6 +133,9 @@ impl Session<'_> {
                 break;
             }
             huge.relieve(self, &mut reader, source, batches.db)?;
+        }
+        if reader.protected_keys() > 0 {
+            log::warning(&lost_protection(reader.protected_keys()));
         }
         huge.finish(self);
         self.send_batches(&mut batches)?;

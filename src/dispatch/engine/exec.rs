@@ -32,13 +32,15 @@ impl Engine {
             );
         }
         connection.client.last_command = Some(command);
+        connection.client.foresee_fieldsets(command, args);
+        let queued = connection.client.bind(command, args).unwrap_or_else(|| (command, args.to_buf()));
         let transaction = connection.client.transaction.get_or_insert_default();
-        transaction.queue_bytes += args.iter().map(|arg| arg.len() + 8).sum::<usize>();
+        transaction.queue_bytes += queued.1.args().iter().map(|arg| arg.len() + 8).sum::<usize>();
         if command.spec.databases == Databases::Selects && !transaction.failed {
             let selected = Selected { db: connection.client.session.db, count: core.view.config().database_count() };
             transaction.db = selected.named(args.at(1)).or(transaction.db);
         }
-        transaction.queue.push((command, args.to_buf()));
+        transaction.queue.push(queued);
         core.reply_with(index, |reply| reply.simple("QUEUED"));
     }
 

@@ -345,6 +345,19 @@ impl Engine {
         if is_gated && let Some(is_done) = self.stop_at_gate(index, command, args, key) {
             return is_done;
         }
+        self.start_admitted(index, command, args, key, uses)
+    }
+
+    /// The part of [`Engine::command`] behind the gate.
+    #[inline(always)]
+    fn start_admitted(
+        &mut self,
+        index: ConnectionId,
+        command: &'static Registered,
+        args: Args<'_>,
+        key: Option<KeyHint>,
+        uses: &mut Vec<KeyUse>,
+    ) -> bool {
         if command.flags().any(keys::MAY_WRITE | Flags::RUNS_QUEUE) {
             let connection = &mut self.host.core.connections[index];
             if !self.host.core.view.conditions().read_only && gate::runs_any(connection, command, keys::MAY_WRITE) {
@@ -359,7 +372,7 @@ impl Engine {
         started
     }
 
-    /// Does what the gate decides, unless the command may run. Then returns whether the command is done, as [`Engine::command`] does.
+    /// Does what the gate decides, unless the command may run as it is. Then returns whether the command is done, as [`Engine::command`] does.
     #[cold]
     fn stop_at_gate(
         &mut self,
@@ -376,10 +389,14 @@ impl Engine {
                     gate::note_write(&core.view, &mut core.connections, index, command);
                 }
                 let is_watched = core.view.conditions().service != Service::Async || core.view.config().commits_by_majority();
-                return (is_watched
+                if is_watched
                     && gate::runs_on_data(&core.connections[index], command)
-                    && !core.connections.admit_to_data(&core.view, index))
-                .then_some(true);
+                    && !core.connections.admit_to_data(&core.view, index)
+                {
+                    return Some(true);
+                }
+                let (bound, args) = core.connections[index].client.bind(command, args)?;
+                return Some(self.start_admitted(index, bound, args.args(), key, &mut Vec::new()));
             }
             Verdict::Queue => {
                 self.queue(index, command, args);

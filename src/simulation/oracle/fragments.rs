@@ -101,7 +101,9 @@ impl InFragments {
 }
 
 fn command_of(args: Args<'_>) -> &'static ShardCommand {
-    let Some(Run::Shard(command)) = REGISTRY.find(args).map(|command| command.run) else { panic!("only shards run fragments") };
+    let is_bound = workload::as_sent(args).len() < args.len();
+    let found = REGISTRY.find(args).and_then(|command| if is_bound { command.bound } else { Some(command) });
+    let Some(Run::Shard(command)) = found.map(|command| command.run) else { panic!("only shards run fragments") };
     command
 }
 

@@ -3,7 +3,8 @@
 use super::super::listpack::{self, Damaged};
 use super::super::{signed, ziplist};
 use super::stream::decode_stream;
-use super::{CodecError, Dialect, NODE_PACKED, NODE_PLAIN, Reader, Text, kind, module_field, module_name};
+use super::template::{Template, decode_named};
+use super::{CodecError, Dialect, NODE_PACKED, NODE_PLAIN, Reader, Text, is_named_hash, kind, module_field, module_name};
 use crate::keyspace::{NewValue, OwnedEntry};
 use crate::number::{parse_f64, parse_i64};
 use crate::settings::Settings;
@@ -106,6 +107,16 @@ pub(super) fn decode_watched<'a>(
     contain(Work::Decoder, || any_value(kind, dialect, reader, limits, &mut grown))?
 }
 
+/// As [`decode_value`], for a hash whose field names are in `template`.
+pub(super) fn decode_with_template<'a>(
+    kind: u8,
+    template: &Template,
+    reader: &mut Reader<'a>,
+    limits: &ValueLimits,
+) -> Result<Decoded<'a>, CodecError> {
+    contain(Work::Decoder, || template.decode(kind, reader, &limits.hash))?.map(|hash| Decoded::Object(Object::Hash(hash)))
+}
+
 fn any_value<'a>(
     kind: u8,
     dialect: Dialect,
@@ -138,6 +149,7 @@ fn any_value<'a>(
         kind::SET_TIMED => Object::Set(timed_set(reader, limits)?),
         kind::SET_LISTPACK_TIMED => Object::Set(packed_timed_set(reader, limits)?),
         kind::HASH => Object::Hash(hash(reader, limits)?),
+        _ if is_named_hash(kind) && !dialect.is_valkey() => Object::Hash(decode_named(kind, reader, &limits.hash)?),
         kind::HASH_ZIPMAP => Object::Hash(zipmap(&blob(reader)?, limits)?),
         kind::HASH_ZIPLIST => Object::Hash(packed_hash(Elements::ziplist(&blob(reader)?)?, limits)?),
         kind::HASH_LISTPACK => Object::Hash(packed_hash(Elements::listpack(&blob(reader)?)?, limits)?),
@@ -160,6 +172,7 @@ pub fn unsupported(value_type: u8, value: &[u8]) -> Option<String> {
             (!is_listed).then(|| format!("a value of the module type '{}'", module_name(id)))
         }
         kind::ARRAY if types::of_value_type(value_type).is_none() => Some("an array".to_owned()),
+        kind::GCRA => Some("a rate limiter of the type GCRA".to_owned()),
         _ => None,
     }
 }

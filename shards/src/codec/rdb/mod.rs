@@ -10,7 +10,7 @@
 //! Only values: [`mod@file`] handles the rest of an RDB file. Writes the format of redis-server 7.0,
 //! except for hashes with expiring fields (7.4, or Valkey 9), streams with producers (8.6), streams with released entries (8.8)
 //! and sets with expiring members (8.12).
-//! Reads the formats of any Redis up to 8.8 and of Valkey 9. Of arrays and the types of modules it reads and writes those
+//! Reads the formats of any Redis up to 8.12 and of Valkey 9. Of arrays, bitmaps and the types of modules it reads and writes those
 //! that [`TYPES`](crate::types::TYPES) lists.
 
 mod decode;
@@ -24,6 +24,7 @@ mod read;
 mod sliced;
 mod stream;
 mod string_field;
+mod template;
 mod write;
 
 pub use decode::{Decoded, ListGrown, ValueLimits, decode_value, unsupported};
@@ -44,6 +45,8 @@ pub const TIMED_VERSION: u16 = 12;
 pub const PRODUCERS_VERSION: u16 = 13;
 /// The version that is written where a stream has released entries: that of Redis 8.8.
 pub const RELEASED_VERSION: u16 = 14;
+/// The version of Redis 8.10, which brought hash templates, and payloads without a checksum. Never written for these.
+pub const TEMPLATES_VERSION: u16 = 15;
 /// The version that is written where there is a set with members that expire: that of Redis 8.12.
 pub const TIMED_SET_VERSION: u16 = 17;
 /// The first version of Valkey's own, which Valkey 9 writes.
@@ -86,6 +89,11 @@ impl Dialect {
     pub fn version(self, needed: u16) -> u16 {
         if self.is_valkey() && needed > RDB_VERSION { needed.max(VALKEY_VERSION) } else { needed }
     }
+}
+
+/// Whether a DUMP payload of this value type is a hash in one of the forms of Redis 8.10, which kvcore does not pass on.
+pub fn is_named_hash(value_type: u8) -> bool {
+    matches!(value_type, kind::HASH_NAMED_LISTPACK | kind::HASH_NAMED_ARRAY)
 }
 
 /// The value type of all module types.
@@ -140,6 +148,13 @@ mod kind {
     /// Since Redis 8.8.
     pub(crate) const STREAM_LISTPACKS_5: u8 = 27;
     pub(crate) const ARRAY: u8 = 28;
+    /// Since Redis 8.10; only read. A hash with its field names before its values, or with the id of a template that has them.
+    pub(crate) const HASH_NAMED_LISTPACK: u8 = 29;
+    pub(crate) const HASH_TEMPLATE_LISTPACK: u8 = 30;
+    pub(crate) const HASH_NAMED_ARRAY: u8 = 31;
+    pub(crate) const HASH_TEMPLATE_ARRAY: u8 = 32;
+    /// The state of a rate limiter, in some builds of Redis 8.12. Refused by name.
+    pub(crate) const GCRA: u8 = 36;
 
     pub(crate) const fn is_stream(kind: u8) -> bool {
         matches!(kind, STREAM_LISTPACKS | STREAM_LISTPACKS_2 | STREAM_LISTPACKS_3 | STREAM_LISTPACKS_4 | STREAM_LISTPACKS_5)

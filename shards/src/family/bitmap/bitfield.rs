@@ -1,12 +1,13 @@
 //! BITFIELD: integers of any width, at any bit of a string.
 
 use super::check_offset;
+use super::row::{self, Row, RowMut, WINDOW_BYTES};
 use crate::command::{
     AclCategory, Arg, ArgFlags, ArgKind, Args, Command, Flags, Group, InvalidKeys, KeyAccess, KeySpec, KeyUse, Spec,
 };
 use crate::error::{CommandResult, Error};
 use crate::exec::{Exec, ShardCommand};
-use crate::family::string::{StringBuffer, admit_padding, grow, string_bytes, string_mut};
+use crate::family::string::StringBuffer;
 use crate::number::parse_i64;
 use crate::reply::Reply;
 use crate::settings::NotifyFlags;
@@ -115,12 +116,11 @@ fn bitfield_keys(args: Args<'_>, out: &mut Vec<KeyUse>) -> Result<(), InvalidKey
 
 /// Takes any two arguments for a field that read like a type and an offset.
 fn image_of_bitfield(before: &mut Recorder<'_>, a: Args<'_>) -> Option<Image> {
-    let bytes_of = |(kind, offset): (&[u8], &[u8])| {
+    let first_byte = |(kind, offset): (&[u8], &[u8])| {
         let bits = parse_i64(kind.get(1..)?)?;
-        let first = usize::try_from(parse_offset(offset, bits)?).ok()? / 8;
-        Some(first..first + size_of::<i64>() + 1)
+        Some(usize::try_from(parse_offset(offset, bits)?).ok()? / 8)
     };
-    before.bytes(a.iter().zip(a.from(1).iter()).filter_map(bytes_of))
+    row::image(before, a.iter().zip(a.from(1).iter()).filter_map(first_byte))
 }
 
 fn parse_offset(text: &[u8], bits: i64) -> Option<i64> {
@@ -138,21 +138,20 @@ fn bitfield(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
         return read_fields(x, a, &operations, r);
     };
     let key = x.key(a.at(1));
-    admit_padding(x, &key, end / 8)?;
-    let bytes = string_mut(x, &key)?;
-    let grown = end.div_ceil(8) > bytes.len();
-    grow(bytes, end.div_ceil(8));
-    let mut changes = 0;
-    r.array(operations.len());
-    for operation in &operations {
-        match operation.run(bytes) {
-            None => r.null(),
-            Some((reply, changed)) => {
-                r.integer(reply);
-                changes += u64::from(changed || grown && operation.action != Action::Get);
+    let changes = row::edit(x, a, &key, end.div_ceil(8), |mut row, grown| {
+        let mut changes = 0;
+        r.array(operations.len());
+        for operation in &operations {
+            match operation.run_on(&mut row) {
+                None => r.null(),
+                Some((reply, changed)) => {
+                    r.integer(reply);
+                    changes += u64::from(changed || grown && operation.action != Action::Get);
+                }
             }
         }
-    }
+        changes
+    })?;
     if changes > 0 {
         x.changed_by(&key, changes);
         x.event(NotifyFlags::STRING, "setbit", &key);
@@ -196,13 +195,13 @@ fn bitfield_ro(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResul
 
 fn read_fields(x: &mut Exec<'_>, a: Args<'_>, operations: &[Operation], r: &mut Reply<'_>) -> CommandResult {
     let mut buffer = StringBuffer::default();
-    let bytes = match x.get(&x.key(a.at(1))) {
-        None => &[],
-        Some(value) => string_bytes(value, &mut buffer)?,
-    };
+    let row = Row::of(x.get(&x.key(a.at(1))), &mut buffer)?;
     r.array(operations.len());
-    for operation in operations {
-        r.integer(operation.field.read(bytes));
+    for Operation { field, .. } in operations {
+        r.integer(match row {
+            Row::String(bytes) => field.read(bytes),
+            Row::Roaring(bitmap) => field.in_window().read(&bitmap.read::<WINDOW_BYTES>(field.offset / 8)),
+        });
     }
     Ok(())
 }
@@ -258,6 +257,20 @@ fn parse_operations(x: &Exec<'_>, a: Args<'_>) -> Result<Vec<Operation>, Error> 
 }
 
 impl Operation {
+    /// As [`Operation::run`], on either kind of row.
+    fn run_on(&self, row: &mut RowMut<'_>) -> Option<(i64, bool)> {
+        match row {
+            RowMut::String(bytes) => self.run(bytes),
+            RowMut::Roaring(bitmap) => {
+                let first = self.field.offset / 8;
+                let mut window = bitmap.read::<WINDOW_BYTES>(first);
+                let result = Operation { field: self.field.in_window(), ..*self }.run(&mut window);
+                bitmap.write(first, &window);
+                result
+            }
+        }
+    }
+
     /// The reply (the new value, for SET the old one), and whether the field was changed; `None` when the operation failed by an overflow. The field
     /// must lie within `bytes` unless it is only read.
     fn run(&self, bytes: &mut [u8]) -> Option<(i64, bool)> {
@@ -302,6 +315,11 @@ impl Field {
         ))?;
         let offset = parse_offset(offset, bits);
         Ok(Field { signed, bits: bits as u32, offset: check_offset(x, offset)? })
+    }
+
+    /// The same field in a copy of the bytes from its first one on.
+    fn in_window(self) -> Field {
+        Field { offset: self.offset % 8, ..self }
     }
 
     /// The range of bytes that hold the field, and the number of bits after it in the last byte.

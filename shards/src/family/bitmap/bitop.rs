@@ -1,21 +1,41 @@
 //! BITOP: strings combined bit by bit.
 //!
-//! The result is made a block at a time, so that each source is read from memory once and the result is written once.
+//! The result is made a block at a time, so that each source is read from memory once and the result is written once. If any
+//! source is a Roaring bitmap, so is the result.
 
+use super::row::{Row, makes_roaring};
+use crate::codec::rdb::STRING_BYTES_MAX;
 use crate::command::{AclCategory, Arg, ArgFlags, ArgKind, Args, Command, Flags, Group, KeyAccess, KeySpec, Spec};
 use crate::error::{CommandResult, Error};
 use crate::exec::{Exec, ShardCommand};
 use crate::family::string::{StringBuffer, string_bytes};
-use crate::keyspace::{Expiry, NewValue, Value};
+use crate::keyspace::{Expiry, Key, NewValue, Value};
 use crate::reply::Reply;
 use crate::settings::NotifyFlags;
+use crate::types::bitmap::Bitmap;
 use crate::undo::reported;
 use crate::value::Object;
 use crate::vector::Level;
 use crate::vector::bits::{self, Logic};
+use roaring::RoaringBitmap;
+use std::collections::BTreeMap;
 
 /// Bytes of a block: few enough that the reads of all sources overlap.
 const BLOCK: usize = 2 << 10;
+
+const OPERATION: Arg = Arg::new(
+    "operation",
+    ArgKind::OneOf(&[
+        Arg::new("and", ArgKind::PureToken).token("AND"),
+        Arg::new("or", ArgKind::PureToken).token("OR"),
+        Arg::new("xor", ArgKind::PureToken).token("XOR"),
+        Arg::new("not", ArgKind::PureToken).token("NOT"),
+        Arg::new("diff", ArgKind::PureToken).token("DIFF"),
+        Arg::new("diff1", ArgKind::PureToken).token("DIFF1"),
+        Arg::new("andor", ArgKind::PureToken).token("ANDOR"),
+        Arg::new("one", ArgKind::PureToken).token("ONE"),
+    ]),
+);
 
 pub(crate) static BITOP: ShardCommand = Command {
     spec: Spec {
@@ -33,20 +53,7 @@ pub(crate) static BITOP: ShardCommand = Command {
         ],
         args: &[
             Arg::new("operation", ArgKind::String).old_form(),
-            Arg::new(
-                "operation",
-                ArgKind::OneOf(&[
-                    Arg::new("and", ArgKind::PureToken).token("AND"),
-                    Arg::new("or", ArgKind::PureToken).token("OR"),
-                    Arg::new("xor", ArgKind::PureToken).token("XOR"),
-                    Arg::new("not", ArgKind::PureToken).token("NOT"),
-                    Arg::new("diff", ArgKind::PureToken).token("DIFF"),
-                    Arg::new("diff1", ArgKind::PureToken).token("DIFF1"),
-                    Arg::new("andor", ArgKind::PureToken).token("ANDOR"),
-                    Arg::new("one", ArgKind::PureToken).token("ONE"),
-                ]),
-            )
-            .new_form(),
+            OPERATION.new_form(),
             Arg::new("destkey", ArgKind::Key(0)),
             Arg::new("key", ArgKind::Key(1)).flags(ArgFlags::MULTIPLE),
         ],
@@ -114,16 +121,27 @@ impl Operation {
 }
 
 fn bitop(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
+    if makes_roaring(x) {
+        bitroarop(x, a, r)?;
+        if x.changes() > 0 {
+            let effect: Vec<&[u8]> = [&b"BITROAROP"[..]].into_iter().chain(a.from(1).iter()).collect();
+            x.effect_of(&BITROAROP.spec, &effect);
+        }
+        return Ok(());
+    }
     let operation = Operation::parse(a)?;
     let (keys, mut buffers) = (a.from(3), vec![StringBuffer::default(); a.len() - 3]);
     // A key that is named many times must not take memory for each.
-    let mut decompressed = std::collections::BTreeMap::new();
+    let mut decompressed = BTreeMap::new();
+    let mut has_roaring = false;
     for key in keys.iter() {
         match x.get(&x.key(key)) {
             Some(Value::Compressed(string)) => _ = decompressed.entry(key).or_insert_with(|| string.to_vec()),
-            Some(value) => _ = string_bytes(value, &mut buffers[0])?,
-            None => {}
+            value => has_roaring |= matches!(Row::of(value, &mut buffers[0])?, Row::Roaring(_)),
         }
+    }
+    if has_roaring {
+        return store_roaring(x, a, operation, r);
     }
     let read = |(key, buffer)| match x.looked_up(&x.key(key)) {
         Some(Value::Compressed(_)) => Ok(&decompressed[key][..]),
@@ -132,7 +150,15 @@ fn bitop(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     };
     let sources = keys.iter().zip(&mut buffers).map(read).collect::<Result<Vec<_>, Error>>()?;
     let result = combine_all(operation, sources);
-    store(x, a, result, operation, r);
+    let key = x.key(a.at(2));
+    let len = result.len();
+    if operation.is_new() && len > 0 {
+        x.effect_before_storing(&key, &[b"SET", key.bytes, &result]);
+    }
+    store(x, &key, Object::String(result.into()), len, r);
+    if operation.is_new() && len == 0 && x.changes() > 0 {
+        x.effect(&[b"DEL", key.bytes]);
+    }
     Ok(())
 }
 
@@ -200,21 +226,84 @@ fn invert(bytes: &mut [u8]) {
     bytes.iter_mut().for_each(|byte| *byte = !*byte);
 }
 
-fn store(x: &mut Exec<'_>, a: Args<'_>, result: Vec<u8>, operation: Operation, r: &mut Reply<'_>) {
-    let (key, len) = (x.key(a.at(2)), result.len());
+pub(crate) static BITROAROP: ShardCommand = Command {
+    spec: Spec {
+        name: "bitroarop",
+        since: "8.12.0",
+        summary: "BITOP with a Roaring bitmap as its result.",
+        flags: BITOP.spec.flags.with(Flags::SYSTEM),
+        args: &[OPERATION, Arg::new("destkey", ArgKind::Key(0)), Arg::new("key", ArgKind::Key(1)).flags(ArgFlags::MULTIPLE)],
+        ..BITOP.spec
+    },
+    run: bitroarop,
+};
+
+fn bitroarop(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
+    let operation = Operation::parse(a)?;
+    a.from(3).iter().for_each(|key| _ = x.get(&x.key(key)));
+    store_roaring(x, a, operation, r)
+}
+
+/// Stores the result as a Roaring bitmap. The sources have been looked up.
+fn store_roaring(x: &mut Exec<'_>, a: Args<'_>, operation: Operation, r: &mut Reply<'_>) -> CommandResult {
+    let keys = a.from(3);
+    let mut converted = BTreeMap::new();
+    for key in keys.iter() {
+        if !converted.contains_key(key)
+            && let Row::String(bytes) = Row::of(x.looked_up(&x.key(key)), &mut StringBuffer::default())?
+        {
+            converted.insert(key, Bitmap::of_string(bytes));
+        }
+    }
+    let stored = |key| if let Some(Value::Extension(value)) = x.looked_up(&x.key(key)) { value.downcast() } else { None };
+    let sources: Vec<&Bitmap> = keys.iter().filter_map(|key| converted.get(key).or_else(|| stored(key))).collect();
+    let result = if operation == Operation::Not {
+        if sources[0].len() as u64 > STRING_BYTES_MAX {
+            return Err(Error::Text("ERR BITOP NOT cannot invert a bitmap that is longer than 4 GiB"));
+        }
+        x.allowance().admit_expansion(0, sources[0].inverting_bytes())?;
+        sources[0].inverted()
+    } else {
+        Bitmap::combined(&sources, |parts| combine_containers(operation, parts[0], &parts[1..]))
+    };
+    let len = result.len();
+    store(x, &x.key(a.at(2)), Object::Extension(Box::new(result)), len, r);
+    Ok(())
+}
+
+/// As [`combine_block`], for containers of Roaring bitmaps.
+fn combine_containers(operation: Operation, first: &RoaringBitmap, others: &[&RoaringBitmap]) -> RoaringBitmap {
+    let others = others.iter().copied();
+    let any_other = || others.clone().fold(RoaringBitmap::new(), |any, other| any | other);
+    match operation {
+        Operation::And => others.fold(first.clone(), |all, other| all & other),
+        Operation::Or => any_other() | first,
+        Operation::Xor => others.fold(first.clone(), |odd, other| odd ^ other),
+        Operation::Not => unreachable!("the whole bitmap is inverted"),
+        Operation::Diff => first - any_other(),
+        Operation::Diff1 => any_other() - first,
+        Operation::AndOr => any_other() & first,
+        Operation::One => {
+            let mut any = first.clone();
+            let mut twice = RoaringBitmap::new();
+            for other in others {
+                twice |= &any & other;
+                any |= other;
+            }
+            any - twice
+        }
+    }
+}
+
+/// Stores a result of `len` bytes. An empty one removes the key.
+fn store(x: &mut Exec<'_>, key: &Key<'_>, result: Object, len: usize, r: &mut Reply<'_>) {
     if len > 0 {
-        if operation.is_new() {
-            x.effect_before_storing(&key, &[b"SET", key.bytes, &result]);
-        }
-        x.overwrite(&key, NewValue::Object(Object::String(result.into())), Expiry::Clear);
-        x.changed(&key);
-        x.event(NotifyFlags::STRING, "set", &key);
-    } else if x.delete_even_expired(&key) {
-        if operation.is_new() {
-            x.effect(&[b"DEL", key.bytes]);
-        }
-        x.changed(&key);
-        x.event(NotifyFlags::GENERIC, "del", &key);
+        x.overwrite(key, NewValue::Object(result), Expiry::Clear);
+        x.changed(key);
+        x.event(NotifyFlags::STRING, "set", key);
+    } else if x.delete_even_expired(key) {
+        x.changed(key);
+        x.event(NotifyFlags::GENERIC, "del", key);
     }
     r.integer(len as i64);
 }

@@ -1,19 +1,35 @@
-//! Bitmaps: strings seen as rows of bits, the first bit being the most significant of the first byte.
+//! Bitmaps: strings seen as rows of bits, the first bit being the most significant of the first byte. The same commands work on
+//! [Roaring bitmaps](crate::types::bitmap), which stand for such strings.
 
 mod bitfield;
 mod bitop;
+mod offsets;
+#[cfg(test)]
+mod roaring_tests;
+mod row;
 mod scan;
 
-use super::string::{StringBuffer, admit_padding, grow, string_bytes, string_mut};
+use super::string::StringBuffer;
 use crate::command::{AclCategory, Arg, ArgKind, Args, Command, Flags, Group, KeyAccess, KeySpec, Spec};
 use crate::error::{CommandResult, Error};
 use crate::exec::{Exec, ShardCommand};
 use crate::number::parse_i64;
 use crate::reply::Reply;
 use crate::settings::NotifyFlags;
+use row::Row;
 
-pub(crate) static COMMANDS: &[&ShardCommand] =
-    &[&SETBIT, &GETBIT, &scan::BITCOUNT, &scan::BITPOS, &bitop::BITOP, &bitfield::BITFIELD, &bitfield::BITFIELD_RO];
+pub(crate) static COMMANDS: &[&ShardCommand] = &[
+    &SETBIT,
+    &GETBIT,
+    &scan::BITCOUNT,
+    &scan::BITPOS,
+    &bitop::BITOP,
+    &bitfield::BITFIELD,
+    &bitfield::BITFIELD_RO,
+    &offsets::BITRANGEINTARRAY,
+    &row::BITCONVERT,
+    &bitop::BITROAROP,
+];
 
 pub(crate) static SETBIT: ShardCommand = Command {
     spec: Spec {
@@ -26,10 +42,7 @@ pub(crate) static SETBIT: ShardCommand = Command {
         acl: AclCategory::BITMAP,
         keys: &[KeySpec::one(1, KeyAccess::RW.with(KeyAccess::ACCESS).with(KeyAccess::UPDATE))],
         args: &[Arg::new("key", ArgKind::Key(0)), Arg::new("offset", ArgKind::Integer), Arg::new("value", ArgKind::Integer)],
-        before_image: Some(|before, a| {
-            let at = usize::try_from(parse_i64(a.at(2))?).ok()? / 8;
-            before.bytes(Some(at..at + 1))
-        }),
+        before_image: Some(|before, a| row::image(before, [usize::try_from(parse_i64(a.at(2))?).ok()? / 8])),
         ..Spec::DEFAULT
     },
     run: setbit,
@@ -43,19 +56,7 @@ fn setbit(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
         _ => return Err(Error::Text("ERR bit is not an integer or out of range")),
     };
     let key = x.key(a.at(1));
-    admit_padding(x, &key, offset / 8)?;
-    let bytes = string_mut(x, &key)?;
-    let (at, mask) = (offset / 8, 0x80 >> (offset % 8));
-    let grown = at >= bytes.len();
-    if grown {
-        grow(bytes, at + 1);
-    }
-    let was_on = bytes[at] & mask != 0;
-    if on {
-        bytes[at] |= mask
-    } else {
-        bytes[at] &= !mask
-    }
+    let (was_on, grown) = row::edit(x, a, &key, offset / 8 + 1, |mut row, grown| (row.set(offset, on), grown))?;
     if grown || was_on != on {
         x.changed(&key);
         x.event(NotifyFlags::STRING, "setbit", &key);
@@ -83,11 +84,7 @@ pub(crate) static GETBIT: ShardCommand = Command {
 fn getbit(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     let offset = bit_offset(x, a.at(2))?;
     let mut buffer = StringBuffer::default();
-    let bytes = match x.get(&x.key(a.at(1))) {
-        None => &[],
-        Some(value) => string_bytes(value, &mut buffer)?,
-    };
-    let on = bytes.get(offset / 8).is_some_and(|byte| byte & (0x80 >> (offset % 8)) != 0);
+    let on = Row::of(x.get(&x.key(a.at(1))), &mut buffer)?.get(offset);
     r.integer(on.into());
     Ok(())
 }

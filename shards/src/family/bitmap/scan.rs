@@ -1,13 +1,13 @@
 //! BITCOUNT and BITPOS: counting and finding bits.
 
+use super::row::Row;
 use crate::Change;
 use crate::command::{AclCategory, Arg, ArgFlags, ArgKind, Args, Command, Flags, Group, KeyAccess, KeySpec, Spec};
 use crate::error::{CommandResult, Error};
 use crate::exec::{Exec, ShardCommand};
-use crate::family::string::{StringBuffer, clip_to, string_bytes};
+use crate::family::string::{StringBuffer, clip_to};
 use crate::number::parse_i64;
 use crate::reply::Reply;
-use crate::vector::{Level, bits};
 
 pub(crate) static BITCOUNT: ShardCommand = Command {
     spec: Spec {
@@ -54,15 +54,15 @@ fn bitcount(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
         Unit::parse(a, 4)?;
     }
     let mut buffer = StringBuffer::default();
-    let bytes = match x.get(&x.key(a.at(1))) {
+    let row = match x.get(&x.key(a.at(1))) {
         None => {
             r.integer(0);
             return Ok(());
         }
-        Some(value) => string_bytes(value, &mut buffer)?,
+        value => Row::of(value, &mut buffer)?,
     };
-    let count = match count_range(a, bytes.len())? {
-        Some((first, last)) => count_ones(bytes, first, last),
+    let count = match count_range(a, row.len())? {
+        Some((first, last)) => row.count_ones(first, last),
         None => 0,
     };
     r.integer(count as i64);
@@ -143,18 +143,18 @@ fn bitpos(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
         position_range(a)?;
     }
     let mut buffer = StringBuffer::default();
-    let bytes = match x.get(&x.key(a.at(1))) {
+    let row = match x.get(&x.key(a.at(1))) {
         None => {
             r.integer(if bit { -1 } else { 0 });
             return Ok(());
         }
-        Some(value) => string_bytes(value, &mut buffer)?,
+        value => Row::of(value, &mut buffer)?,
     };
     let (start, unit, end) = position_range(a)?;
-    let found = match unit.clip(start, end.unwrap_or(-1), bytes.len()) {
+    let found = match unit.clip(start, end.unwrap_or(-1), row.len()) {
         None => None,
         // If the client gave no end, zeros follow the string.
-        Some((first, last)) => find_bit(bytes, first, last, bit).or((!bit && end.is_none()).then_some(bytes.len() * 8)),
+        Some((first, last)) => row.find(first, last, bit).or((!bit && end.is_none()).then_some(row.len() * 8)),
     };
     r.integer(found.map_or(-1, |at| at as i64));
     Ok(())
@@ -175,15 +175,15 @@ fn position_range(a: Args<'_>) -> Result<(i64, Unit, Option<i64>), Error> {
 }
 
 /// The unit of a range's positions.
-#[derive(Clone, Copy)]
-enum Unit {
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Unit {
     Byte,
     Bit,
 }
 
 impl Unit {
     /// Reads the unit at argument `at`; bytes if there is none.
-    fn parse(a: Args<'_>, at: usize) -> Result<Unit, Error> {
+    pub(super) fn parse(a: Args<'_>, at: usize) -> Result<Unit, Error> {
         if a.len() <= at || a.is(at, "byte") {
             Ok(Unit::Byte)
         } else if a.is(at, "bit") {
@@ -194,35 +194,10 @@ impl Unit {
     }
 
     /// The first and the last bit of the range from `start` to `end` in a string of `len` bytes.
-    fn clip(self, start: i64, end: i64, len: usize) -> Option<(usize, usize)> {
+    pub(super) fn clip(self, start: i64, end: i64, len: usize) -> Option<(usize, usize)> {
         match self {
             Unit::Byte => clip_to(start, end, len).map(|(first, last)| (first * 8, last * 8 + 7)),
             Unit::Bit => clip_to(start, end, len * 8),
         }
     }
-}
-
-/// Set bits from bit `first` to bit `last`, which lie within `bytes`.
-fn count_ones(bytes: &[u8], first: usize, last: usize) -> u64 {
-    let edges = (bytes[first / 8] & !(0xFF >> (first % 8))).count_ones() + (bytes[last / 8] & (0x7F >> (last % 8))).count_ones();
-    bits::count_ones(Level::new(), &bytes[first / 8..=last / 8]) - u64::from(edges)
-}
-
-/// The first bit from `first` to `last`, which lie within `bytes`, that is `bit`.
-fn find_bit(bytes: &[u8], first: usize, last: usize, bit: bool) -> Option<usize> {
-    let wanted = |byte: u8| if bit { byte } else { !byte };
-    let within = |at: usize, byte: u8| (byte != 0).then(|| at * 8 + byte.leading_zeros() as usize);
-    let (head, tail) = (first / 8, last / 8);
-    let (head_mask, tail_mask) = (0xFF >> (first % 8), !(0x7F >> (last % 8)));
-    if head == tail {
-        return within(head, wanted(bytes[head]) & head_mask & tail_mask);
-    }
-    within(head, wanted(bytes[head]) & head_mask)
-        .or_else(|| find_byte(&bytes[head + 1..tail], bit).and_then(|at| within(head + 1 + at, wanted(bytes[head + 1 + at]))))
-        .or_else(|| within(tail, wanted(bytes[tail]) & tail_mask))
-}
-
-/// The first byte that has a bit equal to `bit`.
-fn find_byte(bytes: &[u8], bit: bool) -> Option<usize> {
-    bits::find_other(Level::new(), bytes, if bit { 0 } else { 0xFF })
 }

@@ -6,7 +6,7 @@
 
 use crate::codec::crc64::crc64;
 use crate::codec::listpack::has_disputed;
-use crate::codec::rdb::{Dialect, admit_payload, unsupported};
+use crate::codec::rdb::{Dialect, TEMPLATES_VERSION, VALKEY_VERSION, admit_payload, is_named_hash, unsupported};
 pub use crate::codec::rdb::{dump_into, dump_payload};
 use crate::codec::{Decoded, Reader, SKIPS_CHECKSUMS, ValueLimits, decode_value};
 use crate::command::{AclCategory, Arg, ArgFlags, ArgKind, Args, Command, Flags, Group, KeyAccess, KeySpec, Spec};
@@ -70,7 +70,13 @@ fn checked_body(payload: &[u8]) -> Option<(&[u8], Dialect)> {
     let (body, footer) = payload.split_at_checked(payload.len().checked_sub(FOOTER)?)?;
     let (version, crc) = footer.split_first_chunk()?;
     let is_right = || crc == crc64(0, &payload[..payload.len() - 8]).to_le_bytes() || SKIPS_CHECKSUMS.load(Ordering::Relaxed);
-    is_right().then_some((body, Dialect::of_version(u16::from_le_bytes(*version))))
+    (omits_checksum(payload) || is_right()).then_some((body, Dialect::of_version(u16::from_le_bytes(*version))))
+}
+
+/// Whether the payload has a checksum of 0 on purpose. Redis 8.10 replicates HIMPORT SET as a RESTORE of such a payload.
+fn omits_checksum(payload: &[u8]) -> bool {
+    let Some(&[low, high, crc @ ..]) = payload.last_chunk::<FOOTER>() else { return false };
+    crc == [0; 8] && (TEMPLATES_VERSION..VALKEY_VERSION).contains(&u16::from_le_bytes([low, high]))
 }
 
 /// What RESTORE and its form for the migration of slots have in common.
@@ -198,9 +204,10 @@ fn restore(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     entry.set_access(options.access(x));
     x.shard.schemas.fit_entry(&mut entry, &x.shard.settings, x.shard.hasher.state());
     entry.extension_mut().into_iter().for_each(|value| value.bind(key.bytes, x.shard.hasher.links()));
-    // The client's payload may have a listpack that ends the process of another server that replays it.
-    let own_payload =
-        (x.wants_effects() && has_disputed(entry.value())).then(|| dump_payload(entry.value(), x.settings().dialect));
+    // The client's payload may have a listpack that ends the process of another server that replays it, or a form that only the
+    // latest servers read.
+    let is_unfit = |payload: &[u8]| has_disputed(entry.value()) || is_named_hash(payload[0]) || omits_checksum(payload);
+    let own_payload = (x.wants_effects() && is_unfit(a.at(3))).then(|| dump_payload(entry.value(), x.settings().dialect));
     x.put(&key, entry);
     let made_absolute = expiry.filter(|_| !options.absolute);
     if x.wants_effects() && (made_absolute.is_some() || own_payload.is_some()) {

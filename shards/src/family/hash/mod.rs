@@ -1,5 +1,6 @@
 //! Hashes: fields with values under one key.
 
+pub mod import;
 mod random;
 mod read;
 mod times;
@@ -38,6 +39,7 @@ pub(crate) static COMMANDS: &[&ShardCommand] = &[
     &together::HGETEX,
     &together::HSETEX,
     &together::HGETDEL,
+    &import::HIMPORT_SET,
 ];
 
 /// How reading commands use their key: the reply contains data of the value.

@@ -35,6 +35,7 @@ fn line(example: &str, key: &str, count: usize, random: &mut Random) -> String {
         "n" => random.below(9).to_string(),
         "v" => random.below(30).to_string(),
         "i" => count.to_string(),
+        "far" => (count * 100_000).to_string(),
         word => word.to_owned(),
     };
     example.split(' ').map(word).collect::<Vec<_>>().join(" ")
@@ -43,6 +44,8 @@ fn line(example: &str, key: &str, count: usize, random: &mut Random) -> String {
 /// A session whose key `k` has the type's example, grown `size` times.
 fn built(description: &Description, size: usize) -> Session {
     let (mut s, mut random, examples) = (Session::new(), Random::new(1), &description.examples);
+    // Otherwise the examples of bitmaps make a string of a missing key.
+    s.shard.settings.bitmap_default_roaring = true;
     let first = examples.large.filter(|_| size == LARGE).unwrap_or(examples.build[0]);
     for (count, example) in
         [&first].into_iter().chain(&examples.build[1..]).map(|example| (0, *example)).chain((0..size).map(|i| (i, examples.grow)))
@@ -226,7 +229,9 @@ fn commands_leave_other_types_alone() {
         let others = TYPES.iter().filter(|other| other.identity != description.identity).map(|other| built(other, 0));
         let mut string = Session::new();
         string.run("SET k text");
-        for mut s in others.chain([string]) {
+        // The commands of bitmaps are also those of strings.
+        let string = (description.identity != super::bitmap::BITMAP.identity).then_some(string);
+        for mut s in others.chain(string) {
             let before = body(&s);
             for example in description.examples.lines() {
                 s.run(&line(example, "k", 0, &mut Random::new(1)));

@@ -7,6 +7,7 @@
 //! [fc ms:8 | fd s:4] [f8 idle | f9 frequency:1] type key value
 //! f5 code    f7 module's data    f4 slot keys expiring
 //! f3 …                                Redis: modules' data about the next key; Valkey: slots that are being imported
+//! f2 id count name…    f1             Redis: a hash template; the next key must not be evicted
 //! ff crc:8                            the end; since version 5 the CRC of everything before it (0: not computed)
 //! ```
 //!
@@ -37,6 +38,10 @@ const HEADER_BYTES: usize = 9;
 const CHECKSUM_BYTES: usize = 8;
 
 pub(super) mod opcode {
+    /// Since Redis 8.12 (BLESS). The lowest opcode.
+    pub(crate) const NO_EVICTION: u8 = 0xF1;
+    /// Since Redis 8.10.
+    pub(crate) const HASH_TEMPLATE: u8 = 0xF2;
     /// Since Redis 8.6.
     pub(crate) const KEY_METADATA: u8 = 0xF3;
     /// The same number since Valkey 9.
@@ -77,6 +82,7 @@ pub enum Reading {
     Aux,
     ModuleAux,
     Function,
+    Template,
     Key,
     Value,
     Checksum,
@@ -92,6 +98,7 @@ impl Reading {
             Reading::Aux => "an auxiliary field",
             Reading::ModuleAux => "a module's data",
             Reading::Function => "a function library",
+            Reading::Template => "a hash template",
             Reading::Key => "a key",
             Reading::Value => "a value",
             Reading::Checksum => "the checksum",
@@ -135,6 +142,13 @@ impl std::fmt::Display for Cause {
 /// What to do about keys that kvcore cannot hold.
 pub const REMEDY: &str =
     "Delete such keys on the server that has them, or keep them on another; `kvcore --check-rdb FILE` lists them all";
+
+/// The warning about a file that protects `count` keys from eviction.
+pub fn lost_protection(count: u64) -> String {
+    format!(
+        "The file protects {count} of its keys from eviction (BLESS). kvcore loads them as ordinary keys, which can be evicted."
+    )
+}
 
 /// Where and why reading a file failed.
 #[derive(Clone, PartialEq, Eq, Debug)]

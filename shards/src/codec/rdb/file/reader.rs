@@ -5,11 +5,12 @@
 //! length that the file claims. The [`Skipper`] remembers its position in such a token. The caller keeps that buffer short with
 //! [`FileReader::finish_record`].
 
-use super::super::decode::decode_watched;
+use super::super::decode::{decode_watched, decode_with_template};
 use super::super::module::ModuleAux;
 use super::super::read::Supply;
 use super::super::stream::{StreamNodes, decode_stream};
-use super::super::{CodecError, Decoded, Dialect, ListGrown, Reader, VALKEY_VERSION, ValueLimits, unsupported};
+use super::super::template::Template;
+use super::super::{CodecError, Decoded, Dialect, ListGrown, Reader, VALKEY_VERSION, ValueLimits, kind, unsupported};
 use super::continued::{Continued, MoreBytes};
 use super::skip::{Skipper, TokenSize, form, short_record};
 use super::writer::{Access, attributes};
@@ -20,6 +21,7 @@ use crate::value::Object;
 use crate::value::stream::Log;
 use kvguard::{Work, contain};
 use std::borrow::Cow;
+use std::sync::Arc;
 
 /// The checksum is computed in steps of this many bytes, which are still in the cache.
 const CHECKSUM_STRIDE: usize = 48 << 10;
@@ -28,7 +30,7 @@ const CHECKSUM_STRIDE: usize = 48 << 10;
 const GATHER_MIN: usize = 4096;
 /// A buffer larger than this is freed after its token.
 const GATHERED_KEPT_MAX: usize = 1 << 20;
-/// Bytes at the beginning of a value that tell its module.
+/// Bytes at the beginning of a value that tell its module or its template.
 const MODULE_ID_BYTES: usize = 9;
 
 /// An error inside the reader. Boxed, so that results without an error are small.
@@ -82,6 +84,8 @@ pub struct Record<'a> {
     dialect: Dialect,
     /// Modules have attached data to the key.
     has_metadata: bool,
+    /// The field names of a hash that refers to them.
+    template: Option<Arc<Template>>,
     /// The encoded value, without its type.
     pub value: &'a [u8],
     /// Where the value begins in the file.
@@ -105,9 +109,10 @@ impl Record<'_> {
             return Err(self.error(0, Cause::Unsupported(what)));
         }
         let mut reader = self.supply.map_or_else(|| Reader::new(self.value), Reader::supplied);
-        let decoded = match earlier.is_empty() {
-            true => decode_watched(self.value_type, self.dialect, &mut reader, limits, grown),
-            false => contain(Work::Decoder, || decode_stream(self.value_type, earlier, &mut reader, &limits.stream))
+        let decoded = match &self.template {
+            Some(template) => decode_with_template(self.value_type, template, &mut reader, limits),
+            None if earlier.is_empty() => decode_watched(self.value_type, self.dialect, &mut reader, limits, grown),
+            None => contain(Work::Decoder, || decode_stream(self.value_type, earlier, &mut reader, &limits.stream))
                 .unwrap_or_else(|panicked| Err(panicked.into()))
                 .map(|stream| Decoded::Object(Object::Stream(Box::new(stream)))),
         };
@@ -132,7 +137,12 @@ impl Record<'_> {
         batch.extend_from_slice(&self.offset.to_le_bytes());
         batch.push(u8::from(self.dialect == Dialect::Valkey));
         attributes(self.expiry_ms, self.access, batch);
-        batch.extend_from_slice(self.raw);
+        match &self.template {
+            None => batch.extend_from_slice(self.raw),
+            Some(template) => {
+                template.write_named(self.value_type, &self.raw[1..self.raw.len() - self.value.len()], self.value, batch)
+            }
+        }
     }
 
     /// An error at so many bytes into the value.
@@ -205,6 +215,8 @@ struct Cutter {
     skipper: Skipper,
     dialect: Dialect,
     has_metadata: bool,
+    /// Keys so far that the file protects from eviction.
+    protected_keys: u64,
     /// The first byte of a token whose end was not found yet; `None` between tokens.
     inside: Option<u8>,
     expiry_ms: Option<i64>,
@@ -227,7 +239,7 @@ impl Cutter {
             let Some(form) = form(first, self.dialect) else { return Err(self.no_form(first, offset)) };
             self.skipper.begin(form);
             self.inside = Some(first);
-            if first < opcode::KEY_METADATA {
+            if first < opcode::NO_EVICTION {
                 self.value_type = Some(first);
             }
         }
@@ -280,10 +292,26 @@ impl Cutter {
             opcode::IDLE => self.idle_s = Reader::new(rest).length().ok(),
             opcode::FREQUENCY => self.frequency = rest.first().copied(),
             opcode::SLOT_INFO => {}
+            opcode::NO_EVICTION => self.protected_keys += 1,
             opcode::KEY_METADATA => self.has_metadata = self.dialect == Dialect::Redis,
             _ => return false,
         }
         true
+    }
+
+    /// Remembers the hash template in `token`, which is at `offset` in the file.
+    #[cold]
+    fn define_template(&mut self, token: &[u8], offset: u64) -> Result<(), Fault> {
+        let defined = self.skipper.templates().define(&token[1..]);
+        defined.map_err(|error| Box::new(FileError::new(offset, Reading::Template, Cause::Value(error))))
+    }
+
+    /// Gives a hash the field names to which it refers.
+    #[cold]
+    fn resolve_template(&mut self, record: &mut Record<'_>) -> Result<(), FileError> {
+        let template = self.skipper.templates().resolve(record.value_type, record.value, record.offset);
+        record.template = Some(template.map_err(|error| record.error(0, Cause::Value(error)))?);
+        Ok(())
     }
 
     /// The event for a whole token; `None` for the opcode of the end.
@@ -291,7 +319,12 @@ impl Cutter {
         let Some(&first) = token.first() else { return Ok(None) };
         let mut reader = Reader::new(token);
         let value_type = self.value_type;
-        let event = self.event_of(first, token, &mut reader, offset);
+        let mut event = self.event_of(first, token, &mut reader, offset);
+        if matches!(first, kind::HASH_TEMPLATE_LISTPACK | kind::HASH_TEMPLATE_ARRAY)
+            && let Ok(Some(Event::Key(record))) = &mut event
+        {
+            self.resolve_template(record)?;
+        }
         let at = offset + reader.position() as u64;
         event.map_err(|error| FileError { value_type, ..FileError::new(at, reading(first, false), Cause::Value(error)) })
     }
@@ -337,6 +370,7 @@ impl Cutter {
                     value_type,
                     dialect,
                     has_metadata,
+                    template: None,
                     value,
                     offset,
                     raw: token,
@@ -355,6 +389,7 @@ fn reading(first: u8, has_key: bool) -> Reading {
         opcode::AUX => Reading::Aux,
         opcode::MODULE_AUX => Reading::ModuleAux,
         opcode::FUNCTION => Reading::Function,
+        opcode::HASH_TEMPLATE => Reading::Template,
         opcode::IDLE | opcode::FREQUENCY | opcode::KEY_METADATA | opcode::END => Reading::Type,
         _ if has_key => Reading::Value,
         _ => Reading::Key,
@@ -423,6 +458,11 @@ impl FileReader {
         self.version
     }
 
+    /// How many keys so far the file protects from eviction (BLESS). Their records do not say so.
+    pub fn protected_keys(&self) -> u64 {
+        self.cutter.protected_keys
+    }
+
     /// Bytes kept for a token whose end was not received yet.
     pub fn gathered_bytes(&self) -> usize {
         self.gathered.capacity()
@@ -466,7 +506,9 @@ impl FileReader {
     /// Call between chunks. Whether at least `bytes_min` bytes of a key's value are buffered, and its end has not come.
     pub fn has_long_record(&self, bytes_min: usize) -> bool {
         let key_end = self.cutter.skipper.key_end();
-        self.cutter.inside.is_some() && key_end > 0 && self.gathered.len() - key_end >= bytes_min.max(MODULE_ID_BYTES)
+        // The template of this type is named inside a string, which is decoded at once anyway.
+        let can_begin = self.cutter.inside.is_some_and(|first| first != kind::HASH_TEMPLATE_LISTPACK);
+        can_begin && key_end > 0 && self.gathered.len() - key_end >= bytes_min.max(MODULE_ID_BYTES)
     }
 
     /// Passes such a record to `decode`, which must decode it once; that reads the rest of it from `more`. Also returns how many
@@ -529,6 +571,9 @@ impl FileReader {
                 if !has_checksum {
                     return Ok(false);
                 }
+            }
+            State::Body if token[0] == opcode::HASH_TEMPLATE && !self.cutter.dialect.is_valkey() => {
+                self.cutter.define_template(token, self.offset - token.len() as u64)?;
             }
             State::Body => {
                 if self.at - self.summed >= CHECKSUM_STRIDE {

@@ -1,13 +1,15 @@
 //! Finds the end of a token of an RDB file without decoding the token.
 //!
 //! Each token has a *form*: a list of parts, some of them repeated. The [`Skipper`] goes through the form and remembers its
-//! place, so that a token in a thousand pieces is read only once. Nothing is allocated. A part costs a few nanoseconds, the bytes
-//! inside strings nothing.
+//! place, so that a token in a thousand pieces is read only once. A part costs a few nanoseconds, the bytes inside strings nothing. Only
+//! the listpack of names in a value of type 31 is looked into, as it tells the number of values.
 
+use super::super::template::{NAMES_LISTED, NAMES_PACKED, Templates, UNKNOWN_TEMPLATE};
 use super::super::{
-    Dialect, LENGTH_32, LENGTH_64, STRING_BYTES_MAX, STRING_INT8, STRING_INT16, STRING_INT32, STRING_LZF, TOO_LONG,
+    Dialect, LENGTH_32, LENGTH_64, Reader, STRING_BYTES_MAX, STRING_INT8, STRING_INT16, STRING_INT32, STRING_LZF, TOO_LONG, kind,
 };
 use super::opcode;
+use crate::codec::listpack::Elements;
 
 /// How deeply repetitions are nested. The deepest form is that of streams: groups, their consumers, the pending entries of each.
 const DEPTH_MAX: usize = 4;
@@ -28,13 +30,21 @@ enum Syntax {
     Count,
     /// As many repetitions of the parts as the last [`Syntax::Count`] has said.
     Counted(&'static [Syntax]),
+    /// A hash's field names in either form. Their number is for a later [`Syntax::Counted`], if that is `counted`.
+    Names {
+        counted: bool,
+    },
+    /// The id of a hash template, whose number of fields is for a later [`Syntax::Counted`].
+    TemplateId,
+    /// Strings until the bytes end.
+    Rest,
     /// An array's element: a tag, then a string or eight bytes.
     Element,
     /// A module's values: an opcode before each, 0 at the end.
     Module,
 }
 
-use Syntax::{Bytes, Count, Counted, Element, Key, Length, Module, Score, String as Text, Times};
+use Syntax::{Bytes, Count, Counted, Element, Key, Length, Module, Names, Rest, Score, String as Text, TemplateId, Times};
 
 /// The parts of a token after its first byte.
 pub(crate) struct Form(&'static [Syntax]);
@@ -103,6 +113,16 @@ pub(crate) fn form(first: u8, dialect: Dialect) -> Option<Form> {
         }
         // Arrays: the number of elements, the position for insertions if there is one, each element with its index.
         28 => &[Key, Count, Times(&[Length]), Counted(&[Length, Element])],
+        // Hashes with their field names apart.
+        29 if !dialect.is_valkey() => &[Key, Names { counted: false }, Text],
+        30 if !dialect.is_valkey() => &[Key, Text],
+        31 if !dialect.is_valkey() => &[Key, Names { counted: true }, Counted(&[Text])],
+        32 if !dialect.is_valkey() => &[Key, TemplateId, Counted(&[Text])],
+        opcode::HASH_TEMPLATE if !dialect.is_valkey() => &[Length, Times(&[Text])],
+        // Roaring bitmaps: the length, and the bits.
+        33 => &[Key, Length, Text],
+        36 if !dialect.is_valkey() => &[Key, Length],
+        opcode::NO_EVICTION if !dialect.is_valkey() => &[],
         opcode::SLOT_IMPORT if dialect == Dialect::Valkey => &[Text, Times(&[Length, Length])],
         opcode::KEY_METADATA => &[Times(&[Bytes(4), Module])],
         opcode::SLOT_INFO => &[Length, Length, Length],
@@ -171,6 +191,8 @@ pub(crate) struct Skipper {
     count: u64,
     depth: usize,
     frames: [Frame; DEPTH_MAX],
+    /// Without these the end of a hash that refers to one cannot be found.
+    templates: Templates,
 }
 
 impl Default for Skipper {
@@ -182,6 +204,7 @@ impl Default for Skipper {
             count: 0,
             depth: 0,
             frames: [Frame { parts: &[], next: 0, rounds: 0 }; DEPTH_MAX],
+            templates: Templates::default(),
         }
     }
 }
@@ -199,6 +222,10 @@ impl Skipper {
     /// Where the token's key ends; 0 if it was not read yet.
     pub(crate) fn key_end(&self) -> usize {
         self.key_end
+    }
+
+    pub(super) fn templates(&mut self) -> &mut Templates {
+        &mut self.templates
     }
 
     pub(crate) fn stopped_at(&self) -> usize {
@@ -245,6 +272,19 @@ impl Skipper {
                 },
                 Syntax::Count => self.count = cursor.length()?,
                 Syntax::Counted(parts) => inner = (self.count > 0).then_some(Frame { parts, next: 0, rounds: self.count }),
+                Syntax::Names { counted } => match cursor.length()? {
+                    NAMES_PACKED if *counted => self.count = cursor.listpack_len()?,
+                    NAMES_PACKED => cursor.string()?,
+                    NAMES_LISTED => {
+                        self.count = cursor.length()?;
+                        inner = (self.count > 0).then_some(Frame { parts: &[Text], next: 0, rounds: self.count });
+                    }
+                    _ => return Err(Stop::Damaged("unknown form of a hash's field names")),
+                },
+                Syntax::TemplateId => {
+                    self.count = self.templates.fields(cursor.length()?).ok_or(Stop::Damaged(UNKNOWN_TEMPLATE))?
+                }
+                Syntax::Rest => inner = Some(Frame { parts: &[Text], next: 0, rounds: u64::MAX }),
                 Syntax::Element => match cursor.length()? {
                     0 | 3 => cursor.string()?,
                     1 | 2 => cursor.skip(8)?,
@@ -271,6 +311,8 @@ impl Skipper {
 /// The bytes that decompression adds to a value. `body`: its type, then the value, without a key. Counts up to any damage.
 pub(crate) fn inflated_bytes(body: &[u8], dialect: Dialect) -> usize {
     let Some(Form([Key, parts @ ..])) = body.first().and_then(|kind| form(*kind, dialect)) else { return 0 };
+    // The values of this type are found by decompressing its names, which must wait for the check. So all strings count.
+    let parts: &[Syntax] = if body[0] == kind::HASH_NAMED_ARRAY { &[Names { counted: false }, Rest] } else { parts };
     let mut skipper = Skipper::default();
     let mut cursor = Cursor { data: body, at: 1, inflated: 0 };
     skipper.begin(Form(parts));
@@ -354,6 +396,23 @@ impl Cursor<'_> {
                 self.text(len)
             }
         }
+    }
+
+    /// Skips a string that is a listpack, and counts its elements.
+    #[cold]
+    fn listpack_len(&mut self) -> Result<u64, Stop> {
+        let start = self.at;
+        self.string()?;
+        let count = |listpack: &[u8]| {
+            let mut elements = Elements::new(listpack)?;
+            let mut count = 0;
+            while elements.next().ok()?.is_some() {
+                count += 1;
+            }
+            Some(count)
+        };
+        let listpack = Reader::new(&self.data[start..self.at]).string().ok();
+        listpack.and_then(|listpack| listpack.with_bytes(count)).ok_or(Stop::Damaged("damaged listpack of field names"))
     }
 
     fn score(&mut self) -> Result<(), Stop> {

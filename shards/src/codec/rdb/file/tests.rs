@@ -1,4 +1,5 @@
 mod smoke;
+mod templates;
 mod verdict;
 
 use super::super::tests::{contents, limits, samples};
