@@ -68,7 +68,14 @@ fn describe(client: &mut Client, kind: &str, key: &[u8]) -> String {
     match kind {
         "string" => whole(&ask("GET", &[])),
         "list" => whole(&ask("LRANGE", &[b"0", b"-1"])),
-        "set" => whole(&ask("SMEMBERS", &[]).sorted()),
+        "set" => {
+            let members = ask("SMEMBERS", &[]).sorted();
+            let times = members.items().into_iter().filter_map(|member| {
+                let at_ms = ask("SPEXPIRETIME", &[b"MEMBERS", b"1", member.bytes()]).items()[0].integer();
+                (at_ms > 0).then(|| format!("; {member} until {at_ms}"))
+            });
+            whole(&members) + &String::from_iter(times)
+        }
         "zset" => whole(&ask("ZRANGE", &[b"0", b"-1", b"WITHSCORES"])),
         "hash" => {
             let mut pairs = ask("HGETALL", &[]).pairs();
@@ -108,6 +115,13 @@ fn describe(client: &mut Client, kind: &str, key: &[u8]) -> String {
         "vectorset" => {
             format!("{} {}", ask("VEMB", &[b"1"]), ask("VSIM", &[b"VALUES", b"3", b"1", b"3", b"-2", b"WITHATTRIBS"]))
         }
+        "TSDB-TYPE" => {
+            let info = ask("TS.INFO", &[]);
+            let definition = fields(&info, &["retentionTime", "chunkType", "duplicatePolicy", "labels", "sourceKey", "rules"]);
+            format!("{} {definition}", ask("TS.RANGE", &[b"-", b"+", b"LATEST"]))
+        }
+        "bitmap" => format!("{} {} {}", ask("BITCOUNT", &[]), ask("BITPOS", &[b"1"]), ask("BITPOS", &[b"1", b"1"])),
+        "pathhash" => ask("PHPREFIXES", &[b"/api/bills/7", b"WITHVALUES"]).to_string(),
         other => panic!("a value of the type {other}"),
     }
 }
@@ -244,6 +258,23 @@ fn the_checkpoints_of_format_9_open() {
 fn the_graphs_and_definitions_of_format_10_open() {
     check_content("format-10", "no");
     check_content("format-10", "yes");
+}
+
+#[test]
+fn the_series_members_bitmaps_and_paths_of_format_11_open() {
+    for folder in ["format-11", "format-11/valkey"] {
+        check_content(folder, "no");
+        check_content(folder, "yes");
+    }
+}
+
+#[test]
+fn users_of_format_11_have_their_roles() {
+    let directory = copy_of("format-11/acl");
+    let server = Server::kvcore(2, &["--aclfile", &directory.path().join("users.acl").to_string_lossy()]);
+    let mut client = server.client();
+    ok(&mut client, "AUTH di fourth");
+    assert_eq!(["GET app:1", "GET other", "SET app:1 v"].map(|line| client.run(line).is_error()), [false, true, true]);
 }
 
 /// Format 6 has this command only for sets above 2 GB, which make no small fixture.
