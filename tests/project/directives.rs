@@ -273,7 +273,7 @@ fn table() -> Vec<Row> {
 fn row(text: &str) -> Option<Row> {
     let (field, rest) = text.trim().split_once(": ")?;
     // The name is the literal that the field is named after.
-    let name = rest.split('"').find(|literal| literal.replace('-', "_") == field).expect("a name");
+    let name = rest.split('"').find(|literal| literal.replace('-', "_").replace("__", "_") == field).expect("a name");
     let alias = rest.split_once(".alias(\"").and_then(|(_, rest)| rest.split('"').next());
     let (name, field, alias) = (name.to_owned(), field.to_owned(), alias.map(str::to_owned));
     Some(Row { name, alias, field, is_accepted: rest.contains(".accepted(") })

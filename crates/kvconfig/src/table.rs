@@ -508,7 +508,7 @@ mod tests {
         }
         let fields = format!("{:#?}", Config::default());
         for directive in DIRECTIVES {
-            let field = format!("\n    {}: ", directive.name.replace('-', "_"));
+            let field = format!("\n    {}: ", directive.name.replace('-', "_").replace("__", "_"));
             assert!(fields.contains(&field), "{}", directive.name);
         }
     }
