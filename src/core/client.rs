@@ -116,7 +116,7 @@ pub(crate) struct Transaction {
     /// The database that the last queued SELECT will choose. `None`: none is queued.
     pub db: Option<u32>,
     /// The client's fieldsets as the queued commands will leave them. `None`: none of these changes them.
-    fieldsets: Option<Fieldsets>,
+    pub fieldsets: Option<Fieldsets>,
     /// Watched keys with their databases.
     pub watched: Vec<(usize, Box<[u8]>)>,
 }
