@@ -10,7 +10,9 @@ use super::super::module::ModuleAux;
 use super::super::read::Supply;
 use super::super::stream::{StreamNodes, decode_stream};
 use super::super::template::Template;
-use super::super::{CodecError, Decoded, Dialect, ListGrown, Reader, VALKEY_VERSION, ValueLimits, kind, unsupported};
+use super::super::{
+    CodecError, Decoded, Dialect, ListGrown, Reader, VALKEY_VERSION, ValueLimits, is_named_hash, kind, unsupported,
+};
 use super::continued::{Continued, MoreBytes};
 use super::skip::{Skipper, TokenSize, form, short_record};
 use super::writer::{Access, attributes};
@@ -147,6 +149,8 @@ impl Record<'_> {
 
     /// An error at so many bytes into the value.
     pub fn error(&self, at: usize, cause: Cause) -> FileError {
+        // A batch has the names of a template inside the value, so only its beginning is a position in the file.
+        let at = if self.template.is_some() || is_named_hash(self.value_type) { 0 } else { at };
         FileError {
             value_type: Some(self.value_type),
             key: Some(self.key.to_vec()),
