@@ -5,7 +5,6 @@
 use super::node::Command;
 use super::subkeys::{FIELDS, MEMBERS, Subkeys};
 use super::values::{Look, SLICE_BYTES, Slices, numbers};
-use crate::client::Value;
 use std::hash::{DefaultHasher, Hash, Hasher};
 
 impl Look<'_> {
