@@ -48,10 +48,10 @@ fn moves_between_cores_reach_older_replicas_and_the_log() {
     check(&mut client, "BLMOVEM l@0 m@1 LEFT LEFT 0.01 EXACTLY 3 OBO", "null-array");
 
     let mut lowest = blocked(&primary, "BZMOVE z@1 y@0 MIN 0 COUNT 2");
-    check(&mut client, "ZADD z@1 0.1 a 2 b 3 c inf d", ":4");
-    assert_eq!(lowest.reply().to_string(), r#"[["a", "0.1"], ["b", "2"]]"#);
+    check(&mut client, "ZADD z@1 0.5 a 2 b 3 c inf d", ":4");
+    assert_eq!(lowest.reply().to_string(), r#"[["a", "0.5"], ["b", "2"]]"#);
     check(&mut client, "ZMOVE z@1 y@0 BYSCORE (3 +inf", r#"[["d", "inf"]]"#);
-    check(&mut client, "ZMOVEMEMBER y@0 z@1 NX MEMBERS 2 a c", r#"[["a", "0.1"]]"#);
+    check(&mut client, "ZMOVEMEMBER y@0 z@1 NX MEMBERS 2 a c", r#"[["a", "0.5"]]"#);
 
     check_same(&primary, &replicas.each_ref());
     ok(&mut client, "CONFIG SET appendfsync always");
@@ -64,7 +64,8 @@ fn moves_between_cores_reach_older_replicas_and_the_log() {
 
 #[test]
 fn the_limits_of_a_read_hold_over_the_streams_of_all_cores() {
-    let mut server = Server::kvcore(2, &["--appendonly", "yes", "--appendfsync", "always", "--merge-shards", "no"]);
+    let options = ["--appendonly", "yes", "--appendfsync", "always", "--merge-shards", "no", "--redis-version", "8.10.0"];
+    let mut server = Server::kvcore(2, &options);
     let mut client = server.client();
     let entries = |reply: harness::Value| reply.items().iter().map(|stream| stream.items()[1].items().len()).collect::<Vec<_>>();
     for key in ["a@1", "b@0"] {
