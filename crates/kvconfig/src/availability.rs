@@ -21,6 +21,10 @@ beside the data, or start one of its own with 'kvcore --sentinel FILE'.";
 const REFUSED: &[Missing] = &[
     Missing { part: "RDMA (rdma-port)", asked_for_by: |l| l.config.rdma_port > 0 },
     Missing {
+        part: "Checking peers' names (tls-expected-peer-name)",
+        asked_for_by: |l| !l.config.tls_expected_peer_name.is_empty(),
+    },
+    Missing {
         part: "Loading modules (loadmodule)",
         asked_for_by: |l| l.declared.modules.iter().any(|line| modules::by_path(&line.words[0]).is_none()),
     },

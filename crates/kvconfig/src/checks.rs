@@ -35,11 +35,6 @@ pub(crate) fn backup_dirname(value: &[u8]) -> Result<(), &'static str> {
     }
 }
 
-/// An operator who names the peers relies on the check, so the value must not be ignored.
-pub(crate) fn no_peer_name(value: &[u8]) -> Result<(), &'static str> {
-    if value.is_empty() { Ok(()) } else { Err("tls-expected-peer-name is not available in this version of kvcore") }
-}
-
 pub(crate) fn host_name(value: &[u8]) -> Result<(), &'static str> {
     if value.len() >= HOST_NAME_BYTES_MAX {
         return Err("Hostnames must be less than 256 characters");

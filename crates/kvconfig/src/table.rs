@@ -388,8 +388,7 @@ directives! {
     tls_auth_clients_user: CertificateField = CertificateField::Off, "tls-auth-clients-user", value().own();
     tls_auto_reload_interval: u32 = 0, "tls-auto-reload-interval", number(0, I32_MAX).own();
     tls_groups: Text = Text::default(), "tls-groups", optional_text().own().accepted("the groups for exchanging keys are fixed");
-    tls_expected_peer_name: Text = Text::default(), "tls-expected-peer-name",
-        optional_text().own().check(checks::no_peer_name).accepted("it must be empty: the names in other nodes' certificates are not checked");
+    tls_expected_peer_name: Text = Text::default(), "tls-expected-peer-name", optional_text().own().immutable();
 
     // Other directives of later servers.
     dual_channel_replication_enabled: bool = false, "dual-channel-replication-enabled", value().own().accepted(ONE_LINK);

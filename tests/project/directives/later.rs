@@ -91,7 +91,13 @@ fn a_setting_without_effect_is_logged_and_a_typing_error_is_refused() {
     node.logs("'dual-channel-replication-enabled' is accepted but has no effect");
     ok(&mut node.client(), "CONFIG SET jemalloc-bg-thread no");
     node.logs("'jemalloc-bg-thread' is accepted but has no effect");
-    for options in [["--primaryauht", "x"], ["--tls-replication", "yes"], ["--tls-cluster", "yes"], ["--rdma-port", "6380"]] {
+    for options in [
+        ["--primaryauht", "x"],
+        ["--tls-replication", "yes"],
+        ["--tls-cluster", "yes"],
+        ["--rdma-port", "6380"],
+        ["--tls-expected-peer-name", "a"],
+    ] {
         let (code, log) = Server::kvcore_to_its_end(node.dir.path(), 2, &options);
         assert_eq!(code, Some(1), "{options:?}: {log}");
     }

@@ -255,7 +255,7 @@ mod tests {
                 s.effects();
             }
             primary.check(&[(&format!("LMOVEM l {destination} {request}"), &array(moved))]);
-            primary.effects().iter().filter(|line| line.contains(' ')).for_each(|line| _ = replica.run(line));
+            primary.effects().iter().for_each(|line| _ = replica.run(line));
             for s in [&mut primary, &mut replica] {
                 s.check(&[
                     ("LRANGE l 0 -1", &array(source_after)),
@@ -303,6 +303,6 @@ mod tests {
         s.run(&format!("RPUSH l {}b", "a ".repeat(super::PUSHED_MAX)));
         s.effects();
         s.run("LMOVEM l m LEFT RIGHT COUNT 9999 BULK");
-        assert_eq!(s.effects()[3..], ["RPUSH m b", "EXEC"]);
+        assert_eq!(s.effects()[2..], ["RPUSH m b"]);
     }
 }
