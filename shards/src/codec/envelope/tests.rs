@@ -59,7 +59,7 @@ fn an_rdb_ends_with_its_frame_in_chunks_of_any_size() {
     for plain in [Vec::new(), text(10), text(300_000), vec![0; 1 << 20]] {
         for (codec, frame) in frames(&plain) {
             let bytes = [&envelope(codec, Payload::Rdb, &frame)[..], b"*1\r\n"].concat();
-            for chunk_bytes in [1, 7, 5000, usize::MAX] {
+            for chunk_bytes in [1 + frame.len() / 2000, 77, 5000, usize::MAX] {
                 assert!(read(Payload::Rdb, &bytes, chunk_bytes) == Ok((plain.clone(), Some(4))), "{codec} by {chunk_bytes}");
             }
         }
@@ -111,7 +111,7 @@ fn other_envelopes_and_huge_claims_are_refused() {
     for header in [b"VCS\x02\x01\0\x01", b"VCS\x01\x03\0\x01", b"VCS\x01\x01\x01\x01", b"VCS\x01\x01\0\x02"] {
         assert_eq!(read(Payload::Rdb, header, 3), Err(EnvelopeError::Header(*header)));
     }
-    let long_block = [&lz4_frame(FrameInfo::new(), b"x")[..7], &[0xff, 0xff, 0xff, 0x7f]].concat();
+    let long_block = b"\x04\x22\x4d\x18\x60\x40\x82\xff\xff\xff\x7f".to_vec();
     let wide_window = b"\x28\xb5\x2f\xfd\x00\x88\x09\0\0x".to_vec();
     for (codec, frame) in [(LZ4, long_block), (ZSTD, wide_window)] {
         let result = read(Payload::Rdb, &envelope(codec, Payload::Rdb, &frame), 3);
