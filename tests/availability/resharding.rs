@@ -95,7 +95,7 @@ fn import(to: &Server, last_slot: u16) -> String {
 }
 
 /// Keys of slot 0 of each type: the group of its commands, and how they are made.
-const OF_ALL_TYPES: [(&str, &str); 23] = [
+const OF_ALL_TYPES: [(&str, &str); 24] = [
     ("stream", "XADD {la2}stream 1-1 field value"),
     ("string", "SET {la2}s value EX 1000"),
     ("bitmap", "SETBIT {la2}bits 70000 1"),

@@ -78,13 +78,8 @@ macro_rules! beside {
 const OF_VALKEY: &[&str] = &["bgsave: arguments*", "cluster|replicate: arguments*"];
 
 // ZRANK takes WITHSCORE, and MOVE takes REPLACE.
-beside!(
-    beside_7_0,
-    Program::Redis,
-    &[],
-    &["zrank: arity*", "zrevrank: arity*", "cluster|replicate: arity*", "move: arity*"],
-    OF_VALKEY
-);
+const INFO_OF_7_0: &[&str] = &["zrank: arity*", "zrevrank: arity*", "cluster|replicate: arity*", "move: arity*"];
+beside!(beside_7_0, Program::Redis, &[], INFO_OF_7_0, OF_VALKEY);
 beside!(beside_7_4, Program::Later(Later::Redis74), &[], INFO_OF_7_4, OF_VALKEY);
 beside!(beside_8_8, Program::Later(Later::Redis88), &[], INFO_OF_8_8, DOCS_OF_8_8);
 

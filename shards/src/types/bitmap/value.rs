@@ -167,7 +167,7 @@ impl Bitmap {
     pub(super) fn defragment_container(&mut self, from: usize, mover: &mut Mover) -> Option<usize> {
         let (index, container) = self.containers.range_mut(from..).next()?;
         if mover.wants(&**container) {
-            *container = Box::new(Container::clone(container));
+            *container = container.clone();
         }
         Some(*index)
     }
