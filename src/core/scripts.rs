@@ -532,7 +532,9 @@ mod tests {
         let mut scripts = Scripts::new(&Config::default());
         for (call, is_confined) in [
             ("'SET', KEYS[1], ARGV[1]", true),
-            ("'rename', KEYS[1], KEYS[2]", true),
+            ("'rpoplpush', KEYS[1], KEYS[2]", true),
+            // The key may be a time series with a rule, whose other end changes too.
+            ("'rename', KEYS[1], KEYS[2]", false),
             ("'time'", true),
             ("'set', ARGV[1], KEYS[1]", false),
             ("'del', KEYS[1], unpack(ARGV)", false),
