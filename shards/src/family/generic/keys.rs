@@ -350,15 +350,11 @@ pub(crate) static MOVE: ShardCommand = Command {
         spans_databases: true,
         group: Group::Generic,
         summary: "Moves a key to another database.",
-        arity: -3,
+        arity: 3,
         flags: Flags::WRITE.with(Flags::FAST),
         acl: AclCategory::KEYSPACE,
         keys: &[KeySpec::one(1, KeyAccess::RW.with(KeyAccess::ACCESS).with(KeyAccess::UPDATE))],
-        args: &[
-            Arg::new("key", ArgKind::Key(0)),
-            Arg::new("db", ArgKind::Integer),
-            Arg::option("replace", "REPLACE", ArgKind::PureToken),
-        ],
+        args: &[Arg::new("key", ArgKind::Key(0)), Arg::new("db", ArgKind::Integer)],
         databases: Databases::AlsoAt(2),
         ..Spec::DEFAULT
     },
@@ -366,11 +362,6 @@ pub(crate) static MOVE: ShardCommand = Command {
 };
 
 fn move_key(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
-    // REPLACE is Valkey's. Any other word gets the error of Redis.
-    let replaces = a.is(3, "replace");
-    if a.len() != 3 + usize::from(replaces) {
-        return Err(Error::wrong_arity("move"));
-    }
     if is_single_in_cluster(x) {
         return Err(Error::Text("ERR MOVE is not allowed in cluster mode"));
     }
@@ -382,21 +373,18 @@ fn move_key(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     let mut moved = x.get_mut(&key).is_some();
     if moved {
         x.db = to_db;
-        moved = replaces || !x.exists(&key);
+        moved = !x.exists(&key);
         x.db = from_db;
     }
     if moved && let Some(entry) = x.take(&key) {
         x.changed(&key);
         x.db = to_db;
-        let old_type = x.type_to_overwrite(&key);
-        x.delete(&key);
         x.put(&key, entry);
         x.changed_by(&key, 0);
         x.db = from_db;
         x.event(NotifyFlags::GENERIC, "move_from", &key);
         x.db = to_db;
         x.event(NotifyFlags::GENERIC, "move_to", &key);
-        x.overwritten(&key, old_type);
         x.db = from_db;
     }
     r.integer(i64::from(moved));
@@ -408,24 +396,6 @@ mod tests {
     use crate::family::testing::Session;
     use crate::keyspace::ClientId;
     use crate::settings::NotifyFlags;
-
-    #[test]
-    fn move_overwrites_only_with_replace() {
-        Session::new().check(&[
-            ("RPUSH k old", ":1"),
-            ("EXPIRE k 100", ":1"),
-            ("MOVE k 1 REPLACE", ":1"),
-            ("MOVE k 1 REPLACE", ":0"),
-            ("SET k new", "+OK"),
-            ("MOVE k 1", ":0"),
-            ("MOVE k 1 NX", "-ERR wrong number of arguments for 'move' command"),
-            ("MOVE k 1 REPLACE", ":1"),
-            ("EXISTS k", ":0"),
-            ("SWAPDB 0 1", "+OK"),
-            ("GET k", "$3 new"),
-            ("TTL k", ":-1"),
-        ]);
-    }
 
     fn events(s: &mut Session) -> Vec<String> {
         let show = |key: &[u8]| String::from_utf8_lossy(key).into_owned();
