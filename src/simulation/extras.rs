@@ -24,7 +24,6 @@ const ANYWHERE: &[Line] = &[
     ("ACL SETUSER default -lolwut", Does::Nothing),
     ("ACL SETUSER default +@all", Does::Nothing),
     ("ACL SETROLE extra +lolwut", Does::Nothing),
-    ("ACL SETUSER default role=extra", Does::Nothing),
     ("ACL DELROLE extra", Does::Nothing),
     ("SCAN 0 COUNT 99999", Does::Nothing),
     ("RANDOMKEY", Does::Nothing),

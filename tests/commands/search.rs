@@ -195,7 +195,7 @@ fn clients_find_the_modules_that_they_look_for() {
     server.logs("search is built in");
     let mut client = server.client();
     let names: Vec<_> = client.run("MODULE LIST").items().iter().filter_map(|module| module.field("name")).collect();
-    assert_eq!(names, ["ReJSON", "search", "bf", "vectorset", "redis-cell"].map(Value::bulk));
+    assert_eq!(names, ["ReJSON", "search", "bf", "timeseries", "vectorset", "redis-cell"].map(Value::bulk));
     assert!(client.run("INFO modules").text().contains("\r\nmodule:name=ReJSON,ver=80800,"));
     assert!(client.run("COMMAND LIST FILTERBY MODULE search").items().contains(&Value::bulk("ft.search")));
     ok(&mut client, r#"FT.CREATE "a,b=\r\nrole:x" SCHEMA t TAG"#);

@@ -218,6 +218,12 @@ const WITH_IMAGES: &[&str] = &[
     "RESTORE-ASKING l 0 ?",
     "SORT l ALPHA STORE l",
     "BITOP NOT b b",
+    "BITCONVERT b",
+    "BITROAROP NOT b b",
+    "PHSET p ? FIELDS 2 f ? ? v",
+    "PHMSET p ? FIELDS 1 f ? ? FIELDS 1 ? v",
+    "PHDEL p ? f ?",
+    "PHPATHDEL p ?",
     "SDIFFSTORE s s t",
     "SINTERSTORE s s t",
     "SUNIONSTORE s s t",
@@ -320,6 +326,7 @@ fn collections(len: usize) -> Session {
             "XADD x ? f ?",
             "APPEND b ?",
             "ARINSERT a ?",
+            "PHSET p ? FIELDS 1 f ?",
             "FT.SUGADD g ? 1",
             "VADD v VALUES 2 1 ? ? EF 4",
             "JSON.ARRAPPEND j $.a ?",
@@ -330,7 +337,7 @@ fn collections(len: usize) -> Session {
     }
     s.run("EXPIRE z 100");
     s.run("XGROUP CREATE x g 0");
-    assert_eq!(s.shard.key_count(), 10);
+    assert_eq!(s.shard.key_count(), 11);
     s
 }
 
@@ -351,13 +358,21 @@ fn contents(s: &mut Session) -> Vec<String> {
         "LRANGE m 0 -1",
         "SORT t ALPHA",
         "GET b",
+        "BITRANGEINTARRAY b 0 200",
+        "DUMP p",
         "DUMP a",
         "DUMP g",
         "DUMP v",
         "JSON.GET j",
     ]
     .map(str::to_owned);
-    keys.chain(fields).chain(values).map(|line| s.run(&line)).collect()
+    keys.chain(fields).chain(values).map(|line| without_node_count(s.run(&line))).collect()
+}
+
+/// The number of nodes in a stream's index depends on the order in which its blocks were added.
+fn without_node_count(reply: String) -> String {
+    let Some((before, rest)) = reply.split_once("radix-tree-nodes :") else { return reply };
+    format!("{before}{}", rest.trim_start_matches(|letter: char| letter.is_ascii_digit()))
 }
 
 #[test]

@@ -8,7 +8,6 @@ use crate::error::{CommandResult, Error};
 use crate::exec::{Exec, ShardCommand};
 use crate::keyspace::{Expiry, Key, NewValue, Value};
 use crate::reply::Reply;
-use crate::undo::reported;
 use crate::value::Object;
 use crate::value::hash::{Hash, HashLimits};
 
@@ -77,7 +76,6 @@ const SETTING: Spec = Spec {
         Arg::new("fieldset-name", ArgKind::String),
         Arg::new("value", ArgKind::String).flags(ArgFlags::MULTIPLE),
     ],
-    before_image: Some(reported),
     ..Spec::DEFAULT
 };
 
