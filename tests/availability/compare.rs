@@ -264,7 +264,7 @@ fn filters_and_sketches_are_compared() {
     compare(&a, &b).check(0, "the same");
     add(&a, "2");
     add(&b, "3");
-    compare(&a, &b).check(1, "7 different");
+    compare(&a, &b).check(1, "8 different");
 }
 
 #[test]

@@ -268,8 +268,8 @@ fn a_replica_tells_what_it_cannot_load_and_pauses() {
     replica.linked();
     assert_eq!(replica.info("kvcore_master_sync_error"), "");
 
-    link.write_all(&encode(&["TS.ADD", "series", "1", "1"])).unwrap();
-    replica.logs("unknown command 'TS.ADD'");
+    link.write_all(&encode(&["US.ADD", "series", "1", "1"])).unwrap();
+    replica.logs("unknown command 'US.ADD'");
     assert_eq!(replica.info_number("unexpected_error_replies"), 1);
 }
 
