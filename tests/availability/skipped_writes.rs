@@ -33,20 +33,20 @@ fn each_kind_of_failure_counts() {
     let mut client = primary.client();
     ok(&mut client, "MSET a x b x c x d x");
     let cases = [
-        "TS.ADD series 1 1",
+        "US.ADD series 1 1",
         "SET a",
         "SET a x NEWOPTION",
         "INCR b",
         "INCR c",
         "SUNIONSTORE e a b c d",
         "MULTI;SET a x;INCR b;SET c x;SET d x;EXEC",
-        "MULTI;SET a x;TS.ADD series 1 1;EXEC",
+        "MULTI;SET a x;US.ADD series 1 1;EXEC",
         "RESTORE e 0 nonsense",
         "FLUSHDB NEWOPTION",
         "FUNCTION DELETE absent",
         "FT.DROPINDEX absent",
         "EVALSHA 0123456789012345678901234567890123456789 0",
-        "EVAL redis.call('TS.ADD') 0",
+        "EVAL redis.call('US.ADD') 0",
     ];
     for case in cases {
         let before = replicas.each_ref().map(|replica| replica.info(FIELD));
@@ -95,7 +95,7 @@ fn panic_ends_a_read_only_replica_as_in_redis() {
         let primary = Server::following(REDIS, &[]);
         let options = ["--propagation-error-behavior", behavior, "--replica-read-only", "no", "--crash-log-enabled", "no"];
         let mut replica = replica_of(&primary, program, &options);
-        ok(&mut primary.client(), "DEBUG REPLICATE TS.ADD series 1 1");
+        ok(&mut primary.client(), "DEBUG REPLICATE US.ADD series 1 1");
         wait_until("a writable one goes on", || replica.info("unexpected_error_replies") == "1");
         ok(&mut replica.client(), "CONFIG SET replica-read-only yes");
         ok(&mut primary.client(), "DEBUG REPLICATE SET a x NEWOPTION");
