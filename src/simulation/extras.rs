@@ -24,6 +24,7 @@ const ANYWHERE: &[Line] = &[
     ("ACL SETUSER default -lolwut", Does::Nothing),
     ("ACL SETUSER default +@all", Does::Nothing),
     ("ACL SETROLE extra +lolwut", Does::Nothing),
+    ("ACL SETUSER default resetroles", Does::Nothing),
     ("ACL DELROLE extra", Does::Nothing),
     ("SCAN 0 COUNT 99999", Does::Nothing),
     ("RANDOMKEY", Does::Nothing),

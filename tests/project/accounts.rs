@@ -104,7 +104,8 @@ fn the_account_of_the_data_follows_the_values() {
             wait_until(line, || (8_000_000..before + before / 50).contains(&used(node, "data")));
         }
         client.run("DEL k copy:0 copy:1 copy:2");
-        wait_until(line, || used(&server, "data") + used(&replica, "data") < 32 << 10);
+        // The empty databases of each shard and spare shard stay, at about 3 KiB.
+        wait_until(line, || used(&server, "data") + used(&replica, "data") < 40 << 10);
     }
 }
 
