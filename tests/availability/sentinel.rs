@@ -18,6 +18,11 @@ const NOT_YET: &[&str] = &[];
 
 /// Commands that only kvcore has, as they are of Redis 7.2 or Valkey.
 const LATER: &[&str] = &[
+    "acl|delrole",
+    "acl|digest",
+    "acl|getrole",
+    "acl|roles",
+    "acl|setrole",
     "client|setinfo",
     "sentinel|get-primary-addr-by-name",
     "sentinel|is-primary-down-by-addr",
