@@ -17,12 +17,7 @@ fn times(reply: &Value) -> Vec<i64> {
 }
 
 /// The requests whose replies differ, as the manual says.
-const DIFFERENT: &[&str] = &[
-    "TS.RANGE src 15 56 ALIGN 2 AGGREGATION min,*",
-    "TS.REVRANGE src 15 56 ALIGN 2 AGGREGATION min,*",
-    "TS.MRANGE - + FILTER_BY_VALUE 2 3 FILTER of=src EXCLUDEEMPTY",
-    "TS.INCRBY late 1 LABELS of x TIMESTAMP 7",
-];
+const DIFFERENT: &[&str] = &["TS.MRANGE - + FILTER_BY_VALUE 2 3 FILTER of=src EXCLUDEEMPTY"];
 
 /// Each line is a request, and the reply of RedisTimeSeries 8.10 with a bar for each line end.
 #[test]

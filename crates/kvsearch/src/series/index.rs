@@ -29,9 +29,40 @@ pub(super) struct LabelIndex {
     /// For each series the hash of all its labels, and then their terms.
     series: Names<Box<[u64]>>,
     all: RoaringBitmap,
-    by_term: BTreeMap<u64, RoaringBitmap>,
+    by_term: BTreeMap<u64, Postings>,
     /// `None` once the database is scanned.
     cursor: Option<Cursor>,
+}
+
+/// The series with one term. Most terms, such as the name of a host, have one.
+enum Postings {
+    One(u32),
+    Many(Box<RoaringBitmap>),
+}
+
+impl Postings {
+    fn insert(&mut self, id: u32) {
+        match self {
+            Postings::One(only) if *only == id => {}
+            Postings::One(only) => *self = Postings::Many(Box::new(RoaringBitmap::from([*only, id]))),
+            Postings::Many(ids) => _ = ids.insert(id),
+        }
+    }
+
+    /// Returns whether no series is left.
+    fn remove(&mut self, id: u32) -> bool {
+        match self {
+            Postings::One(only) => *only == id,
+            Postings::Many(ids) => ids.remove(id) && ids.is_empty(),
+        }
+    }
+
+    fn ids(&self) -> RoaringBitmap {
+        match self {
+            Postings::One(only) => RoaringBitmap::from([*only]),
+            Postings::Many(ids) => RoaringBitmap::clone(ids),
+        }
+    }
 }
 
 impl LabelIndexes {
@@ -83,7 +114,8 @@ impl Follower for LabelIndexes {
 impl LabelIndex {
     /// The ids of all series that pass, and perhaps of others.
     pub(super) fn candidates(&self, filter: &LabelFilter) -> RoaringBitmap {
-        let unions = filter.required_terms().map(|terms| terms.filter_map(|term| self.by_term.get(&term)).union());
+        let unions =
+            filter.required_terms().map(|terms| terms.filter_map(|term| self.by_term.get(&term)).map(Postings::ids).union());
         unions.reduce(|all, next| all & next).unwrap_or_else(|| self.all.clone())
     }
 
@@ -101,7 +133,7 @@ impl LabelIndex {
             return;
         }
         for term in hashes.iter().skip(1) {
-            if self.by_term.get_mut(term).is_some_and(|ids| ids.remove(id) && ids.is_empty()) {
+            if self.by_term.get_mut(term).is_some_and(|ids| ids.remove(id)) {
                 self.by_term.remove(term);
             }
         }
@@ -110,7 +142,7 @@ impl LabelIndex {
             return drop(self.series.remove(id));
         };
         *hashes = whole.into_iter().chain(labels.iter().map(term)).collect();
-        hashes[1..].iter().for_each(|&term| _ = self.by_term.entry(term).or_default().insert(id));
+        hashes[1..].iter().for_each(|&term| self.by_term.entry(term).or_insert(Postings::One(id)).insert(id));
         self.all.insert(id);
     }
 }

@@ -5,7 +5,6 @@ use super::samples::{Sample, SampleFilter, SampleReader};
 use super::value::Series;
 use crate::error::Error;
 use crate::series_settings::Aggregator;
-use smallvec::SmallVec;
 use std::borrow::Cow;
 
 /// With EMPTY two samples can ask for any number of values. This allows a year of buckets of ten seconds.
@@ -47,6 +46,10 @@ pub struct RangeScan<'a> {
     accumulators: Vec<Accumulator>,
     /// The numbers on both sides of the last time that was looked up. Many buckets may lie between them.
     gap: Option<[Option<Sample>; 2]>,
+    /// What `last` gives for empty buckets before the range's first number. As in Redis, it is from before the first bucket.
+    carried: Option<Sample>,
+    /// The values of one bucket.
+    row: Vec<f64>,
 }
 
 impl<'a> RangeScan<'a> {
@@ -62,10 +65,13 @@ impl<'a> RangeScan<'a> {
             rows_left: query.rows_max,
             accumulators: query.aggregators(key).iter().copied().map(Accumulator::new).collect(),
             gap: None,
+            carried: None,
+            row: Vec::new(),
         };
         if let Some(Aggregation { buckets, has_empty: true, .. }) = query.aggregation {
             let [first, last] = [false, true].map(|is_reverse| scan.reader.find(Some([0, u64::MAX]), is_reverse, |_| true));
             scan.rest = first.zip(last).map(|(first, last)| [query.span[0].max(first.time), query.span[1].min(last.time)]);
+            scan.carried = scan.reader.before(buckets.around(query.span[0])[0]);
             let rows = scan.rest.map_or(0, |[from, to]| to.saturating_sub(from) / buckets.duration).min(query.rows_max as u64);
             if rows.saturating_sub(series.samples.count_from(0) as u64) > EMPTY_VALUES_MAX / scan.accumulators.len() as u64 {
                 return Err(Error::Owned(format!(
@@ -78,8 +84,8 @@ impl<'a> RangeScan<'a> {
 
     /// A scan of the series as it is now, whatever happens to its key.
     pub fn into_owned(self) -> RangeScan<'static> {
-        let RangeScan { reader, rest, rows_left, accumulators, gap } = self;
-        RangeScan { reader: reader.into_owned(), rest, rows_left, accumulators, gap }
+        let RangeScan { reader, rest, rows_left, accumulators, gap, carried, row } = self;
+        RangeScan { reader: reader.into_owned(), rest, rows_left, accumulators, gap, carried, row }
     }
 
     /// Gives `take` the time and the values of up to a block of rows. Returns how many samples that has decoded; `None` at the end.
@@ -110,11 +116,13 @@ impl<'a> RangeScan<'a> {
         let end = last.saturating_add(1).min(query.span[1]);
         self.fill(span, end, query.is_reverse);
         if aggregation.has_empty || self.accumulators.iter().any(|accumulator| accumulator.has_samples) {
-            let value = |at: usize| self.accumulators[at].result().ok_or(self.accumulators[at].aggregator);
-            let results: SmallVec<[_; 4]> = (0..self.accumulators.len()).map(value).collect();
-            let values =
-                results.into_iter().map(|result| result.unwrap_or_else(|aggregator| self.of_empty(aggregator, span[0], end)));
-            take(start.saturating_add(aggregation.offset), &values.collect::<SmallVec<[f64; 4]>>());
+            self.row.clear();
+            for at in 0..self.accumulators.len() {
+                let aggregator = self.accumulators[at].aggregator;
+                let value = self.accumulators[at].result().unwrap_or_else(|| self.of_empty(aggregator, query, span[0], end));
+                self.row.push(value);
+            }
+            take(start.saturating_add(aggregation.offset), &self.row);
             self.rows_left -= 1;
         }
         Some(())
@@ -139,10 +147,13 @@ impl<'a> RangeScan<'a> {
         }
     }
 
-    fn of_empty(&mut self, aggregator: Aggregator, start: u64, end: u64) -> f64 {
+    fn of_empty(&mut self, aggregator: Aggregator, query: &RangeQuery, start: u64, end: u64) -> f64 {
         match aggregator {
             Aggregator::Sum | Aggregator::Count | Aggregator::CountNan | Aggregator::CountAll => 0.0,
-            Aggregator::Last => self.around(start)[0].map_or(f64::NAN, |before| before.value),
+            Aggregator::Last => {
+                let in_range = self.around(start)[0].filter(|before| before.time >= query.span[0]);
+                in_range.or(self.carried).map_or(f64::NAN, |before| before.value)
+            }
             Aggregator::Twa => match self.around(start) {
                 [Some(before), Some(after)] => (interpolate(before, after, start) + interpolate(before, after, end)) / 2.0,
                 _ => f64::NAN,

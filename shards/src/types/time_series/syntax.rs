@@ -8,6 +8,8 @@ use crate::command::Args;
 use crate::error::Error;
 use crate::number::{parse_f64, parse_i64};
 use crate::series_settings::{Aggregator, DuplicatePolicy, SeriesOptions};
+use lexical_parse_float::format::JSON;
+use lexical_parse_float::{FromLexicalWithOptions, Options};
 
 const AGGREGATORS_MAX: usize = 16;
 const TIME_MAX: u64 = i64::MAX as u64;
@@ -47,15 +49,10 @@ pub(super) fn sample_time(word: &[u8], now: i64) -> Result<u64, Error> {
 
 /// A number as JSON writes it, or NaN.
 pub(super) fn sample_value(word: &[u8]) -> Result<f64, Error> {
-    let digits = word.strip_prefix(b"-").unwrap_or(word);
-    let has_form = match digits.split_at(digits.iter().take_while(|byte| byte.is_ascii_digit()).count()) {
-        ([] | [b'0', _, ..], _) => false,
-        (_, [b'.', fraction @ ..]) => fraction.first().is_some_and(u8::is_ascii_digit),
-        _ => true,
-    };
-    match std::str::from_utf8(word).ok().and_then(|text| text.parse::<f64>().ok()) {
-        Some(value) if has_form && value.is_finite() => Ok(value),
-        Some(value) if value.is_nan() => Ok(f64::NAN),
+    const OPTIONS: Options = Options::new();
+    match f64::from_lexical_with_options::<JSON>(word, &OPTIONS) {
+        Ok(value) if value.is_finite() => Ok(value),
+        _ if [&b"nan"[..], b"-nan", b"+nan"].iter().any(|nan| word.eq_ignore_ascii_case(nan)) => Ok(f64::NAN),
         _ => Err(refusal("invalid value")),
     }
 }

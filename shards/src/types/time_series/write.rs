@@ -4,7 +4,7 @@ use super::create::{DEFINITION, MAY_CREATE};
 use super::editor::{Editor, UNKNOWN_RULE};
 use super::rule::Edit;
 use super::samples::Sample;
-use super::syntax::{before, behind, duplicate_policy, refusal, sample_time, sample_value, span};
+use super::syntax::{behind, duplicate_policy, refusal, sample_time, sample_value, span};
 use super::value::{Outputs, Series};
 use super::{FROM, IDENTITY, TO, WRITING, WRONG_TYPE};
 use crate::command::{Arg, ArgKind, Args, Command, Flags, KeyAccess, KeySpec, Linking, Spec, Split, SplitKeys};
@@ -162,7 +162,7 @@ fn increment(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>, sign: f64) -> Com
     let spec = x.spec;
     let last = x.extension_mut::<Series>(&key).map_err(|_| WRONG_TYPE)?.map(|series| series.last().unwrap_or_default());
     let step = parse_f64(a.at(2)).filter(|step| !step.is_nan()).ok_or_else(|| refusal("invalid increase/decrease value"))?;
-    let time = sample_time(behind(before(a.from(3), "labels"), "timestamp").map_or(b"*", |rest| rest.at(0)), x.now)?;
+    let time = sample_time(behind(a.from(3), "timestamp").map_or(b"*", |rest| rest.at(0)), x.now)?;
     let mut editor = Editor::new(x);
     match last {
         None => editor.create_with_rules(&key, a.from(3))?,

@@ -2,6 +2,7 @@
 
 use super::{Columns, Sample, Samples};
 use std::borrow::Cow;
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 /// The samples that a reader shows.
@@ -10,7 +11,7 @@ pub(crate) struct SampleFilter {
     pub earliest: u64,
     /// Sorted.
     pub times: Option<Arc<[u64]>>,
-    pub values: Option<std::ops::RangeInclusive<f64>>,
+    pub values: Option<RangeInclusive<f64>>,
 }
 
 pub(crate) struct SampleReader<'a> {
@@ -18,14 +19,18 @@ pub(crate) struct SampleReader<'a> {
     filter: SampleFilter,
     /// The part that `columns` holds.
     part: Option<usize>,
+    /// The times that belong to that part.
+    covered: RangeInclusive<u64>,
     columns: Columns,
+    /// Where the last search in `columns` has ended. The next bucket is near.
+    position: usize,
     decoded: usize,
 }
 
 impl<'a> SampleReader<'a> {
     pub(crate) fn new(samples: Cow<'a, Samples>, filter: SampleFilter) -> Self {
         let filter = SampleFilter { earliest: filter.earliest.max(samples.floor), ..filter };
-        SampleReader { samples, filter, part: None, columns: Columns::default(), decoded: 0 }
+        SampleReader { samples, filter, part: None, covered: 0..=0, columns: Columns::default(), position: 0, decoded: 0 }
     }
 
     pub(crate) fn of_all(samples: &'a Samples) -> Self {
@@ -45,14 +50,19 @@ impl<'a> SampleReader<'a> {
     pub(crate) fn next_run(&mut self, span: &mut Option<[u64; 2]>, is_reverse: bool) -> Option<(&[u64], &[f64])> {
         loop {
             let [from, to] = span.filter(|[from, to]| from <= to)?;
-            let part = self.samples.part_of(if is_reverse { to } else { from });
-            self.load(part);
-            let end_of = |part: usize| Some(self.samples.blocks().get(part)?.span()[1]);
-            *span = match is_reverse {
-                true => part.checked_sub(1).and_then(end_of).map(|end| [from, end]),
-                false => end_of(part).map(|end| [end + 1, to]),
+            let next = if is_reverse { to } else { from };
+            if self.part.is_none() || !self.covered.contains(&next) {
+                self.load(self.samples.part_of(next));
+            }
+            let earliest = from.max(self.filter.earliest);
+            let range = if is_reverse {
+                *span = self.covered.start().checked_sub(1).map(|end| [from, end]);
+                let end = self.seek(|time| time <= to);
+                self.seek(|time| time < earliest)..end
+            } else {
+                *span = self.covered.end().checked_add(1).map(|start| [start, to]);
+                self.seek(|time| time < earliest)..self.seek(|time| time <= to)
             };
-            let range = self.columns.within(from.max(self.filter.earliest), to);
             if !range.is_empty() {
                 return Some((&self.columns.times[range.clone()], &self.columns.values[range]));
             }
@@ -97,10 +107,36 @@ impl<'a> SampleReader<'a> {
         })
     }
 
+    /// The number of decoded samples for which `is_before` holds: an exponential search, from the last result.
+    #[inline]
+    fn seek(&mut self, is_before: impl Fn(u64) -> bool) -> usize {
+        let times = &self.columns.times;
+        if times.last().is_none_or(|&last| is_before(last)) {
+            return times.len();
+        } else if !is_before(times[0]) {
+            return 0;
+        }
+        let mut around = self.position..self.position;
+        let mut step = 1;
+        while around.start > 0 && !is_before(times[around.start - 1]) {
+            around = around.start.saturating_sub(step)..around.start - 1;
+            step *= 2;
+        }
+        while is_before(times[around.end]) {
+            around = around.end + 1..(around.end + step).min(times.len() - 1);
+            step *= 2;
+        }
+        self.position = around.start + times[around].partition_point(|&time| is_before(time));
+        self.position
+    }
+
     fn load(&mut self, part: usize) {
         if self.part.replace(part) == Some(part) {
             return;
         }
+        let end_of = |part: usize| Some(self.samples.blocks().get(part)?.span()[1]);
+        self.covered = part.checked_sub(1).and_then(end_of).map_or(0, |end| end + 1)..=end_of(part).unwrap_or(u64::MAX);
+        self.position = 0;
         self.samples.unpack(part, &mut self.columns);
         self.decoded += self.columns.times.len();
         let SampleFilter { times, values, .. } = &self.filter;
