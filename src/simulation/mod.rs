@@ -10,6 +10,7 @@
 //! A failure prints its seed and the shortest history found that reproduces it.
 //! `KVCORE_SIMULATE_SEED=<seed> cargo test --lib simulation` replays it.
 
+mod backups;
 mod caches;
 mod channels;
 mod client;

@@ -27,6 +27,7 @@ mod majority_group;
 mod majority_history;
 mod majority_linearizable;
 mod majority_members;
+mod newer_types;
 mod partition;
 mod replication;
 mod resharding;
