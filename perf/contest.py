@@ -8,6 +8,7 @@ import contextlib
 import dataclasses
 import json
 import os
+import pathlib
 import random
 import shutil
 import statistics
@@ -140,6 +141,23 @@ def in_turns(servers: Sequence[measure.Server], take: Callable[[measure.Server],
         for server in servers:
             samples[server.kind].append(take(server))
     return samples
+
+
+@contextlib.contextmanager
+def cgroup(name: str, limit: int) -> Iterator[pathlib.Path]:
+    own = dict(line.split(":", 2)[1:] for line in pathlib.Path("/proc/self/cgroup").read_text().splitlines())
+    group = pathlib.Path("/sys/fs/cgroup", "memory" + own["memory"] if "memory" in own else "", f"kvcore-{name}-{os.getpid()}")
+    group.mkdir()
+    try:
+        (group / ("memory.limit_in_bytes" if "memory" in own else "memory.max")).write_text(str(limit))
+        yield group
+    finally:
+        group.rmdir()
+
+
+def entering(group: pathlib.Path) -> list[str]:
+    """The words that start the command line behind them in a cgroup."""
+    return ["sh", "-c", 'echo $$ > "$0/cgroup.procs" && exec "$@"', str(group)]
 
 
 def positive(text: str) -> int:

@@ -15,6 +15,7 @@ use crate::core::Core;
 use crate::core::registry::{Registry, RenameError};
 use crate::core::scripts::ScriptCache;
 use crate::core::shared::{Evictions, Node, Pause, PerCore, Relisten, Shutdown, log_level, log_role};
+use crate::core::tiering::{self, Tiering};
 use crate::dispatch::Engine;
 use crate::dispatch::mesh::{Mailbox, Mesh};
 use crate::exchange::coordinator::{Order, ToCore, ToCores};
@@ -164,7 +165,9 @@ fn run(launch: Launch, Prepared { registry, users, sentinel }: Prepared) -> Resu
     let embedded = beside
         .map(|sentinel| Embedded::start(sentinel, &config, &declared, config_file.clone(), backend.clone(), tls.clone(), &cpus))
         .transpose()?;
-    let files = [write_pidfile(&config), socket_file(&config)];
+    let tiering = if mode.has_data() { Tiering::open(&config, cores, tiering::file::THREADS)? } else { None };
+    let tier_file = tiering.as_ref().map(|tiering| (tiering.file.path().to_owned(), "tier's"));
+    let files = [write_pidfile(&config), socket_file(&config), tier_file];
     greeting::show_place(mode, &config);
     // A failure to set the OOM score is logged, and is not fatal.
     let _refused = oom_score::adjust(&config);
@@ -172,6 +175,7 @@ fn run(launch: Launch, Prepared { registry, users, sentinel }: Prepared) -> Resu
     let (replication, to_peers) = Replication::new(peers::executor::new_id(), &config);
     let mut node = new_node(mode, config, config_file, cores, registry, to_coordinator, replication);
     (node.users, node.tls) = (Mutex::new(Arc::new(users)), tls);
+    node.tiering = tiering;
     node.slots = bus.as_mut().map(|bus| NewestSlots::new(bus.member.map()));
     let node = Arc::new(node);
     let first = node.relisten.set(relisten(entrances.clone()));
@@ -381,6 +385,7 @@ pub(crate) fn new_node(
         peak_memory: memory::Peak::default(),
         evictions: Evictions::default(),
         defrag: Default::default(),
+        tiering: None,
         full_logs: Default::default(),
         relisten: OnceLock::new(),
     }

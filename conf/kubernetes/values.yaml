@@ -98,6 +98,14 @@ persistence:
   # The data's directory within the volume.
   subPath: ""
 
+tiering:
+  # true: near maxmemory, cold values go to a scratch volume instead of being evicted.
+  enabled: false
+  # The file's limit in GiB. The volume is a tenth larger.
+  maxGibibytes: 10
+  # A class of local SSDs, for a volume that ends with its pod. Empty: an emptyDir on the node's disk.
+  storageClass: ""
+
 service:
   type: ClusterIP
   port: 6379

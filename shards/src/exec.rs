@@ -157,7 +157,7 @@ enum Absent {
 }
 
 /// Most fields that [`Exec::expire_all_fields`] removes: some hundred microseconds of work.
-const EXPIRED_AT_ONCE: usize = 1000;
+pub(crate) const EXPIRED_AT_ONCE: usize = 1000;
 
 /// Whether a lookup counts in `keyspace_hits` and `keyspace_misses`.
 #[derive(Clone, Copy, PartialEq, Eq)]

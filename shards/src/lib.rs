@@ -36,6 +36,7 @@ pub mod settings;
 pub mod shard;
 pub mod split;
 pub mod table;
+pub mod tier;
 pub mod types;
 pub mod undo;
 pub mod value;

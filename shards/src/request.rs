@@ -51,6 +51,13 @@ impl Shard {
             reply.error(&READ_ONLY);
             return Outcome { failed: true, ..Outcome::default() };
         }
+        let replaced = match self.settings.is_tiered.then(|| self.bring_in((&request.command.spec, request.args), request.db)) {
+            Some(Err(error)) => {
+                reply.error(&error);
+                return Outcome { failed: true, ..Outcome::default() };
+            }
+            replaced => replaced.and_then(Result::ok),
+        };
         let mut exec =
             Exec::new(self, &request.command.spec, request.db, request.now, request.client).with_hint(request.first_key);
         exec = exec.with_owner(request.args.owner());
@@ -62,6 +69,9 @@ impl Shard {
         exec.known_links = request.known_links;
         exec.reads_all_keys = request.reads_all_keys;
         let mut outcome = exec.run(request.command.run, request.args, &mut reply);
+        if let Some(replaced) = replaced {
+            self.put_back(replaced, &request.command.spec, &outcome);
+        }
         if request.caches.is_some() {
             self.note_read(&request);
         }
@@ -106,6 +116,8 @@ impl Shard {
             return Vec::new();
         }
         let value = self.dbs[db].value(&key).expect("the key has just been found");
-        (dynamic.find)(&command.spec, &self.settings, value, args, exists)
+        // The command fails on an unreadable value.
+        self.with_value(key.bytes, value, |value| (dynamic.find)(&command.spec, &self.settings, value, args, exists))
+            .unwrap_or_default()
     }
 }

@@ -15,6 +15,7 @@ use crate::Change;
 use crate::command::{Args, ArgsBuf, Spec};
 use crate::exec::{Exec, Outcome};
 use crate::family::{blocking_command, list, stream};
+use crate::keyspace::fetch::stored_for;
 use crate::keyspace::waiters::{Awaited, DbKey, Waiter};
 use crate::keyspace::{IsLocked, Key, Value};
 use crate::reply::Reply;
@@ -68,7 +69,9 @@ impl Shard {
         let (key, now, has_locks) = (self.hasher.key(bytes), round.now, round.has_locks);
         let (mut changes, mut place, has_readers) = (0, 0, self.waiters.has_readers(db, bytes));
         while let Some(waiter) = self.waiters.waiter(db, bytes, place) {
+            let is_stored = self.is_stored(db, &key);
             let is_ready = match waiter.awaited {
+                Awaited::Stream | Awaited::StreamOrClaims | Awaited::LongerList if is_stored => true,
                 Awaited::Stream | Awaited::StreamOrClaims => self.has_news(&waiter, &key, now),
                 Awaited::LongerList => self.is_long_enough(&waiter, &key, now),
                 awaited => match self.held(&waiter, &key, now) {
@@ -80,11 +83,11 @@ impl Shard {
                 place += 1;
             } else if waiter.is_claimed() {
                 self.waiters.remove(waiter.client);
-            } else if has_locks && waiter.awaited.is_stream() && !self.dbs[db].contains(&key) {
-                // The stream may be deleted or merely granted; the client's core must check.
+            } else if waiter.awaited.is_stream() && (is_stored || has_locks && !self.dbs[db].contains(&key)) {
+                // The stream may be stored, deleted or merely granted; the client's core must check.
                 served.push(Served::Remote { waiter });
                 place += 1;
-            } else if waiter.is_remote() || has_locks && waiter.has_destination() {
+            } else if waiter.is_remote() || is_stored || waiter.has_destination() && (has_locks || self.has_stored_for(&waiter)) {
                 waiter.remote.store(true, Ordering::Relaxed);
                 served.push(Served::Remote { waiter });
                 break;
@@ -101,13 +104,24 @@ impl Shard {
         changes
     }
 
+    fn has_stored_for(&self, waiter: &Waiter) -> bool {
+        let mut has_any = false;
+        if self.settings.is_tiered {
+            stored_for(&|_| self, (waiter.spec, waiter.args.args()), waiter.db, false, &mut |_, _| has_any = true);
+        }
+        has_any
+    }
+
     /// The keys from which a client is served when it is the turn of `first`, sorted.
     fn ready_keys(&self, waiter: &Waiter, first: &[u8], round: &Round<'_>) -> Vec<Box<[u8]>> {
         let mut keys = vec![Box::from(first)];
         if !round.joined.is_empty() {
             let may_be_granted = |key: &[u8]| round.has_locks && !self.dbs[waiter.db].contains(&self.hasher.key(key));
+            let is_stored = |key: &[u8]| self.is_stored(waiter.db, &self.hasher.key(key));
             let joined = self.waiters.keys_of(waiter.client).iter().filter(|key| round.joined.contains(key));
-            keys.extend(joined.filter(|(_, key)| **key != *first && !may_be_granted(key)).map(|(_, key)| key.clone()));
+            keys.extend(
+                joined.filter(|(_, key)| **key != *first && !may_be_granted(key) && !is_stored(key)).map(|(_, key)| key.clone()),
+            );
             keys.sort_unstable();
         }
         keys
@@ -144,11 +158,7 @@ impl Shard {
     /// The type of the key's value, if it is one that blocking commands pop from.
     fn held(&mut self, waiter: &Waiter, key: &Key<'_>, now: i64) -> Option<Awaited> {
         let mut exec = Exec::new(self, waiter.spec, waiter.db, now, waiter.client);
-        match exec.peek(key)? {
-            Value::List(_) => Some(Awaited::List),
-            Value::SortedSet(_) => Some(Awaited::SortedSet),
-            _ => None,
-        }
+        Awaited::popped_from(exec.peek(key)?)
     }
 
     /// Runs a claimed client's command for the sorted keys `filled`, of which one has elements. The command may not block again:

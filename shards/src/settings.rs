@@ -32,6 +32,8 @@ pub struct Settings {
     pub import_mode: bool,
     /// Longest string value and longest bulk argument, bytes.
     pub proto_max_bulk_len: u64,
+    /// The node has a [tier](crate::tier), so values may be stored.
+    pub is_tiered: bool,
     /// The bitmap commands write Roaring bitmaps instead of strings.
     pub bitmap_default_roaring: bool,
     /// The limit of the whole node, bytes; 0: none. A shard only refuses reservations beyond it.
@@ -112,6 +114,7 @@ pub enum Removal {
 impl Default for Settings {
     fn default() -> Self {
         Settings {
+            is_tiered: false,
             hash_max_listpack_entries: 512,
             hash_max_listpack_value: 64,
             set_max_intset_entries: 512,

@@ -6,6 +6,7 @@ use crate::event::Event;
 use crate::keyspace::dictionaries::Dictionaries;
 use crate::keyspace::export::SlotExport;
 use crate::keyspace::feed::{Feed, FeedEvent, Follower};
+use crate::keyspace::fetch::Fetcher;
 use crate::keyspace::journal::Journals;
 use crate::keyspace::pool::Pool;
 use crate::keyspace::slot::SlotId;
@@ -38,6 +39,7 @@ pub struct Shard {
     pub(crate) inverses: Inverses,
     pub random: Random,
     pub dictionaries: Dictionaries,
+    pub fetcher: Fetcher,
     /// Candidates for eviction.
     pub(crate) pool: Pool,
     /// The sequences of field names that this shard's small hashes share.
@@ -91,6 +93,18 @@ pub struct Stats {
     pub decompressions: u64,
     /// Time spent on the walks for cold values, and on training.
     pub compression_nanos: u64,
+    pub tier: TierStats,
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+pub struct TierStats {
+    /// Values that went to the tier.
+    pub spills: u64,
+    /// Values that have come back to stay.
+    pub promotions: u64,
+    /// Commands that have found their values in memory, and those that have not.
+    pub commands_in_memory: u64,
+    pub commands_from_tier: u64,
 }
 
 impl Stats {
@@ -113,6 +127,10 @@ impl Stats {
         self.incompressible += other.incompressible;
         self.decompressions += other.decompressions;
         self.compression_nanos += other.compression_nanos;
+        self.tier.spills += other.tier.spills;
+        self.tier.promotions += other.tier.promotions;
+        self.tier.commands_in_memory += other.tier.commands_in_memory;
+        self.tier.commands_from_tier += other.tier.commands_from_tier;
     }
 }
 
@@ -162,6 +180,7 @@ impl Shard {
             inverses: Inverses::default(),
             random: Random::new(seed),
             dictionaries: Dictionaries::default(),
+            fetcher: Fetcher::default(),
             pool: Pool::default(),
             schemas: Schemas::default(),
             expire_db: 0,
@@ -216,6 +235,7 @@ impl Shard {
         let mut feed = self.feed.take()?;
         let result = (&mut *feed.follower as &mut dyn Any).downcast_mut().map(|follower| work(follower, self));
         self.feed = Some(feed);
+        self.fetcher.end_borrowing();
         result
     }
 
@@ -376,13 +396,10 @@ impl Shard {
         if kind == ChangeKind::Quiet || self.waiters.is_empty() {
             return;
         }
-        let awaited = match self.dbs[db].value(&self.hasher.key(key)) {
-            Some(Value::List(_)) => Awaited::List,
-            Some(Value::SortedSet(_)) => Awaited::SortedSet,
-            // Clients blocked on a stream were already signalled above.
-            _ => return,
-        };
-        self.waiters.filled(db, key, awaited);
+        // Clients blocked on a stream were already signalled above.
+        if let Some(awaited) = self.dbs[db].value(&self.hasher.key(key)).and_then(Awaited::popped_from) {
+            self.waiters.filled(db, key, awaited);
+        }
     }
 
     /// Whether a key that the client watches on this shard has changed or expired since WATCH.
@@ -416,7 +433,10 @@ impl Shard {
     /// Whether the key, or one of its fields or members, has expired, so that even a read may remove data.
     pub fn is_overdue(&self, db: usize, key: &Key<'_>, now: i64) -> bool {
         let Some(entry) = self.dbs[db].find(key) else { return false };
-        let has_overdue_fields = || entry.value().timed().is_some_and(|timed| timed.is_overdue(now));
+        let has_overdue_fields = || match entry.value() {
+            Value::Stored(stored) => stored.deadline_ms().is_some_and(|at_ms| at_ms < now),
+            value => value.timed().is_some_and(|timed| timed.is_overdue(now)),
+        };
         self.is_expired(entry.expiry(), now) || (!self.settings.loading && has_overdue_fields())
     }
 

@@ -237,6 +237,7 @@ fn reset_statistics(c: &mut Call<'_>, _r: &mut Reply<'_>) -> Result<Action, Erro
     c.core.view.node().replication.reset_counts();
     c.core.view.node().evictions.exceeded.reset();
     c.core.view.node().defrag.running.reset();
+    c.core.view.node().tiering.iter().for_each(|tiering| tiering.file.reset_figures());
     c.core.view.node().acl_log().counts.fill(0);
     Ok(Action::Gather(Gather::all_ok(Core::reset_statistics)))
 }

@@ -12,6 +12,7 @@ pub(crate) mod loading;
 mod sequencer;
 pub(crate) mod snapshot;
 mod spool;
+mod stored;
 mod stream;
 
 use crate::core::shared::Node;

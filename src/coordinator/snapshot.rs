@@ -4,6 +4,7 @@ use super::Coordinator;
 use super::aof::{AofError, temporary_base};
 use super::body::Body;
 use super::sequencer::{Run, Sequencer};
+use super::stored;
 use crate::core::shared::Node;
 use crate::exchange::coordinator::{Snapshot, ToCore};
 use crate::exchange::peers::{SnapshotStep, ToPeers};
@@ -45,6 +46,8 @@ pub(crate) enum SaveError {
         error: io::Error,
     },
     Aof(AofError),
+    /// The tier has not given a value back.
+    Unreadable,
     /// Cancelled by FLUSHALL or shutdown.
     GivenUp,
 }
@@ -70,6 +73,7 @@ impl std::fmt::Display for SaveError {
                 root(),
                 os_reason(error)
             ),
+            SaveError::Unreadable => f.write_str("A value could not be read from tiering-dir, so nothing is saved"),
             SaveError::GivenUp => f.write_str("Saving was given up"),
             SaveError::Aof(error) => write!(f, "{error}"),
         }
@@ -365,7 +369,7 @@ pub(super) fn collect<T: Destination>(
             Err(RecvTimeoutError::Disconnected) => return Err(SaveError::GivenUp),
         };
         let bytes = piece.bytes();
-        let CutStep { keys, shared, ended } = match piece {
+        let CutStep { keys, shared, mut stored, ended } = match piece {
             Piece::Records { records, step } => {
                 sequencer.add_records(to.disk(), records);
                 step
@@ -375,17 +379,21 @@ pub(super) fn collect<T: Destination>(
                 CutStep::default()
             }
         };
-        let mut is_first = true;
-        while let Some(run) = sequencer.take().map_err(|error| SaveError::Write("rdbSaveRio", error))? {
-            if !std::mem::take(&mut is_first) {
-                send(to, buffer)?;
+        loop {
+            let mut is_first = true;
+            while let Some(run) = sequencer.take().map_err(|error| SaveError::Write("rdbSaveRio", error))? {
+                if !std::mem::take(&mut is_first) {
+                    send(to, buffer)?;
+                }
+                match run {
+                    Run::Records(records) => body.records(&records, buffer),
+                    Run::Part(bytes) => body.part(&bytes, buffer),
+                }
             }
-            match run {
-                Run::Records(records) => body.records(&records, buffer),
-                Run::Part(bytes) => body.part(&bytes, buffer),
-            }
+            send(to, buffer)?;
+            let Some(records) = stored::next_records(&mut stored)? else { break };
+            sequencer.add_records(to.disk(), records);
         }
-        send(to, buffer)?;
         flow.set_restraint(sequencer.restraint());
         dawdle(keys_pause(keys, snapshot.key_delay_us), flow, || send(to, buffer))?;
         flow.note_taken(bytes);

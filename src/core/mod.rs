@@ -40,6 +40,7 @@ pub(crate) mod store;
 pub(crate) mod subscribers;
 #[cfg(test)]
 pub(crate) mod testing;
+pub(crate) mod tiering;
 pub(crate) mod time;
 pub(crate) mod timing;
 #[cfg(test)]

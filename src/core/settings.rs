@@ -10,6 +10,7 @@ use kvshard::settings::{EvictionPolicy, FilterSettings, NotifyFlags, Replica};
 
 pub(crate) fn shard_settings(config: &Config) -> Settings {
     Settings {
+        is_tiered: !config.tiering_dir.is_empty(),
         hash_max_listpack_entries: config.hash_max_listpack_entries,
         hash_max_listpack_value: config.hash_max_listpack_value,
         set_max_intset_entries: config.set_max_intset_entries,

@@ -84,6 +84,8 @@ pub(crate) struct Node {
     pub full_logs: AtomicUsize,
     pub evictions: Evictions,
     pub defrag: super::compaction::defrag::Cycles,
+    /// `None` without `tiering-dir`.
+    pub tiering: Option<super::tiering::Tiering>,
     /// Set once, before the cores begin.
     pub relisten: OnceLock<Relisten>,
 }

@@ -4,9 +4,11 @@ use super::facts::KeyspaceFacts;
 use super::search;
 use super::view::CoreView;
 use kvheap::Account;
+use kvshard::keyspace::fetch::Promotion;
 use kvshard::keyspace::slot::SlotId;
 use kvshard::random::Random;
 use kvshard::shard::Stats;
+use kvshard::tier::Reads;
 use kvshard::{Settings, Shard};
 use std::sync::atomic::Ordering;
 
@@ -24,6 +26,8 @@ pub(crate) struct Store {
     /// The shard has buffered so many records for a save that writes must wait; counted in `full_shards`.
     is_cut_full: bool,
     pub random: Random,
+    /// The reads from the tier that the reactor has yet to begin.
+    pub reads: Reads,
     pub catalog: search::CachedCatalog,
 }
 
@@ -38,6 +42,7 @@ impl Store {
             reset_on_return: false,
             is_cut_full: false,
             random: Random::new(!seed.wrapping_add(id)),
+            reads: Reads::new(view.id().0),
             catalog: Default::default(),
         }
     }
@@ -51,6 +56,14 @@ impl Store {
     #[inline]
     pub(crate) fn shard_mut(&mut self) -> Option<&mut Shard> {
         self.shard.as_deref_mut()
+    }
+
+    pub(crate) fn shard_and_reads(&mut self) -> Option<(&mut Shard, &mut Reads)> {
+        Some((self.shard.as_deref_mut()?, &mut self.reads))
+    }
+
+    pub(crate) fn set_promotion(&mut self, promotion: Promotion) {
+        self.shard.iter_mut().chain([&mut self.scratch]).for_each(|shard| shard.fetcher.promotion = promotion);
     }
 
     /// The shard in the form in which a transaction holds several.

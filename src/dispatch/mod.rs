@@ -9,6 +9,7 @@ pub(crate) mod clients;
 mod cluster;
 mod control;
 pub(crate) mod engine;
+mod fetch;
 mod group;
 pub(crate) mod host;
 mod invalidate;

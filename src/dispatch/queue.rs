@@ -1,13 +1,15 @@
 //! The queue of a shard's work: commands, jobs and parts of transactions that wait for their [`locks`](super::locks).
 //!
 //! Work that is granted may still be *postponed*, with its locks held: while a save encodes a large value that the work would
-//! change, and while the client's core has too many unread replies.
+//! change, and while the client's core has too many unread replies. It also waits for its values in the tier. Their reads begin when the
+//! work is queued, so those of a pipeline are in flight together.
 //!
 //! A barrier stops all later work of the shard, so it must not wait long for a holder such as a huge MIGRATE. After
 //! [`patience_nanos`] it leaves the queue, and is tried again later with more patience.
 //!
 //! The queue runs nothing: the [host](super::host) takes what is granted.
 
+use super::fetch::{self, InDb};
 use super::keys;
 use super::locks::{LockId, LockRequest, Locks, Ticket};
 use super::mesh::Mesh;
@@ -19,6 +21,7 @@ use crate::core::counters::Counters;
 use crate::core::journal::Journal;
 use crate::core::log::Log;
 use crate::core::registry::{Plan, Registered};
+use crate::core::session::Session;
 use crate::core::store::Store;
 use crate::core::time::CoreTime;
 use crate::core::view::CoreView;
@@ -26,6 +29,7 @@ use crate::core::view::conditions::Conditions;
 use crate::exchange::phase::Phase;
 use kvshard::command::ArgsBuf;
 use kvshard::keyspace::{ClientId, KeyHasher, KeyName};
+use kvshard::tier::Fetches;
 use kvshard::{Args, Flags, ShardId};
 use std::collections::VecDeque;
 
@@ -33,6 +37,9 @@ use std::collections::VecDeque;
 const PATIENCE_NANOS: u64 = 2_000_000;
 /// The longest pause between two attempts.
 const BACKOFF_NANOS_MAX: u64 = 1_000_000_000;
+/// Bytes of values that are read for work that does not have its locks yet.
+const READ_AHEAD_BYTES_MAX: usize = 1 << 20;
+
 /// How long a barrier that was refused `attempt` times waits for earlier holders. It doubles, so no barrier starves.
 pub(crate) fn patience_nanos(attempt: u32) -> u64 {
     PATIENCE_NANOS << attempt.min(32)
@@ -65,6 +72,7 @@ pub(crate) struct Queued {
     /// When a barrier gives up, nanoseconds on the core's clock. `u64::MAX` for other work.
     gives_up_nanos: u64,
     attempt: u32,
+    read_ahead: Fetches,
 }
 
 pub(crate) type ShardLocks = Locks<Queued>;
@@ -72,10 +80,17 @@ pub(crate) type ShardLocks = Locks<Queued>;
 pub(crate) struct WorkQueue {
     locks: ShardLocks,
     postponed: VecDeque<(Ticket, Work)>,
+    /// Granted work whose reads have not ended.
+    fetching: Vec<(Ticket, Work, Fetches)>,
+    /// The same when they have.
+    fetched: VecDeque<(Ticket, Work, Fetches)>,
+    /// The fetches of the work that was last handed out.
+    in_use: Fetches,
+    read_ahead_bytes: usize,
     /// How many of `postponed`, from the front, are to be tried again.
     retries: usize,
     /// Scripts that are granted. Only the core's own thread can run them.
-    scripts: VecDeque<(Ticket, Work)>,
+    scripts: VecDeque<(Ticket, Work, Fetches)>,
     /// Commands and jobs that have given up as barriers: when they try again, and their number of attempts.
     withdrawn: Vec<(u64, u32, Work)>,
     /// The last save (before shutdown) during which the shard stays claimed although it is back in place, and the claim.
@@ -88,6 +103,22 @@ impl Work {
     fn is_script(&self) -> bool {
         matches!(self, Work::Command { item, .. } if item.command.is_script())
     }
+
+    /// Begins the reads of its stored values. A transaction reads those of the entries that it gets itself.
+    #[inline]
+    fn fetch(&self, store: &mut Store) -> Fetches {
+        let mut fetches = Fetches::default();
+        if let Some((shard, reads)) = store.shard_and_reads().filter(|(shard, _)| shard.settings.is_tiered) {
+            let shard = &*shard;
+            let mut fetch = |wanted| fetch::fetch(&|_| shard, wanted, reads, &mut fetches);
+            match self {
+                Work::Command { item, args } => fetch(InDb { command: item.command, args: args.args(), db: item.session.db }),
+                Work::Fragments(fragments) => fetch::of_fragments(fragments).for_each(fetch),
+                Work::Job { .. } | Work::Acquire(_) => {}
+            }
+        }
+        fetches
+    }
 }
 
 impl WorkQueue {
@@ -95,6 +126,10 @@ impl WorkQueue {
         WorkQueue {
             locks: Locks::new(hasher),
             postponed: VecDeque::default(),
+            fetching: Vec::new(),
+            fetched: VecDeque::new(),
+            in_use: Fetches::default(),
+            read_ahead_bytes: 0,
             retries: 0,
             scripts: VecDeque::default(),
             withdrawn: Vec::new(),
@@ -117,6 +152,20 @@ impl WorkQueue {
         !self.postponed.is_empty() || !self.withdrawn.is_empty()
     }
 
+    /// Whether no key is away or about to change: nothing is locked, except for work that waits for the tier.
+    pub(crate) fn has_all_entries(&self) -> bool {
+        self.locks.is_quiet() || (!self.fetching.is_empty() && self.locks.has_only_granted(self.fetching.len()))
+    }
+
+    /// Lets the work go on whose reads have ended. True if there is any.
+    #[inline]
+    pub(crate) fn collect_fetched(&mut self) -> bool {
+        if !self.fetching.is_empty() {
+            self.fetched.extend(self.fetching.extract_if(.., |(.., fetches)| fetches.are_done()));
+        }
+        !self.fetched.is_empty()
+    }
+
     #[inline]
     pub(crate) fn has_scripts(&self) -> bool {
         !self.scripts.is_empty()
@@ -125,13 +174,15 @@ impl WorkQueue {
     /// Whether waiting work may run Lua, or a closure that expects the core's own thread.
     pub(crate) fn needs_own_thread(&self) -> bool {
         let needs = |queued: &Queued| queued.work.is_script() || matches!(queued.work, Work::Job { .. });
-        !self.locks.is_quiet() && self.locks.waiting().any(needs)
+        !self.locks.is_quiet() && (self.locks.waiting().any(needs) || self.fetching.iter().any(|(_, work, _)| work.is_script()))
     }
 
     /// Whether a command for this core's shard has to go through the queue.
     #[inline]
-    pub(crate) fn has_to_queue(&self, store: &Store, client: ClientId, command: &'static Registered, args: Args<'_>) -> bool {
-        (!self.locks.is_quiet() && self.meets_lock(client, command, args)) || unsaved_key_of(store, command, args).is_some()
+    pub(crate) fn has_to_queue(&self, store: &Store, session: &Session, command: &'static Registered, args: Args<'_>) -> bool {
+        (!self.locks.is_quiet() && self.meets_lock(session.client, command, args))
+            || unsaved_key_of(store, command, args).is_some()
+            || fetch::needs_stored(store, InDb { command, args, db: session.db })
     }
 
     #[inline(never)]
@@ -146,7 +197,7 @@ impl WorkQueue {
     }
 
     /// Queues work. It runs when the host next takes what is granted.
-    pub(crate) fn push(&mut self, counters: &mut Counters, time: &CoreTime, work: Work) {
+    pub(crate) fn push(&mut self, store: &mut Store, counters: &mut Counters, time: &CoreTime, work: Work) {
         let request = match &work {
             Work::Command { item, args } if item.is_barrier || keys::is_about_all(item.command, args.args()) => {
                 LockRequest::Shard
@@ -168,48 +219,78 @@ impl WorkQueue {
             },
         };
         let attempt = if let Work::Acquire(acquire) = &work { acquire.attempt } else { 0 };
-        self.push_attempt(counters, time, request, work, attempt);
+        let read_ahead = if self.read_ahead_bytes < READ_AHEAD_BYTES_MAX { work.fetch(store) } else { Fetches::default() };
+        self.read_ahead_bytes += read_ahead.bytes();
+        self.push_attempt(counters, time, request, Queued { work, gives_up_nanos: u64::MAX, attempt, read_ahead });
     }
 
-    fn push_attempt(&mut self, counters: &mut Counters, time: &CoreTime, request: LockRequest, work: Work, attempt: u32) {
+    fn push_attempt(&mut self, counters: &mut Counters, time: &CoreTime, request: LockRequest, queued: Queued) {
         let (gives_up_nanos, must_wait) = match &request {
             LockRequest::Keys(ids) => (u64::MAX, !self.locks.are_free(ids.iter().copied())),
-            LockRequest::Shard => (time.nanos() + patience_nanos(attempt), !self.locks.is_quiet()),
+            LockRequest::Shard => (time.nanos() + patience_nanos(queued.attempt), !self.locks.is_quiet()),
         };
         counters.mesh.lock_waits += u64::from(must_wait);
-        self.locks.request(request, Queued { work, gives_up_nanos, attempt });
+        self.locks.request(request, Queued { gives_up_nanos, ..queued });
+    }
+
+    /// Takes work that leaves the queue of the locks.
+    fn unqueue(&mut self, queued: Queued) -> (Work, Fetches) {
+        self.read_ahead_bytes -= queued.read_ahead.bytes();
+        (queued.work, queued.read_ahead)
+    }
+
+    fn next_with_locks(&mut self) -> Option<(Ticket, Work, Fetches)> {
+        if let Some((ticket, work)) = (self.retries > 0).then(|| self.postponed.pop_front()).flatten() {
+            self.retries -= 1;
+            return Some((ticket, work, Fetches::default()));
+        }
+        self.fetched.pop_front().or_else(|| {
+            let (ticket, queued) = self.locks.grant_next()?;
+            let (work, read_ahead) = self.unqueue(queued);
+            Some((ticket, work, read_ahead))
+        })
     }
 
     /// The next work that has its locks and may run now, other than a script.
-    pub(crate) fn next_granted(&mut self, store: &Store, journal: &Journal, mesh: &Mesh) -> Option<(Ticket, Work)> {
+    pub(crate) fn next_granted(&mut self, store: &mut Store, journal: &Journal, mesh: &Mesh) -> Option<(Ticket, Work)> {
+        self.in_use = Fetches::default();
         loop {
-            let retried = (self.retries > 0).then(|| self.postponed.pop_front()).flatten().inspect(|_| self.retries -= 1);
-            let (ticket, work) = retried.or_else(|| self.locks.grant_next().map(|(ticket, queued)| (ticket, queued.work)))?;
+            let (ticket, work, fetches) = self.next_with_locks()?;
             if work.is_script() {
-                self.scripts.push_back((ticket, work));
-            } else if self.must_wait(store, journal, mesh, &work) {
-                self.postponed.push_back((ticket, work));
-            } else {
+                self.scripts.push_back((ticket, work, fetches));
+            } else if let Some(work) = self.admit(store, journal, mesh, ticket, work) {
                 return Some((ticket, work));
             }
         }
     }
 
     /// The next script that has its locks and may run now.
-    pub(crate) fn next_script(&mut self, store: &Store, journal: &Journal, mesh: &Mesh) -> Option<(Ticket, Item, ArgsBuf)> {
+    pub(crate) fn next_script(&mut self, store: &mut Store, journal: &Journal, mesh: &Mesh) -> Option<(Ticket, Item, ArgsBuf)> {
         loop {
-            match self.scripts.pop_front()? {
-                (ticket, work) if self.must_wait(store, journal, mesh, &work) => self.postponed.push_back((ticket, work)),
-                (ticket, Work::Command { item, args }) => return Some((ticket, item, args)),
-                _ => unreachable!("a script is a command"),
+            let (ticket, work, _fetches) = self.scripts.pop_front()?;
+            match self.admit(store, journal, mesh, ticket, work) {
+                None => {}
+                Some(Work::Command { item, args }) => return Some((ticket, item, args)),
+                Some(_) => unreachable!("a script is a command"),
             }
         }
     }
 
-    fn must_wait(&self, store: &Store, journal: &Journal, mesh: &Mesh, work: &Work) -> bool {
-        let is_throttled = matches!(work, Work::Command { item, .. } if is_ahead_of(&journal.log, mesh, item.origin.core));
+    /// Returns granted work that may run now, and keeps any other. The caller still holds the work's earlier fetches.
+    fn admit(&mut self, store: &mut Store, journal: &Journal, mesh: &Mesh, ticket: Ticket, work: Work) -> Option<Work> {
+        let is_throttled = matches!(&work, Work::Command { item, .. } if is_ahead_of(&journal.log, mesh, item.origin.core));
         // An earlier script may just have taken the shard.
-        is_throttled || self.returned_early.is_some() || unsaved_key(store, work).is_some()
+        if is_throttled || self.returned_early.is_some() || unsaved_key(store, &work).is_some() {
+            self.postponed.push_back((ticket, work));
+            return None;
+        }
+        let fetches = work.fetch(store);
+        if !fetches.are_done() {
+            self.fetching.push((ticket, work, fetches));
+            return None;
+        }
+        self.in_use = fetches;
+        Some(work)
     }
 
     /// Unlocks what granted work holds.
@@ -251,7 +332,9 @@ impl WorkQueue {
         let is_claimed = self.locks.is_claimed();
         let gives_up = |queued: &Queued| now > queued.gives_up_nanos && (!is_claimed || matches!(queued.work, Work::Acquire(_)));
         let mut of_transactions = Vec::new();
-        for (_, Queued { work, attempt, .. }) in self.locks.withdraw(gives_up) {
+        for (_, queued) in self.locks.withdraw(gives_up) {
+            let attempt = queued.attempt;
+            let (work, _) = self.unqueue(queued);
             match work {
                 Work::Acquire(_) | Work::Fragments(_) => of_transactions.push(work),
                 Work::Command { .. } | Work::Job { .. } => self.withdrawn.push((now + backoff_nanos(attempt), attempt + 1, work)),
@@ -270,7 +353,10 @@ impl WorkQueue {
             _ => false,
         };
         let due: Vec<_> = self.withdrawn.extract_if(.., |(at, _, work)| *at <= now && !is_paused(work)).collect();
-        due.into_iter().for_each(|(_, attempt, work)| self.push_attempt(counters, &view.time, LockRequest::Shard, work, attempt));
+        for (_, attempt, work) in due {
+            let queued = Queued { work, gives_up_nanos: u64::MAX, attempt, read_ahead: Fetches::default() };
+            self.push_attempt(counters, &view.time, LockRequest::Shard, queued);
+        }
     }
 
     /// Takes out the work that waits for the whole shard, or behind such work, and that may fail.
@@ -281,7 +367,7 @@ impl WorkQueue {
             Work::Fragments(fragments) => fragments.may_fail(),
             Work::Acquire(acquire) => acquire.may_be_refused,
         };
-        self.locks.withdraw(may_fail).into_iter().map(|(_, queued)| queued.work).collect()
+        self.locks.withdraw(may_fail).into_iter().map(|(_, queued)| self.unqueue(queued).0).collect()
     }
 
     /// Claims the shard for a script that has begun on it. The script must not use keys that others hold.

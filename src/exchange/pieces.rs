@@ -10,7 +10,7 @@ use crossbeam_channel::{Receiver, Sender, unbounded};
 use kvheap::BLOCK_BYTES_MAX;
 use kvheap::{Account, budget};
 use kvshard::ShardId;
-use kvshard::keyspace::cut::{CutStep, Outlet, Part};
+use kvshard::keyspace::cut::{CutStep, Outlet, Part, STORED_RECORD_BYTES};
 use kvshard::keyspace::cut::{Hold, Holds};
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, Mutex};
@@ -48,7 +48,7 @@ pub(crate) enum Piece {
 impl Piece {
     pub(crate) fn bytes(&self) -> usize {
         match self {
-            Piece::Records { records, .. } => records.len(),
+            Piece::Records { records, step } => records.len() + step.stored.len() * STORED_RECORD_BYTES,
             Piece::Part { part, .. } => part.bytes.capacity(),
         }
     }

@@ -3,6 +3,7 @@
 //! A client sends a batch, waits for the reply to the PING at its end, or without one for any reply, and sends the next one a round trip later.
 
 use super::{COSTS, charge, untimed, yield_if_ahead};
+use crate::core::tiering::file::{DirectIo, TierFile};
 use crate::coroutines::{Wait, pause};
 use crate::observe::clock::simulated::now;
 use crate::reactor::ring::Limits;
@@ -228,6 +229,10 @@ impl Kernel for TimedKernel {
     fn write(&mut self, _: &Arc<File>, bytes: Vec<u8>, _: u64, token: Token) {
         Self::charge_write(bytes.len());
         self.complete(token, Ok(bytes.len()), Some(bytes));
+    }
+
+    fn transfer(&mut self, _: &Arc<TierFile>, _: DirectIo, _: Token) {
+        unreachable!("no experiment has a tier")
     }
 
     fn write_through(&mut self, file: &Arc<File>, bytes: Vec<u8>, offset: u64, token: Token) {

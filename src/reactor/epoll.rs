@@ -9,6 +9,7 @@ use super::buffers::{BufferPool, Received};
 use super::file_threads::{FileTask, FileThreads};
 use super::ring::Limits;
 use super::{Completion, Errno, Kernel, Token, Wake, syscalls};
+use crate::core::tiering::file::{DirectIo, TierFile};
 use hashbrown::HashMap;
 use std::collections::VecDeque;
 use std::fs::File;
@@ -245,6 +246,10 @@ impl Kernel for Epoll {
 
     fn sync(&mut self, file: &Arc<File>, token: Token) {
         self.files.begin(FileTask { file: file.clone(), write: None, syncs: true, token });
+    }
+
+    fn transfer(&mut self, file: &Arc<TierFile>, io: DirectIo, token: Token) {
+        self.files.transfer(file, io, token);
     }
 
     fn cancel(&mut self, token: Token) {

@@ -3,6 +3,7 @@
 //! Writes and syncs each have a thread, so that a slow sync holds up no write. A thread is started by its first task.
 
 use super::{Completion, Errno, Token, Wake};
+use crate::core::tiering::file::{DirectIo, TierFile};
 use crossbeam_channel::{Receiver, Sender, unbounded};
 use std::fs::File;
 use std::os::unix::fs::FileExt;
@@ -32,8 +33,12 @@ struct Reporter(Sender<Completion>, Wake);
 
 impl Reporter {
     fn run(&self, task: FileTask) {
+        self.report(task.run());
+    }
+
+    fn report(&self, completion: Completion) {
         // The core may have ended.
-        let _ended = self.0.send(task.run());
+        let _ended = self.0.send(completion);
         self.1.wake_from_outside();
     }
 }
@@ -64,6 +69,14 @@ impl FileThreads {
             Some(tasks) => tasks.send(task).expect("the thread runs as long as its queue is open"),
             None => self.reporter.run(task),
         }
+    }
+
+    /// The tier's file has threads of its own.
+    pub(crate) fn transfer(&self, file: &TierFile, io: DirectIo, token: Token) {
+        let reporter = self.reporter.clone();
+        file.begin(io, move |result, buffer| {
+            reporter.report(Completion::last(token, result.map_err(|error| Errno::of(&error)), Some(buffer)))
+        });
     }
 
     pub(crate) fn completions(&self) -> impl Iterator<Item = Completion> {

@@ -6,6 +6,7 @@
 use super::ring::Ring;
 use super::{Completion, Output, Received, Token, Wake};
 use super::{listener, syscalls};
+use crate::core::tiering::file::{DirectIo, TierFile};
 use kvshard::rope::Rope;
 use std::fs::File;
 use std::io::{self, IoSlice};
@@ -20,6 +21,7 @@ pub(crate) trait Kernel {
     fn write(&mut self, file: &Arc<File>, bytes: Vec<u8>, offset: u64, token: Token);
     fn write_through(&mut self, file: &Arc<File>, bytes: Vec<u8>, offset: u64, token: Token);
     fn sync(&mut self, file: &Arc<File>, token: Token);
+    fn transfer(&mut self, file: &Arc<TierFile>, io: DirectIo, token: Token);
     fn cancel(&mut self, token: Token);
     fn close(&mut self, fd: RawFd);
     fn give_away(&mut self, fd: RawFd) -> OwnedFd;
@@ -111,6 +113,10 @@ impl Kernel for Ring {
 
     fn sync(&mut self, file: &Arc<File>, token: Token) {
         self.sync(file.as_raw_fd(), token);
+    }
+
+    fn transfer(&mut self, file: &Arc<TierFile>, io: DirectIo, token: Token) {
+        self.transfer(file.fd(), io, token);
     }
 
     fn cancel(&mut self, token: Token) {

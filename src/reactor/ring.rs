@@ -21,6 +21,7 @@ use std::mem::ManuallyDrop;
 use std::os::fd::{AsRawFd, FromRawFd, OwnedFd, RawFd};
 use std::time::Duration;
 
+use crate::core::tiering::file::{DirectIo, window};
 use io_uring::types::{CancelBuilder, Fd, FsyncFlags};
 use io_uring::{EnterFlags, IoUring, cqueue, opcode, squeue};
 use slab::Slab;
@@ -91,6 +92,8 @@ enum Task {
     Out { bytes: Vec<u8>, done: usize, sink: Sink },
     /// Receives into this buffer.
     In(Vec<u8>),
+    /// Reads or writes a part of this buffer, in one step.
+    Direct(Vec<u8>),
     /// Waits until the socket is readable.
     Readable,
 }
@@ -272,6 +275,19 @@ impl Ring {
         debug_assert!(!bytes.is_empty());
         let index = self.fly(fd, token, Task::Out { bytes, done: 0, sink: Sink::Disk { offset, written: None } });
         self.arm_out(index);
+    }
+
+    /// Carries out a transfer of the tier. The completion returns its buffer.
+    pub(crate) fn transfer(&mut self, fd: RawFd, DirectIo { mut buffer, offset, is_write }: DirectIo, token: Token) {
+        let window = window(&buffer);
+        let len = window.len() as u32;
+        let start = buffer.as_mut_ptr().wrapping_add(window.start);
+        let index = self.fly(fd, token, Task::Direct(buffer));
+        let entry = match is_write {
+            true => opcode::Write::new(Fd(fd), start, len).offset(offset).build(),
+            false => opcode::Read::new(Fd(fd), start, len).offset(offset).build(),
+        };
+        self.arm(entry.user_data(user_data(kind::FLIGHT, index as u32)));
     }
 
     /// Syncs a file's data, and the metadata needed to read it back (fdatasync).
@@ -519,6 +535,7 @@ impl Ring {
                 bytes.truncate(moved);
                 self.end_flight(index, result, None)
             }
+            Task::Direct(_) => self.end_flight(index, result, None),
             Task::Readable if ending => self.end_flight(index, Err(Errno::CANCELED), None),
             Task::Readable => match result.map(|_| self.pool.fill(|buffer| receive_now(fd, buffer))) {
                 Ok(Some(Ok((len, received)))) => self.end_flight(index, Ok(len), received),
@@ -535,7 +552,7 @@ impl Ring {
     fn end_flight(&mut self, index: usize, result: Result<usize, Errno>, received: Option<Received>) -> Option<Completion> {
         let Flight { token, task, .. } = self.flights.remove(index);
         let bytes = match task {
-            Task::Out { bytes, .. } | Task::In(bytes) => Some(bytes),
+            Task::Out { bytes, .. } | Task::In(bytes) | Task::Direct(bytes) => Some(bytes),
             Task::Readable => None,
         };
         Some(Completion { token, result, more: false, received, bytes })

@@ -6,6 +6,7 @@
 
 mod commit;
 mod mail;
+mod tiering;
 mod tls;
 
 use super::coalesce::Coalescer;
@@ -38,6 +39,7 @@ mod kind {
     pub(crate) const RECEIVE: u8 = 2;
     pub(crate) const SEND: u8 = 3;
     pub(crate) const LOG: u8 = 4;
+    pub(crate) const TIER: u8 = 5;
 }
 
 const LOG_WRITE: Token = Token::new(kind::LOG, 0, 0);
@@ -92,6 +94,7 @@ pub(crate) struct Runtime<K> {
     idle: IdleHosts,
     last_cron_ms: i64,
     secured: tls::Secured,
+    transfers: tiering::Transfers,
 }
 
 /// Sockets at which a core accepts connections.
@@ -143,6 +146,7 @@ impl<K: Kernel> Runtime<K> {
             idle,
             last_cron_ms: 0,
             secured: Default::default(),
+            transfers: Default::default(),
         }
     }
 
@@ -175,6 +179,7 @@ impl<K: Kernel> Runtime<K> {
 
     /// Flushes the log, mail to other cores and connections' output.
     fn end_turn(&mut self) {
+        self.transfers.begin(&mut self.ring, &mut self.engine.host.core);
         self.post(self.engine.has_turns_due_at_once());
         self.flush_output();
         self.close_connections();
@@ -275,6 +280,7 @@ impl<K: Kernel> Runtime<K> {
             kind::RECEIVE => self.received(completion),
             kind::SEND => self.sent(completion),
             kind::LOG => self.logged(completion),
+            kind::TIER => self.transfers.complete(&mut self.engine.host.core, completion),
             other => debug_assert!(false, "a completion of unknown kind {other}"),
         }
     }
@@ -706,7 +712,9 @@ impl<K: Kernel> Runtime<K> {
         let until = self.engine.host.core.view.time.nanos() + LAST_MAIL_NANOS;
         let mut is_quiet = false;
         while node.shutdown.quiet() < node.cores && self.engine.host.core.view.time.nanos() < until {
+            self.engine.resume_fetched();
             self.read_last_mail();
+            self.transfers.begin(&mut self.ring, &mut self.engine.host.core);
             self.serve_log(true);
             self.engine.host.post_all();
             self.engine.host.mesh.wake_sleepers();
@@ -729,6 +737,7 @@ impl<K: Kernel> Runtime<K> {
             match completion.token.kind() {
                 kind::LOG => self.logged(completion),
                 kind::SEND => self.sent(completion),
+                kind::TIER => self.transfers.complete(&mut self.engine.host.core, completion),
                 _ => {}
             }
         }

@@ -18,8 +18,8 @@ const LEFT_OUT: &[&str] = &[
     "appendonly appendfsync maxmemory maxmemory-policy save",
     // It has a line beside the commands that make long values.
     "compress-idle-ms",
-    // The plan chooses it.
-    "merge-shards",
+    // The plan chooses them.
+    "merge-shards tiering-*",
     // Only fleets have indexes.
     "search-*",
     // They act on the real process, which all simulated nodes and other tests share.

@@ -6,6 +6,8 @@
 use super::disk::{Disk, Inode, inode};
 use super::network::Network;
 use super::random::Random;
+use super::tiering::TierDevice;
+use crate::core::tiering::file::{DirectIo, TierFile};
 use crate::coroutines::{Wait, pause};
 use crate::observe::clock::simulated::now;
 use crate::observe::story;
@@ -44,6 +46,7 @@ pub(crate) struct World {
     completions: Vec<VecDeque<Event>>,
     /// File operations in flight.
     operations: Vec<Operation>,
+    pub tier: TierDevice,
     /// Replies that clients have read so far, as the history counts them.
     pub answers: usize,
     logs: Vec<CoreLog>,
@@ -163,6 +166,7 @@ pub(crate) enum Act {
     Deliver(usize),
     Send(usize),
     Operate(usize),
+    Transfer(usize),
 }
 
 impl World {
@@ -178,6 +182,7 @@ impl World {
             tls: Default::default(),
             completions: Vec::new(),
             operations: Vec::new(),
+            tier: TierDevice::default(),
             answers: 0,
             logs: Vec::new(),
             network: Network::default(),
@@ -237,6 +242,7 @@ impl World {
         (self.accept, self.tls_accept) = (None, None);
         self.network = Network::default();
         self.completions.clear();
+        self.tier.end();
         for Operation { file, task, .. } in std::mem::take(&mut self.operations) {
             if let Task::Write { bytes, offset, .. } = task {
                 let _failed = self.disk.write(&mut self.random, &file, &bytes, offset);
@@ -330,6 +336,7 @@ impl World {
             }
         }
         acts.extend((0..self.operations.len()).map(Act::Operate));
+        acts.extend((0..self.tier.len()).map(Act::Transfer));
     }
 
     pub(crate) fn act(&mut self, act: Act) {
@@ -337,6 +344,11 @@ impl World {
             Act::Deliver(index) => self.deliver(index),
             Act::Send(index) => self.go_on_sending(index),
             Act::Operate(index) => self.operate(index),
+            Act::Transfer(index) => {
+                if let Some((core, token, result, bytes)) = self.tier.carry_out(index, &mut self.random) {
+                    self.completions[core].push_back(Event { bytes: Some(bytes), ..Event::ended(token, result) });
+                }
+            }
         }
     }
 
@@ -474,6 +486,10 @@ impl Kernel for SimulatedKernel {
     fn write(&mut self, file: &std::sync::Arc<File>, bytes: Vec<u8>, offset: u64, token: Token) {
         self.world.borrow_mut().ring_writes(self.core);
         self.begin(file, token, Task::Write { bytes, offset, through: false });
+    }
+
+    fn transfer(&mut self, file: &std::sync::Arc<TierFile>, io: DirectIo, token: Token) {
+        self.world.borrow_mut().tier.begin(self.core, token, file.clone(), io);
     }
 
     fn write_through(&mut self, file: &std::sync::Arc<File>, bytes: Vec<u8>, offset: u64, token: Token) {

@@ -41,6 +41,7 @@ mod scan;
 mod scripts;
 mod session;
 mod state;
+mod tiering;
 mod tls;
 mod traffic;
 mod watch;
@@ -137,6 +138,9 @@ impl Simulation {
             }
             Extras::new(random, plan.compacts)
         });
+        if plan.is_tiered {
+            tiering::configure(&mut config);
+        }
         if plan.has_tls {
             world.borrow_mut().tls = tls::settings(&mut Random::new(plan.grammar.rotate_left(32)));
         }

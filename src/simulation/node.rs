@@ -9,6 +9,7 @@ use crate::core::Core;
 use crate::core::registry::Registry;
 use crate::core::session::Session;
 use crate::core::shared::Node;
+use crate::core::tiering::Tiering;
 use crate::core::trace;
 use crate::coroutines::node::{Started, Surroundings, listen, start};
 use crate::coroutines::{self, Thread, Wait, pause};
@@ -93,6 +94,7 @@ impl Life {
         let mut node = new_node(mode, config, None, cores, Registry::clone(registry), to_coordinator, replication);
         node.slots = member.as_mut().map(|member| NewestSlots::new(member.map()));
         node.tls = world.borrow().tls.clone();
+        node.tiering = Tiering::open(&node.current_config(), cores, 0).expect("the tier's file");
         // A Sentinel chooses among equal replicas by their run ids.
         node.run_id = format!("{:040x}", seeds[0]);
         node.search = crate::core::search::NodeSearch::new([seeds[0]; 4]);

@@ -54,6 +54,9 @@ impl Replica {
         if plan.has_extras && plan.compacts {
             super::compaction::configure(&mut config);
         }
+        if plan.is_tiered {
+            super::tiering::configure(&mut config);
+        }
         // Only a snapshot tells a starting node its position in its primary's history.
         let appendonly = logs || (config.appendonly && world.random.chance(50));
         let config = Config { appendonly, ..config };

@@ -33,6 +33,9 @@ const TLS_PERCENT: u64 = 20;
 /// The same for [`Plan::compacts`] and `KVCORE_SIMULATE_COMPACTION`.
 const COMPACTION_PERCENT: u64 = 25;
 
+/// Percentage of histories with [`Plan::is_tiered`], and of such nodes in a fleet. `KVCORE_SIMULATE_TIERING` overrides it.
+const TIERING_PERCENT: u64 = 25;
+
 /// Time limits for shrinking: the search among other seeds, per history length (`LOOKING`), and the reduction of the best history
 /// found (`REDUCING`).
 const LOOKING: Duration = Duration::from_secs(8);
@@ -66,6 +69,8 @@ pub(crate) struct Plan {
     pub has_tls: bool,
     /// With extras: all nodes run [`compaction`](super::compaction).
     pub compacts: bool,
+    /// All nodes send every value to their [`tier`](super::tiering).
+    pub is_tiered: bool,
     /// Of all nodes. With `auto` they [switch at random](super::layout).
     pub merge_shards: MergeShards,
     /// Steps in which the chosen client does not act. Used to shrink a failing history.
@@ -88,6 +93,7 @@ impl Plan {
             has_extras: false,
             has_tls: false,
             compacts: false,
+            is_tiered: false,
             merge_shards: MergeShards::No,
             skipped: BTreeSet::new(),
         };
@@ -280,6 +286,10 @@ pub(crate) fn is_as_is() -> bool {
     std::env::var_os("KVCORE_AS_IS").is_some()
 }
 
+pub(crate) fn tiering_percent() -> usize {
+    number("KVCORE_SIMULATE_TIERING").unwrap_or(TIERING_PERCENT) as usize
+}
+
 pub(crate) fn number(name: &str) -> Option<u64> {
     std::env::var(name).ok().and_then(|value| value.parse().ok())
 }
@@ -297,7 +307,8 @@ fn whatever_happens_the_node_is_what_one_shard_would_be() {
     });
     let (mut commands, mut seeds, mut tally, mut failed) = (0, 0, Tally::default(), None);
     for seed in first.. {
-        let plan = Plan::new(seed);
+        let is_tiered = Random::new(!seed).chance(tiering_percent());
+        let plan = Plan { is_tiered, ..Plan::new(seed) };
         let run = run(&plan);
         (commands, seeds) = (commands + run.commands, seeds + 1);
         tally.add_all(&run.tally);

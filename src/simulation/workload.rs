@@ -549,7 +549,8 @@ pub(crate) fn is_the_nodes(words: &[Vec<u8>]) -> bool {
 
 /// Whether the reply is an error with which the node refuses a command without running it.
 pub(crate) fn is_refusal(reply: &[u8]) -> bool {
-    let errors = ["-LOADING", "-MISCONF", "-EXECABORT", "-NOREPLICAS", "-READONLY", "-BUSY ", "-ERR Function not found"];
+    let errors =
+        ["-LOADING", "-MISCONF", "-EXECABORT", "-NOREPLICAS", "-READONLY", "-BUSY ", "-IOERR", "-ERR Function not found"];
     is_out_of_memory(reply) || errors.iter().any(|error| reply.starts_with(error.as_bytes()))
 }
 

@@ -7,7 +7,7 @@ mod statistics;
 
 use crate::generated::{self, Group, arrays, collections, extreme, generic, later, scripts, sorted_sets, streams, strings};
 use crate::harness::{Later, Program, Random, Server, seed};
-use run::{Plan, run, run_default, run_later};
+use run::{Plan, run, run_default, run_later, run_tiered, run_tiered_later};
 
 /// Steps of a run of one group. All runs of this file together take about 20 seconds on two CPUs.
 const STEPS: u64 = 2500;
@@ -125,6 +125,16 @@ const ABSENT_OF_8_8: &[&str] = &[
     "# Stats eventloop_cycles_with_clients_processing",
     "# Stats total_client_processing_events",
 ];
+
+mod tiered {
+    use super::*;
+    const LATER: &[(usize, Group)] = &[(2, later::timed_fields), (1, later::conditions), (1, later::stream), (1, arrays::array)];
+    const ANY: &[(usize, Group)] = &[(10, scripts::script), (10, extreme::keys_by_words), (80, generated::any)];
+    settings!(@one one_core, 1, true, run_tiered, ANY, STEPS_OF_ALL, false);
+    settings!(@one three_cores, 3, false, run_tiered, ANY, STEPS_OF_ALL, false);
+    settings!(@one events, 2, true, run_tiered, ALL, STEPS, true);
+    settings!(@one later_types, 2, false, run_tiered_later, LATER, STEPS, false);
+}
 
 mod later_hash {
     use super::*;

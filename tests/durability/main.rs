@@ -17,4 +17,5 @@ mod rdb_files;
 mod repairs;
 mod saving;
 mod saving_faults;
+mod tiering;
 mod waits;

@@ -104,6 +104,9 @@ pub(crate) fn kvcore_path() -> PathBuf {
     std::env::var_os("KVCORE_BIN").map_or_else(|| PathBuf::from(env!("CARGO_BIN_EXE_kvcore")), PathBuf::from)
 }
 
+/// Makes a node send every value to disk as soon as possible.
+pub(crate) const EAGER_TIER: &[&str] = &["--tiering-dir", "tier", "--tiering-max-bytes", "10gb", "--tiering-eager", "yes"];
+
 impl Server {
     /// kvcore on a free loopback port, with an empty directory, no persistence, and `extra` arguments. If the first of them is
     /// no option, it is a configuration file.
@@ -165,6 +168,7 @@ impl Server {
                         command.args(["--cores", &cores.to_string()]);
                         own.extend(TOLD_VERSION);
                         own.extend(if super::setting("KVCORE_MERGED", 0) == 1 { &["--merge-shards", "yes"][..] } else { &[] });
+                        own.extend(if super::setting("KVCORE_TIERED", 0) == 1 { EAGER_TIER } else { &[] });
                         own.extend(if matches!(cores, 2 | 3) { &["--spread-connections", "yes"][..] } else { &[] });
                     }
                     command

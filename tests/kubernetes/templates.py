@@ -163,6 +163,15 @@ def check_majority() -> None:
             assert added == {"replication-commit majority", f"replication-members {members}", "appendfsync always"}, added
 
 
+def check_tiering() -> None:
+    for storage_class, kind in (("", "emptyDir"), ("local-ssd", "ephemeral")):
+        objects = render({"architecture": "standalone", "tiering": {"enabled": True, "maxGibibytes": 20, "storageClass": storage_class}})
+        pod = next(each for (of, _), each in objects.items() if of == "StatefulSet")["spec"]["template"]["spec"]
+        assert "22540Mi" in json.dumps(next(volume for volume in pod["volumes"] if volume["name"] == "tiering")[kind])
+        assert {"name": "tiering", "mountPath": "/tiering"} in pod["containers"][0]["volumeMounts"]
+        assert "tiering-dir /tiering\\ntiering-max-bytes 20gb" in json.dumps(list(objects.values()))
+
+
 def check_as_dependency(folder):
     shutil.copytree(CHART, folder / "charts/kvcore")
     needed = [{"name": "kvcore", "version": ">=0", "condition": f"{name}.enabled", **more} for name, more in [("kvcore", {}), ("queue", {"alias": "queue"})]]
@@ -202,6 +211,7 @@ def main():
     step("what the values add is in the objects")
     check_additions()
     check_majority()
+    check_tiering()
     step("the chart serves as a dependency, also twice")
     with tempfile.TemporaryDirectory() as folder:
         check_as_dependency(Path(folder))

@@ -89,6 +89,9 @@ podAntiAffinity:
 - {name: data, mountPath: /data{{ with .Values.persistence.subPath }}, subPath: {{ quote . }}{{ end }}}
 - {name: files, mountPath: /etc/kvcore, readOnly: true}
 - {name: run, mountPath: /run/kvcore}
+{{- if (.Values.tiering).enabled }}
+- {name: tiering, mountPath: /tiering}
+{{- end }}
 {{- if .Values.tls.enabled }}
 - {name: tls, mountPath: /etc/kvcore-tls, readOnly: true}
 {{- end }}

@@ -17,6 +17,10 @@ metrics-bind * -::*
 dir /data
 appendonly {{ ternary "yes" "no" .Values.persistence.enabled }}
 save ""
+{{- if (.Values.tiering).enabled }}
+tiering-dir /tiering
+tiering-max-bytes {{ int .Values.tiering.maxGibibytes }}gb
+{{- end }}
 {{- if ne .Values.architecture "standalone" }}
 repl-backlog-size 16mb
 repl-diskless-sync-delay 0

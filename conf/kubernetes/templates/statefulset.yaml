@@ -127,6 +127,17 @@ spec:
         - name: data
           persistentVolumeClaim: {claimName: {{ tpl $persistence.existingClaim . | quote }}}
         {{- end }}
+        {{- if (.Values.tiering).enabled }}
+        {{- $size := printf "%dMi" (mul .Values.tiering.maxGibibytes 1127) }}
+        - name: tiering
+          {{- with .Values.tiering.storageClass }}
+          ephemeral:
+            volumeClaimTemplate:
+              spec: {accessModes: [ReadWriteOnce], storageClassName: {{ quote . }}, resources: {requests: {storage: {{ $size }}}}}
+          {{- else }}
+          emptyDir: {sizeLimit: {{ $size }}}
+          {{- end }}
+        {{- end }}
         {{- range .Values.extraVolumes }}
         - {{ toJson . }}
         {{- end }}

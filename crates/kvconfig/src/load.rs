@@ -169,6 +169,13 @@ pub fn load(sources: &Sources) -> Result<Loaded, LoadError> {
     Loader::of_files(sources)?.finish(sources.overrides)
 }
 
+fn check_tiering(config: &Config) -> Result<(), &'static str> {
+    match config.tiering_dir.is_empty() || config.tiering_max_bytes >= 1 << 20 {
+        true => Ok(()),
+        false => Err("tiering-dir needs a tiering-max-bytes of at least 1mb"),
+    }
+}
+
 /// Rejects settings that are invalid in cluster mode (with Redis's messages), and those that are valid only in cluster mode.
 fn check_cluster(config: &Config) -> Result<(), &'static str> {
     if !config.cluster_enabled {
@@ -310,6 +317,7 @@ impl Loader {
         }
         if loaded.mode.has_data() {
             check_cluster(&loaded.config)
+                .and_then(|()| check_tiering(&loaded.config))
                 .and(loaded.config.check_majority())
                 .map_err(|reason| LoadError::Whole { reason: reason.to_owned() })?;
         }

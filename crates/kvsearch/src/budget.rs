@@ -1,5 +1,10 @@
 //! How much work fits into a slice.
 
+use kvshard::Shard;
+
+/// A read from an SSD.
+const READ_NANOS: usize = 100_000;
+
 /// The work that is left in a slice, in estimated nanoseconds. No clock is read, so that a simulation repeats itself.
 #[derive(Clone, Copy, Debug)]
 pub struct Budget(pub usize);
@@ -9,6 +14,12 @@ impl Budget {
 
     pub fn spend(&mut self, nanos: usize) {
         self.0 = self.0.saturating_sub(nanos);
+    }
+
+    /// Spends what the reads from the tier have taken since the last call.
+    #[inline]
+    pub(crate) fn spend_on_reads(&mut self, shard: &Shard) {
+        self.spend(shard.fetcher.take_reads() * READ_NANOS);
     }
 
     /// Gives the n-th repetition of work that writes have spoilt slices of 2^(n-1) times the size, so that writers cannot keep it from ending.

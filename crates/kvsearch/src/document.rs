@@ -53,7 +53,7 @@ impl Selector {
 impl<'a> Document<'a> {
     /// `None` if the key is missing, has expired or has another type.
     pub fn find(definition: &Definition, shard: &'a Shard, key: &[u8], now: i64) -> Option<Self> {
-        Document::new(definition.source, shard.living(0, key, now)?.0, now)
+        Document::new(definition.source, shard.readable(key, shard.living(0, key, now)?.0)?, now)
     }
 
     pub fn new(source: Source, value: keyspace::Value<'a>, now: i64) -> Option<Self> {

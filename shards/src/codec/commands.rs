@@ -24,6 +24,7 @@ pub const ITEMS_PER_COMMAND: usize = 64;
 pub fn write_value(key: &[u8], value: Value<'_>, expiry: Option<i64>, out: &mut Vec<u8>, ended: &mut dyn FnMut(usize)) {
     let mut batches = Batches { out, ended, key, left: 0, in_command: 0, open: false };
     match value {
+        Value::Stored(stored) => stored.was_not_fetched(),
         Value::Integer(number) => batches.set(itoa::Buffer::new().format(number).as_bytes()),
         Value::Short(bytes) => batches.set(bytes),
         Value::Long(bytes) => batches.set(bytes),
@@ -151,6 +152,7 @@ pub fn write_part(key: &[u8], value: Value<'_>, from: PartStart, out: &mut Vec<u
     let mut push = |word: Item<'_>| word.with_bytes(|bytes| words.push(bytes));
     let mut begin = |command: &[u8]| [command, key].into_iter().for_each(|word| push(Item::Bytes(word)));
     let next = match value {
+        Value::Stored(stored) => stored.was_not_fetched(),
         Value::Integer(_) | Value::Short(_) | Value::Compressed(_) => unreachable!("short and compressed strings have no parts"),
         Value::Stream(stream) => {
             let part = if let PartStart::Stream(part) = start { part } else { StreamPart::START };

@@ -52,6 +52,8 @@ pub struct Spec {
     /// Whether the command is a blind write: a key's new value depends neither on other keys nor on the old value. The write may
     /// then survive a crash even if earlier writes are lost.
     pub blind: bool,
+    /// The command uses only the types, expiries and access clocks of its keys, so it reads no value from the tier.
+    pub ignores_values: bool,
     /// Keeps the part of a value that the command may change, for a script's rollback. `None`: the whole value is copied.
     pub before_image: Option<ImageOf>,
     /// For commands that use further keys depending on the data (the patterns of SORT).
@@ -138,6 +140,7 @@ impl Spec {
         fragments: None,
         split: Split::Values,
         blind: false,
+        ignores_values: false,
         before_image: None,
         dynamic_keys: None,
         linking: None,

@@ -14,11 +14,11 @@
 //! Cost: a branch for each change of a key; while a cut is under way also a test of the mark, and the encoding of each entry
 //! once. Of a large stream, filter or sketch the caller gets a [`SharedRecord`], if there is memory for its copy. Other large values
 //! go to the [`Outlet`], a slice per step. If one is about to change, all the rest goes at once, at the outlet's pace; the caller can
-//! avoid that with [`Shard::cut_ahead`].
+//! avoid that with [`Shard::cut_ahead`]. Of a value in the tier it gets a [`StoredRecord`], and reads that itself.
 
 use super::Db;
 pub use super::long_record::{CutForm, Hold, Holds, Outlet, Part};
-pub use super::owed::{CutStep, SharedRecord};
+pub use super::owed::{CutStep, STORED_RECORD_BYTES, SharedRecord, StoredRecord};
 use crate::shard::{Cutting, Shard};
 use kvheap::Account;
 use std::sync::Arc;

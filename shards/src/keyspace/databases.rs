@@ -1,8 +1,8 @@
 //! Changes of whole databases: flushing and exchanging them, and what that means to watching, blocked and caching clients.
 
+use super::Db;
 use super::feed::FeedEvent;
 use super::waiters::Awaited;
-use super::{Db, Value};
 use crate::shard::Shard;
 
 impl Shard {
@@ -54,11 +54,7 @@ impl Shard {
         for db in [first, second] {
             for name in self.waiters.keys_in(db) {
                 self.waiters.changed(db, &name);
-                let awaited = match self.dbs[db].value(&self.hasher.key(&name)) {
-                    Some(Value::List(_)) => Awaited::List,
-                    Some(Value::SortedSet(_)) => Awaited::SortedSet,
-                    _ => continue,
-                };
+                let Some(awaited) = self.dbs[db].value(&self.hasher.key(&name)).and_then(Awaited::popped_from) else { continue };
                 self.waiters.filled(db, &name, awaited);
             }
         }

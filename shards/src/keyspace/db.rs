@@ -16,7 +16,6 @@ use crate::random::Random;
 use crate::table::{Cursor, Place, PointerTable, Table};
 use crate::types::Identity;
 use crate::value::compressed::HOT_READS;
-use crate::value::timed::Timed;
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
@@ -305,18 +304,7 @@ impl Db {
     /// Heap bytes of a key: its entry, what its value owns beside it, and its share of the table.
     pub fn memory_of_key(&self, key: &Key<'_>) -> Option<usize> {
         let entry = self.find(key)?;
-        let beside = match entry.value() {
-            Value::Integer(_) | Value::Short(_) => 0,
-            Value::Long(bytes) => size_of_val(bytes) + bytes.capacity(),
-            Value::Compressed(string) => string.heap_bytes(),
-            Value::List(list) => list.bytes(),
-            Value::Hash(hash) => hash.bytes(),
-            Value::Set(set) => set.bytes(),
-            Value::SortedSet(zset) => zset.bytes(),
-            Value::Stream(stream) => size_of_val(stream) + stream.bytes(),
-            Value::Extension(value) => size_of_val(value) + value.bytes(),
-        };
-        Some(entry.bytes() + beside + self.table_bytes().div_ceil(self.len().max(1)))
+        Some(entry.bytes() + entry.value().heap_bytes() + self.table_bytes().div_ceil(self.len().max(1)))
     }
 
     /// An address within the key's entry, for DEBUG OBJECT. Changing the value in place does not change it.
@@ -364,7 +352,7 @@ impl Db {
         }
         let (listed_ms, has_producers) = (new.list_fields(), new.entry().has_producers());
         let (may_have_released, extension_type) = (new.entry().may_have_released(), new.entry().extension_type());
-        let listed = listed_ms.map(|at_ms| (at_ms, matches!(new.value(), Value::Set(_))));
+        let listed = listed_ms.map(|at_ms| (at_ms, new.entry().is_set()));
         let old = match self.table.replace(key.place, |entry| entry.key() == key.bytes, new) {
             Ok(old) => {
                 self.has_left(key, old.entry());
@@ -401,7 +389,7 @@ impl Db {
         if old.has_expiry() {
             self.listing(key).volatile -= 1;
         }
-        if let Some(at_ms) = old.timed().and_then(Timed::listed_ms) {
+        if let Some(at_ms) = old.listed_ms() {
             self.unlist_timed(at_ms, key);
         }
         if old.has_producers() {
@@ -514,6 +502,11 @@ impl Db {
     /// As [`Db::storage`], for the entry at a place.
     pub(super) fn update_at<R>(&mut self, place: Place, update: impl FnOnce(&mut OwnedEntry) -> R) -> Option<R> {
         self.table.update(place, |entry| self.hasher.key(entry.key()).place == place, update)
+    }
+
+    /// Gives a key that exists another form of its value: see [`OwnedEntry::exchange`].
+    pub(super) fn exchange(&mut self, key: &Key<'_>, new: OwnedEntry) -> OwnedEntry {
+        self.table.update(key.place, |entry| entry.key() == key.bytes, |entry| entry.exchange(new)).expect("the key exists")
     }
 
     /// Sets or removes the expiry of a key; false when the key does not exist.
@@ -761,15 +754,14 @@ impl Db {
         }
         assert_eq!((volatile, flagged), (self.volatile(), self.volatile()));
         let listed = |entry: Entry<'_>| {
-            let timed = entry.timed()?;
-            assert_eq!(timed.listed_ms(), timed.next());
-            Some((timed.next()?, self.hasher.key(entry.key()).place))
+            assert!(entry.timed().is_none_or(|timed| timed.listed_ms() == timed.next()));
+            Some((entry.listed_ms()?, self.hasher.key(entry.key()).place))
         };
         assert!(
             self.table.iter().filter_map(listed).collect::<BTreeSet<_>>()
                 == self.listings.iter().flat_map(|listing| listing.timed.clone()).collect()
         );
-        let sets = self.table.iter().filter(|entry| matches!(entry.value(), Value::Set(_))).filter_map(listed);
+        let sets = self.table.iter().filter(|entry| entry.is_set()).filter_map(listed);
         let listed_sets = self.listings.iter().flat_map(|listing| listing.timed_sets.clone());
         assert!(sets.map(|(_, place)| place).collect::<BTreeSet<_>>() == listed_sets.collect());
         let produced = self.table.iter().filter(|entry| entry.has_producers()).map(|entry| entry.key().into());

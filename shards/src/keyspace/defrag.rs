@@ -49,7 +49,7 @@ impl Visitor for Defragmenter<'_> {
             entry.defragment(mover);
         }
         let next = match entry.value_mut() {
-            ValueMut::Integer(_) | ValueMut::Short(_) | ValueMut::Long(_) | ValueMut::Compressed(_) => None,
+            ValueMut::Integer(_) | ValueMut::Short(_) | ValueMut::Long(_) | ValueMut::Compressed(_) | ValueMut::Stored(_) => None,
             ValueMut::List(list) => list.defragment(from, mover),
             ValueMut::Hash(hash) => hash.defragment(from, mover),
             ValueMut::Set(set) => set.defragment(from, mover),

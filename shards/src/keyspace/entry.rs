@@ -17,6 +17,7 @@
 use super::view::{IntegerMut, NARROW_INTS, NewValue, Value, ValueMut, Width};
 use crate::defrag::Mover;
 use crate::table::{self, Pointer};
+use crate::tier::{Stored, StoredType};
 use crate::types::{DataType, Identity};
 use crate::value::timed::Timed;
 use crate::value::{Compressed, Hash, List, LongString, Object, Set, SortedSet, Stream};
@@ -45,6 +46,7 @@ enum Kind {
     Compressed = 11,
     /// An integer inside the header.
     Narrow = 12,
+    Stored = 13,
 }
 
 /// Added to [`Kind::Short`] and [`Kind::Long`] when compression has gained nothing.
@@ -68,6 +70,7 @@ const _: () = assert!(size_of::<Hash>() <= OBJECT && size_of::<Set>() <= OBJECT 
 const _: () = assert!(align_of::<Hash>() <= 8 && align_of::<Set>() <= 8 && align_of::<SortedSet>() <= 8);
 const _: () = assert!(size_of::<Box<dyn DataType>>() <= OBJECT && align_of::<Box<dyn DataType>>() <= 8);
 const _: () = assert!(size_of::<Compressed>() <= OBJECT && align_of::<Compressed>() <= 8 && align_of::<List>() <= 8);
+const _: () = assert!(size_of::<Stored>() <= OBJECT && align_of::<Stored>() <= 8);
 
 /// A live entry, borrowed from its owner or from the database.
 ///
@@ -103,7 +106,7 @@ impl Shape {
             + match self.kind {
                 Kind::Short | Kind::Narrow => 0,
                 Kind::Integer | Kind::Long | Kind::Stream => 8,
-                Kind::Compressed | Kind::Hash | Kind::Set | Kind::SortedSet | Kind::Extension => OBJECT,
+                Kind::Compressed | Kind::Hash | Kind::Set | Kind::SortedSet | Kind::Extension | Kind::Stored => OBJECT,
                 Kind::List => size_of::<List>(),
             }
     }
@@ -130,7 +133,8 @@ unsafe impl Pointer for OwnedEntry {
     fn into_payload(self) -> u64 {
         let (entry, start) = (self.entry(), self.0.as_ptr());
         let flags = if entry.has_expiry() { VOLATILE } else { 0 } | table::long_bit(start, entry.bytes());
-        let owns = if matches!(entry.kind(), Kind::Narrow | Kind::Integer | Kind::Short) { 0 } else { OWNS_BLOCKS };
+        let owns =
+            if matches!(entry.kind(), Kind::Narrow | Kind::Integer | Kind::Short | Kind::Stored) { 0 } else { OWNS_BLOCKS };
         std::mem::forget(self);
         start as u64 | flags | owns
     }
@@ -181,6 +185,7 @@ impl<'a> Entry<'a> {
             8 => Kind::Extension,
             11 => Kind::Compressed,
             12 => Kind::Narrow,
+            13 => Kind::Stored,
             _ => unknown_kind(),
         }
     }
@@ -200,6 +205,7 @@ impl<'a> Entry<'a> {
             | Kind::Set
             | Kind::SortedSet
             | Kind::Stream
+            | Kind::Stored
             | Kind::Extension => Shape { kind, has_expiry, key_len: lengths, bytes_len: 0 },
         }
     }
@@ -319,6 +325,7 @@ impl<'a> Entry<'a> {
                 Kind::Integer => Value::Integer(*self.area::<i64>().as_ref()),
                 Kind::Narrow => Value::Integer((self.lengths() as i32 >> 8).into()),
                 Kind::Compressed => Value::Compressed(self.area::<Compressed>().as_ref()),
+                Kind::Stored => Value::Stored(self.area::<Stored>().as_ref()),
                 Kind::Long => Value::Long(self.area::<Box<LongString>>().as_ref()),
                 Kind::List => Value::List(self.area::<List>().as_ref()),
                 Kind::Hash => Value::Hash(self.area::<Hash>().as_ref()),
@@ -334,6 +341,25 @@ impl<'a> Entry<'a> {
     #[inline]
     pub(super) fn timed(self) -> Option<&'a Timed> {
         if matches!(self.kind(), Kind::Hash | Kind::Set) { self.value().timed() } else { None }
+    }
+
+    /// For a value with expiring fields or members: the time under which its database indexes it.
+    #[inline]
+    pub(super) fn listed_ms(self) -> Option<i64> {
+        match self.stored() {
+            Some(stored) => stored.deadline_ms(),
+            None => self.timed()?.listed_ms(),
+        }
+    }
+
+    #[inline]
+    pub(super) fn stored(self) -> Option<&'a Stored> {
+        let Value::Stored(stored) = (self.kind() == Kind::Stored).then(|| self.value())? else { return None };
+        Some(stored)
+    }
+
+    pub(super) fn is_set(self) -> bool {
+        self.kind() == Kind::Set || self.stored().is_some_and(|stored| stored.of_type() == StoredType::Set)
     }
 
     /// Whether the value is a stream that has producers.
@@ -352,7 +378,7 @@ impl<'a> Entry<'a> {
     #[inline]
     pub(super) fn extension_type(self) -> Option<&'static Identity> {
         if self.kind() != Kind::Extension {
-            return None;
+            return self.stored()?.identity();
         }
         if let Value::Extension(value) = self.value() { Some(value.identity()) } else { None }
     }
@@ -372,6 +398,7 @@ impl<'a> Entry<'a> {
                 }
                 Kind::Integer => ValueMut::Integer(IntegerMut(Width::Wide(self.area::<i64>().as_mut()))),
                 Kind::Narrow => ValueMut::Integer(IntegerMut(Width::Narrow(self.0.cast::<i32>().add(1).as_mut()))),
+                Kind::Stored => ValueMut::Stored(self.area::<Stored>().as_mut()),
                 Kind::Compressed => ValueMut::Compressed(self.area::<Compressed>().as_mut()),
                 Kind::Long => ValueMut::Long(self.area::<Box<LongString>>().as_mut()),
                 Kind::List => ValueMut::List(self.area::<List>().as_mut()),
@@ -433,6 +460,7 @@ impl OwnedEntry {
             NewValue::Bytes(bytes) if bytes.len() <= SHORT_MAX && key.len() <= SHORT_KEY_MAX => (Kind::Short, *bytes),
             NewValue::Bytes(_) | NewValue::Object(Object::String(_)) => (Kind::Long, &[][..]),
             NewValue::Object(Object::Compressed(_)) => (Kind::Compressed, &[][..]),
+            NewValue::Object(Object::Stored(_)) => (Kind::Stored, &[][..]),
             NewValue::Object(Object::List(_)) => (Kind::List, &[][..]),
             NewValue::Object(Object::Hash(_)) => (Kind::Hash, &[][..]),
             NewValue::Object(Object::Set(_)) => (Kind::Set, &[][..]),
@@ -469,6 +497,7 @@ impl OwnedEntry {
                     entry.area::<Compressed>().write(string);
                     entry.set_idle(true);
                 }
+                NewValue::Object(Object::Stored(stored)) => entry.area::<Stored>().write(stored),
                 NewValue::Object(Object::List(list)) => entry.area::<List>().write(list),
                 NewValue::Object(Object::Hash(hash)) => entry.area::<Hash>().write(hash),
                 NewValue::Object(Object::Set(set)) => entry.area::<Set>().write(set),
@@ -504,14 +533,16 @@ impl OwnedEntry {
             ValueMut::Long(string) => string.unshare(),
             ValueMut::Stream(stream) => stream.unshare(),
             ValueMut::Extension(value) => value.unshare(),
-            ValueMut::Integer(_) | ValueMut::Short(_) | ValueMut::Compressed(_) => {}
+            ValueMut::Integer(_) | ValueMut::Short(_) | ValueMut::Compressed(_) | ValueMut::Stored(_) => {}
             ValueMut::List(_) | ValueMut::Hash(_) | ValueMut::Set(_) | ValueMut::SortedSet(_) => {}
         }
     }
 
     /// For a value with expiring fields or members: records the time under which a database indexes it, and returns that time.
     pub(super) fn list_fields(&mut self) -> Option<i64> {
-        self.entry().timed()?;
+        if self.entry().timed().is_none() {
+            return self.entry().stored()?.deadline_ms();
+        }
         self.value_mut().timed()?.list().1
     }
 
@@ -571,9 +602,14 @@ impl OwnedEntry {
 
     /// Replaces the value by another form of it. Key, expiry, mark and access clock stay.
     pub(super) fn replace_value(&mut self, value: NewValue<'_>) {
-        let new = OwnedEntry::new(self.key(), value, self.expiry());
-        new.entry().set_meta(new.entry().meta() | self.entry().meta() & !(15 | IDLE));
-        *self = new;
+        self.exchange(OwnedEntry::new(self.key(), value, self.expiry()));
+    }
+
+    /// As [`OwnedEntry::replace_value`], for an entry with the same key and expiry. Returns the former entry.
+    pub(super) fn exchange(&mut self, new: OwnedEntry) -> OwnedEntry {
+        assert!(new.expiry() == self.expiry(), "only the form changes");
+        new.entry().set_meta(new.entry().meta() & (15 | IDLE) | self.entry().meta() & !(15 | IDLE));
+        std::mem::replace(self, new)
     }
 
     /// Moves the entry, a box in it, and a string's bytes.
@@ -603,6 +639,7 @@ impl OwnedEntry {
                     }
                 }
                 Kind::Narrow | Kind::Integer | Kind::Short | Kind::List | Kind::Hash | Kind::Set | Kind::SortedSet => {}
+                Kind::Stored => {}
             }
         }
     }
@@ -617,6 +654,7 @@ impl OwnedEntry {
             let object = match entry.kind() {
                 Kind::Narrow | Kind::Integer | Kind::Short => None,
                 Kind::Compressed => Some(Object::Compressed(entry.area::<Compressed>().read())),
+                Kind::Stored => Some(Object::Stored(entry.area::<Stored>().read())),
                 Kind::Long => Some(Object::String(entry.area::<Box<LongString>>().read())),
                 Kind::List => Some(Object::List(entry.area::<List>().read())),
                 Kind::Hash => Some(Object::Hash(entry.area::<Hash>().read())),
@@ -643,6 +681,7 @@ impl Value<'_> {
             Value::Short(bytes) => NewValue::Bytes(bytes),
             Value::Long(bytes) => NewValue::Object(Object::String(Box::new(bytes.clone()))),
             Value::Compressed(string) => NewValue::Object(Object::Compressed(string.clone())),
+            Value::Stored(stored) => NewValue::Object(Object::Stored(stored.clone())),
             Value::List(list) => NewValue::Object(Object::List(list.clone())),
             Value::Hash(hash) => NewValue::Object(Object::Hash(hash.clone())),
             Value::Set(set) => NewValue::Object(Object::Set(set.clone())),

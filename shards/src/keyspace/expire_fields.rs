@@ -14,7 +14,7 @@ use crate::undo::Image;
 use crate::value::subkeys::Subkeys;
 
 impl Shard {
-    /// Removes up to about `most` expired fields of all databases, skipping locked keys and large ones that a cut has yet to
+    /// Removes up to about `most` expired fields of all databases, skipping locked keys, stored values, and large ones that a cut has yet to
     /// write. Returns the number removed, plus one for each skipped key.
     pub(super) fn expire_fields_cycle(&mut self, now: i64, most: usize, is_locked: IsLocked<'_>) -> usize {
         let mut done = 0;
@@ -27,7 +27,11 @@ impl Shard {
                 && let Some((listed, name)) = self.dbs[db].next_overdue(after, now)
             {
                 let name = name.to_vec();
-                if is_locked(&name) || self.owes_large(&name) {
+                let is_stored = self.is_stored(db, &self.hasher.key(&name));
+                if is_stored {
+                    self.fetcher.note_overdue(db, &name);
+                }
+                if is_stored || is_locked(&name) || self.owes_large(&name) {
                     after = Some(listed);
                     done += 1;
                 } else {

@@ -6,6 +6,7 @@
 //! - An event carries the key's state, not the operation. It may repeat what the follower knows already.
 //! - A command's keys are reported when the command has ended, as a handler may report a change before it has completed it.
 //! - Entry transfer is no change. The follower of a key's own shard hears of the key when the entry is back, if it was changed.
+//! - A stored value is reported decoded if an index may cover it, and if it is readable.
 //! - An expired key counts as present until the shard removes it. Access clocks are not reported.
 //! - While a second data set is loaded, its databases have the numbers behind the last one. They are then swapped with the
 //!   databases of the clients and flushed, or only flushed.
@@ -13,9 +14,10 @@
 //! Cost without a follower: a test of one pointer for each command and each changed key. With one: a copy of the name and a lookup
 //! for each changed key.
 
-use super::KeyName;
 use super::db::Db;
 use super::view::Value;
+use super::{KeyName, OwnedEntry};
+use crate::settings::Settings;
 use kvheap::Account;
 use std::any::Any;
 
@@ -93,9 +95,12 @@ impl Feed {
 
     fn publish_key(&mut self, number: usize, db: &Db, key: &[u8]) {
         let _account = Account::Data.enter();
-        self.follower.follow(match db.find(&db.hasher().key(key)) {
-            Some(entry) => FeedEvent::Written { db: number, key, value: entry.value(), expiry: entry.expiry() },
-            None => FeedEvent::Removed { db: number, key },
-        });
+        let Some(entry) = db.find(&db.hasher().key(key)) else {
+            return self.follower.follow(FeedEvent::Removed { db: number, key });
+        };
+        let stored = entry.stored().filter(|stored| stored.may_be_indexed());
+        let plain = stored.and_then(|stored| stored.read(key, None, &Settings::default(), db.hasher().state()).ok());
+        let value = plain.as_ref().map_or(entry.value(), OwnedEntry::value);
+        self.follower.follow(FeedEvent::Written { db: number, key, value, expiry: entry.expiry() });
     }
 }

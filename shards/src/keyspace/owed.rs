@@ -5,8 +5,13 @@ use super::access;
 use super::entry::{Entry, OwnedEntry};
 use super::long_record::{CutForm, Hold, LongRecord, Outlet, Part};
 use super::view::Value;
+use crate::codec::rdb::Encoding;
 use crate::codec::rdb::file::{Access, encode_record, select_db};
+use crate::error::Error;
+use crate::settings::Settings;
 use crate::table::Cursor;
+use crate::tier::Stored;
+use ahash::RandomState;
 use kvheap::Account;
 use std::sync::Arc;
 
@@ -18,6 +23,8 @@ const ENCODED_BYTES_MAX: usize = 128 << 10;
 const RESERVED_MAX: usize = 64 << 10;
 /// Once so many bytes of records wait, the scan leaves the other entries of its run to later steps.
 const SCANNED_BYTES_MAX: usize = 192 << 10;
+/// About the memory of a [`StoredRecord`] with its key.
+pub const STORED_RECORD_BYTES: usize = 128;
 
 /// A large stream, filter or sketch as it was at the instant of the cut. The copy shares its memory with the key's value until that changes.
 pub struct SharedRecord {
@@ -49,13 +56,36 @@ impl SharedRecord {
     }
 }
 
+/// A value that was in the tier at the instant of the cut. The copy keeps its record alive.
+pub struct StoredRecord {
+    db: usize,
+    copy: OwnedEntry,
+    access: Option<Access>,
+    encoding: Encoding,
+}
+
+impl StoredRecord {
+    pub fn stored(&self) -> &Stored {
+        self.copy.entry().stored().expect("it is the copy of a stored value")
+    }
+
+    /// Appends the record with its SELECTDB. See [`Stored::read`].
+    pub fn write(&self, settings: &Settings, hasher: &RandomState, out: &mut Vec<u8>) -> Result<(), Error> {
+        let plain = self.stored().read(self.copy.key(), None, settings, hasher)?;
+        select_db(self.db as u64, out);
+        encode_record(plain.key(), plain.value(), self.copy.expiry(), self.access, self.encoding, out);
+        Ok(())
+    }
+}
+
 /// The output of one step of a cut.
 #[derive(Default)]
 pub struct CutStep {
-    /// Number of keys in the records, in `shared`, and that have gone to the [`Outlet`].
+    /// Number of keys in the records, in `shared` and `stored`, and that have gone to the [`Outlet`].
     pub keys: u64,
     /// Keys for which the caller has to make the records.
     pub shared: Vec<SharedRecord>,
+    pub stored: Vec<StoredRecord>,
     /// Whether the cut has ended.
     pub ended: bool,
 }
@@ -73,6 +103,7 @@ pub(super) struct Cut {
     /// Records not yet taken, with their SELECTDB in front.
     records: Vec<u8>,
     shared: Vec<SharedRecord>,
+    stored: Vec<StoredRecord>,
     keys: u64,
     given_up: bool,
 }
@@ -152,6 +183,7 @@ impl Cut {
             outlet,
             records: Vec::new(),
             shared: Vec::new(),
+            stored: Vec::new(),
             keys: 0,
             given_up: false,
         }
@@ -167,7 +199,7 @@ impl Cut {
     fn method(&self, entry: Entry<'_>) -> Method {
         let slice_weight = self.form.slice_weight;
         match entry.value() {
-            Value::Integer(_) | Value::Short(_) => Method::AtOnce,
+            Value::Integer(_) | Value::Short(_) | Value::Stored(_) => Method::AtOnce,
             _ if self.given_up => Method::AtOnce,
             _ if self.place_of(entry).is_some_and(|at| self.begun[at].record.is_some()) => Method::Slices,
             Value::Stream(stream) if stream.elements() > ENCODED_ELEMENTS_MAX || stream.bytes() > ENCODED_BYTES_MAX => {
@@ -249,6 +281,10 @@ impl Cut {
             let copy = entry.value().to_entry(entry.key(), entry.expiry());
             return self.shared.push(SharedRecord { db: self.number, copy, access, form: self.form, _hold: self.outlet.hold() });
         }
+        if entry.stored().is_some() {
+            let copy = entry.value().to_entry(entry.key(), entry.expiry());
+            return self.stored.push(StoredRecord { db: self.number, copy, access, encoding: self.form.encoding });
+        }
         self.write_short(entry, access);
     }
 
@@ -295,10 +331,11 @@ impl Cut {
         self.given_up = true;
         self.records = Vec::new();
         self.shared = Vec::new();
+        self.stored = Vec::new();
     }
 
     pub(super) fn waiting_bytes(&self) -> usize {
-        self.records.len()
+        self.records.len() + self.stored.len() * STORED_RECORD_BYTES
     }
 
     /// Moves the waiting records to `out`, and adds the rest to `step`. If `out` is empty the buffers are exchanged, which
@@ -313,5 +350,6 @@ impl Cut {
         }
         step.keys += std::mem::take(&mut self.keys);
         step.shared.append(&mut self.shared);
+        step.stored.append(&mut self.stored);
     }
 }

@@ -10,6 +10,8 @@ use std::collections::BTreeMap;
 
 /// The types that are counted, with their units.
 pub const KINDS: [&str; 5] = ["strings_sizes", "lists_items", "sets_items", "zsets_items", "hashes_items"];
+/// The same by their names. Redis counts neither streams, nor arrays and the types of modules.
+const TYPE_NAMES: [&str; 5] = ["string", "list", "set", "zset", "hash"];
 
 /// Numbers of keys by size, rounded down to a power of two or 0.
 pub type Histogram = BTreeMap<usize, u64>;
@@ -37,19 +39,8 @@ impl KeySizes {
     }
 
     fn count_one(&mut self, db: usize, value: Value<'_>) {
-        let (kind, size) = match value {
-            Value::Integer(number) => (0, itoa::Buffer::new().format(number).len()),
-            Value::Short(bytes) => (0, bytes.len()),
-            Value::Long(bytes) => (0, bytes.len()),
-            Value::Compressed(string) => (0, string.plain_len()),
-            Value::List(list) => (1, list.len()),
-            Value::Set(set) => (2, set.len()),
-            Value::SortedSet(set) => (3, set.len()),
-            Value::Hash(hash) => (4, hash.len()),
-            // Redis counts neither these, nor arrays and the types of modules.
-            Value::Stream(_) | Value::Extension(_) => return,
-        };
-        let rounded = size.checked_ilog2().map_or(0, |power| 1 << power);
+        let Some(kind) = TYPE_NAMES.iter().position(|name| *name == value.type_name()) else { return };
+        let rounded = class_of(value).checked_sub(1).map_or(0, |power| 1 << power);
         *self.0.entry((db, kind)).or_default().entry(rounded).or_default() += 1;
     }
 
@@ -59,4 +50,19 @@ impl KeySizes {
             histogram.into_iter().for_each(|(size, keys)| *sum.entry(size).or_default() += keys);
         }
     }
+}
+
+/// The number of bits of a value's size.
+pub(crate) fn class_of(value: Value<'_>) -> u8 {
+    let size = match value {
+        Value::Integer(number) => itoa::Buffer::new().format(number).len(),
+        Value::Short(bytes) => bytes.len(),
+        Value::Long(bytes) => bytes.len(),
+        Value::Compressed(string) => string.plain_len(),
+        Value::Stored(stored) => return stored.size_class(),
+        Value::List(_) | Value::Set(_) | Value::SortedSet(_) | Value::Hash(_) | Value::Stream(_) | Value::Extension(_) => {
+            value.weight()
+        }
+    };
+    (usize::BITS - size.leading_zeros()) as u8
 }

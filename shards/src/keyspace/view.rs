@@ -1,5 +1,6 @@
 //! An entry's value as the rest of the shard sees it: borrowed, borrowed to be changed, or new.
 
+use crate::tier::Stored;
 use crate::types::DataType;
 use crate::value::subkeys::Subkeys;
 use crate::value::timed::Timed;
@@ -25,6 +26,8 @@ pub enum Value<'a> {
     Stream(&'a Stream),
     /// A value of one of the [`TYPES`](crate::types::TYPES).
     Extension(&'a dyn DataType),
+    /// A value of any type that is in the tier. A handler meets one only if it [reads no value](super::fetch).
+    Stored(&'a Stored),
 }
 
 impl Value<'_> {
@@ -38,13 +41,14 @@ impl Value<'_> {
             Value::SortedSet(_) => "zset",
             Value::Stream(_) => "stream",
             Value::Extension(value) => value.identity().name,
+            Value::Stored(stored) => stored.type_name(),
         }
     }
 
     /// The value's size in elements of a collection. O(1).
     pub fn weight(self) -> usize {
         match self {
-            Value::Integer(_) => 1,
+            Value::Integer(_) | Value::Stored(_) => 1,
             Value::Short(bytes) => bytes.len() / BYTES_PER_ELEMENT,
             Value::Long(bytes) => bytes.len() / BYTES_PER_ELEMENT,
             Value::Compressed(string) => string.plain_len() / BYTES_PER_ELEMENT,
@@ -70,7 +74,7 @@ impl Value<'_> {
     /// value's pages.
     pub fn encoding_weight(self) -> usize {
         let heap_bytes = match self {
-            Value::Integer(_) | Value::Short(_) | Value::Long(_) | Value::Compressed(_) => 0,
+            Value::Integer(_) | Value::Short(_) | Value::Long(_) | Value::Compressed(_) | Value::Stored(_) => 0,
             Value::List(list) => list.uncompressed_bytes(),
             Value::Hash(hash) => hash.bytes(),
             Value::Set(set) => set.bytes(),
@@ -80,6 +84,21 @@ impl Value<'_> {
         };
         // Twice as many bytes, so that the overhead of short elements does not count.
         self.weight().max(heap_bytes / (2 * BYTES_PER_ELEMENT))
+    }
+
+    /// What the value owns beside its entry.
+    pub fn heap_bytes(self) -> usize {
+        match self {
+            Value::Integer(_) | Value::Short(_) | Value::Stored(_) => 0,
+            Value::Long(bytes) => size_of_val(bytes) + bytes.capacity(),
+            Value::Compressed(string) => string.heap_bytes(),
+            Value::List(list) => list.bytes(),
+            Value::Hash(hash) => hash.bytes(),
+            Value::Set(set) => set.bytes(),
+            Value::SortedSet(zset) => zset.bytes(),
+            Value::Stream(stream) => size_of_val(stream) + stream.bytes(),
+            Value::Extension(value) => size_of_val(value) + value.bytes(),
+        }
     }
 
     /// Whether [`Value::encoding_weight`] is above `limit`. O(`limit`).
@@ -124,6 +143,7 @@ pub enum ValueMut<'a> {
     SortedSet(&'a mut SortedSet),
     Stream(&'a mut Stream),
     Extension(&'a mut dyn DataType),
+    Stored(&'a mut Stored),
 }
 
 impl<'a> ValueMut<'a> {

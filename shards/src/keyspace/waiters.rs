@@ -4,9 +4,11 @@
 //! added elements. A client whose keys are on several shards is in the queues of each. The first shard that can serve the client
 //! claims it, with an atomic flag that the shards share.
 
+use super::Value;
 use super::watch::ClientId;
 use crate::ShardId;
 use crate::command::{Args, ArgsBuf, Flags, KeyAccess, KeyUse, Spec, key_uses};
+use crate::tier::StoredType;
 use hashbrown::{Equivalent, HashMap};
 use kvheap::Account;
 use std::collections::VecDeque;
@@ -27,6 +29,17 @@ pub enum Awaited {
 }
 
 impl Awaited {
+    /// The type of a value, if it is one that blocking commands pop from.
+    pub fn popped_from(value: Value<'_>) -> Option<Awaited> {
+        match value {
+            Value::List(_) => Some(Awaited::List),
+            Value::SortedSet(_) => Some(Awaited::SortedSet),
+            Value::Stored(stored) if stored.of_type() == StoredType::List => Some(Awaited::List),
+            Value::Stored(stored) if stored.of_type() == StoredType::SortedSet => Some(Awaited::SortedSet),
+            _ => None,
+        }
+    }
+
     pub fn is_stream(self) -> bool {
         matches!(self, Awaited::Stream | Awaited::StreamOrClaims)
     }

@@ -72,6 +72,7 @@ impl Undo {
         let entry = shard.dbs[db].find(&key);
         let image_of = if only_reads { Some(reported as ImageOf) } else { spec.before_image };
         let image = entry
+            .filter(|entry| !matches!(entry.value(), Value::Stored(_)))
             .filter(|entry| !is_overdue || entry.value().copy_weight() > SMALL_WEIGHT_MAX)
             .and_then(|entry| image_of?(&mut Recorder::new(entry.value(), used.index, &mut self.room_bytes), args));
         if image.is_none() && entry.is_some_and(|entry| !self.admit_copy(entry.value())) {
@@ -101,7 +102,7 @@ impl Undo {
         }
         // A stream's copy shares its entries. A command on a compact form takes about as long as a copy.
         let is_cheap = match value {
-            Value::Integer(_) | Value::Short(_) | Value::Compressed(_) | Value::Stream(_) => true,
+            Value::Integer(_) | Value::Short(_) | Value::Compressed(_) | Value::Stream(_) | Value::Stored(_) => true,
             Value::Hash(hash) => hash.table().is_none(),
             Value::Set(set) => set.table().is_none(),
             Value::SortedSet(set) => !set.is_large(),

@@ -32,6 +32,7 @@ pub use sorted_set::SortedSet;
 pub use stream::Stream;
 pub use string::{LongString, shareable};
 
+use crate::tier::Stored;
 use crate::types::DataType;
 
 /// A value with an allocation of its own: everything but integers and short strings, which live in the entry.
@@ -47,13 +48,14 @@ pub enum Object {
     Stream(Box<Stream>),
     /// A value of one of the [`TYPES`](crate::types::TYPES).
     Extension(Box<dyn DataType>),
+    Stored(Stored),
 }
 
 impl Object {
     /// How many elements must be freed one by one.
     pub fn elements(&self) -> usize {
         match self {
-            Object::String(_) | Object::Compressed(_) => 1,
+            Object::String(_) | Object::Compressed(_) | Object::Stored(_) => 1,
             Object::List(list) => list.len(),
             Object::Hash(hash) => hash.len(),
             Object::Set(set) => set.len(),
@@ -66,7 +68,7 @@ impl Object {
     /// Frees about `budget` elements; true when nothing is left. The value must not be used otherwise afterwards.
     pub fn free_some(&mut self, budget: usize) -> bool {
         match self {
-            Object::String(_) | Object::Compressed(_) => true,
+            Object::String(_) | Object::Compressed(_) | Object::Stored(_) => true,
             Object::List(list) => list.free_some(budget),
             Object::Hash(hash) => hash.free_some(budget),
             Object::Set(set) => set.free_some(budget),

@@ -91,6 +91,7 @@ fn add_value(digest: &mut Digest, value: Value<'_>, expires: bool, version: Vers
         Value::Hash(_) => HASH,
         Value::Stream(_) => STREAM,
         Value::Extension(value) => value.identity().digest_number,
+        Value::Stored(stored) => stored.was_not_fetched(),
     };
     digest.mix(&kind.to_be_bytes());
     match value {
@@ -127,9 +128,17 @@ fn add_value(digest: &mut Digest, value: Value<'_>, expires: bool, version: Vers
             entry.fields().for_each(|(name, value)| [name, value].into_iter().for_each(|item| digest.mix_item(item)));
         }),
         Value::Extension(value) => value.digest(digest),
+        Value::Stored(stored) => stored.was_not_fetched(),
     }
     if expires {
         digest.xor(b"!!expire!!");
+    }
+}
+
+/// An unreadable value gives a digest that no value has.
+fn add_value_of(digest: &mut Digest, shard: &Shard, key: &[u8], value: Value<'_>, expires: bool) {
+    if shard.with_value(key, value, |value| add_value(digest, value, expires, shard.settings.version)).is_err() {
+        digest.mix(b"!!unreadable!!");
     }
 }
 
@@ -140,7 +149,7 @@ fn of_shard(shard: &Shard) -> Vec<(bool, Digest)> {
         db.for_each(|key, value, expiry| {
             let mut digest = Digest::default();
             digest.mix(key);
-            add_value(&mut digest, value, expiry.is_some(), shard.settings.version);
+            add_value_of(&mut digest, shard, key, value, expiry.is_some());
             all.xor(&digest.0);
         });
         (!db.is_empty(), all)
@@ -156,7 +165,7 @@ fn of_core(core: &mut Core) -> Vec<(bool, Digest)> {
 fn of_key(shard: &Shard, db: usize, key: &[u8]) -> Digest {
     let (key, mut digest) = (shard.hasher.key(key), Digest::default());
     if let Some(value) = shard.dbs()[db].value(&key) {
-        add_value(&mut digest, value, shard.dbs()[db].expiry(&key).flatten().is_some(), shard.settings.version);
+        add_value_of(&mut digest, shard, key.bytes, value, shard.dbs()[db].expiry(&key).flatten().is_some());
     }
     digest
 }

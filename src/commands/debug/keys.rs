@@ -27,9 +27,13 @@ fn about_key<T: Send + 'static>(
 ) -> Result<Action, Error> {
     let (db, name) = (c.client().db(), name.to_vec());
     let owner = c.core.view.hasher().shard_of(SlotId::of_key(&name));
-    let job =
-        move |core: &mut Core| look(core.store.shard_mut().expect("the job waits for the shard"), db, &name, core.view.now());
-    let gather = Gather::all(job, move |_, _, parts, r| answer(parts.into_iter().next().flatten().ok_or(Error::NoSuchKey)?, r));
+    let job = move |core: &mut Core| {
+        let shard = core.store.shard_mut().expect("the job waits for the shard");
+        shard.promote(db, &name).map(|_| look(shard, db, &name, core.view.now()))
+    };
+    let gather = Gather::all(job, move |_, _, parts, r| {
+        answer(parts.into_iter().next().transpose()?.flatten().ok_or(Error::NoSuchKey)?, r)
+    });
     on_shards(c, gather.on(vec![owner]))
 }
 

@@ -9,6 +9,7 @@ mod figures;
 mod key_sizes;
 mod modules;
 mod node;
+mod tiering;
 
 use crate::core::command::{Action, Call, Gather, NodeCommand};
 use figures::{CoreFigures, ExtraFigures, Figures};
@@ -77,6 +78,7 @@ static SECTIONS: &[Section] = &[
     section("keyspace", Shown::ByDefault, activity::keyspace),
     section("keysizes", Shown::ByName, key_sizes::write),
     section("search", Shown::WithAll, modules::search),
+    section("tiering", Shown::WithAll, tiering::write),
     section("cores", Shown::WithAll, activity::cores),
 ];
 

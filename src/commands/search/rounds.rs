@@ -109,9 +109,10 @@ fn run_slice(shard: &mut Shard, home: ShardId, task: &mut dyn Task, limit: TimeL
     let _account = Account::Queries.enter();
     let before = Account::Queries.of_this_thread();
     let now = wall_ms();
-    match search::run_slice(shard, home, now, |slice| contain(Work::Query, || task.run(slice))?)
-        .expect("the shard has a follower")
-    {
+    shard.fetcher.take_failure();
+    let is_done = search::run_slice(shard, home, now, |slice| contain(Work::Query, || task.run(slice))?);
+    match is_done.expect("the shard has a follower") {
+        _ if shard.fetcher.take_failure() => Err(kvshard::tier::UNREADABLE),
         Ok(false) if now > limit.deadline_ms && !(limit.returns_partial && task.stop()) => Err(TIMED_OUT),
         Ok(false) if Account::Queries.of_this_thread() > before => kvsearch::memory::check().map(|()| false),
         is_done => is_done,

@@ -17,6 +17,7 @@ use crate::exchange::ConnectionId;
 use crate::exchange::phase::Phase;
 use crate::exchange::replication::{NO_MAJORITY, Service};
 use kvreplication::failover::NO_FAILOVER;
+use kvshard::command::KeyAccess;
 use kvshard::error::until_nul;
 use kvshard::shard::READ_ONLY;
 use kvshard::{Args, Change, Error, Flags, Version};
@@ -211,6 +212,14 @@ pub(crate) fn check(connection: &Connection, command: &'static Registered, args:
 /// Whether the command, or a command that EXEC would run, has any of the flags.
 pub(crate) fn runs_any(connection: &Connection, command: &'static Registered, flags: Flags) -> bool {
     runs(connection, command, |command| command.flags().any(flags))
+}
+
+/// Whether the command, or a command of its transaction, may add data or bring a value back from the tier to change it.
+pub(crate) fn may_add_data(connection: &Connection, command: &'static Registered) -> bool {
+    runs(connection, command, |command| {
+        let keeps_key = || command.spec.keys.iter().any(|key| !key.access.has(KeyAccess::RM)) && !command.spec.ignores_values;
+        command.flags().has(Flags::DENYOOM) || (command.flags().any(keys::MAY_WRITE) && keeps_key())
+    })
 }
 
 /// Whether a client's command, or one that EXEC would run, reads or changes the data set.

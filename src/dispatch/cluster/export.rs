@@ -31,6 +31,7 @@ use kvshard::keyspace::slot::SlotId;
 use kvshard::keyspace::waiters::DbKey;
 use kvshard::keyspace::{OwnedEntry, Value};
 use kvshard::table::Cursor;
+use kvshard::tier::{Fetches, Reads};
 
 /// Bytes of commands generated per batch. A single key may exceed this.
 const BATCH_BYTES: usize = 32 << 10;
@@ -40,6 +41,8 @@ const SCANNED_KEYS: usize = 256;
 const LARGE_WEIGHT: usize = 1000;
 /// After this many attempts to copy a value, the migration stops waiting for it and copies it while writes are paused.
 const COPIES_MAX: u32 = 4;
+/// Bytes of stored values that are read together.
+const READ_AHEAD_BYTES: usize = 256 << 10;
 /// This many bytes of commands in flight count as one remaining key.
 const BYTES_A_KEY: usize = 1 << 10;
 
@@ -52,6 +55,11 @@ pub(crate) struct Exporting {
     scanned: Option<(usize, Cursor)>,
     /// The next keys to copy.
     keys: Vec<DbKey>,
+    /// Those of the next keys whose values are in the tier.
+    fetches: Fetches,
+    /// That of the key that is being written.
+    in_use: Fetches,
+    is_unreadable: bool,
     partly: Option<PartialCopy>,
     /// The shard tracks changes for this migration, and no longer for an earlier one.
     has_begun: bool,
@@ -121,7 +129,7 @@ impl Commands {
 
 impl Exporting {
     /// Fills `batch` with the next commands. Returns the key of a large value that changed between two parts, if any.
-    fn fill(&mut self, shard: &mut Shard, now: i64, batch: &mut Commands) -> Option<DbKey> {
+    fn fill(&mut self, shard: &mut Shard, reads: &mut Reads, now: i64, batch: &mut Commands) -> Option<DbKey> {
         let _account = Account::Saves.enter();
         while batch.commands.len() < BATCH_BYTES {
             if let Some(partly) = self.partly.take() {
@@ -129,6 +137,10 @@ impl Exporting {
                     return Some(changed);
                 }
             } else if let Some(key) = self.next_key(shard) {
+                if !self.fetch(shard, &key, reads) {
+                    self.keys.push(key);
+                    break;
+                }
                 self.write_key(shard, key, now, batch);
             } else {
                 if self.is_last {
@@ -138,6 +150,27 @@ impl Exporting {
             }
         }
         None
+    }
+
+    /// Whether the key's value is at hand. If not, the reads for the following keys begin too.
+    fn fetch(&mut self, shard: &Shard, key: &DbKey, reads: &mut Reads) -> bool {
+        let stored = |(db, key): &DbKey| match shard.dbs()[*db].value(&shard.hasher.key(key)) {
+            Some(Value::Stored(stored)) => Some(stored),
+            _ => None,
+        };
+        let mut fetches = Fetches::default();
+        stored(key).into_iter().for_each(|stored| stored.fetch(reads, &mut fetches));
+        if fetches.are_done() {
+            self.in_use = fetches;
+            return true;
+        }
+        for stored in self.keys.iter().rev().take(SCANNED_KEYS).filter_map(stored) {
+            if fetches.bytes() < READ_AHEAD_BYTES {
+                stored.fetch(reads, &mut fetches);
+            }
+        }
+        self.fetches = fetches;
+        false
     }
 
     fn next_key(&mut self, shard: &mut Shard) -> Option<DbKey> {
@@ -168,6 +201,9 @@ impl Exporting {
         }
         match shard.living(key.0, &key.1, now) {
             None => batch.delete(&key),
+            Some((value @ Value::Stored(_), expiry)) => {
+                self.is_unreadable |= shard.with_value(&key.1, value, |value| batch.restore(&key, value, expiry)).is_err()
+            }
             Some((value, expiry)) if value.weight() < LARGE_WEIGHT || matches!(value, Value::Short(_) | Value::Compressed(_)) => {
                 batch.restore(&key, value, expiry)
             }
@@ -190,7 +226,7 @@ impl Exporting {
             None => shard.dbs()[db].value(&shard.hasher.key(key)),
         };
         let next = match (value, changes) {
-            (Some(Value::Integer(_) | Value::Short(_) | Value::Compressed(_)) | None, _) | (_, None) => {
+            (Some(Value::Integer(_) | Value::Short(_) | Value::Compressed(_) | Value::Stored(_)) | None, _) | (_, None) => {
                 // The key is in the set of changed keys, so it will be copied again.
                 shard.journals.get(db, key).into_iter().for_each(|journal| journal.commands = None);
                 None
@@ -259,8 +295,13 @@ impl MovingSlots {
         let Some(exporting) = self.exporting.as_mut().filter(|exporting| exporting.is_wanted || exporting.has_ended) else {
             return false;
         };
+        if !exporting.fetches.are_done() {
+            return false;
+        }
         // A key that is away would be missed.
-        let Some(shard) = core.store.shard_mut().filter(|_| queue.locks().is_quiet()) else { return true };
+        let is_whole =
+            queue.has_all_entries() && !exporting.partly.as_ref().is_some_and(|partly| queue.locks().is_wanted(&partly.key.1));
+        let Some((shard, reads)) = core.store.shard_and_reads().filter(|_| is_whole) else { return true };
         if exporting.has_ended {
             exporting.clear(shard);
             self.exporting = None;
@@ -272,15 +313,22 @@ impl MovingSlots {
         }
         let mut batch = Commands { dialect: core.view.config().dialect(), ..Commands::default() };
         let is_flushed = shard.export.as_ref().is_some_and(|export| export.is_flushed);
-        if !is_flushed && let Some(key) = exporting.fill(shard, core.view.now(), &mut batch) {
+        if !is_flushed && let Some(key) = exporting.fill(shard, reads, core.view.now(), &mut batch) {
             debug_assert_eq!(batch.replies, 0, "values change between batches");
             self.begin_snapshot_of(&core.view, &mut core.store, queue, offloads, key);
             return false;
         }
+        if batch.commands.is_empty() && !exporting.fetches.are_done() {
+            return false;
+        }
+        let failure = match exporting.is_unreadable {
+            true => Some("A value could not be read from tiering-dir"),
+            false => is_flushed.then_some("The data set was flushed"),
+        };
         exporting.is_wanted = false;
         let left = exporting.left(shard, &batch);
         let Commands { commands, replies, .. } = batch;
-        core.tell_peers(ToPeers::Exported(Exported { core: core.view.id(), commands, replies, left, is_flushed }));
+        core.tell_peers(ToPeers::Exported(Exported { core: core.view.id(), commands, replies, left, failure }));
         false
     }
 

@@ -52,7 +52,7 @@ impl MovingSlots {
     /// its CPU need not wait for the scheduler's next tick.
     /// True if the shard may have events.
     pub(crate) fn continue_dropping(&mut self, view: &CoreView, store: &mut Store, queue: &WorkQueue) -> bool {
-        if self.slots_to_drop.is_empty() || !queue.locks().is_quiet() {
+        if self.slots_to_drop.is_empty() || !queue.has_all_entries() {
             return false;
         }
         let mut left = DROPPED_A_TURN;

@@ -457,6 +457,13 @@ impl Engine {
         {
             return Verdict::Refuse(error);
         }
+        if verdict == Verdict::Run
+            && !special.has(Special::LOADER)
+            && self.host.spiller.holds_writers(&core.view)
+            && gate::may_add_data(&core.connections[index], command)
+        {
+            return Verdict::Soon;
+        }
         let needs_memory = match verdict {
             _ if !core.view.conditions().memory_limited => false,
             Verdict::Run => gate::runs_any(&core.connections[index], command, Flags::DENYOOM),

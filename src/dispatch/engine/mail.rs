@@ -282,7 +282,7 @@ impl Engine {
         let mut any = false;
         let mut spent_bytes = 0;
         while spent_bytes < BYTES_A_TURN
-            && let Some((load, bytes)) = self.loader.next_step(&mut self.host.core, &self.host.queue)
+            && let Some((load, bytes)) = self.loader.next_step(&mut self.host.core, &self.host.queue, &mut self.host.spiller)
         {
             if let Some(index) =
                 self.loader.run(&mut self.host.core, &mut self.host.mesh, &mut self.blocked, &mut self.txns, load)
@@ -310,7 +310,8 @@ impl Engine {
 
     #[inline]
     fn apply_stretch(&mut self) -> bool {
-        let (has_advanced, next) = self.applier.advance(&mut self.host.core, &mut self.host.mesh, &mut self.host.log);
+        let (has_advanced, next) =
+            self.applier.advance(&mut self.host.core, &mut self.host.mesh, &mut self.host.log, &mut self.host.spiller);
         if let Some((index, Stretch { bytes, divided })) = next {
             self.host.core.connections[index].forget_answered();
             match divided.filter(|divided| self.router(index).admits_divided(divided)) {

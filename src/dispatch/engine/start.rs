@@ -80,6 +80,7 @@ impl Engine {
                 let item = self.item(index, self.host.core.view.id(), (command, args), key, false);
                 item.into_iter().for_each(|item| {
                     self.host.queue.push(
+                        &mut self.host.core.store,
                         &mut self.host.core.counters,
                         &self.host.core.view.time,
                         Work::Command { item, args: args.to_buf() },

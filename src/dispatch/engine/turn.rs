@@ -47,6 +47,7 @@ impl Engine {
         if self.balancer.is_shifting() {
             self.balancer.balance(&host.core.view, &mut host.core.connections);
         }
+        txns.wake_fetched();
         let mut busy = txns.retry(host, &mut self.scripts);
         self.settle();
         self.host.refuse_if_busy();
@@ -66,6 +67,15 @@ impl Engine {
             shard: self.host.core.store.shard(),
         });
         busy
+    }
+
+    /// At shutdown, when there are no more turns: lets the work go on whose reads from the tier have ended.
+    pub(crate) fn resume_fetched(&mut self) {
+        if self.host.queue.collect_fetched() {
+            self.host.grant_locks();
+        }
+        self.txns.wake_fetched();
+        self.settle();
     }
 
     /// Lets commands that link keys go on, if they wait for this core. Call this after posting.

@@ -69,7 +69,7 @@ impl Host {
             let args = args.args(*span);
             let start = replies.len();
             let is_throttled = queue::is_ahead_of(&self.core.journal.log, &self.mesh, from);
-            if !is_throttled && !self.queue.has_to_queue(&self.core.store, item.session.client, item.command, args) {
+            if !is_throttled && !self.queue.has_to_queue(&self.core.store, &item.session, item.command, args) {
                 if item.command.is_script() {
                     return Some((*item, *span));
                 }

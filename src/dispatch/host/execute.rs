@@ -62,9 +62,9 @@ impl<'a> Execution<'a> {
         };
         let start = out.len();
         let outcome = on(request, out);
-        // A replica's shard refuses clients' writes by itself.
+        // A shard itself refuses clients' writes on a replica, and commands whose values are unreadable.
         #[cfg(test)]
-        if self.counted != Counted::Elsewhere && !out[start..].starts_with(b"-READONLY") {
+        if self.counted != Counted::Elsewhere && !out[start..].starts_with(b"-READONLY") && !out[start..].starts_with(b"-IOERR") {
             crate::core::trace::runs(self.session, command, self.args, now, self.counted == Counted::Retry);
         }
         if outcome.failed {

@@ -7,6 +7,7 @@ use crate::core::replay_error::skip_or_exit;
 use crate::core::store::Store;
 use crate::core::view::CoreView;
 use crate::dispatch::admission::slots;
+use crate::dispatch::fetch;
 use crate::dispatch::keys::merge;
 use crate::dispatch::locks::{LockRequest, Ticket};
 use crate::dispatch::mesh::fragments::{Fragment, FragmentResult, Fragments, HeldLocks};
@@ -28,8 +29,10 @@ impl Host {
             LockRequest::Keys(ids) => self.queue.locks().are_free(ids.into_iter()),
             LockRequest::Shard => false,
         };
+        let needs_stored = || fetch::of_fragments(&fragments).any(|wanted| fetch::needs_stored(&self.core.store, wanted));
         if !must_hold(&self.core.store, &fragments)
             && !self.core.store.is_cutting()
+            && !(self.core.view.settings().is_tiered && needs_stored())
             && (self.queue.locks().is_quiet() || is_free())
         {
             self.run_fragments(None, fragments);
@@ -135,6 +138,8 @@ impl Host {
         if role == Replica::ReadOnly && writes && !session.is_loader {
             shard.settings.replica = Replica::Writable;
         }
+        #[cfg(test)]
+        let start = replies.len();
         let outcome = match merge::is_needed(command, args, core.view.id(), keys) {
             true => run.run(terms.now, &mut core.counters, replies, |request, out| {
                 shard.execute(Request { prefetched, ..request }, out)
@@ -148,7 +153,7 @@ impl Host {
             count as u32
         });
         #[cfg(test)]
-        if !session.is_loader {
+        if !session.is_loader && !replies[start..].starts_with(b"-IOERR") {
             use crate::core::trace::{Event as Trace, tell};
             tell(Trace::Fragment { txn_id: terms.id.number(), step: list[at].step, shard: core.view.id(), now: terms.now });
         }

@@ -18,7 +18,7 @@ use kvshard::{Error, Shard, ShardId};
 impl Host {
     /// Queues work, and runs it if it need not wait.
     pub(crate) fn queue_work(&mut self, work: Work) {
-        self.queue.push(&mut self.core.counters, &self.core.view.time, work);
+        self.queue.push(&mut self.core.store, &mut self.core.counters, &self.core.view.time, work);
         self.grant_locks();
     }
 
@@ -27,7 +27,7 @@ impl Host {
         if std::mem::replace(&mut self.is_granting, true) {
             return;
         }
-        while let Some((ticket, work)) = self.queue.next_granted(&self.core.store, &self.core.journal, &self.mesh) {
+        while let Some((ticket, work)) = self.queue.next_granted(&mut self.core.store, &self.core.journal, &self.mesh) {
             match work {
                 Work::Command { item, args } => {
                     let mut replies = self.begin_granted(ticket);
@@ -54,7 +54,7 @@ impl Host {
 
     /// The next script whose locks have become free. The caller runs it, and then calls [`Host::end_granted_script`].
     pub(crate) fn begin_granted_script(&mut self) -> Option<(Item, ArgsBuf, Box<Replies>)> {
-        let (ticket, item, args) = self.queue.next_script(&self.core.store, &self.core.journal, &self.mesh)?;
+        let (ticket, item, args) = self.queue.next_script(&mut self.core.store, &self.core.journal, &self.mesh)?;
         let replies = self.begin_granted(ticket);
         self.is_granting = true;
         self.runs_late = !item.is_barrier && !self.queue.locks().is_quiet();
@@ -77,7 +77,7 @@ impl Host {
     /// Goes on with postponed work, and with barriers whose time has come. Call this once a turn.
     #[inline]
     pub(crate) fn poll_locks(&mut self) {
-        if self.queue.has_work() || self.queue.locks().has_backlog() || self.queue.is_frozen() {
+        if self.queue.collect_fetched() || self.queue.has_work() || self.queue.locks().has_backlog() || self.queue.is_frozen() {
             self.retry_waiting();
         }
     }

@@ -29,9 +29,10 @@ use crate::dispatch::queue::{Work, WorkQueue};
 use crate::dispatch::upkeep::evict::{self, Evictor};
 use crate::dispatch::upkeep::reclaim::Reclaimer;
 use crate::dispatch::upkeep::snapshot::CutStream;
+use crate::dispatch::upkeep::spill::Spiller;
 use crate::dispatch::{invalidate, upkeep};
 use kvshard::rope::Rope;
-use kvshard::{Error, ShardId};
+use kvshard::{Error, Shard, ShardId};
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -45,6 +46,7 @@ pub(crate) struct Host {
     pub queue: WorkQueue,
     pub log: LogWriter,
     pub evictor: Evictor,
+    pub spiller: Spiller,
     pub compaction: Compaction,
     pub offloads: Offloads,
     cut: CutStream,
@@ -70,6 +72,7 @@ impl Host {
             queue,
             log: LogWriter::default(),
             evictor: Evictor::default(),
+            spiller: Spiller::default(),
             offloads: Offloads::default(),
 
             cut: CutStream::default(),
@@ -203,9 +206,20 @@ impl Host {
         self.compaction.advance(&mut self.core.view, &mut self.core.store, &mut self.core.profiler, || self.mesh.ring_all());
         let has_more = jobs::keep_up_indexes(self)
             | self.cut.advance(&mut self.core)
+            | self.spill()
             | self.evict(Evictor::continue_eviction)
             | self.reclaimer.free_trash(&self.core.view, &mut self.core.store);
         has_more | self.core.store.shard_mut().is_some_and(|shard| shard.tracking.free_some())
+    }
+
+    /// See [`Spiller::advance`].
+    #[inline]
+    pub(crate) fn spill(&mut self) -> bool {
+        let has_more = self.spiller.advance(&mut self.core, &self.mesh, self.queue.locks());
+        if self.core.store.shard().is_some_and(Shard::has_events) {
+            publish::pending_events(&mut self.core, &mut self.mesh);
+        }
+        has_more
     }
 
     /// Does the work that the shard has missed while it was away.
@@ -228,6 +242,7 @@ impl Host {
             publish::pending_events(core, &mut self.mesh);
         }
         self.compaction.maintain(&core.view, &mut core.store);
+        self.spiller.maintain(&core.view);
         search::maintain(&core.view, &mut core.store);
         let Some(shard) = core.store.shard_mut() else { return };
         shard.waiters.look_for_claims();
@@ -255,6 +270,7 @@ impl Host {
             .rest(&core.view)
             .into_iter()
             .chain(self.compaction.rest(&core.view, &core.store))
+            .chain(self.spiller.rest())
             .chain(core.journal.log.rest())
             .min()
     }
@@ -268,6 +284,12 @@ impl Host {
     /// Whether there is work for the next turn even if nothing arrives.
     pub(crate) fn has_turns_due(&self) -> bool {
         let has_input = self.core.connections.stalled.has(WaitsFor::NextTurn) || self.core.connections.stalled.has_resumed();
-        has_input || self.core.requests.is_turn_due || self.jobs.are_due() || self.mesh.has_outgoing() || self.has_left_work()
+        let has_reads = !self.core.store.reads.is_empty();
+        has_input
+            || has_reads
+            || self.core.requests.is_turn_due
+            || self.jobs.are_due()
+            || self.mesh.has_outgoing()
+            || self.has_left_work()
     }
 }

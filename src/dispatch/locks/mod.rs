@@ -125,6 +125,12 @@ impl<W> Locks<W> {
         self.claim.is_some()
     }
 
+    /// Whether exactly so many requests are granted, and no barrier is among them or waits.
+    pub(crate) fn has_only_granted(&self, count: usize) -> bool {
+        let granted = self.requests.iter().filter(|(_, request)| request.work.is_none());
+        self.claim.is_none() && self.backlog.is_empty() && self.ready.is_empty() && granted.count() == count
+    }
+
     /// Whether a granted request holds this key.
     pub(crate) fn holds(&self, key: &[u8]) -> bool {
         self.has_keys() && self.queues.get(&self.id(key)).is_some_and(|queue| self.requests[queue.first.0].work.is_none())
@@ -187,10 +193,10 @@ impl<W> Locks<W> {
         *self.claim.insert(Ticket(self.requests.insert(Waiting { keys: Vec::new(), blockers: 0, work: None })))
     }
 
-    /// Locks one key. Panics if anything is locked or awaited.
+    /// Locks one key. Panics if that is locked or awaited.
     pub(crate) fn lock_now(&mut self, key: &[u8]) -> Ticket {
-        assert!(self.is_quiet(), "nobody is overtaken");
         let id = self.id(key);
+        assert!(self.are_free([id].into_iter()), "nobody is overtaken");
         let ticket = Ticket(self.requests.insert(Waiting { keys: vec![id], blockers: 0, work: None }));
         self.queues.insert(id, KeyQueue { first: ticket, rest: VecDeque::new() });
         ticket

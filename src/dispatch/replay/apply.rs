@@ -10,16 +10,15 @@
 use crate::core::Core;
 use crate::core::connection::{Connection, Stall};
 use crate::core::connections::Connections;
-use crate::core::journal::Journal;
 use crate::core::reorder::ReplyPlace;
 use crate::core::session::Session;
-use crate::core::store::Store;
 use crate::core::view::CoreView;
 use crate::dispatch::clients;
 use crate::dispatch::clients::blocked::BlockedClients;
 use crate::dispatch::group::{Stretch, divide};
 use crate::dispatch::log::LogWriter;
 use crate::dispatch::mesh::Mesh;
+use crate::dispatch::upkeep::spill::Spiller;
 use crate::exchange::ConnectionId;
 use crate::exchange::durability::Mark;
 use crate::exchange::peers::ToPeers;
@@ -183,13 +182,14 @@ impl Applier {
         core: &mut Core,
         mesh: &mut Mesh,
         log: &mut LogWriter,
+        spiller: &mut Spiller,
     ) -> (bool, Option<(ConnectionId, Stretch)>) {
         let is_held = core.view.id() == ShardId::FIRST && core.view.node().replication.stream_holds.load(Ordering::Acquire) > 0;
         if self.is_empty() && !is_held {
             return (false, None);
         }
-        let (has_advanced, next) =
-            self.apply_parts(&core.view, &mut core.store, &mut core.journal, &mut core.connections, is_held, mesh.is_full());
+        let awaits_tier = spiller.holds_writers(&core.view);
+        let (has_advanced, next) = self.apply_parts(core, is_held, mesh.is_full(), awaits_tier);
         (self.place_marks(core, mesh, log) || has_advanced, next)
     }
 
@@ -201,13 +201,12 @@ impl Applier {
 
     fn apply_parts(
         &mut self,
-        view: &CoreView,
-        store: &mut Store,
-        journal: &mut Journal,
-        connections: &mut Connections,
+        core: &mut Core,
         is_held: bool,
         is_mesh_full: bool,
+        awaits_tier: bool,
     ) -> (bool, Option<(ConnectionId, Stretch)>) {
+        let Core { view, store, journal, connections, .. } = core;
         let index = self.connect(view, connections);
         let applied = self.take_applied(&connections[index]);
         if let Some((parts, end)) = applied {
@@ -216,7 +215,7 @@ impl Applier {
         // During DEBUG RELOAD or DEBUG LOADAOF on a replica the next part must wait: the data set being loaded would not contain
         // it.
         let is_loading = view.node().persistence.phase() == Phase::Loading;
-        if !is_held && !is_loading {
+        if !is_held && !is_loading && !awaits_tier {
             self.begin_next();
         }
         let replication = &view.node().replication;

@@ -19,6 +19,7 @@ use crate::dispatch::clients::blocked::BlockedClients;
 use crate::dispatch::mesh::Mesh;
 use crate::dispatch::queue::WorkQueue;
 use crate::dispatch::txn::Transactions;
+use crate::dispatch::upkeep::spill::Spiller;
 use crate::exchange::ConnectionId;
 use crate::exchange::coordinator::{BeginLoad, Fault, Load, LoadReport, LoadTo};
 use crate::observe::{log, slabs};
@@ -83,8 +84,9 @@ impl Loader {
     }
 
     /// The next step, if it can run now, with its bytes of records or commands.
-    pub(crate) fn next_step(&mut self, core: &mut Core, queue: &WorkQueue) -> Option<(Load, usize)> {
-        self.is_held_back = self.has_steps() && self.waits_for_memory(&core.view, &core.store);
+    pub(crate) fn next_step(&mut self, core: &mut Core, queue: &WorkQueue, spiller: &mut Spiller) -> Option<(Load, usize)> {
+        self.is_held_back =
+            self.has_steps() && (self.waits_for_memory(&core.view, &core.store) || spiller.holds_writers(&core.view));
         let load = self.steps.front().is_some_and(|load| self.may_load(core, queue, load)).then(|| self.steps.pop_front())??;
         let bytes = match &load {
             Load::Records { batch: bytes, .. } | Load::Commands(bytes) | Load::Graph(bytes) | Load::LongCommand(bytes) => {
@@ -166,7 +168,7 @@ impl Loader {
             && match load {
                 // The files to load may need data that the log has not written yet. And a cancelled transaction returns the keys
                 // that it was granted from this shard; they must not end up in the loaded data.
-                Load::Begin(_) => queue.locks().is_quiet() && core.journal.log_is_written(&core.view, &mut core.store),
+                Load::Begin(_) => queue.has_all_entries() && core.journal.log_is_written(&core.view, &mut core.store),
                 _ if self.is_held_back => false,
                 Load::Records { .. } | Load::Decoded { .. } | Load::StreamNodes(..) => true,
                 _ => self.client_is_idle(&core.connections, load),

@@ -149,7 +149,7 @@ impl Router<'_> {
     #[inline]
     fn is_free(&self, command: &'static Registered, args: Args<'_>, target: Target) -> bool {
         target == Target::One(self.core.view.id())
-            && !self.queue.has_to_queue(&self.core.store, self.connection.client.id(), command, args)
+            && !self.queue.has_to_queue(&self.core.store, &self.connection.client.session, command, args)
     }
 
     /// The shape of a command that cannot run at once.
@@ -221,6 +221,6 @@ impl Router<'_> {
             && !transaction
                 .queue
                 .iter()
-                .any(|(command, args)| self.queue.has_to_queue(&self.core.store, client.id(), command, args.args()))
+                .any(|(command, args)| self.queue.has_to_queue(&self.core.store, &client.session, command, args.args()))
     }
 }

@@ -12,6 +12,7 @@ use crate::core::registry::{Plan, Registered, Run};
 use crate::core::scripts::{KEYS_AT, log_line};
 use crate::core::session::Session;
 use crate::core::view::CoreView;
+use crate::dispatch::fetch::InDb;
 use crate::dispatch::host::Host;
 use crate::dispatch::host::execute::{Counted, Execution};
 use crate::dispatch::keys::{self, KeyHint};
@@ -104,6 +105,16 @@ impl ScriptRunner {
         let hidden = interpreter.hidden();
         let (args, reply) = interpreter.exchange();
         let found = host.core.view.node().registry.find(args);
+        if let Some(command) =
+            found.filter(|command| host.core.view.settings().is_tiered && command.spec.arity_matches(args.len()))
+        {
+            running.fetches = space.fetch(&host.core.view, &mut host.core.store, InDb { command, args, db: rules.session.db });
+            if !running.fetches.are_done() {
+                running.repeats_call = true;
+                running.until_nanos = None;
+                return Some(Stop::Slice);
+            }
+        }
         let admitted = admission::refusal_in_script(&host.core.view, found, args, rules).and_then(|command| {
             admission::allowed_in_script(&mut host.core, &mut host.mesh, rules, command, args)?;
             if hidden != Default::default() && command.flags().has(Flags::WRITE) && host.core.view.config().commits_by_majority()

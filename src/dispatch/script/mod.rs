@@ -47,6 +47,7 @@ use declared::KeySet;
 use kvconfig::Config;
 use kvscript::{Callable, Interpreter, ScriptFlags};
 use kvshard::keyspace::slot::SlotId;
+use kvshard::tier::Fetches;
 use kvshard::undo::Undo;
 use kvshard::{Args, Change, Error, Outcome, Reply, ShardId};
 use long::LongScript;
@@ -89,8 +90,10 @@ pub(crate) struct Running {
     /// End of the current time slice, on the core's clock. `None`: the script has just yielded.
     until_nanos: Option<u64>,
 
-    /// The script's latest command has not run, as it waits for new segments.
+    /// The script's latest command has not run, as it waits for new segments or for the tier.
     repeats_call: bool,
+    /// Those of its latest command.
+    fetches: Fetches,
     /// CLIENT TRACKING knows that the declared keys were read.
     has_tracked_keys: bool,
 }
@@ -120,7 +123,7 @@ struct Rules {
 /// Why the interpreter has stopped.
 enum Stop {
     Ended,
-    /// The script has used up its time slice.
+    /// The script has used up its time slice, or waits for the tier.
     Slice,
     /// A node command needs answers from other cores.
     Asks(Box<Query>),
@@ -372,6 +375,7 @@ impl ScriptRunner {
             until_nanos: Some(began_nanos + SLICE_NANOS),
 
             repeats_call: false,
+            fetches: Fetches::default(),
             has_tracked_keys: false,
         })
     }
@@ -453,6 +457,10 @@ impl Running {
     /// Makes the script run its latest command again, now that it has new segments.
     pub(crate) fn repeat_call(&mut self) {
         self.repeats_call = true;
+    }
+
+    pub(crate) fn awaits_reads(&self) -> bool {
+        !self.fetches.are_done()
     }
 
     fn commit(&mut self, store: &mut Store, space: &mut Workspace) {

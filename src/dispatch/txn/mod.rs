@@ -56,6 +56,8 @@ pub(crate) struct Transactions {
     granted: VecDeque<PendingId>,
     /// Groups that have used their share of a turn, and go on in the next one.
     yielded: Vec<PendingId>,
+    /// Those that wait for reads from the tier.
+    fetching: Vec<PendingId>,
     /// Those that go on at once.
     ready: VecDeque<(PendingId, Wake)>,
     /// Those that have ordered segments, in the order of the coordinator's answers.
@@ -136,6 +138,14 @@ impl Transactions {
         self.granted.pop_front().map(|id| self.wake(id, Wake::Turn)).is_some()
     }
 
+    /// Lets the transactions go on whose reads have ended.
+    #[inline]
+    pub(crate) fn wake_fetched(&mut self) {
+        let is_done =
+            |id: &mut PendingId| matches!(self.all.get(*id), Some(Transaction::Suspended(run, _)) if run.fetches.are_done());
+        self.ready.extend(self.fetching.extract_if(.., is_done).map(|id| (id, Wake::Turn)));
+    }
+
     /// Gives the long-running script its next time slice, unless it waits for an answer. True if there is such a script.
     pub(crate) fn wake_long_script(&mut self, view: &CoreView, mesh: &Mesh, scripts: &mut ScriptRunner) -> bool {
         let Some(id) = scripts.long_script() else { return false };
@@ -143,7 +153,7 @@ impl Transactions {
             return false;
         };
         scripts.watch_long(view, mesh, script, &mut run.space, &run.locks);
-        if !*awaits_answer {
+        if !*awaits_answer && !script.awaits_reads() {
             self.wake(id, Wake::Turn);
         }
         true
@@ -173,6 +183,7 @@ impl Transactions {
             }
         };
         self.yielded.extend(matches!(suspension, Suspension::Turn).then_some(id));
+        self.fetching.extend(matches!(suspension, Suspension::Fetch).then_some(id));
         run.keep_connection(&mut host.core.connections, true);
         let holds_keys = !matches!(&run.locks[..], [(_, Scope::Keys { keys, .. })] if keys.is_empty());
         self.all.put(id, Transaction::Suspended(run, suspension));

@@ -21,6 +21,7 @@ use crate::core::scripts::Scripts;
 use crate::core::trace::{Event as Trace, TurnGuard, tell};
 use crate::core::view::CoreView;
 use crate::dispatch::admission::gate;
+use crate::dispatch::fetch::InDb;
 use crate::dispatch::host::Host;
 use crate::dispatch::host::execute::{Counted, Execution};
 use crate::dispatch::locks::Ticket;
@@ -36,7 +37,12 @@ use crate::dispatch::workspace::{Workplace, Workspace};
 use crate::dispatch::{keys, node, publish};
 use kvshard::effects::Hidden;
 use kvshard::keyspace::waiters::Wait;
+use kvshard::tier::Fetches;
 use kvshard::{Args, Reply};
+
+/// How far a transaction reads ahead of a command that waits for the tier.
+const READ_AHEAD_COMMANDS: usize = 128;
+const READ_AHEAD_BYTES: usize = 1 << 20;
 
 /// A transaction whose commands have begun to run.
 pub(crate) struct Run {
@@ -49,6 +55,9 @@ pub(crate) struct Run {
     pub(super) locks: LockSet,
     /// In the order of `locks`.
     pub(super) tickets: Vec<Ticket>,
+    /// Those of the next command, and those that were begun for later ones.
+    pub(super) fetches: Fetches,
+    pub(super) read_ahead: Fetches,
 }
 
 /// What a transaction waits for while it holds its locks.
@@ -57,6 +66,8 @@ pub(crate) enum Suspension {
     Turn,
     /// Its latest command waits for other cores, or for the worker.
     Command,
+    /// Its next command needs values from the tier.
+    Fetch,
     /// `awaits_answer`: the script waits for other threads, and not just for its next time slice.
     Script { script: Box<Running>, awaits_answer: bool },
 }
@@ -79,7 +90,17 @@ pub(crate) enum End {
 
 impl Run {
     pub(crate) fn new(body: Body, group: Option<Box<Group>>, space: Workspace, locks: LockSet, tickets: Vec<Ticket>) -> Run {
-        Run { body, group, next: 0, out: Vec::new(), space, locks, tickets }
+        Run {
+            body,
+            group,
+            next: 0,
+            out: Vec::new(),
+            space,
+            locks,
+            tickets,
+            fetches: Fetches::default(),
+            read_ahead: Fetches::default(),
+        }
     }
 
     #[cfg(test)]
@@ -171,6 +192,9 @@ impl Run {
         let mut script = resumed.and_then(|(suspension, wake)| self.resume(host, suspension, wake));
         while script.is_some() || self.next < self.body.commands.len() {
             if script.is_none() {
+                if id.is_some() && host.core.view.settings().is_tiered && !self.fetch_next(&mut host.core) {
+                    return RunProgress::Waits(Suspension::Fetch);
+                }
                 self.next += 1;
                 if self.body.is_exec() && !self.may_run_queued(&mut host.core, &mut host.mesh) {
                     continue;
@@ -206,6 +230,28 @@ impl Run {
             publish::feed_monitors(&mut host.core, &mut host.mesh, self.body.caller.index, exec, args.args());
         }
         RunProgress::Ends(End::Replied)
+    }
+
+    /// Whether the values of the next command are at hand. If not, the reads for the following commands begin too.
+    fn fetch_next(&mut self, core: &mut Core) -> bool {
+        let later_bodies = self.group.iter().flat_map(|group| &group.queue).flat_map(in_db);
+        let mut commands = in_db(&self.body).skip(self.next).chain(later_bodies);
+        let next = commands.next().expect("a command is left");
+        self.fetches = self.space.fetch(&core.view, &mut core.store, next);
+        if !self.fetches.are_done() {
+            let earlier = std::mem::take(&mut self.read_ahead);
+            let mut bytes = 0;
+            for wanted in commands.take(READ_AHEAD_COMMANDS) {
+                let fetches = self.space.fetch(&core.view, &mut core.store, wanted);
+                bytes += fetches.bytes();
+                self.read_ahead.append(fetches);
+                if bytes > READ_AHEAD_BYTES {
+                    break;
+                }
+            }
+            drop(earlier);
+        }
+        self.fetches.are_done()
     }
 
     /// Completes the command for which the transaction has waited. Returns that if it is a script, which goes on.
@@ -386,6 +432,10 @@ impl Run {
         self.body.caller.keep_slow(&host.core.connections, &mut host.core.profiler, slow.map(|entry| *entry));
         host.core.view.node().worker.discard(args);
     }
+}
+
+fn in_db(body: &Body) -> impl Iterator<Item = InDb<'_>> {
+    body.commands().map(|(command, args)| InDb { command, args, db: body.caller.session.db })
 }
 
 /// Runs EXEC's commands at once. Their keys, and those that the client watches, are on this core's shard, and free.

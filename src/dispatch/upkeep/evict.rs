@@ -18,6 +18,7 @@
 use crate::core::registry::Registered;
 use crate::core::shared::Node;
 use crate::core::store::Store;
+use crate::core::tiering::Tiering;
 use crate::core::view::CoreView;
 use crate::dispatch::admission::gate::OUT_OF_MEMORY;
 use crate::dispatch::mesh::Mesh;
@@ -397,9 +398,10 @@ fn note_excess(node: &Node, is_above: bool) {
 
 /// The data set must not change while clients are paused. The role is read afresh: the node may have become a replica during
 /// this turn, while the shard was away, and evictions after that would be in no replication stream. While a save holds memory
-/// of the data, writers wait for that instead.
+/// of the data, or the tier can make room, writers wait for that instead.
 fn may_evict(view: &CoreView) -> bool {
-    !view.conditions().is_still() && !view.ignores_maxmemory() && !view.node().persistence.holds.any()
+    let is_awaited = view.node().persistence.holds.any() || view.node().tiering.as_ref().is_some_and(Tiering::can_make_room);
+    !view.conditions().is_still() && !view.ignores_maxmemory() && !is_awaited
 }
 
 /// The result of an eviction for which no core had a candidate.

@@ -1,13 +1,16 @@
-//! Work on the shard that no command asks for: [`evict`]ion, expiry, freeing memory ([`reclaim`]), and the slices of a [`snapshot`].
+//! Work on the shard that no command asks for: [`evict`]ion, expiry, freeing memory ([`reclaim`]), the slices of a [`snapshot`],
+//! and the [`spill`] of cold values.
 
 pub(crate) mod evict;
 pub(crate) mod reclaim;
 pub(crate) mod snapshot;
+pub(crate) mod spill;
 
 use crate::core::store::Store;
 use crate::core::view::CoreView;
 use crate::dispatch::queue::ShardLocks;
 use crate::observe::log;
+use kvshard::Shard;
 use kvshard::keyspace::expire::CycleBudget;
 
 /// Share of a core's time that expiry may take at effort 1, percent; each further effort adds 2.
@@ -17,12 +20,7 @@ const EXPIRE_SHARE_PERCENT: u64 = 25;
 /// Returns its duration, nanoseconds; `None`: nothing may expire now.
 pub(crate) fn expire_cycle(view: &CoreView, store: &mut Store, locks: &ShardLocks) -> Option<u64> {
     let began = view.time.nanos();
-    let shard = store.shard_mut()?;
-    // Logging may not have started when loading has just finished: a key removed then would reappear at the next start.
-    let is_loading = view.conditions().phase.hides_data();
-    if !shard.settings.active_expire || shard.settings.import_mode || view.settings().keeps_expired || is_loading {
-        return None;
-    }
+    let shard = store.shard_mut().filter(|shard| may_expire(view, shard))?;
     let effort = shard.settings.active_expire_effort;
     let share = EXPIRE_SHARE_PERCENT + 2 * (u64::from(effort) - 1);
     let budget_nanos = 10_000_000 * share / u64::from(view.config().hz.max(1));
@@ -39,6 +37,12 @@ pub(crate) fn expire_cycle(view: &CoreView, store: &mut Store, locks: &ShardLock
     shard.stats.expired_fields_active += shard.stats.expired_fields - before.expired_fields;
     shard.stats.expire_cycle_nanos += nanos;
     Some(nanos)
+}
+
+fn may_expire(view: &CoreView, shard: &Shard) -> bool {
+    // Logging may not have started when loading has just finished: a key removed then would reappear at the next start.
+    let is_loading = view.conditions().phase.hides_data();
+    shard.settings.active_expire && !shard.settings.import_mode && !view.settings().keeps_expired && !is_loading
 }
 
 /// Logs a warning, once per value form, if replicas or the append-only file have received commands that Redis 7.0 does not

@@ -53,6 +53,11 @@ impl Workspace {
             r.error(&READ_ONLY);
             return Action::Done;
         }
+        let mut promote = |key| self.shard_of(store.shard_mut(), key).promote(db, key).map(drop);
+        if let Err(error) = wanted.keys.args().iter().try_for_each(&mut promote) {
+            r.error(&error);
+            return Action::Done;
+        }
         let mut entries = Vec::with_capacity(wanted.keys.args().len());
         for key in wanted.keys.args().iter() {
             let shard = self.shard_of(store.shard_mut(), key);

@@ -11,6 +11,7 @@ mod whole;
 use crate::core::counters::Counters;
 use crate::core::store::Store;
 use crate::core::view::CoreView;
+use crate::dispatch::fetch::{InDb, fetch};
 use crate::dispatch::host::execute::{Execution, on_one};
 use crate::dispatch::log::effects::TxnLog;
 use crate::dispatch::mesh::transfer::{Grant, Granted, LockSet, LogSwitch, Returned};
@@ -21,6 +22,7 @@ use kvshard::event::Event as KeyspaceEvent;
 use kvshard::keyspace::Value;
 use kvshard::keyspace::slot::SlotId;
 use kvshard::keyspace::waiters::DbKey;
+use kvshard::tier::Fetches;
 use kvshard::{Effects, Flags, Outcome, Settings, Shard, ShardId};
 use std::sync::atomic::Ordering;
 
@@ -162,6 +164,26 @@ impl Workspace {
     pub(crate) fn take_events(&mut self, own: Option<&mut Shard>) -> Vec<KeyspaceEvent> {
         self.collect_events(own);
         std::mem::take(&mut self.events)
+    }
+
+    /// Begins the reads of the stored values that a command needs here.
+    #[inline]
+    pub(crate) fn fetch(&self, view: &CoreView, store: &mut Store, wanted: InDb<'_>) -> Fetches {
+        let mut fetches = Fetches::default();
+        match &self.place {
+            _ if !view.settings().is_tiered => {}
+            Workplace::Own => {
+                let (shard, reads) = store.shard_and_reads().expect("local commands run with the shard in place");
+                let shard = &*shard;
+                fetch(&|_| shard, wanted, reads, &mut fetches);
+            }
+            Workplace::Taken(shard) | Workplace::Scratch(shard) => fetch(&|_| shard, wanted, &mut store.reads, &mut fetches),
+            Workplace::All(AllShards { shards, .. }) => {
+                let shard_of = |key: &[u8]| &*shards[shards[0].hasher.shard_of(SlotId::of_key(key))];
+                fetch(&shard_of, wanted, &mut store.reads, &mut fetches);
+            }
+        }
+        fetches
     }
 
     /// Runs a command where its keys are. Its reply is appended to `out`, and its effects go to the log.

@@ -94,6 +94,7 @@ impl<K: Kernel> Runtime<K> {
         }
         self.engine.host.core.journal.tickets.expire();
         self.rouse_sleepers(true);
+        self.transfers.begin(&mut self.ring, &mut self.engine.host.core);
         self.ring.submit();
         // Writes would outrun a compaction that waited for the end of a long turn.
         let host = &mut self.engine.host;

@@ -69,6 +69,9 @@ impl Fleet {
         let mut config = load(&Sources { input: Some(text.as_bytes()), ..Sources::default() }).expect("valid directives").config;
         config.spread_connections = self.random.chance(70);
         config.merge_shards = super::layout::some_choice(&mut self.random.clone());
+        if Random::new(!self.random.clone().next()).chance(super::runs::tiering_percent()) {
+            super::tiering::configure(&mut config);
+        }
         let world = Rc::new(RefCell::new(World::new(self.random.next(), port)));
         self.worlds.push(world.clone());
         self.hosts.push(Host::new(world, config));

@@ -4,7 +4,7 @@
 //! faults. It fails at its end with all of them.
 
 use crate::generated::{Check, Gen, Group, Step, command, extreme, leaves, shape, show, weighted};
-use crate::harness::{Client, Later, Program, Server, Value, seed, setting};
+use crate::harness::{Client, EAGER_TIER, Later, Program, Server, Value, seed, setting};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 use std::time::Duration;
@@ -80,20 +80,31 @@ struct Pair {
 
 /// A run beside redis-server 7.0.
 pub(crate) fn run(name: &str, plan: Plan) {
-    run_beside(name, plan, Server::redis);
+    run_beside(name, plan, Server::redis, &[]);
 }
 
 /// A run beside Redis 7.4, the version that kvcore reports by default.
 pub(crate) fn run_default(name: &str, plan: Plan) {
-    run_beside(name, plan, |options| Server::start(Program::Later(Later::Redis74), options));
+    run_beside(name, plan, |options| Server::start(Program::Later(Later::Redis74), options), &[]);
 }
 
 /// A run beside Redis 8.8.
 pub(crate) fn run_later(name: &str, plan: Plan) {
-    run_beside(name, plan, Server::later_redis);
+    run_beside(name, plan, Server::later_redis, &[]);
 }
 
-fn run_beside(name: &str, plan: Plan, start: fn(&[&str]) -> Server) {
+/// Like [`run`], with every value sent to disk as soon as possible.
+pub(crate) fn run_tiered(name: &str, plan: Plan) {
+    run_beside(name, plan, Server::redis, EAGER_TIER);
+}
+
+/// The same beside Redis 8.8.
+pub(crate) fn run_tiered_later(name: &str, plan: Plan) {
+    run_beside(name, plan, Server::later_redis, EAGER_TIER);
+}
+
+/// `own`: options that only kvcore gets.
+fn run_beside(name: &str, plan: Plan, start: fn(&[&str]) -> Server, own: &[&str]) {
     let seed = seed();
     let mut g = Gen::new(seed);
     // By their bytes blocks end elsewhere than redis-server's nodes, and `MAXLEN ~` removes whole ones.
@@ -107,6 +118,7 @@ fn run_beside(name: &str, plan: Plan, start: fn(&[&str]) -> Server) {
     let reference = start(&extra);
     let version = reference.info("redis_version");
     extra.extend(["--redis-version", &version]);
+    extra.extend(own);
     let mut pair = Pair {
         reference: Side::new(reference, plan),
         tested: Side::new(Server::kvcore(plan.cores, &extra), plan),

@@ -67,7 +67,7 @@ impl Data {
             self.leaving.insert(*slot, Some(*value));
             write_command(&mut commands, [b"SET", slot.to_string().as_bytes(), value.to_string().as_bytes()].into_iter());
         }
-        Exported { core: ShardId::FIRST, commands, replies: next.len(), left, is_flushed: false }
+        Exported { core: ShardId::FIRST, commands, replies: next.len(), left, failure: None }
     }
 }
 

@@ -148,6 +148,7 @@ impl Partial {
 
 impl Collector for Partial {
     fn collect(&mut self, hit: &Hit<'_>, budget: &mut Budget) -> Result<(), Error> {
+        budget.spend_on_reads(hit.view.shard);
         let (mut row, mut work) = (std::mem::take(&mut self.spare), Work::default());
         row.clear();
         row.reserve_exact(self.pipeline.width);

@@ -71,6 +71,7 @@ impl Task for Read {
             let Some(key) = self.keys.args().get(self.done) else { return Ok(true) };
             self.done += 1;
             budget.spend(LOOKUP_NANOS);
+            budget.spend_on_reads(view.shard);
             if let Some(document) = view.index.documents.find(key).filter(|&id| !view.hides(id)).and_then(|_| view.document(key))
             {
                 let mut words = Vec::new();

@@ -209,7 +209,7 @@ impl Index {
     /// Applies the expiries of an overdue document. Returns the estimated nanoseconds.
     pub(crate) fn expire(&mut self, id: u32, shard: &Shard, now: i64) -> usize {
         let key = self.documents.key(id).to_vec();
-        match shard.living(0, &key, now) {
+        match shard.living(0, &key, now).and_then(|(value, expiry)| Some((shard.readable(&key, value)?, expiry))) {
             Some((value, expiry)) => self.write(&key, value, expiry, now, Linking::Now),
             None => self.remove(&key),
         }

@@ -57,7 +57,8 @@ impl Backfill {
     ) {
         while !budget.is_spent() {
             if let Some(key) = self.pending.pop() {
-                let entry = shard.living(0, &key, now);
+                let entry = shard.living(0, &key, now).and_then(|(value, expiry)| Some((shard.readable(&key, value)?, expiry)));
+                budget.spend_on_reads(shard);
                 slots.insert(SlotId::of_key(&key).0.into());
                 budget.spend(
                     200 + entry

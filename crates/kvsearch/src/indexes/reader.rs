@@ -96,6 +96,7 @@ impl Reader {
         let next_due = if expired == Expired::Removed { Index::overdue } else { Index::with_overdue_field };
         while let Some(id) = next_due(index, shard, now).filter(|_| !budget.is_spent()) {
             budget.spend(unguarded(|| index.expire(id, shard, now)));
+            budget.spend_on_reads(shard);
         }
         if budget.is_spent() {
             return Ok(None);

@@ -87,6 +87,7 @@ impl Best {
 impl Collector for Best {
     #[inline]
     fn collect(&mut self, hit: &Hit<'_>, budget: &mut Budget) -> Result<(), Error> {
+        budget.spend_on_reads(hit.view.shard);
         self.matches += 1;
         let value = match self.request.order {
             Order::Score => Some(SortValue::Number(-hit.score)),
@@ -243,6 +244,7 @@ impl Row {
                 Some(document) => fields.write(definition, &self.key, document, &self.distances, reply, budget)?,
                 None => reply.map(0),
             }
+            budget.spend_on_reads(view.shard);
         }
         if reply.resp3 {
             reply.simple("values");

@@ -86,7 +86,10 @@ impl LabelIndexes {
         while let Some(cursor) = index.cursor.filter(|_| !budget.is_spent()) {
             budget.spend(KEY_NANOS);
             index.cursor = keys.scan_home(home, cursor, 32, &mut |entry| {
-                let series = Series::of(entry.value()).inspect(|series| index.set(entry.key(), Some(series)));
+                let value = Some(entry.value()).filter(|value| value.type_name() == Series::TYPE_NAME);
+                let series = value.and_then(|value| Series::of(shard.readable(entry.key(), value)?));
+                series.inspect(|series| index.set(entry.key(), Some(series)));
+                budget.spend_on_reads(shard);
                 budget.spend(KEY_NANOS + series.map_or(0, |series| LABEL_NANOS * series.labels().iter().count()));
             });
         }

@@ -43,6 +43,7 @@ impl Passing {
         let candidates = self.candidates.get_or_insert_with(|| index.candidates(&query.filter).into_iter());
         while !slice.budget.is_spent() {
             slice.budget.spend(SERIES_NANOS);
+            slice.budget.spend_on_reads(slice.shard);
             let key = index.key(candidates.next()?).filter(|key| share.as_ref().is_none_or(|share| share.has(key)));
             let Some((key, series)) = key.and_then(|key| Some((key, series_at(slice.shard, *db, key, slice.now)?))) else {
                 continue;
@@ -57,7 +58,7 @@ impl Passing {
 }
 
 fn series_at<'s>(shard: &'s Shard, db: usize, key: &[u8], now: i64) -> Option<&'s Series> {
-    Series::of(shard.living(db, key, now)?.0)
+    Series::of(shard.readable(key, shard.living(db, key, now)?.0)?)
 }
 
 /// Lists each compaction with its source, for the home of the source.

@@ -78,6 +78,7 @@ pub fn value_type(value: Value<'_>, dialect: Dialect) -> u8 {
         Value::Stream(stream) if stream.producers.is_some() => kind::STREAM_LISTPACKS_4,
         Value::Stream(_) => kind::STREAM_LISTPACKS_2,
         Value::Extension(value) => value.identity().rdb_id.value_type(),
+        Value::Stored(stored) => stored.was_not_fetched(),
     }
 }
 
@@ -89,6 +90,7 @@ pub fn version_of(value: Value<'_>) -> u16 {
         Value::Stream(stream) if stream.has_released() => RELEASED_VERSION,
         Value::Stream(stream) if stream.producers.is_some() => PRODUCERS_VERSION,
         Value::Extension(value) => value.identity().rdb_version,
+        Value::Stored(stored) => stored.was_not_fetched(),
         Value::Integer(_) | Value::Short(_) | Value::Long(_) | Value::Compressed(_) => RDB_VERSION,
         Value::List(_) | Value::Hash(_) | Value::Set(_) | Value::SortedSet(_) | Value::Stream(_) => RDB_VERSION,
     }
@@ -103,6 +105,7 @@ pub fn encode_value(value: Value<'_>, encoding: impl Into<Encoding>, out: &mut V
         Value::Short(bytes) => encoder.string(bytes),
         Value::Long(bytes) => encoder.string(bytes),
         Value::Compressed(string) => encoder.string(&string.to_vec()),
+        Value::Stored(stored) => stored.was_not_fetched(),
         Value::List(list) => encoder.list(list),
         Value::Hash(Hash::Timed(timed)) if value_type(value, dialect) == kind::HASH_TIMED_EARLY => {
             encoder.length(timed.len());

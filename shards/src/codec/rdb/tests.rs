@@ -30,6 +30,7 @@ pub(super) fn contents(value: Value<'_>) -> Vec<(Vec<u8>, Vec<u8>)> {
     let mut out = Vec::new();
     let mut sort = true;
     match value {
+        Value::Stored(stored) => stored.was_not_fetched(),
         Value::Integer(int) => out.push((int.to_string().into_bytes(), Vec::new())),
         Value::Short(bytes) => out.push((bytes.to_vec(), Vec::new())),
         Value::Long(bytes) => out.push((bytes.to_vec(), Vec::new())),

@@ -35,6 +35,7 @@ pub(crate) static EXPIRE: ShardCommand = Command {
         ],
         history: &[("7.0.0", "Options `NX`, `XX`, `GT` and `LT`.")],
         before_image: Some(reported),
+        ignores_values: true,
         ..Spec::DEFAULT
     },
     run: expire,
@@ -71,6 +72,7 @@ pub(crate) static PEXPIRE: ShardCommand = Command {
         ],
         history: &[("7.0.0", "Options `NX`, `XX`, `GT` and `LT`.")],
         before_image: Some(reported),
+        ignores_values: true,
         ..Spec::DEFAULT
     },
     run: pexpire,
@@ -107,6 +109,7 @@ pub(crate) static EXPIREAT: ShardCommand = Command {
         ],
         history: &[("7.0.0", "Options `NX`, `XX`, `GT` and `LT`.")],
         before_image: Some(reported),
+        ignores_values: true,
         ..Spec::DEFAULT
     },
     run: expireat,
@@ -143,6 +146,7 @@ pub(crate) static PEXPIREAT: ShardCommand = Command {
         ],
         history: &[("7.0.0", "Options `NX`, `XX`, `GT` and `LT`.")],
         before_image: Some(reported),
+        ignores_values: true,
         ..Spec::DEFAULT
     },
     run: pexpireat,
@@ -240,6 +244,7 @@ pub(crate) static TTL: ShardCommand = Command {
         tips: &["nondeterministic_output"],
         args: &[Arg::new("key", ArgKind::Key(0))],
         history: &[("2.8.0", "Answers -2 where there is no key.")],
+        ignores_values: true,
         ..Spec::DEFAULT
     },
     run: ttl,
@@ -262,6 +267,7 @@ pub(crate) static PTTL: ShardCommand = Command {
         tips: &["nondeterministic_output"],
         args: &[Arg::new("key", ArgKind::Key(0))],
         history: &[("2.8.0", "Answers -2 where there is no key.")],
+        ignores_values: true,
         ..Spec::DEFAULT
     },
     run: pttl,
@@ -282,6 +288,7 @@ pub(crate) static EXPIRETIME: ShardCommand = Command {
         acl: AclCategory::KEYSPACE,
         keys: &[KeySpec::one(1, KeyAccess::RO.with(KeyAccess::ACCESS))],
         args: &[Arg::new("key", ArgKind::Key(0))],
+        ignores_values: true,
         ..Spec::DEFAULT
     },
     run: expiretime,
@@ -302,6 +309,7 @@ pub(crate) static PEXPIRETIME: ShardCommand = Command {
         acl: AclCategory::KEYSPACE,
         keys: &[KeySpec::one(1, KeyAccess::RO.with(KeyAccess::ACCESS))],
         args: &[Arg::new("key", ArgKind::Key(0))],
+        ignores_values: true,
         ..Spec::DEFAULT
     },
     run: pexpiretime,
@@ -338,6 +346,7 @@ pub(crate) static PERSIST: ShardCommand = Command {
         keys: &[KeySpec::one(1, KeyAccess::RW.with(KeyAccess::UPDATE))],
         args: &[Arg::new("key", ArgKind::Key(0))],
         before_image: Some(reported),
+        ignores_values: true,
         ..Spec::DEFAULT
     },
     run: persist,

@@ -113,6 +113,7 @@ pub(crate) static EXISTS: ShardCommand = Command {
         fragments: Some(PerKey { step: 1, merge: Merge::Sum }),
         args: &[Arg::new("key", ArgKind::Key(0)).flags(ArgFlags::MULTIPLE)],
         history: &[("3.0.3", "Takes several keys.")],
+        ignores_values: true,
         ..Spec::DEFAULT
     },
     run: exists,
@@ -138,6 +139,7 @@ pub(crate) static TOUCH: ShardCommand = Command {
         tips: &["request_policy:multi_shard", "response_policy:agg_sum"],
         fragments: Some(PerKey { step: 1, merge: Merge::Sum }),
         args: &[Arg::new("key", ArgKind::Key(0)).flags(ArgFlags::MULTIPLE)],
+        ignores_values: true,
         ..Spec::DEFAULT
     },
     run: touch,
@@ -161,6 +163,7 @@ pub(crate) static TYPE: ShardCommand = Command {
         acl: AclCategory::KEYSPACE,
         keys: &[KeySpec::one(1, KeyAccess::RO)],
         args: &[Arg::new("key", ArgKind::Key(0))],
+        ignores_values: true,
         ..Spec::DEFAULT
     },
     run: key_type,

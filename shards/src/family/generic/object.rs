@@ -98,6 +98,7 @@ pub fn encoding(value: Value<'_>, settings: &Settings) -> &'static str {
         Value::SortedSet(zset) => zset.encoding(),
         Value::Stream(_) => "stream",
         Value::Extension(value) => value.encoding(),
+        Value::Stored(stored) => stored.was_not_fetched(),
     }
 }
 
@@ -113,6 +114,7 @@ pub(crate) static OBJECT_FREQ: ShardCommand = Command {
         keys: &[KeySpec::one(2, KeyAccess::RO)],
         tips: &["nondeterministic_output"],
         args: &[Arg::new("key", ArgKind::Key(0))],
+        ignores_values: true,
         ..Spec::DEFAULT
     },
     run: object_freq,
@@ -147,6 +149,7 @@ pub(crate) static OBJECT_IDLETIME: ShardCommand = Command {
         keys: &[KeySpec::one(2, KeyAccess::RO)],
         tips: &["nondeterministic_output"],
         args: &[Arg::new("key", ArgKind::Key(0))],
+        ignores_values: true,
         ..Spec::DEFAULT
     },
     run: object_idletime,

@@ -27,6 +27,8 @@ pub struct Series {
 }
 
 impl Series {
+    pub const TYPE_NAME: &str = super::IDENTITY.name;
+
     pub(super) fn new(key: &[u8], options: SeriesOptions, labels: Labels) -> Series {
         Series { samples: Samples::default(), options, labels, key: key.into(), source: None, rules: Vec::new() }
     }

@@ -13,7 +13,7 @@ const FEW_KEYS: usize = 200;
 impl Exports {
     /// Sends a core's batch to the target. False: the migration is not copying keys any more.
     pub(crate) fn take_batch(&mut self, view: &mut View, failover: &Failover, out: &mut Outbox, exported: Exported) -> bool {
-        let Exported { core, commands, replies, left, is_flushed } = exported;
+        let Exported { core, commands, replies, left, failure } = exported;
         let Some(transfer) = self
             .transfer
             .as_mut()
@@ -21,8 +21,8 @@ impl Exports {
         else {
             return false;
         };
-        if is_flushed {
-            self.end(view, out, Outcome::Failed, "The data set was flushed");
+        if let Some(why) = failure {
+            self.end(view, out, Outcome::Failed, why);
             return false;
         }
         let source = &mut transfer.cores[core];

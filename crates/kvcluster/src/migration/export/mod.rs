@@ -51,8 +51,8 @@ pub struct Exported {
     pub replies: usize,
     /// Keys that are yet to be copied, or to be copied again; `usize::MAX`: many.
     pub left: usize,
-    /// The data set was flushed, which the migration cannot copy.
-    pub is_flushed: bool,
+    /// Why the core cannot go on, if it cannot.
+    pub failure: Option<&'static str>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -50,6 +50,19 @@ const OF_NODE: &[Row] = &[
     ("fencing_sentinels", "kvcore_fencing_sentinels", "Sentinels that confirm this primary."),
 ];
 
+const OF_TIER: &[Row] = &[
+    ("tiering_values", "kvcore_tiering_values", "Values in tiering-dir."),
+    ("tiering_live_bytes", "kvcore_tiering_live_bytes", "Bytes of these values."),
+    ("tiering_file_bytes", "kvcore_tiering_file_bytes", "Size of the file in tiering-dir."),
+    ("tiering_max_bytes", "kvcore_tiering_max_bytes", "The size up to which that file may grow."),
+    ("tiering_hits", "kvcore_tiering_hits_total", "Commands with keys that have needed no value from tiering-dir."),
+    ("tiering_misses", "kvcore_tiering_misses_total", "Commands that have needed one."),
+    ("tiering_reads", "kvcore_tiering_reads_total", "Reads of single values."),
+    ("tiering_written_bytes", "kvcore_tiering_written_bytes_total", "Bytes written to tiering-dir."),
+    ("tiering_read_errors", "kvcore_tiering_read_errors_total", "Reads that have failed or had a wrong checksum."),
+    ("tiering_write_errors", "kvcore_tiering_write_errors_total", "Writes that have failed."),
+];
+
 const OF_GROUP: &[Row] = &[
     ("kvcore_majority_term", "kvcore_majority_term", "The group's term, which each election raises."),
     ("kvcore_majority_size", "kvcore_majority_members", "Seats of the group."),
@@ -68,6 +81,13 @@ pub(crate) fn info(out: &mut Families, info: &Fields<'_>) {
     let labels = [("version", info.text("kvcore_version")), ("io_backend", info.text("multiplexing_api"))];
     out.gauge("kvcore_build_info", "Describes the program by labels.", &labels, 1.0);
     rows(out, OF_NODE, &[], info);
+    rows(out, OF_TIER, &[], info);
+    out.counter(
+        "kvcore_tiering_read_seconds_total",
+        "Time of the reads of single values.",
+        &[],
+        info.divided("tiering_read_usec", 1e6),
+    );
     for (name, parts) in info.prefixed("kvcore_memory_") {
         rows(out, OF_ACCOUNTS, &[("account", name)], &Fields::of_list(parts));
     }

@@ -68,6 +68,7 @@ impl Window {
 
 impl Collector for Window {
     fn collect(&mut self, hit: &Hit<'_>, budget: &mut Budget) -> Result<(), Error> {
+        budget.spend_on_reads(hit.view.shard);
         let (sorted_by, score) = match (hit.distances, self.plan.metric) {
             (&[Some(distance)], Metric::L2) => (distance, 1.0 / (1.0 + distance)),
             (&[Some(distance)], Metric::Ip | Metric::Cosine) => (distance, 1.0 - distance / 2.0),

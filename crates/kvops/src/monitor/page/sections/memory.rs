@@ -64,7 +64,8 @@ pub(crate) fn panel(info: &Fields<'_>, admission: &Admission) -> Panel {
     let can_evict = policy.starts_with("allkeys") || (policy.starts_with("volatile") && has_expiring);
     // That has a finding of its own.
     let is_full = admission.write.refusal().is_some_and(|reason| reason.code == "OOM");
-    let is_tight = !is_full && !can_evict && share(counted, limit) >= SHARE_HIGH;
+    let has_tier = info.text("tiering_status") == "ok" && info.amount("tiering_values") > 0.0;
+    let is_tight = !is_full && !can_evict && !has_tier && share(counted, limit) >= SHARE_HIGH;
     let detail = format!("In use: {summary}. No key may be evicted.");
     let finding = is_tight.then(|| Finding::new(Level::Warning, "Memory is running out", detail));
     Panel { summary, body, findings: finding.into_iter().collect() }

@@ -14,6 +14,7 @@ mod persistence;
 mod replication;
 mod sentinel;
 mod system;
+mod tiering;
 mod tls;
 
 use super::verdict::{self, Finding, Level};
@@ -78,6 +79,9 @@ pub(crate) async fn render(
             all.add("indexes", "Search indexes", of_info(&indexes::panel))?;
         }
         all.add("memory", "Memory", of_info(&|info| memory::panel(info, admission)))?;
+        if info.is_ok_and(|info| info.has("tiering_status")) {
+            all.add("tiering", "Values on disk", of_info(&tiering::panel))?;
+        }
         all.add("replication", "Replication", of_info(&|info| replication::panel(info, shown)))?;
         all.add("persistence", "Persistence", of_info(&persistence::panel))?;
         add_events_and_tls(&mut all)?;

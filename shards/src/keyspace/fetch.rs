@@ -1,0 +1,248 @@
+//! Brings stored values back for the commands that need them.
+//!
+//! The caller [fetches](stored_for) the values of a command, and runs the command when the reads have ended. [`Shard::execute`] then
+//! decodes them into their entries, so no handler meets a stored value that it would read. After a command that only reads, a value that
+//! is not hot stays in the tier: one pass over all keys displaces nothing, and writes nothing.
+
+use super::{Key, KeyName, OwnedEntry, Value, ValueMut};
+use crate::command::{Args, Flags, KeyAccess, KeyUse, Spec, key_uses};
+use crate::error::Error;
+use crate::exec::Outcome;
+use crate::settings::Replica;
+use crate::shard::Shard;
+use crate::tier::{Fetches, Reads, Stored, record};
+use kvheap::Account;
+use std::cell::{Cell, OnceCell};
+
+/// Values with expired fields that are read at once.
+const OVERDUE_MAX: usize = 64;
+
+/// Which values stay in memory after a command has read them from the tier.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub enum Promotion {
+    /// There is memory to spare.
+    All,
+    #[default]
+    Hot,
+    /// The memory is full.
+    None,
+}
+
+/// A shard's state for the tier.
+#[derive(Default)]
+pub struct Fetcher {
+    pub promotion: Promotion,
+    /// Stored values with expired fields, which the expiry cycle has passed.
+    overdue: Vec<(usize, KeyName)>,
+    /// The values that [`Shard::readable`] has decoded.
+    borrowed: OnceCell<Box<typed_arena::Arena<OwnedEntry>>>,
+    borrowed_count: Cell<usize>,
+    has_failed: Cell<bool>,
+}
+
+/// The entries that stood for a command's values, with their databases.
+pub(crate) type Replaced = Vec<(usize, OwnedEntry)>;
+
+/// Visits the stored values that a command in database `db` reads. `shard_of` finds the shard that has a key now.
+///
+/// The keys that SORT's patterns name depend on its first value, and are visited only if `sees_all`: that value must be fetched then.
+pub fn stored_for<'s>(
+    shard_of: &dyn Fn(&[u8]) -> &'s Shard,
+    (spec, args): (&Spec, Args<'_>),
+    db: usize,
+    sees_all: bool,
+    visit: &mut dyn FnMut(&[u8], &'s Stored),
+) {
+    let find = |name: &[u8]| {
+        let shard = shard_of(name);
+        shard.dbs[db].find(&shard.hasher.key(name))
+    };
+    let mut look = |name: &[u8], is_read: &dyn Fn(&Stored) -> bool| {
+        if let Some(Value::Stored(stored)) = find(name).map(|entry| entry.value())
+            && is_read(stored)
+        {
+            visit(name, stored);
+        }
+    };
+    // An index takes a document's expiry from the feed, together with the value.
+    let is_followed = |name: &[u8], stored: &Stored| stored.may_be_indexed() && shard_of(name).feed.is_some();
+    let is_write = spec.flags.has(Flags::WRITE);
+    for used in uses(spec, args).into_iter().filter(|used| !is_blind(spec, used.access)) {
+        let name = args.at(used.index);
+        look(name, &|stored| !spec.ignores_values || (is_write && is_followed(name, stored)));
+    }
+    if let Some(dynamic) = spec.dynamic_keys.filter(|dynamic| sees_all && (dynamic.possible)(args))
+        && let Some(entry) = find(args.at(1))
+    {
+        let shard = shard_of(args.at(1));
+        let names = shard.with_value(entry.key(), entry.value(), |value| {
+            (dynamic.find)(spec, &shard.settings, value, args, &|name| find(name).is_some())
+        });
+        names.into_iter().flatten().for_each(|name| look(&name, &|_| true));
+    }
+}
+
+fn uses(spec: &Spec, args: Args<'_>) -> smallvec::SmallVec<[KeyUse; 2]> {
+    if let ([key], None, Some(index)) = (spec.keys, spec.find_keys, spec.only_key_at()) {
+        return (index < args.len()).then_some(KeyUse { index, access: key.access }).into_iter().collect();
+    }
+    let mut uses = Vec::new();
+    let _fails_without_keys = key_uses(spec, args, &mut uses);
+    uses.into()
+}
+
+/// Whether a command replaces or removes a key, whatever it holds. Those of modules check the type of what they replace.
+fn is_blind(spec: &Spec, access: KeyAccess) -> bool {
+    (access.has(KeyAccess::OW) || access.has(KeyAccess::RM)) && !access.has(KeyAccess::ACCESS) && !spec.flags.has(Flags::MODULE)
+}
+
+impl Shard {
+    /// Decodes the stored values of a command into their entries.
+    ///
+    /// # Errors
+    /// A value is unreadable. Nothing has changed then.
+    #[inline(never)]
+    pub(crate) fn bring_in(&mut self, command: (&Spec, Args<'_>), db: usize) -> Result<Replaced, Error> {
+        let mut names = Vec::new();
+        stored_for(&|_| self, command, db, true, &mut |name, _| names.push(KeyName::from_slice(name)));
+        let stats = &mut self.stats.tier;
+        stats.commands_in_memory += u64::from(names.is_empty() && !command.0.keys.is_empty());
+        stats.commands_from_tier += u64::from(!names.is_empty());
+        let mut replaced = Replaced::new();
+        for name in names {
+            match self.promote(db, &name) {
+                Ok(stored) => replaced.extend(stored.map(|stored| (db, stored))),
+                Err(error) => {
+                    replaced.into_iter().for_each(|(db, stored)| self.demote(db, stored));
+                    return Err(error);
+                }
+            }
+        }
+        Ok(replaced)
+    }
+
+    /// After a command: returns the values to the tier that it has only read, unless they are worth their memory.
+    #[inline(never)]
+    pub(crate) fn put_back(&mut self, replaced: Replaced, spec: &Spec, outcome: &Outcome) {
+        let _account = Account::Data.enter();
+        let may_go_back = spec.flags.has(Flags::READONLY) && outcome.dirty == 0 && outcome.wait.is_none();
+        for (db, mut entry) in replaced {
+            let ValueMut::Stored(stored) = entry.value_mut() else { unreachable!("only stored values are replaced") };
+            let is_hot = stored.note_use();
+            let stays = self.fetcher.promotion == Promotion::All || (is_hot && self.fetcher.promotion == Promotion::Hot);
+            // SORT_RO converts a sorted set to its large form, and any command may remove expired fields.
+            let is_unchanged = |plain: Value<'_>| match plain {
+                Value::SortedSet(_) => spec.dynamic_keys.is_none(),
+                _ => plain.timed().and_then(|timed| timed.next()) == entry.entry().listed_ms(),
+            };
+            if may_go_back && !stays && self.dbs[db].value(&self.hasher.key(entry.key())).is_some_and(is_unchanged) {
+                self.demote(db, entry);
+            } else {
+                self.stats.tier.promotions += 1;
+            }
+        }
+    }
+
+    /// Decodes a key's value into its entry, if it is stored. Returns the entry that stood for it.
+    pub fn promote(&mut self, db: usize, name: &[u8]) -> Result<Option<OwnedEntry>, Error> {
+        let _account = Account::Data.enter();
+        let key = self.hasher.key(name);
+        let Some(entry) = self.dbs[db].find(&key) else { return Ok(None) };
+        let Value::Stored(stored) = entry.value() else { return Ok(None) };
+        let mut plain = stored.read_with(|payload| {
+            let mut plain = record::decode(payload, name, entry.expiry(), &self.settings, self.hasher.state())?;
+            if record::may_share_names(payload) {
+                self.schemas.fit_entry(&mut plain, &self.settings, self.hasher.state());
+            }
+            Some(plain)
+        })?;
+        plain.extension_mut().into_iter().for_each(|value| value.bind(name, self.hasher.links()));
+        plain.list_fields();
+        Ok(Some(self.dbs[db].exchange(&key, plain)))
+    }
+
+    fn demote(&mut self, db: usize, stored: OwnedEntry) {
+        let _account = Account::Data.enter();
+        let name = KeyName::from_slice(stored.key());
+        let plain = self.dbs[db].exchange(&self.hasher.key(&name), stored);
+        self.trash.discard(plain);
+    }
+
+    pub(crate) fn is_stored(&self, db: usize, key: &Key<'_>) -> bool {
+        self.settings.is_tiered && matches!(self.dbs[db].value(key), Some(Value::Stored(_)))
+    }
+
+    /// Calls `look` with a value or, if it is stored, with a decoded copy. See [`Stored::read`].
+    pub fn with_value<R>(&self, key: &[u8], value: Value<'_>, look: impl FnOnce(Value<'_>) -> R) -> Result<R, Error> {
+        let Value::Stored(stored) = value else { return Ok(look(value)) };
+        stored.read(key, None, &self.settings, self.hasher.state()).map(|plain| look(plain.value()))
+    }
+
+    /// For a follower: a key's value or, if an index may cover a stored one, a copy that lives until [`Shard::with_follower`] returns.
+    /// `None`: see [`Fetcher::take_failure`].
+    #[inline]
+    pub fn readable<'a>(&'a self, key: &[u8], value: Value<'a>) -> Option<Value<'a>> {
+        match value {
+            Value::Stored(stored) if stored.may_be_indexed() => self.borrow(key, stored),
+            value => Some(value),
+        }
+    }
+
+    #[cold]
+    fn borrow(&self, key: &[u8], stored: &Stored) -> Option<Value<'_>> {
+        let _account = Account::Queries.enter();
+        let fetcher = &self.fetcher;
+        fetcher.borrowed_count.set(fetcher.borrowed_count.get() + 1);
+        let plain = stored.read(key, None, &self.settings, self.hasher.state()).inspect_err(|_| fetcher.has_failed.set(true));
+        Some(fetcher.borrowed.get_or_init(Box::default).alloc(plain.ok()?).value())
+    }
+
+    /// Fetches the stored values that the expiry cycle has passed. Call [`Shard::promote_overdue`] when the reads have ended.
+    pub fn fetch_overdue(&self, reads: &mut Reads) -> Fetches {
+        let mut fetches = Fetches::default();
+        for (db, name) in &self.fetcher.overdue {
+            if let Some(Value::Stored(stored)) = self.dbs[*db].value(&self.hasher.key(name)) {
+                stored.fetch(reads, &mut fetches);
+            }
+        }
+        fetches
+    }
+
+    /// Brings these values into memory, and removes their expired fields.
+    pub fn promote_overdue(&mut self, now: i64, is_locked: super::IsLocked<'_>) {
+        for (db, name) in std::mem::take(&mut self.fetcher.overdue) {
+            let is_primary = self.settings.replica == Replica::No;
+            if self.promote(db, &name).is_ok() && is_primary && !is_locked(&name) && !self.owes_large(&name) {
+                let _account = Account::Data.enter();
+                self.expire_fields(db, &self.hasher.key(&name), now, crate::exec::EXPIRED_AT_ONCE);
+            }
+        }
+    }
+}
+
+impl Fetcher {
+    pub(super) fn note_overdue(&mut self, db: usize, name: &[u8]) {
+        if self.overdue.len() < OVERDUE_MAX && !self.overdue.iter().any(|known| (known.0, &*known.1) == (db, name)) {
+            Account::Other.within(|| self.overdue.push((db, KeyName::from_slice(name))));
+        }
+    }
+
+    pub fn has_overdue(&self) -> bool {
+        !self.overdue.is_empty()
+    }
+
+    /// How many values [`Shard::readable`] has read since the last call.
+    #[inline]
+    pub fn take_reads(&self) -> usize {
+        self.borrowed_count.take()
+    }
+
+    /// Whether one was unreadable since the last call.
+    pub fn take_failure(&self) -> bool {
+        self.has_failed.take()
+    }
+
+    pub(crate) fn end_borrowing(&mut self) {
+        self.borrowed.take();
+    }
+}

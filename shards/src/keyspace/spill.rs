@@ -1,0 +1,123 @@
+//! Moves cold values to the [tier](crate::tier), by the clock algorithm of page replacement.
+//!
+//! The sweep marks a value as idle, and a command that uses it clears the mark. A value that is still idle a revolution later is stored.
+//! Its memory is free at once, and nothing hears of it: the key has not changed.
+
+use super::entry::Entry;
+use super::{Db, IsLocked, KeyName, NewValue, OwnedEntry, Value};
+use crate::shard::Shard;
+use crate::table::Cursor;
+use crate::tier::{Appender, Room, record};
+use crate::value::Object;
+use kvheap::Account;
+
+/// Entries that a step visits.
+const STEP_ENTRIES: usize = 64;
+/// A step ends when it has stored so many bytes.
+const STEP_BYTES: usize = 64 << 10;
+
+/// The hand of a shard's clock.
+pub struct Sweep {
+    /// Those of a data set that is being loaded follow the shard's own.
+    db: usize,
+    cursor: Cursor,
+    /// Cold keys of the last run of entries that are not stored yet, with their bytes.
+    cold: Vec<(usize, KeyName, usize)>,
+    /// In this revolution.
+    visited: usize,
+    storable_bytes: usize,
+}
+
+/// What a step has done.
+pub struct SweepStep {
+    pub visited: usize,
+    /// [`Room::Enough`], unless the tier has refused a value.
+    pub room: Room,
+    /// Set at the end of a revolution: whether it has met at least a byte for each key that the tier could take.
+    pub was_worthwhile: Option<bool>,
+}
+
+impl Default for Sweep {
+    fn default() -> Sweep {
+        Sweep { db: 0, cursor: Cursor::START, cold: Vec::new(), visited: 0, storable_bytes: 0 }
+    }
+}
+
+impl Shard {
+    /// Does some tens of microseconds of a sweep. `is_eager`: all values count as cold.
+    pub fn spill_step(
+        &mut self,
+        sweep: &mut Sweep,
+        appender: &mut Appender,
+        is_eager: bool,
+        is_locked: IsLocked<'_>,
+    ) -> SweepStep {
+        let _account = Account::Data.enter();
+        let mut step = SweepStep { visited: 0, room: Room::Enough, was_worthwhile: None };
+        if sweep.cold.is_empty() {
+            self.find_cold(sweep, is_eager, &mut step);
+        }
+        let mut stored_bytes = 0;
+        while let Some((db, name, bytes)) = sweep.cold.pop_if(|_| stored_bytes < STEP_BYTES) {
+            let is_kept = is_locked(&name) || self.owes_large(&name) || self.journals.get(db, &name).is_some();
+            match if is_kept { Ok(()) } else { self.spill(db, &name, appender, is_eager) } {
+                Ok(()) => stored_bytes += bytes,
+                Err(Room::Enough) => sweep.storable_bytes = sweep.storable_bytes.saturating_sub(bytes),
+                Err(room) => {
+                    Account::Other.within(|| sweep.cold.push((db, name, bytes)));
+                    return SweepStep { room, ..step };
+                }
+            }
+        }
+        step
+    }
+
+    fn swept_db(&mut self, number: usize) -> Option<&mut Db> {
+        match number.checked_sub(self.dbs.len()) {
+            None => self.dbs.get_mut(number),
+            Some(beside) => self.beside.as_mut()?.get_mut(beside),
+        }
+    }
+
+    fn find_cold(&mut self, sweep: &mut Sweep, is_eager: bool, step: &mut SweepStep) {
+        let _account = Account::Other.enter();
+        while self.swept_db(sweep.db).is_some_and(|db| db.is_empty()) {
+            sweep.db += 1;
+            sweep.cursor = Cursor::START;
+        }
+        let Some(db) = self.swept_db(sweep.db) else {
+            step.was_worthwhile = Some(sweep.storable_bytes > sweep.visited);
+            return *sweep = Sweep::default();
+        };
+        let next = db.scan(sweep.cursor, STEP_ENTRIES, &mut |entry| {
+            step.visited += 1;
+            let Some(bytes) = record::fits(entry.value(), is_eager) else { return };
+            sweep.storable_bytes += bytes;
+            if is_eager || is_cold(entry) {
+                sweep.cold.push((sweep.db, KeyName::from_slice(entry.key()), bytes));
+            }
+            entry.set_idle(true);
+        });
+        sweep.visited += step.visited;
+        sweep.db += usize::from(next.is_none());
+        sweep.cursor = next.unwrap_or(Cursor::START);
+    }
+
+    /// Stores a value, unless it has gone or was used since the sweep found it.
+    fn spill(&mut self, db: usize, name: &[u8], appender: &mut Appender, is_eager: bool) -> Result<(), Room> {
+        let key = self.hasher.key(name);
+        let Some(db) = self.swept_db(db) else { return Ok(()) };
+        let is_due = |entry: &Entry<'_>| (is_eager || is_cold(*entry)) && record::fits(entry.value(), is_eager).is_some();
+        let Some(entry) = db.find(&key).filter(is_due) else { return Ok(()) };
+        let stored = OwnedEntry::new(name, NewValue::Object(Object::Stored(appender.append(entry.value())?)), entry.expiry());
+        let plain = db.exchange(&key, stored);
+        self.trash.discard(plain);
+        self.stats.tier.spills += 1;
+        Ok(())
+    }
+}
+
+/// A compressed string is always idle, and counts its reads instead.
+fn is_cold(entry: Entry<'_>) -> bool {
+    entry.is_idle() && !matches!(entry.value(), Value::Compressed(string) if string.reads() > 0)
+}

@@ -1,0 +1,256 @@
+//! The tier's file, the buffers of its transfers, and the threads that carry these out for callers without a ring.
+
+use crate::core::counters::{BUCKETS, bucket};
+use crate::observe::clock::Moment;
+use crate::observe::log;
+use crate::wait;
+use crossbeam_channel::{Sender, unbounded};
+use crossbeam_utils::CachePadded;
+use kvconfig::structures::os_reason;
+use kvheap::Account;
+use kvshard::ShardId;
+use kvshard::tier::{BLOCK_BYTES, Disk, Transfer};
+use rustix::fs::{OFlags, fcntl_setfl};
+use std::fs::{self, DirBuilder, File, TryLockError};
+use std::io;
+use std::ops::Range;
+use std::os::fd::{AsRawFd, RawFd};
+use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+/// The transfers that are under way at once without a ring.
+pub(crate) const THREADS: usize = 16;
+/// So many nodes may share a directory.
+const FILES_MAX: usize = 1024;
+/// The log has at most one line about failed transfers in this time.
+const WARNING_PAUSE: Duration = Duration::from_secs(10);
+
+type Job = Box<dyn FnOnce() + Send>;
+
+pub(crate) struct TierFile {
+    file: Arc<File>,
+    path: PathBuf,
+    is_direct: bool,
+    /// `None`: there are no threads.
+    jobs: Option<Sender<Job>>,
+    /// For each core, and then for the callers that block.
+    figures: Vec<CachePadded<Mutex<TransferFigures>>>,
+    warned: Mutex<Option<Moment>>,
+}
+
+/// Counters since the start or the last CONFIG RESETSTAT.
+#[derive(Clone)]
+pub(crate) struct TransferFigures {
+    /// Reads of single values, their time, and those of them for which a thread has blocked.
+    pub reads: u64,
+    pub read_nanos: u64,
+    pub read_histogram: [u32; BUCKETS],
+    pub blocking_reads: u64,
+    /// With those of compactions.
+    pub read_bytes: u64,
+    pub written_bytes: u64,
+    pub read_errors: u64,
+    pub write_errors: u64,
+}
+
+/// A transfer as the kernel takes it.
+pub(crate) struct DirectIo {
+    pub buffer: Vec<u8>,
+    pub offset: u64,
+    pub is_write: bool,
+}
+
+/// The part of a transfer's buffer that the kernel uses: O_DIRECT needs an aligned address.
+pub(crate) fn window(buffer: &[u8]) -> Range<usize> {
+    let start = buffer.as_ptr().align_offset(BLOCK_BYTES);
+    start..start + buffer.len() - BLOCK_BYTES
+}
+
+impl DirectIo {
+    pub(crate) fn of(transfer: &Transfer) -> DirectIo {
+        let mut buffer = Account::Other.within(|| vec![0; transfer.bytes() + BLOCK_BYTES]);
+        let window = window(&buffer);
+        transfer.fill(&mut buffer[window]);
+        DirectIo { buffer, offset: transfer.offset(), is_write: transfer.is_write() }
+    }
+
+    /// Blocks. Returns the number of bytes.
+    pub(crate) fn run(&mut self, file: &File) -> io::Result<usize> {
+        let window = window(&self.buffer);
+        let bytes = &mut self.buffer[window];
+        if self.is_write { file.write_all_at(bytes, self.offset) } else { file.read_exact_at(bytes, self.offset) }
+            .map(|()| bytes.len())
+    }
+}
+
+impl TierFile {
+    /// Creates the first of `kvcore-0.tier`, `kvcore-1.tier` … that no running node has. With no `threads`, callers do their own transfers.
+    pub(crate) fn create(directory: &Path, cores: usize, threads: usize) -> io::Result<TierFile> {
+        DirBuilder::new().recursive(true).mode(0o700).create(directory)?;
+        let mut paths = (0..FILES_MAX).map(|number| directory.join(format!("kvcore-{number}.tier")));
+        let (file, path) = loop {
+            let path = paths.next().ok_or(io::ErrorKind::AlreadyExists)?;
+            if let Some(file) = create_unless_used(&path)? {
+                break (file, path);
+            }
+        };
+        let is_direct = fcntl_setfl(&file, OFlags::DIRECT).is_ok();
+        if !is_direct {
+            log::warning("The file system of tiering-dir has no O_DIRECT, so cold values also take room in the page cache.");
+        }
+        let (jobs, queue) = unbounded::<Job>();
+        for queue in std::iter::repeat_n(queue, threads) {
+            std::thread::Builder::new().name("kvcore-tier".to_owned()).spawn(move || queue.into_iter().for_each(|job| job()))?;
+        }
+        let figures = (0..=cores).map(|_| CachePadded::default()).collect();
+        Ok(TierFile {
+            file: Arc::new(file),
+            path,
+            is_direct,
+            jobs: (threads > 0).then_some(jobs),
+            figures,
+            warned: Mutex::default(),
+        })
+    }
+
+    pub(crate) fn path(&self) -> &Path {
+        &self.path
+    }
+
+    pub(crate) fn fd(&self) -> RawFd {
+        self.file.as_raw_fd()
+    }
+
+    pub(crate) fn is_direct(&self) -> bool {
+        self.is_direct
+    }
+
+    /// Has a thread carry a transfer out, and call `then`.
+    pub(crate) fn begin(&self, mut io: DirectIo, then: impl FnOnce(io::Result<usize>, Vec<u8>) + Send + 'static) {
+        let file = self.file.clone();
+        let job = move || then(io.run(&file), io.buffer);
+        match &self.jobs {
+            Some(jobs) => jobs.send(Box::new(job)).expect("the threads run as long as their queue is open"),
+            None => job(),
+        }
+    }
+
+    /// Gives a transfer its result. `core`: `None` if the caller has blocked.
+    pub(crate) fn finish(&self, core: Option<ShardId>, transfer: Transfer, result: io::Result<usize>, buffer: &[u8], nanos: u64) {
+        let bytes = transfer.bytes();
+        let is_write = transfer.is_write();
+        let is_fetch = transfer.is_fetch();
+        let is_complete = result.as_ref().is_ok_and(|done| *done == bytes);
+        let has_succeeded = transfer.finish(is_complete.then(|| &buffer[window(buffer)]));
+        let mut figures = wait::lock(&self.figures[core.map_or(self.figures.len() - 1, ShardId::index)]);
+        match is_write {
+            true if has_succeeded => figures.written_bytes += bytes as u64,
+            true => figures.write_errors += 1,
+            false if has_succeeded => figures.read_bytes += bytes as u64,
+            false => figures.read_errors += 1,
+        }
+        if is_fetch {
+            figures.reads += 1;
+            figures.blocking_reads += u64::from(core.is_none());
+            figures.read_nanos += nanos;
+            let count = &mut figures.read_histogram[bucket(nanos)];
+            *count = count.saturating_add(1);
+        }
+        drop(figures);
+        if !has_succeeded {
+            self.warn(is_write, result.err(), is_complete);
+        }
+    }
+
+    #[cold]
+    fn warn(&self, is_write: bool, error: Option<io::Error>, is_complete: bool) {
+        let mut warned = wait::lock(&self.warned);
+        if warned.is_some_and(|at| at.elapsed() < WARNING_PAUSE) {
+            return;
+        }
+        *warned = Some(Moment::now());
+        let otherwise = if is_complete { "the checksum is wrong" } else { "the transfer has ended early" };
+        let reason = error.map_or(otherwise.to_owned(), |error| os_reason(&error));
+        let (verb, effect) = match is_write {
+            true => ("write", "The values stay in memory, and maxmemory-policy applies"),
+            false => ("read", "Commands and saves that need the value fail"),
+        };
+        log::warning(&format!("Cannot {verb} {}: {reason}. {effect}.", self.path.display()));
+    }
+
+    pub(crate) fn figures(&self) -> TransferFigures {
+        let mut sum = TransferFigures::default();
+        for figures in self.figures.iter().map(|figures| wait::lock(figures)) {
+            sum.reads += figures.reads;
+            sum.read_nanos += figures.read_nanos;
+            sum.read_histogram.iter_mut().zip(figures.read_histogram).for_each(|(sum, count)| *sum = sum.saturating_add(count));
+            sum.blocking_reads += figures.blocking_reads;
+            sum.read_bytes += figures.read_bytes;
+            sum.written_bytes += figures.written_bytes;
+            sum.read_errors += figures.read_errors;
+            sum.write_errors += figures.write_errors;
+        }
+        sum
+    }
+
+    pub(crate) fn reset_figures(&self) {
+        self.figures.iter().for_each(|figures| *wait::lock(figures) = TransferFigures::default());
+    }
+}
+
+impl Default for TransferFigures {
+    fn default() -> TransferFigures {
+        TransferFigures {
+            reads: 0,
+            read_nanos: 0,
+            read_histogram: [0; BUCKETS],
+            blocking_reads: 0,
+            read_bytes: 0,
+            written_bytes: 0,
+            read_errors: 0,
+            write_errors: 0,
+        }
+    }
+}
+
+/// A new, locked file. That of a node which has crashed is replaced and not reused, as others may have it open.
+fn create_unless_used(path: &Path) -> io::Result<Option<File>> {
+    let flags = libc::O_NOFOLLOW | libc::O_NONBLOCK;
+    if let Ok(former) = File::options().read(true).custom_flags(flags).open(path)
+        && former.try_lock().is_ok()
+    {
+        fs::remove_file(path)?;
+    }
+    let file = match File::options().read(true).write(true).create_new(true).mode(0o600).open(path) {
+        Err(error) if error.kind() == io::ErrorKind::AlreadyExists => return Ok(None),
+        file => file?,
+    };
+    match file.try_lock() {
+        Ok(()) => Ok(Some(file)),
+        Err(TryLockError::WouldBlock) => Ok(None),
+        Err(TryLockError::Error(error)) => Err(error),
+    }
+}
+
+pub(super) struct BlockingReads(pub Arc<TierFile>);
+
+impl Disk for BlockingReads {
+    fn read_now(&self, reads: Vec<Transfer>) {
+        let file = &self.0;
+        let (report, results) = unbounded();
+        let is_alone = reads.len() == 1;
+        for transfer in reads {
+            let mut io = DirectIo::of(&transfer);
+            let began = Moment::now();
+            let report = report.clone();
+            let then = move |result, buffer| _ = report.send((transfer, result, buffer, began));
+            if is_alone { then(io.run(&file.file), io.buffer) } else { file.begin(io, then) }
+        }
+        drop(report);
+        for (transfer, result, buffer, began) in results {
+            file.finish(None, transfer, result, &buffer, began.elapsed().as_nanos() as u64);
+        }
+    }
+}

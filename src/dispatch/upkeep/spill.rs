@@ -1,0 +1,190 @@
+//! When a core moves cold values to the tier ([`kvshard::keyspace::spill`]), and when writers wait for that.
+//!
+//! ```text
+//! ──── spare ────┬────────┬─ low ─┬─ high ─┬─ maxmemory ─▶  data
+//!   reads promote │        │ sweeps that   │ all cores   │ writers wait
+//!                          │ lag catch up  │ sweep       │
+//! ```
+//!
+//! The sweeps of all cores keep pace with the foremost, so a value stays as long on an idle core as on a busy one.
+//!
+//! A core whose last revolution has found next to nothing rests. Keys are evicted only if all cores do, or the tier has no room.
+
+use crate::core::Core;
+use crate::core::tiering::Tiering;
+use crate::core::view::CoreView;
+use crate::dispatch::mesh::Mesh;
+use crate::dispatch::queue::ShardLocks;
+use crate::observe::memory;
+use kvshard::keyspace::fetch::Promotion;
+use kvshard::keyspace::spill::Sweep;
+use kvshard::tier::{Appender, Fetches, Room};
+use kvshard::{Shard, ShardId};
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+/// The marks are this part of `maxmemory` apart, and at most so many bytes.
+const MARGIN_PART: u64 = 64;
+const MARGIN_BYTES_MAX: u64 = 64 << 20;
+/// Below `maxmemory` less this part, every value that is read stays in memory.
+const SPARE_PART: u64 = 8;
+/// A revolution of a sweep, and the lag from which a core catches up, in the unit of [`Tiering::hand`].
+const REVOLUTION: u64 = 1 << 32;
+const LAG_MAX: u64 = REVOLUTION / 8;
+const SLICE_NANOS: u64 = 200_000;
+/// A core without values to store rests ten times as long as its revolution took, and at least so long.
+const REST_FACTOR: u64 = 10;
+const REST_NANOS_MIN: u64 = 1_000_000;
+/// For how long a look at the node's memory holds.
+const LOOK_NANOS: u64 = 50_000;
+/// While writers wait, a core takes a turn this often, and wakes the others.
+const POLL_NANOS: u64 = 1_000_000;
+const RETRY_NANOS: u64 = 1_000_000_000;
+
+/// A core's part in keeping the data below `maxmemory`. Times are those of the core's clock.
+#[derive(Default)]
+pub(crate) struct Spiller {
+    sweep: Sweep,
+    /// `None` until the first value goes.
+    appender: Option<Appender>,
+    has_appended: bool,
+    /// In the unit of [`Tiering::hand`].
+    progress: u64,
+    /// The work of this revolution.
+    revolution_nanos: u64,
+    /// Set while the core does not count in [`Tiering::cores_with_values`].
+    rests_until: Option<u64>,
+    /// The last answer of [`Spiller::holds_writers`], and until when it holds.
+    holds_writers: (bool, u64),
+    rung_nanos: u64,
+    retried_nanos: u64,
+    /// With `tiering-eager`: the core's count of commands when the last revolution began, and whether that has ended.
+    swept_after: (u64, bool),
+    /// Those of values with expired fields.
+    overdue: Option<Fetches>,
+}
+
+impl Spiller {
+    /// Whether the data is beyond `maxmemory`, and the tier will change that.
+    #[inline]
+    pub(crate) fn holds_writers(&mut self, view: &CoreView) -> bool {
+        let Some(tiering) = &view.node().tiering else { return false };
+        let now = view.time.last_stamp();
+        if now >= self.holds_writers.1 {
+            let limit = view.config().maxmemory;
+            self.holds_writers = (limit > 0 && memory::counted() > limit && tiering.can_make_room(), now + LOOK_NANOS);
+        }
+        self.holds_writers.0
+    }
+
+    /// Does a slice of the sweep if one is due. True if the next one is to follow at once.
+    #[inline]
+    pub(crate) fn advance(&mut self, core: &mut Core, mesh: &Mesh, locks: &ShardLocks) -> bool {
+        core.view.node().tiering.is_some() && self.advance_tiered(core, mesh, locks)
+    }
+
+    #[inline(never)]
+    fn advance_tiered(&mut self, core: &mut Core, mesh: &Mesh, locks: &ShardLocks) -> bool {
+        self.expire_fields(core, locks);
+        let Core { view, store, counters, .. } = core;
+        let tiering = view.node().tiering.as_ref().expect("the caller has looked");
+        let limit = Some(view.config().maxmemory).filter(|limit| *limit > 0).unwrap_or(u64::MAX);
+        let used = memory::counted();
+        let is_eager = view.config().tiering_eager;
+        let promotion = match used {
+            _ if used > limit => Promotion::None,
+            _ if used > limit - limit / SPARE_PART || is_eager => Promotion::Hot,
+            _ => Promotion::All,
+        };
+        store.set_promotion(promotion);
+        let margin = (limit / MARGIN_PART).min(MARGIN_BYTES_MAX);
+        let low = limit - 2 * margin;
+        let hand = tiering.hand.load(Relaxed);
+        self.progress = self.progress.max(hand.saturating_sub(if used > low { REVOLUTION } else { LAG_MAX }));
+        if used <= low {
+            self.set_rest(tiering, None);
+        }
+        let now = view.time.nanos();
+        if self.holds_writers(view) && now >= self.rung_nanos + POLL_NANOS {
+            self.rung_nanos = now;
+            mesh.ring_all();
+        }
+        if is_eager && self.swept_after.1 && self.swept_after.0 != counters.commands_processed {
+            self.swept_after = (counters.commands_processed, false);
+        }
+        let is_due = |spiller: &Spiller| {
+            let mark = if spiller.progress + LAG_MAX < hand { low } else { limit - margin };
+            let is_awake = spiller.rests_until.is_none_or(|until| now >= until);
+            (is_eager && !spiller.swept_after.1) || (is_awake && memory::counted() > mark)
+        };
+        let Some(shard) = store.shard_mut().filter(|_| is_due(self) && tiering.tier.room() == Room::Enough) else { return false };
+        let has_more = loop {
+            let has_room = self.step(view, tiering, shard, locks);
+            if !has_room || !is_due(self) || view.time.nanos() - now > SLICE_NANOS {
+                break has_room && is_due(self);
+            }
+        };
+        tiering.hand.fetch_max(self.progress, Relaxed);
+        self.appender.iter_mut().filter(|_| is_eager).for_each(Appender::flush);
+        // The next command must not be charged for this time.
+        self.revolution_nanos += view.time.stamp() - now;
+        self.holds_writers.1 = 0;
+        has_more
+    }
+
+    /// False if the tier has no room now.
+    fn step(&mut self, view: &CoreView, tiering: &Tiering, shard: &mut Shard, locks: &ShardLocks) -> bool {
+        let appender = self.appender.get_or_insert_with(|| Appender::new(tiering.tier.clone()));
+        let step = shard.spill_step(&mut self.sweep, appender, view.config().tiering_eager, &|key| locks.is_wanted(key));
+        self.has_appended = true;
+        self.progress += REVOLUTION * step.visited as u64 / shard.key_count().max(step.visited).max(1) as u64;
+        if let Some(was_worthwhile) = step.was_worthwhile {
+            let rest_nanos = (REST_FACTOR * std::mem::take(&mut self.revolution_nanos)).max(REST_NANOS_MIN);
+            self.set_rest(tiering, (!was_worthwhile).then(|| view.time.nanos() + rest_nanos));
+            self.swept_after.1 = true;
+        }
+        step.room == Room::Enough
+    }
+
+    fn set_rest(&mut self, tiering: &Tiering, until: Option<u64>) {
+        match (std::mem::replace(&mut self.rests_until, until), until) {
+            (None, Some(_)) => _ = tiering.cores_with_values.fetch_sub(1, Relaxed),
+            (Some(_), None) => _ = tiering.cores_with_values.fetch_add(1, Relaxed),
+            _ => {}
+        }
+    }
+
+    /// Reads the stored values whose fields have expired, and removes these fields.
+    fn expire_fields(&mut self, core: &mut Core, locks: &ShardLocks) {
+        let Some((shard, reads)) = core.store.shard_and_reads().filter(|(shard, _)| shard.fetcher.has_overdue()) else { return };
+        if self.overdue.as_ref().is_none_or(Fetches::are_done) {
+            // The cycle may have passed further values meanwhile.
+            self.overdue = Some(shard.fetch_overdue(reads));
+        }
+        if let Some(_fetches) = self.overdue.take_if(|fetches| fetches.are_done()) {
+            let may_expire = super::may_expire(&core.view, shard);
+            shard.promote_overdue(core.view.now(), &|key| !may_expire || locks.is_wanted(key));
+        }
+    }
+
+    /// Call this several times a second.
+    pub(crate) fn maintain(&mut self, view: &CoreView) {
+        let Some(tiering) = &view.node().tiering else { return };
+        if !std::mem::take(&mut self.has_appended) {
+            self.appender.iter_mut().for_each(Appender::flush);
+        }
+        self.swept_after.1 = false;
+        if view.id() == ShardId::FIRST {
+            tiering.follow(view.config());
+            if tiering.tier.is_failing() && view.time.nanos() >= self.retried_nanos + RETRY_NANOS {
+                self.retried_nanos = view.time.nanos();
+                tiering.tier.retry_writes();
+            }
+        }
+    }
+
+    /// The longest that the core may sleep, if there is a limit.
+    pub(crate) fn rest(&self) -> Option<Duration> {
+        self.holds_writers.0.then_some(Duration::from_nanos(POLL_NANOS))
+    }
+}

@@ -1,0 +1,117 @@
+//! The tier in the simulated node. The oracle does not know of it, so any effect on the data is a fault.
+//!
+//! The file is real. A transfer is carried out at any later step, and so in any order.
+
+use super::End;
+use super::random::Random;
+use super::runs::scripted;
+use super::workload::{self, Grammar};
+use crate::core::tiering::file::{DirectIo, TierFile, window};
+use crate::reactor::{Errno, Token};
+use kvconfig::Config;
+use kvconfig::values::Text;
+use std::sync::Arc;
+use std::sync::mpsc::channel;
+
+/// Makes a node send every value to the tier as soon as possible.
+pub(crate) fn configure(config: &mut Config) {
+    config.tiering_dir = Text::new("tier");
+    config.tiering_max_bytes = 1 << 30;
+    config.tiering_eager = true;
+}
+
+#[derive(Default)]
+pub(crate) struct TierDevice {
+    pending: Vec<(usize, Token, Arc<TierFile>, DirectIo)>,
+    /// The chances that a transfer is passed over, and that it fails or reads a wrong byte, in percent.
+    pub delays: usize,
+    pub faults: usize,
+}
+
+impl TierDevice {
+    pub(crate) fn begin(&mut self, core: usize, token: Token, file: Arc<TierFile>, io: DirectIo) {
+        self.pending.push((core, token, file, io));
+    }
+
+    pub(crate) fn len(&self) -> usize {
+        self.pending.len()
+    }
+
+    pub(crate) fn end(&mut self) {
+        self.pending.clear();
+    }
+
+    /// Returns the core and the parts of its completion. `None`: the transfer takes longer.
+    pub(crate) fn carry_out(
+        &mut self,
+        index: usize,
+        random: &mut Random,
+    ) -> Option<(usize, Token, Result<usize, Errno>, Vec<u8>)> {
+        if random.chance(self.delays) {
+            return None;
+        }
+        let (core, token, file, io) = self.pending.swap_remove(index);
+        let is_faulty = random.chance(self.faults);
+        if is_faulty && (io.is_write || random.chance(50)) {
+            return Some((core, token, Err(Errno(libc::EIO)), io.buffer));
+        }
+        let (report, result) = channel();
+        file.begin(io, move |result, buffer| report.send((result.expect("the file works"), buffer)).expect("it is awaited"));
+        let (bytes, mut buffer) = result.try_recv().expect("a simulated node's file has no threads");
+        if is_faulty {
+            let window = window(&buffer);
+            buffer[window].iter_mut().step_by(8).for_each(|byte| *byte ^= 1);
+        }
+        Some((core, token, Ok(bytes), buffer))
+    }
+}
+
+/// Runs histories of these commands, and returns the sums of INFO's `fields`.
+fn sums_after<const N: usize>(grammar: fn() -> Grammar, faults: usize, fields: [&str; N]) -> [i64; N] {
+    let sums = std::cell::RefCell::new([0; N]);
+    scripted(10, 4, 6, |simulation| {
+        simulation.grammar = grammar();
+        simulation.config.maxmemory = 0;
+        configure(&mut simulation.config);
+        simulation.world.borrow_mut().tier.delays = 80;
+        simulation.begin();
+        for end in [End::Killed, End::Shutdown] {
+            simulation.world.borrow_mut().tier.faults = faults;
+            (0..2500).try_for_each(|_| simulation.step(false))?;
+            simulation.world.borrow_mut().tier.faults = 0;
+            simulation.rest()?;
+            let replies = simulation.ask(&simulation.world.clone(), &["INFO tiering", "BGREWRITEAOF"].map(str::to_owned))?;
+            sums.borrow_mut().iter_mut().zip(fields).for_each(|(sum, name)| *sum += workload::field(&replies[0], name) as i64);
+            (0..200).try_for_each(|_| simulation.step(false))?;
+            simulation.end(end)?;
+        }
+        simulation.rest()
+    });
+    sums.into_inner()
+}
+
+#[test]
+fn commands_transactions_and_scripts_wait_for_slow_reads() {
+    const LINES: &[&str] = &[
+        "SET k u",
+        "APPEND k u",
+        "MGET k k",
+        "RENAME k k",
+        "RPUSH l u",
+        "LMOVE l l LEFT RIGHT",
+        "BLMOVE l l LEFT RIGHT 0.02",
+        "SADD e u",
+        "SUNIONSTORE e e e",
+        "DEL k",
+    ];
+    let [reads, spills] = sums_after(|| Grammar::of(LINES, 10).with_transactions(10), 0, ["tiering_reads", "tiering_spills"]);
+    assert!(reads > 200 && spills > 200, "{reads} reads, {spills} spills");
+}
+
+#[test]
+fn a_failed_read_fails_its_command_and_changes_nothing() {
+    const LINES: &[&str] =
+        &["SET s u", "APPEND s u", "GET s", "RPUSH l u", "LRANGE l 0 -1", "LMOVE l l LEFT RIGHT", "HSET h u v"];
+    let [reads, writes] = sums_after(|| Grammar::of(LINES, 0), 5, ["tiering_read_errors", "tiering_write_errors"]);
+    assert!(reads > 3 && writes > 3, "{reads} reads and {writes} writes have failed");
+}
