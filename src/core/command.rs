@@ -17,6 +17,7 @@ use kvreplication::primary::request::SyncRequest;
 use kvshard::command::Command;
 use kvshard::keyspace::ClientId;
 use kvshard::random::Random;
+use kvshard::tier::Fetches;
 use kvshard::{Args, Effects, Error, Reply, Shard, ShardId};
 use std::any::Any;
 use std::sync::Arc;
@@ -141,6 +142,8 @@ pub(crate) type JobResult = Box<dyn Any + Send>;
 pub(crate) enum Sliced {
     /// The job runs again in a later turn. A core continues one such job in each turn.
     Unfinished,
+    /// The same, once these reads from the tier have ended.
+    Fetching(Arc<Fetches>),
     /// `earlier_nanos`: the time of the slices before this one.
     Finished { result: JobResult, earlier_nanos: u64 },
 }

@@ -22,6 +22,7 @@ use kvshard::codec::rdb::file::encode_aux;
 use kvshard::keyspace::KeyHasher;
 use kvshard::keyspace::feed::{FeedEvent, Follower};
 use kvshard::keyspace::slot::SlotId;
+use kvshard::tier::Fetches;
 use kvshard::{Shard, ShardId};
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
@@ -96,6 +97,8 @@ struct ShardSearch {
     unsaved: Vec<(usize, GraphWriter)>,
     /// `None` in all shards but the first.
     published: Option<Arc<Newest<Catalog>>>,
+    /// The last ones that the upkeep has waited for.
+    fetches: Fetches,
 }
 
 impl CachedCatalog {
@@ -161,8 +164,14 @@ pub(crate) fn follow(node: &Node, id: ShardId, shard: &mut Shard) {
 /// Makes `indexes` the follower of a shard, if there are any.
 fn install(node: &Node, id: ShardId, shard: &mut Shard, indexes: Vec<Indexes>) {
     let published = (id == ShardId::FIRST).then(|| node.search.catalog.clone());
-    let search =
-        ShardSearch { catalog: node.search.catalog.get(), indexes, hasher: shard.hasher.clone(), unsaved: Vec::new(), published };
+    let search = ShardSearch {
+        catalog: node.search.catalog.get(),
+        indexes,
+        hasher: shard.hasher.clone(),
+        unsaved: Vec::new(),
+        published,
+        fetches: Fetches::default(),
+    };
     shard.set_follower((!search.indexes.is_empty()).then(|| Box::new(search) as _));
 }
 
@@ -268,17 +277,24 @@ pub(crate) fn set_out_of_memory(store: &mut Store, is_out_of_memory: bool) {
 /// Whether [`upkeep`] has anything to do.
 #[inline]
 pub(crate) fn has_upkeep(store: &Store) -> bool {
-    of_core(store).is_some_and(|search| search.has_upkeep() || search.is_needless())
+    of_core(store).is_some_and(|search| (search.has_upkeep() && search.fetches.are_done()) || search.is_needless())
 }
 
 /// A job: does a slice of backfilling and freeing, unless keys are away. A backfill would miss those.
 pub(crate) fn upkeep(view: &CoreView, store: &mut Store) {
     let now = view.now();
-    let Some(shard) = store.whole_shard_mut() else { return };
-    follow_settings(shard);
-    shard.with_follower(|search: &mut ShardSearch, shard| {
-        let mut budget = SLICE;
-        search.indexes.iter_mut().for_each(|indexes| indexes.upkeep(shard, now, &mut budget));
+    let ran = store.run_slice(|shard| {
+        follow_settings(shard);
+        shard.with_follower(|search: &mut ShardSearch, shard| {
+            let mut budget = SLICE;
+            search.indexes.iter_mut().for_each(|indexes| indexes.upkeep(shard, now, &mut budget));
+        })
+    });
+    let Some(((_, awaited), shard)) = ran.zip(store.shard_mut()) else { return };
+    shard.with_follower(|search: &mut ShardSearch, _| {
+        if awaited.is_some() || !search.has_upkeep() {
+            search.fetches = awaited.unwrap_or_default();
+        }
     });
     if shard.follower().is_some_and(ShardSearch::is_needless) {
         shard.set_follower(None);

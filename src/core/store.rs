@@ -8,7 +8,7 @@ use kvshard::keyspace::fetch::Promotion;
 use kvshard::keyspace::slot::SlotId;
 use kvshard::random::Random;
 use kvshard::shard::Stats;
-use kvshard::tier::Reads;
+use kvshard::tier::{Fetches, Reads};
 use kvshard::{Settings, Shard};
 use std::sync::atomic::Ordering;
 
@@ -132,6 +132,12 @@ impl Store {
 
     pub(crate) fn whole_shard_mut(&mut self) -> Option<&mut Shard> {
         self.shard.as_deref_mut().filter(|_| !self.has_locked_keys)
+    }
+
+    /// Runs a slice on the [whole](Store::whole_shard_mut) shard, [without blocking](Shard::without_blocking) for the tier.
+    pub(crate) fn run_slice<R>(&mut self, slice: impl FnOnce(&mut Shard) -> R) -> Option<(R, Option<Fetches>)> {
+        let shard = self.shard.as_deref_mut().filter(|_| !self.has_locked_keys)?;
+        Some(shard.without_blocking(&mut self.reads, slice))
     }
 
     /// How many keys of these slots this core has, in all databases. While keys are away, each of the core's slots counts as one

@@ -146,32 +146,69 @@ fn only_commands_that_need_a_value_read_it_and_none_blocks_its_core() {
         assert_eq!(reads_of("MGET a b c"), (3, r#"["x", "x", "x"]"#.to_owned()));
         assert_eq!(reads_of("SORT list BY w* ALPHA"), (3, r#"["2", "1"]"#.to_owned()));
         assert_eq!(reads_of("BLMOVE list other LEFT LEFT 0"), (1, r#""1""#.to_owned()));
-        assert_eq!(reads_of("MULTI; GET a; APPEND b y; EXEC"), (2, r#"["x", 2]"#.to_owned()));
+        assert_eq!(reads_of("MULTI; GET a; APPEND b y; EXEC"), (2, r#"["x", :2]"#.to_owned()));
         assert_eq!(reads_of(r#"EVAL "return redis.call('GET', 'a') .. redis.call('GET', 'w1')" 0"#).1, r#""xz""#);
         assert_eq!(server.info_number("tiering_blocking_reads"), 0);
     }
 }
 
 #[test]
-fn fields_expire_and_documents_are_found_on_disk() {
+fn fields_expire_on_disk() {
     let server = Server::kvcore(2, EAGER_TIER);
     let mut client = server.client();
-    for line in
-        ["HSET doc:1 text red", "HSET doc:2 text red short 1", r#"JSON.SET doc:3 $ {"text":"red"}"#, "TS.ADD s 1 5 LABELS l v"]
-    {
-        assert!(!client.run(line).is_error(), "{line}");
-    }
-    client.run("HPEXPIRE doc:2 300 FIELDS 1 short");
+    client.run("HSET h long 1 short 1");
+    client.run("HPEXPIRE h 300 FIELDS 1 short");
     wait_until("the field is removed", || server.info_number("expired_subkeys") == 1);
-    await_disk(&server);
-    ok(&mut client, "FT.CREATE hashes ON HASH SCHEMA text TEXT");
-    ok(&mut client, "FT.CREATE documents ON JSON SCHEMA $.text AS text TEXT");
-    assert_eq!(client.run("FT.SEARCH hashes red SORTBY text").to_string().matches(r#"["text", "red"]"#).count(), 2);
-    assert!(client.run("FT.SEARCH documents red").to_string().contains("doc:3"));
-    assert_eq!(client.run("TS.MGET FILTER l=v").items().len(), 1);
-    await_disk(&server);
-    client.run("EXPIRE doc:1 1000");
-    assert_eq!(client.run("FT.SEARCH hashes red NOCONTENT").items()[0].integer(), 2);
+    assert_eq!(client.run("HKEYS h").to_string(), r#"["long"]"#);
+}
+
+#[test]
+fn queries_find_the_same_on_disk_and_block_no_core() {
+    const QUERIES: &[&str] = &[
+        "FT.SEARCH hashes red LIMIT 0 70",
+        "FT.SEARCH hashes * SORTBY name DESC LIMIT 5 50",
+        "FT.SEARCH hashes * SORTBY number LIMIT 0 40",
+        "FT.SEARCH hashes * SCORER HAMMING PAYLOAD a WITHSCORES WITHPAYLOADS",
+        "FT.SEARCH hashes \"*=>[KNN 40 @vector $v]\" PARAMS 2 v aaaa LIMIT 0 40 DIALECT 2",
+        "FT.AGGREGATE hashes * LOAD 1 @name GROUPBY 1 @name REDUCE COUNT 0 SORTBY 1 @name MAX 200",
+        "FT.AGGREGATE hashes * LOAD 1 @name SORTBY 1 @number MAX 45",
+        "FT.AGGREGATE hashes \"*=>[KNN 40 @vector $v]\" LOAD 1 @name PARAMS 2 v aaaa DIALECT 2",
+        "FT.HYBRID hashes SEARCH red VSIM @vector $v LOAD 1 @name PARAMS 2 v aaaa LIMIT 0 1",
+        "FT.MGET hashes hash:1 hash:2 none hash:3",
+        "FT.SEARCH documents red LIMIT 0 100",
+        "TS.MGET LATEST FILTER l=v",
+        "TS.MRANGE - + FILTER l=v",
+    ];
+    let servers = [&[], EAGER_TIER].map(|tier| Server::kvcore(2, &[tier, &["--merge-shards", "no"]].concat()));
+    let replies = servers.each_ref().map(|server| {
+        let mut client = server.client();
+        for n in 0..150 {
+            let letters = format!("{}{}", char::from(b'a' + n % 26), char::from(b'a' + n / 26));
+            for line in [
+                format!("HSET hash:{n} text red name n{} number {n} vector {letters}aa load {}", n % 60, &letters[..1]),
+                format!(r#"JSON.SET json:{n} $ {{"text":"red","n":{n}}}"#),
+                format!("TS.ADD series:{n} 1 {n} LABELS l v"),
+            ] {
+                assert!(!client.run(&line).is_error(), "{line}");
+            }
+        }
+        server.info("tiering_enabled").eq("1").then(|| await_disk(server));
+        let vector = "vector VECTOR FLAT 6 TYPE INT8 DIM 4 DISTANCE_METRIC L2";
+        ok(
+            &mut client,
+            &format!("FT.CREATE hashes PAYLOAD_FIELD load SCHEMA text TEXT name TAG number NUMERIC SORTABLE {vector}"),
+        );
+        ok(&mut client, "FT.CREATE documents ON JSON SCHEMA $.text AS text TEXT");
+        Vec::from_iter(QUERIES.iter().map(|query| client.run(query)))
+    });
+    for ((query, expected), found) in QUERIES.iter().zip(&replies[0]).zip(&replies[1]) {
+        assert!(!expected.is_error(), "{query}: {expected}");
+        let [expected, found] =
+            [expected, found].map(|reply| reply.to_string().split("execution_time").next().map(str::to_owned));
+        assert_eq!(found, expected, "{query}");
+    }
+    assert!(servers[1].info_number("tiering_reads") > 1000);
+    assert_eq!(servers[1].info_number("tiering_blocking_reads"), 0);
 }
 
 #[test]

@@ -2,8 +2,10 @@
 
 use kvshard::Shard;
 
-/// A read from an SSD.
-const READ_NANOS: usize = 100_000;
+/// Decoding a value from the tier.
+const READ_NANOS: usize = 2000;
+/// Values that are read from the tier together.
+const READS_AHEAD: usize = 32;
 
 /// The work that is left in a slice, in estimated nanoseconds. No clock is read, so that a simulation repeats itself.
 #[derive(Clone, Copy, Debug)]
@@ -20,6 +22,13 @@ impl Budget {
     #[inline]
     pub(crate) fn spend_on_reads(&mut self, shard: &Shard) {
         self.spend(shard.fetcher.take_reads() * READ_NANOS);
+    }
+
+    /// Ends a slice for which a value was [not at hand](Shard::is_at_hand), and begins the reads for the first of the `following` keys too.
+    #[cold]
+    pub(crate) fn await_reads<'k>(&mut self, shard: &Shard, db: usize, now: i64, following: impl Iterator<Item = &'k [u8]>) {
+        following.take(READS_AHEAD).for_each(|key| _ = shard.is_at_hand(db, key, now));
+        self.0 = 0;
     }
 
     /// Gives the n-th repetition of work that writes have spoilt slices of 2^(n-1) times the size, so that writers cannot keep it from ending.

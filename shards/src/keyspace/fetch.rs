@@ -12,7 +12,7 @@ use crate::settings::Replica;
 use crate::shard::Shard;
 use crate::tier::{Fetches, Reads, Stored, record};
 use kvheap::Account;
-use std::cell::{Cell, OnceCell};
+use std::cell::{Cell, OnceCell, RefCell};
 
 /// Values with expired fields that are read at once.
 const OVERDUE_MAX: usize = 64;
@@ -38,6 +38,9 @@ pub struct Fetcher {
     borrowed: OnceCell<Box<typed_arena::Arena<OwnedEntry>>>,
     borrowed_count: Cell<usize>,
     has_failed: Cell<bool>,
+    /// Set within [`Shard::without_blocking`].
+    begun: RefCell<Option<(Reads, Fetches)>>,
+    is_waiting: Cell<bool>,
 }
 
 /// The entries that stood for a command's values, with their databases.
@@ -168,7 +171,7 @@ impl Shard {
         self.trash.discard(plain);
     }
 
-    pub(crate) fn is_stored(&self, db: usize, key: &Key<'_>) -> bool {
+    pub fn is_stored(&self, db: usize, key: &Key<'_>) -> bool {
         self.settings.is_tiered && matches!(self.dbs[db].value(key), Some(Value::Stored(_)))
     }
 
@@ -176,6 +179,38 @@ impl Shard {
     pub fn with_value<R>(&self, key: &[u8], value: Value<'_>, look: impl FnOnce(Value<'_>) -> R) -> Result<R, Error> {
         let Value::Stored(stored) = value else { return Ok(look(value)) };
         stored.read(key, None, &self.settings, self.hasher.state()).map(|plain| look(plain.value()))
+    }
+
+    /// Runs a slice of a follower's work, which asks [`Shard::is_at_hand`] before it reads a value. If the answer was no, the slice has
+    /// ended early, and the fetches are returned: the next slice is due when they are done, and needs them held.
+    pub fn without_blocking<R>(&mut self, reads: &mut Reads, slice: impl FnOnce(&mut Shard) -> R) -> (R, Option<Fetches>) {
+        *self.fetcher.begun.get_mut() = Some((std::mem::take(reads), Fetches::default()));
+        let result = slice(self);
+        let (begun, fetches) = self.fetcher.begun.take().expect("slices do not nest");
+        *reads = begun;
+        (result, self.fetcher.is_waiting.take().then_some(fetches))
+    }
+
+    /// False if [`Shard::readable`] would block for this key's value, in a slice that can end early. Its read has then begun.
+    #[inline]
+    pub fn is_at_hand(&self, db: usize, key: &[u8], now: i64) -> bool {
+        !self.settings.is_tiered || self.begin_read(db, key, now)
+    }
+
+    #[inline(never)]
+    fn begin_read(&self, db: usize, key: &[u8], now: i64) -> bool {
+        if let Some((reads, fetches)) = &mut *self.fetcher.begun.borrow_mut()
+            && let Some((Value::Stored(stored), _)) = self.living(db, key, now)
+            && stored.may_be_indexed()
+        {
+            let mut own = Fetches::default();
+            stored.fetch(reads, &mut own);
+            let is_done = own.are_done();
+            fetches.append(own);
+            self.fetcher.is_waiting.update(|is_waiting| is_waiting || !is_done);
+            return is_done;
+        }
+        true
     }
 
     /// For a follower: a key's value or, if an index may cover a stored one, a copy that lives until [`Shard::with_follower`] returns.
@@ -229,6 +264,12 @@ impl Fetcher {
 
     pub fn has_overdue(&self) -> bool {
         !self.overdue.is_empty()
+    }
+
+    /// Whether [`Shard::is_at_hand`] has said no in this slice.
+    #[inline]
+    pub fn is_waiting(&self) -> bool {
+        self.is_waiting.get()
     }
 
     /// How many values [`Shard::readable`] has read since the last call.

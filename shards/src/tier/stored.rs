@@ -53,6 +53,7 @@ struct Held {
 }
 
 /// The reads that one core has yet to begin.
+#[derive(Default)]
 pub struct Reads {
     reader: Option<u16>,
     transfers: Vec<Transfer>,
@@ -140,7 +141,7 @@ impl Stored {
 
     /// Fetches the records side by side, and blocks until all reads have ended.
     pub fn fetch_now<'a>(values: impl IntoIterator<Item = &'a Stored>) -> Fetches {
-        let mut reads = Reads { reader: None, transfers: Vec::new() };
+        let mut reads = Reads::default();
         let mut fetches = Fetches::default();
         values.into_iter().for_each(|stored| stored.fetch(&mut reads, &mut fetches));
         if !reads.is_empty() {

@@ -11,6 +11,7 @@ use kvguard::{Work, contain};
 use kvheap::Account;
 use kvsearch::cluster::Ask;
 use kvsearch::command::{Round, SearchAction, Task};
+use kvshard::tier::Fetches;
 use kvshard::{Error, Reply, Shard, ShardId};
 use std::sync::{Arc, Mutex};
 
@@ -29,6 +30,8 @@ struct Parked {
     done: usize,
     /// The time that the slices have taken.
     nanos: u64,
+    /// The last ones that a slice has waited for.
+    fetches: Option<Arc<Fetches>>,
 }
 
 /// The gathering that a command waits for; `None` if its reply is complete.
@@ -85,10 +88,8 @@ fn run_parked(core: &mut Core, parked: &mut Parked, limit: TimeLimit) -> Sliced 
     core.store.whole_shard_mut().into_iter().for_each(|shard| search::follow(core.view.node(), core.view.id(), shard));
     let outcome: Outcome = loop {
         let home = ShardId::at(core.view.id().index() + parked.done);
-        let is_done = match core.store.whole_shard_mut() {
-            Some(shard) => run_slice(shard, home, &mut *parked.tasks[parked.done], limit),
-            None => Err(core.view.shard_away_error()),
-        };
+        let ran = core.store.run_slice(|shard| run_slice(shard, home, &mut *parked.tasks[parked.done], limit));
+        let (is_done, awaited) = ran.unwrap_or_else(|| (Err(core.view.shard_away_error()), None));
         parked.done += usize::from(is_done == Ok(true));
         match is_done {
             Err(error) => break Err(error),
@@ -96,11 +97,12 @@ fn run_parked(core: &mut Core, parked: &mut Parked, limit: TimeLimit) -> Sliced 
             Ok(true) if core.view.time.nanos() - began < SLICE_NANOS => {}
             Ok(_) => {
                 parked.nanos += core.view.time.nanos() - began;
-                return Sliced::Unfinished;
+                return awaited.map_or(Sliced::Unfinished, |new| Sliced::Fetching(parked.fetches.insert(Arc::new(new)).clone()));
             }
         }
     };
     parked.tasks.clear();
+    parked.fetches = None;
     Sliced::Finished { result: Box::new(outcome), earlier_nanos: parked.nanos }
 }
 

@@ -7,6 +7,7 @@ use crate::dispatch::locks::LockId;
 use crate::dispatch::mesh::message::{Answer, Job, JobTarget, MeshRequest};
 use crate::dispatch::queue::Work;
 use kvshard::keyspace::ClientId;
+use kvshard::tier::Fetches;
 use kvshard::{Shard, ShardId};
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -25,13 +26,16 @@ pub(crate) struct WaitingJobs {
     for_input: Vec<WaitingJob>,
     /// They wait for their next slice.
     unfinished: VecDeque<(JobTarget, Job)>,
+    /// They wait for reads from the tier.
+    fetching: Vec<(JobTarget, Job, Arc<Fetches>)>,
     /// `None` until it is first needed.
     index_upkeep: Option<Job>,
 }
 
 impl WaitingJobs {
     pub(crate) fn are_due(&self) -> bool {
-        !self.for_next_turn.is_empty() || !self.for_input.is_empty() || !self.unfinished.is_empty()
+        let has_fetched = self.fetching.iter().any(|(.., fetches)| fetches.are_done());
+        has_fetched || !self.for_next_turn.is_empty() || !self.for_input.is_empty() || !self.unfinished.is_empty()
     }
 }
 
@@ -61,6 +65,8 @@ impl Host {
     #[inline]
     pub(crate) fn run_due_jobs(&mut self) {
         if self.jobs.are_due() {
+            let fetched = self.jobs.fetching.extract_if(.., |(.., fetches)| fetches.are_done());
+            self.jobs.unfinished.extend(fetched.map(|(target, job, _)| (target, job)));
             self.jobs.for_next_turn.extend(self.jobs.unfinished.pop_front().map(|(target, job)| (target, Needs::Shard, job)));
             let next = std::mem::take(&mut self.jobs.for_input);
             for (target, needs, job) in std::mem::replace(&mut self.jobs.for_next_turn, next) {
@@ -92,6 +98,7 @@ impl Host {
         core.view.time.stamp();
         match result.downcast().map_or_else(|result| Sliced::Finished { result, earlier_nanos: 0 }, |sliced| *sliced) {
             Sliced::Unfinished => self.jobs.unfinished.push_back((target, job.clone())),
+            Sliced::Fetching(fetches) => self.jobs.fetching.push((target, job.clone(), fetches)),
             Sliced::Finished { result, earlier_nanos } => {
                 let nanos = earlier_nanos + (core.view.time.last_stamp() - began);
                 self.mesh.answer(id.core, Answer::JobDone { target, result, nanos });

@@ -68,6 +68,10 @@ impl Source {
     }
 }
 
+pub(super) fn needs_document(loads: &[Load]) -> bool {
+    loads.iter().any(|load| matches!(load.source, Source::Document { .. } | Source::AllFields { .. }))
+}
+
 pub(super) fn fill(loads: &[Load], hit: &Hit<'_>, dialect: u8, row: &mut [Value], work: &mut Work) -> Result<(), Error> {
     let document = LazyCell::new(|| hit.document());
     for load in loads {

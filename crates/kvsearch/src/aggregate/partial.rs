@@ -122,11 +122,16 @@ impl Partial {
             return Ok(());
         }
         let place = match &stage.end {
+            End::Group(_) if hit.is_some_and(|hit| hit.is_deferred(|| false)) => return Ok(()),
             End::Group(grouping) => return self.groups.add(grouping, row, rank, work),
             End::Sort { keys, .. } => order::place(keys, row, rank, work)?,
         };
+        let is_kept = place > self.batch.after && self.rows.admits(&place);
+        if hit.is_some_and(|hit| hit.is_deferred(|| is_kept && load::needs_document(&self.pipeline.late_loads))) {
+            return Ok(());
+        }
         self.sorted += 1;
-        if place > self.batch.after && self.rows.admits(&place) {
+        if is_kept {
             if let Some(hit) = hit {
                 load::fill(&self.pipeline.late_loads, hit, self.pipeline.dialect, row, work)?;
             }
@@ -149,6 +154,9 @@ impl Partial {
 impl Collector for Partial {
     fn collect(&mut self, hit: &Hit<'_>, budget: &mut Budget) -> Result<(), Error> {
         budget.spend_on_reads(hit.view.shard);
+        if hit.view.shard.settings.is_tiered && load::needs_document(&self.pipeline.early_loads) && hit.is_deferred(|| true) {
+            return Ok(());
+        }
         let (mut row, mut work) = (std::mem::take(&mut self.spare), Work::default());
         row.clear();
         row.reserve_exact(self.pipeline.width);

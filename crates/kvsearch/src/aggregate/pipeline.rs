@@ -93,6 +93,10 @@ impl Pipeline {
         Ok(Pipeline { dialect, given, width, early_loads, late_loads, stages, tail: steps, columns: scope.columns.into() })
     }
 
+    pub(super) fn needs_document(&self) -> bool {
+        load::needs_document(&self.early_loads) || load::needs_document(&self.late_loads)
+    }
+
     /// The last field of the schema that a row reads from the index.
     pub(super) fn last_field(&self) -> Option<usize> {
         self.early_loads.iter().chain(&self.late_loads).filter_map(|load| load.source.indexed_field()).max()

@@ -69,6 +69,10 @@ impl Task for Read {
         };
         while !budget.is_spent() {
             let Some(key) = self.keys.args().get(self.done) else { return Ok(true) };
+            if !view.shard.is_at_hand(0, key, view.now) {
+                budget.await_reads(view.shard, 0, view.now, self.keys.args().iter().skip(self.done + 1));
+                break;
+            }
             self.done += 1;
             budget.spend(LOOKUP_NANOS);
             budget.spend_on_reads(view.shard);

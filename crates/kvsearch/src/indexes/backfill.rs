@@ -56,6 +56,9 @@ impl Backfill {
         budget: &mut Budget,
     ) {
         while !budget.is_spent() {
+            if self.pending.last().is_some_and(|key| !shard.is_at_hand(0, key, now)) {
+                return budget.await_reads(shard, 0, now, self.pending.iter().rev().skip(1).map(|key| &**key));
+            }
             if let Some(key) = self.pending.pop() {
                 let entry = shard.living(0, &key, now).and_then(|(value, expiry)| Some((shard.readable(&key, value)?, expiry)));
                 budget.spend_on_reads(shard);

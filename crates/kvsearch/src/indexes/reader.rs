@@ -95,6 +95,10 @@ impl Reader {
         }
         let next_due = if expired == Expired::Removed { Index::overdue } else { Index::with_overdue_field };
         while let Some(id) = next_due(index, shard, now).filter(|_| !budget.is_spent()) {
+            if !shard.is_at_hand(0, index.documents.key(id), now) {
+                budget.await_reads(shard, 0, now, std::iter::empty());
+                break;
+            }
             budget.spend(unguarded(|| index.expire(id, shard, now)));
             budget.spend_on_reads(shard);
         }

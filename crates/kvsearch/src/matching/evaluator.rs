@@ -375,7 +375,8 @@ impl<'a> Evaluator<'a> {
 
     fn hamming(&mut self) -> Option<f64> {
         self.cost += 300 + self.query.payload.len();
-        let document = self.view.document(self.view.index.documents.key(self.id))?;
+        let key = Some(self.view.index.documents.key(self.id));
+        let document = self.view.document(key.filter(|key| self.view.shard.is_at_hand(0, key, self.view.now))?)?;
         Some(similarity(&document.first(self.query.definition.payload_field.as_ref()?)?, &self.query.payload))
     }
 

@@ -12,7 +12,7 @@ use kvshard::Error;
 
 /// Takes the matches of one shard. With KNN these are the shard's k nearest, of which the command picks the nearest of all.
 pub(crate) trait Collector: Transfer + Send + 'static {
-    /// Called at most once for each match.
+    /// Called once for each match, unless the hit [is deferred](Hit::is_deferred). It asks that before it changes anything.
     fn collect(&mut self, hit: &Hit<'_>, budget: &mut Budget) -> Result<(), Error>;
 
     fn demand(&self) -> Demand {
@@ -124,6 +124,13 @@ impl<'a> Hit<'a> {
             }
         });
         terms.collect()
+    }
+
+    /// Whether the hit will come again in a later slice, because its document or an earlier one is on its way from the tier.
+    #[inline]
+    pub(crate) fn is_deferred(&self, needs_document: impl FnOnce() -> bool) -> bool {
+        let View { shard, now, .. } = *self.view;
+        shard.settings.is_tiered && ((needs_document() && !shard.is_at_hand(0, self.key, now)) || shard.fetcher.is_waiting())
     }
 
     pub(crate) fn document(&self) -> Option<Document<'a>> {

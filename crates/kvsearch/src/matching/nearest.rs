@@ -1,7 +1,7 @@
 //! KNN in one shard: searches the vectors, and collects the hits. If writes take hits away, it searches for the rest.
 
 use super::hit::{Collector, Hit};
-use super::visitor::Visitor;
+use super::visitor::{BATCH, Visitor};
 use crate::budget::Budget;
 use crate::index::key_order;
 use crate::query::Query;
@@ -80,11 +80,22 @@ impl Nearest {
 
     fn collect(&mut self, visitor: &mut Visitor<'_>, collector: &mut impl Collector, budget: &mut Budget) -> Result<(), Error> {
         while let Some(near) = self.hits.pop_if(|_| !budget.is_spent()) {
+            let mut is_new = false;
             visitor.visit(near.id, true, budget, &mut |hit: &Hit<'_>, budget: &mut Budget| {
                 let is_as_near =
                     hit.distances.last().copied().flatten().is_some_and(|distance| distance.total_cmp(&near.distance).is_le());
-                if is_as_near && self.found.insert(hit.id) { collector.collect(hit, budget) } else { Ok(()) }
+                is_new = is_as_near && !self.found.contains(hit.id);
+                if is_new { collector.collect(hit, budget) } else { Ok(()) }
             })?;
+            if visitor.is_deferred() {
+                self.hits.push(near);
+                let following = self.hits.iter().rev().skip(1).take(BATCH).map(|hit| hit.id);
+                let take = &mut |hit: &Hit<'_>, budget: &mut Budget| collector.collect(hit, budget);
+                return visitor.await_reads(following, true, budget, take);
+            }
+            if is_new {
+                self.found.insert(near.id);
+            }
             self.version.take_if(|_| !self.found.contains(near.id));
         }
         Ok(())

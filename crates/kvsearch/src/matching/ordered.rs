@@ -79,20 +79,27 @@ impl OrderedScan {
                 if collector.is_full() && last.is_none_or(|last| last.number != pair.number) {
                     return Ok(Some(self.end(Candidates::default(), view)));
                 }
-                last = Some(pair);
                 budget.spend(SKIP_COST);
                 let take = &mut |hit: &Hit<'_>, budget: &mut Budget| collector.collect(hit, budget);
                 if wanted.next_if_eq(&pair.id).is_none() || !self.position.sorts_at(pair, view) || self.found.contains(pair.id) {
                     self.skips_left = self.skips_left.saturating_sub(1);
-                } else if visitor.visit(pair.id, are_matches, budget, take)? {
-                    self.found.insert(pair.id);
+                } else {
+                    let is_match = visitor.visit(pair.id, are_matches, budget, take)?;
+                    if visitor.is_deferred() {
+                        visitor.await_reads(wanted, are_matches, budget, take)?;
+                        break;
+                    }
+                    if is_match {
+                        self.found.insert(pair.id);
+                    }
                 }
+                last = Some(pair);
                 if budget.is_spent() {
                     break;
                 }
             }
             match &mut self.position {
-                Position::Key(key) => *key = last.map(|last| view.index.documents.key(last.id).to_vec()),
+                Position::Key(key) => *key = last.map(|last| view.index.documents.key(last.id).to_vec()).or(key.take()),
                 Position::Number { last: own, .. } => *own = last,
             }
         }

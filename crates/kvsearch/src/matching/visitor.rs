@@ -67,6 +67,25 @@ impl<'a> Visitor<'a> {
             .map(|()| true)
     }
 
+    /// Whether the last visit has to be repeated in a later slice; see [`Hit::is_deferred`].
+    #[inline]
+    pub(super) fn is_deferred(&self) -> bool {
+        self.view.shard.fetcher.is_waiting()
+    }
+
+    /// Ends the slice after a deferred visit. The `following` documents are visited, so that their reads begin too.
+    #[cold]
+    pub(super) fn await_reads(
+        &mut self,
+        mut following: impl Iterator<Item = u32>,
+        were_matches: bool,
+        budget: &mut Budget,
+        take: &mut impl Take,
+    ) -> Result<(), Error> {
+        *budget = Budget(0);
+        following.try_for_each(|id| self.visit(id, were_matches, budget, take).map(drop))
+    }
+
     fn measure(&mut self, id: u32, budget: &mut Budget) {
         let clauses = self.query.vectors.iter().filter(|clause| clause.yields.is_some());
         self.distances.clear();

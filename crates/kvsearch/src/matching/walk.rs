@@ -59,12 +59,17 @@ impl Walk {
                 return Ok(true);
             }
             visitor.prefetch(&batch[..len], are_matches);
-            for &id in &batch[..len] {
+            for (at, &id) in batch[..len].iter().enumerate() {
                 if budget.is_spent() {
                     self.next = id;
                     return Ok(false);
                 }
-                match (visitor.visit(id, are_matches, budget, take)?, are_matches) {
+                let is_match = visitor.visit(id, are_matches, budget, take)?;
+                if visitor.is_deferred() {
+                    self.next = id;
+                    return visitor.await_reads(batch[at + 1..len].iter().copied(), are_matches, budget, take).map(|()| false);
+                }
+                match (is_match, are_matches) {
                     (true, false) => _ = self.found.insert(id),
                     (false, true) => _ = self.found.remove(id),
                     _ => {}

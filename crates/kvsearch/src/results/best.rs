@@ -55,6 +55,10 @@ impl Best {
         Best { request: request.clone(), rows: BinaryHeap::new(), matches: 0, is_eager, rows_max }
     }
 
+    fn shows_documents(&self) -> bool {
+        self.request.fields.is_some() || self.request.flags.with_payloads
+    }
+
     fn keep(&mut self, hit: &Hit<'_>, value: SortValue<'_>, budget: &mut Budget) -> Result<(), Error> {
         let value = match value {
             SortValue::Number(number) => SortValue::Number(number),
@@ -88,7 +92,9 @@ impl Collector for Best {
     #[inline]
     fn collect(&mut self, hit: &Hit<'_>, budget: &mut Budget) -> Result<(), Error> {
         budget.spend_on_reads(hit.view.shard);
-        self.matches += 1;
+        if matches!(self.request.order, Order::Loaded(_)) && hit.is_deferred(|| true) {
+            return Ok(());
+        }
         let value = match self.request.order {
             Order::Score => Some(SortValue::Number(-hit.score)),
             Order::Distance(at) => hit.distances[at].map(SortValue::Number),
@@ -102,10 +108,13 @@ impl Collector for Best {
             }
         };
         let value = value.unwrap_or(SortValue::Missing);
-        if self.rows.len() < self.rows_max || self.rows.peek().is_some_and(|worst| worst.compare(&value, hit.key()).is_gt()) {
-            self.keep(hit, value, budget)?;
+        let is_kept =
+            self.rows.len() < self.rows_max || self.rows.peek().is_some_and(|worst| worst.compare(&value, hit.key()).is_gt());
+        if hit.is_deferred(|| is_kept && self.is_eager && self.shows_documents()) {
+            return Ok(());
         }
-        Ok(())
+        self.matches += 1;
+        if is_kept { self.keep(hit, value, budget) } else { Ok(()) }
     }
 
     fn demand(&self) -> Demand {
@@ -133,7 +142,11 @@ impl Collector for Best {
     fn end_slice(&mut self, view: View<'_>, budget: &mut Budget) -> Result<(), Error> {
         if self.rows.len() <= if self.is_eager { BATCHED_ROWS_MAX } else { EARLY_ROWS_MAX } {
             let mut rows = std::mem::take(&mut self.rows).into_vec();
-            rows.iter_mut().filter(|row| row.encoded.is_empty()).try_for_each(|row| row.load(&self.request, view, budget))?;
+            // A document in the tier is read only once its row is known to be on the page.
+            let skips_stored = view.shard.settings.is_tiered && !self.is_eager && self.shows_documents();
+            let is_skipped = |row: &Row| skips_stored && view.shard.is_stored(0, &view.shard.hasher.key(&row.key));
+            let mut due = rows.iter_mut().filter(|row| row.encoded.is_empty() && !is_skipped(row));
+            due.try_for_each(|row| row.load(&self.request, view, budget))?;
             self.rows = rows.into();
         }
         Ok(())

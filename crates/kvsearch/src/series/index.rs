@@ -79,19 +79,24 @@ impl LabelIndexes {
     }
 
     /// `None`: the budget is spent before the index is complete, or there is no such database.
-    pub(super) fn open(&mut self, shard: &Shard, home: ShardId, db: usize, budget: &mut Budget) -> Option<&LabelIndex> {
+    pub(super) fn open(&mut self, shard: &Shard, home: ShardId, db: usize, now: i64, budget: &mut Budget) -> Option<&LabelIndex> {
         let _account = Account::Data.enter();
         let keys = shard.dbs().get(db)?;
         let index = self.by_db.entry(db).or_insert_with(|| LabelIndex { cursor: Some(Cursor::START), ..LabelIndex::default() });
         while let Some(cursor) = index.cursor.filter(|_| !budget.is_spent()) {
             budget.spend(KEY_NANOS);
-            index.cursor = keys.scan_home(home, cursor, 32, &mut |entry| {
+            let next = keys.scan_home(home, cursor, 32, &mut |entry| {
                 let value = Some(entry.value()).filter(|value| value.type_name() == Series::TYPE_NAME);
+                let value = value.filter(|_| shard.is_at_hand(db, entry.key(), now));
                 let series = value.and_then(|value| Series::of(shard.readable(entry.key(), value)?));
                 series.inspect(|series| index.set(entry.key(), Some(series)));
                 budget.spend_on_reads(shard);
                 budget.spend(KEY_NANOS + series.map_or(0, |series| LABEL_NANOS * series.labels().iter().count()));
             });
+            match shard.fetcher.is_waiting() {
+                true => budget.await_reads(shard, db, now, std::iter::empty()),
+                false => index.cursor = next,
+            }
         }
         index.cursor.is_none().then_some(index)
     }

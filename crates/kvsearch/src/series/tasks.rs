@@ -8,6 +8,7 @@ use kvshard::types::time_series::replies::write_row;
 use kvshard::types::time_series::{Labels, RangeScan, Sample, Series};
 use kvshard::{Error, Shard};
 use std::collections::BTreeMap;
+use std::iter::Peekable;
 use std::sync::Arc;
 
 const SERIES_NANOS: usize = 400;
@@ -31,7 +32,7 @@ pub(super) type OpenBuckets = BTreeMap<Box<[u8]>, Sample>;
 /// The series of a home that pass the filter.
 struct Passing {
     job: Arc<SeriesJob>,
-    candidates: Option<roaring::bitmap::IntoIter>,
+    candidates: Option<Peekable<roaring::bitmap::IntoIter>>,
 }
 
 impl Passing {
@@ -39,12 +40,17 @@ impl Passing {
     fn next<'s>(&mut self, slice: &mut Slice<'s>) -> Option<(Box<[u8]>, &'s Series)> {
         let SeriesJob { query, db, share, .. } = &*self.job;
         let home = slice.indexes.home();
-        let index = slice.indexes.labels().open(slice.shard, home, *db, &mut slice.budget)?;
-        let candidates = self.candidates.get_or_insert_with(|| index.candidates(&query.filter).into_iter());
+        let index = slice.indexes.labels().open(slice.shard, home, *db, slice.now, &mut slice.budget)?;
+        let candidates = self.candidates.get_or_insert_with(|| index.candidates(&query.filter).into_iter().peekable());
         while !slice.budget.is_spent() {
             slice.budget.spend(SERIES_NANOS);
             slice.budget.spend_on_reads(slice.shard);
-            let key = index.key(candidates.next()?).filter(|key| share.as_ref().is_none_or(|share| share.has(key)));
+            let key = index.key(*candidates.peek()?).filter(|key| share.as_ref().is_none_or(|share| share.has(key)));
+            if key.is_some_and(|key| !slice.shard.is_at_hand(*db, key, slice.now)) {
+                slice.budget.await_reads(slice.shard, *db, slice.now, candidates.clone().skip(1).filter_map(|id| index.key(id)));
+                break;
+            }
+            candidates.next();
             let Some((key, series)) = key.and_then(|key| Some((key, series_at(slice.shard, *db, key, slice.now)?))) else {
                 continue;
             };
@@ -93,6 +99,11 @@ pub(super) struct ReadOpenBuckets {
 impl Task for ReadOpenBuckets {
     fn run(&mut self, slice: &mut Slice<'_>) -> Result<bool, Error> {
         while let Some([destination, source]) = self.rules.pop_if(|_| !slice.budget.is_spent()) {
+            if !slice.shard.is_at_hand(self.db, &source, slice.now) {
+                slice.budget.await_reads(slice.shard, self.db, slice.now, self.rules.iter().rev().map(|[_, source]| &**source));
+                self.rules.push([destination, source]);
+                break;
+            }
             slice.budget.spend(SERIES_NANOS);
             let open = series_at(slice.shard, self.db, &source, slice.now).and_then(|series| series.open_bucket(&destination));
             self.found.extend(open.map(|sample| (destination, sample)));

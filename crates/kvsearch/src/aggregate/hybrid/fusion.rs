@@ -76,7 +76,7 @@ impl Collector for Window {
         };
         let place = order::rank(Some(sorted_by), hit.key());
         budget.spend(COMPARE_NANOS);
-        if self.matches.admits(&place) {
+        if self.matches.admits(&place) && !hit.is_deferred(|| self.plan.pipeline.needs_document()) {
             let mut work = Work::default();
             let row = self.plan.pipeline.load(hit, &mut work)?;
             let bytes = row_bytes(&row) + hit.key().len();
