@@ -54,6 +54,8 @@ pub struct Spec {
     pub blind: bool,
     /// The command uses only the types, expiries and access clocks of its keys, so it reads no value from the tier.
     pub ignores_values: bool,
+    /// The command looks at a value before it replaces or removes it, although its key's flags do not say so.
+    pub inspects_old_value: bool,
     /// Keeps the part of a value that the command may change, for a script's rollback. `None`: the whole value is copied.
     pub before_image: Option<ImageOf>,
     /// For commands that use further keys depending on the data (the patterns of SORT).
@@ -141,6 +143,7 @@ impl Spec {
         split: Split::Values,
         blind: false,
         ignores_values: false,
+        inspects_old_value: false,
         before_image: None,
         dynamic_keys: None,
         linking: None,

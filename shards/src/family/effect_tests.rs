@@ -3,6 +3,7 @@
 use super::commands;
 use super::testing::{Session, lookup, words};
 use crate::command::{Flags, Group, key_uses};
+use crate::tier::tests::store_all;
 use crate::undo::Undo;
 
 /// (commands before, separated by `;`, where `+5` moves the clock; the command; its effects, separated by `;`)
@@ -408,6 +409,29 @@ fn every_write_can_be_taken_back() {
         s.run(line);
         undo.take_back(&mut s.shard);
         assert_eq!(state(&mut s), before, "{setup} | {line}");
+    }
+}
+
+#[test]
+fn every_write_does_the_same_to_stored_values() {
+    const FILLINGS: &[&str] = &["", "SET @ v", "RPUSH @ v", "HSET @ f v", "SADD @ v", "ZADD @ 1 v", "XADD @ 1 f v"];
+    for ((setup, line, _), filling) in CASES.iter().flat_map(|case| FILLINGS.iter().map(move |filling| (case, filling))) {
+        let args = words(line);
+        let mut uses = Vec::new();
+        let _has_none = key_uses(&lookup(args.args()).expect("exists").spec, args.args(), &mut uses);
+        let keys = Vec::from_iter(uses.iter().map(|used| args.args().at(used.index).escape_ascii().to_string()));
+        let [plain, stored] = [false, true].map(|is_stored| {
+            let mut s = Session::new();
+            run_setup(&mut s, setup);
+            for key in keys.iter().filter(|_| !filling.is_empty()) {
+                run_setup(&mut s, &format!("DEL {key};{}", filling.replace('@', key)));
+            }
+            if is_stored {
+                store_all(&mut s.shard);
+            }
+            (s.run(line), s.log())
+        });
+        assert_eq!(stored, plain, "{setup} | {filling} | {line}");
     }
 }
 

@@ -96,7 +96,8 @@ fn uses(spec: &Spec, args: Args<'_>) -> smallvec::SmallVec<[KeyUse; 2]> {
 
 /// Whether a command replaces or removes a key, whatever it holds. Those of modules check the type of what they replace.
 fn is_blind(spec: &Spec, access: KeyAccess) -> bool {
-    (access.has(KeyAccess::OW) || access.has(KeyAccess::RM)) && !access.has(KeyAccess::ACCESS) && !spec.flags.has(Flags::MODULE)
+    let may_look = access.has(KeyAccess::ACCESS) || spec.inspects_old_value || spec.flags.has(Flags::MODULE);
+    (access.has(KeyAccess::OW) || access.has(KeyAccess::RM)) && !may_look
 }
 
 impl Shard {
@@ -249,7 +250,8 @@ impl Shard {
             let is_primary = self.settings.replica == Replica::No;
             if self.promote(db, &name).is_ok() && is_primary && !is_locked(&name) && !self.owes_large(&name) {
                 let _account = Account::Data.enter();
-                self.expire_fields(db, &self.hasher.key(&name), now, crate::exec::EXPIRED_AT_ONCE);
+                let removed = self.expire_fields(db, &self.hasher.key(&name), now, crate::exec::EXPIRED_AT_ONCE);
+                self.stats.expired_fields_active += removed as u64;
             }
         }
     }

@@ -6,8 +6,8 @@ use crate::keyspace::Value;
 use kvheap::Account;
 use std::sync::Arc;
 
-/// A segment is so long, unless it has one longer record or fills a shorter hole. Short in tests, so that they have many.
-pub(super) const SEGMENT_BYTES: usize = if cfg!(test) { 32 << 10 } else { 256 << 10 };
+/// A segment is so long, unless it has one longer record or fills a shorter hole.
+pub(super) const SEGMENT_BYTES: usize = 256 << 10;
 pub(super) const SEGMENT_BYTES_MIN: usize = SEGMENT_BYTES / 8;
 
 /// Whether the tier takes values.

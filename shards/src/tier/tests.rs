@@ -1,7 +1,9 @@
 use super::*;
 use crate::keyspace::Value;
+use crate::keyspace::spill::Sweep;
 use crate::random::Random;
 use crate::settings::Settings;
+use crate::shard::Shard;
 
 /// A file in memory.
 #[derive(Clone, Default)]
@@ -34,6 +36,14 @@ fn open(file_bytes_max: u64) -> (Memory, Arc<Tier>, Appender) {
     (disk, tier.clone(), Appender::new(tier))
 }
 
+/// Moves all values of a shard to a tier.
+pub(crate) fn store_all(shard: &mut Shard) {
+    let (.., mut appender) = open(1 << 30);
+    let mut sweep = Sweep::default();
+    shard.settings.is_tiered = true;
+    while shard.spill_step(&mut sweep, &mut appender, true, &|_| false).was_worthwhile.is_none() {}
+}
+
 fn bytes_of(stored: &Stored) -> Result<Vec<u8>, Error> {
     let entry = stored.read(b"k", None, &Settings::default(), &ahash::RandomState::with_seeds(1, 2, 3, 4))?;
     let Value::Short(bytes) = entry.value() else { panic!("another type") };
@@ -46,10 +56,11 @@ fn text(number: usize, len: usize) -> Vec<u8> {
 
 #[test]
 fn random_overwrites_keep_every_value_and_a_bounded_file() {
+    const VALUES: usize = 20_000;
     let (disk, tier, mut appender) = open(1 << 30);
     let mut random = Random::new(1);
-    let mut values: Vec<Option<(Stored, Vec<u8>)>> = (0..2000).map(|_| None).collect();
-    for number in 0..22_000 {
+    let mut values: Vec<Option<(Stored, Vec<u8>)>> = (0..VALUES).map(|_| None).collect();
+    for number in 0..11 * VALUES {
         let bytes = text(number, 100 + random.below(1800) as usize);
         let stored = loop {
             match appender.append(Value::Short(&bytes)) {
@@ -59,11 +70,11 @@ fn random_overwrites_keep_every_value_and_a_bounded_file() {
             disk.settle(&tier);
         };
         disk.settle(&tier);
-        values[if number < 2000 { number } else { random.below(2000) as usize }] = Some((stored, bytes));
+        values[if number < VALUES { number } else { random.below(VALUES as u64) as usize }] = Some((stored, bytes));
     }
     values.iter().flatten().for_each(|(stored, bytes)| assert_eq!(bytes_of(stored).as_ref(), Ok(bytes)));
     let size = tier.size();
-    assert!(size.values == 2000 && size.file_bytes * 2 <= size.live_bytes * 3, "{size:?}");
+    assert!(size.values == VALUES as u64 && size.file_bytes * 2 <= size.live_bytes * 3, "{size:?}");
     values.clear();
     appender.flush();
     assert!(tier.size().live_bytes == 0 && tier.size().buffered_bytes == 0 && tier.space.has(size.file_bytes as usize, false));
@@ -71,7 +82,7 @@ fn random_overwrites_keep_every_value_and_a_bounded_file() {
 
 #[test]
 fn a_full_file_takes_values_again_when_others_have_gone() {
-    let (disk, tier, mut appender) = open(1 << 20);
+    let (disk, tier, mut appender) = open(8 << 20);
     let mut append = || {
         disk.settle(&tier);
         appender.append(Value::Short(&text(7, 1000))).or_else(|_| {
@@ -80,11 +91,11 @@ fn a_full_file_takes_values_again_when_others_have_gone() {
         })
     };
     let mut values: Vec<Stored> = std::iter::from_fn(|| append().ok()).collect();
-    assert!(values.len() > 950 && tier.room() == Room::None && tier.size().file_bytes == 1 << 20);
+    assert!(values.len() > 7600 && tier.room() == Room::None && tier.size().file_bytes == 8 << 20);
     let mut kept = [true, true, false].into_iter().cycle();
     values.retain(|_| kept.next() == Some(true));
     values.extend(std::iter::from_fn(|| append().ok()));
-    assert!(values.len() > 850 && tier.size().file_bytes == 1 << 20, "{}", values.len());
+    assert!(values.len() > 6800 && tier.size().file_bytes == 8 << 20, "{}", values.len());
 }
 
 #[test]

@@ -69,8 +69,11 @@ pub(crate) fn window(buffer: &[u8]) -> Range<usize> {
 }
 
 impl DirectIo {
-    pub(crate) fn of(transfer: &Transfer) -> DirectIo {
-        let mut buffer = Account::Other.within(|| vec![0; transfer.bytes() + BLOCK_BYTES]);
+    /// `buffer`: an empty one, or for a read that of an earlier read.
+    pub(crate) fn of(transfer: &Transfer, mut buffer: Vec<u8>) -> DirectIo {
+        let bytes = transfer.bytes() + BLOCK_BYTES;
+        Account::Other.within(|| buffer.reserve_exact(bytes.saturating_sub(buffer.len())));
+        buffer.resize(bytes, 0);
         let window = window(&buffer);
         transfer.fill(&mut buffer[window]);
         DirectIo { buffer, offset: transfer.offset(), is_write: transfer.is_write() }
@@ -242,7 +245,7 @@ impl Disk for BlockingReads {
         let (report, results) = unbounded();
         let is_alone = reads.len() == 1;
         for transfer in reads {
-            let mut io = DirectIo::of(&transfer);
+            let mut io = DirectIo::of(&transfer, Vec::new());
             let began = Moment::now();
             let report = report.clone();
             let then = move |result, buffer| _ = report.send((transfer, result, buffer, began));

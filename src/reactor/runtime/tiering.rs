@@ -4,7 +4,7 @@ use super::kind;
 use crate::core::Core;
 use crate::core::tiering::file::DirectIo;
 use crate::reactor::{Completion, Kernel, Token};
-use kvshard::tier::Transfer;
+use kvshard::tier::{BLOCK_BYTES, Transfer};
 use slab::Slab;
 use std::collections::VecDeque;
 
@@ -13,6 +13,8 @@ const READS_MAX: usize = 128;
 const READ_BYTES_MAX: usize = 2 << 20;
 /// Writes and compactions in flight.
 const BACKGROUND_MAX: usize = 2;
+/// Buffers up to this size are used again, as a new one costs page faults.
+const SPARE_BYTES_MAX: usize = 3 * BLOCK_BYTES;
 
 #[derive(Default)]
 pub(super) struct Transfers {
@@ -21,6 +23,8 @@ pub(super) struct Transfers {
     flights: Slab<(Transfer, u64)>,
     background: usize,
     read_bytes: usize,
+    /// At most [`READS_MAX`].
+    spare_buffers: Vec<Vec<u8>>,
 }
 
 impl Transfers {
@@ -33,7 +37,7 @@ impl Transfers {
             let is_due = self.background < BACKGROUND_MAX && tiering.tier.has_transfers();
             is_due.then(|| tiering.tier.next_transfer()).flatten().inspect(|_| self.background += 1)
         }) {
-            let io = DirectIo::of(&transfer);
+            let io = DirectIo::of(&transfer, self.spare_buffers.pop_if(|_| transfer.is_fetch()).unwrap_or_default());
             let index = self.flights.insert((transfer, core.view.time.nanos()));
             ring.transfer(&tiering.file, io, Token::new(kind::TIER, 0, index as u32));
         }
@@ -52,13 +56,10 @@ impl Transfers {
         }
         let file = &core.view.node().tiering.as_ref().expect("it has begun the transfer").file;
         let nanos = core.view.time.nanos() - began_nanos;
-        file.finish(
-            Some(core.view.id()),
-            transfer,
-            completion.result.map_err(Into::into),
-            &completion.bytes.unwrap_or_default(),
-            nanos,
-        );
+        let buffer = completion.bytes.unwrap_or_default();
+        let is_spare = transfer.is_fetch() && buffer.capacity() <= SPARE_BYTES_MAX;
+        file.finish(Some(core.view.id()), transfer, completion.result.map_err(Into::into), &buffer, nanos);
+        self.spare_buffers.extend(is_spare.then_some(buffer));
         core.requests.is_turn_due = true;
     }
 }

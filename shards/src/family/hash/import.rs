@@ -76,6 +76,7 @@ const SETTING: Spec = Spec {
         Arg::new("fieldset-name", ArgKind::String),
         Arg::new("value", ArgKind::String).flags(ArgFlags::MULTIPLE),
     ],
+    inspects_old_value: true,
     ..Spec::DEFAULT
 };
 

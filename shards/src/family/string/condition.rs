@@ -171,6 +171,7 @@ pub(crate) static DELIFEQ: ShardCommand = Command {
         keys: &[KeySpec::one(1, KeyAccess::RM.with(KeyAccess::DELETE))],
         args: &[Arg::new("key", ArgKind::Key(0)), Arg::new("value", ArgKind::String)],
         before_image: Some(reported),
+        inspects_old_value: true,
         ..Spec::DEFAULT
     },
     run: delifeq,
