@@ -6,7 +6,7 @@ use crate::event::Event;
 use crate::keyspace::dictionaries::Dictionaries;
 use crate::keyspace::export::SlotExport;
 use crate::keyspace::feed::{Feed, FeedEvent, Follower};
-use crate::keyspace::fetch::Fetcher;
+use crate::keyspace::fetcher::Fetcher;
 use crate::keyspace::journal::Journals;
 use crate::keyspace::pool::Pool;
 use crate::keyspace::slot::SlotId;

@@ -4,7 +4,7 @@ use super::facts::KeyspaceFacts;
 use super::search;
 use super::view::CoreView;
 use kvheap::Account;
-use kvshard::keyspace::fetch::Promotion;
+use kvshard::keyspace::fetcher::Promotion;
 use kvshard::keyspace::slot::SlotId;
 use kvshard::random::Random;
 use kvshard::shard::Stats;

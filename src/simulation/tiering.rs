@@ -20,6 +20,9 @@ pub(crate) fn configure(config: &mut Config) {
     config.tiering_eager = true;
 }
 
+/// A core, and the parts of its completion.
+type Ended = (usize, Token, Result<usize, Errno>, Vec<u8>);
+
 #[derive(Default)]
 pub(crate) struct TierDevice {
     pending: Vec<(usize, Token, Arc<TierFile>, DirectIo)>,
@@ -41,12 +44,8 @@ impl TierDevice {
         self.pending.clear();
     }
 
-    /// Returns the core and the parts of its completion. `None`: the transfer takes longer.
-    pub(crate) fn carry_out(
-        &mut self,
-        index: usize,
-        random: &mut Random,
-    ) -> Option<(usize, Token, Result<usize, Errno>, Vec<u8>)> {
+    /// `None`: the transfer takes longer.
+    pub(crate) fn carry_out(&mut self, index: usize, random: &mut Random) -> Option<Ended> {
         if random.chance(self.delays) {
             return None;
         }

@@ -4,6 +4,7 @@
 //! decodes them into their entries, so no handler meets a stored value that it would read. After a command that only reads, a value that
 //! is not hot stays in the tier: one pass over all keys displaces nothing, and writes nothing.
 
+use super::fetcher::Promotion;
 use super::{Key, KeyName, OwnedEntry, Value, ValueMut};
 use crate::command::{Args, Flags, KeyAccess, KeyUse, Spec, key_uses};
 use crate::error::Error;
@@ -12,36 +13,6 @@ use crate::settings::Replica;
 use crate::shard::Shard;
 use crate::tier::{Fetches, Reads, Stored, record};
 use kvheap::Account;
-use std::cell::{Cell, OnceCell, RefCell};
-
-/// Values with expired fields that are read at once.
-const OVERDUE_MAX: usize = 64;
-
-/// Which values stay in memory after a command has read them from the tier.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub enum Promotion {
-    /// There is memory to spare.
-    All,
-    #[default]
-    Hot,
-    /// The memory is full.
-    None,
-}
-
-/// A shard's state for the tier.
-#[derive(Default)]
-pub struct Fetcher {
-    pub promotion: Promotion,
-    /// Stored values with expired fields, which the expiry cycle has passed.
-    overdue: Vec<(usize, KeyName)>,
-    /// The values that [`Shard::readable`] has decoded.
-    borrowed: OnceCell<Box<typed_arena::Arena<OwnedEntry>>>,
-    borrowed_count: Cell<usize>,
-    has_failed: Cell<bool>,
-    /// Set within [`Shard::without_blocking`].
-    begun: RefCell<Option<(Reads, Fetches)>>,
-    is_waiting: Cell<bool>,
-}
 
 /// The entries that stood for a command's values, with their databases.
 pub(crate) type Replaced = Vec<(usize, OwnedEntry)>;
@@ -215,7 +186,7 @@ impl Shard {
     }
 
     /// For a follower: a key's value or, if an index may cover a stored one, a copy that lives until [`Shard::with_follower`] returns.
-    /// `None`: see [`Fetcher::take_failure`].
+    /// `None`: see [`take_failure`](super::fetcher::Fetcher::take_failure).
     #[inline]
     pub fn readable<'a>(&'a self, key: &[u8], value: Value<'a>) -> Option<Value<'a>> {
         match value {
@@ -254,38 +225,5 @@ impl Shard {
                 self.stats.expired_fields_active += removed as u64;
             }
         }
-    }
-}
-
-impl Fetcher {
-    pub(super) fn note_overdue(&mut self, db: usize, name: &[u8]) {
-        if self.overdue.len() < OVERDUE_MAX && !self.overdue.iter().any(|known| (known.0, &*known.1) == (db, name)) {
-            Account::Other.within(|| self.overdue.push((db, KeyName::from_slice(name))));
-        }
-    }
-
-    pub fn has_overdue(&self) -> bool {
-        !self.overdue.is_empty()
-    }
-
-    /// Whether [`Shard::is_at_hand`] has said no in this slice.
-    #[inline]
-    pub fn is_waiting(&self) -> bool {
-        self.is_waiting.get()
-    }
-
-    /// How many values [`Shard::readable`] has read since the last call.
-    #[inline]
-    pub fn take_reads(&self) -> usize {
-        self.borrowed_count.take()
-    }
-
-    /// Whether one was unreadable since the last call.
-    pub fn take_failure(&self) -> bool {
-        self.has_failed.take()
-    }
-
-    pub(crate) fn end_borrowing(&mut self) {
-        self.borrowed.take();
     }
 }

@@ -15,6 +15,7 @@ pub mod expire_fields;
 pub mod export;
 pub mod feed;
 pub mod fetch;
+pub mod fetcher;
 mod form;
 mod hasher;
 pub mod journal;

@@ -1,8 +1,9 @@
 //! One core's open segment.
 
 use super::segment::{Segment, record_bytes};
-use super::{SPARSE_MAX, Stored, Tier, lock, record};
-use crate::keyspace::Value;
+use super::{SPARSE_MAX, Stored, StoredType, Tier, lock, record};
+use crate::keyspace::{Value, sizes};
+use crate::types::TYPES;
 use kvheap::Account;
 use std::sync::Arc;
 
@@ -43,7 +44,7 @@ impl Appender {
             if let Some(segment) = &self.open
                 && let Some(number) = segment.append(&self.payload, deadline_ms)
             {
-                return Ok(Stored::new(segment.clone(), number, value));
+                return Ok(Stored::new(segment.clone(), number, type_of(value), sizes::class_of(value), deadline_ms.is_some()));
             }
             self.open.take().iter().for_each(Segment::seal);
             let room = self.tier.room();
@@ -61,5 +62,21 @@ impl Appender {
     pub fn flush(&mut self) {
         self.open.take().iter().for_each(Segment::seal);
         self.payload = Vec::new();
+    }
+}
+
+fn type_of(value: Value<'_>) -> StoredType {
+    match value {
+        Value::Integer(_) | Value::Short(_) | Value::Long(_) | Value::Compressed(_) => StoredType::String,
+        Value::List(_) => StoredType::List,
+        Value::Hash(_) => StoredType::Hash,
+        Value::Set(_) => StoredType::Set,
+        Value::SortedSet(_) => StoredType::SortedSet,
+        Value::Stream(_) => StoredType::Stream,
+        Value::Extension(value) => {
+            let index = TYPES.iter().position(|listed| listed.identity == value.identity());
+            StoredType::Extension(index.expect("all extension types are listed") as u8)
+        }
+        Value::Stored(stored) => stored.of_type(),
     }
 }

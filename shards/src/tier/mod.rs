@@ -7,6 +7,7 @@
 //! The tier knows no keys. Its locks are taken only for values that are cold, and never across a transfer.
 
 mod appender;
+mod fetch;
 pub(crate) mod record;
 mod segment;
 mod space;
@@ -14,7 +15,7 @@ mod stored;
 mod transfer;
 
 pub use appender::{Appender, Room};
-pub use stored::{Fetch, Fetches, Reads, Stored, StoredType};
+pub use stored::{Fetches, Reads, Stored, StoredType};
 pub use transfer::Transfer;
 
 use crate::error::Error;

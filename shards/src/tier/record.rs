@@ -2,7 +2,9 @@
 //!
 //! Unlike a file, a record keeps what OBJECT ENCODING and XINFO CONSUMERS show. It never outlives the process, so it has no version.
 
+use super::Stored;
 use crate::codec::rdb::{Compression, Dialect, Encoding, Reader, ValueLimits, decode_value, encode_value, value_type};
+use crate::error::Error;
 use crate::keyspace::{NewValue, OwnedEntry, Value, ValueMut};
 use crate::settings::Settings;
 use crate::types;
@@ -73,6 +75,13 @@ fn string(form: Form, bytes: &[u8], out: &mut Vec<u8>) {
 /// Whether the value is a hash that may share its names once it is decoded.
 pub(crate) fn may_share_names(payload: &[u8]) -> bool {
     payload.first() != Some(&(Form::Large as u8))
+}
+
+impl Stored {
+    /// An entry with the value. Blocks for the read, unless somebody holds a fetch that is done.
+    pub fn read(&self, key: &[u8], expiry: Option<i64>, settings: &Settings, hasher: &RandomState) -> Result<OwnedEntry, Error> {
+        self.read_with(|payload| decode(payload, key, expiry, settings, hasher))
+    }
 }
 
 pub(crate) fn decode(

@@ -10,8 +10,8 @@
 //!
 //! The checksum's seed is the segment's serial and the record's number, so bytes from another place or time do not pass.
 
+use super::fetch::Fetch;
 use super::space::Extent;
-use super::stored::Fetch;
 use super::{BLOCK_BYTES, Tier, lock};
 use kvheap::Account;
 use std::ops::Range;

@@ -1,14 +1,12 @@
 //! What stands for a value that is in the tier, and the reads that bring its bytes back.
 
+use super::fetch::Fetch;
 use super::segment::Segment;
-use super::{Transfer, UNREADABLE, record};
+use super::{Transfer, UNREADABLE};
 use crate::error::Error;
-use crate::keyspace::{OwnedEntry, Value, sizes};
-use crate::settings::Settings;
 use crate::types::{Identity, TYPES};
-use ahash::RandomState;
 use kvheap::Account;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 
 /// A value in the tier, with all that is known of it without a read. Copies share the record.
 pub struct Stored {
@@ -34,15 +32,6 @@ pub enum StoredType {
     Extension(u8),
 }
 
-/// A record's bytes, or a read of them that is under way. While a fetch is held, its value is decoded without another read.
-pub struct Fetch {
-    /// Who carries out the read. `None`: a caller that blocks for it.
-    reader: Option<u16>,
-    record_bytes: usize,
-    /// `Some(None)`: the read has failed.
-    payload: OnceLock<Option<Box<[u8]>>>,
-}
-
 /// The fetches that a piece of work holds.
 #[derive(Default)]
 pub struct Fetches(Vec<Held>);
@@ -60,23 +49,9 @@ pub struct Reads {
 }
 
 impl Stored {
-    pub(super) fn new(segment: Arc<Segment>, number: u16, value: Value<'_>) -> Stored {
-        let of_type = match value {
-            Value::Integer(_) | Value::Short(_) | Value::Long(_) | Value::Compressed(_) => StoredType::String,
-            Value::List(_) => StoredType::List,
-            Value::Hash(_) => StoredType::Hash,
-            Value::Set(_) => StoredType::Set,
-            Value::SortedSet(_) => StoredType::SortedSet,
-            Value::Stream(_) => StoredType::Stream,
-            Value::Extension(value) => {
-                let index = TYPES.iter().position(|listed| listed.identity == value.identity());
-                StoredType::Extension(index.expect("all extension types are listed") as u8)
-            }
-            Value::Stored(stored) => stored.of_type,
-        };
+    pub(super) fn new(segment: Arc<Segment>, number: u16, of_type: StoredType, size_class: u8, has_deadline: bool) -> Stored {
         let used_in = segment.tier.epoch().wrapping_sub(2);
-        let has_deadline = value.timed().is_some_and(|timed| timed.next().is_some());
-        Stored { segment, number, of_type, size_class: sizes::class_of(value), has_deadline, used_in }
+        Stored { segment, number, of_type, size_class, has_deadline, used_in }
     }
 
     /// For code that needs a value's contents, and is reached only by a command that has fetched them.
@@ -150,14 +125,10 @@ impl Stored {
         fetches
     }
 
-    /// An entry with the value. Blocks for the read, unless somebody holds a fetch that is done.
-    pub fn read(&self, key: &[u8], expiry: Option<i64>, settings: &Settings, hasher: &RandomState) -> Result<OwnedEntry, Error> {
-        self.read_with(|payload| record::decode(payload, key, expiry, settings, hasher))
-    }
-
+    /// Decodes the record. Blocks for the read, unless somebody holds a fetch that is done.
     pub(crate) fn read_with<T>(&self, decode: impl FnOnce(&[u8]) -> Option<T>) -> Result<T, Error> {
         let fetches = Stored::fetch_now([self]);
-        let payload = fetches.iter().next().and_then(|fetch| fetch.payload.get()?.as_deref());
+        let payload = fetches.iter().next().and_then(Fetch::payload);
         payload.and_then(decode).ok_or(UNREADABLE)
     }
 }
@@ -175,21 +146,6 @@ impl Drop for Stored {
     }
 }
 
-impl Fetch {
-    pub(super) fn new(reader: Option<u16>, record_bytes: usize) -> Fetch {
-        Fetch { reader, record_bytes, payload: OnceLock::new() }
-    }
-
-    /// Whether `reader` may wait for this fetch: only the end of its own reads wakes a core.
-    pub(super) fn serves(&self, reader: Option<u16>) -> bool {
-        self.payload.get().is_some() || (reader.is_some() && reader == self.reader)
-    }
-
-    pub(super) fn finish(&self, payload: Option<&[u8]>) {
-        self.payload.get_or_init(|| Account::Clients.within(|| payload.map(Box::from)));
-    }
-}
-
 impl Fetches {
     fn iter(&self) -> impl Iterator<Item = &Fetch> {
         self.0.iter().filter_map(|held| held.fetch.as_deref())
@@ -202,12 +158,12 @@ impl Fetches {
 
     /// Whether all reads have ended, well or not.
     pub fn are_done(&self) -> bool {
-        self.0.iter().rev().filter_map(|held| held.fetch.as_ref()).all(|fetch| fetch.payload.get().is_some())
+        self.0.iter().rev().filter_map(|held| held.fetch.as_ref()).all(|fetch| fetch.is_done())
     }
 
     /// The bytes of their records.
     pub fn bytes(&self) -> usize {
-        self.iter().map(|fetch| fetch.record_bytes).sum()
+        self.iter().map(Fetch::record_bytes).sum()
     }
 
     pub fn append(&mut self, mut others: Fetches) {

@@ -1,8 +1,9 @@
 //! One read or write of the file. Any thread may carry it out; each must be [finished](Transfer::finish).
 
+use super::fetch::Fetch;
 use super::segment::{Location, Segment, payload_of};
 use super::space::Extent;
-use super::{BLOCK_BYTES, Fetch, Tier};
+use super::{BLOCK_BYTES, Tier};
 use std::ops::Range;
 use std::sync::{Arc, Weak};
 

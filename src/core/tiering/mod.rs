@@ -1,4 +1,4 @@
-//! What the cores of a node with `tiering-dir` share: the [tier](kvshard::tier), its [`file`], and the state of their sweeps.
+//! What the cores of a node with `tiering-dir` share: the [tier](kvshard::tier), its [`mod@file`], and the state of their sweeps.
 
 pub(crate) mod file;
 

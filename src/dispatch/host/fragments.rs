@@ -29,10 +29,13 @@ impl Host {
             LockRequest::Keys(ids) => self.queue.locks().are_free(ids.into_iter()),
             LockRequest::Shard => false,
         };
-        let needs_stored = || fetch::of_fragments(&fragments).any(|wanted| fetch::needs_stored(&self.core.store, wanted));
+        let needs_stored = || {
+            self.core.view.settings().is_tiered
+                && fetch::of_fragments(&fragments).any(|wanted| fetch::needs_stored(&self.core.store, wanted))
+        };
         if !must_hold(&self.core.store, &fragments)
             && !self.core.store.is_cutting()
-            && !(self.core.view.settings().is_tiered && needs_stored())
+            && !needs_stored()
             && (self.queue.locks().is_quiet() || is_free())
         {
             self.run_fragments(None, fragments);

@@ -16,7 +16,7 @@ use crate::core::view::CoreView;
 use crate::dispatch::mesh::Mesh;
 use crate::dispatch::queue::ShardLocks;
 use crate::observe::memory;
-use kvshard::keyspace::fetch::Promotion;
+use kvshard::keyspace::fetcher::Promotion;
 use kvshard::keyspace::spill::Sweep;
 use kvshard::tier::{Appender, Fetches, Room};
 use kvshard::{Shard, ShardId};
