@@ -6,7 +6,9 @@ use super::view::CoreView;
 use crate::observe::log;
 use kvconfig::Config;
 use kvconfig::values::PropagationErrorBehavior;
+use kvshard::Error;
 use kvshard::keyspace::ClientId;
+use kvshard::tier::UNREADABLE;
 
 /// Maximum bytes of an error reply that are logged.
 const LOGGED_ERROR_MAX: usize = 4096;
@@ -19,6 +21,7 @@ pub(crate) fn handle(view: &CoreView, counters: &mut Counters, client: ClientId,
 }
 
 /// Logs and counts an error reply to a command from an append-only file or the primary, as Redis does; no client receives it.
+/// Ends the node if the tier is the cause.
 #[cold]
 pub(crate) fn tell_error(counters: &mut Counters, client: ClientId, name: &str, reply: &[u8]) {
     counters.unexpected_error_replies += 1;
@@ -28,6 +31,11 @@ pub(crate) fn tell_error(counters: &mut Counters, client: ClientId, name: &str, 
     log::warning(&format!(
         "== CRITICAL == This {this} is sending an error to its {to}: '{text}' after processing the command '{name}'"
     ));
+    // The next read may succeed, and would give a value that lacks this write.
+    if matches!(UNREADABLE, Error::Text(text) if reply.get(1..).is_some_and(|reply| reply.starts_with(text.as_bytes()))) {
+        log::warning("Fatal: a write could not be replayed, as its value is unreadable in tiering-dir. Exiting.");
+        std::process::exit(1);
+    }
 }
 
 /// Obeys `propagation-error-behavior`. To be called before the command counts as applied, so that the node never acknowledges the

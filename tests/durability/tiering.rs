@@ -54,6 +54,12 @@ fn file_of(server: &Server) -> PathBuf {
     server.dir.path().join("tier/kvcore-0.tier")
 }
 
+fn damage(server: &Server) {
+    let file = File::options().write(true).open(file_of(server)).unwrap();
+    file.write_all_at(&vec![b'7'; file.metadata().unwrap().len() as usize], 0).unwrap();
+    file.sync_all().unwrap();
+}
+
 fn await_disk(server: &Server) {
     wait_until("all values are written", || {
         let keys = server.client().run("DBSIZE").integer();
@@ -220,9 +226,7 @@ fn a_damaged_file_gives_errors_and_never_replaces_a_good_snapshot() {
     await_disk(&server);
     ok(&mut client, "SAVE");
     let snapshot = fs::read(server.dir.path().join("dump.rdb")).unwrap();
-    let file = File::options().write(true).open(file_of(&server)).unwrap();
-    file.write_all_at(&vec![b'7'; file.metadata().unwrap().len() as usize], 0).unwrap();
-    file.sync_all().unwrap();
+    damage(&server);
 
     for line in ["GET k0", "APPEND k1 x", "MGET k0 k1 k2 k3", "RENAME k2 k9", "MIGRATE 127.0.0.1 1 k3 0 100"] {
         assert!(client.run(line).text().starts_with("IOERR The value"), "{line}");
@@ -237,6 +241,19 @@ fn a_damaged_file_gives_errors_and_never_replaces_a_good_snapshot() {
     await_disk(&server);
     assert_eq!(client.run("GET k0").text(), "new");
     ok(&mut client, "SAVE");
+}
+
+#[test]
+fn a_replica_ends_rather_than_skip_a_write_to_an_unreadable_value() {
+    let primary = Server::following(ONE, &[]);
+    let mut replica = Server::following(TWO, EAGER_TIER);
+    ok(&mut primary.client(), "SET k a");
+    replica.follow(primary.port);
+    caught_up(&primary, &[&replica]);
+    await_disk(&replica);
+    damage(&replica);
+    primary.client().run("APPEND k b");
+    assert_eq!(replica.wait_for_exit(), Some(1));
 }
 
 #[test]
