@@ -70,7 +70,7 @@ impl Shard {
         exec.reads_all_keys = request.reads_all_keys;
         let mut outcome = exec.run(request.command.run, request.args, &mut reply);
         if let Some(replaced) = replaced {
-            self.put_back(replaced, &request.command.spec, &outcome);
+            self.put_back(replaced, &request.command.spec, &outcome, request.now);
         }
         if request.caches.is_some() {
             self.note_read(&request);

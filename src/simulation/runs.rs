@@ -356,6 +356,18 @@ fn seeds_that_have_found_faults_pass() {
 }
 
 #[test]
+fn seeds_with_a_tier_that_have_found_faults_pass() {
+    keep_panics();
+    for (seed, fault) in [
+        (333_558_024_143_671, "a field that a read has removed comes back with the stored value"),
+        (376_367_641_310_178, "a blocked client is answered while its value is read, and served all the same"),
+        (818_930_846_928_255, "a killed script runs the command for whose value it has waited"),
+    ] {
+        assert_eq!(run(&Plan { is_tiered: true, ..Plan::new(seed) }).failure, None, "{fault}");
+    }
+}
+
+#[test]
 fn seeds_with_extras_that_have_found_faults_pass() {
     keep_panics();
     for (seed, fault) in [

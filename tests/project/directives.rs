@@ -73,6 +73,8 @@ const SHOWN: &[(&[&str], &str, &str)] = &[
     (&["search-max-prefix-expansions", "search-on-timeout"], "tests/commands/search.rs", "settings_limit_queries"),
     (&["search-cursor-max-idle", "search-index-cursor-limit"], "tests/commands/search.rs", "settings_limit_queries"),
     (&["compress-idle-ms"], "tests/project/memory.rs", "cold_values_shrink_and_hot_ones_become_plain"),
+    (&["tiering-dir", "tiering-max-bytes"], "tests/durability/tiering.rs", "a_full_or_failing_tier_leaves_it_to_the_policy"),
+    (&["tiering-eager"], "src/simulation/tiering.rs", "commands_transactions_and_scripts_wait_for_slow_reads"),
     (
         &[
             "active-defrag-ignore-bytes",

@@ -98,7 +98,7 @@ impl Shard {
 
     /// After a command: returns the values to the tier that it has only read, unless they are worth their memory.
     #[inline(never)]
-    pub(crate) fn put_back(&mut self, replaced: Replaced, spec: &Spec, outcome: &Outcome) {
+    pub(crate) fn put_back(&mut self, replaced: Replaced, spec: &Spec, outcome: &Outcome, now: i64) {
         let _account = Account::Data.enter();
         let may_go_back = spec.flags.has(Flags::READONLY) && outcome.dirty == 0 && outcome.wait.is_none();
         for (db, mut entry) in replaced {
@@ -108,7 +108,7 @@ impl Shard {
             // SORT_RO converts a sorted set to its large form, and any command may remove expired fields.
             let is_unchanged = |plain: Value<'_>| match plain {
                 Value::SortedSet(_) => spec.dynamic_keys.is_none(),
-                _ => plain.timed().and_then(|timed| timed.next()) == entry.entry().listed_ms(),
+                _ => entry.entry().listed_ms().is_none_or(|at_ms| at_ms > now),
             };
             if may_go_back && !stays && self.dbs[db].value(&self.hasher.key(entry.key())).is_some_and(is_unchanged) {
                 self.demote(db, entry);

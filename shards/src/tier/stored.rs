@@ -13,7 +13,7 @@ pub struct Stored {
     segment: Arc<Segment>,
     number: u16,
     of_type: StoredType,
-    /// See [`sizes::class_of`].
+    /// See [`class_of`](crate::keyspace::sizes::class_of).
     size_class: u8,
     has_deadline: bool,
     /// The epoch of its last use.

@@ -84,6 +84,8 @@ impl ScriptRunner {
         if view.own_state().take_kill() && !running.rules.has_written {
             log::warning("Lua script killed by user with SCRIPT KILL.");
             running.interpreter.kill();
+            // A command that waits for the tier may be a write.
+            running.repeats_call = false;
         }
         let elapsed = view.now() - long.began_ms;
         let threshold = view.config().busy_reply_threshold;

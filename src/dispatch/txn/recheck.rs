@@ -130,7 +130,7 @@ pub(crate) fn value_in<'a>(grants: &'a [Grant], db: usize, key: &[u8]) -> Option
 }
 
 /// Whether a client that waits for the reply has disconnected or, if it is blocked, was answered by somebody else.
-fn is_void(connections: &Connections, body: &Body) -> bool {
+pub(super) fn is_void(connections: &Connections, body: &Body) -> bool {
     match (body.caller.connection(connections), &body.form) {
         _ if body.caller.origin.is_some() => false,
         (None, _) => true,

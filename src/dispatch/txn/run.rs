@@ -196,6 +196,10 @@ impl Run {
                     return RunProgress::Waits(Suspension::Fetch);
                 }
                 self.next += 1;
+                // A blocked client may have been answered during the reads.
+                if matches!(self.body.form, Form::Retry(_)) && recheck::is_void(&host.core.connections, &self.body) {
+                    continue;
+                }
                 if self.body.is_exec() && !self.may_run_queued(&mut host.core, &mut host.mesh) {
                     continue;
                 }
