@@ -15,7 +15,6 @@ use crate::Change;
 use crate::command::{Args, ArgsBuf, Spec};
 use crate::exec::{Exec, Outcome};
 use crate::family::{blocking_command, list, stream};
-use crate::keyspace::fetch::stored_for;
 use crate::keyspace::waiters::{Awaited, DbKey, Waiter};
 use crate::keyspace::{IsLocked, Key, Value};
 use crate::reply::Reply;
@@ -105,11 +104,7 @@ impl Shard {
     }
 
     fn has_stored_for(&self, waiter: &Waiter) -> bool {
-        let mut has_any = false;
-        if self.settings.is_tiered {
-            stored_for(&|_| self, (waiter.spec, waiter.args.args()), waiter.db, false, &mut |_, _| has_any = true);
-        }
-        has_any
+        self.needs_stored((waiter.spec, waiter.args.args()), waiter.db)
     }
 
     /// The keys from which a client is served when it is the turn of `first`, sorted.

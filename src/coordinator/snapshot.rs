@@ -155,6 +155,7 @@ impl Coordinator {
             saving: Saving::Rewrite { first_kept: i64::MAX },
             path: path.to_owned(),
             compression: Compression::None,
+            hasher: ahash::RandomState::new(),
             key_delay_us: 0,
             pieces,
             flow: Arc::new(Flow::new(0)),
@@ -391,7 +392,7 @@ pub(super) fn collect<T: Destination>(
                 }
             }
             send(to, buffer)?;
-            let Some(records) = stored::next_records(&mut stored)? else { break };
+            let Some(records) = stored::next_records(&mut stored, &snapshot.hasher)? else { break };
             sequencer.add_records(to.disk(), records);
         }
         flow.set_restraint(sequencer.restraint());
@@ -571,6 +572,7 @@ mod tests {
             saving: Saving::Background,
             path: directory.join("dump.rdb"),
             compression: Compression::None,
+            hasher: ahash::RandomState::new(),
             key_delay_us: 0,
             pieces,
             flow: Arc::new(Flow::new(0)),

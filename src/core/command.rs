@@ -90,6 +90,9 @@ impl Call<'_> {
 /// Starts the save or the load of a DEBUG RELOAD or DEBUG LOADAOF.
 pub(crate) type Reloading = Box<dyn FnOnce(&mut Core)>;
 
+/// The rest of a command in a transaction or script, which has stopped for the tier.
+pub(crate) type Continuation = Box<dyn FnOnce(&mut Call<'_>, &mut Reply<'_>) -> Result<Action, Error>>;
+
 /// What the dispatcher does after a handler has returned.
 pub(crate) enum Action {
     /// The reply is complete.
@@ -119,6 +122,8 @@ pub(crate) enum Action {
     HoldAll,
     /// Send keys of the transaction to another node, and remove them once that node has them.
     Move(Box<MovedKeys>),
+    /// In a transaction or script: go on when these reads have ended, and hold them meanwhile. Nothing is in the reply yet.
+    Fetch(Fetches, Continuation),
     /// Hand the connection over to replication: the client is a replica.
     Leave(Box<SyncRequest>),
 }

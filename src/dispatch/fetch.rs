@@ -17,18 +17,8 @@ pub(crate) struct InDb<'a> {
 
 /// Whether a command for this core's shard needs a value that is in the tier.
 #[inline]
-pub(crate) fn needs_stored(store: &Store, wanted: InDb<'_>) -> bool {
-    store.shard().is_some_and(|shard| shard.settings.is_tiered && has_stored(shard, wanted))
-}
-
-#[inline(never)]
-fn has_stored(shard: &Shard, InDb { command, args, db }: InDb<'_>) -> bool {
-    let has_any = |sees_all| {
-        let mut has_any = false;
-        stored_for(&|_| shard, (command.spec, args), db as usize, sees_all, &mut |_, _| has_any = true);
-        has_any
-    };
-    has_any(false) || (command.spec.dynamic_keys.is_some() && has_any(true))
+pub(crate) fn needs_stored(store: &Store, InDb { command, args, db }: InDb<'_>) -> bool {
+    store.shard().is_some_and(|shard| shard.needs_stored((command.spec, args), db as usize))
 }
 
 /// Adds the fetches of a command's stored values to `fetches`. `shard_of` finds the shard that has a key now.

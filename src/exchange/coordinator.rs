@@ -91,6 +91,8 @@ pub(crate) struct Snapshot {
     /// names.
     pub path: PathBuf,
     pub compression: Compression,
+    /// For the collections that are decoded from the tier.
+    pub hasher: ahash::RandomState,
     /// The libraries of functions, unless they are not wanted.
     pub functions: Arc<Functions>,
     /// The definitions of indexes, unless the data is not wanted.

@@ -103,8 +103,9 @@ fn commands_transactions_and_scripts_wait_for_slow_reads() {
         "SUNIONSTORE e e e",
         "DEL k",
     ];
-    let [reads, spills] = sums_after(|| Grammar::of(LINES, 10).with_transactions(10), 0, ["tiering_reads", "tiering_spills"]);
-    assert!(reads > 200 && spills > 200, "{reads} reads, {spills} spills");
+    let fields = ["tiering_reads", "tiering_spills", "tiering_blocking_reads"];
+    let [reads, spills, blocking] = sums_after(|| Grammar::of(LINES, 10).with_transactions(10), 0, fields);
+    assert!(reads > 200 && spills > 200 && blocking == 0, "{reads} reads, {spills} spills, {blocking} blocking reads");
 }
 
 #[test]

@@ -80,6 +80,7 @@ fn ten_times_maxmemory_is_saved_loaded_and_replicated() {
     assert!(!client.run("BGSAVE").is_error());
     assert_eq!(write(&mut client, KEYS, 1), [""; 0]);
     wait_for_bgsave(&mut client);
+    assert_eq!(primary.info_number("tiering_blocking_reads"), 0);
     primary.kill();
     primary.start_again();
     check(&primary, 0);
@@ -205,9 +206,14 @@ fn queries_find_the_same_on_disk_and_block_no_core() {
             &format!("FT.CREATE hashes PAYLOAD_FIELD load SCHEMA text TEXT name TAG number NUMERIC SORTABLE {vector}"),
         );
         ok(&mut client, "FT.CREATE documents ON JSON SCHEMA $.text AS text TEXT");
-        Vec::from_iter(QUERIES.iter().map(|query| client.run(query)))
+        let in_transaction =
+            |client: &mut Client, query| ["MULTI", query, "EXEC"].map(|line| client.run(line))[2].items()[0].clone();
+        let mut replies = Vec::from_iter(QUERIES.iter().map(|query| in_transaction(&mut client, query)));
+        replies.extend(QUERIES.iter().map(|query| client.run(&format!("EVAL \"return redis.call(unpack(ARGV))\" 0 {query}"))));
+        replies.extend(QUERIES.iter().map(|query| client.run(query)));
+        replies
     });
-    for ((query, expected), found) in QUERIES.iter().zip(&replies[0]).zip(&replies[1]) {
+    for ((query, expected), found) in QUERIES.iter().cycle().zip(&replies[0]).zip(&replies[1]) {
         assert!(!expected.is_error(), "{query}: {expected}");
         let [expected, found] =
             [expected, found].map(|reply| reply.to_string().split("execution_time").next().map(str::to_owned));
@@ -215,6 +221,69 @@ fn queries_find_the_same_on_disk_and_block_no_core() {
     }
     assert!(servers[1].info_number("tiering_reads") > 1000);
     assert_eq!(servers[1].info_number("tiering_blocking_reads"), 0);
+}
+
+#[test]
+fn indexes_follow_expiries_and_rollbacks_without_blocking() {
+    let server = Server::kvcore(3, &[EAGER_TIER, &["--merge-shards", "no", "--enable-debug-command", "yes"]].concat());
+    let mut client = server.client();
+    ok(&mut client, "FT.CREATE hashes SCHEMA text TEXT");
+    for n in 0..9 {
+        client.run(&format!("HSET {{{n}}}hash text red"));
+        client.run(&format!("TS.ADD {{{n}}}series 1 1 LABELS l v"));
+    }
+    let counts = |client: &mut Client| {
+        [client.run("FT.SEARCH hashes red LIMIT 0 0").items()[0].integer(), client.run("TS.QUERYINDEX l=v").items().len() as i64]
+    };
+    assert_eq!(counts(&mut client), [9, 9]);
+    await_disk(&server);
+    ok(&mut client, "DEBUG SET-ACTIVE-EXPIRE 0");
+    let reads = server.info_number("tiering_reads");
+    let lines = "PEXPIRE {0}hash 50; MULTI; PEXPIRE {1}hash 50; PEXPIRE {2}hash 50; PEXPIRE {3}hash 50; PERSIST {3}hash; \
+                 EXPIRE {4}series 999; EXEC";
+    lines.split("; ").for_each(|line| assert!(!client.run(line).is_error(), "{line}"));
+    assert_eq!(server.info_number("tiering_reads"), reads);
+    wait_until("three documents have expired", || counts(&mut client) == [6, 9]);
+
+    // The script meets another core's key, so it is rolled back and runs again.
+    let script = "redis.call('DEL', KEYS[1], KEYS[2]) for n = 0, 8 do redis.call('EXISTS', n) end";
+    assert!(!client.run(&format!("EVAL \"{script}\" 2 {{5}}hash {{5}}series")).is_error());
+    assert_eq!(counts(&mut client), [5, 8]);
+    assert_eq!(server.info_number("tiering_blocking_reads"), 0);
+}
+
+#[test]
+fn a_query_fails_as_long_as_its_index_lacks_an_unreadable_key() {
+    let server = Server::kvcore(2, EAGER_TIER);
+    let mut client = server.client();
+    client.run("HSET hash text red");
+    client.run("TS.ADD series 1 1 LABELS l v");
+    await_disk(&server);
+    let whole = fs::read(file_of(&server)).unwrap();
+    damage(&server);
+    ok(&mut client, "FT.CREATE hashes PREFIX 1 hash SCHEMA text TEXT");
+    wait_until("the backfill has failed to read", || server.info_number("tiering_read_errors") > 0);
+    let queries = ["FT.SEARCH hashes red NOCONTENT", "TS.QUERYINDEX l=v"];
+    for query in queries.iter().cycle().take(4) {
+        assert!(client.run(query).text().starts_with("IOERR"), "{query}");
+    }
+    fs::write(file_of(&server), whole).unwrap();
+    assert_eq!(queries.map(|query| client.run(query).to_string()), [r#"[:1, "hash"]"#, r#"["series"]"#]);
+}
+
+#[test]
+fn a_failover_keeps_ten_times_maxmemory() {
+    let nodes = [tiered(TWO, &[]), tiered(THREE, &["--merge-shards", "no"])];
+    let [first, second] = &nodes;
+    second.follow(first.port);
+    second.linked();
+    fill(first);
+    ok(&mut first.client(), "FAILOVER");
+    wait_until("the roles are swapped", || first.info("role") == "slave" && second.info("role") == "master");
+    check(second, 0);
+    assert_eq!(write(&mut second.client(), KEYS, 1), [""; 0]);
+    caught_up(second, &[first]);
+    check(first, 1);
 }
 
 #[test]

@@ -25,6 +25,7 @@ pub mod shape;
 #[cfg(test)]
 mod testing;
 pub mod text;
+mod unread;
 pub mod vector;
 pub mod wire;
 

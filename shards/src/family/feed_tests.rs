@@ -4,7 +4,8 @@ use super::replay_tests::{COMMANDS, contents, filled_in, run_random, session, sh
 use super::testing::{Session, lookup, words};
 use crate::codec::rdb::file::{Records, encode_record};
 use crate::codec::rdb::{Compression, ValueLimits};
-use crate::command::key_uses;
+use crate::command::{KeyUse, key_uses};
+use crate::keyspace::Value;
 use crate::keyspace::feed::FeedEvent;
 use crate::keyspace::load::{LoadRules, RecordDecoder};
 use crate::keyspace::slot::SlotId;
@@ -32,6 +33,30 @@ fn follow(s: &mut Session) -> Arc<Mutex<Keys>> {
         }
     })));
     shared
+}
+
+#[test]
+fn a_restored_stored_value_is_reported_as_new() {
+    let mut s = Session::new();
+    s.run("HSET k f v");
+    crate::tier::tests::store_all(&mut s.shard);
+    let events = Arc::new(Mutex::new(Vec::new()));
+    let own = events.clone();
+    s.shard.set_follower(Some(Box::new(move |event: FeedEvent<'_>| {
+        own.lock().unwrap().push(match event {
+            FeedEvent::Written { value: Value::Stored(_), .. } => "stored",
+            FeedEvent::Written { .. } => "plain",
+            _ => "removed",
+        });
+    })));
+    s.run("EXPIRE k 100");
+    let args = words("HSET k f w");
+    let spec = &lookup(args.args()).expect("exists").spec;
+    let mut undo = Undo::default();
+    assert!(undo.keep(&mut s.shard, 0, (spec, args.args()), KeyUse { index: 1, access: spec.keys[0].access }, 0));
+    s.run("HSET k f w");
+    undo.take_back(&mut s.shard);
+    assert_eq!(*events.lock().unwrap(), ["stored", "plain", "removed", "stored"]);
 }
 
 /// A random command line that has keys, and their names.

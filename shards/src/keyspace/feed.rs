@@ -6,7 +6,7 @@
 //! - An event carries the key's state, not the operation. It may repeat what the follower knows already.
 //! - A command's keys are reported when the command has ended, as a handler may report a change before it has completed it.
 //! - Entry transfer is no change. The follower of a key's own shard hears of the key when the entry is back, if it was changed.
-//! - A stored value is reported decoded if an index may cover it, and if it is readable.
+//! - A stored value is not read. If the key's last event was a write, the value is the same as then.
 //! - An expired key counts as present until the shard removes it. Access clocks are not reported.
 //! - While a second data set is loaded, its databases have the numbers behind the last one. They are then swapped with the
 //!   databases of the clients and flushed, or only flushed.
@@ -14,10 +14,9 @@
 //! Cost without a follower: a test of one pointer for each command and each changed key. With one: a copy of the name and a lookup
 //! for each changed key.
 
+use super::KeyName;
 use super::db::Db;
 use super::view::Value;
-use super::{KeyName, OwnedEntry};
-use crate::settings::Settings;
 use kvheap::Account;
 use std::any::Any;
 
@@ -80,6 +79,14 @@ impl Feed {
         }
     }
 
+    /// Reports a key that a rollback has restored. A stored value may differ from the one that the follower has seen last.
+    pub(crate) fn key_restored(&mut self, number: usize, db: &Db, key: &[u8]) {
+        if matches!(db.value(&db.hasher().key(key)), Some(Value::Stored(_))) {
+            Account::Data.within(|| self.follower.follow(FeedEvent::Removed { db: number, key }));
+        }
+        self.key_changed(number, db, key);
+    }
+
     /// Reports a change of whole databases. To be called before `dbs` change, so that pending keys are found where they were.
     pub(crate) fn before_databases_change(&mut self, dbs: &[Db], event: FeedEvent<'_>) {
         let _account = Account::Data.enter();
@@ -98,9 +105,6 @@ impl Feed {
         let Some(entry) = db.find(&db.hasher().key(key)) else {
             return self.follower.follow(FeedEvent::Removed { db: number, key });
         };
-        let stored = entry.stored().filter(|stored| stored.may_be_indexed());
-        let plain = stored.and_then(|stored| stored.read(key, None, &Settings::default(), db.hasher().state()).ok());
-        let value = plain.as_ref().map_or(entry.value(), OwnedEntry::value);
-        self.follower.follow(FeedEvent::Written { db: number, key, value, expiry: entry.expiry() });
+        self.follower.follow(FeedEvent::Written { db: number, key, value: entry.value(), expiry: entry.expiry() });
     }
 }

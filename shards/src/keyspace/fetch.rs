@@ -31,19 +31,13 @@ pub fn stored_for<'s>(
         let shard = shard_of(name);
         shard.dbs[db].find(&shard.hasher.key(name))
     };
-    let mut look = |name: &[u8], is_read: &dyn Fn(&Stored) -> bool| {
-        if let Some(Value::Stored(stored)) = find(name).map(|entry| entry.value())
-            && is_read(stored)
-        {
+    let mut look = |name: &[u8]| {
+        if let Some(Value::Stored(stored)) = find(name).map(|entry| entry.value()) {
             visit(name, stored);
         }
     };
-    // An index takes a document's expiry from the feed, together with the value.
-    let is_followed = |name: &[u8], stored: &Stored| stored.may_be_indexed() && shard_of(name).feed.is_some();
-    let is_write = spec.flags.has(Flags::WRITE);
-    for used in uses(spec, args).into_iter().filter(|used| !is_blind(spec, used.access)) {
-        let name = args.at(used.index);
-        look(name, &|stored| !spec.ignores_values || (is_write && is_followed(name, stored)));
+    if !spec.ignores_values {
+        uses(spec, args).into_iter().filter(|used| !is_blind(spec, used.access)).for_each(|used| look(args.at(used.index)));
     }
     if let Some(dynamic) = spec.dynamic_keys.filter(|dynamic| sees_all && (dynamic.possible)(args))
         && let Some(entry) = find(args.at(1))
@@ -52,7 +46,7 @@ pub fn stored_for<'s>(
         let names = shard.with_value(entry.key(), entry.value(), |value| {
             (dynamic.find)(spec, &shard.settings, value, args, &|name| find(name).is_some())
         });
-        names.into_iter().flatten().for_each(|name| look(&name, &|_| true));
+        names.into_iter().flatten().for_each(|name| look(&name));
     }
 }
 
@@ -72,6 +66,20 @@ fn is_blind(spec: &Spec, access: KeyAccess) -> bool {
 }
 
 impl Shard {
+    /// Whether a command in database `db` needs a value of this shard that is in the tier.
+    #[inline]
+    pub fn needs_stored(&self, command: (&Spec, Args<'_>), db: usize) -> bool {
+        self.settings.is_tiered
+            && (self.has_stored(command, db, false) || (command.0.dynamic_keys.is_some() && self.has_stored(command, db, true)))
+    }
+
+    #[inline(never)]
+    fn has_stored(&self, command: (&Spec, Args<'_>), db: usize, sees_all: bool) -> bool {
+        let mut has_any = false;
+        stored_for(&|_| self, command, db, sees_all, &mut |_, _| has_any = true);
+        has_any
+    }
+
     /// Decodes the stored values of a command into their entries.
     ///
     /// # Errors

@@ -41,8 +41,11 @@ pub const UNREADABLE: Error = Error::Text("IOERR The value could not be read fro
 
 /// Reads for callers that cannot stop and go on later. Called on any thread.
 pub trait Disk: Send + Sync {
-    /// Carries the transfers out side by side, and returns when all are finished.
-    fn read_now(&self, reads: Vec<Transfer>);
+    /// Carries the transfer out on this thread, which may be a core's.
+    fn read_now(&self, read: Transfer);
+
+    /// For a thread that serves no clients: carries the transfers out side by side, and returns when all are finished.
+    fn read_all(&self, reads: Vec<Transfer>);
 }
 
 pub struct Tier {

@@ -114,20 +114,24 @@ impl Stored {
         fetches.0.push(Held { fetch: Some(fetch), segment: self.segment.clone() });
     }
 
-    /// Fetches the records side by side, and blocks until all reads have ended.
-    pub fn fetch_now<'a>(values: impl IntoIterator<Item = &'a Stored>) -> Fetches {
+    /// Fetches the records side by side, and blocks until all reads have ended. Not for a core.
+    pub fn fetch_all<'a>(values: impl IntoIterator<Item = &'a Stored>) -> Fetches {
         let mut reads = Reads::default();
         let mut fetches = Fetches::default();
         values.into_iter().for_each(|stored| stored.fetch(&mut reads, &mut fetches));
         if !reads.is_empty() {
-            fetches.0[0].segment.tier.disk.read_now(reads.transfers);
+            Transfer::coalesce(&mut reads.transfers);
+            fetches.0[0].segment.tier.disk.read_all(reads.transfers);
         }
         fetches
     }
 
     /// Decodes the record. Blocks for the read, unless somebody holds a fetch that is done.
     pub(crate) fn read_with<T>(&self, decode: impl FnOnce(&[u8]) -> Option<T>) -> Result<T, Error> {
-        let fetches = Stored::fetch_now([self]);
+        let mut reads = Reads::default();
+        let mut fetches = Fetches::default();
+        self.fetch(&mut reads, &mut fetches);
+        reads.drain().for_each(|read| self.segment.tier.disk.read_now(read));
         let payload = fetches.iter().next().and_then(Fetch::payload);
         payload.and_then(decode).ok_or(UNREADABLE)
     }

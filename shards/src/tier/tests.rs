@@ -25,7 +25,11 @@ impl Memory {
 }
 
 impl Disk for Memory {
-    fn read_now(&self, reads: Vec<Transfer>) {
+    fn read_now(&self, read: Transfer) {
+        self.run(read);
+    }
+
+    fn read_all(&self, reads: Vec<Transfer>) {
         reads.into_iter().for_each(|read| _ = self.run(read));
     }
 }
@@ -116,6 +120,26 @@ fn a_read_under_way_and_a_copy_outlast_a_compaction() {
     disk.settle(&tier);
     assert!(!fetches.are_done() && reads.drain().all(|read| disk.run(read)) && fetches.are_done());
     assert_eq!([bytes_of(&last), bytes_of(&copy)], [Ok(text(19, 1000)), Ok(text(3, 1000))]);
+}
+
+#[test]
+fn neighbours_share_a_read_but_not_its_damage() {
+    let (disk, tier, mut appender) = open(1 << 20);
+    let values: Vec<Stored> = (0..100).map(|number| appender.append(Value::Short(&text(number, 1000))).unwrap()).collect();
+    appender.flush();
+    disk.settle(&tier);
+    lock(&disk.0)[20] ^= 1;
+    let wanted = [99, 9, 0, 1, 95, 4];
+    let mut reads = Reads::new(0);
+    let mut fetches = Fetches::default();
+    wanted.iter().for_each(|number| values[*number].fetch(&mut reads, &mut fetches));
+    let mut transfers = Vec::from_iter(reads.drain());
+    Transfer::coalesce(&mut transfers);
+    assert_eq!(Vec::from_iter(transfers.into_iter().map(|read| disk.run(read))), [false, true]);
+    lock(&disk.0).fill(0);
+    for number in wanted {
+        assert_eq!(bytes_of(&values[number]), if number == 0 { Err(UNREADABLE) } else { Ok(text(number, 1000)) });
+    }
 }
 
 #[test]

@@ -4,8 +4,12 @@ use super::fetch::Fetch;
 use super::segment::{Location, Segment, payload_of};
 use super::space::Extent;
 use super::{BLOCK_BYTES, Tier};
+use smallvec::{SmallVec, smallvec};
 use std::ops::Range;
 use std::sync::{Arc, Weak};
+
+/// Two reads become one if at most so many bytes lie between them.
+const GAP_BYTES_MAX: usize = 2 * BLOCK_BYTES;
 
 pub struct Transfer {
     /// Its blocks are not used again before the transfer has ended.
@@ -16,21 +20,36 @@ pub struct Transfer {
 }
 
 enum Purpose {
-    /// `record`: its bytes among those that are read.
-    Fetch {
-        fetch: Weak<Fetch>,
-        record: Range<usize>,
-        seed: u64,
-    },
+    Fetch(SmallVec<[Sought; 1]>),
     Write(Weak<Segment>),
     Compaction(Weak<Segment>, Arc<Tier>),
 }
 
+struct Sought {
+    fetch: Weak<Fetch>,
+    /// Its bytes in the extent.
+    record: Range<usize>,
+    seed: u64,
+}
+
 impl Transfer {
     pub(super) fn read_of(Location { extent, within, seed }: Location, fetch: &Arc<Fetch>) -> Transfer {
-        let start = within.start - within.start % BLOCK_BYTES;
-        let purpose = Purpose::Fetch { fetch: Arc::downgrade(fetch), record: within.start - start..within.end - start, seed };
-        Transfer { extent, within: start..within.end.next_multiple_of(BLOCK_BYTES), purpose }
+        let blocks = within.start - within.start % BLOCK_BYTES..within.end.next_multiple_of(BLOCK_BYTES);
+        let purpose = Purpose::Fetch(smallvec![Sought { fetch: Arc::downgrade(fetch), record: within, seed }]);
+        Transfer { extent, within: blocks, purpose }
+    }
+
+    /// Joins the reads of records that lie near each other in a segment.
+    pub(super) fn coalesce(reads: &mut Vec<Transfer>) {
+        reads.sort_unstable_by_key(Transfer::offset);
+        reads.dedup_by(|next, last| {
+            let is_near = Arc::ptr_eq(&next.extent, &last.extent) && next.within.start <= last.within.end + GAP_BYTES_MAX;
+            if let (true, Purpose::Fetch(more), Purpose::Fetch(all)) = (is_near, &mut next.purpose, &mut last.purpose) {
+                all.append(more);
+                last.within.end = last.within.end.max(next.within.end);
+            }
+            is_near
+        });
     }
 
     pub(super) fn write_of(segment: &Arc<Segment>) -> Transfer {
@@ -55,9 +74,9 @@ impl Transfer {
         matches!(self.purpose, Purpose::Write(_))
     }
 
-    /// Whether it reads one value.
+    /// Whether it reads values that somebody waits for.
     pub fn is_fetch(&self) -> bool {
-        matches!(self.purpose, Purpose::Fetch { .. })
+        matches!(self.purpose, Purpose::Fetch(_))
     }
 
     /// Puts what a write has to write at the beginning of `buffer`.
@@ -71,10 +90,15 @@ impl Transfer {
     pub fn finish(self, bytes: Option<&[u8]>) -> bool {
         drop(self.extent);
         match self.purpose {
-            Purpose::Fetch { fetch, record, seed } => {
-                let payload = bytes.and_then(|bytes| payload_of(&bytes[record], seed));
-                fetch.upgrade().into_iter().for_each(|fetch| fetch.finish(payload));
-                payload.is_some()
+            Purpose::Fetch(all) => {
+                let mut are_whole = true;
+                for Sought { fetch, record, seed } in all {
+                    let record = record.start - self.within.start..record.end - self.within.start;
+                    let payload = bytes.and_then(|bytes| payload_of(&bytes[record], seed));
+                    fetch.upgrade().into_iter().for_each(|fetch| fetch.finish(payload));
+                    are_whole &= payload.is_some();
+                }
+                are_whole
             }
             Purpose::Write(segment) => {
                 segment.upgrade().into_iter().for_each(|segment| segment.end_write(bytes.is_some()));

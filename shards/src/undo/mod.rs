@@ -180,7 +180,7 @@ impl Undo {
             shard.watch.restore(db, &name, before.watchers);
             shard.journals.changed(db, &name);
             before.header.into_iter().for_each(|header| header.restore(&mut shard.dbs[db], &key));
-            shard.feed_key(db, &name);
+            shard.feed.iter_mut().for_each(|feed| feed.key_restored(db, &shard.dbs[db], &name));
         }
     }
 }

@@ -59,7 +59,7 @@ fn start(
             return Ok(Action::HoldAll);
         }
         SearchAction::Change(change) => apply(c, *change)?,
-        SearchAction::Round(round) if c.in_exec => rounds::run_on_held_shards(c, invocation, round, r)?,
+        SearchAction::Round(round) if c.in_exec => return rounds::run_on_held_shards(c, invocation, (round, 0), r),
         action => return Ok(rounds::gather_for(invocation, action, c.core).map_or(Action::Done, Action::Gather)),
     }
     Ok(Action::Done)

@@ -1,7 +1,7 @@
-//! Runs the rounds of a query: as sliced jobs on all cores, or at once on the shards that a transaction or script holds.
+//! Runs the rounds of a query: as sliced jobs on all cores, or on the shards that a transaction or script holds.
 
 use super::context::{Invocation, TimeLimit};
-use crate::core::command::{Call, Finish, Gather, JobResult, Needs, Sliced};
+use crate::core::command::{Action, Call, Finish, Gather, JobResult, Needs, Sliced};
 use crate::core::{Core, search};
 use crate::exchange::peers::Question;
 use crate::exchange::search::{SearchQuestion, decode_outcome};
@@ -121,28 +121,51 @@ fn run_slice(shard: &mut Shard, home: ShardId, task: &mut dyn Task, limit: TimeL
     }
 }
 
-/// Runs a round, and all that follow it, without a pause.
+/// Runs a round from its task `done` on, and all rounds that follow it. It pauses only for the tier.
 pub(crate) fn run_on_held_shards(
     c: &mut Call<'_>,
     mut invocation: Invocation,
-    mut round: Round,
+    (mut round, mut done): (Round, usize),
     reply: &mut Reply<'_>,
-) -> Result<(), Error> {
-    let node = c.core.view.node().clone();
+) -> Result<Action, Error> {
     loop {
-        let Round { mut tasks, then } = round;
-        for (home, task) in ShardId::all(tasks.len()).zip(&mut tasks) {
-            let shard = if c.core.view.hasher().is_merged() { ShardId::FIRST } else { home };
-            search::follow(&node, shard, &mut c.held_shards()[shard]);
-            while !run_slice(&mut c.held_shards()[shard], home, &mut **task, invocation.limit())? {}
+        while let Some(task) = round.tasks.get_mut(done) {
+            let (is_done, awaited) = run_held_slice(c, ShardId::at(done), &mut **task, invocation.limit());
+            let is_done = is_done?;
+            done += usize::from(is_done);
+            if let Some(fetches) = awaited.filter(|_| !is_done) {
+                return Ok(Action::Fetch(
+                    fetches,
+                    Box::new(move |c, reply| run_on_held_shards(c, invocation, (round, done), reply)),
+                ));
+            }
         }
+        let Round { tasks, then } = round;
         round = match invocation.step(c.core, reply, |context, reply| then(tasks, context, reply))? {
             SearchAction::Round(next) if next.tasks.is_empty() && invocation.limit().fails_at(wall_ms()) => {
                 return Err(TIMED_OUT);
             }
             SearchAction::Round(next) => next,
-            SearchAction::Done => return Ok(()),
+            SearchAction::Done => return Ok(Action::Done),
             SearchAction::Change(_) | SearchAction::Ask(_) => unreachable!("a query in a transaction reads this node alone"),
         };
+        done = 0;
     }
+}
+
+/// As [`run_slice`], with the reads that the next slice has to wait for.
+fn run_held_slice(
+    c: &mut Call<'_>,
+    home: ShardId,
+    task: &mut dyn Task,
+    limit: TimeLimit,
+) -> (Result<bool, Error>, Option<Fetches>) {
+    let node = c.core.view.node().clone();
+    let id = if c.core.view.hasher().is_merged() { ShardId::FIRST } else { home };
+    let mut reads = std::mem::take(&mut c.core.store.reads);
+    let shard = &mut c.held_shards()[id];
+    search::follow(&node, id, shard);
+    let ran = shard.without_blocking(&mut reads, |shard| run_slice(shard, home, task, limit));
+    c.core.store.reads = reads;
+    ran
 }

@@ -43,7 +43,7 @@ pub(crate) struct TierFile {
 /// Counters since the start or the last CONFIG RESETSTAT.
 #[derive(Clone)]
 pub(crate) struct TransferFigures {
-    /// Reads of single values, their time, and those of them for which a thread has blocked.
+    /// Reads of values, their time, and those of them for which a core has blocked.
     pub reads: u64,
     pub read_nanos: u64,
     pub read_histogram: [u32; BUCKETS],
@@ -147,7 +147,7 @@ impl TierFile {
         let is_fetch = transfer.is_fetch();
         let is_complete = result.as_ref().is_ok_and(|done| *done == bytes);
         let has_succeeded = transfer.finish(is_complete.then(|| &buffer[window(buffer)]));
-        let mut figures = wait::lock(&self.figures[core.map_or(self.figures.len() - 1, ShardId::index)]);
+        let mut figures = wait::lock(self.figures_of(core));
         match is_write {
             true if has_succeeded => figures.written_bytes += bytes as u64,
             true => figures.write_errors += 1,
@@ -156,7 +156,6 @@ impl TierFile {
         }
         if is_fetch {
             figures.reads += 1;
-            figures.blocking_reads += u64::from(core.is_none());
             figures.read_nanos += nanos;
             let count = &mut figures.read_histogram[bucket(nanos)];
             *count = count.saturating_add(1);
@@ -165,6 +164,10 @@ impl TierFile {
         if !has_succeeded {
             self.warn(is_write, result.err(), is_complete);
         }
+    }
+
+    fn figures_of(&self, core: Option<ShardId>) -> &Mutex<TransferFigures> {
+        &self.figures[core.map_or(self.figures.len() - 1, ShardId::index)]
     }
 
     #[cold]
@@ -240,16 +243,23 @@ fn create_unless_used(path: &Path) -> io::Result<Option<File>> {
 pub(super) struct BlockingReads(pub Arc<TierFile>);
 
 impl Disk for BlockingReads {
-    fn read_now(&self, reads: Vec<Transfer>) {
+    fn read_now(&self, read: Transfer) {
+        let file = &self.0;
+        let mut io = DirectIo::of(&read, Vec::new());
+        let began = Moment::now();
+        let result = io.run(&file.file);
+        file.finish(None, read, result, &io.buffer, began.elapsed().as_nanos() as u64);
+        wait::lock(file.figures_of(None)).blocking_reads += 1;
+    }
+
+    fn read_all(&self, reads: Vec<Transfer>) {
         let file = &self.0;
         let (report, results) = unbounded();
-        let is_alone = reads.len() == 1;
         for transfer in reads {
-            let mut io = DirectIo::of(&transfer, Vec::new());
+            let io = DirectIo::of(&transfer, Vec::new());
             let began = Moment::now();
             let report = report.clone();
-            let then = move |result, buffer| _ = report.send((transfer, result, buffer, began));
-            if is_alone { then(io.run(&file.file), io.buffer) } else { file.begin(io, then) }
+            file.begin(io, move |result, buffer| _ = report.send((transfer, result, buffer, began)));
         }
         drop(report);
         for (transfer, result, buffer, began) in results {

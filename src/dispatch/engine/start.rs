@@ -354,7 +354,7 @@ impl Engine {
         let is_shown = self.host.core.connections[index].client.shows_reply();
         let reply_max = session.output_max(&self.host.core.view.config().client_output_buffer_limit);
         let mut reply = Reply::bounded(&mut bytes, session.resp3, reply_max);
-        let action = node::call(&mut self.host, &mut self.scripts.cache, index, (command, args), None, &mut reply);
+        let action = node::call(&mut self.host, &mut self.scripts.cache, index, (command, args, None), None, &mut reply);
         let overflowed = reply.is_dropped() && is_shown;
         let nanos = self.host.core.view.time.lap();
         if matches!(action, Action::NotYet) {
@@ -397,8 +397,8 @@ impl Engine {
         reply: &[u8],
     ) {
         match action {
-            // Only a command that is run in a transaction moves keys.
-            Action::Done | Action::NotYet | Action::Move(_) => {}
+            // Only a command that is run in a transaction moves keys, or waits for the tier.
+            Action::Done | Action::NotYet | Action::Move(_) | Action::Fetch(..) => {}
             Action::HoldKeys => self.start_alone(index, false, command, args),
             Action::HoldAll => self.start_alone(index, true, command, args),
             Action::Gather(gather) => {

@@ -216,7 +216,7 @@ impl Host {
     #[inline]
     pub(crate) fn spill(&mut self) -> bool {
         let has_more = self.spiller.advance(&mut self.core, &self.mesh, self.queue.locks());
-        if self.core.store.shard().is_some_and(Shard::has_events) {
+        if self.core.view.settings().is_tiered && self.core.store.shard().is_some_and(Shard::has_events) {
             publish::pending_events(&mut self.core, &mut self.mesh);
         }
         has_more

@@ -5,7 +5,7 @@ pub(crate) mod gather;
 use super::mesh::Mesh;
 use crate::core::Core;
 use crate::core::client::Special;
-use crate::core::command::{Action, Call, Gather};
+use crate::core::command::{Action, Call, Continuation, Gather};
 use crate::core::counters::Ending;
 use crate::core::facts::KeyspaceFacts;
 use crate::core::registry::{Registered, Run};
@@ -21,13 +21,13 @@ use kvheap::Account;
 use kvshard::{Args, Flags, Reply};
 use std::sync::Arc;
 
-/// Calls a node command's handler for connection `index`; an error replaces the reply. `space`: that of the transaction or script
-/// that contains the command, if any.
+/// Calls a node command's handler, or its continuation, for connection `index`; an error replaces the reply. `space`: that of the
+/// transaction or script that contains the command, if any.
 pub(crate) fn call(
     host: &mut Host,
     scripts: &mut Scripts,
     index: ConnectionId,
-    (command, args): (&'static Registered, Args<'_>),
+    (command, args, continuation): (&'static Registered, Args<'_>, Option<Continuation>),
     mut space: Option<&mut Workspace>,
     reply: &mut Reply<'_>,
 ) -> Action {
@@ -44,7 +44,10 @@ pub(crate) fn call(
         Call { core: &mut host.core, scripts, connection: index, args, command, in_exec, effects, shards, until, told_micros };
     reply.version = call.core.view.config().redis_version;
     let account = if command.flags().has(Flags::ADMIN) { Account::Other } else { Account::Clients };
-    let result = account.within(|| (node_command.run)(&mut call, reply));
+    let result = account.within(|| match continuation {
+        Some(continuation) => continuation(&mut call, reply),
+        None => (node_command.run)(&mut call, reply),
+    });
     let told_micros = call.told_micros;
     if !keys::is_harmless(command) {
         host.core.refresh_conditions();

@@ -99,6 +99,9 @@ impl ScriptRunner {
 
     /// Runs the command that the script has called. `None`: the reply is ready and the script can continue.
     fn run_command(&mut self, host: &mut Host, space: &mut Workspace, running: &mut Running, declared: Args<'_>) -> Option<Stop> {
+        if let Some((command, ..)) = running.continuation {
+            return self.run_node_command(host, space, running, command);
+        }
         let Running { interpreter, rules, undo, tentative, program, key_set, .. } = running;
         let known = Declared { keys: declared, set: key_set };
         rules.session.resp3 = interpreter.wants_resp3();
@@ -110,9 +113,7 @@ impl ScriptRunner {
         {
             running.fetches = space.fetch(&host.core.view, &mut host.core.store, InDb { command, args, db: rules.session.db });
             if !running.fetches.are_done() {
-                running.repeats_call = true;
-                running.until_nanos = None;
-                return Some(Stop::Slice);
+                return Some(running.await_reads());
             }
         }
         let admitted = admission::refusal_in_script(&host.core.view, found, args, rules).and_then(|command| {
@@ -207,10 +208,11 @@ impl ScriptRunner {
         }
         let hidden = running.interpreter.hidden();
         let (args, out) = running.interpreter.exchange();
-        let began = host.core.view.time.nanos();
+        let (continuation, earlier_nanos) = running.continuation.take().map(|(_, rest, nanos)| (rest, nanos)).unzip();
+        let began = host.core.view.time.nanos() - earlier_nanos.unwrap_or(0);
         let mut reply = Reply::new(out, running.rules.session.resp3);
         space.hide_effects(&mut host.core.store, hidden);
-        let mut action = node::call(host, &mut self.cache, index, (command, args), Some(space), &mut reply);
+        let mut action = node::call(host, &mut self.cache, index, (command, args, continuation), Some(space), &mut reply);
         space.hide_effects(&mut host.core.store, Default::default());
         if let Action::Move(keys) = action {
             action = space.take_keys(&host.core.view, &mut host.core.store, *keys, running.rules.session, hidden, &mut reply);
@@ -237,6 +239,11 @@ impl ScriptRunner {
                 None
             }
             Action::Gather(gather) => Some(Stop::Asks(Box::new(Query { index, gather, command, args: args.to_buf(), nanos: 0 }))),
+            Action::Fetch(fetches, continuation) => {
+                running.fetches = fetches;
+                running.continuation = Some((command, continuation, host.core.view.time.nanos() - began));
+                Some(running.await_reads())
+            }
             _ => {
                 out.clear();
                 Reply::new(out, false).error(&NOT_FROM_SCRIPTS);

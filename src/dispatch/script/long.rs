@@ -86,6 +86,7 @@ impl ScriptRunner {
             running.interpreter.kill();
             // A command that waits for the tier may be a write.
             running.repeats_call = false;
+            running.continuation = None;
         }
         let elapsed = view.now() - long.began_ms;
         let threshold = view.config().busy_reply_threshold;

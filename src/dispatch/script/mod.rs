@@ -22,6 +22,7 @@ mod users;
 
 use super::publish;
 use crate::acl::User;
+use crate::core::command::Continuation;
 use crate::core::connections::Connections;
 use crate::core::counters::{Counters, Ending};
 use crate::core::registry::{Registered, Run};
@@ -94,6 +95,8 @@ pub(crate) struct Running {
     repeats_call: bool,
     /// Those of its latest command.
     fetches: Fetches,
+    /// Set while a node command waits for them, with the nanoseconds that it has taken so far.
+    continuation: Option<(&'static Registered, Continuation, u64)>,
     /// CLIENT TRACKING knows that the declared keys were read.
     has_tracked_keys: bool,
 }
@@ -376,6 +379,7 @@ impl ScriptRunner {
 
             repeats_call: false,
             fetches: Fetches::default(),
+            continuation: None,
             has_tracked_keys: false,
         })
     }
@@ -457,6 +461,13 @@ impl Running {
     /// Makes the script run its latest command again, now that it has new segments.
     pub(crate) fn repeat_call(&mut self) {
         self.repeats_call = true;
+    }
+
+    /// Ends the slice. The next one begins with the same call, when the fetches are done.
+    fn await_reads(&mut self) -> Stop {
+        self.repeats_call = true;
+        self.until_nanos = None;
+        Stop::Slice
     }
 
     pub(crate) fn awaits_reads(&self) -> bool {

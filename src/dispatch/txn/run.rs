@@ -10,7 +10,7 @@ use super::{Wake, recheck};
 use crate::acl::Context;
 use crate::core::Core;
 use crate::core::client::Special;
-use crate::core::command::Action;
+use crate::core::command::{Action, Continuation};
 use crate::core::connection::{Connection, GroupKind};
 use crate::core::connections::Connections;
 use crate::core::counters::Counters;
@@ -58,6 +58,8 @@ pub(crate) struct Run {
     /// Those of the next command, and those that were begun for later ones.
     pub(super) fetches: Fetches,
     pub(super) read_ahead: Fetches,
+    /// Set while its latest command waits for the tier, with the nanoseconds that the command has taken so far.
+    pub(super) continuation: Option<(Continuation, u64)>,
 }
 
 /// What a transaction waits for while it holds its locks.
@@ -66,7 +68,7 @@ pub(crate) enum Suspension {
     Turn,
     /// Its latest command waits for other cores, or for the worker.
     Command,
-    /// Its next command needs values from the tier.
+    /// Its next command, or the rest of its latest one, needs values from the tier.
     Fetch,
     /// `awaits_answer`: the script waits for other threads, and not just for its next time slice.
     Script { script: Box<Running>, awaits_answer: bool },
@@ -100,6 +102,7 @@ impl Run {
             tickets,
             fetches: Fetches::default(),
             read_ahead: Fetches::default(),
+            continuation: None,
         }
     }
 
@@ -190,8 +193,8 @@ impl Run {
             is_logged_group.then(|| tell(Trace::Block { client: self.body.caller.session.client, ends: false }));
         }
         let mut script = resumed.and_then(|(suspension, wake)| self.resume(host, suspension, wake));
-        while script.is_some() || self.next < self.body.commands.len() {
-            if script.is_none() {
+        while script.is_some() || self.continuation.is_some() || self.next < self.body.commands.len() {
+            if script.is_none() && self.continuation.is_none() {
                 if id.is_some() && host.core.view.settings().is_tiered && !self.fetch_next(&mut host.core) {
                     return RunProgress::Waits(Suspension::Fetch);
                 }
@@ -238,8 +241,8 @@ impl Run {
 
     /// Whether the values of the next command are at hand. If not, the reads for the following commands begin too.
     fn fetch_next(&mut self, core: &mut Core) -> bool {
-        let later_bodies = self.group.iter().flat_map(|group| &group.queue).flat_map(in_db);
-        let mut commands = in_db(&self.body).skip(self.next).chain(later_bodies);
+        let later_bodies = self.group.iter().flat_map(|group| &group.queue).flat_map(|body| in_db(body, 0));
+        let mut commands = in_db(&self.body, self.next).chain(later_bodies);
         let next = commands.next().expect("a command is left");
         self.fetches = self.space.fetch(&core.view, &mut core.store, next);
         if !self.fetches.are_done() {
@@ -343,18 +346,19 @@ impl Run {
         let caller = self.body.caller;
         let mut bytes = Vec::new();
         let index = caller.index;
+        let (continuation, earlier_nanos) = self.continuation.take().unzip();
         let session = caller.connection(&host.core.connections)?.client.session;
         let most = session.output_max(&host.core.view.config().client_output_buffer_limit);
         let mut reply = Reply::bounded(&mut bytes, session.resp3, most.saturating_sub(self.out.len()));
-        let action = match node::call(host, scripts, index, (command, args), Some(&mut self.space), &mut reply) {
+        let action = match node::call(host, scripts, index, (command, args, continuation), Some(&mut self.space), &mut reply) {
             Action::Move(keys) => {
                 self.space.take_keys(&host.core.view, &mut host.core.store, *keys, caller.session, Hidden::default(), &mut reply)
             }
             action => action,
         };
         let overflowed = reply.is_dropped();
-        let nanos = host.core.view.time.lap();
-        if !matches!(action, Action::Gather(_)) {
+        let nanos = earlier_nanos.unwrap_or(0) + host.core.view.time.lap();
+        if !matches!(action, Action::Gather(_) | Action::Fetch(..)) {
             node::count(&mut host.core, &mut host.mesh, Some(index), command, args, nanos, &bytes);
         }
         self.out.extend_from_slice(&bytes);
@@ -369,6 +373,11 @@ impl Run {
                     Suspension::Command,
                     Box::new(Query { index, gather, command, args: args.to_buf(), nanos }),
                 ));
+            }
+            Action::Fetch(fetches, continuation) => {
+                self.fetches = fetches;
+                self.continuation = Some((continuation, nanos));
+                return Some(RunProgress::Waits(Suspension::Fetch));
             }
             Action::Close => host.core.connections.close(index, true),
             _ => {}
@@ -438,8 +447,9 @@ impl Run {
     }
 }
 
-fn in_db(body: &Body) -> impl Iterator<Item = InDb<'_>> {
-    body.commands().map(|(command, args)| InDb { command, args, db: body.caller.session.db })
+/// The commands of a transaction, from the one with index `first`.
+fn in_db(body: &Body, first: usize) -> impl Iterator<Item = InDb<'_>> {
+    body.commands[first..].iter().map(|(command, args)| InDb { command, args: args.args(), db: body.caller.session.db })
 }
 
 /// Runs EXEC's commands at once. Their keys, and those that the client watches, are on this core's shard, and free.

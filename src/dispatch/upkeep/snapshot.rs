@@ -191,6 +191,7 @@ pub(crate) fn cut(view: &CoreView, shards: &mut [Box<Shard>], saving: Saving) ->
         saving,
         path,
         compression,
+        hasher: view.hasher().state().clone(),
         functions,
         catalog,
         key_delay_us,

@@ -55,11 +55,13 @@ pub(crate) struct Spiller {
     /// Set while the core does not count in [`Tiering::cores_with_values`].
     rests_until: Option<u64>,
     /// The last answer of [`Spiller::holds_writers`], and until when it holds.
-    holds_writers: (bool, u64),
+    holds_writers: bool,
+    next_look_nanos: u64,
     rung_nanos: u64,
     retried_nanos: u64,
     /// With `tiering-eager`: the core's count of commands when the last revolution began, and whether that has ended.
-    swept_after: (u64, bool),
+    swept_commands: u64,
+    is_swept: bool,
     /// Those of values with expired fields.
     overdue: Option<Fetches>,
 }
@@ -70,11 +72,12 @@ impl Spiller {
     pub(crate) fn holds_writers(&mut self, view: &CoreView) -> bool {
         let Some(tiering) = &view.node().tiering else { return false };
         let now = view.time.last_stamp();
-        if now >= self.holds_writers.1 {
+        if now >= self.next_look_nanos {
             let limit = view.config().maxmemory;
-            self.holds_writers = (limit > 0 && memory::counted() > limit && tiering.can_make_room(), now + LOOK_NANOS);
+            self.holds_writers = limit > 0 && memory::counted() > limit && tiering.can_make_room();
+            self.next_look_nanos = now + LOOK_NANOS;
         }
-        self.holds_writers.0
+        self.holds_writers
     }
 
     /// Does a slice of the sweep if one is due. True if the next one is to follow at once.
@@ -109,13 +112,14 @@ impl Spiller {
             self.rung_nanos = now;
             mesh.ring_all();
         }
-        if is_eager && self.swept_after.1 && self.swept_after.0 != counters.commands_processed {
-            self.swept_after = (counters.commands_processed, false);
+        if is_eager && self.is_swept && self.swept_commands != counters.commands_processed {
+            self.swept_commands = counters.commands_processed;
+            self.is_swept = false;
         }
         let is_due = |spiller: &Spiller| {
             let mark = if spiller.progress + LAG_MAX < hand { low } else { limit - margin };
             let is_awake = spiller.rests_until.is_none_or(|until| now >= until);
-            (is_eager && !spiller.swept_after.1) || (is_awake && memory::counted() > mark)
+            (is_eager && !spiller.is_swept) || (is_awake && memory::counted() > mark)
         };
         let Some(shard) = store.shard_mut().filter(|_| is_due(self) && tiering.tier.room() == Room::Enough) else { return false };
         let has_more = loop {
@@ -128,7 +132,7 @@ impl Spiller {
         self.appender.iter_mut().filter(|_| is_eager).for_each(Appender::flush);
         // The next command must not be charged for this time.
         self.revolution_nanos += view.time.stamp() - now;
-        self.holds_writers.1 = 0;
+        self.next_look_nanos = 0;
         has_more
     }
 
@@ -141,7 +145,7 @@ impl Spiller {
         if let Some(was_worthwhile) = step.was_worthwhile {
             let rest_nanos = (REST_FACTOR * std::mem::take(&mut self.revolution_nanos)).max(REST_NANOS_MIN);
             self.set_rest(tiering, (!was_worthwhile).then(|| view.time.nanos() + rest_nanos));
-            self.swept_after.1 = true;
+            self.is_swept = true;
         }
         step.room == Room::Enough
     }
@@ -173,7 +177,7 @@ impl Spiller {
         if !std::mem::take(&mut self.has_appended) {
             self.appender.iter_mut().for_each(Appender::flush);
         }
-        self.swept_after.1 = false;
+        self.is_swept = false;
         if view.id() == ShardId::FIRST {
             tiering.follow(view.config());
             if tiering.tier.is_failing() && view.time.nanos() >= self.retried_nanos + RETRY_NANOS {
@@ -185,6 +189,6 @@ impl Spiller {
 
     /// The longest that the core may sleep, if there is a limit.
     pub(crate) fn rest(&self) -> Option<Duration> {
-        self.holds_writers.0.then_some(Duration::from_nanos(POLL_NANOS))
+        self.holds_writers.then_some(Duration::from_nanos(POLL_NANOS))
     }
 }

@@ -23,9 +23,11 @@ pub use numbers::{Numbers, Pair};
 pub use shapes::{ShapeScan, Shapes};
 pub use texts::{Occurrence, Text, Texts, terms_of_word, text_fields};
 
+use crate::budget::Budget;
 use crate::document::Document;
 use crate::schema::{Definition, FieldKind, Language};
 use crate::text::Derived;
+use crate::unread::Unread;
 use crate::vector::{Linking, VectorIndex};
 use content::Content;
 use kvguard::{Panicked, Work, contain};
@@ -49,6 +51,7 @@ pub struct Index {
     /// The same for the fields alone. A query can pass over an expired key, but not over an expired field.
     field_deadlines: Numbers,
     failures: Failures,
+    unread: Unread,
 }
 
 /// Why a document is left out of the index.
@@ -76,6 +79,7 @@ impl Index {
             deadlines,
             field_deadlines: Numbers::default(),
             failures,
+            unread: Unread::default(),
         };
         index.define(definition);
         index
@@ -133,6 +137,7 @@ impl Index {
 
     /// Indexes a covered key as it is at `now`, or removes it if it is no document of this index. Returns the estimated nanoseconds.
     pub(crate) fn write(&mut self, key: &[u8], value: Value<'_>, expiry: Option<i64>, now: i64, linking: Linking) -> usize {
+        self.unread.remove(key);
         self.try_write(key, value, expiry, now, linking).unwrap_or_else(|Rejection { field, reason }| {
             let failure = Failures { count: 1, last_error: reason, last_key: key.to_vec() };
             self.failures.add(&failure);
@@ -182,8 +187,40 @@ impl Index {
         Ok(cost)
     }
 
+    /// As [`Index::write`], with the key's state in the shard. An unreadable document is left for [`Index::read_unread`].
+    pub(crate) fn write_from(&mut self, shard: &Shard, key: &[u8], now: i64, indexed_at: i64, linking: Linking) -> usize {
+        let Some((value, expiry)) = shard.living(0, key, now) else { return self.remove(key) };
+        let Some(value) = shard.readable(key, value) else {
+            let cost = self.remove(key);
+            self.unread.insert(key);
+            return cost;
+        };
+        self.write(key, value, expiry, indexed_at, linking)
+    }
+
+    /// Follows the feed's report of a stored value. If the index has that document, only its expiry can have changed.
+    pub(crate) fn write_stored(&mut self, key: &[u8], expiry: Option<i64>) -> usize {
+        match self.documents.find(key) {
+            Some(id) => {
+                let deadline =
+                    expiry.map(|at_ms| at_ms as f64).into_iter().chain(self.field_deadlines.first(id)).reduce(f64::min);
+                self.deadlines.set(id, deadline.as_slice());
+            }
+            None => self.unread.insert(key),
+        }
+        200
+    }
+
+    /// Adds the stored documents that the index lacks, until the budget is spent.
+    pub(crate) fn read_unread(&mut self, shard: &Shard, now: i64, budget: &mut Budget) {
+        while let Some((key, entry)) = self.unread.next(shard, 0, now, budget) {
+            budget.spend(entry.map_or(200, |(value, expiry)| self.write(&key, value, expiry, now, Linking::Now)));
+        }
+    }
+
     /// Returns the estimated nanoseconds.
     pub(crate) fn remove(&mut self, key: &[u8]) -> usize {
+        self.unread.remove(key);
         let Some(id) = self.documents.find(key) else { return 100 };
         self.documents.remove(id);
         self.deadlines.set(id, &[]);
@@ -209,10 +246,7 @@ impl Index {
     /// Applies the expiries of an overdue document. Returns the estimated nanoseconds.
     pub(crate) fn expire(&mut self, id: u32, shard: &Shard, now: i64) -> usize {
         let key = self.documents.key(id).to_vec();
-        match shard.living(0, &key, now).and_then(|(value, expiry)| Some((shard.readable(&key, value)?, expiry))) {
-            Some((value, expiry)) => self.write(&key, value, expiry, now, Linking::Now),
-            None => self.remove(&key),
-        }
+        self.write_from(shard, &key, now, now, Linking::Now)
     }
 
     /// The VECTOR fields, with their positions in the schema.

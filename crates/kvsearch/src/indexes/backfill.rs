@@ -60,13 +60,9 @@ impl Backfill {
                 return budget.await_reads(shard, 0, now, self.pending.iter().rev().skip(1).map(|key| &**key));
             }
             if let Some(key) = self.pending.pop() {
-                let entry = shard.living(0, &key, now).and_then(|(value, expiry)| Some((shard.readable(&key, value)?, expiry)));
-                budget.spend_on_reads(shard);
                 slots.insert(SlotId::of_key(&key).0.into());
-                budget.spend(
-                    200 + entry
-                        .map_or(0, |(value, expiry)| index.write(&key, value, expiry, BEFORE_ALL_EXPIRIES, Linking::Later)),
-                );
+                budget.spend(200 + index.write_from(shard, &key, now, BEFORE_ALL_EXPIRIES, Linking::Later));
+                budget.spend_on_reads(shard);
                 continue;
             }
             let Some(cursor) = self.cursor else { return };

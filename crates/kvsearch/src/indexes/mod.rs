@@ -16,6 +16,7 @@ use crate::series::LabelIndexes;
 use crate::vector::Linking;
 use backfill::Backfill;
 use kvheap::Account;
+use kvshard::keyspace::Value;
 use kvshard::keyspace::feed::{FeedEvent, Follower};
 use kvshard::keyspace::slot::SlotId;
 use kvshard::{Error, Shard, ShardId};
@@ -215,6 +216,9 @@ impl Follower for Indexes {
         let linking = if self.is_loading { Linking::Later } else { Linking::Now };
         match event {
             _ if self.is_disabled => {}
+            FeedEvent::Written { db: 0, key, value: Value::Stored(stored), expiry } if stored.may_be_indexed() => {
+                self.change(key, |index| index.write_stored(key, expiry))
+            }
             FeedEvent::Written { db: 0, key, value, expiry } => {
                 self.change(key, |index| index.write(key, value, expiry, BEFORE_ALL_EXPIRIES, linking))
             }

@@ -93,6 +93,7 @@ impl Reader {
             }
             unguarded(|| backfill.run(index, &mut indexes.slots, shard, indexes.home, now, budget));
         }
+        unguarded(|| index.read_unread(shard, now, budget));
         let next_due = if expired == Expired::Removed { Index::overdue } else { Index::with_overdue_field };
         while let Some(id) = next_due(index, shard, now).filter(|_| !budget.is_spent()) {
             if !shard.is_at_hand(0, index.documents.key(id), now) {

@@ -4,7 +4,9 @@
 use super::filter::{LabelFilter, term};
 use crate::budget::Budget;
 use crate::index::Names;
+use crate::unread::Unread;
 use kvheap::Account;
+use kvshard::keyspace::Value;
 use kvshard::keyspace::feed::{FeedEvent, Follower};
 use kvshard::table::Cursor;
 use kvshard::types::time_series::Series;
@@ -32,6 +34,7 @@ pub(super) struct LabelIndex {
     by_term: BTreeMap<u64, Postings>,
     /// `None` once the database is scanned.
     cursor: Option<Cursor>,
+    unread: Unread,
 }
 
 /// The series with one term. Most terms, such as the name of a host, have one.
@@ -83,22 +86,17 @@ impl LabelIndexes {
         let _account = Account::Data.enter();
         let keys = shard.dbs().get(db)?;
         let index = self.by_db.entry(db).or_insert_with(|| LabelIndex { cursor: Some(Cursor::START), ..LabelIndex::default() });
-        while let Some(cursor) = index.cursor.filter(|_| !budget.is_spent()) {
-            budget.spend(KEY_NANOS);
-            let next = keys.scan_home(home, cursor, 32, &mut |entry| {
-                let value = Some(entry.value()).filter(|value| value.type_name() == Series::TYPE_NAME);
-                let value = value.filter(|_| shard.is_at_hand(db, entry.key(), now));
-                let series = value.and_then(|value| Series::of(shard.readable(entry.key(), value)?));
-                series.inspect(|series| index.set(entry.key(), Some(series)));
-                budget.spend_on_reads(shard);
-                budget.spend(KEY_NANOS + series.map_or(0, |series| LABEL_NANOS * series.labels().iter().count()));
-            });
-            match shard.fetcher.is_waiting() {
-                true => budget.await_reads(shard, db, now, std::iter::empty()),
-                false => index.cursor = next,
+        loop {
+            while let Some((key, entry)) = index.unread.next(shard, db, now, budget) {
+                budget.spend(entry.map_or(KEY_NANOS, |(value, _)| index.write(&key, value)));
             }
+            if budget.is_spent() {
+                return None;
+            }
+            let Some(cursor) = index.cursor else { return Some(index) };
+            budget.spend(KEY_NANOS);
+            index.cursor = keys.scan_home(home, cursor, 32, &mut |entry| budget.spend(index.write(entry.key(), entry.value())));
         }
-        index.cursor.is_none().then_some(index)
     }
 }
 
@@ -107,7 +105,7 @@ impl Follower for LabelIndexes {
     fn follow(&mut self, event: FeedEvent<'_>) {
         match event {
             FeedEvent::Written { db, key, value, .. } => {
-                self.by_db.get_mut(&db).into_iter().for_each(|index| index.set(key, Series::of(value)))
+                self.by_db.get_mut(&db).into_iter().for_each(|index| _ = index.write(key, value))
             }
             FeedEvent::Removed { db, key } => self.by_db.get_mut(&db).into_iter().for_each(|index| index.set(key, None)),
             FeedEvent::Flushed { db } => self.dropped.extend(self.by_db.remove(&db)),
@@ -131,8 +129,21 @@ impl LabelIndex {
         self.series.get(id).map(|(key, _)| key)
     }
 
+    /// Takes a key's value of any type. A stored series that the index has is unchanged. Returns the estimated nanoseconds.
+    fn write(&mut self, key: &[u8], value: Value<'_>) -> usize {
+        let series = Series::of(value);
+        match value {
+            Value::Stored(stored) if stored.type_name() != Series::TYPE_NAME => self.set(key, None),
+            Value::Stored(_) if self.series.find(key).is_none() => self.unread.insert(key),
+            Value::Stored(_) => {}
+            _ => self.set(key, series),
+        }
+        KEY_NANOS + series.map_or(0, |series| LABEL_NANOS * series.labels().iter().count())
+    }
+
     /// A series keeps its id while it has labels, so a running query does not miss it.
     fn set(&mut self, key: &[u8], series: Option<&Series>) {
+        self.unread.remove(key);
         let labels = series.map(Series::labels).filter(|labels| !labels.as_bytes().is_empty());
         let Some(id) = self.series.find(key).or_else(|| labels.map(|_| self.series.insert(key, Box::default()))) else { return };
         let hashes = self.series.get_mut(id).expect("the series has this id");
