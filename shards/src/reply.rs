@@ -112,6 +112,12 @@ impl<'a> Reply<'a> {
         self.out.extend_from_slice(b"\r\n");
     }
 
+    /// A simple string of a number's digits.
+    #[inline]
+    pub(crate) fn simple_integer(&mut self, value: i64) {
+        self.header(b'+', value);
+    }
+
     pub fn error(&mut self, error: &Error) {
         match error {
             Error::Bytes(text) => self.error_bytes(text),

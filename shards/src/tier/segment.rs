@@ -278,6 +278,10 @@ impl Drop for Segment {
 
 impl State {
     fn position(&self, number: u16) -> usize {
+        // Until a compaction the number is the position, and a search would miss the cache at each step.
+        if self.slots.get(usize::from(number)).is_some_and(|slot| slot.number & !DEAD == number) {
+            return number.into();
+        }
         self.slots.binary_search_by_key(&number, |slot| slot.number & !DEAD).expect("a record with an owner has a slot")
     }
 

@@ -16,6 +16,11 @@ pub(super) fn write_value(r: &mut Reply<'_>, value: f64) {
     } else if !value.is_finite() {
         return r.simple(if value.is_nan() { "NaN" } else { &"-Infinity"[usize::from(value > 0.0)..] });
     }
+    // Counters and most gauges. Above 2^53 the shortest digits may not be the exact ones.
+    let whole = value as i64;
+    if whole as f64 == value && (1..1 << 53).contains(&whole.unsigned_abs()) {
+        return r.simple_integer(whole);
+    }
     let mut buffer = zmij::Buffer::new();
     let text = buffer.format_finite(value);
     if value == 0.0 || (1.0..1e16).contains(&value.abs()) {

@@ -57,7 +57,7 @@ const OF_TIER: &[Row] = &[
     ("tiering_max_bytes", "kvcore_tiering_max_bytes", "The size up to which that file may grow."),
     ("tiering_hits", "kvcore_tiering_hits_total", "Commands with keys that have needed no value from tiering-dir."),
     ("tiering_misses", "kvcore_tiering_misses_total", "Commands that have needed one."),
-    ("tiering_reads", "kvcore_tiering_reads_total", "Reads of single values."),
+    ("tiering_reads", "kvcore_tiering_reads_total", "Reads of values."),
     ("tiering_written_bytes", "kvcore_tiering_written_bytes_total", "Bytes written to tiering-dir."),
     ("tiering_read_errors", "kvcore_tiering_read_errors_total", "Reads that have failed or had a wrong checksum."),
     ("tiering_write_errors", "kvcore_tiering_write_errors_total", "Writes that have failed."),
@@ -82,12 +82,7 @@ pub(crate) fn info(out: &mut Families, info: &Fields<'_>) {
     out.gauge("kvcore_build_info", "Describes the program by labels.", &labels, 1.0);
     rows(out, OF_NODE, &[], info);
     rows(out, OF_TIER, &[], info);
-    out.counter(
-        "kvcore_tiering_read_seconds_total",
-        "Time of the reads of single values.",
-        &[],
-        info.divided("tiering_read_usec", 1e6),
-    );
+    out.counter("kvcore_tiering_read_seconds_total", "Time of the reads of values.", &[], info.divided("tiering_read_usec", 1e6));
     for (name, parts) in info.prefixed("kvcore_memory_") {
         rows(out, OF_ACCOUNTS, &[("account", name)], &Fields::of_list(parts));
     }
