@@ -71,7 +71,12 @@ pub fn run() -> ExitCode {
         }
         Ok(Invocation::Compare(options)) => {
             let (has_name, canonical) = (kvshard::types::is_extension, kvshard::family::generic::canonical_payload);
-            kvops::compare::run(&options, kvops::compare::Extensions { has_name, canonical }, tls::for_comparing)
+            kvops::compare::run(
+                &options,
+                kvops::compare::Extensions { has_name, canonical },
+                kvconfig::plain_value,
+                tls::for_comparing,
+            )
         }
         Ok(Invocation::Script(words)) => {
             let error = process::become_script(&words);

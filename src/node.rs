@@ -104,6 +104,7 @@ fn prepare(launch: &mut Launch) -> Result<Prepared, String> {
     let sentinel = of_sentinel.map(|own| peers::sentinel::configured(clock::wall_ms(), &own, &launch.declared.sentinel));
     let sentinel = sentinel.transpose().map_err(|error| error.to_string())?;
     log::set_least(log_level(config));
+    log::set_formats(config.log_format, config.log_timestamp_format);
     log::hide_user_data(config.hide_user_data_from_log);
     log::open(config.logfile.path()).map_err(|error| format!("Can't open the log file: {}", os_reason(&error)))?;
     crash::set_enabled(config.crash_log_enabled);

@@ -167,6 +167,7 @@ fn take_effect(node: &Node, current: &Config, next: &Config, changed: &[&Directi
         oom_score::adjust(next).map_err(refused)?;
     }
     log::set_least(log_level(next));
+    log::set_formats(next.log_format, next.log_timestamp_format);
     log::hide_user_data(next.hide_user_data_from_log);
     kvconfig::without_effect(next, changed.iter().copied()).iter().for_each(|line| log::notice(line));
     crash::set_enabled(next.crash_log_enabled);

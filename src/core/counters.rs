@@ -30,7 +30,7 @@ pub(crate) struct Counters {
     pub entangled: u64,
     /// Time asleep while commands were under way on other cores.
     pub stalled_nanos: u64,
-    /// Time of the commands that scripts have called, which is also a part of the scripts' own.
+    /// Time that is counted twice in `commands`: that of the commands within scripts and transactions.
     pub nested_nanos: u64,
     pub mesh: MeshCounters,
     pub slow: SlowCalls,
@@ -180,6 +180,24 @@ impl Counters {
         self.commands_processed += 1;
         self.commands[command].calls += 1;
         self.took(command, nanos, ending);
+    }
+
+    /// The time of all commands. That within a script or a transaction counts once.
+    pub(crate) fn commands_nanos(&self) -> u64 {
+        self.commands.iter().map(|command| command.nanos).sum::<u64>().saturating_sub(self.nested_nanos)
+    }
+
+    /// A call of EXEC. Its time follows with [`Counters::transaction_took`].
+    pub(crate) fn transaction_begins(&mut self, exec: usize) {
+        self.commands_processed += 1;
+        self.commands[exec].calls += 1;
+    }
+
+    /// `nanos` includes the time of the transaction's commands.
+    #[inline]
+    pub(crate) fn transaction_took(&mut self, exec: usize, nanos: u64) {
+        self.nested_nanos += nanos;
+        self.took(exec, nanos, Ending::of_reply(b""));
     }
 
     /// A call whose client was blocked has run again.

@@ -55,6 +55,8 @@ pub(crate) struct Registry {
     /// Commands and subcommands by their index.
     all: Vec<&'static Registered>,
     for_rules: Arc<acl::Commands>,
+    /// The index of EXEC. A Sentinel has none.
+    exec: Option<usize>,
 }
 
 /// Why `rename-command` was refused.
@@ -103,7 +105,14 @@ impl Registry {
             by_name.insert(spec.name.as_bytes(), registered);
         }
         let for_rules = Arc::new(acl::Commands::new(&all.iter().map(|command| command.spec).collect::<Vec<_>>()));
-        Registry { by_own_name: by_name.clone(), by_name, all, for_rules }
+        let exec = all.iter().position(|command| command.flags().has(Flags::RUNS_QUEUE));
+        Registry { by_own_name: by_name.clone(), by_name, all, for_rules, exec }
+    }
+
+    /// For a transaction's statistics.
+    #[inline]
+    pub(crate) fn index_of_exec(&self) -> usize {
+        self.exec.expect("EXEC has begun the transaction")
     }
 
     /// The command or subcommand that the arguments name. If the subcommand is unknown: its container.

@@ -31,6 +31,7 @@ pub(crate) mod pieces;
 pub(crate) mod replication;
 pub(crate) mod search;
 pub(crate) mod slots;
+mod traffic;
 pub(crate) mod worker;
 
 use kvshard::ShardId;

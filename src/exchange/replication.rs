@@ -1,6 +1,7 @@
 //! Values that [`Peers`](crate::peers::Peers) and the cores share: each side reads what the other has stored last, without a message.
 
 use super::peers::{Mailbox, PeerConnection, ToPeers};
+use super::traffic::Traffic;
 use crossbeam_channel::Receiver;
 use crossbeam_utils::CachePadded;
 use kvconfig::Config;
@@ -75,6 +76,7 @@ pub(crate) struct Replication {
     /// Bytes of a streamed snapshot that the coordinator has sent and [`Peers`](crate::peers::Peers) has not passed on. The coordinator waits while there
     /// are too many.
     pub snapshot_bytes: AtomicUsize,
+    pub traffic: CachePadded<Traffic>,
     /// The node is a replica, and its link to the primary is down.
     is_link_down: AtomicBool,
     /// Commands of the primary that have failed on any core, and that [`Peers`](crate::peers::Peers) has not taken yet.
@@ -249,6 +251,7 @@ impl Replication {
             started_async: !config.commits_by_majority(),
             has_gap: AtomicBool::new(false),
             snapshot_bytes: AtomicUsize::new(0),
+            traffic: CachePadded::default(),
             is_replica: AtomicBool::new(is_replica),
             is_link_down: AtomicBool::new(is_replica),
             newly_skipped: AtomicU64::new(0),
@@ -381,6 +384,7 @@ impl Replication {
 
     /// CONFIG RESETSTAT: clears the published counts at once, and asks `Peers` to clear its own counters.
     pub(crate) fn reset_counts(&self) {
+        self.traffic.reset();
         let mut facts = self.facts.lock().unwrap_or_else(PoisonError::into_inner);
         *facts = Arc::new(Facts { counts: Counts::default(), ..(**facts).clone() });
         if self.is_served() {

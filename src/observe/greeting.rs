@@ -1,6 +1,7 @@
 //! The first lines of the log. They are Redis's, as service scripts and test suites wait for them.
 
 use super::log;
+use kvconfig::values::LogFormat;
 use kvconfig::{Config, Mode};
 use kvshard::Version;
 use std::io::IsTerminal;
@@ -23,10 +24,11 @@ pub(crate) fn begin(cores: usize, version: Version) {
     }
 }
 
-/// Logs the port once the node listens. On a terminal, and with `always-show-logo`, this is a block of lines without a time.
+/// Logs the port once the node listens. On a terminal, and with `always-show-logo`, a log in Redis's format gets a block of lines
+/// without a time.
 pub(crate) fn show_place(mode: Mode, config: &Config) {
     let on_terminal = log::is_printed() && !config.syslog_enabled && std::io::stdout().is_terminal();
-    if on_terminal || config.always_show_logo {
+    if (on_terminal || config.always_show_logo) && config.log_format == LogFormat::Legacy {
         log::append(&logo(mode, config.redis_version, config.shown_port(), std::process::id()));
     } else {
         log::notice(&format!("Running mode={}, port={}.", mode.name(), config.shown_port()));

@@ -1,13 +1,16 @@
-//! The log, in Redis's format: `pid:role day month year time.ms level message`.
+//! The log. By default it has Redis's format: `pid:role day month year time.ms level message`.
 
+use super::log_format::LogLine;
+use kvconfig::values::{LogFormat, TimestampFormat};
 pub(crate) use kvmachine::Level;
 use std::ffi::CString;
 use std::fs::File;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
-use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU8, Ordering};
+use std::sync::{Mutex, OnceLock, PoisonError};
 use std::thread;
+use std::time::SystemTime;
 
 /// The process's role, by the letter that its log lines show.
 #[derive(Clone, Copy)]
@@ -25,6 +28,32 @@ static SYSTEM_LOG: OnceLock<CString> = OnceLock::new();
 static LEAST: AtomicU8 = AtomicU8::new(Level::Notice as u8);
 /// Changed at the start and by `Node::set_replicaof`.
 static ROLE: AtomicU8 = AtomicU8::new(Role::Primary as u8);
+static FORMATS: Mutex<Formats> = Mutex::new(Formats::LEGACY);
+
+#[derive(Clone, Copy)]
+struct Formats {
+    line: LogFormat,
+    timestamp: TimestampFormat,
+}
+
+impl Formats {
+    const LEGACY: Formats = Formats { line: LogFormat::Legacy, timestamp: TimestampFormat::Legacy };
+
+    fn line(self, pid: u32, role: char, at: SystemTime, level: Level, message: &str) -> String {
+        let since = at.duration_since(std::time::UNIX_EPOCH).unwrap_or_default();
+        let seconds = since.as_secs() as i64;
+        let timestamp = match self.timestamp {
+            TimestampFormat::Legacy => format!("{}.{:03}", local_time(seconds), since.subsec_millis()),
+            TimestampFormat::Iso8601 => iso_time(seconds, since.subsec_millis()),
+            TimestampFormat::Milliseconds => since.as_millis().to_string(),
+        };
+        LogLine { pid, role, timestamp: &timestamp, level, message }.text(self.line)
+    }
+}
+
+pub(crate) fn set_formats(line: LogFormat, timestamp: TimestampFormat) {
+    *FORMATS.lock().unwrap_or_else(PoisonError::into_inner) = Formats { line, timestamp };
+}
 
 /// Sets the log file; an empty `path` is standard output. To be called once. Fails if the file cannot be written.
 pub(crate) fn open(path: &Path) -> io::Result<()> {
@@ -109,7 +138,8 @@ pub(crate) fn write(level: Level, message: &str) {
     }
     if wants(level) {
         let role = ROLE.load(Ordering::Relaxed);
-        append(&format_line(std::process::id(), role.into(), std::time::SystemTime::now(), level, message));
+        let formats = *FORMATS.lock().unwrap_or_else(PoisonError::into_inner);
+        append(&formats.line(std::process::id(), role.into(), SystemTime::now(), level, message));
         if SYSTEM_LOG.get().is_some() {
             tell_system(level, message);
         }
@@ -148,41 +178,42 @@ pub(crate) fn verbose(message: &str) {
     write(Level::Verbose, message);
 }
 
-/// A line of the log. `role` is the letter of a [`Role`], or `C` for a checking tool.
-pub(crate) fn format_line(pid: u32, role: char, at: std::time::SystemTime, level: Level, message: &str) -> String {
-    let since = at.duration_since(std::time::UNIX_EPOCH).unwrap_or_default();
-    let mark = match level {
-        Level::Debug => '.',
-        Level::Verbose => '-',
-        Level::Notice => '*',
-        Level::Warning | Level::Nothing => '#',
-    };
-    format!("{pid}:{role} {}.{:03} {mark} {message}\n", local_time(since.as_secs() as i64), since.subsec_millis())
+/// A line in Redis's format. `role` is the letter of a [`Role`], or `C` for a checking tool.
+pub(crate) fn format_line(pid: u32, role: char, at: SystemTime, level: Level, message: &str) -> String {
+    Formats::LEGACY.line(pid, role, at, level, message)
 }
 
 const MONTHS: [&str; 12] = ["Jan", "Feb", "Mar", "Apr", "May", "Jun", "Jul", "Aug", "Sep", "Oct", "Nov", "Dec"];
 
 /// `21 Nov 2026 09:15:41` in local time.
 fn local_time(seconds: i64) -> String {
-    let mut parts: libc::tm = empty_tm();
-    // SAFETY: both pointers are to live values of the types the function wants.
-    unsafe { libc::localtime_r(&seconds, &mut parts) };
+    let parts = local_parts(seconds);
     let month = MONTHS[(parts.tm_mon as usize).min(11)];
     format!("{:02} {month} {} {:02}:{:02}:{:02}", parts.tm_mday, 1900 + parts.tm_year, parts.tm_hour, parts.tm_min, parts.tm_sec)
 }
 
 /// `Sat Nov 21 09:15:41 2026` in local time, as ctime(3) writes it.
 pub(crate) fn calendar_time(seconds: i64) -> String {
-    let mut parts: libc::tm = empty_tm();
-    // SAFETY: both pointers are to live values of the types the function wants.
-    unsafe { libc::localtime_r(&seconds, &mut parts) };
+    let parts = local_parts(seconds);
     const DAYS: [&str; 7] = ["Sun", "Mon", "Tue", "Wed", "Thu", "Fri", "Sat"];
     let (day, month) = (DAYS[(parts.tm_wday as usize).min(6)], MONTHS[(parts.tm_mon as usize).min(11)]);
     let libc::tm { tm_mday, tm_hour, tm_min, tm_sec, tm_year, .. } = parts;
     format!("{day} {month} {tm_mday:2} {tm_hour:02}:{tm_min:02}:{tm_sec:02} {}", 1900 + tm_year)
 }
 
-fn empty_tm() -> libc::tm {
+/// `2026-11-21T09:15:41.250+01:00` in local time.
+fn iso_time(seconds: i64, millis: u32) -> String {
+    let libc::tm { tm_year, tm_mon, tm_mday, tm_hour, tm_min, tm_sec, tm_gmtoff, .. } = local_parts(seconds);
+    let date = format!("{}-{:02}-{tm_mday:02}", 1900 + tm_year, tm_mon + 1);
+    let sign = if tm_gmtoff < 0 { '-' } else { '+' };
+    let minutes = tm_gmtoff.abs() / 60;
+    format!("{date}T{tm_hour:02}:{tm_min:02}:{tm_sec:02}.{millis:03}{sign}{:02}:{:02}", minutes / 60, minutes % 60)
+}
+
+fn local_parts(seconds: i64) -> libc::tm {
     // SAFETY: `tm` is plain numbers and a pointer; all zeros is a valid value.
-    unsafe { std::mem::zeroed() }
+    let mut parts: libc::tm = unsafe { std::mem::zeroed() };
+    // SAFETY: both pointers are to live values of the types the function wants.
+    unsafe { libc::localtime_r(&seconds, &mut parts) };
+    parts
 }

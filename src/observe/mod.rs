@@ -9,6 +9,7 @@ pub(crate) mod greeting;
 pub(crate) mod large_blocks;
 pub(crate) mod latency;
 pub(crate) mod log;
+mod log_format;
 pub(crate) mod memory;
 mod mimalloc;
 pub(crate) mod panics;

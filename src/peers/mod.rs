@@ -176,6 +176,7 @@ impl<T: Transport> Peers<T> {
     /// Performs periodic work. To be called several times a second.
     pub(crate) fn tick(&mut self, now: i64) {
         self.context.now = now;
+        self.context.node.replication.traffic.sample(now);
         self.take_durable();
         self.stream_on();
         self.configure();
@@ -437,6 +438,7 @@ impl<T: Transport> Owner for Peers<T> {
     fn received(&mut self, now: i64, connection: ClientId, bytes: &[u8]) {
         self.context.now = now;
         if self.following.is_primary(connection) {
+            self.context.node.replication.traffic.received(bytes.len() as u64);
             self.step_link(Input::Received(bytes));
         } else if self.connections.contains_key(&connection) {
             self.replica_said(connection, bytes);
@@ -459,6 +461,7 @@ impl<T: Transport> Owner for Peers<T> {
     fn sent(&mut self, now: i64, connection: ClientId, bytes: u64) {
         self.context.now = now;
         if !self.following.is_primary(connection) && self.connections.contains_key(&connection) {
+            self.context.node.replication.traffic.sent(bytes);
             self.sent_to_replica(connection, bytes);
         } else {
             self.cluster.iter_mut().for_each(|member| member.sent(connection, bytes));

@@ -23,7 +23,7 @@ const LEFT_OUT: &[&str] = &[
     // Only fleets have indexes.
     "search-*",
     // They act on the real process, which all simulated nodes and other tests share.
-    "port bind maxclients oom-score-adj* loglevel crash-log-enabled tls-* rdb-key-save-delay key-load-delay",
+    "port bind maxclients oom-score-adj* loglevel log-* crash-log-enabled tls-* rdb-key-save-delay key-load-delay",
     // They would permanently lock clients, replicas or the Sentinel out of a node.
     "requirepass masterauth masteruser replica-announce* replica-priority replica-refuse-empty-master sentinel-fencing* repl-timeout",
     "replication-commit replication-members",

@@ -388,6 +388,11 @@ fn passwords_come_from_the_address_a_file_or_the_environment_and_are_never_shown
         outcome.check(code, words);
         assert!(!format!("{outcome:?}").contains("s3cret"), "{outcome:?}");
     }
+    let marked = format!("\u{feff}{PASSWORD}\r\n\r\n");
+    for saved in [marked.encode_utf16().flat_map(u16::to_le_bytes).collect(), marked.into_bytes()] {
+        std::fs::write(&*file, saved).expect("written");
+        run(&[&plain, &socket, "--compare-password-file", &file], &[]).check(0, "the same");
+    }
 }
 
 #[test]

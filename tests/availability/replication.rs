@@ -245,6 +245,38 @@ fn the_backlog_counts_as_overhead_and_not_as_data() {
     assert!(primary.info_number("used_memory_overhead") > 5 * MB);
 }
 
+#[test]
+fn the_traffic_and_the_buffer_of_replication_are_measured() {
+    const MB: i64 = 1 << 20;
+    let primary = Server::following(TWO, &["--repl-backlog-size", "1mb", "--rdbcompression", "no"]);
+    let replica = Server::following(ONE, &[]);
+    let mut client = primary.client();
+    let mut write_megabytes = |count| (0..count).for_each(|_| drop(client.command(&["SET", "key", &"x".repeat(MB as usize)])));
+    let megabytes =
+        || [primary.info_number("total_net_repl_output_bytes") / MB, replica.info_number("total_net_repl_input_bytes") / MB];
+    write_megabytes(1);
+    replica.follow(primary.port);
+    replica.linked();
+    wait_until("the snapshot is counted", || megabytes() == [1, 1]);
+
+    replica.signal("STOP");
+    write_megabytes(40);
+    wait_until("the replica's buffer shows", || primary.info_number("mem_clients_slaves") > 10 * MB);
+    replica.signal("CONT");
+    caught_up(&primary, &[&replica]);
+    wait_until("the stream is counted", || megabytes() == [41, 41]);
+    assert!(primary.info_number("total_net_output_bytes") > 41 * MB && replica.info_number("total_net_input_bytes") > 41 * MB);
+    for (server, field) in [(&primary, "instantaneous_output_repl_kbps"), (&replica, "instantaneous_input_repl_kbps")] {
+        wait_until(field, || {
+            write_megabytes(1);
+            server.info(field).parse::<f64>().unwrap() > 100.0
+        });
+    }
+    harness::ok(&mut replica.client(), "REPLICAOF NO ONE");
+    harness::ok(&mut replica.client(), "CONFIG RESETSTAT");
+    assert_eq!(replica.info_number("total_net_repl_input_bytes"), 0);
+}
+
 // ---- chains ----
 
 #[test]

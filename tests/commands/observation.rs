@@ -145,3 +145,24 @@ fn shutdown_ends_all_cores_without_a_reply() {
     assert_eq!(clients[0].read_until_closed(Duration::from_secs(5)), Ok(Vec::new()));
     assert_eq!(server.wait_for_exit(), Some(0));
 }
+
+#[test]
+fn exec_has_the_time_of_its_commands_on_every_route() {
+    let server = Server::kvcore(3, &["--merge-shards", "no"]);
+    let mut client = server.client();
+    let long = "SETRANGE {a}k 2000000 x";
+    // On one shard, in fragments, on transferred keys, with a script, and on all shards.
+    let others = ["DEL {a}k", "DEL {a}k b c d e", "RENAME {a}k b", "EVAL \"return 1\" 0", "KEYS *"];
+    for other in others {
+        client.run("FLUSHALL");
+        client.run("CONFIG RESETSTAT");
+        ["MULTI", long, other, "EXEC"].iter().for_each(|line| assert!(!client.run(line).is_error(), "{line}"));
+        let figure = |command: &str, name: &str| -> Option<u64> {
+            let all = server.client().run("INFO commandstats").text();
+            let line = all.lines().find_map(|line| line.strip_prefix(&format!("cmdstat_{command}:")))?;
+            line.split(',').find_map(|part| part.strip_prefix(name)?.parse().ok())
+        };
+        crate::harness::wait_until(other, || figure("setrange", "usec=") > Some(0));
+        assert!(figure("exec", "usec=") >= figure("setrange", "usec=") && figure("exec", "calls=") == Some(1), "{other}");
+    }
+}

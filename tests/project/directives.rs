@@ -95,6 +95,7 @@ const SHOWN: &[(&[&str], &str, &str)] = &[
     (&["hz", "loglevel"], SERVICE, "values_are_seen_in_replies"),
     (&["syslog-enabled", "syslog-ident", "syslog-facility"], PROCESS, "the_system_s_log_has_the_lines_too"),
     (&["unixsocketgroup"], LATER, "the_socket_belongs_to_its_group"),
+    (&["log-format", "log-timestamp-format"], LATER, "the_log_has_the_formats_of_valkey"),
     (&["hide-user-data-from-log"], LATER, "user_data_can_be_kept_out_of_the_log"),
     // Observation.
     (&["slowlog-entry-max-argc", "slowlog-entry-max-string-len"], LATER, "the_slow_log_cuts_commands_where_it_is_told"),
@@ -365,11 +366,9 @@ fn other_value(name: &str, default: &str) -> Option<String> {
         "cluster-preferred-endpoint-type" => "hostname",
         "proc-title-template" => "{title}",
         "rdb-version-check" => "relaxed",
-        "log-format" => "json",
         "forkless-policy" => "prefer-forkless",
         "ts-libmr-protocol" => "GEARS",
         "search-on-timeout" | "search-on-oom" => "return",
-        "log-timestamp-format" => "iso8601",
         "rdma-completion-vector" => "0",
         "sanitize-dump-payload" if default == "no" => "yes",
         _ => match (default, default.parse::<u64>()) {

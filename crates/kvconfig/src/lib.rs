@@ -230,6 +230,13 @@ pub fn plain_text(file: &[u8]) -> Vec<u8> {
     text
 }
 
+/// The value in a file that holds just one, such as a password: its [text](plain_text) without the line ends after it.
+pub fn plain_value(file: &[u8]) -> Vec<u8> {
+    let mut value = plain_text(file);
+    while value.pop_if(|byte| matches!(byte, b'\r' | b'\n')).is_some() {}
+    value
+}
+
 impl Directive {
     /// The words that the value may be. Empty: the value is not one out of a list.
     pub fn choices(&self, config: &Config) -> Vec<&'static str> {

@@ -37,7 +37,6 @@ const ALL_ACCEPTED: &str = "the kernel accepts connections as they come";
 const GOES_ON: &str = "a replica logs the error and continues";
 const ONE_LINK: &str = "a replica has one connection to its primary";
 const PREFETCHES: &str = "the keys of up to 64 commands are always prefetched";
-const LOG_OF_REDIS: &str = "the log has the format of redis-server";
 const SHARES_NAMES: &str = "hashes share their field names without being told to";
 const ARRAYS_IN_PAGES: &str = "arrays are stored in pages, not in slices";
 const OTHER_INDEX: &str = "it tunes a mechanism that kvcore's indexes do not have";
@@ -102,6 +101,8 @@ directives! {
     slowlog_entry_max_argc: u32 = 32, "slowlog-entry-max-argc", number(2, I32_MAX).own();
     slowlog_entry_max_string_len: u64 = 128, "slowlog-entry-max-string-len", number(1, I64_MAX).own();
     hide_user_data_from_log: bool = false, "hide-user-data-from-log", value().own();
+    log_format: LogFormat = LogFormat::Legacy, "log-format", value().own();
+    log_timestamp_format: TimestampFormat = TimestampFormat::Legacy, "log-timestamp-format", value().own();
     // From Valkey 8.1.
     commandlog_request_larger_than: i64 = 1 << 20, "commandlog-request-larger-than", number(-1, I64_MAX).own();
     commandlog_large_request_max_len: u64 = 128, "commandlog-large-request-max-len", number(0, I64_MAX).own();
@@ -414,8 +415,6 @@ directives! {
     tls_alt_key_file: Text = Text::default(), "tls-alt-key-file", optional_text().own().accepted(ONE_CERTIFICATE);
     tls_alt_key_file_pass: Text = Text::default(), "tls-alt-key-file-pass", optional_text().own().sensitive().accepted(ONE_CERTIFICATE);
     cluster_replica_priority: u32 = 0, "cluster-replica-priority", number(0, U32_MAX).own().accepted("replicas are ranked by their offsets and ids");
-    log_format: LogFormat = LogFormat::Legacy, "log-format", value().own().accepted(LOG_OF_REDIS);
-    log_timestamp_format: TimestampFormat = TimestampFormat::Legacy, "log-timestamp-format", value().own().accepted(LOG_OF_REDIS);
     active_defrag_cycle_us: u32 = 500, "active-defrag-cycle-us", number(0, 100_000).own();
     aof_load_corrupt_tail_max_size: u64 = 0, "aof-load-corrupt-tail-max-size", memory(0, I64_MAX).own().accepted("only --check-aof --fix cuts off a damaged end");
     hash_min_template_entries: u64 = 0, "hash-min-template-entries", number(0, I64_MAX).own().accepted(SHARES_NAMES);

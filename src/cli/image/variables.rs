@@ -10,7 +10,7 @@ use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::path::Path;
 
 use kvconfig::load::LoadError;
-use kvconfig::plain_text;
+use kvconfig::plain_value;
 
 const PREFIXES: [&str; 2] = ["REDIS_", "VALKEY_"];
 /// The one variable that is read without a prefix.
@@ -111,8 +111,7 @@ fn spellings(name: &str) -> impl Iterator<Item = (String, bool)> {
 
 /// Replaces the path in a `_FILE` variable by the file's text, without the line ends after it.
 fn with_content(variable: Variable) -> Result<Variable, LoadError> {
-    let mut value = plain_text(&fs::read(variable.path()).unwrap_or_default());
-    while value.pop_if(|byte| matches!(byte, b'\r' | b'\n')).is_some() {}
+    let value = plain_value(&fs::read(variable.path()).unwrap_or_default());
     if value.is_empty() {
         return Err(LoadError::Image(format!("{}: {} is empty or cannot be read.", variable.name, variable.path().display())));
     }

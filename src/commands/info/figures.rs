@@ -69,7 +69,7 @@ impl CoreFigures {
             rates: core.profiler.rates.per_second(),
             table_bytes: keyspace.table_bytes,
             awaited_keys: core.store.shard().map_or((0, 0), |shard| (shard.waiters.keys(), shard.waiters.keys_of_groups())),
-            commands_nanos: core.counters.commands.iter().map(|command| command.nanos).sum(),
+            commands_nanos: core.counters.commands_nanos(),
             cpu: CpuTime::of(libc::RUSAGE_THREAD),
             sync_times: core.journal.log.sync_times,
             channels: names(false),

@@ -226,15 +226,15 @@ pub(crate) fn memory(f: &Figures, text: &mut String) {
         "mem_replication_backlog" => stream_bytes.min(f.config.repl_backlog_size),
         "mem_total_replication_buffers" => stream_bytes,
     );
-    memory_by_use(f, text);
+    memory_by_use(f, stream_bytes, text);
 }
 
-fn memory_by_use(f: &Figures, text: &mut String) {
+fn memory_by_use(f: &Figures, stream_bytes: u64, text: &mut String) {
     let compressed =
         |figure: fn(CompressedFacts) -> u64| f.cores.iter().map(|core| figure(core.keyspace.compressed)).sum::<u64>();
     lines!(text,
         "mem_replica_full_sync_buffer" => 0,
-        "mem_clients_slaves" => 0,
+        "mem_clients_slaves" => stream_bytes.saturating_sub(f.config.repl_backlog_size),
         "mem_clients_normal" => f.clients.memory,
         "mem_clients_normal_shared" => 0,
         "mem_clients_normal_unshared" => 0,

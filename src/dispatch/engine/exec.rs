@@ -4,6 +4,7 @@ use crate::acl::Selected;
 use crate::core::client::{Special, Transaction};
 use crate::core::client_budget;
 use crate::core::connection::GroupKind;
+use crate::core::counters::Ending;
 use crate::core::registry::Registered;
 use crate::dispatch::admission::gate;
 use crate::dispatch::keys::{self, Target};
@@ -58,7 +59,7 @@ impl Engine {
         node::count(&mut self.host.core, &mut self.host.mesh, Some(index), command, args, 0, b"");
         if failed {
             self.host.forget_watched(session.client, &watched);
-            self.host.core.counters.commands[command.index].failed += 1;
+            self.host.core.counters.took(command.index, 0, Ending::Failed);
             if self.host.core.view.conditions().monitored {
                 publish::feed_monitors(&mut self.host.core, &mut self.host.mesh, index, command, args);
             }

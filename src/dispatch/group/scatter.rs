@@ -416,6 +416,7 @@ fn merge_replies(core: &mut Core, scatter: &Scatter, feeds: bool, replies: &mut 
         let mut news = ReplyExtras::default();
         let mut refusal = None;
         let mut redirect = None;
+        let mut nanos = 0;
         if txn.is_exec {
             Reply::new(&mut replies.bytes, false).array(txn.steps.len());
         }
@@ -439,8 +440,11 @@ fn merge_replies(core: &mut Core, scatter: &Scatter, feeds: bool, replies: &mut 
             }
             if !core.view.is_loading() {
                 let shared_bytes = merger.shared[shared..].iter().map(|(_, part)| part.len()).sum();
-                count_step(core, &merger, step, txn, &replies.bytes[begins..], shared_bytes);
+                nanos += count_step(core, &merger, step, txn, &replies.bytes[begins..], shared_bytes);
             }
+        }
+        if txn.is_exec && !txn.session.is_loader {
+            core.counters.transaction_took(core.view.node().registry.index_of_exec(), nanos);
         }
         if let Some(stream) = &mut merger.stream {
             stream.end();
@@ -463,6 +467,7 @@ fn merge_replies(core: &mut Core, scatter: &Scatter, feeds: bool, replies: &mut 
     merger.stream
 }
 
+/// Returns the nanoseconds of the command.
 #[inline]
 fn count_step<'a, E: Iterator<Item = Effect<'a>>>(
     core: &mut Core,
@@ -471,7 +476,7 @@ fn count_step<'a, E: Iterator<Item = Effect<'a>>>(
     txn: &ScatteredTxn,
     reply: &[u8],
     shared_bytes: usize,
-) {
+) -> u64 {
     let reply_bytes = reply.len() + shared_bytes;
     let nanos = merger.fragments().map(|reader| reader.fragment().result.nanos).sum();
     core.counters.called(step.command.index, nanos, Ending::of_reply(reply));
@@ -484,6 +489,7 @@ fn count_step<'a, E: Iterator<Item = Effect<'a>>>(
         let caller = Caller::placed(txn.origin, txn.session);
         core.log_slow(step.command, args.args(), &used, caller.is_alive(&core.connections).then_some(caller.index));
     }
+    nanos
 }
 
 /// Ends a group whose shards have kept their keys locked.

@@ -189,7 +189,7 @@ fn is_possible(view: &CoreView, store: &Store) -> bool {
 }
 
 fn totals(counters: &Counters) -> Workload {
-    let nanos = counters.commands.iter().map(|command| command.nanos).sum::<u64>().saturating_sub(counters.nested_nanos);
+    let nanos = counters.commands_nanos();
     let mut totals = Workload {
         entangled: counters.entangled as f64,
         executing: nanos as f64 / 1e9,

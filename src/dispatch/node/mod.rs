@@ -108,7 +108,10 @@ pub(crate) fn count(
         }
         return;
     }
-    core.counters.called(command.index, nanos, ending);
+    match command.flags().has(Flags::RUNS_QUEUE) && reply.is_empty() {
+        true => core.counters.transaction_begins(command.index),
+        false => core.counters.called(command.index, nanos, ending),
+    }
     core.counters.replied(reply);
     if !is_for_script && core.profiler.is_notable(nanos, reply.len().max(args.extent())) {
         let used = SlotUse { nanos, bytes_in: request_bytes(args), bytes_out: reply.len() as u64 };

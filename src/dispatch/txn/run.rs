@@ -60,6 +60,8 @@ pub(crate) struct Run {
     pub(super) read_ahead: Fetches,
     /// Set while its latest command waits for the tier, with the nanoseconds that the command has taken so far.
     pub(super) continuation: Option<(Continuation, u64)>,
+    /// The time for which EXEC's commands have run so far.
+    pub(super) exec_nanos: u64,
 }
 
 /// What a transaction waits for while it holds its locks.
@@ -103,6 +105,7 @@ impl Run {
             fetches: Fetches::default(),
             read_ahead: Fetches::default(),
             continuation: None,
+            exec_nanos: 0,
         }
     }
 
@@ -177,6 +180,25 @@ impl Run {
 
     /// Runs the commands of one transaction. `id`: `None` if they have their keys on this core's shard, and none of them waits.
     pub(crate) fn run_body(
+        &mut self,
+        host: &mut Host,
+        scripts: &mut ScriptRunner,
+        id: Option<PendingId>,
+        resumed: Option<(Suspension, Wake)>,
+    ) -> RunProgress {
+        let began = host.core.view.time.last_stamp();
+        let progress = self.run_commands(host, scripts, id, resumed);
+        if self.body.is_exec() && !self.body.caller.session.is_loader {
+            let Core { view, counters, .. } = &mut host.core;
+            self.exec_nanos += view.time.last_stamp() - began;
+            if matches!(progress, RunProgress::Ends(End::Replied)) {
+                counters.transaction_took(view.node().registry.index_of_exec(), std::mem::take(&mut self.exec_nanos));
+            }
+        }
+        progress
+    }
+
+    fn run_commands(
         &mut self,
         host: &mut Host,
         scripts: &mut ScriptRunner,

@@ -127,6 +127,31 @@ fn user_data_can_be_kept_out_of_the_log() {
 }
 
 #[test]
+fn the_log_has_the_formats_of_valkey() {
+    const TEXT: &str = "a\"b\nc\\d\u{1}é";
+    let options = ["--log-format", "json", "--log-timestamp-format", "milliseconds", "--always-show-logo", "yes"];
+    let node = Server::following(TWO, &options);
+    let mut client = node.client();
+    let log_text = |client: &mut Client| {
+        client.command(&["EVAL", "redis.log(redis.LOG_WARNING, ARGV[1])", "0", TEXT]);
+        node.log()
+    };
+    let log = log_text(&mut client);
+    let lines: Vec<serde_json::Value> = log.lines().map(|line| serde_json::from_str(line).expect(line)).collect();
+    let line = lines.iter().find(|line| line["message"] == TEXT).expect(&log);
+    assert!(line["pid"] == node.info_number("process_id") && line["role"] == "primary" && line["level"] == "warning", "{line}");
+    let age_ms = node.info_number("server_time_usec") / 1000 - line["timestamp"].as_str().unwrap().parse::<i64>().unwrap();
+    assert!((0..600_000).contains(&age_ms), "{line}");
+
+    ok(&mut client, "CONFIG SET log-format logfmt log-timestamp-format iso8601");
+    let log = log_text(&mut client);
+    let line = log.lines().find(|line| line.ends_with(r#" level=warning message="a'b c\\d\u0001é""#)).expect(&log);
+    let timestamp = line.split('"').nth(1).unwrap().replace(|letter: char| letter.is_ascii_digit(), "0");
+    assert!(["0000-00-00T00:00:00.000+00:00", "0000-00-00T00:00:00.000-00:00"].contains(&&*timestamp), "{line}");
+    assert!(line.starts_with(&format!("pid={} role=primary timestamp=", node.info("process_id"))), "{line}");
+}
+
+#[test]
 fn the_socket_belongs_to_its_group() {
     // Only root may give a file to a group that is not its own.
     let process = std::fs::metadata("/proc/self").unwrap();

@@ -57,21 +57,29 @@ enum Verdict {
     Unknown = 2,
 }
 
-/// Compares, and prints the result. `tls` is called for each `rediss://` address; its error is a message for the user.
+/// Compares, and prints the result. `plain_value` takes a password out of its file. `tls` is called for each `rediss://` address;
+/// its error is a message for the user.
 pub fn run(
     options: &Options,
     extensions: Extensions,
+    plain_value: fn(&[u8]) -> Vec<u8>,
     tls: impl Fn(&TlsFiles<'_>) -> Result<Arc<ClientConfig>, String>,
 ) -> ExitCode {
-    let verdict = async_io::block_on(compare(options, extensions, &tls)).unwrap_or_else(|trouble| {
+    let verdict = async_io::block_on(compare(options, extensions, plain_value, &tls)).unwrap_or_else(|trouble| {
         report::say(&format!("The comparison has failed: {trouble}"));
         Verdict::Unknown
     });
     ExitCode::from(verdict as u8)
 }
 
-async fn compare(options: &Options, extensions: Extensions, tls: &options::MakeTls<'_>) -> Result<Verdict, Trouble> {
-    let (a, b) = (options.access(0, tls)?, options.access(1, tls)?);
+async fn compare(
+    options: &Options,
+    extensions: Extensions,
+    plain_value: options::PlainValue,
+    tls: &options::MakeTls<'_>,
+) -> Result<Verdict, Trouble> {
+    let a = options.access(0, tls, plain_value)?;
+    let b = options.access(1, tls, plain_value)?;
     for _ in 0..ATTEMPTS_MAX {
         let mut sides: [Side; 2] = try_zip(Side::open(&a), Side::open(&b)).await?.into();
         side::leave_out_shared_nodes(&mut sides);

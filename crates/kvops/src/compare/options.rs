@@ -80,16 +80,19 @@ pub struct TlsFiles<'a> {
 
 pub(super) type MakeTls<'a> = dyn Fn(&TlsFiles<'_>) -> Result<Arc<ClientConfig>, String> + 'a;
 
+/// Takes the value out of a file as an editor has saved it.
+pub(super) type PlainValue = fn(&[u8]) -> Vec<u8>;
+
 impl Options {
     /// How side 0 or 1 is reached.
-    pub(super) fn access(&self, side: usize, tls: &MakeTls<'_>) -> Result<Access, Trouble> {
+    pub(super) fn access(&self, side: usize, tls: &MakeTls<'_>, plain_value: PlainValue) -> Result<Access, Trouble> {
         let name = NAMES[side];
         let text = self.addresses.get(side).ok_or("--compare needs two addresses")?;
         let mut address = Address::parse(text).map_err(|why| format!("address {name} {why}"))?;
         if address.password.is_none() {
             let variables = [&format!("KVCORE_COMPARE_PASSWORD_{name}"), "REDISCLI_AUTH"];
             address.password = match file_of(&self.password_files, side) {
-                Some(file) => Some(read_password(file)?),
+                Some(file) => Some(plain_value(&read_password(file)?)),
                 None => variables.into_iter().find_map(std::env::var_os).map(OsString::into_vec),
             };
         }
@@ -115,7 +118,6 @@ fn file_of(files: &[PathBuf], side: usize) -> Option<&Path> {
     files.get(side).or(files.first()).map(PathBuf::as_path)
 }
 
-/// The content of a file, without the end of its line.
 fn read_password(path: &Path) -> Result<Vec<u8>, Trouble> {
     let fault = |why: String| format!("--compare-password-file {}: {why}", path.display());
     let mut content = Vec::new();
@@ -123,5 +125,5 @@ fn read_password(path: &Path) -> Result<Vec<u8>, Trouble> {
     if read.map_err(|error| fault(error.to_string()))? as u64 > PASSWORD_BYTES_MAX {
         return Err(fault("it is too long for a password".to_owned()));
     }
-    Ok(content.strip_suffix(b"\r\n").or(content.strip_suffix(b"\n")).unwrap_or(&content).to_vec())
+    Ok(content)
 }
