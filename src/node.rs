@@ -367,6 +367,7 @@ pub(crate) fn new_node(
         spanning_waiters: AtomicUsize::new(0),
         next_log_ids: Default::default(),
         hot_keys_cpu: Mutex::default(),
+        timeline: Mutex::default(),
         per_core: (0..cores).map(|_| PerCore::default()).collect(),
         monitors: AtomicUsize::new(0),
         tracking_clients: AtomicUsize::new(0),

@@ -231,6 +231,10 @@ impl Selector {
         self.allows_in(command, db) && (self.all_keys || self.allows_key(key, Access::READ))
     }
 
+    pub(super) fn allows_every_database(&self) -> bool {
+        self.databases.is_none()
+    }
+
     fn allows_in(&self, command: usize, db: u32) -> bool {
         (self.commands.has(command) || self.first_args.contains_key(&command))
             && self.databases.as_ref().is_none_or(|allowed| allowed.has(db))

@@ -122,6 +122,19 @@ impl User {
         self.is_free || self.all_selectors().any(|selector| selector.allows_reading(command, db, key))
     }
 
+    /// For a command that does not know the key's database.
+    pub(crate) fn may_read_key_anywhere(&self, command: usize, key: &[u8]) -> bool {
+        self.allows_anywhere(|selector| selector.allows_reading(command, 0, key))
+    }
+
+    pub(crate) fn may_read_prefix_anywhere(&self, command: usize, prefix: &[u8]) -> bool {
+        self.allows_anywhere(|selector| selector.allows_prefix(command, prefix, Access::READ))
+    }
+
+    fn allows_anywhere(&self, allows: impl Fn(&Selector) -> bool) -> bool {
+        self.is_free || self.all_selectors().any(|selector| selector.allows_every_database() && allows(selector))
+    }
+
     /// Whether the password is one of the user's, and the user may log in. The running time reveals nothing about the passwords.
     pub(crate) fn admits(&self, password: &[u8]) -> bool {
         let given = hash(password);

@@ -1,5 +1,6 @@
 //! MEMORY about the node: STATS, DOCTOR, PURGE, MALLOC-STATS. (MEMORY USAGE is about a key and belongs to the shards.)
 
+use super::diagnosis::memory::{MEMORY_REPORT, doctor};
 use super::help::{container, write_help};
 use crate::core::Core;
 use crate::core::command::{Action, Call, Gather, NodeCommand};
@@ -8,10 +9,9 @@ use kvheap::Account;
 use kvheap::budget::{self, Balances};
 use kvshard::command::Command;
 use kvshard::{Error, Flags, Group, Reply, Route, Spec};
-use std::fmt::Write;
 
 pub(crate) static COMMANDS: &[&NodeCommand] =
-    &[&MEMORY, &MEMORY_STATS, &MEMORY_DOCTOR, &MEMORY_PURGE, &MEMORY_MALLOC_STATS, &MEMORY_HELP];
+    &[&MEMORY, &MEMORY_STATS, &MEMORY_DOCTOR, &MEMORY_REPORT, &MEMORY_PURGE, &MEMORY_MALLOC_STATS, &MEMORY_HELP];
 
 /// Fields that most of these commands share.
 const SPEC: Spec = Spec {
@@ -40,7 +40,6 @@ pub(crate) static MEMORY: NodeCommand = Command {
 struct CoreFigures {
     /// Heap bytes of connections.
     clients: usize,
-    connections: usize,
     /// Per database: keys, and heap bytes of its table.
     databases: Vec<(usize, usize)>,
 }
@@ -48,7 +47,6 @@ struct CoreFigures {
 fn part(core: &mut Core) -> CoreFigures {
     CoreFigures {
         clients: core.connections.clients().map(|(_, connection)| connection.memory()).sum(),
-        connections: core.connections.clients().count(),
         databases: core.store.keyspace_facts().databases.iter().map(|db| (db.keys, db.table_bytes)).collect(),
     }
 }
@@ -64,7 +62,6 @@ struct Usage {
     clients: u64,
     /// The replication stream in memory.
     stream: u64,
-    connections: u64,
     /// Keys, and bytes of the tables, of each database over all cores.
     databases: Vec<(u64, u64)>,
 }
@@ -88,7 +85,6 @@ impl Usage {
             resident: memory::resident().unwrap_or(0),
             clients: parts.iter().map(|part| part.clients as u64).sum(),
             stream: core.view.node().replication.stream_bytes(),
-            connections: parts.iter().map(|part| part.connections as u64).sum(),
             databases,
         }
     }
@@ -201,57 +197,6 @@ pub(crate) static MEMORY_DOCTOR: NodeCommand = Command {
     run: doctor,
 };
 
-/// With fewer bytes in use the doctor gives no diagnosis.
-const DOCTOR_USED_MIN: u64 = 5 << 20;
-/// The doctor mentions resident memory if it exceeds the memory in use by this ratio and by this many bytes.
-const DOCTOR_RSS_RATIO: f64 = 1.4;
-const DOCTOR_RSS_BYTES: u64 = 10 << 20;
-const DOCTOR_PEAK_RATIO: f64 = 1.5;
-const DOCTOR_CLIENT_BYTES: u64 = 200 << 10;
-
-fn doctor(c: &mut Call<'_>, _r: &mut Reply<'_>) -> Result<Action, Error> {
-    from_usage(c, |usage, r| r.verbatim("txt", report(usage).as_bytes()))
-}
-
-fn report(usage: &Usage) -> String {
-    let Usage { used, peak, resident, clients, connections, .. } = *usage;
-    if used < DOCTOR_USED_MIN {
-        return "There is too little data in this instance to say anything about its memory.\n".to_owned();
-    }
-    let mut text = String::new();
-    let mib = |bytes: u64| bytes >> 20;
-    if ratio(peak, used) > DOCTOR_PEAK_RATIO {
-        let _into_a_string = writeln!(
-            text,
-            " * Peak memory: {} MiB were in use at some time, {} MiB are now. Freed memory is used again for new data; MEMORY PURGE gives \
-             what it can back to the system.\n",
-            mib(peak),
-            mib(used)
-        );
-    }
-    if ratio(resident, used) > DOCTOR_RSS_RATIO && resident.saturating_sub(used) > DOCTOR_RSS_BYTES {
-        let _into_a_string = writeln!(
-            text,
-            " * Resident memory: the process takes {} MiB of the machine's memory for {} MiB in use. With activedefrag on, \
-             allocator_frag_bytes of INFO go back to the system in the background.\n",
-            mib(resident),
-            mib(used)
-        );
-    }
-    if clients / connections.max(1) > DOCTOR_CLIENT_BYTES {
-        let _into_a_string = writeln!(
-            text,
-            " * Client buffers: {} MiB for {connections} clients. CLIENT LIST shows which of them read too slowly or send too much at \
-             once.\n",
-            mib(clients)
-        );
-    }
-    match text.is_empty() {
-        true => "There is nothing unusual about the memory of this instance.\n".to_owned(),
-        false => format!("This is unusual about the memory of this instance:\n\n{text}"),
-    }
-}
-
 pub(crate) static MEMORY_PURGE: NodeCommand = Command {
     spec: Spec {
         name: "memory|purge",
@@ -304,6 +249,8 @@ fn help(_c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
         "    Show the allocator's report on itself.",
         "PURGE",
         "    Give unused memory back to the system.",
+        "REPORT",
+        "    Show the memory by prefix and by type, the largest keys, and the findings of DOCTOR.",
         "STATS",
         "    Show what the memory is used for.",
         "USAGE <key> [SAMPLES <count>]",
@@ -331,13 +278,5 @@ mod tests {
         assert!(text.starts_with(&format!("%{}\r\n", STATS_FIELDS + 1)));
         assert_eq!(text.lines().filter(|line| line.starts_with('$')).count(), STATS_FIELDS + 1 + 3);
         assert!(text.contains("db.0") && !text.contains("db.1"));
-    }
-
-    #[test]
-    fn the_doctor_names_what_is_unusual() {
-        assert!(report(&Usage::default()).contains("too little"));
-        assert!(report(&usage()).contains("nothing unusual"));
-        let text = report(&Usage { peak: 200 << 20, resident: 200 << 20, clients: 300 << 10, connections: 1, ..usage() });
-        assert!(["Peak", "Resident", "Client"].iter().all(|word| text.contains(word)), "{text}");
     }
 }

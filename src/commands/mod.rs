@@ -65,6 +65,7 @@ pub(crate) mod command_log;
 pub(crate) mod config;
 pub(crate) mod connection;
 pub(crate) mod debug;
+mod diagnosis;
 pub(crate) mod function;
 pub(crate) mod hash_import;
 pub(crate) mod help;

@@ -88,6 +88,8 @@ impl Coordinator {
             Saving::Replicas { streamed: true, .. } => self.stream(disk, &snapshot),
             _ => self.write_rdb(disk, &snapshot),
         };
+        let now = clock::wall_ms();
+        self.node.timeline().mark_save(now);
         // This makes the cores abandon their cuts.
         snapshot.flow.close();
         let Snapshot { saving, changes, pieces, path, .. } = snapshot;

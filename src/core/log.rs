@@ -111,6 +111,8 @@ pub(crate) struct Log {
     /// Number of slow syncs that delayed writes, since startup.
     pub delayed_syncs: u64,
     pub sync_times: SyncTimes,
+    /// The longest write or sync since [`Log::take_longest_wait_ms`].
+    longest_wait_ms: i64,
     spare: Rope,
 }
 
@@ -442,6 +444,13 @@ impl Log {
         None
     }
 
+    /// The longest time that a write or a sync has taken since the last call, also if it has not ended.
+    pub(crate) fn take_longest_wait_ms(&mut self, now_ms: i64) -> u64 {
+        let began = [self.writing.as_ref().map(|write| write.began_ms), self.syncing.as_ref().map(|sync| sync.began_ms)];
+        let ended_ms = std::mem::take(&mut self.longest_wait_ms);
+        began.into_iter().flatten().map(|began_ms| now_ms - began_ms).fold(ended_ms, i64::max) as u64
+    }
+
     /// Whether nothing is left to write and, if `synced`, nothing is left to sync.
     pub(crate) fn is_idle(&self, synced: bool) -> bool {
         let is_under_way = self.writing.is_some() || self.syncing.is_some();
@@ -520,6 +529,7 @@ impl Log {
     /// Completes the write in flight. `bytes`: its buffer, handed back.
     pub(crate) fn written(&mut self, now_ms: i64, result: Result<usize, i32>, bytes: Rope) -> Completed {
         let Writing { mut chunk, len, through, began_ms } = self.writing.take().expect("a write that was begun");
+        self.longest_wait_ms = self.longest_wait_ms.max(now_ms - began_ms);
         if through {
             self.sync_times.note(began_ms, now_ms);
         }
@@ -549,6 +559,7 @@ impl Log {
     /// The sync under way has ended.
     pub(crate) fn synced(&mut self, now_ms: i64, result: Result<usize, i32>) -> Completed {
         let Syncing { until, segment, began_ms, .. } = self.syncing.take().expect("a sync that was begun");
+        self.longest_wait_ms = self.longest_wait_ms.max(now_ms - began_ms);
         self.sync_times.note(began_ms, now_ms);
         if let Err(errno) = result {
             self.retry_at_ms = now_ms + RETRY_MS;

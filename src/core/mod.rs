@@ -12,6 +12,7 @@ pub(crate) mod compaction;
 pub(crate) mod connection;
 pub(crate) mod connections;
 pub(crate) mod counters;
+pub(crate) mod diagnosis;
 pub(crate) mod facts;
 pub(crate) mod fieldsets;
 mod follow;
@@ -131,6 +132,10 @@ impl Core {
     /// interpreters.
     pub(crate) fn sample_figures(&mut self, scripts_bytes: usize) {
         self.profiler.watch_hot_keys(self.view.config(), self.view.now());
+        if self.profiler.sampler.is_period_over(self.view.now()) {
+            self.update_timeline();
+            self.profiler.census.forget_if_old(self.view.now());
+        }
         let cpu = thread_cpu_nanos();
         self.counters.turns_nanos += self.counters.sampled_cpu_nanos.replace(cpu).map_or(0, |before| cpu.saturating_sub(before));
         let Counters { commands_processed, net_input_bytes, net_output_bytes, turns, turns_nanos, .. } = self.counters;

@@ -1,5 +1,6 @@
 //! What the cores of a node share. A command on one key writes nothing here but its own core's [`PerCore`].
 
+use super::diagnosis::timeline::Timeline;
 use super::search::NodeSearch;
 use crate::acl::{self, Users};
 use crate::core::registry::Registry;
@@ -57,6 +58,7 @@ pub(crate) struct Node {
     pub next_log_ids: CachePadded<[AtomicU64; REASONS]>,
     /// The process's CPU time when HOTKEYS started counting.
     pub hot_keys_cpu: Mutex<CpuTime>,
+    pub timeline: Mutex<Timeline>,
     pub per_core: Vec<PerCore>,
     /// Connections with MONITOR, over all cores.
     pub monitors: AtomicUsize,
@@ -628,6 +630,11 @@ impl Node {
         (users.lines(config.redis_version).collect(), users.role_lines(config.redis_version).collect())
     }
 
+    /// No other lock is taken while this one is held.
+    pub(crate) fn timeline(&self) -> MutexGuard<'_, Timeline> {
+        crate::wait::lock(&self.timeline)
+    }
+
     pub(crate) fn acl_log(&self) -> MutexGuard<'_, acl::Log> {
         self.acl_log.lock().unwrap_or_else(|poisoned| poisoned.into_inner())
     }
@@ -643,6 +650,8 @@ impl Node {
             };
             let change = format!("The node has become {}. It was {}.", role(&primary), role(&config.replicaof));
             events::note(events::Kind::Change, change);
+            let now = crate::observe::clock::wall_ms();
+            self.timeline().mark_failover(now);
             *config = Arc::new(Config { replicaof: primary, ..(**config).clone() });
             log::set_role(log_role(self.mode, &config));
             // A failure to set the score has already been logged.

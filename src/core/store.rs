@@ -158,6 +158,10 @@ impl Store {
         self.shard.as_deref().map_or_else(|| self.facts_while_away.clone(), KeyspaceFacts::of)
     }
 
+    pub(super) fn evicted_keys(&self) -> u64 {
+        self.shard.as_ref().map_or(&self.facts_while_away.stats, |shard| &shard.stats).evicted_keys
+    }
+
     /// Saves the statistics of the shard, which is about to leave.
     pub(crate) fn shard_leaves(&mut self, shard: &Shard) {
         self.remember_facts(KeyspaceFacts::of(shard));

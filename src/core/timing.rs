@@ -3,6 +3,9 @@
 use super::Core;
 use super::connections::Connections;
 use super::counters::Counters;
+use super::diagnosis::census::RollingCensus;
+use super::diagnosis::sampler::{SLOW_NANOS, Sampler};
+use super::diagnosis::timeline::Counts;
 use super::hot_keys::HotKeys;
 use super::registry::Registered;
 use super::shared::Node;
@@ -16,7 +19,7 @@ use crate::observe::slowlog::{REASONS, Reason, SlowEntry, SlowLog, shortened};
 use kvconfig::Config;
 use kvshard::command::ArgsBuf;
 use kvshard::keyspace::slot::SlotId;
-use kvshard::{Args, Flags};
+use kvshard::{Args, Flags, ShardId};
 use std::sync::atomic::Ordering;
 
 pub(crate) struct Profiler {
@@ -33,10 +36,13 @@ pub(crate) struct Profiler {
     pub latency: LatencyMonitor,
     /// Per second: commands, bytes received, bytes sent, turns, and their nanoseconds.
     pub rates: Rates<5>,
+    pub sampler: Sampler,
+    pub census: RollingCensus,
 }
 
 impl Profiler {
     pub(super) fn new() -> Self {
+        let now = wall_ms();
         Profiler {
             logs: Default::default(),
             noted_nanos: 0,
@@ -44,7 +50,9 @@ impl Profiler {
             hot_keys: None,
             slot_uses: Default::default(),
             latency: LatencyMonitor::default(),
-            rates: Rates::new(wall_ms()),
+            rates: Rates::new(now),
+            sampler: Sampler::new(now),
+            census: RollingCensus::default(),
         }
     }
 
@@ -98,15 +106,15 @@ impl Profiler {
         let counts_slots = config.cluster_enabled && config.cluster_slot_stats_enabled.are_on();
         let counts_keys = self.hot_keys.as_ref().is_some_and(|keys| keys.is_counting());
         let least = |reason: Reason| self.logs[reason as usize].least();
-        let least_nanos = least(Reason::Slow).saturating_mul(1000).min(self.latency.least_nanos());
+        let least_nanos = least(Reason::Slow).saturating_mul(1000).min(self.latency.least_nanos()).min(SLOW_NANOS);
         self.noted_nanos = if counts_slots || counts_keys { 0 } else { least_nanos };
         self.noted_bytes = least(Reason::LargeRequest).min(least(Reason::LargeReply));
     }
 
-    /// Whether a finished command needs inspection, given its duration and the size of its request or reply.
+    /// Whether a finished command needs inspection, given its duration and the size of its request or reply, or as a sample.
     #[inline]
-    pub(crate) fn is_notable(&self, nanos: u64, bytes: usize) -> bool {
-        nanos >= self.noted_nanos || bytes as u64 >= self.noted_bytes
+    pub(crate) fn is_notable(&mut self, nanos: u64, bytes: usize) -> bool {
+        self.sampler.count_down() || nanos >= self.noted_nanos || bytes as u64 >= self.noted_bytes
     }
 
     /// Adds a command's resource usage to its keys (HOTKEYS) and, if they all share one slot, to that slot. `slot`: that slot, if
@@ -135,7 +143,7 @@ impl Profiler {
         }
     }
 
-    /// Handles a slow or large command: records a latency event on this core, where it ran, and returns an entry for each log
+    /// Handles a slow, large or sampled command: records a latency event on this core, where it ran, and returns an entry for each log
     /// whose threshold it reached. The entries lack the client's details.
     #[cold]
     pub(crate) fn slow_entry(
@@ -153,6 +161,7 @@ impl Profiler {
         if command.flags().has(Flags::SKIP_SLOWLOG) {
             return None;
         }
+        self.sampler.inspect(command, args, used);
         if self.logs[Reason::Slow as usize].wants(nanos / 1000) {
             counters.was_slow(command.index, nanos / 1000);
         }
@@ -195,6 +204,38 @@ impl Profiler {
 }
 
 impl Core {
+    /// Adds what this core has seen since the last call to the node's timeline.
+    pub(crate) fn update_timeline(&mut self) {
+        let now = wall_ms();
+        let node = self.view.node();
+        let is_first = self.view.id() == ShardId::FIRST;
+        let log = &mut self.journal.log;
+        let tier = node.tiering.as_ref().filter(|_| is_first).map(|tiering| tiering.file.figures()).unwrap_or_default();
+        let totals = Counts {
+            commands: self.counters.commands_processed,
+            evicted_keys: self.store.evicted_keys(),
+            syncs: log.sync_times.count,
+            sync_ms: log.sync_times.total_ms,
+            tier_reads: tier.reads,
+            tier_read_nanos: tier.read_nanos,
+        };
+        self.profiler.sampler.end_period(now, totals, log.take_longest_wait_ms(now), &mut node.timeline());
+        if is_first && node.persistence.rdb().running.is_some() {
+            node.timeline().mark_save(now);
+        }
+    }
+
+    /// So many requests hold keys of several cores, unless one core has all. `command`: `None` for a MULTI/EXEC block.
+    #[inline]
+    pub(crate) fn note_spanning(&mut self, command: Option<&'static Registered>, requests: usize) {
+        if self.view.hasher().shards() > 1 {
+            let registry = &self.view.node().registry;
+            self.profiler
+                .sampler
+                .note_spanning(command.unwrap_or_else(|| registry.all()[registry.index_of_exec()]), requests as u64);
+        }
+    }
+
     /// Logs a slow or large command of a client of this core. `index`: its connection, if still open.
     #[cold]
     pub(crate) fn log_slow(&mut self, command: &'static Registered, args: Args<'_>, used: &SlotUse, index: Option<ConnectionId>) {

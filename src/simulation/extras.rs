@@ -30,6 +30,8 @@ const ANYWHERE: &[Line] = &[
     ("RANDOMKEY", Does::Nothing),
     ("OBJECT ENCODING k", Does::Nothing),
     ("MEMORY USAGE k", Does::Nothing),
+    ("MEMORY REPORT", Does::Nothing),
+    ("LATENCY REPORT", Does::Nothing),
     ("XINFO STREAM x", Does::Nothing),
     ("DUMP k", Does::Nothing),
     ("INFO keyspace", Does::Nothing),

@@ -12,6 +12,7 @@ mod bad_input;
 mod batches;
 mod command_metadata;
 mod cores;
+mod diagnosis;
 mod differential;
 mod eval;
 mod expansion;

@@ -174,6 +174,7 @@ async function hostileTextAndRestrictedUser() {
   assert(!view.answers.join().includes("secret-"), "a key was sent unasked");
   await view.page.getByRole("switch", { name: "Show keys and values" }).check();
   await view.shows("#slow", /secret-key<img.*<\/script> secret-value\ufffd\\n/);
+  await view.shows("#data", /secret-key<img.*<\/script> string/);
   assert.match(await view.text("#commands"), /BOLD/);
   assert.equal(await view.page.locator("main :is(img, script, b)").count(), 0);
   await look(view, "hostile");
@@ -191,7 +192,7 @@ async function hostileTextAndRestrictedUser() {
   const watcher = await open(node.url, { username: "watcher", password: 'pass:$"word' });
   await watcher.shows("#headline", /as far as you can see/);
   await watcher.shows("#cores", /Core 1/);
-  for (const section of ["#slow", "#clients", "#system"]) await watcher.shows(section, /Your user may not see this/);
+  for (const section of ["#latency", "#data", "#slow", "#clients", "#system"]) await watcher.shows(section, /Your user may not see this/);
   const nobody = await open(node.url, { username: "nobody", password: "word" });
   await nobody.shows("#headline", /hidden/);
   assert.equal(await nobody.page.locator("main svg, main table").count(), 0);
@@ -303,8 +304,77 @@ async function loadAndFailover() {
   await second.shows("#replication", /Primary with 1 replica.*online/);
   await second.shows("#sentinel", new RegExp(`:${heir.port} up primary`));
   await second.shows("#events", new RegExp(`Failover of shop: 127.0.0.1:${heir.port} has replaced the primary 127.0.0.1:${primary.port}`));
+  await second.page.locator("#latency text.failover").first().waitFor();
   await second.shows("#tls", /No connection is encrypted/);
   await look(second, "after-failover");
+}
+
+// Each cause shows on the page and in a doctor's text, and ends with LATENCY RESET.
+async function causes() {
+  const node = await startNode(0, ["--cores", 2, "--enable-debug-command", "yes", "--merge-shards", "no"]);
+  const many = (count, command) => node.client.pipeline(Array.from({ length: count }, (_, number) => command(number))).exec();
+  // Nobody looks while this happens.
+  await node.call("EVAL", "local secret = os.clock() while os.clock() - secret < 0.6 do end", 0);
+  await node.call("SAVE");
+  const view = await open(node.url);
+  const names = view.page.getByRole("switch", { name: "Show keys and values" });
+  const diagnosed = async (doctor, pattern, provoke = () => {}) => {
+    const texts = async () => [await view.text("#verdict"), (await node.call(`${doctor} DOCTOR`)).replace(/\s+/g, " ")];
+    await until(async () => `${pattern} in ${await texts()}`, async () => (await provoke(), (await texts()).every((text) => pattern.test(text))));
+  };
+  const cured = async () => {
+    await until(() => view.text("#verdict"), async () => (await node.call("LATENCY RESET"), (await view.text("#headline")) === "All is well"));
+  };
+
+  await diagnosed("LATENCY", /A slow script .* EVAL took .* Divide its work/);
+  await view.shows("#latency", /EVAL [\d.]+ m?s \d+ s ago/);
+  for (const mark of ["slow", "save"]) await view.page.locator(`#latency text.${mark}`).first().waitFor();
+
+  const hot = `secret${HOSTILE}`;
+  const heat = () => many(5000, (number) => ["get", number % 5 ? hot : `secret:page:${number % 35}`]);
+  await many(3000, (number) => ["set", `secret:page:${number}`, "x".repeat(1000), "ex", 9999]);
+  await many(1000, (number) => ["hset", `secret:user:${number}`, "name", "x"]);
+  await node.call("SETRANGE secret-export", 58 << 20, "x");
+  await diagnosed("MEMORY", /One key is very large.* It takes 5\d\.\d MiB.* Trim it/);
+  await diagnosed("LATENCY", /One key is hot.* such as GET\. Core \d has it.* CLIENT TRACKING/, heat);
+  await view.shows("#data", /4,001 keys, 9\d% never expires.* hidden .* 3,000 0%.* hash .* 1,000 100%/);
+  assert(!view.answers.join().includes("secret"), "a key was sent unasked");
+  await names.check();
+  await diagnosed("LATENCY", /local secret.* secret<img.*<\/script>|secret<img.*<\/script>.* local secret/, heat);
+  await view.shows("#hot", /secret<img.*<\/script> GET \d+% [\d,]+ [01]/);
+  await view.shows("#data", /secret:page: .* 3,000 .* secret-export string 0 5\d\.\d MiB never/);
+  assert.equal(await view.page.locator("main :is(img, script, b)").count(), 0);
+  await look(view, "causes");
+  await names.uncheck();
+  assert(!(await view.page.content()).includes("secret"));
+  await node.call("FLUSHALL");
+  await cured();
+
+  const move = () => many(2000, (number) => ["lmove", `from:${number}`, `to:${number}`, "left", "right"]);
+  await diagnosed("LATENCY", /cannot work side by side.* such as LMOVE, held.* hash tag/, move);
+  await node.call("CONFIG SET merge-shards auto");
+  const isMerged = async () => /shards_merged:1/.test(await node.call("INFO stats"));
+  // Without a pause, as the node merges only for a lasting reason.
+  await until(() => "merged shards", async () => {
+    for (let round = 0; round < 100; round++) if ((await move(), await isMerged())) return true;
+  });
+  await diagnosed("LATENCY", /cannot work side by side.* LMOVE .* core 0 has taken all/);
+  await cured();
+
+  await node.call("CONFIG SET maxmemory 4mb maxmemory-policy allkeys-lru");
+  await many(10_000, (number) => ["set", number, "x".repeat(1000)]);
+  for (const doctor of ["LATENCY", "MEMORY"]) await diagnosed(doctor, /Keys are evicted heavily.* Raise maxmemory/);
+  await node.call("FLUSHALL");
+  await cured();
+
+  await node.call("CONFIG SET appendonly yes");
+  await until(() => "the log", async () => (await node.call("SET a 1"), (await node.call("WAITAOF 1 0 2000"))[0] === 1));
+  await node.call("DEBUG AOF-FLUSH-SLEEP 1500000");
+  await node.call("SET a 2");
+  await node.call("DEBUG AOF-FLUSH-SLEEP 0");
+  await diagnosed("LATENCY", /The disk is slow.* append-only file took .* local SSD/);
+  await view.shows("#latency", /Longest wait for the disk/);
+  await look(view, "slow-disk");
 }
 
 async function fullSynchronizationAndSentinelProcess() {
@@ -352,6 +422,7 @@ async function main() {
     hostileTextAndRestrictedUser,
     pausedBusySavingAndLoading,
     loadAndFailover,
+    causes,
     fullSynchronizationAndSentinelProcess,
     cluster,
   ];

@@ -2,6 +2,7 @@
 //! key or watch it.
 
 pub mod access;
+pub mod census;
 pub mod compression;
 pub mod cut;
 mod databases;

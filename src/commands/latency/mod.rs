@@ -6,6 +6,7 @@
 mod graph;
 mod report;
 
+use super::diagnosis::latency::{self as diagnosis, LATENCY_REPORT};
 use super::help::{container, write_help};
 use crate::core::Core;
 use crate::core::command::{Action, Call, Gather, NodeCommand};
@@ -23,6 +24,7 @@ pub(crate) static COMMANDS: &[&NodeCommand] = &[
     &LATENCY_HISTORY,
     &LATENCY_RESET,
     &LATENCY_DOCTOR,
+    &LATENCY_REPORT,
     &LATENCY_HISTOGRAM,
     &LATENCY_GRAPH,
     &LATENCY_HELP,
@@ -143,8 +145,18 @@ pub(crate) static LATENCY_RESET: NodeCommand = Command {
 
 fn reset(c: &mut Call<'_>, _r: &mut Reply<'_>) -> Result<Action, Error> {
     let names: Vec<String> = c.args.from(2).iter().map(word).collect();
-    let job = move |core: &mut Core| core.profiler.latency.reset((!names.is_empty()).then_some(&names));
-    Ok(Action::Gather(Gather::all(job, |_, _, parts, r| {
+    let forgets_all = names.is_empty();
+    let job = move |core: &mut Core| {
+        if forgets_all {
+            core.update_timeline();
+            core.profiler.sampler.forget_keys(core.view.now());
+        }
+        core.profiler.latency.reset((!forgets_all).then_some(&names))
+    };
+    Ok(Action::Gather(Gather::all(job, move |core, _, parts, r| {
+        if forgets_all {
+            core.view.node().timeline().clear();
+        }
         // An event that several cores have recorded counts once.
         let events: BTreeSet<&str> = parts.into_iter().flatten().collect();
         r.integer(events.len() as i64);
@@ -157,11 +169,8 @@ pub(crate) static LATENCY_DOCTOR: NodeCommand = Command {
     run: doctor,
 };
 
-fn doctor(_c: &mut Call<'_>, _r: &mut Reply<'_>) -> Result<Action, Error> {
-    from_monitors(|core, monitor, r| {
-        r.verbatim("txt", report::write(&monitor, core.view.config(), core.view.now() / 1000).as_bytes());
-        Ok(())
-    })
+fn doctor(c: &mut Call<'_>, _r: &mut Reply<'_>) -> Result<Action, Error> {
+    Ok(diagnosis::doctor(c, |core, monitor| report::write(monitor, core.view.config(), core.view.now() / 1000)))
 }
 
 pub(crate) static LATENCY_HISTOGRAM: NodeCommand = Command {
@@ -270,8 +279,10 @@ fn help(_c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
         "    List the samples of an event: time and milliseconds.",
         "LATEST",
         "    List all events with their last and their worst sample.",
+        "REPORT",
+        "    Show the last hour, the hottest keys, and the findings of DOCTOR.",
         "RESET [<event> ...]",
-        "    Forget the samples of these events (default: of all).",
+        "    Forget the samples of these events (default: of all, and those of REPORT).",
         "HISTOGRAM [<command> ...]",
         "    Show limits in microseconds, with the number of calls that took no longer (default: of all commands).",
     ];

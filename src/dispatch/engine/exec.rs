@@ -80,6 +80,7 @@ impl Engine {
         let mut body = Body { caller: Caller::of(&host.core.connections, index), commands: queue, form, needs_segments };
         if let Route::Solo(_) = route {
             host.core.note_entangled(index);
+            host.core.note_spanning(None, 1);
             body.caller = Caller::waiting(&mut host.core.connections, index);
         }
         match route {

@@ -6,7 +6,7 @@ use crate::core::command::Action;
 use crate::core::connection::{GroupKind, Stall};
 use crate::core::counters::Ending;
 use crate::core::io_queue::Io;
-use crate::core::registry::Registered;
+use crate::core::registry::{Registered, Run};
 use crate::core::scripts::ScriptCall;
 use crate::core::session::Session;
 use crate::core::stalled::WaitsFor;
@@ -255,6 +255,9 @@ impl Engine {
     ) {
         let core = &mut self.host.core;
         core.note_entangled(index);
+        if !matches!(command.run, Run::Node(_)) {
+            core.note_spanning(Some(command), 1);
+        }
         let body = Body::of_command(Caller::waiting(&mut core.connections, index), command, args.to_buf(), None);
         match needs_all_shards {
             true => self.txns.begin_on_all(&core.view, &core.connections, &mut self.host.mesh, body),

@@ -106,6 +106,7 @@ impl Groups {
         mut body: Body,
     ) {
         core.note_entangled(body.caller.index);
+        core.note_spanning(body.commands.first().filter(|_| !body.is_exec()).map(|(command, _)| *command), 1);
         if self.fills_slice(&core.connections, slice, body.caller.index, kind) {
             self.close(&core.view, &core.connections, mesh, txns, kind);
         }

@@ -495,6 +495,8 @@ fn count_step<'a, E: Iterator<Item = Effect<'a>>>(
 /// Ends a group whose shards have kept their keys locked.
 fn commit(host: &mut Host, txns: &mut Transactions, scatter: &mut Scatter, stream: Option<Effects>, replies: Replies) {
     host.core.counters.entangled += scatter.len() as u64;
+    let command = scatter.txns.last().filter(|txn| !txn.is_exec).and(scatter.steps.last()).map(|step| step.command);
+    host.core.note_spanning(command, scatter.len());
     let mut log = TxnLog::with_whole(stream);
     let mut ending = Commit { answered: Answered { replies, ..Answered::default() }, ..Commit::default() };
     for (shard, held) in scatter.batches.iter_mut().filter_map(|(shard, batch)| Some((*shard, batch.as_mut()?.held.take()?))) {

@@ -166,7 +166,8 @@ impl Host {
 
     /// Handles the completion of a log write.
     pub(crate) fn log_written(&mut self, result: Result<usize, i32>, bytes: Rope) {
-        self.log.advance(&mut self.core, &mut self.mesh, |log, now| log.written(now, result, bytes));
+        // A write without the ring ends in the turn in which it began, so the turn's time would hide its duration.
+        self.log.advance(&mut self.core, &mut self.mesh, |log, _| log.written(crate::observe::clock::wall_ms(), result, bytes));
     }
 
     /// Handles the completion of a log fsync.

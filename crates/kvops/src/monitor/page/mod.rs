@@ -1,7 +1,8 @@
 //! The status page.
 //!
 //! All HTML is written here, by maud, which escapes what it is given. The browser's script only fetches `page/update` once a
-//! second and merges it into the document. Nothing runs while nobody looks: charts consist of what these requests have seen.
+//! second and merges it into the document. Nothing runs here while nobody looks: the node keeps the history of latency, and
+//! other charts consist of what these requests have seen.
 
 mod chart;
 mod format;

@@ -22,6 +22,10 @@ pub(crate) struct Finding {
     /// Screen readers announce each change of it, so figures belong in `detail`.
     title: String,
     detail: String,
+    /// Empty unless the node has found a cause.
+    remedy: String,
+    /// The key or script that is meant.
+    subject: Option<String>,
 }
 
 impl Level {
@@ -38,7 +42,25 @@ impl Level {
 
 impl Finding {
     pub(crate) fn new(level: Level, title: impl AsRef<str>, detail: impl AsRef<str>) -> Finding {
-        Finding { level, title: format::text(title.as_ref()), detail: format::text(detail.as_ref()) }
+        Finding {
+            level,
+            title: format::text(title.as_ref()),
+            detail: format::text(detail.as_ref()),
+            remedy: String::new(),
+            subject: None,
+        }
+    }
+
+    pub(crate) fn with_remedy(self, remedy: String, subject: Option<String>) -> Finding {
+        Finding { remedy, subject, ..self }
+    }
+
+    fn explanation(&self) -> Markup {
+        html! {
+            (self.detail)
+            @if let Some(subject) = &self.subject { " " code.key { (subject) } }
+            @if !self.remedy.is_empty() { " " span.remedy { (self.remedy) } }
+        }
     }
 }
 
@@ -46,18 +68,19 @@ impl Finding {
 pub(crate) fn render(mut findings: Vec<Finding>, facts: &[String]) -> Markup {
     let mut titles = HashSet::new();
     findings.retain(|finding| titles.insert(finding.title.clone()));
-    findings.sort_by_key(|finding| Reverse(finding.level));
+    // A cause may be minutes old, so what the node does to its clients now comes first.
+    findings.sort_by_key(|finding| (Reverse(finding.level), !finding.remedy.is_empty()));
     let good = Finding::new(Level::Good, "All is well", "Nothing needs attention.");
     let (first, others) = findings.split_first().unwrap_or((&good, &[]));
     html! {
         section #verdict class=(first.level.class()) {
             div {
                 h2 #headline role="status" { (first.title) }
-                p #detail { (first.detail) }
+                p #detail { (first.explanation()) }
                 @if !others.is_empty() {
                     ul #others {
                         @for other in others.iter().take(FINDINGS_MAX - 1) {
-                            li { span class={ "state " (other.level.class()) } { (other.title) "." } " " (other.detail) }
+                            li { span class={ "state " (other.level.class()) } { (other.title) "." } " " (other.explanation()) }
                         }
                         @if findings.len() > FINDINGS_MAX { li { "And " (findings.len() - FINDINGS_MAX) " more." } }
                     }

@@ -108,7 +108,7 @@ function schedule(delayMs) {
 
 byId("keys").addEventListener("change", () => {
   // At once, also if the node does not answer.
-  document.querySelectorAll(".arguments").forEach((element) => element.remove());
+  document.querySelectorAll(".arguments, .key").forEach((element) => element.remove());
   refresh();
 });
 byId("live").addEventListener("change", () => schedule(0));

@@ -7,11 +7,14 @@ mod commands;
 mod cores;
 mod events;
 mod indexes;
+mod keys;
+mod latency;
 mod majority;
 mod memory;
 mod overview;
 mod persistence;
 mod replication;
+mod report;
 mod sentinel;
 mod system;
 mod tiering;
@@ -69,6 +72,14 @@ pub(crate) async fn render(
         add_events_and_tls(&mut all)?;
     } else {
         all.add("cores", "Cores", of_info(&|info| cores::panel(info, &viewer.history.borrow())))?;
+        match viewer.ask(&mut clients.node, &["LATENCY", "REPORT"]).await {
+            Ok(report) => {
+                all.add("latency", "Latency", Ok(latency::hour(&report, shown)))?;
+                all.add("hot", "Hottest keys", Ok(latency::hot_keys(&report, shown)))?;
+            }
+            Err(failure) => all.add("latency", "Latency and hottest keys", Err(failure))?,
+        }
+        all.add("data", "What takes the memory", keys::panel(viewer, &mut clients.node, shown).await)?;
         if info.is_ok_and(|info| info.has("kvcore_majority_state")) {
             all.add("majority", "Majority commit", of_info(&majority::panel))?;
         }
