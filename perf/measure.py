@@ -322,15 +322,16 @@ class Table:
 
 
 def keep(name, results, is_dated=True):
-    """Writes results, with the machine, the command line and the tables, to perf/results/. Returns the path: NAME.json, or with
+    """Writes results, with the machine, the command line and the tables, to perf/out/ or $KVCORE_RESULTS. Returns the path: NAME.json, or with
     `is_dated` NAME-DATE-TIME.json."""
-    RESULTS.mkdir(parents=True, exist_ok=True)
+    folder = pathlib.Path(os.environ.get("KVCORE_RESULTS", ROOT / "perf" / "out"))
+    folder.mkdir(parents=True, exist_ok=True)
     now = datetime.datetime.now(datetime.timezone.utc)
-    path = RESULTS / (f"{name}-{now:%Y%m%d-%H%M%S}.json" if is_dated else f"{name}.json")
+    path = folder / (f"{name}-{now:%Y%m%d-%H%M%S}.json" if is_dated else f"{name}.json")
     # The record names no path of the host.
     arguments = [re.sub(r"[^\s=]*/", "", word) for word in sys.argv[1:]]
     record = dict(program=name, arguments=arguments, time=now.isoformat(timespec="seconds"), machine=machine(), results=results)
     record |= dict(tables=Table.printed) if Table.printed else {}
     path.write_text(json.dumps(record, indent=1) + "\n")
-    print(f"\nraw numbers: {path.relative_to(ROOT)}")
+    print(f"\nraw numbers: {os.path.relpath(path)}")
     return path

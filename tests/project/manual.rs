@@ -253,6 +253,12 @@ fn the_readme_is_short_and_lists_every_page() {
 }
 
 #[test]
+fn measured_tables_come_from_their_records() {
+    let output = Command::new("python3").arg(root().join("tests/project/figures.py")).output().expect("python3 is installed");
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+}
+
+#[test]
 fn raw_numbers_that_the_manual_cites_have_no_local_paths() {
     let cited: Vec<_> = links(&read("docs/performance.md")).into_iter().filter(|link| link.ends_with(".json")).collect();
     assert!(!cited.is_empty(), "docs/performance.md cites no raw numbers");

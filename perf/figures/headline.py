@@ -1,0 +1,70 @@
+"""The README's figures: speed and memory beside the better of Redis and Valkey, always with the mean and the worst row."""
+
+import dataclasses
+import re
+import statistics
+from collections.abc import Callable, Iterable
+
+from . import bars, records, views
+
+PEERS = ("redis", "valkey")
+
+
+@dataclasses.dataclass(frozen=True)
+class Comparison:
+    title: str
+    record: records.Record
+    # By row: the figures of kvcore and of each peer, divided by that of the better peer.
+    rows: dict[str, list[float]]
+    worst: list[float]
+    # The labels of the rows that the plot shows.
+    examples: dict[str, str]
+
+    def means(self) -> list[float]:
+        return [statistics.geometric_mean(column) for column in zip(*self.rows.values())]
+
+    def panel(self) -> bars.Panel:
+        groups = {label: self.rows[name] for name, label in self.examples.items() if name in self.rows}
+        groups |= {f"mean of {len(self.rows)}": self.means(), "kvcore's worst": self.worst}
+        source = "; ".join(fact(self.record) for fact in (records.runs, records.hardware, records.commit))
+        return bars.Panel(self.title, groups, source)
+
+
+def relative(own: float, peers: list[float], better: Callable[[Iterable[float]], float]) -> list[float]:
+    return [figure / better(peers) for figure in [own, *peers]]
+
+
+def speed(record: records.Record) -> Comparison:
+    """From perf/deployed. A peer counts with its best number of I/O threads."""
+    rows = {}
+    for name, found in record["results"].items():
+        peers = [max((one["per_second"] for label, one in found.items() if label.startswith(peer)), default=0) for peer in PEERS]
+        if all(peers):
+            rows[name] = relative(found["node"]["per_second"], peers, max)
+    examples = {"set": "SET", "cache-skewed": "a cache"}
+    return Comparison("Pipelined requests a second (more is better)", record, rows, min(rows.values()), examples)
+
+
+def memory(record: records.Record) -> Comparison:
+    """From perf/memory."""
+    rows = {}
+    for name, found in views.uncompressed(record).items():
+        rows[name] = relative(statistics.median(found["kvcore-2"]), [statistics.median(found[peer]) for peer in PEERS], min)
+    examples = {"strings-100": "strings", "profiles": "hashes"}
+    return Comparison("Memory for the same data (less is better)", record, rows, max(rows.values()), examples)
+
+
+def servers(record: records.Record) -> list[str]:
+    return ["kvcore", *(re.sub(r" server v=(\d+\.\d+).*", r" \1", record["results"]["peers"][peer]) for peer in PEERS)]
+
+
+def difference(ratio: float) -> str:
+    return f"{abs(ratio - 1) * 100:.0f} % {'less' if ratio < 1 else 'more'}"
+
+
+def claims(rates: Comparison, sizes: Comparison) -> str:
+    return (
+        f"With an append-only file and a replica, two cores serve on average **{rates.means()[0]:.2f} times** the pipelined requests of Redis or Valkey,\n"
+        f"whichever is faster (at worst {rates.worst[0]:.2f} times). "
+        f"The same data takes **{difference(sizes.means()[0])} memory** (at worst {difference(sizes.worst[0])}).\n"
+    )
