@@ -35,6 +35,7 @@ class Section:
 CORES = ("1 core", "2 cores", "8 cores")
 MEAN = ("geometric mean",)
 NUMPY = "python:numpy python:redis"
+GRAPHS = f"{NUMPY} python:hnswlib python:usearch"
 
 SECTIONS = [
     Section("deployed", "deployed --seconds 1.5", 7, ("÷ best peer",), views.deployed, "peers cc"),
@@ -71,9 +72,9 @@ SECTIONS = [
         4,
         ("kvcore",),
         views.vectors,
-        f"{NUMPY} python:hnswlib python:usearch",
+        GRAPHS,
     ),
-    Section("vectors-cores", "vectors {embeddings} --part cores,restart", 3, ("by the clock",), views.vectors_on_cores, NUMPY),
+    Section("vectors-cores", "vectors {embeddings} --part cores,restart", 3, ("by the clock",), views.vectors_on_cores, GRAPHS),
     Section("tiering-memory-skewed", "tiering --part memory,skewed", 7, ("hits a second",), needs="root cc kvrocks memcached"),
     Section("tiering-uniform-latency", "tiering --part uniform,latency", 3, ("a second",), needs="cc fio"),
     Section("tiering-space", "tiering --part space --megabytes 32", 2, ("kvcore",), needs=""),
