@@ -20,6 +20,12 @@ for name, figure in zip(["first", "second"], run):
     table.row(name, figure)
 measure.keep("scripted", {"argv": ["/somewhere/kvcore"]})
 """
+RANK_ALL = """
+from figures import records, sections
+for section in sections.SECTIONS:
+    if record := records.load(section.name):
+        print(section.name, section.score(record))
+"""
 
 
 class Manual(unittest.TestCase):
@@ -56,6 +62,10 @@ class Manual(unittest.TestCase):
 
     def test_the_pages_and_the_plot_are_what_the_records_give(self):
         self.manual("--check")
+
+    def test_each_record_has_a_section_that_can_rank_it(self):
+        lines = subprocess.check_output([sys.executable, "-c", RANK_ALL], cwd=self.root / "perf", text=True).splitlines()
+        self.assertEqual({line.split()[0] for line in lines}, {path.stem for path in self.root.glob("perf/results/*.json")})
 
     def test_edited_figures_are_noticed_and_restored(self):
         places = {"README.md": "(at worst ", "docs/performance.md": "| SET | ", "docs/images/comparison.svg": "mean of "}
