@@ -48,5 +48,6 @@ mod time_series;
 mod tls;
 mod tls_files;
 mod tls_trust;
+mod upgrade;
 mod valkey_compression;
 mod waiting;
