@@ -2,6 +2,7 @@
 
 use crate::observe::log;
 use crate::reactor::backend::{Backend, Refusal};
+use crate::reactor::features::Features;
 use crate::system::limits;
 use async_io::Async;
 use futures_lite::{AsyncRead, AsyncWrite, future};
@@ -11,11 +12,17 @@ use std::cell::OnceCell;
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::os::fd::{AsRawFd, BorrowedFd, FromRawFd, IntoRawFd, OwnedFd};
 use std::rc::Rc;
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 use std::{io, panic};
 
 /// Memory that glommio's rings may lock, bytes.
 const IO_BYTES: usize = 64 << 10;
+
+/// The flags that `syscall.c` adds to each wait in a ring.
+// SAFETY: the only other symbol of this name is a weak one of the same layout.
+#[unsafe(no_mangle)]
+static KVCORE_RING_WAIT_FLAGS: AtomicU32 = AtomicU32::new(0);
 
 type Polled = Rc<async_executor::LocalExecutor<'static>>;
 
@@ -29,7 +36,7 @@ fn polled() -> Option<Polled> {
 }
 
 pub(crate) enum Scheduler {
-    /// No other thread may call one of its wakers: see `membarrier.c`.
+    /// No other thread may call one of its wakers: see `syscall.c`.
     Ring(glommio::LocalExecutor),
     Polled(Polled),
 }
@@ -43,7 +50,7 @@ impl Scheduler {
             log::warning(&format!("Can't start the executor: {}\n{panic}", limits::explain(&io::Error::last_os_error())));
             std::process::exit(1);
         }));
-        let scheduler = backend.try_io_uring(|_| on_io_uring()).map(|ring| ring.map_or_else(on_epoll, Scheduler::Ring));
+        let scheduler = backend.try_io_uring(on_io_uring).map(|ring| ring.map_or_else(on_epoll, Scheduler::Ring));
         panic::set_hook(report);
         scheduler
     }
@@ -56,7 +63,10 @@ impl Scheduler {
     }
 }
 
-fn on_io_uring() -> Result<glommio::LocalExecutor, Refusal> {
+fn on_io_uring(features: &Features) -> Result<glommio::LocalExecutor, Refusal> {
+    if features.no_iowait {
+        KVCORE_RING_WAIT_FLAGS.store(io_uring::EnterFlags::NO_IOWAIT.bits(), Ordering::Relaxed);
+    }
     let made = LocalExecutorBuilder::new(Placement::Unbound).name("kvcore-peers").io_memory(IO_BYTES).make();
     made.map_err(|error| match io::Error::from(error) {
         error if error.raw_os_error().is_some() => {
@@ -153,7 +163,7 @@ mod tests {
     /// The kernel refuses the barrier to a process that has not registered for it.
     #[test]
     fn the_executor_sleeps_without_a_barrier_on_all_cpus() {
-        let Ok(executor) = on_io_uring() else { panic!("no executor") };
+        let Ok(executor) = on_io_uring(&Features::default()) else { panic!("no executor") };
         executor.run(sleep(Duration::from_millis(10)));
         unsafe extern "C" {
             fn __real_syscall(number: libc::c_long, ...) -> libc::c_long;

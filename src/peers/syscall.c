@@ -1,10 +1,13 @@
 /*
- * Keeps glommio from interrupting the cores.
+ * Keeps glommio from interrupting the cores, and from showing as iowait.
  *
  * Each time before its executor sleeps, glommio calls membarrier(2), which sends an interrupt to every CPU that runs a thread of
  * the process. The barrier spares a fence to other threads that use the executor's wakers or shared channels. No thread of kvcore
  * does that: they write to a socket (`Bell`). glommio has no setting for it, so build.rs has the linker pass calls of syscall(2)
  * through this function, which answers the two commands of that barrier itself.
+ *
+ * The kernel counts a thread that sleeps in a ring as waiting for a disk, unless the call has a flag that is newer than glommio.
+ * This function adds the flag.
  */
 
 #include <linux/membarrier.h>
@@ -12,6 +15,9 @@
 #include <sys/syscall.h>
 
 long __real_syscall(long number, ...);
+
+/* tasks.rs defines and sets this. The definition here serves the test programs that do not link the node. */
+__attribute__((weak)) unsigned KVCORE_RING_WAIT_FLAGS;
 
 long __wrap_syscall(long number, ...) {
     long words[6];
@@ -26,6 +32,10 @@ long __wrap_syscall(long number, ...) {
     if (number == SYS_membarrier && (command == MEMBARRIER_CMD_PRIVATE_EXPEDITED || command == MEMBARRIER_CMD_REGISTER_PRIVATE_EXPEDITED)) {
         __atomic_thread_fence(__ATOMIC_SEQ_CST);
         return 0;
+    }
+    /* The third argument is the number of completions to wait for. */
+    if (number == SYS_io_uring_enter && (unsigned)words[2] > 0) {
+        words[3] |= __atomic_load_n(&KVCORE_RING_WAIT_FLAGS, __ATOMIC_RELAXED);
     }
     return __real_syscall(number, words[0], words[1], words[2], words[3], words[4], words[5]);
 }
