@@ -102,3 +102,18 @@ fn data_files_that_are_not_loaded_get_a_warning() {
     fs::remove_file(source.dir.path().join("dump.rdb")).unwrap();
     start("no").logs("# appendonlydir is ignored, because appendonly is no");
 }
+
+/// With a byte order mark in its password, the check got NOAUTH, and called a node healthy that was still loading.
+#[test]
+fn the_health_check_reads_a_password_file_as_the_node_does() {
+    let (functions, _) = include_str!("../../packaging/image/kvcore-health").split_once("\nping() {").unwrap();
+    let file = tempfile::NamedTempFile::new().unwrap();
+    let marked = "\u{feff}sécret\r\n";
+    let utf16 = |unit: fn(u16) -> [u8; 2]| marked.encode_utf16().flat_map(unit).collect::<Vec<_>>();
+    for content in [b"s\n".to_vec(), marked.into(), utf16(u16::to_le_bytes), utf16(u16::to_be_bytes)] {
+        fs::write(&file, &content).unwrap();
+        let mut shell = Command::new("sh");
+        shell.args(["-c", &format!("{functions}\nvariable PASSWORD")]).env("REDIS_PASSWORD_FILE", file.path());
+        assert_eq!(shell.output().unwrap().stdout, kvconfig::plain_value(&content));
+    }
+}
