@@ -82,6 +82,8 @@ pub struct Stats {
     /// Running average of the share of expired keys among the keys that the active expiry cycle examines, 0 to 1 (INFO's
     /// expired_stale_perc).
     pub expired_stale_share: f64,
+    /// Payloads that RESTORE has checked (INFO's dump_payload_sanitizations).
+    pub checked_payloads: u64,
     /// Blocks that defragmentation has moved and left, and the same for keys.
     pub defrag_hits: u64,
     pub defrag_misses: u64,
@@ -119,6 +121,7 @@ impl Stats {
         self.expire_cycle_nanos += other.expire_cycle_nanos;
         self.evicted_keys += other.evicted_keys;
         self.expired_time_cap_reached += other.expired_time_cap_reached;
+        self.checked_payloads += other.checked_payloads;
         self.defrag_hits += other.defrag_hits;
         self.defrag_misses += other.defrag_misses;
         self.defrag_key_hits += other.defrag_key_hits;

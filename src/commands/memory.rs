@@ -9,6 +9,7 @@ use kvheap::budget::{self, Balances};
 use kvshard::command::Command;
 use kvshard::{Error, Flags, Group, Reply, Route, Spec};
 use std::fmt::Write;
+use std::sync::atomic::Ordering;
 
 pub(crate) static COMMANDS: &[&NodeCommand] =
     &[&MEMORY, &MEMORY_STATS, &MEMORY_DOCTOR, &MEMORY_PURGE, &MEMORY_MALLOC_STATS, &MEMORY_HELP];
@@ -64,6 +65,13 @@ struct Usage {
     clients: u64,
     /// The replication stream in memory.
     stream: u64,
+    /// The part of `stream` that only lagging replicas keep.
+    replicas: u64,
+    /// The part of `resident` that is not a file's.
+    anonymous: u64,
+    cluster_links: u64,
+    scripts: u64,
+    functions: u64,
     connections: u64,
     /// Keys, and bytes of the tables, of each database over all cores.
     databases: Vec<(u64, u64)>,
@@ -80,6 +88,8 @@ impl Usage {
             *keys += one.0 as u64;
             *bytes += one.1 as u64;
         }
+        let node = core.view.node();
+        let stream = node.replication.stream_bytes();
         Usage {
             used,
             peak,
@@ -87,7 +97,12 @@ impl Usage {
             startup: budget::startup(),
             resident: memory::resident().unwrap_or(0),
             clients: parts.iter().map(|part| part.clients as u64).sum(),
-            stream: core.view.node().replication.stream_bytes(),
+            stream,
+            replicas: stream.saturating_sub(core.view.config().repl_backlog_size),
+            anonymous: memory::anonymous().unwrap_or(0),
+            cluster_links: node.slots.as_ref().map_or(0, |slots| slots.link_bytes.load(Ordering::Relaxed)),
+            scripts: node.scripts.size().1 as u64,
+            functions: node.functions.get().bytes() as u64,
             connections: parts.iter().map(|part| part.connections as u64).sum(),
             databases,
         }
@@ -158,13 +173,13 @@ fn write_stats(usage: &Usage, r: &mut Reply<'_>) {
     r.integer_entry("peak.allocated", peak as i64);
     r.integer_entry("total.allocated", used as i64);
     r.integer_entry("startup.allocated", startup as i64);
-    r.integer_entry("replication.backlog", usage.stream as i64);
-    r.integer_entry("clients.slaves", 0);
+    r.integer_entry("replication.backlog", (usage.stream - usage.replicas) as i64);
+    r.integer_entry("clients.slaves", usage.replicas as i64);
     r.integer_entry("clients.normal", clients as i64);
-    r.integer_entry("cluster.links", 0);
+    r.integer_entry("cluster.links", usage.cluster_links as i64);
     r.integer_entry("aof.buffer", usage.accounts.of(Account::Log) as i64);
-    r.integer_entry("lua.caches", 0);
-    r.integer_entry("functions.caches", 0);
+    r.integer_entry("lua.caches", usage.scripts as i64);
+    r.integer_entry("functions.caches", usage.functions as i64);
     for (db, &(_, table_bytes)) in with_keys() {
         r.bulk(format!("db.{db}").as_bytes());
         r.map(3);
@@ -182,13 +197,13 @@ fn write_stats(usage: &Usage, r: &mut Reply<'_>) {
     r.integer_entry("allocator.allocated", used as i64);
     let active = used + slabs::usage().reclaimable as u64;
     r.integer_entry("allocator.active", active as i64);
-    r.integer_entry("allocator.resident", resident as i64);
+    r.integer_entry("allocator.resident", usage.anonymous as i64);
     share(r, "allocator-fragmentation.ratio", ratio(active, used));
     r.integer_entry("allocator-fragmentation.bytes", beyond(active, used));
-    share(r, "allocator-rss.ratio", ratio(resident, active));
-    r.integer_entry("allocator-rss.bytes", beyond(resident, active));
-    share(r, "rss-overhead.ratio", 1.0);
-    r.integer_entry("rss-overhead.bytes", 0);
+    share(r, "allocator-rss.ratio", ratio(usage.anonymous, active));
+    r.integer_entry("allocator-rss.bytes", beyond(usage.anonymous, active));
+    share(r, "rss-overhead.ratio", ratio(resident, usage.anonymous));
+    r.integer_entry("rss-overhead.bytes", beyond(resident, usage.anonymous));
     share(r, "fragmentation", ratio(resident, used));
     r.integer_entry("fragmentation.bytes", beyond(resident, used));
     for account in Account::SHOWN {

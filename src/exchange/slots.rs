@@ -10,11 +10,21 @@ pub(crate) struct NewestSlots {
     map: Mutex<Arc<SlotMap>>,
     /// Connections of the cluster's bus, for INFO.
     pub connections: AtomicU64,
+    /// The memory of these connections.
+    pub link_bytes: AtomicU64,
+    /// Bytes of a slot export that are on their way to the target.
+    pub export_bytes: AtomicU64,
 }
 
 impl NewestSlots {
     pub(crate) fn new(map: Arc<SlotMap>) -> NewestSlots {
-        NewestSlots { version: AtomicU64::new(map.version), map: Mutex::new(map), connections: AtomicU64::new(0) }
+        NewestSlots {
+            version: AtomicU64::new(map.version),
+            map: Mutex::new(map),
+            connections: AtomicU64::new(0),
+            link_bytes: AtomicU64::new(0),
+            export_bytes: AtomicU64::new(0),
+        }
     }
 
     #[inline]

@@ -223,6 +223,8 @@ impl Member {
         self.close_replaced_files(context);
         if let Some(slots) = &context.node.slots {
             slots.connections.store(self.machine.connections() as u64, Ordering::Relaxed);
+            slots.link_bytes.store(self.machine.link_bytes(), Ordering::Relaxed);
+            slots.export_bytes.store(self.machine.export_bytes(), Ordering::Relaxed);
         }
     }
 

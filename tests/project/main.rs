@@ -7,6 +7,7 @@ mod accounts;
 mod applications;
 mod clients;
 mod directives;
+mod figures;
 mod image;
 mod manual;
 mod memory;

@@ -265,6 +265,16 @@ impl Cluster {
         self.bus.connections()
     }
 
+    /// The memory of the bus's connections, with what they have received and have still to send.
+    pub fn link_bytes(&self) -> u64 {
+        self.bus.link_bytes()
+    }
+
+    /// Bytes of a slot export that are on their way to the target.
+    pub fn export_bytes(&self) -> u64 {
+        self.exports.unconfirmed_bytes() as u64
+    }
+
     /// Applies the initial or a changed configuration.
     pub fn configure(&mut self, config: Arc<Config>) {
         self.view.configure(&mut self.out, config)

@@ -56,6 +56,9 @@ pub(crate) struct ClientFigures {
     pub input_max: usize,
     pub output_max: usize,
     pub memory: usize,
+    /// Bytes of values that replies refer to without a copy, and those of them that nothing else keeps.
+    pub shared: usize,
+    pub unshared: usize,
 }
 
 impl CoreFigures {
@@ -101,6 +104,10 @@ impl ClientFigures {
             figures.input_max = figures.input_max.max(connection.link.input.capacity());
             figures.output_max = figures.output_max.max(connection.link.output.pending());
             figures.memory += connection.memory();
+            for value in connection.link.output.queued_values() {
+                figures.shared += value.len();
+                figures.unshared += if value.is_unique() { value.len() } else { 0 };
+            }
         }
         figures
     }
@@ -116,6 +123,8 @@ impl ClientFigures {
         self.input_max = self.input_max.max(other.input_max);
         self.output_max = self.output_max.max(other.output_max);
         self.memory += other.memory;
+        self.shared += other.shared;
+        self.unshared += other.unshared;
     }
 }
 
@@ -193,6 +202,13 @@ impl Figures {
             key_sizes: KeySizes::default(),
             cores,
         }
+    }
+
+    /// The estimated share of the keys with an expiry that have expired and are not removed yet, 0 to 1.
+    pub(crate) fn stale_share(&self) -> f64 {
+        let volatile = |databases: &[DatabaseFacts]| databases.iter().map(|database| database.expires as f64).sum::<f64>();
+        let stale = |core: &CoreFigures| core.keyspace.stats.expired_stale_share * volatile(&core.keyspace.databases);
+        self.cores.iter().map(stale).sum::<f64>() / volatile(&self.databases).max(1.0)
     }
 }
 

@@ -170,6 +170,7 @@ pub(crate) fn memory(f: &Figures, text: &mut String) {
     let used = f.memory.total();
     let peak = f.memory_peak;
     let (active, resident) = (used + slabs::usage().reclaimable as u64, memory::resident().unwrap_or(used));
+    let anonymous = memory::anonymous().unwrap_or(resident).min(resident);
     let startup = budget::startup();
     let stream_bytes = f.node.replication.stream_bytes();
     let dataset = f.memory.of(Account::Data).saturating_sub(f.table_bytes as u64);
@@ -194,7 +195,7 @@ pub(crate) fn memory(f: &Figures, text: &mut String) {
         "used_memory_dataset_perc" => percent(dataset, used.saturating_sub(startup)),
         "allocator_allocated" => used,
         "allocator_active" => active,
-        "allocator_resident" => resident,
+        "allocator_resident" => anonymous,
         "allocator_muzzy" => 0,
         "total_system_memory" => total_system,
         "total_system_memory_human" => human(total_system),
@@ -216,10 +217,10 @@ pub(crate) fn memory(f: &Figures, text: &mut String) {
         "maxmemory_policy" => directive(f, "maxmemory-policy"),
         "allocator_frag_ratio" => ratio(active, used),
         "allocator_frag_bytes" => beyond(active, used),
-        "allocator_rss_ratio" => ratio(resident, active),
-        "allocator_rss_bytes" => beyond(resident, active),
-        "rss_overhead_ratio" => ratio(1, 1),
-        "rss_overhead_bytes" => 0,
+        "allocator_rss_ratio" => ratio(anonymous, active),
+        "allocator_rss_bytes" => beyond(anonymous, active),
+        "rss_overhead_ratio" => ratio(resident, anonymous),
+        "rss_overhead_bytes" => beyond(resident, anonymous),
         "mem_fragmentation_ratio" => ratio(resident, used),
         "mem_fragmentation_bytes" => beyond(resident, used),
         "mem_not_counted_for_evict" => used.saturating_sub(f.memory.counted()),
@@ -236,12 +237,12 @@ fn memory_by_use(f: &Figures, stream_bytes: u64, text: &mut String) {
         "mem_replica_full_sync_buffer" => 0,
         "mem_clients_slaves" => stream_bytes.saturating_sub(f.config.repl_backlog_size),
         "mem_clients_normal" => f.clients.memory,
-        "mem_clients_normal_shared" => 0,
-        "mem_clients_normal_unshared" => 0,
-        "mem_cluster_slot_migration_output_buffer" => 0,
+        "mem_clients_normal_shared" => f.clients.shared,
+        "mem_clients_normal_unshared" => f.clients.unshared,
+        "mem_cluster_slot_migration_output_buffer" => f.node.slots.as_ref().map_or(0, |slots| slots.export_bytes.load(Ordering::Relaxed)),
         "mem_cluster_slot_migration_input_buffer" => 0,
         "mem_cluster_slot_migration_input_buffer_peak" => 0,
-        "mem_cluster_links" => 0,
+        "mem_cluster_links" => f.node.slots.as_ref().map_or(0, |slots| slots.link_bytes.load(Ordering::Relaxed)),
         "mem_aof_buffer" => f.memory.of(Account::Log),
         "mem_allocator" => "mimalloc",
         "mem_overhead_db_hashtable_rehashing" => 0,
@@ -305,6 +306,7 @@ pub(crate) fn persistence(f: &Figures, text: &mut String) {
         "backup_in_progress" => u8::from(persistence.backup().state.is_in_progress()),
     );
     let (settled, base) = (aof.settled.bytes, aof.base_bytes);
+    let is_scheduled = aof.scheduled;
     drop(aof);
     if f.config.appendonly {
         let sum = |figure: fn(&PerCore) -> &AtomicU64| -> u64 {
@@ -313,7 +315,7 @@ pub(crate) fn persistence(f: &Figures, text: &mut String) {
         lines!(text,
             "aof_current_size" => settled + sum(|core| &core.log_bytes),
             "aof_base_size" => base,
-            "aof_pending_rewrite" => 0,
+            "aof_pending_rewrite" => u8::from(is_scheduled),
             "aof_buffer_length" => sum(|core| &core.log_waiting),
             "aof_pending_bio_fsync" => sum(|core| &core.log_syncs),
             "aof_delayed_fsync" => sum(|core| &core.log_delays),

@@ -59,8 +59,15 @@ pub(crate) struct Output {
 /// A large amount of unread output, kept in pieces: a single buffer would be copied whenever it grows, and values are shared.
 #[derive(Default)]
 struct Queued {
-    pieces: VecDeque<Bytes>,
+    pieces: VecDeque<(Bytes, Origin)>,
     bytes: usize,
+}
+
+/// Whose memory a queued piece is.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Origin {
+    Buffer,
+    Value,
 }
 
 impl Output {
@@ -133,7 +140,7 @@ impl Output {
     /// Completes the bulk string whose header ends `buffer`, without copying it. None of `buffer` may have to be held.
     fn push_shared(&mut self, string: Bytes) {
         self.queue_copy();
-        self.queue(string);
+        self.queue(string, Origin::Value);
         self.unsent = 0;
         self.buffer.extend_from_slice(b"\r\n");
     }
@@ -257,9 +264,9 @@ impl Output {
         let mut done = 0;
         for (at, part) in parts {
             if at > done {
-                self.queue(Bytes::copy_from_slice(&self.buffer[done..at]));
+                self.queue(Bytes::copy_from_slice(&self.buffer[done..at]), Origin::Buffer);
             }
-            self.queue(part);
+            self.queue(part, Origin::Value);
             done = at;
         }
         self.buffer.drain(..done);
@@ -395,10 +402,10 @@ impl Output {
         self.sent += bytes;
     }
 
-    fn queue(&mut self, piece: Bytes) {
+    fn queue(&mut self, piece: Bytes, origin: Origin) {
         let queued = self.queued.get_or_insert_default();
         queued.bytes += piece.len();
-        queued.pieces.push_back(piece);
+        queued.pieces.push_back((piece, origin));
     }
 
     /// Moves `buffer` to the queue: if it is large, or can be sent at once with what is there. None of it may be held.
@@ -406,27 +413,33 @@ impl Output {
         debug_assert!(self.held.is_none());
         if self.buffer.len() >= QUEUED_MIN {
             let out = std::mem::take(&mut self.buffer);
-            self.queue(out.into());
+            self.queue(out.into(), Origin::Buffer);
         } else if self.sending == 0 && !self.buffer.is_empty() {
             self.queue_copy();
         }
     }
 
     fn queue_copy(&mut self) {
-        self.queue(Bytes::copy_from_slice(&self.buffer));
+        self.queue(Bytes::copy_from_slice(&self.buffer), Origin::Buffer);
         self.buffer.clear();
     }
 
     /// The pieces of the queue.
     pub(crate) fn queued_slices(&self) -> impl Iterator<Item = IoSlice<'_>> {
-        self.queued.iter().flat_map(|queued| &queued.pieces).map(|piece| IoSlice::new(piece))
+        self.queued.iter().flat_map(|queued| &queued.pieces).map(|(piece, _)| IoSlice::new(piece))
+    }
+
+    /// The unsent parts of the values that the queue refers to.
+    pub(crate) fn queued_values(&self) -> impl Iterator<Item = &Bytes> {
+        let pieces = self.queued.iter().flat_map(|queued| &queued.pieces);
+        pieces.filter(|(_, origin)| *origin == Origin::Value).map(|(piece, _)| piece)
     }
 
     /// Removes so many bytes from the front of the queue.
     pub(crate) fn dequeue(&mut self, mut bytes: usize) {
         let Some(queued) = &mut self.queued else { return };
         queued.bytes -= bytes;
-        while let Some(piece) = queued.pieces.front_mut().filter(|_| bytes > 0) {
+        while let Some((piece, _)) = queued.pieces.front_mut().filter(|_| bytes > 0) {
             let taken = bytes.min(piece.len());
             piece.advance(taken);
             bytes -= taken;

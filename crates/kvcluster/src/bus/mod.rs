@@ -199,6 +199,10 @@ impl Bus {
         self.links.values().filter(|link| link.is_established).count()
     }
 
+    pub(crate) fn link_bytes(&self) -> u64 {
+        self.links.values().map(|link| (size_of::<Link>() + link.received.capacity()) as u64 + link.unsent).sum()
+    }
+
     pub(crate) fn sent(&mut self, connection: ClientId, bytes: u64) {
         if let Some(link) = self.links.get_mut(&connection) {
             link.unsent = link.unsent.saturating_sub(bytes);

@@ -185,6 +185,7 @@ fn restore(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
         return Err(Error::Text("ERR Invalid TTL value, must be >= 0"));
     }
     let allowance = x.limits_expansion().then(|| x.allowance());
+    x.shard.stats.checked_payloads += 1;
     let value = decode(a.at(3), &ValueLimits::new(x.settings(), x.shard.hasher.state()), allowance)?;
     let base_ms = if options.absolute { 0 } else { x.now };
     // As in Redis, a time beyond the range of an i64 wraps around.

@@ -150,8 +150,10 @@ impl Exports {
                 continue;
             }
             match awaited {
-                Awaited::Keys(core, more @ 2..) => transfer.awaited.push_front(Awaited::Keys(core, more - 1)),
-                Awaited::Keys(core, _) => self.keys_were_taken(view, failover, out, core),
+                Awaited::Keys { core, replies: more @ 2.., bytes } => {
+                    transfer.awaited.push_front(Awaited::Keys { core, replies: more - 1, bytes })
+                }
+                Awaited::Keys { core, .. } => self.keys_were_taken(view, failover, out, core),
                 Awaited::Order if transfer.awaited.is_empty() => self.order_was_obeyed(view, failover, out),
                 Awaited::Order => {}
             }

@@ -31,13 +31,20 @@ impl Exports {
         source.is_empty = was_still && replies == 0 && left == 0;
         let drains = transfer.phase == ExportPhase::Drains && !source.is_empty;
         if replies > 0 {
-            self.send_to_target(out, commands, Awaited::Keys(core, replies));
+            let bytes = commands.len();
+            self.send_to_target(out, commands, Awaited::Keys { core, replies, bytes });
         }
         if drains {
             self.ask_for_keys(out, core);
         }
         self.advance(view, failover, out);
         true
+    }
+
+    /// Bytes of the batches that the target has not confirmed yet.
+    pub(crate) fn unconfirmed_bytes(&self) -> usize {
+        let awaited = self.transfer.iter().flat_map(|transfer| &transfer.awaited);
+        awaited.map(|awaited| if let Awaited::Keys { bytes, .. } = awaited { *bytes } else { 0 }).sum()
     }
 
     pub(super) fn keys_were_taken(&mut self, view: &mut View, failover: &Failover, out: &mut Outbox, core: ShardId) {

@@ -74,8 +74,12 @@ enum ExportPhase {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Awaited {
     Order,
-    /// A batch of keys: the core, and the number of replies still expected.
-    Keys(ShardId, usize),
+    /// A batch of keys: the core, the number of replies still expected, and the length of its commands.
+    Keys {
+        core: ShardId,
+        replies: usize,
+        bytes: usize,
+    },
 }
 
 /// The export progress of one core.
@@ -114,7 +118,8 @@ struct Transfer {
 impl Transfer {
     /// The cores with no pending request for keys and no batch in flight.
     fn idle(&self) -> Vec<ShardId> {
-        let has_sent = |core: ShardId| self.awaited.iter().any(|awaited| matches!(awaited, Awaited::Keys(of, _) if *of == core));
+        let has_sent =
+            |core: ShardId| self.awaited.iter().any(|awaited| matches!(awaited, Awaited::Keys { core: of, .. } if *of == core));
         ShardId::all(self.cores.len()).filter(|core| self.cores[*core].asked.is_none() && !has_sent(*core)).collect()
     }
 }
