@@ -39,8 +39,8 @@ use crate::reactor::listening::Listening;
 use crate::reactor::runtime::{Access, Entrance, Runtime};
 use crate::reactor::{Epoll, Kernel, Ring, Wake};
 use crate::resolver;
+use crate::system::cpu_set::CpuSet;
 use crate::system::{container, limits, oom_score, output, process, scheduling};
-use core_affinity::CoreId;
 use cpus::Cpus;
 use crossbeam_channel::{Receiver, Sender};
 use embedded::Embedded;
@@ -160,7 +160,7 @@ fn run(launch: Launch, Prepared { registry, users, sentinel }: Prepared) -> Resu
     let mut bus = (mode == Mode::Cluster).then(|| open_bus(&config, cores, core_ports)).transpose()?;
     config.replicaof = config.replicaof.or_else(|| bus.as_ref()?.member.primary());
     // A Sentinel is mostly idle, and takes no CPU away from the nodes beside it.
-    let cpus = Cpus::choose(if mode.has_data() { cores } else { 0 }, coordinator_cpu, config.pin_cores);
+    let cpus = Cpus::choose(if mode.has_data() { cores } else { 0 }, coordinator_cpu, &config);
     start_resolver(cpus.own)?;
     let (own, beside) = if mode.has_data() { (None, sentinel) } else { (sentinel, None) };
     let embedded = beside
@@ -202,7 +202,7 @@ fn run(launch: Launch, Prepared { registry, users, sentinel }: Prepared) -> Resu
     Ok(())
 }
 
-fn start_resolver(cpu: Option<CoreId>) -> Result<(), String> {
+fn start_resolver(cpu: Option<CpuSet>) -> Result<(), String> {
     resolver::open();
     (0..resolver::THREADS).try_for_each(|_| {
         let serve = || {
@@ -448,7 +448,7 @@ impl PeersThread {
         node: Arc<Node>,
         backend: Backend,
         to_cores: ToCores,
-        cpu: Option<CoreId>,
+        cpu: Option<CpuSet>,
         begin: Receiver<()>,
     ) -> Result<Thread, String> {
         let started = Thread::start(thread_name(&node, "peers"), cpu, move |ready| {
@@ -495,7 +495,7 @@ fn run_cores(
             inbox,
             assigned,
         };
-        let (thread, wake) = Thread::start(thread_name(node, id), cpus.cores.get(id.index()).copied(), |ready| core.run(ready))?;
+        let (thread, wake) = Thread::start(thread_name(node, id), cpus.of_core(id.index()), |ready| core.run(ready))?;
         threads.push(thread);
         assignments.push(assign);
         inboxes.push(to_core);
@@ -549,7 +549,7 @@ fn open_accounts(node: &Node) {
 }
 
 /// Starts the worker's thread. Nobody waits for its end: its results are of no use by then.
-fn start_worker(node: Arc<Node>, to_cores: ToCores, cpu: Option<CoreId>) -> Result<(), String> {
+fn start_worker(node: Arc<Node>, to_cores: ToCores, cpu: Option<CpuSet>) -> Result<(), String> {
     let started = Thread::start_plain(thread_name(&node, "worker"), cpu, move || {
         large_blocks::free_in_slices();
         node.worker.run(&to_cores);
@@ -563,7 +563,7 @@ fn start_worker(node: Arc<Node>, to_cores: ToCores, cpu: Option<CoreId>) -> Resu
 fn start_coordinator(
     coordinator: Coordinator,
     backend: Backend,
-    cpu: Option<CoreId>,
+    cpu: Option<CpuSet>,
     begin: Receiver<()>,
 ) -> Result<(Thread, Receiver<()>), String> {
     Thread::start(thread_name(&coordinator.node, "coord"), cpu, move |ready| {

@@ -17,6 +17,8 @@ pub struct Settings {
     pub zset_max_listpack_value: usize,
     /// Negative: size classes -1..-5 (4 to 64 KiB); positive: elements per chunk.
     pub list_max_listpack_size: i32,
+    /// Chunks at each end of a list that are not compressed. 0: none is compressed.
+    pub list_compress_depth: usize,
     pub hll_sparse_max_bytes: usize,
     pub stream_node_max_bytes: usize,
     pub stream_node_max_entries: usize,
@@ -123,6 +125,7 @@ impl Default for Settings {
             zset_max_listpack_entries: 128,
             zset_max_listpack_value: 64,
             list_max_listpack_size: -2,
+            list_compress_depth: 0,
             hll_sparse_max_bytes: 3000,
             stream_node_max_bytes: 4096,
             stream_node_max_entries: 100,

@@ -20,6 +20,7 @@ use clap::FromArgMatches;
 use kvops::compare;
 use kvshard::Version;
 
+use crate::system::cpu_set::CpuSet;
 use crate::system::{Role, process};
 use crate::wait;
 use flags::Document;
@@ -181,7 +182,8 @@ fn check_state_file(file: Option<&Path>) -> Result<(), String> {
 }
 
 fn launch(loaded: Loaded, config_file: Option<PathBuf>, mut notices: Vec<String>) -> Launch {
-    let usable = wait::threads();
+    let listed = CpuSet::usable(&loaded.config.server_cpulist).ok().flatten();
+    let usable = wait::threads().min(listed.map_or(usize::MAX, |cpus| cpus.count()));
     notices.extend(kvconfig::notices(&loaded));
     let Loaded { mode, config, declared, .. } = loaded;
     let mode = if mode.has_data() && config.cluster_enabled { Mode::Cluster } else { mode };

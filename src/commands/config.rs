@@ -138,6 +138,12 @@ fn change(node: &Node, pairs: &[(&[u8], &[u8])], context: SetContext) -> Result<
 
 fn take_effect(node: &Node, current: &Config, next: &Config, changed: &[&Directive]) -> Result<(), SetError> {
     let has = |name: &str| changed.iter().any(|directive| directive.name == name);
+    if has("tls-groups") {
+        tls::groups::allowed(&next.tls_groups).map_err(|why| SetError::failed("tls-groups", why))?;
+    }
+    if has("priority-subnets") {
+        next.check_priority_subnets().map_err(|why| SetError::failed("priority-subnets", why))?;
+    }
     if has("maxclients") {
         make_room_for_clients(node, next)?;
     }

@@ -468,6 +468,14 @@ impl Log {
         self.writing.as_ref().is_some_and(|writing| writing.through)
     }
 
+    /// Skips the sync of `everysec` if one is due and `is_disk_busy`, which is thus asked about once a second.
+    pub(crate) fn skip_sync_if(&mut self, now_ms: i64, is_disk_busy: impl FnOnce() -> bool) {
+        let is_due = !self.unsynced.is_empty() && self.syncing.is_none() && now_ms - self.last_sync_ms >= SYNC_MS;
+        if is_due && !self.is_failing() && is_disk_busy() {
+            self.last_sync_ms = now_ms;
+        }
+    }
+
     /// The next write or sync to start, if any. `flush`: sync as soon as everything is written, whatever the policy (for
     /// shutdown).
     pub(crate) fn next_operation(&mut self, now_ms: i64, policy: AppendFsync, flush: bool) -> Option<LogOperation> {

@@ -6,7 +6,9 @@
 
 use crate::observe::log;
 use crate::system::container;
+use crate::system::cpu_set::CpuSet;
 use core_affinity::CoreId;
+use kvconfig::Config;
 use kvconfig::values::Pinning;
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
@@ -14,32 +16,47 @@ use std::os::unix::net::{SocketAddr, UnixDatagram};
 /// The CPUs that a node's threads are pinned to. Other nodes avoid those of the cores until this is dropped.
 pub(crate) struct Cpus {
     /// For the coordinator and the executor for other nodes. `None`: these are not pinned.
-    pub own: Option<CoreId>,
+    pub own: Option<CpuSet>,
     /// One for each core. Empty: the cores are not pinned.
-    pub cores: Vec<CoreId>,
+    cores: Vec<CoreId>,
+    /// Where cores run that are not pinned. `None`: anywhere.
+    shared: Option<CpuSet>,
     _claims: Vec<UnixDatagram>,
 }
 
 impl Cpus {
-    /// Chooses from the process's affinity mask. A `coordinator_cpu` outside the mask is logged and ignored.
-    pub(crate) fn choose(cores: usize, coordinator_cpu: Option<usize>, pinning: Pinning) -> Cpus {
+    /// Chooses from the process's affinity mask. A `coordinator_cpu` or a list outside the mask is logged and ignored.
+    pub(crate) fn choose(cores: usize, coordinator_cpu: Option<usize>, config: &Config) -> Cpus {
         let mut cpus = core_affinity::get_core_ids().unwrap_or_default();
         let own = coordinator_cpu.and_then(|cpu| cpus.iter().position(|id| id.id == cpu)).map(|index| cpus.remove(index));
         if let (Some(cpu), None) = (coordinator_cpu, own) {
             log::warning(&format!("coordinator-cpu {cpu} is none of the CPUs that this process may use."));
         }
+        let own = own.map(|cpu| CpuSet::of([cpu.id])).or_else(|| listed("bio-cpulist", &config.bio_cpulist));
+        let shared = listed("server-cpulist", &config.server_cpulist);
+        cpus.retain(|cpu| shared.is_none_or(|shared| shared.contains(cpu.id)));
+        let pinning = config.pin_cores;
         let pins = pinning == Pinning::Yes || (pinning == Pinning::Auto && !container::is_isolated());
         let cpus = siblings_last(&cpus, |cpu| {
             std::fs::read(format!("/sys/devices/system/cpu/cpu{cpu}/topology/thread_siblings_list")).ok()
         });
         let (cores, _claims) = claim(&cpus, if pins { cores } else { 0 }).into_iter().unzip();
-        Cpus { own, cores, _claims }
+        Cpus { own, cores, shared, _claims }
+    }
+
+    /// Where the core with this number runs. `None`: anywhere.
+    pub(crate) fn of_core(&self, index: usize) -> Option<CpuSet> {
+        self.cores.get(index).map(|cpu| CpuSet::of([cpu.id])).or(self.shared)
     }
 
     /// For a Sentinel in the node's process: all its threads run where the coordinator does.
     pub(crate) fn of_embedded(&self) -> Cpus {
-        Cpus { own: self.own, cores: self.own.into_iter().collect(), _claims: Vec::new() }
+        Cpus { own: self.own, cores: Vec::new(), shared: self.own, _claims: Vec::new() }
     }
+}
+
+fn listed(directive: &str, list: &[u8]) -> Option<CpuSet> {
+    CpuSet::usable(list).inspect_err(|why| log::warning(&format!("{directive} is ignored: {why}."))).ok()?
 }
 
 /// Puts one thread of each physical core first. `siblings` gives the same for the threads of one physical core.

@@ -6,8 +6,8 @@ use crate::core::shared::Node;
 use crate::exchange::coordinator::{ToCore, ToCores};
 use crate::observe::{events, log};
 use crate::reactor::listener::ListenOptions;
+use crate::system::cpu_set::CpuSet;
 use crate::system::{self, limits};
-use core_affinity::CoreId;
 use futures_lite::{FutureExt, StreamExt};
 use kvconfig::Config;
 use kvconfig::values::TlsAuthClients;
@@ -35,7 +35,7 @@ pub(crate) fn start(
     node: Arc<Node>,
     to_cores: ToCores,
     to_sentinel: Option<ToCores>,
-    cpu: Option<CoreId>,
+    cpu: Option<CpuSet>,
 ) -> Result<(), String> {
     let config = node.current_config();
     let monitor = Monitor::new(listeners).map_err(|error| format!("Can't serve metrics-port: {}", limits::explain(&error)))?;

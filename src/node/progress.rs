@@ -5,7 +5,7 @@
 use super::threads::Thread;
 use crate::core::shared::Node;
 use crate::observe::log;
-use core_affinity::CoreId;
+use crate::system::cpu_set::CpuSet;
 use indicatif::{ProgressBar, ProgressStyle};
 use std::io::IsTerminal;
 use std::sync::Arc;
@@ -23,7 +23,7 @@ struct Work {
     total_bytes: Option<u64>,
 }
 
-pub(crate) fn start(node: &Arc<Node>, cpu: Option<CoreId>) -> Result<(), String> {
+pub(crate) fn start(node: &Arc<Node>, cpu: Option<CpuSet>) -> Result<(), String> {
     if !node.mode.has_data() || !std::io::stderr().is_terminal() {
         return Ok(());
     }

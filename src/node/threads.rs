@@ -2,8 +2,8 @@
 //! start. The node needs all of them: clients would wait forever for one that has died, so its death ends the process.
 
 use crate::observe::log;
+use crate::system::cpu_set::CpuSet;
 use crate::system::limits;
-use core_affinity::CoreId;
 use std::sync::mpsc;
 use std::thread::{self, JoinHandle};
 
@@ -23,13 +23,13 @@ impl Thread {
     /// is the result; a later one is returned by [`Thread::join`].
     pub(crate) fn start<T: Send + 'static>(
         name: String,
-        cpu: Option<CoreId>,
+        cpu: Option<CpuSet>,
         body: impl FnOnce(Ready<'_, T>) -> Result<(), String> + Send + 'static,
     ) -> Result<(Thread, T), String> {
         let (sender, ready) = mpsc::channel();
         let pinned = move || {
             if let Some(cpu) = cpu {
-                core_affinity::set_for_current(cpu);
+                cpu.confine_thread();
             }
             body(Ready(&sender)).inspect_err(|cause| drop(sender.send(Err(cause.clone()))))
         };
@@ -41,7 +41,7 @@ impl Thread {
     /// Starts a thread that needs nothing else, and whose failure ends the process.
     pub(crate) fn start_plain(
         name: String,
-        cpu: Option<CoreId>,
+        cpu: Option<CpuSet>,
         body: impl FnOnce() -> Result<(), String> + Send + 'static,
     ) -> Result<Thread, String> {
         let started = Thread::start(name, cpu, |ready| {

@@ -292,10 +292,15 @@ impl AofReader {
         match (self.is_text, self.buffer.get(self.start)) {
             // The file is shorter than the RDB magic.
             (false, Some(&byte)) => Err(Corrupt { offset, fault: Fault::Start(byte) }),
-            _ => Ok(End::Truncated {
-                offset: self.transaction.map_or(self.kept_end, |(_, before)| before),
-                in_transaction: self.transaction.is_some(),
-            }),
+            _ => Ok(self.truncated()),
+        }
+    }
+
+    /// How the file would end if it broke off inside the item that is being read, or that is corrupt.
+    pub fn truncated(&self) -> End {
+        End::Truncated {
+            offset: self.transaction.map_or(self.kept_end, |(_, before)| before),
+            in_transaction: self.transaction.is_some(),
         }
     }
 

@@ -279,6 +279,12 @@ pub(crate) fn endpoints(fd: RawFd, listener: &Listener) -> Endpoints {
     Endpoints { peer: address_text(socket.peer_addr()), local: address_text(socket.local_addr()) }
 }
 
+/// The address of an accepted client. `None` for a Unix socket, or if the client has gone.
+pub(crate) fn peer_ip(fd: RawFd, listener: &Listener) -> Option<IpAddr> {
+    let address = listener.path().is_none().then(|| borrow(fd).peer_addr())?;
+    Some(address.ok()?.as_socket()?.ip())
+}
+
 fn address_text(address: io::Result<SockAddr>) -> String {
     match address.ok().and_then(|address| address.as_socket()) {
         Some(SocketAddr::V4(address)) => format!("{}:{}", address.ip(), address.port()),

@@ -352,7 +352,8 @@ impl<K: Kernel> Runtime<K> {
         let core = &mut self.engine.host.core;
         let is_direct = access == Access::Direct;
         let has_tls = access == Access::Tls;
-        let surplus = core.view.node().connections().checked_sub(core.view.config().maxclients as usize);
+        let maxclients = core.view.config().maxclients_for(|| listener::peer_ip(fd, listener));
+        let surplus = core.view.node().connections().checked_sub(maxclients as usize);
         let may_shake_hands = has_tls && surplus.is_none_or(|surplus| surplus < SURPLUS_MAX);
         let tls = may_shake_hands.then(|| core.view.node().tls.get()).flatten().map(|context| context.accept_client());
         if tls.is_none() && (has_tls || surplus.is_some()) {

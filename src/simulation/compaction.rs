@@ -38,3 +38,33 @@ fn values_move_and_are_compressed_beside_transactions_and_saves() {
     });
     assert!(sums.borrow().iter().all(|&sum| sum > 100), "{sums:?}");
 }
+
+#[test]
+fn deep_chunks_are_compressed_beside_transactions_and_saves() {
+    let lines = [
+        "RPUSH k compressible compressible compressible",
+        "LPUSH k compressible",
+        "LSET k 2 compressible",
+        "LREM k 0 compressible",
+        "LMOVE k k LEFT RIGHT",
+        "LRANGE k 1 5",
+        "LTRIM k 1 12",
+        "COPY k k REPLACE",
+    ];
+    scripted(4, 3, 2, |simulation| {
+        simulation.grammar = Grammar::of(&lines, 10);
+        configure(&mut simulation.config);
+        simulation.config.list_max_listpack_size = 2;
+        simulation.config.list_compress_depth = 1;
+        simulation.begin();
+        for end in [End::Killed, End::Shutdown] {
+            for _ in 0..3 {
+                (0..300).try_for_each(|_| simulation.step(false))?;
+                simulation.rest()?;
+                simulation.ask(&simulation.world.clone(), &["BGREWRITEAOF".to_owned()])?;
+            }
+            simulation.end(end)?;
+        }
+        simulation.rest()
+    });
+}

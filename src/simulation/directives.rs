@@ -20,6 +20,8 @@ const LEFT_OUT: &[&str] = &[
     "compress-idle-ms",
     // The plan chooses them.
     "merge-shards tiering-*",
+    // Simulated clients have no IP address.
+    "priority-subnets",
     // Only fleets have indexes.
     "search-*",
     // They act on the real process, which all simulated nodes and other tests share.

@@ -19,3 +19,9 @@ pub(crate) fn yield_to_others() {
     // SAFETY: the call reads `attributes`, which says its own size; 0 names the calling thread. Where it fails, nothing changes.
     unsafe { libc::syscall(libc::SYS_sched_setattr, 0, &raw const attributes, 0) };
 }
+
+/// Keeps the calling thread on the CPUs whose bits are set. If the kernel refuses, the thread runs where it did.
+pub(super) fn set_affinity(mask: &[u64]) {
+    // SAFETY: the kernel reads only the given number of bytes, which are those of `mask`.
+    unsafe { libc::syscall(libc::SYS_sched_setaffinity, 0, size_of_val(mask), mask.as_ptr()) };
+}

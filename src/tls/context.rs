@@ -165,8 +165,13 @@ impl Context {
         if config.core_ports {
             return Err("core-ports cannot be used with TLS: these ports are not encrypted".to_owned());
         }
-        let (Policy { versions, suites, level, settings }, mut files) = (Policy::of(config)?, Files::default());
-        let provider = CryptoProvider { cipher_suites: suites, kx_groups: groups::all(), ..aws_lc_rs::default_provider() };
+        let Policy { versions, suites, level, mut settings } = Policy::of(config)?;
+        let mut files = Files::default();
+        let kx_groups = groups::allowed_or_all(&config.tls_groups);
+        if !config.tls_groups.is_empty() {
+            groups::restrict(&mut settings, &kx_groups);
+        }
+        let provider = CryptoProvider { cipher_suites: suites, kx_groups, ..aws_lc_rs::default_provider() };
         // The first use seeds the generator, which takes milliseconds. No client is to wait for that.
         provider.secure_random.fill(&mut [0]).map_err(|_| "there is no source of random numbers")?;
         let authorities = Arc::new(authorities(&mut files, &provider, config, level)?);

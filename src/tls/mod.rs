@@ -7,7 +7,7 @@
 mod context;
 mod fallback;
 mod files;
-mod groups;
+pub(crate) mod groups;
 mod session;
 mod suites;
 mod trust;

@@ -182,6 +182,23 @@ fn keys_are_exchanged_on_the_curve_that_the_client_prefers() {
     assert!(made.s_client(port, "node", "-msg -groups X448").contains("fatal handshake_failure"));
 }
 
+#[test]
+fn keys_are_exchanged_only_on_the_listed_groups() {
+    let made = Certificates::new();
+    let (server, port) = made.server(ONE, &["--tls-groups", "X448"]);
+    server.logs("tls-groups is ignored");
+    let mut client = server.client();
+    assert!(client.run("CONFIG SET tls-groups P-521").text().contains("it allows none of"));
+    let is_served = |options: &str, group| made.s_client(port, "node", &format!("{options} -groups {group}")).contains("+PONG");
+    // The invalid name leads to a session on OpenSSL.
+    for (list, options) in [("X448:secp384r1", "-tls1_3"), ("DEFAULT:-x25519", "-tls1_2"), ("*P-384", "-servername node:6379")] {
+        ok(&mut client, &format!("CONFIG SET tls-groups {list}"));
+        assert!(is_served(options, "X25519:P-384") && !is_served(options, "X25519"), "{list}");
+    }
+    ok(&mut client, "CONFIG SET tls-groups X25519MLKEM768");
+    assert!(!is_served("-tls1_3", "X25519") && !is_served("-servername node:6379", "X25519"));
+}
+
 /// A connection to a server with the certificate `named`. It has sent nothing yet.
 fn silent_client(made: &Certificates, port: u16) -> StreamOwned<ClientConnection, TcpStream> {
     let mut roots = RootCertStore::empty();

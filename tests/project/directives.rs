@@ -3,6 +3,7 @@
 //! [`SHOWN`] names a test for each directive of the table that is honoured; the test fails if one is missing, and if an entry is
 //! no longer needed. `directives/` has the tests that are about directives only.
 
+mod append_only;
 mod later;
 mod process;
 mod service;
@@ -11,6 +12,7 @@ use crate::harness::{Server, Value};
 use std::collections::BTreeSet;
 use std::path::Path;
 
+const APPEND_ONLY: &str = "tests/project/directives/append_only.rs";
 const PROCESS: &str = "tests/project/directives/process.rs";
 const SERVICE: &str = "tests/project/directives/service.rs";
 const LATER: &str = "tests/project/directives/later.rs";
@@ -30,6 +32,7 @@ const NEWER: &str = "tests/commands/newer.rs";
 const SHOWN: &[(&[&str], &str, &str)] = &[
     // The process.
     (&["cores", "coordinator-cpu"], PROCESS, "threads_run_where_they_are_told"),
+    (&["server_cpulist", "bio_cpulist"], PROCESS, "threads_keep_to_their_lists_of_cpus"),
     (&["spread-connections"], "tests/commands/interleavings.rs", "clients_move_to_cores_with_time"),
     (&["merge-shards"], "tests/commands/layout.rs", "clients_follow_their_keys"),
     (&["pin-cores"], PROCESS, "a_node_in_a_container_is_pinned_only_on_request"),
@@ -118,6 +121,7 @@ const SHOWN: &[(&[&str], &str, &str)] = &[
     (&["bind", "tcp-backlog", "tcp-keepalive", "socket-mark-id"], SERVICE, "sockets_are_as_the_kernel_was_told"),
     (&["bind-source-addr"], SERVICE, "a_replica_calls_from_its_address"),
     (&["timeout", "maxclients"], SERVICE, "clients_that_are_idle_or_too_many_go"),
+    (&["maxclients-reserved", "priority-subnets"], SERVICE, "the_last_places_are_kept_for_some_addresses"),
     (&["protected-mode"], "tests/availability/partition.rs", "strangers_are_refused_in_protected_mode"),
     (&["proto-max-bulk-len"], BAD_INPUT, "limits_of_the_configuration"),
     (&["client-query-buffer-limit"], BAD_INPUT, "query_buffer_limit"),
@@ -156,6 +160,7 @@ const SHOWN: &[(&[&str], &str, &str)] = &[
         "replication_is_encrypted",
     ),
     (&["tls-cluster"], TLS, "a_cluster_is_encrypted"),
+    (&["tls-groups"], TLS, "keys_are_exchanged_only_on_the_listed_groups"),
     (&["cluster-announce-tls-port"], TLS, "a_node_announces_the_port_that_it_is_told"),
     (&["rdma-port", "tls-expected-peer-name"], LATER, "a_setting_without_effect_is_logged_and_a_typing_error_is_refused"),
     (&["lua-enable-deprecated-api"], LATER, "setfenv_lasts_for_one_call_unless_the_directive_is_set"),
@@ -174,6 +179,7 @@ const SHOWN: &[(&[&str], &str, &str)] = &[
     (&["lazyfree-lazy-eviction"], "shards/src/keyspace/evict.rs", "*"),
     (&["hash-max-listpack-entries", "hash-max-listpack-value"], SERVICE, "encodings_change_at_their_limits"),
     (&["list-max-listpack-size", "set-max-intset-entries"], SERVICE, "encodings_change_at_their_limits"),
+    (&["list-compress-depth"], SERVICE, "lists_are_compressed_as_they_are_filled_or_loaded"),
     (&["zset-max-listpack-entries", "zset-max-listpack-value"], SERVICE, "encodings_change_at_their_limits"),
     (&["set-max-listpack-entries", "set-max-listpack-value"], LATER, "sets_are_called_listpack_up_to_their_limits"),
     (&["bitmap-default-roaring"], "tests/commands/hash_import.rs", "new_bitmaps_are_roaring_on_request"),
@@ -225,6 +231,8 @@ const SHOWN: &[(&[&str], &str, &str)] = &[
     (&["auto-aof-rewrite-percentage"], LOADING, "a_directory_of_redis_is_the_same_in_kvcore"),
     (&["auto-aof-rewrite-min-size"], "tests/durability/append_only.rs", "generated_commands_survive_at_one_core"),
     (&["aof-load-truncated"], LOADING, "what_is_wrong_with_append_only_files_ends_the_start"),
+    (&["aof-load-corrupt-tail-max-size"], APPEND_ONLY, "a_short_corrupt_tail_is_cut_off_on_request"),
+    (&["no-appendfsync-on-rewrite"], APPEND_ONLY, "everysec_may_rest_during_a_save_but_always_does_not"),
     (&["backupdirname", "backup-sealed-ttl"], BACKUPS, "each_subcommand_has_its_states"),
     (&["preload-file"], BACKUPS, "a_preloaded_file_takes_the_place_of_the_nodes_own"),
     (&["aof-use-rdb-preamble", "aof-timestamp-enabled"], LOADING, "a_directory_of_redis_is_the_same_in_kvcore"),

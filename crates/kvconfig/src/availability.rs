@@ -50,6 +50,7 @@ pub fn notices(loaded: &Loaded) -> Vec<String> {
     notices.extend(built_in.map(|module| format!("'loadmodule' and its arguments have no effect: {} is built in.", module.name)));
     let mentioned = DIRECTIVES.iter().filter(|directive| loaded.mentioned.contains(directive.name));
     notices.extend(without_effect(&loaded.config, mentioned));
+    notices.extend(loaded.config.check_priority_subnets().err().map(|why| format!("priority-subnets: {why}, and is ignored.")));
     notices
 }
 

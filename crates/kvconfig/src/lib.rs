@@ -17,6 +17,7 @@ pub mod directive;
 pub mod load;
 pub mod modules;
 pub mod preload;
+mod priority;
 #[cfg(test)]
 mod reference;
 pub mod rewrite;

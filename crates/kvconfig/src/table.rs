@@ -24,7 +24,6 @@ pub(crate) const HZ_MAX: u32 = 500;
 
 const NO_FORK: &str = "kvcore never forks a child";
 const LIKE_A_SEARCH: &str = "a query by label covers a cluster as a search does";
-const ONE_PRIORITY: &str = "all connections have the same priority";
 const HOT_KEYS_ON_DEMAND: &str = "HOTKEYS START begins the search for hot keys";
 const ONE_CERTIFICATE: &str = "all clients get the certificate in tls-cert-file";
 const NO_JEMALLOC: &str = "kvcore does not use jemalloc";
@@ -45,7 +44,6 @@ const NO_RDMA: &str = "there is no RDMA";
 const PLAIN_TCP: &str = "connections use plain TCP";
 const SHARES_LONG: &str = "long values are always sent without a copy";
 const OWN_MIGRATION: &str = "slots move in small parts, without a buffer of writes";
-const PIN_BY_CORES: &str = "threads are pinned to the CPUs of the process's affinity mask, see cores and coordinator-cpu";
 
 directives! {
     // The process and its place on the machine.
@@ -73,8 +71,8 @@ directives! {
     always_show_logo: bool = false, "always-show-logo", value().immutable();
     io_threads: u32 = 1, "io-threads", number(1, 256).immutable().accepted(CORES_INSTEAD);
     io_threads_do_reads: bool = false, "io-threads-do-reads", value().immutable().accepted(CORES_INSTEAD);
-    server_cpulist: Text = Text::default(), "server_cpulist", optional_text().later_name("server-cpulist").immutable().accepted(PIN_BY_CORES);
-    bio_cpulist: Text = Text::default(), "bio_cpulist", optional_text().later_name("bio-cpulist").immutable().accepted(PIN_BY_CORES);
+    server_cpulist: Text = Text::default(), "server_cpulist", optional_text().later_name("server-cpulist").immutable();
+    bio_cpulist: Text = Text::default(), "bio_cpulist", optional_text().later_name("bio-cpulist").immutable();
     aof_rewrite_cpulist: Text = Text::default(), "aof_rewrite_cpulist", optional_text().later_name("aof-rewrite-cpulist").immutable().accepted(NO_FORK);
     bgsave_cpulist: Text = Text::default(), "bgsave_cpulist", optional_text().later_name("bgsave-cpulist").immutable().accepted(NO_FORK);
     ignore_warnings: Text = Text::default(), "ignore-warnings", value().accepted(NO_FORK);
@@ -165,7 +163,7 @@ directives! {
     hash_max_listpack_value: usize = 64, "hash-max-listpack-value", memory(0, I64_MAX).alias("hash-max-ziplist-value");
     list_max_listpack_size: i32 = -2, "list-max-listpack-size",
         number(i32::MIN as i128, I32_MAX).alias("list-max-ziplist-size");
-    list_compress_depth: u32 = 0, "list-compress-depth", number(0, I32_MAX).accepted("nodes of lists are not compressed");
+    list_compress_depth: u32 = 0, "list-compress-depth", number(0, I32_MAX);
     set_max_intset_entries: usize = 512, "set-max-intset-entries", number(0, I64_MAX);
     zset_max_listpack_entries: usize = 128, "zset-max-listpack-entries",
         number(0, I64_MAX).alias("zset-max-ziplist-entries");
@@ -285,7 +283,7 @@ directives! {
     appendfilename: Text = Text::new("appendonly.aof"), "appendfilename", value().immutable().check(checks::append_filename);
     appenddirname: Text = Text::new("appendonlydir"), "appenddirname", value().immutable().check(checks::append_dirname);
     appendfsync: AppendFsync = AppendFsync::EverySec, "appendfsync", value();
-    no_appendfsync_on_rewrite: bool = false, "no-appendfsync-on-rewrite", value().accepted(NO_FORK);
+    no_appendfsync_on_rewrite: bool = false, "no-appendfsync-on-rewrite", value();
     auto_aof_rewrite_percentage: u32 = 100, "auto-aof-rewrite-percentage", number(0, I32_MAX);
     auto_aof_rewrite_min_size: u64 = 64 << 20, "auto-aof-rewrite-min-size", memory(0, I64_MAX);
     aof_load_truncated: bool = true, "aof-load-truncated", value();
@@ -391,7 +389,7 @@ directives! {
     tls_session_cache_timeout: u32 = 300, "tls-session-cache-timeout", number(0, I32_MAX);
     tls_auth_clients_user: CertificateField = CertificateField::Off, "tls-auth-clients-user", value().own();
     tls_auto_reload_interval: u32 = 0, "tls-auto-reload-interval", number(0, I32_MAX).own();
-    tls_groups: Text = Text::default(), "tls-groups", optional_text().own().accepted("the groups for exchanging keys are fixed");
+    tls_groups: Text = Text::default(), "tls-groups", optional_text().own();
     tls_expected_peer_name: Text = Text::default(), "tls-expected-peer-name", optional_text().own().immutable();
 
     // Other directives of later servers.
@@ -404,9 +402,9 @@ directives! {
     forkless_infrastructure_enabled: bool = false, "forkless-infrastructure-enabled", value().own().immutable().accepted(NO_FORK);
     forkless_policy: ForklessPolicy = ForklessPolicy::RequireFork, "forkless-policy", value().own().accepted(NO_FORK);
     repl_throttling_enabled: bool = false, "repl-throttling-enabled", value().own().accepted("a slow replica never slows the writers");
-    priority_subnets: Addresses = Addresses(Vec::new()), "priority-subnets", words().own().accepted(ONE_PRIORITY);
+    priority_subnets: Addresses = Addresses(Vec::new()), "priority-subnets", words().own();
     priority_preemptive_poll_interval_us: u32 = 2000, "priority-preemptive-poll-interval-us", number(0, I32_MAX).own().accepted("other nodes are served by a thread of their own");
-    maxclients_reserved: u32 = 0, "maxclients-reserved", number(0, U32_MAX).own().accepted(ONE_PRIORITY);
+    maxclients_reserved: u32 = 0, "maxclients-reserved", number(0, U32_MAX).own();
     maxmemory_scripts: MemoryOrPercent = MemoryOrPercent::Bytes(0), "maxmemory-scripts", memory(0, I64_MAX).unit(Unit::MemoryOrPercent).own().accepted("scripts have a fixed share of maxmemory");
     hotkeys_top_k: u32 = 0, "hotkeys-top-k", number(0, 1000).own().accepted(HOT_KEYS_ON_DEMAND);
     hotkeys_sampling_percentage: u32 = 1, "hotkeys-sampling-percentage", number(1, 100).own().accepted(HOT_KEYS_ON_DEMAND);
@@ -416,7 +414,7 @@ directives! {
     tls_alt_key_file_pass: Text = Text::default(), "tls-alt-key-file-pass", optional_text().own().sensitive().accepted(ONE_CERTIFICATE);
     cluster_replica_priority: u32 = 0, "cluster-replica-priority", number(0, U32_MAX).own().accepted("replicas are ranked by their offsets and ids");
     active_defrag_cycle_us: u32 = 500, "active-defrag-cycle-us", number(0, 100_000).own();
-    aof_load_corrupt_tail_max_size: u64 = 0, "aof-load-corrupt-tail-max-size", memory(0, I64_MAX).own().accepted("only --check-aof --fix cuts off a damaged end");
+    aof_load_corrupt_tail_max_size: u64 = 0, "aof-load-corrupt-tail-max-size", memory(0, I64_MAX).own();
     hash_min_template_entries: u64 = 0, "hash-min-template-entries", number(0, I64_MAX).own().accepted(SHARES_NAMES);
     hash_max_template_entries: u64 = 0, "hash-max-template-entries", number(0, I64_MAX).own().accepted(SHARES_NAMES);
     hash_rdb_load_min_template_entries: u64 = 0, "hash-rdb-load-min-template-entries", number(0, I64_MAX).own().accepted(SHARES_NAMES);

@@ -215,7 +215,7 @@ impl Image {
     pub fn of_list(restore: impl FnOnce(&mut List, ListLimit) + Send + 'static) -> Image {
         let step: Restore = Box::new(|value, settings| {
             if let ValueMut::List(list) = value {
-                restore(list, ListLimit::from_config(settings.list_max_listpack_size.into()));
+                restore(list, ListLimit::new(settings));
             }
         });
         Image(Excerpt::Step(step, 0))
@@ -283,7 +283,7 @@ impl Image {
                 }
             }
             (Excerpt::Elements { end, outer, others }, ValueMut::List(list)) => {
-                let limit = ListLimit::from_config(settings.list_max_listpack_size.into());
+                let limit = ListLimit::new(settings);
                 while list.len() > *others {
                     list.pop(*end, |_| ());
                 }

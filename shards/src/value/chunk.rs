@@ -11,10 +11,10 @@
 //! A push writes into the gap at its side. When that is used up, the elements slide inside the buffer if enough is free at the
 //! other side, and otherwise move to a somewhat larger buffer: a chunk has little slack, at a few copies per byte.
 //!
-//! A chunk that is not in use can be made compact: [`front`]-coded or, when it is cold, [`Compressed`]. A push or a pop
-//! opens it.
+//! A chunk that is not in use can be made compact: [`front`]-coded, an LZ4 block (`list-compress-depth`) or, when it is cold,
+//! [`Compressed`]. A push or a pop opens it.
 
-use super::compressed::Compressed;
+use super::compressed::{COMPRESSED_LENGTHS, Compressed};
 use super::front;
 use super::item::{Encoded, Item};
 use super::list_entry::{entry_size, first, last, offset, write_entry};
@@ -24,7 +24,8 @@ use std::cell::Cell;
 use std::ops::Range;
 
 /// A run of elements. The buffer's tag is the end of the elements in it. Invariant: `start..end` is `count` whole elements.
-/// If compact, `start` is COMPACT. Unless they are compressed, the buffer is then their front coding, and the tag their expanded bytes.
+/// If compact, `start` is COMPACT or LZ4. Unless they are compressed, the buffer is then their front coding or their LZ4 block, and the
+/// tag their expanded bytes.
 #[derive(Clone, Default)]
 pub struct Chunk {
     buffer: Thin,
@@ -54,6 +55,7 @@ const AREA_MIN: usize = 24;
 /// A pop shrinks the buffer if the elements fill less than 1/`SPARSE` of it.
 const SPARSE: usize = 4;
 const COMPACT: u32 = u32::MAX;
+const LZ4: u32 = COMPACT - 1;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum End {
@@ -99,7 +101,16 @@ impl Chunk {
 
     #[inline]
     pub fn is_compact(&self) -> bool {
-        self.start == COMPACT
+        self.start >= LZ4
+    }
+
+    pub fn is_lz4(&self) -> bool {
+        self.start == LZ4
+    }
+
+    /// Whether the elements can only be expanded all together.
+    pub fn is_opaque(&self) -> bool {
+        self.is_lz4() || self.compressed.is_some()
     }
 
     pub fn heap_bytes(&self) -> usize {
@@ -148,8 +159,11 @@ impl Chunk {
         const SPARE: usize = 64;
         debug_assert!(self.is_compact());
         self.count_read();
-        if let Some(entries) = self.compressed() {
-            *out = entries.to_vec();
+        if self.is_opaque() {
+            *out = match self.compressed() {
+                Some(entries) => entries.to_vec(),
+                None => lz4_flex::block::decompress(self.buffer.bytes(), self.used()).expect("a block is never changed"),
+            };
             out.truncate(offset(out, self.count(), elements.end));
             out.drain(..offset(out, elements.end, elements.start));
             return;
@@ -163,7 +177,7 @@ impl Chunk {
     pub fn may_contain(&self, item: &[u8]) -> bool {
         if self.is_compact() {
             self.count_read();
-            self.compressed.is_some() || front::contains(self.buffer.bytes(), item)
+            self.is_opaque() || front::contains(self.buffer.bytes(), item)
         } else {
             memchr::memmem::find(self.entries(), item).is_some()
         }
@@ -174,7 +188,7 @@ impl Chunk {
     pub fn splice(&mut self, index: usize, removed: usize, item: &Encoded<'_>, admits: impl Fn(usize, usize) -> bool) -> bool {
         let (size, count) = (entry_size(item.size()), self.count() + 1 - removed);
         let admits = |used: usize| admits(used, count) && u32::try_from(used).is_ok();
-        if self.compressed.is_some() {
+        if self.is_opaque() {
             self.open();
         }
         self.age = Age::New;
@@ -231,7 +245,22 @@ impl Chunk {
         }
     }
 
-    /// Undoes `compress` and `set_compressed`.
+    /// Makes the chunk an LZ4 block if that saves an eighth of what [`Chunk::compress`] leaves.
+    pub fn compress_with_lz4(&mut self) {
+        let used = self.used();
+        if self.is_opaque() || !COMPRESSED_LENGTHS.contains(&used) {
+            return;
+        }
+        let block = lz4_flex::block::compress(self.read(&mut Vec::new()));
+        self.compress();
+        if block.len() <= self.buffer.len().min(used) / 8 * 7 {
+            self.set(&block, self.count());
+            self.buffer.set_tag(used as u32);
+            self.start = LZ4;
+        }
+    }
+
+    /// Undoes `compress`, `compress_with_lz4` and `set_compressed`.
     #[inline]
     pub fn open(&mut self) {
         if self.is_compact() {

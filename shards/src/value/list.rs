@@ -8,6 +8,7 @@
 //! Chunks that are two or more away from both ends are kept in a compact form if that saves enough. A reader expands the elements
 //! that it wants into a temporary buffer. When a compact chunk becomes an end of the list it is expanded permanently.
 
+mod depth;
 mod edit;
 mod search;
 mod walk;
@@ -18,6 +19,7 @@ use super::chunk::{Chunk, End, Growth};
 use super::item::{Encoded, Item};
 use super::list_entry::{entry_size, first, offset};
 use crate::defrag::{Mover, Progress};
+use crate::settings::Settings;
 pub use walk::Walk;
 
 /// A list of byte strings. Invariant: no chunk of a ring is empty, a ring has two or more, its ends are not front-coded.
@@ -34,18 +36,22 @@ enum Repr {
 struct Ring {
     chunks: VecDeque<Chunk>,
     len: usize,
+    /// `list-compress-depth` when the ring last grew or was edited.
+    depth: usize,
 }
 
 const _: () = assert!(size_of::<List>() == 24);
 
-/// How large a chunk may grow. A single element larger than that has a chunk of its own.
+/// How large a chunk may grow, and which chunks are compressed. A single element larger than a chunk has a chunk of its own.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ListLimit {
     bytes: usize,
     items: usize,
+    /// `list-compress-depth`.
+    depth: usize,
 }
 
-/// Chunks at each end of a ring that are never compact, so that a list that grows and shrinks around a chunk boundary does not
+/// Chunks at each end of a ring that are not front-coded, so that a list that grows and shrinks around a chunk boundary does not
 /// compress and expand each time.
 pub(crate) const OPEN_CHUNKS: usize = 2;
 /// How a full chunk grows (see [`Growth::share`]). A single chunk grows by an eighth, as unused memory matters for short lists;
@@ -58,6 +64,10 @@ const BLOCK_HEADER: usize = 8;
 const COUNTED_BYTES: usize = 8 << 10;
 
 impl ListLimit {
+    pub fn new(settings: &Settings) -> Self {
+        ListLimit { depth: settings.list_compress_depth, ..ListLimit::from_config(settings.list_max_listpack_size.into()) }
+    }
+
     /// Resolves a value of `list-max-listpack-size`: -1 to -5 are 4 to 64 KiB, positive is a number of elements.
     pub const fn from_config(value: i64) -> Self {
         let block = match value {
@@ -70,7 +80,7 @@ impl ListLimit {
             1.. => value as usize,
             _ => usize::MAX,
         };
-        ListLimit { bytes: block - BLOCK_HEADER, items }
+        ListLimit { bytes: block - BLOCK_HEADER, items, depth: 0 }
     }
 
     fn admits(self, bytes: usize, items: usize) -> bool {
@@ -132,7 +142,7 @@ impl List {
     /// About what [`List::bytes`] would be if no chunk were compressed.
     pub fn uncompressed_bytes(&self) -> usize {
         let chunks = (0..self.chunks()).map(|index| self.chunk(index));
-        chunks.map(|chunk| if chunk.compressed().is_some() { chunk.used() } else { chunk.heap_bytes() }).sum()
+        chunks.map(|chunk| if chunk.is_opaque() { chunk.used() } else { chunk.heap_bytes() }).sum()
     }
 
     /// Adds an element in front; false, with nothing changed, only if it is too large for any buffer (about 4 GiB).
@@ -156,7 +166,7 @@ impl List {
         }
         let chunk = self.end_chunk(end);
         if !limit.admits(chunk.used() + size, chunk.count() + 1) {
-            self.add_chunk(end);
+            self.add_chunk(end, limit.depth);
         }
         match &mut self.0 {
             Repr::One(chunk) => chunk.push(end, &item, Growth { share: TIGHT, area_max: limit.bytes }),
@@ -251,6 +261,8 @@ impl List {
                     freed += chunk.count();
                 }
                 ring.len -= freed;
+                // Nobody will read the chunks near the ends.
+                ring.depth = 0;
                 self.settle();
             }
         }
@@ -296,28 +308,37 @@ impl List {
 
     /// Adds an empty chunk at an end. The chunk that was the end until now frees its unused memory.
     #[cold]
-    fn add_chunk(&mut self, end: End) {
+    fn add_chunk(&mut self, end: End, depth: usize) {
         self.end_chunk(end).shrink();
         if let Repr::One(chunk) = &mut self.0 {
             let len = chunk.count();
             let chunks = VecDeque::from([std::mem::take(chunk)]);
-            self.0 = Repr::Many(Box::new(Ring { chunks, len }));
+            self.0 = Repr::Many(Box::new(Ring { chunks, len, depth }));
         }
         if let Repr::Many(ring) = &mut self.0 {
             match end {
                 End::Front => ring.chunks.push_front(Chunk::new()),
                 End::Back => ring.chunks.push_back(Chunk::new()),
             }
+            ring.depth = depth;
+            ring.compress_behind_depth(end, 1);
             let inside = match end {
                 End::Front => OPEN_CHUNKS,
                 End::Back => ring.chunks.len().saturating_sub(OPEN_CHUNKS + 1),
             };
-            self.compress(inside);
+            self.front_code(inside);
         }
     }
 
     /// Makes a chunk compact if it is far enough from both ends and that saves enough space.
     fn compress(&mut self, index: usize) {
+        if let Repr::Many(ring) = &mut self.0 {
+            ring.compress_if_deep(index);
+        }
+        self.front_code(index);
+    }
+
+    fn front_code(&mut self, index: usize) {
         if self.is_inner(index) {
             self.chunk_mut(index).compress();
         }
@@ -365,6 +386,7 @@ impl List {
                 _ => {
                     ring.end_mut(End::Front).open();
                     ring.end_mut(End::Back).open();
+                    ring.open_within_depth();
                     if ring.chunks.len() * 8 < ring.chunks.capacity() {
                         ring.chunks.shrink_to(ring.chunks.len() * 2);
                     }
@@ -560,8 +582,8 @@ mod tests {
 
     proptest! {
         #[test]
-        fn behaves_as_a_vector(config in prop_oneof![Just(-2i64), Just(-1), 1i64..40], steps in prop::collection::vec(step(), 0..40)) {
-            let limit = ListLimit::from_config(config);
+        fn behaves_as_a_vector(config in prop_oneof![Just(-2i64), Just(-1), 1i64..40], depth in 0usize..3, steps in prop::collection::vec(step(), 0..40)) {
+            let limit = ListLimit { depth, ..ListLimit::from_config(config) };
             let (mut list, mut model) = (List::new(), Vec::<Vec<u8>>::new());
             for step in steps {
                 match step {

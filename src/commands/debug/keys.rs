@@ -81,8 +81,9 @@ fn describe(shard: &mut Shard, db: usize, name: &[u8], now: i64) -> Option<Strin
         let (nodes, limit) = (list.chunks(), shard.settings.list_max_listpack_size);
         let average = list.len() as f64 / nodes.max(1) as f64;
         text.push_str(&format!(
-            " ql_nodes:{nodes} ql_avg_node:{average:.2} ql_listpack_max:{limit} ql_compressed:0 ql_uncompressed_size:{}",
-            list.bytes()
+            " ql_nodes:{nodes} ql_avg_node:{average:.2} ql_listpack_max:{limit} ql_compressed:{} ql_uncompressed_size:{}",
+            u8::from(shard.settings.list_compress_depth > 0),
+            list.bytes().max(list.uncompressed_bytes())
         ));
     }
     Some(text)

@@ -5,7 +5,7 @@
 //!
 //! 1. an incomplete tail is truncated (`aof-load-truncated yes`). Redis truncates only the last file, as it writes to one at a
 //!    time. A killed kvcore can leave a torn tail in as many files as it had cores, so each core's last non-empty file may have
-//!    one, but no other file;
+//!    one, but no other file. The same files may have a corrupt tail, up to `aof-load-corrupt-tail-max-size`;
 //! 2. an operation of which a file has lost its part is truncated from the others with everything after it, or completed from them (see
 //!    [`recovery`](crate::persistence::recovery)).
 //!
@@ -24,7 +24,7 @@ use super::fatal;
 use super::{rdb, resumption};
 use crate::core::shared::Node;
 use crate::observe::{clock, log};
-use crate::persistence::aof_reader::{AofItem, AofReader, End};
+use crate::persistence::aof_reader::{AofItem, AofReader, Corrupt, End};
 use crate::persistence::checkpoint::{self, PROMOTED};
 use crate::persistence::cut::{cut_off, without_zeros};
 use crate::persistence::disk::FileLayer;
@@ -46,6 +46,15 @@ struct Surveyed<'p> {
     bytes: u64,
     end: End,
     contents: Contents,
+    /// Set if `end` is not the file's end, but the last good place before a fault.
+    corrupt_tail: Option<CorruptTail>,
+}
+
+#[derive(Clone, Copy)]
+struct CorruptTail {
+    cause: Corrupt,
+    /// From the last good place on, without trailing zeros.
+    bytes: u64,
 }
 
 /// Repairs the incremental files of `manifest`, and returns the next unused operation id and the position of the files.
@@ -59,15 +68,20 @@ pub(super) fn repair(
 ) -> Result<(OperationId, Found), LoadError> {
     let mut contents = Vec::new();
     let mut subjects = Vec::new();
-    let files = survey_all(node, place, manifest.incremental())?;
-    let ends: Vec<(u64, End)> = files.iter().map(|file| (file.bytes, file.end)).collect();
+    let files = survey_all(node, place, manifest.incremental(), config.aof_load_corrupt_tail_max_size)?;
+    let ends: Vec<_> = files.iter().map(|file| (file.bytes, file.end, file.corrupt_tail)).collect();
     for file in files {
         contents.push(file.contents);
         subjects.push(file.subject);
     }
-    for (at, (bytes, end)) in ends.into_iter().enumerate() {
+    for (at, (bytes, end, corrupt_tail)) in ends.into_iter().enumerate() {
         let was_being_settled = contents[at].after.is_some() && bytes - contents[at].bytes <= SETTLED.len() as u64;
-        cut_tail(disk, config, &subjects[at], bytes, end, was_being_settled || contents[at].may_be_cut(&contents[at + 1..]))?;
+        let may_be_cut = was_being_settled || contents[at].may_be_cut(&contents[at + 1..]);
+        match corrupt_tail {
+            None => cut_tail(disk, config, &subjects[at], bytes, end, may_be_cut)?,
+            Some(tail) if may_be_cut => cut_corrupt_tail(disk, &subjects[at], tail, contents[at].bytes)?,
+            Some(tail) => return subjects[at].corrupt(tail.cause),
+        }
     }
     let mut recovery = recover(&contents).or_else(|disagreement| {
         fatal(format!("{disagreement}. One of the append only files of {} is not what was written", place.manifest.display()))
@@ -120,7 +134,7 @@ pub(super) fn repair(
 
 /// Fails if the incremental files of `manifest` hold only a part of an operation.
 pub(super) fn verify(node: &Node, place: &AofLocation, manifest: &Manifest) -> Result<(), LoadError> {
-    let contents: Vec<_> = survey_all(node, place, manifest.incremental())?.into_iter().map(|file| file.contents).collect();
+    let contents: Vec<_> = survey_all(node, place, manifest.incremental(), 0)?.into_iter().map(|file| file.contents).collect();
     if recover(&contents).is_ok_and(|recovery| recovery.cuts.is_empty() && recovery.completions.is_empty()) {
         return Ok(());
     }
@@ -177,8 +191,13 @@ fn apply(
     Ok(())
 }
 
-/// Scans all files, as many in parallel as there are CPUs.
-fn survey_all<'p>(node: &Node, place: &'p AofLocation, entries: &[Entry]) -> Result<Vec<Surveyed<'p>>, LoadError> {
+/// Scans all files, as many in parallel as there are CPUs. Fails if their corrupt tails together exceed `corrupt_bytes_max`.
+fn survey_all<'p>(
+    node: &Node,
+    place: &'p AofLocation,
+    entries: &[Entry],
+    corrupt_bytes_max: u64,
+) -> Result<Vec<Surveyed<'p>>, LoadError> {
     let (next, threads) = (AtomicUsize::new(0), crate::wait::threads().min(entries.len()));
     let work = || {
         let mut surveyed = Vec::new();
@@ -201,6 +220,14 @@ fn survey_all<'p>(node: &Node, place: &'p AofLocation, entries: &[Entry]) -> Res
         all.extend(part?);
     }
     all.sort_by_key(|(at, _)| *at);
+    let mut corrupt_bytes = 0;
+    for (_, file) in &all {
+        let Some(tail) = file.corrupt_tail else { continue };
+        corrupt_bytes += tail.bytes;
+        if corrupt_bytes > corrupt_bytes_max {
+            return file.subject.corrupt(tail.cause);
+        }
+    }
     Ok(all.into_iter().map(|(_, surveyed)| surveyed).collect())
 }
 
@@ -208,36 +235,44 @@ fn survey<'p>(node: &Node, place: &'p AofLocation, entry: &Entry) -> Result<Surv
     let subject = Subject::of(place, entry);
     let mut source = subject.open()?;
     let bytes = source.len;
-    source.limit(
-        File::open(&subject.path).and_then(|file| without_zeros(&file, bytes)).or_else(|error| subject.unreadable(&error))?,
-    );
+    let written =
+        File::open(&subject.path).and_then(|file| without_zeros(&file, bytes)).or_else(|error| subject.unreadable(&error))?;
+    source.limit(written);
     let mut survey = Survey::new(SegmentSeq(entry.seq));
     let mut reader = AofReader::new().with_annotations();
-    loop {
+    let fault = 'file: loop {
         let chunk = source.next()?;
         if chunk.is_empty() {
-            break;
+            break None;
         }
         if node.shutdown.is_requested() {
             return Err(LoadError::NodeEnds);
         }
         reader.feed(chunk);
         loop {
-            let (surveyed, offset) = match reader.next().or_else(|corrupt| subject.corrupt(corrupt))? {
+            let item = match reader.next() {
+                Ok(item) => item,
+                Err(corrupt) => break 'file Some(corrupt),
+            };
+            let (surveyed, offset) = match item {
                 AofItem::Command(command) => (survey.command(&command), command.offset),
                 AofItem::Annotation(annotation) => (survey.annotation(&annotation), annotation.offset),
                 AofItem::NeedMore => break,
                 // Not a kvcore segment: its tail is checked when it is loaded.
                 AofItem::Preamble => {
-                    return Ok(Surveyed { subject, bytes, end: End::Whole { offset: bytes }, contents: survey.finish(bytes) });
+                    let end = End::Whole { offset: bytes };
+                    return Ok(Surveyed { subject, bytes, end, contents: survey.finish(bytes), corrupt_tail: None });
                 }
             };
             surveyed.or_else(|damage| subject.damaged(&damage, offset))?;
         }
-    }
-    let end = reader.finish().or_else(|corrupt| subject.corrupt(corrupt))?;
+    };
+    let truncated = reader.truncated();
+    let ending = fault.map_or_else(|| reader.finish(), Err);
+    let end = ending.unwrap_or(truncated);
     let (End::Whole { offset } | End::Truncated { offset, .. }) = end;
-    Ok(Surveyed { subject, bytes, end, contents: survey.finish(offset) })
+    let corrupt_tail = ending.err().map(|cause| CorruptTail { cause, bytes: written - offset });
+    Ok(Surveyed { subject, bytes, end, contents: survey.finish(offset), corrupt_tail })
 }
 
 fn append(disk: &mut impl FileLayer, subject: &Subject<'_>, bytes: Vec<u8>) -> Result<(), LoadError> {
@@ -299,6 +334,14 @@ pub(super) fn cut_tail(
         }
     }
     Ok(())
+}
+
+fn cut_corrupt_tail(disk: &mut impl FileLayer, subject: &Subject<'_>, tail: CorruptTail, offset: u64) -> Result<(), LoadError> {
+    log::warning(&format!(
+        "!!! Truncating the AOF {} at offset {offset}: its last {} bytes are corrupt ({}), which aof-load-corrupt-tail-max-size allows !!!",
+        subject.name, tail.bytes, tail.cause.fault
+    ));
+    truncate(disk, subject, offset)
 }
 
 fn truncate(disk: &mut impl FileLayer, subject: &Subject<'_>, offset: u64) -> Result<(), LoadError> {

@@ -163,6 +163,9 @@ impl LogWriter {
         }
         let policy = core.view.config().appendfsync;
         let now = core.view.now();
+        if core.view.config().no_appendfsync_on_rewrite && policy == AppendFsync::EverySec {
+            core.journal.log.skip_sync_if(now, || core.view.node().persistence.rdb().running.is_some());
+        }
         let flush_sleep = core.requests.flush_sleep;
         if flush_sleep.is_zero() || flush {
             return core.journal.log.next_operation(now, policy, flush);

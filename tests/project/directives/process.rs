@@ -80,6 +80,22 @@ fn threads_run_where_they_are_told() {
     assert!(server.log().contains("coordinator-cpu 1000 is none of the CPUs"), "{}", server.log());
 }
 
+#[test]
+fn threads_keep_to_their_lists_of_cpus() {
+    let usable = of_process("self", "status", "Cpus_allowed_list");
+    let first = usable.split([',', '-']).next().expect("a CPU");
+    let last = usable.rsplit([',', '-']).next().expect("a CPU");
+    let server = Server::kvcore(2, &["--server_cpulist", &format!("{last},1000-1010:2"), "--bio_cpulist", first]);
+    let threads = threads(server.process_id());
+    for (name, cpu) in [("kvcore-0", last), ("kvcore-1", last), ("kvcore-coord", first), ("kvcore-peers", first)] {
+        assert!(threads.contains(&(name.to_owned(), cpu.to_owned())), "{name} on {cpu}: {threads:?}");
+    }
+    server.logs("2 cores were asked for but this process may use 1 CPUs");
+    let server = Server::kvcore(1, &["--server-cpulist", "1000", "--bio-cpulist", "all"]);
+    server.logs("server-cpulist is ignored: it has none of the CPUs");
+    server.logs("bio-cpulist is ignored: it is no list");
+}
+
 /// The node is process 1 of its namespace, as a user without a name, in a directory that it cannot write.
 #[test]
 fn a_node_in_a_container_is_pinned_only_on_request() {

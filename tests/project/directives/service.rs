@@ -1,6 +1,6 @@
 //! Directives about connections and keys that no other test is about.
 
-use crate::harness::{Program, Server, Value, names, wait_until};
+use crate::harness::{Program, Server, Value, names, ok, wait_until};
 use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::process::Command;
@@ -217,4 +217,39 @@ fn who_may_not_load_modules_hears_why() {
         let refusal = server.client().run("MODULE LOAD /lib/module.so").to_string();
         assert!(refusal.starts_with(reply), "{value}: {refusal}");
     }
+}
+
+#[test]
+fn the_last_places_are_kept_for_some_addresses() {
+    let server = Server::kvcore(2, &[]);
+    let mut first = server.client();
+    wait_until("the client is alone", || first.info("clients", "connected_clients") == "1");
+    let is_refused = || server.client().reply().text().contains("max number of clients");
+    ok(&mut first, "CONFIG SET maxclients 2 maxclients-reserved 1 priority-subnets 127.0.1.0/24");
+    assert!(is_refused());
+    ok(&mut first, "CONFIG SET priority-subnets ::1,127.0.0.0/24");
+    let mut second = server.client();
+    assert_eq!(second.run("PING").text(), "PONG");
+    assert!(is_refused());
+    assert!(first.run("CONFIG SET priority-subnets 127.0.0.1/33").text().contains("is no IP address or subnet"));
+    Server::kvcore(1, &["--priority-subnets", "office"]).logs("'office' is no IP address or subnet");
+}
+
+#[test]
+fn lists_are_compressed_as_they_are_filled_or_loaded() {
+    let mut server = Server::kvcore(2, &["--list-compress-depth", "1"]);
+    let mut client = server.client();
+    let elements = (0..2000).map(|number| format!("{number}: {}", "a line of a log; ".repeat(10)));
+    let push = |key: &str| ["RPUSH".to_owned(), key.to_owned()].into_iter().chain(elements.clone()).collect::<Vec<_>>();
+    client.command(&push("filled"));
+    ok(&mut client, "CONFIG SET list-compress-depth 0");
+    client.command(&push("plain"));
+    let plain_bytes = client.run("MEMORY USAGE plain").integer();
+    assert!(client.run("MEMORY USAGE filled").integer() < plain_bytes / 5);
+    ok(&mut client, "SAVE");
+    server.kill();
+    server.start_again();
+    let mut client = server.client();
+    assert!(client.run("MEMORY USAGE plain").integer() < plain_bytes / 5);
+    assert!(client.run("LPOP filled 2000").items().iter().map(Value::text).eq(elements));
 }

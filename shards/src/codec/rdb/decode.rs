@@ -41,7 +41,7 @@ impl ValueLimits {
     /// `hasher` is the shards' own (see [`crate::keyspace::KeyHasher::state`]).
     pub fn new(settings: &Settings, hasher: &RandomState) -> Self {
         ValueLimits {
-            list: ListLimit::from_config(settings.list_max_listpack_size.into()),
+            list: ListLimit::new(settings),
             hash: HashLimits::new(settings, hasher),
             set: SetLimits::new(settings, hasher),
             sorted_set: SortedSetLimits {

@@ -493,7 +493,7 @@ fn admit_stored(x: &Exec<'_>, plan: &Plan<'_>, elements: &Texts, chosen: &[u32])
 fn store(x: &mut Exec<'_>, plan: &Plan<'_>, elements: &Texts, chosen: &[u32], name: &[u8], r: &mut Reply<'_>) -> CommandResult {
     let mut is_admitted = !x.limits_expansion();
     let mut bytes = 0;
-    let limit = ListLimit::from_config(x.settings().list_max_listpack_size.into());
+    let limit = ListLimit::new(x.settings());
     let (mut list, mut text) = (List::new(), Vec::new());
     for &index in chosen {
         let element = elements.get(index as usize);

@@ -62,7 +62,7 @@ const ENDS: ArgKind =
     ArgKind::OneOf(&[Arg::new("left", ArgKind::PureToken).token("LEFT"), Arg::new("right", ArgKind::PureToken).token("RIGHT")]);
 
 fn limit(x: &Exec<'_>) -> ListLimit {
-    ListLimit::from_config(i64::from(x.settings().list_max_listpack_size))
+    ListLimit::new(x.settings())
 }
 
 /// Refuses elements that are too long for a list.

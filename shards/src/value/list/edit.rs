@@ -106,26 +106,32 @@ impl List {
         }
         if let Repr::Many(ring) = &mut self.0 {
             ring.len = ring.len + 1 - removed;
+            ring.depth = limit.depth;
+            if pieces.is_none() && !ring.chunks[place.chunk].is_compact() {
+                ring.compress_if_deep(place.chunk);
+            }
         }
         if let Some(pieces) = pieces {
-            self.replace_chunk(place.chunk, pieces);
+            self.replace_chunk(place.chunk, pieces, limit.depth);
         }
         true
     }
 
     /// Replaces one chunk by several.
-    fn replace_chunk(&mut self, index: usize, pieces: Vec<Chunk>) {
+    fn replace_chunk(&mut self, index: usize, pieces: Vec<Chunk>, depth: usize) {
         let added = pieces.len();
         match &mut self.0 {
             Repr::One(_) => {
                 let len = pieces.iter().map(Chunk::count).sum();
-                self.0 = Repr::Many(Box::new(Ring { chunks: pieces.into(), len }));
+                self.0 = Repr::Many(Box::new(Ring { chunks: pieces.into(), len, depth }));
             }
             Repr::Many(ring) => {
                 let behind = ring.chunks.split_off(index + 1);
                 ring.chunks.pop_back();
                 ring.chunks.extend(pieces);
                 ring.chunks.extend(behind);
+                ring.compress_behind_depth(End::Front, added - 1);
+                ring.compress_behind_depth(End::Back, added - 1);
             }
         }
         self.settle();
@@ -136,6 +142,8 @@ impl List {
     fn join_chunks(&mut self, removed: usize, limit: ListLimit) {
         let Repr::Many(ring) = &mut self.0 else { return };
         ring.len -= removed;
+        ring.depth = limit.depth;
+        let mut opened = Vec::new();
         let mut joined = VecDeque::<Chunk>::with_capacity(ring.chunks.len());
         for mut chunk in ring.chunks.drain(..).filter(|chunk| chunk.count() > 0) {
             match joined.back_mut() {
@@ -145,11 +153,14 @@ impl List {
                     chunk.open();
                     let (mut none, mut nothing) = (Vec::new(), Vec::new());
                     last.set(&[last.read(&mut none), chunk.read(&mut nothing)].concat(), count);
+                    opened.extend((limit.depth > 0).then_some(joined.len() - 1));
                 }
                 _ => joined.push_back(chunk),
             }
         }
         ring.chunks = joined;
+        opened.dedup();
+        opened.into_iter().for_each(|index| ring.compress_if_deep(index));
         self.settle();
     }
 }
