@@ -53,6 +53,8 @@ pub(crate) struct HotKeys {
     /// Weights are nanoseconds and bytes.
     pub by_time: Heaviest,
     pub by_bytes: Heaviest,
+    /// The time that the counting itself has taken.
+    pub counting_nanos: u64,
     random: Random,
 }
 
@@ -68,6 +70,7 @@ impl HotKeys {
             sampled: sums,
             by_time: Default::default(),
             by_bytes: Default::default(),
+            counting_nanos: 0,
             random,
         }
     }

@@ -128,7 +128,9 @@ impl Profiler {
         used: &SlotUse,
     ) {
         if let Some(hot_keys) = self.hot_keys.as_mut().filter(|keys| keys.is_counting()) {
+            let began = view.time.nanos();
             hot_keys.count(&command.keys(args), used);
+            hot_keys.counting_nanos += view.time.nanos() - began;
         }
         if !view.config().cluster_slot_stats_enabled.are_on() {
             return;

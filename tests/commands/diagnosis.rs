@@ -119,3 +119,15 @@ fn a_hot_key_is_found_on_every_route() {
         assert_eq!(["key", "core"].map(|name| column(&report, "hot-keys", name).remove(0)), ["hot", &core.to_string()], "{line}");
     }
 }
+
+#[test]
+fn hotkeys_measures_its_own_time() {
+    let server = Server::kvcore(2, &[]);
+    let mut client = server.client();
+    ok(&mut client, "HOTKEYS START METRICS 1 CPU");
+    assert_eq!(client.info("hotkeys", "hotkeys-tracking-active"), "1");
+    wait_until("the counting has taken a millisecond", || {
+        repeat(&mut client, 5000, "GET key#");
+        client.info("hotkeys", "hotkeys-cmd-cpu-time") != "0"
+    });
+}

@@ -330,6 +330,13 @@ async function causes() {
   await view.shows("#latency", /EVAL [\d.]+ m?s \d+ s ago/);
   for (const mark of ["slow", "save"]) await view.page.locator(`#latency text.${mark}`).first().waitFor();
 
+  // The next such script holds INFO up, but not the cause.
+  await node.call("CONFIG SET busy-reply-threshold 600000");
+  const endless = connect(node.port).eval("local secret while true do end", 0).catch(() => {});
+  await view.shows("#verdict", /paused or busy.* A slow script/);
+  await node.call("SCRIPT KILL");
+  await endless;
+
   const hot = `secret${HOSTILE}`;
   const heat = () => many(5000, (number) => ["get", number % 5 ? hot : `secret:page:${number % 35}`]);
   await many(3000, (number) => ["set", `secret:page:${number}`, "x".repeat(1000), "ex", 9999]);
@@ -340,7 +347,7 @@ async function causes() {
   await view.shows("#data", /4,001 keys, 9\d% never expires.* hidden .* 3,000 0%.* hash .* 1,000 100%/);
   assert(!view.answers.join().includes("secret"), "a key was sent unasked");
   await names.check();
-  await diagnosed("LATENCY", /local secret.* secret<img.*<\/script>|secret<img.*<\/script>.* local secret/, heat);
+  await diagnosed("LATENCY", /local secret.*secret<img.*<\/script>/, heat);
   await view.shows("#hot", /secret<img.*<\/script> GET \d+% [\d,]+ [01]/);
   await view.shows("#data", /secret:page: .* 3,000 .* secret-export string 0 5\d\.\d MiB never/);
   assert.equal(await view.page.locator("main :is(img, script, b)").count(), 0);
@@ -369,10 +376,11 @@ async function causes() {
 
   await node.call("CONFIG SET appendonly yes");
   await until(() => "the log", async () => (await node.call("SET a 1"), (await node.call("WAITAOF 1 0 2000"))[0] === 1));
-  await node.call("DEBUG AOF-FLUSH-SLEEP 1500000");
-  await node.call("SET a 2");
-  await node.call("DEBUG AOF-FLUSH-SLEEP 0");
-  await diagnosed("LATENCY", /The disk is slow.* append-only file took .* local SSD/);
+  const stall = async () => {
+    for (const line of ["DEBUG AOF-FLUSH-SLEEP 1200000", "SET a 2", "DEBUG AOF-FLUSH-SLEEP 0"]) await node.call(line);
+    await view.updates(1);
+  };
+  await diagnosed("LATENCY", /The disk is slow.* append-only file took .* local SSD/, stall);
   await view.shows("#latency", /Longest wait for the disk/);
   await look(view, "slow-disk");
 }

@@ -19,11 +19,12 @@ pub(crate) fn threads(f: &Figures, text: &mut String) {
     }
 }
 
-/// Empty unless HOTKEYS has something to show. The time of the counting itself is not measured.
+/// Empty unless HOTKEYS has something to show.
 pub(crate) fn hot_keys(f: &Figures, text: &mut String) {
     text.push_str("# Hotkeys\r\n");
     if let Some(is_counting) = f.counts_hot_keys {
-        lines!(text, "hotkeys-tracking-active" => u8::from(is_counting), "hotkeys-cmd-cpu-time" => 0,);
+        let counting_ms = f.cores.iter().map(|core| core.hot_keys_nanos).sum::<u64>() / 1_000_000;
+        lines!(text, "hotkeys-tracking-active" => u8::from(is_counting), "hotkeys-cmd-cpu-time" => counting_ms,);
     }
 }
 

@@ -35,6 +35,7 @@ pub(crate) struct CoreFigures {
     /// Number of keys with blocked clients, and how many of those have blocked group consumers.
     pub awaited_keys: (usize, usize),
     pub commands_nanos: u64,
+    pub hot_keys_nanos: u64,
     pub cpu: CpuTime,
     pub sync_times: SyncTimes,
     channels: Vec<Box<[u8]>>,
@@ -73,6 +74,7 @@ impl CoreFigures {
             table_bytes: keyspace.table_bytes,
             awaited_keys: core.store.shard().map_or((0, 0), |shard| (shard.waiters.keys(), shard.waiters.keys_of_groups())),
             commands_nanos: core.counters.commands_nanos(),
+            hot_keys_nanos: core.profiler.hot_keys().map_or(0, |keys| keys.counting_nanos),
             cpu: CpuTime::of(libc::RUSAGE_THREAD),
             sync_times: core.journal.log.sync_times,
             channels: names(false),

@@ -93,32 +93,43 @@ pub(crate) fn icon() -> Response {
 
 /// The verdict and the sections. If there is only a verdict, the script keeps the old sections and marks them as such.
 async fn parts(node: &Node, caller: Caller, headers: &HeaderMap, occasion: Occasion) -> Result<Markup, Refusal> {
-    match look(node, caller, headers, occasion).await {
+    let mut causes = Vec::new();
+    match look(node, caller, headers, occasion, &mut causes).await {
         Ok(parts) => Ok(parts),
         Err(Obstacle::Access(refusal)) => Err(refusal),
-        Err(Obstacle::Node(finding)) => Ok(verdict::render(vec![finding], &[])),
+        Err(Obstacle::Node(finding)) => Ok(verdict::render([vec![finding], causes].concat(), &[])),
     }
 }
 
-async fn look(node: &Node, caller: Caller, headers: &HeaderMap, occasion: Occasion) -> Result<Markup, Obstacle> {
+/// `causes` gets the findings on latency. They are asked for first, because INFO waits for a slow script and they do not.
+async fn look(
+    node: &Node,
+    caller: Caller,
+    headers: &HeaderMap,
+    occasion: Occasion,
+    causes: &mut Vec<Finding>,
+) -> Result<Markup, Obstacle> {
+    let shown = if let Occasion::Update(shown) = occasion { shown } else { Shown::WithoutKeys };
     let first = async {
         let mut clients = access::log_in(node, caller, headers).await?;
         let viewer = Viewer::of(headers);
         if matches!(occasion, Occasion::Load) {
             viewer.forget_refusals();
         }
+        let latency = sections::ask_latency(node, &viewer, &mut clients.node, shown).await?;
+        causes.extend_from_slice(latency.findings());
         let info = viewer.ask(&mut clients.node, &["INFO", "all"]).await;
-        Ok::<_, Obstacle>((clients, viewer, info, (node.ask_cores)().await))
+        Ok::<_, Obstacle>((clients, viewer, latency, info, (node.ask_cores)().await))
     };
-    let (mut clients, viewer, info, admission) = within(SILENCE_TIMEOUT, async { Ok(first.await) }).await??;
+    let (mut clients, viewer, latency, info, admission) = within(SILENCE_TIMEOUT, async { Ok(first.await) }).await??;
     let info = match info {
         Ok(reply) => Ok(reply.text().into_owned()),
         Err(Failure::Io(error)) => return Err(error.into()),
         Err(Failure::Refused(error)) => Err(error),
     };
-    let shown = if let Occasion::Update(shown) = occasion { shown } else { Shown::WithoutKeys };
     let info = info.as_deref().map(Fields::of_lines);
-    Ok(sections::render(node, &mut clients, &viewer, info.as_ref().map_err(|error| error.as_str()), &admission, shown).await?)
+    Ok(sections::render(node, &mut clients, &viewer, latency, info.as_ref().map_err(|error| error.as_str()), &admission, shown)
+        .await?)
 }
 
 impl From<Refusal> for Obstacle {

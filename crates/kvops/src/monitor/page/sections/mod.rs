@@ -23,6 +23,7 @@ mod tls;
 use super::verdict::{self, Finding, Level};
 use super::viewer::{Failure, Viewer};
 use super::widgets::Panel;
+use crate::client::Client;
 use crate::info::Fields;
 use crate::monitor::access::Clients;
 use crate::monitor::{Admission, Node, Role};
@@ -38,11 +39,27 @@ pub(crate) enum Shown {
 }
 
 #[derive(Default)]
-struct Sections {
+pub(crate) struct Sections {
     cards: Vec<Markup>,
     findings: Vec<Finding>,
     /// A section is missing, so the verdict may be too good.
     is_partial: bool,
+}
+
+/// The sections on latency and hot keys. A Sentinel has none.
+pub(crate) async fn ask_latency(node: &Node, viewer: &Viewer, client: &mut Client, shown: Shown) -> io::Result<Sections> {
+    let mut sections = Sections::default();
+    if (node.status)().role == Role::Sentinel {
+        return Ok(sections);
+    }
+    match viewer.ask(client, &["LATENCY", "REPORT"]).await {
+        Ok(report) => {
+            sections.add("latency", "Latency", Ok(latency::hour(&report, shown)))?;
+            sections.add("hot", "Hottest keys", Ok(latency::hot_keys(&report, shown)))?;
+        }
+        Err(failure) => sections.add("latency", "Latency and hottest keys", Err(failure))?,
+    }
+    Ok(sections)
 }
 
 /// The verdict and all sections. `info`: the reply of INFO, or its error.
@@ -50,6 +67,7 @@ pub(crate) async fn render(
     node: &Node,
     clients: &mut Clients,
     viewer: &Viewer,
+    latency: Sections,
     info: Result<&Fields<'_>, &str>,
     admission: &Admission,
     shown: Shown,
@@ -72,13 +90,7 @@ pub(crate) async fn render(
         add_events_and_tls(&mut all)?;
     } else {
         all.add("cores", "Cores", of_info(&|info| cores::panel(info, &viewer.history.borrow())))?;
-        match viewer.ask(&mut clients.node, &["LATENCY", "REPORT"]).await {
-            Ok(report) => {
-                all.add("latency", "Latency", Ok(latency::hour(&report, shown)))?;
-                all.add("hot", "Hottest keys", Ok(latency::hot_keys(&report, shown)))?;
-            }
-            Err(failure) => all.add("latency", "Latency and hottest keys", Err(failure))?,
-        }
+        all.append(latency);
         all.add("data", "What takes the memory", keys::panel(viewer, &mut clients.node, shown).await)?;
         if info.is_ok_and(|info| info.has("kvcore_majority_state")) {
             all.add("majority", "Majority commit", of_info(&majority::panel))?;
@@ -121,6 +133,16 @@ pub(crate) async fn render(
 }
 
 impl Sections {
+    pub(crate) fn findings(&self) -> &[Finding] {
+        &self.findings
+    }
+
+    fn append(&mut self, others: Sections) {
+        self.cards.extend(others.cards);
+        self.findings.extend(others.findings);
+        self.is_partial |= others.is_partial;
+    }
+
     fn add(&mut self, id: &str, title: &str, panel: Result<Panel, Failure>) -> io::Result<()> {
         self.is_partial |= panel.is_err();
         let panel = match panel {
