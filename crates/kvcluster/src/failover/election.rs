@@ -116,7 +116,7 @@ impl Failover {
         if needs_data && view.lacks_data() {
             return self.tell_hindrance(view, out, Hindrance::NoData);
         }
-        let votes_ms = (view.timeout_ms() * 2).max(VOTES_MIN_MS);
+        let votes_ms = votes_ms(view);
         let age_ms = now - self.election.begins_ms;
         if age_ms > votes_ms * 2 {
             self.schedule_election(view, bus, out, primary);
@@ -268,11 +268,21 @@ impl Failover {
         let own = view.topology.own();
         let is_sibling = own.primary == view.topology.get(candidate).primary;
         self.election.has_rival |= !is_sibling && self.election.epoch.is_some_and(|epoch| head.current_epoch >= epoch);
+        // Voters may now be bound to either member. If the two went on deposing each other, each voter would stay with its own.
+        if is_sibling && view.progress().mandate == Mandate::Lacking && view.now() - self.election.asked_ms < votes_ms(view) {
+            self.election.begins_ms = view.now() + votes_ms(view) + DELAY_MS;
+            self.election.epoch = None;
+        }
     }
 
     pub(crate) fn forget_election(&mut self) {
         self.election = Election::default();
     }
+}
+
+/// For so long an election may take. No voter stays bound to a candidate for longer.
+fn votes_ms(view: &View) -> i64 {
+    (view.timeout_ms() * 2).max(VOTES_MIN_MS)
 }
 
 /// Whether this replica has not heard its primary for longer than `cluster-replica-validity-factor` allows.
@@ -313,4 +323,44 @@ fn rank(view: &View, primary: NodeKey) -> usize {
 fn failed_before(view: &View, primary: NodeKey) -> usize {
     let others = view.topology.iter().take_while(|(key, _)| *key != primary);
     others.filter(|(_, node)| node.has_failed() && !node.slots.is_empty()).count()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config_file;
+    use crate::view::Progress;
+
+    /// A member whose primary has failed hears its sibling ask for votes. Returns the milliseconds until it challenges that one.
+    fn pause_after_a_sibling_has_asked(earlier_mandate: Mandate) -> i64 {
+        let [own, sibling, failed] = [0, 1, 2].map(|number| format!("{number:040}"));
+        let file = [
+            format!("{own} 10.0.0.1:1 myself,slave {failed} 0 0 1 connected"),
+            format!("{sibling} 10.0.0.2:1 slave {failed} 0 0 1 connected"),
+            format!("{failed} 10.0.0.3:1 master,fail - 0 0 1 connected 0"),
+        ];
+        let now = 1_000_000;
+        let out = &mut Outbox::default();
+        let bus = &mut Bus::default();
+        let view = &mut View::new(out, now, 1, Default::default(), config_file::read(now, &file.join("\n")).unwrap());
+        let sibling = view.topology.others()[0];
+        let mut failover = Failover::default();
+        for mandate in [earlier_mandate, Mandate::Lacking] {
+            view.set_progress(out, Progress { mandate, ..Progress::default() });
+            failover.go_on_electing(view, bus, &mut Transits::default(), out, false);
+        }
+        failover.note_candidate(view, sibling, &bus.head(view));
+        let pause_ms = (0..100_000).step_by(100).find(|ms| {
+            view.set_time(now + ms);
+            failover.go_on_electing(view, bus, &mut Transits::default(), out, false);
+            failover.challenges()
+        });
+        pause_ms.expect("it never challenges")
+    }
+
+    #[test]
+    fn a_deposed_candidate_waits_until_no_voter_is_bound() {
+        assert_eq!(pause_after_a_sibling_has_asked(Mandate::Held), 30_500);
+        assert_eq!(pause_after_a_sibling_has_asked(Mandate::Lacking), 0);
+    }
 }
