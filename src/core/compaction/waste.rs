@@ -28,6 +28,8 @@ struct Look {
     at_ms: i64,
     /// The resident bytes when the waste was last within its budget or writers last waited, or the least since then.
     tolerated: u64,
+    /// The bytes of data. While they stay, growth is no writer's doing.
+    counted: u64,
 }
 
 impl Waste {
@@ -47,10 +49,11 @@ impl Waste {
 
     #[cold]
     fn look(&self, now_ms: i64, maxmemory: u64, is_defragmenting: bool) {
+        let Ok(mut last) = self.last.try_lock() else { return };
         if maxmemory == 0 || !budget::is_limited() {
+            *last = Look::default();
             return slabs::set_pressure(false);
         }
-        let Ok(mut last) = self.last.try_lock() else { return };
         let allowed = budget::headroom() * 2 / 3;
         let usage = slabs::usage();
         let is_freeing = (usage.dirty + if is_defragmenting { usage.reclaimable } else { 0 }) as u64 > allowed / 4;
@@ -60,13 +63,16 @@ impl Waste {
         let resident = memory::anonymous().unwrap_or(0);
         let waste = resident.saturating_sub(memory::used().max(maxmemory));
         slabs::set_pressure(waste > allowed);
+        let counted = memory::counted();
+        let has_writers = counted != last.counted;
         *last = Look {
             at_ms: now_ms,
             tolerated: if waste <= allowed || last.tolerated == 0 { resident } else { last.tolerated.min(resident) },
+            counted,
         };
         if waste <= allowed || !is_freeing {
             self.holds_until_ms.store(0, Relaxed);
-        } else if resident > last.tolerated + allowed / 8 {
+        } else if has_writers && resident > last.tolerated + allowed / 8 {
             last.tolerated = resident;
             self.holds_until_ms.store(now_ms + HOLD_MS, Relaxed);
         }
