@@ -59,7 +59,7 @@ mod tests {
     #[test]
     fn a_part_of_the_keys_gives_an_estimate_and_all_give_the_truth() {
         let lines = (0..4000).flat_map(|id| [format!("SET page:{id} x EX 9999"), format!("SADD user:{id}:tags a")]);
-        let lines: Vec<_> = lines.chain(["SETRANGE blob 3000000 x".to_owned()]).collect();
+        let lines: Vec<_> = lines.chain([format!("SET blob {}", "x".repeat(3_000_000))]).collect();
         let store = testing::store(&testing::view(Default::default()), &lines.iter().map(String::as_str).collect::<Vec<_>>());
         let shard = store.shard().unwrap();
         let mut rolling = RollingCensus::default();
