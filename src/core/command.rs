@@ -143,7 +143,7 @@ impl Action {
 
 pub(crate) type JobResult = Box<dyn Any + Send>;
 
-/// The result of one slice of a job with [`Needs::Shard`].
+/// The result of one slice of a job. Its later slices have [`Needs::Shard`].
 pub(crate) enum Sliced {
     /// The job runs again in a later turn. A core continues one such job in each turn.
     Unfinished,
@@ -234,11 +234,19 @@ impl Gather {
         job: impl Fn(&mut Core) -> T + Send + Sync + 'static,
         finish: impl FnOnce(&mut Core, ConnectionId, Vec<T>, &mut Reply<'_>) -> Result<(), Error> + 'static,
     ) -> Gather {
+        Gather::of_job(Arc::new(move |core| Box::new(job(core))), finish)
+    }
+
+    /// As [`Gather::all`], for a job whose result is a `T`, or [`Sliced`] and in the end a `T`.
+    pub(crate) fn of_job<T: 'static>(
+        job: Arc<dyn Fn(&mut Core) -> JobResult + Send + Sync>,
+        finish: impl FnOnce(&mut Core, ConnectionId, Vec<T>, &mut Reply<'_>) -> Result<(), Error> + 'static,
+    ) -> Gather {
         let finish: Finish = Box::new(move |core, connection, parts, reply| {
             finish(core, connection, parts_of(parts), reply)?;
             Ok(None)
         });
-        Gather::of_parts(Arc::new(move |core| Box::new(job(core))), finish)
+        Gather::of_parts(job, finish)
     }
 
     /// As [`Gather::all`], with results of any type.

@@ -79,8 +79,9 @@ fn sums_after<const N: usize>(grammar: fn() -> Grammar, faults: usize, fields: [
             (0..2500).try_for_each(|_| simulation.step(false))?;
             simulation.world.borrow_mut().tier.faults = 0;
             simulation.rest()?;
-            let replies = simulation.ask(&simulation.world.clone(), &["INFO tiering", "BGREWRITEAOF"].map(str::to_owned))?;
-            sums.borrow_mut().iter_mut().zip(fields).for_each(|(sum, name)| *sum += workload::field(&replies[0], name) as i64);
+            let lines = ["DEBUG DIGEST", "INFO tiering", "BGREWRITEAOF"].map(str::to_owned);
+            let replies = simulation.ask(&simulation.world.clone(), &lines)?;
+            sums.borrow_mut().iter_mut().zip(fields).for_each(|(sum, name)| *sum += workload::field(&replies[1], name) as i64);
             (0..200).try_for_each(|_| simulation.step(false))?;
             simulation.end(end)?;
         }

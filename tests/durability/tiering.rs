@@ -253,6 +253,58 @@ fn indexes_follow_expiries_and_rollbacks_without_blocking() {
 }
 
 #[test]
+fn debug_sees_the_same_on_disk_and_blocks_no_core() {
+    const LINES: &[&str] =
+        &["DEBUG DIGEST", "DEBUG DIGEST-VALUE set key:1 none hash set", "DEBUG HTSTATS-KEY set", "DEBUG LISTPACK hash"];
+    for cores in [1, 3] {
+        let options = ["--merge-shards", "no", "--enable-debug-command", "yes", "--set-max-listpack-entries", "1"];
+        let servers = [&[], EAGER_TIER].map(|tier| Server::kvcore(cores, &[tier, &options].concat()));
+        let replies = servers.each_ref().map(|server| {
+            let mut client = server.client();
+            for line in ["DEBUG POPULATE 2000 key 900", "SADD set a b", "HSET hash f v", "EXPIRE hash 999", "JSON.SET json $ [1]"]
+            {
+                assert!(!client.run(line).is_error(), "{line}");
+            }
+            let mut on_disk = |line| {
+                server.info("tiering_enabled").eq("1").then(|| await_disk(server));
+                client.run(line)
+            };
+            assert!(on_disk("DEBUG OBJECT key:7").text().contains("encoding:raw"));
+            Vec::from_iter(LINES.iter().map(|line| on_disk(line)))
+        });
+        assert!(!replies[0].iter().any(Value::is_error), "{:?}", replies[0]);
+        assert_eq!(replies[1], replies[0]);
+        assert!(servers[1].info_number("tiering_reads") > 0);
+        assert_eq!(servers[1].info_number("tiering_blocking_reads"), 0);
+    }
+}
+
+#[test]
+fn an_index_is_dropped_with_documents_that_its_backfill_has_not_read() {
+    let create = "FT.CREATE hashes FILTER @n<300 SCHEMA n NUMERIC";
+    let script = format!("EVAL \"redis.call(unpack(ARGV)) return redis.call('FT.DROP', 'hashes')\" 0 {create}");
+    for cores in [1, 3] {
+        let mut server = Server::kvcore(cores, &[EAGER_TIER, &["--merge-shards", "no", "--appendonly", "yes"]].concat());
+        for (lines, expected) in [
+            (vec![create, "FT.DROPINDEX hashes DD"], "+OK"),
+            (vec!["MULTI", create, "FT.DROPINDEX hashes DD", "DBSIZE", "EXEC"], "[+OK, +OK, :100]"),
+            (vec![&script], "+OK"),
+        ] {
+            let mut client = server.client();
+            client.pipeline(&Vec::from_iter(
+                (0..400).map(|n| ["HSET", &format!("hash:{n}"), "n", &n.to_string()].map(str::to_owned).to_vec()),
+            ));
+            await_disk(&server);
+            assert_eq!(lines.iter().map(|line| client.run(line)).last().unwrap().to_string(), expected);
+            assert_eq!(server.info_number("tiering_blocking_reads"), 0);
+            server.kill();
+            server.start_again();
+            assert_eq!(["DBSIZE", "FT._LIST"].map(|line| server.client().run(line).to_string()), [":100", "[]"]);
+        }
+    }
+}
+
+#[test]
 fn a_query_fails_as_long_as_its_index_lacks_an_unreadable_key() {
     let server = Server::kvcore(2, EAGER_TIER);
     let mut client = server.client();
@@ -267,6 +319,7 @@ fn a_query_fails_as_long_as_its_index_lacks_an_unreadable_key() {
     for query in queries.iter().cycle().take(4) {
         assert!(client.run(query).text().starts_with("IOERR"), "{query}");
     }
+    assert!(client.run("FT.DROPINDEX hashes DD").text().starts_with("IOERR"));
     fs::write(file_of(&server), whole).unwrap();
     assert_eq!(queries.map(|query| client.run(query).to_string()), [r#"[:1, "hash"]"#, r#"["series"]"#]);
 }
@@ -289,7 +342,8 @@ fn a_failover_keeps_ten_times_maxmemory() {
 #[test]
 fn a_damaged_file_gives_errors_and_never_replaces_a_good_snapshot() {
     let port = crate::harness::free_port();
-    let server = Server::kvcore(2, &[EAGER_TIER, &["--metrics-port", &port.to_string()]].concat());
+    let server =
+        Server::kvcore(2, &[EAGER_TIER, &["--metrics-port", &port.to_string(), "--enable-debug-command", "yes"]].concat());
     let mut client = server.client();
     ok(&mut client, "MSET k0 a k1 b k2 c k3 d");
     await_disk(&server);
@@ -298,6 +352,9 @@ fn a_damaged_file_gives_errors_and_never_replaces_a_good_snapshot() {
     damage(&server);
 
     for line in ["GET k0", "APPEND k1 x", "MGET k0 k1 k2 k3", "RENAME k2 k9", "MIGRATE 127.0.0.1 1 k3 0 100"] {
+        assert!(client.run(line).text().starts_with("IOERR The value"), "{line}");
+    }
+    for line in ["DEBUG DIGEST", "DEBUG DIGEST-VALUE k0", "DEBUG OBJECT k0"] {
         assert!(client.run(line).text().starts_with("IOERR The value"), "{line}");
     }
     assert!(client.run("SAVE").is_error());

@@ -17,9 +17,10 @@
 //! data set        for each database with keys: mix(its number), then xor of each key's digest
 //! ```
 
-use super::on_shards;
+use super::sums::Sums;
+use super::{fetching, on_shards};
 use crate::core::Core;
-use crate::core::command::{Action, Call, Gather};
+use crate::core::command::{Action, Call};
 use kvshard::Version;
 use kvshard::keyspace::Value;
 use kvshard::number::write_digested;
@@ -27,11 +28,12 @@ use kvshard::value::item::Item;
 use kvshard::value::stream::StreamId;
 use kvshard::{Args, Error, Reply, Shard};
 use sha1::{Digest as _, Sha1};
+use std::ops::ControlFlow;
 
 const BYTES: usize = 20;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-struct Digest([u8; BYTES]);
+pub(super) struct Digest([u8; BYTES]);
 
 impl Digest {
     fn xor(&mut self, bytes: &[u8]) {
@@ -82,7 +84,7 @@ const SORTED_SET: u32 = 3;
 const HASH: u32 = 4;
 const STREAM: u32 = 6;
 
-fn add_value(digest: &mut Digest, value: Value<'_>, expires: bool, version: Version) {
+pub(super) fn add_value(digest: &mut Digest, value: Value<'_>, expires: bool, version: Version) {
     let kind = match value {
         Value::Integer(_) | Value::Short(_) | Value::Long(_) | Value::Compressed(_) => STRING,
         Value::List(_) => LIST,
@@ -135,39 +137,30 @@ fn add_value(digest: &mut Digest, value: Value<'_>, expires: bool, version: Vers
     }
 }
 
-/// An unreadable value gives a digest that no value has.
-fn add_value_of(digest: &mut Digest, shard: &Shard, key: &[u8], value: Value<'_>, expires: bool) {
-    if shard.with_value(key, value, |value| add_value(digest, value, expires, shard.settings.version)).is_err() {
-        digest.mix(b"!!unreadable!!");
-    }
-}
-
-/// Per database: whether this shard has keys of it, and the xor of their digests.
-fn of_shard(shard: &Shard) -> Vec<(bool, Digest)> {
-    let of_db = |db: &kvshard::keyspace::Db| {
-        let mut all = Digest::default();
+/// For each database, the xor of its keys' digests.
+fn of_shard(shard: &Shard) -> Sums {
+    let mut sums = Sums::new(shard.dbs().len(), |sum, digest| sum.xor(&digest.0), shard.settings.version);
+    for (number, db) in shard.dbs().iter().enumerate() {
         db.for_each(|key, value, expiry| {
             let mut digest = Digest::default();
             digest.mix(key);
-            add_value_of(&mut digest, shard, key, value, expiry.is_some());
-            all.xor(&digest.0);
+            sums.add(number, digest, value, expiry.is_some());
         });
-        (!db.is_empty(), all)
-    };
-    shard.dbs().iter().map(of_db).collect()
-}
-
-fn of_core(core: &mut Core) -> Vec<(bool, Digest)> {
-    of_shard(core.store.shard().expect("the job waits for the shard"))
-}
-
-/// The digest of a key's value, zeros if there is no such key.
-fn of_key(shard: &Shard, db: usize, key: &[u8]) -> Digest {
-    let (key, mut digest) = (shard.hasher.key(key), Digest::default());
-    if let Some(value) = shard.dbs()[db].value(&key) {
-        add_value_of(&mut digest, shard, key.bytes, value, shard.dbs()[db].expiry(&key).flatten().is_some());
     }
-    digest
+    sums
+}
+
+/// For each key, the digest of its value.
+fn of_values(shard: &Shard, db: usize, keys: Args<'_>) -> Sums {
+    let mut sums = Sums::new(keys.len(), Digest::join, shard.settings.version);
+    let db = &shard.dbs()[db];
+    for (position, name) in keys.iter().enumerate() {
+        let key = shard.hasher.key(name);
+        if let Some(value) = db.value(&key) {
+            sums.add(position, Digest::default(), value, db.expiry(&key).flatten().is_some());
+        }
+    }
+    sums
 }
 
 /// What DEBUG DIGEST-VALUE says of a value that does not expire.
@@ -178,49 +171,48 @@ pub(crate) fn of_value(value: Value<'_>) -> [u8; BYTES] {
     digest.0
 }
 
-fn joined(parts: &[Vec<(bool, Digest)>]) -> Digest {
+fn joined(parts: &[Vec<Option<Digest>>]) -> Digest {
     let mut whole = Digest::default();
     for db in 0..parts.first().map_or(0, Vec::len) {
-        if parts.iter().all(|part| !part[db].0) {
+        if parts.iter().all(|part| part[db].is_none()) {
             continue;
         }
         whole.mix(&(db as u32).to_be_bytes());
-        parts.iter().for_each(|part| whole.join(part[db].1));
+        parts.iter().filter_map(|part| part[db]).for_each(|sum| whole.join(sum));
     }
     whole
 }
 
+/// Lets each core complete the sums that `begin` makes of its shard.
+fn on_sums(
+    c: &Call<'_>,
+    begin: impl Fn(&Shard) -> Sums + Send + Sync + 'static,
+    answer: impl FnOnce(&[Vec<Option<Digest>>], &mut Reply<'_>) + 'static,
+) -> Result<Action, Error> {
+    let slice = move |core: &mut Core, sums: &mut Option<Sums>| {
+        let sums = sums.get_or_insert_with(|| begin(core.store.shard().expect("the job waits for the shard")));
+        Ok(sums.fetch_more(core)?.map_or_else(|| ControlFlow::Break(sums.take()), ControlFlow::Continue))
+    };
+    let gather = fetching::gather(c.core.view.node().cores, slice, |parts, r| {
+        answer(&parts, r);
+        Ok(())
+    });
+    on_shards(c, gather)
+}
+
 pub(crate) fn of_all(c: &mut Call<'_>, _args: Args<'_>, _r: &mut Reply<'_>) -> Result<Action, Error> {
-    on_shards(
-        c,
-        Gather::all(of_core, |_, _, parts, r| {
-            r.simple(&joined(&parts).hex());
-            Ok(())
-        }),
-    )
+    on_sums(c, of_shard, |parts, r| r.simple(&joined(parts).hex()))
 }
 
 /// Zeros for a key that does not exist.
 pub(crate) fn of_keys(c: &mut Call<'_>, args: Args<'_>, _r: &mut Reply<'_>) -> Result<Action, Error> {
     let (db, keys) = (c.client().db(), args.to_buf());
     let len = args.len();
-    let job = move |core: &mut Core| {
-        let shard = core.store.shard().expect("the job waits for the shard");
-        keys.args().iter().map(|key| of_key(shard, db, key)).collect::<Vec<Digest>>()
-    };
-    on_shards(
-        c,
-        Gather::all(job, move |_, _, parts, r| {
-            r.array(len);
-            for key in 0..len {
-                // Only the shard that owns the key has a digest other than zeros.
-                let mut digest = Digest::default();
-                parts.iter().for_each(|part| digest.join(part[key]));
-                r.simple(&digest.hex());
-            }
-            Ok(())
-        }),
-    )
+    let begin = move |shard: &Shard| of_values(shard, db, keys.args());
+    on_sums(c, begin, move |parts, r| {
+        r.array(len);
+        (0..len).for_each(|key| r.simple(&parts.iter().find_map(|part| part[key]).unwrap_or_default().hex()));
+    })
 }
 
 #[cfg(test)]
@@ -242,9 +234,8 @@ mod tests {
         b.xor(b"two");
         let mut both = a;
         both.join(b);
-        let empty = (false, Digest::default());
-        let split = [vec![empty, (true, a)], vec![empty, (true, b)]];
-        assert_eq!(joined(&split), joined(&[vec![empty, (true, both)]]));
-        assert_eq!(joined(&[vec![empty; 16]]), Digest::default());
+        let split = [vec![None, Some(a)], vec![None, Some(b)]];
+        assert_eq!(joined(&split), joined(&[vec![None, Some(both)]]));
+        assert_eq!(joined(&[vec![None; 16]]), Digest::default());
     }
 }

@@ -1,6 +1,6 @@
 //! The subcommands of DEBUG about keys: OBJECT, HTSTATS, HTSTATS-KEY, LISTPACK, POPULATE, RELOAD, LOADAOF.
 
-use super::on_shards;
+use super::{fetching, on_shards};
 use crate::commands::persistence::refusal;
 use crate::core::Core;
 use crate::core::command::{Action, Call, Gather};
@@ -12,8 +12,10 @@ use kvshard::keyspace::access::lru_idle_seconds;
 use kvshard::keyspace::slot::SlotId;
 use kvshard::keyspace::{Db, Value};
 use kvshard::number::parse_i64;
+use kvshard::tier::Fetches;
 use kvshard::{Args, Error, Reply, Shard};
 use std::io::Write;
+use std::ops::ControlFlow;
 
 /// Describes a key, given its shard, database, name and the current time. `None`: there is no such key.
 type Look<T> = fn(&mut Shard, usize, &[u8], i64) -> Option<T>;
@@ -27,12 +29,20 @@ fn about_key<T: Send + 'static>(
 ) -> Result<Action, Error> {
     let (db, name) = (c.client().db(), name.to_vec());
     let owner = c.core.view.hasher().shard_of(SlotId::of_key(&name));
-    let job = move |core: &mut Core| {
-        let shard = core.store.shard_mut().expect("the job waits for the shard");
-        shard.promote(db, &name).map(|_| look(shard, db, &name, core.view.now()))
+    let slice = move |core: &mut Core, (): &mut ()| {
+        let (shard, reads) = core.store.shard_and_reads().expect("the job waits for the shard");
+        let mut fetches = Fetches::default();
+        if let Some(Value::Stored(stored)) = shard.dbs()[db].value(&shard.hasher.key(&name)) {
+            stored.fetch(reads, &mut fetches);
+        }
+        if !fetches.are_done() {
+            return Ok(ControlFlow::Continue(fetches));
+        }
+        shard.promote(db, &name)?;
+        Ok(ControlFlow::Break(look(shard, db, &name, core.view.now())))
     };
-    let gather = Gather::all(job, move |_, _, parts, r| {
-        answer(parts.into_iter().next().transpose()?.flatten().ok_or(Error::NoSuchKey)?, r)
+    let gather = fetching::gather(c.core.view.node().cores, slice, move |parts, r| {
+        answer(parts.into_iter().flatten().next().ok_or(Error::NoSuchKey)?, r)
     });
     on_shards(c, gather.on(vec![owner]))
 }

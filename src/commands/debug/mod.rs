@@ -4,7 +4,9 @@
 //! digest is in `digest`. Subcommands that would crash, leak or restart the node are refused.
 
 pub(crate) mod digest;
+mod fetching;
 mod keys;
+mod sums;
 
 use super::cluster;
 use super::config::rewrite_with;

@@ -3,6 +3,7 @@
 
 mod config;
 mod context;
+mod deletion;
 mod peer;
 mod rounds;
 
@@ -10,11 +11,11 @@ use crate::core::command::{Action, Call, NodeCommand};
 use crate::core::search;
 use crate::observe::log;
 use context::Invocation;
-use kvsearch::Definition;
-use kvsearch::command::{Budget, CatalogChange, Context, SearchAction};
+use kvsearch::command::{CatalogChange, Context, SearchAction};
 use kvshard::codec::rdb::Dialect;
 use kvshard::command::{ArgsBuf, Command};
-use kvshard::{Error, Flags, Reply, Shard, ShardId, Spec};
+use kvshard::{Error, Flags, Reply, Spec};
+use std::ops::ControlFlow;
 use std::sync::{Arc, LazyLock};
 
 pub(crate) fn commands() -> impl Iterator<Item = &'static NodeCommand> {
@@ -52,33 +53,37 @@ fn start(
 ) -> Result<Action, Error> {
     let start = r.out.len();
     match invocation.step(c.core, r, handler)? {
-        SearchAction::Done => {}
+        SearchAction::Done => Ok(Action::Done),
         // Only a change that is valid stops the shards and begins new segments.
         SearchAction::Change(_) if !c.in_exec => {
             r.out.truncate(start);
-            return Ok(Action::HoldAll);
+            Ok(Action::HoldAll)
         }
-        SearchAction::Change(change) => apply(c, *change)?,
-        SearchAction::Round(round) if c.in_exec => return rounds::run_on_held_shards(c, invocation, (round, 0), r),
-        action => return Ok(rounds::gather_for(invocation, action, c.core).map_or(Action::Done, Action::Gather)),
+        SearchAction::Change(change) => {
+            let answer = r.out.split_off(start);
+            apply_when_read(c, *change, answer, r)
+        }
+        SearchAction::Round(round) if c.in_exec => rounds::run_on_held_shards(c, invocation, (round, 0), r),
+        action => Ok(rounds::gather_for(invocation, action, c.core).map_or(Action::Done, Action::Gather)),
     }
+}
+
+/// Makes a change and gives its `answer`, once the documents that it deletes are known. Nothing changes before that.
+fn apply_when_read(c: &mut Call<'_>, change: CatalogChange, answer: Vec<u8>, r: &mut Reply<'_>) -> Result<Action, Error> {
+    let documents = match change.deletes.map(|index| deletion::documents(c, index)).transpose()? {
+        Some(ControlFlow::Continue(fetches)) => {
+            return Ok(Action::Fetch(fetches, Box::new(move |c, r| apply_when_read(c, change, answer, r))));
+        }
+        Some(ControlFlow::Break(documents)) => documents,
+        None => Vec::new(),
+    };
+    apply(c, change, &documents);
+    r.encoded(&answer);
     Ok(Action::Done)
 }
 
-fn apply(c: &mut Call<'_>, CatalogChange { catalog, mut effects, deletes }: CatalogChange) -> Result<(), Error> {
+fn apply(c: &mut Call<'_>, CatalogChange { catalog, mut effects, .. }: CatalogChange, documents: &[deletion::Keys]) {
     let (node, catalog) = (c.core.view.node().clone(), Arc::new(catalog));
-    let mut documents = Vec::new();
-    if let Some(index) = deletes {
-        let (definition, now) =
-            (node.search.catalog.get().get(index).cloned().expect("the handler has found it"), c.core.view.now());
-        // The log and the primary's stream have a deletion for each document.
-        if !c.core.view.config().search_build_indexes && !c.core.connections[c.connection].client.session.is_loader {
-            return Err(kvsearch::Indexes::DISABLED);
-        }
-        for (id, shard) in (0..).map(ShardId).zip(c.held_shards()) {
-            documents.push(shard.hasher.homes_in(id).flat_map(|home| keys_of(shard, home, &definition, now)).collect::<Vec<_>>());
-        }
-    }
     let earlier = node.search.catalog.get();
     if c.client().user.is_peer() {
         effects.iter().for_each(|effect| node.search.repeats().note_applied(effect.args(), [&earlier, &catalog]));
@@ -97,20 +102,8 @@ fn apply(c: &mut Call<'_>, CatalogChange { catalog, mut effects, deletes }: Cata
         let words: Vec<_> = [&effect.args().at(0)[skipped..]].into_iter().chain(effect.args().from(1).iter()).collect();
         c.record(ArgsBuf::from_slices(&words).args());
     }
-    for (shard, keys) in c.held_shards().iter_mut().zip(&documents) {
+    for (shard, keys) in c.held_shards().iter_mut().zip(documents) {
         keys.iter().for_each(|key| shard.drop_key(0, key));
     }
     c.core.view.count_dirty(documents.iter().map(|keys| keys.len() as u64).sum());
-    Ok(())
-}
-
-/// The keys of an index on one shard.
-fn keys_of(shard: &mut Shard, home: ShardId, definition: &Arc<Definition>, now: i64) -> Vec<Box<[u8]>> {
-    let keys = search::run_slice(shard, home, now, |slice| {
-        // Without memory for the rest of a backfill, the documents so far are deleted, as in Redis.
-        slice.budget = Budget(usize::MAX);
-        let _out_of_memory = kvsearch::indexes::Reader::new(definition, None).open(slice).map(drop);
-        slice.indexes.keys(definition.id).map(Box::from).collect()
-    });
-    keys.unwrap_or_default()
 }

@@ -37,6 +37,9 @@ pub(crate) fn history(fleet: &mut Fleet) -> Result<(), String> {
             0 => _ = fleet.order(&mut clients, primary, "BGREWRITEAOF")?,
             _ => create_indexes(fleet, &mut clients)?,
         }
+        // The deletion completes a backfill that reads every hash, and takes none.
+        fleet.order(&mut clients, primary, "FT.CREATE empty FILTER @n<0 SCHEMA n NUMERIC")?;
+        fleet.order(&mut clients, primary, "FT.DROPINDEX empty DD")?;
         (0..STEPS_A_ROUND).try_for_each(|_| fleet.step(&mut clients))?;
         clients.rests = true;
         fleet.wait_for(&mut clients, "a client gets no reply", |_, clients| !clients.all.iter().any(Client::waits))?;
