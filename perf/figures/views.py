@@ -106,9 +106,9 @@ def cluster_failover(record: Record) -> list[Table]:
 
 def reshard(record: Record) -> list[Table]:
     runs = record["results"]["reshard"]["runs"]
-    ways = {"kvcore": "`redis-cli --cluster reshard`", "migrateslots": "`CLUSTER MIGRATESLOTS`"}
-    rows = [[label, f"{statistics.median(run['seconds'] for run in runs[way]):.1f}"] for way, label in ways.items()]
-    return [Table("1000 slots move under load", ["by", "seconds"], rows)]
+    seconds = {way: f"{statistics.median(run['seconds'] for run in rounds):.1f}" for way, rounds in runs.items()}
+    rows = [["`redis-cli --cluster reshard`", seconds["kvcore"], seconds["redis"]], ["`CLUSTER MIGRATESLOTS`", seconds["migrateslots"], ""]]
+    return [Table("1000 slots move under load", ["by", "seconds", "with Redis 7.0"], rows)]
 
 
 def waits(record: Record) -> list[Table]:
