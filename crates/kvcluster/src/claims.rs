@@ -79,10 +79,11 @@ impl Cluster {
                 (true, false) => {
                     let is_older = owner.is_none_or(|owner| self.view.topology.get(owner).config_epoch < config_epoch);
                     let is_given = self.view.topology.is_free(slot) || is_older;
-                    // The administrator decides which shard owns a slot that is being imported.
-                    let is_inherited =
-                        owner.is_some_and(|owner| self.view.topology.get(sender).is_in_shard_of(self.view.topology.get(owner)));
-                    if !is_given || (self.view.topology.importing.contains_key(&slot) && !is_inherited) {
+                    // The administrator decides whether a slot that is being imported changes its shard. It has none once its owner
+                    // has become a replica.
+                    let changes_shard =
+                        owner.is_some_and(|owner| !self.view.topology.get(sender).is_in_shard_of(self.view.topology.get(owner)));
+                    if !is_given || (self.view.topology.importing.contains_key(&slot) && changes_shard) {
                         continue;
                     }
                     lost_by_shard += usize::from(owner.is_some() && owner == shard);

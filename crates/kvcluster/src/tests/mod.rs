@@ -83,6 +83,21 @@ fn a_node_that_imports_a_slot_follows_the_failover_of_its_source() {
     assert_eq!(world.owner(1, 5), Some(world.id(3)));
 }
 
+/// The former owner, now a replica, leaves the slot without an owner until the elected node is heard.
+#[test]
+fn a_node_that_imports_a_slot_hears_of_its_source_s_demotion_before_the_election() {
+    let mut world = World::with_cluster(2, 3, 1);
+    world.run(2 * TIMEOUT_MS);
+    world.ok(1, Cluster::set_slot, &format!("setslot 5 importing {}", world.id(0)));
+    let head = Head { primary: world.head(3).sender, ..world.head(0) };
+    let body = Body::Beat { gossip: Vec::new(), extensions: Default::default() };
+    world.ok(3, Cluster::fail_over, "failover");
+    assert!(deliver(&mut world, 1, Packet { kind: Some(Kind::Ping), head, body }).is_replica());
+    assert_eq!(world.owner(1, 5), None);
+    world.run(2 * TIMEOUT_MS);
+    assert_eq!(world.owner(1, 5), Some(world.id(3)));
+}
+
 #[test]
 fn the_log_has_the_names_that_people_use() {
     let mut world = World::with_cluster(2, 3, 1);
