@@ -62,9 +62,22 @@ def difference(ratio: float) -> str:
     return f"{abs(ratio - 1) * 100:.0f} % {'less' if ratio < 1 else 'more'}"
 
 
+def caveats(record: records.Record) -> str:
+    """What the second core does in all rows of perf/deployed, also in those that no peer can run."""
+    rows = record["results"].values()
+    gain = statistics.geometric_mean(row["node"]["per_second"] / row["one"]["per_second"] for row in rows)
+    merged = sum(row["node"]["merged"] for row in rows)
+    return (
+        f"In that benchmark the second core {'costs' if gain < 1 else 'adds'} {abs(gain - 1) * 100:.0f} %, "
+        f"and {merged} of the {len(rows)} workloads [run their commands on one core](docs/cores.md#merged-shards).\n"
+        "The client shares the two CPUs, and the replica only drains the stream.\n"
+    )
+
+
 def claims(rates: Comparison, sizes: Comparison) -> str:
     return (
         f"With an append-only file and a replica, two cores serve on average **{rates.means()[0]:.2f} times** the pipelined requests of Redis or Valkey,\n"
-        f"whichever is faster (at worst {rates.worst[0]:.2f} times). "
+        f"whichever is faster (at worst {rates.worst[0]:.2f} times).\n"
+        f"{caveats(rates.record)}"
         f"The same data takes **{difference(sizes.means()[0])} memory** (at worst {difference(sizes.worst[0])}).\n"
     )
