@@ -42,7 +42,7 @@ SECTIONS = [
     Section("deployed-bullmq", "deployed --bullmq 3000 --cores 8", 1, CORES, needs="peers node target/node"),
     Section("scaling", "scaling --cores 2 --seconds 1.2", 4, ("speed-up",), views.scaling, "cc"),
     # It is checked against the record of `scaling`, so it comes after that.
-    Section("predict", "predict", 15, ("8 cores",), needs="cargo", builds=True),
+    Section("predict", "predict", 15, ("8 cores",), views.predict, needs="cargo", builds=True),
     Section("workloads", "workloads", 4, MEAN),
     Section("workloads-durable", "workloads --durable --cores 2", 4, ("÷ better peer",), views.some_workloads),
     Section("workloads-epoll", "workloads --epoll --cores 1", 3, ("÷ better peer",), views.some_workloads),

@@ -42,6 +42,11 @@ def scaling(record: Record) -> list[Table]:
     return [table.where(lambda row: not row[0].endswith("-p1")) for table in printed(record)]
 
 
+def predict(record: Record) -> list[Table]:
+    """Older records have pipelined rows with a replica. perf/predict says why they do not count."""
+    return [table.where(lambda row: "replica" not in row[0] or "-p1" in row[0]) for table in printed(record)]
+
+
 def some_workloads(record: Record) -> list[Table]:
     results = record["results"]
     (own,) = results["geometric_mean"]
