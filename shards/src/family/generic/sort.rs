@@ -194,14 +194,18 @@ enum Pattern<'a> {
 }
 
 impl<'a> Pattern<'a> {
+    /// `#`, `*` and `->` have their meaning only before the first NUL. The bytes behind it still belong to the key or the field.
     fn parse(text: &'a [u8]) -> Self {
-        if text == b"#" {
+        let searched = before_nul(text);
+        if searched == b"#" {
             return Pattern::Element;
         }
-        let Some(star) = memchr::memchr(b'*', text) else { return Pattern::Nothing };
-        let (before, after) = (&text[..star], &text[star + 1..]);
-        match memchr::memmem::find(after, b"->") {
-            Some(arrow) if arrow + 2 < after.len() => {
+        let Some(star) = memchr::memchr(b'*', searched) else { return Pattern::Nothing };
+        let before = &text[..star];
+        let after = &text[star + 1..];
+        let searched = before_nul(after);
+        match memchr::memmem::find(searched, b"->") {
+            Some(arrow) if arrow + 2 < searched.len() => {
                 Pattern::Key { before, after: &after[..arrow], field: Some(&after[arrow + 2..]) }
             }
             _ => Pattern::Key { before, after, field: None },
@@ -257,6 +261,11 @@ impl<'a> Pattern<'a> {
     }
 }
 
+/// The part of a text that redis-server sees where it uses the functions of C for strings.
+fn before_nul(text: &[u8]) -> &[u8] {
+    &text[..memchr::memchr(0, text).unwrap_or(text.len())]
+}
+
 /// Many byte strings in one allocation.
 #[derive(Default)]
 struct Texts {
@@ -276,6 +285,17 @@ impl Texts {
 
     fn end_text(&mut self) {
         self.ends.push(self.bytes.len());
+    }
+
+    /// Each text up to its first NUL; `None` if no text has one.
+    fn cut_at_nul(&self) -> Option<Texts> {
+        memchr::memchr(0, &self.bytes)?;
+        let mut texts = Texts::default();
+        for index in 0..self.len() {
+            texts.bytes.extend_from_slice(before_nul(self.get(index)));
+            texts.end_text();
+        }
+        Some(texts)
     }
 
     /// The texts in an order that depends on them alone, and that equals an intset's.
@@ -300,6 +320,15 @@ enum Weights {
 }
 
 impl Weights {
+    /// The weights for a reply. Unless it stores the result, redis-server compares texts only up to their first NUL.
+    fn collated(self, elements: &Texts) -> Weights {
+        match self {
+            Weights::Numbers(_) => self,
+            Weights::Elements => elements.cut_at_nul().map_or(self, |cut| Weights::Texts(cut, vec![true; elements.len()])),
+            Weights::Texts(texts, there) => Weights::Texts(texts.cut_at_nul().unwrap_or(texts), there),
+        }
+    }
+
     /// An integer that orders two elements as their weights do, unless both have the same.
     fn key(&self, elements: &Texts, index: usize) -> u64 {
         let text = match self {
@@ -320,10 +349,15 @@ fn sort(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
         x.expire_source_members(&key);
     }
     let now = x.fields_now();
+    let mut collates = plan.store.is_none();
     if let Some(value) = x.get(&key) {
         // A result that is stored or returned to a script must not depend on the order of a hash table.
         if plan.unsorted && matches!(value, Value::Set(_)) && (plan.store.is_some() || !may_block) {
             (plan.unsorted, plan.alpha, plan.by) = (false, true, None);
+        }
+        // Members that are equal up to a NUL would stay in the table's order. Their whole bytes decide instead.
+        if plan.by.is_none() && matches!(value, Value::Set(set) if set.table().is_some()) {
+            collates = false;
         }
         let is_small = matches!(value, Value::SortedSet(zset) if !zset.is_large());
         elements = load(value, plan.unsorted && plan.descending, now)?;
@@ -339,6 +373,7 @@ fn sort(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     let mut order: Vec<u32> = (0..elements.len() as u32).collect();
     if !plan.unsorted {
         let weights = weigh(x, &plan, &elements)?;
+        let weights = if collates { weights.collated(&elements) } else { weights };
         let compare = |&a: &u32, &b: &u32| {
             let (a, b) = (a as usize, b as usize);
             let by_weight = match &weights {
@@ -440,7 +475,7 @@ fn parse_weight(text: &[u8]) -> Result<f64, Error> {
     if let Some(int) = parse_i64(text) {
         return Ok(int as f64);
     }
-    let text = text.split(|byte| *byte == 0).next().unwrap_or_default();
+    let text = before_nul(text);
     if text.is_empty() {
         return Ok(0.0);
     }
@@ -634,6 +669,40 @@ mod tests {
         ] {
             assert_eq!(sorted(&mut s, line), want, "{line}");
         }
+    }
+
+    /// Regression: an empty string came before one that begins with NUL, though Redis takes them for equal.
+    #[test]
+    fn only_a_stored_result_is_ordered_by_the_bytes_behind_a_nul() {
+        let mut s = Session::new();
+        s.run(r#"RPUSH l "\x00b" "" "a\x002" a "a\x001""#);
+        s.run("RPUSH n 1 2 3 4");
+        s.run(r#"MSET w1 "a\x002" w2 "a\x001" w3 "\x00""#);
+        s.run(r#"SADD s "a\x002" "a\x001""#);
+        s.run("SORT l ALPHA STORE stored");
+        s.run("SORT n BY w* ALPHA STORE weighed");
+        for (line, want) in [
+            ("SORT l ALPHA", "~b  a~2 a a~1"),
+            ("SORT_RO l ALPHA DESC LIMIT 0 4", "a~2 a a~1 ~b"),
+            ("SORT l ALPHA LIMIT 1 2", " a~2"),
+            ("SORT s ALPHA", "a~2 a~1"),
+            ("SORT n BY w* ALPHA", "4 3 1 2"),
+            ("SORT n BY w* ALPHA LIMIT 0 3", "4 3 1"),
+            ("LRANGE stored 0 -1", " ~b a a~1 a~2"),
+            ("LRANGE weighed 0 -1", "4 3 2 1"),
+        ] {
+            assert_eq!(sorted(&mut s, line).replace('\0', "~"), want, "{line}");
+        }
+    }
+
+    #[test]
+    fn a_pattern_has_no_signs_behind_a_nul() {
+        let key = |after, field| Pattern::Key { before: b"w", after, field };
+        assert_eq!(Pattern::parse(b"#\0x"), Pattern::Element);
+        assert_eq!(Pattern::parse(b"w\0*"), Pattern::Nothing);
+        assert_eq!(Pattern::parse(b"w*\0->f"), key(b"\0->f", None));
+        assert_eq!(Pattern::parse(b"w*->\0f"), key(b"->\0f", None));
+        assert_eq!(Pattern::parse(b"w*->f\0g"), key(b"", Some(b"f\0g")));
     }
 
     #[test]
