@@ -87,6 +87,8 @@ changes! {
         AclLogIds,
         /// OBJECT ENCODING calls small lists and sets `listpack`.
         ListpackEncodings,
+        /// ZADD makes a sorted set large beforehand if it is given more members than a small one holds.
+        SortedSetSizedAhead,
         /// CLIENT LIST shows `lib-name` and `lib-ver` even if they are empty.
         ClientLibraryFields,
         /// TIME stands still in a transaction or script.

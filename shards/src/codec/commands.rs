@@ -14,7 +14,9 @@ use crate::number::write_f64;
 use crate::reply::Reply;
 use crate::table::Cursor;
 use crate::types::{DataType, Position};
+use crate::value::SortedSet;
 use crate::value::item::Item;
+use crate::value::sorted_set::{Direction, is_negative_zero};
 
 /// Elements, members or fields in one command.
 pub const ITEMS_PER_COMMAND: usize = 64;
@@ -76,6 +78,12 @@ pub fn write_value(key: &[u8], value: Value<'_>, expiry: Option<i64>, out: &mut 
         }
     }
     batches.finish();
+    if let Value::SortedSet(zset) = value {
+        let mut next = first_zero(zset);
+        while let Some(rank) = next {
+            next = batches.part(|out| write_negative_zeros(key, zset, rank, out));
+        }
+    }
     if let Some(timed) = value.timed() {
         let mut next = timed.next().map(|_| 0);
         while let Some(rank) = next {
@@ -111,6 +119,38 @@ fn write_times(key: &[u8], value: Value<'_>, rank: usize, out: &mut Vec<u8>) -> 
     timed.timed_field(next).map(|_| next)
 }
 
+/// The rank from which [`write_negative_zeros`] has to look, if it has to.
+pub(super) fn first_zero(zset: &SortedSet) -> Option<usize> {
+    zset.is_large().then(|| zset.zero_ranks().next()).flatten()
+}
+
+/// Appends one ZADD for the next members with a score of -0, if there are any near rank `from`. They have lost their sign if they were
+/// added while the new set was small. Each gets another score first, as ZADD takes 0 and -0 for equal.
+/// Returns the next rank; `None` if there are no more.
+fn write_negative_zeros(key: &[u8], zset: &SortedSet, from: usize, out: &mut Vec<u8>) -> Option<usize> {
+    let end = zset.zero_ranks().end;
+    let mut words = ArgsBuf::default();
+    words.push(b"ZADD");
+    words.push(key);
+    let mut next = from;
+    for (member, score) in zset.range(from..end.min(from + PART_ELEMENTS), Direction::Ascending) {
+        if words.args().len() == 2 + 2 * ITEMS_PER_COMMAND {
+            break;
+        }
+        next += 1;
+        if is_negative_zero(score) {
+            for score in [&b"1"[..], b"-0"] {
+                words.push(score);
+                member.with_bytes(|member| words.push(member));
+            }
+        }
+    }
+    if words.args().len() > 2 {
+        write_command(out, words.args().iter());
+    }
+    (next < end).then_some(next)
+}
+
 /// Appends the next command of [`DataType::rewrite`], if there is one; RESTORE for a value that has none at all.
 fn write_extension_part(key: &[u8], value: &dyn DataType, from: Position, out: &mut Vec<u8>) -> Option<Position> {
     let mut command = ArgsBuf::default();
@@ -136,6 +176,8 @@ pub enum PartStart {
     Elements(Cursor),
     /// The times of a hash's fields or a set's members, from this number on.
     Times(usize),
+    /// A sorted set's scores of -0, from this rank on.
+    NegativeZeros(usize),
     Stream(StreamPart),
     Extension(Position),
 }
@@ -146,6 +188,9 @@ pub enum PartStart {
 pub fn write_part(key: &[u8], value: Value<'_>, from: PartStart, out: &mut Vec<u8>) -> Option<PartStart> {
     if let PartStart::Times(rank) = from {
         return write_times(key, value, rank, out).map(PartStart::Times);
+    }
+    if let (PartStart::NegativeZeros(rank), Value::SortedSet(zset)) = (from, value) {
+        return write_negative_zeros(key, zset, rank, out).map(PartStart::NegativeZeros);
     }
     let (start, from) = (from, if let PartStart::Elements(from) = from { from } else { Cursor::START });
     let mut words = ArgsBuf::default();
@@ -196,7 +241,10 @@ pub fn write_part(key: &[u8], value: Value<'_>, from: PartStart, out: &mut Vec<u
     if words.args().len() > 2 {
         write_command(out, words.args().iter());
     }
-    next.map(PartStart::Elements).or(value.timed().and_then(|timed| timed.next()).map(|_| PartStart::Times(0)))
+    next.map(PartStart::Elements).or_else(|| match value {
+        Value::SortedSet(zset) => first_zero(zset).map(PartStart::NegativeZeros),
+        _ => value.timed().and_then(|timed| timed.next()).map(|_| PartStart::Times(0)),
+    })
 }
 
 /// Writes items as commands of bounded size.
@@ -343,8 +391,11 @@ mod tests {
                     text.extend_from_slice(&out);
                     ended(text.len());
                 });
-                shown_effects(&effects).iter().for_each(|line| _ = copy.run(line));
-                parts += 1;
+                // A part that looks for scores of -0 may find none.
+                if !out.is_empty() {
+                    shown_effects(&effects).iter().for_each(|line| _ = copy.run(line));
+                    parts += 1;
+                }
             }
             let sorted = |reply: String| {
                 let mut words: Vec<String> = reply.split(' ').map(str::to_owned).collect();
@@ -353,6 +404,34 @@ mod tests {
             };
             assert!(parts > 2, "{add}: {parts} parts");
             assert_eq!(sorted(copy.run(of)), sorted(s.run(of)), "{add}");
+        }
+    }
+
+    /// Regression: after a ZUNIONSTORE across shards, a replica had 0 where its primary had -0.
+    #[test]
+    fn a_large_sorted_set_keeps_its_negative_zeros() {
+        let mut s = Session::new();
+        for i in 0..600 {
+            s.run(&format!("ZADD source {} m{i}", ["1", "-1"][i % 2]));
+        }
+        s.run("ZUNIONSTORE k 1 source WEIGHTS 0");
+        let wanted = s.run("ZRANGE k 0 -1 WITHSCORES");
+        assert_eq!(wanted.matches("-0").count(), 300);
+        let value = s.shard.dbs[0].value(&s.shard.hasher.key(b"k")).unwrap();
+        let mut parts = Effects::default();
+        let mut next = Some(PartStart::First);
+        while let Some(from) = next {
+            parts.push_written(0, |out, ended| {
+                next = write_part(b"k", value, from, out);
+                ended(out.len());
+            });
+        }
+        for lines in [written(&s, "k"), shown_effects(&parts)] {
+            let mut copy = Session::new();
+            for line in lines {
+                copy.run(&line);
+            }
+            assert_eq!(copy.run("ZRANGE k 0 -1 WITHSCORES"), wanted);
         }
     }
 

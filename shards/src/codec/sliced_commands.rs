@@ -1,7 +1,7 @@
 //! Writes a large value as [`commands`](super::commands), a slice at a time. The commands are short, so that loading them needs little
 //! memory too, unless one element is long or the value needs a RESTORE.
 
-use super::commands::{ITEMS_PER_COMMAND, PartStart, write_part, write_value};
+use super::commands::{ITEMS_PER_COMMAND, PartStart, first_zero, write_part, write_value};
 use super::crc64::crc64;
 use super::rdb::{Compression, Dialect, Sliced, value_type, version_of};
 use super::sink::{PART_BYTES, Sink};
@@ -78,7 +78,11 @@ impl SlicedCommands {
             Stage::Elements { next, slice_len } => match (write_elements(key, value, *next, *slice_len, out), value.timed()) {
                 (Some(cursor), _) => *next = cursor,
                 (None, Some(timed)) if timed.next().is_some() => self.stage = Stage::Parts(PartStart::Times(0)),
-                (None, _) => return false,
+                (None, _) => {
+                    let Value::SortedSet(zset) = value else { return false };
+                    let Some(rank) = first_zero(zset) else { return false };
+                    self.stage = Stage::Parts(PartStart::NegativeZeros(rank));
+                }
             },
             Stage::Parts(next) => {
                 for _ in 0..=self.slice_weight / COMMAND_WEIGHT {

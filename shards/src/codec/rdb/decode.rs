@@ -455,12 +455,18 @@ fn are_distinct<'a>(items: impl Iterator<Item = Item<'a>>) -> bool {
     items.windows(2).all(|pair| pair[0] != pair[1])
 }
 
+/// The form is chosen before the first member is added, because the small one would drop the sign of a -0.
 fn sorted_set(kind: u8, reader: &mut Reader<'_>, limits: &ValueLimits) -> Result<SortedSet, CodecError> {
-    let mut zset = SortedSet::default();
-    for _ in 0..reader.length()? {
+    let mut pairs = (0..reader.length()?).map(|_| -> Result<_, CodecError> {
         let member = reader.string()?;
         let score = if kind == kind::ZSET_2 { f64::from_le_bytes(reader.array()?) } else { text_score(reader)? };
-        let score = valid_score(score)?;
+        Ok((member, valid_score(score)?))
+    });
+    let first: Vec<_> = pairs.by_ref().take(limits.sorted_set.entries.saturating_add(1)).collect::<Result<_, _>>()?;
+    let longest = first.iter().map(|(member, _)| member.with_bytes(<[u8]>::len)).max().unwrap_or(0);
+    let mut zset = SortedSet::sized(first.len(), longest, &limits.sorted_set);
+    for pair in first.into_iter().map(Ok).chain(pairs) {
+        let (member, score) = pair?;
         only_new(member.with_bytes(|member| zset.insert(member, score, &limits.sorted_set)))?;
     }
     Ok(zset)

@@ -1,6 +1,6 @@
 //! Adding members and changing scores.
 
-use super::limits;
+use super::{limits, reserved};
 use crate::command::{AclCategory, Arg, ArgFlags, ArgKind, Args, Command, Flags, Group, KeyAccess, KeySpec, Spec};
 use crate::error::{CommandResult, Error};
 use crate::exec::{Exec, ShardCommand};
@@ -116,29 +116,32 @@ fn add(x: &mut Exec<'_>, a: Args<'_>, mut options: AddOptions, r: &mut Reply<'_>
     let score = |at| parse_f64(pairs.at(at)).ok_or(Error::NotFloat);
     let first_score = score(0)?;
     let more_scores = (2..pairs.len()).step_by(2).map(score).collect::<Result<Vec<_>, _>>()?;
-    let scores = std::iter::once(first_score).chain(more_scores);
-    let members = (1..pairs.len()).step_by(2).map(|at| pairs.at(at));
+    let score_of = |pair: usize| if pair == 0 { first_score } else { more_scores[pair - 1] };
+    let scored = (0..pairs.len() / 2).map(|pair| (score_of(pair), pairs.at(2 * pair + 1)));
 
-    add_members(x, a.at(1), scores.zip(members), options, count_changed, r)
+    add_members(x, a.at(1), scored, options, count_changed, r)
 }
 
 /// Adds members with their scores to a key, reports the change, and replies.
 pub(in crate::family) fn add_members<'a>(
     x: &mut Exec<'_>,
     name: &[u8],
-    pairs: impl Iterator<Item = (f64, &'a [u8])>,
+    pairs: impl ExactSizeIterator<Item = (f64, &'a [u8])>,
     options: AddOptions,
     count_changed: bool,
     r: &mut Reply<'_>,
 ) -> CommandResult {
     let (key, limits) = (x.key(name), limits(x));
     let mut tally = Tally::default();
+    let reserved = reserved(x, pairs.len());
     if let Some(set) = x.sorted_set_mut(&key)? {
+        set.reserve(reserved, &limits);
         for (score, member) in pairs {
             tally.count(set.add(member, score, options, &limits))?;
         }
     } else if !options.present {
         let mut set = SortedSet::new();
+        set.reserve(reserved, &limits);
         for (score, member) in pairs {
             tally.count(set.add(member, score, options, &limits))?;
         }

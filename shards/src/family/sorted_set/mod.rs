@@ -69,6 +69,11 @@ pub(super) fn limits(x: &Exec<'_>) -> Limits {
     Limits::new(x.settings(), x.shard.hasher.state())
 }
 
+/// The number of members for which a command that adds `count` reserves room beforehand.
+fn reserved(x: &Exec<'_>, count: usize) -> usize {
+    if x.has(crate::Change::SortedSetSizedAhead) { count } else { 0 }
+}
+
 pub(super) fn write_member(r: &mut Reply<'_>, member: Item<'_>) {
     match member {
         Item::Bytes(bytes) => r.bulk(bytes),

@@ -10,7 +10,7 @@ use crate::number::parse_i64;
 use crate::reply::Reply;
 use crate::settings::NotifyFlags;
 use crate::undo::reported;
-use crate::value::sorted_set::Direction;
+use crate::value::sorted_set::{Direction, Limits, small_score};
 use crate::value::{Object, SortedSet};
 use std::ops::Range;
 
@@ -287,21 +287,38 @@ fn zrangestore(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResul
     if let Some(set) = x.sorted_set(&x.key(a.at(2)))? {
         let ranks = query.ranks(set);
         indexes = (!query.bounds.is_reproducible(set)).then(|| as_indexes(&ranks));
-        result = SortedSet::sized(ranks.len(), 0, &limits);
-        // Appending is fastest. A small result is built in the query's order: it loses the sign of -0 until it becomes large.
-        let direction = if result.is_large() { Direction::Ascending } else { query.direction };
-        for (member, score) in set.range(ranks, direction) {
-            member.with_bytes(|member| match direction {
-                Direction::Ascending => result.push_last(member, score, &limits),
-                Direction::Descending => _ = result.insert(member, score, &limits),
-            });
-        }
+        // Replicas get indexes as an ascending range of ranks, and must store the same scores.
+        let direction = if indexes.is_some() { Direction::Ascending } else { query.direction };
+        let is_counted = indexes.is_some() || matches!(query.bounds, Bounds::Rank(..));
+        let small_max = if is_counted && ranks.len() > limits.entries { 0 } else { limits.entries };
+        result = copy_range(set, ranks, direction, small_max, &limits);
     }
     store_result(x, &target, result, "zrangestore", r);
     if let Some([first, last]) = indexes.filter(|_| x.changes() > 0) {
         x.effect_of(&ZRANGESTORE.spec, &[a.at(0), a.at(1), a.at(2), first.as_bytes(), last.as_bytes()]);
     }
     Ok(())
+}
+
+/// The members of these ranks as a new set. redis-server adds them in the query's direction, and at most `small_max` of them to the
+/// small form, where a score of -0 loses its sign. It begins with the large form only if it knows their number from indexes.
+fn copy_range(set: &SortedSet, ranks: Range<usize>, direction: Direction, small_max: usize, limits: &Limits) -> SortedSet {
+    let first = set.range(ranks.clone(), direction).take(small_max);
+    let small_count = first.take_while(|(member, _)| member.len() <= limits.value).count();
+    let small_ranks = match direction {
+        Direction::Ascending => ranks.start..ranks.start + small_count,
+        Direction::Descending => ranks.end - small_count..ranks.end,
+    };
+    let mut copy = SortedSet::sized(ranks.len(), 0, limits);
+    if small_count < ranks.len() {
+        copy.make_large(&limits.hasher);
+    }
+    // Appending is fastest.
+    for (rank, (member, score)) in ranks.clone().zip(set.range(ranks, Direction::Ascending)) {
+        let score = if small_ranks.contains(&rank) { small_score(score) } else { score };
+        member.with_bytes(|member| copy.push_last(member, score, limits));
+    }
+    copy
 }
 
 /// Stores a command's result at `target`, or deletes that key if the result is empty, and replies the result's size.

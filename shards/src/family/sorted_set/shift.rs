@@ -4,8 +4,8 @@
 //! dividing among shards.
 
 use super::bounds::parse_scores;
-use super::limits;
 use super::pop::{count_from, wait};
+use super::{limits, reserved};
 use crate::Version;
 use crate::command::{AclCategory, Arg, ArgFlags, ArgKind, Args, Command, Flags, Group, KeyAccess, KeySpec, Spec};
 use crate::error::{CommandResult, Error};
@@ -251,7 +251,14 @@ fn remove(x: &mut Exec<'_>, key: &Key<'_>, members: &Members) -> CommandResult {
 fn add(x: &mut Exec<'_>, key: &Key<'_>, members: &Members) -> CommandResult {
     let limits = limits(x);
     let may_roll_back = x.shard.inverses.are_wanted();
-    let insert_all = |set: &mut SortedSet| members.iter().for_each(|(member, score)| _ = set.insert(member, *score, &limits));
+    // The set must become large at the same member as on a replica, which gets these chunks as ZADDs.
+    let reserved = reserved(x, members.len().min(EFFECT_MEMBERS_MAX));
+    let insert_all = |set: &mut SortedSet| {
+        set.reserve(reserved, &limits);
+        for (member, score) in members {
+            set.insert(member, *score, &limits);
+        }
+    };
     if let Some(set) = x.sorted_set_mut(key)? {
         let before = may_roll_back.then(|| members.iter().map(|(member, _)| (member.clone(), set.score(member))).collect());
         insert_all(set);

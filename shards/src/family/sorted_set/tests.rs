@@ -276,3 +276,73 @@ fn a_served_client_takes_from_the_key_that_was_filled() {
     assert_eq!(s.serve(), ["2: *3 $1 z $1 a $1 1", "3: *2 $1 z *2 *2 $1 c $1 3 *2 $1 b $1 2"]);
     assert_eq!(s.effects(), ["HSET other f v", "ZADD z 1 a 2 b 3 c", "ZPOPMIN z", "ZPOPMAX z 2"]);
 }
+
+/// A session in which a small sorted set has at most 3 members of 8 bytes.
+fn with_low_limits(lines: &[&str]) -> Session {
+    let mut s = Session::new();
+    s.shard.settings.zset_max_listpack_entries = 3;
+    s.shard.settings.zset_max_listpack_value = 8;
+    for line in lines {
+        assert!(!s.run(line).starts_with('-'), "{line}");
+    }
+    s
+}
+
+fn restore_own_dump(s: &mut Session) {
+    let value = s.shard.dbs[0].value(&s.shard.hasher.key(b"z")).unwrap();
+    let payload = crate::codec::rdb::dump_payload(value, crate::codec::rdb::Dialect::Redis);
+    let escaped: String = payload.iter().map(|byte| format!("\\x{byte:02x}")).collect();
+    s.check(&[(&format!("RESTORE z 0 \"{escaped}\" REPLACE"), "+OK")]);
+}
+
+/// Regression: the loader added the first members to the small form, which drops the sign of -0.
+#[test]
+fn a_loaded_set_keeps_the_sign_of_zero_if_it_is_large() {
+    for (others, then, score) in [
+        ("ZADD z -1 b -2 c -3 d -4 e", "ZCARD z", "$2 -0"),
+        ("ZADD z -1 a-long-member", "ZCARD z", "$2 -0"),
+        ("ZADD z -1 b -2 c -3 d -4 e", "ZREM z d e", "$1 0"),
+    ] {
+        let mut s = with_low_limits(&[others, "ZADD z -0 a", then]);
+        restore_own_dump(&mut s);
+        assert_eq!(s.run("ZSCORE z a"), score, "{others}, {then}");
+    }
+}
+
+#[test]
+fn a_negative_zero_in_a_loaded_listpack_or_ziplist_stays() {
+    for payload in [
+        r"\x11\x0e\x0e\x00\x00\x00\x02\x00\x81\x61\x02\x82\x2d\x30\x03\xff\x09\x00\x3a\x18\xc7\xa9\xae\xbb\xb3\x28",
+        r"\x0c\x12\x12\x00\x00\x00\x0d\x00\x00\x00\x02\x00\x00\x01\x61\x03\x02\x2d\x30\xff\x09\x00\x27\x4f\x82\x0b\x6d\xb3\x0c\xb8",
+    ] {
+        let mut s = with_low_limits(&[&format!("RESTORE z 0 \"{payload}\""), "ZADD z -0 b"]);
+        restore_own_dump(&mut s);
+        s.check(&[("ZMSCORE z a b", "*2 $2 -0 $1 0"), ("OBJECT ENCODING z", "$8 listpack")]);
+    }
+}
+
+#[test]
+fn from_7_2_on_many_members_make_a_set_large_beforehand() {
+    for (version, score, name) in [(crate::Version::BASE, "$1 0", "listpack"), (crate::Version::DEFAULT, "$2 -0", "skiplist")] {
+        let mut s = with_low_limits(&["ZADD y 1 a"]);
+        s.shard.settings.version = version;
+        s.check(&[("ZADD z -0 a 1 b 2 c 3 d", ":4"), ("ZSCORE z a", score)]);
+        s.check(&[("ZADD y XX -0 a 1 b 2 c 3 d", ":0"), ("ZSCORE y a", score)]);
+        assert_eq!(encoding(&mut s, "y"), name);
+    }
+}
+
+#[test]
+fn a_stored_range_loses_the_sign_of_zero_while_it_is_small() {
+    let mut s = with_low_limits(&["ZADD z 1 b 2 c 3 d 4 e", "ZADD z -0 a"]);
+    for (range, score) in [
+        ("0 -1", "$2 -0"),
+        ("0 -1 REV", "$2 -0"),
+        ("0 1", "$1 0"),
+        ("-inf +inf BYSCORE", "$1 0"),
+        ("+inf -inf BYSCORE REV", "$2 -0"),
+    ] {
+        s.run(&format!("ZRANGESTORE d z {range}"));
+        assert_eq!(s.run("ZSCORE d a"), score, "{range}");
+    }
+}

@@ -5,6 +5,9 @@
 //!
 //! Small sets are one packed buffer in order ([`small`]); past the thresholds a set becomes a table and a B+-tree ([`tree`])
 //! and stays that. Scores are never NaN.
+//!
+//! As in redis-server, a score of -0 becomes 0 when it is added to the small form, and stays -0 in the large one. So the moment at
+//! which a set becomes large is visible: code that builds a set must choose the form when redis-server does.
 
 mod bounds;
 mod small;
@@ -87,6 +90,15 @@ pub enum Direction {
     Descending,
 }
 
+/// The score that a member gets when it is added to the small form.
+pub fn small_score(score: f64) -> f64 {
+    if score == 0.0 { 0.0 } else { score }
+}
+
+pub fn is_negative_zero(score: f64) -> bool {
+    score == 0.0 && score.is_sign_negative()
+}
+
 impl Default for SortedSet {
     fn default() -> Self {
         Self::new()
@@ -108,6 +120,7 @@ impl SortedSet {
     }
 
     /// Builds the small form from sorted, distinct members, ignoring the thresholds (for loading); `None` if they do not fit.
+    /// A score of -0, which Redis 6 writes into its small form, stays.
     pub fn from_sorted<'a>(members: impl IntoIterator<Item = (Item<'a>, f64)>) -> Option<Self> {
         let mut packed = Packed::new();
         let fits = members.into_iter().all(|(member, score)| small::append(&mut packed, member, score));
@@ -174,7 +187,7 @@ impl SortedSet {
                 let outcome = options.decide(found.score, score);
                 if let Added::Changed(score) = outcome {
                     small::remove(packed, found.pos);
-                    small::insert(packed, member, score);
+                    small::insert(packed, member, small_score(score));
                 }
                 outcome
             }
@@ -197,7 +210,7 @@ impl SortedSet {
 
     fn insert_new(&mut self, member: &[u8], score: f64) {
         match &mut self.0 {
-            Form::Packed(packed) => small::insert(packed, member, score),
+            Form::Packed(packed) => small::insert(packed, member, small_score(score)),
             Form::Tree(tree) => tree.add_new(member, score),
         }
     }
@@ -207,7 +220,7 @@ impl SortedSet {
         self.make_room(member, limits);
         match &mut self.0 {
             Form::Packed(packed) => {
-                assert!(small::append(packed, Item::Bytes(member), score), "a small sorted set is far below 4 GiB")
+                assert!(small::append(packed, Item::Bytes(member), small_score(score)), "a small sorted set is far below 4 GiB")
             }
             Form::Tree(tree) => tree.push_last(member, score),
         }
@@ -218,6 +231,13 @@ impl SortedSet {
         let Form::Packed(packed) = &self.0 else { return };
         let too_many = packed.len() / 2 >= limits.entries;
         if too_many || member.len() > limits.value || packed.encoded_bytes() + member.len() > PACKED_BYTES_MAX {
+            self.make_large(&limits.hasher);
+        }
+    }
+
+    /// Converts the set to the large form if `count` members are too many for the small one.
+    pub fn reserve(&mut self, count: usize, limits: &Limits) {
+        if count > limits.entries {
             self.make_large(&limits.hasher);
         }
     }
@@ -279,6 +299,11 @@ impl SortedSet {
             Form::Packed(packed) => small::score_ranks(packed, range),
             Form::Tree(tree) => tree.score_ranks(range),
         }
+    }
+
+    /// The ranks of the members with a score of 0 or -0.
+    pub fn zero_ranks(&self) -> Range<usize> {
+        self.score_ranks(&ScoreRange { min: 0.0, max: 0.0, min_excluded: false, max_excluded: false })
     }
 
     /// The ranks of the members in `range`, where all scores are equal.

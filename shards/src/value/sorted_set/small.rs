@@ -8,10 +8,10 @@
 //! any other                            8 bytes
 //! ```
 //!
-//! -0 becomes 0, as in redis-server's small form. An element of 4 or 8 bytes that would read as a decimal integer gets a zero
-//! byte in front.
+//! An element of 4 or 8 bytes that would read as a decimal integer gets a zero byte in front.
 
 use super::bounds::{LexRange, ScoreRange};
+use super::is_negative_zero;
 use crate::value::item::{Item, parse_int};
 use crate::value::packed::{Iter, Packed, Pos};
 use std::cmp::Ordering;
@@ -38,7 +38,7 @@ pub(crate) fn score_of(item: Item<'_>) -> f64 {
 
 /// Calls `f` with the element for a score.
 fn with_score<R>(score: f64, f: impl FnOnce(&[u8]) -> R) -> R {
-    if score.fract() == 0.0 && score.abs() <= INT_MAX {
+    if score.fract() == 0.0 && score.abs() <= INT_MAX && !is_negative_zero(score) {
         return f(itoa::Buffer::new().format(score as i64).as_bytes());
     }
     let mut padded = [0u8; 9];
@@ -140,6 +140,7 @@ mod tests {
         let few_digits = f64::from(f32::from_le_bytes(*b"1234"));
         for score in [
             0.0,
+            -0.0,
             1.0,
             -1.0,
             1.5,
