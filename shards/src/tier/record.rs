@@ -57,6 +57,7 @@ pub(super) fn encode(value: Value<'_>, out: &mut Vec<u8>) {
         Value::Hash(hash) if !hash.is_small() => Form::Large,
         Value::Set(set) if !matches!(set.plain(), Set::Ints(_)) => Form::Large,
         Value::SortedSet(set) if set.encoding() != "listpack" => Form::Large,
+        Value::List(list) if !list.is_listpack() => Form::Large,
         _ => Form::Compact,
     };
     out.extend([form as u8, value_type(value, DIALECT)]);
@@ -113,8 +114,10 @@ pub(crate) fn decode(
     // In Redis's dialect the number of path hashes stands for another type.
     let dialect = if types::of_value_type(kind).is_some() { Dialect::Valkey } else { DIALECT };
     let mut entry = decode_value(kind, dialect, &mut reader, &ValueLimits::new(&settings, hasher)).ok()?.into_entry(key, expiry);
-    if let ValueMut::Stream(stream) = entry.value_mut() {
-        restore_active_times(stream, &mut reader)?;
+    match entry.value_mut() {
+        ValueMut::Stream(stream) => restore_active_times(stream, &mut reader)?,
+        ValueMut::List(list) => list.set_listpack(form == Form::Compact as u8),
+        _ => {}
     }
     Some(entry)
 }
@@ -127,4 +130,23 @@ fn restore_active_times(stream: &mut Stream, reader: &mut Reader<'_>) -> Option<
         }
     }
     Some(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::family::testing::Session;
+
+    #[test]
+    fn a_list_keeps_its_encoding() {
+        let mut s = Session::new();
+        s.shard.settings.list_max_listpack_size = 4;
+        s.check(&[("RPUSH small a b c", ":3"), ("RPUSH shrunk a b c d e", ":5"), ("LTRIM shrunk 0 2", "+OK")]);
+        for (name, is_listpack) in [(&b"small"[..], true), (b"shrunk", false)] {
+            let mut payload = Vec::new();
+            encode(s.shard.dbs[0].value(&s.shard.hasher.key(name)).unwrap(), &mut payload);
+            let entry = decode(&payload, name, None, &s.shard.settings, s.shard.hasher.state()).unwrap();
+            assert!(matches!(entry.value(), Value::List(list) if list.is_listpack() == is_listpack));
+        }
+    }
 }

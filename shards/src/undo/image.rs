@@ -36,7 +36,11 @@ pub fn reported(before: &mut Recorder<'_>, _: Args<'_>) -> Option<Image> {
     }
 }
 
-pub struct Image(Excerpt);
+pub struct Image {
+    excerpt: Excerpt,
+    /// A list's encoding before the command, which its elements do not determine. `None`: it is left as it is.
+    was_listpack: Option<bool>,
+}
 
 type Restore = Box<dyn FnOnce(ValueMut<'_>, &Settings) + Send>;
 
@@ -179,7 +183,7 @@ impl<'a> Recorder<'a> {
     }
 
     fn image(&mut self, excerpt: Excerpt) -> Option<Image> {
-        self.spend(0).map(|()| Image(excerpt))
+        self.spend(0).map(|()| Image::new(excerpt))
     }
 
     pub fn copy(&mut self, item: Item<'_>) -> Option<Vec<u8>> {
@@ -194,22 +198,32 @@ impl<'a> Recorder<'a> {
 }
 
 impl Image {
+    fn new(excerpt: Excerpt) -> Image {
+        Image { excerpt, was_listpack: None }
+    }
+
+    /// Makes the image restore the encoding that `value` has now, if that is a list.
+    pub(super) fn with_encoding_of(self, value: Value<'_>) -> Image {
+        let was_listpack = if let Value::List(list) = value { Some(list.is_listpack()) } else { None };
+        Image { was_listpack, ..self }
+    }
+
     pub fn of_fields(hash: &Hash, names: Args<'_>) -> Image {
-        Image(Excerpt::Fields(names.iter().map(|name| Field::of(hash, name)).collect()))
+        Image::new(Excerpt::Fields(names.iter().map(|name| Field::of(hash, name)).collect()))
     }
 
     pub fn of_members<'n>(set: &Set, names: impl Iterator<Item = &'n [u8]>) -> Image {
-        Image(Excerpt::Members(names.map(|name| (name.to_vec(), set.time_of(name))).collect()))
+        Image::new(Excerpt::Members(names.map(|name| (name.to_vec(), set.time_of(name))).collect()))
     }
 
     /// For members that had no expiry.
     pub fn of_removed_members(names: Vec<Vec<u8>>) -> Image {
-        Image(Excerpt::Members(names.into_iter().map(|name| (name, Some(None))).collect()))
+        Image::new(Excerpt::Members(names.into_iter().map(|name| (name, Some(None))).collect()))
     }
 
     /// `scores`: members with the scores that they had, if any.
     pub fn of_scores(scores: Vec<(Vec<u8>, Option<f64>)>) -> Image {
-        Image(Excerpt::Scores(scores))
+        Image::new(Excerpt::Scores(scores))
     }
 
     pub fn of_list(restore: impl FnOnce(&mut List, ListLimit) + Send + 'static) -> Image {
@@ -218,7 +232,7 @@ impl Image {
                 restore(list, ListLimit::new(settings));
             }
         });
-        Image(Excerpt::Step(step, 0))
+        Image::new(Excerpt::Step(step, 0))
     }
 
     /// `bytes`: what `restore` holds, unless a [`Recorder`] has counted that.
@@ -230,13 +244,13 @@ impl Image {
                 restore(value);
             }
         });
-        Image(Excerpt::Step(step, bytes))
+        Image::new(Excerpt::Step(step, bytes))
     }
 
     /// The room for an image that a handler has made.
     pub(super) fn reported_bytes(&self) -> usize {
         OVERHEAD_BYTES
-            + match &self.0 {
+            + match &self.excerpt {
                 Excerpt::Step(_, bytes) => *bytes,
                 Excerpt::Members(members) => members.iter().map(|(name, _)| name.len() + OVERHEAD_BYTES).sum(),
                 Excerpt::Scores(scores) => scores.iter().map(|(name, _)| name.len() + OVERHEAD_BYTES).sum(),
@@ -247,10 +261,20 @@ impl Image {
 
     /// `value` is as the image's command has left it.
     pub(super) fn restore(self, value: ValueMut<'_>, settings: &Settings, hasher: &RandomState) {
-        if let Excerpt::Step(restore, _) = self.0 {
+        match (self.was_listpack, value) {
+            (Some(was_listpack), ValueMut::List(list)) => {
+                self.restore_excerpt(ValueMut::List(list), settings, hasher);
+                list.set_listpack(was_listpack);
+            }
+            (_, value) => self.restore_excerpt(value, settings, hasher),
+        }
+    }
+
+    fn restore_excerpt(self, value: ValueMut<'_>, settings: &Settings, hasher: &RandomState) {
+        if let Excerpt::Step(restore, _) = self.excerpt {
             return restore(value, settings);
         }
-        match (&self.0, value) {
+        match (&self.excerpt, value) {
             (Excerpt::Nothing, _) => {}
             (Excerpt::Fields(fields), ValueMut::Hash(hash)) => {
                 let limits = HashLimits::new(settings, hasher);

@@ -74,7 +74,10 @@ impl Undo {
         let image = entry
             .filter(|entry| !matches!(entry.value(), Value::Stored(_)))
             .filter(|entry| !is_overdue || entry.value().copy_weight() > SMALL_WEIGHT_MAX)
-            .and_then(|entry| image_of?(&mut Recorder::new(entry.value(), used.index, &mut self.room_bytes), args));
+            .and_then(|entry| {
+                let image = image_of?(&mut Recorder::new(entry.value(), used.index, &mut self.room_bytes), args)?;
+                Some(image.with_encoding_of(entry.value()))
+            });
         if image.is_none() && entry.is_some_and(|entry| !self.admit_copy(entry.value())) {
             return false;
         }

@@ -313,6 +313,7 @@ const OTHERS: &[&str] = &["INCR s", "HSET l ? ?", "VREM v ?"];
 fn collections(len: usize) -> Session {
     let mut s = Session::new();
     let long = "x".repeat(300);
+    s.shard.settings.version = crate::Version::DEFAULT;
     s.shard.settings.list_max_listpack_size = 4;
     s.shard.settings.stream_node_max_entries = 3;
     s.run(r#"JSON.SET j $ {"o":{},"a":[],"s":"text","t":true}"#);

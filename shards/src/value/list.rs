@@ -10,6 +10,7 @@
 
 mod depth;
 mod edit;
+mod encoding;
 mod search;
 mod walk;
 
@@ -22,7 +23,7 @@ use crate::defrag::{Mover, Progress};
 use crate::settings::Settings;
 pub use walk::Walk;
 
-/// A list of byte strings. Invariant: no chunk of a ring is empty, a ring has two or more, its ends are not front-coded.
+/// A list of byte strings. Invariant: no chunk of a ring is empty, a ring has one or more, its ends are not front-coded.
 #[derive(Clone)]
 pub struct List(Repr);
 
@@ -38,6 +39,8 @@ struct Ring {
     len: usize,
     /// `list-compress-depth` when the ring last grew or was edited.
     depth: usize,
+    /// See [`encoding`].
+    is_listpack: bool,
 }
 
 const _: () = assert!(size_of::<List>() == 24);
@@ -272,7 +275,7 @@ impl List {
     /// Panics unless chunks and counts agree. For tests.
     pub fn check_invariants(&self, limit: ListLimit) {
         if let Repr::Many(ring) = &self.0 {
-            assert!(ring.chunks.len() > 1);
+            assert!(!ring.chunks.is_empty());
             let ends = [&ring.chunks[0], &ring.chunks[ring.chunks.len() - 1]];
             assert!(ends.iter().all(|end| !end.is_compact() || end.compressed().is_some()));
             assert_eq!(ring.len, ring.chunks.iter().map(Chunk::count).sum::<usize>());
@@ -313,7 +316,7 @@ impl List {
         if let Repr::One(chunk) = &mut self.0 {
             let len = chunk.count();
             let chunks = VecDeque::from([std::mem::take(chunk)]);
-            self.0 = Repr::Many(Box::new(Ring { chunks, len, depth }));
+            self.0 = Repr::Many(Box::new(Ring { chunks, len, depth, is_listpack: false }));
         }
         if let Repr::Many(ring) = &mut self.0 {
             match end {
@@ -372,17 +375,11 @@ impl List {
         }
     }
 
-    /// To be called after chunks were removed: expands compact chunks that are now ends, and replaces a ring of one chunk by that
-    /// chunk.
+    /// To be called after chunks were removed: expands compact chunks that are now ends, and drops a ring without chunks.
     fn settle(&mut self) {
         if let Repr::Many(ring) = &mut self.0 {
             match ring.chunks.len() {
                 0 => *self = List::new(),
-                1 => {
-                    let mut chunk = ring.chunks.pop_front().unwrap_or_default();
-                    chunk.open();
-                    self.0 = Repr::One(chunk);
-                }
                 _ => {
                     ring.end_mut(End::Front).open();
                     ring.end_mut(End::Back).open();
@@ -448,7 +445,7 @@ impl Ring {
             End::Front => self.chunks.front_mut(),
             End::Back => self.chunks.back_mut(),
         }
-        .expect("a ring has two chunks or more")
+        .expect("a ring has a chunk")
     }
 }
 

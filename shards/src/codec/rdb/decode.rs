@@ -268,6 +268,7 @@ fn list(kind: u8, reader: &mut Reader<'_>, limits: &ValueLimits, grown: ListGrow
             item.with_bytes(|bytes| push(&mut list, bytes))?;
         }
     }
+    list.after_building(limits.list);
     (settled..list.chunks()).for_each(|index| grown(&mut list, index));
     Ok(list)
 }

@@ -86,7 +86,7 @@ pub fn encoding(value: Value<'_>, settings: &Settings) -> &'static str {
     };
     let has_listpacks = settings.version.has(Change::ListpackEncodings);
     match value {
-        Value::List(list) if has_listpacks && list.chunks() <= 1 => "listpack",
+        Value::List(list) if has_listpacks && list.is_listpack() => "listpack",
         Value::Set(set) if set.has_times() && is_small(set) => "listpackex",
         Value::Set(set) if has_listpacks && is_small(set) => "listpack",
         Value::Integer(_) => "int",

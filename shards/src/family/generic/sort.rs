@@ -546,6 +546,7 @@ fn store(x: &mut Exec<'_>, plan: &Plan<'_>, elements: &Texts, chosen: &[u32], na
             list.push_back(&text, limit);
         }
     }
+    list.after_building(limit);
     let (key, len) = (x.key(name), list.len());
     if len > 0 {
         x.overwrite(&key, NewValue::Object(Object::List(list)), Expiry::Clear);

@@ -153,6 +153,7 @@ impl Batch {
         x.list_mut(&destination)?;
         let Some(list) = x.list_mut(&source)? else { return Ok(false) };
         let elements = self.pop(list);
+        list.after_shrinking(limit);
         let took_all = list.is_empty();
         match x.list_mut(&destination)? {
             Some(list) => self.push(list, &elements, limit),
@@ -198,7 +199,11 @@ impl Batch {
     }
 
     fn push(self, list: &mut List, elements: &[Vec<u8>], limit: ListLimit) {
-        in_push_order(self.to, elements).for_each(|element| _ = list.push(self.to, element, limit));
+        list.grow(elements.iter().map(Vec::as_slice), limit, |list| {
+            for element in in_push_order(self.to, elements) {
+                list.push(self.to, element, limit);
+            }
+        });
     }
 }
 

@@ -10,6 +10,7 @@ use crate::settings::NotifyFlags;
 use crate::undo::{Image, Recorder, reported};
 use crate::value::chunk::End;
 use crate::value::item::Item;
+use std::iter::once;
 
 const READ: Spec = Spec {
     group: Group::List,
@@ -219,9 +220,11 @@ fn lset(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     check_elements(a.from(3))?;
     let (key, limit) = (x.key(a.at(1)), limit(x));
     let list = x.list_mut(&key)?.ok_or(Error::NoSuchKey)?;
-    if !list.set(integer(a.at(2))?, a.at(3), limit) {
+    let index = integer(a.at(2))?;
+    if !list.grow(once(a.at(3)), limit, |list| list.set(index, a.at(3), limit)) {
         return Err(Error::IndexOutOfRange);
     }
+    list.after_shrinking(limit);
     r.ok();
     x.changed(&key);
     x.event(NotifyFlags::LIST, "lset", &key);
@@ -284,7 +287,9 @@ fn linsert(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
         return Ok(());
     };
     let (pivot, element) = (a.at(3), a.at(4));
-    let inserted = if after { list.insert_after(pivot, element, limit) } else { list.insert_before(pivot, element, limit) };
+    let inserted = list.grow(once(element), limit, |list| {
+        if after { list.insert_after(pivot, element, limit) } else { list.insert_before(pivot, element, limit) }
+    });
     if !inserted {
         r.integer(-1);
         return Ok(());
@@ -340,6 +345,7 @@ fn lrem(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     let emptied = list.is_empty();
     r.integer(removed as i64);
     if removed > 0 {
+        list.after_shrinking(limit);
         x.changed_by(&key, removed as u64);
         x.event(NotifyFlags::LIST, "lrem", &key);
     }
@@ -383,12 +389,14 @@ fn image_of_ltrim(before: &mut Recorder<'_>, a: Args<'_>) -> Option<Image> {
 fn ltrim(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     let (start, stop) = (integer(a.at(2))?, integer(a.at(3))?);
     let key = x.key(a.at(1));
+    let limit = limit(x);
     let Some(list) = x.list_mut(&key)? else {
         r.ok();
         return Ok(());
     };
     let before = list.len();
     list.trim(start, stop);
+    list.after_shrinking(limit);
     let kept = list.len();
     r.ok();
     x.event(NotifyFlags::LIST, "ltrim", &key);

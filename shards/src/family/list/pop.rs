@@ -1,6 +1,6 @@
 //! Removing elements from an end of a list: LPOP, RPOP, LMPOP, and their blocking forms.
 
-use super::{ENDS, end_of, number_from, taken, write_item};
+use super::{ENDS, end_of, limit, number_from, taken, write_item};
 use crate::command::{AclCategory, Arg, ArgFlags, ArgKind, Args, Command, Flags, Group, KeyAccess, KeySpec, Spec};
 use crate::error::{CommandResult, Error};
 use crate::exec::{Exec, ShardCommand};
@@ -9,6 +9,7 @@ use crate::keyspace::waiters::{Awaited, TimeoutReply, Wait};
 use crate::reply::Reply;
 use crate::value::List;
 use crate::value::chunk::End;
+use crate::value::list::ListLimit;
 
 const TAKEN: KeyAccess = KeyAccess::RW.with(KeyAccess::ACCESS).with(KeyAccess::DELETE);
 
@@ -56,12 +57,13 @@ fn pop(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>, end: End) -> CommandRes
     }
     let count = pop_count(a)?;
     let key = x.key(a.at(1));
+    let limit = limit(x);
     match x.list_mut(&key)? {
         None if count.is_none() => r.null(),
         None => r.null_array(),
         Some(_) if count == Some(0) => r.array(0),
         Some(list) => {
-            let popped = write_popped(list, end, count, r);
+            let popped = write_popped(list, end, count, limit, r);
             let emptied = list.is_empty();
             taken(x, end, &key, emptied);
             x.changed_by(&key, popped as u64);
@@ -73,7 +75,7 @@ fn pop(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>, end: End) -> CommandRes
 /// Removes up to `count` elements and writes them as an array. Without a count it removes one element and writes it alone.
 /// Returns how many were removed.
 #[inline]
-fn write_popped(list: &mut List, end: End, count: Option<usize>, r: &mut Reply<'_>) -> usize {
+fn write_popped(list: &mut List, end: End, count: Option<usize>, limit: ListLimit, r: &mut Reply<'_>) -> usize {
     let popped = match count {
         None => 1,
         Some(count) => {
@@ -85,6 +87,7 @@ fn write_popped(list: &mut List, end: End, count: Option<usize>, r: &mut Reply<'
     for _ in 0..popped {
         list.pop(end, |item| write_item(r, item));
     }
+    list.after_shrinking(limit);
     popped
 }
 
@@ -143,6 +146,7 @@ fn mpop_options(a: Args<'_>, index: usize) -> Result<(Args<'_>, End, usize), Err
 /// Removes elements from the first of the keys that has a list, and replies an array of the key's name and the elements; false if
 /// no key has a list. The effect names only that key.
 fn pop_first(x: &mut Exec<'_>, keys: Args<'_>, end: End, count: Option<usize>, r: &mut Reply<'_>) -> Result<bool, Error> {
+    let limit = limit(x);
     for name in keys.iter() {
         if !x.may_serve(name) {
             continue;
@@ -151,7 +155,7 @@ fn pop_first(x: &mut Exec<'_>, keys: Args<'_>, end: End, count: Option<usize>, r
         let Some(list) = x.list_mut(&key)? else { continue };
         r.array(2);
         r.bulk(name);
-        let popped = write_popped(list, end, count, r);
+        let popped = write_popped(list, end, count, limit, r);
         let emptied = list.is_empty();
         taken(x, end, &key, emptied);
         // Redis 7.0 does not count a change when a blocked client gets an element.

@@ -95,9 +95,11 @@ fn push(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>, end: End, only_existin
 /// Adds the elements one after another; returns the new length of the list.
 #[inline]
 fn push_all(list: &mut List, elements: Args<'_>, end: End, limit: ListLimit) -> usize {
-    for element in elements.iter() {
-        let pushed = list.push(end, element, limit);
-        debug_assert!(pushed, "elements that are too large have been refused");
-    }
+    list.grow(elements.iter(), limit, |list| {
+        for element in elements.iter() {
+            let pushed = list.push(end, element, limit);
+            debug_assert!(pushed, "elements that are too large have been refused");
+        }
+    });
     list.len()
 }

@@ -11,6 +11,7 @@ use crate::reply::Reply;
 use crate::undo::{Image, Recorder, reported};
 use crate::value::chunk::End;
 use crate::value::{List, Object};
+use std::iter::once;
 
 pub(super) const MOVE: Spec = Spec {
     group: Group::List,
@@ -174,6 +175,7 @@ fn shift(x: &mut Exec<'_>, a: Args<'_>, from: End, to: End, r: &mut Reply<'_>) -
     }
     x.list_mut(&destination)?;
     let Some(list) = x.list_mut(&source)? else { return Ok(false) };
+    let was_listpack = list.is_listpack();
     let moved_len = list.pop(from, |item| {
         write_item(&mut Reply::new(r.out, r.resp3), item);
         item.len()
@@ -181,13 +183,12 @@ fn shift(x: &mut Exec<'_>, a: Args<'_>, from: End, to: End, r: &mut Reply<'_>) -
     // The element is pushed from the reply's buffer, which ends with the element and CR LF whatever the reply's limit.
     let end = r.out.len() - 2;
     let element = &r.out[end - moved_len.unwrap_or(0)..end];
+    let push = |list: &mut List| _ = list.grow(once(element), limit, |list| list.push(to, element, limit));
     match x.list_mut(&destination)? {
-        Some(list) => {
-            list.push(to, element, limit);
-        }
+        Some(list) => push(list),
         None => {
             let mut list = List::new();
-            list.push(to, element, limit);
+            push(&mut list);
             x.store(&destination, NewValue::Object(Object::List(list)), Expiry::Clear);
         }
     }
@@ -198,7 +199,15 @@ fn shift(x: &mut Exec<'_>, a: Args<'_>, from: End, to: End, r: &mut Reply<'_>) -
     }
     x.changed_by(&destination, 0);
     push_event(x, to, &destination);
-    let emptied = x.list_mut(&source)?.is_some_and(|list| list.is_empty());
+    let mut emptied = false;
+    if let Some(list) = x.list_mut(&source)? {
+        // A list that has moved its only element to itself was empty in between, and has forgotten its encoding.
+        if list.is_listpack() && !was_listpack {
+            list.set_listpack(false);
+        }
+        list.after_shrinking(limit);
+        emptied = list.is_empty();
+    }
     taken(x, from, &source, emptied);
     // Redis 7.0 does not count the element that a client had waited for.
     x.changed_by(&source, u64::from(!x.is_served() || x.has(crate::Change::BlockedRunsAgain)));

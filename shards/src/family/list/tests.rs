@@ -422,3 +422,47 @@ fn long_lists_work_at_any_limit() {
         ]);
     }
 }
+
+/// Regression: a list was a listpack whenever it had one chunk. `@` and a number stand for an element of that length.
+#[test]
+fn the_encoding_changes_when_it_does_in_redis() {
+    const LISTPACK: &str = "$8 listpack";
+    const QUICKLIST: &str = "$9 quicklist";
+    let many = format!("RPUSH l{}", " @7".repeat(1000));
+    for (size, lines, want) in [
+        (4, "RPUSH l a b c d", LISTPACK),
+        (4, "RPUSH l a b c d e", QUICKLIST),
+        (4, "RPUSH l a b c d e;RPOP l 2", QUICKLIST),
+        (4, "RPUSH l a b c d e;RPOP l 3", LISTPACK),
+        (4, "RPUSH l a b c d e;LPOP l 3", QUICKLIST),
+        (4, "RPUSH l a b c d e;LMPOP 1 l RIGHT COUNT 3", LISTPACK),
+        (4, "RPUSH l a b c d e;LTRIM l 0 2", QUICKLIST),
+        (4, "RPUSH l a b c d e;LTRIM l 0 1", LISTPACK),
+        (4, "RPUSH l a b x x x;LREM l 0 x", LISTPACK),
+        (4, "RPUSH l a b c d e;RPOP l 2;RPOPLPUSH l m", LISTPACK),
+        (4, "RPUSH m a b c d e;RPOP m;COPY m l", QUICKLIST),
+        (4, "RPUSH m a b c d e;RPOP m;SORT m ALPHA STORE l", LISTPACK),
+        (4, "RPUSH l a b c d;LSET l 0 x", QUICKLIST),
+        (4, "RPUSH l a b c d;LSET l 9 x", QUICKLIST),
+        (4, "RPUSH l a b c d;LINSERT l BEFORE none x", QUICKLIST),
+        (4, "RPUSH l a b c d;LMOVE l l LEFT RIGHT", LISTPACK),
+        (4, "RPUSH l @9000;LTRIM l 0 -1", QUICKLIST),
+        (4, "RPUSH l @9000;LSET l 0 @5000", LISTPACK),
+        (-2, "RPUSH l @8185", LISTPACK),
+        (-2, "RPUSH l @8186", QUICKLIST),
+        (-2, &many, LISTPACK),
+        (-2, "RPUSH m @8185;SORT m ALPHA STORE l", QUICKLIST),
+        (-2, "RPUSH l @5000 @5000;RPOP l", QUICKLIST),
+        (-2, "RPUSH l @5000 @5000;RPOP l;LMOVE l l LEFT LEFT", QUICKLIST),
+        (-2, "RPUSH l @4000 @5000;RPOP l", LISTPACK),
+    ] {
+        let mut s = Session::new();
+        s.shard.settings.version = crate::Version::DEFAULT;
+        s.shard.settings.list_max_listpack_size = size;
+        for line in lines.split(';') {
+            let spelled = |word: &str| word.strip_prefix('@').map_or(word.to_owned(), |len| "x".repeat(len.parse().unwrap()));
+            s.run(&line.split(' ').map(spelled).collect::<Vec<_>>().join(" "));
+        }
+        assert_eq!(s.run("OBJECT ENCODING l"), want, "{lines}");
+    }
+}

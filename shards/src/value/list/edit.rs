@@ -123,7 +123,7 @@ impl List {
         match &mut self.0 {
             Repr::One(_) => {
                 let len = pieces.iter().map(Chunk::count).sum();
-                self.0 = Repr::Many(Box::new(Ring { chunks: pieces.into(), len, depth }));
+                self.0 = Repr::Many(Box::new(Ring { chunks: pieces.into(), len, depth, is_listpack: false }));
             }
             Repr::Many(ring) => {
                 let behind = ring.chunks.split_off(index + 1);
