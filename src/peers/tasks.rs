@@ -1,5 +1,7 @@
 //! Tasks, timers and sockets of the calling thread's executor: glommio, or without io_uring async-executor on epoll.
 
+mod runnable;
+
 use crate::observe::log;
 use crate::reactor::backend::{Backend, Refusal};
 use crate::reactor::features::Features;
@@ -23,6 +25,13 @@ const IO_BYTES: usize = 64 << 10;
 // SAFETY: the only other symbol of this name is a weak one of the same layout.
 #[unsafe(no_mangle)]
 static KVCORE_RING_WAIT_FLAGS: AtomicU32 = AtomicU32::new(0);
+
+/// Whether `syscall.c` has to refuse the calling thread a wait in a ring.
+// SAFETY: the only other symbol of this name is a weak function of the same signature.
+#[unsafe(no_mangle)]
+extern "C" fn kvcore_has_runnable_tasks() -> bool {
+    runnable::exist()
+}
 
 type Polled = Rc<async_executor::LocalExecutor<'static>>;
 
@@ -57,7 +66,7 @@ impl Scheduler {
 
     pub(crate) fn run<T>(&self, main: impl Future<Output = T>) -> T {
         match self {
-            Scheduler::Ring(executor) => executor.run(main),
+            Scheduler::Ring(executor) => executor.run(runnable::counted(main)),
             Scheduler::Polled(executor) => async_io::block_on(executor.run(main)),
         }
     }
@@ -88,7 +97,7 @@ pub(crate) fn spawn(task: impl Future<Output = ()> + 'static) {
     match polled() {
         Some(executor) => executor.spawn(task).detach(),
         // glommio runs a new task at once, up to its first await.
-        None => drop(glommio::spawn_local(async { (future::yield_now().await, task.await) }).detach()),
+        None => drop(glommio::spawn_local(runnable::counted(async { (future::yield_now().await, task.await) })).detach()),
     }
 }
 
