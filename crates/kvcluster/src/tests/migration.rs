@@ -1,9 +1,11 @@
 //! Slots that move between shards, by hand or as a whole, and what a failover or a lost message does to a move.
 
+use super::elections::win_manual_failover;
 use super::recover;
 use super::world::{Files, World, slots_of};
 use crate::Cluster;
 use crate::migration::job::{Outcome, reclaim_delay_ms};
+use crate::node::{Flags, NodeAddress};
 use crate::slot_map::{ByKeys, SlotAccess, Verdict};
 use kvshard::keyspace::slot::SlotId;
 
@@ -213,6 +215,67 @@ fn a_manual_failover_of_the_source_waits_for_the_handover() {
     assert!(world.machine(3).is_replica());
     recover(&mut world);
     assert_eq!([0, 5000].map(|slot| world.owner(2, slot)), [1, 3].map(|host| Some(world.id(host))), "{}", world.story(30));
+}
+
+/// Lets END reach node 1, whose replica has replaced it, and checks that the slots stay with their source.
+fn check_end_is_refused(world: &mut World) {
+    world.cut.remove(&(0, 1));
+    world.run(200);
+    assert_eq!(world.machine(1).imports.jobs()[0].outcome, Some(Outcome::Failed), "{}", world.story(20));
+    recover(world);
+    assert_eq!([0, 6000].map(|slot| world.owner(2, slot)), [0, 4].map(|host| Some(world.id(host))), "{}", world.story(20));
+}
+
+/// Regression: END came to a target whose replica had just won a manual failover. The target had not heard of that, and took the slots
+/// in a new epoch. That epoch also took its own slots back from the replica, whose writes were lost.
+#[test]
+fn a_target_that_hands_over_to_its_replica_takes_no_slots() {
+    let mut world = World::with_cluster(7, 3, 1);
+    hold_back_end(&mut world);
+    win_manual_failover(&mut world, 4);
+    world.cut_off(&[0, 1]);
+    assert!(world.machine(1).failover.is_handing_over());
+    check_end_is_refused(&mut world);
+}
+
+/// Regression: END came to a target that had just become a replica, and the replica claimed the slots.
+#[test]
+fn a_target_that_has_become_a_replica_takes_no_slots() {
+    let mut world = World::with_cluster(7, 3, 1);
+    hold_back_end(&mut world);
+    win_manual_failover(&mut world, 4);
+    world.run_finely_until(1000, |world| world.machine(1).is_replica());
+    check_end_is_refused(&mut world);
+}
+
+/// Regression: a target lost its address because another node answered there, and the source then connected to the empty address. The
+/// simulated network fails on such a connection.
+#[test]
+fn a_source_does_not_call_a_target_that_has_lost_its_address() {
+    for (has_sent_end, reason) in [(false, "are not what they were"), (true, "has gone at the end")] {
+        let mut world = World::with_cluster(7, 3, 0);
+        for host in 0..3 {
+            world.configure(host, |config| config.cluster_require_full_coverage = false);
+        }
+        let target = world.machine(1).view.own_id();
+        let lose_address = |world: &mut World| {
+            world.stop(1);
+            let topology = &mut world.members[0].machine.as_mut().expect("it runs").view.topology;
+            let node = topology.get_mut(topology.find(target).expect("a known node"));
+            node.flags.set(Flags::NO_ADDRESS, true);
+            node.place = NodeAddress::default();
+        };
+        if has_sent_end {
+            hold_back_end(&mut world);
+            lose_address(&mut world);
+        } else {
+            lose_address(&mut world);
+            world.ok(0, Cluster::migrate_slots, &format!("migrateslots slotsrange 0 200 node {target}"));
+        }
+        world.run_until(20_000, |world| !world.machine(0).exports.is_any());
+        assert!(world.told.iter().any(|(.., line)| line.contains(reason)), "{}", world.story(20));
+        assert_eq!(world.owner(2, 0), Some(world.id(0)));
+    }
 }
 
 /// Each node is the source of one migration and the target of another. `data` checks that nothing is lost.

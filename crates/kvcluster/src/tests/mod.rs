@@ -1,6 +1,7 @@
 //! Simulated clusters: checks the guarantees that clients and administrators rely on, under all kinds of failures.
 
 mod data;
+mod elections;
 mod migration;
 mod valkey;
 mod world;
@@ -382,13 +383,7 @@ fn hostile_bytes_change_nothing() {
 /// Nodes and the network fail at random, several at a time; afterwards all agree again, and no epoch had two winners.
 #[test]
 fn random_faults_end_in_agreement() {
-    // Regressions: slots arrive at a primary whose replica has just won a manual failover, before and after it learns of that;
-    // the winner of an election votes for another replica in the same epoch; a target in a minority outranks its replica; a stale
-    // heartbeat demotes a primary; a source connects to a target that has lost its address; a manual failover is won at the
-    // last moment; a candidate's heartbeat arrives after its victory.
-    for seed in
-        seeds(30).chain([1_798_279_860, 2_000_420, 4_000_092, 5_000_246, 5_001_009, 1_798_510_643, 1_844_788_781, 1_804_785_021])
-    {
+    for seed in seeds(30) {
         let mut world = World::with_cluster(seed, 3 + seed as usize % 4, 1 + seed as usize % 2);
         println!("seed {seed}");
         (0..10).for_each(|_| fail_somehow(&mut world));
@@ -399,9 +394,7 @@ fn random_faults_end_in_agreement() {
 /// Faults at random times rarely meet the few milliseconds in which slots change hands. These are aimed at them.
 #[test]
 fn faults_during_a_handover_end_in_agreement() {
-    // Regressions: a manual failover of the source takes the closed slots; a replica's epoch is taken for its former slots (twice);
-    // a manual failover outlasts its primary's pause; it succeeds while the primary stands still.
-    for seed in seeds(30).chain([686, 1988, 2996, 3612, 1_785_220_596]) {
+    for seed in seeds(30) {
         let primaries = 3 + seed as usize % 3;
         let mut world = World::with_cluster(seed, primaries, 1);
         println!("seed {seed}");

@@ -165,6 +165,44 @@ fn a_minority_replaces_nothing() {
     assert!(!world.told.iter().any(|(_, name, _)| *name == "+odown"));
 }
 
+/// Regression: a primary was down for all Sentinels, came back, and was then lost by one of them. That one still counted the others'
+/// reports of the first outage, and replaced a primary whose lease they had just extended. Two fenced nodes took writes.
+#[test]
+fn reports_of_an_earlier_outage_do_not_count() {
+    const PRIMARY: usize = 3;
+    let run_until_told = |world: &mut World, event: &str| {
+        world.told.clear();
+        let until_ms = world.now + 5 * DOWN_AFTER_MS;
+        while !world.told.iter().any(|(host, name, text)| *host == 0 && *name == event && text.starts_with("master")) {
+            assert!(world.now < until_ms, "no {event}: {:#?}", world.told);
+            world.run_for(10);
+        }
+    };
+    for are_late in [false, true] {
+        // Connections this young are not replaced when their replies are late.
+        let mut world = World::new(1, 3, 1, 2);
+        world.run_for(5000);
+        if are_late {
+            world.cut.extend([(1, 0), (2, 0)]);
+        }
+        world.cut.extend((0..3).map(|host| (host, PRIMARY)));
+        run_until_told(&mut world, if are_late { "+sdown" } else { "+odown" });
+        if are_late {
+            // The first Sentinel asks, and the others' reports stay in the network.
+            world.run_for(DOWN_AFTER_MS);
+        }
+
+        // The primary returns. The first Sentinel hears no more of the others, and then loses the primary again.
+        world.cut = [(1, 0), (2, 0)].into();
+        run_until_told(&mut world, "-sdown");
+        world.cut.insert((0, PRIMARY));
+        run_until_told(&mut world, "+sdown");
+        world.cut = [(0, PRIMARY)].into();
+        world.run_for(DOWN_AFTER_MS);
+        assert!(!world.names(0).contains(&"+odown"), "late: {are_late}, {:#?}", world.told);
+    }
+}
+
 #[test]
 fn a_replica_with_priority_zero_is_never_promoted() {
     let mut world = settled(3, 2);
@@ -313,9 +351,7 @@ fn a_lease_does_not_end_without_a_reason() {
 #[test]
 fn two_fenced_nodes_never_write_at_the_same_time() {
     let (mut promotions, mut written) = (0, 0);
-    // Regression seed, found after 640,000 faults: down reports about an earlier outage must not count.
-    const RARE: u64 = 15_934;
-    for seed in seeds().chain([RARE]) {
+    for seed in seeds() {
         let mut world = settled(seed, 3);
         for _ in 0..FAULTS {
             let chosen = world.random.below(3) as usize;
