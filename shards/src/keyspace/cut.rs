@@ -121,7 +121,7 @@ mod tests {
     use crate::codec::rdb::file::{Checksum, Event, FileReader};
     use crate::codec::rdb::{Compression, Dialect, Encoding, ValueLimits};
     use crate::keyspace::long_record::testing::Collector;
-    use crate::keyspace::{Expiry, KeyHasher, NewValue, Value};
+    use crate::keyspace::{Expiry, KeyHasher, NewValue, Value, layout};
     use crate::random::Random;
     use crate::settings::{EvictionPolicy, Settings};
     use std::collections::BTreeMap;
@@ -285,6 +285,31 @@ mod tests {
         let mut records = Vec::new();
         shard.continue_cut(0, usize::MAX, &mut records);
         assert!(records.len() >= 50_000 && shard.cut_waiting_bytes() == 0);
+    }
+
+    /// Regression: a cut came while only some shards had begun a second data set. The others began theirs with the inverted mark, so
+    /// the shards could not be merged after the load.
+    #[test]
+    fn shards_merge_after_a_load_beside_a_cut() {
+        let hasher = KeyHasher::new([1, 2, 3, 4], 2);
+        let [mut early, mut late] = [(); 2].map(|()| Shard::new(hasher.clone(), 3, Settings::default(), 7));
+        let cut_keys = |shard: &mut Shard| {
+            begin(shard, FORM);
+            let step = shard.continue_cut(1000, 1 << 20, &mut Vec::new());
+            assert!(step.ended);
+            step.keys
+        };
+        early.begin_beside();
+        assert_eq!([&mut early, &mut late].map(cut_keys), [0, 0]);
+        late.begin_beside();
+        for (shard, key) in [(&mut early, "b"), (&mut late, "a")] {
+            shard.take_beside(0);
+            // Shards merge only once their cores have passed the invalidations on.
+            shard.tracking.take_news();
+            set(shard, 0, key, "loaded", Expiry::Clear);
+        }
+        layout::merge(&mut [&mut early, &mut late]);
+        assert_eq!(cut_keys(&mut early), 2);
     }
 
     #[test]

@@ -1,4 +1,5 @@
 use super::*;
+use crate::family::testing::Session;
 use crate::keyspace::Value;
 use crate::keyspace::spill::Sweep;
 use crate::random::Random;
@@ -176,4 +177,19 @@ fn values_stay_in_memory_until_their_write_succeeds() {
     disk.settle(&tier);
     assert!(tier.room() == Room::Enough && tier.size().buffered_bytes == 0);
     assert_eq!(bytes_of(&stored), Ok(text(1, 100)));
+}
+
+/// Regression: a read removed one of two fields that had expired at the same time. The hash's next expiry was still the same, so it
+/// counted as unchanged. Its stored value took its place again, with the removed field.
+#[test]
+fn a_field_that_a_read_has_removed_does_not_come_back_with_the_stored_value() {
+    let mut session = Session::new();
+    session.check(&[("HSET h a 1 b 2 c 3", ":3"), ("HPEXPIRE h 10 FIELDS 2 a b", "*2 :1 :1")]);
+    store_all(&mut session.shard);
+    assert!(session.shard.is_stored(0, &session.shard.hasher.key(b"h")));
+    session.now += 20;
+    for _ in 0..2 {
+        session.check(&[("HGET h a", "$-1")]);
+        assert_eq!(session.shard.stats.expired_fields, 1);
+    }
 }

@@ -63,6 +63,7 @@ impl Closing {
 mod tests {
     use super::*;
 
+    /// Regression: a blocked client that was killed, and whose input ended in the same turn, stayed connected for ever.
     #[test]
     fn output_that_was_given_up_is_not_waited_for() {
         let mut closing = Closing::default();

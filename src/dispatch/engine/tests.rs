@@ -7,6 +7,7 @@ use crate::core::client::Blocked;
 use crate::core::connection::{Connection, Stall};
 use crate::core::session::Session;
 use crate::core::stalled::WaitsFor;
+use crate::core::testing;
 use crate::dispatch::clients::blocked::tests::blpop;
 use crate::dispatch::control;
 use crate::dispatch::log::effects::{self, TxnLog};
@@ -505,6 +506,34 @@ fn a_pause_waits_for_running_commands_when_a_load_begins() {
     }
 }
 
+/// Regression: CLIENT PAUSE was confirmed at once during the last save. SHUTDOWN ABORT then let a parked write run during the pause.
+#[test]
+fn a_pause_during_the_last_save_waits_for_parked_writes() {
+    let (mut engine, _to_peers) = lone_engine();
+    let node = engine.host.core.view.node().clone();
+    node.persistence.open();
+    engine.host.core.refresh_conditions();
+    let [writer, pauser] = [1, 2].map(|client| testing::connect(&mut engine.host.core.connections, client));
+    // This lock parks the write, as the save's claim on the shard would.
+    let ticket = engine.host.queue.lock_now(b"a");
+    engine.receive(writer, b"SET a 1\r\n");
+    engine.finish_work();
+    assert!(node.persistence.begin_save(Saving::Shutdown, 0).is_ok());
+    engine.host.core.refresh_conditions();
+    engine.receive(pauser, b"CLIENT PAUSE 100000 WRITE\r\n");
+    engine.finish_work();
+    assert_eq!(engine.host.core.connections[pauser].link.output.buffered(), b"");
+
+    // The shutdown is aborted.
+    node.persistence.release_data();
+    engine.host.core.refresh_conditions();
+    engine.host.release(Release::new(ticket, Returned::Nothing));
+    engine.finish_work();
+    for client in [writer, pauser] {
+        assert_eq!(engine.host.core.connections[client].link.output.buffered(), b"+OK\r\n");
+    }
+}
+
 /// A cut that was begun before the node became a replica has not paused the stream.
 #[test]
 fn a_cut_within_a_part_gets_no_offset() {
@@ -544,10 +573,14 @@ fn the_stream_before_a_new_data_set_is_forgotten() {
 fn full(maxmemory_policy: MaxmemoryPolicy) -> Engine {
     let (mut engine, _to_peers) = lone_engine();
     run_on(shard(&mut engine), "SET a 1");
+    exceed_memory(&mut engine, maxmemory_policy);
+    engine
+}
+
+fn exceed_memory(engine: &mut Engine, maxmemory_policy: MaxmemoryPolicy) {
     engine.host.core.apply_config(Arc::new(Config { maxmemory: 1, maxmemory_policy, ..Config::default() }));
     engine.host.core.refresh_conditions();
     evict::publish_candidate(&engine.host.core.view, &engine.host.core.store);
-    engine
 }
 
 /// Memory may run out after the gate has admitted the transaction.
@@ -570,14 +603,20 @@ fn a_transaction_that_needs_memory_is_refused_when_it_has_its_keys() {
     }
 }
 
-/// Regression: writes got OOM until the shard was back.
+/// Regression: while a busy script held the only shard with keys, writes got OOM instead of BUSY. After the script they got OOM until
+/// the shard was back.
 #[test]
 fn the_keys_of_a_busy_script_are_evictable_as_soon_as_it_ends() {
-    let mut engine = full(MaxmemoryPolicy::AllkeysRandom);
-    let _away = engine.host.take_shard();
-    engine.host.core.view.node().per_core[0].begin_busy(ShardId(1));
-    engine.host.refuse_if_busy();
-    engine.host.work_on_shard();
-    engine.host.core.view.node().per_core[0].end_busy(ShardId(1));
-    assert_eq!(engine.host.lack_of_memory(true), None);
+    let ([mut writer, mut holder], _to_peers) = crate::simulation::node::engines::<2>();
+    run_on(shard(&mut holder), "SET a 1");
+    for engine in [&mut writer, &mut holder] {
+        exceed_memory(engine, MaxmemoryPolicy::AllkeysRandom);
+    }
+    let _away = holder.host.take_shard();
+    holder.host.core.view.own_state().begin_busy(ShardId(1));
+    holder.host.refuse_if_busy();
+    holder.host.work_on_shard();
+    assert_eq!(writer.host.lack_of_memory(true), Some(holder.host.core.view.busy_error()));
+    holder.host.core.view.own_state().end_busy(ShardId(1));
+    assert_eq!(writer.host.lack_of_memory(true), None);
 }

@@ -3,6 +3,7 @@
 use super::{connection, shard};
 use crate::core::log::LogOperation;
 use crate::dispatch::Engine;
+use crate::dispatch::mesh::transfer::{Release, Returned};
 use crate::dispatch::replay::apply::ReceivedPart;
 use crate::exchange::ConnectionId;
 use crate::exchange::durability::Segment;
@@ -117,6 +118,21 @@ fn a_watched_key_that_expires_after_its_grant_breaks_the_transaction() {
         cores[0].run_granted_transactions();
         assert_eq!(replies(&mut cores, client), expected);
     }
+}
+
+/// Regression: EXEC overtook an UNWATCH that waited on another core, and failed for the change of a key that was watched no more.
+#[test]
+fn exec_follows_an_earlier_unwatch() {
+    let (mut cores, client) = two_cores();
+    cores[0].receive(client, b"WATCH a\r\nSET a changed\r\n");
+    assert_eq!(replies(&mut cores, client), "+OK +OK ");
+
+    // On the second core the UNWATCH waits behind its client's GET, which waits for this lock.
+    let ticket = cores[1].host.queue.lock_now(b"{a}locked");
+    cores[0].receive(client, b"GET {a}locked\r\nUNWATCH\r\nWATCH b\r\nMULTI\r\nSET {a}free 1\r\nEXEC\r\n");
+    assert_eq!(replies(&mut cores, client), "");
+    cores[1].host.release(Release::new(ticket, Returned::Nothing));
+    assert_eq!(replies(&mut cores, client), "$-1 +OK +OK +OK +QUEUED *1 +OK ");
 }
 
 #[test]
