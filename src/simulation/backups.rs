@@ -1,6 +1,6 @@
 //! BACKUP beside writes, rewrites and crashes.
 
-use super::runs::scripted;
+use super::scripted::scripted;
 use super::workload::{self, Grammar};
 use super::{End, Simulation, network};
 

@@ -242,3 +242,30 @@ impl Listener {
             .or_else(|| self.subscriptions.iter().find_map(open))
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A script's events are recorded when it ends. The model once expected them all for a client that had subscribed during the
+    /// script, although the node had sent the first ones before.
+    #[test]
+    fn a_subscriber_may_miss_what_a_script_did_before_it_subscribed() {
+        const CHANNEL: &[u8] = b"__keyspace@0__:a";
+        for (changed_at, is_missed) in [(4, false), (5, true)] {
+            let subscription = Subscription {
+                kind: Kind::Channel,
+                name: CHANNEL.to_vec(),
+                asked: 3,
+                since: 5,
+                events_since: 0,
+                messages: BTreeSet::new(),
+                events: BTreeMap::new(),
+            };
+            let mut channels = Channels::default();
+            channels.events.push((CHANNEL.to_vec(), "set"));
+            channels.backdate(0, changed_at);
+            assert_eq!(subscription.misses_events(&channels, false).is_some(), is_missed, "changed at {changed_at}");
+        }
+    }
+}

@@ -1,7 +1,7 @@
 //! Defragmentation and compression in the simulated node. The oracle knows of neither, so any effect on the data is a fault.
 
 use super::End;
-use super::runs::scripted;
+use super::scripted::scripted;
 use super::workload::{self, Grammar};
 use kvconfig::Config;
 

@@ -2,7 +2,7 @@
 //! `cargo test --lib simulation::costs -- --nocapture` prints the table.
 
 use super::node::Life;
-use super::runs::scripted;
+use super::scripted::scripted;
 use super::{Simulation, workload};
 use crate::observe::allocator::ALLOCATIONS;
 use kvconfig::Config;

@@ -1,7 +1,7 @@
 //! Compaction rules between the keys of any cores. Random histories rarely have two series and a rule at once.
 
 use super::End;
-use super::runs::scripted;
+use super::scripted::scripted;
 use super::workload::{self, Grammar};
 
 const LINES: &[&str] = &[

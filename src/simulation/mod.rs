@@ -8,7 +8,8 @@
 //! The histories of a [`fleet`] run the same nodes with simpler clients and more data: slow replicas, and clusters.
 //!
 //! A failure prints its seed and the shortest history found that reproduces it.
-//! `KVCORE_SIMULATE_SEED=<seed> cargo test --lib simulation` replays it.
+//! `KVCORE_SIMULATE_SEED=<seed> cargo test --lib simulation` replays it. Once the fault is mended, a [`scripted`] history or a
+//! unit test stages it on purpose.
 
 mod backups;
 mod caches;
@@ -38,6 +39,7 @@ mod replica;
 mod roles;
 mod runs;
 mod scan;
+mod scripted;
 mod scripts;
 mod session;
 mod state;

@@ -5,6 +5,7 @@
 //! wait or a restart shows up as a different reply or data set.
 
 mod fragments;
+mod tests;
 
 use super::caches::{self, Caches, Read};
 use super::channels::Channels;

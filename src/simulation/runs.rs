@@ -1,12 +1,9 @@
 //! Runs simulations from many seeds, and shrinks a failing one to a short history.
 
-use super::disk::Fault;
 use super::kernel::World;
 use super::random::Random;
-use super::workload::Grammar;
 use super::{End, Simulation};
 use crate::observe::{clock, story};
-use kvconfig::values::AppendFsync;
 use kvconfig::values::MergeShards;
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -106,9 +103,18 @@ impl Plan {
         if is_loaded { Plan { pipeline: 8 * plan.pipeline, pipelining: 90, calm: STEPS, ..plan } } else { plan }
     }
 
-    /// For histories that are about several shards.
-    fn split(seed: u64) -> Plan {
-        Plan { merge_shards: MergeShards::No, ..Plan::new(seed) }
+    /// For scripted histories: split shards, and no replicas, extras or random disk faults.
+    pub(super) fn plain(seed: u64, clients: usize, pipeline: usize) -> Plan {
+        Plan {
+            clients,
+            pipeline,
+            disk_fails: false,
+            has_replica: false,
+            has_extras: false,
+            has_tls: false,
+            merge_shards: MergeShards::No,
+            ..Plan::new(seed)
+        }
     }
 }
 
@@ -331,109 +337,6 @@ fn whatever_happens_the_node_is_what_one_shard_would_be() {
     }
 }
 
-/// A change of the simulation gives a seed another history.
-#[test]
-fn seeds_that_have_found_faults_pass() {
-    keep_panics();
-    for (seed, fault) in [
-        (361_594_687_384_764, "a streamed data set, a REPLICAOF and a mode switch wait for each other"),
-        (447_233_557_354_934, "SHUTDOWN ABORT lets a parked write run during an acknowledged pause"),
-        (862_588_054_161_807, "a key never expires on a core that lends its shard at every cron"),
-        (318_445_796_569_340, "false alarm: a paused script of a client that has left outlasts its node's time as a replica"),
-        (995_156_522_834_677, "the reply after a parked write with CLIENT REPLY OFF does not wait for a failing disk"),
-        (247_580_175_514_331, "after an aborted full sync the node serves clients before all shards are emptied"),
-        (324_540_234_265_410, "false alarm: FAILOVER waits for a replica that refuses PING after a failed save"),
-        (457_404_217_583_575, "false alarm: KEYS on a demoted node lacks an expired hash that its new primary has removed"),
-        (79_847_813_300_161, "false alarm: a replica is promoted before it has caught up with its primary's own promotion"),
-        (906_420_134_464_906, "a mode switch that was refused its locks runs after the next one"),
-        (305_337_013_073_092, "a watched key that had expired is written and deleted while it is lent"),
-        (587_894_298_131_339, "false alarm: a replica is promoted after its primary has freed the backlog"),
-        (11_938_123_488_811, "a blocked BLMOVE over two cores is served while DEBUG LOADAOF begins"),
-        (3_183_485_059_311, "a flush stores its segments in the old manifest after the first base has failed"),
-    ] {
-        assert_eq!(run(&Plan { has_extras: false, has_tls: false, ..Plan::split(seed) }).failure, None, "{fault}");
-    }
-}
-
-#[test]
-fn seeds_with_a_tier_that_have_found_faults_pass() {
-    keep_panics();
-    for (seed, fault) in [
-        (333_558_024_143_671, "a field that a read has removed comes back with the stored value"),
-        (376_367_641_310_178, "a blocked client is answered while its value is read, and served all the same"),
-        (818_930_846_928_255, "a killed script runs the command for whose value it has waited"),
-    ] {
-        assert_eq!(run(&Plan { is_tiered: true, ..Plan::new(seed) }).failure, None, "{fault}");
-    }
-}
-
-#[test]
-fn seeds_with_extras_that_have_found_faults_pass() {
-    keep_panics();
-    for (seed, fault) in [
-        (34_558_976_741_331, "a pause is confirmed while DEBUG RELOAD waits for a running RESTORE"),
-        (281_920_447_978_926, "false alarm: a client subscribes after a long script has sent its first events"),
-        (166_344_952_619_865, "false alarm: a cuckoo filter outgrows a `maxmemory` that a client has set"),
-        (273_408_324_303_265, "false alarm: the stream beyond a shrunken backlog does not count towards `maxmemory`"),
-        (816_842_974_450_153, "false alarm: a replica with a full disk has reached its longest backoff"),
-        (804_342_278_010_034, "a message that was held for the disk reaches a later subscription"),
-        (508_579_686_920_201, "false alarm: an administrator promotes a demoted node that still has a client's pipeline"),
-    ] {
-        assert_eq!(run(&Plan::split(seed)).failure, None, "{fault}");
-    }
-}
-
-/// Regression: WATCH failed with "A transaction or script holds the keys" just after another core's busy script had ended.
-#[test]
-fn watch_waits_for_the_shard_of_a_script_that_has_just_ended() {
-    keep_panics();
-    for seed in [10, 26, 93] {
-        assert_eq!(run(&Plan { has_extras: true, has_tls: false, ..Plan::split(seed) }).failure, None, "seed {seed}");
-    }
-}
-
-/// Regression: EXEC overtook an UNWATCH that waited on another core, and saw the change of a key that was watched no more.
-#[test]
-fn exec_follows_an_earlier_unwatch() {
-    keep_panics();
-    assert_eq!(run(&Plan::split(711_464_863_452_157)).failure, None);
-}
-
-/// Regression: a blocked client that was killed, and whose input ended in the same turn, stayed connected for ever.
-#[test]
-fn a_killed_client_is_closed_also_if_its_input_ends() {
-    keep_panics();
-    assert_eq!(run(&Plan { compacts: false, ..Plan::split(907_908_353_916_500) }).failure, None);
-}
-
-/// Regression: with the disk full, a transaction that ran for a client of another core was acknowledged before it was written.
-#[test]
-fn a_caller_on_another_core_waits_for_a_full_disk() {
-    keep_panics();
-    assert_eq!(run(&Plan::split(485_381_927_883_730)).failure, None);
-}
-
-/// Regression: clients connected to a promoted replica between the REPLICAOF and the CLIENT KILL of its Sentinel.
-#[test]
-fn clients_move_after_the_sentinel_s_transaction() {
-    keep_panics();
-    assert_eq!(run(&Plan::split(670_261_244_202_576)).failure, None);
-}
-
-/// Regression: a write got OOM while a busy script held the only shard with keys.
-#[test]
-fn a_busy_script_causes_no_oom() {
-    keep_panics();
-    assert_eq!(run(&Plan { has_extras: true, has_tls: false, ..Plan::split(30_679_919_949_192) }).failure, None);
-}
-
-/// Regression: a cut came while only some shards had begun a second data set, and left them with different marks.
-#[test]
-fn shards_merge_after_a_load_beside_a_cut() {
-    keep_panics();
-    assert_eq!(run(&Plan::new(288_745_901_960_449)).failure, None);
-}
-
 #[test]
 fn a_seed_repeats_everything() {
     keep_panics();
@@ -450,160 +353,4 @@ fn a_seed_repeats_everything() {
         assert!(first == second, "seed {seed}: {differs:?}, {:?}, {:?}", first.2, second.2);
         assert_eq!(first.0.iter().any(|line| line.contains(" decrypts: ")), seed > 4, "seed {seed}");
     }
-}
-
-/// Runs `history` for the first `seeds` seeds, without replicas or random disk faults. `history` must start the node itself.
-pub(super) fn scripted(seeds: u64, clients: usize, pipeline: usize, history: impl Fn(&mut Simulation) -> Result<(), String>) {
-    for seed in 1..=seeds {
-        let mut simulation = Simulation::new(Plan {
-            clients,
-            pipeline,
-            disk_fails: false,
-            has_replica: false,
-            has_extras: false,
-            has_tls: false,
-            ..Plan::split(seed)
-        });
-        let outcome = history(&mut simulation);
-        drop(simulation);
-        super::leave();
-        assert_eq!(outcome, Ok(()), "seed {seed}");
-    }
-}
-
-/// Starts a node, then shuts it down and restarts it `times` times while clients write.
-fn shut_down_under_writes(simulation: &mut Simulation, appendonly: bool, times: usize) -> Result<(), String> {
-    simulation.grammar = Grammar::of(&["SET k u", "SET k u", "MSET k u k u"], 0);
-    let config = &mut simulation.config;
-    (config.appendonly, config.appendfsync, config.maxmemory) = (appendonly, AppendFsync::No, 0);
-    simulation.begin();
-    for _ in 0..times {
-        (0..100).try_for_each(|_| simulation.step(false))?;
-        simulation.end(End::Shutdown)?;
-    }
-    simulation.rest()
-}
-
-/// Random histories rarely have a client write in a node's last milliseconds.
-#[test]
-fn what_is_answered_until_the_end_is_logged() {
-    scripted(60, 10, 1, |simulation| shut_down_under_writes(simulation, true, 3));
-}
-
-/// Writes acknowledged during shutdown, without an append-only file. Sometimes SHUTDOWN ABORT arrives just as the shutdown is
-/// decided.
-#[test]
-fn what_is_answered_until_the_end_is_in_the_last_save() {
-    scripted(100, 10, 4, |simulation| shut_down_under_writes(simulation, false, 8));
-}
-
-/// Other histories rarely end a node while its start writes the first base.
-#[test]
-fn a_node_can_be_shut_down_at_any_step_of_its_first_start() {
-    scripted(100, 0, 1, |simulation| {
-        simulation.config.appendonly = true;
-        simulation.begin();
-        (0..simulation.plan.seed).try_for_each(|_| simulation.step(true))?;
-        // As when all cores have ended before the coordinator's next step.
-        let node = &simulation.life().node;
-        node.shutdown.request();
-        node.persistence.give_up.store(true, std::sync::atomic::Ordering::Relaxed);
-        simulation.wait_for(|simulation| simulation.life().end().is_some(), |_| "the node does not end".to_owned())?;
-        simulation.life().end().unwrap_or(Ok(()))
-    });
-}
-
-/// Regression: a log whose sync had failed, and that had nothing left to write, stayed failing after `appendonly no`.
-#[test]
-fn a_failed_sync_is_forgotten_when_appending_stops() {
-    scripted(10, 0, 1, |simulation| {
-        let config = &mut simulation.config;
-        (config.appendonly, config.appendfsync, config.maxmemory) = (true, AppendFsync::EverySec, 0);
-        simulation.begin();
-        simulation.wait_for_log()?;
-        let (world, node) = (simulation.world.clone(), simulation.life().node.clone());
-        // The second write comes just after a sync, so its own sync is a second away.
-        for line in ["SET a 1", "WAITAOF 1 0 0", "SET a 2"] {
-            simulation.ask_until_heard(&world, &[line.to_owned()])?;
-        }
-        world.borrow_mut().disk.fault = Some(Fault::Broken);
-        simulation.wait_for(|_| node.persistence.aof().consecutive_failures > 0, |_| "no rewrite fails".to_owned())?;
-        world.borrow_mut().disk.fault = None;
-        // The sync is repeated after a second, and the rewrite after five.
-        let until_ms = clock::wall_ms() + 2000;
-        simulation.wait_for(|_| clock::wall_ms() > until_ms, |_| "no time passes".to_owned())?;
-        assert!(node.persistence.aof_error().is_some());
-        simulation.ask_until_heard(&world, &["CONFIG SET appendonly no".to_owned()])?;
-        simulation.wait_for(|_| node.persistence.aof_error().is_none(), |_| "the error stays".to_owned())
-    });
-}
-
-/// Regression: the headers of new segments counted as growth, so a small log was rewritten for ever, and no save had its turn.
-#[test]
-fn a_log_without_writes_is_not_rewritten_again() {
-    scripted(10, 0, 1, |simulation| {
-        let config = &mut simulation.config;
-        (config.appendonly, config.auto_aof_rewrite_percentage, config.auto_aof_rewrite_min_size) = (true, 1, 1);
-        simulation.begin();
-        simulation.wait_for_log()?;
-        simulation.ask_until_heard(&simulation.world.clone(), &["SET a 1".to_owned()])?;
-        let until_ms = clock::wall_ms() + 5000;
-        simulation.wait_for(|_| clock::wall_ms() > until_ms, |_| "no time passes".to_owned())?;
-        let rewrites = simulation.life().node.persistence.aof().rewrites;
-        if (1..=3).contains(&rewrites) { Ok(()) } else { Err(format!("{rewrites} rewrites")) }
-    });
-}
-
-/// If the first base is in place but its directory cannot be synced, the node must retry. Otherwise a power cut could lose the
-/// whole log.
-#[test]
-fn a_first_base_is_written_again_wherever_the_disk_fails() {
-    scripted(40, 0, 1, |simulation| {
-        simulation.config.appendonly = false;
-        simulation.begin();
-        simulation.ask_until_heard(&simulation.world.clone(), &["CONFIG SET appendonly yes".to_owned()])?;
-        let manifest = simulation.world.borrow().disk.root().join("appendonlydir/appendonly.aof.manifest");
-        let fails_at = simulation.steps + simulation.plan.seed.pow(3);
-        let is_time = |simulation: &mut Simulation| simulation.steps >= fails_at || manifest.exists();
-        simulation.wait_for(is_time, |_| "there is no manifest".to_owned())?;
-        simulation.world.borrow_mut().disk.fault = Some(Fault::Broken);
-        (0..200).try_for_each(|_| simulation.step(true))?;
-        simulation.world.borrow_mut().disk.fault = None;
-        simulation.wait_for_log()
-    });
-}
-
-/// Random histories rarely restart a script on one core while an earlier command of its client is in flight to a third core.
-#[test]
-fn no_script_overtakes_its_client_s_commands() {
-    scripted(80, 4, 8, |simulation| {
-        simulation.grammar = Grammar::of(&["GETSET k u"], 10);
-        (simulation.config.spread_connections, simulation.config.appendonly) = (true, true);
-        simulation.begin();
-        (0..STEPS).try_for_each(|_| simulation.step(false))
-    });
-}
-
-/// Random histories rarely grow a filter to its limit, where a command adds only some of its items.
-#[test]
-fn a_filter_at_its_limit_is_the_same_after_a_restart() {
-    const LINES: &[&str] = &[
-        "DEL k",
-        "CF.RESERVE k 4 EXPANSION 256",
-        "CF.INSERT k NOCREATE ITEMS v A A A A A v",
-        "CF.ADD k A",
-        "BF.INSERT k CAPACITY 2 EXPANSION 32768 ERROR 0.0001 ITEMS v v v",
-        "BF.ADD k v",
-    ];
-    scripted(12, 4, 4, |simulation| {
-        simulation.grammar = Grammar::of(LINES, 20);
-        (simulation.config.appendonly, simulation.config.maxmemory) = (true, 0);
-        simulation.begin();
-        (0..5000).try_for_each(|_| simulation.step(false))?;
-        simulation.rest()?;
-        let errors = simulation.ask_until_heard(&simulation.world.clone(), &["INFO errorstats".to_owned()])?;
-        assert!(String::from_utf8_lossy(&errors[0]).contains("errorstat_OOM"), "no filter has reached its limit");
-        simulation.end(End::Shutdown)?;
-        simulation.rest()
-    });
 }

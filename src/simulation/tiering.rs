@@ -4,7 +4,7 @@
 
 use super::End;
 use super::random::Random;
-use super::runs::scripted;
+use super::scripted::scripted;
 use super::workload::{self, Grammar};
 use crate::core::tiering::file::{DirectIo, TierFile, window};
 use crate::reactor::{Errno, Token};

@@ -1,7 +1,7 @@
 //! Counts what the cores do for each other at 2 to 64 cores. `cargo test --lib simulation::traffic -- --nocapture` prints the table.
 
 use super::node::Life;
-use super::runs::scripted;
+use super::scripted::scripted;
 use super::{Simulation, workload};
 
 const CORES: [usize; 4] = [2, 8, 32, 64];

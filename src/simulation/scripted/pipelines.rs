@@ -1,0 +1,15 @@
+//! The commands of a pipeline take effect in their order, on whichever cores they run.
+
+use super::scripted;
+use crate::simulation::workload::Grammar;
+
+/// Random histories rarely restart a script on one core while an earlier command of its client is in flight to a third core.
+#[test]
+fn no_script_overtakes_its_client_s_commands() {
+    scripted(80, 4, 8, |simulation| {
+        simulation.grammar = Grammar::of(&["GETSET k u"], 10);
+        (simulation.config.spread_connections, simulation.config.appendonly) = (true, true);
+        simulation.begin();
+        (0..20_000).try_for_each(|_| simulation.step(false))
+    });
+}
