@@ -27,7 +27,7 @@ use crate::exchange::slots::NewestSlots;
 use crate::exchange::worker::Worker;
 use crate::observe::clock::Moment;
 use crate::observe::large_blocks;
-use crate::observe::{clock, crash, greeting, log, memory, supervisor};
+use crate::observe::{clock, crash, greeting, log, memory, supervisor, watchdog};
 use crate::peers;
 use crate::peers::executor::{Bus, Executor};
 use crate::peers::member::Member;
@@ -150,6 +150,7 @@ fn run(launch: Launch, Prepared { registry, users, sentinel }: Prepared) -> Resu
     if supervisor::is_service() {
         Thread::start_plain("supervisor".to_owned(), None, || supervisor::send_queued())?;
     }
+    Thread::start_plain("watchdog".to_owned(), None, || watchdog::run())?;
     let backend = Backend::choose(&config)?;
     let of_memory = container::memory_warning(config.maxmemory).filter(|_| mode.has_data());
     listener::backlog_warning(config.tcp_backlog).into_iter().chain(of_memory).for_each(|warning| log::warning(&warning));

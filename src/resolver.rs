@@ -3,6 +3,7 @@
 //! The threads serve the whole process. Callers that ask for a name while it is being looked up share that lookup, so retries
 //! do not pile up.
 
+use crate::observe::watchdog::{Importance, WatchedQueue};
 use crossbeam_channel::{Receiver, Sender, bounded};
 use std::collections::HashMap;
 use std::net::{IpAddr, ToSocketAddrs};
@@ -42,7 +43,10 @@ pub(crate) fn open() {
 
 /// The body of each of the [`THREADS`]; to be called after [`open`]. Runs as long as the process.
 pub(crate) fn serve() {
-    QUEUE.get().iter().flat_map(|(_, queue)| queue).for_each(look_up);
+    let Some((_, queue)) = QUEUE.get() else { return };
+    for host in WatchedQueue::new(Importance::Auxiliary, queue.clone()) {
+        look_up(host);
+    }
 }
 
 /// Begins a lookup. The answer arrives in the returned channel.

@@ -10,6 +10,14 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} cannot be scraped, or refuses INFO."
 
+      - alert: KvcoreThreadStuck
+        expr: kvcore_stuck_threads > 0
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "A thread of {{ $labels.instance }} has work and makes no progress."
+
       - alert: KvcoreAlertsBlind
         expr: kvcore_sentinel_up == 0 or kvcore_scrape_refused{cmd=~"(cluster|sentinel).*"} == 1
         for: 15m

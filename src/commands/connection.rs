@@ -37,10 +37,14 @@ fn ping(c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
         return Err(Error::wrong_arity("ping"));
     }
     // Other clients may still use the other shards. A Sentinel asks for the whole node, and kills the script or fails over.
-    if c.client().name.as_ref().is_some_and(|name| name.starts_with(b"sentinel-") && name.ends_with(b"-cmd"))
-        && let Some((shard, _)) = c.core.view.node().each_core().find(|(_, core)| core.is_busy())
-    {
-        return Err(c.core.view.node().busy_error_of(shard));
+    if c.client().name.as_ref().is_some_and(|name| name.starts_with(b"sentinel-") && name.ends_with(b"-cmd")) {
+        let node = c.core.view.node();
+        if let Some((shard, _)) = node.each_core().find(|(_, core)| core.is_busy()) {
+            return Err(node.busy_error_of(shard));
+        }
+        if node.replication.heartbeat.is_stuck() || node.each_core().any(|(_, core)| core.heartbeat.is_stuck()) {
+            return Err(Error::Text("ERR A thread of this server is stuck, see INFO server"));
+        }
     }
     let client = c.client();
     if client.is_subscribed() && !client.session.resp3 {

@@ -19,9 +19,9 @@ use crate::core::shared::Node;
 use crate::exchange::coordinator::{Order, ToCores};
 use crate::exchange::peers::ToPeers;
 use crate::exchange::phase::Phase;
+use crate::observe::watchdog::{Importance, WatchedQueue};
 use crate::observe::{log, supervisor};
 use crate::persistence::disk::FileLayer;
-use crate::wait;
 use aof::Aof;
 use backup::Backup;
 use crossbeam_channel::{Receiver, Sender};
@@ -56,6 +56,7 @@ impl Coordinator {
     /// The node's other threads must wait until `barrier` is dropped. By then clients get -LOADING or, if there is nothing to
     /// load, startup is complete, so no client can write keys or files that would interfere with startup.
     pub(crate) fn run(mut self, disk: &mut impl FileLayer, barrier: Sender<()>, loaded: impl FnOnce()) -> Result<(), String> {
+        let mut orders = WatchedQueue::new(Importance::Auxiliary, self.orders.clone());
         let _account = Account::Saves.enter();
         let config = self.node.current_config();
         let has_files = config.appendonly || config.dbfilename.path().exists() || !config.preload_file.is_empty();
@@ -75,7 +76,7 @@ impl Coordinator {
             Err(LoadError::NodeEnds) => return Ok(()),
             Err(LoadError::Fatal(message)) => return Err(message),
         }
-        while let Some(order) = self.put_off.pop_front().or_else(|| wait::receive(&self.orders).ok()) {
+        while let Some(order) = self.put_off.pop_front().or_else(|| orders.next()) {
             match order {
                 Order::Snapshot(snapshot) => self.save(disk, *snapshot),
                 Order::Reload(reload) => self.reload(reload),

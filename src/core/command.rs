@@ -170,6 +170,8 @@ pub(crate) struct Gather {
     pub is_deferred: bool,
     /// It is a search, and the client's next ones may begin before it is answered.
     pub may_overlap: bool,
+    /// Threads that are stuck are not asked, and their parts are missing. Only for [`Gather::up_to_date`].
+    pub skips_stuck: bool,
 }
 
 /// Writes the reply, or returns the next gathering to run.
@@ -255,7 +257,18 @@ impl Gather {
         let needs = Needs::Nothing;
         let asks = AsksPeers::Nothing;
         let own_part = OwnPart::AtOnce;
-        Gather { on, needs, asks, own_part, outlives_client: false, is_deferred: false, may_overlap: false, job, finish }
+        Gather {
+            on,
+            needs,
+            asks,
+            own_part,
+            outlives_client: false,
+            is_deferred: false,
+            may_overlap: false,
+            skips_stuck: false,
+            job,
+            finish,
+        }
     }
 
     /// Runs `job` on every core, and answers OK.
@@ -336,9 +349,9 @@ impl Gather {
         Gather { job, finish, ..self }.awaiting_all_keys()
     }
 
-    /// For figures about the data set: they include every command that has been answered.
+    /// For figures about the data set: they include every command that has been answered, unless a thread is stuck.
     pub(crate) fn up_to_date(self) -> Gather {
-        self.awaiting_all_keys().asking_peers()
+        Gather { skips_stuck: true, ..self.awaiting_all_keys().asking_peers() }
     }
 
     /// For figures about other nodes: they include every command that has been answered.

@@ -16,6 +16,7 @@ use crate::exchange::worker::Worker;
 use crate::observe::clock::Moment;
 use crate::observe::cpu::CpuTime;
 use crate::observe::slowlog::REASONS;
+use crate::observe::watchdog::Heartbeat;
 use crate::observe::{events, log, supervisor};
 use crate::system::oom_score;
 use crossbeam_channel::Sender;
@@ -100,6 +101,7 @@ pub(crate) type Relisten = Box<dyn Fn(&Config) -> bool + Send + Sync>;
 #[repr(align(128))]
 #[derive(Default)]
 pub(crate) struct PerCore {
+    pub heartbeat: Arc<Heartbeat>,
     pub connections: AtomicUsize,
     /// Connections that are on their way from other cores.
     pub arriving: AtomicUsize,

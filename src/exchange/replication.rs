@@ -2,6 +2,7 @@
 
 use super::peers::{Mailbox, PeerConnection, ToPeers};
 use super::traffic::Traffic;
+use crate::observe::watchdog::Heartbeat;
 use crossbeam_channel::Receiver;
 use crossbeam_utils::CachePadded;
 use kvconfig::Config;
@@ -98,6 +99,8 @@ pub(crate) struct Replication {
     place: Mutex<(i64, Option<(i64, u64)>)>,
     facts: Mutex<Arc<Facts>>,
     mailbox: Mailbox,
+    /// That of the peers thread.
+    pub heartbeat: Arc<Heartbeat>,
 }
 
 /// Pending requests from [`Peers`](crate::peers::Peers) to the shards. The first core checks for them every turn.
@@ -162,6 +165,11 @@ impl Upstream {
             priority @ 1.. if self.skipped_writes > 0 => priority.saturating_add(PENALTY).min(i32::MAX as u32),
             priority => priority,
         }
+    }
+
+    /// The state of a link that nobody has served for so long.
+    pub(crate) fn unserved_for(self, seconds: u64) -> Upstream {
+        Upstream { is_up: false, last_io_s: -1, down_since_s: self.down_since_s.or(Some(seconds as i64)), ..self }
     }
 
     /// The state before the first attempt to connect.
@@ -265,6 +273,7 @@ impl Replication {
             place: Mutex::new((0, None)),
             facts: Mutex::new(Arc::new(facts)),
             mailbox,
+            heartbeat: Arc::default(),
         };
         replication.count_good_replicas(config);
         (replication, messages)

@@ -3,7 +3,7 @@
 //! It runs jobs in the order of their arrival, and does nothing else: no job waits for the network, a name server or another thread.
 
 use super::coordinator::ToCores;
-use crate::wait;
+use crate::observe::watchdog::{Importance, WatchedQueue};
 use crossbeam_channel::{Receiver, Sender, unbounded};
 
 /// A computation. It gets the means to tell a core of its result.
@@ -39,7 +39,8 @@ impl Worker {
 
     /// The thread's body.
     pub(crate) fn run(&self, to_cores: &ToCores) {
-        while let Ok(Some(job)) = wait::receive(&self.queue) {
+        let mut jobs = WatchedQueue::new(Importance::Vital, self.queue.clone());
+        while let Some(Some(job)) = jobs.next() {
             job(to_cores);
         }
     }

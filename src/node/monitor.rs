@@ -4,6 +4,7 @@ use super::threads::Thread;
 use super::{listen, listen_options};
 use crate::core::shared::Node;
 use crate::exchange::coordinator::{ToCore, ToCores};
+use crate::observe::watchdog::{self, Heartbeat, Importance};
 use crate::observe::{events, log};
 use crate::reactor::listener::ListenOptions;
 use crate::system::cpu_set::CpuSet;
@@ -41,12 +42,16 @@ pub(crate) fn start(
     let monitor = Monitor::new(listeners).map_err(|error| format!("Can't serve metrics-port: {}", limits::explain(&error)))?;
     Thread::start_plain("kvcore-metrics".to_owned(), cpu, move || {
         let (to_cores, of_status) = (Rc::new(to_cores), node.clone());
+        let heartbeat = Arc::<Heartbeat>::default();
+        let _watch = watchdog::watch_loop(Importance::Auxiliary, &heartbeat);
         monitor.run(monitor::Node {
             connect: connector(to_cores.clone()),
             connect_sentinel: to_sentinel.map(Rc::new).map(connector),
             ask_cores: Box::new(move || ask_cores(&to_cores).boxed_local()),
             status: Box::new(move || status(&of_status)),
             events: events::last,
+            stuck_threads: watchdog::stuck_threads,
+            beat: Box::new(move || heartbeat.beat()),
             tls: Box::new(move || tls(&node)),
             check_system: Box::new(|| system::check(&system::Machine::this(), system::Role::Store)),
             warn: log::warning,

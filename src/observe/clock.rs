@@ -154,10 +154,7 @@ pub(crate) fn thread_cpu_nanos() -> u64 {
     if simulated::is_on() {
         return simulated::WORKED.get().as_nanos() as u64;
     }
-    let mut time = libc::timespec { tv_sec: 0, tv_nsec: 0 };
-    // SAFETY: `time` is writable for the call. It cannot fail with this clock.
-    unsafe { libc::clock_gettime(libc::CLOCK_THREAD_CPUTIME_ID, &mut time) };
-    time.tv_sec as u64 * 1_000_000_000 + time.tv_nsec as u64
+    super::cpu::ThreadClock::OWN.nanos()
 }
 
 /// The time of a simulated node, advanced by the simulation. Each test thread has its own.

@@ -1,4 +1,5 @@
-//! What the node reports about itself: slow commands, latency events, the log, its last events, its memory, its state for a service manager.
+//! What the node reports about itself: slow commands, latency events, the log, its last events, its memory, its state for a service manager,
+//! its stuck threads.
 
 pub(crate) mod allocator;
 pub(crate) mod clock;
@@ -19,3 +20,4 @@ pub(crate) mod slowlog;
 #[cfg(test)]
 pub(crate) mod story;
 pub(crate) mod supervisor;
+pub(crate) mod watchdog;

@@ -7,6 +7,7 @@
 //! abstract sockets.
 
 use super::log;
+use super::watchdog::{self, Importance};
 use std::collections::VecDeque;
 use std::env;
 use std::io;
@@ -65,6 +66,7 @@ pub(crate) fn notify(state: &'static str) -> bool {
 
 /// Sends the queued states as the manager makes room for them, until the process ends.
 pub(crate) fn send_queued() -> ! {
+    let _watch = watchdog::watch_work(Importance::Auxiliary, || !queue().is_empty());
     loop {
         let state = IS_QUEUED.wait_while(queue(), |queue| queue.is_empty()).unwrap_or_else(PoisonError::into_inner)[0];
         match send(state, Patience::Endless) {

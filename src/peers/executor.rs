@@ -12,6 +12,7 @@ use super::tasks::{self, Scheduler};
 use crate::core::shared::Node;
 use crate::exchange::coordinator::ToCores;
 use crate::exchange::peers::ToPeers;
+use crate::observe::watchdog::{self, Importance};
 use crate::observe::{clock, large_blocks};
 use crate::persistence::disk::Disk;
 use crate::reactor::backend::Backend;
@@ -27,7 +28,6 @@ use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
 use std::rc::{Rc, Weak};
 use std::sync::Arc;
-use std::thread;
 use std::time::Duration;
 
 /// How often [`Peers::tick`] is called.
@@ -87,6 +87,7 @@ pub(crate) fn run(
     to_cores: ToCores,
     bus: Option<Bus>,
 ) -> Result<(), String> {
+    let _watch = watchdog::watch_loop_behind(Importance::Vital, &node.replication.heartbeat, messages.clone());
     // A node of a cluster has others to talk to from the start.
     let first = match &bus {
         Some(_) => None,
@@ -95,6 +96,7 @@ pub(crate) fn run(
             Ok(first) => Some(first),
         },
     };
+    node.replication.heartbeat.beat();
     let (member, listeners) = bus.map(|bus| (bus.member, bus.listeners)).unzip();
     executor.run(async move {
         let listeners = listeners.into_iter().flatten().map(tasks::Listener::new).collect::<Result<Vec<_>, _>>();
@@ -105,13 +107,7 @@ pub(crate) fn run(
             RefCell::new(Peers::new(clock::wall_ms(), node.clone(), to_cores, new_id, sockets, Box::new(Disk), member))
         });
         let ticked = peers.clone();
-        let tick = async move {
-            loop {
-                tasks::sleep(TICK).await;
-                ticked.borrow_mut().tick(clock::wall_ms());
-            }
-        };
-        tasks::spawn(tick);
+        tasks::spawn(keep_ticking(node.clone(), messages.clone(), || TICK, move |now| ticked.borrow_mut().tick(now)));
         let take = |message| peers.borrow_mut().take(clock::wall_ms(), message);
         serve(&node, bell, first, &messages, take, || peers.borrow_mut().stream_on()).await?;
         let began = clock::Moment::now();
@@ -132,24 +128,31 @@ pub(crate) fn run_sentinel(
     to_cores: ToCores,
     machine: Sentinel,
 ) -> Result<(), String> {
+    let _watch = watchdog::watch_loop(Importance::Vital, &node.replication.heartbeat);
     executor.run(async move {
         let driver = Rc::new_cyclic(|driver: &Weak<RefCell<Driver<Sockets>>>| {
             let sockets = Sockets::new(node.clone(), driver.clone());
             RefCell::new(Driver::new(clock::wall_ms(), node.clone(), to_cores, machine, sockets))
         });
         let ticked = driver.clone();
-        let tick = async move {
-            let mut random = Random::new(process::random_words()[0]);
-            loop {
-                let pause_ms = SENTINEL_TICK_MS / 2 + random.below(SENTINEL_TICK_MS / 2);
-                tasks::sleep(Duration::from_millis(pause_ms)).await;
-                ticked.borrow_mut().tick(clock::wall_ms());
-            }
-        };
-        tasks::spawn(tick);
+        let mut random = Random::new(process::random_words()[0]);
+        let pause = move || Duration::from_millis(SENTINEL_TICK_MS / 2 + random.below(SENTINEL_TICK_MS / 2));
+        tasks::spawn(keep_ticking(node.clone(), messages.clone(), pause, move |now| ticked.borrow_mut().tick(now)));
         let take = |message| driver.borrow_mut().take(clock::wall_ms(), message);
         serve(&node, bell, None, &messages, take, || {}).await
     })
+}
+
+/// Calls `tick` with the time, after each `pause`.
+async fn keep_ticking(node: Arc<Node>, messages: Receiver<ToPeers>, mut pause: impl FnMut() -> Duration, tick: impl Fn(i64)) {
+    loop {
+        tasks::sleep(pause()).await;
+        tick(clock::wall_ms());
+        // While messages wait, only taking them is progress.
+        if messages.is_empty() {
+            node.replication.heartbeat.beat();
+        }
+    }
 }
 
 /// Passes each queued message to `take`, and calls `is_empty` whenever the queue is drained. Only here may the thread block, for
@@ -173,10 +176,11 @@ async fn serve(
     loop {
         let mut has_stream = false;
         for message in first.take().into_iter().chain(messages.try_iter()) {
+            node.replication.heartbeat.beat();
             has_stream |= !message.is_urgent();
             match message {
                 ToPeers::Exit => return Ok(()),
-                ToPeers::Sleep(pause) => thread::sleep(pause),
+                ToPeers::Sleep(pause) => node.replication.heartbeat.sleep(pause),
                 message => take(message),
             }
         }

@@ -4,6 +4,7 @@
 
 use super::{Completion, Errno, Token, Wake};
 use crate::core::tiering::file::{DirectIo, TierFile};
+use crate::observe::watchdog::{Importance, WatchedQueue};
 use crossbeam_channel::{Receiver, Sender, unbounded};
 use std::fs::File;
 use std::os::unix::fs::FileExt;
@@ -62,7 +63,11 @@ impl FileThreads {
         if thread.is_none() {
             let (tasks, queue) = unbounded();
             let reporter = self.reporter.clone();
-            let serve = move || queue.into_iter().for_each(|task| reporter.run(task));
+            let serve = move || {
+                for task in WatchedQueue::new(Importance::Auxiliary, queue) {
+                    reporter.run(task);
+                }
+            };
             *thread = std::thread::Builder::new().name(format!("kvcore-{name}")).spawn(serve).ok().map(|_| tasks);
         }
         match thread {

@@ -24,6 +24,7 @@ use crate::dispatch::engine::pipeline::READS_MAX;
 use crate::dispatch::host::Host;
 use crate::dispatch::mesh::message::Adopted;
 use crate::exchange::ConnectionId;
+use crate::observe::watchdog::{self, Importance};
 use crate::observe::{clock, log};
 use commit::Uncommitted;
 use kvheap::Account;
@@ -152,6 +153,7 @@ impl<K: Kernel> Runtime<K> {
 
     /// Runs the core's loop until shutdown is requested.
     pub(crate) fn run(mut self) -> std::io::Result<()> {
+        let watch = watchdog::watch_loop(Importance::Vital, &self.engine.host.core.view.own_state().heartbeat);
         let _account = Account::Clients.enter();
         crate::observe::slabs::enable_cache();
         loop {
@@ -167,6 +169,7 @@ impl<K: Kernel> Runtime<K> {
             self.arm_receives();
             self.end_turn();
             if self.engine.host.core.view.node().shutdown.is_requested() {
+                drop(watch);
                 return self.finish();
             }
             self.run_cron();

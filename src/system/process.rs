@@ -1,6 +1,7 @@
 //! What a process does with the system around it: becoming a daemon, signals, random numbers for ids.
 
 use crate::core::shared::{Node, ShutdownOptions};
+use crate::observe::watchdog::{self, Importance};
 use crate::observe::{log, supervisor};
 use kvconfig::structures::ShutdownBySignal;
 use kvconfig::values::Supervision;
@@ -148,12 +149,19 @@ pub(crate) fn become_script(words: &[OsString]) -> io::Error {
 /// body of a thread: it returns only if signals cannot be awaited.
 pub(crate) fn watch_signals(node: &Node, wake_cores: impl Fn()) -> Result<(), String> {
     let set = shutdown_signals();
+    let patience = libc::timespec { tv_sec: watchdog::BEAT_INTERVAL.as_secs() as _, tv_nsec: 0 };
+    let heartbeat = Default::default();
+    let _watch = watchdog::watch_loop(Importance::Auxiliary, &heartbeat);
     loop {
-        let mut signal = 0;
-        // SAFETY: `set` is a valid signal set and `signal` a live integer.
-        match unsafe { libc::sigwait(&set, &mut signal) } {
-            0 => {}
-            errno => return Err(io::Error::from_raw_os_error(errno).to_string()),
+        heartbeat.beat();
+        // SAFETY: `set` is a valid signal set, `patience` a valid time, and the signal's details may be left out.
+        let signal = unsafe { libc::sigtimedwait(&set, std::ptr::null_mut(), &patience) };
+        if signal < 0 {
+            let error = io::Error::last_os_error();
+            match error.kind() {
+                io::ErrorKind::WouldBlock | io::ErrorKind::Interrupted => continue,
+                _ => return Err(error.to_string()),
+            }
         }
         if node.shutdown.wanted().is_some() && signal == libc::SIGINT {
             log::warning("You insist... exiting now.");

@@ -44,6 +44,7 @@ mod sentinel_partition;
 mod sentinel_safety;
 mod skipped_writes;
 mod slow_peers;
+mod stuck_threads;
 mod time_series;
 mod tls;
 mod tls_files;

@@ -4,7 +4,7 @@
 //! for a fixed time: it polls for what it waits for, with a deadline.
 //!
 //! `KVCORE_BIN` names another program to test instead of the one just built; with redis-server in it the tests test themselves.
-//! `KVCORE_MERGED=1` makes `merge-shards yes` the default of all nodes.
+//! `KVCORE_MERGED=1` makes `merge-shards yes` the default of all nodes, and `KVCORE_TIERED=1` sends their values to disk.
 
 #![allow(dead_code, unused_imports, reason = "each test program uses its own part")]
 
@@ -14,6 +14,7 @@ pub(crate) mod certificates;
 mod client;
 pub(crate) mod clusters;
 pub(crate) mod data;
+pub(crate) mod delay;
 mod exceptions;
 pub(crate) mod following;
 pub(crate) mod http;
@@ -67,6 +68,11 @@ pub(crate) fn setting(name: &str, default: u64) -> u64 {
         Ok(text) => text.parse().unwrap_or_else(|_| panic!("{name}={text} is not a number")),
         Err(_) => default,
     }
+}
+
+/// The factor on the length of tests that repeat one thing to meet a rare case: `KVCORE_DEPTH`, which the long run raises.
+pub(crate) fn depth() -> u64 {
+    setting("KVCORE_DEPTH", 1)
 }
 
 /// The seed of a randomised test, which is printed: `KVCORE_SEED`, or a new one each run.

@@ -7,6 +7,11 @@ redis_programs=(redis-server redis-cli redis-benchmark redis-check-aof redis-che
 
 has() { command -v "$1" >/dev/null; }
 
+# Incremental compilation slows a first build down. A tree that has been built with it keeps it.
+choose_incremental() {
+    compgen -G 'target/debug/incremental/*' >/dev/null || export CARGO_INCREMENTAL="${CARGO_INCREMENTAL:-0}"
+}
+
 # Installs the packages of PROGRAM:PACKAGE[,PACKAGE]... if it may; those that they recommend only with recommends=yes.
 # Only what is missing: Debian's npm conflicts with a Node.js from elsewhere. Stops and disables the services that Debian starts for
 # Prometheus.
@@ -91,6 +96,9 @@ lack() {
         io_uring) # Where io_uring_setup is allowed, it refuses these arguments with EFAULT.
             python3 -c 'import ctypes; ctypes.CDLL(None, use_errno=True).syscall(425, 1, None); exit(ctypes.get_errno() != 14)' ||
                 echo "io_uring is not available" ;;
+        ptrace) # The request is PTRACE_TRACEME.
+            python3 -c 'import ctypes; exit(ctypes.CDLL(None).ptrace(0, 0, None, None) != 0)' ||
+                echo "a process may not trace its children" ;;
         helm) [ -x target/helm/bin/helm ] || echo "there is no target/helm/bin/helm (from conda-forge)" ;;
         api_server)
             for why in kube-apiserver etcd; do

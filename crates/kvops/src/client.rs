@@ -2,12 +2,11 @@
 //!
 //! The server may be of any make, or none at all: memory is taken only for bytes that have arrived.
 
-use async_io::Timer;
-use futures_lite::io::BufReader;
-use futures_lite::{AsyncBufReadExt, AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, FutureExt};
 use std::borrow::Cow;
 use std::io::{self, ErrorKind};
 use std::time::Duration;
+use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader};
+use tokio::runtime::{self, Runtime};
 
 /// Longest line of a reply. Errors and simple strings are lines.
 const LINE_BYTES_MAX: u64 = 64 << 10;
@@ -148,18 +147,20 @@ fn closed() -> io::Error {
 
 /// Gives up `work` when `limit` has passed.
 pub async fn within<T>(limit: Duration, work: impl Future<Output = io::Result<T>>) -> io::Result<T> {
-    let late = async {
-        Timer::after(limit).await;
-        Err(io::Error::new(ErrorKind::TimedOut, format!("no answer within {} seconds", limit.as_secs())))
-    };
-    work.or(late).await
+    let late = |_| io::Error::new(ErrorKind::TimedOut, format!("no answer within {} seconds", limit.as_secs()));
+    tokio::time::timeout(limit, work).await.map_err(late)?
+}
+
+/// Sockets and timers for the thread that blocks on it.
+pub(crate) fn new_runtime() -> io::Result<Runtime> {
+    runtime::Builder::new_current_thread().enable_all().build()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use futures_lite::future::block_on;
-    use futures_lite::io::Cursor;
+    use std::io::Cursor;
 
     fn read(bytes: &[u8]) -> Result<Value, ErrorKind> {
         block_on(Client::new(Cursor::new(bytes.to_vec())).reply()).map_err(|error| error.kind())

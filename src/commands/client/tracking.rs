@@ -199,6 +199,7 @@ fn tracking(c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
     let asks = AsksPeers::Nothing;
     let gather = Gather {
         may_overlap: false,
+        skips_stuck: false,
         on: On::AllCores,
         needs: Needs::Nothing,
         outlives_client: false,

@@ -13,7 +13,8 @@ use std::sync::atomic::Ordering;
 /// Each core does its own I/O, so it stands for one of Redis's I/O threads.
 pub(crate) fn threads(f: &Figures, text: &mut String) {
     text.push_str("# Threads\r\n");
-    for (id, core) in f.cores.iter().enumerate() {
+    for core in &f.cores {
+        let id = core.id;
         let (clients, reads, writes) = (core.clients.connected, core.counters.reads_processed, core.counters.writes_processed);
         text.push_str(&format!("io_thread_{id}:clients={clients},reads={reads},writes={writes}\r\n"));
     }
@@ -226,7 +227,8 @@ pub(crate) fn keyspace(f: &Figures, text: &mut String) {
 
 pub(crate) fn cores(f: &Figures, text: &mut String) {
     text.push_str("# Cores\r\n");
-    for (id, core) in f.cores.iter().enumerate() {
+    for core in &f.cores {
+        let id = core.id;
         let counters = &core.counters;
         let _infallible = write!(
             text,

@@ -11,6 +11,7 @@ use crate::observe::memory;
 use hashbrown::HashSet;
 use kvconfig::Config;
 use kvheap::budget::Balances;
+use kvshard::ShardId;
 use kvshard::keyspace::sizes::KeySizes;
 use kvshard::shard::Stats;
 use std::sync::Arc;
@@ -26,6 +27,7 @@ pub(crate) struct ExtraFigures {
 
 /// One core's figures at one moment.
 pub(crate) struct CoreFigures {
+    pub id: ShardId,
     pub counters: Counters,
     pub keyspace: KeyspaceFacts,
     pub clients: ClientFigures,
@@ -68,6 +70,7 @@ impl CoreFigures {
         keyspace.stats.add(&core.store.scratch().stats);
         let names = |shard| if wanted.channels { core.subscribers.pubsub().channels(shard, None) } else { Vec::new() };
         CoreFigures {
+            id: core.view.id(),
             counters: if wanted.per_command { core.counters.clone() } else { core.counters.totals() },
             clients: ClientFigures::of(core),
             rates: core.profiler.rates.per_second(),
@@ -136,6 +139,7 @@ pub(crate) struct Figures {
     pub config: Arc<Config>,
     /// Milliseconds since 1970.
     pub now: i64,
+    /// Without the cores that are stuck. The sums below lack their parts too.
     pub cores: Vec<CoreFigures>,
     pub counters: Counters,
     pub stats: Stats,

@@ -9,11 +9,12 @@ use crate::exchange::phase::Phase;
 use crate::exchange::replication::Upstream;
 use crate::observe::cpu::CpuTime;
 use crate::observe::slabs;
-use crate::observe::{clock, memory};
+use crate::observe::{clock, memory, watchdog};
 use kvconfig::Directive;
 use kvheap::{Account, budget};
 use kvreplication::link::facts::TransferFacts;
 use kvreplication::primary::facts::ReplicaFacts;
+use kvshard::ShardId;
 use kvshard::keyspace::dictionaries::CompressedFacts;
 use std::ffi::CStr;
 use std::fmt::Write;
@@ -81,10 +82,15 @@ pub(crate) fn server(f: &Figures, text: &mut String) {
     if shutdown.until_ms() > f.now && !shutdown.has_waited() {
         lines!(text, "shutdown_in_milliseconds" => shutdown.until_ms() - f.now,);
     }
+    let stuck = watchdog::stuck_threads();
     lines!(text,
         "kvcore_version" => env!("CARGO_PKG_VERSION"),
         "kvcore_cores" => f.node.cores,
+        "kvcore_stuck_threads" => stuck.len(),
     );
+    for (number, thread) in stuck.iter().enumerate() {
+        let _infallible = write!(text, "kvcore_stuck_thread{number}:name={},seconds={}\r\n", thread.name, thread.seconds);
+    }
 }
 
 /// A directive's value as CONFIG GET shows it.
@@ -351,7 +357,11 @@ pub(crate) fn replication(f: &Figures, text: &mut String) {
     lines!(text,
         "role" => if facts.upstream.is_some() { "slave" } else { "master" },
     );
-    facts.upstream.iter().for_each(|upstream| following(f, upstream, text));
+    match (&facts.upstream, replication.heartbeat.stuck_seconds()) {
+        (Some(upstream), Some(seconds)) => following(f, &upstream.clone().unserved_for(seconds), text),
+        (Some(upstream), None) => following(f, upstream, text),
+        (None, _) => {}
+    }
     lines!(text,
         "connected_slaves" => facts.replicas.len(),
     );
@@ -431,7 +441,7 @@ pub(crate) fn cpu(f: &Figures, text: &mut String) {
     let seconds = |micros: u64| format!("{}.{:06}", micros / 1_000_000, micros % 1_000_000);
     let (all, children) = (CpuTime::of(libc::RUSAGE_SELF), CpuTime::of(libc::RUSAGE_CHILDREN));
     // The first core stands for Redis's main thread; section `cores` shows every core.
-    let first = f.cores.first().map(|core| core.cpu).unwrap_or_default();
+    let first = f.cores.iter().find(|core| core.id == ShardId::FIRST).map(|core| core.cpu).unwrap_or_default();
     text.push_str("# CPU\r\n");
     lines!(text,
         "used_cpu_sys" => seconds(all.system),

@@ -23,6 +23,7 @@ use super::edits::check_order;
 use super::fatal;
 use super::{rdb, resumption};
 use crate::core::shared::Node;
+use crate::observe::watchdog::{self, Importance};
 use crate::observe::{clock, log};
 use crate::persistence::aof_reader::{AofItem, AofReader, Corrupt, End};
 use crate::persistence::checkpoint::{self, PROMOTED};
@@ -32,6 +33,7 @@ use crate::persistence::manifest::{Entry, Manifest};
 use crate::persistence::recovery::{Contents, Recovery, Survey, recover};
 use crate::persistence::segment::{SETTLED, SegmentEncoder};
 use crate::persistence::spanning::{OperationId, SegmentSeq};
+use crossbeam_channel::RecvTimeoutError;
 use kvconfig::Config;
 use kvconfig::structures::os_reason;
 use kvreplication::majority::saved::{Found, Saved};
@@ -211,8 +213,18 @@ fn survey_all<'p>(
     };
     let parts: Vec<Result<Vec<(usize, Surveyed<'p>)>, LoadError>> = std::thread::scope(|scope| {
         // If the system has no thread to spare, this one scans all files.
-        let others: Vec<_> = (1..threads).filter_map(|_| std::thread::Builder::new().spawn_scoped(scope, work).ok()).collect();
+        let (running, ended) = crossbeam_channel::bounded::<()>(0);
+        let start = |running| {
+            std::thread::Builder::new().name("kvcore-scan".to_owned()).spawn_scoped(scope, move || {
+                let _running = running;
+                let _watch = watchdog::watch_work(Importance::Auxiliary, || true);
+                work()
+            })
+        };
+        let others: Vec<_> = std::iter::repeat_n(running, threads.saturating_sub(1)).flat_map(start).collect();
         let own = work();
+        // Waking up shows the watchdog that this thread is not the one that is stuck.
+        while crate::wait::receive_within(&ended, watchdog::BEAT_INTERVAL) == Err(RecvTimeoutError::Timeout) {}
         others.into_iter().map(|other| other.join().expect("reading does not panic")).chain([own]).collect()
     });
     let mut all = Vec::with_capacity(entries.len());

@@ -3,6 +3,7 @@
 use crate::core::counters::{BUCKETS, bucket};
 use crate::observe::clock::Moment;
 use crate::observe::log;
+use crate::observe::watchdog::{Importance, WatchedQueue};
 use crate::wait;
 use crossbeam_channel::{Sender, unbounded};
 use crossbeam_utils::CachePadded;
@@ -105,7 +106,11 @@ impl TierFile {
         }
         let (jobs, queue) = unbounded::<Job>();
         for queue in std::iter::repeat_n(queue, threads) {
-            std::thread::Builder::new().name("kvcore-tier".to_owned()).spawn(move || queue.into_iter().for_each(|job| job()))?;
+            std::thread::Builder::new().name("kvcore-tier".to_owned()).spawn(move || {
+                for job in WatchedQueue::new(Importance::Auxiliary, queue) {
+                    job();
+                }
+            })?;
         }
         let figures = (0..=cores).map(|_| CachePadded::default()).collect();
         Ok(TierFile {

@@ -107,7 +107,7 @@ impl Balancer {
     /// Gives busy connections to the core with the least to do.
     #[cold]
     fn give_connections_away(&mut self, view: &CoreView, connections: &mut Connections, own: u64, passed_nanos: u64) {
-        let others = view.node().each_core().filter(|&(other, _)| other != view.id());
+        let others = view.node().each_core().filter(|&(other, core)| other != view.id() && !core.heartbeat.is_stuck());
         let loads = others.map(|(core, figures)| (figures.load_percent.load(Ordering::Relaxed), core));
         let Some((other, to)) = loads.min().filter(|&(load, _)| load + GAP_PERCENT <= own) else { return };
         let mut movable = movable_connections(view, connections, passed_nanos);
@@ -189,7 +189,7 @@ pub(crate) fn has_time(view: &CoreView, other: ShardId) -> bool {
 
 /// The core for a new connection.
 pub(crate) fn core_for_new(view: &CoreView) -> ShardId {
-    let cores = || view.node().each_core();
+    let cores = || view.node().each_core().filter(|(_, core)| !core.heartbeat.is_stuck());
     let has_time = |load: u64| load < TAKES_PERCENT && !view.config().spread_connections;
     let first = cores().find(|(_, core)| has_time(core.load_percent.load(Ordering::Relaxed)));
     let fewest = || cores().min_by_key(|(_, core)| core.connections.load(Ordering::Relaxed));

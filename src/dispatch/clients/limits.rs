@@ -22,12 +22,12 @@ const CHECKED_MIN: usize = 5;
 
 /// The periodic check of a core's connections.
 #[derive(Default)]
-pub(crate) struct Watchdog {
+pub(crate) struct LimitChecks {
     /// Index of the connection that was checked last.
     checked_to: usize,
 }
 
-impl Watchdog {
+impl LimitChecks {
     /// Enforces idle timeouts and time-based output limits. Each call checks some of the connections, so that each is checked
     /// once a second.
     pub(crate) fn check_clients(&mut self, view: &CoreView, connections: &mut Connections, counters: &mut Counters) {

@@ -23,7 +23,7 @@ use crate::core::Core;
 use crate::dispatch::clients;
 use crate::dispatch::clients::balance::Balancer;
 use crate::dispatch::clients::blocked::{self, BlockedClients};
-use crate::dispatch::clients::limits::Watchdog;
+use crate::dispatch::clients::limits::LimitChecks;
 use crate::dispatch::cluster::MovingSlots;
 use crate::dispatch::control::saves::Saves;
 use crate::dispatch::group::Groups;
@@ -45,7 +45,7 @@ pub(crate) struct Engine {
     pub host: Host,
     pub balancer: Balancer,
     blocked: BlockedClients,
-    watchdog: Watchdog,
+    limits: LimitChecks,
     gatherings: Gatherings,
     scripts: ScriptRunner,
     txns: Transactions,
@@ -77,7 +77,7 @@ impl Engine {
             host,
             balancer: Balancer::default(),
             blocked: BlockedClients::default(),
-            watchdog: Watchdog::default(),
+            limits: LimitChecks::default(),
             gatherings: Gatherings::default(),
             scripts,
             txns: Transactions::default(),

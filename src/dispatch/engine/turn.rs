@@ -221,7 +221,8 @@ impl Engine {
         self.host.core.sample_figures(self.scripts.cache.memory());
         self.host.core.subscribers.show_later_messages(&self.host.core.view, &mut self.host.core.connections);
         self.host.maintain_shard();
-        self.watchdog.check_clients(&self.host.core.view, &mut self.host.core.connections, &mut self.host.core.counters);
+        self.gatherings.skip_stuck_threads(&mut self.host);
+        self.limits.check_clients(&self.host.core.view, &mut self.host.core.connections, &mut self.host.core.counters);
         limits::evict_clients(&self.host.core.view, &mut self.host.core.connections, &mut self.host.core.counters);
         client_budget::evict_stuck(&self.host.core.view, &mut self.host.core.connections, &mut self.host.core.counters);
         self.balancer.balance(&self.host.core.view, &mut self.host.core.connections);

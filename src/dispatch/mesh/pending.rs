@@ -77,6 +77,12 @@ impl<T> Pending<T> {
         self.slots.iter().filter_map(|(_, (_, work))| work.as_ref())
     }
 
+    /// The ids of the work that `fits`. `core`: the one that has this table.
+    pub(crate) fn ids(&self, core: ShardId, fits: impl Fn(&T) -> bool) -> Vec<PendingId> {
+        let fitting = self.slots.iter().filter(|(_, (_, work))| work.as_ref().is_some_and(&fits));
+        fitting.map(|(index, &(generation, _))| PendingId { core, index: index as u32, generation }).collect()
+    }
+
     pub(crate) fn is_empty(&self) -> bool {
         self.slots.is_empty()
     }

@@ -18,16 +18,18 @@ use crate::core::Core;
 use crate::core::command::{AsksPeers, Finish, Gather, JobResult, Needs, On, OwnPart};
 use crate::core::connection::Stall;
 use crate::core::registry::Registered;
+use crate::core::view::CoreView;
 use crate::dispatch::host::Host;
 use crate::dispatch::keys;
 use crate::dispatch::mesh::Mesh;
 use crate::dispatch::mesh::batch::Replies;
-use crate::dispatch::mesh::message::{Event, JobTarget, MeshRequest};
+use crate::dispatch::mesh::message::{Event, Job, JobTarget, MeshRequest};
 use crate::dispatch::mesh::pending::{Caller, Pending, PendingId};
 use crate::dispatch::mesh::slice::Average;
 use crate::dispatch::workspace::migrate;
 use crate::exchange::ConnectionId;
 use crate::exchange::peers::{Question, ToPeers};
+use crate::observe::watchdog;
 use kvshard::command::ArgsBuf;
 use kvshard::{Reply, ShardId};
 use std::sync::atomic::Ordering;
@@ -87,6 +89,27 @@ struct Gathering {
     is_deferred: bool,
     /// See [`Needs::pins_connections`].
     pins_connections: bool,
+    /// With [`Gather::skips_stuck`]: what it does not wait for, and the job, for beginning again.
+    skipped: Option<(Obstacles, Job)>,
+}
+
+/// What a gathering must not wait for, because the [watchdog] has found threads stuck.
+#[derive(Default, PartialEq)]
+struct Obstacles {
+    cores: Vec<ShardId>,
+    peers: bool,
+    /// Keys of any shard can be locked for work that waits for a stuck thread of any kind.
+    locks: bool,
+}
+
+impl Obstacles {
+    fn now(view: &CoreView) -> Obstacles {
+        if !watchdog::has_stuck_threads() {
+            return Obstacles::default();
+        }
+        let stuck = view.node().each_core().filter(|(id, core)| *id != view.id() && core.heartbeat.is_stuck());
+        Obstacles { cores: stuck.map(|(id, _)| id).collect(), peers: view.node().replication.heartbeat.is_stuck(), locks: true }
+    }
 }
 
 impl Gatherings {
@@ -122,19 +145,20 @@ impl Gatherings {
     fn begin_for(&mut self, host: &mut Host, caller: Caller, query: Query, parent: Option<Parent>) {
         let Query { gather, command, args, nanos, .. } = query;
         let own = host.core.view.id();
-        let Gather { on, needs, asks, own_part, job, finish, outlives_client, is_deferred, .. } = gather;
+        let Gather { on, needs, asks, own_part, job, finish, outlives_client, is_deferred, skips_stuck, .. } = gather;
+        let stuck = if skips_stuck { Obstacles::now(&host.core.view) } else { Obstacles::default() };
         let cores = match on {
-            On::AllCores => ShardId::all(host.core.view.node().cores).collect(),
+            On::AllCores => ShardId::all(host.core.view.node().cores).filter(|core| !stuck.cores.contains(core)).collect(),
             On::Cores(cores) => cores,
         };
-        let asks = if matches!(asks, AsksPeers::Figures) && !host.core.view.node().replication.is_served() {
+        let asks = if matches!(asks, AsksPeers::Figures) && (stuck.peers || !host.core.view.node().replication.is_served()) {
             AsksPeers::Nothing
         } else {
             asks
         };
         let due = cores.len() + usize::from(!matches!(asks, AsksPeers::Nothing));
         let may_wait = !parent.is_some_and(|parent| parent.holds_keys) || needs == Needs::Subscribers;
-        let needs = if may_wait { needs } else { Needs::Nothing };
+        let needs = if may_wait && !stuck.locks { needs } else { Needs::Nothing };
         let results = (0..due).map(|_| None).collect();
         let pins_connections = needs.pins_connections();
         let gathering = Gathering {
@@ -150,6 +174,7 @@ impl Gatherings {
             outlives_client,
             is_deferred,
             pins_connections,
+            skipped: skips_stuck.then(|| (stuck, job.clone())),
         };
         let id = self.all.add(own, Awaited::Results(Box::new(gathering)));
         if pins_connections {
@@ -208,15 +233,41 @@ impl Gatherings {
         }
     }
 
+    /// Begins those gatherings again that are to skip stuck threads, if others are stuck than when they began. Answers to
+    /// the first attempt then find no gathering.
+    pub(crate) fn skip_stuck_threads(&mut self, host: &mut Host) {
+        if !watchdog::has_stuck_threads() {
+            return;
+        }
+        let stuck = Obstacles::now(&host.core.view);
+        let is_outdated = |awaited: &Awaited| match awaited {
+            Awaited::Results(gathering) => gathering.skipped.as_ref().is_some_and(|(skipped, _)| *skipped != stuck),
+            Awaited::Settled(..) => false,
+        };
+        for id in self.all.ids(host.core.view.id(), is_outdated) {
+            if let Some(Awaited::Results(gathering)) = self.remove(&host.core.view, id)
+                && let Gathering { caller, parent, command, args, nanos, finish, skipped: Some((_, job)), .. } = *gathering
+            {
+                let gather = Gather::of_parts(job, finish).up_to_date();
+                self.begin_for(host, caller, Query { index: caller.index, gather, command, args, nanos }, parent);
+            }
+        }
+    }
+
+    fn remove(&mut self, view: &CoreView, id: PendingId) -> Option<Awaited> {
+        let awaited = self.all.remove(id)?;
+        if matches!(&awaited, Awaited::Results(gathering) if gathering.pins_connections) {
+            view.node().gatherings.fetch_sub(1, Ordering::SeqCst);
+        }
+        Some(awaited)
+    }
+
     fn end(&mut self, host: &mut Host, id: PendingId) {
-        let gathering = match self.all.remove(id) {
+        let gathering = match self.remove(&host.core.view, id) {
             Some(Awaited::Results(gathering)) => *gathering,
             Some(Awaited::Settled(caller, reply)) => return host.mesh.emit(Event::Settled { caller, reply }),
             None => return,
         };
-        if gathering.pins_connections {
-            host.core.view.node().gatherings.fetch_sub(1, Ordering::SeqCst);
-        }
         let Gathering { caller, parent, command, args, results, finish, is_deferred, .. } = gathering;
         let began = host.core.view.time.nanos();
         let mut out = Vec::new();

@@ -105,6 +105,7 @@ impl<K: Kernel> Runtime<K> {
     /// Writes the log and posts all messages. Wakes the cores that are worth it, so that they work while this one sends its output.
     /// `has_work`: this core has more to do at once.
     pub(super) fn post(&mut self, has_work: bool) {
+        self.engine.host.core.view.own_state().heartbeat.beat();
         self.engine.close_groups();
         self.engine.host.send_invalidations();
         let written = self.engine.host.core.journal.log.writes();

@@ -36,12 +36,13 @@ mod walk;
 pub use dumps::Extensions;
 pub use options::{Options, TlsFiles};
 
+use crate::client::new_runtime;
 use futures_lite::future::try_zip;
-use futures_rustls::rustls::ClientConfig;
 use report::Report;
 use side::Side;
 use std::process::ExitCode;
 use std::sync::Arc;
+use tokio_rustls::rustls::ClientConfig;
 
 /// How often the comparison begins, if a cluster's slots move each time.
 const ATTEMPTS_MAX: usize = 3;
@@ -65,7 +66,9 @@ pub fn run(
     plain_value: fn(&[u8]) -> Vec<u8>,
     tls: impl Fn(&TlsFiles<'_>) -> Result<Arc<ClientConfig>, String>,
 ) -> ExitCode {
-    let verdict = async_io::block_on(compare(options, extensions, plain_value, &tls)).unwrap_or_else(|trouble| {
+    let runtime = new_runtime().map_err(|error| error.to_string());
+    let compared = runtime.and_then(|runtime| runtime.block_on(compare(options, extensions, plain_value, &tls)));
+    let verdict = compared.unwrap_or_else(|trouble| {
         report::say(&format!("The comparison has failed: {trouble}"));
         Verdict::Unknown
     });

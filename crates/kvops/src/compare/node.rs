@@ -5,17 +5,16 @@ use super::address::{Address, Endpoint};
 use super::report::{printable, say};
 use crate::client::{Client, Value, within};
 use crate::info::Fields;
-use async_io::Async;
-use futures_rustls::TlsConnector;
-use futures_rustls::rustls::ClientConfig;
-use futures_rustls::rustls::pki_types::ServerName;
 use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::io;
-use std::net::{Ipv4Addr, TcpStream, ToSocketAddrs};
-use std::os::unix::net::UnixStream;
+use std::net::{Ipv4Addr, ToSocketAddrs};
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::net::{TcpStream, UnixStream};
+use tokio_rustls::TlsConnector;
+use tokio_rustls::rustls::ClientConfig;
+use tokio_rustls::rustls::pki_types::ServerName;
 
 /// Most bytes of commands that are sent before their replies are read, unless one command is longer. They fit into the socket's
 /// buffers, so a server that stops reading while its replies wait cannot deadlock with us.
@@ -238,18 +237,18 @@ impl Node {
 
 async fn connect(access: &Access, endpoint: &Endpoint) -> io::Result<Client> {
     let (host, port) = match endpoint {
-        Endpoint::Unix(path) => return within(access.timeout, Async::<UnixStream>::connect(path)).await.map(Client::new),
+        Endpoint::Unix(path) => return within(access.timeout, UnixStream::connect(path)).await.map(Client::new),
         Endpoint::Tcp { host, port } => (host.as_str(), *port),
     };
     let mut connected = Err(io::Error::other("the name has no address"));
     for address in (host, port).to_socket_addrs()? {
-        connected = within(access.timeout, Async::<TcpStream>::connect(address)).await;
+        connected = within(access.timeout, TcpStream::connect(address)).await;
         if connected.is_ok() {
             break;
         }
     }
     let stream = connected?;
-    stream.get_ref().set_nodelay(true)?;
+    stream.set_nodelay(true)?;
     let Some(tls) = &access.tls else { return Ok(Client::new(stream)) };
     let name = ServerName::try_from(host.to_owned()).unwrap_or(ServerName::from(Ipv4Addr::UNSPECIFIED));
     within(access.timeout, TlsConnector::from(tls.clone()).connect(name, stream)).await.map(Client::new)

@@ -6,7 +6,6 @@ use super::Trouble;
 use super::address::Address;
 use super::node::Access;
 use super::report::NAMES;
-use futures_rustls::rustls::ClientConfig;
 use std::ffi::OsString;
 use std::fmt;
 use std::fs::File;
@@ -15,6 +14,7 @@ use std::os::unix::ffi::OsStringExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
+use tokio_rustls::rustls::ClientConfig;
 
 const HEADING: &str = "Comparing two servers";
 /// Longest file with a password. A device might never end.

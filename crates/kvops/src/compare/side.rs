@@ -6,7 +6,6 @@ use super::report::{printable, say};
 use super::rounds::join_all;
 use super::topology::{Topology, slot_of};
 use crate::client::Value;
-use async_io::Timer;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -100,7 +99,7 @@ impl<'a> Side<'a> {
             if waiting.is_empty() {
                 return Ok(replies);
             }
-            Timer::after(REDIRECT_PAUSE * redirects).await;
+            tokio::time::sleep(REDIRECT_PAUSE * redirects).await;
         }
         Err(format!("{}: the nodes of the cluster do not agree which of them has a slot", self.access.name))
     }

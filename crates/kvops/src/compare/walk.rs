@@ -15,7 +15,6 @@ use super::side::Side;
 use super::values::{Finding, Found, Look};
 use super::{Options, Trouble};
 use crate::client::Value;
-use async_io::Timer;
 use std::cmp::Reverse;
 use std::collections::{BTreeSet, BinaryHeap};
 use std::time::{Duration, Instant};
@@ -118,7 +117,7 @@ impl Walk<'_, '_> {
                 if self.suspects_bytes <= bytes_max {
                     break;
                 }
-                Timer::at(first.due).await;
+                tokio::time::sleep_until(first.due.into()).await;
                 now = Instant::now();
             }
             let (mut batch, mut bytes) = (Vec::new(), 0);

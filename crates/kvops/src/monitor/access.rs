@@ -3,7 +3,6 @@
 use super::response::Refusal;
 use super::{Addresses, Connect, Node};
 use crate::client::{Client, Value};
-use async_io::Async;
 use base64::Engine;
 use hyper::StatusCode;
 use hyper::header::{self, HeaderMap};
@@ -58,7 +57,9 @@ fn credentials(header: &[u8]) -> Result<Credentials, Refusal> {
 }
 
 async fn client(connect: &Connect, caller: Caller, credentials: Option<&Credentials>) -> Result<Client, Refusal> {
-    let mut client = Client::new(Async::new(connect(caller.addresses)?)?);
+    let socket = connect(caller.addresses)?;
+    socket.set_nonblocking(true)?;
+    let mut client = Client::new(tokio::net::UnixStream::from_std(socket)?);
     // HELLO needs no permission, and is answered during a load too.
     let mut hello: Vec<&[u8]> = vec![b"HELLO", b"2"];
     hello.extend(credentials.into_iter().flat_map(|Credentials { user, password }| [&b"AUTH"[..], user, password]));

@@ -2,7 +2,7 @@
 //!
 //! One thread serves all of it. For metrics and the page it connects to the node as a client, with the credentials of the request.
 //! So it shows a user only what that user's commands would. What no command tells comes through [`Node`]: whether the cores admit
-//! commands, and the last events.
+//! commands, the stuck threads, and the last events.
 
 mod access;
 mod admission;
@@ -12,15 +12,17 @@ mod probes;
 mod response;
 mod routes;
 mod server;
+mod stuck;
 
 pub use admission::{Admission, Outcome, Wait};
 pub use server::{DESCRIPTORS_MAX, Monitor};
+pub use stuck::{Importance, StuckThread};
 
-use futures_rustls::rustls::ServerConfig;
 use std::io;
 use std::net::SocketAddr;
 use std::os::unix::net::UnixStream;
 use std::sync::Arc;
+use tokio_rustls::rustls::ServerConfig;
 
 /// What the monitor needs of its node.
 pub struct Node {
@@ -32,6 +34,10 @@ pub struct Node {
     pub status: Box<dyn Fn() -> Status>,
     /// The newest is first.
     pub events: fn() -> Vec<Event>,
+    /// The vital ones are first.
+    pub stuck_threads: fn() -> Vec<StuckThread>,
+    /// Called once a second, to show that the monitor's own thread makes progress.
+    pub beat: Box<dyn Fn()>,
     /// For a new connection. `None`: it is not encrypted.
     pub tls: Box<dyn Fn() -> Option<Tls>>,
     /// What `--check-system` prints, and whether the machine fits.

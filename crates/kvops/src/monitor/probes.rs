@@ -2,17 +2,17 @@
 
 use super::admission::{Admission, ENDING, LINK_DOWN, LOADING, NO_SEAT, SKIPPED};
 use super::response::{Refusal, Response, text_response};
-use super::{Node, Role, Status};
+use super::{Node, Role, Status, StuckThread};
 use crate::client::within;
 use hyper::StatusCode;
 use std::time::Duration;
 
-/// A core that takes longer for a sign of life counts as stuck.
+/// A probe fails if a core takes longer to answer.
 const CORE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Whether the loops of all cores turn. They do during a load and beside a long script too.
+/// Whether the loops of all cores turn, and no vital thread is stuck. That holds during a load and beside a long script too.
 pub(crate) async fn alive(node: &Node) -> Result<Response, Refusal> {
-    ask_cores(node).await.map(|_| text_response("alive"))
+    ask_cores(node).await.map(|_| passed(node, "alive"))
 }
 
 /// Whether clients should be sent here. `query` may ask for a role.
@@ -27,11 +27,29 @@ pub(crate) async fn ready(node: &Node, query: &str) -> Result<Response, Refusal>
         });
     }
     let admission = ask_cores(node).await?;
-    readiness((node.status)(), &admission, wanted).map(text_response)
+    readiness((node.status)(), &admission, wanted).map(|role| passed(node, role))
 }
 
 async fn ask_cores(node: &Node) -> Result<Admission, Refusal> {
-    within(CORE_TIMEOUT, async { Ok((node.ask_cores)().await) }).await.map_err(|_| not_ready("A core does not answer."))
+    check_threads(node)?;
+    let admission = within(CORE_TIMEOUT, async { Ok((node.ask_cores)().await) }).await;
+    check_threads(node)?;
+    admission.map_err(|_| not_ready("A core does not answer."))
+}
+
+fn check_threads(node: &Node) -> Result<(), Refusal> {
+    let stuck = (node.stuck_threads)();
+    if stuck.iter().any(StuckThread::is_vital) {
+        return Err(not_ready(stuck.iter().map(StuckThread::sentence).collect::<Vec<_>>().join("\n")));
+    }
+    Ok(())
+}
+
+/// The answer of a probe that has passed: one word, and a line for each thread that is stuck all the same.
+fn passed(node: &Node, word: &str) -> Response {
+    let mut lines = vec![word.to_owned()];
+    lines.extend((node.stuck_threads)().iter().map(StuckThread::sentence));
+    text_response(lines.join("\n"))
 }
 
 /// The node's role, if it is ready in the `wanted` one: a primary for writes, a replica for reads.

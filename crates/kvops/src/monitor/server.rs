@@ -2,20 +2,21 @@
 
 use super::access::Caller;
 use super::{Addresses, Node, Tls, routes};
-use crate::client::{Stream, within};
-use async_executor::{LocalExecutor, Task};
-use async_io::{Async, Timer};
-use futures_lite::{StreamExt, stream};
-use futures_rustls::TlsAcceptor;
+use crate::client::{Stream, new_runtime, within};
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
-use smol_hyper::rt::{FuturesIo, SmolTimer};
+use hyper_util::rt::{TokioIo, TokioTimer};
+use std::cell::RefCell;
 use std::collections::VecDeque;
 use std::convert::Infallible;
 use std::io;
-use std::net::{TcpListener, TcpStream};
 use std::rc::Rc;
 use std::time::Duration;
+use tokio::net::{TcpListener, TcpStream};
+use tokio::runtime::Runtime;
+use tokio::task::{self, JoinHandle, LocalSet};
+use tokio::time::sleep;
+use tokio_rustls::TlsAcceptor;
 
 /// One more connection closes the oldest. If it had to wait instead, idle connections could keep a probe out.
 const CONNECTIONS_MAX: usize = 64;
@@ -25,48 +26,73 @@ pub const DESCRIPTORS_MAX: u64 = 5 * CONNECTIONS_MAX as u64 + 16;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
 const HEAD_BYTES_MAX: usize = 32 << 10;
 const ACCEPT_PAUSE: Duration = Duration::from_secs(1);
+const BEAT_INTERVAL: Duration = Duration::from_secs(1);
 
 pub struct Monitor {
-    listeners: Vec<Async<TcpListener>>,
+    listeners: Vec<TcpListener>,
+    runtime: Runtime,
 }
 
 impl Monitor {
-    pub fn new(listeners: impl IntoIterator<Item = TcpListener>) -> io::Result<Monitor> {
-        Ok(Monitor { listeners: listeners.into_iter().map(Async::new).collect::<io::Result<_>>()? })
+    pub fn new(sockets: impl IntoIterator<Item = std::net::TcpListener>) -> io::Result<Monitor> {
+        let runtime = new_runtime()?;
+        let mut listeners = Vec::new();
+        for socket in sockets {
+            let _entered = runtime.enter();
+            socket.set_nonblocking(true)?;
+            listeners.push(TcpListener::from_std(socket)?);
+        }
+        Ok(Monitor { listeners, runtime })
     }
 
     /// Serves on the calling thread until the process ends.
     pub fn run(self, node: Node) {
-        let (node, executor, mut open) = (Rc::new(node), LocalExecutor::new(), VecDeque::<Task<()>>::new());
-        let none = stream::pending().boxed();
-        let mut incoming = self.listeners.iter().fold(none, |all, listener| stream::race(all, listener.incoming()).boxed());
-        async_io::block_on(executor.run(async {
-            while let Some(accepted) = incoming.next().await {
-                match accepted {
-                    Ok(socket) => {
-                        let node = node.clone();
-                        open.retain(|task| !task.is_finished());
-                        if open.len() == CONNECTIONS_MAX {
-                            open.pop_front();
-                        }
-                        // The fault of one connection concerns only its client.
-                        open.push_back(executor.spawn(async move { _ = serve(&node, socket).await }));
-                    }
-                    Err(error) if error.kind() == io::ErrorKind::ConnectionAborted => {}
-                    Err(error) => {
-                        (node.warn)(&format!("Error accepting a connection at metrics-port: {error}"));
-                        Timer::after(ACCEPT_PAUSE).await;
-                    }
-                }
-                futures_lite::future::yield_now().await;
+        let node = Rc::new(node);
+        let open = Rc::<OpenConnections>::default();
+        let tasks = LocalSet::new();
+        for listener in self.listeners {
+            tasks.spawn_local(accept(listener, node.clone(), open.clone()));
+        }
+        tasks.block_on(&self.runtime, async {
+            loop {
+                (node.beat)();
+                sleep(BEAT_INTERVAL).await;
             }
-        }));
+        });
     }
 }
 
-async fn serve(node: &Node, socket: Async<TcpStream>) -> io::Result<()> {
-    let addresses = Addresses { peer: socket.get_ref().peer_addr()?, local: socket.get_ref().local_addr()? };
-    socket.get_ref().set_nodelay(true)?;
+/// The tasks of the connections, the oldest first.
+type OpenConnections = RefCell<VecDeque<JoinHandle<()>>>;
+
+async fn accept(listener: TcpListener, node: Rc<Node>, open: Rc<OpenConnections>) {
+    loop {
+        match listener.accept().await {
+            Ok((socket, _)) => {
+                let node = node.clone();
+                let mut open = open.borrow_mut();
+                open.retain(|task| !task.is_finished());
+                if open.len() == CONNECTIONS_MAX
+                    && let Some(oldest) = open.pop_front()
+                {
+                    oldest.abort();
+                }
+                // The fault of one connection concerns only its client.
+                open.push_back(task::spawn_local(async move { _ = serve(&node, socket).await }));
+            }
+            Err(error) if error.kind() == io::ErrorKind::ConnectionAborted => {}
+            Err(error) => {
+                (node.warn)(&format!("Error accepting a connection at metrics-port: {error}"));
+                sleep(ACCEPT_PAUSE).await;
+            }
+        }
+        task::yield_now().await;
+    }
+}
+
+async fn serve(node: &Node, socket: TcpStream) -> io::Result<()> {
+    let addresses = Addresses { peer: socket.peer_addr()?, local: socket.local_addr()? };
+    socket.set_nodelay(true)?;
     let caller = Caller { addresses, needs_certificate: false, has_certificate: false };
     let Some(Tls { config, needs_certificate }) = (node.tls)() else { return serve_http(node, caller, socket).await };
     let stream = within(REQUEST_TIMEOUT, TlsAcceptor::from(config).accept(socket)).await?;
@@ -79,6 +105,6 @@ async fn serve_http(node: &Node, caller: Caller, stream: impl Stream) -> io::Res
         Ok::<_, Infallible>(routes::answer(node, caller, request.into_parts().0).await)
     });
     let mut http = http1::Builder::new();
-    http.timer(SmolTimer::new()).header_read_timeout(REQUEST_TIMEOUT).max_buf_size(HEAD_BYTES_MAX).half_close(true);
-    http.serve_connection(FuturesIo::new(stream), service).await.map_err(io::Error::other)
+    http.timer(TokioTimer::new()).header_read_timeout(REQUEST_TIMEOUT).max_buf_size(HEAD_BYTES_MAX).half_close(true);
+    http.serve_connection(TokioIo::new(stream), service).await.map_err(io::Error::other)
 }

@@ -62,6 +62,11 @@ impl Scrape {
             return Ok(());
         }
         let info = Fields::of_lines(&text);
+        own::stuck_threads(&mut self.out, &info);
+        // The sums lack the part of a stuck core, which would look like a reset of the counters. Other commands would wait for it.
+        if info.text("redis_mode") != "sentinel" && (info.lists("core").count() as f64) < info.amount("kvcore_cores") {
+            return Ok(());
+        }
         redis::info(&mut self.out, &info);
         own::info(&mut self.out, &info);
         match info.text("redis_mode") {

@@ -115,6 +115,14 @@ pub(crate) fn info(out: &mut Families, info: &Fields<'_>) {
     majority(out, info);
 }
 
+pub(crate) fn stuck_threads(out: &mut Families, info: &Fields<'_>) {
+    out.gauge("kvcore_stuck_threads", "Threads that have work and make no progress.", &[], info.number("kvcore_stuck_threads"));
+    for (_, thread) in info.lists("kvcore_stuck_thread") {
+        let help = "How long a stuck thread has made no progress.";
+        out.gauge("kvcore_stuck_thread_seconds", help, &[("thread", thread.text("name"))], thread.number("seconds"));
+    }
+}
+
 fn rows(out: &mut Families, rows: &[Row], labels: &[(&'static str, &str)], fields: &Fields<'_>) {
     for (field, name, help) in rows {
         match name.ends_with("_total") {

@@ -12,9 +12,9 @@ mod verdict;
 mod viewer;
 mod widgets;
 
-use super::Node;
 use super::access::{self, Caller};
 use super::response::{Refusal, Response, response};
+use super::{Node, StuckThread};
 use crate::client::within;
 use crate::info::Fields;
 use hyper::StatusCode;
@@ -36,6 +36,8 @@ enum Obstacle {
     Access(Refusal),
     /// The node cannot tell its state just now. The page says so, and goes on asking.
     Node(Finding),
+    /// A vital thread is stuck, so the commands of some sections would get no answer.
+    Stuck,
 }
 
 #[derive(Clone, Copy)]
@@ -94,11 +96,13 @@ pub(crate) fn icon() -> Response {
 /// The verdict and the sections. If there is only a verdict, the script keeps the old sections and marks them as such.
 async fn parts(node: &Node, caller: Caller, headers: &HeaderMap, occasion: Occasion) -> Result<Markup, Refusal> {
     let mut causes = Vec::new();
-    match look(node, caller, headers, occasion, &mut causes).await {
-        Ok(parts) => Ok(parts),
-        Err(Obstacle::Access(refusal)) => Err(refusal),
-        Err(Obstacle::Node(finding)) => Ok(verdict::render([vec![finding], causes].concat(), &[])),
-    }
+    let findings = match look(node, caller, headers, occasion, &mut causes).await {
+        Ok(parts) => return Ok(parts),
+        Err(Obstacle::Access(refusal)) => return Err(refusal),
+        Err(Obstacle::Node(finding)) => vec![finding],
+        Err(Obstacle::Stuck) => Vec::new(),
+    };
+    Ok(verdict::render([sections::threads::findings(node), findings, causes].concat(), &[]))
 }
 
 /// `causes` gets the findings on latency. They are asked for first, because INFO waits for a slow script and they do not.
@@ -112,6 +116,9 @@ async fn look(
     let shown = if let Occasion::Update(shown) = occasion { shown } else { Shown::WithoutKeys };
     let first = async {
         let mut clients = access::log_in(node, caller, headers).await?;
+        if (node.stuck_threads)().iter().any(StuckThread::is_vital) {
+            return Err(Obstacle::Stuck);
+        }
         let viewer = Viewer::of(headers);
         if matches!(occasion, Occasion::Load) {
             viewer.forget_refusals();

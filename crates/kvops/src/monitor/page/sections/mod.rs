@@ -17,6 +17,7 @@ mod replication;
 mod report;
 mod sentinel;
 mod system;
+pub(super) mod threads;
 mod tiering;
 mod tls;
 
@@ -121,6 +122,7 @@ pub(crate) async fn render(
     }
     // Last, because a section that has a finding of the same title has figures for it.
     all.findings.extend(admission::findings(status, admission));
+    all.findings.extend(threads::findings(node));
     if info.is_err() {
         all.findings.push(Finding::new(Level::Notice, "The node's state is hidden", "The node refuses INFO to your user."));
     } else if all.is_partial && all.findings.is_empty() {
