@@ -75,6 +75,8 @@ pub(crate) struct Log {
     is_dependent: bool,
     /// The newest position that another core's log depends on, until it is durable.
     depended_on: Option<u64>,
+    /// The durable position at the last [`Log::take_dependents`].
+    announced: u64,
     /// The newest position.
     last: u64,
     /// The number of the newest chunk, which is its first position.
@@ -372,9 +374,10 @@ impl Log {
         self.depended_on = Some(self.last);
     }
 
-    /// Whether other cores' logs may be waiting for this one. Call this whenever more has become durable.
+    /// Whether other cores' logs may be waiting for what has become durable since the last call.
     pub(crate) fn take_dependents(&mut self) -> bool {
-        let has_dependents = self.depended_on.is_some();
+        let has_advanced = std::mem::replace(&mut self.announced, self.durable) != self.durable;
+        let has_dependents = self.depended_on.is_some_and(|end| has_advanced || end <= self.durable);
         self.depended_on = self.depended_on.filter(|end| *end > self.durable);
         has_dependents
     }

@@ -29,6 +29,28 @@ fn a_caller_on_another_core_waits_for_a_full_disk() {
     });
 }
 
+/// Regression: while the disk was full, a log that another one waited for woke the other cores in each turn, and they woke it.
+#[test]
+fn cores_sleep_while_their_logs_wait_for_a_full_disk() {
+    scripted(4, 0, 1, |simulation| {
+        simulation.config.appendonly = true;
+        simulation.config.appendfsync = AppendFsync::Always;
+        simulation.begin_on_two_cores()?;
+        simulation.world.borrow_mut().disk.fault = Some(Fault::Full);
+        let caller = simulation.send_lines(&[r#"EVAL "return redis.call('incr','b')" 1 a"#]);
+        let node = simulation.life().node.clone();
+        simulation.wait_for(|_| node.persistence.aof_error().is_some(), |_| "no write fails".to_owned())?;
+        simulation.pass_ms(500)?;
+
+        simulation.world.borrow_mut().disk.fault = None;
+        assert_eq!(simulation.next_reply(caller)?, ":1");
+        let info = simulation.reply_to("INFO stats")?;
+        let messages = info.split(' ').find_map(|line| line.strip_prefix("kvcore_mesh_messages:")?.parse::<u64>().ok());
+        assert!(messages.is_some_and(|messages| messages < 200), "{messages:?}");
+        Ok(())
+    });
+}
+
 /// Regression: a log whose sync had failed, and that had nothing left to write, stayed failing after `appendonly no`.
 #[test]
 fn a_failed_sync_is_forgotten_when_appending_stops() {
