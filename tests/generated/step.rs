@@ -14,6 +14,8 @@ pub(crate) struct Step {
 pub(crate) enum Check {
     /// Byte for byte.
     Exact,
+    /// The same, except that the encodings of lists, sets and hashes count as equal.
+    ButEncodings,
     /// The elements of the outermost aggregate in any order: Redis answers in the order of its hash table.
     Unordered,
     /// The same for a map, or a flat array of pairs.
@@ -49,7 +51,10 @@ impl Step {
 
     /// Whether one request and one reply on each side is all there is to it, so that it may stand in a pipeline or in MULTI.
     pub(crate) fn is_plain(&self) -> bool {
-        matches!(self.check, Check::Exact | Check::Unordered | Check::UnorderedPairs | Check::Near(_) | Check::Shape)
+        matches!(
+            self.check,
+            Check::Exact | Check::ButEncodings | Check::Unordered | Check::UnorderedPairs | Check::Near(_) | Check::Shape
+        )
     }
 
     pub(crate) fn name(&self) -> String {
@@ -85,6 +90,7 @@ impl Check {
         }
         match self {
             Check::Exact => reference == tested,
+            Check::ButEncodings => without_encodings(reference) == without_encodings(tested),
             Check::Unordered => reference.clone().sorted() == tested.clone().sorted(),
             Check::UnorderedPairs => reference.clone().sorted_pairs() == tested.clone().sorted_pairs(),
             Check::Near(tolerance) => match (reference, tested) {
@@ -93,6 +99,16 @@ impl Check {
             },
             _ => shape(reference) == shape(tested),
         }
+    }
+}
+
+fn without_encodings(value: &Value) -> Value {
+    match value {
+        Value::Bulk(name) if matches!(&name[..], b"hashtable" | b"intset" | b"listpackex" | b"quicklist") => {
+            Value::Bulk(b"listpack".to_vec())
+        }
+        Value::Array(items) => Value::Array(items.iter().map(without_encodings).collect()),
+        other => other.clone(),
     }
 }
 

@@ -216,8 +216,11 @@ impl Pair {
         if g.chance(4) && !self.is_later {
             g.spoil(&mut step);
         }
+        // For the reason that `contents` gives, also in a script.
         if (self.is_later || self.is_7_4) && step.name() == "OBJECT" {
             step.check = Check::Shape;
+        } else if (self.is_later || self.is_7_4) && step.check == Check::Exact && step.args.contains(&b"OBJECT".to_vec()) {
+            step.check = Check::ButEncodings;
         }
         // Redis 7.4 takes an ENTRIESREAD beyond a stream's entries, and then shows a negative lag. It has narrowed the range of
         // maxmemory-samples, whose greater values kvcore goes on taking.
