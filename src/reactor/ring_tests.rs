@@ -72,15 +72,6 @@ struct EchoCounts {
     accepted: usize,
     starved: usize,
     buffers_at_end: usize,
-    cpu_us: u64,
-}
-
-/// CPU time this thread has used.
-fn thread_cpu_us() -> u64 {
-    let mut time = libc::timespec { tv_sec: 0, tv_nsec: 0 };
-    // SAFETY: `time` is writable for the call.
-    unsafe { libc::clock_gettime(libc::CLOCK_THREAD_CPUTIME_ID, &mut time) };
-    time.tv_sec as u64 * 1_000_000 + time.tv_nsec as u64 / 1000
 }
 
 /// Starts an echo server on its own thread. It runs until something is written to the returned stream.
@@ -164,7 +155,6 @@ fn echo_server(
             }
         }
         counts.buffers_at_end = ring.buffers_available();
-        counts.cpu_us = thread_cpu_us();
         counts
     });
     (server, stop)
@@ -452,46 +442,6 @@ fn sends_memory_larger_than_the_socket_buffers() {
         assert_eq!(sent.result, Ok(BULK), "without {name}");
         assert!(reader.join().unwrap() == sent.bytes.unwrap(), "without {name}");
         ring.close(fd);
-    }
-}
-
-#[test]
-fn measure_round_trips() {
-    const ROUNDS: u32 = 10_000;
-    let trips = |address| {
-        let mut client = TcpStream::connect(address).unwrap();
-        client.set_nodelay(true).unwrap();
-        let mut back = [0; 16];
-        let start = Instant::now();
-        for _ in 0..ROUNDS {
-            client.write_all(&[b'x'; 16]).unwrap();
-            client.read_exact(&mut back).unwrap();
-        }
-        start.elapsed().as_nanos() / u128::from(ROUNDS)
-    };
-    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    let address = listener.local_addr().unwrap();
-    let plain = thread::spawn(move || {
-        let (mut socket, _) = listener.accept().unwrap();
-        socket.set_nodelay(true).unwrap();
-        let mut buffer = [0; 16384];
-        while let Ok(len @ 1..) = socket.read(&mut buffer) {
-            socket.write_all(&buffer[..len]).unwrap();
-        }
-    });
-    println!("round trip, blocking socket: {} ns", trips(address));
-    plain.join().unwrap();
-    for (name, features) in feature_sets() {
-        let connections = 50;
-        let rounds = 200;
-        let counts = run_echo(name, features, Limits::default(), connections, rounds, 1);
-        println!("server CPU, 50 connections, without {name}: {} ns", counts.cpu_us * 1000 / (connections * rounds) as u64);
-        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-        let address = listener.local_addr().unwrap();
-        let (server, mut stop) = echo_server(features, Limits::default(), listener);
-        println!("round trip, ring without {name}: {} ns", trips(address));
-        stop.write_all(b"x").unwrap();
-        server.join().unwrap();
     }
 }
 

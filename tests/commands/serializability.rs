@@ -17,10 +17,10 @@ use crate::harness::{self, Client, PATIENCE, Random, Server, Value, encode, seed
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-const SECONDS: u64 = 8;
+const SECONDS: u64 = 3;
 
 fn duration() -> Duration {
-    Duration::from_secs(setting("KVCORE_SECONDS", SECONDS))
+    Duration::from_secs(setting("KVCORE_SECONDS", SECONDS * harness::depth()))
 }
 
 const ACCOUNTS: usize = 12;

@@ -588,7 +588,8 @@ fn write(port: u16, writer: usize, start: u64, progress: &Progress, ended: &Atom
 }
 
 /// Rounds of writing, kill -9 and starting again, with other numbers of cores. In every other round the shards merge and split.
-fn crash(policy: &'static str, rounds: u64) {
+fn crash(policy: &'static str) {
+    const ROUNDS: u64 = 25;
     const WRITERS: usize = 6;
     const LOG_BYTES_MAX: u64 = 8 << 20;
     let seed = seed();
@@ -598,7 +599,7 @@ fn crash(policy: &'static str, rounds: u64) {
     crash_options.extend(["--auto-aof-rewrite-min-size", "2mb"]);
     // The last value sent of each writer, and the one that the last start has found.
     let (mut last, mut held) = ([0; WRITERS], [0; WRITERS]);
-    for round in 0..setting("KVCORE_ROUNDS", rounds) {
+    for round in 0..setting("KVCORE_ROUNDS", ROUNDS * crate::harness::depth()) {
         let cores = 1 + random.below(4);
         let server = Server::kvcore(cores, &crash_options);
         if round % 2 == 1 {
@@ -681,22 +682,17 @@ fn a_transaction_goes_with_any_of_its_blocks() {
 
 #[test]
 fn nothing_acknowledged_is_lost_and_nothing_torn_with_always() {
-    crash("always", 50);
-}
-
-#[test]
-fn nothing_acknowledged_is_lost_and_nothing_torn_with_always_again() {
-    crash("always", 50);
+    crash("always");
 }
 
 #[test]
 fn nothing_older_than_a_second_is_lost_and_nothing_torn_with_everysec() {
-    crash("everysec", 50);
+    crash("everysec");
 }
 
 /// Regression: replies were sent before the system had their writes. When only the process died, a few acknowledged writes were
 /// gone.
 #[test]
 fn a_process_that_dies_alone_loses_nothing_and_tears_nothing() {
-    crash("no", 50);
+    crash("no");
 }

@@ -133,14 +133,20 @@ pub(crate) fn check_same(primary: &Server, replicas: &[&Server]) {
 
 /// For each key of each database: the digest of its value and the time of its expiry.
 pub(crate) fn contents(server: &Server) -> BTreeMap<(i64, Vec<u8>), (String, i64)> {
+    let answers = ask_of_each_key(server, &[&[b"DEBUG", b"DIGEST-VALUE"], &[b"PEXPIRETIME"]]);
+    answers.into_iter().map(|(key, answers)| (key, (answers[0].items()[0].text(), answers[1].integer()))).collect()
+}
+
+/// For each key of each database: the replies to these commands, each with the key as its last argument.
+fn ask_of_each_key(server: &Server, commands: &[&[&[u8]]]) -> BTreeMap<(i64, Vec<u8>), Vec<Value>> {
     let (mut client, mut found) = (server.client(), BTreeMap::new());
     for db in 0..16 {
         client.run(&format!("SELECT {db}"));
         for keys in client.run("KEYS *").items().chunks(1000) {
-            let questions = |key| [vec![&b"DEBUG"[..], b"DIGEST-VALUE", key], vec![b"PEXPIRETIME", key]];
+            let questions = |key| commands.iter().map(move |command| [command, &[key][..]].concat());
             let requests: Vec<Vec<&[u8]>> = keys.iter().map(Value::bytes).flat_map(questions).collect();
-            for (key, answers) in keys.iter().zip(client.pipeline(&requests).chunks(2)) {
-                found.insert((db, key.bytes().to_vec()), (answers[0].items()[0].text(), answers[1].integer()));
+            for (key, answers) in keys.iter().zip(client.pipeline(&requests).chunks(commands.len())) {
+                found.insert((db, key.bytes().to_vec()), answers.to_vec());
             }
         }
     }
@@ -152,9 +158,8 @@ pub(crate) fn contents(server: &Server) -> BTreeMap<(i64, Vec<u8>), (String, i64
 pub(crate) fn check_expiries(primary: &Server, replica: &Server) {
     let now = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).expect("after 1970").as_millis() as i64;
     let [here, there] = [primary, replica].map(|server| {
-        let mut all = contents(server);
-        all.retain(|_, (_, expiry)| *expiry == -1 || *expiry > now + 5000);
-        all.into_iter().map(|(key, (_, expiry))| (key, expiry)).collect::<BTreeMap<_, _>>()
+        let all = ask_of_each_key(server, &[&[b"PEXPIRETIME"]]).into_iter().map(|(key, answers)| (key, answers[0].integer()));
+        all.filter(|(_, expiry)| *expiry == -1 || *expiry > now + 5000).collect::<BTreeMap<_, _>>()
     });
     let differs = |key: &&(i64, Vec<u8>)| here.get(*key) != there.get(*key);
     let shown =

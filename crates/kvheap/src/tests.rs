@@ -47,8 +47,14 @@ impl Stamped {
     }
 }
 
-fn enabled() -> Cache {
-    let cache = Cache::new();
+/// Boxed and not inlined: the optimizer takes a quarter of a minute for caches on the stack.
+#[inline(never)]
+fn disabled() -> Box<Cache> {
+    Box::default()
+}
+
+fn enabled() -> Box<Cache> {
+    let cache = disabled();
     cache.enable();
     cache
 }
@@ -143,7 +149,7 @@ fn threads_free_each_other_s_blocks_while_slabs_are_evacuated_and_released() {
     let (mut senders, receivers): (Vec<_>, Vec<_>) = (0..3).map(|_| mpsc::channel::<Stamped>()).unzip();
     senders.rotate_left(1);
     let run = |thread: usize, next: mpsc::Sender<Stamped>, received: mpsc::Receiver<Stamped>| {
-        let (cache, mut blocks, mut random) = (if thread < 2 { enabled() } else { Cache::new() }, Vec::new(), thread);
+        let (cache, mut blocks, mut random) = (if thread < 2 { enabled() } else { disabled() }, Vec::new(), thread);
         for round in 1..=rounds {
             random = random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
             blocks.push(Stamped::new(&HEAP, &cache, Class::of_size([18, 1000, 2000, 3000][random >> 62]).unwrap()));
