@@ -52,6 +52,8 @@ pub(crate) struct Contents {
     pub records: Vec<(u64, Record)>,
     /// The operations of which only the line behind the block is left.
     pub removed: BTreeSet<OperationId>,
+    /// `--check-aof` is about to cut the segment at `bytes`. A block that it lacks then is lost, and no user has removed it.
+    pub is_to_be_cut: bool,
     pub trail: Trail,
 }
 
@@ -96,6 +98,7 @@ impl Survey {
             bytes: 0,
             records: Vec::new(),
             removed: BTreeSet::new(),
+            is_to_be_cut: false,
             trail: Trail::default(),
         };
         Survey { decoder: Decoder::default(), pending: Vec::new(), contents, knows_segment: true }
@@ -291,13 +294,15 @@ fn look<'c>(
     };
     let held: BTreeSet<(SegmentSeq, OperationId)> = records().map(|(segment, _, record)| (segment, record.id)).collect();
     let removed: BTreeSet<_> = contents.iter().flat_map(|own| own.removed.iter().map(|id| (own.segment, *id))).collect();
+    let to_be_cut: BTreeSet<_> = contents.iter().filter(|own| own.is_to_be_cut).map(|own| own.segment).collect();
     let mut gaps = Gaps::default();
     for (own, offset, record) in records() {
         for part in record.others.iter().filter(|part| !held.contains(&(part.segment, record.id))) {
             if removed.contains(&(part.segment, record.id)) {
                 return Err(Disagreement::Removed(record.id, part.segment));
             }
-            let is_edited = part.commands.is_empty() && settled.contains(&part.segment);
+            let is_cut_off = part.is_required && to_be_cut.contains(&part.segment);
+            let is_edited = part.commands.is_empty() && settled.contains(&part.segment) && !is_cut_off;
             let left = bytes.get(&part.segment).filter(|_| !is_edited);
             let is_short = left.is_some_and(|left| *left < part.seen_bytes);
             if is_short || (part.is_required && left.is_some()) {
@@ -499,6 +504,7 @@ mod tests {
             after: None,
             bytes: 9,
             removed: BTreeSet::new(),
+            is_to_be_cut: false,
             trail: Trail::default(),
             records: records.into_iter().map(|record| (0, record)).collect(),
         };

@@ -27,6 +27,12 @@ pub(crate) struct Checked {
     pub contents: Option<Contents>,
 }
 
+impl Checked {
+    fn contents_after_cut(&self) -> Option<Contents> {
+        self.contents.clone().map(|contents| Contents { is_to_be_cut: self.end < self.size, ..contents })
+    }
+}
+
 /// A file as a start reads it.
 pub(crate) struct Reading {
     /// Up to the first damage.
@@ -77,7 +83,7 @@ pub(crate) fn read_as_start(path: &Path, range: Range<u64>, segment: Option<Segm
 impl Check<'_> {
     /// Also cuts what goes on from the parts that other files have lost, or are about to lose.
     pub(super) fn cut_dependents(&mut self, files: &mut [Checked]) -> Result<(), Stop> {
-        let contents: Vec<Contents> = files.iter().filter_map(|file| file.contents.clone()).collect();
+        let contents: Vec<Contents> = files.iter().filter_map(Checked::contents_after_cut).collect();
         let recovery = recover(&contents).or_else(|disagreement| self.stop(&format!("{disagreement}\n")))?;
         if !recovery.has_lost_bytes && !self.fix && self.to_timestamp == 0 {
             // Any start drops what the process was just writing when it died.
