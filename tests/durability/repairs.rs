@@ -2,6 +2,7 @@
 //! without a copy.
 
 use crate::harness::busy::key_of;
+use crate::harness::layout::SPLIT;
 use crate::harness::{Server, Value, encode, kvcore_path, names, ok, words};
 use std::io::Write;
 use std::path::{Path, PathBuf};
@@ -124,6 +125,34 @@ fn the_remedy_that_a_start_names_repairs_the_files_and_keeps_what_it_cuts() {
         let found = server.client().run(&format!("EXISTS {}", keys.join(" "))).integer();
         assert!(found == 0 || found == cores as i64, "damage {at}: {found} keys of a transaction on {cores} cores");
     }
+}
+
+/// Regression: a segment with a successor counted as edited when the tool had cut it, so half of a transaction stayed.
+#[test]
+fn the_tool_cuts_a_whole_transaction_also_from_earlier_segments() {
+    let mut server = Server::kvcore(2, &[&STRICT[..], &SPLIT].concat());
+    let keys = [0, 1].map(|core| key_of(core, 2, "key")).join(" ");
+    ok(&mut server.client(), &format!("MSET {} 1", keys.replace(' ', " 1 ")));
+    server.switch_layout();
+    ok(&mut server.client(), "SET later 1");
+    shut_down(&mut server);
+    edit(&files(&server, ".incr.")[0], |text| text.replacen("#KV:0:1/1:", "#KV:0:1/1:f", 1));
+    check_aof(&server, &["--fix", MANIFEST]);
+    server.start_again();
+    assert_eq!(server.client().run(&format!("EXISTS {keys} later")), Value::Integer(0), "{}", server.log());
+}
+
+/// Regression: a command that was appended to the second core's segment ran before the first core's, which had all keys.
+#[test]
+fn commands_that_are_appended_follow_those_of_merged_shards() {
+    let mut server = Server::kvcore(2, &[&APPENDS[..], &SPLIT, &["--maxmemory", "1gb"]].concat());
+    server.switch_layout();
+    let key = key_of(1, 2, "key");
+    ok(&mut server.client(), &format!("SET {key} 1"));
+    shut_down(&mut server);
+    edit(files(&server, ".incr.").last().unwrap(), |text| text + &text_of(&format!("INCR {key}")));
+    server.start_again();
+    assert_eq!(server.client().run(&format!("GET {key}")), Value::bulk("2"));
 }
 
 #[test]

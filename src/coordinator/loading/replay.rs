@@ -32,6 +32,8 @@ const COMMANDS_BYTES: usize = 64 << 10;
 const LONG_BYTES: usize = 1 << 20;
 /// Room in that allocation for the arguments that follow, such as an expiry.
 const LONG_TAIL_BYTES: usize = 64;
+/// The time of the commands before a file's first time mark.
+const UNMARKED: Option<i64> = Some(i64::MIN);
 
 impl Session<'_> {
     pub(super) fn load_files(
@@ -156,7 +158,7 @@ impl Session<'_> {
 
     /// Consumes the complete commands that the reader has buffered. Stops at a time mark, and returns its time.
     fn take_commands(&mut self, reading: &mut Reading<'_>, earlier: &mut [Reading<'_>]) -> Result<Option<i64>, LoadError> {
-        let Reading { subject, reader, commands, writer, .. } = reading;
+        let Reading { subject, reader, commands, writer, time_ms, .. } = reading;
         let mut is_ahead = earlier.iter().any(|other| other.time_ms.is_some());
         loop {
             let command = match reader.next().or_else(|corrupt| subject.corrupt(corrupt))? {
@@ -172,7 +174,7 @@ impl Session<'_> {
             let end = command.end;
             let spec = self.check(&command, subject)?;
             // redis-server, or a user, appends commands on any key to the last file. They mean the manifest's order.
-            if is_ahead && !writer.as_mut().is_some_and(|writer| writer.has_written(spec, command.args)) {
+            if is_ahead && !writer.as_mut().is_some_and(|writer| writer.has_written(spec, command.args, *time_ms)) {
                 self.send_commands(commands)?;
                 self.read_set(earlier)?;
                 commands.select_again();
@@ -263,19 +265,20 @@ impl<'p> Reading<'p> {
         if line.is_some() {
             select(0, &mut None, &mut commands.select);
         }
-        Ok(Reading { source: subject.open()?, subject, reader, commands, writer, time_ms: Some(i64::MIN) })
+        Ok(Reading { source: subject.open()?, subject, reader, commands, writer, time_ms: UNMARKED })
     }
 }
 
 impl Writer {
-    /// Whether the command concerns no keys but this core's.
-    fn has_written(&mut self, spec: &Spec, args: Args<'_>) -> bool {
+    /// Whether the command concerns no keys but this core's. `time_ms`: that of the last time mark. A core puts a mark before its first
+    /// key. Without one it may have had no keys, because the shards were merged.
+    fn has_written(&mut self, spec: &Spec, args: Args<'_>, time_ms: Option<i64>) -> bool {
         self.uses.clear();
         if spec.group == Group::Scripting || spec.dynamic_keys.is_some() || key_uses(spec, args, &mut self.uses).is_err() {
             return false;
         }
         let is_own = |used: &KeyUse| self.partition.shard_of(SlotId::of_key(args.at(used.index))) == self.shard;
-        if self.uses.is_empty() { !spec.flags.has(Flags::WRITE) } else { self.uses.iter().all(is_own) }
+        if self.uses.is_empty() { !spec.flags.has(Flags::WRITE) } else { time_ms != UNMARKED && self.uses.iter().all(is_own) }
     }
 }
 
