@@ -28,6 +28,10 @@ impl Core {
         shard.effects.enabled = self.journal.records_effects(&self.view);
         self.store.put_back(shard);
         self.caches.tell_shard_of_caches(&mut self.store);
+        // The gate must refuse an EXEC as a whole, before the shard refuses its writes one by one.
+        if self.view.is_replica() != self.view.node().replication.is_replica() {
+            self.refresh_conditions();
+        }
     }
 
     /// Called when loading of the data set begins or ends.

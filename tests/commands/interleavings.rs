@@ -253,11 +253,16 @@ fn who_stands_behind_a_client_that_leaves_is_served() {
 // ---- the role ----
 
 /// Regression: MSET over two cores passed the gate of a primary, but its shards were a replica's when it had its locks. It was
-/// answered OK and not executed.
+/// answered OK and not executed. On merged shards, EXEC passed that gate and answered an error for each write.
 #[test]
 fn what_is_acknowledged_while_the_role_changes_is_done() {
+    for merges in ["no", "yes"] {
+        write_while_the_role_changes(&Server::kvcore(2, &["--merge-shards", merges]));
+    }
+}
+
+fn write_while_the_role_changes(server: &Server) {
     const WRITERS: usize = 4;
-    let server = Server::kvcore(2, &[]);
     let mut client = server.client();
     let mut writers: Vec<Client> = (0..WRITERS).map(|_| server.client()).collect();
     let keys: Vec<[String; 2]> =
@@ -278,6 +283,7 @@ fn what_is_acknowledged_while_the_role_changes_is_done() {
                     if reply.is_error() {
                         break;
                     }
+                    assert!(reply == Value::ok() || reply == Value::Array(vec![Value::ok(); 2]), "{reply}");
                     last = value;
                 }
                 last
