@@ -294,10 +294,17 @@ fn the_other_cores_evict_while_a_script_is_busy() {
     fill(&there, 3000, 100_000);
 }
 
-/// Regression: two cores replied OOM, although there were keys to evict once the script had ended.
+/// Regression: two cores replied OOM, although there were keys to evict once the script had ended. With a tier, writers waited for
+/// that end.
 #[test]
 fn a_write_gets_busy_if_a_script_holds_all_evictable_keys() {
-    let server = Server::start(TWO, &["--maxmemory-policy", "allkeys-lru"]);
+    for tier in [&[], harness::EAGER_TIER] {
+        write_beside_a_busy_script(&[&["--maxmemory-policy", "allkeys-lru"], tier].concat());
+    }
+}
+
+fn write_beside_a_busy_script(options: &[&str]) {
+    let server = Server::start(TWO, options);
     let ([here, there], mut client) = ([0, 1].map(|core| key_of(core, 2, "key")), server.client());
     ok(&mut client, &format!("SET {here} 1"));
     let _runs = keep_busy(&server, &here);

@@ -18,8 +18,8 @@ use crate::dispatch::clients::limits;
 use crate::dispatch::host::Host;
 use crate::dispatch::keys::{self, KeyHint};
 use crate::dispatch::mesh::slice::TURN_NANOS_MAX;
-use crate::dispatch::upkeep::evict;
 use crate::dispatch::upkeep::evict::Evictor;
+use crate::dispatch::upkeep::{evict, spill};
 use crate::dispatch::{Engine, publish};
 use crate::exchange::ConnectionId;
 use crate::exchange::replication::{NO_MAJORITY, Service};
@@ -462,7 +462,7 @@ impl Engine {
             && self.host.spiller.holds_writers(&core.view)
             && gate::may_add_data(&core.connections[index], command)
         {
-            return Verdict::Soon;
+            return spill::refusal_of_held_writer(&core.view).map_or(Verdict::Soon, Verdict::Refuse);
         }
         let needs_memory = match verdict {
             _ if !core.view.conditions().memory_limited => false,

@@ -19,7 +19,7 @@ use crate::observe::memory;
 use kvshard::keyspace::fetcher::Promotion;
 use kvshard::keyspace::spill::Sweep;
 use kvshard::tier::{Appender, Fetches, Room};
-use kvshard::{Shard, ShardId};
+use kvshard::{Error, Shard, ShardId};
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
@@ -64,6 +64,15 @@ pub(crate) struct Spiller {
     is_swept: bool,
     /// Those of values with expired fields.
     overdue: Option<Fetches>,
+}
+
+/// The error for a writer that the tier holds, if it may be waiting for the end of a busy script: no shard sweeps while one has it.
+#[cold]
+pub(crate) fn refusal_of_held_writer(view: &CoreView) -> Option<Error> {
+    let node = view.node();
+    let mut busy = node.each_core().filter(|(_, core)| core.is_busy());
+    let (first, _) = busy.next()?;
+    (node.tiering.as_ref()?.cores_with_values.load(Relaxed) <= 1 + busy.count()).then(|| node.busy_error_of(first))
 }
 
 impl Spiller {
