@@ -5,7 +5,7 @@
 //! interest.
 
 use super::any;
-use super::generate::{Gen, Kind, command, join, may_end_soon};
+use super::generate::{Gen, Kind, command, depends_on_time, join};
 use super::step::{Check, Step};
 
 const INTEGERS: &[&str] = &[
@@ -219,7 +219,7 @@ pub(crate) fn extreme(g: &mut Gen) -> Step {
             && !cuts_words
             && !has_any_order
             && is_bounded(&step.args)
-            && !may_end_soon(&step.args)
+            && !depends_on_time(&step.args)
             && !is_newer_here(&step.args)
             && !spoils_equal_scores(&step.args)
         {

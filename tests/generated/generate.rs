@@ -269,7 +269,7 @@ impl Gen {
             _ => args[at] = self.value(),
         }
         // BITCOUNT takes a start without an end here, as in Valkey.
-        if may_end_soon(&args) || (step.name() == "BITCOUNT" && args.len() == 3) {
+        if depends_on_time(&args) || (step.name() == "BITCOUNT" && args.len() == 3) {
             return;
         }
         step.args = args;
@@ -280,14 +280,16 @@ impl Gen {
     }
 }
 
-/// Whether a key may be given a time that ends while the test runs: the two servers would see it end at different steps.
-pub(crate) fn may_end_soon(args: &[Vec<u8>]) -> bool {
+/// Whether the two servers may differ because their clocks do: a key may be given a time that ends while the test runs, or an entry the
+/// present time as its id.
+pub(crate) fn depends_on_time(args: &[Vec<u8>]) -> bool {
     let word = |at: usize| args.get(at).map(|arg| String::from_utf8_lossy(arg).to_uppercase()).unwrap_or_default();
     let is_soon = |at: usize, unit_ms: i64| word(at).parse().is_ok_and(|time: i64| (1..1_000_000 / unit_ms).contains(&time));
     let after = |name: &str, unit_ms: i64| (2..args.len()).any(|at| word(at) == name && is_soon(at + 1, unit_ms));
     match word(0).as_str() {
         "EXPIRE" | "SETEX" => is_soon(2, 1000),
         "PEXPIRE" | "PSETEX" | "RESTORE" => is_soon(2, 1),
+        "XADD" => (2..args.len()).any(|at| word(at) == "*"),
         "SET" | "GETEX" => after("EX", 1000) || after("PX", 1),
         _ => false,
     }

@@ -145,6 +145,8 @@ impl Server {
     }
 
     fn start_as(program: Program, extra: &[&str], start: Start<'_>) -> Server {
+        // A Sentinel has no data, and would write the mode's directives into a file that Redis is to read.
+        let is_in = |mode| super::setting(mode, 0) == 1 && !extra.contains(&"--sentinel");
         for _ in 0..ATTEMPTS {
             let dir = tempfile::Builder::new().prefix("kvcore-test-").tempdir().expect("a temporary directory");
             let port = free_port();
@@ -167,8 +169,8 @@ impl Server {
                     if path.file_name().is_none_or(|name| name != "redis-server") {
                         command.args(["--cores", &cores.to_string()]);
                         own.extend(TOLD_VERSION);
-                        own.extend(if super::setting("KVCORE_MERGED", 0) == 1 { &["--merge-shards", "yes"][..] } else { &[] });
-                        own.extend(if super::setting("KVCORE_TIERED", 0) == 1 { EAGER_TIER } else { &[] });
+                        own.extend(if is_in("KVCORE_MERGED") { &["--merge-shards", "yes"][..] } else { &[] });
+                        own.extend(if is_in("KVCORE_TIERED") { EAGER_TIER } else { &[] });
                         own.extend(if matches!(cores, 2 | 3) { &["--spread-connections", "yes"][..] } else { &[] });
                     }
                     command
@@ -193,6 +195,9 @@ impl Server {
             let child = command.spawn().unwrap_or_else(|error| panic!("{program:?}: {error}"));
             let mut server = Server { program, port, dir, child, command };
             if server.becomes_ready(start.may_load) {
+                if is_in("KVCORE_MERGED") && matches!(program, Program::Kvcore { cores: 2.. }) && !start.may_load {
+                    server.await_merge();
+                }
                 return server;
             }
             let log = server.log();
@@ -222,6 +227,14 @@ impl Server {
             if Instant::now() > deadline {
                 panic!("{:?} did not answer PING within {PATIENCE:?}:\n{}", self.program, self.log());
             }
+            std::thread::sleep(Duration::from_millis(5));
+        }
+    }
+
+    /// A node starts with split shards. It may keep them by its test's arguments, or log elsewhere, so this waits only for a moment.
+    fn await_merge(&self) {
+        let deadline = Instant::now() + Duration::from_millis(500);
+        while !self.log().contains("Merged the shards") && Instant::now() < deadline {
             std::thread::sleep(Duration::from_millis(5));
         }
     }
