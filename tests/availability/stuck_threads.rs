@@ -68,7 +68,7 @@ fn delay_each_thread(backend: &str) {
     let [primary, replica] = nodes.each_ref().map(|node| &node.server);
     let mut names = threads(primary);
     names.retain(|name, _| threads(replica).contains_key(name));
-    assert!(["kvcore-0", "kvcore-peers", "kvcore-coord", "watchdog"].iter().all(|name| names.contains_key(*name)), "{names:?}");
+    assert!(["kvcore-0", "kvcore-peers", "kvcore-coord", "resolver"].iter().all(|name| names.contains_key(*name)), "{names:?}");
     let mut sent = 0;
     for name in names.keys() {
         let mut writer = primary.client();

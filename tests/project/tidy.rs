@@ -386,9 +386,9 @@ fn nothing_unwraps_outside_tests() {
 
 /// A row that names no test skips nothing, and a renamed test would fail where it is to be skipped.
 #[test]
-fn the_table_of_needs_names_tests() {
+fn the_tables_of_needs_and_modes_name_tests() {
     let (sources, mut wrong) = (sources(&["tests"]), Vec::new());
-    let table = std::fs::read_to_string(root().join("tests/needs")).expect("the table");
+    let table = ["tests/needs", "tests/modes"].map(|path| std::fs::read_to_string(root().join(path)).expect("a table")).concat();
     for row in table.lines().filter(|row| !row.is_empty() && !row.starts_with('#')) {
         let test = row.split_whitespace().nth(1).expect("a need and a test");
         let (module, name) = test.trim_end_matches("::").rsplit_once("::").expect("a module and a name");
@@ -401,7 +401,7 @@ fn the_table_of_needs_names_tests() {
             wrong.push(test.to_owned());
         }
     }
-    none("tests/needs names tests that do not exist", wrong);
+    none("tests/needs or tests/modes names tests that do not exist", wrong);
 }
 
 #[test]
