@@ -34,11 +34,11 @@ use memchr::memchr;
 const OWN_ANNOTATION: &[u8] = b"#KV";
 /// Longest annotation line, including CR LF: redis-server 7 reads lines into a 1024-byte buffer, and parses the overflow as a
 /// command.
-pub const LINE_BYTES_MAX: usize = 1023;
+pub(crate) const LINE_BYTES_MAX: usize = 1023;
 /// Longest command with all its headers: its arguments are 32-bit ranges.
-pub const COMMAND_BYTES_MAX: usize = u32::MAX as usize;
+pub(crate) const COMMAND_BYTES_MAX: usize = u32::MAX as usize;
 /// Most arguments of a command.
-pub const ARGS_MAX: u32 = i32::MAX as u32;
+pub(crate) const ARGS_MAX: u32 = i32::MAX as u32;
 /// A larger buffer is freed once it is empty.
 const BUFFER_BYTES_KEPT_MAX: usize = 1 << 20;
 

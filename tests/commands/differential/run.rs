@@ -226,8 +226,9 @@ impl Pair {
         // maxmemory-samples, whose greater values kvcore goes on taking.
         let has = |word: &str| step.args.iter().any(|arg| arg.eq_ignore_ascii_case(word.as_bytes()));
         let is_left_out = (self.is_7_4 && has("entriesread")) || ((self.is_7_4 || self.is_later) && has("maxmemory-samples"));
-        // Its LSET overflows on an index of -2^62, and then finds an element.
-        let is_left_out = is_left_out || (self.is_7_4 && has("lset") && has("-4611686018427387904"));
+        // The LSET of both takes only the low 32 bits of its index, and may then find an element.
+        let is_huge = |arg: &Vec<u8>| String::from_utf8_lossy(arg).parse().is_ok_and(|index: i64| i32::try_from(index).is_err());
+        let is_left_out = is_left_out || ((self.is_7_4 || self.is_later) && has("lset") && step.args.iter().any(is_huge));
         // Redis 8.8 takes some numbers beyond the range of a double.
         let exponent =
             |arg: &Vec<u8>| String::from_utf8_lossy(arg).rsplit_once('e').and_then(|(_, text)| text.parse::<i32>().ok());
