@@ -9,7 +9,7 @@ use crate::command::InvalidKeys;
 use crate::command::{
     AclCategory, Arg, ArgFlags, ArgKind, Args, Command, DynamicKeys, Flags, Group, KeyAccess, KeyExists, KeySpec, KeyUse, Spec,
 };
-use crate::error::{CommandResult, Error};
+use crate::error::{CommandResult, Error, until_nul};
 use crate::exec::{Exec, ShardCommand};
 use crate::expansion::UNCHECKED_BYTES;
 use crate::family::string::plain_len;
@@ -196,14 +196,14 @@ enum Pattern<'a> {
 impl<'a> Pattern<'a> {
     /// `#`, `*` and `->` have their meaning only before the first NUL. The bytes behind it still belong to the key or the field.
     fn parse(text: &'a [u8]) -> Self {
-        let searched = before_nul(text);
+        let searched = until_nul(text);
         if searched == b"#" {
             return Pattern::Element;
         }
         let Some(star) = memchr::memchr(b'*', searched) else { return Pattern::Nothing };
         let before = &text[..star];
         let after = &text[star + 1..];
-        let searched = before_nul(after);
+        let searched = until_nul(after);
         match memchr::memmem::find(searched, b"->") {
             Some(arrow) if arrow + 2 < searched.len() => {
                 Pattern::Key { before, after: &after[..arrow], field: Some(&after[arrow + 2..]) }
@@ -261,11 +261,6 @@ impl<'a> Pattern<'a> {
     }
 }
 
-/// The part of a text that redis-server sees where it uses the functions of C for strings.
-fn before_nul(text: &[u8]) -> &[u8] {
-    &text[..memchr::memchr(0, text).unwrap_or(text.len())]
-}
-
 /// Many byte strings in one allocation.
 #[derive(Default)]
 struct Texts {
@@ -292,7 +287,7 @@ impl Texts {
         memchr::memchr(0, &self.bytes)?;
         let mut texts = Texts::default();
         for index in 0..self.len() {
-            texts.bytes.extend_from_slice(before_nul(self.get(index)));
+            texts.bytes.extend_from_slice(until_nul(self.get(index)));
             texts.end_text();
         }
         Some(texts)
@@ -475,7 +470,7 @@ fn parse_weight(text: &[u8]) -> Result<f64, Error> {
     if let Some(int) = parse_i64(text) {
         return Ok(int as f64);
     }
-    let text = before_nul(text);
+    let text = until_nul(text);
     if text.is_empty() {
         return Ok(0.0);
     }
