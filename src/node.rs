@@ -390,6 +390,7 @@ pub(crate) fn new_node(
         defrag: Default::default(),
         tiering: None,
         full_logs: Default::default(),
+        order: crate::exchange::commit::CommitOrder::new(cores),
         relisten: OnceLock::new(),
     }
 }

@@ -288,25 +288,32 @@ impl Effects {
         }
     }
 
+    /// A copy for the replication stream, in the caller's account.
+    pub fn for_replicas(&self) -> Effects {
+        self.without(|hidden| hidden.from_replicas).unwrap_or_else(|| Effects {
+            bytes: self.bytes.clone(),
+            index: self.index.clone(),
+            shared: self.shared.clone(),
+            ..Effects::default()
+        })
+    }
+
+    /// How many of the first `len` effects are for replicas.
+    pub fn count_for_replicas(&self, len: usize) -> usize {
+        self.index[..len].iter().filter(|mark| !mark.hidden.from_replicas).count()
+    }
+
+    /// Bytes of all effects as RESP.
+    pub fn total_bytes(&self) -> usize {
+        self.bytes.len() + self.shared.iter().map(Shared::len).sum::<usize>()
+    }
+
     /// Appends the effects in the form of an append-only file: with SELECT where the database changes, and with MULTI and EXEC
     /// around groups of more than one effect. `selected` is the database that the file has selected so far; `None` at its
     /// beginning.
     pub fn write_log(&self, selected: &mut Option<usize>, out: &mut impl Sink) {
         debug_assert_eq!(self.depth, 0, "a group is written whole");
-        let mut in_group = false;
-        for (at, effect) in self.iter().enumerate() {
-            let last = self.index.get(at + 1).is_none_or(|next| next.opens_group);
-            select(effect.db, selected, out.tail());
-            if effect.opens_group && !last {
-                out.tail().extend_from_slice(MULTI);
-                in_group = true;
-            }
-            out.effect(effect);
-            if last && in_group {
-                out.tail().extend_from_slice(EXEC);
-                in_group = false;
-            }
-        }
+        write_groups(self.iter(), selected, out);
     }
 
     /// Appends the effects for use inside a MULTI/EXEC block: with SELECT where the database changes, ignoring groups. `selected`
@@ -377,6 +384,22 @@ fn number(text: &[u8]) -> usize {
 pub fn select(db: usize, selected: &mut Option<usize>, out: &mut Vec<u8>) {
     if selected.replace(db) != Some(db) {
         write_command(out, [&b"SELECT"[..], itoa::Buffer::new().format(db).as_bytes()].into_iter());
+    }
+}
+
+/// See [`Effects::write_log`].
+pub fn write_groups<'a>(effects: impl Iterator<Item = Effect<'a>>, selected: &mut Option<usize>, out: &mut impl Sink) {
+    let mut effects = effects.peekable();
+    while let Some(effect) = effects.next() {
+        let is_last = effects.peek().is_none_or(|next| next.opens_group);
+        select(effect.db, selected, out.tail());
+        if effect.opens_group && !is_last {
+            out.tail().extend_from_slice(MULTI);
+        }
+        out.effect(effect);
+        if is_last && !effect.opens_group {
+            out.tail().extend_from_slice(EXEC);
+        }
     }
 }
 

@@ -44,7 +44,7 @@ static SEAL: NodeCommand = Command {
     },
     run: |c, _| {
         let asker = c.asker();
-        c.core.requests.seal_backup(asker);
+        c.core.journal.seal_backup(asker);
         Ok(Action::Await)
     },
 };

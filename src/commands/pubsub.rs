@@ -225,10 +225,6 @@ pub(crate) static SPUBLISH: NodeCommand = Command {
 };
 
 fn publish(c: &mut Call<'_>, r: &mut Reply<'_>, shard: bool) -> Result<Action, Error> {
-    if !c.in_exec && c.connection().link.output.awaits_other_than_publish() && !c.client().special.has(Special::LOADER) {
-        // Subscribers may rely on the client's earlier writes on other cores: those must have run and, with `always`, be on disk.
-        return Ok(Action::NotYet);
-    }
     let (channel, message) = (c.args.at(1), c.args.at(2));
     if c.core.view.config().sentinel_fencing && channel == HELLO_CHANNEL {
         let own_address = c.connection().link.socket.local().into();

@@ -285,17 +285,12 @@ fn wait(c: &mut Call<'_>, _r: &mut Reply<'_>) -> Result<Action, Error> {
     Ok(block(c, replicas.max(0) as u64, timeout_ms, None))
 }
 
-/// Blocks the client until `replicas` replicas, and the `disks` asked for, have its writes. Its earlier commands on other cores
-/// must have ended first.
+/// Blocks the client until `replicas` replicas, and the `disks` asked for, have its writes.
 fn block(c: &mut Call<'_>, replicas: u64, timeout_ms: i64, disks: Option<Disks>) -> Action {
-    if c.connection().link.output.awaits_replies() {
-        return Action::NotYet;
-    }
     let (asker, claimed) = (c.asker(), Arc::new(AtomicBool::new(false)));
-    let mark = disks.as_ref().and_then(|disks| disks.mark.clone());
     let needs_log = disks.as_ref().is_some_and(|disks| disks.needs_own);
     c.core.tell_peers(ToPeers::Wait(Wait { asker, claimed: claimed.clone(), replicas, disks }));
-    Action::Block { timeout_ms, claimed, mark, needs_log }
+    Action::Block { timeout_ms, claimed, needs_log }
 }
 
 pub(crate) static WAITAOF: NodeCommand = Command {

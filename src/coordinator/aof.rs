@@ -14,6 +14,7 @@
 use crate::exchange::durability::Segment;
 use crate::exchange::persistence::Settled;
 use crate::observe::log;
+use crate::persistence::digests::BaseDigest;
 use crate::persistence::disk::{FileLayer, create_directory, owner_writes};
 use crate::persistence::manifest::{BaseFormat, Entry, Manifest, StoreError, store};
 use crate::persistence::segment::Line;
@@ -209,6 +210,10 @@ impl Aof {
         let mut next = self.manifest.clone();
         let entry = next.replace_base(&self.stem, format, i64::MAX).ok_or(AofError::NoMoreNumbers)?;
         Ok(self.path(entry))
+    }
+
+    pub(crate) fn base_digest(&self) -> BaseDigest {
+        self.manifest.base().map(|base| BaseDigest::of(base.seq, &self.path(base))).unwrap_or_default()
     }
 
     /// Installs the completed base in place of all files before the segment `first_kept`.

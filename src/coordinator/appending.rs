@@ -8,8 +8,10 @@ use crate::exchange::backup::BackupState;
 use crate::exchange::coordinator::{Snapshot, ToCore};
 use crate::exchange::durability::Segment;
 use crate::observe::log;
+use crate::persistence::digests::DigestSum;
 use crate::persistence::disk::FileLayer;
 use crate::persistence::manifest::{BaseFormat, Manifest};
+use crate::persistence::spanning::SegmentSeq;
 use crate::wait;
 use kvconfig::Config;
 use kvshard::ShardId;
@@ -20,8 +22,14 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 impl Coordinator {
-    /// Makes every core append to its segment, before the first client is served. `manifest` is the loaded manifest.
-    pub(super) fn begin_appending(&mut self, disk: &mut impl FileLayer, manifest: Manifest) -> Result<(), LoadError> {
+    /// Makes every core append to its segment, before the first client is served. `manifest` is the loaded manifest, and
+    /// `digests` are those of its segments.
+    pub(super) fn begin_appending(
+        &mut self,
+        disk: &mut impl FileLayer,
+        manifest: Manifest,
+        digests: &[(SegmentSeq, u64)],
+    ) -> Result<(), LoadError> {
         let config = self.node.current_config();
         let cores = self.to_cores.cores();
         let mut aof = Aof::new(&config, manifest);
@@ -30,15 +38,19 @@ impl Coordinator {
         persistence.set_segments(segments.iter().map(|segment| segment.seq).collect());
         let appended: u64 = segments.iter().map(|segment| segment.len()).sum();
         let settled = aof.settled(cores);
+        let base = aof.base_digest();
+        let earlier = DigestSum::of(digests.iter().copied().filter(|(seq, _)| *seq < segments[0].seq));
         {
             let mut status = persistence.aof();
+            status.base = base;
             (status.settled, status.base_bytes) = (settled, settled.bytes + appended);
         }
         persistence.is_founded.store(true, Ordering::Release);
         persistence.logging.store(true, Ordering::Release);
         let (done, all) = crossbeam_channel::bounded(cores);
         for (core, segment) in ShardId::all(cores).zip(segments) {
-            self.to_cores.tell(core, ToCore::Append { segment: Box::new(segment), done: done.clone() });
+            let digest = digests.iter().find(|(seq, _)| *seq == segment.seq).map_or(0, |(_, digest)| *digest);
+            self.to_cores.tell(core, ToCore::Append { segment: Box::new(segment), digest, earlier, done: done.clone() });
         }
         drop(done);
         // A core that has exited drops its sender.
@@ -54,7 +66,7 @@ impl Coordinator {
             let format = base_format(config);
             let base = aof.next_base(format).map_err(SaveError::Aof)?;
             log::notice(&format!("Creating AOF base file {} on server start", file_name(&base)));
-            self.write_empty_base(disk, &base, form_of(format))?;
+            self.write_empty(disk, Target { temporary: &temporary_base(), path: &base, form: form_of(format) })?;
             aof.replace_base(disk, format, i64::MAX).map_err(SaveError::Aof)?;
         }
         let cores = self.to_cores.cores();
@@ -118,11 +130,13 @@ impl Coordinator {
         let aof = self.aof();
         // As in Redis, growth counts from the size of all files. Otherwise the segments' headers could be enough for the next rewrite.
         let (settled, all) = (aof.settled(cores), aof.settled(0));
+        let base = aof.base_digest();
         // With appending off, no segments follow the base.
         if first_kept < i64::MAX {
             self.node.persistence.first_kept.store(first_kept, Ordering::Release);
         }
         let mut status = self.node.persistence.aof();
+        status.base = base;
         // Stays false if the log is about to be disabled and restarted: nothing may rely on the log until then.
         self.node.persistence.is_founded.store(!status.begins_anew, Ordering::Release);
         self.node.persistence.lacks_base.fetch_and(status.begins_anew, Ordering::Release);

@@ -1,6 +1,6 @@
 //! The files of a backup: the base of a rewrite, copies of the segments behind it, and a manifest.
 //!
-//! The seal is the length of each core's segment at one instant. The segments are copied up to these lengths, so the cores go on
+//! The seal is the length of each core's segment at one place of the order. The segments are copied up to these lengths, so the cores go on
 //! appending, and no later repair or reuse of the node's files can change a backup. Until then rewrites keep their history.
 //!
 //! The manifest is written last: a directory that has one is a complete backup.
@@ -12,6 +12,7 @@ use crate::observe::clock::{self, Moment};
 use crate::observe::log;
 use crate::persistence::disk::{FileLayer, create_directory, owner_writes};
 use crate::persistence::manifest::{BaseFormat, Manifest, store};
+use crate::persistence::segment::Line;
 use crate::persistence::spanning::SegmentSeq;
 use crate::wait;
 use kvconfig::structures::os_reason;
@@ -164,7 +165,8 @@ impl Coordinator {
     fn complete(&mut self, disk: &mut impl FileLayer, backup: &mut Backup, ends: &[(SegmentSeq, u64)]) -> io::Result<()> {
         let lacks_log = || io::Error::other("the log is off");
         let first = backup.first_segment.ok_or_else(lacks_log)?;
-        let count = ends.last().and_then(|(last, _)| usize::try_from(last.0 + 1 - first).ok()).ok_or_else(lacks_log)?;
+        let last = ends.iter().map(|(segment, _)| segment.0).max().and_then(|last| usize::try_from(last - first).ok());
+        let count = (last.ok_or_else(lacks_log)? + 1).next_multiple_of(ends.len());
         let entries = backup.manifest.open_segments(&backup.stem, first, count).ok_or_else(lacks_log)?.to_vec();
         let source = self.node.current_config().appenddirname.path().to_owned();
         let end_of = |seq| ends.iter().find(|(segment, _)| segment.0 == seq).map(|(_, bytes)| *bytes);
@@ -172,8 +174,10 @@ impl Coordinator {
         for (entry, bytes) in entries.iter().filter_map(|entry| Some((entry, end_of(entry.seq)?))) {
             self.await_length(disk, &entry.path(&source), bytes)?;
         }
-        for entry in &entries {
-            self.copy(disk, &entry.path(&source), &entry.path(&backup.directory), end_of(entry.seq))?;
+        for (entry, core) in entries.iter().zip((0..ends.len()).cycle()) {
+            // A core that has had no part since the shards were merged or split ends in an earlier set.
+            let head = (entry.seq > ends[core].0.0).then(|| Line { core, cores: ends.len() }.head().len() as u64);
+            self.copy(disk, &entry.path(&source), &entry.path(&backup.directory), end_of(entry.seq).or(head))?;
         }
         let persistence = &self.node.persistence;
         if persistence.aof_error().is_some() || persistence.doubtful_segment.load(Ordering::Acquire) >= first {

@@ -3,7 +3,9 @@
 
 use crate::exchange::coordinator::Snapshot;
 use crate::exchange::functions::Functions;
+use crate::exchange::persistence::Saving;
 use crate::observe::{clock, memory};
+use crate::persistence::rdb_input::BESIDE_LOG;
 use ahash::RandomState;
 use kvconfig::REDIS_VERSION;
 use kvsearch::Catalog;
@@ -46,6 +48,9 @@ impl Body {
             }),
         };
         writer.header(&preamble, out);
+        if snapshot.is_beside_log && !aof_base && !matches!(snapshot.saving, Saving::Replicas { streamed: true, .. }) {
+            writer.aux(BESIDE_LOG, b"1", out);
+        }
         writer.records(&snapshot.catalog.encode_aux(), out);
         snapshot.functions.libraries().for_each(|library| writer.library(&library.code, out));
         for (db, &(keys, expiring)) in snapshot.databases.iter().enumerate().filter(|(_, (keys, _))| *keys > 0) {

@@ -18,6 +18,7 @@ mod stream;
 use crate::core::shared::Node;
 use crate::exchange::coordinator::{Order, ToCores};
 use crate::exchange::peers::ToPeers;
+use crate::exchange::persistence::{Busy, Saving};
 use crate::exchange::phase::Phase;
 use crate::observe::watchdog::{Importance, WatchedQueue};
 use crate::observe::{log, supervisor};
@@ -79,6 +80,7 @@ impl Coordinator {
         while let Some(order) = self.put_off.pop_front().or_else(|| orders.next()) {
             match order {
                 Order::Snapshot(snapshot) => self.save(disk, *snapshot),
+                Order::SaveEmpty { changes } => self.save_empty(disk, changes),
                 Order::Reload(reload) => self.reload(reload),
                 Order::LoadForReplica(load) => self.load_for_replica(disk, load),
                 Order::ReloadAppendOnly(asker) => self.reload_append_only(disk, asker),
@@ -104,6 +106,15 @@ impl Coordinator {
             && let Some(Order::Backup(order)) = self.put_off.remove(at)
         {
             self.serve_backup(disk, order);
+        }
+        // A save to the RDB file would put the old data back.
+        let running = self.node.persistence.may_save();
+        if matches!(running, Err(Busy::Saving(Saving::Rewrite { .. } | Saving::Replicas { streamed: true, .. }))) {
+            while let Some(at) = self.put_off.iter().position(|order| matches!(order, Order::SaveEmpty { .. }))
+                && let Some(Order::SaveEmpty { changes }) = self.put_off.remove(at)
+            {
+                self.save_empty(disk, changes);
+            }
         }
         if self.node.persistence.give_up.load(Ordering::Relaxed) { Err(SaveError::GivenUp) } else { Ok(()) }
     }
@@ -133,14 +144,14 @@ impl Coordinator {
 
     /// Loads the data set, and starts appending if `appendonly` is set.
     fn bring_data(&mut self, disk: &mut impl FileLayer, config: &Config, loads: bool) -> Result<(), LoadError> {
-        let Loaded { manifest, next_operation, found, member } = self.load(disk, config, loads)?;
-        self.node.persistence.next_operation.store(next_operation.0, Ordering::Relaxed);
+        let Loaded { manifest, last_trailer, digests, found, member } = self.load(disk, config, loads)?;
+        self.node.order.continue_trailers(last_trailer);
         let progress = &self.node.persistence.load;
         let is_empty = [&progress.keys_loaded, &progress.applied_bytes].iter().all(|figure| figure.load(Ordering::Relaxed) == 0);
         self.node.replication.started_empty.store(is_empty, Ordering::Release);
         let appends = self.node.current_config().appendonly;
         if appends && config.preload_file.is_empty() {
-            self.begin_appending(disk, manifest)?;
+            self.begin_appending(disk, manifest, &digests)?;
         } else if appends {
             // The directory holds another data set. The first core begins the log with a rewrite.
             self.node.persistence.lacks_base.store(true, Ordering::Release);

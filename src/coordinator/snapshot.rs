@@ -1,7 +1,7 @@
 //! Writing a snapshot: the cores' records go into a temporary file as they arrive, which then replaces the old file.
 
 use super::Coordinator;
-use super::aof::{AofError, temporary_base};
+use super::aof::AofError;
 use super::body::Body;
 use super::sequencer::{Run, Sequencer};
 use super::stored;
@@ -148,10 +148,24 @@ impl Coordinator {
         if self.node.current_config().rdbchecksum { Checksum::On } else { Checksum::Off }
     }
 
-    /// Writes an empty base, for a node that has no append-only files yet.
-    pub(super) fn write_empty_base(&self, disk: &mut impl FileLayer, path: &Path, form: Form) -> Result<(), SaveError> {
+    /// See [`Order::SaveEmpty`](crate::exchange::coordinator::Order::SaveEmpty).
+    pub(super) fn save_empty(&self, disk: &mut impl FileLayer, changes: u64) {
+        let config = self.node.current_config();
+        let path = config.dir.resolve(config.dbfilename.path());
+        let result = self.write_empty(disk, Target { temporary: &temporary_name(&path), path: &path, form: Form::Rdb });
+        self.node.persistence.rdb().saves += 1;
+        self.note_outcome(Some(changes), &result);
+        for core in self.node.order.resume_commits() {
+            self.to_cores.wake(core);
+        }
+    }
+
+    /// Writes a file without keys.
+    pub(super) fn write_empty(&self, disk: &mut impl FileLayer, target: Target<'_>) -> Result<(), SaveError> {
+        let Target { path, form, .. } = target;
         let (_, pieces) = crossbeam_channel::bounded(0);
         let snapshot = Snapshot {
+            is_beside_log: self.node.persistence.is_appended(),
             functions: self.node.functions.get(),
             catalog: self.node.search.catalog.get(),
             saving: Saving::Rewrite { first_kept: i64::MAX },
@@ -168,7 +182,7 @@ impl Coordinator {
             changes: 0,
             position: None,
         };
-        write(disk, &snapshot, Target { temporary: &temporary_base(), path, form }, self.checksum(), |_| Ok(()), |_| {})
+        write(disk, &snapshot, target, self.checksum(), |_| Ok(()), |_| {})
     }
 
     fn settle_rewrite(&mut self, disk: &mut impl FileLayer, result: &Result<(), SaveError>) {
@@ -579,6 +593,7 @@ mod tests {
             pieces,
             flow: Arc::new(Flow::new(0)),
             is_for_commands: false,
+            is_beside_log: false,
             cores: 2,
             databases: vec![(keys as u64, 0)],
             format: RDB_VERSION,

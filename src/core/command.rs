@@ -11,7 +11,7 @@ use super::scripts::{ScriptCall, Scripts};
 use super::shared::Node;
 use crate::exchange::Asker;
 use crate::exchange::ConnectionId;
-use crate::exchange::durability::{Mark, Until};
+use crate::exchange::durability::Until;
 use crate::exchange::peers::{MovedKeys, Question, Transfer};
 use kvreplication::primary::request::SyncRequest;
 use kvshard::command::Command;
@@ -74,8 +74,8 @@ impl Call<'_> {
     }
 
     /// When messages about the command may be delivered.
-    pub(crate) fn until_shown(&mut self) -> Until {
-        self.until.clone().unwrap_or_else(|| self.core.until_durable())
+    pub(crate) fn until_shown(&self) -> Until {
+        self.until.clone().unwrap_or_default()
     }
 
     pub(crate) fn connection(&mut self) -> &mut Connection {
@@ -109,9 +109,9 @@ pub(crate) enum Action {
     Deferred,
     /// Try the command again when the connection's earlier commands have been answered, when it has moved to another core, or soon.
     NotYet,
-    /// Block the client until `claimed` is set or `timeout_ms` has passed (0: no limit). With a `mark`, every core notes it at
-    /// the current end of its log. For `needs_log` see [`Blocked::needs_log`](super::client::Blocked::needs_log).
-    Block { timeout_ms: i64, claimed: Arc<AtomicBool>, mark: Option<Arc<Mark>>, needs_log: bool },
+    /// Block the client until `claimed` is set or `timeout_ms` has passed (0: no limit). For
+    /// `needs_log` see [`Blocked::needs_log`](super::client::Blocked::needs_log).
+    Block { timeout_ms: i64, claimed: Arc<AtomicBool>, needs_log: bool },
     /// Forget the connection's watched keys on all shards; the reply is complete.
     Unwatch,
     /// The reply is complete; close when it is sent.

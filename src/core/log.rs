@@ -12,7 +12,7 @@
 //!
 //! **Without `always`** the core writes synchronously at the end of its turn, before it sends anything: if only the process dies,
 //! the kernel has every change that was acknowledged. A sync blocks writes to its file, so while one is in flight, writes go
-//! through the ring instead, and replies do not wait for them.
+//! through the ring instead.
 //!
 //! A chunk is kept until it is written (with `always`: until it is on disk), so a failed write is retried from the same offset: a
 //! temporarily full disk loses no data. Segments are synced in order, so a single chunk number says how much is on disk.
@@ -21,24 +21,24 @@
 //! gets a marker once that segment is on disk ([`Line::after`], [`SETTLED`]). If the machine fails in between, recovery can thus
 //! detect data that follows lost bytes.
 //!
-//! **Positions** are what replies wait for. Each chunk begins one, and so does each of the log's [`dependencies`] on other logs. While
-//! there are any, replies wait under every policy: recovery would drop an incomplete transaction, and all that follows it.
+//! **Parts.** The log notes where the core's part of each [place](crate::exchange::commit) ends, and reports the place when that much is
+//! written. Without `always` a write also counts when it has failed, or when a sync has held it up for [`PATIENCE_MS`].
 //!
 //! **A failed sync** without `always` is reported only once: the kernel may have dropped the unwritten pages, and the next sync
 //! succeeds. The log then stays in doubt until a rewrite has put the whole data set into a new base.
 
-mod dependencies;
-
-use crate::exchange::commit::CommitLatch;
-use crate::exchange::durability::{Mark, Segment, Until};
+use crate::exchange::durability::{Mark, Segment};
+use crate::persistence::checkpoint::Checkpoint;
+use crate::persistence::digests::DigestSum;
+use crate::persistence::places::{OPENING, Trailer};
+use crate::persistence::position::LogEnd;
 use crate::persistence::segment::TimeMarks;
 use crate::persistence::segment::{Line, SETTLED, SegmentEncoder};
-use crate::persistence::spanning::{Operation, SegmentSeq};
-use dependencies::Dependencies;
+use crate::persistence::spanning::SegmentSeq;
 use kvconfig::values::AppendFsync;
 use kvheap::Account;
 use kvshard::Effects;
-use kvshard::ShardId;
+use kvshard::codec::crc64::crc64;
 use kvshard::effects::Sink;
 use kvshard::rope::Rope;
 use std::collections::VecDeque;
@@ -49,7 +49,7 @@ use std::time::Duration;
 /// Sync interval of `everysec`, and delay before a failed write or sync is retried, milliseconds.
 const SYNC_MS: i64 = 1000;
 const RETRY_MS: i64 = 1000;
-/// Without `always`: how long a transaction of several logs waits for a write that a sync holds up, milliseconds.
+/// Without `always`: how long replies wait for a write that a sync holds up, milliseconds.
 const PATIENCE_MS: i64 = 5;
 /// A sync that takes longer than this while writes are queued counts as delayed, as in Redis (`aof_delayed_fsync`), milliseconds.
 const DELAYED_MS: i64 = 2000;
@@ -62,6 +62,10 @@ pub(crate) struct Log {
     segment: Option<Arc<Segment>>,
     /// Bytes of the present segment, on disk or not.
     appended_bytes: u64,
+    /// The [digest](crate::persistence::digests) of its commands.
+    digest: u64,
+    /// That of earlier segments, until this one has it.
+    unwritten_sum: Option<DigestSum>,
     /// Encoder for the current segment; its timestamps follow the configuration.
     encoder: SegmentEncoder,
     /// `None`: the segment gets none.
@@ -70,21 +74,15 @@ pub(crate) struct Log {
     is_at_head: bool,
     /// Chunks to be written, the oldest first; the last one still grows, if it is of the present segment.
     queue: VecDeque<Chunk>,
-    dependencies: Dependencies,
-    /// There has been a dependency since all positions were last durable.
-    is_dependent: bool,
-    /// The newest position that another core's log depends on, until it is durable.
-    depended_on: Option<u64>,
-    /// The durable position at the last [`Log::take_dependents`].
-    announced: u64,
-    /// The newest position.
-    last: u64,
-    /// The number of the newest chunk, which is its first position.
+    /// The segment notes places, and (`is_in_part`) has commands that no trailer follows yet.
+    has_places: bool,
+    is_in_part: bool,
+    /// The places whose parts are not reported as written, each with the part's last chunk.
+    parts: VecDeque<(u64, u64)>,
+    /// The number of the newest chunk.
     last_chunk: u64,
-    /// Without `always`: replies do not wait for the writes up to this position, as the disk is slow or fails.
+    /// Without `always`: replies do not wait for the writes up to this chunk, as the disk is slow or fails.
     waived: u64,
-    /// Replies need not wait for positions up to this one.
-    durable: u64,
     /// Chunks written since startup.
     writes: u64,
     /// The latest write has failed.
@@ -104,9 +102,6 @@ pub(crate) struct Log {
     doubtful: Option<SegmentSeq>,
     last_sync_ms: i64,
     retry_at_ms: i64,
-    /// While writes fail, here or in a log that this one depends on: the newest position that further replies need not wait for, as
-    /// the clients that wrote up to it are already waiting. `None`: the disk works.
-    refused_at: Option<u64>,
     /// Last chunk appended before the policy became `always`. Its changes were passed on without waiting for a sync, so it is
     /// written at once.
     before_always: u64,
@@ -194,9 +189,13 @@ impl Log {
     /// segment.
     pub(crate) fn switch(&mut self, segment: Option<Segment>, timestamps: bool) {
         let before = self.segment().map(|segment| (segment, self.appended_bytes));
+        let of_previous = DigestSum::of(self.segment().map(|previous| (previous, self.digest)));
+        let sum = self.unwritten_sum.take().or(of_previous).filter(|_| segment.is_some());
+        self.digest = 0;
         self.appended_bytes = segment.as_ref().map_or(0, |segment| segment.len());
         self.encoder = SegmentEncoder::new(timestamps);
         self.is_at_head = true;
+        self.is_in_part = false;
         self.set_time_marks(self.time_marks.is_some());
         self.segment = segment.map(Arc::new);
         self.settles_at = None;
@@ -204,15 +203,38 @@ impl Log {
             self.settles_at = Some(self.last_chunk);
             self.annotate(&Line::after(before, bytes));
         }
+        self.unwritten_sum = sum;
+    }
+
+    /// At the start: the digest of what the segment has already, and the sum of all earlier segments.
+    pub(crate) fn continue_digests(&mut self, own: u64, earlier: Option<DigestSum>) {
+        self.digest = own;
+        self.unwritten_sum = earlier;
+    }
+
+    /// `None`: logging is off.
+    pub(crate) fn end(&self) -> Option<LogEnd> {
+        Some(LogEnd { segment: self.segment()?, bytes: self.appended_bytes, digest: self.digest, db: self.encoder.database() })
+    }
+
+    pub(crate) fn append_checkpoint(&mut self, checkpoint: Checkpoint) {
+        // The sum comes first.
+        self.annotate(b"");
+        self.annotate(&checkpoint.line(self.appended_bytes, self.digest));
     }
 
     /// The policy becomes `always`, for what is appended from now on.
     pub(crate) fn begin_always(&mut self) {
-        self.before_always = self.last;
+        self.before_always = self.last_chunk;
     }
 
     pub(crate) fn set_timestamps(&mut self, enabled: bool) {
         self.encoder.set_timestamps(enabled);
+    }
+
+    /// A node's only segment is in order by itself.
+    pub(crate) fn set_places(&mut self, enabled: bool) {
+        self.has_places = enabled;
     }
 
     pub(crate) fn set_time_marks(&mut self, enabled: bool) {
@@ -249,19 +271,67 @@ impl Log {
             return;
         }
         self.is_at_head = false;
+        self.begin_part();
         self.mark_time(now_ms);
-        self.encode(|encoder, out| encoder.effects(now_ms / 1000, effects, out));
+        self.encode_commands(now_ms, effects);
         effects.clear();
     }
 
-    /// Appends this segment's part in an operation over several shards.
-    pub(crate) fn append_operation(&mut self, now_ms: i64, operation: &Operation<'_>) {
-        let Some(own) = self.segment() else { return };
+    /// Appends what a transaction has done to this core's keys.
+    pub(crate) fn append_transaction(&mut self, now_ms: i64, effects: &Effects) {
+        self.begin_part();
         // A transaction that has begun the segments concerns all cores' keys, and must be replayed before anything else in them.
-        if operation.effects_of(own).is_some() && !std::mem::take(&mut self.is_at_head) {
+        if !std::mem::take(&mut self.is_at_head) {
             self.mark_time(now_ms);
         }
-        self.encode(|encoder, out| encoder.operation(now_ms / 1000, operation, own, out));
+        self.encode_commands(now_ms, effects);
+    }
+
+    fn encode_commands(&mut self, now_ms: i64, effects: &Effects) {
+        let mut digest = self.digest;
+        self.encode(|encoder, out| {
+            encoder.timestamp(now_ms / 1000, out.tail());
+            let mut earlier = out.len();
+            encoder.effects(now_ms / 1000, effects, out);
+            for piece in out.pieces() {
+                let skipped = earlier.min(piece.bytes.len());
+                earlier -= skipped;
+                digest = crc64(digest, &piece.bytes[skipped..]);
+            }
+        });
+        self.digest = digest;
+    }
+
+    fn begin_part(&mut self) {
+        if self.has_places && !std::mem::replace(&mut self.is_in_part, true) {
+            self.annotate(OPENING);
+        }
+    }
+
+    /// Ends the core's part of a place.
+    pub(crate) fn end_part(&mut self, place: u64, trailer: Option<Trailer>) {
+        if let Some(trailer) = trailer {
+            self.is_in_part = false;
+            self.encode(|_, out| trailer.write(out.tail()));
+        }
+        Account::Log.within(|| self.parts.push_back((place, self.last_chunk)));
+    }
+
+    #[inline]
+    pub(crate) fn has_written_parts(&self) -> bool {
+        self.parts.front().is_some_and(|(_, chunk)| *chunk <= self.durable())
+    }
+
+    #[inline]
+    pub(crate) fn has_parts(&self) -> bool {
+        !self.parts.is_empty()
+    }
+
+    /// The places whose parts have been written since the last call.
+    pub(crate) fn take_written_parts(&mut self) -> impl Iterator<Item = u64> {
+        let durable = self.durable();
+        let count = self.parts.partition_point(|(_, chunk)| *chunk <= durable);
+        self.parts.drain(..count).map(|(place, _)| place)
     }
 
     /// Appends a line that is no command.
@@ -272,86 +342,49 @@ impl Log {
     fn encode(&mut self, write: impl FnOnce(&mut SegmentEncoder, &mut Rope)) {
         let _account = Account::Log.enter();
         let Some(segment) = &self.segment else { return };
-        // Start a new chunk after a failed write or a policy change, so that new data can be told apart from earlier data.
-        let closed = self.refused_at.unwrap_or(0).max(self.before_always);
-        let grows = self.queue.back().is_some_and(|chunk| Arc::ptr_eq(&chunk.segment, segment) && chunk.number > closed);
+        // Start a new chunk after a policy change, so that new data can be told apart from earlier data.
+        let grows =
+            self.queue.back().is_some_and(|chunk| Arc::ptr_eq(&chunk.segment, segment) && chunk.number > self.before_always);
         if !grows {
             self.queue.push_back(Chunk {
                 segment: segment.clone(),
-                number: self.last + 1,
+                number: self.last_chunk + 1,
                 bytes: std::mem::take(&mut self.spare),
             });
         }
         let Chunk { bytes, number, .. } = self.queue.back_mut().expect("just looked at");
         let before = bytes.len();
+        if let Some(sum) = self.unwritten_sum.take() {
+            bytes.tail().extend_from_slice(&sum.line());
+        }
         write(&mut self.encoder, bytes);
         self.appended_bytes += (bytes.len() - before) as u64;
         if bytes.is_empty() {
             self.spare = self.queue.pop_back().expect("pushed above").bytes;
         } else {
             self.last_chunk = *number;
-            self.last += u64::from(!grows || self.last == self.waived);
         }
     }
 
-    /// Makes the block that was just appended, and all that follows it, wait for the other blocks of its transaction.
-    pub(crate) fn await_commit(&mut self, latch: CommitLatch) {
-        let _account = Account::Log.enter();
-        self.last += 1;
-        self.is_dependent = true;
-        self.dependencies.add_block(self.last, latch);
-    }
-
-    /// Begins a position that is durable only after `position` of another core's log, which the disk refuses.
-    pub(crate) fn depend_on(&mut self, position: Until) {
-        if self.refused_at == Some(self.last) {
-            self.refused_at = Some(self.last + 1);
-        }
-        self.last += 1;
-        self.is_dependent = true;
-        self.dependencies.add_refused(self.last, position);
-    }
-
-    /// Whether replies have to wait for other cores' logs, or behind replies that did.
+    /// Without `always`, stops waiting for a write that fails or is held up.
     #[inline]
-    pub(crate) fn is_dependent(&self) -> bool {
-        self.is_dependent
-    }
-
-    /// Catches up with the other cores' logs. `any_fails`: the disk refuses one of them.
-    pub(crate) fn poll(&mut self, now_ms: i64, policy: AppendFsync, any_fails: bool) {
+    pub(crate) fn poll(&mut self, now_ms: i64, policy: AppendFsync) {
         let is_held_up = self.writing.as_ref().is_some_and(|writing| !(0..PATIENCE_MS).contains(&(now_ms - writing.began_ms)));
         if policy != AppendFsync::Always && (self.is_failing() || is_held_up || now_ms < self.retry_at_ms) {
-            self.waived = self.last;
-        }
-        self.update_durable();
-        match self.has_failed || (any_fails && !self.dependencies.is_empty()) {
-            true => self.refuse(),
-            false => self.refused_at = None,
+            self.waived = self.last_chunk;
         }
     }
 
     /// How soon [`Log::poll`] is due although nothing arrives.
     pub(crate) fn rest(&self) -> Option<Duration> {
         let is_beside = self.writing.as_ref().is_some_and(|writing| !writing.through);
-        (self.is_dependent && is_beside).then_some(Duration::from_millis(PATIENCE_MS as u64))
+        (self.has_parts() && is_beside).then_some(Duration::from_millis(PATIENCE_MS as u64))
     }
 
-    /// Asks for `core` to be woken when [`Log::poll`] is due. False: it is due now.
-    pub(crate) fn wake_at_commit(&self, core: ShardId) -> bool {
-        self.dependencies.wake_at_commit(core)
-    }
-
-    /// A core that has to be woken, as this log's writes have committed its transaction.
-    pub(crate) fn next_sleeper(&mut self) -> Option<ShardId> {
-        self.dependencies.next_sleeper()
-    }
-
-    fn update_durable(&mut self) {
-        let written = self.first_unwritten().map_or(self.last, |chunk| chunk.number - 1);
-        self.durable = self.dependencies.advance(written.max(self.waived));
-        assert!(self.durable <= self.last, "only what was appended becomes durable");
-        self.is_dependent &= self.durable < self.last;
+    /// Replies need not wait for the chunks up to this one.
+    #[inline]
+    fn durable(&self) -> u64 {
+        self.first_unwritten().map_or(self.last_chunk, |chunk| chunk.number - 1).max(self.waived)
     }
 
     fn first_unwritten(&self) -> Option<&Chunk> {
@@ -363,62 +396,10 @@ impl Log {
         self.writes
     }
 
-    /// Whether the disk has refused the latest write, or one that this log waits for.
-    #[inline]
-    pub(crate) fn is_refused(&self) -> bool {
-        self.refused_at.is_some()
-    }
-
-    /// Records that another core's log will depend on all that is appended so far.
-    pub(crate) fn note_dependent(&mut self) {
-        self.depended_on = Some(self.last);
-    }
-
-    /// Whether other cores' logs may be waiting for what has become durable since the last call.
-    pub(crate) fn take_dependents(&mut self) -> bool {
-        let has_advanced = std::mem::replace(&mut self.announced, self.durable) != self.durable;
-        let has_dependents = self.depended_on.is_some_and(|end| has_advanced || end <= self.durable);
-        self.depended_on = self.depended_on.filter(|end| *end > self.durable);
-        has_dependents
-    }
-
-    fn refuse(&mut self) {
-        // Clients that wrote in this turn are not waiting yet, so their chunks must still hold output.
-        self.refused_at.get_or_insert(self.durable);
-    }
-
-    /// Everything up to this number is on disk (as far as the policy promises it to those who wait).
-    #[inline]
-    pub(crate) fn durable(&self) -> u64 {
-        self.durable
-    }
-
-    /// Whether some appended data is not written or not durable yet.
+    /// Whether some appended data is not written yet.
     #[inline]
     pub(crate) fn is_pending(&self) -> bool {
-        self.last > self.durable || self.first_unwritten().is_some()
-    }
-
-    /// The position of the newest data, unless it is durable.
-    #[inline]
-    pub(crate) fn pending_end(&self) -> Option<u64> {
-        (self.last > self.durable).then_some(self.last)
-    }
-
-    /// The log position that the core's output has to wait for, if any. While writes to disk fail, reads are still answered and
-    /// may show changes that are not durable yet; clients that have written keep waiting, and no more writes are accepted.
-    #[inline]
-    pub(crate) fn hold_position(&self) -> Option<u64> {
-        self.pending_end().filter(|&end| self.refused_at.is_none_or(|refused_at| end > refused_at))
-    }
-
-    /// Called at the end of a turn, when all of the turn's output is held for its log position if necessary. While writes to disk
-    /// fail no more writes are accepted, so later output need not wait for the data appended so far.
-    #[inline]
-    pub(crate) fn turn_ends(&mut self) {
-        if self.refused_at.is_some() {
-            self.refused_at = Some(self.last);
-        }
+        self.first_unwritten().is_some()
     }
 
     /// Everything appended so far is on disk, whatever the policy.
@@ -463,7 +444,7 @@ impl Log {
     /// Whether logging is off and has left nothing behind: no write, no sync, and no failure that is still to be given up.
     #[inline]
     pub(crate) fn is_closed(&self) -> bool {
-        !self.is_on() && self.is_idle(true) && !self.is_failing() && !self.is_dependent
+        !self.is_on() && self.is_idle(true) && !self.is_failing()
     }
 
     /// Whether the next operation is a write that needs no ring ([`How::AtOnce`]).
@@ -472,12 +453,6 @@ impl Log {
         let needs_no_sync = self.unsynced.iter().all(|(segment, _)| Arc::ptr_eq(segment, &next.segment));
         let is_under_way = self.writing.is_some() || self.syncing.is_some();
         policy != AppendFsync::Always && !self.is_failing() && !is_under_way && needs_no_sync
-    }
-
-    /// Whether the operation under way is a write that replies wait for.
-    #[inline]
-    pub(crate) fn writes_through(&self) -> bool {
-        self.writing.as_ref().is_some_and(|writing| writing.through)
     }
 
     /// Skips the sync of `everysec` if one is due and `is_disk_busy`, which is thus asked about once a second.
@@ -550,7 +525,6 @@ impl Log {
             self.queue.push_front(chunk);
             self.retry_at_ms = now_ms + RETRY_MS;
             self.has_failed = true;
-            self.refuse();
             return Completed::Failed { errno: result.err().unwrap_or(libc::ENOSPC), writing: true };
         }
         match through {
@@ -561,7 +535,6 @@ impl Log {
             },
         }
         self.has_failed = false;
-        self.refused_at = None;
         self.finish(chunk, len);
         self.settle();
         Completed::Progress
@@ -628,18 +601,15 @@ impl Log {
         self.queue.clear();
         self.unsynced.clear();
         self.has_failed = false;
-        self.refused_at = None;
         self.doubtful = None;
         self.retry_at_ms = 0;
         self.synced = self.last_chunk;
-        self.update_durable();
     }
 
     /// Records that a chunk has been written, and recycles its buffer.
     fn finish(&mut self, chunk: Chunk, len: usize) {
         chunk.segment.bytes.store(chunk.segment.len() + len as u64, Ordering::Relaxed);
         self.writes += 1;
-        self.update_durable();
         if chunk.bytes.capacity() <= SPARE_BYTES_MAX {
             self.spare = chunk.bytes;
             self.spare.clear();

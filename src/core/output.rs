@@ -8,10 +8,8 @@ use super::counters::Counters;
 use super::view::CoreView;
 use crate::exchange::ConnectionId;
 use crate::observe::log;
-use kvconfig::values::AppendFsync;
 use kvheap::Account;
 use kvshard::Change;
-use kvshard::keyspace::ClientId;
 use std::sync::atomic::Ordering;
 
 /// Replies of at least this many bytes are moved into an empty output buffer instead of being copied.
@@ -47,18 +45,6 @@ impl Connections {
         }
         connection.link.output.set_buffer(Account::Clients.adopt(reply));
         self.want_flush(index);
-    }
-
-    /// Call this when a client of this core has written to this core's log, and its reply may come in a later turn. If the disk
-    /// fails meanwhile, the output of that turn is not held, so the client must wait from now on.
-    #[inline]
-    pub(crate) fn hold_later_reply(&mut self, view: &CoreView, client: ClientId) {
-        if view.config().appendfsync == AppendFsync::Always
-            && let Some(index) = self.of_client(client)
-        {
-            self[index].link.output.note_absent_reply();
-            self.want_flush(index);
-        }
     }
 
     /// Called when a connection's output has grown. Enforces the output limits, and keeps replies to writes from being sent after
@@ -142,7 +128,7 @@ impl Connections {
 }
 
 impl Connection {
-    /// Like [`Connection::reply_mode_passed`], for a command that ran on this core: later output waits for the log as the dropped
+    /// Like [`Connection::reply_mode_passed`], for a command that ran on this core: later output waits for the commit as the dropped
     /// reply would have.
     pub(crate) fn reply_dropped(&mut self) -> bool {
         let is_dropped = self.reply_mode_passed();

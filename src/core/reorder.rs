@@ -62,10 +62,6 @@ impl Reorder {
         self.copied_bytes() + self.shared.as_ref().map_or(0, |shared| shared.waiting_bytes)
     }
 
-    pub(crate) fn has_shared(&self) -> bool {
-        self.shared.is_some()
-    }
-
     /// [`Reorder::held_bytes`] without the shared parts.
     pub(crate) fn copied_bytes(&self) -> usize {
         self.held.len() - self.passed_bytes + self.messages.iter().map(|(_, messages)| messages.len()).sum::<usize>()

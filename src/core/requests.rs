@@ -1,6 +1,5 @@
 //! What commands and other threads have asked of a core's loop.
 
-use crate::exchange::Asker;
 use crate::exchange::coordinator::ToCore;
 use crate::exchange::persistence::Saving;
 use crossbeam_channel::Receiver;
@@ -13,8 +12,6 @@ pub(crate) struct Requests {
     to_save: Vec<Saving>,
     /// A rewrite of the append-only file was requested on this core.
     to_rewrite: bool,
-    /// Clients of this core whose BACKUP SEAL waits for its instant.
-    to_seal: Vec<Asker>,
     /// DEBUG AOF-FLUSH-SLEEP: delay of each write to this core's segment. The core sleeps during the delay, except under
     /// `always`.
     pub flush_sleep: Duration,
@@ -30,7 +27,6 @@ impl Requests {
             inbox,
             to_save: Vec::new(),
             to_rewrite: false,
-            to_seal: Vec::new(),
             flush_sleep: Duration::ZERO,
             is_cron_paused: false,
             is_turn_due: false,
@@ -45,21 +41,13 @@ impl Requests {
         self.to_rewrite = true;
     }
 
-    pub(crate) fn seal_backup(&mut self, asker: Asker) {
-        self.to_seal.push(asker);
-    }
-
-    /// Whether a save, a rewrite or a seal waits for all shards.
+    /// Whether a save or a rewrite waits for all shards.
     pub(crate) fn has_saves(&self) -> bool {
-        self.to_rewrite || !self.to_save.is_empty() || !self.to_seal.is_empty()
+        self.to_rewrite || !self.to_save.is_empty()
     }
 
     pub(crate) fn take_saves(&mut self) -> Vec<Saving> {
         std::mem::take(&mut self.to_save)
-    }
-
-    pub(crate) fn take_seal(&mut self) -> Option<Asker> {
-        self.to_seal.pop()
     }
 
     pub(crate) fn take_rewrite(&mut self) -> bool {

@@ -71,6 +71,7 @@ pub(crate) struct Node {
     pub gatherings: CachePadded<AtomicUsize>,
     pub pause: Pause,
     pub shutdown: Shutdown,
+    pub order: crate::exchange::commit::CommitOrder,
     pub persistence: Persistence,
     pub replication: Replication,
     pub scripts: ScriptCache,

@@ -2,21 +2,10 @@
 
 use super::Core;
 use crate::exchange::ConnectionId;
-use crate::exchange::durability::Until;
 use crate::exchange::peers::ToPeers;
 use kvshard::Reply;
 
 impl Core {
-    #[inline]
-    pub(crate) fn seal_and_feed(&mut self) {
-        self.journal.seal_and_feed(&self.view, &mut self.store)
-    }
-
-    #[inline]
-    pub(crate) fn hold_position(&mut self) -> Option<u64> {
-        self.journal.hold_position(&self.view, &mut self.store)
-    }
-
     #[inline]
     pub(crate) fn seal(&mut self) {
         self.journal.seal(&self.view, &mut self.store)
@@ -25,11 +14,6 @@ impl Core {
     #[inline]
     pub(crate) fn tell_peers(&mut self, message: ToPeers) {
         self.journal.tell_peers(&self.view, &mut self.store, message)
-    }
-
-    #[inline]
-    pub(crate) fn until_durable(&mut self) -> Until {
-        self.journal.until_durable(&self.view, &mut self.store)
     }
 
     #[inline]

@@ -289,7 +289,7 @@ impl Subscribers {
 /// Messages need not wait for this core's own log, as connection output waits for it anyway. While disk writes fail,
 /// subscribers are told of the changes that clients can already read.
 fn may_show(view: &CoreView, until: &Until) -> bool {
-    until.is_over() || until.core == Some(view.id()) || view.node().persistence.aof_error().is_some()
+    until.is_over() || view.node().persistence.aof_error().is_some()
 }
 
 #[cfg(test)]

@@ -120,6 +120,8 @@ pub(crate) enum Event<'a> {
         ticket: u64,
         entries: usize,
     },
+    /// The peers thread adds these commands to the replication stream.
+    Streamed(&'a kvreplication::encoded::Encoded),
     /// A turn of a core's loop, with the work that the core has in flight.
     Turn {
         core: ShardId,

@@ -30,7 +30,6 @@
 //! While no client tracks, the cost is a check of three lists per turn, of the session per command, and of the shard's tracking
 //! table per change.
 
-use super::log::LogWriter;
 use super::mesh::Mesh;
 use super::mesh::batch::Replies;
 use super::mesh::message::{Answer, Job};
@@ -50,14 +49,14 @@ const FORGOTTEN_MIN: usize = 1000;
 
 /// Sends pending invalidations to tracking clients. Called at the end of a turn, and before a release is confirmed.
 #[inline]
-pub(crate) fn send_invalidations(core: &mut Core, mesh: &mut Mesh, log: &mut LogWriter) {
+pub(crate) fn send_invalidations(core: &mut Core, mesh: &mut Mesh) {
     let has_news = core.store.shard().is_some_and(|shard| shard.tracking.has_news() || shard.tracking.keys() > 0);
     if has_news || !core.caches.is_quiet() {
-        forward(core, mesh, log);
+        forward(core, mesh);
     }
 }
 
-fn forward(core: &mut Core, mesh: &mut Mesh, log: &mut LogWriter) {
+fn forward(core: &mut Core, mesh: &mut Mesh) {
     limit_tracked_keys(&core.view, &mut core.store);
     collect(core, mesh);
     core.caches.tell_hearers(&mut core.connections);
@@ -76,7 +75,7 @@ fn forward(core: &mut Core, mesh: &mut Mesh, log: &mut LogWriter) {
     by_core.resize_with(core.view.node().cores, Vec::new);
     std::mem::take(&mut core.caches.outbox).into_iter().for_each(|(core, news)| by_core[core].push(news));
     for (to, news) in ShardId::all(by_core.len()).zip(by_core).filter(|(_, news)| !news.is_empty()) {
-        log.answer_when_durable(&core.view, &mut core.store, &mut core.journal, mesh, to, Answer::Invalidated(news));
+        mesh.answer(to, Answer::Invalidated(news));
     }
 }
 

@@ -1,7 +1,7 @@
 //! Messages to subscribers and monitors on all cores.
 //!
-//! With `appendfsync always` they are notified of a change only once it is on disk, as in Redis: see
-//! [`durability`](crate::core::journal::durability).
+//! Their output waits for the [commit](crate::exchange::commit) like any other. A message is posted together with the place of the change
+//! that it tells of. Only what a running transaction publishes leaves earlier, and waits for a token.
 
 use super::mesh::Mesh;
 use super::mesh::message::{Job, MeshRequest};
@@ -13,8 +13,8 @@ use crate::core::stalled::WaitsFor;
 use crate::core::subscribers::{Message, Subscribers};
 use crate::core::view::CoreView;
 use crate::exchange::ConnectionId;
+use crate::exchange::durability::Undurable;
 use crate::exchange::durability::Until;
-use crate::exchange::peers::ToPeers;
 use kvshard::command::ArgsBuf;
 use kvshard::event::Event;
 use kvshard::{Args, Flags, ShardId};
@@ -34,17 +34,16 @@ pub(crate) fn pending_events(core: &mut Core, mesh: &mut Mesh) {
 pub(crate) fn shard_events(core: &mut Core, mesh: &mut Mesh) {
     let Some(shard) = core.store.shard_mut() else { return };
     let taken = shard.take_events();
-    events(core, mesh, taken, None);
+    events(core, mesh, taken, Until::default());
 }
 
-/// Publishes keyspace events. `until`: when subscribers may receive them; `None`: as soon as this core's log is on disk.
-pub(crate) fn events(core: &mut Core, mesh: &mut Mesh, events: Vec<Event>, until: Option<Until>) {
+/// Publishes keyspace events. `until`: when subscribers may receive them.
+pub(crate) fn events(core: &mut Core, mesh: &mut Mesh, events: Vec<Event>, until: Until) {
     if events.is_empty() {
         return;
     }
     let notify = core.view.settings().notify;
     let events = Arc::new(events);
-    let until = until.unwrap_or_else(|| core.until_durable());
     for to in ShardId::all(core.view.node().cores) {
         let receiver = &core.view.node().per_core[to];
         if receiver.subscriptions.load(Ordering::SeqCst) == 0 {
@@ -77,13 +76,20 @@ pub(crate) fn events(core: &mut Core, mesh: &mut Mesh, events: Vec<Event>, until
     }
 }
 
-/// Notifies the peers executor and the cores with subscribers or monitors that more changes of this core, or of its
-/// transactions, are on disk.
-pub(crate) fn announce_durable(view: &CoreView, connections: &mut Connections, subscribers: &mut Subscribers, mesh: &mut Mesh) {
-    let node = view.node();
-    if node.replication.is_served() {
-        node.replication.tell(ToPeers::Durable);
+/// Lets the messages of a transaction that has just ended go out after this core's next post.
+pub(crate) fn show_when_placed(view: &CoreView, mesh: &mut Mesh, token: Option<Undurable>) {
+    if let Some(token) = token.filter(Undurable::is_awaited) {
+        let show = |core: &mut Core, mesh: &mut Mesh| {
+            drop(token);
+            show_held(&core.view, &mut core.connections, &mut core.subscribers, mesh);
+        };
+        mesh.request(view.id(), MeshRequest::Errand(Box::new(show)));
     }
+}
+
+/// Has the cores with subscribers or monitors look at the messages that they hold back.
+pub(crate) fn show_held(view: &CoreView, connections: &mut Connections, subscribers: &mut Subscribers, mesh: &mut Mesh) {
+    let node = view.node();
     subscribers.show_later_messages(view, connections);
     let is_monitored = node.monitors.load(Ordering::Relaxed) > 0;
     let job: Job = Arc::new(|core| {
@@ -146,9 +152,8 @@ fn tell_monitors(core: &mut Core, mesh: &mut Mesh, line: String, command: &'stat
     }
     line.extend_from_slice(b"\r\n");
     let line = Arc::new(line);
-    let until = core.until_durable();
     let job: Job = Arc::new(move |core: &mut Core| {
-        core.subscribers.show(&core.view, &mut core.connections, &until, Message::MonitorLine(line.clone()));
+        core.subscribers.show(&core.view, &mut core.connections, &Until::default(), Message::MonitorLine(line.clone()));
         Box::new(())
     });
     mesh.tell_others(&job);

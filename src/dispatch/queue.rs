@@ -18,8 +18,6 @@ use super::mesh::fragments::Fragments;
 use super::mesh::message::{Job, JobTarget};
 use super::mesh::transfer::{Acquire, Release, Returned, Scope};
 use crate::core::counters::Counters;
-use crate::core::journal::Journal;
-use crate::core::log::Log;
 use crate::core::registry::{Plan, Registered};
 use crate::core::session::Session;
 use crate::core::store::Store;
@@ -30,7 +28,7 @@ use crate::exchange::phase::Phase;
 use kvshard::command::ArgsBuf;
 use kvshard::keyspace::{ClientId, KeyHasher, KeyName};
 use kvshard::tier::Fetches;
-use kvshard::{Args, Flags, ShardId};
+use kvshard::{Args, Flags};
 use std::collections::VecDeque;
 
 /// How long a barrier waits at its first attempt.
@@ -100,6 +98,15 @@ pub(crate) struct WorkQueue {
 }
 
 impl Work {
+    /// `None`: the work has no successor that could overtake it on another shard. Otherwise whether it may write.
+    pub(crate) fn followed_write(&self) -> Option<bool> {
+        match self {
+            Work::Command { item, .. } => item.followed_write(),
+            Work::Fragments(fragments) => fragments.terms.followed_write,
+            Work::Job { .. } | Work::Acquire(_) => None,
+        }
+    }
+
     fn is_script(&self) -> bool {
         matches!(self, Work::Command { item, .. } if item.command.is_script())
     }
@@ -252,23 +259,23 @@ impl WorkQueue {
     }
 
     /// The next work that has its locks and may run now, other than a script.
-    pub(crate) fn next_granted(&mut self, store: &mut Store, journal: &Journal, mesh: &Mesh) -> Option<(Ticket, Work)> {
+    pub(crate) fn next_granted(&mut self, store: &mut Store, mesh: &Mesh) -> Option<(Ticket, Work)> {
         self.in_use = Fetches::default();
         loop {
             let (ticket, work, fetches) = self.next_with_locks()?;
             if work.is_script() {
                 self.scripts.push_back((ticket, work, fetches));
-            } else if let Some(work) = self.admit(store, journal, mesh, ticket, work) {
+            } else if let Some(work) = self.admit(store, mesh, ticket, work) {
                 return Some((ticket, work));
             }
         }
     }
 
     /// The next script that has its locks and may run now.
-    pub(crate) fn next_script(&mut self, store: &mut Store, journal: &Journal, mesh: &Mesh) -> Option<(Ticket, Item, ArgsBuf)> {
+    pub(crate) fn next_script(&mut self, store: &mut Store, mesh: &Mesh) -> Option<(Ticket, Item, ArgsBuf)> {
         loop {
             let (ticket, work, _fetches) = self.scripts.pop_front()?;
-            match self.admit(store, journal, mesh, ticket, work) {
+            match self.admit(store, mesh, ticket, work) {
                 None => {}
                 Some(Work::Command { item, args }) => return Some((ticket, item, args)),
                 Some(_) => unreachable!("a script is a command"),
@@ -277,8 +284,8 @@ impl WorkQueue {
     }
 
     /// Returns granted work that may run now, and keeps any other. The caller still holds the work's earlier fetches.
-    fn admit(&mut self, store: &mut Store, journal: &Journal, mesh: &Mesh, ticket: Ticket, work: Work) -> Option<Work> {
-        let is_throttled = matches!(&work, Work::Command { item, .. } if is_ahead_of(&journal.log, mesh, item.origin.core));
+    fn admit(&mut self, store: &mut Store, mesh: &Mesh, ticket: Ticket, work: Work) -> Option<Work> {
+        let is_throttled = matches!(&work, Work::Command { item, .. } if mesh.is_ahead_of(item.origin.core));
         // An earlier script may just have taken the shard.
         if is_throttled || self.returned_early.is_some() || unsaved_key(store, &work).is_some() {
             self.postponed.push_back((ticket, work));
@@ -401,13 +408,6 @@ impl WorkQueue {
     pub(crate) fn trim(&mut self) {
         self.locks.trim();
     }
-}
-
-/// Whether core `to` has to consume replies before this core makes more for it. Those that wait for a failing disk do not
-/// count: reads must go on.
-#[inline]
-pub(crate) fn is_ahead_of(log: &Log, mesh: &Mesh, to: ShardId) -> bool {
-    mesh.is_ahead_of(to) && !log.is_refused()
 }
 
 /// A large value that a command may change and that the running save has not encoded yet. The shard would do that in one

@@ -38,6 +38,10 @@ pub(crate) const QUEUED_BYTES_MAX: usize = 256 << 10;
 /// A request to the coordinator.
 pub(crate) enum Order {
     Snapshot(Box<Snapshot>),
+    /// FLUSHALL has run with save points: write an RDB file without keys. `changes`: the node's count of changes then.
+    SaveEmpty {
+        changes: u64,
+    },
     /// Reload the append-only file while the node runs.
     ReloadAppendOnly(Asker),
     /// Load the existing RDB file while the node runs.
@@ -104,6 +108,8 @@ pub(crate) struct Snapshot {
     pub flow: Arc<Flow>,
     /// The cut is for a base of commands (`aof-use-rdb-preamble no`).
     pub is_for_commands: bool,
+    /// The append-only files have all of it, so a start that ignores the file loses nothing.
+    pub is_beside_log: bool,
     /// Number of cores that send pieces.
     pub cores: usize,
     /// For each database, the number of keys and of keys with an expiry at the cut.
@@ -127,8 +133,9 @@ impl Snapshot {
 pub(crate) enum ToCore {
     /// The reply for a client whose connection is stalled waiting for it.
     Reply { to: Asker, reply: Vec<u8> },
-    /// Log changes to this segment from here on. Sent before any client is served.
-    Append { segment: Box<Segment>, done: Sender<()> },
+    /// Log changes to this segment from here on. Sent before any client is served. See
+    /// [`Log::continue_digests`](crate::core::log::Log::continue_digests).
+    Append { segment: Box<Segment>, digest: u64, earlier: Option<crate::persistence::digests::DigestSum>, done: Sender<()> },
     /// Switch all logs off, then drop `done`. For the first core, which switches them on again with a new base.
     StopAppending { done: Sender<()> },
     /// The result of [`Order::OpenSegments`]: the segments, or the error. Results arrive in request order.
@@ -139,7 +146,9 @@ pub(crate) enum ToCore {
     Apply { bytes: Vec<u8>, db: u32, end: u64 },
     /// Place a mark in the logs between the parts of the primary's stream so far and the next one. For the first core.
     Mark(Arc<Mark>, Option<Checkpoint>),
-    /// Place a mark in this core's log. The checkpoint goes with it if the cores have fed the stream exactly `feeds` times.
+    /// Place a mark at the end of this core's log.
+    MarkEnd(Arc<Mark>),
+    /// The same with a checkpoint, if the cores have fed the stream exactly `feeds` times.
     MarkIfQuiet { mark: Arc<Mark>, checkpoint: Checkpoint, feeds: u64 },
     /// The replies up to this ticket may leave if they are of this tenure, and never otherwise.
     Committed { ticket: u64, tenure: Tenure },

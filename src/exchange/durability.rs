@@ -1,7 +1,6 @@
 //! Values that cores share about their logs: the file that each appends to, and whether a change is on disk.
 
 use crate::persistence::spanning::SegmentSeq;
-use kvshard::ShardId;
 use std::sync::atomic::AtomicU64;
 
 use std::fs::File;
@@ -16,13 +15,11 @@ pub(crate) struct Undurable(Arc<()>);
 #[derive(Clone, Default)]
 pub(crate) struct Until {
     change: Weak<()>,
-    /// The core whose log is waited for; `None` unless the wait is for a single core's log.
-    pub core: Option<ShardId>,
 }
 
 impl Undurable {
     pub(crate) fn until(&self) -> Until {
-        Until { change: Arc::downgrade(&self.0), core: None }
+        Until { change: Arc::downgrade(&self.0) }
     }
 
     /// Whether any [`Until`] observes this token.
@@ -32,23 +29,9 @@ impl Undurable {
 }
 
 impl Until {
-    /// Names the core whose log is waited for.
-    pub(crate) fn of_core(self, core: ShardId) -> Until {
-        Until { core: Some(core), ..self }
-    }
-
     pub(crate) fn is_over(&self) -> bool {
         self.change.strong_count() == 0
     }
-}
-
-/// A shard's log at the moment when a transaction locks keys there.
-#[derive(Clone, Copy, Default)]
-pub(crate) struct LogEnd {
-    /// The length of its segment, including unwritten data.
-    pub bytes: u64,
-    /// A crash could still take back changes that the transaction sees.
-    pub is_pending: bool,
 }
 
 /// A position in the logs of all cores, for waiting until everything logged before it is on disk.

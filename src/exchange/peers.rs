@@ -3,17 +3,19 @@
 use super::Asker;
 use super::durability::{Mark, Until};
 use crate::acl::User;
+use crate::persistence::position::LogEnd;
 use crossbeam_channel::{Receiver, Sender};
 use kvcluster::Exported;
 use kvconfig::structures::PrimaryAddress;
 use kvmachine::Address;
 use kvreplication::backlog::Chunk;
-use kvreplication::encoded::Encoded;
 use kvreplication::failover::Ask;
 use kvreplication::history::Position;
 use kvreplication::majority::saved::{Found, Saved};
 use kvreplication::majority::wire::Message;
+use kvreplication::merge::RankedEffects;
 use kvreplication::primary::request::{About, SyncRequest};
+use kvshard::Effects;
 use kvshard::ShardId;
 use kvshard::codec::rdb::Dialect;
 use kvshard::command::ArgsBuf;
@@ -31,10 +33,11 @@ use std::time::Duration;
 
 /// Messages to [`Peers`](crate::peers::Peers), which handles them in the order of the queue. That is also the order of the replication stream.
 pub(crate) enum ToPeers {
-    /// Commands that a shard has executed, to be appended to the replication stream. This message and all later ones are held
-    /// until `until` is over, that is, until the commands are on disk if client replies wait for the disk too.
-    Feed { done: Encoded, until: Until, barrier: Option<Barrier> },
-    /// A barrier without new commands.
+    /// A window of the [order](super::commit), for the replication stream. This message and all later ones are held until
+    /// `until` is over. `ends`: where each core's log ends with it. `awaited`: the window's
+    /// last place, if replies wait until the replicas' sockets have it.
+    Feed { effects: Vec<RankedEffects>, ends: Vec<LogEnd>, until: Until, awaited: Option<u64> },
+    /// Replies wait until a majority has the stream so far.
     Barrier(Barrier),
     /// A log has been synced: recheck the messages that wait for an `until`.
     Durable,
@@ -132,7 +135,7 @@ pub(crate) enum ToPeers {
     /// All shards have switched to the requested [`Mode`](super::replication::Mode).
     Switched,
     /// At the start of a primary, before its data set is loaded: the data set's place in a replication stream.
-    Restore(Position),
+    Restore(Box<Resumption>),
     /// At the start of a replica, when its data set is loaded: it may connect to its primary.
     Started {
         /// The data set's place in a replication stream, if its file names one.
@@ -144,6 +147,21 @@ pub(crate) enum ToPeers {
     ProbePrimary(Sender<()>),
     /// The node ends.
     Exit,
+}
+
+/// How a starting primary goes on in its stream.
+pub(crate) struct Resumption {
+    pub position: Position,
+    /// The stream's bytes before the position, as far as they are known.
+    pub recent: Vec<u8>,
+    /// What the files have behind the position. No replica has got it.
+    pub unsent: Effects,
+}
+
+impl From<Position> for Resumption {
+    fn from(position: Position) -> Resumption {
+        Resumption { position, recent: Vec::new(), unsent: Effects::default() }
+    }
 }
 
 /// A core has replies that wait for a majority; see [`commit`](crate::core::journal::commit).
@@ -191,7 +209,7 @@ pub(crate) struct ClusterQuestion {
 impl ToPeers {
     /// Whether somebody may be waiting for the message to be handled. The others can wait a moment for more of their kind.
     pub(crate) fn is_urgent(&self) -> bool {
-        !matches!(self, ToPeers::Feed { barrier: None, .. } | ToPeers::Broadcast { .. })
+        !matches!(self, ToPeers::Feed { awaited: None, .. } | ToPeers::Broadcast { .. })
     }
 }
 

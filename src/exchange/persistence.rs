@@ -11,7 +11,6 @@ use super::pieces::{PieceSender, Restraint};
 use crate::observe::clock::Moment;
 use crate::observe::events;
 use crate::persistence::spanning::SegmentSeq;
-use crossbeam_utils::CachePadded;
 use kvreplication::primary::request::Contents;
 use kvshard::keyspace::NewerForm;
 use std::collections::BTreeSet;
@@ -37,8 +36,6 @@ pub(crate) struct Persistence {
     pub is_founded: AtomicBool,
     /// A full synchronization has replaced the data set, and the log's new base is not written yet.
     pub lacks_base: AtomicBool,
-    /// The number for the next logged operation over several shards; see [`crate::persistence::spanning`].
-    pub next_operation: CachePadded<AtomicU64>,
     segments: Mutex<Arc<[SegmentSeq]>>,
     /// Tells the running save to abort without producing a file.
     pub give_up: AtomicBool,
@@ -124,8 +121,6 @@ pub(crate) struct RdbStatus {
     pub running: Option<Running>,
     /// BGSAVE SCHEDULE is to begin when nothing else is running.
     pub scheduled: bool,
-    /// FLUSHALL has requested a save of the emptied data set, to begin when nothing else is running.
-    pub after_flush: bool,
     /// Seconds since 1970 of the last attempt in the background.
     pub last_try_s: i64,
     /// How long the last background save has taken, seconds; -1: there was none.
@@ -159,6 +154,7 @@ pub(crate) struct AofStatus {
     pub settled: Settled,
     /// Total size in bytes after the last rewrite, or at startup.
     pub base_bytes: u64,
+    pub base: crate::persistence::digests::BaseDigest,
 }
 
 /// The append-only files that are not appended to any more.
@@ -209,7 +205,6 @@ impl Persistence {
         let rdb = RdbStatus {
             running: None,
             scheduled: false,
-            after_flush: false,
             last_try_s: 0,
             last_duration_s: -1,
             saves: 0,
@@ -227,7 +222,6 @@ impl Persistence {
             logging: AtomicBool::new(false),
             is_founded: AtomicBool::new(false),
             lacks_base: AtomicBool::new(false),
-            next_operation: CachePadded::default(),
             segments: Mutex::new(Arc::new([])),
             give_up: AtomicBool::new(false),
             last_save: AtomicI64::new(now_s),
@@ -364,8 +358,6 @@ impl Persistence {
         if matches!(saving, Saving::Background) {
             rdb.last_try_s = now_s;
         }
-        // These saves may leave the RDB file as it is.
-        rdb.after_flush &= matches!(saving, Saving::Rewrite { .. } | Saving::Replicas { .. });
         rdb.saves += u64::from(matches!(saving, Saving::Foreground(_) | Saving::Background));
         rdb.running = Some(Running { saving, began: Moment::now(), keys: 0, is_for_backup: false });
         self.keys_written.store(0, Ordering::Relaxed);
@@ -396,14 +388,18 @@ impl Persistence {
         admits
     }
 
-    /// Called when the whole data set is flushed: aborts a running background save and, if `save_anew`, schedules a save of the
-    /// empty data set.
-    pub(crate) fn flushed_all(&self, save_anew: bool) {
-        let mut rdb = self.rdb();
-        if rdb.running.is_some_and(|running| matches!(running.saving, Saving::Background)) {
+    /// Called when the whole data set is flushed: aborts a background save to the RDB file.
+    pub(crate) fn flushed_all(&self) {
+        let writes_file =
+            |running: Running| matches!(running.saving, Saving::Background | Saving::Replicas { streamed: false, .. });
+        if self.rdb().running.is_some_and(writes_file) {
             self.give_up.store(true, Ordering::Relaxed);
         }
-        rdb.after_flush |= save_anew;
+    }
+
+    /// The number of sets of segments that a rewrite would replace.
+    pub(crate) fn earlier_sets(&self, cores: usize) -> usize {
+        self.aof().settled.files / cores
     }
 }
 
@@ -449,16 +445,6 @@ mod tests {
         persistence.close_for_another(Phase::Loading);
         persistence.release_data();
         assert!(persistence.phase() == Phase::Loading && persistence.give_up.load(Ordering::Relaxed));
-    }
-
-    #[test]
-    fn a_snapshot_for_replicas_does_not_replace_the_save_after_a_flush() {
-        let persistence = Persistence::new(0);
-        persistence.flushed_all(true);
-        persistence
-            .begin_save(Saving::Replicas { streamed: true, contents: Contents::default() }, 1)
-            .expect("nothing is running");
-        assert!(persistence.rdb().after_flush);
     }
 
     /// Regression: a shutdown right after a full synchronization left the files of the former data set.

@@ -58,10 +58,10 @@ pub(crate) struct Replication {
     pub is_stream_held: AtomicBool,
     /// The first core has begun a part of the primary's stream and not reported it as applied: no offset describes the data.
     pub is_within_part: AtomicBool,
-    /// Bytes of [`ToPeers::Feed`] messages that are in the queue. Cores pause writes while there are too many.
+    /// Bytes of effects that are on their way to the stream. Cores pause writes while there are too many.
     pub queued_bytes: CachePadded<AtomicUsize>,
-    /// The number of those messages since the start.
-    pub feeds: CachePadded<AtomicU64>,
+    /// Replies wait until the stream is handed to these.
+    has_online_replicas: AtomicBool,
     /// An encoded [`Service`].
     service: AtomicU64,
     /// The lines of INFO on the node's group.
@@ -251,7 +251,7 @@ impl Replication {
             is_stream_held: AtomicBool::new(false),
             is_within_part: AtomicBool::new(false),
             queued_bytes: CachePadded::default(),
-            feeds: CachePadded::default(),
+            has_online_replicas: AtomicBool::new(false),
             service: AtomicU64::new(0),
             group_info: Mutex::default(),
             lacks_seat: AtomicBool::new(false),
@@ -281,6 +281,12 @@ impl Replication {
 
     pub(crate) fn tell(&self, message: ToPeers) {
         self.mailbox.tell(message);
+    }
+
+    /// Sends a core's message ahead of the changes that wait in the order.
+    pub(crate) fn tell_now(&self, message: ToPeers) {
+        self.begin_to_serve();
+        self.tell(message);
     }
 
     pub(crate) fn mailbox(&self) -> &Mailbox {
@@ -333,6 +339,10 @@ impl Replication {
 
     pub(crate) fn is_link_down(&self) -> bool {
         self.is_link_down.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn has_online_replicas(&self) -> bool {
+        self.has_online_replicas.load(Ordering::Relaxed)
     }
 
     pub(crate) fn note_skipped_write(&self) {
@@ -476,7 +486,9 @@ impl Replication {
         let endpoint = machine.endpoint();
         self.is_served.store(true, Ordering::Relaxed);
         self.is_link_down.store(endpoint.is_replica() && !endpoint.link().is_up(), Ordering::Relaxed);
-        *self.facts.lock().unwrap_or_else(PoisonError::into_inner) = Arc::new(Facts::of(endpoint, connections, now));
+        let facts = Facts::of(endpoint, connections, now);
+        self.has_online_replicas.store(facts.replicas.iter().any(|replica| replica.is_online), Ordering::Relaxed);
+        *self.facts.lock().unwrap_or_else(PoisonError::into_inner) = Arc::new(facts);
         self.count_good_replicas(config);
     }
 

@@ -8,6 +8,7 @@ use crate::exchange::coordinator::ToCore;
 use crate::exchange::durability::Mark;
 use crate::exchange::phase::Phase;
 use crate::persistence::checkpoint::Checkpoint;
+use crate::persistence::digests::BaseDigest;
 use crate::persistence::spanning::SegmentSeq;
 use kvreplication::history::{Offset, Position, ReplId};
 use kvreplication::replicator::Replicator;
@@ -22,8 +23,8 @@ const QUIET_TICKS: u32 = 3;
 
 #[derive(Default)]
 pub(super) struct Checkpoints {
-    /// The last checkpoint, with the first of the segments that were current then.
-    last: Option<(Position, Option<SegmentSeq>, Arc<Mark>)>,
+    /// The last checkpoint, with the first segment and the base that were current then.
+    last: Option<(Position, (Option<SegmentSeq>, BaseDigest), Arc<Mark>)>,
     awaited: VecDeque<(Offset, Arc<Mark>)>,
     on_disk: Option<Offset>,
     /// Whether the node was a replica, and synced every write, when these were placed.
@@ -80,18 +81,19 @@ impl Checkpoints {
             return true;
         }
         let Some(position) = machine.next_position() else { return true };
-        let segment = context.node.persistence.segments().first().copied();
+        let base = context.node.persistence.aof().base;
+        let files = (context.node.persistence.segments().first().copied(), base);
 
-        if let Some((last, last_segment, mark)) = &self.last
-            && (!mark.is_placed() || (*last == position && *last_segment == segment && !mark.is_inexact()))
+        if let Some((last, last_files, mark)) = &self.last
+            && (!mark.is_placed() || (*last == position && *last_files == files && !mark.is_inexact()))
         {
             return mark.is_placed();
         }
         let mark = Mark::new(context.node.cores);
-        self.last = Some((position, segment, mark.clone()));
+        self.last = Some((position, files, mark.clone()));
         self.awaited.truncate(AWAITED_MAX - 1);
         self.awaited.push_back((position.offset, mark.clone()));
-        let checkpoint = Checkpoint { position, is_of_replica: machine.endpoint().is_replica() };
+        let checkpoint = Checkpoint { position, is_of_replica: machine.endpoint().is_replica(), base };
         if checkpoint.is_of_replica {
             context.to_cores.tell(ShardId::FIRST, ToCore::Mark(mark, (position.id != ReplId::NONE).then_some(checkpoint)));
         } else {

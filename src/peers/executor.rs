@@ -109,7 +109,15 @@ pub(crate) fn run(
         let ticked = peers.clone();
         tasks::spawn(keep_ticking(node.clone(), messages.clone(), || TICK, move |now| ticked.borrow_mut().tick(now)));
         let take = |message| peers.borrow_mut().take(clock::wall_ms(), message);
-        serve(&node, bell, first, &messages, take, || peers.borrow_mut().stream_on()).await?;
+        let end_round = async || {
+            let awaited = peers.borrow_mut().end_round();
+            if let Some(place) = awaited {
+                // The tasks that write run first, each until its socket is full.
+                future::yield_now().await;
+                peers.borrow().note_sent(place);
+            }
+        };
+        serve(&node, bell, first, &messages, take, end_round).await?;
         let began = clock::Moment::now();
         let has_successor = peers.borrow_mut().name_successor(clock::wall_ms());
         while has_successor && peers.borrow().leads_shard() && began.elapsed() < SUCCESSION {
@@ -139,7 +147,7 @@ pub(crate) fn run_sentinel(
         let pause = move || Duration::from_millis(SENTINEL_TICK_MS / 2 + random.below(SENTINEL_TICK_MS / 2));
         tasks::spawn(keep_ticking(node.clone(), messages.clone(), pause, move |now| ticked.borrow_mut().tick(now)));
         let take = |message| driver.borrow_mut().take(clock::wall_ms(), message);
-        serve(&node, bell, None, &messages, take, || {}).await
+        serve(&node, bell, None, &messages, take, async || {}).await
     })
 }
 
@@ -163,7 +171,7 @@ async fn serve(
     mut first: Option<ToPeers>,
     messages: &Receiver<ToPeers>,
     take: impl Fn(ToPeers),
-    is_empty: impl Fn(),
+    is_empty: impl AsyncFn(),
 ) -> Result<(), String> {
     large_blocks::free_in_slices();
     // For all tasks of this thread, until it ends.
@@ -184,7 +192,7 @@ async fn serve(
                 message => take(message),
             }
         }
-        is_empty();
+        is_empty().await;
         let before = std::mem::replace(&mut cpu_nanos, clock::thread_cpu_nanos());
         let rest = Duration::from_nanos(REST_PER_WORK * (cpu_nanos - before)).min(REST_MAX);
         // After a longer pause the stream is not busy, and a timer would only be one more wake.

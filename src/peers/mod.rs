@@ -10,7 +10,7 @@
 //! `Peers` has no thread, clock or sockets of its own, and never waits for another thread. Its caller (in the node the
 //! [`executor`], in a simulation the scheduler) calls
 //!
-//! - [`Peers::take`] for each message of the queue, and [`Peers::stream_on`] when the queue is empty;
+//! - [`Peers::take`] for each message of the queue, and [`Peers::end_round`] when the queue is empty;
 //! - [`Peers::tick`] several times a second;
 //! - the methods of [`Owner`] when something happens to a connection of its [`Transport`].
 //!
@@ -28,6 +28,7 @@ mod imports;
 mod majority;
 pub(crate) mod member;
 pub(crate) mod migration;
+mod position;
 mod replicas;
 mod roles;
 mod search;
@@ -84,6 +85,8 @@ pub(crate) struct Peers<T> {
     /// Deferred messages: the first has commands that are not on disk yet, which replicas must not see, and the others arrived
     /// after it.
     not_durable: VecDeque<ToPeers>,
+    /// The last place that was fed, if replies wait for [`Peers::note_sent`].
+    awaited: Option<u64>,
     /// Established connections to replicas and to the primary.
     connections: Established,
     snapshot: SnapshotQueue,
@@ -93,6 +96,7 @@ pub(crate) struct Peers<T> {
     fencing: Fencing,
     following: Following,
     checkpoints: Checkpoints,
+    position_file: position::PositionFile,
     majority: Majority,
     /// `None`: the node is not in a cluster.
     cluster: Option<Member>,
@@ -139,12 +143,14 @@ impl<T: Transport> Peers<T> {
             machine: Replicator::new(Endpoint::new(primary, link)),
             outputs: Vec::new(),
             not_durable: VecDeque::new(),
+            awaited: None,
             connections: BTreeMap::new(),
             snapshot: SnapshotQueue::default(),
             waits: Waits::default(),
             shutdown: ShutdownWait::default(),
             download: Download::default(),
             checkpoints: Checkpoints::default(),
+            position_file: position::PositionFile::default(),
             majority: Majority::default(),
             following,
             cluster,
@@ -161,9 +167,23 @@ impl<T: Transport> Peers<T> {
         self.take_durable();
     }
 
-    /// Sends the commands fed so far to the replicas. To be called when the queue is empty, so that many commands leave at once.
-    pub(crate) fn stream_on(&mut self) {
+    /// Posts the commands fed so far to the replicas. To be called when the queue is empty, so that many commands leave at once.
+    /// Returns the place for [`Peers::note_sent`], if replies wait for that.
+    pub(crate) fn end_round(&mut self) -> Option<u64> {
+        self.stream_on();
+        self.awaited.take()
+    }
+
+    /// Lets the replies up to `place` leave. Call this when each socket has taken what it can of the posted bytes.
+    pub(crate) fn note_sent(&self, place: u64) {
+        for core in self.context.node.order.note_sent(place) {
+            self.context.to_cores.wake(core);
+        }
+    }
+
+    fn stream_on(&mut self) {
         let has_grown = self.machine.stream_on(self.context.now, &mut self.outputs);
+        self.position_file.note_streamed();
         if has_grown {
             replicas::fit_memory(&self.context, &mut self.machine, &mut self.outputs);
             self.perform();
@@ -178,7 +198,9 @@ impl<T: Transport> Peers<T> {
         self.context.now = now;
         self.context.node.replication.traffic.sample(now);
         self.take_durable();
-        self.stream_on();
+        if let Some(place) = self.end_round() {
+            self.note_sent(place);
+        }
         self.configure();
         replicas::fit_memory(&self.context, &mut self.machine, &mut self.outputs);
         self.machine.endpoint_mut().primary_mut().is_ending = self.context.node.shutdown.until_ms() != 0;
@@ -218,12 +240,18 @@ impl<T: Transport> Peers<T> {
 
     fn handle(&mut self, message: ToPeers) {
         match message {
-            ToPeers::Feed { done, until, barrier } => {
-                self.context.node.replication.queued_bytes.fetch_sub(done.bytes_len(), Ordering::Relaxed);
-                self.machine.feed(done);
+            ToPeers::Feed { effects, ends, until, awaited } => {
+                let bytes = effects.iter().map(|ranked| ranked.effects.total_bytes()).sum();
+                self.context.node.replication.queued_bytes.fetch_sub(bytes, Ordering::Relaxed);
+                if let Some(merged) = kvreplication::merge::merge(&effects) {
+                    #[cfg(test)]
+                    crate::core::trace::tell(crate::core::trace::Event::Streamed(&merged));
+                    self.machine.feed(merged);
+                }
                 self.checkpoints.count_feed();
+                self.position_file.note_fed(ends);
                 self.majority.note_undurable(&self.machine, until);
-                barrier.into_iter().for_each(|barrier| self.await_majority(Waiter::Core(barrier)));
+                self.awaited = awaited.or(self.awaited);
             }
             ToPeers::Barrier(barrier) => self.await_majority(Waiter::Core(barrier)),
             ToPeers::Durable => self.step_group(),
@@ -242,7 +270,7 @@ impl<T: Transport> Peers<T> {
             ToPeers::WritesPaused(number) => self.writes_paused(number),
             ToPeers::Ending { until_ms, is_paused } => self.ending(until_ms, is_paused),
             ToPeers::EndWait { claimed, answers } => self.waits.end(&self.context, &self.machine, &claimed, answers),
-            ToPeers::Restore(stored) => self.restore(stored),
+            ToPeers::Restore(stored) => self.restore(*stored),
             ToPeers::Started { stored } => self.started(stored),
             ToPeers::Switched => self.switched(),
             ToPeers::Loaded(result) => self.loaded(result),
@@ -351,6 +379,7 @@ impl<T: Transport> Peers<T> {
     /// Carries out the outputs, including any that they produce in turn.
     fn perform(&mut self) {
         while !self.outputs.is_empty() {
+            self.position_file.record(&self.context, &self.machine, &mut *self.disk);
             for output in std::mem::take(&mut self.outputs) {
                 match output {
                     Output::Replicas(output) => self.perform_for_replicas(output),

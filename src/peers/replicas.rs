@@ -3,6 +3,7 @@
 use super::Peers;
 use super::context::Context;
 use super::transport::{Post, Transport};
+use crate::exchange::coordinator::ToCore;
 use crate::exchange::peers::{ReplicaConnection, SnapshotStep, Wait};
 use crate::exchange::persistence::Saving;
 use crate::observe::log;
@@ -139,6 +140,11 @@ impl<T: Transport> Peers<T> {
 
     pub(super) fn wait(&mut self, wait: Wait) {
         self.stream_on();
+        if let Some(mark) = wait.disks.as_ref().and_then(|disks| disks.mark.as_ref()) {
+            for core in ShardId::all(self.context.node.cores) {
+                self.context.to_cores.tell(core, ToCore::MarkEnd(mark.clone()));
+            }
+        }
         if !self.waits.begin(&self.context, &self.machine, wait) {
             return;
         }

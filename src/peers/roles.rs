@@ -5,9 +5,11 @@ use super::transport::{Ends, Transport};
 use super::{Asking, Peers};
 use crate::acl::User;
 use crate::exchange::peers::PeerConnection;
+use crate::exchange::peers::Resumption;
 use kvcluster::Cluster;
 use kvconfig::structures::PrimaryAddress;
 use kvmachine::Address;
+use kvreplication::encoded::Encoded;
 use kvreplication::failover::Ask;
 use kvreplication::history::Position;
 use kvreplication::link::{Input, Output};
@@ -18,8 +20,13 @@ use std::sync::atomic::Ordering;
 
 impl<T: Transport> Peers<T> {
     /// The node starts as a primary and is about to load a data set, which ends at this place of a history.
-    pub(super) fn restore(&mut self, stored: Position) {
-        self.machine.restore_as_primary(self.context.now, stored, &mut self.outputs);
+    pub(super) fn restore(&mut self, Resumption { position, recent, unsent }: Resumption) {
+        self.machine.restore_as_primary(self.context.now, position, &mut self.outputs);
+        self.machine.endpoint_mut().primary_mut().restore_backlog(&recent);
+        if let Some(unsent) = Encoded::groups(&unsent) {
+            self.machine.feed(unsent);
+            self.stream_on();
+        }
         self.settle();
     }
 

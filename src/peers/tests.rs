@@ -13,9 +13,8 @@ use kvconfig::Config;
 use kvconfig::Mode;
 use kvconfig::structures::PrimaryAddress;
 use kvmachine::Address;
-use kvreplication::encoded::Encoded;
+use kvreplication::merge::{EffectRun, RankedEffects};
 use kvreplication::primary::request::{About, SyncRequest};
-use kvshard::command::ArgsBuf;
 use std::os::fd::OwnedFd;
 
 /// A mock transport that records its calls.
@@ -102,10 +101,15 @@ impl Script {
     }
 
     fn feed(&mut self, command: &str, until: Until) {
-        let words = ArgsBuf::from_line(command);
-        let done = Encoded::command(0, words.args()).expect("a command");
-        self.node.replication.queued_bytes.fetch_add(done.bytes_len(), Ordering::Relaxed);
-        self.take(ToPeers::Feed { done, until, barrier: None });
+        let effects = crate::persistence::segment::testing::groups(&[&[(0, command)]]);
+        self.node.replication.queued_bytes.fetch_add(effects.total_bytes(), Ordering::Relaxed);
+        let runs = vec![EffectRun { end: 1, rank: Default::default(), kind: Default::default() }];
+        self.take(ToPeers::Feed {
+            effects: vec![RankedEffects { core: ShardId::FIRST, effects, runs }],
+            ends: Vec::new(),
+            until,
+            awaited: None,
+        });
     }
 
     /// What was posted to a connection since the last call, without the lengths in front of words.

@@ -58,6 +58,7 @@ pub(crate) fn run(
     let mut check = Check {
         fix: options.fix,
         to_timestamp: options.to_timestamp,
+        has_earlier_timestamp: false,
         line: 1,
         error: String::new(),
         looked_at: 0,
@@ -130,6 +131,8 @@ struct Subject<'a> {
 struct Check<'a> {
     fix: bool,
     to_timestamp: i64,
+    /// A timestamp up to `to_timestamp` was read.
+    has_earlier_timestamp: bool,
     /// Lines of commands read so far in all files, counted from 1.
     line: u64,
     /// The error found inside a command; empty: none.
@@ -182,6 +185,9 @@ impl Check<'_> {
             let ((name, path), style, segment) = (place(&entry.name), "INCR AOF", Some(SegmentSeq(entry.seq)));
             let may_be_cut = has_segments || index + 1 == manifest.incremental().len();
             files.push(self.file(&Subject { name: &name, style, path: &path, may_be_cut, begins_with_rdb: false, segment })?);
+        }
+        if has_segments && self.to_timestamp != 0 {
+            self.check_coverage(manifest.base().map(|base| place(&base.name).1), &files)?;
         }
         self.cut_dependents(&mut files)?;
         self.cut_all(&files)?;
@@ -358,6 +364,7 @@ impl Check<'_> {
             _ => return self.stop("Invalid timestamp annotation\n"),
         };
         if seconds <= to {
+            self.has_earlier_timestamp = true;
             return Ok(false);
         }
         if offset == 0 {

@@ -1,18 +1,21 @@
 //! Checkpoints: the lines by which the append-only files know their place in the replication stream.
 //!
 //! ```text
-//! #KVPOS:<the line's offset in its file> <primary|replica> <replication id> <offset> <database>
+//! #KVPOS:<the line's offset in its file> <primary|replica> <replication id> <offset> <database> <digest> <base> <its digest>
 //! #KVPROMOTED
 //! ```
 //!
 //! A checkpoint counts if every core's segments have it. All commands before these lines then make exactly the data set of that
-//! position. What follows a replica's checkpoint can be fetched again, unless the node was promoted. A line that has moved shows
-//! that somebody has edited the file, and then no position holds.
+//! position. What follows a replica's checkpoint can be fetched again, unless the node was promoted. A line that has moved, or whose
+//! [digests](super::digests) are wrong, shows that somebody has changed the files, and then no position holds. Formats up to 11 have no
+//! digests.
 
+use super::digests::{self, BaseDigest, DigestSum};
 use super::recovery::{Contents, Recovery};
 use super::segment::Line;
 use super::spanning::SegmentSeq;
 use kvreplication::history::{Offset, Position, ReplId};
+use kvshard::codec::crc64::crc64;
 use std::collections::BTreeMap;
 
 const PREFIX: &str = "#KVPOS:";
@@ -22,23 +25,31 @@ pub(crate) const PROMOTED: &[u8] = b"#KVPROMOTED\r\n";
 pub(crate) struct Checkpoint {
     pub position: Position,
     pub is_of_replica: bool,
+    pub base: BaseDigest,
 }
 
 impl Checkpoint {
-    /// The line for a segment of so many bytes.
-    pub(crate) fn line(self, bytes: u64) -> Vec<u8> {
+    /// The line for a segment of so many bytes, with this digest.
+    pub(crate) fn line(self, bytes: u64, digest: u64) -> Vec<u8> {
         let Position { id, offset, db } = self.position;
         let role = if self.is_of_replica { "replica" } else { "primary" };
-        format!("{PREFIX}{bytes} {role} {id} {offset} {db}\r\n").into_bytes()
+        format!("{PREFIX}{bytes} {role} {id} {offset} {db} {digest} {} {}\r\n", self.base.seq, self.base.digest).into_bytes()
     }
 
-    fn parse(text: &[u8], at: u64) -> Option<Checkpoint> {
-        let [bytes, role, id, offset, db] = std::str::from_utf8(text).ok()?.split(' ').collect::<Vec<_>>()[..] else {
-            return None;
+    /// `None`: the line is damaged, or was not written behind `at` bytes with this digest.
+    fn parse(text: &[u8], at: u64, digest: u64) -> Option<Checkpoint> {
+        let words: Vec<&str> = std::str::from_utf8(text).ok()?.split(' ').collect();
+        let [bytes, role, id, offset, db, digests @ ..] = &words[..] else { return None };
+        let base = match digests {
+            [] => BaseDigest::default(),
+            [own, seq, of_base] if own.parse() == Ok(digest) => {
+                BaseDigest { seq: seq.parse().ok()?, digest: of_base.parse().ok()? }
+            }
+            _ => return None,
         };
         let offset = Offset(offset.parse::<i64>().ok()?.try_into().ok()?);
         let position = Position { id: ReplId::parse(id.as_bytes())?, offset, db: db.parse().ok()? };
-        (bytes.parse() == Ok(at)).then_some(Checkpoint { position, is_of_replica: role == "replica" })
+        (bytes.parse() == Ok(at)).then_some(Checkpoint { position, is_of_replica: *role == "replica", base })
     }
 }
 
@@ -49,22 +60,47 @@ pub(crate) struct Trail {
     last_write: u64,
     last_promotion: u64,
     is_edited: bool,
+    sums: Vec<DigestSum>,
+    /// Of all commands, and of those up to the end of the last whole block.
+    running_digest: u64,
+    digest: u64,
 }
 
 impl Trail {
     pub(crate) fn note_line(&mut self, line: &[u8], at: u64, end: u64) {
         if let Some(text) = line.strip_prefix(PREFIX.as_bytes()) {
-            match Checkpoint::parse(text, at) {
+            match Checkpoint::parse(text, at, self.digest) {
                 Some(checkpoint) => self.checkpoints.push((end, checkpoint)),
                 None => self.is_edited = true,
             }
         } else if line == PROMOTED.trim_ascii_end() {
             self.last_promotion = end;
+        } else {
+            self.sums.extend(DigestSum::parse(line));
         }
     }
 
     pub(crate) fn note_write(&mut self, end: u64) {
         self.last_write = end;
+    }
+
+    pub(crate) fn note_command(&mut self, raw: &[u8], ends_block: bool) {
+        self.running_digest = crc64(self.running_digest, raw);
+        if ends_block {
+            self.digest = self.running_digest;
+        }
+    }
+
+    pub(crate) fn digest(&self) -> u64 {
+        self.digest
+    }
+
+    pub(crate) fn sums(&self) -> &[DigestSum] {
+        &self.sums
+    }
+
+    pub(crate) fn is_edited(&self) -> bool {
+        self.is_edited
     }
 }
 
@@ -80,14 +116,17 @@ pub(crate) struct Latest {
     pub cuts: BTreeMap<SegmentSeq, u64>,
 }
 
-/// `base`: the position of the base file, which stands before all `segments`.
-pub(crate) fn latest(base: Option<Position>, segments: &[Contents], recovery: &Recovery) -> Option<Latest> {
-    if segments.iter().any(|segment| segment.trail.is_edited || (segment.line.is_none() && !segment.is_empty())) {
+/// `base`: the position of the base file, which stands before all `segments`, and its digest.
+pub(crate) fn latest(base: (Option<Position>, BaseDigest), segments: &[Contents], recovery: &Recovery) -> Option<Latest> {
+    let first = digests::first_unedited(segments)?;
+    let (of_base, base) = base;
+    let segments = &segments[first..];
+    if segments.iter().any(|segment| segment.line.is_none() && !segment.is_empty()) {
         return None;
     }
     let (checkpoint, places) = match newest_complete(segments, recovery) {
-        Some(found) => found,
-        None => (Checkpoint { position: base?, is_of_replica: false }, Vec::new()),
+        Some(found) => Some(found).filter(|(checkpoint, _)| checkpoint.base.admits(base))?,
+        None => (Checkpoint { position: of_base.filter(|_| first == 0)?, is_of_replica: false, base }, Vec::new()),
     };
     let mut latest =
         Latest { position: checkpoint.position, is_exact: true, is_refetchable: checkpoint.is_of_replica, cuts: BTreeMap::new() };
@@ -131,7 +170,8 @@ mod tests {
     /// Each letter takes one byte: a digit is a checkpoint at that offset, `w` a write, `p` a promotion, `x` a line that has moved.
     fn latest_of(files: &[&str]) -> Option<(u64, bool, bool, Vec<u64>)> {
         let position = |offset| Position { id: ReplId::from_random([1; 20]), offset: Offset(offset), db: 0 };
-        let line = |offset, at| Checkpoint { position: position(offset), is_of_replica: true }.line(at);
+        let line =
+            |offset, at| Checkpoint { position: position(offset), is_of_replica: true, base: BaseDigest::default() }.line(at, 0);
         let segment = |(index, text): (usize, &&str)| {
             let mut contents = Survey::new(SegmentSeq(index as i64)).finish(text.len() as u64);
             contents.line = Some(Line { core: index % 2, cores: 2 });
@@ -146,7 +186,7 @@ mod tests {
             contents
         };
         let segments: Vec<_> = files.iter().enumerate().map(segment).collect();
-        let found = latest(Some(position(0)), &segments, &Recovery::default())?;
+        let found = latest((Some(position(0)), BaseDigest::default()), &segments, &Recovery::default())?;
         Some((found.position.offset.0, found.is_exact, found.is_refetchable, found.cuts.into_values().collect()))
     }
 

@@ -1,7 +1,27 @@
 //! The bytes of an RDB file, which may be under [Valkey's streaming compression](kvshard::codec::envelope).
 
 use kvshard::codec::envelope::{self, Decompressor, EnvelopeError, Payload};
+use kvshard::codec::rdb::file::{Checksum, Event, FileReader};
+use std::fs::File;
+use std::io::BufReader;
 use std::io::{self, BufRead};
+use std::path::Path;
+
+/// The name of the field by which a snapshot says that its node has had an append-only file too.
+pub(crate) const BESIDE_LOG: &[u8] = b"kvcore-beside-aof";
+
+/// The names and values of the fields before a file's first key. Errors are ignored here; loading reports them.
+pub(crate) fn header_fields(path: &Path) -> Vec<(Vec<u8>, Vec<u8>)> {
+    let mut fields = Vec::new();
+    let Ok(file) = File::open(path) else { return fields };
+    let mut reader = FileReader::new(Checksum::Off);
+    let mut input = RdbInput::new(BufReader::new(file));
+    let chunk = &mut input.next().unwrap_or_default();
+    while let Ok(Some(Event::Aux { name, value })) = reader.next(chunk) {
+        fields.push((name.to_vec(), value.to_vec()));
+    }
+    fields
+}
 
 /// Whether a file that begins with these bytes, at least six, is an RDB or begins with one.
 pub(crate) fn begins_with_rdb(start: &[u8]) -> bool {

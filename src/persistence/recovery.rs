@@ -28,6 +28,7 @@
 //!
 //! Knows nothing of files and shards. Damaged annotations are refused, never guessed at.
 
+use super::places::{self, Brackets};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
@@ -55,6 +56,7 @@ pub(crate) struct Contents {
     /// `--check-aof` is about to cut the segment at `bytes`. A block that it lacks then is lost, and no user has removed it.
     pub is_to_be_cut: bool,
     pub trail: Trail,
+    pub brackets: Brackets,
 }
 
 impl Contents {
@@ -100,6 +102,7 @@ impl Survey {
             removed: BTreeSet::new(),
             is_to_be_cut: false,
             trail: Trail::default(),
+            brackets: Brackets::default(),
         };
         Survey { decoder: Decoder::default(), pending: Vec::new(), contents, knows_segment: true }
     }
@@ -115,6 +118,11 @@ impl Survey {
             self.contents.head_bytes = self.contents.line.map_or(0, |line| line.head().len() as u64);
         }
         self.contents.trail.note_line(annotation.line, annotation.offset, annotation.end);
+        if annotation.transaction.is_none()
+            && !self.contents.brackets.note_line(annotation.line, annotation.offset, annotation.end)
+        {
+            return Err(Damage::Form);
+        }
         if let Some(before) = annotation.line.strip_prefix(AFTER) {
             self.contents.after = Some(before_this(before).ok_or(Damage::Form)?);
         } else if annotation.line == SETTLED.trim_ascii_end() {
@@ -140,8 +148,11 @@ impl Survey {
     pub(crate) fn command(&mut self, command: &Command<'_>) -> Result<(), Damage> {
         if !["multi", "exec", "select"].iter().any(|name| command.args.is(0, name)) {
             self.contents.trail.note_write(command.end);
+            self.contents.brackets.note_command();
         }
-        if command.transaction.is_none() || command.args.is(0, "exec") {
+        let ends_block = command.transaction.is_none() || command.args.is(0, "exec");
+        self.contents.trail.note_command(command.raw, ends_block);
+        if ends_block {
             return self.block_end();
         }
         Ok(())
@@ -190,8 +201,6 @@ pub(crate) struct Recovery {
     pub completions: Vec<Completion>,
     /// Parts that cannot be completed, as somebody has removed their segment from the manifest, or has shortened it.
     pub incomplete: Vec<(OperationId, SegmentSeq)>,
-    /// The first unused operation id.
-    pub next_operation: OperationId,
 }
 
 impl Recovery {
@@ -255,10 +264,8 @@ pub(crate) fn recover(contents: &[Contents]) -> Result<Recovery, Disagreement> {
         }
         found = look(contents, &bytes, &settled)?;
     }
-    let records = contents.iter().flat_map(|contents| &contents.records);
-    let last = records.map(|(_, record)| record.id.0).max();
-    let next_operation = OperationId(last.map_or(0, |last| last.saturating_add(1)));
-    let mut recovery = Recovery { cuts, has_lost_bytes, next_operation, ..Recovery::default() };
+    places::cut_to_prefix(contents, &mut cuts);
+    let mut recovery = Recovery { cuts, has_lost_bytes, ..Recovery::default() };
     for ((segment, operation), part) in found.missing {
         if bytes.contains_key(&segment) && !part.is_required {
             let (seen_bytes, commands) = (part.seen_bytes, part.commands.clone());
@@ -373,7 +380,7 @@ mod tests {
         let contents: Vec<Contents> = segments(&sample()).iter().map(|(seq, bytes)| survey(*seq, bytes).expect("good")).collect();
         let ids = |index: usize| contents[index].records.iter().map(|(_, record)| record.id.0).collect::<Vec<_>>();
         assert_eq!([ids(0), ids(1), ids(2)], [vec![10, 12], vec![10, 11], vec![10, 12, 11]]);
-        let expected = Recovery { next_operation: OperationId(13), ..Recovery::default() };
+        let expected = Recovery::default();
         assert_eq!(recover(&contents), Ok(expected));
         assert_eq!(recover(&[]), Ok(Recovery::default()));
     }
@@ -472,7 +479,7 @@ mod tests {
             text
         });
         let all: Vec<Contents> = old.iter().chain(&new).zip(1..).map(|(text, seq)| survey(seq, text).expect("good")).collect();
-        assert_eq!(recover(&all), Ok(Recovery { next_operation: OperationId(8), ..Recovery::default() }));
+        assert_eq!(recover(&all), Ok(Recovery::default()));
         for lost in [0, 1] {
             let mut left = all.clone();
             left[lost].bytes = left[lost].head_bytes;
@@ -506,6 +513,7 @@ mod tests {
             removed: BTreeSet::new(),
             is_to_be_cut: false,
             trail: Trail::default(),
+            brackets: Brackets::default(),
             records: records.into_iter().map(|record| (0, record)).collect(),
         };
         let gone = [contents(1, vec![record(1, &[(2, "x")])])];

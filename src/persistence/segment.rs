@@ -24,7 +24,7 @@ use kvshard::Effects;
 use kvshard::effects::{EXEC, MULTI, Sink};
 
 use super::recovery::Completion;
-use super::spanning::{END_MARK, Operation, Redundancy, SegmentSeq, annotate};
+use super::spanning::{Operation, Redundancy, SegmentSeq, annotate};
 
 const HEAD: &[u8] = b"#KVSEGMENT:";
 /// The prefix of the line that [`Line::after`] builds.
@@ -122,6 +122,11 @@ impl SegmentEncoder {
         self.timestamps = enabled;
     }
 
+    /// The database that the next command would run in, if it selected none.
+    pub(crate) fn database(&self) -> usize {
+        self.selected.unwrap_or(0)
+    }
+
     /// Makes the next command select its database. Call after the segment was truncated or written by another encoder.
     pub(crate) fn forget_database(&mut self) {
         self.selected = None;
@@ -132,24 +137,6 @@ impl SegmentEncoder {
         if !effects.is_empty() {
             self.timestamp(now, out.tail());
             effects.write_log(&mut self.selected, out);
-        }
-    }
-
-    /// Appends to the segment `own` its part of an operation: its effects as one block, with its record as
-    /// an annotation. If the operation has a part in this segment only, the effects are written group by group, without
-    /// annotation. If it has none here, nothing is written.
-    pub(crate) fn operation(&mut self, now: i64, operation: &Operation<'_>, own: SegmentSeq, out: &mut impl Sink) {
-        let Some(effects) = operation.effects_of(own) else { return };
-        if !operation.spans_segments() {
-            return self.effects(now, effects, out);
-        }
-        self.block(now, out, |encoder, out| {
-            annotate(operation, own, out.tail());
-            effects.write_block(&mut encoder.selected, out);
-        });
-        if operation.redundancy == Redundancy::None {
-            out.tail().extend_from_slice(END_MARK);
-            let _infallible = write!(out.tail(), "{}\r\n", operation.id.0);
         }
     }
 
@@ -169,7 +156,8 @@ impl SegmentEncoder {
         out.tail().extend_from_slice(EXEC);
     }
 
-    fn timestamp(&mut self, now: i64, out: &mut Vec<u8>) {
+    /// Appends the time, if it is due.
+    pub(crate) fn timestamp(&mut self, now: i64, out: &mut Vec<u8>) {
         if self.timestamps && self.last_timestamp < now {
             self.last_timestamp = now;
             let _infallible = write!(out, "#TS:{now}\r\n");
@@ -179,7 +167,28 @@ impl SegmentEncoder {
 
 #[cfg(test)]
 pub(crate) mod testing {
-    use super::Effects;
+    use super::*;
+    use crate::persistence::spanning::END_MARK;
+
+    impl SegmentEncoder {
+        /// Appends to the segment `own`, as formats up to 11 did, its part of an operation: its effects as one block, with its record as
+        /// an annotation. If the operation has a part in this segment only, the effects are written group by group, without
+        /// annotation. If it has none here, nothing is written.
+        pub(crate) fn operation(&mut self, now: i64, operation: &Operation<'_>, own: SegmentSeq, out: &mut impl Sink) {
+            let Some(effects) = operation.effects_of(own) else { return };
+            if !operation.spans_segments() {
+                return self.effects(now, effects, out);
+            }
+            self.block(now, out, |encoder, out| {
+                annotate(operation, own, out.tail());
+                effects.write_block(&mut encoder.selected, out);
+            });
+            if operation.redundancy == Redundancy::None {
+                out.tail().extend_from_slice(END_MARK);
+                let _infallible = write!(out.tail(), "{}\r\n", operation.id.0);
+            }
+        }
+    }
 
     /// Groups of (database, command in words).
     pub(crate) fn groups(groups: &[&[(usize, &str)]]) -> Effects {

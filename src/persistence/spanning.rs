@@ -87,6 +87,7 @@ pub(crate) struct SegmentPart<'a> {
     pub effects: &'a Effects,
 }
 
+#[cfg(test)]
 impl<'a> Operation<'a> {
     /// The operation's effects on `segment`; `None` if the segment has no part in the operation.
     pub(crate) fn effects_of(&self, segment: SegmentSeq) -> Option<&'a Effects> {

@@ -64,16 +64,20 @@ pub(crate) fn run_peers(node: Arc<Node>, messages: &Receiver<ToPeers>, to_cores:
     let mut peers = Peers::new(wall_ms(), node, to_cores, new_id, Sink(sent.clone()), Box::new(Disk), None);
     for round in 1.. {
         for message in messages.try_iter() {
-            if let ToPeers::Feed { done, .. } = &message {
-                charge(COSTS.get().line + done.bytes_len() as f64 * COSTS.get().streamed_byte);
+            if let ToPeers::Feed { effects, .. } = &message {
+                let bytes: usize = effects.iter().map(|ranked| ranked.effects.total_bytes()).sum();
+                charge(COSTS.get().line + bytes as f64 * COSTS.get().streamed_byte);
             }
             peers.take(wall_ms(), message);
         }
-        peers.stream_on();
+        let awaited = peers.end_round();
         while !sent.borrow().is_empty() {
             // What was posted together leaves in one send.
             charge(COSTS.get().send);
             sent.take().into_iter().for_each(|(connection, bytes)| peers.sent(wall_ms(), connection, bytes));
+        }
+        if let Some(place) = awaited {
+            peers.note_sent(place);
         }
         if round % ROUNDS_A_TICK == 0 {
             peers.tick(wall_ms());

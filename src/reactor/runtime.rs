@@ -190,7 +190,7 @@ impl<K: Kernel> Runtime<K> {
             let core = &mut self.engine.host.core;
             balance::move_connections(&core.view, &mut core.connections, &mut self.engine.host.mesh);
         }
-        if self.engine.host.mesh.has_outgoing() {
+        if self.engine.host.has_outgoing() {
             self.engine.host.post_all();
         }
         self.engine.note_posted();
@@ -215,13 +215,16 @@ impl<K: Kernel> Runtime<K> {
 
     fn sleep(&mut self, busy: bool) -> std::io::Result<()> {
         let host = &self.engine.host;
-        if busy || self.engine.has_turns_due() || !host.log.may_sleep(&host.core.view, &host.core.journal) || !host.mesh.sleep() {
+        if busy || self.engine.has_turns_due() || !host.mesh.sleep() || !host.log.may_sleep(&host.core.view) {
+            host.mesh.awake();
             return self.ring.submit_and_wait(Some(Duration::ZERO));
         }
         let began = self.engine.host.core.view.time.nanos();
         let wanted = self.coalescer.wanted(began, clock::thread_cpu_nanos);
-        // Clients are waiting for the fsync or the majority, so do not delay its completion.
-        let wanted = if self.engine.host.core.journal.log.writes_through() || !self.uncommitted.is_empty() { 1 } else { wanted };
+        // Clients are waiting for a commit, so do not delay it.
+        let host = &self.engine.host;
+        let wanted =
+            if host.core.journal.log.has_parts() || !host.log.is_at_rest() || !self.uncommitted.is_empty() { 1 } else { wanted };
         let timeout = self.engine.sleep();
         let mut sleep = || self.ring.submit_and_coalesce(Some(timeout), wanted, self.coalescer.within());
         let slept = if self.engine.allows_stealing() {
@@ -477,7 +480,7 @@ impl<K: Kernel> Runtime<K> {
         // Those who wait for a reply come first. Their next requests then arrive while messages go to many subscribers, and share
         // the next turn's sends.
         self.flush_replies();
-        let hold = self.engine.host.core.hold_position();
+        let hold = self.engine.host.core.view.node().order.uncommitted();
         // A connection that could send only part of its output is queued again, so that it starts waiting for whatever holds back
         // the rest.
         while self.engine.host.core.connections.io.has(Io::Flush) {
@@ -486,7 +489,6 @@ impl<K: Kernel> Runtime<K> {
                 self.send_outputs();
             }
         }
-        self.engine.host.core.journal.log.turn_ends();
         self.engine.host.core.journal.tickets.expire();
     }
 
@@ -501,47 +503,32 @@ impl<K: Kernel> Runtime<K> {
         {
             return;
         }
-        let hold = self.engine.host.core.journal.hold_of(&self.engine.host.core.connections, index, hold);
-        let connection = &mut self.engine.host.core.connections[index];
+        let Host { core, log, .. } = &mut self.engine.host;
+        let connection = &mut core.connections[index];
         let awaits_replies =
             !connection.link.output.is_sending() && connection.link.output.sendable() > 0 && connection.holds_output();
-        if (connection.link.output.is_sending() || connection.link.output.queued_bytes() > 0)
-            && hold.is_none()
-            && !connection.link.output.is_held()
-        {
+        if connection.link.output.is_sending() || connection.link.output.queued_bytes() > 0 {
             connection.link.output.queue_buffer();
         }
+        if !awaits_replies {
+            log.hold(&core.view, &mut core.connections, index, hold);
+        }
+        let connection = &mut core.connections[index];
+        let queued = connection.link.output.released_from_queue();
         match &connection.link.tls {
             _ if connection.link.output.is_sending() => {}
-            _ if connection.link.output.queued_bytes() > 0 && connection.link.obligations.tenure().is_some() => {
-                self.add_queued(index, COMMITTED_BYTES_MAX)
-            }
-            None if connection.link.output.queued_bytes() > 0 && !awaits_replies => self.send_queued(index),
-            Some(tls) if connection.link.output.queued_bytes() > 0 || tls.session.has_output() => {
-                self.add_queued(index, ENCRYPTED_BYTES_MAX)
-            }
+            _ if queued > 0 && connection.link.obligations.tenure().is_some() => self.add_queued(index, COMMITTED_BYTES_MAX),
+            None if queued > 0 && !awaits_replies => self.send_queued(index),
+            Some(tls) if queued > 0 || tls.session.has_output() => self.add_queued(index, ENCRYPTED_BYTES_MAX),
             _ => {}
         }
         let connection = &mut self.engine.host.core.connections[index];
         connection.link.output.mark_unsent();
-        if connection.link.output.buffered().is_empty() || connection.link.output.is_sending() || awaits_replies {
-            // The output cannot be sent yet. Record the log position now: it may be sent in a later turn that has no hold of its
-            // own.
-            hold.into_iter()
-                .for_each(|position| self.engine.host.log.hold_output(&mut self.engine.host.core.connections, index, position));
-            self.engine.host.core.connections[index].link.output.forget_absent_reply();
-            return;
+        let output = &mut connection.link.output;
+        if output.released() > 0 && output.queued_bytes() == 0 && !output.is_sending() && !awaits_replies {
+            let out = output.take_front(output.released());
+            self.add_output(index, out);
         }
-        let sendable = if hold.is_none() && !connection.link.output.is_held() {
-            connection.link.output.buffered().len()
-        } else {
-            self.engine.host.log.sendable(&mut self.engine.host.core.connections, &self.engine.host.core.journal.log, index, hold)
-        };
-        if sendable == 0 {
-            return;
-        }
-        let out = self.engine.host.core.connections[index].link.output.take_front(sendable);
-        self.add_output(index, out);
     }
 
     /// Adds the beginning of a connection's queued output to the next sends.
@@ -589,7 +576,7 @@ impl<K: Kernel> Runtime<K> {
         let core = &mut self.engine.host.core;
         let Connection { link, generation, .. } = &mut core.connections[index];
         let before = link.output.queued_bytes();
-        while link.output.queued_bytes() > 0 && !link.output.is_sending() {
+        while link.output.released_from_queue() > 0 && !link.output.is_sending() {
             let pieces: Vec<_> = link.output.queued_slices().take(PIECES_MAX).collect();
             let sent = self.ring.send_vectored_now(link.socket.fd(), &pieces);
             let all = pieces.iter().map(|piece| piece.len()).sum();
@@ -719,6 +706,7 @@ impl<K: Kernel> Runtime<K> {
             self.engine.resume_fetched();
             self.read_last_mail();
             self.transfers.begin(&mut self.ring, &mut self.engine.host.core);
+            self.engine.host.post_requests();
             self.serve_log(true);
             self.engine.host.post_all();
             self.engine.host.mesh.wake_sleepers();
@@ -753,6 +741,8 @@ impl<K: Kernel> Runtime<K> {
         if !self.engine.host.core.view.node().persistence.phase().is_last_save() {
             self.end_together()?;
         }
+        self.engine.host.post_requests();
+        self.engine.read_light_mail();
         let until = self.engine.host.core.view.time.nanos() + LAST_WRITES_NANOS;
         self.serve_log(true);
         while !self.engine.host.core.journal.log.is_idle(true) && self.engine.host.core.view.time.nanos() < until {
@@ -760,6 +750,7 @@ impl<K: Kernel> Runtime<K> {
             self.complete_output();
             self.serve_log(true);
         }
+        self.engine.host.post_all();
         self.flush_output();
         let fds: Vec<RawFd> =
             self.engine.host.core.connections.clients().map(|(_, connection)| connection.link.socket.fd()).collect();

@@ -198,6 +198,15 @@ impl Client {
         self.leave(world);
     }
 
+    /// Call this when the node has ended.
+    pub(crate) fn give_up(&self, oracle: &mut Oracle) {
+        if let Some(id) = self.id {
+            let queued = self.heard.queued.iter().flatten();
+            let sent = queued.chain(self.sent.iter().map(|sent| &sent.command)).map(|command| &command.words[..]);
+            oracle.note_unanswered(id, &sent.collect::<Vec<_>>());
+        }
+    }
+
     /// Reads and checks the available replies. An error says which reply is wrong.
     pub(crate) fn read(&mut self, world: &mut World, oracle: &mut Oracle) -> Result<(), String> {
         let Some(socket) = self.socket.filter(|_| self.dozes_until <= clock::simulated::now()) else { return Ok(()) };

@@ -1,8 +1,7 @@
 //! Decides which data sets are valid after a crash, given the writes before it.
 //!
-//! Each key may lose a suffix of its writes. Keys may lose different amounts: each core has its own log, and an operation that is
-//! completed from another core's log may precede a lost command for other keys. But a multi-key operation or a transaction
-//! survives entirely or not at all, and every write that was promised to be durable survives.
+//! Each key may lose a suffix of its writes. A transaction survives entirely or not at all, and only together with everything that its
+//! connection has sent before it. Every write that was promised to be durable survives.
 
 use super::state::State;
 use std::collections::{BTreeSet, HashSet};
@@ -41,6 +40,8 @@ pub(crate) struct History {
     states: Vec<Vec<(usize, State)>>,
     /// Indexes of the effects whose replies clients have read, in the order of reading.
     answered: Vec<usize>,
+    /// Pairs of groups that a connection has sent one after the other, in the order of sending.
+    successions: Vec<(usize, usize)>,
 }
 
 impl History {
@@ -70,6 +71,10 @@ impl History {
             known.is_answered = true;
             self.answered.push(effect);
         }
+    }
+
+    pub(crate) fn follows(&mut self, earlier: usize, later: usize) {
+        self.successions.push((earlier, later));
     }
 
     /// Number of effects acknowledged so far. Later, this count identifies a prefix of `answered`.
@@ -103,7 +108,7 @@ impl History {
                 let later: Vec<_> = later.map(|(number, later)| format!("{number}: {}", self.shown(later))).collect();
                 let (all, of_keys, later) = (self.len(), of_keys.join("\n"), later.join("\n"));
                 return Err(format!(
-                    "a part of this is there, and a part is not: number {before}, {}\nof {all} effects these would do:\n{of_keys}\n\
+                    "a part of this is there, and a part or a predecessor is not: number {before}, {}\nof {all} effects these would do:\n{of_keys}\n\
                      Then came for these keys:\n{later}",
                     self.shown(effect)
                 ));
@@ -148,13 +153,18 @@ impl History {
         (0..found.len()).map(fit).collect()
     }
 
-    /// Finds an effect whose group survived only in part. Returns a key that shows the effect, and the effect's index.
+    /// Finds an effect whose group survived only in part, or without its predecessor. Returns a key that shows the effect, and the effect's index.
     fn torn(&self, ends: &[BTreeSet<usize>]) -> Option<(usize, usize)> {
         let ends: Vec<usize> = ends.iter().map(|ends| *ends.last().expect("one is left")).collect();
         let mut lost = BTreeSet::new();
         for (number, effect) in self.effects.iter().enumerate() {
             if !self.is_in(number, &ends) {
                 lost.insert(effect.group);
+            }
+        }
+        for (earlier, later) in &self.successions {
+            if lost.contains(earlier) {
+                lost.insert(*later);
             }
         }
         let torn = |(number, effect): (usize, &Effect)| {

@@ -32,6 +32,7 @@ mod network;
 pub(crate) mod node;
 mod oracle;
 mod order;
+mod precedence;
 #[allow(dead_code, reason = "tests of server processes use the rest")]
 #[path = "../../tests/harness/random.rs"]
 pub(crate) mod random;
@@ -319,6 +320,7 @@ impl Simulation {
         let cores = self.life().node.cores;
         let left = |simulation: &Self| simulation.oracle.borrow().left_over(cores);
         self.wait_for(|simulation| left(simulation).is_none(), |simulation| left(simulation).unwrap_or_default())?;
+        self.oracle.borrow().precedence.check()?;
         self.make_room()?;
         self.compare()?;
         self.compare_replicas()
@@ -507,6 +509,11 @@ impl Simulation {
         }
         let cuts_power = end == End::PowerCut || cut_off.iter().any(|&(_, cuts_power)| cuts_power);
         let had_taken_over = std::mem::take(&mut self.has_taken_over);
+        self.read_all()?;
+        for client in &self.clients {
+            client.give_up(&mut self.oracle.borrow_mut());
+        }
+        self.oracle.borrow().precedence.check()?;
         self.life = None;
         let port = self.world.borrow().port;
         network::end(&self.worlds(), port);

@@ -316,7 +316,9 @@ fn run_peers(
                 tick = now() + TICK;
             }
             Err(TryRecvError::Empty) => {
-                peers.stream_on();
+                if let Some(place) = peers.end_round() {
+                    peers.note_sent(place);
+                }
                 pause(Wait::Change(Some(tick)));
             }
         }

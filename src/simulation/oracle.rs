@@ -4,6 +4,7 @@
 //! The differential tests check that shard against redis-server. So any deviation caused by a core, a multi-shard operation, a
 //! wait or a restart shows up as a different reply or data set.
 
+mod connections;
 mod fragments;
 mod tests;
 
@@ -79,6 +80,10 @@ pub(crate) struct Oracle {
     /// The commands that are under way in fragments, by transaction and step.
     in_fragments: BTreeMap<(u64, u32), fragments::InFragments>,
     order: Order,
+    pub precedence: super::precedence::Precedence,
+    latest: HashMap<ClientId, connections::Latest>,
+    /// The transaction of the command that has run last. It is also the group of its effects.
+    transaction: usize,
     /// The client whose script's commands are being run.
     in_turn: Option<ScriptId>,
     /// The steps of unfinished scripts with their moments in `channels`, buffered until each script ends.
@@ -122,6 +127,8 @@ struct Ran {
     reply: Option<Vec<u8>>,
     /// The index of the command's effect in the history, if it changed anything.
     effect: Option<usize>,
+    /// See [`Oracle::transaction`]; 0: the command has used no key.
+    transaction: usize,
     /// For DBSIZE, the number of unexpired keys in the database.
     living: usize,
     /// What a client with CLIENT TRACKING caches from the reply.
@@ -180,6 +187,9 @@ impl Oracle {
             expired_fields: Vec::new(),
             in_fragments: BTreeMap::new(),
             order: Order::default(),
+            precedence: Default::default(),
+            latest: HashMap::new(),
+            transaction: 0,
             in_turn: None,
             of_scripts: Vec::new(),
             notifies,
@@ -209,7 +219,7 @@ impl Oracle {
         let _of_the_load = self.shard.take_events();
         self.expired.clear();
         self.expired_fields.clear();
-        (self.in_fragments, self.order) = Default::default();
+        (self.in_fragments, self.order, self.precedence, self.latest) = Default::default();
         (self.in_turn, self.of_scripts) = (None, Vec::new());
         self.ran.clear();
         self.blocks.clear();
@@ -345,6 +355,13 @@ impl Oracle {
             Event::ScriptTurn { script, rests } => self.in_turn = (!rests).then_some(script),
             Event::ScriptBreaksOff { script, undone: true } => self.of_scripts.retain(|(of, ..)| *of != script),
             Event::ScriptBreaksOff { script, undone: false } => _ = self.take_over_script(script),
+            Event::Streamed(commands) => {
+                let [_, bytes] = commands.clone().into_stream(&mut None);
+                for command in workload::replies(&bytes.into_vec()) {
+                    self.precedence.streamed(command);
+                }
+                return;
+            }
             Event::Granted { core, ticket, entries } => self.memory.lent(core, ticket, entries),
             Event::Turn { core, under_way, shard } => {
                 // The first turn since the clients have come to rest.
@@ -369,8 +386,17 @@ impl Oracle {
         self.libraries = State::of_libraries(args.get(3));
         self.script_errors.set_library(self.has_library(), self.channels.moment);
         let keys = u64::from(*self.history.latest(LIBRARIES) != self.libraries) << LIBRARIES;
-        let effect = Some(self.record(client, keys, false, args, vec![(LIBRARIES, self.libraries.clone())]));
-        let ran = Ran { args: args.to_buf(), reply: Some(Vec::new()), effect, db: db as usize, resp3, ..Ran::default() };
+        self.begin_transaction(client);
+        let effect = Some(self.record(keys, false, args, vec![(LIBRARIES, self.libraries.clone())]));
+        let ran = Ran {
+            args: args.to_buf(),
+            reply: Some(Vec::new()),
+            effect,
+            transaction: self.transaction,
+            db: db as usize,
+            resp3,
+            ..Ran::default()
+        };
         self.ran.entry(client).or_default().push_back(ran);
     }
 
@@ -395,7 +421,7 @@ impl Oracle {
         let outcome = Outcome { dirty: 1, ..self.shard.serve(waiter, keys, now, &mut reply) };
         let effect = self.has_run(session.request(blocking_command(waiter.spec), waiter.args.args(), now), &outcome, &reply);
         let ran = &mut self.ran.get_mut(&waiter.client).expect("found above")[waits];
-        (ran.reply, ran.effect) = (Some(reply), effect);
+        (ran.reply, ran.effect, ran.transaction) = (Some(reply), effect, self.transaction);
     }
 
     /// Marks the node's data set as unknown until [`Self::take_over`]. The node evicts nothing meanwhile.
@@ -512,7 +538,19 @@ impl Oracle {
             args = ran.remove(waits).expect("just found").args;
         }
         let (reply, moment) = ((!waits).then_some(reply), self.commands);
-        ran.push_back(Ran { args, reply, effect, living, reads, is_unsure, db, resp3, moment, ..Ran::default() });
+        ran.push_back(Ran {
+            args,
+            reply,
+            effect,
+            living,
+            reads,
+            is_unsure,
+            db,
+            resp3,
+            moment,
+            transaction: self.transaction,
+            ..Ran::default()
+        });
     }
 
     /// Whether a command reads a hash or set with expired fields while the node may be a replica. Its primary removes the fields, and
@@ -576,6 +614,7 @@ impl Oracle {
             matches!(step, ScriptStatement::Command { session, command, args, .. } if *of == script && self.is_unsure(command, session.db as usize, args.args()))
         });
         let (replies, effect) = self.take_over_script(script);
+        let has_used_no_key = replies.is_empty();
         let head = format!("*{}\r\n", replies.len()).into_bytes();
         let replies = replies.iter().flat_map(|reply| workload::as_of_script(reply, session.resp3));
         let reply = if is_whole { head.into_iter().chain(replies).collect() } else { Vec::new() };
@@ -591,6 +630,7 @@ impl Oracle {
             db,
             resp3,
             moment: self.commands,
+            transaction: if has_used_no_key { 0 } else { self.transaction },
             ..Ran::default()
         });
     }
@@ -607,6 +647,13 @@ impl Oracle {
     /// Notes what a command has done. Returns its place in the history, if it has changed anything.
     fn has_run(&mut self, request: Request<'_>, outcome: &Outcome, reply: &[u8]) -> Option<usize> {
         let Request { client, command, args, db, .. } = request;
+        self.begin_transaction(client);
+        let mut uses = Vec::new();
+        if kvshard::command::key_uses(&command.spec, args, &mut uses).is_ok() {
+            for used in uses {
+                self.precedence.access(self.transaction, args.at(used.index));
+            }
+        }
         let expired_fields = REMOVED_HERE.take();
         let changes = outcome.dirty > 0 || outcome.flushed == kvshard::exec::Flushed::All || !expired_fields.is_empty();
         self.expired_fields.extend(expired_fields);
@@ -621,10 +668,10 @@ impl Oracle {
         if !matches!(&args[0], b"DUMP" | b"PEXPIRETIME") {
             story::note(|| format!("client {} in database {db}: {} -> {}", client.0, shown(args), workload::text(reply)));
         }
-        changes.then(|| self.note_effect(client, db, command, args))
+        changes.then(|| self.note_effect(db, command, args))
     }
 
-    fn note_effect(&mut self, client: ClientId, db: usize, command: &ShardCommand, args: Args<'_>) -> usize {
+    fn note_effect(&mut self, db: usize, command: &ShardCommand, args: Args<'_>) -> usize {
         let mut linked = Vec::new();
         args.iter()
             .filter(|_| command.spec.linking.is_some())
@@ -637,15 +684,18 @@ impl Oracle {
         let is_written = |key: usize| command.spec.blind && workload::all_keys().nth(key).is_some_and(|(of, _)| of == db);
         let changed = states.iter().filter(|(key, state)| is_written(*key) || self.history.latest(*key) != state);
         let keys = changed.fold(0, |all, (key, _)| all | 1 << key);
-        self.record(client, keys, command.spec.blind, args, states)
+        self.record(keys, command.spec.blind, args, states)
+    }
+
+    fn begin_transaction(&mut self, client: ClientId) {
+        self.groups += 1;
+        self.transaction = self.blocks.get(&client).copied().unwrap_or(self.groups);
     }
 
     /// Adds a client's command to the history, and returns its index there. See [`Effect`] and [`History::push`].
-    fn record(&mut self, client: ClientId, keys: u64, is_blind: bool, args: Args<'_>, states: Vec<(usize, State)>) -> usize {
+    fn record(&mut self, keys: u64, is_blind: bool, args: Args<'_>, states: Vec<(usize, State)>) -> usize {
         states.iter().for_each(|(key, state)| self.values.add(*key, state));
-        self.groups += 1;
-        let group = self.blocks.get(&client).copied().unwrap_or(self.groups);
-        self.history.push(Effect { group, keys, is_answered: false, is_blind, what: shown(args) }, states)
+        self.history.push(Effect { group: self.transaction, keys, is_answered: false, is_blind, what: shown(args) }, states)
     }
 
     /// A key's state, even if the key has expired.
@@ -683,9 +733,9 @@ impl Oracle {
             let (earlier, later) = (shown(earlier.args.args()), workload::shown(args));
             self.faults.push(format!("client {}: {earlier} has run before {later}, and was sent after it", client.0));
         }
-        let Some(Ran { reply, effect, living, reads, is_unsure, is_killable, db, resp3, .. }) = ran.remove(at) else {
-            return Expected::Nothing;
-        };
+        let Some(ran) = ran.remove(at) else { return Expected::Nothing };
+        self.note_sent(client, &ran);
+        let Ran { reply, effect, living, reads, is_unsure, is_killable, db, resp3, .. } = ran;
         if (db, resp3) != (session.db, session.resp3) {
             let command = workload::shown(args);
             self.faults

@@ -55,7 +55,7 @@ const COMMANDS: &[&str] = &[
     "GET s",
     "GET s",
     "GET s",
-    "SET k v",
+    "SET k u",
     "SET k v",
     "INCR s",
     "INCRBY s n",
@@ -264,6 +264,13 @@ pub(crate) const REPLY_ON: (&str, Does) = ("CLIENT REPLY ON", Does::Replies(Repl
 /// Commands that clients send while replies are off. `u` stands for a unique value, which shows which of them have run.
 const UNHEARD: &[&str] = &["SET k u", "APPEND s u", "RPUSH l u", "SADD e u", "HSET h u v", "MSET s u s u", "MSET k u k u k u"];
 
+/// No other word of digits has the length of such a value.
+const UNIQUE_DIGITS: usize = 17;
+
+pub(crate) fn is_unique(word: &[u8]) -> bool {
+    word.len() == UNIQUE_DIGITS && word.iter().all(u8::is_ascii_digit)
+}
+
 /// The commands and keys that the clients of one simulation use. They are random subsets, so that commands conflict more often.
 pub(crate) struct Grammar {
     commands: Vec<(&'static str, Does)>,
@@ -328,7 +335,10 @@ impl Grammar {
     /// A grammar of only these `lines`, on a few keys. `scripts` percent of the commands are scripts.
     pub(crate) fn of(lines: &[&'static str], scripts: usize) -> Grammar {
         Grammar {
-            commands: lines.iter().map(|line| (*line, Does::Nothing)).collect(),
+            commands: lines
+                .iter()
+                .map(|line| (*line, if line.starts_with("BL") { Does::Waits } else { Does::Nothing }))
+                .collect(),
             connections: Vec::new(),
             administration: Vec::new(),
             directives: Vec::new(),
@@ -435,7 +445,7 @@ impl Grammar {
     fn word(&self, random: &mut Random, word: &str) -> Vec<u8> {
         match word {
             "k" => random.pick(&self.keys).as_bytes().to_vec(),
-            "u" => (random.next() >> 20).to_string().into_bytes(),
+            "u" => format!("1{:0width$}", random.next() >> 20, width = UNIQUE_DIGITS - 1).into_bytes(),
             "compressible" => format!("text{}", random.below(30)).repeat(20 + 1700 * usize::from(random.chance(2))).into_bytes(),
             "nothing" => Vec::new(),
             "library" => extras::library(random).into_bytes(),

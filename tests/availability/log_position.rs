@@ -51,6 +51,28 @@ fn a_log_from_which_a_command_was_removed_has_no_position() {
     }
 }
 
+#[test]
+fn a_flush_that_was_edited_out_of_an_earlier_segment_reaches_the_replica() {
+    for how in ["SHUTDOWN", "kill"] {
+        let mut group = Group::of(&[THREE; 2], APPENDING);
+        for line in ["MSET a 1 b 2 c 3", "FLUSHALL", "SET later 1", "SWAPDB 1 2", "SET last 1"] {
+            ok(&mut group[0].client(), line);
+        }
+        check_same(&group[0], &[&group[1]]);
+        if how == "kill" {
+            group[0].kill();
+        } else {
+            shut_down(&mut group[0], how);
+        }
+        for (path, text) in segments(&group[0]) {
+            fs::write(path, text.replace("*1\r\n$8\r\nFLUSHALL\r\n", "")).expect("written");
+        }
+        group[0].start_again();
+        check_same(&group[0], &[&group[1]]);
+        assert_eq!(group[1].client().run("EXISTS a b c"), Value::Integer(3), "after {how}");
+    }
+}
+
 fn restart_each(program: Program, mode: &str) {
     let mut group = Group::of(&[program; 3], &[APPENDING, &["--replication-commit", mode]].concat());
     let settle = |group: &Group| {

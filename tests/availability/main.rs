@@ -28,6 +28,7 @@ mod majority_history;
 mod majority_linearizable;
 mod majority_members;
 mod newer_types;
+mod order;
 mod partition;
 mod replication;
 mod resharding;

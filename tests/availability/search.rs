@@ -38,7 +38,8 @@ pub(crate) fn keys(server: &Server, arguments: &str) -> String {
 #[test]
 fn definitions_survive_restarts_and_reloads() {
     for (program, preamble) in [(ONE, "yes"), (THREE, "no")] {
-        let mut server = Server::following(program, &["--appendonly", "yes", "--aof-use-rdb-preamble", preamble]);
+        let mut server =
+            Server::following(program, &["--appendonly", "yes", "--appendfsync", "always", "--aof-use-rdb-preamble", preamble]);
         set_up(&server);
         for line in ["PING", "DEBUG RELOAD", "BGREWRITEAOF", "DEBUG LOADAOF"] {
             assert!(!server.client().run(line).is_error(), "{line}");

@@ -4,7 +4,7 @@
 //! - counters under WATCH: as many increments as successful EXECs
 //! - short rounds of MSET, MGET, RENAME, COPY, SINTERSTORE, MULTI …: a search for one order of all commands of a round that explains
 //!   every reply and respects real time (`serializability/rounds.rs`)
-//! - long histories of appends and reads in MULTI and in scripts: a graph of who saw whom must have no cycle (`serializability/appends.rs`)
+//! - long histories of pipelined appends and reads, also in MULTI and in scripts: a graph of who saw whom must have no cycle (`serializability/appends.rs`)
 //! - elements that clients in BLMOVE wait for: each arrives once, whoever locks its destination
 //! - everything at once, keys and whole keyspace: all connections go on making progress
 //!

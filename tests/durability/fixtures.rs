@@ -269,6 +269,12 @@ fn the_series_members_bitmaps_and_paths_of_format_11_open() {
 }
 
 #[test]
+fn the_places_of_format_12_open() {
+    check_content("format-12", "no");
+    check_content("format-12", "yes");
+}
+
+#[test]
 fn users_of_format_11_have_their_roles() {
     let directory = copy_of("format-11/acl");
     let server = Server::kvcore(2, &["--aclfile", &directory.path().join("users.acl").to_string_lossy()]);

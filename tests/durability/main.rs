@@ -10,6 +10,7 @@ mod backups;
 mod check_aof;
 mod effects;
 mod fixtures;
+mod flushes;
 mod huge_values;
 mod loading;
 mod log_faults;

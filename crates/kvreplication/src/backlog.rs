@@ -240,7 +240,6 @@ impl Backlog {
     }
 
     /// All bytes from this offset on, block by block.
-    #[cfg(test)]
     pub fn since(&self, place: Offset) -> impl Iterator<Item = &[u8]> {
         let first = self.blocks.partition_point(|block| block.end() <= place);
         self.blocks.iter().skip(first).map(move |block| block.bytes.get(place.since(block.start) as usize..).unwrap_or_default())

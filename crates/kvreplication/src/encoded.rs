@@ -1,18 +1,11 @@
-//! The effects of commands (as commands again), encoded for the replication stream.
-//!
-//! All cores send their effects through one queue, and the order of the queue is the order of the stream. A replica that executes them in this order
-//! gets the same data, because a core sends the effects it has buffered
-//!
-//! - before it lends an entry, or its whole shard, to an operation: earlier changes of the entry precede the operation's;
-//! - together with all effects of an operation, before it gives any entry back: later changes follow the operation's;
-//! - before any reply leaves: a client's next command, on whatever core, follows the one whose reply the client has seen.
-//!
-//! This needs neither a lock nor sequence numbers, and no core waits for another.
+//! The effects of commands (as commands again), encoded for the replication stream. [`merge`](crate::merge) puts them in order.
 
 use kvheap::Account;
+use kvshard::Args;
+use kvshard::effects::Effects;
+use kvshard::effects::{Effect, write_groups};
 use kvshard::effects::{Sink, select, write_command};
 use kvshard::rope::Rope;
-use kvshard::{Args, Effects};
 
 /// Effects as bytes of the stream. Only the SELECT of their first database is missing, as it depends on what precedes them.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -24,11 +17,20 @@ pub struct Encoded {
 }
 
 impl Encoded {
-    /// Encodes the effects group by group, wrapping a group of several effects in MULTI and EXEC. `None` if there are no effects.
+    /// Encodes effects group by group, wrapping a group of several in MULTI and EXEC. `bytes`: about their length. `None` if there are none.
+    pub fn of<'a>(effects: impl Iterator<Item = Effect<'a>>, bytes: usize) -> Option<Encoded> {
+        let _account = Account::Replication.enter();
+        let mut effects = effects.peekable();
+        let first_db = effects.peek()?.db;
+        let mut selected = Some(first_db);
+        let mut bytes = Vec::with_capacity(bytes).into();
+        write_groups(effects, &mut selected, &mut bytes);
+        Some(Encoded { bytes, first_db, last_db: selected.unwrap_or(first_db) })
+    }
+
+    /// Like [`Encoded::of`], for the effects of one shard.
     pub fn groups(effects: &Effects) -> Option<Encoded> {
-        let shown = effects.without(|hidden| hidden.from_replicas);
-        let effects = shown.as_ref().unwrap_or(effects);
-        Encoded::write(effects, |selected, bytes| effects.write_log(selected, bytes))
+        Encoded::of(effects.for_replicas().iter(), effects.logged_len())
     }
 
     /// A single command.
@@ -37,15 +39,6 @@ impl Encoded {
         let mut bytes = Vec::new();
         write_command(&mut bytes, args.iter());
         Some(Encoded { bytes: bytes.into(), first_db: db, last_db: db })
-    }
-
-    fn write(effects: &Effects, write: impl FnOnce(&mut Option<usize>, &mut Rope)) -> Option<Encoded> {
-        let _account = Account::Replication.enter();
-        let first_db = effects.iter().next()?.db;
-        let mut selected = Some(first_db);
-        let mut bytes = Vec::with_capacity(effects.logged_len()).into();
-        write(&mut selected, &mut bytes);
-        Some(Encoded { bytes, first_db, last_db: selected.unwrap_or(first_db) })
     }
 
     pub fn bytes_len(&self) -> usize {

@@ -22,6 +22,7 @@ pub mod failover;
 pub mod history;
 pub mod link;
 pub mod majority;
+pub mod merge;
 pub mod primary;
 pub mod replicator;
 #[cfg(test)]

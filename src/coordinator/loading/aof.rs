@@ -8,6 +8,7 @@
 //! complete commands, and operations that are complete in all files. As in Redis, a base that ends unexpectedly may be truncated
 //! if no file follows it.
 
+use super::repair::Repaired;
 use super::repair::repair;
 use super::source::Source;
 use super::{LoadError, Loaded, Session, fatal, leftovers, resumption};
@@ -93,18 +94,18 @@ impl Coordinator {
         let rules = LoadRules { keeps_expired: true, replaces: false };
         let bytes = total_bytes(&place, &manifest)?;
         // Only startup needs to repair files; those of a running node are intact.
-        let (next_operation, found) = match to {
+        let Repaired { last_trailer, digests, found, resumption } = match to {
             LoadTo::Shards => repair(disk, &self.node, &config, &place, &manifest, member.as_ref())?,
             LoadTo::EmptiedShards | LoadTo::Beside => Default::default(),
         };
-        resumption::restore_stream(&self.node, found.exact);
+        resumption::restore_stream(&self.node, resumption);
         let mut session = Session::begin(self, bytes, rules, to);
         // Commands reach the other cores through the first core and could overtake the message that begins the load, so wait
         // until all cores have handled it. By then their pending log writes are in the files, too.
         let read = session.flush().and_then(|()| session.load_files(disk, &config, &place, &manifest));
         session.finish(read, true)?;
         log::notice(&format!("DB loaded from append only file: {:.3} seconds", began.elapsed().as_secs_f64()));
-        Ok(Loaded { manifest, next_operation, found, member })
+        Ok(Loaded { manifest, last_trailer, digests, found, member })
     }
 }
 

@@ -13,6 +13,7 @@
 mod aof;
 mod edits;
 mod huge;
+mod ignored;
 mod leftovers;
 mod preload;
 mod rdb;
@@ -33,7 +34,6 @@ use crate::observe::clock::{self, Moment};
 use crate::observe::log;
 use crate::persistence::disk::FileLayer;
 use crate::persistence::manifest::Manifest;
-use crate::persistence::spanning::OperationId;
 use crate::wait;
 use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, unbounded};
 use kvconfig::Config;
@@ -67,8 +67,10 @@ const TELL: Duration = Duration::from_secs(10);
 pub(crate) struct Loaded {
     /// The files of the append-only directory, also when they were not loaded (`appendonly no`).
     pub manifest: Manifest,
-    /// The first id that no operation over several segments has used.
-    pub next_operation: OperationId,
+    /// The number of the files' last [trailer](crate::persistence::places).
+    pub last_trailer: u64,
+    /// The [digests](crate::persistence::digests) of the segments.
+    pub digests: Vec<(crate::persistence::spanning::SegmentSeq, u64)>,
     pub found: Found,
     /// `None`: the node was in no group.
     pub member: Option<Saved>,
@@ -97,11 +99,12 @@ impl Coordinator {
         }
         if config.appendonly {
             let loaded = self.load_append_only(disk, LoadTo::Shards)?;
-            warn_of_ignored_files(config, &loaded.manifest);
+            ignored::warn(config, &loaded.manifest);
+            ignored::keep_snapshot(disk, config, &loaded.manifest)?;
             return Ok(loaded);
         }
         let manifest = aof::manifest(config)?;
-        warn_of_ignored_files(config, &manifest);
+        ignored::warn(config, &manifest);
         let member = resumption::membership(disk, &self.node, config, loads);
         if !loads {
             return Ok(Loaded { manifest, ..Loaded::default() });
@@ -111,29 +114,12 @@ impl Coordinator {
         let (is_replica, stored) = (self.node.replication.is_replica(), rdb::position_of(path));
         // Replicas may resume from the file's position, so every key removal and every later change must be propagated to them.
         let rules = LoadRules { keeps_expired: is_replica || stored.is_some(), ..LoadRules::default() };
-        resumption::restore_stream(&self.node, stored);
+        resumption::restore_stream(&self.node, stored.map(Into::into));
         if self.load_rdb(path, rules, LoadTo::Shards)?.is_some() {
             log::notice(&format!("DB loaded from disk: {:.3} seconds", began.elapsed().as_secs_f64()));
         }
-        Ok(Loaded {
-            manifest,
-            next_operation: OperationId::default(),
-            found: Found { exact: stored, ..Found::default() },
-            member,
-        })
+        Ok(Loaded { manifest, found: Found { exact: stored, ..Found::default() }, member, ..Loaded::default() })
     }
-}
-
-/// Names the files in `dir` that `appendonly` keeps from being loaded. Somebody may have put them there to restore a backup.
-fn warn_of_ignored_files(config: &Config, manifest: &Manifest) {
-    let (snapshot, directory) = (config.dbfilename.path().display(), config.appenddirname.path().display());
-    let remedy = "To load it, start with appendonly no, then run CONFIG SET appendonly yes.";
-    log::warning(&match (config.appendonly, config.dbfilename.path().exists(), manifest.load_order().next().is_some()) {
-        (true, true, false) => format!("{snapshot} is ignored, because appendonly is yes: the node starts empty. {remedy}"),
-        (true, true, true) => format!("{snapshot} is ignored, because appendonly is yes: the data comes from {directory}."),
-        (false, false, true) => format!("{directory} is ignored, because appendonly is no: the node starts empty."),
-        _ => return,
-    });
 }
 
 impl Coordinator {

@@ -8,7 +8,6 @@ use crate::core::scripts::interpreter_options;
 use crate::exchange::coordinator::{Load, LoadTo};
 use crate::exchange::functions::Library;
 use crate::observe::{clock, log};
-use crate::persistence::rdb_input::RdbInput;
 use kvconfig::structures::os_reason;
 use kvreplication::history::{Position, StoredPosition};
 use kvscript::Interpreter;
@@ -20,8 +19,7 @@ use kvshard::codec::rdb::module::ModuleAux;
 use kvshard::codec::{SKIPS_CHECKSUMS, envelope};
 use kvshard::keyspace::load::LoadRules;
 use kvshard::keyspace::slot::{Partition, SlotId};
-use std::fs::File;
-use std::io::{self, BufReader};
+use std::io;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -52,12 +50,10 @@ impl Coordinator {
     }
 }
 
-/// Reads the replication position from the fields before the file's first key. Errors are ignored here; loading reports them.
+/// Reads the replication position from the fields before the file's first key.
 pub(super) fn position_of(path: &Path) -> Option<Position> {
-    let (mut reader, mut stored) = (FileReader::new(Checksum::Off), StoredPosition::default());
-    let mut input = RdbInput::new(BufReader::new(File::open(path).ok()?));
-    let chunk = input.next().ok()?;
-    while let Ok(Some(Event::Aux { name, value })) = reader.next(chunk) {
+    let mut stored = StoredPosition::default();
+    for (name, value) in crate::persistence::rdb_input::header_fields(path) {
         stored.field(&name, &value);
     }
     stored.position()

@@ -23,16 +23,19 @@ use super::edits::check_order;
 use super::fatal;
 use super::{rdb, resumption};
 use crate::core::shared::Node;
+use crate::exchange::peers::Resumption;
 use crate::observe::watchdog::{self, Importance};
 use crate::observe::{clock, log};
 use crate::persistence::aof_reader::{AofItem, AofReader, Corrupt, End};
 use crate::persistence::checkpoint::{self, PROMOTED};
 use crate::persistence::cut::{cut_off, without_zeros};
+use crate::persistence::digests::BaseDigest;
 use crate::persistence::disk::FileLayer;
 use crate::persistence::manifest::{Entry, Manifest};
+use crate::persistence::places;
 use crate::persistence::recovery::{Contents, Recovery, Survey, recover};
 use crate::persistence::segment::{SETTLED, SegmentEncoder};
-use crate::persistence::spanning::{OperationId, SegmentSeq};
+use crate::persistence::spanning::SegmentSeq;
 use crossbeam_channel::RecvTimeoutError;
 use kvconfig::Config;
 use kvconfig::structures::os_reason;
@@ -59,7 +62,16 @@ struct CorruptTail {
     bytes: u64,
 }
 
-/// Repairs the incremental files of `manifest`, and returns the next unused operation id and the position of the files.
+/// What the repaired files say. See [`Loaded`](super::Loaded).
+#[derive(Default)]
+pub(super) struct Repaired {
+    pub last_trailer: u64,
+    pub digests: Vec<(SegmentSeq, u64)>,
+    pub found: Found,
+    pub resumption: Option<Resumption>,
+}
+
+/// Repairs the incremental files of `manifest`.
 pub(super) fn repair(
     disk: &mut impl FileLayer,
     node: &Node,
@@ -67,7 +79,7 @@ pub(super) fn repair(
     place: &AofLocation,
     manifest: &Manifest,
     member: Option<&Saved>,
-) -> Result<(OperationId, Found), LoadError> {
+) -> Result<Repaired, LoadError> {
     let mut contents = Vec::new();
     let mut subjects = Vec::new();
     let files = survey_all(node, place, manifest.incremental(), config.aof_load_corrupt_tail_max_size)?;
@@ -93,13 +105,14 @@ pub(super) fn repair(
         .base()
         .filter(|base| base.name.ends_with(b".rdb"))
         .and_then(|base| rdb::position_of(&base.path(&place.directory)));
-    let mut latest = checkpoint::latest(base, &contents, &recovery);
+    let base_digest = manifest.base().map(|base| BaseDigest::of(base.seq, &base.path(&place.directory))).unwrap_or_default();
+    let mut latest = checkpoint::latest((base, base_digest), &contents, &recovery);
     if let Some(latest) = latest.as_mut().filter(|latest| !latest.is_exact && resumption::rewinds(node, config, member, latest)) {
         log::notice(&format!(
             "The AOF goes back to its checkpoint at replication offset {}. The master sends the rest again.",
             latest.position.offset
         ));
-        recovery = Recovery { cuts: latest.cuts.clone(), next_operation: recovery.next_operation, ..Recovery::default() };
+        recovery = Recovery { cuts: latest.cuts.clone(), ..Recovery::default() };
         latest.is_exact = true;
     }
     for (operation, segment) in &recovery.incomplete {
@@ -131,7 +144,20 @@ pub(super) fn repair(
     }
     let last_offset = latest.as_ref().map(|latest| latest.position.offset).unwrap_or_default();
     let exact = latest.filter(|latest| latest.is_exact).map(|latest| latest.position);
-    Ok((recovery.next_operation, Found { exact, last_offset, is_append_only: true }))
+    let last_trailer = places::last_trailer(&contents, &recovery.cuts);
+    for (own, entry) in contents.iter_mut().zip(manifest.incremental()) {
+        if recovery.cuts.contains_key(&own.segment) || !recovery.completions_of(own.segment).is_empty() {
+            *own = survey(node, place, entry)?.contents;
+        }
+    }
+    let paths: Vec<_> = subjects.iter().map(|subject| &*subject.path).collect();
+    let after_crash = || resumption::after_crash(config, place, base_digest, &contents, &paths);
+    Ok(Repaired {
+        last_trailer,
+        digests: contents.iter().map(|own| (own.segment, own.trail.digest())).collect(),
+        found: Found { exact, last_offset, is_append_only: true },
+        resumption: if node.replication.is_replica() { None } else { exact.map(Into::into).or_else(after_crash) },
+    })
 }
 
 /// Fails if the incremental files of `manifest` hold only a part of an operation.

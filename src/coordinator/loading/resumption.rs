@@ -1,14 +1,18 @@
 //! Where in its replication stream, and as which member of its group, a starting node goes on.
 
+use super::aof::AofLocation;
 use crate::core::shared::Node;
+use crate::exchange::peers::Resumption;
 use crate::exchange::peers::ToPeers;
 use crate::exchange::replication::{Mode, Service};
 use crate::observe::log;
 use crate::persistence::checkpoint::Latest;
+use crate::persistence::digests::{self, BaseDigest};
 use crate::persistence::disk::FileLayer;
+use crate::persistence::position::{self, PositionRecord};
+use crate::persistence::recovery::Contents;
 use crate::wait;
 use kvconfig::Config;
-use kvreplication::history::Position;
 use kvreplication::majority::saved::{FILE_NAME, Retention, Saved};
 use std::path::Path;
 use std::time::Duration;
@@ -57,9 +61,26 @@ fn is_primary_reachable(node: &Node) -> bool {
 }
 
 /// Lets a primary's replicas resume at `stored`. Call this before loading, so that even the first expiry reaches them.
-pub(super) fn restore_stream(node: &Node, stored: Option<Position>) {
+pub(super) fn restore_stream(node: &Node, stored: Option<Resumption>) {
     if let Some(stored) = stored.filter(|_| !node.replication.is_replica()) {
         node.replication.set_mode(Mode { feeds: true, is_replica: false });
-        node.replication.tell(ToPeers::Restore(stored));
+        node.replication.tell(ToPeers::Restore(Box::new(stored)));
     }
+}
+
+/// Where a primary that has crashed under writes goes on, by its [position file](position). `segments` are repaired.
+pub(super) fn after_crash(
+    config: &Config,
+    place: &AofLocation,
+    base: BaseDigest,
+    segments: &[Contents],
+    paths: &[&Path],
+) -> Option<Resumption> {
+    let record = PositionRecord::read(&position::path_in(&place.directory, &place.stem))?;
+    let first = digests::first_unedited(segments).filter(|_| record.base.admits(base))?;
+    let unedited: Vec<_> = segments.iter().zip(paths.iter().copied()).skip(first).collect();
+    // Replicas can fetch only what fits into the backlog.
+    let unsent = record.commands_behind(&unedited, config.repl_backlog_size)?;
+    log::notice(&format!("Replicas can resume at offset {}. {} commands follow it.", record.position.offset, unsent.len()));
+    Some(Resumption { position: record.position, recent: record.recent, unsent })
 }

@@ -1,7 +1,7 @@
 //! A core's side of `replication-commit majority`: which connections' replies wait for a majority, and the barriers for them.
 //!
 //! Commands run and release their keys at once. Only the last step of a reply waits, on the core that has the socket. Whatever a
-//! reply shows was fed to the stream before, so a barrier in the same queue comes behind it.
+//! reply shows has its place before, so a barrier that goes through the order comes behind it.
 //!
 //! A *tenure* is a time in which the node leads and has a majority. A command whose tenure ends before its commit may or may not
 //! count. No reply can say that, so its connection is closed.
@@ -54,7 +54,7 @@ impl Journal {
         self.tickets.issued
     }
 
-    pub(super) fn new_barrier(&mut self, view: &CoreView) -> Barrier {
+    fn new_barrier(&mut self, view: &CoreView) -> Barrier {
         self.tickets.issued += 1;
         self.tickets.is_last_valid = true;
         Barrier { core: view.id(), ticket: self.tickets.issued }

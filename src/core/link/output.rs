@@ -1,8 +1,10 @@
 //! A connection's output. Replies leave in the order of their commands, through four stages:
 //!
 //! ```text
-//! reorder (behind replies of other cores) ─▶ buffer (a prefix may be held for the log) ─▶ queued ─▶ with the kernel
+//! reorder (behind replies of other cores) ─▶ buffer ─▶ queued ─▶ with the kernel
 //! ```
+//!
+//! Of the queue and the buffer, only a released prefix may leave. The rest waits until a [place](crate::exchange::commit) is committed.
 
 use super::meter::OutputMeter;
 use crate::core::reorder::{Reorder, ReplyPlace};
@@ -28,14 +30,15 @@ pub(crate) struct Output {
     buffer: Vec<u8>,
     /// The place in `reorder` of the latest PUBLISH that went to other cores.
     published: Option<ReplyPlace>,
-    /// The place of a script that was sent to its shard, and for which the connection does not wait.
-    sent_script: Option<ReplyPlace>,
+    /// The place of a command that was sent to its shard without a successor. The next command waits for it.
+    sent_alone: Option<ReplyPlace>,
     /// The same for the latest search. Only further searches may begin before it is answered.
     sent_search: Option<ReplyPlace>,
-    /// `(position, len)`: the first `len` bytes of `buffer` wait until the log is durable up to `position`. `None`: no output waits.
+    /// How many bytes of the queue and the buffer may leave.
+    released: usize,
+    /// `(place, len)`: the next `len` bytes wait until that place of the order is committed. `None`: no output waits.
     held: Option<(u64, usize)>,
-    /// A command has run in this turn whose reply is suppressed by CLIENT REPLY, or comes in a later turn. Further output must
-    /// wait for the log as that reply would have.
+    /// A command has run whose reply is suppressed by CLIENT REPLY. The connection is held as it would be for that reply.
     has_absent_reply: bool,
     /// The last of the awaited replies that the output waits for; see [`Output::waits_for_replies`].
     held_until: Option<ReplyPlace>,
@@ -76,8 +79,9 @@ impl Output {
             reorder: Reorder::default(),
             buffer: Vec::new(),
             published: None,
-            sent_script: None,
+            sent_alone: None,
             sent_search: None,
+            released: 0,
             held: None,
             has_absent_reply: false,
             held_until: None,
@@ -137,7 +141,7 @@ impl Output {
         self.reorder.share(self.reorder.youngest(), at, string);
     }
 
-    /// Completes the bulk string whose header ends `buffer`, without copying it. None of `buffer` may have to be held.
+    /// Completes the bulk string whose header ends `buffer`, without copying it.
     fn push_shared(&mut self, string: Bytes) {
         self.queue_copy();
         self.queue(string, Origin::Value);
@@ -165,6 +169,7 @@ impl Output {
     /// Takes the buffer away, with any replies in it.
     #[inline]
     pub(crate) fn take_buffer(&mut self) -> Vec<u8> {
+        self.released = self.released.min(self.queued_bytes());
         std::mem::take(&mut self.buffer)
     }
 
@@ -176,8 +181,8 @@ impl Output {
     }
 
     #[inline]
-    pub(crate) fn note_script(&mut self, place: ReplyPlace) {
-        self.sent_script = Some(place);
+    pub(crate) fn note_alone(&mut self, place: ReplyPlace) {
+        self.sent_alone = Some(place);
     }
 
     #[inline]
@@ -197,8 +202,9 @@ impl Output {
     }
 
     #[inline]
-    pub(crate) fn awaits_sent_script(&self) -> bool {
-        !self.reorder.is_empty() && self.sent_script.is_some_and(|place| !self.reorder.has_passed(place))
+    pub(crate) fn awaits_lone_command(&mut self) -> bool {
+        self.sent_alone.take_if(|place| self.reorder.has_passed(*place));
+        self.sent_alone.is_some()
     }
 
     #[inline]
@@ -207,9 +213,13 @@ impl Output {
         self.sent_search.is_some()
     }
 
-    /// Whether replies are awaited to anything but a run of PUBLISH commands.
-    pub(crate) fn awaits_other_than_publish(&self) -> bool {
-        !self.reorder.is_empty() && self.published != Some(self.reorder.youngest())
+    /// Whether the last reply that is awaited is that of a PUBLISH. All earlier ones are then of the same kind.
+    pub(crate) fn awaits_publish(&self) -> bool {
+        !self.reorder.is_empty() && self.published == Some(self.reorder.youngest())
+    }
+
+    pub(crate) fn awaits_only_searches(&self) -> bool {
+        !self.reorder.is_empty() && self.sent_search == Some(self.reorder.youngest())
     }
 
     /// Delivers the reply for a reserved place; false if CLIENT REPLY has suppressed it.
@@ -237,18 +247,8 @@ impl Output {
         is_shown
     }
 
-    /// Like [`Output::take_reply`], for a reply into which `shared` parts are to be inserted, each at its position. They are copied if
-    /// output `may_be_held` for the disk.
-    pub(crate) fn take_shared(
-        &mut self,
-        place: ReplyPlace,
-        reply: &[u8],
-        shared: Vec<(usize, Bytes)>,
-        may_be_held: bool,
-    ) -> bool {
-        if may_be_held {
-            return self.take_reply(place, &with_parts(reply, &shared));
-        }
+    /// Like [`Output::take_reply`], for a reply into which `shared` parts are to be inserted, each at its position.
+    pub(crate) fn take_shared(&mut self, place: ReplyPlace, reply: &[u8], shared: Vec<(usize, Bytes)>) -> bool {
         self.awaited_max = (self.awaited_max / 2).max(AWAITED_MIN);
         shared.into_iter().for_each(|(at, part)| self.reorder.share(place, at, part));
         self.fill(place, reply)
@@ -257,10 +257,6 @@ impl Output {
     /// Inserts parts into `buffer`, each at its position.
     #[inline(never)]
     fn insert_shared(&mut self, parts: Vec<(usize, Bytes)>) {
-        if self.held.is_some() {
-            self.buffer = with_parts(&self.buffer, &parts);
-            return;
-        }
         let mut done = 0;
         for (at, part) in parts {
             if at > done {
@@ -288,61 +284,40 @@ impl Output {
         waits
     }
 
-    // ---- waiting for the log ----
+    // ---- waiting for a commit ----
 
     #[inline]
     pub(crate) fn is_held(&self) -> bool {
         self.held.is_some()
     }
 
-    /// A command has run whose reply is not in the buffer in this turn.
+    /// A command has run whose reply is suppressed.
     #[inline]
     pub(crate) fn note_absent_reply(&mut self) {
         self.has_absent_reply = true;
     }
 
-    /// Call this once the output is held as such a reply would be.
+    /// Frees the output whose place is `committed`, and holds the rest for `place`. Returns that if a new hold begins.
     #[inline]
-    pub(crate) fn forget_absent_reply(&mut self) {
-        self.has_absent_reply = false;
-    }
-
-    /// Whether commands have run whose replies are not in `buffer`: absent ones, or ones behind another core's.
-    fn has_replies_beside_buffer(&self) -> bool {
-        self.has_absent_reply || self.reorder.held_bytes() > 0
-    }
-
-    /// Holds all output until the log is durable up to `position`. False: there is none, or it waits for so long already.
-    #[inline]
-    pub(crate) fn hold_all(&mut self, position: u64) -> bool {
-        let has_output = !self.buffer.is_empty() || self.has_replies_beside_buffer();
-        let is_new = has_output && self.held.is_none_or(|(held, _)| held < position);
-        if is_new {
-            self.held = Some((position, 0));
+    pub(crate) fn release(&mut self, committed: u64, place: Option<u64>) -> Option<u64> {
+        if self.held.is_some_and(|(held, _)| held > committed) {
+            return None;
         }
-        is_new
+        let all = self.sendable();
+        self.released = all.min(self.released + self.held.take().map_or(0, |(_, len)| len));
+        let has_absent_reply = std::mem::take(&mut self.has_absent_reply);
+        let place = place.filter(|_| all > self.released || has_absent_reply);
+        match place {
+            Some(place) => self.held = Some((place, all - self.released)),
+            None => self.released = all,
+        }
+        place
     }
 
-    /// How many buffered bytes may leave now that the log is durable up to `durable`; the others are held until `position`.
-    /// `None`: the earlier hold goes on.
+    /// How many bytes of the queue and the buffer may leave.
     #[inline]
-    pub(crate) fn release(&mut self, durable: u64, position: Option<u64>) -> Option<usize> {
-        let free = match self.held {
-            Some((held, _)) if held > durable => return None,
-            Some((_, len)) => len,
-            None => 0,
-        };
-        let len = self.buffer.len();
-        let has_new_replies = len > free || self.has_replies_beside_buffer();
-        self.has_absent_reply = false;
-        self.held = position.filter(|_| has_new_replies).map(|position| (position, len - free));
-        Some(if self.is_held() { free } else { len })
-    }
-
-    /// Ends a hold that covers no bytes, if the log is durable up to its position. Other holds end when their bytes are sent.
-    #[inline]
-    pub(crate) fn end_empty_hold(&mut self, durable: u64) {
-        self.held.take_if(|&mut (position, len)| position <= durable && len == 0);
+    pub(crate) fn released(&self) -> usize {
+        self.released
     }
 
     #[inline]
@@ -379,6 +354,7 @@ impl Output {
         let rest = if len < self.buffer.len() { self.buffer.split_off(len) } else { Vec::new() };
         let front = std::mem::replace(&mut self.buffer, rest);
         self.unsent -= front.len();
+        self.released -= front.len();
         front
     }
 
@@ -408,9 +384,8 @@ impl Output {
         queued.pieces.push_back((piece, origin));
     }
 
-    /// Moves `buffer` to the queue: if it is large, or can be sent at once with what is there. None of it may be held.
+    /// Moves `buffer` to the queue: if it is large, or can be sent at once with what is there.
     pub(crate) fn queue_buffer(&mut self) {
-        debug_assert!(self.held.is_none());
         if self.buffer.len() >= QUEUED_MIN {
             let out = std::mem::take(&mut self.buffer);
             self.queue(out.into(), Origin::Buffer);
@@ -424,9 +399,19 @@ impl Output {
         self.buffer.clear();
     }
 
-    /// The pieces of the queue.
+    /// The pieces of the queue, as far as they are released.
     pub(crate) fn queued_slices(&self) -> impl Iterator<Item = IoSlice<'_>> {
-        self.queued.iter().flat_map(|queued| &queued.pieces).map(|(piece, _)| IoSlice::new(piece))
+        self.queued.iter().flat_map(|queued| &queued.pieces).scan(self.released, |left, (piece, _)| {
+            let len = piece.len().min(*left);
+            *left -= len;
+            (len > 0).then(|| IoSlice::new(&piece[..len]))
+        })
+    }
+
+    /// Bytes of those pieces.
+    #[inline]
+    pub(crate) fn released_from_queue(&self) -> usize {
+        self.released.min(self.queued_bytes())
     }
 
     /// The unsent parts of the values that the queue refers to.
@@ -439,6 +424,7 @@ impl Output {
     pub(crate) fn dequeue(&mut self, mut bytes: usize) {
         let Some(queued) = &mut self.queued else { return };
         queued.bytes -= bytes;
+        self.released = self.released.saturating_sub(bytes);
         while let Some((piece, _)) = queued.pieces.front_mut().filter(|_| bytes > 0) {
             let taken = bytes.min(piece.len());
             piece.advance(taken);
@@ -508,19 +494,6 @@ impl Output {
         }
         Some(now - self.soft_limit_since_ms)
     }
-}
-
-/// A copy of `bytes` with parts inserted, each at its position.
-fn with_parts(bytes: &[u8], parts: &[(usize, Bytes)]) -> Vec<u8> {
-    let mut whole = Vec::with_capacity(bytes.len() + parts.iter().map(|(_, part)| part.len()).sum::<usize>());
-    let mut done = 0;
-    for (at, part) in parts {
-        whole.extend_from_slice(&bytes[done..*at]);
-        whole.extend_from_slice(part);
-        done = *at;
-    }
-    whole.extend_from_slice(&bytes[done..]);
-    whole
 }
 
 #[cfg(test)]

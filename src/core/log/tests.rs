@@ -28,9 +28,9 @@ fn what_comes_during_a_write_goes_together_with_the_next() {
     assert!(!log.is_pending() && log.next_operation(0, policy, false).is_none());
     log.switch(Some(segment(1)), false);
     log.append(0, &mut effects("a"));
-    let first = log.hold_position().expect("something to wait for");
+    let first = log.last_chunk;
     let write = log.next_operation(0, policy, false);
-    assert!(matches!(write, Some(LogOperation::Write { how: How::Through, .. })) && log.writes_through());
+    assert!(matches!(write, Some(LogOperation::Write { how: How::Through, .. })));
     log.append(0, &mut effects("b"));
     log.append(0, &mut effects("c"));
     assert!(log.durable() < first && log.next_operation(0, policy, false).is_none(), "one at a time");
@@ -41,22 +41,6 @@ fn what_comes_during_a_write_goes_together_with_the_next() {
     assert_eq!(written(&mut log, write), "43: *2 $3 DEL $1 b *2 $3 DEL $1 c ");
     assert!(!log.is_pending() && log.is_idle(true));
     assert_eq!(log.bytes(), 43 + 40);
-}
-
-/// Regression: if more was appended after a failed write, replies to reads were held until the disk recovered.
-#[test]
-fn reads_do_not_wait_for_a_disk_that_refuses() {
-    let mut log = Log::default();
-    log.switch(Some(segment(1)), false);
-    log.append(0, &mut effects("a"));
-    let Some(LogOperation::Write { bytes, .. }) = log.next_operation(0, AppendFsync::Always, false) else { panic!("a write") };
-    log.written(0, Err(libc::ENOSPC), bytes);
-    log.turn_ends();
-    assert_eq!(log.hold_position(), None);
-    log.append(0, &mut effects("b"));
-    assert!(log.hold_position().is_some(), "whoever has written that waits");
-    log.turn_ends();
-    assert_eq!(log.hold_position(), None);
 }
 
 #[test]
@@ -146,83 +130,31 @@ fn a_failure_is_tried_again_from_the_same_place() {
         let Some(LogOperation::Write { bytes, offset: 0, .. }) = log.next_operation(round * RETRY_MS, policy, false) else {
             panic!("a write")
         };
-        assert!(log.hold_position().is_some() || round > 0);
         let completed = log.written(round * RETRY_MS, Err(errno), bytes);
         assert_eq!(completed, Completed::Failed { errno, writing: true });
-        assert!(log.hold_position().is_some() || round > 0, "who has written in this turn waits, too");
-        log.turn_ends();
-        assert!(log.hold_position().is_none() && log.is_pending(), "reads go on, the writer waits");
+        log.poll(round * RETRY_MS, policy);
+        assert_eq!(log.durable(), 0, "the writer waits");
         assert!(log.next_operation((round + 1) * RETRY_MS - 1, policy, false).is_none() && log.is_pending());
     }
     log.append(0, &mut effects("b"));
-    assert!(log.hold_position().is_some(), "what slips in is waited for");
     let write = log.next_operation(2 * RETRY_MS, policy, false);
-    assert!(written(&mut log, write).starts_with("0: "));
-    let write = log.next_operation(2 * RETRY_MS, policy, false);
-    assert_eq!(written(&mut log, write), "43: *2 $3 DEL $1 b ");
+    let text = written(&mut log, write);
+    assert!(text.starts_with("0: ") && text.ends_with("$1 a *2 $3 DEL $1 b "), "{text}");
     assert!(!log.is_pending());
-}
-
-#[test]
-fn only_what_follows_a_dependency_waits_for_it() {
-    let mut log = Log::default();
-    let other = crate::exchange::durability::Undurable::default();
-    log.switch(Some(segment(1)), false);
-    log.append(0, &mut effects("a"));
-    let before = log.hold_position();
-    log.depend_on(other.until());
-    log.append(0, &mut effects("b"));
-    let write = log.next_operation(0, AppendFsync::Always, false);
-    assert!(written(&mut log, write).ends_with("DEL $1 b "));
-    assert!(Some(log.durable()) == before && log.is_pending());
-    drop(other);
-    log.poll(0, AppendFsync::Always, false);
-    assert!(!log.is_pending() && !log.is_dependent());
-}
-
-/// Two logs with a block of one transaction. The first has written it.
-fn half_committed(policy: AppendFsync) -> [Log; 2] {
-    let latch = CommitLatch::new(2);
-    let mut logs = [1, 2].map(|seq| {
-        let mut log = Log::default();
-        log.switch(Some(segment(seq)), false);
-        log.append(0, &mut effects("a"));
-        log.await_commit(latch.clone());
-        log
-    });
-    let write = logs[0].next_operation(0, policy, false);
-    written(&mut logs[0], write);
-    logs
-}
-
-#[test]
-fn a_blocked_log_serves_reads_and_goes_on_as_soon_as_the_other_has_written() {
-    let policy = AppendFsync::Always;
-    let [mut blocked, mut other] = half_committed(policy);
-    for any_fails in [false, true] {
-        blocked.poll(0, policy, any_fails);
-        blocked.turn_ends();
-        assert!(blocked.is_pending() && blocked.hold_position().is_none() == any_fails);
-    }
-    assert!(blocked.wake_at_commit(ShardId::FIRST));
-    let write = other.next_operation(0, policy, false);
-    written(&mut other, write);
-    assert_eq!(other.next_sleeper(), Some(ShardId::FIRST));
-    blocked.poll(0, policy, true);
-    assert!(!blocked.is_pending() && !blocked.is_refused() && !other.is_pending());
 }
 
 #[test]
 fn only_always_waits_long_for_a_slow_write() {
     for policy in [AppendFsync::Always, AppendFsync::EverySec] {
-        let mut logs = half_committed(policy);
-        assert!(logs[1].next_operation(0, policy, false).is_some());
-        for (now_ms, waits) in [(PATIENCE_MS - 1, true), (PATIENCE_MS, policy == AppendFsync::Always)] {
-            for log in logs.iter_mut().rev() {
-                log.poll(now_ms, policy, false);
-                assert_eq!(log.hold_position().is_some(), waits);
-            }
-        }
+        let mut log = Log::default();
+        log.switch(Some(segment(1)), false);
+        log.append(0, &mut effects("a"));
+        log.end_part(7, None);
+        assert!(log.next_operation(0, policy, false).is_some());
+        log.poll(PATIENCE_MS - 1, policy);
+        assert!(!log.has_written_parts());
+        log.poll(PATIENCE_MS, policy);
+        assert_eq!(log.take_written_parts().next(), (policy == AppendFsync::EverySec).then_some(7));
     }
 }
 
@@ -289,7 +221,7 @@ fn a_second_passes_between_syncs_and_a_segment_is_synced_before_the_next() {
     let write = log.next_operation(4001, policy, false);
     assert!(matches!(write, Some(LogOperation::Write { how: How::AtOnce, .. })), "another file: {write:?}");
     let text = written(&mut log, write);
-    assert!(text.starts_with("0: #KVAFTER:@1^83 *2 $6 SELECT"), "{text}");
+    assert!(text.starts_with("0: #KVAFTER:@1^83 #KVSUM:1-1 ") && text.contains(" *2 $6 SELECT"), "{text}");
     log.synced(4001, Ok(0));
     let write = log.next_operation(4001, policy, false);
     assert!(written(&mut log, write).ends_with(": #KVSETTLED "));

@@ -195,7 +195,7 @@ impl CoreView {
         self.is_logging() || self.is_feeding()
     }
 
-    /// A token that stands for a transaction until all its shards confirm that it is on disk. `None` unless logging with `always`,
+    /// A token that stands for a transaction until its effects have their place. `None` unless logging with `always`,
     /// the only policy under which others wait.
     pub(crate) fn undurable_transaction(&self) -> Option<Undurable> {
         (self.config.appendfsync == AppendFsync::Always && self.is_logging()).then(Undurable::default)

@@ -214,7 +214,7 @@ pub(crate) fn move_connections(view: &CoreView, connections: &mut Connections, m
         {
             connections.io.push(Io::Move, index);
         } else if link.output.is_held() {
-            // After a dropped reply, later output waits for a position of this core's log, which means nothing to another core.
+            // After a dropped reply, the connection waits for a commit on this core.
             cancel_move(connections, index);
         } else {
             move_away(view, connections, mesh, index, to);
@@ -270,13 +270,13 @@ mod tests {
         assert_eq!(share_to_give(100_000, 100, 0), GIVEN_MAX);
     }
 
-    /// On another core the position might never come, and the client would get no more replies.
+    /// Another core would not know that it waits, and the client would get no more replies.
     #[test]
     fn a_connection_that_waits_for_the_log_stays() {
         let hold = |connections: &mut Connections, index| {
             let output = &mut connections[index].link.output;
             output.note_absent_reply();
-            assert!(output.hold_all(9));
+            assert_eq!(output.release(0, Some(9)), Some(9));
         };
         assert_eq!(after_move(hold), Some(Stall::None));
     }

@@ -340,7 +340,7 @@ impl BlockedClients {
             (None, Some(TimeoutReply::EmptyArray)) => writer.array(0),
             (None, None) => {
                 let claimed = blocked.claimed.clone();
-                return core.view.node().replication.tell(ToPeers::EndWait { claimed, answers: true });
+                return core.tell_peers(ToPeers::EndWait { claimed, answers: true });
             }
         }
         core.counters.replied(&reply);

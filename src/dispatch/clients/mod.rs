@@ -136,7 +136,6 @@ pub(crate) fn hand_to_peers(
         let input = connection.link.input.take_pending();
         let tls = connection.link.tls.take().map(|tls| tls.session);
         connection_ended(core, mesh, blocked, index);
-        core.seal_and_feed();
         core.view.node().replication.tell(ToPeers::Adopt(Box::new(ReplicaConnection {
             socket,
             tls,

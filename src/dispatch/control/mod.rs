@@ -38,7 +38,7 @@ pub(crate) fn check_replication(core: &mut Core, mesh: &mut Mesh, txns: &mut Tra
     if let Some(mode) = mode {
         txns.with_all_shards(&core.view, mesh, move |core, mesh, shards| {
             switch(core, mesh, shards, mode);
-            core.view.node().replication.tell(ToPeers::Switched);
+            core.tell_peers(ToPeers::Switched);
         });
     }
     if let Some((target, contents)) = snapshot {

@@ -23,6 +23,8 @@ const RETRY_SECONDS: i64 = 5;
 
 /// Minimum delay in milliseconds before a failed rewrite is retried automatically.
 const RETRY_MS: i64 = 5000;
+/// So many sets of segments start a rewrite, however small they are.
+const SETS_BEFORE_REWRITE: usize = 32;
 
 /// A core's saves that wait for their cut.
 #[derive(Default)]
@@ -36,9 +38,6 @@ pub(crate) struct Saves {
 impl Saves {
     /// Starts the saves requested on this core, once all shards have finished the previous cut.
     pub(crate) fn begin(&mut self, core: &mut Core, mesh: &mut Mesh, txns: &mut Transactions, pauses: &mut Pauses) {
-        while let Some(asker) = core.requests.take_seal() {
-            txns.begin_for_node(&core.view, mesh, NodeTask::SealBackup(asker));
-        }
         if !self.are_due(&core.requests)
             || core.view.node().persistence.cutting_shards.load(Ordering::Acquire) > 0
             || !self.is_stream_held(core.view.node(), mesh)
@@ -100,9 +99,9 @@ pub(crate) fn check_save_points(view: &CoreView, requests: &mut Requests) {
     if persistence.may_save().is_err() {
         return;
     }
-    let (scheduled, after_flush, last_try_s) = {
+    let (scheduled, last_try_s) = {
         let rdb = persistence.rdb();
-        (rdb.scheduled, rdb.after_flush, rdb.last_try_s)
+        (rdb.scheduled, rdb.last_try_s)
     };
     let changes = node.unsaved_changes();
     let since_s = now_s - persistence.last_save.load(Ordering::Relaxed);
@@ -113,8 +112,8 @@ pub(crate) fn check_save_points(view: &CoreView, requests: &mut Requests) {
         log::notice(&format!("{} changes in {} seconds. Saving...", point.changes, point.seconds));
     }
     // As in Redis, a client's scheduled BGSAVE stays scheduled if this save has another cause.
-    let for_client = point.is_none() && !after_flush;
-    let wanted = point.is_some() || after_flush || (scheduled && may_try);
+    let for_client = point.is_none();
+    let wanted = point.is_some() || (scheduled && may_try);
     if wanted && persistence.begin_save(Saving::Background, now_s).is_ok() {
         if for_client {
             persistence.rdb().scheduled = false;
@@ -154,14 +153,15 @@ pub(crate) fn check_appending(view: &CoreView, requests: &mut Requests, mesh: &m
     let bytes = node.aof_bytes();
     let growth = (bytes * 100 / base).saturating_sub(100);
     let grown = has_files && may_try && percentage > 0 && bytes > least && growth >= percentage;
+    let is_piled_up = has_files && may_try && percentage > 0 && persistence.earlier_sets(node.cores) >= SETS_BEFORE_REWRITE;
     let begins = appends && !has_files && may_try;
     let doubts = has_files && may_try && persistence.has_doubts();
     let backs_up = backup == BackupState::Pending && !scheduled;
-    if grown && !(scheduled || doubts) {
+    if (grown || is_piled_up) && !(scheduled || doubts) {
         // A save that is due comes first: after a failed one writes are refused, and rewrites may follow each other without a gap.
         check_save_points(view, requests);
     }
-    if !(begins || scheduled || grown || doubts || backs_up)
+    if !(begins || scheduled || grown || is_piled_up || doubts || backs_up)
         || persistence.begin_save(Saving::Rewrite { first_kept: 0 }, view.now() / 1000).is_err()
     {
         return;
@@ -177,6 +177,8 @@ pub(crate) fn check_appending(view: &CoreView, requests: &mut Requests, mesh: &m
         log::warning("Rewriting the AOF: a sync has failed, and what it was to bring to disk may be lost there");
     } else if grown {
         log::notice(&format!("Starting automatic rewriting of AOF on {growth}% growth"));
+    } else if is_piled_up {
+        log::notice("Starting automatic rewriting of AOF, as it has many files");
     }
     log::notice(&format!("Background append only file rewriting started by pid {}", std::process::id()));
     requests.rewrite();

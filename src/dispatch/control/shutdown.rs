@@ -113,6 +113,5 @@ fn waits_for_save(node: &Node, config: &Config, options: ShutdownOptions) -> boo
         }
     }
     rdb.scheduled = false;
-    rdb.after_flush = false;
     true
 }

@@ -169,16 +169,6 @@ impl Engine {
 
     /// Runs the commands at the beginning of `input`. Returns the number of bytes consumed. `owner`: see [`Args::owner`].
     fn consume(&mut self, index: ConnectionId, input: &[u8], owner: Option<&Bytes>) -> usize {
-        let used = self.start_all(index, input, owner);
-        if self.delayed > 0 {
-            self.run_delayed();
-        }
-        used
-    }
-
-    /// [`Engine::consume`], which may leave commands in the shard's queue.
-    #[inline]
-    fn start_all(&mut self, index: ConnectionId, input: &[u8], owner: Option<&Bytes>) -> usize {
         let mut used = 0;
         let mut pipeline = std::mem::take(&mut self.pipeline);
         // A command answered before the client sent this input may have changed the slot map, even within this turn.
@@ -193,6 +183,7 @@ impl Engine {
             for at in 0..pipeline.commands.len() {
                 let parsed = pipeline.commands[at];
                 let args = parsed.args(input, &pipeline.inline_text, &pipeline.ranges).within(owner);
+                self.is_last_input = parsed.end == input.len();
                 let done = match slots::is_plainly_here(&self.host.core.view, &self.host.core.connections, index, parsed.key) {
                     true => self.command(index, parsed.command, args, parsed.key, &mut pipeline.uses),
                     false => self.command_in_cluster(index, parsed.command, args, parsed.key, &mut pipeline.uses),
@@ -360,7 +351,8 @@ impl Engine {
     ) -> bool {
         if command.flags().any(keys::MAY_WRITE | Flags::RUNS_QUEUE) {
             let connection = &mut self.host.core.connections[index];
-            if !self.host.core.view.conditions().read_only && gate::runs_any(connection, command, keys::MAY_WRITE) {
+            let conditions = self.host.core.view.conditions();
+            if !conditions.read_only && conditions.disk_error.is_none() && gate::runs_any(connection, command, keys::MAY_WRITE) {
                 connection.link.obligations.note_writer();
             }
         }

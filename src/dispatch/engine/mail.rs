@@ -140,6 +140,8 @@ impl Engine {
                 if let Some(mut reply) = self.run_script(caller, (command, args), call, item.key) {
                     replies.push(item.origin, &mut reply);
                     self.scripts.cache.recycle(reply);
+                } else if item.is_followed {
+                    self.host.await_script();
                 }
             }
         }
@@ -168,9 +170,7 @@ impl Engine {
     /// Posts the requests so far if they are expected to take a slice, amid a client's input.
     #[inline]
     pub(super) fn post_if_worthwhile(&mut self) {
-        if self.host.slice.is_filled_by(self.host.slice.command.of(self.host.mesh.unposted_commands()))
-            && self.host.mesh.may_post_early()
-        {
+        if self.host.slice.is_filled_by(self.host.slice.command.of(self.host.mesh.unposted_commands())) {
             self.post_amid_input();
         }
     }
@@ -185,20 +185,16 @@ impl Engine {
             &mut self.txns,
             GroupKind::Fragments,
         );
-        if self.host.mesh.may_post_early() {
-            self.host.mesh.post_requests();
-            while let Some(core) =
-                self.balancer.next_to_wake(&self.host.core.view.time, &mut self.host.mesh, &self.host.slice, true)
-            {
-                self.host.mesh.wake_of(core).into_iter().for_each(|wake| wake.wake_from_outside());
-            }
+        self.host.post_requests();
+        while let Some(core) = self.balancer.next_to_wake(&self.host.core.view.time, &mut self.host.mesh, &self.host.slice, true)
+        {
+            self.host.mesh.wake_of(core).into_iter().for_each(|wake| wake.wake_from_outside());
         }
     }
 
     /// Whether nothing that this core has begun is still under way between the cores.
     pub(crate) fn has_finished_work(&self) -> bool {
-        let mesh = &self.host.mesh;
-        !mesh.awaits_answers() && !mesh.has_outgoing() && !self.txns.has_granted() && !self.has_left_work()
+        !self.host.mesh.awaits_answers() && !self.host.has_outgoing() && !self.txns.has_granted() && !self.has_left_work()
     }
 
     /// Handles the messages in the inbox. True if there were any.
@@ -208,8 +204,10 @@ impl Engine {
             let core = &mut self.host.core;
             let mesh = &mut self.host.mesh;
             match message {
-                ToCore::Append { segment, done } => {
+                ToCore::Append { segment, digest, earlier, done } => {
                     core.journal.log.switch(Some(*segment), core.view.config().aof_timestamp_enabled);
+                    core.journal.log.continue_digests(digest, earlier);
+                    core.view.node().order.begin_log(core.view.id(), core.journal.log.end());
                     // No client writes yet, but the shard may be away for a pause.
                     let records_effects = core.journal.records_effects(&core.view);
                     core.store.shard_mut().into_iter().for_each(|shard| shard.effects.enabled = records_effects);
@@ -221,13 +219,10 @@ impl Engine {
                     self.applier.push(&core.view, &mut core.connections, mesh, ReceivedPart { bytes, db, end })
                 }
                 ToCore::Mark(mark, checkpoint) => self.applier.push_mark(mark, checkpoint),
-                ToCore::MarkIfQuiet { mark, checkpoint, feeds } => core.journal.mark_if_quiet(
-                    &core.view,
-                    &mut core.store,
-                    &mark,
-                    self.host.queue.locks().is_quiet().then_some(checkpoint),
-                    feeds,
-                ),
+                ToCore::MarkIfQuiet { mark, checkpoint, feeds } => {
+                    core.journal.mark_if_quiet(&core.view, &mut core.store, &mark, checkpoint, feeds)
+                }
+                ToCore::MarkEnd(mark) => core.journal.mark_log(&core.view, &mut core.store, &mark, None),
                 ToCore::Committed { ticket, tenure } => core.journal.tickets.take_back(ticket, tenure),
                 ToCore::TenureBegins(tenure) => core.connections.begin_tenure(tenure),
                 ToCore::TenureEnds(tenure) => {
@@ -271,7 +266,11 @@ impl Engine {
         match self.host.offloads.take() {
             Completion::Command(id, offloaded) => self.txns.wake(id, Wake::Offloaded(offloaded)),
             Completion::Transfer(gathering_id, transfer) => {
-                self.host.core.tell_peers(ToPeers::Migrate { transfer, core: self.host.core.view.id(), gathering_id });
+                self.host.core.view.node().replication.tell_now(ToPeers::Migrate {
+                    transfer,
+                    core: self.host.core.view.id(),
+                    gathering_id,
+                });
             }
             Completion::Snapshot { entry, copy } => self.cluster.finish_snapshot(&mut self.host, entry, copy),
         }
@@ -310,8 +309,7 @@ impl Engine {
 
     #[inline]
     fn apply_stretch(&mut self) -> bool {
-        let (has_advanced, next) =
-            self.applier.advance(&mut self.host.core, &mut self.host.mesh, &mut self.host.log, &mut self.host.spiller);
+        let (has_advanced, next) = self.applier.advance(&mut self.host.core, &mut self.host.mesh, &mut self.host.spiller);
         if let Some((index, Stretch { bytes, divided })) = next {
             self.host.core.connections[index].forget_answered();
             match divided.filter(|divided| self.router(index).admits_divided(divided)) {

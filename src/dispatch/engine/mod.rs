@@ -58,8 +58,8 @@ pub(crate) struct Engine {
     switcher: Switcher,
     announcements: Announcements,
     pipeline: Pipeline,
-    /// How many commands of the input that is being read wait in the shard's queue for its end.
-    delayed: usize,
+    /// The command that is being started is the last that its connection has sent so far.
+    is_last_input: bool,
     /// Replies of node commands are written here before they go to their connection, and dropped replies are.
     reply: Vec<u8>,
     /// When the warning about an HTTP client was last logged, and when the files of TLS were last looked at; milliseconds since 1970.
@@ -69,8 +69,7 @@ pub(crate) struct Engine {
 
 impl Engine {
     pub(crate) fn new(core: Core, mesh: Mesh) -> Self {
-        let (saves, loader, applier, cluster, pipeline, delayed, reply, http_warned_ms, certificates_seen_ms) =
-            Default::default();
+        let (saves, loader, applier, cluster, pipeline, reply, http_warned_ms, certificates_seen_ms) = Default::default();
         let scripts = ScriptRunner::new(core.view.config());
         let host = Host::new(core, mesh);
         Engine {
@@ -88,9 +87,9 @@ impl Engine {
             applier,
             cluster,
             switcher: Switcher::default(),
+            is_last_input: false,
             announcements: Announcements::default(),
             pipeline,
-            delayed,
             reply,
             http_warned_ms,
             certificates_seen_ms,

@@ -16,20 +16,16 @@ use crate::dispatch::host::execute::{Counted, Execution};
 use crate::dispatch::keys::{self, KeyHint, Target};
 use crate::dispatch::mesh::batch::Item;
 use crate::dispatch::mesh::pending::Caller;
-use crate::dispatch::mesh::slice::TURN_NANOS_MAX;
 use crate::dispatch::node::gather::Query;
-use crate::dispatch::queue::Work;
 use crate::dispatch::route::{Route, Router};
 use crate::dispatch::script::OnShard;
 use crate::dispatch::txn::task::Body;
 use crate::dispatch::{Engine, node, publish};
 use crate::exchange::ConnectionId;
+use kvreplication::merge::Rank;
 use kvshard::command::{Channels, KeyUse};
 use kvshard::{Args, Error, Flags, Reply, ShardId};
 use std::num::NonZeroU64;
-
-/// Commands are long if so few of them fill a slice. For shorter ones the way through the queue would cost more than it gains.
-const LONG_COMMANDS_A_SLICE: usize = 4;
 
 impl Engine {
     /// Runs an admitted command, here or elsewhere. False: it was not started, and must be retried later.
@@ -42,9 +38,8 @@ impl Engine {
         key: Option<KeyHint>,
         uses: &mut Vec<KeyUse>,
     ) -> bool {
-        if self.host.core.connections[index].link.output.awaits_search()
-            && !keys::is_search(command)
-            && !keys::is_harmless(command)
+        let output = &mut self.host.core.connections[index].link.output;
+        if (output.awaits_lone_command() || (output.awaits_search() && !keys::is_search(command))) && !keys::is_harmless(command)
         {
             self.host.core.connections.stall(index, WaitsFor::Replies);
             return false;
@@ -75,18 +70,6 @@ impl Engine {
             }
             Route::Node => {}
             _ if command.flags().has(Flags::RUNS_QUEUE) => self.exec(index, route, command, args),
-            Route::Local | Route::Remote(_) if self.is_delayed(index, route, command, args) => {
-                self.delayed += 1;
-                let item = self.item(index, self.host.core.view.id(), (command, args), key, false);
-                item.into_iter().for_each(|item| {
-                    self.host.queue.push(
-                        &mut self.host.core.store,
-                        &mut self.host.core.counters,
-                        &self.host.core.view.time,
-                        Work::Command { item, args: args.to_buf() },
-                    )
-                });
-            }
             Route::Local => self.run_here(index, command, args, key),
             _ => self.start_elsewhere(index, route, (command, args), key, None),
         }
@@ -97,33 +80,6 @@ impl Engine {
     pub(super) fn router(&self, index: ConnectionId) -> Router<'_> {
         let Host { core, queue, mesh, .. } = &self.host;
         Router { core, connection: &core.connections[index], queue, mesh, groups: &self.groups }
-    }
-
-    /// Whether a command for this core's shard waits in its queue until the rest of the client's input is routed. In a pipeline of
-    /// long commands, the other cores would otherwise get their next command only when this core has run one of its own.
-    #[inline]
-    fn is_delayed(&self, index: ConnectionId, route: Route, command: &'static Registered, args: Args<'_>) -> bool {
-        let expected = self.host.slice.command;
-        let connection = &self.host.core.connections[index];
-        self.host.slice.is_filled_by(expected.of(LONG_COMMANDS_A_SLICE))
-            && (route == Route::Local || route == Route::Remote(self.host.core.view.id()))
-            && expected.of(self.delayed) < TURN_NANOS_MAX
-            && !keys::is_about_all(command, args)
-            && !command.flags().has(Flags::BLOCKING)
-            && connection.link.output.awaits_replies()
-            && !connection.client.session.is_loader
-            && !self.router(index).orders_writes()
-    }
-
-    /// Runs the commands that were [put off](Engine::is_delayed), after the other cores have got theirs.
-    #[cold]
-    pub(super) fn run_delayed(&mut self) {
-        self.delayed = 0;
-        if self.host.mesh.may_post_early() {
-            self.post_amid_input();
-        }
-        self.host.grant_locks();
-        self.settle();
     }
 
     fn start_script(
@@ -183,14 +139,17 @@ impl Engine {
                         may_restart: true,
                         is_barrier: true,
                         key,
+                        is_followed: false,
+                        rank: Rank::default(),
                     }),
                     None => {
                         host.core.connections[caller.index].stall = Stall::None;
                         self.item(caller.index, self.host.core.view.id(), (command, args), key, false)
                     }
                 };
-                item.into_iter()
-                    .for_each(|item| self.host.send_item(self.host.core.view.id(), Item { is_barrier: true, ..item }, args));
+                if let Some(item) = item {
+                    self.host.queue_item(Item { is_barrier: true, is_followed: false, ..item }, args);
+                }
             }
             OnShard::NeedsAllShards => self.txns.begin_on_all(&host.core.view, &host.core.connections, &mut host.mesh, body()),
             OnShard::Suspended(suspended) => {
@@ -269,7 +228,6 @@ impl Engine {
     #[inline]
     fn run_here(&mut self, index: ConnectionId, command: &'static Registered, args: Args<'_>, key: Option<KeyHint>) {
         let core = &mut self.host.core;
-        let may_be_held = core.journal.holds_replies(&core.view);
         let connection = &mut core.connections[index];
         let session = connection.client.session;
         let silent = connection.client.special.has(Special::REPLY_MODE);
@@ -278,7 +236,6 @@ impl Engine {
             usize::MAX => usize::MAX,
             most => most.saturating_sub(connection.link.output.pending()),
         };
-        let is_unheld = !connection.link.output.is_held() && !may_be_held;
         let out = if silent {
             self.reply.clear();
             &mut self.reply
@@ -288,7 +245,7 @@ impl Engine {
         let start = out.len();
         let run = Execution { command, args, session, may_block: !session.is_loader, key, reply_max, counted: Counted::Call };
         let shard = core.store.shard_mut().expect("free keys are in place");
-        let outcome = run.run_sharing(core.view.id(), shard, core.view.now(), &mut core.counters, out, !silent && is_unheld);
+        let outcome = run.run_sharing(core.view.id(), shard, core.view.now(), &mut core.counters, out, !silent);
         let string = if outcome.is_shared { shard.shared_reply.take() } else { None };
         if outcome.wait.is_none() {
             if !silent {
@@ -332,17 +289,35 @@ impl Engine {
         let may_block = command.flags().has(Flags::BLOCKING) && !session.is_loader;
         // The client's later commands must not overtake one that may lose its place in the order, or that a save delays.
         let may_restart = command.is_script() && !is_confined;
-        if is_confined {
-            core.connections[index].link.output.note_script(origin.place);
+        let stalls = may_block
+            || may_restart
+            || keys::is_about_all(command, args)
+            || (is_own && core.store.is_cutting() && core.view.has_all_keys());
+        let connection = &mut core.connections[index];
+        let is_split = core.view.hasher().shards() > 1;
+        // A command without a successor needs no place of its own, and holds up nobody else if it has to wait.
+        let is_alone = is_split && self.is_last_input && connection.link.output.reorder.len() == 1;
+        if stalls {
+            connection.stall = Stall::AwaitingBlock(origin.place);
+        } else if is_alone && core.view.keeps_effects() {
+            connection.link.output.note_alone(origin.place);
         }
-        if may_block || may_restart || keys::is_about_all(command, args) || (is_own && core.store.is_cutting()) {
-            core.connections[index].stall = Stall::AwaitingBlock(origin.place);
-        }
+        let is_followed = is_split && !stalls && !(is_alone && core.view.keeps_effects());
         let client = &core.connections[index].client;
         let is_restricted = command.is_script() && client.special.has(Special::RESTRICTED);
         let session =
             Session { restricted_user: is_restricted.then(|| NonZeroU64::MIN.saturating_add(client.user.id)), ..session };
-        Some(Item { origin, session, command, may_block, may_restart, is_barrier: false, key })
+        Some(Item {
+            origin,
+            session,
+            command,
+            may_block,
+            may_restart,
+            is_barrier: false,
+            key,
+            is_followed,
+            rank: Rank::default(),
+        })
     }
 
     /// Runs a node command for a connection. False: it must be retried later.
@@ -412,18 +387,8 @@ impl Engine {
                 // The core that has to act on the request may be asleep.
                 self.host.mesh.ring_all();
             }
-            Action::Block { timeout_ms, claimed, mark, needs_log } => {
+            Action::Block { timeout_ms, claimed, needs_log } => {
                 self.blocked.block_elsewhere(&mut self.host.core, &mut self.host.mesh, index, timeout_ms, claimed, needs_log);
-                mark.into_iter().for_each(|mark| {
-                    self.host.log.mark_logs(
-                        &self.host.core.view,
-                        &mut self.host.core.store,
-                        &mut self.host.core.journal,
-                        &mut self.host.mesh,
-                        mark,
-                        None,
-                    )
-                });
             }
             Action::Reload(then) => {
                 self.host.core.connections[index].stall = Stall::Pending;

@@ -3,6 +3,7 @@
 mod two_cores;
 
 use super::Engine;
+use crate::core::Core;
 use crate::core::client::Blocked;
 use crate::core::connection::{Connection, Stall};
 use crate::core::session::Session;
@@ -10,25 +11,20 @@ use crate::core::stalled::WaitsFor;
 use crate::core::testing;
 use crate::dispatch::clients::blocked::tests::blpop;
 use crate::dispatch::control;
-use crate::dispatch::log::effects::{self, TxnLog};
 use crate::dispatch::mesh::batch::{Item, Origin};
 use crate::dispatch::mesh::message::{Answer, Event};
 use crate::dispatch::mesh::pending::{Caller, PendingId};
 use crate::dispatch::mesh::transfer::{Acquire, Granted, Release, Returned, Scope};
 use crate::dispatch::queue::{Work, backoff_nanos};
 use crate::dispatch::replay::apply::ReceivedPart;
-use crate::dispatch::txn::commit::Commit;
 use crate::dispatch::txn::task::{Body, NodeTask};
 use crate::dispatch::upkeep::evict;
 use crate::exchange::coordinator::{BeginLoad, Fault, Load, LoadReport, LoadTo};
-use crate::exchange::durability::LogEnd;
-use crate::exchange::durability::Segment;
 use crate::exchange::peers::ToPeers;
 use crate::exchange::persistence::Saving;
 use crate::exchange::phase::Phase;
 use crate::exchange::replication::Mode;
 use crate::persistence::segment::testing::groups;
-use crate::persistence::spanning::SegmentSeq;
 use crate::simulation::node::{REGISTRY, lone_engine, run_on};
 use kvcluster::Cluster;
 use kvcluster::slot_map::Closed;
@@ -104,7 +100,7 @@ fn a_shard_that_has_missed_the_cron_is_tended_before_it_is_granted_again() {
     let from = FROM;
     for _ in 0..2 {
         let acquire =
-            Acquire { from, scope: Scope::Shard, check_watch: None, may_be_refused: false, attempt: 0, awaits_log: false };
+            Acquire { from, scope: Scope::Shard, check_watch: None, may_be_refused: false, attempt: 0, rank: Default::default() };
         engine.host.queue_work(Work::Acquire(Box::new(acquire)));
     }
     for keys in [1, 0] {
@@ -130,7 +126,7 @@ fn a_mode_switch_that_was_refused_is_not_overtaken_by_the_next() {
     };
     let ticket = engine.host.queue.lock_now(b"a");
     switch(&mut engine, false, |engine| engine.txns.has_waiting());
-    engine.host.release(Release::new(ticket, Returned::Nothing));
+    engine.host.release(Release::new(ticket, Returned::Entries(Default::default())));
     switch(&mut engine, true, |engine| engine.txns.is_at_rest());
     assert!(node.replication.mode().feeds);
 }
@@ -172,7 +168,7 @@ fn a_write_that_has_left_the_queue_stays_out_during_a_pause() {
     while !engine.host.queue.has_work() {
         engine.host.poll_locks();
     }
-    engine.host.release(Release::new(ticket, Returned::Nothing));
+    engine.host.release(Release::new(ticket, Returned::Entries(Default::default())));
     for (is_paused, keys) in [(true, 1), (false, 0)] {
         engine.host.core.view.node().replication.pauses_writes.store(is_paused, Ordering::Release);
         engine.host.core.refresh_conditions();
@@ -182,53 +178,17 @@ fn a_write_that_has_left_the_queue_stays_out_during_a_pause() {
     }
 }
 
-/// The origin core may make a cut for replicas, which would get these effects both in the snapshot and in the stream.
+/// Otherwise replicas would get these effects both in the snapshot and in the stream.
 #[test]
-fn a_shard_s_effects_are_in_the_stream_before_it_is_granted_whole() {
+fn a_shard_s_effects_are_in_the_stream_before_a_cut() {
     let (mut engine, to_peers) = lone_engine();
     engine.host.core.view.node().replication.feeding.store(true, Ordering::Release);
+    engine.txns.begin_for_node(&engine.host.core.view, &mut engine.host.mesh, NodeTask::Cut(Saving::Background));
+    engine.host.post_all();
     shard(&mut engine).effects = groups(&[&[(0, "INCR a")]]);
-    let from = FROM;
-    let acquire = Acquire { from, scope: Scope::Shard, check_watch: None, may_be_refused: false, attempt: 0, awaits_log: false };
-    engine.host.queue_work(Work::Acquire(Box::new(acquire)));
-    assert!(
-        engine.host.core.store.shard().is_none() && to_peers.try_iter().any(|message| matches!(message, ToPeers::Feed { .. }))
-    );
-}
-
-/// SWAPDB is logged in new segments. It must not survive a power cut in which the old segments lose the data that it moved.
-#[test]
-fn a_transaction_in_new_segments_says_what_it_saw_of_the_old_ones() {
-    let (engine, _to_peers) = lone_engine();
-    let persistence = &engine.host.core.view.node().persistence;
-    persistence.logging.store(true, Ordering::Release);
-    persistence.set_segments([SegmentSeq(2)].into());
-    let mut log = TxnLog::new(vec![(ShardId::FIRST, LogEnd { bytes: 70, is_pending: false })], false, false);
-    log.begins_after([SegmentSeq(1)].into());
-    log.whole().expect("it is undivided").push(0, None, ArgsBuf::from_slices(&[b"SWAPDB", b"0", b"1"]).args().iter());
-    let logged = effects::logged(&engine.host.core.view, log).expect("it has changed something");
-    let seen: Vec<_> = logged.parts.iter().map(|(segment, bytes, _)| (segment.0, *bytes)).collect();
-    assert_eq!(seen, [(2, 0), (1, 70)]);
-}
-
-/// Otherwise the transaction would be acknowledged before any file contains it.
-#[test]
-fn a_transaction_on_another_shard_waits_for_that_shard_s_log() {
-    let ([mut engine, _other], _to_peers) = crate::simulation::node::engines::<2>();
-    let file = tempfile::tempfile().expect("a temporary file");
-    engine
-        .host
-        .core
-        .journal
-        .log
-        .switch(Some(Segment { file: file.into(), seq: SegmentSeq(1), bytes: Default::default() }), false);
-    engine.host.core.view.node().persistence.logging.store(true, Ordering::Release);
-    engine.host.core.view.node().persistence.set_segments([SegmentSeq(3), SegmentSeq(4)].into());
-    let mut log = TxnLog::with_whole(None);
-    log.add_part(ShardId(1), LogEnd { bytes: 70, is_pending: false }, groups(&[&[(0, "SET a 1")]]));
-    let releases = vec![(ShardId(1), Release::new(engine.host.queue.lock_now(b"a"), Returned::Nothing))];
-    engine.txns.commit(&mut engine.host, Commit { log: Some(log), releases, ..Commit::default() });
-    assert!(engine.host.core.journal.log.waiting_bytes() == 0 && engine.host.mesh.awaits_answers());
+    engine.collect_mail().map(|end| engine.read_mail(end));
+    engine.finish_work();
+    assert!(matches!(Vec::from_iter(to_peers.try_iter())[..], [ToPeers::Feed { .. }, ToPeers::Cut { .. }]));
 }
 
 /// Regression: its client got TRYAGAIN.
@@ -255,6 +215,8 @@ fn a_script_that_is_under_way_when_its_slot_closes_waits() {
             may_block: false,
             may_restart: true,
             is_barrier: false,
+            is_followed: false,
+            rank: Default::default(),
             key: None,
         },
         args.args(),
@@ -282,7 +244,17 @@ fn a_command_from_another_core_is_not_refused_for_a_load_that_has_ended() {
         place: connection.link.output.reorder.await_reply(),
     };
     let session = connection.client.session;
-    let item = Item { origin, session, command, may_block: false, may_restart: false, is_barrier: false, key: None };
+    let item = Item {
+        origin,
+        session,
+        command,
+        may_block: false,
+        may_restart: false,
+        is_barrier: false,
+        is_followed: false,
+        rank: Default::default(),
+        key: None,
+    };
     node.persistence.close_for_another(Phase::Loading);
     engine.host.core.refresh_conditions();
     assert_eq!(
@@ -344,13 +316,13 @@ fn a_transaction_follows_what_its_core_did_in_the_replication_stream() {
     let (mut engine, to_peers) = lone_engine();
     engine.host.core.view.node().replication.feeding.store(true, Ordering::Release);
     engine.host.core.store.shard_mut().expect("nothing is away").effects = groups(&[&[(0, "SET a before")]]);
-    engine.host.core.journal.feed_transaction(&engine.host.core.view, &mut engine.host.core.store, None, || {
-        Encoded::groups(&groups(&[&[(0, "SET a after")]]))
-    });
+    let Core { view, store, journal, .. } = &mut engine.host.core;
+    journal.add_transaction(view, store, Default::default(), &groups(&[&[(0, "SET a after")]]));
+    engine.finish_work();
     let mut stream = Rope::default();
     for message in to_peers.try_iter() {
-        let ToPeers::Feed { done, .. } = message else { continue };
-        done.write_to(&mut Some(0), &mut stream);
+        let ToPeers::Feed { effects, .. } = message else { continue };
+        kvreplication::merge::merge(&effects).expect("there are effects").write_to(&mut Some(0), &mut stream);
     }
     let text = String::from_utf8_lossy(stream.tail());
     let values: Vec<&str> = text.lines().filter(|line| ["before", "after"].contains(line)).collect();
@@ -424,7 +396,7 @@ fn a_transaction_that_comes_late_does_not_wait_for_a_busy_script() {
         check_watch: None,
         may_be_refused: true,
         attempt: 0,
-        awaits_log: false,
+        rank: Default::default(),
     })));
     engine.host.refuse_if_busy();
     assert!(!engine.host.queue.locks().has_backlog());
@@ -500,7 +472,7 @@ fn a_pause_waits_for_running_commands_when_a_load_begins() {
         engine.receive(index, b"CLIENT PAUSE 100000 WRITE\r\n");
         engine.finish_work();
         assert!(engine.host.core.connections[index].link.output.buffered().is_empty(), "{phase:?}");
-        engine.host.release(Release::new(ticket, Returned::Nothing));
+        engine.host.release(Release::new(ticket, Returned::Entries(Default::default())));
         engine.finish_work();
         assert!(!engine.host.core.connections[index].link.output.buffered().is_empty(), "{phase:?}");
     }
@@ -527,7 +499,7 @@ fn a_pause_during_the_last_save_waits_for_parked_writes() {
     // The shutdown is aborted.
     node.persistence.release_data();
     engine.host.core.refresh_conditions();
-    engine.host.release(Release::new(ticket, Returned::Nothing));
+    engine.host.release(Release::new(ticket, Returned::Entries(Default::default())));
     engine.finish_work();
     for client in [writer, pauser] {
         assert_eq!(engine.host.core.connections[client].link.output.buffered(), b"+OK\r\n");

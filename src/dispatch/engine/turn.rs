@@ -8,6 +8,7 @@ use crate::dispatch::control::{self, saves, shutdown};
 use crate::dispatch::host::Host;
 use crate::dispatch::layout;
 use crate::dispatch::publish;
+use crate::dispatch::route;
 use crate::dispatch::upkeep::evict;
 use crate::dispatch::upkeep::snapshot::COORDINATOR_LOOK;
 use crate::dispatch::{Engine, cluster};
@@ -28,6 +29,7 @@ impl Engine {
         host.begin_slice();
         host.slice.begin_replies(host.core.view.time.last_stamp());
         host.core.refresh_conditions();
+        host.log.poll(&mut host.core);
         self.settle();
         self.note_posted();
         while let Some((index, command, args)) = self.blocked.time_out(&mut self.host.core, &mut self.host.mesh) {
@@ -101,6 +103,9 @@ impl Engine {
                 break;
             }
         }
+        if has_granted {
+            self.resume_stalled(|what| what == WaitsFor::Replies);
+        }
         has_granted
     }
 
@@ -110,7 +115,7 @@ impl Engine {
         let Host { core, mesh, .. } = &mut self.host;
         core.connections.end_stalls(|connection, what| match what {
             _ if !is_meant(what) => false,
-            WaitsFor::Retry | WaitsFor::Credit => !mesh.is_full() && !connection.link.output.awaits_enough(),
+            WaitsFor::Retry | WaitsFor::Credit => !route::lacks_credit(&core.view, mesh, connection),
             WaitsFor::Replies => !connection.link.output.awaits_replies(),
             WaitsFor::NextTurn => true,
             WaitsFor::DrainEnd => !core.view.conditions().is_draining,

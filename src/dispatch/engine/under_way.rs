@@ -23,7 +23,7 @@ impl Engine {
             ("blocked clients", any(|connection| connection.client.blocked.is_some())),
             ("replies that are awaited", any(|connection| connection.link.output.awaits_replies())),
             ("output that is held", any(|connection| connection.link.output.is_held())),
-            ("answers that wait for the log", !self.host.log.is_at_rest()),
+            ("places that are not committed", !self.host.log.is_at_rest() || core.view.node().order.uncommitted().is_some()),
             ("deadlines, or clients that were served early", !self.blocked.is_at_rest()),
             ("requests that are not answered", self.host.mesh.awaits_answers()),
             ("connections that wait for room", self.host.core.connections.stalled.has_polling()),
@@ -31,7 +31,7 @@ impl Engine {
             ("jobs that wait for connections", self.host.awaits_arrivals()),
             ("groups", !self.groups.is_at_rest()),
             ("work for later rooms", self.has_left_work()),
-            ("mail that has not left", self.host.mesh.has_outgoing()),
+            ("mail that has not left", self.host.has_outgoing()),
             ("commands that count as under way", self.host.mesh.has_commands_in_flight()),
             ("events that have come early", core.subscribers.has_early_events()),
         ];

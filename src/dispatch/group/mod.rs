@@ -13,8 +13,8 @@
 //! origin core               participant                 origin core               participant
 //!  `scatter` ─ Fragments ─▶ runs them                     `txn` ──── Acquire ───▶ locks the keys
 //!    merges ◀─ Fragments ── replies                         │   ◀──── Grant ───── entries, or the whole shard
-//!   commits ── Release ───▶ only if writes of several      runs
-//!                           shards are logged             commits ── Release ───▶ takes them back
+//!                                                           runs
+//!                                                         commits ── Release ───▶ takes them back
 //! ```
 
 mod scatter;
@@ -87,6 +87,7 @@ impl Groups {
         let weight = commands.clone().map(|(_, args, _)| mesh::weight(args)).sum();
         mesh.count_unposted(commands.clone().count());
         let writes = commands.clone().any(|(command, ..)| command.flags().has(Flags::WRITE));
+        scatter.feeds = core.view.is_feeding();
         scatter.add((origin, session), (is_exec, writes), commands, (core.view.hasher(), &mut self.spare_batches));
         scatter.weight += weight;
         mesh.reserve(weight);
@@ -129,8 +130,8 @@ impl Groups {
         let has_joined = |joined: Joined| joined.kind == kind && self.is_open(joined);
         kind != GroupKind::AllShards
             && slice.is_filled_by(slice.transaction.of(group.len()))
-            // A later group could overtake one that is posted again.
-            && !(kind.may_retry() && connections[index].joined.is_some_and(has_joined))
+            // A later group could overtake this one.
+&& !connections[index].joined.is_some_and(has_joined)
     }
 
     fn join(

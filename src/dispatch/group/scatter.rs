@@ -16,22 +16,21 @@ use crate::dispatch::admission::gate;
 use crate::dispatch::host::Host;
 use crate::dispatch::keys::merge::{self, ShardReply};
 use crate::dispatch::keys::{self, KeyHint, Target};
-use crate::dispatch::log::effects::TxnLog;
 use crate::dispatch::mesh::Mesh;
 use crate::dispatch::mesh::batch::{Origin, Pool, Replies, ReplyExtras, Reusable};
 use crate::dispatch::mesh::fragments::{Fragment, FragmentResult, Fragments, Terms};
 use crate::dispatch::mesh::message::MeshRequest;
 use crate::dispatch::mesh::pending::{Caller, PendingId};
-use crate::dispatch::mesh::transfer::{Release, Returned};
 use crate::dispatch::txn::Transactions;
-use crate::dispatch::txn::commit::{Answered, Commit};
 use crate::dispatch::txn::task::{Body, Group};
+use crate::exchange::commit::PlaceNeed;
 use crate::observe::clock::wall_ms;
 use bytes::Bytes;
+use kvreplication::merge::Rank;
+use kvshard::command::Flags;
 use kvshard::command::{ArgsBuf, KeyUse, Merge};
-use kvshard::effects::Effect;
 use kvshard::keyspace::{Key, KeyHasher};
-use kvshard::{Args, Effects, Reply, ShardId};
+use kvshard::{Args, Reply, ShardId};
 use std::ops::Range;
 
 /// A part of a reply is shared if it has so many bytes, and its fragment's reply is not smaller than the whole buffer by more than
@@ -59,6 +58,10 @@ pub(crate) struct Scatter {
     pub weight: usize,
     /// Set if nobody reads the replies: the place of one that stands for all.
     pub only_reply: Option<Origin>,
+    /// A transaction writes.
+    writes: bool,
+    /// The node feeds a stream, so replicas need the commands that are divided.
+    pub feeds: bool,
     replies: Replies,
     uses: Vec<KeyUse>,
 }
@@ -151,8 +154,15 @@ impl Scatter {
                 }
                 (Target::Several | Target::Node, _) => unreachable!("routed here because it falls into fragments"),
             }
+            let is_divided = self.order[first..].iter().any(|batch| *batch != self.order[first]);
+            if self.feeds && is_divided && command.flags().has(Flags::WRITE) {
+                let batch = self.batches[0].1.as_mut().expect("the group is open");
+                batch.undivided.push(session.db as usize, Some(command.spec), args.iter());
+                batch.undivided_steps.push((txn, step));
+            }
             self.steps.push(ScatteredCommand { command, target, order: first..self.order.len() });
         }
+        self.writes |= writes;
         let batches = &self.order[first_entry..];
         self.terms.is_atomic_write |= writes && batches.iter().any(|batch| *batch != batches[0]);
         self.txns.push(ScatteredTxn { origin, session, is_exec, steps: first_step..self.steps.len() });
@@ -185,11 +195,12 @@ impl Reusable for Scatter {
         self.replies.clear();
         self.terms = Terms::default();
         self.weight = 0;
+        self.writes = false;
     }
 }
 
 /// Walks through the results of one batch, in the order of the steps.
-struct Reader<'a, E> {
+struct Reader<'a> {
     batch: &'a Fragments,
     /// The next fragment.
     next: usize,
@@ -197,10 +208,9 @@ struct Reader<'a, E> {
     reply: &'a [u8],
     /// The length of all of that reply.
     reply_len: usize,
-    effects: Option<E>,
 }
 
-impl<'a, E> Reader<'a, E> {
+impl<'a> Reader<'a> {
     fn fragment(&self) -> &'a Fragment {
         &self.batch.list[self.next - 1]
     }
@@ -238,21 +248,17 @@ impl<'a, E> Reader<'a, E> {
 }
 
 /// The state of merging a group's results.
-struct Merger<'a, E> {
+struct Merger<'a> {
     scatter: &'a Scatter,
-    readers: Vec<Reader<'a, E>>,
+    readers: Vec<Reader<'a>>,
     /// The readers that have a fragment of the current step.
     involved: Vec<usize>,
     parts: Vec<ShardReply<'a>>,
     /// The parts that the current transaction's reply shares, with their positions in the replies of the group.
     shared: Vec<(usize, Bytes)>,
-    /// The effects in the order of the commands, if replicas need them.
-    stream: Option<Effects>,
-    /// Effects of blocked clients, which follow those of the current transaction.
-    served: Vec<Effect<'a>>,
 }
 
-impl<'a, E: Iterator<Item = Effect<'a>>> Merger<'a, E> {
+impl<'a> Merger<'a> {
     fn begin_step(&mut self, step: usize) {
         self.involved.clear();
         for &batch in &self.scatter.order[self.scatter.steps[step].order.clone()] {
@@ -262,7 +268,7 @@ impl<'a, E: Iterator<Item = Effect<'a>>> Merger<'a, E> {
         }
     }
 
-    fn fragments(&self) -> impl Iterator<Item = &Reader<'a, E>> {
+    fn fragments(&self) -> impl Iterator<Item = &Reader<'a>> {
         self.involved.iter().map(|&batch| &self.readers[batch])
     }
 
@@ -300,7 +306,7 @@ impl<'a, E: Iterator<Item = Effect<'a>>> Merger<'a, E> {
             });
         }
         self.parts.clear();
-        let part = |reader: &Reader<'a, E>| ShardReply { reply: reader.reply, keys: reader.fragment().result.keys };
+        let part = |reader: &Reader<'a>| ShardReply { reply: reader.reply, keys: reader.fragment().result.keys };
         self.parts.extend(self.involved.iter().map(|&batch| part(&self.readers[batch])));
         match merge {
             Some(merge) => merge::join(merge, &self.parts, reply),
@@ -309,36 +315,23 @@ impl<'a, E: Iterator<Item = Effect<'a>>> Merger<'a, E> {
             }
         }
     }
-
-    /// Adds the effects of the current step to the stream. If they are only the fragments themselves, replicas get the whole command.
-    fn write_effects(&mut self, step: &ScatteredCommand) {
-        let Some(mut stream) = self.stream.take() else { return };
-        let before = stream.len();
-        let mut is_verbatim = self.involved.len() > 1;
-        for &batch in &self.involved {
-            let reader = &mut self.readers[batch];
-            let result = reader.fragment().result;
-            let Some(effects) = &mut reader.effects else { continue };
-            for effect in effects.by_ref().take(result.effects as usize) {
-                is_verbatim &= effect.spec.is_some_and(|spec| spec.name == step.command.spec.name);
-                stream.push_effect(effect);
-            }
-            self.served.extend(effects.by_ref().take(result.served_effects as usize));
-        }
-        if is_verbatim && stream.len() > before {
-            stream.truncate(before);
-            let db = self.readers[self.involved[0]].fragment().session.db as usize;
-            stream.push(db, Some(step.command.spec), self.whole_args(step).args().iter());
-        }
-        self.stream = Some(stream);
-    }
 }
 
 impl Groups {
     /// Sends the batches of a group to their shards.
     pub(super) fn post(&mut self, view: &CoreView, mesh: &mut Mesh, mut scatter: Box<Scatter>) {
         let id = self.scattered.reserve(view.id());
-        scatter.terms = Terms { id, now: wall_ms(), replica_read_only: view.config().replica_read_only, ..scatter.terms };
+        let rank = Rank { txn: mesh.number_txns(scatter.len()), ..Rank::default() };
+        let followed_write = (!scatter.is_barrier() && view.hasher().shards() > 1).then_some(scatter.writes);
+        mesh.need_place(PlaceNeed::of(followed_write));
+        scatter.terms = Terms {
+            id,
+            rank,
+            followed_write,
+            now: wall_ms(),
+            replica_read_only: view.config().replica_read_only,
+            ..scatter.terms
+        };
         #[cfg(test)]
         scatter.trace(view.hasher());
         scatter.due = scatter.batches.len();
@@ -369,48 +362,36 @@ impl Groups {
         #[cfg(test)]
         crate::core::trace::tell(crate::core::trace::Event::SplitEnds { txn_id: id.number(), is_void: scatter.is_withdrawn() });
         if let Some(origin) = scatter.only_reply {
-            return self.end_unread(host, txns, scatter, origin);
+            return self.end_unread(host, scatter, origin);
         }
         if scatter.is_withdrawn() {
             txns.begin_group(&host.core.view, &host.core.connections, &mut host.mesh, scatter.to_group());
         } else {
             host.mesh.settle(scatter.weight);
             let mut replies = std::mem::take(&mut scatter.replies);
-            let is_held = scatter.returned().any(|batch| batch.held.is_some());
-            let feeds = is_held && host.core.view.is_feeding();
-            let stream = merge_replies(&mut host.core, &scatter, feeds, &mut replies);
-            if is_held {
-                commit(host, txns, &mut scatter, stream, replies);
-            } else {
-                host.take_replies(host.core.view.id(), &mut replies);
-                scatter.replies = replies;
-            }
+            merge_replies(&mut host.core, &scatter, &mut replies);
+            host.take_replies(host.core.view.id(), &mut replies);
+            scatter.replies = replies;
         }
         scatter.batches.iter_mut().filter_map(|(_, batch)| batch.take()).for_each(|batch| self.spare_batches.give_back(batch));
         self.spare_scatters.give_back(scatter);
     }
 
-    fn end_unread(&mut self, host: &mut Host, txns: &mut Transactions, mut scatter: Box<Scatter>, origin: Origin) {
+    fn end_unread(&mut self, host: &mut Host, scatter: Box<Scatter>, origin: Origin) {
         host.mesh.settle(scatter.weight);
         let mut replies = Replies::default();
         replies.end(origin, None);
-        let is_held = scatter.returned().any(|batch| batch.held.is_some());
-        match is_held {
-            true => commit(host, txns, &mut scatter, None, replies),
-            false => host.take_replies(host.core.view.id(), &mut replies),
-        }
+        host.take_replies(host.core.view.id(), &mut replies);
         // Only the statistics need the results.
-        host.mesh.delegate(&mut self.turn, move |core, _| drop(merge_replies(core, &scatter, false, &mut Replies::default())));
+        host.mesh.delegate(&mut self.turn, move |core, _| merge_replies(core, &scatter, &mut Replies::default()));
     }
 }
 
-/// Writes the replies of a group, and counts its commands. Returns its effects for replicas, if it `feeds` them.
-fn merge_replies(core: &mut Core, scatter: &Scatter, feeds: bool, replies: &mut Replies) -> Option<Effects> {
-    let reader = |batch| Reader { batch, next: 0, reply: &[], reply_len: 0, effects: Fragments::held_effects(batch) };
+/// Writes the replies of a group, and counts its commands.
+fn merge_replies(core: &mut Core, scatter: &Scatter, replies: &mut Replies) {
+    let reader = |batch| Reader { batch, next: 0, reply: &[], reply_len: 0 };
     let readers = scatter.returned().map(reader).collect();
-    let stream = feeds.then(Effects::default);
-    let mut merger =
-        Merger { scatter, readers, involved: Vec::new(), parts: Vec::new(), shared: Vec::new(), stream, served: Vec::new() };
+    let mut merger = Merger { scatter, readers, involved: Vec::new(), parts: Vec::new(), shared: Vec::new() };
     for txn in &scatter.txns {
         let start = replies.bytes.len();
         let mut news = ReplyExtras::default();
@@ -420,11 +401,9 @@ fn merge_replies(core: &mut Core, scatter: &Scatter, feeds: bool, replies: &mut 
         if txn.is_exec {
             Reply::new(&mut replies.bytes, false).array(txn.steps.len());
         }
-        merger.stream.iter_mut().for_each(Effects::begin);
         for at in txn.steps.clone() {
             let step = &scatter.steps[at];
             merger.begin_step(at);
-            merger.write_effects(step);
             let refused = merger.fragments().find(|reader| reader.fragment().result.is_refused);
             refusal = refusal.or(refused.and_then(|reader| reader.batch.refusal.as_ref()));
             redirect =
@@ -446,10 +425,6 @@ fn merge_replies(core: &mut Core, scatter: &Scatter, feeds: bool, replies: &mut 
         if txn.is_exec && !txn.session.is_loader {
             core.counters.transaction_took(core.view.node().registry.index_of_exec(), nanos);
         }
-        if let Some(stream) = &mut merger.stream {
-            stream.end();
-            merger.served.drain(..).for_each(|effect| stream.push_effect(effect));
-        }
         news.shared = merger.shared.drain(..).map(|(at, part)| (at - start, part)).collect();
         if refusal.is_some() || redirect.is_some() {
             replies.bytes.truncate(start);
@@ -464,14 +439,13 @@ fn merge_replies(core: &mut Core, scatter: &Scatter, feeds: bool, replies: &mut 
         }
         replies.end(txn.origin, (news.overflowed || !news.shared.is_empty()).then(|| Box::new(news)));
     }
-    merger.stream
 }
 
 /// Returns the nanoseconds of the command.
 #[inline]
-fn count_step<'a, E: Iterator<Item = Effect<'a>>>(
+fn count_step<'a>(
     core: &mut Core,
-    merger: &Merger<'a, E>,
+    merger: &Merger<'a>,
     step: &ScatteredCommand,
     txn: &ScatteredTxn,
     reply: &[u8],
@@ -490,22 +464,6 @@ fn count_step<'a, E: Iterator<Item = Effect<'a>>>(
         core.log_slow(step.command, args.args(), &used, caller.is_alive(&core.connections).then_some(caller.index));
     }
     nanos
-}
-
-/// Ends a group whose shards have kept their keys locked.
-fn commit(host: &mut Host, txns: &mut Transactions, scatter: &mut Scatter, stream: Option<Effects>, replies: Replies) {
-    host.core.counters.entangled += scatter.len() as u64;
-    let command = scatter.txns.last().filter(|txn| !txn.is_exec).and(scatter.steps.last()).map(|step| step.command);
-    host.core.note_spanning(command, scatter.len());
-    let mut log = TxnLog::with_whole(stream);
-    let mut ending = Commit { answered: Answered { replies, ..Answered::default() }, ..Commit::default() };
-    for (shard, held) in scatter.batches.iter_mut().filter_map(|(shard, batch)| Some((*shard, batch.as_mut()?.held.take()?))) {
-        log.add_part(shard, held.log_end, held.effects);
-        ending.events.extend(held.events);
-        ending.answered.served.extend(held.served);
-        ending.releases.push((shard, Release::new(held.ticket, Returned::Nothing)));
-    }
-    txns.commit(host, Commit { log: Some(log), undurable: host.core.view.undurable_transaction(), ..ending });
 }
 
 impl Scatter {
@@ -531,17 +489,9 @@ impl Scatter {
     #[cfg(test)]
     fn trace(&self, hasher: &KeyHasher) {
         use crate::core::trace::{Event as Trace, tell};
-        let reader = |batch| Reader { batch, next: 0, reply: &[], reply_len: 0, effects: Fragments::held_effects(batch) };
+        let reader = |batch| Reader { batch, next: 0, reply: &[], reply_len: 0 };
         let readers = self.returned().map(reader).collect();
-        let mut merger = Merger {
-            scatter: self,
-            readers,
-            involved: Vec::new(),
-            parts: Vec::new(),
-            shared: Vec::new(),
-            stream: None,
-            served: Vec::new(),
-        };
+        let mut merger = Merger { scatter: self, readers, involved: Vec::new(), parts: Vec::new(), shared: Vec::new() };
         for txn in &self.txns {
             let whole = |at: usize| {
                 merger.begin_step(at);

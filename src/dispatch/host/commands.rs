@@ -13,8 +13,9 @@ use crate::dispatch::admission::{gate, slots};
 use crate::dispatch::mesh::batch::{Batch, Item, Origin, Replies, ReplyExtras, Span};
 use crate::dispatch::mesh::message::{Answer, Event, MeshRequest, Message};
 use crate::dispatch::mesh::pending::Caller;
-use crate::dispatch::queue::{self, Work};
+use crate::dispatch::queue::Work;
 use crate::dispatch::{invalidate, keys};
+use kvreplication::merge::RunKind;
 use kvshard::keyspace::waiters::{Wait, Waiter};
 use kvshard::{Args, Error, Flags, Reply, Shard, ShardId};
 use std::sync::Arc;
@@ -35,15 +36,20 @@ impl Demands {
 }
 
 impl Host {
-    /// Sends a command to another core's shard, or queues it on this core's.
+    /// Sends a command to its shard. With several shards it travels in the post even to this core's own: the client's other
+    /// commands are in that post, or in earlier ones.
     #[inline]
     pub(crate) fn send_item(&mut self, shard: ShardId, item: Item, args: Args<'_>) {
-        if shard == self.core.view.id() {
-            self.queue_work(Work::Command { item, args: args.to_buf() });
-        } else {
-            self.mesh.send_command(shard, item, args);
-            self.core.counters.hops += 1;
+        if self.core.view.has_all_keys() {
+            return self.queue_item(item, args);
         }
+        self.mesh.send_command(shard, item, args);
+        self.core.counters.hops += u64::from(shard != self.core.view.id());
+    }
+
+    /// Adds a command to this shard's queue, behind all that has arrived.
+    pub(crate) fn queue_item(&mut self, item: Item, args: Args<'_>) {
+        self.queue_work(Work::Command { item: Item { rank: self.next_rank(), ..item }, args: args.to_buf() });
     }
 
     /// Prefetches the keys of a batch. Returns the time for [`Host::run_items`] and [`Host::end_batch`].
@@ -61,15 +67,17 @@ impl Host {
     /// returns it for the caller to run.
     pub(crate) fn run_items(&mut self, from: ShardId, batch: &mut Batch, began: u64) -> Option<(Item, Span)> {
         let Batch { args, items, replies, done, .. } = batch;
-        for (item, span) in &items[*done..] {
+        for (item, span) in &mut items[*done..] {
             if self.slice.is_filled_by(self.core.view.time.last_stamp() - began) {
                 break;
             }
             *done += 1;
+            item.rank = self.arrive(item.rank.txn);
             let args = args.args(*span);
             let start = replies.len();
-            let is_throttled = queue::is_ahead_of(&self.core.journal.log, &self.mesh, from);
+            let is_throttled = self.mesh.is_ahead_of(from);
             if !is_throttled && !self.queue.has_to_queue(&self.core.store, &item.session, item.command, args) {
+                self.begin_run(item.rank, RunKind::OnShard);
                 if item.command.is_script() {
                     return Some((*item, *span));
                 }
@@ -87,6 +95,7 @@ impl Host {
 
     /// Returns a batch to core `from`. If commands are left, the replies so far go ahead, and the batch stays the next message.
     pub(crate) fn end_batch(&mut self, from: ShardId, mut batch: Box<Batch>, began: u64) {
+        self.end_run();
         batch.nanos += self.core.view.time.last_stamp() - began;
         invalidate::attach(&mut self.core, &mut self.mesh, from, &mut batch.replies);
         let answer = if batch.done < batch.items.len() {
@@ -96,7 +105,7 @@ impl Host {
         } else {
             Answer::Batch(batch)
         };
-        self.answer_when_durable(from, answer);
+        self.mesh.answer(from, answer);
     }
 
     /// Runs one command, other than a script, on this core's shard for a connection of any core.
@@ -153,14 +162,13 @@ impl Host {
         }
         self.mesh.produced(to, replies.len());
         invalidate::attach(&mut self.core, &mut self.mesh, to, &mut replies);
-        self.answer_when_durable(to, Answer::Replies(replies));
+        self.mesh.answer(to, Answer::Replies(replies));
     }
 
     /// Delivers the replies from core `from` to this core's clients.
     pub(crate) fn take_replies(&mut self, from: ShardId, replies: &mut Replies) {
         self.mesh.consumed(from, replies.len());
         let core = &mut self.core;
-        let may_be_held = core.journal.holds_replies(&core.view);
         let mut start = 0;
         for item in replies.items.drain(..) {
             let reply = &replies.bytes[start..item.end];
@@ -176,14 +184,6 @@ impl Host {
                 self.mesh.emit(Event::BlockedOn { from, origin: item.origin, wait, waiter });
                 continue;
             }
-            // A shared part would take the replies before it past the hold.
-            if may_be_held
-                && alive
-                && core.connections[index].link.output.reorder.has_shared()
-                && let Some(position) = core.hold_position()
-            {
-                self.log.hold_next_output(&mut core.connections, index, position);
-            }
             let Some(connection) = core.connections.get_mut(index).filter(|_| alive) else { continue };
             let most = || connection.client.session.output_max(&core.view.config().client_output_buffer_limit);
             let overflowed =
@@ -191,7 +191,7 @@ impl Host {
             let is_shown = match shared.is_empty() {
                 _ if overflowed => connection.link.output.take_reply(place, &[]),
                 true => connection.link.output.take_reply(place, reply),
-                false => connection.link.output.take_shared(place, reply, shared, may_be_held),
+                false => connection.link.output.take_shared(place, reply, shared),
             };
             if connection.stall == Stall::AwaitingBlock(place) {
                 core.connections.resume(index);

@@ -13,6 +13,7 @@ use crate::core::timing::Profiler;
 use crate::core::view::CoreView;
 use crate::dispatch::keys::{KeyHint, scan};
 use crate::dispatch::publish;
+use crate::exchange::coordinator::Order;
 use crate::observe::slowlog::SlowEntry;
 use kvshard::exec::Flushed;
 use kvshard::{Args, Outcome, Request, Shard, ShardId};
@@ -188,7 +189,14 @@ impl Host {
         let core = &mut self.core;
         self.evictor.fail_imports(&core.view, "Data was flushed");
         if flushed == Flushed::All && !core.view.is_loading() {
-            core.view.node().persistence.flushed_all(!core.view.config().save.is_empty());
+            let node = core.view.node();
+            node.persistence.flushed_all();
+            if !core.view.config().save.is_empty() {
+                // No reply leaves before the snapshot is empty too, as in Redis.
+                node.order.suspend_commits();
+                core.journal.note_write();
+                let _node_ends = node.to_coordinator.send(Order::SaveEmpty { changes: node.changes() });
+            }
         }
     }
 }

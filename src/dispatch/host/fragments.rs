@@ -1,7 +1,7 @@
 //! Runs a shard's [batch of fragments](crate::dispatch::mesh::fragments).
 
+use super::Host;
 use super::execute::{Counted, Execution};
-use super::{Host, answer_of};
 use crate::commands::persistence::LOADING;
 use crate::core::replay_error::skip_or_exit;
 use crate::core::store::Store;
@@ -10,21 +10,23 @@ use crate::dispatch::admission::slots;
 use crate::dispatch::fetch;
 use crate::dispatch::keys::merge;
 use crate::dispatch::locks::{LockRequest, Ticket};
-use crate::dispatch::mesh::fragments::{Fragment, FragmentResult, Fragments, HeldLocks};
+use crate::dispatch::mesh::fragments::{Fragment, FragmentResult, Fragments};
 use crate::dispatch::mesh::message::Answer;
 use crate::dispatch::queue::Work;
 use crate::dispatch::upkeep::evict::Evictor;
-use kvshard::keyspace::IsLocked;
+use kvreplication::merge::{EffectRun, RunKind};
 use kvshard::settings::Replica;
 use kvshard::shard::READ_ONLY;
-use kvshard::{Effects, Flags, Reply, Request};
+use kvshard::{Flags, Reply, Request};
 
 /// Short in tests, so that the simulated node has such replies.
 const SHARED_REPLIES_MIN: usize = if cfg!(test) { 24 } else { 128 << 10 };
 
 impl Host {
     /// Runs a batch that has arrived, or queues it.
-    pub(crate) fn receive_fragments(&mut self, fragments: Box<Fragments>) {
+    pub(crate) fn receive_fragments(&mut self, mut fragments: Box<Fragments>) {
+        fragments.terms.rank = self.arrive(fragments.terms.rank.txn);
+        self.arrive(fragments.terms.rank.txn + fragments.list.last().map_or(0, |last| last.txn));
         let is_free = || match fragments.lock_request(self.queue.locks()) {
             LockRequest::Keys(ids) => self.queue.locks().are_free(ids.into_iter()),
             LockRequest::Shard => false,
@@ -33,11 +35,7 @@ impl Host {
             self.core.view.settings().is_tiered
                 && fetch::of_fragments(&fragments).any(|wanted| fetch::needs_stored(&self.core.store, wanted))
         };
-        if !must_hold(&self.core.store, &fragments)
-            && !self.core.store.is_cutting()
-            && !needs_stored()
-            && (self.queue.locks().is_quiet() || is_free())
-        {
+        if !self.core.store.is_cutting() && !needs_stored() && (self.queue.locks().is_quiet() || is_free()) {
             self.run_fragments(None, fragments);
         } else {
             self.queue_work(Work::Fragments(fragments));
@@ -52,16 +50,10 @@ impl Host {
             // The origin core has admitted the fragments, so they run whatever comes of this.
             let _room = self.evict(Evictor::free_memory);
         }
-        match ticket {
-            Some(ticket) if must_hold(&self.core.store, &fragments) => {
-                let log_end = self.core.journal.log_end(&self.core.view, &mut self.core.store);
-                let mut effects = Effects::default();
-                effects.begin();
-                fragments.held = Some(HeldLocks { ticket, log_end, effects, events: Vec::new(), served: Vec::new() });
-            }
-            Some(ticket) => self.queue.release(ticket),
-            None => {}
+        if let Some(ticket) = ticket {
+            self.queue.release(ticket);
         }
+        self.add_undivided(&fragments);
         let shard = self.core.store.shard().expect("an unclaimed shard is in place");
         let is_read_only = shard.settings.replica != Replica::No && fragments.terms.replica_read_only;
         fragments.refusal = self.core.view.is_loading().then_some(LOADING).or(is_read_only.then_some(READ_ONLY));
@@ -80,21 +72,25 @@ impl Host {
             first = end;
         }
         fragments.nanos = self.core.view.time.last_stamp() - began;
-        fragments.held.iter_mut().for_each(|held| held.effects.end());
+        self.end_run();
         self.core.counters.mesh.bytes += fragments.replies.len() as u64;
         if fragments.replies.len() >= SHARED_REPLIES_MIN {
             fragments.long_replies = kvheap::Account::Clients.adopt(std::mem::take(&mut fragments.replies)).into();
         }
-        let origin = fragments.terms.id.core;
-        match fragments.held {
-            Some(_) => self.mesh.grant(origin, Answer::Fragments(fragments)),
-            None => self.answer_origin(origin, Answer::Fragments(fragments)),
+        self.mesh.answer(fragments.terms.id.core, Answer::Fragments(fragments));
+    }
+
+    /// Gives the stream the commands that were divided among the shards.
+    fn add_undivided(&mut self, Fragments { terms, undivided, undivided_steps, .. }: &Fragments) {
+        if !undivided.is_empty() {
+            let run = |(end, &(txn, step))| EffectRun { end, rank: terms.rank_of(txn, step), kind: RunKind::Undivided };
+            self.core.journal.add_effects(&self.core.view, undivided, &Vec::from_iter((1..).zip(undivided_steps).map(run)));
         }
     }
 
     /// Runs the fragments of one transaction. `client_began`: where the replies to its client begin.
     fn run_txn(&mut self, fragments: &mut Fragments, range: std::ops::Range<usize>, client_began: usize) {
-        let Fragment { session, writes, .. } = fragments.list[range.start];
+        let Fragment { session, writes, txn, .. } = fragments.list[range.start];
         if fragments.refusal.is_some() && !session.is_loader && (writes || self.core.view.is_loading()) {
             let result = FragmentResult { reply_end: fragments.replies.len(), is_refused: true, ..FragmentResult::default() };
             return fragments.list[range].iter_mut().for_each(|fragment| fragment.result = result);
@@ -102,31 +98,21 @@ impl Host {
         if self.core.view.slots().is_some() && redirect_txn(&self.core.view, &self.core.store, fragments, range.clone()) {
             return;
         }
-        let last = range.end - 1;
-        let is_grouped = fragments.held.is_none() && range.len() > 1;
+        let is_grouped = range.len() > 1;
         self.core.store.shard_mut().into_iter().filter(|_| is_grouped).for_each(|shard| shard.effects.begin());
         range.for_each(|at| self.run_fragment(fragments, at, client_began));
         let shard = self.core.store.shard_mut().expect("an unclaimed shard is in place");
         if is_grouped {
             shard.effects.end();
         }
-        let Some(held) = &mut fragments.held else {
-            if writes && !session.is_loader && fragments.terms.id.core == self.core.view.id() {
-                self.core.connections.hold_later_reply(&self.core.view, session.client);
-            }
-            return self.after_command();
-        };
-        if shard.waiters.has_ready() {
-            let before = held.effects.len();
-            self.serve_held(held);
-            fragments.list[last].result.served_effects = (held.effects.len() - before) as u32;
-        }
-        held.events.extend(self.core.store.shard_mut().into_iter().flat_map(|shard| shard.take_events()));
+        self.begin_run(fragments.terms.rank_of(txn, 0).end(), RunKind::OnShard);
+        self.after_command();
     }
 
     fn run_fragment(&mut self, fragments: &mut Fragments, at: usize, client_began: usize) {
-        let Fragments { terms, args, list, keys: hashed, replies, held, .. } = fragments;
-        let Fragment { command, session, key, keys: (from, to), span, writes, .. } = list[at];
+        let Fragments { terms, args, list, keys: hashed, replies, .. } = fragments;
+        let Fragment { command, session, key, keys: (from, to), span, writes, txn, step, .. } = list[at];
+        self.begin_run(terms.rank_of(txn, step), RunKind::Fragment);
         let prefetched = &hashed[from.into()..to.into()];
         let core = &mut self.core;
         let args = args.args(span);
@@ -150,11 +136,6 @@ impl Host {
             false => Default::default(),
         };
         shard.settings.replica = role;
-        let effects = held.as_mut().map_or(0, |held| {
-            let count = shard.effects.len();
-            held.effects.append(&mut shard.effects);
-            count as u32
-        });
         #[cfg(test)]
         if !session.is_loader && !replies[start..].starts_with(b"-IOERR") {
             use crate::core::trace::{Event as Trace, tell};
@@ -164,42 +145,12 @@ impl Host {
             skip_or_exit(core.view.node(), core.view.config(), session.client);
         }
         let nanos = self.core.view.time.lap();
-        list[at].result = FragmentResult {
-            reply_end: replies.len(),
-            effects,
-            nanos,
-            keys,
-            overflowed: outcome.overflowed,
-            ..FragmentResult::default()
-        };
+        list[at].result =
+            FragmentResult { reply_end: replies.len(), nanos, keys, overflowed: outcome.overflowed, ..FragmentResult::default() };
         if outcome.has_changed() {
             self.changed(&outcome);
         }
     }
-
-    /// Serves the clients that are blocked on the keys of a held batch, as a part of its transaction.
-    #[cold]
-    fn serve_held(&mut self, held: &mut HeldLocks) {
-        let core = &mut self.core;
-        if !core.view.may_serve() {
-            return;
-        }
-        core.view.time.refresh();
-        let shard = core.store.shard_mut().expect("its keys are locked");
-        let mut served = Vec::new();
-        let is_foreign: IsLocked<'_> = &|key| !self.queue.locks().is_holder(held.ticket, key);
-        let changes = shard.serve_ready(core.view.now(), Some(is_foreign), &mut served);
-        held.effects.append(&mut shard.effects);
-        core.view.count_dirty(changes);
-        let nanos = core.view.time.lap() / served.len().max(1) as u64;
-        held.served
-            .extend(served.into_iter().map(|one| answer_of(&core.view, &mut core.counters, &mut core.profiler, one, nanos)));
-    }
-}
-
-/// Recording is switched on and off while one core holds all shards, so all shards of a group agree on this.
-fn must_hold(store: &Store, fragments: &Fragments) -> bool {
-    fragments.terms.is_atomic_write && store.shard().is_some_and(|shard| shard.effects.enabled)
 }
 
 /// In a cluster, answers a transaction whose slot has moved since it was admitted. False: it may run.

@@ -5,19 +5,20 @@ use super::{Host, refuse_item};
 #[cfg(test)]
 use crate::core::trace::{Event as Trace, tell};
 use crate::dispatch::locks::Ticket;
-use crate::dispatch::log::effects;
 use crate::dispatch::mesh::batch::{Item, Replies};
 use crate::dispatch::mesh::message::{Answer, MeshRequest};
 use crate::dispatch::mesh::transfer::{Acquire, Entries, Grant, Granted, LogSwitch, Release, Returned, Scope};
 use crate::dispatch::queue::Work;
 use crate::dispatch::upkeep::evict;
 use crate::dispatch::{invalidate, publish};
+use kvreplication::merge::RunKind;
 use kvshard::command::ArgsBuf;
 use kvshard::{Error, Shard, ShardId};
 
 impl Host {
     /// Queues work, and runs it if it need not wait.
     pub(crate) fn queue_work(&mut self, work: Work) {
+        self.begin_wait(work.followed_write());
         self.queue.push(&mut self.core.store, &mut self.core.counters, &self.core.view.time, work);
         self.grant_locks();
     }
@@ -27,10 +28,11 @@ impl Host {
         if std::mem::replace(&mut self.is_granting, true) {
             return;
         }
-        while let Some((ticket, work)) = self.queue.next_granted(&mut self.core.store, &self.core.journal, &self.mesh) {
+        while let Some((ticket, work)) = self.queue.next_granted(&mut self.core.store, &self.mesh) {
+            self.end_wait(work.followed_write());
             match work {
                 Work::Command { item, args } => {
-                    let mut replies = self.begin_granted(ticket);
+                    let mut replies = self.begin_granted(ticket, &item);
                     self.run_item(&item, args.args(), &mut replies);
                     self.send_replies(item.origin.core, replies);
                 }
@@ -41,12 +43,14 @@ impl Host {
                 Work::Fragments(fragments) => self.run_fragments(Some(ticket), fragments),
                 Work::Acquire(acquire) => self.grant(ticket, *acquire),
             }
+            self.end_run();
         }
         self.is_granting = false;
     }
 
     /// Unlocks the keys of a command that is about to run: it runs at once, and others are granted only afterwards.
-    fn begin_granted(&mut self, ticket: Ticket) -> Box<Replies> {
+    fn begin_granted(&mut self, ticket: Ticket, item: &Item) -> Box<Replies> {
+        self.begin_run(item.rank, RunKind::OnShard);
         self.queue.release(ticket);
         self.core.view.time.begin_commands();
         Box::default()
@@ -54,8 +58,9 @@ impl Host {
 
     /// The next script whose locks have become free. The caller runs it, and then calls [`Host::end_granted_script`].
     pub(crate) fn begin_granted_script(&mut self) -> Option<(Item, ArgsBuf, Box<Replies>)> {
-        let (ticket, item, args) = self.queue.next_script(&mut self.core.store, &self.core.journal, &self.mesh)?;
-        let replies = self.begin_granted(ticket);
+        let (ticket, item, args) = self.queue.next_script(&mut self.core.store, &self.mesh)?;
+        self.end_wait(item.followed_write());
+        let replies = self.begin_granted(ticket, &item);
         self.is_granting = true;
         self.runs_late = !item.is_barrier && !self.queue.locks().is_quiet();
         Some((item, args, replies))
@@ -64,6 +69,7 @@ impl Host {
     pub(crate) fn end_granted_script(&mut self, item: &Item, replies: Box<Replies>) {
         self.is_granting = false;
         self.runs_late = false;
+        self.end_run();
         self.send_replies(item.origin.core, replies);
         self.grant_locks();
     }
@@ -105,6 +111,7 @@ impl Host {
     /// Ends work that does not get its locks. A job runs without them. `error`: `None` for a barrier that may come again.
     #[cold]
     fn reject(&mut self, work: Work, error: Option<&Error>) {
+        self.end_wait(work.followed_write());
         match work {
             Work::Command { item, .. } => {
                 let mut replies = Box::new(Replies::default());
@@ -123,7 +130,8 @@ impl Host {
     }
 
     /// Hands over what a transaction needs; it is locked for that transaction already.
-    fn grant(&mut self, ticket: Ticket, Acquire { from: id, scope, check_watch, awaits_log, .. }: Acquire) {
+    fn grant(&mut self, ticket: Ticket, Acquire { from: id, scope, check_watch, rank, .. }: Acquire) {
+        self.begin_run(rank, RunKind::OnShard);
         let shard = self.core.store.shard_mut().expect("an unclaimed shard is in place");
         let watch_holds_until = check_watch.map_or(i64::MAX, |client| shard.watch_holds_until(client));
         let granted = match scope {
@@ -139,24 +147,8 @@ impl Host {
                 Granted::Entries { entries, waiters }
             }
         };
-        let grant = Grant {
-            id,
-            shard_id: self.core.view.id(),
-            ticket,
-            granted,
-            watch_holds_until,
-            log_end: self.core.journal.log_end(&self.core.view, &mut self.core.store),
-        };
-        let answer = Answer::Granted(Box::new(grant));
-        if awaits_log { self.answer_origin(id.core, answer) } else { self.mesh.grant(id.core, answer) }
-    }
-
-    /// Answers a transaction once the changes that it has seen here are durable. This core's own output waits for that anyway.
-    pub(super) fn answer_origin(&mut self, origin: ShardId, answer: Answer) {
-        if origin == self.core.view.id() {
-            return self.mesh.answer(origin, answer);
-        }
-        self.answer_when_durable(origin, answer);
+        let grant = Grant { id, shard_id: self.core.view.id(), ticket, granted, watch_holds_until, rank };
+        self.mesh.grant(id.core, Answer::Granted(Box::new(grant)));
     }
 
     /// Takes the shard from the core, after passing on what others must know of it while it is away. Panics if it is away already.
@@ -171,8 +163,6 @@ impl Host {
     fn grant_shard(&mut self) -> Box<Shard> {
         let mut shard = self.take_shard();
         let core = &mut self.core;
-        // The origin core may be this core, and may fix a place in the stream before the turn ends.
-        core.journal.send_feed(&core.view, &mut core.store);
         // The shard may be requested for a pause, so refresh the pause state: see `pause`.
         core.refresh_conditions();
         shard.settings.keeps_expired = core.view.settings().keeps_expired;
@@ -181,10 +171,7 @@ impl Host {
 
     /// Sends a transaction's release to a shard, which may be this core's.
     pub(crate) fn send_release(&mut self, shard: ShardId, release: Release) {
-        if release.record.as_ref().is_some_and(|record| record.latch.is_some()) {
-            // The mailboxes give such transactions one order in all logs.
-            self.mesh.post_atomically();
-        } else if shard == self.core.view.id() {
+        if shard == self.core.view.id() {
             return self.release(release);
         }
         self.mesh.request(shard, MeshRequest::Release(Box::new(release)));
@@ -201,16 +188,15 @@ impl Host {
             };
             self.core.journal.log.switch(segment, self.core.view.config().aof_timestamp_enabled);
         }
-        release
-            .record
-            .iter()
-            .for_each(|record| effects::log_record(&self.core.view, &mut self.core.store, &mut self.core.journal, record));
+        if let Some(record) = release.record.take() {
+            self.core.journal.log_transaction(&self.core.view, &mut self.core.store, &record);
+        }
         let is_shard_back = matches!(release.returned, Returned::Shard { freeze: None, .. });
         for Release { ticket, returned, confirm, .. } in self.queue.due_releases(release) {
             self.put_back(ticket, returned);
             let Some(id) = confirm else { continue };
             self.send_invalidations();
-            self.answer_when_durable(id.core, Answer::Confirmed { id });
+            self.mesh.answer(id.core, Answer::Confirmed { id });
         }
         if is_shard_back {
             self.catch_up_with_shard();
@@ -225,6 +211,8 @@ impl Host {
         match returned {
             Returned::Shard { shard, freeze, .. } => {
                 self.core.shard_returned(shard);
+                self.end_script();
+                self.end_run();
                 publish::shard_events(&mut self.core, &mut self.mesh);
                 self.core.requests.is_turn_due |= self.core.store.is_cutting();
                 if let Some(save) = freeze {
@@ -240,7 +228,6 @@ impl Host {
                 #[cfg(test)]
                 tell(Trace::Granted { core: self.core.view.id(), ticket: ticket.number(), entries: 0 });
             }
-            Returned::Nothing => {}
         }
         self.queue.release(ticket);
     }

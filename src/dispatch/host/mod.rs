@@ -8,10 +8,10 @@ pub(crate) mod execute;
 mod fragments;
 mod grants;
 mod jobs;
+mod order;
 mod serve;
 pub(crate) mod steal;
 
-use super::mesh::message::Answer;
 use super::publish;
 use super::queue::ShardLocks;
 use crate::core::compaction::Compaction;
@@ -52,6 +52,7 @@ pub(crate) struct Host {
     cut: CutStream,
     reclaimer: Reclaimer,
     jobs: jobs::WaitingJobs,
+    ranking: order::Ranking,
     /// Granted work is running. It may release locks, and must not start further work from within.
     is_granting: bool,
     /// See [`Host::runs_late`].
@@ -79,6 +80,7 @@ impl Host {
             reclaimer: Reclaimer::default(),
             compaction: Compaction::default(),
             jobs: jobs::WaitingJobs::default(),
+            ranking: order::Ranking::default(),
             is_granting: false,
             runs_late: false,
             is_maintenance_due: false,
@@ -105,6 +107,11 @@ impl Host {
     pub(crate) fn next_message(&mut self, end: u64, fits: impl FnOnce(&Message) -> bool) -> Option<(ShardId, Message)> {
         let (from, message) = (!self.mesh.has_handled(end)).then(|| self.mesh.next_if(fits))??;
         self.core.requests.is_turn_due |= !message.is_routine();
+        if matches!(message, Message::Answer(_)) {
+            // The client's next command follows everything that the answer may show.
+            self.arrive(u32::MAX);
+            self.end_run();
+        }
         Some((from, message))
     }
 
@@ -117,7 +124,10 @@ impl Host {
                 self.end_batch(from, batch, began);
             }
             MeshRequest::Fragments(fragments) => self.receive_fragments(fragments),
-            MeshRequest::Acquire(acquire) => self.queue_work(Work::Acquire(acquire)),
+            MeshRequest::Acquire(mut acquire) => {
+                acquire.rank = self.arrive(acquire.rank.txn);
+                self.queue_work(Work::Acquire(acquire));
+            }
             MeshRequest::Release(release) => self.release(*release),
             MeshRequest::Consumed(bytes) => {
                 self.mesh.was_consumed(from, bytes);
@@ -126,37 +136,24 @@ impl Host {
             }
             MeshRequest::Job { target, needs, job } => self.run_job_or_queue(target, needs, job),
             MeshRequest::Tell(job) => self.run_job(None, &job),
-            MeshRequest::Committed => self.log.poll(&mut self.core, &mut self.mesh),
+            MeshRequest::Record(rank, effects) => {
+                self.core.journal.add_transaction(&self.core.view, &mut self.core.store, rank, &effects)
+            }
+            MeshRequest::Mark(mark, checkpoint) => {
+                self.core.journal.mark_at_marker(mark, checkpoint.map(|checkpoint| *checkpoint))
+            }
+            MeshRequest::Marker(marker) => self.end_part(marker),
             MeshRequest::Errand(errand) => {
                 errand(&mut self.core, &mut self.mesh);
                 self.core.view.time.stamp();
             }
             MeshRequest::Unwait(client) => self.remove_waiter(client),
             MeshRequest::Unwatch(client) => self.unwatch_on(self.core.view.id(), client),
-            MeshRequest::HoldWriters(position) => self.log.hold_writers(
-                &self.core.view,
-                &mut self.core.store,
-                &mut self.core.journal,
-                &mut self.core.connections,
-                Some(position),
-            ),
             MeshRequest::Evict => _ = self.evict(Evictor::continue_eviction),
             MeshRequest::CloseGate(_) | MeshRequest::GateClosed(_) | MeshRequest::Adopt(_) | MeshRequest::Arrive(_) => {
                 unreachable!("the engine handles pauses and connections")
             }
         }
-    }
-
-    /// Posts all messages. Call this after the log was written and the replication stream was fed.
-    pub(crate) fn post_all(&mut self) {
-        self.mesh.post_all();
-        self.core.counters.mesh.add(&self.mesh.take_counters());
-    }
-
-    /// See [`LogWriter::answer_when_durable`].
-    fn answer_when_durable(&mut self, to: ShardId, answer: Answer) {
-        let Core { view, store, journal, .. } = &mut self.core;
-        self.log.answer_when_durable(view, store, journal, &mut self.mesh, to, answer);
     }
 
     /// The next write or fsync for the log, if any.
@@ -178,7 +175,7 @@ impl Host {
     /// See [`invalidate::send_invalidations`].
     #[inline]
     pub(crate) fn send_invalidations(&mut self) {
-        invalidate::send_invalidations(&mut self.core, &mut self.mesh, &mut self.log);
+        invalidate::send_invalidations(&mut self.core, &mut self.mesh);
     }
 
     /// Runs a step of the evictor, and tells the latency monitor and the subscribers what it has evicted.
@@ -290,7 +287,7 @@ impl Host {
             || has_reads
             || self.core.requests.is_turn_due
             || self.jobs.are_due()
-            || self.mesh.has_outgoing()
+            || self.has_outgoing()
             || self.has_left_work()
     }
 }

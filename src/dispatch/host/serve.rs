@@ -42,10 +42,8 @@ impl Host {
         publish::shard_events(&mut self.core, &mut self.mesh);
         let nanos = (self.core.view.time.nanos() - began) / served.len().max(1) as u64;
         for one in served {
-            match answer_of(&self.core.view, &mut self.core.counters, &mut self.core.profiler, one, nanos) {
-                (to, answer @ Answer::Served { .. }) if to != self.core.view.id() => self.answer_when_durable(to, answer),
-                (to, answer) => self.mesh.answer(to, answer),
-            }
+            let (to, answer) = answer_of(&self.core.view, &mut self.core.counters, &mut self.core.profiler, one, nanos);
+            self.mesh.answer(to, answer);
         }
     }
 

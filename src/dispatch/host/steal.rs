@@ -8,7 +8,6 @@
 use super::Host;
 use crate::dispatch::mesh::message::Message;
 use crate::dispatch::upkeep::evict::{self, Allowance};
-use kvconfig::values::AppendFsync;
 use std::sync::atomic::Ordering;
 
 impl Host {
@@ -17,14 +16,13 @@ impl Host {
         // Such work needs the shard in place when the core is awake, so the core must see it come back.
         let has_own_work = self.has_slices() || self.core.store.is_cutting() || self.queue.needs_own_thread();
         let log = &self.core.journal.log;
-        self.core.view.node().cores > 1 && log.is_idle(false) && !log.is_failing() && !log.is_refused() && !has_own_work
+        self.core.view.node().cores > 1 && log.is_idle(false) && !log.is_failing() && !has_own_work
     }
 
     /// Handles a sleeping core's messages, for up to a slice.
     pub(crate) fn steal_mail(&mut self) {
         self.begin_slice();
         self.core.refresh_conditions();
-        self.log.poll(&mut self.core, &mut self.mesh);
         let own = self.evictor.replace_allowance(Allowance::default());
         let end = self.mesh.receive();
         // The senders may have used a newer slot map.
@@ -39,26 +37,23 @@ impl Host {
         self.serve_left();
         self.evictor.replace_allowance(own);
         self.send_invalidations();
+        self.post_requests();
     }
 
     /// Sends the answers, after the thief has written what it can of the log. False: the core has to wake up.
     pub(crate) fn end_stealing(&mut self) -> bool {
         let is_written = self.core.journal.log.is_idle(false);
-        // With `always` the answers are held until the disk has their changes.
-        if is_written || self.core.view.config().appendfsync == AppendFsync::Always {
-            evict::publish_candidate(&self.core.view, &self.core.store);
-            self.core.seal_and_feed();
-            self.post_all();
-        }
+        evict::publish_candidate(&self.core.view, &self.core.store);
+        self.post_all();
         let core = &self.core;
         let must_evict =
             self.core.view.conditions().memory_limited && core.view.own_state().asked_bytes.load(Ordering::Relaxed) > 0;
-        let has_work = self.has_turns_due() || self.mesh.has_received() || self.has_slices() || self.queue.locks().has_backlog();
+        let has_work = self.has_turns_due() || self.mesh.has_mail() || self.has_slices() || self.queue.locks().has_backlog();
         is_written
             && !core.connections.io.needs_ring()
             && !must_evict
             && !has_work
             && !self.core.store.is_cutting()
-            && self.log.may_sleep(&core.view, &core.journal)
+            && self.log.may_sleep(&core.view)
     }
 }

@@ -187,7 +187,9 @@ pub(crate) fn is_search(command: &Registered) -> bool {
 /// Whether a command affects every shard's keys. It must be logged in new segments, which load after all existing ones: a FLUSHALL
 /// in one segment would otherwise delete, or miss, keys from the others.
 pub(crate) fn flushes(command: &'static Registered) -> bool {
-    is_about_node(command) || (matches!(command.plan, Plan::AllShards(_)) && command.flags().has(Flags::WRITE))
+    // No command in a file depends on the function libraries.
+    (is_about_node(command) && command.spec.group != Group::Scripting)
+        || (matches!(command.plan, Plan::AllShards(_)) && command.flags().has(Flags::WRITE))
 }
 
 /// Whether a command gives the value of its first key to its second key.

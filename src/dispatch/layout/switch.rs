@@ -7,17 +7,16 @@ use crate::dispatch::host::Host;
 use crate::dispatch::mesh::slice::Slice;
 use crate::dispatch::upkeep::evict;
 use crate::exchange::durability::Segment;
-use crate::persistence::spanning::{Operation, OperationId, Redundancy, SegmentPart};
-use kvshard::effects::Effects;
 use kvshard::keyspace::layout;
 use std::sync::atomic::Ordering::Relaxed;
 
 /// Whether a host has nothing under way that depends on where the keys are.
 pub(crate) fn is_at_rest(host: &Host) -> bool {
     let Host { core, mesh, queue, log, evictor, .. } = host;
-    let has_messages = mesh.has_mail() || mesh.has_outgoing() || mesh.awaits_answers() || core.requests.has_messages();
+    let has_messages = mesh.has_mail() || host.has_outgoing() || mesh.awaits_answers() || core.requests.has_messages();
     let has_work = !queue.locks().is_quiet() || queue.has_work() || host.has_left_work() || evictor.has_arriving_keys();
-    let awaits_disk = core.journal.log.is_pending() || core.journal.log.is_failing() || !log.is_at_rest();
+    let awaits_disk =
+        core.journal.log.is_pending() || core.journal.log.has_parts() || core.journal.log.is_failing() || !log.is_at_rest();
     !has_messages && !has_work && !awaits_disk && core.store.shard().is_some_and(|shard| shard.is_at_rest())
 }
 
@@ -32,7 +31,6 @@ pub(crate) fn are_right(view: &CoreView, segments: &[Segment]) -> bool {
 /// Merges the shards, or splits them if they are merged.
 pub(crate) fn switch(hosts: &mut [&mut Host], segments: Vec<Segment>) {
     let node = hosts[0].core.view.node().clone();
-    hosts.iter_mut().for_each(|host| host.core.seal_and_feed());
     if !segments.is_empty() {
         begin_segments(hosts, segments);
     }
@@ -55,19 +53,10 @@ pub(crate) fn switch(hosts: &mut [&mut Host], segments: Vec<Segment>) {
     }
 }
 
-/// A key's later changes go to another core's log, so they must be loaded after all present segments. Each new segment also records
-/// the lengths of these: recovery drops what follows lost bytes.
+/// A key's later changes go to another core's log, so they must be loaded after all present segments.
 fn begin_segments(hosts: &mut [&mut Host], segments: Vec<Segment>) {
-    let nothing = Effects::default();
-    let part = |segment, seen_bytes| SegmentPart { segment, seen_bytes, effects: &nothing };
-    let old = hosts.iter().filter_map(|host| Some(part(host.core.journal.log.segment()?, host.core.journal.log.bytes())));
-    let parts: Vec<_> = old.chain(segments.iter().map(|segment| part(segment.seq, 0))).collect();
-    let persistence = &hosts[0].core.view.node().persistence;
-    let id = OperationId(persistence.next_operation.fetch_add(1, Relaxed));
-    persistence.set_segments(segments.iter().map(|segment| segment.seq).collect());
+    hosts[0].core.view.node().persistence.set_segments(segments.iter().map(|segment| segment.seq).collect());
     for (host, segment) in hosts.iter_mut().zip(segments) {
-        let core = &mut host.core;
-        core.journal.log.switch(Some(segment), core.view.config().aof_timestamp_enabled);
-        core.journal.log.append_operation(core.view.now(), &Operation { id, parts: &parts, redundancy: Redundancy::Full });
+        host.core.journal.log.switch(Some(segment), host.core.view.config().aof_timestamp_enabled);
     }
 }

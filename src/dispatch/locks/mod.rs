@@ -141,11 +141,6 @@ impl<W> Locks<W> {
         self.has_keys() && self.queues.contains_key(&self.id(key))
     }
 
-    /// Whether the request with this ticket holds the key.
-    pub(crate) fn is_holder(&self, ticket: Ticket, key: &[u8]) -> bool {
-        self.queues.get(&self.id(key)).is_some_and(|queue| queue.first == ticket)
-    }
-
     /// Queues a request. Call [`Locks::grant_next`] afterwards.
     pub(crate) fn request(&mut self, request: LockRequest, work: W) {
         self.backlog.push_back((request, work));

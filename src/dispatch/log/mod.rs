@@ -1,148 +1,71 @@
-//! The append-only file as the dispatcher sees it: effects on their way to this core's log, and replies that wait for the disk.
+//! The append-only file as the dispatcher sees it, and the output that waits for a [commit](crate::exchange::commit).
 //!
-//! With `appendfsync always` no change is visible before it is durable. Everything that leaves a core is tagged with the current
-//! log position and held until that position is on disk: connection output, answers to other cores, and the completion of a
-//! transaction. Under the other policies that holds only behind a transaction of several logs. The core itself never blocks.
-//! Messages to subscribers and the replication stream are sent at once and held by the receiver: see
-//! [`durability`](crate::core::journal::durability).
+//! A reply may show any change that has a place, so it leaves when the last such place is committed. Only the core with the socket
+//! holds anything back: answers and messages between cores leave at once, and no core blocks.
 
 pub(crate) mod effects;
 mod holding;
 pub(crate) mod large_move;
 
 use crate::core::Core;
-use crate::core::connection::Connection;
 use crate::core::connections::Connections;
-use crate::core::journal::Journal;
 use crate::core::log::{Completed, Log, LogOperation};
-use crate::core::store::Store;
 use crate::core::subscribers::Subscribers;
 use crate::core::view::CoreView;
 use crate::dispatch::mesh::Mesh;
-use crate::dispatch::mesh::message::{Answer, Job, MeshRequest};
 use crate::dispatch::publish;
 use crate::exchange::ConnectionId;
-use crate::exchange::durability::{Mark, Until};
+use crate::exchange::peers::ToPeers;
+use crate::observe::watchdog;
 use crate::observe::{events, log};
-use crate::persistence::checkpoint::Checkpoint;
 use crate::persistence::spanning::SegmentSeq;
-use holding::{Held, Holding};
+use holding::Holding;
 use kvconfig::structures::os_reason;
 use kvconfig::values::AppendFsync;
-use kvshard::ShardId;
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 /// Drives a core's [`Log`], and keeps what waits for it.
 #[derive(Default)]
 pub(crate) struct LogWriter {
     holding: Holding,
+    /// No commit is to be expected soon, so clients that only read do not wait for one.
+    spares_readers: bool,
     /// When the write that DEBUG AOF-FLUSH-SLEEP delays under `always` may start, milliseconds since 1970.
     flush_due_ms: Option<i64>,
-    /// Answers have come without waiting for the disk, and the log stands in for them up to this position.
-    owed_until: u64,
 }
 
 impl LogWriter {
     pub(crate) fn is_at_rest(&self) -> bool {
-        self.holding.is_at_rest()
+        self.holding.awaited().is_none()
     }
 
-    /// Makes every core record `mark` in its log, after this core's earlier requests.
-    pub(crate) fn mark_logs(
-        &mut self,
-        view: &CoreView,
-        store: &mut Store,
-        journal: &mut Journal,
-        mesh: &mut Mesh,
-        mark: Arc<Mark>,
-        checkpoint: Option<Checkpoint>,
-    ) {
-        journal.mark_log(view, store, &mark, checkpoint);
-        let job: Job = Arc::new(move |core| {
-            core.journal.mark_log(&core.view, &mut core.store, &mark, checkpoint);
-            Box::new(())
-        });
-        mesh.tell_others(&job);
-    }
-
-    /// How many bytes of a connection's output may be sent, given `hold` from [`Journal::hold_position`]; the rest is held.
-    pub(crate) fn sendable(&mut self, connections: &mut Connections, log: &Log, index: ConnectionId, hold: Option<u64>) -> usize {
-        self.holding.sendable(hold, log.durable(), index, &mut connections[index])
-    }
-
-    /// Holds a connection's output until `position` is durable, even though it cannot be sent yet anyway.
-    pub(crate) fn hold_output(&mut self, connections: &mut Connections, index: ConnectionId, position: u64) {
-        self.holding.hold_output(position, index, &mut connections[index]);
-    }
-
-    /// Sends an answer that reveals this shard's state, once that state is durable.
-    pub(crate) fn answer_when_durable(
-        &mut self,
-        view: &CoreView,
-        store: &mut Store,
-        journal: &mut Journal,
-        mesh: &mut Mesh,
-        to: ShardId,
-        answer: Answer,
-    ) {
-        match journal.hold_position(view, store) {
-            Some(position) => self.holding.hold_answer(position, to, answer),
-            None => mesh.answer(to, answer),
-        }
-    }
-
-    /// Releases what has waited for other cores' logs, and no longer needs to.
+    /// Releases what may leave of a connection's output, and holds the rest. `uncommitted`: as read after this core's last post.
     #[inline]
-    pub(crate) fn poll(&mut self, core: &mut Core, mesh: &mut Mesh) {
-        if core.journal.log.is_dependent() || core.journal.log.is_refused() {
-            core.journal.log.poll(
-                core.view.now(),
-                core.view.config().appendfsync,
-                core.view.node().persistence.aof_error().is_some(),
-            );
-            self.release_durable(core, mesh);
-            if core.journal.log.is_refused() && core.view.config().appendfsync == AppendFsync::Always {
-                self.release_readers(core, mesh);
-            }
-        }
+    pub(crate) fn hold(&mut self, view: &CoreView, connections: &mut Connections, index: ConnectionId, uncommitted: Option<u64>) {
+        let obligations = &connections[index].link.obligations;
+        // A majority's commit comes later than this one.
+        let is_spared = obligations.tenure().is_some() || (self.spares_readers && !obligations.may_have_written());
+        self.holding.hold(connections, index, view.node().order.committed(), uncommitted.filter(|_| !is_spared));
     }
 
-    /// Sees to it that a core that is about to sleep is woken for [`LogWriter::poll`]. False: that is due now.
+    /// Releases the output that waits no longer.
     #[inline]
-    pub(crate) fn may_sleep(&self, view: &CoreView, journal: &Journal) -> bool {
-        (self.is_at_rest() && !journal.is_awaited()) || journal.log.wake_at_commit(view.id())
-    }
-
-    /// Releases the output and answers whose log position has become durable.
-    fn release_durable(&mut self, core: &mut Core, mesh: &mut Mesh) {
-        let durable = core.journal.log.durable();
-        if core.journal.reach_awaited(durable) {
-            publish::announce_durable(&core.view, &mut core.connections, &mut core.subscribers, mesh);
+    pub(crate) fn poll(&mut self, core: &mut Core) {
+        if self.is_at_rest() && !self.spares_readers {
+            return;
         }
-        if core.journal.log.take_dependents() {
-            mesh.nudge_others();
-        }
-        while let Some(sleeper) = core.journal.log.next_sleeper() {
-            if sleeper != core.view.id() {
-                mesh.request(sleeper, MeshRequest::Committed);
-            }
-        }
-        while let Some(held) = self.holding.next_durable(durable) {
-            self.pass_on(&mut core.connections, &core.journal.log, mesh, held);
+        self.holding.release_committed(&mut core.connections, core.view.node().order.committed());
+        self.spares_readers = is_held_up(&core.view);
+        if self.spares_readers {
+            self.holding.release_readers(&mut core.connections);
         }
     }
 
-    fn pass_on(&mut self, connections: &mut Connections, log: &Log, mesh: &mut Mesh, held: Held) {
-        match held {
-            Held::Answer { to, answer } => mesh.answer(to, answer),
-            Held::Connection { index, generation } => {
-                if let Some(connection) = connections.get_mut(index).filter(|found| found.generation == generation) {
-                    connection.link.output.end_empty_hold(log.durable());
-                    connections.want_flush(index);
-                }
-            }
-        }
+    /// Sees to it that a core that is about to sleep is woken for [`LogWriter::poll`]. False: that is due now. The core must have
+    /// announced its sleep.
+    #[inline]
+    pub(crate) fn may_sleep(&self, view: &CoreView) -> bool {
+        self.holding.awaited().is_none_or(|place| view.node().order.wake_at(view.id(), place))
     }
 
     // ---- the disk ----
@@ -153,7 +76,7 @@ impl LogWriter {
         if core.journal.log.doubtful().is_some() {
             self.check_new_base(core, mesh);
         }
-        self.poll(core, mesh);
+        core.journal.log.poll(core.view.now(), core.view.config().appendfsync);
         if core.journal.log.is_left_failing() {
             log::warning("Giving up what could not be written to the AOF file, as appending has stopped.");
             self.advance(core, mesh, |log, _| {
@@ -191,14 +114,11 @@ impl LogWriter {
         core.journal.log.has_direct_write(core.view.config().appendfsync).then(|| self.next_operation(core, mesh, false))?
     }
 
-    /// Tells the log of a completion or a refusal, and releases what waits no longer.
+    /// Tells the log of a completion or a refusal.
     pub(crate) fn advance(&mut self, core: &mut Core, mesh: &mut Mesh, go_on: impl FnOnce(&mut Log, i64) -> Completed) {
         let was_failing = core.journal.log.is_failing();
         match go_on(&mut core.journal.log, core.view.now()) {
-            Completed::Progress => {
-                self.release_durable(core, mesh);
-                core.journal.count_synced_marks(&core.view);
-            }
+            Completed::Progress => core.journal.count_synced_marks(&core.view),
             Completed::Failed { errno, writing } => {
                 let what = if writing { "Error writing to the AOF file" } else { "Fail to fsync the AOF file" };
                 log::warning(&format!("{what}: {}", os_reason(&std::io::Error::from_raw_os_error(errno))));
@@ -207,77 +127,13 @@ impl LogWriter {
                 if let Some(segment) = core.journal.log.doubtful() {
                     persistence.doubtful_segment.fetch_max(segment.0, Ordering::AcqRel);
                 }
-                self.poll(core, mesh);
+                core.journal.log.poll(core.view.now(), core.view.config().appendfsync);
             }
         }
         let is_failing = core.journal.log.is_failing();
         if is_failing != was_failing {
             publish_failure(&core.view, &mut core.connections, &mut core.subscribers, mesh, is_failing);
         }
-    }
-
-    /// While the disk fails: lets go of all that is held, except the output of clients that may have written. A message may have
-    /// replies for both kinds, so its receiver holds its own writers instead.
-    #[cold]
-    fn release_readers(&mut self, core: &mut Core, mesh: &mut Mesh) {
-        let connections = &core.connections;
-        let only_reads = |index, generation| {
-            connections
-                .get(index)
-                .is_none_or(|found| found.generation != generation || !found.link.obligations.may_have_written())
-        };
-        let mut told = Vec::new();
-        for held in self.holding.take_unwritten(only_reads) {
-            match held {
-                Held::Connection { index, generation } => {
-                    let connection = core.connections.get_mut(index).filter(|found| found.generation == generation);
-                    connection.into_iter().for_each(|connection| connection.link.output.end_hold());
-                }
-                Held::Answer { to, .. } if told.contains(&to) => {}
-                Held::Answer { to, .. } => {
-                    told.push(to);
-                    if to == core.view.id() {
-                        self.hold_writers(&core.view, &mut core.store, &mut core.journal, &mut core.connections, None);
-                    } else if let Some(position) = core.journal.position_for_dependent(&core.view) {
-                        mesh.request(to, MeshRequest::HoldWriters(position));
-                    }
-                }
-            }
-            self.pass_on(&mut core.connections, &core.journal.log, mesh, held);
-        }
-    }
-
-    /// What writers on other cores have to wait for, if this core may have got a confirmation without waiting for the disk.
-    pub(crate) fn owed_position(&self, view: &CoreView, journal: &mut Journal) -> Option<Until> {
-        (self.owed_until > journal.log.durable()).then(|| journal.position_for_dependent(view))?
-    }
-
-    /// Makes the clients that await replies to writes wait for this core's log, and that for `position` of another core's.
-    #[cold]
-    pub(crate) fn hold_writers(
-        &mut self,
-        view: &CoreView,
-        store: &mut Store,
-        journal: &mut Journal,
-        connections: &mut Connections,
-        position: Option<Until>,
-    ) {
-        journal.seal(view, store);
-        position.into_iter().for_each(|position| journal.log.depend_on(position));
-        let is_writer =
-            |connection: &Connection| connection.link.obligations.may_have_written() && !connection.client.session.is_loader;
-        let writers: Vec<ConnectionId> =
-            connections.iter().filter(|(_, connection)| is_writer(connection)).map(|(index, _)| index).collect();
-        let Some(position) = journal.log.pending_end() else { return };
-        self.owed_until = position;
-        writers.into_iter().for_each(|index| self.hold_next_output(connections, index, position));
-    }
-
-    /// Holds a connection's output until `position` is durable, even if it has none yet.
-    pub(crate) fn hold_next_output(&mut self, connections: &mut Connections, index: ConnectionId, position: u64) {
-        connections[index].link.output.note_absent_reply();
-        self.hold_output(connections, index, position);
-        connections[index].link.output.forget_absent_reply();
     }
 
     /// Checks whether a new base has replaced the data that a failed fsync may have lost.
@@ -289,6 +145,16 @@ impl LogWriter {
             Completed::Progress
         });
     }
+}
+
+/// Whether commits may have stopped for long: the disk fails under `always`, a thread is stuck, or a command waits for a busy script.
+/// Operators must still be able to look at the node, and to end the script.
+fn is_held_up(view: &CoreView) -> bool {
+    let node = view.node();
+    let has_busy_script = || node.long_scripts.load(Ordering::Relaxed) > 0 && node.per_core.iter().any(|core| core.is_busy());
+    (view.config().appendfsync == AppendFsync::Always && node.persistence.aof_error().is_some())
+        || watchdog::has_stuck_threads()
+        || (has_busy_script() && node.order.is_open())
 }
 
 /// Publishes whether this core's log is failing. The node refuses writes while any core's log is.
@@ -306,7 +172,10 @@ fn publish_failure(
             events::note(events::Kind::Trouble, "Writing to the append-only file has failed.");
         }
         mesh.nudge_others();
-        publish::announce_durable(view, connections, subscribers, mesh);
+        if view.node().replication.is_served() {
+            view.node().replication.tell(ToPeers::Durable);
+        }
+        publish::show_held(view, connections, subscribers, mesh);
     } else if persistence.failing_logs.fetch_sub(1, Ordering::AcqRel) == 1 {
         log::warning("AOF write error looks solved, Redis can write again.");
         events::note(events::Kind::Success, "Writing to the append-only file works again.");

@@ -5,10 +5,13 @@ use crate::core::reorder::ReplyPlace;
 use crate::core::session::Session;
 use crate::core::tracking::Invalidation;
 use crate::dispatch::keys::KeyHint;
+use crate::dispatch::keys::MAY_WRITE;
 use crate::exchange::ConnectionId;
+use crate::exchange::commit::PlaceNeed;
 use crate::observe::slowlog::SlowEntry;
 use bytes::Bytes;
 use kvheap::{Account, budget};
+use kvreplication::merge::Rank;
 use kvshard::command::ArgsBuf;
 use kvshard::keyspace::waiters::{Wait, Waiter};
 use kvshard::{Args, ShardId};
@@ -114,6 +117,23 @@ pub(crate) struct Item {
     pub is_barrier: bool,
     /// The first key's argument index and table position, if the sender has computed them.
     pub key: Option<KeyHint>,
+    /// Later commands of its client may run on other shards before it does.
+    pub is_followed: bool,
+    /// The shard fills in the post.
+    pub rank: Rank,
+}
+
+impl Item {
+    /// Whether the command may write, if it is followed.
+    #[inline]
+    pub(crate) fn followed_write(&self) -> Option<bool> {
+        self.is_followed.then(|| self.command.flags().any(MAY_WRITE))
+    }
+
+    #[inline]
+    pub(crate) fn need(&self) -> PlaceNeed {
+        PlaceNeed::of(self.followed_write())
+    }
 }
 
 /// The commands that one core sends another in one slice. The batch returns to its sender with the replies.

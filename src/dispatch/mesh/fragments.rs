@@ -1,23 +1,19 @@
 //! One shard's batch of fragments: its parts of a group's transactions, which it runs in place and in one go.
 //!
-//! A fragment cannot make another one fail, so no shard waits for another, and one message each way is all that is needed. Only if
-//! a transaction writes to several shards while effects are recorded, the shard keeps the keys locked and returns its effects
-//! instead of logging them: the transaction has to reach the log and the replicas whole, and before any later change of its keys.
+//! A fragment cannot make another one fail, so no shard waits for another, and one message each way is all that is needed. A
+//! transaction is whole in the log and in the stream because all its fragments have one [place](crate::exchange::commit).
 
 use super::batch::allocated;
 use super::batch::{Arena, Reusable, Span};
-use super::message::Answer;
 use super::pending::PendingId;
 use crate::core::registry::{Plan, Registered};
 use crate::core::session::Session;
 use crate::dispatch::keys::KeyHint;
-use crate::dispatch::locks::{LockRequest, Locks, Ticket};
-use crate::exchange::durability::LogEnd;
+use crate::dispatch::locks::{LockRequest, Locks};
 use bytes::Bytes;
 use kvheap::Account;
+use kvreplication::merge::Rank;
 use kvshard::command::key_uses;
-use kvshard::effects::Effect;
-use kvshard::event::Event;
 use kvshard::keyspace::Key;
 use kvshard::{Args, Effects, Error, ShardId};
 
@@ -38,8 +34,9 @@ pub(crate) struct Fragments {
     pub is_withdrawn: bool,
     /// How long the fragments have taken together.
     pub nanos: u64,
-    /// Set if the shard keeps the keys locked until a [`Release`](super::transfer::Release).
-    pub held: Option<HeldLocks>,
+    /// In a group's first batch: the writes that were divided among shards, for replicas, each with its transaction and step.
+    pub undivided: Effects,
+    pub undivided_steps: Vec<(u32, u32)>,
 }
 
 /// What holds for all batches of a group.
@@ -48,6 +45,10 @@ pub(crate) struct Terms {
     pub id: PendingId,
     /// The time by which all fragments go, milliseconds since 1970.
     pub now: i64,
+    /// The rank of the first transaction. The shard fills in the post.
+    pub rank: Rank,
+    /// Whether any transaction writes. `None`: no later command can overtake the group on another shard.
+    pub followed_write: Option<bool>,
     /// A transaction of the group writes, and has fragments on several shards.
     pub is_atomic_write: bool,
     /// The fragments read whole databases.
@@ -56,11 +57,20 @@ pub(crate) struct Terms {
     pub replica_read_only: bool,
 }
 
+impl Terms {
+    #[inline]
+    pub(crate) fn rank_of(&self, txn: u32, step: u32) -> Rank {
+        Rank { post: self.rank.post, txn: self.rank.txn + txn, command: step }
+    }
+}
+
 impl Default for Terms {
     fn default() -> Terms {
         Terms {
             id: PendingId { core: ShardId::FIRST, index: 0, generation: 0 },
             now: 0,
+            rank: Rank::default(),
+            followed_write: None,
             is_atomic_write: false,
             is_barrier: false,
             replica_read_only: true,
@@ -89,9 +99,6 @@ pub(crate) struct Fragment {
 pub(crate) struct FragmentResult {
     /// End of the reply in [`Fragments::replies`].
     pub reply_end: usize,
-    /// How many of [`HeldLocks::effects`] are the fragment's own, and how many follow from blocked clients that were served after it.
-    pub effects: u32,
-    pub served_effects: u32,
     pub nanos: u64,
     /// The number of keys in the database, before a fragment that reads all of it.
     pub keys: usize,
@@ -102,17 +109,6 @@ pub(crate) struct FragmentResult {
     pub overflowed: bool,
 }
 
-/// What a batch leaves to its origin core while its keys are locked.
-pub(crate) struct HeldLocks {
-    pub ticket: Ticket,
-    pub log_end: LogEnd,
-    /// One group.
-    pub effects: Effects,
-    pub events: Vec<Event>,
-    /// Answers for the blocked clients that were served, each with the client's core.
-    pub served: Vec<(ShardId, Answer)>,
-}
-
 impl Fragments {
     pub(crate) fn len(&self) -> usize {
         self.list.len()
@@ -120,10 +116,6 @@ impl Fragments {
 
     pub(crate) fn commands(&self) -> impl Iterator<Item = (&'static Registered, Args<'_>)> {
         self.list.iter().map(|fragment| (fragment.command, self.args.args(fragment.span)))
-    }
-
-    pub(crate) fn held_effects(&self) -> Option<impl Iterator<Item = Effect<'_>>> {
-        self.held.as_ref().map(|held| held.effects.iter())
     }
 
     pub(crate) fn lock_request<W>(&self, locks: &Locks<W>) -> LockRequest {
@@ -182,7 +174,8 @@ impl Reusable for Fragments {
         self.long_replies = Bytes::new();
         self.refusal = None;
         self.is_withdrawn = false;
-        self.held = None;
+        self.undivided.clear();
+        self.undivided_steps.clear();
         self.nanos = 0;
     }
 }

@@ -11,10 +11,15 @@ use crate::core::connection::Connection;
 use crate::core::registry::Registered;
 use crate::core::tracking::Invalidation;
 use crate::exchange::ConnectionId;
+use crate::exchange::commit::Marker;
+use crate::exchange::durability::Mark;
 use crate::observe::slowlog::SlowEntry;
+use crate::persistence::checkpoint::Checkpoint;
 #[cfg(any(test, feature = "predict"))]
 use crate::wait::simulated::Transfer;
+use kvreplication::merge::Rank;
 use kvshard::ShardId;
+use kvshard::effects::Effects;
 use kvshard::keyspace::ClientId;
 use kvshard::keyspace::waiters::{Wait, Waiter};
 use std::hash::Hash;
@@ -47,12 +52,14 @@ pub(crate) enum MeshRequest {
     Release(Box<Release>),
     /// The sender has consumed so many more bytes of this core's replies.
     Consumed(usize),
-    /// A transaction in the receiver's log has been committed.
-    Committed,
+    /// A core's message to itself, ahead of a transaction's releases: the transaction's effects for the replication stream.
+    Record(Rank, Arc<Effects>),
+    /// The log is to get a mark at the end of this place.
+    Mark(Arc<Mark>, Option<Box<Checkpoint>>),
+    /// Ends the work of a place.
+    Marker(Marker),
     Unwait(ClientId),
     Unwatch(ClientId),
-    /// The sender's disk refuses its log up to this position, and its next answers do not wait for that.
-    HoldWriters(crate::exchange::durability::Until),
     /// The core is to free memory, as its keys are the best to evict; see [`evict`](crate::dispatch::upkeep::evict).
     Evict,
     Job {
@@ -76,7 +83,7 @@ pub(crate) enum MeshRequest {
 }
 
 impl MeshRequest {
-    /// Whether the request concerns only the target's shard: not its connections, and nothing that the sender has changed.
+    /// Whether the request concerns only the target's shard, and not its connections.
     pub(crate) fn is_for_shard(&self) -> bool {
         use MeshRequest::*;
         matches!(
@@ -86,7 +93,7 @@ impl MeshRequest {
                 | Acquire(_)
                 | Release(_)
                 | Consumed(_)
-                | Committed
+                | Marker(_)
                 | Errand(_)
                 | Unwait(_)
                 | Unwatch(_)
@@ -106,6 +113,16 @@ impl Message {
             Message::Request(request) => request.is_for_shard(),
             Message::Answer(_) => false,
         }
+    }
+
+    /// Whether the message makes its target a participant, if its post takes a place.
+    pub(crate) fn is_part_of_place(&self) -> bool {
+        use MeshRequest::*;
+        matches!(self, Message::Request(Batch(_) | Fragments(_) | Release(_) | Record(..) | Mark(..)))
+    }
+
+    pub(crate) fn marker(&self) -> Option<&Marker> {
+        if let Message::Request(MeshRequest::Marker(marker)) = self { Some(marker) } else { None }
     }
 
     /// Whether the message carries commands or their results, and nothing else.
@@ -145,7 +162,7 @@ impl Message {
             },
             Message::Request(MeshRequest::Release(release)) => match &release.returned {
                 Returned::Entries(returned) => (1 + returned.entries.list.len(), size_of_val(&returned.changed[..])),
-                Returned::Shard { .. } | Returned::Nothing => (0, 0),
+                Returned::Shard { .. } => (0, 0),
             },
             _ => (0, 0),
         };
@@ -178,7 +195,7 @@ pub(crate) struct Adopted {
     pub is_surplus: bool,
 }
 
-/// The result of work. Answers may show what their sender has changed, so they leave only after it has written its log.
+/// The result of work. Answers leave after their sender has written its log, so that their receiver seldom waits for a commit.
 pub(crate) enum Answer {
     /// A batch that has run.
     Batch(Box<Batch>),
@@ -190,7 +207,7 @@ pub(crate) enum Answer {
     Refused {
         id: PendingId,
     },
-    /// Everything that the transaction wrote or read on this shard is durable, and the shard's invalidations have been sent.
+    /// The shard has got the transaction's release, and has sent its invalidations.
     Confirmed {
         id: PendingId,
     },

@@ -3,9 +3,9 @@
 //! Each core has one mailbox, which it reads in order. A sender collects its messages and posts them together, taking each
 //! mailbox's lock once. So memory and the cost of a turn do not depend on the number of cores.
 //!
-//! **The order of transactions** comes from posting. A post with parts of transactions locks all its mailboxes, in the order of
-//! the cores, before it unlocks the first. Two posts thus have the same order in all mailboxes that they share, and no core can
-//! read its part of a post before all other parts are in place.
+//! **The order of all work** comes from posting. A post locks all its mailboxes, in the order of the cores, before it unlocks the
+//! first. Two posts thus have the same order in all mailboxes that they share, and no core can read its part of a post before all
+//! other parts are in place. Under these locks a post takes its number and, if it needs one, its [place](crate::exchange::commit).
 //!
 //! **Limits.** A core has at most [`IN_FLIGHT_BYTES_MAX`] of commands under way, and [`UNCONSUMED_BYTES_MAX`] of replies towards
 //! each other core, plus one command or reply.
@@ -22,6 +22,7 @@ use crate::core::client::Special;
 use crate::core::connection::Connection;
 use crate::core::counters::MeshCounters;
 use crate::exchange::ConnectionId;
+use crate::exchange::commit::{CommitOrder, Marker, PlaceNeed};
 use crate::reactor::Wake;
 #[cfg(any(test, feature = "predict"))]
 use crate::wait::simulated::{self, Transfer};
@@ -30,6 +31,7 @@ use kvheap::{Account, budget};
 use kvshard::keyspace::ClientId;
 use kvshard::{Args, ShardId};
 use message::{Answer, Event, Job, MeshRequest, Message};
+use smallvec::SmallVec;
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering, fence};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -44,8 +46,26 @@ const UNCONSUMED_BYTES_MAX: usize = 1 << 20;
 /// Unread messages of a mailbox at which the connections that add to them stall.
 const QUEUED_MAX: usize = 1024;
 
-/// Messages with their senders.
-type Queue = VecDeque<(ShardId, Message)>;
+type Queue = VecDeque<Envelope>;
+
+struct Envelope {
+    from: ShardId,
+    /// The number of the post.
+    post: u64,
+    message: Message,
+}
+
+/// What a post needs to know to take a place.
+#[derive(Clone, Copy)]
+pub(crate) struct Placing<'a> {
+    pub order: &'a CommitOrder,
+    /// For what the posting core has done itself.
+    pub own: PlaceNeed,
+    /// The node keeps effects, so work for other shards needs places.
+    pub is_kept: bool,
+    /// The segments note places.
+    pub is_logged: bool,
+}
 
 /// A core's incoming messages, and the means to wake it. Each mailbox has its own cache lines.
 #[repr(align(128))]
@@ -91,18 +111,20 @@ pub(crate) struct Mesh {
     received: Queue,
     /// How many messages were ever taken from the mailbox.
     taken: u64,
+    /// The post of the message that was last handed out.
+    handled_post: u64,
     /// Messages to be posted, with their targets.
     requests: Vec<(ShardId, Message)>,
     answers: Vec<(ShardId, Message)>,
-    grants: Vec<(ShardId, Message)>,
     /// What this core has yet to do for itself, in order.
     events: VecDeque<Event>,
     /// Requests to other cores that await an answer.
     unanswered: usize,
-    /// `requests` has parts of transactions.
-    is_ordered: bool,
-    /// `requests` has one that may show what this core has changed.
-    is_revealing: bool,
+    /// What the next post needs for its requests, and how many transactions it has.
+    need: PlaceNeed,
+    txns: u32,
+    /// It takes a place even if the node keeps no effects.
+    is_place_required: bool,
     peers: Vec<Peer>,
     /// The targets whose `batch` is set.
     open_batches: Vec<ShardId>,
@@ -145,11 +167,12 @@ impl Mesh {
             taken: 0,
             requests: Vec::new(),
             answers: Vec::new(),
-            grants: Vec::new(),
+            handled_post: 0,
             events: VecDeque::new(),
             unanswered: 0,
-            is_ordered: false,
-            is_revealing: false,
+            need: PlaceNeed::None,
+            txns: 0,
+            is_place_required: false,
             open_batches: Vec::new(),
             spare: Pool::default(),
             in_flight_bytes: 0,
@@ -166,7 +189,9 @@ impl Mesh {
 
     /// Adds a command to the batch for `target`.
     #[inline]
-    pub(crate) fn send_command(&mut self, target: ShardId, item: Item, args: Args<'_>) {
+    pub(crate) fn send_command(&mut self, target: ShardId, mut item: Item, args: Args<'_>) {
+        item.rank.txn = self.number_txns(1);
+        self.need_place(item.need());
         let batch = self.peers[target].batch.get_or_insert_with(|| {
             self.open_batches.push(target);
             self.spare.take()
@@ -180,15 +205,25 @@ impl Mesh {
     /// Queues a request, after the commands already batched for `target`, which may be this core.
     pub(crate) fn request(&mut self, target: ShardId, request: MeshRequest) {
         self.end_batch(target);
-        self.is_ordered |= matches!(request, MeshRequest::Fragments(_) | MeshRequest::Acquire(_));
-        self.is_revealing |= !request.is_for_shard();
         self.requests.push((target, Message::Request(request)));
     }
 
-    /// Makes the next post atomic, as if it had parts of a transaction: what follows from one of its messages on any core comes
-    /// after all of them.
-    pub(crate) fn post_atomically(&mut self) {
-        self.is_ordered = true;
+    /// Returns the first of `count` numbers for transactions of the next post.
+    #[inline]
+    pub(crate) fn number_txns(&mut self, count: usize) -> u32 {
+        self.txns += count as u32;
+        self.txns - count as u32
+    }
+
+    /// Has the next post take a place, if the node keeps effects.
+    #[inline]
+    pub(crate) fn need_place(&mut self, need: PlaceNeed) {
+        self.need = self.need.max(need);
+    }
+
+    pub(crate) fn require_place(&mut self) {
+        self.need = PlaceNeed::Writes;
+        self.is_place_required = true;
     }
 
     #[inline]
@@ -209,12 +244,17 @@ impl Mesh {
         }
     }
 
-    /// Sends an answer for which keys stay locked. It need not wait for the log.
+    /// Sends an answer for which keys stay locked. It leaves with the requests, before the log is written.
     pub(crate) fn grant(&mut self, target: ShardId, answer: Answer) {
         match target == self.own {
             true => self.emit(Event::Answer(answer)),
-            false => self.grants.push((target, Message::Answer(answer))),
+            false => self.requests.push((target, Message::Answer(answer))),
         }
+    }
+
+    /// Sends this core an answer that it gets when its next post is out.
+    pub(crate) fn answer_after_post(&mut self, answer: Answer) {
+        self.requests.push((self.own, Message::Answer(answer)));
     }
 
     /// Has every other core run `job`, without waiting for that.
@@ -291,39 +331,39 @@ impl Mesh {
         }
     }
 
-    /// Whether the queued requests may leave before this core has written its log and fed the replication stream.
-    pub(crate) fn may_post_early(&self) -> bool {
-        !self.is_revealing
-    }
-
-    /// Posts all queued messages. Afterwards [`Mesh::next_sleeper`] yields the targets that may not notice them.
-    pub(crate) fn post_all(&mut self) {
+    /// Lets the answers leave with the next post.
+    pub(crate) fn release_answers(&mut self) {
         self.requests.append(&mut self.answers);
-        self.post_grants();
         self.congested.retain(|&target| self.mailboxes[target].queued.load(Ordering::Relaxed) >= QUEUED_MAX);
     }
 
-    /// Whether keys stay locked until the next post.
-    pub(crate) fn delays_locks(&self) -> bool {
-        let is_release = |(_, message): &(ShardId, Message)| matches!(message, Message::Request(MeshRequest::Release(_)));
-        !self.grants.is_empty() || self.requests.iter().any(is_release)
+    /// Has a core woken if it sleeps, although it gets no message.
+    pub(crate) fn rouse(&mut self, core: ShardId) {
+        fence(Ordering::SeqCst);
+        if core != self.own && self.mailboxes[core].asleep.load(Ordering::Relaxed) {
+            self.sleepers.push(Sleeper { core, may_steal: false, commands: 0 });
+        }
     }
 
-    /// Like [`Mesh::post_requests`], with the grants. Call this after the replication stream was fed.
-    pub(crate) fn post_grants(&mut self) {
-        self.requests.append(&mut self.grants);
-        self.post_requests();
+    pub(crate) fn has_requests(&self) -> bool {
+        !self.requests.is_empty() || !self.open_batches.is_empty()
     }
 
-    /// Like [`Mesh::post_all`], without the answers.
-    pub(crate) fn post_requests(&mut self) {
+    /// Posts all messages but the answers. Afterwards [`Mesh::next_sleeper`] yields the targets that may not notice them. Returns
+    /// this core's marker if the caller has to handle it at once: no earlier marker and no work of this post is in its mailbox.
+    #[must_use]
+    pub(crate) fn post_requests(&mut self, placing: Placing<'_>) -> Option<Marker> {
         let _account = Account::Mesh.enter();
         self.unposted_commands = 0;
+        self.txns = 0;
+        let of_requests = std::mem::take(&mut self.need);
+        let of_requests =
+            if std::mem::take(&mut self.is_place_required) || placing.is_kept { of_requests } else { PlaceNeed::None };
         while let Some(target) = self.open_batches.pop() {
             self.end_batch(target);
         }
-        if self.requests.is_empty() {
-            return;
+        if self.requests.is_empty() && placing.own == PlaceNeed::None {
+            return None;
         }
         self.requests.sort_by_key(|(target, _)| *target);
         #[cfg(any(test, feature = "predict"))]
@@ -332,33 +372,45 @@ impl Mesh {
             ..Transfer::default()
         });
         self.counters.messages += self.requests.iter().filter(|(target, _)| *target != self.own).count() as u64;
+
+        let mut targets = SmallVec::<[Target<'_>; 8]>::new();
+        let own = (placing.own != PlaceNeed::None).then_some(self.own);
+        let split = self.requests.partition_point(|(target, _)| *target < self.own);
+        let (before, after) = self.requests.split_at(split);
+        for core in before.iter().map(|(core, _)| *core).chain(own).chain(after.iter().map(|(core, _)| *core)) {
+            if targets.last().is_none_or(|last| last.sleeper.core != core) {
+                let sleeper = Sleeper { core, may_steal: true, commands: 0 };
+                targets.push(Target { sleeper, queue: self.mailboxes[core].lock(), has_work: false });
+            }
+        }
+        let post = if self.requests.is_empty() { 0 } else { placing.order.number_post() };
         let mut messages = self.requests.drain(..).peekable();
-        let mut locked = Vec::new();
-        let first = self.sleepers.len();
-        while let Some(&(core, _)) = messages.peek() {
-            let mailbox = &self.mailboxes[core];
-            let mut sleeper = Sleeper { core, may_steal: true, commands: 0 };
-            let mut queue = mailbox.lock();
-            while let Some((_, message)) = messages.next_if(|(target, _)| *target == core) {
+        for Target { sleeper, queue, has_work } in &mut targets {
+            while let Some((_, message)) = messages.next_if(|(core, _)| *core == sleeper.core) {
                 sleeper.may_steal &= message.is_stealable();
                 sleeper.commands += message.commands();
-                queue.push_back((self.own, message));
+                *has_work |= of_requests != PlaceNeed::None && message.is_part_of_place();
+                queue.push_back(Envelope { from: self.own, post, message });
             }
-            mailbox.queued.store(queue.len(), Ordering::Release);
+        }
+        drop(messages);
+        let own_marker = place(self.own, post, &self.received, &mut targets, of_requests, placing);
+        let first = self.sleepers.len();
+        for Target { sleeper, queue, .. } in &targets {
+            let core = sleeper.core;
+            self.mailboxes[core].queued.store(queue.len(), Ordering::Release);
             if queue.len() >= QUEUED_MAX && !self.congested.contains(&core) {
                 self.congested.push(core);
             }
-            self.posts += usize::from(core != self.own);
-            self.sleepers.extend((core != self.own).then_some(sleeper));
-            locked.extend(self.is_ordered.then_some(queue));
+            self.sleepers.extend((core != self.own).then_some(*sleeper));
         }
-        drop((locked, messages));
-        self.is_ordered = false;
-        self.is_revealing = false;
+        drop(targets);
+        self.posts += self.sleepers.len() - first;
         // Pairs with the fence in `sleep`: either the sleeper sees the message, or this sees that it sleeps.
         fence(Ordering::SeqCst);
         let is_awake = |sleeper: &mut Sleeper| !self.mailboxes[sleeper.core].asleep.load(Ordering::Relaxed);
         self.sleepers.extract_if(first.., is_awake).for_each(drop);
+        own_marker
     }
 
     /// To how many other cores this one has posted since the last call. An estimate: posts are counted, up to the number of
@@ -399,7 +451,7 @@ impl Mesh {
 
     /// Whether messages are waiting to be posted.
     pub(crate) fn has_outgoing(&self) -> bool {
-        !(self.requests.is_empty() && self.answers.is_empty() && self.grants.is_empty() && self.open_batches.is_empty())
+        self.has_requests() || !self.answers.is_empty()
     }
 
     // ---- limits ----
@@ -504,18 +556,29 @@ impl Mesh {
 
     /// Makes a message that is handled only in part the next one again.
     pub(crate) fn put_back(&mut self, from: ShardId, message: Message) {
-        self.received.push_front((from, message));
+        self.received.push_front(Envelope { from, post: self.handled_post, message });
     }
 
     /// The next received message with its sender, if it `fits`.
     #[inline]
     pub(crate) fn next_if(&mut self, fits: impl FnOnce(&Message) -> bool) -> Option<(ShardId, Message)> {
-        self.received.front().filter(|(_, message)| fits(message))?;
+        self.received.front().filter(|next| fits(&next.message))?;
         #[cfg(any(test, feature = "predict"))]
         simulated::transfer(|| {
-            self.received.front().filter(|(from, _)| *from != self.own).map_or_else(Transfer::default, |(_, it)| it.transfer())
+            self.received
+                .front()
+                .filter(|next| next.from != self.own)
+                .map_or_else(Transfer::default, |next| next.message.transfer())
         });
-        self.received.pop_front()
+        let Envelope { from, post, message } = self.received.pop_front()?;
+        self.handled_post = post;
+        Some((from, message))
+    }
+
+    /// The number of the post that has brought the message that is being handled.
+    #[inline]
+    pub(crate) fn handled_post(&self) -> u64 {
+        self.handled_post
     }
 
     /// Whether received messages are not handled yet.
@@ -556,6 +619,47 @@ impl Mesh {
     }
 }
 
+/// A mailbox that a post has locked.
+struct Target<'a> {
+    sleeper: Sleeper,
+    queue: MutexGuard<'a, Queue>,
+    /// The core takes part in the post's place.
+    has_work: bool,
+}
+
+/// Takes the place of a post of core `own`, if it needs one, and adds the markers. See [`Mesh::post_requests`] for the result.
+fn place(
+    own: ShardId,
+    post: u64,
+    received: &Queue,
+    targets: &mut [Target<'_>],
+    of_requests: PlaceNeed,
+    placing: Placing<'_>,
+) -> Option<Marker> {
+    let mut need = of_requests;
+    let mut is_at_once = false;
+    if let Some(target) = targets.iter_mut().find(|target| target.sleeper.core == own).filter(|_| placing.own != PlaceNeed::None)
+    {
+        // What this core has done belongs to the first marker that it handles.
+        let waiting =
+            received.iter().chain(target.queue.iter()).filter_map(|next| next.message.marker()).map(|marker| marker.need).max();
+        if waiting < Some(placing.own) {
+            need = need.max(placing.own);
+            is_at_once = waiting.is_none() && !target.has_work;
+            target.has_work = true;
+        }
+    }
+    let participants = targets.iter().filter(|target| target.has_work).count();
+    if participants == 0 {
+        return None;
+    }
+    let marker = placing.order.take_place(own, participants, need, placing.is_logged);
+    for target in targets.iter_mut().filter(|target| target.has_work && !(is_at_once && target.sleeper.core == own)) {
+        target.queue.push_back(Envelope { from: own, post, message: Message::Request(MeshRequest::Marker(marker)) });
+    }
+    is_at_once.then_some(marker)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -566,12 +670,17 @@ mod tests {
         ShardId::all(cores).map(|_| Mailbox::new(Wake::simulated())).collect()
     }
 
+    fn post(mesh: &mut Mesh, order: &CommitOrder) {
+        assert!(mesh.post_requests(Placing { order, own: PlaceNeed::None, is_kept: false, is_logged: false }).is_none());
+    }
+
     /// Real threads post transactions to all mailboxes at once.
     #[test]
     fn transactions_have_one_order_in_all_mailboxes() {
         const CORES: usize = 4;
         let mailboxes = mailboxes(CORES);
-        let post = |own: ShardId| {
+        let order = CommitOrder::new(CORES);
+        let run = |own: ShardId| {
             let mut mesh = Mesh::new(own, mailboxes.clone());
             for index in 0..20_000 {
                 let from = PendingId { core: own, index, generation: 0 };
@@ -581,16 +690,17 @@ mod tests {
                     check_watch: None,
                     may_be_refused: false,
                     attempt: 0,
-                    awaits_log: false,
+                    rank: Default::default(),
                 };
                 (0..CORES).for_each(|step| {
                     mesh.request(ShardId::at((own.index() + step) % CORES), MeshRequest::Acquire(Box::new(acquire())))
                 });
-                mesh.post_all();
+                post(&mut mesh, &order);
             }
         };
-        std::thread::scope(|scope| ShardId::all(CORES).for_each(|own| drop(scope.spawn(move || post(own)))));
-        let senders = |mailbox: &Mailbox| mailbox.lock().iter().map(|(from, _)| *from).collect::<Vec<_>>();
+        std::thread::scope(|scope| ShardId::all(CORES).for_each(|own| drop(scope.spawn(move || run(own)))));
+        let senders = |mailbox: &Mailbox| mailbox.lock().iter().map(|next| (next.from, next.post)).collect::<Vec<_>>();
+        assert!(senders(&mailboxes[0]).is_sorted_by_key(|(_, post)| post));
         assert!(mailboxes.iter().all(|mailbox| senders(mailbox) == senders(&mailboxes[0])));
     }
 
@@ -603,7 +713,7 @@ mod tests {
         producer.produced(ShardId(1), 1);
         assert!(producer.is_ahead_of(ShardId(1)));
         consumer.consumed(ShardId(0), UNCONSUMED_BYTES_MAX);
-        consumer.post_all();
+        post(&mut consumer, &CommitOrder::new(2));
         producer.receive();
         let Some((ShardId(1), Message::Request(MeshRequest::Consumed(bytes)))) = producer.next_if(|_| true) else {
             panic!("no report")

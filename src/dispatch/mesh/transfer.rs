@@ -4,10 +4,9 @@
 
 use super::pending::PendingId;
 use crate::dispatch::locks::Ticket;
-use crate::exchange::commit::CommitLatch;
-use crate::exchange::durability::{LogEnd, Segment};
-use crate::persistence::spanning::{self, SegmentSeq};
+use crate::exchange::durability::Segment;
 use hashbrown::HashSet;
+use kvreplication::merge::Rank;
 use kvshard::keyspace::journal::Journal;
 use kvshard::keyspace::slot::SlotId;
 use kvshard::keyspace::tracking::Note;
@@ -50,8 +49,8 @@ pub(crate) struct Acquire {
     pub may_be_refused: bool,
     /// How often the transaction was refused before; see [`patience_nanos`](crate::dispatch::queue::patience_nanos).
     pub attempt: u32,
-    /// The grant waits until the shard's changes are durable, as the transaction begins a snapshot, a role or new segments.
-    pub awaits_log: bool,
+    /// The shard fills in the post.
+    pub rank: Rank,
 }
 
 /// A shard has locked what a transaction needs of it, until the transaction's [`Release`].
@@ -64,7 +63,7 @@ pub(crate) struct Grant {
     /// key has changed. A deadline is needed because the transaction may start after the grant is sent, and would then see the
     /// key as expired.
     pub watch_holds_until: i64,
-    pub log_end: LogEnd,
+    pub rank: Rank,
 }
 
 /// What a transaction holds of a shard.
@@ -114,8 +113,8 @@ pub(crate) struct Release {
     pub ticket: Ticket,
     pub returned: Returned,
     /// What the shard has to log, if anything.
-    pub record: Option<Arc<Logged>>,
-    /// The transaction to notify once this shard has sent its invalidations and its log is durable.
+    pub record: Option<Arc<Effects>>,
+    /// The transaction to notify once this shard has sent its invalidations.
     pub confirm: Option<PendingId>,
 }
 
@@ -129,8 +128,6 @@ pub(crate) enum Returned {
         /// Switches the shard's log to a new segment, or off. `None`: no change.
         log_switch: Option<LogSwitch>,
     },
-    /// The keys were locked in place.
-    Nothing,
 }
 
 #[derive(Default)]
@@ -174,23 +171,5 @@ impl Release {
             Granted::Shard(shard) => Returned::Shard { shard, freeze: None, log_switch: None },
         };
         Release::new(ticket, returned)
-    }
-}
-
-/// A transaction's effects, in the form in which its shards' segments record them.
-pub(crate) struct Logged {
-    pub id: spanning::OperationId,
-    /// Per segment: its number, its length in bytes as the transaction saw it, and its effects.
-    pub parts: Vec<(SegmentSeq, u64, Effects)>,
-    /// The shards that have to log something, in order.
-    pub shards: Vec<ShardId>,
-    pub redundancy: spanning::Redundancy,
-    /// `None`: there is only one such shard.
-    pub latch: Option<CommitLatch>,
-}
-
-impl Logged {
-    pub(crate) fn concerns(&self, shard: ShardId) -> bool {
-        self.shards.binary_search(&shard).is_ok()
     }
 }

@@ -156,6 +156,7 @@ impl Gatherings {
         } else {
             asks
         };
+        let is_any_stuck = stuck.locks;
         let due = cores.len() + usize::from(!matches!(asks, AsksPeers::Nothing));
         let may_wait = !parent.is_some_and(|parent| parent.holds_keys) || needs == Needs::Subscribers;
         let needs = if may_wait && !stuck.locks { needs } else { Needs::Nothing };
@@ -181,25 +182,26 @@ impl Gatherings {
             host.core.view.node().gatherings.fetch_add(1, Ordering::SeqCst);
         }
         let gathering_id = (id.index, id.generation);
+        // The order may wait for the keys that a transaction holds, or for a stuck thread.
+        let is_direct = !may_wait || is_any_stuck;
+        let tell = |core: &mut Core, message| {
+            if is_direct { core.view.node().replication.tell_now(message) } else { core.tell_peers(message) }
+        };
         match asks {
             AsksPeers::Nothing if due == 0 => return self.end(host, id),
             AsksPeers::Nothing => {}
-            AsksPeers::Question(question) => host.core.tell_peers(ToPeers::Ask { question, core: own, gathering_id }),
+            AsksPeers::Question(question) => tell(&mut host.core, ToPeers::Ask { question, core: own, gathering_id }),
             AsksPeers::Transfer(transfer) => migrate::send(host, transfer, gathering_id),
-            AsksPeers::Figures => host.core.tell_peers(ToPeers::Publish { core: own, gathering_id }),
+            AsksPeers::Figures => tell(&mut host.core, ToPeers::Publish { core: own, gathering_id }),
         }
         host.mesh.expect_answers(cores.len());
         for (position, &core) in cores.iter().enumerate().filter(|&(_, &core)| core != own) {
             host.mesh.request(core, MeshRequest::Job { target: (id, position), needs: needs.clone(), job: job.clone() });
-            if needs == Needs::Subscribers {
-                host.mesh.post_atomically();
-            }
         }
         // Short searches travel with the rest of the slice.
         let is_urgent = own_part == OwnPart::Together && !self.is_search_below(command, SHORT_SEARCH_NANOS);
-        if is_urgent && cores.len() > 1 && (needs != Needs::Shard || host.mesh.may_post_early()) {
-            host.core.seal_and_feed();
-            host.mesh.post_requests();
+        if is_urgent && cores.len() > 1 {
+            host.post_requests();
             host.mesh.wake_sleepers();
         }
         match cores.iter().position(|&core| core == own) {
@@ -311,8 +313,6 @@ impl Gatherings {
     pub(crate) fn defer(&mut self, core: &mut Core, mesh: &mut Mesh, caller: Caller, reply: Vec<u8>) {
         if caller.is_alive(&core.connections) {
             core.connections[caller.index].stall = Stall::Pending;
-            // The command may be part of a script that has written to this core's shard.
-            core.connections.hold_later_reply(&core.view, caller.session.client);
         }
         if !core.view.node().replication.is_served() {
             return mesh.emit(Event::Settled { caller, reply });

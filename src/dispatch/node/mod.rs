@@ -69,7 +69,7 @@ pub(crate) fn call(
 fn reveal(host: &mut Host, command: &Registered, space: &mut Workspace, until: &Option<Until>) {
     if command.flags().has(Flags::PUBSUB) {
         let events = space.take_events(host.core.store.shard_mut());
-        publish::events(&mut host.core, &mut host.mesh, events, until.clone());
+        publish::events(&mut host.core, &mut host.mesh, events, until.clone().unwrap_or_default());
     }
     match &space.place {
         _ if !command.flags().has(Flags::SHOWS_KEYSPACE) => {}

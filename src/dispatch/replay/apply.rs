@@ -10,14 +10,15 @@
 use crate::core::Core;
 use crate::core::connection::{Connection, Stall};
 use crate::core::connections::Connections;
+use crate::core::journal::Journal;
 use crate::core::reorder::ReplyPlace;
 use crate::core::session::Session;
 use crate::core::view::CoreView;
 use crate::dispatch::clients;
 use crate::dispatch::clients::blocked::BlockedClients;
 use crate::dispatch::group::{Stretch, divide};
-use crate::dispatch::log::LogWriter;
 use crate::dispatch::mesh::Mesh;
+use crate::dispatch::mesh::message::MeshRequest;
 use crate::dispatch::upkeep::spill::Spiller;
 use crate::exchange::ConnectionId;
 use crate::exchange::durability::Mark;
@@ -67,6 +68,8 @@ pub(crate) struct Applier {
     stretches: VecDeque<Stretch>,
     /// Parts consumed but not yet applied: the last reply that each waits for, and its end offset.
     outstanding: VecDeque<(Option<ReplyPlace>, u64)>,
+    /// See [`Journal::marks_taken`].
+    marks_posted: u64,
 }
 
 impl Applier {
@@ -78,6 +81,11 @@ impl Applier {
     /// Every part that was started has been applied.
     fn is_between_parts(&self) -> bool {
         self.current.is_none() && self.outstanding.is_empty()
+    }
+
+    /// The next command could run on this core's shard at once, ahead of the mark in its mailbox.
+    fn awaits_mark(&self, journal: &Journal) -> bool {
+        journal.marks_taken() < self.marks_posted
     }
 
     /// Starts the next part if it is ready, and the previous one has been consumed.
@@ -134,16 +142,22 @@ impl Applier {
         self.queue.push_back((QueuedPart::Mark(mark, checkpoint), 0));
     }
 
-    /// Places the marks that are due.
-    fn place_marks(&mut self, core: &mut Core, mesh: &mut Mesh, log: &mut LogWriter) -> bool {
-        let before = self.queue.len();
-        while let Some((QueuedPart::Mark(mark, checkpoint), _)) = self.queue.front().filter(|_| self.is_between_parts()) {
-            let replication = &core.view.node().replication;
-            let is_valid = replication.is_replica() && !replication.has_gap.load(Ordering::Acquire);
-            log.mark_logs(&core.view, &mut core.store, &mut core.journal, mesh, mark.clone(), checkpoint.filter(|_| is_valid));
-            self.queue.pop_front();
+    /// Posts the mark that is due. All cores place it at the end of one place.
+    fn place_mark(&mut self, Core { view, journal, .. }: &Core, mesh: &mut Mesh) -> bool {
+        let Some((QueuedPart::Mark(mark, checkpoint), _)) =
+            self.queue.front().filter(|_| self.is_between_parts() && !self.awaits_mark(journal))
+        else {
+            return false;
+        };
+        let replication = &view.node().replication;
+        let is_valid = replication.is_replica() && !replication.has_gap.load(Ordering::Acquire);
+        for core in ShardId::all(view.node().cores) {
+            mesh.request(core, MeshRequest::Mark(mark.clone(), checkpoint.filter(|_| is_valid).map(Box::new)));
         }
-        self.queue.len() < before
+        mesh.require_place();
+        self.marks_posted = journal.marks_taken() + 1;
+        self.queue.pop_front();
+        true
     }
 
     /// Ends the stream and discards the parts that have not been started.
@@ -181,7 +195,6 @@ impl Applier {
         &mut self,
         core: &mut Core,
         mesh: &mut Mesh,
-        log: &mut LogWriter,
         spiller: &mut Spiller,
     ) -> (bool, Option<(ConnectionId, Stretch)>) {
         let is_held = core.view.id() == ShardId::FIRST && core.view.node().replication.stream_holds.load(Ordering::Acquire) > 0;
@@ -190,7 +203,7 @@ impl Applier {
         }
         let awaits_tier = spiller.holds_writers(&core.view);
         let (has_advanced, next) = self.apply_parts(core, is_held, mesh.is_full(), awaits_tier);
-        (self.place_marks(core, mesh, log) || has_advanced, next)
+        (self.place_mark(core, mesh) || has_advanced, next)
     }
 
     /// Whether a mark waits for the part that is being consumed.
@@ -206,16 +219,16 @@ impl Applier {
         is_mesh_full: bool,
         awaits_tier: bool,
     ) -> (bool, Option<(ConnectionId, Stretch)>) {
-        let Core { view, store, journal, connections, .. } = core;
+        let Core { view, journal, connections, .. } = core;
         let index = self.connect(view, connections);
         let applied = self.take_applied(&connections[index]);
         if let Some((parts, end)) = applied {
-            journal.tell_peers(view, store, ToPeers::Applied { parts, end });
+            view.node().replication.tell_now(ToPeers::Applied { parts, end });
         }
         // During DEBUG RELOAD or DEBUG LOADAOF on a replica the next part must wait: the data set being loaded would not contain
         // it.
         let is_loading = view.node().persistence.phase() == Phase::Loading;
-        if !is_held && !is_loading && !awaits_tier {
+        if !is_held && !is_loading && !awaits_tier && !self.awaits_mark(journal) {
             self.begin_next();
         }
         let replication = &view.node().replication;

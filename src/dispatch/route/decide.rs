@@ -25,15 +25,11 @@ pub(crate) enum Route {
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Task {
     Command(Shape),
-    /// `is_confined`: the script can use no key that it has not declared.
-    Script {
-        shape: Shape,
-        is_confined: bool,
-    },
+    Script(Shape),
     Exec(Shape),
-    /// A command of the node. `is_harmless`: it may overtake its client's earlier work.
+    /// A command of the node. `may_overlap`: it need not wait for its client's earlier commands.
     Node {
-        is_harmless: bool,
+        may_overlap: bool,
     },
 }
 
@@ -44,7 +40,7 @@ pub(super) struct Shape {
     /// The first kind of group that can run it. `None`: no group can.
     pub kind: Option<GroupKind>,
     pub writes: bool,
-    /// All its keys are on the client's core, and need not wait for a lock or for a save.
+    /// All its keys are on the client's core, and it need not wait for a lock, a save or the client's earlier commands.
     pub is_free: bool,
 }
 
@@ -72,9 +68,7 @@ pub(super) struct ClientFacts {
     /// The kind of group of its unanswered transaction, and whether that group takes more.
     pub joined: Option<GroupKind>,
     pub is_group_open: bool,
-    /// It awaits replies of other cores; and (`awaits_script`) one of them is a script's.
     pub awaits_replies: bool,
-    pub awaits_script: bool,
     /// The client, or its core, has as much under way to other cores as it may.
     pub lacks_credit: bool,
 }
@@ -83,20 +77,18 @@ pub(super) struct ClientFacts {
 pub(super) fn route(task: Task, core: CoreFacts, client: ClientFacts) -> Route {
     let is_first = client.joined.is_none();
     let route = match task {
-        // SCRIPT FLUSH must not overtake a script that is on its way.
-        Task::Node { is_harmless } if is_harmless || (is_first && !client.awaits_script) => Route::Node,
+        Task::Node { may_overlap } if may_overlap || !client.awaits_replies => Route::Node,
         Task::Node { .. } => Route::Wait(WaitsFor::Replies),
-        Task::Command(shape) | Task::Script { shape, .. } | Task::Exec(shape) if is_first && shape.is_free => Route::Local,
+        Task::Command(shape) | Task::Script(shape) | Task::Exec(shape) if shape.is_free => Route::Local,
         Task::Command(shape @ Shape { target: Target::One(shard), .. }) if is_first => {
-            let is_ordered = shard != core.id && keeps_order(shape.writes, core, client);
-            kind_for(shape, core, client).filter(|_| is_ordered).map_or(Route::Remote(shard), Route::Group)
+            let has_events = shape.writes && core.orders_events && (shard != core.id || client.awaits_replies);
+            kind_for(shape, core, client).filter(|_| has_events).map_or(Route::Remote(shard), Route::Group)
         }
-        Task::Script { shape: Shape { target: Target::One(shard), writes, .. }, is_confined } => {
-            // If the shard's core ran it again with all shards, it could overtake commands that this core has for a third one.
-            let may_overtake = shard != core.id && client.awaits_replies && !keeps_its_place(is_confined, writes, core, client);
-            if is_first && !may_overtake { Route::Remote(shard) } else { Route::Wait(WaitsFor::Replies) }
+        Task::Script(Shape { target: Target::One(shard), writes, .. }) => {
+            let follows_events = writes && core.orders_events && client.awaits_replies;
+            if is_first && !follows_events { Route::Remote(shard) } else { Route::Wait(WaitsFor::Replies) }
         }
-        Task::Command(shape) | Task::Script { shape, .. } | Task::Exec(shape) => behind(shape, core, client),
+        Task::Command(shape) | Task::Script(shape) | Task::Exec(shape) => behind(shape, core, client),
     };
     if client.lacks_credit && matches!(route, Route::Remote(_) | Route::Group(_)) { Route::Wait(WaitsFor::Credit) } else { route }
 }
@@ -108,7 +100,7 @@ fn behind(shape: Shape, core: CoreFacts, client: ClientFacts) -> Route {
         (None, None) => Route::Solo(shape.target),
         (None, Some(kind)) => Route::Group(kind),
         (Some(joined), Some(kind)) if joined.includes(kind) && client.is_group_open => Route::Group(joined),
-        (Some(joined), Some(kind)) if !joined.may_retry() && !has_events => Route::Group(kind),
+        (Some(joined), Some(kind)) if joined.may_be_followed() && !has_events => Route::Group(kind),
         (Some(_), _) => Route::Wait(WaitsFor::Replies),
     }
 }
@@ -133,16 +125,10 @@ fn may_group_in_cluster(kind: GroupKind, client: ClientFacts) -> bool {
 }
 
 /// Whether a script travels to its shard in its client's pipeline, like a command. Otherwise the client waits for it.
-pub(super) fn keeps_its_place(is_confined: bool, writes: bool, core: CoreFacts, client: ClientFacts) -> bool {
+pub(super) fn keeps_its_place(is_confined: bool, writes: bool, core: CoreFacts) -> bool {
     // The pause before a slot's handover lets a script pass that only reads. It then has to wait at the shard.
     let may_await_slot = !writes && core.is_in_cluster;
-    is_confined && !may_await_slot && !keeps_order(writes, core, client)
-}
-
-/// Whether a command on one other shard needs a place in the order of transactions. The primary's commands do: a reader must
-/// not see one of them without the earlier ones, whatever their keys are.
-pub(super) fn keeps_order(writes: bool, core: CoreFacts, client: ClientFacts) -> bool {
-    client.is_primary || (writes && core.orders_events)
+    is_confined && !may_await_slot && !(writes && core.orders_events)
 }
 
 #[cfg(test)]
@@ -166,10 +152,9 @@ mod tests {
         let mset = Task::Command(write(Target::Several, Fragments));
         let lmove = Task::Command(write(Target::Several, Keys));
         let dbsize = Task::Command(Shape { writes: false, ..write(Target::AllShards, ScatterRead) });
-        let script = |target, is_confined| Task::Script { shape: write(target, Scripts), is_confined };
-        let reading_script = Task::Script { shape: Shape { writes: false, ..there }, is_confined: true };
-        let ping = Task::Node { is_harmless: true };
-        let script_flush = Task::Node { is_harmless: false };
+        let script = |target| Task::Script(write(target, Scripts));
+        let ping = Task::Node { may_overlap: true };
+        let script_flush = Task::Node { may_overlap: false };
 
         let split = CoreFacts {
             id: own,
@@ -195,11 +180,12 @@ mod tests {
         let solo = Solo(Target::Several);
         let cases = [
             (set_free, split, idle, Local),
-            (set_free, events, full, Local),
+            (set_free, events, idle, Local),
+            (set_locked, split, pipelining, Remote(own)),
             (set_locked, events, primary, Remote(own)),
             (set_there, split, pipelining, Remote(other)),
             (set_there, split, full, Wait(WaitsFor::Credit)),
-            (set_there, split, primary, Group(Fragments)),
+            (set_there, split, primary, Remote(other)),
             (set_there, events, idle, Group(Keys)),
             (get_there, events, idle, Remote(other)),
             (blpop_there, events, idle, Remote(other)),
@@ -217,28 +203,25 @@ mod tests {
             (lmove, cluster, primary, Group(Keys)),
             (dbsize, cluster, idle, Group(ScatterRead)),
             // Behind the client's own transaction.
-            (set_free, split, in_open(AllShards), Group(AllShards)),
-            (set_free, split, in_closed(Keys), Group(Fragments)),
-            (set_free, split, in_closed(Scripts), waits),
-            (set_free, events, in_closed(Keys), waits),
+            (set_locked, split, in_open(AllShards), Group(AllShards)),
+            (set_locked, split, in_closed(Fragments), Group(Fragments)),
+            (set_locked, split, in_closed(Keys), waits),
+            (set_locked, split, in_closed(Scripts), waits),
+            (set_locked, events, in_closed(Fragments), waits),
             (lmove, split, in_open(Fragments), Group(Keys)),
             (blpop_there, split, in_open(Keys), waits),
             // Scripts.
-            (script(there.target, false), split, idle, Remote(other)),
-            (script(there.target, false), split, pipelining, waits),
-            (script(here.target, false), split, pipelining, Remote(own)),
-            (script(there.target, true), split, pipelining, Remote(other)),
-            (script(there.target, true), events, pipelining, waits),
-            (script(there.target, true), split, in_open(Scripts), waits),
-            (reading_script, cluster, pipelining, waits),
-            (script(Target::Several, true), split, idle, Group(Scripts)),
-            (script(Target::Several, true), monitored, idle, solo),
+            (script(there.target), split, pipelining, Remote(other)),
+            (script(here.target), split, pipelining, Remote(own)),
+            (script(there.target), events, pipelining, waits),
+            (script(there.target), split, in_open(Scripts), waits),
+            (script(Target::Several), split, idle, Group(Scripts)),
+            (script(Target::Several), monitored, idle, solo),
             (lmove, monitored, idle, Group(Keys)),
             // Commands of the node.
             (ping, split, in_open(Keys), Node),
-            (script_flush, split, full, Node),
-            (script_flush, split, in_open(Keys), waits),
-            (script_flush, split, ClientFacts { awaits_script: true, ..pipelining }, waits),
+            (script_flush, split, idle, Node),
+            (script_flush, split, pipelining, waits),
         ];
         for (task, core, client, expected) in cases {
             assert_eq!(route(task, core, client), expected, "{task:?}\n{core:?}\n{client:?}");

@@ -14,7 +14,9 @@ use crate::core::client::{Client, Special, Transaction};
 use crate::core::connection::{Connection, GroupKind};
 use crate::core::registry::{Plan, Registered, Run};
 use crate::core::scripts::ScriptCall;
+use crate::core::view::CoreView;
 use decide::{ClientFacts, CoreFacts, Shape, Task};
+use kvshard::command::Group;
 use kvshard::command::{AclCategory, KeyUse};
 use kvshard::keyspace::ClientId;
 use kvshard::keyspace::slot::SlotId;
@@ -56,7 +58,7 @@ impl Router<'_> {
         let target = keys::with_linked(target, command, args, hasher);
         let task = match target {
             // Most commands need no further fact.
-            _ if self.connection.joined.is_none() && self.is_free(command, args, target) => return Route::Local,
+            _ if self.is_free(command, args, target) => return Route::Local,
             Target::Node if command.flags().has(Flags::RUNS_QUEUE) && client.in_multi() => {
                 let transaction = client.transaction.as_deref().expect("the client is in MULTI");
                 if transaction.failed {
@@ -64,9 +66,9 @@ impl Router<'_> {
                 }
                 Task::Exec(self.shape_of_queue(client, transaction, uses))
             }
-            Target::Node => Task::Node { is_harmless: keys::is_harmless(command) },
+            Target::Node => Task::Node { may_overlap: self.may_overlap(command) },
             // It travels in a batch, so no kind of group has to be found.
-            Target::One(_) if self.connection.joined.is_none() && !self.orders_writes() => {
+            Target::One(_) if self.connection.joined.is_none() && !self.core_facts().orders_events => {
                 Task::Command(Shape { target, kind: None, writes: command.flags().has(Flags::WRITE), is_free: false })
             }
             _ => Task::Command(self.shape_of(command, args, target)),
@@ -89,7 +91,7 @@ impl Router<'_> {
         };
         let kind = if target == Target::AllShards { GroupKind::AllShards } else { GroupKind::Scripts };
         let shape = Shape { target, kind: Some(kind), writes: !call.is_read_only, is_free: self.is_free(command, args, target) };
-        decide::route(Task::Script { shape, is_confined }, self.core_facts(), self.client_facts())
+        decide::route(Task::Script(shape), self.core_facts(), self.client_facts())
     }
 
     /// Whether the primary's commands would take the route for which another core has prepared them.
@@ -99,19 +101,31 @@ impl Router<'_> {
         let shape = Shape { target: Target::Several, kind: Some(GroupKind::Fragments), writes: true, is_free: false };
         run.continues(client, self.core.view.hasher())
             && decide::kind_for(shape, self.core_facts(), self.client_facts()) == shape.kind
-            && joined.is_none_or(|joined| !joined.kind.may_retry())
+            && joined.is_none_or(|joined| joined.kind.may_be_followed())
             && !(conditions.monitored || conditions.is_draining || link.closing.has_begun())
             && self.core.view.node().spanning_waiters.load(Ordering::Relaxed) == 0
     }
 
     /// See [`decide::keeps_its_place`].
     pub(crate) fn keeps_its_place(&self, call: &ScriptCall) -> bool {
-        decide::keeps_its_place(call.program.is_confined(), !call.is_read_only, self.core_facts(), self.client_facts())
+        decide::keeps_its_place(call.program.is_confined(), !call.is_read_only, self.core_facts())
     }
 
-    /// Whether the client's writes [keep their order](decide::keeps_order) across shards.
-    pub(crate) fn orders_writes(&self) -> bool {
-        decide::keeps_order(true, self.core_facts(), self.client_facts())
+    /// Whether a node command may begin before its client's earlier commands are answered. A run of PUBLISH commands, or of
+    /// searches, keeps its order in the mailboxes.
+    fn may_overlap(&self, command: &Registered) -> bool {
+        let output = &self.connection.link.output;
+        let is_publish = command.spec.group == Group::PubSub && command.flags().has(Flags::MAY_REPLICATE);
+        keys::is_harmless(command)
+            || (is_publish && output.awaits_publish())
+            || (keys::is_search(command) && output.awaits_only_searches())
+    }
+
+    /// Whether the client's next command may run on this core's shard at once. Other cores may have earlier ones that they have not
+    /// got yet. The only shard has these in its queue, where the client's lock keeps their order.
+    #[inline]
+    fn is_next(&self) -> bool {
+        !self.connection.link.output.awaits_replies() || self.core.view.has_all_keys()
     }
 
     #[inline]
@@ -140,8 +154,7 @@ impl Router<'_> {
             joined: joined.map(|joined| joined.kind),
             is_group_open: joined.is_some_and(|joined| self.groups.is_open(joined)),
             awaits_replies: link.output.awaits_replies(),
-            awaits_script: link.output.awaits_sent_script(),
-            lacks_credit: self.mesh.is_full() || link.output.awaits_enough(),
+            lacks_credit: lacks_credit(&self.core.view, self.mesh, self.connection),
         }
     }
 
@@ -149,6 +162,7 @@ impl Router<'_> {
     #[inline]
     fn is_free(&self, command: &'static Registered, args: Args<'_>, target: Target) -> bool {
         target == Target::One(self.core.view.id())
+            && self.is_next()
             && !self.queue.has_to_queue(&self.core.store, &self.connection.client.session, command, args)
     }
 
@@ -202,7 +216,7 @@ impl Router<'_> {
         if fills > 1 && self.core.view.node().spanning_waiters.load(Ordering::Relaxed) > 0 {
             kind = kind.max(GroupKind::Keys);
         }
-        let is_free = is_own && self.are_free(client, transaction);
+        let is_free = is_own && self.is_next() && self.are_free(client, transaction);
         let several = if kind == GroupKind::AllShards { Target::AllShards } else { Target::Several };
         Shape { target: if is_own { Target::One(own) } else { several }, kind: (!is_solo).then_some(kind), writes, is_free }
     }
@@ -223,4 +237,13 @@ impl Router<'_> {
                 .iter()
                 .any(|(command, args)| self.queue.has_to_queue(&self.core.store, &client.session, command, args.args()))
     }
+}
+
+/// Whether a connection has to wait before it sends more to the shards. Behind a long script it goes on, so that it gets BUSY.
+#[inline]
+pub(crate) fn lacks_credit(view: &CoreView, mesh: &Mesh, connection: &Connection) -> bool {
+    let node = view.node();
+    mesh.is_full()
+        || connection.link.output.awaits_enough()
+        || (node.order.is_lagging() && node.long_scripts.load(Ordering::Relaxed) == 0)
 }

@@ -26,23 +26,21 @@ use crate::core::command::Continuation;
 use crate::core::connections::Connections;
 use crate::core::counters::{Counters, Ending};
 use crate::core::registry::{Registered, Run};
+use crate::core::replay_error;
 use crate::core::scripts::{KEYS_AT, Program, ScriptCall, Scripts};
 use crate::core::session::Session;
 use crate::core::slot_use::{SlotUse, request_bytes};
 use crate::core::store::Store;
 use crate::core::timing::Profiler;
 use crate::core::view::CoreView;
-use crate::core::{Core, replay_error};
 use crate::dispatch::host::Host;
 use crate::dispatch::keys::KeyHint;
 use crate::dispatch::locks::Ticket;
 use crate::dispatch::log::effects::{Savepoint, TxnLog};
-use crate::dispatch::mesh::Mesh;
 use crate::dispatch::mesh::pending::{Caller, PendingId};
 use crate::dispatch::node::gather::Query;
 use crate::dispatch::workspace::{Workplace, Workspace};
 use crate::exchange::ConnectionId;
-use crate::exchange::durability::Undurable;
 use crate::observe::slowlog::SlowEntry;
 use declared::KeySet;
 use kvconfig::Config;
@@ -237,7 +235,7 @@ impl ScriptRunner {
                 running.commit(&mut host.core.store, &mut space);
                 let reply = self.end(host, running, command, args);
                 host.after_command();
-                show_held_messages(&mut host.core, &mut host.mesh, space.undurable);
+                publish::show_when_placed(&host.core.view, &mut host.mesh, space.undurable);
                 OnShard::Replied(reply)
             }
             Stop::Slice if may_suspend(host) => suspend(host, space, running, None),
@@ -496,13 +494,6 @@ fn suspend(host: &mut Host, mut space: Workspace, running: Running, query: Optio
     }
     space.place = Workplace::Taken(host.take_shard());
     OnShard::Suspended(Box::new(Suspended { script: Box::new(running), space, ticket, query }))
-}
-
-/// Delivers what a script on this core's shard has published, once its effects, which are complete now, are on disk.
-pub(crate) fn show_held_messages(core: &mut Core, mesh: &mut Mesh, token: Option<Undurable>) {
-    if token.is_some_and(|token| !core.journal.keep_until_durable(&core.view, &mut core.store, token)) {
-        publish::announce_durable(&core.view, &mut core.connections, &mut core.subscribers, mesh);
-    }
 }
 
 fn refuse(

@@ -21,6 +21,7 @@ use crate::dispatch::script::ScriptRunner;
 use crate::dispatch::workspace::Workspace;
 use crate::exchange::ConnectionId;
 use crate::exchange::durability::Segment;
+use kvreplication::merge::Rank;
 use kvshard::keyspace::KeyHasher;
 use kvshard::keyspace::waiters::Waiter;
 use kvshard::{Shard, ShardId};
@@ -145,9 +146,9 @@ impl Transactions {
         let attempt = plan.attempt;
         let check_watch = plan.task.bodies().next().and_then(Body::watcher);
         let may_be_refused = plan.task.may_fail() || plan.task.kind() != Some(GroupKind::Keys);
-        let awaits_log = matches!(plan.task, Task::Node(_)) || plan.segments.is_some();
+        let rank = Rank { txn: mesh.number_txns(1), ..Rank::default() };
         for (shard, scope) in &plan.locks {
-            let acquire = Acquire { from: id, scope: scope.clone(), check_watch, may_be_refused, attempt, awaits_log };
+            let acquire = Acquire { from: id, scope: scope.clone(), check_watch, may_be_refused, attempt, rank };
             mesh.request(*shard, MeshRequest::Acquire(Box::new(acquire)));
         }
         mesh.expect_answers(due);
@@ -187,6 +188,7 @@ impl Transactions {
 
     /// Goes on with the transactions that were refused, paused or have yielded. Call this once a turn. True if any has gone on.
     pub(crate) fn retry(&mut self, host: &mut Host, scripts: &mut ScriptRunner) -> bool {
+        self.order_awaited_segments(&host.core.view);
         let mut any = !self.yielded.is_empty();
         self.ready.extend(self.yielded.drain(..).map(|id| (id, Wake::Turn)));
         if self.waiting.is_empty() || host.queue.is_frozen() {
@@ -243,8 +245,7 @@ impl Transactions {
         let first_segment = segments.as_ref().and_then(|segments| Some(segments.first()?.seq));
         let mut space = Workspace::open(&host.core.view, &host.core.store, &mut self.spare, grants, segments.is_some());
         if let Some(segments) = segments {
-            let is_blind = task.kind().is_none() && task.bodies().flat_map(Body::commands).all(|(command, _)| command.spec.blind);
-            space.begin_segments(&host.core.view, segments, is_blind);
+            space.begin_segments(&host.core.view, segments);
         }
         match task {
             Task::Client(body, group) => {

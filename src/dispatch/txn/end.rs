@@ -16,12 +16,11 @@ use crate::dispatch::locks::Ticket;
 use crate::dispatch::mesh::Mesh;
 use crate::dispatch::mesh::message::Event;
 use crate::dispatch::mesh::transfer::{LockSet, Release, Returned, Scope};
-use crate::dispatch::script::{self, Restart};
+use crate::dispatch::publish;
+use crate::dispatch::script::Restart;
 use crate::dispatch::upkeep::snapshot;
 use crate::dispatch::workspace::{AllShards, Workplace, Workspace};
 use crate::exchange::ConnectionId;
-use crate::exchange::backup::BackupOrder;
-use crate::exchange::coordinator::Order;
 use crate::exchange::persistence::Saving;
 use crate::persistence::spanning::SegmentSeq;
 use kvshard::Flags;
@@ -102,21 +101,19 @@ impl Transactions {
         let core = &mut host.core;
         match task {
             NodeTask::Call(work) => work(core, &mut host.mesh, shards),
-            NodeTask::Cut(saving) => freeze = snapshot::cut(&core.view, shards, saving),
+            NodeTask::Cut(saving) => freeze = snapshot::cut(core, shards, saving),
             NodeTask::Rewrite { .. } => {
                 let first_kept = first_segment.expect("a rewrite has new segments").0;
-                freeze = snapshot::cut(&core.view, shards, Saving::Rewrite { first_kept });
-            }
-            NodeTask::SealBackup(asker) => {
-                let ends = space.log.as_ref().filter(|_| core.view.is_logging()).map(|log| log.ends(&core.view));
-                let _gone =
-                    core.view.node().to_coordinator.send(Order::Backup(BackupOrder::Seal(asker, ends.unwrap_or_default())));
+                freeze = snapshot::cut(core, shards, Saving::Rewrite { first_kept });
             }
             NodeTask::StopAppending(done) => drop(done),
             NodeTask::Reply(caller, bytes) => answered.last = Some(LastReply::Complete(caller, bytes)),
         }
         core.requests.is_turn_due = true;
-        let commit = Commit { answered, ..self.close(&mut core.store, space, (&locks, tickets), freeze) };
+        if core.journal.note_barrier() {
+            host.post_requests();
+        }
+        let commit = Commit { answered, ..self.close(&mut host.core.store, space, (&locks, tickets), freeze) };
         self.commit(host, commit);
     }
 
@@ -132,7 +129,14 @@ impl Transactions {
         let returned = tickets.into_iter().zip(space.close(store, &mut self.spare, locks, freeze));
         let releases =
             locks.iter().zip(returned).map(|((shard, _), (ticket, returned))| (*shard, Release::new(ticket, returned)));
-        Commit { log: space.log, undurable: space.undurable, events, releases: releases.collect(), ..Commit::default() }
+        Commit {
+            log: space.log,
+            rank: space.rank,
+            undurable: space.undurable,
+            events,
+            releases: releases.collect(),
+            ..Commit::default()
+        }
     }
 
     /// Ends a script that has taken this core's shard: returns the shard, then either answers the client or restarts the script.
@@ -142,7 +146,7 @@ impl Transactions {
             shard.effects.end();
         }
         host.release(Release::new(tickets[0], Returned::Shard { shard, freeze: None, log_switch: None }));
-        script::show_held_messages(&mut host.core, &mut host.mesh, space.undurable);
+        publish::show_when_placed(&host.core.view, &mut host.mesh, space.undurable);
         match end {
             End::RolledBack(restart) => self.restart_script(&mut host.core, &mut host.mesh, body, restart, None),
             _ if space.is_deferred => host.mesh.emit(Event::Deferred { caller: body.caller, reply: out }),

@@ -37,7 +37,7 @@ use crate::dispatch::offload::Offloaded;
 use crate::dispatch::script::{ScriptRunner, Suspended};
 use crate::dispatch::workspace::SpareShards;
 
-use crate::exchange::durability::{Segment, Undurable};
+use crate::exchange::durability::Segment;
 use commit::Answered;
 use kvshard::Error;
 use run::{Run, RunProgress, Suspension};
@@ -62,6 +62,8 @@ pub(crate) struct Transactions {
     ready: VecDeque<(PendingId, Wake)>,
     /// Those that have ordered segments, in the order of the coordinator's answers.
     awaiting_segments: VecDeque<segments::OrderedBy>,
+    /// Those that may not order any yet.
+    awaiting_rewrite: VecDeque<PendingId>,
     spare: SpareShards,
 }
 
@@ -89,7 +91,6 @@ enum Transaction {
     Committing {
         answered: Box<Answered>,
         due: usize,
-        undurable: Option<Undurable>,
     },
 }
 
@@ -225,7 +226,7 @@ impl Transactions {
 
     /// Whether any transaction is waiting to ask for its locks.
     pub(crate) fn has_waiting(&self) -> bool {
-        !self.waiting.is_empty()
+        !self.waiting.is_empty() || !self.awaiting_rewrite.is_empty()
     }
 
     /// Whether a group that needs all shards has been posted, and some shard has yet to answer.

@@ -296,7 +296,7 @@ impl Run {
             Wake::Segments(opened) => {
                 script.iter_mut().for_each(|script| script.repeat_call());
                 self.space.log.iter_mut().for_each(TxnLog::join_parts);
-                self.space.begin_segments(&host.core.view, opened.unwrap_or_default(), false);
+                self.space.begin_segments(&host.core.view, opened.unwrap_or_default());
             }
         }
         if self.body.is_exec() && self.body.caller.origin.is_none() && self.body.caller.is_alive(&host.core.connections) {

@@ -25,6 +25,9 @@ use crate::exchange::persistence::Saving;
 use crate::exchange::phase::Phase;
 use kvshard::Error;
 
+/// With so many sets of segments, a client's transaction that needs another waits for the rewrite that replaces them.
+const SETS_MAX: usize = 64;
+
 /// Who gets a set of segments.
 pub(super) enum OrderedBy {
     Transaction(PendingId),
@@ -51,9 +54,29 @@ impl Transactions {
             self.begin_rewrite(view, mesh, "rewrite");
         } else if task.needs_segments() && view.has_segments() {
             let id = self.all.add(view.id(), Transaction::AwaitingSegments(task));
-            self.order_segments(view, id, false, "a change of all cores");
+            self.awaiting_rewrite.push_back(id);
+            self.order_awaited_segments(view);
         } else {
             self.begin_on_shards(view, connections, mesh, task, None);
+        }
+    }
+
+    /// Orders the segments of clients' transactions, unless there are too many files and a rewrite is on its way.
+    pub(super) fn order_awaited_segments(&mut self, view: &CoreView) {
+        let persistence = &view.node().persistence;
+        let is_rewriting = || {
+            view.config().auto_aof_rewrite_percentage > 0
+                && !persistence.aof().last_failed
+                && persistence.phase() == Phase::Serving
+        };
+        let is_full = |ordered: usize| {
+            view.is_logging() && persistence.earlier_sets(view.node().cores) + ordered >= SETS_MAX && is_rewriting()
+        };
+        while !self.awaiting_rewrite.is_empty()
+            && !is_full(self.awaiting_segments.len())
+            && let Some(id) = self.awaiting_rewrite.pop_front()
+        {
+            self.order_segments(view, id, false, "a change of all cores");
         }
     }
 

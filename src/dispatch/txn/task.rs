@@ -10,7 +10,6 @@ use crate::dispatch::mesh::Mesh;
 use crate::dispatch::mesh::batch::Replies;
 use crate::dispatch::mesh::message::Answer;
 use crate::dispatch::mesh::pending::Caller;
-use crate::exchange::Asker;
 use crate::exchange::persistence::Saving;
 use crossbeam_channel::Sender;
 use kvheap::Account;
@@ -37,8 +36,6 @@ pub(crate) enum NodeTask {
     Rewrite {
         begins_appending: bool,
     },
-    /// Tells the coordinator where the logs end at this instant.
-    SealBackup(Asker),
     /// Switches all logs off, and drops the sender.
     StopAppending(Option<Sender<()>>),
     /// Sends a reply that has waited for all running commands.

@@ -141,7 +141,8 @@ impl CutStream {
 
 /// Makes the cut: every shard starts its snapshot, and the coordinator is told what to expect. Returns the number of the
 /// [last save](Phase::LastSave) during which the shards stay claimed, if this is one.
-pub(crate) fn cut(view: &CoreView, shards: &mut [Box<Shard>], saving: Saving) -> Option<u32> {
+pub(crate) fn cut(core: &mut Core, shards: &mut [Box<Shard>], saving: Saving) -> Option<u32> {
+    let Core { view, store, journal, .. } = core;
     let persistence = &view.node().persistence;
     let flow = Arc::new(Flow::new(view.config().maxmemory));
     let (sender, pieces) = PieceSender::new(flow.clone());
@@ -175,7 +176,7 @@ pub(crate) fn cut(view: &CoreView, shards: &mut [Box<Shard>], saving: Saving) ->
     let position = ((view.is_feeding() || view.node().replication.is_replica()) && !is_within_part).then(|| {
         let (position, at) = bounded(1);
         let for_replicas = matches!(saving, Saving::Replicas { .. });
-        view.node().replication.tell(ToPeers::Cut { for_replicas, position });
+        journal.tell_peers(view, store, ToPeers::Cut { for_replicas, position });
         at
     });
     // Resume the primary's stream if it was paused for this cut.
@@ -198,6 +199,7 @@ pub(crate) fn cut(view: &CoreView, shards: &mut [Box<Shard>], saving: Saving) ->
         pieces,
         flow,
         is_for_commands: form.is_for_commands,
+        is_beside_log: persistence.is_appended(),
         cores,
         databases,
         format,

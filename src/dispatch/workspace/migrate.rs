@@ -141,7 +141,7 @@ pub(crate) fn send(host: &mut Host, mut transfer: Box<Transfer>, gathering_id: (
     let values = || transfer.entries.iter().map(OwnedEntry::value);
     if !values().any(|value| value.outweighs(WEIGHT_MAX)) && values().map(Value::encoding_weight).sum::<usize>() < WEIGHT_MAX {
         transfer.encode(now);
-        return host.core.tell_peers(ToPeers::Migrate { transfer, core, gathering_id });
+        return host.core.view.node().replication.tell_now(ToPeers::Migrate { transfer, core, gathering_id });
     }
     host.offloads.start(&host.core.view, move || {
         transfer.encode(now);

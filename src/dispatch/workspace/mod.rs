@@ -17,6 +17,7 @@ use crate::dispatch::log::effects::TxnLog;
 use crate::dispatch::mesh::transfer::{Grant, Granted, LockSet, LogSwitch, Returned};
 use crate::exchange::coordinator::Order;
 use crate::exchange::durability::{Segment, Undurable};
+use kvreplication::merge::Rank;
 use kvshard::effects::Hidden;
 use kvshard::event::Event as KeyspaceEvent;
 use kvshard::keyspace::Value;
@@ -33,7 +34,9 @@ pub(crate) struct Workspace {
     pub place: Workplace,
     /// The effects so far. `None`: none are kept, or they stay in this core's own shard.
     pub log: Option<TxnLog>,
-    /// Token that keeps others from being told of the effects before they are on disk.
+    /// The rank at which the transaction has asked for its locks.
+    pub rank: Rank,
+    /// Token that keeps subscribers from getting the transaction's messages before its effects have their place.
     pub undurable: Option<Undurable>,
     /// The time for all commands of the present transaction, milliseconds since 1970: no key expires amid a transaction or a script.
     /// `None`: none has run yet.
@@ -82,8 +85,8 @@ impl Workspace {
     ) -> Workspace {
         // New segments are made only for commands that affect all shards, and for cuts, which change nothing.
         let is_divided = view.has_segments() && !has_new_segments;
-        let seen = || grants.iter().map(|grant| (grant.shard_id, grant.log_end)).collect();
-        let log = view.keeps_effects().then(|| TxnLog::new(seen(), view.is_feeding(), is_divided));
+        let rank = grants[0].rank;
+        let log = view.keeps_effects().then(|| TxnLog::new(view.is_feeding(), is_divided));
         let mut place = match grants[0].granted {
             Granted::Shard(_) => {
                 Workplace::All(AllShards { shards: Vec::with_capacity(grants.len()), filled: Vec::new(), segments: None })
@@ -100,16 +103,14 @@ impl Workspace {
                 _ => unreachable!("all shards or none are granted whole"),
             }
         }
-        Workspace { place, log, undurable: view.undurable_transaction(), ..Workspace::default() }
+        Workspace { place, log, rank, undurable: view.undurable_transaction(), ..Workspace::default() }
     }
 
-    /// Makes new segments the node's. The workspace must have all shards. `is_blind`: the commands do not depend on the data that
-    /// they find.
-    pub(crate) fn begin_segments(&mut self, view: &CoreView, segments: Vec<Segment>, is_blind: bool) {
+    /// Makes new segments the node's. The workspace must have all shards.
+    pub(crate) fn begin_segments(&mut self, view: &CoreView, segments: Vec<Segment>) {
         let Workplace::All(all) = &mut self.place else { unreachable!("segments change while one core holds all shards") };
         let persistence = &view.node().persistence;
         let records = view.is_feeding() || !segments.is_empty();
-        self.log.iter_mut().filter(|_| !is_blind).for_each(|log| log.begins_after(persistence.segments()));
         persistence.set_segments(segments.iter().map(|segment| segment.seq).collect());
         if segments.is_empty() {
             // First, so that these orders precede those for the next log.

@@ -5,6 +5,7 @@ use super::{Check, Stop};
 use crate::persistence::aof_reader::{AofItem, AofReader, End};
 use crate::persistence::cut::cut_off;
 use crate::persistence::disk::Disk;
+use crate::persistence::rdb_input::header_fields;
 use crate::persistence::recovery::{Contents, Survey, recover};
 use crate::persistence::spanning::SegmentSeq;
 use kvconfig::structures::os_reason;
@@ -81,6 +82,20 @@ pub(crate) fn read_as_start(path: &Path, range: Range<u64>, segment: Option<Segm
 }
 
 impl Check<'_> {
+    /// Refuses a moment before the base was written. Only an RDB says when that was.
+    pub(super) fn check_coverage(&mut self, base: Option<PathBuf>, files: &[Checked]) -> Result<(), Stop> {
+        let to = self.to_timestamp;
+        let created = base.iter().flat_map(|base| header_fields(base)).find(|(name, _)| name == b"ctime");
+        let is_covered = match created.and_then(|(_, seconds)| kvshard::number::parse_i64(&seconds)) {
+            Some(created) => created <= to,
+            None => files.iter().all(|file| file.end == file.size),
+        };
+        if is_covered || self.has_earlier_timestamp {
+            return Ok(());
+        }
+        self.stop(&format!("The AOF has nothing before timestamp {to}: its base is newer, aborting...\n"))
+    }
+
     /// Also cuts what goes on from the parts that other files have lost, or are about to lose.
     pub(super) fn cut_dependents(&mut self, files: &mut [Checked]) -> Result<(), Stop> {
         let contents: Vec<Contents> = files.iter().filter_map(Checked::contents_after_cut).collect();

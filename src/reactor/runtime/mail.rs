@@ -7,6 +7,8 @@ use super::{OUTPUTS_MAX, Runtime, perform};
 use crate::core::io_queue::Io;
 use crate::dispatch::host::Host;
 use crate::dispatch::upkeep::evict;
+use crate::exchange::commit::PlaceNeed;
+use crate::exchange::replication::Service;
 use crate::reactor::Kernel;
 use crate::reactor::idle::Purpose;
 use crate::wait;
@@ -40,8 +42,8 @@ impl<K: Kernel> Runtime<K> {
     pub(super) fn exchange(&mut self) -> bool {
         loop {
             self.engine.close_groups();
-            if self.engine.host.mesh.has_outgoing() && self.engine.host.mesh.may_post_early() {
-                self.engine.host.mesh.post_requests();
+            if self.engine.host.mesh.has_requests() {
+                self.engine.host.post_requests();
                 self.rouse_sleepers(self.engine.has_turns_due_at_once() || self.engine.host.mesh.has_mail());
             }
             if !(self.read_mail() | self.engine.run_granted_transactions() | self.engine.resume_connections()) {
@@ -109,13 +111,20 @@ impl<K: Kernel> Runtime<K> {
         self.engine.close_groups();
         self.engine.host.send_invalidations();
         let written = self.engine.host.core.journal.log.writes();
+        let core = &mut self.engine.host.core;
+        if core.view.conditions().service != Service::Async
+            && core.connections.io.has(Io::Flush)
+            && core.journal.need(&core.store, Default::default()) == PlaceNeed::Writes
+        {
+            // The replies' barrier goes with the changes, which saves a round.
+            core.journal.ticket(&core.view, &mut core.store);
+        }
+        // Grants and releases leave first, so that their keys do not stay locked while the log is written.
+        self.engine.host.post_requests();
         if !self.engine.host.core.journal.log.is_closed() {
-            self.unlock_early();
             self.serve_log(false);
         }
         evict::publish_candidate(&self.engine.host.core.view, &self.engine.host.core.store);
-        let core = &mut self.engine.host.core;
-        core.journal.feed_before_replies(&core.view, &mut core.store, &core.connections);
         let began = has_work.then(|| self.engine.host.core.view.time.nanos());
         // A client that has its reply may go to another core at once, and must come behind what this core has sent there.
         self.engine.host.post_all();
@@ -127,21 +136,9 @@ impl<K: Kernel> Runtime<K> {
         self.wake_sleepers(has_work);
     }
 
-    /// Posts grants and releases, so that their keys do not stay locked while the log is written.
-    fn unlock_early(&mut self) {
-        let Host { core, mesh, .. } = &mut self.engine.host;
-        if mesh.delays_locks() && mesh.may_post_early() {
-            core.seal();
-            if core.journal.log.has_direct_write(core.view.config().appendfsync) {
-                core.seal_and_feed();
-                mesh.post_grants();
-            }
-        }
-    }
-
     /// Sends the output of the connections that are not about to get more in this turn.
     pub(super) fn flush_replies(&mut self) {
-        let hold = self.engine.host.core.hold_position();
+        let hold = self.engine.host.core.view.node().order.uncommitted();
         let core = &mut self.engine.host.core;
         let mut due = core.connections.io.take(Io::Flush);
         due.retain(|&index| {

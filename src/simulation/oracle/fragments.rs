@@ -161,6 +161,7 @@ impl Oracle {
                 db,
                 resp3,
                 step: Some(id),
+                transaction: whole.group,
                 ..Ran::default()
             });
         }

@@ -2,8 +2,8 @@
 //!
 //! As values are unique and appended, every read of a list shows the order of all writes to it so far. From that follow
 //! edges between blocks: who wrote before whom, who read whose write, who read before whose write; and real time adds: who had ended
-//! before who began. Strictly serializable histories have no cycle in this graph (the list-append check of Kingsbury and
-//! Alvaro's Elle).
+//! before who began. Each connection adds the order in which it has sent its blocks, several at a time. A history with one order has
+//! no cycle in this graph (the list-append check of Kingsbury and Alvaro's Elle).
 
 use crate::harness::{Client, Random, Server, Value, encode, seed};
 use std::collections::{BTreeMap, HashMap};
@@ -11,6 +11,7 @@ use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 const CLIENTS: usize = 6;
+const PIPELINE_MAX: usize = 8;
 const KEYS: usize = 6;
 /// Lists start anew after this many blocks of a client, so that they stay short.
 const BLOCKS_PER_GENERATION: u64 = 150;
@@ -23,6 +24,8 @@ enum Part {
 
 #[derive(Clone, Debug)]
 struct Block {
+    /// A history has each connection's blocks in their order.
+    connection: usize,
     parts: Vec<Part>,
     began: Instant,
     ended: Instant,
@@ -66,9 +69,15 @@ fn request(parts: &[Part], form: Form) -> Vec<u8> {
     encode(&words)
 }
 
-fn perform(client: &mut Client, mut parts: Vec<Part>, form: Form) -> Block {
+/// Sends all blocks before it reads a reply.
+fn perform(client: &mut Client, connection: usize, pipeline: Vec<(Vec<Part>, Form)>) -> Vec<Block> {
     let began = Instant::now();
-    client.send_raw(&request(&parts, form));
+    client.send_raw(&pipeline.iter().flat_map(|(parts, form)| request(parts, *form)).collect::<Vec<_>>());
+    let answered = |(parts, form)| Block { connection, parts: receive(client, parts, form), began, ended: Instant::now() };
+    pipeline.into_iter().map(answered).collect()
+}
+
+fn receive(client: &mut Client, mut parts: Vec<Part>, form: Form) -> Vec<Part> {
     let replies = match form {
         Form::Transaction if parts.len() == 1 => vec![client.reply()],
         Form::Transaction => {
@@ -77,7 +86,6 @@ fn perform(client: &mut Client, mut parts: Vec<Part>, form: Form) -> Block {
         }
         Form::Script { .. } => client.reply().items(),
     };
-    let ended = Instant::now();
     assert_eq!(replies.len(), parts.len(), "{parts:?} are answered {replies:?}");
     for (part, reply) in parts.iter_mut().zip(replies) {
         assert!(!reply.is_error(), "{reply}");
@@ -85,7 +93,7 @@ fn perform(client: &mut Client, mut parts: Vec<Part>, form: Form) -> Block {
             *seen = reply.items().iter().map(|value: &Value| value.text().parse().expect("a number")).collect();
         }
     }
-    Block { parts, began, ended }
+    parts
 }
 
 pub(crate) fn run(server: &mut Server, duration: Duration) {
@@ -99,18 +107,22 @@ pub(crate) fn run(server: &mut Server, duration: Duration) {
                 let (mut done, mut value) = (Vec::new(), index as u64);
                 while Instant::now() < end {
                     let generation = done.len() as u64 / BLOCKS_PER_GENERATION;
-                    let parts = (0..1 + random.below(4))
-                        .map(|_| {
+                    let mut pipeline = Vec::new();
+                    for _ in 0..=random.below(PIPELINE_MAX) {
+                        let is_plain = random.chance(60);
+                        let mut parts = Vec::new();
+                        for _ in 0..if is_plain { 1 } else { 1 + random.below(4) } {
                             let key = format!("list{generation}:{}", random.below(KEYS));
-                            if random.chance(50) {
-                                value += CLIENTS as u64;
+                            value += CLIENTS as u64;
+                            parts.push(if random.chance(50) {
                                 Part::Append { key, value }
                             } else {
                                 Part::Read { key, seen: Vec::new() }
-                            }
-                        })
-                        .collect();
-                    done.push(perform(&mut client, parts, FORMS[index % FORMS.len()]));
+                            });
+                        }
+                        pipeline.push((parts, if is_plain { Form::Transaction } else { FORMS[index % FORMS.len()] }));
+                    }
+                    done.extend(perform(&mut client, index, pipeline));
                 }
                 history.lock().expect("no thread panicked holding it").extend(done);
             });
@@ -124,7 +136,7 @@ pub(crate) fn run(server: &mut Server, duration: Duration) {
     server.check_healthy();
 }
 
-/// Why the history is not strictly serializable, if it is not.
+/// Why the history has no order that agrees with real time and with each connection, if it has none.
 fn check(history: &[Block]) -> Result<(), String> {
     let mut writer: HashMap<u64, usize> = HashMap::new();
     let mut orders: BTreeMap<&str, Vec<u64>> = BTreeMap::new();
@@ -169,6 +181,10 @@ fn check(history: &[Block]) -> Result<(), String> {
                 }
             }
         }
+    }
+    let mut last_of_connection = HashMap::new();
+    for (index, block) in history.iter().enumerate() {
+        edges.extend(last_of_connection.insert(block.connection, index).map(|before| (before, index)));
     }
     edges.retain(|(from, to)| from != to);
     add_real_time(history, &mut edges);
@@ -226,9 +242,18 @@ fn in_a_cycle(mut edges: Vec<(usize, usize)>, nodes: usize) -> Vec<usize> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::sync::atomic::{AtomicUsize, Ordering};
 
+    /// On a connection of its own.
     fn block(parts: Vec<Part>, began_ms: u64, ended_ms: u64, origin: Instant) -> Block {
-        Block { parts, began: origin + Duration::from_millis(began_ms), ended: origin + Duration::from_millis(ended_ms) }
+        static CONNECTIONS: AtomicUsize = AtomicUsize::new(CLIENTS);
+        let connection = CONNECTIONS.fetch_add(1, Ordering::Relaxed);
+        Block {
+            connection,
+            parts,
+            began: origin + Duration::from_millis(began_ms),
+            ended: origin + Duration::from_millis(ended_ms),
+        }
     }
 
     fn append(key: &str, value: u64) -> Part {
@@ -262,5 +287,21 @@ mod tests {
             later(vec![read("x", &[1])]),
         ];
         assert_eq!(check(&sound), Ok(()));
+    }
+
+    #[test]
+    fn a_command_that_overtakes_its_pipeline_is_found() {
+        let origin = Instant::now();
+        let history = |connections: [usize; 2]| {
+            let sent = |connection, part| Block { connection, ..block(vec![part], 0, 10, origin) };
+            [
+                sent(connections[0], append("page", 1)),
+                sent(connections[1], append("pointer", 2)),
+                block(vec![read("pointer", &[2]), read("page", &[])], 0, 10, origin),
+                block(vec![read("page", &[1])], 20, 30, origin),
+            ]
+        };
+        assert!(check(&history([0, 0])).is_err());
+        assert_eq!(check(&history([0, 1])), Ok(()));
     }
 }

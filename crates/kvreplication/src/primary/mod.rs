@@ -238,6 +238,13 @@ impl Primary {
         self.need_backlog(out);
     }
 
+    /// After [`Primary::restore`]: the stream's last bytes, for replicas that have missed them.
+    pub fn restore_backlog(&mut self, recent: &[u8]) {
+        let mut backlog = Backlog::new(self.config.repl_backlog_size, Offset(self.history.offset().0 - recent.len() as u64));
+        backlog.append(recent);
+        self.backlog = Some(backlog);
+    }
+
     pub fn set_upstream(&mut self, upstream: Upstream) {
         self.upstream = upstream;
     }

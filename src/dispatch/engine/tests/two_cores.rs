@@ -25,24 +25,42 @@ fn two_cores() -> ([Engine; 2], ConnectionId) {
 fn replies(cores: &mut [Engine; 2], client: ConnectionId) -> String {
     loop {
         cores.iter_mut().for_each(Engine::finish_work);
-        if !cores[0].host.mesh.has_mail() {
+        if cores.iter().all(|engine| !engine.host.mesh.has_mail()) {
             let out = cores[0].host.core.connections[client].link.output.take_buffer();
             return String::from_utf8_lossy(&out).replace("\r\n", " ");
         }
     }
 }
 
+fn begin_logs(cores: &mut [Engine; 2]) {
+    let persistence = &cores[0].host.core.view.node().persistence;
+    persistence.logging.store(true, std::sync::atomic::Ordering::Release);
+    persistence.set_segments([SegmentSeq(1), SegmentSeq(2)].into());
+    for (engine, seq) in cores.iter_mut().zip(1..) {
+        let file = tempfile::tempfile().expect("a temporary file");
+        engine.host.core.journal.log.switch(Some(Segment { file: file.into(), seq: SegmentSeq(seq), bytes: 0.into() }), false);
+        shard(engine).effects.enabled = true;
+    }
+}
+
+/// Writes what a core has appended, and returns its text.
+fn write_log(engine: &mut Engine) -> String {
+    let Some(LogOperation::Write { bytes, .. }) = engine.host.next_log_operation(false) else { panic!("a write") };
+    let text = String::from_utf8_lossy(&bytes.clone().into_vec()).into_owned();
+    engine.host.log_written(Ok(bytes.len()), bytes);
+    engine.host.post_all();
+    text
+}
+
+fn is_committed(engine: &Engine) -> bool {
+    engine.host.core.view.node().order.uncommitted().is_none()
+}
+
 #[test]
-fn a_stolen_write_is_answered_only_once_it_is_logged() {
-    let ([mut thief, mut sleeper], client) = two_cores();
-    let file = tempfile::tempfile().expect("a temporary file");
-    sleeper
-        .host
-        .core
-        .journal
-        .log
-        .switch(Some(Segment { file: file.into(), seq: SegmentSeq(1), bytes: Default::default() }), false);
-    shard(&mut sleeper).effects.enabled = true;
+fn a_stolen_write_is_committed_only_once_it_is_logged() {
+    let (mut cores, client) = two_cores();
+    begin_logs(&mut cores);
+    let [thief, sleeper] = &mut cores;
     thief.receive(client, b"SET a 1\r\n");
     thief.finish_work();
 
@@ -52,43 +70,54 @@ fn a_stolen_write_is_answered_only_once_it_is_logged() {
         panic!("the thief has run the write")
     };
     assert!(!host.end_stealing(), "the sleeper has to wake for its log");
-    assert!(!thief.host.mesh.has_mail());
+    assert!(thief.host.mesh.has_mail() && !is_committed(thief));
 
     host.log.advance(&mut host.core, &mut host.mesh, |log, now| log.written(now, Ok(bytes.len()), bytes));
-    assert!(host.end_stealing());
-    assert!(thief.host.mesh.has_mail());
+    assert!(host.end_stealing() && is_committed(thief));
 }
 
 #[test]
-fn a_transaction_is_logged_once_and_unlocks_before_the_write_but_is_answered_after_it() {
+fn a_pipeline_whose_first_write_waits_is_not_committed_before_it() {
+    let (mut cores, client) = two_cores();
+    begin_logs(&mut cores);
+    let ticket = cores[1].host.queue.lock_now(b"a");
+    cores[0].receive(client, b"SET a 1\r\nSET b 2\r\n");
+    assert_eq!(replies(&mut cores, client), "");
+    let [first, second] = cores.each_mut().map(write_log);
+    assert!(first.ends_with("b\r\n$1\r\n2\r\n#KV}1/2\r\n") && second == "#KV}1/2+\r\n", "{first}{second}");
+    assert!(!is_committed(&cores[0]));
+
+    cores[1].host.release(Release::new(ticket, Returned::Entries(Default::default())));
+    assert_eq!(replies(&mut cores, client), "+OK +OK ");
+    assert!(write_log(&mut cores[1]).ends_with("a\r\n$1\r\n1\r\n#KV}2\r\n") && is_committed(&cores[0]));
+}
+
+#[test]
+fn a_lone_write_that_waits_holds_up_nobody() {
+    let (mut cores, client) = two_cores();
+    begin_logs(&mut cores);
+    cores[1].host.queue.lock_now(b"a");
+    cores[0].receive(client, b"SET a 1\r\n");
+    let other = crate::core::testing::connect(&mut cores[0].host.core.connections, 10);
+    cores[0].receive(other, b"SET b 2\r\n");
+    assert_eq!(replies(&mut cores, other), "+OK ");
+    write_log(&mut cores[0]);
+    assert!(is_committed(&cores[0]));
+}
+
+#[test]
+fn a_transaction_is_logged_once_and_unlocks_before_the_write_but_is_committed_after_it() {
     for request in ["MSET a first b second\r\n", "MSETNX a first b second\r\n"] {
         let (mut cores, client) = two_cores();
-        let persistence = &cores[0].host.core.view.node().persistence;
-        persistence.logging.store(true, std::sync::atomic::Ordering::Release);
-        persistence.set_segments([SegmentSeq(1), SegmentSeq(2)].into());
-        for (engine, seq) in cores.iter_mut().zip(1..) {
-            let file = tempfile::tempfile().expect("a temporary file");
-            engine
-                .host
-                .core
-                .journal
-                .log
-                .switch(Some(Segment { file: file.into(), seq: SegmentSeq(seq), bytes: 0.into() }), false);
-            shard(engine).effects.enabled = true;
-        }
+        begin_logs(&mut cores);
         cores[0].receive(client, request.as_bytes());
-        let mut logged = String::new();
-        for at in 0..2 {
-            assert_eq!(replies(&mut cores, client), "");
-            assert!(
-                cores.iter_mut().all(|engine| engine.host.queue.locks().is_quiet() && engine.host.core.hold_position().is_some())
-            );
-            assert!(cores[0].host.log.may_sleep(&cores[0].host.core.view, &cores[0].host.core.journal));
-            let Some(LogOperation::Write { bytes, .. }) = cores[at].host.next_log_operation(false) else { panic!("a write") };
-            logged += &String::from_utf8_lossy(&bytes.clone().into_vec());
-            cores[at].host.log_written(Ok(bytes.len()), bytes);
-        }
         assert!(["+OK ", ":1 "].contains(&&*replies(&mut cores, client)));
+        let mut logged = String::new();
+        for engine in &mut cores {
+            assert!(engine.host.queue.locks().is_quiet() && !is_committed(engine));
+            logged += &write_log(engine);
+        }
+        assert!(is_committed(&cores[0]));
         assert_eq!(["first", "second"].map(|value| logged.matches(value).count()), [1, 1]);
     }
 }
@@ -131,7 +160,7 @@ fn exec_follows_an_earlier_unwatch() {
     let ticket = cores[1].host.queue.lock_now(b"{a}locked");
     cores[0].receive(client, b"GET {a}locked\r\nUNWATCH\r\nWATCH b\r\nMULTI\r\nSET {a}free 1\r\nEXEC\r\n");
     assert_eq!(replies(&mut cores, client), "");
-    cores[1].host.release(Release::new(ticket, Returned::Nothing));
+    cores[1].host.release(Release::new(ticket, Returned::Entries(Default::default())));
     assert_eq!(replies(&mut cores, client), "$-1 +OK +OK +OK +QUEUED *1 +OK ");
 }
 

@@ -148,6 +148,11 @@ impl FileWriter {
         });
     }
 
+    /// A further field of the header.
+    pub fn aux(&mut self, name: &[u8], value: &[u8], out: &mut Vec<u8>) {
+        self.append(out, |out, compression| encode_aux(name, value, compression, out));
+    }
+
     /// A library of functions; these stand before the keys.
     pub fn library(&mut self, code: &[u8], out: &mut Vec<u8>) {
         self.append(out, |out, compression| write_library(code, compression, out));

@@ -1,0 +1,122 @@
+//! The host's side of the [one order](crate::exchange::commit): the ranks of its work, its posts, and its parts of places.
+
+use super::Host;
+use crate::core::journal::Overtaken;
+use crate::dispatch::mesh::Placing;
+use crate::exchange::commit::{Marker, PlaceNeed};
+use kvreplication::merge::{Rank, RunKind};
+use std::sync::atomic::Ordering;
+
+#[derive(Default)]
+pub(super) struct Ranking {
+    /// Behind the last work that has arrived.
+    arrived: Rank,
+    /// The rank of what the core does by itself: its own clients' commands, expiry, eviction. It follows `arrived`, but stays
+    /// ahead of a barrier that waits.
+    own: Rank,
+    overtaken: Overtaken,
+    /// A script has the shard, and counts as overtaken.
+    has_script: bool,
+}
+
+impl Host {
+    /// The rank of transaction `txn` of the post that is being handled.
+    #[inline]
+    pub(crate) fn arrive(&mut self, txn: u32) -> Rank {
+        let rank = Rank { post: self.mesh.handled_post(), txn, command: 0 };
+        self.ranking.arrived = self.ranking.arrived.max(rank.end());
+        rank
+    }
+
+    /// The rank for work that this core adds to its own queue.
+    pub(crate) fn next_rank(&self) -> Rank {
+        self.ranking.arrived
+    }
+
+    #[inline]
+    pub(crate) fn begin_run(&mut self, rank: Rank, kind: RunKind) {
+        self.ranking.own = self.ranking.own.max(rank.end());
+        self.core.journal.begin_run(&self.core.store, rank, kind);
+    }
+
+    /// Call this after work with a rank has run, or a message was handled.
+    #[inline]
+    pub(crate) fn end_run(&mut self) {
+        if !self.queue.locks().has_backlog() {
+            self.ranking.own = self.ranking.arrived;
+        }
+        self.core.journal.begin_run(&self.core.store, self.ranking.own, RunKind::OnShard);
+    }
+
+    /// Counts work that has to wait, although its client's later commands go on. `writes`: `None` for other work.
+    pub(super) fn begin_wait(&mut self, writes: Option<bool>) {
+        self.ranking.overtaken.all += usize::from(writes.is_some());
+        self.ranking.overtaken.writes += usize::from(writes == Some(true));
+    }
+
+    pub(super) fn end_wait(&mut self, writes: Option<bool>) {
+        self.ranking.overtaken.all -= usize::from(writes.is_some());
+        self.ranking.overtaken.writes -= usize::from(writes == Some(true));
+    }
+
+    /// Keeps the core open until the shard is back from a script, whose client goes on meanwhile.
+    pub(crate) fn await_script(&mut self) {
+        if self.core.store.shard().is_none() && !std::mem::replace(&mut self.ranking.has_script, true) {
+            self.begin_wait(Some(true));
+        }
+    }
+
+    pub(super) fn end_script(&mut self) {
+        if std::mem::take(&mut self.ranking.has_script) {
+            self.end_wait(Some(true));
+        }
+    }
+
+    pub(crate) fn end_part(&mut self, marker: Marker) {
+        self.core.journal.end_part(&self.core.view, &mut self.core.store, marker, self.ranking.overtaken);
+    }
+
+    /// Whether something has to be posted, or the order has to hear of something.
+    #[inline]
+    pub(crate) fn has_outgoing(&self) -> bool {
+        self.mesh.has_outgoing() || self.core.journal.has_news() || self.need() != PlaceNeed::None
+    }
+
+    #[inline]
+    fn need(&self) -> PlaceNeed {
+        self.core.journal.need(&self.core.store, self.ranking.overtaken)
+    }
+
+    /// Posts the requests and grants. What this core has done so far has its place afterwards.
+    pub(crate) fn post_requests(&mut self) {
+        self.core.seal();
+        let view = &self.core.view;
+        let persistence = &view.node().persistence;
+        // At the start, the cores get their segments one by one.
+        let has_log = persistence.logging.load(Ordering::Acquire)
+            && !(self.core.journal.log.is_closed() && persistence.phase().is_loading());
+        let placing = Placing {
+            order: &view.node().order,
+            own: self.need(),
+            is_kept: has_log || view.is_feeding() || view.config().appendonly,
+            is_logged: has_log && view.node().cores > 1,
+        };
+        if let Some(marker) = self.mesh.post_requests(placing) {
+            self.end_part(marker);
+        }
+    }
+
+    /// Delivers this core's parts, posts all messages, and frees the output that is committed. Call this after the log was written.
+    pub(crate) fn post_all(&mut self) {
+        if self.need() != PlaceNeed::None {
+            self.post_requests();
+        }
+        for core in self.core.journal.deliver(&self.core.view) {
+            self.mesh.rouse(core);
+        }
+        self.mesh.release_answers();
+        self.post_requests();
+        self.log.poll(&mut self.core);
+        self.core.counters.mesh.add(&self.mesh.take_counters());
+    }
+}

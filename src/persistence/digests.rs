@@ -1,0 +1,117 @@
+//! Digests, by which a start tells whether the append-only files are as the node has written them.
+//!
+//! A segment's digest is the CRC-64 of its commands, without the annotations. A [checkpoint](super::checkpoint) has the digest of
+//! its own segment so far. Earlier segments are vouched for by a line in a later one:
+//!
+//! ```text
+//! #KVSUM:<first>-<last> <sum>     of the segments with these sequence numbers
+//! ```
+//!
+//! A core writes that line for its previous segment. After a start it writes one for all that the start has loaded.
+
+use super::recovery::Contents;
+use super::spanning::SegmentSeq;
+use kvshard::codec::crc64::crc64;
+use std::fs::File;
+use std::os::unix::fs::FileExt;
+use std::path::Path;
+
+const PREFIX: &str = "#KVSUM:";
+/// So many bytes at each end of a base stand for it. An RDB ends with its own checksum.
+const BASE_END_BYTES: u64 = 4 << 10;
+
+/// The digests of consecutive segments.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct DigestSum {
+    first: SegmentSeq,
+    last: SegmentSeq,
+    sum: u64,
+}
+
+impl DigestSum {
+    /// `None` without segments.
+    pub(crate) fn of(digests: impl IntoIterator<Item = (SegmentSeq, u64)>) -> Option<DigestSum> {
+        let one = |(segment, digest): (SegmentSeq, u64)| DigestSum {
+            first: segment,
+            last: segment,
+            sum: crc64(digest, &segment.0.to_le_bytes()),
+        };
+        digests.into_iter().map(one).reduce(|all, next| DigestSum { last: next.last, sum: all.sum.wrapping_add(next.sum), ..all })
+    }
+
+    pub(crate) fn line(self) -> Vec<u8> {
+        format!("{PREFIX}{}-{} {:016x}\r\n", self.first.0, self.last.0, self.sum).into_bytes()
+    }
+
+    /// `None`: the annotation is of another kind, or damaged.
+    pub(crate) fn parse(line: &[u8]) -> Option<DigestSum> {
+        let (range, sum) = std::str::from_utf8(line).ok()?.strip_prefix(PREFIX)?.split_once(' ')?;
+        let (first, last) = range.split_once('-')?;
+        Some(DigestSum {
+            first: SegmentSeq(first.parse().ok()?),
+            last: SegmentSeq(last.parse().ok()?),
+            sum: u64::from_str_radix(sum, 16).ok()?,
+        })
+    }
+
+    fn covers(self, segment: SegmentSeq) -> bool {
+        (self.first..=self.last).contains(&segment)
+    }
+
+    /// `None`: a rewrite has replaced these segments.
+    fn holds(self, segments: &[Contents]) -> Option<bool> {
+        let first = segments.partition_point(|own| own.segment < self.first);
+        let covered = segments[first..].iter().take_while(|own| self.covers(own.segment));
+        (self.first >= segments.first()?.segment)
+            .then(|| DigestSum::of(covered.map(|own| (own.segment, own.trail.digest()))) == Some(self))
+    }
+}
+
+/// The index of the first segment from which on the positions in the files hold. Earlier ones were edited, and a later start has
+/// loaded them as they are now. `None`: they were edited since the last start.
+pub(crate) fn first_unedited(segments: &[Contents]) -> Option<usize> {
+    let mut edited: Option<(SegmentSeq, SegmentSeq)> = None;
+    let mut trusted = 0;
+    for own in segments {
+        let wrong_sums = own.trail.sums().iter().filter(|sum| sum.holds(segments) == Some(false));
+        let faults = wrong_sums.map(|sum| sum.first).chain(own.trail.is_edited().then_some(own.segment));
+        if let Some(first) = faults.min() {
+            edited = Some((edited.map_or(first, |(earlier, _)| earlier.min(first)), own.segment));
+        } else if let Some((first, last)) = edited
+            && let Some(sum) =
+                own.trail.sums().iter().find(|sum| sum.covers(first) && sum.covers(last) && sum.holds(segments) == Some(true))
+        {
+            edited = None;
+            trusted = segments.partition_point(|own| own.segment <= sum.last);
+        }
+    }
+    edited.is_none().then_some(trusted)
+}
+
+/// Identifies a base: its sequence number, and a digest of its length and its ends.
+#[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
+pub(crate) struct BaseDigest {
+    pub seq: i64,
+    pub digest: u64,
+}
+
+impl BaseDigest {
+    /// A file that cannot be read has the digest 0.
+    pub(crate) fn of(seq: i64, path: &Path) -> BaseDigest {
+        let read = || {
+            let file = File::open(path).ok()?;
+            let len = file.metadata().ok()?.len();
+            let mut end = vec![0; len.min(BASE_END_BYTES) as usize];
+            [0, len.saturating_sub(BASE_END_BYTES)].into_iter().try_fold(len, |digest, offset| {
+                file.read_exact_at(&mut end, offset).ok()?;
+                Some(crc64(digest, &end))
+            })
+        };
+        BaseDigest { seq, digest: read().unwrap_or(0) }
+    }
+
+    /// Whether the base that is `found` is this one, or that of a later rewrite.
+    pub(crate) fn admits(self, found: BaseDigest) -> bool {
+        self.seq < found.seq || self == found
+    }
+}

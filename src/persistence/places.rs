@@ -1,0 +1,184 @@
+//! How the segments note the [places of the order](crate::exchange::commit), and which prefix of it they hold after a crash.
+//!
+//! ```text
+//! #KV{                        commands of a place follow; absent if this core has none
+//! SET a 1
+//! #KV}<number>[/<parts>][+]   the trailer: all commands so far belong to places up to this one
+//! ```
+//!
+//! Trailers are numbered without gaps across all segments. `parts` is the number of segments that have the trailer, if there are
+//! several. `+`: the core is open, so the order cannot end here, nor anywhere before this core's next trailer without `+`.
+//!
+//! **The rule:** keep the longest prefix of places in which no trailer is missing, and at whose end no core is open.
+//!
+//! A crash takes only the ends of files. So a trailer that is missing although every core has a later one was removed by hand, and is
+//! no reason to cut. Nor is one before commands that stand outside all places: whoever has appended those had loaded everything.
+
+use super::recovery::Contents;
+use super::segment::Line;
+use super::spanning::{SegmentSeq, number};
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::Write;
+
+pub(crate) const OPENING: &[u8] = b"#KV{\r\n";
+const TRAILER: &[u8] = b"#KV}";
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct Trailer {
+    pub number: u64,
+    pub parts: u32,
+    pub is_open: bool,
+}
+
+impl Trailer {
+    pub(crate) fn write(self, out: &mut Vec<u8>) {
+        out.extend_from_slice(TRAILER);
+        out.extend_from_slice(itoa::Buffer::new().format(self.number).as_bytes());
+        if self.parts > 1 {
+            let _infallible = write!(out, "/{}", self.parts);
+        }
+        out.extend_from_slice(if self.is_open { b"+\r\n" } else { b"\r\n" });
+    }
+
+    /// Reads what follows [`TRAILER`]. A number must leave room for the later ones.
+    fn parse(text: &[u8]) -> Option<Trailer> {
+        let closed = text.strip_suffix(b"+");
+        let mut words = closed.unwrap_or(text).splitn(2, |&byte| byte == b'/');
+        let first = number(words.next()?).filter(|first| (1..1 << 62).contains(first))?;
+        let parts = words.next().map_or(Some(1), |parts| number(parts)?.try_into().ok())?;
+        Some(Trailer { number: first, parts, is_open: closed.is_some() })
+    }
+
+    fn stands_alone(self) -> bool {
+        self.parts == 1 && !self.is_open
+    }
+}
+
+/// What one segment says about places.
+#[derive(Clone, Default, PartialEq, Eq, Debug)]
+pub(crate) struct Brackets {
+    closed: Vec<Bracket>,
+    /// The offset of an opening line that has no trailer in this segment.
+    unclosed: Option<u64>,
+    has_foreign_commands: bool,
+    /// The next trailer begins a bracket of its own, as a start may cut the segment here.
+    is_at_boundary: bool,
+}
+
+/// A part of a place, or consecutive places that this segment has alone. The others cannot make a start cut between those.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+struct Bracket {
+    start: u64,
+    /// The offset behind the last trailer.
+    end: u64,
+    first: u64,
+    last: Trailer,
+}
+
+impl Brackets {
+    /// Notes an annotation outside a transaction. False: it is a damaged trailer.
+    pub(crate) fn note_line(&mut self, line: &[u8], offset: u64, end: u64) -> bool {
+        if line == OPENING.trim_ascii_end() {
+            self.unclosed.get_or_insert(offset);
+        } else if let Some(text) = line.strip_prefix(TRAILER) {
+            let Some(trailer) = Trailer::parse(text) else { return false };
+            let start = self.unclosed.take().unwrap_or(offset);
+            let may_join = trailer.stands_alone() && !std::mem::take(&mut self.is_at_boundary);
+            match self
+                .closed
+                .last_mut()
+                .filter(|before| may_join && before.last.stands_alone() && before.last.number + 1 == trailer.number)
+            {
+                Some(before) => *before = Bracket { end, last: trailer, ..*before },
+                None => self.closed.push(Bracket { start, end, first: trailer.number, last: trailer }),
+            }
+        } else {
+            self.is_at_boundary |= self.unclosed.is_none();
+        }
+        true
+    }
+
+    pub(crate) fn note_command(&mut self) {
+        self.has_foreign_commands |= self.unclosed.is_none();
+    }
+
+    fn up_to(&self, bytes: u64) -> &[Bracket] {
+        &self.closed[..self.closed.partition_point(|bracket| bracket.end <= bytes)]
+    }
+}
+
+/// The number of the last trailer that is left after `cuts`; 0: none is.
+pub(crate) fn last_trailer(contents: &[Contents], cuts: &BTreeMap<SegmentSeq, u64>) -> u64 {
+    let last =
+        |own: &Contents| own.brackets.up_to(*cuts.get(&own.segment).unwrap_or(&own.bytes)).last().map(|last| last.last.number);
+    contents.iter().filter_map(last).max().unwrap_or(0)
+}
+
+/// Adds the cuts that leave a prefix of the order. `cuts` has those that are due for other reasons.
+pub(crate) fn cut_to_prefix(contents: &[Contents], cuts: &mut BTreeMap<SegmentSeq, u64>) {
+    let foreign = contents.iter().rposition(|own| own.brackets.has_foreign_commands || own.line.is_none());
+    // Such commands are appended to the last segment of a set.
+    let (accepted, own) = contents.split_at(foreign.map_or(0, |at| at + 1));
+    let Some(Line { cores, .. }) = own.iter().rfind(|own| !own.is_empty()).and_then(|own| own.line) else { return };
+    let own: Vec<(usize, &Contents)> =
+        own.iter().filter_map(|own| Some((own.line.filter(|line| line.cores == cores)?.core, own))).collect();
+    if own.iter().map(|(core, _)| core).collect::<BTreeSet<_>>().len() < cores {
+        return;
+    }
+    let length = |own: &Contents, cuts: &BTreeMap<SegmentSeq, u64>| *cuts.get(&own.segment).unwrap_or(&own.bytes);
+    let mut all: Vec<(usize, Bracket)> = Vec::new();
+    for (core, own) in &own {
+        all.extend(own.brackets.up_to(length(own, cuts)).iter().map(|bracket| (*core, *bracket)));
+    }
+    all.sort_by_key(|(_, bracket)| bracket.first);
+    let first = all.first().map_or(u64::MAX, |(_, bracket)| bracket.first);
+    let earlier = contents.iter().flat_map(|own| own.brackets.up_to(length(own, cuts))).map(|bracket| bracket.last.number);
+    let before = earlier.filter(|number| *number < first).max().unwrap_or(0).max(last_trailer(accepted, cuts));
+    let kept = last_of_prefix(&all, cores, before);
+    for core in 0..cores {
+        let segments = own.iter().filter(|(of, _)| *of == core).map(|(_, own)| *own);
+        // A core's commands at the end of one segment may have their trailer in the next.
+        let mut cut = None;
+        for own in segments.clone() {
+            let brackets = own.brackets.up_to(length(own, cuts));
+            let (staying, going) = brackets.split_at(brackets.partition_point(|bracket| bracket.last.number <= kept));
+            let next = own.brackets.closed.get(brackets.len()).map(|torn| torn.start).or(own.brackets.unclosed);
+            let start = going.first().map(|bracket| bracket.start).or(next).filter(|start| *start < length(own, cuts));
+            cut = cut.filter(|_| staying.is_empty()).or(start.map(|start| (own.segment, start)));
+        }
+        let Some((segment, offset)) = cut else { continue };
+        cuts.insert(segment, offset);
+        cuts.extend(
+            segments.filter(|later| later.segment > segment && !later.is_empty()).map(|later| (later.segment, later.head_bytes)),
+        );
+    }
+}
+
+/// The last trailer of the prefix. `all`: each with its core, by number. `before`: the last trailer before these.
+fn last_of_prefix(all: &[(usize, Bracket)], cores: usize, before: u64) -> u64 {
+    let mut last_of_core = vec![0; cores];
+    for (core, bracket) in all {
+        last_of_core[*core] = bracket.last.number;
+    }
+    let intact = last_of_core.into_iter().min().unwrap_or(0);
+    let mut open = BTreeSet::new();
+    let mut previous = before;
+    let mut kept = before;
+    for parts in all.chunk_by(|(_, one), (_, next)| one.first == next.first) {
+        let Bracket { first, last, .. } = parts[0].1;
+        if first > intact && (first > previous + 1 || parts.len() < last.parts as usize) {
+            break;
+        }
+        for (core, bracket) in parts {
+            _ = if bracket.last.is_open { open.insert(*core) } else { open.remove(core) };
+        }
+        previous = last.number;
+        if open.is_empty() {
+            kept = kept.max(previous);
+        }
+    }
+    kept
+}
+
+#[cfg(test)]
+mod tests;
