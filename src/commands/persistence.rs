@@ -45,8 +45,11 @@ pub(crate) fn refusal(busy: Busy) -> Error {
 /// Only the client that called SAVE waits; Redis makes all clients wait.
 fn save(c: &mut Call<'_>, _r: &mut Reply<'_>) -> Result<Action, Error> {
     let saving = Saving::Foreground(c.asker());
-    c.core.view.node().persistence.begin_save(saving, c.core.view.now() / 1000).map_err(refusal)?;
-    c.core.requests.save(saving);
+    match c.core.view.node().persistence.begin_save(saving, c.core.view.now() / 1000) {
+Ok(()) => c.core.requests.save(saving),
+Err(Busy::Saving(Saving::Rewrite { .. })) => return Ok(Action::NotYet),
+Err(busy) => return Err(refusal(busy)),
+}
     Ok(Action::Await)
 }
 

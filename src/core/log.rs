@@ -50,7 +50,7 @@ use std::time::Duration;
 const SYNC_MS: i64 = 1000;
 const RETRY_MS: i64 = 1000;
 /// Without `always`: how long replies wait for a write that a sync holds up, milliseconds.
-const PATIENCE_MS: i64 = 5;
+const PATIENCE_MS: i64 = 20;
 /// A sync that takes longer than this while writes are queued counts as delayed, as in Redis (`aof_delayed_fsync`), milliseconds.
 const DELAYED_MS: i64 = 2000;
 /// Largest chunk buffer that is kept for reuse, bytes.
@@ -206,10 +206,12 @@ impl Log {
         self.unwritten_sum = sum;
     }
 
-    /// At the start: the digest of what the segment has already, and the sum of all earlier segments.
-    pub(crate) fn continue_digests(&mut self, own: u64, earlier: Option<DigestSum>) {
+    /// At the start: takes the digest of what the segment has already, and the sum of all earlier segments. The first sync of
+    /// `everysec` is due a second later.
+    pub(crate) fn begin(&mut self, now_ms: i64, own: u64, earlier: Option<DigestSum>) {
         self.digest = own;
         self.unwritten_sum = earlier;
+        self.last_sync_ms = now_ms;
     }
 
     /// `None`: logging is off.

@@ -134,7 +134,7 @@ pub(crate) enum ToCore {
     /// The reply for a client whose connection is stalled waiting for it.
     Reply { to: Asker, reply: Vec<u8> },
     /// Log changes to this segment from here on. Sent before any client is served. See
-    /// [`Log::continue_digests`](crate::core::log::Log::continue_digests).
+    /// [`Log::begin`](crate::core::log::Log::begin).
     Append { segment: Box<Segment>, digest: u64, earlier: Option<crate::persistence::digests::DigestSum>, done: Sender<()> },
     /// Switch all logs off, then drop `done`. For the first core, which switches them on again with a new base.
     StopAppending { done: Sender<()> },

@@ -1,4 +1,5 @@
-//! Repairs operations that span segments, after a crash and before anything is loaded.
+//! Decides what is cut from the segments after a crash, before anything is loaded. [`places`] has the rule for the present format. The
+//! rest of this page is about formats up to 11.
 //!
 //! An operation over several shards appends one block to the segment of each. A crash may leave some of these blocks and lose
 //! others, with the tail of their segment. Before anything is loaded the segments are repaired ([`recover`]). If a required block
@@ -24,7 +25,7 @@
 //!
 //! **Order.** An operation's id is drawn from one counter while all its locks are held. Of two operations that touch one key
 //! the first to run therefore has the smaller id, and lost parts are appended in the order of their ids, behind all that the
-//! segment still has and before the next segment of its core. Ids go on from [`Recovery::next_operation`] after a start.
+//! segment still has and before the next segment of its core.
 //!
 //! Knows nothing of files and shards. Damaged annotations are refused, never guessed at.
 

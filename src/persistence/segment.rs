@@ -1,17 +1,15 @@
 //! Encodes what one core appends to its segment: the effects of its shard, as commands.
 //!
-//! Adds what [`Effects`] do not say: `#TS:<seconds>`, at most once a second and if enabled; and, for an operation that spans
-//! segments, one block that begins with the annotation of [`spanning`](super::spanning):
+//! Adds what [`Effects`] do not say: `#TS:<seconds>`, at most once a second and if enabled, SELECT, and the ends of a block:
 //!
 //! ```text
 //! #TS:1700000000\r\n                 ┐ never inside a block: redis-check-aof --truncate-to-timestamp cuts here
 //! SELECT 0                           │
 //! SET a 1                            ┘ a group of one effect needs no block
 //! MULTI
-//!   #KV:17:1/1:…\r\n                   which other segments have a block; redis-server skips the line
-//!   SET a 2                            what the operation does to this shard
+//!   SET a 2
+//!   SET b 2
 //! EXEC
-//! #KVEND:17\r\n
 //! ```
 //!
 //! Does not write to files: bytes are appended to a buffer of the caller.

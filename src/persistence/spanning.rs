@@ -1,4 +1,4 @@
-//! The encoding of operations that span segments.
+//! The encoding of operations that span segments, in formats up to 11. Later ones have [`places`](super::places).
 //!
 //! An operation over several shards appends one block to each shard's segment, with that segment's own effects as its commands. The
 //! block's record names the other segments that have a block (`+`), or holds their effects: see [`Redundancy`]. It also says how long

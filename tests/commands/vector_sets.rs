@@ -141,7 +141,8 @@ fn cas_reaches_no_file() {
         assert_eq!(client.run("WAITAOF 1 1 20000").to_string(), "[:1, :1]");
         for server in [&primary, &replica].into_iter().filter(|server| from == THREE || server.program == ONE) {
             let files = std::fs::read_dir(server.dir.path().join("appendonlydir")).unwrap();
-            let bytes: Vec<u8> = files.flat_map(|file| std::fs::read(file.unwrap().path()).unwrap()).collect();
+            let paths = files.map(|file| file.unwrap().path()).filter(|path| path.extension().is_some_and(|end| end == "aof"));
+            let bytes: Vec<u8> = paths.flat_map(|path| std::fs::read(path).unwrap()).collect();
             let text = String::from_utf8_lossy(&bytes).to_lowercase();
             assert!(text.matches("\nvadd\r").count() == 5 && !text.contains("\ncas\r"), "{:?}: {text}", server.program);
         }

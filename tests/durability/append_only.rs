@@ -134,6 +134,8 @@ fn generated_commands_survive(cores: usize, policy: &str) {
     g.quiet = true;
     let dir = tempfile::tempdir().expect("a temporary directory");
     let server = Server::kvcore(cores, &["--appendonly", "yes", "--appendfsync", policy, "--enable-debug-command", "yes"]);
+    // The flushes would start a rewrite while the files are copied.
+    ok(&mut server.client(), "CONFIG SET auto-aof-rewrite-percentage 0");
     drop(dir);
     let mut client = server.client();
     for round in 0..4 {

@@ -79,7 +79,7 @@ fn an_operation_is_not_completed_on_what_it_has_not_seen() {
     assert_eq!(client.run(&format!("LMOVE {source} {target} LEFT LEFT")), Value::bulk("new"));
     assert_eq!(client.run(&format!("LLEN {source}")), Value::Integer(1));
     let seen = std::fs::read(file).expect("the file");
-    let after_push = seen.windows(7).position(|bytes| bytes == b"\r\nMULTI").expect("a block") as u64 - "*1\r\n$5".len() as u64;
+    let after_push = seen.windows(4).rposition(|bytes| bytes == b"#KV{").expect("a place") as u64;
     // (bytes that the source's file has kept, what is there then)
     for (kept, in_source, in_target) in
         [(kept, vec!["old"], vec![]), (after_push, vec!["new", "old"], vec![]), (seen.len() as u64, vec!["old"], vec!["new"])]
@@ -101,7 +101,7 @@ fn owned(words: &[&str]) -> Vec<String> {
 }
 
 /// Regression: FLUSHALL is in the first core's file only. If a crash took it from there, but later writes of another core were on
-/// disk, the flushed data was back, or an older operation was completed after the FLUSHALL.
+/// disk, the flushed data stood beside these writes.
 #[test]
 fn a_flush_is_there_before_what_came_after_it() {
     let server = Server::kvcore(2, &["--appendonly", "yes", "--appendfsync", "always"]);
@@ -116,11 +116,15 @@ fn a_flush_is_there_before_what_came_after_it() {
         std::fs::File::options().write(true).open(path).and_then(|file| file.set_len(len)).expect("cut");
         copy
     };
-    for (what, copy) in [("FLUSHALL", cut(3, 16)), ("FLUSHALL, half", cut(3, 30)), ("a part of MSET", cut(2, 16))] {
+    let before = [Value::bulk("1"), Value::bulk("1")];
+    let behind = [Value::Null, Value::bulk("2")];
+    let cases =
+        [("FLUSHALL", cut(3, 16), &before), ("FLUSHALL, half", cut(3, 60), &before), ("a part of MSET", cut(2, 16), &behind)];
+    for (what, copy, expected) in cases {
         for _again in 0..2 {
             let after = Server::kvcore(2, &["--appendonly", "yes", "--dir", copy.path().to_str().expect("a path in UTF-8")]);
             let values = after.client().run(&format!("MGET {first} {second}"));
-            assert_eq!(values, Value::Array(vec![Value::Null, Value::bulk("2")]), "{what} was lost:\n{}", after.log());
+            assert_eq!(values.items(), expected, "{what} was lost:\n{}", after.log());
         }
     }
 }

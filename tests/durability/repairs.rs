@@ -69,27 +69,37 @@ fn a_removed_command_changes_nothing_else_whatever_came_after_it() {
     }
 }
 
-/// The start would restore the block at the end of its file, and so delete what was written after it.
+/// Up to format 11. The start would cut the other block, with all that was written after it.
 #[test]
 fn a_block_that_is_removed_from_one_file_only_is_refused() {
-    let mut server = Server::kvcore(2, &[&APPENDS[..], &["--spread-connections", "no"]].concat());
-    let (mut client, [first, second]) = (server.client(), [0, 1].map(|core| key_of(core, 2, "key")));
-    [&first, &second].iter().for_each(|key| ok(&mut client, &format!("SET {key} old")));
-    assert_eq!(client.run(&format!("DEL {first} {second}")), Value::Integer(2));
-    ok(&mut client, &format!("SET {second} new"));
+    let mut server = Server::kvcore(2, &APPENDS);
     shut_down(&mut server);
-    let remove_block = |path: &Path| {
-        edit(path, |text| {
-            [&text[..text.find(&text_of("MULTI")).unwrap()], text.split_once(&text_of("EXEC")).unwrap().1].concat()
-        });
-    };
     let segments = files(&server, ".incr.");
-    remove_block(&segments[1]);
+    let block =
+        [text_of("MULTI"), "#KV:0:1/1:c8d7b9b55b055f0d @1 @2^16 +\r\n".into(), text_of("mset b 2 d 4"), text_of("EXEC")].concat();
+    edit(&segments[0], |_| ["#KVSEGMENT:1/2\r\n", &block, "#KVEND:0\r\n", &text_of("SET b later")].concat());
+    edit(&segments[1], |_| ["#KVSEGMENT:2/2\r\n#KVEND:0\r\n", &text_of("SET a later")].concat());
     let (code, log) = Server::kvcore_to_its_end(server.dir.path(), 2, &APPENDS);
     assert!(code == Some(1) && log.contains("remove the blocks with '#KV:0:' from the other files too"), "{log}");
-    remove_block(&segments[0]);
+    edit(&segments[0], |text| text.replace(&block, ""));
     server.start_again();
-    assert_eq!(server.client().run(&format!("MGET {first} {second}")).items(), ["old", "new"].map(Value::bulk));
+    assert_eq!(server.client().run("MGET a b d").items(), [Value::bulk("later"), Value::bulk("later"), Value::Null]);
+}
+
+#[test]
+fn a_part_that_is_removed_with_its_lines_takes_no_later_write_with_it() {
+    let mut server = Server::kvcore(2, &[&APPENDS[..], &SPLIT].concat());
+    let mut client = server.client();
+    let [first, second] = [0, 1].map(|core| key_of(core, 2, "key"));
+    ok(&mut client, &format!("MSET {first} old {second} old"));
+    assert_eq!(client.run(&format!("DEL {first} {second}")), Value::Integer(2));
+    ok(&mut client, &format!("MSET {{{first}}}later 1 {{{second}}}later 1"));
+    shut_down(&mut server);
+    let part = ["#KV{\r\n", &text_of(&format!("DEL {second}")), "#KV}2/2\r\n"].concat();
+    edit(&files(&server, ".incr.")[1], |text| text.replace(&part, ""));
+    server.start_again();
+    assert_eq!(server.client().run(&format!("MGET {first} {second}")).items(), [Value::Null, Value::bulk("old")]);
+    assert_eq!(server.client().run("DBSIZE"), Value::Integer(3));
 }
 
 #[test]
@@ -97,7 +107,7 @@ fn the_remedy_that_a_start_names_repairs_the_files_and_keeps_what_it_cuts() {
     let damages: [fn(String) -> String; 6] = [
         |text| text[..text.len() - 3].to_owned(),
         |text| text.replacen("*4\r\n", "?4\r\n", 1),
-        |text| text.replacen("#KV:0:1/1:", "#KV:0:1/1:f", 1),
+        |text| text.replacen("#KV}1/", "#KV}f1/", 1),
         |text| text + "#TS:17",
         |text| text + "*0\r\n",
         |text| text.replacen("#KVSEGMENT", "?KVSEGMENT", 1),
@@ -136,7 +146,7 @@ fn the_tool_cuts_a_whole_transaction_also_from_earlier_segments() {
     server.switch_layout();
     ok(&mut server.client(), "SET later 1");
     shut_down(&mut server);
-    edit(&files(&server, ".incr.")[0], |text| text.replacen("#KV:0:1/1:", "#KV:0:1/1:f", 1));
+    edit(&files(&server, ".incr.")[0], |text| text.replacen("#KV}1/", "#KV}f1/", 1));
     check_aof(&server, &["--fix", MANIFEST]);
     server.start_again();
     assert_eq!(server.client().run(&format!("EXISTS {keys} later")), Value::Integer(0), "{}", server.log());
@@ -169,7 +179,8 @@ fn a_segment_is_repaired_by_itself_and_a_start_keeps_what_it_cuts() {
         assert_eq!(server.client().run(&format!("HGET {key} filename")), Value::bulk("1"));
         let kept = files(&server, ".cut-").remove(0);
         assert!((printed + &server.log()).contains(kept.file_name().unwrap().to_str().unwrap()));
-        assert_eq!(std::fs::read_to_string(kept).unwrap() + "1\r\n", text_of(&format!("HINCRBY {key} filename 1")));
+        let command = text_of(&format!("HINCRBY {key} filename 1"));
+        assert_eq!(std::fs::read_to_string(kept).unwrap() + "2\r\n", ["#KV{\r\n", &command, "#KV}2\r\n"].concat());
     }
 }
 

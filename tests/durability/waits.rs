@@ -50,7 +50,9 @@ fn a_script_gets_new_segments_when_it_flushes_and_only_then() {
             replica.follow(server.port);
             replica.linked();
         }
-        let files = |server: &Server| crate::harness::names(&server.dir.path().join("appendonlydir")).len();
+        let files = |server: &Server| {
+            crate::harness::names(&server.dir.path().join("appendonlydir")).iter().filter(|name| name.ends_with(".aof")).count()
+        };
         let before = files(&server);
         assert_eq!(server.client().command(&["EVAL", &format!("-- flush\n{flushes}"), "0", ""]), Value::Integer(1));
         assert_eq!(files(&server), before);

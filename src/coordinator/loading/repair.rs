@@ -6,7 +6,7 @@
 //! 1. an incomplete tail is truncated (`aof-load-truncated yes`). Redis truncates only the last file, as it writes to one at a
 //!    time. A killed kvcore can leave a torn tail in as many files as it had cores, so each core's last non-empty file may have
 //!    one, but no other file. The same files may have a corrupt tail, up to `aof-load-corrupt-tail-max-size`;
-//! 2. an operation of which a file has lost its part is truncated from the others with everything after it, or completed from them (see
+//! 2. a place of which a file has lost its part is truncated from the others, with everything after it (see
 //!    [`recovery`](crate::persistence::recovery)).
 //!
 //! Afterwards redis-server would load the same data from the files. Intact files are not modified, and whatever is truncated is
