@@ -46,10 +46,10 @@ pub(crate) fn refusal(busy: Busy) -> Error {
 fn save(c: &mut Call<'_>, _r: &mut Reply<'_>) -> Result<Action, Error> {
     let saving = Saving::Foreground(c.asker());
     match c.core.view.node().persistence.begin_save(saving, c.core.view.now() / 1000) {
-Ok(()) => c.core.requests.save(saving),
-Err(Busy::Saving(Saving::Rewrite { .. })) => return Ok(Action::NotYet),
-Err(busy) => return Err(refusal(busy)),
-}
+        Ok(()) => c.core.requests.save(saving),
+        Err(Busy::Saving(Saving::Rewrite { .. })) => return Ok(Action::NotYet),
+        Err(busy) => return Err(refusal(busy)),
+    }
     Ok(Action::Await)
 }
 

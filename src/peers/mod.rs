@@ -243,7 +243,7 @@ impl<T: Transport> Peers<T> {
             ToPeers::Feed { effects, ends, until, awaited } => {
                 let bytes = effects.iter().map(|ranked| ranked.effects.total_bytes()).sum();
                 self.context.node.replication.queued_bytes.fetch_sub(bytes, Ordering::Relaxed);
-                if let Some(merged) = kvreplication::merge::merge(&effects) {
+                for merged in kvreplication::merge::merge(&effects) {
                     #[cfg(test)]
                     crate::core::trace::tell(crate::core::trace::Event::Streamed(&merged));
                     self.machine.feed(merged);

@@ -19,7 +19,7 @@ fn flushes_do_not_pile_up_segments() {
         assert!(client.pipeline(&pipeline).iter().all(|reply| *reply == Value::ok()));
         let manifest = fs::read_to_string(server.dir.path().join("appendonlydir/appendonly.aof.manifest")).expect("a manifest");
         assert!(manifest.matches("type i").count() <= 70 * CORES, "{manifest}");
-ok(&mut client, "SAVE");
+        ok(&mut client, "SAVE");
     }
     server.kill();
     server.start_again();

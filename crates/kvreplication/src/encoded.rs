@@ -7,6 +7,12 @@ use kvshard::effects::{Effect, write_groups};
 use kvshard::effects::{Sink, select, write_command};
 use kvshard::rope::Rope;
 
+/// The room for one batch, and the length from which it takes no further group. Larger blocks of ever different sizes would not be reused.
+const BATCH_BYTES: usize = 64 << 10;
+const BATCH_BYTES_MIN: usize = BATCH_BYTES - BATCH_BYTES / 16;
+/// At least what MULTI and EXEC take.
+const GROUP_BYTES: usize = 32;
+
 /// Effects as bytes of the stream. Only the SELECT of their first database is missing, as it depends on what precedes them.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Encoded {
@@ -26,6 +32,23 @@ impl Encoded {
         let mut bytes = Vec::with_capacity(bytes).into();
         write_groups(effects, &mut selected, &mut bytes);
         Some(Encoded { bytes, first_db, last_db: selected.unwrap_or(first_db) })
+    }
+
+    /// Like [`Encoded::of`], in batches of whole groups.
+    pub fn batches<'a>(effects: impl Iterator<Item = Effect<'a>>, mut bytes: usize) -> Vec<Encoded> {
+        let mut effects = effects.peekable();
+        let mut batches = Vec::new();
+        loop {
+            let mut len = 0;
+            let batch = std::iter::from_fn(|| {
+                let next = effects.next_if(|next| !next.opens_group || len < BATCH_BYTES_MIN)?;
+                len += next.resp.len() + if next.opens_group { 0 } else { GROUP_BYTES };
+                Some(next)
+            });
+            let Some(batch) = Encoded::of(batch, bytes.min(BATCH_BYTES)) else { return batches };
+            bytes = bytes.saturating_sub(batch.bytes_len());
+            batches.push(batch);
+        }
     }
 
     /// Like [`Encoded::of`], for the effects of one shard.
@@ -91,6 +114,23 @@ mod tests {
         let text: String = stream.pieces().map(|piece| String::from_utf8_lossy(piece.bytes)).collect();
         let lines: Vec<&str> = text.split("\r\n").filter(|line| !line.starts_with(['*', '$'])).collect();
         lines.join(" ")
+    }
+
+    #[test]
+    fn batches_make_the_same_stream_as_one_piece() {
+        let long = format!("SET a {}", "v".repeat(5000));
+        let effects = groups(&[&[(0, &*long)][..], &[(3, &long), (0, "DEL c")]].repeat(20));
+        let batches = Encoded::batches(effects.iter(), effects.logged_len());
+        assert_eq!(batches.len(), 4);
+        let stream = |pieces: &[Encoded]| {
+            let mut stream = Rope::default();
+            let mut selected = None;
+            for piece in pieces {
+                piece.write_to(&mut selected, &mut stream);
+            }
+            words(&stream)
+        };
+        assert_eq!(stream(&batches), stream(&[Encoded::groups(&effects).unwrap()]));
     }
 
     #[test]

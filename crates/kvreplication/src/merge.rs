@@ -7,13 +7,15 @@
 //! those. So where the ranks differ from the order of execution, the merge looks at the keys, and keeps each key's changes in the order in
 //! which they were made. A replica thus gets the primary's data, whatever the ranks are.
 //!
-//! The cost is a sort of runs that are nearly in order, and one copy of the effects.
+//! The cost is a merge or sort of runs that are nearly in order, and one copy of the effects.
 
 use crate::encoded::Encoded;
 use kvshard::ShardId;
 use kvshard::command::key_uses;
 use kvshard::effects::{Effect, Effects};
-use std::collections::HashMap;
+use std::cmp::Reverse;
+use std::collections::binary_heap::PeekMut;
+use std::collections::{BinaryHeap, HashMap};
 use std::ops::Range;
 
 /// How often the keys are looked at. Each pass moves the rest of a transaction behind what one of its fragments has to follow.
@@ -88,18 +90,15 @@ impl Unit {
     }
 }
 
-/// The stream's bytes for `all`, in which each key's changes are in the order of their execution. `None`: there are no effects.
-pub fn merge(all: &[RankedEffects]) -> Option<Encoded> {
+/// The stream's bytes for `all`, in which each key's changes are in the order of their execution.
+pub fn merge(all: &[RankedEffects]) -> Vec<Encoded> {
     let bytes = all.iter().map(|ranked| ranked.effects.logged_len()).sum();
-    let effects = all.iter().flat_map(|ranked| ranked.effects.iter());
     let is_in_order = is_in_order(all);
-    let is_plain =
-        |ranked: &RankedEffects| ranked.core == all[0].core && ranked.runs.iter().all(|run| run.kind == RunKind::OnShard);
-    if is_in_order && all.iter().all(is_plain) {
-        return Encoded::of(effects, bytes);
+    if is_in_order && all.iter().flat_map(|ranked| &ranked.runs).all(|run| run.kind == RunKind::OnShard) {
+        return Encoded::batches(by_rank(all), bytes);
     }
     let mut flat = Vec::with_capacity(all.iter().map(|ranked| ranked.effects.len()).sum());
-    flat.extend(effects);
+    flat.extend(all.iter().flat_map(|ranked| ranked.effects.iter()));
     let mut units = units(all, &flat);
     if !is_in_order {
         for _ in 0..PASSES_MAX {
@@ -120,7 +119,25 @@ pub fn merge(all: &[RankedEffects]) -> Option<Encoded> {
             effect.opens_group = nth == 0;
         }
     }
-    Encoded::of(merged.into_iter(), bytes)
+    Encoded::batches(merged.into_iter(), bytes)
+}
+
+/// Interleaves effects that are in order on each core. Runs of one rank keep the order of `all`.
+fn by_rank(all: &[RankedEffects]) -> impl Iterator<Item = Effect<'_>> {
+    let mut effects = Vec::from_iter(all.iter().map(|ranked| ranked.effects.iter()));
+    let first_run = |(source, ranked): (usize, &RankedEffects)| Some(Reverse((ranked.runs.first()?.rank, source, 0)));
+    let mut next_runs = BinaryHeap::from_iter(all.iter().enumerate().filter_map(first_run));
+    let sources = std::iter::from_fn(move || {
+        let mut first = next_runs.peek_mut()?;
+        let Reverse((_, source, at)) = *first;
+        let runs = &all[source].runs;
+        match runs.get(at + 1) {
+            Some(next) => *first = Reverse((next.rank, source, at + 1)),
+            None => _ = PeekMut::pop(first),
+        }
+        Some(std::iter::repeat_n(source, runs[at].end - runs[..at].last().map_or(0, |before| before.end)))
+    });
+    sources.flatten().map_while(move |source| effects[source].next())
 }
 
 /// Whether every core has made its effects in the order of their ranks, and none has changed another's keys.
@@ -249,7 +266,7 @@ mod tests {
 
     #[track_caller]
     fn check(all: &[RankedEffects], expected: &[&str]) {
-        let [_, stream] = merge(all).expect("there are effects").into_stream(&mut Some(0));
+        let [_, stream] = merge(all).remove(0).into_stream(&mut Some(0));
         let mut right = Vec::new();
         for line in expected {
             write_command(&mut right, ArgsBuf::from_line(line).args().iter());

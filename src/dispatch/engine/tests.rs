@@ -322,7 +322,7 @@ fn a_transaction_follows_what_its_core_did_in_the_replication_stream() {
     let mut stream = Rope::default();
     for message in to_peers.try_iter() {
         let ToPeers::Feed { effects, .. } = message else { continue };
-        kvreplication::merge::merge(&effects).expect("there are effects").write_to(&mut Some(0), &mut stream);
+        kvreplication::merge::merge(&effects)[0].write_to(&mut Some(0), &mut stream);
     }
     let text = String::from_utf8_lossy(stream.tail());
     let values: Vec<&str> = text.lines().filter(|line| ["before", "after"].contains(line)).collect();

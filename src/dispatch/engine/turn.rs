@@ -26,6 +26,7 @@ impl Engine {
         let host = &mut self.host;
         host.core.counters.turns += 1;
         host.core.requests.is_turn_due = false;
+        host.slice.set_replicated(host.core.view.node().replication.has_online_replicas());
         host.begin_slice();
         host.slice.begin_replies(host.core.view.time.last_stamp());
         host.core.refresh_conditions();
@@ -188,7 +189,11 @@ impl Engine {
 
     /// Records a sleep that has just ended.
     pub(crate) fn note_sleep(&mut self, nanos: u64) {
-        self.balancer.slept += nanos;
+        // A core that waits for the other threads has no time for more clients.
+        let awaits_commit = !self.host.log.is_at_rest() && !self.host.core.view.config().syncs_always();
+        if !awaits_commit {
+            self.balancer.slept += nanos;
+        }
         if self.host.mesh.has_commands_in_flight() {
             self.host.core.counters.stalled_nanos += nanos;
         }

@@ -24,6 +24,10 @@ const WRITE_NANOS: u64 = 2 * MAILBOX_NANOS;
 /// times as much as the others. Short in tests, so that the simulated node sends amid its input.
 const REPLIES_NANOS: u64 = if cfg!(test) { 6 * SLICE_NANOS_MIN } else { TURN_NANOS_MAX };
 
+/// The same, and the longest slice, while replies wait for the replication stream. The peers thread and the clients then work on the
+/// first requests of a turn while the core runs the next.
+const REPLICATED_NANOS: u64 = REPLIES_NANOS / 4;
+
 /// An exponential moving average of durations.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Average(u64);
@@ -54,6 +58,7 @@ pub(crate) struct Slice {
     nanos_min: u64,
     ends_at: u64,
     flushes_at: u64,
+    is_replicated: bool,
     /// What it takes to write the log and to post at the end of a slice.
     overhead: Average,
     /// What a command that this core has sent takes on its shard.
@@ -67,12 +72,21 @@ impl Slice {
     pub(crate) fn new(has_all_keys: bool) -> Slice {
         let nanos = if has_all_keys { TURN_NANOS_MAX } else { SLICE_NANOS_MIN };
         let none = Average::default();
-        Slice { nanos, nanos_min: nanos, ends_at: 0, flushes_at: 0, overhead: none, command: none, transaction: none }
+        Slice {
+            nanos,
+            nanos_min: nanos,
+            ends_at: 0,
+            flushes_at: 0,
+            is_replicated: false,
+            overhead: none,
+            command: none,
+            transaction: none,
+        }
     }
 
     #[inline]
     pub(crate) fn begin(&mut self, now: u64) {
-        self.ends_at = now + self.nanos;
+        self.ends_at = now + if self.is_replicated { self.nanos.min(REPLICATED_NANOS) } else { self.nanos };
     }
 
     #[inline]
@@ -80,10 +94,16 @@ impl Slice {
         now >= self.ends_at
     }
 
+    /// Notes whether the node has replicas online.
+    #[inline]
+    pub(crate) fn set_replicated(&mut self, is_replicated: bool) {
+        self.is_replicated = is_replicated;
+    }
+
     /// Notes that the core begins to collect replies.
     #[inline]
     pub(crate) fn begin_replies(&mut self, now: u64) {
-        self.flushes_at = now + REPLIES_NANOS;
+        self.flushes_at = now + if self.is_replicated { REPLICATED_NANOS } else { REPLIES_NANOS };
     }
 
     #[inline]
