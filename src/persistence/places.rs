@@ -120,8 +120,12 @@ pub(crate) fn cut_to_prefix(contents: &[Contents], cuts: &mut BTreeMap<SegmentSe
     // Such commands are appended to the last segment of a set.
     let (accepted, own) = contents.split_at(foreign.map_or(0, |at| at + 1));
     let Some(Line { cores, .. }) = own.iter().rfind(|own| !own.is_empty()).and_then(|own| own.line) else { return };
-    let own: Vec<(usize, &Contents)> =
-        own.iter().filter_map(|own| Some((own.line.filter(|line| line.cores == cores)?.core, own))).collect();
+    // A start with another number of cores has repaired what came before it.
+    let other = own.iter().rposition(|own| !own.is_empty() && own.line.is_some_and(|line| line.cores != cores));
+    let own: Vec<(usize, &Contents)> = own[other.map_or(0, |at| at + 1)..]
+        .iter()
+        .filter_map(|own| Some((own.line.filter(|line| line.cores == cores)?.core, own)))
+        .collect();
     if own.iter().map(|(core, _)| core).collect::<BTreeSet<_>>().len() < cores {
         return;
     }

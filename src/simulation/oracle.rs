@@ -649,7 +649,10 @@ impl Oracle {
         let Request { client, command, args, db, .. } = request;
         self.begin_transaction(client);
         let mut uses = Vec::new();
-        if kvshard::command::key_uses(&command.spec, args, &mut uses).is_ok() {
+        // A client that has waited for several keys is served from one.
+        if kvshard::command::key_uses(&command.spec, args, &mut uses).is_ok()
+            && (uses.len() == 1 || !command.spec.flags.has(kvshard::Flags::BLOCKING))
+        {
             for used in uses {
                 self.precedence.access(self.transaction, args.at(used.index));
             }

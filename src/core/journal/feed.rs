@@ -170,6 +170,11 @@ impl Journal {
         self.feed.part.is_barrier
     }
 
+    /// Whether such messages still wait for their marker.
+    pub(crate) fn has_barrier(&self) -> bool {
+        self.feed.part.is_barrier
+    }
+
     /// Places a mark behind this core's part of the place that is being handled.
     pub(crate) fn mark_at_marker(&mut self, mark: Arc<Mark>, checkpoint: Option<Checkpoint>) {
         self.feed.mark = Some((mark, checkpoint));

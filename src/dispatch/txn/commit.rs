@@ -60,8 +60,10 @@ impl Transactions {
         let own = host.core.view.id();
         let Recorded { whole, parts } = log.map(|log| log.finish(&host.core.view)).unwrap_or_default();
         let switches_logs = matches!(&releases[0].1.returned, Returned::Shard { log_switch: Some(_), .. });
-        let has_changes = whole.is_some() || !parts.is_empty() || switches_logs;
-        let is_posted = has_changes && (switches_logs || releases.iter().any(|(shard, _)| *shard != own));
+        let has_changes = whole.is_some() || !parts.is_empty();
+        // What this core's shard does after a cut must follow the marker that ends the cut's part.
+        let is_posted =
+            switches_logs || host.core.journal.has_barrier() || (has_changes && releases.iter().any(|(shard, _)| *shard != own));
         match whole {
             Some(whole) if is_posted => host.mesh.request(own, MeshRequest::Record(rank, whole)),
             Some(whole) => host.core.journal.add_transaction(&host.core.view, &mut host.core.store, rank, &whole),

@@ -79,6 +79,12 @@ fn the_order_does_not_end_while_a_core_is_open() {
 }
 
 #[test]
+fn sets_of_another_number_of_cores_leave_no_gap() {
+    let sets = [segments(2, &["{ a 1", ""]), segments(3, &["{ a 2", "", ""]), segments(2, &["{ a 3", ""])].concat();
+    assert_eq!(repaired(sets.clone()), (sets, 3));
+}
+
+#[test]
 fn a_part_may_end_in_the_next_set() {
     let whole = ["{ a 1 { a", "", "2/2", "2/2 { b 3"];
     check(&whole, &whole, 3);
