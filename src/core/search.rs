@@ -95,6 +95,8 @@ struct ShardSearch {
     hasher: KeyHasher,
     /// The graphs that the snapshot under way still lacks, each with its position in `indexes`.
     unsaved: Vec<(usize, GraphWriter)>,
+    /// See [`await_graphs`].
+    awaits_graphs: bool,
     /// `None` in all shards but the first.
     published: Option<Arc<Newest<Catalog>>>,
     /// The last ones that the upkeep has waited for.
@@ -169,6 +171,7 @@ fn install(node: &Node, id: ShardId, shard: &mut Shard, indexes: Vec<Indexes>) {
         indexes,
         hasher: shard.hasher.clone(),
         unsaved: Vec::new(),
+        awaits_graphs: false,
         published,
         fetches: Fetches::default(),
     };
@@ -200,9 +203,16 @@ pub(crate) fn adopt_loaded(node: &Node, id: ShardId, shard: &mut Shard, catalog:
     }
 }
 
+/// Links no vector until [`end_load`], although the shard serves its new keys already. A graph that has links cannot be restored.
+pub(crate) fn await_graphs(shard: &mut Shard) {
+    shard.with_follower(|search: &mut ShardSearch, _| search.awaits_graphs = true);
+    follow_settings(shard);
+}
+
 /// Gives the graphs of a file to the indexes of its keys.
 pub(crate) fn end_load(shard: &mut Shard, mut graphs: SavedGraphs) {
     let _account = Account::Other.enter();
+    shard.with_follower(|search: &mut ShardSearch, _| search.awaits_graphs = false);
     follow_settings(shard);
     shard.with_follower(|search: &mut ShardSearch, _| {
         for name in search.indexes.iter_mut().flat_map(|indexes| indexes.restore_graphs(&mut graphs)) {
@@ -249,7 +259,7 @@ fn follow_settings(shard: &mut Shard) {
     shard.with_follower(|search: &mut ShardSearch, shard| {
         for indexes in &mut search.indexes {
             indexes.set_disabled(!shard.settings.search_build_indexes);
-            indexes.is_loading = shard.settings.loading;
+            indexes.is_loading = shard.settings.loading || search.awaits_graphs;
         }
     });
 }

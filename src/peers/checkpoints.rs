@@ -21,10 +21,13 @@ const AWAITED_MAX: usize = 32;
 /// Ticks without a write after which a primary places a checkpoint.
 const QUIET_TICKS: u32 = 3;
 
+/// The first of the present segments, and the base.
+type Files = (Option<SegmentSeq>, BaseDigest);
+
 #[derive(Default)]
 pub(super) struct Checkpoints {
-    /// The last checkpoint, with the first segment and the base that were current then.
-    last: Option<(Position, (Option<SegmentSeq>, BaseDigest), Arc<Mark>)>,
+    /// The last checkpoint, with the files that were current then.
+    last: Option<(Position, Files, Arc<Mark>)>,
     awaited: VecDeque<(Offset, Arc<Mark>)>,
     on_disk: Option<Offset>,
     /// Whether the node was a replica, and synced every write, when these were placed.

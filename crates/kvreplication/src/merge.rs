@@ -160,8 +160,8 @@ fn units(all: &[RankedEffects], flat: &[Effect<'_>]) -> Vec<Unit> {
     for ranked in all {
         let mut start = first;
         for &EffectRun { end, rank, kind } in &ranked.runs {
-            for at in start..first + end {
-                match units.last_mut().filter(|_| at > start && (kind == RunKind::Fragment || !flat[at].opens_group)) {
+            for (at, effect) in (start..).zip(&flat[start..first + end]) {
+                match units.last_mut().filter(|_| at > start && (kind == RunKind::Fragment || !effect.opens_group)) {
                     Some(unit) => unit.effects.end += 1,
                     None => {
                         let position = (rank.post, rank.txn, rank == rank.end(), 0);

@@ -220,7 +220,10 @@ impl Loader {
         let Some(reports) = self.begun.as_ref().map(|begun| begun.reports.clone()) else { return };
         txns.with_all_shards(view, mesh, move |core, _, shards| {
             search::adopt_on_all(core.view.node(), shards, &catalog);
-            shards.iter_mut().for_each(|shard| shard.take_beside(core.view.now()));
+            for shard in shards {
+                shard.take_beside(core.view.now());
+                search::await_graphs(shard);
+            }
             // The receiver is gone only if the coordinator is shutting down.
             let _gone = reports.send(LoadReport::Done);
         });
