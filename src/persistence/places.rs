@@ -116,29 +116,41 @@ pub(crate) fn last_trailer(contents: &[Contents], cuts: &BTreeMap<SegmentSeq, u6
 
 /// Adds the cuts that leave a prefix of the order. `cuts` has those that are due for other reasons.
 pub(crate) fn cut_to_prefix(contents: &[Contents], cuts: &mut BTreeMap<SegmentSeq, u64>) {
-    let foreign = contents.iter().rposition(|own| own.brackets.has_foreign_commands || own.line.is_none());
+    let foreign = contents.iter().rposition(|own| own.brackets.has_foreign_commands || (own.line.is_none() && !own.is_empty()));
     // Such commands are appended to the last segment of a set.
     let (accepted, own) = contents.split_at(foreign.map_or(0, |at| at + 1));
     let Some(Line { cores, .. }) = own.iter().rfind(|own| !own.is_empty()).and_then(|own| own.line) else { return };
+    // A repair may have taken even the first line.
+    let emptied = own.iter().filter(|own| own.line.is_none()).count();
     // A start with another number of cores has repaired what came before it.
     let other = own.iter().rposition(|own| !own.is_empty() && own.line.is_some_and(|line| line.cores != cores));
     let own: Vec<(usize, &Contents)> = own[other.map_or(0, |at| at + 1)..]
         .iter()
         .filter_map(|own| Some((own.line.filter(|line| line.cores == cores)?.core, own)))
         .collect();
-    if own.iter().map(|(core, _)| core).collect::<BTreeSet<_>>().len() < cores {
+    if own.iter().map(|(core, _)| core).collect::<BTreeSet<_>>().len() + emptied < cores {
         return;
     }
     let length = |own: &Contents, cuts: &BTreeMap<SegmentSeq, u64>| *cuts.get(&own.segment).unwrap_or(&own.bytes);
     let mut all: Vec<(usize, Bracket)> = Vec::new();
+    let mut last_of_core = vec![0; cores];
+    // A repair takes the end of a segment like a crash, also if that segment has successors.
+    let mut intact = if contents.iter().any(|own| own.is_to_be_cut && own.line.is_none()) { 0 } else { u64::MAX };
     for (core, own) in &own {
-        all.extend(own.brackets.up_to(length(own, cuts)).iter().map(|bracket| (*core, *bracket)));
+        for bracket in own.brackets.up_to(length(own, cuts)) {
+            all.push((*core, *bracket));
+            last_of_core[*core] = bracket.last.number;
+        }
+        if own.is_to_be_cut {
+            intact = intact.min(last_of_core[*core]);
+        }
     }
+    let intact = last_of_core.into_iter().fold(intact, u64::min);
     all.sort_by_key(|(_, bracket)| bracket.first);
     let first = all.first().map_or(u64::MAX, |(_, bracket)| bracket.first);
     let earlier = contents.iter().flat_map(|own| own.brackets.up_to(length(own, cuts))).map(|bracket| bracket.last.number);
     let before = earlier.filter(|number| *number < first).max().unwrap_or(0).max(last_trailer(accepted, cuts));
-    let kept = last_of_prefix(&all, cores, before);
+    let kept = last_of_prefix(&all, intact, before);
     for core in 0..cores {
         let segments = own.iter().filter(|(of, _)| *of == core).map(|(_, own)| *own);
         // A core's commands at the end of one segment may have their trailer in the next.
@@ -158,13 +170,9 @@ pub(crate) fn cut_to_prefix(contents: &[Contents], cuts: &mut BTreeMap<SegmentSe
     }
 }
 
-/// The last trailer of the prefix. `all`: each with its core, by number. `before`: the last trailer before these.
-fn last_of_prefix(all: &[(usize, Bracket)], cores: usize, before: u64) -> u64 {
-    let mut last_of_core = vec![0; cores];
-    for (core, bracket) in all {
-        last_of_core[*core] = bracket.last.number;
-    }
-    let intact = last_of_core.into_iter().min().unwrap_or(0);
+/// The last trailer of the prefix. `all`: each with its core, by number. `before`: the last trailer before these. No crash has
+/// taken any up to `intact`.
+fn last_of_prefix(all: &[(usize, Bracket)], intact: u64, before: u64) -> u64 {
     let mut open = BTreeSet::new();
     let mut previous = before;
     let mut kept = before;

@@ -177,10 +177,11 @@ fn a_segment_is_repaired_by_itself_and_a_start_keeps_what_it_cuts() {
         let printed = if uses_tool { check_aof(&server, &["--fix", segment.to_str().unwrap()]) } else { String::new() };
         server.start_again();
         assert_eq!(server.client().run(&format!("HGET {key} filename")), Value::bulk("1"));
-        let kept = files(&server, ".cut-").remove(0);
-        assert!((printed + &server.log()).contains(kept.file_name().unwrap().to_str().unwrap()));
-        let command = text_of(&format!("HINCRBY {key} filename 1"));
-        assert_eq!(std::fs::read_to_string(kept).unwrap() + "2\r\n", ["#KV{\r\n", &command, "#KV}2\r\n"].concat());
+        let printed = printed + &server.log();
+        let kept = files(&server, ".cut-");
+        assert!(kept.iter().all(|path| printed.contains(path.file_name().unwrap().to_str().unwrap())), "{printed}");
+        let part = format!("#KV{{\r\n{}", text_of(&format!("HINCRBY {key} filename 1")));
+        assert!(kept.iter().any(|path| std::fs::read_to_string(path).unwrap().starts_with(&part)), "{kept:?}");
     }
 }
 
