@@ -13,3 +13,19 @@ fn no_script_overtakes_its_client_s_commands() {
         (0..20_000).try_for_each(|_| simulation.step(false))
     });
 }
+
+/// Every write has a value of its own, so the oracle finds each in the stream.
+#[test]
+fn the_stream_has_each_connection_s_writes_in_their_order() {
+    scripted(10, 3, 12, |simulation| {
+        simulation.grammar = Grammar::of(&["SET k u", "SET k u", "MSET k u k u", "RENAME k k"], 0);
+        simulation.plan.has_replica = true;
+        simulation.begin();
+        simulation.begin_others();
+        for _ in 0..4 {
+            (0..1000).try_for_each(|_| simulation.step(false))?;
+            simulation.rest()?;
+        }
+        simulation.oracle.borrow().precedence.check()
+    });
+}
