@@ -1,7 +1,7 @@
 //! The state of the replicas, as INFO, ROLE, WAIT and `min-replicas-to-write` need it.
 
 use super::Primary;
-use super::replica::Replica;
+use super::replica::{Replica, State};
 use crate::history::Offset;
 use crate::majority::member::Ack;
 use crate::majority::roster::MemberId;
@@ -68,9 +68,9 @@ impl Primary {
         self.online().filter_map(|replica| replica.vouched)
     }
 
-    /// How many replicas have acknowledged this offset, for WAIT.
+    /// How many replicas have acknowledged this offset, for WAIT. One that is still loading has not, even if the offset is 0.
     pub fn acked_by(&self, place: Offset) -> usize {
-        self.online().filter(|replica| replica.acked >= place).count()
+        self.online().filter(|replica| replica.acked >= place && replica.state != State::Online { until_ack: true }).count()
     }
 
     /// How many replicas have the stream on their disks up to this offset, for WAITAOF.

@@ -126,6 +126,7 @@ fn a_streamed_snapshot_then_the_stream_after_the_first_ack() {
         "Synchronization with replica 10.0.0.9:7001 succeeded",
     ];
     assert_eq!(script.step(Input::SnapshotDone { file_bytes: 0 }).said(), wanted);
+    assert_eq!(script.primary.acked_by(Offset(0)), 0, "it is still loading");
     assert!(script.sent_all(1).append(b"!").said().is_empty());
     assert_eq!(script.ack(1, 6).said(), ["1 < since!"]);
     assert_eq!(script.append(b"more").said(), ["1 < more"]);
