@@ -1,5 +1,5 @@
-//! Delivers messages to a core's subscribers and monitors: in their order, and not before the changes behind them are
-//! [durable](super::journal::durability).
+//! Delivers messages to a core's subscribers and monitors: in their order, and not before the changes behind them have a
+//! [place](crate::exchange::commit).
 
 use super::client::Special;
 use super::connections::Connections;

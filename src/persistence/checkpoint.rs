@@ -7,7 +7,7 @@
 //!
 //! A checkpoint counts if every core's segments have it. All commands before these lines then make exactly the data set of that
 //! position. What follows a replica's checkpoint can be fetched again, unless the node was promoted. A line that has moved, or whose
-//! [digests](super::digests) are wrong, shows that somebody has changed the files, and then no position holds. Formats up to 11 have no
+//! [`digests`] are wrong, shows that somebody has changed the files, and then no position holds. Formats up to 11 have no
 //! digests.
 
 use super::digests::{self, BaseDigest, DigestSum};
