@@ -118,6 +118,8 @@ struct Places {
     suspensions: usize,
     /// Cores that sleep until a place is committed.
     sleepers: Vec<(ShardId, u64)>,
+    /// Messages are queued for which the peers thread was not woken.
+    is_relay_due: bool,
 }
 
 struct PlaceEntry {
@@ -207,13 +209,17 @@ impl CommitOrder {
             self.is_lagging.store(is_lagging, Ordering::Relaxed);
         }
         self.commit(&mut places, woken);
+        if std::mem::take(&mut places.is_relay_due) {
+            drop(places);
+            outlets.replication.mailbox().relay(core);
+        }
     }
 
     /// Notes that the replicas' sockets have the stream up to `place`, as far as they can take it. Returns the cores to wake.
     pub(crate) fn note_sent(&self, place: u64) -> Vec<ShardId> {
         let mut places = self.lock();
         let mut woken = Vec::new();
-        places.sent = place;
+        places.sent = places.sent.max(place);
         self.commit(&mut places, &mut woken);
         woken
     }
@@ -342,12 +348,13 @@ impl Places {
         if has_effects {
             self.feeds += 1;
             let until = undurable.as_ref().map(Undurable::until).unwrap_or_default();
-            replication.tell(ToPeers::Feed { effects, ends: ends(), until, awaited: awaits_replicas.then_some(last) });
+            let feed = ToPeers::Feed { effects, ends: ends(), until, awaited: awaits_replicas.then_some(last) };
+            self.is_relay_due |= replication.mailbox().queue(feed);
         }
         self.windows.push_back(Window { last, is_closed: last == self.closed, awaits_replicas, undurable });
         for notice in notices {
             match notice {
-                Notice::ToPeers(message) => replication.tell(message),
+                Notice::ToPeers(message) => self.is_relay_due |= replication.mailbox().queue(message),
                 Notice::SealBackup(asker) => {
                     let ends = ends().iter().map(|end| (end.segment, end.bytes)).collect();
                     let _node_ends = coordinator.send(Order::Backup(BackupOrder::Seal(asker, ends)));
@@ -363,7 +370,7 @@ impl Places {
         }
         let written = self.windows.iter_mut().take_while(|window| window.last <= self.written);
         if written.filter_map(|window| window.undurable.take()).count() > 0 {
-            replication.tell(ToPeers::Durable);
+            self.is_relay_due |= replication.mailbox().queue(ToPeers::Durable);
         }
     }
 }

@@ -28,7 +28,7 @@ use std::io::Write;
 use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
 use std::sync::atomic::{AtomicBool, Ordering, fence};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 /// Messages to [`Peers`](crate::peers::Peers), which handles them in the order of the queue. That is also the order of the replication stream.
@@ -211,6 +211,11 @@ impl ToPeers {
     pub(crate) fn is_urgent(&self) -> bool {
         !matches!(self, ToPeers::Feed { awaited: None, .. } | ToPeers::Broadcast { .. })
     }
+
+    /// Whether a core may handle the message in the thread's place.
+    pub(crate) fn may_be_relayed(&self) -> bool {
+        matches!(self, ToPeers::Feed { .. } | ToPeers::Durable | ToPeers::Wait(_))
+    }
 }
 
 /// The arguments of MIGRATE.
@@ -363,11 +368,18 @@ impl PeerConnection {
     }
 }
 
+/// The sleeping peers thread's work, as a core can do it; see [`relay`](crate::peers::relay).
+pub(crate) trait Relay: Send + Sync {
+    /// Handles the queue on `core`. False: the thread has to wake up.
+    fn relay(&self, core: ShardId) -> bool;
+}
+
 /// The queue to the thread that runs [`Peers`](crate::peers::Peers), and the means to wake that thread.
 pub(crate) struct Mailbox {
     queue: Sender<ToPeers>,
     /// A byte written here wakes the thread. Set once its executor runs.
     bell: OnceLock<UnixStream>,
+    relay: OnceLock<Weak<dyn Relay>>,
     /// The thread sleeps, or is about to: a sender has to write to `bell`.
     asleep: AtomicBool,
     /// It wakes up soon by itself, so that holds only for urgent messages.
@@ -383,6 +395,7 @@ impl Mailbox {
             Mailbox {
                 queue,
                 bell: OnceLock::new(),
+                relay: OnceLock::new(),
                 asleep: AtomicBool::new(false),
                 rests: AtomicBool::new(false),
                 has_urgent: AtomicBool::new(false),
@@ -392,8 +405,39 @@ impl Mailbox {
     }
 
     pub(crate) fn tell(&self, message: ToPeers) {
+        let is_urgent = message.is_urgent();
         // The receiver is gone only when the node ends.
-        let (is_urgent, _gone) = (message.is_urgent(), self.queue.send(message));
+        let _gone = self.queue.send(message);
+        self.ring(is_urgent);
+    }
+
+    /// Like [`Mailbox::tell`], on a core. True: the thread was not woken, and the core has to call [`Mailbox::relay`].
+    #[must_use]
+    pub(crate) fn queue(&self, message: ToPeers) -> bool {
+        if !(message.is_urgent() && message.may_be_relayed()) {
+            self.tell(message);
+            return false;
+        }
+        let _gone = self.queue.send(message);
+        true
+    }
+
+    /// Handles the queue on `core`, or wakes the thread. Do not hold the lock of the order.
+    pub(crate) fn relay(&self, core: ShardId) {
+        if !self.relay.get().and_then(Weak::upgrade).is_some_and(|peers| peers.relay(core)) {
+            self.ring(true);
+        }
+    }
+
+    pub(crate) fn set_relay(&self, relay: Weak<dyn Relay>) {
+        let _only_one = self.relay.set(relay);
+    }
+
+    pub(crate) fn is_asleep(&self) -> bool {
+        self.asleep.load(Ordering::Acquire)
+    }
+
+    fn ring(&self, is_urgent: bool) {
         if is_urgent {
             self.has_urgent.store(true, Ordering::Release);
         }

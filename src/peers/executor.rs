@@ -5,10 +5,14 @@
 //! on, so a node without replication spends no time on it.
 
 use super::Peers;
+use super::driver::PeersDriver;
 use super::member::Member;
+use super::outbox::Outbox;
+use super::relay::SharedPeers;
 use super::sentinel::Driver;
 use super::sockets::Sockets;
 use super::tasks::{self, Scheduler};
+use super::transport::Transport;
 use crate::core::shared::Node;
 use crate::exchange::coordinator::ToCores;
 use crate::exchange::peers::ToPeers;
@@ -89,7 +93,7 @@ pub(crate) fn run(
 ) -> Result<(), String> {
     let _watch = watchdog::watch_loop_behind(Importance::Vital, &node.replication.heartbeat, messages.clone());
     // A node of a cluster has others to talk to from the start.
-    let first = match &bus {
+    let mut first = match &bus {
         Some(_) => None,
         None => match messages.recv() {
             Ok(ToPeers::Exit) | Err(_) => return Ok(()),
@@ -101,29 +105,34 @@ pub(crate) fn run(
     executor.run(async move {
         let listeners = listeners.into_iter().flatten().map(tasks::Listener::new).collect::<Result<Vec<_>, _>>();
         let listeners = listeners.map_err(|error| format!("the cluster's bus: {}", limits::explain(&error)))?;
-        let peers = Rc::new_cyclic(|peers: &Weak<RefCell<Peers<Sockets>>>| {
-            let sockets = Sockets::new(node.clone(), peers.clone());
+        let peers = Peers::new(clock::wall_ms(), node.clone(), to_cores, new_id, Outbox::default(), Box::new(Disk), member);
+        let shared = SharedPeers::offer(peers, messages.clone());
+        let driver = Rc::new_cyclic(|driver: &Weak<RefCell<PeersDriver>>| {
+            let sockets = Sockets::new(node.clone(), driver.clone());
             listeners.into_iter().for_each(|listener| sockets.accept(listener));
-            RefCell::new(Peers::new(clock::wall_ms(), node.clone(), to_cores, new_id, sockets, Box::new(Disk), member))
+            RefCell::new(PeersDriver { shared: shared.clone(), sockets })
         });
-        let ticked = peers.clone();
-        tasks::spawn(keep_ticking(node.clone(), messages.clone(), || TICK, move |now| ticked.borrow_mut().tick(now)));
-        let take = |message| peers.borrow_mut().take(clock::wall_ms(), message);
+        let ticked = driver.clone();
+        let tick = move |now| ticked.borrow_mut().step(|peers| peers.tick(now));
+        tasks::spawn(keep_ticking(node.clone(), messages.clone(), || TICK, tick));
+        let take = |message| driver.borrow_mut().step(|peers| peers.take(clock::wall_ms(), message));
         let end_round = async || {
-            let awaited = peers.borrow_mut().end_round();
+            let (awaited, is_flushed) = driver.borrow_mut().step(|peers| (peers.end_round(), peers.transport.is_flushed()));
             if let Some(place) = awaited {
-                // The tasks that write run first, each until its socket is full.
-                future::yield_now().await;
-                peers.borrow().note_sent(place);
+                if !is_flushed {
+                    // The tasks that write run first, each until its socket is full.
+                    future::yield_now().await;
+                }
+                shared.lock().note_sent(place);
             }
         };
-        serve(&node, bell, first, &messages, take, end_round).await?;
+        serve(&node, bell, || first.take().or_else(|| shared.take_left()), &messages, take, end_round).await?;
         let began = clock::Moment::now();
-        let has_successor = peers.borrow_mut().name_successor(clock::wall_ms());
-        while has_successor && peers.borrow().leads_shard() && began.elapsed() < SUCCESSION {
+        let has_successor = driver.borrow_mut().step(|peers| peers.name_successor(clock::wall_ms()));
+        while has_successor && shared.lock().leads_shard() && began.elapsed() < SUCCESSION {
             tasks::sleep(SUCCESSION_LOOK).await;
         }
-        peers.borrow_mut().close();
+        driver.borrow_mut().step(Peers::close);
         Ok(())
     })
 }
@@ -147,7 +156,7 @@ pub(crate) fn run_sentinel(
         let pause = move || Duration::from_millis(SENTINEL_TICK_MS / 2 + random.below(SENTINEL_TICK_MS / 2));
         tasks::spawn(keep_ticking(node.clone(), messages.clone(), pause, move |now| ticked.borrow_mut().tick(now)));
         let take = |message| driver.borrow_mut().take(clock::wall_ms(), message);
-        serve(&node, bell, None, &messages, take, async || {}).await
+        serve(&node, bell, || None, &messages, take, async || {}).await
     })
 }
 
@@ -163,12 +172,12 @@ async fn keep_ticking(node: Arc<Node>, messages: Receiver<ToPeers>, mut pause: i
     }
 }
 
-/// Passes each queued message to `take`, and calls `is_empty` whenever the queue is drained. Only here may the thread block, for
-/// DEBUG SLEEP.
+/// Passes each queued message to `take`, and calls `is_empty` whenever the queue is drained. `first` has a message that was taken from
+/// the queue before. Only here may the thread block, for DEBUG SLEEP.
 async fn serve(
     node: &Arc<Node>,
     bell: UnixStream,
-    mut first: Option<ToPeers>,
+    mut first: impl FnMut() -> Option<ToPeers>,
     messages: &Receiver<ToPeers>,
     take: impl Fn(ToPeers),
     is_empty: impl AsyncFn(),
@@ -183,7 +192,7 @@ async fn serve(
     let mut cpu_nanos = clock::thread_cpu_nanos();
     loop {
         let mut has_stream = false;
-        for message in first.take().into_iter().chain(messages.try_iter()) {
+        for message in first().into_iter().chain(messages.try_iter()) {
             node.replication.heartbeat.beat();
             has_stream |= !message.is_urgent();
             match message {

@@ -20,6 +20,7 @@ mod checkpoints;
 mod cluster;
 mod context;
 mod download;
+mod driver;
 mod events;
 pub(crate) mod executor;
 mod fencing;
@@ -28,7 +29,9 @@ mod imports;
 mod majority;
 pub(crate) mod member;
 pub(crate) mod migration;
+mod outbox;
 mod position;
+pub(crate) mod relay;
 mod replicas;
 mod roles;
 mod search;
@@ -78,7 +81,7 @@ pub(crate) struct Peers<T> {
     context: Context,
     transport: T,
     /// For the data set that a primary sends.
-    disk: Box<dyn FileLayer>,
+    disk: Box<dyn FileLayer + Send>,
     machine: Replicator,
     /// Outputs of `machine` that are not carried out yet. Empty between events.
     outputs: Vec<Output>,
@@ -125,7 +128,7 @@ impl<T: Transport> Peers<T> {
         to_cores: ToCores,
         mut new_id: impl FnMut() -> ReplId + Send + 'static,
         transport: T,
-        disk: Box<dyn FileLayer>,
+        disk: Box<dyn FileLayer + Send>,
         cluster: Option<Member>,
     ) -> Peers<T> {
         let config = node.current_config();
@@ -171,6 +174,13 @@ impl<T: Transport> Peers<T> {
     /// Returns the place for [`Peers::note_sent`], if replies wait for that.
     pub(crate) fn end_round(&mut self) -> Option<u64> {
         self.stream_on();
+        for (connection, bytes) in self.transport.flush() {
+            self.context.node.replication.traffic.sent(bytes);
+            self.sent_to_replica(connection, bytes);
+        }
+        if self.machine.endpoint().primary().is_streaming() {
+            self.pump_snapshot();
+        }
         self.awaited.take()
     }
 
@@ -492,6 +502,7 @@ impl<T: Transport> Owner for Peers<T> {
         if !self.following.is_primary(connection) && self.connections.contains_key(&connection) {
             self.context.node.replication.traffic.sent(bytes);
             self.sent_to_replica(connection, bytes);
+            self.pump_snapshot();
         } else {
             self.cluster.iter_mut().for_each(|member| member.sent(connection, bytes));
         }

@@ -130,7 +130,6 @@ impl<T: Transport> Peers<T> {
     pub(super) fn sent_to_replica(&mut self, connection: ClientId, bytes: u64) {
         self.machine.step_replicas(self.context.now, Input::Sent { replica: ReplicaId(connection.0), bytes }, &mut self.outputs);
         self.perform();
-        self.pump_snapshot();
     }
 
     pub(super) fn replica_closed(&mut self, connection: ClientId) {

@@ -19,9 +19,9 @@ use std::os::fd::OwnedFd;
 
 /// A mock transport that records its calls.
 #[derive(Default)]
-struct Asked {
+pub(super) struct Asked {
     connections: Vec<(ClientId, Address)>,
-    posted: BTreeMap<ClientId, Vec<u8>>,
+    pub posted: BTreeMap<ClientId, Vec<u8>>,
     shut_down: Vec<ClientId>,
 }
 

@@ -27,6 +27,16 @@ pub(crate) trait Transport {
     fn reset(&mut self, connection: ClientId) {
         self.shut_down(connection);
     }
+
+    /// Sends to replicas what their sockets take at once. Returns how many bytes each has taken, for which no `sent` follows.
+    fn flush(&mut self) -> Vec<(ClientId, u64)> {
+        Vec::new()
+    }
+
+    /// Whether no call so far waits for the peers thread.
+    fn is_flushed(&self) -> bool {
+        true
+    }
 }
 
 /// What a connection is for, which decides whether it is encrypted.

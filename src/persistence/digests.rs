@@ -13,11 +13,12 @@ use super::recovery::Contents;
 use super::spanning::SegmentSeq;
 use kvshard::codec::crc64::crc64;
 use std::fs::File;
+use std::io::{BufRead, BufReader};
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
 const PREFIX: &str = "#KVSUM:";
-/// So many bytes at each end of a base stand for it. An RDB ends with its own checksum.
+/// So many bytes at each end of a base stand for it, if it ends with its own checksum.
 const BASE_END_BYTES: u64 = 4 << 10;
 
 /// The digests of consecutive segments.
@@ -88,7 +89,7 @@ pub(crate) fn first_unedited(segments: &[Contents]) -> Option<usize> {
     edited.is_none().then_some(trusted)
 }
 
-/// Identifies a base: its sequence number, and a digest of its length and its ends.
+/// Identifies a base: its sequence number, and a digest of its bytes.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
 pub(crate) struct BaseDigest {
     pub seq: i64,
@@ -98,20 +99,51 @@ pub(crate) struct BaseDigest {
 impl BaseDigest {
     /// A file that cannot be read has the digest 0.
     pub(crate) fn of(seq: i64, path: &Path) -> BaseDigest {
-        let read = || {
-            let file = File::open(path).ok()?;
-            let len = file.metadata().ok()?.len();
-            let mut end = vec![0; len.min(BASE_END_BYTES) as usize];
-            [0, len.saturating_sub(BASE_END_BYTES)].into_iter().try_fold(len, |digest, offset| {
-                file.read_exact_at(&mut end, offset).ok()?;
-                Some(crc64(digest, &end))
-            })
-        };
-        BaseDigest { seq, digest: read().unwrap_or(0) }
+        BaseDigest { seq, digest: digest_of_base(path).unwrap_or(0) }
     }
 
     /// Whether the base that is `found` is this one, or that of a later rewrite.
     pub(crate) fn admits(self, found: BaseDigest) -> bool {
         self.seq < found.seq || self == found
+    }
+}
+
+fn digest_of_base(path: &Path) -> std::io::Result<u64> {
+    let mut file = BufReader::with_capacity(1 << 20, File::open(path)?);
+    let len = file.get_ref().metadata()?.len();
+    let mut head = vec![0; len.min(BASE_END_BYTES) as usize];
+    let mut tail = head.clone();
+    file.get_ref().read_exact_at(&mut head, 0)?;
+    file.get_ref().read_exact_at(&mut tail, len.saturating_sub(BASE_END_BYTES))?;
+    let mut digest = crc64(crc64(len, &head), &tail);
+    let has_checksum = matches!(tail.last_chunk::<9>(), Some([0xff, sum @ ..]) if *sum != [0; 8]) && !head.starts_with(b"*");
+    while len > 2 * BASE_END_BYTES && !has_checksum {
+        let bytes = file.fill_buf()?;
+        let count = bytes.len();
+        if count == 0 {
+            break;
+        }
+        digest = crc64(digest, bytes);
+        file.consume(count);
+    }
+    Ok(digest)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_change_amid_a_base_without_a_checksum_is_noticed() {
+        let commands = b"*1\r\n$4\r\nPING\r\n".repeat(2000);
+        for mut base in [commands.clone(), [b"REDIS0011", &commands[..], b"\xff\0\0\0\0\0\0\0\0"].concat()] {
+            let file = tempfile::NamedTempFile::new().expect("a temporary file");
+            std::fs::write(&file, &base).expect("a write");
+            let written = BaseDigest::of(1, file.path());
+            assert!(written.admits(BaseDigest::of(1, file.path())));
+            base[commands.len() / 2] ^= 1;
+            std::fs::write(&file, &base).expect("a write");
+            assert!(!written.admits(BaseDigest::of(1, file.path())));
+        }
     }
 }

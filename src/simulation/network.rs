@@ -11,6 +11,7 @@ use crate::peers::transport::{Ends, Post, Transport};
 use kvconfig::load::BUS_PORT_DISTANCE;
 use kvmachine::Address;
 use kvshard::keyspace::ClientId;
+use send_wrapper::SendWrapper;
 use std::cell::{RefCell, RefMut};
 use std::collections::VecDeque;
 use std::io;
@@ -295,7 +296,7 @@ pub(crate) fn linger(worlds: &Worlds, port: u16) {
 }
 
 /// The simulated [`Transport`] of one node.
-pub(crate) struct Way(pub Rc<RefCell<World>>);
+pub(crate) struct Way(pub SendWrapper<Rc<RefCell<World>>>);
 
 impl Transport for Way {
     fn connect(&mut self, connection: ClientId, to: &Address, _: crate::peers::transport::Purpose) {

@@ -25,6 +25,7 @@ use crate::observe::clock::simulated::{WORKED, now};
 use crate::observe::story;
 use crate::peers::Peers;
 use crate::peers::member::Member;
+use crate::peers::relay::SharedPeers;
 use crate::peers::transport::Owner;
 use crate::persistence::disk::FileLayer;
 use crate::reactor::Wake;
@@ -36,6 +37,7 @@ use kvreplication::history::ReplId;
 use kvshard::command::ArgsBuf;
 use kvshard::keyspace::{ClientId, KeyHasher};
 use kvshard::{Shard, ShardId};
+use send_wrapper::SendWrapper;
 use std::cell::RefCell;
 use std::fs::File;
 use std::io;
@@ -101,7 +103,7 @@ impl Life {
         let (node, entrances, outside) = (Arc::new(node), entrances(&mut world.borrow_mut()), world.clone());
         let surroundings = Surroundings {
             kernel: |core: ShardId| SimulatedKernel::new(core.index(), world.clone()),
-            disk: SlowDisk { world: world.clone() },
+            disk: SlowDisk { world: SendWrapper::new(world.clone()) },
             peers: move |node, to_cores| run_peers(node, &to_peers, to_cores, member.map(|member| *member), &outside),
             entrances,
             seeds,
@@ -298,16 +300,23 @@ fn run_peers(
     world: &Rc<RefCell<World>>,
 ) {
     let mut ids = Random::new(world.borrow_mut().random.next());
-    let disk = Box::new(SlowDisk { world: world.clone() });
-    let mut peers = Peers::new(clock::wall_ms(), node, to_cores, move || new_id(&mut ids), Way(world.clone()), disk, member);
+    let disk = Box::new(SlowDisk { world: SendWrapper::new(world.clone()) });
+    let way = Way(SendWrapper::new(world.clone()));
+    let peers = Peers::new(clock::wall_ms(), node.clone(), to_cores, move || new_id(&mut ids), way, disk, member);
+    let shared = SharedPeers::offer(peers, messages.clone());
+    let mailbox = node.replication.mailbox();
     let mut tick = now() + TICK;
     loop {
-        let event = world.borrow_mut().network.next_event(|connection| peers.wants_bytes(connection));
-        if let Some((connection, event)) = event {
-            tell(&mut peers, connection, event);
-            continue;
+        let left = shared.take_left();
+        let mut peers = shared.lock();
+        if left.is_none() {
+            let event = world.borrow_mut().network.next_event(|connection| peers.wants_bytes(connection));
+            if let Some((connection, event)) = event {
+                tell(&mut peers, connection, event);
+                continue;
+            }
         }
-        match messages.try_recv() {
+        match left.map_or_else(|| messages.try_recv(), Ok) {
             Ok(ToPeers::Exit) | Err(TryRecvError::Disconnected) => return peers.close(),
             Ok(ToPeers::Sleep(pause)) => wait::sleep(pause),
             Ok(message) => peers.take(clock::wall_ms(), message),
@@ -319,7 +328,10 @@ fn run_peers(
                 if let Some(place) = peers.end_round() {
                     peers.note_sent(place);
                 }
+                drop(peers);
+                mailbox.sleep(false);
                 pause(Wait::Change(Some(tick)));
+                mailbox.awake();
             }
         }
     }
@@ -345,7 +357,7 @@ fn new_id(random: &mut Random) -> ReplId {
 
 /// The disk of the coordinator and of `Peers`. Each operation may yield to other threads first.
 struct SlowDisk {
-    world: Rc<RefCell<World>>,
+    world: SendWrapper<Rc<RefCell<World>>>,
 }
 
 impl SlowDisk {

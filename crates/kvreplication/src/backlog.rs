@@ -56,6 +56,14 @@ enum Memory {
     Batch(Bytes),
 }
 
+impl Chunk {
+    /// Drops the first `count` bytes.
+    pub fn advance(&mut self, count: usize) {
+        assert!(count <= self.range.len(), "no more is sent than was given");
+        self.range.start += count;
+    }
+}
+
 impl Deref for Memory {
     type Target = [u8];
 

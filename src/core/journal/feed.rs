@@ -148,7 +148,10 @@ impl Journal {
         view.node().replication.begin_to_serve();
         let PlacePart { effects, notices, .. } = &mut self.feed.part;
         if effects.is_empty() && notices.is_empty() && !self.feed.has_writes && view.node().order.is_fed() {
-            view.node().replication.tell(message);
+            let mailbox = view.node().replication.mailbox();
+            if mailbox.queue(message) {
+                mailbox.relay(view.id());
+            }
         } else {
             notices.push(Notice::ToPeers(message));
         }
