@@ -370,6 +370,7 @@ pub(crate) fn new_node(
         hot_keys_cpu: Mutex::default(),
         timeline: Mutex::default(),
         per_core: (0..cores).map(|_| PerCore::default()).collect(),
+        channels: Default::default(),
         monitors: AtomicUsize::new(0),
         tracking_clients: AtomicUsize::new(0),
         migrate_sockets: AtomicUsize::new(0),

@@ -1,4 +1,4 @@
-//! Publish and subscribe. Every core knows its own subscribers; a publisher asks the cores that have subscribers and adds up
+//! Publish and subscribe. Every core knows its own subscribers; a publisher asks the cores that have receivers and adds up
 //! their counts.
 
 use super::help;
@@ -238,10 +238,14 @@ fn publish(c: &mut Call<'_>, r: &mut Reply<'_>, shard: bool) -> Result<Action, E
         let taken = c.shards.first_mut().map(|shard| &mut shard.effects);
         c.core.journal.feed_command(&c.core.view, &mut c.core.store, db, c.args, c.effects.as_deref_mut().or(taken));
     }
-    let (mut cores, unread) = (c.core.view.subscribing_cores(), cores_to_read(c));
+    let mut cores = c.core.view.node().channels.cores_for(shard, channel);
+    let unread = cores_to_read(c);
     let until = c.until_shown();
     // While its connection waits for a job, the publisher's own message is held back: see `Connections::push_message`.
     let holds_own = !c.in_exec && c.client().is_subscribed() && c.core.view.config().has(Change::ReplyBeforeOwnMessage);
+    if holds_own && cores.is_empty() {
+        cores.push(c.core.view.id());
+    }
     if !holds_own && unread.is_empty() && cores.iter().all(|&core| core == c.core.view.id()) {
         r.integer(c.core.publish(&until, shard, channel, message) as i64);
         return Ok(Action::Done);

@@ -7,7 +7,6 @@
 
 use super::connection::Stall;
 use super::connections::Connections;
-use super::counters::Counters;
 use super::shared::PerCore;
 use super::view::CoreView;
 use crate::exchange::ConnectionId;
@@ -43,13 +42,6 @@ impl Affinity {
 }
 
 impl Connections {
-    /// Notes that a connection's request has cost more than a place in a batch.
-    #[inline]
-    pub(crate) fn note_entangled(&mut self, view: &CoreView, counters: &mut Counters, index: ConnectionId) {
-        counters.entangled += u64::from(view.hasher().shards() > 1);
-        self.bind(view, index);
-    }
-
     /// Notes that a connection would not have had to wait on a core with all keys.
     #[inline]
     pub(crate) fn bind(&mut self, view: &CoreView, index: ConnectionId) {

@@ -26,8 +26,11 @@ pub(crate) struct Counters {
     pub sampled_cpu_nanos: Option<u64>,
     /// Commands sent to another core, which has their keys.
     pub hops: u64,
-    /// Requests that have cost more than a place in a batch, because the shards are split.
+    /// Requests that need keys of several cores together if the shards are split, and the sum of those cores.
     pub entangled: u64,
+    pub participants: u64,
+    /// The time of the scripts that hold all shards then.
+    pub exclusive_nanos: u64,
     /// Time asleep while commands were under way on other cores.
     pub stalled_nanos: u64,
     /// Time that is counted twice in `commands`: that of the commands within scripts and transactions.
@@ -182,6 +185,12 @@ impl Counters {
         self.took(command, nanos, ending);
     }
 
+    #[inline]
+    pub(crate) fn note_entangled(&mut self, participants: u64) {
+        self.entangled += 1;
+        self.participants += participants;
+    }
+
     /// The time of all commands. That within a script or a transaction counts once.
     pub(crate) fn commands_nanos(&self) -> u64 {
         self.commands.iter().map(|command| command.nanos).sum::<u64>().saturating_sub(self.nested_nanos)
@@ -301,6 +310,8 @@ impl Counters {
             sampled_cpu_nanos: None,
             hops: self.hops,
             entangled: self.entangled,
+            participants: self.participants,
+            exclusive_nanos: self.exclusive_nanos,
             stalled_nanos: self.stalled_nanos,
             nested_nanos: self.nested_nanos,
             mesh: self.mesh,

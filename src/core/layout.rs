@@ -6,13 +6,10 @@ use kvshard::keyspace::slot::Partition;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard};
 
-/// Commands fall into so many buckets, by their place in the registry.
-pub(crate) const BUCKETS: usize = 32;
-/// Bytes of requests in a second from which a core has busy clients.
-const BUSY_INPUT_BYTES: f64 = 100_000.0;
-
 pub(crate) struct Layout {
     partition: Mutex<Partition>,
+    /// How many cores can have a CPU at once.
+    cpus: usize,
     /// A switch is about to happen, so no further command begins.
     is_draining: AtomicBool,
     switches: AtomicU64,
@@ -26,22 +23,22 @@ pub(crate) struct Layout {
 /// What cores have done: in total, or per second.
 #[derive(Clone, Copy, Default, Debug)]
 pub(crate) struct Workload {
-    pub commands: [f64; BUCKETS],
-    /// Requests that have cost more than a place in a batch.
+    pub commands: f64,
+    /// See [`Counters::entangled`](super::counters::Counters::entangled) and the fields that follow it; `exclusive` is in seconds.
     pub entangled: f64,
-    /// Seconds spent in commands, also while other threads had the CPU.
+    pub participants: f64,
+    pub exclusive: f64,
+    /// Seconds spent in commands.
     pub executing: f64,
     /// Seconds of CPU time.
     pub cpu: f64,
-    /// Seconds asleep while commands were under way on other cores.
-    pub stalled: f64,
-    pub input_bytes: f64,
 }
 
 impl Layout {
     pub(crate) fn new(partition: Partition) -> Layout {
         Layout {
             partition: Mutex::new(partition),
+            cpus: wait::threads().min(partition.homes().into()),
             is_draining: AtomicBool::new(false),
             switches: AtomicU64::new(0),
             workloads: Mutex::new(vec![Workload::default(); partition.homes().into()]),
@@ -65,6 +62,10 @@ impl Layout {
         self.is_draining.store(is_draining, Ordering::Release);
     }
 
+    pub(crate) fn cpus(&self) -> usize {
+        self.cpus
+    }
+
     /// Merges and splits since the start.
     pub(crate) fn switches(&self) -> u64 {
         self.switches.load(Ordering::Relaxed)
@@ -79,11 +80,6 @@ impl Layout {
         wait::lock(&self.workloads)[core] = workload;
     }
 
-    /// Whether several cores have busy clients, by what they have last published.
-    pub(crate) fn are_clients_spread(&self) -> bool {
-        wait::lock(&self.workloads).iter().filter(|own| own.input_bytes >= BUSY_INPUT_BYTES).count() > 1
-    }
-
     /// The sum of what the cores have last published.
     pub(crate) fn workload(&self) -> Workload {
         wait::lock(&self.workloads).iter().fold(Workload::default(), |sum, own| sum.combined(own, |sum, own| sum + own))
@@ -93,16 +89,12 @@ impl Layout {
 impl Workload {
     pub(crate) fn combined(&self, other: &Workload, combine: impl Fn(f64, f64) -> f64) -> Workload {
         Workload {
-            commands: std::array::from_fn(|at| combine(self.commands[at], other.commands[at])),
+            commands: combine(self.commands, other.commands),
             entangled: combine(self.entangled, other.entangled),
             executing: combine(self.executing, other.executing),
             cpu: combine(self.cpu, other.cpu),
-            stalled: combine(self.stalled, other.stalled),
-            input_bytes: combine(self.input_bytes, other.input_bytes),
+            participants: combine(self.participants, other.participants),
+            exclusive: combine(self.exclusive, other.exclusive),
         }
-    }
-
-    pub(crate) fn all_commands(&self) -> f64 {
-        self.commands.iter().sum()
     }
 }

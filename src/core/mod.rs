@@ -4,6 +4,7 @@
 //! ring, on other cores' state, or on how a command was routed here.
 
 pub(crate) mod affinity;
+pub(crate) mod channels;
 pub(crate) mod client;
 pub(crate) mod client_budget;
 pub(crate) mod client_line;

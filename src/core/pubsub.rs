@@ -1,6 +1,6 @@
 //! Subscriptions of one core's connections.
 //!
-//! Every core knows its own subscribers only; a publisher asks the cores that have any. Shard channels (SSUBSCRIBE) are a
+//! Every core knows its own subscribers only; a publisher finds the cores in the [directory](super::channels). Shard channels (SSUBSCRIBE) are a
 //! separate name space; without cluster mode they behave as plain channels otherwise.
 
 use super::subscribers::Recipient;
@@ -149,6 +149,15 @@ impl PubSub {
             if subscribers.is_empty() {
                 map.remove(name);
             }
+        }
+    }
+
+    /// Whether any connection has this subscription.
+    pub(crate) fn has(&self, kind: Kind, name: &[u8]) -> bool {
+        match kind {
+            Kind::Channel => self.channels.contains_key(name),
+            Kind::ShardChannel => self.shard_channels.contains_key(name),
+            Kind::Pattern => self.pattern_numbers.contains_key(name),
         }
     }
 

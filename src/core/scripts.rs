@@ -127,7 +127,7 @@ impl Program {
 
     /// See [`Reach::needs_all`].
     pub(crate) fn needs_all(&self) -> bool {
-        self.reach().needs_all.load(Ordering::Relaxed)
+        self.reach().needs_all()
     }
 
     pub(crate) fn reach(&self) -> &Reach {

@@ -61,6 +61,7 @@ pub(crate) struct Node {
     pub hot_keys_cpu: Mutex<CpuTime>,
     pub timeline: Mutex<Timeline>,
     pub per_core: Vec<PerCore>,
+    pub channels: super::channels::ChannelDirectory,
     /// Connections with MONITOR, over all cores.
     pub monitors: AtomicUsize,
     /// Clients with CLIENT TRACKING.
@@ -111,6 +112,8 @@ pub(crate) struct PerCore {
     /// One more than the epoch of linked keys by which the core has routed commands that it has not posted yet; 0: none.
     pub unposted_epoch: AtomicU64,
     pub subscriptions: AtomicUsize,
+    /// Those of them that may get keyspace events.
+    pub event_subscriptions: AtomicUsize,
     /// With `sentinel-fencing`: when a script that had written last ended on this core, by [`Node::steady_ms`].
     pub script_write_ms: AtomicI64,
     /// When the core last got a connection or a subscription, milliseconds since 1970.

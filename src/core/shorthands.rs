@@ -27,8 +27,8 @@ impl Core {
     }
 
     #[inline]
-    pub(crate) fn note_entangled(&mut self, index: ConnectionId) {
-        self.connections.note_entangled(&self.view, &mut self.counters, index)
+    pub(crate) fn bind(&mut self, index: ConnectionId) {
+        self.connections.bind(&self.view, index)
     }
 
     #[inline]

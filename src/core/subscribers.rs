@@ -1,6 +1,7 @@
 //! Delivers messages to a core's subscribers and monitors: in their order, and not before the changes behind them have a
 //! [place](crate::exchange::commit).
 
+use super::channels::may_get_events;
 use super::client::Special;
 use super::connections::Connections;
 use super::pubsub::{self, Kind, PubSub};
@@ -189,9 +190,13 @@ impl Subscribers {
     ) {
         let connection = &mut connections[index];
         if connection.client.subscriptions.get_or_insert_default().insert(kind, name) {
+            if !self.pubsub.has(kind, name) {
+                view.node().channels.add(view.id(), kind, name);
+            }
             self.pubsub.subscribe(kind, name, self.later_messages.new_recipient(index));
             let figures = view.own_state();
-            if figures.subscriptions.fetch_add(1, Ordering::SeqCst) == 0 {
+            figures.subscriptions.fetch_add(1, Ordering::SeqCst);
+            if may_get_events(kind, name) && figures.event_subscriptions.fetch_add(1, Ordering::SeqCst) == 0 {
                 self.events.first_heard = figures.events_sent.load(Ordering::SeqCst);
             }
         }
@@ -210,7 +215,11 @@ impl Subscribers {
         let Some(subscriptions) = &mut connection.client.subscriptions else { return };
         if subscriptions.remove(kind, name) {
             self.pubsub.unsubscribe(kind, name, index);
+            if !self.pubsub.has(kind, name) {
+                view.node().channels.remove(view.id(), kind, name);
+            }
             view.own_state().subscriptions.fetch_sub(1, Ordering::SeqCst);
+            view.own_state().event_subscriptions.fetch_sub(usize::from(may_get_events(kind, name)), Ordering::SeqCst);
         }
         connection.client.note_subscriptions();
     }

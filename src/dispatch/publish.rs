@@ -39,14 +39,14 @@ pub(crate) fn shard_events(core: &mut Core, mesh: &mut Mesh) {
 
 /// Publishes keyspace events. `until`: when subscribers may receive them.
 pub(crate) fn events(core: &mut Core, mesh: &mut Mesh, events: Vec<Event>, until: Until) {
-    if events.is_empty() {
+    if events.is_empty() || !core.view.node().channels.has_event_listeners() {
         return;
     }
     let notify = core.view.settings().notify;
     let events = Arc::new(events);
     for to in ShardId::all(core.view.node().cores) {
         let receiver = &core.view.node().per_core[to];
-        if receiver.subscriptions.load(Ordering::SeqCst) == 0 {
+        if receiver.event_subscriptions.load(Ordering::SeqCst) == 0 {
             continue;
         }
         let number = receiver.events_sent.fetch_add(1, Ordering::SeqCst);

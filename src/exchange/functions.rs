@@ -8,7 +8,7 @@ use kvshard::Error;
 use rpds::RedBlackTreeMapSync;
 use sha1::{Digest as _, Sha1};
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicU8, Ordering};
 
 #[derive(Clone)]
 pub(crate) struct Library {
@@ -24,9 +24,30 @@ pub(crate) struct Library {
 /// Which shards a script or a library's functions need.
 #[derive(Default)]
 pub(crate) struct Reach {
-    /// The code has used undeclared keys of several cores, or changed values too large to copy, so it runs with all shards from
-    /// the start.
-    pub needs_all: AtomicBool,
+    /// So many further runs that stay within their keys' shard still begin with all shards.
+    distrust: AtomicU8,
+}
+
+impl Reach {
+    /// A run that strays outweighs two that do not: it is rolled back if it has begun on one shard.
+    const PER_STRAY: u8 = 2;
+    const DISTRUST_MAX: u8 = 32;
+
+    /// Whether runs have lately used undeclared keys of other cores, or changed values too large to copy.
+    #[inline]
+    pub(crate) fn needs_all(&self) -> bool {
+        self.distrust.load(Ordering::Relaxed) > 0
+    }
+
+    /// Notes whether a run has needed all shards. Cores that do so at once may overwrite each other.
+    #[inline]
+    pub(crate) fn note_run(&self, has_strayed: bool) {
+        let before = self.distrust.load(Ordering::Relaxed);
+        let after = if has_strayed { (before + Reach::PER_STRAY).min(Reach::DISTRUST_MAX) } else { before.saturating_sub(1) };
+        if after != before {
+            self.distrust.store(after, Ordering::Relaxed);
+        }
+    }
 }
 
 impl Library {

@@ -80,6 +80,7 @@ pub(crate) struct Replication {
     pub traffic: CachePadded<Traffic>,
     /// The node is a replica, and its link to the primary is down.
     is_link_down: AtomicBool,
+    is_stream_behind: AtomicBool,
     /// Commands of the primary that have failed on any core, and that [`Peers`](crate::peers::Peers) has not taken yet.
     newly_skipped: AtomicU64,
     /// There are fewer good replicas than `min-replicas-to-write` wants: writes are refused.
@@ -262,6 +263,7 @@ impl Replication {
             traffic: CachePadded::default(),
             is_replica: AtomicBool::new(is_replica),
             is_link_down: AtomicBool::new(is_replica),
+            is_stream_behind: AtomicBool::new(false),
             newly_skipped: AtomicU64::new(0),
             lacks_replicas: AtomicBool::new(false),
             lease_until_ms: AtomicI64::new(Lease::unknown(config).until_ms),
@@ -287,6 +289,18 @@ impl Replication {
     pub(crate) fn tell_now(&self, message: ToPeers) {
         self.begin_to_serve();
         self.tell(message);
+    }
+
+    /// Whether this replica's shards have more of the stream before them than they can take at once.
+    #[inline]
+    pub(crate) fn is_stream_behind(&self) -> bool {
+        self.is_stream_behind.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn set_stream_behind(&self, is_behind: bool) {
+        if self.is_stream_behind() != is_behind {
+            self.is_stream_behind.store(is_behind, Ordering::Relaxed);
+        }
     }
 
     pub(crate) fn mailbox(&self) -> &Mailbox {

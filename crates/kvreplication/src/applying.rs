@@ -19,7 +19,7 @@ use std::ops::Range;
 /// A part that has reached this size is not extended.
 const PART_BYTES: usize = 64 << 10;
 /// Maximum number of parts in flight to the shards.
-const GIVEN_MAX: usize = 8;
+pub const GIVEN_MAX: usize = 8;
 /// When this many parts are queued for the shards, no more commands are read from the stream, and soon no more bytes from the
 /// connection.
 const WAITING_MAX: usize = 12;

@@ -63,6 +63,18 @@ impl Shard {
         self.pool_score(policy, now).unwrap_or(0)
     }
 
+    /// Whether a candidate is about as good as another shard's `best`: it has three quarters of its idle time, or expires at most a
+    /// third later. The best samples of two equal shards differ by that much.
+    pub fn is_about_as_good(&self, score: u64, best: u64, now: i64) -> bool {
+        let tolerance = match self.settings.maxmemory_policy {
+            _ if best == NOT_LOOKED => 0,
+            EvictionPolicy::VolatileTtl => (u64::MAX - best).saturating_sub(now as u64) / 3,
+            policy if policy.is_lfu() || policy.is_random() => 0,
+            _ => best.saturating_add_signed(now / 1000).saturating_sub(LRU_BASE) / 4,
+        };
+        score >= best.saturating_sub(tolerance)
+    }
+
     /// Draws some keys of each database, and keeps the best of them as candidates.
     pub fn draw_candidates(&mut self, now: i64) {
         let policy = self.settings.maxmemory_policy;

@@ -213,10 +213,4 @@ impl CoreView {
     pub(crate) fn is_feeding(&self) -> bool {
         self.node.replication.feeding.load(Ordering::Acquire) && !self.loading
     }
-
-    /// The cores with subscribers, according to the shared subscription counts.
-    pub(crate) fn subscribing_cores(&self) -> Vec<ShardId> {
-        let figures = self.node.per_core.iter().map(|core| core.subscriptions.load(Ordering::SeqCst));
-        figures.enumerate().filter(|&(_, subscriptions)| subscriptions > 0).map(|(core, _)| ShardId::at(core)).collect()
-    }
 }

@@ -30,6 +30,8 @@ const GAP_PERCENT: u64 = 12;
 /// connections, but a lasting load should reach all cores soon.
 const MEASURED_NANOS: u64 = 50_000_000;
 const SHIFTING_NANOS: u64 = 10_000_000;
+/// About what a wake costs the core that sends it.
+const WAKE_NANOS: u64 = SLICE_NANOS_MIN / 8;
 /// Maximum number of connections given away at once.
 const GIVEN_MAX: usize = 1024;
 
@@ -151,8 +153,10 @@ impl Balancer {
         let command = slice.command;
         let has_clients = self.has_several_clients(time.last_stamp());
         let is_full = has_work && self.is_full();
+        // A thief does the work of all sleepers, one after the other.
+        let long_nanos = if command.of(mesh.sleeping_commands()) >= SLICE_NANOS_MIN { WAKE_NANOS } else { SLICE_NANOS_MIN };
         let is_worth_it = |sleeper: Sleeper, has_others: bool| {
-            let is_long = command.of(sleeper.commands) >= SLICE_NANOS_MIN;
+            let is_long = command.of(sleeper.commands) >= long_nanos;
             !sleeper.may_steal || (is_long && (has_work || has_clients || has_others)) || (is_full && !has_others)
         };
         mesh.next_sleeper_if(is_worth_it).map(|sleeper| sleeper.core)
@@ -180,11 +184,6 @@ fn movable_connections(view: &CoreView, connections: &Connections, nanos: u64) -
 /// A core's last measured load, percent.
 pub(crate) fn load_of(node: &Node, other: ShardId) -> u64 {
     node.per_core[other].load_percent.load(Ordering::Relaxed)
-}
-
-/// Whether a core's load is low enough for it to take more connections.
-pub(crate) fn has_time(view: &CoreView, other: ShardId) -> bool {
-    load_of(view.node(), other) < TAKES_PERCENT
 }
 
 /// The core for a new connection.

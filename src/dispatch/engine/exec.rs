@@ -79,7 +79,7 @@ impl Engine {
         let needs_segments = queue.iter().any(|(command, _)| keys::flushes(command));
         let mut body = Body { caller: Caller::of(&host.core.connections, index), commands: queue, form, needs_segments };
         if let Route::Solo(_) = route {
-            host.core.note_entangled(index);
+            host.core.bind(index);
             host.core.note_spanning(None, 1);
             body.caller = Caller::waiting(&mut host.core.connections, index);
         }

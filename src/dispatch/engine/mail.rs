@@ -9,6 +9,7 @@ use crate::dispatch::host;
 use crate::dispatch::mesh::batch::{Batch, Item, Replies};
 use crate::dispatch::mesh::message::{Answer, MeshRequest, Message, PauseId};
 use crate::dispatch::mesh::pending::Caller;
+use crate::dispatch::mesh::slice::TURN_NANOS_MAX;
 use crate::dispatch::offload::Completion;
 use crate::dispatch::replay::apply::ReceivedPart;
 use crate::dispatch::replay::loading::BYTES_A_TURN;
@@ -296,15 +297,24 @@ impl Engine {
         any
     }
 
-    /// Continues applying the primary's stream. True if it made progress.
+    /// On a replica, lets the stream go ahead of the rest of a turn's clients.
+    #[inline]
+    pub(crate) fn follow_primary(&mut self) {
+        let view = &self.host.core.view;
+        if view.id() == ShardId::FIRST && view.node().replication.is_replica() && (self.read_inbox() | self.apply_stream()) {
+            self.host.core.requests.is_turn_due = true;
+        }
+    }
+
+    /// Applies as much of the primary's stream as can begin, for up to the length of a turn. True if it made progress.
     #[inline]
     pub(crate) fn apply_stream(&mut self) -> bool {
-        let has_advanced = self.apply_stretch();
-        // A part and its checkpoint then share one sync.
-        if has_advanced && self.applier.has_mark_next() {
-            self.apply_stretch();
+        if !self.apply_stretch() {
+            return false;
         }
-        has_advanced
+        let until = self.host.core.view.time.nanos() + TURN_NANOS_MAX;
+        while self.apply_stretch() && self.host.core.view.time.nanos() < until {}
+        true
     }
 
     #[inline]

@@ -10,14 +10,14 @@ use crate::core::registry::{Registered, Run};
 use crate::core::scripts::ScriptCall;
 use crate::core::session::Session;
 use crate::core::stalled::WaitsFor;
-use crate::dispatch::clients::balance;
 use crate::dispatch::host::Host;
 use crate::dispatch::host::execute::{Counted, Execution};
 use crate::dispatch::keys::{self, KeyHint, Target};
+use crate::dispatch::layout::entanglement;
 use crate::dispatch::mesh::batch::Item;
 use crate::dispatch::mesh::pending::Caller;
 use crate::dispatch::node::gather::Query;
-use crate::dispatch::route::{Route, Router};
+use crate::dispatch::route::{self, Route, Router};
 use crate::dispatch::script::OnShard;
 use crate::dispatch::txn::task::Body;
 use crate::dispatch::{Engine, node, publish};
@@ -62,6 +62,10 @@ impl Engine {
             return false;
         }
         let before = connection.client.last_command.replace(command);
+        if key.is_none() {
+            let transaction = connection.client.transaction.as_deref().filter(|_| command.flags().has(Flags::RUNS_QUEUE));
+            entanglement::count(&self.host.core.view, &mut self.host.core.counters, (command, args), transaction, uses);
+        }
         match route {
             Route::Node if !self.run_node_command(index, command, args) => {
                 // CLIENT CACHING must still apply when the command is retried.
@@ -79,7 +83,14 @@ impl Engine {
     #[inline]
     pub(super) fn router(&self, index: ConnectionId) -> Router<'_> {
         let Host { core, queue, mesh, .. } = &self.host;
-        Router { core, connection: &core.connections[index], queue, mesh, groups: &self.groups }
+        Router {
+            core,
+            connection: &core.connections[index],
+            queue,
+            mesh,
+            groups: &self.groups,
+            is_last_input: self.is_last_input,
+        }
     }
 
     fn start_script(
@@ -98,6 +109,9 @@ impl Engine {
             return false;
         }
         connection.client.last_command = Some(command);
+        if key.is_none() {
+            entanglement::count(&self.host.core.view, &mut self.host.core.counters, (command, args), None, uses);
+        }
         if self.host.core.view.conditions().monitored {
             publish::show_to_monitors(&mut self.host.core, &mut self.host.mesh, index, command, args);
         }
@@ -174,14 +188,6 @@ impl Engine {
         match route {
             Route::Remote(shard) => {
                 let is_confined = script.is_some_and(|script| self.router(index).keeps_its_place(&script));
-                let core = &mut self.host.core;
-                // Other cores cannot steal a script, so each one wakes a core that has time to sleep.
-                if command.is_script()
-                    && core.view.hasher().shards() > 1
-                    && (!is_confined || balance::has_time(&core.view, shard))
-                {
-                    core.note_entangled(index);
-                }
                 let item = self.item(index, shard, (command, args), key, is_confined);
                 item.into_iter().for_each(|item| self.host.send_item(shard, item, args));
             }
@@ -213,7 +219,7 @@ impl Engine {
         args: Args<'_>,
     ) {
         let core = &mut self.host.core;
-        core.note_entangled(index);
+        core.bind(index);
         if !matches!(command.run, Run::Node(_)) {
             core.note_spanning(Some(command), 1);
         }
@@ -296,13 +302,16 @@ impl Engine {
         let connection = &mut core.connections[index];
         let is_split = core.view.hasher().shards() > 1;
         // A command without a successor needs no place of its own, and holds up nobody else if it has to wait.
-        let is_alone = is_split && self.is_last_input && connection.link.output.reorder.len() == 1;
+        let is_alone = is_split
+            && self.is_last_input
+            && connection.link.output.reorder.len() == 1
+            && (core.view.keeps_effects() || route::orders_events(&core.view));
         if stalls {
             connection.stall = Stall::AwaitingBlock(origin.place);
-        } else if is_alone && core.view.keeps_effects() {
+        } else if is_alone {
             connection.link.output.note_alone(origin.place);
         }
-        let is_followed = is_split && !stalls && !(is_alone && core.view.keeps_effects());
+        let is_followed = is_split && !stalls && !is_alone;
         let client = &core.connections[index].client;
         let is_restricted = command.is_script() && client.special.has(Special::RESTRICTED);
         let session =

@@ -136,8 +136,6 @@ impl Engine {
                 break;
             }
         }
-        // Other waits are polled every millisecond; memory that other cores are freeing is worth polling for without a pause.
-        self.host.core.requests.is_turn_due |= evict::has_backlog(self.host.core.view.node());
         true
     }
 
@@ -162,6 +160,7 @@ impl Engine {
             || self.host.has_slices()
             || self.cluster.has_keys_to_drop()
             || self.loader.is_held_back()
+            || (self.host.core.connections.stalled.has_polling() && evict::has_backlog(self.host.core.view.node()))
         {
             return SHORT_SLEEP;
         }

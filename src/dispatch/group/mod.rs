@@ -28,7 +28,6 @@ use crate::core::connection::{GroupKind, Joined};
 use crate::core::connections::Connections;
 use crate::core::session::Session;
 use crate::core::view::CoreView;
-use crate::dispatch::clients::balance;
 use crate::dispatch::mesh;
 use crate::dispatch::mesh::batch::{Origin, Pool};
 use crate::dispatch::mesh::fragments::Fragments;
@@ -38,7 +37,6 @@ use crate::dispatch::txn::Transactions;
 use crate::dispatch::txn::task::{Body, Group};
 use crate::exchange::ConnectionId;
 use kvshard::Flags;
-use kvshard::keyspace::ClientId;
 use scatter::Scatter;
 
 /// A group is closed when it has so many transactions, or commands of so many bytes.
@@ -76,10 +74,6 @@ impl Groups {
         commands: impl Iterator<Item = scatter::Command<'a>> + Clone,
     ) {
         let (origin, session) = self.join(&core.view, &mut core.connections, mesh, txns, index, kind);
-        // To divide the primary's commands on this core can take longer than to run them.
-        if session.client == ClientId::PRIMARY && !balance::has_time(&core.view, core.view.id()) {
-            core.note_entangled(index);
-        }
         let Open::Scatter(scatter) = self.open[kind as usize].get_or_insert_with(|| Open::Scatter(self.spare_scatters.take()))
         else {
             unreachable!("this kind runs in fragments")
@@ -106,7 +100,7 @@ impl Groups {
         kind: GroupKind,
         mut body: Body,
     ) {
-        core.note_entangled(body.caller.index);
+        core.bind(body.caller.index);
         core.note_spanning(body.commands.first().filter(|_| !body.is_exec()).map(|(command, _)| *command), 1);
         if self.fills_slice(&core.connections, slice, body.caller.index, kind) {
             self.close(&core.view, &core.connections, mesh, txns, kind);

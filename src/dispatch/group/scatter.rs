@@ -70,8 +70,6 @@ struct ScatteredTxn {
     origin: Origin,
     session: Session,
     is_exec: bool,
-    /// It writes to several shards.
-    is_atomic_write: bool,
     steps: Range<usize>,
 }
 
@@ -166,9 +164,8 @@ impl Scatter {
         }
         self.writes |= writes;
         let batches = &self.order[first_entry..];
-        let is_atomic_write = writes && batches.iter().any(|batch| *batch != batches[0]);
-        self.terms.is_atomic_write |= is_atomic_write;
-        self.txns.push(ScatteredTxn { origin, session, is_exec, is_atomic_write, steps: first_step..self.steps.len() });
+        self.terms.is_atomic_write |= writes && batches.iter().any(|batch| *batch != batches[0]);
+        self.txns.push(ScatteredTxn { origin, session, is_exec, steps: first_step..self.steps.len() });
     }
 
     /// The batch of a shard, which is noted in `order`.
@@ -396,9 +393,6 @@ fn merge_replies(core: &mut Core, scatter: &Scatter, replies: &mut Replies) {
     let readers = scatter.returned().map(reader).collect();
     let mut merger = Merger { scatter, readers, involved: Vec::new(), parts: Vec::new(), shared: Vec::new() };
     for txn in &scatter.txns {
-        if txn.is_atomic_write && !txn.session.is_loader && (core.view.is_logging() || core.view.is_feeding()) {
-            core.counters.entangled += 1;
-        }
         let start = replies.bytes.len();
         let mut news = ReplyExtras::default();
         let mut refusal = None;

@@ -3,12 +3,20 @@
 //! Waking a core and waiting for its answer costs more than dozens of commands, and under light load most cores sleep most of the
 //! time. The thief reads the sleeper's mailbox and writes its log exactly as the sleeper would, so stealing adds no rule to the
 //! protocol. It cannot reach what needs the sleeper's own thread (Lua, sockets, the ring), and wakes the sleeper for that. A sleeper
-//! that wakes meanwhile waits until the thief is done, so the thief stays for one [slice](crate::dispatch::mesh::slice).
+//! that wakes meanwhile waits until the thief is done, so the thief stays for one [slice](crate::dispatch::mesh::slice). It leaves
+//! commands that may take longer to the sleeper, as its own clients would wait for them.
 
 use super::Host;
-use crate::dispatch::mesh::message::Message;
+use crate::core::registry::Plan;
+use crate::core::store::Store;
+use crate::dispatch::fetch::{self, InDb};
+use crate::dispatch::mesh::message::{MeshRequest, Message};
 use crate::dispatch::upkeep::evict::{self, Allowance};
+use kvshard::Flags;
 use std::sync::atomic::Ordering;
+
+/// The [weight](kvshard::keyspace::Value::weight) from which a command on a value may outlast a slice.
+const SLOW_WEIGHT_MIN: usize = if cfg!(test) { 6 } else { 2048 };
 
 impl Host {
     /// Whether the host's state lets other cores steal its work during the sleep that is about to begin.
@@ -27,7 +35,9 @@ impl Host {
         let end = self.mesh.receive();
         // The senders may have used a newer slot map.
         self.core.view.follow_slots(&mut self.core.profiler);
-        while let Some((from, message)) = self.next_message(end, Message::is_stealable) {
+        while !self.mesh.peek().is_some_and(|next| may_be_slow(&self.core.store, next))
+            && let Some((from, message)) = self.next_message(end, Message::is_stealable)
+        {
             let Message::Request(request) = message else { unreachable!("answers are for the core's own thread") };
             self.handle(from, request);
             if self.is_slice_over() {
@@ -55,5 +65,28 @@ impl Host {
             && !has_work
             && !self.core.store.is_cutting()
             && self.log.may_sleep(&core.view)
+    }
+}
+
+fn may_be_slow(store: &Store, message: &Message) -> bool {
+    let Some(shard) = store.shard() else { return false };
+    let is_slow = |InDb { command, args, db }: InDb<'_>| {
+        let is_heavy = |key: &[u8]| {
+            shard.dbs()[db as usize].value(&shard.hasher.key(key)).is_some_and(|value| value.weight() >= SLOW_WEIGHT_MIN)
+        };
+        match command.plan {
+            _ if command.flags().has(Flags::FAST) => false,
+            Plan::OneKey(at) => args.get(at).is_some_and(is_heavy),
+            Plan::Keys => command.keys(args).into_iter().any(is_heavy),
+            Plan::AllShards(_) => shard.dbs()[db as usize].len() >= SLOW_WEIGHT_MIN,
+            Plan::Cursor | Plan::Node => false,
+        }
+    };
+    match message {
+        Message::Request(MeshRequest::Batch(batch)) => batch.items[batch.done..]
+            .iter()
+            .any(|(item, span)| is_slow(InDb { command: item.command, args: batch.args.args(*span), db: item.session.db })),
+        Message::Request(MeshRequest::Fragments(fragments)) => fetch::of_fragments(fragments).any(is_slow),
+        _ => false,
     }
 }

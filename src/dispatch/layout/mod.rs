@@ -8,6 +8,7 @@
 //!                               └─────────┘ some work takes too long
 //! ```
 
+pub(crate) mod entanglement;
 mod policy;
 mod switch;
 
@@ -19,7 +20,7 @@ use super::mesh::Mesh;
 use super::txn::Transactions;
 use crate::core::Core;
 use crate::core::counters::Counters;
-use crate::core::layout::{BUCKETS, Workload};
+use crate::core::layout::Workload;
 use crate::core::store::Store;
 use crate::core::view::CoreView;
 use crate::exchange::durability::Segment;
@@ -75,9 +76,11 @@ impl Switcher {
         }
         self.measured_nanos = view.time.last_stamp();
         let before = std::mem::replace(&mut self.totals, totals(counters));
-        view.node()
-            .layout
-            .publish(view.id(), self.totals.combined(&before, |now, before| (now - before).max(0.0) * 1e9 / passed as f64));
+        let rates = self.totals.combined(&before, |now, before| (now - before).max(0.0) * 1e9 / passed as f64);
+        // The clock of a command runs on while other threads have the CPU.
+        let on_cpu = if rates.executing > rates.cpu { rates.cpu / rates.executing } else { 1.0 };
+        let rates = Workload { executing: rates.executing * on_cpu, exclusive: rates.exclusive * on_cpu, ..rates };
+        view.node().layout.publish(view.id(), rates);
         let is_merged = view.hasher().is_merged();
         if view.config().merge_shards != MergeShards::Auto {
             self.policy = Policy::default();
@@ -85,12 +88,11 @@ impl Switcher {
         } else if view.id() == ShardId::FIRST && self.prefers_merged == is_merged && !view.is_loading() {
             let files = if view.is_logging() { view.node().persistence.aof().settled.files } else { 0 };
             self.prefers_merged ^= self.policy.wants_switch(&Measurement {
-                now_ms: (view.time.last_stamp() / 1_000_000) as i64,
                 is_merged,
                 workload: view.node().layout.workload(),
-                are_clients_spread: view.node().layout.are_clients_spread(),
+                cpus: view.node().layout.cpus(),
                 first_load_percent: balance::load_of(view.node(), view.id()),
-                segment_sets: files / view.node().cores,
+                segment_sets: (files / view.node().cores).min(view.node().layout.switches() as usize),
             });
         }
     }
@@ -189,15 +191,12 @@ fn is_possible(view: &CoreView, store: &Store) -> bool {
 }
 
 fn totals(counters: &Counters) -> Workload {
-    let nanos = counters.commands_nanos();
-    let mut totals = Workload {
+    Workload {
+        commands: counters.commands_processed as f64,
         entangled: counters.entangled as f64,
-        executing: nanos as f64 / 1e9,
+        participants: counters.participants as f64,
+        exclusive: counters.exclusive_nanos as f64 / 1e9,
+        executing: counters.commands_nanos() as f64 / 1e9,
         cpu: thread_cpu_nanos() as f64 / 1e9,
-        stalled: counters.stalled_nanos as f64 / 1e9,
-        input_bytes: counters.net_input_bytes as f64,
-        ..Workload::default()
-    };
-    counters.commands.iter().enumerate().for_each(|(index, command)| totals.commands[index % BUCKETS] += command.calls as f64);
-    totals
+    }
 }

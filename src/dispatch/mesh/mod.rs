@@ -321,6 +321,11 @@ impl Mesh {
         self.unanswered = self.unanswered.saturating_sub(1);
     }
 
+    #[inline]
+    pub(crate) fn unanswered(&self) -> usize {
+        self.unanswered
+    }
+
     pub(crate) fn awaits_answers(&self) -> bool {
         self.unanswered > 0
     }
@@ -417,6 +422,11 @@ impl Mesh {
     /// other cores. Further posts to the same cores must not lengthen the slice, as a longer slice would have even more of them.
     pub(crate) fn take_posts(&mut self) -> usize {
         std::mem::take(&mut self.posts).min(self.peers.len() - 1)
+    }
+
+    /// The commands that wait in the mailboxes of sleepers.
+    pub(crate) fn sleeping_commands(&self) -> usize {
+        self.sleepers.iter().map(|sleeper| sleeper.commands).sum()
     }
 
     pub(crate) fn next_sleeper(&mut self) -> Option<Sleeper> {
@@ -557,6 +567,10 @@ impl Mesh {
     /// Makes a message that is handled only in part the next one again.
     pub(crate) fn put_back(&mut self, from: ShardId, message: Message) {
         self.received.push_front(Envelope { from, post: self.handled_post, message });
+    }
+
+    pub(crate) fn peek(&self) -> Option<&Message> {
+        self.received.front().map(|next| &next.message)
     }
 
     /// The next received message with its sender, if it `fits`.

@@ -34,6 +34,8 @@ use kvshard::command::ArgsBuf;
 use kvshard::{Reply, ShardId};
 use std::sync::atomic::Ordering;
 
+/// A core's part in a search costs as much as that in so many transactions.
+const SEARCH_WEIGHT: u64 = 3;
 /// While searches take less than this, the exchange between the cores is most of their cost.
 const SHORT_SEARCH_NANOS: u64 = 50_000;
 /// While they take less than this, a client's next ones begin before they are answered, up to so many.
@@ -133,8 +135,9 @@ impl Gatherings {
         } else if parent.is_none() {
             connection.stall = Stall::Pending;
         }
-        let is_short = !keys::is_search(query.command) || self.is_search_below(query.command, SHORT_SEARCH_NANOS);
-        core.counters.entangled += u64::from(is_short && query.gather.needs == Needs::Shard && core.view.hasher().shards() > 1);
+        if query.gather.needs == Needs::Shard && core.view.node().cores > 1 {
+            core.counters.note_entangled(SEARCH_WEIGHT * u64::from(core.view.hasher().homes()));
+        }
         self.begin_for(host, caller, query, parent);
     }
 

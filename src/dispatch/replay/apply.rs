@@ -27,6 +27,7 @@ use crate::exchange::phase::Phase;
 use crate::persistence::checkpoint::Checkpoint;
 use bytes::Bytes;
 use crossbeam_channel::{Receiver, bounded};
+use kvreplication::applying::GIVEN_MAX;
 use kvshard::ShardId;
 use kvshard::keyspace::ClientId;
 use std::collections::VecDeque;
@@ -166,6 +167,7 @@ impl Applier {
             clients::connection_ended(core, mesh, blocked, index);
         }
         *self = Applier::default();
+        core.view.node().replication.set_stream_behind(false);
         core.view.node().replication.is_within_part.store(false, Ordering::Release);
     }
 
@@ -206,12 +208,6 @@ impl Applier {
         (self.place_mark(core, mesh) || has_advanced, next)
     }
 
-    /// Whether a mark waits for the part that is being consumed.
-    #[inline]
-    pub(crate) fn has_mark_next(&self) -> bool {
-        matches!(self.queue.front(), Some((QueuedPart::Mark(..), _)))
-    }
-
     fn apply_parts(
         &mut self,
         core: &mut Core,
@@ -232,6 +228,9 @@ impl Applier {
             self.begin_next();
         }
         let replication = &view.node().replication;
+        let parts = self.queue.len() + self.outstanding.len() + usize::from(self.current.is_some());
+        // It is behind from when it has all the parts that the link gives at once, until it has none.
+        replication.set_stream_behind(parts >= GIVEN_MAX || (parts > 0 && replication.is_stream_behind()));
         let is_between_parts = self.is_between_parts();
         replication.is_within_part.store(!is_between_parts, Ordering::Release);
         replication.is_stream_held.store(is_held && is_between_parts, Ordering::Release);

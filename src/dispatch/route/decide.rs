@@ -49,7 +49,7 @@ pub(super) struct CoreFacts {
     pub id: ShardId,
     pub has_all_keys: bool,
     pub is_in_cluster: bool,
-    /// Writes cause keyspace events on several shards. These have to come in the order of the commands and of their keys, which
+    /// Writes cause keyspace events on several shards, and somebody listens. These have to come in the order of the commands and of their keys, which
     /// only the origin core knows.
     pub orders_events: bool,
     /// A script of any core has exceeded `busy-reply-threshold`.
@@ -69,6 +69,8 @@ pub(super) struct ClientFacts {
     pub joined: Option<GroupKind>,
     pub is_group_open: bool,
     pub awaits_replies: bool,
+    /// It has sent nothing behind this command. What it sends later waits for the reply.
+    pub is_last_input: bool,
     /// The client, or its core, has as much under way to other cores as it may.
     pub lacks_credit: bool,
 }
@@ -81,7 +83,8 @@ pub(super) fn route(task: Task, core: CoreFacts, client: ClientFacts) -> Route {
         Task::Node { .. } => Route::Wait(WaitsFor::Replies),
         Task::Command(shape) | Task::Script(shape) | Task::Exec(shape) if shape.is_free => Route::Local,
         Task::Command(shape @ Shape { target: Target::One(shard), .. }) if is_first => {
-            let has_events = shape.writes && core.orders_events && (shard != core.id || client.awaits_replies);
+            let has_events =
+                shape.writes && core.orders_events && (client.awaits_replies || (shard != core.id && !client.is_last_input));
             kind_for(shape, core, client).filter(|_| has_events).map_or(Route::Remote(shard), Route::Group)
         }
         Task::Script(Shape { target: Target::One(shard), writes, .. }) => {
@@ -187,6 +190,8 @@ mod tests {
             (set_there, split, full, Wait(WaitsFor::Credit)),
             (set_there, split, primary, Remote(other)),
             (set_there, events, idle, Group(Keys)),
+            (set_there, events, ClientFacts { is_last_input: true, ..idle }, Remote(other)),
+            (set_there, events, ClientFacts { is_last_input: true, ..pipelining }, Group(Keys)),
             (get_there, events, idle, Remote(other)),
             (blpop_there, events, idle, Remote(other)),
             (mset, split, idle, Group(Fragments)),

@@ -30,6 +30,10 @@ pub(crate) use decide::Route;
 const FILLS: AclCategory =
     AclCategory::LIST.with(AclCategory::SORTEDSET).with(AclCategory::GEO).with(AclCategory::STREAM).with(AclCategory::KEYSPACE);
 
+/// While a replica is behind its stream, a core with so many commands under way lets each client have only one. The stream would
+/// otherwise wait behind them in the mailboxes. Few in tests, so that the simulated node has this limit.
+const BESIDE_STREAM_MAX: usize = if cfg!(test) { 2 } else { 64 };
+
 /// What the routes of a connection's commands depend on. Call [`Connection::forget_answered`] before asking for one.
 pub(crate) struct Router<'a> {
     pub core: &'a Core,
@@ -37,6 +41,8 @@ pub(crate) struct Router<'a> {
     pub queue: &'a WorkQueue,
     pub mesh: &'a Mesh,
     pub groups: &'a Groups,
+    /// The connection has sent nothing behind the command so far.
+    pub is_last_input: bool,
 }
 
 impl Router<'_> {
@@ -131,14 +137,11 @@ impl Router<'_> {
     #[inline]
     fn core_facts(&self) -> CoreFacts {
         let core = self.core;
-        let notify = core.view.settings().notify;
         CoreFacts {
             id: core.view.id(),
             has_all_keys: core.view.has_all_keys(),
             is_in_cluster: core.view.slots().is_some(),
-            orders_events: notify.any(NotifyFlags::OF_WRITES)
-                && notify.any(NotifyFlags::CHANNELS)
-                && !core.view.hasher().is_merged(),
+            orders_events: orders_events(&core.view),
             has_busy_script: core.view.node().long_scripts.load(Ordering::Relaxed) > 0,
             admits_scripts_singly: core.view.conditions().monitored || core.view.conditions().paused.is_some(),
         }
@@ -154,6 +157,7 @@ impl Router<'_> {
             joined: joined.map(|joined| joined.kind),
             is_group_open: joined.is_some_and(|joined| self.groups.is_open(joined)),
             awaits_replies: link.output.awaits_replies(),
+            is_last_input: self.is_last_input,
             lacks_credit: lacks_credit(&self.core.view, self.mesh, self.connection),
         }
     }
@@ -239,11 +243,23 @@ impl Router<'_> {
     }
 }
 
+/// See [`CoreFacts::orders_events`].
+#[inline]
+pub(crate) fn orders_events(view: &CoreView) -> bool {
+    let notify = view.settings().notify;
+    notify.any(NotifyFlags::OF_WRITES)
+        && notify.any(NotifyFlags::CHANNELS)
+        && !view.hasher().is_merged()
+        && view.node().channels.has_event_listeners()
+}
+
 /// Whether a connection has to wait before it sends more to the shards. Behind a long script it goes on, so that it gets BUSY.
 #[inline]
 pub(crate) fn lacks_credit(view: &CoreView, mesh: &Mesh, connection: &Connection) -> bool {
     let node = view.node();
+    let is_pipelining_client = || connection.link.output.awaits_replies() && !connection.client.session.is_loader;
     mesh.is_full()
         || connection.link.output.awaits_enough()
+        || (mesh.unanswered() >= BESIDE_STREAM_MAX && node.replication.is_stream_behind() && is_pipelining_client())
         || (node.order.is_lagging() && node.long_scripts.load(Ordering::Relaxed) == 0)
 }

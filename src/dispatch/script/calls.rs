@@ -30,7 +30,6 @@ use kvshard::keyspace::tracking::Reader;
 use kvshard::undo::Undo;
 use kvshard::{Args, Error, Flags, Outcome, Reply};
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 /// The socketless client that runs node commands on behalf of scripts.
 const SCRIPTS_CLIENT: ClientId = ClientId(u64::MAX - 2);
@@ -125,13 +124,18 @@ impl ScriptRunner {
             if program.is_confined() && !known.cover(command, args) {
                 return Err(UNDECLARED);
             }
+            if undo.is_none() && !program.is_confined() && !rules.has_strayed && host.core.view.node().cores > 1 {
+                rules.has_strayed = strays(&host.core.view, known, command, args);
+            }
             let availability =
                 undo.as_mut().map_or(Availability::Yes, |undo| keep_for_undo(host, space, undo, rules, known, (command, args)));
             match availability {
                 Availability::Yes => {}
                 Availability::NotNow => return Ok(Err(Stop::MeetsLock)),
                 Availability::Never => {
-                    program.reach().needs_all.fetch_or(host.core.view.hasher().shards() > 1, Ordering::Relaxed);
+                    if host.core.view.hasher().shards() > 1 {
+                        program.reach().note_run(true);
+                    }
                     return Ok(Err(Stop::Leaves));
                 }
             }
@@ -272,6 +276,27 @@ pub(super) fn flush_monitor_lines(core: &mut Core, mesh: &mut Mesh, tentative: &
         .for_each(|(db, command, args)| publish::show_of_script(core, mesh, db, command, args.args()));
 }
 
+/// Whether a script's command needs all shards, whatever its keys are.
+fn needs_all_shards(view: &CoreView, command: &'static Registered, args: Args<'_>) -> bool {
+    match command.run {
+        // Messages to subscribers, replicas and other nodes can't be rolled back.
+        Run::Node(_) => command.flags().any(keys::MAY_WRITE | Flags::SHOWS_KEYSPACE),
+        _ => {
+            keys::is_about_all(command, args)
+                || command.spec.spans_databases
+                || keys::has_links(command, args, view.settings(), view.hasher())
+        }
+    }
+}
+
+/// Whether a command would make a script ask for all shards if it did not have them, and they were split.
+fn strays(view: &CoreView, declared: Declared<'_>, command: &'static Registered, args: Args<'_>) -> bool {
+    let home_of = |key: &[u8]| view.hasher().home_of(SlotId::of_key(key));
+    let is_at_home = |key| declared.keys.get(0).is_some_and(|first| home_of(first) == home_of(key));
+    let is_held = |key| declared.contains(key) || is_at_home(key);
+    needs_all_shards(view, command, args) || !Keys::of(command.spec, args).uses().iter().all(|used| is_held(args.at(used.index)))
+}
+
 /// Keeps what a script's command is about to change, if the workspace has everything that the command needs.
 fn keep_for_undo(
     host: &mut Host,
@@ -281,20 +306,10 @@ fn keep_for_undo(
     declared: Declared<'_>,
     (command, args): (&'static Registered, Args<'_>),
 ) -> Availability {
-    if let Run::Node(_) = command.run {
-        // Messages to subscribers, replicas and other nodes can't be rolled back.
-        return if command.flags().any(keys::MAY_WRITE | Flags::SHOWS_KEYSPACE) {
-            Availability::Never
-        } else {
-            Availability::Yes
-        };
-    }
-    let shard = space.only_shard(host.core.store.shard_mut());
-    if keys::is_about_all(command, args)
-        || command.spec.spans_databases
-        || keys::has_links(command, args, &shard.settings, &shard.hasher)
-    {
+    if needs_all_shards(&host.core.view, command, args) {
         return Availability::Never;
+    } else if let Run::Node(_) = command.run {
+        return Availability::Yes;
     }
     let db = rules.session.db;
     let now = space.now.unwrap_or(host.core.view.now());

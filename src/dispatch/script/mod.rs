@@ -6,9 +6,9 @@
 //!
 //! A script may use undeclared keys. They may be on other shards, and the script may have written before it reaches them. So a
 //! script that does not hold all of the node's keys keeps what it is about to change ([`Undo`]). If it needs a key that it
-//! does not hold, it is rolled back and runs again with all shards. Its [`Reach`](crate::exchange::functions::Reach) is marked, so
-//! later runs start with all shards. Cost: with several shards, an image of each
-//! change, and one extra run for each such script. A [confined](Program::is_confined) script on the shard of its keys pays nothing.
+//! does not hold, it is rolled back and runs again with all shards. Its [`Reach`](crate::exchange::functions::Reach) notes that, and
+//! later runs start with all shards while many stray. Cost: with several shards, an image of each
+//! change, and an extra run now and then. A [confined](Program::is_confined) script on the shard of its keys pays nothing.
 //!
 //! A script that uses up its time slice, or waits for other cores, continues as a transaction that holds whole shards: see
 //! [`long`]. The runner begins no transaction itself; its results tell the caller what the script needs.
@@ -116,6 +116,8 @@ struct Rules {
     has_written: bool,
     /// The script has sent a message to subscribers, so it can't start again.
     has_published: bool,
+    /// The script holds all keys, and has needed more than the shard of its declared ones.
+    has_strayed: bool,
     is_out_of_memory: bool,
     /// The script is a command of MULTI/EXEC: the commands before it cannot be rolled back.
     is_in_exec: bool,
@@ -357,6 +359,7 @@ impl ScriptRunner {
             shard: core.view.id(),
             has_written: false,
             has_published: false,
+            has_strayed: false,
             is_out_of_memory,
             is_in_exec: false,
         };
@@ -401,7 +404,8 @@ impl ScriptRunner {
         }
         calls::flush_monitor_lines(&mut host.core, &mut host.mesh, &mut running.tentative);
         caller.keep_slow(&host.core.connections, &mut host.core.profiler, running.tentative.take_slow());
-        let Running { mut interpreter, outcome, began_nanos, .. } = running;
+        let Running { mut interpreter, outcome, began_nanos, rules, program, .. } = running;
+        program.reach().note_run(rules.has_strayed);
         self.cache.store_json_settings(&host.core.view.node().scripts, &mut interpreter);
         self.cache.give_back(interpreter);
         if outcome.has_changed() {
@@ -409,6 +413,11 @@ impl ScriptRunner {
         }
         host.core.view.time.stamp();
         let nanos = host.core.view.time.last_stamp() - began_nanos;
+        if rules.has_strayed || (rules.is_in_exec && host.core.view.node().cores > 1) {
+            // The scripts of a slice share one hold on the shards.
+            host.core.counters.note_entangled(2);
+            host.core.counters.exclusive_nanos += nanos;
+        }
         host.core.counters.called(command.index, nanos, Ending::of_reply(&reply));
         if !is_counted {
             host.core.counters.replied(&reply);

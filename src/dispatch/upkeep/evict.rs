@@ -1,8 +1,8 @@
 //! Eviction: keys are evicted while the data's [account](kvheap::account) is beyond `maxmemory`. No other account counts.
 //!
 //! Memory usage and eviction order are both node-wide. Each shard knows its own best candidate ([`kvshard::keyspace::evict`]),
-//! and its core publishes that candidate's score. A core that needs memory compares the scores: if its own candidate is the best,
-//! it evicts keys itself; otherwise it asks the core with the best one to free a number of bytes. The evicting core continues
+//! and its core publishes that candidate's score. A core that needs memory compares the scores: if its own candidate is about as good as the
+//! best, and it is not far ahead of its share, it evicts a batch of keys itself; otherwise it asks the core with the best one to free a number of bytes. The evicting core continues
 //! until these are freed or another core has a better candidate; then the choice is made again.
 //!
 //! To find good candidates, every shard must sample keys, even while it is not evicting. So each core samples for the other
@@ -97,6 +97,15 @@ pub(crate) enum Headroom {
     Busy(ShardId),
 }
 
+/// How much a core evicts at most in one go.
+#[derive(Clone, Copy)]
+struct Batch {
+    bytes: u64,
+    nanos: u64,
+    /// See [`Evictor::keys_without_asking`]. `None`: the core has the best candidate.
+    own_keys: Option<u64>,
+}
+
 /// Why a core has stopped evicting its keys.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Stopped {
@@ -189,12 +198,15 @@ impl Evictor {
             if excess == 0 {
                 break Headroom::Enough;
             }
-            let Some(best) = best_core(view, store, self.lead) else { break result_without_candidate(view) };
+            let own_keys = self.keys_without_asking(view, store);
+            let Some(best) = own_keys.map(|_| view.id()).or_else(|| best_core(view, store)) else {
+                break result_without_candidate(view);
+            };
             let due = excess.saturating_sub(view.node().evictions.owed_bytes.load(Ordering::Relaxed));
             if due == 0 || due <= LEFT_BYTES_MAX && view.node().cores > 1 {
                 break Headroom::Coming;
             }
-            if due > DRAWN_BYTES_MAX && are_all_keys_alike(view, best) {
+            if own_keys.is_none() && due > DRAWN_BYTES_MAX && are_all_keys_alike(view, best) {
                 divide_eviction(view, mesh, due);
                 break Headroom::Coming;
             }
@@ -205,7 +217,7 @@ impl Evictor {
             }
             // Meanwhile no other core must evict for the same excess.
             view.node().evictions.owed_bytes.fetch_add(due, Ordering::Relaxed);
-            let stopped = self.evict_here(view, store, locks, due, limit_nanos);
+            let stopped = self.evict_here(view, store, locks, Batch { bytes: due, nanos: limit_nanos, own_keys });
             view.node().evictions.owed_bytes.fetch_sub(due, Ordering::Relaxed);
             if stopped == Stopped::Stuck {
                 request_eviction(view, mesh, best, due);
@@ -223,15 +235,26 @@ impl Evictor {
         headroom
     }
 
-    /// Evicts keys of this core until `bytes` are freed, another core has a better candidate, or the time limit is reached.
-    fn evict_here(&mut self, view: &CoreView, store: &mut Store, locks: &ShardLocks, bytes: u64, limit_nanos: u64) -> Stopped {
+    /// Publishes this core's candidate, and returns how many keys it may evict although another core's is as good, or a little better.
+    fn keys_without_asking(&self, view: &CoreView, store: &mut Store) -> Option<u64> {
+        let frees = store.has_trash();
+        let shard = store.shard_mut()?;
+        let score = if frees { NOT_LOOKED } else { shard.best_score(view.now()) };
+        view.own_state().publish_candidate(score, shard.evictable());
+        let is_good = score > 0 && shard.is_about_as_good(score, best_of_others(view), view.now());
+        Some(lead_max(shard.evictable()).saturating_sub(self.lead)).filter(|keys| is_good && *keys > 0)
+    }
+
+    /// Evicts keys of this core until the batch is complete, or another core has a better candidate.
+    fn evict_here(&mut self, view: &CoreView, store: &mut Store, locks: &ShardLocks, batch: Batch) -> Stopped {
+        let Batch { bytes, nanos: limit_nanos, own_keys } = batch;
         let began = view.time.nanos();
         let before = memory::data_of_this_thread();
         let mut evicted = 0u64;
         let mut stopped = Stopped::Done;
         let mut best = 0;
         let left = || bytes.saturating_add_signed(memory::data_of_this_thread() - before);
-        while left() > 0 {
+        while left() > 0 && own_keys.is_none_or(|keys| evicted < keys) {
             // Values evicted or deleted earlier count only once they are freed.
             let frees = free_some(store);
             let looks = frees || evicted.is_multiple_of(KEYS_A_LOOK) && evicted > 0;
@@ -243,12 +266,11 @@ impl Evictor {
                 continue;
             }
             if evicted.is_multiple_of(KEYS_A_LOOK) {
-                let others = view.node().each_core().filter(|&(other, _)| other != view.id());
-                best = others.map(|(_, other)| other.candidate().0).max().unwrap_or(0);
+                best = best_of_others(view);
             }
             let Some(shard) = store.shard_mut() else { break };
             let score = shard.best_score(view.now());
-            if score == 0 || score < best {
+            if score == 0 || (score < best && !(own_keys.is_some() && shard.is_about_as_good(score, best, view.now()))) {
                 break;
             }
             if !shard.evict_one(view.now(), &|key| locks.holds(key) || self.arriving_keys.contains(key)) {
@@ -293,10 +315,10 @@ impl Evictor {
         }
         let bytes = view.node().take_asked(view.id());
         let due = bytes.min(excess_bytes(view.config()));
+        let batch = Batch { bytes: due, nanos: time_limit_nanos(view.config().maxmemory_eviction_tenacity), own_keys: None };
         if due > 0
             && may_evict(view)
-            && let Stopped::Late(left) =
-                self.evict_here(view, store, locks, due, time_limit_nanos(view.config().maxmemory_eviction_tenacity))
+            && let Stopped::Late(left) = self.evict_here(view, store, locks, batch)
             && are_all_keys_alike(view, view.id())
         {
             // The other cores have already freed their shares.
@@ -321,7 +343,7 @@ impl Evictor {
         self.lead = self.lead.saturating_sub(draws).min(2 * lead_max(shard.evictable()));
         // What it has sampled beyond its share counts for later evictions.
         let credit = self.evicted;
-        self.evicted = credit.saturating_sub(draws).min(DRAWS_A_TURN);
+        self.evicted = credit.saturating_sub(draws).min(DRAWS_A_TURN.max(lead_max(shard.evictable())));
         for _ in 0..draws.saturating_sub(credit).min(DRAWS_A_TURN) {
             shard.draw_candidates(view.now());
         }
@@ -420,25 +442,20 @@ fn free_some(store: &mut Store) -> bool {
     store.with_trash().next().map(|shard| shard.trash.free_some(FREE_BUDGET)).is_some()
 }
 
-/// The [`Evictor::lead`] up to which a core with so many keys wins ties.
+/// The [`Evictor::lead`] up to which a core with so many keys evicts without asking.
 fn lead_max(keys: usize) -> u64 {
-    keys as u64 / 64 + 1
+    keys as u64 / 16 + 1
+}
+
+fn best_of_others(view: &CoreView) -> u64 {
+    let others = view.node().each_core().filter(|&(other, _)| other != view.id());
+    others.map(|(_, other)| other.candidate().0).max().unwrap_or(0)
 }
 
 /// The core with the best eviction candidate. Ties are broken at random, weighted by the number of keys, so that equal keys live
-/// equally long on all cores. While its `lead` is small this core wins them, as it need not ask anybody.
-fn best_core(view: &CoreView, store: &mut Store, lead: u64) -> Option<ShardId> {
+/// equally long on all cores.
+fn best_core(view: &CoreView, store: &mut Store) -> Option<ShardId> {
     let cores = &view.node().per_core;
-    let frees = store.has_trash();
-    if let Some(shard) = store.shard_mut() {
-        let score = if frees { NOT_LOOKED } else { shard.best_score(view.now()) };
-        cores[view.id()].publish_candidate(score, shard.evictable());
-        let is_random = shard.settings.maxmemory_policy.is_random();
-        if score > 0 && !is_random && lead < lead_max(shard.evictable()) && cores.iter().all(|other| other.candidate().0 <= score)
-        {
-            return Some(view.id());
-        }
-    }
     let mut best = 0;
     let mut keys = 0;
     let mut chosen = None;
@@ -539,7 +556,7 @@ mod tests {
         let client = ClientId(1);
         shard(&mut store).watch_key(client, 0, b"a", view.now());
         assert!(!shard(&mut store).watch_is_broken(client, view.now()));
-        Evictor::default().evict_here(&view, &mut store, &locks, 1 << 20, u64::MAX);
+        Evictor::default().evict_here(&view, &mut store, &locks, Batch { bytes: 1 << 20, nanos: u64::MAX, own_keys: None });
         assert!(shard(&mut store).watch_is_broken(client, view.now()));
     }
 

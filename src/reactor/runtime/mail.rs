@@ -54,6 +54,7 @@ impl<K: Kernel> Runtime<K> {
                 self.engine.read_light_mail();
                 return true;
             } else if self.engine.host.slice.is_over(now) {
+                self.engine.follow_primary();
                 self.end_slice();
             }
         }
@@ -79,6 +80,7 @@ impl<K: Kernel> Runtime<K> {
 
     /// Ends a slice amid a turn's input, and does the work that has come from other cores meanwhile.
     pub(super) fn serve_others(&mut self) {
+        self.engine.follow_primary();
         self.end_slice();
         if (self.read_mail() | self.engine.run_granted_transactions()) && self.engine.host.is_slice_over() {
             self.end_slice();

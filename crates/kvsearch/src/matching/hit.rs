@@ -22,6 +22,11 @@ pub(crate) trait Collector: Transfer + Send + 'static {
     /// Whether a further match could only replace one that it has.
     fn is_full(&self) -> bool;
 
+    /// With [`Ranking::Number`]: other shards have filled the result up to this number, so matches behind it need only be counted.
+    fn last_number(&mut self) -> Option<f64> {
+        None
+    }
+
     /// Tells the number of all matches, if the collector has not got them all.
     fn count(&mut self, _matches: usize) {}
 

@@ -167,7 +167,7 @@ impl Matcher {
             _ => true,
         };
         if let (true, Stage::Collect(walk)) = (is_done, &mut stage) {
-            if collector.is_full() {
+            if collector.is_full() || collector.last_number().is_some() {
                 self.count.into_iter().for_each(|count| collector.count(count));
             } else if walk.next_lap(&view.index.documents) {
                 budget.raise(slice, walk.repetitions());

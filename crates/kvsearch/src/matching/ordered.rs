@@ -30,7 +30,7 @@ pub(super) struct OrderedScan {
 /// Behind the last document that the scan has looked at.
 enum Position {
     Key(Option<Vec<u8>>),
-    /// If there are `bounds`, every match has its number within them.
+    /// If there are `bounds`, every match that can be in the result has its number within them.
     Number {
         field: usize,
         is_descending: bool,
@@ -62,6 +62,10 @@ impl OrderedScan {
     ) -> Result<Option<Walk>, Error> {
         let view = visitor.view();
         let are_matches = !self.candidates.needs_test;
+        if let (Position::Number { is_descending, bounds, .. }, Some(last)) = (&mut self.position, collector.last_number()) {
+            let (low, high) = bounds.take().map_or((f64::NEG_INFINITY, f64::INFINITY), RangeInclusive::into_inner);
+            *bounds = Some(if *is_descending { low.max(last)..=high } else { low..=high.min(last) });
+        }
         while !budget.is_spent() {
             let batch = self.position.ahead(view);
             if batch.is_empty() || self.skips_left == 0 {

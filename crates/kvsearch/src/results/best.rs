@@ -13,7 +13,7 @@ use smallvec::SmallVec;
 use std::borrow::Cow;
 use std::cmp::Ordering;
 use std::collections::BinaryHeap;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 
 /// A shard with at most so many rows loads them before it knows which of them are on the page.
 pub(crate) const EARLY_ROWS_MAX: usize = 32;
@@ -28,6 +28,31 @@ pub(crate) struct Best {
     /// Each row is loaded in the slice that has found it.
     pub is_eager: bool,
     rows_max: usize,
+    leaders: Option<Leaders>,
+    /// The last of the leaders, once they fill the page. `None` until this slice has looked.
+    cutoff: Option<Option<Row>>,
+    /// A match was behind the cutoff.
+    is_outranked: bool,
+}
+
+/// The best rows that any shard has found so far, in order and without their replies. Later shards keep and load no worse ones, so
+/// the cost of a short page grows little with the number of shards.
+#[derive(Clone, Default)]
+pub(super) struct Leaders(Arc<Mutex<Vec<Row>>>);
+
+impl Leaders {
+    /// Adds a shard's new rows. Returns the last row of the page, if that is full.
+    fn add<'a>(&self, new: impl Iterator<Item = &'a Row>, rows_max: usize) -> Option<Row> {
+        let mut rows = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        for row in new {
+            if !rows.iter().any(|known| known.key == row.key) {
+                let at = rows.partition_point(|known| known < row);
+                rows.insert(at, row.bare());
+                rows.truncate(rows_max);
+            }
+        }
+        rows.last().filter(|_| rows.len() == rows_max).map(Row::bare)
+    }
 }
 
 pub(crate) struct Row {
@@ -42,6 +67,7 @@ pub(crate) struct Row {
     pub encoded: Vec<u8>,
 }
 
+#[derive(Clone)]
 enum SortValue<'a> {
     Number(f64),
     Text(Cow<'a, [u8]>),
@@ -50,9 +76,16 @@ enum SortValue<'a> {
 
 impl Best {
     /// `is_alone`: no other shard takes part.
-    pub(super) fn new(request: &Arc<SearchRequest>, is_eager: bool, is_alone: bool) -> Best {
+    pub(super) fn new(request: &Arc<SearchRequest>, is_eager: bool, is_alone: bool, leaders: Option<Leaders>) -> Best {
         let rows_max = request.nearest.filter(|_| !is_alone).unwrap_or(request.offset.saturating_add(request.count));
-        Best { request: request.clone(), rows: BinaryHeap::new(), matches: 0, is_eager, rows_max }
+        let leaders = leaders.filter(|_| !is_alone && request.nearest.is_none() && rows_max <= EARLY_ROWS_MAX);
+        let rows = BinaryHeap::new();
+        Best { request: request.clone(), rows, matches: 0, is_eager, rows_max, leaders, cutoff: None, is_outranked: false }
+    }
+
+    #[inline]
+    fn cutoff(&mut self) -> Option<&Row> {
+        self.cutoff.get_or_insert_with(|| self.leaders.as_ref()?.add(std::iter::empty(), self.rows_max)).as_ref()
     }
 
     fn shows_documents(&self) -> bool {
@@ -108,8 +141,11 @@ impl Collector for Best {
             }
         };
         let value = value.unwrap_or(SortValue::Missing);
-        let is_kept =
-            self.rows.len() < self.rows_max || self.rows.peek().is_some_and(|worst| worst.compare(&value, hit.key()).is_gt());
+        let is_outranked = self.cutoff().is_some_and(|last| last.compare(&value, hit.key()).is_lt());
+        let is_kept = !is_outranked
+            && (self.rows.len() < self.rows_max
+                || self.rows.peek().is_some_and(|worst| worst.compare(&value, hit.key()).is_gt()));
+        self.is_outranked |= is_outranked;
         if hit.is_deferred(|| is_kept && self.is_eager && self.shows_documents()) {
             return Ok(());
         }
@@ -128,7 +164,12 @@ impl Collector for Best {
     }
 
     fn is_full(&self) -> bool {
-        self.rows.len() == self.rows_max
+        self.rows.len() == self.rows_max || self.is_outranked
+    }
+
+    fn last_number(&mut self) -> Option<f64> {
+        let is_by_number = matches!(self.request.order, Order::Number(_));
+        if let (SortValue::Number(number), true) = (&self.cutoff()?.value, is_by_number) { Some(*number) } else { None }
     }
 
     fn count(&mut self, matches: usize) {
@@ -140,12 +181,17 @@ impl Collector for Best {
     }
 
     fn end_slice(&mut self, view: View<'_>, budget: &mut Budget) -> Result<(), Error> {
+        self.cutoff = None;
         if self.rows.len() <= if self.is_eager { BATCHED_ROWS_MAX } else { EARLY_ROWS_MAX } {
             let mut rows = std::mem::take(&mut self.rows).into_vec();
             // A document in the tier is read only once its row is known to be on the page.
             let skips_stored = view.shard.settings.is_tiered && !self.is_eager && self.shows_documents();
             let is_skipped = |row: &Row| skips_stored && view.shard.is_stored(0, &view.shard.hasher.key(&row.key));
-            let mut due = rows.iter_mut().filter(|row| row.encoded.is_empty() && !is_skipped(row));
+            let new = rows.iter().filter(|row| row.encoded.is_empty()).map(|row| &**row);
+            let leaders = self.leaders.as_ref().filter(|_| !rows.is_empty() && !self.is_eager);
+            let cutoff = leaders.and_then(|leaders| leaders.add(new, self.rows_max));
+            let may_show = |row: &Row| cutoff.as_ref().is_none_or(|last| row <= last);
+            let mut due = rows.iter_mut().filter(|row| row.encoded.is_empty() && may_show(row) && !is_skipped(row));
             due.try_for_each(|row| row.load(&self.request, view, budget))?;
             self.rows = rows.into();
         }
@@ -196,6 +242,12 @@ impl Transfer for Best {
 }
 
 impl Row {
+    /// A copy of what orders the row.
+    fn bare(&self) -> Row {
+        let value = self.value.clone();
+        Row { value, key: self.key.clone(), distances: SmallVec::new(), explanation: None, encoded: Vec::new(), ..*self }
+    }
+
     /// That of KNN.
     pub(super) fn distance(&self) -> f64 {
         self.distances.last().copied().flatten().unwrap_or(f64::NAN)

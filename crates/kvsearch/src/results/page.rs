@@ -1,6 +1,6 @@
 //! Merges the shards' rows into the page that LIMIT asks for, and writes the reply.
 
-use super::best::{Best, Row};
+use super::best::{Best, Leaders, Row};
 use super::request::SearchRequest;
 use crate::cluster::Job;
 use crate::command::{Context, SearchAction};
@@ -31,11 +31,13 @@ impl Search {
     fn run(self, context: &Context<'_>, is_eager: bool) -> Result<SearchAction, Error> {
         let request = self.request.clone();
         let is_alone = context.shards == 1 && !self.job.is_part();
+        // A search of a cluster may begin again, and its first rows may be gone by then.
+        let leaders = (!is_eager && self.job.is_local(context)?).then(Leaders::default);
         matching::run(
             context,
             self.job.clone(),
             self.query.clone(),
-            move || Best::new(&request, is_eager, is_alone),
+            move || Best::new(&request, is_eager, is_alone, leaders.clone()),
             move |mut found, _, reply| {
                 if let Some(k) = self.request.nearest.filter(|_| found.collectors.len() > 1) {
                     keep_nearest(&mut found.collectors, k);
