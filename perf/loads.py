@@ -1,11 +1,15 @@
-"""The loads with which perf/scaling, perf/deployed and perf/predict saturate a server."""
+"""The loads with which perf/scaling, perf/deployed and perf/bound saturate a server."""
 
 import dataclasses
 import pathlib
 import random
+import shutil
+import subprocess
+import sys
 from collections.abc import Callable, Iterator
 
 import contest
+import measure
 from contest import Command
 
 LIMITER = "local n=redis.call('incr',KEYS[1]) if n==1 then redis.call('expire',KEYS[1],60) end return n"
@@ -75,6 +79,12 @@ def values() -> Iterator[Command]:
     for i in range(500):
         yield "RPUSH", f"list:{i:06}", *(DRAW.randrange(10**6) for _ in range(1000))
         yield "SADD", f"set:{i:06}", *(f"m{member}" for member in DRAW.sample(range(2000), 1000))
+
+
+def build_client(folder: pathlib.Path) -> pathlib.Path:
+    client = folder / "client"
+    subprocess.run([shutil.which("cc") or sys.exit("no C compiler"), "-O2", "-o", client, measure.ROOT / "perf/load.c"], check=True)
+    return client
 
 
 class Load:

@@ -8,7 +8,7 @@ mod cli;
 mod commands;
 mod coordinator;
 mod core;
-#[cfg(any(test, feature = "predict"))]
+#[cfg(test)]
 mod coroutines;
 mod dispatch;
 mod exchange;
@@ -18,8 +18,6 @@ mod node;
 mod observe;
 mod peers;
 mod persistence;
-#[cfg(any(test, feature = "predict"))]
-pub mod prediction;
 mod reactor;
 mod resolver;
 #[cfg(test)]

@@ -14,6 +14,7 @@ use crate::coordinator::Coordinator;
 use crate::core::Core;
 use crate::core::registry::{Registry, RenameError};
 use crate::core::scripts::ScriptCache;
+use crate::core::shared::{AccessControl, Configuration, Process};
 use crate::core::shared::{Evictions, Node, Pause, PerCore, Relisten, Shutdown, log_level, log_role};
 use crate::core::tiering::{self, Tiering};
 use crate::dispatch::Engine;
@@ -25,7 +26,6 @@ use crate::exchange::persistence::Persistence;
 use crate::exchange::replication::Replication;
 use crate::exchange::slots::NewestSlots;
 use crate::exchange::worker::Worker;
-use crate::observe::clock::Moment;
 use crate::observe::large_blocks;
 use crate::observe::{clock, crash, greeting, log, memory, supervisor, watchdog};
 use crate::peers;
@@ -54,8 +54,8 @@ use kvshard::keyspace::KeyHasher;
 use std::fmt::Display;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError, mpsc};
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, mpsc};
 use std::thread;
 use std::time::Duration;
 use threads::{Ready, Thread, exit_on_error};
@@ -176,12 +176,12 @@ fn run(launch: Launch, Prepared { registry, users, sentinel }: Prepared) -> Resu
     let (to_coordinator, orders) = crossbeam_channel::unbounded();
     let (replication, to_peers) = Replication::new(peers::executor::new_id(), &config);
     let mut node = new_node(mode, config, config_file, cores, registry, to_coordinator, replication);
-    (node.users, node.tls) = (Mutex::new(Arc::new(users)), tls);
+    node.access = AccessControl::new(users);
+    node.tls = tls;
     node.tiering = tiering;
     node.slots = bus.as_mut().map(|bus| NewestSlots::new(bus.member.map()));
     let node = Arc::new(node);
-    let first = node.relisten.set(relisten(entrances.clone()));
-    assert!(first.is_ok(), "nobody else sets it");
+    node.configuration.set_relisten(relisten(entrances.clone()));
     let (to_sentinel, own_cpu) = (embedded.as_ref().map(Embedded::to_core), cpus.own);
     let started = |to_cores: ToCores| {
         if let Some(listeners) = for_metrics {
@@ -355,26 +355,15 @@ pub(crate) fn new_node(
         partition,
         layout: crate::core::layout::Layout::new(partition),
         registry,
-        config: Mutex::new(Arc::new(config)),
-        config_file,
-        users: Mutex::new(Arc::new(users)),
-        acl_log: Mutex::default(),
-        cores_on_epoll: Default::default(),
+        configuration: Configuration::new(config, config_file),
+        access: AccessControl::new(users),
         tls: Default::default(),
-        run_id: process::random_hex(40),
-        started: Moment::now(),
-        next_client_id: AtomicU64::new(1).into(),
-        long_scripts: AtomicUsize::new(0),
-        spanning_waiters: AtomicUsize::new(0),
-        next_log_ids: Default::default(),
-        hot_keys_cpu: Mutex::default(),
-        timeline: Mutex::default(),
+        process: Process::new(process::random_hex(40)),
+        diagnostics: Default::default(),
+        long_scripts: Default::default(),
         per_core: (0..cores).map(|_| PerCore::default()).collect(),
         channels: Default::default(),
-        monitors: AtomicUsize::new(0),
-        tracking_clients: AtomicUsize::new(0),
-        migrate_sockets: AtomicUsize::new(0),
-        gatherings: Default::default(),
+        clients: Default::default(),
         pause: Pause::default(),
         shutdown: Shutdown::default(),
         persistence: Persistence::new(now),
@@ -383,16 +372,13 @@ pub(crate) fn new_node(
         functions: NewestFunctions::default(),
         search: crate::core::search::NodeSearch::new(process::random_words()),
         slots: None,
-        sentinel_info: Mutex::default(),
         to_coordinator,
         worker: Worker::default(),
-        peak_memory: memory::Peak::default(),
         evictions: Evictions::default(),
         defrag: Default::default(),
         tiering: None,
         full_logs: Default::default(),
         order: crate::exchange::commit::CommitOrder::new(cores),
-        relisten: OnceLock::new(),
     }
 }
 
@@ -421,7 +407,7 @@ impl CoreThread {
             return self.run_on(ring);
         }
         let epoll = Epoll::new().map_err(|error| limits::explain(&error))?;
-        self.node.cores_on_epoll.fetch_add(1, Ordering::Relaxed);
+        self.node.process.cores_on_epoll.add(1);
         ready.tell(epoll.wake_handle());
         self.run_on(epoll)
     }
@@ -509,7 +495,7 @@ fn run_cores(
     open_accounts(node);
     if let Some(sentinel) = &peers.sentinel {
         // A client may ask before the Sentinel's thread has published anything.
-        *node.sentinel_info.lock().unwrap_or_else(PoisonError::into_inner) = sentinel.info(clock::wall_ms());
+        node.process.set_sentinel_info(sentinel.info(clock::wall_ms()));
     }
     let to_ring = mailboxes.clone();
     let to_cores = ToCores::new(inboxes, Arc::new(move |core: ShardId| to_ring[core].ring_from_outside()));

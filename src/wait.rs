@@ -12,7 +12,7 @@ pub(crate) const SLICE: Duration = Duration::from_micros(200);
 
 /// Blocks until the next message arrives.
 pub(crate) fn receive<T>(from: &Receiver<T>) -> Result<T, RecvError> {
-    #[cfg(any(test, feature = "predict"))]
+    #[cfg(test)]
     if simulated::is_on() {
         return simulated::receive(from, None).map_err(|_| RecvError);
     }
@@ -21,7 +21,7 @@ pub(crate) fn receive<T>(from: &Receiver<T>) -> Result<T, RecvError> {
 
 /// Blocks until the next message arrives, for at most `patience`.
 pub(crate) fn receive_within<T>(from: &Receiver<T>, patience: Duration) -> Result<T, RecvTimeoutError> {
-    #[cfg(any(test, feature = "predict"))]
+    #[cfg(test)]
     if simulated::is_on() {
         return simulated::receive(from, Some(patience));
     }
@@ -30,7 +30,7 @@ pub(crate) fn receive_within<T>(from: &Receiver<T>, patience: Duration) -> Resul
 
 /// Locks a mutex whose holder may wait for something else.
 pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    #[cfg(any(test, feature = "predict"))]
+    #[cfg(test)]
     while simulated::is_on() && matches!(mutex.try_lock(), Err(std::sync::TryLockError::WouldBlock)) {
         simulated::pause(None);
     }
@@ -38,7 +38,7 @@ pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 pub(crate) fn sleep(pause: Duration) {
-    #[cfg(any(test, feature = "predict"))]
+    #[cfg(test)]
     if simulated::is_on() {
         return simulated::sleep(pause);
     }
@@ -59,7 +59,7 @@ pub(crate) fn yielding() -> impl FnMut() {
 
 /// How many threads can work side by side: one on each CPU of the process's affinity mask, or fewer if its control group has a quota of time.
 pub(crate) fn threads() -> usize {
-    #[cfg(any(test, feature = "predict"))]
+    #[cfg(test)]
     if simulated::is_on() {
         return 1;
     }
@@ -67,7 +67,7 @@ pub(crate) fn threads() -> usize {
 }
 
 /// The simulated node's versions of these functions.
-#[cfg(any(test, feature = "predict"))]
+#[cfg(test)]
 pub(crate) mod simulated {
     use super::*;
     use crate::observe::clock::simulated::now;
@@ -79,31 +79,6 @@ pub(crate) mod simulated {
 
     thread_local! {
         static PAUSE: Cell<Option<Pause>> = const { Cell::new(None) };
-        static TRANSFER: Cell<Option<fn(Transfer)>> = const { Cell::new(None) };
-    }
-
-    /// Memory that a thread is about to use, and that another thread has written last.
-    #[derive(Default)]
-    pub(crate) struct Transfer {
-        /// Messages that bring it.
-        pub messages: u64,
-        /// Cache lines that are fetched one by one.
-        pub lines: usize,
-        /// Bytes that are read in a row.
-        pub streamed_bytes: usize,
-    }
-
-    /// Installs the function that is told of each [`transfer`]. It may yield.
-    pub(crate) fn set_transfer(tell: Option<fn(Transfer)>) {
-        TRANSFER.set(tell);
-    }
-
-    /// To be called before a thread looks at what it shares with others.
-    #[inline]
-    pub(crate) fn transfer(transfer: impl FnOnce() -> Transfer) {
-        if let Some(tell) = TRANSFER.get() {
-            tell(transfer());
-        }
     }
 
     /// Installs the function by which a simulated thread yields. `pause` returns no later than the simulated time it is given,

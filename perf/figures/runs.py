@@ -57,13 +57,12 @@ def build() -> str:
 
 def renew(section: Section, plan: Plan) -> None:
     """If a run fails, this raises `CalledProcessError` and stores nothing."""
-    commit = checked_out() if section.builds else plan.commit
     runs = []
     for number in range(1, plan.runs + 1):
         print(f"\n== {section.name}, run {number} of {plan.runs}", flush=True)
         runs.append(run_once(section, plan))
     median = sorted(runs, key=lambda run: section.score(run.record))[len(runs) // 2]
-    median.record["machine"]["commit"] = commit
+    median.record["machine"]["commit"] = plan.commit
     records.store(section.name, median.record | {"runs": len(runs), "scores": [section.score(run.record) for run in runs]})
     if median.plot:
         records.path(section.name).with_suffix(".svg").write_text(median.plot)
@@ -71,8 +70,7 @@ def renew(section: Section, plan: Plan) -> None:
 
 def run_once(section: Section, plan: Plan) -> Run:
     arguments = [word.format_map(plan.paths) for word in section.command.split()[1:]]
-    if not section.builds:
-        arguments += ["--kvcore", plan.kvcore]
+    arguments += ["--kvcore", plan.kvcore]
     argv = [sys.executable, str(measure.ROOT / "perf" / section.program), *arguments, *plan.arguments]
     with tempfile.TemporaryDirectory(prefix="kvcore-perf-") as folder:
         began = time.monotonic()

@@ -21,8 +21,6 @@ class Section:
     tables: Callable[[Record], list[Table]] = printed
     # Words that `needs.is_met` knows.
     needs: str = "peers"
-    # The program builds what it measures, and takes no --kvcore.
-    builds: bool = False
 
     @property
     def program(self) -> str:
@@ -41,8 +39,7 @@ SECTIONS = [
     Section("deployed", "deployed --seconds 1.5", 7, ("÷ best peer",), views.deployed, "peers cc"),
     Section("deployed-bullmq", "deployed --bullmq 3000 --cores 8", 1, CORES, needs="peers node target/node"),
     Section("scaling", "scaling --cores 2 --seconds 1.2", 4, ("speed-up",), views.scaling, "cc"),
-    # It is checked against the record of `scaling`, so it comes after that.
-    Section("predict", "predict", 15, ("8 cores",), views.predict, needs="cargo", builds=True),
+    Section("bound", "bound --seconds 1", 2, ("the slower",), views.bound, "cc"),
     Section("workloads", "workloads", 4, MEAN),
     Section("workloads-durable", "workloads --durable --cores 2", 4, ("÷ better peer",), views.some_workloads),
     Section("workloads-epoll", "workloads --epoll --cores 1", 3, ("÷ better peer",), views.some_workloads),

@@ -42,9 +42,9 @@ def scaling(record: Record) -> list[Table]:
     return [table.where(lambda row: not row[0].endswith("-p1")) for table in printed(record)]
 
 
-def predict(record: Record) -> list[Table]:
-    """Older records have pipelined rows with a replica. perf/predict says why they do not count."""
-    return [table.where(lambda row: "replica" not in row[0] or "-p1" in row[0]) for table in printed(record)]
+def bound(record: Record) -> list[Table]:
+    own = {"cache-and-jobs": "`GET`, and 2 % of scripts with a hash tag, 50", "set-with-events": "`SET` with keyspace events on and no listener, 32"}
+    return [printed(record)[0].renamed(DEPLOYED | own | {"jobs-tagged": "a job queue's script with a hash tag, 8"})]
 
 
 def some_workloads(record: Record) -> list[Table]:

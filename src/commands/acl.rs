@@ -98,7 +98,7 @@ pub(crate) static SETUSER: NodeCommand = Command {
 fn set_user(c: &mut Call<'_>, _r: &mut Reply<'_>) -> Result<Action, Error> {
     let (name, rules) = (c.args.at(2), c.args.from(3).iter().collect::<Vec<_>>());
     let all_channels = allows_all_channels(c.core.view.config());
-    c.core.view.node().change_users(|users| users.set(name, &rules, all_channels))?;
+    c.core.view.node().access.change_users(|users| users.set(name, &rules, all_channels))?;
     Ok(tell_cores(c, |reply| reply.ok()))
 }
 
@@ -141,7 +141,7 @@ fn delete_users(c: &mut Call<'_>, _r: &mut Reply<'_>) -> Result<Action, Error> {
     if names.iter().any(|name| name == b"default") {
         return Err(Error::Text("ERR The 'default' user cannot be removed"));
     }
-    let deleted = c.core.view.node().change_users(|users| names.iter().filter(|name| users.remove(name)).count());
+    let deleted = c.core.view.node().access.change_users(|users| names.iter().filter(|name| users.remove(name)).count());
     Ok(tell_cores(c, move |reply| reply.integer(deleted as i64)))
 }
 
@@ -334,12 +334,12 @@ fn show_log(c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
         return Err(wrong_form(c.args));
     }
     if c.args.is(2, "reset") {
-        c.core.view.node().acl_log().clear();
+        c.core.view.node().access.log().clear();
         r.ok();
         return Ok(Action::Done);
     }
     let count = number_or(c.args, LOG_ENTRIES_DEFAULT)?;
-    let entries = c.core.view.node().acl_log().newest(usize::try_from(count).unwrap_or(0));
+    let entries = c.core.view.node().access.log().newest(usize::try_from(count).unwrap_or(0));
     r.array(entries.len());
     entries.iter().for_each(|entry| show_entry(r, entry, c.core.view.now(), c.core.view.config().redis_version));
     Ok(Action::Done)
@@ -417,7 +417,7 @@ fn load(c: &mut Call<'_>, _r: &mut Reply<'_>) -> Result<Action, Error> {
         *users = from_file(users, &config)?;
         Ok(())
     };
-    c.core.view.node().change_users(read).map_err(|errors: String| Error::Owned(format!("ERR {errors}")))?;
+    c.core.view.node().access.change_users(read).map_err(|errors: String| Error::Owned(format!("ERR {errors}")))?;
     Ok(tell_cores(c, |reply| reply.ok()))
 }
 

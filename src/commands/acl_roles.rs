@@ -33,7 +33,7 @@ static SETROLE: NodeCommand = Command {
         let name = c.args.at(2);
         let rules: Vec<_> = c.args.from(3).iter().collect();
         let all_channels = allows_all_channels(c.core.view.config());
-        c.core.view.node().change_users(|users| users.set_role(name, &rules, all_channels))?;
+        c.core.view.node().access.change_users(|users| users.set_role(name, &rules, all_channels))?;
         Ok(tell_cores(c, |reply| reply.ok()))
     },
 };
@@ -49,7 +49,7 @@ static DELROLE: NodeCommand = Command {
     },
     run: |c, _| {
         let names: Vec<_> = c.args.from(2).iter().collect();
-        let deleted = c.core.view.node().change_users(|users| users.remove_roles(&names))?;
+        let deleted = c.core.view.node().access.change_users(|users| users.remove_roles(&names))?;
         Ok(tell_cores(c, move |reply| reply.integer(deleted as i64)))
     },
 };

@@ -117,7 +117,7 @@ pub(super) fn set_pairs(c: &mut Call<'_>, pairs: &[(&[u8], &[u8])]) -> Result<Ac
 
 /// Changes the node's configuration and applies what concerns the whole process rather than one core.
 fn change(node: &Node, pairs: &[(&[u8], &[u8])], context: SetContext) -> Result<(), SetError> {
-    let mut current = node.config.lock().unwrap_or_else(|poisoned| poisoned.into_inner());
+    let mut current = node.configuration.lock();
     let mut next = (**current).clone();
     let changed = next.set(pairs, context)?;
     // The files are read again even if their names are the same.
@@ -129,7 +129,7 @@ fn change(node: &Node, pairs: &[(&[u8], &[u8])], context: SetContext) -> Result<
     take_effect(node, &current, &next, &changed)?;
     tls.into_iter().for_each(|context| node.tls.set(context));
     if changed.iter().any(|directive| directive.name == "requirepass") {
-        node.change_users(|users| users.set_default_password(&next.requirepass));
+        node.access.change_users(|users| users.set_default_password(&next.requirepass));
     }
     *current = Arc::new(next);
     node.replication.configured(&current);
@@ -156,7 +156,7 @@ fn take_effect(node: &Node, current: &Config, next: &Config, changed: &[&Directi
     }
     let address = ["port", "tls-port", "bind"].into_iter().find(|name| has(name));
     if let Some(name) = address
-        && !node.relisten.get().is_some_and(|relisten| relisten(next))
+        && !node.configuration.relisten(next)
     {
         if has("dir") {
             // Back to the old directory. This fails only if the directory was deleted meanwhile.
@@ -212,9 +212,9 @@ fn rewrite_file(c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
 }
 
 pub(super) fn rewrite_with(node: &Node, extent: rewrite::Extent<'_>) -> Result<(), Error> {
-    let Some(path) = &node.config_file else { return Err(Error::Text(rewrite::NO_FILE)) };
+    let Some(path) = node.configuration.file() else { return Err(Error::Text(rewrite::NO_FILE)) };
     // Under the lock, so that of two rewrites the later one has the newer values.
-    let config = node.config.lock().unwrap_or_else(|poisoned| poisoned.into_inner());
+    let config = node.configuration.lock();
     let (users, roles) = node.user_and_role_lines(&config);
     if let Err(error) = rewrite::rewrite_file(path, &config, rewrite::Extent { users: Some(&users), roles: &roles, ..extent }) {
         let reason = os_reason(&error);
@@ -245,7 +245,7 @@ fn reset_statistics(c: &mut Call<'_>, _r: &mut Reply<'_>) -> Result<Action, Erro
     c.core.view.node().evictions.exceeded.reset();
     c.core.view.node().defrag.running.reset();
     c.core.view.node().tiering.iter().for_each(|tiering| tiering.file.reset_figures());
-    c.core.view.node().acl_log().counts.fill(0);
+    c.core.view.node().access.log().counts.fill(0);
     Ok(Action::Gather(Gather::all_ok(Core::reset_statistics)))
 }
 

@@ -184,7 +184,7 @@ fn authenticate(c: &mut Call<'_>, name: &[u8], password: &[u8]) -> Result<(), Er
     }
     let (now, version) = (c.core.view.now(), c.core.view.config().redis_version);
     let entry = Entry::new(Reason::Auth, Context::of(c.in_exec), c.args.at(0), name, now, line(c.connection(), now, 0, version));
-    c.core.view.node().acl_log().add(entry, c.core.view.config().acllog_max_len as usize);
+    c.core.view.node().access.log().add(entry, c.core.view.config().acllog_max_len as usize);
     Err(WRONG_PASSWORD)
 }
 

@@ -12,7 +12,6 @@ use kvshard::keyspace::slot::{SLOTS, SlotId};
 use kvshard::number::parse_i64;
 use kvshard::{Args, Error, Flags, Group, Reply, Route, Spec};
 use std::ops::RangeInclusive;
-use std::sync::PoisonError;
 
 pub(crate) static COMMANDS: &[&NodeCommand] = &[&HOTKEYS, &START, &STOP, &GET, &RESET, &HELP];
 
@@ -147,7 +146,7 @@ fn start(c: &mut Call<'_>, _r: &mut Reply<'_>) -> Result<Action, Error> {
         return Err(Error::Text("ERR hotkey tracking session already in progress"));
     }
     let (wanted, now) = (parse(c.core, c.args)?, c.core.view.now());
-    *c.core.view.node().hot_keys_cpu.lock().unwrap_or_else(PoisonError::into_inner) = CpuTime::of(libc::RUSAGE_SELF);
+    c.core.view.node().diagnostics.begin_hot_keys(CpuTime::of(libc::RUSAGE_SELF));
     let job = move |core: &mut Core| {
         let random = core.store.random.clone();
         core.profiler.set_hot_keys(core.view.config(), Some(HotKeys::begin(wanted.clone(), now, random)));
@@ -256,8 +255,7 @@ fn write(core: &Core, parts: &[HotKeys], r: &mut Reply<'_>) {
     figures.push(("collection-start-time-unix-ms", *began_ms));
     figures.push(("collection-duration-ms", ended_ms.unwrap_or(core.view.now()) - began_ms));
     if wanted.by_time {
-        let (now, before) =
-            (CpuTime::of(libc::RUSAGE_SELF), *core.view.node().hot_keys_cpu.lock().unwrap_or_else(PoisonError::into_inner));
+        let (now, before) = (CpuTime::of(libc::RUSAGE_SELF), core.view.node().diagnostics.hot_keys_cpu());
         figures.push(("total-cpu-time-user-ms", now.user.saturating_sub(before.user) as i64 / 1000));
         figures.push(("total-cpu-time-sys-ms", now.system.saturating_sub(before.system) as i64 / 1000));
     }

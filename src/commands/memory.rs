@@ -78,7 +78,7 @@ impl Usage {
     fn new(core: &Core, parts: &[CoreFigures]) -> Usage {
         let accounts = memory::balances();
         let used = accounts.total();
-        let peak = core.view.node().peak_memory.note(used, core.view.now());
+        let peak = core.view.node().diagnostics.peak_memory.note(used, core.view.now());
         let mut databases = vec![(0, 0); core.view.config().database_count() as usize];
         for (all, one) in parts.iter().flat_map(|part| databases_with(&part.databases)) {
             let (keys, bytes): &mut (u64, u64) = &mut databases[all];

@@ -13,7 +13,7 @@ pub(crate) fn registry_in(mode: Mode, version: Version) -> Registry {
 }
 
 /// As [`registry_in`], in the default version.
-#[cfg(any(test, feature = "predict"))]
+#[cfg(test)]
 pub(crate) fn registry(mode: Mode) -> Registry {
     registry_in(mode, Version::DEFAULT)
 }

@@ -8,7 +8,6 @@ use crate::exchange::ConnectionId;
 use kvshard::command::Command;
 use kvshard::{Error, Flags, Group, Reply, Route, Spec};
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 pub(crate) static COMMANDS: &[&NodeCommand] = &[&MONITOR];
 
@@ -43,12 +42,12 @@ fn monitor(c: &mut Call<'_>, _r: &mut Reply<'_>) -> Result<Action, Error> {
     Ok(Action::Gather(Gather::all(|_| (), finish)))
 }
 
-/// Counts a connection in `node.monitors`. Dropping this takes the count back, if the connection closes before it is a monitor.
+/// Counts a connection in `node.clients.monitors`. Dropping this takes the count back, if the connection closes before it is a monitor.
 struct Seat(Option<Arc<Node>>);
 
 impl Seat {
     fn take(node: &Arc<Node>) -> Seat {
-        node.monitors.fetch_add(1, Ordering::SeqCst);
+        node.clients.monitors.add(1);
         Seat(Some(node.clone()))
     }
 
@@ -61,7 +60,7 @@ impl Seat {
 impl Drop for Seat {
     fn drop(&mut self) {
         if let Some(node) = &self.0 {
-            node.monitors.fetch_sub(1, Ordering::SeqCst);
+            node.clients.monitors.remove(1);
         }
     }
 }

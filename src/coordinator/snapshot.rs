@@ -89,7 +89,7 @@ impl Coordinator {
             _ => self.write_rdb(disk, &snapshot),
         };
         let now = clock::wall_ms();
-        self.node.timeline().mark_save(now);
+        self.node.diagnostics.timeline().mark_save(now);
         // This makes the cores abandon their cuts.
         snapshot.flow.close();
         let Snapshot { saving, changes, pieces, path, .. } = snapshot;

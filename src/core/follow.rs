@@ -75,7 +75,7 @@ impl Core {
     /// Adopts the node's current ACL users, and closes connections whose user was deleted or has lost access to a subscribed
     /// channel. If `caller` is among them, it stays open for its pending reply and the result is true.
     pub(crate) fn follow_users(&mut self, caller: Option<ClientId>) -> bool {
-        let users = self.view.node().current_users();
+        let users = self.view.node().access.users();
         let clients = self.connections.iter_mut().filter(|(_, connection)| !connection.client.special.has(Special::LOADER));
         let outdated = clients.filter_map(|(index, connection)| (!connection.client.follow_users(&users)).then_some(index));
         let outdated: Vec<ConnectionId> = outdated.collect();

@@ -148,7 +148,7 @@ impl Core {
         published.log_delays.store(self.journal.log.delayed_syncs, Ordering::Relaxed);
         published.log_syncs.store(u64::from(self.journal.log.is_syncing()), Ordering::Relaxed);
         if self.view.id() == ShardId::FIRST {
-            self.view.node().peak_memory.note(memory::used(), self.view.now());
+            self.view.node().diagnostics.peak_memory.note(memory::used(), self.view.now());
         }
     }
 }

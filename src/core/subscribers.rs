@@ -123,7 +123,7 @@ impl Subscribers {
         receivers
     }
 
-    /// Turns MONITOR on or off for a connection. The caller increments `node.monitors` before turning it on; turning it off
+    /// Turns MONITOR on or off for a connection. The caller increments `node.clients.monitors` before turning it on; turning it off
     /// decrements it here.
     pub(crate) fn set_monitor(&mut self, view: &CoreView, connections: &mut Connections, index: ConnectionId, on: bool) {
         let special = &mut connections[index].client.special;
@@ -135,7 +135,7 @@ impl Subscribers {
             self.monitors.push(self.later_messages.new_recipient(index));
         } else {
             self.monitors.retain(|other| other.connection != index);
-            view.node().monitors.fetch_sub(1, Ordering::SeqCst);
+            view.node().clients.monitors.remove(1);
         }
     }
 

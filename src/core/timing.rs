@@ -20,7 +20,6 @@ use kvconfig::Config;
 use kvshard::command::ArgsBuf;
 use kvshard::keyspace::slot::SlotId;
 use kvshard::{Args, Flags, ShardId};
-use std::sync::atomic::Ordering;
 
 pub(crate) struct Profiler {
     /// By [`Reason`].
@@ -63,7 +62,7 @@ impl Profiler {
             (Reason::LargeReply, config.commandlog_reply_larger_than, config.commandlog_large_reply_max_len),
         ];
         for (reason, threshold, max) in limits {
-            let next_id = node.next_log_ids[reason as usize].load(Ordering::Relaxed);
+            let next_id = node.diagnostics.next_log_id(reason);
             self.logs[reason as usize].configure(threshold, max as usize, next_id);
         }
         self.latency.threshold_ms = config.latency_monitor_threshold;
@@ -173,7 +172,7 @@ impl Profiler {
             |also, (reason, amount)| {
                 Some(SlowEntry {
                     reason,
-                    id: view.node().next_log_ids[reason as usize].fetch_add(1, Ordering::Relaxed),
+                    id: view.node().diagnostics.take_log_id(reason),
                     at,
                     amount,
                     args: shortened(
@@ -221,9 +220,9 @@ impl Core {
             tier_reads: tier.reads,
             tier_read_nanos: tier.read_nanos,
         };
-        self.profiler.sampler.end_period(now, totals, log.take_longest_wait_ms(now), &mut node.timeline());
+        self.profiler.sampler.end_period(now, totals, log.take_longest_wait_ms(now), &mut node.diagnostics.timeline());
         if is_first && node.persistence.rdb().running.is_some() {
-            node.timeline().mark_save(now);
+            node.diagnostics.timeline().mark_save(now);
         }
     }
 

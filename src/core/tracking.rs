@@ -167,7 +167,7 @@ impl Caches {
             // Messages may have been held back during this very command.
             Some(before) => new.held = before.held,
             None => {
-                node.tracking_clients.fetch_add(1, Ordering::SeqCst);
+                node.clients.tracking.add(1);
                 node.per_core[self.core].tracking_clients.fetch_add(1, Ordering::Relaxed);
             }
         }
@@ -182,7 +182,7 @@ impl Caches {
         let client = &mut connections[index].client;
         let Some(tracking) = client.tracking.take() else { return };
         client.note_caching(self.core);
-        node.tracking_clients.fetch_sub(1, Ordering::SeqCst);
+        node.clients.tracking.remove(1);
         node.per_core[self.core].tracking_clients.fetch_sub(1, Ordering::Relaxed);
         if tracking.mode == Mode::Broadcast {
             self.hearers.remove(&index);

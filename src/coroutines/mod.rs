@@ -1,4 +1,4 @@
-//! Threads as coroutines, which take turns on one real thread: for the simulated node, and for the node in virtual time.
+//! Threads as coroutines, which take turns on one real thread, for the simulated node.
 //!
 //! A thread runs until it has to wait. The caller picks the next thread, so a seed can reproduce the exact interleaving.
 

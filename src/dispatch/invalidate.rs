@@ -100,7 +100,7 @@ pub(crate) fn collect(core: &mut Core, mesh: &mut Mesh) {
             News::Broadcast { core: to, key, by } => {
                 tell_core(&core.view, &mut core.connections, &mut core.caches, mesh, to, Invalidation::Broadcast { key, by })
             }
-            News::Flushed(_) if core.view.node().tracking_clients.load(Ordering::SeqCst) == 0 => {}
+            News::Flushed(_) if core.view.node().clients.tracking.get() == 0 => {}
             News::Flushed(flushes) => {
                 ShardId::all(core.view.node().cores).for_each(|to| {
                     tell_core(
@@ -152,7 +152,7 @@ fn limit_tracked_keys(view: &CoreView, store: &mut Store) {
     let node = view.node();
     let Some(shard) = store.shard_mut() else { return };
     // No race: a client that enables tracking is counted in `tracking_clients` before it can read from this shard.
-    if shard.tracking.keys() > 0 && node.tracking_clients.load(Ordering::SeqCst) == 0 {
+    if shard.tracking.keys() > 0 && node.clients.tracking.get() == 0 {
         shard.tracking.forget_all();
     }
     if shard.tracking.keys() * node.cores > budget::share(Account::Clients) as usize / TRACKED_BYTES

@@ -21,6 +21,7 @@ mod log;
 pub(crate) mod mesh;
 mod node;
 mod offload;
+pub(crate) mod outlook;
 mod pause;
 mod publish;
 mod queue;

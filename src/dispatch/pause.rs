@@ -18,6 +18,7 @@ use crate::core::Core;
 use crate::core::shared::Node;
 use crate::core::view::CoreView;
 use crate::dispatch::mesh::Mesh;
+use crate::dispatch::outlook::Outlook;
 use hashbrown::HashMap;
 use kvshard::ShardId;
 
@@ -77,8 +78,9 @@ impl Pauses {
         }
     }
 
-    pub(crate) fn is_at_rest(&self) -> bool {
-        self.asked.is_empty() && self.closed.is_empty()
+    #[inline]
+    pub(crate) fn outlook(&self) -> Outlook {
+        Outlook::UNDER_WAY.when(!self.asked.is_empty() || !self.closed.is_empty())
     }
 }
 

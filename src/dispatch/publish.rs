@@ -91,7 +91,7 @@ pub(crate) fn show_when_placed(view: &CoreView, mesh: &mut Mesh, token: Option<U
 pub(crate) fn show_held(view: &CoreView, connections: &mut Connections, subscribers: &mut Subscribers, mesh: &mut Mesh) {
     let node = view.node();
     subscribers.show_later_messages(view, connections);
-    let is_monitored = node.monitors.load(Ordering::Relaxed) > 0;
+    let is_monitored = node.clients.monitors.any();
     let job: Job = Arc::new(|core| {
         core.subscribers.show_later_messages(&core.view, &mut core.connections);
         Box::new(())

@@ -24,6 +24,7 @@ use crate::core::store::Store;
 use crate::core::time::CoreTime;
 use crate::core::view::CoreView;
 use crate::core::view::conditions::Conditions;
+use crate::dispatch::outlook::{Outlook, POLL, SHORT_SLEEP};
 use crate::exchange::phase::Phase;
 use kvshard::command::ArgsBuf;
 use kvshard::keyspace::{ClientId, KeyHasher, KeyName};
@@ -178,10 +179,18 @@ impl WorkQueue {
         !self.scripts.is_empty()
     }
 
-    /// Whether waiting work may run Lua, or a closure that expects the core's own thread.
-    pub(crate) fn needs_own_thread(&self) -> bool {
+    #[inline]
+    pub(crate) fn outlook(&self) -> Outlook {
+        if self.locks.is_quiet() && !self.has_work() {
+            return Outlook::IDLE;
+        }
+        // Lua, and closures that expect it, need the core's own thread.
         let needs = |queued: &Queued| queued.work.is_script() || matches!(queued.work, Work::Job { .. });
-        !self.locks.is_quiet() && (self.locks.waiting().any(needs) || self.fetching.iter().any(|(_, work, _)| work.is_script()))
+        let needs_own_thread = self.locks.waiting().any(needs) || self.fetching.iter().any(|(_, work, _)| work.is_script());
+        Outlook::UNDER_WAY
+            | Outlook::OWN_THREAD.when(needs_own_thread)
+            | Outlook::due_in(POLL).when(self.locks.has_backlog())
+            | (Outlook::due_in(SHORT_SLEEP) | Outlook::OWN_THREAD).when(self.has_work())
     }
 
     /// Whether a command for this core's shard has to go through the queue.

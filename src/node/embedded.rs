@@ -8,6 +8,7 @@ use super::threads::{Thread, exit_on_error};
 use super::{Cpus, Entrances, PeersThread, new_node, run_cores, users};
 use crate::acl::Unknown;
 use crate::commands;
+use crate::core::shared::AccessControl;
 use crate::core::shared::Node;
 use crate::exchange::coordinator::ToCores;
 use crate::exchange::replication::Replication;
@@ -18,7 +19,7 @@ use kvconfig::load::Declared;
 use kvconfig::{Config, Mode};
 use kvsentinel::Sentinel;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, mpsc};
+use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
 /// How long process shutdown waits for the Sentinel to end.
@@ -53,7 +54,7 @@ impl Embedded {
         (node.shutdown.spares_process, node.tls) = (true, tls);
         // The Sentinel has the data node's users, so it rejects the same logins.
         let users = users::declared(&node.registry, of_node, declared, Unknown::LeftOut).map_err(|error| error.to_string())?;
-        node.users = Mutex::new(Arc::new(users::or_of_file(users, of_node, declared)?));
+        node.access = AccessControl::new(users::or_of_file(users, of_node, declared)?);
         let node = Arc::new(node);
         let (ends, running) = mpsc::channel();
         let (own, cpus) = (node.clone(), cpus.of_embedded());

@@ -35,7 +35,7 @@ impl Clock {
     /// Nanoseconds since this clock was made.
     #[inline]
     pub(crate) fn nanos(&self) -> u64 {
-        #[cfg(any(test, feature = "predict"))]
+        #[cfg(test)]
         if simulated::is_on() {
             return simulated::tick().saturating_sub(simulated::BEGINNING).as_nanos() as u64;
         }
@@ -55,7 +55,7 @@ impl Clock {
 #[cfg(target_arch = "x86_64")]
 impl Counter {
     fn calibrated() -> Option<Self> {
-        #[cfg(any(test, feature = "predict"))]
+        #[cfg(test)]
         if simulated::is_on() {
             return None;
         }
@@ -99,7 +99,7 @@ fn counter_is_steady() -> bool {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Moment {
     real: Instant,
-    #[cfg(any(test, feature = "predict"))]
+    #[cfg(test)]
     simulated: Option<Duration>,
 }
 
@@ -107,13 +107,13 @@ impl Moment {
     pub(crate) fn now() -> Moment {
         Moment {
             real: Instant::now(),
-            #[cfg(any(test, feature = "predict"))]
+            #[cfg(test)]
             simulated: simulated::is_on().then(simulated::now),
         }
     }
 
     pub(crate) fn elapsed(self) -> Duration {
-        #[cfg(any(test, feature = "predict"))]
+        #[cfg(test)]
         if let Some(began) = self.simulated {
             return simulated::now().saturating_sub(began);
         }
@@ -141,7 +141,7 @@ pub(crate) fn wall_micros() -> i64 {
 }
 
 fn since_1970() -> Duration {
-    #[cfg(any(test, feature = "predict"))]
+    #[cfg(test)]
     if simulated::is_on() {
         return simulated::now() + simulated::AHEAD.get();
     }
@@ -150,7 +150,7 @@ fn since_1970() -> Duration {
 
 /// The CPU time of the calling thread so far, nanoseconds.
 pub(crate) fn thread_cpu_nanos() -> u64 {
-    #[cfg(any(test, feature = "predict"))]
+    #[cfg(test)]
     if simulated::is_on() {
         return simulated::WORKED.get().as_nanos() as u64;
     }
@@ -158,7 +158,7 @@ pub(crate) fn thread_cpu_nanos() -> u64 {
 }
 
 /// The time of a simulated node, advanced by the simulation. Each test thread has its own.
-#[cfg(any(test, feature = "predict"))]
+#[cfg(test)]
 pub(crate) mod simulated {
     use super::*;
     use std::cell::Cell;
@@ -172,12 +172,8 @@ pub(crate) mod simulated {
     /// The start time of a simulation, since 1970.
     pub(crate) const BEGINNING: Duration = Duration::from_secs(1_800_000_000);
 
-    static REAL: std::sync::OnceLock<Clock> = std::sync::OnceLock::new();
-
     thread_local! {
         static NOW: Cell<Option<Duration>> = const { Cell::new(None) };
-        /// See [`run`]: the real time at which it was `NOW`.
-        static RUNS_SINCE: Cell<Option<u64>> = const { Cell::new(None) };
         /// The argument of [`preempt_one_in`], and the time that threads have lost since.
         static PREEMPTED: Cell<(u64, Duration)> = const { Cell::new((0, Duration::ZERO)) };
         /// How far the time of day is ahead on the simulated machine that runs.
@@ -189,20 +185,9 @@ pub(crate) mod simulated {
     /// Sets the simulated time since 1970. `None` switches back to the system's clocks.
     pub(crate) fn set(now: Option<Duration>) {
         NOW.set(now);
-        RUNS_SINCE.set(None);
         if now.is_none() {
             AHEAD.take();
         }
-    }
-
-    /// Prepares [`run`]. Call this while the simulated time is off.
-    pub(crate) fn calibrate() {
-        REAL.get_or_init(Clock::new);
-    }
-
-    /// Makes the simulated time advance with the real time, until the next [`set`].
-    pub(crate) fn run() {
-        RUNS_SINCE.set(REAL.get().map(Clock::real_nanos));
     }
 
     pub(crate) fn is_on() -> bool {
@@ -210,22 +195,17 @@ pub(crate) mod simulated {
     }
 
     pub(crate) fn now() -> Duration {
-        let passed = RUNS_SINCE.get().zip(REAL.get()).map_or(0, |(since, real)| real.real_nanos().saturating_sub(since));
-        NOW.get().expect("asked for while the simulation is on") + Duration::from_nanos(passed)
+        NOW.get().expect("asked for while the simulation is on")
     }
 
     /// Makes [`Clock`] jump ahead at one in so many `reads`, as if the thread had lost its CPU; 0: never. The time of day does not
     /// jump, so that the oracle can hold the shards to it.
-    #[cfg(test)]
     pub(crate) fn preempt_one_in(reads: u64) {
         PREEMPTED.set((reads, Duration::ZERO));
     }
 
     /// Reads the steady clock, which advances the time slightly.
     pub(crate) fn tick() -> Duration {
-        if RUNS_SINCE.get().is_some() {
-            return now();
-        }
         let now = now() + LOOK;
         NOW.set(Some(now));
         let (reads, mut lost) = PREEMPTED.get();

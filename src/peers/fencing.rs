@@ -18,7 +18,7 @@ pub(super) struct Fencing {
 
 impl Fencing {
     pub(super) fn new(node: &Node) -> Fencing {
-        Fencing { holder: Holder::new(node.run_id.clone()), is_fenced: true }
+        Fencing { holder: Holder::new(node.process.run_id().to_owned()), is_fenced: true }
     }
 
     pub(super) fn connected(
@@ -57,7 +57,7 @@ impl Fencing {
     pub(super) fn tick(&mut self, context: &Context, transport: &mut impl Transport, machine: &Replicator) {
         let node = context.node.clone();
         let asks = context.config.sentinel_fencing && !machine.endpoint().is_replica();
-        let new_id = || node.new_client_id();
+        let new_id = || node.clients.new_id();
         self.holder.tick(node.steady_ms(), asks, &context.config.sentinel_fencing_auth, new_id);
         self.perform(context, transport, machine);
     }

@@ -50,7 +50,7 @@ impl Following {
 
     pub(super) fn probe_primary(&mut self, context: &Context, transport: &mut impl Transport, answer: Sender<()>) {
         if let Some(primary) = context.config.replicaof.clone() {
-            let connection = context.node.new_client_id();
+            let connection = context.node.clients.new_id();
             self.probe = Some((connection, answer));
             transport.connect(connection, &address(primary), Purpose::Replication);
         }
@@ -74,7 +74,7 @@ impl Following {
         match output {
             Output::Connect(address) => {
                 assert!(self.connection.is_none(), "the streams of two connections never mix");
-                let connection = context.node.new_client_id();
+                let connection = context.node.clients.new_id();
                 self.connection = Some(connection);
                 transport.connect(connection, &address, Purpose::Replication);
             }

@@ -2,6 +2,7 @@
 //!
 //! [`Migrations`] is a state machine: it takes events and outputs actions on connections.
 
+use crate::core::shared::Gauge;
 use crate::exchange::peers::{Moved, Transfer};
 use kvcluster::copies::KeyId;
 use kvmachine::{Action, Address};
@@ -10,7 +11,6 @@ use kvshard::ShardId;
 use kvshard::effects::write_command;
 use kvshard::keyspace::ClientId;
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::atomic::{AtomicUsize, Ordering};
 
 /// Idle time after which a connection is closed, milliseconds.
 const KEPT_MS: i64 = 10_000;
@@ -69,10 +69,11 @@ impl Migrations {
     }
 
     /// Brings the node's count of such connections up to date.
-    pub(crate) fn count_in(&mut self, sockets: &AtomicUsize) {
+    pub(crate) fn count_in(&mut self, sockets: &Gauge) {
         let before = std::mem::replace(&mut self.counted, self.ways.len());
         if before != self.counted {
-            sockets.fetch_add(self.counted.wrapping_sub(before), Ordering::Relaxed);
+            sockets.add(self.counted);
+            sockets.remove(before);
         }
     }
 

@@ -27,7 +27,7 @@ use std::net::IpAddr;
 use std::os::unix::fs::PermissionsExt;
 use std::os::unix::process::ExitStatusExt;
 use std::process::{Child, ExitStatus};
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 
 /// The exit code after SENTINEL SIMULATE-FAILURE.
 const CRASHED: i32 = 99;
@@ -104,7 +104,7 @@ impl<T: Transport> Driver<T> {
 
     /// For INFO.
     fn publish(&self, now: i64) {
-        *self.node.sentinel_info.lock().unwrap_or_else(PoisonError::into_inner) = self.machine.info(now);
+        self.node.process.set_sentinel_info(self.machine.info(now));
     }
 
     fn answer(&mut self, now: i64, request: SentinelHandler, args: &ArgsBuf, resp3: bool, to: Asker) {
@@ -163,7 +163,7 @@ impl<T: Transport> Driver<T> {
     }
 
     fn set_log_level(&self, level: &str) {
-        let mut current = self.node.config.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut current = self.node.configuration.lock();
         let config = Arc::make_mut(&mut current);
         let context = SetContext { local_client: false, loading: false };
         config.set(&[(b"loglevel", level.as_bytes())], context).expect("the Sentinel names only levels that exist");
@@ -171,7 +171,7 @@ impl<T: Transport> Driver<T> {
     }
 
     fn save(&self) -> bool {
-        let Some(path) = &self.node.config_file else { return false };
+        let Some(path) = self.node.configuration.file() else { return false };
         let lines = self.machine.lines();
         let config = self.node.current_config();
         let (users, roles) = self.node.user_and_role_lines(&config);

@@ -243,7 +243,7 @@ async fn accept(listener: Listener, node: Arc<Node>, owner: Weak<RefCell<dyn Own
             continue;
         };
         let _slower_without = socket.set_tcp_nodelay(true);
-        let connection = node.new_client_id();
+        let connection = node.clients.new_id();
         let ends = ends(&socket);
         let posted = connections.open(connection, Some(socket));
         owner.borrow_mut().accepted(clock::wall_ms(), connection, &ends);

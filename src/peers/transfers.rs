@@ -29,7 +29,7 @@ impl<T: Transport> Peers<T> {
 
     pub(super) fn begin_transfer(&mut self, transfer: Transfer, asking: Asking) {
         self.migrations
-            .begin(self.context.now, transfer, (asking.core, asking.gathering_id), || self.context.node.new_client_id());
+            .begin(self.context.now, transfer, (asking.core, asking.gathering_id), || self.context.node.clients.new_id());
         self.perform_for_migrations();
     }
 
@@ -41,7 +41,7 @@ impl<T: Transport> Peers<T> {
     pub(super) fn perform_for_migrations(&mut self) {
         self.advance_search();
         let (actions, done) = self.migrations.take();
-        self.migrations.count_in(&self.context.node.migrate_sockets);
+        self.migrations.count_in(&self.context.node.process.migrate_sockets);
         for action in actions {
             match action {
                 // A key that arrived after the end of a partition could replace a newer value.
@@ -59,7 +59,7 @@ impl<T: Transport> Peers<T> {
     }
 
     pub(super) fn migration_closed(&mut self, connection: ClientId) {
-        self.migrations.closed(self.context.now, connection, || self.context.node.new_client_id());
+        self.migrations.closed(self.context.now, connection, || self.context.node.clients.new_id());
         self.perform_for_migrations();
     }
 }

@@ -33,12 +33,12 @@ pub(crate) struct Received {
 
 impl Received {
     /// A buffer of a simulated kernel.
-    #[cfg(any(test, feature = "predict"))]
+    #[cfg(test)]
     pub(crate) fn simulated(id: u16, len: u32) -> Received {
         Received { id, len }
     }
 
-    #[cfg(any(test, feature = "predict"))]
+    #[cfg(test)]
     pub(crate) fn id(&self) -> u16 {
         self.id
     }

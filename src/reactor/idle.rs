@@ -29,7 +29,7 @@ struct Offer<'a>(&'a Seat);
 impl Drop for Offer<'_> {
     fn drop(&mut self) {
         // A simulated node is killed by unwinding all its threads, and none of them runs again.
-        if !(cfg!(any(test, feature = "predict")) && std::thread::panicking()) {
+        if !(cfg!(test) && std::thread::panicking()) {
             *wait::lock(&self.0.0) = None;
         }
     }

@@ -23,6 +23,7 @@ use crate::dispatch::clients::{self, TOO_MANY_CLIENTS, balance};
 use crate::dispatch::engine::pipeline::READS_MAX;
 use crate::dispatch::host::Host;
 use crate::dispatch::mesh::message::Adopted;
+use crate::dispatch::outlook::Outlook;
 use crate::exchange::ConnectionId;
 use crate::observe::watchdog::{self, Importance};
 use crate::observe::{clock, log};
@@ -214,8 +215,12 @@ impl<K: Kernel> Runtime<K> {
     }
 
     fn sleep(&mut self, busy: bool) -> std::io::Result<()> {
+        let outlook = if busy { Outlook::DUE_NOW } else { self.engine.outlook() };
+        if !outlook.sleep().is_zero() {
+            self.help_late_cores();
+        }
         let host = &self.engine.host;
-        if busy || self.engine.has_turns_due() || !host.mesh.sleep() || !host.log.may_sleep(&host.core.view) {
+        if outlook.sleep().is_zero() || !host.mesh.sleep() || !host.log.may_sleep(&host.core.view) {
             host.mesh.awake();
             return self.ring.submit_and_wait(Some(Duration::ZERO));
         }
@@ -225,13 +230,9 @@ impl<K: Kernel> Runtime<K> {
         let host = &self.engine.host;
         let wanted =
             if host.core.journal.log.has_parts() || !host.log.is_at_rest() || !self.uncommitted.is_empty() { 1 } else { wanted };
-        let timeout = self.engine.sleep();
-        let mut sleep = || self.ring.submit_and_coalesce(Some(timeout), wanted, self.coalescer.within());
-        let slept = if self.engine.allows_stealing() {
-            self.idle.offer(&mut self.engine.host, Purpose::Stealing, sleep)
-        } else {
-            sleep()
-        };
+        let mut sleep = || self.ring.submit_and_coalesce(Some(outlook.sleep()), wanted, self.coalescer.within());
+        let slept =
+            if outlook.allows_stealing() { self.idle.offer(&mut self.engine.host, Purpose::Stealing, sleep) } else { sleep() };
         self.engine.host.mesh.awake();
         self.engine.note_sleep(self.engine.host.core.view.time.nanos() - began);
         slept
@@ -372,7 +373,7 @@ impl<K: Kernel> Runtime<K> {
         }
         let endpoints = listener::endpoints(fd, listener);
         let is_unix = listener.path().is_some();
-        let id = core.view.node().new_client_id();
+        let id = core.view.node().clients.new_id();
         let to = if is_direct { core.view.id() } else { balance::core_for_new(&core.view) };
         let peer = endpoints.peer;
         let local = endpoints.local;

@@ -23,7 +23,7 @@ struct Target {
     alive: AtomicBool,
     eventfd: OwnedFd,
     /// Whether a wake is pending. Used by the simulated kernel, which has no ring.
-    #[cfg(any(test, feature = "predict"))]
+    #[cfg(test)]
     rung: AtomicBool,
 }
 
@@ -41,7 +41,7 @@ impl Wake {
                 ring_fd,
                 alive: AtomicBool::new(true),
                 eventfd,
-                #[cfg(any(test, feature = "predict"))]
+                #[cfg(test)]
                 rung: AtomicBool::new(false),
             }),
         })
@@ -49,7 +49,7 @@ impl Wake {
 
     /// Wakes the ring from a thread that has none: the signal thread, glommio's executor, a test. One system call.
     pub(crate) fn wake_from_outside(&self) {
-        #[cfg(any(test, feature = "predict"))]
+        #[cfg(test)]
         self.target.rung.store(true, Ordering::SeqCst);
         let one = 1u64.to_ne_bytes();
         // SAFETY: `one` is 8 readable bytes, and the eventfd is open as long as `target` lives. The result is of no
@@ -58,18 +58,18 @@ impl Wake {
     }
 
     /// A handle that wakes a simulated core.
-    #[cfg(any(test, feature = "predict"))]
+    #[cfg(test)]
     pub(crate) fn simulated() -> Wake {
         Wake::new(None).expect("a descriptor")
     }
 
     /// Whether the simulated core was woken since it last ran.
-    #[cfg(any(test, feature = "predict"))]
+    #[cfg(test)]
     pub(crate) fn is_rung(&self) -> bool {
         self.target.rung.load(Ordering::SeqCst)
     }
 
-    #[cfg(any(test, feature = "predict"))]
+    #[cfg(test)]
     pub(crate) fn take_rung(&self) -> bool {
         self.target.rung.swap(false, Ordering::SeqCst)
     }

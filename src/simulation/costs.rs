@@ -1,4 +1,5 @@
 //! Counts what a request costs a node with a log. With merged shards that must be what it costs one core, and the two lines of a place.
+//! With split ones, work on one key or channel must take the same few messages on any number of cores.
 //! `cargo test --lib simulation::costs -- --nocapture` prints the table.
 
 use super::node::Life;
@@ -27,6 +28,16 @@ impl Simulation {
     fn messages(&mut self) -> Result<i64, String> {
         let info = self.ask_until_heard(&self.world.clone(), &["INFO stats".to_owned()])?;
         Ok(workload::field(&info[0], "kvcore_mesh_messages") as i64)
+    }
+
+    /// Gives each request's channel a subscriber. These spread over the cores.
+    fn subscribe_all(&mut self) -> Result<(), String> {
+        for number in 0..REQUESTS {
+            let socket = self.send_lines(&[&format!("SUBSCRIBE channel:{number}")]);
+            self.next_reply(socket)?;
+        }
+        // For a second after a subscription, PUBLISH lets that core read its sockets.
+        self.pass_ms(1100)
     }
 
     /// Each `?` of the request becomes a number.
@@ -78,6 +89,9 @@ fn cost(cores: usize, merge_shards: MergeShards, request: &[&str]) -> Cost {
             |simulation: &mut Simulation| simulation.life().node.layout.switches() == u64::from(merge_shards == MergeShards::Yes);
         simulation.wait_for(is_ready, |_| "the shards are not merged".to_owned())?;
         simulation.cost(&["RPUSH waiting:? a b c"])?;
+        if request[0].starts_with("PUBLISH") {
+            simulation.subscribe_all()?;
+        }
         // The first round grows the buffers.
         simulation.cost(request)?;
         cost.set(simulation.cost(request)?);
@@ -107,5 +121,23 @@ fn entangled_work_costs_merged_shards_what_it_costs_one_core() {
         }
         let split = cost(8, MergeShards::No, request);
         assert!(split.messages > 0 && split.log_writes > one.log_writes, "{request:?}");
+    }
+}
+
+#[test]
+fn work_on_one_key_or_channel_visits_one_core() {
+    let requests: [(&[&str], i64); 6] = [
+        (&["GET a:?"], 2),
+        (&["SET a:? 1"], 2),
+        (&["EVAL \"return redis.call('incr', KEYS[1])\" 1 a:?"], 2),
+        (&["EVAL \"return redis.call('incr', KEYS[1] .. ':n')\" 1 {queue:?}"], 2),
+        (&["WATCH a:?", "MULTI", "INCR a:?", "EXEC"], 5),
+        (&["PUBLISH channel:? text"], 2),
+    ];
+    for (request, messages_max) in requests {
+        for cores in [2, 8, 32] {
+            let messages = cost(cores, MergeShards::No, request).messages;
+            assert!((1..=messages_max * REQUESTS as i64).contains(&messages), "{request:?} on {cores} cores: {messages}");
+        }
     }
 }

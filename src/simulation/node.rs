@@ -98,7 +98,7 @@ impl Life {
         node.tls = world.borrow().tls.clone();
         node.tiering = Tiering::open(&node.current_config(), cores, 0).expect("the tier's file");
         // A Sentinel chooses among equal replicas by their run ids.
-        node.run_id = format!("{:040x}", seeds[0]);
+        node.process = crate::core::shared::Process::new(format!("{:040x}", seeds[0]));
         node.search = crate::core::search::NodeSearch::new([seeds[0]; 4]);
         let (node, entrances, outside) = (Arc::new(node), entrances(&mut world.borrow_mut()), world.clone());
         let surroundings = Surroundings {

@@ -18,6 +18,46 @@ fn lasting_entanglement_merges_the_shards() {
     let mut client = server.client();
     let line = format!("LMOVE {} {} LEFT RIGHT", key_of(1, 4, "from"), key_of(2, 4, "to"));
     wait_until("the merge", || run_all(&mut client, vec![line.clone(); 200]).len() == 200 && server.is_merged());
+    wait_until("the split", || !server.is_merged());
+}
+
+#[test]
+fn only_work_on_several_cores_keys_is_entangled_in_either_layout() {
+    let server = Server::kvcore(4, &["--merge-shards", "no", "--appendonly", "yes", "--notify-keyspace-events", "KEA"]);
+    let mut listener = server.client();
+    listener.run("SUBSCRIBE __keyevent@0__:del");
+    let mut client = server.client();
+    let [one, other] = [1, 2].map(|core| format!("{{{}}}", key_of(core, 4, "tag")));
+    let mut entangled = |lines: &[&str]| {
+        let before = server.info_number("kvcore_entangled_requests");
+        run_all(&mut client, lines.iter().map(|line| line.replace('#', &one).replace('%', &other)));
+        server.info_number("kvcore_entangled_requests") - before
+    };
+    for _ in 0..2 {
+        let script = "EVAL return(redis.call('incr',ARGV[1])) 1 #a #n";
+        assert_eq!(entangled(&["SET #a 1", "SET %a 1", "MGET #a %a", "MSET #a 1 #b 2", script, "RENAME #a #b"]), 0);
+        assert_eq!(entangled(&["WATCH #a", "MULTI", "INCR #b", "EXEC"]), 0);
+        assert_eq!(entangled(&["MSET #a 1 %a 2", "RENAME #a %a", "WATCH #a", "MULTI", "INCR %b", "EXEC"]), 3);
+        assert_eq!(entangled(&["EVAL return(redis.call('decr',ARGV[1])) 1 #a %n"]), 1);
+        server.switch_layout();
+    }
+}
+
+#[test]
+fn a_script_that_has_strayed_returns_to_its_shard() {
+    let server = Server::kvcore(4, &SPLIT);
+    let mut client = server.client();
+    let [home, away] = [1, 2].map(|core| format!("{{{}}}", key_of(core, 4, "queue")));
+    let mut on_all_shards = |tag: &str, runs| {
+        let count = || ["alone", "on_all_shards"].map(|kind| server.info_number(&format!("kvcore_transactions_{kind}")));
+        let before = count();
+        run_all(&mut client, vec![format!("EVAL return(redis.call('incr',ARGV[1])) 1 {home} {tag}n"); runs]);
+        count() != before
+    };
+    assert!(on_all_shards(&away, 100));
+    assert!(on_all_shards(&home, 40));
+    assert!(!on_all_shards(&home, 100));
+    assert_eq!([home, away].map(|tag| client.run(&format!("GET {tag}n")).text()), ["140", "100"]);
 }
 
 #[test]

@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 
 /// The node's modules, from the top: a module may import from its own row and from those below, never from above.
 const LAYERS: &[&[&str]] = &[
-    &["main", "lib", "fuzz", "cli", "node", "system", "prediction", "coroutines"],
+    &["main", "lib", "fuzz", "cli", "node", "system", "coroutines"],
     &["reactor"],
     &["dispatch"],
     &["commands"],

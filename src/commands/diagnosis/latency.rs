@@ -72,7 +72,7 @@ pub(super) fn evidence(core: &Core, top_keys: Vec<[TopKeys; 2]>) -> Evidence {
     });
     let has_merged = view.hasher().is_merged() && view.config().merge_shards == MergeShards::Auto;
     let cores = &view.node().per_core;
-    let timeline = view.node().timeline();
+    let timeline = view.node().diagnostics.timeline();
     Evidence {
         now: view.now(),
         intervals: timeline.intervals().cloned().collect(),

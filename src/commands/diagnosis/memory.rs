@@ -90,7 +90,7 @@ fn evidence(core: &Core, parts: &[CoreEvidence]) -> Evidence {
     Evidence {
         census,
         used,
-        peak: view.node().peak_memory.note(used, view.now()),
+        peak: view.node().diagnostics.peak_memory.note(used, view.now()),
         resident: memory::resident().unwrap_or(0),
         clients: parts.iter().map(|part| part.clients).sum(),
         connections: parts.iter().map(|part| part.connections).sum(),

@@ -75,7 +75,7 @@ pub(crate) fn stats(f: &Figures, text: &mut String) {
         "pubsubshard_channels" => f.shard_channels,
         "latest_fork_usec" => 0,
         "total_forks" => 0,
-        "migrate_cached_sockets" => f.node.migrate_sockets.load(Ordering::Relaxed),
+        "migrate_cached_sockets" => f.node.process.migrate_sockets.get(),
         "slave_expires_tracked_keys" => 0,
         "active_defrag_hits" => stats.defrag_hits,
         "active_defrag_misses" => stats.defrag_misses,
@@ -134,7 +134,7 @@ fn stats_of_kvcore(f: &Figures, text: &mut String) {
 }
 
 fn later_stats(f: &Figures, text: &mut String) {
-    let ([.., turns_per_second, nanos_per_second], denied) = (f.rates, f.node.acl_log().counts);
+    let ([.., turns_per_second, nanos_per_second], denied) = (f.rates, f.node.access.log().counts);
     lines!(text,
         "io_threaded_total_prefetch_batches" => 0,
         "io_threaded_total_prefetch_entries" => 0,

@@ -171,7 +171,7 @@ impl Figures {
         if memory::counted() <= core.view.config().maxmemory {
             core.view.node().evictions.exceeded.note(false, || core.view.node().uptime_micros());
         }
-        let memory_peak = core.view.node().peak_memory.note(memory.total(), core.view.now());
+        let memory_peak = core.view.node().diagnostics.peak_memory.note(memory.total(), core.view.now());
         let mut counters = Counters::new(core.view.node().registry.all().len());
         let (mut stats, mut clients, mut rates) = (Stats::default(), ClientFigures::default(), [0; 5]);
         let mut databases = vec![DatabaseFacts::default(); core.view.config().database_count() as usize];

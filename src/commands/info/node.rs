@@ -19,7 +19,7 @@ use kvshard::keyspace::dictionaries::CompressedFacts;
 use std::ffi::CStr;
 use std::fmt::Write;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, LazyLock, PoisonError};
+use std::sync::{Arc, LazyLock};
 
 const SECONDS_PER_DAY: u64 = 24 * 3600;
 /// Redis's LRU clock counts seconds in 24 bits.
@@ -31,8 +31,8 @@ static OPERATING_SYSTEM: LazyLock<String> = LazyLock::new(operating_system);
 
 pub(crate) fn server(f: &Figures, text: &mut String) {
     let config = &f.config;
-    let uptime = f.node.started.elapsed().as_secs();
-    let config_file = f.node.config_file.as_ref().map(|path| path.display().to_string()).unwrap_or_default();
+    let uptime = f.node.process.uptime().as_secs();
+    let config_file = f.node.configuration.file().map(|path| path.display().to_string()).unwrap_or_default();
     text.push_str("# Server\r\n");
     lines!(text,
         "redis_version" => config.redis_version,
@@ -43,7 +43,7 @@ pub(crate) fn server(f: &Figures, text: &mut String) {
         "os" => *OPERATING_SYSTEM,
         "arch_bits" => usize::BITS,
         "monotonic_clock" => clock::source(),
-        "multiplexing_api" => match f.node.cores_on_epoll.load(Ordering::Relaxed) {
+        "multiplexing_api" => match f.node.process.cores_on_epoll.get() {
             0 => "io_uring",
             cores if cores == f.node.cores => "epoll",
             _ => "io_uring+epoll",
@@ -52,7 +52,7 @@ pub(crate) fn server(f: &Figures, text: &mut String) {
         "gcc_version" => "0.0.0",
         "process_id" => std::process::id(),
         "process_supervised" => directive(f, "supervised"),
-        "run_id" => f.node.run_id,
+        "run_id" => f.node.process.run_id(),
         "tcp_port" => config.shown_port(),
         "server_time_usec" => clock::wall_micros(),
         "uptime_in_seconds" => uptime,
@@ -145,7 +145,7 @@ pub(crate) fn clients(f: &Figures, text: &mut String) {
         "client_recent_max_input_buffer" => f.clients.input_max,
         "client_recent_max_output_buffer" => f.clients.output_max,
         "blocked_clients" => f.clients.blocked + f.node.shutdown.askers(),
-        "tracking_clients" => f.node.tracking_clients.load(Ordering::Relaxed),
+        "tracking_clients" => f.node.clients.tracking.get(),
         "pubsub_clients" => f.clients.subscribed,
         "watching_clients" => f.clients.watching,
         "clients_in_timeout_table" => f.clients.with_timeout,
@@ -193,7 +193,7 @@ pub(crate) fn memory(f: &Figures, text: &mut String) {
         "used_memory_rss_human" => human(resident),
         "used_memory_peak" => peak,
         "used_memory_peak_human" => human(peak),
-        "used_memory_peak_time" => f.node.peak_memory.at_seconds(),
+        "used_memory_peak_time" => f.node.diagnostics.peak_memory.at_seconds(),
         "used_memory_peak_perc" => percent(used, peak),
         "used_memory_overhead" => overhead,
         "used_memory_startup" => startup,
@@ -460,5 +460,5 @@ pub(crate) fn cluster(f: &Figures, text: &mut String) {
 
 pub(crate) fn sentinel(f: &Figures, text: &mut String) {
     text.push_str("# Sentinel\r\n");
-    text.push_str(&f.node.sentinel_info.lock().unwrap_or_else(PoisonError::into_inner));
+    text.push_str(&f.node.process.sentinel_info());
 }

@@ -155,7 +155,7 @@ fn reset(c: &mut Call<'_>, _r: &mut Reply<'_>) -> Result<Action, Error> {
     };
     Ok(Action::Gather(Gather::all(job, move |core, _, parts, r| {
         if forgets_all {
-            core.view.node().timeline().clear();
+            core.view.node().diagnostics.timeline().clear();
         }
         // An event that several cores have recorded counts once.
         let events: BTreeSet<&str> = parts.into_iter().flatten().collect();

@@ -16,7 +16,6 @@ use crate::persistence::checkpoint::Checkpoint;
 use kvconfig::values::AppendFsync;
 use kvheap::{Account, budget};
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 /// Bytes of a core's log that may always wait for the disk.
 const WAITING_LOG_MIN: usize = 256 << 10;
@@ -102,8 +101,8 @@ impl Journal {
         let most = || (budget::share(Account::Log) as usize / view.node().cores).max(WAITING_LOG_MIN);
         let is_full = self.log.is_pending() && !self.log.is_failing() && self.log.waiting_bytes() > most();
         match (std::mem::replace(&mut self.is_log_full, is_full), is_full) {
-            (false, true) => _ = view.node().full_logs.fetch_add(1, Ordering::Relaxed),
-            (true, false) => _ = view.node().full_logs.fetch_sub(1, Ordering::Relaxed),
+            (false, true) => view.node().full_logs.add(1),
+            (true, false) => view.node().full_logs.remove(1),
             _ => {}
         }
     }

@@ -128,7 +128,7 @@ impl CoreView {
             || node.persistence.full_shards.load(Ordering::Relaxed) > 0
             || replication.queued_bytes.load(Ordering::Relaxed)
                 > QUEUED_STREAM_MAX.min(budget::share(Account::Replication) as usize / 2)
-            || node.full_logs.load(Ordering::Relaxed) > 0;
+            || node.full_logs.any();
         let read_only = replication.is_replica() && self.config.replica_read_only;
         let service = match replication.service() {
             // The peers thread has yet to learn of the directive, or of the role.
@@ -142,7 +142,7 @@ impl CoreView {
             is_draining: node.layout.is_draining(),
             phase,
             loads_briefly: phase.hides_data() && self.loads_briefly(),
-            monitored: node.monitors.load(Ordering::Relaxed) > 0,
+            monitored: node.clients.monitors.any(),
             memory_limited,
             lacks_replicas: replication.lacks_replicas(),
             is_leased: self.config.sentinel_fencing,

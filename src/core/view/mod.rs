@@ -11,6 +11,7 @@ use super::time::CoreTime;
 use crate::acl::Users;
 use crate::exchange::durability::Undurable;
 use crate::exchange::slots::NewestSlots;
+use crate::observe::clock::wall_ms;
 use conditions::Conditions;
 use kvcluster::slot_map::{Closed, SlotMap};
 use kvconfig::Config;
@@ -21,6 +22,7 @@ use kvshard::settings::{NotifyFlags, Replica};
 use kvshard::{Settings, ShardId};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 pub(crate) struct CoreView {
     id: ShardId,
@@ -55,7 +57,7 @@ impl CoreView {
             node: node.clone(),
             settings: shard_settings(&config),
             config,
-            users: node.current_users(),
+            users: node.access.users(),
             conditions: Conditions::default(),
             has_conditions: false,
             is_replica: false,
@@ -193,6 +195,11 @@ impl CoreView {
     /// Whether effects are kept: for the log, or for the replication stream.
     pub(crate) fn keeps_effects(&self) -> bool {
         self.is_logging() || self.is_feeding()
+    }
+
+    /// How soon to look again whether a pause has ended. One without a deadline is polled.
+    pub(crate) fn until_pause_ends(&self) -> Duration {
+        Duration::from_millis((self.node.pause.until_ms.load(Ordering::Relaxed) - wall_ms()).max(1) as u64)
     }
 
     /// A token that stands for a transaction until its effects have their place. `None` unless logging with `always`,

@@ -284,7 +284,7 @@ pub(crate) fn log_denied(
     let user = &connections[index].client.user;
     let line = connections.describe_client(view, index).into_bytes();
     let entry = Entry::new(denied.into(), context, object, &user.name, view.now(), line);
-    view.node().acl_log().add(entry, view.config().acllog_max_len as usize);
+    view.node().access.log().add(entry, view.config().acllog_max_len as usize);
 }
 
 /// The REDIRECT error with the primary's address. `None` while a failover to another node is in progress.

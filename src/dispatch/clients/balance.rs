@@ -201,7 +201,7 @@ pub(crate) fn move_connections(view: &CoreView, connections: &mut Connections, m
     for index in connections.io.take(Io::Move) {
         let Some(connection) = connections.get(index) else { continue };
         let Stall::Moving(to) = connection.stall else { continue };
-        let is_asked = view.node().gatherings.load(Ordering::SeqCst) > 0;
+        let is_asked = view.node().clients.gatherings.any();
         let link = &connection.link;
         // Do not wait for a send in flight: the client may not read again until it has sent all its requests.
         if link.output.is_sending() || !connection.may_move() || is_asked {
@@ -231,7 +231,7 @@ fn move_away(view: &CoreView, connections: &mut Connections, mesh: &mut Mesh, in
     // Pairs with the start of a gathering: either this core sees the gathering, or the core that runs its job sees the
     // connection in transit.
     node.per_core[to].arriving.fetch_add(1, Ordering::SeqCst);
-    if node.gatherings.load(Ordering::SeqCst) > 0 {
+    if node.clients.gatherings.any() {
         cancel_move(connections, index);
         return mesh.request(to, MeshRequest::Arrive(None));
     }

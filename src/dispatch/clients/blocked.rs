@@ -19,6 +19,7 @@ use crate::dispatch::host::add_waiter;
 use crate::dispatch::mesh::Mesh;
 use crate::dispatch::mesh::batch::Origin;
 use crate::dispatch::mesh::message::Answer;
+use crate::dispatch::outlook::Outlook;
 use crate::exchange::peers::ToPeers;
 use crate::exchange::{Asker, ConnectionId};
 use crate::observe::slowlog::SlowEntry;
@@ -30,6 +31,7 @@ use kvshard::{Args, Change, ShardId};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 /// A core's blocked clients. Each client's wait is described by its [`Client::blocked`](crate::core::client::Client::blocked),
 /// which is set and cleared here.
@@ -78,6 +80,12 @@ impl BlockedClients {
     /// The earliest deadline, ms since 1970.
     pub(crate) fn next_deadline(&self) -> Option<i64> {
         self.deadlines.first().map(|&(deadline, _)| deadline)
+    }
+
+    #[inline]
+    pub(crate) fn outlook(&self, now: i64) -> Outlook {
+        let left_ms = self.next_deadline().map(|deadline| deadline.saturating_sub(now).max(0) as u64);
+        Outlook::due_in_if_any(left_ms.map(|left_ms| Duration::from_millis(left_ms + u64::from(left_ms > 0))))
     }
 
     /// Handles a blocked client's key becoming ready. Returns the client's command if it should be retried at once.
@@ -187,7 +195,7 @@ impl BlockedClients {
         blocked: Blocked,
     ) {
         if blocked.shards.len() > 1 {
-            view.node().spanning_waiters.fetch_add(1, Ordering::Relaxed);
+            view.node().clients.spanning_waiters.add(1);
         }
         let connection = &mut connections[index];
         let ready_early = self.begin(index, connection, blocked);
@@ -304,7 +312,7 @@ impl BlockedClients {
             view.node().replication.tell(ToPeers::EndWait { claimed: blocked.claimed, answers: false });
         }
         if blocked.shards.len() > 1 {
-            view.node().spanning_waiters.fetch_sub(1, Ordering::Relaxed);
+            view.node().clients.spanning_waiters.remove(1);
         }
         for shard in blocked.shards {
             mesh.end_wait_on(shard, client);
@@ -394,8 +402,8 @@ pub(crate) fn follow_layout(view: &CoreView, connections: &mut Connections) {
         let keys = blocked.command.keys(waiter.args.args());
         let shards: BTreeSet<ShardId> = keys.into_iter().map(|key| view.hasher().shard_of(SlotId::of_key(key))).collect();
         waiter.remote.fetch_or(shards.len() > 1 && waiter.has_destination(), Ordering::Relaxed);
-        view.node().spanning_waiters.fetch_add(usize::from(shards.len() > 1), Ordering::Relaxed);
-        view.node().spanning_waiters.fetch_sub(usize::from(blocked.shards.len() > 1), Ordering::Relaxed);
+        view.node().clients.spanning_waiters.add(usize::from(shards.len() > 1));
+        view.node().clients.spanning_waiters.remove(usize::from(blocked.shards.len() > 1));
         blocked.shards = shards.into_iter().collect();
     }
 }

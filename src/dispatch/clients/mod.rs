@@ -78,7 +78,7 @@ pub(crate) fn adopt_monitor(
     peer: SocketAddr,
     local: SocketAddr,
 ) {
-    let id = view.node().new_client_id();
+    let id = view.node().clients.new_id();
     let fd = socket.into_raw_fd();
     let peer = peer.to_string();
     let local = local.to_string();
@@ -107,7 +107,7 @@ pub(crate) fn finish_handshake(view: &CoreView, connections: &mut Connections, i
         (None, Some(name)) => {
             let client = client_line::line(connection, now, 0, config.redis_version);
             let entry = acl::Entry::new(acl::Reason::Certificate, acl::Context::TopLevel, b"", name.as_bytes(), now, client);
-            view.node().acl_log().add(entry, config.acllog_max_len as usize);
+            view.node().access.log().add(entry, config.acllog_max_len as usize);
         }
         (None, None) => {}
     }

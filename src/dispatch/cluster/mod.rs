@@ -10,6 +10,7 @@ use crate::core::subscribers::Message;
 use crate::core::view::CoreView;
 use crate::dispatch::host::Host;
 use crate::dispatch::mesh::Mesh;
+use crate::dispatch::outlook::{Outlook, SHORT_SLEEP};
 use crate::dispatch::queue::WorkQueue;
 use crate::dispatch::txn::Transactions;
 use crate::exchange::durability::Until;
@@ -31,16 +32,12 @@ pub(crate) struct MovingSlots {
 }
 
 impl MovingSlots {
-    pub(crate) fn has_keys_to_drop(&self) -> bool {
-        !self.slots_to_drop.is_empty()
-    }
-
-    pub(crate) fn is_at_rest(&self) -> bool {
-        !self.has_keys_to_drop() && !self.is_exporting() && self.snapshotting.is_none()
-    }
-
-    pub(crate) fn is_exporting(&self) -> bool {
-        self.exporting.is_some()
+    #[inline]
+    pub(crate) fn outlook(&self) -> Outlook {
+        let is_dropping = !self.slots_to_drop.is_empty();
+        (Outlook::UNDER_WAY | Outlook::OWN_THREAD).when(is_dropping || self.exporting.is_some())
+            | Outlook::UNDER_WAY.when(self.snapshotting.is_some())
+            | Outlook::due_in(SHORT_SLEEP).when(is_dropping)
     }
 
     /// Schedules the deletion of the keys in `slots`; each turn deletes some.

@@ -6,9 +6,11 @@ use crate::core::requests::Requests;
 use crate::core::shared::Node;
 use crate::core::view::CoreView;
 use crate::dispatch::mesh::Mesh;
+use crate::dispatch::outlook::Outlook;
 use crate::dispatch::pause::Pauses;
 use crate::dispatch::txn::Transactions;
 use crate::dispatch::txn::task::NodeTask;
+use crate::dispatch::upkeep::snapshot::COORDINATOR_LOOK;
 use crate::exchange::backup::{BackupOrder, BackupState, BackupStatus};
 use crate::exchange::coordinator::Order;
 use crate::exchange::persistence::{Busy, Saving};
@@ -38,7 +40,7 @@ pub(crate) struct Saves {
 impl Saves {
     /// Starts the saves requested on this core, once all shards have finished the previous cut.
     pub(crate) fn begin(&mut self, core: &mut Core, mesh: &mut Mesh, txns: &mut Transactions, pauses: &mut Pauses) {
-        if !self.are_due(&core.requests)
+        if self.outlook(&core.requests) == Outlook::IDLE
             || core.view.node().persistence.cutting_shards.load(Ordering::Acquire) > 0
             || !self.is_stream_held(core.view.node(), mesh)
         {
@@ -86,8 +88,9 @@ impl Saves {
         is_held
     }
 
-    pub(crate) fn are_due(&self, requests: &Requests) -> bool {
-        requests.has_saves() || self.reload.is_some()
+    #[inline]
+    pub(crate) fn outlook(&self, requests: &Requests) -> Outlook {
+        Outlook::due_in(COORDINATOR_LOOK).when(requests.has_saves() || self.reload.is_some())
     }
 }
 

@@ -89,11 +89,7 @@ impl Engine {
         let host = &mut self.host;
         let txns = &mut self.txns;
         match answer {
-            Answer::Batch(mut batch) => {
-                host.slice.command.note(batch.nanos, batch.items.len());
-                host.take_replies(from, &mut batch.replies);
-                host.mesh.reuse(batch);
-            }
+            Answer::Batch(batch) => host.take_batch(from, batch),
             Answer::Replies(mut replies) => host.take_replies(from, &mut replies),
             Answer::Fragments(fragments) => self.groups.fragments_returned(host, txns, from, fragments),
             Answer::Granted(grant) => txns.shard_has_answered(host, grant.id, Some(*grant)),

@@ -125,9 +125,9 @@ fn a_mode_switch_that_was_refused_is_not_overtaken_by_the_next() {
         }
     };
     let ticket = engine.host.queue.lock_now(b"a");
-    switch(&mut engine, false, |engine| engine.txns.has_waiting());
+    switch(&mut engine, false, |engine| engine.txns.outlook(&engine.host.core.view).sleep() < std::time::Duration::MAX);
     engine.host.release(Release::new(ticket, Returned::Entries(Default::default())));
-    switch(&mut engine, true, |engine| engine.txns.is_at_rest());
+    switch(&mut engine, true, |engine| engine.txns.outlook(&engine.host.core.view).is_at_rest());
     assert!(node.replication.mode().feeds);
 }
 

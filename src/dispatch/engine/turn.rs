@@ -6,19 +6,13 @@ use crate::core::stalled::WaitsFor;
 use crate::dispatch::clients::limits;
 use crate::dispatch::control::{self, saves, shutdown};
 use crate::dispatch::host::Host;
-use crate::dispatch::layout;
+use crate::dispatch::outlook::Outlook;
 use crate::dispatch::publish;
 use crate::dispatch::route;
 use crate::dispatch::upkeep::evict;
-use crate::dispatch::upkeep::snapshot::COORDINATOR_LOOK;
 use crate::dispatch::{Engine, cluster};
-use crate::observe::clock::wall_ms;
 use kvshard::ShardId;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
-
-/// Longest sleep of a core that does long work a slice at a time.
-const SHORT_SLEEP: Duration = Duration::from_micros(100);
 
 impl Engine {
     /// Does all work that is not triggered by input or messages; called once a turn. True if there is more to do at once.
@@ -139,14 +133,45 @@ impl Engine {
         true
     }
 
-    /// Whether any room has work for the next turn even if nothing arrives.
-    pub(crate) fn has_turns_due(&self) -> bool {
-        let has_groups = GroupKind::ALL.into_iter().any(|kind| self.groups.is_due(&self.txns, kind));
-        self.host.has_turns_due()
-            || self.txns.has_turns_due()
-            || self.scripts.long_script().is_some()
-            || has_groups
-            || self.applier.is_due(&self.host.core.connections, &self.host.mesh)
+    /// The sum of the reports of all rooms, each of which has to be named here.
+    #[inline]
+    pub(crate) fn outlook(&self) -> Outlook {
+        let Engine {
+            host,
+            blocked,
+            gatherings,
+            scripts,
+            txns,
+            pauses,
+            groups,
+            saves,
+            loader,
+            applier,
+            cluster,
+            switcher,
+            balancer: _,
+            limits: _,
+            announcements: _,
+            pipeline: _,
+            is_last_input: _,
+            reply: _,
+            http_warned_ms: _,
+            certificates_seen_ms: _,
+        } = self;
+        let view = &host.core.view;
+        Outlook::due_in(Duration::from_millis(1000 / u64::from(view.config().hz.max(1))))
+            | host.outlook()
+            | blocked.outlook(view.now())
+            | gatherings.outlook()
+            | scripts.outlook()
+            | txns.outlook(view)
+            | pauses.outlook()
+            | groups.outlook(txns)
+            | saves.outlook(&host.core.requests)
+            | loader.outlook()
+            | applier.outlook(&host.core.connections, &host.mesh)
+            | cluster.outlook()
+            | switcher.outlook(view)
     }
 
     /// Whether commands are ready to run on this core.
@@ -154,40 +179,9 @@ impl Engine {
         self.txns.has_granted() || self.host.core.connections.stalled.has_resumed() || self.host.mesh.has_received()
     }
 
-    /// How long the core may sleep if no event arrives.
-    pub(crate) fn sleep(&self) -> Duration {
-        if self.host.core.view.conditions().is_draining
-            || self.host.has_slices()
-            || self.cluster.has_keys_to_drop()
-            || self.loader.is_held_back()
-            || (self.host.core.connections.stalled.has_polling() && evict::has_backlog(self.host.core.view.node()))
-        {
-            return SHORT_SLEEP;
-        }
-        let cron = 1000 / u64::from(self.host.core.view.config().hz.max(1));
-        let deadline = self
-            .blocked
-            .next_deadline()
-            .map_or(cron, |deadline| deadline.saturating_sub(self.host.core.view.now()).max(0) as u64);
-        let pause_until = self.host.core.view.node().pause.until_ms.load(Ordering::Relaxed);
-        // Poll soon for a pause that has no deadline, and for whatever else stalled clients and barriers wait for.
-        let pause_end = if self.host.core.view.conditions().is_throttled
-            || self.host.core.connections.stalled.has_polling()
-            || self.host.queue.locks().has_backlog()
-        {
-            1
-        } else if !self.host.core.connections.stalled.has_paused() && !self.txns.has_waiting() {
-            cron
-        } else {
-            (pause_until - wall_ms()).max(1) as u64
-        };
-        let wanted = Duration::from_millis(cron.min(deadline + u64::from(deadline > 0)).min(pause_end));
-        let rest = if self.saves.are_due(&self.host.core.requests) { Some(COORDINATOR_LOOK) } else { self.host.rest() };
-        rest.map_or(wanted, |rest| rest.min(wanted))
-    }
-
     /// Records a sleep that has just ended.
     pub(crate) fn note_sleep(&mut self, nanos: u64) {
+        self.switcher.note_sleep(nanos);
         // A core that waits for the other threads has no time for more clients.
         let awaits_commit = !self.host.log.is_at_rest() && !self.host.core.view.config().syncs_always();
         if !awaits_commit {
@@ -198,23 +192,10 @@ impl Engine {
         }
     }
 
-    /// Whether other cores may steal this one's work during the sleep that it is about to begin.
-    pub(crate) fn allows_stealing(&self) -> bool {
-        self.host.allows_stealing()
-            && !(self.loader.has_steps() || self.cluster.is_exporting() || self.cluster.has_keys_to_drop())
-    }
-
     /// Whether the shards are about to be merged or split, and this core is ready for that.
     #[inline]
     pub(crate) fn is_drained(&self) -> bool {
-        self.host.core.view.conditions().is_draining
-            && layout::is_at_rest(&self.host)
-            && self.txns.is_at_rest()
-            && self.groups.is_at_rest()
-            && self.gatherings.is_at_rest()
-            && self.pauses.is_at_rest()
-            && self.loader.is_at_rest()
-            && self.cluster.is_at_rest()
+        self.host.core.view.conditions().is_draining && self.outlook().is_at_rest()
     }
 
     /// Merges or splits the shards. Call this on the first core, with the hosts of the others, when all [are drained](Engine::is_drained).
@@ -243,7 +224,8 @@ impl Engine {
             evict::check_memory(&self.host.core.view);
             self.check_certificates();
         }
-        let is_at_rest = self.has_finished_work() && self.txns.is_at_rest() && self.groups.is_at_rest();
+        let begun = self.txns.outlook(&self.host.core.view) | self.groups.outlook(&self.txns);
+        let is_at_rest = self.has_finished_work() && begun.is_at_rest();
         self.announcements.trim(&self.host.core.view, &self.host.core.connections, is_at_rest);
         self.pipeline.trim();
         self.reply = Vec::new();

@@ -11,9 +11,9 @@ impl Engine {
         let any = |is_it: fn(&Connection) -> bool| core.connections.clients().any(|(_, connection)| is_it(connection));
         let all = [
             ("locks", !self.host.queue.locks().is_quiet() || self.host.queue.has_work()),
-            ("transactions or gatherings", !self.txns.is_at_rest() || !self.gatherings.is_at_rest()),
+            ("transactions or gatherings", !(self.txns.outlook(&core.view) | self.gatherings.outlook()).is_at_rest()),
             (SENT_SCRIPTS, self.txns.has_sent_scripts()),
-            ("pauses that are not answered", !self.pauses.is_at_rest()),
+            ("pauses that are not answered", !self.pauses.outlook().is_at_rest()),
             ("a shard that is away", shard.is_none()),
             ("clients that wait for keys", shard.is_some_and(|shard| !shard.waiters.is_empty())),
             ("values that are not freed", core.store.has_trash()),
@@ -29,7 +29,7 @@ impl Engine {
             ("connections that wait for room", self.host.core.connections.stalled.has_polling()),
             ("paused connections", self.host.core.connections.stalled.has_paused()),
             ("jobs that wait for connections", self.host.awaits_arrivals()),
-            ("groups", !self.groups.is_at_rest()),
+            ("groups", !self.groups.outlook(&self.txns).is_at_rest()),
             ("work for later rooms", self.has_left_work()),
             ("mail that has not left", self.host.has_outgoing()),
             ("commands that count as under way", self.host.mesh.has_commands_in_flight()),

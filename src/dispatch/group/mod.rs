@@ -33,6 +33,7 @@ use crate::dispatch::mesh::batch::{Origin, Pool};
 use crate::dispatch::mesh::fragments::Fragments;
 use crate::dispatch::mesh::pending::Pending;
 use crate::dispatch::mesh::slice::Slice;
+use crate::dispatch::outlook::Outlook;
 use crate::dispatch::txn::Transactions;
 use crate::dispatch::txn::task::{Body, Group};
 use crate::exchange::ConnectionId;
@@ -182,8 +183,10 @@ impl Groups {
         }
     }
 
-    pub(crate) fn is_at_rest(&self) -> bool {
-        self.open.iter().all(Option::is_none) && self.scattered.is_empty()
+    #[inline]
+    pub(crate) fn outlook(&self, txns: &Transactions) -> Outlook {
+        Outlook::UNDER_WAY.when(self.open.iter().any(Option::is_some) || !self.scattered.is_empty())
+            | Outlook::DUE_NOW.when(GroupKind::ALL.into_iter().any(|kind| self.is_due(txns, kind)))
     }
 
     /// Frees the buffers that an idle core does not need. Call this several times a second.

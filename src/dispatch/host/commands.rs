@@ -165,6 +165,13 @@ impl Host {
         self.mesh.answer(to, Answer::Replies(replies));
     }
 
+    /// Takes back a batch that core `from` has run.
+    pub(crate) fn take_batch(&mut self, from: ShardId, mut batch: Box<Batch>) {
+        self.slice.command.note(batch.nanos, batch.items.len());
+        self.take_replies(from, &mut batch.replies);
+        self.mesh.reuse(batch);
+    }
+
     /// Delivers the replies from core `from` to this core's clients.
     pub(crate) fn take_replies(&mut self, from: ShardId, replies: &mut Replies) {
         self.mesh.consumed(from, replies.len());

@@ -5,6 +5,7 @@ use crate::core::command::{Needs, Sliced};
 use crate::core::search;
 use crate::dispatch::locks::LockId;
 use crate::dispatch::mesh::message::{Answer, Job, JobTarget, MeshRequest};
+use crate::dispatch::outlook::Outlook;
 use crate::dispatch::queue::Work;
 use kvshard::keyspace::ClientId;
 use kvshard::tier::Fetches;
@@ -33,7 +34,12 @@ pub(crate) struct WaitingJobs {
 }
 
 impl WaitingJobs {
-    pub(crate) fn are_due(&self) -> bool {
+    #[inline]
+    pub(super) fn outlook(&self) -> Outlook {
+        Outlook::DUE_NOW.when(self.are_due())
+    }
+
+    fn are_due(&self) -> bool {
         let has_fetched = self.fetching.iter().any(|(.., fetches)| fetches.are_done());
         has_fetched || !self.for_next_turn.is_empty() || !self.for_input.is_empty() || !self.unfinished.is_empty()
     }

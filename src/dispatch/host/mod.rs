@@ -25,6 +25,7 @@ use crate::dispatch::mesh::Mesh;
 use crate::dispatch::mesh::message::{MeshRequest, Message};
 use crate::dispatch::mesh::slice::Slice;
 use crate::dispatch::offload::Offloads;
+use crate::dispatch::outlook::{Outlook, POLL, SHORT_SLEEP};
 use crate::dispatch::queue::{Work, WorkQueue};
 use crate::dispatch::upkeep::evict::{self, Evictor};
 use crate::dispatch::upkeep::reclaim::Reclaimer;
@@ -34,7 +35,6 @@ use crate::dispatch::{invalidate, upkeep};
 use kvshard::rope::Rope;
 use kvshard::{Error, Shard, ShardId};
 use std::sync::atomic::Ordering;
-use std::time::Duration;
 
 pub(crate) use commands::{Demands, add_waiter, new_waiter, refuse_item};
 pub(crate) use serve::{answer_of, release_waiter};
@@ -255,39 +255,57 @@ impl Host {
         self.reclaimer.purge(&self.core.counters);
     }
 
-    /// Whether the shard has long work that is done a slice at a time.
-    pub(crate) fn has_slices(&self) -> bool {
-        self.core.store.has_trash() || self.queue.has_work() || search::has_upkeep(&self.core.store)
-    }
-
-    /// The longest that the core may sleep before its log, or its part of a snapshot or of compaction, needs attention, if there is
-    /// a limit.
-    pub(crate) fn rest(&self) -> Option<Duration> {
-        let core = &self.core;
-        self.cut
-            .rest(&core.view)
-            .into_iter()
-            .chain(self.compaction.rest(&core.view, &core.store))
-            .chain(self.spiller.rest())
-            .chain(core.journal.log.rest())
-            .min()
-    }
-
     /// Whether the host has left work for the engine to do at once.
     #[inline]
     pub(crate) fn has_left_work(&self) -> bool {
         self.mesh.has_events() | self.queue.has_scripts() | self.core.connections.has_claimed()
     }
 
-    /// Whether there is work for the next turn even if nothing arrives.
-    pub(crate) fn has_turns_due(&self) -> bool {
-        let has_input = self.core.connections.stalled.has(WaitsFor::NextTurn) || self.core.connections.stalled.has_resumed();
-        let has_reads = !self.core.store.reads.is_empty();
-        has_input
-            || has_reads
-            || self.core.requests.is_turn_due
-            || self.jobs.are_due()
-            || self.has_outgoing()
-            || self.has_left_work()
+    /// The sum of the reports of the host's rooms, each of which has to be named here.
+    #[inline]
+    pub(crate) fn outlook(&self) -> Outlook {
+        let Host {
+            core,
+            mesh,
+            queue,
+            log,
+            evictor,
+            spiller,
+            compaction,
+            cut,
+            jobs,
+            slice: _,
+            offloads: _,
+            reclaimer: _,
+            ranking: _,
+            is_granting: _,
+            runs_late: _,
+            is_maintenance_due: _,
+            is_slice_due: _,
+        } = self;
+        outlook_of_core(core)
+            | (Outlook::DUE_NOW | Outlook::UNDER_WAY).when(self.has_outgoing() || self.has_left_work())
+            | mesh.outlook()
+            | queue.outlook()
+            | log.outlook(&core.journal.log)
+            | evictor.outlook(core.view.node(), &core.connections.stalled)
+            | spiller.outlook()
+            | Outlook::due_in_if_any(compaction.rest(&core.view, &core.store))
+            | cut.outlook(&core.view, &core.store)
+            | jobs.outlook()
     }
+}
+
+/// The report for the parts of the core that no room drives.
+#[inline]
+fn outlook_of_core(Core { view, store, connections, requests, .. }: &Core) -> Outlook {
+    let stalled = &connections.stalled;
+    let has_input = stalled.has(WaitsFor::NextTurn) || stalled.has_resumed();
+    let has_slices = store.has_trash() || search::has_upkeep(store);
+    Outlook::DUE_NOW.when(has_input || !store.reads.is_empty() || requests.is_turn_due)
+        | (Outlook::due_in(SHORT_SLEEP) | Outlook::OWN_THREAD).when(has_slices)
+        | Outlook::due_in(POLL).when(view.conditions().is_throttled || stalled.has_polling())
+        | Outlook::due_in_if_any(stalled.has_paused().then(|| view.until_pause_ends()))
+        | Outlook::OWN_THREAD.when(view.node().cores == 1)
+        | Outlook::UNDER_WAY.when(requests.has_messages() || !store.shard().is_some_and(Shard::is_at_rest))
 }

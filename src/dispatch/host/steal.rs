@@ -10,7 +10,8 @@ use super::Host;
 use crate::core::registry::Plan;
 use crate::core::store::Store;
 use crate::dispatch::fetch::{self, InDb};
-use crate::dispatch::mesh::message::{MeshRequest, Message};
+use crate::dispatch::mesh::message::{Answer, MeshRequest, Message};
+use crate::dispatch::outlook::POLL;
 use crate::dispatch::upkeep::evict::{self, Allowance};
 use kvshard::Flags;
 use std::sync::atomic::Ordering;
@@ -19,27 +20,27 @@ use std::sync::atomic::Ordering;
 const SLOW_WEIGHT_MIN: usize = if cfg!(test) { 6 } else { 2048 };
 
 impl Host {
-    /// Whether the host's state lets other cores steal its work during the sleep that is about to begin.
-    pub(crate) fn allows_stealing(&self) -> bool {
-        // Such work needs the shard in place when the core is awake, so the core must see it come back.
-        let has_own_work = self.has_slices() || self.core.store.is_cutting() || self.queue.needs_own_thread();
-        let log = &self.core.journal.log;
-        self.core.view.node().cores > 1 && log.is_idle(false) && !log.is_failing() && !has_own_work
-    }
-
     /// Handles a sleeping core's messages, for up to a slice.
     pub(crate) fn steal_mail(&mut self) {
         self.begin_slice();
         self.core.refresh_conditions();
         let own = self.evictor.replace_allowance(Allowance::default());
         let end = self.mesh.receive();
+        // The sleeper has to send the replies, but the work behind them need not wait for that.
+        let is_handled = |message: &Message| message.is_stealable() || matches!(message, Message::Answer(Answer::Batch(_)));
         // The senders may have used a newer slot map.
         self.core.view.follow_slots(&mut self.core.profiler);
         while !self.mesh.peek().is_some_and(|next| may_be_slow(&self.core.store, next))
-            && let Some((from, message)) = self.next_message(end, Message::is_stealable)
+            && let Some((from, message)) = self.next_message(end, is_handled)
         {
-            let Message::Request(request) = message else { unreachable!("answers are for the core's own thread") };
-            self.handle(from, request);
+            match message {
+                Message::Request(request) => self.handle(from, request),
+                Message::Answer(Answer::Batch(batch)) => {
+                    self.take_batch(from, batch);
+                    self.core.requests.is_turn_due = true;
+                }
+                Message::Answer(_) => unreachable!("other answers are for the core's own thread"),
+            }
             if self.is_slice_over() {
                 break;
             }
@@ -52,19 +53,14 @@ impl Host {
 
     /// Sends the answers, after the thief has written what it can of the log. False: the core has to wake up.
     pub(crate) fn end_stealing(&mut self) -> bool {
-        let is_written = self.core.journal.log.is_idle(false);
         evict::publish_candidate(&self.core.view, &self.core.store);
         self.post_all();
         let core = &self.core;
         let must_evict =
             self.core.view.conditions().memory_limited && core.view.own_state().asked_bytes.load(Ordering::Relaxed) > 0;
-        let has_work = self.has_turns_due() || self.mesh.has_mail() || self.has_slices() || self.queue.locks().has_backlog();
-        is_written
-            && !core.connections.io.needs_ring()
-            && !must_evict
-            && !has_work
-            && !self.core.store.is_cutting()
-            && self.log.may_sleep(&core.view)
+        let outlook = self.outlook();
+        let has_work = outlook.sleep() <= POLL || !outlook.allows_stealing() || self.mesh.has_mail();
+        !core.connections.io.needs_ring() && !must_evict && !has_work && self.log.may_sleep(&core.view)
     }
 }
 

@@ -12,8 +12,6 @@ pub(crate) mod entanglement;
 mod policy;
 mod switch;
 
-pub(crate) use switch::is_at_rest;
-
 use super::clients::balance;
 use super::host::Host;
 use super::mesh::Mesh;
@@ -23,6 +21,7 @@ use crate::core::counters::Counters;
 use crate::core::layout::Workload;
 use crate::core::store::Store;
 use crate::core::view::CoreView;
+use crate::dispatch::outlook::{Outlook, SHORT_SLEEP};
 use crate::exchange::durability::Segment;
 use crate::exchange::phase::Phase;
 use crate::observe::clock::thread_cpu_nanos;
@@ -30,7 +29,6 @@ use crate::observe::log;
 use kvconfig::values::MergeShards;
 use kvshard::ShardId;
 use policy::{Measurement, Policy};
-use std::sync::atomic::Ordering::Relaxed;
 
 /// The least length of a measurement. A little below the default period of the cron.
 const MEASURED_NANOS: u64 = 90_000_000;
@@ -47,6 +45,8 @@ pub(crate) struct Switcher {
     /// This core's work up to its last measurement, and the time of that.
     totals: Workload,
     measured_nanos: u64,
+    /// For how long it has slept since.
+    slept_nanos: u64,
     policy: Policy,
     /// What the policy has chosen.
     prefers_merged: bool,
@@ -78,7 +78,8 @@ impl Switcher {
         let before = std::mem::replace(&mut self.totals, totals(counters));
         let rates = self.totals.combined(&before, |now, before| (now - before).max(0.0) * 1e9 / passed as f64);
         // The clock of a command runs on while other threads have the CPU.
-        let on_cpu = if rates.executing > rates.cpu { rates.cpu / rates.executing } else { 1.0 };
+        let awake = 1.0 - std::mem::take(&mut self.slept_nanos) as f64 / passed as f64;
+        let on_cpu = if awake > rates.cpu { rates.cpu / awake } else { 1.0 };
         let rates = Workload { executing: rates.executing * on_cpu, exclusive: rates.exclusive * on_cpu, ..rates };
         view.node().layout.publish(view.id(), rates);
         let is_merged = view.hasher().is_merged();
@@ -97,11 +98,21 @@ impl Switcher {
         }
     }
 
+    #[inline]
+    pub(crate) fn note_sleep(&mut self, nanos: u64) {
+        self.slept_nanos += nanos;
+    }
+
+    #[inline]
+    pub(crate) fn outlook(&self, view: &CoreView) -> Outlook {
+        Outlook::due_in(SHORT_SLEEP).when(view.conditions().is_draining)
+    }
+
     /// Takes the next step towards the wanted layout. The first core calls this in every turn.
     #[inline]
     pub(crate) fn advance(&mut self, core: &mut Core, mesh: &Mesh, txns: &mut Transactions) {
         #[cfg(test)]
-        if core.view.node().layout.is_to_switch.swap(false, Relaxed) {
+        if core.view.node().layout.is_to_switch.swap(false, std::sync::atomic::Ordering::Relaxed) {
             self.prefers_merged = !core.view.hasher().is_merged();
             self.retry_nanos = 0;
         }
@@ -148,7 +159,7 @@ impl Switcher {
         if !switch::are_right(&hosts[0].core.view, &self.segments) || !is_possible(&hosts[0].core.view, &hosts[0].core.store) {
             return self.give_up(&mut hosts[0].core, &hosts[0].mesh);
         }
-        if hosts.iter().all(|host| is_at_rest(host)) {
+        if hosts.iter().all(|host| host.outlook().is_at_rest()) {
             switch::switch(hosts, std::mem::take(&mut self.segments));
             *partition = partition.merged(hosts[0].core.view.hasher().is_merged());
             node.layout.count_switch();
@@ -185,8 +196,7 @@ fn is_possible(view: &CoreView, store: &Store) -> bool {
     let is_copying = store.shard().is_some_and(|shard| shard.is_cutting() || shard.export.is_some());
     let is_serving =
         node.persistence.phase() == Phase::Serving && node.shutdown.wanted().is_none() && node.persistence.aof_error().is_none();
-    let is_held_up =
-        node.long_scripts.load(Relaxed) > 0 || (view.conditions().paused.is_some() && !view.conditions().is_throttled);
+    let is_held_up = node.long_scripts.any() || (view.conditions().paused.is_some() && !view.conditions().is_throttled);
     node.cores > 1 && !view.config().core_ports && is_serving && !is_copying && !is_held_up
 }
 

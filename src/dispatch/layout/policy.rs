@@ -14,11 +14,11 @@ const ENTANGLED_RATE_MIN: f64 = 100.0;
 /// What a command takes besides its execution: parsing, the reply, the log.
 const COMMAND_SECONDS: f64 = 0.3e-6;
 /// What each core of an entangled request adds to it.
-const PARTICIPANT_SECONDS: f64 = 1e-6;
+const PARTICIPANT_SECONDS: f64 = 1.5e-6;
 /// For how long work that holds all shards keeps the cores from other work, relative to its own time.
 const EXCLUSIVE_FACTOR: f64 = 1.5;
 /// The part of a split core's time that is left beside the exchange of ordinary commands.
-const EFFICIENCY: f64 = 0.7;
+const EFFICIENCY: f64 = 0.6;
 /// The overhead of split shards, relative to the work, from which they are merged. They stay so down to half of it.
 const OVERHEAD_MIN: f64 = 0.5;
 /// One core can carry what keeps fewer CPUs busy than this, with room to spare.
@@ -102,7 +102,7 @@ mod tests {
     const GET: Workload =
         Workload { commands: 1.0, executing: 0.1e-6, entangled: 0.0, participants: 0.0, exclusive: 0.0, cpu: 0.5e-6 };
     const LMOVE: Workload = Workload { executing: 0.3e-6, entangled: 1.0, participants: 2.0, cpu: 3e-6, ..GET };
-    const JOB: Workload = Workload { commands: 5.0, executing: 6e-6, exclusive: 6e-6, cpu: 12e-6, ..LMOVE };
+    const JOB: Workload = Workload { commands: 5.0, executing: 6e-6, exclusive: 6e-6, participants: 0.0, cpu: 12e-6, ..LMOVE };
     const LONG_STORE: Workload = Workload { executing: 200e-6, cpu: 210e-6, ..LMOVE };
 
     /// Requests with their rates, for so many tenths of a second.
@@ -137,7 +137,7 @@ mod tests {
     #[test]
     fn a_job_queue_beside_a_cache_leaves_it_its_cores() {
         for rate in [1e4, 1e6] {
-            assert_eq!(switches(8, &[(&[(GET, rate), (JOB, rate / 50.0)], 600)]), []);
+            assert_eq!(switches(8, &[(&[(GET, rate), (JOB, rate / 20.0)], 600)]), []);
         }
     }
 

@@ -10,16 +10,6 @@ use crate::exchange::durability::Segment;
 use kvshard::keyspace::layout;
 use std::sync::atomic::Ordering::Relaxed;
 
-/// Whether a host has nothing under way that depends on where the keys are.
-pub(crate) fn is_at_rest(host: &Host) -> bool {
-    let Host { core, mesh, queue, log, evictor, .. } = host;
-    let has_messages = mesh.has_mail() || host.has_outgoing() || mesh.awaits_answers() || core.requests.has_messages();
-    let has_work = !queue.locks().is_quiet() || queue.has_work() || host.has_left_work() || evictor.has_arriving_keys();
-    let awaits_disk =
-        core.journal.log.is_pending() || core.journal.log.has_parts() || core.journal.log.is_failing() || !log.is_at_rest();
-    !has_messages && !has_work && !awaits_disk && core.store.shard().is_some_and(|shard| shard.is_at_rest())
-}
-
 /// Whether `segments` are what a switch needs now: none without a log, and otherwise a set that is loaded after the present one.
 pub(crate) fn are_right(view: &CoreView, segments: &[Segment]) -> bool {
     match segments.first() {

@@ -13,6 +13,7 @@ use crate::core::log::{Completed, Log, LogOperation};
 use crate::core::subscribers::Subscribers;
 use crate::core::view::CoreView;
 use crate::dispatch::mesh::Mesh;
+use crate::dispatch::outlook::Outlook;
 use crate::dispatch::publish;
 use crate::exchange::ConnectionId;
 use crate::exchange::peers::ToPeers;
@@ -37,6 +38,13 @@ pub(crate) struct LogWriter {
 impl LogWriter {
     pub(crate) fn is_at_rest(&self) -> bool {
         self.holding.awaited().is_none()
+    }
+
+    #[inline]
+    pub(crate) fn outlook(&self, log: &Log) -> Outlook {
+        Outlook::UNDER_WAY.when(log.is_pending() || log.has_parts() || log.is_failing() || !self.is_at_rest())
+            | Outlook::OWN_THREAD.when(!log.is_idle(false) || log.is_failing())
+            | Outlook::due_in_if_any(log.rest())
     }
 
     /// Releases what may leave of a connection's output, and holds the rest. `uncommitted`: as read after this core's last post.
@@ -151,7 +159,7 @@ impl LogWriter {
 /// Operators must still be able to look at the node, and to end the script.
 fn is_held_up(view: &CoreView) -> bool {
     let node = view.node();
-    let has_busy_script = || node.long_scripts.load(Ordering::Relaxed) > 0 && node.per_core.iter().any(|core| core.is_busy());
+    let has_busy_script = || node.long_scripts.any() && node.per_core.iter().any(|core| core.is_busy());
     (view.config().appendfsync == AppendFsync::Always && node.persistence.aof_error().is_some())
         || watchdog::has_stuck_threads()
         || (has_busy_script() && node.order.is_open())

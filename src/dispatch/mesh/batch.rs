@@ -85,12 +85,6 @@ impl Arena {
         Args::new(&self.bytes[span.base..], &self.ranges[span.ranges.0 as usize..span.ranges.1 as usize])
     }
 
-    /// Bytes in use.
-    #[cfg(any(test, feature = "predict"))]
-    pub(crate) fn len(&self) -> usize {
-        self.bytes.len() + size_of_val(&self.ranges[..])
-    }
-
     /// Bytes allocated.
     pub(crate) fn capacity(&self) -> usize {
         allocated(&self.bytes) + allocated(&self.ranges) + self.long_bytes

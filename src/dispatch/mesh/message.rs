@@ -15,8 +15,6 @@ use crate::exchange::commit::Marker;
 use crate::exchange::durability::Mark;
 use crate::observe::slowlog::SlowEntry;
 use crate::persistence::checkpoint::Checkpoint;
-#[cfg(any(test, feature = "predict"))]
-use crate::wait::simulated::Transfer;
 use kvreplication::merge::Rank;
 use kvshard::ShardId;
 use kvshard::effects::Effects;
@@ -139,34 +137,6 @@ impl Message {
     /// Whether the message takes little time, whatever the commands are that it is about.
     pub(crate) fn is_light(&self) -> bool {
         self.is_routine() && self.commands() == 0
-    }
-
-    /// About how much memory comes with the message from its sender's caches, including its share of the mailbox.
-    #[cfg(any(test, feature = "predict"))]
-    pub(crate) fn transfer(&self) -> Transfer {
-        use super::transfer::{Granted, Returned, Scope};
-        let of_replies = |replies: &Replies| replies.bytes.len() + size_of_val(&replies.items[..]);
-        let (lines, streamed_bytes) = match self {
-            Message::Request(MeshRequest::Batch(batch)) => (3, batch.weight),
-            Message::Answer(Answer::Batch(batch)) => (2, of_replies(&batch.replies)),
-            Message::Answer(Answer::Replies(replies)) => (2, of_replies(replies)),
-            Message::Request(MeshRequest::Fragments(fragments)) => (3, size_of_val(&fragments.list[..]) + fragments.args.len()),
-            Message::Answer(Answer::Fragments(fragments)) => (2, size_of_val(&fragments.list[..]) + fragments.replies.len()),
-            Message::Request(MeshRequest::Acquire(acquire)) => match &acquire.scope {
-                Scope::Keys { keys, .. } => (1, size_of_val(&keys[..])),
-                Scope::Shard => (0, 0),
-            },
-            Message::Answer(Answer::Granted(grant)) => match &grant.granted {
-                Granted::Entries { entries, .. } => (1 + entries.list.len(), 0),
-                Granted::Shard(_) => (0, size_of::<kvshard::Shard>()),
-            },
-            Message::Request(MeshRequest::Release(release)) => match &release.returned {
-                Returned::Entries(returned) => (1 + returned.entries.list.len(), size_of_val(&returned.changed[..])),
-                Returned::Shard { .. } => (0, 0),
-            },
-            _ => (0, 0),
-        };
-        Transfer { messages: 1, lines: 2 + lines, streamed_bytes }
     }
 
     /// The number of commands that the message brings to a shard.

@@ -21,11 +21,10 @@ use crate::core::Core;
 use crate::core::client::Special;
 use crate::core::connection::Connection;
 use crate::core::counters::MeshCounters;
+use crate::dispatch::outlook::Outlook;
 use crate::exchange::ConnectionId;
 use crate::exchange::commit::{CommitOrder, Marker, PlaceNeed};
 use crate::reactor::Wake;
-#[cfg(any(test, feature = "predict"))]
-use crate::wait::simulated::{self, Transfer};
 use batch::{Batch, Item, Origin, Pool};
 use kvheap::{Account, budget};
 use kvshard::keyspace::ClientId;
@@ -138,6 +137,8 @@ pub(crate) struct Mesh {
     /// Targets whose mailboxes had [`QUEUED_MAX`] messages when they were last looked at.
     congested: Vec<ShardId>,
     sleepers: Vec<Sleeper>,
+    /// The cores that have got commands from this one since it last slept.
+    busied: Vec<ShardId>,
     counters: MeshCounters,
 }
 
@@ -149,6 +150,8 @@ struct Peer {
     unconsumed_bytes: usize,
     /// Bytes of its replies that this core has consumed and not reported.
     consumed_bytes: usize,
+    /// It is in [`Mesh::busied`].
+    is_busied: bool,
 }
 
 /// What a command counts against [`IN_FLIGHT_BYTES_MAX`].
@@ -181,6 +184,7 @@ impl Mesh {
             posts: 0,
             congested: Vec::new(),
             sleepers: Vec::new(),
+            busied: Vec::new(),
             counters: MeshCounters::default(),
         }
     }
@@ -371,11 +375,6 @@ impl Mesh {
             return None;
         }
         self.requests.sort_by_key(|(target, _)| *target);
-        #[cfg(any(test, feature = "predict"))]
-        simulated::transfer(|| Transfer {
-            lines: 2 * self.requests.chunk_by(|one, next| one.0 == next.0).count(),
-            ..Transfer::default()
-        });
         self.counters.messages += self.requests.iter().filter(|(target, _)| *target != self.own).count() as u64;
 
         let mut targets = SmallVec::<[Target<'_>; 8]>::new();
@@ -408,6 +407,13 @@ impl Mesh {
                 self.congested.push(core);
             }
             self.sleepers.extend((core != self.own).then_some(*sleeper));
+            if core != self.own
+                && sleeper.may_steal
+                && sleeper.commands > 0
+                && !std::mem::replace(&mut self.peers[core].is_busied, true)
+            {
+                self.busied.push(core);
+            }
         }
         drop(targets);
         self.posts += self.sleepers.len() - first;
@@ -422,6 +428,17 @@ impl Mesh {
     /// other cores. Further posts to the same cores must not lengthen the slice, as a longer slice would have even more of them.
     pub(crate) fn take_posts(&mut self) -> usize {
         std::mem::take(&mut self.posts).min(self.peers.len() - 1)
+    }
+
+    /// The next core that has got commands from this one, and has unread messages.
+    pub(crate) fn next_with_unread_mail(&mut self) -> Option<ShardId> {
+        while let Some(core) = self.busied.pop() {
+            self.peers[core].is_busied = false;
+            if self.mailboxes[core].queued.load(Ordering::Relaxed) > 0 {
+                return Some(core);
+            }
+        }
+        None
     }
 
     /// The commands that wait in the mailboxes of sleepers.
@@ -462,6 +479,12 @@ impl Mesh {
     /// Whether messages are waiting to be posted.
     pub(crate) fn has_outgoing(&self) -> bool {
         self.has_requests() || !self.answers.is_empty()
+    }
+
+    /// Mail that comes is for [`Mesh::sleep`] to notice.
+    #[inline]
+    pub(crate) fn outlook(&self) -> Outlook {
+        Outlook::UNDER_WAY.when(self.has_mail() || self.awaits_answers())
     }
 
     // ---- limits ----
@@ -577,13 +600,6 @@ impl Mesh {
     #[inline]
     pub(crate) fn next_if(&mut self, fits: impl FnOnce(&Message) -> bool) -> Option<(ShardId, Message)> {
         self.received.front().filter(|next| fits(&next.message))?;
-        #[cfg(any(test, feature = "predict"))]
-        simulated::transfer(|| {
-            self.received
-                .front()
-                .filter(|next| next.from != self.own)
-                .map_or_else(Transfer::default, |next| next.message.transfer())
-        });
         let Envelope { from, post, message } = self.received.pop_front()?;
         self.handled_post = post;
         Some((from, message))
@@ -603,8 +619,6 @@ impl Mesh {
     /// Whether any incoming message is waiting.
     #[inline]
     pub(crate) fn has_mail(&self) -> bool {
-        #[cfg(any(test, feature = "predict"))]
-        simulated::transfer(Transfer::default);
         self.has_received() || self.mailboxes[self.own].queued.load(Ordering::Acquire) > 0
     }
 

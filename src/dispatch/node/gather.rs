@@ -26,13 +26,13 @@ use crate::dispatch::mesh::batch::Replies;
 use crate::dispatch::mesh::message::{Event, Job, JobTarget, MeshRequest};
 use crate::dispatch::mesh::pending::{Caller, Pending, PendingId};
 use crate::dispatch::mesh::slice::Average;
+use crate::dispatch::outlook::Outlook;
 use crate::dispatch::workspace::migrate;
 use crate::exchange::ConnectionId;
 use crate::exchange::peers::{Question, ToPeers};
 use crate::observe::watchdog;
 use kvshard::command::ArgsBuf;
 use kvshard::{Reply, ShardId};
-use std::sync::atomic::Ordering;
 
 /// A core's part in a search costs as much as that in so many transactions.
 const SEARCH_WEIGHT: u64 = 3;
@@ -182,7 +182,7 @@ impl Gatherings {
         };
         let id = self.all.add(own, Awaited::Results(Box::new(gathering)));
         if pins_connections {
-            host.core.view.node().gatherings.fetch_add(1, Ordering::SeqCst);
+            host.core.view.node().clients.gatherings.add(1);
         }
         let gathering_id = (id.index, id.generation);
         // The order may wait for the keys that a transaction holds, or for a stuck thread.
@@ -262,7 +262,7 @@ impl Gatherings {
     fn remove(&mut self, view: &CoreView, id: PendingId) -> Option<Awaited> {
         let awaited = self.all.remove(id)?;
         if matches!(&awaited, Awaited::Results(gathering) if gathering.pins_connections) {
-            view.node().gatherings.fetch_sub(1, Ordering::SeqCst);
+            view.node().clients.gatherings.remove(1);
         }
         Some(awaited)
     }
@@ -328,7 +328,8 @@ impl Gatherings {
         });
     }
 
-    pub(crate) fn is_at_rest(&self) -> bool {
-        self.all.is_empty()
+    #[inline]
+    pub(crate) fn outlook(&self) -> Outlook {
+        Outlook::UNDER_WAY.when(!self.all.is_empty())
     }
 }

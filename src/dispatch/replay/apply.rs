@@ -19,6 +19,7 @@ use crate::dispatch::clients::blocked::BlockedClients;
 use crate::dispatch::group::{Stretch, divide};
 use crate::dispatch::mesh::Mesh;
 use crate::dispatch::mesh::message::MeshRequest;
+use crate::dispatch::outlook::Outlook;
 use crate::dispatch::upkeep::spill::Spiller;
 use crate::exchange::ConnectionId;
 use crate::exchange::durability::Mark;
@@ -181,14 +182,14 @@ impl Applier {
             .unwrap_or_else(|| self.client.insert(connections.add_internal_client(ClientId::PRIMARY, view.now())).0)
     }
 
-    /// Whether answers that came late in a turn let the stream go on.
+    /// Answers that came late in a turn may let the stream go on.
     #[inline]
-    pub(crate) fn is_due(&self, connections: &Connections, mesh: &Mesh) -> bool {
-        let Some(connection) = self.client(connections).map(|index| &connections[index]) else { return false };
+    pub(crate) fn outlook(&self, connections: &Connections, mesh: &Mesh) -> Outlook {
+        let Some(connection) = self.client(connections).map(|index| &connections[index]) else { return Outlook::IDLE };
         let is_applied =
             |(last, _): &(Option<ReplyPlace>, u64)| last.is_none_or(|last| connection.link.output.reorder.has_passed(last));
-        self.outstanding.front().is_some_and(is_applied)
-            || (self.current.is_some() && has_consumed(connection) && !mesh.is_full())
+        let may_go_on = self.current.is_some() && has_consumed(connection) && !mesh.is_full();
+        Outlook::DUE_NOW.when(may_go_on || self.outstanding.front().is_some_and(is_applied))
     }
 
     /// Continues applying the stream. Returns whether it has made progress, and the connection's next commands.

@@ -17,6 +17,7 @@ use crate::core::{Core, compaction, replay_error, search};
 use crate::dispatch::clients;
 use crate::dispatch::clients::blocked::BlockedClients;
 use crate::dispatch::mesh::Mesh;
+use crate::dispatch::outlook::{Outlook, SHORT_SLEEP};
 use crate::dispatch::queue::WorkQueue;
 use crate::dispatch::txn::Transactions;
 use crate::dispatch::upkeep::spill::Spiller;
@@ -75,18 +76,10 @@ impl Loader {
         self.steps.push_back(step);
     }
 
-    pub(crate) fn has_steps(&self) -> bool {
-        !self.steps.is_empty()
-    }
-
-    pub(crate) fn is_held_back(&self) -> bool {
-        self.is_held_back
-    }
-
     /// The next step, if it can run now, with its bytes of records or commands.
     pub(crate) fn next_step(&mut self, core: &mut Core, queue: &WorkQueue, spiller: &mut Spiller) -> Option<(Load, usize)> {
         self.is_held_back =
-            self.has_steps() && (self.waits_for_memory(&core.view, &core.store) || spiller.holds_writers(&core.view));
+            !self.steps.is_empty() && (self.waits_for_memory(&core.view, &core.store) || spiller.holds_writers(&core.view));
         let load = self.steps.front().is_some_and(|load| self.may_load(core, queue, load)).then(|| self.steps.pop_front())??;
         let bytes = match &load {
             Load::Records { batch: bytes, .. } | Load::Commands(bytes) | Load::Graph(bytes) | Load::LongCommand(bytes) => {
@@ -99,8 +92,11 @@ impl Loader {
         Some((load, bytes))
     }
 
-    pub(crate) fn is_at_rest(&self) -> bool {
-        self.begun.is_none() && !self.has_steps()
+    #[inline]
+    pub(crate) fn outlook(&self) -> Outlook {
+        Outlook::UNDER_WAY.when(self.begun.is_some())
+            | (Outlook::UNDER_WAY | Outlook::OWN_THREAD).when(!self.steps.is_empty())
+            | Outlook::due_in(SHORT_SLEEP).when(self.is_held_back)
     }
 
     /// Runs a step. If it returns a connection, the caller runs that one's input, and then calls [`Loader::check_client`].

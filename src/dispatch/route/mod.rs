@@ -22,7 +22,6 @@ use kvshard::keyspace::ClientId;
 use kvshard::keyspace::slot::SlotId;
 use kvshard::settings::NotifyFlags;
 use kvshard::{Args, Flags};
-use std::sync::atomic::Ordering;
 
 pub(crate) use decide::Route;
 
@@ -109,7 +108,7 @@ impl Router<'_> {
             && decide::kind_for(shape, self.core_facts(), self.client_facts()) == shape.kind
             && joined.is_none_or(|joined| joined.kind.may_be_followed())
             && !(conditions.monitored || conditions.is_draining || link.closing.has_begun())
-            && self.core.view.node().spanning_waiters.load(Ordering::Relaxed) == 0
+            && self.core.view.node().clients.spanning_waiters.get() == 0
     }
 
     /// See [`decide::keeps_its_place`].
@@ -142,7 +141,7 @@ impl Router<'_> {
             has_all_keys: core.view.has_all_keys(),
             is_in_cluster: core.view.slots().is_some(),
             orders_events: orders_events(&core.view),
-            has_busy_script: core.view.node().long_scripts.load(Ordering::Relaxed) > 0,
+            has_busy_script: core.view.node().long_scripts.any(),
             admits_scripts_singly: core.view.conditions().monitored || core.view.conditions().paused.is_some(),
         }
     }
@@ -217,7 +216,7 @@ impl Router<'_> {
             });
         }
         // A client that waits for keys of several shards gets the one that is filled first.
-        if fills > 1 && self.core.view.node().spanning_waiters.load(Ordering::Relaxed) > 0 {
+        if fills > 1 && self.core.view.node().clients.spanning_waiters.any() {
             kind = kind.max(GroupKind::Keys);
         }
         let is_free = is_own && self.is_next() && self.are_free(client, transaction);
@@ -261,5 +260,5 @@ pub(crate) fn lacks_credit(view: &CoreView, mesh: &Mesh, connection: &Connection
     mesh.is_full()
         || connection.link.output.awaits_enough()
         || (mesh.unanswered() >= BESIDE_STREAM_MAX && node.replication.is_stream_behind() && is_pipelining_client())
-        || (node.order.is_lagging() && node.long_scripts.load(Ordering::Relaxed) == 0)
+        || (node.order.is_lagging() && node.long_scripts.get() == 0)
 }

@@ -13,10 +13,10 @@ use crate::core::view::CoreView;
 use crate::dispatch::mesh::Mesh;
 use crate::dispatch::mesh::pending::PendingId;
 use crate::dispatch::mesh::transfer::LockSet;
+use crate::dispatch::outlook::Outlook;
 use crate::dispatch::workspace::Workspace;
 use crate::observe::log;
 use kvshard::Args;
-use std::sync::atomic::Ordering;
 
 /// For how long TIME stands still in a script, milliseconds. Some scripts loop until it moves.
 const STILL_TIME_MS: i64 = 1000;
@@ -37,13 +37,18 @@ impl ScriptRunner {
         self.long.as_ref().map(|long| long.txn)
     }
 
+    #[inline]
+    pub(crate) fn outlook(&self) -> Outlook {
+        Outlook::DUE_NOW.when(self.long.is_some())
+    }
+
     /// Records and publishes a long-running script. Called each time the script uses up its time slice, or waits for another node.
     pub(crate) fn note_long(&mut self, view: &CoreView, txn: PendingId, running: &Running, args: Args<'_>, space: &Workspace) {
         if self.long_script() != Some(txn) {
             let began_ms = space.now.unwrap_or_default();
             let is_busy = self.long.as_ref().is_some_and(|long| long.is_busy);
             if self.long.replace(LongScript { txn, began_ms, is_busy }).is_none() {
-                view.node().long_scripts.fetch_add(1, Ordering::Relaxed);
+                view.node().long_scripts.add(1);
             }
             view.own_state().set_script(Some(ScriptFacts {
                 name: running.program.name().to_owned(),
@@ -62,7 +67,7 @@ impl ScriptRunner {
     pub(super) fn end_long(&mut self, view: &CoreView, mesh: &Mesh, txn: PendingId) {
         let Some(long) = self.long.take_if(|long| long.txn == txn) else { return };
         view.own_state().set_script(None);
-        view.node().long_scripts.fetch_sub(1, Ordering::Relaxed);
+        view.node().long_scripts.remove(1);
         if long.is_busy {
             view.node().per_core.iter().for_each(|core| core.end_busy(view.id()));
             #[cfg(test)]

@@ -413,9 +413,9 @@ impl ScriptRunner {
         }
         host.core.view.time.stamp();
         let nanos = host.core.view.time.last_stamp() - began_nanos;
-        if rules.has_strayed || (rules.is_in_exec && host.core.view.node().cores > 1) {
-            // The scripts of a slice share one hold on the shards.
-            host.core.counters.note_entangled(2);
+        if program.needs_all() || (rules.is_in_exec && host.core.view.node().cores > 1) {
+            // The scripts of a slice share one hold on the shards, so only their time counts.
+            host.core.counters.note_entangled(0);
             host.core.counters.exclusive_nanos += nanos;
         }
         host.core.counters.called(command.index, nanos, Ending::of_reply(&reply));

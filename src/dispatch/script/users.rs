@@ -31,7 +31,7 @@ impl KnownUsers {
         if let Some(user) = self.0.get(&id).and_then(|known| view.users().same(known)) {
             return Ok(Some(user.clone()));
         }
-        self.0 = view.node().current_users().iter().map(|user| (user.id, user.clone())).collect();
+        self.0 = view.node().access.users().iter().map(|user| (user.id, user.clone())).collect();
         self.0.get(&id).cloned().map(Some).ok_or(DELETED)
     }
 }

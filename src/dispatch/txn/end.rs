@@ -193,8 +193,5 @@ fn may_invalidate_caller(view: &CoreView, connections: &Connections, Run { body,
     // Only a client's own core knows whether it tracks.
     let may_track = || body.caller.connection(connections).is_none_or(|connection| connection.client.tracking.is_some());
     let may_write = || body.commands.iter().any(|(command, _)| command.is_script() || command.flags().has(Flags::WRITE));
-    view.node().tracking_clients.load(Ordering::Relaxed) > 0
-        && may_track()
-        && may_write()
-        && locks.iter().any(|(shard, _)| *shard != view.id())
+    view.node().clients.tracking.any() && may_track() && may_write() && locks.iter().any(|(shard, _)| *shard != view.id())
 }

@@ -34,6 +34,7 @@ use crate::dispatch::mesh::pending::{Pending, PendingId};
 use crate::dispatch::mesh::transfer::{Grant, LockSet, Scope};
 use crate::dispatch::node::gather::{Parent, Query};
 use crate::dispatch::offload::Offloaded;
+use crate::dispatch::outlook::Outlook;
 use crate::dispatch::script::{ScriptRunner, Suspended};
 use crate::dispatch::workspace::SpareShards;
 
@@ -219,16 +220,6 @@ impl Transactions {
         !self.granted.is_empty()
     }
 
-    /// Whether any transaction has work for the next turn even if nothing arrives.
-    pub(crate) fn has_turns_due(&self) -> bool {
-        self.has_granted() || self.has_ready() || !self.yielded.is_empty()
-    }
-
-    /// Whether any transaction is waiting to ask for its locks.
-    pub(crate) fn has_waiting(&self) -> bool {
-        !self.waiting.is_empty() || !self.awaiting_rewrite.is_empty()
-    }
-
     /// Whether a group that needs all shards has been posted, and some shard has yet to answer.
     pub(crate) fn awaits_all_shards(&self) -> bool {
         self.all
@@ -236,8 +227,12 @@ impl Transactions {
             .any(|txn| matches!(txn, Transaction::Acquiring { plan, .. } if plan.task.kind() == Some(GroupKind::AllShards)))
     }
 
-    pub(crate) fn is_at_rest(&self) -> bool {
-        self.all.is_empty() && self.awaiting_segments.is_empty()
+    #[inline]
+    pub(crate) fn outlook(&self, view: &CoreView) -> Outlook {
+        let is_waiting = !self.waiting.is_empty() || !self.awaiting_rewrite.is_empty();
+        Outlook::UNDER_WAY.when(!self.all.is_empty() || !self.awaiting_segments.is_empty())
+            | Outlook::DUE_NOW.when(self.has_granted() || self.has_ready() || !self.yielded.is_empty())
+            | if is_waiting { Outlook::due_in(view.until_pause_ends()) } else { Outlook::IDLE }
     }
 
     /// Frees the scratch shards that a burst has left.

@@ -17,12 +17,14 @@
 
 use crate::core::registry::Registered;
 use crate::core::shared::Node;
+use crate::core::stalled::Stalled;
 use crate::core::store::Store;
 use crate::core::tiering::Tiering;
 use crate::core::view::CoreView;
 use crate::dispatch::admission::gate::OUT_OF_MEMORY;
 use crate::dispatch::mesh::Mesh;
 use crate::dispatch::mesh::message::MeshRequest;
+use crate::dispatch::outlook::{Outlook, SHORT_SLEEP};
 use crate::dispatch::queue::ShardLocks;
 use crate::exchange::peers::ToPeers;
 use crate::observe::memory;
@@ -368,8 +370,11 @@ impl Evictor {
         }
     }
 
-    pub(crate) fn has_arriving_keys(&self) -> bool {
-        !self.arriving_keys.is_empty()
+    #[inline]
+    pub(crate) fn outlook(&self, node: &Node, stalled: &Stalled) -> Outlook {
+        // Memory that other cores are freeing comes soon.
+        let is_awaited = stalled.has_polling() && has_backlog(node);
+        Outlook::UNDER_WAY.when(!self.arriving_keys.is_empty()) | Outlook::due_in(SHORT_SLEEP).when(is_awaited)
     }
 
     /// Forgets the arriving keys of the slots that are no longer being imported.

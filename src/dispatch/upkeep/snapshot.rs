@@ -12,6 +12,7 @@ use crate::core::store::Store;
 use crate::core::time::CoreTime;
 use crate::core::view::CoreView;
 use crate::core::{Core, search};
+use crate::dispatch::outlook::Outlook;
 use crate::exchange::coordinator::{Order, QUEUED_BYTES_MAX, Snapshot};
 use crate::exchange::peers::ToPeers;
 use crate::exchange::persistence::Saving;
@@ -91,12 +92,10 @@ impl CutStream {
         more && (is_quiet || core.store.is_cut_full())
     }
 
-    /// The longest that the core may sleep before its cut needs attention, if there is a limit.
-    pub(crate) fn rest(&self, view: &CoreView) -> Option<Duration> {
-        if self.waits {
-            return Some(COORDINATOR_LOOK);
-        }
-        self.rests_until.map(|until| Duration::from_nanos(until.saturating_sub(view.time.nanos())))
+    #[inline]
+    pub(crate) fn outlook(&self, view: &CoreView, store: &Store) -> Outlook {
+        let rest = self.rests_until.map(|until| Duration::from_nanos(until.saturating_sub(view.time.nanos())));
+        Outlook::due_in_if_any(self.waits.then_some(COORDINATOR_LOOK).or(rest)) | Outlook::OWN_THREAD.when(store.is_cutting())
     }
 
     fn write_slice(&mut self, view: &CoreView, store: &mut Store, is_quiet: bool) -> bool {

@@ -14,6 +14,7 @@ use crate::core::Core;
 use crate::core::tiering::Tiering;
 use crate::core::view::CoreView;
 use crate::dispatch::mesh::Mesh;
+use crate::dispatch::outlook::Outlook;
 use crate::dispatch::queue::ShardLocks;
 use crate::observe::memory;
 use kvshard::keyspace::fetcher::Promotion;
@@ -196,8 +197,8 @@ impl Spiller {
         }
     }
 
-    /// The longest that the core may sleep, if there is a limit.
-    pub(crate) fn rest(&self) -> Option<Duration> {
-        self.holds_writers.then_some(Duration::from_nanos(POLL_NANOS))
+    #[inline]
+    pub(crate) fn outlook(&self) -> Outlook {
+        Outlook::due_in(Duration::from_nanos(POLL_NANOS)).when(self.holds_writers)
     }
 }

@@ -7,7 +7,6 @@ use crate::dispatch::mesh::transfer::{Entries, LockSet, ReturnedEntries, Scope};
 use kvshard::keyspace::slot::SlotId;
 use kvshard::keyspace::waiters::Waiters;
 use kvshard::{Settings, Shard, ShardId};
-use std::sync::atomic::Ordering;
 
 /// Unused scratch shards that a core keeps from one cron run to the next.
 const SPARE_MAX: usize = 4;
@@ -22,7 +21,7 @@ impl SpareShards {
         let mut scratch = self.0.pop().unwrap_or_else(|| store.new_scratch(view));
         scratch.fetcher.promotion = store.scratch().fetcher.promotion;
         scratch.hasher.set_merged(view.hasher().is_merged());
-        begin(&mut scratch, view.settings(), view.node().tracking_clients.load(Ordering::SeqCst) > 0, view.keeps_effects());
+        begin(&mut scratch, view.settings(), view.node().clients.tracking.any(), view.keeps_effects());
         // This core may not have noticed yet a role change that was made while all shards were in one place.
         scratch.settings.replica = view.role(view.config());
         scratch

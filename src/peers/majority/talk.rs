@@ -90,7 +90,7 @@ impl Majority {
     pub(super) fn keep_channels(&mut self, context: &Context, transport: &mut impl Transport) {
         let group = self.group.as_ref().filter(|_| context.config.commits_by_majority() || self.is_in_group());
         let contacts = group.map(Group::contacts).unwrap_or_default();
-        self.channels.keep(context.node.steady_ms(), contacts, || context.node.new_client_id());
+        self.channels.keep(context.node.steady_ms(), contacts, || context.node.clients.new_id());
         self.perform_for_channels(transport);
     }
 

@@ -55,7 +55,7 @@ struct CatalogWatch {
 impl ClusterSearch {
     pub(super) fn new(node: Arc<Node>) -> ClusterSearch {
         ClusterSearch {
-            links: Links::new(move || node.new_client_id()),
+            links: Links::new(move || node.clients.new_id()),
             holds: Holds::new(),
             queued: VecDeque::new(),
             running: BTreeMap::new(),

@@ -178,11 +178,24 @@ impl<K: Kernel> Runtime<K> {
     pub(super) fn rouse_sleepers(&mut self, has_work: bool) {
         self.wake_sleepers(has_work);
         while let Some(sleeper) = self.engine.host.mesh.next_sleeper() {
-            let is_done = self.idle.steal(sleeper.core, |host| steal(&mut self.ring, host));
-            self.engine.host.core.counters.mesh.visits += u64::from(is_done.is_some());
-            if is_done != Some(true) {
-                self.engine.host.mesh.wake_of(sleeper.core).into_iter().for_each(|wake| self.ring.wake(wake));
-            }
+            self.steal_or_wake(sleeper.core);
+        }
+    }
+
+    /// Instead of sleeping until other cores answer, does the work of those that were woken and still wait for a CPU.
+    pub(super) fn help_late_cores(&mut self) {
+        while !self.engine.host.mesh.has_mail()
+            && let Some(core) = self.engine.host.mesh.next_with_unread_mail()
+        {
+            self.steal_or_wake(core);
+        }
+    }
+
+    fn steal_or_wake(&mut self, core: ShardId) {
+        let is_done = self.idle.steal(core, |host| steal(&mut self.ring, host));
+        self.engine.host.core.counters.mesh.visits += u64::from(is_done.is_some());
+        if is_done != Some(true) {
+            self.engine.host.mesh.wake_of(core).into_iter().for_each(|wake| self.ring.wake(wake));
         }
     }
 }

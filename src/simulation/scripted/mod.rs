@@ -44,7 +44,7 @@ impl Simulation {
     }
 
     /// Sends commands on a new connection, and returns its socket without waiting for a reply.
-    fn send_lines(&mut self, lines: &[&str]) -> usize {
+    pub(super) fn send_lines(&mut self, lines: &[&str]) -> usize {
         let mut world = self.world.borrow_mut();
         let socket = world.connect().expect("the node listens");
         for line in lines {
@@ -54,7 +54,7 @@ impl Simulation {
     }
 
     /// Waits for the next reply on a socket, and returns it with a space for each line break.
-    fn next_reply(&mut self, socket: usize) -> Result<String, String> {
+    pub(super) fn next_reply(&mut self, socket: usize) -> Result<String, String> {
         let reply_len = |simulation: &Self| workload::reply_len(&simulation.world.borrow().sockets[socket].to_client);
         self.wait_for(|simulation| reply_len(simulation).is_some(), |_| format!("nobody answers on socket {socket}"))?;
         let len = reply_len(self).expect("waited for");
@@ -69,7 +69,7 @@ impl Simulation {
     }
 
     /// Lets the node work for so many milliseconds of simulated time.
-    fn pass_ms(&mut self, ms: i64) -> Result<(), String> {
+    pub(super) fn pass_ms(&mut self, ms: i64) -> Result<(), String> {
         let until_ms = clock::wall_ms() + ms;
         self.wait_for(|_| clock::wall_ms() > until_ms, |_| "no time passes".to_owned())
     }

@@ -77,6 +77,32 @@ fn a_stolen_write_is_committed_only_once_it_is_logged() {
 }
 
 #[test]
+fn a_thief_leaves_a_slow_command_to_the_sleeper() {
+    let (mut cores, client) = two_cores();
+    cores[0].receive(client, b"RPUSH a 9 8 7 6 5 4 3 2 1\r\n");
+    replies(&mut cores, client);
+    for (line, is_stolen) in [("LLEN a", true), ("SORT {a}short", true), ("SORT a", false)] {
+        let [thief, sleeper] = &mut cores;
+        thief.receive(client, format!("{line}\r\n").as_bytes());
+        thief.finish_work();
+        sleeper.host.steal_mail();
+        assert_eq!((sleeper.host.end_stealing(), thief.host.mesh.has_mail()), (is_stolen, is_stolen), "{line}");
+        assert!(!replies(&mut cores, client).is_empty());
+    }
+}
+
+#[test]
+fn readers_make_way_while_a_replica_is_behind_its_stream() {
+    for (is_behind, under_way) in [(false, 5), (true, 2)] {
+        let (mut cores, client) = two_cores();
+        cores[0].host.core.view.node().replication.set_stream_behind(is_behind);
+        cores[0].receive(client, &b"GET a\r\n".repeat(5));
+        assert_eq!(cores[0].host.mesh.unanswered(), under_way);
+        assert_eq!(replies(&mut cores, client), "$-1 ".repeat(5));
+    }
+}
+
+#[test]
 fn a_pipeline_whose_first_write_waits_is_not_committed_before_it() {
     let (mut cores, client) = two_cores();
     begin_logs(&mut cores);
