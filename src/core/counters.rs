@@ -29,7 +29,7 @@ pub(crate) struct Counters {
     /// Requests that need keys of several cores together if the shards are split, and the sum of those cores.
     pub entangled: u64,
     pub participants: u64,
-    /// The time of the scripts that hold all shards then.
+    /// The time of the work that no other runs beside then: scripts that hold all shards, and the entangled commands of a primary.
     pub exclusive_nanos: u64,
     /// Time asleep while commands were under way on other cores.
     pub stalled_nanos: u64,

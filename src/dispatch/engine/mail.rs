@@ -314,7 +314,7 @@ impl Engine {
     }
 
     #[inline]
-    fn apply_stretch(&mut self) -> bool {
+    pub(super) fn apply_stretch(&mut self) -> bool {
         let (has_advanced, next) = self.applier.advance(&mut self.host.core, &mut self.host.mesh, &mut self.host.spiller);
         if let Some((index, Stretch { bytes, divided })) = next {
             self.host.core.connections[index].forget_answered();

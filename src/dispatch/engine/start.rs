@@ -63,8 +63,7 @@ impl Engine {
         }
         let before = connection.client.last_command.replace(command);
         if key.is_none() {
-            let transaction = connection.client.transaction.as_deref().filter(|_| command.flags().has(Flags::RUNS_QUEUE));
-            entanglement::count(&self.host.core.view, &mut self.host.core.counters, (command, args), transaction, uses);
+            entanglement::count(&self.host.core.view, &mut self.host.core.counters, (command, args), &connection.client, uses);
         }
         match route {
             Route::Node if !self.run_node_command(index, command, args) => {
@@ -110,7 +109,7 @@ impl Engine {
         }
         connection.client.last_command = Some(command);
         if key.is_none() {
-            entanglement::count(&self.host.core.view, &mut self.host.core.counters, (command, args), None, uses);
+            entanglement::count(&self.host.core.view, &mut self.host.core.counters, (command, args), &connection.client, uses);
         }
         if self.host.core.view.conditions().monitored {
             publish::show_to_monitors(&mut self.host.core, &mut self.host.mesh, index, command, args);

@@ -518,9 +518,9 @@ fn a_cut_within_a_part_gets_no_offset() {
             &mut engine.host.mesh,
             ReceivedPart { bytes: b"*2\r\n$4\r\nINCR\r\n$1\r\na\r\n".to_vec(), db: 0, end: 21 },
         );
-        engine.apply_stream();
+        engine.apply_stretch();
         if is_reported {
-            engine.apply_stream();
+            engine.apply_stretch();
         }
         engine.txns.begin_for_node(&engine.host.core.view, &mut engine.host.mesh, NodeTask::Cut(Saving::Background));
         engine.finish_work();
@@ -536,7 +536,7 @@ fn the_stream_before_a_new_data_set_is_forgotten() {
     [24, 48].map(part).into_iter().for_each(|part| {
         engine.applier.push(&engine.host.core.view, &mut engine.host.core.connections, &mut engine.host.mesh, part)
     });
-    assert!(engine.apply_stream(), "the first part is begun, the second one waits");
+    assert!(engine.apply_stretch(), "the first part is begun, the second one waits");
     engine.applier.forget(&mut engine.host.core, &mut engine.host.mesh, &mut engine.blocked);
     assert!(!engine.apply_stream());
 }

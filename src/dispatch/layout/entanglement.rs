@@ -1,46 +1,52 @@
 //! Counts the requests that are *entangled*: on split shards they need keys of several cores together. The count goes by the keys'
 //! homes, so it is the same in both layouts. Scripts and searches count themselves.
 
-use crate::core::client::Transaction;
+use crate::core::client::{Client, Transaction};
 use crate::core::counters::Counters;
 use crate::core::registry::{Plan, Registered};
 use crate::core::view::CoreView;
 use kvshard::command::KeyUse;
+use kvshard::keyspace::ClientId;
 use kvshard::keyspace::slot::SlotId;
 use kvshard::{Args, Flags};
 
-/// Counts a command that may have several keys. `transaction`: the one that it runs, if it is EXEC.
+/// What a core of a locking transaction costs the transaction's origin core.
+const ORIGIN_NANOS: u64 = 1_500;
+
+/// Counts a command that may have several keys, or the transaction that EXEC is about to run.
 #[inline]
 pub(crate) fn count(
     view: &CoreView,
     counters: &mut Counters,
     (command, args): (&'static Registered, Args<'_>),
-    transaction: Option<&Transaction>,
+    client: &Client,
     uses: &mut Vec<KeyUse>,
 ) {
-    let mut request = Request::default();
-    match transaction {
+    let mut footprint = Footprint::default();
+    match client.transaction.as_deref().filter(|_| command.flags().has(Flags::RUNS_QUEUE)) {
         _ if view.node().cores == 1 => return,
         Some(Transaction { queue, watched, .. }) => {
-            request.homes = homes_of(view, watched.iter().map(|(_, key)| &**key));
-            request.needs_locks = !watched.is_empty();
+            footprint.homes = homes_of(view, watched.iter().map(|(_, key)| &**key));
+            footprint.needs_locks = !watched.is_empty();
             for (command, args) in queue {
-                request.add(view, command, args.args(), uses);
+                footprint.add(view, command, args.args(), uses);
             }
         }
         None if command.plan == Plan::Keys && (command.spec.fragments.is_none() || is_kept(view, command)) => {
-            request.add(view, command, args, uses);
+            footprint.add(view, command, args, uses);
         }
         None => return,
     }
-    let participants = u64::from(request.homes.count_ones());
-    if participants > 1 && (request.needs_locks || request.is_kept) {
+    let participants = u64::from(footprint.homes.count_ones());
+    if participants > 1 && (footprint.needs_locks || footprint.is_kept) {
         counters.note_entangled(participants);
+        // All transactions of a primary's stream have one origin core.
+        counters.exclusive_nanos += if client.id() == ClientId::PRIMARY { participants * ORIGIN_NANOS } else { 0 };
     }
 }
 
 #[derive(Default)]
-struct Request {
+struct Footprint {
     /// A bit for each home, modulo 64.
     homes: u64,
     needs_locks: bool,
@@ -48,7 +54,7 @@ struct Request {
     is_kept: bool,
 }
 
-impl Request {
+impl Footprint {
     fn add(&mut self, view: &CoreView, command: &'static Registered, args: Args<'_>, uses: &mut Vec<KeyUse>) {
         let homes = match command.plan {
             _ if command.spec.dynamic_keys.is_some_and(|dynamic| dynamic.possible(args)) => {

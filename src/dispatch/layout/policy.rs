@@ -89,7 +89,7 @@ impl Measurement {
     /// How many times as many commands split shards could run.
     fn speed_up_of_split(&self) -> f64 {
         let Workload { participants, exclusive, .. } = self.workload;
-        let shared = self.work_seconds() - exclusive + participants * PARTICIPANT_SECONDS;
+        let shared = (self.work_seconds() - exclusive).max(0.0) + participants * PARTICIPANT_SECONDS;
         self.work_seconds() / (EXCLUSIVE_FACTOR * exclusive + shared / (EFFICIENCY * self.cpus as f64))
     }
 }

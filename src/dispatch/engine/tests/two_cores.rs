@@ -81,13 +81,13 @@ fn a_thief_leaves_a_slow_command_to_the_sleeper() {
     let (mut cores, client) = two_cores();
     cores[0].receive(client, b"RPUSH a 9 8 7 6 5 4 3 2 1\r\n");
     replies(&mut cores, client);
-    for (line, is_stolen) in [("LLEN a", true), ("SORT {a}short", true), ("SORT a", false)] {
+    for (line, is_stolen) in [("LLEN a", true), ("SORT {a}short", true), ("SORT a LIMIT 0 1", false)] {
         let [thief, sleeper] = &mut cores;
         thief.receive(client, format!("{line}\r\n").as_bytes());
         thief.finish_work();
         sleeper.host.steal_mail();
         assert_eq!((sleeper.host.end_stealing(), thief.host.mesh.has_mail()), (is_stolen, is_stolen), "{line}");
-        assert!(!replies(&mut cores, client).is_empty());
+        assert!(replies(&mut cores, client).starts_with([':', '*']), "{line}");
     }
 }
 
