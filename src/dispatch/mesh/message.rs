@@ -113,6 +113,19 @@ impl Message {
         }
     }
 
+    /// Whether the message has commands that another thread can run, and for whose replies a client waits.
+    pub(crate) fn is_awaited_by_client(&self) -> bool {
+        match self {
+            Message::Request(MeshRequest::Batch(batch)) => {
+                !batch.has_scripts && batch.items.iter().any(|(item, _)| !item.session.is_loader)
+            }
+            Message::Request(MeshRequest::Fragments(fragments)) => {
+                fragments.list.first().is_some_and(|first| !first.session.is_loader)
+            }
+            _ => false,
+        }
+    }
+
     /// Whether the message makes its target a participant, if its post takes a place.
     pub(crate) fn is_part_of_place(&self) -> bool {
         use MeshRequest::*;

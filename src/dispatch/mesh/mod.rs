@@ -137,7 +137,7 @@ pub(crate) struct Mesh {
     /// Targets whose mailboxes had [`QUEUED_MAX`] messages when they were last looked at.
     congested: Vec<ShardId>,
     sleepers: Vec<Sleeper>,
-    /// The cores that have got commands from this one since it last slept.
+    /// The cores that have got clients' commands from this one since it last slept.
     busied: Vec<ShardId>,
     counters: MeshCounters,
 }
@@ -393,6 +393,12 @@ impl Mesh {
             while let Some((_, message)) = messages.next_if(|(core, _)| *core == sleeper.core) {
                 sleeper.may_steal &= message.is_stealable();
                 sleeper.commands += message.commands();
+                if message.is_awaited_by_client()
+                    && sleeper.core != self.own
+                    && !std::mem::replace(&mut self.peers[sleeper.core].is_busied, true)
+                {
+                    self.busied.push(sleeper.core);
+                }
                 *has_work |= of_requests != PlaceNeed::None && message.is_part_of_place();
                 queue.push_back(Envelope { from: self.own, post, message });
             }
@@ -407,13 +413,6 @@ impl Mesh {
                 self.congested.push(core);
             }
             self.sleepers.extend((core != self.own).then_some(*sleeper));
-            if core != self.own
-                && sleeper.may_steal
-                && sleeper.commands > 0
-                && !std::mem::replace(&mut self.peers[core].is_busied, true)
-            {
-                self.busied.push(core);
-            }
         }
         drop(targets);
         self.posts += self.sleepers.len() - first;
