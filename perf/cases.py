@@ -33,6 +33,10 @@ def full_cache() -> Iterator[Command]:
     yield "CONFIG", "SET", "maxmemory", "16mb", "maxmemory-policy", "allkeys-lru"
 
 
+def queues() -> Iterator[Command]:
+    return (("RPUSH", f"queue:{number:06}", *[VALUE] * 200) for number in range(200))
+
+
 def documents() -> Iterator[Command]:
     yield contest.command("FT.CREATE shop ON JSON SCHEMA $.owner AS owner TAG $.price AS price NUMERIC")
     for number in range(20_000):
@@ -60,7 +64,7 @@ CASES = [
     Case(Row("pages", 32, 4, lambda: [("GET", key("page", 5000))]), lambda: (("SET", f"page:{n:06}", "p" * 16_000) for n in range(5000))),
     Case(Row("mset5", 32, 12, lambda: [("MSET", *(word for _ in range(5) for word in (key("key"), VALUE)))]), strings, True),
     Case(Row("multi3", 32, 16, lambda: [("MULTI",), ("INCR", key("c")), *put(), ("SADD", key("t"), "m"), ("EXEC",)]), strings, True),
-    Case(Row("lmove", 32, 16, move_and_back), lambda: (("RPUSH", f"queue:{n:06}", *[VALUE] * 200) for n in range(200)), True),
+    Case(Row("lmove", 32, 16, move_and_back), queues, True),
     Case(Row("limiter", 32, 16, limit)),
     Case(Row("jobs", 32, 8, lambda: enqueue(key("jobs", 16))), spans_slots=True),
     Case(Row("jobs-tagged", 32, 8, lambda: enqueue("{" + key("jobs", 16) + "}"))),

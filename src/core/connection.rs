@@ -55,12 +55,6 @@ impl GroupKind {
         self == other || self == Self::AllShards || (other < self && ![self, other].contains(&Self::ScatterRead))
     }
 
-    /// Whether a connection's later commands may take other routes while such a group is unanswered. The other groups may lose their
-    /// position in the order, or get their place only when they commit.
-    pub(crate) fn may_be_followed(self) -> bool {
-        self == Self::Fragments
-    }
-
     /// Whether such a group may lose its position in the order, and be posted again.
     pub(crate) fn may_retry(self) -> bool {
         !matches!(self, Self::Fragments | Self::Keys)

@@ -104,7 +104,8 @@ impl Work {
         match self {
             Work::Command { item, .. } => item.followed_write(),
             Work::Fragments(fragments) => fragments.terms.followed_write,
-            Work::Job { .. } | Work::Acquire(_) => None,
+            Work::Acquire(acquire) => acquire.is_followed.then_some(true),
+            Work::Job { .. } => None,
         }
     }
 

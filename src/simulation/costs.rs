@@ -131,7 +131,7 @@ fn work_on_one_key_or_channel_visits_one_core() {
         (&["SET a:? 1"], 2),
         (&["EVAL \"return redis.call('incr', KEYS[1])\" 1 a:?"], 2),
         (&["EVAL \"return redis.call('incr', KEYS[1] .. ':n')\" 1 {queue:?}"], 2),
-        (&["WATCH a:?", "MULTI", "INCR a:?", "EXEC"], 6),
+        (&["WATCH a:?", "MULTI", "INCR a:?", "EXEC"], 4),
         (&["PUBLISH channel:? text"], 2),
     ];
     for (request, messages_max) in requests {

@@ -7,6 +7,7 @@ use crate::core::connection::GroupKind;
 use crate::core::counters::Ending;
 use crate::core::registry::Registered;
 use crate::dispatch::admission::gate;
+use crate::dispatch::group::ScatterForm;
 use crate::dispatch::keys::{self, Target};
 use crate::dispatch::mesh::pending::Caller;
 use crate::dispatch::route::Route;
@@ -68,9 +69,16 @@ impl Engine {
         }
         let host = &mut self.host;
         let txns = &mut self.txns;
-        if let Route::Group(kind @ GroupKind::Fragments) = route {
+        if let Route::Group(GroupKind::Fragments) = route {
             let commands = queue.iter().map(|(command, args)| (*command, args.args(), None));
-            return self.groups.join_scatter(&mut host.core, &mut host.mesh, txns, index, (kind, true), commands);
+            return self.groups.join_scatter(
+                &mut host.core,
+                &mut host.mesh,
+                txns,
+                index,
+                ScatterForm::Exec { watched },
+                commands,
+            );
         }
         let form = Form::Exec {
             is_watching: !watched.is_empty(),

@@ -10,6 +10,7 @@ use crate::core::registry::{Registered, Run};
 use crate::core::scripts::ScriptCall;
 use crate::core::session::Session;
 use crate::core::stalled::WaitsFor;
+use crate::dispatch::group::ScatterForm;
 use crate::dispatch::host::Host;
 use crate::dispatch::host::execute::{Counted, Execution};
 use crate::dispatch::keys::{self, KeyHint, Target};
@@ -195,7 +196,7 @@ impl Engine {
                 &mut self.host.mesh,
                 &mut self.txns,
                 index,
-                (kind, false),
+                ScatterForm::Command(kind),
                 [(command, args, key)].into_iter(),
             ),
             Route::Group(kind) => {

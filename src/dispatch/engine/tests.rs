@@ -99,8 +99,15 @@ fn a_shard_that_has_missed_the_cron_is_tended_before_it_is_granted_again() {
     engine.host.core.view.time.set_now(1000);
     let from = FROM;
     for _ in 0..2 {
-        let acquire =
-            Acquire { from, scope: Scope::Shard, check_watch: None, may_be_refused: false, attempt: 0, rank: Default::default() };
+        let acquire = Acquire {
+            from,
+            scope: Scope::Shard,
+            check_watch: None,
+            is_followed: false,
+            may_be_refused: false,
+            attempt: 0,
+            rank: Default::default(),
+        };
         engine.host.queue_work(Work::Acquire(Box::new(acquire)));
     }
     for keys in [1, 0] {
@@ -394,6 +401,7 @@ fn a_transaction_that_comes_late_does_not_wait_for_a_busy_script() {
         from,
         scope: Scope::Shard,
         check_watch: None,
+        is_followed: false,
         may_be_refused: true,
         attempt: 0,
         rank: Default::default(),

@@ -58,6 +58,14 @@ pub(crate) struct Groups {
     turn: usize,
 }
 
+/// A transaction that runs in fragments.
+pub(crate) enum ScatterForm {
+    /// One command, in a group of this kind.
+    Command(GroupKind),
+    /// MULTI/EXEC, with the keys that its client watches and their databases.
+    Exec { watched: Vec<(usize, Box<[u8]>)> },
+}
+
 enum Open {
     Scatter(Box<Scatter>),
     Locking(Box<Group>),
@@ -71,9 +79,11 @@ impl Groups {
         mesh: &mut Mesh,
         txns: &mut Transactions,
         index: ConnectionId,
-        (kind, is_exec): (GroupKind, bool),
+        form: ScatterForm,
         commands: impl Iterator<Item = scatter::Command<'a>> + Clone,
     ) {
+        let kind = if let ScatterForm::Command(kind) = form { kind } else { GroupKind::Fragments };
+        let is_exec = matches!(form, ScatterForm::Exec { .. });
         let (origin, session) = self.join(&core.view, &mut core.connections, mesh, txns, index, kind);
         let Open::Scatter(scatter) = self.open[kind as usize].get_or_insert_with(|| Open::Scatter(self.spare_scatters.take()))
         else {
@@ -84,6 +94,11 @@ impl Groups {
         let writes = commands.clone().any(|(command, ..)| command.flags().has(Flags::WRITE));
         scatter.feeds = core.view.is_feeding();
         scatter.add((origin, session), (is_exec, writes), commands, (core.view.hasher(), &mut self.spare_batches));
+        if let ScatterForm::Exec { watched } = form
+            && !watched.is_empty()
+        {
+            scatter.watch(watched);
+        }
         scatter.weight += weight;
         mesh.reserve(weight);
         if scatter.len() >= TRANSACTIONS_MAX || scatter.weight >= BYTES_MAX {

@@ -18,7 +18,7 @@ use crate::dispatch::keys::merge::{self, ShardReply};
 use crate::dispatch::keys::{self, KeyHint, Target};
 use crate::dispatch::mesh::Mesh;
 use crate::dispatch::mesh::batch::{Origin, Pool, Replies, ReplyExtras, Reusable};
-use crate::dispatch::mesh::fragments::{Fragment, FragmentResult, Fragments, Terms};
+use crate::dispatch::mesh::fragments::{Fragment, FragmentResult, Fragments, Terms, Watch};
 use crate::dispatch::mesh::message::MeshRequest;
 use crate::dispatch::mesh::pending::{Caller, PendingId};
 use crate::dispatch::txn::Transactions;
@@ -166,6 +166,14 @@ impl Scatter {
         let batches = &self.order[first_entry..];
         self.terms.is_atomic_write |= writes && batches.iter().any(|batch| *batch != batches[0]);
         self.txns.push(ScatteredTxn { origin, session, is_exec, steps: first_step..self.steps.len() });
+    }
+
+    /// Makes the last transaction depend on its client's watches. One shard has these keys, and all its fragments.
+    pub(crate) fn watch(&mut self, keys: Vec<(usize, Box<[u8]>)>) {
+        let txn = self.txns.len() - 1;
+        let position = *self.order.last().expect("a transaction has a fragment");
+        let batch = self.batches[usize::from(position)].1.as_mut().expect("the group is open");
+        batch.watches.push(Watch { txn: txn as u32, client: self.txns[txn].session.client, keys });
     }
 
     /// The batch of a shard, which is noted in `order`.
@@ -396,7 +404,7 @@ fn merge_replies(core: &mut Core, scatter: &Scatter, replies: &mut Replies) {
         let start = replies.bytes.len();
         let mut news = ReplyExtras::default();
         let mut refusal = None;
-        let mut redirect = None;
+        let mut abort = None;
         let mut nanos = 0;
         if txn.is_exec {
             Reply::new(&mut replies.bytes, false).array(txn.steps.len());
@@ -406,12 +414,11 @@ fn merge_replies(core: &mut Core, scatter: &Scatter, replies: &mut Replies) {
             merger.begin_step(at);
             let refused = merger.fragments().find(|reader| reader.fragment().result.is_refused);
             refusal = refusal.or(refused.and_then(|reader| reader.batch.refusal.as_ref()));
-            redirect =
-                redirect.or(merger.fragments().find(|reader| reader.fragment().result.is_redirected).map(|reader| reader.reply));
+            abort = abort.or(merger.fragments().find(|reader| reader.fragment().result.is_aborted).map(|reader| reader.reply));
             news.overflowed |= merger.fragments().any(|reader| reader.fragment().result.overflowed);
             let begins = replies.bytes.len();
             let shared = merger.shared.len();
-            if refusal.is_some() || redirect.is_some() {
+            if refusal.is_some() || abort.is_some() {
                 continue;
             }
             if !news.overflowed {
@@ -426,16 +433,16 @@ fn merge_replies(core: &mut Core, scatter: &Scatter, replies: &mut Replies) {
             core.counters.transaction_took(core.view.node().registry.index_of_exec(), nanos);
         }
         news.shared = merger.shared.drain(..).map(|(at, part)| (at - start, part)).collect();
-        if refusal.is_some() || redirect.is_some() {
+        if refusal.is_some() || abort.is_some() {
             replies.bytes.truncate(start);
             news.shared.clear();
             match refusal {
                 Some(error) if txn.is_exec => Reply::new(&mut replies.bytes, false).error(&gate::exec_abort(error)),
                 Some(error) => Reply::new(&mut replies.bytes, false).error(error),
-                None => replies.bytes.extend_from_slice(redirect.unwrap_or_default()),
+                None => replies.bytes.extend_from_slice(abort.unwrap_or_default()),
             }
             core.counters.commands[scatter.steps[txn.steps.start].command.index].rejected += u64::from(!txn.is_exec);
-            core.counters.error_reply(&replies.bytes[start..]);
+            core.counters.replied(&replies.bytes[start..]);
         }
         replies.end(txn.origin, (news.overflowed || !news.shared.is_empty()).then(|| Box::new(news)));
     }

@@ -91,12 +91,17 @@ impl Host {
     /// Runs the fragments of one transaction. `client_began`: where the replies to its client begin.
     fn run_txn(&mut self, fragments: &mut Fragments, range: std::ops::Range<usize>, client_began: usize) {
         let Fragment { session, writes, txn, .. } = fragments.list[range.start];
+        let is_watch_broken = !fragments.watches.is_empty() && self.end_watch(fragments, txn);
         if fragments.refusal.is_some() && !session.is_loader && (writes || self.core.view.is_loading()) {
             let result = FragmentResult { reply_end: fragments.replies.len(), is_refused: true, ..FragmentResult::default() };
             return fragments.list[range].iter_mut().for_each(|fragment| fragment.result = result);
         }
         if self.core.view.slots().is_some() && redirect_txn(&self.core.view, &self.core.store, fragments, range.clone()) {
             return;
+        }
+        if is_watch_broken {
+            Reply::new(&mut fragments.replies, session.resp3).null_array();
+            return abort_txn(fragments, range);
         }
         let is_grouped = range.len() > 1;
         self.core.store.shard_mut().into_iter().filter(|_| is_grouped).for_each(|shard| shard.effects.begin());
@@ -107,6 +112,19 @@ impl Host {
         }
         self.begin_run(fragments.terms.rank_of(txn, 0).end(), RunKind::OnShard);
         self.after_command();
+    }
+
+    /// Removes the watches on which a transaction depends, if any. True if one of their keys has changed.
+    fn end_watch(&mut self, fragments: &Fragments, txn: u32) -> bool {
+        let Ok(at) = fragments.watches.binary_search_by_key(&txn, |watch| watch.txn) else { return false };
+        let client = fragments.watches[at].client;
+        let now = self.core.view.now();
+        let shard = self.core.store.shard_mut().expect("an unclaimed shard is in place");
+        let is_broken = shard.watch_is_broken(client, now);
+        shard.watch.unwatch(client);
+        #[cfg(test)]
+        crate::core::trace::tell(crate::core::trace::Event::Exec { client, broken: is_broken, now });
+        is_broken
     }
 
     fn run_fragment(&mut self, fragments: &mut Fragments, at: usize, client_began: usize) {
@@ -162,7 +180,14 @@ fn redirect_txn(view: &CoreView, store: &Store, fragments: &mut Fragments, range
     let commands = list.iter().map(|fragment| (fragment.command, fragments.args.args(fragment.span)));
     let Some(error) = slots::refusal_of_slot(view, store, list[0].session, commands) else { return false };
     Reply::new(&mut fragments.replies, false).error(&error);
-    let result = FragmentResult { reply_end: fragments.replies.len(), is_redirected: true, ..FragmentResult::default() };
-    fragments.list[range].iter_mut().for_each(|fragment| fragment.result = result);
+    abort_txn(fragments, range);
     true
+}
+
+/// Makes the last reply that of a transaction, whose fragments do not run.
+fn abort_txn(fragments: &mut Fragments, range: std::ops::Range<usize>) {
+    let result = FragmentResult { reply_end: fragments.replies.len(), is_aborted: true, ..FragmentResult::default() };
+    for fragment in &mut fragments.list[range] {
+        fragment.result = result;
+    }
 }

@@ -120,6 +120,9 @@ impl Host {
             }
             Work::Job { target, job, .. } => self.run_job(target, &job),
             Work::Fragments(mut fragments) => {
+                for watch in &fragments.watches {
+                    self.forget_watched(watch.client, &watch.keys);
+                }
                 fragments.is_withdrawn = error.is_none();
                 fragments.refusal = error.cloned();
                 fragments.list.iter_mut().for_each(|fragment| fragment.result.is_refused = error.is_some());
@@ -130,7 +133,10 @@ impl Host {
     }
 
     /// Hands over what a transaction needs; it is locked for that transaction already.
-    fn grant(&mut self, ticket: Ticket, Acquire { from: id, scope, check_watch, rank, .. }: Acquire) {
+    fn grant(&mut self, ticket: Ticket, Acquire { from: id, scope, check_watch, is_followed, rank, .. }: Acquire) {
+        if is_followed {
+            self.await_release(ticket);
+        }
         self.begin_run(rank, RunKind::OnShard);
         let shard = self.core.store.shard_mut().expect("an unclaimed shard is in place");
         let watch_holds_until = check_watch.map_or(i64::MAX, |client| shard.watch_holds_until(client));
@@ -227,6 +233,7 @@ impl Host {
                 }
                 #[cfg(test)]
                 tell(Trace::Granted { core: self.core.view.id(), ticket: ticket.number(), entries: 0 });
+                self.end_await_release(ticket);
             }
         }
         self.queue.release(ticket);

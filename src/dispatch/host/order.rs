@@ -2,6 +2,7 @@
 
 use super::Host;
 use crate::core::journal::Overtaken;
+use crate::dispatch::locks::Ticket;
 use crate::dispatch::mesh::Placing;
 use crate::exchange::commit::{Marker, PlaceNeed};
 use kvreplication::merge::{Rank, RunKind};
@@ -17,6 +18,8 @@ pub(super) struct Ranking {
     overtaken: Overtaken,
     /// A script has the shard, and counts as overtaken.
     has_script: bool,
+    /// The transactions that hold keys here, and count as overtaken.
+    followed: Vec<Ticket>,
 }
 
 impl Host {
@@ -68,6 +71,19 @@ impl Host {
 
     pub(super) fn end_script(&mut self) {
         if std::mem::take(&mut self.ranking.has_script) {
+            self.end_wait(Some(true));
+        }
+    }
+
+    /// Keeps the core open until a transaction has returned its keys, as its client goes on meanwhile.
+    pub(super) fn await_release(&mut self, ticket: Ticket) {
+        self.ranking.followed.push(ticket);
+        self.begin_wait(Some(true));
+    }
+
+    pub(super) fn end_await_release(&mut self, ticket: Ticket) {
+        if let Some(at) = self.ranking.followed.iter().position(|followed| *followed == ticket) {
+            self.ranking.followed.swap_remove(at);
             self.end_wait(Some(true));
         }
     }

@@ -9,12 +9,12 @@ use super::pending::PendingId;
 use crate::core::registry::{Plan, Registered};
 use crate::core::session::Session;
 use crate::dispatch::keys::KeyHint;
-use crate::dispatch::locks::{LockRequest, Locks};
+use crate::dispatch::locks::{LockId, LockRequest, Locks};
 use bytes::Bytes;
 use kvheap::Account;
 use kvreplication::merge::Rank;
 use kvshard::command::key_uses;
-use kvshard::keyspace::Key;
+use kvshard::keyspace::{ClientId, Key};
 use kvshard::{Args, Effects, Error, ShardId};
 
 /// The batch of one shard. It travels there with the commands, and back with the results.
@@ -37,6 +37,16 @@ pub(crate) struct Fragments {
     /// In a group's first batch: the writes that were divided among shards, for replicas, each with its transaction and step.
     pub undivided: Effects,
     pub undivided_steps: Vec<(u32, u32)>,
+    /// In the order of their transactions.
+    pub watches: Vec<Watch>,
+}
+
+/// A transaction that runs only if the keys that its client watches have not changed. This shard has them all, and all its fragments.
+pub(crate) struct Watch {
+    pub txn: u32,
+    pub client: ClientId,
+    /// With their databases.
+    pub keys: Vec<(usize, Box<[u8]>)>,
 }
 
 /// What holds for all batches of a group.
@@ -103,8 +113,9 @@ pub(crate) struct FragmentResult {
     /// The number of keys in the database, before a fragment that reads all of it.
     pub keys: usize,
     pub is_refused: bool,
-    /// Another node has the slot of the fragment's transaction. The reply of its first fragment is the error that says so.
-    pub is_redirected: bool,
+    /// The fragment's transaction has not run, as another node has its slot or a watched key has changed. The reply of its first fragment
+    /// is that of the transaction.
+    pub is_aborted: bool,
     /// The reply exceeded the client's output limit.
     pub overflowed: bool,
 }
@@ -132,6 +143,10 @@ impl Fragments {
             }
             ids.extend(locks.linked_ids(command, args));
             uses.clear();
+        }
+        for watch in &self.watches {
+            // The client's lock keeps EXEC behind an earlier UNWATCH that still waits.
+            ids.extend(watch.keys.iter().map(|(_, key)| locks.id(key)).chain([LockId::of_client(watch.client)]));
         }
         LockRequest::Keys(ids)
     }
@@ -176,6 +191,7 @@ impl Reusable for Fragments {
         self.is_withdrawn = false;
         self.undivided.clear();
         self.undivided_steps.clear();
+        self.watches.clear();
         self.nanos = 0;
     }
 }

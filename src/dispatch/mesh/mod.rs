@@ -715,6 +715,7 @@ mod tests {
                     from,
                     scope: Scope::Shard,
                     check_watch: None,
+                    is_followed: false,
                     may_be_refused: false,
                     attempt: 0,
                     rank: Default::default(),

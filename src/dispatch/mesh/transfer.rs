@@ -47,6 +47,8 @@ pub(crate) struct Acquire {
     pub check_watch: Option<ClientId>,
     /// False: the request waits even for a busy script, as it could neither fail nor be repeated.
     pub may_be_refused: bool,
+    /// Later commands of its client may run elsewhere before it has ended, so the shard is open until the [`Release`].
+    pub is_followed: bool,
     /// How often the transaction was refused before; see [`patience_nanos`](crate::dispatch::queue::patience_nanos).
     pub attempt: u32,
     /// The shard fills in the post.

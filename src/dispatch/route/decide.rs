@@ -27,6 +27,8 @@ pub(super) enum Task {
     Command(Shape),
     Script(Shape),
     Exec(Shape),
+    /// Its client watches keys.
+    WatchedExec(Shape),
     /// A command of the node. `may_overlap`: it need not wait for its client's earlier commands.
     Node {
         may_overlap: bool,
@@ -81,7 +83,9 @@ pub(super) fn route(task: Task, core: CoreFacts, client: ClientFacts) -> Route {
     let route = match task {
         Task::Node { may_overlap } if may_overlap || !client.awaits_replies => Route::Node,
         Task::Node { .. } => Route::Wait(WaitsFor::Replies),
-        Task::Command(shape) | Task::Script(shape) | Task::Exec(shape) if shape.is_free => Route::Local,
+        Task::Command(shape) | Task::Script(shape) | Task::Exec(shape) | Task::WatchedExec(shape) if shape.is_free => {
+            Route::Local
+        }
         Task::Command(shape @ Shape { target: Target::One(shard), .. }) if is_first => {
             let has_events =
                 shape.writes && core.orders_events && (client.awaits_replies || (shard != core.id && !client.is_last_input));
@@ -92,6 +96,11 @@ pub(super) fn route(task: Task, core: CoreFacts, client: ClientFacts) -> Route {
             if is_first && !follows_events { Route::Remote(shard) } else { Route::Wait(WaitsFor::Replies) }
         }
         Task::Command(shape) | Task::Script(shape) | Task::Exec(shape) => behind(shape, core, client),
+        Task::WatchedExec(shape) => match behind(shape, core, client) {
+            // Only fragments check watched keys for each transaction of a group.
+            Route::Group(kind) if kind != GroupKind::Fragments => behind(Shape { kind: None, ..shape }, core, client),
+            route => route,
+        },
     };
     if client.lacks_credit && matches!(route, Route::Remote(_) | Route::Group(_)) { Route::Wait(WaitsFor::Credit) } else { route }
 }
@@ -103,9 +112,16 @@ fn behind(shape: Shape, core: CoreFacts, client: ClientFacts) -> Route {
         (None, None) => Route::Solo(shape.target),
         (None, Some(kind)) => Route::Group(kind),
         (Some(joined), Some(kind)) if joined.includes(kind) && client.is_group_open => Route::Group(joined),
-        (Some(joined), Some(kind)) if joined.may_be_followed() && !has_events => Route::Group(kind),
+        (Some(joined), Some(kind)) if may_follow(joined, client) && !has_events => Route::Group(kind),
         (Some(_), _) => Route::Wait(WaitsFor::Replies),
     }
+}
+
+/// Whether a client's later commands may take other routes while such a group is unanswered. The other groups may lose their position
+/// in the order. One that locks keys has its place only when it commits, so following it keeps its shards open: that is worth it only for
+/// the primary's stream, which has no other connection beside it.
+pub(super) fn may_follow(kind: GroupKind, client: ClientFacts) -> bool {
+    kind == GroupKind::Fragments || (kind == GroupKind::Keys && client.is_primary)
 }
 
 /// The kind of group that a client's work joins. `None`: it needs checks that are made for one transaction at a time.
@@ -200,6 +216,9 @@ mod tests {
             (mset, CoreFacts { has_busy_script: true, ..split }, idle, solo),
             (dbsize, split, tracking, Group(ScatterRead)),
             (Task::Exec(there), split, idle, Group(Fragments)),
+            (Task::WatchedExec(there), split, idle, Group(Fragments)),
+            (Task::WatchedExec(there), events, idle, Solo(there.target)),
+            (Task::WatchedExec(there), split, in_open(Keys), waits),
             (Task::Exec(here), CoreFacts { has_all_keys: true, ..split }, idle, Solo(here.target)),
             // In a cluster.
             (mset, cluster, idle, Group(Fragments)),
@@ -211,6 +230,8 @@ mod tests {
             (set_locked, split, in_open(AllShards), Group(AllShards)),
             (set_locked, split, in_closed(Fragments), Group(Fragments)),
             (set_locked, split, in_closed(Keys), waits),
+            (set_locked, split, ClientFacts { is_primary: true, ..in_closed(Keys) }, Group(Fragments)),
+            (set_locked, split, ClientFacts { is_primary: true, ..in_closed(Scripts) }, waits),
             (set_locked, split, in_closed(Scripts), waits),
             (set_locked, events, in_closed(Fragments), waits),
             (lmove, split, in_open(Fragments), Group(Keys)),

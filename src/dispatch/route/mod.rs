@@ -69,7 +69,8 @@ impl Router<'_> {
                 if transaction.failed {
                     return Route::Local;
                 }
-                Task::Exec(self.shape_of_queue(client, transaction, uses))
+                let shape = self.shape_of_queue(client, transaction, uses);
+                if transaction.watched.is_empty() { Task::Exec(shape) } else { Task::WatchedExec(shape) }
             }
             Target::Node => Task::Node { may_overlap: self.may_overlap(command) },
             // It travels in a batch, so no kind of group has to be found.
@@ -106,7 +107,7 @@ impl Router<'_> {
         let shape = Shape { target: Target::Several, kind: Some(GroupKind::Fragments), writes: true, is_free: false };
         run.continues(client, self.core.view.hasher())
             && decide::kind_for(shape, self.core_facts(), self.client_facts()) == shape.kind
-            && joined.is_none_or(|joined| joined.kind.may_be_followed())
+            && joined.is_none_or(|joined| decide::may_follow(joined.kind, self.client_facts()))
             && !(conditions.monitored || conditions.is_draining || link.closing.has_begun())
             && self.core.view.node().clients.spanning_waiters.get() == 0
     }
@@ -191,9 +192,12 @@ impl Router<'_> {
         let mut kind = GroupKind::Fragments;
         let mut writes = false;
         let mut fills = 0;
-        let mut is_own = transaction.watched.iter().all(|(_, key)| hasher.shard_of(SlotId::of_key(key)) == own);
-        let mut is_solo =
-            !transaction.watched.is_empty() || transaction.queue.is_empty() || self.core.view.conditions().monitored;
+        let mut watched = transaction.watched.iter().map(|(_, key)| Target::One(hasher.shard_of(SlotId::of_key(key))));
+        let first_watched = watched.next();
+        // One shard can check the watched keys and run the commands, if it has them all.
+        let mut is_with_watched = watched.all(|target| Some(target) == first_watched);
+        let mut is_own = is_with_watched && first_watched.is_none_or(|target| target == Target::One(own));
+        let mut is_solo = transaction.queue.is_empty() || self.core.view.conditions().monitored;
         for (command, args) in &transaction.queue {
             let args = args.args();
             let flags = command.flags();
@@ -205,6 +209,7 @@ impl Router<'_> {
             let may_flush = matches!(command.plan, Plan::AllShards(_)) && flags.has(Flags::WRITE);
             is_solo |= matches!(command.run, Run::Node(_)) || is_denied || may_flush || keys::has_long_value(command.spec, args);
             is_own &= target == Target::One(own) && !needs_all;
+            is_with_watched &= Some(target) == first_watched;
             writes |= flags.has(Flags::WRITE) || command.is_script();
             fills += usize::from(flags.has(Flags::WRITE) && command.spec.acl.any(FILLS));
             kind = kind.max(match target {
@@ -219,6 +224,7 @@ impl Router<'_> {
         if fills > 1 && self.core.view.node().clients.spanning_waiters.any() {
             kind = kind.max(GroupKind::Keys);
         }
+        is_solo |= first_watched.is_some() && !is_with_watched;
         let is_free = is_own && self.is_next() && self.are_free(client, transaction);
         let several = if kind == GroupKind::AllShards { Target::AllShards } else { Target::Several };
         Shape { target: if is_own { Target::One(own) } else { several }, kind: (!is_solo).then_some(kind), writes, is_free }

@@ -20,6 +20,7 @@ use crate::dispatch::queue::backoff_nanos;
 use crate::dispatch::script::ScriptRunner;
 use crate::dispatch::workspace::Workspace;
 use crate::exchange::ConnectionId;
+use crate::exchange::commit::PlaceNeed;
 use crate::exchange::durability::Segment;
 use kvreplication::merge::Rank;
 use kvshard::keyspace::KeyHasher;
@@ -146,9 +147,11 @@ impl Transactions {
         let attempt = plan.attempt;
         let check_watch = plan.task.bodies().next().and_then(Body::watcher);
         let may_be_refused = plan.task.may_fail() || plan.task.kind() != Some(GroupKind::Keys);
+        let is_followed = plan.task.is_followed();
+        mesh.need_place(PlaceNeed::of(is_followed.then_some(true)));
         let rank = Rank { txn: mesh.number_txns(1), ..Rank::default() };
         for (shard, scope) in &plan.locks {
-            let acquire = Acquire { from: id, scope: scope.clone(), check_watch, may_be_refused, attempt, rank };
+            let acquire = Acquire { from: id, scope: scope.clone(), check_watch, may_be_refused, is_followed, attempt, rank };
             mesh.request(*shard, MeshRequest::Acquire(Box::new(acquire)));
         }
         mesh.expect_answers(due);

@@ -108,6 +108,11 @@ impl Task {
         matches!(self, Task::Node(task) if !matches!(task, NodeTask::Reply(..)))
     }
 
+    /// See [`Acquire::is_followed`](crate::dispatch::mesh::transfer::Acquire::is_followed).
+    pub(super) fn is_followed(&self) -> bool {
+        self.kind() == Some(GroupKind::Keys) && self.bodies().any(|body| body.caller.session.client == ClientId::PRIMARY)
+    }
+
     /// Whether the task answers BUSY if a busy script holds one of its shards. An empty transaction needs no data.
     pub(crate) fn may_fail(&self) -> bool {
         let Task::Client(body, group) = self else { return false };
