@@ -14,7 +14,7 @@
 //! index   (end, db, opens a group, command)         (end, …
 //! ```
 
-use crate::command::{Args, Spec};
+use crate::command::{Args, KeyUse, Spec, key_uses};
 use crate::reply::Reply;
 use kvheap::Account;
 
@@ -76,6 +76,24 @@ pub struct Effect<'a> {
     pub spec: Option<&'static Spec>,
     /// The owner of `resp`, if the effect is too long to be copied.
     pub shared: Option<&'a Shared>,
+}
+
+/// Finds the keys of effects, and reuses its buffers for that.
+#[derive(Default)]
+pub struct KeyFinder {
+    ranges: Vec<(u32, u32)>,
+    uses: Vec<KeyUse>,
+}
+
+impl KeyFinder {
+    pub fn keys_of<'a>(&mut self, effect: &Effect<'a>) -> impl Iterator<Item = &'a [u8]> {
+        let resp = effect.resp;
+        let args = effect.args(&mut self.ranges);
+        self.uses.clear();
+        let is_described = effect.spec.is_some_and(|spec| key_uses(spec, args, &mut self.uses).is_ok());
+        let indexes = self.uses.iter().map(|used| used.index).chain((!is_described).then_some(1));
+        indexes.filter_map(|index| self.ranges.get(index)).map(move |&(start, end)| &resp[start as usize..end as usize])
+    }
 }
 
 /// A buffer that effects are written to.

@@ -10,12 +10,12 @@
 //! The cost is a merge or sort of runs that are nearly in order, and one copy of the effects.
 
 use crate::encoded::Encoded;
+use ahash::AHashMap;
 use kvshard::ShardId;
-use kvshard::command::key_uses;
-use kvshard::effects::{Effect, Effects};
+use kvshard::effects::{Effect, Effects, KeyFinder};
 use std::cmp::Reverse;
+use std::collections::BinaryHeap;
 use std::collections::binary_heap::PeekMut;
-use std::collections::{BinaryHeap, HashMap};
 use std::ops::Range;
 
 /// How often the keys are looked at. Each pass moves the rest of a transaction behind what one of its fragments has to follow.
@@ -102,8 +102,7 @@ pub fn merge(all: &[RankedEffects]) -> Vec<Encoded> {
     let mut units = units(all, &flat);
     if !is_in_order {
         for _ in 0..PASSES_MAX {
-            follow_keys(&mut units, &flat);
-            if !join_fragments(&mut units) {
+            if !follow_keys(&mut units, &flat) || !join_fragments(&mut units) {
                 break;
             }
         }
@@ -176,37 +175,37 @@ fn units(all: &[RankedEffects], flat: &[Effect<'_>]) -> Vec<Unit> {
     units
 }
 
-/// Moves each unit behind the earlier changes of its keys. An effect without keys counts as a change of all.
-fn follow_keys(units: &mut [Unit], flat: &[Effect<'_>]) {
-    let mut last_change: HashMap<&[u8], usize> = HashMap::new();
-    let mut keys = Vec::new();
+/// Moves each unit behind the earlier changes of its keys. An effect without keys counts as a change of all. True if any has moved.
+fn follow_keys(units: &mut [Unit], flat: &[Effect<'_>]) -> bool {
+    let mut last_change: AHashMap<&[u8], usize> = AHashMap::with_capacity(flat.len());
+    let mut finder = KeyFinder::default();
+    let mut earlier = Vec::new();
     let mut last_keyless = None;
+    let mut has_moved = false;
     for at in 0..units.len() {
         if units[at].kind == RunKind::Undivided {
             continue;
         }
-        let effects = &flat[units[at].effects.clone()];
-        for effect in effects {
-            add_keys(effect, &mut keys);
-        }
-        let mut earlier = Vec::from_iter(keys.drain(..).filter_map(|key| last_change.insert(key, at)).chain(last_keyless));
-        if effects.iter().any(Effect::is_keyless) {
-            earlier.extend(last_change.drain().map(|(_, unit)| unit));
-            last_keyless = Some(at);
-        }
-        for before in earlier {
-            let (before, unit) = (&units[before], &units[at]);
-            if (before.position, before.rank) > (unit.position, unit.rank) {
-                let (post, txn, is_end, chain) = before.position;
-                units[at].position = (post, txn, is_end, chain + 1);
+        earlier.extend(last_keyless);
+        for effect in &flat[units[at].effects.clone()] {
+            earlier.extend(finder.keys_of(effect).filter_map(|key| last_change.insert(key, at)));
+            if effect.is_keyless() {
+                earlier.extend(last_change.drain().map(|(_, unit)| unit));
+                last_keyless = Some(at);
             }
         }
+        let latest = earlier.drain(..).map(|before| (units[before].position, units[before].rank)).max();
+        if let Some(((post, txn, is_end, chain), _)) = latest.filter(|latest| *latest > (units[at].position, units[at].rank)) {
+            units[at].position = (post, txn, is_end, chain + 1);
+            has_moved = true;
+        }
     }
+    has_moved
 }
 
 /// Gives all parts of a transaction the position of the last one. True if any has moved.
 fn join_fragments(units: &mut [Unit]) -> bool {
-    let mut positions: HashMap<(u64, u32), SortKey> = HashMap::new();
+    let mut positions: AHashMap<(u64, u32), SortKey> = AHashMap::new();
     for unit in units.iter().filter(|unit| unit.is_part()) {
         let last = positions.entry((unit.rank.post, unit.rank.txn)).or_default();
         *last = unit.position.max(*last);
@@ -217,19 +216,6 @@ fn join_fragments(units: &mut [Unit]) -> bool {
         has_moved |= std::mem::replace(&mut unit.position, last) != last;
     }
     has_moved
-}
-
-fn add_keys<'a>(effect: &Effect<'a>, keys: &mut Vec<&'a [u8]>) {
-    let mut ranges = Vec::new();
-    let mut uses = Vec::new();
-    let args = effect.args(&mut ranges);
-    let indexes = match effect.spec.map(|spec| key_uses(spec, args, &mut uses)) {
-        Some(Ok(())) => uses.iter().map(|used| used.index).collect(),
-        _ => vec![1],
-    };
-    keys.extend(
-        indexes.into_iter().filter_map(|index| ranges.get(index)).map(|&(start, end)| &effect.resp[start as usize..end as usize]),
-    );
 }
 
 /// Adds the effects of one command's units.
