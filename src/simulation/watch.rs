@@ -22,6 +22,9 @@ pub(crate) struct Watch {
     machine: Sentinel,
     connections: BTreeMap<ClientId, Connection>,
     ticked_ms: i64,
+    is_forced: bool,
+    /// The port of the node that the Sentinel names.
+    pub primary: u16,
     /// The port of the replica that the Sentinel has chosen to promote. `None`: it has not chosen yet.
     pub chosen: Option<u16>,
     /// Whether the Sentinel has aborted the failover, as it found no replica to promote.
@@ -39,14 +42,27 @@ struct Connection {
 impl Watch {
     /// Starts a Sentinel that monitors the node at port `primary`. [`Self::step`] then forces a failover.
     pub(crate) fn begin(primary: u16, seed: u64) -> Watch {
+        Watch { is_forced: true, ..Watch::monitor(primary, seed, &[]) }
+    }
+
+    /// Starts a Sentinel that decides by itself, with these further lines.
+    pub(crate) fn monitor(primary: u16, seed: u64, more: &[&str]) -> Watch {
         // All nodes are on one host: their ports tell them apart.
         let outside = Outside { resolve: |_| Some(IpAddr::V4(Ipv4Addr::LOCALHOST)), is_executable: |_| false };
-        let now = clock::wall_ms();
+        let now = now_ms();
         let mut machine = Sentinel::new(now, seed, 26379, String::new(), outside);
-        let lines = ["resolve-hostnames yes".to_owned(), format!("monitor m node {primary} 1")];
-        machine.configure(&lines.map(|line| Declaration::of(&line))).expect("good lines");
+        let lines = ["resolve-hostnames yes", &format!("monitor m node {primary} 1")];
+        machine.configure(&Vec::from_iter(lines.iter().chain(more).map(|line| Declaration::of(line)))).expect("good lines");
         machine.start(now, &"5e".repeat(20));
-        let mut watch = Watch { machine, connections: BTreeMap::new(), ticked_ms: 0, chosen: None, has_given_up: false };
+        let mut watch = Watch {
+            machine,
+            connections: BTreeMap::new(),
+            ticked_ms: 0,
+            is_forced: false,
+            primary,
+            chosen: None,
+            has_given_up: false,
+        };
         // Disable TILT because simulated time jumps, and hello messages because clients must not receive them.
         watch.ask(Sentinel::debug, &[b"SENTINEL", b"debug", b"tilt-trigger", NEVER_MS, b"publish-period", NEVER_MS]);
         watch
@@ -55,17 +71,17 @@ impl Watch {
     fn ask(&mut self, request: SentinelHandler, words: &[&[u8]]) -> bool {
         let (args, mut reply) = (ArgsBuf::from_slices(words), Vec::new());
         let reply = &mut kvshard::Reply::new(&mut reply, false);
-        self.machine.request(clock::wall_ms(), request, args.args(), reply).is_ok()
+        self.machine.request(now_ms(), request, args.args(), reply).is_ok()
     }
 
     /// Ticks the Sentinel when that is due, and exchanges data between it and the nodes.
     pub(crate) fn step(&mut self, worlds: &Worlds) {
-        let now = clock::wall_ms();
+        let now = now_ms();
         if now - self.ticked_ms >= TICK_MS {
             self.ticked_ms = now;
             self.machine.tick(now);
             // The Sentinel refuses the failover until it knows a replica, so retry at each tick.
-            if self.chosen.is_none() {
+            if self.is_forced && self.chosen.is_none() {
                 self.ask(Sentinel::force_failover, &[b"SENTINEL", b"failover", b"m"]);
             }
         }
@@ -118,6 +134,9 @@ impl Watch {
                 Output::Event { name, text, .. } => {
                     story::note(|| format!("the Sentinel says {name} {text}"));
                     self.has_given_up |= name.starts_with("-failover-abort");
+                    if name == "+switch-master" {
+                        self.primary = text.rsplit(' ').next().and_then(|port| port.parse().ok()).expect("a port");
+                    }
                     if name == "+selected-slave" {
                         self.chosen = text.split(' ').nth(3).and_then(|port| port.parse().ok());
                     }
@@ -145,4 +164,9 @@ impl Watch {
     pub(crate) fn end(mut self, worlds: &Worlds) {
         self.connections.keys().copied().collect::<Vec<_>>().into_iter().for_each(|id| self.close(id, worlds));
     }
+}
+
+/// The Sentinel's machine has none of the nodes' drift.
+fn now_ms() -> i64 {
+    clock::simulated::now().as_millis() as i64
 }
