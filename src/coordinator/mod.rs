@@ -28,6 +28,7 @@ use backup::Backup;
 use crossbeam_channel::{Receiver, Sender};
 use kvconfig::Config;
 use kvheap::Account;
+use kvreplication::majority::service::Service;
 use loading::{LoadError, Loaded};
 use snapshot::SaveError;
 use std::collections::VecDeque;
@@ -144,6 +145,9 @@ impl Coordinator {
 
     /// Loads the data set, and starts appending if `appendonly` is set.
     fn bring_data(&mut self, disk: &mut impl FileLayer, config: &Config, loads: bool) -> Result<(), LoadError> {
+        if config.commits_by_majority() {
+            self.node.replication.set_service(Service::Waiting, None);
+        }
         let Loaded { manifest, last_trailer, digests, found, member } = self.load(disk, config, loads)?;
         self.node.order.continue_trailers(last_trailer);
         let progress = &self.node.persistence.load;

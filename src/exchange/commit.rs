@@ -15,6 +15,7 @@
 
 use super::durability::Undurable;
 use super::peers::ToPeers;
+use super::uncommitted::WrittenKeys;
 use super::{Asker, backup::BackupOrder, coordinator::Order, replication::Replication};
 use crate::persistence::places::Trailer;
 use crate::persistence::position::LogEnd;
@@ -69,6 +70,8 @@ pub(crate) enum Notice {
 pub(crate) struct PlacePart {
     /// Empty if the node feeds no stream.
     pub effects: Vec<RankedEffects>,
+    /// With majority commit: the keys of these effects.
+    pub written: Vec<WrittenKeys>,
     pub notices: Vec<Notice>,
     pub is_open: bool,
     /// The core holds all shards, so the stream may end here even if a core is open: whatever waits comes later.
@@ -331,10 +334,12 @@ impl Places {
 
     fn feed(&mut self, last: u64, Outlets { replication, coordinator }: Outlets<'_>) {
         let mut effects = Vec::new();
+        let mut written = Vec::new();
         let mut notices = Vec::new();
         for entry in self.entries.range_mut((self.fed - self.written) as usize..(last - self.written) as usize) {
             for (core, mut part) in entry.parts.drain(..) {
                 effects.append(&mut part.effects);
+                written.append(&mut part.written);
                 notices.append(&mut part.notices);
                 self.log_ends[core] = part.log_end.or(self.log_ends[core]);
             }
@@ -348,7 +353,7 @@ impl Places {
         if has_effects {
             self.feeds += 1;
             let until = undurable.as_ref().map(Undurable::until).unwrap_or_default();
-            let feed = ToPeers::Feed { effects, ends: ends(), until, awaited: awaits_replicas.then_some(last) };
+            let feed = ToPeers::Feed { effects, written, ends: ends(), until, awaited: awaits_replicas.then_some(last) };
             self.is_relay_due |= replication.mailbox().queue(feed);
         }
         self.windows.push_back(Window { last, is_closed: last == self.closed, awaits_replicas, undurable });

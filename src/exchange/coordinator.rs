@@ -11,12 +11,12 @@ use super::functions::Functions;
 use super::persistence::{Reload, Saving};
 use super::phase::Phase;
 use super::pieces::{Flow, Piece};
-use super::replication::Tenure;
 use crate::persistence::checkpoint::Checkpoint;
 use crate::wait;
 use crossbeam_channel::{Receiver, Sender};
 use kvcluster::Export;
 use kvreplication::history::Position;
+use kvreplication::majority::tenure::Tenure;
 use kvsearch::Catalog;
 use kvshard::ShardId;
 use kvshard::codec::rdb::{CodecError, Compression, StreamNodes};
@@ -156,6 +156,8 @@ pub(crate) enum ToCore {
     TenureBegins(Tenure),
     /// Close the clients whose replies were not committed.
     TenureEnds(Tenure),
+    /// Another member has become the primary.
+    CloseSubscribers,
     /// The primary's stream ends here, possibly inside a MULTI block. For the first core.
     ForgetStream,
     /// The replication state has been published for this gathering; see

@@ -33,6 +33,7 @@ pub(crate) mod replication;
 pub(crate) mod search;
 pub(crate) mod slots;
 mod traffic;
+pub(crate) mod uncommitted;
 pub(crate) mod worker;
 
 use kvshard::ShardId;

@@ -2,6 +2,7 @@
 
 use super::Asker;
 use super::durability::{Mark, Until};
+use super::uncommitted::WrittenKeys;
 use crate::acl::User;
 use crate::persistence::position::LogEnd;
 use crossbeam_channel::{Receiver, Sender};
@@ -36,7 +37,7 @@ pub(crate) enum ToPeers {
     /// A window of the [order](super::commit), for the replication stream. This message and all later ones are held until
     /// `until` is over. `ends`: where each core's log ends with it. `awaited`: the window's
     /// last place, if replies wait until the replicas' sockets have it.
-    Feed { effects: Vec<RankedEffects>, ends: Vec<LogEnd>, until: Until, awaited: Option<u64> },
+    Feed { effects: Vec<RankedEffects>, written: Vec<WrittenKeys>, ends: Vec<LogEnd>, until: Until, awaited: Option<u64> },
     /// Replies wait until a majority has the stream so far.
     Barrier(Barrier),
     /// A log has been synced: recheck the messages that wait for an `until`.
@@ -214,7 +215,12 @@ impl ToPeers {
 
     /// Whether a core may handle the message in the thread's place.
     pub(crate) fn may_be_relayed(&self) -> bool {
-        matches!(self, ToPeers::Feed { .. } | ToPeers::Durable | ToPeers::Wait(_))
+        self.is_for_stream() || matches!(self, ToPeers::Durable | ToPeers::Wait(_))
+    }
+
+    /// Whether the message only adds commands or a barrier to the stream.
+    pub(crate) fn is_for_stream(&self) -> bool {
+        matches!(self, ToPeers::Feed { .. } | ToPeers::Barrier(_))
     }
 }
 

@@ -2,7 +2,9 @@
 
 use super::peers::{Mailbox, PeerConnection, ToPeers};
 use super::traffic::Traffic;
+use super::uncommitted::UncommittedKeys;
 use crate::observe::watchdog::Heartbeat;
+use crate::persistence::membership::DirLock;
 use crossbeam_channel::Receiver;
 use crossbeam_utils::CachePadded;
 use kvconfig::Config;
@@ -13,6 +15,8 @@ use kvreplication::failover::NO_FAILOVER;
 use kvreplication::history::{Offset, ReplId, signed};
 use kvreplication::link::Link;
 use kvreplication::link::facts::TransferFacts;
+use kvreplication::majority::service::Service;
+use kvreplication::majority::tenure::Tenure;
 use kvreplication::primary::facts::ReplicaFacts;
 use kvreplication::primary::request::Contents;
 use kvreplication::primary::{Counts, Target};
@@ -26,21 +30,6 @@ use std::time::Duration;
 
 pub(crate) const NO_MAJORITY: &str =
     "NOREPLICAS No majority of the members confirms that this server is the master (replication-commit majority).";
-
-/// Numbers the times in which the node leads with a majority.
-#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub(crate) struct Tenure(pub u32);
-
-/// What becomes of commands on data, as far as `replication-commit` decides.
-#[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
-pub(crate) enum Service {
-    #[default]
-    Async,
-    /// They run, and their replies wait for a majority.
-    Open(Tenure),
-    Waiting,
-    Refusing,
-}
 
 /// The state of replication that the cores read at any time, and the queue to [`Peers`](crate::peers::Peers).
 pub(crate) struct Replication {
@@ -64,6 +53,10 @@ pub(crate) struct Replication {
     has_online_replicas: AtomicBool,
     /// An encoded [`Service`].
     service: AtomicU64,
+    /// See [`Consensus::lease_until_ms`](kvreplication::majority::consensus::Consensus::lease_until_ms); 0: there is no lease.
+    reads_until_ms: AtomicI64,
+    pub uncommitted: Arc<UncommittedKeys>,
+    pub dir_lock: DirLock,
     /// The lines of INFO on the node's group.
     group_info: Mutex<String>,
     /// The node is in a group whose seat it has yet to get.
@@ -254,6 +247,9 @@ impl Replication {
             queued_bytes: CachePadded::default(),
             has_online_replicas: AtomicBool::new(false),
             service: AtomicU64::new(0),
+            reads_until_ms: AtomicI64::new(0),
+            uncommitted: Arc::default(),
+            dir_lock: DirLock::default(),
             group_info: Mutex::default(),
             lacks_seat: AtomicBool::new(false),
             has_started: AtomicBool::new(false),
@@ -327,17 +323,30 @@ impl Replication {
             0 => Service::Async,
             1 => Service::Waiting,
             2 => Service::Refusing,
-            open => Service::Open(Tenure((open - 3) as u32)),
+            3 => Service::Slotless,
+            open => Service::Open(Tenure((open - 4) as u32)),
         }
     }
 
-    pub(crate) fn set_service(&self, service: Service) {
+    /// Whether the leader knows without asking that it has no successor at this time, by `Node::steady_ms`.
+    #[inline]
+    pub(crate) fn has_read_lease(&self, tenure: Tenure, now_ms: impl FnOnce() -> i64) -> bool {
+        let until_ms = self.reads_until_ms.load(Ordering::SeqCst);
+        until_ms > 0 && self.service() == Service::Open(tenure) && now_ms() < until_ms
+    }
+
+    pub(crate) fn set_service(&self, service: Service, reads_until_ms: Option<i64>) {
+        let reads_until_ms = reads_until_ms.unwrap_or(0);
+        if self.reads_until_ms.load(Ordering::Relaxed) != reads_until_ms {
+            self.reads_until_ms.store(reads_until_ms, Ordering::SeqCst);
+        }
         if self.service() != service {
             let encoded = match service {
                 Service::Async => 0,
                 Service::Waiting => 1,
                 Service::Refusing => 2,
-                Service::Open(Tenure(tenure)) => u64::from(tenure) + 3,
+                Service::Slotless => 3,
+                Service::Open(Tenure(tenure)) => u64::from(tenure) + 4,
             };
             self.service.store(encoded, Ordering::Release);
         }

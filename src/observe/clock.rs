@@ -130,6 +130,16 @@ pub(crate) fn source() -> &'static str {
     "POSIX clock_gettime"
 }
 
+/// The time since the machine has started. Unlike other steady clocks, this one goes on while the machine is suspended.
+pub(crate) fn since_boot() -> Duration {
+    #[cfg(test)]
+    if simulated::is_on() {
+        return simulated::now() + simulated::AHEAD.get();
+    }
+    let time = rustix::time::clock_gettime(rustix::time::ClockId::Boottime);
+    Duration::new(time.tv_sec as u64, time.tv_nsec as u32)
+}
+
 /// Milliseconds since 1970.
 pub(crate) fn wall_ms() -> i64 {
     since_1970().as_millis() as i64

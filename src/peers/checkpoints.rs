@@ -28,8 +28,8 @@ type Files = (Option<SegmentSeq>, BaseDigest);
 pub(super) struct Checkpoints {
     /// The last checkpoint, with the files that were current then.
     last: Option<(Position, Files, Arc<Mark>)>,
-    awaited: VecDeque<(Offset, Arc<Mark>)>,
-    on_disk: Option<Offset>,
+    awaited: VecDeque<(Position, Arc<Mark>)>,
+    on_disk: Option<Position>,
     /// Whether the node was a replica, and synced every write, when these were placed.
     regime: (bool, bool),
     /// The [`ToPeers::Feed`](crate::exchange::peers::ToPeers::Feed)s so far, and the ticks since the last one.
@@ -40,7 +40,12 @@ pub(super) struct Checkpoints {
 impl Checkpoints {
     /// `None`: nothing has been synced since the data set, the role or the policy has changed.
     pub(crate) fn on_disk(&self) -> Option<Offset> {
-        self.on_disk
+        self.on_disk.map(|position| position.offset)
+    }
+
+    /// The same with its history.
+    pub(crate) fn durable(&self) -> Option<(ReplId, Offset)> {
+        self.on_disk.map(|position| (position.id, position.offset))
     }
 
     pub(crate) fn count_feed(&mut self) {
@@ -61,8 +66,8 @@ impl Checkpoints {
         }
     }
 
-    /// Notes how much of the stream is on disk. True: a further checkpoint is due.
-    pub(super) fn count_synced(&mut self, context: &Context, machine: &Replicator, is_in_group: bool) -> bool {
+    /// Notes how much of the stream is on disk. True: a further checkpoint is due. `is_needed`: a member acknowledges by them.
+    pub(super) fn count_synced(&mut self, context: &Context, machine: &Replicator, is_needed: bool) -> bool {
         let is_replica = machine.endpoint().is_replica();
         let syncs = context.config.syncs_always();
 
@@ -70,12 +75,13 @@ impl Checkpoints {
             self.reset();
         }
         while self.awaited.front().is_some_and(|(_, mark)| mark.is_synced() && context.node.persistence.is_appended()) {
-            self.on_disk = self.awaited.pop_front().map(|(offset, _)| offset);
+            let exact = self.awaited.pop_front().filter(|(_, mark)| !mark.is_inexact());
+            self.on_disk = exact.map(|(position, _)| position).or(self.on_disk);
         }
         let link = machine.endpoint().link();
         let is_asked = link.awaited_on_disk() > self.last.as_ref().map(|(position, ..)| position.offset);
         let is_due = syncs && self.awaited.is_empty() && (is_replica || self.on_disk.is_none());
-        is_asked || (is_due && is_in_group)
+        is_asked || (is_due && is_needed)
     }
 
     /// Has the logs record the present position. True: they have it, or there is none.
@@ -95,7 +101,7 @@ impl Checkpoints {
         let mark = Mark::new(context.node.cores);
         self.last = Some((position, files, mark.clone()));
         self.awaited.truncate(AWAITED_MAX - 1);
-        self.awaited.push_back((position.offset, mark.clone()));
+        self.awaited.push_back((position, mark.clone()));
         let checkpoint = Checkpoint { position, is_of_replica: machine.endpoint().is_replica(), base };
         if checkpoint.is_of_replica {
             context.to_cores.tell(ShardId::FIRST, ToCore::Mark(mark, (position.id != ReplId::NONE).then_some(checkpoint)));

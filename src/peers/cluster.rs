@@ -32,7 +32,6 @@ impl<T: Transport> Peers<T> {
         }
         outputs.into_iter().for_each(|output| self.perform_for_cluster(output));
         self.advance_search();
-        self.step_group();
     }
 
     pub(super) fn advance_search(&mut self) {

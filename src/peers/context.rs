@@ -25,7 +25,13 @@ impl Context {
     /// Sets the directive `replicaof`, for CONFIG GET and CONFIG REWRITE.
     pub(super) fn remember(&self, primary: Option<Address>) {
         self.node.set_replicaof(primary.map(|Address { host, port }| PrimaryAddress { host, port }));
-        ShardId::all(self.to_cores.cores()).for_each(|core| self.to_cores.tell(core, ToCore::Configure));
+        self.tell_cores(|| ToCore::Configure);
+    }
+
+    pub(super) fn tell_cores(&self, message: impl Fn() -> ToCore) {
+        for core in ShardId::all(self.to_cores.cores()) {
+            self.to_cores.tell(core, message());
+        }
     }
 
     pub(super) fn configured_primary(&self) -> Option<Address> {

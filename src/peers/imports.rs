@@ -47,7 +47,7 @@ impl<T: Transport> Peers<T> {
                 return self.context.reply(asking, format!("-{NO_MAJORITY}\r\n").into_bytes());
             }
             let reply = self.ask_cluster(&question);
-            return self.await_majority(Waiter::Reply(asking, reply));
+            return self.majority.await_majority(Waiter::Reply(asking, reply));
         }
         match is_order(&question, "keep") || is_order(&question, "end") {
             true => self.hold_for_acks(Held::Order(question), asking),

@@ -3,7 +3,6 @@
 use super::context::Context;
 use crate::exchange::coordinator::ToCore;
 use crate::exchange::phase::Phase;
-use crate::exchange::replication::Service;
 use crate::observe::{events, log};
 use crate::system::process;
 use kvcluster::node::CorePorts;
@@ -14,6 +13,7 @@ use kvconfig::Config;
 use kvconfig::rewrite::replace_file;
 use kvconfig::structures::{PrimaryAddress, os_reason};
 use kvconfig::values::ClusterSaving;
+use kvreplication::majority::service::Service;
 use kvshard::ShardId;
 use kvshard::keyspace::ClientId;
 use kvshard::keyspace::slot::SlotId;

@@ -5,7 +5,7 @@
 //! replication stream. It answers into their inboxes, or through [`Replication`](crate::exchange::replication::Replication), which the first core checks every turn.
 //!
 //! Each of its parts owns its state, gets the others as arguments, and never calls back. `Peers` has the order of their steps: in this
-//! file, and in [`replicas`], [`roles`], [`cluster`] and [`majority`].
+//! file, and in [`replicas`], [`roles`], [`cluster`] and [`majority`]. Each event ends with one step of the group.
 //!
 //! `Peers` has no thread, clock or sockets of its own, and never waits for another thread. Its caller (in the node the
 //! [`executor`], in a simulation the scheduler) calls
@@ -166,8 +166,13 @@ impl<T: Transport> Peers<T> {
     /// Takes the next message of the queue. It is handled at once, unless it or an earlier one has commands that are not on disk yet.
     pub(crate) fn take(&mut self, now: i64, message: ToPeers) {
         self.context.now = now;
+        // These change nothing for a leader until a majority has answered.
+        let is_for_stream = self.majority.serves() && message.is_for_stream();
         self.not_durable.push_back(message);
         self.take_durable();
+        if !is_for_stream {
+            self.step_group();
+        }
     }
 
     /// Posts the commands fed so far to the replicas. To be called when the queue is empty, so that many commands leave at once.
@@ -181,6 +186,9 @@ impl<T: Transport> Peers<T> {
         if self.machine.endpoint().primary().is_streaming() {
             self.pump_snapshot();
         }
+        if self.record_window() {
+            self.step_group();
+        }
         self.awaited.take()
     }
 
@@ -192,9 +200,11 @@ impl<T: Transport> Peers<T> {
     }
 
     fn stream_on(&mut self) {
+        let before = self.machine.endpoint().offset();
         let has_grown = self.machine.stream_on(self.context.now, &mut self.outputs);
         self.position_file.note_streamed();
         if has_grown {
+            self.note_window(before);
             replicas::fit_memory(&self.context, &mut self.machine, &mut self.outputs);
             self.perform();
             self.shutdown.move_ending(self.machine.written());
@@ -229,6 +239,7 @@ impl<T: Transport> Peers<T> {
         self.end_ack_waits();
         self.migrations.tick(now);
         self.perform_for_migrations();
+        self.step_group();
     }
 
     /// Handles messages up to the first whose commands are not on disk.
@@ -250,7 +261,7 @@ impl<T: Transport> Peers<T> {
 
     fn handle(&mut self, message: ToPeers) {
         match message {
-            ToPeers::Feed { effects, ends, until, awaited } => {
+            ToPeers::Feed { effects, written, ends, until, awaited } => {
                 let bytes = effects.iter().map(|ranked| ranked.effects.total_bytes()).sum();
                 self.context.node.replication.queued_bytes.fetch_sub(bytes, Ordering::Relaxed);
                 for merged in kvreplication::merge::merge(&effects) {
@@ -259,12 +270,16 @@ impl<T: Transport> Peers<T> {
                     self.machine.feed(merged);
                 }
                 self.checkpoints.count_feed();
-                self.position_file.note_fed(ends);
-                self.majority.note_undurable(&self.machine, until);
+                match self.majority.is_in_group() {
+                    true => self.note_fed_to_group(ends, until),
+                    false => self.position_file.note_fed(ends),
+                }
+                if !written.is_empty() {
+                    self.majority.await_majority(Waiter::Keys(written));
+                }
                 self.awaited = awaited.or(self.awaited);
             }
-            ToPeers::Barrier(barrier) => self.await_majority(Waiter::Core(barrier)),
-            ToPeers::Durable => self.step_group(),
+            ToPeers::Barrier(barrier) => self.majority.await_majority(Waiter::Core(barrier)),
             ToPeers::Rejoin(start) => self.rejoin(start.0, start.1),
             ToPeers::ProbePrimary(answer) => self.following.probe_primary(&self.context, &mut self.transport, answer),
             ToPeers::Cut { for_replicas, position } => self.cut(for_replicas, &position),
@@ -322,7 +337,7 @@ impl<T: Transport> Peers<T> {
             ToPeers::AllKeysDropped => self.all_keys_dropped(),
             ToPeers::ImportClosed(client) => self.step_cluster(|machine, _| machine.source_has_left(client)),
             ToPeers::FailImports(why) => self.step_cluster(|machine, _| machine.give_up_imports(why)),
-            ToPeers::Sleep(_) | ToPeers::Exit | ToPeers::AskSentinel { .. } => {}
+            ToPeers::Durable | ToPeers::Sleep(_) | ToPeers::Exit | ToPeers::AskSentinel { .. } => {}
         }
     }
 
@@ -356,7 +371,6 @@ impl<T: Transport> Peers<T> {
     fn settle(&mut self) {
         self.perform();
         self.look_at_disk();
-        self.step_group();
         self.shutdown.advance(&self.context, &mut self.machine, &mut self.outputs, &mut self.checkpoints);
         self.perform();
         self.waits.answer(&self.context, &self.machine);
@@ -428,7 +442,8 @@ impl<T: Transport> Peers<T> {
 
     /// Counts the checkpoints that are synced, and tells the primary. Call this when no output is left.
     fn look_at_disk(&mut self) {
-        let is_due = self.checkpoints.count_synced(&self.context, &self.machine, self.majority.is_in_group());
+        let is_due =
+            self.checkpoints.count_synced(&self.context, &self.machine, self.majority.is_in_group() && self.lacks_record());
         let on_disk = self.checkpoints.on_disk();
         let link = self.machine.endpoint().link();
         if link.is_up() && link.on_disk() != on_disk {
@@ -467,6 +482,7 @@ impl<T: Transport> Owner for Peers<T> {
         } else {
             self.fencing.closed(connection);
         }
+        self.step_group();
     }
 
     fn accepted(&mut self, now: i64, connection: ClientId, ends: &Ends) {
@@ -495,6 +511,7 @@ impl<T: Transport> Owner for Peers<T> {
         } else {
             self.fencing.received(&self.context, &mut self.transport, &self.machine, connection, bytes);
         }
+        self.step_group();
     }
 
     fn sent(&mut self, now: i64, connection: ClientId, bytes: u64) {
@@ -528,6 +545,7 @@ impl<T: Transport> Owner for Peers<T> {
         } else {
             self.fencing.closed(connection);
         }
+        self.step_group();
     }
 
     /// False while the node cannot keep up with its primary.

@@ -6,6 +6,7 @@ use crate::persistence::position::{self, LogEnd, PositionRecord, RECENT_BYTES_MA
 use kvreplication::history::Position;
 use kvreplication::replicator::Replicator;
 use std::fs::File;
+use std::io;
 
 #[derive(Default)]
 pub(super) struct PositionFile {
@@ -14,12 +15,18 @@ pub(super) struct PositionFile {
     streamed: Vec<LogEnd>,
     /// `None`: no record was written since the log was last off.
     file: Option<File>,
+    /// The file's name is on disk.
+    is_named: bool,
     last: Option<Position>,
     count: u64,
     buffer: Vec<u8>,
 }
 
 impl PositionFile {
+    pub(super) fn is_open(&self) -> bool {
+        self.file.is_some()
+    }
+
     pub(super) fn note_fed(&mut self, ends: Vec<LogEnd>) {
         self.fed = Some(ends);
     }
@@ -34,7 +41,7 @@ impl PositionFile {
     pub(super) fn record(&mut self, context: &Context, machine: &Replicator, disk: &mut dyn FileLayer) {
         let node = &context.node;
         if machine.endpoint().is_replica() || !node.persistence.is_appended() || context.config.commits_by_majority() {
-            self.file = None;
+            self.file.take_if(|_| !node.persistence.is_appended());
             self.streamed.clear();
             return;
         }
@@ -46,18 +53,64 @@ impl PositionFile {
         if before == Some(position) {
             return;
         }
-        if self.file.is_none() {
-            let stem = context.config.appendfilename.path().display().to_string();
-            self.file = disk.create(&position::path_in(context.config.appenddirname.path(), &stem)).ok();
-        }
-        let (Some(file), Some(backlog)) = (&self.file, machine.endpoint().primary().backlog()) else { return };
+        let Some(backlog) = machine.endpoint().primary().backlog() else { return };
         let from = before
             .map(|before| before.offset)
             .filter(|from| backlog.covers(*from) && position.offset.0 - from.0 <= RECENT_BYTES_MAX);
-        self.count += 1;
-        let base = node.persistence.aof().base;
-        let record = PositionRecord { count: self.count, position, base, ends: self.streamed.clone(), recent: Vec::new() };
-        let offset = record.encode(from.into_iter().flat_map(|from| backlog.since(from)), &mut self.buffer);
-        self.buffer = disk.write(file, std::mem::take(&mut self.buffer), offset).0;
+        let recent = from.into_iter().flat_map(|from| backlog.since(from));
+        let _only_for_speed = self.write(context, disk, position, self.streamed.clone(), recent);
+    }
+
+    /// Records a window of a group's leader. `syncs`: wait until that is on disk.
+    pub(super) fn record_for_group(
+        &mut self,
+        context: &Context,
+        disk: &mut dyn FileLayer,
+        position: Position,
+        ends: Vec<LogEnd>,
+        syncs: bool,
+    ) -> io::Result<()> {
+        self.write(context, disk, position, ends, std::iter::empty())?;
+        if let Some(file) = self.file.as_ref().filter(|_| syncs) {
+            // The next attempt takes the same slot.
+            disk.sync(file).inspect_err(|_| self.count -= 1)?;
+            if !self.is_named {
+                disk.sync_directory(context.config.appenddirname.path()).inspect_err(|_| self.count -= 1)?;
+                self.is_named = true;
+            }
+        }
+        Ok(())
+    }
+
+    fn write<'a>(
+        &mut self,
+        context: &Context,
+        disk: &mut dyn FileLayer,
+        position: Position,
+        ends: Vec<LogEnd>,
+        recent: impl Iterator<Item = &'a [u8]>,
+    ) -> io::Result<()> {
+        let file = match &mut self.file {
+            Some(file) => file,
+            none => {
+                let directory = context.config.appenddirname.path();
+                let file =
+                    disk.create(&position::path_in(directory, &context.config.appendfilename.path().display().to_string()))?;
+                self.is_named = false;
+                none.insert(file)
+            }
+        };
+        let record = PositionRecord {
+            count: self.count + 1,
+            position,
+            base: context.node.persistence.aof().base,
+            ends,
+            recent: Vec::new(),
+        };
+        let offset = record.encode(recent, &mut self.buffer);
+        let (buffer, written) = disk.write(file, std::mem::take(&mut self.buffer), offset);
+        self.buffer = buffer;
+        self.count += u64::from(written.is_ok());
+        written
     }
 }

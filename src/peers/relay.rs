@@ -50,7 +50,7 @@ impl<T: Transport + Send> Relay for SharedPeers<T> {
         }
         let _account = Account::Replication.enter();
         for message in self.messages.try_iter().take(self.messages.len()) {
-            if !message.may_be_relayed() {
+            if !peers.may_relay(&message) {
                 *left = Some(message);
                 return false;
             }
@@ -74,8 +74,14 @@ impl<T: Transport> Peers<T> {
         let replication = &self.context.node.replication;
         replication.mailbox().is_asleep()
             && replication.queued_bytes.load(Ordering::Relaxed) <= RELAYED_BYTES_MAX
-            && !self.majority.is_in_group()
+            && (self.majority.is_off(&self.context) || (self.majority.serves() && !self.context.config.syncs_always()))
+            && (self.position_file.is_open() || !self.context.node.persistence.is_appended())
             && !self.machine.endpoint().primary().is_streaming()
-            && self.not_durable.iter().all(ToPeers::may_be_relayed)
+            && self.not_durable.iter().all(|message| self.may_relay(message))
+    }
+
+    /// A step of the group may wait for a disk.
+    fn may_relay(&self, message: &ToPeers) -> bool {
+        message.is_for_stream() || (self.majority.is_off(&self.context) && message.may_be_relayed())
     }
 }

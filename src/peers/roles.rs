@@ -39,14 +39,15 @@ impl<T: Transport> Peers<T> {
         self.settle();
     }
 
-    /// Changes the role on the group's behalf.
-    pub(super) fn change_role(&mut self, primary: Option<Address>) {
-        if self.machine.is_changing() || self.machine.endpoint().link().primary() != primary.as_ref() {
-            if self.machine.replica_of(self.context.now, primary, &mut self.outputs).is_ok() {
-                self.following.add_order(None);
-            }
-            self.perform();
+    /// Changes the role on the group's behalf. False: there is nothing to change, or that is refused for now.
+    pub(super) fn change_role(&mut self, primary: Option<Address>) -> bool {
+        let is_due = self.machine.is_changing() || self.machine.endpoint().link().primary() != primary.as_ref();
+        let is_ordered = is_due && self.machine.replica_of(self.context.now, primary, &mut self.outputs).is_ok();
+        if is_ordered {
+            self.following.add_order(None);
         }
+        self.perform();
+        is_ordered
     }
 
     pub(super) fn replica_of(&mut self, primary: Option<PrimaryAddress>, asker: Option<Asking>) {

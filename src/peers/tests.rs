@@ -105,6 +105,7 @@ impl Script {
         self.node.replication.queued_bytes.fetch_add(effects.total_bytes(), Ordering::Relaxed);
         let runs = vec![EffectRun { end: 1, rank: Default::default(), kind: Default::default() }];
         self.take(ToPeers::Feed {
+            written: Vec::new(),
             effects: vec![RankedEffects { core: ShardId::FIRST, effects, runs }],
             ends: Vec::new(),
             until,

@@ -21,7 +21,7 @@ impl<T: Transport> Peers<T> {
         if !fits {
             self.refuse_transfer(*transfer, asking, "ERR Too many keys at once for replication-commit majority");
         } else if self.majority.serves() {
-            self.await_majority(Waiter::Transfer(transfer, asking));
+            self.majority.await_majority(Waiter::Transfer(transfer, asking));
         } else {
             self.refuse_transfer(*transfer, asking, crate::exchange::replication::NO_MAJORITY);
         }

@@ -11,6 +11,7 @@ pub(crate) mod cut;
 pub(crate) mod digests;
 pub(crate) mod disk;
 pub(crate) mod manifest;
+pub(crate) mod membership;
 pub(crate) mod places;
 pub(crate) mod position;
 pub(crate) mod rdb_input;

@@ -7,18 +7,22 @@
 //! The file is never synced, and no data depends on it. An old record is still true: replicas that are ahead of it get a full
 //! synchronization. Records take turns in two slots, so a torn one leaves its predecessor.
 //!
+//! The leader of a majority keeps the file in another way (`src/peers/majority/logged.rs`), and a start returns to its record.
+//!
 //! ```text
 //! slot    <CRC-64 of the rest> <length of the rest>    8 bytes each, little-endian
 //!         <count> <id> <offset> <db> <base seq> <base digest>{ <seq>:<bytes>:<digest>:<db>}\n<the stream's last bytes>
 //! ```
 
 use super::aof_reader::{AofItem, AofReader};
+use super::checkpoint::Latest;
 use super::digests::BaseDigest;
 use super::recovery::Contents;
 use super::spanning::SegmentSeq;
 use kvreplication::history::{Offset, Position, ReplId};
-use kvshard::Effects;
 use kvshard::codec::crc64::crc64;
+use kvshard::{Args, Effects};
+use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{Read, Write};
 use std::os::unix::fs::FileExt;
@@ -75,11 +79,13 @@ impl PositionRecord {
         self.count % 2 * SLOT_BYTES
     }
 
-    /// The newest whole record of a file.
-    pub(crate) fn read(path: &Path) -> Option<PositionRecord> {
+    /// The whole records of a file, the newest first.
+    pub(crate) fn read_all(path: &Path) -> Vec<PositionRecord> {
         let mut bytes = Vec::new();
-        File::open(path).ok()?.take(2 * SLOT_BYTES).read_to_end(&mut bytes).ok()?;
-        bytes.chunks(SLOT_BYTES as usize).filter_map(PositionRecord::decode).max_by_key(|record| record.count)
+        let _then_none = File::open(path).and_then(|file| file.take(2 * SLOT_BYTES).read_to_end(&mut bytes));
+        let mut records: Vec<_> = bytes.chunks(SLOT_BYTES as usize).filter_map(PositionRecord::decode).collect();
+        records.sort_by_key(|record| std::cmp::Reverse(record.count));
+        records
     }
 
     fn decode(slot: &[u8]) -> Option<PositionRecord> {
@@ -108,44 +114,80 @@ impl PositionRecord {
 
     /// The commands that the repaired `segments` have behind the record, as one group. `None`: the segments do not continue the record,
     /// or have more than `bytes_max` behind it.
-    pub(crate) fn commands_behind(&self, segments: &[(&Contents, &Path)], mut bytes_max: u64) -> Option<Effects> {
-        let first = self.ends.iter().map(|end| end.segment).min()?;
-        let is_listed = |end: &LogEnd| segments.iter().any(|(own, _)| own.segment == end.segment);
-        self.ends.iter().all(is_listed).then_some(())?;
+    pub(crate) fn commands_behind(&self, segments: &[(&Contents, &Path)], bytes_max: u64) -> Option<Effects> {
+        let tails = self
+            .tails(segments)
+            .filter(|tails| tails.iter().map(|tail| tail.own.bytes - tail.from.bytes).sum::<u64>() <= bytes_max)?;
         let mut commands = Effects::default();
         commands.begin();
-        for (own, path) in segments.iter().filter(|(own, _)| own.segment >= first) {
-            let end = self.ends.get(own.line.filter(|line| line.cores == self.ends.len())?.core)?;
-            let from = match own.segment.cmp(&end.segment) {
-                std::cmp::Ordering::Less => continue,
-                std::cmp::Ordering::Equal => *end,
-                std::cmp::Ordering::Greater => LogEnd { segment: own.segment, bytes: 0, digest: 0, db: 0 },
-            };
-            let len = own.bytes.checked_sub(from.bytes)?;
-            bytes_max = bytes_max.checked_sub(len)?;
-            let mut text = vec![0; len as usize];
-            File::open(path).ok()?.read_exact_at(&mut text, from.bytes).ok()?;
-            (add_commands(&text, from, &mut commands)? == own.trail.digest()).then_some(())?;
+        for tail in tails {
+            tail.read(|db, args| commands.push(db, None, args.iter()))?;
         }
         commands.end();
         Some(commands)
     }
+
+    /// How a start can return to the record. `None`: the segments do not continue it.
+    pub(crate) fn latest(&self, segments: &[(&Contents, &Path)]) -> Option<Latest> {
+        let mut latest = Latest { position: self.position, is_exact: true, is_refetchable: false, cuts: BTreeMap::new() };
+        for tail in self.tails(segments)? {
+            tail.read(|_, _| latest.is_exact = false)?;
+            let end = tail.from.bytes.max(tail.own.head_bytes);
+            latest.cuts.extend((end < tail.own.bytes).then_some((tail.own.segment, end)));
+        }
+        Some(latest)
+    }
+
+    /// `None`: a segment is missing, or ends before the record.
+    fn tails<'a>(&self, segments: &[(&'a Contents, &'a Path)]) -> Option<Vec<Tail<'a>>> {
+        let first = self.ends.iter().map(|end| end.segment).min()?;
+        let is_listed = |end: &LogEnd| segments.iter().any(|(own, _)| own.segment == end.segment);
+        self.ends.iter().all(is_listed).then_some(())?;
+        let last = self.ends.iter().map(|end| end.segment).max()?;
+        let mut tails = Vec::new();
+        for &(own, path) in segments.iter().filter(|(own, _)| own.segment >= first) {
+            // A later start may have had other cores.
+            let end = if own.segment > last { None } else { Some(*self.ends.get(own.line?.core)?) };
+            let from = match end {
+                Some(end) if own.segment < end.segment => continue,
+                Some(end) if own.segment == end.segment => Some(end).filter(|end| end.bytes <= own.bytes)?,
+                _ => LogEnd { segment: own.segment, bytes: 0, digest: 0, db: 0 },
+            };
+            tails.push(Tail { own, path, from });
+        }
+        Some(tails)
+    }
 }
 
-/// Adds the commands of `text`, which follows `from`. Returns the segment's digest with them.
-fn add_commands(text: &[u8], from: LogEnd, commands: &mut Effects) -> Option<u64> {
-    let LogEnd { mut digest, mut db, .. } = from;
-    let mut reader = AofReader::at(from.bytes);
-    reader.feed(text);
-    while let AofItem::Command(command) = reader.next().ok()? {
-        digest = crc64(digest, command.raw);
-        if command.args.is(0, "select") {
-            db = std::str::from_utf8(command.args.get(1)?).ok()?.parse().ok()?;
-        } else if !command.args.is(0, "multi") && !command.args.is(0, "exec") {
-            commands.push(db, None, command.args.iter());
+/// What a segment has behind a record.
+struct Tail<'a> {
+    own: &'a Contents,
+    path: &'a Path,
+    from: LogEnd,
+}
+
+impl Tail<'_> {
+    /// Passes each command to `take`, with its database. `None`: the segment's digest shows that it was not the record's up to there.
+    fn read(&self, mut take: impl FnMut(usize, Args<'_>)) -> Option<()> {
+        let LogEnd { mut digest, mut db, bytes, .. } = self.from;
+        let file = File::open(self.path).ok()?;
+        let mut reader = AofReader::at(bytes);
+        let mut chunk = Vec::new();
+        for at in (bytes..self.own.bytes).step_by(SLOT_BYTES as usize) {
+            chunk.resize(SLOT_BYTES.min(self.own.bytes - at) as usize, 0);
+            file.read_exact_at(&mut chunk, at).ok()?;
+            reader.feed(&chunk);
+            while let AofItem::Command(command) = reader.next().ok()? {
+                digest = crc64(digest, command.raw);
+                if command.args.is(0, "select") {
+                    db = std::str::from_utf8(command.args.get(1)?).ok()?.parse().ok()?;
+                } else if !command.args.is(0, "multi") && !command.args.is(0, "exec") {
+                    take(db, command.args);
+                }
+            }
         }
+        (digest == self.own.trail.digest()).then_some(())
     }
-    Some(digest)
 }
 
 #[cfg(test)]
@@ -169,7 +211,7 @@ mod tests {
         for (count, lost_bytes, found) in [(1, 0, 1), (2, 0, 2), (3, 1, 2)] {
             let offset = record(count, b"").encode([&b"a\nb"[..], &[count as u8]].into_iter(), &mut bytes);
             file.as_file().write_all_at(&bytes[..bytes.len() - lost_bytes], offset).expect("a write");
-            assert_eq!(PositionRecord::read(file.path()), Some(record(found, &[b'a', b'\n', b'b', found as u8])));
+            assert_eq!(PositionRecord::read_all(file.path())[0], record(found, &[b'a', b'\n', b'b', found as u8]));
         }
     }
 }

@@ -549,7 +549,9 @@ impl<K: Kernel> Runtime<K> {
     /// Adds a connection's output to the next [`Runtime::send_outputs`].
     fn add_output(&mut self, index: ConnectionId, mut bytes: Vec<u8>) {
         let core = &mut self.engine.host.core;
-        let owed = core.connections[index].link.obligations.tenure();
+        let obligations = &core.connections[index].link.obligations;
+        let owed =
+            obligations.tenure().filter(|tenure| !core.journal.is_under_lease(&core.view, &mut core.store, obligations, *tenure));
         core.connections[index].note_sending(core.view.now());
         let Connection { link, generation, .. } = &mut core.connections[index];
         link.output.count_sent(bytes.len() as u64);

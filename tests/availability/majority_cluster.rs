@@ -37,6 +37,32 @@ fn a_shard_fails_over_on_request_refuses_a_takeover_and_recovers() {
     assert_eq!(routed(&group[0], "SCARD set"), Value::Integer(2));
 }
 
+/// The steps of "Losing a host" in docs/majority.md.
+#[test]
+fn a_takeover_revives_a_cluster_that_has_lost_most_primaries() {
+    let mut group = two_shards();
+    group[JUDGE].kill();
+    group[SOURCE].kill();
+    insist(group[SOURCE + 1].port, "CLUSTER FAILOVER TAKEOVER");
+    let heir = group.leader(&[SOURCE + 1, SOURCE + 2]);
+    for node in &group.nodes[SOURCE + 1..JUDGE] {
+        ok(&mut node.client(), "CONFIG SET cluster-require-full-coverage no");
+    }
+    assert_eq!(routed(&group[heir], "INCR {b}0"), Value::Integer(2));
+}
+
+/// `redis-cli --cluster add-node` copies the functions to a new primary, before that can have replicas.
+#[test]
+fn a_primary_without_slots_takes_functions_before_its_group_has_formed() {
+    let mut group = Group::default();
+    (0..3).for_each(|_| group.add_lone(ONE, MAJORITY));
+    let library = "#!lua name=shop\nredis.register_function('one', function() return 1 end)";
+    assert_eq!(group[0].client().command(&["FUNCTION", "LOAD", library]), Value::bulk("shop"));
+    group.form_cluster(&[ALL]);
+    group.whole(ALL);
+    assert_eq!(group[1].client().run("FUNCTION LIST").items().len(), 1);
+}
+
 #[test]
 fn whole_slots_move_through_a_failover_of_the_source() {
     move_whole_slots(SOURCE);

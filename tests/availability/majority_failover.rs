@@ -120,3 +120,51 @@ fn haproxy_finds_the_new_leader() {
     insist(balancer.writes, "SET after 1");
     until("both writes are there", || ask(balancer.writes, "EXISTS before after") == Some(Value::Integer(2)));
 }
+
+#[test]
+fn members_elect_a_leader_without_a_nomination() {
+    let mut group = Group::start(&[]);
+    ok(&mut group[1].client(), "CONFIG SET replica-priority 0");
+    let written = Writer::beside(group[0].port, |_| group[0].kill());
+    assert_eq!(group.leader(&[1, 2]), 2);
+    check_written(&mut group[2].client(), written);
+}
+
+/// A Sentinel may tell the leader to follow a node that has only been the primary.
+#[test]
+fn a_group_whose_members_all_follow_finds_a_leader() {
+    let group = Group::start(&[]);
+    ok(&mut group[0].client(), "SET key 1");
+    ok(&mut group[0].client(), &format!("REPLICAOF 127.0.0.1 {}", group[1].port));
+    assert_eq!(group[group.whole(ALL)].client().run("INCR key"), Value::Integer(2));
+}
+
+#[test]
+fn a_promoted_node_that_restarts_as_a_replica_shows_no_old_value() {
+    let mut group = Group::start(&[]);
+    insist(group[1].port, "REPLICAOF NO ONE");
+    assert_eq!(group.whole(ALL), 1);
+    for line in ["SET key old", "SAVE", "SET key new"] {
+        ok(&mut group[1].client(), line);
+    }
+    group[1].kill();
+    group[1].start_again();
+    until("it shows the value", || {
+        let reply = ask(group[1].port, "GET key").filter(|reply| !reply.is_error());
+        reply.inspect(|reply| assert_eq!(*reply, Value::bulk("new"))).is_some()
+    });
+}
+
+#[test]
+fn a_deposed_primary_closes_its_subscribers() {
+    let group = Group::start(&[]);
+    let [mut on_primary, mut on_replica] = [0, 2].map(|node| group[node].client());
+    for client in [&mut on_primary, &mut on_replica] {
+        assert_eq!(client.run("SUBSCRIBE news").items().len(), 3);
+    }
+    insist(group[1].port, "REPLICAOF NO ONE");
+    assert_eq!(on_primary.read_until_closed(PATIENCE), Ok(Vec::new()));
+    group.whole(ALL);
+    group[1].client().run("PUBLISH news text");
+    assert_eq!(on_replica.message().items()[2], Value::bulk("text"));
+}

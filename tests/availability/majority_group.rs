@@ -13,6 +13,7 @@ use std::{fs, mem, thread};
 
 pub(crate) const MAJORITY: &[&str] = &["--replication-commit", "majority"];
 pub(crate) const ALWAYS: &[&str] = &["--appendonly", "yes", "--appendfsync", "always"];
+pub(crate) const LEASES: &[&str] = &["--replication-reads", "lease"];
 pub(crate) const STATE: &str = "kvcore_majority_state";
 pub(crate) const VOTER: &str = "kvcore_majority_voter";
 pub(crate) const ONLINE: &str = "kvcore_majority_online";

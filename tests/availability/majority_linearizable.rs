@@ -1,4 +1,4 @@
-//! Histories of concurrent clients are linearizable under eight faults, with Sentinels and in a cluster.
+//! Histories of concurrent clients are linearizable under eight faults: with Sentinels, with leases too, and in a cluster.
 //!
 //! Node 0 is the first primary, and nodes 1 and 2 are its replicas. The judges are three Sentinels, or two more primaries of the
 //! cluster. All listen on 127.0.0.1 but connect from other addresses, so that iptables can part them while clients reach them all.
@@ -34,6 +34,11 @@ macro_rules! fault {
             #[test]
             fn with_sentinels() {
                 $place(|| survive(Deployment::watched(MAJORITY), $steps));
+            }
+
+            #[test]
+            fn with_leases() {
+                $place(|| survive(Deployment::watched(&[MAJORITY, LEASES].concat()), $steps));
             }
 
             #[test]

@@ -275,6 +275,12 @@ fn the_places_of_format_12_open() {
 }
 
 #[test]
+fn the_leader_of_format_13_opens() {
+    check_content("format-13", "no");
+    check_content("format-13", "yes");
+}
+
+#[test]
 fn users_of_format_11_have_their_roles() {
     let directory = copy_of("format-11/acl");
     let server = Server::kvcore(2, &["--aclfile", &directory.path().join("users.acl").to_string_lossy()]);

@@ -296,6 +296,12 @@ impl Server {
         assert!(self.becomes_ready(false), "{:?} did not start again:\n{}", self.program, self.log());
     }
 
+    /// Like [`Server::start_again`], and each key takes seconds to load.
+    pub(crate) fn start_loading_slowly(&mut self) {
+        self.child = self.command.args(["--key-load-delay", "2000000"]).spawn().expect("kvcore starts");
+        assert!(self.becomes_ready(true), "{:?} did not start again:\n{}", self.program, self.log());
+    }
+
     /// Runs a kvcore in this directory that is expected to end by itself. Returns its exit code and what it printed.
     pub(crate) fn kvcore_to_its_end(dir: &Path, cores: usize, extra: &[&str]) -> (Option<i32>, String) {
         let log = File::create(dir.join("end.log")).expect("a log file");

@@ -256,6 +256,11 @@ impl Cluster {
         self.view.is_replica()
     }
 
+    /// Whether this node is a primary that has no slots.
+    pub fn is_slotless(&self) -> bool {
+        !self.is_replica() && self.view.topology.own().slots.is_empty()
+    }
+
     pub fn own_id(&self) -> NodeId {
         self.view.own_id()
     }

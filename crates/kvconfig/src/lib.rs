@@ -180,6 +180,10 @@ impl Config {
         self.replication_commit == values::ReplicationCommit::Majority
     }
 
+    pub fn reads_under_lease(&self) -> bool {
+        self.commits_by_majority() && self.replication_reads == values::ReplicationReads::Lease
+    }
+
     /// `replication-members`.
     pub fn members(&self) -> usize {
         if self.replication_members == values::ReplicationMembers::Five { 5 } else { 3 }

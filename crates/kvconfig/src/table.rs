@@ -323,6 +323,7 @@ directives! {
     replica_refuse_empty_master: bool = false, "replica-refuse-empty-master", value().own();
     replication_commit: ReplicationCommit = ReplicationCommit::Async, "replication-commit", value().own();
     replication_members: ReplicationMembers = ReplicationMembers::Three, "replication-members", value().own();
+    replication_reads: ReplicationReads = ReplicationReads::Quorum, "replication-reads", value().own();
     sentinel_fencing: bool = false, "sentinel-fencing", value().own();
     sentinel_fencing_auth: Text = Text::default(), "sentinel-fencing-auth", optional_text().sensitive().own();
 

@@ -288,6 +288,8 @@ choices! {
     ReplicationCommit { Async = "async", Majority = "majority" }
     /// The size of a group that commits by majority.
     ReplicationMembers { Three = "3", Five = "5" }
+    /// How the leader of such a group knows that a read is not stale.
+    ReplicationReads { Quorum = "quorum", Lease = "lease" }
     /// What a cluster redirect names.
     EndpointType { Ip = "ip", Hostname = "hostname", Unknown = "unknown-endpoint" }
     /// What to do when a propagated command fails on the receiving side.

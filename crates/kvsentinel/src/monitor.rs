@@ -155,7 +155,7 @@ impl Group {
         }
         let report = self.replicas.get(name).map(|replica| &replica.instance.report);
         let is_astray = report.is_some_and(|report| report.link_down_ms != 0 || report.role == Role::Primary);
-        let is_deposed = self.primary.report.term.is_some() && !self.primary.report.leads;
+        let is_deposed = self.newest_term().is_some() && !self.primary.report.leads;
         let is_failing = is_deposed || self.down.is_down || self.failover.state != State::None;
         if is_failing || is_astray { context.timing.info_period.min(1000) } else { context.timing.info_period }
     }
@@ -262,7 +262,8 @@ impl Group {
         let is_recent = context.now - report.at_ms < context.timing.info_period * 2;
         report.role == Role::Primary
             && !self.primary.down.is_down
-            && (report.leads || report.term.is_none())
+            // A member that loads its files shows no term yet.
+            && self.newest_term().is_none_or(|newest| report.leads && report.term == Some(newest))
             && !self.down.is_down
             && is_recent
     }

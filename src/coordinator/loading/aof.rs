@@ -22,6 +22,7 @@ use crate::persistence::manifest::{Entry, Manifest, store};
 use crate::persistence::segment::Line;
 use kvconfig::Config;
 use kvconfig::structures::os_reason;
+use kvreplication::majority::saved::Saved;
 use kvshard::keyspace::load::LoadRules;
 use std::io;
 use std::os::unix::ffi::OsStrExt;
@@ -74,7 +75,12 @@ pub(super) fn manifest_at(path: &Path) -> Result<Manifest, LoadError> {
 
 impl Coordinator {
     /// Loads the files in the manifest, or a plain append-only file from before Redis 7.
-    pub(super) fn load_append_only(&self, disk: &mut impl FileLayer, to: LoadTo) -> Result<Loaded, LoadError> {
+    pub(super) fn load_append_only(
+        &self,
+        disk: &mut impl FileLayer,
+        to: LoadTo,
+        saved: Option<Saved>,
+    ) -> Result<Loaded, LoadError> {
         let config = self.node.current_config();
         let place = AofLocation::of(&config);
         let manifest = upgraded(disk, &place, manifest(&config)?)?;
@@ -86,7 +92,7 @@ impl Coordinator {
             }
         }
         let has_files = manifest.load_order().next().is_some();
-        let member = (to == LoadTo::Shards).then(|| resumption::membership(disk, &self.node, &config, has_files)).flatten();
+        let member = resumption::membership(disk, &self.node, saved, has_files);
         if !has_files && to == LoadTo::Shards {
             return Ok(Loaded { manifest, ..Loaded::default() });
         }

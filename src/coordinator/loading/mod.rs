@@ -93,19 +93,22 @@ impl Coordinator {
     /// Loads the data set according to `config`, the startup configuration. `loads` is set if there was something to load at
     /// startup; the cores are then running.
     pub(super) fn load(&self, disk: &mut impl FileLayer, config: &Config, loads: bool) -> Result<Loaded, LoadError> {
+        let saved = resumption::claim_directory(disk, &self.node, config)?;
         leftovers::remove(disk, Path::new("."));
         if let Some(preload) = Preload::parse(&config.preload_file) {
-            return self.preload(disk, config, preload);
+            self.preload(disk, config, preload)?;
+            // The node's record of its group is about other data.
+            return Ok(Loaded { member: resumption::membership(disk, &self.node, saved, false), ..Loaded::default() });
         }
         if config.appendonly {
-            let loaded = self.load_append_only(disk, LoadTo::Shards)?;
+            let loaded = self.load_append_only(disk, LoadTo::Shards, saved)?;
             ignored::warn(config, &loaded.manifest);
             ignored::keep_snapshot(disk, config, &loaded.manifest)?;
             return Ok(loaded);
         }
         let manifest = aof::manifest(config)?;
         ignored::warn(config, &manifest);
-        let member = resumption::membership(disk, &self.node, config, loads);
+        let member = resumption::membership(disk, &self.node, saved, loads);
         if !loads {
             return Ok(Loaded { manifest, ..Loaded::default() });
         }
@@ -146,7 +149,7 @@ impl Coordinator {
         // After a full synchronization or `appendonly yes`, the files hold a former data set until the new base is complete.
         let loaded = match self.node.current_config().appendonly && !self.node.persistence.is_appended() {
             true => Err(LoadError::Fatal("DEBUG LOADAOF is refused: the AOF has no base of this data set yet".to_owned())),
-            false => self.load_append_only(disk, LoadTo::EmptiedShards),
+            false => self.load_append_only(disk, LoadTo::EmptiedShards, None),
         };
         match &loaded {
             Ok(_) => log::warning("Append Only File loaded by DEBUG LOADAOF"),

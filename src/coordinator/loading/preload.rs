@@ -5,7 +5,7 @@
 
 use super::aof::{AofLocation, manifest_at, total_bytes};
 use super::repair::verify;
-use super::{LoadError, Loaded, Session, fatal, resumption};
+use super::{LoadError, Session, fatal};
 use crate::coordinator::Coordinator;
 use crate::exchange::coordinator::LoadTo;
 use crate::observe::log;
@@ -18,7 +18,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 
 impl Coordinator {
-    pub(super) fn preload(&self, disk: &mut impl FileLayer, config: &Config, preload: Preload<'_>) -> Result<Loaded, LoadError> {
+    pub(super) fn preload(&self, disk: &mut impl FileLayer, config: &Config, preload: Preload<'_>) -> Result<(), LoadError> {
         let (Preload::Rdb(path) | Preload::Aof(path)) = preload;
         if !path.is_file() {
             return fatal(format!("Fatal error: preload-file names {}, which is no file", path.display()));
@@ -34,9 +34,7 @@ impl Coordinator {
             "DB loaded from {}. Remove preload-file before the next start, or that will go back to the same data.",
             path.display()
         ));
-        // The node's record of its group is about other data.
-        let member = resumption::membership(disk, &self.node, config, false);
-        Ok(Loaded { member, ..Loaded::default() })
+        Ok(())
     }
 
     /// `path` is a manifest or a single file.

@@ -27,7 +27,7 @@ use crate::exchange::peers::Resumption;
 use crate::observe::watchdog::{self, Importance};
 use crate::observe::{clock, log};
 use crate::persistence::aof_reader::{AofItem, AofReader, Corrupt, End};
-use crate::persistence::checkpoint::{self, PROMOTED};
+use crate::persistence::checkpoint::{self, Latest, PROMOTED};
 use crate::persistence::cut::{cut_off, without_zeros};
 use crate::persistence::digests::BaseDigest;
 use crate::persistence::disk::FileLayer;
@@ -106,7 +106,14 @@ pub(super) fn repair(
         .filter(|base| base.name.ends_with(b".rdb"))
         .and_then(|base| rdb::position_of(&base.path(&place.directory)));
     let base_digest = manifest.base().map(|base| BaseDigest::of(base.seq, &base.path(&place.directory))).unwrap_or_default();
-    let mut latest = checkpoint::latest((base, base_digest), &contents, &recovery);
+    let paths: Vec<_> = subjects.iter().map(|subject| &*subject.path).collect();
+    let of_leader = member
+        .and_then(|_| resumption::of_leader(place, base_digest, &contents, &paths))
+        // The rule for crashes must not cut below that position.
+        .map(|latest| Latest { is_exact: latest.is_exact && recovery.cuts.is_empty(), ..latest });
+    let of_checkpoint = checkpoint::latest((base, base_digest), &contents, &recovery);
+    let mut latest = of_leader.into_iter().chain(of_checkpoint).max_by_key(|latest| latest.position.offset);
+    let estimate = resumption::estimate(latest.as_ref(), &contents);
     if let Some(latest) = latest.as_mut().filter(|latest| !latest.is_exact && resumption::rewinds(node, config, member, latest)) {
         log::notice(&format!(
             "The AOF goes back to its checkpoint at replication offset {}. The master sends the rest again.",
@@ -142,7 +149,6 @@ pub(super) fn repair(
     {
         append(disk, last, PROMOTED.to_vec())?;
     }
-    let last_offset = latest.as_ref().map(|latest| latest.position.offset).unwrap_or_default();
     let exact = latest.filter(|latest| latest.is_exact).map(|latest| latest.position);
     let last_trailer = places::last_trailer(&contents, &recovery.cuts);
     for (own, entry) in contents.iter_mut().zip(manifest.incremental()) {
@@ -150,12 +156,11 @@ pub(super) fn repair(
             *own = survey(node, place, entry)?.contents;
         }
     }
-    let paths: Vec<_> = subjects.iter().map(|subject| &*subject.path).collect();
     let after_crash = || resumption::after_crash(config, place, base_digest, &contents, &paths);
     Ok(Repaired {
         last_trailer,
         digests: contents.iter().map(|own| (own.segment, own.trail.digest())).collect(),
-        found: Found { exact, last_offset, is_append_only: true },
+        found: Found { exact, estimate, is_append_only: true },
         resumption: if node.replication.is_replica() { None } else { exact.map(Into::into).or_else(after_crash) },
     })
 }

@@ -3,18 +3,24 @@
 //! Commands run and release their keys at once. Only the last step of a reply waits, on the core that has the socket. Whatever a
 //! reply shows has its place before, so a barrier that goes through the order comes behind it.
 //!
+//! Under a lease, a reply needs no barrier if it shows no [uncommitted key](crate::exchange::uncommitted).
+//!
 //! A *tenure* is a time in which the node leads and has a majority. A command whose tenure ends before its commit may or may not
 //! count. No reply can say that, so its connection is closed.
 
 use super::Journal;
 use crate::core::connection::{Connection, Stall};
 use crate::core::connections::Connections;
+use crate::core::link::obligations::Obligations;
 use crate::core::store::Store;
 use crate::core::view::CoreView;
 use crate::exchange::ConnectionId;
 use crate::exchange::peers::{Barrier, ToPeers};
-use crate::exchange::replication::{Service, Tenure};
+use crate::exchange::uncommitted::{KeyBucket, WrittenKeys};
+use kvreplication::majority::service::Service;
+use kvreplication::majority::tenure::Tenure;
 use kvshard::Flags;
+use kvshard::effects::{Effects, KeyFinder};
 use std::collections::VecDeque;
 
 #[derive(Default)]
@@ -54,6 +60,23 @@ impl Journal {
         self.tickets.issued
     }
 
+    /// Whether a connection's complete replies may leave without a barrier. The keys are looked at first: they are let go when a tenure ends.
+    #[inline]
+    pub(crate) fn is_under_lease(
+        &mut self,
+        view: &CoreView,
+        store: &mut Store,
+        obligations: &Obligations,
+        tenure: Tenure,
+    ) -> bool {
+        let node = view.node();
+        view.config().reads_under_lease() && {
+            self.seal(view, store);
+            !node.replication.uncommitted.has_any(obligations.shown_keys())
+                && node.replication.has_read_lease(tenure, || node.steady_ms())
+        }
+    }
+
     fn new_barrier(&mut self, view: &CoreView) -> Barrier {
         self.tickets.issued += 1;
         self.tickets.is_last_valid = true;
@@ -61,12 +84,34 @@ impl Journal {
     }
 }
 
+/// Counts the keys of effects that are on their way to a majority. Call this before anything can show them.
+pub(crate) fn count_uncommitted(view: &CoreView, effects: &Effects) -> Option<WrittenKeys> {
+    let is_wanted = view.config().commits_by_majority() && !effects.is_empty();
+    // This core may learn of the directive after another one has the lease.
+    let buckets = || view.config().reads_under_lease().then(|| buckets_of(effects, !view.hasher().links().is_empty())).flatten();
+    is_wanted.then(|| view.node().replication.uncommitted.add(buckets()))
+}
+
+/// `None`: an effect changes keys that it does not name.
+fn buckets_of(effects: &Effects, has_links: bool) -> Option<Vec<KeyBucket>> {
+    let mut finder = KeyFinder::default();
+    let mut buckets = Vec::with_capacity(effects.len());
+    for effect in effects.iter() {
+        if effect.is_keyless() || (has_links && effect.spec.is_none_or(|spec| spec.linking.is_some())) {
+            return None;
+        }
+        buckets.extend(finder.keys_of(&effect).map(KeyBucket::of));
+    }
+    Some(buckets)
+}
+
 impl Connections {
-    /// Notes that a client's next reply shows data. False: the client is closed, as it takes this replica for the primary.
-    pub(crate) fn admit_to_data(&mut self, view: &CoreView, index: ConnectionId) -> bool {
+    /// Notes that a client's next reply shows data: these `keys` or, with `None`, any. False: the client is closed, as it takes this replica
+    /// for the primary.
+    pub(crate) fn admit_to_data(&mut self, view: &CoreView, index: ConnectionId, keys: Option<&[KeyBucket]>) -> bool {
         let obligations = &mut self[index].link.obligations;
         if let Service::Open(tenure) = view.conditions().service {
-            obligations.owe_commit(tenure);
+            obligations.owe_commit(tenure, keys);
             obligations.note_served();
         } else if obligations.was_served() && view.conditions().redirects && view.config().commits_by_majority() {
             self.close(index, true);
@@ -84,13 +129,20 @@ impl Connections {
             (has_begun || connection.link.output.awaits_replies()) && is_on_data
         };
         for index in self.clients_with(is_under_way) {
-            self[index].link.obligations.owe_commit(tenure);
+            self[index].link.obligations.owe_commit(tenure, None);
         }
     }
 
     /// Closes the clients that await replies of a tenure. Refresh the conditions first, so that no further command joins it.
     pub(crate) fn end_tenure(&mut self, tenure: Tenure) {
         for index in self.clients_with(|connection| connection.link.obligations.tenure().is_some_and(|owed| owed <= tenure)) {
+            self.close(index, false);
+        }
+    }
+
+    /// Subscribers send nothing, so nothing else would tell them that this node is no longer the primary.
+    pub(crate) fn close_subscribers(&mut self) {
+        for index in self.clients_with(|connection| connection.client.is_subscribed()) {
             self.close(index, false);
         }
     }

@@ -1,6 +1,7 @@
 //! A core's part of the next [place](crate::exchange::commit): its effects with their ranks, on their way to the log and the order.
 
 use super::Journal;
+use super::commit::count_uncommitted;
 use crate::core::store::Store;
 use crate::core::view::CoreView;
 use crate::exchange::Asker;
@@ -99,6 +100,7 @@ impl Journal {
         }
         if !ranked.effects.is_empty() {
             view.node().replication.queued_bytes.fetch_add(ranked.effects.total_bytes(), Ordering::Relaxed);
+            self.feed.part.written.extend(count_uncommitted(view, &ranked.effects));
             self.feed.part.effects.push(ranked);
         }
     }

@@ -5,7 +5,7 @@
 mod closing;
 mod input;
 mod meter;
-mod obligations;
+pub(crate) mod obligations;
 mod output;
 mod placement;
 mod socket;

@@ -1,7 +1,11 @@
 //! What a connection's unsent replies depend on: the Sentinels' lease, a majority of the members, a disk that works.
 
 use super::Output;
-use crate::exchange::replication::Tenure;
+use crate::exchange::uncommitted::KeyBucket;
+use kvreplication::majority::tenure::Tenure;
+
+/// With more keys in its unsent replies, a connection counts as showing all.
+const SHOWN_KEYS_MAX: usize = 1024;
 
 #[derive(Default)]
 pub(crate) struct Obligations {
@@ -13,6 +17,9 @@ pub(crate) struct Obligations {
     may_have_written: bool,
     /// The tenure of the oldest command on data whose reply has not left.
     tenure: Option<Tenure>,
+    /// The keys that those replies show, unless they may show any.
+    shown_keys: Vec<KeyBucket>,
+    shows_any_key: bool,
     /// The client has had this node as the leader of a majority, so it expects no stale reads.
     was_served: bool,
 }
@@ -49,10 +56,20 @@ impl Obligations {
         self.may_have_written
     }
 
-    /// Makes the replies wait for a majority, in this tenure unless they belong to an older one.
+    /// Makes the replies wait for a majority, in this tenure unless they belong to an older one. `keys`: what the next one shows; `None`: any.
     #[inline]
-    pub(crate) fn owe_commit(&mut self, tenure: Tenure) {
+    pub(crate) fn owe_commit(&mut self, tenure: Tenure, keys: Option<&[KeyBucket]>) {
         self.tenure.get_or_insert(tenure);
+        match keys.filter(|keys| self.shown_keys.len() + keys.len() <= SHOWN_KEYS_MAX) {
+            Some(keys) => self.shown_keys.extend_from_slice(keys),
+            None => self.shows_any_key = true,
+        }
+    }
+
+    /// `None`: the unsent replies may show any key.
+    #[inline]
+    pub(crate) fn shown_keys(&self) -> Option<&[KeyBucket]> {
+        (!self.shows_any_key).then_some(&self.shown_keys)
     }
 
     #[inline]
@@ -86,6 +103,8 @@ impl Obligations {
         }
         if !is_running && !output.awaits_replies() && output.sendable() == 0 {
             self.tenure = None;
+            self.shown_keys.clear();
+            self.shows_any_key = false;
         }
         self.may_have_written &= owes_replies || output.is_held();
     }

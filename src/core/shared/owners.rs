@@ -3,7 +3,7 @@
 use super::Gauge;
 use crate::acl::{self, Users};
 use crate::core::diagnosis::timeline::Timeline;
-use crate::observe::clock::Moment;
+use crate::observe::clock;
 use crate::observe::cpu::CpuTime;
 use crate::observe::memory::Peak;
 use crate::observe::slowlog::REASONS;
@@ -102,7 +102,8 @@ impl Clients {
 /// What INFO says of the process.
 pub(crate) struct Process {
     run_id: String,
-    started: Moment,
+    /// By [`clock::since_boot`].
+    started: Duration,
     /// The fields of the section `sentinel`. Empty in a node with data.
     sentinel_info: Mutex<String>,
     pub cores_on_epoll: Gauge,
@@ -113,7 +114,7 @@ pub(crate) struct Process {
 impl Process {
     pub(crate) fn new(run_id: String) -> Process {
         let (sentinel_info, cores_on_epoll, migrate_sockets) = Default::default();
-        Process { run_id, started: Moment::now(), sentinel_info, cores_on_epoll, migrate_sockets }
+        Process { run_id, started: clock::since_boot(), sentinel_info, cores_on_epoll, migrate_sockets }
     }
 
     pub(crate) fn run_id(&self) -> &str {
@@ -121,7 +122,7 @@ impl Process {
     }
 
     pub(crate) fn uptime(&self) -> Duration {
-        self.started.elapsed()
+        clock::since_boot().saturating_sub(self.started)
     }
 
     pub(crate) fn sentinel_info(&self) -> String {

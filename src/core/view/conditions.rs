@@ -3,11 +3,11 @@
 use super::CoreView;
 use crate::core::session::Session;
 use crate::exchange::phase::Phase;
-use crate::exchange::replication::Service;
 use crate::observe::memory;
 use kvconfig::structures::os_reason;
 use kvconfig::values::AppendFsync;
 use kvheap::{Account, budget};
+use kvreplication::majority::service::Service;
 use kvshard::Error;
 use std::sync::atomic::Ordering;
 

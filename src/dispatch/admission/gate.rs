@@ -8,6 +8,7 @@ use crate::commands::persistence::LOADING;
 use crate::core::client::{Special, Transaction};
 use crate::core::connection::Connection;
 use crate::core::connections::Connections;
+use crate::core::registry::Plan;
 use crate::core::registry::Registered;
 use crate::core::shared::Node;
 use crate::core::view::CoreView;
@@ -15,8 +16,10 @@ use crate::core::view::conditions::Conditions;
 use crate::dispatch::keys;
 use crate::exchange::ConnectionId;
 use crate::exchange::phase::Phase;
-use crate::exchange::replication::{NO_MAJORITY, Service};
+use crate::exchange::replication::NO_MAJORITY;
+use crate::exchange::uncommitted::KeyBucket;
 use kvreplication::failover::NO_FAILOVER;
+use kvreplication::majority::service::Service;
 use kvshard::command::KeyAccess;
 use kvshard::error::until_nul;
 use kvshard::shard::READ_ONLY;
@@ -160,11 +163,14 @@ pub(crate) fn check(connection: &Connection, command: &'static Registered, args:
     }
     let any = |flags| runs_any(connection, command, flags);
     let all = |flag| runs_while(connection, command, flag);
-    if matches!(node.service, Service::Waiting | Service::Refusing)
-        && !node.phase.hides_data()
-        && runs_on_data(connection, command)
-    {
-        return if node.service == Service::Waiting { Verdict::Soon } else { Verdict::Refuse(Error::Text(NO_MAJORITY)) };
+    let lacks_majority = match node.service {
+        Service::Async | Service::Open(_) => false,
+        Service::Waiting | Service::Refusing => true,
+        // The node has just got a slot, if a command with keys comes so far.
+        Service::Slotless => runs(connection, command, |command| !command.spec.keys.is_empty()),
+    };
+    if lacks_majority && !node.phase.hides_data() && runs_on_data(connection, command) {
+        return if node.service == Service::Refusing { Verdict::Refuse(Error::Text(NO_MAJORITY)) } else { Verdict::Soon };
     }
     let client = &connection.client;
     if node.redirects && client.follows_redirects {
@@ -225,6 +231,32 @@ pub(crate) fn may_add_data(connection: &Connection, command: &'static Registered
 /// Whether a client's command, or one that EXEC would run, reads or changes the data set.
 pub(crate) fn runs_on_data(connection: &Connection, command: &'static Registered) -> bool {
     !connection.client.special.has(Special::LOADER) && runs(connection, command, Registered::is_on_data)
+}
+
+/// Whether the command, or all that EXEC would run, only reads the keys that it names. These are then in `buckets`.
+pub(crate) fn names_what_it_reads(
+    connection: &Connection,
+    command: &'static Registered,
+    args: Args<'_>,
+    buckets: &mut Vec<KeyBucket>,
+) -> bool {
+    buckets.clear();
+    let mut add = |command: &'static Registered, args: Args<'_>| {
+        let is_read = command.flags().has(Flags::READONLY) && !command.is_script() && command.spec.linking.is_none();
+        match command.plan {
+            _ if !is_read || keys::is_about_all(command, args) => return false,
+            Plan::OneKey(at) => buckets.extend(args.get(at).map(KeyBucket::of)),
+            Plan::Keys => buckets.extend(command.keys(args).into_iter().map(KeyBucket::of)),
+            Plan::AllShards(_) | Plan::Cursor | Plan::Node => return false,
+        }
+        true
+    };
+    match connection.client.transaction.as_deref().filter(|_| command.flags().has(Flags::RUNS_QUEUE)) {
+        Some(Transaction { queue, watched, .. }) => {
+            watched.is_empty() && queue.iter().all(|(command, args)| add(command, args.args()))
+        }
+        None => add(command, args),
+    }
 }
 
 /// Like [`runs_any`], for EVAL, FCALL and their like, whose flags do not tell whether they will write.

@@ -22,11 +22,12 @@ use crate::dispatch::upkeep::evict::Evictor;
 use crate::dispatch::upkeep::{evict, spill};
 use crate::dispatch::{Engine, publish};
 use crate::exchange::ConnectionId;
-use crate::exchange::replication::{NO_MAJORITY, Service};
+use crate::exchange::replication::NO_MAJORITY;
 use bytes::Bytes;
 use kvcluster::slot_map::{NOT_YET, is_ask};
 use kvheap::Account;
 use kvprotocol::ProtocolError;
+use kvreplication::majority::service::Service;
 use kvshard::command::KeyUse;
 use kvshard::{Args, Change, Error, Flags};
 
@@ -298,8 +299,8 @@ impl Engine {
                 return false;
             }
             Service::Refusing => self.redirect(index, command, &Error::Text(NO_MAJORITY)),
-            Service::Async | Service::Open(_) => {
-                self.host.core.connections.admit_to_data(&self.host.core.view, index);
+            Service::Async | Service::Slotless | Service::Open(_) => {
+                self.host.core.connections.admit_to_data(&self.host.core.view, index, None);
                 self.redirect(index, command, ask);
             }
         }
@@ -381,11 +382,12 @@ impl Engine {
                     gate::note_write(&core.view, &mut core.connections, index, command);
                 }
                 let is_watched = core.view.conditions().service != Service::Async || core.view.config().commits_by_majority();
-                if is_watched
-                    && gate::runs_on_data(&core.connections[index], command)
-                    && !core.connections.admit_to_data(&core.view, index)
-                {
-                    return Some(true);
+                if is_watched && gate::runs_on_data(&core.connections[index], command) {
+                    let is_named = core.view.config().reads_under_lease()
+                        && gate::names_what_it_reads(&core.connections[index], command, args, &mut self.read_keys);
+                    if !core.connections.admit_to_data(&core.view, index, is_named.then_some(&self.read_keys)) {
+                        return Some(true);
+                    }
                 }
                 let (bound, args) = core.connections[index].client.bind(command, args)?;
                 return Some(self.start_admitted(index, bound, args.args(), key, &mut Vec::new()));

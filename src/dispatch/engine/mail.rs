@@ -226,6 +226,7 @@ impl Engine {
                     core.refresh_conditions();
                     core.connections.end_tenure(tenure);
                 }
+                ToCore::CloseSubscribers => core.connections.close_subscribers(),
                 ToCore::ForgetStream => self.applier.forget(core, mesh, &mut self.blocked),
                 ToCore::Connect { socket, peer, local } => {
                     clients::adopt_monitor(&core.view, &mut core.connections, &mut core.counters, mesh, socket, peer, local)

@@ -38,6 +38,7 @@ use crate::dispatch::script::ScriptRunner;
 use crate::dispatch::txn::task::NodeTask;
 use crate::dispatch::txn::{Transactions, Wake};
 use crate::exchange::ConnectionId;
+use crate::exchange::uncommitted::KeyBucket;
 use pipeline::Pipeline;
 use std::os::fd::OwnedFd;
 
@@ -60,6 +61,8 @@ pub(crate) struct Engine {
     pipeline: Pipeline,
     /// The command that is being started is the last that its connection has sent so far.
     is_last_input: bool,
+    /// The keys of the read that is being admitted.
+    read_keys: Vec<KeyBucket>,
     /// Replies of node commands are written here before they go to their connection, and dropped replies are.
     reply: Vec<u8>,
     /// When the warning about an HTTP client was last logged, and when the files of TLS were last looked at; milliseconds since 1970.
@@ -88,6 +91,7 @@ impl Engine {
             cluster,
             switcher: Switcher::default(),
             is_last_input: false,
+            read_keys: Vec::new(),
             announcements: Announcements::default(),
             pipeline,
             reply,

@@ -154,6 +154,7 @@ impl Engine {
             announcements: _,
             pipeline: _,
             is_last_input: _,
+            read_keys: _,
             reply: _,
             http_warned_ms: _,
             certificates_seen_ms: _,

@@ -133,6 +133,9 @@ impl Host {
 
     /// Removes a client's watches from the shards of these keys.
     pub(crate) fn forget_watched(&mut self, client: ClientId, watched: &[(usize, Box<[u8]>)]) {
+        if watched.is_empty() {
+            return;
+        }
         #[cfg(test)]
         crate::core::trace::tell(crate::core::trace::Event::Unwatched { client });
         let mut shards: Vec<ShardId> = watched

@@ -136,8 +136,9 @@ impl Host {
             }
             MeshRequest::Job { target, needs, job } => self.run_job_or_queue(target, needs, job),
             MeshRequest::Tell(job) => self.run_job(None, &job),
-            MeshRequest::Record(rank, effects) => {
-                self.core.journal.add_transaction(&self.core.view, &mut self.core.store, rank, &effects)
+            MeshRequest::Record(rank, effects, written) => {
+                self.core.journal.add_transaction(&self.core.view, &mut self.core.store, rank, &effects);
+                drop(written);
             }
             MeshRequest::Mark(mark, checkpoint) => {
                 self.core.journal.mark_at_marker(mark, checkpoint.map(|checkpoint| *checkpoint))

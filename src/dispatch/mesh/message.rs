@@ -13,6 +13,7 @@ use crate::core::tracking::Invalidation;
 use crate::exchange::ConnectionId;
 use crate::exchange::commit::Marker;
 use crate::exchange::durability::Mark;
+use crate::exchange::uncommitted::WrittenKeys;
 use crate::observe::slowlog::SlowEntry;
 use crate::persistence::checkpoint::Checkpoint;
 use kvreplication::merge::Rank;
@@ -51,7 +52,7 @@ pub(crate) enum MeshRequest {
     /// The sender has consumed so many more bytes of this core's replies.
     Consumed(usize),
     /// A core's message to itself, ahead of a transaction's releases: the transaction's effects for the replication stream.
-    Record(Rank, Arc<Effects>),
+    Record(Rank, Arc<Effects>, Option<Box<WrittenKeys>>),
     /// The log is to get a mark at the end of this place.
     Mark(Arc<Mark>, Option<Box<Checkpoint>>),
     /// Ends the work of a place.

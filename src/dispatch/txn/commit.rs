@@ -5,6 +5,7 @@
 //! come behind the transaction, and the replies wait for its place.
 
 use super::{Transaction, Transactions};
+use crate::core::journal::commit::count_uncommitted;
 use crate::dispatch::host::Host;
 use crate::dispatch::log::effects::Recorded;
 use crate::dispatch::log::effects::TxnLog;
@@ -65,7 +66,11 @@ impl Transactions {
         let is_posted =
             switches_logs || host.core.journal.has_barrier() || (has_changes && releases.iter().any(|(shard, _)| *shard != own));
         match whole {
-            Some(whole) if is_posted => host.mesh.request(own, MeshRequest::Record(rank, whole)),
+            Some(whole) if is_posted => {
+                // Other shards may show the changes before this core has read its message.
+                let written = count_uncommitted(&host.core.view, &whole).map(Box::new);
+                host.mesh.request(own, MeshRequest::Record(rank, whole, written));
+            }
             Some(whole) => host.core.journal.add_transaction(&host.core.view, &mut host.core.store, rank, &whole),
             None => {}
         }

@@ -8,7 +8,8 @@ use crate::peers::sentinel::act;
 use crate::peers::transport::{Ends, Purpose, Transport, ip_of};
 use crate::peers::{Asking, Peers};
 use kvmachine::Address;
-use kvreplication::link::Input;
+use kvreplication::majority::channels::STARTING;
+
 use kvreplication::majority::group::Group;
 use kvreplication::majority::wire::Message;
 use kvshard::keyspace::ClientId;
@@ -17,42 +18,34 @@ use std::sync::atomic::Ordering;
 const MODE_IS_OFF: &str = "replication-commit is not majority on this node";
 
 impl<T: Transport> Peers<T> {
-    /// Sends the acknowledgement and the messages that are due.
+    /// Sends the messages and replies that are due.
     pub(super) fn talk(&mut self) {
-        if !self.majority.store_status(&self.context, self.disk.as_mut(), &self.machine, &self.checkpoints) {
-            return;
+        let majority = &mut self.majority;
+        for asking in std::mem::take(&mut majority.askers) {
+            let message = majority.consensus.speaking().ok_or("this node can't store its state");
+            self.context.reply(asking, reply_to_member(message.and_then(|group| group.message().ok_or(MODE_IS_OFF))));
         }
-        let Some(group) = &self.majority.group else { return };
-        let news = group.news();
-        if let Some(ack) = group.member().ack().filter(|ack| self.machine.endpoint().link().owes(*ack)) {
-            self.machine.step_link(self.context.now, Input::Vouch(ack), &mut self.outputs);
-            self.perform();
+        let Some(news) = majority.consensus.speaking().map(Group::news) else { return };
+        if majority.told.replace(news) != Some(news) {
+            majority.channels.note_news();
+            majority.keep_channels(&self.context, &mut self.transport);
         }
-        if self.majority.told.replace(news) != Some(news) {
-            self.majority.channels.note_news();
-            self.majority.keep_channels(&self.context, &mut self.transport);
-        }
-        self.majority.channels.send(self.context.node.steady_ms(), || self.majority.group.as_ref()?.message());
-        self.majority.perform_for_channels(&mut self.transport);
+        majority.channels.send(self.context.node.steady_ms(), || majority.consensus.speaking()?.message());
+        majority.perform_for_channels(&mut self.transport);
     }
 
     fn hear(&mut self, message: Message, dialed: Option<&Address>) -> Result<(), &'static str> {
-        let heard = self.majority.admit(&self.context, &message)?.hear(self.context.node.steady_ms(), message, dialed);
-        self.settle();
-        heard
+        self.majority.admit(&self.context, &message)?;
+        self.majority.consensus.hear(self.context.node.steady_ms(), message, dialed)
     }
 
     /// REPLCONF MEMBER.
     pub(in crate::peers) fn answer_member(&mut self, MemberRequest { message, local_ip }: MemberRequest, asking: Asking) {
         self.majority.learn_address(&self.context, local_ip);
-        let answer = self.hear(message, None).and_then(|()| {
-            match self.majority.store_status(&self.context, self.disk.as_mut(), &self.machine, &self.checkpoints) {
-                true => self.majority.group.as_ref().and_then(Group::message).map(|own| own.to_string()).ok_or(MODE_IS_OFF),
-                false => Err("this node can't store its state"),
-            }
-        });
-        let reply = answer.map_or_else(|why| format!("-ERR {why}\r\n"), |text| format!("${}\r\n{text}\r\n", text.len()));
-        self.context.reply(asking, reply.into_bytes());
+        match self.hear(message, None) {
+            Ok(()) => self.majority.askers.push(asking),
+            Err(why) => self.context.reply(asking, reply_to_member(Err(why))),
+        }
     }
 
     pub(in crate::peers) fn member_connected(&mut self, connection: ClientId, connected: Result<Ends, String>) {
@@ -63,13 +56,12 @@ impl<T: Transport> Peers<T> {
                 self.majority.learn_address(&self.context, ip_of(&ends.local));
             }
             Err(_) => {
-                if let Some((group, address)) = self.majority.group.as_mut().zip(channels.address_of(connection)) {
-                    group.note_refused(address);
+                if let Some(address) = channels.address_of(connection) {
+                    self.majority.consensus.note_refused(address);
                 }
                 channels.closed(connection);
             }
         }
-        self.settle();
     }
 
     pub(in crate::peers) fn member_said(&mut self, connection: ClientId, bytes: &[u8]) {
@@ -81,15 +73,14 @@ impl<T: Transport> Peers<T> {
                 }
             }
             Some(Err(why)) => log::warning(&format!("{address} takes no part in this node's group. It says: {why}")),
-            None => self.talk(),
+            None => {}
         }
     }
 }
 
 impl Majority {
     pub(super) fn keep_channels(&mut self, context: &Context, transport: &mut impl Transport) {
-        let group = self.group.as_ref().filter(|_| context.config.commits_by_majority() || self.is_in_group());
-        let contacts = group.map(Group::contacts).unwrap_or_default();
+        let contacts = self.wanted_group(context).map(Group::contacts).unwrap_or_default();
         self.channels.keep(context.node.steady_ms(), contacts, || context.node.clients.new_id());
         self.perform_for_channels(transport);
     }
@@ -102,7 +93,7 @@ impl Majority {
     pub(super) fn own_address(&self, context: &Context, local_ip: String) -> Address {
         let config = &context.config;
         let announced = [&config.replica_announce_ip, &config.cluster_announce_ip].into_iter().find(|host| !host.is_empty());
-        let known = self.group.as_ref().and_then(Group::address).map(|address| address.host.clone());
+        let known = self.consensus.group().and_then(Group::address).map(|address| address.host.clone());
         let host = announced.map(|host| String::from_utf8_lossy(host).into_owned()).or(known).unwrap_or(local_ip);
         let in_cluster = if config.tls_replication { config.cluster_announce_tls_port } else { config.cluster_announce_port };
         let port = [config.replica_announce_port, in_cluster].into_iter().find(|port| *port > 0);
@@ -114,13 +105,13 @@ impl Majority {
 
     fn learn_address(&mut self, context: &Context, local_ip: String) {
         let address = self.own_address(context, local_ip);
-        self.group.iter_mut().for_each(|group| group.set_address(address.clone()));
+        self.consensus.set_address(address);
     }
 
-    /// The group, if it may hear this message.
-    fn admit(&mut self, context: &Context, message: &Message) -> Result<&mut Group, &'static str> {
+    /// Whether the group may hear this message.
+    fn admit(&self, context: &Context, message: &Message) -> Result<(), &'static str> {
         let is_wanted = context.config.commits_by_majority();
-        let group = self.group.as_mut().ok_or(if is_wanted { "this node is still starting" } else { MODE_IS_OFF })?;
+        let group = self.consensus.group().ok_or(if is_wanted { STARTING } else { MODE_IS_OFF })?;
         let own = group.status();
         let roster = &message.status.roster;
         let is_outdated = roster.group == own.roster.group && roster.rank() <= own.roster.rank();
@@ -136,7 +127,7 @@ impl Majority {
                 return Err("this master has data of its own, which the group's would replace");
             }
         }
-        Ok(group)
+        Ok(())
     }
 
     pub(in crate::peers) fn is_to_member(&self, connection: ClientId) -> bool {
@@ -146,5 +137,12 @@ impl Majority {
     pub(in crate::peers) fn member_closed(&mut self, context: &Context, transport: &mut impl Transport, connection: ClientId) {
         self.channels.closed(connection);
         self.keep_channels(context, transport);
+    }
+}
+
+fn reply_to_member(message: Result<Message, &str>) -> Vec<u8> {
+    match message.map(|message| message.to_string()) {
+        Ok(text) => format!("${}\r\n{text}\r\n", text.len()).into_bytes(),
+        Err(why) => format!("-ERR {why}\r\n").into_bytes(),
     }
 }

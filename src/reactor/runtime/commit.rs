@@ -2,8 +2,8 @@
 
 use super::{OUTPUTS_MAX, Runtime, is_of};
 use crate::exchange::ConnectionId;
-use crate::exchange::replication::Tenure;
 use crate::reactor::{Kernel, Output};
+use kvreplication::majority::tenure::Tenure;
 
 pub(crate) struct Uncommitted {
     pub ticket: u64,

@@ -8,10 +8,10 @@ use crate::core::io_queue::Io;
 use crate::dispatch::host::Host;
 use crate::dispatch::upkeep::evict;
 use crate::exchange::commit::PlaceNeed;
-use crate::exchange::replication::Service;
 use crate::reactor::Kernel;
 use crate::reactor::idle::Purpose;
 use crate::wait;
+use kvreplication::majority::service::Service;
 use kvshard::ShardId;
 use std::time::Duration;
 
@@ -114,7 +114,7 @@ impl<K: Kernel> Runtime<K> {
         self.engine.host.send_invalidations();
         let written = self.engine.host.core.journal.log.writes();
         let core = &mut self.engine.host.core;
-        if core.view.conditions().service != Service::Async
+        if !matches!(core.view.conditions().service, Service::Async | Service::Slotless)
             && core.connections.io.has(Io::Flush)
             && core.journal.need(&core.store, Default::default()) == PlaceNeed::Writes
         {

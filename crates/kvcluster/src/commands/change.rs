@@ -198,12 +198,14 @@ impl Cluster {
         if !is_forced && self.view.progress().has_skipped_writes {
             return Err(Error::Text("ERR This replica has skipped writes, please use CLUSTER FAILOVER FORCE"));
         }
-        if takes_over && self.view.is_in_group() {
+        if takes_over && self.view.is_in_group() && self.view.reaches_quorum() {
             return Err(Error::Text(
-                "ERR TAKEOVER is not allowed with replication-commit majority, please use CLUSTER FAILOVER FORCE",
+                "ERR TAKEOVER is not allowed with replication-commit majority while most primaries are reachable, please use CLUSTER FAILOVER FORCE",
             ));
         }
-        if takes_over {
+        if takes_over && self.view.is_in_group() {
+            self.failover.begin_recovery(&self.view, &mut self.bus, &mut self.out, primary);
+        } else if takes_over {
             self.out.log(Level::Warning, "Taking over the master (user request).".to_owned());
             self.view.bump_epoch(&mut self.out);
             self.failover.replace_primary(&mut self.view, &mut self.bus, &mut self.transits, &mut self.out);

@@ -31,7 +31,7 @@ pub(super) struct Manual {
     pause_offset: Option<u64>,
     /// On the replica: the election may start.
     can_start: bool,
-    /// On the replica: FAILOVER RECOVER, which asks no other shard.
+    /// On the replica: FAILOVER RECOVER or TAKEOVER in a group, which ask no other shard.
     pub needs_no_votes: bool,
 }
 
@@ -117,7 +117,7 @@ impl Failover {
         }
     }
 
-    /// FAILOVER RECOVER.
+    /// Takes the primary's place as soon as the members have elected this node.
     pub(crate) fn begin_recovery(&mut self, view: &View, bus: &mut Bus, out: &mut Outbox, primary: NodeKey) {
         self.begin_manually(view, bus, out, primary, true);
         self.manual.needs_no_votes = true;

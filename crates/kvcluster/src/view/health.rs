@@ -32,12 +32,16 @@ impl View {
         self.health.size / 2 + 1
     }
 
+    pub(crate) fn reaches_quorum(&self) -> bool {
+        let unreachable = Flags::SUSPECTED.with(Flags::FAILED);
+        self.topology.iter().filter(|(_, node)| node.is_voter() && !node.flags.any(unreachable)).count() >= self.quorum()
+    }
+
     pub(crate) fn update_health(&mut self, out: &mut Outbox) {
         let now = self.now;
-        let with_slots = || self.topology.iter().filter(|(_, node)| node.is_voter());
-        self.health.size = with_slots().count();
+        self.health.size = self.topology.iter().filter(|(_, node)| node.is_voter()).count();
         self.health.has_suspects = self.topology.iter().any(|(_, node)| node.flags.any(Flags::SUSPECTED));
-        let is_reachable = with_slots().filter(|(_, node)| !node.flags.any(Flags::SUSPECTED.with(Flags::FAILED))).count();
+
         let since_ms = *self.health.since_ms.get_or_insert(now);
         let is_primary = self.topology.own().is_primary();
         // Nobody could have replaced a node that knows no other one.
@@ -45,7 +49,7 @@ impl View {
         if is_primary && !self.health.is_up && now - since_ms < starts_ms {
             return;
         }
-        let is_among_majority = is_reachable >= self.quorum();
+        let is_among_majority = self.reaches_quorum();
         if !is_among_majority {
             self.health.minority_ms = now;
         }

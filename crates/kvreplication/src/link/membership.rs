@@ -36,7 +36,7 @@ impl Link {
     pub(super) fn vouch(&mut self, ack: Ack, out: &mut Vec<Output>) {
         if self.owes(ack) {
             self.membership.sent = Some((ack, self.membership.round));
-            let word = format!("{}:{}:{}:{}", ack.id.0, ack.term, ack.offset, self.membership.round);
+            let word = format!("{}:{}:{}:{}:{}", ack.id.0, ack.term, ack.offset, self.membership.round, u8::from(ack.promises));
             out.push(Output::Send(handshake::command(&[
                 b"REPLCONF",
                 b"ACK",

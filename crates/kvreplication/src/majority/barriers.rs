@@ -8,7 +8,7 @@ use crate::history::Offset;
 use std::collections::VecDeque;
 
 /// How far a leader is, or a majority with it.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub struct Watermark {
     pub offset: Offset,
     pub round: u64,
@@ -16,6 +16,7 @@ pub struct Watermark {
     pub slots: u64,
 }
 
+#[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct Barriers<T> {
     /// Barriers behind commands that are not in the stream yet.
     arrived: Vec<T>,
@@ -43,6 +44,7 @@ impl<T> Barriers<T> {
 
     /// Sets what the arrivals wait for. The round is 0 if the stream has just grown.
     pub fn place(&mut self, needed: Watermark) {
+        assert!(self.waiting.back().is_none_or(|(last, _)| last.offset <= needed.offset), "a leader's stream only grows");
         self.waiting.extend(self.arrived.drain(..).map(|waiter| (needed, waiter)));
     }
 

@@ -12,6 +12,9 @@ const PERIOD_MS: i64 = 250;
 const RETRY_MS: i64 = 50;
 const TIMEOUT_MS: i64 = 2000;
 
+/// The error of a node that has yet to load its files.
+pub const STARTING: &str = "this node is still starting";
+
 #[derive(Default)]
 pub struct Channels {
     all: Vec<Channel>,
@@ -28,6 +31,8 @@ struct Channel {
     received: Vec<u8>,
     /// The error of the last reply, so that it is reported once.
     refusal: Option<String>,
+    /// The last reply on this connection was [`STARTING`].
+    is_starting: bool,
 }
 
 impl Channels {
@@ -37,6 +42,11 @@ impl Channels {
 
     pub fn address_of(&self, connection: ClientId) -> Option<&Address> {
         self.all.iter().find(|channel| channel.connection == Some(connection)).map(|channel| &channel.to)
+    }
+
+    /// A node that is there, and cannot say yet what data it has.
+    pub fn starting(&self) -> Option<&Address> {
+        self.all.iter().find(|channel| channel.is_starting).map(|channel| &channel.to)
     }
 
     /// Keeps connections to exactly these nodes.
@@ -54,6 +64,7 @@ impl Channels {
                     has_news: true,
                     received: Vec::new(),
                     refusal: None,
+                    is_starting: false,
                 });
             }
         }
@@ -64,6 +75,7 @@ impl Channels {
                 self.actions.push(Action::Connect { connection, to: channel.to.clone() });
                 channel.asked_ms = now;
                 channel.received = Vec::new();
+                channel.is_starting = false;
             }
         }
     }
@@ -103,6 +115,7 @@ impl Channels {
     pub fn closed(&mut self, connection: ClientId) {
         if let Some(channel) = self.find(connection) {
             channel.connection = None;
+            channel.is_starting = false;
             channel.is_busy = true;
         }
     }
@@ -120,6 +133,7 @@ impl Channels {
         };
         channel.received = Vec::new();
         let refusal = outcome.as_ref().and_then(|outcome| outcome.as_ref().err()).cloned();
+        channel.is_starting = refusal.as_ref().is_some_and(|why| why.ends_with(STARTING));
         // The connection then times out, and the next one has the passwords of that time.
         channel.is_busy = refusal.as_ref().is_some_and(|why| why.starts_with("NOAUTH") || why.starts_with("WRONGPASS"));
         let outcome = outcome?;

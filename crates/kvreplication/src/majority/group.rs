@@ -1,15 +1,19 @@
 //! A node's conduct in its group: when it campaigns, whom it follows, and whom it seats as a leader.
 //!
-//! The group does not detect failures for itself. Sentinel, the cluster or an operator *nominates* a node by making it the primary.
-//! The nominee campaigns until it leads, or learns that another node does. Time is in milliseconds of a steady clock.
+//! Sentinel, the cluster or an operator *nominates* a node by making it the primary. Outside a cluster, members that are left without a
+//! leader nominate themselves. The nominee campaigns until it leads, or learns that another node does. Time is in milliseconds of a steady
+//! clock.
 
+mod fitness;
 mod info;
 mod seating;
 
+use super::lease::PROMISE_MS;
 use super::member::{Ack, Member, Phase, Source, Status};
 use super::roster::MemberId;
 use super::wire::Message;
 use crate::history::{Offset, ReplId};
+use fitness::Fitness;
 use kvmachine::Address;
 use kvshard::random::Random;
 use std::collections::BTreeMap;
@@ -21,8 +25,9 @@ const REMEMBERED_MS: i64 = 10_000;
 pub const CHALLENGE_MS: i64 = 3000;
 /// The time that a candidate has. The next one waits up to half as long more.
 const ELECTION_MS: i64 = 800;
-/// A candidate waits so long for exact logs. An estimated one costs all others a full synchronization.
-const EXACT_LOGS_MS: i64 = 400;
+/// Members without a leader leave the choice to the Sentinels for so long. Then they nominate themselves, this far apart.
+const NOMINATION_MS: i64 = 2500;
+const TURN_MS: i64 = 500;
 /// The most other nodes that are remembered.
 const PEERS_MAX: usize = 64;
 /// [`Message::shard`] outside a cluster.
@@ -41,6 +46,12 @@ pub struct Local {
     /// See [`Member::observe`].
     pub end: Option<(ReplId, Offset)>,
     pub kept: Option<Offset>,
+    /// The node refuses writes because of its disk.
+    pub has_disk_error: bool,
+    /// The link to the primary is up.
+    pub is_linked: bool,
+    /// The configuration lets the node become the primary without an operator.
+    pub may_stand: bool,
     /// The shards act as a primary's, and feed the stream.
     pub is_primary: bool,
     /// The node is a cluster's replica that wants to replace its primary.
@@ -61,11 +72,18 @@ pub struct Group {
     primary_id: Option<MemberId>,
     successor: Option<MemberId>,
     now: i64,
+    began_ms: i64,
     challenges_until: i64,
     term_began: i64,
     next_campaign: i64,
     /// When the group last had a leader, or this node could not have replaced it.
     led_ms: i64,
+    promised_until: i64,
+    fitness: Fitness,
+    /// As a follower: since its link came up, the node has had all that the leader had committed.
+    is_current: bool,
+    /// This process has been current, or has seen that there is no leader to catch up with.
+    has_arrived: bool,
     random: Random,
 }
 
@@ -81,11 +99,39 @@ impl Group {
             primary_id: None,
             successor: None,
             now,
+            began_ms: now,
             challenges_until: now,
             term_began: now,
             next_campaign: now,
             led_ms: now,
+            promised_until: now,
+            fitness: Fitness::new(now),
+            is_current: false,
+            has_arrived: false,
         }
+    }
+
+    /// After a restart. The clock has begun at 0 with the process.
+    pub fn restarted(now: i64, status: Status, shard: String, primary: Option<Address>) -> Group {
+        Group { member: Member::restarted(status.clone()), promised_until: PROMISE_MS, ..Group::new(now, status, shard, primary) }
+    }
+
+    pub(super) fn member_mut(&mut self) -> &mut Member {
+        &mut self.member
+    }
+
+    /// See [`Member::promise`].
+    pub(super) fn promise(&mut self, now: i64) {
+        self.member.promise();
+        self.promised_until = now + PROMISE_MS;
+    }
+
+    /// The primary that a member shows while it has none.
+    pub fn stand_in(&self) -> &Address {
+        let Status { id, vote, roster, .. } = self.status();
+        let seat =
+            roster.seats.iter().max_by_key(|(other, at)| (*other != id, Some(*at) != self.address(), Some(**other) == *vote));
+        self.primary().unwrap_or_else(|| seat.expect("a group has a seat").1)
     }
 
     pub fn member(&self) -> &Member {
@@ -142,7 +188,9 @@ impl Group {
     /// Differs whenever the others should get a message at once.
     pub fn news(&self) -> News {
         let Status { id, term, vote, phase, log, roster } = self.status();
-        News(*id, *term, *vote, *phase, (log.term, log.history), roster.rank(), self.successor, self.has_leader())
+        // A member whose promise has ended gets the candidate's request again in the reply.
+        let flags = [self.has_leader(), self.member.has_promised(), log.is_unfit];
+        News(*id, *term, *vote, *phase, (log.term, log.history), roster.rank(), self.successor, flags)
     }
 
     /// The nodes to which this one sends its messages.
@@ -216,9 +264,12 @@ impl Group {
         self.successor = local.successor.filter(|_| self.status().leads());
         self.forget_peers(|_, peer| now - peer.heard_ms > REMEMBERED_MS);
         self.member.observe(local.end, local.kept);
-        if !self.is_leaderless() {
-            self.led_ms = now;
+        if now >= self.promised_until {
+            self.member.end_promise();
         }
+        self.fitness.watch(now, &local);
+        self.member.note_unfit(self.fitness.has_failed(now) || !local.may_stand);
+        self.watch_leader(local.is_linked);
         let may_lead = self.primary.is_none() && local.is_primary && local.end.is_some();
         if !self.status().has_group() {
             local.size.filter(|_| may_lead).into_iter().for_each(|size| self.found_if_complete(size));
@@ -226,18 +277,22 @@ impl Group {
         if !self.status().has_group() {
             return;
         }
-        let is_nominated = self.primary.is_none() || local.challenges;
+        if self.shard == NO_SHARD && local.may_stand && local.size.is_some() && self.is_turn_to_stand() {
+            self.primary = None;
+            self.primary_id = None;
+        }
+        let is_nominated = (self.primary.is_none() || local.challenges) && !self.gives_way();
         if self.status().phase == Phase::Follower {
             let challenges = local.challenges || now < self.challenges_until;
             if !challenges && self.shard == NO_SHARD {
                 self.follow_leader();
             }
-            if (self.primary.is_none() || local.challenges) && self.may_campaign(challenges) {
+            if (self.primary.is_none() || local.challenges) && !self.gives_way() && self.may_campaign(challenges) {
                 self.member.campaign();
                 self.begin_term();
             }
         }
-        self.member.count_votes(now - self.term_began >= EXACT_LOGS_MS);
+        self.member.count_votes();
         match self.status().phase {
             Phase::Follower => {}
             _ if !is_nominated => self.member.resign(),
@@ -255,6 +310,45 @@ impl Group {
             },
             Phase::Candidate | Phase::Fetching | Phase::Elected => {}
         }
+    }
+
+    fn watch_leader(&mut self, is_linked: bool) {
+        if !self.is_leaderless() {
+            self.led_ms = self.now;
+        }
+        let leader = self.member.source().and_then(|leader| self.online(leader.id));
+        let has_commit = |ack: Ack| self.is_current || leader.is_some_and(|leader| ack.offset >= leader.commit);
+        self.is_current = is_linked && self.member.ack().is_some_and(has_commit);
+        self.has_arrived |= self.is_current || self.status().leads() || self.is_leaderless();
+    }
+
+    pub(super) fn is_current(&self) -> bool {
+        self.is_current
+    }
+
+    /// Whether the node is a voter that has nothing to catch up with. `is_hiding`: it shows no data yet.
+    pub(super) fn is_ready(&self, is_hiding: bool) -> bool {
+        let is_in_step = match self.status().phase {
+            Phase::Follower if self.peers_online().any(|peer| peer.has_leader) => self.is_current && !is_hiding,
+            _ => self.has_arrived,
+        };
+        self.status().is_voter() && is_in_step
+    }
+
+    /// The members with the newest logs go first, which spares the winner a fetch.
+    fn is_turn_to_stand(&self) -> bool {
+        let own = self.status();
+        let goes_first =
+            |other: &Status| other.is_voter() && !other.log.is_unfit && (other.log.rank(), other.id) > (own.log.rank(), own.id);
+        let turn = || self.peers_online().filter(|peer| goes_first(&peer.status)).count() as i64;
+        own.is_voter() && own.phase == Phase::Follower && self.leaderless_ms() >= NOMINATION_MS + turn() * TURN_MS
+    }
+
+    /// Whether the node's disk fails, and the others can do without it.
+    fn gives_way(&self) -> bool {
+        self.fitness.has_failed(self.now)
+            && self.status().roster.has_quorum(|id| self.online(id).is_some())
+            && self.peers_online().any(|peer| peer.status.is_voter() && !peer.status.log.is_unfit)
     }
 
     fn begin_term(&mut self) {
@@ -285,9 +379,9 @@ impl Group {
             Phase::Candidate | Phase::Elected => !challenges && self.now - self.term_began < ELECTION_MS,
             Phase::Follower | Phase::Leader { .. } => peer.has_leader && !challenges,
         };
-        let mut current =
-            self.peers.keys().filter_map(|id| self.online(*id)).filter(|peer| peer.status.term == self.status().term);
-        self.now >= self.next_campaign && self.reaches_quorum() && !current.any(is_busy)
+        let mut current = self.peers_online().filter(|peer| peer.status.term == self.status().term);
+        let is_due = self.now >= self.next_campaign && (challenges || !self.member.has_promised());
+        is_due && self.reaches_quorum() && !current.any(is_busy)
     }
 
     /// For how long this node has reached a majority in which nobody has a leader.
@@ -295,9 +389,13 @@ impl Group {
         self.now - self.led_ms
     }
 
-    fn is_leaderless(&self) -> bool {
-        let mut online = self.peers.keys().filter_map(|id| self.online(*id));
-        !self.status().leads() && !online.any(|peer| peer.has_leader) && self.status().has_group() && self.reaches_quorum()
+    pub(super) fn is_leaderless(&self) -> bool {
+        let status = self.status();
+        !status.leads()
+            && status.has_group()
+            && !self.has_leader()
+            && !self.peers_online().any(|peer| peer.has_leader)
+            && self.reaches_quorum()
     }
 
     pub fn reaches_quorum(&self) -> bool {
@@ -323,6 +421,10 @@ impl Group {
         id == self.status().id || self.online(id).is_some()
     }
 
+    fn peers_online(&self) -> impl Iterator<Item = &Message> {
+        self.peers.keys().filter_map(|id| self.online(*id))
+    }
+
     fn online(&self, id: MemberId) -> Option<&Message> {
         self.peers.get(&id).filter(|peer| self.now - peer.heard_ms < ONLINE_MS).map(|peer| &peer.message)
     }
@@ -340,4 +442,4 @@ impl Group {
 
 /// See [`Group::news`].
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub struct News(MemberId, u64, Option<MemberId>, Phase, (u64, Option<ReplId>), (u64, u64), Option<MemberId>, bool);
+pub struct News(MemberId, u64, Option<MemberId>, Phase, (u64, Option<ReplId>), (u64, u64), Option<MemberId>, [bool; 3]);

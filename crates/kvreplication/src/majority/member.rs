@@ -38,8 +38,8 @@ pub struct Log {
     pub offset: Offset,
     /// `None`: the data is incomplete. The member still votes, but nobody can fetch from it.
     pub history: Option<ReplId>,
-    /// `offset` is only an upper bound: the member has crashed as a leader.
-    pub is_estimate: bool,
+    /// The member's disk fails, or its configuration keeps it from leading. Safety does not depend on this.
+    pub is_unfit: bool,
 }
 
 impl Log {
@@ -93,6 +93,22 @@ pub struct Ack {
     pub id: MemberId,
     pub term: u64,
     pub offset: Offset,
+    /// The member has just made a [`Promise`].
+    pub promises: bool,
+}
+
+/// A follower's word to elect no other leader for a while, on which its leader's [lease](super::lease) rests.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+pub struct Promise {
+    /// With its term. `None`: the member has restarted, and does not know to whom it has promised.
+    pub leader: Option<(MemberId, u64)>,
+}
+
+impl Promise {
+    fn is_released_by(self, other: &Status) -> bool {
+        let has_resigned = |term| other.term == term && other.log.term == term && other.phase == Phase::Follower;
+        self.leader.is_some_and(|(id, term)| other.id == id && (other.term > term || has_resigned(term)))
+    }
 }
 
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
@@ -101,6 +117,7 @@ pub struct Member {
     /// The part of the log that the member may acknowledge.
     kept: Option<Offset>,
     source: Option<Source>,
+    promise: Option<Promise>,
     /// As a candidate: the logs of the others that have voted for it.
     votes: BTreeMap<MemberId, Log>,
     /// As a leader: what the others have reported in this term.
@@ -118,12 +135,18 @@ impl Member {
             status: Status { phase: Phase::Follower, ..status },
             kept: None,
             source: None,
+            promise: None,
             votes: BTreeMap::new(),
             acked: BTreeMap::new(),
             rosters: BTreeMap::new(),
             commit: None,
             inherited: Offset(0),
         }
+    }
+
+    /// A member after a restart. Its last process may have made a promise.
+    pub fn restarted(status: Status) -> Member {
+        Member { promise: status.is_voter().then_some(Promise { leader: None }), ..Member::new(status) }
     }
 
     pub fn status(&self) -> &Status {
@@ -139,7 +162,25 @@ impl Member {
     pub fn ack(&self) -> Option<Ack> {
         let Status { id, term, phase, .. } = self.status;
         let offset = self.kept.filter(|_| phase == Phase::Follower && self.has_caught_up())?;
-        Some(Ack { id, term, offset })
+        Some(Ack { id, term, offset, promises: false })
+    }
+
+    /// Promises the leader to elect no other, until [`Member::end_promise`] or until that leader has stepped down.
+    pub fn promise(&mut self) {
+        let leader = self.source.filter(|_| self.ack().is_some()).expect("a promise goes with an acknowledgement");
+        self.promise = Some(Promise { leader: Some((leader.id, self.status.term)) });
+    }
+
+    pub fn has_promised(&self) -> bool {
+        self.promise.is_some()
+    }
+
+    pub fn end_promise(&mut self) {
+        self.promise = None;
+    }
+
+    pub fn note_unfit(&mut self, is_unfit: bool) {
+        self.status.log.is_unfit = is_unfit;
     }
 
     fn has_caught_up(&self) -> bool {
@@ -151,7 +192,6 @@ impl Member {
         let log = &mut self.status.log;
         match end {
             Some((history, offset)) => {
-                log.is_estimate &= log.history == Some(history);
                 log.history = Some(history);
                 log.offset = offset;
             }
@@ -168,6 +208,7 @@ impl Member {
             }
             self.status = Status { log: Log { term: 0, ..self.status.log }, ..Status::new(self.status.id) };
         }
+        self.promise.take_if(|promise| promise.is_released_by(other));
         if other.roster.rank() > self.status.roster.rank() {
             self.status.roster = other.roster.clone();
             if self.status.phase != Phase::Follower || !other.has_group() {
@@ -189,7 +230,7 @@ impl Member {
                 self.resign();
                 self.source = other.log.history.map(|history| Source { id: other.id, history, offset: start });
             }
-            (Phase::Follower, Phase::Candidate) if other.roster.rank() == self.status.roster.rank() => {
+            (Phase::Follower, Phase::Candidate) if other.roster.rank() == self.status.roster.rank() && !self.has_promised() => {
                 self.status.vote.get_or_insert(other.id);
             }
             (Phase::Candidate, _) if other.vote == Some(self.status.id) => _ = self.votes.insert(other.id, other.log),
@@ -208,7 +249,7 @@ impl Member {
 
     /// Becomes a follower without a leader.
     pub fn resign(&mut self) {
-        *self = Member { kept: self.kept, ..Member::new(self.status.clone()) };
+        *self = Member { kept: self.kept, promise: self.promise, ..Member::new(self.status.clone()) };
     }
 
     pub fn campaign(&mut self) {
@@ -218,10 +259,10 @@ impl Member {
     }
 
     /// Chooses a log that is as new as those of a quorum of voters, if there is one.
-    pub fn count_votes(&mut self, takes_estimate: bool) {
-        let Status { id: own, phase: Phase::Candidate, roster, .. } = &self.status else { return };
+    pub fn count_votes(&mut self) {
+        let (Status { id: own, phase: Phase::Candidate, roster, .. }, None) = (&self.status, self.promise) else { return };
         let log_of = |id| if id == *own { Some(&self.status.log) } else { self.votes.get(&id) };
-        let is_usable = |log: &Log| log.term > 0 && log.history.is_some() && (takes_estimate || !log.is_estimate);
+        let is_usable = |log: &Log| log.term > 0 && log.history.is_some();
         let is_complete = |log: &Log| roster.has_quorum(|id| log_of(id).is_some_and(|other| other.rank() <= log.rank()));
         let logs = roster.seats.keys().filter_map(|id| Some((*id, log_of(*id)?)));
         let best = logs.filter(|(_, log)| is_usable(log) && is_complete(log)).max_by_key(|(id, log)| (log.rank(), id == own));
@@ -250,9 +291,10 @@ impl Member {
                 self.status.phase = Phase::Elected;
                 self.source = None;
             }
-            // A leader that crashes vouches for all that it has committed, so it must be in the quorum.
+            // `appendfsync` holds on the leader too, so it must be in the quorum.
             Phase::Leader { .. } => {
-                self.commit = self.commit.max(self.status.roster.agreed(|id| self.acked_by(id)).min(self.kept))
+                self.commit = self.commit.max(self.status.roster.agreed(|id| self.acked_by(id)).min(self.kept));
+                assert!(self.commit <= Some(self.status.log.offset), "a leader commits only its own log");
             }
             _ => {}
         }
@@ -324,7 +366,7 @@ impl Member {
         self.status.roster = Roster { term, version: 1, ..roster };
         self.status.vote = Some(self.status.id);
         self.status.log.term = term;
-        self.status.log.is_estimate = false;
+
         self.status.phase = Phase::Elected;
     }
 

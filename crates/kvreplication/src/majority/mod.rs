@@ -1,17 +1,29 @@
 //! `replication-commit majority`: the members of a group agree on one stream, by the view change of Viewstamped Replication.
 //! docs/design/majority.md maps the published rules to these files.
 //!
-//! - [`member`]: the rules on which safety depends. They know no time, and a model checker explores them.
-//! - [`group`]: when to campaign, whom to follow and whom to seat. A mistake there costs availability, not data.
-//! - [`barriers`]: the replies that wait for a majority.
-//! - [`roster`], [`saved`], [`wire`], [`channels`]: who votes, what survives a restart, and how members tell each other.
+//! [`consensus`] is the state machine that a node drives. Safety depends on these parts, which a model checker explores together:
+//!
+//! - [`member`], [`roster`]: votes, commits and seats.
+//! - [`storage`], [`saved`]: what a member may acknowledge, what it must store first, and what a restart makes of that.
+//! - [`tenure`], [`barriers`], [`lease`]: which replies may leave.
+//!
+//! A mistake in the others costs availability, not data:
+//!
+//! - [`group`]: when to campaign, whom to follow and whom to seat.
+//! - [`service`]: when clients wait or are refused.
+//! - [`wire`], [`channels`]: how members tell each other.
 
 pub mod barriers;
 pub mod channels;
+pub mod consensus;
 pub mod group;
+pub mod lease;
 pub mod member;
 #[cfg(test)]
 mod model;
 pub mod roster;
 pub mod saved;
+pub mod service;
+pub mod storage;
+pub mod tenure;
 pub mod wire;

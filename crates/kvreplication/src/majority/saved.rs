@@ -1,8 +1,12 @@
 //! `majority.conf`: what a member knows after a restart, and whether it is still the same member.
 //!
 //! ```text
-//! <retention> <offset> <shard> <status> <CRC-64 of all before its space>
+//! acked <offset, 20 digits> <CRC-64>        overwritten in place, and not synced
+//! files <name of the node's data files> <CRC-64>
+//! <retention> <offset> <shard> <status> <CRC-64>
 //! ```
+//!
+//! A checksum covers all before its space. Formats up to 12 have only the last line.
 
 use super::member::{Log, Status};
 use super::wire::Words;
@@ -12,22 +16,27 @@ use kvshard::codec::crc64::crc64;
 pub const FILE_NAME: &str = "majority.conf";
 
 /// Why the node's files have all that it has acknowledged.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Default, PartialEq, Eq, Hash, Debug)]
 pub enum Retention {
     /// They may not.
+    #[default]
     None,
-    /// It acknowledges only checkpoints that are on its disk.
-    Checkpoints,
-    /// It leads, and commits only what is on its disk. A busy leader's files have no checkpoints, so it stores a bound instead: it
-    /// commits nothing beyond this offset.
-    Below(Offset),
+    /// It acknowledges only positions to which a start can return.
+    Durable {
+        /// The history in which it has last acknowledged, and then those that the files may have gone on to.
+        histories: Vec<ReplId>,
+        /// The files have at least so much of the first history, unless they are damaged or an older copy.
+        acked: Offset,
+    },
     /// It was shut down with its last write at this offset.
     Closed(Offset),
 }
 
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct Saved {
     pub retention: Retention,
+    /// Names the data files for which this file speaks. Empty: any.
+    pub files: String,
     pub shard: String,
     pub status: Status,
 }
@@ -36,54 +45,90 @@ pub struct Saved {
 #[derive(Clone, Copy, Default, Debug)]
 pub struct Found {
     pub exact: Option<Position>,
-    /// The last offset that they name. Writes may follow it.
-    pub last_offset: Offset,
+    /// Without an exact position: about where the data ends.
+    pub estimate: Offset,
     pub is_append_only: bool,
+}
+
+impl Retention {
+    /// Whether append-only files have all that the member has acknowledged at this position, so that what follows it can go.
+    pub fn is_met_at(&self, position: Position) -> bool {
+        let Retention::Durable { histories, acked } = self else { return false };
+        match histories.iter().position(|history| *history == position.id) {
+            Some(0) => position.offset >= *acked,
+            Some(_) => true,
+            None => histories.is_empty(),
+        }
+    }
+}
+
+/// The file's first line, which always has the same length.
+pub fn acked_line(offset: Offset) -> String {
+    line(&format!("acked {:020}", offset.0))
+}
+
+fn line(text: &str) -> String {
+    format!("{text} {:016x}\n", crc64(0, text.as_bytes()))
+}
+
+fn checked(line: &str) -> Option<&str> {
+    let (text, sum) = line.trim_end().rsplit_once(' ')?;
+    (u64::from_str_radix(sum, 16) == Ok(crc64(0, text.as_bytes()))).then_some(text)
 }
 
 impl Saved {
     pub fn text(&self) -> String {
-        let (word, offset) = match self.retention {
-            Retention::None => ("none", Offset(0)),
-            Retention::Checkpoints => ("checkpoints", Offset(0)),
-            Retention::Below(offset) => ("below", offset),
-            Retention::Closed(offset) => ("closed", offset),
+        let (word, offset) = match &self.retention {
+            Retention::None => ("none".to_owned(), Offset(0)),
+            Retention::Durable { histories, acked } => {
+                (histories.iter().fold("durable".to_owned(), |word, history| format!("{word}/{history}")), *acked)
+            }
+            Retention::Closed(offset) => ("closed".to_owned(), *offset),
         };
-        let text = format!("{word} {offset} {} {}", self.shard, self.status);
-        format!("{text} {:016x}\n", crc64(0, text.as_bytes()))
+        let state = format!("{word} {offset} {} {}", self.shard, self.status);
+        acked_line(offset) + &line(&format!("files {}", self.files)) + &line(&state)
     }
 
     pub fn parse(file: &[u8]) -> Option<Saved> {
-        let (text, sum) = std::str::from_utf8(file).ok()?.trim_end().rsplit_once(' ')?;
-        let words = &mut Words::of(text.as_bytes()).filter(|_| u64::from_str_radix(sum, 16) == Ok(crc64(0, text.as_bytes())))?;
-        let retention = match (words.word()?, Offset(words.number()?)) {
-            ("none", _) => Retention::None,
-            ("checkpoints", _) => Retention::Checkpoints,
-            ("below", offset) => Retention::Below(offset),
-            ("closed", offset) => Retention::Closed(offset),
+        let lines: Vec<&str> = std::str::from_utf8(file).ok()?.trim_end().lines().map(checked).collect::<Option<_>>()?;
+        let (acked, files, state) = match lines[..] {
+            [state] => (0, "", state),
+            [acked, files, state] => (acked.strip_prefix("acked ")?.parse().ok()?, files.strip_prefix("files ")?, state),
             _ => return None,
         };
-        Some(Saved { retention, shard: words.name()?, status: words.status()? })
+        let words = &mut Words::of(state.as_bytes())?;
+        let mut parts = words.word()?.split('/');
+        let retention = match (parts.next()?, Offset(words.number()?.max(acked))) {
+            ("none", _) => Retention::None,
+            ("durable" | "checkpoints", acked) => {
+                Retention::Durable { histories: parts.map(|id| ReplId::parse(id.as_bytes())).collect::<Option<_>>()?, acked }
+            }
+            ("closed", offset) => Retention::Closed(offset),
+            // A leader of the formats up to 12. Its position is known only if no write follows its last checkpoint.
+            ("below", _) => Retention::Closed(Offset(0)),
+            _ => return None,
+        };
+        Some(Saved { retention, files: files.to_owned(), shard: words.name()?, status: words.status()? })
+    }
+
+    /// Whether the data that a start has `found` has all that the member has acknowledged.
+    pub fn is_met_by(&self, found: Found) -> bool {
+        found.exact.is_some_and(|at| match self.retention {
+            Retention::None => false,
+            Retention::Durable { .. } => found.is_append_only && self.retention.is_met_at(at),
+            Retention::Closed(end) => Some(at.id) == self.status.log.history && at.offset >= end,
+        })
     }
 
     /// The state with which a restarted node goes on, and the position of its data. Data at no known position begins a history
     /// of its own.
     pub fn resume(mut self, found: Found, random: ReplId) -> (Saved, Position) {
-        let is_same_member = match self.retention {
-            Retention::None => false,
-            Retention::Checkpoints => found.is_append_only && found.exact.is_some(),
-            Retention::Below(_) => found.is_append_only,
-            Retention::Closed(end) => found.exact.is_some_and(|at| Some(at.id) == self.status.log.history && at.offset >= end),
-        };
-        if !is_same_member {
+        if !self.is_met_by(found) {
             self.status.id = random.into();
             self.retention = Retention::None;
         }
-        let offset = if let Retention::Below(bound) = self.retention { bound } else { found.last_offset };
-        let position = found.exact.unwrap_or(Position { id: random, offset, db: 0 });
-        let was_estimate = self.status.log.is_estimate && self.status.log.history == Some(position.id);
-        let is_estimate = was_estimate || found.exact.is_none();
-        self.status.log = Log { offset: position.offset, history: Some(position.id), is_estimate, ..self.status.log };
+        let position = found.exact.unwrap_or(Position { id: random, offset: found.estimate, db: 0 });
+        self.status.log = Log { offset: position.offset, history: Some(position.id), ..self.status.log };
         (self, position)
     }
 }
@@ -93,35 +138,44 @@ mod tests {
     use super::*;
     use crate::majority::roster::MemberId;
 
+    fn fixture(format: u32) -> Saved {
+        let path = format!("{}/../../tests/fixtures/format-{format}/data/{FILE_NAME}", env!("CARGO_MANIFEST_DIR"));
+        Saved::parse(&std::fs::read(path).unwrap()).unwrap()
+    }
+
     #[test]
-    fn the_file_of_format_9_opens() {
-        let file =
-            std::fs::read(concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/fixtures/format-9/data/majority.conf")).unwrap();
-        let Saved { retention, status, .. } = Saved::parse(&file).unwrap();
-        assert!(matches!(retention, Retention::Below(_)) && status.is_voter());
+    fn the_files_of_earlier_formats_open() {
+        let Saved { retention, status, .. } = fixture(9);
+        assert!(retention == Retention::Closed(Offset(0)) && status.is_voter());
         assert_eq!((status.term, status.vote, status.roster.seats.len()), (2, Some(status.id), 3));
+        let Saved { retention, status, files, .. } = fixture(13);
+        assert!(matches!(retention, Retention::Durable { acked, .. } if acked > status.log.offset) && status.is_voter());
+        assert_eq!(files, "appendonlydir/appendonly.aof");
     }
 
     #[test]
     fn a_member_stays_itself_only_with_all_that_it_has_acknowledged() {
-        let id = ReplId::from_random([1; 20]);
+        let [older, id, later] = [0, 1, 2].map(|number| ReplId::from_random([number; 20]));
+        let durable = || Retention::Durable { histories: vec![id, later], acked: Offset(9) };
         for (retention, exact, is_append_only, stays) in [
-            (Retention::None, Some(9), true, false),
-            (Retention::Checkpoints, Some(9), true, true),
-            (Retention::Checkpoints, None, true, false),
-            (Retention::Checkpoints, Some(9), false, false),
-            (Retention::Below(Offset(99)), None, true, true),
-            (Retention::Below(Offset(99)), Some(9), false, false),
-            (Retention::Closed(Offset(9)), Some(9), false, true),
-            (Retention::Closed(Offset(9)), Some(8), false, false),
+            (Retention::None, Some((id, 9)), true, false),
+            (durable(), Some((id, 9)), true, true),
+            (durable(), Some((id, 8)), true, false),
+            (durable(), Some((later, 8)), true, true),
+            (durable(), Some((older, 99)), true, false),
+            (durable(), None, true, false),
+            (durable(), Some((id, 9)), false, false),
+            (Retention::Closed(Offset(9)), Some((id, 9)), false, true),
+            (Retention::Closed(Offset(9)), Some((id, 8)), false, false),
         ] {
-            let mut saved = Saved { retention, shard: "-".to_owned(), status: Status::new(MemberId(7)) };
+            let mut saved = Saved { retention, files: "a b".to_owned(), shard: "-".to_owned(), status: Status::new(MemberId(7)) };
             saved.status.log.history = Some(id);
             assert_eq!(Saved::parse(saved.text().replace('\n', "\r\n").as_bytes()).as_ref(), Some(&saved));
             assert_eq!(Saved::parse(saved.text().replace(" 7 ", " 8 ").as_bytes()), None);
-            let exact = exact.map(|offset| Position { id, offset: Offset(offset), db: 0 });
-            let (resumed, _) = saved.resume(Found { exact, is_append_only, ..Found::default() }, ReplId::from_random([2; 20]));
-            assert_eq!(resumed.status.id == MemberId(7), stays, "{retention:?} {exact:?}");
+            let exact = exact.map(|(id, offset)| Position { id, offset: Offset(offset), db: 0 });
+            let found = Found { exact, is_append_only, ..Found::default() };
+            let (resumed, _) = saved.clone().resume(found, ReplId::from_random([3; 20]));
+            assert_eq!(resumed.status.id == MemberId(7), stays, "{:?} {exact:?}", saved.retention);
         }
     }
 }

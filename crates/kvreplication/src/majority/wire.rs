@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! message  1 <shard> <host> <port> <has a leader> <successor> <commit> <status>
-//! status   <id> <term> <vote> <phase> <log term> <offset> <history> <is estimate> <roster>
+//! status   <id> <term> <vote> <phase> <log term> <offset> <history> <is unfit> <roster>
 //! roster   <group> <term> <version> <size> <seats> {<id> <host> <port>} <the rest: slots>
 //! ```
 //!
@@ -68,7 +68,7 @@ impl Display for Status {
             Phase::Elected => f.write_str("elected"),
             Phase::Leader { start } => start.fmt(f),
         }?;
-        write!(f, " {} {} {} {}", log.term, log.offset, Optional(log.history), u8::from(log.is_estimate))?;
+        write!(f, " {} {} {} {}", log.term, log.offset, Optional(log.history), u8::from(log.is_unfit))?;
         write!(f, " {} {} {} {} {}", roster.group, roster.term, roster.version, roster.size, roster.seats.len())?;
         roster.seats.iter().try_for_each(|(id, address)| write!(f, " {} {} {}", id.0, address.host, address.port))?;
         write!(f, " {}", roster.slots)
@@ -134,7 +134,7 @@ impl<'a> Words<'a> {
                 term: self.number()?,
                 offset: Offset(self.number()?),
                 history: self.optional(|words| ReplId::parse(words.word()?.as_bytes()))?,
-                is_estimate: self.number()? == 1,
+                is_unfit: self.number()? == 1,
             },
             roster: self.roster()?,
         })

@@ -63,7 +63,7 @@ pub(super) struct Input {
     bytes: Vec<u8>,
 }
 
-/// An acknowledgement: `REPLCONF ACK <offset> [FACK <on_disk>] [SKIPPED <skipped_writes>] [MEMBER <id>:<term>:<offset>:<round>]`.
+/// An acknowledgement: `REPLCONF ACK <offset> [FACK <on_disk>] [SKIPPED <skipped_writes>] [MEMBER <id>:<term>:<offset>:<round>[:<promises>]]`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Ack {
     pub offset: u64,
@@ -142,10 +142,8 @@ fn understand(args: &Args, input: &[u8]) -> Said {
 
 fn vouched(word: &[u8]) -> Option<(member::Ack, u64)> {
     let mut numbers = word.split(|byte| *byte == b':').map(kvshard::number::parse_u64);
-    Some((
-        member::Ack { id: MemberId(numbers.next()??), term: numbers.next()??, offset: Offset(numbers.next()??) },
-        numbers.next()??,
-    ))
+    let [id, term, offset, round, promises] = std::array::from_fn(|_| numbers.next().flatten());
+    Some((member::Ack { id: MemberId(id?), term: term?, offset: Offset(offset?), promises: promises == Some(1) }, round?))
 }
 
 impl Replica {

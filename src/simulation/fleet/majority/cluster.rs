@@ -6,7 +6,7 @@
 use super::clients::Job;
 use super::faults::{Faults, Harm};
 use super::ledger::KEYS;
-use super::{BURST, POLL_PERIOD, PlannedFault, Progress, Scene, add_member, status};
+use super::{BURST, POLL_PERIOD, PlannedFault, Progress, Scene, Settings, add_member, status};
 use crate::observe::story;
 use crate::simulation::fleet::keys::redirected_to;
 use crate::simulation::fleet::slots::is_migrating;
@@ -60,12 +60,12 @@ fn shard_of(node: usize) -> usize {
 
 fn some_harm(fleet: &mut Fleet) -> Harm {
     use Harm::*;
-    *fleet.random.pick(&[Kill, Kill, PowerCut, EmptyRestart, Isolation, Isolation, Isolation, Partition, Pause])
+    *fleet.random.pick(&[Kill, Kill, PowerCut, EmptyRestart, CutLog, Isolation, Isolation, Isolation, Partition, Pause])
 }
 
 impl Cluster {
     fn start(fleet: &mut Fleet) -> Result<Cluster, String> {
-        let is_durable = fleet.random.chance(50);
+        let settings = Settings::draw(fleet, SIZE);
         let directives = [
             ("cluster-enabled", "yes"),
             ("cluster-node-timeout", "1500"),
@@ -75,11 +75,11 @@ impl Cluster {
         for node in 0..=SHARDS.len() * SIZE {
             match node {
                 VOTER => _ = fleet.add(&directives),
-                _ => add_member(fleet, SIZE, is_durable, &directives),
+                _ => add_member(fleet, settings, &directives),
             }
         }
         let mut scene =
-            Scene::new(&TAGS, SHARDS.as_flattened(), &[Job::Write, Job::ReadInCluster], Faults::new(SIZE, is_durable));
+            Scene::new(&TAGS, SHARDS.as_flattened(), &[Job::Write, Job::ReadInCluster], Faults::new(SIZE, settings.is_durable));
         let ids = formation::form(fleet, &mut scene, shard_of)?;
         for (tag, shard) in SHARDS.iter().enumerate() {
             let pairs: Vec<String> = (0..KEYS).map(|key| format!("{} \"\"", scene.ledgers[tag].name(key))).collect();

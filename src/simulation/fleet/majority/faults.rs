@@ -2,6 +2,7 @@
 
 use crate::observe::clock::simulated::now;
 use crate::observe::story;
+use crate::persistence::spanning::SegmentSeq;
 use crate::simulation::fleet::{Fleet, port_of};
 use crate::simulation::{End, network};
 use std::collections::BTreeSet;
@@ -24,6 +25,8 @@ pub(crate) enum Harm {
     Kill,
     PowerCut,
     EmptyRestart,
+    /// The process is killed, and a repair takes the end of one of its segments.
+    CutLog,
 }
 
 pub(crate) struct Faults {
@@ -68,7 +71,7 @@ impl Faults {
         if harm == Harm::FailingDisk && !life.has_begun() {
             return;
         }
-        if harm == Harm::EmptyRestart || !self.is_durable && matches!(harm, Harm::Kill | Harm::PowerCut) {
+        if matches!(harm, Harm::EmptyRestart | Harm::CutLog) || !self.is_durable && matches!(harm, Harm::Kill | Harm::PowerCut) {
             if self.voteless.len() == self.minority && !self.voteless.contains(&victim) {
                 return;
             }
@@ -93,10 +96,15 @@ impl Faults {
                 self.failed_disks.insert(victim);
             }
             Harm::Kill | Harm::PowerCut | Harm::EmptyRestart => self.crash(fleet, victim, harm, time),
+            Harm::CutLog => {
+                let segments = fleet.hosts[victim].life().map(|life| life.node.persistence.segments()).unwrap_or_default();
+                self.crash(fleet, victim, harm, time);
+                cut_log(fleet, victim, &segments);
+            }
         }
     }
 
-    fn crash(&self, fleet: &mut Fleet, victim: usize, harm: Harm, time: Duration) {
+    pub(crate) fn crash(&self, fleet: &mut Fleet, victim: usize, harm: Harm, time: Duration) {
         let world = &fleet.worlds[victim];
         let end = match harm {
             Harm::EmptyRestart => {
@@ -146,5 +154,19 @@ impl Faults {
         self.expire(fleet, Duration::MAX);
         fleet.hosts.iter_mut().for_each(|host| host.resume());
         std::mem::take(&mut self.failed_disks)
+    }
+}
+
+/// Cuts the longest of these segments before one of its commands, as `--check-aof --fix` does.
+fn cut_log(fleet: &mut Fleet, victim: usize, segments: &[SegmentSeq]) {
+    let folder = fleet.worlds[victim].borrow().disk.root().join("appendonlydir");
+    let paths = segments.iter().map(|segment| folder.join(format!("appendonly.aof.{}.incr.aof", segment.0)));
+    let files = paths.filter_map(|path| Some((std::fs::read(&path).ok()?, path)));
+    let Some((text, path)) = files.max_by_key(|(text, _)| text.len()) else { return };
+    let starts: Vec<usize> = memchr::memmem::find_iter(&text, b"\r\n*").map(|at| at + 2).collect();
+    if !starts.is_empty() {
+        let len = *fleet.random.pick(&starts[starts.len().saturating_sub(12)..]);
+        story::note(|| format!("node {}: a segment of {} bytes is cut to {len}", port_of(victim), text.len()));
+        std::fs::File::options().write(true).open(path).and_then(|file| file.set_len(len as u64)).expect("the file is cut");
     }
 }

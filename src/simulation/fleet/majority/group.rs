@@ -1,16 +1,19 @@
-//! Histories of one group of three or five members, sometimes with a spare, whose Sentinel nominates any node at any time.
+//! Histories of one group of three or five members, sometimes with a spare, whose operator nominates any node at any time.
+//! Some have real Sentinels too.
 //!
 //! Random faults rarely build the state in which one rule of the protocol is all that protects a write. So most rounds begin with
 //! a [`Scenario`] that is aimed at such a rule. Random faults and orders may follow before anything has healed.
 
 use super::clients::Job;
 use super::faults::{Faults, Harm, UNTIL_HEALED};
-use super::status::{self, Status};
-use super::{BURST, Progress, Scene, add_member};
+use super::status;
+use super::{BURST, Progress, Scene, Settings, add_member};
 use crate::observe::clock::simulated::now;
 use crate::observe::story;
 use crate::simulation::fleet::{Fleet, port_of};
-use std::collections::BTreeSet;
+use crate::simulation::watch::Watch;
+use crate::simulation::workload;
+
 use std::time::Duration;
 
 const ROUNDS: usize = 5;
@@ -19,6 +22,8 @@ const NOMINATE: &str = "REPLICAOF NO ONE";
 const ELECTION: Duration = Duration::from_secs(2);
 /// Enough for a spare to get a silent member's seat, and for a nomination to be answered.
 const SILENCE: Duration = Duration::from_secs(4);
+/// A group whose faults have ended serves within this time, without an order.
+const RETURN: Duration = Duration::from_secs(8);
 /// Enough for a few commands.
 const MOMENT: Duration = Duration::from_millis(50);
 /// More than the clients write in a scenario, and more than a small backlog holds.
@@ -45,6 +50,12 @@ enum Scenario {
     ForgetfulVoter,
     /// A member acknowledges only what it has synced.
     Blackout,
+    /// A leader whose log has lost its end has no vote.
+    RepairedLeader,
+    /// FAILOVER RECOVER names the node with the newest data.
+    Recovery,
+    /// A leader whose disk fails steps down.
+    FullDisk,
     /// No rule in particular.
     Chaos,
 }
@@ -70,23 +81,28 @@ impl Sides {
 
 struct Group {
     scene: Scene,
-    size: usize,
+    settings: Settings,
     nodes: Vec<usize>,
     /// The nodes that had the seats when the group was last whole, the leader first.
     members: Vec<usize>,
     /// The nodes that have led or were nominated, the latest last.
     primaries: Vec<usize>,
-    /// The nodes that were pointed at one of those in this round.
-    misled: BTreeSet<usize>,
 }
 
 pub(crate) fn history(fleet: &mut Fleet) -> Result<(), String> {
     use Scenario::*;
     let mut group = Group::start(fleet);
     group.await_whole(fleet)?;
+    for _ in 0..*fleet.random.pick(&[0, 0, 1, 2]) {
+        let lines = ["down-after-milliseconds m 2000", "failover-timeout m 4000"];
+        group.scene.sentinels.push(Watch::monitor(port_of(group.members[0]), fleet.random.next(), &lines));
+    }
     let mut scenarios = vec![SplitBrain, IdleLeader, LoneCandidate, LaggingCandidate, LongStaleLog, ForgetfulVoter, Chaos, Chaos];
     scenarios.extend([SharedVoter, Rivals]);
     scenarios.extend([if group.scene.faults.is_durable { Blackout } else { ForgetfulVoter }; 2]);
+    if group.settings.has_logs {
+        scenarios.extend([FullDisk, if group.settings.is_durable { RepairedLeader } else { Recovery }]);
+    }
     scenarios.extend(group.has_spare().then_some(SplitBrain));
     for _ in 0..ROUNDS {
         let scenario = scenarios.swap_remove(fleet.random.below(scenarios.len()));
@@ -101,25 +117,26 @@ pub(crate) fn history(fleet: &mut Fleet) -> Result<(), String> {
 impl Group {
     fn start(fleet: &mut Fleet) -> Group {
         let size = *fleet.random.pick(&[3, 3, 5]);
-        let is_durable = fleet.random.chance(55);
+        let settings = Settings::draw(fleet, size);
         let nodes: Vec<usize> = (0..size + usize::from(fleet.random.chance(35))).collect();
-        story::note(|| format!("{} nodes for {size} seats; appendfsync always: {is_durable}", nodes.len()));
+
         for &node in &nodes {
-            add_member(fleet, size, is_durable, (node > 0).then_some(("replicaof", "127.0.0.1 1")).as_slice());
+            add_member(fleet, settings, (node > 0).then_some(("replicaof", "127.0.0.1 1")).as_slice());
         }
-        let scene = Scene::new(&["x", "y"], &nodes, &[Job::Write, Job::Write, Job::ReadInGroup], Faults::new(size, is_durable));
-        Group { scene, size, nodes, members: Vec::new(), primaries: Vec::new(), misled: BTreeSet::new() }
+        let scene =
+            Scene::new(&["x", "y"], &nodes, &[Job::Write, Job::Write, Job::ReadInGroup], Faults::new(size, settings.is_durable));
+        Group { scene, settings, nodes, members: Vec::new(), primaries: Vec::new() }
     }
 
     fn has_spare(&self) -> bool {
-        self.nodes.len() > self.size
+        self.nodes.len() > self.settings.size
     }
 
     fn choose_sides(&self, fleet: &mut Fleet) -> Sides {
         let mut followers = self.members[1..].to_vec();
         let mut draw = || followers.swap_remove(fleet.random.below(followers.len()));
         let pivot = draw();
-        let far: Vec<usize> = (0..self.size / 2).map(|_| draw()).collect();
+        let far: Vec<usize> = (0..self.settings.size / 2).map(|_| draw()).collect();
         let near = self.nodes.iter().copied().filter(|node| *node != pivot && !far.contains(node)).collect();
         Sides { leader: self.members[0], near, pivot, far }
     }
@@ -163,13 +180,25 @@ impl Group {
             }
             Scenario::ForgetfulVoter => {
                 self.leave_behind(fleet, sides)?;
-                let harm =
-                    if self.scene.faults.is_durable || fleet.random.chance(20) { Harm::EmptyRestart } else { Harm::PowerCut };
+                let lesser = if self.scene.faults.is_durable { Harm::CutLog } else { Harm::PowerCut };
+                let harm = *fleet.random.pick(&[Harm::EmptyRestart, lesser, lesser]);
                 self.scene.faults.split(fleet, &sides.near, &sides.far_majority());
                 self.scene.faults.strike(fleet, sides.pivot, harm, Duration::ZERO);
                 self.elect_far(fleet, sides)?;
             }
             Scenario::Blackout => self.black_out(fleet, sides)?,
+            Scenario::RepairedLeader => {
+                self.leave_behind(fleet, sides)?;
+                self.scene.faults.split(fleet, &[&[sides.leader], &sides.far[..]].concat(), &[sides.pivot]);
+                self.scene.faults.strike(fleet, sides.leader, Harm::CutLog, Duration::ZERO);
+                self.scene.await_writes(fleet, &self.nodes, SILENCE)?;
+            }
+            Scenario::Recovery => return self.recover(fleet, sides),
+            Scenario::FullDisk => {
+                self.scene.faults.strike(fleet, sides.leader, Harm::FailingDisk, UNTIL_HEALED);
+                let others: Vec<usize> = self.nodes.iter().copied().filter(|node| *node != sides.leader).collect();
+                self.expect_service(fleet, &others)?;
+            }
             Scenario::Chaos => {}
         }
         self.scene.hurry(BURST);
@@ -242,8 +271,15 @@ impl Group {
     /// Cuts the power of all nodes amid writes. A majority returns, whose disks were usually slow before, and must serve.
     fn black_out(&mut self, fleet: &mut Fleet, sides: &Sides) -> Result<(), String> {
         let mut returning = sides.far_majority();
-        if fleet.random.chance(35) {
-            returning[0] = sides.leader;
+        match fleet.random.below(4) {
+            0 => returning[0] = sides.leader,
+            1 => returning = self.nodes.clone(),
+            // Only the leader has the last writes.
+            2 => {
+                self.leave_behind(fleet, sides)?;
+                returning = [&sides.far[..], &[sides.leader]].concat();
+            }
+            _ => {}
         }
         if fleet.random.chance(75) {
             returning.iter().for_each(|node| self.scene.faults.strike(fleet, *node, Harm::StalledDisk, UNTIL_HEALED));
@@ -252,15 +288,40 @@ impl Group {
         let absent: Vec<usize> = self.nodes.iter().copied().filter(|node| !returning.contains(node)).collect();
         absent.iter().for_each(|node| self.scene.faults.strike(fleet, *node, Harm::PowerCut, UNTIL_HEALED));
         returning.iter().for_each(|node| self.scene.faults.strike(fleet, *node, Harm::PowerCut, MOMENT));
-        let mut nominates_at = now();
-        self.scene.poll(fleet, |scene, fleet| {
-            let statuses = scene.statuses(fleet, &returning)?;
-            let leads = find_leader(scene, fleet, &statuses, &mut nominates_at).is_some();
-            Ok(match leads && scene.await_writes(fleet, &returning, ELECTION)? {
-                true => Progress::Done(()),
-                false => Progress::Pending(format!("a majority is back, and does not serve: {statuses:#?}")),
-            })
-        })
+        self.scene.faults.split(fleet, &[], &[]);
+        self.expect_service(fleet, &returning)
+    }
+
+    /// Checks that one of these nodes soon acknowledges writes, without an order.
+    fn expect_service(&mut self, fleet: &mut Fleet, nodes: &[usize]) -> Result<(), String> {
+        let until = now() + RETURN;
+        while !self.scene.await_writes(fleet, nodes, ELECTION / 2)? {
+            if now() > until {
+                return Err(format!("a majority is there, and does not serve: {:#?}", self.scene.statuses(fleet, nodes)?));
+            }
+        }
+        Ok(())
+    }
+
+    /// Kills all nodes amid writes, some of them earlier. The operator then asks each in turn to recover, as long as it names another.
+    fn recover(&mut self, fleet: &mut Fleet, sides: &Sides) -> Result<(), String> {
+        let has_base = |fleet: &Fleet, _: &Scene| {
+            fleet.hosts.iter().all(|host| host.life().is_some_and(|life| life.node.persistence.is_appended()))
+        };
+        fleet.wait_for(&mut self.scene, "a log has no base", has_base)?;
+        self.leave_behind(fleet, sides)?;
+        for node in &self.nodes {
+            self.scene.faults.crash(fleet, *node, Harm::Kill, MOMENT);
+        }
+        self.scene.faults.split(fleet, &[], &[]);
+        fleet.run_for(&mut self.scene, ELECTION)?;
+        for node in sides.far_majority().into_iter().chain(sides.near.iter().copied()) {
+            if fleet.ask(&mut self.scene, node, &["FAILOVER RECOVER".to_owned()])?[0].starts_with(b"+") {
+                return self.expect_service(fleet, &self.nodes.clone());
+            }
+        }
+        let reply = fleet.ask(&mut self.scene, sides.leader, &["FAILOVER RECOVER".to_owned()])?;
+        Err(format!("no node recovers: {}", workload::text(&reply[0])))
     }
 
     /// Begins a random fault or gives a random order, amid writes, and lets some time pass.
@@ -285,7 +346,6 @@ impl Group {
             6 | 7 => {
                 let stale = *fleet.random.pick(&self.primaries);
                 if stale != node {
-                    self.misled.insert(node);
                     point(&mut self.scene, fleet, node, stale);
                 }
             }
@@ -293,7 +353,8 @@ impl Group {
             9 => self.pad(fleet, primary),
             _ => {
                 let passing = [Isolation, Partition, Partition, BrokenConnections, Pause, Crawl, HaltedCores, StalledDisk];
-                let harms = if fleet.random.chance(55) { &passing[..] } else { &[FailingDisk, Kill, PowerCut, EmptyRestart] };
+                let harms =
+                    if fleet.random.chance(55) { &passing[..] } else { &[FailingDisk, Kill, PowerCut, EmptyRestart, CutLog] };
                 let harm = *fleet.random.pick(harms);
                 let victim = *fleet.random.pick(&[node, node, primary]);
                 let time = fleet.some_time(2 * SILENCE);
@@ -312,26 +373,31 @@ impl Group {
         self.scene.rest(fleet, |_| true)?;
         // One of those orders may have begun another election.
         self.await_whole(fleet)?;
+        self.scene.poll(fleet, |scene, fleet| {
+            let leader = status::leader(&scene.statuses(fleet, &self.nodes)?).map(|leader| port_of(leader.node));
+            Ok(match scene.sentinels.iter().find(|sentinel| Some(sentinel.primary) != leader) {
+                Some(sentinel) => Progress::Pending(format!("a Sentinel names node {}, and {leader:?} leads", sentinel.primary)),
+                None => Progress::Done(()),
+            })
+        })?;
         (0..self.scene.ledgers.len()).try_for_each(|ledger| self.scene.compare(fleet, ledger, &self.nodes))?;
         self.scene.faults.restore_votes();
-        self.misled.clear();
+
         Ok(())
     }
 
-    /// Acts as a careful Sentinel until the group is whole and serves. Voters that were not misled must find the leader unaided.
+    /// Waits until the group is whole and serves. The operator only points nodes without a seat at the leader.
     fn await_whole(&mut self, fleet: &mut Fleet) -> Result<(), String> {
-        // A new group forms without a nomination.
-        let mut nominates_at = if self.members.is_empty() { Duration::MAX } else { now() + MOMENT };
         self.members = self.scene.poll(fleet, |scene, fleet| {
             let statuses = scene.statuses(fleet, &self.nodes)?;
-            if let Some(leader) = find_leader(scene, fleet, &statuses, &mut nominates_at) {
+            if let Some(leader) = status::leader(&statuses) {
                 for stray in statuses.iter().filter(|status| status.node != leader.node && !status.follows(leader.node)) {
-                    if !stray.is_voter() || !leader.seats(stray.node) || self.misled.contains(&stray.node) {
+                    if !leader.seats(stray.node) || stray.term().is_none_or(|term| term == 0) {
                         point(scene, fleet, stray.node, leader.node);
                     }
                 }
             }
-            let Some(members) = status::whole(&statuses, self.size) else {
+            let Some(members) = status::whole(&statuses, self.settings.size) else {
                 return Ok(Progress::Pending(format!("the group does not become whole: {statuses:#?}")));
             };
             for ledger in 0..scene.ledgers.len() {
@@ -344,23 +410,6 @@ impl Group {
         self.primaries.push(self.members[0]);
         Ok(())
     }
-}
-
-/// Returns the leader. If there is none, nominates a voter, though not before `nominates_at`.
-fn find_leader<'a>(
-    scene: &mut Scene,
-    fleet: &mut Fleet,
-    statuses: &'a [Status],
-    nominates_at: &mut Duration,
-) -> Option<&'a Status> {
-    let leader = status::leader(statuses);
-    let voters: Vec<usize> = statuses.iter().filter(|status| status.is_voter()).map(|status| status.node).collect();
-    if leader.is_none() && !voters.is_empty() && now() >= *nominates_at {
-        let candidate = *fleet.random.pick(&voters);
-        scene.tell(fleet, candidate, NOMINATE);
-        *nominates_at = now() + SILENCE;
-    }
-    leader
 }
 
 fn point(scene: &mut Scene, fleet: &Fleet, node: usize, primary: usize) {

@@ -1,4 +1,4 @@
-//! Histories of nodes with `replication-commit majority`: one [`group`] under a careless Sentinel, or the shards of a [`cluster`].
+//! Histories of nodes with `replication-commit majority`: one [`group`] under a careless operator and real Sentinels, or the shards of a [`cluster`].
 //!
 //! [`clients`] write and read on all nodes all the time, and a [`ledger`] checks each reply. Nothing may be lost, whatever the
 //! [`faults`] are. After each round the faults end: the group must then serve, become whole, and have equal data on all nodes.
@@ -15,6 +15,7 @@ use super::connection::{Connection, Heard};
 use super::{BOUND, Fleet, PATIENCE, Workload, port_of};
 use crate::observe::clock::simulated::now;
 use crate::observe::story;
+use crate::simulation::watch::Watch;
 use crate::simulation::workload;
 use clients::{Client, Job};
 use faults::{Faults, Harm};
@@ -36,6 +37,7 @@ struct Scene {
     /// The connections of commands whose replies nobody waits for.
     orders: Vec<Connection>,
     planned: Option<PlannedFault>,
+    sentinels: Vec<Watch>,
 }
 
 /// A fault that strikes after the operator has sent so many `commands`, and so many `steps` later.
@@ -54,15 +56,37 @@ enum Progress<T> {
     Pending(String),
 }
 
-/// Starts a node for a group of this `size`, with these and some random directives.
-fn add_member(fleet: &mut Fleet, size: usize, is_durable: bool, directives: &[(&str, &str)]) {
-    let size = size.to_string();
+/// What the members of a history have in common.
+#[derive(Clone, Copy, Debug)]
+struct Settings {
+    size: usize,
+    is_durable: bool,
+    /// All have an append-only file. Otherwise some do.
+    has_logs: bool,
+    has_leases: bool,
+}
+
+impl Settings {
+    fn draw(fleet: &mut Fleet, size: usize) -> Settings {
+        let is_durable = fleet.random.chance(55);
+        let settings =
+            Settings { size, is_durable, has_logs: is_durable || fleet.random.chance(60), has_leases: fleet.random.chance(50) };
+        story::note(|| format!("{settings:?}"));
+        settings
+    }
+}
+
+/// Starts a node for a group, with these and some random directives.
+fn add_member(fleet: &mut Fleet, settings: Settings, directives: &[(&str, &str)]) {
+    let Settings { is_durable, has_logs, has_leases, .. } = settings;
+    let size = settings.size.to_string();
     let random = &mut fleet.random;
     let common = [
         ("replication-commit", "majority"),
         ("replication-members", &size),
         ("replica-announce-ip", "127.0.0.1"),
-        ("appendonly", if is_durable || random.chance(50) { "yes" } else { "no" }),
+        ("appendonly", if has_logs || random.chance(30) { "yes" } else { "no" }),
+        ("replication-reads", if has_leases && random.chance(90) { "lease" } else { "quorum" }),
         ("appendfsync", if is_durable { "always" } else { "everysec" }),
         ("repl-backlog-size", *random.pick(&["1kb", "16kb", "1mb"])),
         ("repl-diskless-sync", *random.pick(&["yes", "yes", "no"])),
@@ -82,6 +106,9 @@ impl Workload for Scene {
             }
             order.waits()
         });
+        for sentinel in &mut self.sentinels {
+            sentinel.step(&fleet.worlds);
+        }
         self.faults.expire(fleet, now());
         if let Some(planned) = self.planned.as_mut().filter(|planned| planned.commands == 0) {
             planned.steps = planned.steps.saturating_sub(1);
@@ -98,7 +125,7 @@ impl Scene {
     fn new(prefixes: &[&str], nodes: &[usize], jobs: &[Job], faults: Faults) -> Scene {
         let ledgers = prefixes.iter().copied().map(Ledger::new).collect();
         let clients = nodes.iter().flat_map(|node| jobs.iter().map(|job| Client::new(*job, *node))).collect();
-        Scene { ledgers, clients, faults, orders: Vec::new(), planned: None }
+        Scene { ledgers, clients, faults, orders: Vec::new(), planned: None, sentinels: Vec::new() }
     }
 
     /// Sends a command without waiting for the reply.

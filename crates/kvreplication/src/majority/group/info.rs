@@ -5,8 +5,9 @@ use crate::majority::member::Phase;
 use std::fmt::Write;
 
 impl Group {
-    /// `size`: `replication-members`. `serves`: a majority confirms that this node leads.
-    pub fn info(&self, size: usize, serves: bool) -> String {
+    /// `size`: `replication-members`. `serves`: a majority confirms that this node leads. `is_ready`: see
+    /// [`Consensus::is_ready`](crate::majority::consensus::Consensus::is_ready).
+    pub fn info(&self, size: usize, serves: bool, is_ready: bool) -> String {
         let own = self.status();
         let seats = &own.roster.seats;
         let state = match own.phase {
@@ -23,7 +24,7 @@ impl Group {
             ("majority_term", own.term),
             ("majority_size", if own.has_group() { own.roster.size } else { size } as u64),
             ("majority_online", seats.keys().filter(|id| self.is_online(**id)).count() as u64),
-            ("majority_voter", u64::from(own.is_voter())),
+            ("majority_voter", u64::from(is_ready)),
             ("commit_offset", commit.0),
             ("commit_lag_bytes", own.log.offset.since(commit)),
         ] {

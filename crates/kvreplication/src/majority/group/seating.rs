@@ -1,10 +1,9 @@
 //! Who gets a seat: when a group is founded, when a member is replaced, and after a majority is lost.
 
-use super::{Group, NO_SHARD};
+use super::{Group, NO_SHARD, ONLINE_MS};
 use crate::majority::roster::{Change, MemberId};
 use kvmachine::Address;
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
 /// A spare takes the seat of a member that has been silent for so long.
 const ABSENCE_MS: i64 = 3000;
@@ -65,24 +64,21 @@ impl Group {
             .then(|| Change::Seat(spare, address.clone()))
     }
 
-    /// Puts the shard's slots into the roster when that may change.
-    pub fn record_slots(&mut self, slots: &Arc<str>) {
-        if self.status().roster.slots != *slots {
-            self.member.change_roster(Change::Slots(slots.clone()));
-        }
-    }
-
     /// FAILOVER RECOVER. Returns the text of the reply.
     pub fn recover(&mut self, now: i64, address: Address) -> Result<String, String> {
         let own = self.status();
-        let others = || self.peers.keys().filter_map(|id| self.online(*id));
+        let others = || self.peers_online();
         let voters = others().map(|peer| &peer.status).chain([own]).filter(|status| own.roster.seats.contains_key(&status.id));
         let can_elect = voters
             .map(|status| status.log)
             .max_by_key(|log| (log.rank(), log.history))
             .is_some_and(|log| log.term > 0 && log.history.is_some());
         if (self.reaches_quorum() && can_elect) || others().any(|peer| peer.has_leader) {
-            return Err("A majority of the members is reachable, so there is nothing to recover from".to_owned());
+            let advice = if self.shard == NO_SHARD { "" } else { ". If most primaries are lost, use CLUSTER FAILOVER TAKEOVER" };
+            return Err(format!("A majority of the members is reachable, so there is nothing to recover from{advice}"));
+        }
+        if now - self.began_ms < ONLINE_MS {
+            return Err("This node is still looking for the other members. Try again in a moment".to_owned());
         }
         let best = others().filter(|peer| peer.status.log.history.is_some()).max_by_key(|peer| peer.status.log.rank());
         if let Some(best) = best.filter(|best| best.status.log.rank() > own.log.rank()) {
