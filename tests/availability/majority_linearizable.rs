@@ -108,6 +108,33 @@ fn sentinels_replace_a_primary_that_only_they_can_reach() {
     });
 }
 
+/// Nobody writes to the leader, so only its clock can keep it from answering.
+#[test]
+fn a_paused_leader_has_lost_its_lease() {
+    in_own_network(|| {
+        let Deployment { mut group, judges, history } = Deployment::watched(&[MAJORITY, LEASES].concat());
+        assert_eq!(group.whole(ALL), 0);
+        let port = group[0].port;
+        let mut idle = connect_to_primary(port, PATIENCE).expect("it leads");
+        assert!(history.perform(&mut idle, port, Call::Set, PATIENCE));
+        let run = Run { group: &mut group, judges: &judges, history: &history };
+        run.group[0].signal("STOP");
+        run.cut(&[0], &[1, 2, JUDGES]);
+        until("a successor acknowledges a write", || {
+            run.group.nodes[1..].iter().any(|node| {
+                connect_to_primary(node.port, MOMENT)
+                    .is_some_and(|mut client| history.perform(&mut client, node.port, Call::Set, PATIENCE))
+            })
+        });
+        thread::scope(|scope| {
+            scope.spawn(|| history.perform(&mut idle, port, Call::Get, PATIENCE));
+            thread::sleep(MOMENT);
+            run.group[0].signal("CONT");
+        });
+        history.check(CheckResult::Ok);
+    });
+}
+
 /// Both sides of a partition acknowledge writes in turns, and neither sees those of the other.
 #[test]
 fn a_history_of_the_default_mode_is_rejected() {
