@@ -87,6 +87,17 @@ def lost_leader() -> None:
     writer.check()
 
 
+def lost_leaders() -> None:
+    step("two of three primaries are lost with their volumes, but no write; their replicas take over")
+    primaries = [shard[0] for shard in settled()[:2]]
+    each(lambda pod: pod.lose(), primaries)
+    for primary in primaries:
+        primary.lose_volume()
+        primary.create()
+    assert not any(shard[0] in primaries for shard in settled())
+    writer.check()
+
+
 def outage_of_all_groups() -> None:
     step("all pods are down, return at new addresses, and have lost nothing")
     each(lambda pod: pod.lose(), pods)
@@ -179,7 +190,7 @@ has_majority = sys.argv[2] == "majority"
 has_volumes, scenarios = {
     "volumes": (True, [rolling_restart, lost_host, outage, backup_and_restore]),
     "memory": (False, [lost_shard, further_shard]),
-    "majority": (True, [rolling_restart, lost_leader, outage_of_all_groups]),
+    "majority": (True, [rolling_restart, lost_leader, lost_leaders, outage_of_all_groups]),
 }[sys.argv[2]]
 if has_majority:
     VALUES["replicationCommit"] = "majority"

@@ -86,10 +86,10 @@ replace() {
         say_once "This pod has lost its data. Waiting for a replica to take over its slots."
         # A replica that has restarted too does not run for election, and without a majority of primaries none can win.
         if [ $(($(date +%s) - ${waits_since:=$(date +%s)})) -gt $((NODE_TIMEOUT_MS * 3 / 1000)) ]; then
-            how=takeover
-            # A group that commits by majority refuses a takeover.
-            ! commits_by_majority || how=force
-            ask "$(echo "$heirs" | furthest)" 6379 cluster failover "$how" >/dev/null
+            heir=$(echo "$heirs" | furthest)
+            # A group that commits by majority refuses a takeover while most primaries are there to vote.
+            ! commits_by_majority || ask "$heir" 6379 cluster failover force >/dev/null
+            ask "$heir" 6379 cluster failover takeover >/dev/null
             waits_since=''
         fi
     elif [ "$is_complete" = yes ]; then
