@@ -127,8 +127,9 @@ impl PlainSocket {
         let slices: Vec<_> = self.chunks.iter().take(GATHERED_MAX).map(|chunk| IoSlice::new(chunk)).collect();
         let sent = self.socket.send_vectored_with_flags(&slices, libc::MSG_DONTWAIT | libc::MSG_NOSIGNAL).unwrap_or(0);
         let mut left = sent;
-        while let Some(whole) = self.chunks.pop_front_if(|chunk| chunk.len() <= left) {
+        while let Some(whole) = self.chunks.front().filter(|chunk| chunk.len() <= left) {
             left -= whole.len();
+            self.chunks.pop_front();
         }
         if let Some(begun) = self.chunks.front_mut() {
             begun.advance(left);

@@ -5,6 +5,7 @@
 //! Sleeps only shape the faults: no verdict depends on them.
 
 use crate::harness::busy::key_of;
+use crate::harness::delay::Delay;
 use crate::harness::following::{ONE, THREE, TWO};
 use crate::harness::sentinels::{Watched, primary_port};
 use crate::harness::{Ends, PATIENCE, Random, Server, seed};
@@ -108,31 +109,20 @@ fn sentinels_replace_a_primary_that_only_they_can_reach() {
     });
 }
 
-/// Nobody writes to the leader, so only its clock can keep it from answering.
+/// The leader's peers thread stands still, so only their own look at the clock can keep its cores from answering.
 #[test]
 fn a_paused_leader_has_lost_its_lease() {
-    in_own_network(|| {
-        let Deployment { mut group, judges, history } = Deployment::watched(&[MAJORITY, LEASES].concat());
-        assert_eq!(group.whole(ALL), 0);
-        let port = group[0].port;
-        let mut idle = connect_to_primary(port, PATIENCE).expect("it leads");
-        assert!(history.perform(&mut idle, port, Call::Set, PATIENCE));
-        let run = Run { group: &mut group, judges: &judges, history: &history };
-        run.group[0].signal("STOP");
-        run.cut(&[0], &[1, 2, JUDGES]);
-        until("a successor acknowledges a write", || {
-            run.group.nodes[1..].iter().any(|node| {
-                connect_to_primary(node.port, MOMENT)
-                    .is_some_and(|mut client| history.perform(&mut client, node.port, Call::Set, PATIENCE))
-            })
-        });
-        thread::scope(|scope| {
-            scope.spawn(|| history.perform(&mut idle, port, Call::Get, PATIENCE));
-            thread::sleep(MOMENT);
-            run.group[0].signal("CONT");
-        });
-        history.check(CheckResult::Ok);
-    });
+    let Deployment { group, judges: _judges, history } = Deployment::watched(&[MAJORITY, LEASES].concat());
+    assert_eq!(group.whole(ALL), 0);
+    let port = group[0].port;
+    let mut idle = connect_to_primary(port, PATIENCE).expect("it leads");
+    assert!(history.perform(&mut idle, port, Call::Set, PATIENCE));
+    let _pause = Delay::endless(&group[0], "kvcore-peers");
+    let writes =
+        |port| connect_to_primary(port, MOMENT).is_some_and(|mut client| history.perform(&mut client, port, Call::Set, PATIENCE));
+    until("a successor acknowledges a write", || group.nodes[1..].iter().any(|node| writes(node.port)));
+    history.perform(&mut idle, port, Call::Get, MOMENT);
+    history.check(CheckResult::Ok);
 }
 
 /// Both sides of a partition acknowledge writes in turns, and neither sees those of the other.

@@ -440,6 +440,27 @@ mod tests {
         }
     }
 
+    #[test]
+    fn what_a_start_appends_is_synced() {
+        let folder = tempfile::tempdir().expect("a temporary directory");
+        let (stem, directory, mut files) = ("file".to_owned(), folder.path().to_owned(), Manifest::default());
+        let entries = files.open_segments(&stem, 1, 2).expect("there are numbers left");
+        let mut texts = [0, 1].map(|core| Line { core, cores: 2 }.head());
+        let both = Owned::new(1, &[(1, "SET a 1"), (2, "SET b 1")]);
+        both.with(|operation| SegmentEncoder::new(false).operation(0, operation, SegmentSeq(1), &mut texts[0]));
+        for (entry, text) in entries.iter().zip(&texts) {
+            std::fs::write(entry.path(&directory), text).expect("written");
+        }
+        let place = AofLocation { manifest: directory.join("file.manifest"), directory, stem, is_read_only: false };
+        let node = bare_node(Default::default(), 1).0;
+        let [completing, idle] = [(); 2].map(|()| {
+            let mut disk = Noting::default();
+            assert!(repair(&mut disk, &node, &Config::default(), &place, &files, None).is_ok());
+            disk.0.len()
+        });
+        assert_eq!(completing, idle + 1);
+    }
+
     /// Simulates a process that dies after the given number of writes and syncs. The last write is torn.
     struct Dying(usize);
 
