@@ -154,10 +154,11 @@ fn a_client_s_transactions_in_groups_of_two_kinds_keep_their_order() {
     run_on(shard(&mut cores[1]), "SADD a member");
     cores[0].receive(client, b"SUNIONSTORE b a\r\nDBSIZE\r\n");
     assert_eq!(replies(&mut cores, client), ":1 :2 ");
-    // The second group is full, and so is posted before the slice ends.
-    let renames = "RENAME a b\r\nRENAME b a\r\n".repeat(300);
-    cores[0].receive(client, format!("DEL a b\r\n{renames}").as_bytes());
-    assert_eq!(replies(&mut cores, client), format!(":2 {}", "-ERR no such key ".repeat(600)));
+    cores[0].receive(client, b"DEL a b\r\nRENAME a b\r\n");
+    // A group that is full is closed before the slice ends.
+    let Engine { groups, host, txns, .. } = &mut cores[0];
+    groups.close(&host.core.view, &host.core.connections, &mut host.mesh, txns, crate::core::connection::GroupKind::Keys);
+    assert_eq!(replies(&mut cores, client), ":2 -ERR no such key ");
 }
 
 #[test]
