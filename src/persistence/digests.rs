@@ -117,12 +117,11 @@ fn digest_of_base(path: &Path) -> std::io::Result<u64> {
     file.get_ref().read_exact_at(&mut tail, len.saturating_sub(BASE_END_BYTES))?;
     let mut digest = crc64(crc64(len, &head), &tail);
     let has_checksum = matches!(tail.last_chunk::<9>(), Some([0xff, sum @ ..]) if *sum != [0; 8]) && !head.starts_with(b"*");
-    while len > 2 * BASE_END_BYTES && !has_checksum {
-        let bytes = file.fill_buf()?;
+    if len <= 2 * BASE_END_BYTES || has_checksum {
+        return Ok(digest);
+    }
+    while let bytes @ [_, ..] = file.fill_buf()? {
         let count = bytes.len();
-        if count == 0 {
-            break;
-        }
         digest = crc64(digest, bytes);
         file.consume(count);
     }

@@ -115,7 +115,8 @@ fn each_thread_goes_on_after_late_system_calls_with_epoll() {
 fn stop_the_loops(backend: &str) {
     let [primary, replica] = pair(backend);
     for name in ["kvcore-peers", "kvcore-1", "kvcore-0"] {
-        // Connections are spread over the cores, so one of these is on a core that runs.
+        wait_until("only the primary and the asker are connected", || replica.server.info_number("connected_clients") <= 2);
+        // Connections go to the core that has the fewest, so one of these is on a core that runs.
         let mut clients = [(); 6].map(|()| replica.server.client());
         for client in &mut clients {
             client.run("PING");

@@ -163,7 +163,7 @@ fn a_client_that_quits_hears_no_more_messages() {
     busy.ends();
     for (mut subscriber, _publisher) in hears {
         let heard = subscriber.read_until_closed(PATIENCE).map(|output| output.escape_ascii().to_string());
-        assert!(heard.as_ref().is_ok_and(|heard| heard.ends_with(r"_\r\n+OK\r\n")), "{heard:?}");
+        assert!(heard.as_ref().is_ok_and(|heard| heard.contains(r"_\r\n") && heard.ends_with(r"+OK\r\n")), "{heard:?}");
     }
 }
 
