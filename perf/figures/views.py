@@ -44,6 +44,7 @@ def scaling(record: Record) -> list[Table]:
 
 def bound(record: Record) -> list[Table]:
     own = {"cache-and-jobs": "`GET`, and 2 % of scripts with a hash tag, 50", "set-with-events": "`SET` with keyspace events on and no listener, 32"}
+    own |= {"set-and-lmove": "`SET` mixed with `LMOVE`, 32", "watch": "`WATCH` and `MULTI` on one key, 1"}
     return [printed(record)[0].renamed(DEPLOYED | own | {"jobs-tagged": "a job queue's script with a hash tag, 8"})]
 
 
