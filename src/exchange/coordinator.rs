@@ -284,4 +284,11 @@ impl ToCores {
         let _ended = self.inboxes[core].send(message);
         (self.wake)(core);
     }
+
+    /// Like [`ToCores::tell`], for every core.
+    pub(crate) fn tell_all(&self, message: impl Fn() -> ToCore) {
+        for core in ShardId::all(self.cores()) {
+            self.tell(core, message());
+        }
+    }
 }

@@ -11,6 +11,7 @@ use super::pieces::{PieceSender, Restraint};
 use crate::observe::clock::Moment;
 use crate::observe::events;
 use crate::persistence::spanning::SegmentSeq;
+use kvconfig::Config;
 use kvreplication::primary::request::Contents;
 use kvshard::keyspace::NewerForm;
 use std::collections::BTreeSet;
@@ -252,6 +253,11 @@ impl Persistence {
     /// The errno that prevents writing the append-only file; `None` unless some core's log is failing.
     pub(crate) fn aof_error(&self) -> Option<i32> {
         (self.failing_logs.load(Ordering::Acquire) > 0).then(|| self.aof_errno.load(Ordering::Acquire))
+    }
+
+    /// Whether writes are refused because the last save has failed.
+    pub(crate) fn save_stops_writes(&self, config: &Config) -> bool {
+        self.rdb_failed.load(Ordering::Relaxed) && config.stop_writes_on_bgsave_error && !config.save.is_empty()
     }
 
     /// Whether a failed fsync may have lost data that no base covers yet.

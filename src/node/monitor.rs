@@ -73,7 +73,7 @@ fn connector(to_cores: Rc<ToCores>) -> Connect {
 
 fn ask_cores(to_cores: &ToCores) -> impl Future<Output = Admission> + use<> {
     let (answer, answers) = async_channel::bounded(to_cores.cores());
-    ShardId::all(to_cores.cores()).for_each(|core| to_cores.tell(core, ToCore::Probe { answer: answer.clone() }));
+    to_cores.tell_all(|| ToCore::Probe { answer: answer.clone() });
     answers.fold(Admission::default(), Admission::worse)
 }
 

@@ -6,7 +6,6 @@ use crate::exchange::coordinator::{ToCore, ToCores};
 use kvconfig::Config;
 use kvconfig::structures::PrimaryAddress;
 use kvmachine::Address;
-use kvshard::ShardId;
 use std::sync::Arc;
 
 pub(super) struct Context {
@@ -25,13 +24,7 @@ impl Context {
     /// Sets the directive `replicaof`, for CONFIG GET and CONFIG REWRITE.
     pub(super) fn remember(&self, primary: Option<Address>) {
         self.node.set_replicaof(primary.map(|Address { host, port }| PrimaryAddress { host, port }));
-        self.tell_cores(|| ToCore::Configure);
-    }
-
-    pub(super) fn tell_cores(&self, message: impl Fn() -> ToCore) {
-        for core in ShardId::all(self.to_cores.cores()) {
-            self.to_cores.tell(core, message());
-        }
+        self.to_cores.tell_all(|| ToCore::Configure);
     }
 
     pub(super) fn configured_primary(&self) -> Option<Address> {

@@ -205,7 +205,7 @@ impl Member {
             let cores = context.to_cores.cores();
             self.opening = Opening::Asks(cores, Vec::new());
             let _layout = context.node.layout.lock();
-            ShardId::all(cores).for_each(|core| context.to_cores.tell(core, ToCore::TellSlots));
+            context.to_cores.tell_all(|| ToCore::TellSlots);
         }
     }
 
@@ -261,7 +261,7 @@ impl Member {
                 self.early_drops.extend(&slots);
             }
             Output::CloseClient(id) => {
-                ShardId::all(context.to_cores.cores()).for_each(|core| context.to_cores.tell(core, ToCore::CloseClient(id)));
+                context.to_cores.tell_all(|| ToCore::CloseClient(id));
             }
             Output::DropKeys(slots) => {
                 let slots: Arc<[SlotId]> = slots.into();

@@ -431,7 +431,7 @@ impl<'c> Session<'c> {
     }
 
     fn tell_all(&self, step: impl Fn() -> Load) {
-        ShardId::all(self.to_cores.cores()).for_each(|core| self.to_cores.tell(core, ToCore::Load(step())));
+        self.to_cores.tell_all(|| ToCore::Load(step()));
     }
 
     fn all_answer(&self, step: impl Fn() -> Load) -> Result<(), LoadError> {

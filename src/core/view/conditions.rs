@@ -188,8 +188,7 @@ impl CoreView {
     fn disk_error(&self, awaits_base: bool) -> Option<DiskError> {
         let persistence = &self.node.persistence;
         let config = &self.config;
-        let rdb_failed = persistence.rdb_failed.load(Ordering::Relaxed);
-        if rdb_failed && config.stop_writes_on_bgsave_error && !config.save.is_empty() {
+        if persistence.save_stops_writes(config) {
             return Some(DiskError::Rdb);
         }
         let without_base = (awaits_base && persistence.aof().last_failed).then_some(libc::EIO);

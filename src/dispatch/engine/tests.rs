@@ -14,7 +14,7 @@ use crate::dispatch::control;
 use crate::dispatch::mesh::batch::{Item, Origin};
 use crate::dispatch::mesh::message::{Answer, Event};
 use crate::dispatch::mesh::pending::{Caller, PendingId};
-use crate::dispatch::mesh::transfer::{Acquire, Granted, Release, Returned, Scope};
+use crate::dispatch::mesh::transfer::{Acquire, Granted, Release, Returned};
 use crate::dispatch::queue::{Work, backoff_nanos};
 use crate::dispatch::replay::apply::ReceivedPart;
 use crate::dispatch::txn::task::{Body, NodeTask};
@@ -99,15 +99,7 @@ fn a_shard_that_has_missed_the_cron_is_tended_before_it_is_granted_again() {
     engine.host.core.view.time.set_now(1000);
     let from = FROM;
     for _ in 0..2 {
-        let acquire = Acquire {
-            from,
-            scope: Scope::Shard,
-            check_watch: None,
-            is_followed: false,
-            may_be_refused: false,
-            attempt: 0,
-            rank: Default::default(),
-        };
+        let acquire = Acquire::of_shard(from);
         engine.host.queue_work(Work::Acquire(Box::new(acquire)));
     }
     for keys in [1, 0] {
@@ -397,15 +389,7 @@ fn a_transaction_that_comes_late_does_not_wait_for_a_busy_script() {
     engine.host.core.view.own_state().begin_busy(ShardId(1));
     engine.host.refuse_if_busy();
     let from = FROM;
-    engine.host.queue_work(Work::Acquire(Box::new(Acquire {
-        from,
-        scope: Scope::Shard,
-        check_watch: None,
-        is_followed: false,
-        may_be_refused: true,
-        attempt: 0,
-        rank: Default::default(),
-    })));
+    engine.host.queue_work(Work::Acquire(Box::new(Acquire { may_be_refused: true, ..Acquire::of_shard(from) })));
     engine.host.refuse_if_busy();
     assert!(!engine.host.queue.locks().has_backlog());
 }

@@ -691,7 +691,7 @@ fn place(
 mod tests {
     use super::*;
     use crate::dispatch::mesh::pending::PendingId;
-    use crate::dispatch::mesh::transfer::{Acquire, Scope};
+    use crate::dispatch::mesh::transfer::Acquire;
 
     fn mailboxes(cores: usize) -> Arc<[Mailbox]> {
         ShardId::all(cores).map(|_| Mailbox::new(Wake::simulated())).collect()
@@ -711,15 +711,7 @@ mod tests {
             let mut mesh = Mesh::new(own, mailboxes.clone());
             for index in 0..20_000 {
                 let from = PendingId { core: own, index, generation: 0 };
-                let acquire = || Acquire {
-                    from,
-                    scope: Scope::Shard,
-                    check_watch: None,
-                    is_followed: false,
-                    may_be_refused: false,
-                    attempt: 0,
-                    rank: Default::default(),
-                };
+                let acquire = || Acquire::of_shard(from);
                 (0..CORES).for_each(|step| {
                     mesh.request(ShardId::at((own.index() + step) % CORES), MeshRequest::Acquire(Box::new(acquire())))
                 });

@@ -55,6 +55,21 @@ pub(crate) struct Acquire {
     pub rank: Rank,
 }
 
+#[cfg(test)]
+impl Acquire {
+    pub(crate) fn of_shard(from: PendingId) -> Acquire {
+        Acquire {
+            from,
+            scope: Scope::Shard,
+            check_watch: None,
+            may_be_refused: false,
+            is_followed: false,
+            attempt: 0,
+            rank: Rank::default(),
+        }
+    }
+}
+
 /// A shard has locked what a transaction needs of it, until the transaction's [`Release`].
 pub(crate) struct Grant {
     pub id: PendingId,

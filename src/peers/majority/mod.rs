@@ -146,13 +146,12 @@ impl<T: Transport> Peers<T> {
     fn facts(&mut self) -> Facts {
         let data = self.data();
         let Context { config, node, .. } = &self.context;
-        let refuses_for_rdb =
-            node.persistence.rdb_failed.load(Ordering::Relaxed) && config.stop_writes_on_bgsave_error && !config.save.is_empty();
         Facts {
             size: config.commits_by_majority().then(|| config.members()),
             has_leases: config.reads_under_lease(),
             data,
-            has_disk_error: refuses_for_rdb || (config.appendonly && node.persistence.aof_error().is_some()),
+            has_disk_error: node.persistence.save_stops_writes(config)
+                || (config.appendonly && node.persistence.aof_error().is_some()),
             may_stand: if self.cluster.is_some() {
                 config.cluster_replica_no_failover != NoFailover::Yes
             } else {
@@ -196,12 +195,12 @@ impl<T: Transport> Peers<T> {
             Output::TakeMandate(slots) => self.step_cluster(|cluster, now| cluster.take_mandate(now, &slots)),
             Output::SlotsCommitted => self.step_cluster(|cluster, _| cluster.slots_are_committed()),
             Output::TenureBegins(tenure) => {
-                self.context.tell_cores(|| ToCore::TenureBegins(tenure));
+                self.context.to_cores.tell_all(|| ToCore::TenureBegins(tenure));
                 self.note_slots();
                 self.stream_on();
             }
             Output::TenureEnds(tenure, waiters) => self.abandon(tenure, waiters),
-            Output::CloseSubscribers => self.context.tell_cores(|| ToCore::CloseSubscribers),
+            Output::CloseSubscribers => self.context.to_cores.tell_all(|| ToCore::CloseSubscribers),
             Output::Phase(term, phase) => log_phase(term, phase),
             Output::Confirmed => {
                 let text = "A majority of the members confirms that this node is the master.";

@@ -86,7 +86,7 @@ impl<T: Transport> Peers<T> {
 
     /// Gives up all replies of a tenure.
     pub(super) fn abandon(&mut self, tenure: Tenure, waiters: Vec<Waiter>) {
-        self.context.tell_cores(|| ToCore::TenureEnds(tenure));
+        self.context.to_cores.tell_all(|| ToCore::TenureEnds(tenure));
         for waiter in waiters {
             match waiter {
                 Waiter::Reply(asking, _) => self.context.reply(asking, UNDECIDED.into()),
