@@ -35,7 +35,8 @@ pub(super) fn claim_directory(disk: &mut impl FileLayer, node: &Node, config: &C
     }
     // Another node keeps the lock only while it looks at the file.
     let passing = DirLock::default();
-    if !if is_member { &node.replication.dir_lock } else { &passing }.take() {
+    let lock = if is_member { &node.replication.dir_lock } else { &passing };
+    if !lock.take() {
         let would_harm = if is_member { config.keeps_data() } else { config.appendonly };
         return if would_harm {
             fatal(format!("Fatal error: a member of a group runs in this directory. {ADVICE}"))

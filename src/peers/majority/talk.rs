@@ -9,7 +9,6 @@ use crate::peers::transport::{Ends, Purpose, Transport, ip_of};
 use crate::peers::{Asking, Peers};
 use kvmachine::Address;
 use kvreplication::majority::channels::STARTING;
-
 use kvreplication::majority::group::Group;
 use kvreplication::majority::wire::Message;
 use kvshard::keyspace::ClientId;

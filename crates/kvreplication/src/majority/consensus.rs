@@ -57,6 +57,7 @@ pub enum Output<W> {
     Leave,
     /// The node is elected: give the cluster the shard's slots.
     TakeMandate(Arc<str>),
+    /// The roster with the shard's new slots is committed.
     SlotsCommitted,
     /// Commands that are under way belong to this tenure. Report the slots, and place the barriers.
     TenureBegins(Tenure),
@@ -66,9 +67,11 @@ pub enum Output<W> {
     Release(Tenure, Vec<W>),
     /// Another member leads, so subscribers have to look for the primary again.
     CloseSubscribers,
-    /// For the log.
+    /// For the log: the node's new term or phase.
     Phase(u64, Phase),
+    /// For the log: a majority has confirmed the tenure.
     Confirmed,
+    /// For the log: commands on data are refused from now on.
     Refuses,
 }
 

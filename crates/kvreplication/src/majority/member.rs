@@ -366,7 +366,6 @@ impl Member {
         self.status.roster = Roster { term, version: 1, ..roster };
         self.status.vote = Some(self.status.id);
         self.status.log.term = term;
-
         self.status.phase = Phase::Elected;
     }
 

@@ -91,9 +91,9 @@ impl Storage {
             self.retention = Retention::None;
             return;
         }
-        let has_unsynced =
+        let covers_unsynced =
             |(history, offset): &(ReplId, Offset)| self.unsynced.is_none_or(|last| last.0 != *history || last.1 <= *offset);
-        if let Some((history, acked)) = data.durable_in_history().filter(has_unsynced) {
+        if let Some((history, acked)) = data.durable_in_history().filter(covers_unsynced) {
             self.retention = Retention::Durable { histories: vec![history], acked };
         }
         let Retention::Durable { histories, .. } = &mut self.retention else {

@@ -13,7 +13,6 @@ use crate::observe::story;
 use crate::simulation::fleet::{Fleet, port_of};
 use crate::simulation::watch::Watch;
 use crate::simulation::workload;
-
 use std::time::Duration;
 
 const ROUNDS: usize = 5;
@@ -382,7 +381,6 @@ impl Group {
         })?;
         (0..self.scene.ledgers.len()).try_for_each(|ledger| self.scene.compare(fleet, ledger, &self.nodes))?;
         self.scene.faults.restore_votes();
-
         Ok(())
     }
 
