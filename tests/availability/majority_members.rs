@@ -33,6 +33,10 @@ fn a_group_serves_after_a_clean_restart_of_all() {
 #[test]
 fn a_primary_with_outdated_files_or_none_fetches_the_log() {
     let mut group = Group::start(ALWAYS);
+    for replica in &group.nodes[1..] {
+        // Otherwise it would stand for election itself.
+        ok(&mut replica.client(), "CONFIG SET replica-priority 0");
+    }
     ok(&mut group[0].client(), "SET key 1");
     let dir = group[0].dir.path().to_owned();
     let outdated = copied(&dir);
@@ -42,7 +46,7 @@ fn a_primary_with_outdated_files_or_none_fetches_the_log() {
         wipe(&group[0]);
         restored.iter().for_each(|name| fs::rename(outdated.path().join(name), dir.join(name)).expect("moved"));
         group[0].start_again();
-        group.whole(ALL);
+        assert_eq!(group.whole(ALL), 0);
         check_written(&mut group.agreed(ALL), written);
     }
 }

@@ -163,7 +163,10 @@ fn a_client_that_quits_hears_no_more_messages() {
     busy.ends();
     for (mut subscriber, _publisher) in hears {
         let heard = subscriber.read_until_closed(PATIENCE).map(|output| output.escape_ascii().to_string());
-        assert!(heard.as_ref().is_ok_and(|heard| heard.contains(r"_\r\n") && heard.ends_with(r"+OK\r\n")), "{heard:?}");
+        // A message may come between the two replies.
+        let replies = heard.as_ref().map(|heard| heard.replace(r">3\r\n$7\r\nmessage\r\n$4\r\nnews\r\n$4\r\nlate\r\n", ""));
+        assert!(replies.is_ok_and(|replies| replies == r"_\r\n+OK\r\n"), "{heard:?}");
+        assert!(heard.as_ref().is_ok_and(|heard| heard.ends_with(r"+OK\r\n")), "{heard:?}");
     }
 }
 
