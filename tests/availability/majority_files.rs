@@ -72,13 +72,18 @@ fn a_repaired_replica_has_no_vote() {
 #[test]
 fn a_primary_that_crashes_under_writes_resumes_without_a_full_synchronization() {
     let mut group = Group::start(ALWAYS);
-    let full_syncs = |group: &Group| group.nodes.iter().map(|node| node.info_number("sync_full")).sum::<i64>();
     let written = Writer::beside(group[0].port, |_| group[0].kill());
+    until("the replicas have lost their primary", || {
+        group.nodes[1..].iter().all(|node| node.info("master_link_status") == "down")
+    });
+    // A write that has reached only one replica may lose the election. That replica then needs a snapshot.
+    let differ = group[1].info_number("slave_repl_offset") != group[2].info_number("slave_repl_offset");
     group[0].start_again();
     group[0].logs("so it keeps its vote");
     group.whole(ALL);
     check_written(&mut group.agreed(ALL), written);
-    assert_eq!(full_syncs(&group), 0);
+    let full_syncs: Vec<i64> = group.nodes.iter().map(|node| node.info_number("sync_full")).collect();
+    assert!(full_syncs == [0, 0, 0] || (differ && full_syncs == [1, 0, 0]), "{full_syncs:?}");
 }
 
 #[test]

@@ -328,6 +328,10 @@ impl Primary {
             Upstream::Down if !(about.is_member && self.is_fed()) => {
                 Some("-NOMASTERLINK Can't SYNC while not connected with my master\r\n")
             }
+            // A member declines a snapshot that is older than its own data.
+            Upstream::Down | Upstream::Connected if about.is_member && self.is_behind(&request) => {
+                Some("-NOMASTERLINK Can't SYNC from a replica that has less of the stream\r\n")
+            }
             _ if about.contents.is_filtered() && !about.eof => Some("-ERR Filtered replica requires EOF capability\r\n"),
             _ => None,
         };
@@ -364,6 +368,12 @@ impl Primary {
             self.note_served();
         }
         self.wait_for_snapshot(now, id, out);
+    }
+
+    /// Whether the replica has more of this node's history than this node.
+    fn is_behind(&self, request: &SyncRequest) -> bool {
+        let SyncRequest::Psync { id, offset, .. } = request else { return false };
+        self.history.id().is(id) && *offset > signed(self.history.offset().next_byte())
     }
 
     /// Whether a replica's data is from before this node's empty start. A replica that was restarted from an append-only file cannot

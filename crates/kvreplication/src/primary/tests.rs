@@ -264,6 +264,19 @@ fn one_that_wants_only_the_snapshot_gets_no_more() {
 }
 
 #[test]
+fn a_replica_makes_no_snapshot_for_a_member_that_is_ahead_of_it() {
+    let mut script = online(at_once());
+    script.append(b"stream").primary.set_upstream(Upstream::Connected);
+    script.said();
+    let history = script.primary.history().id().to_string();
+    let member = |port| About { is_member: true, ..about(port) };
+    let reply = "refuse 2 -NOMASTERLINK Can\\'t SYNC from a replica that has less of the stream\\r\\n";
+    assert_eq!(script.sync(2, member(7002), psync(&history, 8)).said(), [reply]);
+    assert_eq!(script.sync(3, member(7003), psync(&history, 7)).done(), [format!("3 < +CONTINUE {history}\\r\\n")]);
+    assert_eq!(script.sync(4, about(7004), psync(&history, 8)).done(), ["snapshot to Sockets"]);
+}
+
+#[test]
 fn at_the_budget_a_replica_is_cut_off_but_not_for_one_long_command() {
     const BUDGET: u64 = 1 << 20;
     let mut script = online(Config { repl_backlog_size: 8 * BUDGET, ..at_once() });
