@@ -195,8 +195,9 @@ fn follow_keys(units: &mut [Unit], flat: &[Effect<'_>]) -> bool {
             }
         }
         let latest = earlier.drain(..).map(|before| (units[before].position, units[before].rank)).max();
-        if let Some(((post, txn, is_end, chain), _)) = latest.filter(|latest| *latest > (units[at].position, units[at].rank)) {
-            units[at].position = (post, txn, is_end, chain + 1);
+        if let Some(((post, txn, is_end, chain), rank)) = latest.filter(|latest| *latest > (units[at].position, units[at].rank)) {
+            // Units that follow the same change keep the order of their ranks.
+            units[at].position = (post, txn, is_end, chain + u32::from(rank >= units[at].rank));
             has_moved = true;
         }
     }
@@ -278,6 +279,13 @@ mod tests {
     fn a_key_that_a_late_command_evicts_is_deleted_after_its_last_write() {
         let runs = [((9, 0, 0), OnShard, "SET b 1"), ((7, 0, 0), OnShard, "DEL b"), ((7, 0, 0), OnShard, "SET a 1")];
         check(&[of_core(0, &runs)], &["SET a 1", "SET b 1", "DEL b"]);
+    }
+
+    #[test]
+    fn commands_that_follow_the_same_later_rank_keep_their_order() {
+        let late = [((7, 0, 0), OnShard, "SET a 1"), ((7, 1, 0), OnShard, "SET a 2"), ((7, 2, 0), OnShard, "SET b 3")];
+        let runs = [&[((9, 0, 0), OnShard, "DEL a b")], &late[..]].concat();
+        check(&[of_core(0, &runs)], &["DEL a b", "SET a 1", "SET a 2", "SET b 3"]);
     }
 
     #[test]

@@ -23,6 +23,8 @@ pub(crate) struct Feed {
     runs: Vec<EffectRun>,
     rank: Rank,
     kind: RunKind,
+    /// The rank that the core's further effects have, also while the shard is away.
+    own_rank: Rank,
     part: PlacePart,
     /// The core has changed data since its last place with writes.
     has_writes: bool,
@@ -47,6 +49,7 @@ impl Journal {
     /// Gives the shard's further effects a rank. A shard that is away keeps the rank of the work that has it.
     #[inline]
     pub(crate) fn begin_run(&mut self, store: &Store, rank: Rank, kind: RunKind) {
+        self.feed.own_rank = rank;
         if let Some(shard) = store.shard() {
             self.end_run(shard.effects.len());
             self.feed.rank = rank;
@@ -138,8 +141,7 @@ impl Journal {
         } else {
             let mut effects = Effects::default();
             effects.push(db, None, args.iter());
-            let rank = Rank { post: u64::MAX, ..Rank::default() };
-            self.add_effects(view, &effects, &[EffectRun { end: 1, rank, kind: RunKind::OnShard }]);
+            self.add_effects(view, &effects, &[EffectRun { end: 1, rank: self.feed.own_rank, kind: RunKind::OnShard }]);
         }
     }
 

@@ -222,10 +222,9 @@ impl Workload for Cluster {
     }
 }
 
-/// Kills a node whose cores have halted, once its replica has all their writes. It stays down until it has been replaced.
+/// Kills a node whose cores have halted, once its replica has the stream. It stays down until it has been replaced.
 fn end_if_replicated(fleet: &mut Fleet, node: usize) {
-    let is_fed = fleet.hosts[node].life().is_some_and(|life| life.node.replication.queued_bytes.load(Ordering::Relaxed) == 0);
-    if is_fed && replica_of(fleet, node).is_some_and(|replica| fleet.has_caught_up(replica, node)) {
+    if replica_of(fleet, node).is_some_and(|replica| fleet.has_caught_up(replica, node)) {
         fleet.hosts[node].crash(&fleet.worlds, End::Killed, 3 * NODE_TIMEOUT);
     }
 }
