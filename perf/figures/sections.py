@@ -52,6 +52,7 @@ SECTIONS = [
     Section("tls", "tls", 2, CORES, needs="peers openssl"),
     Section("connections", "connections --idle 19000", 0.5, ("io_uring", "epoll"), views.connections, "redis-benchmark"),
     Section("container", "container --megabytes 128", 2, ("node",), needs="root"),
+    Section("container-tier", "container --part tier --megabytes 64", 2, ("node",), needs="root"),
     Section("failover", "failover --seconds 1", 5, ("seconds",), views.failover, "redis-server"),
     Section("failover-cost", "failover --down-after --seconds 12", 2, ("% of a CPU",), views.sentinel_cost, "redis-server"),
     Section("cluster-failover", "cluster --part failover --rounds 3", 2, ("seconds",), views.cluster_failover, "redis-server"),

@@ -51,7 +51,8 @@ impl Shard {
             reply.error(&READ_ONLY);
             return Outcome { failed: true, ..Outcome::default() };
         }
-        let replaced = match self.settings.is_tiered.then(|| self.bring_in((&request.command.spec, request.args), request.db)) {
+        let command = (&request.command.spec, request.args);
+        let replaced = match self.settings.is_tiered.then(|| self.bring_in(command, request.db, request.client)) {
             Some(Err(error)) => {
                 reply.error(&error);
                 return Outcome { failed: true, ..Outcome::default() };
@@ -70,7 +71,7 @@ impl Shard {
         exec.reads_all_keys = request.reads_all_keys;
         let mut outcome = exec.run(request.command.run, request.args, &mut reply);
         if let Some(replaced) = replaced {
-            self.put_back(replaced, &request.command.spec, &outcome, request.now);
+            self.put_back(replaced, command, &outcome, request.now);
         }
         if request.caches.is_some() {
             self.note_read(&request);

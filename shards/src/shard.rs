@@ -395,6 +395,9 @@ impl Shard {
     /// Signals that a key of this shard was changed while it was granted, to clients that watch the key and to clients that are
     /// blocked on it. Caching clients are notified through [`Tracking::repeat`].
     pub fn changed_elsewhere(&mut self, &Change { db, ref key, kind }: &Change) {
+        if let Some(feed) = &mut self.feed {
+            feed.forget_if_stored(db, &self.dbs[db], key);
+        }
         self.signal(db, key, kind);
         if kind == ChangeKind::Quiet || self.waiters.is_empty() {
             return;

@@ -44,7 +44,7 @@ pub(crate) struct Session {
 impl Session {
     /// The session of work that no client waits for.
     pub(crate) const NOBODY: Session = Session {
-        client: ClientId(u64::MAX),
+        client: ClientId::NOBODY,
         db: 0,
         resp3: false,
         no_touch: false,

@@ -4,7 +4,6 @@ use super::facts::KeyspaceFacts;
 use super::search;
 use super::view::CoreView;
 use kvheap::Account;
-use kvshard::keyspace::fetcher::Promotion;
 use kvshard::keyspace::slot::SlotId;
 use kvshard::random::Random;
 use kvshard::shard::Stats;
@@ -42,7 +41,7 @@ impl Store {
             reset_on_return: false,
             is_cut_full: false,
             random: Random::new(!seed.wrapping_add(id)),
-            reads: Reads::new(view.id().0),
+            reads: Reads::of_core(),
             catalog: Default::default(),
         }
     }
@@ -62,8 +61,8 @@ impl Store {
         Some((self.shard.as_deref_mut()?, &mut self.reads))
     }
 
-    pub(crate) fn set_promotion(&mut self, promotion: Promotion) {
-        self.shard.iter_mut().chain([&mut self.scratch]).for_each(|shard| shard.fetcher.promotion = promotion);
+    pub(crate) fn split_reads(&mut self) -> (Option<&Shard>, &mut Reads) {
+        (self.shard.as_deref(), &mut self.reads)
     }
 
     /// The shard in the form in which a transaction holds several.

@@ -1,36 +1,99 @@
-//! The reads from the tier that work needs before it runs ([`kvshard::keyspace::fetch`]).
+//! The reads from the tier that work needs before it runs ([`kvshard::keyspace::fetch`]). They pass the core's [`Reads`].
 
-use super::mesh::fragments::Fragments;
+use super::admission::gate::OUT_OF_MEMORY;
+use super::host::Host;
+use super::keys;
 use crate::core::registry::Registered;
+use crate::core::session::Session;
 use crate::core::store::Store;
-use kvshard::keyspace::fetch::stored_for;
-use kvshard::tier::{Fetches, Reads};
-use kvshard::{Args, Shard};
+use crate::core::view::CoreView;
+use kvshard::keyspace::fetch::{needed_bytes, reads_values, stored_for};
+use kvshard::tier::{Fetches, Intent, Reads, Stored};
+use kvshard::{Args, Error, Shard};
+use smallvec::SmallVec;
 
-/// A command with its database.
+/// A command with the session that runs it.
 #[derive(Clone, Copy)]
-pub(crate) struct InDb<'a> {
+pub(crate) struct Wanted<'a> {
     pub command: &'static Registered,
     pub args: Args<'a>,
-    pub db: u32,
+    pub session: &'a Session,
+}
+
+impl Wanted<'_> {
+    fn intent(self) -> Intent {
+        if self.command.flags().any(keys::MAY_WRITE) { Intent::Change } else { Intent::Read }
+    }
+
+    /// See [`stored_for`].
+    fn stored<'s>(self, shard_of: &dyn Fn(&[u8]) -> &'s Shard, sees_all: bool) -> SmallVec<[&'s Stored; 2]> {
+        let mut values = SmallVec::new();
+        let command = (self.command.spec, self.args);
+        stored_for(shard_of, command, self.session.db as usize, sees_all, &mut |_, stored| values.push(stored));
+        values
+    }
+}
+
+/// Whether a command may have to wait for the tier. It then cannot be a fragment: a batch of those runs in one go.
+#[inline]
+pub(crate) fn may_wait(view: &CoreView, command: &Registered, args: Args<'_>) -> bool {
+    view.settings().is_tiered && reads_values(command.spec, args)
 }
 
 /// Whether a command for this core's shard needs a value that is in the tier.
 #[inline]
-pub(crate) fn needs_stored(store: &Store, InDb { command, args, db }: InDb<'_>) -> bool {
-    store.shard().is_some_and(|shard| shard.needs_stored((command.spec, args), db as usize))
+pub(crate) fn needs_stored(store: &Store, Wanted { command, args, session }: Wanted<'_>) -> bool {
+    store.shard().is_some_and(|shard| shard.needs_stored((command.spec, args), session.db as usize))
 }
 
-/// Adds the fetches of a command's stored values to `fetches`. `shard_of` finds the shard that has a key now.
-pub(crate) fn fetch<'s>(shard_of: &dyn Fn(&[u8]) -> &'s Shard, wanted: InDb<'_>, reads: &mut Reads, fetches: &mut Fetches) {
-    let InDb { command, args, db } = wanted;
-    stored_for(shard_of, (command.spec, args), db as usize, false, &mut |_, stored| stored.fetch(reads, fetches));
-    if command.spec.dynamic_keys.is_some() && fetches.are_done() {
-        stored_for(shard_of, (command.spec, args), db as usize, true, &mut |_, stored| stored.fetch(reads, fetches));
+/// Begins the reads of a command's stored values. `shard_of` finds the shard that has a key now.
+pub(crate) fn fetch<'s>(shard_of: &dyn Fn(&[u8]) -> &'s Shard, wanted: Wanted<'_>, reads: &mut Reads) -> Fetches {
+    let mut fetches = Fetches::default();
+    for sees_all in [false, true] {
+        if sees_all && (wanted.command.spec.dynamic_keys.is_none() || !fetches.are_done()) {
+            break;
+        }
+        let values = wanted.stored(shard_of, sees_all);
+        let count = match needed_bytes(&values, wanted.session.client) {
+            // Each command of a script waits for its own values, so those of the script's keys are only read ahead.
+            _ if wanted.command.is_script() => leading(&values),
+            Some(_) => values.len(),
+            None => 0,
+        };
+        for stored in &values[..count] {
+            stored.fetch(wanted.intent(), reads, &mut fetches);
+        }
+    }
+    fetches
+}
+
+/// How many of the first values may be read ahead together.
+fn leading(values: &[&Stored]) -> usize {
+    let mut bytes = 0;
+    let fits = |stored: &&&Stored| {
+        let before = bytes;
+        bytes += stored.record_bytes();
+        before < kvshard::tier::READ_BYTES_MAX
+    };
+    values.iter().take_while(fits).count()
+}
+
+/// The bytes of the stored values that a command may change.
+pub(crate) fn changed_bytes<'s>(shard_of: &dyn Fn(&[u8]) -> &'s Shard, wanted: Wanted<'_>) -> u64 {
+    match wanted.intent() {
+        Intent::Change => wanted.stored(shard_of, false).iter().map(|stored| stored.record_bytes() as u64).sum(),
+        Intent::Read => 0,
     }
 }
 
-pub(crate) fn of_fragments(fragments: &Fragments) -> impl Iterator<Item = InDb<'_>> {
-    let sessions = fragments.list.iter().map(|fragment| fragment.session);
-    fragments.commands().zip(sessions).map(|((command, args), session)| InDb { command, args, db: session.db })
+impl Host {
+    /// The error for a client's work that would change more stored values than the memory holds, while the tier cannot take them back.
+    #[inline]
+    pub(crate) fn refusal_of_changes(&mut self, changed_bytes: impl FnOnce(&Store) -> u64) -> Option<Error> {
+        let view = &self.core.view;
+        view.node().tiering.as_ref().filter(|tiering| view.conditions().memory_limited && !tiering.tier.takes_changes())?;
+        let bytes = Some(changed_bytes(&self.core.store)).filter(|bytes| *bytes > 0)?;
+        let _evicts_if_it_may = self.lack_of_memory(true);
+        (!crate::core::tiering::has_memory_for(self.core.view.config(), bytes)).then_some(Error::Text(OUT_OF_MEMORY))
+    }
 }

@@ -2,14 +2,14 @@
 //!
 //! Work that is granted may still be *postponed*, with its locks held: while a save encodes a large value that the work would
 //! change, and while the client's core has too many unread replies. It also waits for its values in the tier. Their reads begin when the
-//! work is queued, so those of a pipeline are in flight together.
+//! work is queued, as far as the core may read ahead, so those of a pipeline are in flight together.
 //!
 //! A barrier stops all later work of the shard, so it must not wait long for a holder such as a huge MIGRATE. After
 //! [`patience_nanos`] it leaves the queue, and is tried again later with more patience.
 //!
 //! The queue runs nothing: the [host](super::host) takes what is granted.
 
-use super::fetch::{self, InDb};
+use super::fetch::{self, Wanted};
 use super::keys;
 use super::locks::{LockId, LockRequest, Locks, Ticket};
 use super::mesh::Mesh;
@@ -36,8 +36,6 @@ use std::collections::VecDeque;
 const PATIENCE_NANOS: u64 = 2_000_000;
 /// The longest pause between two attempts.
 const BACKOFF_NANOS_MAX: u64 = 1_000_000_000;
-/// Bytes of values that are read for work that does not have its locks yet.
-const READ_AHEAD_BYTES_MAX: usize = 1 << 20;
 
 /// How long a barrier that was refused `attempt` times waits for earlier holders. It doubles, so no barrier starves.
 pub(crate) fn patience_nanos(attempt: u32) -> u64 {
@@ -85,7 +83,6 @@ pub(crate) struct WorkQueue {
     fetched: VecDeque<(Ticket, Work, Fetches)>,
     /// The fetches of the work that was last handed out.
     in_use: Fetches,
-    read_ahead_bytes: usize,
     /// How many of `postponed`, from the front, are to be tried again.
     retries: usize,
     /// Scripts that are granted. Only the core's own thread can run them.
@@ -116,17 +113,13 @@ impl Work {
     /// Begins the reads of its stored values. A transaction reads those of the entries that it gets itself.
     #[inline]
     fn fetch(&self, store: &mut Store) -> Fetches {
-        let mut fetches = Fetches::default();
-        if let Some((shard, reads)) = store.shard_and_reads().filter(|(shard, _)| shard.settings.is_tiered) {
-            let shard = &*shard;
-            let mut fetch = |wanted| fetch::fetch(&|_| shard, wanted, reads, &mut fetches);
-            match self {
-                Work::Command { item, args } => fetch(InDb { command: item.command, args: args.args(), db: item.session.db }),
-                Work::Fragments(fragments) => fetch::of_fragments(fragments).for_each(fetch),
-                Work::Job { .. } | Work::Acquire(_) => {}
+        match (self, store.shard_and_reads()) {
+            (Work::Command { item, args }, Some((shard, reads))) if shard.settings.is_tiered => {
+                let shard = &*shard;
+                fetch::fetch(&|_| shard, Wanted { command: item.command, args: args.args(), session: &item.session }, reads)
             }
+            _ => Fetches::default(),
         }
-        fetches
     }
 }
 
@@ -138,7 +131,6 @@ impl WorkQueue {
             fetching: Vec::new(),
             fetched: VecDeque::new(),
             in_use: Fetches::default(),
-            read_ahead_bytes: 0,
             retries: 0,
             scripts: VecDeque::default(),
             withdrawn: Vec::new(),
@@ -199,7 +191,7 @@ impl WorkQueue {
     pub(crate) fn has_to_queue(&self, store: &Store, session: &Session, command: &'static Registered, args: Args<'_>) -> bool {
         (!self.locks.is_quiet() && self.meets_lock(session.client, command, args))
             || unsaved_key_of(store, command, args).is_some()
-            || fetch::needs_stored(store, InDb { command, args, db: session.db })
+            || fetch::needs_stored(store, Wanted { command, args, session })
     }
 
     #[inline(never)]
@@ -236,8 +228,7 @@ impl WorkQueue {
             },
         };
         let attempt = if let Work::Acquire(acquire) = &work { acquire.attempt } else { 0 };
-        let read_ahead = if self.read_ahead_bytes < READ_AHEAD_BYTES_MAX { work.fetch(store) } else { Fetches::default() };
-        self.read_ahead_bytes += read_ahead.bytes();
+        let read_ahead = if store.reads.has_room() { work.fetch(store) } else { Fetches::default() };
         self.push_attempt(counters, time, request, Queued { work, gives_up_nanos: u64::MAX, attempt, read_ahead });
     }
 
@@ -250,12 +241,6 @@ impl WorkQueue {
         self.locks.request(request, Queued { gives_up_nanos, ..queued });
     }
 
-    /// Takes work that leaves the queue of the locks.
-    fn unqueue(&mut self, queued: Queued) -> (Work, Fetches) {
-        self.read_ahead_bytes -= queued.read_ahead.bytes();
-        (queued.work, queued.read_ahead)
-    }
-
     fn next_with_locks(&mut self) -> Option<(Ticket, Work, Fetches)> {
         if let Some((ticket, work)) = (self.retries > 0).then(|| self.postponed.pop_front()).flatten() {
             self.retries -= 1;
@@ -263,8 +248,7 @@ impl WorkQueue {
         }
         self.fetched.pop_front().or_else(|| {
             let (ticket, queued) = self.locks.grant_next()?;
-            let (work, read_ahead) = self.unqueue(queued);
-            Some((ticket, work, read_ahead))
+            Some((ticket, queued.work, queued.read_ahead))
         })
     }
 
@@ -349,9 +333,7 @@ impl WorkQueue {
         let is_claimed = self.locks.is_claimed();
         let gives_up = |queued: &Queued| now > queued.gives_up_nanos && (!is_claimed || matches!(queued.work, Work::Acquire(_)));
         let mut of_transactions = Vec::new();
-        for (_, queued) in self.locks.withdraw(gives_up) {
-            let attempt = queued.attempt;
-            let (work, _) = self.unqueue(queued);
+        for (_, Queued { work, attempt, .. }) in self.locks.withdraw(gives_up) {
             match work {
                 Work::Acquire(_) | Work::Fragments(_) => of_transactions.push(work),
                 Work::Command { .. } | Work::Job { .. } => self.withdrawn.push((now + backoff_nanos(attempt), attempt + 1, work)),
@@ -384,7 +366,7 @@ impl WorkQueue {
             Work::Fragments(fragments) => fragments.may_fail(),
             Work::Acquire(acquire) => acquire.may_be_refused,
         };
-        self.locks.withdraw(may_fail).into_iter().map(|(_, queued)| self.unqueue(queued).0).collect()
+        self.locks.withdraw(may_fail).into_iter().map(|(_, queued)| queued.work).collect()
     }
 
     /// Claims the shard for a script that has begun on it. The script must not use keys that others hold.

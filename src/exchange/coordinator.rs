@@ -192,8 +192,8 @@ pub(crate) enum Load {
     Begin(BeginLoad),
     /// Records of this core's keys in one database.
     Records { db: usize, batch: Vec<u8> },
-    /// A key of this core whose huge value the coordinator has decoded.
-    Decoded { db: usize, key: DecodedKey<'static> },
+    /// A key of this core whose huge value the coordinator has decoded, and the memory that it takes.
+    Decoded { db: usize, key: DecodedKey<'static>, bytes: usize },
     /// Send a decoder with the shard's settings, for such values.
     SendDecoder(Sender<RecordDecoder>),
     /// The dictionaries with which the coordinator has compressed such values.

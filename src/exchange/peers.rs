@@ -40,6 +40,8 @@ pub(crate) enum ToPeers {
     Feed { effects: Vec<RankedEffects>, written: Vec<WrittenKeys>, ends: Vec<LogEnd>, until: Until, awaited: Option<u64> },
     /// Replies wait until a majority has the stream so far.
     Barrier(Barrier),
+    /// See [`Input::Spilled`](kvreplication::primary::Input::Spilled).
+    Spilled { number: u64, result: Result<(), String> },
     /// A log has been synced: recheck the messages that wait for an `until`.
     Durable,
     /// A client has sent PSYNC or SYNC: its connection leaves the core and becomes a replica connection.

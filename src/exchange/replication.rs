@@ -74,6 +74,7 @@ pub(crate) struct Replication {
     /// The node is a replica, and its link to the primary is down.
     is_link_down: AtomicBool,
     is_stream_behind: AtomicBool,
+    awaits_spill: AtomicBool,
     /// Commands of the primary that have failed on any core, and that [`Peers`](crate::peers::Peers) has not taken yet.
     newly_skipped: AtomicU64,
     /// There are fewer good replicas than `min-replicas-to-write` wants: writes are refused.
@@ -260,6 +261,7 @@ impl Replication {
             is_replica: AtomicBool::new(is_replica),
             is_link_down: AtomicBool::new(is_replica),
             is_stream_behind: AtomicBool::new(false),
+            awaits_spill: AtomicBool::new(false),
             newly_skipped: AtomicU64::new(0),
             lacks_replicas: AtomicBool::new(false),
             lease_until_ms: AtomicI64::new(Lease::unknown(config).until_ms),
@@ -296,6 +298,18 @@ impl Replication {
     pub(crate) fn set_stream_behind(&self, is_behind: bool) {
         if self.is_stream_behind() != is_behind {
             self.is_stream_behind.store(is_behind, Ordering::Relaxed);
+        }
+    }
+
+    /// See [`Primary::awaits_spill`](kvreplication::primary::Primary::awaits_spill).
+    #[inline]
+    pub(crate) fn awaits_spill(&self) -> bool {
+        self.awaits_spill.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn set_awaits_spill(&self, awaits: bool) {
+        if self.awaits_spill() != awaits {
+            self.awaits_spill.store(awaits, Ordering::Relaxed);
         }
     }
 

@@ -160,9 +160,15 @@ pub(crate) mod simulated {
         pub static USED: Cell<u64> = const { Cell::new(WITHOUT_KEYS) };
         /// Whether the running node is the one that `USED` describes. Other nodes use no memory for keys.
         pub static HAS_KEYS: Cell<bool> = const { Cell::new(false) };
+        /// If set, the real bytes of data count instead of `USED`: those that this thread has allocated beyond so many.
+        pub static REAL_BEYOND: Cell<Option<i64>> = const { Cell::new(None) };
     }
 
     pub(crate) fn counted() -> u64 {
-        if HAS_KEYS.get() { USED.get() } else { WITHOUT_KEYS }
+        match REAL_BEYOND.get() {
+            Some(bytes) => WITHOUT_KEYS.saturating_add_signed(kvheap::Account::Data.of_this_thread() - bytes),
+            None if HAS_KEYS.get() => USED.get(),
+            None => WITHOUT_KEYS,
+        }
     }
 }

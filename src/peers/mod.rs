@@ -39,6 +39,7 @@ pub(crate) mod sentinel;
 mod shutdown;
 mod snapshot_queue;
 mod sockets;
+mod spill;
 mod tasks;
 #[cfg(test)]
 mod tests;
@@ -93,6 +94,7 @@ pub(crate) struct Peers<T> {
     /// Established connections to replicas and to the primary.
     connections: Established,
     snapshot: SnapshotQueue,
+    spill: spill::SpillFile,
     waits: Waits,
     shutdown: ShutdownWait,
     download: Download,
@@ -149,6 +151,7 @@ impl<T: Transport> Peers<T> {
             awaited: None,
             connections: BTreeMap::new(),
             snapshot: SnapshotQueue::default(),
+            spill: spill::SpillFile::default(),
             waits: Waits::default(),
             shutdown: ShutdownWait::default(),
             download: Download::default(),
@@ -222,6 +225,9 @@ impl<T: Transport> Peers<T> {
             self.note_sent(place);
         }
         self.configure();
+        if !self.machine.endpoint().primary().has_spill() {
+            self.spill.close(&self.context);
+        }
         replicas::fit_memory(&self.context, &mut self.machine, &mut self.outputs);
         self.machine.endpoint_mut().primary_mut().is_ending = self.context.node.shutdown.until_ms() != 0;
         if self.context.node.shutdown.until_ms() == 0 {
@@ -284,6 +290,7 @@ impl<T: Transport> Peers<T> {
             ToPeers::ProbePrimary(answer) => self.following.probe_primary(&self.context, &mut self.transport, answer),
             ToPeers::Cut { for_replicas, position } => self.cut(for_replicas, &position),
             ToPeers::Snapshot(step) => self.snapshot(step),
+            ToPeers::Spilled { number, result } => self.spilled(number, result.as_ref().copied().map_err(String::as_str)),
             ToPeers::Wait(wait) => self.wait(wait),
             ToPeers::Marked => self.settle(),
             ToPeers::Publish { core, gathering_id } => {

@@ -33,6 +33,8 @@ impl<T: Transport> Peers<T> {
                 let file = self.snapshot.file();
                 post(&mut self.transport, to, Post::File { file, range });
             }
+            Output::Spill { number, at, chunks } => self.spill.write(&self.context, number, at, chunks),
+            Output::SendSpilled { to, range } => post(&mut self.transport, to, Post::File { file: self.spill.file(), range }),
             Output::Refuse { to, reply } => {
                 post(&mut self.transport, to, Post::Bytes(reply.into_bytes().into()));
                 post(&mut self.transport, to, Post::End);
@@ -132,6 +134,12 @@ impl<T: Transport> Peers<T> {
         self.perform();
     }
 
+    pub(super) fn spilled(&mut self, number: u64, result: Result<(), &str>) {
+        self.machine.step_replicas(self.context.now, Input::Spilled { number, result }, &mut self.outputs);
+        fit_memory(&self.context, &mut self.machine, &mut self.outputs);
+        self.perform();
+    }
+
     pub(super) fn replica_closed(&mut self, connection: ClientId) {
         self.step(Input::Closed { replica: ReplicaId(connection.0) });
         self.pump_snapshot();
@@ -174,6 +182,7 @@ pub(super) fn fit_memory(context: &Context, machine: &mut Replicator, outputs: &
     let room = balances.map_or(i64::MAX, |all| all.budget(Account::Replication) as i64 - all.of(Account::Replication) as i64);
     let bytes_min = budget::share(Account::Replication) / 2;
     machine.step_replicas(context.now, Input::Memory { room, bytes_min }, outputs);
+    context.node.replication.set_awaits_spill(machine.endpoint().primary().awaits_spill());
 }
 
 fn post(transport: &mut impl Transport, to: ReplicaId, post: Post) {
@@ -213,6 +222,7 @@ pub(super) fn directives(config: &Config) -> primary::Config {
         hard_bytes: limit.hard_bytes,
         soft_bytes: limit.soft_bytes,
         soft_s: limit.soft_seconds,
+        spills: !config.tiering_dir.is_empty(),
         dialect: config.dialect(),
         names_redis_dialect: config.names_redis_dialect(),
         has_save_points: !config.save.is_empty(),

@@ -10,6 +10,7 @@ use crate::core::tiering::file::{DirectIo, TierFile, window};
 use crate::reactor::{Errno, Token};
 use kvconfig::Config;
 use kvconfig::values::Text;
+use kvshard::tier::BLOCK_BYTES_MIN;
 use std::sync::Arc;
 use std::sync::mpsc::channel;
 
@@ -19,6 +20,9 @@ pub(crate) fn configure(config: &mut Config) {
     config.tiering_max_bytes = 1 << 30;
     config.tiering_eager = true;
 }
+
+/// The chance that a transfer is interrupted or does only a part of its bytes, in percent.
+const INTERRUPTIONS: usize = 5;
 
 /// A core, and the parts of its completion.
 type Ended = (usize, Token, Result<usize, Errno>, Vec<u8>);
@@ -57,6 +61,10 @@ impl TierDevice {
         let (report, result) = channel();
         file.begin(io, move |result, buffer| report.send((result.expect("the file works"), buffer)).expect("it is awaited"));
         let (bytes, mut buffer) = result.try_recv().expect("a simulated node's file has no threads");
+        if !is_faulty && random.chance(INTERRUPTIONS) {
+            let blocks = random.below(bytes / BLOCK_BYTES_MIN);
+            return Some((core, token, if blocks == 0 { Err(Errno(libc::EINTR)) } else { Ok(blocks * BLOCK_BYTES_MIN) }, buffer));
+        }
         if is_faulty {
             let window = window(&buffer);
             buffer[window].iter_mut().step_by(8).for_each(|byte| *byte ^= 1);

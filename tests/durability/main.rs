@@ -19,4 +19,5 @@ mod repairs;
 mod saving;
 mod saving_faults;
 mod tiering;
+mod tiering_limits;
 mod waits;

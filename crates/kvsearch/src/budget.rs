@@ -27,7 +27,9 @@ impl Budget {
     /// Ends a slice for which a value was [not at hand](Shard::is_at_hand), and begins the reads for the first of the `following` keys too.
     #[cold]
     pub(crate) fn await_reads<'k>(&mut self, shard: &Shard, db: usize, now: i64, following: impl Iterator<Item = &'k [u8]>) {
-        following.take(READS_AHEAD).for_each(|key| _ = shard.is_at_hand(db, key, now));
+        for key in following.take(READS_AHEAD).take_while(|_| shard.may_read_ahead()) {
+            shard.is_at_hand(db, key, now);
+        }
         self.0 = 0;
     }
 

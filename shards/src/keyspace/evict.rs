@@ -14,7 +14,7 @@
 //! [`Shard::draw_candidates`].
 
 use super::entry::Entry;
-use super::{Db, IsLocked, Key, access};
+use super::{Db, IsLocked, Key, Value, access};
 use crate::random::Random;
 use crate::settings::{EvictionPolicy, NotifyFlags, Removal, Settings};
 use crate::shard::{Shard, deletion};
@@ -147,6 +147,9 @@ impl Shard {
         let _account = Account::Data.enter();
         let key: Key<'_> = self.hasher.key(key);
         let Some(entry) = self.dbs[db].take(&key) else { return };
+        if let Value::Stored(stored) = entry.value() {
+            stored.tier().note_eviction(stored.record_bytes());
+        }
         (self.settings.removed)(Removal::Evicted, db, key.bytes);
         self.trash.discard(entry);
         self.stats.evicted_keys += 1;
@@ -165,6 +168,8 @@ impl Shard {
 /// nearness of the expiry, depending on the policy.
 fn score(settings: &Settings, entry: Entry<'_>, now: i64) -> u64 {
     match settings.maxmemory_policy {
+        // It would free next to no memory.
+        _ if settings.is_tiered && matches!(entry.value(), Value::Stored(stored) if stored.tier().is_broken()) => 1,
         EvictionPolicy::VolatileTtl => u64::MAX - entry.expiry().unwrap_or(i64::MAX).max(1) as u64,
         policy if policy.is_lfu() => u64::from(256 - access::lfu_counter(settings, entry.access(), now)),
         // The present time is subtracted so that the score does not change while the key is not used, and remains comparable.

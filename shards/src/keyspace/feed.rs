@@ -79,12 +79,17 @@ impl Feed {
         }
     }
 
-    /// Reports a key that a rollback has restored. A stored value may differ from the one that the follower has seen last.
+    /// Reports a key that a rollback has restored.
     pub(crate) fn key_restored(&mut self, number: usize, db: &Db, key: &[u8]) {
+        self.forget_if_stored(number, db, key);
+        self.key_changed(number, db, key);
+    }
+
+    /// Call this before a key is reported whose stored value may differ from the one that the follower has seen last.
+    pub(crate) fn forget_if_stored(&mut self, number: usize, db: &Db, key: &[u8]) {
         if matches!(db.value(&db.hasher().key(key)), Some(Value::Stored(_))) {
             Account::Data.within(|| self.follower.follow(FeedEvent::Removed { db: number, key }));
         }
-        self.key_changed(number, db, key);
     }
 
     /// Reports a change of whole databases. To be called before `dbs` change, so that pending keys are found where they were.

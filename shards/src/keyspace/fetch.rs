@@ -2,20 +2,39 @@
 //!
 //! The caller [fetches](stored_for) the values of a command, and runs the command when the reads have ended. [`Shard::execute`] then
 //! decodes them into their entries, so no handler meets a stored value that it would read. After a command that only reads, a value that
-//! is not hot stays in the tier: one pass over all keys displaces nothing, and writes nothing.
+//! is not hot stays in the tier: one pass over all keys displaces nothing, and writes nothing. While the memory is full, a changed value
+//! goes back too, so a transaction or a replica needs room for one command's values only.
 
-use super::fetcher::Promotion;
-use super::{Key, KeyName, OwnedEntry, Value, ValueMut};
+use super::{ClientId, Key, KeyName, OwnedEntry, Value, ValueMut};
 use crate::command::{Args, Flags, KeyAccess, KeyUse, Spec, key_uses};
 use crate::error::Error;
 use crate::exec::Outcome;
 use crate::settings::Replica;
 use crate::shard::Shard;
-use crate::tier::{Fetches, Reads, Stored, record};
+use crate::tier::{Fetches, Intent, Promotion, READ_BYTES_MAX, Reads, Room, Stored, record};
 use kvheap::Account;
+use smallvec::SmallVec;
 
 /// The entries that stood for a command's values, with their databases.
 pub(crate) type Replaced = Vec<(usize, OwnedEntry)>;
+
+pub const TOO_MUCH: Error = Error::Text("OOM The command needs more values from tiering-dir at once than fit into memory");
+
+/// The bytes of the records that a command needs at once. `None`: they are too many. The primary and the log are never refused.
+pub fn needed_bytes(values: &[&Stored], client: ClientId) -> Option<usize> {
+    // Any two values may meet, as in LMOVE.
+    let [first, _, _, ..] = values else { return Some(0) };
+    let mut distinct = values.to_vec();
+    distinct.sort_unstable_by_key(|stored| std::ptr::from_ref(*stored));
+    distinct.dedup_by_key(|stored| std::ptr::from_ref(*stored));
+    let bytes = distinct.iter().map(|stored| stored.record_bytes()).sum();
+    (bytes <= first.tier().command_bytes_max() || distinct.len() <= 2 || client.is_loader()).then_some(bytes)
+}
+
+/// Whether [`stored_for`] can find anything for a command.
+pub fn reads_values(spec: &Spec, args: Args<'_>) -> bool {
+    !spec.ignores_values && uses(spec, args).iter().any(|used| !is_blind(spec, used.access))
+}
 
 /// Visits the stored values that a command in database `db` reads. `shard_of` finds the shard that has a key now.
 ///
@@ -50,7 +69,7 @@ pub fn stored_for<'s>(
     }
 }
 
-fn uses(spec: &Spec, args: Args<'_>) -> smallvec::SmallVec<[KeyUse; 2]> {
+fn uses(spec: &Spec, args: Args<'_>) -> SmallVec<[KeyUse; 2]> {
     if let ([key], None, Some(index)) = (spec.keys, spec.find_keys, spec.only_key_at()) {
         return (index < args.len()).then_some(KeyUse { index, access: key.access }).into_iter().collect();
     }
@@ -83,17 +102,25 @@ impl Shard {
     /// Decodes the stored values of a command into their entries.
     ///
     /// # Errors
-    /// A value is unreadable. Nothing has changed then.
+    /// A value is unreadable, or there are too many. Nothing has changed then.
     #[inline(never)]
-    pub(crate) fn bring_in(&mut self, command: (&Spec, Args<'_>), db: usize) -> Result<Replaced, Error> {
-        let mut names = Vec::new();
-        stored_for(&|_| self, command, db, true, &mut |name, _| names.push(KeyName::from_slice(name)));
+    pub(crate) fn bring_in(&mut self, command: (&Spec, Args<'_>), db: usize, client: ClientId) -> Result<Replaced, Error> {
+        let mut names = SmallVec::<[KeyName; 2]>::new();
+        let mut values = SmallVec::<[&Stored; 2]>::new();
+        stored_for(&|_| self, command, db, true, &mut |name, stored| {
+            names.push(KeyName::from_slice(name));
+            values.push(stored);
+        });
+        let bytes = needed_bytes(&values, client);
+        drop(values);
+        // Many values must not be in memory both as records and decoded.
+        let frees = bytes.ok_or(TOO_MUCH)? > READ_BYTES_MAX;
         let stats = &mut self.stats.tier;
         stats.commands_in_memory += u64::from(names.is_empty() && !command.0.keys.is_empty());
         stats.commands_from_tier += u64::from(!names.is_empty());
         let mut replaced = Replaced::new();
         for name in names {
-            match self.promote(db, &name) {
+            match self.decode_into_entry(db, &name, frees) {
                 Ok(stored) => replaced.extend(stored.map(|stored| (db, stored))),
                 Err(error) => {
                     replaced.into_iter().for_each(|(db, stored)| self.demote(db, stored));
@@ -104,35 +131,50 @@ impl Shard {
         Ok(replaced)
     }
 
-    /// After a command: returns the values to the tier that it has only read, unless they are worth their memory.
+    /// After a command: returns its values to the tier, unless they are worth their memory.
     #[inline(never)]
-    pub(crate) fn put_back(&mut self, replaced: Replaced, spec: &Spec, outcome: &Outcome, now: i64) {
+    pub(crate) fn put_back(&mut self, replaced: Replaced, (spec, args): (&Spec, Args<'_>), outcome: &Outcome, now: i64) {
         let _account = Account::Data.enter();
-        let may_go_back = spec.flags.has(Flags::READONLY) && outcome.dirty == 0 && outcome.wait.is_none();
+        let only_reads = spec.flags.has(Flags::READONLY) && outcome.dirty == 0;
+        let mut full = None;
         for (db, mut entry) in replaced {
             let ValueMut::Stored(stored) = entry.value_mut() else { unreachable!("only stored values are replaced") };
             let is_hot = stored.note_use();
-            let stays = self.fetcher.promotion == Promotion::All || (is_hot && self.fetcher.promotion == Promotion::Hot);
+            let promotion = stored.tier().promotion();
+            if promotion == Promotion::None && full.is_none() {
+                full = Some((db, stored.tier().clone()));
+            }
+            let stays = promotion == Promotion::All || (is_hot && promotion == Promotion::Hot) || outcome.wait.is_some();
             // SORT_RO converts a sorted set to its large form, and any command may remove expired fields.
             let is_unchanged = |plain: Value<'_>| match plain {
                 Value::SortedSet(_) => spec.dynamic_keys.is_none(),
                 _ => entry.entry().listed_ms().is_none_or(|at_ms| at_ms > now),
             };
-            if may_go_back && !stays && self.dbs[db].value(&self.hasher.key(entry.key())).is_some_and(is_unchanged) {
+            if only_reads && !stays && self.dbs[db].value(&self.hasher.key(entry.key())).is_some_and(is_unchanged) {
                 self.demote(db, entry);
-            } else {
+            } else if stays || !full.as_ref().is_some_and(|(_, tier)| self.write_back(db, entry.key(), tier)) {
                 self.stats.tier.promotions += 1;
+            }
+        }
+        // What COPY or SUNIONSTORE has made of cold values is as large as these.
+        if let Some((db, tier)) = full.filter(|_| !only_reads) {
+            for used in uses(spec, args).into_iter().filter(|used| used.access.has(KeyAccess::OW)) {
+                self.write_back(db, args.at(used.index), &tier);
             }
         }
     }
 
     /// Decodes a key's value into its entry, if it is stored. Returns the entry that stood for it.
     pub fn promote(&mut self, db: usize, name: &[u8]) -> Result<Option<OwnedEntry>, Error> {
+        self.decode_into_entry(db, name, false)
+    }
+
+    fn decode_into_entry(&mut self, db: usize, name: &[u8], frees: bool) -> Result<Option<OwnedEntry>, Error> {
         let _account = Account::Data.enter();
         let key = self.hasher.key(name);
         let Some(entry) = self.dbs[db].find(&key) else { return Ok(None) };
         let Value::Stored(stored) = entry.value() else { return Ok(None) };
-        let mut plain = stored.read_with(|payload| {
+        let mut plain = stored.read_with(frees, |payload| {
             let mut plain = record::decode(payload, name, entry.expiry(), &self.settings, self.hasher.state())?;
             if record::may_share_names(payload) {
                 self.schemas.fit_entry(&mut plain, &self.settings, self.hasher.state());
@@ -177,6 +219,11 @@ impl Shard {
         !self.settings.is_tiered || self.begin_read(db, key, now)
     }
 
+    /// Whether a slice that has to wait may begin the reads of further values.
+    pub fn may_read_ahead(&self) -> bool {
+        self.fetcher.begun.borrow().as_ref().is_some_and(|(reads, _)| reads.has_room())
+    }
+
     #[inline(never)]
     fn begin_read(&self, db: usize, key: &[u8], now: i64) -> bool {
         if let Some((reads, fetches)) = &mut *self.fetcher.begun.borrow_mut()
@@ -184,7 +231,7 @@ impl Shard {
             && stored.may_be_indexed()
         {
             let mut own = Fetches::default();
-            stored.fetch(reads, &mut own);
+            stored.fetch(Intent::Read, reads, &mut own);
             let is_done = own.are_done();
             fetches.append(own);
             self.fetcher.is_waiting.update(|is_waiting| is_waiting || !is_done);
@@ -212,25 +259,39 @@ impl Shard {
         Some(fetcher.borrowed.get_or_init(Box::default).alloc(plain.ok()?).value())
     }
 
-    /// Fetches the stored values that the expiry cycle has passed. Call [`Shard::promote_overdue`] when the reads have ended.
+    /// Fetches some of the stored values that the expiry cycle has passed. Call [`Shard::expire_overdue`] when the reads have ended.
     pub fn fetch_overdue(&self, reads: &mut Reads) -> Fetches {
         let mut fetches = Fetches::default();
         for (db, name) in &self.fetcher.overdue {
-            if let Some(Value::Stored(stored)) = self.dbs[*db].value(&self.hasher.key(name)) {
-                stored.fetch(reads, &mut fetches);
+            if let Some(Value::Stored(stored)) = self.dbs[*db].value(&self.hasher.key(name))
+                && (fetches.is_empty() || reads.has_room())
+            {
+                stored.fetch(Intent::Change, reads, &mut fetches);
             }
         }
         fetches
     }
 
-    /// Brings these values into memory, and removes their expired fields.
-    pub fn promote_overdue(&mut self, now: i64, is_locked: super::IsLocked<'_>) {
+    /// Removes the expired fields of those values that are at hand. The others keep waiting.
+    pub fn expire_overdue(&mut self, now: i64, is_locked: super::IsLocked<'_>) {
+        let _account = Account::Data.enter();
         for (db, name) in std::mem::take(&mut self.fetcher.overdue) {
-            let is_primary = self.settings.replica == Replica::No;
-            if self.promote(db, &name).is_ok() && is_primary && !is_locked(&name) && !self.owes_large(&name) {
-                let _account = Account::Data.enter();
-                let removed = self.expire_fields(db, &self.hasher.key(&name), now, crate::exec::EXPIRED_AT_ONCE);
-                self.stats.expired_fields_active += removed as u64;
+            let key = self.hasher.key(&name);
+            let Some(Value::Stored(stored)) = self.dbs[db].value(&key) else { continue };
+            let tier = stored.tier().clone();
+            let is_full = tier.promotion() == Promotion::None;
+            // The cycle comes by again.
+            if self.settings.replica != Replica::No || is_locked(&name) || (is_full && tier.room_for_changes() == Room::None) {
+                continue;
+            }
+            if !stored.is_fetched() {
+                self.fetcher.note_overdue(db, &name);
+            } else if self.promote(db, &name).is_ok() && !self.owes_large(&name) {
+                let most = if is_full { usize::MAX } else { crate::exec::EXPIRED_AT_ONCE };
+                self.stats.expired_fields_active += self.expire_fields(db, &key, now, most) as u64;
+                if is_full {
+                    self.write_back(db, &name, &tier);
+                }
             }
         }
     }

@@ -5,24 +5,12 @@ use crate::tier::{Fetches, Reads};
 use kvheap::Account;
 use std::cell::{Cell, OnceCell, RefCell};
 
-/// Values with expired fields that are read at once.
+/// Values with expired fields that wait for their reads.
 const OVERDUE_MAX: usize = 64;
-
-/// Which values stay in memory after a command has read them from the tier.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub enum Promotion {
-    /// There is memory to spare.
-    All,
-    #[default]
-    Hot,
-    /// The memory is full.
-    None,
-}
 
 /// A shard's state for the tier.
 #[derive(Default)]
 pub struct Fetcher {
-    pub promotion: Promotion,
     /// Stored values with expired fields, which the expiry cycle has passed.
     pub(super) overdue: Vec<(usize, KeyName)>,
     /// The values that [`readable`](crate::Shard::readable) has decoded.

@@ -4,12 +4,13 @@
 //! Its memory is free at once, and nothing hears of it: the key has not changed.
 
 use super::entry::Entry;
-use super::{Db, IsLocked, KeyName, NewValue, OwnedEntry, Value};
+use super::{Db, IsLocked, Key, KeyName, NewValue, OwnedEntry, Value};
 use crate::shard::Shard;
 use crate::table::Cursor;
-use crate::tier::{Appender, Room, record};
+use crate::tier::{Appender, Room, Stored, Tier, record};
 use crate::value::Object;
 use kvheap::Account;
+use std::sync::Arc;
 
 /// Entries that a step visits.
 const STEP_ENTRIES: usize = 64;
@@ -26,6 +27,7 @@ pub struct Sweep {
     /// In this revolution.
     visited: usize,
     storable_bytes: usize,
+    appender: Appender,
 }
 
 /// What a step has done.
@@ -39,19 +41,25 @@ pub struct SweepStep {
 
 impl Default for Sweep {
     fn default() -> Sweep {
-        Sweep { db: 0, cursor: Cursor::START, cold: Vec::new(), visited: 0, storable_bytes: 0 }
+        Sweep { db: 0, cursor: Cursor::START, cold: Vec::new(), visited: 0, storable_bytes: 0, appender: Appender::default() }
+    }
+}
+
+impl Sweep {
+    /// Begins a revolution.
+    pub fn begin_anew(&mut self) {
+        *self = Sweep { appender: std::mem::take(&mut self.appender), ..Sweep::default() };
+    }
+
+    /// Has the values written that were stored last.
+    pub fn flush(&mut self) {
+        self.appender.flush();
     }
 }
 
 impl Shard {
     /// Does some tens of microseconds of a sweep. `is_eager`: all values count as cold.
-    pub fn spill_step(
-        &mut self,
-        sweep: &mut Sweep,
-        appender: &mut Appender,
-        is_eager: bool,
-        is_locked: IsLocked<'_>,
-    ) -> SweepStep {
+    pub fn spill_step(&mut self, sweep: &mut Sweep, tier: &Arc<Tier>, is_eager: bool, is_locked: IsLocked<'_>) -> SweepStep {
         let _account = Account::Data.enter();
         let mut step = SweepStep { visited: 0, room: Room::Enough, was_worthwhile: None };
         if sweep.cold.is_empty() {
@@ -60,7 +68,7 @@ impl Shard {
         let mut stored_bytes = 0;
         while let Some((db, name, bytes)) = sweep.cold.pop_if(|_| stored_bytes < STEP_BYTES) {
             let is_kept = is_locked(&name) || self.owes_large(&name) || self.journals.get(db, &name).is_some();
-            match if is_kept { Ok(()) } else { self.spill(db, &name, appender, is_eager) } {
+            match if is_kept { Ok(()) } else { self.spill(db, &name, &mut sweep.appender, tier, is_eager) } {
                 Ok(()) => stored_bytes += bytes,
                 Err(Room::Enough) => sweep.storable_bytes = sweep.storable_bytes.saturating_sub(bytes),
                 Err(room) => {
@@ -87,7 +95,7 @@ impl Shard {
         }
         let Some(db) = self.swept_db(sweep.db) else {
             step.was_worthwhile = Some(sweep.storable_bytes > sweep.visited);
-            return *sweep = Sweep::default();
+            return sweep.begin_anew();
         };
         let next = db.scan(sweep.cursor, STEP_ENTRIES, &mut |entry| {
             step.visited += 1;
@@ -104,16 +112,31 @@ impl Shard {
     }
 
     /// Stores a value, unless it has gone or was used since the sweep found it.
-    fn spill(&mut self, db: usize, name: &[u8], appender: &mut Appender, is_eager: bool) -> Result<(), Room> {
+    fn spill(&mut self, db: usize, name: &[u8], appender: &mut Appender, tier: &Arc<Tier>, is_eager: bool) -> Result<(), Room> {
         let key = self.hasher.key(name);
-        let Some(db) = self.swept_db(db) else { return Ok(()) };
         let is_due = |entry: &Entry<'_>| (is_eager || is_cold(*entry)) && record::fits(entry.value(), is_eager).is_some();
-        let Some(entry) = db.find(&key).filter(is_due) else { return Ok(()) };
-        let stored = OwnedEntry::new(name, NewValue::Object(Object::Stored(appender.append(entry.value())?)), entry.expiry());
-        let plain = db.exchange(&key, stored);
+        let Some(entry) = self.swept_db(db).and_then(|db| db.find(&key)).filter(is_due) else { return Ok(()) };
+        let stored = appender.append(tier, entry.value(), || tier.room())?;
+        self.replace_by(db, &key, stored);
+        Ok(())
+    }
+
+    /// Stores a value that the last command has brought back or made, if the tier has room. Returns whether it has.
+    pub(super) fn write_back(&mut self, db: usize, name: &[u8], tier: &Arc<Tier>) -> bool {
+        let key = self.hasher.key(name);
+        let is_kept = self.owes_large(name) || self.journals.get(db, name).is_some();
+        let value = self.dbs[db].value(&key).filter(|value| !is_kept && record::fits(*value, false).is_some());
+        let Some(stored) = value.and_then(|value| tier.write_back(value)) else { return false };
+        self.replace_by(db, &key, stored);
+        true
+    }
+
+    fn replace_by(&mut self, db: usize, key: &Key<'_>, stored: Stored) {
+        let db = self.swept_db(db).expect("the value was found");
+        let expiry = db.find(key).and_then(|entry| entry.expiry());
+        let plain = db.exchange(key, OwnedEntry::new(key.bytes, NewValue::Object(Object::Stored(stored)), expiry));
         self.trash.discard(plain);
         self.stats.tier.spills += 1;
-        Ok(())
     }
 }
 

@@ -15,6 +15,13 @@ pub struct ClientId(pub u64);
 impl ClientId {
     /// The client that runs the commands of the primary, on a replica.
     pub const PRIMARY: ClientId = ClientId(u64::MAX - 1);
+    /// The client that runs the commands of a file, and other work that no client waits for.
+    pub const NOBODY: ClientId = ClientId(u64::MAX);
+
+    /// Whether the commands have run before, here or on the primary.
+    pub(crate) fn is_loader(self) -> bool {
+        self == ClientId::PRIMARY || self == ClientId::NOBODY
+    }
 }
 
 #[derive(Default)]

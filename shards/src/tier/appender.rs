@@ -1,67 +1,77 @@
-//! One core's open segment.
+//! An open segment, and the values that are added to it.
 
-use super::segment::{Segment, record_bytes};
-use super::{SPARSE_MAX, Stored, StoredType, Tier, lock, record};
+use super::segment::{HEADER_BYTES, Segment};
+use super::{Room, Stored, StoredType, Tier, record};
 use crate::keyspace::{Value, sizes};
 use crate::types::TYPES;
 use kvheap::Account;
-use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, Weak};
 
-/// A segment is so long, unless it has one longer record or fills a shorter hole.
+/// A segment is at most so long, unless it has one longer record.
 pub(super) const SEGMENT_BYTES: usize = 256 << 10;
-pub(super) const SEGMENT_BYTES_MIN: usize = SEGMENT_BYTES / 8;
 
-/// Whether the tier takes values.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Room {
-    Enough,
-    /// It will when the transfers under way have ended.
-    Later,
-    /// The file is full, or cannot be written.
-    None,
-}
-
+#[derive(Default)]
 pub struct Appender {
-    tier: Arc<Tier>,
-    open: Option<Arc<Segment>>,
-    payload: Vec<u8>,
+    /// Its values keep it alive.
+    open: Weak<Segment>,
+    record: Vec<u8>,
 }
 
 impl Appender {
-    pub fn new(tier: Arc<Tier>) -> Appender {
-        Appender { tier, open: None, payload: Vec::new() }
-    }
-
-    /// Stores a value for which [`record::fits`] holds.
+    /// Stores a value for which [`record::fits`] holds. Asks `room` before it begins a segment.
     ///
     /// # Errors
     /// What the tier has room for. [`Room::Enough`]: only for shorter values.
-    pub(crate) fn append(&mut self, value: Value<'_>) -> Result<Stored, Room> {
-        self.payload.clear();
-        Account::Other.within(|| record::encode(value, &mut self.payload));
+    pub(crate) fn append(&mut self, tier: &Arc<Tier>, value: Value<'_>, room: impl Fn() -> Room) -> Result<Stored, Room> {
+        let bytes = record::estimated_bytes(value);
+        let mut has_asked = false;
+        let mut ask = || match if std::mem::replace(&mut has_asked, true) { Room::Enough } else { room() } {
+            Room::Enough => Ok(()),
+            room => Err(room),
+        };
+        if bytes >= SEGMENT_BYTES || self.open.strong_count() == 0 {
+            ask()?;
+        }
+        if bytes as u64 > tier.capacity_bytes.load(Relaxed) / 2 {
+            return Err(Room::Enough);
+        }
+        self.record.clear();
+        Account::Other.within(|| {
+            self.record.reserve(HEADER_BYTES + bytes + bytes / 64);
+            self.record.resize(HEADER_BYTES, 0);
+            record::encode(value, &mut self.record);
+        });
         let deadline_ms = value.timed().and_then(|timed| timed.next());
-        loop {
-            if let Some(segment) = &self.open
-                && let Some(number) = segment.append(&self.payload, deadline_ms)
-            {
-                return Ok(Stored::new(segment.clone(), number, type_of(value), sizes::class_of(value), deadline_ms.is_some()));
-            }
-            self.open.take().iter().for_each(Segment::seal);
-            let room = self.tier.room();
-            if room != Room::Enough {
-                return Err(room);
-            }
-            let bytes = record_bytes(self.payload.len());
-            let may_grow = lock(&self.tier.queues).sparse.len() <= SPARSE_MAX;
-            let extent = self.tier.space.allocate(bytes.max(SEGMENT_BYTES_MIN), bytes.max(SEGMENT_BYTES), may_grow);
-            self.open = Some(Segment::open(&self.tier, extent.ok_or(if may_grow { Room::Enough } else { Room::Later })?));
+        let stored =
+            |segment, number| Stored::new(segment, number, type_of(value), sizes::class_of(value), deadline_ms.is_some());
+        if self.record.len() >= SEGMENT_BYTES {
+            ask()?;
+            return Ok(stored(Segment::of_one(tier, std::mem::take(&mut self.record), deadline_ms), 0));
+        }
+        if let Some(segment) = self.open.upgrade()
+            && let Some(number) = segment.append(&mut self.record, deadline_ms)
+        {
+            return Ok(stored(segment, number));
+        }
+        self.seal();
+        ask()?;
+        let segment = Segment::open(tier);
+        self.open = Arc::downgrade(&segment);
+        let number = segment.append(&mut self.record, deadline_ms).expect("an empty segment has room");
+        Ok(stored(segment, number))
+    }
+
+    fn seal(&mut self) {
+        if let Some(segment) = std::mem::take(&mut self.open).upgrade() {
+            segment.seal();
         }
     }
 
     /// Has the open segment written, and frees the buffers.
     pub fn flush(&mut self) {
-        self.open.take().iter().for_each(Segment::seal);
-        self.payload = Vec::new();
+        self.seal();
+        self.record = Vec::new();
     }
 }
 

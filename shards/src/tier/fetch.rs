@@ -1,42 +1,120 @@
 //! One read of a record, shared by all who wait for it.
 
+use super::lock;
+use super::segment::Segment;
+use bytes::Bytes;
 use kvheap::Account;
-use std::sync::OnceLock;
+use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
+use std::sync::atomic::{AtomicBool, AtomicUsize};
+use std::sync::{Arc, Mutex};
 
-/// A record's bytes, or a read of them that is under way. While a fetch is held, its value is decoded without another read.
+/// A core that carries out reads.
+pub(super) struct Reader {
+    /// The bytes of the records of its fetches.
+    pub held_bytes: AtomicUsize,
+}
+
+/// A record's bytes, or a read of them that is due. While a fetch is held, its value is decoded without another read.
 pub(super) struct Fetch {
-    /// Who carries out the read. `None`: a caller that blocks for it.
-    reader: Option<u16>,
+    /// `None`: a caller that blocks for the read.
+    reader: Option<Arc<Reader>>,
     record_bytes: usize,
-    /// `Some(None)`: the read has failed.
-    payload: OnceLock<Option<Box<[u8]>>>,
+    is_done: AtomicBool,
+    /// `None` until the read has ended, and if it has failed.
+    payload: Mutex<Option<Bytes>>,
+    /// See [`Fetch::take_payload`].
+    is_taken: AtomicBool,
+}
+
+/// The fetches that a piece of work holds.
+#[derive(Default)]
+pub struct Fetches(Vec<Held>);
+
+struct Held {
+    fetch: Option<Arc<Fetch>>,
+    segment: Arc<Segment>,
 }
 
 impl Fetch {
-    pub(super) fn new(reader: Option<u16>, record_bytes: usize) -> Fetch {
-        Fetch { reader, record_bytes, payload: OnceLock::new() }
+    pub(super) fn new(reader: Option<&Arc<Reader>>, record_bytes: usize) -> Fetch {
+        if let Some(reader) = reader {
+            reader.held_bytes.fetch_add(record_bytes, Relaxed);
+        }
+        Fetch { reader: reader.cloned(), record_bytes, is_done: false.into(), payload: Mutex::new(None), is_taken: false.into() }
     }
 
     /// Whether `reader` may wait for this fetch: only the end of its own reads wakes a core.
-    pub(super) fn serves(&self, reader: Option<u16>) -> bool {
-        self.is_done() || (reader.is_some() && reader == self.reader)
+    pub(super) fn serves(&self, reader: Option<&Arc<Reader>>) -> bool {
+        let is_own = || reader.zip(self.reader.as_ref()).is_some_and(|(one, other)| Arc::ptr_eq(one, other));
+        !self.is_taken.load(Relaxed) && (self.is_done() || is_own())
     }
 
     #[inline]
     pub(super) fn is_done(&self) -> bool {
-        self.payload.get().is_some()
+        self.is_done.load(Acquire)
     }
 
-    /// `None` until the read has ended, and if it has failed.
-    pub(super) fn payload(&self) -> Option<&[u8]> {
-        self.payload.get()?.as_deref()
+    pub(super) fn payload(&self) -> Option<Bytes> {
+        Account::Other.within(|| lock(&self.payload).clone())
     }
 
-    pub(super) fn record_bytes(&self) -> usize {
-        self.record_bytes
+    /// Like [`Fetch::payload`], but frees the bytes while the fetch is still held. Its other holders have to fetch again.
+    pub(super) fn take_payload(&self) -> Option<Bytes> {
+        let mut payload = lock(&self.payload);
+        self.is_taken.fetch_or(payload.is_some(), Relaxed);
+        payload.take()
     }
 
-    pub(super) fn finish(&self, payload: Option<&[u8]>) {
-        self.payload.get_or_init(|| Account::Clients.within(|| payload.map(Box::from)));
+    pub(super) fn is_taken(&self) -> bool {
+        self.is_taken.load(Relaxed)
+    }
+
+    pub(super) fn finish(&self, payload: Option<Bytes>) {
+        *lock(&self.payload) = payload;
+        self.is_done.store(true, Release);
+    }
+
+    pub(super) fn finish_with_copy(&self, payload: Option<&[u8]>) {
+        self.finish(Account::Other.within(|| payload.map(Bytes::copy_from_slice)));
+    }
+}
+
+impl Drop for Fetch {
+    fn drop(&mut self) {
+        if let Some(reader) = &self.reader {
+            reader.held_bytes.fetch_sub(self.record_bytes, Relaxed);
+        }
+    }
+}
+
+impl Fetches {
+    pub(super) fn push(&mut self, fetch: Arc<Fetch>, segment: Arc<Segment>) {
+        self.0.push(Held { fetch: Some(fetch), segment });
+    }
+
+    pub(super) fn iter(&self) -> impl DoubleEndedIterator<Item = &Fetch> {
+        self.0.iter().filter_map(|held| held.fetch.as_deref())
+    }
+
+    #[inline]
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Whether all reads have ended, well or not.
+    pub fn are_done(&self) -> bool {
+        self.iter().rev().all(Fetch::is_done)
+    }
+
+    pub fn append(&mut self, mut others: Fetches) {
+        self.0.append(&mut others.0);
+    }
+}
+
+impl Drop for Held {
+    fn drop(&mut self) {
+        if self.fetch.take().and_then(Arc::into_inner).is_some() {
+            self.segment.forget_fetches();
+        }
     }
 }

@@ -1,37 +1,41 @@
 //! The tier: a node's file of cold values, as a state machine without I/O. `docs/design/tiering.md` has the design.
 //!
 //! An [`Appender`] adds a value's [`record`] to a segment, and returns the [`Stored`] that stands for the value in its entry. That keeps
-//! the record alive, on any thread. The caller carries out the [`Transfer`]s: the reads that [`Stored::fetch`] asks for, and the
+//! the record alive, on any thread. The caller carries out the [`Transfer`]s: those of [`Reads::next_transfer`], and the
 //! writes and compactions of [`Tier::next_transfer`].
 //!
 //! The tier knows no keys. Its locks are taken only for values that are cold, and never across a transfer.
 
 mod appender;
 mod fetch;
+mod reads;
 pub(crate) mod record;
 mod segment;
 mod space;
 mod stored;
 mod transfer;
+mod writes;
 
-pub use appender::{Appender, Room};
-pub use stored::{Fetches, Reads, Stored, StoredType};
-pub use transfer::Transfer;
+pub use appender::Appender;
+pub use fetch::Fetches;
+pub use reads::{Intent, READ_BYTES_MAX, Reads};
+pub use stored::{Stored, StoredType};
+pub use transfer::{Progress, Transfer};
+pub use writes::Room;
 
 use crate::error::Error;
-use segment::Segment;
+use crate::keyspace::Value;
+use kvheap::Account;
 use space::Space;
-use std::collections::VecDeque;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
-use std::sync::{Arc, Mutex, MutexGuard, Weak};
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, AtomicUsize};
+use std::sync::{Arc, Mutex, MutexGuard};
+use writes::{Due, Writes};
 
-/// Offsets and lengths of transfers are multiples of this.
-pub const BLOCK_BYTES: usize = 4096;
-/// Compactions whose read is under way at once.
-const COMPACTIONS_MAX: usize = 4;
-/// The file grows only while at most so many segments wait to be compacted.
-const SPARSE_MAX: usize = 8;
+/// The least size of the blocks that transfers consist of.
+pub const BLOCK_BYTES_MIN: usize = 4096;
+/// This part of the file is the reserve. A full tier needs it for dead records, and for values that were changed.
+const RESERVE_PART: u64 = 10;
 /// An [epoch](Tier::count_use) lasts for a use of this part of the stored values, and for at least so many uses.
 const EPOCH_PART: u64 = 64;
 const EPOCH_USES_MIN: u64 = 256;
@@ -48,30 +52,50 @@ pub trait Disk: Send + Sync {
     fn read_all(&self, reads: Vec<Transfer>);
 }
 
+/// Which values stay in memory after a command has brought them back.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Promotion {
+    /// There is memory to spare.
+    All,
+    /// Those that were changed, or are used often.
+    Hot,
+    /// The memory is full.
+    None,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub struct Limits {
+    /// A lower limit only keeps the file from growing.
+    pub file_bytes: u64,
+    /// Of the segments that wait for the disk.
+    pub buffered_bytes: usize,
+    /// Of the records that one command of a client needs at once.
+    pub command_bytes: usize,
+    /// Whether any value may use the reserve: the node cannot refuse its data.
+    pub uses_reserve: bool,
+}
+
 pub struct Tier {
     disk: Box<dyn Disk>,
     space: Arc<Space>,
-    queues: Mutex<Queues>,
-    /// Whether [`Tier::next_transfer`] may have one.
+    writes: Mutex<Writes>,
+    /// What `writes` has said after its last change, for callers that must not take a lock.
     has_transfers: AtomicBool,
-    /// Bytes of sealed segments that are not written yet, and their limit.
-    buffered_bytes: AtomicUsize,
-    buffered_bytes_max: AtomicUsize,
-    is_failing: AtomicBool,
+    is_broken: AtomicBool,
+    takes_changes: AtomicBool,
+    /// For the values that commands have changed, on any core.
+    write_back: Mutex<Appender>,
+    promotion: AtomicU8,
+    /// The live bytes from which the tier is full.
+    capacity_bytes: AtomicU64,
+    command_bytes_max: AtomicUsize,
+    /// See [`Tier::note_eviction`].
+    evicted_bytes: AtomicUsize,
     next_serial: AtomicU64,
     epoch: AtomicU64,
     epoch_uses: AtomicU64,
     values: AtomicU64,
     live_bytes: AtomicU64,
-}
-
-#[derive(Default)]
-struct Queues {
-    unwritten: VecDeque<Weak<Segment>>,
-    /// Their writes have failed.
-    failed: Vec<Weak<Segment>>,
-    sparse: VecDeque<Weak<Segment>>,
-    compactions: usize,
 }
 
 /// The tier's present size.
@@ -85,27 +109,43 @@ pub struct TierSize {
 }
 
 impl Tier {
-    pub fn new(disk: Box<dyn Disk>, file_bytes_max: u64) -> Arc<Tier> {
-        Arc::new(Tier {
+    /// `block_bytes`: offsets and lengths of transfers are multiples of this power of two.
+    pub fn new(disk: Box<dyn Disk>, block_bytes: usize, limits: Limits) -> Arc<Tier> {
+        let space = Arc::new(Space::new(block_bytes));
+        let tier = Arc::new(Tier {
             disk,
-            space: Arc::new(Space::new(file_bytes_max)),
-            queues: Mutex::default(),
+            writes: Mutex::new(Writes::new(space.clone())),
+            space,
             has_transfers: false.into(),
-            buffered_bytes: 0.into(),
-            buffered_bytes_max: appender::SEGMENT_BYTES.into(),
-            is_failing: false.into(),
+            is_broken: false.into(),
+            takes_changes: true.into(),
+            write_back: Mutex::default(),
+            promotion: (Promotion::Hot as u8).into(),
+            capacity_bytes: 0.into(),
+            command_bytes_max: 0.into(),
+            evicted_bytes: 0.into(),
             next_serial: 0.into(),
             epoch: 0.into(),
             epoch_uses: 0.into(),
             values: 0.into(),
             live_bytes: 0.into(),
-        })
+        });
+        tier.set_limits(limits);
+        tier
     }
 
-    /// A lower limit on the file only keeps it from growing.
-    pub fn set_limits(&self, file_bytes_max: u64, buffered_bytes_max: usize) {
-        self.space.set_limit(file_bytes_max);
-        self.buffered_bytes_max.store(buffered_bytes_max, Relaxed);
+    pub fn set_limits(&self, limits: Limits) {
+        let reserve_bytes = if limits.uses_reserve { 0 } else { limits.file_bytes / RESERVE_PART };
+        self.capacity_bytes.store(limits.file_bytes - reserve_bytes, Relaxed);
+        self.command_bytes_max.store(limits.command_bytes, Relaxed);
+        self.space.set_limit(limits.file_bytes);
+        self.change_writes(|writes| writes.set_limit(limits.buffered_bytes));
+    }
+
+    /// Call this several times a second.
+    pub fn maintain(&self) {
+        lock(&self.write_back).flush();
+        self.evicted_bytes.store(0, Relaxed);
     }
 
     pub fn size(&self) -> TierSize {
@@ -113,38 +153,81 @@ impl Tier {
             values: self.values.load(Relaxed),
             live_bytes: self.live_bytes.load(Relaxed),
             file_bytes: self.space.file_bytes(),
-            buffered_bytes: self.buffered_bytes.load(Relaxed) as u64,
+            buffered_bytes: lock(&self.writes).buffered_bytes() as u64,
         }
     }
 
-    /// Whether a new segment can begin.
+    #[inline]
+    pub fn promotion(&self) -> Promotion {
+        [Promotion::All, Promotion::Hot, Promotion::None][usize::from(self.promotion.load(Relaxed))]
+    }
+
+    #[inline]
+    pub fn set_promotion(&self, promotion: Promotion) {
+        // All cores say it in each turn.
+        if promotion != self.promotion() {
+            self.promotion.store(promotion as u8, Relaxed);
+        }
+    }
+
+    /// The room for values that leave memory.
     pub fn room(&self) -> Room {
-        let is_buffer_full = self.buffered_bytes.load(Relaxed) >= self.buffered_bytes_max.load(Relaxed);
-        if self.is_failing() {
-            return Room::None;
+        let writes = lock(&self.writes);
+        let is_full = self.live_bytes.load(Relaxed) >= self.capacity_bytes.load(Relaxed);
+        match if is_full { Room::None } else { writes.room(appender::SEGMENT_BYTES) } {
+            Room::None if self.evicted_bytes.load(Relaxed) >= writes.buffered_bytes_max() => Room::Later,
+            room => room,
         }
-        let queues = lock(&self.queues);
-        let is_compacting = !queues.sparse.is_empty() || queues.compactions > 0;
-        let may_grow = queues.sparse.len() <= SPARSE_MAX;
-        drop(queues);
-        match self.space.has(appender::SEGMENT_BYTES_MIN, may_grow) {
-            true if !is_buffer_full => Room::Enough,
-            false if !is_compacting => Room::None,
-            _ => Room::Later,
-        }
+    }
+
+    /// The room for values that take the place of their former records. They may use the reserve.
+    pub(crate) fn room_for_changes(&self) -> Room {
+        lock(&self.writes).room(appender::SEGMENT_BYTES)
+    }
+
+    /// Whether changed values can be expected to find room.
+    #[inline]
+    pub fn takes_changes(&self) -> bool {
+        self.takes_changes.load(Relaxed) || lock(&self.writes).will_take(appender::SEGMENT_BYTES)
+    }
+
+    /// Stores a value that a command has brought back. `None`: the tier has no room.
+    ///
+    /// It does not wait for the disk. The reads that bring such values back [do](Reads::next_transfer).
+    pub(crate) fn write_back(self: &Arc<Self>, value: Value<'_>) -> Option<Stored> {
+        let room = || if self.room_for_changes() == Room::None { Room::None } else { Room::Enough };
+        lock(&self.write_back).append(self, value, room).ok()
+    }
+
+    /// Counts a record whose key is being evicted, until it is freed. A save may still need it, and more evictions would not help.
+    pub(crate) fn note_eviction(&self, record_bytes: usize) {
+        self.evicted_bytes.fetch_add(record_bytes, Relaxed);
+    }
+
+    fn note_release(&self, record_bytes: usize) {
+        self.values.fetch_sub(1, Relaxed);
+        self.live_bytes.fetch_sub(record_bytes as u64, Relaxed);
+        let _was_zero =
+            self.evicted_bytes.fetch_update(Relaxed, Relaxed, |bytes| (bytes > 0).then(|| bytes.saturating_sub(record_bytes)));
+    }
+
+    pub(crate) fn command_bytes_max(&self) -> usize {
+        self.command_bytes_max.load(Relaxed)
     }
 
     /// Whether a write has failed since the last [`Tier::retry_writes`].
     pub fn is_failing(&self) -> bool {
-        self.is_failing.load(Relaxed)
+        self.is_broken() || lock(&self.writes).is_failing()
     }
 
-    /// Has the failed writes tried again. Their values have stayed in memory.
+    /// Whether writes fail even in blocks that were written before.
+    pub(crate) fn is_broken(&self) -> bool {
+        self.is_broken.load(Relaxed)
+    }
+
+    /// Lets writes try the blocks again in which others have failed, and lets the file grow.
     pub fn retry_writes(&self) {
-        self.change_queues(|queues| {
-            queues.unwritten.extend(queues.failed.drain(..));
-            self.is_failing.store(false, Relaxed);
-        });
+        self.change_writes(Writes::retry);
     }
 
     #[inline]
@@ -154,29 +237,24 @@ impl Tier {
 
     /// The next write of a segment, or read of one that is to be compacted.
     pub fn next_transfer(&self) -> Option<Transfer> {
-        while let Some(segment) = self.change_queues(|queues| queues.unwritten.pop_front()) {
-            if let Some(segment) = segment.upgrade() {
-                return Some(Transfer::write_of(&segment));
-            }
-        }
         loop {
-            let next = self.change_queues(|queues| {
-                let next = (queues.compactions < COMPACTIONS_MAX).then(|| queues.sparse.pop_front()).flatten()?.upgrade();
-                queues.compactions += usize::from(next.is_some());
-                Some(next)
-            });
-            if let Some(segment) = next? {
-                return Some(Transfer::compaction_of(&segment));
+            match self.change_writes(Writes::next)? {
+                Due::Write(segment, extent) => return Some(Transfer::write_of(&segment, extent)),
+                Due::Compaction(segment) => match segment.begin_compaction() {
+                    Some(extent) => return Some(Transfer::compaction_of(&segment, extent)),
+                    None => self.change_writes(Writes::end_read),
+                },
             }
         }
     }
 
     /// No segment may be dropped in `change`.
-    fn change_queues<R>(&self, change: impl FnOnce(&mut Queues) -> R) -> R {
-        let mut queues = lock(&self.queues);
-        let result = change(&mut queues);
-        let may_compact = !queues.sparse.is_empty() && queues.compactions < COMPACTIONS_MAX;
-        self.has_transfers.store(!queues.unwritten.is_empty() || may_compact, Relaxed);
+    fn change_writes<R>(&self, change: impl FnOnce(&mut Writes) -> R) -> R {
+        let mut writes = lock(&self.writes);
+        let result = Account::Other.within(|| change(&mut writes));
+        self.has_transfers.store(writes.has_work(), Relaxed);
+        self.is_broken.store(writes.is_broken(), Relaxed);
+        self.takes_changes.store(writes.will_take(appender::SEGMENT_BYTES), Relaxed);
         result
     }
 

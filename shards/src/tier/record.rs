@@ -35,17 +35,29 @@ const FORMS: [Form; 5] = [Form::ShortString, Form::LongString, Form::Compact, Fo
 
 /// The bytes that storing the value would free. `None`: it stays in memory. `takes_short`: also if the gain is nothing.
 pub(crate) fn fits(value: Value<'_>, takes_short: bool) -> Option<usize> {
-    let is_string = matches!(value, Value::Short(_) | Value::Long(_) | Value::Compressed(_));
-    let bytes = match value {
+    match value {
         Value::Integer(_) | Value::Stored(_) => return None,
-        _ if !is_string && value.weight() > ELEMENTS_MAX => return None,
         // Their databases list them by what they hold.
         Value::Stream(stream) if stream.producers.is_some() || stream.may_have_released => return None,
-        Value::Extension(value) if value.without_links().is_some() => return None,
+        Value::Extension(extension) if value.heap_bytes() > BYTES_MAX || extension.without_links().is_some() => return None,
+        // Their weight counts bytes, or elements that are decoded many at a time.
+        Value::Short(_) | Value::Long(_) | Value::Compressed(_) | Value::Extension(_) => {}
+        _ if value.weight() > ELEMENTS_MAX => return None,
+        _ => {}
+    }
+    let bytes = if let Value::Short(bytes) = value { bytes.len() } else { value.heap_bytes() };
+    (estimated_bytes(value) <= BYTES_MAX && (takes_short || bytes >= BYTES_MIN)).then_some(bytes)
+}
+
+/// About the length of the payload, in which nothing is compressed.
+pub(super) fn estimated_bytes(value: Value<'_>) -> usize {
+    match value {
         Value::Short(bytes) => bytes.len(),
+        Value::Long(bytes) => bytes.len(),
+        Value::Compressed(string) => string.plain_len(),
+        Value::List(list) => list.uncompressed_bytes(),
         value => value.heap_bytes(),
-    };
-    (bytes <= BYTES_MAX && (takes_short || bytes >= BYTES_MIN)).then_some(bytes)
+    }
 }
 
 pub(super) fn encode(value: Value<'_>, out: &mut Vec<u8>) {
@@ -81,7 +93,7 @@ pub(crate) fn may_share_names(payload: &[u8]) -> bool {
 impl Stored {
     /// An entry with the value. Blocks for the read, unless somebody holds a fetch that is done.
     pub fn read(&self, key: &[u8], expiry: Option<i64>, settings: &Settings, hasher: &RandomState) -> Result<OwnedEntry, Error> {
-        self.read_with(|payload| decode(payload, key, expiry, settings, hasher))
+        self.read_with(false, |payload| decode(payload, key, expiry, settings, hasher))
     }
 }
 

@@ -1,8 +1,8 @@
 //! A segment: records that were appended together, in one extent of the file.
 //!
 //! ```text
-//! Open ─▶ Writing ─▶ Written ─▶ Sparse ─┐        record   checksum (8) │ length (4) │ payload │ zeros up to a multiple of 8
-//!            ▲──────────────────────────┘
+//! Open ─▶ Writing ─▶ Written ─▶ Compacting ─┐    record   checksum (8) │ length (4) │ payload │ zeros up to a multiple of 8
+//!            ▲──────────────────────────────┘
 //! ```
 //!
 //! Until a write has succeeded the records are read from the segment's image in memory. A record is known by its number, and only the
@@ -10,22 +10,23 @@
 //!
 //! The checksum's seed is the segment's serial and the record's number, so bytes from another place or time do not pass.
 
-use super::fetch::Fetch;
+use super::appender::SEGMENT_BYTES;
+use super::fetch::{Fetch, Reader};
 use super::space::Extent;
-use super::{BLOCK_BYTES, Tier, lock};
+use super::writes::{PARTS, Unwritten};
+use super::{Tier, lock};
 use kvheap::Account;
 use std::ops::Range;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex, Weak};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-const HEADER_BYTES: usize = 12;
+pub(super) const HEADER_BYTES: usize = 12;
 const ALIGNMENT: usize = 8;
 /// The bit of [`Slot::number`] that says that no value needs the record.
 const DEAD: u16 = 1 << 15;
-/// No record begins later, so that the starts and the numbers fit their fields.
-const START_MAX: usize = u16::MAX as usize * ALIGNMENT;
-const _: () = assert!(START_MAX / HEADER_BYTES.next_multiple_of(ALIGNMENT) < DEAD as usize);
+// The starts and the numbers fit their fields.
+const _: () = assert!(SEGMENT_BYTES / ALIGNMENT <= u16::MAX as usize && SEGMENT_BYTES / HEADER_BYTES < DEAD as usize);
 
 pub(super) struct Segment {
     pub tier: Arc<Tier>,
@@ -35,12 +36,13 @@ pub(super) struct Segment {
 
 struct State {
     phase: Phase,
-    extent: Arc<Extent>,
     /// In the order of their numbers, which is that of their starts.
     slots: Vec<Slot>,
     /// The bytes of all records, and of the live ones.
     len: usize,
     live_bytes: usize,
+    /// See [`Writes::list_sparse`](super::writes::Writes::list_sparse).
+    dead_parts: u8,
     /// The number of a record for each of its owners but one.
     copies: Vec<u16>,
     /// For values with fields that expire: the record's number, and the earliest such time.
@@ -50,10 +52,13 @@ struct State {
 
 enum Phase {
     Open(Vec<u8>),
-    Writing(Vec<u8>),
-    Written,
-    /// Written, and in the queue for a compaction or amid its read.
-    Sparse,
+    Writing {
+        image: Vec<u8>,
+        is_compacted: bool,
+    },
+    Written(Arc<Extent>),
+    /// Written, and amid the read for a compaction.
+    Compacting(Arc<Extent>),
 }
 
 #[derive(Clone, Copy)]
@@ -71,10 +76,6 @@ pub(super) struct Location {
     pub seed: u64,
 }
 
-pub(super) fn record_bytes(payload_bytes: usize) -> usize {
-    (HEADER_BYTES + payload_bytes).next_multiple_of(ALIGNMENT)
-}
-
 /// `None`: the record is damaged.
 pub(super) fn payload_of(record: &[u8], seed: u64) -> Option<&[u8]> {
     let (checksum, rest) = record.split_first_chunk()?;
@@ -84,13 +85,27 @@ pub(super) fn payload_of(record: &[u8], seed: u64) -> Option<&[u8]> {
 }
 
 impl Segment {
-    pub(super) fn open(tier: &Arc<Tier>, extent: Extent) -> Arc<Segment> {
+    pub(super) fn open(tier: &Arc<Tier>) -> Arc<Segment> {
+        Segment::with_image(tier, Account::Other.within(|| Vec::with_capacity(SEGMENT_BYTES)))
+    }
+
+    /// A sealed segment that is one long record, which is not copied. See [`Segment::append`].
+    pub(super) fn of_one(tier: &Arc<Tier>, mut record: Vec<u8>, deadline_ms: Option<i64>) -> Arc<Segment> {
+        let segment = Segment::with_image(tier, Vec::new());
+        let mut state = lock(&segment.state);
+        segment.add_record(&mut state, &mut record, deadline_ms);
+        segment.begin_writing(&mut state, record, false);
+        drop(state);
+        segment
+    }
+
+    fn with_image(tier: &Arc<Tier>, image: Vec<u8>) -> Arc<Segment> {
         let state = State {
-            phase: Phase::Open(Account::Other.within(|| Vec::with_capacity(extent.len()))),
-            extent: Arc::new(extent),
+            phase: Phase::Open(image),
             slots: Vec::new(),
             len: 0,
             live_bytes: 0,
+            dead_parts: 0,
             copies: Vec::new(),
             deadlines: Vec::new(),
             fetches: Vec::new(),
@@ -102,87 +117,103 @@ impl Segment {
         self.serial << 16 | u64::from(number)
     }
 
-    /// Adds a record, and returns its number. `None`: it does not fit.
-    pub(super) fn append(&self, payload: &[u8], deadline_ms: Option<i64>) -> Option<u16> {
+    /// Adds a record, whose payload follows [`HEADER_BYTES`] of room, and returns its number. `None`: it does not fit.
+    pub(super) fn append(&self, record: &mut Vec<u8>, deadline_ms: Option<i64>) -> Option<u16> {
         let state = &mut *lock(&self.state);
+        let number = (state.len + record.len() <= SEGMENT_BYTES).then(|| self.add_record(state, record, deadline_ms))?;
         let Phase::Open(image) = &mut state.phase else { unreachable!("an appender gives its segment up when it seals it") };
-        let bytes = record_bytes(payload.len());
-        if state.len + bytes > state.extent.len() || state.len > START_MAX {
-            return None;
-        }
+        image.extend_from_slice(record);
+        Some(number)
+    }
+
+    /// Completes a record, and gives it a slot.
+    fn add_record(&self, state: &mut State, record: &mut Vec<u8>, deadline_ms: Option<i64>) -> u16 {
         let number = state.slots.len() as u16;
-        image.extend(xxh3_64_with_seed(payload, self.seed(number)).to_le_bytes());
-        image.extend((payload.len() as u32).to_le_bytes());
-        image.extend_from_slice(payload);
-        image.resize(state.len + bytes, 0);
+        let (header, payload) = record.split_at_mut(HEADER_BYTES);
+        let (checksum, len) = header.split_at_mut(size_of::<u64>());
+        checksum.copy_from_slice(&xxh3_64_with_seed(payload, self.seed(number)).to_le_bytes());
+        len.copy_from_slice(&(payload.len() as u32).to_le_bytes());
+        let bytes = record.len().next_multiple_of(ALIGNMENT);
+        Account::Other.within(|| record.reserve_exact(bytes - record.len()));
+        record.resize(bytes, 0);
         state.slots.push(Slot { number, start: (state.len / ALIGNMENT) as u16 });
         state.deadlines.extend(deadline_ms.map(|at_ms| (number, at_ms)));
         state.len += bytes;
         state.live_bytes += bytes;
         self.tier.values.fetch_add(1, Relaxed);
         self.tier.live_bytes.fetch_add(bytes as u64, Relaxed);
-        Some(number)
+        number
     }
 
     /// Ends the appending, and queues the write.
     pub(super) fn seal(self: &Arc<Self>) {
-        let mut state = lock(&self.state);
-        let Phase::Open(image) = std::mem::replace(&mut state.phase, Phase::Written) else { unreachable!("it is sealed once") };
-        state.slots.shrink_to_fit();
-        self.begin_writing(&mut state, image);
-    }
-
-    fn begin_writing(self: &Arc<Self>, state: &mut State, image: Vec<u8>) {
-        self.tier.buffered_bytes.fetch_add(image.capacity(), Relaxed);
-        state.phase = Phase::Writing(image);
-        self.tier.change_queues(|queues| queues.unwritten.push_back(Arc::downgrade(self)));
-    }
-
-    /// Chooses the place for the write. After a failure that may be another one: the file system may have no room for the file's end.
-    pub(super) fn place(&self) -> Arc<Extent> {
         let state = &mut *lock(&self.state);
-        Arc::get_mut(&mut state.extent).into_iter().for_each(|extent| extent.refit(state.len));
-        state.extent.clone()
+        let Phase::Open(image) = &mut state.phase else { unreachable!("it is sealed once") };
+        let image = std::mem::take(image);
+        state.slots.shrink_to_fit();
+        self.begin_writing(state, image, false);
     }
 
-    pub(super) fn extent(&self) -> Arc<Extent> {
-        lock(&self.state).extent.clone()
-    }
-
-    pub(super) fn copy_image(&self, to: &mut [u8]) {
-        let Phase::Writing(image) = &lock(&self.state).phase else { unreachable!("the write has not ended") };
-        to[..image.len()].copy_from_slice(image);
-    }
-
-    pub(super) fn end_write(self: &Arc<Self>, has_succeeded: bool) {
-        if !has_succeeded {
-            return self.tier.change_queues(|queues| {
-                queues.failed.push(Arc::downgrade(self));
-                self.tier.is_failing.store(true, Relaxed);
-            });
+    fn begin_writing(self: &Arc<Self>, state: &mut State, mut image: Vec<u8>, is_compacted: bool) {
+        if image.capacity() > image.len() + image.len() / 4 {
+            Account::Other.within(|| image.shrink_to_fit());
         }
-        let mut state = lock(&self.state);
-        let Phase::Writing(image) = std::mem::replace(&mut state.phase, Phase::Written) else {
-            unreachable!("a write ends once")
+        state.phase = Phase::Writing { image, is_compacted };
+        let unwritten = self.unwritten(state, Arc::downgrade(self));
+        self.tier.change_writes(|writes| writes.add_image(unwritten));
+    }
+
+    fn unwritten(&self, state: &State, segment: Weak<Segment>) -> Unwritten {
+        let is_compacted = matches!(state.phase, Phase::Writing { is_compacted: true, .. });
+        Unwritten { segment, bytes: self.tier.space.whole_blocks(state.len), is_compacted }
+    }
+
+    /// Copies the image from byte `from` on, as far as `to` has room.
+    pub(super) fn copy_image(&self, from: usize, to: &mut [u8]) {
+        let Phase::Writing { image, .. } = &lock(&self.state).phase else { unreachable!("the write has not ended") };
+        let bytes = &image[from..image.len().min(from + to.len())];
+        to[..bytes.len()].copy_from_slice(bytes);
+    }
+
+    /// `extent`: where the segment is now; `None`: the write has failed.
+    pub(super) fn end_write(self: &Arc<Self>, extent: Option<Arc<Extent>>) {
+        let state = &mut *lock(&self.state);
+        let unwritten = self.unwritten(state, Arc::downgrade(self));
+        let Some(extent) = extent else { return self.tier.change_writes(|writes| writes.queue(unwritten)) };
+        state.phase = Phase::Written(extent);
+        self.count_dead(state);
+        self.tier.change_writes(|writes| writes.forget_image(&unwritten));
+    }
+
+    /// Tells the tier how much a compaction would gain.
+    fn count_dead(self: &Arc<Self>, state: &mut State) {
+        let parts = match &state.phase {
+            Phase::Written(extent) if state.live_bytes > 0 => {
+                (PARTS * (extent.len() - self.tier.space.whole_blocks(state.live_bytes)) / extent.len()) as u8
+            }
+            _ => 0,
         };
-        self.tier.buffered_bytes.fetch_sub(image.capacity(), Relaxed);
-        self.queue_if_sparse(&mut state);
+        let before = std::mem::replace(&mut state.dead_parts, parts);
+        if parts != before {
+            self.tier.change_writes(|writes| writes.list_sparse(self.serial, Arc::downgrade(self), before, parts));
+        }
     }
 
-    /// Compacting at two thirds bounds the file at 1.5 times the live bytes, and writes each byte about three times.
-    fn queue_if_sparse(self: &Arc<Self>, state: &mut State) {
-        let dead_part = if self.tier.space.is_tight() { 5 } else { 3 };
-        let gain = state.extent.len() - state.live_bytes.next_multiple_of(BLOCK_BYTES);
-        if matches!(state.phase, Phase::Written) && state.live_bytes > 0 && gain >= state.extent.len() / dead_part {
-            state.phase = Phase::Sparse;
-            self.tier.change_queues(|queues| queues.sparse.push_back(Arc::downgrade(self)));
-        }
+    /// The blocks that a compaction has to read. `None`: another one has begun.
+    pub(super) fn begin_compaction(self: &Arc<Self>) -> Option<Arc<Extent>> {
+        let state = &mut *lock(&self.state);
+        let Phase::Written(extent) = &state.phase else { return None };
+        let extent = extent.clone();
+        state.phase = Phase::Compacting(extent.clone());
+        self.count_dead(state);
+        Some(extent)
     }
 
     /// Makes an image of the live ones among the `records` that were read, and queues its write. `None`: one of them is damaged.
     pub(super) fn compact(self: &Arc<Self>, records: Option<&[u8]>) -> Option<()> {
         let state = &mut *lock(&self.state);
-        state.phase = Phase::Written;
+        let Phase::Compacting(extent) = &state.phase else { unreachable!("a compaction ends once") };
+        state.phase = Phase::Written(extent.clone());
         let records = records?;
         let mut image = Account::Other.within(|| Vec::with_capacity(state.live_bytes));
         let mut slots = Account::Data.within(|| Vec::with_capacity(state.slots.iter().filter(|slot| slot.is_live()).count()));
@@ -192,35 +223,40 @@ impl Segment {
             slots.push(Slot { number: slot.number, start: (image.len() / ALIGNMENT) as u16 });
             image.extend_from_slice(record);
         }
-        // Reads that are under way need the old blocks.
-        if Arc::get_mut(&mut state.extent).is_none() && !image.is_empty() {
-            let Some(extent) = self.tier.space.allocate(image.len(), image.len(), true) else { return Some(()) };
-            state.extent = Account::Data.within(|| Arc::new(extent));
-        }
         if !image.is_empty() {
             state.slots = slots;
             state.len = image.len();
-            self.begin_writing(state, image);
+            self.begin_writing(state, image, true);
         }
         Some(())
     }
 
-    /// A fetch of the record that is done, or that `reader` has begun. Otherwise a new one, and where its read finds the record.
-    pub(super) fn fetch(&self, number: u16, reader: Option<u16>) -> (Arc<Fetch>, Option<Location>) {
+    /// A fetch of the record that is done, or that `reader` has begun. Otherwise a new one, and whether it needs a read.
+    pub(super) fn fetch(&self, number: u16, reader: Option<&Arc<Reader>>) -> (Arc<Fetch>, bool) {
         let state = &mut *lock(&self.state);
         state.fetches.retain(|(_, fetch)| fetch.strong_count() > 0);
         let mut earlier = state.fetches.iter().filter(|(of, _)| *of == number).filter_map(|(_, fetch)| fetch.upgrade());
         if let Some(fetch) = earlier.find(|fetch| fetch.serves(reader)) {
-            return (fetch, None);
+            return (fetch, false);
         }
         let within = state.bytes_of(state.position(number));
         let fetch = Arc::new(Fetch::new(reader, within.len()));
         state.fetches.push((number, Arc::downgrade(&fetch)));
-        if let Phase::Open(image) | Phase::Writing(image) = &state.phase {
-            fetch.finish(payload_of(&image[within], self.seed(number)));
-            return (fetch, None);
+        let Some(image) = state.image() else { return (fetch, true) };
+        fetch.finish_with_copy(payload_of(&image[within], self.seed(number)));
+        (fetch, false)
+    }
+
+    /// Where a read finds a record. `None`: the fetch has ended, as the record is in memory again, or gone.
+    pub(super) fn locate(&self, number: u16, fetch: &Fetch) -> Option<Location> {
+        let state = lock(&self.state);
+        let seed = self.seed(number);
+        let within = state.find(number).map(|at| state.bytes_of(at));
+        if let (Phase::Written(extent) | Phase::Compacting(extent), Some(within)) = (&state.phase, within.clone()) {
+            return Some(Location { extent: extent.clone(), within, seed });
         }
-        (fetch, Some(Location { extent: state.extent.clone(), within, seed: self.seed(number) }))
+        fetch.finish_with_copy(state.image().zip(within).and_then(|(image, within)| payload_of(&image[within], seed)));
+        None
     }
 
     /// Frees the list of fetches, if none is in use.
@@ -262,27 +298,39 @@ impl Segment {
         if let Ok(at) = state.deadlines.binary_search_by_key(&number, |(of, _)| *of) {
             state.deadlines.remove(at);
         }
-        self.tier.values.fetch_sub(1, Relaxed);
-        self.tier.live_bytes.fetch_sub(bytes as u64, Relaxed);
-        self.queue_if_sparse(state);
+        self.tier.note_release(bytes);
+        self.count_dead(state);
     }
 }
 
 impl Drop for Segment {
     fn drop(&mut self) {
-        if let Phase::Writing(image) = &lock(&self.state).phase {
-            self.tier.buffered_bytes.fetch_sub(image.capacity(), Relaxed);
+        let state = lock(&self.state);
+        if let Phase::Writing { .. } = state.phase {
+            let unwritten = self.unwritten(&state, Weak::new());
+            self.tier.change_writes(|writes| writes.forget_image(&unwritten));
         }
     }
 }
 
 impl State {
+    fn image(&self) -> Option<&[u8]> {
+        match &self.phase {
+            Phase::Open(image) | Phase::Writing { image, .. } => Some(image),
+            Phase::Written(_) | Phase::Compacting(_) => None,
+        }
+    }
+
     fn position(&self, number: u16) -> usize {
+        self.find(number).expect("a record with an owner has a slot")
+    }
+
+    fn find(&self, number: u16) -> Option<usize> {
         // Until a compaction the number is the position, and a search would miss the cache at each step.
         if self.slots.get(usize::from(number)).is_some_and(|slot| slot.number & !DEAD == number) {
-            return number.into();
+            return Some(number.into());
         }
-        self.slots.binary_search_by_key(&number, |slot| slot.number & !DEAD).expect("a record with an owner has a slot")
+        self.slots.binary_search_by_key(&number, |slot| slot.number & !DEAD).ok()
     }
 
     fn bytes_of(&self, at: usize) -> Range<usize> {

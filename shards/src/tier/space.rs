@@ -1,21 +1,24 @@
-//! Which parts of the file are free. An extent comes from the smallest hole that fits, and holes that touch are joined.
+//! Which parts of the file are free. An extent comes from the smallest hole that fits, or else from several, so free space is never
+//! too fragmented to be used. Holes that touch are joined.
 
-use super::{BLOCK_BYTES, lock};
+use super::lock;
+use smallvec::SmallVec;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
-use std::sync::atomic::AtomicBool;
-use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex};
+
+/// The file grows before an extent takes a shorter hole for a part of its bytes.
+const RUN_BYTES_MIN: u64 = 32 << 10;
 
 pub(super) struct Space {
     holes: Mutex<Holes>,
-    is_tight: AtomicBool,
+    block_bytes: usize,
 }
 
-/// Whole blocks of the file. They are free again when it is dropped.
+/// Whole blocks of the file, in one or more runs. They are free again when it is dropped.
 pub(super) struct Extent {
     space: Arc<Space>,
-    bytes: Range<u64>,
+    runs: SmallVec<[Range<u64>; 1]>,
 }
 
 #[derive(Default)]
@@ -28,78 +31,97 @@ struct Holes {
     file_bytes_max: u64,
 }
 
-fn whole_blocks(bytes: usize) -> u64 {
-    bytes.next_multiple_of(BLOCK_BYTES) as u64
-}
-
 impl Space {
-    pub(super) fn new(file_bytes_max: u64) -> Space {
-        let space = Space { holes: Mutex::default(), is_tight: false.into() };
-        space.set_limit(file_bytes_max);
-        space
+    pub(super) fn new(block_bytes: usize) -> Space {
+        Space { holes: Mutex::default(), block_bytes }
     }
 
     pub(super) fn set_limit(&self, file_bytes_max: u64) {
-        self.change(|holes| holes.file_bytes_max = file_bytes_max - file_bytes_max % BLOCK_BYTES as u64);
+        lock(&self.holes).file_bytes_max = file_bytes_max - file_bytes_max % self.block_bytes as u64;
     }
 
     pub(super) fn file_bytes(&self) -> u64 {
         lock(&self.holes).file_bytes
     }
 
-    /// Whether seven eighths of the limit are in use.
-    pub(super) fn is_tight(&self) -> bool {
-        self.is_tight.load(Relaxed)
+    pub(super) fn whole_blocks(&self, bytes: usize) -> usize {
+        bytes.next_multiple_of(self.block_bytes)
     }
 
-    /// Whether [`Space::allocate`] would find so many bytes.
-    pub(super) fn has(&self, bytes: usize, may_grow: bool) -> bool {
+    /// The most bytes that [`Space::allocate`] would find.
+    pub(super) fn available(&self, may_grow: bool) -> u64 {
         let holes = lock(&self.holes);
-        holes.largest().max(if may_grow { holes.growth_max() } else { 0 }) >= whole_blocks(bytes)
+        holes.free_bytes + holes.growth_max(may_grow)
     }
 
-    /// An extent of `most` bytes, or of at least `least` if that keeps the file from growing.
-    pub(super) fn allocate(self: &Arc<Self>, least: usize, most: usize, may_grow: bool) -> Option<Extent> {
-        let bytes = self.change(|holes| {
-            if holes.largest() < whole_blocks(least) && may_grow && holes.growth_max() >= whole_blocks(least) {
-                let start = holes.file_bytes;
-                holes.file_bytes += holes.growth_max().min(whole_blocks(most));
-                holes.give(start..holes.file_bytes);
-            }
-            holes.take(holes.largest().clamp(whole_blocks(least), whole_blocks(most)))
-        })?;
-        Some(Extent { space: self.clone(), bytes })
-    }
-
-    fn change<R>(&self, change: impl FnOnce(&mut Holes) -> R) -> R {
+    /// Forgets the hole at the file's end, as far as it lies behind `least`. The file has to grow again to use these blocks.
+    pub(super) fn truncate(&self, least: u64) {
         let mut holes = lock(&self.holes);
-        let result = change(&mut holes);
-        self.is_tight.store(holes.free_bytes + holes.growth_max() < holes.file_bytes_max / 8, Relaxed);
-        result
+        let Some((&start, &len)) = holes.by_start.last_key_value() else { return };
+        if start + len == holes.file_bytes && least < holes.file_bytes {
+            holes.remove(start, len);
+            holes.file_bytes = start.max(least);
+            if start < least {
+                holes.insert(start, least - start);
+            }
+        }
+    }
+
+    pub(super) fn allocate(self: &Arc<Self>, bytes: usize, may_grow: bool) -> Option<Extent> {
+        let mut holes = lock(&self.holes);
+        let mut left = self.whole_blocks(bytes) as u64;
+        if left > holes.free_bytes + holes.growth_max(may_grow) {
+            return None;
+        }
+        let mut runs = SmallVec::new();
+        while left > 0 {
+            let growth = holes.growth_max(may_grow).min(left);
+            if holes.largest() < left.min(RUN_BYTES_MIN) && growth > 0 {
+                let added = holes.file_bytes..holes.file_bytes + growth;
+                holes.file_bytes = added.end;
+                holes.give(added);
+            }
+            let run = holes.take(left);
+            left -= run.end - run.start;
+            runs.push(run);
+        }
+        Some(Extent { space: self.clone(), runs })
     }
 }
 
 impl Extent {
-    pub(super) fn start(&self) -> u64 {
-        self.bytes.start
-    }
-
     pub(super) fn len(&self) -> usize {
-        (self.bytes.end - self.bytes.start) as usize
+        self.runs.iter().map(|run| (run.end - run.start) as usize).sum()
     }
 
-    /// Exchanges the extent for the one that fits `bytes` best, which are not more than it has. The two may overlap.
-    pub(super) fn refit(&mut self, bytes: usize) {
-        self.bytes = self.space.change(|holes| {
-            holes.give(self.bytes.clone());
-            holes.take(whole_blocks(bytes)).expect("the extent's own blocks are free")
-        });
+    pub(super) fn block_bytes(&self) -> usize {
+        self.space.block_bytes
+    }
+
+    /// The offset behind its last byte in the file.
+    pub(super) fn end(&self) -> u64 {
+        self.runs.iter().map(|run| run.end).max().unwrap_or(0)
+    }
+
+    /// The part of the file that has the extent's bytes from `at` to the end of their run.
+    pub(super) fn run_from(&self, at: usize) -> Range<u64> {
+        let mut at = at as u64;
+        for run in &self.runs {
+            if run.start + at < run.end {
+                return run.start + at..run.end;
+            }
+            at -= run.end - run.start;
+        }
+        unreachable!("a transfer stays within its extent")
     }
 }
 
 impl Drop for Extent {
     fn drop(&mut self) {
-        self.space.change(|holes| holes.give(self.bytes.clone()));
+        let mut holes = lock(&self.space.holes);
+        for run in self.runs.drain(..) {
+            holes.give(run);
+        }
     }
 }
 
@@ -108,17 +130,19 @@ impl Holes {
         self.by_len.last().map_or(0, |(len, _)| *len)
     }
 
-    fn growth_max(&self) -> u64 {
-        self.file_bytes_max.saturating_sub(self.file_bytes)
+    fn growth_max(&self, may_grow: bool) -> u64 {
+        if may_grow { self.file_bytes_max.saturating_sub(self.file_bytes) } else { 0 }
     }
 
-    fn take(&mut self, bytes: u64) -> Option<Range<u64>> {
-        let &(len, start) = self.by_len.range((bytes, 0)..).next()?;
+    /// So many bytes of the smallest hole that has them, or all of the largest.
+    fn take(&mut self, bytes: u64) -> Range<u64> {
+        let bytes = bytes.min(self.largest());
+        let &(len, start) = self.by_len.range((bytes, 0)..).next().expect("the caller has counted the free bytes");
         self.remove(start, len);
         if len > bytes {
             self.insert(start + bytes, len - bytes);
         }
-        Some(start..start + bytes)
+        start..start + bytes
     }
 
     fn give(&mut self, mut freed: Range<u64>) {

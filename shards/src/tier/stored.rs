@@ -1,8 +1,7 @@
-//! What stands for a value that is in the tier, and the reads that bring its bytes back.
+//! What stands for a value that is in the tier.
 
-use super::fetch::Fetch;
 use super::segment::Segment;
-use super::{Transfer, UNREADABLE};
+use super::{Fetches, Intent, Reads, Tier, Transfer, UNREADABLE};
 use crate::error::Error;
 use crate::types::{Identity, TYPES};
 use kvheap::Account;
@@ -30,22 +29,6 @@ pub enum StoredType {
     Stream,
     /// With its index in [`TYPES`].
     Extension(u8),
-}
-
-/// The fetches that a piece of work holds.
-#[derive(Default)]
-pub struct Fetches(Vec<Held>);
-
-struct Held {
-    fetch: Option<Arc<Fetch>>,
-    segment: Arc<Segment>,
-}
-
-/// The reads that one core has yet to begin.
-#[derive(Default)]
-pub struct Reads {
-    reader: Option<u16>,
-    transfers: Vec<Transfer>,
 }
 
 impl Stored {
@@ -100,6 +83,10 @@ impl Stored {
         self.segment.record_bytes(self.number)
     }
 
+    pub(crate) fn tier(&self) -> &Arc<Tier> {
+        &self.segment.tier
+    }
+
     /// Records a use. Returns whether the last one was so recent that the value is hot.
     pub(crate) fn note_use(&mut self) -> bool {
         let epoch = self.segment.tier.count_use();
@@ -107,33 +94,55 @@ impl Stored {
     }
 
     /// Adds a fetch of the record to `fetches`, and the read that it needs, if any, to `reads`.
-    pub fn fetch(&self, reads: &mut Reads, fetches: &mut Fetches) {
-        let _account = Account::Clients.enter();
-        let (fetch, location) = self.segment.fetch(self.number, reads.reader);
-        reads.transfers.extend(location.map(|location| Transfer::read_of(location, &fetch)));
-        fetches.0.push(Held { fetch: Some(fetch), segment: self.segment.clone() });
+    pub fn fetch(&self, intent: Intent, reads: &mut Reads, fetches: &mut Fetches) {
+        let _account = Account::Other.enter();
+        let (fetch, needs_read) = self.segment.fetch(self.number, reads.reader());
+        if needs_read {
+            reads.push(intent, &fetch, &self.segment, self.number);
+        }
+        fetches.push(fetch, self.segment.clone());
+    }
+
+    /// Whether somebody holds a fetch of the record that is done.
+    pub(crate) fn is_fetched(&self) -> bool {
+        let mut fetches = Fetches::default();
+        self.fetch(Intent::Read, &mut Reads::default(), &mut fetches);
+        fetches.are_done()
     }
 
     /// Fetches the records side by side, and blocks until all reads have ended. Not for a core.
     pub fn fetch_all<'a>(values: impl IntoIterator<Item = &'a Stored>) -> Fetches {
         let mut reads = Reads::default();
         let mut fetches = Fetches::default();
-        values.into_iter().for_each(|stored| stored.fetch(&mut reads, &mut fetches));
-        if !reads.is_empty() {
-            Transfer::coalesce(&mut reads.transfers);
-            fetches.0[0].segment.tier.disk.read_all(reads.transfers);
+        let mut tier = None;
+        for stored in values {
+            stored.fetch(Intent::Read, &mut reads, &mut fetches);
+            tier = Some(stored.tier());
+        }
+        let mut transfers = Vec::from_iter(reads.into_transfers());
+        if let Some(tier) = tier.filter(|_| !transfers.is_empty()) {
+            Transfer::coalesce(&mut transfers);
+            tier.disk.read_all(transfers);
         }
         fetches
     }
 
-    /// Decodes the record. Blocks for the read, unless somebody holds a fetch that is done.
-    pub(crate) fn read_with<T>(&self, decode: impl FnOnce(&[u8]) -> Option<T>) -> Result<T, Error> {
-        let mut reads = Reads::default();
-        let mut fetches = Fetches::default();
-        self.fetch(&mut reads, &mut fetches);
-        reads.drain().for_each(|read| self.segment.tier.disk.read_now(read));
-        let payload = fetches.iter().next().and_then(Fetch::payload);
-        payload.and_then(decode).ok_or(UNREADABLE)
+    /// Decodes the record. Blocks for the read, unless somebody holds a fetch that is done. `frees`: that fetch gives its bytes up.
+    pub(crate) fn read_with<T>(&self, frees: bool, decode: impl FnOnce(&[u8]) -> Option<T>) -> Result<T, Error> {
+        loop {
+            let mut reads = Reads::default();
+            let mut fetches = Fetches::default();
+            self.fetch(Intent::Read, &mut reads, &mut fetches);
+            for read in reads.into_transfers() {
+                self.segment.tier.disk.read_now(read);
+            }
+            let fetch = fetches.iter().next().expect("it was added");
+            match if frees { fetch.take_payload() } else { fetch.payload() } {
+                Some(payload) => return decode(&payload).ok_or(UNREADABLE),
+                None if fetch.is_taken() => {}
+                None => return Err(UNREADABLE),
+            }
+        }
     }
 }
 
@@ -147,53 +156,5 @@ impl Clone for Stored {
 impl Drop for Stored {
     fn drop(&mut self) {
         self.segment.release(self.number);
-    }
-}
-
-impl Fetches {
-    fn iter(&self) -> impl Iterator<Item = &Fetch> {
-        self.0.iter().filter_map(|held| held.fetch.as_deref())
-    }
-
-    #[inline]
-    pub fn is_empty(&self) -> bool {
-        self.0.is_empty()
-    }
-
-    /// Whether all reads have ended, well or not.
-    pub fn are_done(&self) -> bool {
-        self.0.iter().rev().filter_map(|held| held.fetch.as_ref()).all(|fetch| fetch.is_done())
-    }
-
-    /// The bytes of their records.
-    pub fn bytes(&self) -> usize {
-        self.iter().map(Fetch::record_bytes).sum()
-    }
-
-    pub fn append(&mut self, mut others: Fetches) {
-        self.0.append(&mut others.0);
-    }
-}
-
-impl Drop for Held {
-    fn drop(&mut self) {
-        if self.fetch.take().and_then(Arc::into_inner).is_some() {
-            self.segment.forget_fetches();
-        }
-    }
-}
-
-impl Reads {
-    pub fn new(core: u16) -> Reads {
-        Reads { reader: Some(core), transfers: Vec::new() }
-    }
-
-    #[inline]
-    pub fn is_empty(&self) -> bool {
-        self.transfers.is_empty()
-    }
-
-    pub fn drain(&mut self) -> impl Iterator<Item = Transfer> {
-        self.transfers.drain(..)
     }
 }

@@ -11,17 +11,42 @@ use crate::shard::Shard;
 struct Memory(Arc<Mutex<Vec<u8>>>);
 
 impl Memory {
+    /// Does at most three blocks at a time, and fails writes that would end behind `end`.
+    fn run_below(&self, mut transfer: Transfer, end: u64) -> bool {
+        loop {
+            let piece = transfer.piece();
+            let bytes = piece.start as usize..(piece.end as usize).min(piece.start as usize + 3 * BLOCK_BYTES_MIN);
+            let progress = if transfer.is_write() && bytes.end as u64 > end {
+                transfer.advance(None)
+            } else {
+                let mut file = lock(&self.0);
+                let len = file.len().max(bytes.end);
+                file.resize(len, 0);
+                transfer.fill(&mut file[bytes.clone()]);
+                transfer.advance(Some(&file[bytes]))
+            };
+            match progress {
+                Progress::Continues(rest) => transfer = rest,
+                Progress::Succeeded => return true,
+                Progress::Failed | Progress::Damaged => return false,
+            }
+        }
+    }
+
     fn run(&self, transfer: Transfer) -> bool {
-        let mut file = lock(&self.0);
-        let bytes = transfer.offset() as usize..transfer.offset() as usize + transfer.bytes();
-        let len = file.len().max(bytes.end);
-        file.resize(len, 0);
-        transfer.fill(&mut file[bytes.clone()]);
-        transfer.finish(Some(&file[bytes]))
+        self.run_below(transfer, u64::MAX)
     }
 
     fn settle(&self, tier: &Tier) {
-        std::iter::from_fn(|| tier.next_transfer()).for_each(|transfer| assert!(self.run(transfer)));
+        while let Some(transfer) = tier.next_transfer() {
+            assert!(self.run(transfer));
+        }
+    }
+
+    fn settle_below(&self, tier: &Tier, end: u64) {
+        while let Some(transfer) = tier.next_transfer() {
+            self.run_below(transfer, end);
+        }
     }
 }
 
@@ -35,24 +60,44 @@ impl Disk for Memory {
     }
 }
 
-fn open(file_bytes_max: u64) -> (Memory, Arc<Tier>, Appender) {
+/// An appender with its tier.
+struct Writer(Arc<Tier>, Appender);
+
+impl Writer {
+    fn append(&mut self, value: Value<'_>) -> Result<Stored, Room> {
+        self.1.append(&self.0, value, || self.0.room())
+    }
+
+    fn flush(&mut self) {
+        self.1.flush();
+    }
+}
+
+fn open(file_bytes: u64) -> (Memory, Arc<Tier>, Writer) {
     let disk = Memory::default();
-    let tier = Tier::new(Box::new(disk.clone()), file_bytes_max);
-    (disk, tier.clone(), Appender::new(tier))
+    let limits = Limits { file_bytes, buffered_bytes: 512 << 10, command_bytes: 1 << 20, uses_reserve: false };
+    let tier = Tier::new(Box::new(disk.clone()), BLOCK_BYTES_MIN, limits);
+    (disk, tier.clone(), Writer(tier, Appender::default()))
 }
 
 /// Moves all values of a shard to a tier.
-pub(crate) fn store_all(shard: &mut Shard) {
-    let (.., mut appender) = open(1 << 30);
+pub(crate) fn store_all(shard: &mut Shard) -> Arc<Tier> {
+    let (disk, tier, _) = open(1 << 30);
     let mut sweep = Sweep::default();
     shard.settings.is_tiered = true;
-    while shard.spill_step(&mut sweep, &mut appender, true, &|_| false).was_worthwhile.is_none() {}
+    while shard.spill_step(&mut sweep, &tier, true, &|_| false).was_worthwhile.is_none() {
+        disk.settle(&tier);
+    }
+    tier
 }
 
 fn bytes_of(stored: &Stored) -> Result<Vec<u8>, Error> {
     let entry = stored.read(b"k", None, &Settings::default(), &ahash::RandomState::with_seeds(1, 2, 3, 4))?;
-    let Value::Short(bytes) = entry.value() else { panic!("another type") };
-    Ok(bytes.to_vec())
+    match entry.value() {
+        Value::Short(bytes) => Ok(bytes.to_vec()),
+        Value::Long(bytes) => Ok(bytes.to_vec()),
+        _ => panic!("another type"),
+    }
 }
 
 fn text(number: usize, len: usize) -> Vec<u8> {
@@ -82,7 +127,7 @@ fn random_overwrites_keep_every_value_and_a_bounded_file() {
     assert!(size.values == VALUES as u64 && size.file_bytes * 2 <= size.live_bytes * 3, "{size:?}");
     values.clear();
     appender.flush();
-    assert!(tier.size().live_bytes == 0 && tier.size().buffered_bytes == 0 && tier.space.has(size.file_bytes as usize, false));
+    assert!(tier.size().live_bytes == 0 && tier.size().buffered_bytes == 0 && tier.space.available(false) == size.file_bytes);
 }
 
 #[test]
@@ -96,11 +141,11 @@ fn a_full_file_takes_values_again_when_others_have_gone() {
         })
     };
     let mut values: Vec<Stored> = std::iter::from_fn(|| append().ok()).collect();
-    assert!(values.len() > 7600 && tier.room() == Room::None && tier.size().file_bytes == 8 << 20);
+    assert!(values.len() > 7400 && tier.room() == Room::None && tier.room_for_changes() == Room::Enough);
     let mut kept = [true, true, false].into_iter().cycle();
     values.retain(|_| kept.next() == Some(true));
     values.extend(std::iter::from_fn(|| append().ok()));
-    assert!(values.len() > 6800 && tier.size().file_bytes == 8 << 20, "{}", values.len());
+    assert!(values.len() > 7400 && tier.size().file_bytes <= 8 << 20, "{}", values.len());
 }
 
 #[test]
@@ -111,15 +156,16 @@ fn a_read_under_way_and_a_copy_outlast_a_compaction() {
     disk.settle(&tier);
     let last = values.pop().unwrap();
     let copy = values[3].clone();
-    let mut reads = Reads::new(0);
+    let mut reads = Reads::of_core();
     let mut fetches = Fetches::default();
-    last.fetch(&mut reads, &mut fetches);
+    last.fetch(Intent::Read, &mut reads, &mut fetches);
+    let read = reads.next_transfer(&tier, || {}).unwrap();
     values.clear();
     disk.settle(&tier);
     let _other = appender.append(Value::Short(&text(99, 8000))).unwrap();
     appender.flush();
     disk.settle(&tier);
-    assert!(!fetches.are_done() && reads.drain().all(|read| disk.run(read)) && fetches.are_done());
+    assert!(!fetches.are_done() && disk.run(read) && fetches.are_done());
     assert_eq!([bytes_of(&last), bytes_of(&copy)], [Ok(text(19, 1000)), Ok(text(3, 1000))]);
 }
 
@@ -131,10 +177,10 @@ fn neighbours_share_a_read_but_not_its_damage() {
     disk.settle(&tier);
     lock(&disk.0)[20] ^= 1;
     let wanted = [99, 9, 0, 1, 95, 4];
-    let mut reads = Reads::new(0);
+    let mut reads = Reads::of_core();
     let mut fetches = Fetches::default();
-    wanted.iter().for_each(|number| values[*number].fetch(&mut reads, &mut fetches));
-    let mut transfers = Vec::from_iter(reads.drain());
+    wanted.iter().for_each(|number| values[*number].fetch(Intent::Read, &mut reads, &mut fetches));
+    let mut transfers = Vec::from_iter(reads.into_transfers());
     Transfer::coalesce(&mut transfers);
     assert_eq!(Vec::from_iter(transfers.into_iter().map(|read| disk.run(read))), [false, true]);
     lock(&disk.0).fill(0);
@@ -170,13 +216,121 @@ fn values_stay_in_memory_until_their_write_succeeds() {
     let (disk, tier, mut appender) = open(1 << 20);
     let stored = appender.append(Value::Short(&text(1, 100))).unwrap();
     appender.flush();
-    assert!(!tier.next_transfer().unwrap().finish(None));
+    assert!(!disk.run_below(tier.next_transfer().unwrap(), 0));
     assert!(tier.room() == Room::None && tier.next_transfer().is_none());
     assert_eq!(bytes_of(&stored), Ok(text(1, 100)));
     tier.retry_writes();
     disk.settle(&tier);
     assert!(tier.room() == Room::Enough && tier.size().buffered_bytes == 0);
     assert_eq!(bytes_of(&stored), Ok(text(1, 100)));
+}
+
+#[test]
+fn long_values_use_the_holes_that_short_ones_have_left() {
+    let (disk, tier, mut appender) = open(16 << 20);
+    let mut values: Vec<Stored> =
+        (0..200).map_while(|_| (disk.settle(&tier), appender.append(Value::Short(&text(1, 60_000))).ok()).1).collect();
+    let mut kept = [true, false].into_iter().cycle();
+    values.retain(|_| kept.next() == Some(true));
+    for number in 0..4 {
+        disk.settle(&tier);
+        let stored = appender.append(Value::Short(&text(number, 2_000_000))).unwrap();
+        disk.settle(&tier);
+        assert!(tier.size().buffered_bytes == 0 && bytes_of(&stored) == Ok(text(number, 2_000_000)));
+        values.push(stored);
+    }
+}
+
+#[test]
+fn a_full_disk_takes_values_again_when_others_have_gone() {
+    const DISK_BYTES: u64 = 4 << 20;
+    let (disk, tier, mut appender) = open(1 << 30);
+    let mut fill = |values: &mut Vec<Stored>| {
+        while let Ok(stored) = appender.append(Value::Short(&text(7, 1000))) {
+            values.push(stored);
+            disk.settle_below(&tier, DISK_BYTES);
+        }
+    };
+    let mut values = Vec::new();
+    fill(&mut values);
+    let full = values.len();
+    assert!(full > 4000 && tier.is_failing() && !tier.is_broken() && tier.room() == Room::None);
+    let mut kept = [true, false].into_iter().cycle();
+    values.retain(|_| kept.next() == Some(true));
+    disk.settle_below(&tier, DISK_BYTES);
+    assert!(tier.size().buffered_bytes == 0 && tier.room() == Room::Enough);
+    tier.retry_writes();
+    assert!(!tier.is_failing() && tier.size().file_bytes <= DISK_BYTES);
+    fill(&mut values);
+    assert!(values.len() > full * 9 / 10, "{} of {full}", values.len());
+    values.iter().for_each(|stored| assert_eq!(bytes_of(stored), Ok(text(7, 1000))));
+}
+
+#[test]
+fn deletes_buffer_little_while_the_disk_refuses_all_writes() {
+    let (disk, tier, mut appender) = open(1 << 30);
+    let mut values = Vec::new();
+    for _ in 0..20_000 {
+        values.push(appender.append(Value::Short(&text(7, 1000))).unwrap());
+        disk.settle(&tier);
+    }
+    let mut kept = [true, false].into_iter().cycle();
+    values.retain(|_| kept.next() == Some(true));
+    for _ in 0..20 {
+        disk.settle_below(&tier, 0);
+        assert!(tier.is_broken() && tier.room() == Room::None && tier.size().buffered_bytes <= 1 << 20, "{:?}", tier.size());
+        tier.retry_writes();
+    }
+    disk.settle(&tier);
+    assert!(!tier.is_failing() && tier.room() == Room::Enough && tier.size().buffered_bytes == 0);
+}
+
+#[test]
+fn reads_wait_for_room_and_those_for_changes_also_for_the_disk() {
+    let (disk, tier, mut appender) = open(1 << 30);
+    let long = text(1, READ_BYTES_MAX / 2);
+    let mut store = |_| (appender.append(Value::Short(&long)).unwrap(), appender.flush(), disk.settle(&tier)).0;
+    let values: Vec<Stored> = (0..4).map(&mut store).collect();
+    let mut reads = Reads::of_core();
+    let mut fetches = Fetches::default();
+    for (stored, intent) in values.iter().zip([Intent::Change, Intent::Read, Intent::Read, Intent::Read]) {
+        stored.fetch(intent, &mut reads, &mut fetches);
+    }
+    assert!(!reads.has_room());
+    tier.set_promotion(Promotion::None);
+    let _changed = tier.write_back(Value::Short(&text(2, 600_000))).unwrap();
+    let mut run_all = || {
+        let begun = Vec::from_iter(std::iter::from_fn(|| reads.next_transfer(&tier, || {})));
+        begun.into_iter().map(|read| (reads.end(read.bytes()), disk.run(read))).count()
+    };
+    assert_eq!([run_all(), run_all(), run_all()], [2, 1, 0]);
+    disk.settle(&tier);
+    assert!(run_all() == 1 && fetches.are_done());
+    drop(fetches);
+    assert_eq!(reads.held_bytes(), 0);
+}
+
+#[test]
+fn while_the_memory_is_full_changed_values_go_back_at_once() {
+    let mut session = Session::new();
+    let long = "x".repeat(100);
+    session.check(&[(&format!("RPUSH l a {long} {long}"), ":3"), (&format!("SET s {long}"), "+OK")]);
+    let tier = store_all(&mut session.shard);
+    tier.set_promotion(Promotion::None);
+    session.check(&[("LPOP l", "$1 a"), ("COPY s copy", ":1"), ("LLEN l", ":2"), ("STRLEN copy", ":100")]);
+    assert!([&b"l"[..], b"s", b"copy"].iter().all(|name| session.shard.is_stored(0, &session.shard.hasher.key(name))));
+    assert_eq!(tier.size().values, 3);
+}
+
+#[test]
+fn a_command_that_needs_too_many_stored_bytes_changes_nothing() {
+    let mut session = Session::new();
+    for name in ["a", "b", "c"] {
+        session.check(&[(&format!("SETRANGE {name} 399999 x"), ":400000")]);
+    }
+    store_all(&mut session.shard);
+    let refusal = format!("-{}", crate::keyspace::fetch::TOO_MUCH.text());
+    session.check(&[("BITOP OR all a b c", &refusal), ("EXISTS all", ":0"), ("BITOP OR all a b a b", ":400000")]);
 }
 
 /// Regression: a read removed one of two fields that had expired at the same time. The hash's next expiry was still the same, so it

@@ -190,6 +190,10 @@ impl Undo {
 
 impl Inverse {
     fn apply(self, shard: &mut Shard, db: usize, name: &[u8]) {
+        // A command that has overwritten the value may have stored it. An unreadable value stays as it is.
+        if matches!(self, Inverse::Part(_)) && shard.promote(db, name).is_err() {
+            return;
+        }
         let key = shard.hasher.key(name);
         let database = &mut shard.dbs[db];
         let entry = match self {

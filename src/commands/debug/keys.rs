@@ -12,7 +12,7 @@ use kvshard::keyspace::access::lru_idle_seconds;
 use kvshard::keyspace::slot::SlotId;
 use kvshard::keyspace::{Db, Value};
 use kvshard::number::parse_i64;
-use kvshard::tier::Fetches;
+use kvshard::tier::{Fetches, Intent};
 use kvshard::{Args, Error, Reply, Shard};
 use std::io::Write;
 use std::ops::ControlFlow;
@@ -33,7 +33,7 @@ fn about_key<T: Send + 'static>(
         let (shard, reads) = core.store.shard_and_reads().expect("the job waits for the shard");
         let mut fetches = Fetches::default();
         if let Some(Value::Stored(stored)) = shard.dbs()[db].value(&shard.hasher.key(&name)) {
-            stored.fetch(reads, &mut fetches);
+            stored.fetch(Intent::Read, reads, &mut fetches);
         }
         if !fetches.are_done() {
             return Ok(ControlFlow::Continue(fetches));

@@ -3,12 +3,11 @@
 use super::digest::{Digest, add_value};
 use crate::core::Core;
 use kvshard::keyspace::Value;
-use kvshard::tier::{Fetches, Stored};
+use kvshard::tier::{Fetches, Intent, Stored};
 use kvshard::{Error, Version};
 
-/// The values that are read from the tier together, and their bytes.
+/// The values that are read from the tier together, at most.
 const BATCH_VALUES: usize = 256;
-const BATCH_BYTES: usize = 256 << 10;
 
 /// A key whose value is yet to be read. The copy of its `Stored` keeps the record, whatever becomes of the key.
 struct Cold {
@@ -52,9 +51,9 @@ impl Sums {
         let mut fetches = Fetches::default();
         self.fetched = 0;
         for cold in self.cold.iter().rev().take(BATCH_VALUES) {
-            cold.stored.fetch(&mut core.store.reads, &mut fetches);
+            cold.stored.fetch(Intent::Read, &mut core.store.reads, &mut fetches);
             self.fetched += 1;
-            if fetches.bytes() >= BATCH_BYTES {
+            if !core.store.reads.has_room() {
                 break;
             }
         }

@@ -122,5 +122,6 @@ fn read_chunk(session: &mut Session<'_>, source: &mut Source, chunk: &mut Vec<u8
 
 fn send(session: &mut Session<'_>, db: usize, key: DecodedKey<'static>) -> Result<(), LoadError> {
     let owner = session.node.layout.lock().shard_of(SlotId::of_key(&key.key));
-    session.send(owner, Load::Decoded { db, key }, 0)
+    let bytes = key.entry.as_ref().map_or(0, |entry| entry.value().heap_bytes());
+    session.send(owner, Load::Decoded { db, key, bytes }, bytes)
 }

@@ -18,11 +18,11 @@ use kvshard::keyspace::dictionaries::Train;
 use std::sync::Mutex;
 use std::time::Duration;
 
-/// How a load trains dictionaries; `None` if compression is off, or the tier makes the room.
+/// How a load trains dictionaries; `None` if compression is off.
 pub(crate) fn training_for_loads(config: &Config) -> Option<Train> {
     /// A training takes several megabytes, so cores take turns.
     static TRAINING: Mutex<()> = Mutex::new(());
-    (config.compress_idle_ms > 0 && config.tiering_dir.is_empty()).then_some(|sample| {
+    (config.compress_idle_ms > 0).then_some(|sample| {
         let _turn = wait::lock(&TRAINING);
         memory::map_large_c_blocks();
         zstd::train(sample)

@@ -10,8 +10,8 @@ use crossbeam_utils::CachePadded;
 use kvconfig::structures::os_reason;
 use kvheap::Account;
 use kvshard::ShardId;
-use kvshard::tier::{BLOCK_BYTES, Disk, Transfer};
-use rustix::fs::{OFlags, fcntl_setfl};
+use kvshard::tier::{BLOCK_BYTES_MIN, Disk, Progress, Transfer};
+use rustix::fs::{AtFlags, OFlags, StatxFlags, fcntl_setfl, fstatfs, statx};
 use std::fs::{self, DirBuilder, File, TryLockError};
 use std::io;
 use std::ops::Range;
@@ -27,6 +27,8 @@ pub(crate) const THREADS: usize = 16;
 const FILES_MAX: usize = 1024;
 /// The log has at most one line about failed transfers in this time.
 const WARNING_PAUSE: Duration = Duration::from_secs(10);
+/// Of the buffers' addresses, as O_DIRECT needs it.
+pub(crate) const ALIGNMENT: usize = 4096;
 
 type Job = Box<dyn FnOnce() + Send>;
 
@@ -34,6 +36,7 @@ pub(crate) struct TierFile {
     file: Arc<File>,
     path: PathBuf,
     is_direct: bool,
+    block_bytes: usize,
     /// `None`: there are no threads.
     jobs: Option<Sender<Job>>,
     /// For each core, and then for the callers that block.
@@ -56,7 +59,7 @@ pub(crate) struct TransferFigures {
     pub write_errors: u64,
 }
 
-/// A transfer as the kernel takes it.
+/// A piece of a transfer as the kernel takes it.
 pub(crate) struct DirectIo {
     pub buffer: Vec<u8>,
     pub offset: u64,
@@ -65,27 +68,27 @@ pub(crate) struct DirectIo {
 
 /// The part of a transfer's buffer that the kernel uses: O_DIRECT needs an aligned address.
 pub(crate) fn window(buffer: &[u8]) -> Range<usize> {
-    let start = buffer.as_ptr().align_offset(BLOCK_BYTES);
-    start..start + buffer.len() - BLOCK_BYTES
+    let start = buffer.as_ptr().align_offset(ALIGNMENT);
+    start..start + buffer.len() - ALIGNMENT
 }
 
 impl DirectIo {
     /// `buffer`: an empty one, or for a read that of an earlier read.
     pub(crate) fn of(transfer: &Transfer, mut buffer: Vec<u8>) -> DirectIo {
-        let bytes = transfer.bytes() + BLOCK_BYTES;
+        let piece = transfer.piece();
+        let bytes = (piece.end - piece.start) as usize + ALIGNMENT;
         Account::Other.within(|| buffer.reserve_exact(bytes.saturating_sub(buffer.len())));
         buffer.resize(bytes, 0);
         let window = window(&buffer);
         transfer.fill(&mut buffer[window]);
-        DirectIo { buffer, offset: transfer.offset(), is_write: transfer.is_write() }
+        DirectIo { buffer, offset: piece.start, is_write: transfer.is_write() }
     }
 
-    /// Blocks. Returns the number of bytes.
+    /// Blocks. Returns the number of bytes, which may be fewer than the piece has.
     pub(crate) fn run(&mut self, file: &File) -> io::Result<usize> {
         let window = window(&self.buffer);
         let bytes = &mut self.buffer[window];
-        if self.is_write { file.write_all_at(bytes, self.offset) } else { file.read_exact_at(bytes, self.offset) }
-            .map(|()| bytes.len())
+        if self.is_write { file.write_at(bytes, self.offset) } else { file.read_at(bytes, self.offset) }
     }
 }
 
@@ -104,6 +107,11 @@ impl TierFile {
         if !is_direct {
             log::warning("The file system of tiering-dir has no O_DIRECT, so cold values also take room in the page cache.");
         }
+        if fstatfs(&file).is_ok_and(|system| system.f_type == libc::TMPFS_MAGIC) {
+            log::warning("tiering-dir is on a tmpfs, so cold values still take memory, and count against a container's limit.");
+        }
+        let block_bytes = block_bytes_of(&file);
+        read_back(&file, block_bytes).inspect_err(|_| _ = fs::remove_file(&path))?;
         let (jobs, queue) = unbounded::<Job>();
         for queue in std::iter::repeat_n(queue, threads) {
             std::thread::Builder::new().name("kvcore-tier".to_owned()).spawn(move || {
@@ -117,6 +125,7 @@ impl TierFile {
             file: Arc::new(file),
             path,
             is_direct,
+            block_bytes,
             jobs: (threads > 0).then_some(jobs),
             figures,
             warned: Mutex::default(),
@@ -135,23 +144,47 @@ impl TierFile {
         self.is_direct
     }
 
+    pub(crate) fn block_bytes(&self) -> usize {
+        self.block_bytes
+    }
+
     /// Has a thread carry a transfer out, and call `then`.
     pub(crate) fn begin(&self, mut io: DirectIo, then: impl FnOnce(io::Result<usize>, Vec<u8>) + Send + 'static) {
         let file = self.file.clone();
-        let job = move || then(io.run(&file), io.buffer);
+        self.spawn(move || then(io.run(&file), io.buffer));
+    }
+
+    /// Has a thread run a job that waits for a disk.
+    pub(crate) fn spawn(&self, job: impl FnOnce() + Send + 'static) {
         match &self.jobs {
             Some(jobs) => jobs.send(Box::new(job)).expect("the threads run as long as their queue is open"),
             None => job(),
         }
     }
 
-    /// Gives a transfer its result. `core`: `None` if the caller has blocked.
-    pub(crate) fn finish(&self, core: Option<ShardId>, transfer: Transfer, result: io::Result<usize>, buffer: &[u8], nanos: u64) {
+    /// Gives a transfer the result of its piece. Returns it if it has to go on. `core`: `None` if the caller has blocked.
+    #[must_use]
+    pub(crate) fn advance(
+        &self,
+        core: Option<ShardId>,
+        transfer: Transfer,
+        result: io::Result<usize>,
+        buffer: &[u8],
+        nanos: u64,
+    ) -> Option<Transfer> {
+        if result.as_ref().is_err_and(|error| matches!(error.kind(), io::ErrorKind::Interrupted | io::ErrorKind::WouldBlock)) {
+            return Some(transfer);
+        }
         let bytes = transfer.bytes();
         let is_write = transfer.is_write();
         let is_fetch = transfer.is_fetch();
-        let is_complete = result.as_ref().is_ok_and(|done| *done == bytes);
-        let has_succeeded = transfer.finish(is_complete.then(|| &buffer[window(buffer)]));
+        let (has_succeeded, is_complete) =
+            match transfer.advance(result.as_ref().ok().map(|done| &buffer[window(buffer)][..*done])) {
+                Progress::Continues(transfer) => return Some(transfer),
+                Progress::Succeeded => (true, true),
+                Progress::Damaged => (false, true),
+                Progress::Failed => (false, false),
+            };
         let mut figures = wait::lock(self.figures_of(core));
         match is_write {
             true if has_succeeded => figures.written_bytes += bytes as u64,
@@ -169,6 +202,7 @@ impl TierFile {
         if !has_succeeded {
             self.warn(is_write, result.err(), is_complete);
         }
+        None
     }
 
     fn figures_of(&self, core: Option<ShardId>) -> &Mutex<TransferFigures> {
@@ -226,6 +260,31 @@ impl Default for TransferFigures {
     }
 }
 
+/// The alignment of offsets and lengths that O_DIRECT needs for a file. Linux tells it from 6.1 on.
+fn block_bytes_of(file: &File) -> usize {
+    let told = statx(file, "", AtFlags::EMPTY_PATH, StatxFlags::DIOALIGN).map_or(0, |status| status.stx_dio_offset_align);
+    (told as usize).next_power_of_two().max(BLOCK_BYTES_MIN)
+}
+
+/// Fails if a block that was written beside another one cannot be read alone. A disk that is full now may have room later.
+fn read_back(file: &File, block_bytes: usize) -> io::Result<()> {
+    let mut buffer = vec![0; 2 * block_bytes + ALIGNMENT];
+    let window = window(&buffer);
+    let blocks = &mut buffer[window];
+    blocks[block_bytes..].fill(0xA5);
+    match file.write_all_at(blocks, 0) {
+        Err(error) if error.kind() == io::ErrorKind::InvalidInput => return Err(error),
+        Err(_) => return file.set_len(0),
+        Ok(()) => {}
+    }
+    let (read, written) = blocks.split_at_mut(block_bytes);
+    file.read_exact_at(read, block_bytes as u64)?;
+    if read != written {
+        return Err(io::Error::other("the disk does not give back what was written"));
+    }
+    file.set_len(0)
+}
+
 /// A new, locked file. That of a node which has crashed is replaced and not reused, as others may have it open.
 fn create_unless_used(path: &Path) -> io::Result<Option<File>> {
     let flags = libc::O_NOFOLLOW | libc::O_NONBLOCK;
@@ -250,25 +309,30 @@ pub(super) struct BlockingReads(pub Arc<TierFile>);
 impl Disk for BlockingReads {
     fn read_now(&self, read: Transfer) {
         let file = &self.0;
-        let mut io = DirectIo::of(&read, Vec::new());
         let began = Moment::now();
-        let result = io.run(&file.file);
-        file.finish(None, read, result, &io.buffer, began.elapsed().as_nanos() as u64);
+        let mut rest = Some(read);
+        while let Some(read) = rest {
+            let mut io = DirectIo::of(&read, Vec::new());
+            let result = io.run(&file.file);
+            rest = file.advance(None, read, result, &io.buffer, began.elapsed().as_nanos() as u64);
+        }
         wait::lock(file.figures_of(None)).blocking_reads += 1;
     }
 
-    fn read_all(&self, reads: Vec<Transfer>) {
+    fn read_all(&self, mut reads: Vec<Transfer>) {
         let file = &self.0;
-        let (report, results) = unbounded();
-        for transfer in reads {
-            let io = DirectIo::of(&transfer, Vec::new());
-            let began = Moment::now();
-            let report = report.clone();
-            file.begin(io, move |result, buffer| _ = report.send((transfer, result, buffer, began)));
-        }
-        drop(report);
-        for (transfer, result, buffer, began) in results {
-            file.finish(None, transfer, result, &buffer, began.elapsed().as_nanos() as u64);
+        let began = Moment::now();
+        while !reads.is_empty() {
+            let (report, results) = unbounded();
+            for transfer in reads.drain(..) {
+                let io = DirectIo::of(&transfer, Vec::new());
+                let report = report.clone();
+                file.begin(io, move |result, buffer| _ = report.send((transfer, result, buffer)));
+            }
+            drop(report);
+            for (transfer, result, buffer) in results {
+                reads.extend(file.advance(None, transfer, result, &buffer, began.elapsed().as_nanos() as u64));
+            }
         }
     }
 }

@@ -2,26 +2,32 @@
 
 pub(crate) mod file;
 
-use crate::observe::log;
+use crate::observe::{log, memory};
 use file::TierFile;
 use kvconfig::Config;
 use kvconfig::structures::os_reason;
-use kvshard::tier::{Room, Tier};
+use kvshard::ShardId;
+use kvshard::tier::{Limits, Room, Tier};
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::atomic::{AtomicU64, AtomicUsize};
 
 /// Segments that wait for the disk may take this part of `maxmemory`, within these bounds.
 const BUFFER_PART: u64 = 32;
 const BUFFER_BYTES: std::ops::RangeInclusive<u64> = 512 << 10..=32 << 20;
+/// One command may need this part of `maxmemory` in stored values, and at least so many bytes.
+const COMMAND_PART: u64 = 8;
+const COMMAND_BYTES_MIN: u64 = 32 << 20;
+/// While the tier cannot take changed values back, they may exceed `maxmemory` by this part. Consumers can then still drain a queue.
+const EXCESS_PART: u64 = 16;
 
 pub(crate) struct Tiering {
     pub tier: Arc<Tier>,
     pub file: Arc<TierFile>,
     /// How far the foremost sweep has come; see [`crate::dispatch::upkeep::spill`].
     pub hand: AtomicU64,
-    /// Cores that may have values to store.
-    pub cores_with_values: AtomicUsize,
+    /// For each core: up to how many bytes of the node's data it has nothing to store. 0: it may have values.
+    rests_up_to: Box<[AtomicU64]>,
 }
 
 impl Tiering {
@@ -38,19 +44,42 @@ impl Tiering {
             0 => log::warning("No value goes to tiering-dir while maxmemory is 0."),
             _ => log::notice(&format!("Near maxmemory, cold values go to {}.", file.path().display())),
         }
-        let tier = Tier::new(Box::new(file::BlockingReads(file.clone())), config.tiering_max_bytes);
-        let tiering = Tiering { tier, file, hand: 0.into(), cores_with_values: cores.into() };
-        tiering.follow(config);
-        Ok(Some(tiering))
-    }
-
-    pub(crate) fn follow(&self, config: &Config) {
-        let buffered_bytes = (config.maxmemory / BUFFER_PART).clamp(*BUFFER_BYTES.start(), *BUFFER_BYTES.end());
-        self.tier.set_limits(config.tiering_max_bytes, buffered_bytes as usize);
+        let tier = Tier::new(Box::new(file::BlockingReads(file.clone())), file.block_bytes(), limits(config, false));
+        Ok(Some(Tiering { tier, file, hand: 0.into(), rests_up_to: (0..cores).map(|_| 0.into()).collect() }))
     }
 
     /// Whether memory will be freed without an eviction.
     pub(crate) fn can_make_room(&self) -> bool {
-        self.cores_with_values.load(Relaxed) > 0 && self.tier.room() != Room::None
+        self.cores_with_values().next().is_some() && self.tier.room() != Room::None
     }
+
+    /// The cores that may have values to store.
+    pub(crate) fn cores_with_values(&self) -> impl Iterator<Item = ShardId> {
+        let used = memory::counted();
+        ShardId::all(self.rests_up_to.len()).filter(move |core| self.may_have_values(*core, used))
+    }
+
+    /// `used`: the node's data. Once that has grown much, a core's last revolution says nothing.
+    pub(crate) fn may_have_values(&self, core: ShardId, used: u64) -> bool {
+        used > self.rests_up_to[core.index()].load(Relaxed)
+    }
+
+    pub(crate) fn set_rest(&self, core: ShardId, up_to_bytes: u64) {
+        self.rests_up_to[core.index()].store(up_to_bytes, Relaxed);
+    }
+}
+
+/// `must_keep_all`: the node loads its data, or has a primary's.
+pub(crate) fn limits(config: &Config, must_keep_all: bool) -> Limits {
+    Limits {
+        file_bytes: config.tiering_max_bytes,
+        buffered_bytes: (config.maxmemory / BUFFER_PART).clamp(*BUFFER_BYTES.start(), *BUFFER_BYTES.end()) as usize,
+        command_bytes: (config.maxmemory / COMMAND_PART).max(COMMAND_BYTES_MIN) as usize,
+        uses_reserve: must_keep_all,
+    }
+}
+
+/// Whether so many bytes of changed values may stay in memory.
+pub(crate) fn has_memory_for(config: &Config, bytes: u64) -> bool {
+    memory::counted() + bytes <= config.maxmemory + config.maxmemory / EXCESS_PART
 }

@@ -124,6 +124,7 @@ impl CoreView {
         // The excess may be memory that only the save still needs.
         let awaits_save = memory_limited && node.persistence.holds.any() && memory::counted() > self.config.maxmemory;
         let is_behind = awaits_save
+            || node.replication.awaits_spill()
             || node.defrag.waste.holds_writers(self.time.now())
             || node.persistence.full_shards.load(Ordering::Relaxed) > 0
             || replication.queued_bytes.load(Ordering::Relaxed)

@@ -31,7 +31,7 @@ use kvshard::keyspace::slot::SlotId;
 use kvshard::keyspace::waiters::DbKey;
 use kvshard::keyspace::{OwnedEntry, Value};
 use kvshard::table::Cursor;
-use kvshard::tier::{Fetches, Reads};
+use kvshard::tier::{Fetches, Intent, Reads};
 
 /// Bytes of commands generated per batch. A single key may exceed this.
 const BATCH_BYTES: usize = 32 << 10;
@@ -41,8 +41,6 @@ const SCANNED_KEYS: usize = 256;
 const LARGE_WEIGHT: usize = 1000;
 /// After this many attempts to copy a value, the migration stops waiting for it and copies it while writes are paused.
 const COPIES_MAX: u32 = 4;
-/// Bytes of stored values that are read together.
-const READ_AHEAD_BYTES: usize = 256 << 10;
 /// This many bytes of commands in flight count as one remaining key.
 const BYTES_A_KEY: usize = 1 << 10;
 
@@ -159,14 +157,14 @@ impl Exporting {
             _ => None,
         };
         let mut fetches = Fetches::default();
-        stored(key).into_iter().for_each(|stored| stored.fetch(reads, &mut fetches));
+        stored(key).into_iter().for_each(|stored| stored.fetch(Intent::Read, reads, &mut fetches));
         if fetches.are_done() {
             self.in_use = fetches;
             return true;
         }
         for stored in self.keys.iter().rev().take(SCANNED_KEYS).filter_map(stored) {
-            if fetches.bytes() < READ_AHEAD_BYTES {
-                stored.fetch(reads, &mut fetches);
+            if reads.has_room() {
+                stored.fetch(Intent::Read, reads, &mut fetches);
             }
         }
         self.fetches = fetches;

@@ -452,11 +452,11 @@ impl Engine {
             return Verdict::Refuse(error);
         }
         if verdict == Verdict::Run
-            && !special.has(Special::LOADER)
             && self.host.spiller.holds_writers(&core.view)
             && gate::may_add_data(&core.connections[index], command)
         {
-            return spill::refusal_of_held_writer(&core.view).map_or(Verdict::Soon, Verdict::Refuse);
+            let refusal = spill::refusal_of_held_writer(&core.view).filter(|_| !special.has(Special::LOADER));
+            return refusal.map_or(Verdict::Soon, Verdict::Refuse);
         }
         let needs_memory = match verdict {
             _ if !core.view.conditions().memory_limited => false,

@@ -14,6 +14,7 @@ use crate::core::registry::{Registered, Run};
 use crate::core::session::Session;
 use crate::core::view::CoreView;
 use crate::dispatch::admission::gate;
+use crate::dispatch::fetch;
 use crate::dispatch::keys::{self, KeyHint, Target};
 use crate::dispatch::mesh;
 use crate::dispatch::mesh::Mesh;
@@ -168,6 +169,7 @@ impl StreamReader<'_> {
                 Some(command) => {
                     let key = keys::only_key(command, args, view.hasher());
                     is_divisible &= falls_into_fragments(view.hasher(), (command, args, key), &mut self.uses)
+                        && !fetch::may_wait(view, command, args)
                         && !keys::has_links(command, args, view.settings(), view.hasher());
                     self.queue.push((command, bytes, self.ranges.len()..self.ranges.len() + args.len(), key));
                     self.ranges.extend_from_slice(self.args.ranges());

@@ -10,6 +10,7 @@ use crate::core::registry::{Registered, Run};
 use crate::core::session::Session;
 use crate::core::store::Store;
 use crate::dispatch::admission::{gate, slots};
+use crate::dispatch::fetch::{self, Wanted};
 use crate::dispatch::mesh::batch::{Batch, Item, Origin, Replies, ReplyExtras, Span};
 use crate::dispatch::mesh::message::{Answer, Event, MeshRequest, Message};
 use crate::dispatch::mesh::pending::Caller;
@@ -140,6 +141,11 @@ impl Host {
         if self.core.view.has_conditions() && !item.session.is_loader {
             self.core.refresh_if_refusing();
             if let Some(error) = self.refusal_of_demands(Demands::of([item.command].into_iter())) {
+                return Some(error);
+            }
+            let wanted = Wanted { command: item.command, args, session: &item.session };
+            let changed_bytes = |store: &Store| store.shard().map_or(0, |shard| fetch::changed_bytes(&|_| shard, wanted));
+            if let Some(error) = self.refusal_of_changes(changed_bytes) {
                 return Some(error);
             }
         }

@@ -144,6 +144,7 @@ impl Host {
             Scope::Shard => Granted::Shard(self.grant_shard()),
             Scope::Keys { keys, db } => {
                 let entries = Entries::take(shard, &keys, db);
+                self.spiller.note_grant(&self.core.view, ticket);
                 let mut waiters = Vec::new();
                 for key in keys.iter().filter(|_| !shard.waiters.is_empty()) {
                     db.map_or(0..shard.dbs().len(), |db| db..db + 1).for_each(|db| shard.waiters.grant(db, key, &mut waiters));
@@ -200,6 +201,7 @@ impl Host {
         let is_shard_back = matches!(release.returned, Returned::Shard { freeze: None, .. });
         for Release { ticket, returned, confirm, .. } in self.queue.due_releases(release) {
             self.put_back(ticket, returned);
+            self.spiller.note_release(ticket);
             let Some(id) = confirm else { continue };
             self.send_invalidations();
             self.mesh.answer(id.core, Answer::Confirmed { id });

@@ -303,9 +303,9 @@ fn outlook_of_core(Core { view, store, connections, requests, .. }: &Core) -> Ou
     let stalled = &connections.stalled;
     let has_input = stalled.has(WaitsFor::NextTurn) || stalled.has_resumed();
     let has_slices = store.has_trash() || search::has_upkeep(store);
-    Outlook::DUE_NOW.when(has_input || !store.reads.is_empty() || requests.is_turn_due)
+    Outlook::DUE_NOW.when(has_input || store.reads.has_news() || requests.is_turn_due)
         | (Outlook::due_in(SHORT_SLEEP) | Outlook::OWN_THREAD).when(has_slices)
-        | Outlook::due_in(POLL).when(view.conditions().is_throttled || stalled.has_polling())
+        | Outlook::due_in(POLL).when(view.conditions().is_throttled || stalled.has_polling() || store.reads.awaits_writes())
         | Outlook::due_in_if_any(stalled.has_paused().then(|| view.until_pause_ends()))
         | Outlook::OWN_THREAD.when(view.node().cores == 1)
         | Outlook::UNDER_WAY.when(requests.has_messages() || !store.shard().is_some_and(Shard::is_at_rest))

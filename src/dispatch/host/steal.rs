@@ -7,13 +7,12 @@
 //! commands that may take longer to the sleeper, as its own clients would wait for them.
 
 use super::Host;
-use crate::core::registry::Plan;
+use crate::core::registry::{Plan, Registered};
 use crate::core::store::Store;
-use crate::dispatch::fetch::{self, InDb};
 use crate::dispatch::mesh::message::{Answer, MeshRequest, Message};
 use crate::dispatch::outlook::POLL;
 use crate::dispatch::upkeep::evict::{self, Allowance};
-use kvshard::Flags;
+use kvshard::{Args, Flags};
 use std::sync::atomic::Ordering;
 
 /// The [weight](kvshard::keyspace::Value::weight) from which a command on a value may outlast a slice.
@@ -66,7 +65,7 @@ impl Host {
 
 fn may_be_slow(store: &Store, message: &Message) -> bool {
     let Some(shard) = store.shard() else { return false };
-    let is_slow = |InDb { command, args, db }: InDb<'_>| {
+    let is_slow = |command: &'static Registered, args: Args<'_>, db: u32| {
         let is_heavy = |key: &[u8]| {
             shard.dbs()[db as usize].value(&shard.hasher.key(key)).is_some_and(|value| value.weight() >= SLOW_WEIGHT_MIN)
         };
@@ -79,10 +78,13 @@ fn may_be_slow(store: &Store, message: &Message) -> bool {
         }
     };
     match message {
-        Message::Request(MeshRequest::Batch(batch)) => batch.items[batch.done..]
+        Message::Request(MeshRequest::Batch(batch)) => {
+            batch.items[batch.done..].iter().any(|(item, span)| is_slow(item.command, batch.args.args(*span), item.session.db))
+        }
+        Message::Request(MeshRequest::Fragments(fragments)) => fragments
+            .list
             .iter()
-            .any(|(item, span)| is_slow(InDb { command: item.command, args: batch.args.args(*span), db: item.session.db })),
-        Message::Request(MeshRequest::Fragments(fragments)) => fetch::of_fragments(fragments).any(is_slow),
+            .any(|fragment| is_slow(fragment.command, fragments.args.args(fragment.span), fragment.session.db)),
         _ => false,
     }
 }

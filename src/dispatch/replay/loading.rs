@@ -85,6 +85,7 @@ impl Loader {
             Load::Records { batch: bytes, .. } | Load::Commands(bytes) | Load::Graph(bytes) | Load::LongCommand(bytes) => {
                 bytes.len()
             }
+            Load::Decoded { bytes, .. } => *bytes,
             Load::Compress(_) => COMPRESSION_STEP_BYTES,
             Load::StreamNodes(nodes, _) => nodes.bytes_len(),
             _ => 0,
@@ -114,7 +115,10 @@ impl Loader {
         match load {
             Load::Begin(begin) => self.begin_load(core, begin),
             Load::Records { db, batch } => self.load_records(&core.view, &mut core.store, db, &batch),
-            Load::Decoded { db, key } => self.load_decoded(&core.view, &mut core.store, db, key),
+            Load::Decoded { db, key, bytes } => {
+                self.load_decoded(&core.view, &mut core.store, db, key);
+                core.view.node().persistence.load.applied_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
+            }
             Load::SendDecoder(to) => _ = to.send(decoder_of(&core.view, &core.store)),
             Load::Dictionaries(others) => {
                 core.store.shard_mut().expect("looked at before every step").dictionaries.adopt(*others)
@@ -321,7 +325,7 @@ impl Loader {
     /// Every file begins as a new client does: in the first database, outside of a transaction.
     fn begin_file(&mut self, core: &mut Core, mesh: &mut Mesh, blocked: &mut BlockedClients) {
         self.forget_client(core, mesh, blocked);
-        let client = core.connections.add_internal_client(ClientId(u64::MAX), core.view.now());
+        let client = core.connections.add_internal_client(ClientId::NOBODY, core.view.now());
         if let Some(begun) = &mut self.begun {
             begun.client = Some(client);
         }

@@ -12,7 +12,7 @@ use crate::core::registry::{Plan, Registered, Run};
 use crate::core::scripts::{KEYS_AT, log_line};
 use crate::core::session::Session;
 use crate::core::view::CoreView;
-use crate::dispatch::fetch::InDb;
+use crate::dispatch::fetch::Wanted;
 use crate::dispatch::host::Host;
 use crate::dispatch::host::execute::{Counted, Execution};
 use crate::dispatch::keys::{self, KeyHint};
@@ -110,7 +110,8 @@ impl ScriptRunner {
         if let Some(command) =
             found.filter(|command| host.core.view.settings().is_tiered && command.spec.arity_matches(args.len()))
         {
-            running.fetches = space.fetch(&host.core.view, &mut host.core.store, InDb { command, args, db: rules.session.db });
+            running.fetches =
+                space.fetch(&host.core.view, &mut host.core.store, Wanted { command, args, session: &rules.session });
             if !running.fetches.are_done() {
                 return Some(running.await_reads());
             }

@@ -255,7 +255,7 @@ impl Transactions {
                 let mut run = Box::new(Run::new(body, group, space, locks, tickets));
                 #[cfg(test)]
                 run.trace_watch(host.core.view.now(), &recheck, is_watch_broken);
-                run.admit(&mut host.core.counters, recheck, is_watch_broken);
+                run.admit(host, recheck, is_watch_broken);
                 Some(run)
             }
             Task::Node(task) => {

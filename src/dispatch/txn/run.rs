@@ -13,15 +13,15 @@ use crate::core::client::Special;
 use crate::core::command::{Action, Continuation};
 use crate::core::connection::{Connection, GroupKind};
 use crate::core::connections::Connections;
-use crate::core::counters::Counters;
 use crate::core::io_queue::Io;
 use crate::core::registry::{Registered, Run as Handler};
 use crate::core::scripts::Scripts;
+use crate::core::store::Store;
 #[cfg(test)]
 use crate::core::trace::{Event as Trace, TurnGuard, tell};
 use crate::core::view::CoreView;
 use crate::dispatch::admission::gate;
-use crate::dispatch::fetch::InDb;
+use crate::dispatch::fetch::{self, Wanted};
 use crate::dispatch::host::Host;
 use crate::dispatch::host::execute::{Counted, Execution};
 use crate::dispatch::locks::Ticket;
@@ -39,10 +39,10 @@ use kvshard::effects::Hidden;
 use kvshard::keyspace::waiters::Wait;
 use kvshard::tier::Fetches;
 use kvshard::{Args, Reply};
+use std::collections::VecDeque;
 
 /// How far a transaction reads ahead of a command that waits for the tier.
 const READ_AHEAD_COMMANDS: usize = 128;
-const READ_AHEAD_BYTES: usize = 1 << 20;
 
 /// A transaction whose commands have begun to run.
 pub(crate) struct Run {
@@ -55,9 +55,9 @@ pub(crate) struct Run {
     pub(super) locks: LockSet,
     /// In the order of `locks`.
     pub(super) tickets: Vec<Ticket>,
-    /// Those of the next command, and those that were begun for later ones.
+    /// Those of the next command, and those that were begun for each of the following ones.
     pub(super) fetches: Fetches,
-    pub(super) read_ahead: Fetches,
+    pub(super) read_ahead: VecDeque<Fetches>,
     /// Set while its latest command waits for the tier, with the nanoseconds that the command has taken so far.
     pub(super) continuation: Option<(Continuation, u64)>,
     /// The time for which EXEC's commands have run so far.
@@ -103,7 +103,7 @@ impl Run {
             locks,
             tickets,
             fetches: Fetches::default(),
-            read_ahead: Fetches::default(),
+            read_ahead: VecDeque::new(),
             continuation: None,
             exec_nanos: 0,
         }
@@ -118,9 +118,16 @@ impl Run {
     }
 
     /// Lets the commands run, or gives the client the reply of those that do not.
-    pub(crate) fn admit(&mut self, counters: &mut Counters, recheck: Recheck, is_watch_broken: bool) {
+    pub(crate) fn admit(&mut self, host: &mut Host, mut recheck: Recheck, is_watch_broken: bool) {
+        if recheck == Recheck::Run && !is_watch_broken && !self.body.caller.session.is_loader {
+            let changed_bytes = |store: &Store| {
+                let shard_of = |key: &[u8]| self.space.shard_with(store.shard(), key);
+                wanted_from(&self.body, 0).map(|wanted| fetch::changed_bytes(&shard_of, wanted)).sum()
+            };
+            recheck = host.refusal_of_changes(changed_bytes).map_or(recheck, Recheck::Refused);
+        }
         if recheck != Recheck::Run {
-            self.out = self.body.cancel(counters, &recheck);
+            self.out = self.body.cancel(&mut host.core.counters, &recheck);
         } else if is_watch_broken {
             self.body.commands.clear();
             Reply::new(&mut self.out, self.body.caller.session.resp3).null_array();
@@ -171,7 +178,7 @@ impl Run {
             let recheck = recheck::in_group(host, group.kind, &self.body);
             #[cfg(test)]
             self.trace_watch(host.core.view.now(), &recheck, false);
-            self.admit(&mut host.core.counters, recheck, false);
+            self.admit(host, recheck, false);
             if now > turn_ends {
                 return RunProgress::Waits(Suspension::Turn);
             }
@@ -263,24 +270,22 @@ impl Run {
 
     /// Whether the values of the next command are at hand. If not, the reads for the following commands begin too.
     fn fetch_next(&mut self, core: &mut Core) -> bool {
-        let later_bodies = self.group.iter().flat_map(|group| &group.queue).flat_map(|body| in_db(body, 0));
-        let mut commands = in_db(&self.body, self.next).chain(later_bodies);
-        let next = commands.next().expect("a command is left");
-        self.fetches = self.space.fetch(&core.view, &mut core.store, next);
-        if !self.fetches.are_done() {
-            let earlier = std::mem::take(&mut self.read_ahead);
-            let mut bytes = 0;
-            for wanted in commands.take(READ_AHEAD_COMMANDS) {
-                let fetches = self.space.fetch(&core.view, &mut core.store, wanted);
-                bytes += fetches.bytes();
-                self.read_ahead.append(fetches);
-                if bytes > READ_AHEAD_BYTES {
-                    break;
-                }
-            }
-            drop(earlier);
+        let later_bodies = self.group.iter().flat_map(|group| &group.queue).flat_map(|body| wanted_from(body, 0));
+        let mut commands = wanted_from(&self.body, self.next).chain(later_bodies);
+        self.fetches = self.space.fetch(&core.view, &mut core.store, commands.next().expect("a command is left"));
+        if self.fetches.are_done() {
+            self.read_ahead.pop_front();
+            return true;
         }
-        self.fetches.are_done()
+        // The first place is the next command's own.
+        self.read_ahead.resize_with(self.read_ahead.len().max(1), Fetches::default);
+        for wanted in commands.take(READ_AHEAD_COMMANDS).skip(self.read_ahead.len() - 1) {
+            if !core.store.reads.has_room() {
+                break;
+            }
+            self.read_ahead.push_back(self.space.fetch(&core.view, &mut core.store, wanted));
+        }
+        false
     }
 
     /// Completes the command for which the transaction has waited. Returns that if it is a script, which goes on.
@@ -470,8 +475,8 @@ impl Run {
 }
 
 /// The commands of a transaction, from the one with index `first`.
-fn in_db(body: &Body, first: usize) -> impl Iterator<Item = InDb<'_>> {
-    body.commands[first..].iter().map(|(command, args)| InDb { command, args: args.args(), db: body.caller.session.db })
+fn wanted_from(body: &Body, first: usize) -> impl Iterator<Item = Wanted<'_>> {
+    body.commands[first..].iter().map(|(command, args)| Wanted { command, args: args.args(), session: &body.caller.session })
 }
 
 /// Runs EXEC's commands at once. Their keys, and those that the client watches, are on this core's shard, and free.
@@ -484,7 +489,7 @@ pub(crate) fn exec_on_shard(host: &mut Host, scripts: &mut ScriptRunner, body: B
     let mut run = Run::new(body, None, Workspace::default(), Vec::new(), Vec::new());
     #[cfg(test)]
     run.trace_watch(host.core.view.now(), &Recheck::Run, is_watch_broken);
-    run.admit(&mut host.core.counters, Recheck::Run, is_watch_broken);
+    run.admit(host, Recheck::Run, is_watch_broken);
     let step = run.run_body(host, scripts, None, None);
     assert!(matches!(step, RunProgress::Ends(End::Replied)), "commands on keys run through");
     host.core.store.shard_mut().into_iter().for_each(|shard| shard.effects.end());

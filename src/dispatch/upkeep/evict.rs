@@ -197,7 +197,7 @@ impl Evictor {
         let limit_nanos = time_limit_nanos(view.config().maxmemory_eviction_tenacity);
         let headroom = loop {
             let excess = excess_bytes(view.config());
-            if excess == 0 {
+            if excess == 0 || tier_can_make_room(view) {
                 break Headroom::Enough;
             }
             let own_keys = self.keys_without_asking(view, store);
@@ -284,6 +284,10 @@ impl Evictor {
                 break;
             }
             evicted += 1;
+            // A stored value frees next to no memory, but room for one that does.
+            if tier_can_make_room(view) {
+                break;
+            }
         }
         // Freeing a slice of a large value counts as progress too.
         let progress = evicted.max(1);
@@ -427,8 +431,13 @@ fn note_excess(node: &Node, is_above: bool) {
 /// this turn, while the shard was away, and evictions after that would be in no replication stream. While a save holds memory
 /// of the data, or the tier can make room, writers wait for that instead.
 fn may_evict(view: &CoreView) -> bool {
-    let is_awaited = view.node().persistence.holds.any() || view.node().tiering.as_ref().is_some_and(Tiering::can_make_room);
+    let is_awaited = view.node().persistence.holds.any() || tier_can_make_room(view);
     !view.conditions().is_still() && !view.ignores_maxmemory() && !is_awaited
+}
+
+#[inline]
+fn tier_can_make_room(view: &CoreView) -> bool {
+    view.node().tiering.as_ref().is_some_and(Tiering::can_make_room)
 }
 
 /// The result of an eviction for which no core had a candidate.

@@ -1,6 +1,7 @@
 //! Work on the shard that no command asks for: [`evict`]ion, expiry, freeing memory ([`reclaim`]), the slices of a [`snapshot`],
 //! and the [`spill`] of cold values.
 
+mod absent;
 pub(crate) mod evict;
 pub(crate) mod reclaim;
 pub(crate) mod snapshot;

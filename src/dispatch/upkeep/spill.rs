@@ -8,18 +8,19 @@
 //!
 //! The sweeps of all cores keep pace with the foremost, so a value stays as long on an idle core as on a busy one.
 //!
-//! A core whose last revolution has found next to nothing rests. Keys are evicted only if all cores do, or the tier has no room.
+//! A core whose last revolution has found next to nothing rests, until the data has grown by a margin. Keys are evicted only if all cores do, or the tier has no room.
 
+use super::absent::Absent;
 use crate::core::Core;
-use crate::core::tiering::Tiering;
+use crate::core::tiering::{self, Tiering};
 use crate::core::view::CoreView;
+use crate::dispatch::locks::Ticket;
 use crate::dispatch::mesh::Mesh;
 use crate::dispatch::outlook::Outlook;
 use crate::dispatch::queue::ShardLocks;
 use crate::observe::memory;
-use kvshard::keyspace::fetcher::Promotion;
 use kvshard::keyspace::spill::Sweep;
-use kvshard::tier::{Appender, Fetches, Room};
+use kvshard::tier::{Fetches, Limits, Promotion, Room};
 use kvshard::{Error, Shard, ShardId};
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
@@ -46,20 +47,23 @@ const RETRY_NANOS: u64 = 1_000_000_000;
 #[derive(Default)]
 pub(crate) struct Spiller {
     sweep: Sweep,
-    /// `None` until the first value goes.
-    appender: Option<Appender>,
     has_appended: bool,
     /// In the unit of [`Tiering::hand`].
     progress: u64,
     /// The work of this revolution.
     revolution_nanos: u64,
-    /// Set while the core does not count in [`Tiering::cores_with_values`].
-    rests_until: Option<u64>,
+    /// When the next revolution may begin, after one that has found nothing.
+    pause_ends_nanos: u64,
+    /// The core is not among the [`Tiering::cores_with_values`].
+    is_resting: bool,
+    absent: Absent,
     /// The last answer of [`Spiller::holds_writers`], and until when it holds.
     holds_writers: bool,
     next_look_nanos: u64,
     rung_nanos: u64,
     retried_nanos: u64,
+    /// What the first core has last told the tier.
+    limits: Option<Limits>,
     /// With `tiering-eager`: the core's count of commands when the last revolution began, and whether that has ended.
     swept_commands: u64,
     is_swept: bool,
@@ -71,9 +75,12 @@ pub(crate) struct Spiller {
 #[cold]
 pub(crate) fn refusal_of_held_writer(view: &CoreView) -> Option<Error> {
     let node = view.node();
-    let mut busy = node.each_core().filter(|(_, core)| core.is_busy());
-    let (first, _) = busy.next()?;
-    (node.tiering.as_ref()?.cores_with_values.load(Relaxed) <= 1 + busy.count()).then(|| node.busy_error_of(first))
+    let (first, _) = node.each_core().find(|(_, core)| core.is_busy())?;
+    node.tiering.as_ref()?.cores_with_values().all(|core| node.per_core[core].is_busy()).then(|| node.busy_error_of(first))
+}
+
+fn margin_of(limit: u64) -> u64 {
+    (limit / MARGIN_PART).min(MARGIN_BYTES_MAX)
 }
 
 impl Spiller {
@@ -104,18 +111,22 @@ impl Spiller {
         let limit = Some(view.config().maxmemory).filter(|limit| *limit > 0).unwrap_or(u64::MAX);
         let used = memory::counted();
         let is_eager = view.config().tiering_eager;
+        if view.id() == ShardId::FIRST {
+            self.follow(view, tiering);
+        }
         let promotion = match used {
             _ if used > limit => Promotion::None,
             _ if used > limit - limit / SPARE_PART || is_eager => Promotion::Hot,
             _ => Promotion::All,
         };
-        store.set_promotion(promotion);
-        let margin = (limit / MARGIN_PART).min(MARGIN_BYTES_MAX);
+        tiering.tier.set_promotion(promotion);
+        let margin = margin_of(limit);
         let low = limit - 2 * margin;
         let hand = tiering.hand.load(Relaxed);
         self.progress = self.progress.max(hand.saturating_sub(if used > low { REVOLUTION } else { LAG_MAX }));
-        if used <= low {
-            self.set_rest(tiering, None);
+        if self.is_resting && (used <= low || tiering.may_have_values(view.id(), used)) {
+            self.begin_revolution();
+            self.set_rest(view, tiering, false);
         }
         let now = view.time.nanos();
         if self.holds_writers(view) && now >= self.rung_nanos + POLL_NANOS {
@@ -128,7 +139,7 @@ impl Spiller {
         }
         let is_due = |spiller: &Spiller| {
             let mark = if spiller.progress + LAG_MAX < hand { low } else { limit - margin };
-            let is_awake = spiller.rests_until.is_none_or(|until| now >= until);
+            let is_awake = now >= spiller.pause_ends_nanos;
             (is_eager && !spiller.is_swept) || (is_awake && memory::counted() > mark)
         };
         let Some(shard) = store.shard_mut().filter(|_| is_due(self) && tiering.tier.room() == Room::Enough) else { return false };
@@ -139,45 +150,74 @@ impl Spiller {
             }
         };
         tiering.hand.fetch_max(self.progress, Relaxed);
-        self.appender.iter_mut().filter(|_| is_eager).for_each(Appender::flush);
+        if is_eager {
+            self.sweep.flush();
+        }
         // The next command must not be charged for this time.
         self.revolution_nanos += view.time.stamp() - now;
         self.next_look_nanos = 0;
         has_more
     }
 
+    fn follow(&mut self, view: &CoreView, tiering: &Tiering) {
+        let limits = tiering::limits(view.config(), view.is_loading() || view.ignores_maxmemory());
+        if self.limits.replace(limits) != Some(limits) {
+            tiering.tier.set_limits(limits);
+        }
+    }
+
     /// False if the tier has no room now.
     fn step(&mut self, view: &CoreView, tiering: &Tiering, shard: &mut Shard, locks: &ShardLocks) -> bool {
-        let appender = self.appender.get_or_insert_with(|| Appender::new(tiering.tier.clone()));
-        let step = shard.spill_step(&mut self.sweep, appender, view.config().tiering_eager, &|key| locks.is_wanted(key));
+        let step = shard.spill_step(&mut self.sweep, &tiering.tier, view.config().tiering_eager, &|key| locks.is_wanted(key));
         self.has_appended = true;
         self.progress += REVOLUTION * step.visited as u64 / shard.key_count().max(step.visited).max(1) as u64;
         if let Some(was_worthwhile) = step.was_worthwhile {
             let rest_nanos = (REST_FACTOR * std::mem::take(&mut self.revolution_nanos)).max(REST_NANOS_MIN);
-            self.set_rest(tiering, (!was_worthwhile).then(|| view.time.nanos() + rest_nanos));
+            self.pause_ends_nanos = if was_worthwhile { 0 } else { view.time.nanos() + rest_nanos };
+            let is_certain = self.absent.confirms(!was_worthwhile);
+            self.set_rest(view, tiering, is_certain || (self.is_resting && !was_worthwhile));
             self.is_swept = true;
         }
         step.room == Room::Enough
     }
 
-    fn set_rest(&mut self, tiering: &Tiering, until: Option<u64>) {
-        match (std::mem::replace(&mut self.rests_until, until), until) {
-            (None, Some(_)) => _ = tiering.cores_with_values.fetch_sub(1, Relaxed),
-            (Some(_), None) => _ = tiering.cores_with_values.fetch_add(1, Relaxed),
-            _ => {}
+    fn begin_revolution(&mut self) {
+        self.sweep.begin_anew();
+        self.pause_ends_nanos = 0;
+    }
+
+    fn set_rest(&mut self, view: &CoreView, tiering: &Tiering, is_resting: bool) {
+        self.is_resting = is_resting;
+        let limit = view.config().maxmemory;
+        let up_to_bytes = match memory::counted() {
+            _ if !is_resting => 0,
+            // A load or a replica may grow far beyond the limit, and must not wait for a revolution at every margin.
+            used if used > limit + margin_of(limit) => u64::MAX,
+            used => used + margin_of(limit),
+        };
+        tiering.set_rest(view.id(), up_to_bytes);
+    }
+
+    pub(crate) fn note_grant(&mut self, view: &CoreView, ticket: Ticket) {
+        if view.settings().is_tiered {
+            self.absent.note_grant(ticket);
+        }
+    }
+
+    #[inline]
+    pub(crate) fn note_release(&mut self, ticket: Ticket) {
+        if self.absent.note_release(ticket) && !self.is_resting {
+            self.begin_revolution();
         }
     }
 
     /// Reads the stored values whose fields have expired, and removes these fields.
     fn expire_fields(&mut self, core: &mut Core, locks: &ShardLocks) {
         let Some((shard, reads)) = core.store.shard_and_reads().filter(|(shard, _)| shard.fetcher.has_overdue()) else { return };
-        if self.overdue.as_ref().is_none_or(Fetches::are_done) {
-            // The cycle may have passed further values meanwhile.
-            self.overdue = Some(shard.fetch_overdue(reads));
-        }
-        if let Some(_fetches) = self.overdue.take_if(|fetches| fetches.are_done()) {
+        if self.overdue.get_or_insert_with(|| shard.fetch_overdue(reads)).are_done() {
             let may_expire = super::may_expire(&core.view, shard);
-            shard.promote_overdue(core.view.now(), &|key| !may_expire || locks.is_wanted(key));
+            shard.expire_overdue(core.view.now(), &|key| !may_expire || locks.is_wanted(key));
+            self.overdue = shard.fetcher.has_overdue().then(|| shard.fetch_overdue(reads));
         }
     }
 
@@ -185,11 +225,11 @@ impl Spiller {
     pub(crate) fn maintain(&mut self, view: &CoreView) {
         let Some(tiering) = &view.node().tiering else { return };
         if !std::mem::take(&mut self.has_appended) {
-            self.appender.iter_mut().for_each(Appender::flush);
+            self.sweep.flush();
         }
         self.is_swept = false;
         if view.id() == ShardId::FIRST {
-            tiering.follow(view.config());
+            tiering.tier.maintain();
             if tiering.tier.is_failing() && view.time.nanos() >= self.retried_nanos + RETRY_NANOS {
                 self.retried_nanos = view.time.nanos();
                 tiering.tier.retry_writes();

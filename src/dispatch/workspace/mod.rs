@@ -11,7 +11,7 @@ mod whole;
 use crate::core::counters::Counters;
 use crate::core::store::Store;
 use crate::core::view::CoreView;
-use crate::dispatch::fetch::{InDb, fetch};
+use crate::dispatch::fetch::{self, Wanted};
 use crate::dispatch::host::execute::{Execution, on_one};
 use crate::dispatch::log::effects::TxnLog;
 use crate::dispatch::mesh::transfer::{Grant, Granted, LockSet, LogSwitch, Returned};
@@ -169,22 +169,21 @@ impl Workspace {
 
     /// Begins the reads of the stored values that a command needs here.
     #[inline]
-    pub(crate) fn fetch(&self, view: &CoreView, store: &mut Store, wanted: InDb<'_>) -> Fetches {
-        let mut fetches = Fetches::default();
-        match &self.place {
-            _ if !view.settings().is_tiered => {}
-            Workplace::Own => {
-                let (shard, reads) = store.shard_and_reads().expect("local commands run with the shard in place");
-                let shard = &*shard;
-                fetch(&|_| shard, wanted, reads, &mut fetches);
-            }
-            Workplace::Taken(shard) | Workplace::Scratch(shard) => fetch(&|_| shard, wanted, &mut store.reads, &mut fetches),
-            Workplace::All(AllShards { shards, .. }) => {
-                let shard_of = |key: &[u8]| &*shards[shards[0].hasher.shard_of(SlotId::of_key(key))];
-                fetch(&shard_of, wanted, &mut store.reads, &mut fetches);
-            }
+    pub(crate) fn fetch(&self, view: &CoreView, store: &mut Store, wanted: Wanted<'_>) -> Fetches {
+        if !view.settings().is_tiered {
+            return Fetches::default();
         }
-        fetches
+        let (own, reads) = store.split_reads();
+        fetch::fetch(&|key| self.shard_with(own, key), wanted, reads)
+    }
+
+    /// Like [`Workspace::shard_of`], to look.
+    pub(crate) fn shard_with<'a>(&'a self, own: Option<&'a Shard>, key: &[u8]) -> &'a Shard {
+        match &self.place {
+            Workplace::Own => own.expect("local commands run with the shard in place"),
+            Workplace::Taken(shard) | Workplace::Scratch(shard) => shard,
+            Workplace::All(AllShards { shards, .. }) => &shards[shards[0].hasher.shard_of(SlotId::of_key(key))],
+        }
     }
 
     /// Runs a command where its keys are. Its reply is appended to `out`, and its effects go to the log.

@@ -19,7 +19,6 @@ pub(crate) struct SpareShards(Vec<Box<Shard>>);
 impl SpareShards {
     pub(super) fn open(&mut self, view: &CoreView, store: &Store) -> Box<Shard> {
         let mut scratch = self.0.pop().unwrap_or_else(|| store.new_scratch(view));
-        scratch.fetcher.promotion = store.scratch().fetcher.promotion;
         scratch.hasher.set_merged(view.hasher().is_merged());
         begin(&mut scratch, view.settings(), view.node().clients.tracking.any(), view.keeps_effects());
         // This core may not have noticed yet a role change that was made while all shards were in one place.

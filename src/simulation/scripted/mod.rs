@@ -12,6 +12,7 @@ mod pipelines;
 mod roles;
 mod shutdown;
 mod tier;
+mod tier_budgets;
 
 use super::node::Life;
 use super::runs::Plan;

@@ -22,6 +22,8 @@ pub struct Config {
     pub hard_bytes: u64,
     pub soft_bytes: u64,
     pub soft_s: u64,
+    /// The stream for replicas that are far behind goes to a file, and then counts against no limit on memory.
+    pub spills: bool,
     /// There are save points (`save`): a snapshot on disk is finished even if no replica waits for it any more.
     pub has_save_points: bool,
     /// `rdb-dialect`.
@@ -43,6 +45,7 @@ impl Default for Config {
             hard_bytes: 256 << 20,
             soft_bytes: 64 << 20,
             soft_s: 60,
+            spills: false,
             has_save_points: false,
             dialect: Dialect::Redis,
             names_redis_dialect: false,
@@ -114,6 +117,11 @@ pub enum Input<'a> {
         file_bytes: u64,
     },
     SnapshotFailed,
+    /// The write of an [`Output::Spill`] has ended.
+    Spilled {
+        number: u64,
+        result: Result<(), &'a str>,
+    },
     /// Time has passed. To be given several times a second.
     Tick,
 }
@@ -129,6 +137,18 @@ pub enum Output {
     /// Send a part of the last snapshot's file. [`Input::Sent`] is to count its bytes as well. The file has to be opened now, as a later
     /// snapshot may replace it.
     SendFile {
+        to: ReplicaId,
+        range: Range<u64>,
+    },
+    /// Write a part of the stream at byte `at` of the file with this number, which is created by its first write.
+    /// [`Input::Spilled`] is to follow.
+    Spill {
+        number: u64,
+        at: u64,
+        chunks: Vec<Chunk>,
+    },
+    /// Like [`Output::SendFile`], from the latest of those files.
+    SendSpilled {
         to: ReplicaId,
         range: Range<u64>,
     },

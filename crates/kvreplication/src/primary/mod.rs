@@ -21,6 +21,7 @@ pub mod facts;
 mod full_sync;
 mod replica;
 pub mod request;
+mod spill;
 #[cfg(test)]
 mod tests;
 
@@ -66,6 +67,7 @@ pub struct Primary {
     served_ids: VecDeque<ReplId>,
     /// `None`: there has been no replica yet, or not for `repl-backlog-ttl`. The shards' commands are not counted then.
     backlog: Option<Backlog>,
+    spill: spill::Spill,
     /// In the order of their arrival.
     replicas: Vec<(ReplicaId, Replica)>,
     upstream: Upstream,
@@ -98,6 +100,7 @@ impl Primary {
             history: History::new(new_id()),
             served_ids: VecDeque::new(),
             backlog: None,
+            spill: spill::Spill::default(),
             replicas: Vec::new(),
             upstream: Upstream::None,
             snapshot: Snapshot::None,
@@ -147,6 +150,7 @@ impl Primary {
             Input::SnapshotDone { file_bytes } => self.snapshot_done(now, file_bytes, out),
             Input::SnapshotFailed => self.snapshot_failed(now, out),
             Input::Memory { room, bytes_min } => self.fit_memory(now, room, bytes_min, out),
+            Input::Spilled { number, result } => self.spilled(now, number, result, out),
             Input::Tick => self.tick(now, out),
         }
     }
@@ -188,7 +192,7 @@ impl Primary {
         backlog.resize(self.config.repl_backlog_size.min(bytes_max / 4 * 3));
         let allowed = bytes_max.saturating_add(self.burst.end.since(self.burst.start));
         let end = backlog.end();
-        let behind = self.replicas.iter().filter(|(_, replica)| waiting_bytes(replica, end) > allowed);
+        let behind = self.replicas.iter().filter(|(_, replica)| waiting_bytes(replica, &self.spill, end) > allowed);
         for (id, name) in behind.map(|(id, replica)| (*id, replica.name())).collect::<Vec<_>>() {
             log(
                 out,
@@ -198,6 +202,7 @@ impl Primary {
             self.close(now, id, Close::OverLimit, out);
         }
         self.trim();
+        self.spill_stream(now, bytes_max, out);
     }
 
     /// Asks the replicas to acknowledge their offsets, because a client is waiting for that.
@@ -482,7 +487,16 @@ impl Primary {
             if !matches!(replica.state, State::Online { until_ack: false }) {
                 continue;
             }
-            assert!(backlog.covers(replica.place), "what a replica has to be sent is kept");
+            assert!(backlog.covers(self.spill.skip(replica.place)), "what a replica has to be sent is kept");
+            if replica.in_flight < WINDOW_BYTES
+                && !backlog.covers(replica.place)
+                && let Some(spilled) = self.spill.range_from(replica.place)
+            {
+                let bytes = (spilled.end - spilled.start).min(WINDOW_BYTES - replica.in_flight);
+                replica.place = replica.place.plus(bytes);
+                replica.gave_out(bytes, now);
+                out.push(Output::SendSpilled { to: *id, range: spilled.start..spilled.start + bytes });
+            }
             while replica.in_flight < WINDOW_BYTES
                 && let Some(bytes) = backlog.chunk(replica.place, (WINDOW_BYTES - replica.in_flight) as usize)
             {
@@ -512,15 +526,20 @@ impl Primary {
 
     /// Trims the backlog to its configured size, keeping the bytes that replicas still need.
     fn trim(&mut self) {
+        self.end_unneeded_spill();
         let needed = self.needed();
         if let Some(backlog) = &mut self.backlog {
             backlog.trim(needed);
         }
     }
 
-    /// The lowest offset that a replica has yet to be sent.
+    /// The lowest offset that a replica has yet to be sent from the backlog.
     fn needed(&self) -> Option<Offset> {
-        self.replicas.iter().filter(|(_, replica)| replica.needs_stream()).map(|(_, replica)| replica.place).min()
+        self.replicas
+            .iter()
+            .filter(|(_, replica)| replica.needs_stream())
+            .map(|(_, replica)| self.spill.skip(replica.place))
+            .min()
     }
 
     fn close_over_limit(&mut self, now: i64, out: &mut Vec<Output>) {
@@ -529,7 +548,7 @@ impl Primary {
         let hard_bytes = config.hard_bytes.max(config.repl_backlog_size);
         let mut over = Vec::new();
         for (id, replica) in &mut self.replicas {
-            let waiting = waiting_bytes(replica, end);
+            let waiting = waiting_bytes(replica, &self.spill, end);
             let is_hard = config.hard_bytes > 0 && waiting >= hard_bytes;
             let is_soft = config.soft_bytes > 0 && waiting >= config.soft_bytes;
             let since = is_soft.then(|| *replica.soft_since.get_or_insert(now));
@@ -629,8 +648,8 @@ impl Primary {
 }
 
 /// The bytes in memory that a replica has not taken, of a stream that ends at `end`.
-fn waiting_bytes(replica: &Replica, end: Offset) -> u64 {
-    replica.buffered + if replica.needs_stream() { end.since(replica.place) + replica.stream_in_flight() } else { 0 }
+fn waiting_bytes(replica: &Replica, spill: &spill::Spill, end: Offset) -> u64 {
+    replica.buffered + if replica.needs_stream() { end.since(spill.skip(replica.place)) + replica.stream_in_flight() } else { 0 }
 }
 
 fn log(out: &mut Vec<Output>, level: Level, message: String) {

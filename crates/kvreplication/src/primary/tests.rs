@@ -289,6 +289,75 @@ fn at_the_budget_a_replica_is_cut_off_but_not_for_one_long_command() {
     assert!(script.primary.backlog().unwrap().len() < BUDGET);
 }
 
+/// Carries out the outputs of a primary that spills. Returns what replica 1 was sent, and leaves the last write unfinished.
+fn take_spills(script: &mut Script, file: &mut Vec<u8>, writing: &mut Option<u64>) -> Vec<u8> {
+    let mut sent = Vec::new();
+    for output in script.out.drain(..) {
+        match output {
+            Output::Send { bytes, .. } => sent.extend_from_slice(&bytes),
+            Output::SendSpilled { range, .. } => sent.extend_from_slice(&file[range.start as usize..range.end as usize]),
+            Output::Spill { number, at, chunks } => {
+                assert!(writing.replace(number).is_none(), "one write at a time");
+                file.truncate(at as usize);
+                file.extend(chunks.iter().flat_map(|chunk| chunk.iter()));
+            }
+            Output::Close { .. } => panic!("the replica is dropped"),
+            _ => {}
+        }
+    }
+    sent
+}
+
+#[test]
+fn a_replica_that_is_far_behind_gets_the_stream_from_a_file() {
+    const BUDGET: u64 = 2 << 20;
+    let mut script = online(Config { spills: true, hard_bytes: 2 * BUDGET, ..at_once() });
+    script.out.clear();
+    let mut file = Vec::new();
+    let mut writing = None;
+    let mut stream = Vec::new();
+    let mut sent = Vec::new();
+    let mut pauses = 0;
+    for round in 0..2000u32 {
+        if script.primary.awaits_spill() {
+            pauses += 1;
+        } else if round < 1900 {
+            let bytes = round.to_le_bytes().repeat(10_000);
+            script.append(&bytes);
+            stream.extend(bytes);
+        }
+        if let Some(number) = writing.take_if(|_| round % 40 == 0) {
+            script.step(Input::Spilled { number, result: Ok(()) });
+        }
+        // It takes nothing for two long stretches.
+        if round % 1000 >= 700 {
+            script.sent_all(1);
+        }
+        let kept = script.primary.backlog().unwrap().len();
+        assert!(kept < BUDGET, "{kept} bytes in round {round}");
+        script.step(Input::Memory { room: (BUDGET - kept) as i64, bytes_min: 0 });
+        sent.extend(take_spills(&mut script, &mut file, &mut writing));
+    }
+    assert!(sent == stream && pauses > 0 && file.len() as u64 > 4 * BUDGET && !script.primary.has_spill());
+}
+
+#[test]
+fn a_replica_is_cut_off_if_the_file_cannot_be_written() {
+    const BUDGET: u64 = 2 << 20;
+    let mut script = online(Config { spills: true, ..at_once() });
+    for _ in 0..100 {
+        script.append(&[b'x'; 100_000]);
+        let room = BUDGET as i64 - script.primary.backlog().unwrap().len() as i64;
+        script.step(Input::Memory { room, bytes_min: 0 });
+        if let Some(&Output::Spill { number, .. }) = script.out.last() {
+            script.step(Input::Spilled { number, result: Err("full") });
+        }
+        assert!(!script.primary.awaits_spill());
+    }
+    let said = script.said();
+    assert!(said.contains(&"close 1 OverLimit".to_owned()) && said.iter().any(|line| line.ends_with("in a file: full")));
+}
+
 #[test]
 fn a_replica_that_takes_nothing_is_cut_off_and_memory_stays_bounded() {
     let mut script = online(Config { hard_bytes: 4 << 20, soft_bytes: 2 << 20, soft_s: 5, ..at_once() });

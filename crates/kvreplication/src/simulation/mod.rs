@@ -141,6 +141,7 @@ impl World {
                 assert_eq!(0..file.len() as u64, range, "the file that was saved last");
                 self.send(to, &Chunk::from(file));
             }
+            primary::Output::Spill { .. } | primary::Output::SendSpilled { .. } => unreachable!("no host has a tier"),
             primary::Output::Refuse { to, reply } => self.send(to, &Chunk::from(reply.into_bytes())),
             primary::Output::Close { replica, how } => {
                 self.happened.over_limit += u64::from(how == Close::OverLimit);

@@ -1,0 +1,203 @@
+//! A node with a tier keeps its memory limit, and the keys that fit.
+
+use crate::harness::following::{ONE, TWO, caught_up};
+use crate::harness::{Client, Program, Server, Value, ok, wait_until};
+use crate::log_faults::limit_files;
+
+const MAXMEMORY: i64 = 8 << 20;
+/// `maxmemory` and the least headroom.
+const USED_BYTES_MAX: i64 = MAXMEMORY + (8 << 20);
+const VALUE_BYTES: usize = 100_000;
+const KEYS: usize = 600;
+
+fn tiered(program: Program, extra: &[&str]) -> Server {
+    let options = ["--maxmemory", "8mb", "--tiering-dir", "tier", "--tiering-max-bytes", "1gb", "--merge-shards", "no"];
+    Server::following(program, &[&options, extra].concat())
+}
+
+/// In the line, KEY stands for each key, and VALUE for a long value.
+fn for_all_keys(line: &str) -> Vec<Vec<String>> {
+    let word =
+        |word: &str, key: usize| if word == "VALUE" { "v".repeat(VALUE_BYTES) } else { word.replace("KEY", &key.to_string()) };
+    (0..KEYS).map(|key| line.split(' ').map(|each| word(each, key)).collect()).collect()
+}
+
+/// Runs the line for one key after the other. Returns the errors.
+fn one_by_one(client: &mut Client, line: &str) -> Vec<String> {
+    let replies = for_all_keys(line).into_iter().map(|command| client.command(&command));
+    replies.filter(Value::is_error).map(|error| error.text()).collect()
+}
+
+fn fill(server: &Server, line: &str) {
+    assert_eq!(one_by_one(&mut server.client(), line), [""; 0]);
+}
+
+fn exec(client: &mut Client, line: &str) -> Value {
+    ok(client, "MULTI");
+    client.pipeline(&for_all_keys(line));
+    client.run("EXEC")
+}
+
+#[track_caller]
+fn check_memory(server: &Server) {
+    let peak = server.info_number("used_memory_peak");
+    assert!(peak <= USED_BYTES_MAX, "{peak}");
+    assert_eq!([server.info_number("evicted_clients"), server.info_number("tiering_blocking_reads")], [0, 0]);
+}
+
+#[test]
+fn transactions_work_through_their_values_also_on_a_replica() {
+    let primary = tiered(TWO, &[]);
+    let replica = tiered(TWO, &[]);
+    replica.follow(primary.port);
+    replica.linked();
+    fill(&primary, "HSET page:KEY body VALUE views 0");
+    let mut client = primary.client();
+    ok(&mut client, "FT.CREATE pages PREFIX 1 page: SCHEMA views NUMERIC");
+    replica.signal("STOP");
+    assert_eq!(exec(&mut client, "HINCRBY page:KEY views 1").items(), vec![Value::Integer(1); KEYS]);
+    assert_eq!(client.pipeline(&for_all_keys("HINCRBY page:KEY views 1")), vec![Value::Integer(2); KEYS]);
+    assert_eq!(exec(&mut client, "HINCRBY page:KEY views 1").items(), vec![Value::Integer(3); KEYS]);
+    replica.signal("CONT");
+    caught_up(&primary, &[&replica]);
+    for server in [&primary, &replica] {
+        let mut client = server.client();
+        assert_eq!(exec(&mut client, "HGET page:KEY views").items(), vec![Value::bulk("3"); KEYS]);
+        let found = client.command(&["FT.SEARCH", "pages", "@views:[3 3]", "LIMIT", "0", "0"]);
+        assert_eq!(found.items(), [Value::Integer(KEYS as i64)]);
+        check_memory(server);
+    }
+}
+
+#[test]
+fn fields_expire_in_many_cold_hashes_at_once() {
+    let server = tiered(TWO, &[]);
+    let mut client = server.client();
+    fill(&server, "HSET KEY body VALUE token 1");
+    ok(&mut client, "DEBUG SET-ACTIVE-EXPIRE 0");
+    fill(&server, "HPEXPIRE KEY 1 FIELDS 1 token");
+    ok(&mut client, "DEBUG SET-ACTIVE-EXPIRE 1");
+    wait_until("the fields have expired", || server.info_number("expired_subkeys") == KEYS as i64);
+    check_memory(&server);
+}
+
+#[test]
+fn one_command_gets_many_cold_values_or_a_clear_error() {
+    let server = tiered(TWO, &[]);
+    let mut client = server.client();
+    fill(&server, "HSET page:KEY body VALUE rank KEY");
+    fill(&server, "RPUSH pages KEY");
+    let error = client.run("SORT pages BY page:*->rank STORE sorted").text();
+    assert!(error.starts_with("OOM The command needs more values from tiering-dir"), "{error}");
+    assert_eq!(client.run("EXISTS sorted"), Value::Integer(0));
+    check_memory(&server);
+    ok(&mut client, "LTRIM pages 0 249");
+    let ranks = client.run("SORT pages BY page:*->rank GET page:*->rank DESC LIMIT 0 2");
+    assert_eq!(ranks.items(), [Value::bulk("249"), Value::bulk("248")]);
+}
+
+#[test]
+fn queues_are_drained_while_the_tier_is_full() {
+    let server = tiered(TWO, &["--tiering-max-bytes", "40mb"]);
+    let mut client = server.client();
+    let queues = KEYS - one_by_one(&mut client, "RPUSH KEY first VALUE").len();
+    assert!((400..500).contains(&queues), "{queues}");
+    let popped = client.pipeline(&for_all_keys("LPOP KEY"));
+    assert_eq!(popped.iter().filter(|job| **job == Value::bulk("first")).count(), queues);
+    check_memory(&server);
+}
+
+#[test]
+fn a_full_tier_evicts_about_as_much_as_is_written() {
+    let server = tiered(TWO, &["--tiering-max-bytes", "30mb", "--maxmemory-policy", "allkeys-lru"]);
+    let mut client = server.client();
+    let mut most = 0;
+    for command in for_all_keys("SET KEY VALUE") {
+        assert_eq!(client.command(&command), Value::ok());
+        let keys = client.run("DBSIZE").integer();
+        most = keys.max(most);
+        assert!(keys + 30 > most, "{keys} of {most} keys are left");
+    }
+    assert!((300..400).contains(&most), "{most}");
+}
+
+#[test]
+fn changes_are_refused_whole_while_the_disk_takes_no_writes() {
+    let server = tiered(TWO, &[]);
+    let mut client = server.client();
+    fill(&server, "RPUSH KEY first VALUE");
+    let mut consumer = server.client();
+    ok(&mut consumer, "MULTI");
+    assert!(!consumer.pipeline(&for_all_keys("LPOP KEY")).iter().any(Value::is_error));
+    limit_files(&server, "100000");
+    wait_until("a write fails", || {
+        client.pipeline(&for_all_keys("SET new:KEY VALUE")[..20]);
+        server.info("tiering_status") == "failing"
+    });
+    let errors = one_by_one(&mut client, "LSET KEY 0 second");
+    assert!(errors.len() > KEYS / 2 && errors.iter().all(|error| error.starts_with("OOM")), "{}", errors.len());
+    assert!(consumer.run("EXEC").text().starts_with("EXECABORT Transaction discarded because of: OOM"));
+    assert_eq!(client.pipeline(&for_all_keys("LLEN KEY")), vec![Value::Integer(2); KEYS]);
+    check_memory(&server);
+
+    limit_files(&server, "unlimited");
+    wait_until("it works again", || server.info("tiering_status") == "ok" && server.info_number("tiering_buffered_bytes") == 0);
+    assert!(!exec(&mut client, "LPOP KEY").is_error());
+}
+
+#[test]
+fn eviction_spares_cold_keys_while_the_disk_takes_no_writes() {
+    let server = tiered(ONE, &["--maxmemory-policy", "allkeys-lru"]);
+    let mut client = server.client();
+    fill(&server, "SET KEY VALUE");
+    limit_files(&server, "100000");
+    assert!(!client.pipeline(&for_all_keys("SET new:KEY VALUE")[..100]).iter().any(Value::is_error));
+    let keys = client.run("DBSIZE").integer();
+    assert!(keys > KEYS as i64 * 2 / 3, "{keys}");
+}
+
+#[test]
+fn large_values_of_every_kind_leave_memory_and_come_back_the_same() {
+    let server = tiered(TWO, &["--maxmemory", "0", "--list-compress-depth", "1"]);
+    let mut client = server.client();
+    let document = format!(r#"{{"body":"{}"}}"#, "d".repeat(700_000));
+    assert_eq!(client.command(&["JSON.SET", "document", "$", &document]), Value::ok());
+    for line in ["BF.RESERVE bloom 0.001 1000000", "CF.RESERVE cuckoo 2000000", "CMS.INITBYDIM sketch 100000 5"] {
+        ok(&mut client, line);
+    }
+    for line in ["BF.ADD bloom KEY", "CF.ADD cuckoo KEY", "CMS.INCRBY sketch KEY 1", "RPUSH log VALUE"] {
+        fill(&server, line);
+    }
+    for round in 0..5 {
+        fill(&server, &format!("VADD vectors VALUES 3 KEY {round} 7 {round}:KEY"));
+    }
+    let look = ["DEBUG DIGEST", "BF.INFO bloom", "CF.INFO cuckoo", "VLINKS vectors 0:5", "VSIM vectors ELE 0:5"];
+    let before = look.map(|line| client.run(line));
+    ok(&mut client, "CONFIG SET tiering-eager yes");
+    // The list is short in memory, but has 60 MB.
+    wait_until("all others are stored", || server.info_number("tiering_values") == 5);
+    assert_eq!(look.map(|line| client.run(line)), before);
+    assert!(server.info_number("tiering_live_bytes") < 10 << 20);
+}
+
+#[test]
+fn the_stream_for_a_stalled_replica_goes_to_a_file() {
+    let primary = tiered(TWO, &[]);
+    let replica = tiered(ONE, &[]);
+    replica.follow(primary.port);
+    replica.linked();
+    replica.signal("STOP");
+    fill(&primary, "SET KEY VALUE");
+    replica.signal("CONT");
+    fill(&primary, "APPEND KEY KEY");
+    caught_up(&primary, &[&replica]);
+    assert_eq!([primary.info_number("sync_full"), primary.info_number("sync_partial_ok")], [1, 0]);
+    assert_eq!(primary.digest(), replica.digest());
+    check_memory(&primary);
+}
+
+#[test]
+fn a_tier_in_memory_is_warned_of() {
+    let dir = tempfile::tempdir_in("/dev/shm").unwrap();
+    Server::kvcore(1, &["--tiering-dir", &dir.path().to_string_lossy(), "--tiering-max-bytes", "1gb"]).logs("is on a tmpfs");
+}
