@@ -7,6 +7,7 @@ use crate::core::registry::Registered;
 use crate::core::session::Session;
 use crate::core::store::Store;
 use crate::core::view::CoreView;
+use kvshard::keyspace::Value;
 use kvshard::keyspace::fetch::{needed_bytes, reads_values, stored_for};
 use kvshard::tier::{Fetches, Intent, Reads, Stored};
 use kvshard::{Args, Error, Shard};
@@ -56,7 +57,7 @@ pub(crate) fn fetch<'s>(shard_of: &dyn Fn(&[u8]) -> &'s Shard, wanted: Wanted<'_
         let values = wanted.stored(shard_of, sees_all);
         let count = match needed_bytes(&values, wanted.session.client) {
             // Each command of a script waits for its own values, so those of the script's keys are only read ahead.
-            _ if wanted.command.is_script() => leading(&values),
+            _ if wanted.command.is_script() => leading(&values, reads.budget_bytes()),
             Some(_) => values.len(),
             None => 0,
         };
@@ -67,13 +68,22 @@ pub(crate) fn fetch<'s>(shard_of: &dyn Fn(&[u8]) -> &'s Shard, wanted: Wanted<'_
     fetches
 }
 
+/// Whether these keys have more stored values than one command may hold at once.
+pub(crate) fn is_too_much<'s>(shard_of: &dyn Fn(&[u8]) -> &'s Shard, keys: Args<'_>, session: &Session) -> bool {
+    let stored = |key| match shard_of(key).dbs()[session.db as usize].value(&shard_of(key).hasher.key(key)) {
+        Some(Value::Stored(stored)) => Some(stored),
+        _ => None,
+    };
+    needed_bytes(&Vec::from_iter(keys.iter().filter_map(stored)), session.client).is_none()
+}
+
 /// How many of the first values may be read ahead together.
-fn leading(values: &[&Stored]) -> usize {
+fn leading(values: &[&Stored], budget_bytes: usize) -> usize {
     let mut bytes = 0;
     let fits = |stored: &&&Stored| {
         let before = bytes;
         bytes += stored.record_bytes();
-        before < kvshard::tier::READ_BYTES_MAX
+        before < budget_bytes
     };
     values.iter().take_while(fits).count()
 }

@@ -70,6 +70,26 @@ fn transactions_work_through_their_values_also_on_a_replica() {
 }
 
 #[test]
+fn copies_and_blocked_readers_of_cold_values_keep_the_limit_also_with_a_log() {
+    let mut server = tiered(TWO, &["--appendonly", "yes", "--auto-aof-rewrite-percentage", "0"]);
+    fill(&server, "XADD KEY 1-1 body VALUE");
+    let mut readers = Vec::from_iter((0..KEYS / 2).map(|_| server.client()));
+    for (reader, command) in readers.iter_mut().zip(for_all_keys("XREAD BLOCK 0 STREAMS KEY $")) {
+        reader.send(&command);
+    }
+    wait_until("they wait", || server.info_number("blocked_clients") == readers.len() as i64);
+    let mut client = server.client();
+    assert_eq!(client.pipeline(&for_all_keys("COPY KEY copy:KEY")), vec![Value::Integer(1); KEYS]);
+    check_memory(&server);
+    let digest = server.digest();
+    client.send(&["SHUTDOWN"]);
+    assert_eq!(server.wait_for_exit(), Some(0));
+    server.start_again();
+    assert_eq!(server.digest(), digest);
+    check_memory(&server);
+}
+
+#[test]
 fn fields_expire_in_many_cold_hashes_at_once() {
     let server = tiered(TWO, &[]);
     let mut client = server.client();
@@ -90,6 +110,9 @@ fn one_command_gets_many_cold_values_or_a_clear_error() {
     let error = client.run("SORT pages BY page:*->rank STORE sorted").text();
     assert!(error.starts_with("OOM The command needs more values from tiering-dir"), "{error}");
     assert_eq!(client.run("EXISTS sorted"), Value::Integer(0));
+    let pages = for_all_keys("page:KEY").concat();
+    let migrate = ["MIGRATE", "127.0.0.1", &server.port.to_string(), "", "0", "1000", "KEYS"].map(str::to_owned);
+    assert_eq!(client.command(&[&migrate[..], &pages].concat()).text(), error);
     check_memory(&server);
     ok(&mut client, "LTRIM pages 0 249");
     let ranks = client.run("SORT pages BY page:*->rank GET page:*->rank DESC LIMIT 0 2");

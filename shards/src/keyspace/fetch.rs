@@ -3,7 +3,8 @@
 //! The caller [fetches](stored_for) the values of a command, and runs the command when the reads have ended. [`Shard::execute`] then
 //! decodes them into their entries, so no handler meets a stored value that it would read. After a command that only reads, a value that
 //! is not hot stays in the tier: one pass over all keys displaces nothing, and writes nothing. While the memory is full, a changed value
-//! goes back too, so a transaction or a replica needs room for one command's values only.
+//! goes back too, before the next command: the caller may still look at it. So a transaction or a replica needs room for one command's
+//! values only.
 
 use super::{ClientId, Key, KeyName, OwnedEntry, Value, ValueMut};
 use crate::command::{Args, Flags, KeyAccess, KeyUse, Spec, key_uses};
@@ -11,12 +12,16 @@ use crate::error::Error;
 use crate::exec::Outcome;
 use crate::settings::Replica;
 use crate::shard::Shard;
-use crate::tier::{Fetches, Intent, Promotion, READ_BYTES_MAX, Reads, Room, Stored, record};
+use crate::tier::{Fetches, Intent, Promotion, Reads, Room, Stored, record};
+use ahash::AHashSet;
 use kvheap::Account;
 use smallvec::SmallVec;
 
 /// The entries that stood for a command's values, with their databases.
 pub(crate) type Replaced = Vec<(usize, OwnedEntry)>;
+
+/// Records of more bytes are freed as they are decoded.
+const LARGE_BYTES: usize = 1 << 20;
 
 pub const TOO_MUCH: Error = Error::Text("OOM The command needs more values from tiering-dir at once than fit into memory");
 
@@ -105,6 +110,10 @@ impl Shard {
     /// A value is unreadable, or there are too many. Nothing has changed then.
     #[inline(never)]
     pub(crate) fn bring_in(&mut self, command: (&Spec, Args<'_>), db: usize, client: ClientId) -> Result<Replaced, Error> {
+        if self.fetcher.leaving.is_some() && command.0.dynamic_keys.is_none() {
+            let needed = AHashSet::from_iter(uses(command.0, command.1).iter().map(|used| command.1.at(used.index)));
+            self.write_back_but(|name| needed.contains(name));
+        }
         let mut names = SmallVec::<[KeyName; 2]>::new();
         let mut values = SmallVec::<[&Stored; 2]>::new();
         stored_for(&|_| self, command, db, true, &mut |name, stored| {
@@ -112,9 +121,10 @@ impl Shard {
             values.push(stored);
         });
         let bytes = needed_bytes(&values, client);
+        // Many values, or a large one that gets a new record, must not be in memory both as records and decoded.
+        let changes_large = command.0.flags.has(Flags::WRITE) && values.iter().any(|stored| stored.record_bytes() > LARGE_BYTES);
+        let frees = bytes.ok_or(TOO_MUCH)? > LARGE_BYTES || changes_large;
         drop(values);
-        // Many values must not be in memory both as records and decoded.
-        let frees = bytes.ok_or(TOO_MUCH)? > READ_BYTES_MAX;
         let stats = &mut self.stats.tier;
         stats.commands_in_memory += u64::from(names.is_empty() && !command.0.keys.is_empty());
         stats.commands_from_tier += u64::from(!names.is_empty());
@@ -135,7 +145,7 @@ impl Shard {
     #[inline(never)]
     pub(crate) fn put_back(&mut self, replaced: Replaced, (spec, args): (&Spec, Args<'_>), outcome: &Outcome, now: i64) {
         let _account = Account::Data.enter();
-        let only_reads = spec.flags.has(Flags::READONLY) && outcome.dirty == 0;
+        let only_reads = spec.flags.has(Flags::READONLY) && outcome.dirty == 0 && outcome.wait.is_none();
         let mut full = None;
         for (db, mut entry) in replaced {
             let ValueMut::Stored(stored) = entry.value_mut() else { unreachable!("only stored values are replaced") };
@@ -144,7 +154,7 @@ impl Shard {
             if promotion == Promotion::None && full.is_none() {
                 full = Some((db, stored.tier().clone()));
             }
-            let stays = promotion == Promotion::All || (is_hot && promotion == Promotion::Hot) || outcome.wait.is_some();
+            let stays = promotion == Promotion::All || (is_hot && promotion == Promotion::Hot);
             // SORT_RO converts a sorted set to its large form, and any command may remove expired fields.
             let is_unchanged = |plain: Value<'_>| match plain {
                 Value::SortedSet(_) => spec.dynamic_keys.is_none(),
@@ -152,14 +162,37 @@ impl Shard {
             };
             if only_reads && !stays && self.dbs[db].value(&self.hasher.key(entry.key())).is_some_and(is_unchanged) {
                 self.demote(db, entry);
-            } else if stays || !full.as_ref().is_some_and(|(_, tier)| self.write_back(db, entry.key(), tier)) {
+            } else if let Some((_, tier)) = &full {
+                self.fetcher.note_leaving(tier, db, entry.key());
+            } else {
                 self.stats.tier.promotions += 1;
             }
         }
         // What COPY or SUNIONSTORE has made of cold values is as large as these.
         if let Some((db, tier)) = full.filter(|_| !only_reads) {
             for used in uses(spec, args).into_iter().filter(|used| used.access.has(KeyAccess::OW)) {
-                self.write_back(db, args.at(used.index), &tier);
+                self.fetcher.note_leaving(&tier, db, args.at(used.index));
+            }
+        }
+    }
+
+    /// Stores the values that earlier commands have changed while the memory was full. Call this before entries leave a scratch shard.
+    #[inline]
+    pub fn write_back_changed(&mut self) {
+        if self.fetcher.leaving.is_some() {
+            self.write_back_but(|_| false);
+        }
+    }
+
+    #[cold]
+    fn write_back_but(&mut self, is_needed: impl Fn(&[u8]) -> bool) {
+        let _account = Account::Data.enter();
+        let Some((tier, keys)) = self.fetcher.leaving.take() else { return };
+        for (db, name) in keys {
+            if is_needed(&name) {
+                self.fetcher.note_leaving(&tier, db, &name);
+            } else if tier.promotion() != Promotion::None || !self.write_back(db, &name, &tier) {
+                self.stats.tier.promotions += 1;
             }
         }
     }

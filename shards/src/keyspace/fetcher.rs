@@ -1,9 +1,10 @@
 //! What a shard keeps for [fetching](super::fetch) values from the tier.
 
 use super::{KeyName, OwnedEntry};
-use crate::tier::{Fetches, Reads};
+use crate::tier::{Fetches, Reads, Tier};
 use kvheap::Account;
 use std::cell::{Cell, OnceCell, RefCell};
+use std::sync::Arc;
 
 /// Values with expired fields that wait for their reads.
 const OVERDUE_MAX: usize = 64;
@@ -13,6 +14,8 @@ const OVERDUE_MAX: usize = 64;
 pub struct Fetcher {
     /// Stored values with expired fields, which the expiry cycle has passed.
     pub(super) overdue: Vec<(usize, KeyName)>,
+    /// The keys whose values are to go back to this tier, with their databases.
+    pub(super) leaving: Option<(Arc<Tier>, Vec<(usize, KeyName)>)>,
     /// The values that [`readable`](crate::Shard::readable) has decoded.
     pub(super) borrowed: OnceCell<Box<typed_arena::Arena<OwnedEntry>>>,
     pub(super) borrowed_count: Cell<usize>,
@@ -27,6 +30,11 @@ impl Fetcher {
         if self.overdue.len() < OVERDUE_MAX && !self.overdue.iter().any(|known| (known.0, &*known.1) == (db, name)) {
             Account::Other.within(|| self.overdue.push((db, KeyName::from_slice(name))));
         }
+    }
+
+    pub(super) fn note_leaving(&mut self, tier: &Arc<Tier>, db: usize, name: &[u8]) {
+        let (_, keys) = self.leaving.get_or_insert_with(|| (tier.clone(), Vec::new()));
+        Account::Other.within(|| keys.push((db, KeyName::from_slice(name))));
     }
 
     pub fn has_overdue(&self) -> bool {

@@ -121,11 +121,11 @@ impl Shard {
         Ok(())
     }
 
-    /// Stores a value that the last command has brought back or made, if the tier has room. Returns whether it has.
+    /// Stores a value that a command has brought back or made, if the tier has room. Returns whether it has.
     pub(super) fn write_back(&mut self, db: usize, name: &[u8], tier: &Arc<Tier>) -> bool {
         let key = self.hasher.key(name);
         let is_kept = self.owes_large(name) || self.journals.get(db, name).is_some();
-        let value = self.dbs[db].value(&key).filter(|value| !is_kept && record::fits(*value, false).is_some());
+        let value = self.dbs[db].value(&key).filter(|value| !is_kept && record::fits(*value, true).is_some());
         let Some(stored) = value.and_then(|value| tier.write_back(value)) else { return false };
         self.replace_by(db, &key, stored);
         true

@@ -18,7 +18,7 @@ mod writes;
 
 pub use appender::Appender;
 pub use fetch::Fetches;
-pub use reads::{Intent, READ_BYTES_MAX, Reads};
+pub use reads::{Intent, Reads};
 pub use stored::{Stored, StoredType};
 pub use transfer::{Progress, Transfer};
 pub use writes::Room;
@@ -144,8 +144,13 @@ impl Tier {
 
     /// Call this several times a second.
     pub fn maintain(&self) {
-        lock(&self.write_back).flush();
+        self.flush();
         self.evicted_bytes.store(0, Relaxed);
+    }
+
+    /// Has the values written that have gone back last.
+    pub fn flush(&self) {
+        lock(&self.write_back).flush();
     }
 
     pub fn size(&self) -> TierSize {

@@ -1,6 +1,6 @@
 //! The one way by which a core brings values back, and its budget.
 //!
-//! - A read for work that is due waits here until fewer than [`READ_BYTES_MAX`] are in flight. Its work runs as soon as it has ended.
+//! - A read for work that is due waits here until fewer bytes than the budget are in flight. Its work runs as soon as it has ended.
 //! - A read ahead is made only while the core's fetches hold less than that: see [`Reads::has_room`].
 //! - While the memory is full, a changed value goes back to the tier at once. So reads for changes wait while the disk is behind.
 
@@ -8,11 +8,12 @@ use super::fetch::{Fetch, Reader};
 use super::segment::Segment;
 use super::{Promotion, Room, Tier, Transfer};
 use std::collections::VecDeque;
+use std::ops::RangeInclusive;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Weak};
 
-/// Of a core's reads in flight, and of the records up to which it reads ahead. Small in builds for tests, so that work waits.
-pub const READ_BYTES_MAX: usize = if cfg!(debug_assertions) { 256 << 10 } else { 2 << 20 };
+/// The least and the largest budget.
+const READ_BYTES: RangeInclusive<usize> = 256 << 10..=2 << 20;
 /// Reads in flight.
 const READS_MAX: usize = 128;
 
@@ -29,6 +30,7 @@ pub struct Reads {
     reader: Option<Arc<Reader>>,
     for_reads: VecDeque<Waiting>,
     for_changes: VecDeque<Waiting>,
+    budget_bytes: usize,
     in_flight: usize,
     in_flight_bytes: usize,
     /// Reads were added, or have ended, since [`Reads::next_transfer`] has last found none.
@@ -53,7 +55,15 @@ impl Waiting {
 
 impl Reads {
     pub fn of_core() -> Reads {
-        Reads { reader: Some(Arc::new(Reader { held_bytes: 0.into() })), ..Reads::default() }
+        Reads { reader: Some(Arc::new(Reader { held_bytes: 0.into() })), budget_bytes: *READ_BYTES.start(), ..Reads::default() }
+    }
+
+    pub fn budget_bytes(&self) -> usize {
+        self.budget_bytes
+    }
+
+    pub fn set_budget(&mut self, bytes: usize) {
+        self.budget_bytes = bytes.clamp(*READ_BYTES.start(), *READ_BYTES.end());
     }
 
     pub(super) fn reader(&self) -> Option<&Arc<Reader>> {
@@ -69,12 +79,12 @@ impl Reads {
     /// Whether values may be fetched before they are needed.
     #[inline]
     pub fn has_room(&self) -> bool {
-        self.held_bytes() < READ_BYTES_MAX
+        self.held_bytes() < self.budget_bytes
     }
 
     /// The bytes of the records that this core's work holds or waits for.
     #[inline]
-    pub fn held_bytes(&self) -> usize {
+    pub(super) fn held_bytes(&self) -> usize {
         self.reader.as_ref().map_or(0, |reader| reader.held_bytes.load(Relaxed))
     }
 
@@ -92,7 +102,7 @@ impl Reads {
 
     /// The next read that may begin; the caller reports its [end](Reads::end). `on_done`: a fetch has ended without a read.
     pub fn next_transfer(&mut self, tier: &Tier, mut on_done: impl FnMut()) -> Option<Transfer> {
-        while self.in_flight < READS_MAX && self.in_flight_bytes < READ_BYTES_MAX {
+        while self.in_flight < READS_MAX && self.in_flight_bytes < self.budget_bytes {
             let may_change = || tier.promotion() != Promotion::None || tier.room_for_changes() != Room::Later;
             // The two kinds take turns.
             let is_turn_of_changes = self.for_reads.is_empty() || self.in_flight.is_multiple_of(2);

@@ -288,7 +288,7 @@ fn deletes_buffer_little_while_the_disk_refuses_all_writes() {
 #[test]
 fn reads_wait_for_room_and_those_for_changes_also_for_the_disk() {
     let (disk, tier, mut appender) = open(1 << 30);
-    let long = text(1, READ_BYTES_MAX / 2);
+    let long = text(1, Reads::of_core().budget_bytes() / 2);
     let mut store = |_| (appender.append(Value::Short(&long)).unwrap(), appender.flush(), disk.settle(&tier)).0;
     let values: Vec<Stored> = (0..4).map(&mut store).collect();
     let mut reads = Reads::of_core();

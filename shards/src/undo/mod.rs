@@ -190,7 +190,7 @@ impl Undo {
 
 impl Inverse {
     fn apply(self, shard: &mut Shard, db: usize, name: &[u8]) {
-        // A command that has overwritten the value may have stored it. An unreadable value stays as it is.
+        // The value may have gone back to the tier since. An unreadable value stays as it is.
         if matches!(self, Inverse::Part(_)) && shard.promote(db, name).is_err() {
             return;
         }

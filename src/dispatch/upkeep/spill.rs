@@ -30,6 +30,8 @@ const MARGIN_PART: u64 = 64;
 const MARGIN_BYTES_MAX: u64 = 64 << 20;
 /// Below `maxmemory` less this part, every value that is read stays in memory.
 const SPARE_PART: u64 = 8;
+/// The reads of all cores together may hold this part of `maxmemory`.
+const READ_PART: u64 = 16;
 /// A revolution of a sweep, and the lag from which a core catches up, in the unit of [`Tiering::hand`].
 const REVOLUTION: u64 = 1 << 32;
 const LAG_MAX: u64 = REVOLUTION / 8;
@@ -115,11 +117,12 @@ impl Spiller {
             self.follow(view, tiering);
         }
         let promotion = match used {
-            _ if used > limit => Promotion::None,
-            _ if used > limit - limit / SPARE_PART || is_eager => Promotion::Hot,
+            _ if used > limit || is_eager => Promotion::None,
+            _ if used > limit - limit / SPARE_PART => Promotion::Hot,
             _ => Promotion::All,
         };
         tiering.tier.set_promotion(promotion);
+        store.reads.set_budget((limit / READ_PART) as usize / view.node().cores);
         let margin = margin_of(limit);
         let low = limit - 2 * margin;
         let hand = tiering.hand.load(Relaxed);
@@ -132,6 +135,9 @@ impl Spiller {
         if self.holds_writers(view) && now >= self.rung_nanos + POLL_NANOS {
             self.rung_nanos = now;
             mesh.ring_all();
+        }
+        if is_eager {
+            tiering.tier.flush();
         }
         if is_eager && self.is_swept && self.swept_commands != counters.commands_processed {
             self.swept_commands = counters.commands_processed;

@@ -5,6 +5,7 @@ use crate::core::command::{Action, Gather};
 use crate::core::session::Session;
 use crate::core::store::Store;
 use crate::core::view::CoreView;
+use crate::dispatch::fetch;
 use crate::dispatch::host::Host;
 use crate::dispatch::host::execute::{Counted, Execution};
 use crate::dispatch::offload::Completion;
@@ -14,6 +15,7 @@ use kvshard::Reply;
 use kvshard::command::ArgsBuf;
 use kvshard::effects::Hidden;
 use kvshard::family::generic::DEL;
+use kvshard::keyspace::fetch::TOO_MUCH;
 use kvshard::keyspace::{NewValue, OwnedEntry, Value};
 use kvshard::settings::Replica;
 use kvshard::shard::READ_ONLY;
@@ -51,6 +53,10 @@ impl Workspace {
         // The shards may have a new role before this core's gate has it.
         if self.shard_of(store.shard_mut(), b"").settings.replica == Replica::ReadOnly && !session.is_loader {
             r.error(&READ_ONLY);
+            return Action::Done;
+        }
+        if fetch::is_too_much(&|key| self.shard_with(store.shard(), key), wanted.keys.args(), &session) {
+            r.error(&TOO_MUCH);
             return Action::Done;
         }
         let mut promote = |key| self.shard_of(store.shard_mut(), key).promote(db, key).map(drop);

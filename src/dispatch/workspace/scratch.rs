@@ -51,6 +51,7 @@ pub(crate) fn begin(scratch: &mut Shard, settings: &Settings, is_tracked: bool, 
 
 /// Empties a scratch shard. Returns what goes back to each shard of `locks`.
 pub(crate) fn end(scratch: &mut Shard, locks: &LockSet) -> Vec<ReturnedEntries> {
+    scratch.write_back_changed();
     let take = |(_, scope): &(ShardId, Scope)| match scope {
         Scope::Keys { keys, db } => ReturnedEntries { entries: Entries::take(scratch, keys, *db), ..ReturnedEntries::default() },
         Scope::Shard => unreachable!("whole shards are not in a scratch shard"),

@@ -27,7 +27,7 @@ struct Budgeted<'a> {
 
 impl Budgeted<'_> {
     fn begin(simulation: &mut Simulation) -> Result<Budgeted<'_>, String> {
-        simulation.config.appendonly = false;
+        simulation.config.appendonly = true;
         tiering::configure(&mut simulation.config);
         simulation.config.tiering_eager = false;
         simulation.begin_on_two_cores()?;
