@@ -1,7 +1,5 @@
 //! The reads from the tier that work needs before it runs ([`kvshard::keyspace::fetch`]). They pass the core's [`Reads`].
 
-use super::admission::gate::OUT_OF_MEMORY;
-use super::host::Host;
 use super::keys;
 use crate::core::registry::Registered;
 use crate::core::session::Session;
@@ -10,7 +8,7 @@ use crate::core::view::CoreView;
 use kvshard::keyspace::Value;
 use kvshard::keyspace::fetch::{needed_bytes, reads_values, stored_for};
 use kvshard::tier::{Fetches, Intent, Reads, Stored};
-use kvshard::{Args, Error, Shard};
+use kvshard::{Args, Shard};
 use smallvec::SmallVec;
 
 /// A command with the session that runs it.
@@ -93,17 +91,5 @@ pub(crate) fn changed_bytes<'s>(shard_of: &dyn Fn(&[u8]) -> &'s Shard, wanted: W
     match wanted.intent() {
         Intent::Change => wanted.stored(shard_of, false).iter().map(|stored| stored.record_bytes() as u64).sum(),
         Intent::Read => 0,
-    }
-}
-
-impl Host {
-    /// The error for a client's work that would change more stored values than the memory holds, while the tier cannot take them back.
-    #[inline]
-    pub(crate) fn refusal_of_changes(&mut self, changed_bytes: impl FnOnce(&Store) -> u64) -> Option<Error> {
-        let view = &self.core.view;
-        view.node().tiering.as_ref().filter(|tiering| view.conditions().memory_limited && !tiering.tier.takes_changes())?;
-        let bytes = Some(changed_bytes(&self.core.store)).filter(|bytes| *bytes > 0)?;
-        let _evicts_if_it_may = self.lack_of_memory(true);
-        (!crate::core::tiering::has_memory_for(self.core.view.config(), bytes)).then_some(Error::Text(OUT_OF_MEMORY))
     }
 }

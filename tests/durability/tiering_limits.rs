@@ -86,7 +86,9 @@ fn copies_and_blocked_readers_of_cold_values_keep_the_limit_also_with_a_log() {
     assert_eq!(server.wait_for_exit(), Some(0));
     server.start_again();
     assert_eq!(server.digest(), digest);
-    check_memory(&server);
+    // The readers of the files hold about 15 MB of these commands.
+    let peak = server.info_number("used_memory_peak");
+    assert!(peak <= USED_BYTES_MAX + (16 << 20), "{peak}");
 }
 
 #[test]

@@ -162,7 +162,10 @@ impl Shard {
             };
             if only_reads && !stays && self.dbs[db].value(&self.hasher.key(entry.key())).is_some_and(is_unchanged) {
                 self.demote(db, entry);
-            } else if let Some((_, tier)) = &full {
+            } else if let Some((_, tier)) = &full
+                // Readers are served from all their streams at once only if these are in memory.
+                && (outcome.dirty == 0 || !self.waiters.has_readers(db, entry.key()))
+            {
                 self.fetcher.note_leaving(tier, db, entry.key());
             } else {
                 self.stats.tier.promotions += 1;
@@ -222,8 +225,8 @@ impl Shard {
     fn demote(&mut self, db: usize, stored: OwnedEntry) {
         let _account = Account::Data.enter();
         let name = KeyName::from_slice(stored.key());
-        let plain = self.dbs[db].exchange(&self.hasher.key(&name), stored);
-        self.trash.discard(plain);
+        // Not in the trash, which is not emptied amid a transaction. Freeing it takes less time than decoding has.
+        drop(self.dbs[db].exchange(&self.hasher.key(&name), stored));
     }
 
     pub fn is_stored(&self, db: usize, key: &Key<'_>) -> bool {
@@ -317,7 +320,8 @@ impl Shard {
             if self.settings.replica != Replica::No || is_locked(&name) || (is_full && tier.room_for_changes() == Room::None) {
                 continue;
             }
-            if !stored.is_fetched() {
+            let held = stored.at_hand();
+            if held.is_none() {
                 self.fetcher.note_overdue(db, &name);
             } else if self.promote(db, &name).is_ok() && !self.owes_large(&name) {
                 let most = if is_full { usize::MAX } else { crate::exec::EXPIRED_AT_ONCE };

@@ -7,7 +7,7 @@ use super::entry::Entry;
 use super::{Db, IsLocked, Key, KeyName, NewValue, OwnedEntry, Value};
 use crate::shard::Shard;
 use crate::table::Cursor;
-use crate::tier::{Appender, Room, Stored, Tier, record};
+use crate::tier::{Appender, Room, Stored, Tier, record, write_back};
 use crate::value::Object;
 use kvheap::Account;
 use std::sync::Arc;
@@ -116,8 +116,9 @@ impl Shard {
         let key = self.hasher.key(name);
         let is_due = |entry: &Entry<'_>| (is_eager || is_cold(*entry)) && record::fits(entry.value(), is_eager).is_some();
         let Some(entry) = self.swept_db(db).and_then(|db| db.find(&key)).filter(is_due) else { return Ok(()) };
-        let stored = appender.append(tier, entry.value(), || tier.room())?;
-        self.replace_by(db, &key, stored);
+        let stored = appender.append(tier, entry.value())?;
+        let plain = self.replace_by(db, &key, stored);
+        self.trash.discard(plain);
         Ok(())
     }
 
@@ -126,17 +127,17 @@ impl Shard {
         let key = self.hasher.key(name);
         let is_kept = self.owes_large(name) || self.journals.get(db, name).is_some();
         let value = self.dbs[db].value(&key).filter(|value| !is_kept && record::fits(*value, true).is_some());
-        let Some(stored) = value.and_then(|value| tier.write_back(value)) else { return false };
-        self.replace_by(db, &key, stored);
+        let Some(stored) = value.and_then(|value| write_back(tier, value)) else { return false };
+        // Not in the trash, which is not emptied amid a transaction.
+        drop(self.replace_by(db, &key, stored));
         true
     }
 
-    fn replace_by(&mut self, db: usize, key: &Key<'_>, stored: Stored) {
+    fn replace_by(&mut self, db: usize, key: &Key<'_>, stored: Stored) -> OwnedEntry {
+        self.stats.tier.spills += 1;
         let db = self.swept_db(db).expect("the value was found");
         let expiry = db.find(key).and_then(|entry| entry.expiry());
-        let plain = db.exchange(key, OwnedEntry::new(key.bytes, NewValue::Object(Object::Stored(stored)), expiry));
-        self.trash.discard(plain);
-        self.stats.tier.spills += 1;
+        db.exchange(key, OwnedEntry::new(key.bytes, NewValue::Object(Object::Stored(stored)), expiry))
     }
 }
 

@@ -1,78 +1,74 @@
-//! An open segment, and the values that are added to it.
+//! Turns values into records of an open segment.
 
-use super::segment::{HEADER_BYTES, Segment};
-use super::{Room, Stored, StoredType, Tier, record};
+use super::segment::{HEADER_BYTES, OpenSegment};
+use super::{Room, Stored, StoredType, Tier, lock, record};
 use crate::keyspace::{Value, sizes};
 use crate::types::TYPES;
 use kvheap::Account;
+use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::{Arc, Weak};
 
-/// A segment is at most so long, unless it has one longer record.
-pub(super) const SEGMENT_BYTES: usize = 256 << 10;
-
+/// One core's open segment.
 #[derive(Default)]
 pub struct Appender {
-    /// Its values keep it alive.
-    open: Weak<Segment>,
+    open: OpenSegment,
     record: Vec<u8>,
 }
 
 impl Appender {
-    /// Stores a value for which [`record::fits`] holds. Asks `room` before it begins a segment.
+    /// Stores a value for which [`record::fits`] holds.
     ///
     /// # Errors
     /// What the tier has room for. [`Room::Enough`]: only for shorter values.
-    pub(crate) fn append(&mut self, tier: &Arc<Tier>, value: Value<'_>, room: impl Fn() -> Room) -> Result<Stored, Room> {
+    pub(crate) fn append(&mut self, tier: &Arc<Tier>, value: Value<'_>) -> Result<Stored, Room> {
         let bytes = record::estimated_bytes(value);
-        let mut has_asked = false;
-        let mut ask = || match if std::mem::replace(&mut has_asked, true) { Room::Enough } else { room() } {
-            Room::Enough => Ok(()),
-            room => Err(room),
-        };
-        if bytes >= SEGMENT_BYTES || self.open.strong_count() == 0 {
-            ask()?;
+        if !self.open.has_room(HEADER_BYTES + bytes) {
+            match tier.room() {
+                Room::Enough if is_short_enough(tier, bytes) => {}
+                room => return Err(room),
+            }
         }
-        if bytes as u64 > tier.capacity_bytes.load(Relaxed) / 2 {
-            return Err(Room::Enough);
-        }
-        self.record.clear();
-        Account::Other.within(|| {
-            self.record.reserve(HEADER_BYTES + bytes + bytes / 64);
-            self.record.resize(HEADER_BYTES, 0);
-            record::encode(value, &mut self.record);
-        });
-        let deadline_ms = value.timed().and_then(|timed| timed.next());
-        let stored =
-            |segment, number| Stored::new(segment, number, type_of(value), sizes::class_of(value), deadline_ms.is_some());
-        if self.record.len() >= SEGMENT_BYTES {
-            ask()?;
-            return Ok(stored(Segment::of_one(tier, std::mem::take(&mut self.record), deadline_ms), 0));
-        }
-        if let Some(segment) = self.open.upgrade()
-            && let Some(number) = segment.append(&mut self.record, deadline_ms)
-        {
-            return Ok(stored(segment, number));
-        }
-        self.seal();
-        ask()?;
-        let segment = Segment::open(tier);
-        self.open = Arc::downgrade(&segment);
-        let number = segment.append(&mut self.record, deadline_ms).expect("an empty segment has room");
-        Ok(stored(segment, number))
-    }
-
-    fn seal(&mut self) {
-        if let Some(segment) = std::mem::take(&mut self.open).upgrade() {
-            segment.seal();
-        }
+        encode(value, bytes, &mut self.record);
+        Ok(store(tier, &mut self.open, value, &mut self.record))
     }
 
     /// Has the open segment written, and frees the buffers.
     pub fn flush(&mut self) {
-        self.seal();
+        self.open.seal();
         self.record = Vec::new();
     }
+}
+
+/// Stores a value that a command has brought back. `None`: the tier has no room.
+///
+/// It does not wait for the disk. The reads that bring such values back [do](super::Reads::next_transfer).
+pub(crate) fn write_back(tier: &Arc<Tier>, value: Value<'_>) -> Option<Stored> {
+    let bytes = record::estimated_bytes(value);
+    if tier.room_for_changes() == Room::None || !is_short_enough(tier, bytes) {
+        return None;
+    }
+    let mut record = Vec::new();
+    encode(value, bytes, &mut record);
+    Some(store(tier, &mut lock(&tier.write_back), value, &mut record))
+}
+
+/// A longer record might never find its blocks, and would hold up all behind it.
+fn is_short_enough(tier: &Tier, bytes: usize) -> bool {
+    bytes as u64 <= tier.capacity_bytes.load(Relaxed) / 2
+}
+
+fn encode(value: Value<'_>, estimated_bytes: usize, record: &mut Vec<u8>) {
+    let _account = Account::Other.enter();
+    record.clear();
+    record.reserve(HEADER_BYTES + estimated_bytes + estimated_bytes / 64);
+    record.resize(HEADER_BYTES, 0);
+    record::encode(value, record);
+}
+
+fn store(tier: &Arc<Tier>, open: &mut OpenSegment, value: Value<'_>, record: &mut Vec<u8>) -> Stored {
+    let deadline_ms = value.timed().and_then(|timed| timed.next());
+    let (segment, number) = open.append(tier, record, deadline_ms);
+    Stored::new(segment, number, type_of(value), sizes::class_of(value), deadline_ms.is_some())
 }
 
 fn type_of(value: Value<'_>) -> StoredType {

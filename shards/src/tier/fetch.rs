@@ -1,7 +1,6 @@
 //! One read of a record, shared by all who wait for it.
 
 use super::lock;
-use super::segment::Segment;
 use bytes::Bytes;
 use kvheap::Account;
 use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
@@ -24,15 +23,6 @@ pub(super) struct Fetch {
     payload: Mutex<Option<Bytes>>,
     /// See [`Fetch::take_payload`].
     is_taken: AtomicBool,
-}
-
-/// The fetches that a piece of work holds.
-#[derive(Default)]
-pub struct Fetches(Vec<Held>);
-
-struct Held {
-    fetch: Option<Arc<Fetch>>,
-    segment: Arc<Segment>,
 }
 
 impl Fetch {
@@ -83,38 +73,6 @@ impl Drop for Fetch {
     fn drop(&mut self) {
         if let Some(reader) = &self.reader {
             reader.held_bytes.fetch_sub(self.record_bytes, Relaxed);
-        }
-    }
-}
-
-impl Fetches {
-    pub(super) fn push(&mut self, fetch: Arc<Fetch>, segment: Arc<Segment>) {
-        self.0.push(Held { fetch: Some(fetch), segment });
-    }
-
-    pub(super) fn iter(&self) -> impl DoubleEndedIterator<Item = &Fetch> {
-        self.0.iter().filter_map(|held| held.fetch.as_deref())
-    }
-
-    #[inline]
-    pub fn is_empty(&self) -> bool {
-        self.0.is_empty()
-    }
-
-    /// Whether all reads have ended, well or not.
-    pub fn are_done(&self) -> bool {
-        self.iter().rev().all(Fetch::is_done)
-    }
-
-    pub fn append(&mut self, mut others: Fetches) {
-        self.0.append(&mut others.0);
-    }
-}
-
-impl Drop for Held {
-    fn drop(&mut self) {
-        if self.fetch.take().and_then(Arc::into_inner).is_some() {
-            self.segment.forget_fetches();
         }
     }
 }

@@ -8,6 +8,7 @@
 
 mod appender;
 mod fetch;
+mod fetches;
 mod reads;
 pub(crate) mod record;
 mod segment;
@@ -17,15 +18,16 @@ mod transfer;
 mod writes;
 
 pub use appender::Appender;
-pub use fetch::Fetches;
+pub(crate) use appender::write_back;
+pub use fetches::Fetches;
 pub use reads::{Intent, Reads};
 pub use stored::{Stored, StoredType};
 pub use transfer::{Progress, Transfer};
 pub use writes::Room;
 
 use crate::error::Error;
-use crate::keyspace::Value;
 use kvheap::Account;
+use segment::{OpenSegment, SEGMENT_BYTES, Segment};
 use space::Space;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, AtomicUsize};
@@ -78,13 +80,13 @@ pub struct Limits {
 pub struct Tier {
     disk: Box<dyn Disk>,
     space: Arc<Space>,
-    writes: Mutex<Writes>,
+    writes: Mutex<Writes<Segment>>,
     /// What `writes` has said after its last change, for callers that must not take a lock.
     has_transfers: AtomicBool,
     is_broken: AtomicBool,
     takes_changes: AtomicBool,
     /// For the values that commands have changed, on any core.
-    write_back: Mutex<Appender>,
+    write_back: Mutex<OpenSegment>,
     promotion: AtomicU8,
     /// The live bytes from which the tier is full.
     capacity_bytes: AtomicU64,
@@ -150,7 +152,7 @@ impl Tier {
 
     /// Has the values written that have gone back last.
     pub fn flush(&self) {
-        lock(&self.write_back).flush();
+        lock(&self.write_back).seal();
     }
 
     pub fn size(&self) -> TierSize {
@@ -179,7 +181,7 @@ impl Tier {
     pub fn room(&self) -> Room {
         let writes = lock(&self.writes);
         let is_full = self.live_bytes.load(Relaxed) >= self.capacity_bytes.load(Relaxed);
-        match if is_full { Room::None } else { writes.room(appender::SEGMENT_BYTES) } {
+        match if is_full { Room::None } else { writes.room(SEGMENT_BYTES) } {
             Room::None if self.evicted_bytes.load(Relaxed) >= writes.buffered_bytes_max() => Room::Later,
             room => room,
         }
@@ -187,21 +189,13 @@ impl Tier {
 
     /// The room for values that take the place of their former records. They may use the reserve.
     pub(crate) fn room_for_changes(&self) -> Room {
-        lock(&self.writes).room(appender::SEGMENT_BYTES)
+        lock(&self.writes).room(SEGMENT_BYTES)
     }
 
     /// Whether changed values can be expected to find room.
     #[inline]
     pub fn takes_changes(&self) -> bool {
-        self.takes_changes.load(Relaxed) || lock(&self.writes).will_take(appender::SEGMENT_BYTES)
-    }
-
-    /// Stores a value that a command has brought back. `None`: the tier has no room.
-    ///
-    /// It does not wait for the disk. The reads that bring such values back [do](Reads::next_transfer).
-    pub(crate) fn write_back(self: &Arc<Self>, value: Value<'_>) -> Option<Stored> {
-        let room = || if self.room_for_changes() == Room::None { Room::None } else { Room::Enough };
-        lock(&self.write_back).append(self, value, room).ok()
+        self.takes_changes.load(Relaxed) || lock(&self.writes).will_take(SEGMENT_BYTES)
     }
 
     /// Counts a record whose key is being evicted, until it is freed. A save may still need it, and more evictions would not help.
@@ -254,12 +248,12 @@ impl Tier {
     }
 
     /// No segment may be dropped in `change`.
-    fn change_writes<R>(&self, change: impl FnOnce(&mut Writes) -> R) -> R {
+    fn change_writes<R>(&self, change: impl FnOnce(&mut Writes<Segment>) -> R) -> R {
         let mut writes = lock(&self.writes);
         let result = Account::Other.within(|| change(&mut writes));
         self.has_transfers.store(writes.has_work(), Relaxed);
         self.is_broken.store(writes.is_broken(), Relaxed);
-        self.takes_changes.store(writes.will_take(appender::SEGMENT_BYTES), Relaxed);
+        self.takes_changes.store(writes.will_take(SEGMENT_BYTES), Relaxed);
         result
     }
 

@@ -10,7 +10,6 @@
 //!
 //! The checksum's seed is the segment's serial and the record's number, so bytes from another place or time do not pass.
 
-use super::appender::SEGMENT_BYTES;
 use super::fetch::{Fetch, Reader};
 use super::space::Extent;
 use super::writes::{PARTS, Unwritten};
@@ -21,6 +20,8 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex, Weak};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
+/// A segment is at most so long, unless it has one longer record.
+pub(super) const SEGMENT_BYTES: usize = 256 << 10;
 pub(super) const HEADER_BYTES: usize = 12;
 const ALIGNMENT: usize = 8;
 /// The bit of [`Slot::number`] that says that no value needs the record.
@@ -33,6 +34,10 @@ pub(super) struct Segment {
     serial: u64,
     state: Mutex<State>,
 }
+
+/// The segment to which records are added. Its values keep it alive.
+#[derive(Default)]
+pub(super) struct OpenSegment(Weak<Segment>);
 
 struct State {
     phase: Phase,
@@ -84,13 +89,39 @@ pub(super) fn payload_of(record: &[u8], seed: u64) -> Option<&[u8]> {
     (xxh3_64_with_seed(payload, seed) == u64::from_le_bytes(*checksum)).then_some(payload)
 }
 
-impl Segment {
-    pub(super) fn open(tier: &Arc<Tier>) -> Arc<Segment> {
-        Segment::with_image(tier, Account::Other.within(|| Vec::with_capacity(SEGMENT_BYTES)))
+impl OpenSegment {
+    /// Whether a record of so many bytes needs no new segment.
+    pub(super) fn has_room(&self, bytes: usize) -> bool {
+        self.0.upgrade().is_some_and(|segment| lock(&segment.state).len + bytes <= SEGMENT_BYTES)
     }
 
-    /// A sealed segment that is one long record, which is not copied. See [`Segment::append`].
-    pub(super) fn of_one(tier: &Arc<Tier>, mut record: Vec<u8>, deadline_ms: Option<i64>) -> Arc<Segment> {
+    /// Adds a record, whose payload follows [`HEADER_BYTES`] of room. Returns its segment and its number.
+    pub(super) fn append(&mut self, tier: &Arc<Tier>, record: &mut Vec<u8>, deadline_ms: Option<i64>) -> (Arc<Segment>, u16) {
+        if record.len() >= SEGMENT_BYTES {
+            return (Segment::of_one(tier, std::mem::take(record), deadline_ms), 0);
+        }
+        if let Some(segment) = self.0.upgrade()
+            && let Some(number) = segment.append(record, deadline_ms)
+        {
+            return (segment, number);
+        }
+        self.seal();
+        let segment = Segment::with_image(tier, Account::Other.within(|| Vec::with_capacity(SEGMENT_BYTES)));
+        self.0 = Arc::downgrade(&segment);
+        let number = segment.append(record, deadline_ms).expect("an empty segment has room");
+        (segment, number)
+    }
+
+    pub(super) fn seal(&mut self) {
+        if let Some(segment) = std::mem::take(&mut self.0).upgrade() {
+            segment.seal();
+        }
+    }
+}
+
+impl Segment {
+    /// A sealed segment that is one long record, which is not copied.
+    fn of_one(tier: &Arc<Tier>, mut record: Vec<u8>, deadline_ms: Option<i64>) -> Arc<Segment> {
         let segment = Segment::with_image(tier, Vec::new());
         let mut state = lock(&segment.state);
         segment.add_record(&mut state, &mut record, deadline_ms);
@@ -117,8 +148,8 @@ impl Segment {
         self.serial << 16 | u64::from(number)
     }
 
-    /// Adds a record, whose payload follows [`HEADER_BYTES`] of room, and returns its number. `None`: it does not fit.
-    pub(super) fn append(&self, record: &mut Vec<u8>, deadline_ms: Option<i64>) -> Option<u16> {
+    /// Returns the record's number. `None`: it does not fit.
+    fn append(&self, record: &mut Vec<u8>, deadline_ms: Option<i64>) -> Option<u16> {
         let state = &mut *lock(&self.state);
         let number = (state.len + record.len() <= SEGMENT_BYTES).then(|| self.add_record(state, record, deadline_ms))?;
         let Phase::Open(image) = &mut state.phase else { unreachable!("an appender gives its segment up when it seals it") };
@@ -146,7 +177,7 @@ impl Segment {
     }
 
     /// Ends the appending, and queues the write.
-    pub(super) fn seal(self: &Arc<Self>) {
+    fn seal(self: &Arc<Self>) {
         let state = &mut *lock(&self.state);
         let Phase::Open(image) = &mut state.phase else { unreachable!("it is sealed once") };
         let image = std::mem::take(image);
@@ -163,7 +194,7 @@ impl Segment {
         self.tier.change_writes(|writes| writes.add_image(unwritten));
     }
 
-    fn unwritten(&self, state: &State, segment: Weak<Segment>) -> Unwritten {
+    fn unwritten(&self, state: &State, segment: Weak<Segment>) -> Unwritten<Segment> {
         let is_compacted = matches!(state.phase, Phase::Writing { is_compacted: true, .. });
         Unwritten { segment, bytes: self.tier.space.whole_blocks(state.len), is_compacted }
     }

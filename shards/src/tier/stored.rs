@@ -103,11 +103,11 @@ impl Stored {
         fetches.push(fetch, self.segment.clone());
     }
 
-    /// Whether somebody holds a fetch of the record that is done.
-    pub(crate) fn is_fetched(&self) -> bool {
+    /// A fetch of the record, if that needs no read.
+    pub(crate) fn at_hand(&self) -> Option<Fetches> {
         let mut fetches = Fetches::default();
         self.fetch(Intent::Read, &mut Reads::default(), &mut fetches);
-        fetches.are_done()
+        fetches.are_done().then_some(fetches)
     }
 
     /// Fetches the records side by side, and blocks until all reads have ended. Not for a core.

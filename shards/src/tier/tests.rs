@@ -65,7 +65,7 @@ struct Writer(Arc<Tier>, Appender);
 
 impl Writer {
     fn append(&mut self, value: Value<'_>) -> Result<Stored, Room> {
-        self.1.append(&self.0, value, || self.0.room())
+        self.1.append(&self.0, value)
     }
 
     fn flush(&mut self) {
@@ -298,7 +298,7 @@ fn reads_wait_for_room_and_those_for_changes_also_for_the_disk() {
     }
     assert!(!reads.has_room());
     tier.set_promotion(Promotion::None);
-    let _changed = tier.write_back(Value::Short(&text(2, 600_000))).unwrap();
+    let _changed = write_back(&tier, Value::Short(&text(2, 600_000))).unwrap();
     let mut run_all = || {
         let begun = Vec::from_iter(std::iter::from_fn(|| reads.next_transfer(&tier, || {})));
         begun.into_iter().map(|read| (reads.end(read.bytes()), disk.run(read))).count()

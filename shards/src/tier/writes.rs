@@ -5,7 +5,6 @@
 //!
 //! Compactions take the segment with the most dead bytes. A compacted segment is written before all others, as it has freed its space.
 
-use super::segment::Segment;
 use super::space::{Extent, Space};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Weak};
@@ -31,23 +30,24 @@ pub enum Room {
     None,
 }
 
-pub(super) struct Unwritten {
-    pub segment: Weak<Segment>,
+pub(super) struct Unwritten<S> {
+    pub segment: Weak<S>,
     /// Whole blocks.
     pub bytes: usize,
     pub is_compacted: bool,
 }
 
-pub(super) enum Due {
-    Write(Arc<Segment>, Extent),
-    Compaction(Arc<Segment>),
+pub(super) enum Due<S> {
+    Write(Arc<S>, Extent),
+    Compaction(Arc<S>),
 }
 
-pub(super) struct Writes {
+/// `S` is a segment.
+pub(super) struct Writes<S> {
     space: Arc<Space>,
-    unwritten: VecDeque<Unwritten>,
+    unwritten: VecDeque<Unwritten<S>>,
     /// The written segments that have dead parts, by the number of these and their serial.
-    sparse: BTreeMap<(u8, u64), Weak<Segment>>,
+    sparse: BTreeMap<(u8, u64), Weak<S>>,
     /// Writes, and reads of compactions, that have begun and not ended.
     under_way: usize,
     compactions: usize,
@@ -63,8 +63,8 @@ pub(super) struct Writes {
     has_latest_failed: bool,
 }
 
-impl Writes {
-    pub(super) fn new(space: Arc<Space>) -> Writes {
+impl<S> Writes<S> {
+    pub(super) fn new(space: Arc<Space>) -> Writes<S> {
         Writes {
             space,
             unwritten: VecDeque::new(),
@@ -124,13 +124,13 @@ impl Writes {
         self.failed.len() < FAILURES_MAX && (!self.unwritten.is_empty() || self.can_compact())
     }
 
-    fn may_grow(&self, first: &Unwritten) -> bool {
+    fn may_grow(&self, first: &Unwritten<S>) -> bool {
         let is_behind = || self.sparse.range((SPARSE_PARTS, 0)..).nth(SPARSE_MAX).is_some();
         !self.is_failing() && (first.is_compacted || !is_behind())
     }
 
     fn can_write(&self) -> bool {
-        let fits = |first: &Unwritten| self.space.available(self.may_grow(first)) >= first.bytes as u64;
+        let fits = |first: &Unwritten<S>| self.space.available(self.may_grow(first)) >= first.bytes as u64;
         self.unwritten.front().is_some_and(|first| first.segment.strong_count() == 0 || fits(first))
     }
 
@@ -141,7 +141,7 @@ impl Writes {
     }
 
     /// The caller reports the end with [`Writes::end_write`] or [`Writes::end_read`].
-    pub(super) fn next(&mut self) -> Option<Due> {
+    pub(super) fn next(&mut self) -> Option<Due<S>> {
         if self.failed.len() >= FAILURES_MAX {
             return None;
         }
@@ -150,7 +150,7 @@ impl Writes {
         Some(due)
     }
 
-    fn next_write(&mut self) -> Option<Due> {
+    fn next_write(&mut self) -> Option<Due<S>> {
         while let Some(first) = self.unwritten.front() {
             let is_gone = first.segment.strong_count() == 0;
             let extent = if is_gone { None } else { Some(self.space.allocate(first.bytes, self.may_grow(first))?) };
@@ -164,7 +164,7 @@ impl Writes {
         None
     }
 
-    fn next_compaction(&mut self) -> Option<Due> {
+    fn next_compaction(&mut self) -> Option<Due<S>> {
         while self.can_compact() {
             if let Some(segment) = self.sparse.pop_last()?.1.upgrade() {
                 self.compactions += 1;
@@ -175,20 +175,20 @@ impl Writes {
     }
 
     /// Takes a segment's new image. The caller reports its end with [`Writes::forget_image`].
-    pub(super) fn add_image(&mut self, unwritten: Unwritten) {
+    pub(super) fn add_image(&mut self, unwritten: Unwritten<S>) {
         self.buffered_bytes += unwritten.bytes;
         self.compactions += usize::from(unwritten.is_compacted);
         self.queue(unwritten);
     }
 
-    pub(super) fn queue(&mut self, unwritten: Unwritten) {
+    pub(super) fn queue(&mut self, unwritten: Unwritten<S>) {
         match unwritten.is_compacted {
             true => self.unwritten.push_front(unwritten),
             false => self.unwritten.push_back(unwritten),
         }
     }
 
-    pub(super) fn forget_image(&mut self, unwritten: &Unwritten) {
+    pub(super) fn forget_image(&mut self, unwritten: &Unwritten<S>) {
         self.buffered_bytes -= unwritten.bytes;
         self.compactions -= usize::from(unwritten.is_compacted);
     }
@@ -211,7 +211,7 @@ impl Writes {
     }
 
     /// Lists a segment with a new number of dead parts. 0: it is not listed.
-    pub(super) fn list_sparse(&mut self, serial: u64, segment: Weak<Segment>, before: u8, parts: u8) {
+    pub(super) fn list_sparse(&mut self, serial: u64, segment: Weak<S>, before: u8, parts: u8) {
         self.sparse.remove(&(before, serial));
         if parts > 0 {
             self.sparse.insert((parts, serial), segment);

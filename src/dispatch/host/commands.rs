@@ -9,6 +9,7 @@ use crate::core::link::LONG_REPLY;
 use crate::core::registry::{Registered, Run};
 use crate::core::session::Session;
 use crate::core::store::Store;
+use crate::core::tiering;
 use crate::dispatch::admission::{gate, slots};
 use crate::dispatch::fetch::{self, Wanted};
 use crate::dispatch::mesh::batch::{Batch, Item, Origin, Replies, ReplyExtras, Span};
@@ -159,6 +160,16 @@ impl Host {
     pub(crate) fn refusal_of_demands(&mut self, Demands { any, all }: Demands) -> Option<Error> {
         let refusal = gate::refusal(self.core.view.conditions(), |flags| any.any(flags), |flag| all.has(flag));
         refusal.or_else(|| self.lack_of_memory(any.has(Flags::DENYOOM)))
+    }
+
+    /// The error for a client's work that would change more stored values than the memory holds, while the tier cannot take them back.
+    #[inline]
+    pub(crate) fn refusal_of_changes(&mut self, changed_bytes: impl FnOnce(&Store) -> u64) -> Option<Error> {
+        let view = &self.core.view;
+        view.node().tiering.as_ref().filter(|tiering| view.conditions().memory_limited && !tiering.tier.takes_changes())?;
+        let bytes = Some(changed_bytes(&self.core.store)).filter(|bytes| *bytes > 0)?;
+        let _evicts_if_it_may = self.lack_of_memory(true);
+        (!tiering::has_memory_for(self.core.view.config(), bytes)).then_some(Error::Text(gate::OUT_OF_MEMORY))
     }
 
     /// Sends replies to core `to`, which serves their clients and may be this core.
