@@ -113,13 +113,22 @@ impl Work {
     /// Begins the reads of its stored values. A transaction reads those of the entries that it gets itself.
     #[inline]
     fn fetch(&self, store: &mut Store) -> Fetches {
-        match (self, store.shard_and_reads()) {
-            (Work::Command { item, args }, Some((shard, reads))) if shard.settings.is_tiered => {
-                let shard = &*shard;
-                fetch::fetch(&|_| shard, Wanted { command: item.command, args: args.args(), session: &item.session }, reads)
+        let mut fetches = Fetches::default();
+        let Some((shard, reads)) = store.shard_and_reads().filter(|(shard, _)| shard.settings.is_tiered) else { return fetches };
+        let shard = &*shard;
+        match self {
+            Work::Command { item, args } => {
+                let wanted = Wanted { command: item.command, args: args.args(), session: &item.session };
+                fetches = fetch::fetch(&|_| shard, wanted, reads);
             }
-            _ => Fetches::default(),
+            Work::Fragments(fragments) => {
+                for wanted in fetch::of_fragments(fragments) {
+                    fetches.append(fetch::fetch(&|_| shard, wanted, reads));
+                }
+            }
+            Work::Job { .. } | Work::Acquire(_) => {}
         }
+        fetches
     }
 }
 

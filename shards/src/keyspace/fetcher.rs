@@ -1,5 +1,6 @@
 //! What a shard keeps for [fetching](super::fetch) values from the tier.
 
+use super::waiters::DbKey;
 use super::{KeyName, OwnedEntry};
 use crate::tier::{Fetches, Reads, Tier};
 use kvheap::Account;
@@ -14,8 +15,8 @@ const OVERDUE_MAX: usize = 64;
 pub struct Fetcher {
     /// Stored values with expired fields, which the expiry cycle has passed.
     pub(super) overdue: Vec<(usize, KeyName)>,
-    /// The keys whose values are to go back to this tier, with their databases.
-    pub(super) leaving: Option<(Arc<Tier>, Vec<(usize, KeyName)>)>,
+    /// The keys whose values are to go back to this tier.
+    pub(super) leaving: Option<(Arc<Tier>, Vec<DbKey>)>,
     /// The values that [`readable`](crate::Shard::readable) has decoded.
     pub(super) borrowed: OnceCell<Box<typed_arena::Arena<OwnedEntry>>>,
     pub(super) borrowed_count: Cell<usize>,
@@ -34,7 +35,7 @@ impl Fetcher {
 
     pub(super) fn note_leaving(&mut self, tier: &Arc<Tier>, db: usize, name: &[u8]) {
         let (_, keys) = self.leaving.get_or_insert_with(|| (tier.clone(), Vec::new()));
-        Account::Other.within(|| keys.push((db, KeyName::from_slice(name))));
+        Account::Other.within(|| keys.push((db, name.into())));
     }
 
     pub fn has_overdue(&self) -> bool {

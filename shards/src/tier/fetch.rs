@@ -21,7 +21,7 @@ pub(super) struct Fetch {
     is_done: AtomicBool,
     /// `None` until the read has ended, and if it has failed.
     payload: Mutex<Option<Bytes>>,
-    /// See [`Fetch::take_payload`].
+    /// See [`Fetch::with_payload`].
     is_taken: AtomicBool,
 }
 
@@ -44,15 +44,15 @@ impl Fetch {
         self.is_done.load(Acquire)
     }
 
-    pub(super) fn payload(&self) -> Option<Bytes> {
-        Account::Other.within(|| lock(&self.payload).clone())
-    }
-
-    /// Like [`Fetch::payload`], but frees the bytes while the fetch is still held. Its other holders have to fetch again.
-    pub(super) fn take_payload(&self) -> Option<Bytes> {
+    /// Calls `look` with the bytes, if the fetch has them. `takes`: frees them afterwards, so its other holders have to fetch again.
+    pub(super) fn with_payload<T>(&self, takes: bool, look: impl FnOnce(&[u8]) -> T) -> Option<T> {
         let mut payload = lock(&self.payload);
-        self.is_taken.fetch_or(payload.is_some(), Relaxed);
-        payload.take()
+        let result = look(payload.as_ref()?);
+        if takes {
+            self.is_taken.store(true, Relaxed);
+            *payload = None;
+        }
+        Some(result)
     }
 
     pub(super) fn is_taken(&self) -> bool {

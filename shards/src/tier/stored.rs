@@ -128,7 +128,7 @@ impl Stored {
     }
 
     /// Decodes the record. Blocks for the read, unless somebody holds a fetch that is done. `frees`: that fetch gives its bytes up.
-    pub(crate) fn read_with<T>(&self, frees: bool, decode: impl FnOnce(&[u8]) -> Option<T>) -> Result<T, Error> {
+    pub(crate) fn read_with<T>(&self, frees: bool, mut decode: impl FnMut(&[u8]) -> Option<T>) -> Result<T, Error> {
         loop {
             let mut reads = Reads::default();
             let mut fetches = Fetches::default();
@@ -137,8 +137,8 @@ impl Stored {
                 self.segment.tier.disk.read_now(read);
             }
             let fetch = fetches.iter().next().expect("it was added");
-            match if frees { fetch.take_payload() } else { fetch.payload() } {
-                Some(payload) => return decode(&payload).ok_or(UNREADABLE),
+            match fetch.with_payload(frees, &mut decode) {
+                Some(decoded) => return decoded.ok_or(UNREADABLE),
                 None if fetch.is_taken() => {}
                 None => return Err(UNREADABLE),
             }

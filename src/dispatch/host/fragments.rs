@@ -7,6 +7,7 @@ use crate::core::replay_error::skip_or_exit;
 use crate::core::store::Store;
 use crate::core::view::CoreView;
 use crate::dispatch::admission::slots;
+use crate::dispatch::fetch;
 use crate::dispatch::keys::merge;
 use crate::dispatch::locks::{LockRequest, Ticket};
 use crate::dispatch::mesh::fragments::{Fragment, FragmentResult, Fragments};
@@ -30,7 +31,11 @@ impl Host {
             LockRequest::Keys(ids) => self.queue.locks().are_free(ids.into_iter()),
             LockRequest::Shard => false,
         };
-        if !self.core.store.is_cutting() && (self.queue.locks().is_quiet() || is_free()) {
+        let needs_stored = || {
+            self.core.view.settings().is_tiered
+                && fetch::of_fragments(&fragments).any(|wanted| fetch::needs_stored(&self.core.store, wanted))
+        };
+        if !self.core.store.is_cutting() && !needs_stored() && (self.queue.locks().is_quiet() || is_free()) {
             self.run_fragments(None, fragments);
         } else {
             self.queue_work(Work::Fragments(fragments));

@@ -182,7 +182,7 @@ impl Router<'_> {
             Target::AllShards => Some(GroupKind::AllShards),
             Target::One(_) if keys::is_about_all(command, args) => None,
             Target::Several if !spec.fragments.is_some_and(|per_key| per_key.fits(args)) => Some(self.kind_that_locks(command)),
-            _ if fetch::may_wait(&self.core.view, command, args) => Some(GroupKind::Keys),
+            _ if fetch::may_wait(&self.core.view, command, args) && !fetch::returns_its_values(command) => Some(GroupKind::Keys),
             Target::One(_) | Target::Several | Target::Node => Some(GroupKind::Fragments),
         };
         Shape { target, kind, writes, is_free: false }
