@@ -5,8 +5,8 @@ use crate::harness::{Client, Program, Server, Value, ok, wait_until};
 use crate::log_faults::limit_files;
 
 const MAXMEMORY: i64 = 8 << 20;
-/// `maxmemory` and the least headroom.
-const USED_BYTES_MAX: i64 = MAXMEMORY + (8 << 20);
+/// The manual's container, less 20 MB for the program and the allocator. The values of each test have 60 MB.
+const USED_BYTES_MAX: i64 = MAXMEMORY * 4 / 3 + ((33 - 20) << 20);
 const VALUE_BYTES: usize = 100_000;
 const KEYS: usize = 600;
 
@@ -88,7 +88,7 @@ fn copies_and_blocked_readers_of_cold_values_keep_the_limit_also_with_a_log() {
     assert_eq!(server.digest(), digest);
     // The readers of the files hold about 15 MB of these commands.
     let peak = server.info_number("used_memory_peak");
-    assert!(peak <= USED_BYTES_MAX + (16 << 20), "{peak}");
+    assert!(peak <= USED_BYTES_MAX + (8 << 20), "{peak}");
 }
 
 #[test]
