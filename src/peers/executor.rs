@@ -102,7 +102,7 @@ pub(crate) fn run(
     };
     node.replication.heartbeat.beat();
     let (member, listeners) = bus.map(|bus| (bus.member, bus.listeners)).unzip();
-    executor.run(async move {
+    let shared = executor.run(async move {
         let listeners = listeners.into_iter().flatten().map(tasks::Listener::new).collect::<Result<Vec<_>, _>>();
         let listeners = listeners.map_err(|error| format!("the cluster's bus: {}", limits::explain(&error)))?;
         let peers = Peers::new(clock::wall_ms(), node.clone(), to_cores, new_id, Outbox::default(), Box::new(Disk), member);
@@ -132,9 +132,11 @@ pub(crate) fn run(
         while has_successor && shared.lock().leads_shard() && began.elapsed() < SUCCESSION {
             tasks::sleep(SUCCESSION_LOOK).await;
         }
-        driver.borrow_mut().step(Peers::close);
-        Ok(())
-    })
+        Ok::<_, String>(shared)
+    })?;
+    // No task runs any more. A later step would replace the last words in `majority.conf`.
+    shared.lock().close();
+    Ok(())
 }
 
 /// Like [`run`], for a Sentinel.
