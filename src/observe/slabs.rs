@@ -131,9 +131,7 @@ pub(crate) fn release_some(sweep: &mut Sweep) -> bool {
 pub(crate) fn release_all() {
     large_blocks::release_all();
     flush_cache();
-    // The first sweep collects blocks, and a slab that they empty is due after two more.
-    for mut sweep in [Sweep::default(); 3] {
-        age();
-        while release_some(&mut sweep) {}
+    if !is_simulated() {
+        HEAP.release_all();
     }
 }

@@ -1,7 +1,8 @@
 //! The heap: the threads' caches and arenas, and who may take which lock.
 //!
-//! A thread waits only for its own arena. One with an enabled cache also uses other arenas, if they are not locked. Other threads may
-//! have a low priority and be preempted for long, so they never lock another's arena: they leave its blocks in a lock-free list.
+//! Outside [`Heap::release_all`], a thread waits only for its own arena. One with an enabled cache also uses other arenas, if they are
+//! not locked. Other threads may have a low priority and be preempted for long, so they never lock another's arena: they leave its
+//! blocks in a lock-free list.
 
 use crate::account::{Account, SLAB_ACCOUNTS};
 use crate::arena::{Arena, Usage};
@@ -275,6 +276,20 @@ impl<S: System> Heap<S> {
             Some((false, None)) | None => sweep.arena += 1,
         }
         true
+    }
+
+    /// Releases all empty slabs. Unlike a sweep, this waits for each arena.
+    pub fn release_all(&self) {
+        for shared in self.used_arenas() {
+            while shared.lock().collect() {}
+            // Twice: a slab is due after a whole period without use.
+            shared.lock().age();
+            shared.lock().age();
+            for slab in std::iter::from_fn(|| shared.lock().pop_due()) {
+                slab.release::<S>();
+                shared.lock().push_clean(slab);
+            }
+        }
     }
 }
 

@@ -160,6 +160,7 @@ fn threads_free_each_other_s_blocks_while_slabs_are_evacuated_and_released() {
             match (thread, round % kept) {
                 (0, 0) => _ = evacuate(&HEAP, &cache, &mut blocks),
                 (1, 0) => _ = release(&HEAP, &cache),
+                (2, 0) => HEAP.release_all(),
                 _ => {}
             }
         }
@@ -172,7 +173,7 @@ fn threads_free_each_other_s_blocks_while_slabs_are_evacuated_and_released() {
             scope.spawn(move || run(thread, next, received));
         }
     });
-    (0..3).for_each(|_| _ = release(&HEAP, &enabled()));
+    HEAP.release_all();
     assert_eq!(HEAP.usage(), Usage::default());
 }
 
