@@ -43,7 +43,7 @@ pub(crate) struct Replication {
     /// Number of saves waiting for the shards to be between two parts of the primary's stream. While it is nonzero, the first
     /// core starts no new part.
     pub stream_holds: AtomicUsize,
-    /// The first core has stopped between two parts because of `stream_holds`.
+    /// The first core has stopped the stream because of `stream_holds`.
     pub is_stream_held: AtomicBool,
     /// The first core has begun a part of the primary's stream and not reported it as applied: no offset describes the data.
     pub is_within_part: AtomicBool,

@@ -260,8 +260,10 @@ impl<K: Kernel> Runtime<K> {
         loop {
             completions.extend(std::iter::from_fn(|| self.ring.next_completion()).take(READS_MAX));
             // These clients may have seen a part of a transaction on another shard. Its part for this shard is in the mailbox.
+            // Or they have written on the primary, whose stream has just come.
             if !completions.is_empty() {
                 self.read_mail();
+                self.engine.follow_primary();
             }
             match completions.len() {
                 0 => break,

@@ -1,5 +1,6 @@
 //! What flushes leave in the files, and the files that a start or a repair must leave alone.
 
+use crate::harness::following::{ONE, TWO, caught_up};
 use crate::harness::{Server, Value, kvcore_path, names, ok, wait_until, words};
 use std::fs;
 use std::process::Command;
@@ -24,6 +25,25 @@ fn flushes_do_not_pile_up_segments() {
     server.kill();
     server.start_again();
     assert_eq!(server.client().run("INFO keyspace").text().matches("keys=1,").count(), 1);
+}
+
+#[test]
+fn a_replica_rewrites_amid_a_burst_of_flushes() {
+    let primary = Server::following(ONE, &[]);
+    let mut replica = Server::following(TWO, &["--appendonly", "yes"]);
+    replica.follow(primary.port);
+    replica.linked();
+    wait_until("the log has its base", || replica.info("aof_rewrites") != "0" && replica.info("aof_rewrite_in_progress") == "0");
+    let pipeline = Vec::from_iter(["FLUSHDB", "SET page text"].repeat(150).into_iter().map(words));
+    assert!(primary.client().pipeline(&pipeline).iter().all(|reply| *reply == Value::ok()));
+    caught_up(&primary, &[&replica]);
+    assert!(replica.info_number("aof_rewrites") > 2);
+    replica.kill();
+    replica.start_again();
+    replica.follow(primary.port);
+    replica.linked();
+    caught_up(&primary, &[&replica]);
+    assert_eq!(replica.digest(), primary.digest());
 }
 
 #[test]

@@ -316,7 +316,8 @@ impl Engine {
 
     #[inline]
     pub(super) fn apply_stretch(&mut self) -> bool {
-        let (has_advanced, next) = self.applier.advance(&mut self.host.core, &mut self.host.mesh, &mut self.host.spiller);
+        let (has_advanced, next) =
+            self.applier.advance(&mut self.host.core, &mut self.host.mesh, &mut self.host.spiller, &self.txns);
         if let Some((index, Stretch { bytes, divided })) = next {
             self.host.core.connections[index].forget_answered();
             match divided.filter(|divided| self.router(index).admits_divided(divided)) {

@@ -5,7 +5,8 @@
 //! still be outstanding. A part counts as applied when all its commands have completed, and is then reported to the peers
 //! executor.
 //!
-//! A save needs the stream offset of its cut, so it pauses the stream between two parts until the cut is made.
+//! A save needs the stream offset of its cut, so it pauses the stream between two parts until the cut is made. A part whose flush
+//! waits for a rewrite cannot end, so that cut is made within it, and has no offset.
 
 use crate::core::Core;
 use crate::core::connection::{Connection, Stall};
@@ -20,6 +21,7 @@ use crate::dispatch::group::{Stretch, divide};
 use crate::dispatch::mesh::Mesh;
 use crate::dispatch::mesh::message::MeshRequest;
 use crate::dispatch::outlook::Outlook;
+use crate::dispatch::txn::Transactions;
 use crate::dispatch::upkeep::spill::Spiller;
 use crate::exchange::ConnectionId;
 use crate::exchange::durability::Mark;
@@ -199,6 +201,7 @@ impl Applier {
         core: &mut Core,
         mesh: &mut Mesh,
         spiller: &mut Spiller,
+        txns: &Transactions,
     ) -> (bool, Option<(ConnectionId, Stretch)>) {
         let is_held = core.view.id() == ShardId::FIRST && core.view.node().replication.stream_holds.load(Ordering::Acquire) > 0;
         if self.is_empty() && !is_held {
@@ -206,6 +209,9 @@ impl Applier {
         }
         let awaits_tier = spiller.holds_writers(&core.view);
         let (has_advanced, next) = self.apply_parts(core, is_held, mesh.is_full(), awaits_tier);
+        let node = core.view.node();
+        let has_stopped = self.is_between_parts() || (txns.awaits_rewrite() && node.persistence.phase() == Phase::Serving);
+        node.replication.is_stream_held.store(is_held && has_stopped, Ordering::Release);
         (self.place_mark(core, mesh) || has_advanced, next)
     }
 
@@ -232,9 +238,7 @@ impl Applier {
         let parts = self.queue.len() + self.outstanding.len() + usize::from(self.current.is_some());
         // It is behind from when it has all the parts that the link gives at once, until it has none.
         replication.set_stream_behind(parts >= GIVEN_MAX || (parts > 0 && replication.is_stream_behind()));
-        let is_between_parts = self.is_between_parts();
-        replication.is_within_part.store(!is_between_parts, Ordering::Release);
-        replication.is_stream_held.store(is_held && is_between_parts, Ordering::Release);
+        replication.is_within_part.store(!self.is_between_parts(), Ordering::Release);
         let may_go = |next: &Stretch| has_consumed(&connections[index]) && !(is_mesh_full && next.divided.is_some());
         let next = if self.stretches.front().is_some_and(may_go) { self.stretches.pop_front() } else { None };
         (applied.is_some() || next.is_some(), next.map(|next| (index, next)))

@@ -61,6 +61,11 @@ impl Transactions {
         }
     }
 
+    /// Whether a client's transaction cannot begin before a rewrite has ended.
+    pub(crate) fn awaits_rewrite(&self) -> bool {
+        !self.awaiting_rewrite.is_empty()
+    }
+
     /// Orders the segments of clients' transactions, unless there are too many files and a rewrite is on its way.
     pub(super) fn order_awaited_segments(&mut self, view: &CoreView) {
         let persistence = &view.node().persistence;
