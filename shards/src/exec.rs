@@ -156,7 +156,7 @@ enum Absent {
     Expired,
 }
 
-/// Most fields that [`Exec::expire_all_fields`] removes: some hundred microseconds of work.
+/// Fields that [`Exec::expire_before_draw`] removes at least: some hundred microseconds of work.
 pub(crate) const EXPIRED_AT_ONCE: usize = 1000;
 
 /// Whether a lookup counts in `keyspace_hits` and `keyspace_misses`.
@@ -259,7 +259,7 @@ impl<'s> Exec<'s> {
     #[inline]
     fn handle(&mut self, handler: ShardHandler, args: Args<'_>, reply: &mut Reply<'_>) {
         let start = reply.out.len();
-        if let Err(error) = handler(self, args, reply) {
+        if let Err(error) = self.admit_growth(args).and_then(|()| handler(self, args, reply)) {
             debug_assert_eq!(reply.out.len(), start, "a handler that fails has written nothing");
             reply.error(&error);
             self.outcome.failed = true;
@@ -751,12 +751,18 @@ impl<'s> Exec<'s> {
         }
     }
 
-    /// Removes up to [`EXPIRED_AT_ONCE`] expired fields of a hash or members of a set, if this command is allowed to remove expired data.
+    /// Removes expired fields of a hash or members of a set, if this command is allowed to: as many as a random draw is expected
+    /// to meet. All draws together then cost about as much as removing them once.
     #[cold]
-    pub fn expire_all_fields(&mut self, key: &Key<'_>) {
+    pub fn expire_before_draw(&mut self, key: &Key<'_>) {
         let now = self.fields_now();
+        let (all, left) = match self.looked_up(key) {
+            Some(Value::Set(set)) => (set.len(), LiveSet::new(set, now).len()),
+            Some(Value::Hash(hash)) => (hash.len(), Fields::new(hash, now).len()),
+            _ => return,
+        };
         if self.removes_expired() {
-            self.shard.expire_fields(self.db, key, now, EXPIRED_AT_ONCE);
+            self.shard.expire_fields(self.db, key, now, all.checked_div(left).unwrap_or(0).max(EXPIRED_AT_ONCE));
         }
     }
 

@@ -168,6 +168,11 @@ impl Settings {
     pub fn is_expired(&self, expiry: Option<i64>, now: i64) -> bool {
         expiry.is_some_and(|at_ms| now > at_ms) && !self.loading
     }
+
+    /// Whether a full node can always evict keys, or move values to its tier.
+    pub fn makes_room(&self) -> bool {
+        self.is_tiered || !(self.maxmemory_policy == EvictionPolicy::NoEviction || self.maxmemory_policy.volatile_only())
+    }
 }
 
 /// Whether a node is a replica.

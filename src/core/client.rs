@@ -9,11 +9,12 @@ use super::session::Session;
 use super::tracking::Tracking;
 use crate::acl::{Denied, User, Users};
 use crate::core::registry::Registered;
+use kvconfig::Config;
 use kvreplication::primary::request::About;
 use kvshard::command::{ArgsBuf, FieldsetUse};
 use kvshard::keyspace::ClientId;
 use kvshard::keyspace::waiters::{TimeoutReply, Waiter};
-use kvshard::{Args, Error, ShardId};
+use kvshard::{Args, Change, Error, ShardId, Spec, Version};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -76,6 +77,10 @@ impl Special {
     pub(crate) const CACHING: u16 = 256;
     /// The client has fieldsets, to which its commands may have to be bound.
     pub(crate) const FIELDSETS: u16 = 512;
+    /// The connection came beyond `maxclients`, and has yet to show that it is another node's.
+    pub(crate) const SURPLUS: u16 = 1024;
+    /// Another node of the cluster searches through it. It does not count against `maxclients`.
+    pub(crate) const PEER: u16 = 2048;
 
     pub(crate) fn has(self, bit: u16) -> bool {
         self.0 & bit != 0
@@ -202,16 +207,19 @@ impl Client {
     }
 
     /// Why the client may no longer run the command in which it waits for keys, with its waiter. `None`: it may, or is in none.
-    pub(crate) fn denied_wait(&self) -> Option<(Denied, &Arc<Waiter>)> {
-        let blocked = self.blocked.as_ref()?;
+    /// Redis 7.0 does not check its own blocking commands again.
+    pub(crate) fn denied_wait(&self, config: &Config) -> Option<(Denied, &Arc<Waiter>)> {
+        let is_checked =
+            |spec: &Spec| config.has(Change::BlockedRunsAgain) || Version::parse(spec.since.as_bytes()) > Some(Version::BASE);
+        let blocked = self.blocked.as_ref().filter(|blocked| is_checked(blocked.command.spec))?;
         let waiter = blocked.waiter.as_ref()?;
         Some((blocked.command.is_allowed(&self.user, waiter.args.args(), waiter.db as u32).err()?, waiter))
     }
 
     /// If the blocked client has lost its permission, keeps the shards from serving it. They report a filled key to the client's
     /// core instead, which checks the permission again.
-    pub(crate) fn guard_wait(&self) {
-        if let Some((_, waiter)) = self.denied_wait() {
+    pub(crate) fn guard_wait(&self, config: &Config) {
+        if let Some((_, waiter)) = self.denied_wait(config) {
             waiter.remote.store(true, Ordering::Relaxed);
         }
     }

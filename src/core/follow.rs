@@ -80,8 +80,8 @@ impl Core {
         let outdated = clients.filter_map(|(index, connection)| (!connection.client.follow_users(&users)).then_some(index));
         let outdated: Vec<ConnectionId> = outdated.collect();
         self.view.set_users(users);
-        if self.view.config().has(Change::BlockedRunsAgain) {
-            self.connections.clients().for_each(|(_, connection)| connection.client.guard_wait());
+        for (_, connection) in self.connections.clients() {
+            connection.client.guard_wait(self.view.config());
         }
         let (callers, others): (Vec<ConnectionId>, Vec<ConnectionId>) =
             outdated.into_iter().partition(|&index| Some(self.connections[index].client.id()) == caller);

@@ -4,6 +4,7 @@
 //! script that one core has loaded exists on all when the reply leaves.
 
 use super::registry::{Plan, Registry, Run};
+use super::view::CoreView;
 use crate::exchange::functions::{Functions, Library, NewestFunctions, Reach};
 use crate::observe::clock::Moment;
 use crate::observe::log;
@@ -12,7 +13,7 @@ use kvconfig::Config;
 use kvheap::{Account, budget};
 use kvscript::{CallSite, Callable, Digest, Interpreter, JsonSettings, Options, ScriptFlags, Shebang};
 use kvshard::command::AclCategory;
-use kvshard::{Error, Flags, Group};
+use kvshard::{Args, Error, Flags, Group};
 use sha1::{Digest as _, Sha1};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -63,7 +64,7 @@ impl Script {
         let shebang = Shebang::of_script(text).map_err(|error| Error::Owned(format!("ERR {error}")))?;
         let digest = Sha1::digest(text).into();
         let name = hex::encode(digest);
-        let reach = Arc::default();
+        let reach = Arc::new(Reach::of(text));
         Ok(Script {
             digest,
             name,
@@ -88,6 +89,15 @@ pub(crate) struct ScriptCall {
     pub keys: usize,
     /// The command allows no writes.
     pub is_read_only: bool,
+}
+
+impl ScriptCall {
+    /// Whether the run may [link keys](kvshard::keyspace::links). `args` are those of its command.
+    #[inline]
+    pub(crate) fn may_link(&self, view: &CoreView, args: Args<'_>) -> bool {
+        let names_rule = || args.iter().any(|word| word.eq_ignore_ascii_case(b"ts.createrule"));
+        !self.program.is_confined() && (self.program.reach().may_link(view.settings(), view.hasher().links()) || names_rule())
+    }
 }
 
 #[derive(Clone)]

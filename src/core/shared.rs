@@ -237,8 +237,10 @@ impl Node {
         self.process.uptime().as_micros() as u64
     }
 
+    /// Those that count against `maxclients`.
     pub(crate) fn connections(&self) -> usize {
-        self.per_core.iter().map(|core| core.connections.load(Ordering::Relaxed)).sum()
+        let all: usize = self.per_core.iter().map(|core| core.connections.load(Ordering::Relaxed)).sum();
+        all.saturating_sub(self.clients.surplus.get() + self.clients.peers.get())
     }
 
     /// What each core publishes.

@@ -102,6 +102,11 @@ impl Stalled {
         self.waiting.contains(&(index, WaitsFor::ThrottleEnd))
     }
 
+    /// Whether connection `index` is about to try its command again.
+    pub(crate) fn polls(&self, index: ConnectionId) -> bool {
+        self.waiting.contains(&(index, WaitsFor::Retry)) || self.waits_for_turn(index) || self.resumed.contains(&index)
+    }
+
     pub(crate) fn waits_for_turn(&self, index: ConnectionId) -> bool {
         self.waiting.contains(&(index, WaitsFor::NextTurn))
     }

@@ -4,11 +4,12 @@
 
 use super::newest::Newest;
 use kvscript::{Digest, Function, Interpreter, Shebang};
-use kvshard::Error;
+use kvshard::keyspace::links::LinkDirectory;
+use kvshard::{Error, Settings};
 use rpds::RedBlackTreeMapSync;
 use sha1::{Digest as _, Sha1};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU8, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
 
 #[derive(Clone)]
 pub(crate) struct Library {
@@ -21,17 +22,43 @@ pub(crate) struct Library {
     pub reach: Arc<Reach>,
 }
 
-/// Which shards a script or a library's functions need.
-#[derive(Default)]
+/// Which shards a script or a library's functions need, and whether they may link keys.
 pub(crate) struct Reach {
     /// So many further runs that stay within their keys' shard still begin with all shards.
     distrust: AtomicU8,
+    /// The text names TS.CREATERULE, or a run has linked keys.
+    links: AtomicBool,
+    /// It names a command that links keys only where there are rules, and one that does under `ts-compaction-policy`.
+    renames: bool,
+    adds_samples: bool,
 }
 
 impl Reach {
     /// A run that strays outweighs two that do not: it is rolled back if it has begun on one shard.
     const PER_STRAY: u8 = 2;
     const DISTRUST_MAX: u8 = 32;
+
+    pub(crate) fn of(text: &[u8]) -> Reach {
+        let text = text.to_ascii_lowercase();
+        let names = |word: &str| memchr::memmem::find(&text, word.as_bytes()).is_some();
+        Reach {
+            distrust: AtomicU8::new(0),
+            links: AtomicBool::new(names("createrule")),
+            renames: names("rename"),
+            adds_samples: ["ts.add", "ts.incrby", "ts.decrby"].into_iter().any(names),
+        }
+    }
+
+    #[inline]
+    pub(crate) fn may_link(&self, settings: &Settings, directory: &LinkDirectory) -> bool {
+        self.links.load(Ordering::Relaxed)
+            || (self.renames && !directory.is_empty())
+            || (self.adds_samples && !settings.series.policy.rules().is_empty())
+    }
+
+    pub(crate) fn note_link(&self) {
+        self.links.store(true, Ordering::Relaxed);
+    }
 
     /// Whether runs have lately used undeclared keys of other cores, or changed values too large to copy.
     #[inline]
@@ -58,7 +85,7 @@ impl Library {
         let digest = Sha1::digest(code).into();
         let functions = interpreter.load(&digest, &code[shebang.len..], has_time).map_err(failed)?.to_vec();
         let name = shebang.name.unwrap_or_default();
-        Ok(Library { name, code: code.into(), digest, skipped: shebang.len, functions, reach: Arc::default() })
+        Ok(Library { name, code: code.into(), digest, skipped: shebang.len, functions, reach: Arc::new(Reach::of(code)) })
     }
 
     /// The code without the shebang, as it is compiled.

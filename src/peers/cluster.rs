@@ -28,7 +28,7 @@ impl<T: Transport> Peers<T> {
         if outputs.iter().any(|output| matches!(output, Output::Map(_) | Output::DropKeys(_))) {
             self.leave_former_shard();
             self.note_slots();
-            self.announce_disposable(false);
+            self.announce_moves(false);
         }
         outputs.into_iter().for_each(|output| self.perform_for_cluster(output));
         self.advance_search();
@@ -40,15 +40,20 @@ impl<T: Transport> Peers<T> {
         }
     }
 
-    /// Tells the replicas, in the stream, if the disposable slots have changed, or `again` for a replica that has just come. Other
-    /// servers would not understand it: while one of them follows, the replicas take no slot for disposable.
-    pub(super) fn announce_disposable(&mut self, again: bool) {
+    /// Tells the replicas, in the stream, if the disposable or the open slots have changed, or `again` for a replica that has just
+    /// come. Other servers would not understand it: while one of them follows, the replicas know of no such slot.
+    pub(super) fn announce_moves(&mut self, again: bool) {
         if self.majority.is_in_group() {
             return;
         }
         let Some(member) = self.cluster.as_mut().filter(|_| !self.machine.endpoint().is_replica()) else { return };
-        if let Some(slots) = member.disposable_news(self.machine.endpoint().primary().has_only_own_kind(), again) {
+        let is_understood = self.machine.endpoint().primary().has_only_own_kind();
+        let open = member.open_slot_news(is_understood, again);
+        if let Some(slots) = member.disposable_news(is_understood, again) {
             self.announce(&["DISPOSABLE"], &slots);
+        }
+        for args in open {
+            self.append_to_stream(["CLUSTER", "SETSLOT"].into_iter().chain(args.split(' ')));
         }
     }
 
@@ -66,7 +71,10 @@ impl<T: Transport> Peers<T> {
     /// Appends CLUSTER SYNCSLOTS to the stream, with these `words` and the ranges of `slots`.
     fn announce(&mut self, words: &[&str], slots: &SlotSet) {
         let ranges: Vec<String> = slots.ranges().into_iter().flat_map(<[u16; 2]>::from).map(|slot| slot.to_string()).collect();
-        let words = ["CLUSTER", "SYNCSLOTS"].iter().chain(words).copied().chain(ranges.iter().map(String::as_str));
+        self.append_to_stream(["CLUSTER", "SYNCSLOTS"].iter().chain(words).copied().chain(ranges.iter().map(String::as_str)));
+    }
+
+    fn append_to_stream<'a>(&mut self, words: impl Iterator<Item = &'a str>) {
         self.machine.order_replicas(self.context.now, &words.map(str::as_bytes).collect::<Vec<_>>(), &mut self.outputs);
         self.perform();
         self.context.node.replication.publish_offset(&self.machine);

@@ -5,7 +5,7 @@ use crate::exchange::coordinator::ToCore;
 use crate::exchange::phase::Phase;
 use crate::observe::{events, log};
 use crate::system::process;
-use kvcluster::node::CorePorts;
+use kvcluster::node::{CorePorts, NodeId};
 use kvcluster::slot_map::SlotMap;
 use kvcluster::slots::SlotSet;
 use kvcluster::{Cluster, EventKind, Output, Progress, config_file};
@@ -17,6 +17,7 @@ use kvreplication::majority::service::Service;
 use kvshard::ShardId;
 use kvshard::keyspace::ClientId;
 use kvshard::keyspace::slot::SlotId;
+use std::collections::BTreeMap;
 use std::fs::File;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -42,6 +43,8 @@ pub(crate) struct Member {
     early_drops: Vec<SlotId>,
     /// The [disposable](Cluster::disposable) slots that the replicas were last told.
     announced: SlotSet,
+    /// The same for the [open](Cluster::open_slots) slots.
+    announced_open: BTreeMap<SlotId, (&'static str, NodeId)>,
 }
 
 enum Opening {
@@ -117,6 +120,7 @@ impl Member {
             is_dropping_all: false,
             early_drops: Vec::new(),
             announced: SlotSet::default(),
+            announced_open: BTreeMap::new(),
         })
     }
 
@@ -192,6 +196,21 @@ impl Member {
         }
         self.announced = slots.clone();
         Some(slots)
+    }
+
+    /// The arguments of each CLUSTER SETSLOT that the replicas have to hear.
+    pub(super) fn open_slot_news(&mut self, is_understood: bool, again: bool) -> Vec<String> {
+        let open = if is_understood { self.machine.open_slots() } else { BTreeMap::new() };
+        let mut news = Vec::new();
+        for slot in self.announced_open.keys().filter(|slot| !open.contains_key(slot)) {
+            let end = self.machine.owner_id(*slot).map_or("STABLE".to_owned(), |owner| format!("NODE {owner}"));
+            news.push(format!("{} {end}", slot.0));
+        }
+        for (slot, (way, node)) in open.iter().filter(|(slot, state)| again || self.announced_open.get(slot) != Some(state)) {
+            news.push(format!("{} {way} {node}", slot.0));
+        }
+        self.announced_open = open;
+        news
     }
 
     /// Asks the cores which slots contain keys, once the data set is loaded.

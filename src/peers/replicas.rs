@@ -74,7 +74,7 @@ impl<T: Transport> Peers<T> {
             self.snapshot.begin();
             self.machine.snapshot_begun(self.context.now, &mut self.outputs);
             self.settle();
-            self.announce_disposable(true);
+            self.announce_moves(true);
         }
     }
 
@@ -119,7 +119,7 @@ impl<T: Transport> Peers<T> {
         self.connections.insert(connection, Arc::new(client));
         self.stream_on();
         self.step(Input::Sync { replica: ReplicaId(connection.0), about, request });
-        self.announce_disposable(true);
+        self.announce_moves(true);
         if !input.is_empty() {
             self.replica_said(connection, &input);
         }

@@ -74,6 +74,8 @@ const LAST_MAIL_NANOS: u64 = 2_000_000_000;
 const LAST_WRITES_NANOS: u64 = 30_000_000_000;
 /// Clients with TLS beyond `maxclients` that may be in their handshake, to be told why they are refused.
 const SURPLUS_MAX: usize = 128;
+/// In a cluster, connections beyond `maxclients` that may wait for their first command, as they may be other nodes'.
+const POSSIBLE_PEERS_MAX: usize = 1024;
 /// How long an accept that met the limit on descriptors pauses, milliseconds.
 const ACCEPT_PAUSE_MS: i64 = 100;
 
@@ -363,9 +365,11 @@ impl<K: Kernel> Runtime<K> {
         let has_tls = access == Access::Tls;
         let maxclients = core.view.config().maxclients_for(|| listener::peer_ip(fd, listener));
         let surplus = core.view.node().connections().checked_sub(maxclients as usize);
-        let may_shake_hands = has_tls && surplus.is_none_or(|surplus| surplus < SURPLUS_MAX);
+        let may_be_peer = core.view.slots().is_some() && core.view.node().clients.surplus.get() < POSSIBLE_PEERS_MAX;
+        let surplus_max = if core.view.slots().is_some() { 0 } else { SURPLUS_MAX };
+        let may_shake_hands = has_tls && (may_be_peer || surplus.is_none_or(|surplus| surplus < surplus_max));
         let tls = may_shake_hands.then(|| core.view.node().tls.get()).flatten().map(|context| context.accept_client());
-        if tls.is_none() && (has_tls || surplus.is_some()) {
+        if tls.is_none() && (has_tls || (surplus.is_some() && !may_be_peer)) {
             core.counters.rejected_connections += 1;
             syscalls::send_now(fd, if has_tls { b"" } else { TOO_MANY_CLIENTS.as_bytes() });
             return self.ring.close(fd);

@@ -11,6 +11,7 @@ mod cluster_extras;
 mod cluster_operations;
 mod compare;
 mod diskless;
+mod every_command;
 mod failover_safety;
 mod haproxy;
 mod hostile_peers;

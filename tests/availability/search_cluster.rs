@@ -1,7 +1,7 @@
 //! Search across a cluster. `src/simulation/fleet/cluster_search.rs` searches during each step of a slot's move.
 
-use crate::harness::clusters::{Clustered, address, gather, id, lone, redis_cli};
-use crate::harness::following::{ONE, THREE, TWO};
+use crate::harness::clusters::{Clustered, address, gather, id, lone, redis_cli, replicate, wait_for_primary};
+use crate::harness::following::{FOLLOWING, ONE, THREE, TWO, caught_up};
 use crate::harness::{Server, Value, ok, wait_until};
 use crate::search::keys;
 
@@ -182,4 +182,68 @@ fn answers_beyond_the_budget_of_queries_fail_the_query_alone() {
     assert_eq!(client.run("FT.SEARCH i large LIMIT 0 2").items().len(), 5);
     assert!(node.info_number("used_memory_peak") < limit + (16 << 20));
     assert_eq!(node.info_number("evicted_keys"), 0);
+}
+
+#[test]
+fn a_half_moved_slot_is_searched_after_a_failover_of_either_side() {
+    for (fails, is_late) in [(0, false), (1, false), (0, true)] {
+        let nodes = [ONE, TWO, ONE].map(|program| lone(program, FOLLOWING));
+        let [source, target, heir] = &nodes;
+        gather(&[source, target, heir]);
+        let mut client = source.client();
+        ok(&mut client, &format!("CLUSTER MIGRATESLOTS SLOTSRANGE 1 1 NODE {}", id(target)));
+        wait_until("the target has a slot", || client.run("CLUSTER SLOTS").items().len() == 3);
+        if !is_late {
+            replicate(heir, &nodes[fails]);
+        }
+        ok(&mut client, "FT.CREATE i SCHEMA t TEXT");
+        for key in ["{la2}moved", "{la2}left", "other"] {
+            client.run(&format!("HSET {key} t word"));
+        }
+        ok(&mut target.client(), &format!("CLUSTER SETSLOT 0 IMPORTING {}", id(source)));
+        ok(&mut client, &format!("CLUSTER SETSLOT 0 MIGRATING {}", id(target)));
+        ok(&mut client, &format!("MIGRATE 127.0.0.1 {} {{la2}}moved 0 5000", target.port));
+        if is_late {
+            replicate(heir, &nodes[fails]);
+        }
+        caught_up(&nodes[fails], &[heir]);
+        ok(&mut heir.client(), "CLUSTER FAILOVER");
+        wait_for_primary(heir);
+        for node in [heir, &nodes[1 - fails]] {
+            let mut found = Value::Null;
+            wait_until("a search is answered", || {
+                found = node.client().run("FT.SEARCH i word LIMIT 0 0");
+                !found.is_error()
+            });
+            assert_eq!(found.items()[0].integer(), 3, "{fails} {is_late}");
+        }
+        let [source, target] = if fails == 0 { [heir, target] } else { [source, heir] };
+        assert_eq!(source.client().run("HGET {la2}moved t").text(), format!("ASK 0 {}", address(target)));
+    }
+}
+
+#[test]
+fn links_between_nodes_take_no_places_of_clients() {
+    const CLIENTS: usize = 20;
+    let nodes = &filled(&[]).nodes;
+    let mut clients = Vec::new();
+    for node in nodes {
+        let mut first = node.client();
+        wait_until("earlier clients have gone", || first.info("clients", "connected_clients") == "1");
+        ok(&mut first, &format!("CONFIG SET maxclients {CLIENTS}"));
+        clients.extend([first].into_iter().chain((1..CLIENTS).map(|_| node.client())));
+        assert!(clients.iter_mut().all(|client| client.run("PING").text() == "PONG"));
+    }
+    for _ in 0..3 {
+        for client in &mut clients {
+            client.send(&["FT.SEARCH", "i", "word", "LIMIT", "0", "0"]);
+        }
+        for client in &mut clients {
+            assert_eq!(client.reply(), Value::Array(vec![Value::Integer(DOCUMENTS as i64)]));
+        }
+    }
+    const REFUSAL: &str = "ERR max number of clients reached";
+    assert_eq!(nodes[1].client().run("PING").text(), REFUSAL);
+    assert_eq!(nodes[1].client().reply().text(), REFUSAL);
+    assert_eq!(clients[CLIENTS].info("clients", "connected_clients"), CLIENTS.to_string());
 }

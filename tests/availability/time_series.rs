@@ -1,9 +1,10 @@
 //! Time series on real nodes: Redis's replies, rules between cores, waiting readers, and queries of a cluster.
 
-use crate::harness::clusters::{Clustered, id};
+use crate::harness::clusters::{Clustered, gather, id, lone};
 use crate::harness::following::{ONE, THREE, TWO, caught_up};
 use crate::harness::{Client, Exceptions, Server, Value, ok, wait_until, words};
 use crate::later_data::of_redis;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 /// Sends the commands in one pipeline. None may fail.
 fn run(client: &mut Client, lines: &str) -> Vec<String> {
@@ -18,6 +19,13 @@ fn times(reply: &Value) -> Vec<i64> {
 
 /// The requests whose replies differ, as the manual says.
 const DIFFERENT: &[&str] = &["TS.MRANGE - + FILTER_BY_VALUE 2 3 FILTER of=src EXCLUDEEMPTY"];
+/// Redis takes this label for an option, and refuses the request.
+const ONLY_FOR_REDIS: &str = "TS.INCRBY gaps 1 LABELS timestamp x";
+
+/// The series of a reply but the one named `twa`. Redis leaves its buckets beside a late sample stale.
+fn without_twa(reply: &str) -> Vec<&str> {
+    reply.split("*3|$").filter(|series| !series.starts_with("3|twa|")).collect()
+}
 
 /// Each line is a request, and the reply of RedisTimeSeries 8.10 with a bar for each line end.
 #[test]
@@ -28,12 +36,17 @@ fn replies_are_those_of_redis() {
         let server = Server::kvcore(cores, &["--redis-version", "8.8.0"]);
         let mut socket = std::net::TcpStream::connect(("127.0.0.1", server.port)).unwrap();
         let mut lines = BufReader::new(socket.try_clone().unwrap()).lines().map(Result::unwrap);
-        for line in String::from_utf8(of_redis("time-series.txt")).unwrap().lines() {
+        let mut has_late_samples = false;
+        for line in
+            String::from_utf8(of_redis("time-series.txt")).unwrap().lines().filter(|line| !line.starts_with(ONLY_FOR_REDIS))
+        {
             let (request, expected) = line.split_once(" => ").map_or((line, None), |(request, reply)| (request, Some(reply)));
             socket.write_all(format!("{request}\r\nPING\r\n").as_bytes()).unwrap();
             let reply = Vec::from_iter(lines.by_ref().take_while(|line| line != "+PONG")).join("|");
             let expected = expected.unwrap_or(&reply);
-            assert!(reply == expected || different.excuse(request), "{request}: {reply} instead of {expected}");
+            has_late_samples |= request.starts_with("TS.MADD src 18 ");
+            let is_equal = reply == expected || (has_late_samples && without_twa(&reply) == without_twa(expected));
+            assert!(is_equal || different.excuse(request), "{request}: {reply} instead of {expected}");
         }
     }
 }
@@ -197,5 +210,108 @@ fn directives_shape_new_series() {
     assert!(run(&mut client, "TS.ADD b 1 1; TS.INFO b_MAX_60000")[1].contains("3600000"));
     for bad in ["compaction-policy max:0s:1h", "compaction-policy max:1s", "chunk-size-bytes 49", "ignore-max-val-diff -1"] {
         assert!(client.run(&format!("CONFIG SET ts-{bad}")).is_error(), "{bad}");
+    }
+}
+
+#[test]
+fn labels_are_no_options_unless_they_are_in_capitals() {
+    let mut server = Server::following(TWO, &["--appendonly", "yes", "--appendfsync", "always"]);
+    let labels = "LABELS retention 5 encoding utf8 on_duplicate never timestamp soon";
+    run(
+        &mut server.client(),
+        &format!("TS.CREATE a {labels}; TS.ADD b 1 1 {labels}; TS.INCRBY c 1 {labels}; TS.CREATE d; TS.ALTER d {labels}"),
+    );
+    // As redis-py sends it.
+    run(&mut server.client(), "TS.ADD e 1 1 LABELS l v RETENTION 7; TS.ADD e 1 2 LABELS l v ON_DUPLICATE sum");
+    for _ in 0..2 {
+        let mut client = server.client();
+        let retentions =
+            ["a", "b", "c", "d", "e"].map(|key| client.run(&format!("TS.INFO {key}")).field("retentionTime").unwrap().integer());
+        assert_eq!(retentions, [0, 0, 0, 0, 7]);
+        assert_eq!(client.run("TS.QUERYINDEX retention=5 encoding=utf8").items().len(), 4);
+        assert_eq!(client.run("TS.GET e").items()[1].text(), "3");
+        server.kill();
+        server.start_again();
+    }
+}
+
+#[test]
+fn no_sample_fails_or_is_missed_while_scripts_make_rules() {
+    const SERIES: usize = 150;
+    let rule = "redis.call('TS.CREATE',KEYS[2]);redis.call('TS.CREATERULE',KEYS[1],KEYS[2],'AGGREGATION','sum',1000)";
+    let rename = "redis.call('RENAME',KEYS[1],KEYS[2])";
+    for merges in ["no", "yes"] {
+        let server = Server::kvcore(3, &["--merge-shards", merges, "--spread-connections", "yes"]);
+        let mut client = server.client();
+        for key in 0..SERIES {
+            run(&mut client, &format!("TS.ADD raw{key} 5000 1 DUPLICATE_POLICY sum"));
+        }
+        let current = AtomicUsize::new(0);
+        let write = || {
+            let mut client = server.client();
+            while let key @ ..SERIES = current.load(Ordering::Relaxed) {
+                run(&mut client, &vec![format!("TS.ADD raw{key} 1 1"); 20].join(";"));
+            }
+        };
+        std::thread::scope(|scope| {
+            for _ in 0..3 {
+                scope.spawn(write);
+            }
+            for key in 0..SERIES {
+                let scripts = [format!("EVAL {rule} 2 raw{key} new{key}"), format!("EVAL {rename} 2 new{key} sum{key}")];
+                let lines = if key % 2 == 0 {
+                    scripts.to_vec()
+                } else {
+                    [&["MULTI".to_owned()], &scripts[..], &["EXEC".to_owned()]].concat()
+                };
+                client.pipeline(&Vec::from_iter(lines.iter().map(|line| words(line))));
+                current.store(key + 1, Ordering::Relaxed);
+            }
+        });
+        for key in 0..SERIES {
+            let replies = run(
+                &mut client,
+                &format!("TS.ADD raw{key} 1 1; TS.RANGE sum{key} - +; TS.RANGE raw{key} 0 999 AGGREGATION sum 1000"),
+            );
+            assert_eq!(replies[1], replies[2]);
+        }
+    }
+}
+
+#[test]
+fn a_rule_never_spans_slots() {
+    let node = lone(TWO, &["--cluster-allow-cross-slot", "yes"]);
+    gather(&[&node]);
+    let mut client = node.client();
+    run(
+        &mut client,
+        "TS.CREATE {a}s; TS.CREATE {a}d; TS.CREATE {b}d; TS.CREATERULE {a}s {a}d AGGREGATION sum 9; RENAME {a}d {a}e",
+    );
+    for line in ["TS.CREATERULE {a}s {b}d AGGREGATION sum 9", "RENAME {a}e {b}e", "RENAME {a}s {b}s"] {
+        assert!(client.run(line).text().starts_with("CROSSSLOT"), "{line}");
+    }
+    run(&mut client, "DEL {a}e; RENAME {a}s {b}s");
+}
+
+#[test]
+fn a_query_by_label_takes_no_node_beyond_its_limit() {
+    const SERIES: usize = 40_000;
+    for policy in ["noeviction", "allkeys-lru"] {
+        let server = Server::kvcore(2, &["--maxmemory-policy", policy]);
+        let mut client = server.client();
+        let add =
+            |n: usize| words(&format!("TS.ADD m{n} 1 1 LABELS group {} a {n} b {n} c {n} d {n} e {n} f {n} g {n}", n % 1000));
+        for first in (0..SERIES).step_by(1000) {
+            client.pipeline(&Vec::from_iter((first..first + 1000).map(add)));
+        }
+        let counted = || server.info_number("used_memory") - server.info_number("mem_not_counted_for_evict");
+        let limit = counted() + (2 << 20);
+        ok(&mut client, &format!("CONFIG SET maxmemory {limit}"));
+        for _ in 0..3 {
+            let found = client.run("TS.MGET FILTER group=7").items().len();
+            assert!(counted() < limit + (6 << 20), "{policy}: {} of {limit}", counted());
+            assert!(found == SERIES / 1000 || (found > 0 && server.info_number("evicted_keys") > 0), "{policy}: {found}");
+            run(&mut client, "TS.ADD m1 2 1 ON_DUPLICATE last");
+        }
     }
 }

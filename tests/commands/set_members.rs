@@ -139,3 +139,40 @@ fn an_older_replica_follows_while_no_member_expires() {
     assert_eq!(replica.client().run("SCARD s"), Value::Integer(2));
     assert_eq!(replica.digest(), primary.digest());
 }
+
+#[test]
+fn a_set_that_is_called_a_listpack_is_scanned_at_once() {
+    let server = Server::following(TWO, &["--redis-version", "7.4.0"]);
+    let mut client = server.client();
+    for most in [128, 200] {
+        for (members, encoding) in [(most, "listpack"), (most + 1, "hashtable")] {
+            write(&mut client, &format!("SADD k {}", Vec::from_iter((0..members).map(|n| format!("job:{n}"))).join(" ")));
+            for _ in 0..2 {
+                assert_eq!(client.run("OBJECT ENCODING k").text(), encoding);
+                let scanned = client.run("SSCAN k 0 COUNT 10").items()[1].items().len();
+                assert_eq!(scanned == members, encoding == "listpack", "{members}");
+                ok(&mut client, "DEBUG RELOAD");
+            }
+        }
+        write(&mut client, "DEL k");
+        ok(&mut client, "CONFIG SET set-max-listpack-entries 200");
+    }
+}
+
+#[test]
+fn a_draw_removes_as_many_expired_members_as_it_would_meet() {
+    const EXPIRED: usize = 20_000;
+    let server = Server::following(ONE, &[]);
+    let mut client = server.client();
+    ok(&mut client, "DEBUG SET-ACTIVE-EXPIRE 0");
+    let numbers = |step: &str| Vec::from_iter((0..EXPIRED).map(|n| format!("{n}{step}"))).join(" ");
+    write(&mut client, "SADD s left");
+    write(&mut client, &format!("SADDEX s PX 1 MEMBERS {EXPIRED} {}", numbers("")));
+    write(&mut client, "HSET h left v");
+    write(&mut client, &format!("HSETEX h PX 1 FIELDS {EXPIRED} {}", numbers(" v")));
+    wait_until("they have expired", || client.run("HGET h 0").is_null());
+    for line in ["SRANDMEMBER s", "HRANDFIELD h"] {
+        assert_eq!(client.run(line).text(), "left");
+    }
+    assert_eq!(server.info_number("expired_subkeys"), 2 * EXPIRED as i64);
+}

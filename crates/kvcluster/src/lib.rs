@@ -179,9 +179,8 @@ impl Cluster {
         if let Some(link) = self.view.link_to_confirm_loss() {
             self.bus.beat(&mut self.view, &mut self.out, link, Kind::Ping);
         }
-        if self.view.is_in_group() {
-            self.view.follow_targets(&mut self.out);
-        } else {
+        self.view.follow_targets(&mut self.out);
+        if !self.view.is_in_group() {
             self.slots_are_committed();
         }
         self.transits.forget_ended(&self.view);
@@ -324,8 +323,11 @@ impl Cluster {
         self.view.topology.replicas(self.view.topology.own_key()).filter(|(_, node)| !node.has_failed()).count()
     }
 
-    /// On a replica that has loaded a new data set: its primary announces the disposable slots anew.
+    /// On a replica that has loaded a new data set: its primary announces the disposable and the open slots anew.
     pub fn forget_disposable(&mut self) {
+        if !self.view.is_in_group() {
+            self.transits.clear();
+        }
         self.view.forget_disposable(&mut self.out)
     }
 

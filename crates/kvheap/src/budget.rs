@@ -18,10 +18,14 @@ static MAXMEMORY: AtomicU64 = AtomicU64::new(UNLIMITED);
 static HEADROOM: AtomicU64 = AtomicU64::new(UNLIMITED);
 static STARTUP: AtomicU64 = AtomicU64::new(0);
 static STREAM: AtomicU64 = AtomicU64::new(0);
+/// `maxmemory`, or the bytes that counted against it when it was set, if those were more.
+static OVERDRAFT_BASE: AtomicU64 = AtomicU64::new(UNLIMITED);
 
 /// Sets the process's limits, bytes. Either may be [`UNLIMITED`].
 pub fn set_limits(maxmemory: u64, headroom: u64) {
-    MAXMEMORY.store(maxmemory.min(UNLIMITED), Relaxed);
+    if MAXMEMORY.swap(maxmemory.min(UNLIMITED), Relaxed) != maxmemory {
+        OVERDRAFT_BASE.store(maxmemory.min(UNLIMITED).max(counted()), Relaxed);
+    }
     HEADROOM.store(headroom.min(UNLIMITED), Relaxed);
 }
 
@@ -43,6 +47,11 @@ pub fn note_stream(bytes: u64) {
 /// The bytes that count against `maxmemory`: the data, and as in Redis the empty node.
 pub fn counted() -> u64 {
     Account::Data.bytes() + startup()
+}
+
+/// Whether the data has grown beyond its limit by half of the headroom.
+pub fn is_overdrawn() -> bool {
+    is_limited() && counted() > OVERDRAFT_BASE.load(Relaxed) + headroom() / 2
 }
 
 #[inline]

@@ -68,6 +68,8 @@ pub struct Spec {
     pub fieldset: Option<FieldsetUse>,
     /// The command decodes a value in its arguments. If that is long, another thread runs the command.
     pub decodes_value: bool,
+    /// Whether these arguments can multiply a value's size, for a command that Redis runs on a full node. It may use half of the headroom.
+    pub grows: Option<fn(Args<'_>) -> bool>,
     /// Whether the argument at a position is secret, so that logs and MONITOR must not show it. `None`: no argument is.
     pub is_secret: Option<fn(Args<'_>, usize) -> bool>,
     /// All arguments of the subcommand are secret since [`Change::RedactsUserNames`](crate::Change).
@@ -150,6 +152,7 @@ impl Spec {
         tailing: None,
         fieldset: None,
         decodes_value: false,
+        grows: None,
         is_secret: None,
         names_users: false,
         args: &[],

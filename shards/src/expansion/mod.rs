@@ -2,6 +2,7 @@
 //! takes about as much memory as its arguments and keys. The others ask here:
 //!
 //! - [`Allowance::admit_expansion`], before a value grows by more than the client has sent;
+//! - [`Exec::admit_growth`], for the commands that Redis runs on a full node although they [grow](crate::Spec::grows) a value;
 //! - [`Repeats`], for a reply that can hold the same stored data many times. Only repetitions count, because a limit on the length
 //!   would make a large value unreadable.
 //!
@@ -10,6 +11,7 @@
 #[cfg(test)]
 mod tests;
 
+use crate::command::Args;
 use crate::error::{CommandResult, Error};
 use crate::exec::Exec;
 use crate::reply::Reply;
@@ -51,6 +53,16 @@ impl Exec<'_> {
     #[inline]
     pub(crate) fn limits_expansion(&self) -> bool {
         self.settings().maxmemory > 0 && !self.is_replayed()
+    }
+
+    /// Refuses a command that [grows](crate::Spec::grows) a value, once such commands have used their part of the headroom.
+    #[inline]
+    pub(crate) fn admit_growth(&self, args: Args<'_>) -> CommandResult {
+        let Some(grows) = self.spec.grows else { return Ok(()) };
+        match self.limits_expansion() && !self.settings().makes_room() && grows(args) && budget::is_overdrawn() {
+            true => Err(Error::Text("OOM command not allowed when used memory > 'maxmemory'.")),
+            false => Ok(()),
+        }
     }
 
     #[inline]

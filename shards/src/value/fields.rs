@@ -18,8 +18,6 @@ pub struct Fields<'a> {
     now: i64,
 }
 
-/// Maximum number of random draws to find a field that has not expired.
-const TRIES_MAX: usize = 50;
 /// If fewer than one in this many fields is wanted, they are drawn until enough differ.
 const SPARSE: usize = 3;
 
@@ -80,14 +78,19 @@ impl<'a> Fields<'a> {
         living.map(|(field, value, _)| (field, value))
     }
 
-    /// A field with its value, each with the same chance.
+    /// A field with its value, each with the same chance. It takes as many draws as the hash has fields for each that is left.
     pub fn random(self, random: &mut Random) -> Option<(Item<'a>, Item<'a>)> {
         let Some(timed) = self.timed().filter(|_| self.is_overdue()) else { return self.hash.random(random) };
-        let drawn = (0..TRIES_MAX).filter_map(|_| timed.random(random)).find(|(.., at_ms)| !is_past(*at_ms, self.now));
-        match drawn {
-            Some((field, value, _)) => Some((field, value)),
-            None => self.living(timed).nth(random.below(self.len().max(1) as u64) as usize),
+        if self.is_empty() {
+            return None;
         }
+        let (field, value, _) = std::iter::from_fn(|| timed.random(random)).find(|(.., at_ms)| !is_past(*at_ms, self.now))?;
+        Some((field, value))
+    }
+
+    /// The fields with their values, if listing them once is cheaper than so many calls of [`Fields::random`].
+    pub fn list_for(self, draws: usize) -> Option<Vec<(Item<'a>, Item<'a>)>> {
+        self.timed().filter(|_| self.is_overdue() && draws > self.len()).map(|timed| self.living(timed).collect())
     }
 
     /// Visits `count` distinct fields chosen uniformly at random, or all fields if there are no more than that.

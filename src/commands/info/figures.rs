@@ -1,6 +1,7 @@
 //! The figures behind INFO: what one core knows, and the sum over all of them.
 
 use crate::core::Core;
+use crate::core::client::Special;
 use crate::core::connection::Stall;
 use crate::core::counters::Counters;
 use crate::core::facts::{DatabaseFacts, KeyspaceFacts};
@@ -96,7 +97,7 @@ impl ClientFigures {
     fn of(core: &Core) -> Self {
         let mut figures = ClientFigures::default();
         for (_, connection) in core.connections.clients() {
-            figures.connected += 1;
+            figures.connected += usize::from(!connection.client.special.has(Special::PEER | Special::SURPLUS));
             figures.active += usize::from(core.view.now() - connection.link.last_interaction_ms() < ACTIVE_MS);
             // As in redis-server, clients whose command waits for the end of a pause count as blocked.
             figures.blocked += usize::from(matches!(connection.stall, Stall::Blocked | Stall::Paused));

@@ -140,7 +140,7 @@ pub(crate) fn clients(f: &Figures, text: &mut String) {
     text.push_str("# Clients\r\n");
     lines!(text,
         "connected_clients" => f.clients.connected,
-        "cluster_connections" => f.node.slots.as_ref().map_or(0, |slots| slots.connections.load(Ordering::Relaxed)),
+        "cluster_connections" => f.node.slots.as_ref().map_or(0, |slots| slots.connections.load(Ordering::Relaxed)) + f.node.clients.peers.get() as u64,
         "maxclients" => f.config.maxclients,
         "client_recent_max_input_buffer" => f.clients.input_max,
         "client_recent_max_output_buffer" => f.clients.output_max,

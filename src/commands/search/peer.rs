@@ -56,7 +56,9 @@ fn run(c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
     let of_peers = |question| Ok(Action::Gather(Gather::of_peers(Question::Search(question))));
     match (args.at(1), args.len()) {
         (b"AUTH", 3) if args.at(2).try_into().is_ok_and(|given| is_same(given, c.core.view.node().search.secret())) => {
+            let node = c.core.view.node().clone();
             c.client().log_in(User::peer());
+            node.clients.add_peer(&mut c.client().special);
             r.bulk(b"");
             Ok(Action::Done)
         }

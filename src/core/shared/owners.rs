@@ -2,6 +2,7 @@
 
 use super::Gauge;
 use crate::acl::{self, Users};
+use crate::core::client::Special;
 use crate::core::diagnosis::timeline::Timeline;
 use crate::observe::clock;
 use crate::observe::cpu::CpuTime;
@@ -14,7 +15,7 @@ use kvshard::keyspace::ClientId;
 use std::path::Path;
 use std::path::PathBuf;
 use std::sync::PoisonError;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 use std::time::Duration;
 
@@ -88,11 +89,34 @@ pub(crate) struct Clients {
     pub tracking: Gauge,
     /// Those that are blocked on keys of several shards.
     pub spanning_waiters: Gauge,
+    /// Those with [`Special::SURPLUS`], and with [`Special::PEER`].
+    pub surplus: Gauge,
+    pub peers: Gauge,
+    /// Those whose scripts may link keys, and are under way or about to begin.
+    pub linking_scripts: CachePadded<Gauge>,
+    /// Until when no further one begins, because a command waits for them; by [`Node::steady_ms`](super::Node::steady_ms).
+    pub links_awaited_ms: AtomicI64,
     /// The gatherings under way, during which no connection moves between cores.
     pub gatherings: CachePadded<Gauge>,
 }
 
 impl Clients {
+    /// Takes a connection out of `surplus` and `peers`.
+    pub(crate) fn end_exemption(&self, special: &mut Special) {
+        for (bit, gauge) in [(Special::SURPLUS, &self.surplus), (Special::PEER, &self.peers)] {
+            if special.has(bit) {
+                special.set(bit, false);
+                gauge.remove(1);
+            }
+        }
+    }
+
+    pub(crate) fn add_peer(&self, special: &mut Special) {
+        self.peers.add(1);
+        self.end_exemption(special);
+        special.set(Special::PEER, true);
+    }
+
     /// The number of a new connection, to a client or to another node.
     pub(crate) fn new_id(&self) -> ClientId {
         ClientId(self.last_id.fetch_add(1, Ordering::Relaxed) + 1)

@@ -75,7 +75,8 @@ impl<'a> Needed<'a> {
                 NeededKey { name: name.into(), slot: SlotId::of_key(name), db: is_key(used).then_some(db), may_change }
             }));
             // While a slot moves key by key, a rule's output would be lost if its destination were on the other node.
-            for name in linked(command, args, view.hasher()).iter().filter(|_| may_change) {
+            // The source of an atomic migration sends no command that has an output.
+            for name in linked(command, args, view.hasher()).iter().filter(|_| may_change && !session.imports) {
                 let slot = SlotId::of_key(name);
                 keys.extend((slot == keys[0].slot).then(|| NeededKey {
                     name: name.to_vec().into(),

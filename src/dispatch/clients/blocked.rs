@@ -15,6 +15,7 @@ use crate::core::slot_use::SlotUse;
 use crate::core::time::CoreTime;
 use crate::core::tracking::Caches;
 use crate::core::view::CoreView;
+use crate::dispatch::admission::gate;
 use crate::dispatch::host::add_waiter;
 use crate::dispatch::mesh::Mesh;
 use crate::dispatch::mesh::batch::Origin;
@@ -27,7 +28,7 @@ use kvshard::command::ArgsBuf;
 use kvshard::keyspace::ClientId;
 use kvshard::keyspace::slot::SlotId;
 use kvshard::keyspace::waiters::{TimeoutReply, Wait, Waiter};
-use kvshard::{Args, Change, ShardId};
+use kvshard::{Args, ShardId};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -201,10 +202,8 @@ impl BlockedClients {
         let ready_early = self.begin(index, connection, blocked);
         caches.tell_held(view, connections, index);
         let connection = &connections[index];
-        if view.config().has(Change::BlockedRunsAgain) {
-            // The permission may have been revoked since the command passed the gate.
-            connection.client.guard_wait();
-        }
+        // The permission may have been revoked since the command passed the gate.
+        connection.client.guard_wait(view.config());
         if connection.link.closing.has_begun() {
             connections.close(index, false);
         } else if connection.link.input.has_ended() {
@@ -326,11 +325,18 @@ impl BlockedClients {
             let index = self.next_timed_out(core.view.now())?;
             let blocked = core.connections.get(index).and_then(|connection| connection.client.blocked.as_deref());
             let Some(&Blocked { command, ref waiter, .. }) = blocked.filter(|blocked| blocked.claim()) else { continue };
-            if let Some(args) = command.spec.tailing.and_then(|tailing| (tailing.args_at_timeout)(waiter.as_ref()?.args.args())) {
-                self.unblock(&core.view, &mut core.connections, mesh, index, Some(b""));
-                return Some((index, command, args));
+            let Some(args) = command.spec.tailing.and_then(|tailing| (tailing.args_at_timeout)(waiter.as_ref()?.args.args()))
+            else {
+                self.end_claimed_wait(core, mesh, index, None);
+                continue;
+            };
+            if let Some((denied, _)) = core.connections[index].client.denied_wait(core.view.config()) {
+                let error = gate::deny(&core.view, &mut core.connections, index, command, args.args(), denied);
+                self.end_claimed_wait(core, mesh, index, Some(&error.text()));
+                continue;
             }
-            self.end_claimed_wait(core, mesh, index, None);
+            self.unblock(&core.view, &mut core.connections, mesh, index, Some(b""));
+            return Some((index, command, args));
         }
     }
 

@@ -2,7 +2,7 @@
 
 use crate::core::client::Special;
 use crate::core::client_budget;
-use crate::core::connection::Stall;
+use crate::core::connection::{Connection, Stall};
 use crate::core::connections::Connections;
 use crate::core::counters::Counters;
 use crate::core::io_queue::Io;
@@ -17,6 +17,8 @@ use std::sync::atomic::Ordering;
 
 /// How long a client may take for its TLS handshake, milliseconds.
 const HANDSHAKE_MS_MAX: i64 = 10_000;
+/// How long a connection beyond `maxclients` may take to show that it is another node's.
+const SURPLUS_MS_MAX: i64 = 1000;
 /// Minimum number of connections that one run of the periodic client check visits.
 const CHECKED_MIN: usize = 5;
 
@@ -37,6 +39,7 @@ impl LimitChecks {
             self.checked_to = (self.checked_to + 1) % places;
             let index = ConnectionId(self.checked_to as u32);
             if connections.get(index).is_some() {
+                check_surplus(view, connections, counters, index);
                 check_idle(view, connections, index);
                 connections.check_output(view, counters, index);
             }
@@ -91,6 +94,13 @@ pub(crate) fn limit_client(view: &CoreView, connections: &mut Connections, count
         client_budget::evict(view, connections, counters, index);
     }
     is_too_large
+}
+
+fn check_surplus(view: &CoreView, connections: &mut Connections, counters: &mut Counters, index: ConnectionId) {
+    let Connection { client, link, .. } = &connections[index];
+    if client.special.has(Special::SURPLUS) && !link.is_handshaking() && view.now() - link.socket.created_ms() > SURPLUS_MS_MAX {
+        super::admit_surplus(view, connections, counters, index);
+    }
 }
 
 fn check_idle(view: &CoreView, connections: &mut Connections, index: ConnectionId) {

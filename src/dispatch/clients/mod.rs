@@ -37,6 +37,7 @@ pub(crate) fn hand_over(
     to: ShardId,
     adopted: Adopted,
 ) {
+    view.node().clients.surplus.add(usize::from(adopted.is_surplus && view.slots().is_some()));
     view.node().per_core[to].connections.fetch_add(1, Ordering::Relaxed);
     view.node().per_core[to].expect_subscribers(view.now());
     if to == view.id() {
@@ -55,7 +56,9 @@ pub(crate) fn adopt(view: &CoreView, connections: &mut Connections, counters: &m
     connection.client.log_out(view.users());
     let is_denied =
         view.config().protected_mode && view.users().default_user().needs_no_password && !connection.link.socket.is_local();
-    let refusal = is_surplus.then_some(TOO_MANY_CLIENTS).or(is_denied.then_some(DENIED));
+    let may_be_peer = is_surplus && view.slots().is_some();
+    connection.client.special.set(Special::SURPLUS, may_be_peer);
+    let refusal = (is_surplus && !may_be_peer).then_some(TOO_MANY_CLIENTS).or(is_denied.then_some(DENIED));
     let has_tls = tls.is_some();
     connection.client.session.reach.has_tls = has_tls;
     connection.link.tls = tls.map(|session| Box::new(Tls { session, waiting: Vec::new(), is_at_end: false, refusal }));
@@ -84,6 +87,24 @@ pub(crate) fn adopt_monitor(
     let local = local.to_string();
     let adopted = Adopted { id, fd, peer, local, is_unix: false, is_direct: false, tls: None, is_surplus: false };
     hand_over(view, connections, counters, mesh, view.id(), adopted);
+}
+
+/// A connection that came beyond `maxclients` is a client's. It stays only if there is room by now.
+pub(crate) fn admit_surplus(
+    view: &CoreView,
+    connections: &mut Connections,
+    counters: &mut Counters,
+    index: ConnectionId,
+) -> bool {
+    let has_room = view.node().connections() < view.config().maxclients_for(|| None) as usize;
+    if has_room {
+        view.node().clients.end_exemption(&mut connections[index].client.special);
+        counters.connections_received += 1;
+    } else if !connections[index].link.closing.has_begun() {
+        counters.rejected_connections += 1;
+        reject(connections, index, TOO_MANY_CLIENTS);
+    }
+    has_room
 }
 
 fn reject(connections: &mut Connections, index: ConnectionId, error: &str) {
@@ -154,6 +175,7 @@ pub(crate) fn connection_ended(core: &mut Core, mesh: &mut Mesh, blocked: &mut B
     let generation = connection.generation;
     let is_loader = connection.client.special.has(Special::LOADER);
     let imports = connection.client.session.imports;
+    core.view.node().clients.end_exemption(&mut connection.client.special);
     let watched = connection.client.transaction.take().map(|transaction| transaction.watched).unwrap_or_default();
     if let Some(blocked) = &connection.client.blocked {
         blocked.claimed.store(true, Ordering::Release);

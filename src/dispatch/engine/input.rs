@@ -374,6 +374,13 @@ impl Engine {
         args: Args<'_>,
         key: Option<KeyHint>,
     ) -> Option<bool> {
+        let core = &mut self.host.core;
+        if core.connections[index].client.special.has(Special::SURPLUS)
+            && command.spec.name != crate::exchange::search::PEER
+            && !crate::dispatch::clients::admit_surplus(&core.view, &mut core.connections, &mut core.counters, index)
+        {
+            return Some(true);
+        }
         let verdict = self.check_gate(index, command, args, key);
         let core = &mut self.host.core;
         let refusal = match verdict {

@@ -46,8 +46,18 @@ impl Engine {
             return false;
         }
         self.host.core.connections[index].forget_answered();
+        let core = &mut self.host.core;
+        if self.announcements.awaits_own_script(&core.view, &core.connections[index]) {
+            core.connections.stall(index, WaitsFor::Replies);
+            return false;
+        }
         if command.is_script() {
             return self.start_script(index, command, args, key, uses);
+        }
+        let may_link = command.flags().has(Flags::RUNS_QUEUE)
+            && self.scripts.queue_may_link(&core.view, &mut core.store, &core.connections[index].client);
+        if may_link && !self.is_fenced(index) {
+            return false;
         }
         let core = &mut self.host.core;
         if (command.spec.linking.is_some() || command.flags().has(Flags::RUNS_QUEUE))
@@ -61,6 +71,9 @@ impl Engine {
         if let Route::Wait(what) = route {
             self.host.core.connections.stall(index, what);
             return false;
+        }
+        if may_link {
+            self.announcements.script_begins(connection.client.id());
         }
         let before = connection.client.last_command.replace(command);
         if key.is_none() {
@@ -102,11 +115,19 @@ impl Engine {
         uses: &mut Vec<KeyUse>,
     ) -> bool {
         let call = self.scripts.look_up(&self.host.core.view, &mut self.host.core.store, command, args);
+        let view = &self.host.core.view;
+        let may_link = call.as_ref().is_ok_and(|call| call.may_link(view, args));
+        if may_link && !self.is_fenced(index) {
+            return false;
+        }
         let route = call.as_ref().map_or(Route::Local, |call| self.router(index).route_script(command, args, call, uses));
         let connection = &mut self.host.core.connections[index];
         if let Route::Wait(what) = route {
             self.host.core.connections.stall(index, what);
             return false;
+        }
+        if may_link {
+            self.announcements.script_begins(connection.client.id());
         }
         connection.client.last_command = Some(command);
         if key.is_none() {
@@ -128,6 +149,15 @@ impl Engine {
             self.scripts.cache.recycle(reply);
         }
         true
+    }
+
+    /// Whether a script that may link keys can be routed. Otherwise its connection waits.
+    #[cold]
+    fn is_fenced(&mut self, index: ConnectionId) -> bool {
+        let core = &mut self.host.core;
+        let Some(what) = self.announcements.fence(&core.view, &core.connections[index]) else { return true };
+        core.connections.stall(index, what);
+        false
     }
 
     /// Runs a script on this core's shard, which is in place with the declared keys. `None`: the reply comes later.

@@ -82,6 +82,7 @@ impl Engine {
         if self.announcements.has_unposted() && !self.host.mesh.has_outgoing() && !has_groups() {
             self.announcements.note_posted(&self.host.core.view);
         }
+        self.announcements.lift_fences(&self.host.core.view, &self.host.core.connections);
     }
 
     /// Starts the saves that were requested on this core.

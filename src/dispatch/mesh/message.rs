@@ -175,7 +175,7 @@ pub(crate) struct Adopted {
     /// See [`Placement::is_direct`](crate::core::link::Placement::is_direct).
     pub is_direct: bool,
     pub tls: Option<Box<crate::tls::Session>>,
-    /// The client is beyond `maxclients`. It is told so after its handshake.
+    /// The client is beyond `maxclients`. It is told so after its handshake; in a cluster, at its first command.
     pub is_surplus: bool,
 }
 

@@ -162,6 +162,11 @@ impl ScriptRunner {
         if let Run::Node(_) = command.run {
             return self.run_node_command(host, space, running, command);
         }
+        if command.spec.linking.is_some()
+            && !keys::announce(command, args, host.core.view.settings(), host.core.view.hasher()).is_empty()
+        {
+            program.reach().note_link();
+        }
         // A command with links runs only where the script has all keys.
         let session = Session { known_links: KnownLinks::All, ..rules.session };
         let began = host.core.view.time.stamp();

@@ -22,6 +22,7 @@ mod users;
 
 use super::publish;
 use crate::acl::User;
+use crate::core::client::Client;
 use crate::core::command::Continuation;
 use crate::core::connections::Connections;
 use crate::core::counters::{Counters, Ending};
@@ -192,6 +193,14 @@ impl ScriptRunner {
     ) -> Result<ScriptCall, Error> {
         let Run::Script(definition) = command.run else { unreachable!("only commands that run scripts come here") };
         (definition.run)(view.node(), &mut store.random, &mut self.cache, args)
+    }
+
+    /// Whether EXEC would run a script that may link keys.
+    pub(crate) fn queue_may_link(&mut self, view: &CoreView, store: &mut Store, client: &Client) -> bool {
+        let queue = client.transaction.iter().flat_map(|transaction| &transaction.queue);
+        queue.filter(|(command, _)| command.is_script()).any(|(command, args)| {
+            self.look_up(view, store, command, args.args()).is_ok_and(|call| call.may_link(view, args.args()))
+        })
     }
 
     /// Runs a script on this core's shard, which is in place with the declared keys.

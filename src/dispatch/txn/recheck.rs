@@ -26,7 +26,7 @@ use crate::dispatch::script::ScriptRunner;
 use crate::exchange::phase::Phase;
 use kvcluster::slot_map::NOT_YET;
 use kvshard::keyspace::Value;
-use kvshard::{Change, Error, Reply};
+use kvshard::{Error, Reply};
 
 /// The result of rechecking commands that have waited.
 #[derive(Debug, PartialEq)]
@@ -59,8 +59,7 @@ impl Transactions {
         let Caller { index, session, .. } = body.caller;
         if matches!(body.form, Form::Retry(_)) {
             // Of the node's states, only a pause or a load keeps a blocked client from being served.
-            return match core.connections[index].client.denied_wait().filter(|_| core.view.config().has(Change::BlockedRunsAgain))
-            {
+            return match core.connections[index].client.denied_wait(core.view.config()) {
                 _ if is_paused => Recheck::Paused,
                 Some((denied, waiter)) => {
                     let waiter = waiter.clone();

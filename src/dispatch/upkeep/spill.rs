@@ -200,7 +200,7 @@ impl Spiller {
         let up_to_bytes = match memory::counted() {
             _ if !is_resting => 0,
             // A load or a replica may grow far beyond the limit, and must not wait for a revolution at every margin.
-            used if used > limit + margin_of(limit) => u64::MAX,
+            used if used > limit + margin_of(limit) && (view.is_loading() || view.ignores_maxmemory()) => u64::MAX,
             used => used + margin_of(limit),
         };
         tiering.set_rest(view.id(), up_to_bytes);

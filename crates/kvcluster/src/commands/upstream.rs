@@ -1,6 +1,6 @@
 //! The CLUSTER commands that a replica finds in the stream of a Valkey primary, or of a kvcore primary.
 //!
-//! Valkey tells its replicas which slots are moving, so that a migration survives a failover. The replica only notes this, and acts
+//! Both tell their replicas which slots are moving, so that a migration survives a failover. The replica only notes this, and acts
 //! on it when it takes over. Until then only claims with epochs decide who owns a slot, since the stream may be ahead of the bus or far
 //! behind.
 //!
@@ -11,10 +11,12 @@ use crate::node::NodeId;
 use crate::requests::{Question, epoch_named, ranges_named, slot};
 use crate::slots::SlotSet;
 use kvmachine::Level;
+use kvshard::keyspace::slot::SlotId;
 use kvshard::{Error, Reply};
+use std::collections::BTreeMap;
 
 impl Cluster {
-    /// SETSLOT, which the primary runs itself once its replicas have acknowledged it.
+    /// The primary's SETSLOT. Valkey sends it before it runs it, and kvcore afterwards.
     pub fn note_set_slot(&mut self, question: &Question<'_>, r: &mut Reply<'_>) -> Result<(), Error> {
         let args = question.args;
         let slot = slot(question.args.at(2))?;
@@ -57,6 +59,19 @@ impl Cluster {
     pub fn disposable(&self) -> SlotSet {
         let leaving = self.exports.running().into_iter().flat_map(|job| job.slots.iter());
         self.imports.arriving().chain(leaving).chain(self.view.abandoned().iter()).chain(self.view.dropped().iter()).collect()
+    }
+
+    /// The slots that move key by key, each with the last two words of the SETSLOT that has opened it.
+    pub fn open_slots(&self) -> BTreeMap<SlotId, (&'static str, NodeId)> {
+        let topology = &self.view.topology;
+        let arriving: SlotSet = self.imports.arriving().collect();
+        let leaving = topology.migrating.iter().map(|(slot, to)| (*slot, ("MIGRATING", topology.get(*to).id)));
+        let importing = topology.importing.iter().filter(|(slot, _)| !arriving.contains(**slot));
+        importing.map(|(slot, from)| (*slot, ("IMPORTING", topology.get(*from).id))).chain(leaving).collect()
+    }
+
+    pub fn owner_id(&self, slot: SlotId) -> Option<NodeId> {
+        self.view.topology.owner(slot).map(|owner| self.view.topology.get(owner).id)
     }
 
     /// This node's config epoch and slots. After an import they go into the stream ahead of any write to the new slots: if the

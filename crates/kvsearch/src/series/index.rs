@@ -1,11 +1,11 @@
 //! The series of one home by their labels. The first query of a database scans it, and its index then follows the feed. So a node
-//! that nobody asks by label pays nothing.
+//! that nobody asks by label pays nothing. The index counts as data; while there is no room for it, queries scan the keys.
 
 use super::filter::{LabelFilter, term};
 use crate::budget::Budget;
 use crate::index::Names;
 use crate::unread::Unread;
-use kvheap::Account;
+use kvheap::{Account, budget};
 use kvshard::keyspace::Value;
 use kvshard::keyspace::feed::{FeedEvent, Follower};
 use kvshard::table::Cursor;
@@ -24,6 +24,13 @@ pub(crate) struct LabelIndexes {
     by_db: BTreeMap<usize, LabelIndex>,
     /// Those of flushed databases, still to be freed.
     dropped: Vec<LabelIndex>,
+    /// Free bytes below which no index is begun, as one has not fitted into half of them.
+    room_min: u64,
+}
+
+pub(super) enum Opened<'a> {
+    Index(&'a LabelIndex),
+    NoRoom,
 }
 
 #[derive(Default)]
@@ -35,6 +42,8 @@ pub(super) struct LabelIndex {
     /// `None` once the database is scanned.
     cursor: Option<Cursor>,
     unread: Unread,
+    /// The node's free bytes when the scan began.
+    room: u64,
 }
 
 /// The series with one term. Most terms, such as the name of a host, have one.
@@ -82,10 +91,14 @@ impl LabelIndexes {
     }
 
     /// `None`: the budget is spent before the index is complete, or there is no such database.
-    pub(super) fn open(&mut self, shard: &Shard, home: ShardId, db: usize, now: i64, budget: &mut Budget) -> Option<&LabelIndex> {
+    pub(super) fn open(&mut self, shard: &Shard, home: ShardId, db: usize, now: i64, budget: &mut Budget) -> Option<Opened<'_>> {
         let _account = Account::Data.enter();
         let keys = shard.dbs().get(db)?;
-        let index = self.by_db.entry(db).or_insert_with(|| LabelIndex { cursor: Some(Cursor::START), ..LabelIndex::default() });
+        if self.by_db.get(&db).is_none_or(|index| index.cursor.is_some()) && !self.may_grow(shard, db) {
+            return Some(Opened::NoRoom);
+        }
+        let new = || LabelIndex { cursor: Some(Cursor::START), room: budget::room(Account::Data), ..LabelIndex::default() };
+        let index = self.by_db.entry(db).or_insert_with(new);
         loop {
             while let Some((key, entry)) = index.unread.next(shard, db, now, budget) {
                 budget.spend(entry.map_or(KEY_NANOS, |(value, _)| index.write(&key, value)));
@@ -93,10 +106,25 @@ impl LabelIndexes {
             if budget.is_spent() {
                 return None;
             }
-            let Some(cursor) = index.cursor else { return Some(index) };
+            let Some(cursor) = index.cursor else { return Some(Opened::Index(index)) };
             budget.spend(KEY_NANOS);
             index.cursor = keys.scan_home(home, cursor, 32, &mut |entry| budget.spend(index.write(entry.key(), entry.value())));
         }
+    }
+
+    /// Whether an unfinished index may grow. Where eviction makes room, it waits for a later query. Otherwise it is dropped before
+    /// it makes writes fail.
+    fn may_grow(&mut self, shard: &Shard, db: usize) -> bool {
+        if shard.settings.makes_room() || !budget::is_limited() {
+            return !budget::is_overdrawn();
+        }
+        let needed = if self.by_db.contains_key(&db) { 0 } else { self.room_min };
+        let has_room = budget::room(Account::Data) > needed.max(budget::headroom() / 8);
+        if !has_room && let Some(index) = self.by_db.remove(&db) {
+            self.room_min = index.room.saturating_mul(2);
+            self.dropped.push(index);
+        }
+        has_room
     }
 }
 

@@ -1,17 +1,22 @@
 //! The work on the shards. Each series is read as it was at one instant.
 
 use super::SeriesJob;
+use super::index::Opened;
 use super::query::Selection;
 use crate::command::{Slice, Task};
+use kvshard::keyspace::Value;
 use kvshard::keyspace::slot::SlotId;
+use kvshard::table::Cursor;
 use kvshard::types::time_series::replies::write_row;
 use kvshard::types::time_series::{Labels, RangeScan, Sample, Series};
 use kvshard::{Error, Shard};
-use std::collections::BTreeMap;
-use std::iter::Peekable;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 const SERIES_NANOS: usize = 400;
+/// Candidates that are listed at once, and the cost of each.
+const LISTED_KEYS: usize = 64;
+const KEY_NANOS: usize = 60;
 const SAMPLE_NANOS: usize = 10;
 const ROW_NANOS: usize = 60;
 
@@ -32,35 +37,80 @@ pub(super) type OpenBuckets = BTreeMap<Box<[u8]>, Sample>;
 /// The series of a home that pass the filter.
 struct Passing {
     job: Arc<SeriesJob>,
-    candidates: Option<Peekable<roaring::bitmap::IntoIter>>,
+    /// `None`: none is listed yet.
+    source: Option<Source>,
+    listed: VecDeque<Box<[u8]>>,
+}
+
+/// The candidates that are not listed yet.
+enum Source {
+    Index(Box<roaring::bitmap::IntoIter>),
+    Scan(Option<Cursor>),
 }
 
 impl Passing {
-    /// `None` at the end, and when the budget is spent.
-    fn next<'s>(&mut self, slice: &mut Slice<'s>) -> Option<(Box<[u8]>, &'s Series)> {
+    fn new(job: &Arc<SeriesJob>) -> Passing {
+        Passing { job: job.clone(), source: None, listed: VecDeque::new() }
+    }
+
+    /// Lists further candidates, perhaps none. `None` at the end, and when the budget is spent.
+    fn list(&mut self, slice: &mut Slice<'_>) -> Option<()> {
         let SeriesJob { query, db, share, .. } = &*self.job;
         let home = slice.indexes.home();
-        let index = slice.indexes.labels().open(slice.shard, home, *db, slice.now, &mut slice.budget)?;
-        let candidates = self.candidates.get_or_insert_with(|| index.candidates(&query.filter).into_iter().peekable());
-        while !slice.budget.is_spent() {
-            slice.budget.spend(SERIES_NANOS);
-            slice.budget.spend_on_reads(slice.shard);
-            let key = index.key(*candidates.peek()?).filter(|key| share.as_ref().is_none_or(|share| share.has(key)));
-            if key.is_some_and(|key| !slice.shard.is_at_hand(*db, key, slice.now)) {
-                slice.budget.await_reads(slice.shard, *db, slice.now, candidates.clone().skip(1).filter_map(|id| index.key(id)));
-                break;
+        let mut add = |key: &[u8]| self.listed.extend(share.as_ref().is_none_or(|share| share.has(key)).then(|| key.into()));
+        let mut listed = 0;
+        if let Some(Source::Scan(cursor)) = &mut self.source {
+            *cursor = slice.shard.dbs().get(*db)?.scan_home(home, (*cursor)?, LISTED_KEYS, &mut |entry| {
+                listed += 1;
+                if is_series(entry.value()) {
+                    add(entry.key());
+                }
+            });
+        } else if let Opened::Index(index) = slice.indexes.labels().open(slice.shard, home, *db, slice.now, &mut slice.budget)? {
+            let all = || Source::Index(Box::new(index.candidates(&query.filter).into_iter()));
+            let Source::Index(ids) = self.source.get_or_insert_with(all) else { unreachable!("a scan goes on as one") };
+            for id in ids.take(LISTED_KEYS) {
+                listed += 1;
+                if let Some(key) = index.key(id) {
+                    add(key);
+                }
             }
-            candidates.next();
-            let Some((key, series)) = key.and_then(|key| Some((key, series_at(slice.shard, *db, key, slice.now)?))) else {
+            (listed > 0).then_some(())?;
+        } else {
+            // An index that was in use is gone only after a flush.
+            self.source = Some(Source::Scan(self.source.is_none().then_some(Cursor::START)));
+        }
+        slice.budget.spend((1 + listed) * KEY_NANOS);
+        Some(())
+    }
+
+    /// `None` at the end, and when the budget is spent.
+    fn next<'s>(&mut self, slice: &mut Slice<'s>) -> Option<(Box<[u8]>, &'s Series)> {
+        while !slice.budget.is_spent() {
+            let SeriesJob { query, db, .. } = &*self.job;
+            let Some(key) = self.listed.front() else {
+                self.list(slice)?;
                 continue;
             };
+            slice.budget.spend(SERIES_NANOS);
+            slice.budget.spend_on_reads(slice.shard);
+            if !slice.shard.is_at_hand(*db, key, slice.now) {
+                slice.budget.await_reads(slice.shard, *db, slice.now, self.listed.iter().skip(1).map(|key| &**key));
+                break;
+            }
+            let key = self.listed.pop_front()?;
+            let Some(series) = series_at(slice.shard, *db, &key, slice.now) else { continue };
             slice.budget.spend(query.filter.len() * series.labels().as_bytes().len());
-            if query.filter.passes(series.labels()) {
-                return Some((key.into(), series));
+            if !series.labels().as_bytes().is_empty() && query.filter.passes(series.labels()) {
+                return Some((key, series));
             }
         }
         None
     }
+}
+
+fn is_series(value: Value<'_>) -> bool {
+    matches!(value, Value::Stored(stored) if stored.type_name() == Series::TYPE_NAME) || Series::of(value).is_some()
 }
 
 fn series_at<'s>(shard: &'s Shard, db: usize, key: &[u8], now: i64) -> Option<&'s Series> {
@@ -75,7 +125,7 @@ pub(super) struct ListSources {
 
 impl ListSources {
     pub(super) fn new(job: &Arc<SeriesJob>, homes: usize) -> Self {
-        ListSources { passing: Passing { job: job.clone(), candidates: None }, by_home: vec![Vec::new(); homes] }
+        ListSources { passing: Passing::new(job), by_home: vec![Vec::new(); homes] }
     }
 }
 
@@ -123,7 +173,7 @@ pub(super) struct ReadSeries {
 
 impl ReadSeries {
     pub(super) fn new(job: &Arc<SeriesJob>, open: &Arc<[OpenBuckets]>) -> Self {
-        ReadSeries { passing: Passing { job: job.clone(), candidates: None }, open: open.clone(), scan: None, found: Vec::new() }
+        ReadSeries { passing: Passing::new(job), open: open.clone(), scan: None, found: Vec::new() }
     }
 
     /// Returns whether there was another series.

@@ -360,7 +360,7 @@ fn sort(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
         if plan.store.is_some() && plan.alpha && plan.by.is_some() && matches!(value, Value::Set(_)) {
             elements = elements.in_fixed_order();
         }
-        if is_small {
+        if is_small && !kvheap::budget::is_overdrawn() {
             enlarge(x, &key);
         }
     }

@@ -47,7 +47,7 @@ fn hrandfield(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult
     let key = x.key(a.at(1));
     let mut hash = x.hash(&key)?;
     if hash.is_some_and(Fields::is_overdue) {
-        x.expire_all_fields(&key);
+        x.expire_before_draw(&key);
         hash = x.hash(&key)?;
     }
     let Some((draws, with_values)) = wanted else {
@@ -82,8 +82,15 @@ fn hrandfield(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult
         Draws::Different(_) if count == hash.len() => hash.for_each(&mut |field, value| write(r, field, value)),
         Draws::Different(_) => hash.sample(count, &mut random, &mut |field, value| write(r, field, value)),
         Draws::Repeated(_) => {
+            let listed = hash.list_for(count);
             for _ in 0..count {
-                hash.random(&mut random).into_iter().for_each(|(field, value)| write(r, field, value));
+                let drawn = match &listed {
+                    Some(listed) => Some(listed[random.below(listed.len() as u64) as usize]),
+                    None => hash.random(&mut random),
+                };
+                if let Some((field, value)) = drawn {
+                    write(r, field, value);
+                }
                 repeats.note((), r)?;
                 if r.is_dropped() {
                     break;

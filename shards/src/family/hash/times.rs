@@ -25,6 +25,7 @@ const SETTING: Spec = Spec {
     flags: Flags::WRITE.with(Flags::FAST),
     acl: AclCategory::HASH,
     keys: &[KeySpec::one(1, KeyAccess::RW.with(KeyAccess::UPDATE))],
+    grows: Some(|_| true),
     ..Spec::DEFAULT
 };
 
@@ -154,6 +155,7 @@ pub(crate) static HPERSIST: ShardCommand = Command {
         name: "hpersist",
         summary: "Makes fields of a hash stay that would expire.",
         arity: -5,
+        grows: None,
         args: &[Arg::new("key", ArgKind::Key(0)), FIELDS],
         before_image: Some(|before, a| before.fields(a.from(4).iter())),
         ..SETTING

@@ -20,6 +20,7 @@ use crate::value::subkeys::OF_HASHES;
 pub(crate) static HGETEX: ShardCommand = Command {
     spec: Spec {
         name: "hgetex",
+        grows: Some(|a| !a.is(2, "fields") && !a.is(2, "persist")),
         group: Group::Hash,
         since: "8.0.0",
         summary: "Reads fields of a hash and sets or removes the times at which they expire.",

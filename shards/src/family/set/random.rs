@@ -88,7 +88,7 @@ fn pop_one(x: &mut Exec<'_>, key: &Key<'_>, r: &mut Reply<'_>) -> CommandResult 
 /// Removes `count` members, or one, of a set in which some expire.
 #[cold]
 fn pop_timed(x: &mut Exec<'_>, key: &Key<'_>, count: Option<usize>, r: &mut Reply<'_>) -> CommandResult {
-    x.expire_all_fields(key);
+    x.expire_before_draw(key);
     let mut random = Random::new(x.shard.random.next());
     let mut popped = Vec::new();
     let now = x.fields_now();
@@ -189,7 +189,7 @@ fn srandmember(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResul
     let now = x.fields_now();
     let mut set = x.set(&key)?;
     if set.is_some_and(LiveSet::is_overdue) {
-        x.expire_all_fields(&key);
+        x.expire_before_draw(&key);
         set = match x.looked_up(&key) {
             Some(Value::Set(set)) => Some(LiveSet::new(set, now)).filter(|set| !set.is_empty()),
             _ => None,
@@ -208,8 +208,15 @@ fn srandmember(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResul
         Some(Draws::Repeated(count)) => {
             check_draws(count as u64, r)?;
             r.array(count);
+            let listed = set.list_for(count);
             for _ in 0..count {
-                set.random(&mut random).into_iter().for_each(|member| bulk_item(r, member));
+                let drawn = match &listed {
+                    Some(listed) => Some(listed[random.below(listed.len() as u64) as usize]),
+                    None => set.random(&mut random),
+                };
+                if let Some(member) = drawn {
+                    bulk_item(r, member);
+                }
                 repeats.note((), r)?;
                 if r.is_dropped() {
                     break;

@@ -24,6 +24,7 @@ const SETTING: Spec = Spec {
     flags: Flags::WRITE.with(Flags::FAST),
     acl: AclCategory::SET,
     keys: &[KeySpec::one(1, KeyAccess::RW.with(KeyAccess::UPDATE))],
+    grows: Some(|_| true),
     ..Spec::DEFAULT
 };
 
@@ -151,6 +152,7 @@ pub(crate) static SPERSIST: ShardCommand = Command {
         name: "spersist",
         summary: "Makes members of a set stay that would expire.",
         arity: -5,
+        grows: None,
         args: &[Arg::new("key", ArgKind::Key(0)), MEMBERS],
         before_image: Some(|before, a| before.members(a.from(4))),
         ..SETTING

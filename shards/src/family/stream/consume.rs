@@ -104,6 +104,8 @@ fn consumer_of(group: &mut Group, name: &[u8], now: i64) -> (ConsumerId, bool) {
 pub(crate) static XREADGROUP: ShardCommand = Command {
     spec: Spec {
         name: "xreadgroup",
+        // Pending entries can still be read, and so acknowledged.
+        grows: Some(|a| a.iter().any(|word| word == b">") && !(4..a.len()).any(|at| a.is(at, "noack"))),
         summary: "Delivers new entries to a consumer of a group, waiting for some if there are none; or shows those that it has.",
         complexity: "O(N) for N entries in the reply, with CLAIM O(P) for P pending ones; XADD takes O(M) for M clients that wait",
         arity: -7,

@@ -108,6 +108,7 @@ const OF_PRODUCERS: Spec = Spec {
 pub(crate) static XCFGSET: ShardCommand = Command {
     spec: Spec {
         name: "xcfgset",
+        grows: Some(|_| true),
         since: "8.6.0",
         summary: "Sets how long, and how many, messages of producers a stream remembers.",
         arity: -2,

@@ -1,7 +1,11 @@
 //! Buckets of time, and the aggregation of the samples in one. The sums have Redis's order and form, and so its last digits.
+//! Only a variance that these sums would lose to cancellation is computed otherwise.
 
 use super::samples::Sample;
 use crate::series_settings::Aggregator;
+
+/// The sums of the values give a variance down to this part of the squared mean with about ten right digits.
+const RELATIVE_VARIANCE_MIN: f64 = 1e-6;
 
 #[derive(Clone, Copy)]
 pub(super) struct Buckets {
@@ -43,12 +47,19 @@ pub(super) enum Partial {
         count: f64,
         has_overflowed: bool,
     },
-    Moments {
-        sum: f64,
-        squares: f64,
-        count: u64,
-    },
+    Moments(Moments),
     Area(Area),
+}
+
+#[derive(Clone, Copy, Default)]
+pub(super) struct Moments {
+    pub sum: f64,
+    pub squares: f64,
+    pub count: u64,
+    /// The same sums for the distances from the first value. Files do not have them.
+    origin: f64,
+    shifted_sum: f64,
+    shifted_squares: f64,
 }
 
 /// The integral of the line through the samples.
@@ -69,7 +80,7 @@ impl Accumulator {
             Min | Max | Range => Partial::Extremes { min: f64::MAX, max: f64::MIN },
             Sum | Count | CountNan | CountAll | First | Last => Partial::Single(0.0),
             Avg => Partial::Mean { total: 0.0, count: 0.0, has_overflowed: false },
-            StdP | StdS | VarP | VarS => Partial::Moments { sum: 0.0, squares: 0.0, count: 0 },
+            StdP | StdS | VarP | VarS => Partial::Moments(Moments::default()),
             Twa => Partial::Area(Area::default()),
         };
         Accumulator { aggregator, has_samples: false, state }
@@ -129,11 +140,7 @@ impl Accumulator {
                     *total = *total * (earlier / *count) + value / *count;
                 }
             }
-            (Partial::Moments { sum, squares, count }, _) => {
-                (*sum, *squares, *count) = values.fold((*sum, *squares, *count), |(sum, squares, count), value| {
-                    (sum + value, squares + value * value, count.wrapping_add(1))
-                });
-            }
+            (Partial::Moments(moments), _) => *moments = values.fold(*moments, Moments::with),
             (Partial::Area(area), _) => numbers.for_each(|sample| area.add(sample)),
         }
     }
@@ -157,17 +164,53 @@ impl Accumulator {
             (&Partial::Extremes { min, max }, _) => max - min,
             (&Partial::Single(value), _) | (&Partial::Mean { total: value, has_overflowed: true, .. }, _) => value,
             (&Partial::Mean { total, count, .. }, _) => total / count,
-            (&Partial::Moments { count: ..=1, .. }, _) => 0.0,
-            (&Partial::Moments { sum, squares, count }, which) => {
-                let count = count as f64;
-                let population =
-                    ((squares - 2.0 * sum * sum / count + (sum / count).powi(2) * count) / count).clamp(0.0, f64::INFINITY);
+            (&Partial::Moments(Moments { count: ..=1, .. }), _) => 0.0,
+            (&Partial::Moments(moments), which) => {
+                let count = moments.count as f64;
+                let population = moments.variance();
                 let variance = if matches!(which, StdS | VarS) { population * count / (count - 1.0) } else { population };
                 if matches!(which, StdP | StdS) { variance.sqrt() } else { variance }
             }
             (Partial::Area(area), _) if area.from >= area.to => area.previous.map_or(f64::NAN, |only| only.value),
             (Partial::Area(area), _) => area.sum / (area.to - area.from) as f64,
         })
+    }
+}
+
+impl Moments {
+    pub(super) fn of_sums(sum: f64, squares: f64, count: u64) -> Moments {
+        Moments { sum, squares, count, origin: 0.0, shifted_sum: sum, shifted_squares: squares }
+    }
+
+    #[inline]
+    fn with(self, value: f64) -> Moments {
+        let origin = if self.count == 0 { value } else { self.origin };
+        let distance = value - origin;
+        Moments {
+            sum: self.sum + value,
+            squares: self.squares + value * value,
+            count: self.count.wrapping_add(1),
+            origin,
+            shifted_sum: self.shifted_sum + distance,
+            shifted_squares: self.shifted_squares + distance * distance,
+        }
+    }
+
+    /// Whether the values lie so close together that only the shifted sums have their variance.
+    pub(super) fn cancels(self) -> bool {
+        self.variance_of(self.sum, self.squares) < RELATIVE_VARIANCE_MIN * (self.sum / self.count as f64).powi(2)
+    }
+
+    fn variance(self) -> f64 {
+        match self.cancels() {
+            true => self.variance_of(self.shifted_sum, self.shifted_squares),
+            false => self.variance_of(self.sum, self.squares),
+        }
+    }
+
+    fn variance_of(self, sum: f64, squares: f64) -> f64 {
+        let count = self.count as f64;
+        ((squares - 2.0 * sum * sum / count + (sum / count).powi(2) * count) / count).clamp(0.0, f64::INFINITY)
     }
 }
 

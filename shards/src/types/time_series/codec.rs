@@ -153,7 +153,8 @@ impl DataType for Series {
 
     fn digest(&self, digest: &mut dyn Digest) {
         self.labels.iter().flatten().chain(self.partners().map(|partner| &*partner.key)).for_each(|text| digest.mix(text));
-        for sample in SampleReader::of_all(&self.samples).iter_from(0).chain(self.rules.iter().filter_map(Rule::open_bucket)) {
+        let open = self.rules.iter().filter_map(|rule| rule.open_bucket(&self.samples));
+        for sample in SampleReader::of_all(&self.samples).iter_from(0).chain(open) {
             digest.mix([sample.time, sample.value.to_bits()].map(u64::to_le_bytes).as_flattened());
         }
     }

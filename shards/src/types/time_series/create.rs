@@ -4,7 +4,7 @@
 use super::aggregate::Buckets;
 use super::editor::{Editor, UNKNOWN_RULE};
 use super::linking::CREATERULE;
-use super::syntax::{definition, refusal};
+use super::syntax::{Keywords, refusal};
 use super::value::Series;
 use super::{IDENTITY, Labels, WRITING};
 use crate::command::{AclCategory, Arg, ArgFlags, ArgKind, Args, Command, Linking, Spec};
@@ -55,7 +55,7 @@ pub(super) static CREATE: ShardCommand = Command {
 fn create(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     let key = x.key(a.at(1));
     let mut options = x.settings().series.options;
-    let labels = definition(x.spec.name, a.from(2), &mut options)?.unwrap_or_default();
+    let labels = Keywords::of(x, a.from(2)).definition(x.spec.name, &mut options)?.unwrap_or_default();
     if x.exists(&key) {
         return Err(refusal("key already exists"));
     }
@@ -78,13 +78,18 @@ pub(super) static ALTER: ShardCommand = Command {
 
 fn alter(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     let key = x.key(a.at(1));
+    let keywords = Keywords::of(x, a.from(2));
     let mut editor = Editor::new(x);
     let series = editor.series(&key);
     let mut options = series.as_ref().map(|series| series.options).unwrap_or_default();
-    let labels = definition(ALTER.spec.name, a.from(2), &mut options)?;
+    let labels = keywords.definition(ALTER.spec.name, &mut options)?;
     let series = series?;
     series.options = SeriesOptions { is_compressed: series.options.is_compressed, ..options };
-    labels.into_iter().for_each(|labels| series.labels = labels);
+    if let Some(labels) = labels {
+        series.labels = labels.clone();
+        let options = series.options;
+        editor.define(&ALTER.spec, &key, options, &labels);
+    }
     editor.x.changed(&key);
     editor.x.event(IDENTITY.event_class, "ts.alter", &key);
     r.ok();
@@ -106,7 +111,7 @@ impl Editor<'_, '_> {
     pub(super) fn create_with_rules(&mut self, key: &Key<'_>, args: Args<'_>) -> CommandResult {
         let defaults = self.x.settings().series.options;
         let mut options = defaults;
-        let labels = definition(self.x.spec.name, args, &mut options)?.unwrap_or_default();
+        let labels = Keywords::of(self.x, args).definition(self.x.spec.name, &mut options)?.unwrap_or_default();
         let rules = Vec::from_iter(default_rules(self.x.settings(), key.bytes));
         if !rules.iter().all(|(name, _)| self.x.shard.hasher.links().link(key.bytes, name).is_among(self.x.known_links)) {
             return Err(UNKNOWN_RULE);
@@ -130,6 +135,13 @@ impl Editor<'_, '_> {
     }
 
     fn create(&mut self, key: &Key<'_>, options: SeriesOptions, labels: Labels) {
+        self.define(&CREATE.spec, key, options, &labels);
+        self.x.store_extension(key, Series::new(key.bytes, options, labels), Expiry::Clear);
+        self.x.changed(key);
+    }
+
+    /// Gives the effect of TS.CREATE or TS.ALTER. All options come first, so that no label is taken for one.
+    fn define(&mut self, spec: &'static Spec, key: &Key<'_>, options: SeriesOptions, labels: &Labels) {
         if self.x.wants_effects() {
             let SeriesOptions { retention_ms, chunk_bytes, ignored_ms, ignored_difference, .. } = options;
             let words = format!(
@@ -137,12 +149,11 @@ impl Editor<'_, '_> {
                 if options.is_compressed { "COMPRESSED" } else { "UNCOMPRESSED" },
                 options.duplicates.name()
             );
-            let command = [b"TS.CREATE", key.bytes].into_iter().chain(words.split(' ').map(str::as_bytes));
+            let name = spec.name.to_uppercase();
+            let command = [name.as_bytes(), key.bytes].into_iter().chain(words.split(' ').map(str::as_bytes));
             let command = Vec::from_iter(command.chain(labels.iter().flatten()));
-            self.x.effect_of(&CREATE.spec, &command);
+            self.x.effect_of(spec, &command);
             self.note(&command);
         }
-        self.x.store_extension(key, Series::new(key.bytes, options, labels), Expiry::Clear);
-        self.x.changed(key);
     }
 }

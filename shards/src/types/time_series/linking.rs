@@ -12,6 +12,7 @@ use crate::command::{AclCategory, Arg, ArgFlags, ArgKind, Args, Command, Flags, 
 use crate::error::{CommandResult, Error};
 use crate::exec::{Exec, ShardCommand};
 use crate::keyspace::Key;
+use crate::keyspace::slot::SlotId;
 use crate::reply::Reply;
 use crate::series_settings::Aggregator;
 
@@ -26,6 +27,7 @@ pub(super) static CREATERULE: ShardCommand = Command {
         arity: -5,
         flags: Flags::WRITE.with(Flags::MODULE).with(Flags::FAST),
         keys: &[KeySpec::one(1, CHANGED.with(KeyAccess::ACCESS)), KeySpec::one(2, CHANGED)],
+        grows: Some(|_| true),
         linking: Some(Linking { announce: |a, _, directory| vec![directory.link(a.at(1), a.at(2))], ..Linking::FOLLOWS }),
         args: &[
             SOURCE,
@@ -50,11 +52,20 @@ fn create_rule(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResul
         return Err(refusal("the source key and destination key should be different"));
     }
     let keys = [1, 2].map(|at| x.key(a.at(at)));
+    check_slot(x, &keys[0], keys[1].bytes)?;
     Editor::new(x).add_rule(keys, aggregator, Buckets { duration, alignment })?;
     x.event(IDENTITY.event_class, "ts.createrule:src", &keys[0]);
     x.event(IDENTITY.event_class, "ts.createrule:dest", &keys[1]);
     r.ok();
     Ok(())
+}
+
+/// In a cluster, the two keys of a rule have to move together, also with `cluster-allow-cross-slot`.
+fn check_slot(x: &Exec<'_>, own: &Key<'_>, partner: &[u8]) -> CommandResult {
+    match x.settings().cluster_enabled && !x.is_replayed() && own.slot != SlotId::of_key(partner) {
+        true => Err(Error::Text("CROSSSLOT The keys of a compaction rule must hash to the same slot")),
+        false => Ok(()),
+    }
 }
 
 pub(super) static DELETERULE: ShardCommand = Command {
@@ -141,12 +152,7 @@ impl Editor<'_, '_> {
         self.reach(&source, destination.bytes);
         self.relink(&source, |series| {
             series.retain_partners(|key| destinations.iter().any(|live| **live == *key));
-            series.rules.push(Rule {
-                destination: partner(&destination),
-                buckets,
-                start: 0,
-                accumulator: Accumulator::new(aggregator),
-            });
+            series.rules.push(Rule::new(partner(&destination), buckets, 0, Accumulator::new(aggregator)));
         });
         self.relink(&destination, |series| {
             series.rules.clear();
@@ -167,6 +173,9 @@ pub(crate) fn rename_linked(x: &mut Exec<'_>, [from, to]: [&Key<'_>; 2], rename:
     let mut editor = Editor::new(x);
     let Partners { source, destinations } = editor.partners(from)?;
     let live = Vec::from_iter(source.into_iter().chain(destinations).filter(|key| **key != *to.bytes));
+    for partner in &live {
+        check_slot(editor.x, to, partner)?;
+    }
     editor.reach(from, to.bytes);
     rename(editor.x);
     [from, to].into_iter().for_each(|key| editor.note_whole(key));

@@ -10,7 +10,7 @@
 //!               has no earlier sample, samples, is reversed
 //! ```
 
-use super::aggregate::{Accumulator, Area, Buckets, Partial};
+use super::aggregate::{Accumulator, Area, Buckets, Moments, Partial};
 use super::rule::{Partner, Rule};
 use super::samples::Sample;
 use crate::codec::rdb::{CodecError, Reader, ValueWriter};
@@ -36,7 +36,7 @@ fn read_partner(reader: &mut Reader<'_>) -> Result<Partner, CodecError> {
 
 pub(super) fn write_rules(rules: &[Rule], out: &mut ValueWriter<'_>) {
     out.module_unsigned(rules.len() as u64);
-    for Rule { destination, buckets, start, accumulator } in rules {
+    for Rule { destination, buckets, start, accumulator, .. } in rules {
         let Accumulator { aggregator, has_samples, ref state } = *accumulator;
         out.module_string(&destination.key);
         let mut write = |doubles: &[f64], numbers: &[u64]| {
@@ -49,7 +49,7 @@ pub(super) fn write_rules(rules: &[Rule], out: &mut ValueWriter<'_>) {
             Partial::Single(value) if aggregator == Aggregator::First => write(&[value], &[(!has_samples).into()]),
             Partial::Single(value) => write(&[value], &[]),
             Partial::Mean { total, count, has_overflowed } => write(&[total, count], &[has_overflowed.into()]),
-            Partial::Moments { sum, squares, count } => write(&[sum, squares], &[count]),
+            Partial::Moments(Moments { sum, squares, count, .. }) => write(&[sum, squares], &[count]),
             Partial::Area(Area { sum, previous, from, to }) => {
                 let [start, last] = buckets.around(from);
                 let Sample { time, value } = previous.unwrap_or_default();
@@ -83,21 +83,14 @@ fn read_rule(reader: &mut Reader<'_>, version: u16) -> Result<Rule, CodecError> 
         Partial::Mean { .. } => {
             Partial::Mean { total: leading, count: reader.module_double()?, has_overflowed: reader.module_unsigned()? != 0 }
         }
-        Partial::Moments { .. } => {
-            Partial::Moments { sum: leading, squares: reader.module_double()?, count: reader.module_unsigned()? }
-        }
+        Partial::Moments(_) => Partial::Moments(Moments::of_sums(leading, reader.module_double()?, reader.module_unsigned()?)),
         Partial::Area(_) => {
             let previous = Sample { time: reader.module_unsigned()?, value: reader.module_double()? };
             let [_, _, from, to, is_first, _, _] = read_numbers(reader)?;
             Partial::Area(Area { sum: leading, previous: (has_samples || is_first == 0).then_some(previous), from, to })
         }
     };
-    Ok(Rule {
-        destination,
-        buckets: Buckets { duration, alignment },
-        start,
-        accumulator: Accumulator { aggregator, has_samples, state },
-    })
+    Ok(Rule::new(destination, Buckets { duration, alignment }, start, Accumulator { aggregator, has_samples, state }))
 }
 
 pub(super) fn read_numbers<const N: usize>(reader: &mut Reader<'_>) -> Result<[u64; N], CodecError> {

@@ -1,4 +1,4 @@
-//! The arguments of the commands. As in Redis, a keyword counts wherever it stands, and unknown words are ignored.
+//! The arguments of the commands. As in Redis, unknown words are ignored, and a keyword counts wherever it stands, but see [`Keywords`].
 
 use super::Labels;
 use super::aggregate::Buckets;
@@ -6,6 +6,7 @@ use super::samples::SampleFilter;
 use super::scan::{Aggregation, RangeQuery};
 use crate::command::Args;
 use crate::error::Error;
+use crate::exec::Exec;
 use crate::number::{parse_f64, parse_i64};
 use crate::series_settings::{Aggregator, DuplicatePolicy, SeriesOptions};
 use lexical_parse_float::format::JSON;
@@ -57,42 +58,63 @@ pub(super) fn sample_value(word: &[u8]) -> Result<f64, Error> {
     }
 }
 
-pub(super) fn duplicate_policy(args: Args<'_>, keyword: &str) -> Result<Option<DuplicatePolicy>, Error> {
-    let Some(rest) = behind(args, keyword) else { return Ok(None) };
-    let name = rest.get(0).ok_or_else(|| refusal("Couldn't parse DUPLICATE_POLICY"))?;
-    DuplicatePolicy::named(name).map(Some).ok_or_else(|| refusal("Unknown DUPLICATE_POLICY"))
+/// The options of a command that may have labels. Client libraries send some options behind LABELS, always in capitals. Any other
+/// spelling there is only a label, where Redis would also take it for the option.
+#[derive(Clone, Copy)]
+pub(super) struct Keywords<'a> {
+    args: Args<'a>,
+    /// The number of arguments among which any spelling counts. A replayed command means what it has meant to Redis.
+    before_labels: usize,
 }
 
-/// Changes the options that are given, and returns the labels if they are.
-pub(super) fn definition(command: &str, args: Args<'_>, options: &mut SeriesOptions) -> Result<Option<Labels>, Error> {
-    let labels = behind(args, "labels").map(|texts| Labels::from_iter(texts.slice(0, texts.len() / 2 * 2).iter()));
-    let is_bad =
-        |[name, value]: [&[u8]; 2]| name.is_empty() || value.is_empty() || value.iter().any(|byte| b"(),".contains(byte));
-    if labels.iter().flat_map(Labels::iter).any(is_bad) {
-        return Err(refusal("Couldn't parse LABELS"));
+impl<'a> Keywords<'a> {
+    pub(super) fn of(x: &Exec<'_>, args: Args<'a>) -> Self {
+        Keywords { args, before_labels: if x.is_replayed() { args.len() } else { before(args, "labels").len() } }
     }
-    if let Some(rest) = behind(args, "retention") {
-        options.retention_ms =
-            integer(rest.at(0), "RETENTION")?.try_into().map_err(|_| Error::Text("TSDB: Couldn't parse RETENTION"))?;
+
+    /// The arguments behind the first occurrence of an option.
+    pub(super) fn behind(self, keyword: &str) -> Option<Args<'a>> {
+        let counts = |at: usize| at < self.before_labels || !self.args.at(at).iter().any(u8::is_ascii_lowercase);
+        (0..self.args.len()).find(|&at| self.args.is(at, keyword) && counts(at)).map(|at| self.args.from(at + 1))
     }
-    if let Some(rest) = behind(args, "chunk_size") {
-        let bytes = SeriesOptions::checked_chunk_bytes(integer(rest.at(0), "CHUNK_SIZE")?);
-        options.chunk_bytes = bytes.ok_or_else(|| Error::Owned(format!("ERR {}", SeriesOptions::BAD_CHUNK_SIZE)))?;
+
+    pub(super) fn duplicate_policy(self, keyword: &str) -> Result<Option<DuplicatePolicy>, Error> {
+        let Some(rest) = self.behind(keyword) else { return Ok(None) };
+        let name = rest.get(0).ok_or_else(|| refusal("Couldn't parse DUPLICATE_POLICY"))?;
+        DuplicatePolicy::named(name).map(Some).ok_or_else(|| refusal("Unknown DUPLICATE_POLICY"))
     }
-    options.is_compressed = match behind(args, "encoding") {
-        Some(rest) if rest.is_empty() => return Err(Error::wrong_arity(command)),
-        Some(rest) if rest.is(0, "compressed") || rest.is(0, "uncompressed") => rest.is(0, "compressed"),
-        Some(_) => return Err(refusal("unknown ENCODING parameter")),
-        None => options.is_compressed && behind(args, "uncompressed").is_none(),
-    };
-    options.duplicates = duplicate_policy(args, "duplicate_policy")?.unwrap_or(options.duplicates);
-    if let Some(rest) = behind(args, "ignore") {
-        let ms = u64::try_from(integer(rest.at(0), "IGNORE")?).ok();
-        options.ignored_difference = double(rest.at(1), "IGNORE")?;
-        options.ignored_ms =
-            ms.filter(|_| options.ignored_difference >= 0.0).ok_or_else(|| refusal("IGNORE arguments cannot be negative"))?;
+
+    /// Changes the options that are given, and returns the labels if they are.
+    pub(super) fn definition(self, command: &str, options: &mut SeriesOptions) -> Result<Option<Labels>, Error> {
+        let labels = behind(self.args, "labels").map(|texts| Labels::from_iter(texts.slice(0, texts.len() / 2 * 2).iter()));
+        let is_bad =
+            |[name, value]: [&[u8]; 2]| name.is_empty() || value.is_empty() || value.iter().any(|byte| b"(),".contains(byte));
+        if labels.iter().flat_map(Labels::iter).any(is_bad) {
+            return Err(refusal("Couldn't parse LABELS"));
+        }
+        if let Some(rest) = self.behind("retention") {
+            options.retention_ms =
+                integer(rest.at(0), "RETENTION")?.try_into().map_err(|_| Error::Text("TSDB: Couldn't parse RETENTION"))?;
+        }
+        if let Some(rest) = self.behind("chunk_size") {
+            let bytes = SeriesOptions::checked_chunk_bytes(integer(rest.at(0), "CHUNK_SIZE")?);
+            options.chunk_bytes = bytes.ok_or_else(|| Error::Owned(format!("ERR {}", SeriesOptions::BAD_CHUNK_SIZE)))?;
+        }
+        options.is_compressed = match self.behind("encoding") {
+            Some(rest) if rest.is_empty() => return Err(Error::wrong_arity(command)),
+            Some(rest) if rest.is(0, "compressed") || rest.is(0, "uncompressed") => rest.is(0, "compressed"),
+            Some(_) => return Err(refusal("unknown ENCODING parameter")),
+            None => options.is_compressed && self.behind("uncompressed").is_none(),
+        };
+        options.duplicates = self.duplicate_policy("duplicate_policy")?.unwrap_or(options.duplicates);
+        if let Some(rest) = self.behind("ignore") {
+            let ms = u64::try_from(integer(rest.at(0), "IGNORE")?).ok();
+            options.ignored_difference = double(rest.at(1), "IGNORE")?;
+            options.ignored_ms =
+                ms.filter(|_| options.ignored_difference >= 0.0).ok_or_else(|| refusal("IGNORE arguments cannot be negative"))?;
+        }
+        Ok(labels)
     }
-    Ok(labels)
 }
 
 /// `from to`

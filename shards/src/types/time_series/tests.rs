@@ -1,6 +1,10 @@
-use super::samples::{SampleReader, Samples};
+use super::aggregate::{Accumulator, Buckets};
+use super::rule::{Edit, Partner, Rule};
+use super::samples::{Sample, SampleReader, Samples};
+use super::value::{Outputs, Series};
 use crate::family::testing::Session;
 use crate::random::Random;
+use crate::series_settings::{Aggregator, SeriesOptions};
 use std::collections::BTreeMap;
 
 #[test]
@@ -70,4 +74,101 @@ fn links_go_with_their_keys() {
         drop(std::mem::take(&mut s.shard.trash));
         assert!(directory.is_empty(), "{end}");
     }
+}
+
+fn with_rule(aggregator: Aggregator, retention_ms: u64) -> Series {
+    let mut series = Series::new(b"s", SeriesOptions { retention_ms, ..Default::default() }, Default::default());
+    let destination = Partner { key: b"d"[..].into(), link: None };
+    series.rules.push(Rule::new(destination, Buckets { duration: 40, alignment: 0 }, 0, Accumulator::new(aggregator)));
+    series
+}
+
+/// Mostly a new sample or a replaced last one.
+fn random_edit(random: &mut Random, series: &Series) -> Edit {
+    let newest = series.last().map_or(0, |last| last.time);
+    let earlier = series.earliest() + random.below(newest - series.earliest() + 1);
+    let value = 1_700_000_000.0 + random.below(50) as f64 / 10.0;
+    match random.below(20) {
+        0 => Edit::Remove([earlier, earlier + random.below(60)]),
+        1..=3 => Edit::Set(Sample { time: earlier, value }),
+        4..=10 => Edit::Set(Sample { time: newest, value }),
+        _ => Edit::Set(Sample { time: newest + 1 + random.below(4).pow(3), value }),
+    }
+}
+
+/// Applies an edit to a source, and its outputs to `buckets`. Returns these with the open one.
+fn compact(series: &mut Series, edit: Edit, buckets: &mut BTreeMap<u64, f64>) -> Vec<(u64, f64)> {
+    let mut outputs = Outputs::new();
+    series.apply(edit, &mut outputs);
+    for (_, output) in outputs {
+        match output {
+            Edit::Set(sample) => _ = buckets.insert(sample.time, sample.value),
+            Edit::Remove([from, to]) => buckets.retain(|time, _| !(from..=to).contains(time)),
+        }
+    }
+    let open = series.open_bucket(b"d").map(|open| (open.time, open.value));
+    buckets.iter().map(|(time, value)| (*time, *value)).chain(open).collect()
+}
+
+const AGGREGATORS: [Aggregator; 6] =
+    [Aggregator::Twa, Aggregator::StdS, Aggregator::Max, Aggregator::Avg, Aggregator::First, Aggregator::Count];
+
+#[test]
+fn late_and_removed_samples_give_the_buckets_of_samples_in_order() {
+    let mut random = Random::new(1);
+    for aggregator in AGGREGATORS {
+        let mut series = with_rule(aggregator, 0);
+        let mut buckets = BTreeMap::new();
+        for step in 0..400 {
+            let edit = random_edit(&mut random, &series);
+            let found = compact(&mut series, edit, &mut buckets);
+            let mut in_order = with_rule(aggregator, 0);
+            let mut its_buckets = BTreeMap::new();
+            let mut expected = Vec::new();
+            for sample in SampleReader::of_all(&series.samples).iter_from(0) {
+                expected = compact(&mut in_order, Edit::Set(sample), &mut its_buckets);
+            }
+            let is_near = |(one, other): (&(u64, f64), &(u64, f64))| one.0 == other.0 && (one.1 - other.1).abs() < 1e-5;
+            assert!(
+                found.len() == expected.len() && found.iter().zip(&expected).all(is_near),
+                "{aggregator:?} {step}: {found:?} {expected:?}"
+            );
+        }
+    }
+}
+
+#[test]
+fn a_rule_that_was_loaded_goes_on_with_the_same_bits() {
+    use super::rule_codec::{read_rules, write_rules};
+    use crate::codec::rdb::{Compression, Reader, ValueWriter};
+    let mut random = Random::new(2);
+    for (aggregator, retention_ms) in AGGREGATORS.into_iter().flat_map(|aggregator| [0, 7, 100].map(|ms| (aggregator, ms))) {
+        let mut series = with_rule(aggregator, retention_ms);
+        for step in 0..1000 {
+            let mut bytes = Vec::new();
+            write_rules(&series.rules, &mut ValueWriter::new(&mut bytes, Compression::None));
+            let mut loaded = Series { rules: read_rules(&mut Reader::new(&bytes), super::VERSION).unwrap(), ..series.clone() };
+            let edit = random_edit(&mut random, &series);
+            let [kept, loaded] = [&mut series, &mut loaded].map(|series| compact(series, edit, &mut BTreeMap::new()));
+            assert_eq!(kept, loaded, "{aggregator:?} {retention_ms} {step}");
+        }
+    }
+}
+
+#[test]
+fn large_values_that_lie_close_together_have_their_deviation() {
+    let mut s = Session::new();
+    for line in ["TS.CREATE k", "TS.CREATE short RETENTION 1", "TS.CREATE d", "TS.CREATERULE short d AGGREGATION std.s 100"] {
+        s.run(line);
+    }
+    for step in 1..=3 {
+        s.run(&format!("TS.MADD k {step}0 170000000{step} short {step}0 170000000{step}"));
+    }
+    s.run("TS.ADD one 0 1");
+    let one = s.run("TS.RANGE one - +");
+    for line in ["TS.RANGE k - + AGGREGATION std.s 100", "TS.REVRANGE k - + AGGREGATION var.s 100", "TS.RANGE d - + LATEST"] {
+        assert_eq!(s.run(line), one, "{line}");
+    }
+    s.run("TS.ADD short 100 0");
+    assert_eq!(s.run("TS.RANGE d - +"), one);
 }

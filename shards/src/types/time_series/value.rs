@@ -52,7 +52,7 @@ impl Series {
 
     /// What the rule for a destination has of its unfinished bucket.
     pub fn open_bucket(&self, destination: &[u8]) -> Option<Sample> {
-        self.rule_for(destination)?.open_bucket()
+        self.rule_for(destination)?.open_bucket(&self.samples)
     }
 
     pub(super) fn rule_for(&self, destination: &[u8]) -> Option<&Rule> {
@@ -96,18 +96,24 @@ impl Series {
         policy: Option<DuplicatePolicy>,
         outputs: &mut Outputs,
     ) -> Result<Sample, Error> {
-        let is_newest = self.last().is_none_or(|last| last.time < sample.time);
+        let earlier = self.last().map(|last| last.time);
+        let is_newest = earlier.is_none_or(|earlier| earlier < sample.time);
         let choose =
             |old: Option<f64>| old.zip(policy).map_or(Ok(sample.value), |(old, policy)| resolve(policy, old, sample.value));
         let value = self.samples.upsert(sample.time, choose)?;
+        let earliest = self.earliest();
         for rule in &mut self.rules {
-            let edit = if is_newest { rule.append(sample).map(Edit::Set) } else { rule.revise(&self.samples, sample.time) };
-            outputs.extend(edit.map(|edit| (rule.destination.key.clone(), edit)));
+            let closed = is_newest.then(|| rule.append(&self.samples, sample, earlier)).flatten().map(Edit::Set);
+            let revised = if is_newest { Vec::new() } else { rule.after_upsert(&self.samples, sample.time, earliest) };
+            outputs.extend(closed.into_iter().chain(revised).map(|edit| (rule.destination.key.clone(), edit)));
         }
-        if let earliest @ 1.. = self.earliest() {
-            // A late sample makes a rule read its whole bucket. That is kept, up to the retention once more.
-            let needed = self.rules.iter().map(|rule| rule.buckets.around(earliest)[0]).fold(earliest, u64::min);
-            self.samples.trim(needed.max(earliest.saturating_sub(self.options.retention_ms)));
+        if earliest > 0 {
+            let needed = self.rules.iter().map(|rule| rule.first_needed(earliest, self.options.retention_ms));
+            let floor = needed.fold(earliest, u64::min);
+            self.samples.trim(floor);
+            for rule in &mut self.rules {
+                rule.note_trim(floor);
+            }
         }
         Ok(Sample { value, ..sample })
     }
@@ -119,8 +125,10 @@ impl Series {
             Edit::Remove(span) => span,
         };
         let removed = self.samples.remove(span[0], span[1]);
+        let earliest = self.earliest();
         for rule in self.rules.iter_mut().filter(|_| removed > 0) {
-            outputs.extend(rule.after_removal(&self.samples, span).map(|edit| (rule.destination.key.clone(), edit)));
+            let edits = rule.after_removal(&self.samples, span, earliest);
+            outputs.extend(edits.into_iter().map(|edit| (rule.destination.key.clone(), edit)));
         }
         removed
     }

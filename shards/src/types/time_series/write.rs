@@ -4,7 +4,7 @@ use super::create::{DEFINITION, MAY_CREATE};
 use super::editor::{Editor, UNKNOWN_RULE};
 use super::rule::Edit;
 use super::samples::Sample;
-use super::syntax::{behind, duplicate_policy, refusal, sample_time, sample_value, span};
+use super::syntax::{Keywords, refusal, sample_time, sample_value, span};
 use super::value::{Outputs, Series};
 use super::{FROM, IDENTITY, TO, WRITING, WRONG_TYPE};
 use crate::command::{Arg, ArgKind, Args, Command, Flags, KeyAccess, KeySpec, Linking, Spec, Split, SplitKeys};
@@ -46,10 +46,7 @@ impl Editor<'_, '_> {
         } else if !is_replayed && series.ignores(sample, policy) {
             return Ok(Added::Ignored(last));
         }
-        let mut unknown = series.rules.iter().filter(|rule| !rule.destination.is_known(known));
-        if unknown.any(|rule| {
-            sample.time < last || rule.open_bucket().is_some_and(|open| open.time != rule.buckets.around(sample.time)[0])
-        }) {
+        if series.rules.iter().any(|rule| !rule.destination.is_known(known) && rule.may_output(sample.time, last)) {
             return Err(UNKNOWN_RULE);
         }
         let mut outputs = Outputs::new();
@@ -79,7 +76,7 @@ pub(super) static ADD: ShardCommand = Command {
 fn add(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     let key = x.key(a.at(1));
     let sample = sample(a.at(2), a.at(3), x.now)?;
-    let policy = duplicate_policy(a.from(4), "on_duplicate")?;
+    let policy = Keywords::of(x, a.from(4)).duplicate_policy("on_duplicate")?;
     let mut editor = Editor::new(x);
     let mut added = editor.add(&key, sample, policy)?;
     if let Added::NoKey = added {
@@ -162,7 +159,7 @@ fn increment(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>, sign: f64) -> Com
     let spec = x.spec;
     let last = x.extension_mut::<Series>(&key).map_err(|_| WRONG_TYPE)?.map(|series| series.last().unwrap_or_default());
     let step = parse_f64(a.at(2)).filter(|step| !step.is_nan()).ok_or_else(|| refusal("invalid increase/decrease value"))?;
-    let time = sample_time(behind(a.from(3), "timestamp").map_or(b"*", |rest| rest.at(0)), x.now)?;
+    let time = sample_time(Keywords::of(x, a.from(3)).behind("timestamp").map_or(b"*", |rest| rest.at(0)), x.now)?;
     let mut editor = Editor::new(x);
     match last {
         None => editor.create_with_rules(&key, a.from(3))?,

@@ -157,7 +157,7 @@ mod tests {
     type Model = BTreeSet<String>;
 
     fn limits() -> SetLimits {
-        SetLimits { intset_entries: 8, hasher: RandomState::with_seeds(1, 2, 3, 4) }
+        SetLimits { intset_entries: 8, packed_entries: 64, packed_member: 64, hasher: RandomState::with_seeds(1, 2, 3, 4) }
     }
 
     fn text(item: Item<'_>) -> String {
@@ -180,7 +180,7 @@ mod tests {
 
             let all = union(&refs, &limits);
             prop_assert_eq!((all.len(), all.iter().copied().map(text).collect::<Model>()), (everything.len(), everything.clone()));
-            for limits in [&limits, &SetLimits { intset_entries: 80, hasher: limits.hasher.clone() }] {
+            for limits in [&limits, &SetLimits { intset_entries: 80, hasher: limits.hasher.clone(), ..limits }] {
                 let (at_once, mut one_by_one) = (Set::of(&all, limits), Set::new());
                 sets.iter().flat_map(Set::iter).for_each(|member| _ = one_by_one.add_item(member, limits));
                 at_once.check_invariants();

@@ -18,8 +18,6 @@ pub struct LiveSet<'a> {
     overdue_at: Option<i64>,
 }
 
-/// Maximum number of random draws to find a member that has not expired.
-const TRIES_MAX: usize = 50;
 /// If fewer than one in this many members is wanted, they are drawn until enough differ.
 const SPARSE: usize = 3;
 
@@ -78,10 +76,12 @@ impl<'a> LiveSet<'a> {
         self.set.iter().filter(move |member| self.shows(*member))
     }
 
-    /// A random member; each is equally likely.
+    /// A random member; each is equally likely. It takes as many draws as the set has members for each that is left.
     pub fn random(self, random: &mut Random) -> Option<Item<'a>> {
-        let drawn = (0..TRIES_MAX).filter_map(|_| self.set.random(random)).find(|member| self.shows(*member));
-        drawn.or_else(|| self.iter().nth(random.below(self.len().max(1) as u64) as usize))
+        if self.is_overdue() && self.is_empty() {
+            return None;
+        }
+        std::iter::from_fn(|| self.set.random(random)).find(|member| self.shows(*member))
     }
 
     /// Visits `count` different random members, or all if there are fewer. Every choice is equally likely.
@@ -90,8 +90,7 @@ impl<'a> LiveSet<'a> {
             return self.set.sample(count, random, visit);
         }
         let len = self.len();
-        // If few members are left among many expired ones, each draw may take a walk of its own.
-        if count.saturating_mul(SPARSE) > len || len.saturating_mul(SPARSE) < self.set.len() {
+        if count.saturating_mul(SPARSE) > len {
             let mut chooser = Chooser::new(count, len);
             return self.iter().filter(|_| chooser.takes_next(random)).for_each(visit);
         }
@@ -102,6 +101,11 @@ impl<'a> LiveSet<'a> {
                 visit(member);
             }
         }
+    }
+
+    /// The members, if listing them once is cheaper than so many calls of [`LiveSet::random`].
+    pub fn list_for(self, draws: usize) -> Option<Vec<Item<'a>>> {
+        (self.is_overdue() && draws > self.len()).then(|| self.iter().collect())
     }
 
     /// Visits about `want` members from `cursor` on (all of them, unless there is a table). `None`: the end was reached.

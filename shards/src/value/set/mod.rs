@@ -4,8 +4,7 @@
 //! anything larger a [`table`]. Once a member gets a time to live, the set also keeps [`times`]. An expired member stays until the
 //! shard removes it. Reads on behalf of a client use a [`LiveSet`], which hides it.
 //!
-//! To a client there are two encodings, as in Redis 7.0: `intset`, and `hashtable` for the other two. A set never goes back
-//! to a smaller form.
+//! The first two have Redis's thresholds, as a scan returns them whole. A set never goes back to a smaller form.
 //!
 //! Cost: integers, a binary search; few members, a walk; otherwise one table lookup.
 
@@ -40,24 +39,31 @@ pub enum Set {
 
 const _: () = assert!(size_of::<Set>() <= 16);
 
-/// The threshold up to which a set of integers stays an array, and the hash function for the members of a large set.
+/// The thresholds up to which a set keeps a small form, and the hash function for the members of a large set.
 pub struct SetLimits {
     pub intset_entries: usize,
+    pub packed_entries: usize,
+    /// Bytes of a packed set's longest member.
+    pub packed_member: usize,
     pub hasher: RandomState,
 }
 
 impl SetLimits {
     pub fn new(settings: &Settings, hasher: &RandomState) -> Self {
-        SetLimits { intset_entries: settings.set_max_intset_entries.min(INTSET_ENTRIES_MAX), hasher: hasher.clone() }
+        SetLimits {
+            intset_entries: settings.set_max_intset_entries.min(INTSET_ENTRIES_MAX),
+            packed_entries: settings.set_max_listpack_entries.min(PACKED_ENTRIES_MAX),
+            packed_member: settings.set_max_listpack_value.min(PACKED_MEMBER_MAX),
+            hasher: hasher.clone(),
+        }
     }
 }
 
 /// Maximum number of members of an intset, whatever the configured threshold.
 const INTSET_ENTRIES_MAX: usize = 1 << 28;
-/// Members of a packed set: walking over more would cost more than a table lookup by far.
-const PACKED_ENTRIES_MAX: usize = 64;
-/// Bytes of a packed set's longest member.
-const PACKED_MEMBER_MAX: usize = 64;
+/// The same for a packed set's members and the bytes of each, so that it stays far below 4 GiB.
+const PACKED_ENTRIES_MAX: usize = 1 << 14;
+const PACKED_MEMBER_MAX: usize = 1 << 14;
 
 impl Default for Set {
     fn default() -> Self {
@@ -84,7 +90,7 @@ impl Set {
     /// Whether these distinct members are too many for the other forms, which unlike a table have an order.
     pub fn needs_table(members: &[Item<'_>], limits: &SetLimits) -> bool {
         let is_text = |member: &Item<'_>| matches!(member.canonical(), Item::Bytes(_));
-        members.len() > PACKED_ENTRIES_MAX && (members.len() > limits.intset_entries || members.iter().any(is_text))
+        members.len() > limits.packed_entries && (members.len() > limits.intset_entries || members.iter().any(is_text))
     }
 
     pub fn len(&self) -> usize {
@@ -170,7 +176,7 @@ impl Set {
             if packed.find(member, 1).is_some() {
                 return false;
             }
-            if packed.len() < PACKED_ENTRIES_MAX && member.len() <= PACKED_MEMBER_MAX {
+            if packed.len() < limits.packed_entries && member.len() <= limits.packed_member {
                 assert!(packed.push(member), "a packed set is small");
                 return true;
             }
@@ -316,7 +322,7 @@ impl Set {
     /// Converts a set of integers to a form that can hold a member of `member_len` bytes.
     fn leave_ints(&mut self, member_len: usize, limits: &SetLimits) {
         let Set::Ints(ints) = self else { return };
-        if ints.len() >= PACKED_ENTRIES_MAX || member_len > PACKED_MEMBER_MAX {
+        if ints.len() >= limits.packed_entries || member_len > limits.packed_member {
             return self.convert_to_table(limits);
         }
         let mut packed = Packed::new();
@@ -338,7 +344,7 @@ mod tests {
     use std::collections::BTreeSet;
 
     fn limits(intset_entries: usize) -> SetLimits {
-        SetLimits { intset_entries, hasher: RandomState::with_seeds(1, 2, 3, 4) }
+        SetLimits { intset_entries, packed_entries: 64, packed_member: 64, hasher: RandomState::with_seeds(1, 2, 3, 4) }
     }
 
     fn form(set: &Set) -> &'static str {
@@ -362,12 +368,12 @@ mod tests {
         let mut few = Set::new();
         assert!(few.add(b"7", &limits) && few.add(b"007", &limits) && !few.add(b"7", &limits));
         assert_eq!((form(&few), few.encoding()), ("packed", "hashtable"));
-        for i in 0..PACKED_ENTRIES_MAX as i64 - 2 {
+        for i in 0..limits.packed_entries as i64 - 2 {
             assert!(few.add_item(Item::Int(100 + i), &limits));
         }
         assert_eq!(form(&few), "packed");
         let mut long = few.clone();
-        assert!(long.remove(b"7") && long.add(&[b'x'; PACKED_MEMBER_MAX + 1], &limits));
+        assert!(long.remove(b"7") && long.add(&vec![b'x'; limits.packed_member + 1], &limits));
         assert!(few.add(b"one more", &limits));
         assert_eq!((form(&few), form(&long)), ("table", "table"));
         assert!(few.contains_item(Item::Int(100)) && few.contains(b"007") && few.contains_item(Item::Bytes(b"7")));

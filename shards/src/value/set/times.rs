@@ -3,7 +3,7 @@
 //! The members stay in the form that they had. Those that expire are also the fields, without values, of a [`Timed`] hash. This
 //! stores their names twice, but the first expiry does not copy a huge set, and a scan does not notice when times change.
 
-use super::{PACKED_ENTRIES_MAX, PACKED_MEMBER_MAX, Set};
+use super::Set;
 use crate::defrag::{Mover, Progress};
 use crate::random::Random;
 use crate::value::item::Item;
@@ -18,6 +18,9 @@ pub struct TimedSet {
     times: Timed,
 }
 
+/// The times are packed up to so many, and while no name has more bytes.
+const PACKED_ENTRIES_MAX: usize = 64;
+const PACKED_MEMBER_MAX: usize = 64;
 /// The stage of defragmentation that follows those of a [`Timed`].
 const MEMBERS_STAGE: u64 = 2;
 
