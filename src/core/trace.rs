@@ -122,6 +122,8 @@ pub(crate) enum Event<'a> {
     },
     /// The peers thread adds these commands to the replication stream.
     Streamed(&'a kvreplication::encoded::Encoded),
+    /// Whether a replica may get what is streamed from now on. A new stream lies before the first snapshot's offset until its cut.
+    StreamIsRead(bool),
     /// A turn of a core's loop, with the work that the core has in flight.
     Turn {
         core: ShardId,

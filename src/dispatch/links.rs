@@ -80,7 +80,9 @@ impl Announcements {
     /// Publishes that this core routes a command that follows links. False: the command has to wait for a script.
     fn passes_fences(&mut self, view: &CoreView, client: ClientId) -> bool {
         let clients = &view.node().clients;
-        let is_open = || !clients.linking_scripts.any() || self.fences.contains_key(&client);
+        // Behind a busy script the command goes on, so that it gets BUSY.
+        let is_busy = || view.node().per_core.iter().any(PerCore::is_busy);
+        let is_open = || !clients.linking_scripts.any() || self.fences.contains_key(&client) || is_busy();
         if is_open() && !std::mem::replace(&mut self.has_unposted, true) {
             view.node().per_core[view.id()].unposted_epoch.store(view.hasher().links().epoch() + 1, SeqCst);
         }

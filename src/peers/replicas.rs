@@ -71,6 +71,8 @@ impl<T: Transport> Peers<T> {
             let _gone = position.send(at);
         }
         if for_replicas {
+            #[cfg(test)]
+            crate::core::trace::tell(crate::core::trace::Event::StreamIsRead(true));
             self.snapshot.begin();
             self.machine.snapshot_begun(self.context.now, &mut self.outputs);
             self.settle();

@@ -355,6 +355,7 @@ impl Oracle {
             Event::ScriptTurn { script, rests } => self.in_turn = (!rests).then_some(script),
             Event::ScriptBreaksOff { script, undone: true } => self.of_scripts.retain(|(of, ..)| *of != script),
             Event::ScriptBreaksOff { script, undone: false } => _ = self.take_over_script(script),
+            Event::StreamIsRead(is_read) => return self.precedence.is_stream_unread = !is_read,
             Event::Streamed(commands) => {
                 let [_, bytes] = commands.clone().into_stream(&mut None);
                 for command in workload::replies(&bytes.into_vec()) {

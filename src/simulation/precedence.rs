@@ -12,6 +12,8 @@ pub(crate) struct Precedence {
     last_user: HashMap<Vec<u8>, usize>,
     /// The position of each command in the stream; `None`: it stands there several times.
     streamed: HashMap<Vec<u8>, Option<usize>>,
+    /// Commands that were posted before the node had a stream have no place, and no replica gets them.
+    pub is_stream_unread: bool,
     /// Pairs of writes that one connection has sent in this order.
     sent: Vec<(Vec<u8>, Vec<u8>)>,
 }
@@ -31,6 +33,9 @@ impl Precedence {
 
     /// Notes the stream's next command, in RESP.
     pub(crate) fn streamed(&mut self, command: Vec<u8>) {
+        if self.is_stream_unread {
+            return;
+        }
         let position = self.streamed.len();
         self.streamed.entry(command).and_modify(|known| *known = None).or_insert(Some(position));
     }

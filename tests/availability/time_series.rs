@@ -279,6 +279,19 @@ fn no_sample_fails_or_is_missed_while_scripts_make_rules() {
 }
 
 #[test]
+fn a_busy_script_that_may_make_rules_gives_busy() {
+    let server = Server::kvcore(2, &["--busy-reply-threshold", "20"]);
+    let mut scripted = server.client();
+    let mut client = server.client();
+    scripted.send(&["EVAL", "while redis.call('EXISTS', KEYS[1]) == 0 do end redis.call('TS.CREATERULE')", "1", "s"]);
+    wait_until("it is busy", || client.run("EXISTS s").is_error());
+    assert!(client.run("TS.ADD s 1 1").text().starts_with("BUSY"));
+    ok(&mut client, "SCRIPT KILL");
+    assert!(scripted.reply().is_error());
+    run(&mut client, "TS.ADD s 1 1");
+}
+
+#[test]
 fn a_rule_never_spans_slots() {
     let node = lone(TWO, &["--cluster-allow-cross-slot", "yes"]);
     gather(&[&node]);

@@ -59,6 +59,10 @@ pub(crate) fn check_replication(core: &mut Core, mesh: &mut Mesh, txns: &mut Tra
 fn switch(core: &mut Core, mesh: &mut Mesh, shards: &mut [Box<Shard>], mode: Mode) {
     let node = core.view.node().clone();
     let was_replica = node.replication.is_replica();
+    #[cfg(test)]
+    if !was_replica && !core.view.is_feeding() && !core.view.config().appendonly {
+        crate::core::trace::tell(crate::core::trace::Event::StreamIsRead(false));
+    }
     node.replication.set_mode(mode);
     if node.replication.is_replica() && !was_replica {
         // Release the blocked clients: on a replica no client fills their keys.

@@ -14,7 +14,7 @@ use crate::core::stalled::WaitsFor;
 use crate::core::view::conditions::Conditions;
 use crate::dispatch::admission::gate::{self, Verdict};
 use crate::dispatch::admission::slots;
-use crate::dispatch::clients::limits;
+use crate::dispatch::clients::{self, limits};
 use crate::dispatch::host::Host;
 use crate::dispatch::keys::{self, KeyHint};
 use crate::dispatch::mesh::slice::TURN_NANOS_MAX;
@@ -23,6 +23,7 @@ use crate::dispatch::upkeep::{evict, spill};
 use crate::dispatch::{Engine, publish};
 use crate::exchange::ConnectionId;
 use crate::exchange::replication::NO_MAJORITY;
+use crate::exchange::search::PEER;
 use bytes::Bytes;
 use kvcluster::slot_map::{NOT_YET, is_ask};
 use kvheap::Account;
@@ -376,8 +377,8 @@ impl Engine {
     ) -> Option<bool> {
         let core = &mut self.host.core;
         if core.connections[index].client.special.has(Special::SURPLUS)
-            && command.spec.name != crate::exchange::search::PEER
-            && !crate::dispatch::clients::admit_surplus(&core.view, &mut core.connections, &mut core.counters, index)
+            && command.spec.name != PEER
+            && !clients::admit_surplus(&core.view, &mut core.connections, &mut core.counters, index)
         {
             return Some(true);
         }

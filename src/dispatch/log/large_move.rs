@@ -10,6 +10,7 @@ use crate::core::view::CoreView;
 use crate::dispatch::keys;
 use kvshard::keyspace::Value;
 use kvshard::keyspace::slot::SlotId;
+use kvshard::types::time_series::Series;
 use kvshard::{Args, ShardId};
 
 /// The [`Value::weight`] from which writing a value takes longer than creating segments. Light in tests, so that the simulated node
@@ -19,6 +20,7 @@ const WEIGHT_MIN: usize = if cfg!(test) { 4 } else { 16 << 10 };
 const SETS_MAX: usize = 64;
 
 /// Whether a command is about to move a large value to another shard's segment. `value_of` finds a key's value.
+/// A time series does not count: while it waited for segments, its command could come to link keys that it has not announced.
 pub(crate) fn is_large<'v>(
     view: &CoreView,
     command: &Registered,
@@ -29,6 +31,6 @@ pub(crate) fn is_large<'v>(
     keys::may_move(command)
         && view.has_segments()
         && shard_of(1) != shard_of(2)
-        && value_of(args.at(1)).is_some_and(|value| value.weight() >= WEIGHT_MIN)
+        && value_of(args.at(1)).is_some_and(|value| value.weight() >= WEIGHT_MIN && Series::of(value).is_none())
         && view.node().persistence.aof().settled.files < SETS_MAX * view.node().cores
 }

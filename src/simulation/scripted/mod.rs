@@ -15,19 +15,22 @@ mod tier;
 mod tier_budgets;
 
 use super::node::Life;
-use super::runs::Plan;
+use super::runs::{Plan, is_as_is};
 use super::{Simulation, workload};
-use crate::observe::clock;
+use crate::observe::{clock, story};
 use kvconfig::structures::Directory;
 
 /// Runs `history` for the first `seeds` seeds, without replicas or random disk faults. `history` must start the node itself.
 pub(super) fn scripted(seeds: u64, clients: usize, pipeline: usize, history: impl Fn(&mut Simulation) -> Result<(), String>) {
     for seed in 1..=seeds {
+        if is_as_is() {
+            story::begin();
+        }
         let mut simulation = Simulation::new(Plan::plain(seed, clients, pipeline));
         let outcome = history(&mut simulation);
         drop(simulation);
         super::leave();
-        assert_eq!(outcome, Ok(()), "seed {seed}");
+        assert_eq!(outcome, Ok(()), "seed {seed}\n{}", story::end().join("\n"));
     }
 }
 

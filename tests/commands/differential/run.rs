@@ -299,7 +299,9 @@ impl Pair {
 
     fn pipeline(&mut self, g: &mut Gen) -> usize {
         g.quiet = true;
-        let steps: Vec<Step> = (0..2 + g.below(20)).map(|_| self.generate(g)).filter(Step::is_plain).collect();
+        // Redis 7.4 does not answer a failed AUTH with a user behind other replies.
+        let is_answered = |step: &Step| step.is_plain() && (step.name() != "AUTH" || step.args.len() != 3);
+        let steps: Vec<Step> = (0..2 + g.below(20)).map(|_| self.generate(g)).filter(is_answered).collect();
         let requests: Vec<_> = steps.iter().map(|step| step.args.clone()).collect();
         self.history.push(format!("(a pipeline of {} follows)", steps.len()));
         steps.iter().for_each(|step| self.note(step));

@@ -24,8 +24,8 @@ pub(crate) struct LabelIndexes {
     by_db: BTreeMap<usize, LabelIndex>,
     /// Those of flushed databases, still to be freed.
     dropped: Vec<LabelIndex>,
-    /// Free bytes below which no index is begun, as one has not fitted into half of them.
-    room_min: u64,
+    /// Free bytes for each key below which no index is begun, as one has not fitted into half of them.
+    room_per_key_min: u64,
 }
 
 pub(super) enum Opened<'a> {
@@ -118,10 +118,11 @@ impl LabelIndexes {
         if shard.settings.makes_room() || !budget::is_limited() {
             return !budget::is_overdrawn();
         }
-        let needed = if self.by_db.contains_key(&db) { 0 } else { self.room_min };
+        let keys = shard.dbs()[db].len().max(1) as u64;
+        let needed = if self.by_db.contains_key(&db) { 0 } else { self.room_per_key_min.saturating_mul(keys) };
         let has_room = budget::room(Account::Data) > needed.max(budget::headroom() / 8);
         if !has_room && let Some(index) = self.by_db.remove(&db) {
-            self.room_min = index.room.saturating_mul(2);
+            self.room_per_key_min = index.room.saturating_mul(2).div_ceil(keys);
             self.dropped.push(index);
         }
         has_room
