@@ -59,7 +59,7 @@ impl Host {
         fragments.refusal = self.core.view.is_loading().then_some(LOADING).or(is_read_only.then_some(READ_ONLY));
         fragments.each_key(|db, key| shard.dbs()[db].prefetch(key));
         fragments.each_key(|db, key| shard.dbs()[db].prefetch_entry(key));
-        self.core.view.time.stamp();
+        self.core.view.time.begin_commands();
         let began = self.core.view.time.last_stamp();
         let mut first = 0;
         let mut client_began = 0;

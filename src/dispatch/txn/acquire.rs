@@ -244,6 +244,7 @@ impl Transactions {
         grants.sort_unstable_by_key(|grant| grant.shard_id);
         let Plan { task, locks, segments, .. } = *plan;
         let tickets = grants.iter().map(|grant| grant.ticket).collect();
+        host.core.view.time.begin_commands();
         let is_watch_broken = grants.iter().any(|grant| host.core.view.now() > grant.watch_holds_until);
         let first_segment = segments.as_ref().and_then(|segments| Some(segments.first()?.seq));
         let mut space = Workspace::open(&host.core.view, &host.core.store, &mut self.spare, grants, segments.is_some());

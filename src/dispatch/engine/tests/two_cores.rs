@@ -7,10 +7,12 @@ use crate::dispatch::mesh::transfer::{Release, Returned};
 use crate::dispatch::replay::apply::ReceivedPart;
 use crate::exchange::ConnectionId;
 use crate::exchange::durability::Segment;
+use crate::observe::clock::simulated;
 use crate::persistence::spanning::SegmentSeq;
 use crate::simulation::node::{engines, run_on};
 use kvshard::command::ArgsBuf;
 use kvshard::effects::write_command;
+use std::time::Duration;
 
 /// Two cores that serve, and a client of the first.
 fn two_cores() -> ([Engine; 2], ConnectionId) {
@@ -163,21 +165,24 @@ fn a_client_s_transactions_in_groups_of_two_kinds_keep_their_order() {
 
 #[test]
 fn a_watched_key_that_expires_after_its_grant_breaks_the_transaction() {
-    const EXPIRES_AT_MS: i64 = 1 << 45;
-    for (now, expected) in [(EXPIRES_AT_MS, "*1 +OK "), (EXPIRES_AT_MS + 1, "*-1 ")] {
+    let expires = simulated::BEGINNING + Duration::from_secs(1);
+    for (now, expected) in [(expires, "*1 +OK "), (expires + Duration::from_millis(1), "*-1 ")] {
+        simulated::set(Some(simulated::BEGINNING));
         let (mut cores, client) = two_cores();
-        run_on(shard(&mut cores[1]), &format!("SET a 1 PXAT {EXPIRES_AT_MS}"));
+        run_on(shard(&mut cores[1]), &format!("SET a 1 PXAT {}", expires.as_millis()));
         cores[0].receive(client, b"WATCH a\r\nMULTI\r\nSET b 1\r\n");
         assert_eq!(replies(&mut cores, client), "+OK +OK +QUEUED ");
 
         cores[0].receive(client, b"EXEC\r\n");
         cores.iter_mut().for_each(Engine::finish_work);
         let end = cores[0].collect_mail().expect("the second core has granted its key");
-        cores[0].host.core.view.time.set_now(now);
         cores[0].read_mail(end);
+        // The thread loses its CPU within a turn of the loop.
+        simulated::set(Some(now));
         cores[0].run_granted_transactions();
         assert_eq!(replies(&mut cores, client), expected);
     }
+    simulated::set(None);
 }
 
 /// Regression: EXEC overtook an UNWATCH that waited on another core, and failed for the change of a key that was watched no more.
