@@ -380,6 +380,9 @@ impl PeerConnection {
 pub(crate) trait Relay: Send + Sync {
     /// Handles the queue on `core`. False: the thread has to wake up.
     fn relay(&self, core: ShardId) -> bool;
+
+    #[cfg(test)]
+    fn is_locked(&self) -> bool;
 }
 
 /// The queue to the thread that runs [`Peers`](crate::peers::Peers), and the means to wake that thread.
@@ -439,6 +442,12 @@ impl Mailbox {
 
     pub(crate) fn set_relay(&self, relay: Weak<dyn Relay>) {
         let _only_one = self.relay.set(relay);
+    }
+
+    /// Whether the thread or a core is handling messages. The published offset may then lack what it has taken.
+    #[cfg(test)]
+    pub(crate) fn is_handled(&self) -> bool {
+        self.relay.get().and_then(Weak::upgrade).is_some_and(|peers| peers.is_locked())
     }
 
     pub(crate) fn is_asleep(&self) -> bool {

@@ -67,6 +67,11 @@ impl<T: Transport + Send> Relay for SharedPeers<T> {
         }
         true
     }
+
+    #[cfg(test)]
+    fn is_locked(&self) -> bool {
+        self.peers.try_lock().is_err()
+    }
 }
 
 impl<T: Transport> Peers<T> {

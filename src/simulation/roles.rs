@@ -484,7 +484,8 @@ impl Simulation {
     fn note_place(&mut self, history: ReplId, places: &mut Vec<(i64, usize)>) {
         let replication = &self.life().node.replication;
         let is_streaming = replication.place().1.is_some() && replication.facts().id == history;
-        if is_streaming && !replication.is_replica() && replication.queued_bytes.load(Ordering::Relaxed) == 0 {
+        let has_all = replication.queued_bytes.load(Ordering::Relaxed) == 0 && !replication.mailbox().is_handled();
+        if is_streaming && !replication.is_replica() && has_all {
             places.push((replication.offset(), self.world.borrow().answers));
         }
     }
