@@ -1,7 +1,7 @@
 //! Host name lookups, on threads of their own: `getaddrinfo` blocks for many seconds when a name server does not answer.
 //!
 //! The threads serve the whole process. Callers that ask for a name while it is being looked up share that lookup, so retries
-//! do not pile up.
+//! do not pile up. While no name server answers, a name keeps the addresses that it had.
 
 use crate::observe::watchdog::{Importance, WatchedQueue};
 use crossbeam_channel::{Receiver, Sender, bounded};
@@ -20,6 +20,10 @@ const KNOWN_MAX: usize = 1024;
 const FIRST_PATIENCE: Duration = Duration::from_secs(1);
 /// How long it waits for a name that has one.
 const PATIENCE: Duration = Duration::from_millis(100);
+
+const NO_ANSWER: &str = "The name server does not answer";
+/// The texts of glibc and of musl for EAI_AGAIN. The standard library keeps no code.
+const TEMPORARY_FAILURES: [&str; 2] = ["Temporary failure in name resolution", "Try again"];
 
 /// A name's addresses, or why it has none.
 pub(crate) type Answer = Result<Vec<IpAddr>, String>;
@@ -62,7 +66,7 @@ pub(crate) fn resolve(host: &str) -> Receiver<Answer> {
         _ if !is_first => {}
         None => look_up(host.to_owned()),
         Some((queue, _)) if queue.try_send(host.to_owned()).is_ok() => {}
-        Some(_) => tell(host.to_owned(), Err(no_answer())),
+        Some(_) => tell(host.to_owned(), Err(NO_ANSWER.to_owned())),
     }
     answer
 }
@@ -75,7 +79,12 @@ pub(crate) fn resolve_soon(host: &str) -> Answer {
         _ => Some(FIRST_PATIENCE),
     };
     let fresh = patience.and_then(|patience| resolve(host).recv_timeout(patience).ok());
-    fresh.or_else(|| names().known.get(host).cloned()).unwrap_or_else(|| Err(no_answer()))
+    fresh.or_else(|| latest(host)).unwrap_or_else(|| Err(NO_ANSWER.to_owned()))
+}
+
+/// The name's latest answer, without a lookup.
+pub(crate) fn latest(host: &str) -> Option<Answer> {
+    names().known.get(host).cloned()
 }
 
 fn look_up(host: String) {
@@ -88,6 +97,8 @@ fn look_up(host: String) {
 
 fn tell(host: String, answer: Answer) {
     let mut names = names();
+    let is_unanswered = answer.as_ref().is_err_and(|why| why == NO_ANSWER || TEMPORARY_FAILURES.contains(&why.as_str()));
+    let answer = names.known.get(&host).filter(|known| is_unanswered && known.is_ok()).cloned().unwrap_or(answer);
     for waiting in names.pending.remove(&host).into_iter().flatten() {
         let _has_given_up = waiting.send(answer.clone());
     }
@@ -99,8 +110,4 @@ fn tell(host: String, answer: Answer) {
 
 fn names() -> MutexGuard<'static, Names> {
     NAMES.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
-fn no_answer() -> String {
-    "The name server does not answer".to_owned()
 }

@@ -11,7 +11,7 @@ use kvconfig::structures::PrimaryAddress;
 use kvreplication::failover::{Ask, NO_FAILOVER};
 use kvreplication::history::signed;
 use kvreplication::majority::wire::Message;
-use kvreplication::primary::request::{About, Answer, SyncRequest};
+use kvreplication::primary::request::{About, Answer, SyncRequest, WRONG_GROUP, are_different_groups};
 use kvshard::command::{AclCategory, Arg, ArgFlags, ArgKind, Command, Revision};
 use kvshard::family::blocking::integer_timeout_ms;
 use kvshard::number::parse_i64;
@@ -47,6 +47,7 @@ pub(crate) static REPLCONF: NodeCommand = Command {
 fn replconf(c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
     if c.args.len() == 3 && c.args.is(1, "member") {
         let message = Message::parse(c.args.at(2)).ok_or(Error::Text("ERR Malformed message of a member"))?;
+        check_group(c)?;
         let local_ip = c.connection().link.socket.local_ip();
         return Ok(Action::Gather(Gather::of_peers(Question::Member(MemberRequest { message, local_ip }))));
     }
@@ -57,6 +58,18 @@ fn replconf(c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
         Answer::Silence => {}
     }
     Ok(Action::Done)
+}
+
+/// Refuses a node of another `replication-group`. It gets here when this node has the former address of one of its peers.
+fn check_group(c: &mut Call<'_>) -> Result<(), Error> {
+    let other = c.connection().about_mut().group.clone();
+    let own = &c.core.view.config().replication_group;
+    match are_different_groups(own, other.as_bytes()) {
+        true => {
+            Err(Error::Owned(format!("{WRONG_GROUP} This node has the replication-group {}, not {other}", own.escape_ascii())))
+        }
+        false => Ok(()),
+    }
 }
 
 pub(crate) static PSYNC: NodeCommand = Command {
@@ -128,6 +141,7 @@ fn leave(c: &mut Call<'_>, request: SyncRequest) -> Result<Action, Error> {
         // As in Redis, which counts monitors as replicas and ignores the command.
         return Ok(Action::Done);
     }
+    check_group(c)?;
     let about = c.connection().about_mut().clone();
     if let Some(error) = refusal(c.core, &about, &request) {
         return Err(error);

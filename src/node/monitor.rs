@@ -13,6 +13,7 @@ use futures_lite::{FutureExt, StreamExt};
 use kvconfig::Config;
 use kvconfig::values::TlsAuthClients;
 use kvops::monitor::{self, Addresses, Admission, Connect, Encryption, Monitor, Role, Status, Tls};
+use kvreplication::primary::request::are_different_groups;
 use kvshard::ShardId;
 use std::os::unix::net::UnixStream;
 use std::rc::Rc;
@@ -42,6 +43,7 @@ pub(crate) fn start(
     let monitor = Monitor::new(listeners).map_err(|error| format!("Can't serve metrics-port: {}", limits::explain(&error)))?;
     Thread::start_plain("kvcore-metrics".to_owned(), cpu, move || {
         let (to_cores, of_status) = (Rc::new(to_cores), node.clone());
+        let of_group = node.clone();
         let heartbeat = Arc::<Heartbeat>::default();
         let _watch = watchdog::watch_loop(Importance::Auxiliary, &heartbeat);
         monitor.run(monitor::Node {
@@ -49,6 +51,7 @@ pub(crate) fn start(
             connect_sentinel: to_sentinel.map(Rc::new).map(connector),
             ask_cores: Box::new(move || ask_cores(&to_cores).boxed_local()),
             status: Box::new(move || status(&of_status)),
+            is_other_group: Box::new(move |name| are_different_groups(&of_group.current_config().replication_group, name)),
             events: events::last,
             stuck_threads: watchdog::stuck_threads,
             beat: Box::new(move || heartbeat.beat()),

@@ -181,6 +181,7 @@ pub(super) fn directives(node: &Node, following: &Following, member: Option<&Mem
         primary_node_id: member.and_then(Member::primary_id),
         keeps_data: following.keeps_data(node),
         is_member: config.commits_by_majority(),
+        group: config.replication_group.to_vec(),
         codecs: match config.repl_compression {
             ReplCompression::No => &[],
             ReplCompression::Yes | ReplCompression::Lz4 => &["lz4"],

@@ -274,6 +274,9 @@ async fn connect_to(Address { host, port }: Address, config: &Config) -> io::Res
     Err(failure)
 }
 
+/// After so long without an answer, a connection goes to the name's known addresses. A primary gives its Sentinels a second.
+const RESOLVE_PATIENCE: Duration = Duration::from_millis(500);
+
 async fn resolve(host: String, port: u16) -> io::Result<Vec<SocketAddr>> {
     if let Ok(ip) = host.parse::<IpAddr>() {
         return Ok(vec![SocketAddr::new(ip, port)]);
@@ -281,10 +284,12 @@ async fn resolve(host: String, port: u16) -> io::Result<Vec<SocketAddr>> {
     let answer = resolver::resolve(&host);
     let mut backoff = Backoff::default();
     loop {
-        match answer.try_recv() {
-            Ok(found) => return Ok(found.map_err(io::Error::other)?.into_iter().map(|ip| SocketAddr::new(ip, port)).collect()),
-            Err(_) => backoff.sleep().await,
+        let is_slow = backoff.waited >= RESOLVE_PATIENCE;
+        let found = answer.try_recv().ok().or_else(|| resolver::latest(&host).filter(|known| is_slow && known.is_ok()));
+        if let Some(found) = found {
+            return Ok(found.map_err(io::Error::other)?.into_iter().map(|ip| SocketAddr::new(ip, port)).collect());
         }
+        backoff.sleep().await;
     }
 }
 

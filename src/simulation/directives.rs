@@ -28,7 +28,7 @@ const LEFT_OUT: &[&str] = &[
     "port bind maxclients oom-score-adj* loglevel log-* crash-log-enabled tls-* rdb-key-save-delay key-load-delay",
     // They would permanently lock clients, replicas or the Sentinel out of a node.
     "requirepass masterauth masteruser replica-announce* replica-priority replica-refuse-empty-master sentinel-fencing* repl-timeout",
-    "replication-commit replication-members replication-reads",
+    "replication-group replication-commit replication-members replication-reads",
     // They change replies or data, and the oracle is not told when each core takes them over.
     "notify-keyspace-events stream-* hll-sparse-max-bytes import-mode replica-read-only replica-ignore-maxmemory replica-serve-stale-data",
     "bf-* cf-* ts-* bitmap-default-roaring",

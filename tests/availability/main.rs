@@ -13,6 +13,7 @@ mod compare;
 mod diskless;
 mod every_command;
 mod failover_safety;
+mod group_names;
 mod haproxy;
 mod hostile_peers;
 mod in_force;

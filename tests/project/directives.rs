@@ -52,6 +52,7 @@ const SHOWN: &[(&[&str], &str, &str)] = &[
         "tests/availability/majority_members.rs",
         "a_group_grows_to_five_and_shrinks_to_three_under_writes",
     ),
+    (&["replication-group"], "tests/availability/group_names.rs", "a_replica_keeps_its_data_from_another_group_s_primary"),
     (&["replication-reads"], "tests/availability/majority_leases.rs", "a_read_waits_only_for_writes_to_its_keys"),
     (&["replica-refuse-empty-master"], "tests/availability/sentinel_safety.rs", "an_empty_data_set_is_taken_where_it_is_meant"),
     (&["daemonize", "pidfile", "logfile", "unixsocket", "unixsocketperm"], PROCESS, "a_daemon_has_its_files_where_dir_says"),

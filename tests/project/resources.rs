@@ -237,24 +237,27 @@ fn a_burst_of_connections_takes_nothing_that_the_node_needs() {
     check_whole(node);
 }
 
-/// Builds a library whose `getaddrinfo` hangs for names that end in `.invalid` while the file `silent` exists beside it, and
-/// resolves them to the loopback address otherwise.
+/// Builds a library whose `getaddrinfo` hangs for names that end in `.invalid` while the file `silent` exists beside it. It fails
+/// for them as after a timeout while `failing` does, and as for an unknown name while `unknown` does. Otherwise they are the loopback address.
 fn mock_resolver(dir: &Path) -> String {
     let source = r#"
         #define _GNU_SOURCE
         #include <dlfcn.h>
+        #include <netdb.h>
         #include <string.h>
         #include <unistd.h>
-        int getaddrinfo(const char *name, const char *service, const void *hints, void *result) {
+        int getaddrinfo(const char *name, const char *service, const struct addrinfo *hints, struct addrinfo **result) {
             int (*real)(const char *, const char *, const void *, void *) = dlsym(RTLD_NEXT, "getaddrinfo");
             if (!name || !strstr(name, ".invalid")) return real(name, service, hints, result);
-            while (access(SILENT, F_OK) == 0) usleep(10000);
+            while (access(DIR "/silent", F_OK) == 0) usleep(10000);
+            if (access(DIR "/failing", F_OK) == 0) return EAI_AGAIN;
+            if (access(DIR "/unknown", F_OK) == 0) return EAI_NONAME;
             return real("127.0.0.1", service, hints, result);
         }"#;
     fs::write(dir.join("mock.c"), source).expect("a file");
-    let silent = format!("-DSILENT=\"{}\"", dir.join("silent").display());
+    let define = format!("-DDIR=\"{}\"", dir.display());
     let built =
-        Command::new("cc").args(["-shared", "-fPIC", "mock.c", "-o", "mock.so", "-ldl", &silent]).current_dir(dir).status();
+        Command::new("cc").args(["-shared", "-fPIC", "mock.c", "-o", "mock.so", "-ldl", &define]).current_dir(dir).status();
     assert!(built.is_ok_and(|status| status.success()), "cc builds the mock");
     dir.join("mock.so").display().to_string()
 }
@@ -277,6 +280,30 @@ fn a_silent_name_server_delays_only_the_connection_that_needs_it() {
     ok(&mut client, &format!("REPLICAOF node.invalid {}", target.port));
     fs::remove_file(dir.path().join("silent")).expect("it exists");
     server.linked();
+}
+
+#[test]
+fn a_known_address_serves_while_no_name_server_answers() {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let mock = mock_resolver(dir.path());
+    let primary = Server::following(Program::Kvcore { cores: 1 }, &[]);
+    let replica = Server::with_environment(Program::Kvcore { cores: 2 }, &[], &[("LD_PRELOAD", &mock)]);
+    ok(&mut replica.client(), &format!("REPLICAOF node.invalid {}", primary.port));
+    replica.linked();
+    let cut_link = |trouble: &str| {
+        fs::write(dir.path().join(trouble), "").expect("a file");
+        assert_eq!(primary.client().run("CLIENT KILL TYPE replica"), Value::Integer(1));
+    };
+    for (round, trouble) in ["failing", "silent"].into_iter().enumerate() {
+        cut_link(trouble);
+        wait_until("the replica is back", || primary.info_number("sync_partial_ok") > round as i64);
+    }
+    fs::write(dir.path().join("unknown"), "").expect("a file");
+    for trouble in ["failing", "silent"] {
+        fs::remove_file(dir.path().join(trouble)).expect("it exists");
+    }
+    cut_link("unknown");
+    replica.logs("Name or service not known");
 }
 
 #[test]

@@ -70,6 +70,15 @@ pub(crate) fn human_name(value: &[u8]) -> Result<(), &'static str> {
     }
 }
 
+/// Checks the name of a `replication-group`, which stands in INFO, in log lines and in a header of HTTP.
+pub fn group_name(value: &[u8]) -> Result<(), &'static str> {
+    let is_plain = value.iter().all(|byte| byte.is_ascii_alphanumeric() || b".-_:/".contains(byte));
+    match is_plain && value.len() < HOST_NAME_BYTES_MAX {
+        true => Ok(()),
+        false => Err("A group's name has up to 255 letters, digits and characters of .-_:/"),
+    }
+}
+
 /// `{name}` stands for a variable, `{{` for a brace; the result must not be empty.
 pub(crate) fn title_template(value: &[u8]) -> Result<(), &'static str> {
     const VARIABLES: [&[u8]; 7] = [b"title", b"listen-addr", b"server-mode", b"port", b"tls-port", b"config-file", b"unixsocket"];

@@ -36,6 +36,7 @@ use values::RdbDialect;
 
 pub use availability::{notices, refusal, without_effect};
 pub use change::{SetContext, SetError};
+pub use checks::group_name;
 pub use kvshard::words;
 pub use table::{CORES_MAX, Config, DIRECTIVES, Directive};
 

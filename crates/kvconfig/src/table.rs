@@ -321,6 +321,7 @@ directives! {
     min_replicas_to_write: u32 = 0, "min-replicas-to-write", number(0, I32_MAX).alias("min-slaves-to-write");
     min_replicas_max_lag: u32 = 10, "min-replicas-max-lag", number(0, I32_MAX).alias("min-slaves-max-lag");
     replica_refuse_empty_master: bool = false, "replica-refuse-empty-master", value().own();
+    replication_group: Text = Text::default(), "replication-group", optional_text().check(checks::group_name).own();
     replication_commit: ReplicationCommit = ReplicationCommit::Async, "replication-commit", value().own();
     replication_members: ReplicationMembers = ReplicationMembers::Three, "replication-members", value().own();
     replication_reads: ReplicationReads = ReplicationReads::Quorum, "replication-reads", value().own();

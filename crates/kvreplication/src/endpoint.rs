@@ -243,6 +243,7 @@ impl Endpoint {
             HistoryChange::LinkDown => primary.set_upstream(Upstream::Down),
             HistoryChange::Diverge => primary.diverge(now, out),
             HistoryChange::Promote => primary.promote(now, out),
+            HistoryChange::Resume => primary.set_upstream(Upstream::None),
         });
     }
 

@@ -249,7 +249,7 @@ impl Endpoint {
         }
         self.end_failover(out);
         if failover.is_handing_over {
-            self.step_link(now, link::Input::NoOne, out);
+            self.step_link(now, link::Input::FailoverAborted, out);
         }
     }
 
@@ -412,6 +412,23 @@ mod tests {
             receive(&mut node, &format!("+PONG\r\n+OK\r\n+OK\r\n+OK\r\n{reply}"), &mut out);
             assert_eq!((out.iter().any(asks_to_take_over), node.is_replica()), (is_asked, is_asked), "{reply}");
         }
+    }
+
+    #[test]
+    fn replicas_outlive_an_aborted_handover() {
+        let mut out = Vec::new();
+        let mut node = primary(&mut out);
+        let id = node.primary().history().id();
+        node.fail_over(0, begin(""), &mut out).expect("granted");
+        node.writes_are_paused();
+        ack(&mut node, &mut out);
+        node.tick(20, &mut out);
+        assert_eq!(node.failover_state(), "failover-in-progress");
+        node.fail_over(30, Ask::Abort, &mut out).expect("granted");
+        assert_eq!((node.is_replica(), node.primary().replica_count(), node.primary().history().id()), (false, 1, id));
+        out.clear();
+        node.append(40, b"*1\r\n$1\r\ny\r\n", &mut out);
+        assert!(matches!(out[..], [Output::Replicas(primary::Output::Send { to: ReplicaId(1), .. })]));
     }
 
     #[test]

@@ -129,11 +129,15 @@ impl Context {
         self.out.extend(closed.map(Output::Connection));
     }
 
-    /// Sends a command; `awaited` says which instance its reply belongs to. Returns false if there is no connection.
+    /// Sends a command; `awaited` says which instance its reply belongs to. Returns false if there is no connection, or its
+    /// other end has yet to say who it is.
     pub fn ask(&mut self, link: LinkId, words: &[&[u8]], awaited: Awaited) -> bool {
         let link = self.links.of_mut(link);
         let Some(connection) = link.commands.as_ref().map(|connection| connection.id) else { return false };
-        if awaited.question == Question::Ping {
+        if link.awaits(Question::Identity) {
+            return false;
+        }
+        if matches!(awaited.question, Question::Ping | Question::Identity) {
             link.pinged_ms = self.now;
             link.waits_since_ms.get_or_insert(self.now);
         }

@@ -91,6 +91,7 @@ const OF_A_PRIMARY: &[(&str, usize)] = &[
     ("auth-user", 1),
     ("master-reboot-down-after-period", 1),
     ("master-empty-reboot-down", 1),
+    ("replication-group", 1),
     ("config-epoch", 1),
     ("leader-epoch", 1),
     ("known-slave", 2),
@@ -169,6 +170,10 @@ impl Group {
             "master-reboot-down-after-period" => options.reboot_down_after_ms = number,
             "master-empty-reboot-down" => {
                 options.replaces_emptied = yes_or_no(value, "Please specify yes or no for the master-empty-reboot-down option.")?;
+            }
+            "replication-group" => {
+                kvconfig::group_name(value.as_bytes())?;
+                value.clone_into(&mut options.replication_group);
             }
             "config-epoch" => {
                 self.config_epoch = parse_u64(value.as_bytes()).unwrap_or(0);
@@ -270,6 +275,7 @@ impl Group {
             ("client-reconfig-script", &options.client_reconfig_script),
             ("auth-pass", &options.password),
             ("auth-user", &options.user),
+            ("replication-group", &options.replication_group),
         ] {
             file.put(option, word(value), !value.is_empty());
         }

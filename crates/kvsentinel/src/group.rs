@@ -31,6 +31,8 @@ pub(crate) struct Options {
     pub reboot_down_after_ms: i64,
     /// Treat the primary as down if it restarted empty while a replica has data.
     pub replaces_emptied: bool,
+    /// The nodes' `replication-group`; empty: any node at a known address is taken for the one that was there.
+    pub replication_group: String,
     /// Renamed commands on the primary and the replicas: upper-case original name to new name.
     pub renamed_commands: BTreeMap<String, String>,
 }
@@ -104,6 +106,7 @@ impl Group {
             client_reconfig_script: String::new(),
             reboot_down_after_ms: 0,
             replaces_emptied: false,
+            replication_group: String::new(),
             renamed_commands: BTreeMap::new(),
         };
         Group {

@@ -5,7 +5,7 @@
 //! from a seed. Events, log lines and the wire format match redis-sentinel 7.0.15, so both kinds of Sentinel can work together.
 //!
 //! - [`context`]: state shared by all groups; [`group`]: a monitored primary, its replicas and the other Sentinels; [`instance`],
-//!   [`link`], [`address`]
+//!   [`link`], [`address`], [`identity`]
 //! - [`monitor`]: PING, INFO, subjectively down; [`agreement`]: objectively down; [`election`]; [`failover`] with [`choice`] and [`handover`]; [`hello`]
 //! - [`lease`]: the primary's side of fencing, which asks the Sentinels whether it is still the primary
 //! - [`directives`]: the lines of the configuration file, which also keep the state; [`requests`], [`settings`] and [`show`]: the SENTINEL command; [`scripts`]
@@ -20,6 +20,7 @@ mod failover;
 mod group;
 mod handover;
 pub mod hello;
+mod identity;
 mod instance;
 pub mod lease;
 mod link;
@@ -230,6 +231,10 @@ impl Sentinel {
                 let now = context.now;
                 return group.instance_mut(&member).into_iter().for_each(|instance| instance.greeted_ms = now);
             }
+            (Question::Identity | Question::Info, Reply::Bulk(text)) if group.is_foreign(&member, text) => {
+                return group.reject(&member, context);
+            }
+            (Question::Identity, _) => return group.complete_link(&member, true, context),
             (Question::Info, Reply::Bulk(text)) => group.take_info(&member, text, context),
             (Question::IsPrimaryDown { switches, .. }, _) if switches != group.switches => return,
             (Question::IsPrimaryDown { epoch, down_since_ms, .. }, _) => {

@@ -23,6 +23,8 @@ pub enum Purpose {
 pub enum Question {
     Ping,
     Info,
+    /// INFO or SENTINEL MYID, to learn who is at the address. Nothing else is sent until the reply is there.
+    Identity,
     /// PUBLISH of a hello message.
     Hello,
     /// SENTINEL IS-MASTER-DOWN-BY-ADDR. `epoch`: the epoch for which a vote was requested; 0: no vote was requested. `switches`:

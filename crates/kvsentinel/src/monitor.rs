@@ -39,8 +39,7 @@ impl Group {
             return;
         }
         state.tried_ms = now;
-        let (has_commands, has_hellos) = (state.commands.is_some(), state.hellos.is_some());
-        let listens = !matches!(member, Member::Sentinel(_));
+        let has_commands = state.commands.is_some();
         if !has_commands {
             // The host name may resolve to a different IP by now.
             if context.options.resolve_hostnames
@@ -52,10 +51,21 @@ impl Group {
             }
             context.connect(link, Purpose::Commands, &address);
             self.introduce(member, Purpose::Commands, context);
+        }
+        if !self.ask_identity(member, context) {
+            self.complete_link(member, !has_commands, context);
+        }
+    }
+
+    /// Puts a link to use whose connection for commands leads to the right instance, as far as this Sentinel checks that.
+    pub(crate) fn complete_link(&self, member: &Member, pings: bool, context: &mut Context) {
+        let Some(instance) = self.instance(member) else { return };
+        let link = instance.link;
+        if pings {
             self.ask(member, &[b"PING"], Question::Ping, context);
         }
-        if listens && !has_hellos {
-            context.connect(link, Purpose::Hellos, &address);
+        if !matches!(member, Member::Sentinel(_)) && context.links.of(link).hellos.is_none() {
+            context.connect(link, Purpose::Hellos, &instance.address);
             self.introduce(member, Purpose::Hellos, context);
             context.tell_listener(link, &self.renamed(&[b"SUBSCRIBE", HELLO_CHANNEL]));
         }

@@ -369,6 +369,10 @@ impl Group {
             "client-reconfig-script" => options.client_reconfig_script = script(value, "Client reconfiguration script", context)?,
             "auth-pass" => options.password = text(value),
             "auth-user" => options.user = text(value),
+            "replication-group" => {
+                kvconfig::group_name(value).map_err(|_| invalid(value, "SENTINEL SET", &option))?;
+                options.replication_group = text(value);
+            }
             "rename-command" => self.rename(words.at(1), words.at(2), &option)?,
             _ => return Err(unknown()),
         }

@@ -368,6 +368,9 @@ pub(crate) fn replication(f: &Figures, text: &mut String) {
     if let Some(good) = replication.good_replicas(&f.config) {
         lines!(text, "min_slaves_good_slaves" => good,);
     }
+    if !f.config.replication_group.is_empty() {
+        lines!(text, "kvcore_replication_group" => f.config.replication_group.escape_ascii(),);
+    }
     if f.config.sentinel_fencing {
         let lease = replication.lease();
         lines!(text,

@@ -51,7 +51,8 @@ impl<T: Transport> Peers<T> {
         let channels = &mut self.majority.channels;
         match connected {
             Ok(ends) => {
-                channels.connected(connection, &self.context.config.masteruser, &self.context.config.masterauth);
+                let config = &self.context.config;
+                channels.connected(connection, &config.masteruser, &config.masterauth, &config.replication_group);
                 self.majority.learn_address(&self.context, ip_of(&ends.local));
             }
             Err(_) => {

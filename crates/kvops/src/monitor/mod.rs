@@ -32,6 +32,8 @@ pub struct Node {
     /// Asks all cores what they would do with a command now. The future ends when all have answered.
     pub ask_cores: Box<dyn Fn() -> futures_lite::future::BoxedLocal<Admission>>,
     pub status: Box<dyn Fn() -> Status>,
+    /// Whether this name conflicts with the node's `replication-group`.
+    pub is_other_group: GroupCheck,
     /// The newest is first.
     pub events: fn() -> Vec<Event>,
     /// The vital ones are first.
@@ -45,6 +47,8 @@ pub struct Node {
     /// Writes a warning to the node's log.
     pub warn: fn(&str),
 }
+
+pub type GroupCheck = Box<dyn Fn(&[u8]) -> bool>;
 
 /// Makes a client's connection, which the node takes for one between these addresses.
 pub type Connect = Box<dyn Fn(Addresses) -> io::Result<UnixStream>>;

@@ -4,19 +4,24 @@ use super::admission::{Admission, ENDING, LINK_DOWN, LOADING, NO_SEAT, SKIPPED};
 use super::response::{Refusal, Response, text_response};
 use super::{Node, Role, Status, StuckThread};
 use crate::client::within;
-use hyper::StatusCode;
+use hyper::{HeaderMap, StatusCode};
 use std::time::Duration;
 
 /// A probe fails if a core takes longer to answer.
 const CORE_TIMEOUT: Duration = Duration::from_secs(5);
+/// Not a part of the query, so that nodes of earlier releases ignore it.
+const GROUP_HEADER: &str = "replication-group";
 
 /// Whether the loops of all cores turn, and no vital thread is stuck. That holds during a load and beside a long script too.
 pub(crate) async fn alive(node: &Node) -> Result<Response, Refusal> {
     ask_cores(node).await.map(|_| passed(node, "alive"))
 }
 
-/// Whether clients should be sent here. `query` may ask for a role.
-pub(crate) async fn ready(node: &Node, query: &str) -> Result<Response, Refusal> {
+/// Whether clients should be sent here. `query` may ask for a role, and a header for a group.
+pub(crate) async fn ready(node: &Node, query: &str, headers: &HeaderMap) -> Result<Response, Refusal> {
+    if headers.get(GROUP_HEADER).is_some_and(|name| (node.is_other_group)(name.as_bytes())) {
+        return Err(not_ready("The node has another replication-group."));
+    }
     let mut wanted = None;
     for (name, value) in form_urlencoded::parse(query.as_bytes()) {
         wanted = Some(match (&*name, &*value) {

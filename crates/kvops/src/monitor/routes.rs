@@ -23,7 +23,7 @@ async fn route(node: &Node, caller: Caller, request: &Parts) -> Result<Response,
     let query = request.uri.query().unwrap_or_default();
     match request.uri.path() {
         "/healthz" => probes::alive(node).await,
-        "/readyz" => probes::ready(node, query).await,
+        "/readyz" => probes::ready(node, query, &request.headers).await,
         "/metrics" => super::metrics::answer(node, access::log_in(node, caller, &request.headers).await?).await,
         "/" => page::document(node, caller, &request.headers).await,
         "/page/update" => page::update(node, caller, &request.headers, query).await,

@@ -21,6 +21,8 @@ pub struct Config {
     pub keeps_data: bool,
     /// `replication-commit majority`.
     pub is_member: bool,
+    /// `replication-group`; may be empty.
+    pub group: Vec<u8>,
     /// The codecs that the node offers to read (`repl-compression`), as capabilities of REPLCONF.
     pub codecs: &'static [&'static str],
     pub repl_timeout_s: u32,
@@ -50,6 +52,8 @@ pub enum Input<'a> {
     },
     /// REPLICAOF NO ONE. Not before the shards have executed every command that was fetched.
     NoOne,
+    /// The node's FAILOVER is aborted. The link has brought no data, so the node is the primary of its own history again.
+    FailoverAborted,
     Connected,
     /// Connecting failed, with the system's error text.
     ConnectFailed(String),
@@ -98,7 +102,7 @@ pub enum Output {
     /// The commands fetched since the last MULTI are not to be executed, as their EXEC was not received.
     DropBlock,
     /// The other node has become the primary ([`Link::hand_over`](super::Link::hand_over)), or the reason why not, for the log.
-    /// After an error the link is to be ended with [`Input::NoOne`].
+    /// After an error the link is to be ended with [`Input::FailoverAborted`].
     FailoverAnswered(Result<(), &'static str>),
     /// The node's own history changes, before any later output is carried out.
     History(HistoryChange),
@@ -126,4 +130,6 @@ pub enum HistoryChange {
     Diverge,
     /// The node becomes a primary.
     Promote,
+    /// The node goes on as the primary that it was, and keeps its id and its replicas.
+    Resume,
 }

@@ -4,7 +4,7 @@
 use super::transfer::Transfer;
 use super::{HandOver, HistoryChange, Link, Output, State, Trust, notice, warning};
 use crate::history::{Offset, ReplId};
-use crate::primary::request::{ANY_DIALECT, KEEPS_DATA, MEMBER, NO_HISTORY};
+use crate::primary::request::{ANY_DIALECT, KEEPS_DATA, MEMBER, NO_HISTORY, WRONG_GROUP, group_capability};
 use kvshard::effects::write_command;
 
 /// Longest line that the primary may send before the stream or a data set begins.
@@ -191,6 +191,10 @@ impl Link {
         if config.is_member {
             words.extend([b"capa", MEMBER.as_bytes()]);
         }
+        let group = group_capability(&config.group);
+        if let Some(group) = &group {
+            words.extend([&b"capa"[..], group]);
+        }
         words.extend(config.codecs.iter().flat_map(|codec| [b"capa", codec.as_bytes()]));
         bytes.extend(command(&words));
         bytes.extend(command(&[b"REPLCONF", b"version", VALKEY_READ]));
@@ -243,6 +247,11 @@ impl Link {
         if text == NO_HISTORY {
             warning(out, super::EMPTY_MASTER.to_owned());
             self.back_off(now, super::EMPTY_MASTER, out);
+            return false;
+        }
+        if text.strip_prefix('-').is_some_and(|error| error.starts_with(WRONG_GROUP)) {
+            warning(out, format!("Keeping the data. The node at the master's address says: {}", text.escape_debug()));
+            self.hang_up(out);
             return false;
         }
         if text.starts_with("-NOMASTERLINK") || text.starts_with("-LOADING") {

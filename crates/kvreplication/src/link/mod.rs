@@ -149,7 +149,8 @@ impl Link {
     pub fn step(&mut self, now: i64, input: Input<'_>, out: &mut Vec<Output>) {
         match input {
             Input::ReplicaOf { primary, position } => self.follow(now, primary, position, out),
-            Input::NoOne => self.stand_alone(out),
+            Input::NoOne => self.stand_alone(HistoryChange::Promote, out),
+            Input::FailoverAborted => self.stand_alone(HistoryChange::Resume, out),
             Input::Connected => self.connected(now, out),
             Input::ConnectFailed(reason) => self.connect_failed(&reason, out),
             Input::Closed(reason) => self.closed(now, &reason, out),
@@ -184,7 +185,7 @@ impl Link {
         self.connect(now, "Connecting to MASTER", "", out);
     }
 
-    fn stand_alone(&mut self, out: &mut Vec<Output>) {
+    fn stand_alone(&mut self, change: HistoryChange, out: &mut Vec<Output>) {
         if self.primary.take().is_none() {
             return;
         }
@@ -193,7 +194,7 @@ impl Link {
         self.state = State::None;
         self.down_since_ms = None;
         self.skipped_writes = 0;
-        out.push(Output::History(HistoryChange::Promote));
+        out.push(Output::History(change));
     }
 
     /// Forgets the node's position, so that no partial resync is attempted from it.

@@ -3,6 +3,7 @@
 //! Each has one request in flight. News that come meanwhile leave with the next.
 
 use super::wire::Message;
+use crate::primary::request::{WRONG_GROUP, group_capability};
 use kvmachine::wire::{Reply, Unread, write_command};
 use kvmachine::{Action, Address};
 use kvshard::keyspace::ClientId;
@@ -33,6 +34,8 @@ struct Channel {
     refusal: Option<String>,
     /// The last reply on this connection was [`STARTING`].
     is_starting: bool,
+    /// The `capa` with this node's `replication-group`, until it is sent on the present connection.
+    unsent_group: Option<Vec<u8>>,
 }
 
 impl Channels {
@@ -65,6 +68,7 @@ impl Channels {
                     received: Vec::new(),
                     refusal: None,
                     is_starting: false,
+                    unsent_group: None,
                 });
             }
         }
@@ -91,17 +95,23 @@ impl Channels {
         {
             let Some((connection, message)) = channel.connection.zip(message()) else { continue };
             let mut bytes = Vec::new();
-            write_command(&[b"REPLCONF", b"MEMBER", message.to_string().as_bytes()], &mut bytes);
+            match channel.unsent_group.take() {
+                Some(group) => write_command(&[b"REPLCONF", b"capa", &group], &mut bytes),
+                None => {
+                    write_command(&[b"REPLCONF", b"MEMBER", message.to_string().as_bytes()], &mut bytes);
+                    channel.has_news = false;
+                }
+            }
             self.actions.push(Action::Send { connection, bytes });
             channel.asked_ms = now;
             channel.is_busy = true;
-            channel.has_news = false;
         }
     }
 
-    /// `user` and `password` may be empty.
-    pub fn connected(&mut self, connection: ClientId, user: &[u8], password: &[u8]) {
+    /// `user`, `password` and `group` may be empty.
+    pub fn connected(&mut self, connection: ClientId, user: &[u8], password: &[u8], group: &[u8]) {
         let Some(channel) = self.find(connection) else { return };
+        channel.unsent_group = group_capability(group);
         channel.has_news = true;
         channel.is_busy = !password.is_empty();
         if channel.is_busy {
@@ -134,8 +144,9 @@ impl Channels {
         channel.received = Vec::new();
         let refusal = outcome.as_ref().and_then(|outcome| outcome.as_ref().err()).cloned();
         channel.is_starting = refusal.as_ref().is_some_and(|why| why.ends_with(STARTING));
-        // The connection then times out, and the next one has the passwords of that time.
-        channel.is_busy = refusal.as_ref().is_some_and(|why| why.starts_with("NOAUTH") || why.starts_with("WRONGPASS"));
+        // The connection then times out, and the next one has the passwords and the address of that time.
+        channel.is_busy =
+            refusal.as_ref().is_some_and(|why| ["NOAUTH", "WRONGPASS", WRONG_GROUP].iter().any(|code| why.starts_with(code)));
         let outcome = outcome?;
         let is_new = std::mem::replace(&mut channel.refusal, refusal) != channel.refusal;
         (outcome.is_ok() || is_new).then_some(outcome)

@@ -26,6 +26,8 @@ pub struct About {
     pub keeps_data: bool,
     /// See [`MEMBER`].
     pub is_member: bool,
+    /// Its `replication-group`; empty: it has none, or is no kvcore. See [`group_capability`].
+    pub group: String,
     /// It wants the snapshot, and not the stream after it.
     pub rdb_only: bool,
     pub contents: Contents,
@@ -59,7 +61,22 @@ pub const NO_HISTORY: &str = "-NOHISTORY This master has started without data, a
 
 /// The `capa` of a node with `replication-commit majority`. It checks for itself whose history it takes, and clients may wait for it.
 pub const MEMBER: &str = "member";
-/// Longest `ip-address`.
+
+/// The code of the error for a node of another `replication-group`.
+pub const WRONG_GROUP: &str = "WRONGGROUP";
+const GROUP_PREFIX: &str = "group=";
+
+/// The `capa` by which a node names its `replication-group`. Servers ignore a capability that they do not know.
+pub fn group_capability(name: &[u8]) -> Option<Vec<u8>> {
+    (!name.is_empty()).then(|| [GROUP_PREFIX.as_bytes(), name].concat())
+}
+
+/// Whether two values of `replication-group` keep their nodes apart. A node without a name works with any other.
+pub fn are_different_groups(one: &[u8], other: &[u8]) -> bool {
+    !one.is_empty() && !other.is_empty() && one != other
+}
+
+/// Longest `ip-address`, and longest name of a group.
 const ADDRESS_BYTES_MAX: usize = 255;
 
 /// The reply to a client's REPLCONF.
@@ -122,6 +139,9 @@ impl About {
                     self.is_member |= value.eq_ignore_ascii_case(MEMBER.as_bytes());
                     self.keeps_data |= value.eq_ignore_ascii_case(KEEPS_DATA.as_bytes());
                     self.reads_any_dialect |= value.eq_ignore_ascii_case(ANY_DIALECT.as_bytes());
+                    if let Some(name) = value.strip_prefix(GROUP_PREFIX.as_bytes()) {
+                        self.group = printable(&name[..name.len().min(ADDRESS_BYTES_MAX)]);
+                    }
                     // Redis tells no version. Every Redis 8 has this capability, and is taken for the newest.
                     if value.eq_ignore_ascii_case(b"rdb-channel-repl") {
                         self.contents.dialect = Dialect::Redis88;
