@@ -51,6 +51,9 @@ auth:
   password: ""
   existingSecret: ""
   existingSecretPasswordKey: redis-password
+  # While the password changes: a second one that clients may use, or its key in your Secret with the first.
+  additionalPassword: ""
+  additionalPasswordKey: ""
   # Users by name, each with `permissions` and a `password`. Without the latter it is in usersExistingSecret, under `passwordKey` or
   # the user's name.
   aclUsers: {}
@@ -165,7 +168,7 @@ podSecurityContext:
 # Fields that replace those of the node's container: no privileges, no capabilities and a read-only root.
 securityContext: {}
 
-# A profile that allows io_uring, as a path in the kubelet's seccomp directory. Empty: the runtime's default, and so epoll.
+# A profile that allows io_uring, as a path in the kubelet's seccomp directory. Empty: the runtime's default, which may mean epoll.
 seccompProfile: ""
 
 # A rolling update waits this long after each pod. Keep it at or above the time for which your DNS caches a pod's address.

@@ -1,11 +1,8 @@
-"""What the tests of the Helm chart share: their namespaces, helm, and waiting."""
+"""What the tests of the Helm chart share: helm, and waiting."""
 
 import contextlib
 import json
-import os
 import subprocess
-import sys
-import tempfile
 import time
 from pathlib import Path
 
@@ -19,28 +16,14 @@ PASSWORD = "a \"b\" 'c' $HOME `d` \\x41 {{ e }} #f: é"
 STARTED = time.monotonic()
 
 
-def isolate():
-    """Runs this program again with its own network, mounts and process ids. Whatever it starts ends with it."""
-    if os.getpid() != 1:
-        flags = ["--net", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc"]
-        with tempfile.TemporaryDirectory(prefix="kvcore-chart-") as scratch:
-            code = subprocess.call(["unshare", *flags, sys.executable, "-B", *sys.argv], env={**os.environ, "HOME": scratch})
-        sys.exit(code)
-    run("ip", "link", "set", "lo", "up")
-    for name in list(os.environ):
-        if name.lower().endswith("_proxy") or name.startswith(("KUBE", "HELM_", "XDG_")):
-            del os.environ[name]
-    return Path.home()
-
-
 def run(*command, **options):
     done = subprocess.run([str(word) for word in command], capture_output=True, text=True, **options)
     assert done.returncode == 0, f"{command}: {done.stdout}{done.stderr}"
     return done.stdout
 
 
-def helm(action, values, *options, release="redis"):
-    command = [HELM, *action.split(), release, CHART, "--values", "-", *options]
+def helm(action, values, *options, release="redis", chart=CHART):
+    command = [HELM, *action.split(), release, chart, "--values", "-", *options]
     return subprocess.run(command, input=json.dumps(values), capture_output=True, text=True)
 
 

@@ -9,7 +9,7 @@ from redis.backoff import NoBackoff
 from redis.retry import Retry
 
 from chart import until
-from kubelet import Pod
+from release import Pod
 from writer import ERRORS
 
 
@@ -17,8 +17,8 @@ class Clients:
     def __init__(self, release):
         self.release = release
         self.options = {"socket_timeout": 10, "socket_connect_timeout": 1, "retry": Retry(NoBackoff(), 0)}
-        if ("Secret", "redis") in release.objects:
-            self.options["password"] = release.secret("redis", "redis-password")
+        if ("Secret", release.name) in release.objects:
+            self.options["password"] = release.secret(release.name, "redis-password")
         if ("Secret", "redis-tls") in release.objects:
             files = release.write_secret("redis-tls")
             self.options |= {"ssl": True, "ssl_check_hostname": True, "ssl_ca_certs": str(files / "ca.crt")}

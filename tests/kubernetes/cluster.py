@@ -1,7 +1,7 @@
-"""The chart's cluster, under a writing client.  cluster.py KVCORE volumes|memory|majority
+"""The chart's cluster, under a writing client.  cluster.py volumes|memory|majority|shards
 
-`volumes` has replicas, and the shipped seccomp profile. `memory` has TLS, neither volumes nor replicas, and gets a further shard.
-`majority` has volumes, and shards of three pods that commit by majority.
+`volumes` has replicas, and the shipped seccomp profile. `memory` has TLS, and neither volumes nor replicas.
+`majority` has volumes, and shards of three pods that commit by majority. `shards` has TLS, and gains and loses a shard.
 """
 
 import contextlib
@@ -11,10 +11,11 @@ import redis
 from redis.cluster import ClusterNode, RedisCluster
 from redis.crc import key_slot
 
-from chart import PASSWORD, isolate, step, until
+from chart import PASSWORD, run, step, until
 from clients import Clients
-from kubelet import Release, each
-from procedures import kubectl
+from node import Node
+from procedures import follow
+from release import Pod, Release, each
 from writer import ERRORS, Writer
 
 VALUES = {
@@ -22,7 +23,6 @@ VALUES = {
     "cluster": {"nodeTimeoutMilliseconds": 3000},
     "auth": {"password": PASSWORD},
     "config": "appendfsync always",
-    "minReadySeconds": 1,
 }
 
 
@@ -47,8 +47,8 @@ def settled():
                 return None
         infos = {pod: clients.node(pod).info("replication") for pod in pods}
         shards = [sorted(pods[at : at + size], key=lambda pod: infos[pod]["role"]) for at in range(0, len(pods), size)]
-        follow = all((infos[pod].get("master_host"), infos[pod].get("master_link_status")) == (shard[0].ip, "up") for shard in shards for pod in shard[1:])
-        return follow and all(infos[shard[0]]["role"] == "master" for shard in shards) and shards
+        are_linked = all((infos[pod].get("master_host"), infos[pod].get("master_link_status")) == (shard[0].ip, "up") for shard in shards for pod in shard[1:])
+        return are_linked and all(infos[shard[0]]["role"] == "master" for shard in shards) and shards
 
     size = VALUES["cluster"].get("replicasPerShard", 1) + 1
     until("all pods have joined", lambda: all("has its place" in pod.latest_log() for pod in pods))
@@ -60,7 +60,7 @@ def settled():
 
 def rolling_restart():
     step("a rolling restart, with new addresses, loses nothing")
-    release.roll(clients.expect_replica)
+    release.roll()
     settled()
     writer.check()
 
@@ -148,15 +148,14 @@ def outage():
 def backup_and_restore():
     step("a backup of each shard is restored on all its pods")
     shards = settled()
-    writer.runs = False
-    writer.thread.join()
+    writer.stop()
     for number, shard in enumerate(shards):
-        kubectl(release, f"kubectl exec {shard[0].name} -- sh /etc/kvcore/backup.sh >{number}.rdb")
+        run("sh", "-c", f"kubectl exec {shard[0].name} -- sh /etc/kvcore/backup.sh >{number}.rdb")
         clients.node(shard[0]).flushall()
         for pod in shard:
-            kubectl(release, f"kubectl exec -i {pod.name} -- sh /etc/kvcore/restore.sh <{number}.rdb")
-    for count in (0, len(pods)):
-        kubectl(release, f"kubectl scale statefulset/redis --replicas={count}")
+            run("sh", "-c", f"kubectl exec -i {pod.name} -- sh /etc/kvcore/restore.sh <{number}.rdb")
+    each(lambda pod: pod.delete(), pods)
+    each(lambda pod: pod.create(), pods)
     settled()
     assert writer.lost() == []
 
@@ -168,44 +167,45 @@ def lost_shard():
     writer.check(may_lose=[at for at, number in enumerate(writer.acknowledged) if shard_of(f"key:{number}") == 1])
 
 
+def slot_counts():
+    ranges = clients.node(pods[0]).execute_command("CLUSTER", "SLOTS")
+    return sorted(sum(last - first + 1 for first, last, owner, *_ in ranges if owner[2] == node) for node in {each[2][2] for each in ranges})
+
+
 def further_shard():
-    step("a further shard joins, and gets slots by the manual's command")
-    VALUES["cluster"]["shards"] = 4
-    release.upgrade(VALUES)
-    pods[3].create()
-    until("it has joined", lambda: "This shard has no slots" in pods[3].latest_log())
-    tls = "--tls --cacert /etc/kvcore-tls/ca.crt --cert /etc/kvcore-tls/tls.crt --key /etc/kvcore-tls/tls.key".split()
-    until("all nodes agree", lambda: pods[0].execute("redis-cli", *tls, "--cluster", "check", "localhost:6379").stdout.count("M: ") == 4)
-    until("it takes keys", lambda: "cluster_state:ok" in pods[3].execute("redis-cli", *tls, "cluster", "info").stdout)
-    # A small weight, so that only some slots move.
-    weight = f"{clients.node(pods[3]).cluster('myid').decode()}=0.005"
-    rebalance = ["--cluster", "rebalance", "localhost:6379", "--cluster-use-empty-masters", "--cluster-weight", weight]
-    done = pods[0].execute("redis-cli", *tls, *rebalance)
-    assert done.returncode == 0, done
-    settled()
+    step("a further shard joins, and gets a quarter of the slots")
+    for n in (6, 7):
+        pods.append(Pod(release, f"redis-{n}"))
+    node.watch.held.clear()
+    follow(release, "Adding and removing shards", 0)
+    assert len(settled()) == 4 and slot_counts() == [4096] * 4
     writer.check()
 
 
-has_majority = sys.argv[2] == "majority"
-has_volumes, scenarios = {
-    "volumes": (True, [rolling_restart, lost_host, outage, backup_and_restore]),
-    "memory": (False, [lost_shard, further_shard]),
-    "majority": (True, [rolling_restart, lost_leader, lost_leaders, outage_of_all_groups]),
-}[sys.argv[2]]
-if has_majority:
-    VALUES["replicationCommit"] = "majority"
-    VALUES["cluster"]["replicasPerShard"] = 2
-elif has_volumes:
-    VALUES["seccompProfile"] = "kvcore.json"
-else:
-    VALUES |= {"tls": {"enabled": True}, "persistence": {"enabled": False}}
-    VALUES["cluster"]["replicasPerShard"] = 0
-with Release(isolate(), sys.argv[1], VALUES) as release:
-    pods, clients = release.pods, Clients(release)
-    step("the cluster forms")
-    each(lambda pod: pod.create(), pods)
-    settled()
-    writer = Writer(connect)
-    for scenario in scenarios:
-        scenario()
-    step("done")
+def fewer_shards():
+    step("the shard gives its slots back, and is forgotten")
+    follow(release, "Adding and removing shards", 1)
+    assert len(settled()) == 3 and slot_counts() == [5461, 5461, 5462]
+    writer.check()
+
+
+has_majority = sys.argv[1] == "majority"
+values, scenarios = {
+    "volumes": ({"seccompProfile": "kvcore.json"}, [rolling_restart, lost_host, outage, backup_and_restore]),
+    "memory": ({"tls": {"enabled": True}, "persistence": {"enabled": False}}, [lost_shard]),
+    "majority": ({"replicationCommit": "majority"}, [rolling_restart, lost_leader, lost_leaders, outage_of_all_groups]),
+    "shards": ({"tls": {"enabled": True}, "config": ""}, [further_shard, fewer_shards]),
+}[sys.argv[1]]
+VALUES |= values
+VALUES["cluster"]["replicasPerShard"] = {"majority": 2, "memory": 0}.get(sys.argv[1], 1)
+with Node() as node:
+    node.start_kubelet()
+    with Release(node, VALUES) as release:
+        pods, clients = release.pods, Clients(release)
+        step("the cluster forms")
+        each(lambda pod: pod.create(), pods)
+        settled()
+        writer = Writer(connect)
+        for scenario in scenarios:
+            scenario()
+        step("done")

@@ -1,21 +1,23 @@
-"""The chart's primary with replicas and Sentinels, under a writing client.  replication.py KVCORE tls|outages|memory|operations|majority
+"""The chart's primary with replicas and Sentinels, under a writing client.  replication.py tls|outages|memory|service|care|majority
 
-`memory` has no volumes, and fencing. `operations` has TLS and small volumes, and writes through the Service for the primary.
-`majority` has TLS, and commits by majority.
+`memory` has no volumes, fencing, and epoll. `service` has TLS and small volumes, and writes through the Service for the primary.
+`care` follows the manual's procedures. `majority` has TLS, and commits by majority.
 """
 
+import contextlib
 import re
+import signal
 import subprocess
 import sys
 
 import redis
 from redis.sentinel import Sentinel
 
-import proxy
-from chart import PASSWORD, isolate, run, step, until
+from chart import PASSWORD, run, step, until
 from clients import Clients
-from kubelet import Release, each
-from procedures import back_up, fill_volume, limit_volume, restore
+from node import Node
+from procedures import back_up, damage_log, fill_volume, follow, limit_volume, restore
+from release import OBJECTS, Release, each
 from writer import ERRORS, Writer
 
 VALUES = {
@@ -24,13 +26,13 @@ VALUES = {
     "auth": {"password": PASSWORD},
     "serviceMonitor": {"enabled": True},
     "config": "appendfsync always",
-    "minReadySeconds": 2,
+    "terminationGracePeriodSeconds": 40,
 }
 
 
 def connect():
     if has_proxy:
-        return redis.Redis(proxy.ADDRESS, **clients.impatient | {"ssl_check_hostname": False})
+        return redis.Redis("redis-primary.default.svc.cluster.local", **clients.impatient)
     sentinels = Sentinel([(pod.host, 26379) for pod in pods], sentinel_kwargs=clients.impatient)
     return sentinels.master_for("mymaster", **clients.impatient)
 
@@ -54,7 +56,6 @@ def settled():
 
 
 def fill_with_redis(directory):
-    directory.mkdir(exist_ok=True)
     server = subprocess.Popen(["redis-server", "--bind", "127.0.0.1", "--appendonly", "yes"], cwd=directory, stdout=subprocess.DEVNULL)
     until("redis-server takes a write", lambda: redis.Redis("127.0.0.1").set("from", "redis"), ERRORS)
     server.terminate()
@@ -67,21 +68,19 @@ def install():
     if has_proxy:
         each(limit_volume, pods)
     if has_volumes:
-        fill_with_redis(pods[0].directory / "data")
-    # Only now: redis-server has used the same port.
-    if has_proxy:
-        proxy.start(release)
+        fill_with_redis(pods[0].volume)
     each(lambda pod: pod.create(), pods)
     assert settled()[0] is pods[0]
     assert clients.node(pods[2]).get("from") == (b"redis" if has_volumes else None)
     assert "redis_up 1" in clients.scrape(pods[1])
+    assert clients.node(pods[1]).info("server")["multiplexing_api"] == ("io_uring" if has_volumes else "epoll")
     return Writer(connect)
 
 
 def rolling_restart():
     step("a rolling restart, with new addresses, loses nothing")
     settled()
-    release.roll(clients.expect_replica)
+    release.roll()
     writer.check()
 
 
@@ -103,7 +102,7 @@ def outage():
     primary.lose()
     each(lambda pod: pod.create(), replicas)
     until("the Sentinels have tried a failover", lambda: any("no-good-slave" in pod.latest_log() for pod in replicas))
-    assert not any(pod.probe("readiness") for pod in replicas)
+    assert not any(pod.is_ready() for pod in replicas)
     primary.create()
     assert settled()[0] is primary
     writer.check()
@@ -126,7 +125,7 @@ def unnoticed_promotion():
     primary, replicas = settled()
     each(lambda pod: pod.lose(), pods)
     assert primary is not pods[0], "it needs an earlier failover"
-    conf = primary.directory / "data/kvcore.conf"
+    conf = primary.volume / "kvcore.conf"
     text = conf.read_text().replace(f"monitor mymaster {primary.host}", f"monitor mymaster {pods[0].host}")
     conf.write_text(re.sub(r"(?<=config-epoch mymaster )\d+", lambda epoch: str(int(epoch[0]) - 1), text))
     primary.create()
@@ -141,7 +140,8 @@ def stop_and_start():
     settled()
     addresses = [pod.ip for pod in pods]
     each(lambda pod: pod.delete(), pods)
-    each(lambda pod: pod.create(addresses[pods.index(pod) - 1]), pods)
+    for pod in pods:
+        pod.create(addresses[pods.index(pod) - 1])
     settled()
     writer.check()
 
@@ -170,8 +170,7 @@ def outage_of_a_group() -> None:
 def backup_and_restore():
     step("the manual's commands bring a backup back to all pods")
     primary, _ = settled()
-    writer.runs = False
-    writer.thread.join()
+    writer.stop()
     until("pod 0 has all writes", lambda: clients.node(pods[0]).dbsize() == clients.node(primary).dbsize())
     back_up(release)
     assert clients.node(primary).delete("from") == 1 and clients.node(primary).set("later", 1)
@@ -197,21 +196,104 @@ def full_volumes():
     assert {clients.node(pod).info("server")["config_file"] for pod in pods} == {"/data/kvcore.conf"}
 
 
-has_proxy = sys.argv[2] == "operations"
-has_majority = sys.argv[2] == "majority"
+def silent_name_server():
+    step("the primary's pod is deleted while the name server is silent; it hands over all the same")
+    primary, replicas = settled()
+    node.programs["coredns"].send_signal(signal.SIGSTOP)
+    primary.delete()
+    assert "master" in [clients.role(pod) for pod in replicas]
+    writer.check()
+    node.programs["coredns"].send_signal(signal.SIGCONT)
+    primary.create()
+
+
+def failed_handover():
+    step("a primary that cannot reach its replicas refuses writes once its pod is to stop")
+    primary, replicas = settled()
+    writer.stop()
+    writer.await_replicas(clients.node(primary), [clients.node(pod) for pod in replicas])
+    client = clients.node(primary)
+    for pod in replicas:
+        run("nsenter", "--target", primary.pid, "--net", "iptables", "-A", "INPUT", "-s", pod.ip, "-j", "DROP")
+    release.doomed.add(old := primary.id)
+    node.request("DELETE", f"{OBJECTS}/pods/{primary.name}")
+
+    def is_refused():
+        try:
+            client.set("unconfirmed", 1)
+        except redis.ResponseError as error:
+            return "NOREPLICAS" in str(error)
+
+    until("it refuses writes", is_refused)
+    with contextlib.suppress(redis.ConnectionError, redis.TimeoutError):
+        while primary.id == old:
+            assert is_refused()
+    until("the pod is replaced", lambda: primary.id != old)
+    assert primary in settled()[1]
+    writer.start()
+    writer.check()
+
+
+def new_password():
+    step("the password changes without a loss or an outage")
+    passwords = {"OLD": PASSWORD, "NEW": "new, " + PASSWORD}
+    follow(release, "Changing the password", 0, **passwords)
+    settled()
+    clients.options["password"] = clients.impatient["password"] = passwords["NEW"]
+    writer.check()
+    follow(release, "Changing the password", 1, **passwords)
+    settled()
+    writer.check()
+    for pod in pods:
+        for port in (6379, 26379):
+            with contextlib.suppress(redis.AuthenticationError):
+                assert not clients.node(pod, port=port, password=PASSWORD).ping(), "the old password is accepted"
+
+
+def larger_volumes():
+    step("the claims grow, and no pod restarts")
+    ids = [pod.id for pod in pods]
+    follow(release, "Growing the volumes")
+    release.await_rollout()
+    claims = node.get(f"{OBJECTS}/persistentvolumeclaims")["items"]
+    claims += node.get("/apis/apps/v1/namespaces/default/statefulsets/redis")["spec"]["volumeClaimTemplates"]
+    assert [claim["spec"]["resources"]["requests"]["storage"] for claim in claims] == ["16Gi"] * 4
+    assert [pod.id for pod in pods] == ids
+
+
+def damaged_log():
+    step("after all pods were down, the last primary's log is damaged; repaired, it returns as a replica")
+    primary, replicas = settled()
+    assert primary is pods[0], "the manual names this pod"
+    safe = writer.await_replicas(clients.node(primary), [clients.node(pod) for pod in replicas])
+    each(lambda pod: pod.lose(), pods)
+    unsafe = writer.since(safe)
+    damage_log(primary)
+    each(lambda pod: pod.create(), pods)
+    until("it crashes", lambda: primary.container["restartCount"] > 0)
+    follow(release, "Repairing a damaged log")
+    assert primary in settled()[1]
+    writer.check(may_lose=unsafe)
+
+
+has_proxy = sys.argv[1] == "service"
+has_majority = sys.argv[1] == "majority"
 has_volumes, has_tls, scenarios = {
-    "tls": (True, True, [rolling_restart, crash, stop_and_start]),
-    "outages": (True, False, [outage_with_a_lost_volume, outage, unnoticed_promotion]),
+    "tls": (True, True, [rolling_restart, crash, stop_and_start, silent_name_server]),
+    "outages": (True, False, [outage_with_a_lost_volume, outage, unnoticed_promotion, failed_handover]),
     "memory": (False, False, [crash, rolling_restart]),
-    "operations": (True, True, [crash, backup_and_restore, full_volumes]),
+    "service": (True, True, [crash, backup_and_restore, full_volumes]),
+    "care": (True, False, [damaged_log, larger_volumes, new_password]),
     "majority": (True, True, [rolling_restart, needed_vote, outage_of_a_group, stop_and_start, backup_and_restore]),
-}[sys.argv[2]]
+}[sys.argv[1]]
 VALUES |= {"tls": {"enabled": has_tls}, "persistence": {"enabled": has_volumes}, "primaryService": {"enabled": has_proxy}}
+VALUES |= {"replicationCommit": "majority" if has_majority else "async", "seccompProfile": "" if has_volumes else "no-io-uring.json"}
 VALUES["replication"]["fencing"] = not has_volumes
-VALUES["replicationCommit"] = "majority" if has_majority else "async"
-with Release(isolate(), sys.argv[1], VALUES) as release:
-    pods, clients = release.pods, Clients(release)
-    writer = install()
-    for scenario in scenarios:
-        scenario()
-    step("done")
+with Node() as node:
+    node.start_kubelet()
+    with Release(node, VALUES) as release:
+        pods, clients = release.pods, Clients(release)
+        writer = install()
+        for scenario in scenarios:
+            scenario()
+        step("done")

@@ -1,15 +1,15 @@
-"""The chart's single node, as a user of the bitnami chart would try it.  standalone.py KVCORE"""
+"""The chart's single node, as a user of the bitnami chart would try it."""
 
 import socket
 import struct
-import sys
 
 import redis
 
-from chart import PASSWORD, isolate, run, step, until
+from chart import PASSWORD, run, step, until
 from clients import Clients
-from kubelet import Release
-from procedures import back_up, fill_volume, limit_volume, restore
+from node import Node
+from procedures import back_up, damage_log, fill_volume, follow, limit_volume, restore
+from release import Release
 
 VALUES = {
     "auth": {
@@ -17,28 +17,31 @@ VALUES = {
         "usersExistingSecret": "mine",
         "aclUsers": {"reader": {"permissions": "~* +@read"}, "writer": {"permissions": "~w:* +set", "password": "inline"}},
     },
-    "persistence": {"existingClaim": "claim"},
+    "persistence": {"existingClaim": "data-redis-0"},
     "env": {"REDIS_DISABLE_COMMANDS": "GET"},
     "podSecurityContext": {"runAsUser": None, "runAsGroup": None, "fsGroup": None},
     "resources": {"requests": {"cpu": "1500m", "memory": "400Mi"}, "limits": {"memory": "400Mi"}},
     "serviceMonitor": {"enabled": True},
     "config": 'maxmemory-policy allkeys-lru\nrename-command FLUSHALL ""\nuser old on >line +ping',
 }
+CLAIM = {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}}
 
-with Release(isolate(), sys.argv[1], VALUES) as release:
+
+def try_out(release):
     (pod,), clients = release.pods, Clients(release)
     release.add_secret("mine", {"reader": PASSWORD})
+    release.node.create("default", {"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"name": "data-redis-0"}, "spec": CLAIM})
     limit_volume(pod)
     pod.create()
     release.await_ready()
 
     step("the Secret has the password, and the first port is the node's")
     assert release.secret("redis", "redis-password") == PASSWORD
-    assert pod.container["ports"][0]["containerPort"] == 6379
+    assert pod.state["spec"]["containers"][0]["ports"][0]["containerPort"] == 6379
     node = clients.node(pod, port="6379", db=2)
     assert node.info("memory")["maxmemory"] == 300 << 20
     assert node.info("memory")["maxmemory_policy"] == "allkeys-lru"
-    assert (node.info("server")["kvcore_cores"], node.info("server")["multiplexing_api"]) == (2, "epoll")
+    assert (node.info("server")["kvcore_cores"], node.info("server")["multiplexing_api"]) == (2, "io_uring")
     assert (node.set("test", "Hello World!"), node.get("test"), node.delete("test"), node.get("test")) == (True, b"Hello World!", 1, None)
     try:
         clients.node(pod, password=None).ping()
@@ -46,8 +49,8 @@ with Release(isolate(), sys.argv[1], VALUES) as release:
     except redis.AuthenticationError:
         pass
 
-    step("a shell in the container has a user without a name, a read-only root, and a redis-cli that is logged in")
-    assert pod.execute("id", "-u").stdout == "1000680000\n"
+    step("a shell in the container has the image's user, a read-only root, and a redis-cli that is logged in")
+    assert pod.execute("id", "-u").stdout == "999\n"
     assert "Read-only file system" in pod.execute("touch", "/file").stderr
     assert pod.execute("redis-cli", "set", "foo", "hello").stdout == "OK\n"
 
@@ -91,8 +94,19 @@ with Release(isolate(), sys.argv[1], VALUES) as release:
     release.await_ready()
     assert clients.node(pod).get("foo") == b"hello"
     release.upgrade({**VALUES, "auth": {"enabled": False}})
-    release.roll()
+    release.await_rollout()
     assert clients.node(pod, password=None).get("foo") == b"hello"
+
+    step("a pod that crashes on a damaged log is repaired")
+    for number in range(100):
+        clients.node(pod, password=None).set("last", number)
+    pod.delete()
+    damage_log(pod)
+    pod.create()
+    until("it crashes", lambda: pod.container["restartCount"] > 0)
+    follow(release, "Repairing a damaged log")
+    assert clients.node(pod, password=None).get("foo") == b"hello"
+    assert list(pod.volume.glob("appendonlydir/*.cut-*"))
 
     step("a TLS Secret needs no authority, unless clients must show certificates")
     key, certificate = release.directory / "key", release.directory / "crt"
@@ -100,10 +114,14 @@ with Release(isolate(), sys.argv[1], VALUES) as release:
     release.add_secret("issued", {"server.crt": certificate.read_text(), "server.key": key.read_text()})
     tls = {"enabled": True, "existingSecret": "issued", "serverPublicKey": "server.crt", "serverKey": "server.key"}
     release.upgrade({**VALUES, "tls": {**tls, "authClients": False}})
-    release.roll()
+    release.await_rollout()
     assert clients.node(pod, ssl=True, ssl_ca_certs=str(certificate), ssl_check_hostname=False).get("foo") == b"hello"
     back_up(release)
     release.upgrade({**VALUES, "tls": tls})
-    pod.delete()
-    pod.create()
     until("the start is refused", lambda: "There is no /etc/kvcore-tls/ca.crt" in pod.log())
+
+
+with Node() as host:
+    host.start_kubelet()
+    with Release(host, VALUES) as installed:
+        try_out(installed)

@@ -15,14 +15,23 @@ class Writer:
     """`connect` makes a client; it is called again after each error."""
 
     def __init__(self, connect):
-        self.connect, self.acknowledged, self.errors, self.longest_pause, self.runs = connect, [], 0, 0, True
+        self.connect, self.acknowledged, self.errors, self.longest_pause = connect, [], 0, 0
+        self.numbers = itertools.count()
+        self.start()
+
+    def start(self):
+        self.runs = True
         self.thread = threading.Thread(target=self.write, daemon=True)
         self.thread.start()
         self.await_writes()
 
+    def stop(self):
+        self.runs = False
+        self.thread.join()
+
     def write(self):
         client, last = None, None
-        for number in itertools.takewhile(lambda _: self.runs, itertools.count()):
+        for number in itertools.takewhile(lambda _: self.runs, self.numbers):
             try:
                 client = client or self.connect()
                 assert client.set(f"key:{number}", number)

@@ -100,10 +100,11 @@ lack() {
             python3 -c 'import ctypes; exit(ctypes.CDLL(None).ptrace(0, 0, None, None) != 0)' ||
                 echo "a process may not trace its children" ;;
         helm) [ -x target/helm/bin/helm ] || echo "there is no target/helm/bin/helm (from conda-forge)" ;;
-        api_server)
-            for why in kube-apiserver etcd; do
-                [ -x "target/kubernetes/bin/$why" ] || echo "there is no target/kubernetes/bin/$why (from conda-forge)"
-            done ;;
+        kubelet)
+            for why in kubernetes/bin/{kubelet,kube-apiserver,etcd,coredns} containerd/usr/bin/containerd; do
+                [ -x "target/$why" ] || echo "there is no target/$why (from conda-forge or Debian)"
+            done
+            [ -w /sys/fs/cgroup/cgroup.procs ] || [ -w /sys/fs/cgroup/memory ] || echo "no cgroup can be made, which takes root" ;;
         haproxy) has haproxy || echo "haproxy is not installed (apt-get install haproxy)" ;;
         prometheus)
             { has prometheus && has promtool && has prometheus-redis-exporter; } ||

@@ -68,7 +68,7 @@ allow_writes() {
 # Of the pods on standard input, the one that has most of its primary's data.
 furthest() {
     while read -r host; do
-        echo "$(field slave_repl_offset "$(ask "$host" 6379 info replication)") $host"
+        echo "$(field slave_repl_offset "$(info_of "$host")") $host"
     done | sort -n | tail -1 | cut -d' ' -f2
 }
 
@@ -124,7 +124,7 @@ take_place() {
     elif [ "$self" != "$first_of_shard" ]; then
         ask_own cluster replicate "$(echo "$siblings" | head -1 | cut -d' ' -f2)" >/dev/null
     elif is_taken "$from" "$to"; then
-        say_once "This shard has no slots. Move some to it with redis-cli --cluster rebalance --cluster-use-empty-masters."
+        say_once "This shard has no slots. Give it some with: sh /etc/kvcore/cluster-reshard.sh $shards"
     else
         say "Taking the slots $from to $to."
         ask_own cluster addslotsrange "$from" "$to" >/dev/null

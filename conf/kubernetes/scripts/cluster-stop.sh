@@ -11,7 +11,7 @@ hand_over() {
     for host in $linked $(hosts $((ordinal / SHARD_PODS * SHARD_PODS)) "$SHARD_PODS" | grep -vxF "$self"); do
         line=$(ask "$host" 6379 cluster nodes | grep ' myself' | grep -v nofailover) || continue
         code=0
-        if echo "$line" | grep -q "slave $id " && [ "$(field master_link_status "$(ask "$host" 6379 info replication)")" = up ]; then
+        if echo "$line" | grep -q "slave $id " && [ "$(field master_link_status "$(info_of "$host")")" = up ]; then
             # A second request would begin the failover anew.
             if [ "$(date +%s)" -gt "$asked_until" ] && [ "$(ask "$host" 6379 cluster failover)" = OK ]; then
                 asked_until=$(($(date +%s) + 6))
@@ -22,6 +22,7 @@ hand_over() {
     return $code
 }
 
+[ "$SHARD_PODS" = 1 ] || guard_writes
 # No other pod is to hand over to this one.
 ask_own config set cluster-replica-no-failover yes >/dev/null
 

@@ -3,6 +3,7 @@
 #
 #   POD_NAME, POD_IP, DOMAIN          the pod's host name is POD_NAME.DOMAIN
 #   PODS                              the number of pods
+#   GROUP                             the release's replication-group; unset for a standalone node
 #   TLS, PERSISTENT                   yes or no
 #   TLS_CERT, TLS_KEY, TLS_CA         paths, with TLS; the last may be empty or lead to no file
 #   TLS_NEEDS_CA                      not empty if the node checks certificates
@@ -10,8 +11,10 @@
 #   TMPDIR                            a directory in memory that lasts as long as the pod
 #   PASSWORD_…                        the passwords of the users in /etc/kvcore/users
 #   REDISCLI_AUTH                     the password, if there is one
+#   ADDITIONAL_PASSWORD               a second one of the default user, while the password changes
 #   CORES                             0: the node chooses
 #   MEMORY_LIMIT, MAXMEMORY_PERCENT   bytes and a share of them, if maxmemory is to be set
+#   REPAIR                            the pod's annotation kvcore/repair when the container started
 #   HANDOVER_SECONDS                  how long a primary tries to hand over
 
 set -fu
@@ -70,6 +73,34 @@ field() {
     printf '%s\n' "$2" | sed -n "s/^$1://p"
 }
 
+# info_of HOST SECTION...: the reply to INFO, or nothing if a pod of another release has the host's cached address.
+info_of() (
+    host=$1
+    shift
+    info=$(ask "$host" 6379 info replication "$@")
+    case $(field kvcore_replication_group "$info") in
+        '' | "$DOMAIN") printf '%s\n' "$info" ;;
+    esac
+)
+
+# For the rest of a preStop hook, has a primary take writes only while a replica confirms them. If the handover fails, a replica is
+# promoted after this pod's end, and all that it lacks is lost.
+guard_writes() {
+    ! commits_by_majority || return 0
+    least=$(ask_own config get min-replicas-to-write | tail -1)
+    [ "${least:-0}" -gt 0 ] || least=1
+    wanted=$least
+    while ask_own config set min-replicas-to-write "$wanted"; do
+        case $(ask_own wait 1 500) in
+            0) wanted=1000 ;;
+            [1-9]*) wanted=$least && sleep 0.1 ;;
+            *) sleep 0.1 ;;
+        esac
+    done >/dev/null 2>&1 &
+    guard=$!
+    trap 'kill "$guard"' EXIT
+}
+
 commits_by_majority() {
     grep -qx 'replication-commit majority' /etc/kvcore/node.conf
 }
@@ -90,22 +121,34 @@ access_directives() {
     with_password requirepass
 }
 
-# The lines of the users in auth.aclUsers, each with the hash of its password.
-user_directives() {
+# password_rule VARIABLE: the rule for a user that has this variable's value as a password.
+password_rule() {
+    echo "#$(printenv "$1" | head -c -1 | sha256sum | cut -d' ' -f1)"
+}
+
+# The lines of the users in auth.aclUsers, and of a default user with two passwords.
+user_directives() (
+    second=${ADDITIONAL_PASSWORD:+ $(password_rule ADDITIONAL_PASSWORD)}
+    if [ -n "$second" ] && ! grep -qs '^REDISCLI_AUTH ' /etc/kvcore/users; then
+        echo "user default on ~* &* +@all $(password_rule REDISCLI_AUTH)$second"
+    fi
     [ ! -e /etc/kvcore/users ] || while read -r variable name permissions; do
         if [ -z "$(printenv "$variable")" ]; then
             say "The password of the user $name is empty." >&2
             return 1
         fi
-        printf 'user %s on %s #%s\n' "$name" "$permissions" "$(printenv "$variable" | head -c -1 | sha256sum | cut -d' ' -f1)"
+        rules=$(password_rule "$variable")
+        [ "$name" != default ] || rules=$rules$second
+        printf 'user %s on %s %s\n' "$name" "$permissions" "$rules"
     done </etc/kvcore/users
-}
+)
 
 node_directives() {
     access_directives
     cat /etc/kvcore/node.conf
     with_password masterauth
     user_directives
+    [ -z "${GROUP:-}" ] || echo "replication-group $GROUP"
     echo "cores $CORES"
     [ -z "${MEMORY_LIMIT:-}" ] || echo "maxmemory $((MEMORY_LIMIT * MAXMEMORY_PERCENT / 100))"
     cat /etc/kvcore/values.conf
@@ -129,6 +172,17 @@ install_snapshot() {
     touch /data/synchronized && mv "$restore" "/data/${APPEND_FILE:-dump.rdb}" && sync /data
 }
 
+# Cuts damaged append-only files. The pod then lacks writes, so it lets a replica with data take over.
+repair_log() (
+    manifest=/data/appendonlydir/$APPEND_FILE.manifest
+    if [ ! -e "$manifest" ] || kvcore --check-aof "$manifest" >/dev/null 2>&1; then
+        say "The append-only files need no repair. Remove the annotation kvcore/repair."
+        return
+    fi
+    rm -f /data/synchronized
+    echo y | kvcore --check-aof --fix "$manifest" 2>&1 | while read -r line; do say "$line"; done
+)
+
 # What each start begins with.
 begin() {
     if [ "${REDISCLI_AUTH-unset}" = "" ]; then
@@ -141,6 +195,7 @@ begin() {
         exit 1
     fi
     [ ! -e "$restore" ] || install_snapshot || exit
+    [ "${REPAIR:-}" != yes ] || repair_log
     # An emptyDir outlives a container, but these files would describe data that was only in its memory.
     [ "$PERSISTENT" = yes ] || rm -f /data/dump.rdb /data/nodes.conf /data/majority.conf /data/synchronized
 }

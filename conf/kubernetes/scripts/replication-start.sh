@@ -46,10 +46,16 @@ consider_saved() {
     consider "$(saved 'monitor [^ ]*' | cut -d' ' -f1)" "$(saved 'config-epoch [^ ]*')"
 }
 
+# The fields of SENTINEL MASTER at a host, or nothing if a pod of another release has the host's cached address.
+view_of() (
+    view=$(ask "$1" 26379 sentinel master "$PRIMARY_NAME" | paste -d: - -)
+    [ "$(field ip "$view" | cut -d. -f2-)" != "$DOMAIN" ] || echo "$view"
+)
+
 # Considers the primary of the Sentinel at a host, and sets `named` to it. Fails if there is no answer, and during a failover,
 # when the reply has the old primary with the new epoch.
 consider_sentinel() {
-    view=$(ask "$1" 26379 sentinel master "$PRIMARY_NAME" | paste -d: - -)
+    view=$(view_of "$1")
     named=$(field ip "$view")
     case $(field flags "$view") in
         '' | *failover_in_progress*) return 1 ;;
@@ -79,6 +85,7 @@ sentinel failover-timeout $PRIMARY_NAME $FAILOVER_TIMEOUT_MS
 sentinel parallel-syncs $PRIMARY_NAME $PODS
 END
     with_password "sentinel auth-pass $PRIMARY_NAME"
+    [ -z "${GROUP:-}" ] || echo "sentinel replication-group $PRIMARY_NAME $GROUP"
     for host in $members; do
         [ "$host" = "$primary" ] || echo "sentinel known-replica $PRIMARY_NAME $host 6379"
         [ "$host" = "$self" ] || echo "sentinel known-sentinel $PRIMARY_NAME $host 26379 $(sentinel_id "$host")"
@@ -97,7 +104,7 @@ has_data() {
 may_resume() {
     agreeing=1 successor='' holders=''
     for host in $peers; do
-        info=$(ask "$host" 6379 info replication persistence keyspace)
+        info=$(info_of "$host" persistence keyspace)
         role=$(field role "$info")
         if consider_sentinel "$host" && [ "$named" = "$self" ] && [ -n "$role" ] && [ "$(field loading "$info")" = 0 ]; then
             agreeing=$((agreeing + 1))
@@ -128,6 +135,7 @@ may_resume() {
 await_role() {
     store_conf "$(
         access_directives
+        user_directives | grep '^user default '
         if [ "$TLS" = yes ]; then echo "tls-port 26379"; else echo "port 26379"; fi
         sentinel_directives
     )"
@@ -146,9 +154,10 @@ await_role() {
 is_calm() {
     seeing=0
     for host in $members; do
-        case $(ask "$host" 26379 sentinel master "$PRIMARY_NAME" | paste -d: - - | grep '^flags:') in
+        view=$(view_of "$host")
+        case $(field flags "$view") in
             *o_down* | *failover_in_progress*) return 1 ;;
-            flags:master) seeing=$((seeing + 1)) ;;
+            master) seeing=$((seeing + 1)) ;;
         esac
     done
     [ "$seeing" -ge "$majority" ]

@@ -7,7 +7,7 @@
 has_successor() {
     answered=0
     for host in $peers; do
-        info=$(ask "$host" 6379 info replication)
+        info=$(info_of "$host")
         if [ "$(field role "$info")" = slave ]; then
             [ "$(field slave_priority "$info")" = 0 ] || return 0
             [ "$(field master_sync_in_progress "$info")" = 0 ] || return 0
@@ -19,6 +19,7 @@ has_successor() {
     [ "${linked:-0}" -gt "$answered" ]
 }
 
+guard_writes
 # No other pod is to hand over to this one.
 touch "$scratch/stopping"
 ask_own config set replica-priority 0 >/dev/null

@@ -28,16 +28,28 @@ key: redis-password
 {{- end }}
 {{- end }}
 
+{{/* The same for the default user's second password, or nothing. */}}
+{{- define "kvcore.additionalPasswordKey" -}}
+{{- if .Values.auth.additionalPassword -}}
+name: {{ include "kvcore.name" . }}-users
+key: additional-password
+{{- else if .Values.auth.additionalPasswordKey -}}
+name: {{ (include "kvcore.passwordKey" . | fromYaml).name | quote }}
+key: {{ .Values.auth.additionalPasswordKey | quote }}
+{{- end }}
+{{- end }}
+
 {{/* Not empty if the chart makes the Secret with the default user's password. */}}
 {{- define "kvcore.ownsPassword" -}}
 {{- $isUsers := and .Values.auth.usersExistingSecret (hasKey .Values.auth.aclUsers "default") (not (include "kvcore.password" .)) }}
 {{- if and .Values.auth.enabled (not .Values.auth.existingSecret) (not $isUsers) }}yes{{ end }}
 {{- end }}
 
-{{/* The data of the Secret NAME-users: the lines of `config` that may hold passwords, and the passwords in `auth.aclUsers`. */}}
+{{/* The data of the Secret NAME-users: the lines of `config` that may hold passwords, and the further passwords in `auth`. */}}
 {{- define "kvcore.usersData" -}}
 {{- $data := dict }}
 {{- with include "kvcore.configPart" (list . true) }}{{ $_ := set $data "values.conf" (b64enc .) }}{{ end }}
+{{- with .Values.auth.additionalPassword }}{{ $_ := set $data "additional-password" (b64enc .) }}{{ end }}
 {{- range $name, $user := omit .Values.auth.aclUsers "default" }}
   {{- if $user.password }}{{ $_ := set $data (print "user-" (sha1sum $name)) (b64enc $user.password) }}{{ end }}
 {{- end }}
@@ -73,8 +85,11 @@ key: redis-password
 {{- if and $password $auth.existingSecret }}
   {{- fail "Set a password or auth.existingSecret, not both." }}
 {{- end }}
-{{- if and (not $auth.enabled) (or $password $auth.existingSecret $auth.aclUsers $auth.usersExistingSecret) }}
+{{- if and (not $auth.enabled) (or $password $auth.existingSecret $auth.aclUsers $auth.usersExistingSecret $auth.additionalPassword $auth.additionalPasswordKey) }}
   {{- fail "A password or a user is given, but auth.enabled is false." }}
+{{- end }}
+{{- if and $auth.additionalPasswordKey (or $auth.additionalPassword (include "kvcore.ownsPassword" .)) }}
+  {{- fail "auth.additionalPasswordKey is for a password in a Secret of your own, and excludes auth.additionalPassword." }}
 {{- end }}
 {{- if and $auth.usersExistingSecret (not $auth.aclUsers) }}
   {{- fail "auth.usersExistingSecret is given, but auth.aclUsers names no user." }}

@@ -91,7 +91,7 @@
   "requirepass" "masterauth" "primaryauth" "replicaof" "slaveof" "replica-priority" "slave-priority" "sentinel" "sentinel-port"
   "cluster-enabled" "cluster-port" "cluster-config-file" "cluster-announce-ip" "cluster-announce-hostname"
   "cluster-replica-no-failover" "cluster-slave-no-failover" }}
-{{- $ofPeers := list "masteruser" "primaryuser" "replica-announce-ip" "slave-announce-ip" "replica-announce-port"
+{{- $ofPeers := list "replication-group" "masteruser" "primaryuser" "replica-announce-ip" "slave-announce-ip" "replica-announce-port"
   "slave-announce-port" "cluster-announce-port" "cluster-announce-tls-port" "cluster-announce-bus-port" }}
 {{- /* What the scripts, the Sentinels and the replicas send. */}}
 {{- $needed := get (dict
@@ -132,7 +132,7 @@
 {{- else if and (eq $is "protected-mode yes") (not $.Values.auth.enabled) (not $isAlone) -}}
   without auth.enabled the pods could not reach each other
 {{- else if and (eq $is "io-backend io_uring") (not (include "kvcore.hasOwnSeccompProfile" $)) -}}
-  the default seccomp profile forbids io_uring; set seccompProfile
+  the default seccomp profile may forbid io_uring; set seccompProfile
 {{- else if and (has $is (list "core-ports yes" "cluster-single-node yes")) (ne $architecture "cluster") -}}
   it needs the architecture cluster
 {{- else if and (regexMatch "^min-(replicas|slaves)-to-write$" $name) (gt (int $value) (ternary 0 (int $replicas) $isAlone)) -}}

@@ -5,6 +5,8 @@
   valueFrom: {fieldRef: {fieldPath: metadata.name}}
 - name: POD_IP
   valueFrom: {fieldRef: {fieldPath: status.podIP}}
+- name: REPAIR
+  valueFrom: {fieldRef: {fieldPath: "metadata.annotations['kvcore/repair']"}}
 - {name: DOMAIN, value: {{ include "kvcore.domain" . | quote }}}
 - {name: PODS, value: {{ include "kvcore.pods" . | quote }}}
 - {name: TLS, value: {{ ternary "yes" "no" .Values.tls.enabled | quote }}}
@@ -20,11 +22,20 @@
 - {name: APPEND_FILE, value: {{ ternary (include "kvcore.configValue" (list . "appendfilename" "appendonly.aof")) "" $appends | quote }}}
 - {name: PERSISTENT, value: {{ ternary "yes" "no" .Values.persistence.enabled | quote }}}
 - {name: HANDOVER_SECONDS, value: {{ div .Values.terminationGracePeriodSeconds 2 | quote }}}
+{{- if ne .Values.architecture "standalone" }}
+- {name: GROUP, value: {{ include "kvcore.domain" . | quote }}}
+{{- end }}
 {{- if .Values.auth.enabled }}
 - name: REDISCLI_AUTH
   valueFrom:
     secretKeyRef:
       {{- include "kvcore.passwordKey" . | nindent 6 }}
+{{- end }}
+{{- with include "kvcore.additionalPasswordKey" . }}
+- name: ADDITIONAL_PASSWORD
+  valueFrom:
+    secretKeyRef:
+      {{- . | nindent 6 }}
 {{- end }}
 {{- include "kvcore.userVariables" . }}
 - name: CORES

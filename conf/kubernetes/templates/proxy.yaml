@@ -29,7 +29,9 @@ frontend clients
     default_backend primary
 
 backend primary
-    option httpchk GET /readyz?role=primary
+    option httpchk
+    # A cached address may by now belong to a pod of another release.
+    http-check send meth GET uri /readyz?role=primary hdr Replication-Group {{ include "kvcore.domain" . }}
     # A check may take as long as inter to connect.
     default-server check port 9121 inter 2s fastinter 500ms downinter 500ms rise 1 fall 2 on-marked-down shutdown-sessions resolvers pods init-addr none
     {{- if .Values.tls.enabled }} check-ssl verify none{{ end }}
