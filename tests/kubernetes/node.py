@@ -238,7 +238,8 @@ class Node:
         for profile in ["tuning/store/seccomp/kvcore.json", "tests/tools/no-io-uring.json"]:
             shutil.copy(ROOT / profile, "kubelet/seccomp")
         access = f"--kubeconfig={self.home}/.kube/config"
-        self.start(f"kube-controller-manager {access} --leader-elect=false --secure-port=0 --root-ca-file=server.crt")
+        self.start(f"""kube-controller-manager {access} --leader-elect=false --secure-port=0 --root-ca-file=server.crt
+            --flex-volume-plugin-dir={self.home}/plugins""")
         self.start(f"kube-scheduler {access} --leader-elect=false --secure-port=0")
         self.start(f"kubelet {access} --config=kubelet.json --node-ip={ADDRESS} --root-dir={self.home}/kubelet")
         # The size of the table of connections is the whole kernel's, so it stays.
