@@ -14,10 +14,10 @@ FROM scratch AS binary
 COPY --from=build /kvcore /kvcore
 
 FROM ${BASE_IMAGE}
-# redis-tools brings the libssl that kvcore links.
+# redis-tools brings the libssl that kvcore links. The certificates are for an archive in S3.
 # 999 owns the volumes of the official Redis image. The directories are open to all, because the container may run as any user.
 RUN groupadd --gid 999 kvcore && useradd --uid 999 --gid 999 --home-dir /data --shell /usr/sbin/nologin kvcore \
-    && apt-get update && apt-get install --yes --no-install-recommends redis-tools \
+    && apt-get update && apt-get install --yes --no-install-recommends ca-certificates redis-tools \
     && rm -rf /var/lib/apt/lists/* /var/cache/apt/* /usr/bin/redis-check-* \
     && install -d -o 999 -g 999 -m 777 /data \
     && for product in redis valkey; do \

@@ -69,13 +69,11 @@ pub fn run() -> ExitCode {
         }
         Ok(Invocation::Compare(options)) => {
             let (has_name, canonical) = (kvshard::types::is_extension, kvshard::family::generic::canonical_payload);
-            kvops::compare::run(
-                &options,
-                kvops::compare::Extensions { has_name, canonical },
-                kvconfig::plain_value,
-                tls::for_comparing,
-            )
+            kvops::compare::run(&options, kvops::compare::Extensions { has_name, canonical }, kvconfig::plain_value, |files| {
+                tls::for_tool("compare", files)
+            })
         }
+        Ok(Invocation::Archive(options)) => kvarchive::run(&options, |files| tls::for_tool("archive", files)),
         Ok(Invocation::Script(words)) => {
             let error = process::become_script(&words);
             output::print_error(&format!("{} can't be run: {error}", words.first().unwrap_or(&OsString::new()).display()));

@@ -109,6 +109,26 @@ tiering:
   # A class of local SSDs, for a volume that ends with its pod. Empty: an emptyDir on the node's disk.
   storageClass: ""
 
+# Continuous backup; see docs/archive.md.
+archive:
+  # s3://BUCKET/PREFIX, or file:///archive with existingClaim. Empty: there is no archiver.
+  url: ""
+  keep: 7d
+  baseEvery: 1d
+  # These three are for restore.from too. The variables AWS_…, such as [{secretRef: {name: s3}}]:
+  envFrom: []
+  instanceCredentials: false
+  existingClaim: ""
+  resources:
+    requests:
+      cpu: 100m
+      memory: 128Mi
+
+# A new release starts with the data of an archive. Clear `from` once it runs.
+restore:
+  from: ""
+  to: latest
+
 service:
   type: ClusterIP
   port: 6379

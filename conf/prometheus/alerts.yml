@@ -176,3 +176,11 @@ groups:
           severity: warning
         annotations:
           summary: "The {{ $labels.certificate }} certificate of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}."
+
+      - alert: KvcoreArchiveBehind
+        expr: kvcore_archive_age_seconds > 300
+        for: 5m
+        labels:
+          severity: critical
+        annotations:
+          summary: "The newest moment that {{ $labels.instance }} can restore is {{ $value | humanizeDuration }} old."

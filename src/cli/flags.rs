@@ -12,7 +12,7 @@ use kvconfig::{Config, DIRECTIVES, Directive};
 use std::ffi::OsString;
 
 /// The flags that make the program do something other than serve. At most one of them may be given.
-pub(crate) const TOOLS: [&str; 5] = ["check-system", "check-rdb", "check-aof", "compare", "generate"];
+pub(crate) const TOOLS: [&str; 7] = ["check-system", "check-rdb", "check-aof", "compare", "archive", "restore", "generate"];
 
 const DESCRIPTION: &str = "\
 A Redis-compatible, thread-per-core in-memory server on io_uring.
@@ -29,6 +29,8 @@ Examples:
   kvcore --sentinel sentinel.conf           start a Sentinel
   kvcore --check-system --role store
   kvcore --compare old.example:6379 new.example:6379
+  kvcore --archive s3://bucket/shop --from db.example:6379
+  kvcore --restore s3://bucket/shop --to latest --dir restored
   kvcore --check-aof --fix appendonlydir/appendonly.aof.manifest";
 
 /// What `--generate` prints.
@@ -88,7 +90,7 @@ pub(crate) fn command() -> Command {
                 .value_name("SECONDS")
                 .requires("check-aof"),
         ]);
-    kvops::compare::Options::augment_args(command)
+    kvarchive::Options::augment_args(kvops::compare::Options::augment_args(command))
         .next_help_heading("About the program")
         .args([
             flag("generate", "Print the man page, or a shell's completions")

@@ -60,6 +60,8 @@ pub(crate) enum Invocation {
     /// The RDB file to check.
     CheckRdb(OsString),
     Compare(Box<compare::Options>),
+    /// `--archive` or `--restore`.
+    Archive(Box<kvarchive::Options>),
     /// A Sentinel started this process to exec this script; see [`process::start_script`].
     Script(Vec<OsString>),
 }
@@ -243,6 +245,11 @@ fn switches(program: &str, arguments: &[OsString]) -> Result<Invocation, Exit> {
     }
     if matches.contains_id("compare") {
         return Ok(Invocation::Compare(Box::new(compare::Options::from_arg_matches(&matches).map_err(refused)?)));
+    }
+    if matches.contains_id("archive") || matches.contains_id("restore") {
+        let mut options = kvarchive::Options::from_arg_matches(&matches).map_err(refused)?;
+        options.directory = matches.get_one::<String>("dir").map(PathBuf::from);
+        return Ok(Invocation::Archive(Box::new(options)));
     }
     let role = matches.get_one::<Role>("role").copied().unwrap_or(Role::Store);
     Ok(Invocation::CheckSystem(role))

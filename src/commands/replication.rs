@@ -51,6 +51,14 @@ fn replconf(c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
         let local_ip = c.connection().link.socket.local_ip();
         return Ok(Action::Gather(Gather::of_peers(Question::Member(MemberRequest { message, local_ip }))));
     }
+    if c.args.len() == 3 && c.args.is(1, "timeline") {
+        let first = parse_i64(c.args.at(2)).ok_or(Error::NotInteger)?;
+        check_group(c)?;
+        if c.core.view.is_loading() || c.client().special.has(Special::LOADER) {
+            return Err(Error::Text("NOTPRIMARY This node is no primary that serves"));
+        }
+        return Ok(Action::Gather(Gather::of_peers(Question::Timeline { first })));
+    }
     let args: Vec<&[u8]> = c.args.iter().skip(1).collect();
     match c.connection().about_mut().replconf(&args) {
         Answer::Ok => r.ok(),

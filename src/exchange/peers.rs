@@ -194,6 +194,10 @@ pub(crate) enum Question {
         local_ip: String,
     },
     Member(MemberRequest),
+    /// REPLCONF TIMELINE, with the first moment that is wanted, in Unix seconds.
+    Timeline {
+        first: i64,
+    },
     Cluster(ClusterQuestion),
     Search(super::search::SearchQuestion),
     /// Answered, without a reply, once no change of the node's role is pending.

@@ -43,6 +43,7 @@ mod spill;
 mod tasks;
 #[cfg(test)]
 mod tests;
+mod timeline;
 mod transfers;
 pub(crate) mod transport;
 mod waits;
@@ -354,6 +355,7 @@ impl<T: Transport> Peers<T> {
             Question::ReplicaOf { primary, in_exec: true } => self.replica_of_in_exec(primary, asking),
             Question::Recover { local_ip } => self.recover(local_ip, asking),
             Question::Member(request) => self.answer_member(request, asking),
+            Question::Timeline { first } => self.answer_timeline(first, asking),
             Question::Failover(ask) => self.fail_over(ask, asking),
             Question::Cluster(question) => self.take_cluster_question(Box::new(question), asking),
             Question::Search(question) => {

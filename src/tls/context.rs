@@ -137,22 +137,24 @@ fn authorities(files: &mut Files, provider: &CryptoProvider, config: &Config, le
         .map_err(|error| format!("tls-ca-cert-file or tls-ca-cert-dir: {}", reason(&error)))
 }
 
-/// For the connections of `--compare`, which trusts the same certificates as a node does. An error names the flag and the cause.
-pub(crate) fn for_comparing(named: &TlsFiles<'_>) -> Result<Arc<ClientConfig>, String> {
-    const PASSWORD: &str = "KVCORE_COMPARE_KEY_PASSWORD";
-    const AUTHORITIES: &str = "--compare-ca-cert-file";
+/// For the connections of a tool such as `compare`, which trusts the same certificates as a node does. An error names the flag and the cause.
+pub(crate) fn for_tool(tool: &str, named: &TlsFiles<'_>) -> Result<Arc<ClientConfig>, String> {
+    let variable = format!("KVCORE_{}_KEY_PASSWORD", tool.to_uppercase());
+    let flag = format!("--{tool}-ca-cert-file");
     let (provider, mut files) = (CryptoProvider { kx_groups: groups::all(), ..aws_lc_rs::default_provider() }, Files::default());
     let mut trusted = Trusted::default();
-    files.authorities(AUTHORITIES, named.authorities, &mut trusted)?;
+    files.authorities(&flag, named.authorities, &mut trusted)?;
     let authorities = Authorities::new(trusted, LEVEL_DEFAULT, provider.signature_verification_algorithms);
-    let authorities = Arc::new(authorities.map_err(|error| fault(AUTHORITIES, named.authorities, reason(&error)))?);
+    let authorities = Arc::new(authorities.map_err(|error| fault(&flag, named.authorities, reason(&error)))?);
     let builder = ClientConfig::builder_with_provider(Arc::new(provider.clone())).with_safe_default_protocol_versions();
     let builder = builder.map_err(|error| error.to_string())?.dangerous().with_custom_certificate_verifier(authorities.clone());
     let Some((chain, key)) = named.identity else { return Ok(Arc::new(builder.with_no_client_auth())) };
-    let password = std::env::var_os(PASSWORD).unwrap_or_default();
+    let password = std::env::var_os(&variable).unwrap_or_default();
     let texts = [chain.as_os_str(), key.as_os_str(), &password].map(|text| Text::new(text.as_bytes()));
     let mut reader = Reader { files: &mut files, provider: &provider, authorities: &authorities, level: LEVEL_DEFAULT };
-    let own = reader.identity("--compare", texts.each_ref()).map_err(|why| why.replace("--compare-key-file-pass", PASSWORD))?;
+    let own = reader
+        .identity(&format!("--{tool}"), texts.each_ref())
+        .map_err(|why| why.replace(&format!("--{tool}-key-file-pass"), &variable))?;
     Ok(Arc::new(builder.with_client_cert_resolver(own.for_rustls)))
 }
 

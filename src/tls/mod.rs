@@ -12,7 +12,7 @@ mod session;
 mod suites;
 mod trust;
 
-pub(crate) use context::{Context, for_comparing};
+pub(crate) use context::{Context, for_tool};
 pub(crate) use session::Session;
 
 use crate::observe::log;

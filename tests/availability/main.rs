@@ -5,6 +5,8 @@ mod generated;
 #[path = "../harness/mod.rs"]
 mod harness;
 
+mod archive;
+mod archive_stores;
 mod boundaries;
 mod cluster;
 mod cluster_extras;

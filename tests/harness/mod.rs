@@ -9,6 +9,7 @@
 #![allow(dead_code, unused_imports, reason = "each test program uses its own part")]
 
 pub(crate) mod applications;
+pub(crate) mod archive;
 pub(crate) mod busy;
 pub(crate) mod certificates;
 mod client;

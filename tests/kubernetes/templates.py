@@ -34,6 +34,8 @@ ALL_OPTIONS = {
     "tls": {"enabled": True},
     "config": 'maxmemory-policy allkeys-lru\n  # a: "{{ comment }}"\r\ninclude /more/users.conf\nsave ""\nRENAME-COMMAND "KEYS" \'\'\nuser a on >hidden',
     "cores": 4,
+    "archive": {"url": "s3://bucket/shop", "envFrom": [{"secretRef": {"name": "s3"}}], "existingClaim": "old"},
+    "restore": {"from": "file:///archive/shop", "to": 1799155800},
     "resources": {"limits": {"cpu": 4, "memory": 2 << 30}},
     "persistence": {"size": "1Ti", "storageClass": "fast"},
     "service": {"type": "LoadBalancer", "port": 7000, "loadBalancerSourceRanges": ["10.0.0.0/8"], "annotations": TEXTS},
@@ -73,6 +75,9 @@ MAJORITY = {"replicationCommit": "majority", "architecture": "replication"}
 NONSENSE = [
     ({"architecture": "sentinel"}, "architecture"),
     ({"replicas": 3}, "replicas"),
+    ({"archive": {"url": "file:///backups"}}, "archive.existingClaim"),
+    ({"restore": {"from": "s3://bucket"}, "config": "appendonly no"}, "append-only file"),
+    ({"restore": {"from": "s3://bucket", "to": "yesterday"}}, "to"),
     ({"replication": {"pods": 2}}, "pods"),
     ({"replication": {"primaryName": "my master"}}, "primaryName"),
     ({"replication": {"downAfterMilliseconds": "5s"}}, "downAfterMilliseconds"),
@@ -147,7 +152,8 @@ def check_additions():
     assert all(each["metadata"]["labels"]["team"] == "a" for each in objects.values())
     pod = objects["StatefulSet", "redis"]["spec"]["template"]["spec"]
     node, sidecar = pod["containers"]
-    assert [sidecar, *pod["initContainers"]] == ALL_OPTIONS["extraContainers"] + ALL_OPTIONS["extraInitContainers"]
+    assert [sidecar, *pod["initContainers"][:-1]] == ALL_OPTIONS["extraContainers"] + ALL_OPTIONS["extraInitContainers"]
+    assert pod["initContainers"][-1]["command"][2:] == ["--restore", "file:///archive/shop", "--to", "1799155800"]
     assert pod["serviceAccountName"] == "redis" and ("ServiceAccount", "redis") in objects
     assert {"name": "COUNT", "value": "10000000"} in node["env"] and ALL_OPTIONS["extraVolumeMounts"][0] in node["volumeMounts"]
     assert ("NetworkPolicy", "redis-primary") in objects

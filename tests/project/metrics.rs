@@ -414,6 +414,9 @@ fn prometheus_has_data_for_the_dashboard_and_the_alerts() {
     let encrypted = Scraped::start("tls-auth-clients no\n", |own| certificates.server(TWO, own).0);
     let group = majority_group();
     let targets: Vec<_> = servers.iter().chain(&group).map(|node| format!("127.0.0.1:{}", node.port)).collect();
+    let archiver = format!("127.0.0.1:{}", crate::harness::free_port());
+    let mut archive = crate::harness::archive::Archive::new();
+    archive.follow(&[group[0].server.port], &["--archive-metrics", &archiver]);
     let mut config =
         read("conf/prometheus/prometheus.yml").replace("15s", "2s").replace(r#"["127.0.0.1:9121"]"#, &format!("{targets:?}"));
     config += &format!(
@@ -421,6 +424,7 @@ fn prometheus_has_data_for_the_dashboard_and_the_alerts() {
          static_configs: [{{ targets: ['127.0.0.1:{}'] }}] }}\n",
         encrypted.port
     );
+    config += &format!("  - {{ job_name: kvcore-archiver, static_configs: [{{ targets: ['{archiver}'] }}] }}\n");
     let dir = tempfile::tempdir().unwrap();
     fs::write(dir.path().join("prometheus.yml"), config).unwrap();
     let rules = read("conf/prometheus/alerts.yml");

@@ -99,6 +99,22 @@ fn the_demo_with_a_majority_keeps_a_write_without_wait() {
     run_demo(&["--majority"], |client| assert!(client.run("INFO replication").text().contains("kvcore_majority_state:leader")));
 }
 
+#[test]
+fn the_demo_undoes_a_flush() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let mut command = Command::new("sh");
+    command
+        .args(["-c", "yes '' | timeout 240 conf/demo --undo $0", &free_ports(9).to_string()])
+        .current_dir(env!("CARGO_MANIFEST_DIR"));
+    let output = command.env("KVCORE", kvcore_path()).env("TMPDIR", dir.path()).output().expect("it starts");
+    let text = String::from_utf8_lossy(&output.stdout);
+    assert!(
+        output.status.success() && text.contains("It has 0 keys.") && text.contains("It has 10000 keys again."),
+        "{output:?}"
+    );
+    assert!(fs::read_dir(dir.path()).expect("its folder").next().is_none());
+}
+
 /// `before_kill` gets the primary's client, which has just written.
 fn run_demo(options: &[&str], before_kill: impl FnOnce(&mut Client)) {
     /// The demo ends its nodes on SIGTERM.

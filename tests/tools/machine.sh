@@ -100,6 +100,7 @@ lack() {
             python3 -c 'import ctypes; exit(ctypes.CDLL(None).ptrace(0, 0, None, None) != 0)' ||
                 echo "a process may not trace its children" ;;
         helm) [ -x target/helm/bin/helm ] || echo "there is no target/helm/bin/helm (from conda-forge)" ;;
+        minio) [ -x target/minio/bin/minio ] || echo "there is no target/minio/bin/minio (from conda-forge)" ;;
         kubelet)
             for why in kubernetes/bin/{kubelet,kube-apiserver,etcd,coredns} containerd/usr/bin/containerd; do
                 [ -x "target/$why" ] || echo "there is no target/$why (from conda-forge or Debian)"

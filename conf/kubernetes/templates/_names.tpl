@@ -36,6 +36,11 @@ app.kubernetes.io/name: kvcore-primary
 app.kubernetes.io/instance: {{ include "kvcore.instance" . | quote }}
 {{- end }}
 
+{{- define "kvcore.archiverSelector" -}}
+app.kubernetes.io/name: kvcore-archiver
+app.kubernetes.io/instance: {{ include "kvcore.instance" . | quote }}
+{{- end }}
+
 {{- define "kvcore.labels" -}}
 {{- $own := dict "app.kubernetes.io/version" .Chart.AppVersion "app.kubernetes.io/managed-by" .Release.Service }}
 {{- merge (include "kvcore.selector" . | fromYaml) $own .Values.commonLabels | toYaml }}

@@ -52,7 +52,7 @@ podAntiAffinity:
 {{- end }}
 
 {{- define "kvcore.checkPod" -}}
-{{- $volumes := list "data" "files" "run" "tls" "ca" "users" }}
+{{- $volumes := list "data" "files" "run" "tls" "ca" "users" (and (.Values.restore).from "archive") }}
 {{- range .Values.extraVolumes }}
   {{- if has .name $volumes }}{{ fail (printf "extraVolumes: the name %s is taken." .name) }}{{ end }}
   {{- $volumes = append $volumes .name }}
@@ -100,5 +100,20 @@ podAntiAffinity:
 {{- end }}
 {{- if include "kvcore.configPart" (list . true) }}
 - {name: users, mountPath: /etc/kvcore-users, readOnly: true}
+{{- end }}
+{{- end }}
+
+{{- define "kvcore.tlsVolumes" -}}
+{{- if .Values.tls.enabled }}
+- name: tls
+  secret: {secretName: {{ include "kvcore.tlsSecret" . | quote }}}
+{{- end }}
+{{- with .Values.tls.caSecret }}
+- name: ca
+  secret: {secretName: {{ quote . }}, items: [{key: {{ quote $.Values.tls.caPublicKey }}, path: {{ quote $.Values.tls.caPublicKey }}}]}
+{{- end }}
+{{- with .Values.tls.caConfigMap }}
+- name: ca
+  configMap: {name: {{ quote . }}}
 {{- end }}
 {{- end }}

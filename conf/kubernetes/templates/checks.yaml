@@ -21,6 +21,22 @@
   {{- fail "A cluster has several primaries, so it can have no primaryService." }}
 {{- end }}
 
+{{- $archive := .Values.archive | default dict }}
+{{- range list $archive.url (.Values.restore).from | compact }}
+  {{- if and (hasPrefix "file:" .) (not (and $archive.existingClaim (regexMatch "^file:///archive(/|$)" .))) }}
+    {{- fail "An archive in a directory needs archive.existingClaim, which is mounted at file:///archive." }}
+  {{- end }}
+{{- end }}
+{{- if and $archive.url .Values.tls.enabled (not .Values.tls.caPublicKey) }}
+  {{- fail "The archiver checks the node's certificate, so it needs tls.caPublicKey." }}
+{{- end }}
+{{- if (.Values.restore).from }}
+  {{- $appends := include "kvcore.configValue" (list . "appendonly" "yes") | lower | eq "yes" }}
+  {{- if not (and .Values.persistence.enabled $appends (eq (include "kvcore.configValue" (list . "appendfilename" "appendonly.aof")) "appendonly.aof")) }}
+    {{- fail "restore.from needs persistence.enabled, and the append-only file under its usual name." }}
+  {{- end }}
+{{- end }}
+
 {{- with include "kvcore.members" . }}
   {{- if not (has . (list "3" "5")) }}
     {{- fail (print "replicationCommit majority needs " (get (dict

@@ -50,7 +50,7 @@ access.conf: {{ include "kvcore.access" . | toJson }}
 node.conf: {{ include "kvcore.node" . | toJson }}
 values.conf: {{ include "kvcore.configPart" (list . false) | toJson }}
 users: {{ include "kvcore.users" . | toJson }}
-{{ (.Files.Glob (printf "scripts/{pod,backup,restore,%s*}.sh" .Values.architecture)).AsConfig }}
+{{ (.Files.Glob (printf "scripts/{pod,backup,restore,from-archive,%s*}.sh" .Values.architecture)).AsConfig }}
 {{- end -}}
 
 apiVersion: v1

@@ -2,6 +2,7 @@
 {{- $architecture := .Values.architecture }}
 {{- $scheme := ternary "HTTPS" "HTTP" .Values.tls.enabled }}
 {{- $persistence := .Values.persistence }}
+{{- $restore := .Values.restore | default dict }}
 {{- $global := .Values.global | default dict }}
 {{- $security := include "kvcore.confinement" . | fromJson }}
 {{- range $key, $value := .Values.securityContext }}{{ $_ := set $security $key $value }}{{ end }}
@@ -38,8 +39,30 @@ spec:
       topologySpreadConstraints: {{ toJson . }}
       {{- end }}
       affinity: {{ .Values.affinity | default (include "kvcore.apart" (include "kvcore.selector" .) | fromYaml) | toJson }}
-      {{- with .Values.extraInitContainers }}
-      initContainers: {{ toJson . }}
+      {{- if or $restore.from .Values.extraInitContainers }}
+      initContainers:
+        {{- range .Values.extraInitContainers }}
+        - {{ toJson . }}
+        {{- end }}
+        {{- if $restore.from }}
+        - name: restore
+          image: {{ include "kvcore.image" (list . .Values.image .Chart.AppVersion) }}
+          imagePullPolicy: {{ .Values.image.pullPolicy }}
+          command: [sh, /etc/kvcore/from-archive.sh, --restore, {{ replace "$" "$$" $restore.from | quote }}, --to, {{ ternary $restore.to (int64 $restore.to) (kindIs "string" $restore.to) | quote }}
+            {{- if .Values.archive.instanceCredentials }}, --instance-credentials{{ end }}]
+          env:
+            {{- include "kvcore.environment" . | nindent 12 }}
+          {{- with .Values.archive.envFrom }}
+          envFrom: {{ toJson . }}
+          {{- end }}
+          resources: {{ .Values.resources | default dict | toJson }}
+          securityContext: {{ include "kvcore.confinement" . }}
+          volumeMounts:
+            {{- include "kvcore.mounts" . | nindent 12 }}
+            {{- if .Values.archive.existingClaim }}
+            - {name: archive, mountPath: /archive, readOnly: true}
+            {{- end }}
+        {{- end }}
       {{- end }}
       containers:
         - name: kvcore
@@ -104,17 +127,10 @@ spec:
           configMap: {name: {{ quote $name }}}
         - name: run
           emptyDir: {medium: Memory}
-        {{- if .Values.tls.enabled }}
-        - name: tls
-          secret: {secretName: {{ include "kvcore.tlsSecret" . | quote }}}
-        {{- end }}
-        {{- with .Values.tls.caSecret }}
-        - name: ca
-          secret: {secretName: {{ quote . }}, items: [{key: {{ quote $.Values.tls.caPublicKey }}, path: {{ quote $.Values.tls.caPublicKey }}}]}
-        {{- end }}
-        {{- with .Values.tls.caConfigMap }}
-        - name: ca
-          configMap: {name: {{ quote . }}}
+        {{- include "kvcore.tlsVolumes" . | nindent 8 }}
+        {{- if and $restore.from (.Values.archive).existingClaim }}
+        - name: archive
+          persistentVolumeClaim: {claimName: {{ quote .Values.archive.existingClaim }}, readOnly: true}
         {{- end }}
         {{- if include "kvcore.configPart" (list . true) }}
         - name: users

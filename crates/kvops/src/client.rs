@@ -2,11 +2,18 @@
 //!
 //! The server may be of any make, or none at all: memory is taken only for bytes that have arrived.
 
+use crate::address::Endpoint;
 use std::borrow::Cow;
 use std::io::{self, ErrorKind};
+use std::net::Ipv4Addr;
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader};
+use tokio::net::{TcpStream, UnixStream, lookup_host};
 use tokio::runtime::{self, Runtime};
+use tokio_rustls::TlsConnector;
+use tokio_rustls::rustls::ClientConfig;
+use tokio_rustls::rustls::pki_types::ServerName;
 
 /// Longest line of a reply. Errors and simple strings are lines.
 const LINE_BYTES_MAX: u64 = 64 << 10;
@@ -70,6 +77,33 @@ pub struct Client {
 impl Client {
     pub fn new(stream: impl Stream + 'static) -> Client {
         Client { stream: BufReader::new(Box::new(stream)), queued: Vec::new() }
+    }
+
+    /// `timeout` holds for each step. A Unix socket has no TLS.
+    pub async fn connect(endpoint: &Endpoint, tls: Option<&Arc<ClientConfig>>, timeout: Duration) -> io::Result<Client> {
+        let (host, port) = match endpoint {
+            Endpoint::Unix(path) => return within(timeout, UnixStream::connect(path)).await.map(Client::new),
+            Endpoint::Tcp { host, port } => (host.as_str(), *port),
+        };
+        let mut connected = Err(io::Error::other("the name has no address"));
+        for address in within(timeout, lookup_host((host, port))).await? {
+            connected = within(timeout, TcpStream::connect(address)).await;
+            if connected.is_ok() {
+                break;
+            }
+        }
+        let stream = connected?;
+        stream.set_nodelay(true)?;
+        let Some(tls) = tls else { return Ok(Client::new(stream)) };
+        let name = ServerName::try_from(host.to_owned()).unwrap_or(ServerName::from(Ipv4Addr::UNSPECIFIED));
+        within(timeout, TlsConnector::from(tls.clone()).connect(name, stream)).await.map(Client::new)
+    }
+
+    /// Sends the queued commands, and gives up the protocol: for replies such as that to PSYNC.
+    pub async fn into_stream(mut self) -> io::Result<BufReader<Box<dyn Stream>>> {
+        self.stream.write_all(&self.queued).await?;
+        self.stream.flush().await?;
+        Ok(self.stream)
     }
 
     /// Sends a command and reads its reply. An error of the server is a [`Value::Error`].
@@ -152,7 +186,7 @@ pub async fn within<T>(limit: Duration, work: impl Future<Output = io::Result<T>
 }
 
 /// Sockets and timers for the thread that blocks on it.
-pub(crate) fn new_runtime() -> io::Result<Runtime> {
+pub fn new_runtime() -> io::Result<Runtime> {
     runtime::Builder::new_current_thread().enable_all().build()
 }
 

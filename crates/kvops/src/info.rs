@@ -4,7 +4,7 @@ use crate::client::Value;
 
 /// Sorted by name. A name can repeat: INFO shows different error codes alike if they are not UTF-8.
 #[derive(Default)]
-pub(crate) struct Fields<'a>(Vec<(&'a str, &'a str)>);
+pub struct Fields<'a>(Vec<(&'a str, &'a str)>);
 
 impl<'a> Fields<'a> {
     fn new(fields: impl Iterator<Item = (&'a str, &'a str)>) -> Fields<'a> {
@@ -14,7 +14,7 @@ impl<'a> Fields<'a> {
     }
 
     /// From lines of `name:value`.
-    pub(crate) fn of_lines(text: &'a str) -> Fields<'a> {
+    pub fn of_lines(text: &'a str) -> Fields<'a> {
         // Where lines end with CR LF, a lone LF is part of a name that a user has chosen.
         let end = if text.contains("\r\n") { "\r\n" } else { "\n" };
         Fields::new(text.split(end).filter_map(|line| line.split_once(':')))
@@ -41,7 +41,7 @@ impl<'a> Fields<'a> {
     }
 
     /// Empty if there is no such field.
-    pub(crate) fn text(&self, name: &str) -> &'a str {
+    pub fn text(&self, name: &str) -> &'a str {
         self.find(name).unwrap_or_default()
     }
 
@@ -54,7 +54,7 @@ impl<'a> Fields<'a> {
         self.number(name).unwrap_or_default()
     }
 
-    pub(crate) fn is(&self, name: &str) -> bool {
+    pub fn is(&self, name: &str) -> bool {
         self.text(name) == "1"
     }
 
@@ -81,7 +81,7 @@ impl<'a> Fields<'a> {
     }
 
     /// The [numbered](Fields::numbered) fields, each divided into its parts.
-    pub(crate) fn lists(&self, prefix: &'a str) -> impl Iterator<Item = (u32, Fields<'a>)> + use<'a> {
+    pub fn lists(&self, prefix: &'a str) -> impl Iterator<Item = (u32, Fields<'a>)> + use<'a> {
         self.numbered(prefix).into_iter().map(|(number, parts)| (number, Fields::of_list(parts)))
     }
 

@@ -2,7 +2,8 @@
 //!
 //! They know nothing of cores and shards, so they cannot stop one, and a user's ACL holds for them as for any client.
 
+pub mod address;
 pub mod client;
 pub mod compare;
-mod info;
+pub mod info;
 pub mod monitor;

@@ -18,7 +18,7 @@ use kvcluster::{Cluster, Mandate};
 use kvconfig::values::NoFailover;
 use kvheap::{Account, budget};
 use kvmachine::Address;
-use kvreplication::history::ReplId;
+use kvreplication::history::{Offset, ReplId};
 use kvreplication::link::{Input, Trust};
 use kvreplication::majority::channels::Channels;
 use kvreplication::majority::consensus::{Consensus, Facts, Output};
@@ -64,6 +64,11 @@ impl Majority {
 
     pub(super) fn serves(&self) -> bool {
         self.consensus.serves()
+    }
+
+    /// The commit offset, while this node leads and serves.
+    pub(super) fn commit(&self) -> Option<Offset> {
+        self.consensus.joined().filter(|_| self.serves())?.member().commit()
     }
 
     pub(super) fn leaderless_ms(&self) -> i64 {

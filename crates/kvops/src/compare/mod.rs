@@ -11,11 +11,10 @@
 //! | `digest` | tells whether a key changes on one side |
 //! | `rounds` | puts the commands for many keys into one pipeline |
 //! | `side`, `topology`, `node` | send each command to the server that has its key |
-//! | `options`, `address`; `report` | what the user says; what the user is told |
+//! | `options`; `report` | what the user says; what the user is told |
 //!
 //! Invariant: the exit code is 0 only if both scans have ended, and no reply was an unexpected error.
 
-mod address;
 mod digest;
 mod dumps;
 mod filters;
@@ -35,6 +34,7 @@ mod walk;
 
 pub use dumps::Extensions;
 pub use options::{Options, TlsFiles};
+pub use topology::{SLOTS, slot_of};
 
 use crate::client::new_runtime;
 use futures_lite::future::try_zip;

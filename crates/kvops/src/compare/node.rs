@@ -1,20 +1,15 @@
 //! The connection to one server: logging in, what INFO says, and pipelines in one database.
 
 use super::Trouble;
-use super::address::{Address, Endpoint};
 use super::report::{printable, say};
+use crate::address::{Address, Endpoint};
 use crate::client::{Client, Value, within};
 use crate::info::Fields;
 use std::collections::BTreeMap;
 use std::fmt::Display;
-use std::io;
-use std::net::{Ipv4Addr, ToSocketAddrs};
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::net::{TcpStream, UnixStream};
-use tokio_rustls::TlsConnector;
 use tokio_rustls::rustls::ClientConfig;
-use tokio_rustls::rustls::pki_types::ServerName;
 
 /// Most bytes of commands that are sent before their replies are read, unless one command is longer. They fit into the socket's
 /// buffers, so a server that stops reading while its replies wait cannot deadlock with us.
@@ -76,7 +71,8 @@ pub(crate) struct Node {
 impl Node {
     pub(crate) async fn open(access: &Access, endpoint: Endpoint) -> Result<Node, Trouble> {
         let label = format!("{} ({endpoint})", access.name);
-        let client = connect(access, &endpoint).await.map_err(|error| format!("{label}: cannot connect: {error}"))?;
+        let client = Client::connect(&endpoint, access.tls.as_ref(), access.timeout).await;
+        let client = client.map_err(|error| format!("{label}: cannot connect: {error}"))?;
         let mut node = Node {
             endpoint,
             run_id: String::new(),
@@ -233,23 +229,4 @@ impl Node {
     pub(crate) fn fault(&self, why: impl Display) -> Trouble {
         format!("{}: {why}", self.label)
     }
-}
-
-async fn connect(access: &Access, endpoint: &Endpoint) -> io::Result<Client> {
-    let (host, port) = match endpoint {
-        Endpoint::Unix(path) => return within(access.timeout, UnixStream::connect(path)).await.map(Client::new),
-        Endpoint::Tcp { host, port } => (host.as_str(), *port),
-    };
-    let mut connected = Err(io::Error::other("the name has no address"));
-    for address in (host, port).to_socket_addrs()? {
-        connected = within(access.timeout, TcpStream::connect(address)).await;
-        if connected.is_ok() {
-            break;
-        }
-    }
-    let stream = connected?;
-    stream.set_nodelay(true)?;
-    let Some(tls) = &access.tls else { return Ok(Client::new(stream)) };
-    let name = ServerName::try_from(host.to_owned()).unwrap_or(ServerName::from(Ipv4Addr::UNSPECIFIED));
-    within(access.timeout, TlsConnector::from(tls.clone()).connect(name, stream)).await.map(Client::new)
 }

@@ -3,9 +3,9 @@
 #![allow(rustdoc::broken_intra_doc_links, reason = "the comments are the text of --help")]
 
 use super::Trouble;
-use super::address::Address;
 use super::node::Access;
 use super::report::NAMES;
+use crate::address::Address;
 use std::ffi::OsString;
 use std::fmt;
 use std::fs::File;

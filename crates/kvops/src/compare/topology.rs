@@ -1,12 +1,12 @@
 //! The primaries of a cluster and their slots, as one of its nodes sees them.
 
 use super::Trouble;
-use super::address::Endpoint;
 use super::node::Node;
+use crate::address::Endpoint;
 use crate::client::Value;
 use std::collections::BTreeMap;
 
-pub(crate) const SLOTS: usize = 16384;
+pub const SLOTS: usize = 16384;
 
 pub(crate) struct Topology {
     /// By their ids. Those without slots are included: one that imports its first slot has keys already.
@@ -56,7 +56,7 @@ impl Topology {
     }
 }
 
-pub(crate) fn slot_of(key: &[u8]) -> usize {
+pub fn slot_of(key: &[u8]) -> usize {
     static CRC: crc::Crc<u16> = crc::Crc::<u16>::new(&crc::CRC_16_XMODEM);
     let tag = key.iter().position(|byte| *byte == b'{').and_then(|open| {
         let rest = &key[open + 1..];

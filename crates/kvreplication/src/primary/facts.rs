@@ -29,10 +29,10 @@ pub struct ReplicaFacts {
 impl Primary {
     /// `connected_slaves`.
     pub fn replica_count(&self) -> usize {
-        self.replicas.len()
+        self.replicas.iter().filter(|(_, replica)| !replica.about.is_archiver).count()
     }
 
-    /// All replicas in the order of their arrival, except those that only wanted a snapshot and have it.
+    /// All replicas in the order of their arrival, except archivers, and those that only wanted a snapshot and have it.
     pub fn replicas(&self, now: i64) -> impl Iterator<Item = ReplicaFacts> {
         self.replicas.iter().filter_map(move |(_, replica)| {
             let state = replica.state_name()?;
@@ -107,6 +107,6 @@ impl Primary {
     }
 
     fn online(&self) -> impl Iterator<Item = &Replica> {
-        self.replicas.iter().map(|(_, replica)| replica).filter(|replica| replica.is_online())
+        self.replicas.iter().map(|(_, replica)| replica).filter(|replica| replica.is_online() && !replica.about.is_archiver)
     }
 }

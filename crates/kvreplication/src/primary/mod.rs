@@ -24,6 +24,7 @@ pub mod request;
 mod spill;
 #[cfg(test)]
 mod tests;
+pub mod timeline;
 
 pub use contract::{Close, Config, Counts, Input, OtherSave, Output, Target, Upstream};
 pub use replica::ReplicaId;
@@ -67,6 +68,8 @@ pub struct Primary {
     served_ids: VecDeque<ReplId>,
     /// `None`: there has been no replica yet, or not for `repl-backlog-ttl`. The shards' commands are not counted then.
     backlog: Option<Backlog>,
+    /// `None`: the backlog is new, or there is none.
+    timeline: Option<timeline::Timeline>,
     spill: spill::Spill,
     /// In the order of their arrival.
     replicas: Vec<(ReplicaId, Replica)>,
@@ -100,6 +103,7 @@ impl Primary {
             history: History::new(new_id()),
             served_ids: VecDeque::new(),
             backlog: None,
+            timeline: None,
             spill: spill::Spill::default(),
             replicas: Vec::new(),
             upstream: Upstream::None,
@@ -159,12 +163,23 @@ impl Primary {
     /// backlog.
     pub fn append(&mut self, now: i64, bytes: &[u8], out: &mut Vec<Output>) {
         self.extend_stream(now, bytes.len(), |backlog| backlog.append(bytes), out);
+        if self.upstream != Upstream::None && bytes != PING {
+            self.note_writes(now);
+        }
     }
 
     /// Like [`Primary::append`], for batches that are sent together.
     pub fn append_all(&mut self, now: i64, batches: Vec<Rope>, out: &mut Vec<Output>) {
         let len = batches.iter().map(Rope::len).sum();
         self.extend_stream(now, len, |backlog| batches.into_iter().for_each(|batch| backlog.append_batch(batch)), out);
+        self.note_writes(now);
+    }
+
+    fn note_writes(&mut self, now: i64) {
+        let end = self.history.offset();
+        if let Some(timeline) = self.timeline(now) {
+            timeline.note(now, end);
+        }
     }
 
     fn extend_stream(&mut self, now: i64, len: usize, append: impl FnOnce(&mut Backlog), out: &mut Vec<Output>) {
@@ -306,12 +321,14 @@ impl Primary {
     /// The node starts as a replica with a data set whose RDB file names this place.
     pub fn restore_as_replica(&mut self, stored: Position) {
         self.history.restore_as_replica(stored);
+        self.timeline = None;
         self.backlog.iter_mut().for_each(|backlog| *backlog = Backlog::new(self.config.repl_backlog_size, stored.offset));
     }
 
     /// Creates the backlog, if there is none. It begins at the present offset.
     pub fn need_backlog(&mut self, out: &mut Vec<Output>) {
         if self.backlog.is_none() {
+            self.timeline = None;
             self.backlog = Some(Backlog::new(self.config.repl_backlog_size, self.history.offset()));
             out.push(Output::Feed(true));
         }
@@ -337,6 +354,7 @@ impl Primary {
             Upstream::Down | Upstream::Connected if about.is_member && self.is_behind(&request) => {
                 Some("-NOMASTERLINK Can't SYNC from a replica that has less of the stream\r\n")
             }
+            _ if about.is_archiver && !self.is_fed() => Some("-NOMASTERLINK Ask for REPLCONF TIMELINE first\r\n"),
             _ if about.contents.is_filtered() && !about.eof => Some("-ERR Filtered replica requires EOF capability\r\n"),
             _ => None,
         };
@@ -348,6 +366,9 @@ impl Primary {
         if let SyncRequest::Psync { id: history, offset, .. } = request {
             match self.may_continue(&history, offset, &about, out) {
                 Some(place) => return self.continue_from(now, id, about, place, out),
+                None if about.is_archiver && !about.rdb_only => {
+                    return self.continue_from(now, id, about, self.history.offset(), out);
+                }
                 None => self.counts.sync_partial_err += u64::from(history.first() != Some(&b'?')),
             }
             if about.keeps_data && self.has_lost(ReplId::parse(&history)) {
@@ -428,14 +449,21 @@ impl Primary {
     }
 
     fn continue_from(&mut self, now: i64, id: ReplicaId, about: About, place: Offset, out: &mut Vec<Output>) {
-        let reply = if about.psync2 { format!("+CONTINUE {}\r\n", self.history.id()) } else { "+CONTINUE\r\n".to_owned() };
+        let reply = match self.history.id() {
+            id if about.is_archiver => format!("+CONTINUE {id} {place}\r\n"),
+            id if about.psync2 => format!("+CONTINUE {id}\r\n"),
+            _ => "+CONTINUE\r\n".to_owned(),
+        };
         let bytes = self.history.offset().since(place);
         let accepted = format!("Partial resynchronization request from {} accepted.", about.name());
+        let is_replica = !about.is_archiver;
         let mut replica = Replica::new(about, false, State::Online { until_ack: false }, now);
         replica.place = place;
         self.replicas.push((id, replica));
         self.counts.sync_partial_ok += 1;
-        self.note_served();
+        if is_replica {
+            self.note_served();
+        }
         self.send(now, id, reply.into_bytes(), out);
         let from = place.next_byte();
         log(out, Level::Notice, format!("{accepted} Sending {bytes} bytes of backlog starting from offset {from}."));
@@ -601,6 +629,7 @@ impl Primary {
             self.append(now, PING, out);
         }
         self.cron_loops += 1;
+        self.timeline(now);
         self.keep_waiting_alive(now, out);
         self.close_timed_out(now, out);
         self.close_over_limit(now, out);

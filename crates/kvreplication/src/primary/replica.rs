@@ -188,6 +188,7 @@ impl Replica {
     /// The state's name in INFO; `None`: INFO does not show the replica.
     pub(crate) fn state_name(&self) -> Option<&'static str> {
         match self.state {
+            _ if self.about.is_archiver => None,
             State::WaitsForCut | State::WaitsForEnd => Some("wait_bgsave"),
             State::File { .. } => Some("send_bulk"),
             State::Online { .. } => Some("online"),

@@ -26,6 +26,8 @@ pub struct About {
     pub keeps_data: bool,
     /// See [`MEMBER`].
     pub is_member: bool,
+    /// See [`ARCHIVER`].
+    pub is_archiver: bool,
     /// Its `replication-group`; empty: it has none, or is no kvcore. See [`group_capability`].
     pub group: String,
     /// It wants the snapshot, and not the stream after it.
@@ -62,6 +64,10 @@ pub const NO_HISTORY: &str = "-NOHISTORY This master has started without data, a
 /// The `capa` of a node with `replication-commit majority`. It checks for itself whose history it takes, and clients may wait for it.
 pub const MEMBER: &str = "member";
 
+/// The `capa` of `kvcore --archive`. It gets the stream, but is no replica: nothing lists it, counts it or waits for it. Its PSYNC is
+/// answered by `+CONTINUE <id> <offset>`, with the present offset if the backlog lacks the wanted one.
+pub const ARCHIVER: &str = "archiver";
+
 /// The code of the error for a node of another `replication-group`.
 pub const WRONG_GROUP: &str = "WRONGGROUP";
 const GROUP_PREFIX: &str = "group=";
@@ -93,6 +99,7 @@ impl About {
     /// The replica's name in the log.
     pub fn name(&self) -> String {
         match (self.ip(), self.port) {
+            (ip, _) if self.is_archiver => format!("{ip} (archiver)"),
             (ip, 0) => format!("{ip}:<unknown-replica-port>"),
             (ip, port) if ip.contains(':') => format!("[{ip}]:{port}"),
             (ip, port) => format!("{ip}:{port}"),
@@ -137,6 +144,7 @@ impl About {
                     self.eof |= value.eq_ignore_ascii_case(b"eof");
                     self.psync2 |= value.eq_ignore_ascii_case(b"psync2");
                     self.is_member |= value.eq_ignore_ascii_case(MEMBER.as_bytes());
+                    self.is_archiver |= value.eq_ignore_ascii_case(ARCHIVER.as_bytes());
                     self.keeps_data |= value.eq_ignore_ascii_case(KEEPS_DATA.as_bytes());
                     self.reads_any_dialect |= value.eq_ignore_ascii_case(ANY_DIALECT.as_bytes());
                     if let Some(name) = value.strip_prefix(GROUP_PREFIX.as_bytes()) {

@@ -55,7 +55,9 @@ impl Primary {
 
     /// Begins a write if one is due. `bytes_max`: how much of the stream the memory has room for.
     pub(super) fn spill_stream(&mut self, now: i64, bytes_max: u64, out: &mut Vec<Output>) {
-        let (Some(backlog), Some(needed), true) = (&self.backlog, self.needed(), self.config.spills) else { return };
+        // Writers may have to wait for the file, which an archiver is not worth.
+        let spills = self.config.spills && self.replica_count() > 0;
+        let (Some(backlog), Some(needed), true) = (&self.backlog, self.needed(), spills) else { return };
         let limits = [self.config.hard_bytes, self.config.soft_bytes].into_iter().filter(|bytes| *bytes > 0);
         let begin_bytes = limits.fold(bytes_max, u64::min) / BEGIN_PART;
         let spill = &mut self.spill;

@@ -1,4 +1,4 @@
-//! The addresses that `--compare` takes. An error never quotes one, as it may contain a password.
+//! The addresses of servers that the tools take. An error never quotes one, as it may contain a password.
 
 use percent_encoding::percent_decode_str;
 use std::fmt;
@@ -8,13 +8,13 @@ const DEFAULT_PORT: u16 = 6379;
 const MALFORMED: &str = "is neither HOST:PORT, nor a URL with redis://, rediss:// or unix://, nor a path with a slash";
 
 /// Where a server listens.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) enum Endpoint {
+#[derive(Clone, PartialEq, Eq, Hash, Debug)]
+pub enum Endpoint {
     Tcp { host: String, port: u16 },
     Unix(PathBuf),
 }
 
-pub(crate) struct Address {
+pub struct Address {
     pub endpoint: Endpoint,
     pub has_tls: bool,
     pub user: Option<Vec<u8>>,
@@ -23,7 +23,7 @@ pub(crate) struct Address {
 
 impl Address {
     /// An error completes the sentence "address A …".
-    pub(crate) fn parse(text: &str) -> Result<Address, &'static str> {
+    pub fn parse(text: &str) -> Result<Address, &'static str> {
         if text.starts_with(['/', '.']) || (text.contains('/') && !text.contains([':', '@'])) {
             return Ok(Address { endpoint: Endpoint::Unix(text.into()), has_tls: false, user: None, password: None });
         }
@@ -37,7 +37,7 @@ impl Address {
             "unix" if place.starts_with('/') => Endpoint::Unix(place.into()),
             "redis" | "rediss" | "valkey" | "valkeys" => match place.split_once('/').unwrap_or((place, "")) {
                 (authority, "" | "0") => tcp(authority).ok_or(MALFORMED)?,
-                _ => return Err("names a database, but all databases are compared"),
+                _ => return Err("names a database, but all databases count"),
             },
             _ => return Err(MALFORMED),
         };
@@ -65,7 +65,7 @@ fn tcp(authority: &str) -> Option<Endpoint> {
 
 impl Endpoint {
     /// An endpoint that the server at this one has named. An empty host is that server's own.
-    pub(crate) fn neighbour(&self, host: &str, port: &str) -> Option<Endpoint> {
+    pub fn neighbour(&self, host: &str, port: &str) -> Option<Endpoint> {
         let host = match (host, self) {
             ("", Endpoint::Tcp { host, .. }) => host,
             ("", Endpoint::Unix(_)) => "127.0.0.1",

@@ -1,0 +1,328 @@
+//! Archives one shard: follows its primary's stream on one connection, and asks for the times of the writes on another.
+//!
+//! The stream is not parsed. Its bytes are cut into log objects anywhere, and wait in a *spool* until the store has them, in their order.
+//! When the spool is full the follower hangs up, so that the primary keeps nothing for it. It returns when there is room: without a gap
+//! if the primary's backlog still reaches back, and otherwise with a new base.
+
+use crate::archiver::Archiver;
+use crate::catalog::{Catalog, Object};
+use crate::discovery::Primary;
+use crate::object::{self, Header, Kind, Mark, Name, PAYLOAD_BYTES, Span, Start};
+use crate::report::{self, Repeating};
+use crate::source::{self, Period, Raw, Report, ask};
+use crate::{Trouble, base};
+use kvops::client::{Client, within};
+use std::cell::Cell;
+use std::rc::Rc;
+use std::time::Duration;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
+use tokio::task::JoinSet;
+use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
+
+const POLL_PERIOD: Duration = Duration::from_millis(500);
+/// An object ends after this time if it has writes. A write's second is known at most 1.5 s after it.
+const BUSY_PERIOD: Duration = Duration::from_secs(5);
+/// And after this time without any, so that the archive's last moment moves on.
+const IDLE_PERIOD: Duration = Duration::from_secs(60);
+/// Compressed bytes that may wait for the store.
+const SPOOL_BYTES_MAX: usize = 64 << 20;
+/// A new base is due when the logs since the last are longer than twice that base, and than this.
+const LOG_BYTES_MIN: u64 = 256 << 20;
+const BASE_RETRY_PAUSE: Duration = Duration::from_secs(5);
+/// After a signal, the follower goes on until the second of the signal is over and reported.
+const LAST_WRITES: Duration = Duration::from_millis(1500);
+
+struct Spooled {
+    name: Name,
+    frame: Vec<u8>,
+    /// The moment that can be restored once the store has this object.
+    restorable: Option<i64>,
+}
+
+struct Follower {
+    archiver: Rc<Archiver>,
+    shard: String,
+    /// The shard's objects, as far as they are needed to go on. It has the spooled ones too.
+    catalog: Catalog,
+    /// The last moment in these objects or in the open one; 0: none.
+    last_moment: i64,
+    spool: UnboundedSender<Spooled>,
+    spooled_bytes: Rc<Cell<usize>>,
+    troubles: Repeating,
+}
+
+/// One connection's part of the stream.
+struct Session {
+    id: String,
+    /// The base from which this part follows, and its length. `None`: there is none yet.
+    base: Option<(Start, u64)>,
+    /// The open object: the offset at which it begins, its bytes and moments, and when it was begun.
+    from: u64,
+    bytes: Vec<u8>,
+    period: Option<Period>,
+    boundary: Option<u64>,
+    begun: Instant,
+    /// The last moment of this session's earlier objects, and the position at that moment.
+    spooled: Option<Mark>,
+    /// A period that ends beyond the bytes received so far.
+    awaited: Option<Period>,
+    commit: Option<u64>,
+}
+
+/// Ends when the shard is gone or the archiver stops, and the store has all objects.
+pub(crate) async fn run(archiver: Rc<Archiver>, shard: String, catalog: Catalog) {
+    let (spool, spooled) = unbounded_channel();
+    let spooled_bytes = Rc::new(Cell::new(0));
+    let last_moment = catalog.newest(&shard).map_or(0, |(moment, _)| moment);
+    let uploads = upload(archiver.clone(), spooled, spooled_bytes.clone());
+    let follower = Follower { archiver, shard, catalog, last_moment, spool, spooled_bytes, troubles: Repeating::default() };
+    tokio::join!(follower.follow(), uploads);
+}
+
+async fn upload(archiver: Rc<Archiver>, mut spooled: UnboundedReceiver<Spooled>, spooled_bytes: Rc<Cell<usize>>) {
+    while let Some(Spooled { name, frame, restorable }) = spooled.recv().await {
+        let bytes = frame.len();
+        archiver.store.put(&name, frame).await;
+        spooled_bytes.set(spooled_bytes.get() - bytes);
+        archiver.metrics.note_upload(&name.shard, bytes, restorable);
+    }
+}
+
+impl Follower {
+    async fn follow(mut self) {
+        while let Some(primary) = self.primary().filter(|_| self.archiver.stopped.get().is_none()) {
+            if self.spooled_bytes.get() <= SPOOL_BYTES_MAX / 2
+                && let Err(why) = self.follow_primary(&primary).await
+            {
+                self.troubles
+                    .log(format!("Shard {}: the stream of {} is not being archived: {why}.", self.shard, primary.endpoint));
+            }
+            sleep(POLL_PERIOD).await;
+        }
+    }
+
+    fn primary(&self) -> Option<Primary> {
+        self.archiver.layout.borrow().get(&self.shard).cloned()
+    }
+
+    async fn follow_primary(&mut self, primary: &Primary) -> Result<(), Trouble> {
+        let source = self.archiver.source.clone();
+        let mut control = source.introduce(&primary.endpoint).await?;
+        if let Some(id) = &primary.node_id
+            && ask(&mut control, &["CLUSTER", "MYID"]).await?.text() != **id
+        {
+            return Err("another node has this address".to_owned());
+        }
+        let report = Report::fetch(&mut control, self.last_moment).await?;
+        let (mut stream, mut session) = self.begin(source.introduce(&primary.endpoint).await?, report).await?;
+        self.troubles.end();
+        report::log(&format!("Shard {}: archiving the stream of {} from offset {}.", self.shard, primary.endpoint, session.from));
+        let outcome = self.receive(primary, &mut control, &mut stream, &mut session).await;
+        self.end_object(&mut session);
+        outcome
+    }
+
+    /// Asks for the stream where the archive ends: in the primary's history, or in the one that this has forked from.
+    async fn begin(&mut self, mut client: Client, report: Report) -> Result<(Raw, Session), Trouble> {
+        let own_end = self.catalog.end_of(&report.id);
+        let inherited = report
+            .parent
+            .filter(|_| own_end.is_none())
+            .and_then(|(parent, fork)| Some((self.catalog.end_of(&parent)?, parent, fork)));
+        let wanted = own_end.or(inherited.as_ref().map(|(end, _, fork)| *end.min(fork)));
+        client.queue(&["PSYNC", &report.id, &wanted.unwrap_or(report.offset).saturating_add(1).to_string()]);
+        let mut stream = client.into_stream().await.map_err(|error| error.to_string())?;
+        let reply = source::line(&mut stream).await?;
+        let from = reply.strip_prefix(&format!("+CONTINUE {} ", report.id)).and_then(|offset| offset.parse().ok());
+        let from: u64 = from.ok_or_else(|| format!("it answers PSYNC with {reply}"))?;
+
+        let mut boundary = (wanted != Some(from)).then_some(from);
+        if let Some((_, parent, fork)) = inherited.filter(|_| wanted == Some(from)) {
+            boundary = (fork == from).then_some(from);
+            self.enqueue(&report.id, Kind::Fork { offset: from, parent }, None, &[], None);
+        }
+        let plan = self.catalog.plan(&report.id, from, i64::MAX);
+        let base = plan.map(|plan| (plan.start, (plan.base.len() * PAYLOAD_BYTES) as u64));
+        if base.is_none() && self.last_moment > 0 {
+            let since = report::time(self.last_moment);
+            report::log(&format!(
+                "Shard {}: the primary's stream does not follow from the archive, which has a gap after {since}.",
+                self.shard
+            ));
+            self.archiver.metrics.note_gap();
+        }
+        let bytes = Vec::with_capacity(PAYLOAD_BYTES);
+        let begun = Instant::now();
+        Ok((
+            stream,
+            Session {
+                id: report.id,
+                base,
+                from,
+                bytes,
+                period: None,
+                boundary,
+                begun,
+                spooled: None,
+                awaited: None,
+                commit: report.commit,
+            },
+        ))
+    }
+
+    async fn receive(
+        &mut self,
+        primary: &Primary,
+        control: &mut Client,
+        stream: &mut Raw,
+        session: &mut Session,
+    ) -> Result<(), Trouble> {
+        let mut polls = interval(POLL_PERIOD);
+        polls.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut bases = JoinSet::new();
+        let mut next_base = Instant::now();
+        let mut heard = Instant::now();
+        loop {
+            tokio::select! {
+                read = stream.read_buf(&mut session.bytes) => {
+                    if read.map_err(|error| error.to_string())? == 0 {
+                        return Err("it has closed the connection".to_owned());
+                    }
+                    heard = Instant::now();
+                }
+                Some(taken) = bases.join_next() => {
+                    next_base = Instant::now() + BASE_RETRY_PAUSE;
+                    self.take_base(session, taken.unwrap_or_else(|error| Err(error.to_string())));
+                }
+                _ = polls.tick() => {
+                    let is_last = self.archiver.stopped.get().is_some_and(|stopped| stopped.elapsed() > LAST_WRITES);
+                    self.poll(control, stream, session).await?;
+                    if session.awaited.as_ref().is_some_and(|period| period.end() > session.end()) && heard.elapsed() > source::SILENCE_MAX {
+                        return Err("it sends nothing".to_owned());
+                    }
+                    self.advance(session);
+                    let is_replaced = self.primary().is_none_or(|now| now.endpoint != primary.endpoint || now.node_id != primary.node_id);
+                    if is_replaced || (is_last && session.awaited.is_none()) {
+                        return Ok(());
+                    }
+                    if bases.is_empty() && Instant::now() >= next_base && self.is_base_due(session) {
+                        bases.spawn_local(base::take(self.archiver.clone(), self.shard.clone(), session.id.clone(), primary.endpoint.clone()));
+                    }
+                }
+            }
+            self.advance(session);
+            if self.spooled_bytes.get() > SPOOL_BYTES_MAX {
+                return Err("the store is too far behind".to_owned());
+            }
+        }
+    }
+
+    /// Shows the primary that the follower lives, and asks for the next period.
+    async fn poll(&mut self, control: &mut Client, stream: &mut Raw, session: &mut Session) -> Result<(), Trouble> {
+        let sent = within(source::TIMEOUT, async { stream.write_all(b"\n").await.and(stream.flush().await) }).await;
+        sent.map_err(|error| error.to_string())?;
+        if session.awaited.is_none() {
+            let report = Report::fetch(control, self.last_moment).await?;
+            if report.id != session.id {
+                return Err("it has begun another history".to_owned());
+            }
+            session.commit = report.commit;
+            session.awaited = report.period;
+        }
+        Ok(())
+    }
+
+    /// Adds the awaited period to the open object once its bytes are there, and ends the object if that is due.
+    fn advance(&mut self, session: &mut Session) {
+        let end = session.end();
+        if let Some(next) = session.awaited.take_if(|period| period.end() <= end) {
+            if session.period.as_ref().is_some_and(|period| period.last != next.first) {
+                self.end_object(session);
+            }
+            self.last_moment = next.last;
+            match &mut session.period {
+                Some(period) => {
+                    period.last = next.last;
+                    period.marks.extend(next.marks);
+                }
+                None => session.period = Some(next),
+            }
+        }
+        if session.bytes.len() >= PAYLOAD_BYTES
+            || session.begun.elapsed() >= if session.has_news() { BUSY_PERIOD } else { IDLE_PERIOD }
+        {
+            self.end_object(session);
+        }
+    }
+
+    fn end_object(&mut self, session: &mut Session) {
+        session.begun = Instant::now();
+        session.spooled =
+            session.period.as_ref().map(|period| Mark { second: period.last, end: period.end() }).or(session.spooled);
+        if session.bytes.is_empty() && session.period.is_none() {
+            return;
+        }
+        let Period { first, last, floor, marks } =
+            session.period.take().unwrap_or(Period { first: 0, last: 0, floor: 0, marks: Vec::new() });
+        let span = Span { from: session.from, to: session.end(), first, last };
+        let layout = self.archiver.layout.borrow().clone();
+        let header = Header {
+            floor,
+            marks,
+            settled: session.commit.unwrap_or(span.to).min(span.to),
+            boundary: session.boundary.take(),
+            slots: layout.get(&self.shard).map(|primary| primary.slots.clone()).unwrap_or_default(),
+            shards: layout.into_iter().filter(|(_, primary)| !primary.slots.is_empty()).map(|(shard, _)| shard).collect(),
+        };
+        let restorable = session.base.filter(|(start, _)| last > start.second).map(|_| last);
+        self.enqueue(&session.id, Kind::Log(span), Some(&header), &session.bytes, restorable);
+        session.from = span.to;
+        session.bytes.clear();
+    }
+
+    fn enqueue(&mut self, id: &str, kind: Kind, header: Option<&Header>, payload: &[u8], restorable: Option<i64>) {
+        let name = Name { shard: self.shard.clone(), id: id.to_owned(), kind };
+        let frame = object::encode(&name, header, payload);
+        self.catalog.add(Object { name: name.clone(), bytes: frame.len() as u64 });
+        self.spooled_bytes.set(self.spooled_bytes.get() + frame.len());
+        self.spool.send(Spooled { name, frame, restorable }).unwrap_or_else(|_| unreachable!("the uploads outlive the follower"));
+    }
+
+    fn is_base_due(&self, session: &Session) -> bool {
+        let is_due = |(start, bytes): (Start, u64)| {
+            let is_old = self.last_moment - start.second >= self.archiver.base_every.as_secs() as i64;
+            is_old || session.end().saturating_sub(start.offset) > LOG_BYTES_MIN.max(2 * bytes)
+        };
+        self.archiver.stopped.get().is_none() && session.base.is_none_or(is_due)
+    }
+
+    fn take_base(&mut self, session: &mut Session, taken: Result<(Start, Vec<Object>), Trouble>) {
+        match taken {
+            Ok((start, parts)) => {
+                session.base = Some((start, (parts.len() * PAYLOAD_BYTES) as u64));
+                for part in parts {
+                    self.catalog.add(part);
+                }
+                self.catalog.keep_from(&session.id, start);
+            }
+            Err(why) => self.troubles.log(format!("Shard {}: the base has failed: {why}.", self.shard)),
+        }
+    }
+}
+
+impl Session {
+    /// Whether the open object has writes, or the first moment of this session or of a base.
+    fn has_news(&self) -> bool {
+        let Some(period) = &self.period else { return false };
+        self.spooled.is_none_or(|spooled| {
+            period.end() > spooled.end
+                || self.base.is_some_and(|(start, _)| (spooled.second..period.last).contains(&start.second))
+        })
+    }
+
+    /// The offset after the bytes received.
+    fn end(&self) -> u64 {
+        self.from.saturating_add(self.bytes.len() as u64)
+    }
+}

@@ -1,0 +1,157 @@
+//! The command lines of `--archive` and `--restore`.
+
+#![allow(rustdoc::broken_intra_doc_links, rustdoc::bare_urls, reason = "the comments are the text of --help")]
+
+use kvops::compare::SLOTS;
+use std::fmt;
+use std::net::SocketAddr;
+use std::ops::Range;
+use std::path::PathBuf;
+use std::time::Duration;
+
+const ARCHIVING: &str = "Continuous backup";
+const RESTORING: &str = "Restoring from an archive";
+
+// A doc comment here would become the program's description.
+#[derive(clap::Args, Clone)]
+#[group(skip)]
+pub struct Options {
+    /// Keep all writes of a server in s3://BUCKET/PREFIX or file:///DIRECTORY
+    #[arg(long, value_name = "URL", requires = "from", help_heading = ARCHIVING)]
+    pub(crate) archive: Option<String>,
+    /// A node, a Sentinel or a node of a cluster, in the forms of --compare; give several to outlive one
+    #[arg(long, value_name = "ADDRESS", num_args = 1.., requires = "archive", help_heading = ARCHIVING)]
+    pub(crate) from: Vec<String>,
+    /// The primary's name at the Sentinels, if they watch several
+    #[arg(long, value_name = "NAME", help_heading = ARCHIVING)]
+    pub(crate) primary_name: Option<String>,
+    /// Refuse nodes with another replication-group
+    #[arg(long, value_name = "NAME", requires = "archive", help_heading = ARCHIVING)]
+    pub(crate) group: Option<String>,
+    /// Remove what only older moments need
+    #[arg(long, value_name = "DURATION", default_value = "7d", value_parser = duration, requires = "archive", help_heading = ARCHIVING)]
+    pub(crate) keep: Duration,
+    /// Take a snapshot at least this often
+    #[arg(long, value_name = "DURATION", default_value = "1d", value_parser = duration, requires = "archive", help_heading = ARCHIVING)]
+    pub(crate) base_every: Duration,
+    /// Serve /metrics there
+    #[arg(long, value_name = "IP:PORT", requires = "archive", help_heading = ARCHIVING)]
+    pub(crate) archive_metrics: Option<SocketAddr>,
+    /// The authorities that rediss:// trusts
+    #[arg(long, value_name = "FILE", help_heading = ARCHIVING)]
+    pub(crate) archive_ca_cert_file: Option<PathBuf>,
+    /// The client certificate for rediss://
+    #[arg(long, value_name = "FILE", requires = "archive_key_file", help_heading = ARCHIVING)]
+    pub(crate) archive_cert_file: Option<PathBuf>,
+    /// Its key; if that is encrypted, set KVCORE_ARCHIVE_KEY_PASSWORD
+    #[arg(long, value_name = "FILE", requires = "archive_cert_file", help_heading = ARCHIVING)]
+    pub(crate) archive_key_file: Option<PathBuf>,
+    /// Without other credentials for S3, ask the instance's metadata service
+    #[arg(long, help_heading = ARCHIVING)]
+    pub(crate) instance_credentials: bool,
+
+    /// Read this archive: into --dir or --into, or for --list, --deletions or --check
+    #[arg(long, value_name = "URL", help_heading = RESTORING)]
+    pub(crate) restore: Option<String>,
+    /// The data as it was when this second began: Unix seconds, RFC 3339, or "latest"
+    #[arg(long, value_name = "TIME", value_parser = moment, requires = "restore", help_heading = RESTORING)]
+    pub(crate) to: Option<Moment>,
+    /// With --dir: only the slots of this shard of a new cluster, counted from 0
+    #[arg(long, value_name = "NUMBER/SHARDS", value_parser = shard, requires = "restore", help_heading = RESTORING)]
+    pub(crate) shard: Option<Shard>,
+    /// Copy keys into this running primary, or the one behind this Sentinel, or this cluster
+    #[arg(long, value_name = "ADDRESS", requires_all = ["restore", "to", "keys"], conflicts_with = "shard", help_heading = RESTORING)]
+    pub(crate) into: Option<String>,
+    /// The keys to copy, as a pattern of SCAN
+    #[arg(long, value_name = "PATTERN", requires = "into", help_heading = RESTORING)]
+    pub(crate) keys: Option<String>,
+    /// Also overwrite keys that exist now
+    #[arg(long, requires = "into", help_heading = RESTORING)]
+    pub(crate) replace: bool,
+    /// Show the moments that can be restored
+    #[arg(long, requires = "restore", conflicts_with_all = ["to", "deletions", "check"], help_heading = RESTORING)]
+    pub(crate) list: bool,
+    /// Show the flushes, and the seconds in which at least so many keys were deleted
+    #[arg(long, value_name = "KEYS", num_args = 0..=1, default_missing_value = "1000")]
+    #[arg(requires = "restore", conflicts_with_all = ["to", "check"], help_heading = RESTORING)]
+    pub(crate) deletions: Option<u64>,
+    /// With --deletions: look only at the archive's last hours, such as 2h
+    #[arg(long, value_name = "DURATION", value_parser = duration, requires = "deletions", help_heading = RESTORING)]
+    pub(crate) last: Option<Duration>,
+    /// Verify every object, and load the latest moment or that of --to
+    #[arg(long, requires = "restore", conflicts_with_all = ["into", "shard"], help_heading = RESTORING)]
+    pub(crate) check: bool,
+    /// Directives, such as databases or tiering-dir, for the node that loads the data meanwhile
+    #[arg(long, value_name = "FILE", requires = "restore", help_heading = RESTORING)]
+    pub(crate) node_config: Option<PathBuf>,
+    /// `--dir`, which a node has too.
+    #[arg(skip)]
+    pub directory: Option<PathBuf>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Moment {
+    Latest,
+    /// In Unix time.
+    Second(i64),
+}
+
+/// One of several shards that have equal shares of the slots.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct Shard {
+    pub number: usize,
+    count: usize,
+}
+
+impl Shard {
+    pub(crate) fn slots(self) -> Range<usize> {
+        self.number * SLOTS / self.count..(self.number + 1) * SLOTS / self.count
+    }
+}
+
+fn duration(text: &str) -> Result<Duration, String> {
+    let duration = humantime::parse_duration(text).map_err(|error| error.to_string())?;
+    (1..1 << 32).contains(&duration.as_secs()).then_some(duration).ok_or_else(|| "give from one second to 100 years".to_owned())
+}
+
+fn moment(text: &str) -> Result<Moment, &'static str> {
+    if text.eq_ignore_ascii_case("latest") {
+        return Ok(Moment::Latest);
+    }
+    let second = text.parse().ok().or_else(|| Some(chrono::DateTime::parse_from_rfc3339(text).ok()?.timestamp()));
+    second.map(Moment::Second).ok_or("give Unix seconds, a time with its zone such as 2027-01-05T13:30:00Z, or latest")
+}
+
+fn shard(text: &str) -> Result<Shard, &'static str> {
+    let parsed =
+        text.split_once('/').and_then(|(number, count)| Some(Shard { number: number.parse().ok()?, count: count.parse().ok()? }));
+    parsed
+        .filter(|shard| shard.number < shard.count && shard.count <= SLOTS)
+        .ok_or("the three shards of a cluster are 0/3, 1/3 and 2/3")
+}
+
+/// Shows nothing, as an address may contain a password.
+impl fmt::Debug for Options {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        out.debug_struct("Options").finish_non_exhaustive()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_time_needs_its_zone() {
+        for text in ["1799155800", "2027-01-05T13:30:00Z", "2027-01-05 14:30:00.9+01:00"] {
+            assert_eq!(moment(text), Ok(Moment::Second(1_799_155_800)), "{text}");
+        }
+        assert!(moment("2027-01-05T13:30:00").is_err());
+    }
+
+    #[test]
+    fn shards_have_all_slots_between_them() {
+        assert_eq!(["0/3", "1/3", "2/3"].map(|text| shard(text).unwrap().slots()), [0..5461, 5461..10922, 10922..16384]);
+        assert!(["3/3", "0/0", "1", "0/16385"].iter().all(|text| shard(text).is_err()));
+    }
+}
