@@ -12,7 +12,6 @@ A record is what `measure.keep` writes. It may have these further fields:
 import json
 import pathlib
 import shlex
-import statistics
 from typing import Any
 
 import measure
@@ -62,8 +61,4 @@ def provenance(name: str, program: str, record: Record) -> str:
     shown = [word for before, word in zip(["", *given], given) if word not in LOCATIONS and before not in LOCATIONS]
     command = shlex.join([f"perf/{program}", *shown])
     facts = "; ".join(filter(None, [hardware(record), commit(record), record.get("remark")]))
-    text = f"{runs(record)} of `{command}`: {facts} ([numbers](../perf/results/{name}.json))."
-    if scores := record.get("scores"):
-        middle = statistics.median(scores)
-        text += f"\nThe runs' means were {min(scores) / middle:.2f} to {max(scores) / middle:.2f} times this one's."
-    return text
+    return f"{runs(record)} of `{command}`: {facts} ([numbers](../perf/results/{name}.json))."

@@ -252,22 +252,22 @@ mod tests {
         let threads = Threads(Mutex::default());
         let heartbeat = Arc::<Heartbeat>::default();
         let watch = threads.add(Importance::Vital, heartbeat.clone(), |heartbeat| Some(heartbeat.beats.load(Ordering::Relaxed)));
-        assert_eq!(seconds_after(&threads, STUCK_MS / LOOK_MS), []);
+        assert_eq!(seconds_after(&threads, STUCK_MS / LOOK_MS), [0; 0]);
         assert_eq!(seconds_after(&threads, 1), [3]);
         assert_eq!(seconds_after(&threads, 2), [4]);
         heartbeat.beat();
-        assert_eq!(seconds_after(&threads, 0), []);
-        assert_eq!(seconds_after(&threads, STUCK_MS / LOOK_MS), []);
+        assert_eq!(seconds_after(&threads, 0), [0; 0]);
+        assert_eq!(seconds_after(&threads, STUCK_MS / LOOK_MS), [0; 0]);
         assert_eq!(seconds_after(&threads, 1), [3]);
         drop(watch);
-        assert_eq!(seconds_after(&threads, 0), []);
+        assert_eq!(seconds_after(&threads, 0), [0; 0]);
     }
 
     #[test]
     fn a_thread_without_work_is_never_stuck() {
         let threads = Threads(Mutex::default());
         let _watch = threads.add(Importance::Vital, Arc::default(), |_| None);
-        assert_eq!(seconds_after(&threads, 100), []);
+        assert_eq!(seconds_after(&threads, 100), [0; 0]);
     }
 
     #[test]

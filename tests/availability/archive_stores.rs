@@ -235,3 +235,15 @@ fn retention_removes_old_objects_and_keeps_its_window() {
         assert_eq!(archive.restore(moment).server.client().run("GET count"), Value::bulk(count.to_string()));
     }
 }
+
+/// The fixture's list got "base" before the archiver began, "old" and "lost" on the first primary, and "new" on its successor.
+#[test]
+fn an_archive_of_format_1_is_restored() {
+    let mut archive = Archive::new();
+    archive.url = format!("file://{}/tests/fixtures/archive-1", env!("CARGO_MANIFEST_DIR"));
+    let list = |moment: &str| {
+        archive.restore(moment).server.client().run("LRANGE list 0 -1").items().iter().map(Value::text).collect::<Vec<_>>()
+    };
+    assert_eq!(["1799159422", "latest"].map(list), [["base", "old", "lost"], ["base", "old", "new"]]);
+    archive.ask(&["--check"]).unwrap();
+}

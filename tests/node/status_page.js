@@ -343,7 +343,7 @@ async function causes() {
   await many(1000, (number) => ["hset", `secret:user:${number}`, "name", "x"]);
   await node.call("SETRANGE secret-export", 58 << 20, "x");
   await diagnosed("MEMORY", /One key is very large.* It takes 5\d\.\d MiB.* Trim it/);
-  await diagnosed("LATENCY", /One key is hot.* such as GET\. Core \d has it.* CLIENT TRACKING/, heat);
+  await diagnosed("LATENCY", /One key is (hot|popular).* such as GET\. Core \d has it.* CLIENT TRACKING/, heat);
   await view.shows("#data", /4,001 keys, 9\d% never expires.* hidden .* 3,000 0%.* hash .* 1,000 100%/);
   assert(!view.answers.join().includes("secret"), "a key was sent unasked");
   await names.check();

@@ -131,7 +131,7 @@ impl Report {
     pub(crate) async fn fetch(client: &mut Client, first: i64) -> Result<Report, Trouble> {
         let reply = ask(client, &["REPLCONF", "TIMELINE", &first.to_string()]).await.map_err(|why| {
             match why.contains("Unrecognized") {
-                true => "it cannot be archived: that takes kvcore 0.3 or later".to_owned(),
+                true => "it cannot be archived: that takes kvcore, later than 0.2".to_owned(),
                 false => why,
             }
         })?;

@@ -176,17 +176,24 @@ fn units(all: &[RankedEffects], flat: &[Effect<'_>]) -> Vec<Unit> {
 }
 
 /// Moves each unit behind the earlier changes of its keys. An effect without keys counts as a change of all. True if any has moved.
+///
+/// The commands of a core's own clients share a rank, which says nothing about their order. Each therefore follows the one before it.
 fn follow_keys(units: &mut [Unit], flat: &[Effect<'_>]) -> bool {
     let mut last_change: AHashMap<&[u8], usize> = AHashMap::with_capacity(flat.len());
     let mut finder = KeyFinder::default();
     let mut earlier = Vec::new();
     let mut last_keyless = None;
+    let mut last_of_rank: AHashMap<(u64, u32), usize> = AHashMap::new();
     let mut has_moved = false;
     for at in 0..units.len() {
         if units[at].kind == RunKind::Undivided {
             continue;
         }
         earlier.extend(last_keyless);
+        let rank = units[at].rank;
+        if rank == rank.end() {
+            earlier.extend(last_of_rank.insert((rank.post, rank.txn), at));
+        }
         for effect in &flat[units[at].effects.clone()] {
             earlier.extend(finder.keys_of(effect).filter_map(|key| last_change.insert(key, at)));
             if effect.is_keyless() {
@@ -286,6 +293,14 @@ mod tests {
         let late = [((7, 0, 0), OnShard, "SET a 1"), ((7, 1, 0), OnShard, "SET a 2"), ((7, 2, 0), OnShard, "SET b 3")];
         let runs = [&[((9, 0, 0), OnShard, "DEL a b")], &late[..]].concat();
         check(&[of_core(0, &runs)], &["DEL a b", "SET a 1", "SET a 2", "SET b 3"]);
+    }
+
+    /// A command that had waited pushed back the pipeline's first write, and the second then overtook that.
+    #[test]
+    fn a_core_s_own_pipeline_keeps_its_order_behind_a_late_command() {
+        let own = |line| ((9, 0, u32::MAX), OnShard, line);
+        let runs = [own("SET a 1"), ((7, 0, u32::MAX), OnShard, "DEL a"), own("SET a 2"), own("SET b 3")];
+        check(&[of_core(0, &runs)], &["SET a 1", "DEL a", "SET a 2", "SET b 3"]);
     }
 
     #[test]

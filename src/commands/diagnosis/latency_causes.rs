@@ -162,7 +162,7 @@ impl Evidence {
         let load = self.load_percents[core];
         (uses_per_second >= HOT_USES_PER_SECOND && percent >= least_percent).then(|| Finding {
             level: if load >= BUSY_PERCENT { Level::Warning } else { Level::Notice },
-            title: "One key is hot",
+            title: if load >= BUSY_PERCENT { "One key is hot" } else { "One key is popular, and its core has room" },
             evidence: format!(
                 "It gets {percent}% of all uses of keys, {uses_per_second} a second, such as {}. Core {core} has it, and is {load}% busy.",
                 shown(command)
@@ -263,5 +263,9 @@ mod tests {
             ..evidence(|_| {})
         };
         assert_eq!([2, 16].map(hot).map(titles), ["", "Warning: One key is hot"]);
+        assert_eq!(
+            titles(Evidence { load_percents: vec![3; 16], ..hot(16) }),
+            "Notice: One key is popular, and its core has room"
+        );
     }
 }

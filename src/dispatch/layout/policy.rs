@@ -130,14 +130,14 @@ mod tests {
     #[test]
     fn independent_rare_or_heavy_work_is_never_merged() {
         for mix in [(GET, 1e3), (GET, 1e7), (LMOVE, 50.0), (LONG_STORE, 1e3)] {
-            assert_eq!(switches(8, &[(&[mix], 600)]), []);
+            assert_eq!(switches(8, &[(&[mix], 600)]), [0; 0]);
         }
     }
 
     #[test]
     fn a_job_queue_beside_a_cache_leaves_it_its_cores() {
         for rate in [1e4, 1e6] {
-            assert_eq!(switches(8, &[(&[(GET, rate), (JOB, rate / 20.0)], 600)]), []);
+            assert_eq!(switches(8, &[(&[(GET, rate), (JOB, rate / 20.0)], 600)]), [0; 0]);
         }
     }
 
@@ -158,7 +158,7 @@ mod tests {
 
     #[test]
     fn a_core_gets_no_more_than_it_can_carry() {
-        assert_eq!(switches(16, &[(&[(LMOVE, 1e6)], 600)]), []);
+        assert_eq!(switches(16, &[(&[(LMOVE, 1e6)], 600)]), [0; 0]);
     }
 
     #[test]

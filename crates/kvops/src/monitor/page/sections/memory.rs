@@ -32,7 +32,7 @@ pub(crate) fn panel(info: &Fields<'_>, admission: &Admission) -> Panel {
             @let budget = account.amount("budget");
             tr {
                 th scope="row" { (title) }
-                td.wide { (bar(share(size, used))) }
+                td.wide { (bar(share(size, if limit > 0.0 && budget > 0.0 { budget } else { used }))) }
                 td.n { (bytes(size)) }
                 @if limit > 0.0 { td.n { @if budget > 0.0 { "of " (bytes(budget)) } } }
             }
