@@ -76,7 +76,7 @@ impl TierDevice {
 /// Runs histories of these commands, and returns the sums of INFO's `fields`.
 fn sums_after<const N: usize>(grammar: fn() -> Grammar, faults: usize, fields: [&str; N]) -> [i64; N] {
     let sums = std::cell::RefCell::new([0; N]);
-    scripted(10, 4, 6, |simulation| {
+    scripted(20, 4, 6, |simulation| {
         simulation.grammar = grammar();
         simulation.config.maxmemory = 0;
         configure(&mut simulation.config);
@@ -114,7 +114,7 @@ fn commands_transactions_and_scripts_wait_for_slow_reads() {
     ];
     let fields = ["tiering_reads", "tiering_spills", "tiering_blocking_reads"];
     let [reads, spills, blocking] = sums_after(|| Grammar::of(LINES, 10).with_transactions(10), 0, fields);
-    assert!(reads > 200 && spills > 200 && blocking == 0, "{reads} reads, {spills} spills, {blocking} blocking reads");
+    assert!(reads > 400 && spills > 400 && blocking == 0, "{reads} reads, {spills} spills, {blocking} blocking reads");
 }
 
 #[test]

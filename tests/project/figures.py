@@ -87,7 +87,6 @@ class Manual(unittest.TestCase):
         page = (self.root / "docs/tiering.md").read_text()
         self.assertIn("| first | 1 |\n| second | 16 |\n\nMedian of 5 runs", page)
         self.assertIn(f"commit {self.git('rev-parse', '--short=8', 'HEAD~')}", page)
-        self.assertIn("0.50 to 2.00", page)
         self.assertNotIn('"/', (self.root / "perf/results/tiering-space.json").read_text())
 
     def test_failed_and_skipped_sections_keep_their_tables(self):

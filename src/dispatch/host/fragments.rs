@@ -8,7 +8,7 @@ use crate::core::store::Store;
 use crate::core::view::CoreView;
 use crate::dispatch::admission::slots;
 use crate::dispatch::fetch;
-use crate::dispatch::keys::merge;
+use crate::dispatch::keys::{self, merge};
 use crate::dispatch::locks::{LockRequest, Ticket};
 use crate::dispatch::mesh::fragments::{Fragment, FragmentResult, Fragments};
 use crate::dispatch::mesh::message::Answer;
@@ -27,6 +27,13 @@ impl Host {
     pub(crate) fn receive_fragments(&mut self, mut fragments: Box<Fragments>) {
         fragments.terms.rank = self.arrive(fragments.terms.rank.txn);
         self.arrive(fragments.terms.rank.txn + fragments.list.last().map_or(0, |last| last.txn));
+        let view = &self.core.view;
+        if !view.hasher().links().is_empty() {
+            let Fragments { list, args, .. } = &mut *fragments;
+            for Fragment { session, command, span, .. } in list {
+                keys::renew_links(&mut session.known_links, view.id(), command, args.args(*span), view.hasher());
+            }
+        }
         let is_free = || match fragments.lock_request(self.queue.locks()) {
             LockRequest::Keys(ids) => self.queue.locks().are_free(ids.into_iter()),
             LockRequest::Shard => false,

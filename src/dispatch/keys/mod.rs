@@ -6,7 +6,7 @@ pub(crate) mod scan;
 use crate::core::registry::{Plan, Registered};
 use crate::core::scripts::KEYS_AT;
 use kvshard::command::{KeyUse, Split, key_uses};
-use kvshard::keyspace::links::{Link, LinkedKey};
+use kvshard::keyspace::links::{KnownLinks, Link, LinkedKey};
 use kvshard::keyspace::slot::SlotId;
 use kvshard::keyspace::{Key, KeyHasher, waiters};
 use kvshard::{Args, Flags, Group, Settings, ShardId, Spec, table};
@@ -91,6 +91,18 @@ pub(crate) fn with_linked(target: Target, command: &Registered, args: Args<'_>, 
         Target::Several
     } else {
         target
+    }
+}
+
+/// Call this when a command has reached its shard, before it is locked or run. The shard's own clients may have linked its keys while it
+/// was in the mailbox. It can use these links if they stay on the shard.
+#[inline]
+pub(crate) fn renew_links(known: &mut KnownLinks, shard: ShardId, command: &Registered, args: Args<'_>, hasher: &KeyHasher) {
+    if command.spec.linking.is_some() && *known != KnownLinks::All {
+        let now = hasher.links().known_now();
+        if *known != now && with_linked(Target::One(shard), command, args, hasher) == Target::One(shard) {
+            *known = now;
+        }
     }
 }
 
