@@ -7,20 +7,30 @@ use crate::harness::kvcore_path;
 
 #[test]
 fn a_group_starts_from_the_files_of_the_first_release() {
-    run("files.py", &[kvcore_path()]);
+    run("files.py", "0.1.0", &[kvcore_path()]);
+}
+
+#[test]
+fn a_group_starts_from_the_files_of_the_second_release() {
+    run("files.py", "0.2.0", &[kvcore_path()]);
 }
 
 #[test]
 fn the_chart_takes_the_values_of_the_first_release() {
-    run("values.py", &[]);
+    run("values.py", "0.1.0", &[]);
 }
 
-fn run(program: &str, arguments: &[PathBuf]) {
+#[test]
+fn the_chart_takes_the_values_of_the_second_release() {
+    run("values.py", "0.2.0", &[]);
+}
+
+fn run(program: &str, release: &str, arguments: &[PathBuf]) {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let output = Command::new(root.join("target/python/bin/python"))
         .arg("-B")
         .arg(root.join("tests/upgrade").join(program))
-        .arg(root.join("tests/fixtures/release-0.1.0"))
+        .arg(root.join(format!("tests/fixtures/release-{release}")))
         .args(arguments)
         .output()
         .expect("target/python, which tests/run installs");

@@ -1,6 +1,7 @@
 """Lets a release write the fixture from which files.py and values.py upgrade.  write.py KVCORE CHART FOLDER
 
-KVCORE and CHART are the release's. tests/fixtures/release-0.1.0 is from commit 55066706. A fixture is never written again.
+KVCORE and CHART are the release's. tests/fixtures/release-0.1.0 is from commit 55066706, and release-0.2.0 from 3c200509.
+A fixture is never written again.
 
   group/        the folders of nodes and Sentinels after a failover from node0 to node1. Only `dir` is edited, to ".".
                 node0 was shut down, node1 was killed, and node2 has a snapshot instead of an append-only directory.
