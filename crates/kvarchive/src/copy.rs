@@ -81,8 +81,8 @@ async fn dump(from: &mut Scratch, keys: &mut &[Vec<u8>], selection: &Selection<'
     while bytes < BATCH_BYTES_MAX
         && let Some(key) = keys.split_off_first()
     {
-        from.client().queue(&[b"DUMP", &key[..]]);
-        from.client().queue(&[b"PEXPIRETIME", &key[..]]);
+        from.client().queue(&[&b"DUMP"[..], key]);
+        from.client().queue(&[&b"PEXPIRETIME"[..], key]);
         // A key may expire between the two.
         if let (Value::Bytes(payload), Value::Integer(expiry @ -1..)) = (from.reply().await?, from.reply().await?) {
             bytes += payload.len();
