@@ -70,6 +70,45 @@ fn a_flush_and_a_mass_deletion_are_found_and_undone() {
     assert!(archive.ask(&["--to", "latest", "--dir", &used.path().to_string_lossy()]).unwrap_err().contains("already"));
 }
 
+/// With other names for the append-only files, the node that loads the data began empty, and the undo reported success with no key.
+#[test]
+fn a_running_nodes_configuration_can_be_given_to_a_restore() {
+    let primary = Server::following(ONE, &["--databases", "20"]);
+    let mut client = primary.client();
+    ok(&mut client, "SELECT 19");
+    ok(&mut client, "DEBUG POPULATE 4000 key 1000");
+    let mut archive = archived(&primary, &[]);
+    let digest = primary.digest();
+    let moment = next_moment(&[&primary]).to_string();
+    ok(&mut client, "FLUSHALL");
+    archive.stop();
+
+    let pidfile = primary.dir.path().join("node.pid");
+    let config = primary.dir.path().join("given.conf");
+    let into = address(&primary);
+    let undo = ["--to", &moment, "--into", &into, "--keys", "*", "--node-config", &config.to_string_lossy()];
+    let own =
+        format!("pidfile {}\nmetrics-port {}\nrequirepass secret\nrename-command dump \"\"\n", pidfile.display(), primary.port);
+    let lines = [
+        format!("databases 20\nappendfilename shop.aof\nappenddirname log\nreplicaof 127.0.0.1 {}\n", primary.port),
+        "cluster-enabled yes\ncluster-databases 20\nmaxmemory 1mb\nmaxmemory-policy allkeys-lru\nlist-max-ziplist-size -1\n"
+            .to_owned(),
+        "databases 20\nmaxmemory 3mb\ntiering-dir .\ntiering-max-bytes 64mb\n".to_owned(),
+    ];
+    std::fs::write(&pidfile, "1").unwrap();
+    for lines in lines {
+        std::fs::write(&config, lines + &own).unwrap();
+        assert!(archive.ask(&undo).unwrap().starts_with("Copied 4000 keys"));
+        assert_eq!(primary.digest(), digest);
+        assert_eq!(std::fs::read_to_string(&pidfile).unwrap(), "1");
+        ok(&mut client, "FLUSHALL");
+    }
+    std::fs::write(&config, "databases many\n").unwrap();
+    assert!(archive.ask(&undo).unwrap_err().contains("databases many"));
+    std::fs::write(&config, "").unwrap();
+    assert!(archive.ask(&undo).is_err(), "database 19 must not be left out in silence");
+}
+
 #[test]
 fn the_archiver_is_no_replica_and_needs_few_rights() {
     let metrics = free_port();

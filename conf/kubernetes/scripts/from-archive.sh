@@ -18,5 +18,5 @@ done
 # An earlier attempt may have been killed.
 find /data -maxdepth 1 -name 'kvcore-restoring-*' -exec rm -rf {} +
 [ -z "${SHARD_PODS:-}" ] || set -- "$@" --shard "$((ordinal / size))/$((PODS / size))"
-grep -iE '^\s*(cluster-)?databases\s' /etc/kvcore/values.conf | sed 's/cluster-//I' >"$conf"
+grep -iE '^\s*(cluster-)?databases\s' /etc/kvcore/values.conf >"$conf"
 exec kvcore "$@" --dir /data --node-config "$conf"

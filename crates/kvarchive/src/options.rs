@@ -81,7 +81,7 @@ pub struct Options {
     /// Verify every object, and load the latest moment or that of --to
     #[arg(long, requires = "restore", conflicts_with_all = ["into", "shard"], help_heading = RESTORING)]
     pub(crate) check: bool,
-    /// Directives, such as databases or tiering-dir, for the node that loads the data meanwhile
+    /// A node's configuration. The node that loads the data meanwhile takes databases, the tier and the like from it
     #[arg(long, value_name = "FILE", requires = "restore", help_heading = RESTORING)]
     pub(crate) node_config: Option<PathBuf>,
     /// `--dir`, which a node has too.

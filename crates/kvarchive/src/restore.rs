@@ -6,7 +6,7 @@ use crate::discovery::Discovery;
 use crate::object::MAIN_SHARD;
 use crate::options::{Moment, Shard};
 use crate::report::{self, Progress, time};
-use crate::scratch::Scratch;
+use crate::scratch::{self, Scratch};
 use crate::source::Source;
 use crate::store::{Store, Use};
 use crate::{MakeTls, Options, Trouble, deletions, files};
@@ -14,6 +14,7 @@ use futures_util::StreamExt;
 use indicatif::HumanBytes;
 use kvops::compare::{SLOTS, slot_of};
 use std::collections::{BTreeSet, HashMap};
+use std::ffi::OsString;
 use std::fs;
 use std::hash::{BuildHasher, RandomState};
 use std::ops::Range;
@@ -27,6 +28,8 @@ struct Archive<'a> {
     store: Store,
     catalog: Catalog,
     options: &'a Options,
+    /// What the scratch nodes take from `--node-config`.
+    node_arguments: Vec<OsString>,
 }
 
 /// The data of one moment.
@@ -42,8 +45,9 @@ pub(crate) async fn run(url: &str, options: &Options, tls: &MakeTls<'_>) -> Resu
     if actions.into_iter().filter(|is_given| *is_given).count() != 1 {
         return Err("--restore needs one of --dir, --into, --list, --deletions and --check.".to_owned());
     }
+    let node_arguments = options.node_config.as_deref().map_or(Ok(Vec::new()), scratch::arguments_from)?;
     let store = Store::open(url, Use::Read, options.instance_credentials)?;
-    let archive = Archive { catalog: store.list().await?, store, options };
+    let archive = Archive { catalog: store.list().await?, store, options, node_arguments };
     let Some(last) =
         archive.catalog.shards().iter().filter_map(|shard| archive.catalog.newest(shard)).map(|(last, _)| last).max()
     else {
@@ -156,7 +160,7 @@ impl Archive<'_> {
     async fn load(&self, plan: &Plan<'_>, parent: &Path) -> Result<(Scratch, TempDir), Trouble> {
         let directory = self.download(plan, parent).await?;
         report::say("Loading the data.");
-        Ok((Scratch::start(directory.path(), self.options.node_config.as_deref()).await?, directory))
+        Ok((Scratch::start(directory.path(), &self.node_arguments).await?, directory))
     }
 
     /// A node with the first shard, and with the selected keys of all others. Of a key that two had while it moved, the owner's counts.

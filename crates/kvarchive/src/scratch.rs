@@ -1,9 +1,13 @@
 //! A node that loads restored files for as long as this process needs their keys. It listens only on a Unix socket in a private directory.
 
 use crate::Trouble;
+use kvconfig::Config;
+use kvconfig::load::{Sources, load};
 use kvops::address::Endpoint;
 use kvops::client::{Client, Value};
 use kvops::info::Fields;
+use std::ffi::OsString;
+use std::os::unix::ffi::OsStringExt;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
@@ -13,6 +17,22 @@ const POLL_PERIOD: Duration = Duration::from_millis(20);
 const SCAN_COUNT: &str = "256";
 /// The last lines of the log that an error shows.
 const LOG_LINES: usize = 4;
+/// The directives that decide how a node holds its data. `--node-config` may be a running node's file, whose other lines would
+/// make the scratch node take its ports and files, follow its primary, or evict.
+const ABOUT_DATA: &str = "cores io-backend redis-version maxmemory maxmemory-headroom compress-idle-ms tiering-* proto-max-bulk-len \
+    *-max-listpack-* set-max-intset-entries list-compress-depth hll-* bitmap-* stream-* bf-* cf-* ts-*";
+
+/// The arguments that a scratch node takes from a configuration file.
+pub(crate) fn arguments_from(file: &Path) -> Result<Vec<OsString>, Trouble> {
+    let config = load(&Sources { file: Some(file), ..Sources::default() }).map_err(|error| error.to_string())?.config;
+    let patterns: Vec<&[u8]> = ABOUT_DATA.split(' ').map(str::as_bytes).collect();
+    let defaults = Config::default().get(&patterns);
+    let mut arguments = vec!["--databases".into(), config.databases.max(config.cluster_databases).to_string().into()];
+    for (name, value) in config.get(&patterns).into_iter().filter(|setting| !defaults.contains(setting)) {
+        arguments.extend([[b"--", &name[..]].concat(), value].map(OsString::from_vec));
+    }
+    Ok(arguments)
+}
 
 pub(crate) struct Scratch {
     client: Client,
@@ -29,7 +49,7 @@ struct Process {
 
 impl Scratch {
     /// Returns when the node has loaded the files in `directory`.
-    pub(crate) async fn start(directory: &Path, config: Option<&Path>) -> Result<Scratch, Trouble> {
+    pub(crate) async fn start(directory: &Path, arguments: &[OsString]) -> Result<Scratch, Trouble> {
         let fault = |error: std::io::Error| format!("No node can be started to load the data: {error}");
         let private =
             tempfile::Builder::new().prefix("kvcore-").permissions(std::os::unix::fs::PermissionsExt::from_mode(0o700)).tempdir();
@@ -40,7 +60,7 @@ impl Scratch {
             "--port 0 --appendonly yes --appendfsync no --auto-aof-rewrite-percentage 0 --aof-load-truncated no --daemonize no";
         let mut command = Command::new(std::env::current_exe().map_err(fault)?);
         command
-            .args(config)
+            .args(arguments)
             .args(fixed.split(' '))
             .args(["--save", ""])
             .arg("--dir")
