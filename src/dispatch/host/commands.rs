@@ -76,7 +76,13 @@ impl Host {
             *done += 1;
             item.rank = self.arrive(item.rank.txn);
             let args = args.args(*span);
-            keys::renew_links(&mut item.session.known_links, self.core.view.id(), item.command, args, self.core.view.hasher());
+            keys::update_known_links(
+                &mut item.session.known_links,
+                self.core.view.id(),
+                item.command,
+                args,
+                self.core.view.hasher(),
+            );
             let start = replies.len();
             let is_throttled = self.mesh.is_ahead_of(from);
             if !is_throttled && !self.queue.has_to_queue(&self.core.store, &item.session, item.command, args) {

@@ -31,7 +31,7 @@ impl Host {
         if !view.hasher().links().is_empty() {
             let Fragments { list, args, .. } = &mut *fragments;
             for Fragment { session, command, span, .. } in list {
-                keys::renew_links(&mut session.known_links, view.id(), command, args.args(*span), view.hasher());
+                keys::update_known_links(&mut session.known_links, view.id(), command, args.args(*span), view.hasher());
             }
         }
         let is_free = || match fragments.lock_request(self.queue.locks()) {

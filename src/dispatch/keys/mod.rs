@@ -97,7 +97,13 @@ pub(crate) fn with_linked(target: Target, command: &Registered, args: Args<'_>, 
 /// Call this when a command has reached its shard, before it is locked or run. The shard's own clients may have linked its keys while it
 /// was in the mailbox. It can use these links if they stay on the shard.
 #[inline]
-pub(crate) fn renew_links(known: &mut KnownLinks, shard: ShardId, command: &Registered, args: Args<'_>, hasher: &KeyHasher) {
+pub(crate) fn update_known_links(
+    known: &mut KnownLinks,
+    shard: ShardId,
+    command: &Registered,
+    args: Args<'_>,
+    hasher: &KeyHasher,
+) {
     if command.spec.linking.is_some() && *known != KnownLinks::All {
         let now = hasher.links().known_now();
         if *known != now && with_linked(Target::One(shard), command, args, hasher) == Target::One(shard) {
