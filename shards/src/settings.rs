@@ -169,9 +169,9 @@ impl Settings {
         expiry.is_some_and(|at_ms| now > at_ms) && !self.loading
     }
 
-    /// Whether a full node can always evict keys, or move values to its tier.
-    pub fn makes_room(&self) -> bool {
-        self.is_tiered || !(self.maxmemory_policy == EvictionPolicy::NoEviction || self.maxmemory_policy.volatile_only())
+    /// Whether a full node can always make room by evicting.
+    pub fn evicts_any_key(&self) -> bool {
+        !(self.maxmemory_policy == EvictionPolicy::NoEviction || self.maxmemory_policy.volatile_only())
     }
 }
 

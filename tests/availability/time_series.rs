@@ -2,7 +2,7 @@
 
 use crate::harness::clusters::{Clustered, gather, id, lone};
 use crate::harness::following::{ONE, THREE, TWO, caught_up};
-use crate::harness::{Client, Exceptions, Server, Value, ok, wait_until, words};
+use crate::harness::{Client, EAGER_TIER, Exceptions, Server, Value, ok, wait_until, words};
 use crate::later_data::of_redis;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -309,8 +309,9 @@ fn a_rule_never_spans_slots() {
 #[test]
 fn a_query_by_label_takes_no_node_beyond_its_limit() {
     const SERIES: usize = 40_000;
-    for policy in ["noeviction", "allkeys-lru"] {
-        let server = Server::kvcore(2, &["--maxmemory-policy", policy]);
+    // The eager tier has taken all values before the limit is set, and can free nothing for the index.
+    for (policy, tier) in [("noeviction", &[][..]), ("allkeys-lru", &[]), ("noeviction", EAGER_TIER)] {
+        let server = Server::kvcore(2, &[&["--maxmemory-policy", policy], tier].concat());
         let mut client = server.client();
         let add =
             |n: usize| words(&format!("TS.ADD m{n} 1 1 LABELS group {} a {n} b {n} c {n} d {n} e {n} f {n} g {n}", n % 1000));

@@ -1,7 +1,7 @@
 //! A node with a tier keeps its memory limit, and the keys that fit.
 
 use crate::harness::following::{ONE, TWO, caught_up};
-use crate::harness::{Client, Program, Server, Value, ok, wait_until};
+use crate::harness::{Client, Program, Server, Value, ok, wait_until, words};
 use crate::log_faults::limit_files;
 
 const MAXMEMORY: i64 = 8 << 20;
@@ -144,6 +144,30 @@ fn a_full_tier_evicts_about_as_much_as_is_written() {
         assert!(keys + 30 > most, "{keys} of {most} keys are left");
     }
     assert!((300..400).contains(&most), "{most}");
+}
+
+/// A node with a tier counted as one that can always make room, so expiries took it to twice its limit once the tier was full.
+#[test]
+fn expiries_are_refused_only_when_the_tier_can_make_no_room() {
+    const HASHES: usize = 12_000;
+    let fields = || (0..100).map(|field| field.to_string());
+    let set = |key| words(&format!("HSET {key} {}", Vec::from_iter(fields().map(|field| field + " 1")).join(" ")));
+    let expire = |key| words(&format!("HEXPIRE {key} 9999 FIELDS 100 {}", Vec::from_iter(fields()).join(" ")));
+    for (tier_bytes, is_full) in [("1mb", true), ("1gb", false)] {
+        let server = tiered(TWO, &["--maxmemory", "6mb", "--tiering-max-bytes", tier_bytes]);
+        let mut client = server.client();
+        let mut refused = 0;
+        for command in [&set as &dyn Fn(usize) -> _, &expire] {
+            for first in (0..HASHES).step_by(100) {
+                let replies = client.pipeline(&Vec::from_iter((first..first + 100).map(command)));
+                refused += replies.iter().filter(|reply| reply.is_error() && reply.text().starts_with("OOM")).count();
+            }
+        }
+        let counted = server.info_number("used_memory") - server.info_number("mem_not_counted_for_evict");
+        // Half of the least headroom, and a little more.
+        assert!(counted < (6 + 4 + 1) << 20, "{tier_bytes}: {counted}");
+        assert_eq!(refused > 0, is_full, "{tier_bytes}: {refused}");
+    }
 }
 
 #[test]

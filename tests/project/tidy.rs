@@ -396,8 +396,9 @@ fn the_tables_of_needs_and_modes_name_tests() {
             true => vec![format!("mod {name} {{"), format!("!({name}, ")],
             false => vec![format!("#[test]\nfn {name}()")],
         };
-        let file = format!("/{}.rs", module.replace("::", "/"));
-        if !sources.iter().any(|source| source.path.ends_with(&file) && items.iter().any(|item| source.text.contains(item))) {
+        let files = [".rs", "/mod.rs"].map(|end| format!("/{}{end}", module.replace("::", "/")));
+        let is_module = |path: &str| files.iter().any(|file| path.ends_with(file));
+        if !sources.iter().any(|source| is_module(&source.path) && items.iter().any(|item| source.text.contains(item))) {
             wrong.push(test.to_owned());
         }
     }

@@ -5,8 +5,8 @@
 //! borrow whatever nobody uses, the data's free room included. Their budgets shrink when the lenders grow.
 
 use crate::account::{ACCOUNTS, Account};
-use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 
 /// The budget of an account that has none. Sums of a few of these do not overflow.
 pub const UNLIMITED: u64 = 1 << 60;
@@ -20,6 +20,7 @@ static STARTUP: AtomicU64 = AtomicU64::new(0);
 static STREAM: AtomicU64 = AtomicU64::new(0);
 /// `maxmemory`, or the bytes that counted against it when it was set, if those were more.
 static OVERDRAFT_BASE: AtomicU64 = AtomicU64::new(UNLIMITED);
+static TIER_MAKES_ROOM: AtomicBool = AtomicBool::new(false);
 
 /// Sets the process's limits, bytes. Either may be [`UNLIMITED`].
 pub fn set_limits(maxmemory: u64, headroom: u64) {
@@ -42,6 +43,19 @@ pub fn startup() -> u64 {
 /// Says how many bytes of [`Account::Shared`] the replication stream refers to.
 pub fn note_stream(bytes: u64) {
     STREAM.store(bytes, Relaxed);
+}
+
+/// Says whether the node has a tier with room, and values to move there.
+pub fn note_tier(makes_room: bool) {
+    // All cores call this often, and a store would take the cache line from the others.
+    if tier_makes_room() != makes_room {
+        TIER_MAKES_ROOM.store(makes_room, Relaxed);
+    }
+}
+
+/// See [`note_tier`].
+pub fn tier_makes_room() -> bool {
+    TIER_MAKES_ROOM.load(Relaxed)
 }
 
 /// The bytes that count against `maxmemory`: the data, and as in Redis the empty node.

@@ -59,7 +59,8 @@ impl Exec<'_> {
     #[inline]
     pub(crate) fn admit_growth(&self, args: Args<'_>) -> CommandResult {
         let Some(grows) = self.spec.grows else { return Ok(()) };
-        match self.limits_expansion() && !self.settings().makes_room() && grows(args) && budget::is_overdrawn() {
+        let makes_room = || self.settings().evicts_any_key() || budget::tier_makes_room();
+        match self.limits_expansion() && !makes_room() && grows(args) && budget::is_overdrawn() {
             true => Err(Error::Text("OOM command not allowed when used memory > 'maxmemory'.")),
             false => Ok(()),
         }

@@ -41,6 +41,9 @@ const RESERVE_PART: u64 = 10;
 /// An [epoch](Tier::count_use) lasts for a use of this part of the stored values, and for at least so many uses.
 const EPOCH_PART: u64 = 64;
 const EPOCH_USES_MIN: u64 = 256;
+/// The [margin](margin_of) is this part of `maxmemory`, and at most so many bytes.
+const MARGIN_PART: u64 = 64;
+const MARGIN_BYTES_MAX: u64 = 64 << 20;
 
 /// The reply to a command whose value the disk has not given back whole.
 pub const UNREADABLE: Error = Error::Text("IOERR The value could not be read from tiering-dir");
@@ -108,6 +111,11 @@ pub struct TierSize {
     pub live_bytes: u64,
     pub file_bytes: u64,
     pub buffered_bytes: u64,
+}
+
+/// The bytes below `maxmemory` that the sweeps keep free.
+pub fn margin_of(maxmemory: u64) -> u64 {
+    (maxmemory / MARGIN_PART).min(MARGIN_BYTES_MAX)
 }
 
 impl Tier {

@@ -19,15 +19,13 @@ use crate::dispatch::mesh::Mesh;
 use crate::dispatch::outlook::Outlook;
 use crate::dispatch::queue::ShardLocks;
 use crate::observe::memory;
+use kvheap::budget;
 use kvshard::keyspace::spill::Sweep;
-use kvshard::tier::{Fetches, Limits, Promotion, Room};
+use kvshard::tier::{Fetches, Limits, Promotion, Room, margin_of};
 use kvshard::{Error, Shard, ShardId};
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-/// The marks are this part of `maxmemory` apart, and at most so many bytes.
-const MARGIN_PART: u64 = 64;
-const MARGIN_BYTES_MAX: u64 = 64 << 20;
 /// Below `maxmemory` less this part, every value that is read stays in memory.
 const SPARE_PART: u64 = 8;
 /// The reads of all cores together may hold this part of `maxmemory`.
@@ -81,10 +79,6 @@ pub(crate) fn refusal_of_held_writer(view: &CoreView) -> Option<Error> {
     node.tiering.as_ref()?.cores_with_values().all(|core| node.per_core[core].is_busy()).then(|| node.busy_error_of(first))
 }
 
-fn margin_of(limit: u64) -> u64 {
-    (limit / MARGIN_PART).min(MARGIN_BYTES_MAX)
-}
-
 impl Spiller {
     /// Whether the data is beyond `maxmemory`, and the tier will change that.
     #[inline]
@@ -93,7 +87,9 @@ impl Spiller {
         let now = view.time.last_stamp();
         if now >= self.next_look_nanos {
             let limit = view.config().maxmemory;
-            self.holds_writers = limit > 0 && memory::counted() > limit && tiering.can_make_room();
+            let makes_room = limit > 0 && tiering.can_make_room();
+            budget::note_tier(makes_room);
+            self.holds_writers = makes_room && memory::counted() > limit;
             self.next_look_nanos = now + LOOK_NANOS;
         }
         self.holds_writers

@@ -9,6 +9,7 @@ use kvheap::{Account, budget};
 use kvshard::keyspace::Value;
 use kvshard::keyspace::feed::{FeedEvent, Follower};
 use kvshard::table::Cursor;
+use kvshard::tier::margin_of;
 use kvshard::types::time_series::Series;
 use kvshard::{Shard, ShardId};
 use roaring::{MultiOps, RoaringBitmap};
@@ -112,11 +113,15 @@ impl LabelIndexes {
         }
     }
 
-    /// Whether an unfinished index may grow. Where eviction makes room, it waits for a later query. Otherwise it is dropped before
-    /// it makes writes fail.
+    /// Whether an unfinished index may grow. Where eviction or the tier makes room, it waits for a later query. Otherwise it is
+    /// dropped before it makes writes fail.
     fn may_grow(&mut self, shard: &Shard, db: usize) -> bool {
-        if shard.settings.makes_room() || !budget::is_limited() {
+        if shard.settings.evicts_any_key() || !budget::is_limited() {
             return !budget::is_overdrawn();
+        }
+        // The tier may run out of values to take, so the index stays below the limit.
+        if budget::tier_makes_room() {
+            return budget::room(Account::Data) > margin_of(shard.settings.maxmemory) / 2;
         }
         let keys = shard.dbs()[db].len().max(1) as u64;
         let needed = if self.by_db.contains_key(&db) { 0 } else { self.room_per_key_min.saturating_mul(keys) };
