@@ -170,6 +170,22 @@ fn expiries_are_refused_only_when_the_tier_can_make_no_room() {
     }
 }
 
+/// Eviction left the excess to the tier, and did not look again before the next command.
+#[test]
+fn a_lower_limit_evicts_without_commands_what_the_tier_cannot_take() {
+    for program in [ONE, TWO] {
+        let server = tiered(program, &["--maxmemory-policy", "allkeys-lru", "--notify-keyspace-events", "Ee"]);
+        fill(&server, "SET KEY 1");
+        let mut listener = server.client();
+        listener.run("SUBSCRIBE __keyevent@0__:evicted");
+        let mut client = server.client();
+        ok(&mut client, "CONFIG SET maxmemory 1");
+        for _ in 0..KEYS {
+            assert_eq!(listener.message().items()[0].text(), "message");
+        }
+    }
+}
+
 #[test]
 fn changes_are_refused_whole_while_the_disk_takes_no_writes() {
     let server = tiered(TWO, &[]);

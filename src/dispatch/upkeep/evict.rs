@@ -315,8 +315,8 @@ impl Evictor {
             self.evictions_seen = evicted;
         }
         let asked_bytes = || view.own_state().asked_bytes.load(Ordering::Relaxed);
-        // A throttle ends without a command that would ask again.
-        if asked_bytes() == 0 || view.conditions().is_throttled {
+        // A throttle ends, and the tier runs out of values or room, without a command that would ask again.
+        if asked_bytes() == 0 || view.conditions().is_throttled || (tier_can_make_room(view) && excess_bytes(view.config()) > 0) {
             return false;
         }
         let bytes = view.node().take_asked(view.id());
