@@ -111,6 +111,8 @@ changes! {
     (7, 4) => {
         /// ACL LOAD keeps the connections of users that still exist.
         AclLoadKeepsClients,
+        /// LREM refuses the one count that has no positive counterpart.
+        RemovalCountInRange,
         /// The slow log hides the names of users in ACL commands.
         RedactsUserNames,
         /// BITCOUNT and BITPOS check their arguments before they look for the key.

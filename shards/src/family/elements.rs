@@ -31,13 +31,15 @@ pub(crate) fn check_draws(count: u64, r: &Reply<'_>) -> Result<(), Error> {
     if count > DRAWS_MAX && !r.is_bounded() { Err(Error::OutOfRange) } else { Ok(()) }
 }
 
+/// The error for `i64::MIN` where the sign of a count selects a direction or a mode.
+pub(crate) const NOT_NEGATABLE: Error =
+    Error::Text("ERR value is out of range, value must between -9223372036854775807 and 9223372036854775807");
+
 impl Draws {
     /// Reads a count argument. A negative one asks for elements that may repeat.
     pub(crate) fn parse(text: &[u8]) -> Result<Self, Error> {
         match parse_i64(text).ok_or(Error::NotInteger)? {
-            i64::MIN => {
-                Err(Error::Text("ERR value is out of range, value must between -9223372036854775807 and 9223372036854775807"))
-            }
+            i64::MIN => Err(NOT_NEGATABLE),
             count @ 0.. => Ok(Draws::Different(usize::try_from(count).unwrap_or(usize::MAX))),
             count => Ok(Draws::Repeated(usize::try_from(count.unsigned_abs()).unwrap_or(usize::MAX))),
         }

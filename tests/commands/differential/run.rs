@@ -112,6 +112,10 @@ fn run_beside(name: &str, plan: Plan, start: fn(&[&str]) -> Server, own: &[&str]
     if g.chance(50) {
         extra.extend(LOW_THRESHOLDS);
     }
+    // A stream that returns from the tier is packed anew, so only a single block is sure to end where the node does.
+    if own == EAGER_TIER {
+        extra.extend(["--stream-node-max-entries", "0"]);
+    }
     if plan.events {
         extra.extend(["--notify-keyspace-events", "KEA"]);
     }

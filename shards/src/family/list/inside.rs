@@ -5,6 +5,7 @@ use crate::Change;
 use crate::command::{AclCategory, Arg, ArgFlags, ArgKind, Args, Command, Flags, Group, KeyAccess, KeySpec, Spec};
 use crate::error::{CommandResult, Error};
 use crate::exec::{Exec, ShardCommand};
+use crate::family::elements::NOT_NEGATABLE;
 use crate::reply::{Aggregate, Reply};
 use crate::settings::NotifyFlags;
 use crate::undo::{Image, Recorder, reported};
@@ -169,9 +170,7 @@ fn search_options(x: &Exec<'_>, a: Args<'_>) -> Result<Search, Error> {
         if a.is(at, "rank") {
             let rank = integer(value)?;
             if rank == i64::MIN && x.has(Change::RankInRange) {
-                return Err(Error::Text(
-                    "ERR value is out of range, value must between -9223372036854775807 and 9223372036854775807",
-                ));
+                return Err(NOT_NEGATABLE);
             }
             if rank == 0 {
                 return Err(Error::Text(
@@ -336,6 +335,9 @@ fn image_of_lrem(before: &mut Recorder<'_>, a: Args<'_>) -> Option<Image> {
 
 fn lrem(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     let count = integer(a.at(2))?;
+    if count == i64::MIN && x.has(Change::RemovalCountInRange) && !x.is_replayed() {
+        return Err(NOT_NEGATABLE);
+    }
     let (key, limit) = (x.key(a.at(1)), limit(x));
     let Some(list) = x.list_mut(&key)? else {
         r.integer(0);

@@ -151,6 +151,12 @@ fn removing_by_value() {
         ("LREM s 0 a", WRONG_TYPE),
     ]);
     assert_eq!(s.effects().len(), 5);
+    s.shard.settings.version = crate::Version::DEFAULT;
+    let range = "-ERR value is out of range, value must between -9223372036854775807 and 9223372036854775807";
+    s.check(&[("RPUSH l a", ":1"), ("LREM l -9223372036854775808 a", range)]);
+    // The file may have been written under an earlier version.
+    s.shard.settings.loading = true;
+    s.check(&[("LREM l -9223372036854775808 a", ":1")]);
 }
 
 #[test]
