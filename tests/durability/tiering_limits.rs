@@ -173,14 +173,16 @@ fn expiries_are_refused_only_when_the_tier_can_make_no_room() {
 /// Eviction left the excess to the tier, and did not look again before the next command.
 #[test]
 fn a_lower_limit_evicts_without_commands_what_the_tier_cannot_take() {
+    // So many that the sweep takes several turns to find that no value can go.
+    const COUNTERS: usize = 20_000;
     for program in [ONE, TWO] {
         let server = tiered(program, &["--maxmemory-policy", "allkeys-lru", "--notify-keyspace-events", "Ee"]);
-        fill(&server, "SET KEY 1");
+        server.client().pipeline(&Vec::from_iter((0..COUNTERS).map(|key| words(&format!("INCR {key}")))));
         let mut listener = server.client();
         listener.run("SUBSCRIBE __keyevent@0__:evicted");
         let mut client = server.client();
         ok(&mut client, "CONFIG SET maxmemory 1");
-        for _ in 0..KEYS {
+        for _ in 0..COUNTERS {
             assert_eq!(listener.message().items()[0].text(), "message");
         }
     }
