@@ -59,6 +59,7 @@ use extras::Extras;
 use kernel::{Act, World};
 use kvconfig::Config;
 use kvconfig::values::AppendFsync;
+use kvreplication::history::ReplId;
 use kvshard::codec::rdb::read_payload;
 use node::Life;
 use oracle::Oracle;
@@ -105,6 +106,8 @@ struct Simulation {
     has_taken_over: bool,
     /// Whether a deposed primary may have run commands of its former clients, which the oracle does not see.
     has_unseen_writes: bool,
+    /// The stream's id and offset after the last restart. The writes that only the files had are in the stream before that offset.
+    restarted_at: Option<(ReplId, i64)>,
     steps: u64,
     tally: Tally,
     /// The numbers of the steps in which a client acted.
@@ -166,6 +169,7 @@ impl Simulation {
             changes_roles: false,
             has_taken_over: false,
             has_unseen_writes: false,
+            restarted_at: None,
             steps: 0,
             tally: Tally::default(),
             acted: Vec::new(),
@@ -555,6 +559,8 @@ impl Simulation {
         if has_last_save || (self.config.appendonly && !(changes.log && had_taken_over)) {
             before.check(&found, clock::wall_ms(), safe, key_name).map_err(|why| format!("after {end:?}: {why}"))?;
         }
+        let replication = &self.life().node.replication;
+        self.restarted_at = Some((replication.facts().id, replication.offset()));
         self.oracle.borrow_mut().take_over(&found, dumps)
     }
 }

@@ -397,7 +397,8 @@ impl Simulation {
     fn promote(&mut self, heir: u16, mut watch: Option<&mut Watch>) -> Result<Option<usize>, String> {
         let (history, began) = {
             let facts = self.life().node.replication.facts();
-            (facts.id, facts.second_offset)
+            let restarted = self.restarted_at.filter(|(id, _)| *id == facts.id).map(|(_, offset)| offset + 1);
+            (facts.id, restarted.unwrap_or(facts.second_offset).max(facts.second_offset))
         };
         self.oracle.borrow_mut().roles_change();
         let mut random = Random::new(self.world.borrow_mut().random.next());
