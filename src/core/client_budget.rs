@@ -79,8 +79,15 @@ pub(crate) fn limit_output(view: &CoreView, connections: &mut Connections, count
     is_over
 }
 
-/// [`limit_output`] after a reply whose command has waited or has run on another core, and that has come in a buffer of `bytes`. Any
-/// number of these may come before the next flush, so a closed client's output is freed at once.
+/// [`limit_output`] after a reply. Any number of clients may get one before the next flush, so a closed client's output is freed at once.
+pub(crate) fn limit_replies(view: &CoreView, connections: &mut Connections, counters: &mut Counters, index: ConnectionId) {
+    limit_output(view, connections, counters, index);
+    if is_closed(&connections[index]) {
+        connections[index].link.output.discard();
+    }
+}
+
+/// [`limit_replies`] after a reply whose command has waited or has run on another core, and that has come in a buffer of `bytes`.
 #[cold]
 pub(crate) fn limit_late_output(
     view: &CoreView,
@@ -92,11 +99,8 @@ pub(crate) fn limit_late_output(
     if budget::is_limited() {
         // That buffer is still there, beside the copy.
         view.own_state().largest_buffers.fetch_max(2 * bytes as u64, Relaxed);
-        limit_output(view, connections, counters, index);
     }
-    if is_closed(&connections[index]) {
-        drop(connections[index].link.output.take_buffer());
-    }
+    limit_replies(view, connections, counters, index);
 }
 
 #[cold]

@@ -145,6 +145,16 @@ impl Reorder {
         }
     }
 
+    /// Frees the replies and messages that are held. The places stay, as other cores still answer them.
+    pub(super) fn free_held(&mut self) {
+        for entry in &mut self.entries {
+            if let Entry::Held { .. } = entry {
+                *entry = Entry::Held { start: 0, end: 0 };
+            }
+        }
+        *self = Reorder { first: self.first, entries: std::mem::take(&mut self.entries), ..Reorder::default() };
+    }
+
     /// Stores the reply for `place`, and appends all replies that are now in order to `out`. False if this reply is discarded.
     #[inline]
     pub(super) fn fill(&mut self, place: ReplyPlace, reply: &[u8], out: &mut Vec<u8>) -> bool {

@@ -514,7 +514,7 @@ impl<K: Kernel> Runtime<K> {
         let connection = &mut core.connections[index];
         let awaits_replies =
             !connection.link.output.is_sending() && connection.link.output.sendable() > 0 && connection.holds_output();
-        if connection.link.output.is_sending() || connection.link.output.queued_bytes() > 0 {
+        if connection.link.output.is_backed_up() {
             connection.link.output.queue_buffer();
         }
         if !awaits_replies {

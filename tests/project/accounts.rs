@@ -243,18 +243,38 @@ fn clients_that_do_not_read_or_finish_are_dropped() {
 
 #[test]
 fn unread_pipelines_stay_near_the_budget_on_either_core() {
-    for key in ["{a}", "{b}"] {
-        let server = cache(TWO, &[]);
+    // Behind a command for the other core, the replies are held back.
+    let cases = [("PING", "{a}"), ("PING", "{b}"), ("SET {b}x 1", "{a}"), ("SET {a}x 1", "{b}")];
+    for (appendonly, (first, key)) in ["no", "yes"].into_iter().flat_map(|appendonly| cases.map(|case| (appendonly, case))) {
+        let server = cache(TWO, &["--appendonly", appendonly]);
         repeat(&mut server.client(), 100, &format!("RPUSH {key} @"), 10_000);
         leave_room(&server, MB / 4);
         let before = status_bytes(&server, "VmHWM");
-        let pipeline = encode(&["LRANGE", key, "0", "-1"]).repeat(20);
+        let pipeline = [encode(&words(first)), encode(&["LRANGE", key, "0", "-1"]).repeat(20)].concat();
         let mut others: Vec<_> = (0..50).map(|_| server.client()).collect();
         others.iter_mut().for_each(|other| other.send_raw(&pipeline));
         wait_until("most are dropped", || server.info_number("evicted_clients") > 35);
         let growth = status_bytes(&server, "VmHWM") - before;
-        assert!(growth < 5 * HEADROOM, "{key}: {growth} bytes");
+        assert!(growth < 5 * HEADROOM, "appendonly {appendonly}, {first}, {key}: {growth} bytes");
         check_untouched(&server);
+    }
+}
+
+#[test]
+fn long_replies_that_are_held_back_arrive_whole_and_in_order() {
+    for (key, other) in [("{a}", "{b}"), ("{b}", "{a}")] {
+        let server = cache(TWO, &["--appendonly", "yes"]);
+        let mut client = server.client();
+        repeat(&mut client, 100, &format!("RPUSH {key} @"), 10_000);
+        let range = |last: usize| ["LRANGE", key, "0", &last.to_string()].map(String::from).to_vec();
+        let requests = (0..30).flat_map(|number| [vec!["INCR".into(), other.into()], range(99 - number), range(number % 3)]);
+        let replies = client.pipeline(&requests.collect::<Vec<_>>());
+        let text = noise(10_000);
+        for (number, replies) in replies.chunks(3).enumerate() {
+            assert_eq!(replies[0], Value::Integer(number as i64 + 1));
+            assert_eq!((replies[1].items().len(), replies[2].items().len()), (100 - number, number % 3 + 1));
+            assert!(replies[1].items().iter().all(|item| item.bytes() == text.as_bytes()));
+        }
     }
 }
 

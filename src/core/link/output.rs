@@ -14,6 +14,9 @@ use std::io::IoSlice;
 
 /// Minimum size at which output is queued as a separate piece while a send is in flight, bytes.
 const QUEUED_MIN: usize = 64 << 10;
+/// Output that waits for a commit or for an earlier reply goes on in pieces beyond this size, bytes. One buffer would take twice its
+/// memory whenever it grows.
+const HELD_BUFFER_MAX: usize = 256 << 10;
 /// Output of at least this size is sent without waiting for replies of other cores, bytes.
 const HELD_OUTPUT_MAX: usize = 64 << 10;
 /// Limit on the replies that one connection may await from other cores at once: initial, minimum and maximum value.
@@ -173,6 +176,12 @@ impl Output {
         std::mem::take(&mut self.buffer)
     }
 
+    /// Frees the buffer and the replies that wait for other cores. Only for a closed client, between two of its replies.
+    pub(crate) fn discard(&mut self) {
+        drop(self.take_buffer());
+        self.reorder.free_held();
+    }
+
     // ---- replies of other cores ----
 
     #[inline]
@@ -238,6 +247,9 @@ impl Output {
     /// client makes another core produce many of them in a row.
     #[inline]
     pub(crate) fn take_reply(&mut self, place: ReplyPlace, reply: &[u8]) -> bool {
+        if reply.len() > LONG_REPLY && self.reorder.copied_bytes() > HELD_BUFFER_MAX {
+            return self.take_shared(place, &[], vec![(0, Bytes::copy_from_slice(reply))]);
+        }
         let is_shown = self.fill(place, reply);
         if reply.len() > LONG_REPLY {
             self.awaited_max = (self.awaited_max / 2).max(AWAITED_MIN);
@@ -382,6 +394,12 @@ impl Output {
         let queued = self.queued.get_or_insert_default();
         queued.bytes += piece.len();
         queued.pieces.push_back((piece, origin));
+    }
+
+    /// Whether new output goes behind earlier output that has not left.
+    #[inline]
+    pub(crate) fn is_backed_up(&self) -> bool {
+        self.is_sending() || self.queued_bytes() > 0 || (self.is_held() && self.buffer.len() > HELD_BUFFER_MAX)
     }
 
     /// Moves `buffer` to the queue: if it is large, or can be sent at once with what is there.

@@ -243,7 +243,7 @@ impl Engine {
     #[cold]
     fn end_client_turn(&mut self, index: ConnectionId) {
         let core = &mut self.host.core;
-        client_budget::limit_output(&core.view, &mut core.connections, &mut core.counters, index);
+        client_budget::limit_replies(&core.view, &mut core.connections, &mut core.counters, index);
         let connection = &core.connections[index];
         if connection.stall == Stall::None
             && !connection.link.closing.has_begun()
