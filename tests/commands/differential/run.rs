@@ -112,9 +112,10 @@ fn run_beside(name: &str, plan: Plan, start: fn(&[&str]) -> Server, own: &[&str]
     if g.chance(50) {
         extra.extend(LOW_THRESHOLDS);
     }
-    // A stream that returns from the tier is packed anew, so only a single block is sure to end where the node does.
-    if own == EAGER_TIER {
-        extra.extend(["--stream-node-max-entries", "0"]);
+    // A stream that returns from the tier is packed anew. Its blocks are sure to end where the nodes do only if each has one
+    // entry, or one has all.
+    if own == EAGER_TIER || setting("KVCORE_TIERED", 0) == 1 {
+        extra.extend(["--stream-node-max-entries", if seed.is_multiple_of(2) { "1" } else { "0" }]);
     }
     if plan.events {
         extra.extend(["--notify-keyspace-events", "KEA"]);
