@@ -77,5 +77,5 @@ SECTIONS = [
     Section("tiering-memory-skewed", "tiering --part memory,skewed", 7, ("hits a second",), needs="root cc kvrocks memcached"),
     Section("tiering-uniform-latency", "tiering --part uniform,latency", 3, ("a second",), needs="cc fio"),
     Section("tiering-space", "tiering --part space --megabytes 32", 2, ("kvcore",), needs=""),
-    Section("soak", "soak --with majority tiering compression", 61, ("last third",), views.soak, "openssl"),
+    Section("soak", "soak --with majority tiering compression archive", 61, ("last third",), views.soak, "openssl"),
 ]
