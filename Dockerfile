@@ -1,8 +1,8 @@
 # The image of kvcore; docs/containers.md describes it. Both bases must be the same release of Debian.
-ARG BUILD_IMAGE=rust:1-bookworm
+ARG BUILD_IMAGE=rust:1.100-bookworm
 ARG BASE_IMAGE=debian:bookworm-slim
 
-# Needs Rust 1.89 or later, a C compiler, git for the crate glommio, and perl and make for OpenSSL. Rust's slim images lack the last three.
+# Needs Rust 1.100 or later, a C compiler, git for the crate glommio, and perl and make for OpenSSL. Rust's slim images lack the last three.
 FROM ${BUILD_IMAGE} AS build
 WORKDIR /source
 COPY . .

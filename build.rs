@@ -1,10 +1,6 @@
-//! Compiles and links `src/peers/syscall.c`.
+//! Has the linker pass the program's calls of `syscall(2)` through `src/syscall.rs`.
 
 fn main() {
-    for object in cc::Build::new().file("src/peers/syscall.c").compile_intermediates() {
-        println!("cargo::rustc-link-arg={}", object.display());
-    }
-    println!("cargo::rustc-link-arg=-Wl,--wrap=syscall");
-    println!("cargo::rerun-if-changed=src/peers/syscall.c");
+    println!("cargo::rustc-link-arg-bins=-Wl,--wrap=syscall");
     println!("cargo::rerun-if-changed=build.rs");
 }

@@ -14,9 +14,10 @@ import measure
 from contest import Command
 
 PYTHON = str(measure.ROOT / "target/python/bin/python")
+NODE = str(measure.ROOT / "target/node/bin/node")
 # The port follows the first two words.
 PROGRAMS = {
-    "bullmq": ["node", "perf/bullmq.js", "1000"],
+    "bullmq": [NODE, "perf/bullmq.js", "1000"],
     "rq-and-celery": [PYTHON, "tests/python/queues.py"],
     "langgraph": [PYTHON, "tests/python/checkpoints.py"],
 }

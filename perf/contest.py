@@ -127,7 +127,7 @@ def run(workload: Workload, benchmark: str, server: measure.Server) -> float:
     """Runs a workload once. Returns the server's CPU per request in microseconds."""
     before = server.cpu_seconds()
     done = subprocess.run(
-        ["taskset", "-c", CLIENT_CPU, *workload.argv(benchmark, server.port)], capture_output=True, text=True, timeout=600
+        ["taskset", "-c", CLIENT_CPU, *workload.argv(benchmark, server.port)], check=False, capture_output=True, text=True, timeout=600
     )
     if done.returncode:
         sys.exit(f"{workload.name} on {server.kind}: {(done.stdout + done.stderr)[-500:]}")

@@ -36,6 +36,7 @@ use persistence::check_aof;
 use system::{output, process};
 
 pub use observe::allocator::CountingAllocator;
+pub use peers::tasks::ring_wait_flags;
 
 /// Unit tests and the simulation count memory as the program does.
 #[cfg(test)]

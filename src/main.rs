@@ -1,5 +1,7 @@
 //! The kvcore program: the library with its allocator.
 
+mod syscall;
+
 #[global_allocator]
 static ALLOCATOR: kvcore::CountingAllocator = kvcore::CountingAllocator;
 

@@ -10,7 +10,7 @@ import measure
 from . import bars, headline, records
 from .sections import SECTIONS, Section
 
-REGION = re.compile(r"(?<=<!-- measured: )(\S+) -->\n((?:(?!<!--).)*)(?=<!-- end -->)", re.S)
+REGION = re.compile(r"(?<=<!-- measured: )(\S+) -->\n((?:(?!<!--).)*)(?=<!-- end -->)", re.DOTALL)
 PLOT = measure.ROOT / "docs/images/comparison.svg"
 
 

@@ -37,7 +37,7 @@ GRAPHS = f"{NUMPY} python:hnswlib python:usearch"
 
 SECTIONS = [
     Section("deployed", "deployed --seconds 1.5", 7, ("÷ best peer",), views.deployed, "peers cc"),
-    Section("deployed-bullmq", "deployed --bullmq 3000 --cores 8", 1, CORES, needs="peers node target/node"),
+    Section("deployed-bullmq", "deployed --bullmq 3000 --cores 8", 1, CORES, needs="peers target/node/bin/node"),
     Section("scaling", "scaling --cores 2 --seconds 1.2", 4, ("speed-up",), views.scaling, "cc"),
     Section("bound", "bound --seconds 1", 2, ("the slower",), views.bound, "cc"),
     Section("workloads", "workloads", 4, MEAN),

@@ -335,7 +335,7 @@ impl Shard {
         if let Some(recorded) = &mut self.recorded
             && !recorded[self.split_until..].last().is_some_and(is_repeated)
         {
-            recorded.push(Change { db, key: KeyName::from_slice(key), kind });
+            recorded.push(Change { db, key: KeyName::from(key), kind });
         }
     }
 

@@ -16,7 +16,7 @@ const STRIPES: usize = 32;
 /// The beginnings of the channels of keyspace events.
 const EVENT_PREFIXES: [&[u8]; 2] = [b"__key", b"__subkey"];
 
-type CoresBy<K> = RwLock<HashMap<K, SmallVec<[ShardId; 4]>>>;
+type CoresBy<K> = RwLock<HashMap<K, SmallVec<ShardId, 4>>>;
 
 #[derive(Default)]
 pub(crate) struct ChannelDirectory {
@@ -67,7 +67,7 @@ impl ChannelDirectory {
         (&self.channels[hash as usize % STRIPES], hash)
     }
 
-    fn change(&self, kind: Kind, name: &[u8], change: impl FnOnce(&mut SmallVec<[ShardId; 4]>)) {
+    fn change(&self, kind: Kind, name: &[u8], change: impl FnOnce(&mut SmallVec<ShardId, 4>)) {
         if kind == Kind::Pattern {
             return change_entry(&self.patterns, name.into(), change);
         }
@@ -76,7 +76,7 @@ impl ChannelDirectory {
     }
 }
 
-fn change_entry<K: Eq + std::hash::Hash>(table: &CoresBy<K>, key: K, change: impl FnOnce(&mut SmallVec<[ShardId; 4]>)) {
+fn change_entry<K: Eq + std::hash::Hash>(table: &CoresBy<K>, key: K, change: impl FnOnce(&mut SmallVec<ShardId, 4>)) {
     let mut table = table.write().unwrap_or_else(PoisonError::into_inner);
     let mut cores = table.remove(&key).unwrap_or_default();
     change(&mut cores);

@@ -27,7 +27,7 @@ impl Wanted<'_> {
     }
 
     /// See [`stored_for`].
-    fn stored<'s>(self, shard_of: &dyn Fn(&[u8]) -> &'s Shard, sees_all: bool) -> SmallVec<[&'s Stored; 2]> {
+    fn stored<'s>(self, shard_of: &dyn Fn(&[u8]) -> &'s Shard, sees_all: bool) -> SmallVec<&'s Stored, 2> {
         let mut values = SmallVec::new();
         let command = (self.command.spec, self.args);
         stored_for(shard_of, command, self.session.db as usize, sees_all, &mut |_, stored| values.push(stored));

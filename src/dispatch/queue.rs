@@ -328,7 +328,7 @@ impl WorkQueue {
 
     /// Encodes a slice of the first value that work waits for, if the save has room for it.
     pub(crate) fn encode_unsaved(&self, view: &CoreView, store: &mut Store) {
-        let key = self.postponed.iter().find_map(|(_, work)| unsaved_key(store, work)).map(KeyName::from_slice);
+        let key = self.postponed.iter().find_map(|(_, work)| unsaved_key(store, work)).map(KeyName::from);
         let key = key.filter(|_| view.node().persistence.admits_slice());
         if let Some((key, shard)) = key.zip(store.shard_mut()) {
             let _has_more = shard.cut_ahead(&key);

@@ -121,7 +121,7 @@ impl Flow {
 
     pub(crate) fn note_taken(&self, bytes: usize) {
         self.queued_bytes.fetch_sub(bytes, Relaxed);
-        let _before = self.awaited_bytes.fetch_update(Relaxed, Relaxed, |left| Some(left.saturating_sub(bytes)));
+        let _before = self.awaited_bytes.try_update(Relaxed, Relaxed, |left| Some(left.saturating_sub(bytes)));
     }
 
     pub(crate) fn note_progress(&self) {
@@ -242,7 +242,7 @@ impl Outlet for ShardOutlet {
 
     fn note_shared(&self, bytes: usize) {
         if let Some(left) = &self.pieces.flow.shareable_bytes {
-            let _before = left.fetch_update(Relaxed, Relaxed, |left| Some(left.saturating_sub(bytes)));
+            let _before = left.try_update(Relaxed, Relaxed, |left| Some(left.saturating_sub(bytes)));
         }
     }
 }

@@ -577,7 +577,7 @@ impl Replication {
     /// Called when a save has made its cut, or was aborted before the cut: releases its hold on the primary's stream, if any.
     pub(crate) fn release_stream(&self) {
         let release = |holds: usize| holds.checked_sub(1);
-        let _nothing_held = self.stream_holds.fetch_update(Ordering::AcqRel, Ordering::Acquire, release);
+        let _nothing_held = self.stream_holds.try_update(Ordering::AcqRel, Ordering::Acquire, release);
     }
 
     /// Withdraws the snapshot request. Returns false if there was none, because the first core has already taken it.

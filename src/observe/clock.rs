@@ -88,11 +88,7 @@ fn ticks() -> u64 {
 #[cfg(target_arch = "x86_64")]
 fn counter_is_steady() -> bool {
     use std::arch::x86_64::__cpuid;
-    // SAFETY: every x86-64 processor has the instruction, and it touches no memory.
-    #[allow(unused_unsafe, reason = "the function is unsafe in the oldest Rust that builds kvcore")]
-    unsafe {
-        __cpuid(0x8000_0000).eax >= 0x8000_0007 && __cpuid(0x8000_0007).edx & (1 << 8) != 0
-    }
+    __cpuid(0x8000_0000).eax >= 0x8000_0007 && __cpuid(0x8000_0007).edx & (1 << 8) != 0
 }
 
 /// A moment from which time is measured where the precision of a [`Clock`] is not needed.

@@ -10,8 +10,8 @@
 //! the layout's bytes │ account │ unused, up to the class's size and one byte
 //! ```
 
-use super::mimalloc::{ARENA_RESERVE, mi_free, mi_malloc_aligned, mi_option_set, mi_zalloc_aligned};
 use kvheap::{Account, BLOCK_BYTES_MAX, LARGE_STEPS, MAPPED_BYTES_MIN, block_bytes, budget};
+use libmimalloc_sys::{mi_free, mi_malloc_aligned, mi_option_arena_reserve, mi_option_set, mi_zalloc_aligned};
 use std::alloc::Layout;
 use std::cell::Cell;
 use std::ffi::c_void;
@@ -64,7 +64,7 @@ pub(super) fn allocate(account: Account, layout: Layout, contents: Contents) -> 
             block
         } else {
             // Otherwise it reserves a gigabyte at a time, which `ulimit -v` and strict overcommit count.
-            CONFIGURED.call_once(|| mi_option_set(ARENA_RESERVE, 0));
+            CONFIGURED.call_once(|| mi_option_set(mi_option_arena_reserve, 0));
             let allocate = if contents == Contents::Zeros { mi_zalloc_aligned } else { mi_malloc_aligned };
             allocate(bytes + 1, layout.align().max(ALIGN)).cast()
         };
@@ -134,7 +134,7 @@ pub(super) unsafe fn free(block: *mut u8, layout: Layout) {
 pub(super) fn age() {
     if STOCK_BYTES.load(Relaxed) > 0 {
         let older = |block: *mut u8| (!block.is_null() && block.addr() % ALIGN < AGE_MAX).then(|| block.wrapping_add(1));
-        STOCK.as_flattened().iter().for_each(|place| _ = place.fetch_update(Relaxed, Relaxed, older));
+        STOCK.as_flattened().iter().for_each(|place| _ = place.try_update(Relaxed, Relaxed, older));
     }
 }
 
@@ -178,7 +178,7 @@ fn take_stocked(layout: Layout) -> Option<*mut u8> {
 
 fn take(class: usize, age_min: usize) -> Option<*mut u8> {
     let emptied = |block: *mut u8| (!block.is_null() && block.addr() % ALIGN >= age_min).then_some(null_mut());
-    let block = STOCK[class].iter().find_map(|place| place.fetch_update(Acquire, Relaxed, emptied).ok())?;
+    let block = STOCK[class].iter().find_map(|place| place.try_update(Acquire, Relaxed, emptied).ok())?;
     STOCK_BYTES.fetch_sub(class_bytes(class), Relaxed);
     Some(block.map_addr(|address| address & !(ALIGN - 1)))
 }
@@ -189,7 +189,7 @@ fn stock(block: *mut u8, layout: Layout) -> bool {
     let bytes = class_bytes(class);
     let fits = (STOCK_BYTES.fetch_add(bytes, Relaxed) + bytes) as u64 <= STOCK_BYTES_MAX.min(budget::headroom() / 4);
     let filled = |old: *mut u8| old.is_null().then_some(block);
-    let is_stocked = fits && STOCK[class].iter().any(|place| place.fetch_update(Release, Relaxed, filled).is_ok());
+    let is_stocked = fits && STOCK[class].iter().any(|place| place.try_update(Release, Relaxed, filled).is_ok());
     if !is_stocked {
         STOCK_BYTES.fetch_sub(bytes, Relaxed);
     }

@@ -1,9 +1,9 @@
 //! Figures of memory: the sums of the [accounts](kvheap::account), which a simulated node replaces, and what the kernel reports.
 
-use super::mimalloc::{mi_collect, mi_stats_print_out};
 use super::slabs;
 use kvheap::Account;
 use kvheap::budget::{self, Balances};
+use libmimalloc_sys::{mi_collect, mi_stats_print_out};
 use std::ffi::{CStr, c_char, c_void};
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 

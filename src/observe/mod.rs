@@ -12,7 +12,6 @@ pub(crate) mod latency;
 pub(crate) mod log;
 mod log_format;
 pub(crate) mod memory;
-mod mimalloc;
 pub(crate) mod panics;
 pub(crate) mod rates;
 pub(crate) mod slabs;

@@ -40,7 +40,7 @@ mod shutdown;
 mod snapshot_queue;
 mod sockets;
 mod spill;
-mod tasks;
+pub(crate) mod tasks;
 #[cfg(test)]
 mod tests;
 mod timeline;

@@ -21,16 +21,11 @@ use std::{io, panic};
 /// Memory that glommio's rings may lock, bytes.
 const IO_BYTES: usize = 64 << 10;
 
-/// The flags that `syscall.c` adds to each wait in a ring.
-// SAFETY: the only other symbol of this name is a weak one of the same layout.
-#[unsafe(no_mangle)]
-static KVCORE_RING_WAIT_FLAGS: AtomicU32 = AtomicU32::new(0);
+static RING_WAIT_FLAGS: AtomicU32 = AtomicU32::new(0);
 
-/// Whether `syscall.c` has to refuse the calling thread a wait in a ring.
-// SAFETY: the only other symbol of this name is a weak function of the same signature.
-#[unsafe(no_mangle)]
-extern "C" fn kvcore_has_runnable_tasks() -> bool {
-    runnable::exist()
+/// The flags that `src/syscall.rs` adds to a wait in a ring. `None`: the calling thread has runnable tasks, and must not wait.
+pub fn ring_wait_flags() -> Option<u32> {
+    (!runnable::exist()).then(|| RING_WAIT_FLAGS.load(Ordering::Relaxed))
 }
 
 type Polled = Rc<async_executor::LocalExecutor<'static>>;
@@ -45,7 +40,7 @@ fn polled() -> Option<Polled> {
 }
 
 pub(crate) enum Scheduler {
-    /// No other thread may call one of its wakers: see `syscall.c`.
+    /// No other thread may call one of its wakers: see `src/syscall.rs`.
     Ring(glommio::LocalExecutor),
     Polled(Polled),
 }
@@ -74,7 +69,7 @@ impl Scheduler {
 
 fn on_io_uring(features: &Features) -> Result<glommio::LocalExecutor, Refusal> {
     if features.no_iowait {
-        KVCORE_RING_WAIT_FLAGS.store(io_uring::EnterFlags::NO_IOWAIT.bits(), Ordering::Relaxed);
+        RING_WAIT_FLAGS.store(io_uring::EnterFlags::NO_IOWAIT.bits(), Ordering::Relaxed);
     }
     let made = LocalExecutorBuilder::new(Placement::Unbound).name("kvcore-peers").io_memory(IO_BYTES).make();
     made.map_err(|error| match io::Error::from(error) {
@@ -162,22 +157,5 @@ impl Listener {
             Listener::Ring(listener) => with_socket(listener.accept().await?),
             Listener::Polled(listener) => with_socket(listener.accept().await?.0),
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// The kernel refuses the barrier to a process that has not registered for it.
-    #[test]
-    fn the_executor_sleeps_without_a_barrier_on_all_cpus() {
-        let Ok(executor) = on_io_uring(&Features::default()) else { panic!("no executor") };
-        executor.run(sleep(Duration::from_millis(10)));
-        unsafe extern "C" {
-            fn __real_syscall(number: libc::c_long, ...) -> libc::c_long;
-        }
-        // SAFETY: the call takes no pointers.
-        assert_eq!(unsafe { __real_syscall(libc::SYS_membarrier, libc::MEMBARRIER_CMD_PRIVATE_EXPEDITED, 0, 0) }, -1);
     }
 }

@@ -196,9 +196,9 @@ impl Disk {
     }
 
     /// Whether the whole file is durable.
-    pub(crate) fn is_safe(&self, file: &File) -> bool {
-        let metadata = file.metadata().expect("an open file");
-        self.safe_bytes.get(&metadata.ino()).copied().unwrap_or_default() >= metadata.len()
+    pub(crate) fn is_safe(&self, inode: Inode) -> bool {
+        let metadata = fs::metadata(self.every_file().join(inode.to_string())).expect("every file is kept");
+        self.safe_bytes[&inode] >= metadata.len()
     }
 
     /// Whether a sync has failed, so that some written bytes exist only in the page cache.

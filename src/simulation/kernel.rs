@@ -14,7 +14,7 @@ use crate::observe::story;
 use crate::reactor::{Completion, Errno, Kernel, Received, Token, Wake};
 use slab::Slab;
 use std::cell::RefCell;
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::fs::File;
 use std::io;
 use std::os::fd::{AsRawFd, OwnedFd, RawFd};
@@ -57,8 +57,8 @@ pub(crate) struct World {
 /// The durability of one core's log.
 #[derive(Default)]
 struct CoreLog {
-    /// The files that the core has written, the newest last.
-    files: Vec<(Inode, Rc<File>)>,
+    /// The files that the core has written. A history can have thousands, so they are not kept open.
+    files: BTreeSet<Inode>,
     /// Number of acknowledged writes that the last completed sync made safe from a power cut.
     safe_answers: usize,
     /// While a ring write is in flight (beside a sync or linked to one), the core buffers later log data. Holds the number of
@@ -143,7 +143,8 @@ impl Socket {
 struct Operation {
     core: usize,
     token: Token,
-    file: Rc<File>,
+    /// A descriptor of its own, as the operation may outlive the core's.
+    file: File,
     task: Task,
 }
 
@@ -198,7 +199,7 @@ impl World {
     /// Number of acknowledged writes that must survive a power cut, without `appendfsync always`.
     pub(crate) fn safe_answers(&self) -> usize {
         let of_core = |(core, log): (usize, &CoreLog)| {
-            let is_safe = !self.is_writing(core) && log.files.iter().all(|(_, file)| self.disk.is_safe(file));
+            let is_safe = !self.is_writing(core) && log.files.iter().all(|&file| self.disk.is_safe(file));
             if is_safe { log.writes_beside.unwrap_or(self.answers) } else { log.safe_answers }
         };
         self.logs.iter().enumerate().map(of_core).min().unwrap_or_default()
@@ -228,13 +229,9 @@ impl World {
         self.operations.iter().any(|operation| operation.core == core && matches!(operation.task, Task::Write { .. }))
     }
 
-    /// Notes that a core writes to a file. Returns a descriptor of it that outlives the core's.
-    fn writes(&mut self, core: usize, file: &File) -> Rc<File> {
-        let (files, inode) = (&mut self.logs[core].files, inode(file).expect("an open file"));
-        if files.last().is_none_or(|(last, _)| *last != inode) {
-            files.push((inode, Rc::new(file.try_clone().expect("a descriptor"))));
-        }
-        files[files.len() - 1].1.clone()
+    /// Notes that a core writes to a file.
+    fn writes(&mut self, core: usize, file: &File) {
+        self.logs[core].files.insert(inode(file).expect("an open file"));
     }
 
     /// Ends the node's process and closes its connections. File writes in flight still complete.
@@ -401,7 +398,8 @@ impl World {
             Task::Sync { bytes, answers } => {
                 let synced = self.disk.sync(&file, Some(bytes));
                 let log = &mut self.logs[core];
-                if synced.is_ok() && log.files.iter().all(|(_, other)| Rc::ptr_eq(other, &file) || self.disk.is_safe(other)) {
+                let own = inode(&file).expect("an open file");
+                if synced.is_ok() && log.files.iter().all(|&other| other == own || self.disk.is_safe(other)) {
                     log.safe_answers = answers;
                 }
                 Event::ended(token, synced.map(|()| 0).map_err(errno))
@@ -430,7 +428,8 @@ impl SimulatedKernel {
     }
 
     fn begin(&mut self, file: &File, token: Token, task: Task) {
-        let file = self.world.borrow_mut().writes(self.core, file);
+        self.world.borrow_mut().writes(self.core, file);
+        let file = file.try_clone().expect("a descriptor");
         self.world.borrow_mut().operations.push(Operation { core: self.core, token, file, task });
     }
 }

@@ -28,5 +28,6 @@ pub(crate) fn python(port: u16, script: &str, args: &[&str]) {
 /// A script of `tests/node`.
 #[track_caller]
 pub(crate) fn node(port: u16, script: &str, args: &[&str]) {
-    run(Path::new("node"), &format!("node/{script}"), port, args);
+    let interpreter = Path::new(env!("CARGO_MANIFEST_DIR")).join("target/node/bin/node");
+    run(&interpreter, &format!("node/{script}"), port, args);
 }

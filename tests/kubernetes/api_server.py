@@ -6,8 +6,9 @@ No controller runs, so the test itself asks for a pod of each template.
 import base64
 
 from chart import HELM, PASSWORD, helm, render, run, step
-from node import Node
 from templates import ALL_OPTIONS, ARCHITECTURES, variants
+
+from node import Node
 
 
 def refusal(namespace, thing):

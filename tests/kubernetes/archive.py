@@ -3,13 +3,13 @@
 import time
 
 import redis
-from redis.cluster import ClusterNode, RedisCluster
-
 from chart import PASSWORD, run, step, until
 from clients import Clients
-from node import Node
+from redis.cluster import ClusterNode, RedisCluster
 from release import Pod, Release, each
 from writer import ERRORS
+
+from node import Node
 
 ARCHIVE = {"url": "file:///archive/shop", "existingClaim": "data-store-0", "resources": {"requests": {"cpu": "50m"}}}
 VALUES = {"architecture": "replication", "auth": {"password": PASSWORD}, "tls": {"enabled": True}, "archive": ARCHIVE}

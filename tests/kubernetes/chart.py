@@ -17,14 +17,14 @@ STARTED = time.monotonic()
 
 
 def run(*command, **options):
-    done = subprocess.run([str(word) for word in command], capture_output=True, text=True, **options)
+    done = subprocess.run([str(word) for word in command], check=False, capture_output=True, text=True, **options)
     assert done.returncode == 0, f"{command}: {done.stdout}{done.stderr}"
     return done.stdout
 
 
 def helm(action, values, *options, release="redis", chart=CHART):
     command = [HELM, *action.split(), release, chart, "--values", "-", *options]
-    return subprocess.run(command, input=json.dumps(values), capture_output=True, text=True)
+    return subprocess.run(command, check=False, input=json.dumps(values), capture_output=True, text=True)
 
 
 def render(values, *options):

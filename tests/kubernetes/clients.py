@@ -5,10 +5,9 @@ import ssl
 import urllib.request
 
 import redis
+from chart import until
 from redis.backoff import NoBackoff
 from redis.retry import Retry
-
-from chart import until
 from release import Pod
 from writer import ERRORS
 

@@ -8,15 +8,15 @@ import contextlib
 import sys
 
 import redis
-from redis.cluster import ClusterNode, RedisCluster
-from redis.crc import key_slot
-
 from chart import PASSWORD, run, step, until
 from clients import Clients
-from node import Node
 from procedures import follow
+from redis.cluster import ClusterNode, RedisCluster
+from redis.crc import key_slot
 from release import Pod, Release, each
 from writer import ERRORS, Writer
+
+from node import Node
 
 VALUES = {
     "architecture": "cluster",

@@ -10,7 +10,7 @@ from chart import ROOT, run
 def follow(release, heading, block=0, **variables):
     """Carries out a block of commands under a heading of the manual. A smaller release has fewer pods in them."""
     section = (ROOT / "docs/kubernetes.md").read_text().partition(f"# {heading}\n")[2].partition("\n#")[0]
-    script = re.findall(r"```sh\n(.*?)```", section, re.S)[block].replace("conf/kubernetes", str(ROOT / "conf/kubernetes"))
+    script = re.findall(r"```sh\n(.*?)```", section, re.DOTALL)[block].replace("conf/kubernetes", str(ROOT / "conf/kubernetes"))
     if len(release.pods) == 1:
         script = re.sub(r"(?m)^kubectl exec -i redis-[12] .*| pod/redis-[12]", "", script).replace("--replicas=3", "--replicas=1")
     run("sh", "-ec", script, env=os.environ | variables)

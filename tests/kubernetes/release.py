@@ -19,8 +19,8 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import yaml
-
 from chart import CHART, helm, run, until
+
 from node import ADDRESS, is_ready
 
 OBJECTS = "/api/v1/namespaces/default"
@@ -225,7 +225,7 @@ class Pod:
         return "".join(self.watch.logs_of(self.name)[-1:])
 
     def execute(self, *command):
-        return subprocess.run(["kubectl", "exec", self.name, "--", *command], capture_output=True, text=True, timeout=300)
+        return subprocess.run(["kubectl", "exec", self.name, "--", *command], check=False, capture_output=True, text=True, timeout=300)
 
     # ---- what happens to it ----
 

@@ -5,9 +5,10 @@ import time
 
 from chart import CHART, step, until
 from clients import Clients
-from node import Node
 from release import Release, each
 from writer import ERRORS
+
+from node import Node
 
 VALUES = {"architecture": "replication", "auth": {"password": "shared"}, "minReadySeconds": 0}
 DNS_SECONDS = 20

@@ -11,14 +11,14 @@ import subprocess
 import sys
 
 import redis
-from redis.sentinel import Sentinel
-
 from chart import PASSWORD, run, step, until
 from clients import Clients
-from node import Node
 from procedures import back_up, damage_log, fill_volume, follow, limit_volume, restore
+from redis.sentinel import Sentinel
 from release import OBJECTS, Release, each
 from writer import ERRORS, Writer
+
+from node import Node
 
 VALUES = {
     "architecture": "replication",

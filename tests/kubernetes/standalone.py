@@ -4,12 +4,12 @@ import socket
 import struct
 
 import redis
-
 from chart import PASSWORD, run, step, until
 from clients import Clients
-from node import Node
 from procedures import back_up, damage_log, fill_volume, follow, limit_volume, restore
 from release import Release
+
+from node import Node
 
 VALUES = {
     "auth": {
@@ -80,7 +80,7 @@ def try_out(release):
     step("a tunnel that is killed leaves no client behind")
     tunnel = socket.create_connection((pod.ip, 6379))
     tunnel.sendall(b"*2\r\n$3\r\nGET")
-    address = "%s:%d" % tunnel.getsockname()
+    address = "{}:{}".format(*tunnel.getsockname())
     until("the client is listed", lambda: address in [each["addr"] for each in node.client_list()])
     tunnel.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
     tunnel.close()

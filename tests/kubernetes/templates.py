@@ -8,7 +8,6 @@ import tempfile
 from pathlib import Path
 
 import yaml
-
 from chart import CHART, HELM, helm, render, run, step
 
 ARCHITECTURES = ["standalone", "replication", "cluster"]
@@ -184,7 +183,8 @@ def check_as_dependency(folder):
     (folder / "Chart.yaml").write_text(json.dumps({"apiVersion": "v2", "name": "shop", "version": "1.0.0", "dependencies": needed}))
 
     def render_parent(values):
-        done = subprocess.run([HELM, "template", "shop", folder, "--values", "-"], input=json.dumps(values), capture_output=True, text=True)
+        command = [HELM, "template", "shop", folder, "--values", "-"]
+        done = subprocess.run(command, check=False, input=json.dumps(values), capture_output=True, text=True)
         assert done.returncode == 0, done.stderr
         return {(each["kind"], each["metadata"]["name"]): each for each in yaml.safe_load_all(done.stdout) if each}
 

@@ -5,7 +5,6 @@ import threading
 import time
 
 import redis
-
 from chart import until
 
 ERRORS = (redis.RedisError, redis.exceptions.RedisClusterException, OSError)

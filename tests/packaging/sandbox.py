@@ -22,7 +22,8 @@ PASSWORD = """a b"c'$HOME `id` \\x41 #é*"""
 def attempt(*command, **options):
     """Runs a command. The result's stdout has its errors too."""
     options.setdefault("input", "")
-    return subprocess.run([str(word) for word in command], stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, **options)
+    words = [str(word) for word in command]
+    return subprocess.run(words, check=False, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, **options)
 
 
 def run(*command, **options):

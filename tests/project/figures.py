@@ -37,7 +37,7 @@ class Manual(unittest.TestCase):
         shutil.copy(ROOT / "README.md", self.root)
 
     def manual(self, *arguments, code=0):
-        done = subprocess.run([sys.executable, self.root / "perf/manual", *arguments], capture_output=True, text=True)
+        done = subprocess.run([sys.executable, self.root / "perf/manual", *arguments], check=False, capture_output=True, text=True)
         self.assertEqual(done.returncode, code, done.stdout + done.stderr)
         return done.stdout + done.stderr
 

@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 
 /// The node's modules, from the top: a module may import from its own row and from those below, never from above.
 const LAYERS: &[&[&str]] = &[
-    &["main", "lib", "fuzz", "cli", "node", "system", "coroutines"],
+    &["main", "syscall", "lib", "fuzz", "cli", "node", "system", "coroutines"],
     &["reactor"],
     &["dispatch"],
     &["commands"],
@@ -89,7 +89,6 @@ const UNSAFE_FILES: &[&str] = &[
     "src/observe/large_blocks.rs",
     "src/observe/log.rs",
     "src/observe/memory.rs",
-    "src/observe/mimalloc.rs",
     "src/observe/slabs.rs",
     "src/peers/tasks.rs",
     "src/reactor/buffers.rs",
@@ -102,6 +101,7 @@ const UNSAFE_FILES: &[&str] = &[
     "src/reactor/ring_tests.rs",
     "src/reactor/syscalls.rs",
     "src/reactor/wake.rs",
+    "src/syscall.rs",
     "src/system/limits.rs",
     "src/system/process.rs",
     "src/system/scheduling.rs",

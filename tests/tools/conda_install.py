@@ -23,7 +23,7 @@ parser.add_argument("specs", nargs="+")
 options = parser.parse_args()
 try:
     asyncio.run(install(options.prefix, options.specs, options.no_deps))
-except Exception as error:
+except Exception as error:  # noqa: BLE001 - the library's errors have no other common base
     print(f"tests/tools/conda: cannot install {' '.join(options.specs)}: {error}", file=sys.stderr, flush=True)
     os._exit(1)
 # Python's orderly shutdown sometimes crashes while the library's threads still run.

@@ -13,8 +13,7 @@ choose_incremental() {
 }
 
 # Installs the packages of PROGRAM:PACKAGE[,PACKAGE]... if it may; those that they recommend only with recommends=yes.
-# Only what is missing: Debian's npm conflicts with a Node.js from elsewhere. Stops and disables the services that Debian starts for
-# Prometheus.
+# Only those of missing programs are installed. Stops and disables the services that Debian starts for Prometheus.
 install() {
     local need name missing=()
     for need in "$@"; do
@@ -130,9 +129,8 @@ lack() {
                 echo "the hard limits do not allow 8 MiB of locked memory and 4000 threads ($why)" ;;
         oom_score) (echo 10 >/proc/self/oom_score_adj) 2>/dev/null || echo "oom_score_adj cannot be lowered to 10, which takes root" ;;
         venv) python3 -c 'import ensurepip' 2>/dev/null || echo "python3 with venv is not installed (apt-get install python3-venv)" ;;
-        npm) { has node && has npm; } || echo "node or npm is not installed (apt-get install nodejs npm)" ;;
         python) lack venv | grep . || [ -f target/python/packages ] || echo "tests/python/prepare has not installed the clients" ;;
-        node) lack npm | grep . || [ -f target/node/packages ] || echo "tests/node/prepare has not installed the clients" ;;
+        node) [ -f target/node/packages ] || echo "tests/node/prepare has not installed Node.js 26 and the clients" ;;
         *) echo "$0: unknown need $1" >&2; return 1 ;;
     esac
 }

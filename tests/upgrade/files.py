@@ -10,7 +10,6 @@ import sys
 from pathlib import Path
 
 import redis
-
 from group import NODES, SENTINELS, Group
 
 

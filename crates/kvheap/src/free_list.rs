@@ -78,7 +78,7 @@ impl SharedFreeList {
     }
 
     pub(crate) fn push(&self, block: Block) {
-        let _always_ok = self.0.fetch_update(Ordering::Release, Ordering::Relaxed, |first| {
+        let _always_ok = self.0.try_update(Ordering::Release, Ordering::Relaxed, |first| {
             block.link(first);
             Some(block.0)
         });

@@ -13,7 +13,7 @@ use std::ops::Range;
 
 /// The way from the root to a node: in each container the position of an entry. Locations sort in the order of the text, and an
 /// edit leaves all lesser locations valid.
-pub type Location = SmallVec<[u32; 6]>;
+pub type Location = SmallVec<u32, 6>;
 
 /// A change of one node.
 #[derive(Clone)]
@@ -95,7 +95,7 @@ fn edit_paged(paged: &mut Paged, location: &[u32], edit: Edit<'_>, garbage: &mut
 /// `None`: nothing has changed, as the result does not fit the packed form.
 fn edit_packed(bytes: &mut Box<[u8]>, location: &[u32], edit: &Edit<'_>) -> Option<()> {
     // The offset, kind and payload's length of each container around the change.
-    let mut around = SmallVec::<[(usize, Kind, usize); 8]>::new();
+    let mut around = SmallVec::<(usize, Kind, usize), 8>::new();
     let offset = |rest: &[u8]| bytes.len() - rest.len();
     let mut rest = &bytes[..];
     let mut enter = |rest: &mut &[u8]| {

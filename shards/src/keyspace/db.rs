@@ -712,7 +712,7 @@ impl Db {
         while let Some(from) = cursor.filter(|_| keys.len() < most) {
             cursor = self.scan_slot(slot, from, most - keys.len(), &mut |entry| keys.push(entry.key()));
         }
-        keys.into_iter().take(most).map(KeyName::from_slice).collect()
+        keys.into_iter().take(most).map(KeyName::from).collect()
     }
 
     /// Visits every key.

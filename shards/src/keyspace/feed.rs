@@ -75,7 +75,7 @@ impl Feed {
         if !self.is_in_command {
             self.publish_key(number, db, key);
         } else if self.pending.last().is_none_or(|(last_number, last_key)| (*last_number, &**last_key) != (number, key)) {
-            self.pending.push((number, KeyName::from_slice(key)));
+            self.pending.push((number, KeyName::from(key)));
         }
     }
 

@@ -74,7 +74,7 @@ pub fn stored_for<'s>(
     }
 }
 
-fn uses(spec: &Spec, args: Args<'_>) -> SmallVec<[KeyUse; 2]> {
+fn uses(spec: &Spec, args: Args<'_>) -> SmallVec<KeyUse, 2> {
     if let ([key], None, Some(index)) = (spec.keys, spec.find_keys, spec.only_key_at()) {
         return (index < args.len()).then_some(KeyUse { index, access: key.access }).into_iter().collect();
     }
@@ -114,10 +114,10 @@ impl Shard {
             let needed = AHashSet::from_iter(uses(command.0, command.1).iter().map(|used| command.1.at(used.index)));
             self.write_back_but(|name| needed.contains(name));
         }
-        let mut names = SmallVec::<[KeyName; 2]>::new();
-        let mut values = SmallVec::<[&Stored; 2]>::new();
+        let mut names = SmallVec::<KeyName, 2>::new();
+        let mut values = SmallVec::<&Stored, 2>::new();
         stored_for(&|_| self, command, db, true, &mut |name, stored| {
-            names.push(KeyName::from_slice(name));
+            names.push(KeyName::from(name));
             values.push(stored);
         });
         let bytes = needed_bytes(&values, client);
@@ -224,7 +224,7 @@ impl Shard {
 
     fn demote(&mut self, db: usize, stored: OwnedEntry) {
         let _account = Account::Data.enter();
-        let name = KeyName::from_slice(stored.key());
+        let name = KeyName::from(stored.key());
         // Not in the trash, which is not emptied amid a transaction. Freeing it takes less time than decoding has.
         drop(self.dbs[db].exchange(&self.hasher.key(&name), stored));
     }

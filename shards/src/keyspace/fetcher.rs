@@ -29,7 +29,7 @@ pub struct Fetcher {
 impl Fetcher {
     pub(super) fn note_overdue(&mut self, db: usize, name: &[u8]) {
         if self.overdue.len() < OVERDUE_MAX && !self.overdue.iter().any(|known| (known.0, &*known.1) == (db, name)) {
-            Account::Other.within(|| self.overdue.push((db, KeyName::from_slice(name))));
+            Account::Other.within(|| self.overdue.push((db, KeyName::from(name))));
         }
     }
 

@@ -44,7 +44,7 @@ pub use view::{IntegerMut, NewValue, Value, ValueMut};
 pub use watch::ClientId;
 
 /// A short-lived copy of a key's name; most names need no allocation. `from_slice` is faster than `from` and `clone`.
-pub type KeyName = smallvec::SmallVec<[u8; 40]>;
+pub type KeyName = smallvec::SmallVec<u8, 40>;
 
 /// Whether a key is locked: the shard does not remove it by itself.
 pub type IsLocked<'a> = &'a dyn Fn(&[u8]) -> bool;

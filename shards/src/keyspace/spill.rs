@@ -102,7 +102,7 @@ impl Shard {
             let Some(bytes) = record::fits(entry.value(), is_eager) else { return };
             sweep.storable_bytes += bytes;
             if is_eager || is_cold(entry) {
-                sweep.cold.push((sweep.db, KeyName::from_slice(entry.key()), bytes));
+                sweep.cold.push((sweep.db, KeyName::from(entry.key()), bytes));
             }
             entry.set_idle(true);
         });

@@ -215,7 +215,7 @@ impl Tier {
         self.values.fetch_sub(1, Relaxed);
         self.live_bytes.fetch_sub(record_bytes as u64, Relaxed);
         let _was_zero =
-            self.evicted_bytes.fetch_update(Relaxed, Relaxed, |bytes| (bytes > 0).then(|| bytes.saturating_sub(record_bytes)));
+            self.evicted_bytes.try_update(Relaxed, Relaxed, |bytes| (bytes > 0).then(|| bytes.saturating_sub(record_bytes)));
     }
 
     pub(crate) fn command_bytes_max(&self) -> usize {

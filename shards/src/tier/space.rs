@@ -18,7 +18,7 @@ pub(super) struct Space {
 /// Whole blocks of the file, in one or more runs. They are free again when it is dropped.
 pub(super) struct Extent {
     space: Arc<Space>,
-    runs: SmallVec<[Range<u64>; 1]>,
+    runs: SmallVec<Range<u64>, 1>,
 }
 
 #[derive(Default)]

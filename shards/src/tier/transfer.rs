@@ -8,7 +8,7 @@ use super::space::Extent;
 use super::writes::Writes;
 use super::{BLOCK_BYTES_MIN, Tier};
 use kvheap::Account;
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 use std::ops::Range;
 use std::sync::{Arc, Weak};
 
@@ -29,7 +29,7 @@ pub struct Transfer {
 }
 
 enum Purpose {
-    Fetch(SmallVec<[Sought; 1]>),
+    Fetch(SmallVec<Sought, 1>),
     Write(Weak<Segment>, Arc<Tier>),
     Compaction(Weak<Segment>, Arc<Tier>),
 }
@@ -58,7 +58,11 @@ impl Transfer {
     pub(super) fn read_of(Location { extent, within, seed }: Location, fetch: &Arc<Fetch>) -> Transfer {
         let block_bytes = extent.block_bytes();
         let blocks = within.start - within.start % block_bytes..within.end.next_multiple_of(block_bytes);
-        Transfer::new(extent, blocks, Purpose::Fetch(smallvec![Sought { fetch: Arc::downgrade(fetch), record: within, seed }]))
+        Transfer::new(
+            extent,
+            blocks,
+            Purpose::Fetch(SmallVec::from([Sought { fetch: Arc::downgrade(fetch), record: within, seed }])),
+        )
     }
 
     /// Joins the reads of records that lie near each other in a segment.

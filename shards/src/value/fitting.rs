@@ -98,7 +98,7 @@ impl Schemas {
     }
 
     fn make_large<'a>(&mut self, fields: impl Iterator<Item = (&'a [u8], &'a [u8])>, limits: &HashLimits) -> Option<Hash> {
-        let mut fields = SmallVec::<[_; 16]>::from_iter(fields);
+        let mut fields = SmallVec::<_, 16>::from_iter(fields);
         if fields.iter().map(|(_, value)| value.len()).sum::<usize>() > RECORD_BYTES_MAX {
             return None;
         }

@@ -96,7 +96,7 @@ impl SchemaId {
     /// Makes a schema of the names; `None` when the process has [`SCHEMAS_MAX`] already.
     pub(super) fn keep(names: Packed, table_hasher: Option<&RandomState>) -> Option<SchemaId> {
         let claim = |count: usize| (count < SCHEMAS_MAX).then_some(count + 1);
-        let index = KEPT_COUNT.fetch_update(Ordering::Relaxed, Ordering::Relaxed, claim).ok()?;
+        let index = KEPT_COUNT.try_update(Ordering::Relaxed, Ordering::Relaxed, claim).ok()?;
         KEPT[index].set(Schema::new(names, table_hasher)).is_ok().then_some(SchemaId(index as u16))
     }
 }

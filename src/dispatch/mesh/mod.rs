@@ -377,7 +377,7 @@ impl Mesh {
         self.requests.sort_by_key(|(target, _)| *target);
         self.counters.messages += self.requests.iter().filter(|(target, _)| *target != self.own).count() as u64;
 
-        let mut targets = SmallVec::<[Target<'_>; 8]>::new();
+        let mut targets = SmallVec::<Target<'_>, 8>::new();
         let own = (placing.own != PlaceNeed::None).then_some(self.own);
         let split = self.requests.partition_point(|(target, _)| *target < self.own);
         let (before, after) = self.requests.split_at(split);

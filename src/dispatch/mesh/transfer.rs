@@ -34,8 +34,7 @@ pub(crate) fn lock_set(hasher: &KeyHasher, mut keys: Vec<&[u8]>, db: Option<usiz
     keys.retain(|key| seen.insert(*key));
     let mut keys: Vec<(ShardId, &[u8])> = keys.into_iter().map(|key| (hasher.shard_of(SlotId::of_key(key)), key)).collect();
     keys.sort_unstable_by_key(|(shard, _)| *shard);
-    let scope =
-        |own: &[(ShardId, &[u8])]| Scope::Keys { keys: own.iter().map(|(_, key)| KeyName::from_slice(key)).collect(), db };
+    let scope = |own: &[(ShardId, &[u8])]| Scope::Keys { keys: own.iter().map(|&(_, key)| KeyName::from(key)).collect(), db };
     keys.chunk_by(|one, next| one.0 == next.0).map(|own| (own[0].0, scope(own))).collect()
 }
 

@@ -2,7 +2,7 @@
 //!
 //! glommio 0.9 takes a round in which it has run no task for one in which it has none. But a round also ends before its first task
 //! if anything has completed in the latency ring meanwhile, such as the timer for preemption when the thread has lost its CPU. The
-//! woken tasks have no timer or read armed, so no completion may ever end the sleep that follows. `syscall.c` refuses that sleep.
+//! woken tasks have no timer or read armed, so no completion may ever end the sleep that follows. `src/syscall.rs` refuses that sleep.
 
 use std::cell::Cell;
 use std::future::poll_fn;

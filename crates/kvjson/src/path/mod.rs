@@ -21,8 +21,8 @@ use syntax::{Segment, Segments};
 
 pub use query::{Query, Selection};
 
-pub type Nodes<'a> = SmallVec<[Node<'a>; 2]>;
-pub type Matches<'a> = SmallVec<[(Location, Node<'a>); 1]>;
+pub type Nodes<'a> = SmallVec<Node<'a>, 2>;
+pub type Matches<'a> = SmallVec<(Location, Node<'a>), 1>;
 
 #[derive(Clone, Debug)]
 pub struct Path {
@@ -114,7 +114,7 @@ impl Path {
     #[inline]
     pub fn locate<'a>(&self, root: Node<'a>, budget: &mut Budget) -> Result<Matches<'a>, Error> {
         let mut matches = Matches::new();
-        let keep = |location: &[u32], node| matches.push((Location::from_slice(location), node));
+        let keep = |location: &[u32], node| matches.push((Location::from(location), node));
         contain(Work::Path, || Walk::new(root, budget).run(&self.segments, keep))??;
         Ok(matches)
     }

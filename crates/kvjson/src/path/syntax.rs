@@ -7,9 +7,9 @@ use crate::node::View;
 use smallvec::SmallVec;
 use std::sync::OnceLock;
 
-pub(super) type Segments = SmallVec<[Segment; 3]>;
+pub(super) type Segments = SmallVec<Segment, 3>;
 /// UTF-8, without quotes and escapes.
-pub(super) type Text = SmallVec<[u8; 16]>;
+pub(super) type Text = SmallVec<u8, 16>;
 
 #[derive(Clone, Debug)]
 pub(super) enum Segment {

@@ -2,7 +2,7 @@
 
 use crate::document::Document;
 use crate::node::{Node, View};
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 use std::rc::Rc;
 
 #[derive(Clone)]
@@ -15,7 +15,7 @@ pub(super) enum Outcome<'a> {
     /// The expression cannot be evaluated, as with a division by zero or an argument of another type.
     Nothing,
     /// The matches of a path, or one computed value.
-    Nodes(SmallVec<[Value<'a>; 1]>),
+    Nodes(SmallVec<Value<'a>, 1>),
     /// The result of `keys()` or `append()`. Functions take it for an array, and a reply has its items as matches.
     List(Vec<Value<'a>>),
 }
@@ -59,7 +59,7 @@ impl<'a> Value<'a> {
 
 impl<'a> Outcome<'a> {
     pub(super) fn of(value: Option<Value<'a>>) -> Self {
-        value.map_or(Outcome::Nothing, |value| Outcome::Nodes(smallvec![value]))
+        value.map_or(Outcome::Nothing, |value| Outcome::Nodes(SmallVec::from([value])))
     }
 
     pub(super) fn is_nothing(&self) -> bool {

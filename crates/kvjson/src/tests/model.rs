@@ -226,8 +226,7 @@ fn a_small_change_copies_little_of_a_large_document() {
 fn removals_give_memory_back() {
     for text in [format!("[{}]", list(5000, |at| format!("[{at}]"))), format!("{{{}}}", list(5000, |at| format!("\"{at}\":0")))] {
         let mut document = parsed(&text);
-        let (before, locations) =
-            (document.heap_bytes(), (0..5000).filter(|at| at % 50 != 0).map(|at| Location::from_slice(&[at])));
+        let (before, locations) = (document.heap_bytes(), (0..5000).filter(|at| at % 50 != 0).map(|at| Location::from([at])));
         assert_eq!(crate::Editor::new(&mut document, &mut Vec::new(), None).remove(locations.collect()), 4900);
         check_invariants(&document);
         assert!(document.heap_bytes() < before / 10, "{} of {before}", document.heap_bytes());

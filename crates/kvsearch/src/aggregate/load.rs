@@ -96,7 +96,7 @@ fn all_fields(document: Document<'_>, first: &BTreeSet<Text>, except: &BTreeSet<
     let mut fields = Vec::new();
     document.load_all(dialect, &mut |name, value| {
         if !except.contains(name) {
-            fields.push((Text::from_slice(name), Value::text(value)));
+            fields.push((Text::from(name), Value::text(value)));
         }
     });
     fields.sort_by_key(|(name, _)| !first.contains(name));

@@ -7,7 +7,7 @@ use kvshard::Error;
 use kvshard::number::sort_key;
 
 /// Encoded values, one after another.
-pub(crate) type OrderKey = smallvec::SmallVec<[u8; 32]>;
+pub(crate) type OrderKey = smallvec::SmallVec<u8, 32>;
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct SortKey {
@@ -34,15 +34,15 @@ pub(crate) fn place(keys: &[SortKey], row: &[Value], rank: &[u8], work: &mut Wor
             value => in_direction_of(Some(key), &mut out, |out| encode(value, out)),
         }
     }
-    in_direction_of(keys.last(), &mut out, |out| out.extend_from_slice(rank));
+    in_direction_of(keys.last(), &mut out, |out| out.extend_from_slice_copy(rank));
     Ok(out)
 }
 
 /// The rank of a document: the nearest neighbour first, then the shorter key, then by bytes.
 pub(crate) fn rank(distance: Option<f64>, key: &[u8]) -> OrderKey {
     let mut out = distance.map_or_else(OrderKey::new, |distance| identity([&Value::Number(distance)]));
-    out.extend_from_slice(&(key.len() as u32).to_be_bytes());
-    out.extend_from_slice(key);
+    out.extend_from_slice_copy(&(key.len() as u32).to_be_bytes());
+    out.extend_from_slice_copy(key);
     out
 }
 
@@ -71,7 +71,7 @@ fn encode(value: &Value, out: &mut OrderKey) {
         Value::Missing | Value::Null => out.push(NULL),
         Value::Number(number) => {
             out.push(NUMBER);
-            out.extend_from_slice(&(if number.is_nan() { u64::MAX } else { sort_key(number + 0.0) }).to_be_bytes());
+            out.extend_from_slice_copy(&(if number.is_nan() { u64::MAX } else { sort_key(number + 0.0) }).to_be_bytes());
         }
         Value::Text(text) => encode_text(TEXT, text, out),
         Value::Matches(matches) => encode_text(MATCHES, &matches.1, out),
@@ -95,12 +95,12 @@ fn encode(value: &Value, out: &mut OrderKey) {
 fn encode_text(kind: u8, text: &[u8], out: &mut OrderKey) {
     out.push(kind);
     for part in text.split_inclusive(|byte| *byte == 0) {
-        out.extend_from_slice(part);
+        out.extend_from_slice_copy(part);
         if part.ends_with(&[0]) {
             out.push(1);
         }
     }
-    out.extend_from_slice(&[END, END]);
+    out.extend_from_slice_copy(&[END, END]);
 }
 
 #[cfg(test)]

@@ -54,7 +54,7 @@ pub(super) struct Batch {
 
 impl Batch {
     pub(super) const ALL: Batch =
-        Batch { after: OrderKey::new_const(), rows_min: usize::MAX, rows_max: usize::MAX, bytes_max: usize::MAX, counts: true };
+        Batch { after: OrderKey::new(), rows_min: usize::MAX, rows_max: usize::MAX, bytes_max: usize::MAX, counts: true };
 
     /// The batch of one of so many shards or nodes. Its rows have a margin for chance, so that one pass mostly suffices.
     pub(super) fn share(&self, parts: usize) -> Batch {
@@ -266,7 +266,7 @@ impl Groups {
             value => std::slice::from_ref(value),
         });
         for mut combination in 0..choices.clone().map(<[Value]>::len).fold(1, usize::saturating_mul) {
-            let mut values = SmallVec::<[&Value; 4]>::new();
+            let mut values = SmallVec::<&Value, 4>::new();
             for items in choices.clone() {
                 values.push(&items[combination % items.len()]);
                 combination /= items.len();

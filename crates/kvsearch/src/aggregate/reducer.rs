@@ -94,7 +94,7 @@ impl Collect {
         }
         let list = (!arguments.accept("*")).then(|| arguments.counted().map_err(|bad| bad.of("FIELDS"))).transpose()?;
         let names = match list.filter(|list| !list.iter().eq([b"*"])) {
-            Some(list) => list.iter().map(|name| Text::from_slice(bare(name))).collect(),
+            Some(list) => list.iter().map(|name| Text::from(bare(name))).collect(),
             None => scope.names()?,
         };
         check_count(names.len(), "properties")?;

@@ -178,7 +178,7 @@ fn entry(
     rank: &[u8],
     work: &mut Work,
 ) -> Result<Option<(OrderKey, Value)>, Error> {
-    let hashed = |bytes: &[u8]| OrderKey::from_slice(&xxh3_64(bytes).to_be_bytes());
+    let hashed = |bytes: &[u8]| OrderKey::from(xxh3_64(bytes).to_be_bytes());
     Ok(Some(match (reducer, value) {
         (Reducer::FirstValue(_, by), _) => (place(by.as_slice(), row, rank, work)?, value.clone()),
         (Reducer::Collect(collect), _) => {

@@ -31,10 +31,10 @@ impl<'a> Scope<'a> {
 
     /// Adds a column that the caller or a GROUPBY fills.
     pub(crate) fn add(&mut self, name: &[u8]) -> Result<usize, Error> {
-        if self.by_name.insert(Text::from_slice(name), self.columns.len()).is_some() {
+        if self.by_name.insert(Text::from(name), self.columns.len()).is_some() {
             return Err(Error::repeating("Property `", name, "` specified more than once"));
         }
-        self.columns.push(Column::Named(Text::from_slice(name)));
+        self.columns.push(Column::Named(Text::from(name)));
         check_count(self.columns.len(), "properties").map(|()| self.columns.len() - 1)
     }
 
@@ -55,7 +55,7 @@ impl<'a> Scope<'a> {
         };
         let column = self.add(name)?;
         self.loads.insert(column, Load { column, source, is_used: true });
-        self.implicit.insert(Text::from_slice(name));
+        self.implicit.insert(Text::from(name));
         Ok(Some(column))
     }
 

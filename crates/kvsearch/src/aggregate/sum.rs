@@ -85,11 +85,11 @@ pub(crate) fn deviation(count: u64, sum: &Sum, squares: &Sum) -> f64 {
 }
 
 #[derive(Clone, Default, Debug)]
-struct Expansion(SmallVec<[f64; 2]>);
+struct Expansion(SmallVec<f64, 2>);
 
 impl Expansion {
     fn add(&mut self, mut carry: f64) {
-        self.0.retain(|part| {
+        self.0.retain_mut(|part| {
             (carry, *part) = two_sum(carry, *part);
             *part != 0.0
         });

@@ -152,8 +152,8 @@ fn format(call: Call<'_>) -> Result<Value, Error> {
         match pattern.next().ok_or(Error::Text("Bad format string!"))? {
             b'%' => out.push(b'%'),
             b's' => match &**values.next().ok_or(Error::Text("Not enough arguments for format"))? {
-                Value::Null => out.extend_from_slice(b"(null)"),
-                value => out.extend_from_slice(&value.to_text()),
+                Value::Null => out.extend_from_slice_copy(b"(null)"),
+                value => out.extend_from_slice_copy(&value.to_text()),
             },
             _ => return Err(Error::Text("Unknown format specifier passed")),
         }

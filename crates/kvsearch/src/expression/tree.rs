@@ -95,7 +95,7 @@ impl Expression {
                 chosen.evaluate(row, work)?
             }
             Expression::Call(function, operands) => {
-                let mut values = SmallVec::<[_; 3]>::new();
+                let mut values = SmallVec::<_, 3>::new();
                 for operand in operands {
                     values.push(operand.evaluate(row, work)?);
                 }

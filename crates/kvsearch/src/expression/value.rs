@@ -9,7 +9,7 @@ use std::borrow::Cow;
 use std::cmp::Ordering;
 
 /// Bytes that need no allocation if they are few.
-pub(crate) type Text = SmallVec<[u8; 24]>;
+pub(crate) type Text = SmallVec<u8, 24>;
 
 #[derive(Clone, PartialEq, Debug, Default)]
 pub(crate) enum Value {
@@ -27,7 +27,7 @@ pub(crate) enum Value {
 
 impl Value {
     pub(crate) fn text(bytes: &[u8]) -> Value {
-        Value::Text(Text::from_slice(bytes))
+        Value::Text(Text::from(bytes))
     }
 
     pub(crate) fn boolean(value: bool) -> Value {

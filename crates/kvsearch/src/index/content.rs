@@ -7,16 +7,16 @@ use crate::vector::VectorOptions;
 use kvjson::{Node, View};
 use kvshard::family::geo::geohash::Position;
 use kvshard::number::parse_f64;
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 use std::borrow::Cow;
 
 pub(crate) enum Content<'a> {
     /// The document lacks the field.
     Missing,
     /// TEXT and TAG. Without elements also JSON's null and an empty array, for any field.
-    Strings(SmallVec<[Cow<'a, [u8]>; 1]>),
+    Strings(SmallVec<Cow<'a, [u8]>, 1>),
     /// NUMERIC, and GEO as geohashes.
-    Numbers(SmallVec<[f64; 2]>),
+    Numbers(SmallVec<f64, 2>),
     Shape(Box<Shape>),
     /// One or more vectors, back to back.
     Vectors(Cow<'a, [u8]>),
@@ -52,12 +52,12 @@ impl<'a> Content<'a> {
 
 fn from_text<'a>(text: Cow<'a, [u8]>, kind: &FieldKind) -> Result<Content<'a>, String> {
     Ok(match kind {
-        FieldKind::Text(_) | FieldKind::Tag(_) => Content::Strings(smallvec![text]),
+        FieldKind::Text(_) | FieldKind::Tag(_) => Content::Strings(SmallVec::from([text])),
         FieldKind::Numeric => {
             let shown = || String::from_utf8_lossy(&text[..text.len().min(SHOWN_BYTES_MAX)]);
-            Content::Numbers(smallvec![parse_f64(&text).ok_or_else(|| format!("Invalid numeric value: '{}'", shown()))?])
+            Content::Numbers(SmallVec::from([parse_f64(&text).ok_or_else(|| format!("Invalid numeric value: '{}'", shown()))?]))
         }
-        FieldKind::Geo => Content::Numbers(smallvec![geohash(&text)?]),
+        FieldKind::Geo => Content::Numbers(SmallVec::from([geohash(&text)?])),
         FieldKind::GeoShape(system) => Content::Shape(Box::new(Shape::parse(&text, *system).map_err(|error| error.to_string())?)),
         FieldKind::Vector(options) => options.check_blob(&text).map(|()| Content::Vectors(text))?,
     })

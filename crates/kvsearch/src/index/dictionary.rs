@@ -26,12 +26,12 @@ pub struct Dictionary {
 pub struct Term {
     documents: u32,
     /// By TEXT field, none of them empty. Tags use the field 0.
-    postings: SmallVec<[(u8, Postings); 1]>,
+    postings: SmallVec<(u8, Postings), 1>,
 }
 
 pub enum Postings {
     /// Sorted.
-    Few(SmallVec<[u32; 4]>),
+    Few(SmallVec<u32, 4>),
     /// `peak` is the highest `len` since the bitmap was allocated.
     Many { ids: Box<RoaringBitmap>, len: u32, peak: u32 },
 }
@@ -179,7 +179,7 @@ impl Term {
     /// Adds the document to the field's postings, or removes it if it is there.
     fn toggle(&mut self, field: u8, document: u32) {
         let Some(at) = self.postings.iter().position(|(other, _)| *other == field) else {
-            return self.postings.push((field, Postings::Few(SmallVec::from_slice(&[document]))));
+            return self.postings.push((field, Postings::Few(SmallVec::from([document]))));
         };
         self.postings[at].1.toggle(document);
         if self.postings[at].1.count() == 0 {

@@ -161,7 +161,7 @@ impl Index {
         if !contain(Work::Document, || document.passes_filter(definition, key))? {
             return Ok(self.remove(key));
         }
-        let mut contents = SmallVec::<[Content<'_>; 8]>::new();
+        let mut contents = SmallVec::<Content<'_>, 8>::new();
         for (at, field) in definition.fields.iter().enumerate() {
             match contain(Work::Document, || Content::read(document, field))? {
                 Ok(content) => contents.push(content),

@@ -24,7 +24,7 @@ pub(crate) struct Names<T> {
 }
 
 struct Entry<T> {
-    name: SmallVec<[u8; 16]>,
+    name: SmallVec<u8, 16>,
     hash: u32,
     next: u32,
     value: T,
@@ -87,7 +87,7 @@ impl<T> Names<T> {
             let chain = std::mem::replace(&mut self.buckets[split], NONE);
             self.link(chain);
         }
-        let entry = Entry { name: SmallVec::from_slice(name), hash: self.hasher.hash_one(name) as u32, next: NONE, value };
+        let entry = Entry { name: SmallVec::from(name), hash: self.hasher.hash_one(name) as u32, next: NONE, value };
         self.spilled_bytes += if entry.name.spilled() { name.len() } else { 0 };
         self.entries.replace(id, Some(entry));
         self.link(id);

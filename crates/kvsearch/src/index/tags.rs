@@ -7,7 +7,7 @@ use crate::text::fold;
 use smallvec::SmallVec;
 use std::borrow::Cow;
 
-type TermIds = SmallVec<[u32; 4]>;
+type TermIds = SmallVec<u32, 4>;
 
 #[derive(Default)]
 pub struct Tags {

@@ -24,13 +24,13 @@ impl Prefixes {
     }
 
     /// Each index once. No prefix of a key is longer than what the key shares with the nearest entry before it.
-    pub(super) fn covering(&self, key: &[u8]) -> SmallVec<[IndexId; 4]> {
+    pub(super) fn covering(&self, key: &[u8]) -> SmallVec<IndexId, 4> {
         let mut found = SmallVec::new();
         let mut end = Bound::Included(key);
         while let Some((prefix, ids)) = self.0.range::<[u8], _>((Bound::Unbounded, end)).next_back() {
             let shared = prefix.iter().zip(key).take_while(|(a, b)| a == b).count();
             end = if shared == prefix.len() {
-                found.extend_from_slice(ids);
+                found.extend_from_slice_copy(ids);
                 Bound::Excluded(&key[..shared])
             } else {
                 Bound::Included(&key[..shared])

@@ -22,7 +22,7 @@ pub(super) struct ClauseTree {
     /// Each leaf's position among the clauses.
     positions: Vec<u32>,
     /// The positions of the rare clauses, by their candidates.
-    listed: AHashMap<u32, SmallVec<[u32; 2]>>,
+    listed: AHashMap<u32, SmallVec<u32, 2>>,
     /// The clauses that were not added, which concern every document.
     others: RoaringBitmap,
 }
@@ -54,7 +54,7 @@ impl ClauseTree {
     }
 
     /// Those of the group's `clauses` that concern an unchanged document, in their order.
-    pub(super) fn select(&self, clauses: &[NodeId], id: u32) -> SmallVec<[NodeId; 8]> {
+    pub(super) fn select(&self, clauses: &[NodeId], id: u32) -> SmallVec<NodeId, 8> {
         let listed = self.listed.get(&id).into_iter().flatten().copied();
         let mut found = self.others.iter().chain(listed).map(|position| position as usize).collect();
         for (level, nodes) in self.levels.iter().take_while(|nodes| !nodes.is_empty()).enumerate() {
@@ -65,7 +65,7 @@ impl ClauseTree {
         found
     }
 
-    fn descend(&self, level: usize, first: usize, id: u32, found: &mut SmallVec<[usize; 8]>) {
+    fn descend(&self, level: usize, first: usize, id: u32, found: &mut SmallVec<usize, 8>) {
         for (at, _) in (first..first + FAN_OUT).zip(&self.levels[level][first..]).filter(|(_, ids)| ids.contains(id)) {
             match level {
                 0 => found.push(self.positions[at] as usize),

@@ -84,7 +84,7 @@ impl<'a> Evaluator<'a> {
         if were_matches && self.scoring.effort == Effort::Document {
             return;
         }
-        let mut terms = SmallVec::<[u32; LOOKUPS_MAX]>::new();
+        let mut terms = SmallVec::<u32, LOOKUPS_MAX>::new();
         let mut needs_all = self.query.lookups.len() > LOOKUPS_MAX && self.scoring.effort == Effort::Clauses;
         for (lookup, binding) in self.query.lookups.iter().zip(&self.vocabulary.bindings).take(LOOKUPS_MAX) {
             match (lookup.source, &lookup.target) {
@@ -202,7 +202,7 @@ impl<'a> Evaluator<'a> {
         self.cost += selected.as_ref().map_or(0, |_| 50 * children.len().ilog2() as usize);
         let mut sum = 0.0;
         let mut matched = if is_union { 0 } else { children.len() - tested.len() };
-        let mut ends = SmallVec::<[usize; 8]>::new();
+        let mut ends = SmallVec::<usize, 8>::new();
         for &child in tested {
             match self.node(child, inner) {
                 Some(_) if is_union && !inner.score && !inner.positions => return Some(0.0),
@@ -327,7 +327,7 @@ impl<'a> Evaluator<'a> {
 
     fn tags(&mut self, list: &TagList, weight: f64, need: Need) -> Option<f64> {
         let (tags, lookups) = (self.view.index.fields[list.field].tags()?, &self.query.lookups);
-        let mut found = SmallVec::<[(usize, &[u8]); 4]>::new();
+        let mut found = SmallVec::<(usize, &[u8]), 4>::new();
         for name in tags.of(self.id).iter().map(|&term| tags.dictionary.name(term)) {
             self.spend(40)?;
             if let Ok(at) = list.terms.binary_search_by(|&lookup| lookups[lookup].target.text().cmp(name)) {
@@ -410,7 +410,7 @@ impl<'a> Evaluator<'a> {
 }
 
 /// Cuts the positions from `start` on at `ends`, and sorts each part. Empty parts are left out.
-fn sorted_lists<'a>(positions: &'a mut [u32], mut start: usize, ends: &[usize]) -> SmallVec<[&'a [u32]; 8]> {
+fn sorted_lists<'a>(positions: &'a mut [u32], mut start: usize, ends: &[usize]) -> SmallVec<&'a [u32], 8> {
     let (mut rest, mut lists) = (&mut positions[start..], SmallVec::new());
     for &end in ends {
         let (list, after) = rest.split_at_mut(end - start);

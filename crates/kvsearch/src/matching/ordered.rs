@@ -73,7 +73,7 @@ impl OrderedScan {
                 let rest = if has_rest { std::mem::take(&mut self.candidates) } else { Candidates::default() };
                 return Ok(Some(self.end(rest, view)));
             }
-            let ids: SmallVec<[u32; BATCH]> =
+            let ids: SmallVec<u32, BATCH> =
                 batch.iter().map(|pair| pair.id).filter(|&id| self.candidates.ids.contains(id)).collect();
             visitor.prefetch(&ids, are_matches);
             let mut wanted = ids.into_iter().peekable();
@@ -118,7 +118,7 @@ impl OrderedScan {
 
 impl Position {
     /// The next documents. Keys never tie, so their numbers are NaN.
-    fn ahead(&self, view: View<'_>) -> SmallVec<[Pair; BATCH]> {
+    fn ahead(&self, view: View<'_>) -> SmallVec<Pair, BATCH> {
         match self {
             Position::Key(last) => {
                 view.index.documents.after(last.as_deref()).take(BATCH).map(|id| Pair { number: f64::NAN, id }).collect()

@@ -29,7 +29,7 @@ pub(crate) struct Vocabulary {
 #[derive(Default)]
 pub(crate) struct Binding {
     /// Exactly one for a term. For a pattern, this shard's terms in order.
-    pub terms: SmallVec<[BoundTerm; 1]>,
+    pub terms: SmallVec<BoundTerm, 1>,
     /// The first term that a pattern matches and no longer stands for.
     pub cut: Option<Vec<u8>>,
     /// A Bloom filter of the ids of a pattern's terms.

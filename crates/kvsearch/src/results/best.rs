@@ -58,10 +58,10 @@ impl Leaders {
 pub(crate) struct Row {
     value: SortValue<'static>,
     is_descending: bool,
-    pub key: SmallVec<[u8; 48]>,
+    pub key: SmallVec<u8, 48>,
     pub id: u32,
     score: f64,
-    pub distances: SmallVec<[Option<f64>; 1]>,
+    pub distances: SmallVec<Option<f64>, 1>,
     explanation: Option<Explanation>,
     /// The row as it goes into the reply; empty until it is loaded.
     pub encoded: Vec<u8>,
@@ -101,10 +101,10 @@ impl Best {
         let mut row = Row {
             value,
             is_descending: self.request.flags.is_descending,
-            key: SmallVec::from_slice(hit.key()),
+            key: SmallVec::from(hit.key()),
             id: hit.id,
             score: hit.score,
-            distances: SmallVec::from_slice(hit.distances),
+            distances: SmallVec::from(hit.distances),
             explanation: hit.explanation.cloned(),
             encoded: Vec::new(),
         };

@@ -80,7 +80,7 @@ pub fn edit_distance(first: &[u8], second: &[u8], most: usize) -> Option<usize> 
 /// The distance, exact up to `most`; or the length of the prefix of `term` that already exceeds `most`. Only the band of the matrix
 /// within `most` of the diagonal is computed.
 fn levenshtein(word: &[u8], term: &[u8], most: usize) -> Result<usize, usize> {
-    let mut cells = SmallVec::<[usize; 32]>::from_elem(0, 2 * word.len() + 1);
+    let mut cells = SmallVec::<usize, 32>::from_iter(std::iter::repeat_n(0, 2 * word.len() + 1));
     let (letters, row) = cells.split_at_mut(word.len());
     let mut len = 0;
     for (character, _) in characters(word) {

@@ -37,7 +37,7 @@ pub(crate) struct Bloom {
     pub options: u32,
     /// The factor from one sub-filter's capacity to the next one's.
     pub expansion: u32,
-    pub chain: SmallVec<[SubFilter; 1]>,
+    pub chain: SmallVec<SubFilter, 1>,
 }
 
 #[derive(Clone)]

@@ -85,7 +85,7 @@ fn incrby(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     }
     let key = x.key(a.at(1));
     let sketch = x.extension_mut::<CountMin>(&key)?.ok_or(NO_KEY)?;
-    let mut increments = SmallVec::<[u64; 8]>::new();
+    let mut increments = SmallVec::<u64, 8>::new();
     for word in a.from(3).iter().step_by(2) {
         let number = parse_i64(word).ok_or(Error::Text("CMS: Cannot parse number"))?;
         increments.push(number.try_into().map_err(|_| Error::Text("CMS: Number cannot be negative"))?);

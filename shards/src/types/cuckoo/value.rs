@@ -28,7 +28,7 @@ pub(crate) struct Cuckoo {
     pub items: u64,
     /// Deletions since the last compaction.
     pub deleted: u64,
-    pub tables: SmallVec<[Table; 1]>,
+    pub tables: SmallVec<Table, 1>,
 }
 
 #[derive(Clone, Copy)]

@@ -142,7 +142,7 @@ pub(crate) type Planned<'a, T> = Result<Option<(Edit<'a>, T)>, Error>;
 
 /// For each match its result, or `None` if it has another type.
 pub(crate) struct Results<T> {
-    pub each: SmallVec<[Option<T>; 1]>,
+    pub each: SmallVec<Option<T>, 1>,
     pub is_legacy: bool,
 }
 
@@ -150,7 +150,7 @@ impl Update<'_> {
     pub(crate) fn run<'e, T>(&self, x: &mut Exec<'_>, plan: impl Fn(View<'_>) -> Planned<'e, T>) -> Result<Results<T>, Error> {
         let update = |change: &mut Change<'_>| {
             let path = Path::from_bytes(self.path)?;
-            let (mut each, mut edits) = (SmallVec::<[Option<T>; 1]>::new(), SmallVec::<[(Location, usize); 1]>::new());
+            let (mut each, mut edits) = (SmallVec::<Option<T>, 1>::new(), SmallVec::<(Location, usize), 1>::new());
             let mut last = None;
             for (location, node) in change.locate(&path)? {
                 if let Some(planned) = plan(node.view())? {

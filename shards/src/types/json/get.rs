@@ -28,7 +28,7 @@ pub(crate) static GET: ShardCommand = Command {
 };
 
 fn get(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
-    let (mut layout, mut format, mut paths) = (Layout::default(), Format::Text, SmallVec::<[&[u8]; 4]>::new());
+    let (mut layout, mut format, mut paths) = (Layout::default(), Format::Text, SmallVec::<&[u8], 4>::new());
     let mut words = a.from(2).iter();
     while let Some(word) = words.next() {
         let mut value = || words.next().ok_or_else(|| Error::wrong_arity(x.spec.name));

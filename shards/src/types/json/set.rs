@@ -196,7 +196,7 @@ struct Write<'a> {
 /// Where a value goes.
 struct Destination<'a> {
     /// In the order of their edits.
-    locations: SmallVec<[Location; 1]>,
+    locations: SmallVec<Location, 1>,
     /// The member to add to the object at the location. `None`: the values at the locations change.
     name: Option<&'a [u8]>,
     /// At least this much of the document's size is replaced.
@@ -252,7 +252,7 @@ impl Write<'_> {
             && self.condition != Condition::Missing
         {
             let replaced = if self.action == Action::Set && matches.len() == 1 { first.size() } else { 0 };
-            let mut locations: SmallVec<[Location; 1]> = matches.into_iter().map(|(location, _)| location).collect();
+            let mut locations: SmallVec<Location, 1> = matches.into_iter().map(|(location, _)| location).collect();
             locations.sort_unstable_by(|one, other| other.cmp(one));
             return Ok(Some(Destination { locations, name: None, replaced }));
         }

@@ -11,7 +11,7 @@ use smallvec::SmallVec;
 pub(crate) struct Distribution<'a> {
     digest: &'a TDigest,
     /// The position of each centroid's centre.
-    centres: SmallVec<[f64; 128]>,
+    centres: SmallVec<f64, 128>,
 }
 
 /// A place from which values are interpolated.

@@ -139,7 +139,7 @@ fn estimate(
     answer: fn(&mut Reply<'_>, Option<&Distribution<'_>>, f64),
 ) -> CommandResult {
     let distribution = Distribution::of(find(x, a)?);
-    let numbers = a.from(2).iter().map(parse).collect::<Result<SmallVec<[f64; 8]>, _>>()?;
+    let numbers = a.from(2).iter().map(parse).collect::<Result<SmallVec<f64, 8>, _>>()?;
     r.array(numbers.len());
     numbers.into_iter().for_each(|number| answer(r, distribution.as_ref(), number));
     Ok(())

@@ -70,7 +70,7 @@ fn add(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
         Some(_) => Err(Error::Text("ERR T-Digest: val parameter needs to be a finite number")),
         None => Err(Error::Text("ERR T-Digest: error parsing val parameter")),
     };
-    digest.add(&a.from(2).iter().map(observation).collect::<Result<SmallVec<[_; 4]>, _>>()?)?;
+    digest.add(&a.from(2).iter().map(observation).collect::<Result<SmallVec<_, 4>, _>>()?)?;
     x.changed(&key);
     r.ok();
     Ok(())

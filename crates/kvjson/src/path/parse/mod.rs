@@ -93,7 +93,7 @@ impl<'a> Parser<'a> {
         self.skip_spaces();
         let name =
             self.take_while(|byte| matches!(byte, b'^'..=b'z' | b'A'..=b'Z' | b'/'..=b':' | b'#'..=b'%' | b'+' | b'-' | b'~'));
-        (!name.is_empty()).then(|| Segment::Name(Text::from_slice(name)))
+        (!name.is_empty()).then(|| Segment::Name(Text::from(name)))
     }
 
     fn bracket(&mut self) -> Result<Segment, Error> {

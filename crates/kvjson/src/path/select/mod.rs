@@ -12,7 +12,7 @@ use crate::error::Error;
 use crate::limits::{Budget, Limits};
 use crate::node::{Node, View};
 use crate::packed::ENTRIES_MAX;
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -32,7 +32,7 @@ type Found<'a, 'f> = dyn FnMut(&[u32], Node<'a>) -> usize + 'f;
 pub(super) struct Walk<'a, 'b> {
     root: Node<'a>,
     budget: &'b mut Budget,
-    location: SmallVec<[u32; 8]>,
+    location: SmallVec<u32, 8>,
     /// The last regular expression that came from the document, with its text.
     pattern: Option<Box<(Vec<u8>, Extent, Pattern)>>,
     /// The nodes of the operands that do not depend on `@`, by the operands' addresses.
@@ -236,14 +236,14 @@ impl<'a: 'b, 'b> Walk<'a, 'b> {
             .clone())
     }
 
-    fn nodes(&mut self, operand: &'b Operand, current: Node<'a>) -> Result<SmallVec<[Node<'b>; 2]>, Error> {
+    fn nodes(&mut self, operand: &'b Operand, current: Node<'a>) -> Result<SmallVec<Node<'b>, 2>, Error> {
         let mut nodes = SmallVec::new();
         let mut found = |_: &[u32], node: Node<'a>| {
             nodes.push(node);
             if nodes.spilled() { MATCH_STEPS / 4 } else { 0 }
         };
         match operand {
-            Operand::Literal(literal) => return Ok(smallvec![literal.root()]),
+            Operand::Literal(literal) => return Ok(SmallVec::from([literal.root()])),
             Operand::Literals(all) => return Ok(all.iter().map(|literal| literal.root()).collect()),
             Operand::Current(segments) => self.walk(current, segments, &mut found)?,
             Operand::Root(segments) => self.walk(self.root, segments, &mut found)?,

@@ -80,7 +80,7 @@ impl Collector for Window {
             let mut work = Work::default();
             let row = self.plan.pipeline.load(hit, &mut work)?;
             let bytes = row_bytes(&row) + hit.key().len();
-            self.matches.insert(place, Match { key: Text::from_slice(hit.key()), score, row }, bytes);
+            self.matches.insert(place, Match { key: Text::from(hit.key()), score, row }, bytes);
             budget.spend(INSERT_NANOS + work.nanos());
         }
         check_held(self.matches.bytes())

@@ -35,7 +35,7 @@ impl<'a> Filter<'a> {
     }
 
     fn evaluate(&self, json: &[u8]) -> Option<bool> {
-        let mut stack = SmallVec::<[Cow<'_, Value<'_>>; 4]>::new();
+        let mut stack = SmallVec::<Cow<'_, Value<'_>>, 4>::new();
         for token in &self.0 {
             let value = match token {
                 Token::Literal(value) => Cow::Borrowed(value),
