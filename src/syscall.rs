@@ -5,12 +5,13 @@
 //!
 //! Each time before its executor sleeps, glommio calls `membarrier(2)`, which sends an interrupt to every CPU that runs a thread of
 //! the process. The barrier spares a fence to other threads that use the executor's wakers or shared channels. No thread of kvcore
-//! does that: they write to a socket (`Bell`). So the two commands of that barrier are answered here.
+//! does that: they write to a socket (`Bell`). So the two commands of that barrier, and the query for them, are answered here.
 //!
 //! The kernel counts a thread that sleeps in a ring as waiting for a disk, unless the call has a flag that is newer than glommio.
 //! The flag is added here. While tasks are runnable, a wait ends before it begins, as if a signal had come.
 
-use libc::{MEMBARRIER_CMD_PRIVATE_EXPEDITED, MEMBARRIER_CMD_REGISTER_PRIVATE_EXPEDITED, SYS_io_uring_enter, SYS_membarrier};
+use libc::{MEMBARRIER_CMD_PRIVATE_EXPEDITED, MEMBARRIER_CMD_QUERY, MEMBARRIER_CMD_REGISTER_PRIVATE_EXPEDITED};
+use libc::{SYS_io_uring_enter, SYS_membarrier};
 use std::ffi::{c_int, c_long, c_uint};
 use std::sync::atomic::{Ordering, fence};
 
@@ -28,6 +29,9 @@ unsafe extern "C" fn __wrap_syscall(number: c_long, mut arguments: ...) -> c_lon
     // SAFETY: the C library's function also reads six words, however many were passed. They lie in registers or in the caller's
     // frame, and the kernel ignores those that a call does not have.
     let mut words: [c_long; 6] = std::array::from_fn(|_| unsafe { arguments.next_arg() });
+    if number == SYS_membarrier && words[0] as c_int == MEMBARRIER_CMD_QUERY {
+        return c_long::from(BARRIER_COMMANDS[0] | BARRIER_COMMANDS[1]);
+    }
     if number == SYS_membarrier && BARRIER_COMMANDS.contains(&(words[0] as c_int)) {
         fence(Ordering::SeqCst);
         return 0;
