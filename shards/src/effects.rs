@@ -14,7 +14,7 @@
 //! index   (end, db, opens a group, command)         (end, …
 //! ```
 
-use crate::command::{Args, KeyUse, Spec, key_uses};
+use crate::command::{Args, Channels, KeyUse, Spec, key_uses};
 use crate::reply::Reply;
 use kvheap::Account;
 
@@ -90,7 +90,7 @@ impl KeyFinder {
         let resp = effect.resp;
         let args = effect.args(&mut self.ranges);
         self.uses.clear();
-        let is_described = effect.spec.is_some_and(|spec| key_uses(spec, args, &mut self.uses).is_ok());
+        let is_described = effect.is_message() || effect.spec.is_some_and(|spec| key_uses(spec, args, &mut self.uses).is_ok());
         let indexes = self.uses.iter().map(|used| used.index).chain((!is_described).then_some(1));
         indexes.filter_map(|index| self.ranges.get(index)).map(move |&(start, end)| &resp[start as usize..end as usize])
     }
@@ -364,9 +364,14 @@ impl Effects {
 }
 
 impl<'a> Effect<'a> {
-    /// Whether the command names no key, as FLUSHALL.
+    /// Whether the command changes data without naming a key, as FLUSHALL.
     pub fn is_keyless(&self) -> bool {
-        self.spec.is_some_and(|spec| spec.keys.is_empty())
+        self.spec.is_some_and(|spec| spec.keys.is_empty()) && !self.is_message()
+    }
+
+    /// Whether the command only publishes a message. A channel is no key, whatever its name is.
+    fn is_message(&self) -> bool {
+        self.spec.is_some_and(|spec| spec.channels != Channels::None)
     }
 
     /// The command's arguments. `ranges` is overwritten; callers reuse it to save allocations.

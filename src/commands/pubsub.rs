@@ -236,7 +236,8 @@ fn publish(c: &mut Call<'_>, r: &mut Reply<'_>, shard: bool) -> Result<Action, E
     } else {
         let db = c.core.connections[c.connection].client.db();
         let taken = c.shards.first_mut().map(|shard| &mut shard.effects);
-        c.core.journal.feed_command(&c.core.view, &mut c.core.store, db, c.args, c.effects.as_deref_mut().or(taken));
+        let group = c.effects.as_deref_mut().or(taken);
+        c.core.journal.feed_command(&c.core.view, &mut c.core.store, db, c.command.spec, c.args, group);
     }
     let mut cores = c.core.view.node().channels.cores_for(shard, channel);
     let unread = cores_to_read(c);

@@ -3,6 +3,7 @@
 //! Transactions are the nodes of a graph. One precedes another if it has used a key first, or if its connection has sent it first.
 //! A cycle means that no serial order explains the replies.
 
+use kvshard::effects::{EXEC, MULTI};
 use std::collections::{BTreeMap, HashMap};
 
 #[derive(Default)]
@@ -10,8 +11,10 @@ pub(crate) struct Precedence {
     /// The transactions that follow each one directly, with the reason.
     successors: BTreeMap<usize, Vec<(usize, String)>>,
     last_user: HashMap<Vec<u8>, usize>,
-    /// The position of each command in the stream; `None`: it stands there several times.
+    /// For each command, the number of its transaction in the stream; `None`: it stands there several times.
     streamed: HashMap<Vec<u8>, Option<usize>>,
+    streamed_transactions: usize,
+    is_in_multi: bool,
     /// Commands that were posted before the node had a stream have no place, and no replica gets them.
     pub is_stream_unread: bool,
     /// Pairs of writes that one connection has sent in this order.
@@ -36,8 +39,9 @@ impl Precedence {
         if self.is_stream_unread {
             return;
         }
-        let position = self.streamed.len();
-        self.streamed.entry(command).and_modify(|known| *known = None).or_insert(Some(position));
+        self.streamed_transactions += usize::from(!self.is_in_multi);
+        self.is_in_multi = (self.is_in_multi || command == MULTI) && command != EXEC;
+        self.streamed.entry(command).and_modify(|known| *known = None).or_insert(Some(self.streamed_transactions));
     }
 
     /// Notes two writes of one connection, in RESP. No other command may have the same text as an effect.

@@ -334,11 +334,13 @@ impl Grammar {
 
     /// A grammar of only these `lines`, on a few keys. `scripts` percent of the commands are scripts.
     pub(crate) fn of(lines: &[&'static str], scripts: usize) -> Grammar {
+        let does = |line: &str| match line {
+            _ if line.starts_with("BL") => Does::Waits,
+            _ if line.starts_with("PUBLISH") => Does::Publishes,
+            _ => Does::Nothing,
+        };
         Grammar {
-            commands: lines
-                .iter()
-                .map(|line| (*line, if line.starts_with("BL") { Does::Waits } else { Does::Nothing }))
-                .collect(),
+            commands: lines.iter().map(|line| (*line, does(line))).collect(),
             connections: Vec::new(),
             administration: Vec::new(),
             directives: Vec::new(),
@@ -355,6 +357,11 @@ impl Grammar {
 
     pub(crate) fn with_transactions(self, transactions: usize) -> Grammar {
         Grammar { transactions, ..self }
+    }
+
+    /// Clients use all keys, and `blocking` percent of their commands may block.
+    pub(crate) fn with_blocking(self, blocking: usize) -> Grammar {
+        Grammar { blocking, keys: KEYS.to_vec(), ..self }
     }
 
     /// Whether clients may shrink or drop a node's backlog.

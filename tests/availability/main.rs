@@ -5,6 +5,7 @@ mod generated;
 #[path = "../harness/mod.rs"]
 mod harness;
 
+mod agreement;
 mod archive;
 mod archive_stores;
 mod boundaries;

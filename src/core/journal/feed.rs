@@ -13,7 +13,7 @@ use crate::persistence::places::Trailer;
 use kvheap::Account;
 use kvreplication::merge::{EffectRun, Rank, RankedEffects, RunKind};
 use kvshard::effects::Effects;
-use kvshard::{Args, Shard, ShardId};
+use kvshard::{Args, Shard, ShardId, Spec};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -128,6 +128,7 @@ impl Journal {
         view: &CoreView,
         store: &mut Store,
         db: usize,
+        spec: &'static Spec,
         args: Args<'_>,
         group: Option<&mut Effects>,
     ) {
@@ -136,11 +137,11 @@ impl Journal {
         }
         if let Some(effects) = group.or(store.shard_mut().map(|shard| &mut shard.effects)) {
             let from_files = std::mem::replace(&mut effects.hidden.from_files, true);
-            effects.push(db, None, args.iter());
+            effects.push(db, Some(spec), args.iter());
             effects.hidden.from_files = from_files;
         } else {
             let mut effects = Effects::default();
-            effects.push(db, None, args.iter());
+            effects.push(db, Some(spec), args.iter());
             self.add_effects(view, &effects, &[EffectRun { end: 1, rank: self.feed.own_rank, kind: RunKind::OnShard }]);
         }
     }

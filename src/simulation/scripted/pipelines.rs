@@ -1,6 +1,7 @@
 //! The commands of a pipeline take effect in their order, on whichever cores they run.
 
 use super::scripted;
+use crate::simulation::memory;
 use crate::simulation::workload::Grammar;
 
 /// Random histories rarely restart a script on one core while an earlier command of its client is in flight to a third core.
@@ -27,5 +28,31 @@ fn the_stream_has_each_connection_s_writes_in_their_order() {
             simulation.rest()?;
         }
         simulation.oracle.borrow().precedence.check()
+    });
+}
+
+/// The stream could reverse two changes of a key. Random histories hid that: their next SET or flush made the nodes equal again
+/// before they were compared. Here writes only add to lists, and the nodes are compared often.
+#[test]
+fn replicas_agree_under_deep_pipelines_of_mixed_transactions() {
+    const LINES: &[&str] = &["RPUSH k u", "RPUSH k u", "RPUSH l u", "LPUSH l u", "LMOVE k k LEFT RIGHT", "PUBLISH ch 0"];
+    scripted(12, 10, 100, |simulation| {
+        simulation.grammar = Grammar::of(LINES, 2).with_transactions(40).with_blocking(2);
+        simulation.plan.has_replica = true;
+        simulation.plan.pipelining = 100;
+        simulation.config.spread_connections = true;
+        let limit = memory::some_limit(&mut simulation.world.borrow_mut().random);
+        let limit = if simulation.plan.seed % 2 == 0 { limit.as_bytes() } else { b"0" };
+        let memory = [(&b"maxmemory"[..], limit), (b"maxmemory-policy", b"allkeys-random")];
+        simulation.config.set(&memory, Default::default()).expect("directives");
+        simulation.begin();
+        simulation.begin_others();
+        for _ in 0..4 {
+            for _ in 0..400 {
+                simulation.step(false)?;
+            }
+            simulation.rest()?;
+        }
+        Ok(())
     });
 }
