@@ -231,6 +231,7 @@ impl Endpoint {
         if let (HistoryChange::Drop, Some(from)) = (change, acknowledged) {
             self.discard_since(from, out);
         }
+        let is_trusted = !self.link.may_misorder();
         self.with_primary(out, |primary, out| match change {
             HistoryChange::Drop => primary.drop_history(now, out),
             HistoryChange::Adopt { id, offset } => primary.adopt(id, offset, out),
@@ -238,6 +239,7 @@ impl Endpoint {
             HistoryChange::ContinueAs(id) => primary.continue_as(now, id, out),
             HistoryChange::LinkUp => {
                 primary.set_upstream(Upstream::Connected);
+                primary.trust_primary(is_trusted);
                 primary.need_backlog(out);
             }
             HistoryChange::LinkDown => primary.set_upstream(Upstream::Down),
@@ -408,7 +410,7 @@ mod tests {
         attach(&mut node, 1, 101, &mut out);
         node.step_link(0, link::Input::Closed("reset".to_owned()), &mut out);
         node.step_link(0, link::Input::Connected, &mut out);
-        let full = format!("+PONG\r\n+OK\r\n+OK\r\n+OK\r\n+FULLRESYNC {} 50\r\n$1\r\n", "5a".repeat(20));
+        let full = format!("+PONG\r\n+OK\r\n+OK\r\n+OK\r\n+FULLRESYNC {} 50\r\n$1\r\n", ReplId::from_random([0x5a; 20]));
         receive(&mut node, &full, &mut out);
         assert_eq!(node.primary().replica_count(), 1, "nothing is replaced yet");
         receive(&mut node, "R", &mut out);

@@ -10,12 +10,18 @@
 //!                                  └──────────────id b──────▶
 //! ```
 //!
+//! kvcore up to 0.3.0 could send a stream with a key's changes in a wrong order, so its nodes may hold different data at the same
+//! offset. Later releases therefore end their ids in [`ID_TAG`]. An id without it is Redis's, Valkey's or of such a release. The node
+//! lets others continue from that history only if it has had it from a primary that is known not to be such a release.
+//!
 //! This file knows nothing of connections, and takes the random bytes for ids from its callers.
 
 use std::fmt;
 
 /// Digits of a replication id.
 pub const ID_DIGITS: usize = 40;
+/// The last digits of the ids that kvcore makes. 128 random bits remain.
+const ID_TAG: &[u8] = b"6b760004";
 
 /// The name of a history: 40 hexadecimal digits.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -31,7 +37,13 @@ impl ReplId {
         for (pair, byte) in digits.chunks_exact_mut(2).zip(bytes) {
             pair.copy_from_slice(&[digit(byte >> 4), digit(byte & 15)]);
         }
+        digits[ID_DIGITS - ID_TAG.len()..].copy_from_slice(ID_TAG);
         ReplId(digits)
+    }
+
+    /// Whether kvcore after 0.3.0 has made this id.
+    pub fn is_tagged(&self) -> bool {
+        self.0.ends_with(ID_TAG)
     }
 
     /// `None`: `text` is not 40 hexadecimal digits.
@@ -117,11 +129,20 @@ pub struct History {
     offset: Offset,
     /// The node's data lacks writes of this history. Cleared when the node adopts or begins another.
     has_diverged: bool,
+    /// The node's last primary has sent its writes in the right order, whatever its id is.
+    is_primary_trusted: bool,
 }
 
 impl History {
     pub fn new(id: ReplId) -> History {
-        History { id, second_id: ReplId::NONE, second_offset: None, offset: Offset(0), has_diverged: false }
+        History {
+            id,
+            second_id: ReplId::NONE,
+            second_offset: None,
+            offset: Offset(0),
+            has_diverged: false,
+            is_primary_trusted: false,
+        }
     }
 
     /// `master_replid`.
@@ -152,6 +173,11 @@ impl History {
         self.has_diverged = true;
     }
 
+    /// To be called when the link to a primary comes up.
+    pub fn trust_primary(&mut self, is_trusted: bool) {
+        self.is_primary_trusted = is_trusted;
+    }
+
     /// Advances the offset by the bytes appended to the stream.
     pub fn advance(&mut self, bytes: u64) {
         self.offset = self.offset.plus(bytes);
@@ -165,6 +191,11 @@ impl History {
             return format!(
                 "This node has skipped writes, so its replicas need a full synchronization. New replication ID is {new}"
             );
+        }
+        if !self.id.is_tagged() && !self.is_primary_trusted {
+            self.begin_anew(new);
+            let cause = "This node's data may come from the stream of kvcore 0.3.0";
+            return format!("{cause}, so its replicas need a full synchronization. New replication ID is {new}");
         }
         self.continue_as(new);
         format!(
@@ -193,10 +224,12 @@ impl History {
     }
 
     /// A node starts as a primary with a data set whose RDB file names this place. Its own history begins there, and the stored id becomes the
-    /// second.
+    /// second if it is tagged: nothing else tells a file of Redis from one of kvcore 0.3.0.
     pub fn restore_as_primary(&mut self, stored: Position) {
-        self.second_id = stored.id;
-        self.second_offset = Some(stored.offset);
+        if stored.id.is_tagged() {
+            self.second_id = stored.id;
+            self.second_offset = Some(stored.offset);
+        }
         self.offset = stored.offset;
     }
 
@@ -268,9 +301,9 @@ mod tests {
 
     #[test]
     fn ids_are_forty_digits() {
-        assert_eq!(id(0x5a).to_string(), "5a".repeat(20));
+        assert_eq!(id(0x5a).to_string(), "5a".repeat(16) + "6b760004");
         assert_eq!(ReplId::parse(id(7).as_str().as_bytes()), Some(id(7)));
-        assert!(id(0xab).is("AB".repeat(20).as_bytes()), "as redis-server compares them");
+        assert!(id(0xab).is(("AB".repeat(16) + "6B760004").as_bytes()), "as redis-server compares them");
         for wrong in ["", "?", &"a".repeat(39), &"a".repeat(41), &"g".repeat(40)] {
             assert_eq!(ReplId::parse(wrong.as_bytes()), None, "{wrong}");
             assert!(!id(0xaa).is(wrong.as_bytes()));
@@ -293,6 +326,24 @@ mod tests {
         assert_eq!(asked(id(1), 52), Err(Mismatch::BeyondSecondId));
         assert_eq!(asked(id(3), 51), Err(Mismatch::UnknownId));
         assert_eq!(history.may_continue(b"?", -1), Err(Mismatch::NotAsked));
+    }
+
+    #[test]
+    fn an_untagged_history_is_continued_only_from_a_trusted_primary() {
+        let stored = Position { id: ReplId::parse(&[b'7'; ID_DIGITS]).unwrap(), offset: Offset(50), db: 0 };
+        let is_continued = |history: &History| history.may_continue(stored.id.as_str().as_bytes(), 51).is_ok();
+        let mut primary = History::new(id(1));
+        primary.restore_as_primary(stored);
+        assert_eq!((is_continued(&primary), primary.offset()), (false, stored.offset));
+        for (link, expected) in [(None, false), (Some(false), false), (Some(true), true)] {
+            let mut replica = History::new(id(1));
+            replica.restore_as_replica(stored);
+            if let Some(is_trusted) = link {
+                replica.trust_primary(is_trusted);
+            }
+            replica.shift(id(2));
+            assert_eq!((is_continued(&replica), replica.offset()), (expected, stored.offset), "{link:?}");
+        }
     }
 
     #[test]

@@ -25,6 +25,11 @@ impl Link {
         matches!(self.state, State::Connected)
     }
 
+    /// Whether the primary may send a key's changes in a wrong order. Valid while the link is up.
+    pub fn may_misorder(&self) -> bool {
+        self.may_misorder
+    }
+
     /// Whether the node is a replica without a connection.
     pub fn is_idle(&self) -> bool {
         matches!(self.state, State::Connect)

@@ -4,7 +4,7 @@
 use super::transfer::Transfer;
 use super::{HandOver, HistoryChange, Link, Output, State, Trust, notice, warning};
 use crate::history::{Offset, ReplId};
-use crate::primary::request::{ANY_DIALECT, KEEPS_DATA, MEMBER, NO_HISTORY, WRONG_GROUP, group_capability};
+use crate::primary::request::{ANY_DIALECT, KEEPS_DATA, MEMBER, NO_HISTORY, RDB_CHANNEL, WRONG_GROUP, group_capability};
 use kvshard::effects::write_command;
 
 /// Longest line that the primary may send before the stream or a data set begins.
@@ -102,8 +102,10 @@ impl Link {
             HandshakeStage::Ip => "ip-address",
             _ => "capa",
         };
-        // Only Valkey knows `version`.
-        if text.starts_with('-') && step != HandshakeStage::Version {
+        if step == HandshakeStage::Version {
+            // Redis refuses the first option, and Valkey takes both. Only kvcore up to 0.3.0 refuses the second.
+            self.may_misorder = text.ends_with(RDB_CHANNEL);
+        } else if text.starts_with('-') {
             notice(out, &format!("(Non critical) Master does not understand REPLCONF {option}: {text}"));
         }
         match next {
@@ -197,13 +199,18 @@ impl Link {
         }
         words.extend(config.codecs.iter().flat_map(|codec| [b"capa", codec.as_bytes()]));
         bytes.extend(command(&words));
-        bytes.extend(command(&[b"REPLCONF", b"version", VALKEY_READ]));
+        bytes.extend(command(&[b"REPLCONF", b"version", VALKEY_READ, RDB_CHANNEL.as_bytes(), b"0"]));
         out.push(Output::Send(bytes));
         true
     }
 
     fn send_psync(&mut self, out: &mut Vec<Output>) {
         let (id, offset) = match self.position {
+            // The id still lets a primary that has lost its data refuse.
+            Some(position) if self.may_misorder && !position.id.is_tagged() => {
+                notice(out, "Partial resynchronization not wanted (the stream of kvcore 0.3.0 may have left other data here)");
+                (position.id.to_string(), "-1".to_owned())
+            }
             Some(position) => {
                 let (id, offset) = (position.id.to_string(), position.offset.next_byte().to_string());
                 notice(out, &format!("Trying a partial resynchronization (request {id}:{offset})."));

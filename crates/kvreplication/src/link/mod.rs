@@ -104,6 +104,8 @@ pub struct Link {
     pub hand_over: Option<HandOver>,
     /// The primary knows only SYNC, and expects no ACKs.
     is_old: bool,
+    /// The primary is kvcore up to 0.3.0: see [`history`](crate::history).
+    may_misorder: bool,
     /// The line to log if the stream could not be parsed as commands; `None` otherwise.
     corruption: Option<String>,
     /// When bytes were last received.
@@ -135,6 +137,7 @@ impl Link {
             on_disk: None,
             hand_over: None,
             is_old: false,
+            may_misorder: false,
             corruption: None,
             last_io_ms: 0,
             down_since_ms: None,

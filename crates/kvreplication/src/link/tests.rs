@@ -97,7 +97,8 @@ fn a_first_synchronization_in_redis_words() {
     let conf = "*3\\r\\n$8\\r\\nREPLCONF\\r\\n$14\\r\\nlistening-port\\r\\n$4\\r\\n7001\\r\\n";
     let capa = "*7\\r\\n$8\\r\\nREPLCONF\\r\\n$4\\r\\ncapa\\r\\n$3\\r\\neof\\r\\n$4\\r\\ncapa\\r\\n$6\\r\\npsync2\\r\\n\
         $4\\r\\ncapa\\r\\n$11\\r\\nany-dialect\\r\\n";
-    let version = "*3\\r\\n$8\\r\\nREPLCONF\\r\\n$7\\r\\nversion\\r\\n$5\\r\\n9.2.0\\r\\n";
+    let version =
+        "*5\\r\\n$8\\r\\nREPLCONF\\r\\n$7\\r\\nversion\\r\\n$5\\r\\n9.2.0\\r\\n$11\\r\\nrdb-channel\\r\\n$1\\r\\n0\\r\\n";
     let wanted = ["Master replied to PING, replication can continue...", &format!("> {conf}{capa}{version}")];
     assert_eq!(script.receive("+PO").receive("NG\r\n").said(), wanted);
     let psync = "> *3\\r\\n$5\\r\\nPSYNC\\r\\n$1\\r\\n?\\r\\n$2\\r\\n-1\\r\\n";
@@ -373,4 +374,24 @@ fn a_broken_block_has_selected_nothing() {
     script.receive(multi.to_owned() + set + &select(5) + exec + set);
     let dbs: Vec<u32> = script.fetch().0.iter().map(|(_, db, _)| *db).collect();
     assert_eq!(dbs, [2, 2, 5, 5, 5]);
+}
+
+/// The stream of 0.3.0 could leave a replica with other data than its primary's, at the same offset.
+#[test]
+fn an_untagged_history_is_not_continued_from_kvcore_0_3_0() {
+    let untagged = Position { id: ReplId::parse(&[b'7'; 40]).unwrap(), offset: Offset(100), db: 0 };
+    let of_redis = "-ERR Unrecognized REPLCONF option: version";
+    let of_old_kvcore = "-ERR Unrecognized REPLCONF option: rdb-channel";
+    for (reply, position, asked) in [
+        (of_redis, Some(untagged), "101"),
+        ("+OK", Some(untagged), "101"),
+        (of_old_kvcore, Some(untagged), "-1"),
+        (of_old_kvcore, position(1, 100), "101"),
+    ] {
+        let mut script = Script::new(Config::default());
+        script.follow(position).step(Input::Connected).receive("+PONG\r\n").said();
+        let sent = script.receive(format!("+OK\r\n+OK\r\n{reply}\r\n")).done();
+        assert!(sent[0].ends_with(&format!("\\n{asked}\\r\\n")), "{reply}: {sent:?}");
+        assert_eq!(script.link.may_misorder(), reply == of_old_kvcore);
+    }
 }

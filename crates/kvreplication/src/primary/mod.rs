@@ -269,6 +269,11 @@ impl Primary {
         self.upstream = upstream;
     }
 
+    /// See [`History::trust_primary`].
+    pub fn trust_primary(&mut self, is_trusted: bool) {
+        self.history.trust_primary(is_trusted);
+    }
+
     /// The node becomes a primary: it takes a new id, and disconnects its replicas, which learn of the id when they connect again.
     pub fn promote(&mut self, now: i64, out: &mut Vec<Output>) {
         let id = (self.new_id)();

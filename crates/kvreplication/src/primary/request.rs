@@ -68,6 +68,9 @@ pub const MEMBER: &str = "member";
 /// answered by `+CONTINUE <id> <offset>`, with the present offset if the backlog lacks the wanted one.
 pub const ARCHIVER: &str = "archiver";
 
+/// The option by which a replica says whether it wants its snapshot on a connection of its own. Only 0 is taken.
+pub const RDB_CHANNEL: &str = "rdb-channel";
+
 /// The code of the error for a node of another `replication-group`.
 pub const WRONG_GROUP: &str = "WRONGGROUP";
 const GROUP_PREFIX: &str = "group=";
@@ -159,6 +162,7 @@ impl About {
                 }
                 // Only Valkey tells its version, and kvcore.
                 b"version" => self.take_version(value),
+                option if option == RDB_CHANNEL.as_bytes() && value == b"0" => None,
                 b"rdb-only" => match integer(value) {
                     Some(only @ (0 | 1)) => {
                         self.rdb_only = only == 1;
