@@ -691,7 +691,7 @@ mod tests {
         let mut disk = Failing { fails: 0, operations: 0, errno: 0 };
         let result =
             write(&mut disk, &snapshot, rdb(&temporary_name(&snapshot.path), &snapshot), Checksum::Off, |_| Ok(()), |_| {});
-        assert!(matches!(result, Err(SaveError::GivenUp)), "{result:?}");
+        std::assert_matches!(result, Err(SaveError::GivenUp));
         assert!(names(directory.path()).is_empty());
     }
 

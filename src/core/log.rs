@@ -421,8 +421,7 @@ impl Log {
 
     /// The next mark that is on disk.
     pub(crate) fn next_synced_mark(&mut self) -> Option<Arc<Mark>> {
-        while self.marks.front().is_some_and(|(position, _)| *position <= self.synced) {
-            let (_, mark) = self.marks.pop_front()?;
+        while let Some((_, mark)) = self.marks.pop_front_if(|(position, _)| *position <= self.synced) {
             if let Some(mark) = mark.upgrade() {
                 return Some(mark);
             }

@@ -211,9 +211,7 @@ impl Reorder {
     fn advance(&mut self, out: &mut Vec<u8>) {
         self.entries.pop_front();
         self.first = self.first.wrapping_add(1);
-        if self.messages.front().is_some_and(|(place, _)| *place == self.first)
-            && let Some((_, messages)) = self.messages.pop_front()
-        {
+        if let Some((_, messages)) = self.messages.pop_front_if(|(place, _)| *place == self.first) {
             out.extend(messages);
         }
     }

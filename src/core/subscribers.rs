@@ -158,8 +158,8 @@ impl Subscribers {
     }
 
     pub(crate) fn show_later_messages(&mut self, view: &CoreView, connections: &mut Connections) {
-        while self.later_messages.queue.front().is_some_and(|(until, _)| may_show(view, until)) {
-            self.later_messages.queue.pop_front().into_iter().for_each(|(_, message)| self.send(view, connections, message));
+        while let Some((_, message)) = self.later_messages.queue.pop_front_if(|(until, _)| may_show(view, until)) {
+            self.send(view, connections, message);
             self.later_messages.shown += 1;
         }
     }

@@ -561,8 +561,7 @@ fn directory_of(path: &Path) -> OsString {
 }
 
 fn cut(text: &str, max: usize) -> &str {
-    let end = (0..=text.len().min(max)).rev().find(|end| text.is_char_boundary(*end)).unwrap_or(0);
-    &text[..end]
+    &text[..text.floor_char_boundary(max)]
 }
 
 #[cfg(test)]

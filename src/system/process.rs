@@ -9,7 +9,6 @@ use std::env;
 use std::ffi::OsString;
 use std::fs::File;
 use std::io;
-use std::os::fd::AsRawFd;
 use std::os::unix::process::CommandExt;
 use std::process::{Child, Command, Stdio};
 
@@ -98,12 +97,11 @@ fn shutdown_signals() -> libc::sigset_t {
 
 /// Locks a file for this process, as long as it is open. False: another process has locked it.
 pub(crate) fn lock_file(file: &File) -> io::Result<bool> {
-    // SAFETY: the descriptor is that of an open file.
-    if unsafe { libc::flock(file.as_raw_fd(), libc::LOCK_EX | libc::LOCK_NB) } == 0 {
-        return Ok(true);
+    match file.try_lock() {
+        Ok(()) => Ok(true),
+        Err(std::fs::TryLockError::WouldBlock) => Ok(false),
+        Err(error) => Err(error.into()),
     }
-    let error = io::Error::last_os_error();
-    if error.kind() == io::ErrorKind::WouldBlock { Ok(false) } else { Err(error) }
 }
 
 /// Blocks SIGTERM and SIGINT, for which [`watch_signals`] waits; must be called before threads are started. Ignores SIGPIPE,

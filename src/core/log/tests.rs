@@ -168,7 +168,7 @@ fn what_was_appended_before_always_is_written_at_once() {
     log.begin_always();
     log.append(0, &mut effects("b"));
     let write = log.next_operation(10, AppendFsync::Always, false);
-    assert!(matches!(write, Some(LogOperation::Write { how: How::AtOnce, .. })), "{write:?}");
+    std::assert_matches!(write, Some(LogOperation::Write { how: How::AtOnce, .. }));
     assert!(written(&mut log, write).ends_with("$1 a ") && log.is_pending());
     assert!(matches!(log.next_operation(10, AppendFsync::Always, false), Some(LogOperation::Sync { .. })));
 }
@@ -183,11 +183,11 @@ fn what_was_written_before_always_is_synced_first() {
     written(&mut log, write);
     log.append(0, &mut effects("b"));
     let first = log.next_operation(11, AppendFsync::Always, false);
-    assert!(matches!(first, Some(LogOperation::Sync { .. })), "{first:?}");
+    std::assert_matches!(first, Some(LogOperation::Sync { .. }));
     assert!(log.next_operation(11, AppendFsync::Always, false).is_none(), "it is not overtaken");
     log.synced(12, Ok(0));
     let then = log.next_operation(12, AppendFsync::Always, false);
-    assert!(matches!(then, Some(LogOperation::Write { how: How::Through, .. })), "{then:?}");
+    std::assert_matches!(then, Some(LogOperation::Write { how: How::Through, .. }));
     written(&mut log, then);
     assert!(log.is_synced());
 }
@@ -204,7 +204,7 @@ fn a_second_passes_between_syncs_and_a_segment_is_synced_before_the_next() {
     assert!(matches!(log.next_operation(SYNC_MS, policy, false), Some(LogOperation::Sync { .. })));
     log.append(0, &mut effects("b"));
     let write = log.next_operation(SYNC_MS + 1, policy, false);
-    assert!(matches!(write, Some(LogOperation::Write { how: How::Beside, .. })), "{write:?}");
+    std::assert_matches!(write, Some(LogOperation::Write { how: How::Beside, .. }));
     log.append(0, &mut effects("c"));
     assert!(log.next_operation(SYNC_MS + DELAYED_MS, policy, false).is_none());
     assert!(log.next_operation(SYNC_MS + DELAYED_MS + 1, policy, false).is_none());
@@ -213,7 +213,7 @@ fn a_second_passes_between_syncs_and_a_segment_is_synced_before_the_next() {
     log.synced(4000, Ok(0));
     assert!(!log.is_idle(true) && !log.is_synced(), "what was written beside the sync is not in it");
     let write = log.next_operation(4000, policy, false);
-    assert!(matches!(write, Some(LogOperation::Write { how: How::AtOnce, .. })), "{write:?}");
+    std::assert_matches!(write, Some(LogOperation::Write { how: How::AtOnce, .. }));
     written(&mut log, write);
     log.switch(Some(segment(2)), false);
     log.append(0, &mut effects("d"));

@@ -239,8 +239,8 @@ impl Applier {
         // It is behind from when it has all the parts that the link gives at once, until it has none.
         replication.set_stream_behind(parts >= GIVEN_MAX || (parts > 0 && replication.is_stream_behind()));
         replication.is_within_part.store(!self.is_between_parts(), Ordering::Release);
-        let may_go = |next: &Stretch| has_consumed(&connections[index]) && !(is_mesh_full && next.divided.is_some());
-        let next = if self.stretches.front().is_some_and(may_go) { self.stretches.pop_front() } else { None };
+        let may_go = |next: &mut Stretch| has_consumed(&connections[index]) && !(is_mesh_full && next.divided.is_some());
+        let next = self.stretches.pop_front_if(may_go);
         (applied.is_some() || next.is_some(), next.map(|next| (index, next)))
     }
 }

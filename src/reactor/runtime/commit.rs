@@ -20,9 +20,7 @@ impl<K: Kernel> Runtime<K> {
     }
 
     fn send_up_to(&mut self, ticket: u64, current: Tenure) {
-        while self.uncommitted.front().is_some_and(|first| first.ticket <= ticket)
-            && let Some(Uncommitted { tenure, output, .. }) = self.uncommitted.pop_front()
-        {
+        while let Some(Uncommitted { tenure, output, .. }) = self.uncommitted.pop_front_if(|first| first.ticket <= ticket) {
             let core = &mut self.engine.host.core;
             let index = ConnectionId(output.token.index());
             match core.connections.get(index).filter(|connection| is_of(output.token, connection.generation)) {

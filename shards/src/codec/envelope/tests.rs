@@ -115,6 +115,6 @@ fn other_envelopes_and_huge_claims_are_refused() {
     let wide_window = b"\x28\xb5\x2f\xfd\x00\x88\x09\0\0x".to_vec();
     for (codec, frame) in [(LZ4, long_block), (ZSTD, wide_window)] {
         let result = read(Payload::Rdb, &envelope(codec, Payload::Rdb, &frame), 3);
-        assert!(matches!(result, Err(EnvelopeError::Damaged(_))), "{result:?}");
+        std::assert_matches!(result, Err(EnvelopeError::Damaged(_)));
     }
 }

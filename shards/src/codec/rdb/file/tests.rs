@@ -263,7 +263,7 @@ fn the_checksum_is_judged() {
     assert_eq!(end(&right, Checksum::Off), End::ChecksumUnknown);
     assert_eq!(end(&[&right[..len - 8], &[0; 8]].concat(), Checksum::On), End::ChecksumDisabled);
     let wrong = end(&[&right[..len - 8], &[9; 8]].concat(), Checksum::On);
-    assert!(matches!(wrong, End::ChecksumWrong { claimed: 0x0909_0909_0909_0909, .. }), "{wrong:?}");
+    std::assert_matches!(wrong, End::ChecksumWrong { claimed: 0x0909_0909_0909_0909, .. });
 }
 
 /// Type and value, then what they hold; ziplists, zipmaps and intsets are laid out in `codec/ziplist.rs` and `decode.rs`.
