@@ -174,7 +174,10 @@ fn run(launch: Launch, Prepared { registry, users, sentinel }: Prepared) -> Resu
     // A failure to set the OOM score is logged, and is not fatal.
     let _refused = oom_score::adjust(&config);
     let (to_coordinator, orders) = crossbeam_channel::unbounded();
-    let (replication, to_peers) = Replication::new(peers::executor::new_id(), &config);
+    let (mut replication, to_peers) = Replication::new(peers::executor::new_id(), &config);
+    if mode == Mode::Standalone {
+        peers::confirmation::recall(&mut replication, &config);
+    }
     let mut node = new_node(mode, config, config_file, cores, registry, to_coordinator, replication);
     node.access = AccessControl::new(users);
     node.tls = tls;

@@ -37,7 +37,7 @@ fn ping(c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
         return Err(Error::wrong_arity("ping"));
     }
     // Other clients may still use the other shards. A Sentinel asks for the whole node, and kills the script or fails over.
-    if c.client().name.as_ref().is_some_and(|name| name.starts_with(b"sentinel-") && name.ends_with(b"-cmd")) {
+    if c.client().name.as_ref().is_some_and(|name| super::sentinel::is_name_of_sentinel(name)) {
         let node = c.core.view.node();
         if let Some((shard, _)) = node.each_core().find(|(_, core)| core.is_busy()) {
             return Err(node.busy_error_of(shard));

@@ -226,9 +226,9 @@ pub(crate) static SPUBLISH: NodeCommand = Command {
 
 fn publish(c: &mut Call<'_>, r: &mut Reply<'_>, shard: bool) -> Result<Action, Error> {
     let (channel, message) = (c.args.at(1), c.args.at(2));
-    if c.core.view.config().sentinel_fencing && channel == HELLO_CHANNEL {
+    if channel == HELLO_CHANNEL {
         let own_address = c.connection().link.socket.local().into();
-        c.core.tell_peers(ToPeers::Hello { message: message.into(), own_address });
+        super::sentinel::tell_node(c, ToPeers::Hello { message: message.into(), own_address });
     }
     if c.core.view.slots().is_some() {
         // Replicas receive the message over the cluster bus, like the other nodes.

@@ -5,10 +5,11 @@
 
 use super::help::{container, write_help};
 use super::{pubsub, replication};
+use crate::core::client::Special;
 use crate::core::command::{Action, Call, NodeCommand, NodeHandler};
 use crate::exchange::peers::ToPeers;
 use kvsentinel::{Sentinel, SentinelHandler};
-use kvshard::command::Command;
+use kvshard::command::{ArgsBuf, Command};
 use kvshard::{Args, Error, Flags, Group, Reply, Route, Spec};
 
 pub(crate) static COMMANDS: &[&NodeCommand] = &[
@@ -43,6 +44,20 @@ pub(crate) static COMMANDS: &[&NodeCommand] = &[
 ];
 
 const ONLY_HERE: Flags = Flags::SENTINEL.with(Flags::ONLY_SENTINEL);
+
+/// Tells a node with data what one of its Sentinels has done. Only a client that may change the node's role counts as a Sentinel.
+pub(super) fn tell_node(c: &mut Call<'_>, message: ToPeers) {
+    let order = ArgsBuf::from_slices(&[b"slaveof", b"no", b"one"]);
+    let Some(command) = c.core.view.node().registry.find_written(order.args()) else { return };
+    if !c.client().special.has(Special::LOADER) && c.client().may_send(command, order.args()).is_ok() {
+        c.core.tell_peers(message);
+    }
+}
+
+/// Whether a connection has the name that a Sentinel gives to its own for commands.
+pub(super) fn is_name_of_sentinel(name: &[u8]) -> bool {
+    name.starts_with(b"sentinel-") && name.ends_with(b"-cmd")
+}
 
 /// Has the Sentinel handle the command.
 fn ask(c: &mut Call<'_>, request: SentinelHandler) -> Result<Action, Error> {

@@ -113,7 +113,9 @@ pub(crate) enum ToPeers {
         resp3: bool,
         asker: Asker,
     },
-    /// A Sentinel has published a hello message here (`sentinel-fencing`).
+    /// A Sentinel has named its connection.
+    SentinelConnected,
+    /// A Sentinel has published a hello message here.
     Hello {
         message: Box<[u8]>,
         /// The local address of the Sentinel's connection.

@@ -22,6 +22,7 @@ use kvreplication::primary::request::Contents;
 use kvreplication::primary::{Counts, Target};
 pub(crate) use kvreplication::replicator::Mode;
 use kvreplication::replicator::Replicator;
+use kvsentinel::confirmation::Record;
 use kvsentinel::lease::Lease;
 use kvshard::settings::Replica;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, AtomicUsize, Ordering};
@@ -82,6 +83,12 @@ pub(crate) struct Replication {
     /// The parts of [`Replication::lease`].
     lease_until_ms: AtomicI64,
     lease_sentinels: AtomicI64,
+    /// What the last process has recorded of its Sentinels. `None`: the node keeps no record, as in a cluster.
+    pub sentinel_record: Option<Record>,
+    /// The node has restarted as a primary, and its Sentinels may have replaced it: writes are refused.
+    pub is_unconfirmed: AtomicBool,
+    /// The backlog comes from the files of the start, and no replica has asked for it yet.
+    pub has_unclaimed_backlog: AtomicBool,
     /// FAILOVER waits until a replica has the whole stream: writes are paused.
     pub pauses_writes: AtomicBool,
     /// The process has loaded no data at its start, and has not synchronized with a primary since.
@@ -266,6 +273,9 @@ impl Replication {
             lacks_replicas: AtomicBool::new(false),
             lease_until_ms: AtomicI64::new(Lease::unknown(config).until_ms),
             lease_sentinels: AtomicI64::new(0),
+            sentinel_record: None,
+            is_unconfirmed: AtomicBool::new(false),
+            has_unclaimed_backlog: AtomicBool::new(false),
             pauses_writes: AtomicBool::new(false),
             started_empty: AtomicBool::new(false),
             is_served: AtomicBool::new(false),
@@ -438,6 +448,21 @@ impl Replication {
         self.lease_sentinels.store(lease.sentinels as i64, Ordering::Relaxed);
     }
 
+    /// Lets a restarted primary write. False if it could before.
+    pub(crate) fn note_confirmed(&self) -> bool {
+        let was_unconfirmed = self.is_unconfirmed.load(Ordering::Relaxed);
+        if was_unconfirmed {
+            self.has_unclaimed_backlog.store(false, Ordering::Relaxed);
+            self.is_unconfirmed.store(false, Ordering::Relaxed);
+        }
+        was_unconfirmed
+    }
+
+    /// Whether the node may be a former primary. It then shows `repl_backlog_active:0`, by which proxies know one.
+    pub(crate) fn may_be_replaced(&self) -> bool {
+        self.is_unconfirmed.load(Ordering::Relaxed) || self.has_unclaimed_backlog.load(Ordering::Relaxed)
+    }
+
     /// CONFIG RESETSTAT: clears the published counts at once, and asks `Peers` to clear its own counters.
     pub(crate) fn reset_counts(&self) {
         self.traffic.reset();
@@ -567,6 +592,9 @@ impl Replication {
     pub(crate) fn set_mode(&self, mode: Mode) {
         self.feeding.store(mode.feeds, Ordering::Release);
         self.is_replica.store(mode.is_replica, Ordering::Release);
+        if mode.is_replica {
+            self.has_unclaimed_backlog.store(false, Ordering::Relaxed);
+        }
     }
 
     /// Counts bytes of a streamed snapshot as passed on, so that the coordinator sends more.

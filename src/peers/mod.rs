@@ -18,6 +18,7 @@
 
 mod checkpoints;
 mod cluster;
+pub(crate) mod confirmation;
 mod context;
 mod download;
 mod driver;
@@ -100,6 +101,8 @@ pub(crate) struct Peers<T> {
     shutdown: ShutdownWait,
     download: Download,
     fencing: Fencing,
+    /// `None`: the node keeps no record of Sentinels.
+    restart: Option<confirmation::Restart>,
     following: Following,
     checkpoints: Checkpoints,
     position_file: position::PositionFile,
@@ -142,6 +145,7 @@ impl<T: Transport> Peers<T> {
         let link = Link::new(following::directives(&node, &following, cluster.as_ref()));
         Peers {
             fencing: Fencing::new(&node),
+            restart: confirmation::Restart::new(&node, &config),
             search: search::ClusterSearch::new(node.clone()),
             context: Context { node, to_cores, config, now },
             transport,
@@ -242,6 +246,7 @@ impl<T: Transport> Peers<T> {
         self.checkpoints.tick(&self.context, &self.machine);
         self.tick_group();
         self.fencing.tick(&self.context, &mut self.transport, &self.machine);
+        self.step_confirmation();
         self.look_at_cluster();
         self.end_ack_waits();
         self.migrations.tick(now);
@@ -322,11 +327,13 @@ impl<T: Transport> Peers<T> {
                 self.configure();
                 self.settle();
             }
-            ToPeers::Hello { message, own_address } => self.fencing.hear(&self.context, &message, &own_address),
+            ToPeers::Hello { message, own_address } => self.sentinel_greets(&message, &own_address),
+            ToPeers::SentinelConnected => self.sentinel_connected(),
             ToPeers::ResetCounts => self.machine.endpoint_mut().primary_mut().counts = Counts::default(),
             ToPeers::Adopt(replica) => {
                 self.machine.endpoint_mut().primary_mut().started_empty =
                     self.context.node.replication.started_empty.load(Ordering::Acquire);
+                self.context.node.replication.has_unclaimed_backlog.store(false, Ordering::Relaxed);
                 self.adopt(*replica);
                 self.machine
                     .endpoint()
@@ -350,6 +357,9 @@ impl<T: Transport> Peers<T> {
     }
 
     fn ask(&mut self, question: Question, asking: Asking) {
+        if matches!(question, Question::ReplicaOf { primary: None, .. }) {
+            self.declare_primary();
+        }
         match question {
             Question::ReplicaOf { primary, in_exec: false } => self.replica_of(primary, Some(asking)),
             Question::ReplicaOf { primary, in_exec: true } => self.replica_of_in_exec(primary, asking),

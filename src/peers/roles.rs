@@ -21,6 +21,7 @@ use std::sync::atomic::Ordering;
 impl<T: Transport> Peers<T> {
     /// The node starts as a primary and is about to load a data set, which ends at this place of a history.
     pub(super) fn restore(&mut self, Resumption { position, recent, unsent }: Resumption) {
+        self.context.node.replication.has_unclaimed_backlog.store(true, Ordering::Relaxed);
         self.machine.restore_as_primary(self.context.now, position, &mut self.outputs);
         self.machine.endpoint_mut().primary_mut().restore_backlog(&recent);
         if let Some(unsent) = Encoded::groups(&unsent) {
@@ -117,6 +118,7 @@ impl<T: Transport> Peers<T> {
     pub(super) fn switched(&mut self) {
         self.stream_on();
         self.machine.switched(self.context.now, self.context.node.replication.mode(), &mut self.outputs);
+        self.step_confirmation();
         // These wait for the cluster's new slot map too.
         let awaiting_role = std::mem::take(&mut self.awaiting_role);
         self.settle();

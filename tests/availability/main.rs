@@ -39,6 +39,7 @@ mod order;
 mod partition;
 mod replication;
 mod resharding;
+mod restarted_primary;
 mod roles;
 mod runbooks;
 mod search;

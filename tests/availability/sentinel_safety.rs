@@ -144,6 +144,7 @@ fn a_primary_that_returns_empty_is_replaced() {
         watched.nodes[0].kill();
         watched.nodes[0].start_again();
         if program == TWO {
+            watched.nodes[0].stand_alone();
             assert_eq!(watched.nodes[0].client().run("SET visitor 1"), Value::ok());
         }
         let new = watched.new_primary(0);

@@ -24,10 +24,10 @@ pub struct Hello<'a> {
     pub host: &'a str,
     pub port: u16,
     pub run_id: &'a str,
-    epoch: u64,
+    pub(crate) epoch: u64,
     pub primary: &'a str,
-    primary_host: &'a str,
-    primary_port: u16,
+    pub(crate) primary_host: &'a str,
+    pub(crate) primary_port: u16,
     pub config_epoch: u64,
 }
 

@@ -8,11 +8,13 @@
 //!   [`link`], [`address`], [`identity`]
 //! - [`monitor`]: PING, INFO, subjectively down; [`agreement`]: objectively down; [`election`]; [`failover`] with [`choice`] and [`handover`]; [`hello`]
 //! - [`lease`]: the primary's side of fencing, which asks the Sentinels whether it is still the primary
+//! - [`confirmation`]: how a primary that has restarted learns whether the Sentinels have replaced it
 //! - [`directives`]: the lines of the configuration file, which also keep the state; [`requests`], [`settings`] and [`show`]: the SENTINEL command; [`scripts`]
 
 pub mod address;
 mod agreement;
 mod choice;
+pub mod confirmation;
 pub mod context;
 mod directives;
 mod election;

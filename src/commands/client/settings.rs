@@ -1,8 +1,10 @@
 //! What a client sets for its own connection: name, library, replies, protection from eviction.
 
 use super::{ADMIN, OWN, SPEC};
+use crate::commands::sentinel;
 use crate::core::client::ReplyMode;
 use crate::core::command::{Action, Call, NodeCommand};
+use crate::exchange::peers::ToPeers;
 use kvshard::command::{Arg, ArgFlags, ArgKind, Command, Revision};
 use kvshard::{Args, Error, Flags, Reply, Spec};
 
@@ -60,6 +62,9 @@ pub(crate) static SETNAME: NodeCommand = Command {
 
 fn setname(c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
     c.client().name = name_from(c.args.at(2))?;
+    if sentinel::is_name_of_sentinel(c.args.at(2)) {
+        sentinel::tell_node(c, ToPeers::SentinelConnected);
+    }
     r.ok();
     Ok(Action::Done)
 }

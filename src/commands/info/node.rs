@@ -394,7 +394,7 @@ pub(crate) fn replication(f: &Figures, text: &mut String) {
         "master_replid2" => facts.second_id,
         "master_repl_offset" => offset,
         "second_repl_offset" => facts.second_offset,
-        "repl_backlog_active" => u8::from(backlog.is_some()),
+        "repl_backlog_active" => u8::from(backlog.is_some() && !replication.may_be_replaced()),
         "repl_backlog_size" => f.config.repl_backlog_size,
         "repl_backlog_first_byte_offset" => first_byte,
         "repl_backlog_histlen" => len,

@@ -86,7 +86,8 @@ impl DiskError {
 impl Conditions {
     #[inline]
     pub(crate) fn any(&self) -> bool {
-        let replication = self.lacks_replicas || self.is_leased || self.read_only || self.redirects || self.stale;
+        let replication =
+            self.lacks_replicas || self.is_leased || self.is_fenced || self.read_only || self.redirects || self.stale;
         let upkeep = self.memory_limited || self.phase != Phase::Serving || self.disk_error.is_some() || self.awaits_base;
         self.paused.is_some() || self.monitored || upkeep || replication || self.service != Service::Async
     }
@@ -148,7 +149,8 @@ impl CoreView {
             lacks_replicas: replication.lacks_replicas(),
             is_leased: self.config.sentinel_fencing,
             service,
-            is_fenced: !replication.is_replica() && node.is_lease_over(LAST_WRITES_MS),
+            is_fenced: !replication.is_replica()
+                && (node.is_lease_over(LAST_WRITES_MS) || replication.is_unconfirmed.load(Ordering::Relaxed)),
             read_only,
             redirects: replication.is_replica() && !self.config.cluster_enabled,
             stale: replication.is_link_down() && !self.config.replica_serve_stale_data,

@@ -374,6 +374,28 @@ fn two_fenced_nodes_never_write_at_the_same_time() {
     assert!(promotions > 0 && written > 0, "something has happened: {promotions}, {written}");
 }
 
+/// The primary returns before, during or after its failover, or no replica can take its place.
+#[test]
+fn a_restarted_primary_is_confirmed_only_if_it_stays_the_primary() {
+    let mut outcomes = [0, 0];
+    for seed in (0..150).step_by(3) {
+        let mut world = settled(seed, 2);
+        world.nodes[1].priority = if seed % 5 == 0 { 0 } else { 100 };
+        world.run_for(11_000);
+        world.stop_node(0);
+        world.run_for(seed as i64 * DOWN_AFTER_MS / 100);
+        world.start_node(0);
+        let mut has_written = false;
+        for _ in 0..1000 {
+            world.run_for(20);
+            has_written |= world.nodes[0].follows.is_none() && world.nodes[0].confirmation.is_confirmed();
+        }
+        assert_eq!(has_written, world.primary_of(0) == 0, "seed {seed}: {:#?}", world.told);
+        outcomes[usize::from(has_written)] += 1;
+    }
+    assert!(outcomes.iter().all(|count| *count > 5), "{outcomes:?}");
+}
+
 /// Malformed or forged input neither panics the state machine nor misleads it.
 #[test]
 fn hostile_instances_are_survived() {

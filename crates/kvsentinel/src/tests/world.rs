@@ -1,14 +1,15 @@
 //! Several Sentinels, and the nodes that they watch, in one thread: connected by a network with delays, partitions and failures, all from one seed.
 //!
 //! The Sentinels are the production code. A node is a model with a role, a primary and an offset, which answers the Sentinels'
-//! commands. Its lease polling is production code too.
+//! commands. Its lease polling and its confirmation after a restart are production code too.
 
+use crate::confirmation::{Confirmation, Record, Role};
 use crate::context::Outside;
 use crate::lease::Holder;
 use crate::{Answer, Output, Sentinel, SentinelHandler};
 use kvconfig::load::Declaration;
 use kvmachine::wire::Reply;
-use kvmachine::{Action, Level};
+use kvmachine::{Action, Address, Level};
 use kvshard::command::ArgsBuf;
 use kvshard::keyspace::ClientId;
 use kvshard::random::Random;
@@ -41,6 +42,14 @@ pub(crate) struct Node {
     /// The process is suspended, as after SIGSTOP.
     pub is_stopped: bool,
     holder: Holder,
+    pub confirmation: Confirmation,
+}
+
+impl Node {
+    /// The model does not count a primary's replicas, so only Sentinels confirm it.
+    fn role(&self) -> Role {
+        if self.follows.is_some() { Role::Replica } else { Role::Primary { replicas: 0 } }
+    }
 }
 
 struct Watcher {
@@ -109,6 +118,7 @@ impl World {
             lost_ms: 0,
             is_stopped: false,
             holder: holder(host as u64),
+            confirmation: Confirmation::new(0, Record::default()),
         };
         let mut world = World {
             now: 1_000_000,
@@ -178,6 +188,7 @@ impl World {
         if !node.is_up {
             (node.is_up, node.follows, node.run_id, node.is_link_up) = (true, node.stored, run_id, false);
             (node.is_stopped, node.holder) = (false, holder(run_id));
+            node.confirmation = Confirmation::new(self.now, node.confirmation.record().clone());
         }
     }
 
@@ -484,7 +495,11 @@ impl World {
                 b"*3\r\n$9\r\nsubscribe\r\n$1\r\nc\r\n:1\r\n".to_vec()
             }
             b"PUBLISH" => {
-                self.nodes[host - self.sentinels.len()].holder.hear(self.now, &command[2], &format!("10.0.0.{host}:6379"));
+                let node = &mut self.nodes[host - self.sentinels.len()];
+                let role = node.role();
+                node.holder.hear(self.now, &command[2], &format!("10.0.0.{host}:6379"));
+                node.confirmation.hear(self.now, role, &command[2], &[Address { host: format!("10.0.0.{host}"), port: 6379 }]);
+                node.confirmation.step(self.now, role);
                 let message = String::from_utf8_lossy(&command[2]).into_owned();
                 let text = format!("*3\r\n$7\r\nmessage\r\n$1\r\nc\r\n${}\r\n{message}\r\n", message.len());
                 let listeners: Vec<Key> =
