@@ -4,6 +4,11 @@ use crate::harness::following::{ONE, TWO};
 use crate::harness::{Server, Value, copied, names, ok};
 use crate::majority_group::*;
 use crate::majority_members::recover;
+use kvreplication::history::Offset;
+use kvreplication::majority::member::Status;
+use kvreplication::majority::progress::Tracker;
+use kvreplication::majority::roster::MemberId;
+use kvreplication::majority::saved::Saved;
 use std::fs;
 use std::process::Command;
 
@@ -67,6 +72,59 @@ fn a_primary_with_an_old_copy_of_its_log_has_no_vote() {
 #[test]
 fn a_repaired_replica_has_no_vote() {
     lose_the_end_of_a_log(1, false);
+}
+
+/// A member's whole directory is copied, and put back after a write that only it and the primary have. The third member has seen
+/// it take other writes since the copy, or else restart. All three were down meanwhile.
+fn set_back_a_directory(restarts: bool) {
+    let mut group = Group::start(ALWAYS);
+    ok(&mut group[0].client(), "SET key old");
+    group.agreed(ALL);
+    let dir = group[1].dir.path().to_owned();
+    let files = ["appendonlydir", "majority.conf", "majority.progress"];
+    let progress = |node: &Server| Tracker::parse(&fs::read(node.dir.path().join("majority.progress")).unwrap_or_default());
+    group[1].signal("STOP");
+    let old = copied(&dir);
+    for name in &files[1..] {
+        fs::copy(dir.join(name), old.path().join(name)).expect("copied");
+    }
+    group[1].signal("CONT");
+    let saved = Saved::parse(&fs::read(old.path().join("majority.conf")).expect("the copy")).expect("a whole file");
+    let mut reached = (2, Offset(0));
+    if restarts {
+        group[1].kill();
+        group[1].start_again();
+    } else {
+        ok(&mut group[0].client(), "SET other 1");
+        reached = (1, Offset(group[0].info_number("kvcore_commit_offset") as u64));
+    }
+    until("the third member has stored the progress", || {
+        let known = progress(&group[2]).report(&Status { id: MemberId(0), ..saved.status.clone() }).remove(&saved.status.id);
+        known.is_some_and(|known| (known.generation, known.durable.map(|(offset, _)| offset).unwrap_or_default()) >= reached)
+    });
+    group[2].kill();
+    insist(group[0].port, "SET key new");
+    group.nodes[..2].iter_mut().for_each(Server::kill);
+    wipe(&group[1]);
+    for name in files {
+        fs::rename(old.path().join(name), dir.join(name)).expect("moved");
+    }
+    group.nodes[1..].iter_mut().for_each(Server::start_again);
+    group[1].logs("directory was set back");
+    check_error(group[2].client().run("REPLICAOF NO ONE"), "NOREPLICAS");
+    group[0].start_again();
+    group.whole(ALL);
+    assert_eq!(group.agreed(ALL).run("GET key"), Value::bulk("new"));
+}
+
+#[test]
+fn a_member_that_is_set_back_to_before_a_write_has_no_vote() {
+    set_back_a_directory(false);
+}
+
+#[test]
+fn a_member_that_is_set_back_to_before_a_restart_has_no_vote() {
+    set_back_a_directory(true);
 }
 
 #[test]

@@ -24,6 +24,8 @@ use kvreplication::majority::channels::Channels;
 use kvreplication::majority::consensus::{Consensus, Facts, Output};
 use kvreplication::majority::group::{Group, NO_SHARD, News};
 use kvreplication::majority::member::{Phase, Status};
+use kvreplication::majority::progress::{self, Tracker};
+use kvreplication::majority::roster::MemberId;
 use kvreplication::majority::saved::{Found, Saved};
 use kvreplication::majority::storage::Data;
 use logged::Logged;
@@ -44,8 +46,7 @@ pub(super) struct Majority {
     logged: Logged,
     /// What the others were last told.
     told: Option<News>,
-    /// The members that wait for this one's message.
-    askers: Vec<Asking>,
+    askers: Vec<talk::Asker>,
     orders: Vec<RoleOrder>,
     /// The node has taken writes as a primary without the mode. No existing group may replace these.
     has_own_writes: bool,
@@ -193,6 +194,13 @@ impl<T: Transport> Peers<T> {
     fn perform_for_group(&mut self, output: Output<Waiter>) -> bool {
         match output {
             Output::Store(write) => self.store(write),
+            Output::StoreProgress(write) => self.store_progress(write),
+            Output::SetBack => {
+                let text = "This member's directory was set back: another member knows of later progress. It votes again once it \
+                            has caught up.";
+                log::warning(text);
+                events::note(events::Kind::Trouble, text);
+            }
             Output::Trust(trust) => self.trust(trust),
             Output::ChangeRole(primary) => return self.change_role(primary),
             Output::Remember(primary) => self.context.remember(primary),
@@ -241,9 +249,18 @@ impl<T: Transport> Peers<T> {
             true => "The files have all that this member has acknowledged, so it keeps its vote.",
             false => "The files may lack writes that this member has acknowledged. It votes again once it has caught up.",
         });
-        let (resumed, position) = saved.clone().resume(found, self.new_id());
+        let random = self.new_id();
+        let (resumed, position) = saved.clone().resume(found, random);
+        let tracker = Tracker::parse(&std::fs::read(progress::FILE_NAME).unwrap_or_default());
         let consensus = &mut self.majority.consensus;
-        consensus.rejoin(self.context.node.steady_ms(), &saved, resumed, self.context.configured_primary());
+        consensus.rejoin(
+            self.context.node.steady_ms(),
+            &saved,
+            resumed,
+            self.context.configured_primary(),
+            tracker,
+            MemberId::from(random).0,
+        );
         let primary = consensus.group().expect("the node has rejoined").stand_in().clone();
         self.machine.step_link(self.context.now, Input::Restrict(Trust::Nobody), &mut self.outputs);
         self.machine.start_as_replica(self.context.now, primary, Some(position), &mut self.outputs);

@@ -1,4 +1,4 @@
-//! Writes `majority.conf`.
+//! Writes `majority.conf` and `majority.progress`.
 
 use crate::observe::log;
 use crate::peers::Peers;
@@ -8,6 +8,7 @@ use crate::persistence::disk::FileLayer;
 use crate::persistence::membership;
 use kvconfig::Config;
 use kvreplication::history::Offset;
+use kvreplication::majority::progress;
 use kvreplication::majority::saved::{FILE_NAME, Saved, acked_line};
 use kvreplication::majority::storage::Write;
 use std::fs::File;
@@ -18,6 +19,8 @@ use std::path::Path;
 pub(super) struct StateFile {
     /// What this process has written last, with the data files that it names.
     written: Option<(File, String)>,
+    /// `majority.progress`, once this process has written it.
+    progress: Option<File>,
 }
 
 impl StateFile {
@@ -27,18 +30,21 @@ impl StateFile {
 
     fn replace(&mut self, context: &Context, disk: &mut dyn FileLayer, saved: Saved, syncs: bool) -> io::Result<()> {
         self.written = None;
-        if !context.node.replication.dir_lock.take() {
-            return Err(io::Error::other("another member runs in this directory"));
-        }
-        let temporary = format!("temp-{FILE_NAME}");
-        let file = disk.create(Path::new(&temporary))?;
-        disk.write(&file, saved.text().into(), 0).1?;
-        if syncs {
-            disk.sync(&file)?;
-        }
-        disk.rename(Path::new(&temporary), Path::new(FILE_NAME))?;
+        let file = put_in_place(context, disk, FILE_NAME, saved.text(), syncs)?;
         self.written = Some((file, saved.files));
         if syncs { disk.sync_directory(Path::new(".")) } else { Ok(()) }
+    }
+
+    fn write_progress(&mut self, context: &Context, disk: &mut dyn FileLayer, write: progress::Write) -> io::Result<()> {
+        match write {
+            progress::Write::Whole(text) => {
+                self.progress = Some(put_in_place(context, disk, progress::FILE_NAME, text, true)?);
+                disk.sync_directory(Path::new("."))
+            }
+            progress::Write::At(offset, text) => {
+                disk.write(self.progress.as_ref().expect("the file is written whole first"), text.into(), offset).1
+            }
+        }
     }
 
     fn note_acked(&self, disk: &mut dyn FileLayer, offset: Offset) -> io::Result<()> {
@@ -54,7 +60,30 @@ impl StateFile {
     }
 }
 
+/// Replaces the file `name`. `syncs`: its text is on disk first.
+fn put_in_place(context: &Context, disk: &mut dyn FileLayer, name: &str, text: String, syncs: bool) -> io::Result<File> {
+    if !context.node.replication.dir_lock.take() {
+        return Err(io::Error::other("another member runs in this directory"));
+    }
+    let temporary = format!("temp-{name}");
+    let file = disk.create(Path::new(&temporary))?;
+    disk.write(&file, text.into(), 0).1?;
+    if syncs {
+        disk.sync(&file)?;
+    }
+    disk.rename(Path::new(&temporary), Path::new(name))?;
+    Ok(file)
+}
+
 impl<T: Transport> Peers<T> {
+    pub(super) fn store_progress(&mut self, write: progress::Write) {
+        let result = self.majority.state_file.write_progress(&self.context, self.disk.as_mut(), write);
+        let is_first_failure = self.majority.consensus.progress_stored(self.context.node.steady_ms(), result.is_ok());
+        if let Some(error) = result.err().filter(|_| is_first_failure) {
+            log::warning(&format!("Can't write {}: {error}. Trying again each second.", progress::FILE_NAME));
+        }
+    }
+
     pub(super) fn store(&mut self, write: Write) {
         let majority = &mut self.majority;
         let result = match write {

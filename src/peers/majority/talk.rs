@@ -16,13 +16,24 @@ use std::sync::atomic::Ordering;
 
 const MODE_IS_OFF: &str = "replication-commit is not majority on this node";
 
+/// A member that waits for this one's message.
+pub(super) struct Asker {
+    asking: Asking,
+    /// Its own message had [`Message::progress`].
+    reads_progress: bool,
+}
+
 impl<T: Transport> Peers<T> {
     /// Sends the messages and replies that are due.
     pub(super) fn talk(&mut self) {
         let majority = &mut self.majority;
-        for asking in std::mem::take(&mut majority.askers) {
-            let message = majority.consensus.speaking().ok_or("this node can't store its state");
-            self.context.reply(asking, reply_to_member(message.and_then(|group| group.message().ok_or(MODE_IS_OFF))));
+        for Asker { asking, reads_progress } in std::mem::take(&mut majority.askers) {
+            let group = majority.consensus.speaking().ok_or("this node can't store its state");
+            let mut message = group.and_then(|group| group.message().ok_or(MODE_IS_OFF));
+            if !reads_progress && let Ok(message) = &mut message {
+                message.progress.clear();
+            }
+            self.context.reply(asking, reply_to_member(message));
         }
         let Some(news) = majority.consensus.speaking().map(Group::news) else { return };
         if majority.told.replace(news) != Some(news) {
@@ -41,8 +52,9 @@ impl<T: Transport> Peers<T> {
     /// REPLCONF MEMBER.
     pub(in crate::peers) fn answer_member(&mut self, MemberRequest { message, local_ip }: MemberRequest, asking: Asking) {
         self.majority.learn_address(&self.context, local_ip);
+        let reads_progress = !message.progress.is_empty();
         match self.hear(message, None) {
-            Ok(()) => self.majority.askers.push(asking),
+            Ok(()) => self.majority.askers.push(Asker { asking, reads_progress }),
             Err(why) => self.context.reply(asking, reply_to_member(Err(why))),
         }
     }

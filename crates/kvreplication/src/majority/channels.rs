@@ -16,6 +16,9 @@ const TIMEOUT_MS: i64 = 2000;
 /// The error of a node that has yet to load its files.
 pub const STARTING: &str = "this node is still starting";
 
+/// The error of a node that cannot read a message.
+const MALFORMED: &[u8] = b"ERR Malformed message of a member";
+
 #[derive(Default)]
 pub struct Channels {
     all: Vec<Channel>,
@@ -34,6 +37,8 @@ struct Channel {
     refusal: Option<String>,
     /// The last reply on this connection was [`STARTING`].
     is_starting: bool,
+    /// The node on this connection reads only the first form of a [`Message`].
+    omits_progress: bool,
     /// The `capa` with this node's `replication-group`, until it is sent on the present connection.
     unsent_group: Option<Vec<u8>>,
 }
@@ -68,6 +73,7 @@ impl Channels {
                     received: Vec::new(),
                     refusal: None,
                     is_starting: false,
+                    omits_progress: false,
                     unsent_group: None,
                 });
             }
@@ -93,7 +99,10 @@ impl Channels {
         for channel in
             self.all.iter_mut().filter(|channel| !channel.is_busy && (channel.has_news || now - channel.asked_ms >= PERIOD_MS))
         {
-            let Some((connection, message)) = channel.connection.zip(message()) else { continue };
+            let Some((connection, mut message)) = channel.connection.zip(message()) else { continue };
+            if channel.omits_progress {
+                message.progress.clear();
+            }
             let mut bytes = Vec::new();
             match channel.unsent_group.take() {
                 Some(group) => write_command(&[b"REPLCONF", b"capa", &group], &mut bytes),
@@ -112,6 +121,7 @@ impl Channels {
     pub fn connected(&mut self, connection: ClientId, user: &[u8], password: &[u8], group: &[u8]) {
         let Some(channel) = self.find(connection) else { return };
         channel.unsent_group = group_capability(group);
+        channel.omits_progress = false;
         channel.has_news = true;
         channel.is_busy = !password.is_empty();
         if channel.is_busy {
@@ -137,6 +147,11 @@ impl Channels {
         let outcome = match Reply::read(&channel.received).map(|(reply, _)| reply) {
             Err(Unread::Partial) => return None,
             Ok(Reply::Status(_)) => None,
+            Ok(Reply::Error(why)) if why == MALFORMED && !channel.omits_progress => {
+                channel.omits_progress = true;
+                channel.has_news = true;
+                None
+            }
             Ok(Reply::Error(why)) => Some(Err(why[..why.len().min(200)].escape_ascii().to_string())),
             Ok(Reply::Bulk(text)) => Some(Message::parse(text).ok_or_else(|| "its message is malformed".to_owned())),
             _ => Some(Err("its reply is malformed".to_owned())),

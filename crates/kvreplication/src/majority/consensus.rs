@@ -8,6 +8,7 @@
 use super::group::{Group, Local, NO_SHARD};
 use super::lease::{Lease, agreed_round};
 use super::member::{Ack, Phase, Status};
+use super::progress::{self, Tracker};
 use super::saved::{Retention, Saved};
 use super::service::{Hiding, Patience, Service};
 use super::storage::{Data, Storage, Write};
@@ -20,7 +21,7 @@ use kvmachine::Address;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-/// The pause after a write of `majority.conf` has failed.
+/// The pause after a write of `majority.conf` or `majority.progress` has failed.
 const RETRY_MS: i64 = 1000;
 
 /// What the rest of the node says at a step.
@@ -46,6 +47,8 @@ pub struct Facts {
 pub enum Output<W> {
     /// Change `majority.conf`, and call [`Consensus::stored`] at once.
     Store(Write),
+    /// Change `majority.progress`, and call [`Consensus::progress_stored`] at once.
+    StoreProgress(progress::Write),
     /// See [`link::Input`](crate::link::Input).
     Vouch(Ack),
     Trust(Trust),
@@ -69,6 +72,8 @@ pub enum Output<W> {
     CloseSubscribers,
     /// For the log: the node's new term or phase.
     Phase(u64, Phase),
+    /// For the log: another member knows that this one's directory was set back.
+    SetBack,
     /// For the log: a majority has confirmed the tenure.
     Confirmed,
     /// For the log: commands on data are refused from now on.
@@ -81,6 +86,8 @@ pub struct Consensus<W> {
     storage: Storage,
     /// When to write the file again; `None`: the last write has succeeded.
     retry_ms: Option<i64>,
+    /// Likewise for `majority.progress`.
+    progress_retry_ms: Option<i64>,
     tenures: Tenures<W>,
     lease: Lease,
     lease_until_ms: Option<i64>,
@@ -105,6 +112,7 @@ impl<W> Default for Consensus<W> {
             group: None,
             storage: Storage::default(),
             retry_ms: None,
+            progress_retry_ms: None,
             tenures: Tenures::default(),
             lease: Lease::default(),
             lease_until_ms: None,
@@ -196,11 +204,12 @@ impl<W> Consensus<W> {
         self.group = Some(group);
     }
 
-    /// Goes on as the member that `file` describes. `resumed`: what the start has [made](Saved::resume) of that.
-    pub fn rejoin(&mut self, now: i64, file: &Saved, resumed: Saved, primary: Option<Address>) {
+    /// Goes on as the member that `file` describes. `resumed`: what the start has [made](Saved::resume) of that. See also
+    /// [`Group::restarted`].
+    pub fn rejoin(&mut self, now: i64, file: &Saved, resumed: Saved, primary: Option<Address>, tracker: Tracker, seed: u64) {
         self.storage = Storage::resume(file, &resumed);
         let has_followed = resumed.retention != Retention::None && file.status.vote != Some(file.status.id);
-        self.begin(Group::restarted(now, resumed.status, resumed.shard, primary), !has_followed);
+        self.begin(Group::restarted(now, resumed.status, resumed.shard, primary, tracker, seed), !has_followed);
         self.is_in_charge = true;
     }
 
@@ -250,6 +259,15 @@ impl<W> Consensus<W> {
             self.storage.written(group.status(), is_ok);
         }
         std::mem::replace(&mut self.retry_ms, (!is_ok).then_some(now + RETRY_MS)).is_none() && !is_ok
+    }
+
+    /// The outcome of [`Output::StoreProgress`]. True if that is the first of several failures.
+    pub fn progress_stored(&mut self, now: i64, is_ok: bool) -> bool {
+        if let Some(group) = self.group.as_mut().filter(|_| is_ok) {
+            let is_in_step = group.is_in_step();
+            group.tracker_mut().written(is_in_step);
+        }
+        std::mem::replace(&mut self.progress_retry_ms, (!is_ok).then_some(now + RETRY_MS)).is_none() && !is_ok
     }
 
     /// The data files have other names.
@@ -346,6 +364,8 @@ impl<W> Consensus<W> {
         }
         self.is_in_charge = true;
         self.storage.update(group.member(), &data);
+        group.tracker_mut().note_retention(self.storage.retention());
+        self.outputs.extend(group.take_setback().then_some(Output::SetBack));
         let Status { term, phase, roster, .. } = group.status();
         if self.logged.replace((*term, *phase)) != Some((*term, *phase)) {
             self.outputs.push_back(Output::Phase(*term, *phase));
@@ -453,8 +473,15 @@ impl<W> Consensus<W> {
         }
     }
 
-    /// The write comes first, because the other outputs may change the status.
+    /// The writes come first, because the other outputs may change the status.
     fn store(&mut self, now: i64) {
+        let is_due = self.progress_retry_ms.is_none_or(|retry_ms| now >= retry_ms);
+        if let Some(group) = self.group.as_mut().filter(|group| is_due && group.status().has_group()) {
+            let is_in_step = group.is_in_step();
+            if let Some(write) = group.tracker_mut().next_write(is_in_step) {
+                self.outputs.push_front(Output::StoreProgress(write));
+            }
+        }
         let write = self.joined().and_then(|group| self.storage.next_write(group.status()));
         if let Some(write) = write.filter(|_| self.retry_ms.is_none_or(|retry_ms| now >= retry_ms)) {
             self.outputs.push_front(Output::Store(write));

@@ -10,6 +10,7 @@ mod seating;
 
 use super::lease::PROMISE_MS;
 use super::member::{Ack, Member, Phase, Source, Status};
+use super::progress::Tracker;
 use super::roster::MemberId;
 use super::wire::Message;
 use crate::history::{Offset, ReplId};
@@ -80,10 +81,13 @@ pub struct Group {
     led_ms: i64,
     promised_until: i64,
     fitness: Fitness,
+    tracker: Tracker,
     /// As a follower: since its link came up, the node has had all that the leader had committed.
     is_current: bool,
     /// This process has been current, or has seen that there is no leader to catch up with.
     has_arrived: bool,
+    /// See [`Group::take_setback`].
+    was_set_back: bool,
     random: Random,
 }
 
@@ -106,14 +110,31 @@ impl Group {
             led_ms: now,
             promised_until: now,
             fitness: Fitness::new(now),
+            tracker: Tracker::default(),
             is_current: false,
             has_arrived: false,
+            was_set_back: false,
         }
     }
 
-    /// After a restart. The clock has begun at 0 with the process.
-    pub fn restarted(now: i64, status: Status, shard: String, primary: Option<Address>) -> Group {
-        Group { member: Member::restarted(status.clone()), promised_until: PROMISE_MS, ..Group::new(now, status, shard, primary) }
+    /// After a restart. The clock has begun at 0 with the process. `seed` differs at each start, so that a new id is one that no node has had.
+    pub fn restarted(now: i64, status: Status, shard: String, primary: Option<Address>, tracker: Tracker, seed: u64) -> Group {
+        Group {
+            member: Member::restarted(status.clone()),
+            promised_until: PROMISE_MS,
+            tracker,
+            random: Random::new(seed),
+            ..Group::new(now, status, shard, primary)
+        }
+    }
+
+    pub(super) fn tracker_mut(&mut self) -> &mut Tracker {
+        &mut self.tracker
+    }
+
+    /// Whether the member leads, or has caught up with a leader.
+    pub(super) fn is_in_step(&self) -> bool {
+        self.status().leads() || self.member.ack().is_some()
     }
 
     pub(super) fn member_mut(&mut self) -> &mut Member {
@@ -182,6 +203,7 @@ impl Group {
             successor: self.successor,
             commit: self.member.commit().unwrap_or_default(),
             status: self.status().clone(),
+            progress: self.tracker.report(self.status()),
         })
     }
 
@@ -221,8 +243,7 @@ impl Group {
         if id == own.id || self.online(id).is_some_and(|known| known.address != message.address) {
             // A node that was started from a copy of a member's directory gives way.
             if id == own.id && self.address() != Some(&message.address) && own.roster.seats.get(&id) == Some(&message.address) {
-                let status = own.clone();
-                self.member = Member::new(Status { id: MemberId(self.random.below(1 << 60)), ..status });
+                self.give_up_id();
             }
             return Ok(());
         }
@@ -231,7 +252,13 @@ impl Group {
         if self.peers.len() >= PEERS_MAX && !self.peers.contains_key(&id) && !self.status().roster.seats.contains_key(&id) {
             return Err("the group has too many nodes");
         }
+        let is_of_group = self.status().has_group() && message.status.has_group();
+        if is_of_group && self.tracker.is_set_back(self.status(), &message.progress) {
+            self.give_up_id();
+            self.was_set_back = true;
+        }
         self.member.hear(&message.status);
+        self.tracker.merge(self.member.status().id, &self.member.status().roster, &message.progress);
         if self.status().term != term {
             self.begin_term();
         }
@@ -242,7 +269,22 @@ impl Group {
             self.designate(now, None);
         }
         self.peers.insert(id, Peer { message, heard_ms: now });
+        for Peer { message, .. } in self.peers.values() {
+            if self.tracker.is_behind(&message.status, &message.progress) {
+                self.member.discard_vote(message.status.id);
+            }
+        }
         Ok(())
+    }
+
+    /// Goes on as a new node, which has no seat.
+    fn give_up_id(&mut self) {
+        self.member = Member::new(Status { id: MemberId(self.random.below(1 << 60)), ..self.status().clone() });
+    }
+
+    /// Whether the node has learned since the last call that its directory was set back.
+    pub(super) fn take_setback(&mut self) -> bool {
+        std::mem::take(&mut self.was_set_back)
     }
 
     /// Nothing listens at this address.
@@ -434,6 +476,7 @@ impl Group {
             let stays = !is_gone(*id, peer);
             if !stays {
                 self.member.forget(*id);
+                self.member.discard_vote(*id);
             }
             stays
         });

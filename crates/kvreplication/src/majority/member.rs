@@ -300,6 +300,11 @@ impl Member {
         }
     }
 
+    /// As a candidate: counts a member's vote only if it comes again.
+    pub fn discard_vote(&mut self, id: MemberId) {
+        self.votes.remove(&id);
+    }
+
     // ---- as a leader ----
 
     pub fn take_ack(&mut self, ack: Ack) {

@@ -7,6 +7,8 @@
 //! - [`storage`], [`saved`]: what a member may acknowledge, what it must store first, and what a restart makes of that.
 //! - [`tenure`], [`barriers`], [`lease`]: which replies may leave.
 //!
+//! [`progress`] finds a member whose files were all set back together.
+//!
 //! A mistake in the others costs availability, not data:
 //!
 //! - [`group`]: when to campaign, whom to follow and whom to seat.
@@ -21,6 +23,7 @@ pub mod lease;
 pub mod member;
 #[cfg(test)]
 mod model;
+pub mod progress;
 pub mod roster;
 pub mod saved;
 pub mod service;

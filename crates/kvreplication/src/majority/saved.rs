@@ -67,11 +67,11 @@ pub fn acked_line(offset: Offset) -> String {
     line(&format!("acked {:020}", offset.0))
 }
 
-fn line(text: &str) -> String {
+pub(super) fn line(text: &str) -> String {
     format!("{text} {:016x}\n", crc64(0, text.as_bytes()))
 }
 
-fn checked(line: &str) -> Option<&str> {
+pub(super) fn checked(line: &str) -> Option<&str> {
     let (text, sum) = line.trim_end().rsplit_once(' ')?;
     (u64::from_str_radix(sum, 16) == Ok(crc64(0, text.as_bytes()))).then_some(text)
 }

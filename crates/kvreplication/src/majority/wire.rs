@@ -2,21 +2,27 @@
 //!
 //! ```text
 //! message  1 <shard> <host> <port> <has a leader> <successor> <commit> <status>
+//!        | 2 <seats> <shard> …, as above
+//! seats    <count> {<id> <generation> <term> <log term> <history> <offset>}
 //! status   <id> <term> <vote> <phase> <log term> <offset> <history> <is unfit> <roster>
 //! roster   <group> <term> <version> <size> <seats> {<id> <host> <port>} <the rest: slots>
 //! ```
 //!
-//! `-` stands for a missing value. A leader's phase is the offset at which it began.
+//! `-` stands for a missing value. A leader's phase is the offset at which it began. Release 0.3 reads only the first form of a message.
 
 use super::member::{Log, Phase, Status};
+use super::progress::Progress;
 use super::roster::{MemberId, Roster};
 use crate::history::{Offset, ReplId};
 use kvmachine::Address;
+use std::collections::BTreeMap;
 use std::fmt::{self, Display, Formatter};
 
 /// Enough for a shard in which every slot moves.
 const MESSAGE_BYTES_MAX: usize = 4 << 20;
 const SEATS_MAX: u64 = 5;
+/// A roster with a member that is being replaced, and a sender without a seat.
+const REPORTED_MAX: u64 = SEATS_MAX + 2;
 const NAME_BYTES_MAX: usize = 255;
 /// Leaves room to count on.
 const NUMBER_MAX: u64 = 1 << 62;
@@ -33,12 +39,19 @@ pub struct Message {
     /// For INFO.
     pub commit: Offset,
     pub status: Status,
+    /// See [`Tracker::report`](super::progress::Tracker::report). Empty in the first form.
+    pub progress: BTreeMap<MemberId, Progress>,
 }
 
 impl Message {
     pub fn parse(text: &[u8]) -> Option<Message> {
-        let words = &mut Words::of(text.strip_prefix(b"1 ")?)?;
+        let words = &mut Words::of(text)?;
         Some(Message {
+            progress: match words.word()? {
+                "1" => BTreeMap::new(),
+                "2" => words.seats()?,
+                _ => return None,
+            },
             shard: words.name()?,
             address: words.address()?,
             has_leader: words.number()? == 1,
@@ -53,7 +66,22 @@ impl Display for Message {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
         let Message { shard, address: Address { host, port }, commit, status, .. } = self;
         let successor = Optional(self.successor.map(|id| id.0));
-        write!(f, "1 {shard} {host} {port} {} {successor} {commit} {status}", u8::from(self.has_leader))
+        if self.progress.is_empty() { f.write_str("1 ") } else { write!(f, "2 {}", Seats(&self.progress)) }?;
+        write!(f, "{shard} {host} {port} {} {successor} {commit} {status}", u8::from(self.has_leader))
+    }
+}
+
+/// Shows the progress of seats, with a space after each word.
+pub(super) struct Seats<'a>(pub &'a BTreeMap<MemberId, Progress>);
+
+impl Display for Seats<'_> {
+    fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
+        write!(f, "{} ", self.0.len())?;
+        for (id, Progress { generation, term, log_term, durable }) in self.0 {
+            let (offset, history) = durable.unzip();
+            write!(f, "{} {generation} {term} {log_term} {} {} ", id.0, Optional(history), offset.unwrap_or_default())?;
+        }
+        Ok(())
     }
 }
 
@@ -140,6 +168,20 @@ impl<'a> Words<'a> {
         })
     }
 
+    pub(crate) fn seats(&mut self) -> Option<BTreeMap<MemberId, Progress>> {
+        let count = self.number().filter(|count| *count <= REPORTED_MAX)?;
+        (0..count).map(|_| Some((MemberId(self.number()?), self.progress()?))).collect()
+    }
+
+    fn progress(&mut self) -> Option<Progress> {
+        let generation = self.number()?;
+        let term = self.number()?;
+        let log_term = self.number()?;
+        let history = self.optional(|words| ReplId::parse(words.word()?.as_bytes()))?;
+        let offset = Offset(self.number()?);
+        Some(Progress { generation, term, log_term, durable: history.map(|history| (offset, history)) })
+    }
+
     fn roster(&mut self) -> Option<Roster> {
         let group = self.number()?;
         let term = self.number()?;
@@ -162,6 +204,8 @@ mod tests {
         let message = Message::parse(TEXT.as_bytes()).unwrap();
         assert_eq!(message.status.phase, Phase::Leader { start: Offset(70) });
         assert_eq!(message.to_string(), TEXT);
+        let text = format!("2 2 11 1 4 4 {} 90 12 3 4 2 - 0{}", "a".repeat(40), &TEXT[1..]);
+        assert_eq!(Message::parse(text.as_bytes()).unwrap().to_string(), text);
     }
 
     #[test]
