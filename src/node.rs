@@ -165,7 +165,7 @@ fn run(launch: Launch, Prepared { registry, users, sentinel }: Prepared) -> Resu
     start_resolver(cpus.own)?;
     let (own, beside) = if mode.has_data() { (None, sentinel) } else { (sentinel, None) };
     let embedded = beside
-        .map(|sentinel| Embedded::start(sentinel, &config, &declared, config_file.clone(), backend.clone(), tls.clone(), &cpus))
+        .map(|sentinel| Embedded::start(sentinel, &config, &users, config_file.clone(), backend.clone(), tls.clone(), &cpus))
         .transpose()?;
     let tiering = if mode.has_data() { Tiering::open(&config, cores, tiering::file::THREADS)? } else { None };
     let tier_file = tiering.as_ref().map(|tiering| (tiering.file.path().to_owned(), "tier's"));
@@ -185,6 +185,9 @@ fn run(launch: Launch, Prepared { registry, users, sentinel }: Prepared) -> Resu
     node.slots = bus.as_mut().map(|bus| NewestSlots::new(bus.member.map()));
     let node = Arc::new(node);
     node.configuration.set_relisten(relisten(entrances.clone()));
+    if let Some(embedded) = &embedded {
+        embedded.follow(&node);
+    }
     let (to_sentinel, own_cpu) = (embedded.as_ref().map(Embedded::to_core), cpus.own);
     let started = |to_cores: ToCores| {
         if let Some(listeners) = for_metrics {

@@ -89,6 +89,7 @@ impl Core {
         if self.view.id() == ShardId::FIRST {
             let users = self.view.users();
             self.view.node().replication.kill(|peer| !peer.is_primary && users.same(&peer.user).is_none());
+            self.view.node().configuration.tell_follower(self.view.config(), users);
         }
         !callers.is_empty()
     }

@@ -98,6 +98,7 @@ impl<T: Transport> Driver<T> {
 
     pub(crate) fn tick(&mut self, now: i64) {
         self.collect_scripts(now);
+        self.machine.set_password(&self.node.current_config().requirepass);
         self.machine.tick(now);
         self.perform();
     }

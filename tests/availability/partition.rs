@@ -76,16 +76,20 @@ fn an_isolated_primary_that_needs_replicas_refuses_writes() {
     wait_until("and arrive", || replica.run("GET a") == "3");
 }
 
-/// With `protected-mode` and without a password a node serves its own machine only.
+/// With `protected-mode` and without a password a node, and the Sentinel in its process, serve their own machine only.
 #[test]
 fn strangers_are_refused_in_protected_mode() {
     let network = network("p", 2);
-    let [node, stranger] = [0, 1].map(|number| Node::start(&network, number, &[]));
-    let ask = || stranger.run(&format!("-h {} PING", node.address));
-    assert_eq!(ask(), "PONG");
-    assert_eq!(node.run("CONFIG SET protected-mode yes"), "OK");
+    let node = Node::with_sentinel(&network, 0, "26379");
+    let stranger = Node::start(&network, 1, &[]);
+    let ask = |port: &str| stranger.run(&format!("-h {} -p {port} PING", node.address));
     // The connection is closed with it, perhaps before the client reads.
-    wait_until("it says why", || ask().contains("DENIED Redis is running in protected mode"));
+    let is_denied = |port: &str| ask(port).contains("DENIED Redis is running in protected mode");
+    wait_until("both say why", || is_denied("6379") && is_denied("26379"));
+    assert_eq!(node.run("CONFIG SET protected-mode no"), "OK");
+    assert_eq!([ask("6379"), ask("26379")], ["PONG", "PONG"]);
+    assert_eq!(node.run("CONFIG SET protected-mode yes"), "OK");
+    wait_until("both say why", || is_denied("6379") && is_denied("26379"));
     assert_eq!(node.run("PING"), "PONG");
 }
 

@@ -3,7 +3,7 @@
 
 use crate::harness::following::{ONE, TWO, caught_up};
 use crate::harness::sentinels::{NAME, follows, hurry, knows, monitoring, primary_port};
-use crate::harness::{self, Client, Program, Server, Value, free_port, kvcore_path, wait_until};
+use crate::harness::{self, Client, Program, Server, Value, free_port, kvcore_path, ok, wait_until};
 use std::fs;
 use std::os::unix::net::UnixDatagram;
 use std::os::unix::process::CommandExt;
@@ -168,6 +168,47 @@ fn both_write_one_file() {
     assert_eq!(both.node.client().run("CONFIG GET timeout").items()[1].text(), TIMES.to_string());
     let quorum = both.sentinel().run(&format!("SENTINEL MASTER {NAME}")).field("quorum").map(|value| value.text());
     assert_eq!(quorum, Some(TIMES.to_string()));
+}
+
+/// A password that was changed on the node, or a user that was deleted there, still opened the Sentinel.
+#[test]
+fn it_follows_the_users_of_its_node() {
+    let files = tempfile::tempdir().expect("a directory");
+    let acl = files.path().join("users.acl");
+    fs::write(&acl, "user default on >first ~* &* +@all\nuser alice on >a +@admin\nuser bob on >b +@admin\n").expect("written");
+    let both = Both::start(TWO, &format!("aclfile {}\n", acl.display()));
+    let admits = |login: &str| both.sentinel().run(&format!("AUTH {login}")) == Value::ok();
+    let [mut node, mut alice, mut bob] = [both.node.client(), both.sentinel(), both.sentinel()];
+    ok(&mut node, "AUTH first");
+    ok(&mut alice, "AUTH alice a");
+    ok(&mut bob, "AUTH bob b");
+
+    ok(&mut node, "CONFIG SET requirepass second");
+    assert!(!admits("first") && admits("second"));
+    ok(&mut node, "ACL SETUSER carol on >c +get +ping");
+    assert!(admits("carol c"));
+    assert_eq!(node.run("ACL DELUSER alice"), Value::Integer(1));
+    assert!(!admits("alice a"));
+    alice.read_until_closed(harness::PATIENCE).expect("a deleted user's connection is closed");
+    assert_eq!(bob.run("SENTINEL MASTERS").items(), []);
+    ok(&mut node, "ACL LOAD");
+    assert!(admits("first") && admits("alice a") && !admits("carol c"));
+    ok(&mut node, "ACL SETUSER bob -@admin");
+    let mut bob = both.sentinel();
+    ok(&mut bob, "AUTH bob b");
+    assert!(bob.run("SENTINEL MASTERS").text().starts_with("NOPERM"));
+}
+
+#[test]
+fn it_follows_the_addresses_of_its_node() {
+    let both = Both::start(ONE, "");
+    let listens = || std::net::TcpStream::connect(("127.0.0.2", both.sentinel_port)).is_ok();
+    for (bind, is_open) in [("127.0.0.1 127.0.0.2", true), ("127.0.0.1", false)] {
+        let mut node = both.node.client();
+        node.send(&["CONFIG", "SET", "bind", bind]);
+        assert_eq!(node.try_message().expect("a reply"), Value::ok());
+        wait_until("the Sentinel has these addresses", || listens() == is_open && Client::connect(both.sentinel_port).is_ok());
+    }
 }
 
 #[test]

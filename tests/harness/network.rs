@@ -99,6 +99,12 @@ impl Node {
         Node::run_program(network, number, port, Some(text), &options)
     }
 
+    /// A node with the default `protected-mode`, and a Sentinel in its process at this port.
+    pub(crate) fn with_sentinel(network: &Network, number: usize, port: &str) -> Node {
+        let options = ["--cores", "1", "--port", PORT, "--bind", "0.0.0.0", "--save", "", "--sentinel-port", port];
+        Node::run_program(network, number, PORT, Some(""), &options)
+    }
+
     fn run_program(network: &Network, number: usize, port: &str, file: Option<&str>, options: &[&str]) -> Node {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let log = File::create(dir.path().join("out.log")).expect("a log file");

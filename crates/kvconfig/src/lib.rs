@@ -103,14 +103,12 @@ impl Config {
         self.sentinel_port > 0
     }
 
-    /// The embedded Sentinel's configuration. It listens on the same addresses and requires the same password. As with a
-    /// standalone Sentinel, clients and other Sentinels may connect from other machines.
+    /// The embedded Sentinel's configuration. It listens on the same addresses, and admits the same clients.
     pub fn of_embedded_sentinel(&self) -> Config {
         let own = Config::default_of(Mode::Sentinel);
         let mut config = Config {
             port: if self.tls_replication { 0 } else { self.sentinel_port },
             tls_port: if self.tls_replication { self.sentinel_port } else { 0 },
-            protected_mode: own.protected_mode,
             // The Unix socket and the memory limit apply to the data node only.
             unixsocket: own.unixsocket,
             maxmemory: own.maxmemory,

@@ -130,6 +130,11 @@ impl Sentinel {
         self.groups.values().for_each(|group| group.say_monitored(&mut self.context));
     }
 
+    /// Takes the present `requirepass`, with which this Sentinel logs in at the others unless it has a `sentinel-pass`.
+    pub fn set_password(&mut self, password: &[u8]) {
+        String::from_utf8_lossy(password).as_ref().clone_into(&mut self.context.own_password);
+    }
+
     /// Takes the outputs produced by the events since the last call.
     pub fn take_outputs(&mut self) -> Vec<Output> {
         std::mem::take(&mut self.context.out)

@@ -23,16 +23,20 @@ use std::time::Duration;
 /// old sockets keep listening.
 pub(crate) type Relisten = Box<dyn Fn(&Config) -> bool + Send + Sync>;
 
+/// Gets the node's configuration and users whenever either may have changed.
+pub(crate) type Follower = Box<dyn Fn(&Arc<Config>, &Arc<Users>) + Send + Sync>;
+
 /// The newest configuration. Each core has its own `Arc` of it.
 pub(crate) struct Configuration {
     newest: Mutex<Arc<Config>>,
     file: Option<PathBuf>,
     relisten: OnceLock<Relisten>,
+    follower: OnceLock<Follower>,
 }
 
 impl Configuration {
     pub(crate) fn new(config: Config, file: Option<PathBuf>) -> Configuration {
-        Configuration { newest: Mutex::new(Arc::new(config)), file, relisten: OnceLock::new() }
+        Configuration { newest: Mutex::new(Arc::new(config)), file, relisten: OnceLock::new(), follower: OnceLock::new() }
     }
 
     /// Whoever changes it must notify the cores.
@@ -47,6 +51,18 @@ impl Configuration {
     /// Call this once, before the cores begin.
     pub(crate) fn set_relisten(&self, relisten: Relisten) {
         assert!(self.relisten.set(relisten).is_ok(), "nobody else sets it");
+    }
+
+    /// Call this at most once, before the cores begin.
+    pub(crate) fn set_follower(&self, follower: Follower) {
+        assert!(self.follower.set(follower).is_ok(), "nobody else sets it");
+    }
+
+    /// See [`Follower`].
+    pub(crate) fn tell_follower(&self, config: &Arc<Config>, users: &Arc<Users>) {
+        if let Some(follower) = self.follower.get() {
+            follower(config, users);
+        }
     }
 
     /// See [`Relisten`].

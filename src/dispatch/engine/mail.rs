@@ -294,11 +294,13 @@ impl Engine {
         any
     }
 
-    /// On a replica, lets the stream go ahead of the rest of a turn's clients.
+    /// On a replica, lets the stream go ahead of the rest of a turn's clients; in an embedded Sentinel, the data node's changes
+    /// of users and configuration.
     #[inline]
     pub(crate) fn follow_primary(&mut self) {
         let view = &self.host.core.view;
-        if view.id() == ShardId::FIRST && view.node().replication.is_replica() && (self.read_inbox() | self.apply_stream()) {
+        let follows = view.node().replication.is_replica() || view.node().is_embedded();
+        if view.id() == ShardId::FIRST && follows && (self.read_inbox() | self.apply_stream()) {
             self.host.core.requests.is_turn_due = true;
         }
     }
