@@ -221,11 +221,20 @@ impl Group {
     // ---- the primary's address ----
 
     /// Where clients find the primary: the promoted replica as soon as it has taken the role.
-    pub(crate) fn current_address(&self) -> &Address {
+    pub(crate) fn current_primary(&self) -> &Instance {
         match self.failover.state {
-            State::ReconfigureReplicas | State::UpdateConfig => self.promoted().map_or(&self.primary.address, |new| &new.address),
-            _ => &self.primary.address,
+            State::ReconfigureReplicas | State::UpdateConfig => self.promoted().unwrap_or(&self.primary),
+            _ => &self.primary,
         }
+    }
+
+    pub(crate) fn current_address(&self) -> &Address {
+        &self.current_primary().address
+    }
+
+    /// Whether a quorum finds the [current primary](Group::current_primary) down, and not its predecessor.
+    pub(crate) fn is_current_primary_down(&self) -> bool {
+        self.down.is_down && self.current_primary().link == self.primary.link
     }
 
     /// Forgets the replicas and all monitoring state. `keeps_sentinels`: keep the other Sentinels, for when only the address

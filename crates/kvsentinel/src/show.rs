@@ -29,7 +29,8 @@ impl Fields {
 impl Group {
     /// Writes one instance.
     pub(crate) fn show(&self, member: &Member, context: &Context, r: &mut Reply<'_>) {
-        let Some(instance) = self.instance(member) else { return };
+        let shown = if *member == Member::Primary { Some(self.current_primary()) } else { self.instance(member) };
+        let Some(instance) = shown else { return };
         let mut fields = Fields(Vec::new());
         self.put_state(&mut fields, member, instance, context);
         match member {
@@ -60,14 +61,14 @@ impl Group {
     /// The fields that all kinds of instances have.
     fn put_state(&self, fields: &mut Fields, member: &Member, instance: &Instance, context: &Context) {
         let (now, link, address) = (context.now, context.links.of(instance.link), &instance.address);
-        fields.put("name", &instance.name);
+        let is_primary = *member == Member::Primary;
+        fields.put("name", if is_primary { &self.name } else { &instance.name });
         fields.put("ip", address.shown(context.options.announce_hostnames));
         fields.put("port", address.port);
         fields.put("runid", instance.run_id.as_deref().unwrap_or_default());
         fields.put("flags", self.flags(member, instance, link.is_disconnected));
         fields.put("link-pending-commands", link.awaited.len());
         fields.put("link-refcount", link.users);
-        let is_primary = *member == Member::Primary;
         if is_primary && self.failover.state != State::None {
             fields.put("failover-state", self.failover.state.name());
         }
@@ -77,7 +78,7 @@ impl Group {
         if instance.down.is_down {
             fields.put("s-down-time", now - instance.down.since_ms);
         }
-        if is_primary && self.down.is_down {
+        if is_primary && self.is_current_primary_down() {
             fields.put("o-down-time", now - self.down.since_ms);
         }
         fields.put("down-after-milliseconds", self.options.down_after_ms);
@@ -90,7 +91,7 @@ impl Group {
             matches!(member, Member::Sentinel(run_id) if self.sentinels.get(run_id).is_some_and(|other| other.says_down));
         let flags = [
             ("s_down", instance.down.is_down),
-            ("o_down", is_primary && self.down.is_down),
+            ("o_down", is_primary && self.is_current_primary_down()),
             (member.kind(), true),
             ("disconnected", is_disconnected),
             ("master_down", says_down),
@@ -168,12 +169,12 @@ impl Sentinel {
         put("sentinel_scripts_queue_length", &scripts.jobs().len());
         put("sentinel_simulate_failure_flags", &(u8::from(crashes.after_election) | u8::from(crashes.after_promotion) << 1));
         for (number, group) in self.groups.values().enumerate() {
-            let status = match (group.down.is_down, group.primary.down.is_down) {
+            let status = match (group.is_current_primary_down(), group.current_primary().down.is_down) {
                 (true, _) => "odown",
                 (false, true) => "sdown",
                 (false, false) => "ok",
             };
-            let address = &group.primary.address;
+            let address = group.current_address();
             let (host, port) = (address.shown(options.announce_hostnames), address.port);
             let (replicas, sentinels) = (group.replicas.len(), group.sentinels.len() + 1);
             let line =

@@ -245,6 +245,25 @@ fn the_longest_timeout_does_not_overflow() {
     assert!(world.names(1).contains(&"+odown"));
 }
 
+/// SENTINEL MASTERS, by which some clients find the primary, named the old one until all replicas were reconfigured.
+#[test]
+fn all_replies_name_a_promoted_replica_at_once() {
+    let mut world = settled(1, 3);
+    world.stop_node(0);
+    let leader = loop {
+        world.run_for(1);
+        if let Some((host, ..)) = world.told.iter().find(|(_, name, _)| *name == "+promoted-slave") {
+            break *host;
+        }
+    };
+    let new = 3 + world.primary_of(leader);
+    let reply = world.request(leader, Sentinel::masters, &[b"SENTINEL", b"masters"]).expect("a reply");
+    let text = String::from_utf8_lossy(&reply);
+    let words: Vec<&str> = text.lines().filter(|line| !line.starts_with(['*', '$'])).collect();
+    assert_eq!(words[..4], ["name", "m", "ip", &format!("10.0.0.{new}")]);
+    assert_eq!(words[8..10], ["flags", "master,failover_in_progress"]);
+}
+
 #[test]
 fn a_forced_failover_needs_no_failure() {
     let mut world = settled(5, 3);
