@@ -29,7 +29,7 @@ impl Balancer {
         let sample = std::fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("conf/haproxy.cfg")).expect("the sample");
         let ports = [free_port(), free_port(), free_port()];
         let mut text = sample.replace("maxconn 1000000", "maxconn 500").replace("check inter 1s", "check inter 200ms");
-        for (from, port) in [("*:5000", ports[0]), ("*:5001", ports[1]), ("0.0.0.0:9000", ports[2])] {
+        for (from, port) in [("*:5000", ports[0]), ("*:5001", ports[1]), ("127.0.0.1:9000", ports[2])] {
             assert!(text.contains(from));
             text = text.replace(from, &format!("127.0.0.1:{port}"));
         }
@@ -60,9 +60,7 @@ impl Balancer {
     /// `backend/server` and its state, from the statistics page.
     fn states(&self) -> BTreeMap<String, String> {
         let mut socket = TcpStream::connect(("127.0.0.1", self.stats)).expect("the statistics page");
-        // haproxy:password
-        let request = "GET /stats;csv HTTP/1.0\r\nAuthorization: Basic aGFwcm94eTpwYXNzd29yZA==\r\n\r\n";
-        socket.write_all(request.as_bytes()).expect("sent");
+        socket.write_all(b"GET /stats;csv HTTP/1.0\r\n\r\n").expect("sent");
         let mut text = String::new();
         socket.read_to_string(&mut text).expect("the page");
         let lines = text.lines().map(|line| line.split(',').collect::<Vec<_>>());
@@ -136,6 +134,19 @@ fn the_check_is_answered_as_haproxy_expects() {
     assert!(primary.contains("role:master") && primary.contains("repl_backlog_active:1"), "{primary}");
     assert!(replica.contains("role:slave") && replica.contains("repl_backlog_active:1"), "{replica}");
     assert!(primary.len() < 16 << 10);
+}
+
+/// Whoever reached the statistics page could take servers out of service.
+#[test]
+fn the_statistics_page_has_no_controls() {
+    let server = Server::following(ONE, PASSWORD);
+    let balancer = Balancer::before(&[&server; 4]);
+    let page = harness::http::get(balancer.stats, "/stats", &[]);
+    assert!(
+        page.status == 200 && page.body.contains("bk_redis_master") && !page.body.contains("method=\"post\""),
+        "{}",
+        page.body
+    );
 }
 
 /// One server behind the port for writes, the replicas behind that for reads, and a promotion.
