@@ -13,7 +13,7 @@ use std::collections::HashSet;
 use std::sync::{Arc, LazyLock};
 
 /// Passwords are kept as their SHA-256.
-type Hash = [u8; 32];
+pub(super) type Hash = [u8; 32];
 
 /// The beginning of the rule that lists a user's roles.
 const ROLE_RULE: &[u8] = b"role=";
@@ -110,6 +110,12 @@ impl User {
             }
         }
         Err(reason)
+    }
+
+    /// Whether the user may run the command of this name, which has no keys.
+    pub(crate) fn has_command(&self, commands: &Commands, name: &str) -> bool {
+        let is_allowed = |command| self.all_selectors().any(|selector| selector.commands.has(command));
+        self.is_free || commands.find(name.as_bytes()).is_some_and(is_allowed)
     }
 
     /// Whether the command with this number may use every key of database 0 that has the prefix.
@@ -231,6 +237,10 @@ impl User {
         [Some(enabled), self.needs_no_password.then_some("nopass"), sanitizes].into_iter().flatten().collect()
     }
 
+    pub(super) fn password_hashes(&self) -> &[Hash] {
+        &self.passwords
+    }
+
     /// The hashes in hexadecimal digits.
     pub(crate) fn passwords(&self) -> impl ExactSizeIterator<Item = String> {
         self.passwords.iter().map(hex::encode)
@@ -251,7 +261,7 @@ impl User {
     }
 }
 
-fn hash(password: &[u8]) -> Hash {
+pub(super) fn hash(password: &[u8]) -> Hash {
     Sha256::digest(password).into()
 }
 

@@ -1,7 +1,7 @@
 //! Search across a cluster: what the cores and [`Peers`](crate::peers::Peers) share, and the commands between nodes.
 //!
 //! ```text
-//! _FT.PEER AUTH secret                  admits the connection
+//! _FT.PEER AUTH secret [proofs]         admits the connection; the reply has this node's proofs of a password
 //! _FT.PEER HOLD token milliseconds      replies once no key is moving, and keeps keys from leaving for so long
 //! _FT.PEER RELEASE token                fails with MOVING if a key has left all the same
 //! _FT.PEER LIST                         the keys of the slots that are migrating

@@ -38,6 +38,9 @@ impl<T: Transport> Peers<T> {
         if let Some(member) = &self.cluster {
             self.search.advance(&self.context, member.machine(), &mut self.transport, self.migrations.is_sending());
         }
+        if let Some((request, distrust)) = self.search.take_checked_request() {
+            self.step_cluster(|machine, now| machine.answer_slot_request(now, request, distrust));
+        }
     }
 
     /// Tells the replicas, in the stream, if the disposable or the open slots have changed, or `again` for a replica that has just
@@ -181,6 +184,11 @@ impl<T: Transport> Peers<T> {
             // The node only waits for its successor's election, and has no shards any more.
             Output::Follow(_) if self.context.node.shutdown.is_requested() => {}
             Output::Follow(to) => self.replica_of(to.map(|to| PrimaryAddress { host: to.host, port: to.port }), None),
+            Output::CheckRequester(request) => {
+                if let Some(member) = &self.cluster {
+                    self.search.check_requester(&self.context, member.machine(), *request);
+                }
+            }
             Output::PauseWrites(pauses) => {
                 // A PING would move the end of the stream away from the replica that has to catch up with it.
                 self.machine.endpoint_mut().primary_mut().holds_pings = pauses;

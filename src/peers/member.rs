@@ -258,7 +258,9 @@ impl Member {
             Output::Save { syncs } => self.save(context, syncs),
             Output::Map(map) => self.publish_map(context, map),
 
-            Output::Connection(_) | Output::Follow(_) | Output::PauseWrites(_) => unreachable!("the caller carries these out"),
+            Output::Connection(_) | Output::Follow(_) | Output::PauseWrites(_) | Output::CheckRequester(_) => {
+                unreachable!("the caller carries these out")
+            }
             Output::Publish { is_shard, channel, message } => {
                 let channel: Arc<[u8]> = channel.into();
                 let message: Arc<[u8]> = message.into();

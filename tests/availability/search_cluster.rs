@@ -2,7 +2,7 @@
 
 use crate::harness::clusters::{Clustered, address, gather, id, lone, redis_cli, replicate, wait_for_primary};
 use crate::harness::following::{FOLLOWING, ONE, THREE, TWO, caught_up};
-use crate::harness::{Server, Value, ok, wait_until};
+use crate::harness::{Client, Server, Value, ok, wait_until};
 use crate::search::keys;
 
 const CREATE: &str = "FT.CREATE i PREFIX 1 doc: SCHEMA t TEXT n NUMERIC";
@@ -246,4 +246,66 @@ fn links_between_nodes_take_no_places_of_clients() {
     assert_eq!(nodes[1].client().run("PING").text(), REFUSAL);
     assert_eq!(nodes[1].client().reply().text(), REFUSAL);
     assert_eq!(clients[CLIENTS].info("clients", "connected_clients"), CLIENTS.to_string());
+}
+
+/// A client of the node, logged in with these words.
+fn logged_in(node: &Server, login: &str) -> Client {
+    let mut client = node.client();
+    ok(&mut client, &format!("AUTH {login}"));
+    client
+}
+
+/// Any node can join the bus. One that did could read and delete the documents, read the time series, and ask for the slots.
+#[test]
+fn a_node_without_the_password_gets_no_data() {
+    let nodes = &filled(&[]).nodes;
+    assert_eq!(nodes[0].client().run("TS.ADD {la2}series 1 1 LABELS kind private").integer(), 1);
+    let bus = nodes[0].client().run("CONFIG GET cluster-port").items()[1].text();
+    for node in nodes {
+        let mut client = node.client();
+        ok(&mut client, "ACL SETUSER reader on >reading ~* +@read");
+        ok(&mut client, "CONFIG SET requirepass secret");
+    }
+    let mut admin = logged_in(&nodes[0], "secret");
+    let stranger = lone(ONE, &[]);
+    let mut client = stranger.client();
+    ok(&mut client, "FT.CREATE foreign SCHEMA t TEXT");
+    ok(&mut client, &format!("CLUSTER MEET 127.0.0.1 {} {bus}", nodes[0].port));
+    wait_until("the stranger has joined", || client.run("CLUSTER INFO").text().contains("cluster_state:ok"));
+    for password in ["", "wrong", "reading"] {
+        assert_eq!(client.command(&["CONFIG", "SET", "masterauth", password]), Value::ok());
+        for line in ["FT.SEARCH foreign *", "TS.MRANGE - + FILTER kind=private", "FT.DROPINDEX foreign DD"] {
+            wait_until(&format!("{line} is refused with {password}"), || {
+                let reply = client.run(line);
+                assert!(reply.is_error(), "{line} with {password}: {reply}");
+                reply.text().contains("no password in common")
+            });
+        }
+    }
+    assert!(!client.run("CLUSTER MIGRATION IMPORT 0 100").is_error());
+    wait_until("the source has refused", || {
+        let jobs = admin.run("CLUSTER GETSLOTMIGRATIONS").items();
+        jobs.iter().any(|job| job.field("message").is_some_and(|message| message.text().contains("password")))
+    });
+    assert_eq!(client.run("DBSIZE").integer(), 0);
+    assert_eq!(names(&stranger), ["foreign"]);
+    assert_eq!(Vec::from_iter(admin.run("FT._LIST").items().iter().map(Value::text)), ["i"]);
+    assert_eq!(admin.run("FT.SEARCH i word LIMIT 0 0").items()[0].integer(), DOCUMENTS as i64);
+
+    ok(&mut client, "CONFIG SET masterauth secret");
+    wait_until("the password admits it", || client.run("TS.QUERYINDEX kind=private").to_string().contains("{la2}series"));
+}
+
+#[test]
+fn nodes_that_have_only_hashes_of_passwords_search_each_other() {
+    let nodes = &filled(&[]).nodes;
+    for node in nodes {
+        let mut client = node.client();
+        ok(&mut client, "ACL SETUSER admin on >secret ~* +@all");
+        ok(&mut client, "AUTH admin secret");
+        ok(&mut client, "ACL SETUSER default off");
+        client.run("CLIENT KILL TYPE normal");
+    }
+    let found = logged_in(&nodes[0], "admin secret").run("FT.SEARCH i word LIMIT 0 0");
+    assert_eq!(found.items()[0].integer(), DOCUMENTS as i64);
 }

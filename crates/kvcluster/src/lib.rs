@@ -64,7 +64,7 @@ use view::View;
 use view::copies::KeyId;
 
 pub use migration::export::Exported;
-pub use output::{EventKind, Export, Output};
+pub use output::{EventKind, Export, Output, SlotRequest};
 pub use view::{Mandate, Progress, bus_port, copies};
 
 /// The period of [`Cluster::tick`].
@@ -316,6 +316,12 @@ impl Cluster {
         if self.exports.take_batch(&mut self.view, &self.failover, &mut self.out, exported) {
             self.settle();
         }
+    }
+
+    /// Ends [`Output::CheckRequester`]. `distrust`: why the requester gets no data; `None`: it does.
+    pub fn answer_slot_request(&mut self, now: i64, request: SlotRequest, distrust: Option<String>) {
+        self.view.set_time(now);
+        self.exports.add_as_asked(&self.view, &mut self.out, request, distrust);
     }
 
     /// How many replicas of this node have not failed, and so may take over from it.

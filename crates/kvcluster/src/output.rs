@@ -1,6 +1,8 @@
 //! What the state machine asks of its caller, and in which order: nodes.conf, then the slot map, then all else.
 
+use crate::node::NodeId;
 use crate::slot_map::SlotMap;
+use crate::slots::SlotSet;
 use kvmachine::{Action, Address, Level};
 use kvshard::ShardId;
 use kvshard::keyspace::ClientId;
@@ -36,9 +38,20 @@ pub enum Output {
     DropAllKeys,
     /// Ask a core (`None`: all cores) for keys to migrate to another node. Pass the result to [`Cluster::exported`](crate::Cluster::exported).
     Export(Option<ShardId>, Export),
+    /// Find out whether the requester may have this node's data, and tell
+    /// [`Cluster::answer_slot_request`](crate::Cluster::answer_slot_request). A request is repeated until its migration begins.
+    CheckRequester(Box<SlotRequest>),
     /// For the list of the last events.
     Event(EventKind, String),
     Log(Level, String),
+}
+
+/// Another node's CLUSTER MIGRATION IMPORT, which has come over the bus.
+#[derive(Debug)]
+pub struct SlotRequest {
+    pub requester: NodeId,
+    pub(crate) name: NodeId,
+    pub(crate) slots: SlotSet,
 }
 
 /// What an [`Output::Event`] means to an operator.

@@ -3,7 +3,7 @@
 use crate::failover::vote;
 use crate::membership::{failure, gossip};
 use crate::node::{Flags, NodeAddress};
-use crate::output::Output;
+use crate::output::{Output, SlotRequest};
 use crate::packet::{Body, Extensions, Gossip, Head, Kind, Packet};
 use crate::topology::NodeKey;
 use crate::view::epochs::EPOCH_MAX;
@@ -143,9 +143,12 @@ impl Cluster {
         if self.view.config().commits_by_majority() {
             self.follow_heir(sender);
         }
-        said.wanted
-            .into_iter()
-            .for_each(|(name, slots)| self.exports.add_as_asked(&self.view, &mut self.out, sender, name, slots));
+        if let Some((name, slots)) = said.wanted
+            && self.exports.is_open_to(name)
+        {
+            let requester = self.view.topology.get(sender).id;
+            self.out.push(Output::CheckRequester(Box::new(SlotRequest { requester, name, slots })));
+        }
         said.forgotten.into_iter().for_each(|(id, left_s)| {
             gossip::forget_as_told(&mut self.view, &mut self.bus, &mut self.failover, &mut self.out, id, left_s)
         });

@@ -13,7 +13,7 @@ pub type Secret = [u8; 32];
 /// What a node tells the kvcore nodes of its cluster in each heartbeat.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Advert {
-    /// Admits their connections to its client port. It is new at each start.
+    /// Their connections to its client port must name this, and prove a password with it. It is new at each start.
     pub secret: Secret,
     /// Of its definitions of indexes.
     pub digest: u64,

@@ -4,7 +4,7 @@
 //! which makes the final decision for each command on them, so commands on a slot never run under conflicting maps.
 
 use super::client_address::{Family, Reach};
-use super::node::{CorePorts, Node};
+use super::node::{CorePorts, Node, NodeId};
 use super::slots::SlotSet;
 use super::topology::NodeKey;
 use super::view::View;
@@ -30,6 +30,7 @@ pub struct SlotMap {
     owners: Arc<[Index]>,
     endpoints: Vec<Endpoint>,
     own: Index,
+    own_id: NodeId,
     /// The node whose slots this node has: itself, or the primary that it follows.
     shard: Index,
     /// Slots being migrated to another node (with the target), and slots being imported.
@@ -168,6 +169,7 @@ impl SlotMap {
             owners: owners.into(),
             endpoints: topology.iter().map(|(_, node)| Endpoint::of(node, config)).collect(),
             own,
+            own_id: view.own_id(),
             shard,
             migrating: topology.migrating.iter().map(|(slot, to)| (*slot, indexes[to])).collect(),
             importing: topology.importing.keys().copied().collect(),
@@ -282,6 +284,10 @@ impl SlotMap {
     pub fn coverage(&self, writes: bool) -> Result<Option<&Coverage>, Error> {
         let coverage = (self.is_primary() && self.in_handover.is_empty()).then_some(&self.coverage);
         self.refusal_when_down(SlotAccess { writes, ..SlotAccess::default() }).map_or(Ok(coverage), Err)
+    }
+
+    pub fn own_id(&self) -> NodeId {
+        self.own_id
     }
 
     pub fn other_primaries(&self) -> usize {

@@ -2,17 +2,18 @@
 
 use super::context::{Invocation, Scope};
 use super::start;
-use crate::acl::User;
-use crate::acl::is_same;
+use crate::acl::{Challenge, Prover, User, is_same};
 use crate::core::command::{Action, Call, Gather, NodeCommand};
 use crate::exchange::peers::Question;
 use crate::exchange::search::{MOVING, PEER, PEER_WRITE, SearchQuestion};
+use kvcluster::node::NodeId;
 use kvsearch::cluster::{self, Share};
 use kvshard::command::{AclCategory, Command};
 use kvshard::number::{parse_i64, parse_u64};
 use kvshard::{Error, Flags, Group, Reply, Route, Spec};
 
 const NOT_A_PEER: Error = Error::Text("NOPERM This command is only for the nodes of a cluster");
+const UNKNOWN_PASSWORD: Error = Error::Text("NOAUTH The nodes have no password in common; set masterauth");
 const UNKNOWN_USER: Error = Error::Text("NOPERM The user does not exist on every node of the cluster");
 /// They do their own authentication.
 const FLAGS: Flags = Flags::MODULE
@@ -55,13 +56,7 @@ fn run(c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
     let coverage = map.coverage(c.command.flags().has(Flags::WRITE)).and_then(|coverage| coverage.ok_or(Error::Text(MOVING)));
     let of_peers = |question| Ok(Action::Gather(Gather::of_peers(Question::Search(question))));
     match (args.at(1), args.len()) {
-        (b"AUTH", 3) if args.at(2).try_into().is_ok_and(|given| is_same(given, c.core.view.node().search.secret())) => {
-            let node = c.core.view.node().clone();
-            c.client().log_in(User::peer());
-            node.clients.add_peer(&mut c.client().special);
-            r.bulk(b"");
-            Ok(Action::Done)
-        }
+        (b"AUTH", 3 | 4) => admit(c, r, map.own_id()),
         _ if !c.client().user.is_peer() => Err(NOT_A_PEER),
         (b"HOLD", 4) => {
             of_peers(SearchQuestion::Hold { token: args.at(2).into(), for_ms: parse_i64(args.at(3)).ok_or(Error::NotInteger)? })
@@ -80,6 +75,23 @@ fn run(c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
         }
         _ => Err(Error::Syntax),
     }
+}
+
+/// The secret shows that the caller is on the bus, and the proofs that it knows a password.
+fn admit(c: &mut Call<'_>, r: &mut Reply<'_>, own_id: NodeId) -> Result<Action, Error> {
+    let node = c.core.view.node().clone();
+    let secret = node.search.secret();
+    if !c.args.at(2).try_into().is_ok_and(|given| is_same(given, secret)) {
+        return Err(NOT_A_PEER);
+    }
+    let challenge = Challenge { node_id: own_id.as_bytes(), secret };
+    if !challenge.is_met(Prover::Caller, c.core.view.users(), c.args.get(3).unwrap_or_default()) {
+        return Err(UNKNOWN_PASSWORD);
+    }
+    r.bulk(&challenge.prove(Prover::Called, c.core.view.users(), &c.core.view.config().masterauth));
+    c.client().log_in(User::peer());
+    node.clients.add_peer(&mut c.client().special);
+    Ok(Action::Done)
 }
 
 /// The request has the permissions that its user has on this node.

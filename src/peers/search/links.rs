@@ -1,5 +1,9 @@
 //! Connections to the client ports of the primaries. Each carries one call at a time, so a slow query delays no other.
+//!
+//! No call is sent before both ends have [proved a password](crate::acl::Challenge).
 
+use crate::acl::{Challenge, Prover};
+use crate::core::shared::Node;
 use crate::exchange::search::{PEER, TIMED_OUT};
 use kvcluster::node::NodeId;
 use kvcluster::search::Secret;
@@ -10,6 +14,8 @@ use kvshard::effects::write_command;
 use kvshard::keyspace::ClientId;
 use kvshard::number::parse_u64;
 use std::collections::{BTreeMap, VecDeque};
+use std::net::IpAddr;
+use std::sync::Arc;
 
 /// An idle connection is closed after so many milliseconds.
 const KEPT_MS: i64 = 10_000;
@@ -24,6 +30,32 @@ pub(super) struct Target {
     pub id: NodeId,
     pub address: Address,
     pub secret: Secret,
+}
+
+impl Target {
+    /// The command with which a connection begins.
+    pub(super) fn greeting(&self, node: &Node) -> Chunk {
+        let proofs = self.challenge().prove(Prover::Caller, &node.access.users(), &node.current_config().masterauth);
+        let words = [PEER.as_bytes(), b"AUTH", &self.secret, &proofs];
+        command(&words[..words.len() - usize::from(proofs.is_empty())])
+    }
+
+    /// Checks the reply to the greeting: the target must be one that `node` would admit.
+    fn check_reply(&self, node: &Node, proofs: &[u8]) -> Result<(), String> {
+        let users = node.access.users();
+        let is_local = self.address.host.parse::<IpAddr>().is_ok_and(|ip| ip.to_canonical().is_loopback());
+        if node.current_config().protected_mode && users.default_user().needs_no_password && !is_local {
+            return Err("this node is in protected mode".to_owned());
+        }
+        match self.challenge().is_met(Prover::Called, &users, proofs) {
+            true => Ok(()),
+            false => Err("it does not know this node's password; set its masterauth".to_owned()),
+        }
+    }
+
+    fn challenge(&self) -> Challenge<'_> {
+        Challenge { node_id: self.id.as_bytes(), secret: &self.secret }
+    }
 }
 
 pub(super) struct Call {
@@ -45,15 +77,15 @@ struct Link {
 }
 
 pub(super) struct Links {
-    new_id: Box<dyn FnMut() -> ClientId + Send>,
+    node: Arc<Node>,
     links: BTreeMap<ClientId, Link>,
     actions: Vec<Action<Chunk>>,
     outcomes: VecDeque<(u64, NodeId, Outcome)>,
 }
 
 impl Links {
-    pub(super) fn new(new_id: impl FnMut() -> ClientId + Send + 'static) -> Links {
-        Links { new_id: Box::new(new_id), links: BTreeMap::new(), actions: Vec::new(), outcomes: VecDeque::new() }
+    pub(super) fn new(node: Arc<Node>) -> Links {
+        Links { node, links: BTreeMap::new(), actions: Vec::new(), outcomes: VecDeque::new() }
     }
 
     pub(super) fn has(&self, connection: ClientId) -> bool {
@@ -96,12 +128,12 @@ impl Links {
         };
         link.received = Vec::new();
         link.idle_since_ms = now;
-        match (std::mem::replace(&mut link.is_admitted, true), outcome) {
-            (true, outcome) => self.outcomes.extend(link.call.take().map(|call| (call.owner, link.target.id, outcome))),
-            (false, Ok(_)) => {
-                self.actions.extend(link.call.iter().map(|call| Action::Send { connection, bytes: call.bytes.clone() }))
-            }
-            (false, Err(why)) => self.give_up(connection, &why),
+        if std::mem::replace(&mut link.is_admitted, true) {
+            return self.outcomes.extend(link.call.take().map(|call| (call.owner, link.target.id, outcome)));
+        }
+        match outcome.and_then(|proofs| link.target.check_reply(&self.node, &proofs.concat())) {
+            Ok(()) => self.actions.extend(link.call.iter().map(|call| Action::Send { connection, bytes: call.bytes.clone() })),
+            Err(why) => self.give_up(connection, &why),
         }
     }
 
@@ -123,9 +155,9 @@ impl Links {
     }
 
     fn connect(&mut self, target: Target, call: Call) {
-        let connection = (self.new_id)();
+        let connection = self.node.clients.new_id();
         self.actions.push(Action::Connect { connection, to: target.address.clone() });
-        self.actions.push(Action::Send { connection, bytes: command(&[PEER.as_bytes(), b"AUTH", &target.secret]) });
+        self.actions.push(Action::Send { connection, bytes: target.greeting(&self.node) });
         self.links
             .insert(connection, Link { target, is_admitted: false, call: Some(call), received: Vec::new(), idle_since_ms: 0 });
     }

@@ -1,4 +1,6 @@
 //! Search across the cluster: sends the cores' requests to the primaries, grants holds to others, and notices when catalogs differ.
+//!
+//! Its links also check the nodes that ask for slots.
 
 mod fanout;
 mod holds;
@@ -11,8 +13,8 @@ use crate::core::shared::Node;
 use crate::exchange::search::{Inquiry, MOVING, PEER, SearchQuestion, TIMED_OUT, encode_outcome};
 use fanout::{Fanout, Surroundings, target_of};
 use holds::{Holds, Moves};
-use kvcluster::Cluster;
 use kvcluster::search::Advert;
+use kvcluster::{Cluster, SlotRequest};
 use kvshard::keyspace::ClientId;
 use links::{Call, Links};
 use std::collections::{BTreeMap, VecDeque};
@@ -29,6 +31,10 @@ const REPAIR_DELAY_TICKS: u64 = 2;
 const REPAIR_PERIOD_TICKS: u64 = 10;
 /// The owner of the call for a repair.
 const REPAIR: u64 = 0;
+/// The owner of the call to a node that asks for slots.
+const REQUESTER: u64 = u64::MAX;
+/// How long a node has to answer a call that is not a search.
+const PATIENCE_MS: i64 = 5000;
 
 pub(super) struct ClusterSearch {
     links: Links,
@@ -39,6 +45,9 @@ pub(super) struct ClusterSearch {
     last_number: u64,
     expects_moves_until_ms: i64,
     catalog: CatalogWatch,
+    /// The request for slots whose node is being called, and the one whose call has ended, with its error.
+    unchecked_request: Option<SlotRequest>,
+    checked_request: Option<(SlotRequest, Option<String>)>,
 }
 
 #[derive(Default)]
@@ -55,13 +64,15 @@ struct CatalogWatch {
 impl ClusterSearch {
     pub(super) fn new(node: Arc<Node>) -> ClusterSearch {
         ClusterSearch {
-            links: Links::new(move || node.clients.new_id()),
+            links: Links::new(node),
             holds: Holds::new(),
             queued: VecDeque::new(),
             running: BTreeMap::new(),
             last_number: REPAIR,
             expects_moves_until_ms: 0,
             catalog: CatalogWatch::default(),
+            unchecked_request: None,
+            checked_request: None,
         }
     }
 
@@ -88,6 +99,25 @@ impl ClusterSearch {
             SearchQuestion::Release { token } if self.holds.release(&token) => confirm(context, asking),
             SearchQuestion::Release { .. } => context.reply(asking, format!("-{MOVING}\r\n").into_bytes()),
         }
+    }
+
+    /// Finds out whether a node that asks for slots knows this node's password. Does nothing if that is not possible at the moment.
+    pub(super) fn check_requester(&mut self, context: &Context, cluster: &Cluster, request: SlotRequest) {
+        if self.unchecked_request.is_none()
+            && let Some(requester) = cluster.primaries().find(|primary| primary.id == request.requester)
+            && let Ok(target) = target_of(&requester, &context.config)
+        {
+            self.unchecked_request = Some(request);
+            // Any call will do, as a link carries none to a stranger.
+            let bytes = target.greeting(&context.node);
+            self.links
+                .call(&target, Call { owner: REQUESTER, bytes, deadline_ms: context.now + PATIENCE_MS, is_idempotent: true });
+        }
+    }
+
+    /// The request, and why its node gets no data.
+    pub(super) fn take_checked_request(&mut self) -> Option<(SlotRequest, Option<String>)> {
+        self.checked_request.take()
     }
 
     /// Returns what the node is to tell the others.
@@ -131,8 +161,13 @@ impl ClusterSearch {
         gate.set_closed(self.holds.delays_moves());
         granted.into_iter().for_each(|asking| confirm(context, asking));
         while let Some((number, node, outcome)) = self.links.next_outcome() {
-            self.catalog.is_repairing &= number != REPAIR;
-            self.step(context, cluster, number, |fanout, around| fanout.take(node, outcome, around));
+            if number == REPAIR {
+                self.catalog.is_repairing = false;
+            } else if number == REQUESTER {
+                self.checked_request = self.unchecked_request.take().map(|request| (request, outcome.err()));
+            } else {
+                self.step(context, cluster, number, |fanout, around| fanout.take(node, outcome, around));
+            }
         }
         while self.running.len() < RUNNING_MAX
             && let Some((inquiry, asking)) = self.queued.pop_front()

@@ -494,6 +494,9 @@ impl World {
                 }
                 Output::Log(level, line) => self.note(host, level, line),
                 Output::Event(..) => {}
+                Output::CheckRequester(request) => {
+                    self.members[host].machine.as_mut().expect("it runs").answer_slot_request(self.now, *request, None);
+                }
                 Output::DropAllKeys => self.members[host].data.values.clear(),
                 Output::DropKeys(slots) => self.members[host].data.drop_slots(&slots),
                 Output::Export(_, order) => {

@@ -26,7 +26,7 @@ use super::job::{Job, Outcome, PAUSE_MAX_MS, forget_old};
 use crate::bus::Bus;
 use crate::failover::Failover;
 use crate::node::{Flags, NodeId};
-use crate::output::{Outbox, Output};
+use crate::output::{Outbox, Output, SlotRequest};
 use crate::packet::Kind;
 use crate::slots::{SlotSet, ranges_text};
 use crate::topology::NodeKey;
@@ -342,17 +342,21 @@ impl Exports {
         out.log(Level::Notice, text);
     }
 
-    /// Handles another node's request to import slots from this node.
-    pub(crate) fn add_as_asked(&mut self, view: &View, out: &mut Outbox, to: NodeKey, name: NodeId, slots: SlotSet) {
-        // The target repeats its request while another migration is running, and until it learns that this one has started.
-        if self.is_any() || self.jobs().iter().any(|job| job.name == name) {
-            return;
-        }
+    /// Whether a requested migration can be added. The target repeats its request while another migration is running, and until it
+    /// learns that this one has started.
+    pub(crate) fn is_open_to(&self, name: NodeId) -> bool {
+        !self.is_any() && !self.jobs().iter().any(|job| job.name == name)
+    }
+
+    /// Handles another node's request to import slots from this node. `distrust`: why that node gets no data.
+    pub(crate) fn add_as_asked(&mut self, view: &View, out: &mut Outbox, request: SlotRequest, distrust: Option<String>) {
+        let SlotRequest { requester, name, slots } = request;
+        let Some(to) = view.topology.find(requester).filter(|_| self.is_open_to(name)) else { return };
         let refusal = match view.is_replica() || slots.is_empty() {
             true => Some("This node has no such slots".to_owned()),
-            false => self.check(view, &slots, to).err().map(|error| error.text().into_owned()),
+            false => distrust.or_else(|| self.check(view, &slots, to).err().map(|error| error.text().into_owned())),
         };
-        let mut job = Job::new(view.now(), name, view.topology.get(to).id, slots);
+        let mut job = Job::new(view.now(), name, requester, slots);
         if let Some(why) = refusal {
             out.log(Level::Warning, format!("Node {} does not get slots{:?}: {why}", job.other, job.slots));
             job.end(view.now(), Outcome::Failed, &why);
