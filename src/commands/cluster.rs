@@ -4,6 +4,7 @@
 //! counts, which only the cores know.
 
 use super::help::{container, write_help, wrong_form};
+use super::slot_moves;
 use crate::core::Core;
 use crate::core::client::Special;
 use crate::core::command::{Action, Call, Gather, NodeCommand, NodeHandler};
@@ -11,6 +12,7 @@ use crate::exchange::ConnectionId;
 use crate::exchange::peers::{ClusterQuestion, Question};
 use crate::peers::transport::ip_of;
 use kvcluster::Cluster;
+use kvcluster::node::NodeId;
 use kvcluster::requests::{ClusterHandler, Known, ranges_named, slot};
 use kvcluster::slot_map::Closed;
 use kvshard::command::{AclCategory, Arg, ArgFlags, ArgKind, Command, Revision};
@@ -185,16 +187,16 @@ fn tell_if_of_primary(c: &mut Call<'_>, request: ClusterHandler, r: &mut Reply<'
 /// Like `tell`, for a command that is refused if there are keys in `slot` or, without one, in the node. Slots of this node are
 /// closed from before the count until after the decision. All cores close them before any counts, as a core may write to
 /// another's shard.
-fn ask_with_keys(c: &mut Call<'_>, request: ClusterHandler, slot: Option<SlotId>) -> Result<Action, Error> {
+fn ask_with_keys(c: &mut Call<'_>, request: ClusterHandler, slot: Option<SlotId>) -> Result<Gather, Error> {
     let asking = count_and_ask(question(c, request)?, slot);
     // An importing slot is not this node's to give up.
     if slot.zip(c.core.view.slots()).is_some_and(|(slot, map)| map.is_importing(slot)) {
-        return Ok(Action::Gather(asking));
+        return Ok(asking);
     }
     let closed = slot.map_or(Closed::All, Closed::Slot);
     let next = move |_| asking.finally(move |core| core.view.open_slots(&mut core.profiler, closed));
     let closing = Gather::all_then(move |core| core.view.close_slots(&mut core.profiler, closed), next);
-    Ok(Action::Gather(Gather { outlives_client: true, ..closing.awaiting_all_keys() }))
+    Ok(Gather { outlives_client: true, ..closing.awaiting_all_keys() })
 }
 
 /// Adds the key counts to a question, and asks it. A shard whose keys are away counts as not empty.
@@ -409,7 +411,7 @@ static DELSLOTSRANGE: NodeCommand =
     });
 
 static FLUSHSLOTS: NodeCommand = subcommand("cluster|flushslots", 2, CHANGING, "Takes all slots from this node.", |c, _| {
-    ask_with_keys(c, Cluster::flush_slots, None)
+    ask_with_keys(c, Cluster::flush_slots, None).map(Action::Gather)
 });
 
 static SETSLOT: NodeCommand = Command {
@@ -433,18 +435,29 @@ static SETSLOT: NodeCommand = Command {
         ],
         ..SPEC
     },
-    run: |c, r| {
-        if c.client().session.is_loader {
-            return tell_if_of_primary(c, Cluster::note_set_slot, r);
-        }
-        of_cluster(c)?;
-        if c.args.is(3, "node") || c.args.is(3, "importing") {
-            ask_with_keys(c, Cluster::set_slot, slot(c.args.at(2)).ok())
-        } else {
-            tell(c, Cluster::set_slot)
-        }
-    },
+    run: set_slot,
 };
+
+fn set_slot(c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
+    if c.client().session.is_loader {
+        return tell_if_of_primary(c, Cluster::note_set_slot, r);
+    }
+    let map = c.core.view.slots().cloned().ok_or(DISABLED)?;
+    let Ok(slot) = slot(c.args.at(2)) else { return tell(c, Cluster::set_slot) };
+    let setting = match c.args.is(3, "node") || c.args.is(3, "importing") {
+        true => ask_with_keys(c, Cluster::set_slot, Some(slot))?,
+        false => Gather::of_peers(Question::Cluster(question(c, Cluster::set_slot)?)),
+    };
+    let imports_databases = map.is_importing(slot) && c.core.view.config().database_count() > 1;
+    let names_this_node = c.args.get(4).and_then(NodeId::parse) == Some(map.own_id());
+    Ok(Action::Gather(if imports_databases && c.args.is(3, "node") && names_this_node {
+        slot_moves::unless_source_has_keys(slot, setting)
+    } else if imports_databases && c.args.is(3, "stable") {
+        slot_moves::unless_keys_are_divided(c.core, slot, setting)
+    } else {
+        setting
+    }))
+}
 
 // ---- slots that move as a whole, as in Valkey 9 ----
 
@@ -615,7 +628,7 @@ static REPLICATE: NodeCommand = Command {
         ..SPEC
     },
     run: |c, _| match c.args.len() {
-        3 => ask_with_keys(c, Cluster::replicate, None).map(Action::deferred),
+        3 => ask_with_keys(c, Cluster::replicate, None).map(Action::Gather).map(Action::deferred),
         4 if c.args.is(2, "no") && c.args.is(3, "one") => tell(c, Cluster::stop_replicating).map(Action::deferred),
         _ => Err(Error::wrong_arity("cluster|replicate")),
     },
@@ -664,7 +677,11 @@ static RESET: NodeCommand = Command {
         ..SPEC
     },
     run: |c, _| {
-        if c.args.len() > 3 { Err(wrong_form(c.args)) } else { ask_with_keys(c, Cluster::reset, None).map(Action::deferred) }
+        if c.args.len() > 3 {
+            Err(wrong_form(c.args))
+        } else {
+            ask_with_keys(c, Cluster::reset, None).map(Action::Gather).map(Action::deferred)
+        }
     },
 };
 

@@ -5,6 +5,7 @@
 //! _FT.PEER HOLD token milliseconds      replies once no key is moving, and keeps keys from leaving for so long
 //! _FT.PEER RELEASE token                fails with MOVING if a key has left all the same
 //! _FT.PEER LIST                         the keys of the slots that are migrating
+//! _FT.PEER COUNT slot                   the number of the slot's keys in the databases other than 0
 //! _FT.PEER REPAIR                       takes in the others' catalogs; a node sends this to itself
 //! _FT.PEER[WRITE] ASK|SHARE|HELD user command milliseconds request lists
 //! ```
@@ -15,6 +16,7 @@
 use kvsearch::cluster::Answers;
 use kvsearch::wire::{Decoder, encode};
 use kvshard::Error;
+use kvshard::keyspace::slot::SlotId;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -27,6 +29,8 @@ pub(crate) const TIMED_OUT: &str = "Timeout limit was reached";
 pub(crate) enum SearchQuestion {
     /// The answer is an [outcome](encode_outcome).
     Ask(Inquiry),
+    /// Sends COUNT to the slot's owner. The outcome has no answer if that is this node, has failed, or is another server.
+    CountAtOwner(SlotId),
     Hold {
         token: Vec<u8>,
         for_ms: i64,

@@ -1,9 +1,10 @@
 //! What clusters of later servers have, too: several databases, the use of each slot, a scan through all nodes. No installed server knows these, so that
 //! expected replies are written out.
 
-use crate::harness::clusters::{Clustered, id, lone, state};
+use crate::harness::clusters::{Clustered, address, id, lone, state};
 use crate::harness::{self, Client, Program, Server, Value, ok, wait_until};
 use std::collections::{BTreeMap, BTreeSet};
+use std::process::Command;
 use std::time::{Duration, Instant};
 
 const KVCORE: Program = Program::Kvcore { cores: 2 };
@@ -19,6 +20,32 @@ fn in_all(node: &Server, key: &str) -> Vec<String> {
     let mut client = node.client();
     client.run("READONLY");
     (0..4).map(|db| select(&mut client, db).run(&format!("GET {key}")).to_string()).collect()
+}
+
+/// redis-cli moves only database 0, and the source deleted the others' keys when the target took the slot.
+#[test]
+fn a_slot_stays_open_until_all_databases_have_moved() {
+    let nodes = &Clustered::with(&[KVCORE; 3], 0, &["--cluster-databases", "4"]).nodes;
+    let [from, to] = [&nodes[0], &nodes[1]];
+    let mut source = from.client();
+    for db in [0, 2] {
+        ok(select(&mut source, db), "SET {la2}k kept");
+    }
+    let reshard = format!("reshard {} --cluster-from {} --cluster-to {} --cluster-slots 1", address(from), id(from), id(to));
+    for words in [reshard, format!("fix {}", address(from))] {
+        let output = Command::new("redis-cli").args(["--cluster-yes", "--cluster"]).args(words.split(' ')).output().unwrap();
+        let printed = String::from_utf8_lossy(&output.stdout);
+        assert!(!output.status.success() && printed.contains("in databases other than 0"), "{words}: {printed}");
+        assert!(select(&mut source, 0).run("GET {la2}k").text().starts_with("ASK 0 "), "{words}");
+        assert_eq!(select(&mut source, 2).run("GET {la2}k").text(), "kept", "{words}");
+    }
+    ok(&mut source, &format!("MIGRATE 127.0.0.1 {} {{la2}}k 2 5000", to.port));
+    assert!(to.client().run("CLUSTER SETSLOT 0 STABLE").text().starts_with("ERR This node still has keys"));
+    for node in [to, from] {
+        ok(&mut node.client(), &format!("CLUSTER SETSLOT 0 NODE {}", id(to)));
+    }
+    let kept = Value::bulk("kept").to_string();
+    assert_eq!(in_all(to, "{la2}k"), [&kept, "null", &kept, "null"]);
 }
 
 /// `cluster-databases`: {la2} is slot 0, which moves as a whole and key by key, with a replica behind it, and survives kill -9.

@@ -3,10 +3,12 @@
 use super::context::{Invocation, Scope};
 use super::start;
 use crate::acl::{Challenge, Prover, User, is_same};
+use crate::commands::slot_moves;
 use crate::core::command::{Action, Call, Gather, NodeCommand};
 use crate::exchange::peers::Question;
 use crate::exchange::search::{MOVING, PEER, PEER_WRITE, SearchQuestion};
 use kvcluster::node::NodeId;
+use kvcluster::requests::slot;
 use kvsearch::cluster::{self, Share};
 use kvshard::command::{AclCategory, Command};
 use kvshard::number::{parse_i64, parse_u64};
@@ -66,6 +68,10 @@ fn run(c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
             let slots = Vec::from_iter(coverage?.migrating.iter());
             start(Invocation::of_peer(c, Scope::Node, 0), c, r, |context, _| Ok(cluster::list_keys(context, &slots)))
         }
+        (b"COUNT", 3) => Ok(Action::Gather(slot_moves::count_keys(c.core, slot(args.at(2))?, |keys, r| {
+            r.bulk(keys.in_other_databases.to_string().as_bytes());
+            Ok(None)
+        }))),
         (b"REPAIR", 2) => start(Invocation::of_peer(c, Scope::Cluster, 0), c, r, |context, _| Ok(cluster::repair(context))),
         (b"ASK", 7) => answer(c, r, Scope::Node, None),
         (kind @ (b"SHARE" | b"HELD"), 7) => {

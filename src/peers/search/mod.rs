@@ -1,6 +1,6 @@
 //! Search across the cluster: sends the cores' requests to the primaries, grants holds to others, and notices when catalogs differ.
 //!
-//! Its links also check the nodes that ask for slots.
+//! Its links also check the nodes that ask for slots, and count the keys that the source of a slot still has.
 
 mod fanout;
 mod holds;
@@ -16,6 +16,7 @@ use holds::{Holds, Moves};
 use kvcluster::search::Advert;
 use kvcluster::{Cluster, SlotRequest};
 use kvshard::keyspace::ClientId;
+use kvshard::keyspace::slot::SlotId;
 use links::{Call, Links};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -42,6 +43,9 @@ pub(super) struct ClusterSearch {
     queued: VecDeque<(Inquiry, Asking)>,
     /// By their numbers. A failed one has been answered while its calls are still ending.
     running: BTreeMap<u64, (Fanout, Option<Asking>)>,
+    /// The questions [`SearchQuestion::CountAtOwner`] that are still to be sent, and by their numbers those that have been.
+    queued_counts: Vec<(SlotId, Asking)>,
+    running_counts: BTreeMap<u64, Asking>,
     last_number: u64,
     expects_moves_until_ms: i64,
     catalog: CatalogWatch,
@@ -68,6 +72,8 @@ impl ClusterSearch {
             holds: Holds::new(),
             queued: VecDeque::new(),
             running: BTreeMap::new(),
+            queued_counts: Vec::new(),
+            running_counts: BTreeMap::new(),
             last_number: REPAIR,
             expects_moves_until_ms: 0,
             catalog: CatalogWatch::default(),
@@ -95,6 +101,7 @@ impl ClusterSearch {
     pub(super) fn ask(&mut self, context: &Context, question: SearchQuestion, asking: Asking) {
         match question {
             SearchQuestion::Ask(inquiry) => self.queued.push_back((inquiry, asking)),
+            SearchQuestion::CountAtOwner(slot) => self.queued_counts.push((slot, asking)),
             SearchQuestion::Hold { token, for_ms } => self.holds.request(context.now, token, for_ms, asking),
             SearchQuestion::Release { token } if self.holds.release(&token) => confirm(context, asking),
             SearchQuestion::Release { .. } => context.reply(asking, format!("-{MOVING}\r\n").into_bytes()),
@@ -165,9 +172,15 @@ impl ClusterSearch {
                 self.catalog.is_repairing = false;
             } else if number == REQUESTER {
                 self.checked_request = self.unchecked_request.take().map(|request| (request, outcome.err()));
+            } else if let Some(asking) = self.running_counts.remove(&number) {
+                let answers = outcome.map(|count| vec![(node.as_bytes()[..].into(), count.concat())]);
+                context.reply(asking, encode_outcome(&answers));
             } else {
                 self.step(context, cluster, number, |fanout, around| fanout.take(node, outcome, around));
             }
+        }
+        for (slot, asking) in std::mem::take(&mut self.queued_counts) {
+            self.count_at_owner(context, cluster, slot, asking);
         }
         while self.running.len() < RUNNING_MAX
             && let Some((inquiry, asking)) = self.queued.pop_front()
@@ -178,6 +191,18 @@ impl ClusterSearch {
             self.step(context, cluster, self.last_number, Fanout::attempt);
         }
         self.links.take_actions().into_iter().for_each(|action| super::sentinel::act(transport, action, Purpose::Cluster));
+    }
+
+    fn count_at_owner(&mut self, context: &Context, cluster: &Cluster, slot: SlotId, asking: Asking) {
+        let owner = cluster.primaries().find(|primary| !primary.is_own && primary.slots.contains(slot));
+        let Some(Ok(target)) = owner.map(|owner| target_of(&owner, &context.config)) else {
+            return context.reply(asking, encode_outcome(&Ok(Vec::new())));
+        };
+        self.last_number += 1;
+        self.running_counts.insert(self.last_number, asking);
+        let bytes = links::command(&[PEER.as_bytes(), b"COUNT", slot.0.to_string().as_bytes()]);
+        let call = Call { owner: self.last_number, bytes, deadline_ms: context.now + PATIENCE_MS, is_idempotent: true };
+        self.links.call(&target, call);
     }
 
     fn step(&mut self, context: &Context, cluster: &Cluster, number: u64, act: impl FnOnce(&mut Fanout, &mut Surroundings<'_>)) {
