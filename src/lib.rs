@@ -49,6 +49,7 @@ static ALLOCATOR: CountingAllocator = CountingAllocator;
 pub fn run() -> ExitCode {
     observe::panics::install_hook();
     let arguments: Vec<OsString> = std::env::args_os().collect();
+    process::overwrite_arguments(&cli::secrets::masked(&arguments));
     let read_input = || {
         let mut text = Vec::new();
         std::io::stdin().read_to_end(&mut text).map(|_| text)

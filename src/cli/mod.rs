@@ -10,6 +10,7 @@
 
 mod flags;
 pub(crate) mod image;
+pub(crate) mod secrets;
 
 use std::ffi::{OsStr, OsString};
 use std::fs::File;

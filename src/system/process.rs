@@ -6,11 +6,33 @@ use crate::observe::{log, supervisor};
 use kvconfig::structures::ShutdownBySignal;
 use kvconfig::values::Supervision;
 use std::env;
-use std::ffi::OsString;
+use std::ffi::{CStr, OsString, c_char};
 use std::fs::File;
 use std::io;
 use std::os::unix::process::CommandExt;
 use std::process::{Child, Command, Stdio};
+
+unsafe extern "C" {
+    /// The C library's pointer to the first argument.
+    static program_invocation_name: *mut c_char;
+}
+
+/// Changes the command line that `ps` and [`env::args_os`] show. `shown` has a replacement of the same length for each argument. Must be
+/// called before any thread is started.
+pub(crate) fn overwrite_arguments(shown: &[Vec<u8>]) {
+    // SAFETY: the C library sets the pointer before `main`. The kernel has put the arguments one after the other on the stack, each
+    // with its NUL, and no more of them are visited than there are. Each write stays before a NUL, and no other thread reads meanwhile.
+    unsafe {
+        let mut argument = program_invocation_name;
+        for replacement in shown.iter().take(env::args_os().len()) {
+            if argument.is_null() || CStr::from_ptr(argument).count_bytes() != replacement.len() {
+                return;
+            }
+            argument.copy_from_nonoverlapping(replacement.as_ptr().cast(), replacement.len());
+            argument = argument.add(replacement.len() + 1);
+        }
+    }
+}
 
 /// Detaches from the terminal. Must be called before any thread is started.
 pub(crate) fn daemonize() -> io::Result<()> {

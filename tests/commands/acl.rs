@@ -294,6 +294,27 @@ fn the_configuration_file_has_the_users() {
 }
 
 #[test]
+fn passwords_leave_the_process_list() {
+    let shown = |pid: u32| String::from_utf8(fs::read(format!("/proc/{pid}/cmdline")).unwrap()).unwrap();
+    let server = Server::kvcore(1, &["--requirepass", "hidden-1", "--masterauth hidden-2", "--user", "ann", "on", ">hidden-3"]);
+    ok(&mut server.client(), "AUTH hidden-1");
+    ok(&mut server.client(), "AUTH ann hidden-3");
+    let line = shown(server.process_id());
+    assert!(line.contains("--requirepass") && !line.contains("hidden"), "{line}");
+
+    let store = format!("file://{}/archive", server.dir.path().display());
+    let from = format!("--from=redis://:hidden-1@127.0.0.1:{}", server.port);
+    let mut archiver = Command::new(harness::kvcore_path()).args(["--archive", &store, &from]).spawn().unwrap();
+    let mut client = server.client();
+    ok(&mut client, "AUTH hidden-1");
+    wait_until("the archiver has logged in", || client.run("INFO commandstats").text().contains("cmdstat_psync:"));
+    let line = shown(archiver.id());
+    archiver.kill().unwrap();
+    archiver.wait().unwrap();
+    assert!(line.contains(&store) && !line.contains("hidden"), "{line}");
+}
+
+#[test]
 fn nobody_sees_a_password() {
     let server = Server::kvcore(2, &["--slowlog-log-slower-than", "0", "--loglevel", "debug"]);
     let (mut monitor, mut client) = (server.client(), server.client());
