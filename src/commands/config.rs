@@ -60,7 +60,12 @@ pub(crate) static CONFIG_GET: NodeCommand = Command {
 
 fn get(c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
     let patterns: Vec<&[u8]> = c.args.from(2).iter().collect();
-    let found = c.core.view.config().get(&patterns);
+    let mut found = c.core.view.config().get(&patterns);
+    // With a password, a user that is only to watch could log in as one that may do everything.
+    let user = c.client().user.clone();
+    if !user.has_command(c.core.view.users().commands(), CONFIG_SET.spec.name) {
+        found.retain(|(name, _)| !Config::is_sensitive(name));
+    }
     r.map(found.len());
     for (name, value) in found {
         r.bulk(&name);

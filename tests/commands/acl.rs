@@ -315,6 +315,36 @@ fn passwords_leave_the_process_list() {
 }
 
 #[test]
+fn only_users_that_may_set_a_password_can_read_it() {
+    fn shows_password(reply: &Value) -> bool {
+        match reply {
+            Value::Array(items) => items.iter().any(shows_password),
+            Value::Bulk(bytes) => String::from_utf8_lossy(bytes).contains("hidden"),
+            _ => false,
+        }
+    }
+    let secrets = ["requirepass", "masterauth", "tls-key-file-pass", "sentinel-fencing-auth"];
+    let server = Server::kvcore(2, &["--slowlog-log-slower-than", "0"]);
+    let mut admin = server.client();
+    ok(&mut admin, "ACL SETUSER watcher on nopass +config|get +slowlog|get +info +client|list");
+    for name in secrets {
+        ok(&mut admin, &format!("CONFIG SET {name} hidden"));
+    }
+    let mut watcher = server.client();
+    ok(&mut watcher, "AUTH watcher any");
+    for line in ["CONFIG GET *", "CONFIG GET RequirePass primaryauth *-pass", "SLOWLOG GET 99", "INFO everything", "CLIENT LIST"]
+    {
+        let reply = watcher.run(line);
+        assert!(!reply.is_error() && !shows_password(&reply), "{line}: {reply}");
+    }
+    assert_eq!(watcher.run("CONFIG GET maxclients requirepass").items().len(), 2);
+    ok(&mut admin, "ACL SETUSER watcher +config|set");
+    for name in secrets {
+        assert_eq!(watcher.run(&format!("CONFIG GET {name}")).items()[1].text(), "hidden");
+    }
+}
+
+#[test]
 fn nobody_sees_a_password() {
     let server = Server::kvcore(2, &["--slowlog-log-slower-than", "0", "--loglevel", "debug"]);
     let (mut monitor, mut client) = (server.client(), server.client());
