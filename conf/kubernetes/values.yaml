@@ -174,6 +174,9 @@ networkPolicy:
   clients: []
   # Who may reach the metrics port, such as Prometheus.
   scrapers: []
+  # Without `enabled`, a cluster with a password and without TLS gets a policy that keeps other pods from its bus port, and allows all
+  # else. Set this to false if policies of your own select the pods: Kubernetes lets in what any one of them allows.
+  closeBus: true
 
 disruptionBudget:
   # One pod may be evicted at a time. A standalone node has no budget.

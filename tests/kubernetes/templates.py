@@ -158,6 +158,14 @@ def check_additions():
     assert ("NetworkPolicy", "redis-primary") in objects
 
 
+def check_bus_is_closed() -> None:
+    own_pods, *others = render({"architecture": "cluster"})["NetworkPolicy", "redis"]["spec"]["ingress"]
+    assert list(own_pods) == ["from"]
+    ranges = [range(each["port"], each.get("endPort", each["port"]) + 1) for rule in others for each in rule["ports"] if "protocol" not in each]
+    assert [port for port in range(1, 65536) if not any(port in each for each in ranges)] == [16379]
+    assert ("NetworkPolicy", "redis") not in render({"architecture": "cluster", "networkPolicy": {"closeBus": False}})
+
+
 def check_majority() -> None:
     def directives(values: dict[str, object]) -> set[str]:
         return set(render(MAJORITY | values)["ConfigMap", "redis"]["data"]["node.conf"].splitlines())
@@ -216,6 +224,7 @@ def main():
             assert "hidden" not in json.dumps([each for (kind, _), each in objects.items() if kind != "Secret"])
     step("what the values add is in the objects")
     check_additions()
+    check_bus_is_closed()
     check_majority()
     check_tiering()
     step("the chart serves as a dependency, also twice")

@@ -406,6 +406,18 @@ fn the_tables_of_needs_and_modes_name_tests() {
 }
 
 #[test]
+fn sample_configurations_serve_only_their_own_host() {
+    let mut samples = Vec::new();
+    files_below(&root().join("conf"), "conf", &mut samples);
+    for sample in samples {
+        let text = std::fs::read_to_string(&sample).expect("a sample");
+        let access: Vec<&str> =
+            text.lines().filter(|line| line.starts_with("bind ") || line.starts_with("protected-mode ")).collect();
+        assert_eq!(access, ["bind 127.0.0.1 -::1", "protected-mode yes"], "{}", sample.display());
+    }
+}
+
+#[test]
 fn sample_configurations_start() {
     let mut samples = Vec::new();
     files_below(&root().join("conf"), "conf", &mut samples);
