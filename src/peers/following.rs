@@ -8,7 +8,7 @@ use crate::core::shared::Node;
 use crate::observe::{log, supervisor};
 use crossbeam_channel::Sender;
 use kvconfig::structures::PrimaryAddress;
-use kvconfig::values::{DisklessLoad, ReplCompression};
+use kvconfig::values::DisklessLoad;
 use kvmachine::Address;
 use kvreplication::link;
 use kvreplication::link::{HistoryChange, Link, Output};
@@ -182,11 +182,7 @@ pub(super) fn directives(node: &Node, following: &Following, member: Option<&Mem
         keeps_data: following.keeps_data(node),
         is_member: config.commits_by_majority(),
         group: config.replication_group.to_vec(),
-        codecs: match config.repl_compression {
-            ReplCompression::No => &[],
-            ReplCompression::Yes | ReplCompression::Lz4 => &["lz4"],
-            ReplCompression::Zstd => &["lz4", "zstd"],
-        },
+        codecs: config.repl_compression.codecs(),
         repl_timeout_s: config.repl_timeout,
         load_to: match config.repl_diskless_load {
             // Only loading from a file reveals an empty data set before the old data is dropped.

@@ -164,7 +164,12 @@ const SHOWN: &[(&[&str], &str, &str)] = &[
     (&["tls-cluster"], TLS, "a_cluster_is_encrypted"),
     (&["tls-groups"], TLS, "keys_are_exchanged_only_on_the_listed_groups"),
     (&["cluster-announce-tls-port"], TLS, "a_node_announces_the_port_that_it_is_told"),
-    (&["rdma-port", "tls-expected-peer-name"], LATER, "a_setting_without_effect_is_logged_and_a_typing_error_is_refused"),
+    (&["cluster-bus-port-protected-mode"], LATER, "files_of_the_newest_servers_start_and_survive_a_rewrite"),
+    (
+        &["rdma-port", "tls-expected-peer-name", "tls-groups-mode"],
+        LATER,
+        "a_setting_without_effect_is_logged_and_a_typing_error_is_refused",
+    ),
     (&["lua-enable-deprecated-api"], LATER, "setfenv_lasts_for_one_call_unless_the_directive_is_set"),
     // Keys and values.
     (&["databases"], LOADING, "a_file_that_is_not_as_it_should_be_ends_the_start"),

@@ -7,6 +7,7 @@ use super::directive::Effect;
 use super::load::Loaded;
 use super::modules;
 use super::table::{Config, DIRECTIVES, Directive};
+use super::values::GroupsMode;
 
 /// A missing feature, and whether a configuration asks for it.
 struct Missing {
@@ -23,6 +24,10 @@ const REFUSED: &[Missing] = &[
     Missing {
         part: "Checking peers' names (tls-expected-peer-name)",
         asked_for_by: |l| !l.config.tls_expected_peer_name.is_empty(),
+    },
+    Missing {
+        part: "Insisting on a post-quantum key exchange (tls-groups-mode strict)",
+        asked_for_by: |l| l.config.tls_groups_mode == GroupsMode::Strict,
     },
     Missing {
         part: "Loading modules (loadmodule)",

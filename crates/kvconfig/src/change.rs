@@ -6,6 +6,7 @@
 use kvshard::{Error, glob};
 
 use super::directive::{Refusal, RunTime};
+use super::load::check_bus_protection;
 use super::table::{Config, DIRECTIVES, Directive, HZ_MAX, HZ_MIN};
 
 /// The circumstances of a CONFIG SET that decide what it may change.
@@ -88,7 +89,9 @@ impl Config {
             directive.assign(&mut next, &words).map_err(|reason| SetError::failed(spelling, reason))?;
         }
         next.settle();
-        next.check_majority().map_err(|reason| SetError::failed(chosen.last().map_or("", |(_, spelling)| spelling), reason))?;
+        next.check_majority()
+            .and(check_bus_protection(&next))
+            .map_err(|reason| SetError::failed(chosen.last().map_or("", |(_, spelling)| spelling), reason))?;
         let changed = chosen.iter().map(|(directive, _)| *directive);
         let changed = changed.filter(|directive| directive.text(self) != directive.text(&next)).collect();
         *self = next;

@@ -196,6 +196,14 @@ fn check_cluster(config: &Config) -> Result<(), &'static str> {
     Ok(())
 }
 
+/// Only certificates keep strangers off the cluster bus.
+pub(super) fn check_bus_protection(config: &Config) -> Result<(), &'static str> {
+    match config.cluster_enabled && config.cluster_bus_port_protected_mode && !config.tls_cluster {
+        true => Err("cluster-bus-port-protected-mode yes needs tls-cluster yes"),
+        false => Ok(()),
+    }
+}
+
 /// Checks that apply only to a node with an embedded Sentinel.
 fn check_embedded_sentinel(loaded: &Loaded) -> Result<(), LoadError> {
     let Loaded { config, declared, .. } = loaded;
@@ -317,6 +325,7 @@ impl Loader {
         }
         if loaded.mode.has_data() {
             check_cluster(&loaded.config)
+                .and_then(|()| check_bus_protection(&loaded.config))
                 .and_then(|()| check_tiering(&loaded.config))
                 .and(loaded.config.check_majority())
                 .map_err(|reason| LoadError::Whole { reason: reason.to_owned() })?;

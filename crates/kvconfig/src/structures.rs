@@ -256,6 +256,25 @@ impl Setting for KeyspaceEvents {
     }
 }
 
+/// The words of a directive without effect, which are only kept and shown.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Words(pub Vec<Vec<u8>>);
+
+impl Setting for Words {
+    fn text(&self, _: &Spec) -> Vec<u8> {
+        self.0.join(&b' ')
+    }
+
+    fn assign(&mut self, words: &[Vec<u8>], _: &Spec) -> Result<(), Refusal> {
+        let is_plain = |word: &Vec<u8>| !word.is_empty() && word.iter().all(|byte| byte.is_ascii_alphanumeric() || *byte == b'-');
+        if words.is_empty() || !words.iter().all(is_plain) {
+            return Err("argument(s) must be names or numbers".into());
+        }
+        self.0 = words.to_vec();
+        Ok(())
+    }
+}
+
 /// What to do on SIGINT or SIGTERM; nothing set is Redis's `default`: save if there are save points.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ShutdownBySignal {

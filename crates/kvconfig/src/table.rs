@@ -1,4 +1,4 @@
-//! The table of directives: every one that Redis up to 8.8 or Valkey up to 9.2 knows, and kvcore's own. A directive exists here and nowhere
+//! The table of directives: every one that Redis up to 8.12 or Valkey up to 9.2 knows, and kvcore's own. A directive exists here and nowhere
 //! else; `directive.rs` explains a row. The order is that of the families below. An honoured directive also needs a line in
 //! `meanings.txt`, from which `reference.rs` makes the manual's page.
 
@@ -43,6 +43,9 @@ const NO_PARTS: &str = "a query that runs out of memory always fails";
 const NO_RDMA: &str = "there is no RDMA";
 const PLAIN_TCP: &str = "connections use plain TCP";
 const SHARES_LONG: &str = "long values are always sent without a copy";
+const SCRIPTS_SHARE: &str = "scripts have a fixed share of maxmemory";
+const OWN_LOG_FORMAT: &str = "kvcore does not write Valkey's headers into append-only files";
+const OWN_LOG_WRITES: &str = "the append-only files are always written in the background";
 const OWN_MIGRATION: &str = "slots move in small parts, without a buffer of writes";
 
 directives! {
@@ -313,7 +316,7 @@ directives! {
     repl_timeout: u32 = 60, "repl-timeout", number(1, I32_MAX);
     repl_ping_replica_period: u32 = 10, "repl-ping-replica-period", number(1, I32_MAX).alias("repl-ping-slave-period");
     repl_disable_tcp_nodelay: bool = false, "repl-disable-tcp-nodelay", value();
-    repl_compression: ReplCompression = ReplCompression::No, "repl-compression", value().own();
+    repl_compression: ReplCompression = ReplCompression::Codec(ReplCodec::No), "repl-compression", value().own();
     repl_diskless_sync: bool = true, "repl-diskless-sync", value();
     repl_diskless_sync_delay: u32 = 5, "repl-diskless-sync-delay", number(0, I32_MAX);
     repl_diskless_sync_max_replicas: u32 = 0, "repl-diskless-sync-max-replicas", number(0, I32_MAX);
@@ -338,6 +341,7 @@ directives! {
     cluster_config_file: Text = Text::new("nodes.conf"), "cluster-config-file", value().immutable();
     cluster_node_timeout: u64 = 15_000, "cluster-node-timeout", number(0, I64_MAX);
     cluster_port: u16 = 0, "cluster-port", number(0, 65535).immutable();
+    cluster_bus_port_protected_mode: bool = false, "cluster-bus-port-protected-mode", value().own();
     cluster_announce_ip: Text = Text::default(), "cluster-announce-ip", optional_text();
     cluster_announce_hostname: Text = Text::default(), "cluster-announce-hostname",
         optional_text().check(checks::host_name);
@@ -392,6 +396,7 @@ directives! {
     tls_auth_clients_user: CertificateField = CertificateField::Off, "tls-auth-clients-user", value().own();
     tls_auto_reload_interval: u32 = 0, "tls-auto-reload-interval", number(0, I32_MAX).own();
     tls_groups: Text = Text::default(), "tls-groups", optional_text().own();
+    tls_groups_mode: GroupsMode = GroupsMode::Permissive, "tls-groups-mode", value().own().immutable();
     tls_expected_peer_name: Text = Text::default(), "tls-expected-peer-name", optional_text().own().immutable();
 
     // Other directives of later servers.
@@ -407,7 +412,16 @@ directives! {
     priority_subnets: Addresses = Addresses(Vec::new()), "priority-subnets", words().own();
     priority_preemptive_poll_interval_us: u32 = 2000, "priority-preemptive-poll-interval-us", number(0, I32_MAX).own().accepted("other nodes are served by a thread of their own");
     maxclients_reserved: u32 = 0, "maxclients-reserved", number(0, U32_MAX).own();
-    maxmemory_scripts: MemoryOrPercent = MemoryOrPercent::Bytes(0), "maxmemory-scripts", memory(0, I64_MAX).unit(Unit::MemoryOrPercent).own().accepted("scripts have a fixed share of maxmemory");
+    maxmemory_scripts: MemoryOrPercent = MemoryOrPercent::Bytes(0), "maxmemory-scripts", memory(0, I64_MAX).unit(Unit::MemoryOrPercent).own().accepted(SCRIPTS_SHARE);
+    maxmemory_eval_scripts: u64 = 0, "maxmemory-eval-scripts", memory(0, U64_MAX).own().accepted(SCRIPTS_SHARE);
+    enable_script_debug: ProtectedAction = ProtectedAction::No, "enable-script-debug", value().own().immutable().accepted("there is no debugger for scripts");
+    io_threads_client_types: Words = Words(vec!["all".into()]), "io-threads-client-types", words().own().immutable().accepted(CORES_INSTEAD);
+    repl_compression_max_latency: u32 = 100, "repl-compression-max-latency", number(0, I32_MAX).own().accepted("a primary sends its stream uncompressed");
+    config_rewrite_source_aware: bool = false, "config-rewrite-source-aware", value().own().hidden().immutable().accepted("CONFIG REWRITE has only one mode");
+    aof_integrity_check: bool = false, "aof-integrity-check", value().own().accepted(OWN_LOG_FORMAT);
+    aof_replication_offset: bool = false, "aof-replication-offset", value().own().accepted(OWN_LOG_FORMAT);
+    bio_aof_offload_enabled: bool = false, "bio-aof-offload-enabled", value().own().accepted(OWN_LOG_WRITES);
+    aof_offload_write_timeout: Words = Words(vec!["2000".into(), "15000".into()]), "aof-offload-write-timeout", words().own().accepted(OWN_LOG_WRITES);
     hotkeys_top_k: u32 = 0, "hotkeys-top-k", number(0, 1000).own().accepted(HOT_KEYS_ON_DEMAND);
     hotkeys_sampling_percentage: u32 = 1, "hotkeys-sampling-percentage", number(1, 100).own().accepted(HOT_KEYS_ON_DEMAND);
     hotkeys_window_seconds: u32 = 1, "hotkeys-window-seconds", number(1, 300).own().accepted(HOT_KEYS_ON_DEMAND);

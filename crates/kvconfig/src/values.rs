@@ -257,7 +257,9 @@ choices! {
     /// How snapshots are compressed. Valkey's streaming codecs are only read, so all but `no` write LZF.
     RdbCompression { Yes = "yes", No = "no", Lzf = "lzf", Lz4 = "lz4", Zstd = "zstd" }
     /// The strongest codec that a replica offers to a Valkey primary.
-    ReplCompression { No = "no", Yes = "yes", Lz4 = "lz4", Zstd = "zstd" }
+    ReplCodec { No = "no", Yes = "yes", Lz4 = "lz4", Zstd = "zstd" }
+    /// Whether Redis insists on a post-quantum key exchange.
+    GroupsMode { Permissive = "permissive", Strict = "strict" }
     /// Whether Valkey saves without a child process.
     ForklessPolicy { RequireFork = "require-fork", PreferForkless = "prefer-forkless" }
     /// When a replica in a cluster does not take over by itself.
@@ -294,6 +296,52 @@ choices! {
     EndpointType { Ip = "ip", Hostname = "hostname", Unknown = "unknown-endpoint" }
     /// What to do when a propagated command fails on the receiving side.
     PropagationErrorBehavior { Ignore = "ignore", Panic = "panic", PanicOnReplicas = "panic-on-replicas" }
+}
+
+/// `repl-compression`: Valkey names a codec, and Redis a level of its own compression, for which kvcore does not ask.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ReplCompression {
+    Codec(ReplCodec),
+    Level(u8),
+}
+
+impl ReplCompression {
+    const LEVEL_MAX: u8 = 22;
+
+    /// The codecs that a replica offers.
+    pub fn codecs(self) -> &'static [&'static str] {
+        match self {
+            ReplCompression::Codec(ReplCodec::No) | ReplCompression::Level(_) => &[],
+            ReplCompression::Codec(ReplCodec::Yes | ReplCodec::Lz4) => &["lz4"],
+            ReplCompression::Codec(ReplCodec::Zstd) => &["lz4", "zstd"],
+        }
+    }
+}
+
+impl Setting for ReplCompression {
+    fn text(&self, spec: &Spec) -> Vec<u8> {
+        match self {
+            ReplCompression::Codec(codec) => codec.text(spec),
+            ReplCompression::Level(level) => level.to_string().into_bytes(),
+        }
+    }
+
+    fn assign(&mut self, words: &[Vec<u8>], spec: &Spec) -> Result<(), Refusal> {
+        let word = only_word(words)?;
+        *self = match (0..=Self::LEVEL_MAX).find(|level| level.to_string().as_bytes() == word) {
+            Some(level) => ReplCompression::Level(level),
+            None => {
+                let mut codec = ReplCodec::No;
+                codec.assign(words, spec)?;
+                ReplCompression::Codec(codec)
+            }
+        };
+        Ok(())
+    }
+
+    fn choices(&self) -> Vec<&'static str> {
+        [ReplCodec::No.choices(), vec!["0"]].concat()
+    }
 }
 
 impl SyslogFacility {

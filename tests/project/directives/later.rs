@@ -50,6 +50,36 @@ fn every_setting_of_later_servers_is_taken() {
 }
 
 #[test]
+fn files_of_the_newest_servers_start_and_survive_a_rewrite() {
+    let lines = [
+        "cluster-bus-port-protected-mode no",
+        "repl-compression 3",
+        "repl-compression-max-latency 50",
+        "io-threads-client-types normal replication-compressed",
+        "maxmemory-eval-scripts 1mb",
+        "tls-groups-mode permissive",
+        "enable-script-debug no",
+        "aof-integrity-check no",
+        "aof-replication-offset no",
+        "bio-aof-offload-enabled no",
+        "aof-offload-write-timeout 2000 15000",
+    ];
+    let dir = tempfile::tempdir().unwrap();
+    let file = file_with(dir.path(), lines.join("\n"));
+    let bus_port = crate::harness::free_port().to_string();
+    let node = on_file(TWO, &file, &["--cluster-enabled", "yes", "--cluster-port", &bus_port]);
+    let mut client = node.client();
+    assert!(client.run("CONFIG SET cluster-bus-port-protected-mode yes").text().ends_with("needs tls-cluster yes"));
+    ok(&mut client, "CONFIG REWRITE");
+    let text = std::fs::read_to_string(&file).unwrap();
+    assert!(text.starts_with(&lines.join("\n")), "{text}");
+
+    let (code, log) =
+        Server::kvcore_to_its_end(dir.path(), 1, &["--cluster-enabled", "yes", "--cluster-bus-port-protected-mode", "yes"]);
+    assert!(code == Some(1) && log.contains("needs tls-cluster yes"), "{log}");
+}
+
+#[test]
 fn stock_files_start_a_node_also_with_a_bom_and_crlf() {
     for later in [Later::Redis74, Later::Redis88] {
         let stock = std::fs::read_to_string(later.prefix().join("etc/redis.conf")).unwrap();
@@ -97,6 +127,7 @@ fn a_setting_without_effect_is_logged_and_a_typing_error_is_refused() {
         ["--tls-cluster", "yes"],
         ["--rdma-port", "6380"],
         ["--tls-expected-peer-name", "a"],
+        ["--tls-groups-mode", "strict"],
     ] {
         let (code, log) = Server::kvcore_to_its_end(node.dir.path(), 2, &options);
         assert_eq!(code, Some(1), "{options:?}: {log}");
