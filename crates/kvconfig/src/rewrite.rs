@@ -337,7 +337,7 @@ mod tests {
     #[test]
     fn a_rewritten_file_reads_back_to_the_same_configuration() {
         let mut config = config_of(
-            "maxmemory 1000\nclient-output-buffer-limit pubsub 1mb 2kb 3\nnotify-keyspace-events KEx\nbind 127.0.0.1\n\
+            "maxmemory 1000\nclient-output-buffer-limit pubsub 1mb 2kb 3\nnotify-keyspace-events KEAn\nbind 127.0.0.1\n\
              shutdown-on-sigterm nosave now\nmaxmemory-clients 5%\nunixsocketperm 700\noom-score-adj relative\nsave 1 2",
         );
         config.dir = Directory::current();

@@ -232,7 +232,7 @@ impl KeyspaceEvents {
 impl Setting for KeyspaceEvents {
     fn text(&self, _: &Spec) -> Vec<u8> {
         let all = self.0 & Self::ALL == Self::ALL;
-        // Redis shows neither the classes nor `n` beside an A. It hides `o` and `c` too, and so loses them in CONFIG REWRITE: here they are shown.
+        // Redis shows neither the classes nor `n` beside an A. It hides `o` and `c` too: here they are shown.
         let covered = if all { Self::ALL | Self::NEW_KEY | Self::IMPLIED } else { 0 };
         let letters = Self::LETTERS.iter().filter(|(_, bit)| self.0 & !covered & bit != 0).map(|(letter, _)| *letter);
         all.then_some(b'A').into_iter().chain(letters).collect()
@@ -252,7 +252,11 @@ impl Setting for KeyspaceEvents {
     }
 
     fn file_lines(&self, spec: &Spec, _: &dyn Setting) -> Vec<FileLine> {
-        vec![FileLine { value: words::quote(&self.text(spec)), required: self.0 != 0 }]
+        let mut letters = self.text(spec);
+        if self.any(Self::NEW_KEY) && !letters.contains(&b'n') {
+            letters.push(b'n');
+        }
+        vec![FileLine { value: words::quote(&letters), required: self.0 != 0 }]
     }
 }
 
