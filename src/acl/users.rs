@@ -9,7 +9,7 @@ use kvconfig::plain_text;
 use kvshard::error::until_nul;
 use kvshard::{Change, Error, Version};
 use rpds::RedBlackTreeMapSync;
-use std::collections::HashSet;
+use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 
 const DEFAULT: &[u8] = b"default";
@@ -35,6 +35,15 @@ pub(crate) struct Users {
     databases: u32,
     /// A password that the default user gets whenever users are loaded from a file. `None`: the file decides.
     pinned_password: Option<Arc<[u8]>>,
+    included: Arc<Included>,
+}
+
+/// The users and roles that the configuration's included files have defined at the start.
+#[derive(Clone, Default)]
+struct Included {
+    /// The rules, by name.
+    users: BTreeMap<Box<[u8]>, Vec<u8>>,
+    role_lines: HashSet<Vec<u8>>,
 }
 
 impl Users {
@@ -48,6 +57,7 @@ impl Users {
             unknown,
             databases: 1,
             pinned_password: None,
+            included: Arc::default(),
         };
         users.add_default();
         users.set_default_password(password);
@@ -103,7 +113,7 @@ impl Users {
     }
 
     /// The users as lines of a configuration file, without the word `user`.
-    pub(crate) fn lines(&self, version: Version) -> impl ExactSizeIterator<Item = Vec<u8>> {
+    fn lines(&self, version: Version) -> impl ExactSizeIterator<Item = Vec<u8>> {
         self.iter().map(move |user| [&*user.name, b" ", &user.rules(&self.commands, version)].concat())
     }
 
@@ -165,8 +175,35 @@ impl Users {
     }
 
     /// The roles as lines of a configuration file, without the word `role`.
-    pub(crate) fn role_lines(&self, version: Version) -> impl Iterator<Item = Vec<u8>> {
+    fn role_lines(&self, version: Version) -> impl Iterator<Item = Vec<u8>> {
         self.roles().map(move |role| role.line(&self.commands, version))
+    }
+
+    /// Notes that the user, as it is now, comes from an included file.
+    pub(crate) fn note_included_user(&mut self, name: &[u8], version: Version) {
+        let rules = self.get(name).map(|user| (user.name.clone(), user.rules(&self.commands, version)));
+        Arc::make_mut(&mut self.included).users.extend(rules);
+    }
+
+    /// Notes that the role, as it is now, comes from an included file.
+    pub(crate) fn note_included_role(&mut self, name: &[u8], version: Version) {
+        let line = self.role(name).map(|role| role.line(&self.commands, version));
+        Arc::make_mut(&mut self.included).role_lines.extend(line);
+    }
+
+    /// The `user` lines and the `role` lines of the main configuration file, without these words. What is still as an included file has
+    /// defined it is left to that file. A deleted user of such a file gets a line that disables it.
+    pub(crate) fn main_file_lines(&self, version: Version) -> (Vec<Vec<u8>>, Vec<Vec<u8>>) {
+        let mut users = Vec::new();
+        for user in self.iter() {
+            let rules = user.rules(&self.commands, version);
+            if self.included.users.get(&user.name) != Some(&rules) {
+                users.push([&*user.name, b" ", &rules].concat());
+            }
+        }
+        let deleted = self.included.users.keys().filter(|name| self.get(name).is_none());
+        users.extend(deleted.map(|name| [name, &b" off"[..]].concat()));
+        (users, self.role_lines(version).filter(|line| !self.included.role_lines.contains(line)).collect())
     }
 
     /// The lines of an ACL file: the roles, then the users.

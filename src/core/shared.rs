@@ -297,8 +297,7 @@ impl Node {
         if !config.aclfile.is_empty() {
             return Default::default();
         }
-        let users = self.access.users();
-        (users.lines(config.redis_version).collect(), users.role_lines(config.redis_version).collect())
+        self.access.users().main_file_lines(config.redis_version)
     }
 
     /// Sets `replicaof` (for CONFIG REWRITE), and updates the role shown in the log and the OOM score. The caller must notify the

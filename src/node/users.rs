@@ -5,26 +5,59 @@ use crate::commands::acl::{allows_all_channels, from_file};
 use crate::core::registry::Registry;
 use crate::observe::log;
 use kvconfig::Config;
-use kvconfig::load::{Declared, LoadError};
+use kvconfig::load::{Declaration, Declared, LoadError, Origin};
 use std::collections::HashSet;
+
+/// The position of included files in [`by_source`].
+const INCLUDED: usize = 0;
 
 /// Builds the default user and the users that the `user` lines declare.
 pub(super) fn declared(registry: &Registry, config: &Config, declared: &Declared, unknown: Unknown) -> Result<Users, LoadError> {
     let mut users = Users::new(registry.for_rules(), &config.requirepass, unknown).with_databases(config.database_count());
-    for line in &declared.roles {
-        users.declare_role(&line.words, allows_all_channels(config)).map_err(|reason| LoadError::at(&line.place, reason))?;
-    }
-    let mut names = HashSet::new();
-    for line in &declared.users {
-        if !names.insert(line.words.first()) {
-            return Err(LoadError::at(&line.place, "Duplicate user found. A user can only be defined once in config files"));
+    let all_channels = allows_all_channels(config);
+    for (source, lines) in by_source(&declared.roles).iter().enumerate() {
+        let names: Vec<&[u8]> = lines.iter().map(|line| &*line.words[0]).collect();
+        users.remove_roles(&names).expect("no user has a role yet");
+        for line in lines {
+            users.declare_role(&line.words, all_channels).map_err(|reason| LoadError::at(&line.place, reason))?;
+            if source == INCLUDED {
+                users.note_included_role(&line.words[0], config.redis_version);
+            }
         }
-        users.declare(&line.words, allows_all_channels(config)).map_err(|reason| LoadError::at(&line.place, reason))?;
+    }
+    for (source, lines) in by_source(&declared.users).iter().enumerate() {
+        let mut names = HashSet::new();
+        for line in lines {
+            let name = &line.words[0];
+            if !names.insert(name) {
+                return Err(LoadError::at(&line.place, "Duplicate user found. A user can only be defined once in config files"));
+            }
+            users.remove(name);
+            users.declare(&line.words, all_channels).map_err(|reason| LoadError::at(&line.place, reason))?;
+            if source == INCLUDED {
+                users.note_included_user(name, config.redis_version);
+            }
+        }
     }
     if let Some(password) = &declared.default_password {
         users.pin_default_password(password);
     }
     Ok(users)
+}
+
+/// The lines of included files, of the main file, and of the command line. A later source replaces a user or role of an earlier one,
+/// because CONFIG REWRITE can write only the main file.
+fn by_source(lines: &[Declaration]) -> [Vec<&Declaration>; 3] {
+    let mut sources: [Vec<_>; 3] = Default::default();
+    for line in lines {
+        let source = match line.place.origin {
+            Origin::Included(_) => INCLUDED,
+            Origin::Main => 1,
+            Origin::CommandLine | Origin::Variable(_) => 2,
+        };
+        sources[source].push(line);
+    }
+    sources
 }
 
 /// Says in the log which users cannot log in: a line without `on` is a common mistake.

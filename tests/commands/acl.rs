@@ -293,6 +293,39 @@ fn the_configuration_file_has_the_users() {
     assert_eq!(files[0], files[1]);
 }
 
+/// CONFIG REWRITE copied such users into the main file, and the next start failed on the duplicates.
+#[test]
+fn a_rewrite_keeps_users_of_included_files_and_of_the_command_line() {
+    let folder = tempfile::tempdir().unwrap();
+    let [main, included] = ["node.conf", "users.conf"].map(|name| folder.path().join(name));
+    let lines = |password: &str| {
+        format!(
+            "role same +get\nrole changed +get\nuser ann on >{password} role=same\nuser bob on >old role=changed\nuser gone on >old\n"
+        )
+    };
+    fs::write(&main, format!("include {}\n", included.display())).unwrap();
+    fs::write(&included, lines("old")).unwrap();
+    let mut server = Server::kvcore(1, &[main.to_str().unwrap(), "--user", "given", "on", ">old"]);
+    let mut admin = server.client();
+    ok(&mut admin, "ACL SETUSER bob <old >new");
+    ok(&mut admin, "ACL SETROLE changed +ping");
+    assert_eq!(admin.run("ACL DELUSER gone").integer(), 1);
+    fs::write(&included, lines("new")).unwrap();
+    for _ in 0..2 {
+        ok(&mut server.client(), "CONFIG REWRITE");
+        server.kill();
+        server.start_again();
+        let mut client = server.client();
+        for login in ["ann old", "bob old", "gone old"] {
+            assert!(client.run(&format!("AUTH {login}")).is_error(), "{login}");
+        }
+        for login in ["ann new", "given old", "bob new"] {
+            ok(&mut client, &format!("AUTH {login}"));
+        }
+        assert_eq!(client.run("PING").text(), "PONG");
+    }
+}
+
 #[test]
 fn passwords_leave_the_process_list() {
     let shown = |pid: u32| String::from_utf8(fs::read(format!("/proc/{pid}/cmdline")).unwrap()).unwrap();

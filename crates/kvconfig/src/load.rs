@@ -48,8 +48,9 @@ pub struct LineLocation {
 /// Where a configuration line comes from.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Origin {
-    /// The file that the node was started with, standard input or the command line.
+    /// The file that the node was started with, or standard input.
     Main,
+    CommandLine,
     Included(PathBuf),
     /// The image has made the line from the variable of this name.
     Variable(String),
@@ -313,7 +314,7 @@ impl Loader {
 
     /// Reads the lines made from the command line, and checks the whole.
     pub fn finish(mut self, overrides: Option<&[u8]>) -> Result<Loaded, LoadError> {
-        self.read(overrides.unwrap_or_default(), &Origin::Main, self.main_lines + 1)?;
+        self.read(overrides.unwrap_or_default(), &Origin::CommandLine, self.main_lines + 1)?;
         self.check_log_file()?;
         let mut loaded = self.loaded;
         loaded.config.settle();
