@@ -454,6 +454,8 @@ fn set_slot(c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
         slot_moves::unless_source_has_keys(slot, setting)
     } else if imports_databases && c.args.is(3, "stable") {
         slot_moves::unless_keys_are_divided(c.core, slot, setting)
+    } else if c.args.is(3, "migrating") && map.is_plain(slot) && !c.core.view.hasher().links().is_empty() {
+        slot_moves::after_noting_ended_links(c.core, slot, setting)
     } else {
         setting
     }))

@@ -57,6 +57,20 @@ pub(super) fn unless_keys_are_divided(core: &Core, slot: SlotId, next: Gather) -
     })
 }
 
+/// For a source that still has the whole slot: notes which links have lost a key, and goes on with `next`. Once keys leave, a missing
+/// one may be on the target.
+pub(super) fn after_noting_ended_links(core: &Core, slot: SlotId, next: Gather) -> Gather {
+    let note = move |core: &mut Core| {
+        let Some(shard) = core.store.whole_shard() else { return };
+        let exists = |db, key: &[u8]| shard.living(db, key, core.view.now()).is_some();
+        for key in shard.dbs().iter().flat_map(|db| db.keys_in_slot(slot, usize::MAX)) {
+            let is_gone = |other: &[u8]| !(0..shard.dbs().len()).any(|db| exists(db, &key) && exists(db, other));
+            core.view.hasher().links().note_ended(&key, is_gone);
+        }
+    };
+    Gather::all_then(note, |_| next).on(vec![core.view.hasher().shard_of(slot)]).awaiting_all_keys()
+}
+
 fn left_behind(node: &str, SlotId(slot): SlotId) -> Error {
     Error::Owned(format!(
         "ERR {node} still has keys of slot {slot} in databases other than 0. Move them with SELECT and MIGRATE first"

@@ -22,6 +22,39 @@ fn in_all(node: &Server, key: &str) -> Vec<String> {
     (0..4).map(|db| select(&mut client, db).run(&format!("GET {key}")).to_string()).collect()
 }
 
+/// The missing destination was taken for a key on the other node, and samples got TRYAGAIN until the slot had moved.
+#[test]
+fn only_rules_that_hold_delay_samples_while_their_slot_moves() {
+    let nodes = &Clustered::with(&[KVCORE; 3], 0, &[]).nodes;
+    let [mut source, mut target] = [0, 1].map(|at| nodes[at].client());
+    for key in ["raw", "expired", "deleted", "kept"] {
+        ok(&mut source, &format!("TS.CREATE {{la2}}{key}"));
+    }
+    for key in ["expired", "deleted", "kept"] {
+        ok(&mut source, &format!("TS.CREATERULE {{la2}}raw {{la2}}{key} AGGREGATION sum 10"));
+    }
+    source.run("PEXPIRE {la2}expired 1");
+    source.run("DEL {la2}deleted");
+    wait_until("it has expired", || source.run("EXISTS {la2}expired").integer() == 0);
+    let open = format!("CLUSTER SETSLOT 0 MIGRATING {}", id(&nodes[1]));
+    let migrate = |key: &str| format!("MIGRATE 127.0.0.1 {} {{la2}}{key} 0 5000", nodes[1].port);
+    ok(&mut target, &format!("CLUSTER SETSLOT 0 IMPORTING {}", id(&nodes[0])));
+    ok(&mut source, &open);
+    assert_eq!(source.run("TS.ADD {la2}raw 1 5"), Value::Integer(1));
+    // A move that is called off and begun again does not end the rule whose destination has left.
+    for line in [&migrate("kept"), "CLUSTER SETSLOT 0 STABLE", &open] {
+        ok(&mut source, line);
+    }
+    assert!(source.run("TS.ADD {la2}raw 2 5").text().starts_with("TRYAGAIN"));
+    ok(&mut source, &migrate("raw"));
+    let mut asking = |line: &str| {
+        ok(&mut target, "ASKING");
+        target.run(line)
+    };
+    assert_eq!(asking("TS.ADD {la2}raw 11 1"), Value::Integer(11));
+    assert_eq!(asking("TS.GET {la2}kept").items()[1].text(), "5");
+}
+
 /// redis-cli moves only database 0, and the source deleted the others' keys when the target took the slot.
 #[test]
 fn a_slot_stays_open_until_all_databases_have_moved() {

@@ -10,7 +10,7 @@ use arc_swap::ArcSwap;
 use kvheap::Account;
 use rpds::HashTrieMapSync;
 use std::sync::atomic::Ordering::SeqCst;
-use std::sync::atomic::{AtomicU64, AtomicUsize};
+use std::sync::atomic::{AtomicU8, AtomicU64, AtomicUsize};
 use std::sync::{Arc, Weak};
 
 pub type LinkedKey = Arc<[u8]>;
@@ -32,7 +32,19 @@ struct Pair {
     keys: [LinkedKey; 2],
     /// Whoever has read this epoch from the directory finds the pair there. 0: it is not numbered yet.
     epoch: AtomicU64,
+    /// A [`Presence`].
+    presence: AtomicU8,
     directory: Arc<LinkDirectory>,
+}
+
+/// Why a key of a pair may be missing while their slot moves key by key. Linking the keys again forgets it.
+#[derive(Clone, Copy)]
+enum Presence {
+    Unknown,
+    /// It was gone before the slot began to move.
+    Ended,
+    /// MIGRATE has taken it.
+    Migrated,
 }
 
 /// The links whose keys a command holds.
@@ -70,6 +82,36 @@ impl LinkDirectory {
         }
     }
 
+    /// Before the key's slot begins to move: notes that its links have ended whose other key `is_gone`, and has not migrated.
+    pub fn note_ended(&self, key: &[u8], is_gone: impl Fn(&[u8]) -> bool) {
+        for (_, link) in self.links_of(key).iter().filter(|(other, _)| is_gone(other)) {
+            let _has_migrated = link.0.presence.compare_exchange(Presence::Unknown as u8, Presence::Ended as u8, SeqCst, SeqCst);
+        }
+    }
+
+    /// Notes that the key leaves for another node. Returns the other keys of its ended links, which it must not take along: that node
+    /// could not tell them from keys that are still to come.
+    pub fn note_migrated(&self, key: &[u8]) -> Vec<LinkedKey> {
+        let mut ended = Vec::new();
+        for (other, link) in self.links_of(key) {
+            match link.has_ended() {
+                true => ended.push(other),
+                false => link.0.presence.store(Presence::Migrated as u8, SeqCst),
+            }
+        }
+        ended
+    }
+
+    /// Whether the keys are linked, as far as [`LinkDirectory::note_ended`] has found.
+    pub fn holds(&self, one: &[u8], other: &[u8]) -> bool {
+        self.links_of(one).iter().any(|(name, link)| **name == *other && !link.has_ended())
+    }
+
+    fn links_of(&self, key: &[u8]) -> Vec<(LinkedKey, Link)> {
+        let neighbours = self.neighbours.load();
+        neighbours.get(key).into_iter().flatten().filter_map(|(name, pair)| Some((name.clone(), Link(pair.upgrade()?)))).collect()
+    }
+
     /// Finds or lists a pair.
     pub fn link(self: &Arc<Self>, one: &[u8], other: &[u8]) -> Link {
         let _account = Account::Data.enter();
@@ -80,10 +122,12 @@ impl LinkDirectory {
                 if pair.epoch.load(SeqCst) == 0 {
                     let _numbered_meanwhile = pair.epoch.compare_exchange(0, self.epoch.fetch_add(1, SeqCst) + 1, SeqCst, SeqCst);
                 }
+                pair.presence.store(Presence::Unknown as u8, SeqCst);
                 return Link(pair);
             }
             self.len.fetch_add(1, SeqCst);
-            let pair = Arc::new(Pair { keys: [one.into(), other.into()], epoch: 0.into(), directory: self.clone() });
+            let presence = AtomicU8::new(Presence::Unknown as u8);
+            let pair = Arc::new(Pair { keys: [one.into(), other.into()], epoch: 0.into(), presence, directory: self.clone() });
             let mut after = Neighbours::clone(&before);
             for (key, neighbour) in pair.keys.iter().zip(pair.keys.iter().rev()) {
                 let earlier = after.get(key).into_iter().flatten().cloned();
@@ -99,6 +143,11 @@ impl LinkDirectory {
 impl Link {
     pub fn epoch(&self) -> u64 {
         self.0.epoch.load(SeqCst)
+    }
+
+    /// See [`LinkDirectory::note_ended`].
+    pub fn has_ended(&self) -> bool {
+        self.0.presence.load(SeqCst) == Presence::Ended as u8
     }
 
     pub fn is_among(&self, known: KnownLinks) -> bool {

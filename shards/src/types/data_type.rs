@@ -47,6 +47,9 @@ pub trait DataType: Any + Send + Rebox {
     /// Tells a decoded value its key, and lists its [links](crate::keyspace::links).
     fn bind(&mut self, _key: &[u8], _directory: &Arc<LinkDirectory>) {}
 
+    /// Removes the value's link with a key that is gone.
+    fn unlink(&mut self, _other: &[u8]) {}
+
     /// A copy for DUMP, which leaves links out. `None`: the value has none.
     fn without_links(&self) -> Option<Box<dyn DataType>> {
         None

@@ -78,7 +78,8 @@ impl<'a> Needed<'a> {
             // The source of an atomic migration sends no command that has an output.
             for name in linked(command, args, view.hasher()).iter().filter(|_| may_change && !session.imports) {
                 let slot = SlotId::of_key(name);
-                keys.extend((slot == keys[0].slot).then(|| NeededKey {
+                let holds = uses.iter().any(|used| view.hasher().links().holds(args.at(used.index), name));
+                keys.extend((holds && slot == keys[0].slot).then(|| NeededKey {
                     name: name.to_vec().into(),
                     slot,
                     db: Some(db),

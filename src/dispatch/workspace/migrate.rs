@@ -11,12 +11,13 @@ use crate::dispatch::host::execute::{Counted, Execution};
 use crate::dispatch::offload::Completion;
 use crate::exchange::peers::{Moved, MovedKeys, ToPeers, Transfer};
 use crossbeam_channel::{Receiver, bounded};
+use kvheap::Account;
 use kvshard::Reply;
 use kvshard::command::ArgsBuf;
 use kvshard::effects::Hidden;
 use kvshard::family::generic::DEL;
 use kvshard::keyspace::fetch::TOO_MUCH;
-use kvshard::keyspace::{NewValue, OwnedEntry, Value};
+use kvshard::keyspace::{NewValue, OwnedEntry, Value, ValueMut};
 use kvshard::settings::Replica;
 use kvshard::shard::READ_ONLY;
 
@@ -75,6 +76,11 @@ impl Workspace {
         if entries.is_empty() {
             r.simple("NOKEY");
             return Action::Done;
+        }
+        if !wanted.copies && !view.hasher().links().is_empty() {
+            for entry in &mut entries {
+                drop_ended_links(view, entry);
+            }
         }
         let (told, outcome) = bounded(1);
         let MovedKeys { to, db, auth, timeout_ms, copies, replaces, .. } = wanted;
@@ -137,6 +143,17 @@ impl Workspace {
             Some(error) => reply.error_text(&error),
         }
         host.core.counters.replied(&out[end..]);
+    }
+}
+
+fn drop_ended_links(view: &CoreView, entry: &mut OwnedEntry) {
+    let ended = view.hasher().links().note_migrated(entry.key());
+    if matches!(entry.value(), Value::Extension(_))
+        && let ValueMut::Extension(value) = entry.value_mut()
+    {
+        for other in ended {
+            Account::Data.within(|| value.unlink(&other));
+        }
     }
 }
 

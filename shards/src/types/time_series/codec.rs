@@ -115,6 +115,10 @@ impl DataType for Series {
         self.partners_mut().for_each(|partner| partner.link = Some(directory.link(key, &partner.key)));
     }
 
+    fn unlink(&mut self, other: &[u8]) {
+        self.retain_partners(|partner| partner != other);
+    }
+
     fn without_links(&self) -> Option<Box<dyn DataType>> {
         self.partners().next().map(|_| Box::new(Series { source: None, rules: Vec::new(), ..self.clone() }) as _)
     }
