@@ -147,6 +147,12 @@ changes! {
         FieldTtlTips,
         /// INFO shows the section `threads` unasked.
         ThreadsSection,
+        /// CLIENT LIST shows `io-thread`.
+        ClientThreadField,
+    }
+    (8, 2) => {
+        /// CLIENT LIST shows `tot-net-in`, `tot-net-out` and `tot-cmds`.
+        ClientTotals,
     }
     (8, 6) => {
         /// XINFO STREAM always shows the fields about producers.

@@ -50,6 +50,8 @@ pub(crate) struct Client {
     /// Other clients redirect their invalidation messages to this one (REDIRECT).
     pub hears_for_others: bool,
     pub last_command: Option<&'static Registered>,
+    /// The commands that it has begun or queued.
+    pub command_count: u64,
     /// Replica details that the client has announced with REPLCONF. `None`: it has announced none.
     pub(super) about: Option<Box<About>>,
     /// HIMPORT PREPARE. `None`: there are none.
@@ -183,6 +185,7 @@ impl Client {
             tracking: None,
             hears_for_others: false,
             last_command: None,
+            command_count: 0,
             about: None,
             fieldsets: None,
         }

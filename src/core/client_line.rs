@@ -66,6 +66,19 @@ pub(crate) fn line(connection: &Connection, now: i64, args_bytes: usize, version
             line.extend_from_slice(value);
         }
     }
+    if version.has(Change::ClientThreadField) {
+        line.extend_from_slice(b" io-thread=0");
+    }
+    if version.has(Change::ClientTotals) {
+        // A command that shows its own connection has not ended yet.
+        let commands = client.command_count.saturating_sub(u64::from(args_bytes > 0));
+        let _ = write!(
+            line,
+            " tot-net-in={} tot-net-out={} tot-cmds={commands}",
+            link.input.total_received(),
+            link.output.total_sent()
+        );
+    }
     line.push(b'\n');
     line
 }

@@ -63,6 +63,10 @@ impl Input {
         self.received += bytes as u64;
     }
 
+    pub(crate) fn total_received(&self) -> u64 {
+        self.received
+    }
+
     /// Whether bytes have been received since the last call.
     #[inline]
     pub(crate) fn take_unordered(&mut self) -> bool {

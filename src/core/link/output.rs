@@ -390,6 +390,10 @@ impl Output {
         self.sent += bytes;
     }
 
+    pub(crate) fn total_sent(&self) -> u64 {
+        self.sent
+    }
+
     fn queue(&mut self, piece: Bytes, origin: Origin) {
         let queued = self.queued.get_or_insert_default();
         queued.bytes += piece.len();

@@ -34,6 +34,7 @@ impl Engine {
             );
         }
         connection.client.last_command = Some(command);
+        connection.client.command_count += 1;
         connection.client.foresee_fieldsets(command, args);
         let queued = connection.client.bind(command, args).unwrap_or_else(|| (command, args.to_buf()));
         let transaction = connection.client.transaction.get_or_insert_default();

@@ -76,13 +76,16 @@ impl Engine {
             self.announcements.script_begins(connection.client.id());
         }
         let before = connection.client.last_command.replace(command);
+        connection.client.command_count += 1;
         if key.is_none() {
             entanglement::count(&self.host.core.view, &mut self.host.core.counters, (command, args), &connection.client, uses);
         }
         match route {
             Route::Node if !self.run_node_command(index, command, args) => {
                 // CLIENT CACHING must still apply when the command is retried.
-                self.host.core.connections[index].client.last_command = before;
+                let client = &mut self.host.core.connections[index].client;
+                client.last_command = before;
+                client.command_count -= 1;
                 return false;
             }
             Route::Node => {}
@@ -130,6 +133,7 @@ impl Engine {
             self.announcements.script_begins(connection.client.id());
         }
         connection.client.last_command = Some(command);
+        connection.client.command_count += 1;
         if key.is_none() {
             entanglement::count(&self.host.core.view, &mut self.host.core.counters, (command, args), &connection.client, uses);
         }

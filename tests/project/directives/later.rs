@@ -135,6 +135,21 @@ fn a_setting_without_effect_is_logged_and_a_typing_error_is_refused() {
 }
 
 #[test]
+fn later_versions_show_the_totals_of_each_client() {
+    let node = Server::kvcore(2, &["--redis-version", "8.8.0"]);
+    let [own, of_redis] = [node, Server::start(Program::Later(Later::Redis88), &[])].map(|server| {
+        let mut client = server.client();
+        for line in ["SET a 1", "GET b", "MGET a b c", "MULTI", "INCR a", "EXEC", "EVAL return(1) 0", "DBSIZE"] {
+            client.run(line);
+        }
+        let line = client.run("CLIENT INFO").text();
+        line.split_whitespace().skip_while(|field| !field.starts_with("io-thread=")).take(4).collect::<Vec<_>>().join(" ")
+    });
+    assert!(own == of_redis && own.ends_with(" tot-cmds=8"), "{own} instead of {of_redis}");
+    assert!(!Server::kvcore(1, &[]).client().run("CLIENT INFO").text().contains("tot-cmds"));
+}
+
+#[test]
 fn the_slow_log_cuts_commands_where_it_is_told() {
     let options = ["--slowlog-log-slower-than", "0", "--slowlog-entry-max-argc", "3", "--slowlog-entry-max-string-len", "6"];
     let node = Server::kvcore(2, &options);
