@@ -94,6 +94,10 @@ impl Aof {
 
     /// Defers storing the manifest until the next base is complete.
     pub(crate) fn wait_for_base(&mut self) {
+        // Somebody may have put other files here while the log was off. The new ones must not take their names.
+        if let Some(stored) = self.stored_manifest().filter(|_| !self.awaits_base) {
+            self.manifest = stored;
+        }
         self.awaits_base = true;
     }
 

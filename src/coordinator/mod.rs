@@ -23,6 +23,7 @@ use crate::exchange::phase::Phase;
 use crate::observe::watchdog::{Importance, WatchedQueue};
 use crate::observe::{log, supervisor};
 use crate::persistence::disk::FileLayer;
+use crate::persistence::guard::GuardedDisk;
 use aof::Aof;
 use backup::Backup;
 use crossbeam_channel::{Receiver, Sender};
@@ -60,6 +61,7 @@ impl Coordinator {
     pub(crate) fn run(mut self, disk: &mut impl FileLayer, barrier: Sender<()>, loaded: impl FnOnce()) -> Result<(), String> {
         let mut orders = WatchedQueue::new(Importance::Auxiliary, self.orders.clone());
         let _account = Account::Saves.enter();
+        let disk = &mut GuardedDisk::new(disk);
         let config = self.node.current_config();
         let has_files = config.appendonly || config.dbfilename.path().exists() || !config.preload_file.is_empty();
         let loads = self.node.mode.has_data() && has_files;
@@ -132,7 +134,7 @@ impl Coordinator {
     }
 
     /// Runs the startup steps that precede the first order.
-    fn start(&mut self, disk: &mut impl FileLayer, config: &Config, loads: bool) -> Result<(), LoadError> {
+    fn start(&mut self, disk: &mut GuardedDisk<'_, impl FileLayer>, config: &Config, loads: bool) -> Result<(), LoadError> {
         if self.node.mode.has_data() {
             self.bring_data(disk, config, loads)?;
         }
@@ -144,7 +146,7 @@ impl Coordinator {
     }
 
     /// Loads the data set, and starts appending if `appendonly` is set.
-    fn bring_data(&mut self, disk: &mut impl FileLayer, config: &Config, loads: bool) -> Result<(), LoadError> {
+    fn bring_data(&mut self, disk: &mut GuardedDisk<'_, impl FileLayer>, config: &Config, loads: bool) -> Result<(), LoadError> {
         if config.commits_by_majority() {
             self.node.replication.set_service(Service::Waiting, None);
         }

@@ -1,6 +1,6 @@
 //! Cutting the end off an append-only file. What is cut off is first kept in a file beside it.
 
-use super::disk::{FileLayer, owner_writes};
+use super::disk::{FileLayer, directory_of, owner_writes};
 use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt;
@@ -44,7 +44,7 @@ fn copy(disk: &mut impl FileLayer, from: &File, range: std::ops::Range<u64>, to:
         result?;
     }
     disk.sync(&file)?;
-    disk.sync_directory(to.parent().filter(|directory| !directory.as_os_str().is_empty()).unwrap_or(Path::new(".")))
+    disk.sync_directory(directory_of(to))
 }
 
 /// The length of a file of `len` bytes without its trailing zeros, which a crash may leave.

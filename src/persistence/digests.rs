@@ -108,16 +108,42 @@ impl BaseDigest {
     }
 }
 
+/// A file's length, and its first and last [`BASE_END_BYTES`].
+struct Ends {
+    len: u64,
+    head: Vec<u8>,
+    tail: Vec<u8>,
+}
+
+impl Ends {
+    fn of(file: &File) -> std::io::Result<Ends> {
+        let len = file.metadata()?.len();
+        let mut head = vec![0; len.min(BASE_END_BYTES) as usize];
+        let mut tail = head.clone();
+        file.read_exact_at(&mut head, 0)?;
+        file.read_exact_at(&mut tail, len.saturating_sub(BASE_END_BYTES))?;
+        Ok(Ends { len, head, tail })
+    }
+
+    fn digest(&self) -> u64 {
+        crc64(crc64(self.len, &self.head), &self.tail)
+    }
+
+    fn has_checksum(&self) -> bool {
+        matches!(self.tail.last_chunk::<9>(), Some([0xff, sum @ ..]) if *sum != [0; 8]) && !self.head.starts_with(b"*")
+    }
+}
+
+/// A digest that costs two reads, however long the file is. The ends of a snapshot have its time and its checksum.
+pub(crate) fn digest_of_ends(file: &File) -> std::io::Result<u64> {
+    Ok(Ends::of(file)?.digest())
+}
+
 fn digest_of_base(path: &Path) -> std::io::Result<u64> {
     let mut file = BufReader::with_capacity(1 << 20, File::open(path)?);
-    let len = file.get_ref().metadata()?.len();
-    let mut head = vec![0; len.min(BASE_END_BYTES) as usize];
-    let mut tail = head.clone();
-    file.get_ref().read_exact_at(&mut head, 0)?;
-    file.get_ref().read_exact_at(&mut tail, len.saturating_sub(BASE_END_BYTES))?;
-    let mut digest = crc64(crc64(len, &head), &tail);
-    let has_checksum = matches!(tail.last_chunk::<9>(), Some([0xff, sum @ ..]) if *sum != [0; 8]) && !head.starts_with(b"*");
-    if len <= 2 * BASE_END_BYTES || has_checksum {
+    let ends = Ends::of(file.get_ref())?;
+    let mut digest = ends.digest();
+    if ends.len <= 2 * BASE_END_BYTES || ends.has_checksum() {
         return Ok(digest);
     }
     while let bytes @ [_, ..] = file.fill_buf()? {

@@ -10,6 +10,7 @@ pub(crate) mod checkpoint;
 pub(crate) mod cut;
 pub(crate) mod digests;
 pub(crate) mod disk;
+pub(crate) mod guard;
 pub(crate) mod manifest;
 pub(crate) mod membership;
 pub(crate) mod places;

@@ -12,6 +12,7 @@ mod effects;
 mod fixtures;
 mod flushes;
 mod huge_values;
+mod kept_files;
 mod loading;
 mod log_faults;
 mod rdb_files;

@@ -11,7 +11,7 @@
 use super::repair::Repaired;
 use super::repair::repair;
 use super::source::Source;
-use super::{LoadError, Loaded, Session, fatal, leftovers, resumption};
+use super::{LoadError, Loaded, Session, fatal, ignored, leftovers, resumption};
 use crate::coordinator::Coordinator;
 use crate::exchange::coordinator::LoadTo;
 use crate::observe::clock::Moment;
@@ -39,7 +39,7 @@ pub(super) struct AofLocation {
 }
 
 impl AofLocation {
-    fn of(config: &Config) -> Self {
+    pub(super) fn of(config: &Config) -> Self {
         let directory = config.appenddirname.path().to_owned();
         let stem = config.appendfilename.path().display().to_string();
         let manifest = directory.join(format!("{stem}.manifest"));
@@ -92,6 +92,9 @@ impl Coordinator {
             }
         }
         let has_files = manifest.load_order().next().is_some();
+        if !has_files {
+            ignored::refuse_unlisted(&place)?;
+        }
         let member = resumption::membership(disk, &self.node, saved, has_files);
         if !has_files && to == LoadTo::Shards {
             return Ok(Loaded { manifest, ..Loaded::default() });
@@ -128,14 +131,16 @@ fn upgraded(disk: &mut impl FileLayer, place: &AofLocation, manifest: Manifest) 
     if !plain.is_file() || !(is_empty || half_done) {
         return Ok(manifest);
     }
-    let upgraded = Manifest::of_plain_file(plain.as_os_str().as_bytes());
+    let upgraded = if half_done { manifest } else { Manifest::of_plain_file(plain.as_os_str().as_bytes()) };
     let shown = directory.display();
     if let Err(error) = create_directory(directory)
         && error.kind() != io::ErrorKind::AlreadyExists
     {
         return fatal(format!("Can't open or create append-only dir {shown}: {}", os_reason(&error)));
     }
-    store(disk, directory, &place.manifest_name(), &upgraded).or_else(|error| fatal(error.to_string()))?;
+    if !half_done {
+        store(disk, directory, &place.manifest_name(), &upgraded).or_else(|error| fatal(error.to_string()))?;
+    }
     let moving = disk
         .rename(plain, &moved)
         .and_then(|()| disk.sync_directory(directory))

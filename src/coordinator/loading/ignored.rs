@@ -1,15 +1,14 @@
 //! The files in `dir` that a start does not load.
 
+use super::aof::AofLocation;
 use super::{LoadError, fatal};
 use crate::observe::log;
 use crate::persistence::disk::FileLayer;
+use crate::persistence::guard::GuardedDisk;
 use crate::persistence::manifest::Manifest;
 use crate::persistence::rdb_input::{BESIDE_LOG, header_fields};
 use kvconfig::Config;
-use kvconfig::structures::os_reason;
 use std::fs;
-use std::os::unix::fs::MetadataExt;
-use std::path::{Path, PathBuf};
 
 /// Names the files in `dir` that `appendonly` keeps from being loaded. Somebody may have put them there to restore a backup.
 pub(super) fn warn(config: &Config, manifest: &Manifest) {
@@ -23,27 +22,34 @@ pub(super) fn warn(config: &Config, manifest: &Manifest) {
     });
 }
 
-/// Gives an ignored snapshot a second name, as the next save replaces it. One that was saved beside the append-only files needs none.
-pub(super) fn keep_snapshot(disk: &mut impl FileLayer, config: &Config, manifest: &Manifest) -> Result<(), LoadError> {
+/// Decides about the snapshot of a node that has started from its append-only files. One that was saved beside these has no other data.
+/// Any other is kept at once, because the next start could not tell that it was here before the log.
+pub(super) fn settle_snapshot(disk: &mut GuardedDisk<'_, impl FileLayer>, config: &Config, manifest: &Manifest) {
     let path = config.dbfilename.path();
-    let Some(snapshot) = fs::metadata(path).ok().filter(fs::Metadata::is_file) else { return Ok(()) };
     if manifest.load_order().next().is_some() && header_fields(path).iter().any(|(name, _)| name == BESIDE_LOG) {
-        return Ok(());
+        disk.adopt(path);
+    } else {
+        let _tried_again_by_a_save = disk.keep(path);
     }
-    let name = |attempt: u64| PathBuf::from(format!("{}.ignored-{attempt}", path.display()));
-    let is_other_file = |name: &PathBuf| name.symlink_metadata().is_ok_and(|other| other.ino() != snapshot.ino());
-    let kept = (1..).map(name).find(|name| !is_other_file(name)).expect("a directory has fewer names");
-    if !kept.exists() {
-        let linked =
-            fs::hard_link(path, &kept).or_else(|_| disk.rename(path, &kept)).and_then(|()| disk.sync_directory(Path::new(".")));
-        linked.or_else(|error| {
-            fatal(format!("Can't keep the ignored {} as {}: {}", path.display(), kept.display(), os_reason(&error)))
-        })?;
+}
+
+/// Refuses to start empty beside a base and segments that have lost their manifest. An empty primary would empty its replicas too.
+///
+/// A crash before the first manifest leaves only one of the two kinds, and these are no data set.
+pub(super) fn refuse_unlisted(place: &AofLocation) -> Result<(), LoadError> {
+    let files = fs::read_dir(&place.directory).into_iter().flatten().flatten();
+    let names: Vec<String> = files.map(|file| file.file_name().display().to_string()).collect();
+    let has = |kind: &str| {
+        let seq_of = |name: &String| name.strip_prefix(&place.stem)?.strip_prefix('.')?.strip_suffix(kind)?.parse::<i64>().ok();
+        names.iter().any(|name| seq_of(name).is_some())
+    };
+    if (has(".base.rdb") || has(".base.aof")) && has(".incr.aof") {
+        return fatal(format!(
+            "Fatal error: {} has append only files, but no manifest {} lists them. Restore the manifest, or move the files away to \
+             start without them",
+            place.directory.display(),
+            place.manifest.display()
+        ));
     }
-    log::warning(&format!(
-        "The next save replaces {}. It is kept as {}; delete that if you do not need it.",
-        path.display(),
-        kept.display()
-    ));
     Ok(())
 }

@@ -32,9 +32,11 @@ use crate::exchange::persistence::Reload;
 use crate::exchange::pieces::buffer_budget;
 use crate::observe::clock::{self, Moment};
 use crate::observe::log;
-use crate::persistence::disk::FileLayer;
+use crate::persistence::disk::{FileLayer, directory_of};
+use crate::persistence::guard::GuardedDisk;
 use crate::persistence::manifest::Manifest;
 use crate::wait;
+use aof::AofLocation;
 use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, unbounded};
 use kvconfig::Config;
 use kvconfig::preload::Preload;
@@ -92,18 +94,26 @@ fn fatal<T>(message: String) -> Result<T, LoadError> {
 impl Coordinator {
     /// Loads the data set according to `config`, the startup configuration. `loads` is set if there was something to load at
     /// startup; the cores are then running.
-    pub(super) fn load(&self, disk: &mut impl FileLayer, config: &Config, loads: bool) -> Result<Loaded, LoadError> {
+    pub(super) fn load(
+        &self,
+        disk: &mut GuardedDisk<'_, impl FileLayer>,
+        config: &Config,
+        loads: bool,
+    ) -> Result<Loaded, LoadError> {
         let saved = resumption::claim_directory(disk, &self.node, config)?;
         leftovers::remove(disk, Path::new("."));
         if let Some(preload) = Preload::parse(&config.preload_file) {
             self.preload(disk, config, preload)?;
+            let (Preload::Rdb(path) | Preload::Aof(path)) = preload;
+            disk.adopt(path);
             // The node's record of its group is about other data.
             return Ok(Loaded { member: resumption::membership(disk, &self.node, saved, false), ..Loaded::default() });
         }
         if config.appendonly {
             let loaded = self.load_append_only(disk, LoadTo::Shards, saved)?;
+            disk.adopt(&AofLocation::of(config).manifest);
             ignored::warn(config, &loaded.manifest);
-            ignored::keep_snapshot(disk, config, &loaded.manifest)?;
+            ignored::settle_snapshot(disk, config, &loaded.manifest);
             return Ok(loaded);
         }
         let manifest = aof::manifest(config)?;
@@ -119,6 +129,7 @@ impl Coordinator {
         let rules = LoadRules { keeps_expired: is_replica || stored.is_some(), ..LoadRules::default() };
         resumption::restore_stream(&self.node, stored.map(Into::into));
         if self.load_rdb(path, rules, LoadTo::Shards)?.is_some() {
+            disk.adopt(path);
             log::notice(&format!("DB loaded from disk: {:.3} seconds", began.elapsed().as_secs_f64()));
         }
         Ok(Loaded { manifest, found: Found { exact: stored, ..Found::default() }, member, ..Loaded::default() })
@@ -225,7 +236,7 @@ impl Coordinator {
 /// Renames a data set received from a primary to the node's RDB file. The node reports having this data from then on, so the file
 /// and its name must survive a power failure.
 fn put_in_place(disk: &mut impl FileLayer, temporary: &Path, file: &File, path: &Path) -> Result<(), LoadError> {
-    let directory = path.parent().filter(|path| !path.as_os_str().is_empty()).unwrap_or(Path::new("."));
+    let directory = directory_of(path);
     let placed = disk.sync(file).and_then(|()| disk.rename(temporary, path)).and_then(|()| disk.sync_directory(directory));
     placed.map_err(|error| {
         let _gone_already = disk.remove(temporary);
