@@ -46,11 +46,13 @@ pub(crate) struct Coordinator {
     aof: Option<Aof>,
     /// `None`: no backup has begun, or its files have been removed.
     backup: Option<Backup>,
+    /// The start has loaded append-only files that may be the only copy of their data, and no full synchronization has come since.
+    log_may_be_edited: bool,
 }
 
 impl Coordinator {
     pub(crate) fn new(node: Arc<Node>, orders: Receiver<Order>, to_cores: ToCores) -> Coordinator {
-        Coordinator { node, orders, put_off: VecDeque::new(), to_cores, aof: None, backup: None }
+        Coordinator { node, orders, put_off: VecDeque::new(), to_cores, aof: None, backup: None, log_may_be_edited: false }
     }
 
     /// Loads the data set, calls `loaded`, then executes orders until shutdown. An error is a message for the user, and stops the
@@ -150,11 +152,12 @@ impl Coordinator {
         if config.commits_by_majority() {
             self.node.replication.set_service(Service::Waiting, None);
         }
-        let Loaded { manifest, last_trailer, digests, found, member } = self.load(disk, config, loads)?;
+        let Loaded { manifest, last_trailer, digests, found, may_be_edited, member } = self.load(disk, config, loads)?;
         self.node.order.continue_trailers(last_trailer);
         let progress = &self.node.persistence.load;
         let is_empty = [&progress.keys_loaded, &progress.applied_bytes].iter().all(|figure| figure.load(Ordering::Relaxed) == 0);
         self.node.replication.started_empty.store(is_empty, Ordering::Release);
+        self.log_may_be_edited = may_be_edited && !is_empty;
         let appends = self.node.current_config().appendonly;
         if appends && config.preload_file.is_empty() {
             self.begin_appending(disk, manifest, &digests)?;

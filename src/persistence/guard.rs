@@ -46,6 +46,13 @@ impl<'d, D: FileLayer> GuardedDisk<'d, D> {
         self.own.extend(fs::canonicalize(path).ok().zip(fingerprint(path)));
     }
 
+    /// Undoes [`GuardedDisk::adopt`], because the node is about to lose data that only this file may have.
+    pub(crate) fn disown(&mut self, path: &Path) {
+        if let Ok(path) = fs::canonicalize(path) {
+            self.own.remove(&path);
+        }
+    }
+
     /// Keeps the file at `path` under another name, unless it is the node's own or holds no data.
     pub(crate) fn keep(&mut self, path: &Path) -> io::Result<()> {
         if !has_data(path) || self.is_own(path) {

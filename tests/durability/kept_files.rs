@@ -1,7 +1,7 @@
 //! A node never overwrites files that it has not loaded: it keeps them aside, or does not start.
 
-use crate::harness::following::{ONE, TWO};
-use crate::harness::{Server, Value, names, ok, wait_until};
+use crate::harness::following::{ONE, TWO, caught_up};
+use crate::harness::{Program, Server, Value, encode, names, ok, wait_until};
 use std::fs;
 use std::path::Path;
 
@@ -155,5 +155,66 @@ fn a_node_replaces_its_own_files_without_copies() {
         }
         assert_eq!(kept(server.dir.path()), [""; 0], "{}", server.log());
         assert!(!server.log().contains(".ignored-"), "{}", server.log());
+    }
+}
+
+/// A primary deletes the key `a` and ends. Its replica takes over, and makes writes of its own. Returns both nodes.
+fn failed_over(program: Program, is_killed: bool) -> (Server, Server) {
+    let mut former = Server::following(program, &APPENDS);
+    let successor = Server::following(ONE, &["--repl-backlog-size", "16kb"]);
+    successor.follow(former.port);
+    successor.linked();
+    run_all(&former, &["MSET a only b copy"]);
+    caught_up(&former, &[&successor]);
+    let replies = former.client().pipeline(&[vec!["DEL", "a"], vec!["WAIT", "1", "0"]]);
+    assert_eq!(replies, [Value::Integer(1), Value::Integer(1)]);
+    if is_killed {
+        former.kill();
+    } else {
+        former.client().send(&["SHUTDOWN"]);
+        former.wait_for_exit();
+    }
+    successor.stand_alone();
+    run_all(&successor, &["DEBUG POPULATE 10", &format!("SET long {}", "x".repeat(200_000)), "SET last 1"]);
+    (former, successor)
+}
+
+fn synchronize_in_full(server: &Server, primary: &Server) {
+    server.follow(primary.port);
+    server.linked();
+    assert_eq!(primary.info("sync_full"), "1");
+    await_base(server);
+}
+
+#[test]
+fn a_full_synchronization_keeps_a_log_that_was_edited() {
+    for (program, is_killed, starts) in [(ONE, true, 1), (TWO, true, 1), (ONE, false, 2), (TWO, false, 2)] {
+        let (mut former, successor) = failed_over(program, is_killed);
+        let directory = former.dir.path().join("appendonlydir");
+        let mistake = String::from_utf8(encode(&["DEL", "a"])).unwrap();
+        for name in names(&directory).into_iter().filter(|name| name.ends_with(".incr.aof")) {
+            let path = directory.join(name);
+            fs::write(&path, fs::read_to_string(&path).unwrap().replace(&mistake, "")).unwrap();
+        }
+        former.start_again();
+        for _ in 1..starts {
+            run_all(&former, &["MSET c 1 d 2"]);
+            former.kill();
+            former.start_again();
+        }
+        synchronize_in_full(&former, &successor);
+        assert_eq!(former.client().run("GET a"), Value::Null);
+        assert_eq!(a_in_kept_log(former.dir.path()).text(), "only", "{program:?}, killed: {is_killed}");
+    }
+}
+
+#[test]
+fn a_full_synchronization_replaces_a_log_that_is_as_it_was_written() {
+    for is_killed in [true, false] {
+        let (mut former, successor) = failed_over(TWO, is_killed);
+        former.start_again();
+        run_all(&former, &["SET diverged 1"]);
+        synchronize_in_full(&former, &successor);
+        assert_eq!(kept(former.dir.path()), [""; 0], "killed: {is_killed}");
     }
 }

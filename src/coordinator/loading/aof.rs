@@ -103,7 +103,7 @@ impl Coordinator {
         let rules = LoadRules { keeps_expired: true, replaces: false };
         let bytes = total_bytes(&place, &manifest)?;
         // Only startup needs to repair files; those of a running node are intact.
-        let Repaired { last_trailer, digests, found, resumption } = match to {
+        let Repaired { last_trailer, digests, found, may_be_edited, resumption } = match to {
             LoadTo::Shards => repair(disk, &self.node, &config, &place, &manifest, member.as_ref())?,
             LoadTo::EmptiedShards | LoadTo::Beside => Default::default(),
         };
@@ -114,7 +114,7 @@ impl Coordinator {
         let read = session.flush().and_then(|()| session.load_files(disk, &config, &place, &manifest));
         session.finish(read, true)?;
         log::notice(&format!("DB loaded from append only file: {:.3} seconds", began.elapsed().as_secs_f64()));
-        Ok(Loaded { manifest, last_trailer, digests, found, member })
+        Ok(Loaded { manifest, last_trailer, digests, found, may_be_edited, member })
     }
 }
 

@@ -74,6 +74,8 @@ pub(crate) struct Loaded {
     /// The [digests](crate::persistence::digests) of the segments.
     pub digests: Vec<(crate::persistence::spanning::SegmentSeq, u64)>,
     pub found: Found,
+    /// No position in a replication stream vouches for the append-only files.
+    pub may_be_edited: bool,
     /// `None`: the node was in no group.
     pub member: Option<Saved>,
 }
@@ -173,8 +175,11 @@ impl Coordinator {
 
     /// Replaces the data in memory with the primary's data set. The node is already closed as for a reload, except that reads are
     /// served if the old data is kept until the new set is complete.
-    pub(super) fn load_for_replica(&self, disk: &mut impl FileLayer, load: ReplicaLoad) {
+    pub(super) fn load_for_replica(&mut self, disk: &mut GuardedDisk<'_, impl FileLayer>, load: ReplicaLoad) {
         let config = self.node.current_config();
+        if std::mem::take(&mut self.log_may_be_edited) {
+            disk.disown(&AofLocation::of(&config).manifest);
+        }
         let rules = LoadRules { keeps_expired: true, ..LoadRules::default() };
         let persistence = &self.node.persistence;
         // The node may have been reopened in the meantime.

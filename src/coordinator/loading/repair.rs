@@ -68,6 +68,7 @@ pub(super) struct Repaired {
     pub last_trailer: u64,
     pub digests: Vec<(SegmentSeq, u64)>,
     pub found: Found,
+    pub may_be_edited: bool,
     pub resumption: Option<Resumption>,
 }
 
@@ -149,6 +150,7 @@ pub(super) fn repair(
     {
         append(disk, last, PROMOTED.to_vec())?;
     }
+    let latest_offset = latest.as_ref().map(|latest| latest.position.offset);
     let exact = latest.filter(|latest| latest.is_exact).map(|latest| latest.position);
     let last_trailer = places::last_trailer(&contents, &recovery.cuts);
     for (own, entry) in contents.iter_mut().zip(manifest.incremental()) {
@@ -161,6 +163,7 @@ pub(super) fn repair(
         last_trailer,
         digests: contents.iter().map(|own| (own.segment, own.trail.digest())).collect(),
         found: Found { exact, estimate, is_append_only: true },
+        may_be_edited: !resumption::are_unedited(place, base_digest, &contents, &paths, latest_offset),
         resumption: if node.replication.is_replica() { None } else { exact.map(Into::into).or_else(after_crash) },
     })
 }

@@ -11,7 +11,7 @@ use crate::persistence::checkpoint::Latest;
 use crate::persistence::digests::{self, BaseDigest};
 use crate::persistence::disk::FileLayer;
 use crate::persistence::membership::{DirLock, are_own_files, remove};
-use crate::persistence::position::{self, PositionRecord};
+use crate::persistence::position::{self, LogEnd, PositionRecord};
 use crate::persistence::recovery::Contents;
 use crate::wait;
 use kvconfig::Config;
@@ -127,4 +127,22 @@ pub(super) fn after_crash(
     let unsent = record.commands_behind(&unedited, config.repl_backlog_size)?;
     log::notice(&format!("Replicas can resume at offset {}. {} commands follow it.", record.position.offset, unsent.len()));
     Some(Resumption { position: record.position, recent: record.recent, unsent })
+}
+
+/// Whether the repaired files are provably what the node has written as a part of a replication stream. Others may have been edited, and
+/// may then hold data that no other node has. `latest`: the offset of the newest position that the files meet.
+pub(super) fn are_unedited(
+    place: &AofLocation,
+    base: BaseDigest,
+    segments: &[Contents],
+    paths: &[&Path],
+    latest: Option<Offset>,
+) -> bool {
+    // A primary that has crashed under writes has no checkpoint behind its last commands, but a record in its position file.
+    let is_listed = |end: &LogEnd| segments.iter().any(|own| own.segment == end.segment);
+    let is_later = |record: &PositionRecord| Some(record.position.offset) > latest && record.ends.iter().all(is_listed);
+    let record = PositionRecord::read_all(&position::path_in(&place.directory, &place.stem)).into_iter().next().filter(is_later);
+    let files: Vec<_> = segments.iter().zip(paths.iter().copied()).collect();
+    let is_met = |record: PositionRecord| record.base.admits(base) && record.latest(&files).is_some();
+    digests::first_unedited(segments) == Some(0) && record.map_or(latest.is_some(), is_met)
 }
