@@ -23,11 +23,14 @@
 //!
 //! **Parts.** The log notes where the core's part of each [place](crate::exchange::commit) ends, and reports the place when that much is
 //! written. Without `always` a write also counts when it has failed, or when a sync has held it up for [`PATIENCE_MS`].
+//! What is acknowledged in this way dies with the process, so after [`UNWRITTEN_MAX`] the log is [overdue](Log::is_overdue), and
+//! writers wait.
 //!
 //! **A failed sync** without `always` is reported only once: the kernel may have dropped the unwritten pages, and the next sync
 //! succeeds. The log then stays in doubt until a rewrite has put the whole data set into a new base.
 
 use crate::exchange::durability::{Mark, Segment};
+use crate::observe::clock::Moment;
 use crate::persistence::checkpoint::Checkpoint;
 use crate::persistence::digests::DigestSum;
 use crate::persistence::places::{OPENING, Trailer};
@@ -51,6 +54,8 @@ const SYNC_MS: i64 = 1000;
 const RETRY_MS: i64 = 1000;
 /// Without `always`: how long replies wait for a write that a sync holds up, milliseconds.
 const PATIENCE_MS: i64 = 20;
+/// How long the node goes on taking writes while acknowledged ones are not written, as in Redis.
+const UNWRITTEN_MAX: Duration = Duration::from_secs(2);
 /// A sync that takes longer than this while writes are queued counts as delayed, as in Redis (`aof_delayed_fsync`), milliseconds.
 const DELAYED_MS: i64 = 2000;
 /// Largest chunk buffer that is kept for reuse, bytes.
@@ -132,6 +137,8 @@ struct Chunk {
     segment: Arc<Segment>,
     number: u64,
     bytes: Rope,
+    /// When replies stopped waiting for this chunk. `None`: they wait.
+    waived_at: Option<Moment>,
 }
 
 /// The write in flight. `through`: it completes only when the bytes are on disk.
@@ -352,6 +359,7 @@ impl Log {
                 segment: segment.clone(),
                 number: self.last_chunk + 1,
                 bytes: std::mem::take(&mut self.spare),
+                waived_at: None,
             });
         }
         let Chunk { bytes, number, .. } = self.queue.back_mut().expect("just looked at");
@@ -373,14 +381,27 @@ impl Log {
     pub(crate) fn poll(&mut self, now_ms: i64, policy: AppendFsync) {
         let is_held_up = self.writing.as_ref().is_some_and(|writing| !(0..PATIENCE_MS).contains(&(now_ms - writing.began_ms)));
         if policy != AppendFsync::Always && (self.is_failing() || is_held_up || now_ms < self.retry_at_ms) {
-            self.waived = self.last_chunk;
+            self.waive();
         }
     }
 
-    /// How soon [`Log::poll`] is due although nothing arrives.
+    #[cold]
+    fn waive(&mut self) {
+        self.waived = self.last_chunk;
+        for chunk in self.writing.iter_mut().map(|writing| &mut writing.chunk).chain(&mut self.queue) {
+            chunk.waived_at.get_or_insert_with(Moment::now);
+        }
+    }
+
+    /// Whether acknowledged changes have been only in memory for [`UNWRITTEN_MAX`].
+    pub(crate) fn is_overdue(&self) -> bool {
+        self.first_unwritten().and_then(|chunk| chunk.waived_at).is_some_and(|since| since.elapsed() >= UNWRITTEN_MAX)
+    }
+
+    /// How soon [`Log::poll`] and [`Log::is_overdue`] are due although nothing arrives.
     pub(crate) fn rest(&self) -> Option<Duration> {
         let is_beside = self.writing.as_ref().is_some_and(|writing| !writing.through);
-        (self.has_parts() && is_beside).then_some(Duration::from_millis(PATIENCE_MS as u64))
+        is_beside.then_some(Duration::from_millis(PATIENCE_MS as u64))
     }
 
     /// Replies need not wait for the chunks up to this one.

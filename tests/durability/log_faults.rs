@@ -344,3 +344,50 @@ fn a_refusing_disk_stops_neither_the_stream_nor_info() {
     limit_files(&server, "unlimited");
     assert_eq!(client.reply(), Value::ok());
 }
+
+/// Builds a library that makes a disk slow: while the file `slow` exists beside it, a sync does not end, and holds up the writes to
+/// its file.
+fn mock_slow_disk(dir: &std::path::Path) -> String {
+    let source = r#"
+        #define _GNU_SOURCE
+        #include <sys/syscall.h>
+        #include <unistd.h>
+        static _Atomic char is_held[65536];
+        int fdatasync(int fd) {
+            is_held[fd % 65536] = 1;
+            while (access(DIR "/slow", F_OK) == 0) usleep(5000);
+            is_held[fd % 65536] = 0;
+            return 0;
+        }
+        ssize_t pwrite64(int fd, const void *bytes, size_t count, off64_t offset) {
+            while (is_held[fd % 65536]) usleep(5000);
+            return syscall(SYS_pwrite64, fd, bytes, count, offset);
+        }"#;
+    std::fs::write(dir.join("mock.c"), source).expect("a file");
+    let define = format!("-DDIR=\"{}\"", dir.display());
+    let mut compiler = std::process::Command::new("cc");
+    let built = compiler.args(["-shared", "-fPIC", "mock.c", "-o", "mock.so", &define]).current_dir(dir).status();
+    assert!(built.is_ok_and(|status| status.success()), "cc builds the mock");
+    dir.join("mock.so").display().to_string()
+}
+
+/// Regression: writes were acknowledged for as long as a sync held up the log, and all of them died with the process.
+#[test]
+fn writers_of_all_cores_wait_while_a_sync_holds_up_one_log() {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let mock = mock_slow_disk(dir.path());
+    let options = ["--appendonly", "yes", "--io-backend", "epoll"];
+    let server = Server::with_environment(crate::harness::Program::Kvcore { cores: 2 }, &options, &[("LD_PRELOAD", &mock)]);
+    let [held, other] = [0, 1].map(|core| key_of(core, 2, "key"));
+    std::fs::write(dir.path().join("slow"), "").expect("a file");
+    let mut writers = [server.client(), server.client()];
+    for (writer, key) in writers.iter_mut().zip([&held, &other]) {
+        wait_until("a writer waits", || {
+            writer.send(&["SET", key, "1"]);
+            writer.message_within(Duration::from_secs(1)).is_none()
+        });
+    }
+    assert_eq!(server.client().run(&format!("GET {held}")).text(), "1", "reads go on");
+    std::fs::remove_file(dir.path().join("slow")).expect("it exists");
+    assert_eq!(writers.map(|mut writer| writer.reply()), [Value::ok(), Value::ok()]);
+}

@@ -24,7 +24,7 @@ const WAITING_LOG_MIN: usize = 256 << 10;
 pub(crate) struct Journal {
     /// This core's part of the append-only file.
     pub log: Log,
-    /// So much of the log is unwritten that writes must wait; counted in `full_logs`.
+    /// So much of the log is unwritten, or for so long, that writes must wait; counted in `full_logs`.
     is_log_full: bool,
     /// Changes that the order has yet to get.
     feed: feed::Feed,
@@ -96,10 +96,12 @@ impl Journal {
         view.is_feeding() || (self.log.is_on() && !view.is_loading())
     }
 
-    /// Makes the node's writes wait while this core's log is beyond its part of the budget. A failing disk refuses them instead.
+    /// Makes the node's writes wait while this core's log is overdue, or beyond its part of the budget. A failing disk refuses
+    /// them instead.
     pub(super) fn watch_log(&mut self, view: &CoreView) {
         let most = || (budget::share(Account::Log) as usize / view.node().cores).max(WAITING_LOG_MIN);
-        let is_full = self.log.is_pending() && !self.log.is_failing() && self.log.waiting_bytes() > most();
+        let is_full =
+            self.log.is_pending() && !self.log.is_failing() && (self.log.waiting_bytes() > most() || self.log.is_overdue());
         match (std::mem::replace(&mut self.is_log_full, is_full), is_full) {
             (false, true) => view.node().full_logs.add(1),
             (true, false) => view.node().full_logs.remove(1),

@@ -158,6 +158,29 @@ fn only_always_waits_long_for_a_slow_write() {
     }
 }
 
+#[test]
+fn a_log_is_overdue_by_the_age_of_its_oldest_unwritten_change() {
+    use crate::observe::clock::simulated;
+    let policy = AppendFsync::EverySec;
+    let mut log = Log::default();
+    simulated::set(Some(Duration::ZERO));
+    log.switch(Some(segment(1)), false);
+    log.append(0, &mut effects("a"));
+    let write = log.next_operation(0, policy, false);
+    log.poll(PATIENCE_MS, policy);
+    simulated::set(Some(UNWRITTEN_MAX / 2));
+    log.append(0, &mut effects("b"));
+    log.poll(PATIENCE_MS, policy);
+    assert!(!log.is_overdue());
+    simulated::set(Some(UNWRITTEN_MAX));
+    assert!(log.is_overdue());
+    written(&mut log, write);
+    assert!(!log.is_overdue());
+    simulated::set(Some(UNWRITTEN_MAX * 3 / 2));
+    assert!(log.is_overdue(), "the time in the queue counts");
+    simulated::set(None);
+}
+
 /// Regression: such a chunk waited for a sync although other cores had already seen its changes. Losing it made recovery drop
 /// all their later changes too.
 #[test]
