@@ -15,7 +15,7 @@ use crate::exchange::durability::Segment;
 use crate::exchange::persistence::Settled;
 use crate::observe::log;
 use crate::persistence::digests::BaseDigest;
-use crate::persistence::disk::{FileLayer, create_directory, owner_writes};
+use crate::persistence::disk::{FileLayer, create_directory, is_full, owner_writes};
 use crate::persistence::manifest::{BaseFormat, Entry, Manifest, StoreError, store};
 use crate::persistence::segment::Line;
 use crate::persistence::spanning::SegmentSeq;
@@ -25,7 +25,6 @@ use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read};
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::AtomicU64;
 
 /// The append-only directory of this node.
 pub(crate) struct Aof {
@@ -48,6 +47,17 @@ pub(crate) enum AofError {
     Segment(PathBuf, io::Error),
     Manifest(StoreError),
     NoMoreNumbers,
+}
+
+impl AofError {
+    pub(crate) fn is_disk_full(&self) -> bool {
+        match self {
+            AofError::Segment(_, error) | AofError::Manifest(StoreError::Write(_, error) | StoreError::Rename(_, _, error)) => {
+                is_full(error)
+            }
+            _ => false,
+        }
+    }
 }
 
 impl std::fmt::Display for AofError {
@@ -179,24 +189,24 @@ impl Aof {
         let made = disk.create(&path).and_then(|file| {
             owner_writes(&file)?;
             let head = Line { core: index, cores }.head();
-            let bytes = AtomicU64::new(head.len() as u64);
+            let bytes = head.len() as u64;
             disk.write(&file, head, 0).1?;
             // Startup refuses to truncate a segment whose core is unknown, and a power failure may tear any segment.
             disk.sync(&file)?;
-            Ok(Segment { file: file.into(), seq: SegmentSeq(entry.seq), bytes })
+            Ok(Segment::new(file, SegmentSeq(entry.seq), bytes))
         });
         made.map_err(|error| AofError::Segment(path, error))
     }
 
-    /// Reopens the previous run's segments, if that run had the same number of cores, and the segments' order does not matter:
-    /// there is only one, or all are empty. Otherwise a later segment may have commands for an earlier one's keys, from
-    /// redis-server or from a run with other `core-ports`, and would be replayed after that core's new commands.
-    pub(crate) fn reopen_segments(&self, cores: usize) -> Option<Vec<Segment>> {
+    /// Reopens the previous run's segments, if that run had the same number of cores, and each segment with commands
+    /// [`may_go_on`](super::loading::continuation). That is asked with the core and the path.
+    pub(crate) fn reopen_segments(&self, cores: usize, may_go_on: impl Fn(usize, &Path) -> bool) -> Option<Vec<Segment>> {
         let entries = self.manifest.incremental();
         let last = entries.get(entries.len().checked_sub(cores)?..)?;
         let reopened = last.iter().enumerate().map(|(core, entry)| {
             let head = Line { core, cores }.head();
-            reopen(&self.path(entry), entry.seq, &head).filter(|segment| cores == 1 || segment.len() == head.len() as u64)
+            let path = self.path(entry);
+            reopen(&path, entry.seq, &head).filter(|segment| segment.len() == head.len() as u64 || may_go_on(core, &path))
         });
         reopened.collect()
     }
@@ -273,8 +283,8 @@ fn reopen(path: &Path, seq: i64, head: &[u8]) -> Option<Segment> {
     let mut file: File = OpenOptions::new().read(true).write(true).open(path).ok()?;
     let mut beginning = vec![0; head.len()];
     file.read_exact(&mut beginning).ok()?;
-    let bytes = AtomicU64::new(file.metadata().ok()?.len());
-    (beginning == head).then_some(Segment { file: file.into(), seq: SegmentSeq(seq), bytes })
+    let bytes = file.metadata().ok()?.len();
+    (beginning == head).then(|| Segment::new(file, SegmentSeq(seq), bytes))
 }
 
 /// `temp-rewriteaof-bg-<pid>.aof`, as Redis names it.

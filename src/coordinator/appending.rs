@@ -2,7 +2,7 @@
 
 use super::Coordinator;
 use super::aof::{Aof, temporary_base};
-use super::loading::LoadError;
+use super::loading::{LoadError, continuation};
 use super::snapshot::{Form, SaveError, Target};
 use crate::exchange::backup::BackupState;
 use crate::exchange::coordinator::{Snapshot, ToCore};
@@ -70,9 +70,22 @@ impl Coordinator {
             aof.replace_base(disk, format, i64::MAX).map_err(SaveError::Aof)?;
         }
         let cores = self.to_cores.cores();
-        match aof.reopen_segments(cores) {
-            Some(segments) => Ok(segments),
-            None => aof.open_segments(disk, cores, "server start").map_err(SaveError::Aof),
+        if let Some(segments) = aof.reopen_segments(cores, |_, _| cores == 1) {
+            return Ok(segments);
+        }
+        match aof.open_segments(disk, cores, "server start") {
+            Err(error) if error.is_disk_full() => {
+                log::warning(&format!("{error}. Trying to go on in the last AOF incr files."));
+                // The first segment is loaded before all others, so it may have any keys. With merged shards it has.
+                let may_go_on = |core: usize, path: &Path| {
+                    core == 0
+                        || continuation::is_only_of(ShardId::at(core), path, self.node.partition, &self.node.registry)
+                            == Some(true)
+                };
+                let segments = aof.reopen_segments(cores, may_go_on).ok_or(SaveError::Aof(error))?;
+                Ok(segments.into_iter().map(|segment| Segment { continues_set: true, ..segment }).collect())
+            }
+            opened => opened.map_err(SaveError::Aof),
         }
     }
 

@@ -251,7 +251,9 @@ impl Log {
     }
 
     fn mark_time(&mut self, now_ms: i64) {
-        if let Some(line) = self.time_marks.as_mut().and_then(|marks| marks.next(now_ms, self.appended_bytes)) {
+        // A load orders segments by their marks. Where they share keys, a clock that is set back would reorder a key's commands.
+        let marks = self.time_marks.as_mut().filter(|_| self.segment.as_ref().is_some_and(|segment| !segment.continues_set));
+        if let Some(line) = marks.and_then(|marks| marks.next(now_ms, self.appended_bytes)) {
             self.annotate(line.as_bytes());
         }
     }

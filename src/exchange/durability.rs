@@ -86,9 +86,15 @@ pub(crate) struct Segment {
     pub seq: SegmentSeq,
     /// Length of the file in bytes, which is the offset of the next write.
     pub bytes: AtomicU64,
+    /// Its set has commands from before the start, so the first segment may have some for this one's keys.
+    pub continues_set: bool,
 }
 
 impl Segment {
+    pub(crate) fn new(file: File, seq: SegmentSeq, bytes: u64) -> Segment {
+        Segment { file: file.into(), seq, bytes: bytes.into(), continues_set: false }
+    }
+
     /// See [`Segment::bytes`]. Only the thread that has the segment's log changes it.
     pub(crate) fn len(&self) -> u64 {
         self.bytes.load(Ordering::Relaxed)

@@ -2,7 +2,7 @@
 
 use super::disk::{FileLayer, directory_of, owner_writes};
 use std::fs::File;
-use std::io;
+use std::io::{self, Read, Seek, SeekFrom};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
@@ -23,6 +23,27 @@ pub(crate) fn cut_off(disk: &mut impl FileLayer, path: &Path, offset: u64) -> io
     Ok(kept)
 }
 
+/// Like [`cut_off`], for a disk without room for the copy. The rest waits in memory while the file is cut, and then takes the room that
+/// this has freed. Returns the file that has as much of it as fits, and the number of bytes that did not.
+pub(crate) fn cut_off_in_place(disk: &mut impl FileLayer, path: &Path, offset: u64) -> io::Result<(PathBuf, u64)> {
+    let mut file = File::options().read(true).write(true).open(path)?;
+    let mut rest = Vec::new();
+    file.seek(SeekFrom::Start(offset))?;
+    let rest_bytes = file.read_to_end(&mut rest)? as u64;
+    file.set_len(offset)?;
+    disk.sync(&file)?;
+    let kept = unused_name(path, offset);
+    if let Ok(copy) = create_like(disk, &file, &kept) {
+        let _as_much_as_fits = disk.write(&copy, rest, 0);
+        let _as_far_as_it_can = disk.sync(&copy).and_then(|()| disk.sync_directory(directory_of(&kept)));
+    }
+    let kept_bytes = kept.metadata().map_or(0, |copy| copy.len());
+    if kept_bytes == 0 {
+        let _may_not_exist = disk.remove(&kept);
+    }
+    Ok((kept, rest_bytes.saturating_sub(kept_bytes)))
+}
+
 fn unused_name(path: &Path, offset: u64) -> PathBuf {
     let name = |attempt: u64| {
         let mut name = path.as_os_str().to_owned();
@@ -33,9 +54,8 @@ fn unused_name(path: &Path, offset: u64) -> PathBuf {
 }
 
 fn copy(disk: &mut impl FileLayer, from: &File, range: std::ops::Range<u64>, to: &Path) -> io::Result<()> {
-    let (file, mut block) = (disk.create(to)?, Vec::new());
-    file.set_permissions(from.metadata()?.permissions())?;
-    owner_writes(&file)?;
+    let file = create_like(disk, from, to)?;
+    let mut block = Vec::new();
     for at in range.clone().step_by(BLOCK_BYTES as usize) {
         block.resize(BLOCK_BYTES.min(range.end - at) as usize, 0);
         from.read_exact_at(&mut block, at)?;
@@ -45,6 +65,14 @@ fn copy(disk: &mut impl FileLayer, from: &File, range: std::ops::Range<u64>, to:
     }
     disk.sync(&file)?;
     disk.sync_directory(directory_of(to))
+}
+
+/// Creates a file that no more users can read than `model`.
+fn create_like(disk: &mut impl FileLayer, model: &File, path: &Path) -> io::Result<File> {
+    let file = disk.create(path)?;
+    file.set_permissions(model.metadata()?.permissions())?;
+    owner_writes(&file)?;
+    Ok(file)
 }
 
 /// The length of a file of `len` bytes without its trailing zeros, which a crash may leave.
@@ -94,6 +122,18 @@ mod tests {
         });
         let texts = kept.map(|kept| kept.map(|kept| std::fs::read_to_string(kept).expect("read")));
         assert!(texts == [Some("first".to_owned()), Some(long), None]);
+    }
+
+    #[test]
+    fn a_cut_in_place_keeps_what_fits() {
+        let directory = tempfile::tempdir().expect("a temporary directory");
+        let path = directory.path().join("file");
+        std::fs::write(&path, "head, rest").expect("written");
+        let (kept, lost_bytes) = cut_off_in_place(&mut Disk, &path, 6).expect("cut");
+        assert_eq!((std::fs::read(kept).expect("read"), lost_bytes), (b"rest".to_vec(), 0));
+        let (kept, lost_bytes) = cut_off_in_place(&mut Full, &path, 4).expect("cut");
+        assert_eq!((kept.exists(), lost_bytes), (false, 2));
+        assert_eq!(std::fs::read(&path).expect("read"), b"head");
     }
 
     struct Full;

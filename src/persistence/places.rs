@@ -102,6 +102,11 @@ impl Brackets {
         self.has_foreign_commands |= self.unclosed.is_none();
     }
 
+    /// Whether a command stands outside all places, as one does that redis-server or a user has appended.
+    pub(crate) fn has_foreign_commands(&self) -> bool {
+        self.has_foreign_commands
+    }
+
     fn up_to(&self, bytes: u64) -> &[Bracket] {
         &self.closed[..self.closed.partition_point(|bracket| bracket.end <= bytes)]
     }

@@ -435,6 +435,54 @@ fn a_full_disk_refuses_writes_only(cores: usize, policy: &str) {
     assert!(acknowledged.iter().all(|key| client.run(&format!("GET {key}")) == Value::Bulk(value.clone().into())));
 }
 
+/// Regression: the start needed room for new segments, and for a copy of the torn end of an old one.
+#[test]
+fn a_node_that_is_killed_on_a_full_disk_starts_there_again() {
+    for (cores, merges) in [(1, "no"), (3, "no"), (3, "yes")] {
+        let folder = tempfile::tempdir().expect("a temporary directory");
+        let disk = SmallDisk::new(folder.path(), 512);
+        let filler = disk.path.join("filler");
+        std::fs::write(&filler, vec![1; 256 << 10]).expect("space");
+        let mut server = Server::kvcore(cores, &[&options(&disk.path, "everysec")[..], &["--merge-shards", merges]].concat());
+        let value = "x".repeat(3000);
+        let mut keys = 0;
+        for _crash in 0..3 {
+            let mut client = server.client();
+            while !client.run(&format!("MSET {keys}:a {value} {keys}:b {value}")).is_error() {
+                keys += 1;
+            }
+            // Takes the room that the last attempt has left.
+            let _full = std::fs::write(disk.path.join(format!("filler-{keys}")), vec![1; 64 << 10]);
+            server.kill();
+            server.start_again();
+            assert_eq!(server.client().run("GET 0:a").text(), value);
+            let found = server.client().run("DBSIZE").integer();
+            assert!(found % 2 == 0 && found > 40, "{found} keys");
+        }
+        std::fs::remove_file(&filler).expect("the filler");
+        let mut client = server.client();
+        wait_until("writes are taken again", || !client.run("MSET 0:a later 0:b later 1:a later 1:b later").is_error());
+        let digest = server.digest();
+        client.send(&["SHUTDOWN"]);
+        server.wait_for_exit();
+        server.start_again();
+        assert_eq!(server.digest(), digest);
+    }
+}
+
+/// The last segment's command would be replayed after the first core's later ones.
+#[test]
+fn a_full_disk_does_not_continue_a_segment_that_redis_has_appended_to() {
+    let folder = tempfile::tempdir().expect("a temporary directory");
+    let disk = SmallDisk::new(folder.path(), 256);
+    let options = options(&disk.path, "always");
+    drop(Server::kvcore(2, &options));
+    ok(&mut Server::redis(&options).client(), &format!("SET {} 1", key_of(0, 2, "key")));
+    assert!(std::fs::write(disk.path.join("filler"), vec![1; 256 << 10]).is_err());
+    let (code, log) = Server::kvcore_to_its_end(folder.path(), 2, &options);
+    assert!(code == Some(1) && log.contains("No space left on device"), "{log}");
+}
+
 /// The way off a disk that stays full. Regression: the new files waited for the old ones, or went without the old data.
 #[test]
 fn the_files_can_move_to_another_directory_while_appending_is_off() {

@@ -11,6 +11,7 @@
 //! append-only file's annotations, see [`repair`].
 
 mod aof;
+pub(super) mod continuation;
 mod edits;
 mod huge;
 mod ignored;

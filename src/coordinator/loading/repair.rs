@@ -28,9 +28,9 @@ use crate::observe::watchdog::{self, Importance};
 use crate::observe::{clock, log};
 use crate::persistence::aof_reader::{AofItem, AofReader, Corrupt, End};
 use crate::persistence::checkpoint::{self, Latest, PROMOTED};
-use crate::persistence::cut::{cut_off, without_zeros};
+use crate::persistence::cut::{cut_off, cut_off_in_place, without_zeros};
 use crate::persistence::digests::BaseDigest;
-use crate::persistence::disk::FileLayer;
+use crate::persistence::disk::{FileLayer, is_full};
 use crate::persistence::manifest::{Entry, Manifest};
 use crate::persistence::places;
 use crate::persistence::recovery::{Contents, Recovery, Survey, recover};
@@ -41,6 +41,7 @@ use kvconfig::Config;
 use kvconfig::structures::os_reason;
 use kvreplication::majority::saved::{Found, Saved};
 use std::fs::File;
+use std::io;
 use std::path::Path;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -222,7 +223,12 @@ fn apply(
     let is_emptied = |contents: &Contents| recovery.cuts.get(&contents.segment) == Some(&contents.head_bytes);
     let is_unsettled = |contents: &Contents| contents.after.is_some() && !is_emptied(contents);
     for (_, subject) in contents.iter().zip(subjects).filter(|(contents, _)| is_unsettled(contents)) {
-        append(disk, subject, SETTLED.to_vec())?;
+        // The line only guards against later damage to the segment before, so a full disk is no reason not to start.
+        if let Err(error) = try_append(disk, &subject.path, SETTLED.to_vec())
+            && !is_full(&error)
+        {
+            return not_completed(subject, &error);
+        }
     }
     Ok(())
 }
@@ -322,13 +328,22 @@ fn survey<'p>(node: &Node, place: &'p AofLocation, entry: &Entry) -> Result<Surv
 }
 
 fn append(disk: &mut impl FileLayer, subject: &Subject<'_>, bytes: Vec<u8>) -> Result<(), LoadError> {
-    let appended = File::options().write(true).open(&subject.path).and_then(|file| {
-        let end = file.metadata()?.len();
-        disk.write(&file, bytes, end).1?;
-        disk.sync(&file)
-    });
-    appended
-        .or_else(|error| fatal(format!("Can't complete the append only file {}: {}", subject.path.display(), os_reason(&error))))
+    try_append(disk, &subject.path, bytes).or_else(|error| not_completed(subject, &error))
+}
+
+/// Appends all of `bytes` or, on a full disk, none.
+fn try_append(disk: &mut impl FileLayer, path: &Path, bytes: Vec<u8>) -> io::Result<()> {
+    let file = File::options().write(true).open(path)?;
+    let end = file.metadata()?.len();
+    let written = disk.write(&file, bytes, end).1;
+    if written.as_ref().is_err_and(is_full) {
+        file.set_len(end)?;
+    }
+    written.and_then(|()| disk.sync(&file))
+}
+
+fn not_completed(subject: &Subject<'_>, error: &io::Error) -> Result<(), LoadError> {
+    fatal(format!("Can't complete the append only file {}: {}", subject.path.display(), os_reason(error)))
 }
 
 /// Truncates a file's incomplete tail or trailing zeros, if that is allowed.
@@ -392,10 +407,18 @@ fn cut_corrupt_tail(disk: &mut impl FileLayer, subject: &Subject<'_>, tail: Corr
 
 fn truncate(disk: &mut impl FileLayer, subject: &Subject<'_>, offset: u64) -> Result<(), LoadError> {
     let name = &subject.name;
-    let kept = cut_off(disk, &subject.path, offset).or_else(|error| {
-        let why = os_reason(&error);
-        fatal(format!("Error truncating the AOF file {name}: {why}. Its directory needs room for a copy of what is cut off"))
-    })?;
+    let kept = match cut_off(disk, &subject.path, offset) {
+        Err(error) if is_full(&error) => cut_off_in_place(disk, &subject.path, offset).map(|(kept, lost_bytes)| {
+            if lost_bytes > 0 {
+                log::warning(&format!(
+                    "The disk is full: the last {lost_bytes} bytes that are cut off the AOF {name} are not kept"
+                ));
+            }
+            Some(kept).filter(|kept| kept.exists())
+        }),
+        kept => kept,
+    };
+    let kept = kept.or_else(|error| fatal(format!("Error truncating the AOF file {name}: {}", os_reason(&error))))?;
     kept.iter().for_each(|kept| log::warning(&format!("What is cut off the AOF {name} is kept in {}", kept.display())));
     Ok(())
 }
@@ -408,7 +431,6 @@ mod tests {
     use crate::persistence::testing::Owned;
     use crate::simulation::node::bare_node;
     use crate::simulation::random::Random;
-    use std::io;
     use std::os::unix::fs::FileExt;
 
     /// Otherwise, after a kill, a power failure could restore the old manifest although startup has used the new one.

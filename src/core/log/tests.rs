@@ -3,7 +3,7 @@
 use super::*;
 
 fn segment(seq: i64) -> Segment {
-    Segment { file: tempfile::tempfile().expect("a temporary file").into(), seq: SegmentSeq(seq), bytes: 0.into() }
+    Segment::new(tempfile::tempfile().expect("a temporary file"), SegmentSeq(seq), 0)
 }
 
 fn effects(key: &str) -> Effects {
@@ -72,6 +72,18 @@ fn a_mark_is_reached_when_all_before_it_is_on_disk() {
     let write = log.next_operation(SYNC_MS, AppendFsync::Always, false);
     written(&mut log, write);
     assert!(log.is_synced() && log.next_synced_mark().is_none() && log.marks.is_empty(), "nobody waits for the last one");
+}
+
+#[test]
+fn a_segment_that_continues_its_set_gets_no_time_marks() {
+    for continues_set in [false, true] {
+        let mut log = Log::default();
+        log.set_time_marks(true);
+        log.switch(Some(Segment { continues_set, ..segment(1) }), false);
+        log.append(1000, &mut effects("a"));
+        let write = log.next_operation(1000, AppendFsync::No, false);
+        assert_eq!(written(&mut log, write).contains("#KVAT"), !continues_set);
+    }
 }
 
 /// Syncing the first segment does not make the second one durable.

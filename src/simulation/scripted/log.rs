@@ -29,6 +29,33 @@ fn a_caller_on_another_core_waits_for_a_full_disk() {
     });
 }
 
+/// The full disk tears a transaction's parts at random, and has room for neither new segments nor a copy of what is cut off.
+#[test]
+fn a_start_on_a_full_disk_goes_on_in_the_last_segments() {
+    scripted(20, 0, 1, |simulation| {
+        simulation.config.appendonly = true;
+        simulation.config.appendfsync = AppendFsync::EverySec;
+        simulation.begin_on_two_cores()?;
+        for value in ["1", "2", "3"] {
+            assert_eq!(simulation.reply_to(&format!("MSET a {value} b {value}"))?, "+OK");
+            assert_eq!(simulation.reply_to("WAITAOF 1 0 0")?, "*2 :1 :0");
+            simulation.pass_ms(1500)?;
+            simulation.world.borrow_mut().disk.fault = Some(Fault::Full);
+            simulation.send_lines(&["MSET a lost b lost"]);
+            let node = simulation.life().node.clone();
+            simulation.wait_for(|_| node.persistence.aof_error().is_some(), |_| "no write fails".to_owned())?;
+            simulation.life = None;
+            simulation.world.borrow_mut().end();
+
+            simulation.begin_on_two_cores()?;
+            assert_eq!(simulation.reply_to("MGET a b")?, format!("*2 $1 {value} $1 {value}"));
+            simulation.world.borrow_mut().disk.fault = None;
+            simulation.pass_ms(1500)?;
+        }
+        Ok(())
+    });
+}
+
 /// Regression: while the disk was full, a log that another one waited for woke the other cores in each turn, and they woke it.
 #[test]
 fn cores_sleep_while_their_logs_wait_for_a_full_disk() {

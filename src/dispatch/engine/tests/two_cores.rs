@@ -40,7 +40,7 @@ fn begin_logs(cores: &mut [Engine; 2]) {
     persistence.set_segments([SegmentSeq(1), SegmentSeq(2)].into());
     for (engine, seq) in cores.iter_mut().zip(1..) {
         let file = tempfile::tempfile().expect("a temporary file");
-        engine.host.core.journal.log.switch(Some(Segment { file: file.into(), seq: SegmentSeq(seq), bytes: 0.into() }), false);
+        engine.host.core.journal.log.switch(Some(Segment::new(file, SegmentSeq(seq), 0)), false);
         shard(engine).effects.enabled = true;
     }
 }
