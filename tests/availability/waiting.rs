@@ -141,6 +141,21 @@ fn a_replica_that_comes_while_the_node_starts_is_fed() {
     }
 }
 
+/// Regression: writes from before the first replica are at offset 0, which a replica seemed to have as soon as its file was sent.
+#[test]
+fn wait_does_not_count_a_replica_that_loads_its_data_set() {
+    for diskless in ["no", "yes"] {
+        let primary = Server::following(TWO, &["--repl-diskless-sync", diskless]);
+        let mut client = primary.client();
+        assert_eq!(client.run("DEBUG POPULATE 1000"), Value::ok());
+        assert_eq!(client.run("SET a 1"), Value::ok());
+        let replica = Server::following(ONE, &["--key-load-delay", "1000000"]);
+        replica.follow(primary.port);
+        wait_until("the data set is sent", || primary.info("slave0").contains("state=online"));
+        assert_eq!(client.run("WAIT 1 50"), Value::Integer(0), "repl-diskless-sync {diskless}");
+    }
+}
+
 // ---- WAITAOF ----
 
 #[test]

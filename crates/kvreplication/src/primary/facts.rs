@@ -1,7 +1,7 @@
 //! The state of the replicas, as INFO, ROLE, WAIT and `min-replicas-to-write` need it.
 
 use super::Primary;
-use super::replica::{Replica, State};
+use super::replica::Replica;
 use crate::history::Offset;
 use crate::majority::member::Ack;
 use crate::majority::roster::MemberId;
@@ -58,7 +58,7 @@ impl Primary {
         }
         let ready = self
             .online()
-            .filter(|replica| replica.acked >= place && replica.skipped_writes == 0)
+            .filter(|replica| replica.has_acked(place) && replica.skipped_writes == 0)
             .min_by_key(|replica| replica.vouched.is_none());
         ready.and_then(|replica| replica.about.cluster_node_id.as_deref()).ok_or("no replica has all writes")
     }
@@ -68,9 +68,9 @@ impl Primary {
         self.online().filter_map(|replica| replica.vouched)
     }
 
-    /// How many replicas have acknowledged this offset, for WAIT. One that is still loading has not, even if the offset is 0.
+    /// How many replicas have acknowledged this offset, for WAIT.
     pub fn acked_by(&self, place: Offset) -> usize {
-        self.online().filter(|replica| replica.acked >= place && replica.state != State::Online { until_ack: true }).count()
+        self.online().filter(|replica| replica.has_acked(place)).count()
     }
 
     /// How many replicas have the stream on their disks up to this offset, for WAITAOF.

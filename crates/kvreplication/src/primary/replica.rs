@@ -61,6 +61,8 @@ pub(super) struct Replica {
 pub(super) struct Input {
     parser: Parser,
     bytes: Vec<u8>,
+    /// An acknowledgement has come, so the replica has loaded its data set.
+    has_acked: bool,
 }
 
 /// An acknowledgement: `REPLCONF ACK <offset> [FACK <on_disk>] [SKIPPED <skipped_writes>] [MEMBER <id>:<term>:<offset>:<round>[:<promises>]]`.
@@ -97,7 +99,10 @@ impl Input {
             match self.parser.parse(input, &limits, &mut args) {
                 Parsed::Command { consumed } => {
                     match understand(&args, input) {
-                        Said::Ack(ack) => seen(ack),
+                        Said::Ack(ack) => {
+                            self.has_acked = true;
+                            seen(ack);
+                        }
                         Said::Nothing => {}
                         Said::WantsAnswer => return Err(Nonsense),
                     }
@@ -183,6 +188,11 @@ impl Replica {
 
     pub(crate) fn is_online(&self) -> bool {
         matches!(self.state, State::Online { .. })
+    }
+
+    /// Whether the replica has confirmed that it has the data up to `place`. One that is still loading has not, even at offset 0.
+    pub(crate) fn has_acked(&self, place: Offset) -> bool {
+        self.input.has_acked && self.acked >= place
     }
 
     /// The state's name in INFO; `None`: INFO does not show the replica.
