@@ -177,7 +177,7 @@ changes! {
         SlowCallsByCommand,
         /// ACL CAT lists the categories of extension types, such as `array`.
         ExtensionCategories,
-        /// DUMP payloads and files have [`Backlen::Shortest`](crate::codec::listpack::Backlen).
+        /// Streams in DUMP payloads and files have [`Backlen::Shortest`](crate::codec::listpack::Backlen).
         ShortestBacklen,
     }
     (8, 10) => {

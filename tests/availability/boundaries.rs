@@ -126,6 +126,28 @@ fn redis_7_0() {
     moves_both_ways(REDIS, "rdb-dialect redis");
 }
 
+/// Redis 8.12 crashes at the shortest back length outside of RDB versions 14 and 15, and Redis 8.8.0 at the padded one.
+#[test]
+fn the_back_length_suits_the_version_of_the_file() {
+    const PADDED: &[u8] = b"x\x00\xff\xff";
+    const SHORTEST: &[u8] = b"x\x7f\xff";
+    let node = start(TWO, &["--rdbcompression", "no", "--rdb-dialect", "redis-8.8"]);
+    let mut client = node.client();
+    let add = format!("XADD events * body {}", "x".repeat(16_378));
+    for (line, header, back_length) in [
+        (&*add, "REDIS0014", Some(SHORTEST)),
+        ("SADDEX online EX 1000 MEMBERS 1 a", "REDIS0017", Some(PADDED)),
+        ("DEL online", "REDIS0014", Some(SHORTEST)),
+        ("XADD events MAXLEN 1 * body short", "REDIS0010", None),
+    ] {
+        assert!(!client.run(line).is_error());
+        ok(&mut client, "SAVE");
+        let file = std::fs::read(node.dir.path().join("dump.rdb")).unwrap();
+        let found = [PADDED, SHORTEST].into_iter().find(|form| file.windows(form.len()).any(|bytes| bytes == *form));
+        assert_eq!((&file[..header.len()], found), (header.as_bytes(), back_length));
+    }
+}
+
 mod later {
     use super::*;
 
@@ -183,6 +205,50 @@ mod later {
         restore(&filled(REDIS, &keys), &node, &keys);
         caught_up(&node, &[&replica]);
         check_holds(&replica, &node, &keys);
+    }
+
+    /// No bytes suit both Redis 7 and Redis 8.8.0, so a stream stays in the form of the server that it came from.
+    #[test]
+    fn a_stream_goes_back_to_its_server_with_default_settings() {
+        let keys = disputed();
+        for peer in [REDIS, REDIS_8] {
+            let original = filled(peer, &keys);
+            let node = saved_and_loaded(&original, TWO);
+            let replica = replica_of(&node, TWO);
+            ok(&mut replica.client(), "DEBUG RELOAD");
+            check_holds(&saved_and_loaded(&replica, peer), &original, &keys);
+            let target = start(peer, &[]);
+            restore(&node, &target, &keys);
+            check_holds(&target, &original, &keys);
+        }
+    }
+
+    #[test]
+    fn the_directive_takes_a_stream_of_redis_8_8_to_redis_7() {
+        let keys = disputed();
+        let original = filled(REDIS_8, &keys);
+        let node = saved_and_loaded(&original, TWO);
+        ok(&mut node.client(), "CONFIG SET rdb-dialect redis-8.6");
+        check_holds(&replica_of(&node, REDIS), &original, &keys);
+    }
+
+    #[test]
+    fn a_restored_stream_reaches_replicas_of_all_versions() {
+        let mut keys = disputed();
+        keys.retain(|key| key.kind.0.starts_with("XADD"));
+        let original = filled(REDIS_8, &keys);
+        for line in ["XGROUP CREATE @ g 0", "XREADGROUP GROUP g c STREAMS @ >", "XGROUP CREATECONSUMER @ g idle"] {
+            keys[0].run(&mut original.client(), line);
+        }
+        let node = start(TWO, &[]);
+        let replicas = [REDIS, REDIS_8, TWO].map(|program| replica_of(&node, program));
+        restore(&original, &node, &keys);
+        caught_up(&node, &replicas.each_ref());
+        for replica in &replicas {
+            check_holds(replica, &original, &keys);
+            let [copied, wanted] = [replica, &original].map(|server| keys[0].run(&mut server.client(), "XPENDING @ g"));
+            assert_eq!(copied, wanted);
+        }
     }
 
     #[test]

@@ -143,7 +143,8 @@ impl Config {
     pub fn dialect(&self) -> Dialect {
         match self.rdb_dialect {
             RdbDialect::Redis if self.has(Change::ShortestBacklen) => Dialect::Redis88,
-            RdbDialect::Redis | RdbDialect::Redis86 => Dialect::Redis,
+            RdbDialect::Redis => Dialect::Redis,
+            RdbDialect::Redis86 => Dialect::Redis86,
             RdbDialect::Redis88 => Dialect::Redis88,
             RdbDialect::Valkey => Dialect::Valkey,
             RdbDialect::Valkey90 => Dialect::Valkey90,

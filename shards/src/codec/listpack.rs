@@ -13,7 +13,7 @@
 //! All numbers are little-endian but those that share their first byte with the encoding.
 //!
 //! Servers disagree on the width of the backward length for three lengths of strings, called *disputed* here (see [`Backlen`]).
-//! Each reads only its own form, and ends its process at the other. Both forms are read here. Encoders keep such strings out of
+//! Most read only their own form, and end their process at the other. Both forms are read here. Encoders keep such strings out of
 //! listpacks, except in streams, which have no other form.
 
 use super::{signed, split_array, split_bytes};
@@ -32,12 +32,16 @@ const FIRST_CAPACITY: usize = 512;
 /// The lengths of the strings whose entries have 2^14 - 1, 2^21 - 1 and 2^28 - 1 bytes.
 const DISPUTED_LENS: [usize; 3] = [16_378, 2_097_146, 268_435_450];
 
+/// Anything shorter has no disputed string.
+pub const DISPUTED_BYTES_MIN: usize = DISPUTED_LENS[0];
+
 /// The form of a backward length whose bits are all set.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Backlen {
-    /// With a zero byte in front: up to Redis 8.6 and Valkey 9.0.
+    /// With a zero byte in front. All servers read it but those that write the other form.
     Padded,
-    /// Since Redis 8.8 and Valkey 9.1.
+    /// Written by Redis 8.8.0 to 8.8.4 and 8.10.0 to 8.10.3, and by Valkey 9.1.0 to 9.1.2. Later releases of Valkey read it too,
+    /// and those of Redis in RDB versions 14 and 15.
     Shortest,
 }
 
@@ -49,7 +53,7 @@ pub fn is_disputed(item: Item<'_>) -> bool {
 
 /// Whether any element [`is_disputed`]. Visits the elements, unless the value is too small to have such an element.
 pub fn has_disputed(value: Value<'_>) -> bool {
-    let shortest = DISPUTED_LENS[0];
+    let shortest = DISPUTED_BYTES_MIN;
     let mut found = false;
     let mut visit = |item: Item<'_>| found |= is_disputed(item);
     match value {
@@ -60,10 +64,7 @@ pub fn has_disputed(value: Value<'_>) -> bool {
             visit(field);
             visit(value);
         }),
-        Value::Stream(stream) => {
-            let entries = stream.log.blocks().flat_map(|block| block.entries());
-            entries.flat_map(|entry| entry.fields()).flat_map(|(name, value)| [name, value]).for_each(visit);
-        }
+        Value::Stream(stream) => return stream.has_disputed(),
         _ => {}
     }
     found

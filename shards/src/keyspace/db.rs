@@ -12,6 +12,7 @@ use super::owed::{Cut, CutState, CutStep};
 use super::slot::SlotId;
 use super::view::{NewValue, Value, ValueMut};
 use crate::ShardId;
+use crate::codec::rdb::Dialect;
 use crate::random::Random;
 use crate::table::{Cursor, Place, PointerTable, Table};
 use crate::types::Identity;
@@ -57,8 +58,8 @@ struct Listing {
     timed_sets: BTreeSet<Place>,
     /// The keys of streams that have producers.
     produced: BTreeSet<Box<[u8]>>,
-    /// The streams that may have released entries.
-    released: BTreeSet<Box<[u8]>>,
+    /// The streams that may need RDB version 14.
+    version_14: BTreeSet<Box<[u8]>>,
     /// The extension types of which there are values.
     extensions: BTreeMap<&'static Identity, Census>,
 }
@@ -351,7 +352,8 @@ impl Db {
             self.listing(key).volatile += 1;
         }
         let (listed_ms, has_producers) = (new.list_fields(), new.entry().has_producers());
-        let (may_have_released, extension_type) = (new.entry().may_have_released(), new.entry().extension_type());
+        let may_need_version_14 = new.entry().may_need_version_14();
+        let extension_type = new.entry().extension_type();
         let listed = listed_ms.map(|at_ms| (at_ms, new.entry().is_set()));
         let old = match self.table.replace(key.place, |entry| entry.key() == key.bytes, new) {
             Ok(old) => {
@@ -368,8 +370,8 @@ impl Db {
         if has_producers {
             self.list_producers(key);
         }
-        if may_have_released {
-            self.list_released(key);
+        if may_need_version_14 {
+            self.list_version_14(key);
         }
         if let Some(identity) = extension_type {
             self.count_extension(identity, key);
@@ -395,8 +397,8 @@ impl Db {
         if old.has_producers() {
             self.listing(key).produced.remove(key.bytes);
         }
-        if old.may_have_released() {
-            self.listing(key).released.remove(key.bytes);
+        if old.may_need_version_14() {
+            self.listing(key).version_14.remove(key.bytes);
         }
         if let Some(identity) = old.extension_type() {
             self.uncount_extension(identity, key);
@@ -439,11 +441,13 @@ impl Db {
         self.note_form(NewerForm::ProducedStream, key);
     }
 
-    /// To be called when a stream has got its first released entry.
+    /// To be called when a stream has got its first released entry, or an entry with a disputed string.
     #[cold]
-    pub fn list_released(&mut self, key: &Key<'_>) {
-        self.listing(key).released.insert(key.bytes.into());
-        self.note_form(NewerForm::ReleasedEntries, key);
+    pub fn list_version_14(&mut self, key: &Key<'_>) {
+        self.listing(key).version_14.insert(key.bytes.into());
+        if matches!(self.value(key), Some(Value::Stream(stream)) if stream.may_have_released) {
+            self.note_form(NewerForm::ReleasedEntries, key);
+        }
     }
 
     fn note_form(&mut self, form: NewerForm, key: &Key<'_>) {
@@ -457,12 +461,21 @@ impl Db {
         self.listings.iter().filter_map(|listing| self.newest_form_in(listing)).max()
     }
 
+    /// As [`Db::newest_form`], for a snapshot in this dialect.
+    pub fn newest_form_for(&self, dialect: Dialect) -> Option<(NewerForm, Option<&[u8]>)> {
+        let mut streams = self.listings.iter().flat_map(|listing| &listing.version_14);
+        let disputed = streams.find(|key| {
+            matches!(self.value(&self.hasher.key(key)), Some(Value::Stream(stream)) if dialect.needs_shortest_backlen(stream))
+        });
+        disputed.map(|key| (NewerForm::ShortestBacklen, Some(&**key))).max(self.newest_form())
+    }
+
     fn newest_form_in<'a>(&'a self, listing: &'a Listing) -> Option<(NewerForm, Option<&'a [u8]>)> {
         let timed = || Some((NewerForm::TimedHash, self.key_at(listing.timed.first()?.1)?));
         let produced = || listing.produced.first().map(|key| (NewerForm::ProducedStream, &**key));
         let has_released =
             |key: &&[u8]| matches!(self.value(&self.hasher.key(key)), Some(Value::Stream(stream)) if stream.has_released());
-        let released = listing.released.iter().map(|key| &**key).find(has_released);
+        let released = listing.version_14.iter().map(|key| &**key).find(has_released);
         let timed_set = listing.timed_sets.first().and_then(|place| Some((NewerForm::TimedSet, self.key_at(*place)?)));
         let classic = timed_set.or(released.map(|key| (NewerForm::ReleasedEntries, key))).or_else(produced).or_else(timed);
         let example = |census: &Census| self.key_at(census.example?);

@@ -368,10 +368,10 @@ impl<'a> Entry<'a> {
         self.kind() == Kind::Stream && matches!(self.value(), Value::Stream(stream) if stream.producers.is_some())
     }
 
-    /// Whether the value is a stream that may have released entries.
+    /// Whether the value is a stream that may need RDB version 14.
     #[inline]
-    pub(super) fn may_have_released(self) -> bool {
-        self.kind() == Kind::Stream && matches!(self.value(), Value::Stream(stream) if stream.may_have_released)
+    pub(super) fn may_need_version_14(self) -> bool {
+        self.kind() == Kind::Stream && matches!(self.value(), Value::Stream(stream) if stream.may_need_version_14())
     }
 
     /// The type of the value, if it is an extension type.

@@ -13,6 +13,8 @@ pub enum NewerForm {
     TimedHash,
     ProducedStream,
     ReleasedEntries,
+    /// See [`Dialect::needs_shortest_backlen`](crate::codec::rdb::Dialect::needs_shortest_backlen).
+    ShortestBacklen,
     TimedSet,
     Extension(&'static Identity),
 }
@@ -23,7 +25,7 @@ impl NewerForm {
         match self {
             NewerForm::TimedHash => TIMED_VERSION,
             NewerForm::ProducedStream => PRODUCERS_VERSION,
-            NewerForm::ReleasedEntries => RELEASED_VERSION,
+            NewerForm::ReleasedEntries | NewerForm::ShortestBacklen => RELEASED_VERSION,
             NewerForm::TimedSet => TIMED_SET_VERSION,
             NewerForm::Extension(identity) => identity.rdb_version,
         }
@@ -35,6 +37,9 @@ impl NewerForm {
             NewerForm::TimedHash => "a hash with fields that expire, which needs Redis 7.4 or Valkey 9",
             NewerForm::ProducedStream => "a stream with idempotent producers, which needs Redis 8.6",
             NewerForm::ReleasedEntries => "a stream with entries that XNACK has released, which needs Redis 8.8",
+            NewerForm::ShortestBacklen => {
+                "a stream with a string that Redis 8.8 stores in another way; for Redis up to 8.6, set rdb-dialect redis-8.6"
+            }
             NewerForm::TimedSet => "a set with members that expire, which needs Redis 8.12",
             NewerForm::Extension(identity) => identity.requirement,
         };

@@ -38,7 +38,7 @@ pub(crate) fn fits(value: Value<'_>, takes_short: bool) -> Option<usize> {
     match value {
         Value::Integer(_) | Value::Stored(_) => return None,
         // Their databases list them by what they hold.
-        Value::Stream(stream) if stream.producers.is_some() || stream.may_have_released => return None,
+        Value::Stream(stream) if stream.producers.is_some() || stream.may_need_version_14() => return None,
         Value::Extension(extension) if value.heap_bytes() > BYTES_MAX || extension.without_links().is_some() => return None,
         // Their weight counts bytes, or elements that are decoded many at a time.
         Value::Short(_) | Value::Long(_) | Value::Compressed(_) | Value::Extension(_) => {}

@@ -151,7 +151,7 @@ pub(crate) fn cut(core: &mut Core, shards: &mut [Box<Shard>], saving: Saving) ->
     let mut databases = vec![(0, 0); shards[0].dbs().len()];
     let without_data = matches!(saving, Saving::Replicas { contents, .. } if contents.without_data);
     let cores = if without_data { 0 } else { shards.len() };
-    let format = dialect.version(file_version(&shards[..cores]));
+    let format = dialect.version(file_version(&shards[..cores], dialect));
     form.encoding.dialect = dialect.for_data(format);
     for (id, shard) in ShardId::all(cores).zip(shards) {
         for (sum, db) in databases.iter_mut().zip(shard.dbs()) {
@@ -223,7 +223,7 @@ fn cut_form(config: &Config, time: &CoreTime, shard: &Shard, saving: Saving, wai
     let dialect = match saving {
         Saving::Replicas { contents, .. } => contents.dialect,
         // The coordinator turns these records into commands.
-        _ if is_for_commands => Dialect::Redis,
+        _ if is_for_commands => Dialect::Redis86,
         _ => config.dialect(),
     };
     let slice_weight = SLICE_WEIGHT;
@@ -240,9 +240,9 @@ fn cut_form(config: &Config, time: &CoreTime, shard: &Shard, saving: Saving, wai
 }
 
 /// The oldest RDB version that supports the forms of all values. Logs the reason if it is newer than Redis 7.0's.
-fn file_version(shards: &[Box<Shard>]) -> u16 {
+fn file_version(shards: &[Box<Shard>], dialect: Dialect) -> u16 {
     let dbs = shards.iter().flat_map(|shard| shard.dbs().iter().enumerate());
-    let Some(((form, key), db)) = dbs.filter_map(|(number, db)| Some((db.newest_form()?, number))).max() else {
+    let Some(((form, key), db)) = dbs.filter_map(|(number, db)| Some((db.newest_form_for(dialect)?, number))).max() else {
         return RDB_VERSION;
     };
     log::notice(&format!("Older servers cannot load this snapshot: {}.", log::user_data(&form.describe(db, key))));

@@ -361,7 +361,7 @@ fn field_time(at_ms: u64) -> Result<Option<i64>, CodecError> {
 fn timed_hash(kind: u8, dialect: Dialect, reader: &mut Reader<'_>, limits: &ValueLimits) -> Result<Hash, CodecError> {
     let first_ms = match (kind, dialect) {
         (kind::HASH_TIMED, _) => Some(u64::from_le_bytes(reader.array()?)),
-        (_, Dialect::Redis | Dialect::Redis88) => Some(1),
+        (_, Dialect::Redis | Dialect::Redis86 | Dialect::Redis88) => Some(1),
         (_, Dialect::Valkey | Dialect::Valkey90) => None,
     };
     let (mut hash, fields) = (Hash::new(), reader.length()?);

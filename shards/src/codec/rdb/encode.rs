@@ -75,6 +75,10 @@ pub fn value_type(value: Value<'_>, dialect: Dialect) -> u8 {
         Value::SortedSet(zset) if zset.encoding() == "listpack" && !has_disputed(value) => kind::ZSET_LISTPACK,
         Value::SortedSet(_) => kind::ZSET_2,
         Value::Stream(stream) if stream.has_released() => kind::STREAM_LISTPACKS_5,
+        // The type tells the next reader where the stream has come from.
+        Value::Stream(stream) if dialect == Dialect::Redis88 && stream.is_from_redis_8_8 && stream.has_disputed() => {
+            kind::STREAM_LISTPACKS_5
+        }
         Value::Stream(stream) if stream.producers.is_some() => kind::STREAM_LISTPACKS_4,
         Value::Stream(_) => kind::STREAM_LISTPACKS_2,
         Value::Extension(value) => value.identity().rdb_id.value_type(),
@@ -117,7 +121,7 @@ pub fn encode_value(value: Value<'_>, encoding: impl Into<Encoding>, out: &mut V
         Value::Stream(stream) => {
             encoder.length(stream.log.block_count());
             stream.log.blocks().for_each(|block| encoder.stream_block(block, dialect));
-            encoder.behind_entries(stream);
+            encoder.behind_entries(stream, dialect);
         }
         Value::Extension(value) if value.is_one_string() => StringField::new(compression).encode(value, out),
         Value::Extension(value) => {
@@ -395,8 +399,9 @@ impl<'a> Encoder<'a> {
         self.string(&listpack_of(block, first, dialect));
     }
 
-    pub(crate) fn behind_entries(&mut self, stream: &Stream) {
-        let (log, kind) = (&stream.log, value_type(Value::Stream(stream), Dialect::Redis));
+    pub(crate) fn behind_entries(&mut self, stream: &Stream, dialect: Dialect) {
+        let log = &stream.log;
+        let kind = value_type(Value::Stream(stream), dialect);
         self.length(log.len());
         [log.last_id, log.first(), log.max_deleted_id].into_iter().for_each(|id| self.id(id));
         write_length(log.added, self.out);
@@ -466,7 +471,7 @@ impl<'a> Encoder<'a> {
 /// A block of a stream's entries, with ids relative to `first`.
 fn listpack_of(block: &Block, first: StreamId, dialect: Dialect) -> Vec<u8> {
     let mut out = Writer::new(match dialect {
-        Dialect::Redis | Dialect::Valkey90 => Backlen::Padded,
+        Dialect::Redis | Dialect::Redis86 | Dialect::Valkey90 => Backlen::Padded,
         Dialect::Redis88 | Dialect::Valkey => Backlen::Shortest,
     });
     let names = block.entries().next().map(|entry| entry.fields()).into_iter().flatten().map(|(name, _)| name);

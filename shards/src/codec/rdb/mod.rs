@@ -37,6 +37,8 @@ pub use sliced::Sliced;
 pub use stream::StreamNodes;
 pub use write::{Compression, ValueWriter, write_length, write_string};
 
+use crate::value::Stream;
+
 /// The version of the format that is written.
 pub const RDB_VERSION: u16 = 10;
 /// The version that is written where there is a hash with fields that expire: that of Redis 7.4.
@@ -55,12 +57,16 @@ pub const VALKEY_VERSION: u16 = 80;
 pub const PATH_HASH_VERSION: u16 = 81;
 
 /// Redis and Valkey share the format up to version 11. From there on they give the same numbers to different things.
-/// Each has also changed its back length in listpacks without a new version. Readers take both forms, and so use only `Redis` and `Valkey`.
+/// Their releases also differ in the [back length](super::listpack::Backlen) of listpacks. Readers take both forms, and so use only
+/// `Redis` and `Valkey`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum Dialect {
-    /// Up to 8.6.
+    /// As `Redis88` for a stream that came from such a server, and otherwise as `Redis86`.
     #[default]
     Redis,
+    /// Up to 8.6.
+    Redis86,
+    /// From 8.8 on.
     Redis88,
     /// Up to 9.0.
     Valkey90,
@@ -77,12 +83,21 @@ impl Dialect {
         matches!(self, Dialect::Valkey90 | Dialect::Valkey)
     }
 
-    /// The dialect for data that needs version `needed` of Redis's format, which may leave only one kind of reader.
+    /// Whether the stream needs [`RELEASED_VERSION`] for a disputed string. In that version all releases from Redis 8.8 on read the
+    /// shortest back length, and earlier ones refuse the data instead of crashing.
+    pub fn needs_shortest_backlen(self, stream: &Stream) -> bool {
+        (self == Dialect::Redis88 || (self == Dialect::Redis && stream.is_from_redis_8_8)) && stream.has_disputed()
+    }
+
+    /// The dialect in which data is encoded that needs version `needed` of Redis's format. For Redis, the version decides the
+    /// back length.
     pub fn for_data(self, needed: u16) -> Dialect {
-        if needed > VALKEY_VERSION {
-            return Dialect::Valkey;
+        match needed {
+            _ if needed > VALKEY_VERSION => Dialect::Valkey,
+            _ if self.is_valkey() => self,
+            RELEASED_VERSION | TEMPLATES_VERSION => Dialect::Redis88,
+            _ => Dialect::Redis86,
         }
-        if self == Dialect::Redis && needed >= RELEASED_VERSION { Dialect::Redis88 } else { self }
     }
 
     /// The version to write for data that needs version `needed` of Redis's format.

@@ -177,7 +177,7 @@ impl Sliced {
                 blocks.by_ref().take(want).for_each(|(_, block)| encoder.stream_block(block, self.encoding.dialect));
                 match blocks.next() {
                     Some((position, _)) => self.block = position,
-                    None => encoder.behind_entries(stream),
+                    None => encoder.behind_entries(stream, self.encoding.dialect),
                 }
             }
             (Value::Extension(value), _) => {

@@ -20,7 +20,7 @@
 //! [`encode`](super::encode) writes type 19, which 7.0 and all later versions read: when a consumer was last active is not in it. A stream with producers
 //! (XADD IDMP) needs type 26, one with released entries (XNACK) type 27.
 
-use super::super::listpack::Elements;
+use super::super::listpack::{DISPUTED_BYTES_MIN, Elements, is_disputed};
 use super::write::write_length;
 use super::{CodecError, Reader, STREAM_DELETED, STREAM_READ_UNKNOWN, STREAM_SAME_NAMES, kind};
 use crate::value::Stream;
@@ -116,7 +116,15 @@ pub(crate) fn decode_stream(
     if kind >= kind::STREAM_LISTPACKS_4 {
         stream.producers = read_producers(reader)?;
     }
+    stream.last_disputed = last_disputed(&stream.log);
+    stream.is_from_redis_8_8 = kind == kind::STREAM_LISTPACKS_5;
     Ok(stream)
+}
+
+fn last_disputed(log: &Log) -> StreamId {
+    let entries = log.blocks().filter(|block| block.bytes() >= DISPUTED_BYTES_MIN).flat_map(|block| block.entries());
+    let disputed = entries.filter(|entry| entry.fields().any(|(name, value)| is_disputed(name) || is_disputed(value)));
+    disputed.last().map_or(StreamId::MIN, |entry| entry.id)
 }
 
 /// `None`: the stream has never had producers, so older servers can read it.

@@ -4,15 +4,18 @@
 //! type: u8   value as in an RDB file   RDB version: u16   CRC-64 of all before      (both little-endian)
 //! ```
 
+use crate::codec::commands::write_value;
 use crate::codec::crc64::crc64;
 use crate::codec::listpack::has_disputed;
 use crate::codec::rdb::{Dialect, TEMPLATES_VERSION, VALKEY_VERSION, admit_payload, is_named_hash, unsupported};
 pub use crate::codec::rdb::{dump_into, dump_payload};
 use crate::codec::{Decoded, Reader, SKIPS_CHECKSUMS, ValueLimits, decode_value};
 use crate::command::{AclCategory, Arg, ArgFlags, ArgKind, Args, Command, Flags, Group, KeyAccess, KeySpec, Spec};
+use crate::effects::Effects;
 use crate::error::{CommandResult, Error};
 use crate::exec::{Exec, ShardCommand};
-use crate::keyspace::Value;
+use crate::family::stream::XGROUP_CREATE;
+use crate::keyspace::{Key, Value};
 use crate::number::parse_i64;
 use crate::reply::Reply;
 use crate::settings::{NotifyFlags, Settings};
@@ -205,13 +208,17 @@ fn restore(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     entry.set_access(options.access(x));
     x.shard.schemas.fit_entry(&mut entry, &x.shard.settings, x.shard.hasher.state());
     entry.extension_mut().into_iter().for_each(|value| value.bind(key.bytes, x.shard.hasher.links()));
+    let is_disputed_stream = matches!(entry.value(), Value::Stream(stream) if stream.has_disputed());
     // The client's payload may have a listpack that ends the process of another server that replays it, or a form that only the
     // latest servers read.
     let is_unfit = |payload: &[u8]| has_disputed(entry.value()) || is_named_hash(payload[0]) || omits_checksum(payload);
-    let own_payload = (x.wants_effects() && is_unfit(a.at(3))).then(|| dump_payload(entry.value(), x.settings().dialect));
+    let needs_payload = x.wants_effects() && !is_disputed_stream && is_unfit(a.at(3));
+    let own_payload = needs_payload.then(|| dump_payload(entry.value(), x.settings().dialect));
     x.put(&key, entry);
     let made_absolute = expiry.filter(|_| !options.absolute);
-    if x.wants_effects() && (made_absolute.is_some() || own_payload.is_some()) {
+    if x.wants_effects() && is_disputed_stream {
+        give_stream_as_commands(x, &key);
+    } else if x.wants_effects() && (made_absolute.is_some() || own_payload.is_some()) {
         let mut digits = itoa::Buffer::new();
         let mut effect: Vec<&[u8]> = a.iter().collect();
         effect[3] = own_payload.as_deref().unwrap_or(a.at(3));
@@ -225,6 +232,21 @@ fn restore(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     x.event(NotifyFlags::GENERIC, "restore", &key);
     x.overwritten(&key, old_type);
     Ok(())
+}
+
+/// Records the commands that build a restored stream. With a disputed string, no payload suits all replicas.
+fn give_stream_as_commands(x: &mut Exec<'_>, key: &Key<'_>) {
+    let Some(entry) = x.shard.dbs[x.db].find(key) else { return };
+    let mut commands = Effects::default();
+    commands.push_written(x.db, |out, ended| write_value(key.bytes, entry.value(), entry.expiry(), out, ended));
+    x.effect(&[b"DEL", key.bytes]);
+    let mut ranges = Vec::new();
+    for command in commands.iter() {
+        let args = command.args(&mut ranges);
+        let words = Vec::from_iter(args.iter());
+        // The subcommands of XGROUP have their key in the same place.
+        if args.is(0, "xgroup") { x.effect_of(&XGROUP_CREATE.spec, &words) } else { x.effect(&words) }
+    }
 }
 
 /// Decodes the value. Bytes after it are ignored, as in redis-server.

@@ -15,6 +15,7 @@ mod remove;
 mod tests;
 mod write;
 
+pub(super) use group::XGROUP_CREATE;
 pub use read::{args_to_repeat, has_news, is_to_block};
 
 use crate::command::Args;

@@ -109,7 +109,7 @@ fn xnack(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
         released += 1;
     }
     if released > 0 && !std::mem::replace(&mut stream.may_have_released, true) {
-        x.database().list_released(&key);
+        x.database().list_version_14(&key);
     }
     x.changed_quietly(&key, released);
     r.integer(released as i64);

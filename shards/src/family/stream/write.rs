@@ -4,6 +4,7 @@ use super::produce::{self, IDMP, Message};
 use super::remove::{REFERENCES, Removed, parse_references};
 use super::{INVALID_ID, integer, parse_id, parse_part};
 use crate::Change;
+use crate::codec::listpack::{DISPUTED_BYTES_MIN, is_disputed};
 use crate::command::{AclCategory, Arg, ArgFlags, ArgKind, Args, Command, Flags, Group, KeyAccess, KeySpec, Spec};
 use crate::error::{CommandResult, Error};
 use crate::exec::{Exec, ShardCommand};
@@ -92,7 +93,8 @@ fn xadd(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     if matches!(options.id, NewId::Given(StreamId::MIN)) {
         return Err(Error::Text("ERR The ID specified in XADD must be greater than 0-0"));
     }
-    if fields.iter().map(<[u8]>::len).sum::<usize>() > ENTRY_BYTES_MAX {
+    let bytes: usize = fields.iter().map(<[u8]>::len).sum();
+    if bytes > ENTRY_BYTES_MAX {
         return Err(Error::Text("ERR Elements are too large to be stored"));
     }
     let (key, now, limits) = (x.key(a.at(1)), x.now, BlockLimits::new(x.settings()));
@@ -123,6 +125,13 @@ fn xadd(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
             added
         }
     };
+    if bytes >= DISPUTED_BYTES_MIN
+        && fields.iter().any(|word| is_disputed(Item::Bytes(word)))
+        && let Some(stream) = x.stream_mut(&key)?
+    {
+        stream.last_disputed = stream.last_disputed.max(id);
+        x.database().list_version_14(&key);
+    }
     message.map_or(Ok(()), |message| message.record(x, &key, id))?;
     r.bulk(&id.text());
     x.event(NotifyFlags::STREAM, "xadd", &key);

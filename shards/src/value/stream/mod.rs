@@ -27,6 +27,10 @@ pub struct Stream {
     pub producers: Option<Box<Producers>>,
     /// Some group may have released entries (XNACK). Only Redis 8.8 and later can read a stream that has any.
     pub may_have_released: bool,
+    /// The greatest id of an entry that was added with a [disputed](crate::codec::listpack) string; 0-0 if none was.
+    pub last_disputed: StreamId,
+    /// The stream was read in the format of Redis 8.8, and so is likely to go back to such a server.
+    pub is_from_redis_8_8: bool,
 }
 
 /// What becomes of an entry's references (groups that have it pending) when the entry is to be deleted.
@@ -44,6 +48,17 @@ pub enum References {
 impl Stream {
     pub fn has_released(&self) -> bool {
         self.may_have_released && self.groups.values().any(|group| group.released_count() > 0)
+    }
+
+    /// Whether an entry has a [disputed](crate::codec::listpack) string. An entry that XDEL has removed counts until all older
+    /// ones are gone.
+    pub fn has_disputed(&self) -> bool {
+        self.last_disputed != StreamId::MIN && !self.log.is_empty() && self.last_disputed >= self.log.first()
+    }
+
+    /// Whether the stream may raise a snapshot to RDB version 14. Its database lists such streams.
+    pub fn may_need_version_14(&self) -> bool {
+        self.may_have_released || self.last_disputed != StreamId::MIN
     }
 
     /// Whether a group has still to read the entry, or has it pending.

@@ -129,7 +129,9 @@ impl FileWriter {
     pub fn header(&mut self, about: &Preamble<'_>, out: &mut Vec<u8>) {
         self.append(out, |out, compression| {
             match Dialect::of_version(about.format) {
-                Dialect::Redis | Dialect::Redis88 => out.extend([&MAGIC[..], format!("{:04}", about.format).as_bytes()].concat()),
+                Dialect::Redis | Dialect::Redis86 | Dialect::Redis88 => {
+                    out.extend([&MAGIC[..], format!("{:04}", about.format).as_bytes()].concat())
+                }
                 Dialect::Valkey | Dialect::Valkey90 => {
                     out.extend([&VALKEY_MAGIC[..], format!("{:03}", about.format).as_bytes()].concat())
                 }
