@@ -21,6 +21,7 @@ use crate::value::Object;
 use crate::value::fitting::Schemas;
 use kvheap::Account;
 use std::any::Any;
+use std::sync::Arc;
 
 /// One core's part of the keyspace. `Send`, because a core grants its shard to another core for commands on the whole keyspace.
 pub struct Shard {
@@ -63,6 +64,14 @@ pub struct Shard {
     pub(crate) beside: Option<Vec<Db>>,
     /// `None`: nobody follows the changes.
     pub(crate) feed: Option<Box<Feed>>,
+    /// `None`: the shard is not part of a node, and there are no indexes.
+    pub index_definitions: Option<Arc<dyn IndexDefinitions>>,
+}
+
+/// The definitions of the node's search indexes, which a shard does not hold itself.
+pub trait IndexDefinitions: Send + Sync {
+    /// Whether the key and its value are a document of the index with this name or alias. `None`: there is no such index.
+    fn has_document(&self, index: &[u8], key: &[u8], value: Option<Value<'_>>, now: i64) -> Option<bool>;
 }
 
 /// Counters since the start or the last CONFIG RESETSTAT.
@@ -196,6 +205,7 @@ impl Shard {
             journals: Journals::default(),
             beside: None,
             feed: None,
+            index_definitions: None,
         }
     }
 

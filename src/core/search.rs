@@ -14,14 +14,16 @@ use kvheap::Account;
 use kvheap::budget::{self, Balances};
 use kvsearch::cluster::Repeats;
 use kvsearch::command::{Budget, Slice};
+use kvsearch::document::Document;
 use kvsearch::indexes::graphs;
 use kvsearch::indexes::graphs::{GraphWriter, SavedGraphs};
 use kvsearch::{Catalog, Cursors, Indexes};
 use kvshard::codec::rdb::Compression;
 use kvshard::codec::rdb::file::encode_aux;
-use kvshard::keyspace::KeyHasher;
 use kvshard::keyspace::feed::{FeedEvent, Follower};
 use kvshard::keyspace::slot::SlotId;
+use kvshard::keyspace::{KeyHasher, Value};
+use kvshard::shard::IndexDefinitions;
 use kvshard::tier::Fetches;
 use kvshard::{Shard, ShardId};
 use std::sync::atomic::AtomicBool;
@@ -101,6 +103,15 @@ struct ShardSearch {
     published: Option<Arc<Newest<Catalog>>>,
     /// The last ones that the upkeep has waited for.
     fetches: Fetches,
+}
+
+impl IndexDefinitions for Newest<Catalog> {
+    fn has_document(&self, index: &[u8], key: &[u8], value: Option<Value<'_>>, now: i64) -> Option<bool> {
+        let catalog = self.get();
+        let definition = catalog.find(index)?;
+        let document = value.filter(|_| definition.covers(key)).and_then(|value| Document::new(definition.source, value, now));
+        Some(document.is_some_and(|document| document.passes_filter(definition, key)))
+    }
 }
 
 impl CachedCatalog {

@@ -202,7 +202,9 @@ impl Store {
 }
 
 fn new_shard(view: &CoreView, seed: u64) -> Box<Shard> {
-    Box::new(Shard::new(view.hasher().clone(), view.config().database_count() as usize, view.settings().clone(), seed))
+    let mut shard = Shard::new(view.hasher().clone(), view.config().database_count() as usize, view.settings().clone(), seed);
+    shard.index_definitions = Some(view.node().search.catalog.clone());
+    Box::new(shard)
 }
 
 #[cfg(test)]

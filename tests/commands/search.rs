@@ -201,3 +201,28 @@ fn clients_find_the_modules_that_they_look_for() {
     ok(&mut client, r#"FT.CREATE "a,b=\r\nrole:x" SCHEMA t TAG"#);
     assert!(client.info("search", "search_index0").starts_with("name=a%2Cb%3D%0D%0Arole:x,documents=0,"));
 }
+
+/// Regression: FT.DEL ignored its index, and deleted any key.
+#[test]
+fn ft_del_deletes_only_documents_of_its_index() {
+    let (_server, mut client) = indexed(3, 5, &["--merge-shards", "no"]);
+    ok(&mut client, "FT.ALIASADD alias idx");
+    ok(&mut client, "FT.CREATE large PREFIX 1 doc: FILTER @n>2 SCHEMA n NUMERIC");
+    client.pipeline(&["RPUSH doc:list a", "HSET other n 1"].map(words));
+    refuses(&mut client, "FT.DEL missing doc:0", "missing: no such index");
+    refuses(&mut client, "FT.DEL idx doc:0 doc:1", "syntax error");
+    for line in ["FT.DEL idx doc:list", "FT.DEL idx other", "FT.DEL large doc:0", "FT.DEL idx doc:missing"] {
+        assert_eq!(client.run(line), Value::Integer(0), "{line}");
+    }
+    let replies = client.pipeline(&["SELECT 1", "HSET doc:0 n 1", "FT.DEL idx doc:0", "SELECT 0"].map(words));
+    assert_eq!(replies[2], Value::Integer(0));
+    assert_eq!(client.run("DBSIZE"), Value::Integer(7));
+
+    assert_eq!(client.run("FT.DEL alias doc:0 DD"), Value::Integer(1));
+    assert_eq!(client.run(&in_script("FT.DEL idx doc:1")), Value::Integer(1));
+    let transaction =
+        ["MULTI", "RENAME doc:2 doc:moved", "FT.DEL idx doc:moved", "FT.DEL large doc:3", "FT.DEL idx other", "EXEC"];
+    assert_eq!(client.pipeline(&transaction.map(words))[5].items()[1..], [1, 1, 0].map(Value::Integer));
+    assert_eq!(count(&mut client, "*"), 1);
+    assert_eq!(client.run("DBSIZE"), Value::Integer(3));
+}

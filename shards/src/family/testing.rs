@@ -27,6 +27,15 @@ pub(crate) struct Session {
     pub reply_max: usize,
 }
 
+/// Every name is that of an index, and every key is its document.
+struct AllIndexed;
+
+impl crate::shard::IndexDefinitions for AllIndexed {
+    fn has_document(&self, _: &[u8], _: &[u8], value: Option<crate::keyspace::Value<'_>>, _: i64) -> Option<bool> {
+        Some(value.is_some())
+    }
+}
+
 impl Session {
     pub(crate) fn new() -> Self {
         Session::of_shards(1)
@@ -36,6 +45,7 @@ impl Session {
     pub(crate) fn of_shards(shards: u16) -> Self {
         let mut shard = Shard::new(KeyHasher::new([1, 2, 3, 4], shards), 16, Settings::default(), 42);
         shard.effects.enabled = true;
+        shard.index_definitions = Some(Arc::new(AllIndexed));
         Session { shard, now: 1_700_000_000_000, db: 0, client: ClientId(1), resp3: false, awaited: None, reply_max: usize::MAX }
     }
 

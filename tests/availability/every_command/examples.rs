@@ -77,6 +77,7 @@ const LINES: &[&str] = &[
     "FT._ALIASADDIFNX @b @",
     "FT.ALIASDEL @a",
     "FT.ALIASUPDATE @b @",
+    "FT.DEL @ @:1",
     "FT.ALTER @ SCHEMA ADD n NUMERIC",
     "FT.CREATE @ PREFIX 1 @: SCHEMA t TEXT",
     "FT._CREATEIFNX @ PREFIX 1 @: SCHEMA t TEXT",

@@ -54,7 +54,7 @@ pub(crate) static UNLINK: ShardCommand = Command {
     run: del,
 };
 
-fn del(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
+pub(super) fn del(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     for name in a.from(1).iter() {
         let key = x.key(name);
         if x.delete(&key) {
@@ -63,39 +63,6 @@ fn del(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
         }
     }
     r.integer(x.changes() as i64);
-    Ok(())
-}
-
-/// The deletion that old clients of search use. The key leaves every index as after DEL, so the index is not looked up.
-pub(crate) static FT_DEL: ShardCommand = Command {
-    spec: Spec {
-        name: "ft.del",
-        group: Group::Search,
-        summary: "Deletes a document's key.",
-        complexity: "O(1)",
-        arity: -3,
-        flags: Flags::WRITE.with(Flags::MODULE),
-        acl: AclCategory::SEARCH,
-        keys: &[KeySpec::one(2, KeyAccess::RM.with(KeyAccess::DELETE))],
-        args: &[
-            Arg::new("index", ArgKind::String),
-            Arg::new("key", ArgKind::Key(0)),
-            Arg::new("dd", ArgKind::PureToken).token("DD").flags(ArgFlags::OPTIONAL),
-        ],
-        ..Spec::DEFAULT
-    },
-    run: ft_del,
-};
-
-/// As in Redis, the key is deleted with or without DD.
-fn ft_del(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
-    if a.len() > 3 + usize::from(a.is(3, "DD")) {
-        return Err(Error::Syntax);
-    }
-    del(x, a.slice(1, 3), r)?;
-    if x.changes() > 0 {
-        x.effect(&[b"DEL", a.at(2)]);
-    }
     Ok(())
 }
 
@@ -403,17 +370,6 @@ mod tests {
     fn events(s: &mut Session) -> Vec<String> {
         let show = |key: &[u8]| String::from_utf8_lossy(key).into_owned();
         s.shard.take_events().into_iter().map(|e| format!("{} {}@{}", e.name, show(&e.key), e.db)).collect()
-    }
-
-    #[test]
-    fn ft_del_deletes_only_its_key() {
-        Session::new().check(&[
-            ("MSET i 1 k 2 DD 3", "+OK"),
-            ("FT.DEL i k other", "-ERR syntax error"),
-            ("FT.DEL i k DD", ":1"),
-            ("FT.DEL i k", ":0"),
-            ("EXISTS i DD", ":2"),
-        ]);
     }
 
     #[test]

@@ -1,6 +1,7 @@
 //! Commands on keys of any type: their existence, names, expiry, encoding, serialized form, and whole databases.
 
 mod database;
+mod document;
 mod dump;
 mod expire;
 mod iterate;
@@ -20,7 +21,7 @@ use crate::exec::ShardCommand;
 pub static COMMANDS: &[&ShardCommand] = &[
     &keys::DEL,
     &keys::UNLINK,
-    &keys::FT_DEL,
+    &document::FT_DEL,
     &keys::EXISTS,
     &keys::TOUCH,
     &keys::TYPE,
