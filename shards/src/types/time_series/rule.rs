@@ -20,16 +20,9 @@ pub(super) struct Rule {
     /// The start of the accumulator's bucket, while that has samples.
     pub start: u64,
     pub accumulator: Accumulator,
+    /// The open bucket without the newest sample, which a counter replaces again and again.
     /// `None` unless the accumulator is known to have all of the bucket's samples. It saves time, and changes no result.
-    before_last: Option<BeforeLast>,
-}
-
-/// The open bucket without the newest sample, which a counter replaces again and again.
-#[derive(Clone)]
-struct BeforeLast {
-    accumulator: Accumulator,
-    /// The time of the first sample that was read.
-    first: u64,
+    before_last: Option<Accumulator>,
 }
 
 /// A change of samples.
@@ -59,17 +52,18 @@ impl Rule {
         closes || time < newest || (time == newest && self.is_weighted())
     }
 
-    /// The first time that the rule may have to read again, if the retention begins at `earliest`.
-    pub(super) fn first_needed(&self, earliest: u64, retention_ms: u64) -> u64 {
-        // A late sample makes a rule read its whole bucket. That is kept, up to the retention once more.
-        let first = self.buckets.around(earliest)[0].max(earliest.saturating_sub(retention_ms));
-        let is_recounted = self.accumulator.has_samples && matches!(self.accumulator.state, Partial::Moments(_));
-        if is_recounted { first.min(self.start) } else { first }
-    }
-
-    /// The samples before this time are removed.
-    pub(super) fn note_trim(&mut self, floor: u64) {
-        self.before_last.take_if(|before| before.first < floor);
+    /// A time before which the rule reads no sample again, after the start of the retention has moved from `former` to `earliest`.
+    /// A late sample makes a rule read its whole bucket.
+    pub(super) fn first_needed(&self, samples: &Samples, former: u64, earliest: u64) -> u64 {
+        let [start, _] = self.buckets.around(earliest);
+        if !self.is_weighted() {
+            start
+        } else if former < start {
+            // The line begins at the sample before the bucket. Finding that decodes a block, so it is done once for a bucket.
+            SampleReader::of_all(samples).before(start).map_or(start, |previous| previous.time)
+        } else {
+            0
+        }
     }
 
     /// Takes the newest sample. `earlier`: the time of the one before it. Returns the bucket that this closes.
@@ -82,20 +76,32 @@ impl Rule {
             self.accumulator.begin(start, self.accumulator.previous());
             self.start = start;
             let reads_no_other = !self.is_weighted() && earlier.is_none_or(|earlier| earlier < start);
-            self.before_last = reads_no_other.then(|| BeforeLast { accumulator: self.accumulator.clone(), first: sample.time });
+            self.before_last = reads_no_other.then(|| self.accumulator.clone());
         } else if let Some(before_last) = &mut self.before_last {
-            before_last.accumulator = self.accumulator.clone();
+            *before_last = self.accumulator.clone();
         }
         self.accumulator.add(sample);
         closed
     }
 
+    /// The destination's changes after a late sample at a time that had none. The retention begins at `earliest`.
+    pub(super) fn after_insert(&mut self, samples: &Samples, sample: Sample, earliest: u64) -> Vec<Edit> {
+        // A series from a file may lack the samples before the retention that its open bucket has counted.
+        let is_open = self.accumulator.has_samples && self.buckets.around(sample.time)[0] == self.start;
+        if is_open && self.start < earliest && !self.accumulator.needs_order() {
+            self.accumulator.add(sample);
+            self.before_last = None;
+            return Vec::new();
+        }
+        self.after_upsert(samples, sample.time, earliest)
+    }
+
     /// The destination's changes after a late or a replaced sample. The retention begins at `earliest`.
     pub(super) fn after_upsert(&mut self, samples: &Samples, time: u64, earliest: u64) -> Vec<Edit> {
         if let Some(last) = samples.last().filter(|last| last.time == time)
-            && let Some(before_last) = self.before_last.as_ref().filter(|before| before.accumulator.has_samples)
+            && let Some(before_last) = self.before_last.as_ref().filter(|before| before.has_samples)
         {
-            self.accumulator = before_last.accumulator.clone();
+            self.accumulator = before_last.clone();
             self.accumulator.add(last);
             return Vec::new();
         }
@@ -123,7 +129,8 @@ impl Rule {
             return Vec::new();
         }
         let mut reader = SampleReader::of_all(samples);
-        let before = reader.before(from).filter(|before| (earliest..self.buckets.around(from)[0]).contains(&before.time));
+        let [kept, _] = self.buckets.around(earliest);
+        let before = reader.before(from).filter(|before| (kept..self.buckets.around(from)[0]).contains(&before.time));
         let after = reader.after(to).filter(|after| after.time > self.buckets.around(to)[1]);
         before.into_iter().chain(after).map(|sample| sample.time).collect()
     }
@@ -138,14 +145,11 @@ impl Rule {
         let newest = samples.last().filter(|newest| (start..=last).contains(&newest.time));
         let mut rest = newest.map_or(Some(last), |newest| newest.time.checked_sub(1)).map(|to| [start, to]);
         rest.take_if(|[from, to]| from > to);
-        let mut first = previous.map(|previous| previous.time);
         while let Some((times, values)) = reader.next_run(&mut rest, false) {
-            first = first.or(times.first().copied());
             accumulator.extend(times.iter().zip(values).map(|(&time, &value)| Sample { time, value }));
         }
         if samples.last().is_none_or(|newest| newest.time <= last) {
-            self.before_last =
-                newest.map(|newest| BeforeLast { accumulator: accumulator.clone(), first: first.unwrap_or(newest.time) });
+            self.before_last = newest.map(|_| accumulator.clone());
             accumulator.extend(newest.into_iter());
             self.start = start;
             self.accumulator = accumulator;

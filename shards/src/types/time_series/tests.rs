@@ -172,3 +172,52 @@ fn large_values_that_lie_close_together_have_their_deviation() {
     s.run("TS.ADD short 100 0");
     assert_eq!(s.run("TS.RANGE d - +"), one);
 }
+
+/// Regression: a late sample computed a bucket that was longer than the retention from the samples that were left.
+#[test]
+fn the_retention_changes_no_bucket() {
+    let mut random = Random::new(3);
+    for aggregator in AGGREGATORS.into_iter().chain([Aggregator::Sum, Aggregator::Last]) {
+        let mut pair = [7, 0].map(|retention_ms| (with_rule(aggregator, retention_ms), BTreeMap::new()));
+        for step in 0..600 {
+            let edit @ Edit::Set(_) = random_edit(&mut random, &pair[0].0) else { continue };
+            let [found, expected] = pair.each_mut().map(|(series, buckets)| compact(series, edit, buckets));
+            // The line of a time-weighted bucket before the retention stays as it was.
+            let first = if aggregator == Aggregator::Twa { pair[0].0.earliest() / 40 * 40 } else { 0 };
+            assert_eq!(found.len(), expected.len());
+            for (one, other) in found.iter().zip(&expected).filter(|(one, _)| one.0 >= first) {
+                assert!(one.0 == other.0 && (one.1 - other.1).abs() < 1e-4, "{aggregator:?} {step}: {one:?} {other:?}");
+            }
+        }
+        assert!(pair[0].0.samples.count_from(0) <= 7 + 40 + 2, "{aggregator:?}");
+    }
+}
+
+#[test]
+fn a_late_sample_adds_to_an_open_bucket_whose_samples_a_file_lacked() {
+    let mut series = with_rule(Aggregator::Sum, 7);
+    let one = |time| Edit::Set(Sample { time, value: 1.0 });
+    for time in (0..30).step_by(2) {
+        series.apply(one(time), &mut Outputs::new());
+    }
+    series.samples.trim(series.earliest());
+    assert_eq!(compact(&mut series, one(27), &mut BTreeMap::new()), [(0, 16.0)]);
+}
+
+#[test]
+fn a_raised_retention_lets_no_sample_replace_a_bucket() {
+    let mut s = Session::new();
+    for line in ["TS.CREATE k RETENTION 5", "TS.CREATE d", "TS.CREATERULE k d AGGREGATION sum 10", "TS.MADD k 11 1 k 12 1 k 39 1"]
+    {
+        s.run(line);
+    }
+    let before = s.run("TS.RANGE d 10 10");
+    s.check(&[
+        ("TS.ALTER k RETENTION 100", "+OK"),
+        ("TS.ADD k 13 1", "-ERR TSDB: Timestamp is in a compacted bucket whose samples have expired"),
+        ("TS.ADD k 25 1", ":25"),
+        ("TS.ADD k 5 1", ":5"),
+        ("TS.ADD k 13 1", "-ERR TSDB: Timestamp is in a compacted bucket whose samples have expired"),
+        ("TS.RANGE d 10 10", &before),
+    ]);
+}

@@ -2,7 +2,7 @@
 
 use super::labels::Labels;
 use super::rule::{Edit, Partner, Rule};
-use super::samples::{Sample, Samples};
+use super::samples::{Sample, SampleReader, Samples};
 use crate::error::Error;
 use crate::keyspace::Value;
 use crate::series_settings::{DuplicatePolicy, SeriesOptions};
@@ -80,6 +80,23 @@ impl Series {
             .map_or(0, |last| last.time.saturating_sub(self.options.retention_ms))
     }
 
+    /// The destination and the start of each rule's bucket at `time` in which the series has no sample.
+    pub(super) fn empty_buckets(&self, time: u64) -> Vec<(Box<[u8]>, u64)> {
+        let mut reader = SampleReader::of_all(&self.samples);
+        let mut found = Vec::new();
+        for rule in &self.rules {
+            let [start, last] = rule.buckets.around(time);
+            if reader.find(Some([start, last]), true, |_| true).is_none() {
+                found.push((rule.destination.key.clone(), start));
+            }
+        }
+        found
+    }
+
+    pub(super) fn has_sample_at(&self, time: u64) -> bool {
+        SampleReader::of_all(&self.samples).find(Some([time; 2]), false, |_| true).is_some()
+    }
+
     /// Whether IGNORE drops the sample.
     pub(super) fn ignores(&self, sample: Sample, policy: DuplicatePolicy) -> bool {
         let is_near = |last: Sample| {
@@ -98,22 +115,26 @@ impl Series {
     ) -> Result<Sample, Error> {
         let earlier = self.last().map(|last| last.time);
         let is_newest = earlier.is_none_or(|earlier| earlier < sample.time);
-        let choose =
-            |old: Option<f64>| old.zip(policy).map_or(Ok(sample.value), |(old, policy)| resolve(policy, old, sample.value));
-        let value = self.samples.upsert(sample.time, choose)?;
+        let former = self.earliest();
+        let mut replaces = false;
+        let value = self.samples.upsert(sample.time, |old| {
+            replaces = old.is_some();
+            old.zip(policy).map_or(Ok(sample.value), |(old, policy)| resolve(policy, old, sample.value))
+        })?;
         let earliest = self.earliest();
         for rule in &mut self.rules {
-            let closed = is_newest.then(|| rule.append(&self.samples, sample, earlier)).flatten().map(Edit::Set);
-            let revised = if is_newest { Vec::new() } else { rule.after_upsert(&self.samples, sample.time, earliest) };
-            outputs.extend(closed.into_iter().chain(revised).map(|edit| (rule.destination.key.clone(), edit)));
+            let edits = if is_newest {
+                Vec::from_iter(rule.append(&self.samples, sample, earlier).map(Edit::Set))
+            } else if replaces {
+                rule.after_upsert(&self.samples, sample.time, earliest)
+            } else {
+                rule.after_insert(&self.samples, sample, earliest)
+            };
+            outputs.extend(edits.into_iter().map(|edit| (rule.destination.key.clone(), edit)));
         }
         if earliest > 0 {
-            let needed = self.rules.iter().map(|rule| rule.first_needed(earliest, self.options.retention_ms));
-            let floor = needed.fold(earliest, u64::min);
-            self.samples.trim(floor);
-            for rule in &mut self.rules {
-                rule.note_trim(floor);
-            }
+            let needed = self.rules.iter().map(|rule| rule.first_needed(&self.samples, former, earliest));
+            self.samples.trim(needed.fold(earliest, u64::min));
         }
         Ok(Sample { value, ..sample })
     }

@@ -38,7 +38,7 @@ impl Editor<'_, '_> {
     fn add(&mut self, key: &Key<'_>, sample: Sample, policy: Option<DuplicatePolicy>) -> Result<Added, Error> {
         let known = self.x.known_links;
         let is_replayed = self.x.is_replayed();
-        let Some(series) = self.x.extension_mut::<Series>(key).map_err(|_| NO_SERIES)? else { return Ok(Added::NoKey) };
+        let Some(mut series) = self.x.extension_mut::<Series>(key).map_err(|_| NO_SERIES)? else { return Ok(Added::NoKey) };
         let policy = policy.unwrap_or(series.options.duplicates);
         let last = series.last().map_or(sample.time, |last| last.time);
         if sample.time < series.earliest() {
@@ -49,10 +49,27 @@ impl Editor<'_, '_> {
         if series.rules.iter().any(|rule| !rule.destination.is_known(known) && rule.may_output(sample.time, last)) {
             return Err(UNKNOWN_RULE);
         }
+        if sample.time < last && !is_replayed {
+            let buckets = series.empty_buckets(sample.time);
+            self.check_unwritten(key, &buckets)?;
+            series = self.series(key)?;
+        }
         let mut outputs = Outputs::new();
         let stored = series.add(sample, Some(policy), &mut outputs)?;
         self.edited(key, Edit::Set(stored), outputs);
         Ok(Added::Stored)
+    }
+
+    /// Fails if a destination has one of these buckets, of which the source has no samples left. That happens after the retention
+    /// was raised, and the bucket would be computed from the late sample alone.
+    fn check_unwritten(&self, source: &Key<'_>, buckets: &[(Box<[u8]>, u64)]) -> CommandResult {
+        for (destination, start) in buckets {
+            let destination = self.x.looked_up(&self.x.shard.hasher.key(destination)).and_then(Series::of);
+            if destination.is_some_and(|series| series.source() == Some(source.bytes) && series.has_sample_at(*start)) {
+                return Err(refusal("Timestamp is in a compacted bucket whose samples have expired"));
+            }
+        }
+        Ok(())
     }
 }
 
