@@ -12,7 +12,7 @@ const STRINGS: &str = "DECR s; DECRBY s n; INCRBYFLOAT s 0.5; GETRANGE s 0 n; SU
     CL.THROTTLE s n 10 1; CL.THROTTLE k v v 1 n; SETBIT k 9000000 1; BITROAROP XOR s s key";
 
 const KEYS: &str = "UNLINK k k; TOUCH k k; TTL k; EXPIRETIME k; EXPIREAT k n; KEYS *; RESTORE k 0 dump; RESTORE-ASKING k 0 dump REPLACE;
-    FT.DEL INDEX k;
+    FT.DEL INDEX k; MOVE k d REPLACE; BLESS SET k NO-EVICT;
     RPUSH l 1 2; SORT_RO l LIMIT 0 n; SORT l GET {t}* GET {u}*; SORT l BY nosort GET {u}* STORE k; SORT z DESC STORE l; FLUSHDB ASYNC";
 
 const LISTS: &str = "LINDEX l n; LINSERT l BEFORE v v; LMPOP 2 l l LEFT COUNT 2; LPOS l v; LPUSHX l v; RPUSHX l v; LREM l 0 v; LSET l n v; LTRIM l 1 n;

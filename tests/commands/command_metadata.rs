@@ -77,19 +77,28 @@ macro_rules! beside {
 /// BGSAVE takes CANCEL, and CLUSTER REPLICATE takes NO ONE.
 const OF_VALKEY: &[&str] = &["bgsave: arguments*", "cluster|replicate: arguments*"];
 
-// ZRANK takes WITHSCORE.
-beside!(beside_7_0, Program::Redis, &[], &["zrank: arity*", "zrevrank: arity*", "cluster|replicate: arity*"], OF_VALKEY);
+// ZRANK takes WITHSCORE, and MOVE takes REPLACE.
+const INFO_OF_7_0: &[&str] = &["move: arity*", "zrank: arity*", "zrevrank: arity*", "cluster|replicate: arity*"];
+
+beside!(beside_7_0, Program::Redis, &[], INFO_OF_7_0, OF_VALKEY);
 beside!(beside_7_4, Program::Later(Later::Redis74), &[], INFO_OF_7_4, OF_VALKEY);
 beside!(beside_8_8, Program::Later(Later::Redis88), &[], INFO_OF_8_8, DOCS_OF_8_8);
 
 /// Fields get times also above maxmemory.
-const INFO_OF_7_4: &[&str] =
-    &["cluster|replicate: arity*", "hexpire: flags*", "hexpireat: flags*", "hpexpire: flags*", "hpexpireat: flags*"];
+const INFO_OF_7_4: &[&str] = &[
+    "move: arity*",
+    "cluster|replicate: arity*",
+    "hexpire: flags*",
+    "hexpireat: flags*",
+    "hpexpire: flags*",
+    "hpexpireat: flags*",
+];
 /// HGETEX lacks a note. CLUSTER SYNCSLOTS is a protocol between nodes, and each make has its own.
 const INFO_OF_8_8: &[&str] = &[
     "cluster|replicate: arity*",
     "cluster|syncslots: arity*",
     "hgetex: key specs*",
+    "move: arity*",
     // Redis names these in capitals, has them in no category, and lets the reading ones ask for write access.
     "vector sets: name*",
     "vector sets: ACL categories*",

@@ -331,10 +331,11 @@ fn spoils_equal_scores(args: &[Vec<u8>]) -> bool {
 }
 
 /// ZRANK and ZREVRANK take one more argument here, as of Redis 7.2, and XREAD knows the id `+`, as of 7.4. BITCOUNT
-/// needs no end, as in Valkey.
+/// needs no end, and MOVE has an option, as in Valkey.
 fn is_newer_here(args: &[Vec<u8>]) -> bool {
     let is = |name: &[u8]| args[0].eq_ignore_ascii_case(name);
     (is(b"BITCOUNT") && args.len() == 3)
+        || (is(b"MOVE") && args.len() > 3)
         || is(b"ZRANK")
         || is(b"ZREVRANK")
         || (is(b"XREAD") || is(b"XREADGROUP")) && args.iter().any(|arg| arg == b"+")

@@ -268,8 +268,8 @@ impl Gen {
             2 => args.push(args[at].clone()),
             _ => args[at] = self.value(),
         }
-        // BITCOUNT takes a start without an end here, as in Valkey.
-        if depends_on_time(&args) || (step.name() == "BITCOUNT" && args.len() == 3) {
+        // BITCOUNT takes a start without an end here, and MOVE an option, as in Valkey.
+        if depends_on_time(&args) || matches!((step.name().as_str(), args.len()), ("BITCOUNT", 3) | ("MOVE", 4..)) {
             return;
         }
         step.args = args;

@@ -309,6 +309,8 @@ const CASES: &[(&str, &str, &str)] = &[
     ("SET k v", "COPY k j DB 2 REPLACE", "COPY k j DB 2 REPLACE"),
     ("SET k v", "MOVE k 3", "MOVE k 3"),
     ("", "MOVE k 3", ""),
+    ("SET k v", "MOVE k 3 REPLACE", "MOVE k 3"),
+    ("SET k v", "BLESS SET k NO-EVICT", ""),
     ("SET k v", "EXPIRE k 100", "PEXPIREAT k 1700000100000"),
     ("SET k v EX 9", "expire k 100 gt", "PEXPIREAT k 1700000100000 gt"),
     ("SET k v EX 9", "EXPIRE k 100 LT", ""),

@@ -190,6 +190,7 @@ pub(super) const COMMANDS: &[&str] = &[
     "COPY $k $k",
     "COPY $k $k DB $d REPLACE",
     "MOVE $k $d",
+    "MOVE $k $d REPLACE",
     "EXPIRE $k 1",
     "PEXPIRE $k $i",
     "PEXPIRE $k $i GT",

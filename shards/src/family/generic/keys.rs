@@ -320,11 +320,15 @@ pub(crate) static MOVE: ShardCommand = Command {
         spans_databases: true,
         group: Group::Generic,
         summary: "Moves a key to another database.",
-        arity: 3,
+        arity: -3,
         flags: Flags::WRITE.with(Flags::FAST),
         acl: AclCategory::KEYSPACE,
         keys: &[KeySpec::one(1, KeyAccess::RW.with(KeyAccess::ACCESS).with(KeyAccess::UPDATE))],
-        args: &[Arg::new("key", ArgKind::Key(0)), Arg::new("db", ArgKind::Integer)],
+        args: &[
+            Arg::new("key", ArgKind::Key(0)),
+            Arg::new("db", ArgKind::Integer),
+            Arg::new("replace", ArgKind::PureToken).token("REPLACE").flags(ArgFlags::OPTIONAL),
+        ],
         databases: Databases::AlsoAt(2),
         ..Spec::DEFAULT
     },
@@ -332,6 +336,11 @@ pub(crate) static MOVE: ShardCommand = Command {
 };
 
 fn move_key(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
+    // REPLACE is from Valkey 9.2. Any other word gets the error of Redis.
+    let replaces = a.is(3, "replace");
+    if a.len() > 3 + usize::from(replaces) {
+        return Err(Error::wrong_arity("move"));
+    }
     if is_single_in_cluster(x) {
         return Err(Error::Text("ERR MOVE is not allowed in cluster mode"));
     }
@@ -343,10 +352,16 @@ fn move_key(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     let mut moved = x.get_mut(&key).is_some();
     if moved {
         x.db = to_db;
+        if replaces && x.delete(&key) {
+            x.effect(&[b"DEL", key.bytes]);
+        }
         moved = !x.exists(&key);
         x.db = from_db;
     }
     if moved && let Some(entry) = x.take(&key) {
+        if replaces {
+            x.effect_of(&MOVE.spec, &[b"MOVE", key.bytes, a.at(2)]);
+        }
         x.changed(&key);
         x.db = to_db;
         x.put(&key, entry);
@@ -450,6 +465,27 @@ mod tests {
         s.db = 3;
         s.check(&[("GET a", "$1 7"), ("DBSIZE", ":1")]);
         assert_eq!(s.effects().split_off(2), ["SET a 7", "COPY a b REPLACE", "COPY a a DB 3"]);
+    }
+
+    #[test]
+    fn moving_replaces_only_with_a_key_that_exists() {
+        let mut s = Session::new();
+        s.check(&[
+            ("RPUSH a old", ":1"),
+            ("EXPIRE a 9", ":1"),
+            ("MOVE a 2", ":1"),
+            ("MOVE a 2 REPLACE", ":0"),
+            ("SET a new", "+OK"),
+        ]);
+        s.log();
+        s.check(&[
+            ("MOVE a 2 x", "-ERR wrong number of arguments for 'move' command"),
+            ("MOVE a 2 REPLACE", ":1"),
+            ("EXISTS a", ":0"),
+        ]);
+        assert_eq!(s.log(), ["SELECT 2", "MULTI", "DEL a", "SELECT 0", "MOVE a 2", "EXEC"]);
+        s.db = 2;
+        s.check(&[("GET a", "$3 new"), ("TTL a", ":-1")]);
     }
 
     #[test]

@@ -1,5 +1,6 @@
 //! Commands on keys of any type: their existence, names, expiry, encoding, serialized form, and whole databases.
 
+mod bless;
 mod database;
 mod document;
 mod dump;
@@ -29,6 +30,7 @@ pub static COMMANDS: &[&ShardCommand] = &[
     &keys::RENAMENX,
     &keys::COPY,
     &keys::MOVE,
+    &bless::BLESS,
     &iterate::RANDOMKEY,
     &iterate::KEYS,
     &iterate::SCAN,
