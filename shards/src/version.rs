@@ -189,6 +189,8 @@ changes! {
     (8, 12) => {
         /// An entry of SLOWLOG GET has a field for the command's CPU time.
         SlowLogCpuTime,
+        /// BITFIELD publishes its event if it has only lengthened the string.
+        FailedBitfieldEvent,
     }
     (9, 1) => {
         /// The same for the version that a Valkey replica reports.

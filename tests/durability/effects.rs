@@ -126,6 +126,28 @@ fn same_form(reference: &[Words], tested: &[Words]) -> bool {
     form(reference) == form(tested)
 }
 
+/// Whether the logs differ only by changes that Redis 7.0 makes without logging them: a string that a failed BITFIELD has
+/// lengthened, and the consumer and the delivery counts after a read of pending entries.
+fn adds_only_unlogged_changes(reference: &[Words], tested: &[Words]) -> bool {
+    let is = |words: &Words, name: &str| words[0].eq_ignore_ascii_case(name.as_bytes());
+    let is_write = |words: &&Words| !["MULTI", "EXEC", "SELECT"].iter().any(|name| is(words, name));
+    let mut logged = reference.iter().filter(is_write).peekable();
+    let mut added = 0;
+    for words in tested.iter().filter(is_write) {
+        if logged.next_if(|next| same_log(std::slice::from_ref(next), std::slice::from_ref(words))).is_some() {
+            continue;
+        }
+        let may_fail = is(words, "BITFIELD") && words.iter().any(|word| word.eq_ignore_ascii_case(b"FAIL"));
+        let is_redelivery = is(words, "XCLAIM") && words.get(9).is_some_and(|deliveries| deliveries != b"0");
+        let adds_consumer = is(words, "XGROUP") && words[1] == b"CREATECONSUMER";
+        if !may_fail && !is_redelivery && !adds_consumer {
+            return false;
+        }
+        added += 1;
+    }
+    added > 0 && logged.next().is_none()
+}
+
 impl Reference {
     /// What was logged since the last call. It is in the file before the reply is sent.
     fn new_log(&mut self) -> Vec<Words> {
@@ -286,6 +308,9 @@ impl Pair {
         // kvcore.
         let stores = ["SORT", "STORE", "GEORADIUS", "EXEC"].iter().any(|part| what.contains(part));
         if stores && !served.is_empty() && tested.len() > reference.len() && same_log(&reference, &tested[..reference.len()]) {
+            return self.restart();
+        }
+        if adds_only_unlogged_changes(&reference, &tested) {
             return self.restart();
         }
         let lines = |log: &[Words]| log.iter().map(|words| format!("\n      {}", show(words))).collect::<String>();

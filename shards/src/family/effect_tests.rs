@@ -1,4 +1,5 @@
-//! What the append-only file gets for every writing command. The expected commands are those of redis-server 7.0.15.
+//! What the append-only file gets for every writing command. The expected commands are those of redis-server 7.0.15, but for
+//! the changes that it does not log.
 
 use super::commands;
 use super::testing::{Session, lookup, words};
@@ -140,7 +141,15 @@ const CASES: &[(&str, &str, &str)] = &[
         "XREADGROUP GROUP g c NOACK STREAMS k >",
         "MULTI;XGROUP CREATECONSUMER k g c;XGROUP SETID k g 1-2 ENTRIESREAD 2;EXEC",
     ),
-    ("XADD k 1-1 a b;XGROUP CREATE k g 0;XREADGROUP GROUP g c STREAMS k >", "XREADGROUP GROUP g c STREAMS k 0", ""),
+    (
+        "XADD k 1-1 a b;XGROUP CREATE k g 0;XREADGROUP GROUP g c STREAMS k >",
+        "XREADGROUP GROUP g c STREAMS k 0",
+        "XCLAIM k g c 0 1-1 TIME 1700000000000 RETRYCOUNT 2 FORCE JUSTID LASTID 1-1",
+    ),
+    ("XADD k 1-1 a b;XGROUP CREATE k g 0;XREADGROUP GROUP g c STREAMS k >;XDEL k 1-1", "XREADGROUP GROUP g c STREAMS k 0", ""),
+    ("SET k v", "BITFIELD k OVERFLOW FAIL INCRBY u4 800 99", "BITFIELD k OVERFLOW FAIL INCRBY u4 800 99"),
+    ("", "BITFIELD k OVERFLOW FAIL INCRBY u4 0 99", "BITFIELD k OVERFLOW FAIL INCRBY u4 0 99"),
+    ("SET k v", "BITFIELD k OVERFLOW FAIL INCRBY u4 0 99", ""),
     ("XADD k 1-1 a b;XGROUP CREATE k g 0;XREADGROUP GROUP g c STREAMS k >", "XACK k g 1-1", "XACK k g 1-1"),
     (
         "XADD k 1-1 a b;XGROUP CREATE k g 0;XREADGROUP GROUP g c STREAMS k >;+5",

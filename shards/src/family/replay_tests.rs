@@ -175,6 +175,7 @@ pub(super) const COMMANDS: &[&str] = &[
     "XGROUP DELCONSUMER $x $m $m",
     "XREADGROUP GROUP $m $m COUNT $n STREAMS $x >",
     "XREADGROUP GROUP $m $m STREAMS $x $x > >",
+    "XREADGROUP GROUP $m $m STREAMS $x 0",
     "XREADGROUP GROUP $m $m MAXCOUNT 3 MAXSIZE 90 STREAMS $x $x > >",
     "XREADGROUP GROUP $m $m BLOCK 0 NOACK STREAMS $x >",
     "XACK $x $m 1-0 2-0 3-0 4-0 5-0",

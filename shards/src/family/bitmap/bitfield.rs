@@ -2,6 +2,7 @@
 
 use super::check_offset;
 use super::row::{self, Row, RowMut, WINDOW_BYTES};
+use crate::Change;
 use crate::command::{
     AclCategory, Arg, ArgFlags, ArgKind, Args, Command, Flags, Group, InvalidKeys, KeyAccess, KeySpec, KeyUse, Spec,
 };
@@ -138,7 +139,7 @@ fn bitfield(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
         return read_fields(x, a, &operations, r);
     };
     let key = x.key(a.at(1));
-    let changes = row::edit(x, a, &key, end.div_ceil(8), |mut row, grown| {
+    let (changes, has_grown) = row::edit(x, a, &key, end.div_ceil(8), |mut row, grown| {
         let mut changes = 0;
         r.array(operations.len());
         for operation in &operations {
@@ -150,10 +151,13 @@ fn bitfield(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
                 }
             }
         }
-        changes
+        (changes, grown)
     })?;
-    if changes > 0 {
-        x.changed_by(&key, changes);
+    // The row is created or lengthened even if all operations fail.
+    if changes > 0 || has_grown {
+        x.changed_by(&key, changes.max(1));
+    }
+    if changes > 0 || (has_grown && x.has(Change::FailedBitfieldEvent)) {
         x.event(NotifyFlags::STRING, "setbit", &key);
     }
     Ok(())

@@ -49,12 +49,8 @@ impl Done {
         if self.has_consumer {
             x.event(NotifyFlags::STREAM, "xgroup-createconsumer", key);
             x.changed_quietly(key, 1);
-            // A replayed XCLAIM creates the consumer too. As in redis-server 7.0, a consumer created by reading its history is
-            // propagated only with NOACK.
-            if self.no_ack
-                || (self.read.is_some() && !x.has(Change::StreamLag))
-                || (x.has(Change::ConsumerAtFirstRead) && self.claims.is_empty())
-            {
+            // A replayed XCLAIM creates the consumer too.
+            if self.no_ack || self.claims.is_empty() || (self.read.is_some() && !x.has(Change::StreamLag)) {
                 x.effect_of(&XGROUP_CREATECONSUMER.spec, &[b"XGROUP", b"CREATECONSUMER", key.bytes, group, consumer]);
             }
         }
@@ -192,7 +188,7 @@ fn xreadgroup(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult
                 None => Delivery { consumer: id, now, no_ack: reading.no_ack, claim_idle_ms: reading.claim_idle_ms, version }
                     .run(r, log, of, &mut allowance),
             };
-        x.changed_quietly(&key, u64::from(after.is_none() || !is_eager));
+        x.changed_quietly(&key, u64::from(after.is_none() || !is_eager || !done.claims.is_empty()));
         Done { has_consumer: is_new, no_ack: reading.no_ack, ..done }.tell(x, &key, group, consumer);
     }
     reading.finish(x, r, at, streams);
@@ -296,7 +292,8 @@ fn write_delivered(r: &mut Reply<'_>, entry: &Entry<'_>, idle_ms: i64, deliverie
     r.integer(deliveries);
 }
 
-/// Redelivers a consumer's own pending entries after `after`. As in redis-server, this is not propagated to replicas or files.
+/// Redelivers a consumer's own pending entries after `after`. Replicas and files get the new delivery counts, unlike those of
+/// redis-server.
 fn write_history(
     r: &mut Reply<'_>,
     log: &Log,
@@ -309,6 +306,7 @@ fn write_history(
     let from = after.next().unwrap_or_default();
     let pending: Vec<Pending> = group.pending_from(from, Some(consumer)).take(allowance.entries_left()).copied().collect();
     let at = r.deferred();
+    let mut done = Done::default();
     for pending in pending {
         if !allowance.take(r) {
             break;
@@ -316,7 +314,9 @@ fn write_history(
         match log.get(pending.id) {
             Some(entry) => {
                 write_entry(r, &entry);
-                group.set_pending(Pending { delivered_ms: now, deliveries: pending.deliveries.saturating_add(1), ..pending });
+                let pending = Pending { delivered_ms: now, deliveries: pending.deliveries.saturating_add(1), ..pending };
+                group.set_pending(pending);
+                done.claims.push((pending, group.last_id));
             }
             None => {
                 r.array(2);
@@ -326,7 +326,7 @@ fn write_history(
         }
     }
     r.finish(at, Aggregate::Array, allowance.taken_of_stream());
-    Done::default()
+    done
 }
 
 pub(crate) static XACK: ShardCommand = Command {

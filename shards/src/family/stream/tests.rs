@@ -223,11 +223,11 @@ fn a_missing_key_is_reported_before_a_repeated_option() {
 }
 
 #[test]
-fn a_consumer_made_by_reading_its_history_is_propagated_with_noack() {
+fn a_consumer_made_by_reading_its_history_is_propagated() {
     let mut s = stream_of(1);
     s.run("XGROUP CREATE k g 0");
     s.effects();
     s.run("XREADGROUP GROUP g a STREAMS k 0");
     s.run("XREADGROUP GROUP g b NOACK STREAMS k 0");
-    assert_eq!(s.effects(), ["XGROUP CREATECONSUMER k g b"]);
+    assert_eq!(s.effects(), ["XGROUP CREATECONSUMER k g a", "XGROUP CREATECONSUMER k g b"]);
 }
