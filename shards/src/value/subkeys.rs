@@ -52,7 +52,7 @@ pub static OF_SETS: Vocabulary = Vocabulary {
     persist_event: "spersist",
     expired_event: "sexpired",
     no_keyword_error: "ERR Mandatory argument MEMBERS is missing or not at the right position",
-    no_count_to_expire_error: "ERR Number of members must be a positive integer",
+    no_count_to_expire_error: "ERR Parameter `numMembers` should be greater than 0",
     no_count_error: "ERR Number of members must be a positive integer",
     wrong_count_error: "ERR The `nummembers` parameter must match the number of arguments",
 };

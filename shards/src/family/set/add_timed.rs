@@ -114,20 +114,22 @@ fn remove(x: &mut Exec<'_>, key: &Key<'_>, members: Args<'_>) -> CommandResult {
 }
 
 fn add_until(x: &mut Exec<'_>, key: &Key<'_>, members: Args<'_>, at_ms: i64) -> CommandResult {
-    let mut added = Vec::new();
+    let mut changed = Vec::new();
     edit(x, key, Args::default(), |set, limits| {
         for member in members.iter() {
-            added.extend(set.add(member, limits).then_some(member));
-            set.set_time(member, Some(at_ms), &limits.hasher);
+            if set.add(member, limits) || set.expiry_of(Item::Bytes(member)) != Some(at_ms) {
+                set.set_time(member, Some(at_ms), &limits.hasher);
+                changed.push(member);
+            }
         }
     })?;
-    x.changed_by(key, members.len() as u64);
-    let mut time = itoa::Buffer::new();
-    give_effect(x, &[b"SADDEX", key.bytes, b"PXAT", time.format(at_ms).as_bytes()], members.iter());
-    if !added.is_empty() {
-        x.subkey_event(NotifyFlags::SET, "sadd", key, added);
+    if !changed.is_empty() {
+        x.changed_by(key, changed.len() as u64);
+        let mut time = itoa::Buffer::new();
+        give_effect(x, &[b"SADDEX", key.bytes, b"PXAT", time.format(at_ms).as_bytes()], changed.iter().copied());
+        x.subkey_event(NotifyFlags::SET, "sadd", key, changed.iter().copied());
+        x.subkey_event(NotifyFlags::SET, OF_SETS.expire_event, key, changed);
     }
-    x.subkey_event(NotifyFlags::SET, OF_SETS.expire_event, key, members.iter());
     Ok(())
 }
 

@@ -2,15 +2,15 @@
 
 use super::{READ, edit};
 use crate::command::{AclCategory, Arg, ArgFlags, ArgKind, Args, Command, Divide, Flags, Group, KeyAccess, KeySpec, Spec, Split};
-use crate::error::{CommandResult, Error};
+use crate::error::CommandResult;
 use crate::exec::{Exec, ShardCommand};
 use crate::family::elements::bulk_item;
 use crate::family::scan::{ScanOptions, ScanReply, Scanned, parse_cursor};
-use crate::keyspace::Value;
 use crate::reply::Reply;
 use crate::settings::NotifyFlags;
 use crate::table::Cursor;
-use crate::value::set::{LiveSet, Set, SetLimits};
+use crate::value::item::Item;
+use crate::value::set::{LiveSet, Set};
 use crate::value::timed::is_past;
 
 pub(crate) static SADD: ShardCommand = Command {
@@ -113,20 +113,16 @@ pub(crate) static SMOVE: ShardCommand = Command {
     run: smove,
 };
 
+/// Divides an SMOVE that involves no times.
 fn split_smove(division: &mut dyn Divide, a: Args<'_>) {
     for (command, name) in [(&b"SREM"[..], a.at(1)), (b"SADD", a.at(2))] {
         if division.has_changed(name) {
             division.push(&[command, name, a.at(3)]);
         }
     }
-    if let Some(Value::Set(set)) = division.held(a.at(2))
-        && let Some(Some(at_ms)) = set.time_of(a.at(3))
-        && division.has_changed(a.at(2))
-    {
-        division.push(&[b"SPEXPIREAT", a.at(2), itoa::Buffer::new().format(at_ms).as_bytes(), b"MEMBERS", b"1", a.at(3)]);
-    }
 }
 
+/// The member takes its time along, or its lack of one, as in Redis 8.12.
 fn smove(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     let (source, destination, member) = (x.key(a.at(1)), x.key(a.at(2)), a.at(3));
     let now = x.fields_now();
@@ -145,10 +141,6 @@ fn smove(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
         r.integer(i64::from(time.is_some()));
         return Ok(());
     };
-    // Redis does not document what becomes of the time. A write that a primary has made cannot be refused.
-    if at_ms.is_some() && !x.is_replayed() {
-        return Err(Error::Text("ERR SMOVE of a member with an expiration is not supported; use SREM and SADDEX"));
-    }
     let emptied = x.set_mut(&source)?.is_some_and(|set| set.remove(member) && set.is_empty());
     x.event(NotifyFlags::SET, "srem", &source);
     if emptied {
@@ -157,12 +149,31 @@ fn smove(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
         x.database().list_fields(&source);
     }
     x.changed(&source);
-    let add = |set: &mut Set, limits: &SetLimits| {
-        set.add(member, limits) && (at_ms.is_none() || set.set_time(member, at_ms, &limits.hasher))
-    };
-    if edit(x, &destination, a.from(3), add)? {
+    let (is_added, had_time) = edit(x, &destination, a.from(3), |set, limits| {
+        let is_added = set.add(member, limits);
+        let had_time = set.expiry_of(Item::Bytes(member)).is_some();
+        if had_time || at_ms.is_some() {
+            set.set_time(member, at_ms, &limits.hasher);
+        }
+        (is_added, had_time)
+    })?;
+    let is_timed = had_time || at_ms.is_some();
+    if is_added || is_timed {
         x.changed(&destination);
+    }
+    if is_added {
         x.event(NotifyFlags::SET, "sadd", &destination);
+    }
+    if is_timed {
+        x.event(NotifyFlags::SET, if at_ms.is_some() { "sexpire" } else { "spersist" }, &destination);
+        x.effect(&[b"SREM", source.bytes, member]);
+        match at_ms {
+            Some(at_ms) => {
+                let mut time = itoa::Buffer::new();
+                x.effect(&[b"SADDEX", destination.bytes, b"PXAT", time.format(at_ms).as_bytes(), b"MEMBERS", b"1", member]);
+            }
+            None => x.effect(&[b"SPERSIST", destination.bytes, b"MEMBERS", b"1", member]),
+        }
     }
     r.integer(1);
     Ok(())

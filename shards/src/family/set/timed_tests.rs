@@ -215,12 +215,34 @@ fn stored_members_keep_their_times() {
 }
 
 #[test]
-fn only_a_primary_moves_a_member_that_expires() {
+fn a_moved_member_has_the_time_that_it_had_in_the_source() {
     let mut s = Session::new();
-    s.check(&[("SADDEX s EX 10 MEMBERS 2 a b", ":1"), ("SADD t b", ":1")]);
-    assert!(s.run("SMOVE s t a").starts_with("-ERR SMOVE of a member with an expiration"));
-    s.client = ClientId::PRIMARY;
-    s.check(&[("SMOVE s t a", ":1"), ("SMOVE s t b", ":1"), ("STTL t MEMBERS 2 a b", "*2 :10 :-1"), ("EXISTS s", ":0")]);
+    s.check(&[
+        ("SADDEX s EX 10 MEMBERS 3 a b c", ":1"),
+        ("SADD s d", ":1"),
+        ("SADD t b", ":1"),
+        ("SADDEX t EX 20 MEMBERS 2 c d", ":1"),
+    ]);
+    s.check(&[("SMOVE s t a", ":1"), ("SMOVE s t b", ":1")]);
+    s.effects();
+    s.check(&[
+        ("SMOVE s t c", ":1"),
+        ("SMOVE s t d", ":1"),
+        ("STTL t MEMBERS 4 a b c d", "*4 :10 :10 :10 :-1"),
+        ("EXISTS s", ":0"),
+    ]);
+    assert_eq!(s.effects(), ["SREM s c", "SADDEX t PXAT 1700000010000 MEMBERS 1 c", "SREM s d", "SPERSIST t MEMBERS 1 d"]);
+}
+
+#[test]
+fn adding_members_with_the_times_that_they_have_changes_nothing() {
+    let mut s = Session::new();
+    s.check(&[
+        ("SADDEX s EX 10 MEMBERS 1 a", ":1"),
+        ("SADDEX s EX 10 MEMBERS 1 a", ":0"),
+        ("SADDEX s EX 10 MEMBERS 2 a b", ":1"),
+    ]);
+    assert_eq!(s.effects(), ["SADDEX s PXAT 1700000010000 MEMBERS 1 a", "SADDEX s PXAT 1700000010000 MEMBERS 1 b"]);
 }
 
 #[test]
@@ -244,7 +266,7 @@ fn events_name_the_members() {
     s.shard.settings.notify = NotifyFlags(NotifyFlags::SUBKEYSPACE.0 | NotifyFlags::SET.0 | NotifyFlags::GENERIC.0);
     for (line, want) in [
         ("SADD s a", "sadd"),
-        ("SADDEX s PX 50 MEMBERS 3 a b c", "sadd b c; sexpire a b c"),
+        ("SADDEX s PX 50 MEMBERS 3 a b c", "sadd a b c; sexpire a b c"),
         ("SPERSIST s MEMBERS 2 a x", "spersist a"),
         ("SEXPIRE s 0 MEMBERS 2 a x", "srem a"),
         ("SPEXPIRE s 1 MEMBERS 3 b c x", "sexpire b c"),
