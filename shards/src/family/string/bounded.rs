@@ -34,6 +34,11 @@ pub(crate) static INCREX: ShardCommand = Command {
             Arg::new("upperbound", ArgKind::String).token("UBOUND").flags(ArgFlags::OPTIONAL),
             super::get::EXPIRATION,
             Arg::new("enx", ArgKind::PureToken).token("ENX").flags(ArgFlags::OPTIONAL),
+            Arg::new(
+                "condition",
+                ArgKind::OneOf(&[Arg::new("nx", ArgKind::PureToken).token("NX"), Arg::new("xx", ArgKind::PureToken).token("XX")]),
+            )
+            .flags(ArgFlags::OPTIONAL),
         ],
         ..Spec::DEFAULT
     },
@@ -51,6 +56,8 @@ struct Options<'a> {
     persists: bool,
     /// ENX: an expiry that the key has stays.
     keeps_expiry: bool,
+    /// Valkey's XX or NX: whether the key must exist.
+    must_exist: Option<bool>,
 }
 
 impl<'a> Options<'a> {
@@ -71,6 +78,8 @@ impl<'a> Options<'a> {
                 take(&mut options.upper)
             } else if a.is(at, "saturate") {
                 set(&mut options.saturates)
+            } else if a.is(at, "nx") || a.is(at, "xx") {
+                (options.must_exist.replace(a.is(at, "xx")) != Some(a.is(at, "nx"))).then_some(1)
             } else if a.is(at, "enx") && !options.persists {
                 set(&mut options.keeps_expiry)
             } else if a.is(at, "persist") && !has_expiry && !options.keeps_expiry {
@@ -188,7 +197,9 @@ fn increment<N: Number>(x: &mut Exec<'_>, a: Args<'_>, options: &Options<'_>, r:
         return Err(Error::Text("ERR ENX flag requires an expiration"));
     }
     let key = x.key(a.at(1));
-    let old = match x.get_mut(&key) {
+    let found = x.get_mut(&key);
+    let is_allowed = options.must_exist.is_none_or(|must_exist| must_exist == found.is_some());
+    let old = match found {
         None => N::from(0),
         Some(ValueMut::Integer(number)) => N::from(number.get()),
         Some(ValueMut::Short(bytes)) => parse("value", bytes)?,
@@ -203,6 +214,7 @@ fn increment<N: Number>(x: &mut Exec<'_>, a: Args<'_>, options: &Options<'_>, r:
     let is_low = sum.map_or(by.is_less(N::from(0)), |sum| sum.is_less(lower));
     let new =
         sum.filter(|sum| !is_low && !upper.is_less(*sum)).or(options.saturates.then_some(if is_low { lower } else { upper }));
+    let new = new.filter(|_| is_allowed);
     let applied = new.map_or(Some(N::from(0)), |new| new.minus(old)).ok_or(Error::Text(N::TOO_LARGE))?;
     r.array(2);
     new.unwrap_or(old).reply(r);
@@ -237,6 +249,19 @@ fn store<N: Number>(x: &mut Exec<'_>, key: &Key<'_>, number: N, at_ms: Option<i6
 #[cfg(test)]
 mod tests {
     use crate::family::testing::Session;
+
+    #[test]
+    fn a_failed_condition_changes_nothing() {
+        let mut s = Session::new();
+        s.check(&[
+            ("INCREX n XX", "*2 :0 :0"),
+            ("INCREX n NX BYINT 5", "*2 :5 :5"),
+            ("INCREX n NX EX 9 UBOUND 2 SATURATE", "*2 :5 :0"),
+            ("INCREX n XX", "*2 :6 :1"),
+            ("INCREX n NX XX", "-ERR syntax error"),
+        ]);
+        assert_eq!(s.effects(), ["SET n 5 KEEPTTL", "SET n 6 KEEPTTL"]);
+    }
 
     #[test]
     fn an_increment_beyond_a_bound_is_refused_or_cut() {
