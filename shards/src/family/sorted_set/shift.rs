@@ -1,6 +1,6 @@
 //! Moving members with their scores to another sorted set: ZMOVE, BZMOVE, ZMOVEMEMBER.
 //!
-//! Effects and keyspace events are those of a ZREM and a ZADD. Every server knows these, and each has one key, so it needs no
+//! Effects are those of a ZREM and a ZADD. Every server knows these, and each has one key, so it needs no
 //! dividing among shards.
 
 use super::bounds::parse_scores;
@@ -22,6 +22,8 @@ use hashbrown::HashSet;
 
 /// Most members in one command of an effect.
 const EFFECT_MEMBERS_MAX: usize = 512;
+
+const WRONG_COUNT: Error = Error::Text("ERR The `num-members` parameter must match the number of arguments");
 
 const MOVE: Spec = Spec {
     group: Group::SortedSet,
@@ -65,7 +67,8 @@ pub(crate) static ZMOVE: ShardCommand = Command {
 };
 
 fn zmove(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
-    let selection = match a.len() >= 6 && a.is(3, "byscore") {
+    let selection = match a.is(3, "byscore") {
+        true if a.len() < 6 => return Err(Error::wrong_arity("zmove")),
         true => Selection::Scores(parse_scores(a.at(4), a.at(5))?, count(a.from(6))?.unwrap_or(usize::MAX)),
         false => Selection::End(direction(a)?, count(a.from(4))?.unwrap_or(1)),
     };
@@ -93,7 +96,7 @@ fn bzmove(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     let count = count(a.from(5))?.unwrap_or(1);
     match shift(x, a, &Selection::End(direction, count), r)? {
         true => {}
-        false if count == 0 || a.at(1) == a.at(2) => r.null_array(),
+        false if a.at(1) == a.at(2) => r.null_array(),
         false => wait(x, timeout_ms, r),
     }
     Ok(())
@@ -133,18 +136,21 @@ fn zmovemember(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResul
     while !rest.is_empty() {
         let mut used = 1;
         if rest.is(0, "nx") || rest.is(0, "xx") {
-            if is_in_destination.replace(rest.is(0, "xx")) == Some(rest.is(0, "nx")) {
-                return Err(Error::Text("ERR XX and NX options at the same time are not compatible"));
+            match is_in_destination.replace(rest.is(0, "xx")) {
+                Some(earlier) if earlier == rest.is(0, "xx") => return Err(Error::Syntax),
+                Some(_) => return Err(Error::Text("ERR XX and NX options at the same time are not compatible")),
+                None => {}
             }
         } else if rest.len() > 1 && rest.is(0, "members") && names.is_none() {
-            used = count_from(rest.at(1), 1, "ERR num-members should be greater than 0")?.saturating_add(2);
-            names = Some((used <= rest.len()).then(|| rest.slice(2, used)).ok_or(Error::Syntax)?);
+            used = count_from(rest.at(1), 1, "ERR Number of members must be a positive integer")?.saturating_add(2);
+            names = Some((used <= rest.len()).then(|| rest.slice(2, used)).ok_or(WRONG_COUNT)?);
         } else {
             return Err(Error::Syntax);
         }
         rest = rest.from(used);
     }
-    if !shift(x, a, &Selection::Names { names: names.ok_or(Error::Syntax)?, is_in_destination }, r)? {
+    let names = names.ok_or(Error::Text("ERR Mandatory argument MEMBERS is missing"))?;
+    if !shift(x, a, &Selection::Names { names, is_in_destination }, r)? {
         r.null_array();
     }
     Ok(())
@@ -164,7 +170,7 @@ fn direction(a: Args<'_>) -> Result<Direction, Error> {
 fn count(options: Args<'_>) -> Result<Option<usize>, Error> {
     match options.len() {
         0 => Ok(None),
-        2 if options.is(0, "count") => count_from(options.at(1), 0, "ERR value is out of range, must be positive").map(Some),
+        2 if options.is(0, "count") => count_from(options.at(1), 1, "ERR count should be greater than 0").map(Some),
         _ => Err(Error::Syntax),
     }
 }
@@ -185,6 +191,15 @@ enum Selection<'a> {
 }
 
 impl Selection<'_> {
+    /// The keyspace event of the source.
+    fn event(&self) -> &'static str {
+        match self {
+            Selection::End(Direction::Ascending, _) => "zpopmin",
+            Selection::End(Direction::Descending, _) => "zpopmax",
+            Selection::Scores(..) | Selection::Names { .. } => "zrem",
+        }
+    }
+
     /// The members in the order of the reply.
     fn members(&self, source: &SortedSet, destination: Option<&SortedSet>) -> Members {
         let first_of = |ranks, direction, count| {
@@ -217,8 +232,12 @@ fn shift(x: &mut Exec<'_>, a: Args<'_>, selection: &Selection<'_>, r: &mut Reply
     if members.is_empty() {
         return Ok(false);
     }
-    remove(x, &source, &members)?;
-    add(x, &destination, &members)?;
+    let is_new = |(member, score): &(Vec<u8>, f64)| set_at(&destination).and_then(|set| set.score(member)) != Some(*score);
+    let changes_destination = members.iter().any(is_new);
+    remove(x, &source, &members, selection.event())?;
+    if changes_destination {
+        add(x, &destination, &members)?;
+    }
     r.array(members.len());
     for (member, score) in &members {
         r.array(2);
@@ -228,14 +247,14 @@ fn shift(x: &mut Exec<'_>, a: Args<'_>, selection: &Selection<'_>, r: &mut Reply
     Ok(true)
 }
 
-fn remove(x: &mut Exec<'_>, key: &Key<'_>, members: &Members) -> CommandResult {
+fn remove(x: &mut Exec<'_>, key: &Key<'_>, members: &Members, event: &'static str) -> CommandResult {
     let Some(set) = x.sorted_set_mut(key)? else { return Ok(()) };
     members.iter().for_each(|(member, _)| _ = set.remove(member));
     let is_emptied = set.is_empty();
     let image = || Image::of_scores(members.iter().map(|(member, score)| (member.clone(), Some(*score))).collect());
     x.shard.inverses.changed(x.db, key.bytes, image);
     x.changed_by(key, members.len() as u64);
-    x.event(NotifyFlags::ZSET, "zrem", key);
+    x.event(NotifyFlags::ZSET, event, key);
     if is_emptied {
         x.delete_emptied(key);
     }
@@ -322,19 +341,22 @@ mod tests {
             ("SET s 1", "+OK"),
             ("ZMOVE none s MIN", "*-1"),
             ("ZMOVE z z MIN", "*-1"),
-            ("ZMOVE z y MIN COUNT 0", "*-1"),
+            ("ZMOVE z y MIN COUNT 0", "-ERR count should be greater than 0"),
             ("ZMOVE z y BYSCORE 3 2", "*-1"),
             ("BZMOVE none none MIN 0", "*-1"),
-            ("BZMOVE none y MIN 0 COUNT 0", "*-1"),
+            ("BZMOVE none y MIN 0 COUNT 0", "-ERR count should be greater than 0"),
             ("ZMOVE z s MIN", WRONG_TYPE),
             ("BZMOVE s z MIN 0", WRONG_TYPE),
-            ("ZMOVE z y BYSCORE 1", "-ERR syntax error"),
+            ("ZMOVE z y BYSCORE 1", "-ERR wrong number of arguments for 'zmove' command"),
             ("ZMOVE z y BYSCORE x 1", "-ERR min or max is not a float"),
-            ("ZMOVE z y MIN COUNT -1", "-ERR value is out of range, must be positive"),
+            ("ZMOVE z y MIN COUNT -1", "-ERR count should be greater than 0"),
             ("BZMOVE z y BYSCORE 0", "-ERR syntax error"),
             ("ZMOVEMEMBER z y NX MEMBERS 1 a XX", "-ERR XX and NX options at the same time are not compatible"),
-            ("ZMOVEMEMBER z y MEMBERS 0 a", "-ERR num-members should be greater than 0"),
-            ("ZMOVEMEMBER z y MEMBERS 9223372036854775807 a", "-ERR syntax error"),
+            ("ZMOVEMEMBER z y MEMBERS 0 a", "-ERR Number of members must be a positive integer"),
+            (
+                "ZMOVEMEMBER z y MEMBERS 9223372036854775807 a",
+                "-ERR The `num-members` parameter must match the number of arguments",
+            ),
             ("ZMOVEMEMBER z y MEMBERS 1 a b", "-ERR syntax error"),
             ("ZMOVEMEMBER z y NX NX NX", "-ERR syntax error"),
             ("ZCARD z", ":1"),
