@@ -57,6 +57,22 @@ fn each_kind_of_failure_counts() {
     }
 }
 
+/// Regression: BLESS of Redis 8.12, and MOVE with Valkey's REPLACE, cost a replica their whole transaction.
+#[test]
+fn writes_of_the_newest_servers_are_not_skipped() {
+    let primary = Server::following(REDIS, &[]);
+    let replica = replica_of(&primary, THREE, &[]);
+    let mut client = primary.client();
+    for line in "SELECT 0;SET a old;MOVE a 1;MULTI;SET a new;BLESS SET a NO-EVICT;MOVE a 1 REPLACE;SET b 1;EXEC".split(';') {
+        ok(&mut client, &format!("DEBUG REPLICATE {line}"));
+    }
+    let mut reader = replica.client();
+    wait_until("the transaction is applied", || reader.run("EXISTS b").integer() == 1);
+    ok(&mut reader, "SELECT 1");
+    assert_eq!([reader.run("GET a").text(), replica.info(FIELD)], ["new", ""]);
+    assert!(Server::following(ONE, &[]).client().run("BLESS SET a NO-EVICT").text().contains("not supported"));
+}
+
 #[test]
 fn the_mark_is_shown_until_a_full_synchronization() {
     let primary = Server::following(TWO, &[]);

@@ -379,3 +379,24 @@ fn users_of_format_2_have_their_rights() {
         }
     }
 }
+
+/// These folders have what the real server wrote for `commands.txt`, in which `?` stands for 16,378 bytes.
+#[test]
+fn the_snapshot_and_the_log_of_the_newest_servers_hold_what_their_commands_give_here() {
+    for folder in ["redis-8.12", "valkey-9.2"] {
+        let own = Server::kvcore(2, &[]);
+        let mut client = own.client();
+        let commands = fs::read_to_string(fixture(&format!("{folder}/commands.txt"))).expect("the commands");
+        for line in commands.lines().filter(|line| !line.starts_with("BLESS")) {
+            let reply = client.run(&line.replace('?', &"x".repeat(16_378)));
+            assert!(!reply.is_error(), "{line}: {reply}");
+        }
+        for (cores, append_only) in [(2, "no"), (1, "yes"), (3, "yes")] {
+            let directory = copy_of(&format!("{folder}/data"));
+            let path = directory.path().to_string_lossy();
+            let server =
+                Server::kvcore(cores, &["--dir", &path, "--appendonly", append_only, "--propagation-error-behavior", "panic"]);
+            assert_eq!(content(&server), content(&own), "{folder}, appendonly {append_only}");
+        }
+    }
+}
