@@ -23,13 +23,24 @@ use std::path::{Path, PathBuf};
 
 /// A file, a text that it has exactly once, and what to insert after that text.
 const PATCHES: &[(&str, &str, &str)] = &[
-    // Read-only tables.
-    ("lobject.h", "  lu_byte lsizenode;  /* log2 of size of `node' array */", "\n  lu_byte is_readonly;"),
-    ("ltable.c", "  t->metatable = NULL;", "\n  t->is_readonly = 0;"),
+    // Read-only tables, and the tables and variables that a library has made while it loaded: see `functions.rs`.
+    ("lobject.h", "  lu_byte lsizenode;  /* log2 of size of `node' array */", "\n  lu_byte guard;"),
+    ("lobject.h", "typedef struct UpVal {\n  CommonHeader;", "\n  lu_byte guard;"),
+    (
+        "lstate.h",
+        "  lua_CFunction panic;  /* to be called in unprotected errors */",
+        "\n  enum { UNGUARDED, READONLY, WATCHED } new_guard;\n  lua_CFunction may_change;",
+    ),
+    ("lstate.c", "  g->panic = NULL;", "\n  g->new_guard = UNGUARDED;"),
+    ("ltable.c", "  t->metatable = NULL;", "\n  t->guard = G(L)->new_guard;"),
+    ("lfunc.c", "  uv->v = &uv->u.value;\n  setnilvalue(uv->v);", "\n  uv->guard = UNGUARDED;"),
+    ("lfunc.c", "  uv->tt = LUA_TUPVAL;", "\n  uv->guard = g->new_guard;"),
+    ("lvm.c", "        UpVal *uv = cl->upvals[GETARG_B(i)];", "\n        if (uv->guard) Protect(check_writable(L, uv));"),
     (
         "ldebug.h",
         "#include \"lstate.h\"",
-        "\n#define check_writable(L, t) { if ((t)->is_readonly) luaG_runerror(L, \"Attempt to modify a readonly table\"); }",
+        "\n#define check_writable(L, t) { if ((t)->guard && ((t)->guard == READONLY || !G(L)->may_change(L))) \
+         luaG_runerror(L, \"Attempt to modify a readonly table\"); }",
     ),
     ("lvm.c", "      TValue *oldval", "; check_writable(L, h); oldval"),
     ("lapi.c", "LUA_API void lua_rawset (lua_State *L, int idx) {", " check_writable(L, hvalue(index2adr(L, idx)));"),
@@ -42,7 +53,8 @@ const PATCHES: &[(&str, &str, &str)] = &[
     (
         "lapi.c",
         "  return name;\n}\n\n\nLUA_API const char *lua_setupvalue (lua_State *L, int funcindex, int n)",
-        ";\nvoid lua_setreadonly (lua_State *L, int idx, int on) { hvalue(index2adr(L, idx))->is_readonly = on != 0; }\n\
+        ";\nvoid lua_setreadonly (lua_State *L, int idx, int on) { hvalue(index2adr(L, idx))->guard = on ? READONLY : UNGUARDED; }\n\
+         void lua_watchnew (lua_State *L, lua_CFunction f, int on) { G(L)->may_change = f; G(L)->new_guard = on ? WATCHED : UNGUARDED; }\n\
          LUA_API const char *lua_setupvalue (lua_State *L, int funcindex, int n)",
     ),
     // Lua hashes at most 32 bytes of a string. Long strings that differ elsewhere would all collide.

@@ -11,7 +11,7 @@ use crate::observe::log;
 use hashbrown::HashMap;
 use kvconfig::Config;
 use kvheap::{Account, budget};
-use kvscript::{CallSite, Callable, Digest, Interpreter, JsonSettings, Options, ScriptFlags, Shebang};
+use kvscript::{CallSite, Callable, Digest, Interpreter, JsonSettings, Options, ScriptFlags, SharedRandom, Shebang};
 use kvshard::command::AclCategory;
 use kvshard::{Args, Error, Flags, Group};
 use sha1::{Digest as _, Sha1};
@@ -135,9 +135,15 @@ impl Program {
         matches!(self, Program::Script(script) if script.is_confined)
     }
 
-    /// See [`Reach::needs_all`].
+    /// Whether a run begins with all shards: see [`Reach::needs_all`] and [`Program::has_state`].
     pub(crate) fn needs_all(&self) -> bool {
-        self.reach().needs_all()
+        self.reach().needs_all() || self.has_state()
+    }
+
+    /// Whether this is a function whose library has changed its [variables](crate::exchange::functions::LibraryState).
+    #[inline]
+    pub(crate) fn has_state(&self) -> bool {
+        matches!(self, Program::Function { library, .. } if library.state.is_changed())
     }
 
     pub(crate) fn reach(&self) -> &Reach {
@@ -165,6 +171,7 @@ pub(crate) struct ScriptCache {
     pub evicted: AtomicU64,
     /// Scripts may run `noscript` commands (DEBUG SET-DISABLE-DENY-SCRIPTS).
     pub allows_all: AtomicBool,
+    random: SharedRandom,
 }
 
 #[derive(Default)]
@@ -385,12 +392,26 @@ impl Scripts {
         self.idle.pop().map_or_else(new, Ok)
     }
 
-    /// An interpreter, and the program as that interpreter has compiled it.
+    /// An interpreter, and the program as that interpreter has compiled it. `holds_all`: the run has all keys of the node, and so gets
+    /// the interpreter with its library's state, if there is one.
     ///
     /// # Errors
     /// The client's error reply: there is no memory for an interpreter, the script does not compile, or the function's library
     /// does not load or lacks the function.
-    pub(crate) fn take(&mut self, program: &Program, seed: u64) -> Result<(Box<Interpreter>, Callable), Error> {
+    pub(crate) fn take(&mut self, program: &Program, holds_all: bool, seed: u64) -> Result<(Box<Interpreter>, Callable), Error> {
+        if let Program::Function { library, at } = program
+            && holds_all
+            && library.state.is_changed()
+        {
+            let mut interpreter = library.state.take().expect("the previous call has held all shards, and has ended").unpark();
+            return match load_function(library, *at, &mut interpreter) {
+                Ok(callable) => Ok((interpreter, callable)),
+                Err(error) => {
+                    self.end_run(program, true, interpreter);
+                    Err(error)
+                }
+            };
+        }
         let mut interpreter = self.interpreter(seed)?;
         let ready = match program {
             Program::Script(script) => compile(script, &mut interpreter),
@@ -405,8 +426,9 @@ impl Scripts {
         }
     }
 
-    /// Gives an interpreter the node's settings of `cjson`, before it runs a script.
-    pub(crate) fn load_json_settings(&mut self, cache: &ScriptCache, interpreter: &mut Interpreter) {
+    /// Gives an interpreter the node's settings of `cjson` and its random numbers, before it runs a script.
+    pub(crate) fn load_settings(&mut self, cache: &ScriptCache, interpreter: &mut Interpreter) {
+        interpreter.share_random(&cache.random);
         let version = cache.json_version.load(Ordering::Acquire);
         if version != self.json.1 {
             self.json = (cache.cached().json, version);
@@ -438,12 +460,9 @@ impl Scripts {
     /// This core's copy of a library: each call updates the reference count, which cores must not share.
     fn own_library(&mut self, shared: &Library) -> Arc<Library> {
         let _account = Account::Scripts.enter();
-        if let Some(own) = self.libraries.get(&shared.digest) {
-            if Arc::ptr_eq(&own.reach, &shared.reach) {
-                return own.clone();
-            }
-            // The same code was loaded again, so its variables start anew.
-            self.idle.iter_mut().for_each(|interpreter| interpreter.forget_library(&shared.digest));
+        // If the same code was loaded again, its variables start anew.
+        if let Some(own) = self.libraries.get(&shared.digest).filter(|own| Arc::ptr_eq(&own.state, &shared.state)) {
+            return own.clone();
         }
         let own = Arc::new(shared.clone());
         self.libraries.insert(shared.digest, own.clone());
@@ -507,7 +526,15 @@ impl Scripts {
         }
     }
 
-    pub(crate) fn give_back(&mut self, interpreter: Box<Interpreter>) {
+    /// Takes back the interpreter of [`Scripts::take`]. If it `has_state`, it goes to the program's library.
+    pub(crate) fn end_run(&mut self, program: &Program, has_state: bool, interpreter: Box<Interpreter>) {
+        match program {
+            Program::Function { library, .. } if has_state => library.state.put(interpreter.park_with(&library.digest)),
+            _ => self.give_back(interpreter),
+        }
+    }
+
+    fn give_back(&mut self, interpreter: Box<Interpreter>) {
         self.idle.push(interpreter);
     }
 }

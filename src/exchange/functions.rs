@@ -3,13 +3,13 @@
 //! All cores see the same libraries at any moment: a change creates a new table, which the cores detect by its version number.
 
 use super::newest::Newest;
-use kvscript::{Digest, Function, Interpreter, Shebang};
+use kvscript::{Digest, Function, Interpreter, Parked, Shebang};
 use kvshard::keyspace::links::LinkDirectory;
 use kvshard::{Error, Settings};
 use rpds::RedBlackTreeMapSync;
 use sha1::{Digest as _, Sha1};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
 
 #[derive(Clone)]
 pub(crate) struct Library {
@@ -20,6 +20,36 @@ pub(crate) struct Library {
     skipped: usize,
     pub functions: Vec<Function>,
     pub reach: Arc<Reach>,
+    pub state: Arc<LibraryState>,
+}
+
+/// The one copy of a library's variables, once a call has changed them: the interpreter that has run this call. Only a call that holds
+/// all shards may use it, so the calls of such a library run one at a time.
+#[derive(Default)]
+pub(crate) struct LibraryState {
+    is_changed: AtomicBool,
+    /// `None` during a call.
+    interpreter: Mutex<Option<Parked>>,
+}
+
+impl LibraryState {
+    #[inline]
+    pub(crate) fn is_changed(&self) -> bool {
+        self.is_changed.load(Ordering::Acquire)
+    }
+
+    /// The caller holds all shards, and [puts](LibraryState::put) its interpreter here before it releases them.
+    pub(crate) fn note_change(&self) {
+        self.is_changed.store(true, Ordering::Release);
+    }
+
+    pub(crate) fn take(&self) -> Option<Parked> {
+        self.interpreter.lock().unwrap_or_else(PoisonError::into_inner).take()
+    }
+
+    pub(crate) fn put(&self, interpreter: Parked) {
+        *self.interpreter.lock().unwrap_or_else(PoisonError::into_inner) = Some(interpreter);
+    }
 }
 
 /// Which shards a script or a library's functions need, and whether they may link keys.
@@ -85,7 +115,8 @@ impl Library {
         let digest = Sha1::digest(code).into();
         let functions = interpreter.load(&digest, &code[shebang.len..], has_time).map_err(failed)?.to_vec();
         let name = shebang.name.unwrap_or_default();
-        Ok(Library { name, code: code.into(), digest, skipped: shebang.len, functions, reach: Arc::new(Reach::of(code)) })
+        let reach = Arc::new(Reach::of(code));
+        Ok(Library { name, code: code.into(), digest, skipped: shebang.len, functions, reach, state: Arc::default() })
     }
 
     /// The code without the shebang, as it is compiled.

@@ -617,3 +617,84 @@ fn a_script_learns_why_the_cluster_refuses_its_keys() {
     assert!(replies[0].iter().all(Value::is_error));
     assert_eq!(replies[0], replies[1]);
 }
+
+/// Loads a library whose function `f` has this body.
+fn load_function(client: &mut Client, locals: &str, body: &str) {
+    let code = format!("#!lua name=l\n{locals}\nredis.register_function('f', function(keys, args) {body} end)");
+    assert_eq!(client.command(&["FUNCTION", "LOAD", "REPLACE", &code]).text(), "l");
+}
+
+/// Each core had its own copy of a library's variables, and a call that was run again changed them twice.
+#[test]
+fn a_library_has_one_state_however_it_changes_it() {
+    let counters = [
+        ("local n = 0", "n = n + 1 return n"),
+        ("local t = {{n = 0}}", "t[1].n = t[1].n + 1 return t[1].n"),
+        ("local t = {}", "table.insert(t, 1) return #t"),
+        ("local t = {}", "rawset(t, #t + 1, 1) return #t"),
+        ("local t = {}", "setmetatable(t, {n = (getmetatable(t) or {n = 0}).n + 1}) return getmetatable(t).n"),
+        ("local t", "t = t or {n = 0} t.n = t.n + 1 return t.n"),
+        ("local n = 0", "pcall(function() n = n + 1 end) return n"),
+        ("local n = 0", "coroutine.wrap(function() n = n + 1 end)() return n"),
+        ("local position = ('x'):rep(99):gmatch('()x')", "return position()"),
+        ("local n = 0", "redis.call('set', keys[1], 1) n = n + 1 redis.call('set', 'other' .. n, 1) return n"),
+        ("local n = 0", "n = n + 1 redis.call('flushdb') return n"),
+        ("local function g() end", "setfenv(g, {n = (rawget(getfenv(g), 'n') or 0) + 1}) return getfenv(g).n"),
+    ];
+    for program in [ONE, THREE] {
+        let server = Server::start(program, &["--appendonly", "yes", "--lua-enable-deprecated-api", "yes"]);
+        let mut clients = [(); 3].map(|()| server.client());
+        for (locals, body) in counters.into_iter().flat_map(|counter| [counter; 2]) {
+            load_function(&mut clients[0], locals, body);
+            for number in 1..=6 {
+                let call = format!("FCALL f 2 key:{number} key:{}", number / 2 * 2);
+                let client = &mut clients[number % 3];
+                let reply = match number {
+                    4 => client.pipeline(&["MULTI", &call, "EXEC"].map(harness::words))[2].items()[0].clone(),
+                    _ => client.run(&call),
+                };
+                assert_eq!(reply, Value::Integer(number as i64), "{body} on {program:?}");
+            }
+        }
+    }
+}
+
+#[test]
+fn concurrent_calls_get_each_number_of_a_library_once() {
+    let server = Server::start(THREE, &[]);
+    load_function(&mut server.client(), "local n = 0", "redis.call('incr', keys[1]) n = n + 1 return n");
+    let calls = Vec::from_iter((0..200).map(|key| harness::words(&format!("FCALL f 1 {key}"))));
+    let mut numbers: Vec<i64> = std::thread::scope(|scope| {
+        let threads = [(); 4].map(|()| scope.spawn(|| server.client().pipeline(&calls)));
+        threads.into_iter().flat_map(|thread| thread.join().unwrap()).map(|reply| reply.integer()).collect()
+    });
+    numbers.sort_unstable();
+    assert_eq!(numbers, Vec::from_iter(1..=800));
+    assert_eq!(server.client().run("GET 7").text(), "4");
+}
+
+#[test]
+fn a_library_with_only_constants_needs_no_other_core() {
+    let server = Server::start(TWO, &["--merge-shards", "no"]);
+    let [here, there] = [0, 1].map(|core| key_of(core, 2, "key"));
+    let mut client = server.client();
+    let body = "if args[1] then error(wrong) end
+        local sum, own = 0, {} table.foreach(prices, function(_, price) sum = sum + price own[price] = true end) return sum";
+    load_function(&mut client, "local prices, wrong = {1, 2}, {err = 'ERR wrong'}", body);
+    assert!(client.run(&format!("FCALL f 1 {there} wrong")).text().starts_with("ERR wrong"));
+    let _runs = keep_busy(&server, &here);
+    assert_eq!(client.run(&format!("FCALL f 1 {there}")), Value::Integer(3));
+}
+
+/// Each core continued a seeded sequence by itself.
+#[test]
+fn scripts_continue_one_seeded_sequence() {
+    let [wanted, found] = [REDIS, THREE].map(|program| {
+        let server = Server::start(program, &[]);
+        let mut client = server.client();
+        client.command(&["EVAL", "math.randomseed(7)", "1", "key"]);
+        let draw = "local number = math.random(1000000) redis.call('get', ARGV[1]) return number";
+        Vec::from_iter((0..20).map(|key| client.command(&["EVAL", draw, "1", &key.to_string(), &(key / 2).to_string()])))
+    });
+    assert_eq!(found, wanted);
+}

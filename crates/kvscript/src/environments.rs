@@ -3,6 +3,8 @@
 //! A script can name only its own functions, and the globals that it can name are read-only. But the functions of a library outlive
 //! a call, and serve all users. So the first environment of each is noted when it is changed, and put back when the call ends.
 //! Chunks from `loadstring` keep what they are given: a library may store one with its sandbox.
+//!
+//! With `lua-enable-deprecated-api` the change lasts, and is one of the library's [state](crate::functions).
 
 use crate::host::Host;
 use crate::sandbox::call_wrapped;
@@ -58,7 +60,10 @@ pub(crate) unsafe extern "C-unwind" fn setfenv(lua: *mut lua_State) -> c_int {
     unsafe {
         let (host, arguments) = (Host::of(lua), lua_gettop(lua));
         push_target(lua);
-        if is_of_library(lua) {
+        let is_of_library = is_of_library(lua);
+        if is_of_library && (*host).options.has_deprecated_api {
+            crate::functions::announce_change(lua);
+        } else if is_of_library {
             lua_rawgeti_(lua, LUA_REGISTRYINDEX, (*host).environments);
             lua_pushvalue(lua, -2);
             lua_rawget_(lua, -2);

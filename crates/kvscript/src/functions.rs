@@ -2,14 +2,23 @@
 //!
 //! While a library loads, it sees little more than `redis.register_function`; when called, its functions see Lua's libraries and
 //! the server's API. Both use one empty table as their environment, whose `__index` is swapped.
+//!
+//! A library's *state* is what outlives a call: the tables and local variables that it has made while it loaded, and all that it
+//! stores in those. Lua marks the former, and asks [`may_change_state`] before it writes to one. So the host hears of a library's first
+//! change before that happens, and until then all interpreters have equal copies.
 
-use crate::host::{Host, begin_slices, end_slices};
+use crate::host::{Host, YieldReason, begin_slices, end_if_killed, end_slices, stop};
 use crate::sandbox::{finish_globals, lua_setreadonly, refuse_missing};
 use crate::shebang::ScriptFlags;
 use crate::stack::{bytes, raise_error, set_function};
 use crate::{redis, stack};
 use mlua_sys::*;
 use std::ffi::{CStr, c_int};
+
+unsafe extern "C-unwind" {
+    /// Says whether new tables and captured variables are marked. Lua writes to a marked one only if `may_change` returns 1.
+    fn lua_watchnew(lua: *mut lua_State, may_change: lua_CFunction, is_on: c_int);
+}
 
 /// A function that a library has registered.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -83,7 +92,9 @@ pub(crate) unsafe fn load(lua: *mut lua_State, host: *mut Host, source: &[u8]) {
         } else {
             (*host).registers = true;
             begin_slices(lua);
+            lua_watchnew(lua, may_change_state, 1);
             let status = lua_pcall(lua, 0, 0, 0);
+            lua_watchnew(lua, may_change_state, 0);
             end_slices(lua, host);
             (*host).registers = false;
             if status != LUA_OK {
@@ -96,6 +107,34 @@ pub(crate) unsafe fn load(lua: *mut lua_State, host: *mut Host, source: &[u8]) {
             }
         }
         show(lua, host, (*host).function_globals);
+    }
+}
+
+/// Tells the host of a call's first change of its library's state. Returns 0 if the host has killed the call instead of allowing that.
+unsafe extern "C-unwind" fn may_change_state(lua: *mut lua_State) -> c_int {
+    // SAFETY: called by Lua amid an instruction, on the interpreter's stack. Lua's state is not touched.
+    unsafe {
+        let host = Host::of(lua);
+        if (*host).is_in_script && !(*host).may_change_state {
+            if !(*host).killed {
+                stop(host, YieldReason::ChangesState);
+            }
+            (*host).may_change_state = !(*host).killed;
+        }
+        c_int::from((*host).may_change_state || !(*host).is_in_script)
+    }
+}
+
+/// Precedes a change of a library's state that is no write to a table or variable.
+///
+/// # Safety
+/// As for [`stack::raise`].
+pub(crate) unsafe fn announce_change(lua: *mut lua_State) {
+    // SAFETY: the caller's promise.
+    unsafe {
+        if may_change_state(lua) == 0 {
+            end_if_killed(lua);
+        }
     }
 }
 

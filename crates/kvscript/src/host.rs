@@ -5,6 +5,7 @@
 
 use crate::functions::Function;
 use crate::libraries::json::JsonSettings;
+use crate::random::Random;
 use crate::stack;
 use corosensei::Yielder;
 use kvheap::{Account, budget};
@@ -49,6 +50,7 @@ pub(crate) enum Turn {
     Load { source: *const [u8] },
     Forget { function: c_int },
     Dump { function: c_int },
+    Park,
 }
 
 /// Why the interpreter has stopped, and what its host is to do before the script goes on.
@@ -60,6 +62,9 @@ pub enum YieldReason {
     MayRun,
     /// Log the text in [`Interpreter::reply`](crate::Interpreter::reply).
     Log(Log),
+    /// A function is about to change its library's state, for the first time in this call. Resume it only if this interpreter is to run
+    /// all later calls of that library; otherwise [abandon](crate::Interpreter::abandon) it.
+    ChangesState,
     /// Nothing to do: a time slice has ended.
     Slice,
     /// The script has ended, and its reply is complete.
@@ -130,12 +135,14 @@ pub(crate) struct Host {
     /// The script's own code is running, so an error is the script's.
     pub is_in_script: bool,
     pub killed: bool,
+    /// The host has resumed this call after [`YieldReason::ChangesState`].
+    pub may_change_state: bool,
     /// The script ended with a command's error reply, which the error statistics have already counted.
     pub is_counted: bool,
     /// Number of completed tasks; schedules garbage collection.
     pub works: u32,
     /// For `math.random`.
-    pub random: u64,
+    pub random: Random,
     /// What `redis.set_repl` has set: 1 for files, 2 for replicas.
     pub replicates: u8,
     /// The registry reference of the table of [`environments`](crate::environments), and whether that has entries.
@@ -170,7 +177,7 @@ impl Host {
         !looks || more as u64 <= budget::room(Account::Scripts)
     }
 
-    pub(crate) fn new(options: Options, memory_max: usize, seed: u64, stack_limit: usize) -> Host {
+    pub(crate) fn new(options: Options, memory_max: usize, random: Random, stack_limit: usize) -> Host {
         Host {
             options,
             memory_used: 0,
@@ -195,9 +202,10 @@ impl Host {
             runs: false,
             is_in_script: false,
             killed: false,
+            may_change_state: false,
             is_counted: false,
             works: 0,
-            random: seed,
+            random,
             replicates: 3,
             environments: LUA_REFNIL,
             has_changed_environments: false,

@@ -7,6 +7,7 @@ use crate::host::{
     begin_slices, end_slices, suspend,
 };
 use crate::libraries::json::JsonSettings;
+use crate::random::{Random, SharedRandom};
 use crate::{convert, functions, sandbox, stack};
 use ahash::HashMap;
 use corosensei::stack::{DefaultStack, Stack};
@@ -61,10 +62,31 @@ pub struct Interpreter {
     lua: *mut lua_State,
     host: *mut Host,
     /// Never unwound: nothing on this stack needs to be dropped.
-    fiber: ManuallyDrop<Coroutine<Turn, YieldReason, (), DefaultStack>>,
+    fiber: ManuallyDrop<Fiber>,
     scripts: HashMap<Digest, Callable>,
     /// Functions of libraries, by the digests of the libraries' texts.
     libraries: HashMap<Digest, Vec<Function>>,
+}
+
+type Fiber = Coroutine<Turn, YieldReason, (), DefaultStack>;
+
+/// An interpreter between two calls, which any thread may take.
+pub struct Parked(Box<Interpreter>);
+
+// SAFETY: the fiber has returned, so no frame refers to a thread's own variables. Only the interpreter has pointers to its state and
+// its host, and any thread may free their memory.
+unsafe impl Send for Parked {}
+
+impl Parked {
+    pub fn unpark(self) -> Box<Interpreter> {
+        let Parked(mut interpreter) = self;
+        // SAFETY: as in `Interpreter::new`. The old fiber has returned, so taking its stack does not panic, and it is replaced at once.
+        unsafe {
+            let stack = ManuallyDrop::take(&mut interpreter.fiber).into_stack();
+            interpreter.fiber = ManuallyDrop::new(new_fiber(stack, interpreter.lua, interpreter.host));
+        }
+        interpreter
+    }
 }
 
 impl Interpreter {
@@ -72,7 +94,7 @@ impl Interpreter {
     pub fn new(options: Options, seed: u64) -> Option<Interpreter> {
         let _account = Account::Scripts.enter();
         let fiber_stack = DefaultStack::new(STACK_BYTES).ok()?;
-        let host = Box::into_raw(Box::new(Host::new(options, NO_LIMIT, seed, fiber_stack.limit().get())));
+        let host = Box::into_raw(Box::new(Host::new(options, NO_LIMIT, Random::new(seed), fiber_stack.limit().get())));
         // SAFETY: the host lives until `drop` has closed the state.
         let lua = unsafe { lua_newstate(allocate, host.cast::<c_void>()) };
         if lua.is_null() {
@@ -80,18 +102,8 @@ impl Interpreter {
             drop(unsafe { Box::from_raw(host) });
             return None;
         }
-        let fiber = Coroutine::with_stack(fiber_stack, move |way: &Way, mut turn: Turn| {
-            // SAFETY: the state and the host live as long as this stack, which nobody else runs on. Lua runs here only.
-            unsafe {
-                (*host).way = Some(way);
-                // If this fails, so does every task.
-                lua_cpcall(lua, open, std::ptr::null_mut());
-                loop {
-                    work(lua, host, turn);
-                    turn = way.suspend(YieldReason::Ended);
-                }
-            }
-        });
+        // SAFETY: the interpreter owns all three, and drops the fiber first.
+        let fiber = unsafe { new_fiber(fiber_stack, lua, host) };
         let mut interpreter = Interpreter {
             lua,
             host,
@@ -104,6 +116,24 @@ impl Interpreter {
         Some(interpreter)
     }
 
+    /// Joins the other interpreters of a node.
+    pub fn share_random(&mut self, shared: &SharedRandom) {
+        self.host().random.share(shared);
+    }
+
+    /// Forgets all code but one library's, and lets the interpreter leave this thread. No script is running.
+    pub fn park_with(mut self: Box<Self>, library: &Digest) -> Parked {
+        let others = self.libraries.extract_if(|digest, _| digest != library).flat_map(|(_, functions)| functions);
+        let scripts = self.scripts.drain().map(|(_, script)| script.reference);
+        let forgotten = Vec::from_iter(others.map(|function| function.reference).chain(scripts));
+        for function in forgotten {
+            self.resume(Turn::Forget { function });
+        }
+        self.fiber.resume(Turn::Park);
+        assert!(self.fiber.done(), "an interpreter without a script leaves its stack");
+        Parked(self)
+    }
+
     fn host(&mut self) -> &mut Host {
         // SAFETY: the interpreter is suspended, so nothing else uses the host.
         unsafe { &mut *self.host }
@@ -114,7 +144,7 @@ impl Interpreter {
         let _account = Account::Scripts.enter();
         match self.fiber.resume(turn) {
             CoroutineResult::Yield(step) => step,
-            CoroutineResult::Return(()) => unreachable!("the interpreter's loop has no end"),
+            CoroutineResult::Return(()) => unreachable!("only parking ends the interpreter's loop"),
         }
     }
 
@@ -212,6 +242,7 @@ impl Interpreter {
         let Start { name, args, keys, resp3, reply_max, is_replayed } = start;
         let host = self.host();
         host.has_budget = !is_replayed;
+        host.may_change_state = false;
         host.name.clear();
         host.name.extend_from_slice(name);
         host.out.clear();
@@ -236,6 +267,7 @@ impl Interpreter {
     /// Discards a suspended script, as if it had never started.
     pub fn abandon(&mut self) {
         self.kill();
+        self.host().random.take_back();
         while self.go_on() != YieldReason::Ended {}
     }
 
@@ -300,6 +332,25 @@ const GLOBALS: c_int = lua_upvalueindex(1);
 const KEYS_NAME: c_int = lua_upvalueindex(2);
 const ARGV_NAME: c_int = lua_upvalueindex(3);
 
+/// The interpreter's loop, which ends with [`Turn::Park`].
+///
+/// # Safety
+/// `lua` and `host` belong together, and live as long as the fiber. Lua runs nowhere else.
+unsafe fn new_fiber(stack: DefaultStack, lua: *mut lua_State, host: *mut Host) -> Fiber {
+    Coroutine::with_stack(stack, move |way: &Way, mut turn: Turn| {
+        // SAFETY: the caller's promise.
+        unsafe {
+            if (*host).way.replace(way).is_none() {
+                // If this fails, so does every task.
+                lua_cpcall(lua, open, std::ptr::null_mut());
+            }
+            while work(lua, host, turn) {
+                turn = way.suspend(YieldReason::Ended);
+            }
+        }
+    })
+}
+
 /// Fills a new state.
 unsafe extern "C-unwind" fn open(lua: *mut lua_State) -> c_int {
     // SAFETY: called by Lua in protected mode.
@@ -319,12 +370,13 @@ unsafe extern "C-unwind" fn open(lua: *mut lua_State) -> c_int {
 }
 
 /// Runs tasks, beginning with `turn`, until one fails other than by a script's error. That failure is written to the output.
+/// Returns false after [`Turn::Park`].
 ///
 /// All tasks share one protected call, which only an error ends. So a script that succeeds pays for none.
 ///
 /// # Safety
 /// `lua` and `host` belong together and live; called on the interpreter's stack.
-unsafe fn work(lua: *mut lua_State, host: *mut Host, mut turn: Turn) {
+unsafe fn work(lua: *mut lua_State, host: *mut Host, mut turn: Turn) -> bool {
     // SAFETY: the caller's promise. The stack holds the error handler, and the latest error or nil. Nothing here allocates.
     unsafe {
         lua_settop(lua, 0);
@@ -334,7 +386,9 @@ unsafe fn work(lua: *mut lua_State, host: *mut Host, mut turn: Turn) {
             lua_rawgeti_(lua, LUA_REGISTRYINDEX, (*host).serve);
             lua_insert(lua, 2);
             lua_pushlightuserdata(lua, (&raw mut turn).cast());
-            lua_pcall(lua, 2, 0, 1);
+            if lua_pcall(lua, 2, 0, 1) == LUA_OK {
+                return false;
+            }
             if !std::mem::take(&mut (*host).is_in_script) {
                 break;
             }
@@ -347,10 +401,11 @@ unsafe fn work(lua: *mut lua_State, host: *mut Host, mut turn: Turn) {
         Reply::new(&mut (*host).out, false).error(&Error::Bytes(error));
         clean_up(lua, host);
     }
+    true
 }
 
-/// Runs one task after the other, and suspends between them. Ends only by an error. Arguments: the error for [`Turn::Fail`], and
-/// a pointer to the first task.
+/// Runs one task after the other, and suspends between them, until an error or [`Turn::Park`]. Arguments: the error for
+/// [`Turn::Fail`], and a pointer to the first task.
 unsafe extern "C-unwind" fn serve(lua: *mut lua_State) -> c_int {
     // SAFETY: called by `work`. A task's data lives until the script stops for the first time.
     unsafe {
@@ -365,6 +420,7 @@ unsafe extern "C-unwind" fn serve(lua: *mut lua_State) -> c_int {
                 Turn::Forget { function } => luaL_unref(lua, LUA_REGISTRYINDEX, function),
                 Turn::Dump { function } => dump(lua, host, function),
                 Turn::GoOn => {}
+                Turn::Park => return 0,
             }
             clean_up(lua, host);
             turn = suspend(host, YieldReason::Ended);
@@ -378,6 +434,7 @@ unsafe fn clean_up(lua: *mut lua_State, host: *mut Host) {
     unsafe {
         end_slices(lua, host);
         (*host).runs = false;
+        (*host).random.end_run();
         lua_settop(lua, 0);
         if std::mem::take(&mut (*host).has_changed_environments) {
             crate::environments::restore(lua, host);
@@ -516,6 +573,8 @@ unsafe extern "C-unwind" fn describe_error(lua: *mut lua_State) -> c_int {
         if !(*Host::of(lua)).is_in_script {
             return 1;
         }
+        // The error may be a library's constant. Its location is no state of that library.
+        (*Host::of(lua)).may_change_state = true;
         let mut place: lua_Debug = std::mem::zeroed();
         let mut is_known = lua_getstack(lua, 1, &raw mut place) != 0 && lua_getinfo(lua, c"nSl".as_ptr(), &raw mut place) != 0;
         // A library function raised the error: report the location of its caller.

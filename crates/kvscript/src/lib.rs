@@ -26,6 +26,7 @@ mod functions;
 mod host;
 mod interpreter;
 mod libraries;
+mod random;
 mod redis;
 mod sandbox;
 mod shebang;
@@ -34,8 +35,9 @@ mod stack;
 pub use calls::CallSite;
 pub use functions::{Function, is_name};
 pub use host::{Callable, Log, Options, YieldReason};
-pub use interpreter::{Digest, Interpreter, Start, digest_of_hex};
+pub use interpreter::{Digest, Interpreter, Parked, Start, digest_of_hex};
 pub use libraries::json::JsonSettings;
+pub use random::SharedRandom;
 pub use shebang::{ScriptFlags, Shebang};
 
 /// How many times larger stack frames may be than in an ordinary build. AddressSanitizer puts a guard around each local variable.

@@ -306,16 +306,14 @@ unsafe extern "C-unwind" fn debug(_: *mut lua_State) -> c_int {
     0
 }
 
-/// `math.random`, with the sequence of `lrand48`, which is the same everywhere.
+/// `math.random`.
 ///
 /// # Safety
 /// Called by Lua.
 pub(crate) unsafe extern "C-unwind" fn random(lua: *mut lua_State) -> c_int {
     // SAFETY: called by Lua.
     unsafe {
-        let host = Host::of(lua);
-        (*host).random = (*host).random.wrapping_mul(0x5_deec_e66d).wrapping_add(0xb) & ((1 << 48) - 1);
-        let drawn = ((*host).random >> 17) % i32::MAX as u64;
+        let drawn = (*Host::of(lua)).random.draw() % i32::MAX as u64;
         let share = drawn as f64 / f64::from(i32::MAX);
         let (low, high) = match lua_gettop(lua) {
             0 => {
@@ -340,6 +338,9 @@ pub(crate) unsafe extern "C-unwind" fn random(lua: *mut lua_State) -> c_int {
 /// Called by Lua.
 pub(crate) unsafe extern "C-unwind" fn randomseed(lua: *mut lua_State) -> c_int {
     // SAFETY: called by Lua.
-    unsafe { (*Host::of(lua)).random = ((luaL_checkinteger(lua, 1) as i32 as u32 as u64) << 16) + 0x330e };
+    unsafe {
+        let seed = luaL_checkinteger(lua, 1) as u32;
+        (*Host::of(lua)).random.seed(seed);
+    }
     0
 }

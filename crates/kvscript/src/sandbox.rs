@@ -38,10 +38,8 @@ pub(crate) unsafe fn open(lua: *mut lua_State, host: *mut Host) {
             lua_setfield(lua, -2, name.as_ptr());
         }
         replace_functions(lua);
-        if !(*host).options.has_deprecated_api {
-            environments::open(lua, host);
-            wrap(lua, c"setfenv", environments::setfenv);
-        }
+        environments::open(lua, host);
+        wrap(lua, c"setfenv", environments::setfenv);
         for (name, push_table) in LIBRARIES {
             push_table(lua);
             lua_setfield(lua, -2, name.as_ptr());

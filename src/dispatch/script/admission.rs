@@ -251,7 +251,7 @@ pub(super) fn for_segments(
         return None;
     }
     // A restart leaves the shards free while the files are created, but earlier writes can't be rolled back.
-    match !(rules.has_written || rules.has_published || rules.is_in_exec) {
+    match !(rules.has_written || rules.has_published || rules.has_state || rules.is_in_exec) {
         true => (keys::flushes(command)
             || large_move::is_large(view, command, args, |key| space.value_in_shards(rules.session.db as usize, key)))
         .then_some(Stop::Leaves),

@@ -9,7 +9,7 @@ use crate::core::command::Action;
 use crate::core::connections::Connections;
 use crate::core::counters::Ending;
 use crate::core::registry::{Plan, Registered, Run};
-use crate::core::scripts::{KEYS_AT, log_line};
+use crate::core::scripts::{KEYS_AT, Program, log_line};
 use crate::core::session::Session;
 use crate::core::view::CoreView;
 use crate::dispatch::fetch::Wanted;
@@ -55,6 +55,7 @@ impl ScriptRunner {
         let until = *running.until_nanos.get_or_insert_with(|| host.core.view.time.nanos() + SLICE_NANOS);
         let declared = args.slice(KEYS_AT, KEYS_AT + running.keys);
         let mut step = match running.to_start.take() {
+            Some(_) if running.undo.is_some() && running.program.has_state() => return Stop::Leaves,
             Some(callable) => {
                 let name = running.program.name().as_bytes();
                 let keys = running.keys;
@@ -80,6 +81,8 @@ impl ScriptRunner {
             match step {
                 YieldReason::Ended => return Stop::Ended,
                 YieldReason::Slice => _ = host.core.view.time.stamp(),
+                YieldReason::ChangesState if running.undo.is_some() => return Stop::Leaves,
+                YieldReason::ChangesState => running.keep_state(),
                 YieldReason::Log(level) => log_line(level, running.interpreter.reply()),
                 YieldReason::MayRun => admission::check_acl(host.core.view.node(), host.core.view.config(), running),
                 YieldReason::Command => {
@@ -272,6 +275,16 @@ impl ScriptRunner {
         let client = connections.add_internal_client(SCRIPTS_CLIENT, view.now());
         self.client = Some(client);
         client.0
+    }
+}
+
+impl Running {
+    /// Makes the variables in this run's interpreter the library's. The run holds all keys.
+    fn keep_state(&mut self) {
+        if let Program::Function { library, .. } = &self.program {
+            library.state.note_change();
+            self.rules.has_state = true;
+        }
     }
 }
 

@@ -10,6 +10,9 @@
 //! later runs start with all shards while many stray. Cost: with several shards, an image of each
 //! change, and an extra run now and then. A [confined](Program::is_confined) script on the shard of its keys pays nothing.
 //!
+//! A library's variables cannot be rolled back. So a function that is about to change them is treated like one that needs a key
+//! that it does not hold, and from then on all calls of its [library](crate::exchange::functions::LibraryState) hold all shards.
+//!
 //! A script that uses up its time slice, or waits for other cores, continues as a transaction that holds whole shards: see
 //! [`long`]. The runner begins no transaction itself; its results tell the caller what the script needs.
 
@@ -58,7 +61,7 @@ use tentative::Tentative;
 /// How long a script may run before it yields.
 const SLICE_NANOS: u64 = 1_000_000;
 
-/// A core's interpreters, which never leave its thread, and its long-running script.
+/// A core's interpreters, which stay on its thread, and its long-running script.
 pub(crate) struct ScriptRunner {
     pub cache: Scripts,
     long: Option<LongScript>,
@@ -117,6 +120,8 @@ struct Rules {
     has_written: bool,
     /// The script has sent a message to subscribers, so it can't start again.
     has_published: bool,
+    /// The script has its library's variables, so it can't start again.
+    has_state: bool,
     /// The script holds all keys, and has needed more than the shard of its declared ones.
     has_strayed: bool,
     is_out_of_memory: bool,
@@ -217,7 +222,9 @@ impl ScriptRunner {
         if is_one_of_several && call.as_ref().is_ok_and(|call| call.program.needs_all() && !call.program.is_confined()) {
             return OnShard::NeedsAllShards;
         }
-        let mut running = match call.and_then(|call| self.begin(host, caller, call, args)) {
+        let is_confined = call.as_ref().is_ok_and(|call| call.program.is_confined());
+        let may_restart = !is_confined && (is_one_of_several || host.queue.locks().has_keys() || host.runs_late());
+        let mut running = match call.and_then(|call| self.begin(host, caller, call, args, may_restart.then(Undo::default))) {
             Ok(running) => running,
             Err(error) => {
                 return OnShard::Replied(refuse(
@@ -232,10 +239,7 @@ impl ScriptRunner {
             }
         };
         running.first_key = key.filter(|key| key.at as usize == KEYS_AT);
-        let is_confined = running.program.is_confined();
         let mut space = Workspace::default();
-        running.undo =
-            (!is_confined && (is_one_of_several || host.queue.locks().has_keys() || host.runs_late())).then(Undo::default);
         let shard = host.core.store.shard_mut().expect("the script is queued otherwise");
         shard.effects.begin();
         running.tentative.stats = shard.stats;
@@ -276,7 +280,7 @@ impl ScriptRunner {
         call: Option<ScriptCall>,
     ) -> Result<Box<Running>, Vec<u8>> {
         let call = call.map_or_else(|| self.look_up(&host.core.view, &mut host.core.store, command, args), Ok);
-        let begun = call.and_then(|call| self.begin(host, caller, call, args));
+        let begun = call.and_then(|call| self.begin(host, caller, call, args, space.is_scratch().then(Undo::default)));
         let mut running = Box::new(begun.map_err(|error| {
             refuse(
                 &mut host.core.view,
@@ -290,7 +294,6 @@ impl ScriptRunner {
         })?);
         running.rules.is_in_exec = is_in_exec;
         if let Workplace::Scratch(scratch) = &space.place {
-            running.undo = Some(Undo::default());
             running.tentative.stats = scratch.stats;
             running.savepoint = (space.log.as_ref().map(|log| log.savepoint()).unwrap_or_default(), scratch.recorded_len());
         }
@@ -347,14 +350,22 @@ impl ScriptRunner {
     }
 
     /// Checks whether a script may run, and prepares it for [`ScriptRunner::drive`].
-    fn begin(&mut self, host: &mut Host, caller: Caller, call: ScriptCall, args: Args<'_>) -> Result<Running, Error> {
+    fn begin(
+        &mut self,
+        host: &mut Host,
+        caller: Caller,
+        call: ScriptCall,
+        args: Args<'_>,
+        undo: Option<Undo>,
+    ) -> Result<Running, Error> {
         let ScriptCall { program, keys, is_read_only } = call;
         let is_out_of_memory = admission::admit_script(host, program.flags(), caller.session, is_read_only)?;
         let core = &mut host.core;
         let restricted = self.users.restricted(&core.view, &core.connections, caller)?;
         let seed = core.store.random.next();
-        let (mut interpreter, callable) = self.cache.take(&program, seed)?;
-        self.cache.load_json_settings(&core.view.node().scripts, &mut interpreter);
+        let holds_all = undo.is_none();
+        let (mut interpreter, callable) = self.cache.take(&program, holds_all, seed)?;
+        self.cache.load_settings(&core.view.node().scripts, &mut interpreter);
         let began_nanos = core.view.time.nanos();
 
         let caches = caller.session.caches.filter(|_| core.view.config().has(Change::TracksScriptReads));
@@ -368,6 +379,7 @@ impl ScriptRunner {
             shard: core.view.id(),
             has_written: false,
             has_published: false,
+            has_state: holds_all && program.has_state(),
             has_strayed: false,
             is_out_of_memory,
             is_in_exec: false,
@@ -380,7 +392,7 @@ impl ScriptRunner {
             keys,
             first_key: None,
             key_set: KeySet::new(),
-            undo: None,
+            undo,
             tentative: Tentative::default(),
             savepoint: Default::default(),
             outcome: Outcome::default(),
@@ -416,7 +428,7 @@ impl ScriptRunner {
         let Running { mut interpreter, outcome, began_nanos, rules, program, .. } = running;
         program.reach().note_run(rules.has_strayed);
         self.cache.store_json_settings(&host.core.view.node().scripts, &mut interpreter);
-        self.cache.give_back(interpreter);
+        self.cache.end_run(&program, rules.has_state, interpreter);
         if outcome.has_changed() {
             host.changed(&outcome);
         }
@@ -463,7 +475,7 @@ impl ScriptRunner {
             undo.take_back(shard);
         }
         running.interpreter.abandon();
-        self.cache.give_back(running.interpreter);
+        self.cache.end_run(&running.program, running.rules.has_state, running.interpreter);
         Restart { needs_segments: space.has_all_shards() }
     }
 }

@@ -3,7 +3,8 @@
 
 mod matcher;
 
-use crate::host::check_depth;
+use crate::functions::announce_change;
+use crate::host::{Host, check_depth};
 use crate::stack::{bytes, check_bytes, check_text, make_room, push, set_function};
 use kvshard::error::until_nul;
 use matcher::{Capture, Matcher};
@@ -100,7 +101,8 @@ unsafe fn push_capture(lua: *mut lua_State, capture: Capture<'_>) {
     }
 }
 
-/// Returns an iterator over the matches. Its upvalues are the text, the pattern, and the position at which to resume.
+/// Returns an iterator over the matches. Its upvalues are the text, the pattern, the position at which to resume, and whether
+/// the iterator is part of a library's state.
 unsafe extern "C-unwind" fn gmatch(lua: *mut lua_State) -> c_int {
     // SAFETY: called by Lua.
     unsafe {
@@ -108,7 +110,8 @@ unsafe extern "C-unwind" fn gmatch(lua: *mut lua_State) -> c_int {
         check_bytes(lua, 2);
         lua_settop(lua, 2);
         lua_pushinteger(lua, 0);
-        lua_pushcclosure(lua, next_match, 3);
+        lua_pushboolean(lua, c_int::from((*Host::of(lua)).registers));
+        lua_pushcclosure(lua, next_match, 4);
     }
     1
 }
@@ -116,6 +119,9 @@ unsafe extern "C-unwind" fn gmatch(lua: *mut lua_State) -> c_int {
 unsafe extern "C-unwind" fn next_match(lua: *mut lua_State) -> c_int {
     // SAFETY: called by Lua; the upvalues are those that `gmatch` has given, and hold the texts.
     unsafe {
+        if lua_toboolean(lua, lua_upvalueindex(4)) != 0 {
+            announce_change(lua);
+        }
         let source = bytes(lua, lua_upvalueindex(1)).unwrap_or_default();
         let pattern = until_nul(bytes(lua, lua_upvalueindex(2)).unwrap_or_default());
         let first = lua_tonumber(lua, lua_upvalueindex(3)) as usize;
