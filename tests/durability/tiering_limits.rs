@@ -268,3 +268,39 @@ fn a_tier_in_memory_is_warned_of() {
     let dir = tempfile::tempdir_in("/dev/shm").unwrap();
     Server::kvcore(1, &["--tiering-dir", &dir.path().to_string_lossy(), "--tiering-max-bytes", "1gb"]).logs("is on a tmpfs");
 }
+
+/// All sweeps had found nothing while a cold value was in use, so the node evicted small keys to make room for it.
+#[test]
+fn using_cold_values_evicts_nothing_when_small_keys_leave_no_room_for_them() {
+    for (program, value_bytes) in [(ONE, 2_000_000), (TWO, 2_000_000), (TWO, 100_000)] {
+        let server = tiered(program, &["--maxmemory", "0", "--maxmemory-policy", "allkeys-lru", "--tiering-eager", "yes"]);
+        let mut client = server.client();
+        let value = "v".repeat(value_bytes);
+        client.pipeline(&["0", "1", "2", "3"].map(|key| vec!["SET", key, &value]));
+        wait_until("they are stored", || server.info_number("tiering_values") == 4);
+        ok(&mut client, "CONFIG SET tiering-eager no");
+        client.pipeline(&Vec::from_iter((0..5000).map(|key| words(&format!("INCR counter:{key}")))));
+        let counted = server.info_number("used_memory") - server.info_number("mem_not_counted_for_evict");
+        ok(&mut client, &format!("CONFIG SET maxmemory {}", counted + 50_000));
+        std::thread::scope(|scope| {
+            for key in ["0", "1", "2", "3"] {
+                let mut client = server.client();
+                let round = [
+                    vec!["GET", key],
+                    vec!["APPEND", key, "x"],
+                    vec!["SET", key, &value],
+                    vec!["MULTI"],
+                    vec!["SETRANGE", key, "0", "x"],
+                    vec!["STRLEN", "0"],
+                    vec!["EXEC"],
+                ];
+                scope.spawn(move || {
+                    for command in round.iter().cycle().take(5 * round.len()) {
+                        assert!(!client.command(command).is_error(), "{}", command[0]);
+                    }
+                });
+            }
+        });
+        assert_eq!(server.info_number("evicted_keys"), 0, "{value_bytes} bytes on {program:?}");
+    }
+}

@@ -12,13 +12,18 @@ use crate::error::Error;
 use crate::exec::Outcome;
 use crate::settings::Replica;
 use crate::shard::Shard;
-use crate::tier::{Fetches, Intent, Promotion, Reads, Room, Stored, record};
+use crate::tier::{Fetches, Intent, Loan, Promotion, Reads, Room, Stored, record};
 use ahash::AHashSet;
 use kvheap::Account;
 use smallvec::SmallVec;
+use std::sync::Arc;
 
 /// The entries that stood for a command's values, with their databases.
-pub(crate) type Replaced = Vec<(usize, OwnedEntry)>;
+pub(crate) struct Replaced {
+    entries: Vec<(usize, OwnedEntry)>,
+    /// `None`: the command has no stored values.
+    loan: Option<Arc<Loan>>,
+}
 
 /// Records of more bytes are freed as they are decoded.
 const LARGE_BYTES: usize = 1 << 20;
@@ -110,7 +115,7 @@ impl Shard {
     /// A value is unreadable, or there are too many. Nothing has changed then.
     #[inline(never)]
     pub(crate) fn bring_in(&mut self, command: (&Spec, Args<'_>), db: usize, client: ClientId) -> Result<Replaced, Error> {
-        if self.fetcher.leaving.is_some() && command.0.dynamic_keys.is_none() {
+        if !self.fetcher.leaving.is_empty() && command.0.dynamic_keys.is_none() {
             let needed = AHashSet::from_iter(uses(command.0, command.1).iter().map(|used| command.1.at(used.index)));
             self.write_back_but(|name| needed.contains(name));
         }
@@ -124,11 +129,12 @@ impl Shard {
         // Many values, or a large one that gets a new record, must not be in memory both as records and decoded.
         let changes_large = command.0.flags.has(Flags::WRITE) && values.iter().any(|stored| stored.record_bytes() > LARGE_BYTES);
         let frees = bytes.ok_or(TOO_MUCH)? > LARGE_BYTES || changes_large;
+        let loan = Account::Other.within(|| Loan::of(&values));
         drop(values);
         let stats = &mut self.stats.tier;
         stats.commands_in_memory += u64::from(names.is_empty() && !command.0.keys.is_empty());
         stats.commands_from_tier += u64::from(!names.is_empty());
-        let mut replaced = Replaced::new();
+        let mut replaced = Vec::new();
         for name in names {
             match self.decode_into_entry(db, &name, frees) {
                 Ok(stored) => replaced.extend(stored.map(|stored| (db, stored))),
@@ -138,22 +144,24 @@ impl Shard {
                 }
             }
         }
-        Ok(replaced)
+        Ok(Replaced { entries: replaced, loan })
     }
 
     /// After a command: returns its values to the tier, unless they are worth their memory.
     #[inline(never)]
     pub(crate) fn put_back(&mut self, replaced: Replaced, (spec, args): (&Spec, Args<'_>), outcome: &Outcome, now: i64) {
+        let Replaced { entries, loan: Some(loan) } = replaced else { return };
         let _account = Account::Data.enter();
         let only_reads = spec.flags.has(Flags::READONLY) && outcome.dirty == 0 && outcome.wait.is_none();
-        let mut full = None;
-        for (db, mut entry) in replaced {
+        let promotion = loan.tier().promotion();
+        // Readers are served from the stream that was filled first only if that is in memory.
+        let may_leave = |shard: &Shard, db, key: &[u8]| {
+            promotion == Promotion::None && (outcome.dirty == 0 || !shard.waiters.has_readers(db, key))
+        };
+        let command_db = entries.first().map(|(db, _)| *db);
+        for (db, mut entry) in entries {
             let ValueMut::Stored(stored) = entry.value_mut() else { unreachable!("only stored values are replaced") };
             let is_hot = stored.note_use();
-            let promotion = stored.tier().promotion();
-            if promotion == Promotion::None && full.is_none() {
-                full = Some((db, stored.tier().clone()));
-            }
             let stays = promotion == Promotion::All || (is_hot && promotion == Promotion::Hot);
             // SORT_RO converts a sorted set to its large form, and any command may remove expired fields.
             let is_unchanged = |plain: Value<'_>| match plain {
@@ -162,19 +170,18 @@ impl Shard {
             };
             if only_reads && !stays && self.dbs[db].value(&self.hasher.key(entry.key())).is_some_and(is_unchanged) {
                 self.demote(db, entry);
-            } else if let Some((_, tier)) = &full
-                // Readers are served from all their streams at once only if these are in memory.
-                && (outcome.dirty == 0 || !self.waiters.has_readers(db, entry.key()))
-            {
-                self.fetcher.note_leaving(tier, db, entry.key());
+            } else if may_leave(self, db, entry.key()) {
+                self.fetcher.note_leaving(&loan, db, entry.key());
             } else {
                 self.stats.tier.promotions += 1;
             }
         }
         // What COPY or SUNIONSTORE has made of cold values is as large as these.
-        if let Some((db, tier)) = full.filter(|_| !only_reads) {
+        if let Some(db) = command_db.filter(|_| !only_reads) {
             for used in uses(spec, args).into_iter().filter(|used| used.access.has(KeyAccess::OW)) {
-                self.fetcher.note_leaving(&tier, db, args.at(used.index));
+                if may_leave(self, db, args.at(used.index)) {
+                    self.fetcher.note_leaving(&loan, db, args.at(used.index));
+                }
             }
         }
     }
@@ -182,19 +189,20 @@ impl Shard {
     /// Stores the values that earlier commands have changed while the memory was full. Call this before entries leave a scratch shard.
     #[inline]
     pub fn write_back_changed(&mut self) {
-        if self.fetcher.leaving.is_some() {
-            self.write_back_but(|_| false);
-        }
+        self.write_back_but(|_| false);
     }
 
-    #[cold]
-    fn write_back_but(&mut self, is_needed: impl Fn(&[u8]) -> bool) {
+    /// Like [`Shard::write_back_changed`], except for the keys that work is about to use.
+    #[inline]
+    pub fn write_back_but(&mut self, is_needed: impl Fn(&[u8]) -> bool) {
+        if self.fetcher.leaving.is_empty() {
+            return;
+        }
         let _account = Account::Data.enter();
-        let Some((tier, keys)) = self.fetcher.leaving.take() else { return };
-        for (db, name) in keys {
+        for ((db, name), loan) in std::mem::take(&mut self.fetcher.leaving) {
             if is_needed(&name) {
-                self.fetcher.note_leaving(&tier, db, &name);
-            } else if tier.promotion() != Promotion::None || !self.write_back(db, &name, &tier) {
+                self.fetcher.note_leaving(&loan, db, &name);
+            } else if loan.tier().promotion() != Promotion::None || !self.write_back(db, &name, loan.tier()) {
                 self.stats.tier.promotions += 1;
             }
         }

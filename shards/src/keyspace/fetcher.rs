@@ -2,7 +2,7 @@
 
 use super::waiters::DbKey;
 use super::{KeyName, OwnedEntry};
-use crate::tier::{Fetches, Reads, Tier};
+use crate::tier::{Fetches, Loan, Reads};
 use kvheap::Account;
 use std::cell::{Cell, OnceCell, RefCell};
 use std::sync::Arc;
@@ -15,8 +15,8 @@ const OVERDUE_MAX: usize = 64;
 pub struct Fetcher {
     /// Stored values with expired fields, which the expiry cycle has passed.
     pub(super) overdue: Vec<(usize, KeyName)>,
-    /// The keys whose values are to go back to this tier.
-    pub(super) leaving: Option<(Arc<Tier>, Vec<DbKey>)>,
+    /// The keys whose values are to go back to the tier.
+    pub(super) leaving: Vec<(DbKey, Arc<Loan>)>,
     /// The values that [`readable`](crate::Shard::readable) has decoded.
     pub(super) borrowed: OnceCell<Box<typed_arena::Arena<OwnedEntry>>>,
     pub(super) borrowed_count: Cell<usize>,
@@ -33,9 +33,8 @@ impl Fetcher {
         }
     }
 
-    pub(super) fn note_leaving(&mut self, tier: &Arc<Tier>, db: usize, name: &[u8]) {
-        let (_, keys) = self.leaving.get_or_insert_with(|| (tier.clone(), Vec::new()));
-        Account::Other.within(|| keys.push((db, name.into())));
+    pub(super) fn note_leaving(&mut self, loan: &Arc<Loan>, db: usize, name: &[u8]) {
+        Account::Other.within(|| self.leaving.push(((db, name.into()), loan.clone())));
     }
 
     pub fn has_overdue(&self) -> bool {

@@ -30,9 +30,22 @@ pub struct Sweep {
     appender: Appender,
 }
 
+/// Which values a sweep stores.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Taking {
+    Cold,
+    /// The hot ones too.
+    All,
+    /// Even those that gain no memory by it.
+    Eagerly,
+}
+
 /// What a step has done.
 pub struct SweepStep {
     pub visited: usize,
+    /// The bytes of the values that were due but are in use, and of those that the tier has taken.
+    pub kept_bytes: usize,
+    pub stored_bytes: usize,
     /// [`Room::Enough`], unless the tier has refused a value.
     pub room: Room,
     /// Set at the end of a revolution: whether it has met at least a byte for each key that the tier could take.
@@ -58,18 +71,21 @@ impl Sweep {
 }
 
 impl Shard {
-    /// Does some tens of microseconds of a sweep. `is_eager`: all values count as cold.
-    pub fn spill_step(&mut self, sweep: &mut Sweep, tier: &Arc<Tier>, is_eager: bool, is_locked: IsLocked<'_>) -> SweepStep {
+    /// Does some tens of microseconds of a sweep.
+    pub fn spill_step(&mut self, sweep: &mut Sweep, tier: &Arc<Tier>, taking: Taking, is_locked: IsLocked<'_>) -> SweepStep {
         let _account = Account::Data.enter();
-        let mut step = SweepStep { visited: 0, room: Room::Enough, was_worthwhile: None };
+        let mut step = SweepStep { visited: 0, kept_bytes: 0, stored_bytes: 0, room: Room::Enough, was_worthwhile: None };
         if sweep.cold.is_empty() {
-            self.find_cold(sweep, is_eager, &mut step);
+            self.find_cold(sweep, taking, &mut step);
         }
-        let mut stored_bytes = 0;
-        while let Some((db, name, bytes)) = sweep.cold.pop_if(|_| stored_bytes < STEP_BYTES) {
+        while let Some((db, name, bytes)) = sweep.cold.pop_if(|_| step.stored_bytes < STEP_BYTES) {
             let is_kept = is_locked(&name) || self.owes_large(&name) || self.journals.get(db, &name).is_some();
-            match if is_kept { Ok(()) } else { self.spill(db, &name, &mut sweep.appender, tier, is_eager) } {
-                Ok(()) => stored_bytes += bytes,
+            if is_kept || self.waiters.is_ready(db, &name) {
+                step.kept_bytes += bytes;
+                continue;
+            }
+            match self.spill(db, &name, &mut sweep.appender, tier, taking) {
+                Ok(()) => step.stored_bytes += bytes,
                 Err(Room::Enough) => sweep.storable_bytes = sweep.storable_bytes.saturating_sub(bytes),
                 Err(room) => {
                     Account::Other.within(|| sweep.cold.push((db, name, bytes)));
@@ -87,7 +103,7 @@ impl Shard {
         }
     }
 
-    fn find_cold(&mut self, sweep: &mut Sweep, is_eager: bool, step: &mut SweepStep) {
+    fn find_cold(&mut self, sweep: &mut Sweep, taking: Taking, step: &mut SweepStep) {
         let _account = Account::Other.enter();
         while self.swept_db(sweep.db).is_some_and(|db| db.is_empty()) {
             sweep.db += 1;
@@ -99,9 +115,9 @@ impl Shard {
         };
         let next = db.scan(sweep.cursor, STEP_ENTRIES, &mut |entry| {
             step.visited += 1;
-            let Some(bytes) = record::fits(entry.value(), is_eager) else { return };
+            let Some(bytes) = record::fits(entry.value(), taking == Taking::Eagerly) else { return };
             sweep.storable_bytes += bytes;
-            if is_eager || is_cold(entry) {
+            if taking != Taking::Cold || is_cold(entry) {
                 sweep.cold.push((sweep.db, KeyName::from(entry.key()), bytes));
             }
             entry.set_idle(true);
@@ -112,9 +128,11 @@ impl Shard {
     }
 
     /// Stores a value, unless it has gone or was used since the sweep found it.
-    fn spill(&mut self, db: usize, name: &[u8], appender: &mut Appender, tier: &Arc<Tier>, is_eager: bool) -> Result<(), Room> {
+    fn spill(&mut self, db: usize, name: &[u8], appender: &mut Appender, tier: &Arc<Tier>, taking: Taking) -> Result<(), Room> {
         let key = self.hasher.key(name);
-        let is_due = |entry: &Entry<'_>| (is_eager || is_cold(*entry)) && record::fits(entry.value(), is_eager).is_some();
+        let is_due = |entry: &Entry<'_>| {
+            (taking != Taking::Cold || is_cold(*entry)) && record::fits(entry.value(), taking == Taking::Eagerly).is_some()
+        };
         let Some(entry) = self.swept_db(db).and_then(|db| db.find(&key)).filter(is_due) else { return Ok(()) };
         let stored = appender.append(tier, entry.value())?;
         let plain = self.replace_by(db, &key, stored);

@@ -334,6 +334,11 @@ impl Waiters {
         self.by_key.get(&Sought(db, key)).is_some_and(|queue| queue.has_readers)
     }
 
+    /// Whether a key has received elements, and its clients have yet to be served.
+    pub(crate) fn is_ready(&self, db: usize, key: &[u8]) -> bool {
+        self.has_ready() && self.by_key.get(&Sought(db, key)).is_some_and(|queue| queue.ready)
+    }
+
     /// All keys of a database on which clients are blocked. Needed after SWAPDB or a load, which may have given any of them
     /// elements.
     pub fn keys_in(&self, db: usize) -> Vec<Box<[u8]>> {

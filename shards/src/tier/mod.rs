@@ -9,6 +9,7 @@
 mod appender;
 mod fetch;
 mod fetches;
+mod loan;
 mod reads;
 pub(crate) mod record;
 mod segment;
@@ -20,6 +21,7 @@ mod writes;
 pub use appender::Appender;
 pub(crate) use appender::write_back;
 pub use fetches::Fetches;
+pub(crate) use loan::Loan;
 pub use reads::{Intent, Reads};
 pub use stored::{Stored, StoredType};
 pub use transfer::{Progress, Transfer};
@@ -29,7 +31,7 @@ use crate::error::Error;
 use kvheap::Account;
 use segment::{OpenSegment, SEGMENT_BYTES, Segment};
 use space::Space;
-use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, AtomicUsize};
 use std::sync::{Arc, Mutex, MutexGuard};
 use writes::{Due, Writes};
@@ -96,6 +98,8 @@ pub struct Tier {
     command_bytes_max: AtomicUsize,
     /// See [`Tier::note_eviction`].
     evicted_bytes: AtomicUsize,
+    /// The sum of the [`Loan`]s.
+    lent_bytes: AtomicU64,
     next_serial: AtomicU64,
     epoch: AtomicU64,
     epoch_uses: AtomicU64,
@@ -134,6 +138,7 @@ impl Tier {
             capacity_bytes: 0.into(),
             command_bytes_max: 0.into(),
             evicted_bytes: 0.into(),
+            lent_bytes: 0.into(),
             next_serial: 0.into(),
             epoch: 0.into(),
             epoch_uses: 0.into(),
@@ -170,6 +175,11 @@ impl Tier {
             file_bytes: self.space.file_bytes(),
             buffered_bytes: lock(&self.writes).buffered_bytes() as u64,
         }
+    }
+
+    /// An upper estimate of the memory that stored values take while commands use them.
+    pub fn lent_bytes(&self) -> u64 {
+        self.lent_bytes.load(SeqCst)
     }
 
     #[inline]

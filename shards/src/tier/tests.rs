@@ -1,7 +1,7 @@
 use super::*;
 use crate::family::testing::Session;
 use crate::keyspace::Value;
-use crate::keyspace::spill::Sweep;
+use crate::keyspace::spill::{Sweep, Taking};
 use crate::random::Random;
 use crate::settings::Settings;
 use crate::shard::Shard;
@@ -85,7 +85,7 @@ pub(crate) fn store_all(shard: &mut Shard) -> Arc<Tier> {
     let (disk, tier, _) = open(1 << 30);
     let mut sweep = Sweep::default();
     shard.settings.is_tiered = true;
-    while shard.spill_step(&mut sweep, &tier, true, &|_| false).was_worthwhile.is_none() {
+    while shard.spill_step(&mut sweep, &tier, Taking::Eagerly, &|_| false).was_worthwhile.is_none() {
         disk.settle(&tier);
     }
     tier

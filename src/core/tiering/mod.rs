@@ -1,16 +1,16 @@
 //! What the cores of a node with `tiering-dir` share: the [tier](kvshard::tier), its [`mod@file`], and the state of their sweeps.
 
+pub(crate) mod audit;
 pub(crate) mod file;
 
 use crate::observe::{log, memory};
+use audit::{Audit, Usage};
 use file::TierFile;
 use kvconfig::Config;
 use kvconfig::structures::os_reason;
-use kvshard::ShardId;
 use kvshard::tier::{Limits, Room, Tier};
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
-use std::sync::atomic::Ordering::Relaxed;
 
 /// Segments that wait for the disk may take this part of `maxmemory`, within these bounds.
 const BUFFER_PART: u64 = 32;
@@ -26,8 +26,7 @@ pub(crate) struct Tiering {
     pub file: Arc<TierFile>,
     /// How far the foremost sweep has come; see [`crate::dispatch::upkeep::spill`].
     pub hand: AtomicU64,
-    /// For each core: up to how many bytes of the node's data it has nothing to store. 0: it may have values.
-    rests_up_to: Box<[AtomicU64]>,
+    pub audit: Audit,
 }
 
 impl Tiering {
@@ -45,27 +44,20 @@ impl Tiering {
             _ => log::notice(&format!("Near maxmemory, cold values go to {}.", file.path().display())),
         }
         let tier = Tier::new(Box::new(file::BlockingReads(file.clone())), file.block_bytes(), limits(config, false));
-        Ok(Some(Tiering { tier, file, hand: 0.into(), rests_up_to: (0..cores).map(|_| 0.into()).collect() }))
+        Ok(Some(Tiering { tier, file, hand: 0.into(), audit: Audit::new(cores) }))
     }
 
     /// Whether memory will be freed without an eviction.
     pub(crate) fn can_make_room(&self) -> bool {
-        self.cores_with_values().next().is_some() && self.tier.room() != Room::None
+        !self.audit.is_exhausted(memory::counted()) && self.tier.room() != Room::None
     }
 
-    /// The cores that may have values to store.
-    pub(crate) fn cores_with_values(&self) -> impl Iterator<Item = ShardId> {
+    pub(crate) fn usage(&self, config: &Config) -> Usage {
+        // A loan may begin or end while the counters are read.
+        let lent_bytes = self.tier.lent_bytes();
         let used = memory::counted();
-        ShardId::all(self.rests_up_to.len()).filter(move |core| self.may_have_values(*core, used))
-    }
-
-    /// `used`: the node's data. Once that has grown much, a core's last revolution says nothing.
-    pub(crate) fn may_have_values(&self, core: ShardId, used: u64) -> bool {
-        used > self.rests_up_to[core.index()].load(Relaxed)
-    }
-
-    pub(crate) fn set_rest(&self, core: ShardId, up_to_bytes: u64) {
-        self.rests_up_to[core.index()].store(up_to_bytes, Relaxed);
+        let settled = used.saturating_sub(lent_bytes.max(self.tier.lent_bytes()));
+        Usage { used, settled, limit: if config.maxmemory > 0 { config.maxmemory } else { u64::MAX } }
     }
 }
 

@@ -1,6 +1,6 @@
 //! The entries that a shard's sweep cannot see, because transactions hold them.
 //!
-//! A revolution that has found nothing to store proves nothing while entries are away: keys would be evicted although these values can
+//! The revolution of an audit proves nothing while entries are away: keys would be evicted although these values can
 //! go to the tier. So the sweep waits for those transactions, and goes round once more. It does not wait for later ones, so it ends.
 
 use crate::dispatch::locks::Ticket;
@@ -8,9 +8,9 @@ use crate::dispatch::locks::Ticket;
 #[derive(Default)]
 pub(crate) struct Absent {
     granted: Vec<Ticket>,
-    /// Entries have been away during the present revolution.
+    /// Entries have been away during the audit.
     has_missed: bool,
-    /// After a revolution that has found nothing and missed entries: the grants of that time that have not come back.
+    /// After the first revolution: the grants of that time that have not come back.
     awaited: Option<Vec<Ticket>>,
 }
 
@@ -29,15 +29,16 @@ impl Absent {
         })
     }
 
-    /// Call this at the end of each revolution. Returns whether the shard has nothing to store for certain.
-    pub(crate) fn confirms(&mut self, has_found_nothing: bool) -> bool {
-        let has_missed = std::mem::replace(&mut self.has_missed, !self.granted.is_empty());
-        let is_certain = has_found_nothing && self.awaited.as_ref().map_or(!has_missed, Vec::is_empty);
-        if is_certain || !has_found_nothing {
-            self.awaited = None;
-        } else {
-            self.awaited.get_or_insert_with(|| self.granted.clone());
-        }
+    /// Call this when an audit begins.
+    pub(crate) fn forget(&mut self) {
+        self.has_missed = !self.granted.is_empty();
+        self.awaited = None;
+    }
+
+    /// Call this at the end of each of its revolutions. Returns whether the audit has met all entries of the shard.
+    pub(crate) fn confirms(&mut self) -> bool {
+        let is_certain = self.awaited.as_ref().map_or(!self.has_missed, Vec::is_empty);
+        self.awaited.get_or_insert_with(|| self.granted.clone());
         is_certain
     }
 }

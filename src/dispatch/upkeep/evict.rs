@@ -30,7 +30,6 @@ use crate::exchange::peers::ToPeers;
 use crate::observe::memory;
 use hashbrown::HashSet;
 use kvcluster::slot_map::SlotMap;
-use kvconfig::Config;
 use kvconfig::values::MaxmemoryPolicy;
 use kvshard::keyspace::evict::NOT_LOOKED;
 use kvshard::keyspace::slot::SlotId;
@@ -196,7 +195,7 @@ impl Evictor {
         let began = view.time.nanos();
         let limit_nanos = time_limit_nanos(view.config().maxmemory_eviction_tenacity);
         let headroom = loop {
-            let excess = excess_bytes(view.config());
+            let excess = excess_bytes(view);
             if excess == 0 || tier_can_make_room(view) {
                 break Headroom::Enough;
             }
@@ -231,7 +230,7 @@ impl Evictor {
         note_excess(
             view.node(),
             matches!(headroom, Headroom::Nowhere | Headroom::Busy(_))
-                || headroom == Headroom::Coming && excess_bytes(view.config()) > allowed,
+                || headroom == Headroom::Coming && excess_bytes(view) > allowed,
         );
         self.cycle_nanos = Some(view.time.nanos() - began);
         headroom
@@ -316,11 +315,11 @@ impl Evictor {
         }
         let asked_bytes = || view.own_state().asked_bytes.load(Ordering::Relaxed);
         // A throttle ends, and the tier runs out of values or room, without a command that would ask again.
-        if asked_bytes() == 0 || view.conditions().is_throttled || (tier_can_make_room(view) && excess_bytes(view.config()) > 0) {
+        if asked_bytes() == 0 || view.conditions().is_throttled || (tier_can_make_room(view) && excess_bytes(view) > 0) {
             return false;
         }
         let bytes = view.node().take_asked(view.id());
-        let due = bytes.min(excess_bytes(view.config()));
+        let due = bytes.min(excess_bytes(view));
         let batch = Batch { bytes: due, nanos: time_limit_nanos(view.config().maxmemory_eviction_tenacity), own_keys: None };
         if due > 0
             && may_evict(view)
@@ -389,7 +388,7 @@ impl Evictor {
 
 /// What [`Evictor::free_memory`] would return, without evicting anything.
 pub(crate) fn forecast(view: &CoreView) -> Headroom {
-    let is_above = view.conditions().memory_limited && may_evict(view) && excess_bytes(view.config()) > 0;
+    let is_above = view.conditions().memory_limited && may_evict(view) && excess_bytes(view) > 0;
     if is_above { result_without_candidate(view) } else { Headroom::Enough }
 }
 
@@ -409,15 +408,16 @@ pub(crate) fn has_backlog(node: &Node) -> bool {
     node.evictions.owed_bytes.load(Ordering::Relaxed) > OWED_BYTES_MAX
 }
 
-/// Data beyond the limit, bytes.
-fn excess_bytes(config: &Config) -> u64 {
-    memory::counted().saturating_sub(config.maxmemory)
+/// Data beyond the limit, bytes. Cold values that are in use do not count, unless the tier cannot take them back.
+fn excess_bytes(view: &CoreView) -> u64 {
+    let tiering = view.node().tiering.as_ref().filter(|tiering| tiering.tier.takes_changes());
+    tiering.map_or_else(memory::counted, |tiering| tiering.usage(view.config()).settled).saturating_sub(view.config().maxmemory)
 }
 
 /// Records that memory usage is back within the limit, or above it with eviction disabled, in case no command notices. One
 /// core calls this several times a second. It evicts nothing, because the other cores' published scores may be stale.
 pub(crate) fn check_memory(view: &CoreView) {
-    let is_above = view.conditions().memory_limited && excess_bytes(view.config()) > 0;
+    let is_above = view.conditions().memory_limited && excess_bytes(view) > 0;
     if !is_above || view.config().maxmemory_policy == MaxmemoryPolicy::NoEviction || view.config().import_mode {
         note_excess(view.node(), is_above);
     }
@@ -535,6 +535,7 @@ mod tests {
     use crate::core::testing;
     use crate::exchange::replication::Mode;
     use crate::simulation::node::lone_mesh;
+    use kvconfig::Config;
     use kvshard::Shard;
     use kvshard::keyspace::ClientId;
 

@@ -8,10 +8,13 @@
 //!
 //! The sweeps of all cores keep pace with the foremost, so a value stays as long on an idle core as on a busy one.
 //!
-//! A core whose last revolution has found next to nothing rests, until the data has grown by a margin. Keys are evicted only if all cores do, or the tier has no room.
+//! A core whose last revolution has found next to nothing rests. While all cores do, cold values return to the tier right after their
+//! commands, and writers wait only a margin beyond `maxmemory`. Keys are evicted only if the tier has no room, or an
+//! [audit](crate::core::tiering::audit) has found it exhausted.
 
 use super::absent::Absent;
 use crate::core::Core;
+use crate::core::tiering::audit::Usage;
 use crate::core::tiering::{self, Tiering};
 use crate::core::view::CoreView;
 use crate::dispatch::locks::Ticket;
@@ -20,7 +23,7 @@ use crate::dispatch::outlook::Outlook;
 use crate::dispatch::queue::ShardLocks;
 use crate::observe::memory;
 use kvheap::budget;
-use kvshard::keyspace::spill::Sweep;
+use kvshard::keyspace::spill::{Sweep, Taking};
 use kvshard::tier::{Fetches, Limits, Promotion, Room, margin_of};
 use kvshard::{Error, Shard, ShardId};
 use std::sync::atomic::Ordering::Relaxed;
@@ -33,6 +36,8 @@ const READ_PART: u64 = 16;
 /// A revolution of a sweep, and the lag from which a core catches up, in the unit of [`Tiering::hand`].
 const REVOLUTION: u64 = 1 << 32;
 const LAG_MAX: u64 = REVOLUTION / 8;
+/// A core rests after so many revolutions in a row in which all its values were hot or in use.
+const FRUITLESS_MAX: u8 = 2;
 const SLICE_NANOS: u64 = 200_000;
 /// A core without values to store rests ten times as long as its revolution took, and at least so long.
 const REST_FACTOR: u64 = 10;
@@ -54,8 +59,13 @@ pub(crate) struct Spiller {
     revolution_nanos: u64,
     /// When the next revolution may begin, after one that has found nothing.
     pause_ends_nanos: u64,
-    /// The core is not among the [`Tiering::cores_with_values`].
     is_resting: bool,
+    /// What this revolution has stored, and how many in a row have met values and stored none.
+    stored_bytes: usize,
+    fruitless: u8,
+    /// The latest audit that the core has joined, and until it reports, the bytes of the values that it has met.
+    audit: u64,
+    met_bytes: Option<u64>,
     absent: Absent,
     /// The last answer of [`Spiller::holds_writers`], and until when it holds.
     holds_writers: bool,
@@ -76,7 +86,13 @@ pub(crate) struct Spiller {
 pub(crate) fn refusal_of_held_writer(view: &CoreView) -> Option<Error> {
     let node = view.node();
     let (first, _) = node.each_core().find(|(_, core)| core.is_busy())?;
-    node.tiering.as_ref()?.cores_with_values().all(|core| node.per_core[core].is_busy()).then(|| node.busy_error_of(first))
+    let awaited = node.tiering.as_ref()?.audit.awaited_cores();
+    (!awaited.is_empty() && awaited.iter().all(|core| node.per_core[*core].is_busy())).then(|| node.busy_error_of(first))
+}
+
+/// Whether the node cannot refuse its data.
+fn must_keep_all(view: &CoreView) -> bool {
+    view.is_loading() || view.ignores_maxmemory()
 }
 
 impl Spiller {
@@ -89,7 +105,9 @@ impl Spiller {
             let limit = view.config().maxmemory;
             let makes_room = limit > 0 && tiering.can_make_room();
             budget::note_tier(makes_room);
-            self.holds_writers = makes_room && memory::counted() > limit;
+            // Otherwise each value that comes in would cost the writers an audit.
+            let tolerance = if tiering.audit.all_rest() { margin_of(limit) } else { 0 };
+            self.holds_writers = makes_room && memory::counted() > limit + tolerance;
             self.next_look_nanos = now + LOOK_NANOS;
         }
         self.holds_writers
@@ -106,8 +124,15 @@ impl Spiller {
         self.expire_fields(core, locks);
         let Core { view, store, counters, .. } = core;
         let tiering = view.node().tiering.as_ref().expect("the caller has looked");
-        let limit = Some(view.config().maxmemory).filter(|limit| *limit > 0).unwrap_or(u64::MAX);
-        let used = memory::counted();
+        if let Some(shard) = store.shard_mut() {
+            shard.write_back_but(|key| locks.is_wanted(key));
+        }
+        let usage @ Usage { used, limit, .. } = tiering.usage(view.config());
+        if tiering.audit.observe(usage) {
+            mesh.ring_all();
+        }
+        let margin = margin_of(limit);
+        let low = limit - 2 * margin;
         let is_eager = view.config().tiering_eager;
         if view.id() == ShardId::FIRST {
             self.follow(view, tiering);
@@ -115,21 +140,23 @@ impl Spiller {
         let promotion = match used {
             // The simulated node takes this path for every change.
             _ if is_eager && cfg!(test) => Promotion::None,
-            _ if used > limit => Promotion::None,
+            _ if used > limit || (used > low && tiering.audit.all_rest()) => Promotion::None,
             _ if used > limit - limit / SPARE_PART || is_eager => Promotion::Hot,
             _ => Promotion::All,
         };
         tiering.tier.set_promotion(promotion);
         store.reads.set_budget((limit / READ_PART) as usize / view.node().cores);
-        let margin = margin_of(limit);
-        let low = limit - 2 * margin;
         let hand = tiering.hand.load(Relaxed);
         self.progress = self.progress.max(hand.saturating_sub(if used > low { REVOLUTION } else { LAG_MAX }));
-        if self.is_resting && (used <= low || tiering.may_have_values(view.id(), used)) {
+        if self.is_resting && used <= low {
             self.begin_revolution();
             self.set_rest(view, tiering, false);
         }
+        self.follow_audit(view, tiering);
         let now = view.time.nanos();
+        if used > limit {
+            self.next_look_nanos = 0;
+        }
         if self.holds_writers(view) && now >= self.rung_nanos + POLL_NANOS {
             self.rung_nanos = now;
             mesh.ring_all();
@@ -144,11 +171,11 @@ impl Spiller {
         let is_due = |spiller: &Spiller| {
             let mark = if spiller.progress + LAG_MAX < hand { low } else { limit - margin };
             let is_awake = now >= spiller.pause_ends_nanos;
-            (is_eager && !spiller.is_swept) || (is_awake && memory::counted() > mark)
+            spiller.met_bytes.is_some() || (is_eager && !spiller.is_swept) || (is_awake && memory::counted() > mark)
         };
         let Some(shard) = store.shard_mut().filter(|_| is_due(self) && tiering.tier.room() == Room::Enough) else { return false };
         let has_more = loop {
-            let has_room = self.step(view, tiering, shard, locks);
+            let has_room = self.step(view, tiering, mesh, shard, locks);
             if !has_room || !is_due(self) || view.time.nanos() - now > SLICE_NANOS {
                 break has_room && is_due(self);
             }
@@ -164,23 +191,48 @@ impl Spiller {
     }
 
     fn follow(&mut self, view: &CoreView, tiering: &Tiering) {
-        let limits = tiering::limits(view.config(), view.is_loading() || view.ignores_maxmemory());
+        let limits = tiering::limits(view.config(), must_keep_all(view));
         if self.limits.replace(limits) != Some(limits) {
             tiering.tier.set_limits(limits);
         }
     }
 
+    /// Joins an audit that has begun, or leaves one that has made room before its end.
+    fn follow_audit(&mut self, view: &CoreView, tiering: &Tiering) {
+        match tiering.audit.under_way() {
+            Some(number) if number != self.audit => {
+                self.audit = number;
+                self.met_bytes = Some(0);
+                self.absent.forget();
+                self.begin_revolution();
+            }
+            None if self.met_bytes.is_some() => {
+                self.met_bytes = None;
+                self.set_rest(view, tiering, false);
+            }
+            _ => {}
+        }
+    }
+
     /// False if the tier has no room now.
-    fn step(&mut self, view: &CoreView, tiering: &Tiering, shard: &mut Shard, locks: &ShardLocks) -> bool {
-        let step = shard.spill_step(&mut self.sweep, &tiering.tier, view.config().tiering_eager, &|key| locks.is_wanted(key));
+    fn step(&mut self, view: &CoreView, tiering: &Tiering, mesh: &Mesh, shard: &mut Shard, locks: &ShardLocks) -> bool {
+        let taking = match self.met_bytes {
+            _ if view.config().tiering_eager => Taking::Eagerly,
+            Some(_) => Taking::All,
+            None => Taking::Cold,
+        };
+        let step = shard.spill_step(&mut self.sweep, &tiering.tier, taking, &|key| locks.is_wanted(key));
         self.has_appended = true;
         self.progress += REVOLUTION * step.visited as u64 / shard.key_count().max(step.visited).max(1) as u64;
+        self.stored_bytes += step.stored_bytes;
+        self.met_bytes = self.met_bytes.map(|bytes| bytes + (step.stored_bytes + step.kept_bytes) as u64);
         if let Some(was_worthwhile) = step.was_worthwhile {
-            let rest_nanos = (REST_FACTOR * std::mem::take(&mut self.revolution_nanos)).max(REST_NANOS_MIN);
-            self.pause_ends_nanos = if was_worthwhile { 0 } else { view.time.nanos() + rest_nanos };
-            let is_certain = self.absent.confirms(!was_worthwhile);
-            self.set_rest(view, tiering, is_certain || (self.is_resting && !was_worthwhile));
-            self.is_swept = true;
+            self.end_revolution(view, tiering, was_worthwhile);
+            if let Some(met_bytes) = self.met_bytes.take_if(|_| self.absent.confirms())
+                && tiering.audit.report(view.id(), self.audit, met_bytes, tiering.usage(view.config()), must_keep_all(view))
+            {
+                mesh.ring_all();
+            }
         }
         step.room == Room::Enough
     }
@@ -190,16 +242,18 @@ impl Spiller {
         self.pause_ends_nanos = 0;
     }
 
+    fn end_revolution(&mut self, view: &CoreView, tiering: &Tiering, was_worthwhile: bool) {
+        let rest_nanos = (REST_FACTOR * std::mem::take(&mut self.revolution_nanos)).max(REST_NANOS_MIN);
+        self.pause_ends_nanos = if was_worthwhile { 0 } else { view.time.nanos() + rest_nanos };
+        let is_fruitless = std::mem::take(&mut self.stored_bytes) == 0 && was_worthwhile;
+        self.fruitless = if is_fruitless { self.fruitless.saturating_add(1) } else { 0 };
+        self.set_rest(view, tiering, !was_worthwhile || self.fruitless >= FRUITLESS_MAX);
+        self.is_swept = true;
+    }
+
     fn set_rest(&mut self, view: &CoreView, tiering: &Tiering, is_resting: bool) {
         self.is_resting = is_resting;
-        let limit = view.config().maxmemory;
-        let up_to_bytes = match memory::counted() {
-            _ if !is_resting => 0,
-            // A load or a replica may grow far beyond the limit, and must not wait for a revolution at every margin.
-            used if used > limit + margin_of(limit) && (view.is_loading() || view.ignores_maxmemory()) => u64::MAX,
-            used => used + margin_of(limit),
-        };
-        tiering.set_rest(view.id(), up_to_bytes);
+        tiering.audit.set_rest(view.id(), is_resting);
     }
 
     pub(crate) fn note_grant(&mut self, view: &CoreView, ticket: Ticket) {
@@ -210,7 +264,7 @@ impl Spiller {
 
     #[inline]
     pub(crate) fn note_release(&mut self, ticket: Ticket) {
-        if self.absent.note_release(ticket) && !self.is_resting {
+        if self.absent.note_release(ticket) && self.met_bytes.is_some() {
             self.begin_revolution();
         }
     }
