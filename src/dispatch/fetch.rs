@@ -10,8 +10,10 @@ use kvshard::command::{Group, KeyAccess, KeySpec};
 use kvshard::keyspace::Value;
 use kvshard::keyspace::fetch::{needed_bytes, reads_values, stored_for};
 use kvshard::tier::{Fetches, Intent, Reads, Stored};
-use kvshard::{Args, Flags, Shard};
+use kvshard::{Args, Error, Flags, Shard};
 use smallvec::SmallVec;
+
+const NO_ROOM: Error = Error::Text("OOM Neither tiering-dir nor maxmemory has room for the changed value");
 
 /// A command with the session that runs it.
 #[derive(Clone, Copy)]
@@ -101,6 +103,15 @@ fn leading(values: &[&Stored], budget_bytes: usize) -> usize {
         before < budget_bytes
     };
     values.iter().take_while(fits).count()
+}
+
+/// The error for a command of a client's transaction or script that would change stored values, when neither the tier nor the memory
+/// has room for those any more.
+#[inline]
+pub(crate) fn refusal_of_change<'s>(view: &CoreView, shard_of: &dyn Fn(&[u8]) -> &'s Shard, wanted: Wanted<'_>) -> Option<Error> {
+    let tiering = view.node().tiering.as_ref()?;
+    let is_write = wanted.command.flags().has(Flags::WRITE) && !wanted.session.is_loader;
+    (is_write && tiering.refuses_changes(view.config()) && changed_bytes(shard_of, wanted) > 0).then_some(NO_ROOM)
 }
 
 /// The bytes of the stored values that a command may change.

@@ -58,6 +58,8 @@ pub(crate) enum Work {
         target: Option<JobTarget>,
         job: Job,
         locks: Option<Vec<LockId>>,
+        /// It gives figures that are of use even while keys are away.
+        is_impatient: bool,
     },
     Fragments(Box<Fragments>),
     Acquire(Box<Acquire>),
@@ -400,8 +402,13 @@ impl WorkQueue {
     /// Leaves the shard claimed during the last save. Returns the waiting jobs: they only look at it, so they run.
     pub(crate) fn freeze(&mut self, save: u32, ticket: Ticket) -> Vec<Work> {
         self.frozen = Some((save, ticket));
-        let queued = self.locks.withdraw(|queued| matches!(queued.work, Work::Job { .. }));
-        let withdrawn = self.withdrawn.extract_if(.., |(.., work)| matches!(work, Work::Job { .. }));
+        self.withdraw(|work| matches!(work, Work::Job { .. }))
+    }
+
+    /// Takes out the waiting work that `fits`.
+    pub(crate) fn withdraw(&mut self, fits: impl Fn(&Work) -> bool) -> Vec<Work> {
+        let queued = self.locks.withdraw(|queued| fits(&queued.work));
+        let withdrawn = self.withdrawn.extract_if(.., |(.., work)| fits(work));
         queued.into_iter().map(|(_, queued)| queued.work).chain(withdrawn.map(|(.., work)| work)).collect()
     }
 

@@ -569,6 +569,11 @@ impl<T: Transport> Owner for Peers<T> {
 
     /// False while the node cannot keep up with its primary.
     fn wants_bytes(&self, connection: ClientId) -> bool {
-        !self.following.is_primary(connection) || (self.download.has_room() && self.machine.has_room())
+        let node = &self.context.node;
+        let is_tier_full = || {
+            self.machine.endpoint().link().is_up()
+                && node.tiering.as_ref().is_some_and(|tiering| tiering.refuses_stream(&node.current_config()))
+        };
+        !self.following.is_primary(connection) || (self.download.has_room() && self.machine.has_room() && !is_tier_full())
     }
 }

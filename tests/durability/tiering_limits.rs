@@ -304,3 +304,65 @@ fn using_cold_values_evicts_nothing_when_small_keys_leave_no_room_for_them() {
         assert_eq!(server.info_number("evicted_keys"), 0, "{value_bytes} bytes on {program:?}");
     }
 }
+
+/// Waits until a node's data has stopped short of its container, although more is waiting.
+fn wait_for_overdraft(server: &Server) {
+    wait_until("its memory is full", || server.info_number("used_memory") > MAXMEMORY + (4 << 20));
+    std::thread::sleep(std::time::Duration::from_millis(300));
+    check_memory(server);
+}
+
+/// A replica kept all that its tier did not take, until the kernel killed it.
+#[test]
+fn a_replica_falls_behind_while_its_tier_has_no_room() {
+    let primary = tiered(TWO, &[]);
+    let replica = tiered(TWO, &["--tiering-max-bytes", "10mb"]);
+    replica.follow(primary.port);
+    replica.linked();
+    fill(&primary, "SET KEY VALUE");
+    wait_for_overdraft(&replica);
+    ok(&mut replica.client(), "CONFIG SET tiering-max-bytes 1gb");
+    caught_up(&primary, &[&replica]);
+
+    limit_files(&replica, "100000");
+    assert!(!exec(&mut primary.client(), "SETRANGE KEY 0 x").is_error());
+    wait_for_overdraft(&replica);
+    limit_files(&replica, "unlimited");
+    caught_up(&primary, &[&replica]);
+    check_memory(&replica);
+    assert_eq!(primary.digest(), replica.digest());
+}
+
+#[test]
+fn a_replica_gives_up_a_data_set_that_has_no_room() {
+    let primary = tiered(TWO, &[]);
+    fill(&primary, "SET KEY VALUE");
+    let replica = tiered(TWO, &["--tiering-max-bytes", "10mb"]);
+    replica.follow(primary.port);
+    replica.logs("neither tiering-dir nor maxmemory has room");
+    assert!(replica.info_number("used_memory_peak") < 40 << 20);
+    ok(&mut replica.client(), "CONFIG SET tiering-max-bytes 1gb");
+    replica.linked();
+    assert_eq!(primary.digest(), replica.digest());
+}
+
+/// The disk failed after they were admitted, and all values that they changed stayed in memory.
+#[test]
+fn a_transaction_or_script_that_has_begun_keeps_the_limit_when_the_disk_fails() {
+    for is_script in [false, true] {
+        let server = tiered(TWO, &[]);
+        let mut client = server.client();
+        fill(&server, "SET KEY VALUE");
+        wait_until("all is written", || server.info_number("tiering_buffered_bytes") == 0);
+        limit_files(&server, "100000");
+        let script = "local all = {} for key = 1, ARGV[1] do all[key] = redis.pcall('append', key - 1, 'x') end return all";
+        let reply =
+            if is_script { client.command(&["EVAL", script, "0", &KEYS.to_string()]) } else { exec(&mut client, "APPEND KEY x") };
+        // A write of the last values may have shown the fault before.
+        let replies = if reply.is_error() { vec![reply; KEYS] } else { reply.items() };
+        assert!(replies.iter().any(|reply| reply.is_error() && reply.text().contains("OOM")));
+        let lengths = replies.iter().map(|reply| Value::Integer(VALUE_BYTES as i64 + i64::from(!reply.is_error())));
+        assert_eq!(client.pipeline(&for_all_keys("STRLEN KEY")), Vec::from_iter(lengths));
+        check_memory(&server);
+    }
+}

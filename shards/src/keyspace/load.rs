@@ -39,6 +39,7 @@ pub enum Taken {
 pub enum LoadFault {
     Record(FileError),
     Duplicate { db: usize, key: Vec<u8> },
+    TierFull,
 }
 
 impl std::fmt::Display for LoadFault {
@@ -46,6 +47,7 @@ impl std::fmt::Display for LoadFault {
         match self {
             LoadFault::Record(error) => write!(f, "{error}"),
             LoadFault::Duplicate { db, key } => write!(f, "RDB has duplicated key '{}' in DB {db}", key.escape_ascii()),
+            LoadFault::TierFull => write!(f, "neither tiering-dir nor maxmemory has room for the primary's data"),
         }
     }
 }

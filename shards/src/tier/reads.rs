@@ -35,6 +35,7 @@ pub struct Reads {
     in_flight_bytes: usize,
     /// Reads were added, or have ended, since [`Reads::next_transfer`] has last found none.
     has_news: bool,
+    is_stalled: bool,
 }
 
 /// A read learns its blocks only when it begins, so it keeps none from being used again.
@@ -64,6 +65,16 @@ impl Reads {
 
     pub fn set_budget(&mut self, bytes: usize) {
         self.budget_bytes = bytes.clamp(*READ_BYTES.start(), *READ_BYTES.end());
+    }
+
+    /// Whether no read for a change may begin, as the changed value could go nowhere.
+    #[inline]
+    pub fn is_stalled(&self) -> bool {
+        self.is_stalled
+    }
+
+    pub fn set_stalled(&mut self, is_stalled: bool) {
+        self.is_stalled = is_stalled;
     }
 
     pub(super) fn reader(&self) -> Option<&Arc<Reader>> {
@@ -106,7 +117,7 @@ impl Reads {
             let may_change = || tier.promotion() != Promotion::None || tier.room_for_changes() != Room::Later;
             // The two kinds take turns.
             let is_turn_of_changes = self.for_reads.is_empty() || self.in_flight.is_multiple_of(2);
-            let queue = match !self.for_changes.is_empty() && is_turn_of_changes && may_change() {
+            let queue = match !self.for_changes.is_empty() && is_turn_of_changes && !self.is_stalled && may_change() {
                 true => &mut self.for_changes,
                 false => &mut self.for_reads,
             };

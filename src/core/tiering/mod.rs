@@ -20,6 +20,9 @@ const COMMAND_PART: u64 = 8;
 const COMMAND_BYTES_MIN: u64 = 32 << 20;
 /// While the tier cannot take changed values back, they may exceed `maxmemory` by this part. Consumers can then still drain a queue.
 const EXCESS_PART: u64 = 16;
+/// Work that has begun, and a primary's stream, may go further: by this part, and at least so many bytes.
+const OVERDRAFT_PART: u64 = 8;
+const OVERDRAFT_BYTES_MIN: u64 = 4 << 20;
 
 pub(crate) struct Tiering {
     pub tier: Arc<Tier>,
@@ -52,6 +55,21 @@ impl Tiering {
         !self.audit.is_exhausted(memory::counted()) && self.tier.room() != Room::None
     }
 
+    /// Whether a transaction or script that has begun must change no further stored value.
+    pub(crate) fn refuses_changes(&self, config: &Config) -> bool {
+        !self.tier.takes_changes() && is_beyond(config, overdraft_bytes(config))
+    }
+
+    /// Whether a replica must take no more data from its primary.
+    pub(crate) fn refuses_stream(&self, config: &Config) -> bool {
+        is_beyond(config, overdraft_bytes(config)) && (self.tier.room() == Room::None || self.tier.is_failing())
+    }
+
+    /// Whether the changes of stored values that a replica has taken already must wait. These hold locks, so they may go further.
+    pub(crate) fn stalls_changes(&self, config: &Config) -> bool {
+        !self.tier.takes_changes() && is_beyond(config, overdraft_bytes(config) * 3 / 2)
+    }
+
     pub(crate) fn usage(&self, config: &Config) -> Usage {
         // A loan may begin or end while the counters are read.
         let lent_bytes = self.tier.lent_bytes();
@@ -59,6 +77,14 @@ impl Tiering {
         let settled = used.saturating_sub(lent_bytes.max(self.tier.lent_bytes()));
         Usage { used, settled, limit: if config.maxmemory > 0 { config.maxmemory } else { u64::MAX } }
     }
+}
+
+fn overdraft_bytes(config: &Config) -> u64 {
+    (config.maxmemory / OVERDRAFT_PART).max(OVERDRAFT_BYTES_MIN)
+}
+
+fn is_beyond(config: &Config, bytes: u64) -> bool {
+    config.maxmemory > 0 && memory::counted().saturating_sub(config.maxmemory) > bytes
 }
 
 /// `must_keep_all`: the node loads its data, or has a primary's.

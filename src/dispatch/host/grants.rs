@@ -95,6 +95,12 @@ impl Host {
         self.grant_locks();
         let now = self.core.view.time.nanos();
         self.queue.withdraw_barriers(now).into_iter().for_each(|work| self.reject(work, None));
+        if self.core.store.reads.is_stalled() {
+            // The primary's commands hold their keys until the tier has room, and INFO has to tell why.
+            for work in self.queue.withdraw(|work| matches!(work, Work::Job { is_impatient: true, .. })) {
+                self.reject(work, None);
+            }
+        }
         self.queue.retry_barriers(&self.core.view, &mut self.core.counters, now);
         self.grant_locks();
     }

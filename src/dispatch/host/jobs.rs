@@ -53,11 +53,16 @@ impl Host {
         let may_wait = !self.queue.locks().is_quiet() && !self.queue.is_frozen() && !self.core.view.shard_is_busy();
         match needs {
             Needs::Input => self.jobs.for_input.push((target, Needs::Subscribers, job)),
-            Needs::AllKeys | Needs::Shard if may_wait => self.queue_work(Work::Job { target: Some(target), job, locks: None }),
+            Needs::AllKeys | Needs::Shard if may_wait => self.queue_work(Work::Job {
+                target: Some(target),
+                job,
+                locks: None,
+                is_impatient: matches!(needs, Needs::AllKeys),
+            }),
             Needs::Keys(needed) if may_wait => {
                 let (client, keys) = &*needed;
                 let locks = keys.iter().map(|key| self.queue.locks().id(key)).chain([LockId::of_client(*client)]);
-                self.queue_work(Work::Job { target: Some(target), job, locks: Some(locks.collect()) });
+                self.queue_work(Work::Job { target: Some(target), job, locks: Some(locks.collect()), is_impatient: false });
             }
             _ => self.run_job(Some(target), &job),
         }
@@ -128,7 +133,7 @@ impl Host {
             core.store.shard_mut().into_iter().for_each(&act);
             Box::new(())
         });
-        self.queue_work(Work::Job { target: None, job, locks: Some(Vec::from_iter(lock)) });
+        self.queue_work(Work::Job { target: None, job, locks: Some(Vec::from_iter(lock)), is_impatient: false });
     }
 
     /// Removes a client's watches from the shards of these keys.
@@ -177,6 +182,6 @@ pub(super) fn keep_up_indexes(host: &mut Host) -> bool {
             })
         })
         .clone();
-    host.queue_work(Work::Job { target: None, job, locks: None });
+    host.queue_work(Work::Job { target: None, job, locks: None, is_impatient: false });
     true
 }

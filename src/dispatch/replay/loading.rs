@@ -112,6 +112,9 @@ impl Loader {
         if self.begun.as_mut().is_some_and(|begun| std::mem::take(&mut begun.must_release)) {
             slabs::release_all();
         }
+        if matches!(load, Load::Records { .. } | Load::Decoded { .. }) {
+            self.check_tier(&core.view);
+        }
         match load {
             Load::Begin(begin) => self.begin_load(core, begin),
             Load::Records { db, batch } => self.load_records(&core.view, &mut core.store, db, &batch),
@@ -180,6 +183,17 @@ impl Loader {
         self.begun.as_ref().is_some_and(|begun| begun.to != LoadTo::Beside)
             && view.config().maxmemory > 0
             && store.shard().is_some_and(|shard| !shard.trash.is_empty())
+    }
+
+    /// Gives up a primary's data set that has no room. The link asks for it again later. The node's own files are loaded whole.
+    fn check_tier(&mut self, view: &CoreView) {
+        let node = view.node();
+        let Some(begun) = self.begun.as_mut().filter(|begun| !begun.faulty && begun.to != LoadTo::Shards) else { return };
+        let is_from_primary = || node.replication.facts().upstream.as_ref().is_some_and(|upstream| upstream.transfer.is_some());
+        if node.tiering.as_ref().is_some_and(|tiering| tiering.refuses_stream(view.config())) && is_from_primary() {
+            begun.faulty = true;
+            self.report(LoadReport::Fault(Fault::Record(LoadFault::TierFull)));
+        }
     }
 
     fn begin_load(&mut self, core: &mut Core, begin: BeginLoad) {

@@ -12,7 +12,7 @@ use crate::core::registry::{Plan, Registered, Run};
 use crate::core::scripts::{KEYS_AT, Program, log_line};
 use crate::core::session::Session;
 use crate::core::view::CoreView;
-use crate::dispatch::fetch::Wanted;
+use crate::dispatch::fetch::{self, Wanted};
 use crate::dispatch::host::Host;
 use crate::dispatch::host::execute::{Counted, Execution};
 use crate::dispatch::keys::{self, KeyHint};
@@ -142,6 +142,11 @@ impl ScriptRunner {
                     }
                     return Ok(Err(Stop::Leaves));
                 }
+            }
+            let shard_of = |key: &[u8]| space.shard_with(host.core.store.shard(), key);
+            let wanted = Wanted { command, args, session: &rules.session };
+            if let Some(error) = fetch::refusal_of_change(&host.core.view, &shard_of, wanted) {
+                return Err(error);
             }
             admission::check_slots(&host.core.view, &mut host.core.store, space, rules, command, args)?;
             Ok(admission::for_segments(&host.core.view, space, rules, command, args).map_or(Ok(command), Err))

@@ -345,6 +345,14 @@ impl Run {
     fn run_on_keys(&mut self, host: &mut Host, command: &'static Registered, args: Args<'_>) -> Option<RunProgress> {
         let caller = self.body.caller;
         let session = self.body.caller.session;
+        let shard_of = |key: &[u8]| self.space.shard_with(host.core.store.shard(), key);
+        if let Some(error) = fetch::refusal_of_change(&host.core.view, &shard_of, Wanted { command, args, session: &session }) {
+            let start = self.out.len();
+            Reply::new(&mut self.out, false).error(&error);
+            host.core.counters.commands[command.index].rejected += 1;
+            host.core.counters.error_reply(&self.out[start..]);
+            return None;
+        }
         let may_block = !self.body.is_exec() && !session.is_loader;
         // A dropped reply does not count against the limit for the rest of the transaction: the client gets none of these replies.
         let earlier = self.out.len() + self.group.as_ref().map_or(0, |group| group.replies.len() - group.client_began);

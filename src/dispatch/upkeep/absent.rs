@@ -29,6 +29,11 @@ impl Absent {
         })
     }
 
+    /// Whether a further revolution can prove nothing yet.
+    pub(crate) fn is_waiting(&self) -> bool {
+        self.awaited.as_ref().is_some_and(|awaited| !awaited.is_empty())
+    }
+
     /// Call this when an audit begins.
     pub(crate) fn forget(&mut self) {
         self.has_missed = !self.granted.is_empty();

@@ -146,6 +146,9 @@ impl Spiller {
         };
         tiering.tier.set_promotion(promotion);
         store.reads.set_budget((limit / READ_PART) as usize / view.node().cores);
+        // A shutdown has to wait for the primary's commands.
+        let is_following = view.node().replication.is_replica() && !view.is_loading() && view.node().shutdown.wanted().is_none();
+        store.reads.set_stalled(is_following && tiering.stalls_changes(view.config()));
         let hand = tiering.hand.load(Relaxed);
         self.progress = self.progress.max(hand.saturating_sub(if used > low { REVOLUTION } else { LAG_MAX }));
         if self.is_resting && used <= low {
@@ -171,7 +174,8 @@ impl Spiller {
         let is_due = |spiller: &Spiller| {
             let mark = if spiller.progress + LAG_MAX < hand { low } else { limit - margin };
             let is_awake = now >= spiller.pause_ends_nanos;
-            spiller.met_bytes.is_some() || (is_eager && !spiller.is_swept) || (is_awake && memory::counted() > mark)
+            let is_audited = spiller.met_bytes.is_some() && !spiller.absent.is_waiting();
+            is_audited || (is_eager && !spiller.is_swept) || (is_awake && memory::counted() > mark)
         };
         let Some(shard) = store.shard_mut().filter(|_| is_due(self) && tiering.tier.room() == Room::Enough) else { return false };
         let has_more = loop {
