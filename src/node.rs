@@ -26,6 +26,7 @@ use crate::exchange::persistence::Persistence;
 use crate::exchange::replication::Replication;
 use crate::exchange::slots::NewestSlots;
 use crate::exchange::worker::Worker;
+use crate::observe::clock::SteadyMs;
 use crate::observe::large_blocks;
 use crate::observe::{clock, crash, greeting, log, memory, supervisor, watchdog};
 use crate::peers;
@@ -101,7 +102,7 @@ fn prepare(launch: &mut Launch) -> Result<Prepared, String> {
         Mode::Standalone | Mode::Cluster => config.embeds_sentinel().then(|| config.of_embedded_sentinel()),
         Mode::Sentinel => Some(config.clone()),
     };
-    let sentinel = of_sentinel.map(|own| peers::sentinel::configured(clock::wall_ms(), &own, &launch.declared.sentinel));
+    let sentinel = of_sentinel.map(|own| peers::sentinel::configured(SteadyMs::now().0, &own, &launch.declared.sentinel));
     let sentinel = sentinel.transpose().map_err(|error| error.to_string())?;
     log::set_least(log_level(config));
     log::set_formats(config.log_format, config.log_timestamp_format);
@@ -233,7 +234,7 @@ fn listen_options(config: &Config) -> ListenOptions<'_> {
 
 /// Loads the node's cluster state from nodes.conf and opens the listening sockets of the cluster bus.
 fn open_bus(config: &Config, cores: usize, core_ports: Option<CorePorts>) -> Result<Bus, String> {
-    let member = Member::configured(clock::wall_ms(), process::random_words()[0], config, cores, core_ports)?;
+    let member = Member::configured(SteadyMs::now().0, process::random_words()[0], config, cores, core_ports)?;
     let port = kvcluster::bus_port(config);
     let options = ListenOptions { port, unix_socket: None, ..listen_options(config) };
     let listeners = listen(&options).map_err(|_| format!("Failed listening on port {port} (cluster), aborting."))?;
@@ -501,7 +502,7 @@ fn run_cores(
     open_accounts(node);
     if let Some(sentinel) = &peers.sentinel {
         // A client may ask before the Sentinel's thread has published anything.
-        node.process.set_sentinel_info(sentinel.info(clock::wall_ms()));
+        node.process.set_sentinel_info(sentinel.info(SteadyMs::now().0));
     }
     let to_ring = mailboxes.clone();
     let to_cores = ToCores::new(inboxes, Arc::new(move |core: ShardId| to_ring[core].ring_from_outside()));

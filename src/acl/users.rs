@@ -113,7 +113,7 @@ impl Users {
     }
 
     /// The users as lines of a configuration file, without the word `user`.
-    fn lines(&self, version: Version) -> impl ExactSizeIterator<Item = Vec<u8>> {
+    pub(super) fn lines(&self, version: Version) -> impl ExactSizeIterator<Item = Vec<u8>> {
         self.iter().map(move |user| [&*user.name, b" ", &user.rules(&self.commands, version)].concat())
     }
 

@@ -182,8 +182,10 @@ fn authenticate(c: &mut Call<'_>, name: &[u8], password: &[u8]) -> Result<(), Er
         c.client().log_in(&user);
         return Ok(());
     }
+    let steady = c.core.view.steady();
     let (now, version) = (c.core.view.now(), c.core.view.config().redis_version);
-    let entry = Entry::new(Reason::Auth, Context::of(c.in_exec), c.args.at(0), name, now, line(c.connection(), now, 0, version));
+    let entry =
+        Entry::new(Reason::Auth, Context::of(c.in_exec), c.args.at(0), name, now, line(c.connection(), steady, 0, version));
     c.core.view.node().access.log().add(entry, c.core.view.config().acllog_max_len as usize);
     Err(WRONG_PASSWORD)
 }

@@ -340,7 +340,7 @@ pub(crate) static FUNCTION_STATS: NodeCommand = Command {
                 r.bulk(b"command");
                 r.array(facts.command.args().len());
                 facts.command.args().iter().for_each(|word| r.bulk(word));
-                r.integer_entry("duration_ms", c.core.view.now() - facts.began_ms);
+                r.integer_entry("duration_ms", c.core.view.steady() - facts.began_ms);
             }
         }
         let functions = c.core.view.node().functions.get();

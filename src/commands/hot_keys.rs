@@ -145,7 +145,7 @@ fn start(c: &mut Call<'_>, _r: &mut Reply<'_>) -> Result<Action, Error> {
     if c.core.profiler.hot_keys().is_some_and(|keys| keys.is_counting()) {
         return Err(Error::Text("ERR hotkey tracking session already in progress"));
     }
-    let (wanted, now) = (parse(c.core, c.args)?, c.core.view.now());
+    let (wanted, now) = (parse(c.core, c.args)?, c.core.view.steady());
     c.core.view.node().diagnostics.begin_hot_keys(CpuTime::of(libc::RUSAGE_SELF));
     let job = move |core: &mut Core| {
         let random = core.store.random.clone();
@@ -170,7 +170,7 @@ fn stop(c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
         r.null();
         return Ok(Action::Done);
     }
-    let now = c.core.view.now();
+    let now = c.core.view.steady();
     let job = move |core: &mut Core| {
         core.profiler.end_hot_keys(core.view.config(), now);
     };
@@ -252,8 +252,8 @@ fn write(core: &Core, parts: &[HotKeys], r: &mut Reply<'_>) {
         figures.extend(has_slots.then(|| (names[1], of(&selected) as i64)));
         figures.push((names[2], of(&all) as i64));
     }
-    figures.push(("collection-start-time-unix-ms", *began_ms));
-    figures.push(("collection-duration-ms", ended_ms.unwrap_or(core.view.now()) - began_ms));
+    figures.push(("collection-start-time-unix-ms", began_ms.to_wall_ms()));
+    figures.push(("collection-duration-ms", ended_ms.unwrap_or(core.view.steady()) - *began_ms));
     if wanted.by_time {
         let (now, before) = (CpuTime::of(libc::RUSAGE_SELF), core.view.node().diagnostics.hot_keys_cpu());
         figures.push(("total-cpu-time-user-ms", now.user.saturating_sub(before.user) as i64 / 1000));

@@ -45,7 +45,7 @@ pub(crate) fn refusal(busy: Busy) -> Error {
 /// Only the client that called SAVE waits; Redis makes all clients wait.
 fn save(c: &mut Call<'_>, _r: &mut Reply<'_>) -> Result<Action, Error> {
     let saving = Saving::Foreground(c.asker());
-    match c.core.view.node().persistence.begin_save(saving, c.core.view.now() / 1000) {
+    match c.core.view.node().persistence.begin_save(saving) {
         Ok(()) => c.core.requests.save(saving),
         Err(Busy::Saving(Saving::Rewrite { .. })) => return Ok(Action::NotYet),
         Err(busy) => return Err(refusal(busy)),
@@ -83,9 +83,9 @@ fn bgsave(c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
     if c.args.len() > 2 || (c.args.len() == 2 && !c.args.is(1, "schedule")) {
         return Err(Error::Syntax);
     }
-    let (persistence, now_s) = (&c.core.view.node().persistence, c.core.view.now() / 1000);
+    let persistence = &c.core.view.node().persistence;
     // As in Redis, a save ordered inside a transaction begins after it: the file has all of the transaction's changes.
-    let begun = if c.in_exec { persistence.may_save() } else { persistence.begin_save(Saving::Background, now_s) };
+    let begun = if c.in_exec { persistence.may_save() } else { persistence.begin_save(Saving::Background) };
     let is_scheduled = match begun {
         Ok(()) => c.in_exec,
         Err(Busy::Saving(Saving::Rewrite { .. })) if c.in_exec || c.args.len() == 2 => true,
@@ -137,7 +137,7 @@ pub(crate) static BGREWRITEAOF: NodeCommand = Command {
 fn bgrewriteaof(c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
     let persistence = &c.core.view.node().persistence;
     let saving = Saving::Rewrite { first_kept: 0 };
-    match persistence.begin_save(saving, c.core.view.now() / 1000) {
+    match persistence.begin_save(saving) {
         Ok(()) => {
             log::notice(&format!("Background append only file rewriting started by pid {}", std::process::id()));
             c.core.requests.rewrite();

@@ -96,7 +96,7 @@ fn subscribe(c: &mut Call<'_>, r: &mut Reply<'_>, kind: Kind) -> Result<Action, 
     if c.in_exec && kind == Kind::ShardChannel {
         return Err(Error::Text("ERR SSUBSCRIBE isn't allowed for a DENY BLOCKING client"));
     }
-    c.core.view.own_state().expect_subscribers(c.core.view.now());
+    c.core.view.own_state().expect_subscribers(c.core.view.steady());
     for name in c.args.from(1).iter() {
         c.core.subscribers.subscribe(&c.core.view, &mut c.core.connections, kind, name, c.connection);
         confirm(c, r, kind.words().0, kind, Some(name));
@@ -269,7 +269,7 @@ fn publish(c: &mut Call<'_>, r: &mut Reply<'_>, shard: bool) -> Result<Action, E
 /// The other cores that have to read their sockets before a message is published. Some clients do not wait for the reply to
 /// SUBSCRIBE before they publish on another connection. Once is enough for all commands that have arrived together.
 fn cores_to_read(c: &mut Call<'_>) -> Vec<kvshard::ShardId> {
-    let (own, now, link) = (c.core.view.id(), c.core.view.now(), &mut c.core.connections[c.connection].link);
+    let (own, now, link) = (c.core.view.id(), c.core.view.steady(), &mut c.core.connections[c.connection].link);
     if c.in_exec || !link.input.take_unordered() {
         return Vec::new();
     }

@@ -8,7 +8,7 @@
 use super::Coordinator;
 use crate::exchange::backup::{BackupOrder, BackupState, BackupStatus};
 use crate::exchange::coordinator::ToCore;
-use crate::observe::clock::{self, Moment};
+use crate::observe::clock::{self, Moment, SteadyMs};
 use crate::observe::log;
 use crate::persistence::disk::{FileLayer, create_directory, owner_writes};
 use crate::persistence::manifest::{BaseFormat, Manifest, store};
@@ -154,6 +154,7 @@ impl Coordinator {
         }
         status.state = BackupState::Sealed;
         status.sealed_ms = clock::wall_ms();
+        status.ttl_began_ms = SteadyMs::now();
         status.files = files;
         drop(status);
         log::notice("The backup is sealed");

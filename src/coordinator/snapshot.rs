@@ -10,7 +10,7 @@ use crate::exchange::coordinator::{Snapshot, ToCore};
 use crate::exchange::peers::{SnapshotStep, ToPeers};
 use crate::exchange::persistence::Saving;
 use crate::exchange::pieces::{Flow, Piece};
-use crate::observe::clock::{self, Moment};
+use crate::observe::clock::{self, Moment, SteadyMs};
 use crate::observe::{events, log};
 use crate::persistence::disk::FileLayer;
 use crate::wait;
@@ -208,7 +208,7 @@ impl Coordinator {
         }
         aof.rewrites += 1;
         aof.last_duration_s = rdb.has_ended();
-        aof.last_try_ms = clock::wall_ms();
+        aof.last_try_ms = SteadyMs::now();
     }
 
     /// `changes` is the change count that the saved file covers.
@@ -217,6 +217,7 @@ impl Coordinator {
         match (result, changes) {
             (Ok(()), Some(changes)) => {
                 persistence.last_save.store(clock::wall_ms() / 1000, Ordering::Relaxed);
+                persistence.last_save_ms.store(SteadyMs::now(), Ordering::Relaxed);
                 persistence.saved_changes.store(changes, Ordering::Relaxed);
                 // Any successful save clears the error: no save point is due afterwards, so no background save would clear it.
                 if persistence.rdb_failed.swap(false, Ordering::Relaxed) {

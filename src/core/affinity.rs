@@ -46,13 +46,13 @@ impl Connections {
     #[inline]
     pub(crate) fn bind(&mut self, view: &CoreView, index: ConnectionId) {
         if view.hasher().is_merged() {
-            self[index].link.placement.bind(view.now() + BOUND_MS);
+            self[index].link.placement.bind(view.steady() + BOUND_MS);
         }
     }
 
     #[inline]
     pub(crate) fn is_bound(&self, view: &CoreView, index: ConnectionId) -> bool {
-        view.hasher().is_merged() && self[index].link.placement.is_bound(view.now())
+        view.hasher().is_merged() && self[index].link.placement.is_bound(view.steady())
     }
 
     /// Sends a bound connection to the first core, if it can move.

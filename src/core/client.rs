@@ -9,6 +9,7 @@ use super::session::Session;
 use super::tracking::Tracking;
 use crate::acl::{Denied, User, Users};
 use crate::core::registry::Registered;
+use crate::observe::clock::SteadyMs;
 use kvconfig::Config;
 use kvreplication::primary::request::About;
 use kvshard::command::{ArgsBuf, FieldsetUse};
@@ -132,8 +133,8 @@ pub(crate) const NO_LOG_TO_WAIT_FOR: &str = "ERR WAITAOF cannot be used when num
 
 /// A client in a blocking command.
 pub(crate) struct Blocked {
-    /// Milliseconds since 1970; 0: no timeout.
-    pub deadline_ms: i64,
+    /// `None`: no timeout.
+    pub deadline_ms: Option<SteadyMs>,
     /// `None`: the peers executor supplies the reply (WAIT).
     pub on_timeout: Option<TimeoutReply>,
     /// Several cores may answer the client: the one that sets this first does.

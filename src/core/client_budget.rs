@@ -11,6 +11,7 @@ use super::counters::Counters;
 use super::stalled::WaitsFor;
 use super::view::CoreView;
 use crate::exchange::ConnectionId;
+use crate::observe::clock::SteadyMs;
 use crate::observe::log;
 use kvheap::Account;
 use kvheap::budget::{self, Balances};
@@ -131,14 +132,14 @@ pub(crate) fn evict_stuck(view: &CoreView, connections: &mut Connections, counte
     let needed = balances.of(Account::Clients).max(2 * balances.of(Account::Shared));
     let mut excess = needed.saturating_sub(balances.budget(Account::Clients));
     for (bytes, index) in large.into_iter().rev() {
-        if excess > 0 && is_stuck(&connections[index], view.now()) {
+        if excess > 0 && is_stuck(&connections[index], view.steady()) {
             evict(view, connections, counters, index);
             excess = excess.saturating_sub(bytes as u64);
         }
     }
 }
 
-fn is_stuck(connection: &Connection, now: i64) -> bool {
+fn is_stuck(connection: &Connection, now: SteadyMs) -> bool {
     let link = &connection.link;
     // Otherwise the node is what the client waits for.
     let is_to_blame = link.output.is_sending()

@@ -5,14 +5,15 @@
 use super::client::{Library, Special};
 use super::connection::{Connection, Stall};
 use super::tracking::Mode;
+use crate::observe::clock::SteadyMs;
 use kvshard::{Change, Version};
 use std::io::Write;
 
 /// A connection's line, with its newline.
-pub(crate) fn line(connection: &Connection, now: i64, args_bytes: usize, version: Version) -> Vec<u8> {
+pub(crate) fn line(connection: &Connection, now: SteadyMs, args_bytes: usize, version: Version) -> Vec<u8> {
     let link = &connection.link;
     let client = &connection.client;
-    let seconds = |since_ms: i64| now / 1000 - since_ms / 1000;
+    let seconds = |since: SteadyMs| now.0 / 1000 - since.0 / 1000;
     let subscriptions = client.subscriptions.as_deref();
     let subscribed = subscriptions.map_or((0, 0, 0), |s| (s.channels.len(), s.patterns.len(), s.shard_channels.len()));
     let transaction = client.transaction.as_deref().filter(|transaction| transaction.open);
@@ -114,8 +115,9 @@ mod tests {
 
     #[test]
     fn a_new_connection_is_shown_in_the_format_of_redis() {
-        let connection = Connection::new(ClientId(7), 12, 1, "127.0.0.1:5".into(), "127.0.0.1:6379".into(), false, 10_000);
-        let text = String::from_utf8(line(&connection, 13_000, 10, Version::BASE)).expect("ASCII");
+        let connection =
+            Connection::new(ClientId(7), 12, 1, "127.0.0.1:5".into(), "127.0.0.1:6379".into(), false, SteadyMs(10_000));
+        let text = String::from_utf8(line(&connection, SteadyMs(13_000), 10, Version::BASE)).expect("ASCII");
         let memory = connection.memory() + 10;
         assert_eq!(
             text,

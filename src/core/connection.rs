@@ -6,6 +6,7 @@ use super::client::{Client, Special};
 use super::link::Link;
 use super::registry::{Registered, Run};
 use super::reorder::ReplyPlace;
+use crate::observe::clock::SteadyMs;
 use kvcluster::client_address::{Family, Reach};
 use kvheap::Account;
 use kvreplication::primary::request::About;
@@ -91,7 +92,15 @@ pub(crate) enum Stall {
 }
 
 impl Connection {
-    pub(crate) fn new(id: ClientId, fd: RawFd, generation: u32, peer: String, local: String, is_unix: bool, now: i64) -> Self {
+    pub(crate) fn new(
+        id: ClientId,
+        fd: RawFd,
+        generation: u32,
+        peer: String,
+        local: String,
+        is_unix: bool,
+        now: SteadyMs,
+    ) -> Self {
         let mut client = Client::new(id);
         client.session.reach = Reach { family: Family::of(&local), has_tls: false };
         let link = Link::new(fd, peer, local, is_unix, now);
@@ -110,7 +119,7 @@ impl Connection {
 
     /// Called when output has been taken for a send. Replies to writes are owed only as long as any reply is still to come.
     #[inline]
-    pub(crate) fn note_sending(&mut self, now: i64) {
+    pub(crate) fn note_sending(&mut self, now: SteadyMs) {
         let link = &mut self.link;
         link.note_interaction(now);
         if link.obligations.any() {

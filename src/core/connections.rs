@@ -7,6 +7,7 @@ use super::io_queue::{Io, IoQueue};
 use super::stalled::{Stalled, WaitsFor};
 use super::view::CoreView;
 use crate::exchange::ConnectionId;
+use crate::observe::clock::SteadyMs;
 use hashbrown::HashMap;
 use kvheap::Account;
 use kvshard::keyspace::ClientId;
@@ -85,7 +86,7 @@ impl Connections {
     }
 
     /// Creates a client without a socket, whose replies nobody reads. Returns its index and generation.
-    pub(crate) fn add_internal_client(&mut self, id: ClientId, now: i64) -> (ConnectionId, u32) {
+    pub(crate) fn add_internal_client(&mut self, id: ClientId, now: SteadyMs) -> (ConnectionId, u32) {
         let generation = self.new_generation();
         let mut connection = Connection::new(id, -1, generation, String::new(), String::new(), true, now);
         connection.client.become_loader();

@@ -4,6 +4,7 @@
 //! while it is off, because counting uses the existing branch for notable commands (`Profiler::is_notable`).
 
 use super::slot_use::SlotUse;
+use crate::observe::clock::SteadyMs;
 use hashbrown::HashMap;
 use kvshard::keyspace::slot::SlotId;
 use kvshard::random::Random;
@@ -41,10 +42,9 @@ impl Sums {
 #[derive(Clone, Debug)]
 pub(crate) struct HotKeys {
     pub wanted: HotKeysOptions,
-    /// Milliseconds since 1970.
-    pub began_ms: i64,
+    pub began_ms: SteadyMs,
     /// `None`: counting is still running.
-    pub ended_ms: Option<i64>,
+    pub ended_ms: Option<SteadyMs>,
     /// Totals of all commands with keys (`all`), of those on the requested slots (`selected`), and of the sampled ones among
     /// these (`sampled`).
     pub all: Sums,
@@ -59,7 +59,7 @@ pub(crate) struct HotKeys {
 }
 
 impl HotKeys {
-    pub(crate) fn begin(wanted: HotKeysOptions, now: i64, random: Random) -> HotKeys {
+    pub(crate) fn begin(wanted: HotKeysOptions, now: SteadyMs, random: Random) -> HotKeys {
         let sums = Sums::default();
         HotKeys {
             wanted,
@@ -79,12 +79,12 @@ impl HotKeys {
         self.ended_ms.is_none()
     }
 
-    pub(crate) fn end(&mut self, now: i64) {
+    pub(crate) fn end(&mut self, now: SteadyMs) {
         self.ended_ms.get_or_insert(now);
     }
 
     /// Ends the counting if its time is over. True: it has just ended.
-    pub(crate) fn end_in_time(&mut self, now: i64) -> bool {
+    pub(crate) fn end_in_time(&mut self, now: SteadyMs) -> bool {
         let until = self.began_ms + self.wanted.duration_ms;
         let ends = self.is_counting() && self.wanted.duration_ms > 0 && now >= until;
         if ends {
@@ -188,7 +188,7 @@ mod tests {
             sample: 1,
             slots: Some([SlotId::of_key(b"a").0].into()),
         };
-        let mut keys = HotKeys::begin(wanted, 100, Random::new(1));
+        let mut keys = HotKeys::begin(wanted, SteadyMs(100), Random::new(1));
         let used = SlotUse { nanos: 10, bytes_in: 3, bytes_out: 4 };
         keys.count(&[b"a", b"{a}b"], &used);
         keys.count(&[b"c"], &used);
@@ -196,6 +196,11 @@ mod tests {
         assert_eq!((keys.all.nanos, keys.selected.nanos, keys.selected.bytes), (20, 10, 7));
         assert_eq!(Heaviest::joined([&keys.by_time].into_iter(), 9), [(&b"a"[..], 5), (b"{a}b", 5)]);
         assert!(Heaviest::joined([&keys.by_bytes].into_iter(), 9).is_empty());
-        assert!(!keys.end_in_time(149) && keys.end_in_time(151) && !keys.end_in_time(152) && keys.ended_ms == Some(150));
+        assert!(
+            !keys.end_in_time(SteadyMs(149))
+                && keys.end_in_time(SteadyMs(151))
+                && !keys.end_in_time(SteadyMs(152))
+                && keys.ended_ms == Some(SteadyMs(150))
+        );
     }
 }

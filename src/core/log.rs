@@ -30,7 +30,7 @@
 //! succeeds. The log then stays in doubt until a rewrite has put the whole data set into a new base.
 
 use crate::exchange::durability::{Mark, Segment};
-use crate::observe::clock::Moment;
+use crate::observe::clock::{Moment, SteadyMs};
 use crate::persistence::checkpoint::Checkpoint;
 use crate::persistence::digests::DigestSum;
 use crate::persistence::places::{OPENING, Trailer};
@@ -105,8 +105,8 @@ pub(crate) struct Log {
     settles_at: Option<u64>,
     /// A sync of this segment has failed, and no base has replaced the segment yet.
     doubtful: Option<SegmentSeq>,
-    last_sync_ms: i64,
-    retry_at_ms: i64,
+    last_sync_ms: SteadyMs,
+    retry_at_ms: SteadyMs,
     /// Last chunk appended before the policy became `always`. Its changes were passed on without waiting for a sync, so it is
     /// written at once.
     before_always: u64,
@@ -127,7 +127,7 @@ pub(crate) struct SyncTimes {
 }
 
 impl SyncTimes {
-    fn note(&mut self, began_ms: i64, now_ms: i64) {
+    fn note(&mut self, began_ms: SteadyMs, now_ms: SteadyMs) {
         self.count += 1;
         self.total_ms += u64::try_from(now_ms - began_ms).unwrap_or_default();
     }
@@ -146,7 +146,7 @@ struct Writing {
     chunk: Chunk,
     len: usize,
     through: bool,
-    began_ms: i64,
+    began_ms: SteadyMs,
 }
 
 /// The sync under way.
@@ -154,7 +154,7 @@ struct Syncing {
     /// The last chunk that was written before it.
     until: u64,
     segment: SegmentSeq,
-    began_ms: i64,
+    began_ms: SteadyMs,
     delayed: bool,
 }
 
@@ -215,7 +215,7 @@ impl Log {
 
     /// At the start: takes the digest of what the segment has already, and the sum of all earlier segments. The first sync of
     /// `everysec` is due a second later.
-    pub(crate) fn begin(&mut self, now_ms: i64, own: u64, earlier: Option<DigestSum>) {
+    pub(crate) fn begin(&mut self, now_ms: SteadyMs, own: u64, earlier: Option<DigestSum>) {
         self.digest = own;
         self.unwritten_sum = earlier;
         self.last_sync_ms = now_ms;
@@ -380,8 +380,8 @@ impl Log {
 
     /// Without `always`, stops waiting for a write that fails or is held up.
     #[inline]
-    pub(crate) fn poll(&mut self, now_ms: i64, policy: AppendFsync) {
-        let is_held_up = self.writing.as_ref().is_some_and(|writing| !(0..PATIENCE_MS).contains(&(now_ms - writing.began_ms)));
+    pub(crate) fn poll(&mut self, now_ms: SteadyMs, policy: AppendFsync) {
+        let is_held_up = self.writing.as_ref().is_some_and(|writing| now_ms - writing.began_ms >= PATIENCE_MS);
         if policy != AppendFsync::Always && (self.is_failing() || is_held_up || now_ms < self.retry_at_ms) {
             self.waive();
         }
@@ -453,7 +453,7 @@ impl Log {
     }
 
     /// The longest time that a write or a sync has taken since the last call, also if it has not ended.
-    pub(crate) fn take_longest_wait_ms(&mut self, now_ms: i64) -> u64 {
+    pub(crate) fn take_longest_wait_ms(&mut self, now_ms: SteadyMs) -> u64 {
         let began = [self.writing.as_ref().map(|write| write.began_ms), self.syncing.as_ref().map(|sync| sync.began_ms)];
         let ended_ms = std::mem::take(&mut self.longest_wait_ms);
         began.into_iter().flatten().map(|began_ms| now_ms - began_ms).fold(ended_ms, i64::max) as u64
@@ -480,7 +480,7 @@ impl Log {
     }
 
     /// Skips the sync of `everysec` if one is due and `is_disk_busy`, which is thus asked about once a second.
-    pub(crate) fn skip_sync_if(&mut self, now_ms: i64, is_disk_busy: impl FnOnce() -> bool) {
+    pub(crate) fn skip_sync_if(&mut self, now_ms: SteadyMs, is_disk_busy: impl FnOnce() -> bool) {
         let is_due = !self.unsynced.is_empty() && self.syncing.is_none() && now_ms - self.last_sync_ms >= SYNC_MS;
         if is_due && !self.is_failing() && is_disk_busy() {
             self.last_sync_ms = now_ms;
@@ -489,7 +489,7 @@ impl Log {
 
     /// The next write or sync to start, if any. `flush`: sync as soon as everything is written, whatever the policy (for
     /// shutdown).
-    pub(crate) fn next_operation(&mut self, now_ms: i64, policy: AppendFsync, flush: bool) -> Option<LogOperation> {
+    pub(crate) fn next_operation(&mut self, now_ms: SteadyMs, policy: AppendFsync, flush: bool) -> Option<LogOperation> {
         if let Some(syncing) = &mut self.syncing
             && !syncing.delayed
             && !self.queue.is_empty()
@@ -537,7 +537,7 @@ impl Log {
     }
 
     /// Completes the write in flight. `bytes`: its buffer, handed back.
-    pub(crate) fn written(&mut self, now_ms: i64, result: Result<usize, i32>, bytes: Rope) -> Completed {
+    pub(crate) fn written(&mut self, now_ms: SteadyMs, result: Result<usize, i32>, bytes: Rope) -> Completed {
         let Writing { mut chunk, len, through, began_ms } = self.writing.take().expect("a write that was begun");
         self.longest_wait_ms = self.longest_wait_ms.max(now_ms - began_ms);
         if through {
@@ -565,7 +565,7 @@ impl Log {
     }
 
     /// The sync under way has ended.
-    pub(crate) fn synced(&mut self, now_ms: i64, result: Result<usize, i32>) -> Completed {
+    pub(crate) fn synced(&mut self, now_ms: SteadyMs, result: Result<usize, i32>) -> Completed {
         let Syncing { until, segment, began_ms, .. } = self.syncing.take().expect("a sync that was begun");
         self.longest_wait_ms = self.longest_wait_ms.max(now_ms - began_ms);
         self.sync_times.note(began_ms, now_ms);
@@ -610,7 +610,7 @@ impl Log {
             if self.unsynced.is_empty() {
                 self.synced = self.first_unwritten().map_or(self.last_chunk, |chunk| chunk.number - 1);
             }
-            self.last_sync_ms = 0;
+            self.last_sync_ms = SteadyMs::default();
         }
     }
 
@@ -626,7 +626,7 @@ impl Log {
         self.unsynced.clear();
         self.has_failed = false;
         self.doubtful = None;
-        self.retry_at_ms = 0;
+        self.retry_at_ms = SteadyMs::default();
         self.synced = self.last_chunk;
     }
 

@@ -124,7 +124,7 @@ impl Core {
     pub(crate) fn reset_statistics(&mut self) {
         self.counters.reset();
         self.view.node().scripts.evicted.store(0, Ordering::Relaxed);
-        self.profiler.rates = Rates::new(self.view.now());
+        self.profiler.rates = Rates::new(self.view.steady());
         self.profiler.slot_uses.reset(|_| true);
         self.store.reset_statistics();
     }
@@ -132,15 +132,17 @@ impl Core {
     /// Updates the periodically sampled statistics; called several times a second. `scripts_bytes`: the memory of the
     /// interpreters.
     pub(crate) fn sample_figures(&mut self, scripts_bytes: usize) {
-        self.profiler.watch_hot_keys(self.view.config(), self.view.now());
-        if self.profiler.sampler.is_period_over(self.view.now()) {
+        self.profiler.watch_hot_keys(self.view.config(), self.view.steady());
+        if self.profiler.sampler.is_period_over(self.view.steady()) {
             self.update_timeline();
-            self.profiler.census.forget_if_old(self.view.now());
+            self.profiler.census.forget_if_old(self.view.steady());
         }
         let cpu = thread_cpu_nanos();
         self.counters.turns_nanos += self.counters.sampled_cpu_nanos.replace(cpu).map_or(0, |before| cpu.saturating_sub(before));
         let Counters { commands_processed, net_input_bytes, net_output_bytes, turns, turns_nanos, .. } = self.counters;
-        self.profiler.rates.sample(self.view.now(), [commands_processed, net_input_bytes, net_output_bytes, turns, turns_nanos]);
+        self.profiler
+            .rates
+            .sample(self.view.steady(), [commands_processed, net_input_bytes, net_output_bytes, turns, turns_nanos]);
         let published = self.view.own_state();
         published.scripts_bytes.store(scripts_bytes as u64, Ordering::Relaxed);
         published.log_bytes.store(self.journal.log.bytes(), Ordering::Relaxed);

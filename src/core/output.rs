@@ -69,7 +69,7 @@ impl Connections {
         let limits = &view.config().client_output_buffer_limit;
         let limit = if connection.client.is_subscribed() { limits.pubsub } else { limits.normal };
         let hard = limit.hard_bytes > 0 && pending > limit.hard_bytes;
-        let above_soft_ms = connection.link.output.above_soft_limit_ms(limit.soft_bytes, view.now());
+        let above_soft_ms = connection.link.output.above_soft_limit_ms(limit.soft_bytes, view.steady());
         let soft = above_soft_ms.is_some_and(|ms| ms > limit.soft_seconds as i64 * 1000);
         if hard || soft {
             self.close_for_output(view, counters, index);
@@ -92,7 +92,7 @@ impl Connections {
 
     /// A client as CLIENT LIST shows it, for the log.
     pub(crate) fn describe_client(&self, view: &CoreView, index: ConnectionId) -> String {
-        let line = client_line::line(&self[index], view.now(), 0, view.config().redis_version);
+        let line = client_line::line(&self[index], view.steady(), 0, view.config().redis_version);
         String::from_utf8_lossy(line.trim_ascii_end()).into_owned()
     }
 

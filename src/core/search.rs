@@ -325,7 +325,7 @@ pub(crate) fn upkeep(view: &CoreView, store: &mut Store) {
 /// Drops idle cursors and an outdated catalog, and follows `search-build-indexes`. Call this several times a second.
 pub(crate) fn maintain(view: &CoreView, store: &mut Store) {
     if view.id() == ShardId::FIRST {
-        view.node().search.cursors.expire(view.now());
+        view.node().search.cursors.expire(view.steady().0);
         // Cursors may have borrowed room that the data needs by now. A query fails before it takes this much.
         while budget::is_limited() && has_overdrawn() && view.node().search.cursors.evict() {}
     }

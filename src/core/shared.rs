@@ -20,6 +20,7 @@ use crate::exchange::persistence::Persistence;
 use crate::exchange::replication::Replication;
 use crate::exchange::slots::NewestSlots;
 use crate::exchange::worker::Worker;
+use crate::observe::clock::{AtomicSteadyMs, SteadyMs};
 use crate::observe::{events, log, supervisor};
 use crate::system::oom_score;
 use crossbeam_channel::Sender;
@@ -28,7 +29,7 @@ use kvconfig::{Config, Mode, values::*};
 use kvshard::keyspace::slot::Partition;
 use kvshard::{Error, ShardId};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 /// A list of owners, each of which keeps its state to itself.
 pub(crate) struct Node {
@@ -120,11 +121,10 @@ impl Exceeded {
     }
 }
 
-/// CLIENT PAUSE. Changed rarely, read only while `until_ms` is not 0.
+/// CLIENT PAUSE. Changed rarely.
 #[derive(Default)]
 pub(crate) struct Pause {
-    /// Milliseconds since 1970; 0: no pause.
-    pub until_ms: AtomicI64,
+    pub until_ms: AtomicSteadyMs,
     /// Only commands that may write wait.
     pub writes_only: AtomicBool,
 }
@@ -132,7 +132,7 @@ pub(crate) struct Pause {
 impl Pause {
     /// Whether commands have to wait now, and whether only writing ones.
     #[inline]
-    pub(crate) fn active(&self, now: i64) -> Option<bool> {
+    pub(crate) fn active(&self, now: SteadyMs) -> Option<bool> {
         let until_ms = self.until_ms.load(Ordering::Relaxed);
         (until_ms > now).then(|| self.writes_only.load(Ordering::Relaxed))
     }

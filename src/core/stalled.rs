@@ -130,6 +130,7 @@ impl Stalled {
 mod tests {
     use super::*;
     use crate::core::connections::Connections;
+    use crate::observe::clock::SteadyMs;
     use kvshard::ShardId;
     use kvshard::keyspace::ClientId;
 
@@ -137,7 +138,7 @@ mod tests {
     fn connections_go_on_when_their_own_wait_is_over() {
         let mut connections = Connections::default();
         for what in [WaitsFor::PauseEnd, WaitsFor::NextTurn, WaitsFor::Retry, WaitsFor::NextTurn, WaitsFor::NextTurn] {
-            let index = connections.add(Connection::new(ClientId(1), -1, 1, String::new(), String::new(), false, 0));
+            let index = connections.add(Connection::new(ClientId(1), -1, 1, String::new(), String::new(), false, SteadyMs(0)));
             connections.stall(index, what);
         }
         let ids = [0, 1, 2, 3, 4].map(ConnectionId);

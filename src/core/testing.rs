@@ -5,6 +5,7 @@ use super::connections::Connections;
 use super::store::Store;
 use super::view::CoreView;
 use crate::exchange::ConnectionId;
+use crate::observe::clock::SteadyMs;
 use crate::simulation::node::{bare_node, run_on};
 use kvconfig::Config;
 use kvshard::ShardId;
@@ -30,5 +31,5 @@ pub(crate) fn store(view: &CoreView, commands: &[&str]) -> Store {
 }
 
 pub(crate) fn connect(connections: &mut Connections, client: u64) -> ConnectionId {
-    connections.add(Connection::new(ClientId(client), i32::MAX, 1, String::new(), String::new(), false, 0))
+    connections.add(Connection::new(ClientId(client), i32::MAX, 1, String::new(), String::new(), false, SteadyMs(0)))
 }

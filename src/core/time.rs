@@ -1,6 +1,6 @@
-//! A core's time: the wall time by which keys expire, and the stamps by which commands are measured.
+//! A core's time: the wall time by which keys expire, the steady time of periods and timeouts, and the stamps by which commands are measured.
 
-use crate::observe::clock::{Clock, wall_ms};
+use crate::observe::clock::{Clock, SteadyMs, wall_ms};
 
 /// Greatest age of `now` when newly received commands begin, nanoseconds.
 const NOW_NANOS_MAX: u64 = 500_000;
@@ -8,6 +8,8 @@ const NOW_NANOS_MAX: u64 = 500_000;
 pub(crate) struct CoreTime {
     /// Milliseconds since 1970, as of this turn of the loop; read again within a turn that takes long.
     now: i64,
+    /// Read together with `now`.
+    steady: SteadyMs,
     clock: Clock,
     /// End of the last measured command, nanoseconds on `clock`.
     last_stamp: u64,
@@ -17,7 +19,7 @@ pub(crate) struct CoreTime {
 
 impl CoreTime {
     pub(super) fn new() -> Self {
-        CoreTime { now: wall_ms(), clock: Clock::new(), last_stamp: 0, now_is_old_at: 0 }
+        CoreTime { now: wall_ms(), steady: SteadyMs::now(), clock: Clock::new(), last_stamp: 0, now_is_old_at: 0 }
     }
 
     /// The wall time when it was last read, milliseconds since 1970.
@@ -26,15 +28,23 @@ impl CoreTime {
         self.now
     }
 
-    /// Reads the wall clock.
+    /// The steady time of the same moment as [`CoreTime::now`].
+    #[inline]
+    pub(crate) fn steady(&self) -> SteadyMs {
+        self.steady
+    }
+
+    /// Reads the wall clock and the steady one.
     #[inline]
     pub(crate) fn refresh(&mut self) {
         self.now = wall_ms();
+        self.steady = SteadyMs::now();
     }
 
     #[cfg(test)]
     pub(crate) fn set_now(&mut self, now: i64) {
         self.now = now;
+        self.steady = SteadyMs(now);
     }
 
     /// Reads the core's steady clock.
@@ -70,7 +80,7 @@ impl CoreTime {
     pub(crate) fn begin_commands(&mut self) {
         self.last_stamp = self.clock.nanos();
         if self.last_stamp >= self.now_is_old_at {
-            self.now = wall_ms();
+            self.refresh();
             self.now_is_old_at = self.last_stamp + NOW_NANOS_MAX;
         }
     }

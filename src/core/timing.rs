@@ -12,7 +12,7 @@ use super::shared::Node;
 use super::slot_use::{SlotUse, SlotUses};
 use super::view::CoreView;
 use crate::exchange::ConnectionId;
-use crate::observe::clock::wall_ms;
+use crate::observe::clock::{SteadyMs, wall_ms};
 use crate::observe::latency::LatencyMonitor;
 use crate::observe::rates::Rates;
 use crate::observe::slowlog::{REASONS, Reason, SlowEntry, SlowLog, shortened};
@@ -41,7 +41,7 @@ pub(crate) struct Profiler {
 
 impl Profiler {
     pub(super) fn new() -> Self {
-        let now = wall_ms();
+        let now = SteadyMs::now();
         Profiler {
             logs: Default::default(),
             noted_nanos: 0,
@@ -79,7 +79,7 @@ impl Profiler {
         self.choose_notable(config);
     }
 
-    pub(crate) fn end_hot_keys(&mut self, config: &Config, now: i64) {
+    pub(crate) fn end_hot_keys(&mut self, config: &Config, now: SteadyMs) {
         if let Some(keys) = &mut self.hot_keys {
             keys.end(now);
         }
@@ -87,7 +87,7 @@ impl Profiler {
     }
 
     /// Ends a collection whose time is over.
-    pub(super) fn watch_hot_keys(&mut self, config: &Config, now: i64) {
+    pub(super) fn watch_hot_keys(&mut self, config: &Config, now: SteadyMs) {
         if self.hot_keys.as_mut().is_some_and(|keys| keys.end_in_time(now)) {
             self.choose_notable(config);
         }
@@ -220,7 +220,8 @@ impl Core {
             tier_reads: tier.reads,
             tier_read_nanos: tier.read_nanos,
         };
-        self.profiler.sampler.end_period(now, totals, log.take_longest_wait_ms(now), &mut node.diagnostics.timeline());
+        let steady = SteadyMs::now();
+        self.profiler.sampler.end_period(steady, totals, log.take_longest_wait_ms(steady), &mut node.diagnostics.timeline());
         if is_first && node.persistence.rdb().running.is_some() {
             node.diagnostics.timeline().mark_save(now);
         }

@@ -12,6 +12,7 @@ use crate::core::registry::Registered;
 use crate::core::shared::PerCore;
 use crate::core::stalled::WaitsFor;
 use crate::core::view::CoreView;
+use crate::observe::clock::SteadyMs;
 use kvshard::Args;
 use kvshard::keyspace::ClientId;
 use kvshard::keyspace::links::Link;
@@ -29,7 +30,7 @@ const AWAITED_MS: i64 = 10;
 #[derive(Default)]
 pub(crate) struct Announcements {
     /// The links of each client's unanswered commands, and the time of the last.
-    held: BTreeMap<ClientId, (Vec<Link>, i64)>,
+    held: BTreeMap<ClientId, (Vec<Link>, SteadyMs)>,
     has_unposted: bool,
     /// The clients with a fence, and whether their scripts have been routed.
     fences: BTreeMap<ClientId, bool>,
@@ -61,7 +62,7 @@ impl Announcements {
         client.session.known_links = directory.known_now();
         let newest = links.iter().map(Link::epoch).max()?;
         let (held, at_ms) = self.held.entry(client.id()).or_default();
-        *at_ms = view.now();
+        *at_ms = view.steady();
         if !link.output.awaits_replies() {
             held.clear();
         }
@@ -164,7 +165,7 @@ impl Announcements {
             Some(connection) => {
                 connection.link.output.awaits_replies() || connection.stall != Stall::None || connection.link.input.pending() > 0
             }
-            None => !is_at_rest && view.now() < *at_ms + ORPHANED_MS,
+            None => !is_at_rest && view.steady() < *at_ms + ORPHANED_MS,
         });
     }
 }

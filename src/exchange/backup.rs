@@ -8,6 +8,7 @@
 //! Any thread may change the state. Only the coordinator touches the files: it removes them once the state has none.
 
 use super::Asker;
+use crate::observe::clock::SteadyMs;
 use crate::observe::log;
 use crate::persistence::spanning::SegmentSeq;
 use std::path::PathBuf;
@@ -34,6 +35,8 @@ pub(crate) struct BackupStatus {
     /// Milliseconds since 1970; 0: not yet.
     pub started_ms: i64,
     pub sealed_ms: i64,
+    /// The same moment as `sealed_ms`.
+    pub ttl_began_ms: SteadyMs,
     /// The absolute paths of the files that are complete.
     pub files: Vec<PathBuf>,
 }

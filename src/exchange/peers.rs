@@ -4,6 +4,7 @@ use super::Asker;
 use super::durability::{Mark, Until};
 use super::uncommitted::WrittenKeys;
 use crate::acl::User;
+use crate::observe::clock::SteadyMs;
 use crate::persistence::position::LogEnd;
 use crossbeam_channel::{Receiver, Sender};
 use kvcluster::Exported;
@@ -78,8 +79,8 @@ pub(crate) enum ToPeers {
     WritesPaused(u64),
     /// SHUTDOWN waits until the replicas have acknowledged the whole stream.
     Ending {
-        /// Deadline after which the node shuts down anyway, milliseconds since 1970.
-        until_ms: i64,
+        /// Deadline after which the node shuts down anyway.
+        until_ms: SteadyMs,
         /// Writes are paused, and all of them were fed before this message.
         is_paused: bool,
     },
@@ -357,8 +358,8 @@ pub(crate) struct PeerConnection {
     pub user: Arc<User>,
     /// The other node is this node's primary; otherwise it is a replica.
     pub is_primary: bool,
-    /// When the connection was accepted or made, milliseconds since 1970.
-    pub created_ms: i64,
+    /// When the connection was accepted or made.
+    pub created_ms: SteadyMs,
 }
 
 impl PeerConnection {
@@ -367,13 +368,13 @@ impl PeerConnection {
         if self.is_primary { 'M' } else { 'S' }
     }
 
-    /// The line of CLIENT LIST; `now` in milliseconds since 1970.
-    pub(crate) fn line(&self, now: i64) -> String {
+    /// The line of CLIENT LIST.
+    pub(crate) fn line(&self, now: SteadyMs) -> String {
         let PeerConnection { id, peer, local, name, user, is_primary, created_ms } = self;
         let user = String::from_utf8_lossy(&user.name);
         let flags = self.flag();
         let (command, user) = if *is_primary { ("NULL", "(superuser)") } else { ("psync", &*user) };
-        let (name, age) = (String::from_utf8_lossy(name), now / 1000 - created_ms / 1000);
+        let (name, age) = (String::from_utf8_lossy(name), now.0 / 1000 - created_ms.0 / 1000);
         format!(
             "id={id} addr={peer} laddr={local} fd=-1 name={name} age={age} idle=0 flags={flags} db=0 sub=0 psub=0 ssub=0 multi=-1 qbuf=0 \
              qbuf-free=0 argv-mem=0 multi-mem=0 rbs=0 rbp=0 obl=0 oll=0 omem=0 tot-mem=0 events=r cmd={command} user={user} redir=-1 \

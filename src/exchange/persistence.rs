@@ -8,7 +8,7 @@ use super::backup::BackupStatus;
 use super::coordinator::QUEUED_BYTES_MAX;
 use super::phase::{Phase, SharedPhase};
 use super::pieces::{PieceSender, Restraint};
-use crate::observe::clock::Moment;
+use crate::observe::clock::{AtomicSteadyMs, Moment, SteadyMs};
 use crate::observe::events;
 use crate::persistence::spanning::SegmentSeq;
 use kvconfig::Config;
@@ -42,6 +42,8 @@ pub(crate) struct Persistence {
     pub give_up: AtomicBool,
     /// Seconds since 1970 of the last save (before the first: of the start).
     pub last_save: AtomicI64,
+    /// The same moment, for save points.
+    pub last_save_ms: AtomicSteadyMs,
     /// Number of changes included in the last save.
     pub saved_changes: AtomicU64,
     /// Keys that the save under way has written.
@@ -122,8 +124,8 @@ pub(crate) struct RdbStatus {
     pub running: Option<Running>,
     /// BGSAVE SCHEDULE is to begin when nothing else is running.
     pub scheduled: bool,
-    /// Seconds since 1970 of the last attempt in the background.
-    pub last_try_s: i64,
+    /// The last attempt in the background.
+    pub last_try_ms: SteadyMs,
     /// How long the last background save has taken, seconds; -1: there was none.
     pub last_duration_s: i64,
     /// Saves that clients and save points have begun.
@@ -150,8 +152,8 @@ pub(crate) struct AofStatus {
     pub is_temporary: bool,
     pub rewrites: u64,
     pub consecutive_failures: u64,
-    /// Milliseconds since 1970 of the last attempt.
-    pub last_try_ms: i64,
+    /// The last attempt.
+    pub last_try_ms: SteadyMs,
     pub settled: Settled,
     /// Total size in bytes after the last rewrite, or at startup.
     pub base_bytes: u64,
@@ -206,7 +208,7 @@ impl Persistence {
         let rdb = RdbStatus {
             running: None,
             scheduled: false,
-            last_try_s: 0,
+            last_try_ms: SteadyMs::default(),
             last_duration_s: -1,
             saves: 0,
             consecutive_failures: 0,
@@ -226,6 +228,7 @@ impl Persistence {
             segments: Mutex::new(Arc::new([])),
             give_up: AtomicBool::new(false),
             last_save: AtomicI64::new(now_s),
+            last_save_ms: AtomicSteadyMs::new(SteadyMs::now()),
             saved_changes: AtomicU64::new(0),
             keys_written: AtomicU64::new(0),
             cutting_shards: AtomicUsize::new(0),
@@ -358,11 +361,11 @@ impl Persistence {
 
     /// Reserves the one save that may run at a time. Every save begins here. The shutdown save and the save of DEBUG RELOAD also
     /// change the phase.
-    pub(crate) fn begin_save(&self, saving: Saving, now_s: i64) -> Result<(), Busy> {
+    pub(crate) fn begin_save(&self, saving: Saving) -> Result<(), Busy> {
         let mut rdb = self.rdb();
         self.may_save_beside(&rdb)?;
         if matches!(saving, Saving::Background) {
-            rdb.last_try_s = now_s;
+            rdb.last_try_ms = SteadyMs::now();
         }
         rdb.saves += u64::from(matches!(saving, Saving::Foreground(_) | Saving::Background));
         rdb.running = Some(Running { saving, began: Moment::now(), keys: 0, is_for_backup: false });
@@ -416,8 +419,8 @@ mod tests {
     #[test]
     fn one_save_runs_at_a_time_and_none_while_a_data_set_is_loaded() {
         let persistence = Persistence::new(0);
-        persistence.begin_save(Saving::Background, 1).expect("nothing else is running");
-        assert!(matches!(persistence.begin_save(Saving::Shutdown, 1), Err(Busy::Saving(Saving::Background))));
+        persistence.begin_save(Saving::Background).expect("nothing else is running");
+        assert!(matches!(persistence.begin_save(Saving::Shutdown), Err(Busy::Saving(Saving::Background))));
         assert_eq!(persistence.phase(), Phase::Serving);
         persistence.rdb().has_ended();
         persistence.close(Phase::LoadingBeside { shows_old: true });
@@ -430,7 +433,7 @@ mod tests {
     fn each_last_save_is_a_phase_of_its_own() {
         let persistence = Persistence::new(0);
         let begin = || {
-            persistence.begin_save(Saving::Shutdown, 1).expect("nothing else is running");
+            persistence.begin_save(Saving::Shutdown).expect("nothing else is running");
             persistence.rdb().has_ended();
             persistence.phase()
         };
@@ -447,7 +450,7 @@ mod tests {
     #[test]
     fn a_primarys_data_set_takes_the_place_of_the_last_save() {
         let persistence = Persistence::new(0);
-        persistence.begin_save(Saving::Shutdown, 1).expect("nothing else is running");
+        persistence.begin_save(Saving::Shutdown).expect("nothing else is running");
         persistence.close_for_another(Phase::Loading);
         persistence.release_data();
         assert!(persistence.phase() == Phase::Loading && persistence.give_up.load(Ordering::Relaxed));

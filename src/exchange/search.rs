@@ -46,7 +46,7 @@ pub(crate) struct Inquiry {
     /// The names of the client's user and command. Without a command no permission is needed.
     pub user: Vec<u8>,
     pub command: &'static str,
-    /// When the nodes stop working, and when this one stops waiting; milliseconds since 1970.
+    /// When the nodes stop working, and when this one stops waiting; milliseconds on the steady clock.
     pub limit_ms: i64,
     pub deadline_ms: i64,
 }

@@ -1,5 +1,6 @@
 //! The bytes that a node has received from its primary and sent to its replicas: snapshots and the stream.
 
+use crate::observe::clock::SteadyMs;
 use crate::observe::rates::Rates;
 use crate::wait;
 use std::sync::Mutex;
@@ -15,7 +16,7 @@ pub(crate) struct Traffic {
 
 impl Default for Traffic {
     fn default() -> Traffic {
-        Traffic { input_bytes: 0.into(), output_bytes: 0.into(), rates: Mutex::new(Rates::new(0)) }
+        Traffic { input_bytes: 0.into(), output_bytes: 0.into(), rates: Mutex::new(Rates::new(SteadyMs::default())) }
     }
 }
 
@@ -29,7 +30,7 @@ impl Traffic {
     }
 
     /// Call this several times a second.
-    pub(crate) fn sample(&self, now: i64) {
+    pub(crate) fn sample(&self, now: SteadyMs) {
         wait::lock(&self.rates).sample(now, self.bytes());
     }
 
@@ -44,6 +45,6 @@ impl Traffic {
     pub(crate) fn reset(&self) {
         self.input_bytes.store(0, Relaxed);
         self.output_bytes.store(0, Relaxed);
-        *wait::lock(&self.rates) = Rates::new(0);
+        *wait::lock(&self.rates) = Rates::new(SteadyMs::default());
     }
 }

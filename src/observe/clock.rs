@@ -1,9 +1,15 @@
-//! A clock for measuring durations: the processor's time-stamp counter if its rate is constant, else the system's monotonic
-//! clock.
+//! The node's clocks.
 //!
-//! Each command reads the clock twice. With the system's clock that would cost more than some commands do; the counter costs
+//! Periods and timeouts go by [`SteadyMs`]. Only times that users see or store, such as expiries, go by [`wall_ms`], which
+//! an operator or NTP may step.
+//!
+//! A [`Clock`] measures short durations: by the processor's time-stamp counter if its rate is constant, else by the system's monotonic
+//! clock. Each command reads it twice. With the system's clock that would cost more than some commands do; the counter costs
 //! about 10 ns.
 
+use std::ops::{Add, Sub};
+use std::sync::LazyLock;
+use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 /// How long the counter is compared with the system's clock at the start.
@@ -136,6 +142,89 @@ pub(crate) fn since_boot() -> Duration {
     Duration::new(time.tv_sec as u64, time.tv_nsec as u32)
 }
 
+/// A time on the clock that is never stepped, in milliseconds. The default lies before all others, and stands for "never".
+///
+/// That clock shows the time of day until this is stepped. The state machines know no other clock, and get the bare number.
+#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(crate) struct SteadyMs(pub i64);
+
+impl SteadyMs {
+    pub(crate) const MAX: SteadyMs = SteadyMs(i64::MAX);
+
+    #[inline]
+    pub(crate) fn now() -> SteadyMs {
+        SteadyMs(steady().as_millis() as i64)
+    }
+
+    /// The same moment in milliseconds since 1970.
+    pub(crate) fn to_wall_ms(self) -> i64 {
+        self.0.saturating_add(wall_offset_ms())
+    }
+}
+
+/// Saturates, as timeouts come from clients.
+impl Add<i64> for SteadyMs {
+    type Output = SteadyMs;
+
+    #[inline]
+    fn add(self, ms: i64) -> SteadyMs {
+        SteadyMs(self.0.saturating_add(ms))
+    }
+}
+
+impl Sub for SteadyMs {
+    type Output = i64;
+
+    #[inline]
+    fn sub(self, earlier: SteadyMs) -> i64 {
+        self.0.saturating_sub(earlier.0)
+    }
+}
+
+/// A [`SteadyMs`] that threads share.
+#[derive(Default)]
+pub(crate) struct AtomicSteadyMs(AtomicI64);
+
+impl AtomicSteadyMs {
+    pub(crate) fn new(time: SteadyMs) -> Self {
+        AtomicSteadyMs(time.0.into())
+    }
+
+    #[inline]
+    pub(crate) fn load(&self, order: Ordering) -> SteadyMs {
+        SteadyMs(self.0.load(order))
+    }
+
+    #[inline]
+    pub(crate) fn store(&self, time: SteadyMs, order: Ordering) {
+        self.0.store(time.0, order);
+    }
+
+    /// Returns the former time.
+    pub(crate) fn fetch_max(&self, time: SteadyMs, order: Ordering) -> SteadyMs {
+        SteadyMs(self.0.fetch_max(time.0, order))
+    }
+}
+
+fn steady() -> Duration {
+    static BOOTED: LazyLock<Duration> = LazyLock::new(|| since_1970().saturating_sub(since_boot()));
+    #[cfg(test)]
+    if simulated::is_on() {
+        return since_boot();
+    }
+    *BOOTED + since_boot()
+}
+
+/// By how much the wall clock has been stepped forward since the process began, milliseconds.
+pub(crate) fn wall_offset_ms() -> i64 {
+    let read = || {
+        let steady = steady();
+        since_1970().as_micros() as i64 - steady.as_micros() as i64
+    };
+    // A thread that loses its CPU between the two clocks gets too much.
+    (read().min(read()) + 500).div_euclid(1000)
+}
+
 /// Milliseconds since 1970.
 pub(crate) fn wall_ms() -> i64 {
     since_1970().as_millis() as i64
@@ -149,7 +238,7 @@ pub(crate) fn wall_micros() -> i64 {
 fn since_1970() -> Duration {
     #[cfg(test)]
     if simulated::is_on() {
-        return simulated::now() + simulated::AHEAD.get();
+        return Duration::from_nanos((since_boot().as_nanos() as i64 + simulated::STEPPED_MS.get() * 1_000_000) as u64);
     }
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default()
 }
@@ -182,8 +271,10 @@ pub(crate) mod simulated {
         static NOW: Cell<Option<Duration>> = const { Cell::new(None) };
         /// The argument of [`preempt_one_in`], and the time that threads have lost since.
         static PREEMPTED: Cell<(u64, Duration)> = const { Cell::new((0, Duration::ZERO)) };
-        /// How far the time of day is ahead on the simulated machine that runs.
+        /// How far the clocks have drifted ahead on the simulated machine that runs.
         pub static AHEAD: Cell<Duration> = const { Cell::new(Duration::ZERO) };
+        /// By how much its wall clock has been stepped.
+        pub static STEPPED_MS: Cell<i64> = const { Cell::new(0) };
         /// The CPU time of the simulated thread that runs.
         pub static WORKED: Cell<Duration> = const { Cell::new(Duration::ZERO) };
     }
@@ -193,6 +284,7 @@ pub(crate) mod simulated {
         NOW.set(now);
         if now.is_none() {
             AHEAD.take();
+            STEPPED_MS.take();
         }
     }
 

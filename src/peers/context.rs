@@ -12,7 +12,7 @@ pub(super) struct Context {
     pub node: Arc<Node>,
     pub to_cores: ToCores,
     pub config: Arc<Config>,
-    /// The time of the event that is being handled, milliseconds since 1970.
+    /// The time of the event that is being handled, milliseconds on the steady clock.
     pub now: i64,
 }
 

@@ -5,7 +5,8 @@ use super::outbox::Outbox;
 use super::relay::SharedPeers;
 use super::sockets::Sockets;
 use super::transport::{Ends, Owner};
-use crate::observe::{clock, log};
+use crate::observe::clock::SteadyMs;
+use crate::observe::log;
 use kvshard::keyspace::ClientId;
 use std::sync::Arc;
 
@@ -24,7 +25,7 @@ impl PeersDriver {
             log::warning("No descriptor is left for a replica's connection");
             for connection in failed {
                 peers.transport.give_up(connection);
-                peers.closed(clock::wall_ms(), connection, "Too many open files");
+                peers.closed(SteadyMs::now().0, connection, "Too many open files");
             }
         }
         result

@@ -16,6 +16,7 @@ use super::transport::Transport;
 use crate::core::shared::Node;
 use crate::exchange::coordinator::ToCores;
 use crate::exchange::peers::ToPeers;
+use crate::observe::clock::SteadyMs;
 use crate::observe::watchdog::{self, Importance};
 use crate::observe::{clock, large_blocks};
 use crate::persistence::disk::Disk;
@@ -105,7 +106,7 @@ pub(crate) fn run(
     let shared = executor.run(async move {
         let listeners = listeners.into_iter().flatten().map(tasks::Listener::new).collect::<Result<Vec<_>, _>>();
         let listeners = listeners.map_err(|error| format!("the cluster's bus: {}", limits::explain(&error)))?;
-        let peers = Peers::new(clock::wall_ms(), node.clone(), to_cores, new_id, Outbox::default(), Box::new(Disk), member);
+        let peers = Peers::new(SteadyMs::now().0, node.clone(), to_cores, new_id, Outbox::default(), Box::new(Disk), member);
         let shared = SharedPeers::offer(peers, messages.clone());
         let driver = Rc::new_cyclic(|driver: &Weak<RefCell<PeersDriver>>| {
             let sockets = Sockets::new(node.clone(), driver.clone());
@@ -115,7 +116,7 @@ pub(crate) fn run(
         let ticked = driver.clone();
         let tick = move |now| ticked.borrow_mut().step(|peers| peers.tick(now));
         tasks::spawn(keep_ticking(node.clone(), messages.clone(), || TICK, tick));
-        let take = |message| driver.borrow_mut().step(|peers| peers.take(clock::wall_ms(), message));
+        let take = |message| driver.borrow_mut().step(|peers| peers.take(SteadyMs::now().0, message));
         let end_round = async || {
             let (awaited, is_flushed) = driver.borrow_mut().step(|peers| (peers.end_round(), peers.transport.is_flushed()));
             if let Some(place) = awaited {
@@ -128,7 +129,7 @@ pub(crate) fn run(
         };
         serve(&node, bell, || first.take().or_else(|| shared.take_left()), &messages, take, end_round).await?;
         let began = clock::Moment::now();
-        let has_successor = driver.borrow_mut().step(|peers| peers.name_successor(clock::wall_ms()));
+        let has_successor = driver.borrow_mut().step(|peers| peers.name_successor(SteadyMs::now().0));
         while has_successor && shared.lock().leads_shard() && began.elapsed() < SUCCESSION {
             tasks::sleep(SUCCESSION_LOOK).await;
         }
@@ -151,13 +152,13 @@ pub(crate) fn run_sentinel(
     executor.run(async move {
         let driver = Rc::new_cyclic(|driver: &Weak<RefCell<Driver<Sockets>>>| {
             let sockets = Sockets::new(node.clone(), driver.clone());
-            RefCell::new(Driver::new(clock::wall_ms(), node.clone(), to_cores, machine, sockets))
+            RefCell::new(Driver::new(SteadyMs::now().0, node.clone(), to_cores, machine, sockets))
         });
         let ticked = driver.clone();
         let mut random = Random::new(process::random_words()[0]);
         let pause = move || Duration::from_millis(SENTINEL_TICK_MS / 2 + random.below(SENTINEL_TICK_MS / 2));
         tasks::spawn(keep_ticking(node.clone(), messages.clone(), pause, move |now| ticked.borrow_mut().tick(now)));
-        let take = |message| driver.borrow_mut().take(clock::wall_ms(), message);
+        let take = |message| driver.borrow_mut().take(SteadyMs::now().0, message);
         serve(&node, bell, || None, &messages, take, async || {}).await
     })
 }
@@ -166,7 +167,7 @@ pub(crate) fn run_sentinel(
 async fn keep_ticking(node: Arc<Node>, messages: Receiver<ToPeers>, mut pause: impl FnMut() -> Duration, tick: impl Fn(i64)) {
     loop {
         tasks::sleep(pause()).await;
-        tick(clock::wall_ms());
+        tick(SteadyMs::now().0);
         // While messages wait, only taking them is progress.
         if messages.is_empty() {
             node.replication.heartbeat.beat();

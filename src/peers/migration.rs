@@ -37,7 +37,7 @@ struct Sent {
     is_refused: bool,
     error: Option<String>,
     has_it: Vec<bool>,
-    /// The deadline for the next reply, milliseconds since 1970.
+    /// The deadline for the next reply, milliseconds on the steady clock.
     ends_ms: i64,
     /// This is the retry after a closed connection; there is no third attempt.
     is_second: bool,

@@ -52,6 +52,7 @@ mod waits;
 use crate::core::shared::Node;
 use crate::exchange::coordinator::{ToCore, ToCores};
 use crate::exchange::peers::{PeerConnection, Question, ToPeers};
+use crate::observe::clock::{self, SteadyMs};
 use crate::persistence::disk::FileLayer;
 use checkpoints::Checkpoints;
 use context::Context;
@@ -221,10 +222,20 @@ impl<T: Transport> Peers<T> {
         self.place_barriers(has_grown);
     }
 
+    /// Tells the state machines how to turn their steady times into those that users and other nodes see.
+    fn follow_wall_clock(&mut self) {
+        let offset_ms = clock::wall_offset_ms();
+        self.machine.endpoint_mut().primary_mut().wall_offset_ms = offset_ms;
+        if let Some(member) = &mut self.cluster {
+            member.set_wall_offset(offset_ms);
+        }
+    }
+
     /// Performs periodic work. To be called several times a second.
     pub(crate) fn tick(&mut self, now: i64) {
         self.context.now = now;
-        self.context.node.replication.traffic.sample(now);
+        self.context.node.replication.traffic.sample(SteadyMs(now));
+        self.follow_wall_clock();
         self.take_durable();
         if let Some(place) = self.end_round() {
             self.note_sent(place);
@@ -234,8 +245,8 @@ impl<T: Transport> Peers<T> {
             self.spill.close(&self.context);
         }
         replicas::fit_memory(&self.context, &mut self.machine, &mut self.outputs);
-        self.machine.endpoint_mut().primary_mut().is_ending = self.context.node.shutdown.until_ms() != 0;
-        if self.context.node.shutdown.until_ms() == 0 {
+        self.machine.endpoint_mut().primary_mut().is_ending = self.context.node.shutdown.until_ms().is_some();
+        if self.context.node.shutdown.until_ms().is_none() {
             self.machine.resume_stream();
         }
         let save = replicas::other_save(&self.context);

@@ -6,7 +6,7 @@
 use super::Peers;
 use super::transport::Transport;
 use crate::exchange::peers::{Relay, ToPeers};
-use crate::observe::clock;
+use crate::observe::clock::SteadyMs;
 use crate::wait;
 use crossbeam_channel::Receiver;
 use kvheap::Account;
@@ -54,7 +54,7 @@ impl<T: Transport + Send> Relay for SharedPeers<T> {
                 *left = Some(message);
                 return false;
             }
-            peers.take(clock::wall_ms(), message);
+            peers.take(SteadyMs::now().0, message);
         }
         let awaited = peers.end_round();
         if !peers.transport.is_flushed() {

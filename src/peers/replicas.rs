@@ -6,6 +6,7 @@ use super::transport::{Post, Transport};
 use crate::exchange::coordinator::ToCore;
 use crate::exchange::peers::{ReplicaConnection, SnapshotStep, Wait};
 use crate::exchange::persistence::Saving;
+use crate::observe::clock::SteadyMs;
 use crate::observe::log;
 use crossbeam_channel::Sender;
 use kvconfig::Config;
@@ -44,7 +45,7 @@ impl<T: Transport> Peers<T> {
                 let connection = ClientId(replica.0);
                 if let Some(about) = self.connections.remove(&connection) {
                     if how == Close::OverLimit {
-                        let client = about.line(self.context.now);
+                        let client = about.line(SteadyMs(self.context.now));
                         log::warning(&format!(
                             "Client {client} scheduled to be closed ASAP for overcoming of output buffer limits."
                         ));
@@ -163,8 +164,8 @@ impl<T: Transport> Peers<T> {
     }
 
     /// See [`ToPeers::Ending`](crate::exchange::peers::ToPeers::Ending).
-    pub(super) fn ending(&mut self, until_ms: i64, is_paused: bool) {
-        if self.context.node.shutdown.until_ms() != until_ms || self.context.node.shutdown.has_waited() {
+    pub(super) fn ending(&mut self, until_ms: SteadyMs, is_paused: bool) {
+        if self.context.node.shutdown.until_ms() != Some(until_ms) || self.context.node.shutdown.has_waited() {
             // That SHUTDOWN was aborted, or its wait is over.
             return;
         }

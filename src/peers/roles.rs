@@ -6,6 +6,7 @@ use super::{Asking, Peers};
 use crate::acl::User;
 use crate::exchange::peers::PeerConnection;
 use crate::exchange::peers::Resumption;
+use crate::observe::clock::SteadyMs;
 use kvcluster::Cluster;
 use kvconfig::structures::PrimaryAddress;
 use kvmachine::Address;
@@ -162,7 +163,7 @@ impl<T: Transport> Peers<T> {
                     name: Vec::new(),
                     user: User::unlimited().clone(),
                     is_primary: true,
-                    created_ms: self.context.now,
+                    created_ms: SteadyMs(self.context.now),
                 };
                 self.connections.insert(connection, Arc::new(about));
                 self.machine.endpoint_mut().link_mut().config =

@@ -7,6 +7,7 @@ use crate::core::shared::{Node, log_level};
 use crate::exchange::Asker;
 use crate::exchange::coordinator::{ToCore, ToCores};
 use crate::exchange::peers::ToPeers;
+use crate::observe::clock::SteadyMs;
 use crate::observe::log::{self, Level};
 use crate::resolver;
 use crate::system::process;
@@ -134,7 +135,7 @@ impl<T: Transport> Driver<T> {
                 Output::Event { level, name, text } => self.event(level, name, text),
                 Output::Log(level, line) => log::write(level, &line),
                 Output::LogDelay { until_ms } => {
-                    let time = log::calendar_time(until_ms / 1000);
+                    let time = log::calendar_time(SteadyMs(until_ms).to_wall_ms() / 1000);
                     log::warning(&format!("Next failover delay: I will not start a failover before {time}"));
                 }
                 // One save is enough: it writes the state that results from all of these outputs.

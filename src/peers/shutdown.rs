@@ -2,6 +2,7 @@
 
 use super::checkpoints::Checkpoints;
 use super::context::Context;
+use crate::observe::clock::SteadyMs;
 use crate::observe::log;
 use kvreplication::history::Offset;
 use kvreplication::replicator;
@@ -16,8 +17,8 @@ pub(super) struct ShutdownWait {
 
 /// A SHUTDOWN that waits for the replicas.
 struct Ending {
-    /// Deadline after which the node shuts down anyway, milliseconds since 1970.
-    until_ms: i64,
+    /// Deadline after which the node shuts down anyway.
+    until_ms: SteadyMs,
     /// Writes are paused, so `place` is final.
     is_paused: bool,
     /// The offset that the replicas are to acknowledge.
@@ -34,7 +35,7 @@ impl ShutdownWait {
         }
     }
 
-    pub(super) fn begin(&mut self, until_ms: i64, is_paused: bool, place: Offset) {
+    pub(super) fn begin(&mut self, until_ms: SteadyMs, is_paused: bool, place: Offset) {
         let known = self.ending.take().filter(|ending| ending.until_ms == until_ms);
         let asked = known.and_then(|ending| ending.asked);
         self.ending = Some(Ending { until_ms, is_paused, place, asked });
@@ -49,13 +50,13 @@ impl ShutdownWait {
         checkpoints: &mut Checkpoints,
     ) {
         let Some(ending) = &mut self.ending else { return };
-        if context.node.shutdown.until_ms() == 0 {
+        if context.node.shutdown.until_ms().is_none() {
             self.ending = None;
             return;
         }
         let now = context.now;
         let place = ending.place;
-        let is_over = now >= ending.until_ms;
+        let is_over = SteadyMs(now) >= ending.until_ms;
         if !ending.is_paused && !is_over {
             return;
         }

@@ -3,7 +3,8 @@
 use super::tasks::{self, Listener, Stream, spawn};
 use super::transport::{Ends, Owner, Post, Purpose, Transport};
 use crate::core::shared::Node;
-use crate::observe::{clock, log};
+use crate::observe::clock::SteadyMs;
+use crate::observe::log;
 use crate::resolver;
 use crate::tls::Session;
 use async_channel::{Receiver, Sender};
@@ -52,7 +53,7 @@ pub(crate) struct Sockets {
 #[derive(Clone, Default)]
 struct Connections {
     by_id: Rc<RefCell<HashMap<ClientId, Open>>>,
-    /// The wall time from which a fault of TLS may be logged again.
+    /// The steady time from which a fault of TLS may be logged again.
     next_warning_ms: Rc<Cell<i64>>,
 }
 
@@ -90,8 +91,8 @@ impl Connections {
 
     /// Logs a fault of TLS, unless another one was logged just before.
     fn warn(&self, why: &str) {
-        if clock::wall_ms() >= self.next_warning_ms.get() {
-            self.next_warning_ms.set(clock::wall_ms() + WARNING_PAUSE_MS);
+        if SteadyMs::now().0 >= self.next_warning_ms.get() {
+            self.next_warning_ms.set(SteadyMs::now().0 + WARNING_PAUSE_MS);
             log::warning(&format!("Error on a TLS connection with another node: {why}"));
         }
     }
@@ -154,7 +155,7 @@ struct Line {
 impl Line {
     fn closed(&self, why: &str) {
         self.connections.shut_down(self.connection);
-        self.owner.borrow_mut().closed(clock::wall_ms(), self.connection, why);
+        self.owner.borrow_mut().closed(SteadyMs::now().0, self.connection, why);
     }
 
     /// An error is a fault of TLS.
@@ -166,7 +167,7 @@ impl Line {
         }
         let bytes = if tls.is_some() { &plain } else { bytes };
         if !bytes.is_empty() {
-            self.owner.borrow_mut().received(clock::wall_ms(), self.connection, bytes);
+            self.owner.borrow_mut().received(SteadyMs::now().0, self.connection, bytes);
         }
         Ok(())
     }
@@ -189,7 +190,7 @@ impl Line {
     }
 
     fn sent(&self, bytes: u64) {
-        self.owner.borrow_mut().sent(clock::wall_ms(), self.connection, bytes);
+        self.owner.borrow_mut().sent(SteadyMs::now().0, self.connection, bytes);
     }
 }
 
@@ -201,7 +202,7 @@ async fn connect(line: Line, to: Address, purpose: Purpose, node: Arc<Node>, pos
     };
     let tls = if_wanted(is_encrypted, || node.tls.get()?.connect(&to.host));
     let connected = connect_to(to, &config).await.and_then(|connected| Ok((connected, tls?)));
-    let tell = |connected| line.owner.borrow_mut().connected(clock::wall_ms(), line.connection, connected);
+    let tell = |connected| line.owner.borrow_mut().connected(SteadyMs::now().0, line.connection, connected);
     // The connection may have been shut down meanwhile.
     if !line.connections.by_id.borrow().contains_key(&line.connection) {
         return;
@@ -246,7 +247,7 @@ async fn accept(listener: Listener, node: Arc<Node>, owner: Weak<RefCell<dyn Own
         let connection = node.clients.new_id();
         let ends = ends(&socket);
         let posted = connections.open(connection, Some(socket));
-        owner.borrow_mut().accepted(clock::wall_ms(), connection, &ends);
+        owner.borrow_mut().accepted(SteadyMs::now().0, connection, &ends);
         serve(Line { owner, connections: connections.clone(), connection }, stream, tls, posted);
     }
 }

@@ -7,6 +7,7 @@ use crate::exchange::durability::{Undurable, Until};
 use crate::exchange::peers::{ReplicaConnection, SnapshotStep};
 use crate::exchange::replication::Replication;
 use crate::node::new_node;
+use crate::observe::clock::SteadyMs;
 use crate::persistence::disk::Disk;
 use crossbeam_channel::Receiver;
 use kvconfig::Config;
@@ -93,7 +94,7 @@ impl Script {
             name: Vec::new(),
             user: crate::acl::User::unlimited().clone(),
             is_primary: false,
-            created_ms: 0,
+            created_ms: SteadyMs::default(),
         };
         let about = About { port: 7001, eof: true, psync2: true, ..About::default() };
         let request = SyncRequest::Psync { id: id.as_bytes().to_vec(), offset, failover: false };

@@ -48,7 +48,7 @@ pub(crate) enum Purpose {
     Cluster,
 }
 
-/// The user of a [`Transport`], which receives callbacks for connection events. Times are milliseconds since 1970.
+/// The user of a [`Transport`], which receives callbacks for connection events. Times are milliseconds on the steady clock.
 pub(crate) trait Owner {
     /// Reports the result of [`Transport::connect`]: the connection's addresses, or the system's error text.
     fn connected(&mut self, now: i64, connection: ClientId, connected: Result<Ends, String>);

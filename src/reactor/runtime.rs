@@ -25,6 +25,7 @@ use crate::dispatch::host::Host;
 use crate::dispatch::mesh::message::Adopted;
 use crate::dispatch::outlook::Outlook;
 use crate::exchange::ConnectionId;
+use crate::observe::clock::SteadyMs;
 use crate::observe::watchdog::{self, Importance};
 use crate::observe::{clock, log};
 use commit::Uncommitted;
@@ -87,7 +88,7 @@ pub(crate) struct Runtime<K> {
     listeners: Slab<Accepting>,
     next_listener: u32,
     paused_listeners: Vec<usize>,
-    accept_again_ms: i64,
+    accept_again_ms: SteadyMs,
     /// The completions that are being handled; memory reused from turn to turn.
     completions: Vec<Completion>,
     /// The outputs that are about to be sent together.
@@ -96,7 +97,7 @@ pub(crate) struct Runtime<K> {
     uncommitted: VecDeque<Uncommitted>,
     coalescer: Coalescer,
     idle: IdleHosts,
-    last_cron_ms: i64,
+    last_cron_ms: SteadyMs,
     secured: tls::Secured,
     transfers: tiering::Transfers,
 }
@@ -142,13 +143,13 @@ impl<K: Kernel> Runtime<K> {
             listeners: Slab::new(),
             next_listener: 0,
             paused_listeners: Vec::new(),
-            accept_again_ms: 0,
+            accept_again_ms: SteadyMs::default(),
             completions: Vec::new(),
             outputs: Vec::new(),
             uncommitted: VecDeque::new(),
             coalescer: Coalescer::new(),
             idle,
-            last_cron_ms: 0,
+            last_cron_ms: SteadyMs::default(),
             secured: Default::default(),
             transfers: Default::default(),
         }
@@ -241,7 +242,7 @@ impl<K: Kernel> Runtime<K> {
     }
 
     fn run_cron(&mut self) {
-        let now = self.engine.host.core.view.now();
+        let now = self.engine.host.core.view.steady();
         let period = 1000 / i64::from(self.engine.host.core.view.config().hz.max(1));
         if now - self.last_cron_ms >= period {
             self.last_cron_ms = now;
@@ -352,7 +353,7 @@ impl<K: Kernel> Runtime<K> {
                     log::warning(&format!("Error accepting a client connection: {errno}"));
                 }
                 self.paused_listeners.push(index);
-                self.accept_again_ms = self.engine.host.core.view.now() + ACCEPT_PAUSE_MS;
+                self.accept_again_ms = self.engine.host.core.view.steady() + ACCEPT_PAUSE_MS;
             }
         }
     }
@@ -558,7 +559,7 @@ impl<K: Kernel> Runtime<K> {
         let obligations = &core.connections[index].link.obligations;
         let owed =
             obligations.tenure().filter(|tenure| !core.journal.is_under_lease(&core.view, &mut core.store, obligations, *tenure));
-        core.connections[index].note_sending(core.view.now());
+        core.connections[index].note_sending(core.view.steady());
         let Connection { link, generation, .. } = &mut core.connections[index];
         link.output.count_sent(bytes.len() as u64);
         core.counters.net_output_bytes += bytes.len() as u64;
@@ -607,7 +608,7 @@ impl<K: Kernel> Runtime<K> {
         if link.output.buffered().is_empty() {
             core.spare_output.give_back(link.output.take_buffer());
         }
-        core.connections[index].note_sending(core.view.now());
+        core.connections[index].note_sending(core.view.steady());
         core.counters.net_output_bytes += sent;
         core.counters.writes_processed += 1;
     }
@@ -640,7 +641,7 @@ impl<K: Kernel> Runtime<K> {
         let Some(connection) = core.connections.get_mut(index).filter(|c| is_of(token, c.generation)) else {
             return;
         };
-        connection.link.note_interaction(core.view.now());
+        connection.link.note_interaction(core.view.steady());
         if more {
             return;
         }

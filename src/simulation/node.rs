@@ -20,7 +20,7 @@ use crate::exchange::peers::ToPeers;
 use crate::exchange::replication::Replication;
 use crate::exchange::slots::NewestSlots;
 use crate::node::new_node;
-use crate::observe::clock;
+use crate::observe::clock::SteadyMs;
 use crate::observe::clock::simulated::{WORKED, now};
 use crate::observe::story;
 use crate::peers::Peers;
@@ -233,7 +233,7 @@ impl Life {
 /// Loads nodes.conf from the current folder, and opens the cluster bus. A coroutine can capture only small values, hence the box.
 fn join(world: &mut World, config: &Config, cores: usize) -> Box<Member> {
     world.network.has_bus = true;
-    let member = Member::configured(clock::wall_ms(), world.random.next(), config, cores, None);
+    let member = Member::configured(SteadyMs::now().0, world.random.next(), config, cores, None);
     Box::new(member.expect("a node can read its own nodes.conf"))
 }
 
@@ -302,7 +302,7 @@ fn run_peers(
     let mut ids = Random::new(world.borrow_mut().random.next());
     let disk = Box::new(SlowDisk { world: SendWrapper::new(world.clone()) });
     let way = Way(SendWrapper::new(world.clone()));
-    let peers = Peers::new(clock::wall_ms(), node.clone(), to_cores, move || new_id(&mut ids), way, disk, member);
+    let peers = Peers::new(SteadyMs::now().0, node.clone(), to_cores, move || new_id(&mut ids), way, disk, member);
     let shared = SharedPeers::offer(peers, messages.clone());
     let mailbox = node.replication.mailbox();
     let mut tick = now() + TICK;
@@ -319,9 +319,9 @@ fn run_peers(
         match left.map_or_else(|| messages.try_recv(), Ok) {
             Ok(ToPeers::Exit) | Err(TryRecvError::Disconnected) => return peers.close(),
             Ok(ToPeers::Sleep(pause)) => wait::sleep(pause),
-            Ok(message) => peers.take(clock::wall_ms(), message),
+            Ok(message) => peers.take(SteadyMs::now().0, message),
             Err(TryRecvError::Empty) if now() >= tick => {
-                peers.tick(clock::wall_ms());
+                peers.tick(SteadyMs::now().0);
                 tick = now() + TICK;
             }
             Err(TryRecvError::Empty) => {
@@ -338,7 +338,7 @@ fn run_peers(
 }
 
 fn tell(peers: &mut Peers<Way>, connection: ClientId, event: Event) {
-    let now = clock::wall_ms();
+    let now = SteadyMs::now().0;
     match event {
         Event::Connected(ends) => peers.connected(now, connection, Ok(ends)),
         Event::Accepted(ends) => peers.accepted(now, connection, &ends),

@@ -3,6 +3,7 @@
 use super::replica::Replica;
 use super::watch::Watch;
 use super::*;
+use crate::observe::clock::SteadyMs;
 use kvreplication::backlog::BACKLOG_BYTES_MIN;
 use kvreplication::history::ReplId;
 use kvreplication::primary::facts::ReplicaFacts;
@@ -237,7 +238,7 @@ impl Simulation {
         // disk.
         let expires = |simulation: &mut Self| {
             let node = &simulation.life().node;
-            node.pause.active(clock::wall_ms()).is_none() && node.persistence.aof_error().is_none()
+            node.pause.active(SteadyMs::now()).is_none() && node.persistence.aof_error().is_none()
         };
         loop {
             self.wait_for(expires, |_| "a pause or a disk error does not end".to_owned())?;

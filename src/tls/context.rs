@@ -6,7 +6,8 @@ use super::groups::{self, Serving};
 use super::session::Session;
 use super::suites::{LEVEL_DEFAULT, Policy};
 use super::trust::{self, Authorities, OfClients};
-use crate::observe::{clock, log};
+use crate::observe::clock::SteadyMs;
+use crate::observe::log;
 use kvconfig::Config;
 use kvconfig::values::{Text, TlsAuthClients};
 use kvops::compare::TlsFiles;
@@ -286,13 +287,13 @@ impl Cache {
 
     fn unless_ended(stored: Vec<u8>) -> Option<Vec<u8>> {
         let (end, session) = stored.split_first_chunk()?;
-        (clock::wall_ms() / 1000 < i64::from_ne_bytes(*end)).then(|| session.to_vec())
+        (SteadyMs::now().0 / 1000 < i64::from_ne_bytes(*end)).then(|| session.to_vec())
     }
 }
 
 impl StoresServerSessions for Cache {
     fn put(&self, key: Vec<u8>, session: Vec<u8>) -> bool {
-        self.sessions.put(key, [&(clock::wall_ms() / 1000 + self.seconds).to_ne_bytes()[..], &session].concat())
+        self.sessions.put(key, [&(SteadyMs::now().0 / 1000 + self.seconds).to_ne_bytes()[..], &session].concat())
     }
 
     fn get(&self, key: &[u8]) -> Option<Vec<u8>> {

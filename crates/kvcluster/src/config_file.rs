@@ -58,8 +58,8 @@ pub(super) fn line_of(topology: &Topology, key: NodeKey, shown: &Shown<'_>) -> S
     let link = if is_own || node.link.is_some() { "connected" } else { "disconnected" };
     let mut line = format!(
         "{id} {ip}:{port}@{bus_port}{hostname} {flags} {primary_id} {} {} {epoch} {link}{}",
-        node.ping_sent_ms,
-        node.pong_received_ms,
+        topology.wall_ms(node.ping_sent_ms),
+        topology.wall_ms(node.pong_received_ms),
         slots::ranges_text(ranges),
     );
     if is_own {

@@ -160,6 +160,11 @@ impl Cluster {
         self.view.set_progress(&mut self.out, progress);
     }
 
+    /// `now` is on a clock that is never stepped. `offset_ms` more are the milliseconds since 1970.
+    pub fn set_wall_offset(&mut self, offset_ms: i64) {
+        self.view.topology.wall_offset_ms = offset_ms;
+    }
+
     /// Runs periodic work. Call this every [`TICK_MS`].
     pub fn tick(&mut self, now: i64) {
         self.view.set_time(now);

@@ -180,7 +180,7 @@ impl CorePorts {
     }
 }
 
-/// Times are milliseconds since 1970; 0: never.
+/// Times are milliseconds on the steady clock; 0: never.
 #[derive(Debug)]
 pub struct Node {
     pub id: NodeId,

@@ -25,6 +25,8 @@ pub(crate) struct Topology {
     /// Slots in the MIGRATING state with their target nodes, and in the IMPORTING state with their source nodes.
     pub migrating: BTreeMap<SlotId, NodeKey>,
     pub importing: BTreeMap<SlotId, NodeKey>,
+    /// See [`Cluster::set_wall_offset`](crate::Cluster::set_wall_offset).
+    pub wall_offset_ms: i64,
 }
 
 impl Topology {
@@ -41,7 +43,13 @@ impl Topology {
             unclaimed: SlotSet::default(),
             migrating: BTreeMap::new(),
             importing: BTreeMap::new(),
+            wall_offset_ms: 0,
         }
+    }
+
+    /// A steady time as users and other nodes see it: milliseconds since 1970. 0 and less stand for "never", and stay.
+    pub(crate) fn wall_ms(&self, steady_ms: i64) -> i64 {
+        if steady_ms > 0 { steady_ms + self.wall_offset_ms } else { steady_ms }
     }
 
     // ---- nodes ----

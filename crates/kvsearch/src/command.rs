@@ -29,6 +29,8 @@ pub struct Context<'a> {
     pub db: usize,
     /// Milliseconds since 1970.
     pub now: i64,
+    /// On a clock that is never stepped, for the idle time of cursors.
+    pub steady_ms: i64,
     /// The time since the command began.
     pub elapsed_ms: f64,
     /// Whether the client's user may read every key with this prefix.

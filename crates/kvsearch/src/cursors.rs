@@ -42,7 +42,7 @@ pub(crate) struct Cursor {
     next: Option<Pass>,
     count: usize,
     max_idle_ms: u64,
-    /// Milliseconds since 1970.
+    /// See [`Context::steady_ms`](crate::command::Context::steady_ms).
     read_at: i64,
 }
 

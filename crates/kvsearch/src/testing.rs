@@ -196,6 +196,7 @@ impl Node {
             shards: self.shards.len(),
             db: self.db,
             now: self.now,
+            steady_ms: self.now,
             may_read: &|prefix| prefix.starts_with(self.readable),
             may_write: &|_| true,
             may_read_key: &|_, key| key.starts_with(self.readable),

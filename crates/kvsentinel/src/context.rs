@@ -42,7 +42,7 @@ pub struct Outside {
 }
 
 pub struct Context {
-    /// Milliseconds since 1970.
+    /// Milliseconds on the steady clock.
     pub now: i64,
     /// This Sentinel's run id.
     pub id: Name,

@@ -57,7 +57,7 @@ impl State {
     }
 }
 
-/// All times are milliseconds since 1970.
+/// All times are milliseconds on the steady clock.
 #[derive(Default)]
 pub(crate) struct Failover {
     pub state: State,

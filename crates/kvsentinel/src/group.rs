@@ -56,7 +56,7 @@ pub(crate) enum Reconfiguration {
 pub(crate) struct OtherSentinel {
     pub instance: Instance,
     /// When this Sentinel last got the peer's hello message, asked it whether the primary is down, and got its reply.
-    /// Milliseconds since 1970.
+    /// Milliseconds on the steady clock.
     pub heard_ms: i64,
     pub asked_ms: i64,
     pub answered_ms: i64,

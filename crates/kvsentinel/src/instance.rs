@@ -31,7 +31,7 @@ impl Member {
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
 pub(crate) struct Down {
     pub is_down: bool,
-    /// When it last began to be down, milliseconds since 1970; 0: never.
+    /// When it last began to be down, milliseconds on the steady clock; 0: never.
     pub since_ms: i64,
 }
 
@@ -47,7 +47,7 @@ pub(crate) struct Instance {
     /// `None` until INFO reports the run id.
     pub run_id: Option<Name>,
     pub link: LinkId,
-    /// When the instance last acknowledged a hello message, milliseconds since 1970.
+    /// When the instance last acknowledged a hello message, milliseconds on the steady clock.
     pub greeted_ms: i64,
     /// Subjectively down: for this Sentinel alone.
     pub down: Down,
@@ -88,7 +88,7 @@ impl Role {
     }
 }
 
-/// The parsed INFO reply of a primary or replica. Timestamps are milliseconds since 1970.
+/// The parsed INFO reply of a primary or replica. Timestamps are milliseconds on the steady clock.
 pub(crate) struct Report {
     /// The raw reply; `None` before the first one.
     pub text: Option<Box<[u8]>>,

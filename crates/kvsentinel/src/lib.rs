@@ -68,7 +68,7 @@ pub enum Output {
         text: String,
     },
     Log(Level, String),
-    /// Log that no failover begins before this time, milliseconds since 1970.
+    /// Log that no failover begins before this time, milliseconds on the steady clock.
     LogDelay {
         until_ms: i64,
     },
@@ -92,7 +92,7 @@ pub enum Output {
 pub struct Sentinel {
     context: Context,
     groups: BTreeMap<Name, Group>,
-    /// The last tick, milliseconds since 1970.
+    /// The last tick, milliseconds on the steady clock.
     ticked_ms: i64,
     pub process: Process,
 }

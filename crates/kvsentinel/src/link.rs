@@ -53,7 +53,7 @@ pub struct Awaited {
 
 pub struct Connection {
     pub id: ClientId,
-    /// When the connection attempt started, milliseconds since 1970.
+    /// When the connection attempt started, milliseconds on the steady clock.
     pub since_ms: i64,
     /// The local IP address; `None` while connecting.
     pub own_ip: Option<String>,
@@ -63,7 +63,7 @@ pub struct Connection {
     pub unanswered: usize,
 }
 
-/// All times are milliseconds since 1970.
+/// All times are milliseconds on the steady clock.
 pub struct Link {
     /// Number of instances that use the link: more than one only for Sentinels.
     pub users: usize,

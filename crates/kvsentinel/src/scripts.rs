@@ -28,7 +28,7 @@ pub struct Job {
     pub state: JobState,
 }
 
-/// Times are milliseconds since 1970.
+/// Times are milliseconds on the steady clock.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum JobState {
     /// Not to be run before this time.

@@ -5,6 +5,7 @@ use crate::acl::Users;
 use crate::core::client_line::flags;
 use crate::core::connection::Connection;
 use crate::exchange::peers::PeerConnection;
+use crate::observe::clock::SteadyMs;
 use kvshard::command::{Arg, ArgFlags, ArgKind};
 use kvshard::number::parse_i64;
 use kvshard::{Args, Error};
@@ -122,7 +123,7 @@ impl Filter {
     }
 
     /// `now`: milliseconds since 1970.
-    pub(crate) fn fits(&self, subject: Subject<'_>, now: i64) -> bool {
+    pub(crate) fn fits(&self, subject: Subject<'_>, now: SteadyMs) -> bool {
         self.conditions.iter().all(|(is_wanted, condition)| condition.holds(subject, now) == *is_wanted)
     }
 }
@@ -199,8 +200,8 @@ fn letters(value: &[u8], known: &[u8], what: &str) -> Result<Vec<u8>, Error> {
 }
 
 impl Condition {
-    fn holds(&self, subject: Subject<'_>, now: i64) -> bool {
-        let seconds_since = |ms: i64| now / 1000 - ms / 1000;
+    fn holds(&self, subject: Subject<'_>, now: SteadyMs) -> bool {
+        let seconds_since = |since: SteadyMs| now.0 / 1000 - since.0 / 1000;
         match self {
             Condition::Ids(ids) => ids.contains(&subject.id()),
             Condition::Class(class) => *class == subject.class(),
@@ -289,12 +290,12 @@ impl<'a> Subject<'a> {
         matches!(self, Subject::Client(connection) if connection.client.follows_redirects)
     }
 
-    /// When the connection was made and when it was last used, milliseconds since 1970.
-    fn times_ms(self) -> (i64, i64) {
+    /// When the connection was made and when it was last used.
+    fn times_ms(self) -> (SteadyMs, SteadyMs) {
         match self {
             Subject::Client(connection) => (connection.link.socket.created_ms(), connection.link.last_interaction_ms()),
             // Other nodes are never silent for long.
-            Subject::Peer(peer) => (peer.created_ms, i64::MAX),
+            Subject::Peer(peer) => (peer.created_ms, SteadyMs::MAX),
         }
     }
 }
@@ -319,11 +320,12 @@ mod tests {
 
     #[test]
     fn connections_fit_when_all_conditions_do() {
-        let mut connection = Connection::new(ClientId(7), 12, 1, "127.0.0.1:5".into(), "127.0.0.1:6379".into(), false, 10_000);
+        let mut connection =
+            Connection::new(ClientId(7), 12, 1, "127.0.0.1:5".into(), "127.0.0.1:6379".into(), false, SteadyMs(10_000));
         connection.client.name = Some(b"me"[..].into());
         let fits = |words: &str| {
             let words: Vec<&str> = words.split(' ').collect();
-            parsed(&words).expect("valid").fits(Subject::Client(&connection), 15_000)
+            parsed(&words).expect("valid").fits(Subject::Client(&connection), SteadyMs(15_000))
         };
         for words in [
             "id 7",

@@ -93,7 +93,7 @@ fn kill(c: &mut Call<'_>, _r: &mut Reply<'_>) -> Result<Action, Error> {
         true => Filter::of_address(c.args.at(2)),
         false => Filter::parse(c.args, c.core.view.users(), c.core.view.config().database_count(), client_id)?,
     };
-    let (caller, now) = (c.client().id(), c.core.view.now());
+    let (caller, now) = (c.client().id(), c.core.view.steady());
     let kills_caller = filter.spares_caller == Some(false) && filter.fits(Subject::Client(c.connection()), now);
     let job = move |core: &mut Core| {
         let fits = |connection: &Connection| {

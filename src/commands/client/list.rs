@@ -56,7 +56,7 @@ pub(crate) static INFO: NodeCommand = Command {
 };
 
 fn info(c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
-    let (args, now) = (args_bytes(c.args), c.core.view.now());
+    let (args, now) = (args_bytes(c.args), c.core.view.steady());
     let version = c.core.view.config().redis_version;
     r.verbatim("txt", &line(c.connection(), now, args, version));
     Ok(Action::Done)
@@ -141,21 +141,21 @@ fn list(c: &mut Call<'_>, _r: &mut Reply<'_>) -> Result<Action, Error> {
     let job = move |core: &mut Core| -> Lines {
         let is_spared = |connection: &Connection| filter.spares_caller == Some(true) && connection.client.id() == caller;
         let clients = core.connections.clients().map(|(_, connection)| connection).filter(|connection| !is_spared(connection));
-        let listed = clients.filter(|connection| filter.fits(Subject::Client(connection), core.view.now()));
+        let listed = clients.filter(|connection| filter.fits(Subject::Client(connection), core.view.steady()));
         let args_of = |id: ClientId| if id == caller { args } else { 0 };
         listed
             .map(|connection| {
                 (
                     connection.client.id().0,
-                    line(connection, core.view.now(), args_of(connection.client.id()), core.view.config().redis_version),
+                    line(connection, core.view.steady(), args_of(connection.client.id()), core.view.config().redis_version),
                 )
             })
             .collect()
     };
     let finish = move |core: &mut Core, _: ConnectionId, mut parts: Vec<Lines>, reply: &mut Reply<'_>| {
         let peers = &core.view.node().replication.facts().connections;
-        let listed = peers.iter().filter(|peer| of_peers.fits(Subject::Peer(peer), core.view.now()));
-        parts.push(listed.map(|peer| (peer.id, format!("{}\n", peer.line(core.view.now())).into_bytes())).collect());
+        let listed = peers.iter().filter(|peer| of_peers.fits(Subject::Peer(peer), core.view.steady()));
+        parts.push(listed.map(|peer| (peer.id, format!("{}\n", peer.line(core.view.steady())).into_bytes())).collect());
         reply.verbatim("txt", &joined(parts, order.as_deref()));
         Ok(())
     };

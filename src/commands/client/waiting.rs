@@ -6,6 +6,7 @@ use crate::core::Core;
 use crate::core::command::{Action, Call, Gather, NodeCommand};
 use crate::core::counters::Ending;
 use crate::exchange::ConnectionId;
+use crate::observe::clock::SteadyMs;
 use kvshard::command::{Arg, ArgFlags, ArgKind, Command, Revision};
 use kvshard::family::blocking::integer_timeout_ms;
 use kvshard::keyspace::ClientId;
@@ -110,9 +111,10 @@ fn pause(c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
     let now = c.core.view.now();
     let timeout = integer_timeout_ms(c.args.at(2), now, c.core.view.config().redis_version)?;
     // As in Redis 7.0, a deadline that overflows 64 bits wraps into the past.
-    let until_ms = if timeout == 0 { 0 } else { now.wrapping_add(timeout) };
+    let until_ms =
+        if timeout == 0 || now.checked_add(timeout).is_none() { SteadyMs::default() } else { c.core.view.steady() + timeout };
     let pause = &c.core.view.node().pause;
-    let stricter = pause.active(now) == Some(false);
+    let stricter = pause.active(c.core.view.steady()) == Some(false);
     pause.writes_only.store(writes_only && !stricter, Ordering::SeqCst);
     pause.until_ms.fetch_max(until_ms, Ordering::SeqCst);
     r.ok();
@@ -133,7 +135,7 @@ pub(crate) static UNPAUSE: NodeCommand = Command {
 };
 
 fn unpause(c: &mut Call<'_>, _r: &mut Reply<'_>) -> Result<Action, Error> {
-    c.core.view.node().pause.until_ms.store(0, Ordering::SeqCst);
+    c.core.view.node().pause.until_ms.store(SteadyMs::default(), Ordering::SeqCst);
     Ok(noticed_everywhere())
 }
 

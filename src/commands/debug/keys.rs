@@ -195,7 +195,7 @@ fn close_for_loading(c: &mut Call<'_>, saving: Saving) -> Result<(), Error> {
     if c.in_exec {
         return Err(Error::Text("ERR This DEBUG subcommand is not allowed inside a transaction"));
     }
-    c.core.view.node().persistence.begin_save(saving, c.core.view.now() / 1000).map_err(refusal)
+    c.core.view.node().persistence.begin_save(saving).map_err(refusal)
 }
 
 fn order_when_still(order: Order) -> Action {

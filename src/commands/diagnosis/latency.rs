@@ -62,12 +62,12 @@ fn latest_samples(core: &mut Core) -> [TopKeys; 2] {
 
 pub(super) fn evidence(core: &Core, top_keys: Vec<[TopKeys; 2]>) -> Evidence {
     let view = &core.view;
-    let top = TopKeys::joined(top_keys.into_iter().flatten(), view.now());
+    let top = TopKeys::joined(top_keys.into_iter().flatten(), view.steady());
     let hot_keys = top.keys().iter().filter(|key| key.samples >= SAMPLES_MIN).take(HOT_KEYS_SHOWN).map(|key| HotKey {
         name: key.name,
         command: key.command,
         core: view.hasher().shard_of(key.slot).index(),
-        uses_per_second: (key.uses * 1000).div_ceil(top.age_ms(view.now()).max(1000)),
+        uses_per_second: (key.uses * 1000).div_ceil(top.age_ms(view.steady()).max(1000)),
         percent: percent(key.uses, top.uses()),
     });
     let has_merged = view.hasher().is_merged() && view.config().merge_shards == MergeShards::Auto;

@@ -5,6 +5,7 @@ use super::latency::{self, LATENCY_REPORT};
 use super::memory_causes::{Evidence, size};
 use crate::core::Core;
 use crate::core::command::{Action, Call, Gather, NodeCommand};
+use crate::observe::clock::SteadyMs;
 use crate::observe::memory;
 use kvshard::command::Command;
 use kvshard::keyspace::census::{Census, ShortName, Tally};
@@ -62,19 +63,19 @@ fn diagnose(c: &mut Call<'_>, turns: usize, write: fn(Evidence, &[Finding], &Aud
     });
     // A transaction may hold the shards, so it gets what earlier calls have found.
     let turns = if c.in_exec { 0 } else { turns };
-    Action::Gather(walk(ShardId::all(c.core.view.node().cores).collect(), turns, c.core.view.now() + CALL_MS_MAX, answer))
+    Action::Gather(walk(ShardId::all(c.core.view.node().cores).collect(), turns, c.core.view.steady() + CALL_MS_MAX, answer))
 }
 
 /// Lets each of `cores` go on to the end of its walk, within the limits, and continues with `then`.
-fn walk(cores: Vec<ShardId>, turns: usize, deadline_ms: i64, then: Gather) -> Gather {
+fn walk(cores: Vec<ShardId>, turns: usize, deadline_ms: SteadyMs, then: Gather) -> Gather {
     if cores.is_empty() || turns == 0 {
         return then;
     }
     let job = move |core: &mut Core| {
         let Core { view, store, profiler, .. } = core;
         // A busy script may hold the shard.
-        let has_ended = profiler.census.advance(store.shard()?, view.node().layout.switches(), view.now());
-        (!has_ended && view.now() < deadline_ms).then_some(view.id())
+        let has_ended = profiler.census.advance(store.shard()?, view.node().layout.switches(), view.steady());
+        (!has_ended && view.steady() < deadline_ms).then_some(view.id())
     };
     let gather = Gather::all_then(job, move |left| walk(left.into_iter().flatten().collect(), turns - 1, deadline_ms, then));
     gather.on(cores).awaiting_all_keys().in_next_turn()

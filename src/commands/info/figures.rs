@@ -7,6 +7,7 @@ use crate::core::counters::Counters;
 use crate::core::facts::{DatabaseFacts, KeyspaceFacts};
 use crate::core::log::SyncTimes;
 use crate::core::shared::Node;
+use crate::observe::clock::SteadyMs;
 use crate::observe::cpu::CpuTime;
 use crate::observe::memory;
 use hashbrown::HashSet;
@@ -98,11 +99,11 @@ impl ClientFigures {
         let mut figures = ClientFigures::default();
         for (_, connection) in core.connections.clients() {
             figures.connected += usize::from(!connection.client.special.has(Special::PEER | Special::SURPLUS));
-            figures.active += usize::from(core.view.now() - connection.link.last_interaction_ms() < ACTIVE_MS);
+            figures.active += usize::from(core.view.steady() - connection.link.last_interaction_ms() < ACTIVE_MS);
             // As in redis-server, clients whose command waits for the end of a pause count as blocked.
             figures.blocked += usize::from(matches!(connection.stall, Stall::Blocked | Stall::Paused));
             figures.with_timeout +=
-                usize::from(connection.client.blocked.as_ref().is_some_and(|blocked| blocked.deadline_ms != 0));
+                usize::from(connection.client.blocked.as_ref().is_some_and(|blocked| blocked.deadline_ms.is_some()));
             figures.subscribed += usize::from(connection.client.is_subscribed());
             let watched = connection.client.transaction.as_ref().map_or(0, |transaction| transaction.watched.len());
             figures.watching += usize::from(watched > 0);
@@ -140,6 +141,7 @@ pub(crate) struct Figures {
     pub config: Arc<Config>,
     /// Milliseconds since 1970.
     pub now: i64,
+    pub steady: SteadyMs,
     /// Without the cores that are stuck. The sums below lack their parts too.
     pub cores: Vec<CoreFigures>,
     pub counters: Counters,
@@ -190,6 +192,7 @@ impl Figures {
             node: core.view.node().clone(),
             config: core.view.config().clone(),
             now: core.view.now(),
+            steady: core.view.steady(),
             counters,
             stats,
             clients,

@@ -7,6 +7,7 @@ use crate::exchange::functions::Functions;
 use crate::exchange::persistence::{LoadProgress, Saving};
 use crate::exchange::phase::Phase;
 use crate::exchange::replication::Upstream;
+use crate::observe::clock::SteadyMs;
 use crate::observe::cpu::CpuTime;
 use crate::observe::slabs;
 use crate::observe::{clock, memory, watchdog};
@@ -79,8 +80,8 @@ pub(crate) fn server(f: &Figures, text: &mut String) {
         text.push_str(&format!("tls_{name}_cert_expires_in_seconds:{}\r\n", expiry.saturating_sub(f.now as u64 / 1000)));
     }
     let shutdown = &f.node.shutdown;
-    if shutdown.until_ms() > f.now && !shutdown.has_waited() {
-        lines!(text, "shutdown_in_milliseconds" => shutdown.until_ms() - f.now,);
+    if let Some(until) = shutdown.until_ms().filter(|&until| until > f.steady && !shutdown.has_waited()) {
+        lines!(text, "shutdown_in_milliseconds" => until - f.steady,);
     }
     let stuck = watchdog::stuck_threads();
     lines!(text,
@@ -155,20 +156,20 @@ pub(crate) fn clients(f: &Figures, text: &mut String) {
         "total_blocking_keys_on_nokey" => f.cores.iter().map(|core| core.awaited_keys.1).sum::<usize>(),
         "paused_reason" => paused_reason,
         "paused_actions" => paused_actions,
-        "paused_timeout_milliseconds" => (paused_until_ms - f.now).max(0),
+        "paused_timeout_milliseconds" => paused_until_ms.map_or(0, |until| (until - f.steady).max(0)),
     );
 }
 
-/// The pause's reason and scope, as Valkey 8.1 names them, and its deadline (0 if unknown).
-fn pause(f: &Figures) -> (&'static str, &'static str, i64) {
+/// The pause's reason and scope, as Valkey 8.1 names them, and its deadline if that is known.
+fn pause(f: &Figures) -> (&'static str, &'static str, Option<SteadyMs>) {
     let node = &f.node;
-    match node.pause.active(f.now) {
+    match node.pause.active(f.steady) {
         Some(writes_only) => {
-            ("client_pause", if writes_only { "write" } else { "all" }, node.pause.until_ms.load(Ordering::Relaxed))
+            ("client_pause", if writes_only { "write" } else { "all" }, Some(node.pause.until_ms.load(Ordering::Relaxed)))
         }
-        None if node.shutdown.until_ms() != 0 => ("shutdown_in_progress", "write", node.shutdown.until_ms()),
-        None if node.replication.pauses_writes.load(Ordering::Relaxed) => ("failover_in_progress", "write", 0),
-        None => ("none", "none", 0),
+        None if node.shutdown.until_ms().is_some() => ("shutdown_in_progress", "write", node.shutdown.until_ms()),
+        None if node.replication.pauses_writes.load(Ordering::Relaxed) => ("failover_in_progress", "write", None),
+        None => ("none", "none", None),
     }
 }
 

@@ -149,7 +149,7 @@ fn reset(c: &mut Call<'_>, _r: &mut Reply<'_>) -> Result<Action, Error> {
     let job = move |core: &mut Core| {
         if forgets_all {
             core.update_timeline();
-            core.profiler.sampler.forget_keys(core.view.now());
+            core.profiler.sampler.forget_keys(core.view.steady());
         }
         core.profiler.latency.reset((!forgets_all).then_some(&names))
     };

@@ -8,6 +8,7 @@ use crate::core::command::Call;
 use crate::core::registry::Registered;
 use crate::core::session::Session;
 use crate::exchange::search::{Inquiry, MOVING};
+use crate::observe::clock::SteadyMs;
 use kvcluster::search::Coverage;
 use kvcluster::slot_map::{SlotAccess, SlotMap};
 use kvconfig::values::QueryFailure;
@@ -31,8 +32,8 @@ pub(super) struct Invocation {
     session: Session,
     user: Arc<User>,
     scope: Scope,
-    /// Since 1970, and on the core's clock.
-    began_ms: i64,
+    /// The same moment on two clocks.
+    began_ms: SteadyMs,
     began_nanos: u64,
     /// 0: no limit.
     timeout_ms: u64,
@@ -57,13 +58,12 @@ pub(super) enum Scope {
 /// When a command's time is up, and what happens then.
 #[derive(Clone, Copy)]
 pub(super) struct TimeLimit {
-    /// Milliseconds since 1970.
-    pub deadline_ms: i64,
+    pub deadline_ms: SteadyMs,
     pub returns_partial: bool,
 }
 
 impl TimeLimit {
-    pub(super) fn fails_at(self, now: i64) -> bool {
+    pub(super) fn fails_at(self, now: SteadyMs) -> bool {
         now > self.deadline_ms && !self.returns_partial
     }
 }
@@ -82,7 +82,7 @@ impl Invocation {
             } else {
                 Scope::Cluster
             },
-            began_ms: c.core.view.now(),
+            began_ms: c.core.view.steady(),
             began_nanos: c.core.view.time.last_stamp(),
             timeout_ms: c.core.view.config().search_timeout,
             returns_partial: c.core.view.config().search_on_timeout != QueryFailure::Fail,
@@ -100,7 +100,8 @@ impl Invocation {
     }
 
     pub(super) fn limit(&self) -> TimeLimit {
-        let deadline_ms = if self.timeout_ms == 0 { i64::MAX } else { self.began_ms.saturating_add_unsigned(self.timeout_ms) };
+        let deadline_ms =
+            if self.timeout_ms == 0 { SteadyMs::MAX } else { self.began_ms + self.timeout_ms.try_into().unwrap_or(i64::MAX) };
         TimeLimit { deadline_ms, returns_partial: self.returns_partial }
     }
 
@@ -109,7 +110,7 @@ impl Invocation {
     }
 
     pub(super) fn inquiry(&self, request: NodeRequest) -> Inquiry {
-        let limit_ms = self.limit().deadline_ms;
+        let SteadyMs(limit_ms) = self.limit().deadline_ms;
         Inquiry {
             user: self.user.name.to_vec(),
             command: if request.is_for_user { self.command.spec.name } else { "" },
@@ -158,6 +159,7 @@ impl Invocation {
             shards: core.view.node().cores,
             db: self.session.db as usize,
             now: core.view.now(),
+            steady_ms: core.view.steady().0,
             elapsed_ms: (core.view.time.nanos() - self.began_nanos) as f64 / 1e6,
             may_read: &|prefix| self.user.may_use_prefix(self.command.index, prefix, Access::READ),
             may_write: &|prefix| self.user.may_use_prefix(self.command.index, prefix, Access::WRITE),

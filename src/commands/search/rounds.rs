@@ -5,7 +5,7 @@ use crate::core::command::{Action, Call, Finish, Gather, JobResult, Needs, Slice
 use crate::core::{Core, search};
 use crate::exchange::peers::Question;
 use crate::exchange::search::{SearchQuestion, decode_outcome};
-use crate::observe::clock::wall_ms;
+use crate::observe::clock::{SteadyMs, wall_ms};
 use crate::wait;
 use kvguard::{Work, contain};
 use kvheap::Account;
@@ -66,7 +66,7 @@ fn scatter(mut invocation: Invocation, Round { tasks, then }: Round, core: &Core
         let tasks = parts.into_iter().filter_map(|part| part.downcast::<Outcome>().ok()).map(|outcome| *outcome);
         let tasks = tasks.collect::<Result<Vec<_>, _>>()?.into_iter().flatten().collect();
         match invocation.step(core, reply, |context, reply| then(tasks, context, reply))? {
-            SearchAction::Round(_) if is_pause && invocation.limit().fails_at(core.view.now()) => Err(TIMED_OUT),
+            SearchAction::Round(_) if is_pause && invocation.limit().fails_at(core.view.steady()) => Err(TIMED_OUT),
             action => Ok(gather_for(invocation, action, core)),
         }
     });
@@ -115,7 +115,7 @@ fn run_slice(shard: &mut Shard, home: ShardId, task: &mut dyn Task, limit: TimeL
     let is_done = search::run_slice(shard, home, now, |slice| contain(Work::Query, || task.run(slice))?);
     match is_done.expect("the shard has a follower") {
         _ if shard.fetcher.take_failure() => Err(kvshard::tier::UNREADABLE),
-        Ok(false) if now > limit.deadline_ms && !(limit.returns_partial && task.stop()) => Err(TIMED_OUT),
+        Ok(false) if SteadyMs::now() > limit.deadline_ms && !(limit.returns_partial && task.stop()) => Err(TIMED_OUT),
         Ok(false) if Account::Queries.of_this_thread() > before => kvsearch::memory::check().map(|()| false),
         is_done => is_done,
     }
@@ -142,7 +142,7 @@ pub(crate) fn run_on_held_shards(
         }
         let Round { tasks, then } = round;
         round = match invocation.step(c.core, reply, |context, reply| then(tasks, context, reply))? {
-            SearchAction::Round(next) if next.tasks.is_empty() && invocation.limit().fails_at(wall_ms()) => {
+            SearchAction::Round(next) if next.tasks.is_empty() && invocation.limit().fails_at(SteadyMs::now()) => {
                 return Err(TIMED_OUT);
             }
             SearchAction::Round(next) => next,

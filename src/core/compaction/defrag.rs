@@ -14,17 +14,18 @@ use crate::core::store::Store;
 use crate::core::time::CoreTime;
 use crate::core::timing::Profiler;
 use crate::core::view::CoreView;
+use crate::observe::clock::{AtomicSteadyMs, SteadyMs};
 use crate::observe::{memory, slabs};
 use kvconfig::Config;
 use kvheap::Sweep;
 use kvshard::defrag::Mover;
 use kvshard::keyspace::walk::Walk;
 use std::sync::atomic::Ordering::{AcqRel, Acquire, Relaxed, Release};
-use std::sync::atomic::{AtomicI64, AtomicU32, AtomicU64, AtomicUsize};
+use std::sync::atomic::{AtomicU32, AtomicU64, AtomicUsize};
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
-const LOOK_MS: u64 = 10;
+const LOOK_MS: i64 = 10;
 /// The length of a slice of releasing, marking or unmarking.
 const SWEEP_MICROS: u32 = 200;
 /// The same while the allocator wastes too much: as long as a turn of the writers.
@@ -45,7 +46,7 @@ pub(crate) struct Cycles {
     /// How long cycles have been under way.
     pub running: Exceeded,
     pub waste: Waste,
-    looked_ms: AtomicI64,
+    looked_ms: AtomicSteadyMs,
     /// The number of cycles whose walks have begun, and the cores that have not finished the last one.
     begun: AtomicU64,
     walkers: AtomicUsize,
@@ -59,18 +60,18 @@ struct Backoff {
     /// Bytes of slabs that the last cycle has marked, and that it has left.
     marked: usize,
     pinned: usize,
-    ended_ms: i64,
+    ended_ms: SteadyMs,
     retry_ms: u64,
 }
 
 impl Backoff {
     /// The bytes that a cycle can be expected to free.
-    fn gain(&mut self, reclaimable: usize, now: i64) -> usize {
-        self.pinned = if now.abs_diff(self.ended_ms) >= self.retry_ms { 0 } else { self.pinned.min(reclaimable) };
+    fn gain(&mut self, reclaimable: usize, now: SteadyMs) -> usize {
+        self.pinned = if now - self.ended_ms >= self.retry_ms as i64 { 0 } else { self.pinned.min(reclaimable) };
         reclaimable - self.pinned
     }
 
-    fn end_cycle(&mut self, pinned: usize, now: i64) {
+    fn end_cycle(&mut self, pinned: usize, now: SteadyMs) {
         let retry_ms = if pinned > self.marked / 2 { 2 * self.retry_ms } else { 0 };
         self.pinned = pinned;
         self.ended_ms = now;
@@ -119,12 +120,10 @@ impl Defragmenter {
     pub(crate) fn advance(&mut self, view: &mut CoreView, store: &mut Store, profiler: &mut Profiler, wake_all: impl Fn()) {
         let cycles = &view.node().defrag;
         if !view.node().is_embedded() {
-            cycles.waste.watch(view.now(), view.config().maxmemory, cycles.effort.load(Relaxed) > 0);
+            cycles.waste.watch(view.steady(), view.config().maxmemory, cycles.effort.load(Relaxed) > 0);
         }
         let looked_ms = cycles.looked_ms.load(Relaxed);
-        if view.now().abs_diff(looked_ms) >= LOOK_MS
-            && cycles.looked_ms.compare_exchange(looked_ms, view.now(), Relaxed, Relaxed).is_ok()
-        {
+        if view.steady() - looked_ms >= LOOK_MS && cycles.looked_ms.fetch_max(view.steady(), Relaxed) == looked_ms {
             self.look(view, &wake_all);
         }
         if let Some(sweep) = self.releasing.as_mut().filter(|_| view.time.last_stamp() >= self.release_nanos) {
@@ -158,7 +157,7 @@ impl Defragmenter {
             Phase::Unmarking(sweep) => {
                 if finishes(&view.time, sweep, slabs::unmark_some) {
                     let mut backoff = cycles.backoff.lock().unwrap_or_else(PoisonError::into_inner);
-                    backoff.end_cycle(sweep.bytes, view.now());
+                    backoff.end_cycle(sweep.bytes, view.steady());
                     cycles.running.note(false, || view.node().uptime_micros());
                     cycles.effort.store(0, Relaxed);
                     self.phase = Phase::Idle;
@@ -181,7 +180,7 @@ impl Defragmenter {
         self.releasing.get_or_insert_default();
         let cycles = &view.node().defrag;
         let Ok(mut backoff) = cycles.backoff.try_lock() else { return };
-        let effort = effort(view.config(), backoff.gain(slabs::usage().reclaimable, view.now()) as u64, memory::counted());
+        let effort = effort(view.config(), backoff.gain(slabs::usage().reclaimable, view.steady()) as u64, memory::counted());
         // A cycle frees most at its end, so it does not slow down before.
         let before = cycles.effort.load(Relaxed);
         cycles.effort.store(before.min(3 * view.config().active_defrag_cycle_max).max(effort), Relaxed);
@@ -248,12 +247,12 @@ mod tests {
     fn blocks_that_cannot_move_are_tried_ever_more_seldom_but_hide_no_new_gain() {
         let mut backoff = Backoff { marked: 100, ..Backoff::default() };
         let mut cycles = 0;
-        for now in (0..3_600_000).step_by(100) {
+        for now in (0..3_600_000).step_by(100).map(SteadyMs) {
             if backoff.gain(100, now) > 0 {
                 backoff.end_cycle(100, now);
                 cycles += 1;
             }
         }
-        assert_eq!((cycles, backoff.gain(130, 3_600_000)), (16, 30));
+        assert_eq!((cycles, backoff.gain(130, SteadyMs(3_600_000))), (16, 30));
     }
 }

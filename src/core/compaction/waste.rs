@@ -3,29 +3,29 @@
 //! Beyond the budget the heap is [under pressure](slabs::set_pressure). If the process grows all the same, writers outrun
 //! defragmentation or the release of empty slabs, and wait for these a while.
 
+use crate::observe::clock::{AtomicSteadyMs, SteadyMs};
 use crate::observe::{memory, slabs};
 use kvheap::budget;
 use std::sync::Mutex;
-use std::sync::atomic::AtomicI64;
 use std::sync::atomic::Ordering::Relaxed;
 
 /// The time between two looks, and (`CLOSE_LOOK_MS`) while much is being freed. Writers can add a megabyte in a millisecond.
-const LOOK_MS: u64 = 10;
-const CLOSE_LOOK_MS: u64 = 2;
+const LOOK_MS: i64 = 10;
+const CLOSE_LOOK_MS: i64 = 2;
 /// The longest that writers wait at a time.
 const HOLD_MS: i64 = 200;
 
 /// What the cores share.
 #[derive(Default)]
 pub(crate) struct Waste {
-    checked_ms: AtomicI64,
-    holds_until_ms: AtomicI64,
+    checked_ms: AtomicSteadyMs,
+    holds_until_ms: AtomicSteadyMs,
     last: Mutex<Look>,
 }
 
 #[derive(Default)]
 struct Look {
-    at_ms: i64,
+    at_ms: SteadyMs,
     /// The resident bytes when the waste was last within its budget or writers last waited, or the least since then.
     tolerated: u64,
     /// The bytes of data. While they stay, growth is no writer's doing.
@@ -34,21 +34,21 @@ struct Look {
 
 impl Waste {
     #[inline]
-    pub(crate) fn holds_writers(&self, now_ms: i64) -> bool {
-        (1..=2 * HOLD_MS).contains(&(self.holds_until_ms.load(Relaxed) - now_ms))
+    pub(crate) fn holds_writers(&self, now_ms: SteadyMs) -> bool {
+        now_ms < self.holds_until_ms.load(Relaxed)
     }
 
     /// Call this between slices of work. `is_defragmenting`: a cycle is under way.
     #[inline]
-    pub(crate) fn watch(&self, now_ms: i64, maxmemory: u64, is_defragmenting: bool) {
-        if now_ms.abs_diff(self.checked_ms.load(Relaxed)) >= CLOSE_LOOK_MS {
+    pub(crate) fn watch(&self, now_ms: SteadyMs, maxmemory: u64, is_defragmenting: bool) {
+        if now_ms - self.checked_ms.load(Relaxed) >= CLOSE_LOOK_MS {
             self.checked_ms.store(now_ms, Relaxed);
             self.look(now_ms, maxmemory, is_defragmenting);
         }
     }
 
     #[cold]
-    fn look(&self, now_ms: i64, maxmemory: u64, is_defragmenting: bool) {
+    fn look(&self, now_ms: SteadyMs, maxmemory: u64, is_defragmenting: bool) {
         let Ok(mut last) = self.last.try_lock() else { return };
         if maxmemory == 0 || !budget::is_limited() {
             *last = Look::default();
@@ -57,7 +57,7 @@ impl Waste {
         let allowed = budget::headroom() * 2 / 3;
         let usage = slabs::usage();
         let is_freeing = (usage.dirty + if is_defragmenting { usage.reclaimable } else { 0 }) as u64 > allowed / 4;
-        if !is_freeing && now_ms.abs_diff(last.at_ms) < LOOK_MS {
+        if !is_freeing && now_ms - last.at_ms < LOOK_MS {
             return;
         }
         let resident = memory::anonymous().unwrap_or(0);
@@ -71,7 +71,7 @@ impl Waste {
             counted,
         };
         if waste <= allowed || !is_freeing {
-            self.holds_until_ms.store(0, Relaxed);
+            self.holds_until_ms.store(SteadyMs::default(), Relaxed);
         } else if has_writers && resident > last.tolerated + allowed / 8 {
             last.tolerated = resident;
             self.holds_until_ms.store(now_ms + HOLD_MS, Relaxed);

@@ -1,5 +1,6 @@
 //! A core's census of its keys. Each request takes the walk further, so nothing runs while nobody asks.
 
+use crate::observe::clock::SteadyMs;
 use kvheap::Account;
 use kvshard::Shard;
 use kvshard::keyspace::census::{Census, CensusWalk};
@@ -17,12 +18,12 @@ pub(crate) struct RollingCensus {
     /// The node's switches of layout, which give the shard other keys, and its keys when the latest walk began.
     switches: u64,
     keys: u64,
-    asked_ms: i64,
+    asked_ms: SteadyMs,
 }
 
 impl RollingCensus {
     /// Counts a turn's keys. True: the walk has ended, and the next call begins another.
-    pub(crate) fn advance(&mut self, shard: &Shard, switches: u64, now: i64) -> bool {
+    pub(crate) fn advance(&mut self, shard: &Shard, switches: u64, now: SteadyMs) -> bool {
         let _account = Account::Other.enter();
         let keys = shard.dbs().iter().map(|db| db.len() as u64).sum();
         if switches != self.switches || !(self.keys / 2..=self.keys * 2).contains(&keys) {
@@ -44,8 +45,8 @@ impl RollingCensus {
         self.complete.clone().or_else(|| Some(self.walk.as_ref()?.census(self.keys))).unwrap_or_default()
     }
 
-    pub(crate) fn forget_if_old(&mut self, now: i64) {
-        if (now - self.asked_ms).abs() > KEPT_MS {
+    pub(crate) fn forget_if_old(&mut self, now: SteadyMs) {
+        if now - self.asked_ms > KEPT_MS {
             *self = RollingCensus::default();
         }
     }
@@ -63,19 +64,19 @@ mod tests {
         let store = testing::store(&testing::view(Default::default()), &lines.iter().map(String::as_str).collect::<Vec<_>>());
         let shard = store.shard().unwrap();
         let mut rolling = RollingCensus::default();
-        while !rolling.advance(shard, 0, 0) {
+        while !rolling.advance(shard, 0, SteadyMs(0)) {
             let estimate = rolling.latest();
             assert!(estimate.total().keys.abs_diff(8001) <= 2 && estimate.types["set"].keys.abs_diff(4000) < 600);
             assert!(estimate.total().bytes < 2 * estimate.largest[0].tally.bytes.max(1 << 20), "one key stands for many");
         }
-        assert!(!rolling.advance(shard, 0, 0));
+        assert!(!rolling.advance(shard, 0, SteadyMs(0)));
         let census = rolling.latest();
         assert_eq!((census.seen_keys, census.types["set"].keys, census.largest[0].name.bytes()), (8001, 4000, &b"blob"[..]));
         assert_eq!(census.types["string"].persistent_bytes, census.largest[0].tally.bytes);
 
-        rolling.advance(shard, 1, 0);
+        rolling.advance(shard, 1, SteadyMs(0));
         assert!(rolling.latest().seen_keys < 4000, "the census of another layout stands");
-        rolling.forget_if_old(KEPT_MS + 1);
+        rolling.forget_if_old(SteadyMs(KEPT_MS + 1));
         assert_eq!(rolling.latest().seen_keys, 0);
     }
 }

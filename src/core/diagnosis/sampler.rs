@@ -8,7 +8,7 @@ use super::top_keys::TopKeys;
 use crate::core::counters::{BUCKETS, bucket};
 use crate::core::registry::{Plan, Registered};
 use crate::core::slot_use::SlotUse;
-use crate::observe::clock::wall_ms;
+use crate::observe::clock::{SteadyMs, wall_ms};
 use kvheap::Account;
 use kvshard::command::KeyUse;
 use kvshard::keyspace::census::ShortName;
@@ -17,7 +17,7 @@ use kvshard::{Args, Flags, Group};
 
 /// From this duration on a command is slow, whatever the slow log's threshold is.
 pub(crate) const SLOW_NANOS: u64 = 10_000_000;
-const PERIOD_MS: u64 = 1000;
+const PERIOD_MS: i64 = 1000;
 /// The greatest gap is this part of the period's commands.
 const GAP_DIVISOR: u64 = 32;
 /// The hot keys are those of one to two such spans.
@@ -32,7 +32,7 @@ pub(crate) struct Sampler {
     gap: u64,
     random: Random,
     /// The present period: its beginning, the commands that its samples stand for, and what they have shown.
-    began_ms: i64,
+    began_ms: SteadyMs,
     sampled_commands: u64,
     histogram: Box<[u32; BUCKETS]>,
     activity: Activity,
@@ -45,7 +45,7 @@ pub(crate) struct Sampler {
 }
 
 impl Sampler {
-    pub(crate) fn new(now: i64) -> Sampler {
+    pub(crate) fn new(now: SteadyMs) -> Sampler {
         Sampler {
             countdown: 1,
             gap: 1,
@@ -93,12 +93,12 @@ impl Sampler {
         self.activity.last_spanning = Some(command.spec.name);
     }
 
-    pub(crate) fn is_period_over(&self, now: i64) -> bool {
-        now.abs_diff(self.began_ms) >= PERIOD_MS
+    pub(crate) fn is_period_over(&self, now: SteadyMs) -> bool {
+        now - self.began_ms >= PERIOD_MS
     }
 
     /// Adds the period to the timeline, and begins the next. `totals` count from the start or the last CONFIG RESETSTAT.
-    pub(crate) fn end_period(&mut self, now: i64, totals: Counts, disk_wait_ms: u64, timeline: &mut Timeline) {
+    pub(crate) fn end_period(&mut self, now: SteadyMs, totals: Counts, disk_wait_ms: u64, timeline: &mut Timeline) {
         let mut activity = std::mem::take(&mut self.activity);
         let earlier = std::mem::replace(&mut self.totals, totals);
         activity.counts = totals.combined(earlier, |total, earlier| total.checked_sub(earlier).unwrap_or(total));
@@ -106,7 +106,7 @@ impl Sampler {
         let blind_ms = (activity.slow_nanos + std::mem::replace(&mut self.earlier_slow_nanos, activity.slow_nanos)) / 1_000_000;
         activity.disk_wait_ms = disk_wait_ms.saturating_sub(blind_ms);
         activity.counts.sync_ms = activity.counts.sync_ms.saturating_sub(blind_ms);
-        timeline.add(now, &activity, &self.histogram);
+        timeline.add(now.to_wall_ms(), &activity, &self.histogram);
         self.histogram.fill(0);
         self.began_ms = now;
         self.sampled_commands = 0;
@@ -121,7 +121,7 @@ impl Sampler {
         self.keys.clone()
     }
 
-    pub(crate) fn forget_keys(&mut self, now: i64) {
+    pub(crate) fn forget_keys(&mut self, now: SteadyMs) {
         self.keys.iter_mut().for_each(|keys| keys.restart(now));
     }
 
@@ -192,24 +192,24 @@ mod tests {
     #[test]
     fn few_samples_tell_the_shares_of_a_regular_pipeline() {
         let command = command();
-        let mut sampler = Sampler::new(0);
+        let mut sampler = Sampler::new(SteadyMs(0));
         let mut timeline = Timeline::default();
         for second in 1..=4 {
             let pipeline = [("hot", 100), ("a", 100), ("hot", 100), ("b", 50_000)].into_iter().cycle().take(100_000);
             assert!(pipeline.filter(|(key, nanos)| get(&mut sampler, command, key, *nanos)).count() < 700);
-            sampler.end_period(second * 1000, Counts::default(), 0, &mut timeline);
+            sampler.end_period(SteadyMs(second * 1000), Counts::default(), 0, &mut timeline);
         }
-        let keys = TopKeys::joined(sampler.top_keys().into_iter(), 4000);
+        let keys = TopKeys::joined(sampler.top_keys().into_iter(), SteadyMs(4000));
         assert!(keys.keys()[0].name.bytes() == b"hot" && keys.keys()[0].uses.abs_diff(200_000) < 30_000);
         assert_eq!(timeline.intervals().next().unwrap().p99_nanos, 50_000);
     }
 
     #[test]
     fn a_slow_command_is_not_taken_for_a_slow_disk() {
-        let mut sampler = Sampler::new(0);
+        let mut sampler = Sampler::new(SteadyMs(0));
         let mut timeline = Timeline::default();
         get(&mut sampler, command(), "key", 3_000_000_000);
-        (0..3).for_each(|period| sampler.end_period(period * 10_000, Counts::default(), 3005, &mut timeline));
+        (0..3).for_each(|period| sampler.end_period(SteadyMs(period * 10_000), Counts::default(), 3005, &mut timeline));
         assert_eq!(timeline.intervals().map(|interval| interval.activity.disk_wait_ms).collect::<Vec<_>>(), [5, 5, 3005]);
     }
 }

@@ -3,6 +3,7 @@
 //! A new key takes the place and the rank of the lowest one. So a key with more than a 64th of all uses is never missed, and no
 //! key's own count is too high.
 
+use crate::observe::clock::SteadyMs;
 use kvshard::keyspace::census::ShortName;
 use kvshard::keyspace::slot::SlotId;
 
@@ -14,7 +15,7 @@ pub(crate) struct TopKeys {
     /// The uses of all keys, also of those that are not kept.
     uses: u64,
     /// Milliseconds since 1970.
-    began_ms: i64,
+    began_ms: SteadyMs,
 }
 
 #[derive(Clone, Copy)]
@@ -30,11 +31,11 @@ pub(crate) struct TopKey {
 }
 
 impl TopKeys {
-    pub(super) fn new(now: i64) -> TopKeys {
+    pub(super) fn new(now: SteadyMs) -> TopKeys {
         TopKeys { keys: Vec::with_capacity(KEYS_MAX), uses: 0, began_ms: now }
     }
 
-    pub(super) fn restart(&mut self, now: i64) {
+    pub(super) fn restart(&mut self, now: SteadyMs) {
         self.keys.clear();
         self.uses = 0;
         self.began_ms = now;
@@ -53,7 +54,7 @@ impl TopKeys {
     }
 
     /// The sum of several tables, with the most used key first.
-    pub(crate) fn joined(tables: impl Iterator<Item = TopKeys>, now: i64) -> TopKeys {
+    pub(crate) fn joined(tables: impl Iterator<Item = TopKeys>, now: SteadyMs) -> TopKeys {
         let mut all = TopKeys::new(now);
         for table in tables {
             all.keys.extend(table.keys);
@@ -80,8 +81,8 @@ impl TopKeys {
         self.uses
     }
 
-    pub(crate) fn age_ms(&self, now: i64) -> u64 {
-        now.abs_diff(self.began_ms)
+    pub(crate) fn age_ms(&self, now: SteadyMs) -> u64 {
+        (now - self.began_ms).max(0) as u64
     }
 }
 
@@ -100,7 +101,7 @@ mod tests {
 
     #[test]
     fn a_key_that_gets_hot_late_is_found_among_many() {
-        let mut table = TopKeys::new(0);
+        let mut table = TopKeys::new(SteadyMs(0));
         for number in 0..10_000 {
             table.add(number.to_string().as_bytes(), "get", 3);
             if number >= 5000 && number % 10 == 0 {
@@ -108,7 +109,7 @@ mod tests {
             }
         }
         assert_eq!(table.keys().len(), KEYS_MAX);
-        let all = TopKeys::joined([table.clone(), table].into_iter(), 9);
+        let all = TopKeys::joined([table.clone(), table].into_iter(), SteadyMs(9));
         let first = all.keys()[0];
         assert_eq!((first.name.bytes(), first.command, first.uses, all.uses()), (&b"hot"[..], "incr", 3000, 63_000));
     }

@@ -10,6 +10,7 @@ mod output;
 mod placement;
 mod socket;
 
+use crate::observe::clock::SteadyMs;
 use closing::Closing;
 use input::Input;
 use obligations::Obligations;
@@ -29,8 +30,8 @@ pub(crate) struct Link {
     pub placement: Placement,
     /// The reactor's id of the last load measurement in which this connection was active.
     pub active_in: u32,
-    /// When bytes last came or left, milliseconds since 1970.
-    last_interaction_ms: i64,
+    /// When bytes last came or left.
+    last_interaction_ms: SteadyMs,
 }
 
 /// The TLS of a client's connection.
@@ -44,7 +45,7 @@ pub(crate) struct Tls {
 }
 
 impl Link {
-    pub(crate) fn new(fd: RawFd, peer: String, local: String, is_unix: bool, now: i64) -> Self {
+    pub(crate) fn new(fd: RawFd, peer: String, local: String, is_unix: bool, now: SteadyMs) -> Self {
         Link {
             socket: Socket::new(fd, peer, local, is_unix, now),
             tls: None,
@@ -63,12 +64,12 @@ impl Link {
     }
 
     #[inline]
-    pub(crate) fn note_interaction(&mut self, now: i64) {
+    pub(crate) fn note_interaction(&mut self, now: SteadyMs) {
         self.last_interaction_ms = now;
     }
 
     #[inline]
-    pub(crate) fn last_interaction_ms(&self) -> i64 {
+    pub(crate) fn last_interaction_ms(&self) -> SteadyMs {
         self.last_interaction_ms
     }
 

@@ -8,6 +8,7 @@
 
 use super::meter::OutputMeter;
 use crate::core::reorder::{Reorder, ReplyPlace};
+use crate::observe::clock::SteadyMs;
 use bytes::{Buf, Bytes};
 use std::collections::VecDeque;
 use std::io::IoSlice;
@@ -56,8 +57,8 @@ pub(crate) struct Output {
     awaited_max: u16,
     /// The connection is in the list of those whose output is to be sent.
     is_flush_wanted: bool,
-    /// Since when the output has been above its soft limit, milliseconds since 1970; 0: it is not.
-    soft_limit_since_ms: i64,
+    /// Since when the output has been above its soft limit; 0: it is not.
+    soft_limit_since_ms: SteadyMs,
     /// Bytes sent since the connection began.
     sent: u64,
 }
@@ -94,7 +95,7 @@ impl Output {
             meter: OutputMeter::default(),
             awaited_max: AWAITED_FIRST,
             is_flush_wanted: false,
-            soft_limit_since_ms: 0,
+            soft_limit_since_ms: SteadyMs::default(),
             sent: 0,
         }
     }
@@ -506,13 +507,13 @@ impl Output {
 
     /// For how many milliseconds the unread output has been above `soft_bytes`. `None`: it is not, or that limit is 0.
     #[inline]
-    pub(crate) fn above_soft_limit_ms(&mut self, soft_bytes: u64, now: i64) -> Option<i64> {
+    pub(crate) fn above_soft_limit_ms(&mut self, soft_bytes: u64, now: SteadyMs) -> Option<i64> {
         if soft_bytes == 0 || self.pending() as u64 <= soft_bytes {
-            self.soft_limit_since_ms = 0;
+            self.soft_limit_since_ms = SteadyMs::default();
             return None;
         }
-        if self.soft_limit_since_ms == 0 {
-            self.soft_limit_since_ms = now.max(1);
+        if self.soft_limit_since_ms == SteadyMs::default() {
+            self.soft_limit_since_ms = now;
         }
         Some(now - self.soft_limit_since_ms)
     }
@@ -536,10 +537,10 @@ mod tests {
         let mut output = Output::new();
         for began in [100, 200] {
             output.write(|buffer| buffer.extend_from_slice(b"long"));
-            assert_eq!(output.above_soft_limit_ms(3, began), Some(0));
-            assert_eq!(output.above_soft_limit_ms(3, began + 50), Some(50));
+            assert_eq!(output.above_soft_limit_ms(3, SteadyMs(began)), Some(0));
+            assert_eq!(output.above_soft_limit_ms(3, SteadyMs(began + 50)), Some(50));
             output.take_buffer();
-            assert_eq!(output.above_soft_limit_ms(3, began + 60), None);
+            assert_eq!(output.above_soft_limit_ms(3, SteadyMs(began + 60)), None);
         }
     }
 }

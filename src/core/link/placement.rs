@@ -1,13 +1,15 @@
 //! What keeps a connection on a core; see [`affinity`](crate::core::affinity).
 
+use crate::observe::clock::SteadyMs;
+
 #[derive(Default)]
 pub(crate) struct Placement {
     /// The client connected to this core's own port, so the connection never moves to another core.
     is_direct: bool,
     /// The connection has been sent to another core for its [`Affinity`](crate::core::affinity::Affinity), which is tried only once.
     has_chosen_core: bool,
-    /// Until then the connection belongs on the core that holds the merged shards, milliseconds since 1970.
-    bound_until_ms: i64,
+    /// Until then the connection belongs on the core that holds the merged shards.
+    bound_until_ms: SteadyMs,
 }
 
 impl Placement {
@@ -32,12 +34,12 @@ impl Placement {
     }
 
     #[inline]
-    pub(crate) fn bind(&mut self, until_ms: i64) {
+    pub(crate) fn bind(&mut self, until_ms: SteadyMs) {
         self.bound_until_ms = until_ms;
     }
 
     #[inline]
-    pub(crate) fn is_bound(&self, now: i64) -> bool {
+    pub(crate) fn is_bound(&self, now: SteadyMs) -> bool {
         self.bound_until_ms > now
     }
 }

@@ -1,5 +1,6 @@
 //! A connection's socket and addresses, which never change.
 
+use crate::observe::clock::SteadyMs;
 use std::os::fd::RawFd;
 
 pub(crate) struct Socket {
@@ -10,11 +11,11 @@ pub(crate) struct Socket {
     local: Box<str>,
     is_unix: bool,
     /// Milliseconds since 1970.
-    created_ms: i64,
+    created_ms: SteadyMs,
 }
 
 impl Socket {
-    pub(super) fn new(fd: RawFd, peer: String, local: String, is_unix: bool, now: i64) -> Self {
+    pub(super) fn new(fd: RawFd, peer: String, local: String, is_unix: bool, now: SteadyMs) -> Self {
         Socket { fd, peer: peer.into(), local: local.into(), is_unix, created_ms: now }
     }
 
@@ -39,7 +40,7 @@ impl Socket {
     }
 
     #[inline]
-    pub(crate) fn created_ms(&self) -> i64 {
+    pub(crate) fn created_ms(&self) -> SteadyMs {
         self.created_ms
     }
 

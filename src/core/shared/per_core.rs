@@ -1,5 +1,6 @@
 //! What each core publishes for the others.
 
+use crate::observe::clock::{AtomicSteadyMs, SteadyMs};
 use crate::observe::watchdog::Heartbeat;
 use crossbeam_utils::CachePadded;
 use kvshard::ShardId;
@@ -24,8 +25,8 @@ pub(crate) struct PerCore {
     pub event_subscriptions: AtomicUsize,
     /// With `sentinel-fencing`: when a script that had written last ended on this core, by [`Node::steady_ms`](super::Node::steady_ms).
     pub script_write_ms: AtomicI64,
-    /// When the core last got a connection or a subscription, milliseconds since 1970.
-    newcomer_ms: AtomicI64,
+    /// When the core last got a connection or a subscription.
+    newcomer_ms: AtomicSteadyMs,
     pub tracking_clients: AtomicUsize,
     /// Batches of keyspace events sent to the core so far; see [`subscribers`](crate::core::subscribers).
     pub events_sent: AtomicU64,
@@ -69,8 +70,8 @@ pub(crate) struct ScriptFacts {
     pub name: String,
     /// The client's command.
     pub command: ArgsBuf,
-    /// When the script started, milliseconds since 1970.
-    pub began_ms: i64,
+    /// When the script started.
+    pub began_ms: SteadyMs,
     /// Started by FCALL rather than EVAL.
     pub is_function: bool,
     pub has_written: bool,
@@ -84,14 +85,14 @@ impl PerCore {
     }
 
     /// Notes a new connection or subscription, which a SUBSCRIBE is likely to follow.
-    pub(crate) fn expect_subscribers(&self, now_ms: i64) {
+    pub(crate) fn expect_subscribers(&self, now_ms: SteadyMs) {
         self.newcomer_ms.store(now_ms, Ordering::Relaxed);
     }
 
     /// Whether a SUBSCRIBE may be among the core's unread input.
-    pub(crate) fn expects_subscribers(&self, now_ms: i64) -> bool {
+    pub(crate) fn expects_subscribers(&self, now_ms: SteadyMs) -> bool {
         const EXPECTED_MS: i64 = 1000;
-        (now_ms - self.newcomer_ms.load(Ordering::Relaxed)).abs() < EXPECTED_MS
+        now_ms - self.newcomer_ms.load(Ordering::Relaxed) < EXPECTED_MS
     }
 
     /// Records that the long-running script has written.

@@ -1,8 +1,9 @@
 //! The way from the wish for a shutdown to the cores' end.
 
 use crate::exchange::Asker;
+use crate::observe::clock::{AtomicSteadyMs, SteadyMs};
 use crate::observe::{log, supervisor};
-use std::sync::atomic::{AtomicBool, AtomicI64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Mutex, MutexGuard};
 
 /// Shutdown state. A client or a signal asks for shutdown (`wanted`); after an optional last save, all cores are told to stop
@@ -15,8 +16,8 @@ pub(crate) struct Shutdown {
     wanted: AtomicBool,
     /// The shutdown was aborted; the clients that wait for it have not been told yet.
     aborted: AtomicBool,
-    /// Deadline of the wait for replicas, milliseconds since 1970; 0: shutdown has not begun.
-    until_ms: AtomicI64,
+    /// Deadline of the wait for replicas; 0: shutdown has not begun.
+    until_ms: AtomicSteadyMs,
     /// The replicas have caught up, or the wait for them has timed out.
     replicas_done: AtomicBool,
     /// Number of cores that have no cross-core work in flight any more.
@@ -99,14 +100,14 @@ impl Shutdown {
     }
 
     /// From now on writes wait, until the node ends or [`Node::call_off_shutdown`](super::Node::call_off_shutdown).
-    pub(crate) fn wait_for_replicas(&self, until_ms: i64) {
+    pub(crate) fn wait_for_replicas(&self, until_ms: SteadyMs) {
         self.if_pending(|| self.until_ms.store(until_ms, Ordering::SeqCst));
     }
 
     /// Deadline of the wait for replicas, even if that wait is over; 0: shutdown has not begun.
     #[inline]
-    pub(crate) fn until_ms(&self) -> i64 {
-        self.until_ms.load(Ordering::Relaxed)
+    pub(crate) fn until_ms(&self) -> Option<SteadyMs> {
+        Some(self.until_ms.load(Ordering::Relaxed)).filter(|&until| until != SteadyMs::default())
     }
 
     /// Ends the wait for replicas.
@@ -132,7 +133,7 @@ impl Shutdown {
         let mut pending = self.pending();
         self.wanted.store(false, Ordering::SeqCst);
         also();
-        self.until_ms.store(0, Ordering::SeqCst);
+        self.until_ms.store(SteadyMs::default(), Ordering::SeqCst);
         self.replicas_done.store(false, Ordering::SeqCst);
         self.aborted.store(false, Ordering::SeqCst);
         std::mem::take(&mut pending.askers)

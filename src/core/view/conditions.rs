@@ -116,17 +116,17 @@ impl CoreView {
         let replication = &node.replication;
         let phase = node.persistence.phase();
         if phase.hides_data() != self.conditions.phase.hides_data() {
-            self.loads_since_ms = self.time.now();
+            self.loads_since_ms = self.time.steady();
         }
         // Writes are paused by a failover, and by a shutdown that waits for replicas.
-        let pauses_writes = node.shutdown.until_ms() != 0 || replication.pauses_writes.load(Ordering::Acquire);
-        let asked = node.pause.active(self.time.now()).or(pauses_writes.then_some(true));
+        let pauses_writes = node.shutdown.until_ms().is_some() || replication.pauses_writes.load(Ordering::Acquire);
+        let asked = node.pause.active(self.time.steady()).or(pauses_writes.then_some(true));
         let memory_limited = self.config.maxmemory > 0 && !phase.hides_data() && !self.ignores_maxmemory();
         // The excess may be memory that only the save still needs.
         let awaits_save = memory_limited && node.persistence.holds.any() && memory::counted() > self.config.maxmemory;
         let is_behind = awaits_save
             || node.replication.awaits_spill()
-            || node.defrag.waste.holds_writers(self.time.now())
+            || node.defrag.waste.holds_writers(self.time.steady())
             || node.persistence.full_shards.load(Ordering::Relaxed) > 0
             || replication.queued_bytes.load(Ordering::Relaxed)
                 > QUEUED_STREAM_MAX.min(budget::share(Account::Replication) as usize / 2)
@@ -166,7 +166,7 @@ impl CoreView {
 
     fn loads_briefly(&self) -> bool {
         let read_bytes = self.node.persistence.load.read_bytes.load(Ordering::Relaxed);
-        let began_lately = self.time.now() - self.loads_since_ms < BRIEF_LOAD_MS;
+        let began_lately = self.time.steady() - self.loads_since_ms < BRIEF_LOAD_MS;
         began_lately && read_bytes < BRIEF_LOAD_BYTES && self.config.key_load_delay == 0
     }
 

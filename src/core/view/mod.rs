@@ -11,7 +11,7 @@ use super::time::CoreTime;
 use crate::acl::Users;
 use crate::exchange::durability::Undurable;
 use crate::exchange::slots::NewestSlots;
-use crate::observe::clock::wall_ms;
+use crate::observe::clock::SteadyMs;
 use conditions::Conditions;
 use kvcluster::slot_map::{Closed, SlotMap};
 use kvconfig::Config;
@@ -34,7 +34,7 @@ pub(crate) struct CoreView {
     /// The role of the node as this core last saw it.
     is_replica: bool,
     /// When this core last saw loading begin or end; milliseconds since 1970.
-    loads_since_ms: i64,
+    loads_since_ms: SteadyMs,
     hasher: KeyHasher,
     /// The settings of a shard that works on this core.
     settings: Settings,
@@ -61,7 +61,7 @@ impl CoreView {
             conditions: Conditions::default(),
             has_conditions: false,
             is_replica: false,
-            loads_since_ms: 0,
+            loads_since_ms: SteadyMs::default(),
             hasher,
             shard_was_busy: false,
             loading: false,
@@ -112,6 +112,12 @@ impl CoreView {
     #[inline]
     pub(crate) fn now(&self) -> i64 {
         self.time.now()
+    }
+
+    /// See [`CoreTime::steady`].
+    #[inline]
+    pub(crate) fn steady(&self) -> SteadyMs {
+        self.time.steady()
     }
 
     pub(super) fn set_config(&mut self, config: Arc<Config>) {
@@ -199,7 +205,7 @@ impl CoreView {
 
     /// How soon to look again whether a pause has ended. One without a deadline is polled.
     pub(crate) fn until_pause_ends(&self) -> Duration {
-        Duration::from_millis((self.node.pause.until_ms.load(Ordering::Relaxed) - wall_ms()).max(1) as u64)
+        Duration::from_millis((self.node.pause.until_ms.load(Ordering::Relaxed) - SteadyMs::now()).max(1) as u64)
     }
 
     /// A token that stands for a transaction until its effects have their place. `None` unless logging with `always`,

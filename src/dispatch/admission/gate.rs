@@ -343,6 +343,7 @@ pub(crate) fn note_write(view: &CoreView, connections: &mut Connections, index: 
 mod tests {
     use super::*;
     use crate::commands;
+    use crate::observe::clock::SteadyMs;
     use kvconfig::Mode;
     use kvshard::command::ArgsBuf;
     use kvshard::keyspace::ClientId;
@@ -354,7 +355,7 @@ mod tests {
     }
 
     fn connection(special: u16) -> Connection {
-        let mut connection = Connection::new(ClientId(1), 0, 1, String::new(), String::new(), false, 0);
+        let mut connection = Connection::new(ClientId(1), 0, 1, String::new(), String::new(), false, SteadyMs(0));
         connection.client.special = Special(special);
         connection
     }

@@ -169,7 +169,7 @@ fn busy_connections<'a>(
     connections: &'a Connections,
     nanos: u64,
 ) -> impl Iterator<Item = (ConnectionId, &'a Connection)> {
-    let since = view.now() - (nanos / 1_000_000) as i64;
+    let since = view.steady() + -((nanos / 1_000_000) as i64);
     connections.iter().filter(move |(_, connection)| connection.link.last_interaction_ms() >= since)
 }
 

@@ -23,6 +23,7 @@ use crate::dispatch::mesh::message::Answer;
 use crate::dispatch::outlook::Outlook;
 use crate::exchange::peers::ToPeers;
 use crate::exchange::{Asker, ConnectionId};
+use crate::observe::clock::SteadyMs;
 use crate::observe::slowlog::SlowEntry;
 use kvshard::command::ArgsBuf;
 use kvshard::keyspace::ClientId;
@@ -38,8 +39,8 @@ use std::time::Duration;
 /// which is set and cleared here.
 #[derive(Default)]
 pub(crate) struct BlockedClients {
-    /// (ms since 1970, connection) of the clients that have a timeout.
-    deadlines: BTreeSet<(i64, ConnectionId)>,
+    /// The clients that have a timeout.
+    deadlines: BTreeSet<(SteadyMs, ConnectionId)>,
     /// Waiters whose key became ready before this core learned that their client is blocked.
     ready_early: Vec<Arc<Waiter>>,
 }
@@ -47,9 +48,7 @@ pub(crate) struct BlockedClients {
 impl BlockedClients {
     /// Marks a client as blocked. If its key is ready already, returns its waiter, which has to be reported as ready again.
     fn begin(&mut self, index: ConnectionId, connection: &mut Connection, blocked: Blocked) -> Option<Arc<Waiter>> {
-        if blocked.deadline_ms != 0 {
-            self.deadlines.insert((blocked.deadline_ms, index));
-        }
+        self.deadlines.extend(blocked.deadline_ms.map(|deadline| (deadline, index)));
         let client = connection.client.id();
         let early = self.ready_early.extract_if(.., |early| early.client == client);
         let early = early.filter(|early| Arc::ptr_eq(&early.claimed, &blocked.claimed)).last();
@@ -61,7 +60,9 @@ impl BlockedClients {
     /// Ends a client's wait. `None` if the client was not blocked.
     fn end(&mut self, index: ConnectionId, connection: &mut Connection) -> Option<Box<Blocked>> {
         let blocked = connection.client.blocked.take()?;
-        self.deadlines.remove(&(blocked.deadline_ms, index));
+        if let Some(deadline) = blocked.deadline_ms {
+            self.deadlines.remove(&(deadline, index));
+        }
         connection.stall = Stall::None;
         Some(blocked)
     }
@@ -73,19 +74,19 @@ impl BlockedClients {
     }
 
     /// Pops the next connection whose timeout has expired.
-    fn next_timed_out(&mut self, now: i64) -> Option<ConnectionId> {
+    fn next_timed_out(&mut self, now: SteadyMs) -> Option<ConnectionId> {
         self.deadlines.first().filter(|(deadline, _)| *deadline <= now)?;
         self.deadlines.pop_first().map(|(_, index)| index)
     }
 
-    /// The earliest deadline, ms since 1970.
-    pub(crate) fn next_deadline(&self) -> Option<i64> {
+    /// The earliest deadline.
+    pub(crate) fn next_deadline(&self) -> Option<SteadyMs> {
         self.deadlines.first().map(|&(deadline, _)| deadline)
     }
 
     #[inline]
-    pub(crate) fn outlook(&self, now: i64) -> Outlook {
-        let left_ms = self.next_deadline().map(|deadline| deadline.saturating_sub(now).max(0) as u64);
+    pub(crate) fn outlook(&self, now: SteadyMs) -> Outlook {
+        let left_ms = self.next_deadline().map(|deadline| (deadline - now).max(0) as u64);
         Outlook::due_in_if_any(left_ms.map(|left_ms| Duration::from_millis(left_ms + u64::from(left_ms > 0))))
     }
 
@@ -322,7 +323,7 @@ impl BlockedClients {
     /// command, which the caller has to start.
     pub(crate) fn time_out(&mut self, core: &mut Core, mesh: &mut Mesh) -> Option<(ConnectionId, &'static Registered, ArgsBuf)> {
         loop {
-            let index = self.next_timed_out(core.view.now())?;
+            let index = self.next_timed_out(core.view.steady())?;
             let blocked = core.connections.get(index).and_then(|connection| connection.client.blocked.as_deref());
             let Some(&Blocked { command, ref waiter, .. }) = blocked.filter(|blocked| blocked.claim()) else { continue };
             let Some(args) = command.spec.tailing.and_then(|tailing| (tailing.args_at_timeout)(waiter.as_ref()?.args.args()))
@@ -415,8 +416,8 @@ pub(crate) fn follow_layout(view: &CoreView, connections: &mut Connections) {
 }
 
 /// As in [`Blocked::deadline_ms`]; `timeout_ms` is 0 if there is none.
-fn deadline_after(time: &CoreTime, timeout_ms: i64) -> i64 {
-    if timeout_ms == 0 { 0 } else { time.now().saturating_add(timeout_ms) }
+fn deadline_after(time: &CoreTime, timeout_ms: i64) -> Option<SteadyMs> {
+    (timeout_ms != 0).then(|| time.steady() + timeout_ms)
 }
 
 #[cfg(test)]
@@ -430,7 +431,7 @@ pub(crate) mod tests {
     use kvshard::keyspace::waiters::Awaited;
 
     fn connection(client: u64, stall: Stall) -> Connection {
-        let mut connection = Connection::new(ClientId(client), -1, 1, String::new(), String::new(), false, 0);
+        let mut connection = Connection::new(ClientId(client), -1, 1, String::new(), String::new(), false, SteadyMs(0));
         connection.stall = stall;
         connection
     }
@@ -460,7 +461,7 @@ pub(crate) mod tests {
         (
             waiter.clone(),
             Blocked {
-                deadline_ms,
+                deadline_ms: (deadline_ms > 0).then_some(SteadyMs(deadline_ms)),
                 on_timeout,
                 claimed,
                 place: None,
@@ -498,8 +499,8 @@ pub(crate) mod tests {
             clients.end(ConnectionId(3), &mut connections[3]).is_some()
                 && clients.end(ConnectionId(3), &mut connections[3]).is_none()
         );
-        assert_eq!((clients.next_deadline(), clients.next_timed_out(9)), (Some(10), None));
-        assert_eq!([30, 30, 30].map(|now| clients.next_timed_out(now).map(|id| id.0)), [Some(2), Some(0), None]);
+        assert_eq!((clients.next_deadline(), clients.next_timed_out(SteadyMs(9))), (Some(SteadyMs(10)), None));
+        assert_eq!([30, 30, 30].map(|now| clients.next_timed_out(SteadyMs(now)).map(|id| id.0)), [Some(2), Some(0), None]);
         assert_eq!((connections[1].stall, connections[3].stall), (Stall::Blocked, Stall::None));
     }
 

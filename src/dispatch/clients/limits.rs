@@ -98,7 +98,8 @@ pub(crate) fn limit_client(view: &CoreView, connections: &mut Connections, count
 
 fn check_surplus(view: &CoreView, connections: &mut Connections, counters: &mut Counters, index: ConnectionId) {
     let Connection { client, link, .. } = &connections[index];
-    if client.special.has(Special::SURPLUS) && !link.is_handshaking() && view.now() - link.socket.created_ms() > SURPLUS_MS_MAX {
+    if client.special.has(Special::SURPLUS) && !link.is_handshaking() && view.steady() - link.socket.created_ms() > SURPLUS_MS_MAX
+    {
         super::admit_surplus(view, connections, counters, index);
     }
 }
@@ -109,8 +110,8 @@ fn check_idle(view: &CoreView, connections: &mut Connections, index: ConnectionI
     let waits = connection.client.blocked.is_some() || matches!(connection.stall, Stall::Paused | Stall::AwaitingBlock(_));
     let exempt =
         waits || connection.client.is_subscribed() || connection.client.special.0 & (Special::MONITOR | Special::LOADER) != 0;
-    let is_silent = timeout_ms > 0 && view.now() - connection.link.last_interaction_ms() > timeout_ms;
-    if connection.link.is_handshaking() && view.now() - connection.link.socket.created_ms() > HANDSHAKE_MS_MAX {
+    let is_silent = timeout_ms > 0 && view.steady() - connection.link.last_interaction_ms() > timeout_ms;
+    if connection.link.is_handshaking() && view.steady() - connection.link.socket.created_ms() > HANDSHAKE_MS_MAX {
         log::verbose("Closing a client that does not finish its TLS handshake");
         connections.close(index, false);
     } else if is_silent && !exempt && !connections.stalled.is_throttled(index) {

@@ -39,7 +39,7 @@ pub(crate) fn hand_over(
 ) {
     view.node().clients.surplus.add(usize::from(adopted.is_surplus && view.slots().is_some()));
     view.node().per_core[to].connections.fetch_add(1, Ordering::Relaxed);
-    view.node().per_core[to].expect_subscribers(view.now());
+    view.node().per_core[to].expect_subscribers(view.steady());
     if to == view.id() {
         adopt(view, connections, counters, adopted)
     } else {
@@ -51,7 +51,7 @@ pub(crate) fn hand_over(
 pub(crate) fn adopt(view: &CoreView, connections: &mut Connections, counters: &mut Counters, adopted: Adopted) {
     let _account = Account::Other.enter();
     let Adopted { id, fd, peer, local, is_unix, is_direct, tls, is_surplus } = adopted;
-    let mut connection = Connection::new(id, fd, connections.new_generation(), peer, local, is_unix, view.now());
+    let mut connection = Connection::new(id, fd, connections.new_generation(), peer, local, is_unix, view.steady());
     connection.link.placement = Placement::new(is_direct);
     connection.client.log_out(view.users());
     let is_denied =
@@ -126,7 +126,7 @@ pub(crate) fn finish_handshake(view: &CoreView, connections: &mut Connections, i
     match (user, names.first()) {
         (Some(user), _) => connection.client.log_in(&user),
         (None, Some(name)) => {
-            let client = client_line::line(connection, now, 0, config.redis_version);
+            let client = client_line::line(connection, view.steady(), 0, config.redis_version);
             let entry = acl::Entry::new(acl::Reason::Certificate, acl::Context::TopLevel, b"", name.as_bytes(), now, client);
             view.node().access.log().add(entry, config.acllog_max_len as usize);
         }

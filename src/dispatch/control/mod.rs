@@ -43,7 +43,7 @@ pub(crate) fn check_replication(core: &mut Core, mesh: &mut Mesh, txns: &mut Tra
     }
     if let Some((target, contents)) = snapshot {
         let saving = Saving::Replicas { streamed: target == Target::Sockets, contents };
-        if persistence.begin_save(saving, core.view.now() / 1000).is_ok() {
+        if persistence.begin_save(saving).is_ok() {
             log::notice(match target {
                 Target::Sockets => "Background RDB transfer started",
                 Target::Disk => "Background saving started",

@@ -98,17 +98,17 @@ impl Saves {
 pub(crate) fn check_save_points(view: &CoreView, requests: &mut Requests) {
     let node = view.node();
     let persistence = &node.persistence;
-    let now_s = view.now() / 1000;
+    let now = view.steady();
     if persistence.may_save().is_err() {
         return;
     }
-    let (scheduled, last_try_s) = {
+    let (scheduled, last_try_ms) = {
         let rdb = persistence.rdb();
-        (rdb.scheduled, rdb.last_try_s)
+        (rdb.scheduled, rdb.last_try_ms)
     };
     let changes = node.unsaved_changes();
-    let since_s = now_s - persistence.last_save.load(Ordering::Relaxed);
-    let may_try = !persistence.rdb_failed.load(Ordering::Relaxed) || now_s - last_try_s > RETRY_SECONDS;
+    let since_s = now.0 / 1000 - persistence.last_save_ms.load(Ordering::Relaxed).0 / 1000;
+    let may_try = !persistence.rdb_failed.load(Ordering::Relaxed) || (now - last_try_ms) / 1000 > RETRY_SECONDS;
     let due = |point: &&SavePoint| changes >= point.changes && since_s > point.seconds as i64;
     let point = view.config().save.iter().find(due).filter(|_| may_try);
     if let Some(point) = point {
@@ -117,7 +117,7 @@ pub(crate) fn check_save_points(view: &CoreView, requests: &mut Requests) {
     // As in Redis, a client's scheduled BGSAVE stays scheduled if this save has another cause.
     let for_client = point.is_none();
     let wanted = point.is_some() || (scheduled && may_try);
-    if wanted && persistence.begin_save(Saving::Background, now_s).is_ok() {
+    if wanted && persistence.begin_save(Saving::Background).is_ok() {
         if for_client {
             persistence.rdb().scheduled = false;
         }
@@ -146,7 +146,7 @@ pub(crate) fn check_appending(view: &CoreView, requests: &mut Requests, mesh: &m
     }
     let mut aof = persistence.aof();
     aof.begins_anew &= logging;
-    let may_try = aof.consecutive_failures == 0 || view.now() - aof.last_try_ms > RETRY_MS;
+    let may_try = aof.consecutive_failures == 0 || view.steady() - aof.last_try_ms > RETRY_MS;
     let percentage = u64::from(view.config().auto_aof_rewrite_percentage);
     let base = aof.base_bytes.max(1);
     let least = view.config().auto_aof_rewrite_min_size;
@@ -165,7 +165,7 @@ pub(crate) fn check_appending(view: &CoreView, requests: &mut Requests, mesh: &m
         check_save_points(view, requests);
     }
     if !(begins || scheduled || grown || is_piled_up || doubts || backs_up)
-        || persistence.begin_save(Saving::Rewrite { first_kept: 0 }, view.now() / 1000).is_err()
+        || persistence.begin_save(Saving::Rewrite { first_kept: 0 }).is_err()
     {
         return;
     }
@@ -198,7 +198,7 @@ fn check_backup(view: &CoreView) -> BackupState {
     match backup.state {
         BackupState::Snapshotting if !is_saving => backup.fail("The base could not be written, see the server's log"),
         state if state.needs_log() && persistence.aof_error().is_some() => backup.fail("The append-only log can't be written"),
-        BackupState::Sealed if ttl_ms > 0 && view.now() - backup.sealed_ms >= ttl_ms => *backup = BackupStatus::default(),
+        BackupState::Sealed if ttl_ms > 0 && view.steady() - backup.ttl_began_ms >= ttl_ms => *backup = BackupStatus::default(),
         state => return state,
     }
     let _gone = node.to_coordinator.send(Order::Backup(BackupOrder::RemoveFiles));
@@ -226,7 +226,7 @@ mod tests {
             let mut view = testing::view(Config::default());
             let mut requests = Requests::new(crossbeam_channel::never());
             view.count_dirty(changes);
-            view.time.set_now((view.node().persistence.last_save.load(Ordering::Relaxed) + seconds) * 1000);
+            view.time.set_now(view.node().persistence.last_save_ms.load(Ordering::Relaxed).0 + seconds * 1000);
             check_save_points(&view, &mut requests);
             assert_eq!(requests.has_saves(), is_due, "{changes} changes in {seconds} s");
         }

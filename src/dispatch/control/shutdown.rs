@@ -31,7 +31,7 @@ pub(crate) fn check_shutdown(core: &mut Core, mesh: &mut Mesh, txns: &mut Transa
     }
     let is_wanted = options.save || !(options.no_save || core.view.config().save.is_empty());
     let saves = is_wanted && node.mode.has_data();
-    let begin = || saves.then(|| node.persistence.begin_save(Saving::Shutdown, core.view.now() / 1000));
+    let begin = || saves.then(|| node.persistence.begin_save(Saving::Shutdown));
     let Some(begun) = node.shutdown.if_pending(begin) else { return };
     match begun {
         Some(Ok(())) => {
@@ -68,13 +68,12 @@ fn waits_for_replicas(
     options: ShutdownOptions,
 ) -> bool {
     let node = core.view.node().clone();
-    let now = core.view.now();
+    let now = core.view.steady();
     if !node.replication.is_served() || node.shutdown.has_waited() {
         return false;
     }
     let waits_ms = if options.now { 0 } else { i64::from(core.view.config().shutdown_timeout) * 1000 };
-    let waits_until = node.shutdown.until_ms();
-    if waits_until == 0 || (options.now && waits_until > now) {
+    if node.shutdown.until_ms().is_none_or(|until| options.now && until > now) {
         let until_ms = now + waits_ms;
         node.shutdown.wait_for_replicas(until_ms);
         // The deadline applies even if the pause never takes effect.

@@ -47,7 +47,7 @@ impl Engine {
         self.host.core.connections.move_if_bound(&self.host.core.view, index);
         self.hold_back(index);
         let connection = &mut self.host.core.connections[index];
-        connection.link.note_interaction(self.host.core.view.now());
+        connection.link.note_interaction(self.host.core.view.steady());
         self.balancer.note_input(index, self.host.core.view.time.last_stamp());
         connection.link.input.count_received(bytes.len());
         self.host.core.counters.net_input_bytes += bytes.len() as u64;
@@ -499,9 +499,9 @@ impl Engine {
     #[cold]
     fn drop_http(&mut self, index: ConnectionId) {
         let core = &mut self.host.core;
-        if core.view.now() - self.http_warned_ms > gate::HTTP_WARNING_PAUSE_MS {
+        if core.view.steady() - self.http_warned_ms > gate::HTTP_WARNING_PAUSE_MS {
             crate::observe::log::warning(gate::HTTP_WARNING);
-            self.http_warned_ms = core.view.now();
+            self.http_warned_ms = core.view.steady();
         }
         core.connections.close(index, false);
     }

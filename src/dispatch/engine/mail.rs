@@ -203,7 +203,7 @@ impl Engine {
             match message {
                 ToCore::Append { segment, digest, earlier, done } => {
                     core.journal.log.switch(Some(*segment), core.view.config().aof_timestamp_enabled);
-                    core.journal.log.begin(core.view.now(), digest, earlier);
+                    core.journal.log.begin(core.view.steady(), digest, earlier);
                     core.view.node().order.begin_log(core.view.id(), core.journal.log.end());
                     // No client writes yet, but the shard may be away for a pause.
                     let records_effects = core.journal.records_effects(&core.view);

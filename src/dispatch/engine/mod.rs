@@ -39,6 +39,7 @@ use crate::dispatch::txn::task::NodeTask;
 use crate::dispatch::txn::{Transactions, Wake};
 use crate::exchange::ConnectionId;
 use crate::exchange::uncommitted::KeyBucket;
+use crate::observe::clock::SteadyMs;
 use pipeline::Pipeline;
 use std::os::fd::OwnedFd;
 
@@ -65,9 +66,9 @@ pub(crate) struct Engine {
     read_keys: Vec<KeyBucket>,
     /// Replies of node commands are written here before they go to their connection, and dropped replies are.
     reply: Vec<u8>,
-    /// When the warning about an HTTP client was last logged, and when the files of TLS were last looked at; milliseconds since 1970.
-    http_warned_ms: i64,
-    certificates_seen_ms: i64,
+    /// When the warning about an HTTP client was last logged, and when the files of TLS were last looked at.
+    http_warned_ms: SteadyMs,
+    certificates_seen_ms: SteadyMs,
 }
 
 impl Engine {

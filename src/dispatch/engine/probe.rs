@@ -31,7 +31,7 @@ impl Engine {
         let Some(command) = node.registry.find_written(args.args()) else { return Ok(Outcome::Runs) };
         let wanted = SlotAccess { writes: command.flags().has(Flags::WRITE), reads_replica: true, ..SlotAccess::default() };
         core.view.slots().and_then(|map| map.refusal_in_shard(wanted)).map_or(Ok(()), Err)?;
-        let client = Connection::new(ClientId(0), -1, 1, String::new(), String::new(), false, core.view.now());
+        let client = Connection::new(ClientId(0), -1, 1, String::new(), String::new(), false, core.view.steady());
         let is_paused = match gate::check(
             &client,
             command,

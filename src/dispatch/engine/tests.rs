@@ -24,6 +24,7 @@ use crate::exchange::peers::ToPeers;
 use crate::exchange::persistence::Saving;
 use crate::exchange::phase::Phase;
 use crate::exchange::replication::Mode;
+use crate::observe::clock::SteadyMs;
 use crate::persistence::segment::testing::groups;
 use crate::simulation::node::{REGISTRY, lone_engine, run_on};
 use kvcluster::Cluster;
@@ -66,7 +67,7 @@ fn shard(engine: &mut Engine) -> &mut Shard {
 }
 
 fn connection() -> Connection {
-    Connection::new(ClientId(9), 0, 1, String::new(), String::new(), false, 0)
+    Connection::new(ClientId(9), 0, 1, String::new(), String::new(), false, SteadyMs(0))
 }
 
 #[test]
@@ -160,7 +161,7 @@ fn a_write_that_has_left_the_queue_stays_out_during_a_pause() {
     engine.host.core.view.node().persistence.open();
     run_on(shard(&mut engine), "SET a 1");
     let ticket = engine.host.queue.lock_now(b"a");
-    let (index, _) = engine.host.core.connections.add_internal_client(ClientId(1), engine.host.core.view.now());
+    let (index, _) = engine.host.core.connections.add_internal_client(ClientId(1), engine.host.core.view.steady());
     engine.host.core.connections[index].client.session.is_loader = false;
     engine.host.core.refresh_conditions();
     engine.receive(index, b"FLUSHDB\r\n");
@@ -199,7 +200,7 @@ fn a_script_that_is_under_way_when_its_slot_closes_waits() {
     let mut cluster = Cluster::new(1 << 40, 1, Arc::new(config), None);
     cluster.open(1 << 40, &[]);
     cluster.tick(2 << 40);
-    let (index, _) = engine.host.core.connections.add_internal_client(ClientId(1), engine.host.core.view.now());
+    let (index, _) = engine.host.core.connections.add_internal_client(ClientId(1), engine.host.core.view.steady());
     engine.host.core.connections[index].client.session.is_loader = false;
     let args = ArgsBuf::from_line("EVAL_RO return(7) 1 a");
     let command = REGISTRY.find(args.args()).expect("a command");
@@ -283,7 +284,7 @@ fn a_write_is_not_refused_for_a_failed_save_that_has_been_made_up_for() {
 #[test]
 fn no_input_has_an_effect() {
     let (mut engine, _to_peers) = lone_engine();
-    let (index, _) = engine.host.core.connections.add_internal_client(ClientId(1), engine.host.core.view.now());
+    let (index, _) = engine.host.core.connections.add_internal_client(ClientId(1), engine.host.core.view.steady());
     let requests = [
         "*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$1\r\nv\r\n",
         "*1\r\n$3\r\nGET\r\n",
@@ -333,7 +334,7 @@ fn a_transaction_follows_what_its_core_did_in_the_replication_stream() {
 fn what_a_transaction_does_is_one_group() {
     let (mut engine, _to_peers) = lone_engine();
     engine.host.core.store.shard_mut().expect("nothing is away").effects.enabled = true;
-    let (client, _) = engine.host.core.connections.add_internal_client(ClientId(9), engine.host.core.view.now());
+    let (client, _) = engine.host.core.connections.add_internal_client(ClientId(9), engine.host.core.view.steady());
     let mut query = Vec::new();
     for line in ["MULTI", "SET a 1", "SET b 1", "EXEC"] {
         write_command(&mut query, ArgsBuf::from_line(line).args().iter());
@@ -358,7 +359,7 @@ fn a_failed_select_fails_the_load_only_if_it_is_in_the_file() {
     engine.read_inbox();
     let select = b"*2\r\n$6\r\nSELECT\r\n$2\r\n99\r\n";
 
-    let (stream, _) = engine.host.core.connections.add_internal_client(ClientId::PRIMARY, engine.host.core.view.now());
+    let (stream, _) = engine.host.core.connections.add_internal_client(ClientId::PRIMARY, engine.host.core.view.steady());
     engine.host.core.connections[stream].link.input.replace(select.to_vec());
     engine.continue_input(stream);
     assert_eq!(engine.host.core.connections[stream].link.input.pending(), 0);
@@ -482,7 +483,7 @@ fn a_pause_during_the_last_save_waits_for_parked_writes() {
     let ticket = engine.host.queue.lock_now(b"a");
     engine.receive(writer, b"SET a 1\r\n");
     engine.finish_work();
-    assert!(node.persistence.begin_save(Saving::Shutdown, 0).is_ok());
+    assert!(node.persistence.begin_save(Saving::Shutdown).is_ok());
     engine.host.core.refresh_conditions();
     engine.receive(pauser, b"CLIENT PAUSE 100000 WRITE\r\n");
     engine.finish_work();
@@ -553,7 +554,7 @@ fn a_transaction_that_needs_memory_is_refused_when_it_has_its_keys() {
     for (line, keys) in [("SET b 1", 1), ("DEL a", 0)] {
         let mut engine = full(MaxmemoryPolicy::NoEviction);
         let args = ArgsBuf::from_line(line);
-        let (index, _) = engine.host.core.connections.add_internal_client(ClientId(1), engine.host.core.view.now());
+        let (index, _) = engine.host.core.connections.add_internal_client(ClientId(1), engine.host.core.view.steady());
         engine.host.core.connections[index].client.session.is_loader = false;
         let body = Body::of_command(
             Caller::of(&engine.host.core.connections, index),

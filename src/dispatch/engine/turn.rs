@@ -163,7 +163,7 @@ impl Engine {
         let view = &host.core.view;
         Outlook::due_in(Duration::from_millis(1000 / u64::from(view.config().hz.max(1))))
             | host.outlook()
-            | blocked.outlook(view.now())
+            | blocked.outlook(view.steady())
             | gatherings.outlook()
             | scripts.outlook()
             | txns.outlook(view)
@@ -240,8 +240,8 @@ impl Engine {
     fn check_certificates(&mut self) {
         let core = &mut self.host.core;
         let interval_ms = i64::from(core.view.config().tls_auto_reload_interval) * 1000;
-        if interval_ms > 0 && core.view.now() - self.certificates_seen_ms >= interval_ms {
-            self.certificates_seen_ms = core.view.now();
+        if interval_ms > 0 && core.view.steady() - self.certificates_seen_ms >= interval_ms {
+            self.certificates_seen_ms = core.view.steady();
             core.view.node().tls.reload_if_changed();
         }
         core.view.node().tls.get().inspect(|context| context.warn_of_expiry(core.view.now() as u64 / 1000));

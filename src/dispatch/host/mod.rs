@@ -32,6 +32,7 @@ use crate::dispatch::upkeep::reclaim::Reclaimer;
 use crate::dispatch::upkeep::snapshot::CutStream;
 use crate::dispatch::upkeep::spill::Spiller;
 use crate::dispatch::{invalidate, upkeep};
+use crate::observe::clock::SteadyMs;
 use kvshard::rope::Rope;
 use kvshard::{Error, Shard, ShardId};
 use std::sync::atomic::Ordering;
@@ -165,7 +166,7 @@ impl Host {
     /// Handles the completion of a log write.
     pub(crate) fn log_written(&mut self, result: Result<usize, i32>, bytes: Rope) {
         // A write without the ring ends in the turn in which it began, so the turn's time would hide its duration.
-        self.log.advance(&mut self.core, &mut self.mesh, |log, _| log.written(crate::observe::clock::wall_ms(), result, bytes));
+        self.log.advance(&mut self.core, &mut self.mesh, |log, _| log.written(SteadyMs::now(), result, bytes));
     }
 
     /// Handles the completion of a log fsync.

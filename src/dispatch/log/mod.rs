@@ -17,6 +17,7 @@ use crate::dispatch::outlook::Outlook;
 use crate::dispatch::publish;
 use crate::exchange::ConnectionId;
 use crate::exchange::peers::ToPeers;
+use crate::observe::clock::SteadyMs;
 use crate::observe::watchdog;
 use crate::observe::{events, log};
 use crate::persistence::spanning::SegmentSeq;
@@ -32,7 +33,7 @@ pub(crate) struct LogWriter {
     /// No commit is to be expected soon, so clients that only read do not wait for one.
     spares_readers: bool,
     /// When the write that DEBUG AOF-FLUSH-SLEEP delays under `always` may start, milliseconds since 1970.
-    flush_due_ms: Option<i64>,
+    flush_due_ms: Option<SteadyMs>,
 }
 
 impl LogWriter {
@@ -84,7 +85,7 @@ impl LogWriter {
         if core.journal.log.doubtful().is_some() {
             self.check_new_base(core, mesh);
         }
-        core.journal.log.poll(core.view.now(), core.view.config().appendfsync);
+        core.journal.log.poll(core.view.steady(), core.view.config().appendfsync);
         if core.journal.log.is_left_failing() {
             log::warning("Giving up what could not be written to the AOF file, as appending has stopped.");
             self.advance(core, mesh, |log, _| {
@@ -93,7 +94,7 @@ impl LogWriter {
             });
         }
         let policy = core.view.config().appendfsync;
-        let now = core.view.now();
+        let now = core.view.steady();
         if core.view.config().no_appendfsync_on_rewrite && policy == AppendFsync::EverySec {
             core.journal.log.skip_sync_if(now, || core.view.node().persistence.rdb().running.is_some());
         }
@@ -123,9 +124,9 @@ impl LogWriter {
     }
 
     /// Tells the log of a completion or a refusal.
-    pub(crate) fn advance(&mut self, core: &mut Core, mesh: &mut Mesh, go_on: impl FnOnce(&mut Log, i64) -> Completed) {
+    pub(crate) fn advance(&mut self, core: &mut Core, mesh: &mut Mesh, go_on: impl FnOnce(&mut Log, SteadyMs) -> Completed) {
         let was_failing = core.journal.log.is_failing();
-        match go_on(&mut core.journal.log, core.view.now()) {
+        match go_on(&mut core.journal.log, core.view.steady()) {
             Completed::Progress => core.journal.count_synced_marks(&core.view),
             Completed::Failed { errno, writing } => {
                 let what = if writing { "Error writing to the AOF file" } else { "Fail to fsync the AOF file" };
@@ -135,7 +136,7 @@ impl LogWriter {
                 if let Some(segment) = core.journal.log.doubtful() {
                     persistence.doubtful_segment.fetch_max(segment.0, Ordering::AcqRel);
                 }
-                core.journal.log.poll(core.view.now(), core.view.config().appendfsync);
+                core.journal.log.poll(core.view.steady(), core.view.config().appendfsync);
             }
         }
         let is_failing = core.journal.log.is_failing();

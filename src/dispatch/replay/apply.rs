@@ -181,7 +181,7 @@ impl Applier {
 
     fn connect(&mut self, view: &CoreView, connections: &mut Connections) -> ConnectionId {
         self.client(connections)
-            .unwrap_or_else(|| self.client.insert(connections.add_internal_client(ClientId::PRIMARY, view.now())).0)
+            .unwrap_or_else(|| self.client.insert(connections.add_internal_client(ClientId::PRIMARY, view.steady())).0)
     }
 
     /// Answers that came late in a turn may let the stream go on.
@@ -252,11 +252,12 @@ fn has_consumed(connection: &Connection) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::observe::clock::SteadyMs;
 
     #[test]
     fn a_part_is_applied_when_its_last_reply_has_come() {
         let mut applier = Applier::default();
-        let mut connection = Connection::new(ClientId::PRIMARY, -1, 1, String::new(), String::new(), true, 0);
+        let mut connection = Connection::new(ClientId::PRIMARY, -1, 1, String::new(), String::new(), true, SteadyMs(0));
         applier.queue.extend([10, 20, 30].map(|end| (QueuedPart::Whole(vec![b'.']), end)));
         let next = |applier: &mut Applier| applier.begin_next().and_then(|()| applier.stretches.pop_front());
 

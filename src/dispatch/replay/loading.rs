@@ -339,7 +339,7 @@ impl Loader {
     /// Every file begins as a new client does: in the first database, outside of a transaction.
     fn begin_file(&mut self, core: &mut Core, mesh: &mut Mesh, blocked: &mut BlockedClients) {
         self.forget_client(core, mesh, blocked);
-        let client = core.connections.add_internal_client(ClientId::NOBODY, core.view.now());
+        let client = core.connections.add_internal_client(ClientId::NOBODY, core.view.steady());
         if let Some(begun) = &mut self.begun {
             begun.client = Some(client);
         }

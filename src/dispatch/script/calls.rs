@@ -277,7 +277,7 @@ impl ScriptRunner {
         if let Some((index, _)) = self.client.filter(is_there) {
             return index;
         }
-        let client = connections.add_internal_client(SCRIPTS_CLIENT, view.now());
+        let client = connections.add_internal_client(SCRIPTS_CLIENT, view.steady());
         self.client = Some(client);
         client.0
     }

@@ -15,6 +15,7 @@ use crate::dispatch::mesh::pending::PendingId;
 use crate::dispatch::mesh::transfer::LockSet;
 use crate::dispatch::outlook::Outlook;
 use crate::dispatch::workspace::Workspace;
+use crate::observe::clock::SteadyMs;
 use crate::observe::log;
 use kvshard::Args;
 
@@ -25,8 +26,8 @@ const STILL_TIME_MS: i64 = 1000;
 pub(crate) struct LongScript {
     /// The transaction that runs the script.
     txn: PendingId,
-    /// When the script started, milliseconds since 1970.
-    began_ms: i64,
+    /// When the script started.
+    began_ms: SteadyMs,
     /// The script has exceeded `busy-reply-threshold`, so clients get BUSY.
     is_busy: bool,
 }
@@ -45,7 +46,8 @@ impl ScriptRunner {
     /// Records and publishes a long-running script. Called each time the script uses up its time slice, or waits for another node.
     pub(crate) fn note_long(&mut self, view: &CoreView, txn: PendingId, running: &Running, args: Args<'_>, space: &Workspace) {
         if self.long_script() != Some(txn) {
-            let began_ms = space.now.unwrap_or_default();
+            // It has run for one time slice, or waits for the first time.
+            let began_ms = view.steady() + (space.now.unwrap_or_default() - view.now()).clamp(-STILL_TIME_MS, 0);
             let is_busy = self.long.as_ref().is_some_and(|long| long.is_busy);
             if self.long.replace(LongScript { txn, began_ms, is_busy }).is_none() {
                 view.node().long_scripts.add(1);
@@ -93,7 +95,7 @@ impl ScriptRunner {
             running.repeats_call = false;
             running.continuation = None;
         }
-        let elapsed = view.now() - long.began_ms;
+        let elapsed = view.steady() - long.began_ms;
         let threshold = view.config().busy_reply_threshold;
         if elapsed >= STILL_TIME_MS || long.is_busy {
             space.told_micros = None;

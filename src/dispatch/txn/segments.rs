@@ -132,7 +132,7 @@ impl Transactions {
                 let persistence = &host.core.view.node().persistence;
                 persistence.rdb().has_ended();
                 let mut aof = persistence.aof();
-                aof.last_try_ms = host.core.view.now();
+                aof.last_try_ms = host.core.view.steady();
                 aof.rewrite_failed();
             }
         }

@@ -5,6 +5,7 @@
 use super::{LONG_INPUT_BYTES, Runtime};
 use crate::dispatch::{Engine, clients};
 use crate::exchange::ConnectionId;
+use crate::observe::clock::SteadyMs;
 use crate::observe::log;
 use crate::reactor::{Kernel, Received, Token};
 use kvheap::Account;
@@ -22,7 +23,7 @@ pub(crate) struct Secured {
     handshakes: VecDeque<(ConnectionId, u32)>,
     /// The plain bytes of one receive.
     plain: Vec<u8>,
-    next_warning_ms: i64,
+    next_warning_ms: SteadyMs,
 }
 
 impl<K: Kernel> Runtime<K> {
@@ -109,8 +110,8 @@ impl Secured {
     #[cold]
     fn fail(&mut self, engine: &mut Engine, index: ConnectionId, why: &str) {
         let core = &mut engine.host.core;
-        if core.view.now() >= self.next_warning_ms {
-            self.next_warning_ms = core.view.now() + WARNING_PAUSE_MS;
+        if core.view.steady() >= self.next_warning_ms {
+            self.next_warning_ms = core.view.steady() + WARNING_PAUSE_MS;
             log::warning(&format!(
                 "Error on a client's TLS connection: {why} (addr={})",
                 core.connections[index].link.socket.peer()

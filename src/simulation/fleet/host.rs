@@ -1,6 +1,6 @@
 //! The machine of one node in a fleet: it runs the node's threads, and it can stall, crawl or crash.
 
-use crate::observe::clock::simulated::{AHEAD, BEGINNING, now};
+use crate::observe::clock::simulated::{AHEAD, BEGINNING, STEPPED_MS, now};
 use crate::observe::story;
 use crate::simulation::End;
 use crate::simulation::kernel::{Act, World};
@@ -30,7 +30,7 @@ pub(crate) struct Host {
     pub has_halted_cores: bool,
     /// The writes and syncs that the cores have submitted do not complete.
     pub has_stalled_disk: bool,
-    /// How much too fast the time of day passes, in thousandths.
+    /// How much too fast the clocks run, in thousandths. Such a host's wall clock also jumps by some minutes every two seconds.
     pub drift: u32,
     /// How often the threads that poll have yet to run before the node counts as idle.
     polls: u8,
@@ -124,6 +124,8 @@ impl Host {
             return false;
         }
         AHEAD.set((now() - BEGINNING) * self.drift / 1000);
+        let minutes = (now().as_secs() / 2 * u64::from(self.drift) % 21) as i64 - 10;
+        STEPPED_MS.set(if self.drift > 0 { minutes * 60_000 } else { 0 });
         let Some(life) = &mut self.life else {
             let cores = 1 + random.below(3);
             story::note(|| format!("node {} begins, with {cores} cores", self.config.port));

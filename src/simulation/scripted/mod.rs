@@ -7,6 +7,7 @@
 //! each command itself. Its seeds still decide the order of the threads and the settings that it leaves open, so it waits for
 //! states and does not count steps to reach them.
 
+mod clock;
 mod log;
 mod pipelines;
 mod roles;
@@ -17,7 +18,8 @@ mod tier_budgets;
 use super::node::Life;
 use super::runs::{Plan, is_as_is};
 use super::{Simulation, workload};
-use crate::observe::{clock, story};
+use crate::observe::clock::SteadyMs;
+use crate::observe::story;
 use kvconfig::structures::Directory;
 
 /// Runs `history` for the first `seeds` seeds, without replicas or random disk faults. `history` must start the node itself.
@@ -74,7 +76,7 @@ impl Simulation {
 
     /// Lets the node work for so many milliseconds of simulated time.
     pub(super) fn pass_ms(&mut self, ms: i64) -> Result<(), String> {
-        let until_ms = clock::wall_ms() + ms;
-        self.wait_for(|_| clock::wall_ms() > until_ms, |_| "no time passes".to_owned())
+        let until_ms = SteadyMs::now() + ms;
+        self.wait_for(|_| SteadyMs::now() > until_ms, |_| "no time passes".to_owned())
     }
 }

@@ -5,7 +5,7 @@ use crate::node::{Flags, Node, NodeId};
 use crate::output::{Outbox, Output};
 use crate::packet::{Body, Extensions, Gossip, Head, Kind, Packet};
 use crate::slots::SlotSet;
-use crate::topology::NodeKey;
+use crate::topology::{NodeKey, Topology};
 use crate::view::{View, own_place};
 use kvmachine::Action;
 use kvshard::keyspace::ClientId;
@@ -173,19 +173,19 @@ fn gossip(view: &mut View) -> Vec<Gossip> {
         let is_known = !node.flags.any(Flags::NO_ADDRESS) || node.has_failed();
         if is_known && !node.flags.any(Flags::HANDSHAKE.with(Flags::SUSPECTED)) && (node.link.is_some() || !node.slots.is_empty())
         {
-            told.push(about(node));
+            told.push(about(&view.topology, node));
         }
     }
     // This runs for every packet, so skip the scan if there are no suspects.
     if view.has_suspects() {
         let suspects = view.topology.iter().filter(|(_, node)| node.flags.any(Flags::SUSPECTED) && !node.is_in_handshake());
-        told.extend(suspects.map(|(_, node)| about(node)));
+        told.extend(suspects.map(|(_, node)| about(&view.topology, node)));
     }
     told
 }
 
-fn about(node: &Node) -> Gossip {
-    let seconds = |ms: i64| (ms / 1000) as u32;
+fn about(topology: &Topology, node: &Node) -> Gossip {
+    let seconds = |ms: i64| (topology.wall_ms(ms) / 1000) as u32;
     Gossip {
         node: node.id,
         ping_sent_s: seconds(node.ping_sent_ms),

@@ -124,9 +124,9 @@ impl Cluster {
             for (name, value) in [
                 // Failed migrations are not retried.
                 ("retries", 0),
-                ("create_time", job.created_ms),
-                ("start_time", job.started_ms),
-                ("end_time", ended_ms),
+                ("create_time", self.view.topology.wall_ms(job.created_ms)),
+                ("start_time", self.view.topology.wall_ms(job.started_ms)),
+                ("end_time", self.view.topology.wall_ms(ended_ms)),
                 ("write_pause_ms", pause_ms),
             ] {
                 r.integer_entry(name, value);
@@ -200,9 +200,9 @@ impl Cluster {
             }
             let is_current = !comes && self.exports.current().is_some_and(|current| current.name == job.name);
             for (name, value) in [
-                ("create_time", job.created_ms / 1000),
-                ("last_update_time", job.updated_ms / 1000),
-                ("last_ack_time", job.heard_ms / 1000),
+                ("create_time", self.view.topology.wall_ms(job.created_ms) / 1000),
+                ("last_update_time", self.view.topology.wall_ms(job.updated_ms) / 1000),
+                ("last_ack_time", self.view.topology.wall_ms(job.heard_ms) / 1000),
                 // There is no forked child, so no copy-on-write memory.
                 ("cow_size", 0),
                 // Counted in keys, as far as the number is known.

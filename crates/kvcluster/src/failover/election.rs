@@ -63,14 +63,14 @@ impl Hindrance {
 /// The last election in which this replica was a candidate, or the next one.
 #[derive(Default)]
 pub(super) struct Election {
-    /// When to request votes, milliseconds since 1970; 0: no election has been scheduled.
+    /// When to request votes, milliseconds on the steady clock; 0: no election has been scheduled.
     begins_ms: i64,
     /// How many siblings go first.
     rank: usize,
     /// The epoch in which votes were requested; `None` before the request.
     epoch: Option<u64>,
     voters: BTreeSet<NodeId>,
-    /// When votes were last asked for, milliseconds since 1970.
+    /// When votes were last asked for, milliseconds on the steady clock.
     asked_ms: i64,
     /// A replica of another primary has requested votes since `asked_ms`, and may have taken some.
     has_rival: bool,

@@ -21,7 +21,7 @@ const GRACE_MS: i64 = 1000;
 /// A manual failover under way, on either side.
 #[derive(Default)]
 pub(super) struct Manual {
-    /// The deadline, milliseconds since 1970; 0: no manual failover is in progress.
+    /// The deadline, milliseconds on the steady clock; 0: no manual failover is in progress.
     ends_ms: i64,
     /// On the primary: the replica that will take over.
     replica: Option<NodeKey>,

@@ -83,8 +83,8 @@ pub(crate) fn take_gossip(view: &mut View, bus: &mut Bus, out: &mut Outbox, send
         failure::take_report(view, bus, out, sender, key, says_failing);
     }
     let now = view.now();
+    let pong_ms = i64::from(entry.pong_received_s) * 1000 - view.topology.wall_offset_ms;
     let node = view.topology.get_mut(key);
-    let pong_ms = i64::from(entry.pong_received_s) * 1000;
     // The node has answered other nodes, so this node can postpone its own PING.
     if !says_failing && node.ping_sent_ms == 0 && node.reports.is_empty() && pong_ms <= now + 500 {
         node.pong_received_ms = node.pong_received_ms.max(pong_ms);

@@ -20,7 +20,7 @@ pub(crate) enum Outcome {
     Cancelled,
 }
 
-/// A migration as CLUSTER GETSLOTMIGRATIONS shows it, on either side. Times are milliseconds since 1970.
+/// A migration as CLUSTER GETSLOTMIGRATIONS shows it, on either side. Times are milliseconds on the steady clock.
 pub(crate) struct Job {
     pub name: NodeId,
     /// The node on the other side.

@@ -21,7 +21,7 @@ pub(super) struct Health {
     size: usize,
     /// At least one node is flagged as suspected (PFAIL).
     has_suspects: bool,
-    /// When the state was first computed, and when a majority of the primaries was last unreachable; milliseconds since 1970.
+    /// When the state was first computed, and when a majority of the primaries was last unreachable; milliseconds on the steady clock.
     since_ms: Option<i64>,
     minority_ms: i64,
 }

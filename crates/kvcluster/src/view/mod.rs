@@ -62,7 +62,7 @@ pub enum Mandate {
 pub(crate) struct View {
     pub topology: Topology,
     pub random: Random,
-    /// The time of the event that is being handled, milliseconds since 1970.
+    /// The time of the event that is being handled, milliseconds on the steady clock.
     now: i64,
     config: Arc<Config>,
     /// The highest epoch seen. Grows with each election.

@@ -61,6 +61,8 @@ pub struct Primary {
     /// No PINGs are sent: the node is shutting down, and its last RDB file records the current offset. A PING would put the
     /// replicas ahead of the file, so they could not resync partially after the restart.
     pub is_ending: bool,
+    /// What turns `now`, which is never stepped, into milliseconds since 1970 for the [`timeline`].
+    pub wall_offset_ms: i64,
     /// All of the node's data was written by clients of this process.
     pub started_empty: bool,
     history: History,
@@ -99,6 +101,7 @@ impl Primary {
             counts: Counts::default(),
             holds_pings: false,
             is_ending: false,
+            wall_offset_ms: 0,
             started_empty: false,
             history: History::new(new_id()),
             served_ids: VecDeque::new(),
@@ -177,8 +180,9 @@ impl Primary {
 
     fn note_writes(&mut self, now: i64) {
         let end = self.history.offset();
+        let wall_ms = now + self.wall_offset_ms;
         if let Some(timeline) = self.timeline(now) {
-            timeline.note(now, end);
+            timeline.note(wall_ms, end);
         }
     }
 

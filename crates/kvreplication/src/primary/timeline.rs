@@ -68,18 +68,19 @@ impl Timeline {
 impl Primary {
     /// The moments from `first` on whose writes all lie before `limit`. `None`: there is no such moment yet.
     pub fn period(&mut self, now: i64, first: i64, limit: Offset) -> Option<Period> {
-        self.timeline(now)?.period(now, first, limit)
+        let wall_ms = now + self.wall_offset_ms;
+        self.timeline(now)?.period(wall_ms, first, limit)
     }
 
     /// No write so far has a later second.
     pub fn second(&mut self, now: i64) -> i64 {
-        self.timeline(now).map_or(0, |timeline| timeline.second).max(now / 1000)
+        self.timeline(now).map_or(0, |timeline| timeline.second).max((now + self.wall_offset_ms) / 1000)
     }
 
     /// It begins with the backlog.
     pub(super) fn timeline(&mut self, now: i64) -> Option<&mut Timeline> {
         let end = self.backlog.as_ref()?.end();
-        Some(self.timeline.get_or_insert_with(|| Timeline::new(now, end)))
+        Some(self.timeline.get_or_insert_with(|| Timeline::new(now + self.wall_offset_ms, end)))
     }
 }
 

@@ -117,7 +117,7 @@ fn next_page(
     reply: &mut Reply<'_>,
 ) -> Result<SearchAction, Error> {
     let Some((pass, missing)) = cursor.take_pass() else {
-        let (table, id) = context.cursors.read(cursor, context.settings, context.now)?;
+        let (table, id) = context.cursors.read(cursor, context.settings, context.steady_ms)?;
         // The rows have left the cursor, and a timeout would lose them.
         context.timeout_ms = 0;
         return Ok(Page::new(table, Some(id), warnings).write(reply));
@@ -171,14 +171,14 @@ fn cursor(context: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> R
             if let Some(word) = arguments.peek() {
                 return Err(Error::repeating("Unknown argument `", word, "`"));
             }
-            let cursor = context.cursors.take(index, id, options, context.now);
+            let cursor = context.cursors.take(index, id, options, context.steady_ms);
             let cursor = cursor.ok_or_else(|| Error::Owned(format!("Cursor not found, id: {id}")))?;
             context.holds_cursor = true;
             return next_page(cursor, Warnings::default(), context, reply);
         }
         b"DEL" if context.cursors.delete(index, id) => reply.ok(),
         b"DEL" => return Err(Error::Text("Cursor does not exist")),
-        b"GC" => reply.integer(context.cursors.expire(context.now) as i64),
+        b"GC" => reply.integer(context.cursors.expire(context.steady_ms) as i64),
         _ => return Err(Error::Text("Unknown subcommand")),
     }
     Ok(SearchAction::Done)
