@@ -227,7 +227,7 @@ fn is_switch(argument: &OsStr) -> bool {
     // The options of `--compare` may stand before it.
     let is_tool = |name: &[u8]| flags::TOOLS.iter().any(|tool| tool.as_bytes() == name) || name.starts_with(b"compare");
     matches!(argument.as_bytes(), b"-h" | b"--help" | b"-v" | b"-V" | b"--version")
-        || argument.as_bytes().strip_prefix(b"--").is_some_and(is_tool)
+        || argument.as_bytes().strip_prefix(b"--").and_then(|flag| flag.split(|&byte| byte == b'=').next()).is_some_and(is_tool)
 }
 
 fn switches(program: &str, arguments: &[OsString]) -> Result<Invocation, Exit> {
