@@ -296,7 +296,8 @@ fn using_cold_values_evicts_nothing_when_small_keys_leave_no_room_for_them() {
                 ];
                 scope.spawn(move || {
                     for command in round.iter().cycle().take(5 * round.len()) {
-                        assert!(!client.command(command).is_error(), "{}", command[0]);
+                        let reply = client.command(command);
+                        assert!(!reply.is_error(), "{}: {}", command[0], reply.text());
                     }
                 });
             }
@@ -340,7 +341,8 @@ fn a_replica_gives_up_a_data_set_that_has_no_room() {
     let replica = tiered(TWO, &["--tiering-max-bytes", "10mb"]);
     replica.follow(primary.port);
     replica.logs("neither tiering-dir nor maxmemory has room");
-    assert!(replica.info_number("used_memory_peak") < 40 << 20);
+    let peak = replica.info_number("used_memory_peak");
+    assert!(peak < 40 << 20, "{peak}");
     ok(&mut replica.client(), "CONFIG SET tiering-max-bytes 1gb");
     replica.linked();
     assert_eq!(primary.digest(), replica.digest());

@@ -79,8 +79,7 @@ impl Shard {
             self.find_cold(sweep, taking, &mut step);
         }
         while let Some((db, name, bytes)) = sweep.cold.pop_if(|_| step.stored_bytes < STEP_BYTES) {
-            let is_kept = is_locked(&name) || self.owes_large(&name) || self.journals.get(db, &name).is_some();
-            if is_kept || self.waiters.is_ready(db, &name) {
+            if is_locked(&name) || self.is_in_use(db, &name) {
                 step.kept_bytes += bytes;
                 continue;
             }
@@ -94,6 +93,20 @@ impl Shard {
             }
         }
         step
+    }
+
+    /// Stores a value that a transaction has returned. Returns its bytes if it is of a kind that the tier takes, even if it has to stay.
+    pub fn spill_returned(&mut self, sweep: &mut Sweep, tier: &Arc<Tier>, db: usize, name: &[u8]) -> usize {
+        let _account = Account::Data.enter();
+        let value = self.dbs[db].value(&self.hasher.key(name));
+        let Some(bytes) = value.and_then(|value| record::fits(value, false)) else { return 0 };
+        let is_too_long =
+            !self.is_in_use(db, name) && self.spill(db, name, &mut sweep.appender, tier, Taking::All) == Err(Room::Enough);
+        if is_too_long { 0 } else { bytes }
+    }
+
+    fn is_in_use(&mut self, db: usize, name: &[u8]) -> bool {
+        self.owes_large(name) || self.journals.get(db, name).is_some() || self.waiters.is_ready(db, name)
     }
 
     fn swept_db(&mut self, number: usize) -> Option<&mut Db> {

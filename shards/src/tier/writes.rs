@@ -108,7 +108,8 @@ impl<S> Writes<S> {
         match fits && self.buffered_bytes < self.buffered_bytes_max {
             _ if self.is_broken || self.failed.len() >= FAILURES_MAX => Room::None,
             true => Room::Enough,
-            false if is_busy || self.can_write() || self.can_compact() => Room::Later,
+            // A segment that another core is dropping counts as buffered, although nothing is left to write.
+            false if fits || is_busy || self.can_write() || self.can_compact() => Room::Later,
             false => Room::None,
         }
     }

@@ -236,7 +236,7 @@ impl Host {
             // A transaction without keys here has not kept others from claiming the shard, and returns nothing.
             Returned::Entries(returned) => {
                 match self.core.store.shard_mut() {
-                    Some(shard) => returned.install(shard),
+                    Some(shard) => self.spiller.install(&self.core.view, shard, returned),
                     None => assert!(returned.entries.list.is_empty(), "a shard with locked keys is in place"),
                 }
                 #[cfg(test)]

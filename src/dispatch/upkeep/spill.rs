@@ -19,10 +19,12 @@ use crate::core::tiering::{self, Tiering};
 use crate::core::view::CoreView;
 use crate::dispatch::locks::Ticket;
 use crate::dispatch::mesh::Mesh;
+use crate::dispatch::mesh::transfer::ReturnedEntries;
 use crate::dispatch::outlook::Outlook;
 use crate::dispatch::queue::ShardLocks;
 use crate::observe::memory;
 use kvheap::budget;
+use kvshard::keyspace::KeyName;
 use kvshard::keyspace::spill::{Sweep, Taking};
 use kvshard::tier::{Fetches, Limits, Promotion, Room, margin_of};
 use kvshard::{Error, Shard, ShardId};
@@ -156,6 +158,12 @@ impl Spiller {
             self.set_rest(view, tiering, false);
         }
         self.follow_audit(view, tiering);
+        // Values that wait to be freed would count as data that cannot go to the tier.
+        if let Some(met_bytes) = self.met_bytes.take_if(|_| self.absent.are_all_met() && !store.has_trash())
+            && tiering.audit.report(view.id(), self.audit, met_bytes, usage, must_keep_all(view))
+        {
+            mesh.ring_all();
+        }
         let now = view.time.nanos();
         if used > limit {
             self.next_look_nanos = 0;
@@ -174,12 +182,12 @@ impl Spiller {
         let is_due = |spiller: &Spiller| {
             let mark = if spiller.progress + LAG_MAX < hand { low } else { limit - margin };
             let is_awake = now >= spiller.pause_ends_nanos;
-            let is_audited = spiller.met_bytes.is_some() && !spiller.absent.is_waiting();
+            let is_audited = spiller.met_bytes.is_some() && !spiller.absent.has_gone_round();
             is_audited || (is_eager && !spiller.is_swept) || (is_awake && memory::counted() > mark)
         };
         let Some(shard) = store.shard_mut().filter(|_| is_due(self) && tiering.tier.room() == Room::Enough) else { return false };
         let has_more = loop {
-            let has_room = self.step(view, tiering, mesh, shard, locks);
+            let has_room = self.step(view, tiering, shard, locks);
             if !has_room || !is_due(self) || view.time.nanos() - now > SLICE_NANOS {
                 break has_room && is_due(self);
             }
@@ -191,7 +199,7 @@ impl Spiller {
         // The next command must not be charged for this time.
         self.revolution_nanos += view.time.stamp() - now;
         self.next_look_nanos = 0;
-        has_more
+        has_more || (self.met_bytes.is_some() && self.absent.are_all_met())
     }
 
     fn follow(&mut self, view: &CoreView, tiering: &Tiering) {
@@ -207,7 +215,7 @@ impl Spiller {
             Some(number) if number != self.audit => {
                 self.audit = number;
                 self.met_bytes = Some(0);
-                self.absent.forget();
+                self.absent.begin_audit();
                 self.begin_revolution();
             }
             None if self.met_bytes.is_some() => {
@@ -219,7 +227,7 @@ impl Spiller {
     }
 
     /// False if the tier has no room now.
-    fn step(&mut self, view: &CoreView, tiering: &Tiering, mesh: &Mesh, shard: &mut Shard, locks: &ShardLocks) -> bool {
+    fn step(&mut self, view: &CoreView, tiering: &Tiering, shard: &mut Shard, locks: &ShardLocks) -> bool {
         let taking = match self.met_bytes {
             _ if view.config().tiering_eager => Taking::Eagerly,
             Some(_) => Taking::All,
@@ -232,11 +240,7 @@ impl Spiller {
         self.met_bytes = self.met_bytes.map(|bytes| bytes + (step.stored_bytes + step.kept_bytes) as u64);
         if let Some(was_worthwhile) = step.was_worthwhile {
             self.end_revolution(view, tiering, was_worthwhile);
-            if let Some(met_bytes) = self.met_bytes.take_if(|_| self.absent.confirms())
-                && tiering.audit.report(view.id(), self.audit, met_bytes, tiering.usage(view.config()), must_keep_all(view))
-            {
-                mesh.ring_all();
-            }
+            self.absent.end_revolution();
         }
         step.room == Room::Enough
     }
@@ -268,8 +272,17 @@ impl Spiller {
 
     #[inline]
     pub(crate) fn note_release(&mut self, ticket: Ticket) {
-        if self.absent.note_release(ticket) && self.met_bytes.is_some() {
-            self.begin_revolution();
+        self.absent.note_release(ticket);
+    }
+
+    /// Puts a transaction's entries back. An audit stores their values at once, as the next transaction may take them again.
+    #[inline]
+    pub(crate) fn install(&mut self, view: &CoreView, shard: &mut Shard, returned: ReturnedEntries) {
+        let (Some(met_bytes), Some(tiering)) = (&mut self.met_bytes, &view.node().tiering) else { return returned.install(shard) };
+        let keys = Vec::from_iter(returned.entries.list.iter().map(|(db, entry)| (*db, KeyName::from(entry.key()))));
+        returned.install(shard);
+        for (db, name) in keys {
+            *met_bytes += shard.spill_returned(&mut self.sweep, &tiering.tier, db, &name) as u64;
         }
     }
 
