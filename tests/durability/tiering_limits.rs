@@ -341,8 +341,7 @@ fn a_replica_gives_up_a_data_set_that_has_no_room() {
     let replica = tiered(TWO, &["--tiering-max-bytes", "10mb"]);
     replica.follow(primary.port);
     replica.logs("neither tiering-dir nor maxmemory has room");
-    let peak = replica.info_number("used_memory_peak");
-    assert!(peak < 40 << 20, "{peak}");
+    check_memory(&replica);
     ok(&mut replica.client(), "CONFIG SET tiering-max-bytes 1gb");
     replica.linked();
     assert_eq!(primary.digest(), replica.digest());

@@ -204,7 +204,8 @@ impl Coordinator {
             Ok(Some(stored)) => Ok(stored.stream_db()),
             Ok(None) => Err("the file is gone".to_owned()),
             Err(LoadError::NodeEnds) => Err("the node ends".to_owned()),
-            Err(LoadError::Fatal(why)) => Err(why),
+            // A replica goes on, and tries again.
+            Err(LoadError::Fatal(why)) => Err(why.trim_end_matches(" Exiting.").to_owned()),
         };
         if config.appendonly || persistence.logging.load(Ordering::Acquire) {
             // The existing append-only file is unrelated to this data set, so it must start over. It may still be in use although

@@ -12,12 +12,13 @@ use crate::dispatch::mesh::pending::Caller;
 use crate::dispatch::mesh::slice::TURN_NANOS_MAX;
 use crate::dispatch::offload::Completion;
 use crate::dispatch::replay::apply::ReceivedPart;
-use crate::dispatch::replay::loading::BYTES_A_TURN;
+use crate::dispatch::replay::loading::{BYTES_A_TURN, GROWTH_A_TURN};
 use crate::dispatch::txn::Wake;
 use crate::dispatch::txn::task::Body;
 use crate::dispatch::{Engine, clients, cluster};
 use crate::exchange::coordinator::ToCore;
 use crate::exchange::peers::ToPeers;
+use crate::observe::memory;
 use kvcluster::slot_map::NOT_YET;
 use kvshard::{Args, ShardId};
 
@@ -278,7 +279,9 @@ impl Engine {
     fn continue_loading(&mut self) -> bool {
         let mut any = false;
         let mut spent_bytes = 0;
+        let until_bytes = memory::data_of_this_thread() + GROWTH_A_TURN;
         while spent_bytes < BYTES_A_TURN
+            && memory::data_of_this_thread() < until_bytes
             && let Some((load, bytes)) = self.loader.next_step(&mut self.host.core, &self.host.queue, &mut self.host.spiller)
         {
             if let Some(index) =

@@ -23,7 +23,7 @@ use crate::dispatch::txn::Transactions;
 use crate::dispatch::upkeep::spill::Spiller;
 use crate::exchange::ConnectionId;
 use crate::exchange::coordinator::{BeginLoad, Fault, Load, LoadReport, LoadTo};
-use crate::observe::{log, slabs};
+use crate::observe::{log, memory, slabs};
 use crossbeam_channel::Sender;
 use kvheap::Account;
 use kvsearch::Catalog;
@@ -39,10 +39,13 @@ use std::sync::atomic::Ordering;
 
 /// Approximate bytes of records loaded per turn.
 pub(crate) const BYTES_A_TURN: usize = 256 << 10;
+/// Approximate growth of the data per turn. Compressed records may take ninety times their bytes.
+pub(crate) const GROWTH_A_TURN: i64 = 1 << 20;
 /// What a step of compression counts towards that.
 const COMPRESSION_STEP_BYTES: usize = 4 << 10;
-/// Number of records whose table memory is prefetched together.
+/// Number of records whose table memory is prefetched together, and the bytes at which such a group ends early.
 const GROUP: usize = 32;
+const GROUP_BYTES: usize = 8 << 10;
 
 /// Maximum number of skipped empty keys whose names are logged.
 const EMPTY_KEYS_NAMED: u64 = 10;
@@ -257,11 +260,16 @@ impl Loader {
         let mut counts = [0; 3];
         let mut records = Records::new(batch);
         let mut group: Vec<Record<'_>> = Vec::with_capacity(GROUP);
+        let until_bytes = memory::data_of_this_thread() + GROWTH_A_TURN;
         let result = loop {
             // Prefetch the table memory for a group of keys before inserting the first: the file's order is unrelated to the
             // table's.
             let mut bad = None;
-            for record in records.by_ref().take(GROUP) {
+            let group_end = records.rest().len().saturating_sub(GROUP_BYTES);
+            while group.len() < GROUP
+                && records.rest().len() >= group_end
+                && let Some(record) = records.next()
+            {
                 match record {
                     Ok(record) => {
                         shard.prefetch_load(db, &record);
@@ -282,17 +290,19 @@ impl Loader {
                 Ok(())
             });
             match taken.and(bad.map_or(Ok(()), Err)) {
-                Ok(()) if records.is_empty() => break Ok(()),
+                Ok(()) if records.rest().is_empty() || memory::data_of_this_thread() >= until_bytes => break Ok(()),
                 Ok(()) => {}
                 Err(fault) => break Err(fault),
             }
         };
         progress.keys_loaded.fetch_add(counts[Taken::Loaded as usize], Ordering::Relaxed);
         progress.keys_expired.fetch_add(counts[Taken::Expired as usize], Ordering::Relaxed);
-        progress.applied_bytes.fetch_add(batch.len() as u64, Ordering::Relaxed);
+        progress.applied_bytes.fetch_add((batch.len() - records.rest().len()) as u64, Ordering::Relaxed);
         if let Err(fault) = result {
             begun.faulty = true;
             self.report(LoadReport::Fault(Fault::Record(fault)));
+        } else if !records.rest().is_empty() {
+            self.steps.push_front(Load::Records { db, batch: records.rest().to_vec() });
         }
     }
 

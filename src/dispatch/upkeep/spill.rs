@@ -278,7 +278,9 @@ impl Spiller {
     /// Puts a transaction's entries back. An audit stores their values at once, as the next transaction may take them again.
     #[inline]
     pub(crate) fn install(&mut self, view: &CoreView, shard: &mut Shard, returned: ReturnedEntries) {
-        let (Some(met_bytes), Some(tiering)) = (&mut self.met_bytes, &view.node().tiering) else { return returned.install(shard) };
+        let (Some(met_bytes), Some(tiering)) = (&mut self.met_bytes, &view.node().tiering) else {
+            return returned.install(shard);
+        };
         let keys = Vec::from_iter(returned.entries.list.iter().map(|(db, entry)| (*db, KeyName::from(entry.key()))));
         returned.install(shard);
         for (db, name) in keys {

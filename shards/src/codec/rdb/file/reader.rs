@@ -170,8 +170,9 @@ impl<'a> Records<'a> {
         Records { batch, cutter: Cutter::default() }
     }
 
-    pub fn is_empty(&self) -> bool {
-        self.batch.is_empty()
+    /// The records that have not been read, as a batch.
+    pub fn rest(&self) -> &'a [u8] {
+        self.batch
     }
 
     fn record(&mut self) -> Result<Record<'a>, FileError> {
