@@ -162,7 +162,7 @@ const ABOUT_NODE: Spec =
 
 fn question(c: &mut Call<'_>, request: ClusterHandler) -> Result<ClusterQuestion, Error> {
     of_cluster(c)?;
-    let asked_core = Some(c.core.view.id()).filter(|_| c.connection().link.placement.is_direct());
+    let asked_core = c.connection().link.placement.is_direct().then_some(c.core.view.id());
     let (own_ip, reach) = (ip_of(c.connection().link.socket.local()), c.client().session.reach);
     let known =
         Known { asked_core: asked_core.map(ShardId::index), own_ip, reach, client: Some(c.client().id()), ..Known::default() };

@@ -292,7 +292,7 @@ fn trim(mut line: &[u8]) -> &[u8] {
 fn entry(line: &[u8]) -> Result<Entry, Fault> {
     let words = words::split(line).filter(|words| words.len() >= 6 && words.len().is_multiple_of(2)).ok_or(Fault::Format)?;
     let (mut name, mut seq, mut letter) = (Vec::new(), 0, 0);
-    for pair in words.chunks_exact(2) {
+    for pair in words.as_chunks::<2>().0 {
         // A quoted word may hold a NUL.
         let [key, value] = [until_nul(&pair[0]), until_nul(&pair[1])];
         if key.eq_ignore_ascii_case(b"file") {

@@ -436,10 +436,11 @@ impl Simulation {
         let lines: Vec<String> = workload::all_keys().flat_map(each).chain(of_libraries).collect();
         let since = clock::wall_ms();
         let replies = self.ask_until_heard(world, &lines)?;
-        let of_keys = replies.chunks_exact(3).map(|replies| match (workload::number(&replies[1]), workload::bulk(&replies[2])) {
-            (Some(-2), _) | (_, None) => (State::default(), None),
-            (expiry, Some(dump)) => (State::of_dump(dump, expiry.filter(|&expiry| expiry >= 0)), Some(dump.to_vec())),
-        });
+        let of_keys =
+            replies.as_chunks::<3>().0.iter().map(|replies| match (workload::number(&replies[1]), workload::bulk(&replies[2])) {
+                (Some(-2), _) | (_, None) => (State::default(), None),
+                (expiry, Some(dump)) => (State::of_dump(dump, expiry.filter(|&expiry| expiry >= 0)), Some(dump.to_vec())),
+            });
         let (mut states, dumps): (Vec<State>, Vec<Dump>) = of_keys.unzip();
         let codes = replies.get(3 * states.len()).map(|reply| read_payload(workload::bulk(reply).unwrap_or_default()));
         let codes = codes.transpose().map_err(|why| format!("the reply to FUNCTION DUMP is unreadable: {why:?}"))?;

@@ -229,7 +229,7 @@ impl Client {
             ">" => Value::Push(self.elements(number() as usize)?),
             "%" => {
                 let flat = self.elements(2 * number() as usize)?;
-                Value::Map(flat.chunks_exact(2).map(|pair| (pair[0].clone(), pair[1].clone())).collect())
+                Value::Map(flat.as_chunks::<2>().0.iter().map(|pair| (pair[0].clone(), pair[1].clone())).collect())
             }
             _ => panic!("not a reply: {line:?}"),
         })

@@ -77,7 +77,7 @@ impl Value {
     pub(crate) fn pairs(&self) -> Vec<(Value, Value)> {
         match self {
             Value::Map(pairs) => pairs.clone(),
-            _ => self.items().chunks_exact(2).map(|pair| (pair[0].clone(), pair[1].clone())).collect(),
+            _ => self.items().as_chunks::<2>().0.iter().map(|pair| (pair[0].clone(), pair[1].clone())).collect(),
         }
     }
 
@@ -103,7 +103,7 @@ impl Value {
     pub(crate) fn sorted_pairs(self) -> Value {
         match self {
             Value::Array(items) if items.len().is_multiple_of(2) => {
-                let mut pairs: Vec<_> = items.chunks_exact(2).map(|pair| (pair[0].clone(), pair[1].clone())).collect();
+                let mut pairs: Vec<_> = items.as_chunks::<2>().0.iter().map(|pair| (pair[0].clone(), pair[1].clone())).collect();
                 pairs.sort();
                 Value::Array(pairs.into_iter().flat_map(|(key, value)| [key, value]).collect())
             }

@@ -423,7 +423,7 @@ fn what_has_no_effect_is_said_once_at_the_start() {
 fn values_can_be_set_back_where_redis_allows_it() {
     let (redis, kvcore) = (Server::redis(&[]), Server::kvcore(2, &["--coordinator-cpu", "0"]));
     let (mut redis, mut kvcore) = (redis.client(), kvcore.client());
-    for pair in kvcore.run("CONFIG GET *").items().chunks_exact(2) {
+    for pair in kvcore.run("CONFIG GET *").items().as_chunks::<2>().0 {
         let (name, value) = (pair[0].text(), pair[1].text());
         let line = [b"CONFIG".to_vec(), b"SET".to_vec(), name.clone().into_bytes(), value.into_bytes()];
         let wanted = match redis.run(&format!("CONFIG GET {name}")).items().get(1) {

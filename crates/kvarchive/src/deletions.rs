@@ -112,7 +112,7 @@ impl Reader {
             self.database = None;
         }
         if self.commands.is_none() {
-            let floor = Some(header.floor).filter(|_| span.first > 0);
+            let floor = (span.first > 0).then_some(header.floor);
             let mut boundaries = header.boundary.into_iter().chain(floor).chain(header.marks.iter().map(|mark| mark.end));
             self.commands = boundaries.find(|offset| (span.from..=span.to).contains(offset)).map(Commands::starting_at);
         }

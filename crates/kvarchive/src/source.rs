@@ -144,7 +144,8 @@ impl Report {
         let [fork, offset, second, commit, ref times @ ..] = numbers[..] else { return None };
         let period = match *times {
             [first, last, floor, ref marks @ ..] if 0 < first && first <= last => {
-                let marks = marks.chunks_exact(2).map(|mark| Some(Mark { second: mark[0], end: mark[1].try_into().ok()? }));
+                let marks =
+                    marks.as_chunks::<2>().0.iter().map(|mark| Some(Mark { second: mark[0], end: mark[1].try_into().ok()? }));
                 Some(Period { first, last, floor: floor.try_into().ok()?, marks: marks.collect::<Option<_>>()? })
             }
             _ => None,

@@ -89,8 +89,8 @@ impl SlotSet {
         if self.is_empty() {
             return ranges;
         }
-        for (at, word) in self.bits.chunks_exact(8).enumerate() {
-            let word = u64::from_le_bytes(word.try_into().expect("eight bytes"));
+        for (at, word) in self.bits.as_chunks::<8>().0.iter().enumerate() {
+            let word = u64::from_le_bytes(*word);
             // The slots that are in the set and whose predecessor is not, or the other way round.
             let mut edges = word ^ (word << 1 | u64::from(began.is_some()));
             while edges != 0 {

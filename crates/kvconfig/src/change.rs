@@ -324,7 +324,7 @@ mod tests {
         server.wait().expect("our own child");
 
         let lines: Vec<&str> = theirs.lines().collect();
-        let mut theirs: Vec<(&str, &str)> = lines.chunks_exact(2).map(|pair| (pair[0], pair[1])).collect();
+        let mut theirs: Vec<(&str, &str)> = lines.as_chunks::<2>().0.iter().map(|pair| (pair[0], pair[1])).collect();
         let config = Config::default();
         let mut ours = get(&config, &["*"]);
         // Valkey's names for Redis directives also count as kvcore's own.

@@ -58,7 +58,7 @@ impl Value {
 
     /// The names and values of an array that stands for a map.
     pub fn pairs(&self) -> impl Iterator<Item = (&Value, &Value)> {
-        self.items().chunks_exact(2).map(|pair| (&pair[0], &pair[1]))
+        self.items().as_chunks::<2>().0.iter().map(|pair| (&pair[0], &pair[1]))
     }
 
     /// The value of this name in an array that stands for a map.

@@ -34,8 +34,8 @@ impl ReplId {
     pub fn from_random(bytes: [u8; ID_DIGITS / 2]) -> ReplId {
         let digit = |nibble: u8| b"0123456789abcdef"[usize::from(nibble)];
         let mut digits = [0; ID_DIGITS];
-        for (pair, byte) in digits.chunks_exact_mut(2).zip(bytes) {
-            pair.copy_from_slice(&[digit(byte >> 4), digit(byte & 15)]);
+        for (pair, byte) in digits.as_chunks_mut::<2>().0.iter_mut().zip(bytes) {
+            *pair = [digit(byte >> 4), digit(byte & 15)];
         }
         digits[ID_DIGITS - ID_TAG.len()..].copy_from_slice(ID_TAG);
         ReplId(digits)

@@ -313,7 +313,7 @@ impl Watcher {
 fn promise(reply: &Reply<'_>, run_id: &str, own_address: Option<SocketAddr>, asked_ms: i64) -> Option<Promise> {
     let Reply::Array(fields) = reply else { return None };
     let field = |name: &str| {
-        fields.chunks_exact(2).find_map(|pair| match pair {
+        fields.as_chunks::<2>().0.iter().find_map(|pair| match pair {
             [Reply::Bulk(key), Reply::Bulk(value)] if *key == name.as_bytes() => std::str::from_utf8(value).ok(),
             _ => None,
         })

@@ -98,7 +98,7 @@ mod x86 {
         pub(super) fn dot_avx2(simd: Avx2, a: &[Block], b: &[Block]) -> i32 {
             let mut sums = _mm256_setzero_si256();
             for (a, b) in a.iter().zip(b) {
-                for (a, b) in a.0.chunks_exact(32).zip(b.0.chunks_exact(32)) {
+                for (a, b) in a.0.as_chunks::<32>().0.iter().zip(b.0.as_chunks::<32>().0) {
                     let (a, b) = (i8x32::from_slice(simd, a).into(), i8x32::from_slice(simd, b).into());
                     let pairs = _mm256_maddubs_epi16(_mm256_abs_epi8(a), _mm256_sign_epi8(b, a));
                     sums = _mm256_add_epi32(sums, _mm256_madd_epi16(pairs, _mm256_set1_epi16(1)));

@@ -162,7 +162,8 @@ impl<'a> ColdValues<'a> {
         let is_inner = list.is_inner(index);
         let Some(chunk) = list.stored_chunk(index) else { return false };
         // Saves read chunks too, but do not use the key.
-        let reads = Some(chunk.take_reads()).filter(|_| !is_idle).unwrap_or(0);
+        let reads = chunk.take_reads();
+        let reads = if is_idle { 0 } else { reads };
         match chunk.compressed() {
             Some(entries) if self.expands(entries, reads >= HOT_READS) => list.expand_chunk(index),
             Some(_) => {}

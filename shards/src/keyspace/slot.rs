@@ -141,14 +141,14 @@ fn hash_tag(key: &[u8]) -> &[u8] {
 #[inline]
 fn has_brace(key: &[u8]) -> bool {
     const EACH: u64 = u64::MAX / 255;
-    let mut chunks = key.chunks_exact(8);
-    let in_word = chunks.any(|chunk| {
-        let word = chunk.iter().rev().fold(0u64, |word, &byte| word << 8 | u64::from(byte));
+    let (chunks, rest) = key.as_chunks::<8>();
+    let in_word = chunks.iter().any(|chunk| {
+        let word = u64::from_le_bytes(*chunk);
         // A byte that is zero now was `{`. Subtracting 1 from each byte sets the top bit of such a byte.
         let zeroed = word ^ (EACH * u64::from(b'{'));
         zeroed.wrapping_sub(EACH) & !zeroed & (EACH << 7) != 0
     });
-    in_word || chunks.remainder().contains(&b'{')
+    in_word || rest.contains(&b'{')
 }
 
 /// From this length on, carry-less multiplication is faster than tables.
@@ -163,8 +163,8 @@ pub fn crc16(bytes: &[u8]) -> u16 {
 /// The same without vector instructions, eight bytes a step.
 pub fn crc16_by_tables(bytes: &[u8]) -> u16 {
     let mut crc = 0u16;
-    let mut chunks = bytes.chunks_exact(8);
-    for chunk in &mut chunks {
+    let (chunks, mut rest) = bytes.as_chunks::<8>();
+    for chunk in chunks {
         let mixed = [chunk[0] ^ (crc >> 8) as u8, chunk[1] ^ crc as u8];
         crc = TABLES[7][usize::from(mixed[0])]
             ^ TABLES[6][usize::from(mixed[1])]
@@ -175,7 +175,6 @@ pub fn crc16_by_tables(bytes: &[u8]) -> u16 {
             ^ TABLES[1][usize::from(chunk[6])]
             ^ TABLES[0][usize::from(chunk[7])];
     }
-    let mut rest = chunks.remainder();
     if let [a, b, c, d, behind @ ..] = rest {
         crc = TABLES[3][usize::from(a ^ (crc >> 8) as u8)]
             ^ TABLES[2][usize::from(b ^ crc as u8)]

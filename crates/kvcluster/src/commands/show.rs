@@ -201,7 +201,7 @@ fn write_endpoint(view: &View, node: &Node, slot: SlotId, reach: Reach, r: &mut 
     r.integer(node.port_at(core, reach.has_tls, view.config()).into());
     r.bulk(node.id.of_core(core.unwrap_or(0)).as_bytes());
     let ip = node.ip_for(reach.family);
-    let ip = Some(("ip", &ip)).filter(|_| kind != EndpointType::Ip);
+    let ip = (kind != EndpointType::Ip).then_some(("ip", &ip));
     let hostname = Some(("hostname", &node.hostname)).filter(|(_, name)| kind != EndpointType::Hostname && !name.is_empty());
     r.map(usize::from(ip.is_some()) + usize::from(hostname.is_some()));
     for (name, value) in ip.into_iter().chain(hostname) {

@@ -132,8 +132,8 @@ fn a_manual_failover_ends_with_its_primary_s_pause() {
     let mut world = World::with_cluster(3, 3, 1);
     // The voters have moved on to an epoch that the replica has not heard of.
     world.cut = [(1, 3), (2, 3), (1, 0), (2, 0)].into();
-    for host in 1..3 {
-        let Cluster { view, out, .. } = world.members[host].machine.as_mut().expect("it runs");
+    for member in &mut world.members[1..3] {
+        let Cluster { view, out, .. } = member.machine.as_mut().expect("it runs");
         view.raise_current_epoch(out, view.current_epoch() + 2);
     }
     world.ok(3, Cluster::fail_over, "failover");

@@ -243,7 +243,7 @@ impl View {
         let Some(primary) = self.topology.own().primary.map(|primary| self.topology.get(primary)) else { return };
         // redis-server 7.0 has no shard ids, so use the primary's node id instead.
         let is_without = primary.heard_ms != 0 && !primary.takes_extensions;
-        let shard_id = primary.shard_id.or(Some(primary.id).filter(|_| is_without));
+        let shard_id = primary.shard_id.or(is_without.then_some(primary.id));
         if shard_id.is_some() && self.topology.own().shard_id != shard_id {
             self.topology.own_mut().shard_id = shard_id;
             self.changed(out);

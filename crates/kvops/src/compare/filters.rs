@@ -32,7 +32,7 @@ impl Look<'_> {
                 }
                 _ => return Err(malformed(name)),
             }
-            pending.chunks_exact(BLOCK_BYTES).for_each(|block| hasher.write(block));
+            pending.as_chunks::<BLOCK_BYTES>().0.iter().for_each(|block| hasher.write(block));
             pending.drain(..pending.len() / BLOCK_BYTES * BLOCK_BYTES);
         }
         hasher.write(&pending);

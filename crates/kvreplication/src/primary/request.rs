@@ -118,7 +118,7 @@ impl About {
         if !args.len().is_multiple_of(2) {
             return Answer::Error(b"syntax error".to_vec());
         }
-        for pair in args.chunks_exact(2) {
+        for pair in args.as_chunks::<2>().0 {
             let (option, value) = (pair[0].to_ascii_lowercase(), pair[1]);
             let error = match &option[..] {
                 // Replicas and primaries send these; from an ordinary client they mean nothing.

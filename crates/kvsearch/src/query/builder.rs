@@ -106,7 +106,7 @@ impl<'a> Builder<'a> {
     /// The position of a field of the kind. `None`: it has NOINDEX, or dialect 1 overlooks that there is no such field.
     pub(crate) fn field(&self, token: Token<'_>, kind: &str) -> Result<Option<usize>, Error> {
         match self.definition.field(&unescape(token.text)) {
-            Some((at, field)) if field.kind.name() == kind => Ok(Some(at).filter(|_| !field.no_index)),
+            Some((at, field)) if field.kind.name() == kind => Ok((!field.no_index).then_some(at)),
             _ if self.options.dialect == 1 => Ok(None),
             Some(_) => Err(token.error(&format!("Expected a {kind} field"))),
             None => Err(token.error("Unknown field")),

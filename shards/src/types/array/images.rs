@@ -29,10 +29,8 @@ pub(crate) fn of_ring(before: &mut Recorder<'_>, a: Args<'_>) -> Option<Image> {
     let size = u64::try_from(parse_i64(a.at(2))?).ok()?;
     let array = before.extension::<Array>()?;
     let first = array.cursor.checked_rem(size)?;
-    of_ranges(
-        before,
-        if array.needs_resizing(size) { vec![0..=INDEX_MAX] } else { vec![run(first, a.from(3)), run(0, a.from(3))] },
-    )
+    let all = 0..=INDEX_MAX;
+    of_ranges(before, if array.needs_resizing(size) { vec![all] } else { vec![run(first, a.from(3)), run(0, a.from(3))] })
 }
 
 /// The elements of these ranges, and the cursor.

@@ -178,8 +178,8 @@ impl Shape {
             capacity = capacity.checked_add(((bits as f64 - needed).trunc() / bits_per_item) as u64)?;
         }
         let (hashes, bits) = (best_hashes(bits_per_item), bits.checked_next_multiple_of(64)?);
-        Some(Shape { capacity, error_rate, bits_per_item, hashes, bits, power: power.into() })
-            .filter(|_| capacity > 0 && error_rate > 0.0)
+        let shape = Shape { capacity, error_rate, bits_per_item, hashes, bits, power: power.into() };
+        (capacity > 0 && error_rate > 0.0).then_some(shape)
     }
 
     /// Whether a sub-filter with an array of `bytes` can have this shape, which comes from outside.

@@ -38,8 +38,9 @@ impl PrefixQuery {
                 if is_beaten && exact.is_none_or(|exact| exact.0 != number) {
                     continue;
                 }
-                for at in start.max((number, 0)).1..end.min((number, page.entries.len())).1 {
-                    best.push(rank(self.score(&page.entries[at]), (number, at)));
+                let first = start.max((number, 0)).1;
+                for (at, entry) in page.entries[..end.min((number, page.entries.len())).1].iter().enumerate().skip(first) {
+                    best.push(rank(self.score(entry), (number, at)));
                     if best.len() > self.most {
                         best.pop();
                     }

@@ -84,7 +84,7 @@ impl<T: Copy> Leaf<T> {
     pub(crate) fn search(&self, probe: &impl Fn(&T) -> Ordering) -> Result<usize, usize> {
         let items = self.items();
         let before = |items: &[T]| items.iter().filter(|item| probe(item).is_lt()).count();
-        let strides = items.chunks_exact(STRIDE).filter(|stride| probe(&stride[STRIDE - 1]).is_lt()).count();
+        let strides = items.as_chunks::<STRIDE>().0.iter().filter(|stride| probe(&stride[STRIDE - 1]).is_lt()).count();
         let rest = &items[strides * STRIDE..];
         let at = strides * STRIDE + before(&rest[..rest.len().min(STRIDE - 1)]);
         match items.get(at) {
