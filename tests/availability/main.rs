@@ -7,7 +7,9 @@ mod harness;
 
 mod agreement;
 mod archive;
+mod archive_order;
 mod archive_stores;
+mod archive_undo;
 mod boundaries;
 mod cluster;
 mod cluster_extras;

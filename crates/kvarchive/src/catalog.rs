@@ -3,6 +3,7 @@
 //! A *history* is the stream under one replication id. A position in it can be restored from a base in it or in one of its ancestors,
 //! if the logs between the two are there. Two archivers' logs may overlap; where they do, their bytes are equal.
 
+use crate::moment::Position;
 use crate::object::{Kind, Name, Span, Start};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{Range, RangeInclusive};
@@ -84,6 +85,12 @@ impl Catalog {
     pub(crate) fn log_at(&self, shard: &str, moment: i64) -> Option<&Object> {
         let logs = self.logs_of(shard).filter(|(span, _)| span.first > 0 && (span.first..=span.last).contains(&moment));
         logs.min_by_key(|(span, _)| span.first).map(|(_, log)| log)
+    }
+
+    /// The shard's log that has this position.
+    pub(crate) fn log_with(&self, shard: &str, position: &Position) -> Option<&Object> {
+        let mut logs = self.logs_of(shard).filter(|(_, log)| log.name.id.starts_with(&position.history));
+        logs.find(|(span, _)| (span.from..=span.to).contains(&position.offset)).map(|(_, log)| log)
     }
 
     /// The shard's last moment, restorable or not, and the last log of the history that has it.

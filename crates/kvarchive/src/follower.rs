@@ -10,13 +10,12 @@ use crate::discovery::Primary;
 use crate::object::{self, Header, Kind, Mark, Name, PAYLOAD_BYTES, Span, Start};
 use crate::report::{self, Repeating};
 use crate::source::{self, Period, Raw, Report, ask};
+use crate::spool::Spool;
 use crate::{Trouble, base};
 use kvops::client::{Client, within};
-use std::cell::Cell;
 use std::rc::Rc;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
 
@@ -33,13 +32,6 @@ const BASE_RETRY_PAUSE: Duration = Duration::from_secs(5);
 /// After a signal, the follower goes on until the second of the signal is over and reported.
 const LAST_WRITES: Duration = Duration::from_millis(1500);
 
-struct Spooled {
-    name: Name,
-    frame: Vec<u8>,
-    /// The moment that can be restored once the store has this object.
-    restorable: Option<i64>,
-}
-
 struct Follower {
     archiver: Rc<Archiver>,
     shard: String,
@@ -47,8 +39,7 @@ struct Follower {
     catalog: Catalog,
     /// The last moment in these objects or in the open one; 0: none.
     last_moment: i64,
-    spool: UnboundedSender<Spooled>,
-    spooled_bytes: Rc<Cell<usize>>,
+    spool: Spool,
     troubles: Repeating,
 }
 
@@ -72,27 +63,16 @@ struct Session {
 
 /// Ends when the shard is gone or the archiver stops, and the store has all objects.
 pub(crate) async fn run(archiver: Rc<Archiver>, shard: String, catalog: Catalog) {
-    let (spool, spooled) = unbounded_channel();
-    let spooled_bytes = Rc::new(Cell::new(0));
+    let (spool, uploads) = Spool::new(archiver.clone());
     let last_moment = catalog.newest(&shard).map_or(0, |(moment, _)| moment);
-    let uploads = upload(archiver.clone(), spooled, spooled_bytes.clone());
-    let follower = Follower { archiver, shard, catalog, last_moment, spool, spooled_bytes, troubles: Repeating::default() };
+    let follower = Follower { archiver, shard, catalog, last_moment, spool, troubles: Repeating::default() };
     tokio::join!(follower.follow(), uploads);
-}
-
-async fn upload(archiver: Rc<Archiver>, mut spooled: UnboundedReceiver<Spooled>, spooled_bytes: Rc<Cell<usize>>) {
-    while let Some(Spooled { name, frame, restorable }) = spooled.recv().await {
-        let bytes = frame.len();
-        archiver.store.put(&name, frame).await;
-        spooled_bytes.set(spooled_bytes.get() - bytes);
-        archiver.metrics.note_upload(&name.shard, bytes, restorable);
-    }
 }
 
 impl Follower {
     async fn follow(mut self) {
         while let Some(primary) = self.primary().filter(|_| self.archiver.stopped.get().is_none()) {
-            if self.spooled_bytes.get() <= SPOOL_BYTES_MAX / 2
+            if self.spool.bytes() <= SPOOL_BYTES_MAX / 2
                 && let Err(why) = self.follow_primary(&primary).await
             {
                 self.troubles
@@ -212,7 +192,7 @@ impl Follower {
                 }
             }
             self.advance(session);
-            if self.spooled_bytes.get() > SPOOL_BYTES_MAX {
+            if self.spool.bytes() > SPOOL_BYTES_MAX {
                 return Err("the store is too far behind".to_owned());
             }
         }
@@ -285,8 +265,7 @@ impl Follower {
         let name = Name { shard: self.shard.clone(), id: id.to_owned(), kind };
         let frame = object::encode(&name, header, payload);
         self.catalog.add(Object { name: name.clone(), bytes: frame.len() as u64 });
-        self.spooled_bytes.set(self.spooled_bytes.get() + frame.len());
-        self.spool.send(Spooled { name, frame, restorable }).unwrap_or_else(|_| unreachable!("the uploads outlive the follower"));
+        self.spool.add(name, frame, restorable);
     }
 
     fn is_base_due(&self, session: &Session) -> bool {

@@ -15,6 +15,7 @@
 mod archiver;
 mod base;
 mod catalog;
+mod check;
 mod commands;
 mod copy;
 mod deletions;
@@ -22,6 +23,7 @@ mod discovery;
 mod files;
 mod follower;
 mod metrics;
+mod moment;
 mod object;
 mod options;
 mod report;
@@ -29,6 +31,7 @@ mod restore;
 mod retention;
 mod scratch;
 mod source;
+mod spool;
 mod store;
 
 pub use options::Options;

@@ -2,6 +2,7 @@
 
 #![allow(rustdoc::broken_intra_doc_links, rustdoc::bare_urls, reason = "the comments are the text of --help")]
 
+use crate::moment::Moment;
 use kvops::compare::SLOTS;
 use std::fmt;
 use std::net::SocketAddr;
@@ -28,6 +29,9 @@ pub struct Options {
     /// Refuse nodes with another replication-group
     #[arg(long, value_name = "NAME", requires = "archive", help_heading = ARCHIVING)]
     pub(crate) group: Option<String>,
+    /// Go on with an archive that another server has begun
+    #[arg(long, requires = "archive", help_heading = ARCHIVING)]
+    pub(crate) take_over: bool,
     /// Remove what only older moments need
     #[arg(long, value_name = "DURATION", default_value = "7d", value_parser = duration, requires = "archive", help_heading = ARCHIVING)]
     pub(crate) keep: Duration,
@@ -53,8 +57,8 @@ pub struct Options {
     /// Read this archive: into --dir or --into, or for --list, --deletions or --check
     #[arg(long, value_name = "URL", help_heading = RESTORING)]
     pub(crate) restore: Option<String>,
-    /// The data as it was when this second began: Unix seconds, RFC 3339, or "latest"
-    #[arg(long, value_name = "TIME", value_parser = moment, requires = "restore", help_heading = RESTORING)]
+    /// The data as it was when this second began: a time with its zone, Unix seconds, a position from --deletions, or "latest"
+    #[arg(long, value_name = "TIME", value_parser = Moment::parse, requires = "restore", help_heading = RESTORING)]
     pub(crate) to: Option<Moment>,
     /// With --dir: only the slots of this shard of a new cluster, counted from 0
     #[arg(long, value_name = "NUMBER/SHARDS", value_parser = shard, requires = "restore", help_heading = RESTORING)]
@@ -89,13 +93,6 @@ pub struct Options {
     pub directory: Option<PathBuf>,
 }
 
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Moment {
-    Latest,
-    /// In Unix time.
-    Second(i64),
-}
-
 /// One of several shards that have equal shares of the slots.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Shard {
@@ -112,14 +109,6 @@ impl Shard {
 fn duration(text: &str) -> Result<Duration, String> {
     let duration = humantime::parse_duration(text).map_err(|error| error.to_string())?;
     (1..1 << 32).contains(&duration.as_secs()).then_some(duration).ok_or_else(|| "give from one second to 100 years".to_owned())
-}
-
-fn moment(text: &str) -> Result<Moment, &'static str> {
-    if text.eq_ignore_ascii_case("latest") {
-        return Ok(Moment::Latest);
-    }
-    let second = text.parse().ok().or_else(|| Some(chrono::DateTime::parse_from_rfc3339(text).ok()?.timestamp()));
-    second.map(Moment::Second).ok_or("give Unix seconds, a time with its zone such as 2027-01-05T13:30:00Z, or latest")
 }
 
 fn shard(text: &str) -> Result<Shard, &'static str> {
@@ -140,14 +129,6 @@ impl fmt::Debug for Options {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn a_time_needs_its_zone() {
-        for text in ["1799155800", "2027-01-05T13:30:00Z", "2027-01-05 14:30:00.9+01:00"] {
-            assert_eq!(moment(text), Ok(Moment::Second(1_799_155_800)), "{text}");
-        }
-        assert!(moment("2027-01-05T13:30:00").is_err());
-    }
 
     #[test]
     fn shards_have_all_slots_between_them() {

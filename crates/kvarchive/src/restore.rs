@@ -1,19 +1,18 @@
 //! The actions of `--restore`: finds the objects of a moment, and makes a directory, live keys or a proof of them.
 
-use crate::catalog::{Catalog, Object, Plan};
+use crate::catalog::{Catalog, Plan};
 use crate::copy::{Selection, Target, copy};
 use crate::discovery::Discovery;
-use crate::object::MAIN_SHARD;
-use crate::options::{Moment, Shard};
-use crate::report::{self, Progress, time};
+use crate::moment::{self, Moment, State};
+use crate::options::Shard;
+use crate::report::{self, time};
 use crate::scratch::{self, Scratch};
 use crate::source::Source;
 use crate::store::{Store, Use};
-use crate::{MakeTls, Options, Trouble, deletions, files};
-use futures_util::StreamExt;
+use crate::{MakeTls, Options, Trouble, check, deletions, files};
 use indicatif::HumanBytes;
 use kvops::compare::{SLOTS, slot_of};
-use std::collections::{BTreeSet, HashMap};
+use std::collections::HashMap;
 use std::ffi::OsString;
 use std::fs;
 use std::hash::{BuildHasher, RandomState};
@@ -30,14 +29,6 @@ struct Archive<'a> {
     options: &'a Options,
     /// What the scratch nodes take from `--node-config`.
     node_arguments: Vec<OsString>,
-}
-
-/// The data of one moment.
-struct State<'a> {
-    /// For the user.
-    when: String,
-    /// For each shard: its objects, and the slots that it had.
-    shards: Vec<(Plan<'a>, Vec<Range<usize>>)>,
 }
 
 pub(crate) async fn run(url: &str, options: &Options, tls: &MakeTls<'_>) -> Result<(), Trouble> {
@@ -64,7 +55,8 @@ pub(crate) async fn run(url: &str, options: &Options, tls: &MakeTls<'_>) -> Resu
     if options.check {
         return archive.check().await;
     }
-    let state = archive.state(options.to.ok_or("Say with --to which moment to restore; --list shows them.")?).await?;
+    let to = options.to.as_ref().ok_or("Say with --to which moment to restore; --list shows them.")?;
+    let state = moment::state(&archive.store, &archive.catalog, to).await?;
     match (&options.into, &options.directory) {
         (Some(address), _) => archive.copy_into(&state, Source::new(std::slice::from_ref(address), options, tls)?).await,
         (_, Some(directory)) => archive.write_directory(&state, directory).await,
@@ -86,68 +78,6 @@ impl Archive<'_> {
             }
         }
     }
-
-    // ---- finding a moment ----
-
-    async fn state(&self, moment: Moment) -> Result<State<'_>, Trouble> {
-        match moment {
-            Moment::Second(second) => self.state_at(second).await,
-            Moment::Latest => self.latest_state().await,
-        }
-    }
-
-    async fn state_at(&self, moment: i64) -> Result<State<'_>, Trouble> {
-        let mut shards = Vec::new();
-        let mut found = BTreeSet::new();
-        let mut needed = BTreeSet::new();
-        for shard in self.catalog.shards() {
-            let Some(log) = self.catalog.log_at(shard, moment) else { continue };
-            let header = self.store.get(&log.name).await?.header;
-            needed.extend(header.shards.iter().cloned().chain((shard == MAIN_SHARD).then(|| shard.to_owned())));
-            if let Some(plan) = self.catalog.plan(&log.name.id, header.offset_at(moment), moment) {
-                found.insert(shard.to_owned());
-                shards.push((plan, header.slots));
-            }
-        }
-        let any = || self.catalog.shards().into_iter().max_by_key(|shard| self.catalog.newest(shard).map(|(last, _)| last));
-        match needed.difference(&found).next().map(String::as_str).or_else(|| any().filter(|_| found.is_empty())) {
-            Some(lacking) => Err(self.refusal(lacking, moment)),
-            None => Ok(State { when: time(moment), shards }),
-        }
-    }
-
-    /// Without a cluster that is all of the newest stream, also the writes of its last, unfinished second.
-    async fn latest_state(&self) -> Result<State<'_>, Trouble> {
-        let newest =
-            self.catalog.shards().into_iter().filter_map(|shard| self.catalog.newest(shard)).max_by_key(|(last, _)| *last);
-        let (last, log) = newest.ok_or("The archive has no moment yet.")?;
-        let header = self.store.get(&log.name).await?.header;
-        if log.name.shard != MAIN_SHARD {
-            let lasts = header.shards.iter().filter_map(|shard| self.catalog.newest(shard)).map(|(last, _)| last);
-            return self.state_at(lasts.min().unwrap_or(last)).await;
-        }
-        let plan = self.catalog.plan(&log.name.id, header.settled, last).ok_or_else(|| self.refusal(MAIN_SHARD, last))?;
-        Ok(State { when: format!("the archive's end, just after {}", time(last)), shards: vec![(plan, Vec::new())] })
-    }
-
-    fn refusal(&self, shard: &str, moment: i64) -> Trouble {
-        let windows = self.catalog.windows(shard);
-        let before = windows.iter().map(|window| *window.end()).rfind(|last| *last < moment);
-        let after = windows.iter().map(|window| *window.start()).find(|first| *first > moment);
-        let why = match (before.map(time), after.map(time)) {
-            (Some(before), Some(after)) => format!("it is in a gap. The nearest moments are {before} and {after}"),
-            (None, Some(first)) => format!("it is before the first moment, {first}"),
-            (Some(last), None) if self.catalog.log_at(shard, moment).is_some() => {
-                format!("it is behind a gap. The last moment is {last}")
-            }
-            (Some(last), None) => format!("it is after the last moment, {last}"),
-            (None, None) => "there is no base with the logs that follow it".to_owned(),
-        };
-        let of_shard = if shard == MAIN_SHARD { String::new() } else { format!(" for shard {shard}") };
-        format!("{} cannot be restored{of_shard}: {why}.", time(moment))
-    }
-
-    // ---- using it ----
 
     /// Downloads a shard into a new directory in `parent`.
     async fn download(&self, plan: &Plan<'_>, parent: &Path) -> Result<TempDir, Trouble> {
@@ -232,38 +162,16 @@ impl Archive<'_> {
     }
 
     async fn check(&self) -> Result<(), Trouble> {
-        let objects: Vec<&Object> = self.catalog.objects().collect();
-        let mut progress = Progress::of_bytes("Verifying", objects.iter().map(|object| object.bytes).sum());
-        let mut contents = self.store.get_all(&objects);
-        let mut unreadable = Vec::new();
-        while let Some((object, content)) = contents.next().await {
-            unreadable.extend(content.err().map(|trouble| (object, trouble)));
-            progress.add(object.bytes);
-        }
-        drop(progress);
-        if !unreadable.is_empty() {
-            // The archiver may have removed some meanwhile.
-            let now = self.store.list().await?;
-            let listed: BTreeSet<_> = now.objects().map(|object| &object.name).collect();
-            unreadable.retain(|(object, _)| listed.contains(&object.name));
-        }
-        for (_, trouble) in &unreadable {
-            report::print(trouble);
-        }
+        let verdict = check::objects(&self.store, &self.catalog).await;
         self.list();
-        let state = self.state(self.options.to.unwrap_or(Moment::Latest)).await?;
+        let state = moment::state(&self.store, &self.catalog, self.options.to.as_ref().unwrap_or(&Moment::Latest)).await?;
         let mut keys = 0;
         for (plan, _) in &state.shards {
             let (mut node, _directory) = self.load(plan, &std::env::temp_dir()).await?;
             keys += node.databases().await?.iter().map(|(_, keys)| keys).sum::<u64>();
         }
         report::print(&format!("A node has loaded {keys} keys of {}.", state.when));
-        match unreadable.len() {
-            0 => Ok(()),
-            count => {
-                Err(format!("{count} of {} objects are damaged. Delete them; --list then shows what is left.", objects.len()))
-            }
-        }
+        verdict
     }
 }
 

@@ -1,0 +1,139 @@
+//! What `--to` names, and the objects that hold its data.
+
+use crate::Trouble;
+use crate::catalog::{Catalog, Plan};
+use crate::object::MAIN_SHARD;
+use crate::report::time;
+use crate::store::Store;
+use std::collections::BTreeSet;
+use std::fmt;
+use std::ops::Range;
+
+/// So many digits of a replication id name its history in a [`Position`].
+const HISTORY_DIGITS: usize = 8;
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) enum Moment {
+    Latest,
+    /// The shards that have a position are cut there, and all others when the second began. In Unix time.
+    At { second: i64, positions: Vec<Position> },
+}
+
+/// A place in one shard's stream.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(crate) struct Position {
+    /// The beginning of the replication id.
+    pub history: String,
+    pub offset: u64,
+}
+
+impl Position {
+    pub(crate) fn new(id: &str, offset: u64) -> Position {
+        Position { history: id.chars().take(HISTORY_DIGITS).collect(), offset }
+    }
+
+    fn parse(text: &str) -> Option<Position> {
+        let (history, offset) = text.split_once(':').filter(|(history, _)| history.len() >= HISTORY_DIGITS)?;
+        Some(Position { history: history.to_owned(), offset: offset.parse().ok()? })
+    }
+}
+
+impl fmt::Display for Position {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(out, "{}:{}", self.history, self.offset)
+    }
+}
+
+impl Moment {
+    pub(crate) fn parse(text: &str) -> Result<Moment, String> {
+        if text.eq_ignore_ascii_case("latest") {
+            return Ok(Moment::Latest);
+        }
+        let (when, positions) = text.split_once('@').unwrap_or((text, ""));
+        let positions = positions.split_terminator(',').map(Position::parse).collect::<Option<_>>();
+        let positions = positions.ok_or("copy a position whole, as --deletions prints it")?;
+        let second = when.parse().ok().or_else(|| Some(chrono::DateTime::parse_from_rfc3339(when).ok()?.timestamp()));
+        let second = second.ok_or("give Unix seconds, a time with its zone such as 2027-01-05T13:30:00Z, or latest")?;
+        Ok(Moment::At { second, positions })
+    }
+}
+
+/// As `--to` takes it: one word, which a shell leaves alone.
+impl fmt::Display for Moment {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Moment::At { second, positions } = self else { return out.write_str("latest") };
+        out.write_str(&time(*second))?;
+        for (index, position) in positions.iter().enumerate() {
+            write!(out, "{}{position}", if index == 0 { '@' } else { ',' })?;
+        }
+        Ok(())
+    }
+}
+
+/// The data of one moment.
+pub(crate) struct State<'a> {
+    /// For the user.
+    pub when: String,
+    /// In Unix time.
+    pub second: i64,
+    /// For each shard: its objects, and the slots that it had.
+    pub shards: Vec<(Plan<'a>, Vec<Range<usize>>)>,
+}
+
+/// Fails with the reason, and with the nearest moments, if the archive lacks a part of the data.
+pub(crate) async fn state<'a>(store: &Store, catalog: &'a Catalog, moment: &Moment) -> Result<State<'a>, Trouble> {
+    match moment {
+        Moment::At { second, positions } => state_at(store, catalog, *second, positions).await,
+        Moment::Latest => latest_state(store, catalog).await,
+    }
+}
+
+async fn state_at<'a>(store: &Store, catalog: &'a Catalog, second: i64, positions: &[Position]) -> Result<State<'a>, Trouble> {
+    let mut shards = Vec::new();
+    let mut found = BTreeSet::new();
+    let mut needed = BTreeSet::new();
+    for shard in catalog.shards() {
+        let exact = positions.iter().find_map(|position| Some((catalog.log_with(shard, position)?, position.offset)));
+        let Some(log) = exact.map(|(log, _)| log).or_else(|| catalog.log_at(shard, second)) else { continue };
+        let header = store.get(&log.name).await?.header;
+        needed.extend(header.shards.iter().cloned().chain((shard == MAIN_SHARD).then(|| shard.to_owned())));
+        let offset = exact.map_or(header.offset_at(second), |(_, offset)| offset);
+        if let Some(plan) = catalog.plan(&log.name.id, offset, second) {
+            found.insert(shard.to_owned());
+            shards.push((plan, header.slots));
+        }
+    }
+    let any = || catalog.shards().into_iter().max_by_key(|shard| catalog.newest(shard).map(|(last, _)| last));
+    match needed.difference(&found).next().map(String::as_str).or_else(|| any().filter(|_| found.is_empty())) {
+        Some(lacking) => Err(refusal(catalog, lacking, second)),
+        None => Ok(State { when: Moment::At { second, positions: positions.to_vec() }.to_string(), second, shards }),
+    }
+}
+
+/// Without a cluster that is all of the newest stream, also the writes of its last, unfinished second.
+async fn latest_state<'a>(store: &Store, catalog: &'a Catalog) -> Result<State<'a>, Trouble> {
+    let newest = catalog.shards().into_iter().filter_map(|shard| catalog.newest(shard)).max_by_key(|(last, _)| *last);
+    let (last, log) = newest.ok_or("The archive has no moment yet.")?;
+    let header = store.get(&log.name).await?.header;
+    if log.name.shard != MAIN_SHARD {
+        let lasts = header.shards.iter().filter_map(|shard| catalog.newest(shard)).map(|(last, _)| last);
+        return state_at(store, catalog, lasts.min().unwrap_or(last), &[]).await;
+    }
+    let plan = catalog.plan(&log.name.id, header.settled, last).ok_or_else(|| refusal(catalog, MAIN_SHARD, last))?;
+    Ok(State { when: format!("the archive's end, just after {}", time(last)), second: last, shards: vec![(plan, Vec::new())] })
+}
+
+fn refusal(catalog: &Catalog, shard: &str, moment: i64) -> Trouble {
+    let windows = catalog.windows(shard);
+    let before = windows.iter().map(|window| *window.end()).rfind(|last| *last < moment);
+    let after = windows.iter().map(|window| *window.start()).find(|first| *first > moment);
+    let why = match (before.map(time), after.map(time)) {
+        (Some(before), Some(after)) => format!("it is in a gap. The nearest moments are {before} and {after}"),
+        (None, Some(first)) => format!("it is before the first moment, {first}"),
+        (Some(last), None) if catalog.log_at(shard, moment).is_some() => format!("it is behind a gap. The last moment is {last}"),
+        (Some(last), None) => format!("it is after the last moment, {last}"),
+        (None, None) => "there is no base with the logs that follow it".to_owned(),
+    };
+    let of_shard = if shard == MAIN_SHARD { String::new() } else { format!(" for shard {shard}") };
+    format!("{} cannot be restored{of_shard}: {why}.", time(moment))
+}
