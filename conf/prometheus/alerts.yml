@@ -184,3 +184,25 @@ groups:
           severity: critical
         annotations:
           summary: "The newest moment that {{ $labels.instance }} can restore is {{ $value | humanizeDuration }} old."
+
+      - alert: KvcoreArchiverGone
+        expr: present_over_time(kvcore_archive_age_seconds[1d]) unless on (job) kvcore_archive_age_seconds
+        for: 5m
+        labels:
+          severity: critical
+        annotations:
+          summary: "The archiver {{ $labels.instance }} is gone, and its job has no other."
+
+      - alert: KvcoreArchiveGap
+        expr: kvcore_archive_last_gap_time_seconds > 0 > time() - 3600
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} could not continue a stream, so some moments cannot be restored."
+
+      - alert: KvcoreArchiveLostObjects
+        expr: kvcore_archive_last_loss_time_seconds > 0 > time() - 86400
+        labels:
+          severity: critical
+        annotations:
+          summary: "The store of {{ $labels.instance }} has lost objects that the newest moment needed."

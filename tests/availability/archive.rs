@@ -158,7 +158,8 @@ fn the_archiver_is_no_replica_and_needs_few_rights() {
 fn servers_that_cannot_be_archived_are_named() {
     let redis = Server::following(REDIS, &[]);
     let stranger = Server::following(ONE, &["--replication-group", "blog"]);
-    for (port, why) in [(redis.port, "that takes kvcore"), (stranger.port, "WRONGGROUP"), (free_port(), "cannot connect")] {
+    for (port, why) in [(redis.port, "has no replication-group"), (stranger.port, "WRONGGROUP"), (free_port(), "cannot connect")]
+    {
         let mut archive = Archive::new();
         archive.follow(&[port], &["--group", "shop"]);
         archive.logs(why, 1);

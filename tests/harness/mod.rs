@@ -27,6 +27,7 @@ mod random;
 pub(crate) mod sentinels;
 mod server;
 mod small_disk;
+pub(crate) mod stepped_clock;
 mod value;
 
 pub(crate) use client::{Client, encode, ok, wait_for_bgsave};

@@ -2,6 +2,8 @@
 //!
 //! A *history* is the stream under one replication id. A position in it can be restored from a base in it or in one of its ancestors,
 //! if the logs between the two are there. Two archivers' logs may overlap; where they do, their bytes are equal.
+//!
+//! Turns order the histories, and offsets the logs of each. Moments only label positions: after a step of a clock they leap or repeat.
 
 use crate::moment::Position;
 use crate::object::{Kind, Name, Span, Start};
@@ -22,6 +24,8 @@ struct History {
     /// The parts of each base, by their indexes.
     bases: BTreeMap<Start, BTreeMap<u64, Object>>,
     forks: BTreeMap<u64, Object>,
+    /// By their numbers and tags.
+    turns: BTreeMap<(u32, u32), Object>,
 }
 
 #[derive(Clone, Default)]
@@ -51,8 +55,10 @@ pub(crate) struct Run<'a> {
 }
 
 impl Run<'_> {
-    fn first_moment(&self) -> i64 {
-        self.logs.iter().map(|(span, _)| span.first).find(|first| *first > 0).unwrap_or(i64::MAX)
+    /// The offset at which it ends, and its last moment or 0.
+    fn end(&self) -> (u64, i64) {
+        let spans = || self.logs.iter().map(|(span, _)| span);
+        (spans().map(|span| span.to).max().unwrap_or(0), spans().map(|span| span.last).rfind(|last| *last > 0).unwrap_or(0))
     }
 }
 
@@ -64,27 +70,72 @@ impl Catalog {
             Kind::Log(span) => history.logs.insert(span, object),
             Kind::Base { start, index, .. } => history.bases.entry(start).or_default().insert(index, object),
             Kind::Fork { offset, .. } => history.forks.insert(offset, object),
+            Kind::Turn { number, tag } => history.turns.insert((number, tag), object),
         };
     }
 
     pub(crate) fn objects(&self) -> impl Iterator<Item = &Object> {
         self.histories.values().flat_map(|history| {
-            history.forks.values().chain(history.bases.values().flat_map(BTreeMap::values)).chain(history.logs.values())
+            let parts = history.bases.values().flat_map(BTreeMap::values);
+            history.turns.values().chain(history.forks.values()).chain(parts).chain(history.logs.values())
         })
+    }
+
+    pub(crate) fn has_history(&self, id: &str) -> bool {
+        self.histories.contains_key(id)
+    }
+
+    /// The highest number of a turn; 0: there is none.
+    pub(crate) fn last_turn(&self) -> u32 {
+        self.histories.values().filter_map(History::last_turn).map(|(number, _)| number).max().unwrap_or(0)
+    }
+
+    /// Whether no turn is later than that to this history.
+    pub(crate) fn has_last_turn(&self, id: &str) -> bool {
+        let last = self.histories.values().filter_map(History::last_turn).max();
+        last.is_some() && self.histories.get(id).and_then(History::last_turn) == last
     }
 
     pub(crate) fn shards(&self) -> BTreeSet<&str> {
         self.histories.values().map(|history| &*history.shard).collect()
     }
 
-    fn logs_of(&self, shard: &str) -> impl Iterator<Item = (&Span, &Object)> {
-        self.histories.values().filter(move |history| history.shard == shard).flat_map(|history| &history.logs)
+    /// The oldest first. Those without a turn are from 0.3.0, and only their moments order them.
+    fn histories_of(&self, shard: &str) -> Vec<(&String, &History)> {
+        let mut histories = Vec::from_iter(self.histories.iter().filter(|(_, history)| history.shard == shard));
+        histories.sort_by_cached_key(|(_, history)| {
+            (history.last_turn(), history.logs.keys().map(|span| (span.last, span.first)).max())
+        });
+        histories
     }
 
-    /// The shard's log with this moment. At a failover two have it, and the old primary's counts.
-    pub(crate) fn log_at(&self, shard: &str, moment: i64) -> Option<&Object> {
-        let logs = self.logs_of(shard).filter(|(span, _)| span.first > 0 && (span.first..=span.last).contains(&moment));
-        logs.min_by_key(|(span, _)| span.first).map(|(_, log)| log)
+    fn logs_of(&self, shard: &str) -> impl DoubleEndedIterator<Item = (&Span, &Object)> {
+        self.histories_of(shard).into_iter().flat_map(|(_, history)| &history.logs)
+    }
+
+    /// The shard's logs with this moment: one for each time that the primary's clock has shown it.
+    ///
+    /// Logs that touch each other count as one. So at a failover, the old primary's log stands for both.
+    pub(crate) fn logs_at(&self, shard: &str, moment: i64) -> Vec<&Object> {
+        let mut logs = Vec::from_iter(self.logs_of(shard).filter(|(span, _)| span.has(moment)));
+        logs.sort_by_key(|(span, _)| span.first);
+        let mut apart: Vec<(&Span, &Object)> = Vec::new();
+        for (span, log) in logs {
+            let touches = |(other, other_log): &(&Span, &Object)| {
+                let ids = [&*other_log.name.id, &*log.name.id];
+                let is_related =
+                    ids[0] == ids[1] || self.parent_of(ids[1]) == Some(ids[0]) || self.parent_of(ids[0]) == Some(ids[1]);
+                other.last == span.first || (is_related && span.from <= other.to && other.from <= span.to)
+            };
+            if !apart.iter().any(touches) {
+                apart.push((span, log));
+            }
+        }
+        apart.into_iter().map(|(_, log)| log).collect()
+    }
+
+    fn parent_of(&self, id: &str) -> Option<&str> {
+        self.histories.get(id)?.fork().map(|(.., parent)| parent)
     }
 
     /// The shard's log that has this position.
@@ -93,22 +144,32 @@ impl Catalog {
         logs.find(|(span, _)| (span.from..=span.to).contains(&position.offset)).map(|(_, log)| log)
     }
 
-    /// The shard's last moment, restorable or not, and the last log of the history that has it.
+    /// The moment of the shard's last log that has one, restorable or not, and the last log of that history.
     pub(crate) fn newest(&self, shard: &str) -> Option<(i64, &Object)> {
-        let (span, log) =
-            self.logs_of(shard).filter(|(span, _)| span.last > 0).max_by_key(|(span, _)| (span.last, span.first))?;
+        let (span, log) = self.logs_of(shard).rfind(|(span, _)| span.last > 0)?;
         Some((span.last, self.histories[&log.name.id].logs.values().next_back()?))
     }
 
-    /// The offset at which the history's logs end.
-    pub(crate) fn end_of(&self, id: &str) -> Option<u64> {
-        self.histories.get(id)?.logs.keys().map(|span| span.to).max()
+    /// Where a history is to go on: the end of its logs, or a hole in them that no base has closed. With it comes the last moment
+    /// before there, or 0.
+    pub(crate) fn end_of(&self, id: &str) -> Option<(u64, i64)> {
+        let runs = self.histories.get(id)?.runs(id);
+        let ends = Vec::from_iter(runs.iter().map(Run::end));
+        ends.iter().rfind(|(end, _)| self.plan_from(id, *end, |_| true).is_some()).or(ends.last()).copied()
     }
 
-    /// How to get the data at `offset` of a history, as of `moment`. `None`: a base or a log is missing.
+    /// How to get the data at `offset` of a history, which is its position at `moment`. `None`: a base or a log is missing.
     ///
     /// A base from before the moment may lie beyond the offset, but only by what changes no data, such as PING.
     pub(crate) fn plan(&self, id: &str, offset: u64, moment: i64) -> Option<Plan<'_>> {
+        let logs = self.histories.get(id)?.logs.keys();
+        let is_labelled = |span: &&Span| span.has(moment) && span.to >= offset;
+        let reach = logs.filter(is_labelled).map(|span| span.to).min().unwrap_or(offset);
+        self.plan_from(id, offset, |start| start.offset <= offset || (start.second < moment && start.offset <= reach))
+    }
+
+    /// The way to `offset` of a history from the last base that `fits`. That may lie beyond the offset.
+    pub(crate) fn plan_from(&self, id: &str, offset: u64, fits: impl Fn(&Start) -> bool) -> Option<Plan<'_>> {
         let mut history = self.histories.get(id)?;
         let mut end = offset;
         let mut shared_end = u64::MAX;
@@ -116,53 +177,37 @@ impl Catalog {
         let mut forks = Vec::new();
         // Each history at most once, whatever the names claim.
         for _ in 0..self.histories.len() {
-            let mut bases = history.whole_bases().rev().filter(|(start, _)| start.second < moment && start.offset <= shared_end);
-            if let Some((start, parts)) = bases.next() {
+            if let Some((start, parts)) = history.whole_bases().rfind(|(start, _)| fits(start) && start.offset <= shared_end) {
                 logs.splice(0..0, history.cover(start.offset..end)?);
                 return Some(Plan { start: *start, base: parts.values().collect(), logs, forks });
             }
-            let fork = history.forks.values().next_back()?;
-            let Kind::Fork { offset, parent } = &fork.name.kind else { return None };
-            logs.splice(0..0, history.cover(*offset..end)?);
+            let (fork, offset, parent) = history.fork()?;
+            logs.splice(0..0, history.cover(offset..end)?);
             forks.push(fork);
-            end = end.min(*offset);
-            shared_end = shared_end.min(*offset);
+            end = end.min(offset);
+            shared_end = shared_end.min(offset);
             history = self.histories.get(parent)?;
         }
         None
     }
 
-    /// The shard's logs, in the order of their moments.
+    /// The shard's logs, in the order in which they were written.
     pub(crate) fn runs(&self, shard: &str) -> Vec<Run<'_>> {
-        let mut runs: Vec<Run<'_>> = Vec::new();
-        for (id, history) in self.histories.iter().filter(|(_, history)| history.shard == shard) {
-            let mut end = None;
-            for (span, log) in &history.logs {
-                match runs.last_mut().filter(|_| end >= Some(span.from)) {
-                    Some(run) => run.logs.push((*span, log)),
-                    None => runs.push(Run { id, logs: vec![(*span, log)] }),
-                }
-                end = end.max(Some(span.to));
-            }
-        }
-        runs.sort_by_key(Run::first_moment);
-        runs
+        self.histories_of(shard).into_iter().flat_map(|(id, history)| history.runs(id)).collect()
     }
 
-    /// The moments of a shard that can be restored, the oldest first.
+    /// The moments of a shard that can be restored, in the order in which they were written. A clock that went back begins a new window.
     pub(crate) fn windows(&self, shard: &str) -> Vec<RangeInclusive<i64>> {
-        let mut pieces = Vec::new();
+        let mut windows: Vec<RangeInclusive<i64>> = Vec::new();
         for run in self.runs(shard) {
             let Some(earliest) = self.earliest(&run) else { continue };
-            let spans = run.logs.iter().map(|(span, _)| span).filter(|span| span.last >= earliest);
-            pieces.extend(spans.map(|span| (span.first.max(earliest), span.last)));
-        }
-        pieces.sort_unstable();
-        let mut windows: Vec<RangeInclusive<i64>> = Vec::new();
-        for (first, last) in pieces {
-            match windows.last_mut().filter(|window| first <= window.end() + 1) {
-                Some(window) => *window = *window.start()..=last.max(*window.end()),
-                None => windows.push(first..=last),
+            let spans = run.logs.iter().map(|(span, _)| span).filter(|span| span.last > 0);
+            for span in spans.skip_while(|span| span.last < earliest) {
+                let first = if span.has(earliest) { earliest } else { span.first };
+                match windows.last_mut().filter(|window| first <= window.end() + 1 && span.last + 1 >= *window.start()) {
+                    Some(window) => *window = first.min(*window.start())..=span.last.max(*window.end()),
+                    None => windows.push(first..=span.last),
+                }
             }
         }
         windows
@@ -173,7 +218,9 @@ impl Catalog {
         let from = run.logs.first()?.0.from;
         let own = self.histories[run.id].whole_bases().find(|(start, _)| start.offset >= from).map(|(start, _)| start.second + 1);
         let mut inherited = None;
-        while let Some(plan) = self.plan(run.id, from, inherited.or(own).unwrap_or(i64::MAX) - 1) {
+        while let Some(plan) =
+            self.plan_from(run.id, from, |start| inherited.or(own).is_none_or(|earliest| start.second + 1 < earliest))
+        {
             inherited = Some(plan.start.second + 1);
         }
         inherited.or(own)
@@ -191,6 +238,30 @@ impl Catalog {
 }
 
 impl History {
+    fn last_turn(&self) -> Option<(u32, u32)> {
+        self.turns.keys().next_back().copied()
+    }
+
+    /// The object, its offset and the parent's id.
+    fn fork(&self) -> Option<(&Object, u64, &str)> {
+        let fork = self.forks.values().next_back()?;
+        let Kind::Fork { offset, parent } = &fork.name.kind else { return None };
+        Some((fork, *offset, parent))
+    }
+
+    fn runs<'a>(&'a self, id: &'a str) -> Vec<Run<'a>> {
+        let mut runs: Vec<Run<'_>> = Vec::new();
+        let mut end = None;
+        for (span, log) in &self.logs {
+            match runs.last_mut().filter(|_| end >= Some(span.from)) {
+                Some(run) => run.logs.push((*span, log)),
+                None => runs.push(Run { id, logs: vec![(*span, log)] }),
+            }
+            end = end.max(Some(span.to));
+        }
+        runs
+    }
+
     fn whole_bases(&self) -> impl DoubleEndedIterator<Item = (&Start, &BTreeMap<u64, Object>)> {
         self.bases.iter().filter(|(_, parts)| {
             let last = parts.values().next_back().map(|part| &part.name.kind);
@@ -219,7 +290,7 @@ pub(crate) mod tests {
     use super::*;
     use crate::object::MAIN_SHARD;
 
-    /// Each line is a history's letter, and `log FROM TO FIRST LAST`, `base OFFSET SECOND` or `fork PARENT OFFSET`.
+    /// Each line is a history's letter, and `log FROM TO FIRST LAST`, `base OFFSET SECOND`, `turn NUMBER` or `fork PARENT OFFSET`.
     pub(crate) fn catalog(lines: &[&str]) -> Catalog {
         let mut catalog = Catalog::default();
         for line in lines {
@@ -230,6 +301,7 @@ pub(crate) mod tests {
                 "base" => {
                     Kind::Base { start: Start { offset: number(2), second: number(3) as i64, tag: 0 }, index: 0, is_last: true }
                 }
+                "turn" => Kind::Turn { number: number(2) as u32, tag: 0 },
                 _ => Kind::Fork { offset: number(3), parent: words[2].to_owned() },
             };
             catalog.add(Object { name: Name { shard: MAIN_SHARD.to_owned(), id: words[0].to_owned(), kind }, bytes: 1 });
@@ -269,6 +341,43 @@ pub(crate) mod tests {
         assert_eq!(catalog(FAILOVER).windows(MAIN_SHARD), [102..=140, 146..=150]);
         let lacking: Vec<&str> = FAILOVER.iter().copied().filter(|line| *line != "a log 50 70 0 0").collect();
         assert_eq!(catalog(&lacking).windows(MAIN_SHARD), [102..=110, 119..=120, 133..=140, 146..=150]);
+    }
+
+    /// The clock was ahead for the last log of `a`, and for the second of `b`, where it has come by again.
+    pub(crate) const STEPS: &[&str] = &[
+        "a turn 1",
+        "a base 0 100",
+        "a log 0 10 100 110",
+        "a log 10 20 9000 9003",
+        "b turn 2",
+        "b base 0 115",
+        "b log 0 10 115 120",
+        "b log 10 20 140 143",
+        "b log 20 30 124 130",
+        "b log 30 40 130 150",
+    ];
+
+    #[test]
+    fn positions_order_the_moments() {
+        let steps = catalog(STEPS);
+        assert_eq!(steps.newest(MAIN_SHARD).map(|(last, log)| (last, &*log.name.id)), Some((150, "b")));
+        assert_eq!(steps.windows(MAIN_SHARD), [101..=110, 9000..=9003, 116..=120, 140..=143, 124..=150]);
+        assert_eq!([112, 130, 141].map(|moment| steps.logs_at(MAIN_SHARD, moment).len()), [0, 1, 2]);
+        assert_eq!(catalog(FAILOVER).logs_at(MAIN_SHARD, 120).iter().map(|log| &*log.name.id).collect::<Vec<_>>(), ["a"]);
+    }
+
+    #[test]
+    fn a_base_with_an_early_time_serves_no_earlier_position() {
+        let catalog = catalog(&["a base 0 100", "a log 0 10 100 110", "a log 10 30 50 53", "a base 25 51"]);
+        assert_eq!(shape(catalog.plan("a", 5, 105)), Some((0, vec!["a 0..5".to_owned()])));
+    }
+
+    #[test]
+    fn a_history_goes_on_at_a_hole_that_no_base_has_closed() {
+        let mut lines = vec!["a base 0 1", "a log 0 10 1 5", "a log 20 30 7 9"];
+        assert_eq!(catalog(&lines).end_of("a"), Some((10, 5)));
+        lines.push("a base 25 8");
+        assert_eq!(catalog(&lines).end_of("a"), Some((30, 9)));
     }
 
     #[test]

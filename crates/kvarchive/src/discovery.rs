@@ -32,6 +32,8 @@ pub(crate) struct Discovery {
     neighbours: Vec<Endpoint>,
     /// Ids by which a neighbour shows that it still belongs there: the primary's replication id, or the cluster's node ids.
     ids: Vec<String>,
+    /// The last primary that was found without Sentinels or a cluster, and its replication id.
+    primary: Option<(Endpoint, String)>,
     shards_of_nodes: HashMap<String, String>,
 }
 
@@ -52,8 +54,23 @@ impl Discovery {
             clients: HashMap::new(),
             neighbours: Vec::new(),
             ids: Vec::new(),
+            primary: None,
             shards_of_nodes: HashMap::new(),
         }
+    }
+
+    /// Goes on from the primary that an earlier archiver has found.
+    pub(crate) fn recall(&mut self, endpoint: Endpoint, id: String) {
+        self.remember(vec![endpoint.clone()], vec![id.clone()]);
+        self.primary = Some((endpoint, id));
+    }
+
+    /// A node's replication id and the one before, and whether it is a primary.
+    pub(crate) async fn histories(&mut self, endpoint: &Endpoint) -> Result<([String; 2], bool), Trouble> {
+        let reply = self.ask(endpoint, &["INFO", "replication"]).await?;
+        let text = reply.text();
+        let info = Fields::of_lines(&text);
+        Ok((["master_replid", "master_replid2"].map(|name| info.text(name).to_owned()), info.text("role") == "master"))
     }
 
     pub(crate) async fn find(&mut self) -> Result<Layout, Trouble> {
@@ -105,7 +122,7 @@ impl Discovery {
     }
 
     async fn consult_node(&mut self, mut endpoint: Endpoint, is_named: bool) -> Result<Endpoint, Trouble> {
-        for _ in 0..HOPS_MAX {
+        for hop in 0..HOPS_MAX {
             let reply = self.ask(&endpoint, &["INFO", "replication"]).await?;
             let text = reply.text();
             let info = Fields::of_lines(&text);
@@ -114,6 +131,14 @@ impl Discovery {
                 return Err("it has another history".to_owned());
             }
             if info.text("role") == "master" {
+                // A former primary that has restarted claims to be one, until it is demoted.
+                if let Some((successor, id)) =
+                    self.primary.clone().filter(|(other, id)| hop == 0 && *other != endpoint && !ids.contains(&&**id))
+                    && self.histories(&successor).await.is_ok_and(|(ids, is_primary)| is_primary && ids[0] == id)
+                {
+                    return Ok(successor);
+                }
+                self.primary = Some((endpoint.clone(), ids[0].to_owned()));
                 let replicas =
                     info.lists("slave").filter_map(|(_, replica)| endpoint.neighbour(replica.text("ip"), replica.text("port")));
                 self.remember(replicas.chain([endpoint.clone()]).collect(), vec![ids[0].to_owned()]);

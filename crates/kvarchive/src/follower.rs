@@ -1,18 +1,24 @@
 //! Archives one shard: follows its primary's stream on one connection, and asks for the times of the writes on another.
 //!
-//! The stream is not parsed. Its bytes are cut into log objects anywhere, and wait in a *spool* until the store has them, in their order.
+//! Redis and Valkey have no such times, so a [`Sampler`] makes them.
+//!
+//! The stream's bytes are cut into log objects anywhere, and wait in a *spool* until the store has them, in their order.
 //! When the spool is full the follower hangs up, so that the primary keeps nothing for it. It returns when there is room: without a gap
 //! if the primary's backlog still reaches back, and otherwise with a new base.
 
 use crate::archiver::Archiver;
 use crate::catalog::{Catalog, Object};
 use crate::discovery::Primary;
-use crate::object::{self, Header, Kind, Mark, Name, PAYLOAD_BYTES, Span, Start};
+use crate::messages::Blanker;
+use crate::object::{self, Header, Kind, MAIN_SHARD, Mark, Name, PAYLOAD_BYTES, Span, Start};
 use crate::report::{self, Repeating};
-use crate::source::{self, Period, Raw, Report, ask};
+use crate::sampler::{SAMPLE_PERIOD, Sampler};
+use crate::source::{self, Backlog, Period, Raw, Report, ask};
 use crate::spool::Spool;
 use crate::{Trouble, base};
 use kvops::client::{Client, within};
+use std::collections::VecDeque;
+use std::hash::{BuildHasher, RandomState};
 use std::rc::Rc;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -24,6 +30,10 @@ const POLL_PERIOD: Duration = Duration::from_millis(500);
 const BUSY_PERIOD: Duration = Duration::from_secs(5);
 /// And after this time without any, so that the archive's last moment moves on.
 const IDLE_PERIOD: Duration = Duration::from_secs(60);
+/// In a cluster, a shard counts as busy for so long after another's write: a restore needs that moment from all of them.
+const SHARED_PERIOD: Duration = Duration::from_secs(2);
+/// If a primary's clock is further behind the last moment, the moments begin anew. Otherwise they wait for it.
+const BEHIND_SECONDS_MAX: i64 = 5;
 /// Compressed bytes that may wait for the store.
 const SPOOL_BYTES_MAX: usize = 64 << 20;
 /// A new base is due when the logs since the last are longer than twice that base, and than this.
@@ -39,6 +49,8 @@ struct Follower {
     catalog: Catalog,
     /// The last moment in these objects or in the open one; 0: none.
     last_moment: i64,
+    /// With the id of the history that it has followed.
+    blanker: (String, Blanker),
     spool: Spool,
     troubles: Repeating,
 }
@@ -56,8 +68,10 @@ struct Session {
     begun: Instant,
     /// The last moment of this session's earlier objects, and the position at that moment.
     spooled: Option<Mark>,
-    /// A period that ends beyond the bytes received so far.
-    awaited: Option<Period>,
+    /// Periods that end beyond the bytes received so far.
+    awaited: VecDeque<Period>,
+    /// `None`: the primary has a timeline.
+    sampler: Option<Sampler>,
     commit: Option<u64>,
 }
 
@@ -65,7 +79,13 @@ struct Session {
 pub(crate) async fn run(archiver: Rc<Archiver>, shard: String, catalog: Catalog) {
     let (spool, uploads) = Spool::new(archiver.clone());
     let last_moment = catalog.newest(&shard).map_or(0, |(moment, _)| moment);
-    let follower = Follower { archiver, shard, catalog, last_moment, spool, troubles: Repeating::default() };
+    let mut blanker = (String::new(), Blanker::starting_at(u64::MAX));
+    if let Some((_, Object { name: name @ Name { id, kind: Kind::Log(span), .. }, .. })) = catalog.newest(&shard)
+        && archiver.store.get(name).await.is_ok_and(|content| content.header.ends_whole)
+    {
+        blanker = (id.clone(), Blanker::starting_at(span.to));
+    }
+    let follower = Follower { archiver, shard, catalog, last_moment, blanker, spool, troubles: Repeating::default() };
     tokio::join!(follower.follow(), uploads);
 }
 
@@ -94,8 +114,21 @@ impl Follower {
         {
             return Err("another node has this address".to_owned());
         }
-        let report = Report::fetch(&mut control, self.last_moment).await?;
+        let mut report = Report::fetch(&mut control, i64::MAX).await?;
+        if report.backlog != Backlog::Any && source.group.is_some() {
+            return Err("it is no kvcore node, so it has no replication-group".to_owned());
+        }
+        if report.backlog == Backlog::Absent {
+            let mut client = source.introduce(&primary.endpoint).await?;
+            client.queue(&["PSYNC", "?", "-1"]);
+            let _asking = client.into_stream().await.map_err(|error| error.to_string())?;
+            sleep(SAMPLE_PERIOD).await;
+            report = Report::of_info(&mut control).await?;
+        }
         let (mut stream, mut session) = self.begin(source.introduce(&primary.endpoint).await?, report).await?;
+        if !self.catalog.has_last_turn(&session.id) {
+            self.note_turn(&session.id, primary);
+        }
         self.troubles.end();
         report::log(&format!("Shard {}: archiving the stream of {} from offset {}.", self.shard, primary.endpoint, session.from));
         let outcome = self.receive(primary, &mut control, &mut stream, &mut session).await;
@@ -106,23 +139,33 @@ impl Follower {
     /// Asks for the stream where the archive ends: in the primary's history, or in the one that this has forked from.
     async fn begin(&mut self, mut client: Client, report: Report) -> Result<(Raw, Session), Trouble> {
         let own_end = self.catalog.end_of(&report.id);
+        self.last_moment = own_end.map(|(_, moment)| moment).filter(|moment| *moment > 0).unwrap_or(self.last_moment);
         let inherited = report
             .parent
             .filter(|_| own_end.is_none())
-            .and_then(|(parent, fork)| Some((self.catalog.end_of(&parent)?, parent, fork)));
-        let wanted = own_end.or(inherited.as_ref().map(|(end, _, fork)| *end.min(fork)));
-        client.queue(&["PSYNC", &report.id, &wanted.unwrap_or(report.offset).saturating_add(1).to_string()]);
+            .and_then(|(parent, fork)| Some((self.catalog.end_of(&parent)?.0, parent, fork)));
+        let wanted = own_end.map(|(end, _)| end).or(inherited.as_ref().map(|(end, _, fork)| *end.min(fork)));
+        let is_kept = |wanted: &u64| !matches!(report.backlog, Backlog::From(first) if !(first..=report.offset).contains(wanted));
+        let asked = wanted.filter(is_kept).unwrap_or(report.offset);
+        client.queue(&["PSYNC", &report.id, &asked.saturating_add(1).to_string()]);
         let mut stream = client.into_stream().await.map_err(|error| error.to_string())?;
         let reply = source::line(&mut stream).await?;
-        let from = reply.strip_prefix(&format!("+CONTINUE {} ", report.id)).and_then(|offset| offset.parse().ok());
+        let offset = reply.strip_prefix(&format!("+CONTINUE {}", report.id)).map(str::trim);
+        let from = offset.and_then(|offset| if offset.is_empty() { Some(asked) } else { offset.parse().ok() });
         let from: u64 = from.ok_or_else(|| format!("it answers PSYNC with {reply}"))?;
 
         let mut boundary = (wanted != Some(from)).then_some(from);
+        let continued = inherited.as_ref().map_or(&report.id, |(_, parent, _)| parent);
+        let is_followed = boundary.is_none() && self.blanker.0 == *continued && self.blanker.1.offset() == from;
         if let Some((_, parent, fork)) = inherited.filter(|_| wanted == Some(from)) {
             boundary = (fork == from).then_some(from);
             self.enqueue(&report.id, Kind::Fork { offset: from, parent }, None, &[], None);
         }
-        let plan = self.catalog.plan(&report.id, from, i64::MAX);
+        self.blanker.0.clone_from(&report.id);
+        if !is_followed {
+            self.blanker.1 = Blanker::starting_at(boundary.unwrap_or(report.offset.max(from)));
+        }
+        let plan = self.catalog.plan_from(&report.id, from, |_| true);
         let base = plan.map(|plan| (plan.start, (plan.base.len() * PAYLOAD_BYTES) as u64));
         if base.is_none() && self.last_moment > 0 {
             let since = report::time(self.last_moment);
@@ -145,10 +188,19 @@ impl Follower {
                 boundary,
                 begun,
                 spooled: None,
-                awaited: None,
+                awaited: VecDeque::new(),
+                sampler: (report.backlog != Backlog::Any).then(Sampler::default),
                 commit: report.commit,
             },
         ))
+    }
+
+    fn note_turn(&mut self, id: &str, primary: &Primary) {
+        self.archiver.last_turn.update(|number| number.saturating_add(1));
+        let turn = Kind::Turn { number: self.archiver.last_turn.get(), tag: RandomState::new().hash_one(id) as u32 };
+        let header =
+            Header { from: self.archiver.addresses.clone(), primary: Some(primary.endpoint.to_string()), ..Header::default() };
+        self.enqueue(id, turn, Some(&header), &[], None);
     }
 
     async fn receive(
@@ -158,7 +210,7 @@ impl Follower {
         stream: &mut Raw,
         session: &mut Session,
     ) -> Result<(), Trouble> {
-        let mut polls = interval(POLL_PERIOD);
+        let mut polls = interval(if session.sampler.is_some() { SAMPLE_PERIOD } else { POLL_PERIOD });
         polls.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut bases = JoinSet::new();
         let mut next_base = Instant::now();
@@ -178,13 +230,19 @@ impl Follower {
                 _ = polls.tick() => {
                     let is_last = self.archiver.stopped.get().is_some_and(|stopped| stopped.elapsed() > LAST_WRITES);
                     self.poll(control, stream, session).await?;
-                    if session.awaited.as_ref().is_some_and(|period| period.end() > session.end()) && heard.elapsed() > source::SILENCE_MAX {
+                    if session.awaited.front().is_some_and(|period| period.end() > session.end()) && heard.elapsed() > source::SILENCE_MAX {
                         return Err("it sends nothing".to_owned());
                     }
                     self.advance(session);
                     let is_replaced = self.primary().is_none_or(|now| now.endpoint != primary.endpoint || now.node_id != primary.node_id);
-                    if is_replaced || (is_last && session.awaited.is_none()) {
+                    if is_replaced || (is_last && session.awaited.is_empty()) {
                         return Ok(());
+                    }
+                    if self.archiver.lost.borrow_mut().remove(&self.shard) {
+                        self.catalog = Catalog::default();
+                        session.base = None;
+                        bases.abort_all();
+                        self.note_turn(&session.id, primary);
                     }
                     if bases.is_empty() && Instant::now() >= next_base && self.is_base_due(session) {
                         bases.spawn_local(base::take(self.archiver.clone(), self.shard.clone(), session.id.clone(), primary.endpoint.clone()));
@@ -202,21 +260,33 @@ impl Follower {
     async fn poll(&mut self, control: &mut Client, stream: &mut Raw, session: &mut Session) -> Result<(), Trouble> {
         let sent = within(source::TIMEOUT, async { stream.write_all(b"\n").await.and(stream.flush().await) }).await;
         sent.map_err(|error| error.to_string())?;
-        if session.awaited.is_none() {
-            let report = Report::fetch(control, self.last_moment).await?;
-            if report.id != session.id {
-                return Err("it has begun another history".to_owned());
-            }
-            session.commit = report.commit;
-            session.awaited = report.period;
+        let report = match &session.sampler {
+            Some(_) => Report::of_info(control).await?,
+            None if session.awaited.is_empty() => Report::fetch(control, self.last_moment).await?,
+            None => return Ok(()),
+        };
+        if report.id != session.id {
+            return Err("it has begun another history".to_owned());
         }
+        session.commit = report.commit;
+        if report.second + BEHIND_SECONDS_MAX < self.last_moment {
+            let [before, now] = [self.last_moment, report.second].map(report::time);
+            report::log(&format!("Shard {}: the clock has gone back from {before} to {now}.", self.shard));
+            self.last_moment = report.second;
+        }
+        let sampled =
+            session.sampler.as_mut().and_then(|sampler| sampler.add(jiff::Timestamp::now().as_millisecond(), report.offset));
+        session.awaited.extend(sampled.or(report.period));
         Ok(())
     }
 
     /// Adds the awaited period to the open object once its bytes are there, and ends the object if that is due.
     fn advance(&mut self, session: &mut Session) {
         let end = session.end();
-        if let Some(next) = session.awaited.take_if(|period| period.end() <= end) {
+        while let Some(next) = session.awaited.pop_front_if(|period| period.end() <= end) {
+            if !next.marks.is_empty() {
+                self.archiver.written.set(Some(Instant::now()));
+            }
             if session.period.as_ref().is_some_and(|period| period.last != next.first) {
                 self.end_object(session);
             }
@@ -229,9 +299,9 @@ impl Follower {
                 None => session.period = Some(next),
             }
         }
-        if session.bytes.len() >= PAYLOAD_BYTES
-            || session.begun.elapsed() >= if session.has_news() { BUSY_PERIOD } else { IDLE_PERIOD }
-        {
+        let is_needed = || self.archiver.written.get().is_some_and(|written| written + SHARED_PERIOD > session.begun);
+        let is_busy = session.has_news() || (self.shard != MAIN_SHARD && is_needed());
+        if session.bytes.len() >= PAYLOAD_BYTES || session.begun.elapsed() >= if is_busy { BUSY_PERIOD } else { IDLE_PERIOD } {
             self.end_object(session);
         }
     }
@@ -246,16 +316,20 @@ impl Follower {
         let Period { first, last, floor, marks } =
             session.period.take().unwrap_or(Period { first: 0, last: 0, floor: 0, marks: Vec::new() });
         let span = Span { from: session.from, to: session.end(), first, last };
+        self.blanker.1.blank(span.from, &mut session.bytes);
         let layout = self.archiver.layout.borrow().clone();
         let header = Header {
             floor,
             marks,
             settled: session.commit.unwrap_or(span.to).min(span.to),
             boundary: session.boundary.take(),
+            ends_whole: self.blanker.1.is_boundary(span.to),
             slots: layout.get(&self.shard).map(|primary| primary.slots.clone()).unwrap_or_default(),
             shards: layout.into_iter().filter(|(_, primary)| !primary.slots.is_empty()).map(|(shard, _)| shard).collect(),
+            ..Header::default()
         };
-        let restorable = session.base.filter(|(start, _)| last > start.second).map(|_| last);
+        let restorable =
+            session.base.filter(|(start, _)| last > start.second || (last > 0 && floor > start.offset)).map(|_| last);
         self.enqueue(&session.id, Kind::Log(span), Some(&header), &session.bytes, restorable);
         session.from = span.to;
         session.bytes.clear();
@@ -270,7 +344,7 @@ impl Follower {
 
     fn is_base_due(&self, session: &Session) -> bool {
         let is_due = |(start, bytes): (Start, u64)| {
-            let is_old = self.last_moment - start.second >= self.archiver.base_every.as_secs() as i64;
+            let is_old = self.last_moment > 0 && self.last_moment.abs_diff(start.second) >= self.archiver.base_every.as_secs();
             is_old || session.end().saturating_sub(start.offset) > LOG_BYTES_MIN.max(2 * bytes)
         };
         self.archiver.stopped.get().is_none() && session.base.is_none_or(is_due)
@@ -296,6 +370,7 @@ impl Session {
         let Some(period) = &self.period else { return false };
         self.spooled.is_none_or(|spooled| {
             period.end() > spooled.end
+                || period.first != spooled.second
                 || self.base.is_some_and(|(start, _)| (spooled.second..period.last).contains(&start.second))
         })
     }

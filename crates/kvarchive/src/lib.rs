@@ -22,17 +22,21 @@ mod deletions;
 mod discovery;
 mod files;
 mod follower;
+mod messages;
 mod metrics;
 mod moment;
 mod object;
 mod options;
+mod owner;
 mod report;
 mod restore;
 mod retention;
+mod sampler;
 mod scratch;
 mod source;
 mod spool;
 mod store;
+mod time;
 
 pub use options::Options;
 
@@ -45,15 +49,15 @@ use tokio_rustls::rustls::ClientConfig;
 /// Why the work cannot go on: a message for the user.
 type Trouble = String;
 /// Makes the configuration for a `rediss://` address. Its error is a message for the user.
-type MakeTls<'a> = dyn Fn(&TlsFiles<'_>) -> Result<Arc<ClientConfig>, String> + 'a;
+pub type MakeTls = fn(&TlsFiles<'_>) -> Result<Arc<ClientConfig>, String>;
 
 /// Runs `--archive` until a signal ends it, or `--restore` to its end.
-pub fn run(options: &Options, tls: impl Fn(&TlsFiles<'_>) -> Result<Arc<ClientConfig>, String>) -> ExitCode {
+pub fn run(options: &Options, tls: MakeTls) -> ExitCode {
     let work = async {
         match (&options.archive, &options.restore) {
-            (Some(url), _) => archiver::run(url, options, &tls).await,
+            (Some(url), _) => archiver::run(url, options, tls).await,
             (_, Some(url)) => tokio::select! {
-                outcome = restore::run(url, options, &tls) => outcome,
+                outcome = restore::run(url, options, tls) => outcome,
                 () = stop_signal() => Err("Interrupted.".to_owned()),
             },
             _ => Err("Give --archive or --restore.".to_owned()),

@@ -30,6 +30,9 @@ pub(crate) struct Metrics {
     /// The shards that a restore needs now.
     shards: RefCell<Vec<String>>,
     gaps: Cell<u64>,
+    /// In Unix seconds; 0: there was none. A counter would hide what happens before the first scrape.
+    last_gap: Cell<i64>,
+    last_loss: Cell<i64>,
     stored_bytes: Cell<u64>,
 }
 
@@ -40,6 +43,8 @@ impl Metrics {
             moments: RefCell::default(),
             shards: RefCell::default(),
             gaps: Cell::new(0),
+            last_gap: Cell::new(0),
+            last_loss: Cell::new(0),
             stored_bytes: Cell::new(0),
         }
     }
@@ -59,8 +64,20 @@ impl Metrics {
         self.moments.borrow_mut().extend(restorable.map(|moment| (shard.to_owned(), moment)));
     }
 
+    /// The newest moment of each shard that the store has been given.
+    pub(crate) fn moments(&self) -> BTreeMap<String, i64> {
+        self.moments.borrow().clone()
+    }
+
+    /// The store lacks objects that the shard's newest moment needs.
+    pub(crate) fn note_loss(&self, shard: &str) {
+        self.moments.borrow_mut().remove(shard);
+        self.last_loss.set(report::now());
+    }
+
     pub(crate) fn note_gap(&self) {
         self.gaps.set(self.gaps.get() + 1);
+        self.last_gap.set(report::now());
     }
 
     /// Answers any request there from now on.
@@ -98,13 +115,21 @@ impl Metrics {
                 "age_seconds",
                 "gauge",
                 "The age of the newest moment that can be restored.",
-                (report::now() - newest).max(0) as u64,
+                // A moment in the future is as wrong as an old one.
+                report::now().abs_diff(newest),
             ),
             (
                 "gaps_total",
                 "counter",
                 "How often a stream could not be continued, so that a new base was needed.",
                 self.gaps.get(),
+            ),
+            ("last_gap_time_seconds", "gauge", "When the last gap was found, or 0.", self.last_gap.get() as u64),
+            (
+                "last_loss_time_seconds",
+                "gauge",
+                "When the store was last found to have lost objects, or 0.",
+                self.last_loss.get() as u64,
             ),
             ("stored_bytes_total", "counter", "Bytes that the store has taken.", self.stored_bytes.get()),
         ];

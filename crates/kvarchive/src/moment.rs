@@ -1,8 +1,8 @@
 //! What `--to` names, and the objects that hold its data.
 
 use crate::Trouble;
-use crate::catalog::{Catalog, Plan};
-use crate::object::MAIN_SHARD;
+use crate::catalog::{Catalog, Object, Plan};
+use crate::object::{Header, MAIN_SHARD};
 use crate::report::time;
 use crate::store::Store;
 use std::collections::BTreeSet;
@@ -16,7 +16,10 @@ const HISTORY_DIGITS: usize = 8;
 pub(crate) enum Moment {
     Latest,
     /// The shards that have a position are cut there, and all others when the second began. In Unix time.
-    At { second: i64, positions: Vec<Position> },
+    At {
+        second: i64,
+        positions: Vec<Position>,
+    },
 }
 
 /// A place in one shard's stream.
@@ -49,11 +52,10 @@ impl Moment {
         if text.eq_ignore_ascii_case("latest") {
             return Ok(Moment::Latest);
         }
-        let (when, positions) = text.split_once('@').unwrap_or((text, ""));
+        let (when, positions) = text.trim().rsplit_once('@').filter(|(when, _)| !when.is_empty()).unwrap_or((text, ""));
         let positions = positions.split_terminator(',').map(Position::parse).collect::<Option<_>>();
         let positions = positions.ok_or("copy a position whole, as --deletions prints it")?;
-        let second = when.parse().ok().or_else(|| Some(chrono::DateTime::parse_from_rfc3339(when).ok()?.timestamp()));
-        let second = second.ok_or("give Unix seconds, a time with its zone such as 2027-01-05T13:30:00Z, or latest")?;
+        let second = crate::time::parse(when)?;
         Ok(Moment::At { second, positions })
     }
 }
@@ -80,6 +82,13 @@ pub(crate) struct State<'a> {
     pub shards: Vec<(Plan<'a>, Vec<Range<usize>>)>,
 }
 
+/// Where a moment ends one shard's stream, and the log that says so.
+struct Cut<'a> {
+    log: &'a Object,
+    header: Header,
+    offset: u64,
+}
+
 /// Fails with the reason, and with the nearest moments, if the archive lacks a part of the data.
 pub(crate) async fn state<'a>(store: &Store, catalog: &'a Catalog, moment: &Moment) -> Result<State<'a>, Trouble> {
     match moment {
@@ -89,15 +98,20 @@ pub(crate) async fn state<'a>(store: &Store, catalog: &'a Catalog, moment: &Mome
 }
 
 async fn state_at<'a>(store: &Store, catalog: &'a Catalog, second: i64, positions: &[Position]) -> Result<State<'a>, Trouble> {
+    let is_unknown = |position: &&Position| catalog.shards().iter().all(|shard| catalog.log_with(shard, position).is_none());
+    if let Some(position) = positions.iter().find(is_unknown) {
+        return Err(format!("The archive has no position {}.", position.to_string().escape_debug()));
+    }
     let mut shards = Vec::new();
     let mut found = BTreeSet::new();
     let mut needed = BTreeSet::new();
     for shard in catalog.shards() {
-        let exact = positions.iter().find_map(|position| Some((catalog.log_with(shard, position)?, position.offset)));
-        let Some(log) = exact.map(|(log, _)| log).or_else(|| catalog.log_at(shard, second)) else { continue };
-        let header = store.get(&log.name).await?.header;
+        let cut = match positions.iter().find_map(|position| Some((catalog.log_with(shard, position)?, position.offset))) {
+            Some((log, offset)) => Some(Cut { log, header: store.get(&log.name).await?.header, offset }),
+            None => cut_at(store, catalog, shard, second, positions).await?,
+        };
+        let Some(Cut { log, header, offset }) = cut else { continue };
         needed.extend(header.shards.iter().cloned().chain((shard == MAIN_SHARD).then(|| shard.to_owned())));
-        let offset = exact.map_or(header.offset_at(second), |(_, offset)| offset);
         if let Some(plan) = catalog.plan(&log.name.id, offset, second) {
             found.insert(shard.to_owned());
             shards.push((plan, header.slots));
@@ -108,6 +122,32 @@ async fn state_at<'a>(store: &Store, catalog: &'a Catalog, second: i64, position
         Some(lacking) => Err(refusal(catalog, lacking, second)),
         None => Ok(State { when: Moment::At { second, positions: positions.to_vec() }.to_string(), second, shards }),
     }
+}
+
+/// Fails if the primary's clock has shown the second twice, with other data. `positions`: those of other shards.
+async fn cut_at<'a>(
+    store: &Store,
+    catalog: &'a Catalog,
+    shard: &str,
+    second: i64,
+    positions: &[Position],
+) -> Result<Option<Cut<'a>>, Trouble> {
+    let mut cuts = Vec::new();
+    for log in catalog.logs_at(shard, second) {
+        let header = store.get(&log.name).await?.header;
+        cuts.push(Cut { log, offset: header.offset_at(second), header });
+    }
+    cuts.dedup_by_key(|cut| (&cut.log.name.id, cut.offset));
+    if cuts.len() > 1 {
+        let exact = |cut: &Cut<'_>| [positions, &[Position::new(&cut.log.name.id, cut.offset)]].concat();
+        let choices = Vec::from_iter(cuts.iter().map(|cut| Moment::At { second, positions: exact(cut) }.to_string()));
+        return Err(format!(
+            "A clock was stepped, so {} has been more than once. Give --to {}.",
+            time(second),
+            choices.join(" or ")
+        ));
+    }
+    Ok(cuts.pop())
 }
 
 /// Without a cluster that is all of the newest stream, also the writes of its last, unfinished second.
@@ -125,12 +165,16 @@ async fn latest_state<'a>(store: &Store, catalog: &'a Catalog) -> Result<State<'
 
 fn refusal(catalog: &Catalog, shard: &str, moment: i64) -> Trouble {
     let windows = catalog.windows(shard);
-    let before = windows.iter().map(|window| *window.end()).rfind(|last| *last < moment);
-    let after = windows.iter().map(|window| *window.start()).find(|first| *first > moment);
+    let before = windows.iter().map(|window| *window.end()).filter(|last| *last < moment).max();
+    let after = windows.iter().map(|window| *window.start()).filter(|first| *first > moment).min();
     let why = match (before.map(time), after.map(time)) {
-        (Some(before), Some(after)) => format!("it is in a gap. The nearest moments are {before} and {after}"),
+        (Some(before), Some(after)) => {
+            format!("it is in a gap, or a step of the clock has skipped it. The nearest moments are {before} and {after}")
+        }
         (None, Some(first)) => format!("it is before the first moment, {first}"),
-        (Some(last), None) if catalog.log_at(shard, moment).is_some() => format!("it is behind a gap. The last moment is {last}"),
+        (Some(last), None) if !catalog.logs_at(shard, moment).is_empty() => {
+            format!("it is behind a gap. The last moment is {last}")
+        }
         (Some(last), None) => format!("it is after the last moment, {last}"),
         (None, None) => "there is no base with the logs that follow it".to_owned(),
     };

@@ -4,6 +4,7 @@
 //! SHARD/ID/log-FROM-TO-FIRST-LAST               the stream between two offsets, and its positions at the moments FIRST to LAST
 //! SHARD/ID/base-OFFSET-SECOND-TAG-INDEX[-last]  a part of the snapshot at OFFSET, which was begun no later than in SECOND
 //! SHARD/ID/fork-PARENT-OFFSET                   up to OFFSET, the stream is that of the id PARENT
+//! SHARD/ID/turn-NUMBER-TAG                      an archiver has turned to this id; a higher NUMBER is later, whatever the clocks say
 //! ```
 //!
 //! Each is one Zstandard frame with a checksum. It holds the line `kvcore-archive 1 NAME`, the lines of a [`Header`], an empty line,
@@ -35,6 +36,7 @@ pub(crate) enum Kind {
     Log(Span),
     Base { start: Start, index: u64, is_last: bool },
     Fork { offset: u64, parent: String },
+    Turn { number: u32, tag: u32 },
 }
 
 /// What a log object covers. Moments are Unix seconds; both are 0 if it has none.
@@ -44,6 +46,12 @@ pub(crate) struct Span {
     pub to: u64,
     pub first: i64,
     pub last: i64,
+}
+
+impl Span {
+    pub(crate) fn has(&self, moment: i64) -> bool {
+        self.first > 0 && (self.first..=self.last).contains(&moment)
+    }
 }
 
 /// Where a base is in the stream. It serves the moments after `second`.
@@ -69,6 +77,7 @@ impl Name {
                 Kind::Base { start, index: index.parse().ok()?, is_last: !rest.is_empty() }
             }
             ["fork", parent, offset] if is_id(parent) => Kind::Fork { offset: offset.parse().ok()?, parent: parent.to_owned() },
+            ["turn", number, tag] => Kind::Turn { number: number.parse().ok()?, tag: tag.parse().ok()? },
             _ => return None,
         };
         let name = Name { shard: shard.to_owned(), id: id.to_owned(), kind };
@@ -94,6 +103,7 @@ impl fmt::Display for Name {
                 write!(out, "base-{offset:020}-{second}-{tag}-{index:06}{}", if *is_last { "-last" } else { "" })
             }
             Kind::Fork { offset, parent } => write!(out, "fork-{parent}-{offset:020}"),
+            Kind::Turn { number, tag } => write!(out, "turn-{number:06}-{tag}"),
         }
     }
 }
@@ -105,7 +115,7 @@ pub(crate) struct Mark {
     pub end: u64,
 }
 
-/// What a log object says besides its name.
+/// What a log or a turn says besides its name.
 #[derive(Clone, Default, PartialEq, Eq, Debug)]
 pub(crate) struct Header {
     /// The position at the first moment.
@@ -116,9 +126,14 @@ pub(crate) struct Header {
     pub settled: u64,
     /// A command begins at this offset.
     pub boundary: Option<u64>,
+    /// One ends where the log does.
+    pub ends_whole: bool,
     /// In a cluster: this shard's slots, and all shards that have some.
     pub slots: Vec<Range<usize>>,
     pub shards: Vec<String>,
+    /// Of a turn: the addresses that the archiver was given, and that of the primary.
+    pub from: Vec<String>,
+    pub primary: Option<String>,
 }
 
 impl Header {
@@ -132,6 +147,9 @@ impl Header {
         if let Some(boundary) = self.boundary {
             writeln!(text, "boundary {boundary}")?;
         }
+        if self.ends_whole {
+            writeln!(text, "whole")?;
+        }
         for mark in &self.marks {
             writeln!(text, "mark {} {}", mark.second, mark.end)?;
         }
@@ -140,6 +158,12 @@ impl Header {
         }
         for shard in &self.shards {
             writeln!(text, "shard {shard}")?;
+        }
+        for address in &self.from {
+            writeln!(text, "from {address}")?;
+        }
+        if let Some(address) = &self.primary {
+            writeln!(text, "primary {address}")?;
         }
         Ok(text)
     }
@@ -151,9 +175,12 @@ impl Header {
                 ["floor", offset] => header.floor = offset.parse().ok()?,
                 ["settled", offset] => header.settled = offset.parse().ok()?,
                 ["boundary", offset] => header.boundary = Some(offset.parse().ok()?),
+                ["whole"] => header.ends_whole = true,
                 ["mark", when, end] => header.marks.push(Mark { second: second(when)?, end: end.parse().ok()? }),
                 ["slots", first, last] => header.slots.push(first.parse().ok()?..usize::from(last.parse::<u16>().ok()?) + 1),
                 ["shard", shard] if is_id(shard) => header.shards.push(shard.to_owned()),
+                ["from", ref address @ ..] => header.from.push(address.join(" ")),
+                ["primary", ref address @ ..] => header.primary = Some(address.join(" ")),
                 _ => {}
             }
         }
@@ -215,7 +242,7 @@ mod tests {
     #[test]
     fn only_names_as_they_are_written_are_read() {
         let base = Kind::Base { start: Start { offset: 1, second: 2, tag: 3 }, index: 4, is_last: true };
-        for kind in [log(1, 2).kind, base, Kind::Fork { offset: 7, parent: "b".repeat(40) }] {
+        for kind in [log(1, 2).kind, base, Kind::Fork { offset: 7, parent: "b".repeat(40) }, Kind::Turn { number: 1, tag: 2 }] {
             let name = Name { kind, ..log(0, 0) };
             assert_eq!(Name::parse(&name.to_string()), Some(name.clone()));
             assert_eq!(Name::parse(&format!("{name}#1")), None);
@@ -226,8 +253,17 @@ mod tests {
     #[test]
     fn damage_never_gives_other_content() {
         let marks = vec![Mark { second: 6, end: 3 }];
-        let header =
-            Header { floor: 1, marks, settled: 4, boundary: Some(1), slots: vec![0..1, 9..16384], shards: vec!["c".repeat(40)] };
+        let header = Header {
+            floor: 1,
+            marks,
+            settled: 4,
+            boundary: Some(1),
+            ends_whole: true,
+            slots: vec![0..1, 9..16384],
+            shards: vec!["c".repeat(40)],
+            from: vec!["/a b on c".to_owned()],
+            primary: Some("d:1".to_owned()),
+        };
         let frame = encode(&log(1, 5), Some(&header), b"\n\nab");
         assert_eq!([5, 6, 7].map(|moment| decode(&log(1, 5), &frame).unwrap().header.offset_at(moment)), [1, 1, 3]);
         assert!(decode(&log(2, 6), &frame).is_err());

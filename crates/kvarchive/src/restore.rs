@@ -31,7 +31,7 @@ struct Archive<'a> {
     node_arguments: Vec<OsString>,
 }
 
-pub(crate) async fn run(url: &str, options: &Options, tls: &MakeTls<'_>) -> Result<(), Trouble> {
+pub(crate) async fn run(url: &str, options: &Options, tls: MakeTls) -> Result<(), Trouble> {
     let actions = [options.list, options.deletions.is_some(), options.check, options.into.is_some(), options.directory.is_some()];
     if actions.into_iter().filter(|is_given| *is_given).count() != 1 {
         return Err("--restore needs one of --dir, --into, --list, --deletions and --check.".to_owned());

@@ -1,11 +1,13 @@
 //! Connections to the user's servers: logging in, and a primary's report of its history and times.
 
 use crate::object::{Mark, is_id};
-use crate::{MakeTls, Options, Trouble};
+use crate::{MakeTls, Options, Trouble, report};
 use kvops::address::{Address, Endpoint};
 use kvops::client::{Client, Stream, Value, within};
 use kvops::compare::TlsFiles;
+use kvops::info::Fields;
 use std::os::unix::ffi::OsStringExt;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, BufReader};
@@ -16,6 +18,8 @@ pub(crate) const TIMEOUT: Duration = Duration::from_secs(3);
 /// A primary sends a line or a PING within `repl-ping-replica-period`, 10 seconds by default.
 pub(crate) const SILENCE_MAX: Duration = Duration::from_secs(60);
 const LINE_BYTES_MAX: u64 = 1024;
+/// The newest Valkey whose data a node loads.
+const VALKEY_READ: &str = "9.2.0";
 
 pub(crate) type Raw = BufReader<Box<dyn Stream>>;
 
@@ -25,26 +29,45 @@ pub(crate) struct Source {
     pub seeds: Vec<Address>,
     /// `REDISCLI_AUTH`: the password where an address has none, and for the nodes that the named ones point to.
     password: Option<Vec<u8>>,
-    tls: Option<Arc<ClientConfig>>,
-    group: Option<String>,
+    tls: Option<Tls>,
+    pub group: Option<String>,
+}
+
+/// The files are read for each connection, as certificates are renewed in place.
+struct Tls {
+    make: MakeTls,
+    authorities: PathBuf,
+    identity: Option<(PathBuf, PathBuf)>,
+}
+
+impl Tls {
+    fn load(&self) -> Result<Arc<ClientConfig>, Trouble> {
+        let identity = self.identity.as_ref().map(|(chain, key)| (chain.as_path(), key.as_path()));
+        (self.make)(&TlsFiles { authorities: &self.authorities, identity })
+    }
 }
 
 impl Source {
-    pub(crate) fn new(addresses: &[String], options: &Options, make_tls: &MakeTls<'_>) -> Result<Source, Trouble> {
+    pub(crate) fn new(addresses: &[String], options: &Options, make: MakeTls) -> Result<Source, Trouble> {
         let seeds = addresses.iter().map(|text| Address::parse(text).map_err(|why| format!("An address {why}.")));
-        let seeds = seeds.collect::<Result<Vec<_>, _>>()?;
+        let mut seeds = seeds.collect::<Result<Vec<_>, _>>()?;
         let mut tls = None;
         if seeds.iter().any(|seed| seed.has_tls) {
-            let authorities = options.archive_ca_cert_file.as_deref().ok_or("rediss:// needs --archive-ca-cert-file.")?;
-            let identity = options.archive_cert_file.as_deref().zip(options.archive_key_file.as_deref());
-            tls = Some(make_tls(&TlsFiles { authorities, identity })?);
+            let authorities = options.archive_ca_cert_file.clone().ok_or("rediss:// needs --archive-ca-cert-file.")?;
+            let identity = options.archive_cert_file.clone().zip(options.archive_key_file.clone());
+            tls.insert(Tls { make, authorities, identity }).load()?;
         }
         let password = std::env::var_os("REDISCLI_AUTH").map(OsStringExt::into_vec);
+        // As for redis-cli, one word before the @ is the password.
+        for seed in seeds.iter_mut().filter(|seed| seed.password.is_none() && password.is_none()) {
+            seed.password = seed.user.take();
+        }
         Ok(Source { seeds, password, tls, group: options.group.clone() })
     }
 
     pub(crate) async fn connect(&self, endpoint: &Endpoint) -> Result<Client, Trouble> {
-        let connected = Client::connect(endpoint, self.tls.as_ref(), TIMEOUT).await;
+        let tls = self.tls.as_ref().map(Tls::load).transpose()?;
+        let connected = Client::connect(endpoint, tls.as_ref(), TIMEOUT).await;
         let mut client = connected.map_err(|error| format!("cannot connect: {error}"))?;
         let named = self.seeds.iter().find(|seed| seed.endpoint == *endpoint);
         let first = self.seeds.first();
@@ -72,6 +95,10 @@ impl Source {
         let mut words = vec!["REPLCONF", "capa", "archiver", "capa", "eof", "capa", "psync2", "capa", "any-dialect"];
         words.extend(group.iter().flat_map(|group| ["capa", group]));
         ask(&mut client, &words).await?;
+        // Valkey sends its newer types only to those who name a version. Redis knows no such option.
+        if ask(&mut client, &["INFO", "server"]).await?.text().contains("server_name:valkey") {
+            let _before_8 = ask(&mut client, &["REPLCONF", "version", VALKEY_READ]).await;
+        }
         Ok(client)
     }
 }
@@ -98,17 +125,29 @@ pub(crate) async fn line(stream: &mut Raw) -> Result<String, Trouble> {
     }
 }
 
-/// The reply to `REPLCONF TIMELINE`.
+/// A primary's reply to `REPLCONF TIMELINE`, or as much of that as the `INFO` of Redis and Valkey has.
 pub(crate) struct Report {
     pub id: String,
     /// The id before it, and the offset up to which the stream is that id's.
     pub parent: Option<(String, u64)>,
     pub offset: u64,
-    /// The node's time, in Unix seconds.
+    /// The node's time, or without a timeline the archiver's, in Unix seconds.
     pub second: i64,
     /// `None`: the node does not commit by majority.
     pub commit: Option<u64>,
     pub period: Option<Period>,
+    pub backlog: Backlog,
+}
+
+/// From where a primary can send its stream.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Backlog {
+    /// It has a timeline, and says where it continues.
+    Any,
+    /// If it is asked for an earlier offset, it sends a snapshot.
+    From(u64),
+    /// It begins one, and a new history, when somebody asks for a snapshot.
+    Absent,
 }
 
 /// The stream's positions at the moments from `first` to `last`; see [`Header`](crate::object::Header).
@@ -129,13 +168,34 @@ impl Period {
 impl Report {
     /// `first`: the first moment that is wanted.
     pub(crate) async fn fetch(client: &mut Client, first: i64) -> Result<Report, Trouble> {
-        let reply = ask(client, &["REPLCONF", "TIMELINE", &first.to_string()]).await.map_err(|why| {
-            match why.contains("Unrecognized") {
-                true => "it cannot be archived: that takes kvcore, later than 0.2".to_owned(),
-                false => why,
-            }
-        })?;
-        Report::parse(&reply).ok_or_else(|| "its reply to REPLCONF TIMELINE is malformed".to_owned())
+        match ask(client, &["REPLCONF", "TIMELINE", &first.to_string()]).await {
+            Ok(reply) => Report::parse(&reply).ok_or_else(|| "its reply to REPLCONF TIMELINE is malformed".to_owned()),
+            Err(why) if why.contains("Unrecognized") => Report::of_info(client).await,
+            Err(why) => Err(why),
+        }
+    }
+
+    /// For a primary without a timeline.
+    pub(crate) async fn of_info(client: &mut Client) -> Result<Report, Trouble> {
+        let reply = ask(client, &["INFO", "replication"]).await?;
+        let text = reply.text();
+        let info = Fields::of_lines(&text);
+        let id = info.text("master_replid");
+        let offset = info.text("master_repl_offset").parse().ok().filter(|_| is_id(id) && info.text("role") == "master");
+        // These offsets count from 1.
+        let before = |name| info.text(name).parse::<u64>().ok()?.checked_sub(1);
+        let parent = Some(info.text("master_replid2").to_owned()).filter(|parent| is_id(parent));
+        Ok(Report {
+            id: id.to_owned(),
+            parent: parent.zip(before("second_repl_offset")),
+            offset: offset.ok_or("it is no primary")?,
+            second: report::now(),
+            commit: None,
+            period: None,
+            backlog: before("repl_backlog_first_byte_offset")
+                .filter(|_| info.is("repl_backlog_active"))
+                .map_or(Backlog::Absent, Backlog::From),
+        })
     }
 
     fn parse(reply: &Value) -> Option<Report> {
@@ -157,6 +217,7 @@ impl Report {
             second,
             commit: commit.try_into().ok(),
             period,
+            backlog: Backlog::Any,
         })
     }
 }

@@ -3,6 +3,8 @@
 //!
 //! A replica notes when its primary's commands arrive, so the timeline goes on after a promotion. An error there is always a later
 //! second, and a restore to a moment then has fewer writes, never more.
+//!
+//! A step of the clock begins the timeline anew. So the seconds that it skips have no position, and later writes get the new time.
 
 use super::Primary;
 use crate::history::Offset;
@@ -10,6 +12,9 @@ use std::collections::VecDeque;
 
 /// Seconds with writes that are remembered: four and a half hours of a busy node, in 256 KiB.
 const MARKS_MAX: usize = 16384;
+
+/// A smaller step of the clock only moves some writes to a later second.
+const STEP_MS_MIN: u64 = 2000;
 
 /// The writes of `second`, in Unix time, end at `end`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -33,11 +38,13 @@ pub(super) struct Timeline {
     marks: VecDeque<Mark>,
     /// The latest second seen. It stays if the clock goes back, so that a period that was reported does not change.
     second: i64,
+    /// [`Primary::wall_offset_ms`] at its beginning.
+    wall_offset_ms: i64,
 }
 
 impl Timeline {
     fn new(now: i64, end: Offset) -> Timeline {
-        Timeline { oldest: Mark { second: now / 1000, end }, marks: VecDeque::new(), second: now / 1000 }
+        Timeline { oldest: Mark { second: now / 1000, end }, marks: VecDeque::new(), second: now / 1000, wall_offset_ms: 0 }
     }
 
     pub(super) fn note(&mut self, now: i64, end: Offset) {
@@ -80,7 +87,9 @@ impl Primary {
     /// It begins with the backlog.
     pub(super) fn timeline(&mut self, now: i64) -> Option<&mut Timeline> {
         let end = self.backlog.as_ref()?.end();
-        Some(self.timeline.get_or_insert_with(|| Timeline::new(now + self.wall_offset_ms, end)))
+        let wall_offset_ms = self.wall_offset_ms;
+        self.timeline.take_if(|timeline| timeline.wall_offset_ms.abs_diff(wall_offset_ms) >= STEP_MS_MIN);
+        Some(self.timeline.get_or_insert_with(|| Timeline { wall_offset_ms, ..Timeline::new(now + wall_offset_ms, end) }))
     }
 }
 
