@@ -115,9 +115,13 @@ archive:
   url: ""
   keep: 7d
   baseEvery: 1d
-  # These three are for restore.from too. The variables AWS_…, such as [{secretRef: {name: s3}}]:
+  # Down to existingClaim, these are for restore.from too. The variables AWS_…, such as [{secretRef: {name: s3}}]:
   envFrom: []
   instanceCredentials: false
+  # The authorities of a store with a private certificate: a Secret or a ConfigMap, and its key.
+  caSecret: ""
+  caConfigMap: ""
+  caKey: ca.crt
   existingClaim: ""
   resources:
     requests:

@@ -1,9 +1,10 @@
 """A release with an archiver is flushed. The manual's commands undo that, and a cluster starts from the same archive."""
 
 import time
+from pathlib import Path
 
 import redis
-from chart import PASSWORD, run, step, until
+from chart import PASSWORD, render, run, step, until
 from clients import Clients
 from redis.cluster import ClusterNode, RedisCluster
 from release import Pod, Release, each
@@ -35,6 +36,30 @@ def start_from_archive(node, name, moment, **values):
     release.await_ready()
     return release
 
+
+def check_authorities():
+    for source, kind in ("caSecret", "secret"), ("caConfigMap", "configMap"):
+        archive = {"url": "s3://bucket/shop", source: "private", "caKey": "root.pem"}
+        objects = render({"auth": {"enabled": False}, "archive": archive, "restore": {"from": "s3://bucket/old"}})
+        for workload, containers in (("Deployment", "redis-archiver"), "containers"), (("StatefulSet", "redis"), "initContainers"):
+            pod = objects[workload]["spec"]["template"]["spec"]
+            container = pod[containers][-1]
+            file = Path(next(variable["value"] for variable in container["env"] if variable["name"] == "AWS_CA_BUNDLE"))
+            name = next(mount["name"] for mount in container["volumeMounts"] if mount["mountPath"] == str(file.parent))
+            volume = next(volume[kind] for volume in pod["volumes"] if volume["name"] == name)
+            assert "private" in volume.values() and volume["items"] == [{"key": "root.pem", "path": file.name}]
+
+
+def check_metrics_address():
+    command = render(VALUES)["Deployment", "redis-archiver"]["spec"]["template"]["spec"]["containers"][0]["command"]
+    words = run(*("echo" if word == "kvcore" else word for word in command)).split()
+    address = "[::]" if Path("/proc/net/if_inet6").exists() else "0.0.0.0"
+    assert words[:3] == [f"--archive-metrics={address}:9121", "--archive", ARCHIVE["url"]], words
+
+
+step("the archiver and a restore get the store's authority, and the metrics are on IPv6 too")
+check_authorities()
+check_metrics_address()
 
 with Node() as node:
     node.start_kubelet()

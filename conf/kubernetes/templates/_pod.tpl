@@ -51,8 +51,23 @@ podAntiAffinity:
 {{- if or .Values.seccompProfile (ne (dig "seccompProfile" "type" $type .Values.securityContext) "RuntimeDefault") }}yes{{ end }}
 {{- end }}
 
+{{/* What a container needs to trust the authorities of the archive's store. Empty: it trusts the image's. */}}
+{{- define "kvcore.storeAuthorities" -}}
+{{- $archive := .Values.archive | default dict }}
+{{- if or $archive.caSecret $archive.caConfigMap }}
+{{- $items := list (dict "key" ($archive.caKey | default "ca.crt") "path" "ca.crt") | toJson }}
+variable: {name: AWS_CA_BUNDLE, value: /etc/kvcore-store-ca/ca.crt}
+mount: {name: store-ca, mountPath: /etc/kvcore-store-ca, readOnly: true}
+{{- if $archive.caSecret }}
+volume: {name: store-ca, secret: {secretName: {{ quote $archive.caSecret }}, items: {{ $items }}}}
+{{- else }}
+volume: {name: store-ca, configMap: {name: {{ quote $archive.caConfigMap }}, items: {{ $items }}}}
+{{- end }}
+{{- end }}
+{{- end }}
+
 {{- define "kvcore.checkPod" -}}
-{{- $volumes := list "data" "files" "run" "tls" "ca" "users" (and (.Values.restore).from "archive") }}
+{{- $volumes := list "data" "files" "run" "tls" "ca" "users" (and (.Values.restore).from "archive") (and (.Values.restore).from "store-ca") }}
 {{- range .Values.extraVolumes }}
   {{- if has .name $volumes }}{{ fail (printf "extraVolumes: the name %s is taken." .name) }}{{ end }}
   {{- $volumes = append $volumes .name }}

@@ -1,5 +1,6 @@
 {{- if (.Values.archive).url }}
 {{- $archive := .Values.archive }}
+{{- $authorities := include "kvcore.storeAuthorities" . | fromYaml }}
 {{- $name := include "kvcore.name" . }}
 {{- $selector := include "kvcore.archiverSelector" . }}
 {{- $metadata := include "kvcore.metadata" (list . "-archiver" (fromYaml $selector)) }}
@@ -28,12 +29,15 @@ spec:
           image: {{ include "kvcore.image" (list . .Values.image .Chart.AppVersion) }}
           imagePullPolicy: {{ .Values.image.pullPolicy }}
           command:
+            - sh
+            - -c
+            # [::] takes IPv4 too, but a kernel may lack IPv6.
+            - 'any=0.0.0.0; [ ! -e /proc/net/if_inet6 ] || any="[::]"; exec "$0" --archive-metrics="$any:9121" "$@"'
             - kvcore
             - --archive
             - {{ replace "$" "$$" $archive.url | quote }}
             - --keep={{ $archive.keep }}
             - --base-every={{ $archive.baseEvery }}
-            - --archive-metrics=0.0.0.0:9121
             {{- if ne .Values.architecture "standalone" }}
             - --group={{ include "kvcore.domain" . }}
             {{- end }}
@@ -49,12 +53,17 @@ spec:
             {{- range until (min (include "kvcore.pods" .) 5 | int) }}
             - {{ ternary "rediss" "redis" $.Values.tls.enabled }}://{{ $name }}-{{ . }}.{{ include "kvcore.domain" $ }}:{{ ternary 26379 6379 (eq $.Values.architecture "replication") }}
             {{- end }}
-          {{- if .Values.auth.enabled }}
+          {{- if or .Values.auth.enabled $authorities }}
           env:
+            {{- if .Values.auth.enabled }}
             - name: REDISCLI_AUTH
               valueFrom:
                 secretKeyRef:
                   {{- include "kvcore.passwordKey" . | nindent 18 }}
+            {{- end }}
+            {{- with $authorities }}
+            - {{ toJson .variable }}
+            {{- end }}
           {{- end }}
           {{- with $archive.envFrom }}
           envFrom: {{ toJson . }}
@@ -77,7 +86,13 @@ spec:
             {{- if $archive.existingClaim }}
             - {name: archive, mountPath: /archive}
             {{- end }}
+            {{- with $authorities }}
+            - {{ toJson .mount }}
+            {{- end }}
       volumes:
+        {{- with $authorities }}
+        - {{ toJson .volume }}
+        {{- end }}
         - name: scratch
           emptyDir: {}
         {{- include "kvcore.tlsVolumes" . | nindent 8 }}

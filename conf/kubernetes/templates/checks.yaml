@@ -27,6 +27,9 @@
     {{- fail "An archive in a directory needs archive.existingClaim, which is mounted at file:///archive." }}
   {{- end }}
 {{- end }}
+{{- if and $archive.caSecret $archive.caConfigMap }}
+  {{- fail "Give archive.caSecret or archive.caConfigMap, not both." }}
+{{- end }}
 {{- if and $archive.url .Values.tls.enabled (not .Values.tls.caPublicKey) }}
   {{- fail "The archiver checks the node's certificate, so it needs tls.caPublicKey." }}
 {{- end }}

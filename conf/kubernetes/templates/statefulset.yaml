@@ -52,6 +52,9 @@ spec:
             {{- if .Values.archive.instanceCredentials }}, --instance-credentials{{ end }}]
           env:
             {{- include "kvcore.environment" . | nindent 12 }}
+            {{- with include "kvcore.storeAuthorities" . | fromYaml }}
+            - {{ toJson .variable }}
+            {{- end }}
           {{- with .Values.archive.envFrom }}
           envFrom: {{ toJson . }}
           {{- end }}
@@ -59,6 +62,9 @@ spec:
           securityContext: {{ include "kvcore.confinement" . }}
           volumeMounts:
             {{- include "kvcore.mounts" . | nindent 12 }}
+            {{- with include "kvcore.storeAuthorities" . | fromYaml }}
+            - {{ toJson .mount }}
+            {{- end }}
             {{- if .Values.archive.existingClaim }}
             - {name: archive, mountPath: /archive, readOnly: true}
             {{- end }}
@@ -128,6 +134,9 @@ spec:
         - name: run
           emptyDir: {medium: Memory}
         {{- include "kvcore.tlsVolumes" . | nindent 8 }}
+        {{- with and $restore.from (include "kvcore.storeAuthorities" . | fromYaml) }}
+        - {{ toJson .volume }}
+        {{- end }}
         {{- if and $restore.from (.Values.archive).existingClaim }}
         - name: archive
           persistentVolumeClaim: {claimName: {{ quote .Values.archive.existingClaim }}, readOnly: true}
