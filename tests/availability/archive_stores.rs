@@ -1,5 +1,9 @@
 //! An archive whose store is down, slow or full, or has lost or damaged objects; and retention.
 
+mod bucket;
+mod providers;
+mod settings;
+
 use crate::archive::BASE;
 use crate::harness::archive::{Archive, next_moment, patiently};
 use crate::harness::following::{ONE, TWO};
@@ -141,7 +145,7 @@ fn without_credentials_no_metadata_service_is_asked() {
     let address = format!("http://{}", service.local_addr().unwrap());
     archive.environment = vec![("AWS_ENDPOINT_URL", address.clone()), ("AWS_METADATA_ENDPOINT", address)];
     archive.url = "s3://bucket/shop".to_owned();
-    assert!(archive.ask(&["--list"]).unwrap_err().contains("There are no credentials"));
+    assert!(archive.ask(&["--list"]).unwrap_err().contains("there are no credentials"));
     assert!(service.accept().is_err());
 }
 

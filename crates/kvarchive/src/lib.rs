@@ -14,12 +14,16 @@
 
 mod archiver;
 mod base;
+mod bucket;
 mod catalog;
 mod check;
 mod commands;
 mod copy;
+mod credentials;
 mod deletions;
+mod directory;
 mod discovery;
+mod fault;
 mod files;
 mod follower;
 mod messages;
@@ -34,9 +38,11 @@ mod retention;
 mod sampler;
 mod scratch;
 mod source;
+mod spill;
 mod spool;
 mod store;
 mod time;
+mod transport;
 
 pub use options::Options;
 

@@ -1,9 +1,11 @@
 //! Holds one shard's objects until the store has them.
 
 use crate::archiver::Archiver;
-use crate::object::Name;
+use crate::object::{Kind, Name};
+use futures_util::{StreamExt, stream};
 use std::cell::Cell;
 use std::rc::Rc;
+use tokio::sync::RwLock;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 
 struct Spooled {
@@ -37,10 +39,22 @@ impl Spool {
     }
 }
 
+/// Several objects are on their way at once, and each counts as stored only when all earlier ones are.
 async fn upload(archiver: Rc<Archiver>, mut queued: UnboundedReceiver<Spooled>, waiting_bytes: Rc<Cell<usize>>) {
-    while let Some(Spooled { name, frame, restorable }) = queued.recv().await {
+    // Only logs overtake each other, so the store never has a history's logs without its fork. The lock is fair.
+    let turn = RwLock::new(());
+    let put = async |Spooled { name, frame, restorable }| {
+        let _turn = match name.kind {
+            Kind::Log(_) => (Some(turn.read().await), None),
+            _ => (None, Some(turn.write().await)),
+        };
         let bytes = frame.len();
         archiver.store.put(&name, frame).await;
+        (name, bytes, restorable)
+    };
+    let objects = stream::poll_fn(|context| queued.poll_recv(context));
+    let mut stored = objects.map(&put).buffered(archiver.store.uploads_at_once());
+    while let Some((name, bytes, restorable)) = stored.next().await {
         waiting_bytes.update(|waiting| waiting - bytes);
         archiver.metrics.note_upload(&name.shard, bytes, restorable);
     }

@@ -1,24 +1,48 @@
-//! The directory or bucket of an archive. Objects are only ever put whole, read whole, listed and deleted.
+//! The directory or bucket of an archive, and how long it is tried. Objects are only ever put whole, read whole, listed and deleted.
 
 use crate::Trouble;
+use crate::bucket::{Bucket, Page};
 use crate::catalog::{Catalog, Object};
+use crate::directory::Directory;
+use crate::fault::{Cause, Fault};
 use crate::object::{self, Content, Name, OBJECT_BYTES_MAX};
 use crate::report::{self, Repeating};
-use futures_util::{Stream, StreamExt, TryStreamExt, stream};
-use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey as Key};
-use object_store::local::LocalFileSystem;
-use object_store::path::Path;
-use object_store::prefix::PrefixStore;
-use object_store::{ObjectStore, ObjectStoreExt, PutPayload, RetryConfig};
-use std::path::PathBuf;
-use std::sync::Arc;
-use std::time::Duration;
+use futures_util::{Stream, StreamExt, stream};
+use hyper::body::Bytes;
+use std::cell::Cell;
+use std::hash::{BuildHasher, RandomState};
+use std::io;
+use std::rc::Rc;
+use std::time::{Duration, Instant};
+use tokio::time::{sleep, timeout};
 
 const DOWNLOADS_AT_ONCE: usize = 4;
-const RETRY_PAUSE: Duration = Duration::from_secs(1);
+const UPLOADS_AT_ONCE: usize = 16;
+/// How long a listing or a download is tried while the store is down or busy.
+const READ_PATIENCE: Duration = Duration::from_secs(300);
+/// A deletion can wait for the next round of retention.
+const DELETE_PATIENCE: Duration = Duration::from_secs(3);
+/// How long an archiver's start waits to learn whether the bucket refuses it.
+const START_PATIENCE: Duration = Duration::from_secs(10);
+const PAUSE_MIN: Duration = Duration::from_millis(100);
+const PAUSE_MAX: Duration = Duration::from_secs(5);
+/// The user hears this often that the store is being waited for.
+const NOTICE_PERIOD: Duration = Duration::from_secs(15);
 
 #[derive(Clone)]
-pub(crate) struct Store(Arc<dyn ObjectStore>);
+pub(crate) struct Store(Rc<Shared>);
+
+struct Shared {
+    backend: Backend,
+    last_notice: Cell<Option<Instant>>,
+    /// A read has used up its patience, and nothing has succeeded since. The next ones do not wait that long again.
+    is_given_up: Cell<bool>,
+}
+
+enum Backend {
+    Directory(Directory),
+    Bucket(Bucket),
+}
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Use {
@@ -27,48 +51,41 @@ pub(crate) enum Use {
 }
 
 impl Store {
+    /// For writing, it fails if the bucket refuses a listing, but not if it is down.
     pub(crate) fn open(url: &str, used: Use, asks_instance: bool) -> Result<Store, Trouble> {
-        if let Some(directory) = url.strip_prefix("file://").filter(|path| path.starts_with('/')) {
-            let fault = |error: &dyn std::fmt::Display| format!("The archive {directory} cannot be opened: {error}");
-            if used == Use::Write {
-                std::fs::create_dir_all(directory).map_err(|error| fault(&error))?;
-            }
-            let files = LocalFileSystem::new_with_prefix(directory).map_err(|error| fault(&error))?;
-            return Ok(Store(Arc::new(files.with_fsync(true).with_automatic_cleanup(true))));
+        let backend = if let Some(path) = url.strip_prefix("file://").filter(|path| path.starts_with('/')) {
+            let directory = if used == Use::Write { Directory::create(path) } else { Directory::open(path) };
+            Backend::Directory(directory.map_err(|error| format!("The archive {path} cannot be opened: {error}"))?)
+        } else {
+            let place = url.strip_prefix("s3://").ok_or("An archive is s3://BUCKET/PREFIX or file:///DIRECTORY.")?;
+            let bucket = wait_for(|| open_bucket(place, used, asks_instance));
+            Backend::Bucket(bucket.map_err(|fault| fault.of("The archive cannot be opened"))?)
+        };
+        Ok(Store(Rc::new(Shared { backend, last_notice: Cell::new(None), is_given_up: Cell::new(false) })))
+    }
+
+    /// A directory gains nothing from several, and so never has a hole between its logs.
+    pub(crate) fn uploads_at_once(&self) -> usize {
+        match self.0.backend {
+            Backend::Directory(_) => 1,
+            Backend::Bucket(_) => UPLOADS_AT_ONCE,
         }
-        let place = url.strip_prefix("s3://").ok_or("An archive is s3://BUCKET/PREFIX or file:///DIRECTORY.")?;
-        let (bucket, prefix) = place.split_once('/').unwrap_or((place, ""));
-        let prefix = Path::parse(prefix).map_err(|error| error.to_string())?;
-        let bucket = s3(asks_instance)?.with_bucket_name(bucket).build().map_err(|error| with_causes(&error))?;
-        Ok(Store(Arc::new(PrefixStore::new(bucket, prefix))))
     }
 
     /// Files that are no objects of an archive are left out.
     pub(crate) async fn list(&self) -> Result<Catalog, Trouble> {
         let mut catalog = Catalog::default();
-        let mut listing = self.0.list(None);
-        while let Some(entry) =
-            listing.try_next().await.map_err(|error| format!("The archive cannot be listed: {}", with_causes(&error)))?
-        {
-            if let Some(name) = Name::parse(entry.location.as_ref()) {
-                catalog.add(Object { name, bytes: entry.size });
+        let mut token = None;
+        loop {
+            let (objects, next) =
+                self.read("The archive cannot be listed", async || self.0.backend.list(token.clone()).await).await?;
+            for object in objects {
+                catalog.add(object);
             }
-        }
-        Ok(catalog)
-    }
-
-    /// Tries until the store has the object.
-    pub(crate) async fn put(&self, name: &Name, frame: Vec<u8>) {
-        let payload = PutPayload::from(frame);
-        let mut has_failed = false;
-        while let Err(error) = self.0.put(&Path::from(name.to_string()), payload.clone()).await {
-            if !std::mem::replace(&mut has_failed, true) {
-                report::log(&format!("The store does not take {name}, which is tried again: {}", with_causes(&error)));
+            if next.is_none() {
+                return Ok(catalog);
             }
-            tokio::time::sleep(RETRY_PAUSE).await;
-        }
-        if has_failed {
-            report::log(&format!("The store has taken {name}."));
+            token = next;
         }
     }
 
@@ -80,24 +97,47 @@ impl Store {
                 Ok(catalog) => return catalog,
                 Err(trouble) => troubles.log(trouble),
             }
-            tokio::time::sleep(5 * RETRY_PAUSE).await;
+            sleep(PAUSE_MAX).await;
         }
     }
 
-    pub(crate) async fn get(&self, name: &Name) -> Result<Content, Trouble> {
-        let fault = |error| format!("The object {name} cannot be read: {}", with_causes(&error));
-        let found = self.0.get(&Path::from(name.to_string())).await.map_err(fault)?;
-        if found.meta.size > OBJECT_BYTES_MAX {
-            return Err(format!("The object {name} is damaged: it is too long."));
+    /// Tries until the store has the object.
+    pub(crate) async fn put(&self, name: &Name, frame: Vec<u8>) {
+        let frame = Bytes::from(frame);
+        let mut pauses = Pauses::default();
+        let mut troubles = None::<Repeating>;
+        while let Err(fault) = self.0.backend.put(name, frame.clone()).await {
+            if fault.cause() != Cause::Passing || pauses.are_many() {
+                troubles.get_or_insert_default().log(format!("The store does not take {name}, which is tried again: {fault}."));
+            }
+            pauses.wait().await;
         }
-        object::decode(name, &found.bytes().await.map_err(fault)?)
+        if troubles.is_some() {
+            report::log(&format!("The store has taken {name}."));
+        }
+    }
+
+    /// Only the cause `Damaged` says anything against the object.
+    pub(crate) async fn get(&self, name: &Name) -> Result<Content, Fault> {
+        let get = async || {
+            let frame = self.read(&format!("The object {name} cannot be read"), async || self.0.backend.get(name).await).await?;
+            if frame.len() as u64 > OBJECT_BYTES_MAX {
+                return Err(Fault::new(Cause::Damaged, format!("The object {name} is damaged: it is too long.")));
+            }
+            object::decode(name, &frame).map_err(|trouble| Fault::new(Cause::Damaged, trouble))
+        };
+        match get().await {
+            // It may have happened on the way.
+            Err(fault) if fault.cause() == Cause::Damaged => get().await,
+            outcome => outcome,
+        }
     }
 
     /// The contents in this order. The next few are read meanwhile.
     pub(crate) fn get_all<'a>(
         &'a self,
         objects: &'a [&'a Object],
-    ) -> impl Stream<Item = (&'a Object, Result<Content, Trouble>)> + Unpin {
+    ) -> impl Stream<Item = (&'a Object, Result<Content, Fault>)> + Unpin {
         Box::pin(
             stream::iter(objects)
                 .map(move |object| async move { (*object, self.get(&object.name).await) })
@@ -106,90 +146,124 @@ impl Store {
     }
 
     pub(crate) async fn delete(&self, name: &Name) -> Result<(), Trouble> {
-        match self.0.delete(&Path::from(name.to_string())).await {
-            Ok(()) | Err(object_store::Error::NotFound { .. }) => Ok(()),
-            Err(error) => Err(format!("The object {name} cannot be deleted: {}", with_causes(&error))),
+        let begun = Instant::now();
+        let mut pauses = Pauses::default();
+        while let Err(fault) = self.0.backend.delete(name).await {
+            match fault.cause() {
+                Cause::Absent => break,
+                Cause::Passing if begun.elapsed() < DELETE_PATIENCE => pauses.wait().await,
+                _ => return Err(fault.of(&format!("The object {name} cannot be deleted")).into()),
+            }
+        }
+        Ok(())
+    }
+
+    /// Waits out a passing fault, and tells the user meanwhile. `failure` begins the messages.
+    async fn read<T>(&self, failure: &str, attempt: impl AsyncFn() -> Result<T, Fault>) -> Result<T, Fault> {
+        let Shared { last_notice, is_given_up, .. } = &*self.0;
+        let mut failing_since = None;
+        let mut pauses = Pauses::default();
+        loop {
+            let fault = match attempt().await {
+                Ok(found) => {
+                    is_given_up.set(false);
+                    return Ok(found);
+                }
+                Err(fault) => fault.of(failure),
+            };
+            if fault.cause() != Cause::Passing || is_given_up.get() {
+                return Err(fault);
+            }
+            let Some(left) = READ_PATIENCE.checked_sub(failing_since.get_or_insert_with(Instant::now).elapsed()) else {
+                is_given_up.set(true);
+                return Err(fault);
+            };
+            if last_notice.get().is_none_or(|notice| notice.elapsed() >= NOTICE_PERIOD) {
+                last_notice.set(Some(Instant::now()));
+                report::log(&format!("{fault} It is tried again for {:.0} s.", left.as_secs_f32()));
+            }
+            pauses.wait().await;
         }
     }
 }
 
-/// The settings of the variables `AWS_…`, and of the files that AWS's own tools read.
-fn s3(asks_instance: bool) -> Result<AmazonS3Builder, Trouble> {
-    let retries = RetryConfig { max_retries: 5, retry_timeout: Duration::from_secs(60), ..RetryConfig::default() };
-    let mut builder = AmazonS3Builder::from_env().with_retry(retries);
-    let has = |builder: &AmazonS3Builder, key| builder.get_config_value(&key).is_some();
-    let has_credentials = |builder: &AmazonS3Builder| {
-        has(builder, Key::AccessKeyId)
-            || has(builder, Key::ContainerCredentialsRelativeUri)
-            || (has(builder, Key::WebIdentityTokenFile) && has(builder, Key::RoleArn))
-            || (has(builder, Key::ContainerCredentialsFullUri) && has(builder, Key::ContainerAuthorizationTokenFile))
+impl Backend {
+    async fn list(&self, token: Option<String>) -> Result<Page, Fault> {
+        match self {
+            Backend::Directory(directory) => Ok((off_thread(directory, Directory::list).await?, None)),
+            Backend::Bucket(bucket) => bucket.list(token).await,
+        }
+    }
+
+    async fn put(&self, name: &Name, frame: Bytes) -> Result<(), Fault> {
+        let name = name.clone();
+        match self {
+            Backend::Directory(directory) => off_thread(directory, move |directory| directory.put(&name, &frame)).await,
+            Backend::Bucket(bucket) => bucket.put(&name, frame).await,
+        }
+    }
+
+    async fn get(&self, name: &Name) -> Result<Bytes, Fault> {
+        let name = name.clone();
+        match self {
+            Backend::Directory(directory) => off_thread(directory, move |directory| directory.get(&name).map(Bytes::from)).await,
+            Backend::Bucket(bucket) => bucket.get(&name).await,
+        }
+    }
+
+    async fn delete(&self, name: &Name) -> Result<(), Fault> {
+        let name = name.clone();
+        match self {
+            Backend::Directory(directory) => off_thread(directory, move |directory| directory.delete(&name)).await,
+            Backend::Bucket(bucket) => bucket.delete(&name).await,
+        }
+    }
+}
+
+async fn off_thread<T: Send + 'static>(
+    directory: &Directory,
+    work: impl FnOnce(&Directory) -> io::Result<T> + Send + 'static,
+) -> Result<T, Fault> {
+    let directory = directory.clone();
+    Ok(tokio::task::spawn_blocking(move || work(&directory)).await.map_err(io::Error::from)??)
+}
+
+async fn open_bucket(place: &str, used: Use, asks_instance: bool) -> Result<Bucket, Fault> {
+    let bucket = Bucket::open(place, asks_instance).await?;
+    if used == Use::Write
+        && let Ok(Err(fault)) = timeout(START_PATIENCE, bucket.list(None)).await
+        && fault.cause() != Cause::Passing
+    {
+        return Err(fault);
+    }
+    Ok(bucket)
+}
+
+/// Blocks. The work has a thread of its own, since this one's runtime cannot be entered twice.
+fn wait_for<T: Send, F: Future<Output = Result<T, Fault>>>(work: impl FnOnce() -> F + Send) -> Result<T, Fault> {
+    let run = || {
+        let runtime = kvops::client::new_runtime()?;
+        let outcome = runtime.block_on(work());
+        runtime.shutdown_background();
+        outcome
     };
-    let needs_keys = !has_credentials(&builder);
-    for (name, value) in profile() {
-        let key = match &*name {
-            "aws_access_key_id" if needs_keys => Key::AccessKeyId,
-            "aws_secret_access_key" if needs_keys => Key::SecretAccessKey,
-            "aws_session_token" if needs_keys => Key::Token,
-            "region" => Key::Region,
-            "endpoint_url" => Key::Endpoint,
-            _ => continue,
-        };
-        if !has(&builder, key) {
-            builder = builder.with_config(key, value);
-        }
-    }
-    if !has_credentials(&builder) && !asks_instance {
-        let remedy =
-            "Set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or give --instance-credentials to ask the metadata service";
-        return Err(format!("There are no credentials for S3. {remedy}."));
-    }
-    let is_plain = [Key::Endpoint, Key::S3Endpoint]
-        .iter()
-        .any(|key| builder.get_config_value(key).is_some_and(|url| url.starts_with("http://")));
-    Ok(builder.with_allow_http(is_plain))
+    std::thread::scope(|scope| scope.spawn(run).join()).unwrap_or_else(|panic| std::panic::resume_unwind(panic))
 }
 
-/// The settings of the profile `AWS_PROFILE` in `~/.aws/credentials` and then in `~/.aws/config`.
-fn profile() -> Vec<(String, String)> {
-    let profile = std::env::var("AWS_PROFILE").unwrap_or_else(|_| "default".to_owned());
-    let mut settings = Vec::new();
-    for (variable, file) in [("AWS_SHARED_CREDENTIALS_FILE", ".aws/credentials"), ("AWS_CONFIG_FILE", ".aws/config")] {
-        let path = std::env::var_os(variable).map(PathBuf::from).or_else(|| Some(std::env::home_dir()?.join(file)));
-        settings.extend(section(&path.and_then(|path| std::fs::read_to_string(path).ok()).unwrap_or_default(), &profile));
+/// The pauses between attempts. They grow, and vary so that requests that have failed together do not return together.
+#[derive(Default)]
+struct Pauses(u32);
+
+impl Pauses {
+    async fn wait(&mut self) {
+        let longest = PAUSE_MAX.min(PAUSE_MIN.saturating_mul(2_u32.saturating_pow(self.0)));
+        let percent = 50 + RandomState::new().hash_one(self.0) as u32 % 50;
+        self.0 = self.0.saturating_add(1);
+        sleep(longest * percent / 100).await;
     }
-    settings
-}
 
-fn section(text: &str, profile: &str) -> Vec<(String, String)> {
-    let mut is_inside = false;
-    let mut settings = Vec::new();
-    for line in text.trim_start_matches('\u{feff}').lines().map(str::trim) {
-        if let Some(name) = line.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')) {
-            is_inside = name.strip_prefix("profile ").unwrap_or(name).trim() == profile;
-        } else if let Some((name, value)) = line.split_once('=').filter(|_| is_inside) {
-            settings.push((name.trim().to_lowercase(), value.trim().to_owned()));
-        }
-    }
-    settings
-}
-
-/// The error's text, and that of its first cause if it does not have it already.
-fn with_causes(error: &object_store::Error) -> String {
-    let text = error.to_string();
-    match std::iter::successors(std::error::Error::source(error), |cause| cause.source()).last().map(ToString::to_string) {
-        Some(cause) if !text.contains(&cause) => format!("{text}: {cause}"),
-        _ => text,
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_profile_is_found_in_both_forms() {
-        let text = "\u{feff}[default]\r\nregion = a\r\n[profile shop]\r\nAWS_Access_Key_Id=k=\r\n[other]\r\nregion=b\r\n";
-        assert_eq!(section(text, "default"), [("region".to_owned(), "a".to_owned())]);
-        assert_eq!(section(text, "shop"), [("aws_access_key_id".to_owned(), "k=".to_owned())]);
+    /// Any store fails a request now and then.
+    fn are_many(&self) -> bool {
+        self.0 >= 2
     }
 }
