@@ -2,8 +2,9 @@
 
 use crate::catalog::{Catalog, Object};
 use crate::discovery::{Discovery, Layout};
+use crate::fault::Cause;
 use crate::metrics::Metrics;
-use crate::object::{Kind, MAIN_SHARD, Name};
+use crate::object::{MAIN_SHARD, Name};
 use crate::owner::{self, Owner};
 use crate::report::{self, Repeating};
 use crate::source::{Report, Source};
@@ -52,7 +53,7 @@ type Followers = BTreeMap<String, JoinHandle<()>>;
 pub(crate) async fn run(url: &str, options: &Options, tls: MakeTls) -> Result<(), Trouble> {
     let source = Rc::new(Source::new(&options.from, options, tls)?);
     let archiver = Rc::new(Archiver {
-        store: Store::open(url, Use::Write, options.instance_credentials)?,
+        store: Store::open(url, Use::Write, options.instance_credentials).await?,
         addresses: owner::addresses(&source),
         source,
         base_every: options.base_every,
@@ -97,14 +98,11 @@ async fn supervise(archiver: &Rc<Archiver>, options: &Options, followers: &mut F
 
 /// Fails if the archive is another server's.
 async fn claim(archiver: &Archiver, catalog: &Catalog, discovery: &mut Discovery) -> Result<(), Trouble> {
-    let owner = Owner::of(&archiver.store, catalog).await;
-    let Some(owner) = owner.map_err(|trouble| format!("{trouble} It says whose archive this is. --take-over does without."))?
-    else {
-        return Ok(());
-    };
+    let Some(owner) = Owner::of(&archiver.store, catalog).await else { return Ok(()) };
     if owner.has_address(&archiver.addresses) {
-        if let Some(Ok(primary)) = owner.header.primary.as_deref().filter(|_| owner.shard == MAIN_SHARD).map(Address::parse) {
-            discovery.recall(primary.endpoint, owner.id);
+        if let Some(Ok(primary)) = owner.header.primary.as_deref().filter(|_| owner.name.shard == MAIN_SHARD).map(Address::parse)
+        {
+            discovery.recall(primary.endpoint, owner.name.id);
         }
         return Ok(());
     }
@@ -175,7 +173,7 @@ async fn tend_store(archiver: &Archiver, keep: Duration) -> Trouble {
         archiver.last_turn.update(|number| number.max(catalog.last_turn()));
         let shards = Vec::from_iter(archiver.layout.borrow().keys().cloned());
         if catalog.last_turn() > first_turn
-            && let Ok(Some(owner)) = Owner::of(&archiver.store, &catalog).await
+            && let Some(owner) = Owner::of(&archiver.store, &catalog).await
             && !owner.has_address(&archiver.addresses)
             && let Ok(false) = is_same_server(archiver, &owner).await
         {
@@ -189,8 +187,7 @@ async fn tend_store(archiver: &Archiver, keep: Duration) -> Trouble {
             }
         }
         expire(&archiver.store, retention::expired(&catalog, &shards, keep.as_secs() as i64)).await;
-        let turns = catalog.objects().filter(|object| matches!(object.name.kind, Kind::Turn { .. }));
-        let probe = turns.max_by_key(|object| &object.name.kind).map(|object| object.name.clone());
+        let probe = owner::newest_turn(&catalog);
         drop(catalog);
         let _is_due = timeout(LISTING_PERIOD.min(keep), await_absence(&archiver.store, probe)).await;
     }
@@ -198,17 +195,19 @@ async fn tend_store(archiver: &Archiver, keep: Duration) -> Trouble {
 
 /// Whether another archiver, with other addresses, follows one of this one's histories or shards.
 async fn is_same_server(archiver: &Archiver, owner: &Owner) -> Result<bool, Trouble> {
-    let Some(primary) = archiver.layout.borrow().get(&owner.shard).cloned() else { return Ok(false) };
+    let Some(primary) = archiver.layout.borrow().get(&owner.name.shard).cloned() else { return Ok(false) };
     let report = Report::fetch(&mut archiver.source.introduce(&primary.endpoint).await?, i64::MAX).await?;
-    Ok(owner.shard != MAIN_SHARD || report.id == owner.id || report.parent.is_some_and(|(parent, _)| parent == owner.id))
+    Ok(owner.name.shard != MAIN_SHARD
+        || report.id == owner.name.id
+        || report.parent.is_some_and(|(parent, _)| parent == owner.name.id))
 }
 
-/// Ends when the object cannot be read, or after one period if there is none.
+/// Ends when the object is gone, or after one period if there is none.
 async fn await_absence(store: &Store, object: Option<Name>) {
     loop {
         sleep(PROBE_PERIOD).await;
         let Some(name) = &object else { return };
-        if store.get(name).await.is_err() {
+        if store.get(name).await.is_err_and(|fault| fault.cause() == Cause::Absent) {
             return;
         }
     }

@@ -158,6 +158,23 @@ impl Catalog {
         ends.iter().rfind(|(end, _)| self.plan_from(id, *end, |_| true).is_some()).or(ends.last()).copied()
     }
 
+    /// Whether the last log of a shard follows a hole that no base has closed.
+    pub(crate) fn has_open_hole(&self) -> bool {
+        self.shards()
+            .into_iter()
+            .filter_map(|shard| self.logs_of(shard).next_back())
+            .any(|(span, log)| self.end_of(&log.name.id).is_some_and(|(end, _)| end < span.from))
+    }
+
+    /// Takes the logs of a later listing that end before their history does here.
+    pub(crate) fn fill_holes(&mut self, later: &Catalog) {
+        for (id, history) in &mut self.histories {
+            let end = history.logs.keys().next_back().map_or(0, |span| span.from);
+            let logs = later.histories.get(id).into_iter().flat_map(|later| &later.logs);
+            history.logs.extend(logs.filter(|(span, _)| span.to <= end).map(|(span, log)| (*span, log.clone())));
+        }
+    }
+
     /// How to get the data at `offset` of a history, which is its position at `moment`. `None`: a base or a log is missing.
     ///
     /// A base from before the moment may lie beyond the offset, but only by what changes no data, such as PING.
@@ -376,6 +393,10 @@ pub(crate) mod tests {
     fn a_history_goes_on_at_a_hole_that_no_base_has_closed() {
         let mut lines = vec!["a base 0 1", "a log 0 10 1 5", "a log 20 30 7 9"];
         assert_eq!(catalog(&lines).end_of("a"), Some((10, 5)));
+        let mut listed = catalog(&lines);
+        assert!(listed.has_open_hole());
+        listed.fill_holes(&catalog(&["a log 10 20 5 7", "a log 40 50 11 13"]));
+        assert_eq!((listed.has_open_hole(), listed.end_of("a")), (false, Some((30, 9))));
         lines.push("a base 25 8");
         assert_eq!(catalog(&lines).end_of("a"), Some((30, 9)));
     }

@@ -15,10 +15,9 @@ use crate::report::{self, Repeating};
 use crate::sampler::{SAMPLE_PERIOD, Sampler};
 use crate::source::{self, Backlog, Period, Raw, Report, ask};
 use crate::spool::Spool;
-use crate::{Trouble, base};
+use crate::{Trouble, base, owner};
 use kvops::client::{Client, within};
 use std::collections::VecDeque;
-use std::hash::{BuildHasher, RandomState};
 use std::rc::Rc;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -197,7 +196,7 @@ impl Follower {
 
     fn note_turn(&mut self, id: &str, primary: &Primary) {
         self.archiver.last_turn.update(|number| number.saturating_add(1));
-        let turn = Kind::Turn { number: self.archiver.last_turn.get(), tag: RandomState::new().hash_one(id) as u32 };
+        let turn = Kind::Turn { number: self.archiver.last_turn.get(), tag: owner::tag(&self.archiver.addresses) };
         let header =
             Header { from: self.archiver.addresses.clone(), primary: Some(primary.endpoint.to_string()), ..Header::default() };
         self.enqueue(id, turn, Some(&header), &[], None);

@@ -34,9 +34,20 @@ pub(crate) struct Name {
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub(crate) enum Kind {
     Log(Span),
-    Base { start: Start, index: u64, is_last: bool },
-    Fork { offset: u64, parent: String },
-    Turn { number: u32, tag: u32 },
+    Base {
+        start: Start,
+        index: u64,
+        is_last: bool,
+    },
+    Fork {
+        offset: u64,
+        parent: String,
+    },
+    /// `tag`: see [`crate::owner::tag`].
+    Turn {
+        number: u32,
+        tag: u32,
+    },
 }
 
 /// What a log object covers. Moments are Unix seconds; both are 0 if it has none.

@@ -5,7 +5,7 @@
 
 use crate::Trouble;
 use crate::catalog::Catalog;
-use crate::object::{Header, Kind};
+use crate::object::{Header, Kind, Name};
 use crate::source::Source;
 use crate::store::Store;
 use kvops::address::Endpoint;
@@ -13,32 +13,41 @@ use std::net::IpAddr;
 
 /// What the newest turn says.
 pub(crate) struct Owner {
-    pub shard: String,
-    /// The replication id.
-    pub id: String,
+    pub name: Name,
     pub header: Header,
 }
 
 impl Owner {
     /// `None`: the archive is empty, or 0.3.0 has written all of it.
-    pub(crate) async fn of(store: &Store, catalog: &Catalog) -> Result<Option<Owner>, Trouble> {
-        let turns = catalog.objects().filter(|object| matches!(object.name.kind, Kind::Turn { .. }));
-        let Some(turn) = turns.max_by_key(|object| &object.name.kind) else { return Ok(None) };
-        let header = store.get(&turn.name).await?.header;
-        Ok(Some(Owner { shard: turn.name.shard.clone(), id: turn.name.id.clone(), header }))
+    pub(crate) async fn of(store: &Store, catalog: &Catalog) -> Option<Owner> {
+        let name = newest_turn(catalog)?;
+        // An archiver need not have the right to get objects. Then the turn's tag has to do.
+        let header = store.get(&name).await.map(|content| content.header).unwrap_or_default();
+        Some(Owner { name, header })
     }
 
     pub(crate) fn has_address(&self, addresses: &[String]) -> bool {
-        self.header.from.iter().any(|address| addresses.contains(address))
+        matches!(self.name.kind, Kind::Turn { tag: other, .. } if other == tag(addresses))
+            || self.header.from.iter().any(|address| addresses.contains(address))
     }
 
     pub(crate) fn refusal(&self) -> Trouble {
+        let named = String::from_iter(self.header.from.iter().map(|address| format!(", {}", address.escape_debug())));
         format!(
-            "The archive is that of {}, another server. Give each server a URL of its own. If this one has replaced that, stop the \
-             other archiver and add --take-over.",
-            self.header.from.join(" and ").escape_debug()
+            "The archive is that of another server{named}. Give each server a URL of its own. If this one has replaced that, stop \
+             the other archiver and add --take-over."
         )
     }
+}
+
+pub(crate) fn newest_turn(catalog: &Catalog) -> Option<Name> {
+    let turns = catalog.objects().map(|object| &object.name).filter(|name| matches!(name.kind, Kind::Turn { .. }));
+    turns.max_by_key(|name| &name.kind).cloned()
+}
+
+/// The tag of an archiver's turns.
+pub(crate) fn tag(addresses: &[String]) -> u32 {
+    xxhash_rust::xxh3::xxh3_64(addresses.join("\n").as_bytes()) as u32
 }
 
 /// The addresses that the user has named. One that means another server on each host has the name of this host too.

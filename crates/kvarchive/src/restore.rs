@@ -37,8 +37,8 @@ pub(crate) async fn run(url: &str, options: &Options, tls: MakeTls) -> Result<()
         return Err("--restore needs one of --dir, --into, --list, --deletions and --check.".to_owned());
     }
     let node_arguments = options.node_config.as_deref().map_or(Ok(Vec::new()), scratch::arguments_from)?;
-    let store = Store::open(url, Use::Read, options.instance_credentials)?;
-    let archive = Archive { catalog: store.list().await?, store, options, node_arguments };
+    let store = Store::open(url, Use::Read, options.instance_credentials).await?;
+    let archive = Archive { catalog: store.list_settled().await?, store, options, node_arguments };
     let Some(last) =
         archive.catalog.shards().iter().filter_map(|shard| archive.catalog.newest(shard)).map(|(last, _)| last).max()
     else {

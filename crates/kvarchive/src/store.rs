@@ -24,6 +24,9 @@ const READ_PATIENCE: Duration = Duration::from_secs(300);
 const DELETE_PATIENCE: Duration = Duration::from_secs(3);
 /// How long an archiver's start waits to learn whether the bucket refuses it.
 const START_PATIENCE: Duration = Duration::from_secs(10);
+/// How often, and after which pause, a listing is repeated for a log that may be on its way.
+const HOLE_LISTINGS: usize = 3;
+const HOLE_PAUSE: Duration = Duration::from_secs(2);
 const PAUSE_MIN: Duration = Duration::from_millis(100);
 const PAUSE_MAX: Duration = Duration::from_secs(5);
 /// The user hears this often that the store is being waited for.
@@ -52,13 +55,13 @@ pub(crate) enum Use {
 
 impl Store {
     /// For writing, it fails if the bucket refuses a listing, but not if it is down.
-    pub(crate) fn open(url: &str, used: Use, asks_instance: bool) -> Result<Store, Trouble> {
+    pub(crate) async fn open(url: &str, used: Use, asks_instance: bool) -> Result<Store, Trouble> {
         let backend = if let Some(path) = url.strip_prefix("file://").filter(|path| path.starts_with('/')) {
             let directory = if used == Use::Write { Directory::create(path) } else { Directory::open(path) };
             Backend::Directory(directory.map_err(|error| format!("The archive {path} cannot be opened: {error}"))?)
         } else {
             let place = url.strip_prefix("s3://").ok_or("An archive is s3://BUCKET/PREFIX or file:///DIRECTORY.")?;
-            let bucket = wait_for(|| open_bucket(place, used, asks_instance));
+            let bucket = open_bucket(place, used, asks_instance).await;
             Backend::Bucket(bucket.map_err(|fault| fault.of("The archive cannot be opened"))?)
         };
         Ok(Store(Rc::new(Shared { backend, last_notice: Cell::new(None), is_given_up: Cell::new(false) })))
@@ -87,6 +90,19 @@ impl Store {
             }
             token = next;
         }
+    }
+
+    /// As [`Store::list`], but waits a little for logs that later ones have overtaken.
+    pub(crate) async fn list_settled(&self) -> Result<Catalog, Trouble> {
+        let mut catalog = self.list().await?;
+        for _ in 0..HOLE_LISTINGS {
+            if self.uploads_at_once() == 1 || !catalog.has_open_hole() {
+                break;
+            }
+            sleep(HOLE_PAUSE).await;
+            catalog.fill_holes(&self.list().await?);
+        }
+        Ok(catalog)
     }
 
     /// Tries until the store answers.
@@ -237,17 +253,6 @@ async fn open_bucket(place: &str, used: Use, asks_instance: bool) -> Result<Buck
         return Err(fault);
     }
     Ok(bucket)
-}
-
-/// Blocks. The work has a thread of its own, since this one's runtime cannot be entered twice.
-fn wait_for<T: Send, F: Future<Output = Result<T, Fault>>>(work: impl FnOnce() -> F + Send) -> Result<T, Fault> {
-    let run = || {
-        let runtime = kvops::client::new_runtime()?;
-        let outcome = runtime.block_on(work());
-        runtime.shutdown_background();
-        outcome
-    };
-    std::thread::scope(|scope| scope.spawn(run).join()).unwrap_or_else(|panic| std::panic::resume_unwind(panic))
 }
 
 /// The pauses between attempts. They grow, and vary so that requests that have failed together do not return together.
