@@ -52,11 +52,25 @@ pub(crate) struct Registry {
     by_name: ByName,
     /// Every command under the name of its definition, whatever `rename-command` says.
     by_own_name: ByName,
+    has_renamed: bool,
     /// Commands and subcommands by their index.
     all: Vec<&'static Registered>,
     for_rules: Arc<acl::Commands>,
     /// The index of EXEC. A Sentinel has none.
     exec: Option<usize>,
+}
+
+#[cold]
+fn with_own_name(command: &Registered, args: Args<'_>) -> Option<ArgsBuf> {
+    let name = command.spec.name.split('|').next()?;
+    if !command.flags().has(Flags::WRITE) || args.is(0, name) {
+        return None;
+    }
+    let mut own = ArgsBuf::from_slices(&[name.to_ascii_uppercase().as_bytes()]);
+    for arg in args.from(1).iter() {
+        own.push(arg);
+    }
+    Some(own)
 }
 
 /// Why `rename-command` was refused.
@@ -106,7 +120,7 @@ impl Registry {
         }
         let for_rules = Arc::new(acl::Commands::new(&all.iter().map(|command| command.spec).collect::<Vec<_>>()));
         let exec = all.iter().position(|command| command.flags().has(Flags::RUNS_QUEUE));
-        Registry { by_own_name: by_name.clone(), by_name, all, for_rules, exec }
+        Registry { by_own_name: by_name.clone(), by_name, has_renamed: false, all, for_rules, exec }
     }
 
     /// For a transaction's statistics.
@@ -136,6 +150,12 @@ impl Registry {
         self.find(args).or_else(|| self.by_own_name.get(args.at(0)))
     }
 
+    /// A write that was called by a new name, under its original one: so it must stand in files and in the stream.
+    #[inline]
+    pub(crate) fn under_own_name(&self, command: &Registered, args: Args<'_>) -> Option<ArgsBuf> {
+        if self.has_renamed { with_own_name(command, args) } else { None }
+    }
+
     /// The registered command that has this definition.
     pub(crate) fn defined_by(&self, spec: &Spec) -> Option<&'static Registered> {
         self.by_own_name.get(spec.name.as_bytes())
@@ -159,6 +179,7 @@ impl Registry {
         }
         if !to.is_empty() {
             self.by_name.insert(&to, command);
+            self.has_renamed = true;
         }
         Ok(())
     }

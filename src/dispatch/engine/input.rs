@@ -332,6 +332,8 @@ impl Engine {
             self.refuse(index, is_known.then_some(command), &error);
             return true;
         }
+        let renamed = self.host.core.view.node().registry.under_own_name(command, args);
+        let args = renamed.as_ref().map_or(args, |own| own.args());
         let connection = &self.host.core.connections[index];
         let is_gated =
             connection.client.special.0 != 0 || self.host.core.view.has_conditions() || connection.client.transaction.is_some();

@@ -110,6 +110,8 @@ impl ScriptRunner {
         let hidden = interpreter.hidden();
         let (args, reply) = interpreter.exchange();
         let found = host.core.view.node().registry.find(args);
+        let renamed = found.and_then(|command| host.core.view.node().registry.under_own_name(command, args));
+        let args = renamed.as_ref().map_or(args, |own| own.args());
         if let Some(command) =
             found.filter(|command| host.core.view.settings().is_tiered && command.spec.arity_matches(args.len()))
         {
