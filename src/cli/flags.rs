@@ -134,7 +134,9 @@ mod tests {
         let (command, page) = (command(), generate(Document::Man).replace("\\-", "-"));
         with_directives(command.clone()).debug_assert();
         let scripts = [Document::CompleteBash, Document::CompleteZsh, Document::CompleteFish].map(generate);
-        for flag in command.get_arguments().filter(|flag| !flag.is_positional()) {
+        // A restore gives the hidden one to a process of its own.
+        let flags = command.get_arguments().filter(|flag| !flag.is_positional() && flag.get_long() != Some("keeper-of"));
+        for flag in flags {
             let name = flag.get_long().unwrap();
             assert!(flag.get_help_heading().is_some() && page.contains(&format!("--{name}")), "{name}");
             assert!(scripts.iter().all(|script| script.contains(name)), "{name}");

@@ -1,5 +1,6 @@
 //! Continuous backup, and restores to a moment. `archive_stores.rs` has the stores that fail.
 
+use crate::archive_undo::{PARTIAL, expect};
 use crate::harness::archive::{Archive, next_moment, patiently, unix_second};
 use crate::harness::clusters::{Clustered, address, id, lone, redis_cli};
 use crate::harness::following::{FOLLOWING, ONE, REDIS, TWO};
@@ -12,7 +13,7 @@ use std::time::Duration;
 
 pub(crate) const BASE: &str = "is complete";
 
-fn archived(server: &Server, options: &[&str]) -> Archive {
+pub(crate) fn archived(server: &Server, options: &[&str]) -> Archive {
     let mut archive = Archive::new();
     archive.follow(&[server.port], options);
     archive.logs(BASE, 1);
@@ -55,8 +56,8 @@ fn a_flush_and_a_mass_deletion_are_found_and_undone() {
 
     let into = address(&primary);
     let undo = ["--to", deleted.0, "--into", &into, "--keys", "order:*"];
-    let said = archive.ask(&undo).unwrap();
-    assert!(said.starts_with("Copied 1499 keys") && said.contains("1 more exist now"), "{said}");
+    let said = expect(&archive, &undo, PARTIAL);
+    assert!(said.starts_with("Copied 1499 keys") && said.contains("1 more exist now") && said.contains("\"order:7\""), "{said}");
     assert_eq!(client.run("MGET order:7 order:8").items(), [Value::bulk("new"), Value::bulk("old")]);
     assert!((8000..9000).contains(&client.run("TTL order:8").integer()));
     archive.ask(&[&undo[..], &["--replace"]].concat()).unwrap();

@@ -112,6 +112,7 @@ fn the_demo_undoes_a_flush() {
         output.status.success() && text.contains("It has 0 keys.") && text.contains("It has 10000 keys again."),
         "{output:?}"
     );
+    assert!(text.contains("0 are lost, and 0 are there twice."), "{output:?}");
     assert!(fs::read_dir(dir.path()).expect("its folder").next().is_none());
 }
 

@@ -23,6 +23,11 @@ impl Command<'_> {
         self.args.get(self.bytes, 0).eq_ignore_ascii_case(name.as_bytes())
     }
 
+    /// With the name.
+    pub(crate) fn words(&self) -> kvshard::Args<'_> {
+        kvshard::Args::new(self.args.bytes(self.bytes), self.args.ranges())
+    }
+
     /// Without the name.
     pub(crate) fn arguments(&self) -> impl ExactSizeIterator<Item = &[u8]> {
         self.args.iter(self.bytes).skip(1)

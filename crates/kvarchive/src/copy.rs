@@ -1,179 +1,220 @@
-//! Copies keys from a scratch node by DUMP and RESTORE, with their expiries: into another scratch node, or into the user's primaries.
+//! Copies keys from scratch nodes into a target, and decides what becomes of those that the target has already.
 
 use crate::Trouble;
-use crate::discovery::Layout;
+use crate::dump::Dump;
+use crate::expiries::hash_of;
+use crate::queues::{End, Missing};
 use crate::report::Progress;
 use crate::scratch::Scratch;
-use crate::source::Source;
-use kvops::address::Endpoint;
-use kvops::client::{Client, Value, within};
-use kvops::compare::slot_of;
+use crate::selection::Selection;
+use crate::snapshot::Batch;
+use crate::tally::{Deed, Tally, key_in};
+use crate::target::{Target, Written, are_same};
+use kvops::client::Value;
 use std::collections::HashMap;
-use std::ops::Range;
-use std::time::Duration;
 
-/// A large value takes its time.
-const RESTORE_TIMEOUT: Duration = Duration::from_secs(120);
-/// Payloads that are held at once, unless one is longer.
-const BATCH_BYTES_MAX: usize = 4 << 20;
-const REDIRECTS_MAX: usize = 16;
-
-#[derive(Default)]
-pub(crate) struct Counts {
-    pub copied: u64,
-    /// Keys that the target had already, and has kept.
-    pub kept: u64,
+pub(crate) struct Copier<'a> {
+    pub target: Target<'a>,
+    pub tally: Tally,
+    pub selection: Selection<'a>,
+    /// Whether a key that is in another state is overwritten.
+    pub replaces: bool,
+    /// By how many milliseconds the expiries were shifted.
+    pub shift: i64,
 }
 
-/// Which keys are copied.
-pub(crate) struct Selection<'a> {
-    pub pattern: &'a str,
-    pub slots: Range<usize>,
-    /// The slots in which a key that the target has is overwritten.
-    pub replaced: &'a [Range<usize>],
+/// What a key is to have.
+pub(crate) struct Change {
+    key: Vec<u8>,
+    wanted: Option<Dump>,
+    /// In an undo: what it had at the archive's end. A key that still has that was not changed meanwhile.
+    actual: Option<Dump>,
 }
 
-pub(crate) enum Target<'a> {
-    Scratch(&'a mut Scratch),
-    Live { source: &'a Source, layout: Layout, clients: HashMap<(Endpoint, u32), Client> },
+/// The two outcomes of a shard's stream, with and without a mistake.
+pub(crate) struct Undo<'a> {
+    pub wanted: &'a mut Scratch,
+    pub actual: &'a mut Scratch,
+    pub pushes: &'a HashMap<u64, End>,
+    /// `None`: elements must not be returned to lists, as an earlier undo that has done so may not be in the archive yet.
+    pub marker: Option<&'a [u8]>,
 }
 
-/// A RESTORE, whose second word is the key.
-type Restore = Vec<Vec<u8>>;
-
-pub(crate) async fn copy(from: &mut Scratch, target: &mut Target<'_>, selection: &Selection<'_>) -> Result<Counts, Trouble> {
-    let databases = from.databases().await?;
-    let mut progress = Progress::of_keys("Copying", databases.iter().map(|(_, keys)| keys).sum());
-    let mut counts = Counts::default();
-    for (database, _) in databases {
-        from.select(database).await?;
-        let mut cursor = Some("0".to_owned());
-        while let Some(mut keys) = from.scan(&mut cursor, selection.pattern).await? {
-            progress.add(keys.len() as u64);
-            keys.retain(|key| selection.slots.contains(&slot_of(key)));
-            let mut keys = &keys[..];
-            while !keys.is_empty() {
-                let restores = dump(from, &mut keys, selection).await?;
-                for (restore, reply) in restores.iter().zip(target.send(database, &restores).await?) {
-                    match reply {
-                        Value::Error(error) if error.starts_with("BUSYKEY") => counts.kept += 1,
-                        Value::Error(error) => {
-                            let key = restore[1].escape_ascii();
-                            return Err(format!(
-                                "After {} keys, the key \"{key}\" is refused: {}",
-                                counts.copied,
-                                error.escape_debug()
-                            ));
-                        }
-                        _ => counts.copied += 1,
-                    }
-                }
-            }
-        }
+impl Change {
+    pub(crate) fn to(key: Vec<u8>, wanted: Dump) -> Change {
+        Change { key, wanted: Some(wanted), actual: None }
     }
-    Ok(counts)
 }
 
-/// Takes keys from the front until a batch is full.
-async fn dump(from: &mut Scratch, keys: &mut &[Vec<u8>], selection: &Selection<'_>) -> Result<Vec<Restore>, Trouble> {
-    let mut restores = Vec::new();
-    let mut bytes = 0;
-    while bytes < BATCH_BYTES_MAX
-        && let Some(key) = keys.split_off_first()
-    {
-        from.client().queue(&[&b"DUMP"[..], key]);
-        from.client().queue(&[&b"PEXPIRETIME"[..], key]);
-        // A key may expire between the two.
-        if let (Value::Bytes(payload), Value::Integer(expiry @ -1..)) = (from.reply().await?, from.reply().await?) {
-            bytes += payload.len();
-            let mut words =
-                vec![b"RESTORE".to_vec(), key.clone(), expiry.max(0).to_string().into_bytes(), payload, b"ABSTTL".to_vec()];
-            if selection.replaced.iter().any(|slots| slots.contains(&slot_of(key))) {
-                words.push(b"REPLACE".to_vec());
-            }
-            restores.push(words);
-        }
-    }
-    Ok(restores)
-}
-
-impl Target<'_> {
-    /// The replies, in the order of the commands.
-    async fn send(&mut self, database: u32, restores: &[Restore]) -> Result<Vec<Value>, Trouble> {
-        let mut homes = Vec::new();
-        for restore in restores {
-            let home = self.home_of(&restore[1])?;
-            self.client(home.as_ref(), database).await?.queue(restore);
-            homes.push(home);
-        }
-        let mut replies = Vec::new();
-        for home in &homes {
-            replies.push(reply(self.client(home.as_ref(), database).await?).await?);
-        }
-        for ((reply, restore), home) in replies.iter_mut().zip(restores).zip(homes) {
-            if let Some(home) = home {
-                self.follow_redirects(home, database, restore, reply).await?;
-            }
-        }
-        Ok(replies)
-    }
-
-    async fn follow_redirects(
+impl Copier<'_> {
+    /// Copies the selected keys that `sort` gives back. It gets each with its database.
+    pub(crate) async fn copy(
         &mut self,
-        mut home: Endpoint,
-        database: u32,
-        restore: &Restore,
-        last: &mut Value,
+        from: &mut Scratch,
+        mut sort: impl FnMut(u32, Vec<u8>, Dump) -> Option<Change>,
     ) -> Result<(), Trouble> {
-        for _ in 0..REDIRECTS_MAX {
-            let Value::Error(error) = &*last else { break };
-            let ["MOVED" | "ASK", _, address] = error.split(' ').collect::<Vec<_>>()[..] else { break };
-            let Some(next) = address.rsplit_once(':').and_then(|(host, port)| home.neighbour(host, port)) else { break };
-            let is_asking = error.starts_with("ASK");
-            home = next;
-            let client = self.client(Some(&home), database).await?;
-            if is_asking {
-                client.queue(&["ASKING"]);
-                reply(client).await?;
-            }
-            client.queue(restore);
-            *last = reply(client).await?;
+        let mut snapshot = from.snapshot(self.selection).await?;
+        let mut progress = Progress::of_keys("Copying", from.count(self.selection).await?);
+        while let Some(Batch { database, keys, .. }) = snapshot.next_batch()? {
+            progress.add(keys.len() as u64);
+            let dumps = from.dumps(database, &keys).await?;
+            let changes = keys.into_iter().zip(dumps).filter_map(|(key, dump)| sort(database, key, dump?));
+            self.apply(database, changes.collect(), None).await?;
         }
         Ok(())
     }
 
-    /// `None`: the scratch node.
-    fn home_of(&self, key: &[u8]) -> Result<Option<Endpoint>, Trouble> {
-        let Target::Live { layout, .. } = self else { return Ok(None) };
-        let slot = slot_of(key);
-        let owner =
-            layout.values().find(|primary| primary.node_id.is_none() || primary.slots.iter().any(|slots| slots.contains(&slot)));
-        Ok(Some(owner.ok_or_else(|| format!("No node of the cluster has slot {slot}."))?.endpoint.clone()))
-    }
-
-    /// One that has selected the database.
-    async fn client(&mut self, home: Option<&Endpoint>, database: u32) -> Result<&mut Client, Trouble> {
-        let (source, clients, home) = match (self, home) {
-            (Target::Scratch(scratch), _) => {
-                scratch.select(database).await?;
-                return Ok(scratch.client());
-            }
-            (Target::Live { source, clients, .. }, Some(home)) => (source, clients, home),
-            (Target::Live { .. }, None) => unreachable!("a key of a live target has a home"),
-        };
-        let key = (home.clone(), database);
-        if !clients.contains_key(&key) {
-            let fault = |why| format!("{home}: {why}.");
-            let mut client = source.connect(home).await.map_err(fault)?;
-            if database != 0 {
-                crate::source::ask(&mut client, &["SELECT", &database.to_string()]).await.map_err(fault)?;
-            }
-            clients.insert(key.clone(), client);
+    /// Changes the selected keys in which the two outcomes differ.
+    pub(crate) async fn undo(&mut self, undo: &mut Undo<'_>) -> Result<(), Trouble> {
+        let total = undo.wanted.count(self.selection).await? + undo.actual.count(self.selection).await?;
+        let mut progress = Progress::of_keys("Comparing", total);
+        let mut snapshot = undo.wanted.snapshot(self.selection).await?;
+        while let Some(Batch { database, keys, .. }) = snapshot.next_batch()? {
+            progress.add(keys.len() as u64);
+            self.undo_keys(database, keys, undo).await?;
         }
-        Ok(clients.get_mut(&key).expect("inserted above"))
+        let mut snapshot = undo.actual.snapshot(self.selection).await?;
+        while let Some(Batch { database, keys, .. }) = snapshot.next_batch()? {
+            progress.add(keys.len() as u64);
+            let counts = undo.wanted.ask_each(database, &keys, &["EXISTS"]).await?;
+            let unwanted = keys.into_iter().zip(counts).filter(|(_, count)| *count == Value::Integer(0)).map(|(key, _)| key);
+            self.undo_keys(database, unwanted.collect(), undo).await?;
+        }
+        Ok(())
     }
-}
 
-async fn reply(client: &mut Client) -> Result<Value, Trouble> {
-    within(RESTORE_TIMEOUT, client.reply()).await.map_err(|error| format!("The copy has failed: {error}. It may be run again."))
+    async fn undo_keys(&mut self, database: u32, keys: Vec<Vec<u8>>, undo: &mut Undo<'_>) -> Result<(), Trouble> {
+        let dumps = undo.wanted.dumps(database, &keys).await?.into_iter().zip(undo.actual.dumps(database, &keys).await?);
+        let changes = keys.into_iter().zip(dumps).map(|(key, (wanted, actual))| Change { key, wanted, actual });
+        let changes = changes.filter(|change| !are_same(change.wanted.as_ref(), change.actual.as_ref()));
+        self.apply(database, changes.collect(), Some(undo)).await
+    }
+
+    pub(crate) async fn apply(
+        &mut self,
+        database: u32,
+        changes: Vec<Change>,
+        mut undo: Option<&mut Undo<'_>>,
+    ) -> Result<(), Trouble> {
+        let mut new = Vec::new();
+        let mut open = Vec::new();
+        for mut change in changes {
+            change.actual.take_if(|dump| dump.has_expired());
+            let has_expired = change.wanted.take_if(|dump| dump.has_expired()).is_some();
+            match (&change.wanted, &change.actual) {
+                (None, None) if has_expired => self.tally.expired(&key_in(database, &change.key)),
+                (None, None) => {}
+                (Some(_), None) if !self.tally.is_dry => new.push(change),
+                _ => open.push(change),
+            }
+        }
+        let keys: Vec<_> = new.iter().filter_map(|change| Some((&change.key[..], change.wanted.as_ref()?))).collect();
+        let written = self.target.put(database, &keys, self.replaces && undo.is_none()).await?;
+        for (change, written) in new.into_iter().zip(written) {
+            match written {
+                Written::Kept => open.push(change),
+                written => self.count(written, Deed::Copy, &key_in(database, &change.key)),
+            }
+        }
+        let keys: Vec<&[u8]> = open.iter().map(|change| &change.key[..]).collect();
+        for (change, live) in open.iter().zip(self.target.look(database, &keys).await?) {
+            match live {
+                Ok(live) => self.settle(database, change, live.as_ref(), undo.as_deref_mut()).await?,
+                Err(why) => self.tally.conflict(&key_in(database, &change.key), &format!("it cannot be compared: {why}")),
+            }
+        }
+        Ok(())
+    }
+
+    /// For a key of which the target has `live`.
+    async fn settle(
+        &mut self,
+        database: u32,
+        change: &Change,
+        live: Option<&Dump>,
+        undo: Option<&mut Undo<'_>>,
+    ) -> Result<(), Trouble> {
+        let name = key_in(database, &change.key);
+        let wanted = change.wanted.as_ref();
+        let is_undo = undo.is_some();
+        let deed = match (wanted, live) {
+            (None, _) => Deed::Remove,
+            (_, None) => Deed::Copy,
+            _ => Deed::Replace,
+        };
+        if are_same(live, change.actual.as_ref()) || (self.replaces && !is_undo) {
+            let written = match self.tally.is_dry {
+                true => Written::Done,
+                false => self.target.swap(database, &change.key, live, wanted).await?,
+            };
+            if !matches!(written, Written::Kept) {
+                self.count(written, deed, &name);
+                return Ok(());
+            }
+        }
+        let Some(why) = self.difference(live, wanted) else {
+            self.tally.found_equal();
+            return Ok(());
+        };
+        if let Some(undo) = undo
+            && self.merge(database, &change.key, undo).await?
+        {
+            return Ok(());
+        }
+        if !self.replaces {
+            self.tally.conflict(&name, if is_undo { "it has changed since the archive's end" } else { why });
+            return Ok(());
+        }
+        let written = match wanted {
+            _ if self.tally.is_dry => Written::Done,
+            Some(dump) => self.target.put(database, &[(&change.key, dump)], true).await?.remove(0),
+            None => self.target.transact(database, &change.key, &[vec![b"UNLINK", &change.key]]).await?,
+        };
+        self.count(written, Deed::Overwrite, &name);
+        Ok(())
+    }
+
+    /// Why the live key does not do for the wanted one. A later expiry loses nothing.
+    fn difference(&self, live: Option<&Dump>, wanted: Option<&Dump>) -> Option<&'static str> {
+        let end = |dump: &Dump| dump.expiry.unwrap_or(i64::MAX);
+        match (live, wanted) {
+            (None, None) => None,
+            (Some(live), Some(wanted)) if live.has_content_of(wanted) => {
+                (end(live).saturating_add(self.shift) < end(wanted)).then_some("it expires earlier now")
+            }
+            _ => Some("it has other content now"),
+        }
+    }
+
+    /// Returns the elements that the mistake has taken from one end of a list. False: that is not what has happened.
+    async fn merge(&mut self, database: u32, key: &[u8], undo: &mut Undo<'_>) -> Result<bool, Trouble> {
+        let Some(marker) = undo.marker else { return Ok(false) };
+        let mut lists = Vec::new();
+        for node in [&mut *undo.wanted, &mut *undo.actual] {
+            node.queue(&[b"LRANGE", key, b"0", b"-1"]);
+            let Value::Array(elements) = node.any_reply().await? else { return Ok(false) };
+            lists.push(elements);
+        }
+        let Some(missing) = Missing::between(&lists[0], &lists[1], undo.pushes.get(&hash_of(key)).copied()) else {
+            return Ok(false);
+        };
+        let kind = self.target.send(database, &[vec![b"TYPE".to_vec(), key.to_vec()]]).await?.remove(0);
+        if !matches!(kind.bytes(), b"list" | b"none") {
+            return Ok(false);
+        }
+        let written = match self.tally.is_dry {
+            true => Written::Done,
+            false => self.target.transact(database, key, &missing.commands(key, marker)).await?,
+        };
+        self.count(written, Deed::Merge, &format!("{}: {} elements return", key_in(database, key), missing.elements.len()));
+        Ok(true)
+    }
+
+    fn count(&mut self, written: Written, deed: Deed, name: &str) {
+        match written {
+            Written::Done => self.tally.did(deed, name),
+            Written::Kept => self.tally.conflict(name, "it has changed meanwhile"),
+            Written::Refused(why) => self.tally.refused(name, &why),
+        }
+    }
 }

@@ -1,166 +1,178 @@
-//! `--deletions`: finds the flushes and the seconds with many deleted keys, by reading the logs.
+//! `--deletions`: finds the flushes, and the bursts in which many keys were deleted or given an expiry.
 //!
-//! Keys that expire, are evicted or leave with their slot are deleted in the stream too.
+//! Keys that are evicted or leave with their slot are deleted in the stream too, and count.
 
-use crate::Trouble;
-use crate::catalog::{Catalog, Object};
-use crate::commands::{Command, Commands};
-use crate::object::{Content, Kind};
-use crate::report::{self, Progress};
-use crate::store::Store;
-use futures_util::StreamExt;
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use crate::expiries::Effect;
+use crate::moment::{Moment, Position};
+use crate::report::{self, shortened};
+use crate::survey::{Sighting, Survey};
+use crate::{Outcome, Trouble};
+use std::collections::{BTreeMap, BTreeSet};
 
-/// How much of a key is shown.
-const EXAMPLE_BYTES_MAX: usize = 60;
+/// Equal flushes of different shards within so many seconds are one flush of the cluster.
+const FLUSH_SECONDS: i64 = 5;
+/// A family's deletions are routine if it had at least a quarter as many in each of the three seconds before.
+const ROUTINE_SECONDS: i64 = 3;
+const ROUTINE_FACTOR: u64 = 4;
 
-enum Removal {
-    Flush(String),
-    Keys { count: u64, example: Vec<u8> },
-}
-
-/// What all shards have removed in one second.
+/// Commands that make one line.
 #[derive(Default)]
-struct Second {
-    flushes: BTreeSet<String>,
+struct Group {
+    /// The tick and the offset of the first, by which lines are ordered.
+    rank: (i64, u64),
+    second: i64,
     keys: u64,
-    example: Vec<u8>,
+    example: String,
+    /// The offsets of the first and the last in each history.
+    offsets: BTreeMap<String, [u64; 2]>,
 }
 
-/// Reads one shard's logs in their order.
+struct Flush {
+    what: String,
+    shards: BTreeSet<String>,
+    group: Group,
+}
+
+/// Deletions that probably have one cause: the keys' prefix, and whether a command has several keys.
+type Family = (Vec<u8>, bool);
+
+/// One kind of write, by tick and family.
 #[derive(Default)]
-struct Reader {
-    /// `None`: it is not known where a command begins.
-    commands: Option<Commands>,
-    /// The selected database, once a SELECT has been read.
-    database: Option<String>,
-    /// Removals whose second is not known yet, each with the offset after it.
-    undated: VecDeque<(u64, Removal)>,
-    last_moment: i64,
-}
+struct Timeline(BTreeMap<i64, BTreeMap<Family, Group>>);
 
-/// `keys_min`: the fewest keys in a second that are shown. `since`: the first moment of interest.
-pub(crate) async fn show(store: &Store, catalog: &Catalog, keys_min: u64, since: i64) -> Result<(), Trouble> {
-    let shards: Vec<Vec<&Object>> = catalog.shards().into_iter().map(|shard| logs_since(catalog, shard, since)).collect();
-    let mut progress = Progress::of_bytes("Reading", shards.iter().flatten().map(|log| log.bytes).sum());
-    let mut seconds = BTreeMap::new();
-    for logs in &shards {
-        let mut reader = Reader::default();
-        let mut contents = store.get_all(logs);
-        while let Some((log, content)) = contents.next().await {
-            match content {
-                Ok(content) => reader.read(log, &content, &mut seconds)?,
-                Err(trouble) => report::say(&format!("{trouble} Its commands are left out.")),
-            }
-            progress.add(log.bytes);
+/// `keys_min`: the fewest keys in two seconds that are shown.
+pub(crate) async fn show(survey: &Survey<'_>, keys_min: u64, database: Option<u32>) -> Result<Outcome, Trouble> {
+    let mut flushes = Vec::new();
+    let mut deletions = Timeline::default();
+    let mut shortenings = Timeline::default();
+    let visit = |seen: &Sighting<'_>| match (seen.write.meaning.name, seen.effect) {
+        ("flushall", _) => add_flush(&mut flushes, "FLUSHALL".to_owned(), seen),
+        _ if database.zip(seen.write.selected).is_some_and(|(wanted, selected)| wanted != selected) => {}
+        ("flushdb", _) => {
+            let what = seen.write.selected.map_or("FLUSHDB".to_owned(), |number| format!("FLUSHDB of database {number}"));
+            add_flush(&mut flushes, what, seen);
         }
-        reader.date(u64::MAX, reader.last_moment, &mut seconds);
+        (_, Effect::Deletion) => deletions.add(seen, seen.write.words().len() as u64 - 1),
+        (_, Effect::Shortening) => shortenings.add(seen, 1),
+        _ => {}
+    };
+    let outcome = survey.read(visit).await?;
+    let mut lines: Vec<(Group, String)> = flushes.into_iter().map(|flush| (flush.group, flush.what)).collect();
+    for (timeline, what) in [(deletions, "deleted"), (shortenings, "set to expire")] {
+        for (group, seconds) in timeline.bursts(keys_min.max(1)) {
+            let lasting = if seconds > 1 { format!(" in {seconds} seconds") } else { String::new() };
+            let text = format!("{} keys {what}{lasting}, such as {}", group.keys, group.example);
+            lines.push((group, text));
+        }
     }
-    drop(progress);
-    let lines = lines(seconds, keys_min);
-    if lines.is_empty() {
+    lines.sort_by_key(|(group, _)| group.rank);
+    if lines.is_empty() && outcome == Outcome::Whole {
         report::print(&format!("There is no flush, and no second with {keys_min} deleted keys."));
     }
-    for line in lines {
-        report::print(&line);
+    for (group, text) in lines {
+        report::print(&format!("{}  {text}", group.point()));
     }
-    Ok(())
+    Ok(outcome)
 }
 
-fn logs_since<'a>(catalog: &'a Catalog, shard: &str, since: i64) -> Vec<&'a Object> {
-    let logs: Vec<_> = catalog.runs(shard).into_iter().flat_map(|run| run.logs).collect();
-    let old = logs.iter().rposition(|(span, _)| span.last > 0 && span.last < since).unwrap_or(0);
-    logs[old..].iter().map(|(_, log)| *log).collect()
-}
-
-/// Deletions in seconds that follow each other make one line.
-fn lines(seconds: BTreeMap<i64, Second>, keys_min: u64) -> Vec<String> {
-    let mut lines = Vec::new();
-    let mut seconds = seconds.into_iter().peekable();
-    while let Some((first, mut removed)) = seconds.next() {
-        lines.extend(removed.flushes.iter().map(|flush| format!("{}  {flush}", report::time(first))));
-        let mut last = first;
-        let mut latest = removed.keys;
-        // A burst begins and ends within a second, which may have few of its keys.
-        while let Some((second, next)) = seconds.next_if(|(second, next)| {
-            *second == last + 1 && next.flushes.is_empty() && latest > 0 && latest + next.keys >= keys_min
-        }) {
-            last = second;
-            latest = next.keys;
-            removed.keys += next.keys;
+fn add_flush(flushes: &mut Vec<Flush>, what: String, seen: &Sighting<'_>) {
+    let is_near = |flush: &Flush| (flush.group.rank.0 - seen.tick).abs() <= FLUSH_SECONDS;
+    match flushes.iter_mut().find(|flush| is_near(flush) && flush.what == what && !flush.shards.contains(seen.shard)) {
+        Some(flush) => {
+            flush.shards.insert(seen.shard.to_owned());
+            flush.group.absorb(Group::of(seen, 0));
         }
-        if removed.keys >= keys_min.max(1) {
-            let lasting = if last > first { format!(" in {} seconds", last - first + 1) } else { String::new() };
-            lines.push(format!(
-                "{}  {} keys deleted{lasting}, such as \"{}\"",
-                report::time(first),
-                removed.keys,
-                removed.example.escape_ascii()
-            ));
+        None => flushes.push(Flush { what, shards: BTreeSet::from([seen.shard.to_owned()]), group: Group::of(seen, 0) }),
+    }
+}
+
+impl Group {
+    fn of(seen: &Sighting<'_>, keys: u64) -> Group {
+        let offset = seen.write.offsets.start;
+        Group {
+            rank: (seen.tick, offset),
+            second: seen.write.second,
+            keys,
+            example: shortened(seen.write.words().get(1).unwrap_or_default()),
+            offsets: BTreeMap::from([(seen.write.history.to_owned(), [offset; 2])]),
         }
     }
-    lines
+
+    fn absorb(&mut self, other: Group) {
+        if self.offsets.is_empty() || other.rank < self.rank {
+            self.rank = other.rank;
+            self.second = other.second;
+            self.example = other.example;
+        }
+        self.keys += other.keys;
+        for (history, [first, last]) in other.offsets {
+            let own = self.offsets.entry(history).or_insert([first, last]);
+            *own = [own[0].min(first), own[1].max(last)];
+        }
+    }
+
+    /// `--to` cuts a shard at its first position, and `--without` leaves out all up to its second.
+    fn point(&self) -> Moment {
+        let mut positions = Vec::new();
+        for (history, offsets) in &self.offsets {
+            positions.extend(offsets.map(|offset| Position::new(history, offset)));
+        }
+        positions.dedup();
+        positions.sort_by_key(|position| position.offset);
+        Moment::At { second: self.second, positions }
+    }
 }
 
-impl Reader {
-    fn read(&mut self, log: &Object, content: &Content, seconds: &mut BTreeMap<i64, Second>) -> Result<(), Trouble> {
-        let Kind::Log(span) = log.name.kind else { return Ok(()) };
-        let header = &content.header;
-        if header.boundary.is_some() || self.commands.as_ref().is_some_and(|commands| commands.end() < span.from) {
-            self.date(u64::MAX, self.last_moment, seconds);
-            self.commands = None;
-            self.database = None;
-        }
-        if self.commands.is_none() {
-            let floor = (span.first > 0).then_some(header.floor);
-            let mut boundaries = header.boundary.into_iter().chain(floor).chain(header.marks.iter().map(|mark| mark.end));
-            self.commands = boundaries.find(|offset| (span.from..=span.to).contains(offset)).map(Commands::starting_at);
-        }
-        if let Some(commands) = &mut self.commands {
-            let piece = content.payload().get((commands.end() - span.from) as usize..).unwrap_or_default();
-            commands.read(piece, |command| {
-                if command.is("select") {
-                    self.database = command.arguments().next().map(|number| number.escape_ascii().to_string());
-                }
-                self.undated.extend(removal(command, self.database.as_deref()).map(|removal| (command.end, removal)));
-                Ok(())
-            })?;
-        }
-        if span.first > 0 {
-            self.date(header.floor, span.first - 1, seconds);
-            for mark in &header.marks {
-                self.date(mark.end, mark.second, seconds);
+impl Timeline {
+    fn add(&mut self, seen: &Sighting<'_>, keys: u64) {
+        let key = seen.write.words().get(1).unwrap_or_default();
+        let end = key.iter().position(|byte| *byte == b':' || byte.is_ascii_digit()).filter(|end| key[*end] == b':');
+        let family = (key[..end.unwrap_or(0)].to_vec(), keys > 1);
+        self.0.entry(seen.tick).or_default().entry(family).or_default().absorb(Group::of(seen, keys));
+    }
+
+    fn keys(&self, tick: i64, family: &Family) -> u64 {
+        self.0.get(&tick).and_then(|families| families.get(family)).map_or(0, |group| group.keys)
+    }
+
+    fn sum(&self, tick: i64, families: &BTreeSet<Family>) -> u64 {
+        families.iter().map(|family| self.keys(tick, family)).sum()
+    }
+
+    /// The families that delete more than by routine at this tick or the next.
+    fn unusual(&self, tick: i64, keys_min: u64) -> BTreeSet<Family> {
+        let usual = |family| (tick - ROUTINE_SECONDS..tick).map(|earlier| self.keys(earlier, family)).min().unwrap_or(0);
+        let groups = self.0.range(tick..=tick + 1).flat_map(|(_, families)| families);
+        let unusual = groups.filter(|(family, group)| group.keys >= keys_min || group.keys > ROUTINE_FACTOR * usual(family));
+        unusual.map(|(family, _)| family.clone()).collect()
+    }
+
+    /// Each with the seconds that it lasts. A burst begins and ends within a second, which may have few of its keys.
+    fn bursts(mut self, keys_min: u64) -> Vec<(Group, i64)> {
+        let mut bursts = Vec::new();
+        for first in self.0.keys().copied().collect::<Vec<_>>() {
+            let families = self.unusual(first, keys_min);
+            let pair = |tick, families: &BTreeSet<Family>| self.sum(tick, families) + self.sum(tick + 1, families);
+            if self.sum(first, &families) == 0 || pair(first, &families) < keys_min {
+                continue;
             }
-            self.last_moment = span.last;
-        }
-        Ok(())
-    }
-
-    /// The removals up to `end` were in this second.
-    fn date(&mut self, end: u64, second: i64, seconds: &mut BTreeMap<i64, Second>) {
-        let count = self.undated.partition_point(|(offset, _)| *offset <= end);
-        for (_, removal) in self.undated.drain(..count) {
-            let removed = seconds.entry(second).or_default();
-            match removal {
-                Removal::Flush(what) => drop(removed.flushes.insert(what)),
-                Removal::Keys { count, example } => {
-                    if removed.keys == 0 {
-                        removed.example = example;
-                    }
-                    removed.keys += count;
+            let mut last = first;
+            while self.sum(last + 1, &families) > 0 && pair(last, &families) >= keys_min {
+                last += 1;
+            }
+            // Its last few keys may be of other families.
+            let others = &self.unusual(last, keys_min) - &families;
+            let is_tail = pair(last, &others) < keys_min;
+            let mut burst = Group::default();
+            for (tick, groups) in self.0.range_mut(first..=last) {
+                let belongs =
+                    |family: &Family| families.contains(family) || (is_tail && *tick == last && others.contains(family));
+                for (_, group) in groups.extract_if(.., |family, _| belongs(family)) {
+                    burst.absorb(group);
                 }
             }
+            bursts.push((burst, last - first + 1));
         }
+        bursts
     }
-}
-
-fn removal(command: &Command<'_>, database: Option<&str>) -> Option<Removal> {
-    if command.is("flushall") {
-        return Some(Removal::Flush("FLUSHALL".to_owned()));
-    }
-    if command.is("flushdb") {
-        return Some(Removal::Flush(database.map_or("FLUSHDB".to_owned(), |number| format!("FLUSHDB of database {number}"))));
-    }
-    let key = command.arguments().next().filter(|_| command.is("del") || command.is("unlink"))?;
-    Some(Removal::Keys { count: command.arguments().len() as u64, example: key[..key.len().min(EXAMPLE_BYTES_MAX)].to_vec() })
 }

@@ -8,8 +8,13 @@
 //! | `catalog`, `retention` | what a listing can restore, and what it can do without; no I/O |
 //! | `source`, `discovery` | connections to nodes; which of them are the primaries |
 //! | `archiver`, `follower`, `base`, `metrics` | the process of `--archive`; one shard's stream; its snapshots; its state |
-//! | `restore`, `files`, `commands` | the actions of `--restore`; a moment as append-only files; a stream's commands |
-//! | `scratch`, `copy`, `deletions` | a node that loads such files; keys from there to another node; what has removed keys |
+//! | `restore`, `directory`, `live` | the actions of `--restore`; that of `--dir`; that of `--into` |
+//! | `commands`, `vocabulary`, `writes`, `expiries` | a stream's commands; their names; their positions and times; the keys' expiries |
+//! | `survey`, `deletions`, `history` | reads all writes; finds what has removed keys; shows those of some keys |
+//! | `omission`, `replay`, `queues` | what `--without` names; the stream without it; pops and lists in an undo |
+//! | `loader`, `files`, `private`, `scratch`, `shift` | a shard's data: as files, in a closed directory, in a node, with later expiries |
+//! | `copy`, `selection`, `snapshot`, `dump`, `target`, `tally` | keys into another node: which, their names, their values, that node, the result |
+//! | `indexes`, `rules`, `functions` | what a copy brings back besides keys |
 //! | `options`, `report` | what the user says; what the user is told |
 
 mod archiver;
@@ -27,22 +32,47 @@ mod fault;
 mod files;
 mod follower;
 mod messages;
+mod dump;
+mod expiries;
+mod files;
+mod follower;
+mod functions;
+mod history;
+mod indexes;
+mod live;
+mod loader;
 mod metrics;
 mod moment;
 mod object;
+mod omission;
 mod options;
 mod owner;
 mod report;
 mod restore;
 mod retention;
 mod sampler;
+mod private;
+mod queues;
+mod replay;
+mod report;
+mod restore;
+mod retention;
+mod rules;
 mod scratch;
+mod selection;
+mod shift;
+mod snapshot;
 mod source;
 mod spill;
 mod spool;
 mod store;
 mod time;
 mod transport;
+mod survey;
+mod tally;
+mod target;
+mod vocabulary;
+mod writes;
 
 pub use options::Options;
 
@@ -57,11 +87,25 @@ type Trouble = String;
 /// Makes the configuration for a `rediss://` address. Its error is a message for the user.
 pub type MakeTls = fn(&TlsFiles<'_>) -> Result<Arc<ClientConfig>, String>;
 
+/// The exit code of a restore that has come to its end, but has left something out.
+const PARTIAL: u8 = 3;
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Outcome {
+    Whole,
+    /// Something is left out, and has been named.
+    Partial,
+}
+
 /// Runs `--archive` until a signal ends it, or `--restore` to its end.
 pub fn run(options: &Options, tls: MakeTls) -> ExitCode {
     let work = async {
+        if let Some(directory) = &options.keeper_of {
+            return private::keep(directory).map(|()| Outcome::Whole);
+        }
         match (&options.archive, &options.restore) {
             (Some(url), _) => archiver::run(url, options, tls).await,
+            (Some(url), _) => archiver::run(url, options, &tls).await.map(|()| Outcome::Whole),
             (_, Some(url)) => tokio::select! {
                 outcome = restore::run(url, options, tls) => outcome,
                 () = stop_signal() => Err("Interrupted.".to_owned()),
@@ -76,7 +120,8 @@ pub fn run(options: &Options, tls: MakeTls) -> ExitCode {
         outcome
     });
     match outcome {
-        Ok(()) => ExitCode::SUCCESS,
+        Ok(Outcome::Whole) => ExitCode::SUCCESS,
+        Ok(Outcome::Partial) => ExitCode::from(PARTIAL),
         Err(trouble) => {
             report::say(&trouble);
             ExitCode::FAILURE

@@ -2,7 +2,9 @@
 
 #![allow(rustdoc::broken_intra_doc_links, rustdoc::bare_urls, reason = "the comments are the text of --help")]
 
+use crate::Trouble;
 use crate::moment::Moment;
+use crate::omission::Mistake;
 use kvops::compare::SLOTS;
 use std::fmt;
 use std::net::SocketAddr;
@@ -54,7 +56,7 @@ pub struct Options {
     #[arg(long, help_heading = ARCHIVING)]
     pub(crate) instance_credentials: bool,
 
-    /// Read this archive: into --dir or --into, or for --list, --deletions or --check
+    /// Read this archive: into --dir or --into, or for --list, --deletions, --history or --check
     #[arg(long, value_name = "URL", help_heading = RESTORING)]
     pub(crate) restore: Option<String>,
     /// The data as it was when this second began: a time with its zone, Unix seconds, a position from --deletions, or "latest"
@@ -64,23 +66,39 @@ pub struct Options {
     #[arg(long, value_name = "NUMBER/SHARDS", value_parser = shard, requires = "restore", help_heading = RESTORING)]
     pub(crate) shard: Option<Shard>,
     /// Copy keys into this running primary, or the one behind this Sentinel, or this cluster
-    #[arg(long, value_name = "ADDRESS", requires_all = ["restore", "to", "keys"], conflicts_with = "shard", help_heading = RESTORING)]
+    #[arg(long, value_name = "ADDRESS", requires = "restore", conflicts_with = "shard", help_heading = RESTORING)]
     pub(crate) into: Option<String>,
-    /// The keys to copy, as a pattern of SCAN
-    #[arg(long, value_name = "PATTERN", requires = "into", help_heading = RESTORING)]
+    /// Replay the writes without the commands of this line of --deletions or --history, or of the lines FIRST..LAST
+    #[arg(long, value_name = "POINT", value_parser = Mistake::parse, requires = "restore", help_heading = RESTORING)]
+    #[arg(conflicts_with_all = ["list", "deletions", "history", "check"])]
+    pub(crate) without: Vec<Mistake>,
+    /// The keys to copy, or whose commands are left out, as a pattern of SCAN
+    #[arg(long, value_name = "PATTERN", requires = "restore", help_heading = RESTORING)]
     pub(crate) keys: Option<String>,
-    /// Also overwrite keys that exist now
+    /// Only this database
+    #[arg(long, value_name = "NUMBER", requires = "restore", conflicts_with_all = ["list", "check"], help_heading = RESTORING)]
+    pub(crate) db: Option<u32>,
+    /// Change nothing, and list what would change, and the conflicts
+    #[arg(long, requires = "into", help_heading = RESTORING)]
+    pub(crate) dry_run: bool,
+    /// Postpone the expiries by the time that has passed since --to
+    #[arg(long, requires = "to", conflicts_with_all = ["without", "check"], help_heading = RESTORING)]
+    pub(crate) shift_expiries: bool,
+    /// Also overwrite keys that are in another state now
     #[arg(long, requires = "into", help_heading = RESTORING)]
     pub(crate) replace: bool,
     /// Show the moments that can be restored
     #[arg(long, requires = "restore", conflicts_with_all = ["to", "deletions", "check"], help_heading = RESTORING)]
     pub(crate) list: bool,
-    /// Show the flushes, and the seconds in which at least so many keys were deleted
+    /// Show the flushes, and the seconds in which at least so many keys were deleted or set to expire
     #[arg(long, value_name = "KEYS", num_args = 0..=1, default_missing_value = "1000")]
     #[arg(requires = "restore", conflicts_with_all = ["to", "check"], help_heading = RESTORING)]
     pub(crate) deletions: Option<u64>,
-    /// With --deletions: look only at the archive's last hours, such as 2h
-    #[arg(long, value_name = "DURATION", value_parser = duration, requires = "deletions", help_heading = RESTORING)]
+    /// Show the writes of the keys that match this pattern, with their times
+    #[arg(long, value_name = "PATTERN", requires = "restore", conflicts_with = "to", help_heading = RESTORING)]
+    pub(crate) history: Option<String>,
+    /// With --deletions or --history: look only at the archive's last hours, such as 2h
+    #[arg(long, value_name = "DURATION", value_parser = duration, requires = "restore", help_heading = RESTORING)]
     pub(crate) last: Option<Duration>,
     /// Verify every object, and load the latest moment or that of --to
     #[arg(long, requires = "restore", conflicts_with_all = ["into", "shard"], help_heading = RESTORING)]
@@ -88,9 +106,35 @@ pub struct Options {
     /// A node's configuration. The node that loads the data meanwhile takes databases, the tier and the like from it
     #[arg(long, value_name = "FILE", requires = "restore", help_heading = RESTORING)]
     pub(crate) node_config: Option<PathBuf>,
+    /// A restore starts a process with this, which removes its directory in the end
+    #[arg(long, value_name = "DIR", requires = "restore", hide = true)]
+    pub(crate) keeper_of: Option<PathBuf>,
     /// `--dir`, which a node has too.
     #[arg(skip)]
     pub directory: Option<PathBuf>,
+}
+
+impl Options {
+    /// Refuses the options of a restore that do not go together, where that depends on `--dir` or on several others.
+    pub(crate) fn check_restore(&self) -> Result<(), Trouble> {
+        let surveys = self.deletions.is_some() || self.history.is_some();
+        let copies = self.into.is_some();
+        let writes = self.directory.is_some();
+        let omits = !self.without.is_empty();
+        let actions = [self.list, self.deletions.is_some(), self.history.is_some(), self.check, copies, writes];
+        let faults = [
+            (
+                actions.into_iter().filter(|is_given| *is_given).count() != 1,
+                "--restore needs one of --dir, --into, --list, --deletions, --history and --check.",
+            ),
+            ((copies || writes) && !omits && self.to.is_none(), "Say with --to which moment to restore; --list shows them."),
+            (copies && !omits && self.keys.is_none(), "Say with --keys which keys to copy; '*' is all."),
+            (self.keys.is_some() && !copies && !omits, "--keys needs --into or --without."),
+            (self.db.is_some() && writes && !omits, "--dir restores all databases. For one, use --into."),
+            (self.last.is_some() && !surveys, "--last needs --deletions or --history."),
+        ];
+        faults.into_iter().find(|(applies, _)| *applies).map_or(Ok(()), |(_, why)| Err(why.to_owned()))
+    }
 }
 
 /// One of several shards that have equal shares of the slots.

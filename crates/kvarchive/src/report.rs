@@ -6,6 +6,7 @@ use std::time::{Duration, Instant, SystemTime};
 
 /// Where there is no terminal for a bar, long work says this often how far it is.
 const LINE_PERIOD: Duration = Duration::from_secs(10);
+const WORD_BYTES_MAX: usize = 60;
 
 pub(crate) fn print(line: &str) {
     let _reader_is_gone = writeln!(std::io::stdout(), "{line}");
@@ -13,6 +14,16 @@ pub(crate) fn print(line: &str) {
 
 pub(crate) fn say(line: &str) {
     let _reader_is_gone = writeln!(std::io::stderr(), "{line}");
+}
+
+/// A key or another word of the user's, as text for a terminal.
+pub(crate) fn quoted(word: &[u8]) -> String {
+    format!("\"{}\"", word.escape_ascii())
+}
+
+/// As [`quoted`], but only the beginning of a long word.
+pub(crate) fn shortened(word: &[u8]) -> String {
+    word.get(..WORD_BYTES_MAX).filter(|_| word.len() > WORD_BYTES_MAX).map_or_else(|| quoted(word), |start| quoted(start) + "...")
 }
 
 /// A line of the archiver's log. What a server or the store has said stays on that line.

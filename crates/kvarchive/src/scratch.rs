@@ -1,6 +1,12 @@
 //! A node that loads restored files for as long as this process needs their keys. It listens only on a Unix socket in a private directory.
+//!
+//! It runs in `import-mode`, so no key expires in it.
 
 use crate::Trouble;
+use crate::dump::Dump;
+use crate::private::Private;
+use crate::selection::Selection;
+use crate::snapshot::Snapshot;
 use kvconfig::Config;
 use kvconfig::load::{Sources, load};
 use kvops::address::Endpoint;
@@ -9,99 +15,114 @@ use kvops::info::Fields;
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt;
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
 use std::time::Duration;
-use tempfile::TempDir;
 
 const POLL_PERIOD: Duration = Duration::from_millis(20);
-const SCAN_COUNT: &str = "256";
+pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(60);
 /// The last lines of the log that an error shows.
 const LOG_LINES: usize = 4;
+const SOCKET: &str = "socket";
+const SNAPSHOT: &str = "dump.rdb";
 /// The directives that decide how a node holds its data. `--node-config` may be a running node's file, whose other lines would
 /// make the scratch node take its ports and files, follow its primary, or evict.
-const ABOUT_DATA: &str = "cores io-backend redis-version maxmemory maxmemory-headroom compress-idle-ms tiering-* proto-max-bulk-len \
+const ABOUT_DATA: &str = "cores io-backend redis-version maxmemory maxmemory-headroom compress-idle-ms tiering-* \
     *-max-listpack-* set-max-intset-entries list-compress-depth hll-* bitmap-* stream-* bf-* cf-* ts-*";
+/// Those of them that hold for one node's share of the data.
+const LIMITS: [&[u8]; 2] = [b"maxmemory", b"tiering-max-bytes"];
+const FIXED: &str = "--port 0 --dir . --appendonly yes --appendfsync no --auto-aof-rewrite-percentage 0 --aof-load-truncated no \
+    --daemonize no --import-mode yes --proto-max-bulk-len 4000mb --client-query-buffer-limit 4000mb";
 
-/// The arguments that a scratch node takes from a configuration file.
-pub(crate) fn arguments_from(file: &Path) -> Result<Vec<OsString>, Trouble> {
-    let config = load(&Sources { file: Some(file), ..Sources::default() }).map_err(|error| error.to_string())?.config;
-    let patterns: Vec<&[u8]> = ABOUT_DATA.split(' ').map(str::as_bytes).collect();
-    let defaults = Config::default().get(&patterns);
-    let mut arguments = vec!["--databases".into(), config.databases.max(config.cluster_databases).to_string().into()];
-    for (name, value) in config.get(&patterns).into_iter().filter(|setting| !defaults.contains(setting)) {
-        arguments.extend([[b"--", &name[..]].concat(), value].map(OsString::from_vec));
+/// What a restore takes from `--node-config`.
+#[derive(Default)]
+pub(crate) struct NodeConfig {
+    settings: Vec<(Vec<u8>, Vec<u8>)>,
+    /// The original and the new name of each renamed command.
+    pub renamed: Vec<[Vec<u8>; 2]>,
+}
+
+impl NodeConfig {
+    pub(crate) fn read(file: &Path) -> Result<NodeConfig, Trouble> {
+        let loaded = load(&Sources { file: Some(file), ..Sources::default() }).map_err(|error| error.to_string())?;
+        let config = loaded.config;
+        let patterns: Vec<&[u8]> = ABOUT_DATA.split(' ').map(str::as_bytes).collect();
+        let defaults = Config::default().get(&patterns);
+        let mut settings = vec![(b"databases".to_vec(), config.databases.max(config.cluster_databases).to_string().into_bytes())];
+        for (name, value) in config.get(&patterns).into_iter().filter(|setting| !defaults.contains(setting)) {
+            settings.push((name[..].to_vec(), value));
+        }
+        let renamed = loaded.declared.renamed_commands.into_iter().filter_map(|line| line.words.try_into().ok());
+        Ok(NodeConfig { settings, renamed: renamed.collect() })
     }
-    Ok(arguments)
+
+    fn arguments(&self, shares: usize) -> Vec<OsString> {
+        let mut arguments = Vec::new();
+        for (name, value) in &self.settings {
+            let limit = crate::writes::number::<u64>(value).filter(|_| LIMITS.contains(&&name[..]));
+            let value = limit.map_or(value.clone(), |limit| limit.saturating_mul(shares as u64).to_string().into_bytes());
+            arguments.extend([[b"--", &name[..]].concat(), value].map(OsString::from_vec));
+        }
+        arguments.extend(FIXED.split(' ').chain(["--save", "", "--unixsocket", SOCKET]).map(OsString::from));
+        arguments
+    }
 }
 
 pub(crate) struct Scratch {
     client: Client,
     /// The database that the client has selected.
     database: u32,
-    process: Process,
-}
-
-struct Process {
-    child: Child,
-    /// Has the socket and the log.
-    private: TempDir,
+    private: Private,
 }
 
 impl Scratch {
-    /// Returns when the node has loaded the files in `directory`.
-    pub(crate) async fn start(directory: &Path, arguments: &[OsString]) -> Result<Scratch, Trouble> {
-        let fault = |error: std::io::Error| format!("No node can be started to load the data: {error}");
-        let private =
-            tempfile::Builder::new().prefix("kvcore-").permissions(std::os::unix::fs::PermissionsExt::from_mode(0o700)).tempdir();
-        let private = private.map_err(fault)?;
-        let socket = private.path().join("socket");
-        let log = std::fs::File::create(private.path().join("log")).map_err(fault)?;
-        let fixed =
-            "--port 0 --appendonly yes --appendfsync no --auto-aof-rewrite-percentage 0 --aof-load-truncated no --daemonize no";
-        let mut command = Command::new(std::env::current_exe().map_err(fault)?);
-        command
-            .args(arguments)
-            .args(fixed.split(' '))
-            .args(["--save", ""])
-            .arg("--dir")
-            .arg(directory)
-            .arg("--unixsocket")
-            .arg(&socket);
-        command.env("KVCORE_IMAGE", "no").stdin(Stdio::null()).stdout(log.try_clone().map_err(fault)?).stderr(log);
-        let mut process = Process { child: command.spawn().map_err(fault)?, private };
+    /// Returns when the node has loaded the files. `shares`: the data of how many nodes it may have to hold.
+    pub(crate) async fn start(mut private: Private, config: &NodeConfig, shares: usize) -> Result<Scratch, Trouble> {
+        private
+            .start_node(&config.arguments(shares))
+            .map_err(|error| format!("No node can be started to load the data: {error}"))?;
         loop {
-            if let Ok(mut client) = Client::connect(&Endpoint::Unix(socket.clone()), None, Duration::from_secs(60)).await
+            if let Ok(mut client) = Client::connect(&Endpoint::Unix(private.short_path(SOCKET)), None, CONNECT_TIMEOUT).await
                 && let Ok(reply) = client.call(&["DBSIZE"]).await
+                && !matches!(reply, Value::Error(error) if error.starts_with("LOADING"))
             {
-                match reply {
-                    Value::Error(error) if error.starts_with("LOADING") => {}
-                    Value::Error(error) => return Err(format!("The node that has loaded the data answers {error}")),
-                    _ => return Ok(Scratch { client, database: 0, process }),
-                }
+                let mut node = Scratch { client, database: 0, private };
+                node.ask(&["CLIENT", "IMPORT-SOURCE", "ON"]).await?;
+                return Ok(node);
             }
-            if !matches!(process.child.try_wait(), Ok(None)) {
-                return Err(process.failure());
+            if private.ending().is_some() {
+                return Err(failure(&private));
             }
             tokio::time::sleep(POLL_PERIOD).await;
         }
     }
 
-    pub(crate) fn client(&mut self) -> &mut Client {
-        &mut self.client
+    pub(crate) fn endpoint(&self) -> Endpoint {
+        Endpoint::Unix(self.private.short_path(SOCKET))
+    }
+
+    pub(crate) fn queue(&mut self, words: &[impl AsRef<[u8]>]) {
+        self.client.queue(words);
     }
 
     /// The reply to a command that must not fail.
     pub(crate) async fn ask(&mut self, words: &[impl AsRef<[u8]>]) -> Result<Value, Trouble> {
-        self.client.queue(words);
+        self.queue(words);
         self.reply().await
     }
 
     pub(crate) async fn reply(&mut self) -> Result<Value, Trouble> {
-        match self.client.reply().await {
-            Ok(Value::Error(error)) => Err(format!("The node that has loaded the data answers {}", error.escape_debug())),
-            Ok(reply) => Ok(reply),
-            Err(_) => Err(self.process.failure()),
+        match self.any_reply().await? {
+            Value::Error(error) => Err(format!("The node that has loaded the data answers {}", error.escape_debug())),
+            reply => Ok(reply),
         }
+    }
+
+    /// The next reply, which may be an error.
+    pub(crate) async fn any_reply(&mut self) -> Result<Value, Trouble> {
+        self.client.reply().await.map_err(|_| failure(&self.private))
+    }
+
+    pub(crate) fn database(&self) -> u32 {
+        self.database
     }
 
     pub(crate) async fn select(&mut self, database: u32) -> Result<(), Trouble> {
@@ -111,48 +132,68 @@ impl Scratch {
         Ok(())
     }
 
-    /// The databases that have keys, each with their number.
-    pub(crate) async fn databases(&mut self) -> Result<Vec<(u32, u64)>, Trouble> {
+    /// How many keys the selected databases have.
+    pub(crate) async fn count(&mut self, selection: Selection<'_>) -> Result<u64, Trouble> {
         let reply = self.ask(&["INFO", "keyspace"]).await?;
         let text = reply.text();
-        Ok(Fields::of_lines(&text)
-            .lists("db")
-            .map(|(number, counts)| (number, counts.text("keys").parse().unwrap_or(0)))
-            .collect())
+        let databases = Fields::of_lines(&text).lists("db").filter(|(database, _)| selection.has_database(*database));
+        Ok(databases.map(|(_, counts)| counts.text("keys").parse().unwrap_or(0)).sum())
     }
 
-    /// One step of SCAN in the selected database. `cursor` becomes `None` at the end.
-    pub(crate) async fn scan(&mut self, cursor: &mut Option<String>, pattern: &str) -> Result<Option<Vec<Vec<u8>>>, Trouble> {
-        let Some(at) = cursor.take() else { return Ok(None) };
-        let reply = self.ask(&["SCAN", &at, "MATCH", pattern, "COUNT", SCAN_COUNT]).await?;
-        let [next, keys] = reply.items() else { return Err(self.process.failure()) };
-        *cursor = Some(next.text().into_owned()).filter(|next| next != "0");
-        Ok(Some(keys.items().iter().map(|key| key.bytes().to_vec()).collect()))
+    /// The data as it was at the first call.
+    pub(crate) async fn snapshot<'a>(&mut self, selection: Selection<'a>) -> Result<Snapshot<'a>, Trouble> {
+        let path = self.private.data().join(SNAPSHOT);
+        if !path.exists() && self.ask(&["SAVE"]).await.is_err() {
+            return Err(failure(&self.private));
+        }
+        Snapshot::open(&path, selection)
+    }
+
+    /// Selects the database, and reads these keys.
+    pub(crate) async fn dumps(&mut self, database: u32, keys: &[Vec<u8>]) -> Result<Vec<Option<Dump>>, Trouble> {
+        let mut replies = self.ask_each(database, keys, &["DUMP", "PEXPIRETIME"]).await?.into_iter();
+        let mut dumps = Vec::new();
+        while let (Some(payload), Some(expiry)) = (replies.next(), replies.next()) {
+            dumps.push(Dump::of_replies(payload, &expiry));
+        }
+        Ok(dumps)
+    }
+
+    /// Selects the database, and runs these commands on each key.
+    pub(crate) async fn ask_each(&mut self, database: u32, keys: &[Vec<u8>], names: &[&str]) -> Result<Vec<Value>, Trouble> {
+        self.select(database).await?;
+        for key in keys {
+            for name in names {
+                self.queue(&[name.as_bytes(), key]);
+            }
+        }
+        let mut replies = Vec::new();
+        for _ in 0..keys.len() * names.len() {
+            replies.push(self.reply().await?);
+        }
+        Ok(replies)
     }
 
     /// Has the node write all to its files, and end.
-    pub(crate) async fn close(mut self) -> Result<(), Trouble> {
-        if self.client.call(&["SHUTDOWN"]).await.is_err() && self.process.child.wait().is_ok_and(|status| status.success()) {
-            return Ok(());
+    pub(crate) async fn close(mut self) -> Result<Private, Trouble> {
+        if self.client.call(&["SHUTDOWN"]).await.is_ok() {
+            return Err(failure(&self.private));
         }
-        Err(self.process.failure())
+        loop {
+            match self.private.ending() {
+                Some(true) => return Ok(self.private),
+                Some(false) => return Err(failure(&self.private)),
+                None => tokio::time::sleep(POLL_PERIOD).await,
+            }
+        }
     }
 }
 
-impl Process {
-    fn failure(&self) -> Trouble {
-        let log = std::fs::read(self.private.path().join("log")).unwrap_or_default();
-        let log = String::from_utf8_lossy(&log);
-        let lines: Vec<&str> = log.lines().collect();
-        format!(
-            "The node that loads the data has failed. Its log ends:\n{}",
-            lines[lines.len().saturating_sub(LOG_LINES)..].join("\n")
-        )
-    }
-}
-
-impl Drop for Process {
-    fn drop(&mut self) {
-        let _has_ended = self.child.kill().and_then(|()| self.child.wait());
-    }
+fn failure(private: &Private) -> Trouble {
+    let log = private.log();
+    let lines: Vec<String> = String::from_utf8_lossy(&log).lines().map(|line| line.replace(char::is_control, " ")).collect();
+    format!(
+        "The node that loads the data has failed. Its log ends:\n{}",
+        lines[lines.len().saturating_sub(LOG_LINES)..].join("\n")
+    )
 }
