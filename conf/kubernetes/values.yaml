@@ -115,6 +115,8 @@ archive:
   url: ""
   keep: 7d
   baseEvery: 1d
+  # Go on with an archive that a release of another name has begun.
+  takeOver: false
   # Down to existingClaim, these are for restore.from too. The variables AWS_…, such as [{secretRef: {name: s3}}]:
   envFrom: []
   instanceCredentials: false

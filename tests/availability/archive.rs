@@ -240,14 +240,14 @@ fn writes_that_a_failover_has_lost_are_only_in_the_moments_before_it() {
 }
 
 /// A write of the model: the seconds in which it was sent and acknowledged.
-struct Write {
-    number: i64,
+pub(crate) struct Write {
+    pub number: i64,
     sent: i64,
-    acknowledged: Option<i64>,
+    pub acknowledged: Option<i64>,
 }
 
 /// Appends its numbers to a list, and moves a unit between two other keys in the same script, on whichever node takes it.
-fn write_on(ports: &[u16], writes: &Mutex<Vec<Write>>, ends: &AtomicBool) {
+pub(crate) fn write_on(ports: &[u16], writes: &Mutex<Vec<Write>>, ends: &AtomicBool) {
     let mut client = None;
     for number in (0..).take_while(|_| !ends.load(SeqCst)) {
         thread::sleep(Duration::from_millis(10));

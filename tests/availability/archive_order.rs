@@ -1,19 +1,12 @@
 //! An archive under clocks that are stepped, primaries that return, and servers that are not its own.
 
-use crate::archive::BASE;
+use crate::archive::{BASE, archived};
 use crate::harness::archive::{Archive, next_moment, patiently, unix_second};
 use crate::harness::certificates::Certificates;
 use crate::harness::clusters::{Clustered, address};
 use crate::harness::following::{FOLLOWING, ONE, REDIS, TWO, caught_up};
 use crate::harness::stepped_clock::SteppedClock;
 use crate::harness::{Program, Server, Value, fill, free_port, http, ok};
-
-fn archived(server: &Server, options: &[&str]) -> Archive {
-    let mut archive = Archive::new();
-    archive.follow(&[server.port], options);
-    archive.logs(BASE, 1);
-    archive
-}
 
 fn value_at(archive: &Archive, moment: impl ToString) -> String {
     archive.restore(moment).server.client().run("GET key").text()

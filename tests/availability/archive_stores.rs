@@ -1,6 +1,7 @@
 //! An archive whose store is down, slow or full, or has lost or damaged objects; and retention.
 
 mod bucket;
+mod model;
 mod providers;
 mod settings;
 
@@ -166,11 +167,10 @@ fn a_long_full_disk_leaves_a_gap_and_then_a_new_base() {
         assert_eq!(client.command(&[&b"SET"[..], b"large", &value]), Value::ok());
         thread::sleep(Duration::from_millis(100));
     }
-    for _ in 0..2 {
+    let [lost, _] = [(); 2].map(|()| {
         assert_eq!(client.command(&[&b"SET"[..], b"large", &value]), Value::ok());
-        next_moment(&[&primary]);
-    }
-    let lost = next_moment(&[&primary]);
+        next_moment(&[&primary])
+    });
     fs::remove_file(filler).unwrap();
     archive.logs("which has a gap", 1);
     archive.logs(BASE, 2);
@@ -212,11 +212,13 @@ fn a_damaged_or_missing_object_is_named_and_costs_only_its_moments() {
     assert!(archive.try_restore(moments[2], &[]).unwrap_err().contains("behind a gap"));
     assert_eq!(archive.restore(moments[0]).server.client().run("GET count"), Value::bulk("1"));
 
+    // The primary's backlog still has the missing writes.
     archive.follow(&[primary.port], &[]);
-    archive.logs(BASE, 2);
+    archive.logs("archiving the stream", 4);
     next_moment(&[&primary]);
     archive.stop();
-    assert_eq!(archive.restore("latest").server.client().run("GET count"), Value::bulk("3"));
+    let count = |moment: &str| archive.restore(moment).server.client().run("GET count").text();
+    assert_eq!([&moments[1].to_string(), "latest"].map(count), ["2", "3"]);
 }
 
 #[test]
@@ -249,5 +251,17 @@ fn an_archive_of_format_1_is_restored() {
         archive.restore(moment).server.client().run("LRANGE list 0 -1").items().iter().map(Value::text).collect::<Vec<_>>()
     };
     assert_eq!(["1799159422", "latest"].map(list), [["base", "old", "lost"], ["base", "old", "new"]]);
+    archive.ask(&["--check"]).unwrap();
+}
+
+/// As above. The successor's clock was an hour behind, so only the turns tell that it came later.
+#[test]
+fn an_archive_with_turns_is_restored() {
+    let mut archive = Archive::new();
+    archive.url = format!("file://{}/tests/fixtures/archive-2", env!("CARGO_MANIFEST_DIR"));
+    let list = |moment: &str| {
+        archive.restore(moment).server.client().run("LRANGE list 0 -1").items().iter().map(Value::text).collect::<Vec<_>>()
+    };
+    assert_eq!(["1799403943", "latest"].map(list), [["base", "old", "lost"], ["base", "old", "new"]]);
     archive.ask(&["--check"]).unwrap();
 }

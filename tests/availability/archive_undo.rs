@@ -149,6 +149,7 @@ fn a_script_is_found_in_a_history_and_later_writes_apply_without_it() {
     let restored = Server::following(ONE, &["--dir", &directory.path().to_string_lossy(), "--appendonly", "yes"]);
     assert_eq!(texts(&restored.client().run("LRANGE log 0 -1")), ["a", "d"]);
     assert_eq!(restored.client().run("GET other").text(), "1");
+    assert!(archive.try_restore(&moment, &["--without", &range, "--keys", "other"]).unwrap_err().contains("No command"));
     let (time, offset) = point(&log, "\"a\"").rsplit_once(':').unwrap();
     let inside = format!("{time}:{}", offset.parse::<u64>().unwrap() + 1);
     assert!(archive.try_restore(&moment, &["--without", &inside]).unwrap_err().contains("No write begins at"));

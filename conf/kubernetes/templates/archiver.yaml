@@ -41,6 +41,9 @@ spec:
             {{- if ne .Values.architecture "standalone" }}
             - --group={{ include "kvcore.domain" . }}
             {{- end }}
+            {{- if $archive.takeOver }}
+            - --take-over
+            {{- end }}
             {{- if $archive.instanceCredentials }}
             - --instance-credentials
             {{- end }}

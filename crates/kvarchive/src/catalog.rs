@@ -10,6 +10,9 @@ use crate::object::{Kind, Name, Span, Start};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{Range, RangeInclusive};
 
+/// How far a log's last moment may be behind its last bytes.
+const LAG_SECONDS_MAX: i64 = 5;
+
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Object {
     pub name: Name,
@@ -217,9 +220,13 @@ impl Catalog {
     pub(crate) fn windows(&self, shard: &str) -> Vec<RangeInclusive<i64>> {
         let mut windows: Vec<RangeInclusive<i64>> = Vec::new();
         for run in self.runs(shard) {
-            let Some(earliest) = self.earliest(&run) else { continue };
+            let Some(base) = self.first_base(&run) else { continue };
+            let earliest = base.second + 1;
+            // A log beyond the base may end just before it. If it ends much earlier, the clock has gone back.
+            let precedes =
+                |span: &&Span| span.last < earliest && (span.to <= base.offset || span.last + LAG_SECONDS_MAX >= earliest);
             let spans = run.logs.iter().map(|(span, _)| span).filter(|span| span.last > 0);
-            for span in spans.skip_while(|span| span.last < earliest) {
+            for span in spans.skip_while(precedes) {
                 let first = if span.has(earliest) { earliest } else { span.first };
                 match windows.last_mut().filter(|window| first <= window.end() + 1 && span.last + 1 >= *window.start()) {
                     Some(window) => *window = first.min(*window.start())..=span.last.max(*window.end()),
@@ -230,17 +237,14 @@ impl Catalog {
         windows
     }
 
-    /// The moment from which a run has a base: its own, or an earlier one that its beginning follows from.
-    fn earliest(&self, run: &Run<'_>) -> Option<i64> {
+    /// A run's first base: its own, or an earlier one that its beginning follows from.
+    fn first_base(&self, run: &Run<'_>) -> Option<Start> {
         let from = run.logs.first()?.0.from;
-        let own = self.histories[run.id].whole_bases().find(|(start, _)| start.offset >= from).map(|(start, _)| start.second + 1);
-        let mut inherited = None;
-        while let Some(plan) =
-            self.plan_from(run.id, from, |start| inherited.or(own).is_none_or(|earliest| start.second + 1 < earliest))
-        {
-            inherited = Some(plan.start.second + 1);
+        let mut first = self.histories[run.id].whole_bases().map(|(start, _)| *start).find(|start| start.offset >= from);
+        while let Some(plan) = self.plan_from(run.id, from, |start| first.is_none_or(|first| start.second < first.second)) {
+            first = Some(plan.start);
         }
-        inherited.or(own)
+        first
     }
 
     /// Forgets all but what a follower needs to go on after this base: the base, and the history's last log.
@@ -381,6 +385,13 @@ pub(crate) mod tests {
         assert_eq!(steps.windows(MAIN_SHARD), [101..=110, 9000..=9003, 116..=120, 140..=143, 124..=150]);
         assert_eq!([112, 130, 141].map(|moment| steps.logs_at(MAIN_SHARD, moment).len()), [0, 1, 2]);
         assert_eq!(catalog(FAILOVER).logs_at(MAIN_SHARD, 120).iter().map(|log| &*log.name.id).collect::<Vec<_>>(), ["a"]);
+    }
+
+    #[test]
+    fn a_successor_with_a_slow_clock_has_its_moments() {
+        let catalog =
+            catalog(&["a turn 1", "a base 0 100", "a log 0 10 100 110", "b turn 2", "b fork a 10", "b log 10 20 50 53"]);
+        assert_eq!(catalog.windows(MAIN_SHARD), [101..=110, 50..=53]);
     }
 
     #[test]

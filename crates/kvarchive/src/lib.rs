@@ -4,11 +4,14 @@
 //!
 //! | file | job |
 //! |---|---|
-//! | `store`, `object` | the directory or bucket; the names and contents of objects |
+//! | `store`, `directory`, `bucket`, `fault` | how long a store is tried; its two kinds; why it has failed |
+//! | `credentials`, `transport` | the keys for a bucket; its connections |
+//! | `object`, `moment`, `time`, `check` | the names and contents of objects; those that `--to` needs; its spellings; reads them all |
 //! | `catalog`, `retention` | what a listing can restore, and what it can do without; no I/O |
 //! | `source`, `discovery` | connections to nodes; which of them are the primaries |
 //! | `archiver`, `follower`, `base`, `metrics` | the process of `--archive`; one shard's stream; its snapshots; its state |
-//! | `restore`, `directory`, `live` | the actions of `--restore`; that of `--dir`; that of `--into` |
+//! | `owner`, `sampler`, `messages`, `spool`, `spill` | whose archive it is; times for Redis; blanks PUBLISH; logs and bases that wait |
+//! | `restore`, `node_directory`, `live` | the actions of `--restore`; that of `--dir`; that of `--into` |
 //! | `commands`, `vocabulary`, `writes`, `expiries` | a stream's commands; their names; their positions and times; the keys' expiries |
 //! | `survey`, `deletions`, `history` | reads all writes; finds what has removed keys; shows those of some keys |
 //! | `omission`, `replay`, `queues` | what `--without` names; the stream without it; pops and lists in an undo |
@@ -28,12 +31,9 @@ mod credentials;
 mod deletions;
 mod directory;
 mod discovery;
-mod fault;
-mod files;
-mod follower;
-mod messages;
 mod dump;
 mod expiries;
+mod fault;
 mod files;
 mod follower;
 mod functions;
@@ -41,16 +41,14 @@ mod history;
 mod indexes;
 mod live;
 mod loader;
+mod messages;
 mod metrics;
 mod moment;
+mod node_directory;
 mod object;
 mod omission;
 mod options;
 mod owner;
-mod report;
-mod restore;
-mod retention;
-mod sampler;
 mod private;
 mod queues;
 mod replay;
@@ -58,6 +56,7 @@ mod report;
 mod restore;
 mod retention;
 mod rules;
+mod sampler;
 mod scratch;
 mod selection;
 mod shift;
@@ -66,11 +65,11 @@ mod source;
 mod spill;
 mod spool;
 mod store;
-mod time;
-mod transport;
 mod survey;
 mod tally;
 mod target;
+mod time;
+mod transport;
 mod vocabulary;
 mod writes;
 
@@ -104,8 +103,7 @@ pub fn run(options: &Options, tls: MakeTls) -> ExitCode {
             return private::keep(directory).map(|()| Outcome::Whole);
         }
         match (&options.archive, &options.restore) {
-            (Some(url), _) => archiver::run(url, options, tls).await,
-            (Some(url), _) => archiver::run(url, options, &tls).await.map(|()| Outcome::Whole),
+            (Some(url), _) => archiver::run(url, options, tls).await.map(|()| Outcome::Whole),
             (_, Some(url)) => tokio::select! {
                 outcome = restore::run(url, options, tls) => outcome,
                 () = stop_signal() => Err("Interrupted.".to_owned()),

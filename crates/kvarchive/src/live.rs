@@ -44,7 +44,7 @@ impl Present {
     /// Lists the archive until it has these writes, or for as long as a running archiver needs.
     pub(crate) async fn await_in(&self, store: &Store, catalog: &mut Catalog) -> Result<(), Trouble> {
         let lags = |catalog: &Catalog| {
-            self.0.iter().any(|(id, offset)| catalog.end_of(id).is_some_and(|end| end + IDLE_BYTES < *offset))
+            self.0.iter().any(|(id, offset)| catalog.end_of(id).is_some_and(|(end, _)| end + IDLE_BYTES < *offset))
         };
         let deadline = Instant::now() + CATCH_UP_TIME;
         if lags(catalog) {
@@ -52,7 +52,7 @@ impl Present {
         }
         while lags(catalog) && Instant::now() < deadline {
             tokio::time::sleep(CATCH_UP_PAUSE).await;
-            *catalog = store.list().await?;
+            *catalog = store.list_settled().await?;
         }
         if lags(catalog) {
             report::say("It does not get them. The keys that they have changed are conflicts.");
@@ -119,7 +119,7 @@ pub(crate) async fn undo(
         copier.undo(&mut Undo { wanted: &mut wanted, actual: &mut actual, pushes: &pushes, marker }).await?;
         undo_definitions(&mut wanted, &mut actual, copier).await?;
     }
-    Ok(())
+    loader.check_omitted()
 }
 
 /// Makes rules and libraries. Those that exist only with the mistake are named, as are such indexes.

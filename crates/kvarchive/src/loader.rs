@@ -9,6 +9,7 @@ use crate::selection::Selection;
 use crate::store::Store;
 use crate::vocabulary::Vocabulary;
 use crate::{Trouble, files, report, shift};
+use std::cell::Cell;
 use std::path::Path;
 
 pub(crate) struct Loader<'a> {
@@ -24,6 +25,8 @@ pub(crate) struct Loader<'a> {
     pub selection: Selection<'a>,
     /// By how many milliseconds the expiries are shifted.
     pub shift: i64,
+    /// How many commands have been left out so far.
+    pub omitted: Cell<u64>,
 }
 
 impl Loader<'_> {
@@ -32,7 +35,16 @@ impl Loader<'_> {
         let Some(omission) = Omission::within(plan, self.stretches, self.selection) else { return Ok(None) };
         let replayed = replay::run(self, plan, omission).await?;
         report::say(&format!("Commands left out: {}.", replayed.omitted));
+        self.omitted.update(|omitted| omitted + replayed.omitted);
         Ok(Some(replayed))
+    }
+
+    /// Call it after all shards. Fails if commands were to be left out, and none was.
+    pub(crate) fn check_omitted(&self) -> Result<(), Trouble> {
+        if !self.stretches.is_empty() && self.omitted.get() == 0 {
+            return Err("No command that --without names has a key of --keys and --db.".to_owned());
+        }
+        Ok(())
     }
 
     pub(crate) async fn files(&self, plan: &Plan<'_>) -> Result<Private, Trouble> {

@@ -106,13 +106,18 @@ async fn state_at<'a>(store: &Store, catalog: &'a Catalog, second: i64, position
     let mut found = BTreeSet::new();
     let mut needed = BTreeSet::new();
     for shard in catalog.shards() {
-        let cut = match positions.iter().find_map(|position| Some((catalog.log_with(shard, position)?, position.offset))) {
+        let exact = positions.iter().find_map(|position| Some((catalog.log_with(shard, position)?, position.offset)));
+        let cut = match exact {
             Some((log, offset)) => Some(Cut { log, header: store.get(&log.name).await?.header, offset }),
             None => cut_at(store, catalog, shard, second, positions).await?,
         };
         let Some(Cut { log, header, offset }) = cut else { continue };
         needed.extend(header.shards.iter().cloned().chain((shard == MAIN_SHARD).then(|| shard.to_owned())));
-        if let Some(plan) = catalog.plan(&log.name.id, offset, second) {
+        let plan = match exact {
+            Some(_) => catalog.plan_from(&log.name.id, offset, |start| start.offset <= offset),
+            None => catalog.plan(&log.name.id, offset, second),
+        };
+        if let Some(plan) = plan {
             found.insert(shard.to_owned());
             shards.push((plan, header.slots));
         }
@@ -150,17 +155,36 @@ async fn cut_at<'a>(
     Ok(cuts.pop())
 }
 
-/// Without a cluster that is all of the newest stream, also the writes of its last, unfinished second.
+/// In a cluster that is the last moment of all shards: a key that moves may be at neither shard's end.
 async fn latest_state<'a>(store: &Store, catalog: &'a Catalog) -> Result<State<'a>, Trouble> {
+    match &last_logs(store, catalog).await?[..] {
+        [(_, log)] if log.name.shard == MAIN_SHARD => ends(store, catalog).await,
+        logs => state_at(store, catalog, logs.iter().map(|(last, _)| *last).min().unwrap_or(0), &[]).await,
+    }
+}
+
+/// All of each shard's newest stream, also the writes of its last, unfinished second.
+pub(crate) async fn ends<'a>(store: &Store, catalog: &'a Catalog) -> Result<State<'a>, Trouble> {
+    let mut shards = Vec::new();
+    let mut second = i64::MAX;
+    for (last, log) in last_logs(store, catalog).await? {
+        let header = store.get(&log.name).await?.header;
+        let plan = catalog.plan(&log.name.id, header.settled, last).ok_or_else(|| refusal(catalog, &log.name.shard, last))?;
+        shards.push((plan, header.slots));
+        second = second.min(last);
+    }
+    Ok(State { when: format!("the archive's end, just after {}", time(second)), second, shards })
+}
+
+/// Those of the shards that the server had at the end, each with its last moment.
+async fn last_logs<'a>(store: &Store, catalog: &'a Catalog) -> Result<Vec<(i64, &'a Object)>, Trouble> {
     let newest = catalog.shards().into_iter().filter_map(|shard| catalog.newest(shard)).max_by_key(|(last, _)| *last);
     let (last, log) = newest.ok_or("The archive has no moment yet.")?;
-    let header = store.get(&log.name).await?.header;
-    if log.name.shard != MAIN_SHARD {
-        let lasts = header.shards.iter().filter_map(|shard| catalog.newest(shard)).map(|(last, _)| last);
-        return state_at(store, catalog, lasts.min().unwrap_or(last), &[]).await;
+    let shards = store.get(&log.name).await?.header.shards;
+    if shards.is_empty() {
+        return Ok(vec![(last, log)]);
     }
-    let plan = catalog.plan(&log.name.id, header.settled, last).ok_or_else(|| refusal(catalog, MAIN_SHARD, last))?;
-    Ok(State { when: format!("the archive's end, just after {}", time(last)), second: last, shards: vec![(plan, Vec::new())] })
+    shards.iter().map(|shard| catalog.newest(shard).ok_or_else(|| refusal(catalog, shard, last))).collect()
 }
 
 fn refusal(catalog: &Catalog, shard: &str, moment: i64) -> Trouble {

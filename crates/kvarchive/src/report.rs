@@ -55,8 +55,7 @@ pub(crate) fn now() -> i64 {
 
 /// As `--to` takes it.
 pub(crate) fn time(second: i64) -> String {
-    chrono::DateTime::from_timestamp(second, 0)
-        .map_or(second.to_string(), |time| time.to_rfc3339_opts(chrono::SecondsFormat::Secs, true))
+    jiff::Timestamp::from_second(second).map_or(second.to_string(), |time| time.to_string())
 }
 
 pub(crate) struct Progress {

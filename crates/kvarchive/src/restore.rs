@@ -16,7 +16,7 @@ use crate::survey::Survey;
 use crate::tally::Tally;
 use crate::target::Target;
 use crate::vocabulary::Vocabulary;
-use crate::{MakeTls, Options, Outcome, Trouble, check, deletions, directory, history};
+use crate::{MakeTls, Options, Outcome, Trouble, check, deletions, history, node_directory};
 use indicatif::HumanBytes;
 use std::cell::Cell;
 use std::collections::HashSet;
@@ -33,13 +33,13 @@ struct Archive<'a> {
     stretches: Vec<Stretch>,
 }
 
-pub(crate) async fn run(url: &str, options: &Options, tls: &MakeTls<'_>) -> Result<Outcome, Trouble> {
+pub(crate) async fn run(url: &str, options: &Options, tls: MakeTls) -> Result<Outcome, Trouble> {
     options.check_restore()?;
     let config = options.node_config.as_deref().map_or(Ok(NodeConfig::default()), NodeConfig::read)?;
-    let store = Store::open(url, Use::Read, options.instance_credentials)?;
+    let store = Store::open(url, Use::Read, options.instance_credentials).await?;
     let stretches = options.without.iter().flat_map(|mistake| mistake.0.clone()).collect();
     let vocabulary = Vocabulary::new(&config.renamed);
-    let mut archive = Archive { catalog: store.list().await?, store, options, config, vocabulary, stretches };
+    let mut archive = Archive { catalog: store.list_settled().await?, store, options, config, vocabulary, stretches };
     let Some(last) =
         archive.catalog.shards().iter().filter_map(|shard| archive.catalog.newest(shard)).map(|(last, _)| last).max()
     else {
@@ -56,7 +56,7 @@ pub(crate) async fn run(url: &str, options: &Options, tls: &MakeTls<'_>) -> Resu
     } else if let Some(directory) = &options.directory {
         archive.drop_later_bases();
         let state = archive.state().await?;
-        directory::write(&archive.loader(&state, directory), &state, options.shard).await
+        node_directory::write(&archive.loader(&state, directory), &state, options.shard).await
     } else if options.check {
         archive.check().await
     } else {
@@ -95,7 +95,13 @@ impl Archive<'_> {
             let mut histories = HashSet::new();
             positions.retain(|position| histories.insert(position.history.clone()));
         }
-        let state = moment::state(&self.store, &self.catalog, &to).await?;
+        // An undo compares each shard with the server, so it needs their last writes, and no moment that they share.
+        let state = match to {
+            Moment::Latest if self.options.into.is_some() && !self.stretches.is_empty() => {
+                moment::ends(&self.store, &self.catalog).await?
+            }
+            _ => moment::state(&self.store, &self.catalog, &to).await?,
+        };
         match self.stretches.iter().find(|stretch| !state.shards.iter().any(|(plan, _)| stretch.is_in(plan))) {
             Some(Stretch { first, .. }) => Err(format!(
                 "The command at {first} cannot be left out of {}: it is later, or before a gap, or a failover has lost it.",
@@ -149,6 +155,13 @@ impl Archive<'_> {
     async fn check(&self) -> Result<Outcome, Trouble> {
         let verdict = check::objects(&self.store, &self.catalog).await;
         self.list();
+        match (self.load().await, verdict) {
+            (Err(unloaded), Err(verdict)) => Err(format!("{unloaded}\n{verdict}")),
+            (loaded, verdict) => loaded.and(verdict).map(|()| Outcome::Whole),
+        }
+    }
+
+    async fn load(&self) -> Result<(), Trouble> {
         let state = self.state().await?;
         let parent = std::env::temp_dir();
         let mut keys = 0;
@@ -156,6 +169,6 @@ impl Archive<'_> {
             keys += self.loader(&state, &parent).node(plan, 1).await?.count(Selection::ALL).await?;
         }
         report::print(&format!("A node has loaded {keys} keys of {}.", state.when));
-        verdict.map(|()| Outcome::Whole)
+        Ok(())
     }
 }
