@@ -336,6 +336,8 @@ mod tests {
         for (name, value) in &mut theirs {
             match *name {
                 "port" => *value = "6379",
+                // Redis has reduced it for a hard limit of 1,024 open files.
+                "maxclients" if *value == "992" => *value = "10000",
                 // kvcore defragments by default, and starts sooner: see docs/memory.md.
                 "activedefrag" => *value = "yes",
                 "active-defrag-ignore-bytes" => *value = "1048576",

@@ -22,7 +22,8 @@ fn setting(client: &mut Client, name: &str) -> Option<String> {
 #[test]
 fn every_setting_of_later_servers_is_taken() {
     for later in Later::ALL {
-        let peer = Server::start(Program::Later(later), &[]);
+        // Under a low limit of open files each server would reduce this in its own way.
+        let peer = Server::start(Program::Later(later), &["--maxclients", "500"]);
         let settings = peer.client().run("CONFIG GET *").pairs();
         assert!(settings.len() > 190, "{later:?}");
         let settings: Vec<(String, String)> = settings.iter().map(|(name, value)| (name.text(), value.text())).collect();
