@@ -109,7 +109,9 @@ impl Survey<'_> {
         let mut needs_base = true;
         while let Some(((_, content), log)) = contents.next().await {
             progress.add(log.object.bytes);
-            if log.begins_run || writes.end().is_some_and(|end| end < log.span.from) {
+            // A history that goes on from its parent's last log may begin amid a command.
+            let goes_on = writes.end() == Some(log.span.from) && log.span.from > 0;
+            if (log.begins_run && !goes_on) || writes.end().is_some_and(|end| end < log.span.from) {
                 self.deliver(writes.finish(), &mut reading, visit).await;
                 reading.is_blind &= reading.base.take().is_none();
                 needs_base = true;
