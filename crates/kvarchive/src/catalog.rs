@@ -116,29 +116,26 @@ impl Catalog {
         self.histories_of(shard).into_iter().flat_map(|(_, history)| &history.logs)
     }
 
-    /// The shard's logs with this moment: one for each time that the primary's clock has shown it.
+    /// The shard's logs with this moment: one for each time that a primary's clock has shown it.
     ///
-    /// Logs that touch each other count as one. So at a failover, the old primary's log stands for both.
+    /// Of logs that share it where one ends and the next begins, the first stands for all. So at a failover, that is the old primary's.
     pub(crate) fn logs_at(&self, shard: &str, moment: i64) -> Vec<&Object> {
-        let mut logs = Vec::from_iter(self.logs_of(shard).filter(|(span, _)| span.has(moment)));
-        logs.sort_by_key(|(span, _)| span.first);
-        let mut apart: Vec<(&Span, &Object)> = Vec::new();
-        for (span, log) in logs {
-            let touches = |(other, other_log): &(&Span, &Object)| {
-                let ids = [&*other_log.name.id, &*log.name.id];
-                let is_related =
-                    ids[0] == ids[1] || self.parent_of(ids[1]) == Some(ids[0]) || self.parent_of(ids[0]) == Some(ids[1]);
-                other.last == span.first || (is_related && span.from <= other.to && other.from <= span.to)
-            };
-            if !apart.iter().any(touches) {
-                apart.push((span, log));
+        let mut logs = Vec::new();
+        // The last of these, until the clock has left the moment.
+        let mut standing: Option<(&Span, &Object)> = None;
+        for (span, log) in self.logs_of(shard).filter(|(span, _)| span.last > 0) {
+            let is_covered = standing.is_some_and(|(earlier, other)| match other.name.id == log.name.id {
+                true => span.first == earlier.last || span.from < earlier.to,
+                false => span.first + LAG_SECONDS_MAX >= earlier.last,
+            });
+            if span.has(moment) && !is_covered {
+                logs.push(log);
+                standing = Some((span, log));
+            } else if !(span.first - LAG_SECONDS_MAX..=span.last + LAG_SECONDS_MAX).contains(&moment) {
+                standing = None;
             }
         }
-        apart.into_iter().map(|(_, log)| log).collect()
-    }
-
-    fn parent_of(&self, id: &str) -> Option<&str> {
-        self.histories.get(id)?.fork().map(|(.., parent)| parent)
+        logs
     }
 
     /// The shard's log that has this position.
@@ -214,6 +211,34 @@ impl Catalog {
     /// The shard's logs, in the order in which they were written.
     pub(crate) fn runs(&self, shard: &str) -> Vec<Run<'_>> {
         self.histories_of(shard).into_iter().flat_map(|(id, history)| history.runs(id)).collect()
+    }
+
+    /// The moments before and after each place where the shard's stream is not whole. A step of a clock leaves it whole.
+    pub(crate) fn gaps(&self, shard: &str) -> Vec<[i64; 2]> {
+        let mut gaps = Vec::new();
+        let mut last = 0;
+        for run in self.runs(shard) {
+            let first = run.logs.iter().map(|(span, _)| span.first).find(|first| *first > 0);
+            if last > 0 && !self.follows_parent(&run) {
+                gaps.push([last, first.unwrap_or(last)]);
+            }
+            if first.is_some() {
+                last = run.end().1;
+            }
+        }
+        gaps
+    }
+
+    /// Whether the run begins at its history's fork, and the parent's logs reach there.
+    fn follows_parent(&self, run: &Run<'_>) -> bool {
+        let Some((_, offset, parent)) = self.histories[run.id].fork() else { return false };
+        run.logs.first().is_some_and(|(span, _)| span.from <= offset) && self.end_of(parent).is_some_and(|(end, _)| end >= offset)
+    }
+
+    /// A history's whole bases, each with its parts, in the order of their offsets.
+    pub(crate) fn bases(&self, id: &str) -> impl Iterator<Item = (u64, Vec<&Object>)> {
+        let bases = self.histories.get(id).into_iter().flat_map(History::whole_bases);
+        bases.map(|(start, parts)| (start.offset, parts.values().collect()))
     }
 
     /// The moments of a shard that can be restored, in the order in which they were written. A clock that went back begins a new window.
@@ -385,6 +410,26 @@ pub(crate) mod tests {
         assert_eq!(steps.windows(MAIN_SHARD), [101..=110, 9000..=9003, 116..=120, 140..=143, 124..=150]);
         assert_eq!([112, 130, 141].map(|moment| steps.logs_at(MAIN_SHARD, moment).len()), [0, 1, 2]);
         assert_eq!(catalog(FAILOVER).logs_at(MAIN_SHARD, 120).iter().map(|log| &*log.name.id).collect::<Vec<_>>(), ["a"]);
+    }
+
+    /// Logs were taken for one if their times or their offsets touched, so a second that had been twice gave the data of either.
+    #[test]
+    fn a_second_that_comes_again_has_a_log_for_each_time() {
+        let count = |lines: &[&str], moment| catalog(lines).logs_at(MAIN_SHARD, moment).len();
+        assert_eq!(count(&["a log 0 10 100 105", "a log 10 20 50 55", "a log 20 30 95 100"], 100), 2);
+        assert_eq!(count(&["a log 0 10 95 100", "a log 10 20 50 55", "a log 20 30 100 105"], 100), 2);
+        assert_eq!(count(&["a log 0 10 100 110", "a log 10 20 103 108"], 105), 2);
+        assert_eq!(count(&["a turn 1", "a log 0 10 100 110", "b turn 2", "b fork a 10", "b log 10 20 103 108"], 105), 2);
+        assert_eq!(count(&["a log 0 10 100 105", "a log 10 20 0 0", "a log 20 30 105 110"], 105), 1);
+        assert_eq!(count(&["a log 0 10 100 105", "a log 2 12 101 106", "a log 10 20 105 110"], 105), 1, "of two archivers");
+    }
+
+    #[test]
+    fn a_gap_is_where_writes_are_missing() {
+        assert_eq!(catalog(FAILOVER).gaps(MAIN_SHARD), [[140, 140]]);
+        assert_eq!(catalog(STEPS).gaps(MAIN_SHARD), [[9003, 115]]);
+        let lacking = Vec::from_iter(FAILOVER.iter().copied().filter(|line| *line != "a log 70 100 110 120"));
+        assert_eq!(catalog(&lacking).gaps(MAIN_SHARD), [[110, 120], [140, 140]]);
     }
 
     #[test]

@@ -2,14 +2,13 @@
 
 use crate::catalog::{Catalog, Object};
 use crate::expiries::{BaseReader, Effect, Expiries};
-use crate::object::{Kind, Span, Start};
+use crate::object::Span;
 use crate::report::{self, Progress, time};
 use crate::store::Store;
 use crate::vocabulary::Vocabulary;
 use crate::writes::{Write, Writes};
 use crate::{Outcome, Trouble};
 use futures_util::StreamExt;
-use std::collections::BTreeMap;
 
 pub(crate) struct Survey<'a> {
     pub store: &'a Store,
@@ -66,8 +65,8 @@ impl Survey<'_> {
         }
         drop(progress);
         for (shard, _) in &shards {
-            for pair in self.catalog.windows(shard).windows(2).filter(|pair| *pair[1].start() > self.since) {
-                let [from, to] = [*pair[0].end(), *pair[1].start()].map(time);
+            for gap in self.catalog.gaps(shard).into_iter().filter(|[_, end]| *end > self.since) {
+                let [from, to] = gap.map(time);
                 report::say(&format!("Shard {shard} has a gap from {from} to {to}, whose writes may be missing here."));
             }
         }
@@ -81,7 +80,7 @@ impl Survey<'_> {
     fn logs(&self, shard: &str) -> Vec<Log<'_>> {
         let mut logs = Vec::new();
         for run in self.catalog.runs(shard) {
-            let mut bases = whole_bases(self.catalog, run.id);
+            let mut bases = Vec::from_iter(self.catalog.bases(run.id));
             for (index, (span, object)) in run.logs.into_iter().enumerate() {
                 let base = bases.extract_if(.., |(offset, _)| (span.from..=span.to).contains(offset)).last();
                 logs.push(Log { object, span, begins_run: index == 0, base });
@@ -180,19 +179,4 @@ impl Survey<'_> {
         }
         Ok(reader.expiries)
     }
-}
-
-/// In the order of their offsets.
-fn whole_bases<'a>(catalog: &'a Catalog, id: &str) -> Vec<Base<'a>> {
-    let mut begun: BTreeMap<Start, Vec<&Object>> = BTreeMap::new();
-    let mut whole = Vec::new();
-    for object in catalog.objects().filter(|object| object.name.id == id) {
-        let Kind::Base { start, index, is_last } = object.name.kind else { continue };
-        let parts = begun.entry(start).or_default();
-        parts.push(object);
-        if is_last && index + 1 == parts.len() as u64 {
-            whole.push((start.offset, std::mem::take(parts)));
-        }
-    }
-    whole
 }
