@@ -219,7 +219,7 @@ fn definitions_and_values_beyond_the_limits_come_back() {
     let mut client = primary.client();
     ok(&mut client, "FT.CREATE wares PREFIX 1 ware: SKIPINITIALSCAN SCHEMA title TEXT");
     let mut archive = begun(&primary);
-    repeat(&mut client, &["FT.ALIASADD current wares", "HSET ware:1 title kettle"], 1);
+    repeat(&mut client, &["FT.ALIASADD current wares", "HSET ware:1 title kettle", "FT.DICTADD brands acme"], 1);
     client.command(&["FUNCTION", "LOAD", LIBRARY]);
     add_series(&mut client, "");
     let mut random = Random::new(1);
@@ -244,6 +244,7 @@ fn definitions_and_values_beyond_the_limits_come_back() {
     assert_eq!(small.digest(), primary.digest());
     assert_eq!(other.run("PEXPIRETIME string"), client.run("PEXPIRETIME string"));
     assert_eq!(other.run("FT.SEARCH current kettle LIMIT 0 0").items(), [Value::Integer(1)]);
+    assert_eq!(texts(&other.run("FT.DICTDUMP brands")), ["acme"]);
     assert_eq!(other.run("FCALL answer 0"), Value::Integer(42));
     check_series(&mut other, "");
 }

@@ -1,4 +1,4 @@
-//! Brings back search indexes, with their aliases and synonyms.
+//! Brings back search indexes, with their aliases and synonyms, and the dictionaries.
 
 use crate::Trouble;
 use crate::copy::Copier;
@@ -6,18 +6,25 @@ use crate::report::quoted;
 use crate::scratch::Scratch;
 use crate::tally::Deed;
 use crate::target::first_error;
+use kvops::address::Endpoint;
 use kvops::client::Value;
+use kvsearch::Catalog;
 use std::collections::BTreeSet;
+
+const WORDS_PER_COMMAND: usize = 1000;
 
 /// Makes the indexes of `wanted` that may cover selected keys, except those in `settled`, to which it adds them.
 /// Call it before the keys are copied: an index may have no backfill.
 pub(crate) async fn copy(copier: &mut Copier<'_>, wanted: &mut Scratch, settled: &mut BTreeSet<Vec<u8>>) -> Result<(), Trouble> {
     let selection = copier.selection;
     let Some(primary) = copier.target.primaries().into_iter().next() else { return Ok(()) };
-    if !selection.has_database(0) || names(wanted).await?.is_subset(settled) {
+    if !selection.has_database(0) {
         return Ok(());
     }
     let catalog = wanted.snapshot(selection).await?.catalog()?;
+    if selection.is_everything() {
+        copy_dictionaries(copier, &primary, &catalog).await?;
+    }
     let commands = catalog.rewrite();
     for index in catalog.indexes().filter(|index| index.prefixes.iter().any(|prefix| selection.meets(prefix))) {
         if !settled.insert(index.name.to_vec()) {
@@ -48,6 +55,26 @@ pub(crate) async fn copy(copier: &mut Copier<'_>, wanted: &mut Scratch, settled:
         match first_error(&replies)? {
             Some(why) => copier.tally.refused(&name, &why),
             None if exists => {}
+            None => copier.tally.did(Deed::Define, &name),
+        }
+    }
+    Ok(())
+}
+
+/// Adds the words that the target lacks.
+async fn copy_dictionaries(copier: &mut Copier<'_>, primary: &Endpoint, catalog: &Catalog) -> Result<(), Trouble> {
+    for (dictionary, words) in catalog.dictionaries() {
+        let live = copier.target.call(primary, &[b"FT.DICTDUMP", dictionary]).await?;
+        let known = BTreeSet::from_iter(live.items().iter().map(Value::bytes));
+        let lacking = Vec::from_iter(words.into_iter().map(AsRef::<[u8]>::as_ref).filter(|word| !known.contains(word)));
+        let mut replies = Vec::new();
+        for words in lacking.chunks(WORDS_PER_COMMAND).filter(|_| !copier.tally.is_dry) {
+            replies.push(copier.target.call(primary, &[&[b"FT.DICTADD", dictionary], words].concat()).await?);
+        }
+        let name = format!("dictionary {}", quoted(dictionary));
+        match first_error(&replies)? {
+            Some(why) => copier.tally.refused(&name, &why),
+            None if lacking.is_empty() => {}
             None => copier.tally.did(Deed::Define, &name),
         }
     }

@@ -15,7 +15,7 @@ pub(crate) enum Deed {
     Remove,
     /// Returns elements to a list that clients use.
     Merge,
-    /// Makes an index, a rule or a library.
+    /// Makes an index, a dictionary, a rule or a library.
     Define,
 }
 
@@ -90,7 +90,7 @@ impl Tally {
         let lines = [
             (self.removed, format!("{} {} keys that only the mistake has made.", done("Removed", "remove"), self.removed)),
             (self.merged, format!("{} the lost elements of {} lists that are in use.", done("Returned", "return"), self.merged)),
-            (self.defined, format!("{} {} indexes, rules or libraries.", done("Made", "make"), self.defined)),
+            (self.defined, format!("{} {} indexes, dictionaries, rules or libraries.", done("Made", "make"), self.defined)),
             (self.equal, format!("{} keys have that content already.", self.equal)),
             (
                 self.expired,
