@@ -17,7 +17,7 @@ use kvshard::family::blocking::integer_timeout_ms;
 use kvshard::number::parse_i64;
 use kvshard::{Change, Error, Flags, Group, Reply, Route, Spec};
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 pub(crate) static COMMANDS: &[&NodeCommand] =
     &[&REPLCONF, &PSYNC, &SYNC, &REPLICAOF, &SLAVEOF, &FAILOVER, &ROLE, &WAIT, &WAITAOF];
@@ -54,7 +54,9 @@ fn replconf(c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
     if c.args.len() == 3 && c.args.is(1, "timeline") {
         let first = parse_i64(c.args.at(2)).ok_or(Error::NotInteger)?;
         check_group(c)?;
-        if c.core.view.is_loading() || c.client().special.has(Special::LOADER) {
+        // The node knows its history only when its files have been read.
+        let has_started = c.core.view.node().replication.has_started.load(Ordering::Acquire);
+        if !has_started || c.core.view.is_loading() || c.client().special.has(Special::LOADER) {
             return Err(Error::Text("NOTPRIMARY This node is no primary that serves"));
         }
         return Ok(Action::Gather(Gather::of_peers(Question::Timeline { first })));

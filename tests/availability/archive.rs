@@ -214,6 +214,32 @@ fn a_restart_continues_the_archive_and_an_empty_one_leaves_a_gap() {
     assert!(archive.try_restore(down, &[]).unwrap_err().contains("it is in a gap"));
 }
 
+/// An archiver that asked before the files were read heard of an empty history, and left a gap. A named pipe holds the start up.
+#[test]
+fn a_primary_tells_no_history_before_it_has_read_its_files() {
+    let mut primary = Server::following(TWO, &["--appendonly", "yes"]);
+    primary.kill();
+    let port = primary.port;
+    let manifest = primary.dir.path().join("appendonlydir/appendonly.aof.manifest");
+    let lines = std::fs::read(&manifest).unwrap();
+    std::fs::remove_file(&manifest).unwrap();
+    assert!(std::process::Command::new("mkfifo").arg(&manifest).status().unwrap().success());
+    let early = thread::scope(|scope| {
+        let asking = scope.spawn(|| {
+            patiently("the node listens", || Client::connect(port).is_ok());
+            let reply = exchange(&mut Client::connect(port).unwrap(), "REPLCONF TIMELINE 0", Duration::from_secs(3));
+            let mut pipe = std::fs::File::options().write(true).open(&manifest).unwrap();
+            std::fs::remove_file(&manifest).and_then(|()| std::fs::write(&manifest, &lines)).unwrap();
+            std::io::Write::write_all(&mut pipe, &lines).unwrap();
+            reply
+        });
+        primary.start_again();
+        asking.join().unwrap()
+    });
+    assert!(early.as_ref().is_some_and(|reply| reply.text().starts_with("NOTPRIMARY")), "{early:?}");
+    assert!(!primary.client().run("REPLCONF TIMELINE 0").is_error());
+}
+
 #[test]
 fn writes_that_a_failover_has_lost_are_only_in_the_moments_before_it() {
     let old = Server::following(TWO, &[]);
