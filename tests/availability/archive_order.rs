@@ -1,6 +1,7 @@
 //! An archive under clocks that are stepped, primaries that return, and servers that are not its own.
 
 use crate::archive::{BASE, archived};
+use crate::archive_undo::expect;
 use crate::harness::archive::{Archive, next_moment, patiently, unix_second};
 use crate::harness::certificates::Certificates;
 use crate::harness::clusters::{Clustered, address};
@@ -64,6 +65,26 @@ fn a_second_that_the_clock_has_shown_twice_is_refused_with_both_positions() {
     let mut values = Vec::from_iter(choices.split(" or ").map(|moment| value_at(&archive, moment)));
     values.sort();
     assert_eq!(values, ["first", "third"]);
+}
+
+/// The archiver went on from the time at which it noticed the step, so the seconds before that could not be named.
+#[test]
+fn a_step_back_while_the_archiver_is_down_costs_no_moment() {
+    let clock = SteppedClock::new();
+    let primary = Server::with_environment(ONE, FOLLOWING, &[("LD_PRELOAD", &clock.preload())]);
+    let mut archive = archived(&primary, &[]);
+    let before = store(&archive, &primary, "before", 0);
+    archive.stop();
+    clock.set(-3600);
+    next_moment(&[&primary]);
+    ok(&mut primary.client(), "SET key unseen");
+    let unseen = next_moment(&[&primary]) - 3600;
+    ok(&mut primary.client(), "SET key later");
+    next_moment(&[&primary]);
+    archive.follow(&[primary.port], &[]);
+    archive.reaches(unseen, 1);
+    assert_eq!([before, unseen].map(|moment| value_at(&archive, moment)), ["before", "unseen"]);
+    assert!(!expect(&archive, &["--deletions"], 0).contains("gap"));
 }
 
 #[test]
@@ -197,7 +218,7 @@ fn sample(archive: &Archive, primary: &Server, value: &str) -> i64 {
     moment.unwrap()
 }
 
-fn is_archived_through_a_failover_and_a_move_to_kvcore(program: Program) {
+fn is_archived_through_a_failover_and_a_move_to_kvcore_and_back(program: Program) {
     let mut first = Server::following(program, &[]);
     fill(&first);
     let mut archive = archived(&first, &[]);
@@ -223,17 +244,36 @@ fn is_archived_through_a_failover_and_a_move_to_kvcore(program: Program) {
     moments.push(sample(&archive, &second, "behind"));
     kvcore.stand_alone();
     moments.push(sample(&archive, &kvcore, "moved"));
-    archive.stop();
-
-    let values = Vec::from_iter(moments.into_iter().map(|moment| value_at(&archive, moment)));
-    assert_eq!(values, ["first", "shared", "promoted", "behind", "moved"]);
     assert_eq!(archive.restore("latest").server.digest(), kvcore.digest());
     assert_eq!(archive.log().matches(BASE).count(), 1);
+
+    second.follow(kvcore.port);
+    second.linked();
+    second.stand_alone();
+    kvcore.follow(second.port);
+    moments.push(sample(&archive, &second, "back"));
+    let values = Vec::from_iter(moments.into_iter().map(|moment| value_at(&archive, moment)));
+    assert_eq!(values, ["first", "shared", "promoted", "behind", "moved", "back"]);
+    a_flush_is_undone(&archive, &second);
+}
+
+fn a_flush_is_undone(archive: &Archive, primary: &Server) {
+    let mut client = primary.client();
+    client.run("RPUSH jobs 1 2");
+    let keys = client.run("DBSIZE");
+    ok(&mut client, "FLUSHDB");
+    client.run("RPUSH jobs 3");
+    sample(archive, primary, "flushed");
+    let found = expect(archive, &["--deletions"], 0);
+    let point = found.lines().find(|line| line.contains("FLUSHDB")).and_then(|line| line.split(' ').next()).expect(&found);
+    expect(archive, &["--without", point, "--into", &address(primary)], 0);
+    assert_eq!(client.run("LRANGE jobs 0 -1").items(), ["1", "2", "3"].map(Value::bulk));
+    assert_eq!((client.run("DBSIZE"), client.run("GET key")), (keys, Value::bulk("flushed")));
 }
 
 #[test]
 fn redis_7_0_is_archived() {
-    is_archived_through_a_failover_and_a_move_to_kvcore(REDIS);
+    is_archived_through_a_failover_and_a_move_to_kvcore_and_back(REDIS);
 }
 
 mod later {
@@ -242,11 +282,11 @@ mod later {
 
     #[test]
     fn redis_8_8() {
-        is_archived_through_a_failover_and_a_move_to_kvcore(Program::Later(Later::Redis88));
+        is_archived_through_a_failover_and_a_move_to_kvcore_and_back(Program::Later(Later::Redis88));
     }
 
     #[test]
     fn valkey_9_1() {
-        is_archived_through_a_failover_and_a_move_to_kvcore(Program::Later(Later::Valkey91));
+        is_archived_through_a_failover_and_a_move_to_kvcore_and_back(Program::Later(Later::Valkey91));
     }
 }

@@ -259,7 +259,7 @@ impl Follower {
     async fn poll(&mut self, control: &mut Client, stream: &mut Raw, session: &mut Session) -> Result<(), Trouble> {
         let sent = within(source::TIMEOUT, async { stream.write_all(b"\n").await.and(stream.flush().await) }).await;
         sent.map_err(|error| error.to_string())?;
-        let report = match &session.sampler {
+        let mut report = match &session.sampler {
             Some(_) => Report::of_info(control).await?,
             None if session.awaited.is_empty() => Report::fetch(control, self.last_moment).await?,
             None => return Ok(()),
@@ -272,6 +272,12 @@ impl Follower {
             let [before, now] = [self.last_moment, report.second].map(report::time);
             report::log(&format!("Shard {}: the clock has gone back from {before} to {now}.", self.shard));
             self.last_moment = report.second;
+            if session.sampler.is_none() {
+                // The step may be long ago, and the primary knows the moments since.
+                let known = Report::fetch(control, 0).await?;
+                report.period =
+                    known.period.filter(|_| known.id == session.id).and_then(|period| period.beyond(session.labelled()));
+            }
         }
         let sampled =
             session.sampler.as_mut().and_then(|sampler| sampler.add(jiff::Timestamp::now().as_millisecond(), report.offset));
@@ -286,7 +292,8 @@ impl Follower {
             if !next.marks.is_empty() {
                 self.archiver.written.set(Some(Instant::now()));
             }
-            if session.period.as_ref().is_some_and(|period| period.last != next.first) {
+            // After a small step back, the primary has another position for the moment that both have.
+            if session.period.as_ref().is_some_and(|period| period.last != next.first || period.end() != next.floor) {
                 self.end_object(session);
             }
             self.last_moment = next.last;
@@ -372,6 +379,11 @@ impl Session {
                 || period.first != spooled.second
                 || self.base.is_some_and(|(start, _)| (spooled.second..period.last).contains(&start.second))
         })
+    }
+
+    /// The position at the last moment so far, or else where the open object begins.
+    fn labelled(&self) -> u64 {
+        self.period.as_ref().map(Period::end).or(self.spooled.map(|spooled| spooled.end)).unwrap_or(self.from)
     }
 
     /// The offset after the bytes received.

@@ -6,6 +6,7 @@ use kvops::address::{Address, Endpoint};
 use kvops::client::{Client, Stream, Value, within};
 use kvops::compare::TlsFiles;
 use kvops::info::Fields;
+use kvshard::codec::rdb::VALKEY_READ;
 use std::os::unix::ffi::OsStringExt;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -18,8 +19,6 @@ pub(crate) const TIMEOUT: Duration = Duration::from_secs(3);
 /// A primary sends a line or a PING within `repl-ping-replica-period`, 10 seconds by default.
 pub(crate) const SILENCE_MAX: Duration = Duration::from_secs(60);
 const LINE_BYTES_MAX: u64 = 1024;
-/// The newest Valkey whose data a node loads.
-const VALKEY_READ: &str = "9.2.0";
 
 pub(crate) type Raw = BufReader<Box<dyn Stream>>;
 
@@ -162,6 +161,17 @@ impl Period {
     /// The position at the last moment.
     pub(crate) fn end(&self) -> u64 {
         self.marks.last().map_or(self.floor, |mark| mark.end)
+    }
+
+    /// Without the moments whose positions are before `offset`. `None`: all are.
+    pub(crate) fn beyond(mut self, offset: u64) -> Option<Period> {
+        if self.floor < offset {
+            let at = self.marks.iter().position(|mark| mark.end >= offset)?;
+            self.first = self.marks[at].second + 1;
+            self.floor = self.marks[at].end;
+            self.marks.drain(..=at);
+        }
+        Some(self)
     }
 }
 

@@ -69,7 +69,7 @@ fn each_moment_is_right_and_an_undo_returns_every_write() {
                 let replies = client.pipeline(&["MULTI", "LLEN numbers", "FLUSHALL", "EXEC"].map(words));
                 flushed = replies[3].items()[0].integer();
             }
-            // The archiver asks twice a second, and goes on from the time that it then sees.
+            // The store is down for some seconds.
             for _ in 0..3 {
                 next_moment(&[&nodes[primary]]);
             }

@@ -5,13 +5,11 @@ use super::transfer::Transfer;
 use super::{HandOver, HistoryChange, Link, Output, State, Trust, notice, warning};
 use crate::history::{Offset, ReplId};
 use crate::primary::request::{ANY_DIALECT, KEEPS_DATA, MEMBER, NO_HISTORY, RDB_CHANNEL, WRONG_GROUP, group_capability};
+use kvshard::codec::rdb::VALKEY_READ;
 use kvshard::effects::write_command;
 
 /// Longest line that the primary may send before the stream or a data set begins.
 pub(super) const LINE_BYTES_MAX: usize = 1024;
-
-/// The newest Valkey whose data is read. A Valkey primary takes a replica that names no version for one of 7.2.
-const VALKEY_READ: &[u8] = b"9.2.0";
 
 /// The command whose reply is waited for.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -199,7 +197,7 @@ impl Link {
         }
         words.extend(config.codecs.iter().flat_map(|codec| [b"capa", codec.as_bytes()]));
         bytes.extend(command(&words));
-        bytes.extend(command(&[b"REPLCONF", b"version", VALKEY_READ, RDB_CHANNEL.as_bytes(), b"0"]));
+        bytes.extend(command(&[b"REPLCONF", b"version", VALKEY_READ.as_bytes(), RDB_CHANNEL.as_bytes(), b"0"]));
         out.push(Output::Send(bytes));
         true
     }

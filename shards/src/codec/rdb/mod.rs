@@ -55,6 +55,8 @@ pub const TIMED_SET_VERSION: u16 = 17;
 pub const VALKEY_VERSION: u16 = 80;
 /// The version that is written where there is a path hash: that of Valkey 9.2.
 pub const PATH_HASH_VERSION: u16 = 81;
+/// The newest release of Valkey whose data is read. A Valkey primary takes a replica that names no release for one of 7.2.
+pub const VALKEY_READ: &str = "9.2.0";
 
 /// Redis and Valkey share the format up to version 11. From there on they give the same numbers to different things.
 /// Their releases also differ in the [back length](super::listpack::Backlen) of listpacks. Readers take both forms, and so use only
