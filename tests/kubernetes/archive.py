@@ -54,7 +54,7 @@ def check_metrics_address():
     command = render(VALUES)["Deployment", "redis-archiver"]["spec"]["template"]["spec"]["containers"][0]["command"]
     words = run(*("echo" if word == "kvcore" else word for word in command)).split()
     address = "[::]" if Path("/proc/net/if_inet6").exists() else "0.0.0.0"
-    assert words[:3] == [f"--archive-metrics={address}:9121", "--archive", ARCHIVE["url"]], words
+    assert [*words[:2], words[-1]] == ["--archive", ARCHIVE["url"], f"--archive-metrics={address}:9121"], words
 
 
 step("the archiver and a restore get the store's authority, and the metrics are on IPv6 too")

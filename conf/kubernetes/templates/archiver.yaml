@@ -32,7 +32,7 @@ spec:
             - sh
             - -c
             # [::] takes IPv4 too, but a kernel may lack IPv6.
-            - 'any=0.0.0.0; [ ! -e /proc/net/if_inet6 ] || any="[::]"; exec "$0" --archive-metrics="$any:9121" "$@"'
+            - 'any=0.0.0.0; [ ! -e /proc/net/if_inet6 ] || any="[::]"; exec "$0" "$@" --archive-metrics="$any:9121"'
             - kvcore
             - --archive
             - {{ replace "$" "$$" $archive.url | quote }}
