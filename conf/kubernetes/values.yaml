@@ -133,6 +133,7 @@ archive:
 # A new release starts with the data of an archive. Clear `from` once it runs.
 restore:
   from: ""
+  # What `kvcore --restore` takes for --to: a time, a point or latest.
   to: latest
 
 service:

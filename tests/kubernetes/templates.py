@@ -153,6 +153,9 @@ def check_additions():
     node, sidecar = pod["containers"]
     assert [sidecar, *pod["initContainers"][:-1]] == ALL_OPTIONS["extraContainers"] + ALL_OPTIONS["extraInitContainers"]
     assert pod["initContainers"][-1]["command"][2:] == ["--restore", "file:///archive/shop", "--to", "1799155800"]
+    for moment in "2027-01-05T13:30:07Z@3ba1cd54:7241", "Tue Jan  5 13:30:07 UTC 2027":
+        restoring = render({"auth": {"enabled": False}, "restore": {"from": "s3://bucket/shop", "to": moment}})["StatefulSet", "redis"]
+        assert restoring["spec"]["template"]["spec"]["initContainers"][-1]["command"][-2:] == ["--to", moment]
     assert pod["serviceAccountName"] == "redis" and ("ServiceAccount", "redis") in objects
     assert {"name": "COUNT", "value": "10000000"} in node["env"] and ALL_OPTIONS["extraVolumeMounts"][0] in node["volumeMounts"]
     assert ("NetworkPolicy", "redis-primary") in objects
