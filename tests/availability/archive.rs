@@ -226,8 +226,13 @@ fn a_primary_tells_no_history_before_it_has_read_its_files() {
     assert!(std::process::Command::new("mkfifo").arg(&manifest).status().unwrap().success());
     let early = thread::scope(|scope| {
         let asking = scope.spawn(|| {
-            patiently("the node listens", || Client::connect(port).is_ok());
-            let reply = exchange(&mut Client::connect(port).unwrap(), "REPLCONF TIMELINE 0", Duration::from_secs(3));
+            // The kernel closes a killed process's ring, and with it its listener, a moment after the process has ended.
+            let ask = |mut client: Client| exchange(&mut client, "REPLCONF TIMELINE 0", Duration::from_secs(3));
+            let mut reply = None;
+            patiently("the node answers", || {
+                reply = Client::connect(port).ok().and_then(ask);
+                reply.is_some()
+            });
             let mut pipe = std::fs::File::options().write(true).open(&manifest).unwrap();
             std::fs::remove_file(&manifest).and_then(|()| std::fs::write(&manifest, &lines)).unwrap();
             std::io::Write::write_all(&mut pipe, &lines).unwrap();

@@ -243,6 +243,8 @@ fn is_archived_through_a_failover_and_a_move_to_kvcore_and_back(program: Program
     archive.follow(&[kvcore.port], &[]);
     moments.push(sample(&archive, &second, "behind"));
     kvcore.stand_alone();
+    // Both are primaries now, and the archiver follows the former one until it asks its source again.
+    archive.logs(&format!("archiving the stream of {}", address(&kvcore)), 1);
     moments.push(sample(&archive, &kvcore, "moved"));
     assert_eq!(archive.restore("latest").server.digest(), kvcore.digest());
     assert_eq!(archive.log().matches(BASE).count(), 1);
