@@ -36,7 +36,7 @@ pub(crate) struct Connection {
 /// only `AllShards` can run those of `ScatterRead`.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) enum GroupKind {
-    /// Each shard runs its fragments in place.
+    /// Each shard runs its fragments in place. They travel in the core's round, which no connection has to wait for.
     Fragments,
     /// The same for commands that read whole databases.
     ScatterRead,

@@ -24,6 +24,8 @@ pub(crate) struct Registered {
     /// Index of its statistics; each subcommand has an index of its own.
     pub index: usize,
     pub plan: Plan,
+    /// It runs on the shard of its only key, never blocks, and needs nothing else: no other key, subcommand or fieldset.
+    pub is_plain: bool,
     pub subcommands: Vec<&'static Registered>,
     /// For a command that needs a fieldset: the form that has one. It shares the command's statistics and permissions.
     pub bound: Option<&'static Registered>,
@@ -92,9 +94,10 @@ impl Registry {
         let mut by_name = ByName::default();
         let mut all = Vec::new();
         let mut register = |spec: &Spec, run, subcommands| {
-            let leak = |spec: &Spec, run, subcommands, bound| -> &'static Registered {
+            let leak = |spec: &Spec, run, subcommands: Vec<_>, bound| -> &'static Registered {
                 let spec: &'static Spec = Box::leak(Box::new(spec.in_version(version)));
-                Box::leak(Box::new(Registered { spec, run, index: all.len(), plan: plan(spec), subcommands, bound }))
+                let is_plain = matches!(run, Run::Shard(_)) && subcommands.is_empty() && needs_only_its_key(spec);
+                Box::leak(Box::new(Registered { spec, run, index: all.len(), plan: plan(spec), is_plain, subcommands, bound }))
             };
             let bound = (spec.fieldset == Some(FieldsetUse::Needs))
                 .then(|| leak(&HIMPORT_SET_BOUND.spec, Run::Shard(&HIMPORT_SET_BOUND), Vec::new(), None));
@@ -148,6 +151,10 @@ impl Registry {
     /// also for commands that `rename-command` has renamed or removed.
     pub(crate) fn find_written(&self, args: Args<'_>) -> Option<&'static Registered> {
         self.find(args).or_else(|| self.by_own_name.get(args.at(0)))
+    }
+
+    pub(crate) fn has_renamed(&self) -> bool {
+        self.has_renamed
     }
 
     /// A write that was called by a new name, under its original one: so it must stand in files and in the stream.
@@ -267,6 +274,14 @@ impl Registered {
     pub(crate) fn flags(&self) -> Flags {
         self.spec.flags
     }
+}
+
+fn needs_only_its_key(spec: &Spec) -> bool {
+    matches!(plan(spec), Plan::OneKey(_))
+        && !spec.flags.has(Flags::BLOCKING)
+        && spec.linking.is_none()
+        && spec.dynamic_keys.is_none()
+        && spec.fieldset.is_none()
 }
 
 fn plan(spec: &Spec) -> Plan {

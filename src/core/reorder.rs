@@ -35,6 +35,7 @@ struct SharedParts {
     passed: Vec<(usize, Bytes)>,
 }
 
+#[derive(Clone, Copy)]
 enum Entry {
     Awaited,
     /// Awaited, but nobody wants to see it (CLIENT REPLY OFF).
@@ -67,10 +68,42 @@ impl Reorder {
         self.held.len() - self.passed_bytes + self.messages.iter().map(|(_, messages)| messages.len()).sum::<usize>()
     }
 
-    /// Takes the place for a reply that another core will give.
+    /// The place that the next reply takes.
+    #[inline]
+    pub(crate) fn next_place(&self) -> ReplyPlace {
+        self.first.wrapping_add(self.entries.len() as ReplyPlace)
+    }
+
+    /// Takes the places for replies that other cores will give. `are_dropped`: they will not be shown.
+    #[inline]
+    pub(crate) fn await_replies(&mut self, count: usize, are_dropped: bool) {
+        self.entries.extend(std::iter::repeat_n(if are_dropped { Entry::Unwanted } else { Entry::Awaited }, count));
+    }
+
+    #[cfg(test)]
     pub(crate) fn await_reply(&mut self) -> ReplyPlace {
-        self.entries.push_back(Entry::Awaited);
+        self.await_replies(1, false);
         self.youngest()
+    }
+
+    /// Whether the youngest reply will not be shown.
+    #[inline]
+    pub(crate) fn drops_youngest(&self) -> bool {
+        matches!(self.entries.back(), Some(Entry::Unwanted))
+    }
+
+    /// Gives up `count` awaited places from `place` on, whose replies come with that of the next place.
+    #[inline]
+    pub(super) fn join_next(&mut self, place: ReplyPlace, count: u32) {
+        let index = place.wrapping_sub(self.first) as usize;
+        if index == 0 {
+            self.entries.drain(..count as usize);
+            self.first = self.first.wrapping_add(count);
+        } else {
+            for entry in self.entries.range_mut(index..index + count as usize) {
+                *entry = Entry::Held { start: 0, end: 0 };
+            }
+        }
     }
 
     /// The place of the youngest reply that is awaited or held; there is one.
@@ -136,13 +169,6 @@ impl Reorder {
             self.messages.push_back((place, Vec::new()));
         }
         &mut self.messages.back_mut().expect("just looked at").1
-    }
-
-    /// The reply for `place` will not be shown.
-    pub(crate) fn discard(&mut self, place: ReplyPlace) {
-        if let Some(entry) = self.entries.get_mut(place.wrapping_sub(self.first) as usize) {
-            *entry = Entry::Unwanted;
-        }
     }
 
     /// Frees the replies and messages that are held. The places stay, as other cores still answer them.
@@ -242,11 +268,26 @@ mod tests {
     }
 
     #[test]
+    fn the_replies_of_a_run_come_as_one() {
+        let mut reorder = Reorder { first: ReplyPlace::MAX, ..Reorder::default() };
+        let mut out = Vec::new();
+        reorder.await_replies(5, false);
+        reorder.join_next(1, 2);
+        reorder.fill(3, b"cde", &mut out);
+        assert!(out.is_empty());
+        reorder.join_next(ReplyPlace::MAX, 1);
+        reorder.fill(0, b"ab", &mut out);
+        assert_eq!((&out[..], reorder.is_empty(), reorder.next_place()), (&b"abcde"[..], true, 4));
+    }
+
+    #[test]
     fn shared_parts_wait_without_a_copy() {
         let mut reorder = Reorder { first: ReplyPlace::MAX, ..Reorder::default() };
         let mut out = Vec::new();
-        let places = [(); 4].map(|()| reorder.await_reply());
-        reorder.discard(places[2]);
+        let places = [false, false, true, false].map(|is_dropped| {
+            reorder.await_replies(1, is_dropped);
+            reorder.youngest()
+        });
         for (at, part) in [(3, "ddd"), (1, "bb"), (2, "c")] {
             reorder.share(places[at], 1, part.into());
             reorder.fill(places[at], b"<>", &mut out);

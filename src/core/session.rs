@@ -11,7 +11,7 @@ use kvshard::keyspace::links::KnownLinks;
 use kvshard::{Args, Request, ShardId};
 use std::num::NonZeroU64;
 
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Session {
     pub client: ClientId,
     /// The selected database.

@@ -153,6 +153,7 @@ type Tracer = Box<dyn FnMut(Event<'_>)>;
 
 thread_local! {
     static TRACER: RefCell<Option<Tracer>> = const { RefCell::new(None) };
+    static SPLITS: Cell<u64> = const { Cell::new(0) };
     /// Whether the last turn had [`SENT_SCRIPTS`] under way. Also set without a tracer. `None`: no turn since it was taken.
     pub static HAS_SENT_SCRIPTS: Cell<Option<bool>> = const { Cell::new(None) };
 }
@@ -181,6 +182,21 @@ pub(crate) fn runs(session: Session, command: &'static ShardCommand, args: Args<
     if !session.is_loader {
         tell(Event::Command { session, command, args, now, again });
     }
+}
+
+/// Reports a transaction that is sent in fragments, unless it comes from a file or a primary. Returns its id.
+pub(crate) fn split<'a>(
+    session: Session,
+    first_step: usize,
+    commands: impl Iterator<Item = Args<'a>>,
+    hasher: &KeyHasher,
+) -> u64 {
+    let txn_id = SPLITS.replace(SPLITS.get() + 1);
+    if !session.is_loader {
+        let commands = commands.map(|args| args.to_buf()).collect();
+        tell(Event::Split { txn_id, first_step: first_step as u32, session, commands, hasher });
+    }
+    txn_id
 }
 
 /// Reports that a client's script or transaction is running until the guard is dropped. Holds the event to report on drop.

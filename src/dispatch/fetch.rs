@@ -1,7 +1,6 @@
 //! The reads from the tier that work needs before it runs ([`kvshard::keyspace::fetch`]). They pass the core's [`Reads`].
 
 use super::keys;
-use super::mesh::fragments::Fragments;
 use crate::core::registry::Registered;
 use crate::core::session::Session;
 use crate::core::store::Store;
@@ -37,25 +36,17 @@ impl Wanted<'_> {
     }
 }
 
-/// Whether a command may have to wait for the tier. It then cannot be a fragment: a batch of those runs in one go.
+/// Whether a command may have to wait for the tier. It then cannot be a fragment: those of a transaction run in one go.
 #[inline]
 pub(crate) fn may_wait(view: &CoreView, command: &Registered, args: Args<'_>) -> bool {
     view.settings().is_tiered && reads_values(command.spec, args)
 }
 
-/// Whether a command's reply holds all that it reads, as that of MGET does. It may be a fragment all the same: its batch then needs
+/// Whether a command's reply holds all that it reads, as that of MGET does. It may be a fragment all the same: its transaction then needs
 /// no more memory for the values than for the replies.
 pub(crate) fn returns_its_values(Registered { spec, .. }: &Registered) -> bool {
     let returns = |key: &KeySpec| key.access.has(KeyAccess::ACCESS);
     spec.group == Group::String && spec.flags.has(Flags::READONLY) && spec.flags.has(Flags::FAST) && spec.keys.iter().all(returns)
-}
-
-pub(crate) fn of_fragments(fragments: &Fragments) -> impl Iterator<Item = Wanted<'_>> {
-    fragments.commands().zip(&fragments.list).map(|((command, args), fragment)| Wanted {
-        command,
-        args,
-        session: &fragment.session,
-    })
 }
 
 /// Whether a command for this core's shard needs a value that is in the tier.

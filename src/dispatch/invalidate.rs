@@ -31,8 +31,8 @@
 //! table per change.
 
 use super::mesh::Mesh;
-use super::mesh::batch::Replies;
 use super::mesh::message::{Answer, Job};
+use super::mesh::replies::Replies;
 use crate::core::Core;
 use crate::core::connections::Connections;
 use crate::core::store::Store;

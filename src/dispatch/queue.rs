@@ -13,8 +13,7 @@ use super::fetch::{self, Wanted};
 use super::keys;
 use super::locks::{LockId, LockRequest, Locks, Ticket};
 use super::mesh::Mesh;
-use super::mesh::batch::Item;
-use super::mesh::fragments::Fragments;
+use super::mesh::batch::{Batch, Item};
 use super::mesh::message::{Job, JobTarget};
 use super::mesh::transfer::{Acquire, Release, Returned, Scope};
 use crate::core::counters::Counters;
@@ -61,7 +60,8 @@ pub(crate) enum Work {
         /// It gives figures that are of use even while keys are away.
         is_impatient: bool,
     },
-    Fragments(Box<Fragments>),
+    /// A batch without ops: one transaction, or reads of whole databases.
+    Fragments(Box<Batch>),
     Acquire(Box<Acquire>),
 }
 
@@ -102,7 +102,7 @@ impl Work {
     pub(crate) fn followed_write(&self) -> Option<bool> {
         match self {
             Work::Command { item, .. } => item.followed_write(),
-            Work::Fragments(fragments) => fragments.terms.followed_write,
+            Work::Fragments(batch) => batch.followed_write(),
             Work::Acquire(acquire) => acquire.is_followed.then_some(true),
             Work::Job { .. } => None,
         }
@@ -123,8 +123,9 @@ impl Work {
                 let wanted = Wanted { command: item.command, args: args.args(), session: &item.session };
                 fetches = fetch::fetch(&|_| shard, wanted, reads);
             }
-            Work::Fragments(fragments) => {
-                for wanted in fetch::of_fragments(fragments) {
+            Work::Fragments(batch) => {
+                for (op, session) in batch.commands() {
+                    let wanted = Wanted { command: op.command, args: batch.args_of(op), session };
                     fetches.append(fetch::fetch(&|_| shard, wanted, reads));
                 }
             }
@@ -228,7 +229,7 @@ impl WorkQueue {
                 LockRequest::Keys(keys.chain([LockId::of_client(item.session.client)]).collect())
             }
             Work::Job { locks, .. } => locks.clone().map_or(LockRequest::Shard, LockRequest::Keys),
-            Work::Fragments(fragments) => fragments.lock_request(&self.locks),
+            Work::Fragments(batch) => batch.lock_request(&self.locks),
             Work::Acquire(acquire) => match &acquire.scope {
                 // The client's lock keeps EXEC behind an earlier UNWATCH that still waits.
                 Scope::Keys { keys, .. } => {
@@ -374,7 +375,7 @@ impl WorkQueue {
         let may_fail = |queued: &Queued| match &queued.work {
             Work::Command { item, .. } => !item.session.is_loader,
             Work::Job { target, .. } => target.is_some(),
-            Work::Fragments(fragments) => fragments.may_fail(),
+            Work::Fragments(batch) => batch.may_fail(),
             Work::Acquire(acquire) => acquire.may_be_refused,
         };
         self.locks.withdraw(may_fail).into_iter().map(|(_, queued)| queued.work).collect()
@@ -434,7 +435,7 @@ fn unsaved_key<'a>(store: &Store, work: &'a Work) -> Option<&'a [u8]> {
     let shard = store.shard().filter(|shard| shard.is_cutting())?;
     match work {
         Work::Command { item, args } => unsaved_key_of(store, item.command, args.args()),
-        Work::Fragments(fragments) => fragments.commands().find_map(|(command, args)| unsaved_key_of(store, command, args)),
+        Work::Fragments(batch) => batch.commands().find_map(|(op, _)| unsaved_key_of(store, op.command, batch.args_of(op))),
         Work::Acquire(acquire) => match &acquire.scope {
             Scope::Keys { keys, .. } => keys.iter().map(|key| &**key).find(|key| shard.owes_large(key)),
             Scope::Shard => None,

@@ -159,6 +159,20 @@ fn a_script_that_starts_again_is_counted_and_monitored_once() {
     assert_eq!(server.info_number("keyspace_hits"), 1);
 }
 
+/// Regression: a pipeline's later commands were shown before those of a script that ran on another core.
+#[test]
+fn a_monitor_sees_a_pipeline_of_scripts_in_its_order() {
+    let server = Server::kvcore(4, &[]);
+    let mut monitor = server.client();
+    ok(&mut monitor, "MONITOR");
+    let keys = Vec::from_iter((0..40).map(|number| format!("counter:{number}")));
+    let requests = keys.iter().flat_map(|key| [vec!["EVAL", "return redis.call('INCR', KEYS[1])", "1", key], vec!["GET", key]]);
+    server.client().pipeline(&Vec::from_iter(requests));
+    let names =
+        Vec::from_iter((0..3 * keys.len()).map(|_| monitor.message().text().split('"').nth(1).expect("a command").to_owned()));
+    assert_eq!(names, ["EVAL", "INCR", "GET"].repeat(keys.len()));
+}
+
 #[test]
 fn a_script_s_command_that_asks_other_cores_is_counted() {
     let server = Server::kvcore(2, &SPREAD);

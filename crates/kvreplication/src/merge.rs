@@ -38,6 +38,7 @@ pub struct Rank {
 
 impl Rank {
     /// Behind the transaction's commands, and before the next transaction.
+    #[inline]
     pub fn end(self) -> Rank {
         Rank { command: u32::MAX, ..self }
     }

@@ -46,12 +46,12 @@ impl KeyHasher {
         }
     }
 
-    #[inline]
+    #[inline(always)]
     pub fn key<'a>(&self, bytes: &'a [u8]) -> Key<'a> {
         self.key_in_slot(bytes, SlotId::of_key(bytes))
     }
 
-    #[inline]
+    #[inline(always)]
     pub fn key_in_slot<'a>(&self, bytes: &'a [u8], slot: SlotId) -> Key<'a> {
         Key { bytes, slot, place: Place::of_key(self.slot_position(slot), self.slot_bits, self.state.hash_one(bytes)) }
     }

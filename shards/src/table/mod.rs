@@ -30,7 +30,7 @@ use crate::defrag::Mover;
 pub use cursor::Cursor;
 use cursor::last_position;
 use page::Page;
-pub use page::{PAGE_MAX, prefetch};
+pub use page::{PAGE_MAX, prefetch, prefetch_to_write};
 pub use pointers::{Pointer, PointerTable};
 
 /// Where an element belongs, as computed from its hash.

@@ -348,3 +348,16 @@ pub fn prefetch(address: *const u8) {
     #[cfg(not(any(target_arch = "x86_64", all(target_arch = "aarch64", not(miri)))))]
     let _hint_only = address;
 }
+
+/// Like [`prefetch`], for memory that is about to be written while another core may have it in its cache.
+#[inline]
+pub fn prefetch_to_write(address: *const u8) {
+    // Stable Rust has this instruction only for processors that announce it. The others of x86-64 ignore it.
+    #[cfg(all(target_arch = "x86_64", not(miri)))]
+    // SAFETY: a prefetch is a hint; it never faults, whatever the address, and changes no register, flag or memory.
+    unsafe {
+        std::arch::asm!("prefetchw [{}]", in(reg) address, options(nostack, readonly, preserves_flags));
+    }
+    #[cfg(not(all(target_arch = "x86_64", not(miri))))]
+    prefetch(address);
+}

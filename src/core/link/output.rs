@@ -208,7 +208,13 @@ impl Output {
     /// Whether no more commands may be sent to other cores before some are answered.
     #[inline]
     pub(crate) fn awaits_enough(&self) -> bool {
-        self.reorder.len() >= usize::from(self.awaited_max)
+        self.awaitable() == 0
+    }
+
+    /// How many more may be sent.
+    #[inline]
+    pub(crate) fn awaitable(&self) -> usize {
+        usize::from(self.awaited_max).saturating_sub(self.reorder.len())
     }
 
     #[inline]
@@ -258,6 +264,14 @@ impl Output {
             self.awaited_max += 1;
         }
         is_shown
+    }
+
+    /// Takes the short replies for `count` places, from `place` on.
+    #[inline]
+    pub(crate) fn take_replies(&mut self, place: ReplyPlace, count: u32, replies: &[u8]) -> bool {
+        self.awaited_max = (u32::from(self.awaited_max) + count).min(AWAITED_MAX.into()) as u16;
+        self.reorder.join_next(place, count - 1);
+        self.fill(place.wrapping_add(count - 1), replies)
     }
 
     /// Like [`Output::take_reply`], for a reply into which `shared` parts are to be inserted, each at its position.
@@ -527,8 +541,8 @@ mod tests {
     #[test]
     fn a_reply_that_is_discarded_counts_as_dropped() {
         let mut output = Output::new();
-        let place = output.reorder.await_reply();
-        output.reorder.discard(place);
+        let place = output.reorder.next_place();
+        output.reorder.await_replies(1, true);
         assert!(!output.fill(place, b"+OK\r\n") && output.has_absent_reply);
     }
 

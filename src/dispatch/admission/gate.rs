@@ -103,11 +103,10 @@ pub(crate) fn check_form(command: &'static Registered, args: Args<'_>) -> Result
     Ok(())
 }
 
-/// What EXEC answers if its commands are not admitted.
-pub(crate) fn exec_abort(error: &Error) -> Error {
-    let why = error.text();
-    let why = why.strip_prefix("ERR ").unwrap_or(&why);
-    Error::Owned(format!("EXECABORT Transaction discarded because of: {why}"))
+/// Whether the client or the node is in a state in which a command has to pass the gate.
+#[inline]
+pub(crate) fn is_gated(view: &CoreView, connection: &Connection) -> bool {
+    connection.client.special.0 != 0 || view.has_conditions() || connection.client.transaction.is_some()
 }
 
 /// The error if the node currently refuses writes from all clients. `any` tests whether any of the commands has any of the given

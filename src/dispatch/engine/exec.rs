@@ -3,13 +3,12 @@
 use crate::acl::Selected;
 use crate::core::client::{Special, Transaction};
 use crate::core::client_budget;
-use crate::core::connection::GroupKind;
 use crate::core::counters::Ending;
 use crate::core::registry::Registered;
-use crate::dispatch::admission::gate;
-use crate::dispatch::group::ScatterForm;
 use crate::dispatch::keys::{self, Target};
 use crate::dispatch::mesh::pending::Caller;
+use crate::dispatch::mesh::replies::exec_abort;
+use crate::dispatch::mesh::round::ScatterForm;
 use crate::dispatch::route::Route;
 use crate::dispatch::txn::exec_on_shard;
 use crate::dispatch::txn::task::{Body, Form};
@@ -68,19 +67,12 @@ impl Engine {
             let error = Error::Text("EXECABORT Transaction discarded because of previous errors.");
             return self.host.core.reply_with(index, |reply| reply.error(&error));
         }
+        if let Route::Round(_) = route {
+            let commands = queue.iter().map(|(command, args)| (*command, args.args(), None));
+            return self.scatter(index, ScatterForm::Exec { watched }, commands);
+        }
         let host = &mut self.host;
         let txns = &mut self.txns;
-        if let Route::Group(GroupKind::Fragments) = route {
-            let commands = queue.iter().map(|(command, args)| (*command, args.args(), None));
-            return self.groups.join_scatter(
-                &mut host.core,
-                &mut host.mesh,
-                txns,
-                index,
-                ScatterForm::Exec { watched },
-                commands,
-            );
-        }
         let form = Form::Exec {
             is_watching: !watched.is_empty(),
             shown: host.core.view.conditions().monitored.then(|| (command, args.to_buf())),
@@ -97,7 +89,7 @@ impl Engine {
             Route::Group(kind) => self.groups.join_locking(&mut host.core, &mut host.mesh, &host.slice, txns, kind, body),
             Route::Solo(Target::AllShards) => txns.begin_on_all(&host.core.view, &host.core.connections, &mut host.mesh, body),
             Route::Solo(_) => txns.begin_on_keys(&host.core.view, &host.core.connections, &mut host.mesh, body, &watched),
-            Route::Remote(_) | Route::Node | Route::Wait(_) => unreachable!("a transaction has no such route"),
+            Route::Round(_) | Route::Node | Route::Wait(_) => unreachable!("a transaction has no such route"),
         }
     }
 
@@ -117,7 +109,7 @@ impl Engine {
     pub(super) fn abort_exec(&mut self, index: ConnectionId, error: &Error) {
         let watched = self.take_transaction(index).watched;
         self.host.forget_watched(self.host.core.connections[index].client.id(), &watched);
-        let error = gate::exec_abort(error);
+        let error = exec_abort(error);
         self.host.core.reply_with(index, |reply| reply.error(&error));
     }
 }

@@ -1,7 +1,7 @@
 //! From received bytes to admitted commands.
 //!
 //! Commands for this core's shard run at once and write their replies straight into the connection's output; others are collected
-//! into one batch per core.
+//! into a [round](crate::dispatch::mesh::round).
 
 use super::pipeline::{PIPELINE_MAX, Rest};
 use crate::core::client::Special;
@@ -182,8 +182,15 @@ impl Engine {
             pipeline.fetch_ahead(&self.host.core.view, &self.host.core.store, &self.host.core.connections, index, input);
             self.host.core.view.time.begin_commands();
             let turn_ends = *turn_ends.get_or_insert(self.host.core.view.time.last_stamp() + TURN_NANOS_MAX);
-            for at in 0..pipeline.commands.len() {
-                let parsed = pipeline.commands[at];
+            let mut at = 0;
+            while let Some(&parsed) = pipeline.commands.get(at) {
+                let joined = if owner.is_none() { self.continue_run(index, &pipeline, at, input) } else { 0 };
+                at += joined.max(1);
+                if joined > 0 {
+                    used = pipeline.commands[at - 1].end;
+                    self.post_if_worthwhile();
+                    continue;
+                }
                 let args = parsed.args(input, &pipeline.inline_text, &pipeline.ranges).within(owner);
                 self.is_last_input = parsed.end == input.len();
                 let done = match slots::is_plainly_here(&self.host.core.view, &self.host.core.connections, index, parsed.key) {
@@ -334,10 +341,9 @@ impl Engine {
         }
         let renamed = self.host.core.view.node().registry.under_own_name(command, args);
         let args = renamed.as_ref().map_or(args, |own| own.args());
-        let connection = &self.host.core.connections[index];
-        let is_gated =
-            connection.client.special.0 != 0 || self.host.core.view.has_conditions() || connection.client.transaction.is_some();
-        if is_gated && let Some(is_done) = self.stop_at_gate(index, command, args, key) {
+        if gate::is_gated(&self.host.core.view, &self.host.core.connections[index])
+            && let Some(is_done) = self.stop_at_gate(index, command, args, key)
+        {
             return is_done;
         }
         self.start_admitted(index, command, args, key, uses)

@@ -6,9 +6,10 @@ use crate::core::stalled::WaitsFor;
 use crate::dispatch::control::saves;
 use crate::dispatch::group::Stretch;
 use crate::dispatch::host;
-use crate::dispatch::mesh::batch::{Batch, Item, Replies};
+use crate::dispatch::mesh::batch::{Batch, Item};
 use crate::dispatch::mesh::message::{Answer, MeshRequest, Message, PauseId};
 use crate::dispatch::mesh::pending::Caller;
+use crate::dispatch::mesh::replies::Replies;
 use crate::dispatch::mesh::slice::TURN_NANOS_MAX;
 use crate::dispatch::offload::Completion;
 use crate::dispatch::replay::apply::ReceivedPart;
@@ -92,7 +93,6 @@ impl Engine {
         match answer {
             Answer::Batch(batch) => host.take_batch(from, batch),
             Answer::Replies(mut replies) => host.take_replies(from, &mut replies),
-            Answer::Fragments(fragments) => self.groups.fragments_returned(host, txns, from, fragments),
             Answer::Granted(grant) => txns.shard_has_answered(host, grant.id, Some(*grant)),
             Answer::Refused { id } => txns.shard_has_answered(host, id, None),
             Answer::Confirmed { id } => txns.confirmed(host, id),
@@ -111,8 +111,8 @@ impl Engine {
     }
 
     fn run_batch_with_scripts(&mut self, from: ShardId, mut batch: Box<Batch>) {
-        let began = self.host.begin_batch(&batch);
-        while let Some((item, span)) = self.host.run_items(from, &mut batch, began) {
+        let began = self.host.begin_batch(&mut batch);
+        while let Some((item, span)) = self.host.run_batch(from, &mut batch, began) {
             let start = batch.replies.len();
             self.run_script_item(&item, batch.args.args(span), &mut batch.replies);
             self.host.mesh.produced(from, batch.replies.len() - start);
@@ -159,7 +159,7 @@ impl Engine {
     #[inline]
     pub(crate) fn close_groups(&mut self) {
         for kind in GroupKind::ALL {
-            if self.groups.is_due(&self.txns, kind) {
+            if self.groups.is_due(&self.host.mesh, &self.txns, kind) {
                 self.groups.close(&self.host.core.view, &self.host.core.connections, &mut self.host.mesh, &mut self.txns, kind);
             }
         }
@@ -176,13 +176,6 @@ impl Engine {
     /// Posts the requests so far, and wakes the cores that are worth it.
     #[inline(never)]
     pub(super) fn post_amid_input(&mut self) {
-        self.groups.close(
-            &self.host.core.view,
-            &self.host.core.connections,
-            &mut self.host.mesh,
-            &mut self.txns,
-            GroupKind::Fragments,
-        );
         self.host.post_requests();
         while let Some(core) = self.balancer.next_to_wake(&self.host.core.view.time, &mut self.host.mesh, &self.host.slice, true)
         {

@@ -10,6 +10,7 @@ mod input;
 mod mail;
 pub(crate) mod pipeline;
 mod probe;
+mod runs;
 mod start;
 #[cfg(test)]
 mod tests;
@@ -20,6 +21,7 @@ mod under_way;
 use super::layout::Switcher;
 use super::links::Announcements;
 use crate::core::Core;
+use crate::core::connection::GroupKind;
 use crate::dispatch::clients;
 use crate::dispatch::clients::balance::Balancer;
 use crate::dispatch::clients::blocked::{self, BlockedClients};
@@ -35,7 +37,7 @@ use crate::dispatch::pause::Pauses;
 use crate::dispatch::replay::apply::Applier;
 use crate::dispatch::replay::loading::Loader;
 use crate::dispatch::script::ScriptRunner;
-use crate::dispatch::txn::task::NodeTask;
+use crate::dispatch::txn::task::{Body, Group, NodeTask};
 use crate::dispatch::txn::{Transactions, Wake};
 use crate::exchange::ConnectionId;
 use crate::exchange::uncommitted::KeyBucket;
@@ -149,6 +151,15 @@ impl Engine {
                     index,
                     blocked,
                 );
+            }
+            Event::Withdrawn { commands, weight } => {
+                // A group that locks all shards can be tried again.
+                let mut group = Group::new(GroupKind::AllShards);
+                for (caller, command, args) in commands {
+                    group.push(Body::of_command(caller, command, args, None), 0);
+                }
+                group.weight = weight;
+                self.txns.begin_group(&host.core.view, &host.core.connections, &mut host.mesh, group);
             }
             Event::WaitEnded(client) => host.remove_waiter(client),
             Event::Gathered { txn, reply } => self.txns.wake(txn, Wake::Gathered(reply)),

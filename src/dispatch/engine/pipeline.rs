@@ -13,11 +13,10 @@ use crate::core::connections::Connections;
 use crate::core::registry::Registered;
 use crate::core::store::Store;
 use crate::core::view::CoreView;
-use crate::dispatch::keys::{self, KeyHint};
+use crate::dispatch::keys::{self, KeyHint, prefetch};
 use crate::exchange::ConnectionId;
 use kvprotocol::{Limits, Parsed, Parser, ProtocolError};
 use kvshard::command::KeyUse;
-use kvshard::table::Place;
 use kvshard::{Args, Group};
 
 /// Commands that are parsed ahead of the first one's execution.
@@ -39,8 +38,6 @@ pub(crate) struct Pipeline {
     pub(super) ranges: Vec<(u32, u32)>,
     pub(super) inline_text: Vec<u8>,
     pub(super) uses: Vec<KeyUse>,
-    /// Commands whose field or member is being prefetched, with the member's table position if the value is large.
-    members: Vec<(usize, Option<Place>)>,
     /// Bytes still missing from the input's last argument, if that is more than its request has received so far; otherwise 0.
     pub(super) missing: usize,
     /// Commands to parse ahead after a script. Grows as long as no connection stalls.
@@ -146,7 +143,7 @@ impl Pipeline {
         (at, Rest::Nothing)
     }
 
-    /// Looks up the commands, hashes their keys, and prefetches the keys' memory.
+    /// Looks up the commands, hashes their keys, and prefetches those that run at once. The others' shards prefetch their own.
     #[inline]
     pub(crate) fn fetch_ahead(
         &mut self,
@@ -156,45 +153,25 @@ impl Pipeline {
         index: ConnectionId,
         input: &[u8],
     ) {
-        let Pipeline { commands, ranges, inline_text, members, .. } = self;
-        let several = commands.len() > 1;
+        let Pipeline { commands, ranges, inline_text, .. } = self;
         let hasher = view.hasher();
-        let own = view.id();
-        // Prefetching gains nothing for a single command.
-        let db = store.shard().filter(|_| several).map(|shard| &shard.dbs()[connections[index].client.db()]);
-        members.clear();
-        for (position, parsed) in commands.iter_mut().enumerate() {
+        for parsed in commands.iter_mut() {
             let args = parsed.args(input, inline_text, ranges);
             parsed.command = view.node().registry.find(args);
-            let Some(command) = parsed.command else { continue };
-            parsed.key = keys::only_key(command, args, hasher);
-            let Some(key) = parsed.key else { continue };
-            if let Some(db) = db.filter(|_| hasher.shard_of(key.slot) == own) {
-                db.prefetch(&key.without_name());
-                if command.spec.member_at > 0 {
-                    members.push((position, None));
-                }
-            }
+            parsed.key = parsed.command.and_then(|command| keys::only_key(command, args, hasher));
         }
-        let Some(db) = db else { return };
-        let own_keys = commands.iter().filter_map(|parsed| parsed.key).filter(|key| hasher.shard_of(key.slot) == own);
-        own_keys.for_each(|key| db.prefetch_entry(&key.without_name()));
-        // For large values, also prefetch the fields and members that the commands name.
-        let named = |position: usize| {
-            let parsed: &ParsedCommand = &commands[position];
-            let args = parsed.args(input, inline_text, ranges);
-            (parsed.key.map(|key| key.key(args)), parsed.command.and_then(|command| args.get(command.spec.member_at)))
-        };
-        for (position, place) in members.iter_mut() {
-            if let (Some(key), Some(member)) = named(*position) {
-                *place = db.prefetch_member(&key, member);
-            }
-        }
-        for &(position, place) in members.iter() {
-            if let (Some(place), (Some(key), _)) = (place, named(position)) {
-                db.prefetch_member_block(&key, place);
-            }
-        }
+        let connection = &connections[index];
+        // Prefetching gains nothing for a single command.
+        let may_run = commands.len() > 1 && (view.has_all_keys() || !connection.link.output.awaits_replies());
+        let Some(shard) = store.shard().filter(|_| may_run) else { return };
+        let db = &shard.dbs()[connection.client.db()];
+        let is_foreign = |parsed: &ParsedCommand| parsed.key.is_some_and(|key| hasher.shard_of(key.slot) != view.id());
+        let local = &commands[..commands.iter().position(is_foreign).unwrap_or(commands.len())];
+        prefetch::entries(local.iter().filter_map(|parsed| Some((db, parsed.key?.without_name()))));
+        prefetch::members(local.iter().filter_map(|parsed| {
+            let command = parsed.command.filter(|command| command.spec.member_at > 0)?;
+            Some((db, command, parsed.args(input, inline_text, ranges), parsed.key?))
+        }));
     }
 
     /// Prefetches the key of each read's first command, if this core owns it. `reads`: connection index and received bytes.
@@ -221,9 +198,6 @@ impl Pipeline {
                 count += 1;
             }
         }
-        // Each stage is a tight loop: a prefetch that misses the TLB stalls the processor, and only its neighbours overlap with it.
-        let wanted = wanted[..count].iter().flatten();
-        wanted.clone().for_each(|(db, hint)| db.prefetch(&hint.without_name()));
-        wanted.for_each(|(db, hint)| db.prefetch_entry(&hint.without_name()));
+        prefetch::entries(wanted[..count].iter().flatten().map(|(db, hint)| (*db, hint.without_name())));
     }
 }

@@ -10,13 +10,13 @@ use crate::core::registry::{Registered, Run};
 use crate::core::scripts::ScriptCall;
 use crate::core::session::Session;
 use crate::core::stalled::WaitsFor;
-use crate::dispatch::group::ScatterForm;
 use crate::dispatch::host::Host;
 use crate::dispatch::host::execute::{Counted, Execution};
 use crate::dispatch::keys::{self, KeyHint, Target};
 use crate::dispatch::layout::entanglement;
-use crate::dispatch::mesh::batch::Item;
+use crate::dispatch::mesh::batch::{Item, StepRun};
 use crate::dispatch::mesh::pending::Caller;
+use crate::dispatch::mesh::round::{Command, ScatterForm};
 use crate::dispatch::node::gather::Query;
 use crate::dispatch::route::{self, Route, Router};
 use crate::dispatch::script::OnShard;
@@ -183,7 +183,6 @@ impl Engine {
                         origin,
                         session: caller.session,
                         command,
-                        may_block: false,
                         may_restart: true,
                         is_barrier: true,
                         key,
@@ -220,19 +219,15 @@ impl Engine {
         script: Option<ScriptCall>,
     ) {
         match route {
-            Route::Remote(shard) => {
+            Route::Round(Target::One(shard)) => {
                 let is_confined = script.is_some_and(|script| self.router(index).keeps_its_place(&script));
                 let item = self.item(index, shard, (command, args), key, is_confined);
                 item.into_iter().for_each(|item| self.host.send_item(shard, item, args));
             }
-            Route::Group(kind @ (GroupKind::Fragments | GroupKind::ScatterRead)) => self.groups.join_scatter(
-                &mut self.host.core,
-                &mut self.host.mesh,
-                &mut self.txns,
-                index,
-                ScatterForm::Command(kind),
-                [(command, args, key)].into_iter(),
-            ),
+            Route::Round(_) => self.scatter(index, ScatterForm::Command, [(command, args, key)].into_iter()),
+            Route::Group(GroupKind::ScatterRead) => {
+                self.groups.join_reads(&mut self.host.core, &mut self.host.mesh, &mut self.txns, index, (command, args, key));
+            }
             Route::Group(kind) => {
                 // A library may be replaced before the group runs.
                 let script = script.filter(|script| !script.program.is_function());
@@ -242,6 +237,22 @@ impl Engine {
             Route::Solo(target) => self.start_alone(index, target == Target::AllShards, command, args),
             Route::Local | Route::Node | Route::Wait(_) => unreachable!("the caller handles these"),
         }
+    }
+
+    /// Adds a transaction, or a command on several shards, to the round.
+    pub(super) fn scatter<'a>(
+        &mut self,
+        index: ConnectionId,
+        form: ScatterForm,
+        commands: impl Iterator<Item = Command<'a>> + Clone,
+    ) {
+        let Host { core, mesh, .. } = &mut self.host;
+        let connection = &mut core.connections[index];
+        let origin = mesh.reserve_reply(index, connection);
+        let is_silent = connection.link.output.reorder.drops_youngest();
+        let run = StepRun::new(origin, connection.client.session, core.view.hasher().shards() > 1, is_silent);
+        mesh.counters_mut().transactions[GroupKind::Fragments as usize] += 1;
+        mesh.send_txn(&core.view, None, run, form, commands);
     }
 
     /// Starts a command as a transaction of its own, for which its connection waits.
@@ -350,17 +361,7 @@ impl Engine {
         let is_restricted = command.is_script() && client.special.has(Special::RESTRICTED);
         let session =
             Session { restricted_user: is_restricted.then(|| NonZeroU64::MIN.saturating_add(client.user.id)), ..session };
-        Some(Item {
-            origin,
-            session,
-            command,
-            may_block,
-            may_restart,
-            is_barrier: false,
-            key,
-            is_followed,
-            rank: Rank::default(),
-        })
+        Some(Item { origin, session, command, may_restart, is_barrier: false, key, is_followed, rank: Rank::default() })
     }
 
     /// Runs a node command for a connection. False: it must be retried later.

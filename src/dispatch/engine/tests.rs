@@ -1,5 +1,6 @@
 //! What the rooms do together, step by step, on the engine of a node with one core.
 
+mod rounds;
 mod two_cores;
 
 use super::Engine;
@@ -11,9 +12,10 @@ use crate::core::stalled::WaitsFor;
 use crate::core::testing;
 use crate::dispatch::clients::blocked::tests::blpop;
 use crate::dispatch::control;
-use crate::dispatch::mesh::batch::{Item, Origin};
+use crate::dispatch::mesh::batch::Item;
 use crate::dispatch::mesh::message::{Answer, Event};
 use crate::dispatch::mesh::pending::{Caller, PendingId};
+use crate::dispatch::mesh::replies::Origin;
 use crate::dispatch::mesh::transfer::{Acquire, Granted, Release, Returned};
 use crate::dispatch::queue::{Work, backoff_nanos};
 use crate::dispatch::replay::apply::ReceivedPart;
@@ -212,7 +214,6 @@ fn a_script_that_is_under_way_when_its_slot_closes_waits() {
             origin,
             session: engine.host.core.connections[index].client.session,
             command,
-            may_block: false,
             may_restart: true,
             is_barrier: false,
             is_followed: false,
@@ -248,7 +249,6 @@ fn a_command_from_another_core_is_not_refused_for_a_load_that_has_ended() {
         origin,
         session,
         command,
-        may_block: false,
         may_restart: false,
         is_barrier: false,
         is_followed: false,

@@ -78,7 +78,7 @@ impl Engine {
     /// Lets commands that link keys go on, if they wait for this core. Call this after posting.
     #[inline]
     pub(crate) fn note_posted(&mut self) {
-        let has_groups = || GroupKind::ALL.into_iter().any(|kind| self.groups.is_due(&self.txns, kind));
+        let has_groups = || GroupKind::ALL.into_iter().any(|kind| self.groups.is_due(&self.host.mesh, &self.txns, kind));
         if self.announcements.has_unposted() && !self.host.mesh.has_outgoing() && !has_groups() {
             self.announcements.note_posted(&self.host.core.view);
         }
@@ -168,7 +168,7 @@ impl Engine {
             | scripts.outlook()
             | txns.outlook(view)
             | pauses.outlook()
-            | groups.outlook(txns)
+            | groups.outlook(&host.mesh, txns)
             | saves.outlook(&host.core.requests)
             | loader.outlook()
             | applier.outlook(&host.core.connections, &host.mesh)
@@ -226,12 +226,11 @@ impl Engine {
             evict::check_memory(&self.host.core.view);
             self.check_certificates();
         }
-        let begun = self.txns.outlook(&self.host.core.view) | self.groups.outlook(&self.txns);
+        let begun = self.txns.outlook(&self.host.core.view) | self.groups.outlook(&self.host.mesh, &self.txns);
         let is_at_rest = self.has_finished_work() && begun.is_at_rest();
         self.announcements.trim(&self.host.core.view, &self.host.core.connections, is_at_rest);
         self.pipeline.trim();
         self.reply = Vec::new();
-        self.groups.trim();
         self.txns.trim();
         self.host.trim();
         self.settle();

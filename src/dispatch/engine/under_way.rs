@@ -29,7 +29,7 @@ impl Engine {
             ("connections that wait for room", self.host.core.connections.stalled.has_polling()),
             ("paused connections", self.host.core.connections.stalled.has_paused()),
             ("jobs that wait for connections", self.host.awaits_arrivals()),
-            ("groups", !self.groups.outlook(&self.txns).is_at_rest()),
+            ("groups", !self.groups.outlook(&self.host.mesh, &self.txns).is_at_rest()),
             ("work for later rooms", self.has_left_work()),
             ("mail that has not left", self.host.has_outgoing()),
             ("commands that count as under way", self.host.mesh.has_commands_in_flight()),

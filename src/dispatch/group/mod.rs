@@ -1,4 +1,4 @@
-//! Groups: the transactions that a core's connections begin in one slice take their place in the order together.
+//! Groups: the transactions that a core's connections begin in one slice, and that may lose their position in the order, take it together.
 //!
 //! A core has one open group of each [`GroupKind`]. A transaction joins it, and reserves the place of its reply; its connection
 //! does not wait. The groups are closed and posted at the end of the slice, or once they are expected to take one. One that needs all shards stays open
@@ -7,17 +7,16 @@
 //! A connection's commands keep their order. While one of its transactions is unanswered, its later commands join a group too, or
 //! wait: see [`route`](super::route).
 //!
-//! ```text
-//! fragments: the work goes to the data                  locks: the data comes to the work
+//! Reads of whole databases go to the shards as a [round](mesh::round) of their own. For the other kinds the data comes to the work:
 //!
-//! origin core               participant                 origin core               participant
-//!  `scatter` ─ Fragments ─▶ runs them                     `txn` ──── Acquire ───▶ locks the keys
-//!    merges ◀─ Fragments ── replies                         │   ◀──── Grant ───── entries, or the whole shard
-//!                                                           runs
-//!                                                         commits ── Release ───▶ takes them back
+//! ```text
+//! origin core               participant
+//!   `txn` ──── Acquire ───▶ locks the keys
+//!     │   ◀──── Grant ───── entries, or the whole shard
+//!     runs
+//!   commits ── Release ───▶ takes them back
 //! ```
 
-mod scatter;
 mod stream;
 
 pub(crate) use stream::{DividedRun, Stretch, divide};
@@ -29,79 +28,52 @@ use crate::core::connections::Connections;
 use crate::core::session::Session;
 use crate::core::view::CoreView;
 use crate::dispatch::mesh;
-use crate::dispatch::mesh::batch::{Origin, Pool};
-use crate::dispatch::mesh::fragments::Fragments;
-use crate::dispatch::mesh::pending::Pending;
+use crate::dispatch::mesh::batch::StepRun;
+use crate::dispatch::mesh::replies::Origin;
+use crate::dispatch::mesh::round::{Command, Round, ScatterForm};
 use crate::dispatch::mesh::slice::Slice;
 use crate::dispatch::outlook::Outlook;
 use crate::dispatch::txn::Transactions;
 use crate::dispatch::txn::task::{Body, Group};
 use crate::exchange::ConnectionId;
-use kvshard::Flags;
-use scatter::Scatter;
 
 /// A group is closed when it has so many transactions, or commands of so many bytes.
 const TRANSACTIONS_MAX: usize = 512;
 const BYTES_MAX: usize = 256 << 10;
 
-/// A core's open groups, and those whose fragments are on their shards.
+/// A core's open groups.
 #[derive(Default)]
 pub(crate) struct Groups {
     /// By [`GroupKind`].
     open: [Option<Open>; GroupKind::ALL.len()],
     /// How many groups of each kind were closed so far.
     closed: [u32; GroupKind::ALL.len()],
-    scattered: Pending<Box<Scatter>>,
-    spare_scatters: Pool<Scatter>,
-    spare_batches: Pool<Fragments>,
-    /// See [`Mesh::delegate`](mesh::Mesh::delegate).
-    turn: usize,
-}
-
-/// A transaction that runs in fragments.
-pub(crate) enum ScatterForm {
-    /// One command, in a group of this kind.
-    Command(GroupKind),
-    /// MULTI/EXEC, with the keys that its client watches and their databases.
-    Exec { watched: Vec<(usize, Box<[u8]>)> },
 }
 
 enum Open {
-    Scatter(Box<Scatter>),
+    Reads(Box<Round>),
     Locking(Box<Group>),
 }
 
 impl Groups {
-    /// Adds a connection's transaction to the open group of a kind that runs in fragments.
-    pub(crate) fn join_scatter<'a>(
+    /// Adds a connection's command to the open group of those that read whole databases.
+    pub(crate) fn join_reads(
         &mut self,
         core: &mut Core,
         mesh: &mut Mesh,
         txns: &mut Transactions,
         index: ConnectionId,
-        form: ScatterForm,
-        commands: impl Iterator<Item = scatter::Command<'a>> + Clone,
+        command: Command<'_>,
     ) {
-        let kind = if let ScatterForm::Command(kind) = form { kind } else { GroupKind::Fragments };
-        let is_exec = matches!(form, ScatterForm::Exec { .. });
+        let kind = GroupKind::ScatterRead;
         let (origin, session) = self.join(&core.view, &mut core.connections, mesh, txns, index, kind);
-        let Open::Scatter(scatter) = self.open[kind as usize].get_or_insert_with(|| Open::Scatter(self.spare_scatters.take()))
-        else {
+        let Open::Reads(round) = self.open[kind as usize].get_or_insert_with(|| Open::Reads(mesh.spare_round())) else {
             unreachable!("this kind runs in fragments")
         };
-        let weight = commands.clone().map(|(_, args, _)| mesh::weight(args)).sum();
-        mesh.count_unposted(commands.clone().count());
-        let writes = commands.clone().any(|(command, ..)| command.flags().has(Flags::WRITE));
-        scatter.feeds = core.view.is_feeding();
-        scatter.add((origin, session), (is_exec, writes), commands, (core.view.hasher(), &mut self.spare_batches));
-        if let ScatterForm::Exec { watched } = form
-            && !watched.is_empty()
-        {
-            scatter.watch(watched);
-        }
-        scatter.weight += weight;
-        mesh.reserve(weight);
-        if scatter.len() >= TRANSACTIONS_MAX || scatter.weight >= BYTES_MAX {
+        let is_silent = core.connections[index].link.output.reorder.drops_youngest();
+        let run = StepRun::new(origin, session, false, is_silent);
+        mesh.send_txn(&core.view, Some(round), run, ScatterForm::Command, [command].into_iter());
+        if round.len() >= TRANSACTIONS_MAX || round.weight() >= BYTES_MAX {
             self.close(&core.view, &core.connections, mesh, txns, kind);
         }
     }
@@ -125,7 +97,7 @@ impl Groups {
         let Open::Locking(group) = self.open[kind as usize].get_or_insert_with(|| Open::Locking(Group::new(kind))) else {
             unreachable!("this kind locks its keys")
         };
-        let weight = body.commands().map(|(_, args)| mesh::weight(args)).sum();
+        let weight = body.commands().map(|(_, args)| mesh::round::weight(args)).sum();
         group.push(body, weight);
         mesh.reserve(weight);
         if group.len() >= TRANSACTIONS_MAX || group.weight >= BYTES_MAX {
@@ -153,14 +125,27 @@ impl Groups {
         index: ConnectionId,
         kind: GroupKind,
     ) -> (Origin, Session) {
-        // The connection's earlier transactions must be posted first.
-        let earlier = connections[index].joined.filter(|joined| joined.kind != kind && self.is_open(*joined));
-        earlier.into_iter().for_each(|joined| self.close(view, connections, mesh, txns, joined.kind));
+        self.close_earlier(view, connections, mesh, txns, index, kind);
         mesh.counters_mut().transactions[kind as usize] += 1;
         let connection = &mut connections[index];
         let origin = mesh.reserve_reply(index, connection);
         connection.joined = Some(Joined { place: origin.place, kind, group: self.closed[kind as usize] });
         (origin, connection.client.session)
+    }
+
+    /// Closes the group that a connection has joined, unless it is of this kind: its earlier transactions must be posted first.
+    fn close_earlier(
+        &mut self,
+        view: &CoreView,
+        connections: &Connections,
+        mesh: &mut Mesh,
+        txns: &mut Transactions,
+        index: ConnectionId,
+        kind: GroupKind,
+    ) {
+        if let Some(earlier) = connections[index].joined.filter(|joined| joined.kind != kind && self.is_open(*joined)) {
+            self.close(view, connections, mesh, txns, earlier.kind);
+        }
     }
 
     /// Whether the group that a connection has joined is still open.
@@ -171,10 +156,10 @@ impl Groups {
     /// Whether the open group of a kind is to be closed at the end of a slice. A group for all shards costs messages to every core,
     /// so it goes on growing while this core's previous one waits for them.
     #[inline]
-    pub(crate) fn is_due(&self, txns: &Transactions, kind: GroupKind) -> bool {
+    pub(crate) fn is_due(&self, mesh: &Mesh, txns: &Transactions, kind: GroupKind) -> bool {
         self.open[kind as usize].is_some()
             && match kind {
-                GroupKind::ScatterRead => !self.scattered.iter().any(|scatter| scatter.is_barrier()),
+                GroupKind::ScatterRead => !mesh.awaits_barrier(),
                 GroupKind::AllShards => !txns.awaits_all_shards(),
                 GroupKind::Fragments | GroupKind::Keys | GroupKind::Scripts => true,
             }
@@ -191,22 +176,18 @@ impl Groups {
     ) {
         let Some(open) = self.open[kind as usize].take() else { return };
         self.closed[kind as usize] = self.closed[kind as usize].wrapping_add(1);
-        mesh.counters_mut().groups += 1;
         match open {
-            Open::Scatter(scatter) => self.post(view, mesh, scatter),
-            Open::Locking(group) => txns.begin_group(view, connections, mesh, group),
+            Open::Reads(round) => mesh.request_round(round),
+            Open::Locking(group) => {
+                mesh.counters_mut().groups += 1;
+                txns.begin_group(view, connections, mesh, group);
+            }
         }
     }
 
     #[inline]
-    pub(crate) fn outlook(&self, txns: &Transactions) -> Outlook {
-        Outlook::UNDER_WAY.when(self.open.iter().any(Option::is_some) || !self.scattered.is_empty())
-            | Outlook::DUE_NOW.when(GroupKind::ALL.into_iter().any(|kind| self.is_due(txns, kind)))
-    }
-
-    /// Frees the buffers that an idle core does not need. Call this several times a second.
-    pub(crate) fn trim(&mut self) {
-        self.spare_scatters.trim();
-        self.spare_batches.trim();
+    pub(crate) fn outlook(&self, mesh: &Mesh, txns: &Transactions) -> Outlook {
+        Outlook::UNDER_WAY.when(self.open.iter().any(Option::is_some))
+            | Outlook::DUE_NOW.when(GroupKind::ALL.into_iter().any(|kind| self.is_due(mesh, txns, kind)))
     }
 }

@@ -1,11 +1,10 @@
 //! Divides the primary's stream among the shards ahead of its turn, on any core.
 //!
-//! Parsing, hashing and copying a command cost as much as running a simple one. So the cores take turns in making groups of a
-//! part's commands, and the first core only posts these in order. It reads the other commands as any client's, and so a group's too if the
+//! Parsing, hashing and copying a command cost as much as running a simple one. So the cores take turns in making rounds of a
+//! part's commands, and the first core only posts these in order. It reads the other commands as any client's, and so a round's too if the
 //! node's state has come to demand another route.
 
-use super::scatter::{Command, Scatter};
-use super::{Groups, Open};
+use super::Groups;
 use crate::acl::Selected;
 use crate::core::Core;
 use crate::core::client::Client;
@@ -16,9 +15,11 @@ use crate::core::view::CoreView;
 use crate::dispatch::admission::gate;
 use crate::dispatch::fetch;
 use crate::dispatch::keys::{self, KeyHint, Target};
-use crate::dispatch::mesh;
 use crate::dispatch::mesh::Mesh;
-use crate::dispatch::mesh::batch::{Origin, Pool};
+use crate::dispatch::mesh::batch::StepRun;
+use crate::dispatch::mesh::buffers::Pool;
+use crate::dispatch::mesh::replies::Origin;
+use crate::dispatch::mesh::round::{Command, Round, ScatterForm};
 use crate::dispatch::txn::Transactions;
 use crate::exchange::ConnectionId;
 use bytes::Bytes;
@@ -31,7 +32,7 @@ use kvshard::keyspace::links::KnownLinks;
 use kvshard::{Args, Flags, ShardId};
 use std::ops::Range;
 
-/// Fewer transactions are not worth a group of their own. Few in tests, so that the simulated node has such groups.
+/// Fewer transactions are not worth a round of their own. Few in tests, so that the simulated node has such rounds.
 const RUN_MIN: usize = if cfg!(test) { 2 } else { 16 };
 /// In place of a connection.
 const NOBODY: Origin = Origin { core: ShardId::FIRST, index: ConnectionId(u32::MAX), generation: u32::MAX, place: 0 };
@@ -44,7 +45,7 @@ pub(crate) struct Stretch {
 
 /// Transactions that all fall into fragments.
 pub(crate) struct DividedRun {
-    scatter: Box<Scatter>,
+    round: Box<Round>,
     /// The selected database before and after them.
     first_db: u32,
     last_db: u32,
@@ -54,7 +55,7 @@ pub(crate) struct DividedRun {
 
 impl DividedRun {
     fn new(Session { db, known_links, .. }: Session) -> DividedRun {
-        DividedRun { scatter: Box::default(), first_db: db, last_db: db, known_links }
+        DividedRun { round: Round::unread(), first_db: db, last_db: db, known_links }
     }
 
     /// Whether the client is in the state that was assumed. A part may begin within MULTI.
@@ -73,15 +74,14 @@ impl Groups {
         index: ConnectionId,
         run: DividedRun,
     ) {
-        let DividedRun { mut scatter, last_db, .. } = run;
-        let kind = GroupKind::Fragments;
-        self.close(&core.view, &core.connections, mesh, txns, kind);
-        scatter.only_reply = Some(self.join(&core.view, &mut core.connections, mesh, txns, index, kind).0);
-        core.counters.mesh.transactions[kind as usize] += scatter.len() as u64 - 1;
-        core.connections[index].client.session.db = last_db;
-        mesh.reserve(scatter.weight);
-        self.open[kind as usize] = Some(Open::Scatter(scatter));
-        self.close(&core.view, &core.connections, mesh, txns, kind);
+        let DividedRun { mut round, last_db, .. } = run;
+        self.close_earlier(&core.view, &core.connections, mesh, txns, index, GroupKind::Fragments);
+        let connection = &mut core.connections[index];
+        connection.client.session.db = last_db;
+        round.address_to(mesh.reserve_replies(index, connection, round.len()));
+        core.counters.mesh.transactions[GroupKind::Fragments as usize] += round.txns() as u64;
+        mesh.reserve(round.weight());
+        mesh.request_round(round);
     }
 }
 
@@ -93,7 +93,7 @@ pub(crate) fn divide(view: &CoreView, mut session: Session, part: &Bytes) -> Vec
     let mut taken = 0;
     while reader.at < part.len() && !view.hasher().is_merged() {
         let (range, run) = reader.next_run(view, &mut session);
-        if run.scatter.len() >= RUN_MIN {
+        if run.round.len() >= RUN_MIN {
             stretches.push(Stretch { bytes: part.slice(taken..range.start), divided: None });
             taken = range.end;
             stretches.push(Stretch { bytes: part.slice(range), divided: Some(run) });
@@ -124,18 +124,29 @@ impl StreamReader<'_> {
         let mut run = DividedRun::new(*session);
         let mut range = self.at..self.at;
         while let Some(is_exec) = self.next_transaction(view, session) {
-            let commands = self
-                .queue
-                .iter()
-                .map(|(command, bytes, ranges, key)| (*command, Args::new(bytes, &self.ranges[ranges.clone()]), *key));
             if !self.queue.is_empty() {
-                run.scatter.weight += commands.clone().map(|(_, args, _)| mesh::weight(args)).sum::<usize>();
-                run.scatter.add((NOBODY, *session), (is_exec, true), commands, (view.hasher(), &mut Pool::default()));
+                self.add_to(&mut run.round, view, *session, is_exec);
             }
             run.last_db = session.db;
             range.end = self.at;
         }
         (range, run)
+    }
+
+    /// Adds the queue's commands to a round, as one step.
+    fn add_to(&mut self, round: &mut Round, view: &CoreView, session: Session, is_exec: bool) {
+        let hasher = view.hasher();
+        let origin = NOBODY.later(round.len() as u32);
+        round.join(StepRun::new(origin, session, true, true), hasher.shards().into());
+        let commands = self
+            .queue
+            .iter()
+            .map(|(command, bytes, ranges, key)| (*command, Args::new(bytes, &self.ranges[ranges.clone()]), *key));
+        match commands.clone().next().filter(|_| !is_exec) {
+            Some(command @ (.., Some(key))) => round.add_op(hasher.shard_of(key.slot), command, &mut Pool::default()),
+            Some(_) => round.add_txn(view, ScatterForm::Command, commands, &mut Pool::default()),
+            None => round.add_txn(view, ScatterForm::Exec { watched: Vec::new() }, commands, &mut Pool::default()),
+        };
     }
 
     /// Fills the queue, which stays empty for SELECT. Returns whether the commands are those of an EXEC; `None`: they need another route.

@@ -12,12 +12,12 @@ use crate::core::store::Store;
 use crate::core::tiering;
 use crate::dispatch::admission::{gate, slots};
 use crate::dispatch::fetch::{self, Wanted};
-use crate::dispatch::mesh::batch::{Batch, Item, Origin, Replies, ReplyExtras, Span};
-use crate::dispatch::mesh::message::{Answer, Event, MeshRequest, Message};
+use crate::dispatch::mesh::batch::{Item, StepRun};
+use crate::dispatch::mesh::message::{Answer, Event};
 use crate::dispatch::mesh::pending::Caller;
+use crate::dispatch::mesh::replies::{Origin, Replies, ReplyExtras};
 use crate::dispatch::queue::Work;
 use crate::dispatch::{invalidate, keys};
-use kvreplication::merge::RunKind;
 use kvshard::keyspace::waiters::{Wait, Waiter};
 use kvshard::{Args, Error, Flags, Reply, Shard, ShardId};
 use std::sync::Arc;
@@ -38,14 +38,22 @@ impl Demands {
 }
 
 impl Host {
-    /// Sends a command to its shard. With several shards it travels in the post even to this core's own: the client's other
-    /// commands are in that post, or in earlier ones.
+    /// Sends a command to its shard. With several shards it travels in the round even to this core's own: the client's other
+    /// commands are in that round, or in earlier ones.
     #[inline]
     pub(crate) fn send_item(&mut self, shard: ShardId, item: Item, args: Args<'_>) {
         if self.core.view.has_all_keys() {
             return self.queue_item(item, args);
         }
-        self.mesh.send_command(shard, item, args);
+        let Item { origin, session, is_followed, may_restart, .. } = item;
+        let connection = &self.core.connections[origin.index];
+        let stalls = connection.stall == Stall::AwaitingBlock(origin.place);
+        let is_silent = connection.link.output.reorder.drops_youngest();
+        self.mesh.send_command(
+            StepRun { origin, session, is_followed, may_restart, stalls, is_silent },
+            shard,
+            (item.command, args, item.key),
+        );
         self.core.counters.hops += u64::from(shard != self.core.view.id());
     }
 
@@ -54,92 +62,33 @@ impl Host {
         self.queue_work(Work::Command { item: Item { rank: self.next_rank(), ..item }, args: args.to_buf() });
     }
 
-    /// Prefetches the keys of a batch. Returns the time for [`Host::run_items`] and [`Host::end_batch`].
-    pub(crate) fn begin_batch(&mut self, Batch { items, done, .. }: &Batch) -> u64 {
-        if let Some(shard) = self.core.store.shard().filter(|_| items.len() > 1 && *done == 0) {
-            let keyed = || items.iter().filter_map(|(item, _)| Some((item.session.db as usize, item.key?.without_name())));
-            keyed().for_each(|(db, key)| shard.dbs()[db].prefetch(&key));
-            keyed().for_each(|(db, key)| shard.dbs()[db].prefetch_entry(&key));
-        }
-        self.core.view.time.begin_commands();
-        self.core.view.time.last_stamp()
-    }
-
-    /// Runs or queues the next commands of a batch from core `from`, for up to a slice. Stops at a script that need not wait, and
-    /// returns it for the caller to run.
-    pub(crate) fn run_items(&mut self, from: ShardId, batch: &mut Batch, began: u64) -> Option<(Item, Span)> {
-        let Batch { args, items, replies, done, .. } = batch;
-        for (item, span) in &mut items[*done..] {
-            if self.slice.is_filled_by(self.core.view.time.last_stamp() - began) {
-                break;
-            }
-            *done += 1;
-            item.rank = self.arrive(item.rank.txn);
-            let args = args.args(*span);
-            keys::update_known_links(
-                &mut item.session.known_links,
-                self.core.view.id(),
-                item.command,
-                args,
-                self.core.view.hasher(),
-            );
-            let start = replies.len();
-            let is_throttled = self.mesh.is_ahead_of(from);
-            if !is_throttled && !self.queue.has_to_queue(&self.core.store, &item.session, item.command, args) {
-                self.begin_run(item.rank, RunKind::OnShard);
-                if item.command.is_script() {
-                    return Some((*item, *span));
-                }
-                self.run_item(item, args, replies);
-            } else if self.core.view.is_refused_as_busy(item.session) {
-                let busy = self.core.view.busy_error();
-                refuse_item(&mut self.core.counters, item, &busy, replies);
-            } else {
-                self.queue_work(Work::Command { item: *item, args: args.to_buf() });
-            }
-            self.mesh.produced(from, replies.len() - start);
-        }
-        None
-    }
-
-    /// Returns a batch to core `from`. If commands are left, the replies so far go ahead, and the batch stays the next message.
-    pub(crate) fn end_batch(&mut self, from: ShardId, mut batch: Box<Batch>, began: u64) {
-        self.end_run();
-        batch.nanos += self.core.view.time.last_stamp() - began;
-        invalidate::attach(&mut self.core, &mut self.mesh, from, &mut batch.replies);
-        let answer = if batch.done < batch.items.len() {
-            let replies = Box::new(std::mem::take(&mut batch.replies));
-            self.mesh.put_back(from, Message::Request(MeshRequest::Batch(batch)));
-            Answer::Replies(replies)
-        } else {
-            Answer::Batch(batch)
-        };
-        self.mesh.answer(from, answer);
-    }
-
-    /// Runs one command, other than a script, on this core's shard for a connection of any core.
-    pub(super) fn run_item(&mut self, item: &Item, args: Args<'_>, replies: &mut Replies) {
+    /// Runs one command, other than a script, on this core's shard for a connection of any core. Appends its reply to `out`, and
+    /// returns what has to go with that.
+    #[inline(always)]
+    pub(super) fn run_item(&mut self, item: &Item, args: Args<'_>, out: &mut Vec<u8>) -> Option<Box<ReplyExtras>> {
         if let Some(error) = self.refusal_of_item(item, args) {
-            return refuse_item(&mut self.core.counters, item, &error, replies);
+            write_refusal(&mut self.core.counters, item, &error, out);
+            return None;
         }
-        let Item { command, session, may_block, key, .. } = *item;
+        let Item { command, session, key, .. } = *item;
+        let may_block = item.may_block();
         let reply_max = session.output_max(&self.core.view.config().client_output_buffer_limit);
         let run = Execution { command, args, session, may_block, key, reply_max, counted: Counted::Call };
         let core = &mut self.core;
         let shard = core.store.shard_mut().expect("queued otherwise: the shard is in place");
-        let start = replies.bytes.len();
-        let outcome = run.run_sharing(core.view.id(), shard, core.view.now(), &mut core.counters, &mut replies.bytes, true);
+        let start = out.len();
+        let outcome = run.run_sharing(core.view.id(), shard, core.view.now(), &mut core.counters, out, true);
         let mut shared = Vec::new();
         if let Some(string) = shard.shared_reply.take() {
-            shared.push((replies.bytes.len() - start, string));
-            replies.bytes.extend_from_slice(b"\r\n");
+            shared.push((out.len() - start, string));
+            out.extend_from_slice(b"\r\n");
         }
         let waits =
             outcome.wait.map(|wait| (wait, add_waiter(&mut self.core.store, item.origin.core, session, (command, args), wait)));
         let slow = self.finish(&run, &outcome);
         let overflowed = outcome.overflowed;
         let has_news = waits.is_some() || slow.is_some() || overflowed || !shared.is_empty();
-        replies.end(item.origin, has_news.then(|| Box::new(ReplyExtras { waits, overflowed, slow, shared })));
+        has_news.then(|| Box::new(ReplyExtras { waits, overflowed, slow, shared }))
     }
 
     /// The error, if any, that keeps a command from running on this shard after it came from another core or waited for a key. It
@@ -189,13 +138,6 @@ impl Host {
         self.mesh.answer(to, Answer::Replies(replies));
     }
 
-    /// Takes back a batch that core `from` has run.
-    pub(crate) fn take_batch(&mut self, from: ShardId, mut batch: Box<Batch>) {
-        self.slice.command.note(batch.nanos, batch.items.len());
-        self.take_replies(from, &mut batch.replies);
-        self.mesh.reuse(batch);
-    }
-
     /// Delivers the replies from core `from` to this core's clients.
     pub(crate) fn take_replies(&mut self, from: ShardId, replies: &mut Replies) {
         self.mesh.consumed(from, replies.len());
@@ -204,7 +146,7 @@ impl Host {
         for item in replies.items.drain(..) {
             let reply = &replies.bytes[start..item.end];
             start = item.end;
-            self.mesh.count_answer();
+            self.mesh.count_answers(item.count as usize);
             let Origin { index, generation, place, .. } = item.origin;
             let alive = core.connections.get(index).is_some_and(|c| c.generation == generation);
             let ReplyExtras { waits, slow, overflowed, shared } = item.news.map_or_else(ReplyExtras::default, |news| *news);
@@ -220,7 +162,8 @@ impl Host {
             let overflowed =
                 overflowed || ((reply.len() > LONG_REPLY || !shared.is_empty()) && connection.link.output.pending() > most());
             let is_shown = match shared.is_empty() {
-                _ if overflowed => connection.link.output.take_reply(place, &[]),
+                _ if overflowed => connection.link.output.take_replies(place, item.count, &[]),
+                true if item.count > 1 => connection.link.output.take_replies(place, item.count, reply),
                 true => connection.link.output.take_reply(place, reply),
                 false => connection.link.output.take_shared(place, reply, shared),
             };
@@ -276,11 +219,16 @@ pub(crate) fn add_waiter(
 /// Answers a command that is not run.
 #[cold]
 pub(crate) fn refuse_item(counters: &mut Counters, item: &Item, error: &Error, replies: &mut Replies) {
-    let start = replies.bytes.len();
-    Reply::new(&mut replies.bytes, item.session.resp3).error(error);
-    counters.commands[item.command.index].rejected += 1;
-    counters.error_reply(&replies.bytes[start..]);
+    write_refusal(counters, item, error, &mut replies.bytes);
     replies.end(item.origin, None);
+}
+
+#[cold]
+fn write_refusal(counters: &mut Counters, item: &Item, error: &Error, out: &mut Vec<u8>) {
+    let start = out.len();
+    Reply::new(out, item.session.resp3).error(error);
+    counters.commands[item.command.index].rejected += 1;
+    counters.error_reply(&out[start..]);
 }
 
 /// The waiter for a client of core `core` whose command has found nothing in `shard`.

@@ -1,4 +1,4 @@
-//! Runs a shard's [batch of fragments](crate::dispatch::mesh::fragments).
+//! Runs the fragments of a [batch](crate::dispatch::mesh::batch), a transaction at a time.
 
 use super::Host;
 use super::execute::{Counted, Execution};
@@ -7,10 +7,10 @@ use crate::core::replay_error::skip_or_exit;
 use crate::core::store::Store;
 use crate::core::view::CoreView;
 use crate::dispatch::admission::slots;
-use crate::dispatch::fetch;
 use crate::dispatch::keys::{self, merge};
-use crate::dispatch::locks::{LockRequest, Ticket};
-use crate::dispatch::mesh::fragments::{Fragment, FragmentResult, Fragments};
+use crate::dispatch::locks::Ticket;
+use crate::dispatch::mesh::batch::{Batch, Fragment, FragmentEnd, FragmentResult, Op, Share};
+use crate::dispatch::mesh::buffers::{claim_ahead, claim_lines};
 use crate::dispatch::mesh::message::Answer;
 use crate::dispatch::queue::Work;
 use crate::dispatch::upkeep::evict::Evictor;
@@ -18,113 +18,127 @@ use kvreplication::merge::{EffectRun, RunKind};
 use kvshard::settings::Replica;
 use kvshard::shard::READ_ONLY;
 use kvshard::{Flags, Reply, Request};
+use std::ops::Range;
 
 /// Short in tests, so that the simulated node has such replies.
 const SHARED_REPLIES_MIN: usize = if cfg!(test) { 24 } else { 128 << 10 };
 
 impl Host {
-    /// Runs a batch that has arrived, or queues it.
-    pub(crate) fn receive_fragments(&mut self, mut fragments: Box<Fragments>) {
-        fragments.terms.rank = self.arrive(fragments.terms.rank.txn);
-        self.arrive(fragments.terms.rank.txn + fragments.list.last().map_or(0, |last| last.txn));
-        let view = &self.core.view;
-        if !view.hasher().links().is_empty() {
-            let Fragments { list, args, .. } = &mut *fragments;
-            for Fragment { session, command, span, .. } in list {
-                keys::update_known_links(&mut session.known_links, view.id(), command, args.args(*span), view.hasher());
-            }
-        }
-        let is_free = || match fragments.lock_request(self.queue.locks()) {
-            LockRequest::Keys(ids) => self.queue.locks().are_free(ids.into_iter()),
-            LockRequest::Shard => false,
-        };
-        let needs_stored = || {
-            self.core.view.settings().is_tiered
-                && fetch::of_fragments(&fragments).any(|wanted| fetch::needs_stored(&self.core.store, wanted))
-        };
-        if !self.core.store.is_cutting() && !needs_stored() && (self.queue.locks().is_quiet() || is_free()) {
-            self.run_fragments(None, fragments);
-        } else {
-            self.queue_work(Work::Fragments(fragments));
-        }
+    /// Queues a batch that reads whole databases.
+    pub(super) fn receive_barrier(&mut self, mut batch: Box<Batch>) {
+        batch.terms.rank = self.arrive(batch.terms.rank.txn);
+        self.arrive(batch.terms.rank.txn + batch.fragments.last().map_or(0, |last| last.op.step));
+        self.queue_work(Work::Fragments(batch));
     }
 
-    /// Runs a batch whose keys are free, or locked with `ticket`.
-    pub(super) fn run_fragments(&mut self, ticket: Option<Ticket>, mut fragments: Box<Fragments>) {
+    /// Runs the batch's next transaction, which is in this share, or queues it.
+    pub(super) fn start_txn(&mut self, batch: &mut Batch, share: usize) {
+        let range = batch.next_txn();
+        let step = batch.fragments[range.start].op.step;
+        self.arrive(batch.terms.rank.txn + step);
+        batch.prefetch_fragments(&self.core.store, range.end);
+        let view = &self.core.view;
+        let session = &batch.shares[share].run.session;
+        let mut must_wait = false;
+        for at in range.clone() {
+            let Op { command, span, .. } = batch.fragments[at].op;
+            let args = batch.args.args(span);
+            if command.spec.linking.is_some() {
+                keys::update_known_links(&mut batch.fragments[at].known_links, view.id(), command, args, view.hasher());
+            }
+            must_wait |= self.queue.has_to_queue(&self.core.store, session, command, args);
+        }
+        let locks = self.queue.locks();
+        if must_wait || batch.watch_of(step).is_some_and(|watch| !locks.are_free(watch.keys.iter().map(|(_, key)| locks.id(key))))
+        {
+            let own = batch.split_off_txn(share);
+            return self.queue_work(Work::Fragments(own));
+        }
+        self.make_room_for(&batch.fragments[range.clone()]);
+        self.run_txn(batch, share, range);
+    }
+
+    /// Runs a batch that has waited for its locks.
+    pub(super) fn run_fragments(&mut self, ticket: Ticket, mut batch: Box<Batch>) {
+        self.make_room_for(&batch.fragments);
+        self.queue.release(ticket);
+        self.core.view.time.begin_commands();
+        let began = self.core.view.time.last_stamp();
+        for share in 0..batch.shares.len() {
+            while batch.results.len() < batch.fragments_of(share).end {
+                let range = batch.next_txn();
+                self.run_txn(&mut batch, share, range);
+            }
+        }
+        batch.nanos = self.core.view.time.last_stamp() - began;
+        self.return_batch(batch);
+    }
+
+    /// Sends a batch that has all its results to its origin core.
+    pub(super) fn return_batch(&mut self, mut batch: Box<Batch>) {
+        self.core.counters.mesh.bytes += batch.fragment_replies.len() as u64;
+        if batch.fragment_replies.len() >= SHARED_REPLIES_MIN {
+            batch.long_replies = kvheap::Account::Clients.adopt(std::mem::take(&mut batch.fragment_replies)).into();
+        }
+        self.mesh.answer(batch.terms.round.core, Answer::Batch(batch));
+    }
+
+    #[inline]
+    fn make_room_for(&mut self, fragments: &[Fragment]) {
         if self.core.view.conditions().memory_limited
-            && fragments.list.iter().any(|fragment| fragment.command.flags().has(Flags::DENYOOM))
+            && fragments.iter().any(|fragment| fragment.op.command.flags().has(Flags::DENYOOM))
         {
             // The origin core has admitted the fragments, so they run whatever comes of this.
             let _room = self.evict(Evictor::free_memory);
         }
-        if let Some(ticket) = ticket {
-            self.queue.release(ticket);
-        }
-        self.add_undivided(&fragments);
-        let shard = self.core.store.shard().expect("an unclaimed shard is in place");
-        let is_read_only = shard.settings.replica != Replica::No && fragments.terms.replica_read_only;
-        fragments.refusal = self.core.view.is_loading().then_some(LOADING).or(is_read_only.then_some(READ_ONLY));
-        fragments.each_key(|db, key| shard.dbs()[db].prefetch(key));
-        fragments.each_key(|db, key| shard.dbs()[db].prefetch_entry(key));
-        self.core.view.time.begin_commands();
-        let began = self.core.view.time.last_stamp();
-        let mut first = 0;
-        let mut client_began = 0;
-        while let Some(&Fragment { txn, session, .. }) = fragments.list.get(first) {
-            let end = first + fragments.list[first..].iter().take_while(|fragment| fragment.txn == txn).count();
-            if first > 0 && fragments.list[first - 1].session.client != session.client {
-                client_began = fragments.replies.len();
-            }
-            self.run_txn(&mut fragments, first..end, client_began);
-            first = end;
-        }
-        fragments.nanos = self.core.view.time.last_stamp() - began;
-        self.end_run();
-        self.core.counters.mesh.bytes += fragments.replies.len() as u64;
-        if fragments.replies.len() >= SHARED_REPLIES_MIN {
-            fragments.long_replies = kvheap::Account::Clients.adopt(std::mem::take(&mut fragments.replies)).into();
-        }
-        self.mesh.answer(fragments.terms.id.core, Answer::Fragments(fragments));
     }
 
     /// Gives the stream the commands that were divided among the shards.
-    fn add_undivided(&mut self, Fragments { terms, undivided, undivided_steps, .. }: &Fragments) {
+    #[inline]
+    pub(super) fn add_undivided(&mut self, Batch { terms, undivided, undivided_steps, .. }: &Batch) {
         if !undivided.is_empty() {
-            let run = |(end, &(txn, step))| EffectRun { end, rank: terms.rank_of(txn, step), kind: RunKind::Undivided };
+            let run = |(end, &(step, number))| EffectRun { end, rank: terms.rank_of(step, number), kind: RunKind::Undivided };
             self.core.journal.add_effects(&self.core.view, undivided, &Vec::from_iter((1..).zip(undivided_steps).map(run)));
         }
     }
 
-    /// Runs the fragments of one transaction. `client_began`: where the replies to its client begin.
-    fn run_txn(&mut self, fragments: &mut Fragments, range: std::ops::Range<usize>, client_began: usize) {
-        let Fragment { session, writes, txn, .. } = fragments.list[range.start];
-        let is_watch_broken = !fragments.watches.is_empty() && self.end_watch(fragments, txn);
-        if fragments.refusal.is_some() && !session.is_loader && (writes || self.core.view.is_loading()) {
-            let result = FragmentResult { reply_end: fragments.replies.len(), is_refused: true, ..FragmentResult::default() };
-            return fragments.list[range].iter_mut().for_each(|fragment| fragment.result = result);
+    /// Runs the fragments of one transaction.
+    #[inline]
+    fn run_txn(&mut self, batch: &mut Batch, share: usize, range: Range<usize>) {
+        let share = batch.shares[share];
+        let session = &share.run.session;
+        let Fragment { op: Op { step, .. }, writes, .. } = batch.fragments[range.start];
+        let is_watch_broken = !batch.watches.is_empty() && self.end_watch(batch, step);
+        let shard = self.core.store.shard().expect("an unclaimed shard is in place");
+        let is_read_only = writes && shard.settings.replica != Replica::No && batch.terms.replica_read_only;
+        if (self.core.view.is_loading() || is_read_only) && !session.is_loader {
+            batch.refusal = Some(if self.core.view.is_loading() { LOADING } else { READ_ONLY });
+            return batch.skip_to(range.end, FragmentEnd::Refused);
         }
-        if self.core.view.slots().is_some() && redirect_txn(&self.core.view, &self.core.store, fragments, range.clone()) {
+        if self.core.view.slots().is_some() && redirect_txn(&self.core.view, &self.core.store, batch, &share, range.clone()) {
             return;
         }
         if is_watch_broken {
-            Reply::new(&mut fragments.replies, session.resp3).null_array();
-            return abort_txn(fragments, range);
+            Reply::new(&mut batch.fragment_replies, session.resp3).null_array();
+            return batch.skip_to(range.end, FragmentEnd::Aborted);
         }
         let is_grouped = range.len() > 1;
-        self.core.store.shard_mut().into_iter().filter(|_| is_grouped).for_each(|shard| shard.effects.begin());
-        range.for_each(|at| self.run_fragment(fragments, at, client_began));
-        let shard = self.core.store.shard_mut().expect("an unclaimed shard is in place");
         if is_grouped {
-            shard.effects.end();
+            self.core.store.shard_mut().expect("just looked at").effects.begin();
         }
-        self.begin_run(fragments.terms.rank_of(txn, 0).end(), RunKind::OnShard);
+        for at in range {
+            self.run_fragment(batch, &share, at);
+        }
+        if is_grouped {
+            self.core.store.shard_mut().expect("just looked at").effects.end();
+        }
+        self.begin_run(batch.terms.rank_of(step, 0).end(), RunKind::OnShard);
         self.after_command();
     }
 
     /// Removes the watches on which a transaction depends, if any. True if one of their keys has changed.
-    fn end_watch(&mut self, fragments: &Fragments, txn: u32) -> bool {
-        let Ok(at) = fragments.watches.binary_search_by_key(&txn, |watch| watch.txn) else { return false };
-        let client = fragments.watches[at].client;
+    fn end_watch(&mut self, batch: &Batch, step: u32) -> bool {
+        let Some(client) = batch.watch_of(step).map(|watch| watch.client) else { return false };
         let now = self.core.view.now();
         let shard = self.core.store.shard_mut().expect("an unclaimed shard is in place");
         let is_broken = shard.watch_is_broken(client, now);
@@ -134,18 +148,24 @@ impl Host {
         is_broken
     }
 
-    fn run_fragment(&mut self, fragments: &mut Fragments, at: usize, client_began: usize) {
-        let Fragments { terms, args, list, keys: hashed, replies, .. } = fragments;
-        let Fragment { command, session, key, keys: (from, to), span, writes, txn, step, .. } = list[at];
-        self.begin_run(terms.rank_of(txn, step), RunKind::Fragment);
-        let prefetched = &hashed[from.into()..to.into()];
+    #[inline(always)]
+    fn run_fragment(&mut self, batch: &mut Batch, share: &Share, at: usize) {
+        let share_began = batch.fragment_reply_start(share.first_fragment as usize);
+        let Batch { terms, args, fragments, keys: hashed, fragment_replies: replies, results, .. } = batch;
+        let fragment = &fragments[at];
+        claim_ahead(results);
+        claim_lines(replies, 2 * (fragment.keys.1 - fragment.keys.0).max(1) as usize);
+        let Fragment { op: Op { command, key, span, step, .. }, keys: (from, to), number, writes, .. } = *fragment;
+        let session = share.session_of(fragment);
+        self.begin_run(terms.rank_of(step, number), RunKind::Fragment);
+        let prefetched = &hashed[from as usize..to as usize];
         let core = &mut self.core;
         let args = args.args(span);
         let shard = core.store.shard_mut().expect("an unclaimed shard is in place");
         let keys = if terms.is_barrier { shard.dbs()[session.db as usize].len() } else { 0 };
         let reply_max = match session.output_max(&core.view.config().client_output_buffer_limit) {
             usize::MAX => usize::MAX,
-            most => most.saturating_sub(replies.len() - client_began),
+            most => most.saturating_sub(replies.len() - share_began),
         };
         let run = Execution { command, args, session, may_block: false, key, reply_max, counted: Counted::Elsewhere };
         let role = shard.settings.replica;
@@ -164,14 +184,13 @@ impl Host {
         #[cfg(test)]
         if !session.is_loader && !replies[start..].starts_with(b"-IOERR") {
             use crate::core::trace::{Event as Trace, tell};
-            tell(Trace::Fragment { txn_id: terms.id.number(), step: list[at].step, shard: core.view.id(), now: terms.now });
+            tell(Trace::Fragment { txn_id: fragment.txn_id, step: number, shard: core.view.id(), now: terms.now });
         }
         if outcome.failed && session.is_loader {
             skip_or_exit(core.view.node(), core.view.config(), session.client);
         }
-        let nanos = self.core.view.time.lap();
-        list[at].result =
-            FragmentResult { reply_end: replies.len(), nanos, keys, overflowed: outcome.overflowed, ..FragmentResult::default() };
+        let end = if outcome.overflowed { FragmentEnd::Overflowed } else { FragmentEnd::Ran };
+        results.push(FragmentResult { reply_end: replies.len(), nanos: self.core.view.time.lap(), keys, end });
         if outcome.has_changed() {
             self.changed(&outcome);
         }
@@ -179,22 +198,14 @@ impl Host {
 }
 
 /// In a cluster, answers a transaction whose slot has moved since it was admitted. False: it may run.
-fn redirect_txn(view: &CoreView, store: &Store, fragments: &mut Fragments, range: std::ops::Range<usize>) -> bool {
-    let list = &fragments.list[range.clone()];
-    if !list.iter().any(|fragment| slots::may_be_elsewhere(view, fragment.command, fragment.key)) {
+fn redirect_txn(view: &CoreView, store: &Store, batch: &mut Batch, share: &Share, range: Range<usize>) -> bool {
+    let ops = || batch.fragments[range.clone()].iter().map(|fragment| &fragment.op);
+    if !ops().any(|op| slots::may_be_elsewhere(view, op.command, op.key)) {
         return false;
     }
-    let commands = list.iter().map(|fragment| (fragment.command, fragments.args.args(fragment.span)));
-    let Some(error) = slots::refusal_of_slot(view, store, list[0].session, commands) else { return false };
-    Reply::new(&mut fragments.replies, false).error(&error);
-    abort_txn(fragments, range);
+    let commands = ops().map(|op| (op.command, batch.args_of(op)));
+    let Some(error) = slots::refusal_of_slot(view, store, share.run.session, commands) else { return false };
+    Reply::new(&mut batch.fragment_replies, false).error(&error);
+    batch.skip_to(range.end, FragmentEnd::Aborted);
     true
-}
-
-/// Makes the last reply that of a transaction, whose fragments do not run.
-fn abort_txn(fragments: &mut Fragments, range: std::ops::Range<usize>) {
-    let result = FragmentResult { reply_end: fragments.replies.len(), is_aborted: true, ..FragmentResult::default() };
-    for fragment in &mut fragments.list[range] {
-        fragment.result = result;
-    }
 }

@@ -5,8 +5,9 @@ use super::{Host, refuse_item};
 #[cfg(test)]
 use crate::core::trace::{Event as Trace, tell};
 use crate::dispatch::locks::Ticket;
-use crate::dispatch::mesh::batch::{Item, Replies};
+use crate::dispatch::mesh::batch::{FragmentEnd, Item};
 use crate::dispatch::mesh::message::{Answer, MeshRequest};
+use crate::dispatch::mesh::replies::Replies;
 use crate::dispatch::mesh::transfer::{Acquire, Entries, Grant, Granted, LogSwitch, Release, Returned, Scope};
 use crate::dispatch::queue::Work;
 use crate::dispatch::upkeep::evict;
@@ -33,14 +34,15 @@ impl Host {
             match work {
                 Work::Command { item, args } => {
                     let mut replies = self.begin_granted(ticket, &item);
-                    self.run_item(&item, args.args(), &mut replies);
+                    let news = self.run_item(&item, args.args(), &mut replies.bytes);
+                    replies.end(item.origin, news);
                     self.send_replies(item.origin.core, replies);
                 }
                 Work::Job { target, job, .. } => {
                     self.queue.release(ticket);
                     self.run_job(target, &job);
                 }
-                Work::Fragments(fragments) => self.run_fragments(Some(ticket), fragments),
+                Work::Fragments(batch) => self.run_fragments(ticket, batch),
                 Work::Acquire(acquire) => self.grant(ticket, *acquire),
             }
             self.end_run();
@@ -125,14 +127,14 @@ impl Host {
                 self.send_replies(item.origin.core, replies);
             }
             Work::Job { target, job, .. } => self.run_job(target, &job),
-            Work::Fragments(mut fragments) => {
-                for watch in &fragments.watches {
+            Work::Fragments(mut batch) => {
+                for watch in &batch.watches {
                     self.forget_watched(watch.client, &watch.keys);
                 }
-                fragments.is_withdrawn = error.is_none();
-                fragments.refusal = error.cloned();
-                fragments.list.iter_mut().for_each(|fragment| fragment.result.is_refused = error.is_some());
-                self.mesh.answer(fragments.terms.id.core, Answer::Fragments(fragments));
+                batch.is_withdrawn = error.is_none();
+                batch.refusal = error.cloned();
+                batch.skip_to(batch.fragments.len(), FragmentEnd::Refused);
+                self.return_batch(batch);
             }
             Work::Acquire(acquire) => self.mesh.answer(acquire.from.core, Answer::Refused { id: acquire.from }),
         }

@@ -3,6 +3,7 @@
 //! The host has everything that this takes, and no interpreter, so it is `Send`: another core may [`steal`] its work. It hands
 //! scripts to its caller, and leaves what concerns this core's waiting clients and transactions as `Event`s.
 
+mod batches;
 mod commands;
 pub(crate) mod execute;
 mod fragments;
@@ -119,12 +120,12 @@ impl Host {
     /// Handles a request of core `from` that concerns the shard, the log or a job. A batch must have no scripts.
     pub(crate) fn handle(&mut self, from: ShardId, request: MeshRequest) {
         match request {
+            MeshRequest::Batch(batch) if batch.terms.is_barrier => self.receive_barrier(batch),
             MeshRequest::Batch(mut batch) => {
-                let began = self.begin_batch(&batch);
-                assert!(self.run_items(from, &mut batch, began).is_none(), "the engine runs batches with scripts");
+                let began = self.begin_batch(&mut batch);
+                assert!(self.run_batch(from, &mut batch, began).is_none(), "the engine runs batches with scripts");
                 self.end_batch(from, batch, began);
             }
-            MeshRequest::Fragments(fragments) => self.receive_fragments(fragments),
             MeshRequest::Acquire(mut acquire) => {
                 acquire.rank = self.arrive(acquire.rank.txn);
                 self.queue_work(Work::Acquire(acquire));

@@ -36,7 +36,7 @@ impl Host {
         self.ranking.arrived
     }
 
-    #[inline]
+    #[inline(always)]
     pub(crate) fn begin_run(&mut self, rank: Rank, kind: RunKind) {
         self.ranking.own = self.ranking.own.max(rank.end());
         self.core.journal.begin_run(&self.core.store, rank, kind);

@@ -7,12 +7,13 @@
 //! commands that may take longer to the sleeper, as its own clients would wait for them.
 
 use super::Host;
-use crate::core::registry::{Plan, Registered};
+use crate::core::registry::Plan;
 use crate::core::store::Store;
 use crate::dispatch::mesh::message::{Answer, MeshRequest, Message};
 use crate::dispatch::outlook::POLL;
 use crate::dispatch::upkeep::evict::{self, Allowance};
-use kvshard::{Args, Flags};
+use kvshard::Flags;
+use kvshard::keyspace::Key;
 use std::sync::atomic::Ordering;
 
 /// The [weight](kvshard::keyspace::Value::weight) from which a command on a value may outlast a slice.
@@ -64,27 +65,18 @@ impl Host {
 }
 
 fn may_be_slow(store: &Store, message: &Message) -> bool {
-    let Some(shard) = store.shard() else { return false };
-    let is_slow = |command: &'static Registered, args: Args<'_>, db: u32| {
-        let is_heavy = |key: &[u8]| {
-            shard.dbs()[db as usize].value(&shard.hasher.key(key)).is_some_and(|value| value.weight() >= SLOW_WEIGHT_MIN)
-        };
-        match command.plan {
-            _ if command.flags().has(Flags::FAST) => false,
-            Plan::OneKey(at) => args.get(at).is_some_and(is_heavy),
-            Plan::Keys => command.keys(args).into_iter().any(is_heavy),
-            Plan::AllShards(_) => shard.dbs()[db as usize].len() >= SLOW_WEIGHT_MIN,
-            Plan::Cursor | Plan::Node => false,
+    let (Some(shard), Message::Request(MeshRequest::Batch(batch))) = (store.shard(), message) else { return false };
+    batch.commands().any(|(op, session)| {
+        let db = &shard.dbs()[session.db as usize];
+        let is_heavy = |key: Key<'_>| db.value(&key).is_some_and(|value| value.weight() >= SLOW_WEIGHT_MIN);
+        match (op.command.plan, op.key) {
+            _ if op.command.flags().has(Flags::FAST) => false,
+            (_, Some(key)) => is_heavy(key.key(batch.args_of(op))),
+            (Plan::OneKey(_) | Plan::Keys, None) => {
+                op.command.keys(batch.args_of(op)).into_iter().any(|key| is_heavy(shard.hasher.key(key)))
+            }
+            (Plan::AllShards(_), None) => db.len() >= SLOW_WEIGHT_MIN,
+            (Plan::Cursor | Plan::Node, None) => false,
         }
-    };
-    match message {
-        Message::Request(MeshRequest::Batch(batch)) => {
-            batch.items[batch.done..].iter().any(|(item, span)| is_slow(item.command, batch.args.args(*span), item.session.db))
-        }
-        Message::Request(MeshRequest::Fragments(fragments)) => fragments
-            .list
-            .iter()
-            .any(|fragment| is_slow(fragment.command, fragments.args.args(fragment.span), fragment.session.db)),
-        _ => false,
-    }
+    })
 }

@@ -1,6 +1,7 @@
 //! What follows from a command alone: its keys, the shards that they are on, and whether it concerns the whole data set.
 
 pub(crate) mod merge;
+pub(crate) mod prefetch;
 pub(crate) mod scan;
 
 use crate::core::registry::{Plan, Registered};
@@ -174,7 +175,7 @@ impl KeyHint {
 
 /// Hashes the key of a command or script that has exactly one. `None`: the command has none, may have several, or
 /// [`has_long_value`].
-#[inline]
+#[inline(always)]
 pub(crate) fn only_key(command: &Registered, args: Args<'_>, hasher: &KeyHasher) -> Option<KeyHint> {
     let at = match command.plan {
         Plan::OneKey(at) => at,

@@ -1,110 +1,196 @@
-//! Commands on their way to another core's shard, and their replies on the way back.
+//! One shard's batch of a [round](super::round). It travels to the shard with the work, and back with the results.
+//!
+//! An *op* is a whole command. A *fragment* is the shard's part of a transaction, or of a command on keys of several shards. A fragment
+//! cannot make another one fail, so no shard waits for another. A transaction is whole in the log and in the stream because all its
+//! fragments have one [place](crate::exchange::commit).
+//!
+//! The origin core writes the work, and the shard the results. The two are in different buffers, so that a cache line changes cores once.
 
-use crate::core::registry::Registered;
-use crate::core::reorder::ReplyPlace;
+use super::buffers::{Arena, Reusable, Span, allocated, claim_ahead, read_ahead};
+use super::pending::PendingId;
+use super::replies::{Origin, Replies, ReplyExtras};
+use crate::core::registry::{Plan, Registered};
 use crate::core::session::Session;
-use crate::core::tracking::Invalidation;
-use crate::dispatch::keys::KeyHint;
-use crate::dispatch::keys::MAY_WRITE;
-use crate::exchange::ConnectionId;
-use crate::exchange::commit::PlaceNeed;
-use crate::observe::slowlog::SlowEntry;
+use crate::core::store::Store;
+use crate::dispatch::keys::{KeyHint, MAY_WRITE, prefetch};
+use crate::dispatch::locks::{LockId, LockRequest, Locks};
 use bytes::Bytes;
-use kvheap::{Account, budget};
+use kvheap::Account;
 use kvreplication::merge::Rank;
-use kvshard::command::ArgsBuf;
-use kvshard::keyspace::waiters::{Wait, Waiter};
-use kvshard::{Args, ShardId};
-use std::sync::Arc;
+use kvshard::command::key_uses;
+use kvshard::keyspace::links::KnownLinks;
+use kvshard::keyspace::{ClientId, Key};
+use kvshard::{Args, Effects, Error, Flags, Shard, ShardId};
+use std::ops::Range;
 
-/// The destination of a reply: a connection of core `core`, and the position in its reply order.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Origin {
-    pub core: ShardId,
-    pub index: ConnectionId,
-    pub generation: u32,
-    pub place: ReplyPlace,
-}
+/// So many keys are prefetched together. More would push each other out of the TLB.
+const PREFETCHED_KEYS: usize = 32;
+/// Replies stay in their batch for the walk while they have at most so many bytes for each op. Few in tests, so that the simulated
+/// node has both ways.
+const WALKED_REPLY_BYTES_MAX: usize = if cfg!(test) { 24 } else { 2 << 10 };
 
-/// The arguments of many commands in two allocations.
 #[derive(Default)]
-pub(crate) struct Arena {
-    bytes: Vec<u8>,
-    ranges: Vec<(u32, u32)>,
-    /// The commands that have stayed in their own buffers, and the bytes of those.
-    long: Vec<ArgsBuf>,
-    long_bytes: usize,
+pub(crate) struct Batch {
+    pub terms: Terms,
+    pub args: Arena,
+    /// In the order in which they run.
+    pub shares: Vec<Share>,
+    pub ops: Vec<Op>,
+    pub fragments: Vec<Fragment>,
+    /// The hashes of the keys of the fragments that can have several, without names.
+    pub keys: Vec<Key<'static>>,
+    /// In the order of their steps.
+    pub watches: Vec<Watch>,
+    /// The writes that were divided among shards, for replicas, each with its step and its number.
+    pub undivided: Effects,
+    pub undivided_steps: Vec<(u32, u32)>,
+    /// What the batch counts against the sender's [`Mesh::is_full`](super::Mesh::is_full), bytes.
+    pub weight: usize,
+    /// A script needs the interpreter of the shard's own thread.
+    pub has_scripts: bool,
+
+    /// How many shares and ops have been run or queued, and how long that has taken, nanoseconds.
+    pub done_shares: usize,
+    pub done_ops: usize,
+    pub nanos: u64,
+    /// The replies to the ops that did not have to wait. They have no items as long as `ends` has them all.
+    pub replies: Replies,
+    /// Where the reply to each op ends. Empty once the batch is [itemized](Batch::itemize).
+    ends: Vec<u32>,
+    is_itemized: bool,
+    /// How many ops and fragments have been prefetched.
+    prefetched_ops: usize,
+    prefetched_fragments: usize,
+    /// One for each fragment that has been run or queued.
+    pub results: Vec<FragmentResult>,
+    pub fragment_replies: Vec<u8>,
+    /// Takes the place of `fragment_replies` if these are very long, so that the clients' output can share them.
+    pub long_replies: Bytes,
+    /// Why the fragments that are [`FragmentEnd::Refused`] did not run.
+    pub refusal: Option<Error>,
+    /// Some fragments are [`FragmentEnd::Queued`].
+    pub has_queued: bool,
+    /// The batch is a barrier that has given up; nothing has run.
+    pub is_withdrawn: bool,
 }
 
-/// One command's place in an [`Arena`]. Without ranges, `base` is its position among the long commands.
-#[derive(Clone, Copy, Default)]
-pub(crate) struct Span {
-    base: usize,
-    ranges: (u32, u32),
+/// What a batch knows of its round.
+#[derive(Clone, Copy)]
+pub(crate) struct Terms {
+    pub round: PendingId,
+    /// The batch's position in the round. `None`: it has the fragments of one transaction, which had to wait.
+    pub position: Option<u32>,
+    /// The time by which all fragments go, milliseconds since 1970.
+    pub now: i64,
+    /// The rank of the first step. The shard fills in the post.
+    pub rank: Rank,
+    /// The fragments read whole databases.
+    pub is_barrier: bool,
+    /// The origin core's `replica-read-only`. Cores adopt a new value at different moments, and all shards must decide alike.
+    pub replica_read_only: bool,
 }
 
-impl Arena {
-    /// Begins a command without arguments.
+/// What consecutive steps of one connection have in common.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) struct StepRun {
+    /// That of the first step's reply.
+    pub origin: Origin,
+    pub session: Session,
+    /// See [`Item::is_followed`] and [`Item::may_restart`].
+    pub is_followed: bool,
+    pub may_restart: bool,
+    /// The connection waits for this step, which is a run by itself.
+    pub stalls: bool,
+    /// Nobody reads the replies.
+    pub is_silent: bool,
+}
+
+impl StepRun {
+    /// For steps behind which their connection goes on.
     #[inline]
-    fn begin(&self) -> Span {
-        Span { base: self.bytes.len(), ranges: (self.ranges.len() as u32, self.ranges.len() as u32) }
-    }
-
-    /// Adds an argument to the latest command.
-    #[inline]
-    pub(crate) fn extend(&mut self, span: &mut Span, arg: &[u8]) {
-        let _account = Account::Mesh.enter();
-        // A command is shorter than 4 GiB (`REQUEST_BYTES_MAX`); the arena need not be.
-        let start = (self.bytes.len() - span.base) as u32;
-        self.bytes.extend_from_slice(arg);
-        self.ranges.push((start, (self.bytes.len() - span.base) as u32));
-        span.ranges.1 += 1;
-    }
-
-    #[inline]
-    pub(crate) fn push(&mut self, args: Args<'_>) -> Span {
-        let _account = Account::Mesh.enter();
-        if let Some(owner) = args.owner() {
-            self.long.push(args.to_buf());
-            self.long_bytes += owner.len();
-            return Span { base: self.long.len() - 1, ranges: (0, 0) };
-        }
-        let mut span = self.begin();
-        let (bytes, ranges) = args.packed();
-        self.bytes.extend_from_slice(bytes);
-        self.ranges.extend_from_slice(ranges);
-        span.ranges.1 += ranges.len() as u32;
-        span
-    }
-
-    #[inline]
-    pub(crate) fn args(&self, span: Span) -> Args<'_> {
-        if span.ranges.1 == 0 {
-            return self.long[span.base].args();
-        }
-        Args::new(&self.bytes[span.base..], &self.ranges[span.ranges.0 as usize..span.ranges.1 as usize])
-    }
-
-    /// Bytes allocated.
-    pub(crate) fn capacity(&self) -> usize {
-        allocated(&self.bytes) + allocated(&self.ranges) + self.long_bytes
-    }
-
-    pub(crate) fn clear(&mut self) {
-        self.bytes.clear();
-        self.ranges.clear();
-        self.long.clear();
-        self.long_bytes = 0;
+    pub(crate) fn new(origin: Origin, session: Session, is_followed: bool, is_silent: bool) -> StepRun {
+        StepRun { origin, session, is_followed, may_restart: false, stalls: false, is_silent }
     }
 }
 
-/// One command for a shard, without its arguments.
+/// The steps that one shard has of a run: first ops, and then fragments.
+#[derive(Clone, Copy)]
+pub(crate) struct Share {
+    pub run: StepRun,
+    /// The run's position in the round, and that of its first step.
+    pub number: u32,
+    pub first_step: u32,
+    /// Where the share begins in the batch. It ends where the next one begins.
+    pub first_op: u32,
+    pub first_fragment: u32,
+}
+
+#[derive(Clone, Copy)]
+pub(crate) struct Op {
+    pub command: &'static Registered,
+    /// Its only key.
+    pub key: Option<KeyHint>,
+    pub span: Span,
+    pub step: u32,
+    pub db: u32,
+}
+
+/// A command of a transaction, or its part for this shard.
+#[derive(Clone, Copy)]
+pub(crate) struct Fragment {
+    pub op: Op,
+    /// Its part of [`Batch::keys`], which may lack the last of its keys.
+    pub keys: (u32, u32),
+    /// Its command's position among those of the round's transactions, and its own among their fragments.
+    pub number: u32,
+    pub position: u32,
+    pub known_links: KnownLinks,
+    /// The transaction has a command that writes, here or elsewhere.
+    pub writes: bool,
+    /// It may have fragments on other shards.
+    pub is_divided: bool,
+    #[cfg(test)]
+    pub txn_id: u64,
+}
+
+/// A transaction that runs only if the keys that its client watches have not changed. This shard has them all, and all its fragments.
+pub(crate) struct Watch {
+    pub step: u32,
+    pub client: ClientId,
+    /// With their databases.
+    pub keys: Vec<(usize, Box<[u8]>)>,
+}
+
+#[derive(Clone, Copy)]
+pub(crate) struct FragmentResult {
+    /// End of the reply in [`Batch::fragment_replies`].
+    pub reply_end: usize,
+    pub nanos: u64,
+    /// The number of keys in the database, before a fragment that reads all of it.
+    pub keys: usize,
+    pub end: FragmentEnd,
+}
+
+/// What has become of a fragment.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum FragmentEnd {
+    Ran,
+    /// It has run, and its reply has exceeded the client's output limit.
+    Overflowed,
+    Refused,
+    /// Its transaction has not run, as another node has its slot or a watched key has changed. The reply of the first fragment is that
+    /// of the transaction.
+    Aborted,
+    /// It waits for its keys, and returns in a batch of its own.
+    Queued,
+}
+
+/// A command with all that it needs to run on its shard, or to wait there.
 #[derive(Clone, Copy)]
 pub(crate) struct Item {
     pub origin: Origin,
     pub session: Session,
     pub command: &'static Registered,
-    pub may_block: bool,
     /// The command is a script, and its client's later commands wait for it.
     pub may_restart: bool,
     /// The command is a script that waits until no key of the shard is locked.
@@ -113,7 +199,6 @@ pub(crate) struct Item {
     pub key: Option<KeyHint>,
     /// Later commands of its client may run on other shards before it does.
     pub is_followed: bool,
-    /// The shard fills in the post.
     pub rank: Rank,
 }
 
@@ -125,171 +210,288 @@ impl Item {
     }
 
     #[inline]
-    pub(crate) fn need(&self) -> PlaceNeed {
-        PlaceNeed::of(self.followed_write())
+    pub(crate) fn may_block(&self) -> bool {
+        self.command.flags().has(Flags::BLOCKING) && !self.session.is_loader
     }
 }
 
-/// The commands that one core sends another in one slice. The batch returns to its sender with the replies.
-#[derive(Default)]
-pub(crate) struct Batch {
-    pub args: Arena,
-    pub items: Vec<(Item, Span)>,
-    /// How many of the items have been run or queued, and how long that has taken, nanoseconds.
-    pub done: usize,
-    pub nanos: u64,
-    /// Replies to the commands that did not have to wait.
-    pub replies: Replies,
-    /// What the batch counts against the sender's [`Mesh::is_full`](super::Mesh::is_full), bytes.
-    pub weight: usize,
-    /// A script needs the interpreter of the shard's own thread.
-    pub has_scripts: bool,
+impl Terms {
+    #[inline]
+    pub(crate) fn rank_of(&self, step: u32, command: u32) -> Rank {
+        Rank { post: self.rank.post, txn: self.rank.txn + step, command }
+    }
 }
 
-/// A buffer that travels between cores, and is reused.
-pub(crate) trait Reusable: Default {
-    /// Bytes allocated.
-    fn capacity(&self) -> usize;
-
-    fn clear(&mut self);
+impl Default for Terms {
+    fn default() -> Terms {
+        Terms {
+            round: PendingId { core: ShardId::FIRST, index: 0, generation: 0 },
+            position: None,
+            now: 0,
+            rank: Rank::default(),
+            is_barrier: false,
+            replica_read_only: true,
+        }
+    }
 }
 
-/// The bytes of a buffer's capacity.
-#[inline]
-pub(crate) fn allocated<T>(buffer: &Vec<T>) -> usize {
-    buffer.capacity() * size_of::<T>()
+impl Share {
+    #[inline]
+    pub(crate) fn item(&self, op: &Op, rank: Rank) -> Item {
+        let StepRun { session, is_followed, may_restart, .. } = self.run;
+        let origin = self.origin_of(op);
+        Item { origin, session, command: op.command, may_restart, is_barrier: false, key: op.key, is_followed, rank }
+    }
+
+    #[inline]
+    fn origin_of(&self, op: &Op) -> Origin {
+        self.run.origin.later(op.step - self.first_step)
+    }
+
+    #[inline]
+    pub(crate) fn session_of(&self, fragment: &Fragment) -> Session {
+        Session { known_links: fragment.known_links, ..self.run.session }
+    }
 }
 
 impl Batch {
+    /// The number of ops and fragments.
+    pub(crate) fn len(&self) -> usize {
+        self.ops.len() + self.fragments.len()
+    }
+
     #[inline]
-    pub(crate) fn push(&mut self, item: Item, args: Args<'_>) {
-        let _account = Account::Mesh.enter();
-        // The shard writes its replies into a buffer of this account.
+    pub(crate) fn ops_of(&self, share: usize) -> Range<usize> {
+        self.shares[share].first_op as usize..self.shares.get(share + 1).map_or(self.ops.len(), |next| next.first_op as usize)
+    }
+
+    #[inline]
+    pub(crate) fn fragments_of(&self, share: usize) -> Range<usize> {
+        let end = self.shares.get(share + 1).map_or(self.fragments.len(), |next| next.first_fragment as usize);
+        self.shares[share].first_fragment as usize..end
+    }
+
+    /// The fragments of the next transaction that has no results yet.
+    #[inline]
+    pub(crate) fn next_txn(&self) -> Range<usize> {
+        let rest = &self.fragments[self.results.len()..];
+        self.results.len()..self.results.len() + rest.iter().take_while(|fragment| fragment.op.step == rest[0].op.step).count()
+    }
+
+    /// The ops and fragments of the shares that are not done.
+    pub(crate) fn commands(&self) -> impl Iterator<Item = (&Op, &Session)> {
+        (self.done_shares..self.shares.len()).flat_map(move |at| {
+            let ops = &self.ops[self.ops_of(at)];
+            let fragments = self.fragments[self.fragments_of(at)].iter().map(|fragment| &fragment.op);
+            ops.iter().chain(fragments).map(move |op| (op, &self.shares[at].run.session))
+        })
+    }
+
+    /// Call this before an op runs. From time to time it prefetches for the next few.
+    #[inline]
+    pub(crate) fn prefetch_ops(&mut self, store: &Store) {
+        if self.done_ops == self.prefetched_ops {
+            self.prefetched_ops = self.ops.len().min(self.done_ops + PREFETCHED_KEYS);
+            if let Some(shard) = store.shard().filter(|_| self.ops.len() > 1) {
+                self.prefetch(shard, self.ops[self.done_ops..self.prefetched_ops].iter());
+            }
+        }
+    }
+
+    /// The same before the fragments up to `end` run.
+    #[inline]
+    pub(crate) fn prefetch_fragments(&mut self, store: &Store, end: usize) {
+        let Some(shard) = store.shard().filter(|_| end > self.prefetched_fragments) else { return };
+        let rest = &self.fragments[self.results.len()..];
+        let mut keys = 0;
+        let has_room = |fragment: &&Fragment| {
+            keys += (fragment.keys.1 - fragment.keys.0).max(1) as usize;
+            keys <= PREFETCHED_KEYS
+        };
+        let next = &rest[..rest.iter().take_while(has_room).count().max(1)];
+        self.prefetched_fragments = self.results.len() + next.len();
+        self.prefetch(shard, next.iter().map(|fragment| &fragment.op));
+        prefetch::entries(next.iter().flat_map(|fragment| {
+            let db = &shard.dbs()[fragment.op.db as usize];
+            self.keys_of(fragment).iter().map(move |key| (db, *key))
+        }));
+    }
+
+    #[inline(never)]
+    fn prefetch<'a>(&self, shard: &Shard, ops: impl Iterator<Item = &'a Op> + Clone) {
+        let db = |op: &Op| &shard.dbs()[op.db as usize];
+        for op in ops.clone() {
+            self.args.prefetch(op.span);
+        }
+        prefetch::entries(ops.clone().filter_map(|op| Some((db(op), op.key?.without_name()))));
+        let named = ops.filter(|op| op.command.spec.member_at > 0);
+        prefetch::members(named.filter_map(|op| Some((db(op), op.command, self.args_of(op), op.key?))));
+    }
+
+    #[inline]
+    fn keys_of(&self, fragment: &Fragment) -> &[Key<'static>] {
+        &self.keys[fragment.keys.0 as usize..fragment.keys.1 as usize]
+    }
+
+    /// Ends the reply that the last op has appended to `replies`.
+    #[inline]
+    pub(crate) fn end_reply(&mut self, origin: Origin, news: Option<Box<ReplyExtras>>) {
+        let end = self.replies.bytes.len();
+        claim_ahead(&self.replies.bytes);
+        claim_ahead(&self.ends);
+        if !self.is_itemized && news.is_none() && end <= WALKED_REPLY_BYTES_MAX * self.ops.len() {
+            self.ends.push(end as u32);
+        } else {
+            self.itemize();
+            self.replies.end(origin, news);
+        }
+    }
+
+    /// Gives each reply its destination, so that it can be delivered without the round. Call this when an op has no reply of the
+    /// usual kind, and before any reply leaves the batch.
+    pub(crate) fn itemize(&mut self) {
+        if std::mem::replace(&mut self.is_itemized, true) {
+            return;
+        }
+        for (at, share) in self.shares.iter().enumerate() {
+            for op in self.ops_of(at).take_while(|op| *op < self.ends.len()) {
+                self.replies.end_several(share.origin_of(&self.ops[op]), 1, self.ends[op] as usize);
+            }
+        }
+        self.ends.clear();
+    }
+
+    #[inline]
+    pub(crate) fn is_itemized(&self) -> bool {
+        self.is_itemized
+    }
+
+    /// The reply to an op of a batch that has run, and is not itemized.
+    #[inline]
+    pub(crate) fn reply(&self, op: usize) -> &[u8] {
+        let start = op.checked_sub(1).map_or(0, |before| self.ends[before]) as usize;
+        read_ahead(&self.replies.bytes[start..self.ends[op] as usize])
+    }
+
+    /// Call this on the origin core before the first step is added. The buffers for the results stay in the caller's account when the
+    /// shard enlarges them.
+    pub(crate) fn begin_work(&mut self) {
         self.replies.bytes.reserve(1);
-        self.has_scripts |= item.command.is_script();
-        self.items.push((item, self.args.push(args)));
+        self.replies.items.reserve(1);
+        self.ends.reserve(1);
+        self.fragment_replies.reserve(1);
+        self.results.reserve(1);
+    }
+
+    pub(crate) fn watch_of(&self, step: u32) -> Option<&Watch> {
+        self.watches.binary_search_by_key(&step, |watch| watch.step).ok().map(|at| &self.watches[at])
+    }
+
+    /// Ends the fragments up to `end` without running them.
+    pub(crate) fn skip_to(&mut self, end: usize, why: FragmentEnd) {
+        self.results.resize(end, FragmentResult { reply_end: self.fragment_replies.len(), nanos: 0, keys: 0, end: why });
+    }
+
+    /// Takes the next transaction, which is in this share, out into a batch of its own.
+    pub(crate) fn split_off_txn(&mut self, share: usize) -> Box<Batch> {
+        let _account = Account::Mesh.enter();
+        let range = self.next_txn();
+        let step = self.fragments[range.start].op.step;
+        let mut own = Box::new(Batch { terms: Terms { position: None, ..self.terms }, ..Batch::default() });
+        own.shares.push(Share { first_op: 0, first_fragment: 0, ..self.shares[share] });
+        own.watches.extend(self.watches.extract_if(.., |watch| watch.step == step));
+        for fragment in &self.fragments[range.clone()] {
+            let span = own.args.push(self.args.args(fragment.op.span));
+            own.fragments.push(Fragment { op: Op { span, ..fragment.op }, keys: (0, 0), ..*fragment });
+        }
+        self.skip_to(range.end, FragmentEnd::Queued);
+        self.has_queued = true;
+        own
+    }
+
+    /// The reply of a fragment that has a result.
+    #[inline]
+    pub(crate) fn fragment_reply(&self, index: usize) -> &[u8] {
+        let replies = if self.long_replies.is_empty() { &self.fragment_replies[..] } else { &self.long_replies };
+        read_ahead(&replies[self.fragment_reply_start(index)..self.results[index].reply_end])
+    }
+
+    #[inline]
+    pub(crate) fn fragment_reply_start(&self, index: usize) -> usize {
+        index.checked_sub(1).map_or(0, |before| self.results[before].reply_end)
+    }
+
+    /// The locks for a batch that waits as a whole. It has no ops.
+    pub(crate) fn lock_request<W>(&self, locks: &Locks<W>) -> LockRequest {
+        if self.terms.is_barrier {
+            return LockRequest::Shard;
+        }
+        // The client's lock keeps its work in order, and EXEC behind an earlier UNWATCH that still waits.
+        let mut ids = Vec::from_iter(self.shares.iter().map(|share| LockId::of_client(share.run.session.client)));
+        let mut uses = Vec::new();
+        for Fragment { op: Op { command, span, .. }, .. } in &self.fragments {
+            let args = self.args.args(*span);
+            if let Plan::OneKey(at) = command.plan {
+                ids.extend(args.get(at).map(|key| locks.id(key)));
+            } else if key_uses(command.spec, args, &mut uses).is_ok() {
+                ids.extend(uses.iter().map(|used| locks.id(args.at(used.index))));
+            }
+            ids.extend(locks.linked_ids(command, args));
+            uses.clear();
+        }
+        ids.extend(self.watches.iter().flat_map(|watch| &watch.keys).map(|(_, key)| locks.id(key)));
+        LockRequest::Keys(ids)
+    }
+
+    /// For such a batch: whether it writes, if later commands can overtake it on other shards.
+    pub(crate) fn followed_write(&self) -> Option<bool> {
+        self.shares[0].run.is_followed.then(|| self.fragments[0].writes)
+    }
+
+    /// For such a batch: whether the shard may refuse it although other shards run theirs.
+    pub(crate) fn may_fail(&self) -> bool {
+        !self.fragments.iter().any(|fragment| fragment.writes && fragment.is_divided)
+            && self.shares.iter().all(|share| !share.run.session.is_loader)
+    }
+
+    #[inline]
+    pub(crate) fn args_of(&self, op: &Op) -> Args<'_> {
+        self.args.args(op.span)
     }
 }
 
 impl Reusable for Batch {
     #[inline]
     fn capacity(&self) -> usize {
-        self.args.capacity() + allocated(&self.items) + allocated(&self.replies.bytes) + allocated(&self.replies.items)
+        let work = allocated(&self.shares) + allocated(&self.ops) + allocated(&self.fragments) + allocated(&self.keys);
+        let results = allocated(&self.ends) + allocated(&self.results) + allocated(&self.fragment_replies);
+        self.args.capacity() + work + self.replies.capacity() + results
     }
 
     fn clear(&mut self) {
         self.args.clear();
-        self.items.clear();
-        self.replies.clear();
+        self.shares.clear();
+        self.ops.clear();
+        self.fragments.clear();
+        self.keys.clear();
+        self.watches.clear();
+        self.undivided.clear();
+        self.undivided_steps.clear();
         self.weight = 0;
         self.has_scripts = false;
-        self.done = 0;
+        self.done_shares = 0;
+        self.done_ops = 0;
         self.nanos = 0;
+        self.replies.clear();
+        self.ends.clear();
+        self.is_itemized = false;
+        self.prefetched_ops = 0;
+        self.prefetched_fragments = 0;
+        self.results.clear();
+        self.fragment_replies.clear();
+        self.long_replies = Bytes::new();
+        self.refusal = None;
+        self.has_queued = false;
+        self.is_withdrawn = false;
     }
-}
-
-/// Bytes of buffers that one [`Pool`] keeps.
-const POOL_BYTES_MAX: usize = 2 << 20;
-
-/// A core's unused buffers of one kind.
-#[derive(Default)]
-pub(crate) struct Pool<T> {
-    spare: Vec<Box<T>>,
-    bytes: usize,
-    is_used: bool,
-}
-
-impl<T: Reusable> Pool<T> {
-    pub(crate) fn take(&mut self) -> Box<T> {
-        let _account = Account::Mesh.enter();
-        self.is_used = true;
-        self.spare.pop().inspect(|buffer| self.bytes -= buffer.capacity()).unwrap_or_default()
-    }
-
-    pub(crate) fn give_back(&mut self, mut buffer: Box<T>) {
-        buffer.clear();
-        if self.bytes + buffer.capacity() <= POOL_BYTES_MAX.min(budget::share(Account::Mesh) as usize / 2) {
-            self.bytes += buffer.capacity();
-            self.spare.push(buffer);
-        }
-    }
-
-    /// Frees the buffers if none was taken since the last call.
-    pub(crate) fn trim(&mut self) {
-        if !std::mem::take(&mut self.is_used) {
-            *self = Pool::default();
-        }
-    }
-}
-
-/// Short in tests, so that the simulated node has such replies.
-const MOVED_BYTES_MIN: usize = if cfg!(test) { 48 } else { 1 << 20 };
-
-/// Replies for connections of one core.
-#[derive(Default)]
-pub(crate) struct Replies {
-    pub bytes: Vec<u8>,
-    pub items: Vec<ReplyItem>,
-    /// Bytes of the long replies that travel in buffers of their own.
-    moved_bytes: usize,
-    /// Invalidations for the receiving core's clients, to be delivered after the replies: see
-    /// [`invalidate`](crate::dispatch::invalidate).
-    pub invalidations: Vec<Invalidation>,
-}
-
-impl Replies {
-    /// Bytes that the replies take.
-    pub(crate) fn len(&self) -> usize {
-        self.bytes.len() + self.moved_bytes
-    }
-
-    /// Ends a reply that was appended to `bytes`. A very long one takes the buffer with it, so that it is never copied.
-    #[inline]
-    pub(crate) fn end(&mut self, origin: Origin, mut news: Option<Box<ReplyExtras>>) {
-        let start = self.items.last().map_or(0, |item| item.end);
-        if self.bytes.len() >= MOVED_BYTES_MIN + 8 * start && news.as_ref().is_none_or(|news| news.shared.is_empty()) {
-            let earlier = Account::Mesh.within(|| self.bytes[..start].to_vec());
-            let reply = Bytes::from(Account::Clients.adopt(std::mem::replace(&mut self.bytes, earlier))).slice(start..);
-            self.moved_bytes += reply.len();
-            news.get_or_insert_default().shared.push((0, reply));
-        }
-        self.items.push(ReplyItem { origin, end: self.bytes.len(), news });
-    }
-
-    /// Adds the reply of a script or a transaction, and leaves `reply` empty. An empty one has exceeded the client's output limit.
-    pub(crate) fn push(&mut self, origin: Origin, reply: &mut Vec<u8>) {
-        let mut news = reply.is_empty().then(|| Box::new(ReplyExtras { overflowed: true, ..ReplyExtras::default() }));
-        if reply.len() >= MOVED_BYTES_MIN {
-            self.moved_bytes += reply.len();
-            news.get_or_insert_default().shared.push((0, Account::Clients.adopt(std::mem::take(reply)).into()));
-        }
-        self.bytes.append(reply);
-        self.end(origin, news);
-    }
-
-    pub(crate) fn clear(&mut self) {
-        self.bytes.clear();
-        self.items.clear();
-        self.moved_bytes = 0;
-    }
-}
-
-pub(crate) struct ReplyItem {
-    pub origin: Origin,
-    /// End of the reply in `bytes`; it begins where the one before ends.
-    pub end: usize,
-    pub news: Option<Box<ReplyExtras>>,
-}
-
-/// Extra information that accompanies the replies of a few commands.
-#[derive(Default)]
-pub(crate) struct ReplyExtras {
-    /// The client has blocked; there is no reply yet.
-    pub waits: Option<(Wait, Arc<Waiter>)>,
-    /// The reply exceeded the client's output limit and was dropped; the client must be disconnected.
-    pub overflowed: bool,
-    /// The command was slow: its entry for the slow log of the client's core.
-    pub slow: Option<Box<SlowEntry>>,
-    /// Long parts that were not copied into the reply, each with its position there.
-    pub shared: Vec<(usize, Bytes)>,
 }

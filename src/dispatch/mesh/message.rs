@@ -1,9 +1,9 @@
 //! What cores tell each other, and what the rooms of one core leave to each other.
 
 use super::Mesh;
-use super::batch::{Batch, Origin, Replies};
-use super::fragments::Fragments;
+use super::batch::Batch;
 use super::pending::{Caller, PendingId};
+use super::replies::{Origin, Replies};
 use super::transfer::{Acquire, Grant, Release};
 use crate::core::Core;
 use crate::core::command::{JobResult, Needs};
@@ -18,6 +18,7 @@ use crate::observe::slowlog::SlowEntry;
 use crate::persistence::checkpoint::Checkpoint;
 use kvreplication::merge::Rank;
 use kvshard::ShardId;
+use kvshard::command::ArgsBuf;
 use kvshard::effects::Effects;
 use kvshard::keyspace::ClientId;
 use kvshard::keyspace::waiters::{Wait, Waiter};
@@ -46,7 +47,6 @@ pub(crate) enum Message {
 /// Work for a core. Requests of one sender arrive in their order.
 pub(crate) enum MeshRequest {
     Batch(Box<Batch>),
-    Fragments(Box<Fragments>),
     Acquire(Box<Acquire>),
     Release(Box<Release>),
     /// The sender has consumed so many more bytes of this core's replies.
@@ -85,19 +85,8 @@ impl MeshRequest {
     /// Whether the request concerns only the target's shard, and not its connections.
     pub(crate) fn is_for_shard(&self) -> bool {
         use MeshRequest::*;
-        matches!(
-            self,
-            Batch(_)
-                | Fragments(_)
-                | Acquire(_)
-                | Release(_)
-                | Consumed(_)
-                | Marker(_)
-                | Errand(_)
-                | Unwait(_)
-                | Unwatch(_)
-                | Evict
-        ) || matches!(self, Job { needs: Needs::Keys(_) | Needs::Shard, .. })
+        matches!(self, Batch(_) | Acquire(_) | Release(_) | Consumed(_) | Marker(_) | Errand(_) | Unwait(_) | Unwatch(_) | Evict)
+            || matches!(self, Job { needs: Needs::Keys(_) | Needs::Shard, .. })
     }
 }
 
@@ -116,21 +105,14 @@ impl Message {
 
     /// Whether the message has commands that another thread can run, and for whose replies a client waits.
     pub(crate) fn is_awaited_by_client(&self) -> bool {
-        match self {
-            Message::Request(MeshRequest::Batch(batch)) => {
-                !batch.has_scripts && batch.items.iter().any(|(item, _)| !item.session.is_loader)
-            }
-            Message::Request(MeshRequest::Fragments(fragments)) => {
-                fragments.list.first().is_some_and(|first| !first.session.is_loader)
-            }
-            _ => false,
-        }
+        let Message::Request(MeshRequest::Batch(batch)) = self else { return false };
+        !batch.has_scripts && batch.shares.iter().any(|share| !share.run.session.is_loader)
     }
 
     /// Whether the message makes its target a participant, if its post takes a place.
     pub(crate) fn is_part_of_place(&self) -> bool {
         use MeshRequest::*;
-        matches!(self, Message::Request(Batch(_) | Fragments(_) | Release(_) | Record(..) | Mark(..)))
+        matches!(self, Message::Request(Batch(_) | Release(_) | Record(..) | Mark(..)))
     }
 
     pub(crate) fn marker(&self) -> Option<&Marker> {
@@ -144,7 +126,7 @@ impl Message {
             Message::Request(request) => {
                 request.is_for_shard() && !matches!(request, MeshRequest::Evict | MeshRequest::Errand(_))
             }
-            Message::Answer(answer) => matches!(answer, Batch(_) | Replies(_) | Fragments(_) | Granted(_) | Served { .. }),
+            Message::Answer(answer) => matches!(answer, Batch(_) | Replies(_) | Granted(_) | Served { .. }),
         }
     }
 
@@ -156,8 +138,7 @@ impl Message {
     /// The number of commands that the message brings to a shard.
     pub(crate) fn commands(&self) -> usize {
         match self {
-            Message::Request(MeshRequest::Batch(batch)) => batch.items.len(),
-            Message::Request(MeshRequest::Fragments(fragments)) => fragments.len(),
+            Message::Request(MeshRequest::Batch(batch)) => batch.len(),
             Message::Request(MeshRequest::Job { needs: Needs::Shard, .. }) => 1,
             _ => 0,
         }
@@ -185,8 +166,6 @@ pub(crate) enum Answer {
     Batch(Box<Batch>),
     /// Replies to commands that had to wait.
     Replies(Box<Replies>),
-    /// Fragments that have run, or were refused.
-    Fragments(Box<Fragments>),
     Granted(Box<Grant>),
     Refused {
         id: PendingId,
@@ -225,6 +204,8 @@ pub(crate) enum Event {
     BlockedOn { from: ShardId, origin: Origin, wait: Wait, waiter: Arc<Waiter> },
     /// A transaction's command has blocked on keys of these shards.
     Blocked { index: ConnectionId, command: &'static Registered, wait: Wait, waiter: Arc<Waiter>, shards: Vec<ShardId> },
+    /// A shard has not let these commands read its whole databases. They still count against the mesh's limit, with this weight.
+    Withdrawn { commands: Vec<(Caller, &'static Registered, ArgsBuf)>, weight: usize },
     /// A client no longer waits for keys of this core's shard.
     WaitEnded(ClientId),
     /// A node command of a transaction has its reply.

@@ -11,9 +11,12 @@
 //! each other core, plus one command or reply.
 
 pub(crate) mod batch;
-pub(crate) mod fragments;
+pub(crate) mod buffers;
 pub(crate) mod message;
 pub(crate) mod pending;
+pub(crate) mod replies;
+pub(crate) mod round;
+mod rounds;
 pub(crate) mod slice;
 pub(crate) mod transfer;
 
@@ -25,11 +28,12 @@ use crate::dispatch::outlook::Outlook;
 use crate::exchange::ConnectionId;
 use crate::exchange::commit::{CommitOrder, Marker, PlaceNeed};
 use crate::reactor::Wake;
-use batch::{Batch, Item, Origin, Pool};
 use kvheap::{Account, budget};
+use kvshard::ShardId;
 use kvshard::keyspace::ClientId;
-use kvshard::{Args, ShardId};
 use message::{Answer, Event, Job, MeshRequest, Message};
+use replies::Origin;
+use rounds::Rounds;
 use smallvec::SmallVec;
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering, fence};
@@ -38,8 +42,6 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 /// Bytes of a core's unanswered commands at which its connections stall: its part of the budget, within these bounds.
 const IN_FLIGHT_BYTES_MIN: usize = 256 << 10;
 const IN_FLIGHT_BYTES_MAX: usize = 2 << 20;
-/// What a command counts in addition to its arguments, bytes.
-const COMMAND_BYTES: usize = 128;
 /// Bytes of replies that a core has not consumed, at which its further commands wait. It reports each quarter of that.
 const UNCONSUMED_BYTES_MAX: usize = 1 << 20;
 /// Unread messages of a mailbox at which the connections that add to them stall.
@@ -125,12 +127,10 @@ pub(crate) struct Mesh {
     /// It takes a place even if the node keeps no effects.
     is_place_required: bool,
     peers: Vec<Peer>,
-    /// The targets whose `batch` is set.
-    open_batches: Vec<ShardId>,
-    spare: Pool<Batch>,
+    rounds: Rounds,
     in_flight_bytes: usize,
     in_flight_bytes_max: usize,
-    /// Commands for other shards, in batches and groups, that have come since the last post.
+    /// Commands for other shards, in rounds, that have come since the last post.
     unposted_commands: usize,
     /// How often another core's mailbox was locked for a post, since [`Mesh::take_posts`].
     posts: usize,
@@ -144,20 +144,12 @@ pub(crate) struct Mesh {
 
 #[derive(Default)]
 struct Peer {
-    /// The commands collected for that core.
-    batch: Option<Box<Batch>>,
     /// Bytes of replies for that core that it has not reported as consumed.
     unconsumed_bytes: usize,
     /// Bytes of its replies that this core has consumed and not reported.
     consumed_bytes: usize,
     /// It is in [`Mesh::busied`].
     is_busied: bool,
-}
-
-/// What a command counts against [`IN_FLIGHT_BYTES_MAX`].
-#[inline]
-pub(crate) fn weight(args: Args<'_>) -> usize {
-    COMMAND_BYTES + args.extent()
 }
 
 impl Mesh {
@@ -176,8 +168,7 @@ impl Mesh {
             need: PlaceNeed::None,
             txns: 0,
             is_place_required: false,
-            open_batches: Vec::new(),
-            spare: Pool::default(),
+            rounds: Rounds::default(),
             in_flight_bytes: 0,
             in_flight_bytes_max: IN_FLIGHT_BYTES_MAX,
             unposted_commands: 0,
@@ -191,30 +182,16 @@ impl Mesh {
 
     // ---- sending ----
 
-    /// Adds a command to the batch for `target`.
-    #[inline]
-    pub(crate) fn send_command(&mut self, target: ShardId, mut item: Item, args: Args<'_>) {
-        item.rank.txn = self.number_txns(1);
-        self.need_place(item.need());
-        let batch = self.peers[target].batch.get_or_insert_with(|| {
-            self.open_batches.push(target);
-            self.spare.take()
-        });
-        batch.push(item, args);
-        batch.weight += weight(args);
-        self.reserve(weight(args));
-        self.count_unposted(1);
-    }
-
-    /// Queues a request, after the commands already batched for `target`, which may be this core.
+    /// Queues a request, after the open round. `target` may be this core.
     pub(crate) fn request(&mut self, target: ShardId, request: MeshRequest) {
-        self.end_batch(target);
+        self.close_round();
         self.requests.push((target, Message::Request(request)));
     }
 
-    /// Returns the first of `count` numbers for transactions of the next post.
+    /// Returns the first of `count` numbers for transactions of the next post. They follow the steps of the open round.
     #[inline]
     pub(crate) fn number_txns(&mut self, count: usize) -> u32 {
+        self.close_round();
         self.txns += count as u32;
         self.txns - count as u32
     }
@@ -228,11 +205,6 @@ impl Mesh {
     pub(crate) fn require_place(&mut self) {
         self.need = PlaceNeed::Writes;
         self.is_place_required = true;
-    }
-
-    #[inline]
-    pub(crate) fn count_unposted(&mut self, commands: usize) {
-        self.unposted_commands += commands;
     }
 
     #[inline]
@@ -307,12 +279,22 @@ impl Mesh {
     /// Reserves the place of a connection's reply that comes later.
     #[inline]
     pub(crate) fn reserve_reply(&mut self, index: ConnectionId, connection: &mut Connection) -> Origin {
-        let place = connection.link.output.reorder.await_reply();
-        if connection.client.special.has(Special::REPLY_MODE) && connection.reply_mode_passed() {
-            connection.link.output.reorder.discard(place);
-        }
-        self.expect_answers(1);
-        Origin { core: self.own, index, generation: connection.generation, place }
+        self.reserve_replies(index, connection, 1)
+    }
+
+    /// The same for several replies, which are all shown or all dropped. Returns the first.
+    #[inline]
+    pub(crate) fn reserve_replies(&mut self, index: ConnectionId, connection: &mut Connection, count: usize) -> Origin {
+        let origin = self.next_origin(index, connection);
+        let is_dropped = connection.client.special.has(Special::REPLY_MODE) && connection.reply_mode_passed();
+        connection.link.output.reorder.await_replies(count, is_dropped);
+        self.expect_answers(count);
+        origin
+    }
+
+    #[inline]
+    fn next_origin(&self, index: ConnectionId, connection: &Connection) -> Origin {
+        Origin { core: self.own, index, generation: connection.generation, place: connection.link.output.reorder.next_place() }
     }
 
     #[inline]
@@ -321,8 +303,8 @@ impl Mesh {
     }
 
     #[inline]
-    pub(crate) fn count_answer(&mut self) {
-        self.unanswered = self.unanswered.saturating_sub(1);
+    pub(crate) fn count_answers(&mut self, count: usize) {
+        self.unanswered = self.unanswered.saturating_sub(count);
     }
 
     #[inline]
@@ -331,13 +313,7 @@ impl Mesh {
     }
 
     pub(crate) fn awaits_answers(&self) -> bool {
-        self.unanswered > 0
-    }
-
-    fn end_batch(&mut self, target: ShardId) {
-        if let Some(batch) = self.peers[target].batch.take() {
-            self.requests.push((target, Message::Request(MeshRequest::Batch(batch))));
-        }
+        self.unanswered > 0 || self.rounds.has_posted()
     }
 
     /// Lets the answers leave with the next post.
@@ -355,7 +331,7 @@ impl Mesh {
     }
 
     pub(crate) fn has_requests(&self) -> bool {
-        !self.requests.is_empty() || !self.open_batches.is_empty()
+        !self.requests.is_empty() || self.rounds.has_open()
     }
 
     /// Posts all messages but the answers. Afterwards [`Mesh::next_sleeper`] yields the targets that may not notice them. Returns
@@ -363,14 +339,12 @@ impl Mesh {
     #[must_use]
     pub(crate) fn post_requests(&mut self, placing: Placing<'_>) -> Option<Marker> {
         let _account = Account::Mesh.enter();
+        self.close_round();
         self.unposted_commands = 0;
         self.txns = 0;
         let of_requests = std::mem::take(&mut self.need);
         let of_requests =
             if std::mem::take(&mut self.is_place_required) || placing.is_kept { of_requests } else { PlaceNeed::None };
-        while let Some(target) = self.open_batches.pop() {
-            self.end_batch(target);
-        }
         if self.requests.is_empty() && placing.own == PlaceNeed::None {
             return None;
         }
@@ -509,12 +483,6 @@ impl Mesh {
         self.in_flight_bytes > 0
     }
 
-    /// Takes back a batch whose replies were consumed.
-    pub(crate) fn reuse(&mut self, batch: Box<Batch>) {
-        self.settle(batch.weight);
-        self.spare.give_back(batch);
-    }
-
     /// Counts replies that are on their way to core `to`.
     #[inline]
     pub(crate) fn produced(&mut self, to: ShardId, bytes: usize) {
@@ -549,7 +517,7 @@ impl Mesh {
     pub(crate) fn trim(&mut self) {
         self.in_flight_bytes_max =
             (budget::share(Account::Mesh) as usize / self.peers.len()).clamp(IN_FLIGHT_BYTES_MIN, IN_FLIGHT_BYTES_MAX);
-        self.spare.trim();
+        self.rounds.trim();
         self.received.shrink_to(QUEUED_MAX / 16);
     }
 

@@ -1,6 +1,6 @@
 //! Work that waits for answers, the ids by which the answers find it, and the client that it serves.
 
-use super::batch::Origin;
+use super::replies::Origin;
 use crate::core::connection::{Connection, Stall};
 use crate::core::connections::Connections;
 use crate::core::counters::Counters;
@@ -18,14 +18,6 @@ pub(crate) struct PendingId {
     pub core: ShardId,
     pub index: u32,
     pub generation: u32,
-}
-
-impl PendingId {
-    /// A number that no other work in a table of the same kind has at the same time, on any core.
-    #[cfg(test)]
-    pub(crate) fn number(self) -> u64 {
-        u64::from(self.core.0) << 32 | u64::from(self.generation)
-    }
 }
 
 /// A core's work of one kind that waits for answers. An id is not used again.

@@ -117,6 +117,12 @@ impl Slice {
         nanos >= self.nanos
     }
 
+    /// How many commands for other shards are expected to fill a slice.
+    #[inline]
+    pub(crate) fn commands_max(&self) -> usize {
+        self.nanos.div_ceil(self.command.of(1).max(1)) as usize
+    }
+
     /// Notes how long it has taken to post, to how many mailboxes the core has posted in this slice, and how often it has written
     /// the log at its end.
     pub(crate) fn note_overhead(&mut self, nanos: u64, mailboxes: usize, log_writes: u64) {

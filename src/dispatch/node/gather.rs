@@ -22,9 +22,9 @@ use crate::core::view::CoreView;
 use crate::dispatch::host::Host;
 use crate::dispatch::keys;
 use crate::dispatch::mesh::Mesh;
-use crate::dispatch::mesh::batch::Replies;
 use crate::dispatch::mesh::message::{Event, Job, JobTarget, MeshRequest};
 use crate::dispatch::mesh::pending::{Caller, Pending, PendingId};
+use crate::dispatch::mesh::replies::Replies;
 use crate::dispatch::mesh::slice::Average;
 use crate::dispatch::outlook::Outlook;
 use crate::dispatch::workspace::migrate;
@@ -215,7 +215,7 @@ impl Gatherings {
     }
 
     pub(crate) fn job_done(&mut self, host: &mut Host, (id, position): JobTarget, result: JobResult, nanos: u64) {
-        host.mesh.count_answer();
+        host.mesh.count_answers(1);
         let Some(Awaited::Results(gathering)) = self.all.get(id) else { return };
         gathering.results[position] = Some(result);
         gathering.job_nanos = gathering.job_nanos.max(nanos);

@@ -9,8 +9,8 @@ use kvshard::ShardId;
 pub(crate) enum Route {
     /// At once, on this core's shard.
     Local,
-    /// In the batch for this shard. For this core's own shard: in the queue of its locks.
-    Remote(ShardId),
+    /// In this core's open round: whole on one shard, or in fragments. A core with all keys puts it into the queue of its locks.
+    Round(Target),
     /// In this core's open group of a kind.
     Group(GroupKind),
     /// As a transaction of its own that locks these shards or its keys on them, while the connection waits.
@@ -58,6 +58,7 @@ pub(super) struct CoreFacts {
     pub has_busy_script: bool,
     /// Monitors are shown a script when it starts, and a pause lets those pass that do not write.
     pub admits_scripts_singly: bool,
+    pub is_monitored: bool,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -89,39 +90,40 @@ pub(super) fn route(task: Task, core: CoreFacts, client: ClientFacts) -> Route {
         Task::Command(shape @ Shape { target: Target::One(shard), .. }) if is_first => {
             let has_events =
                 shape.writes && core.orders_events && (client.awaits_replies || (shard != core.id && !client.is_last_input));
-            kind_for(shape, core, client).filter(|_| has_events).map_or(Route::Remote(shard), Route::Group)
+            kind_for(shape, core, client).filter(|_| has_events).map_or(Route::Round(shape.target), Route::Group)
         }
-        Task::Script(Shape { target: Target::One(shard), writes, .. }) => {
+        Task::Script(Shape { target: target @ Target::One(_), writes, .. }) => {
             let follows_events = writes && core.orders_events && client.awaits_replies;
-            if is_first && !follows_events { Route::Remote(shard) } else { Route::Wait(WaitsFor::Replies) }
+            if is_first && !follows_events { Route::Round(target) } else { Route::Wait(WaitsFor::Replies) }
         }
         Task::Command(shape) | Task::Script(shape) | Task::Exec(shape) => behind(shape, core, client),
         Task::WatchedExec(shape) => match behind(shape, core, client) {
-            // Only fragments check watched keys for each transaction of a group.
-            Route::Group(kind) if kind != GroupKind::Fragments => behind(Shape { kind: None, ..shape }, core, client),
+            // Only fragments check watched keys for each transaction.
+            Route::Group(_) => behind(Shape { kind: None, ..shape }, core, client),
             route => route,
         },
     };
-    if client.lacks_credit && matches!(route, Route::Remote(_) | Route::Group(_)) { Route::Wait(WaitsFor::Credit) } else { route }
+    if client.lacks_credit && matches!(route, Route::Round(_) | Route::Group(_)) { Route::Wait(WaitsFor::Credit) } else { route }
 }
 
 /// The route of a transaction, which must not overtake its client's unanswered one.
 fn behind(shape: Shape, core: CoreFacts, client: ClientFacts) -> Route {
     let has_events = shape.writes && core.orders_events;
+    let route_of = |kind| if kind == GroupKind::Fragments { Route::Round(shape.target) } else { Route::Group(kind) };
     match (client.joined, kind_for(shape, core, client)) {
         (None, None) => Route::Solo(shape.target),
-        (None, Some(kind)) => Route::Group(kind),
+        (None, Some(kind)) => route_of(kind),
         (Some(joined), Some(kind)) if joined.includes(kind) && client.is_group_open => Route::Group(joined),
-        (Some(joined), Some(kind)) if may_follow(joined, client) && !has_events => Route::Group(kind),
+        (Some(joined), Some(kind)) if may_follow(joined, client) && !has_events => route_of(kind),
         (Some(_), _) => Route::Wait(WaitsFor::Replies),
     }
 }
 
-/// Whether a client's later commands may take other routes while such a group is unanswered. The other groups may lose their position
+/// Whether a client's later commands may take other routes while such a group is unanswered. Most groups may lose their position
 /// in the order. One that locks keys has its place only when it commits, so following it keeps its shards open: that is worth it only for
 /// the primary's stream, which has no other connection beside it.
 pub(super) fn may_follow(kind: GroupKind, client: ClientFacts) -> bool {
-    kind == GroupKind::Fragments || (kind == GroupKind::Keys && client.is_primary)
+    kind == GroupKind::Keys && client.is_primary
 }
 
 /// The kind of group that a client's work joins. `None`: it needs checks that are made for one transaction at a time.
@@ -147,13 +149,14 @@ fn may_group_in_cluster(kind: GroupKind, client: ClientFacts) -> bool {
 pub(super) fn keeps_its_place(is_confined: bool, writes: bool, core: CoreFacts) -> bool {
     // The pause before a slot's handover lets a script pass that only reads. It then has to wait at the shard.
     let may_await_slot = !writes && core.is_in_cluster;
-    is_confined && !may_await_slot && !(writes && core.orders_events)
+    // Monitors see a script's commands when they run, and the client's later ones when they are read.
+    is_confined && !may_await_slot && !(writes && core.orders_events) && !core.is_monitored
 }
 
 #[cfg(test)]
 mod tests {
     use super::GroupKind::{AllShards, Fragments, Keys, ScatterRead, Scripts};
-    use super::Route::{Group, Local, Node, Remote, Solo, Wait};
+    use super::Route::{Group, Local, Node, Round, Solo, Wait};
     use super::*;
 
     #[test]
@@ -182,6 +185,7 @@ mod tests {
             orders_events: false,
             has_busy_script: false,
             admits_scripts_singly: false,
+            is_monitored: false,
         };
         let events = CoreFacts { orders_events: true, ..split };
         let cluster = CoreFacts { is_in_cluster: true, ..split };
@@ -200,45 +204,44 @@ mod tests {
         let cases = [
             (set_free, split, idle, Local),
             (set_free, events, idle, Local),
-            (set_locked, split, pipelining, Remote(own)),
-            (set_locked, events, primary, Remote(own)),
-            (set_there, split, pipelining, Remote(other)),
+            (set_locked, split, pipelining, Round(here.target)),
+            (set_locked, events, primary, Round(here.target)),
+            (set_there, split, pipelining, Round(there.target)),
             (set_there, split, full, Wait(WaitsFor::Credit)),
-            (set_there, split, primary, Remote(other)),
+            (set_there, split, primary, Round(there.target)),
             (set_there, events, idle, Group(Keys)),
-            (set_there, events, ClientFacts { is_last_input: true, ..idle }, Remote(other)),
+            (set_there, events, ClientFacts { is_last_input: true, ..idle }, Round(there.target)),
             (set_there, events, ClientFacts { is_last_input: true, ..pipelining }, Group(Keys)),
-            (get_there, events, idle, Remote(other)),
-            (blpop_there, events, idle, Remote(other)),
-            (mset, split, idle, Group(Fragments)),
+            (get_there, events, idle, Round(there.target)),
+            (blpop_there, events, idle, Round(there.target)),
+            (mset, split, idle, Round(Target::Several)),
             (mset, split, full, Wait(WaitsFor::Credit)),
             (mset, split, tracking, solo),
             (mset, CoreFacts { has_busy_script: true, ..split }, idle, solo),
             (dbsize, split, tracking, Group(ScatterRead)),
-            (Task::Exec(there), split, idle, Group(Fragments)),
-            (Task::WatchedExec(there), split, idle, Group(Fragments)),
+            (Task::Exec(there), split, idle, Round(there.target)),
+            (Task::WatchedExec(there), split, idle, Round(there.target)),
             (Task::WatchedExec(there), events, idle, Solo(there.target)),
             (Task::WatchedExec(there), split, in_open(Keys), waits),
             (Task::Exec(here), CoreFacts { has_all_keys: true, ..split }, idle, Solo(here.target)),
             // In a cluster.
-            (mset, cluster, idle, Group(Fragments)),
+            (mset, cluster, idle, Round(Target::Several)),
             (mset, cluster, ClientFacts { may_cross_slots: true, ..idle }, solo),
             (lmove, cluster, idle, solo),
             (lmove, cluster, primary, Group(Keys)),
             (dbsize, cluster, idle, Group(ScatterRead)),
             // Behind the client's own transaction.
             (set_locked, split, in_open(AllShards), Group(AllShards)),
-            (set_locked, split, in_closed(Fragments), Group(Fragments)),
             (set_locked, split, in_closed(Keys), waits),
-            (set_locked, split, ClientFacts { is_primary: true, ..in_closed(Keys) }, Group(Fragments)),
+            (set_locked, split, ClientFacts { is_primary: true, ..in_closed(Keys) }, Round(here.target)),
             (set_locked, split, ClientFacts { is_primary: true, ..in_closed(Scripts) }, waits),
             (set_locked, split, in_closed(Scripts), waits),
-            (set_locked, events, in_closed(Fragments), waits),
-            (lmove, split, in_open(Fragments), Group(Keys)),
+            (set_locked, events, pipelining, Group(Keys)),
+            (lmove, split, pipelining, Group(Keys)),
             (blpop_there, split, in_open(Keys), waits),
             // Scripts.
-            (script(there.target), split, pipelining, Remote(other)),
-            (script(here.target), split, pipelining, Remote(own)),
+            (script(there.target), split, pipelining, Round(there.target)),
+            (script(here.target), split, pipelining, Round(here.target)),
             (script(there.target), events, pipelining, waits),
             (script(there.target), split, in_open(Scripts), waits),
             (script(Target::Several), split, idle, Group(Scripts)),

@@ -74,7 +74,7 @@ impl Router<'_> {
                 if transaction.watched.is_empty() { Task::Exec(shape) } else { Task::WatchedExec(shape) }
             }
             Target::Node => Task::Node { may_overlap: self.may_overlap(command) },
-            // It travels in a batch, so no kind of group has to be found.
+            // It travels in the round, so no kind of group has to be found.
             Target::One(_) if self.connection.joined.is_none() && !self.core_facts().orders_events => {
                 Task::Command(Shape { target, kind: None, writes: command.flags().has(Flags::WRITE), is_free: false })
             }
@@ -145,6 +145,7 @@ impl Router<'_> {
             orders_events: orders_events(&core.view),
             has_busy_script: core.view.node().long_scripts.any(),
             admits_scripts_singly: core.view.conditions().monitored || core.view.conditions().paused.is_some(),
+            is_monitored: core.view.conditions().monitored,
         }
     }
 

@@ -160,7 +160,7 @@ impl Transactions {
 
     /// Handles a shard's answer; `None`: it has refused.
     pub(crate) fn shard_has_answered(&mut self, host: &mut Host, id: PendingId, grant: Option<Grant>) {
-        host.mesh.count_answer();
+        host.mesh.count_answers(1);
         let Some(Transaction::Acquiring { plan, due, mut grants }) = self.all.take(id) else {
             unreachable!("a transaction waits until all shards have answered")
         };

@@ -9,9 +9,9 @@ use crate::core::journal::commit::count_uncommitted;
 use crate::dispatch::host::Host;
 use crate::dispatch::log::effects::Recorded;
 use crate::dispatch::log::effects::TxnLog;
-use crate::dispatch::mesh::batch::Replies;
 use crate::dispatch::mesh::message::{Answer, Event, MeshRequest};
 use crate::dispatch::mesh::pending::{Caller, PendingId};
+use crate::dispatch::mesh::replies::Replies;
 use crate::dispatch::mesh::transfer::Release;
 use crate::dispatch::mesh::transfer::Returned;
 use crate::dispatch::publish;
@@ -104,7 +104,7 @@ impl Transactions {
 
     /// Handles one confirmation for a finished transaction. After the last one, replies to the clients.
     pub(crate) fn confirmed(&mut self, host: &mut Host, id: PendingId) {
-        host.mesh.count_answer();
+        host.mesh.count_answers(1);
         let Some(Transaction::Committing { due, .. }) = self.all.get(id) else { unreachable!("it awaits this") };
         *due -= 1;
         if *due == 0

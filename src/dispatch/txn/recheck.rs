@@ -21,6 +21,7 @@ use crate::dispatch::admission::{gate, slots};
 use crate::dispatch::host::Host;
 use crate::dispatch::keys;
 use crate::dispatch::mesh::pending::Caller;
+use crate::dispatch::mesh::replies::exec_abort;
 use crate::dispatch::mesh::transfer::{Grant, Granted};
 use crate::dispatch::script::ScriptRunner;
 use crate::exchange::phase::Phase;
@@ -158,7 +159,7 @@ impl Body {
         match recheck {
             Recheck::Run | Recheck::Paused => return out,
             Recheck::Void => {}
-            Recheck::Refused(error) if self.is_exec() => reply.error(&gate::exec_abort(error)),
+            Recheck::Refused(error) if self.is_exec() => reply.error(&exec_abort(error)),
             Recheck::Refused(error) | Recheck::Failed(error) => {
                 reply.error(error);
                 self.commands.iter().take(1).for_each(|(command, _)| counters.commands[command.index].rejected += 1);

@@ -7,9 +7,9 @@ use crate::core::scripts::ScriptCall;
 use crate::dispatch::host::Demands;
 use crate::dispatch::keys;
 use crate::dispatch::mesh::Mesh;
-use crate::dispatch::mesh::batch::Replies;
 use crate::dispatch::mesh::message::Answer;
 use crate::dispatch::mesh::pending::Caller;
+use crate::dispatch::mesh::replies::Replies;
 use crate::exchange::persistence::Saving;
 use crossbeam_channel::Sender;
 use kvheap::Account;
@@ -159,7 +159,7 @@ impl Group {
         })
     }
 
-    /// Adds a transaction whose commands have this [weight](crate::dispatch::mesh::weight).
+    /// Adds a transaction whose commands have this [weight](crate::dispatch::mesh::round::weight).
     pub(crate) fn push(&mut self, body: Body, weight: usize) {
         let _account = Account::Mesh.enter();
         self.may_write |= body.demands().any.any(keys::MAY_WRITE);

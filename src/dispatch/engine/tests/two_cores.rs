@@ -98,7 +98,7 @@ fn readers_make_way_while_a_replica_is_behind_its_stream() {
     for (is_behind, under_way) in [(false, 5), (true, 2)] {
         let (mut cores, client) = two_cores();
         cores[0].host.core.view.node().replication.set_stream_behind(is_behind);
-        cores[0].receive(client, &b"GET a\r\n".repeat(5));
+        cores[0].receive(client, &b"*2\r\n$3\r\nGET\r\n$1\r\na\r\n".repeat(5));
         assert_eq!(cores[0].host.mesh.unanswered(), under_way);
         assert_eq!(replies(&mut cores, client), "$-1 ".repeat(5));
     }

@@ -1,0 +1,107 @@
+//! The batches of [rounds](crate::dispatch::mesh::round): the shard's loop over one, and its return to the origin core.
+
+use super::{Host, refuse_item};
+use crate::dispatch::mesh::batch::{Batch, Item};
+use crate::dispatch::mesh::buffers::{Reusable, Span};
+use crate::dispatch::mesh::message::{Answer, MeshRequest, Message};
+use crate::dispatch::queue::Work;
+use crate::dispatch::{invalidate, keys};
+use kvreplication::merge::RunKind;
+use kvshard::ShardId;
+
+impl Host {
+    /// Call this before a batch runs, and before it goes on. Returns the time for [`Host::run_batch`] and [`Host::end_batch`].
+    pub(crate) fn begin_batch(&mut self, batch: &mut Batch) -> u64 {
+        if batch.done_ops == 0 && batch.results.is_empty() {
+            batch.terms.rank.post = self.mesh.handled_post();
+            self.add_undivided(batch);
+        }
+        self.core.view.time.begin_commands();
+        self.core.view.time.last_stamp()
+    }
+
+    /// Runs or queues the next steps of a batch from core `from`, for up to a slice. Stops at a script that need not wait, and
+    /// returns it for the caller to run.
+    pub(crate) fn run_batch(&mut self, from: ShardId, batch: &mut Batch, began: u64) -> Option<(Item, Span)> {
+        let is_cut = |host: &Host| host.slice.is_filled_by(host.core.view.time.last_stamp() - began);
+        while let Some(&share) = batch.shares.get(batch.done_shares) {
+            let end = batch.ops_of(batch.done_shares).end;
+            while batch.done_ops < end {
+                if is_cut(self) {
+                    return None;
+                }
+                batch.prefetch_ops(&self.core.store);
+                let op = batch.ops[batch.done_ops];
+                batch.done_ops += 1;
+                let mut item = share.item(&op, self.arrive(batch.terms.rank.txn + op.step));
+                let args = batch.args.args(op.span);
+                let view = &self.core.view;
+                keys::update_known_links(&mut item.session.known_links, view.id(), op.command, args, view.hasher());
+                let start = batch.replies.len();
+                if self.mesh.is_ahead_of(from) || self.queue.has_to_queue(&self.core.store, &item.session, op.command, args) {
+                    self.postpone(batch, item, op.span);
+                } else {
+                    self.begin_run(item.rank, RunKind::OnShard);
+                    if op.command.is_script() {
+                        batch.itemize();
+                        return Some((item, op.span));
+                    }
+                    let news = self.run_item(&item, args, &mut batch.replies.bytes);
+                    batch.end_reply(item.origin, news);
+                }
+                self.mesh.produced(from, batch.replies.len() - start);
+            }
+            while batch.results.len() < batch.fragments_of(batch.done_shares).end {
+                if is_cut(self) {
+                    return None;
+                }
+                self.start_txn(batch, batch.done_shares);
+            }
+            batch.done_shares += 1;
+        }
+        None
+    }
+
+    /// Queues an op that cannot run at once, unless it would wait for a busy script.
+    #[cold]
+    fn postpone(&mut self, batch: &mut Batch, item: Item, span: Span) {
+        batch.itemize();
+        if self.core.view.is_refused_as_busy(item.session) {
+            let busy = self.core.view.busy_error();
+            refuse_item(&mut self.core.counters, &item, &busy, &mut batch.replies);
+        } else {
+            self.queue_work(Work::Command { item, args: batch.args.args(span).to_buf() });
+        }
+    }
+
+    /// Returns a batch to core `from`. If steps are left, the replies so far go ahead, and the batch stays the next message.
+    pub(crate) fn end_batch(&mut self, from: ShardId, mut batch: Box<Batch>, began: u64) {
+        self.end_run();
+        batch.nanos += self.core.view.time.last_stamp() - began;
+        invalidate::attach(&mut self.core, &mut self.mesh, from, &mut batch.replies);
+        if batch.done_shares == batch.shares.len() {
+            return self.return_batch(batch);
+        }
+        batch.itemize();
+        let replies = Box::new(std::mem::take(&mut batch.replies));
+        self.mesh.put_back(from, Message::Request(MeshRequest::Batch(batch)));
+        self.mesh.answer(from, Answer::Replies(replies));
+    }
+
+    /// Takes back a batch that core `from` has run, and delivers the replies that are complete with it.
+    pub(crate) fn take_batch(&mut self, from: ShardId, mut batch: Box<Batch>) {
+        self.slice.command.note(batch.nanos, batch.len());
+        let invalidations = std::mem::take(&mut batch.replies.invalidations);
+        if self.mesh.may_keep_replies(&batch) {
+            self.mesh.consumed(from, batch.replies.len());
+        } else {
+            batch.itemize();
+            self.take_replies(from, &mut batch.replies);
+            batch.replies.clear();
+        }
+        let mut replies = self.mesh.take_back(&mut self.core, from, batch);
+        replies.invalidations = invalidations;
+        self.take_replies(self.core.view.id(), &mut replies);
+        self.mesh.reuse_replies(replies);
+    }
+}
