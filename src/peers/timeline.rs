@@ -12,6 +12,7 @@ impl<T: Transport> Peers<T> {
     /// [`Period`]: kvreplication::primary::timeline::Period
     pub(super) fn answer_timeline(&mut self, first: i64, asking: Asking) {
         let now = self.context.now;
+        self.follow_wall_clock();
         self.stream_on();
         self.machine.keep_backlog(now, &mut self.outputs);
         self.settle();

@@ -47,6 +47,20 @@ fn a_clock_that_was_ahead_costs_no_moment() {
     assert_eq!([before, ahead, after].map(|moment| value_at(&archive, moment)), ["before", "ahead", "after"]);
 }
 
+/// The node saw a step only at its next tick, and a second that began before that had no moment.
+#[test]
+fn the_timeline_has_a_step_of_the_clock_at_once() {
+    let clock = SteppedClock::new();
+    let primary = Server::with_environment(ONE, FOLLOWING, &[("LD_PRELOAD", &clock.preload())]);
+    let mut client = primary.client();
+    for step in [3600, 0, -3600, 7200] {
+        clock.set(step);
+        let earliest = unix_second() + step - 1;
+        let second = client.run("REPLCONF TIMELINE 0").items()[4].integer();
+        assert!((earliest..=unix_second() + step + 1).contains(&second), "{step}: {second} is not about {earliest}");
+    }
+}
+
 #[test]
 fn a_second_that_the_clock_has_shown_twice_is_refused_with_both_positions() {
     let clock = SteppedClock::new();
