@@ -47,6 +47,28 @@ fn a_clock_that_was_ahead_costs_no_moment() {
     assert_eq!([before, ahead, after].map(|moment| value_at(&archive, moment)), ["before", "ahead", "after"]);
 }
 
+/// It told the seconds of its first turn again, which then counted as shown twice.
+#[test]
+fn a_primary_that_returns_with_its_clock_ahead_keeps_its_moments() {
+    let clock = SteppedClock::new();
+    clock.set(3600);
+    let ahead = Server::with_environment(ONE, FOLLOWING, &[("LD_PRELOAD", &clock.preload())]);
+    let other = Server::following(ONE, &[]);
+    other.follow(ahead.port);
+    other.linked();
+    let mut archive = Archive::new();
+    archive.follow(&[ahead.port, other.port], &[]);
+    archive.logs(BASE, 1);
+    let first = store(&archive, &ahead, "first", 3600);
+    for (old, new, step) in [(&ahead, &other, 0), (&other, &ahead, 3600)] {
+        ok(&mut old.client(), "FAILOVER");
+        patiently("the other node is the primary", || new.info("role") == "master");
+        old.linked();
+        store(&archive, new, "later", step);
+    }
+    assert_eq!(value_at(&archive, first), "first");
+}
+
 /// The node saw a step only at its next tick, and a second that began before that had no moment.
 #[test]
 fn the_timeline_has_a_step_of_the_clock_at_once() {

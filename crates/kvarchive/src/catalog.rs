@@ -138,6 +138,16 @@ impl Catalog {
         logs
     }
 
+    /// The history in which this offset of `id` was written: up to its fork, a history shares its parent's stream.
+    pub(crate) fn writer_of<'a>(&'a self, id: &'a str, offset: u64) -> &'a str {
+        let parent = |id: &&'a str| {
+            let (_, forked, parent) = self.histories.get(*id)?.fork()?;
+            (offset <= forked).then_some(parent)
+        };
+        // Each history at most once, whatever the names claim.
+        std::iter::successors(Some(id), parent).take(self.histories.len()).last().unwrap_or(id)
+    }
+
     /// The shard's log that has this position.
     pub(crate) fn log_with(&self, shard: &str, position: &Position) -> Option<&Object> {
         let mut logs = self.logs_of(shard).filter(|(_, log)| log.name.id.starts_with(&position.history));
@@ -387,6 +397,12 @@ pub(crate) mod tests {
         assert_eq!(catalog(FAILOVER).windows(MAIN_SHARD), [102..=140, 146..=150]);
         let lacking: Vec<&str> = FAILOVER.iter().copied().filter(|line| *line != "a log 50 70 0 0").collect();
         assert_eq!(catalog(&lacking).windows(MAIN_SHARD), [102..=110, 119..=120, 133..=140, 146..=150]);
+    }
+
+    #[test]
+    fn an_offset_before_a_fork_was_written_in_the_parent() {
+        let line = catalog(&["a base 0 100", "a log 0 10 100 110", "b fork a 10", "b log 10 20 110 120", "c fork b 20"]);
+        assert_eq!([5, 10, 11, 20, 21].map(|offset| line.writer_of("c", offset)), ["a", "a", "b", "b", "c"]);
     }
 
     /// The clock was ahead for the last log of `a`, and for the second of `b`, where it has come by again.

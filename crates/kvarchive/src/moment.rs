@@ -142,9 +142,12 @@ async fn cut_at<'a>(
         let header = store.get(&log.name).await?.header;
         cuts.push(Cut { log, offset: header.offset_at(second), header });
     }
-    cuts.dedup_by_key(|cut| (&cut.log.name.id, cut.offset));
+    // A primary that returns tells the moments of its earlier turn again.
+    let written = |cut: &Cut<'a>| (catalog.writer_of(&cut.log.name.id, cut.offset), cut.offset);
+    let mut seen = BTreeSet::new();
+    cuts.retain(|cut| seen.insert(written(cut)));
     if cuts.len() > 1 {
-        let exact = |cut: &Cut<'_>| [positions, &[Position::new(&cut.log.name.id, cut.offset)]].concat();
+        let exact = |cut: &Cut<'a>| [positions, &[Position::new(written(cut).0, cut.offset)]].concat();
         let choices = Vec::from_iter(cuts.iter().map(|cut| Moment::At { second, positions: exact(cut) }.to_string()));
         return Err(format!(
             "A clock was stepped, so {} has been more than once. Give --to {}.",
