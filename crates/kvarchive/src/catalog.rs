@@ -276,7 +276,9 @@ impl Catalog {
     fn first_base(&self, run: &Run<'_>) -> Option<Start> {
         let from = run.logs.first()?.0.from;
         let mut first = self.histories[run.id].whole_bases().map(|(start, _)| *start).find(|start| start.offset >= from);
-        while let Some(plan) = self.plan_from(run.id, from, |start| first.is_none_or(|first| start.second < first.second)) {
+        // The stream orders them, as a clock may have gone back.
+        let place = |start: &Start| (start.offset, start.second);
+        while let Some(plan) = self.plan_from(run.id, from, |start| first.is_none_or(|first| place(start) < place(&first))) {
             first = Some(plan.start);
         }
         first
@@ -397,6 +399,13 @@ pub(crate) mod tests {
         assert_eq!(catalog(FAILOVER).windows(MAIN_SHARD), [102..=140, 146..=150]);
         let lacking: Vec<&str> = FAILOVER.iter().copied().filter(|line| *line != "a log 50 70 0 0").collect();
         assert_eq!(catalog(&lacking).windows(MAIN_SHARD), [102..=110, 119..=120, 133..=140, 146..=150]);
+    }
+
+    #[test]
+    fn a_new_primary_s_moments_before_its_base_are_listed_though_its_clock_is_behind() {
+        let lines =
+            ["a turn 1", "a base 0 900", "a log 0 10 900 910", "b turn 2", "b fork a 10", "b log 10 30 100 110", "b base 20 105"];
+        assert_eq!(catalog(&lines).windows(MAIN_SHARD), [901..=910, 100..=110]);
     }
 
     #[test]
