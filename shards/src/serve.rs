@@ -7,16 +7,17 @@
 //! on other shards. Such a command may add elements to another key (BLMOVE), which is handled in the next round.
 //!
 //! A client must get exactly one reply, although it may be in the queues of several shards. So the shard first checks that the
-//! key has elements of the right type, then claims the client, then runs its command, which is certain to find an element. Some
-//! clients must be served by their own core. For these the shard only returns [`Served::Remote`]; their core locks the keys,
-//! checks them and claims the client. Until such a client has left the queue, the clients behind it are not served from that key.
+//! key has elements of the right type, then claims the client, then runs its command, which is certain to find an element. A
+//! client that [needs keys together](Waiter::keys_needed_together) is served only by a shard that has them all. Any other returns
+//! [`Served::Remote`]: the client's core then locks the keys, and runs the command again. Until such a client has left the queue, the
+//! clients behind it are not served from that key.
 
 use crate::Change;
 use crate::command::{Args, ArgsBuf, Spec};
 use crate::exec::{Exec, Outcome};
 use crate::family::{blocking_command, list, stream};
-use crate::keyspace::waiters::{Awaited, DbKey, Waiter};
-use crate::keyspace::{IsLocked, Key, Value};
+use crate::keyspace::waiters::{Awaited, DbKey, GrantedWaiters, Waiter};
+use crate::keyspace::{IsLocked, Key, KeyName, Value};
 use crate::reply::Reply;
 use crate::shard::Shard;
 use crate::value::stream::StreamId;
@@ -38,7 +39,7 @@ pub enum Served {
 /// One pass over the keys that are ready.
 struct Round<'a> {
     now: i64,
-    has_locks: bool,
+    is_away: IsLocked<'a>,
     /// The keys that a client's command may use beside the one whose turn it is.
     joined: HashSet<&'a DbKey>,
 }
@@ -47,15 +48,14 @@ impl Shard {
     /// Serves clients that are blocked on keys that have received elements, and appends the results to `served`. Returns the
     /// number of changes, as [`Outcome::dirty`](crate::Outcome) counts them; effects and events are recorded as for any command.
     ///
-    /// `locks` is `None` if no key of the shard is locked. Locked keys stay ready for a later call. Clients with a destination key
-    /// (BLMOVE) are left to their own core while there are locks, as the destination may be locked.
-    pub fn serve_ready(&mut self, now: i64, locks: Option<IsLocked<'_>>, served: &mut Vec<Served>) -> u64 {
+    /// A key that `is_away` is another shard's, or is locked. It stays ready for a later call.
+    pub fn serve_ready(&mut self, now: i64, is_away: IsLocked<'_>, served: &mut Vec<Served>) -> u64 {
         let (mut changes, mut locked) = (0, Vec::new());
         while self.waiters.has_ready() {
             let mut ready = self.waiters.take_ready();
-            locked.extend(ready.extract_if(.., |(_, key)| locks.is_some_and(|is_locked| is_locked(key))));
+            locked.extend(ready.extract_if(.., |(_, key)| is_away(key)));
             let are_joined = ready.len() > 1 && self.settings.version.has(Change::BlockedRunsAgain);
-            let round = Round { now, has_locks: locks.is_some(), joined: ready.iter().filter(|_| are_joined).collect() };
+            let round = Round { now, is_away, joined: ready.iter().filter(|_| are_joined).collect() };
             for (db, key) in &ready {
                 changes += self.serve_key(*db, key, &round, served);
             }
@@ -64,8 +64,19 @@ impl Shard {
         changes
     }
 
+    /// The clients that are blocked on keys which are granted to a transaction. `db`: `None` for all databases.
+    pub fn grant_waiters(&self, keys: &[KeyName], db: Option<usize>) -> Vec<GrantedWaiters> {
+        let mut granted = Vec::new();
+        for key in keys.iter().filter(|_| !self.waiters.is_empty()) {
+            for db in db.map_or(0..self.dbs.len(), |db| db..db + 1) {
+                self.waiters.grant(db, key, &mut granted);
+            }
+        }
+        granted
+    }
+
     fn serve_key(&mut self, db: usize, bytes: &[u8], round: &Round<'_>, served: &mut Vec<Served>) -> u64 {
-        let (key, now, has_locks) = (self.hasher.key(bytes), round.now, round.has_locks);
+        let (key, now) = (self.hasher.key(bytes), round.now);
         let (mut changes, mut place, has_readers) = (0, 0, self.waiters.has_readers(db, bytes));
         while let Some(waiter) = self.waiters.waiter(db, bytes, place) {
             let is_stored = self.is_stored(db, &key);
@@ -78,15 +89,16 @@ impl Shard {
                     held => held == Some(awaited),
                 },
             };
+            let lacks_key = || is_stored || waiter.keys_needed_together(&self.hasher).into_iter().any(round.is_away);
             if !is_ready {
                 place += 1;
             } else if waiter.is_claimed() {
                 self.waiters.remove(waiter.client);
-            } else if waiter.awaited.is_stream() && (is_stored || has_locks && !self.dbs[db].contains(&key)) {
-                // The stream may be stored, deleted or merely granted; the client's core must check.
+            } else if waiter.awaited.is_stream() && lacks_key() {
+                // A reader takes nothing from those behind it.
                 served.push(Served::Remote { waiter });
                 place += 1;
-            } else if waiter.is_remote() || is_stored || waiter.has_destination() && (has_locks || self.has_stored_for(&waiter)) {
+            } else if waiter.is_remote() || lacks_key() || waiter.has_destination() && self.has_stored_for(&waiter) {
                 waiter.remote.store(true, Ordering::Relaxed);
                 served.push(Served::Remote { waiter });
                 break;
@@ -111,12 +123,9 @@ impl Shard {
     fn ready_keys(&self, waiter: &Waiter, first: &[u8], round: &Round<'_>) -> Vec<Box<[u8]>> {
         let mut keys = vec![Box::from(first)];
         if !round.joined.is_empty() {
-            let may_be_granted = |key: &[u8]| round.has_locks && !self.dbs[waiter.db].contains(&self.hasher.key(key));
             let is_stored = |key: &[u8]| self.is_stored(waiter.db, &self.hasher.key(key));
             let joined = self.waiters.keys_of(waiter.client).iter().filter(|key| round.joined.contains(key));
-            keys.extend(
-                joined.filter(|(_, key)| **key != *first && !may_be_granted(key) && !is_stored(key)).map(|(_, key)| key.clone()),
-            );
+            keys.extend(joined.filter(|(_, key)| **key != *first && !is_stored(key)).map(|(_, key)| key.clone()));
             keys.sort_unstable();
         }
         keys

@@ -14,6 +14,7 @@ use kvconfig::Config;
 use kvreplication::primary::request::About;
 use kvshard::command::{ArgsBuf, FieldsetUse};
 use kvshard::keyspace::ClientId;
+use kvshard::keyspace::links::Link;
 use kvshard::keyspace::waiters::{TimeoutReply, Waiter};
 use kvshard::{Args, Change, Error, ShardId, Spec, Version};
 use std::sync::Arc;
@@ -146,6 +147,8 @@ pub(crate) struct Blocked {
     pub command: &'static Registered,
     /// The client as the shards know it. `None`: it waits for other nodes.
     pub waiter: Option<Arc<Waiter>>,
+    /// Lists the keys that the waiter needs together, so that a command which fills one is routed with the others.
+    pub links: Vec<Link>,
     /// The client waits for this node's append-only file, and gets [`NO_LOG_TO_WAIT_FOR`] when that is turned off.
     pub needs_log: bool,
     /// A key was filled, and a transaction that runs the command again is under way.

@@ -15,6 +15,13 @@ use std::sync::Arc;
 
 mod by_name;
 use by_name::ByName;
+use kvshard::command::{AclCategory, KeyAccess};
+
+/// The types whose keys clients can wait for, and commands that move keys of any type.
+const AWAITABLE: AclCategory =
+    AclCategory::LIST.with(AclCategory::SORTEDSET).with(AclCategory::GEO).with(AclCategory::STREAM).with(AclCategory::KEYSPACE);
+/// The uses of a key that can give it elements.
+pub(crate) const FILLS: KeyAccess = KeyAccess::INSERT.with(KeyAccess::UPDATE);
 
 /// A command as the dispatcher sees it.
 pub(crate) struct Registered {
@@ -26,6 +33,8 @@ pub(crate) struct Registered {
     pub plan: Plan,
     /// It runs on the shard of its only key, never blocks, and needs nothing else: no other key, subcommand or fieldset.
     pub is_plain: bool,
+    /// It may give a key elements for which clients can wait.
+    pub may_fill: bool,
     pub subcommands: Vec<&'static Registered>,
     /// For a command that needs a fieldset: the form that has one. It shares the command's statistics and permissions.
     pub bound: Option<&'static Registered>,
@@ -97,7 +106,18 @@ impl Registry {
             let leak = |spec: &Spec, run, subcommands: Vec<_>, bound| -> &'static Registered {
                 let spec: &'static Spec = Box::leak(Box::new(spec.in_version(version)));
                 let is_plain = matches!(run, Run::Shard(_)) && subcommands.is_empty() && needs_only_its_key(spec);
-                Box::leak(Box::new(Registered { spec, run, index: all.len(), plan: plan(spec), is_plain, subcommands, bound }))
+                let may_fill = (matches!(run, Run::Script(_)) || spec.acl.any(AWAITABLE))
+                    && spec.keys.iter().any(|key| key.access.any(FILLS));
+                Box::leak(Box::new(Registered {
+                    spec,
+                    run,
+                    index: all.len(),
+                    plan: plan(spec),
+                    is_plain,
+                    may_fill,
+                    subcommands,
+                    bound,
+                }))
             };
             let bound = (spec.fieldset == Some(FieldsetUse::Needs))
                 .then(|| leak(&HIMPORT_SET_BOUND.spec, Run::Shard(&HIMPORT_SET_BOUND), Vec::new(), None));

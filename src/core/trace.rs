@@ -8,6 +8,7 @@ use kvshard::keyspace::{ClientId, KeyHasher};
 use kvshard::settings::{Names, Removal};
 use kvshard::{Args, Shard, ShardId};
 use std::cell::{Cell, RefCell};
+use std::sync::Arc;
 
 /// A running script, by its client and the clock's reading at its start, which no other script shares. Several scripts of one
 /// pipeline may be under way at once, even on one core: one that is suspended on the core's shard, and one on granted keys.
@@ -74,6 +75,8 @@ pub(crate) enum Event<'a> {
         session: Session,
         args: Args<'a>,
     },
+    /// A client's core knows that the client is blocked.
+    Blocked(&'a Arc<Waiter>),
     /// A client that has waited for a key is served.
     Served {
         waiter: &'a Waiter,

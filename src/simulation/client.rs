@@ -175,8 +175,15 @@ impl Client {
         }
         let shown =
             || self.sent.iter().skip(before).map(|sent| workload::shown(&sent.command.words)).collect::<Vec<_>>().join("; ");
+        self.tell_oldest(oracle);
         story::note(|| format!("client {:?} sends {}", self.id.map(|id| id.0), shown()));
         self.write(world, socket, &bytes);
+    }
+
+    fn tell_oldest(&self, oracle: &mut Oracle) {
+        if let Some((id, oldest)) = self.id.zip(self.sent.front()) {
+            oracle.waits.note_oldest_sent(id, oldest.moment);
+        }
     }
 
     fn write(&mut self, world: &mut World, socket: usize, bytes: &[u8]) {
@@ -223,6 +230,7 @@ impl Client {
             }
             unread.drain(..used);
             self.unread = unread;
+            self.tell_oldest(oracle);
         }
         if world.sockets[socket].is_closed {
             let is_right =

@@ -4,6 +4,7 @@
 //! The differential tests check that shard against redis-server. So any deviation caused by a core, a multi-shard operation, a
 //! wait or a restart shows up as a different reply or data set.
 
+mod blocked;
 mod connections;
 mod fragments;
 mod removals;
@@ -80,6 +81,8 @@ pub(crate) struct Oracle {
     /// The commands that are under way in fragments, by transaction and step.
     in_fragments: BTreeMap<(u64, u32), fragments::InFragments>,
     order: Order,
+    pub waits: blocked::Waits,
+    is_tiered: bool,
     pub precedence: super::precedence::Precedence,
     latest: HashMap<ClientId, connections::Latest>,
     /// The transaction of the command that has run last. It is also the group of its effects.
@@ -187,6 +190,8 @@ impl Oracle {
             expired_fields: Vec::new(),
             in_fragments: BTreeMap::new(),
             order: Order::default(),
+            waits: Default::default(),
+            is_tiered: false,
             precedence: Default::default(),
             latest: HashMap::new(),
             transaction: 0,
@@ -222,6 +227,7 @@ impl Oracle {
         (self.in_fragments, self.order, self.precedence, self.latest) = Default::default();
         (self.in_turn, self.of_scripts) = (None, Vec::new());
         self.ran.clear();
+        self.waits = Default::default();
         self.blocks.clear();
         self.resting_blocks.clear();
         let states = workload::all_keys().map(|(db, key)| self.state(db, key)).chain([self.libraries.clone()]).collect();
@@ -310,6 +316,7 @@ impl Oracle {
             Event::Busy { core, is_busy } => self.script_errors.set_busy(core, is_busy, self.channels.moment),
             Event::Kill => self.script_errors.kill(self.channels.moment),
             Event::Libraries { session, args } => self.change_libraries(session, args),
+            Event::Blocked(waiter) => return self.note_blocked(waiter),
             Event::Served { waiter, keys, now } => self.serve(waiter, keys, now),
             Event::Watched { client, db, key, now } => {
                 story::note(|| format!("client {} watches {} in database {db}", client.0, String::from_utf8_lossy(key)));
@@ -365,6 +372,7 @@ impl Oracle {
             }
             Event::Granted { core, ticket, entries } => self.memory.lent(core, ticket, entries),
             Event::Turn { core, under_way, shard } => {
+                self.is_tiered |= shard.is_some_and(|shard| shard.settings.is_tiered);
                 // The first turn since the clients have come to rest.
                 if self.under_way.insert(core, under_way).is_none() {
                     shard.iter().flat_map(|shard| shard.dbs()).for_each(|db| db.check_invariants());
@@ -564,6 +572,7 @@ impl Oracle {
     /// Runs a command. Returns its reply, whether it blocks, and the index of its effect in the history.
     fn execute(&mut self, request: Request<'_>) -> (Vec<u8>, bool, Option<usize>) {
         let mut reply = Vec::new();
+        self.check_not_overtaking(&request);
         let outcome = self.shard.execute(Request { known_links: KnownLinks::All, ..request }, &mut reply);
         self.note_access(request.client, request.args, request.args.iter().skip(1));
         let effect = self.has_run(request, &outcome, &reply);
@@ -574,6 +583,7 @@ impl Oracle {
     fn has_run(&mut self, request: Request<'_>, outcome: &Outcome, reply: &[u8]) -> Option<usize> {
         let Request { client, command, args, db, .. } = request;
         self.begin_transaction(client);
+        self.note_freed(&request);
         let mut uses = Vec::new();
         // A client that has waited for several keys is served from one.
         if kvshard::command::key_uses(&command.spec, args, &mut uses).is_ok()

@@ -135,7 +135,7 @@ impl Session {
     /// Serves blocked clients as at the end of a command. Returns `client: reply` for each that was served, in order.
     pub(crate) fn serve(&mut self) -> Vec<String> {
         let mut served = Vec::new();
-        self.shard.serve_ready(self.now, None, &mut served);
+        self.shard.serve_ready(self.now, &|_| false, &mut served);
         for db in &self.shard.dbs {
             db.check_invariants();
         }

@@ -79,7 +79,8 @@ pub fn stored_for<'s>(
     }
 }
 
-fn uses(spec: &Spec, args: Args<'_>) -> SmallVec<KeyUse, 2> {
+/// A command's keys; none if its arguments are wrong.
+pub fn uses(spec: &Spec, args: Args<'_>) -> SmallVec<KeyUse, 2> {
     if let ([key], None, Some(index)) = (spec.keys, spec.find_keys, spec.only_key_at()) {
         return (index < args.len()).then_some(KeyUse { index, access: key.access }).into_iter().collect();
     }

@@ -9,6 +9,7 @@ use super::shard_id::ShardId;
 use super::slot::{Partition, SlotId};
 use crate::table::{Cursor, Place};
 use ahash::RandomState;
+use kvheap::Account;
 use std::sync::Arc;
 
 /// A key with its slot and its place in the table, both computed from its hash. Computed once for each command.
@@ -29,6 +30,7 @@ pub struct KeyHasher {
     home_bits: u32,
     slot_bits: u32,
     links: Arc<LinkDirectory>,
+    awaited: Arc<LinkDirectory>,
 }
 
 impl KeyHasher {
@@ -38,7 +40,8 @@ impl KeyHasher {
         let home_bits = partition.homes().next_power_of_two().trailing_zeros();
         let state = RandomState::with_seeds(seeds[0], seeds[1], seeds[2], seeds[3]);
         KeyHasher {
-            links: LinkDirectory::new(state.clone()),
+            links: LinkDirectory::new(state.clone(), Account::Data),
+            awaited: LinkDirectory::new(state.clone(), Account::Clients),
             state,
             partition,
             home_bits,
@@ -60,6 +63,12 @@ impl KeyHasher {
     #[inline]
     pub fn links(&self) -> &Arc<LinkDirectory> {
         &self.links
+    }
+
+    /// The keys that a blocked client needs together. Shared by all clones.
+    #[inline]
+    pub fn awaited(&self) -> &Arc<LinkDirectory> {
+        &self.awaited
     }
 
     pub(super) fn home_bits(&self) -> u32 {

@@ -1,14 +1,16 @@
-//! The node's directory of *linked* keys: a command on one of them may also use the other (`docs/design/linked-keys.md`).
+//! A directory of *linked* keys: a command on one of them may also use the other (`docs/design/linked-keys.md`).
 //!
-//! A pair of names is listed while a [`Link`] for it exists, in a value or for a command that is about to make one. Nothing else
-//! keeps the directory up to date, whatever removes a key. It ignores databases, and may list more than is needed.
+//! A pair of names is listed while a [`Link`] for it exists, in a value, for a command that is about to make one, or for a blocked
+//! client. Nothing else keeps the directory up to date, whatever removes a key. It ignores databases, and may list more
+//! than is needed.
 //!
 //! Reading takes no lock and writes no shared memory.
 
-use ahash::RandomState;
+use ahash::{AHashSet, RandomState};
 use arc_swap::ArcSwap;
 use kvheap::Account;
 use rpds::HashTrieMapSync;
+use std::collections::VecDeque;
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::atomic::{AtomicU8, AtomicU64, AtomicUsize};
 use std::sync::{Arc, Weak};
@@ -22,6 +24,7 @@ pub struct LinkDirectory {
     len: AtomicUsize,
     /// How many pairs have ever been listed.
     epoch: AtomicU64,
+    account: Account,
 }
 
 /// Keeps a pair in the directory.
@@ -56,9 +59,9 @@ pub enum KnownLinks {
 }
 
 impl LinkDirectory {
-    pub(super) fn new(state: RandomState) -> Arc<LinkDirectory> {
+    pub(super) fn new(state: RandomState, account: Account) -> Arc<LinkDirectory> {
         let neighbours = ArcSwap::from_pointee(Neighbours::new_with_hasher_and_ptr_kind(state));
-        Arc::new(LinkDirectory { neighbours, len: 0.into(), epoch: 0.into() })
+        Arc::new(LinkDirectory { neighbours, len: 0.into(), epoch: 0.into(), account })
     }
 
     #[inline]
@@ -80,6 +83,24 @@ impl LinkDirectory {
         if !self.is_empty() {
             found.extend(self.neighbours.load().get(key).into_iter().flatten().map(|(name, _)| name.clone()));
         }
+    }
+
+    /// The keys that a path of links joins with one of these, the nearest first. It stops at the first that `is_enough`.
+    pub fn reachable<'a>(&self, keys: impl Iterator<Item = &'a [u8]>, is_enough: impl Fn(&[u8]) -> bool) -> Vec<LinkedKey> {
+        let neighbours = self.neighbours.load();
+        let mut seen = AHashSet::new();
+        let mut unvisited = VecDeque::from_iter(keys.filter_map(|key| neighbours.get(key)));
+        let mut found = Vec::new();
+        while let Some(linked) = unvisited.pop_front() {
+            for (name, _) in linked.iter().filter(|(name, _)| seen.insert(name)) {
+                found.push(name.clone());
+                if is_enough(name) {
+                    return found;
+                }
+                unvisited.extend(neighbours.get(name));
+            }
+        }
+        found
     }
 
     /// Before the key's slot begins to move: notes that its links have ended whose other key `is_gone`, and has not migrated.
@@ -114,7 +135,7 @@ impl LinkDirectory {
 
     /// Finds or lists a pair.
     pub fn link(self: &Arc<Self>, one: &[u8], other: &[u8]) -> Link {
-        let _account = Account::Data.enter();
+        let _account = self.account.enter();
         loop {
             let before = self.neighbours.load();
             let listed = before.get(one).into_iter().flatten().filter(|(name, _)| **name == *other);
@@ -159,7 +180,7 @@ impl Link {
 
 impl Drop for Pair {
     fn drop(&mut self) {
-        let _account = Account::Data.enter();
+        let _account = self.directory.account.enter();
         self.directory.neighbours.rcu(|before| {
             let mut after = Neighbours::clone(before);
             for key in &self.keys {
@@ -179,7 +200,7 @@ mod tests {
 
     #[test]
     fn a_pair_is_listed_while_it_has_a_link_and_known_only_to_later_commands() {
-        let directory = LinkDirectory::new(RandomState::with_seeds(1, 2, 3, 4));
+        let directory = LinkDirectory::new(RandomState::with_seeds(1, 2, 3, 4), Account::Data);
         directory.epoch.store(u32::MAX.into(), SeqCst);
         let linked = |key: &[u8]| {
             let mut found = Vec::new();

@@ -1,13 +1,15 @@
 //! Clients that are blocked until a key of this shard receives elements (BLPOP and similar commands).
 //!
 //! The clients of a key are served in the order in which they were blocked, after the command (or block of commands) that has
-//! added elements. A client whose keys are on several shards is in the queues of each. The first shard that can serve the client
-//! claims it, with an atomic flag that the shards share.
+//! added elements. A client whose keys are on several shards is in the queues of each. Whoever serves the client claims it, with an
+//! atomic flag that the shards share.
 
-use super::Value;
+use super::fetch::uses;
+use super::slot::SlotId;
 use super::watch::ClientId;
+use super::{KeyHasher, Value};
 use crate::ShardId;
-use crate::command::{Args, ArgsBuf, Flags, KeyAccess, KeyUse, Spec, key_uses};
+use crate::command::{Args, ArgsBuf, Flags, KeyAccess, KeyUse, Spec};
 use crate::tier::StoredType;
 use hashbrown::{Equivalent, HashMap};
 use kvheap::Account;
@@ -76,9 +78,8 @@ pub struct Waiter {
     /// Set to end the wait, either by a shard that serves the client or by the client's core on a timeout, CLIENT UNBLOCK or a
     /// disconnect. All shards on which the client is blocked share the flag.
     pub claimed: Arc<AtomicBool>,
-    /// The client's own core must serve the client, because the command also needs a key of another shard (BLMOVE), needed a
-    /// key that was granted, has ready keys on several shards, or is no longer permitted. Never reset: that core may be serving the
-    /// client already.
+    /// The client's own core must run the command again: a key was filled while another one was away or in the tier, or the command is no
+    /// longer permitted. Only that core resets it, when the command has found nothing.
     pub remote: AtomicBool,
 }
 
@@ -94,9 +95,18 @@ impl Waiter {
 
     /// Whether the command moves elements to another key (BLMOVE).
     pub fn has_destination(&self) -> bool {
-        let mut uses = Vec::new();
-        let known = key_uses(self.spec, self.args.args(), &mut uses);
-        known.is_err() || uses.iter().any(|key| !is_awaited(key))
+        uses(self.spec, self.args.args()).iter().any(|key| !is_awaited(key))
+    }
+
+    /// The command's keys, if it can be served only where they all are: it has a destination, or it has to take from the first that
+    /// is filled on any shard. Otherwise none.
+    pub fn keys_needed_together(&self, hasher: &KeyHasher) -> Vec<&[u8]> {
+        let args = self.args.args();
+        let uses = uses(self.spec, args);
+        let keys = uses.iter().map(|key| args.at(key.index));
+        let mut shards = keys.clone().map(|key| hasher.shard_of(SlotId::of_key(key)));
+        let first = shards.next();
+        if !uses.iter().all(is_awaited) || shards.any(|shard| Some(shard) != first) { keys.collect() } else { Vec::new() }
     }
 
     /// Whether the client is being served or has been answered.
@@ -112,11 +122,7 @@ fn is_awaited(key: &KeyUse) -> bool {
 
 /// Argument positions of the keys for which a blocking command waits.
 pub fn awaited_keys(spec: &Spec, args: Args<'_>) -> Vec<usize> {
-    let mut uses = Vec::new();
-    match key_uses(spec, args, &mut uses) {
-        Ok(()) => uses.iter().filter(|key| is_awaited(key)).map(|key| key.index).collect(),
-        Err(_) => Vec::new(),
-    }
+    uses(spec, args).iter().filter(|key| is_awaited(key)).map(|key| key.index).collect()
 }
 
 /// A key and its database.
@@ -252,8 +258,9 @@ impl Waiters {
 
     /// Puts back a key that [`Waiters::take_ready`] has returned.
     pub fn put_ready(&mut self, (db, key): DbKey) {
-        if let Some(queue) = self.by_key.get_mut(&Sought(db, &key)) {
-            queue.ready = true;
+        if let Some(queue) = self.by_key.get_mut(&Sought(db, &key))
+            && !std::mem::replace(&mut queue.ready, true)
+        {
             self.ready.push((db, key));
         }
     }

@@ -103,8 +103,6 @@ pub(crate) struct Clients {
     /// Those with MONITOR, and with CLIENT TRACKING.
     pub monitors: Gauge,
     pub tracking: Gauge,
-    /// Those that are blocked on keys of several shards.
-    pub spanning_waiters: Gauge,
     /// Those with [`Special::SURPLUS`], and with [`Special::PEER`].
     pub surplus: Gauge,
     pub peers: Gauge,

@@ -13,7 +13,7 @@ use crate::core::registry::{Plan, Registered};
 use crate::core::session::Session;
 use crate::core::store::Store;
 use crate::core::view::CoreView;
-use crate::dispatch::keys::{KeyHint, linked};
+use crate::dispatch::keys::{KeyHint, linked_by_rules};
 use crate::dispatch::queue::ShardLocks;
 use crate::exchange::ConnectionId;
 use kvcluster::slot_map::{CROSS_SLOT, NOT_YET, SlotAccess, SlotMap, Verdict};
@@ -76,7 +76,7 @@ impl<'a> Needed<'a> {
             }));
             // While a slot moves key by key, a rule's output would be lost if its destination were on the other node.
             // The source of an atomic migration sends no command that has an output.
-            for name in linked(command, args, view.hasher()).iter().filter(|_| may_change && !session.imports) {
+            for name in linked_by_rules(command, args, view.hasher()).iter().filter(|_| may_change && !session.imports) {
                 let slot = SlotId::of_key(name);
                 let holds = uses.iter().any(|used| view.hasher().links().holds(args.at(used.index), name));
                 keys.extend((holds && slot == keys[0].slot).then(|| NeededKey {

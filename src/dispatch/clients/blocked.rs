@@ -32,7 +32,7 @@ use kvshard::keyspace::waiters::{TimeoutReply, Wait, Waiter};
 use kvshard::{Args, ShardId};
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 /// A core's blocked clients. Each client's wait is described by its [`Client::blocked`](crate::core::client::Client::blocked),
@@ -180,6 +180,7 @@ impl BlockedClients {
                 shards,
                 command,
                 waiter: None,
+                links: Vec::new(),
                 needs_log,
                 tries_again: false,
             },
@@ -194,11 +195,9 @@ impl BlockedClients {
         caches: &mut Caches,
         mesh: &mut Mesh,
         index: ConnectionId,
-        blocked: Blocked,
+        mut blocked: Blocked,
     ) {
-        if blocked.shards.len() > 1 {
-            view.node().clients.spanning_waiters.add(1);
-        }
+        link_keys(view, &mut blocked);
         let connection = &mut connections[index];
         let ready_early = self.begin(index, connection, blocked);
         caches.tell_held(view, connections, index);
@@ -311,9 +310,6 @@ impl BlockedClients {
         if blocked.on_timeout.is_none() {
             view.node().replication.tell(ToPeers::EndWait { claimed: blocked.claimed, answers: false });
         }
-        if blocked.shards.len() > 1 {
-            view.node().clients.spanning_waiters.remove(1);
-        }
         for shard in blocked.shards {
             mesh.end_wait_on(shard, client);
         }
@@ -399,7 +395,18 @@ pub(crate) fn on_keys(
     let on_timeout = Some(wait.on_timeout);
     let claimed = waiter.claimed.clone();
     let waiter = Some(waiter);
-    Blocked { deadline_ms, on_timeout, claimed, place: None, shards, command, waiter, needs_log: false, tries_again: false }
+    Blocked {
+        deadline_ms,
+        on_timeout,
+        claimed,
+        place: None,
+        shards,
+        command,
+        waiter,
+        links: Vec::new(),
+        needs_log: false,
+        tries_again: false,
+    }
 }
 
 /// Updates the waits of this core's clients after the shards were merged or split.
@@ -408,11 +415,21 @@ pub(crate) fn follow_layout(view: &CoreView, connections: &mut Connections) {
         let Some(waiter) = &blocked.waiter else { continue };
         let keys = blocked.command.keys(waiter.args.args());
         let shards: BTreeSet<ShardId> = keys.into_iter().map(|key| view.hasher().shard_of(SlotId::of_key(key))).collect();
-        waiter.remote.fetch_or(shards.len() > 1 && waiter.has_destination(), Ordering::Relaxed);
-        view.node().clients.spanning_waiters.add(usize::from(shards.len() > 1));
-        view.node().clients.spanning_waiters.remove(usize::from(blocked.shards.len() > 1));
         blocked.shards = shards.into_iter().collect();
+        link_keys(view, blocked);
     }
+}
+
+/// Sets [`Blocked::links`]. With one shard, or in one slot, every command finds the keys together.
+fn link_keys(view: &CoreView, blocked: &mut Blocked) {
+    let Some(waiter) = &blocked.waiter else { return };
+    let hasher = view.hasher();
+    let may_be_apart = hasher.shards() > 1 && (view.slots().is_none() || view.config().cluster_allow_cross_slot);
+    let keys = if may_be_apart { waiter.keys_needed_together(hasher) } else { Vec::new() };
+    let pairs = keys.array_windows().filter(|[one, next]| one != next);
+    blocked.links = pairs.map(|[one, next]| hasher.awaited().link(one, next)).collect();
+    #[cfg(test)]
+    crate::core::trace::tell(crate::core::trace::Event::Blocked(waiter));
 }
 
 /// As in [`Blocked::deadline_ms`]; `timeout_ms` is 0 if there is none.
@@ -468,6 +485,7 @@ pub(crate) mod tests {
                 shards,
                 command,
                 waiter: Some(waiter),
+                links: Vec::new(),
                 needs_log: false,
                 tries_again: false,
             },

@@ -4,7 +4,7 @@
 use super::pipeline::Pipeline;
 use crate::dispatch::admission::gate;
 use crate::dispatch::host::Host;
-use crate::dispatch::keys::MAY_WRITE;
+use crate::dispatch::keys::{self, MAY_WRITE};
 use crate::dispatch::{Engine, route};
 use crate::exchange::ConnectionId;
 
@@ -44,7 +44,7 @@ impl Engine {
         let commands = parsed.iter().take(slice.commands_max().saturating_sub(mesh.unposted_commands())).map_while(|parsed| {
             let args = parsed.args(input, &pipeline.inline_text, &pipeline.ranges);
             let command = parsed.command.filter(|command| command.is_plain && command.spec.arity_matches(args.len()))?;
-            Some((command, args, parsed.key))
+            (!keys::may_serve(command, core.view.hasher())).then_some((command, args, parsed.key))
         });
         let (count, hops) = mesh.extend_run(core.view.hasher(), index, connection, commands);
         let added = parsed[..count].iter().filter_map(|parsed| parsed.command);

@@ -12,8 +12,9 @@ use crate::dispatch::mesh::Mesh;
 use crate::dispatch::mesh::message::Answer;
 use crate::dispatch::publish;
 use crate::observe::slowlog::SlowEntry;
+use kvshard::keyspace::ClientId;
+use kvshard::keyspace::slot::SlotId;
 use kvshard::keyspace::waiters::Waiter;
-use kvshard::keyspace::{ClientId, IsLocked};
 use kvshard::serve::Served;
 use kvshard::{Error, Reply, ShardId};
 
@@ -36,8 +37,9 @@ impl Host {
         self.core.view.time.refresh();
         let Some(shard) = self.core.store.shard_mut() else { return };
         let began = self.core.view.time.nanos();
-        let is_locked: IsLocked<'_> = &|key| self.queue.locks().holds(key);
-        let changes = shard.serve_ready(self.core.view.now(), (!self.queue.locks().is_quiet()).then_some(is_locked), &mut served);
+        let view = &self.core.view;
+        let is_away = |key: &[u8]| view.hasher().shard_of(SlotId::of_key(key)) != view.id() || self.queue.locks().holds(key);
+        let changes = shard.serve_ready(view.now(), &is_away, &mut served);
         self.core.view.count_dirty(changes);
         publish::shard_events(&mut self.core, &mut self.mesh);
         let nanos = (self.core.view.time.nanos() - began) / served.len().max(1) as u64;

@@ -4,12 +4,12 @@ pub(crate) mod merge;
 pub(crate) mod prefetch;
 pub(crate) mod scan;
 
-use crate::core::registry::{Plan, Registered};
+use crate::core::registry::{FILLS, Plan, Registered};
 use crate::core::scripts::KEYS_AT;
 use kvshard::command::{KeyUse, Split, key_uses};
 use kvshard::keyspace::links::{KnownLinks, Link, LinkedKey};
 use kvshard::keyspace::slot::SlotId;
-use kvshard::keyspace::{Key, KeyHasher, waiters};
+use kvshard::keyspace::{Key, KeyHasher, fetch, waiters};
 use kvshard::{Args, Flags, Group, Settings, ShardId, Spec, table};
 
 /// A command that decodes a value runs on another thread if its arguments take more than this. Few in tests, so that the
@@ -73,9 +73,25 @@ pub(crate) fn target(
     }
 }
 
-/// The keys that a command may use because they are linked with its own. Another call may find others.
+/// The keys that commands may use beside their own: those linked with these, and those of the blocked clients that they may serve.
+/// Another call may find others.
+pub(crate) fn linked<'a>(commands: impl Iterator<Item = (&'a Registered, Args<'a>)>, hasher: &KeyHasher) -> Vec<LinkedKey> {
+    let mut found = Vec::new();
+    let mut filled = Vec::new();
+    for (command, args) in commands {
+        found.append(&mut linked_by_rules(command, args, hasher));
+        if may_serve(command, hasher) {
+            filled.extend(filled_keys(command, args));
+        }
+    }
+    if !filled.is_empty() {
+        found.append(&mut hasher.awaited().reachable(filled.into_iter(), |_| false));
+    }
+    found
+}
+
 #[inline]
-pub(crate) fn linked(command: &Registered, args: Args<'_>, hasher: &KeyHasher) -> Vec<LinkedKey> {
+pub(crate) fn linked_by_rules(command: &Registered, args: Args<'_>, hasher: &KeyHasher) -> Vec<LinkedKey> {
     let mut found = Vec::new();
     if command.spec.linking.is_some_and(|linking| !hasher.links().is_empty() && (linking.follows)(args)) {
         command.keys(args).into_iter().for_each(|key| hasher.links().extend_with_linked(key, &mut found));
@@ -83,16 +99,31 @@ pub(crate) fn linked(command: &Registered, args: Args<'_>, hasher: &KeyHasher) -
     found
 }
 
-/// A command's target with its linked keys.
+/// Whether a command may serve a blocked client that needs further keys.
+#[inline]
+pub(crate) fn may_serve(command: &Registered, hasher: &KeyHasher) -> bool {
+    command.may_fill && !hasher.awaited().is_empty()
+}
+
+fn filled_keys<'a>(command: &Registered, args: Args<'a>) -> impl Iterator<Item = &'a [u8]> {
+    fetch::uses(command.spec, args).into_iter().filter(|used| used.access.any(FILLS)).map(move |used| args.at(used.index))
+}
+
+/// A command's target with its [`linked`] keys.
 #[inline]
 pub(crate) fn with_linked(target: Target, command: &Registered, args: Args<'_>, hasher: &KeyHasher) -> Target {
     let Target::One(shard) = target else { return target };
-    let is_apart = |key: &LinkedKey| hasher.shard_of(SlotId::of_key(key)) != shard;
-    if command.spec.linking.is_some() && hasher.shards() > 1 && linked(command, args, hasher).iter().any(is_apart) {
-        Target::Several
-    } else {
-        target
+    let has_any = (command.spec.linking.is_some() || may_serve(command, hasher)) && hasher.shards() > 1;
+    if has_any && is_linked_apart(shard, command, args, hasher) { Target::Several } else { target }
+}
+
+fn is_linked_apart(shard: ShardId, command: &Registered, args: Args<'_>, hasher: &KeyHasher) -> bool {
+    let is_apart = |key: &[u8]| hasher.shard_of(SlotId::of_key(key)) != shard;
+    let mut found = linked_by_rules(command, args, hasher);
+    if may_serve(command, hasher) {
+        found.extend(hasher.awaited().reachable(filled_keys(command, args), is_apart).pop());
     }
+    found.iter().any(|key| is_apart(key))
 }
 
 /// Call this when a command has reached its shard, before it is locked or run. The shard's own clients may have linked its keys while it
@@ -123,7 +154,7 @@ pub(crate) fn announce(command: &Registered, args: Args<'_>, settings: &Settings
 #[inline]
 pub(crate) fn has_links(command: &Registered, args: Args<'_>, settings: &Settings, hasher: &KeyHasher) -> bool {
     command.spec.linking.is_some()
-        && !(linked(command, args, hasher).is_empty() && announce(command, args, settings, hasher).is_empty())
+        && !(linked_by_rules(command, args, hasher).is_empty() && announce(command, args, settings, hasher).is_empty())
 }
 
 /// Whether another thread has to run a command (see [`Spec::decodes_value`]). A transaction can wait for it.

@@ -100,7 +100,7 @@ impl<W> Locks<W> {
     /// The locks of a command's linked keys.
     #[inline]
     pub(crate) fn linked_ids(&self, command: &Registered, args: Args<'_>) -> impl Iterator<Item = LockId> {
-        keys::linked(command, args, &self.hasher).into_iter().map(|key| self.id(&key))
+        keys::linked([(command, args)].into_iter(), &self.hasher).into_iter().map(|key| self.id(&key))
     }
 
     /// Nothing is locked and nobody waits: the usual case, in which no key needs to be looked up here.

@@ -28,6 +28,13 @@ pub(crate) enum Scope {
     Shard,
 }
 
+impl Scope {
+    /// None for the whole shard.
+    pub(crate) fn keys(&self) -> &[KeyName] {
+        if let Scope::Keys { keys, .. } = self { keys } else { &[] }
+    }
+}
+
 /// Sorts keys by their shards. `db`: `None` for all databases.
 pub(crate) fn lock_set(hasher: &KeyHasher, mut keys: Vec<&[u8]>, db: Option<usize>) -> LockSet {
     let mut seen = HashSet::with_capacity_and_hasher(keys.len(), hasher.state().clone());

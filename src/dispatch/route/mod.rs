@@ -18,17 +18,13 @@ use crate::core::scripts::ScriptCall;
 use crate::core::view::CoreView;
 use decide::{ClientFacts, CoreFacts, Shape, Task};
 use kvshard::command::Group;
-use kvshard::command::{AclCategory, KeyUse};
+use kvshard::command::KeyUse;
 use kvshard::keyspace::ClientId;
 use kvshard::keyspace::slot::SlotId;
 use kvshard::settings::NotifyFlags;
 use kvshard::{Args, Flags};
 
 pub(crate) use decide::Route;
-
-/// The types whose keys clients can wait for, and commands that move keys of any type.
-const FILLS: AclCategory =
-    AclCategory::LIST.with(AclCategory::SORTEDSET).with(AclCategory::GEO).with(AclCategory::STREAM).with(AclCategory::KEYSPACE);
 
 /// While a replica is behind its stream, a core with so many commands under way lets each client have only one. The stream would
 /// otherwise wait behind them in the mailboxes. Few in tests, so that the simulated node has this limit.
@@ -91,11 +87,13 @@ impl Router<'_> {
         uses: &mut Vec<KeyUse>,
     ) -> Route {
         let is_confined = call.program.is_confined();
-        let target = match keys::target(command, args, self.core.view.hasher(), self.core.view.id(), uses) {
-            target @ Target::One(_) if is_confined || self.core.view.hasher().shards() == 1 => target,
-            _ if call.program.needs_all() => Target::AllShards,
-            target => target,
-        };
+        let hasher = self.core.view.hasher();
+        let target =
+            match keys::with_linked(keys::target(command, args, hasher, self.core.view.id(), uses), command, args, hasher) {
+                target @ Target::One(_) if is_confined || hasher.shards() == 1 => target,
+                _ if call.program.needs_all() => Target::AllShards,
+                target => target,
+            };
         let kind = if target == Target::AllShards { GroupKind::AllShards } else { GroupKind::Scripts };
         let shape = Shape { target, kind: Some(kind), writes: !call.is_read_only, is_free: self.is_free(command, args, target) };
         decide::route(Task::Script(shape), self.core_facts(), self.client_facts())
@@ -110,7 +108,7 @@ impl Router<'_> {
             && decide::kind_for(shape, self.core_facts(), self.client_facts()) == shape.kind
             && joined.is_none_or(|joined| decide::may_follow(joined.kind, self.client_facts()))
             && !(conditions.monitored || conditions.is_draining || link.closing.has_begun())
-            && self.core.view.node().clients.spanning_waiters.get() == 0
+            && self.core.view.hasher().awaited().is_empty()
     }
 
     /// See [`decide::keeps_its_place`].
@@ -194,7 +192,6 @@ impl Router<'_> {
         let own = self.core.view.id();
         let mut kind = GroupKind::Fragments;
         let mut writes = false;
-        let mut fills = 0;
         let mut watched = transaction.watched.iter().map(|(_, key)| Target::One(hasher.shard_of(SlotId::of_key(key))));
         let first_watched = watched.next();
         // One shard can check the watched keys and run the commands, if it has them all.
@@ -214,7 +211,6 @@ impl Router<'_> {
             is_own &= target == Target::One(own) && !needs_all;
             is_with_watched &= Some(target) == first_watched;
             writes |= flags.has(Flags::WRITE) || command.is_script();
-            fills += usize::from(flags.has(Flags::WRITE) && command.spec.acl.any(FILLS));
             kind = kind.max(match target {
                 _ if needs_all => GroupKind::AllShards,
                 Target::Several if !command.spec.fragments.is_some_and(|per_key| per_key.fits(args)) => {
@@ -223,10 +219,6 @@ impl Router<'_> {
                 _ if fetch::may_wait(&self.core.view, command, args) => GroupKind::Keys,
                 _ => GroupKind::Fragments,
             });
-        }
-        // A client that waits for keys of several shards gets the one that is filled first.
-        if fills > 1 && self.core.view.node().clients.spanning_waiters.any() {
-            kind = kind.max(GroupKind::Keys);
         }
         is_solo |= first_watched.is_some() && !is_with_watched;
         let is_free = is_own && self.is_next() && self.are_free(client, transaction);

@@ -15,7 +15,7 @@ use crate::core::view::CoreView;
 use crate::dispatch::fetch::{self, Wanted};
 use crate::dispatch::host::Host;
 use crate::dispatch::host::execute::{Counted, Execution};
-use crate::dispatch::keys::{self, KeyHint};
+use crate::dispatch::keys::{self, KeyHint, Target};
 use crate::dispatch::mesh::Mesh;
 use crate::dispatch::node::gather::Query;
 use crate::dispatch::workspace::{Workplace, Workspace};
@@ -345,6 +345,12 @@ fn keep_for_undo(
         let shard_of = |key: &[u8]| host.core.view.hasher().shard_of(SlotId::of_key(key));
         let is_free = || !host.queue.locks().is_wanted(key) && !host.runs_late();
         let is_here = match space.place {
+            // Only the declared keys were routed with those of their blocked clients.
+            _ if !is_declared()
+                && keys::with_linked(Target::One(rules.shard), command, args, host.core.view.hasher()) == Target::Several =>
+            {
+                false
+            }
             Workplace::Scratch(_) => db == rules.caller.session.db && is_declared(),
             _ if shard_of(key) != rules.shard => false,
             Workplace::Own if !is_free() && !is_declared() => return Availability::NotNow,

@@ -24,6 +24,7 @@ use crate::exchange::commit::PlaceNeed;
 use crate::exchange::durability::Segment;
 use kvreplication::merge::Rank;
 use kvshard::keyspace::KeyHasher;
+use kvshard::keyspace::links::LinkedKey;
 use kvshard::keyspace::waiters::Waiter;
 use kvshard::{Shard, ShardId};
 use std::sync::Arc;
@@ -293,14 +294,16 @@ fn add_new_links(hasher: &KeyHasher, plan: &mut Plan) {
     if let Scope::Keys { db, .. } = plan.locks[0].1
         && plan.task.renew_links(hasher)
     {
-        let linked = Vec::from_iter(
-            plan.task.bodies().flat_map(Body::commands).flat_map(|(command, args)| keys::linked(command, args, hasher)),
-        );
-        let held = plan.locks.iter().flat_map(|(_, scope)| if let Scope::Keys { keys, .. } = scope { &keys[..] } else { &[] });
+        let linked = linked_keys(hasher, plan.task.bodies());
+        let held = plan.locks.iter().flat_map(|(_, scope)| scope.keys());
         if !linked.is_empty() {
             plan.locks = lock_set(hasher, held.map(|key| &**key).chain(linked.iter().map(|key| &**key)).collect(), db);
         }
     }
+}
+
+fn linked_keys<'a>(hasher: &KeyHasher, bodies: impl Iterator<Item = &'a Body>) -> Vec<LinkedKey> {
+    keys::linked(bodies.flat_map(Body::commands).map(|(command, args)| (command as &Registered, args)), hasher)
 }
 
 fn whole_shards(count: usize) -> LockSet {
@@ -317,8 +320,8 @@ fn busy_shard(node: &Node, plan: &Plan) -> Option<ShardId> {
 
 /// The keys that commands and a client's watches need. Without keys: an empty set on this core's shard, as a transaction runs when
 /// its last grant arrives.
-fn locks_of<'a>(view: &CoreView, bodies: impl Iterator<Item = &'a Body>, watched: &'a [(usize, Box<[u8]>)]) -> LockSet {
-    let mut linked = Vec::new();
+fn locks_of<'a>(view: &CoreView, bodies: impl Iterator<Item = &'a Body> + Clone, watched: &'a [(usize, Box<[u8]>)]) -> LockSet {
+    let linked = linked_keys(view.hasher(), bodies.clone());
     let mut keys = Vec::new();
     let mut uses = Vec::new();
     let mut only_db = None;
@@ -328,7 +331,6 @@ fn locks_of<'a>(view: &CoreView, bodies: impl Iterator<Item = &'a Body>, watched
         for (command, args) in body.commands() {
             spans_databases |= *only_db.get_or_insert(db) != db || command.spec.spans_databases;
             keys.extend(command.keys_in(args, &mut uses));
-            linked.append(&mut keys::linked(command, args, view.hasher()));
         }
     }
     keys.extend(linked.iter().map(|key| &**key));

@@ -62,7 +62,7 @@ impl Transactions {
             (End::Replied, ..) if run.space.is_deferred => answered.last = Some(LastReply::Deferred(caller, bytes)),
             (End::Replied, ..) => answered.last = Some(LastReply::Complete(caller, bytes)),
         }
-        answered.served.extend(run.space.serve_blocked(&mut host.core.view, &mut host.core.counters, &mut host.core.profiler));
+        answered.served.extend(run.space.serve_blocked(&mut host.core, &run.locks));
         let awaits_invalidations =
             answered.last.is_some() && may_invalidate_caller(&host.core.view, &host.core.connections, &run);
         let Run { body, group, space, locks, tickets, .. } = run;
@@ -170,10 +170,7 @@ impl Transactions {
 fn block(view: &CoreView, mesh: &mut Mesh, Run { body, space, locks, .. }: &Run, wait: Wait) -> Arc<Waiter> {
     let (command, args) = body.commands().last().expect("a blocking command is its transaction's only one");
     let Workplace::Scratch(scratch) = &space.place else { unreachable!("a blocking command locks only its keys") };
-    // Serving a command that only takes elements needs one shard at a time; one that also puts them elsewhere needs both.
-    let is_remote = keys::awaited_keys(command.spec, args).len() < command.keys(args).len() && view.hasher().shards() > 1;
-    let waiter = new_waiter(scratch, view.id(), body.caller.session, (command, args), wait);
-    let waiter = Arc::new(Waiter { remote: is_remote.into(), ..waiter });
+    let waiter = Arc::new(new_waiter(scratch, view.id(), body.caller.session, (command, args), wait));
     let shards = locks.iter().map(|(shard, _)| *shard).collect();
     mesh.emit(Event::Blocked { index: body.caller.index, command, wait, waiter: waiter.clone(), shards });
     waiter
@@ -182,9 +179,14 @@ fn block(view: &CoreView, mesh: &mut Mesh, Run { body, space, locks, .. }: &Run,
 /// Records that the retry of a blocked client's command found nothing; the client stays blocked, and keeps its positions in the wait
 /// queues.
 fn keep_waiting(view: &CoreView, connections: &mut Connections, caches: &mut Caches, index: ConnectionId) {
-    if let Some(blocked) = &mut connections[index].client.blocked {
+    let client = &mut connections[index].client;
+    if let Some(blocked) = &mut client.blocked {
         blocked.tries_again = false;
+        if let Some(waiter) = &blocked.waiter {
+            waiter.remote.store(false, Ordering::Relaxed);
+        }
     }
+    client.guard_wait(view.config());
     caches.tell_held(view, connections, index);
 }
 

@@ -160,7 +160,7 @@ impl Run {
         loop {
             let step = self.run_body(host, scripts, Some(id), resumed.take());
             let (RunProgress::Ends(End::Replied), Some(group)) = (&step, &mut self.group) else { return step };
-            group.served.extend(self.space.serve_blocked(&mut host.core.view, &mut host.core.counters, &mut host.core.profiler));
+            group.served.extend(self.space.serve_blocked(&mut host.core, &self.locks));
             self.space.collect_events(host.core.store.shard_mut());
             let now = host.core.view.time.last_stamp();
             let caller = self.body.caller;

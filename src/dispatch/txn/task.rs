@@ -86,7 +86,7 @@ impl Task {
     }
 
     /// The first transaction and the rest of its group.
-    pub(crate) fn bodies(&self) -> impl Iterator<Item = &Body> {
+    pub(crate) fn bodies(&self) -> impl Iterator<Item = &Body> + Clone {
         let (first, group) = if let Task::Client(body, group) = self { (Some(body), group.as_deref()) } else { (None, None) };
         first.into_iter().chain(group.into_iter().flat_map(|group| &group.queue))
     }

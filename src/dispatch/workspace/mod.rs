@@ -67,8 +67,8 @@ pub(crate) enum Workplace {
 pub(crate) struct AllShards {
     #[expect(clippy::vec_box, reason = "a shard is large, and moves as its box")]
     pub shards: Vec<Box<Shard>>,
-    /// Keys that the commands have filled and that blocked clients wait for, each with its shard, in the order they were filled.
-    filled: Vec<(ShardId, DbKey)>,
+    /// Keys that the commands have filled and that blocked clients wait for, in the order they were filled.
+    filled: Vec<DbKey>,
     /// New log segments, one per shard, which the shards use from now on. An empty list turns logging off.
     segments: Option<Vec<Segment>>,
 }
@@ -210,9 +210,9 @@ impl Workspace {
             Workplace::All(AllShards { shards, filled, .. }) => {
                 let (outcome, used) = whole::run_on_all(shards, store.scratch_mut(), run.command, request, log, out);
                 events.append(&mut store.scratch_mut().take_events());
-                for (at, shard) in used.clone().zip(&mut shards[used]) {
+                for shard in &mut shards[used] {
                     events.append(&mut shard.take_events());
-                    filled.extend(shard.waiters.take_ready().into_iter().map(|key| (ShardId::at(at), key)));
+                    filled.append(&mut shard.waiters.take_ready());
                 }
                 outcome
             }

@@ -49,6 +49,27 @@ pub(crate) fn begin(scratch: &mut Shard, settings: &Settings, is_tracked: bool, 
     scratch.effects.enabled = keeps_effects;
 }
 
+/// Like [`begin`], for a core that holds all shards.
+pub(super) fn begin_among(shards: &[Box<Shard>], scratch: &mut Shard, keeps_effects: bool) {
+    begin(scratch, &shards[0].settings, shards.iter().any(|shard| shard.tracking.is_used()), keeps_effects);
+}
+
+/// Moves entries from such shards into the scratch shard. A key that is there already is not found again.
+pub(super) fn gather(shards: &mut [Box<Shard>], scratch: &mut Shard, locks: &LockSet) {
+    for (shard, scope) in locks {
+        if let Scope::Keys { keys, db } = scope {
+            Entries::take(&mut shards[*shard], keys, *db).install(scratch, &[]);
+        }
+    }
+}
+
+/// Moves them back.
+pub(super) fn scatter(shards: &mut [Box<Shard>], scratch: &mut Shard, locks: &LockSet) {
+    for ((shard, _), returned) in locks.iter().zip(end(scratch, locks)) {
+        returned.install(&mut shards[*shard]);
+    }
+}
+
 /// Empties a scratch shard. Returns what goes back to each shard of `locks`.
 pub(crate) fn end(scratch: &mut Shard, locks: &LockSet) -> Vec<ReturnedEntries> {
     scratch.write_back_changed();

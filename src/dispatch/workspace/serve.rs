@@ -1,26 +1,21 @@
 //! Serves the blocked clients whose keys a transaction has filled, before any key is released. So a client that is blocked on keys
 //! of several shards is served as if they were on one.
 
-use super::{AllShards, Workplace, Workspace};
-use crate::core::counters::Counters;
-use crate::core::timing::Profiler;
-use crate::core::view::CoreView;
+use super::{AllShards, Workplace, Workspace, scratch};
+use crate::core::Core;
 use crate::dispatch::host::answer_of;
 use crate::dispatch::mesh::message::Answer;
-use hashbrown::HashMap;
+use crate::dispatch::mesh::transfer::{LockSet, Scope, lock_set};
+use hashbrown::HashSet;
+use kvshard::keyspace::slot::SlotId;
 use kvshard::keyspace::waiters::DbKey;
 use kvshard::serve::Served;
-use kvshard::{Change, Shard, ShardId};
-use std::sync::atomic::Ordering;
+use kvshard::{Shard, ShardId};
 
 impl Workspace {
     /// Serves the clients, and returns their answers with their cores. These follow the transaction's own reply.
-    pub(crate) fn serve_blocked(
-        &mut self,
-        view: &mut CoreView,
-        counters: &mut Counters,
-        profiler: &mut Profiler,
-    ) -> Vec<(ShardId, Answer)> {
+    pub(crate) fn serve_blocked(&mut self, core: &mut Core, locks: &LockSet) -> Vec<(ShardId, Answer)> {
+        let Core { view, store, counters, profiler, .. } = core;
         let is_ready = match &self.place {
             Workplace::Scratch(scratch) => scratch.waiters.has_ready(),
             Workplace::All(all) => !all.filled.is_empty(),
@@ -29,59 +24,70 @@ impl Workspace {
         if !is_ready {
             return Vec::new();
         }
-        if !view.may_serve() {
-            // Granted keys are marked ready when they are returned to their shards.
-            if let Workplace::All(AllShards { shards, filled, .. }) = &mut self.place {
-                filled.drain(..).for_each(|(shard, key)| shards[shard].waiters.put_ready(key));
-            }
-            return Vec::new();
-        }
         view.time.refresh();
         let began = view.time.nanos();
-        let now = view.now();
         let mut served = Vec::new();
-        let mut changes = 0;
-        match &mut self.place {
-            Workplace::Scratch(scratch) => {
-                // Clients that need keys beyond the granted ones are reported by their shard once it has its keys back.
-                changes = scratch.serve_ready(now, Some(&|_| false), &mut served);
-                served.retain(|one| matches!(one, Served::Done { .. }));
-                self.log.iter_mut().for_each(|log| log.take_from_scratch(scratch));
+        let keeps_effects = self.log.is_some();
+        let mut serve = |scratch: &mut Shard, locks: &LockSet| {
+            if view.may_serve() {
+                let held = HashSet::<&[u8]>::from_iter(locks.iter().flat_map(|(_, scope)| scope.keys()).map(|key| &**key));
+                view.count_dirty(scratch.serve_ready(view.now(), &|key| !held.contains(key), &mut served));
+                if let Some(log) = &mut self.log {
+                    log.take_from_scratch(scratch);
+                }
                 self.events.append(&mut scratch.take_events());
             }
+        };
+        match &mut self.place {
+            Workplace::Scratch(scratch) => serve(scratch, locks),
             Workplace::All(AllShards { shards, filled, .. }) => {
-                let mut filled = std::mem::take(filled);
-                let are_joined = view.config().has(Change::BlockedRunsAgain);
-                if are_joined {
-                    filled.sort_by_key(|(shard, _)| *shard);
-                    leave_to_own_cores(&filled, shards);
+                let scratch = store.scratch_mut();
+                let gathered = keys_of_waiters(shards, filled);
+                scratch::begin_among(shards, scratch, keeps_effects);
+                scratch::gather(shards, scratch, &gathered);
+                gather_waiters(shards, scratch, &gathered);
+                for key in filled.iter() {
+                    scratch.waiters.put_ready(key.clone());
                 }
-                for keys in filled.chunk_by(|one, next| are_joined && one.0 == next.0) {
-                    let shard = keys[0].0;
-                    keys.iter().for_each(|(_, key)| shards[shard].waiters.put_ready(key.clone()));
-                    changes += shards[shard].serve_ready(now, None, &mut served);
-                    self.log.iter_mut().for_each(|log| log.take_from_shard(shard, &mut shards[shard]));
-                    self.events.append(&mut shards[shard].take_events());
+                serve(scratch, &gathered);
+                scratch.waiters = Default::default();
+                scratch::scatter(shards, scratch, &gathered);
+                for key in filled.drain(..) {
+                    shards[scratch.hasher.shard_of(SlotId::of_key(&key.1))].waiters.put_ready(key);
                 }
             }
             Workplace::Own | Workplace::Taken(_) => {}
         }
-        view.count_dirty(changes);
+        // The other clients are reported by their shards, once these have their keys back.
+        served.retain(|one| matches!(one, Served::Done { .. }));
         let nanos = (view.time.nanos() - began) / served.len().max(1) as u64;
         served.into_iter().map(|one| answer_of(view, counters, profiler, one, nanos)).collect()
     }
 }
 
-/// Marks the clients that have `filled` keys on several shards, so that their own cores serve them. No shard sees all those keys.
-fn leave_to_own_cores(filled: &[(ShardId, DbKey)], shards: &[Box<Shard>]) {
-    if filled.iter().all(|(shard, _)| *shard == filled[0].0) {
-        return;
+/// The `filled` keys, those that their clients need with them, and so on.
+fn keys_of_waiters(shards: &[Box<Shard>], filled: &[DbKey]) -> LockSet {
+    let hasher = &shards[0].hasher;
+    let mut found = HashSet::<DbKey>::from_iter(filled.iter().cloned());
+    let mut keys = filled.to_vec();
+    let mut clients = HashSet::new();
+    let mut visited = 0;
+    while let Some(key) = keys.get(visited).cloned() {
+        visited += 1;
+        let waiters = shards[hasher.shard_of(SlotId::of_key(&key.1))].waiters.of_key(&key);
+        let needed =
+            waiters.filter(|waiter| clients.insert(waiter.client)).flat_map(|waiter| waiter.keys_needed_together(hasher));
+        keys.extend(needed.map(|name| (key.0, Box::from(name))).filter(|key| found.insert(key.clone())));
     }
-    let mut first_shards = HashMap::new();
-    for (shard, key) in filled {
-        for waiter in shards[*shard].waiters.of_key(key) {
-            if *first_shards.entry(waiter.client).or_insert(*shard) != *shard {
-                waiter.remote.store(true, Ordering::Relaxed);
+    let only_db = Some(filled[0].0).filter(|db| filled.iter().all(|key| key.0 == *db));
+    lock_set(hasher, keys.iter().map(|(_, name)| &**name).collect(), only_db)
+}
+
+fn gather_waiters(shards: &[Box<Shard>], scratch: &mut Shard, locks: &LockSet) {
+    for (shard, scope) in locks {
+        if let Scope::Keys { keys, db } = scope {
+            for waiters in shards[*shard].grant_waiters(keys, *db) {
+                scratch.waiters.add_granted(waiters);
             }
         }
     }

@@ -9,7 +9,7 @@ use crate::dispatch::host::execute::on_one;
 use crate::dispatch::keys::merge::{self, ShardReply};
 use crate::dispatch::keys::{self, Target};
 use crate::dispatch::log::effects::TxnLog;
-use crate::dispatch::mesh::transfer::{Entries, Scope, lock_set};
+use crate::dispatch::mesh::transfer::lock_set;
 use kvshard::keyspace::slot::SlotId;
 use kvshard::{Outcome, Reply, Request, Shard, ShardId};
 use std::ops::Range;
@@ -85,19 +85,14 @@ fn run_gathered(
     log: &mut Option<TxnLog>,
     out: &mut Vec<u8>,
 ) -> Outcome {
-    scratch::begin(scratch, &shards[0].settings, shards.iter().any(|shard| shard.tracking.is_used()), log.is_some());
+    scratch::begin_among(shards, scratch, log.is_some());
     let db = (!command.spec.spans_databases).then_some(request.db);
-    // A key that is in the scratch shard already is not found again.
     let gather = |shards: &mut [Box<Shard>], scratch: &mut Shard, keys: Vec<&[u8]>| {
         let locks = lock_set(&scratch.hasher, keys, db);
-        for (shard, scope) in &locks {
-            if let Scope::Keys { keys, db } = scope {
-                Entries::take(&mut shards[*shard], keys, *db).install(scratch, &[]);
-            }
-        }
+        scratch::gather(shards, scratch, &locks);
         locks
     };
-    let linked = keys::linked(command, request.args, &scratch.hasher);
+    let linked = keys::linked_by_rules(command, request.args, &scratch.hasher);
     let mut locks =
         gather(shards, scratch, command.keys(request.args).into_iter().chain(linked.iter().map(|key| &**key)).collect());
     if let Some(dynamic) = command.spec.dynamic_keys {
@@ -112,7 +107,7 @@ fn run_gathered(
     }
     let outcome = scratch.execute(request, out);
     log.iter_mut().for_each(|log| log.take_from_scratch(scratch));
-    locks.iter().zip(scratch::end(scratch, &locks)).for_each(|((shard, _), returned)| returned.install(&mut shards[*shard]));
+    scratch::scatter(shards, scratch, &locks);
     outcome
 }
 

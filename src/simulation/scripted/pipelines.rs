@@ -56,3 +56,15 @@ fn replicas_agree_under_deep_pipelines_of_mixed_transactions() {
         Ok(())
     });
 }
+
+/// Regression: a blocked BLMOVE was served after later commands on its source, which took or trimmed its element.
+#[test]
+fn a_blocked_client_is_served_at_the_place_of_the_write() {
+    const LINES: &[&str] = &["RPUSH l u", "LPOP l", "LPOP l", "DEL l", "LLEN l", "LMOVE l l LEFT RIGHT", "ZADD z 1 u", "DEL z"];
+    scripted(24, 8, 4, |simulation| {
+        simulation.grammar = Grammar::of(LINES, 5).with_transactions(10).with_blocking(10);
+        simulation.config.spread_connections = true;
+        simulation.begin();
+        (0..6000).try_for_each(|_| simulation.step(false))
+    });
+}

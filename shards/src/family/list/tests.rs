@@ -392,7 +392,7 @@ fn a_served_pop_is_not_counted_as_a_change() {
     s.block(2, "BLPOP l 0");
     s.block(3, "BLMPOP 0 1 l LEFT COUNT 5");
     s.run("RPUSH l a b c");
-    assert_eq!(s.shard.serve_ready(s.now, None, &mut Vec::new()), 2);
+    assert_eq!(s.shard.serve_ready(s.now, &|_| false, &mut Vec::new()), 2);
 }
 
 #[test]
@@ -403,7 +403,7 @@ fn a_locked_key_serves_its_clients_when_it_is_unlocked() {
     s.run("RPUSH locked a");
     s.run("RPUSH free b");
     let mut served = Vec::new();
-    s.shard.serve_ready(s.now, Some(&|key| key == b"locked"), &mut served);
+    s.shard.serve_ready(s.now, &|key| key == b"locked", &mut served);
     assert_eq!(served.len(), 1);
     assert_eq!(s.serve(), ["2: *2 $6 locked $1 a"]);
 }
