@@ -31,7 +31,7 @@ pub(crate) struct Registered {
     /// Index of its statistics; each subcommand has an index of its own.
     pub index: usize,
     pub plan: Plan,
-    /// It runs on the shard of its only key, never blocks, and needs nothing else: no other key, subcommand or fieldset.
+    /// It runs on the shard of each key by itself, never blocks, and needs nothing else: no other key, subcommand or fieldset.
     pub is_plain: bool,
     /// It may give a key elements for which clients can wait.
     pub may_fill: bool,
@@ -105,7 +105,7 @@ impl Registry {
         let mut register = |spec: &Spec, run, subcommands| {
             let leak = |spec: &Spec, run, subcommands: Vec<_>, bound| -> &'static Registered {
                 let spec: &'static Spec = Box::leak(Box::new(spec.in_version(version)));
-                let is_plain = matches!(run, Run::Shard(_)) && subcommands.is_empty() && needs_only_its_key(spec);
+                let is_plain = matches!(run, Run::Shard(_)) && subcommands.is_empty() && needs_only_its_keys(spec);
                 let may_fill = (matches!(run, Run::Script(_)) || spec.acl.any(AWAITABLE))
                     && spec.keys.iter().any(|key| key.access.any(FILLS));
                 Box::leak(Box::new(Registered {
@@ -296,8 +296,8 @@ impl Registered {
     }
 }
 
-fn needs_only_its_key(spec: &Spec) -> bool {
-    matches!(plan(spec), Plan::OneKey(_))
+fn needs_only_its_keys(spec: &Spec) -> bool {
+    (matches!(plan(spec), Plan::OneKey(_)) || spec.fragments.is_some())
         && !spec.flags.has(Flags::BLOCKING)
         && spec.linking.is_none()
         && spec.dynamic_keys.is_none()

@@ -171,6 +171,24 @@ impl Reorder {
         &mut self.messages.back_mut().expect("just looked at").1
     }
 
+    /// Discards the replies from an awaited place on, whether they have come or not.
+    pub(super) fn discard_from(&mut self, place: ReplyPlace) {
+        let index_of = |place: ReplyPlace| place.wrapping_sub(self.first) as usize;
+        for entry in self.entries.range_mut(index_of(place)..) {
+            *entry = match *entry {
+                Entry::Awaited | Entry::Unwanted => Entry::Unwanted,
+                Entry::Held { start, end } => {
+                    self.passed_bytes += end - start;
+                    Entry::Held { start: 0, end: 0 }
+                }
+            };
+        }
+        if let Some(shared) = &mut self.shared {
+            let kept = shared.waiting.partition_point(|(other, ..)| index_of(*other) < index_of(place));
+            shared.waiting_bytes -= shared.waiting.drain(kept..).map(|(.., part)| part.len()).sum::<usize>();
+        }
+    }
+
     /// Frees the replies and messages that are held. The places stay, as other cores still answer them.
     pub(super) fn free_held(&mut self) {
         for entry in &mut self.entries {

@@ -75,6 +75,11 @@ pub(crate) enum Event<'a> {
         session: Session,
         args: Args<'a>,
     },
+    /// The reply of a read is discarded, and the read will run again.
+    Discarded {
+        client: ClientId,
+        args: Args<'a>,
+    },
     /// A client's core knows that the client is blocked.
     Blocked(&'a Arc<Waiter>),
     /// A client that has waited for a key is served.

@@ -316,6 +316,7 @@ impl Oracle {
             Event::Busy { core, is_busy } => self.script_errors.set_busy(core, is_busy, self.channels.moment),
             Event::Kill => self.script_errors.kill(self.channels.moment),
             Event::Libraries { session, args } => self.change_libraries(session, args),
+            Event::Discarded { client, args } => return self.discard(client, args),
             Event::Blocked(waiter) => return self.note_blocked(waiter),
             Event::Served { waiter, keys, now } => self.serve(waiter, keys, now),
             Event::Watched { client, db, key, now } => {

@@ -9,6 +9,7 @@ pub(crate) mod obligations;
 mod output;
 mod placement;
 mod socket;
+pub(crate) mod tail;
 
 use crate::observe::clock::SteadyMs;
 use closing::Closing;
@@ -16,6 +17,7 @@ use input::Input;
 use obligations::Obligations;
 use socket::Socket;
 use std::os::fd::RawFd;
+use tail::Tail;
 
 pub(crate) use output::{LONG_REPLY, Output};
 pub(crate) use placement::Placement;
@@ -32,6 +34,7 @@ pub(crate) struct Link {
     pub active_in: u32,
     /// When bytes last came or left.
     last_interaction_ms: SteadyMs,
+    tail: Option<Box<Tail>>,
 }
 
 /// The TLS of a client's connection.
@@ -56,6 +59,7 @@ impl Link {
             placement: Placement::default(),
             active_in: 0,
             last_interaction_ms: now,
+            tail: None,
         }
     }
 

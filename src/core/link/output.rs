@@ -259,8 +259,8 @@ impl Output {
         }
         let is_shown = self.fill(place, reply);
         if reply.len() > LONG_REPLY {
-            self.awaited_max = (self.awaited_max / 2).max(AWAITED_MIN);
-        } else if self.awaited_max < AWAITED_MAX {
+            self.note_long_reply();
+        } else if is_shown && self.awaited_max < AWAITED_MAX {
             self.awaited_max += 1;
         }
         is_shown
@@ -276,9 +276,25 @@ impl Output {
 
     /// Like [`Output::take_reply`], for a reply into which `shared` parts are to be inserted, each at its position.
     pub(crate) fn take_shared(&mut self, place: ReplyPlace, reply: &[u8], shared: Vec<(usize, Bytes)>) -> bool {
-        self.awaited_max = (self.awaited_max / 2).max(AWAITED_MIN);
+        self.note_long_reply();
         shared.into_iter().for_each(|(at, part)| self.reorder.share(place, at, part));
         self.fill(place, reply)
+    }
+
+    /// Discards the replies from `place` on, and awaits no more than `answered` at once from now on.
+    pub(super) fn discard_from(&mut self, place: ReplyPlace, answered: u32) {
+        self.awaited_max = u32::from(self.awaited_max).min(answered.max(1)) as u16;
+        self.reorder.discard_from(place);
+    }
+
+    /// Whether replies of other cores have lately been long, or none has come yet.
+    #[inline]
+    pub(crate) fn expects_long_replies(&self) -> bool {
+        self.awaited_max <= AWAITED_FIRST
+    }
+
+    fn note_long_reply(&mut self) {
+        self.awaited_max = (self.awaited_max / 2).max(AWAITED_MIN).min(self.awaited_max);
     }
 
     /// Inserts parts into `buffer`, each at its position.

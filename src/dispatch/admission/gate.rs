@@ -109,6 +109,17 @@ pub(crate) fn is_gated(view: &CoreView, connection: &Connection) -> bool {
     connection.client.special.0 != 0 || view.has_conditions() || connection.client.transaction.is_some()
 }
 
+/// Whether a command that [passes](check) needs nothing else of the gate, apart from memory: it is not bound, shown, silenced or
+/// noted for a majority.
+#[inline]
+pub(crate) fn admits_runs(view: &CoreView, Connection { client, .. }: &Connection) -> bool {
+    let node = view.conditions();
+    client.special.0 & !Special::RESTRICTED == 0
+        && client.transaction.is_none()
+        && !(node.monitored || node.service != Service::Async || view.config().commits_by_majority())
+        && !view.node().registry.has_renamed()
+}
+
 /// The error if the node currently refuses writes from all clients. `any` tests whether any of the commands has any of the given
 /// flags.
 fn refusal_to_write(node: Conditions, any: impl Fn(Flags) -> bool) -> Option<Error> {

@@ -3,10 +3,10 @@
 //! Commands for this core's shard run at once and write their replies straight into the connection's output; others are collected
 //! into a [round](crate::dispatch::mesh::round).
 
-use super::pipeline::{PIPELINE_MAX, Rest};
+use super::pipeline::{PIPELINE_MAX, Pipeline, Rest};
 use crate::core::client::Special;
 use crate::core::client_budget;
-use crate::core::connection::Stall;
+use crate::core::connection::{Connection, Stall};
 use crate::core::io_queue::Io;
 use crate::core::registry::Registered;
 use crate::core::replay_error;
@@ -34,7 +34,7 @@ use kvshard::{Args, Change, Error, Flags};
 
 /// Bytes of output that one connection's commands may produce in a row. Then, or after [`TURN_NANOS_MAX`], their replies are sent
 /// and other connections get their turn.
-const TURN_OUTPUT_MAX: usize = 256 << 10;
+pub(super) const TURN_OUTPUT_MAX: usize = 256 << 10;
 
 impl Engine {
     /// See [`Pipeline::prefetch_reads`](super::pipeline::Pipeline::prefetch_reads).
@@ -113,6 +113,15 @@ impl Engine {
         }
         self.host.core.caches.tell_held(&self.host.core.view, &mut self.host.core.connections, index);
         let connection = &mut self.host.core.connections[index];
+        if connection.link.has_tail() && connection.link.output.awaits_replies() {
+            return self.host.core.connections.stall(index, WaitsFor::Replies);
+        }
+        let Connection { link, client, .. } = connection;
+        link.pass_tail(|_args| {
+            client.command_count -= 1;
+            #[cfg(test)]
+            crate::core::trace::tell(crate::core::trace::Event::Discarded { client: client.id(), args: _args });
+        });
         if connection.link.closing.has_begun() || connection.link.input.pending() == 0 {
             if connection.link.closing.has_begun() {
                 self.host.core.connections.io.push(Io::Close, index);
@@ -182,48 +191,27 @@ impl Engine {
             pipeline.fetch_ahead(&self.host.core.view, &self.host.core.store, &self.host.core.connections, index, input);
             self.host.core.view.time.begin_commands();
             let turn_ends = *turn_ends.get_or_insert(self.host.core.view.time.last_stamp() + TURN_NANOS_MAX);
-            let mut at = 0;
-            while let Some(&parsed) = pipeline.commands.get(at) {
-                let joined = if owner.is_none() { self.continue_run(index, &pipeline, at, input) } else { 0 };
-                at += joined.max(1);
-                if joined > 0 {
-                    used = pipeline.commands[at - 1].end;
-                    self.post_if_worthwhile();
-                    continue;
-                }
-                let args = parsed.args(input, &pipeline.inline_text, &pipeline.ranges).within(owner);
-                self.is_last_input = parsed.end == input.len();
-                let done = match slots::is_plainly_here(&self.host.core.view, &self.host.core.connections, index, parsed.key) {
-                    true => self.command(index, parsed.command, args, parsed.key, &mut pipeline.uses),
-                    false => self.command_in_cluster(index, parsed.command, args, parsed.key, &mut pipeline.uses),
-                };
-                self.settle();
-                self.post_if_worthwhile();
-                let Some(connection) = self.host.core.connections.get_mut(index) else {
-                    self.pipeline = pipeline;
-                    return input.len();
-                };
-                if done {
-                    used = parsed.end;
-                }
-                if connection.link.output.new_bytes() > TURN_OUTPUT_MAX || self.host.core.view.time.last_stamp() > turn_ends {
-                    self.end_client_turn(index);
-                }
-                if self.host.core.connections[index].link.closing.has_begun() {
-                    self.pipeline = pipeline;
-                    return input.len();
-                }
-                if self.host.core.connections[index].stall != Stall::None {
-                    pipeline.was_interrupted = true;
-                    break;
+            let Some(started) = self.start_parsed(index, &mut pipeline, input, owner, turn_ends) else {
+                pipeline.tail_from = None;
+                self.pipeline = pipeline;
+                return input.len();
+            };
+            used = pipeline.commands[..started].last().map_or(used, |parsed| parsed.end);
+            let goes_on = started == pipeline.commands.len() && matches!(rest, Rest::Nothing) && parsed_to < input.len();
+            let connection = &mut self.host.core.connections[index];
+            if let Some(from) = pipeline.tail_from.take_if(|_| !goes_on || connection.stall != Stall::None) {
+                connection.link.end_tail(used - from);
+                used = from;
+                if connection.stall == Stall::None {
+                    self.host.core.connections.stall(index, WaitsFor::Replies);
                 }
             }
+            let stall = self.host.core.connections[index].stall;
+            pipeline.was_interrupted = stall != Stall::None;
             pipeline.scripts_ahead = if pipeline.was_interrupted { 0 } else { (pipeline.scripts_ahead + 1).min(PIPELINE_MAX) };
             if pipeline.was_interrupted {
                 self.host.core.connections[index].link.input.parser.reset();
-                if used < input.len()
-                    && matches!(self.host.core.connections[index].stall, Stall::Pending | Stall::AwaitingBlock(_))
-                {
+                if used < input.len() && matches!(stall, Stall::Pending | Stall::AwaitingBlock(_)) {
                     self.host.core.connections.bind(&self.host.core.view, index);
                 }
                 break;
@@ -244,6 +232,51 @@ impl Engine {
         }
         self.pipeline = pipeline;
         used
+    }
+
+    /// Starts the parsed commands until the connection stalls, or its tail ends. Returns how many it has started; `None`: the
+    /// connection is closing or gone.
+    #[inline(always)]
+    fn start_parsed(
+        &mut self,
+        index: ConnectionId,
+        pipeline: &mut Pipeline,
+        input: &[u8],
+        owner: Option<&Bytes>,
+        turn_ends: u64,
+    ) -> Option<usize> {
+        let mut started = 0;
+        while let Some(&parsed) = pipeline.commands.get(started) {
+            let run = if owner.is_none() { self.start_run(index, pipeline, started, input, turn_ends) } else { 0 };
+            started += run;
+            if self.host.core.connections[index].link.has_tail() {
+                pipeline.tail_from.get_or_insert(parsed.start);
+                if run == 0 {
+                    break;
+                }
+            } else if run == 0 {
+                let args = parsed.args(input, &pipeline.inline_text, &pipeline.ranges).within(owner);
+                self.is_last_input = parsed.end == input.len();
+                let is_done = match slots::is_plainly_here(&self.host.core.view, &self.host.core.connections, index, parsed.key) {
+                    true => self.command(index, parsed.command, args, parsed.key, &mut pipeline.uses),
+                    false => self.command_in_cluster(index, parsed.command, args, parsed.key, &mut pipeline.uses),
+                };
+                started += usize::from(is_done);
+            }
+            self.settle();
+            self.post_if_worthwhile();
+            let output = &self.host.core.connections.get(index)?.link.output;
+            if output.new_bytes() > TURN_OUTPUT_MAX || self.host.core.view.time.last_stamp() > turn_ends {
+                self.end_client_turn(index);
+            }
+            let connection = &self.host.core.connections[index];
+            if connection.link.closing.has_begun() {
+                return None;
+            } else if connection.stall != Stall::None {
+                break;
+            }
+        }
+        Some(started)
     }
 
     /// Stalls a client that has used its share of time or output until the next turn, so that other clients get to run.

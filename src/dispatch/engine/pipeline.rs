@@ -42,6 +42,8 @@ pub(crate) struct Pipeline {
     pub(super) missing: usize,
     /// Commands to parse ahead after a script. Grows as long as no connection stalls.
     pub(super) scripts_ahead: usize,
+    /// Where the connection's [tail](crate::core::link::tail) begins in the input, while commands are added to it.
+    pub(super) tail_from: Option<usize>,
     /// The latest input was left because its connection stalled. The stall may have ended since; the connection is then resumed.
     pub(super) was_interrupted: bool,
 }
@@ -49,7 +51,7 @@ pub(crate) struct Pipeline {
 /// One parsed command: where its bytes and ranges are, and what is known about it.
 #[derive(Clone, Copy)]
 pub(crate) struct ParsedCommand {
-    start: usize,
+    pub start: usize,
     pub end: usize,
     ranges: (usize, usize),
     is_inline: bool,
@@ -74,6 +76,11 @@ pub(crate) enum Rest {
 }
 
 impl Pipeline {
+    #[inline]
+    pub(super) fn args_of<'a>(&'a self, parsed: &ParsedCommand, input: &'a [u8]) -> Args<'a> {
+        parsed.args(input, &self.inline_text, &self.ranges)
+    }
+
     /// Frees buffers that unusually long requests have enlarged.
     pub(crate) fn trim(&mut self) {
         self.parse_args.trim();

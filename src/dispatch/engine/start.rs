@@ -276,8 +276,8 @@ impl Engine {
     }
 
     /// Runs a command on this core's own shard.
-    #[inline]
-    fn run_here(&mut self, index: ConnectionId, command: &'static Registered, args: Args<'_>, key: Option<KeyHint>) {
+    #[inline(always)]
+    pub(super) fn run_here(&mut self, index: ConnectionId, command: &'static Registered, args: Args<'_>, key: Option<KeyHint>) {
         let core = &mut self.host.core;
         let connection = &mut core.connections[index];
         let session = connection.client.session;

@@ -1,13 +1,18 @@
 //! The batches of [rounds](crate::dispatch::mesh::round): the shard's loop over one, and its return to the origin core.
 
 use super::{Host, refuse_item};
-use crate::dispatch::mesh::batch::{Batch, Item};
+use crate::dispatch::mesh::batch::{Batch, FragmentEnd, Item, Share};
 use crate::dispatch::mesh::buffers::{Reusable, Span};
 use crate::dispatch::mesh::message::{Answer, MeshRequest, Message};
+use crate::dispatch::mesh::replies::ReplyExtras;
 use crate::dispatch::queue::Work;
 use crate::dispatch::{invalidate, keys};
+use kvheap::{Account, budget};
 use kvreplication::merge::RunKind;
 use kvshard::ShardId;
+
+/// The replies of so many tails fit into the clients' memory, apart from each shard's last one.
+const TAILS_PER_BUDGET: usize = 4;
 
 impl Host {
     /// Call this before a batch runs, and before it goes on. Returns the time for [`Host::run_batch`] and [`Host::end_batch`].
@@ -38,7 +43,11 @@ impl Host {
                 let view = &self.core.view;
                 keys::update_known_links(&mut item.session.known_links, view.id(), op.command, args, view.hasher());
                 let start = batch.replies.len();
-                if self.mesh.is_ahead_of(from) || self.queue.has_to_queue(&self.core.store, &item.session, op.command, args) {
+                if self.withholds(from, batch, &share, op.step) {
+                    batch.end_reply(item.origin, ReplyExtras::withheld());
+                } else if self.mesh.is_ahead_of(from)
+                    || self.queue.has_to_queue(&self.core.store, &item.session, op.command, args)
+                {
                     self.postpone(batch, item, op.span);
                 } else {
                     self.begin_run(item.rank, RunKind::OnShard);
@@ -47,19 +56,38 @@ impl Host {
                         return Some((item, op.span));
                     }
                     let news = self.run_item(&item, args, &mut batch.replies.bytes);
+                    batch.share_bytes += news.as_deref().map_or(0, ReplyExtras::shared_bytes);
                     batch.end_reply(item.origin, news);
                 }
+                batch.share_bytes += batch.replies.len() - start;
                 self.mesh.produced(from, batch.replies.len() - start);
             }
             while batch.results.len() < batch.fragments_of(batch.done_shares).end {
                 if is_cut(self) {
                     return None;
                 }
-                self.start_txn(batch, batch.done_shares);
+                let start = batch.fragment_replies.len();
+                if self.withholds(from, batch, &share, batch.fragments[batch.results.len()].op.step) {
+                    batch.skip_to(batch.next_txn().end, FragmentEnd::Withheld);
+                } else {
+                    self.start_txn(batch, batch.done_shares);
+                }
+                batch.share_bytes += batch.fragment_replies.len() - start;
             }
             batch.done_shares += 1;
+            batch.share_bytes = 0;
         }
         None
+    }
+
+    /// Whether a read of a [tail](crate::core::link::tail) is left for later. The first of a run never is, so that the client advances.
+    #[inline]
+    fn withholds(&self, from: ShardId, batch: &Batch, share: &Share, step: u32) -> bool {
+        let bytes_max = || match cfg!(test) {
+            true => 24,
+            false => budget::share(Account::Clients) as usize / TAILS_PER_BUDGET / usize::from(self.core.view.hasher().shards()),
+        };
+        share.run.is_tail && step != share.first_step && (batch.share_bytes >= bytes_max() || self.mesh.is_ahead_of(from))
     }
 
     /// Queues an op that cannot run at once, unless it would wait for a busy script.

@@ -50,7 +50,7 @@ impl Host {
         let stalls = connection.stall == Stall::AwaitingBlock(origin.place);
         let is_silent = connection.link.output.reorder.drops_youngest();
         self.mesh.send_command(
-            StepRun { origin, session, is_followed, may_restart, stalls, is_silent },
+            StepRun { origin, session, is_followed, may_restart, stalls, is_silent, is_tail: false },
             shard,
             (item.command, args, item.key),
         );
@@ -88,7 +88,7 @@ impl Host {
         let slow = self.finish(&run, &outcome);
         let overflowed = outcome.overflowed;
         let has_news = waits.is_some() || slow.is_some() || overflowed || !shared.is_empty();
-        has_news.then(|| Box::new(ReplyExtras { waits, overflowed, slow, shared }))
+        has_news.then(|| Box::new(ReplyExtras { waits, overflowed, slow, shared, is_withheld: false }))
     }
 
     /// The error, if any, that keeps a command from running on this shard after it came from another core or waited for a key. It
@@ -149,7 +149,8 @@ impl Host {
             self.mesh.count_answers(item.count as usize);
             let Origin { index, generation, place, .. } = item.origin;
             let alive = core.connections.get(index).is_some_and(|c| c.generation == generation);
-            let ReplyExtras { waits, slow, overflowed, shared } = item.news.map_or_else(ReplyExtras::default, |news| *news);
+            let ReplyExtras { waits, slow, overflowed, shared, is_withheld } =
+                item.news.map_or_else(ReplyExtras::default, |news| *news);
             if let Some(entry) = slow {
                 core.profiler.keep_slow(&core.connections, *entry, alive.then_some(index));
             }
@@ -158,6 +159,9 @@ impl Host {
                 continue;
             }
             let Some(connection) = core.connections.get_mut(index).filter(|_| alive) else { continue };
+            if is_withheld {
+                connection.link.withhold(place);
+            }
             let most = || connection.client.session.output_max(&core.view.config().client_output_buffer_limit);
             let overflowed =
                 overflowed || ((reply.len() > LONG_REPLY || !shared.is_empty()) && connection.link.output.pending() > most());

@@ -211,6 +211,7 @@ pub(crate) fn only_key(command: &Registered, args: Args<'_>, hasher: &KeyHasher)
     let at = match command.plan {
         Plan::OneKey(at) => at,
         _ if command.spec.decodes_value && !has_long_value(command.spec, args) => command.spec.only_key_at()?,
+        _ if command.spec.fragments.is_some_and(|per_key| args.len() == 1 + per_key.step) => 1,
         _ if command.is_script() && args.get(KEYS_AT - 1) == Some(b"1") => KEYS_AT,
         _ => return None,
     };

@@ -53,6 +53,8 @@ pub(crate) struct Batch {
     pub done_shares: usize,
     pub done_ops: usize,
     pub nanos: u64,
+    /// The length of the present share's replies so far.
+    pub share_bytes: usize,
     /// The replies to the ops that did not have to wait. They have no items as long as `ends` has them all.
     pub replies: Replies,
     /// Where the reply to each op ends. Empty once the batch is [itemized](Batch::itemize).
@@ -103,13 +105,15 @@ pub(crate) struct StepRun {
     pub stalls: bool,
     /// Nobody reads the replies.
     pub is_silent: bool,
+    /// The steps are reads of their connection's [tail](crate::core::link::tail), which a shard may withhold.
+    pub is_tail: bool,
 }
 
 impl StepRun {
     /// For steps behind which their connection goes on.
     #[inline]
     pub(crate) fn new(origin: Origin, session: Session, is_followed: bool, is_silent: bool) -> StepRun {
-        StepRun { origin, session, is_followed, may_restart: false, stalls: false, is_silent }
+        StepRun { origin, session, is_followed, may_restart: false, stalls: false, is_silent, is_tail: false }
     }
 }
 
@@ -183,6 +187,8 @@ pub(crate) enum FragmentEnd {
     Aborted,
     /// It waits for its keys, and returns in a batch of its own.
     Queued,
+    /// See [`tail`](crate::core::link::tail).
+    Withheld,
 }
 
 /// A command with all that it needs to run on its shard, or to wait there.
@@ -482,6 +488,7 @@ impl Reusable for Batch {
         self.done_shares = 0;
         self.done_ops = 0;
         self.nanos = 0;
+        self.share_bytes = 0;
         self.replies.clear();
         self.ends.clear();
         self.is_itemized = false;

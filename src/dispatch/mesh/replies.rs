@@ -115,6 +115,18 @@ pub(crate) struct ReplyExtras {
     pub slow: Option<Box<SlowEntry>>,
     /// Long parts that were not copied into the reply, each with its position there.
     pub shared: Vec<(usize, Bytes)>,
+    /// The command has not run, and its reply is empty: see [`tail`](crate::core::link::tail).
+    pub is_withheld: bool,
+}
+
+impl ReplyExtras {
+    pub(crate) fn withheld() -> Option<Box<ReplyExtras>> {
+        Some(Box::new(ReplyExtras { is_withheld: true, ..ReplyExtras::default() }))
+    }
+
+    pub(crate) fn shared_bytes(&self) -> usize {
+        self.shared.iter().map(|(_, part)| part.len()).sum()
+    }
 }
 
 /// What EXEC answers if its commands are not admitted.

@@ -8,12 +8,11 @@ use super::pending::Pending;
 use super::replies::Replies;
 use super::round::{Command, Round, ScatterForm};
 use crate::core::Core;
-use crate::core::connection::Connection;
+use crate::core::connection::{Connection, GroupKind};
 use crate::core::view::CoreView;
 use crate::exchange::ConnectionId;
 use kvheap::Account;
 use kvshard::ShardId;
-use kvshard::keyspace::KeyHasher;
 
 /// Bytes of replies that may wait in their batches for the walk. Further ones go to their connections at once, where they count as the
 /// clients' output. Few in tests, so that the simulated node has both ways.
@@ -61,28 +60,38 @@ impl Mesh {
         self.unposted_commands += 1;
     }
 
-    /// Adds commands on one key each to the run that the connection has at the end of the open round, as far as there is room for them.
-    /// Returns how many those are, and how many of them are for other shards.
+    /// Adds a connection's plain commands to the open round, as far as there is room for them. Returns how many those are, and how many
+    /// of them are for one other shard.
     #[inline]
     pub(crate) fn extend_run<'a>(
         &mut self,
-        hasher: &KeyHasher,
+        view: &CoreView,
         index: ConnectionId,
         connection: &mut Connection,
         commands: impl Iterator<Item = Command<'a>>,
     ) -> (usize, usize) {
-        let next = StepRun::new(self.next_origin(index, connection), connection.client.session, hasher.shards() > 1, false);
-        let Some(round) = self.rounds.open.as_mut().filter(|round| round.is_continued_by(&next)) else { return (0, 0) };
         let _account = Account::Mesh.enter();
+        let hasher = view.hasher();
+        let run = StepRun::new(self.next_origin(index, connection), connection.client.session, hasher.shards() > 1, false);
+        let Rounds { open, spare, spare_batches, .. } = &mut self.rounds;
+        let round = open.get_or_insert_with(|| spare.take());
+        round.join(StepRun { is_tail: connection.link.has_tail(), ..run }, self.peers.len());
         let first = round.len();
         let room = self.in_flight_bytes_max.saturating_sub(self.in_flight_bytes);
         let mut weight = 0;
         let mut hops = 0;
-        for command in commands.take(connection.link.output.awaitable()) {
-            let Some(key) = command.2.filter(|_| weight < room) else { break };
-            let shard = hasher.shard_of(key.slot);
-            hops += usize::from(shard != self.own);
-            weight += round.add_op(shard, command, &mut self.rounds.spare_batches);
+        for command in commands {
+            if let Some(key) = command.2 {
+                let shard = hasher.shard_of(key.slot);
+                hops += usize::from(shard != self.own);
+                weight += round.add_op(shard, command, spare_batches);
+            } else {
+                self.counters.transactions[GroupKind::Fragments as usize] += 1;
+                weight += round.add_txn(view, ScatterForm::Command, [command].into_iter(), spare_batches);
+            }
+            if weight >= room {
+                break;
+            }
         }
         let count = round.len() - first;
         connection.link.output.reorder.await_replies(count, false);

@@ -79,6 +79,25 @@ impl Router<'_> {
         decide::route(task, self.core_facts(), self.client_facts())
     }
 
+    /// Which plain commands go into the open round, given whether each has only one key. `None`: none does at the moment.
+    #[inline]
+    pub(crate) fn route_run(&self) -> Option<impl Fn(&Registered, bool) -> bool + use<>> {
+        let core = self.core_facts();
+        let client = ClientFacts { awaits_replies: true, ..self.client_facts() };
+        let is_in_round = |target, writes| {
+            let shape = Shape { target, kind: Some(GroupKind::Fragments), writes, is_free: false };
+            decide::route(Task::Command(shape), core, client) == Route::Round(target)
+        };
+        let view = &self.core.view;
+        let may_scatter = view.hasher().shards() > 1 && !view.settings().is_tiered;
+        let whole = [false, true].map(|writes| is_in_round(Target::One(core.id), writes));
+        let scattered = [false, true].map(|writes| may_scatter && is_in_round(Target::Several, writes));
+        let takes = move |command: &Registered, has_one_key: bool| {
+            (if has_one_key { whole } else { scattered })[usize::from(command.flags().has(Flags::WRITE))]
+        };
+        (whole[0] && !view.node().replication.is_stream_behind()).then_some(takes)
+    }
+
     pub(crate) fn route_script(
         &self,
         command: &'static Registered,

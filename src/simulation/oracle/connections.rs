@@ -1,9 +1,10 @@
 //! Tells the checks of the [one order](crate::simulation::precedence) in which order each connection has sent its commands.
 
-use super::{Oracle, Ran};
+use super::{Oracle, Ran, command_of};
 use crate::simulation::workload;
 use kvshard::effects::write_command;
 use kvshard::keyspace::ClientId;
+use kvshard::{Args, Flags};
 
 /// A connection's latest command that has run, and its latest write with a unique value.
 #[derive(Default)]
@@ -34,6 +35,18 @@ impl Oracle {
             if let Some(earlier) = latest.write.replace(write.clone()) {
                 self.precedence.sent(earlier, write);
             }
+        }
+    }
+
+    /// Forgets the latest run of a read whose reply the client does not get.
+    pub(super) fn discard(&mut self, client: ClientId, args: Args<'_>) {
+        let all = self.ran.entry(client).or_default();
+        let at = all.iter().rposition(|ran| ran.args.args().iter().eq(args.iter()));
+        if at
+            .and_then(|at| all.remove(at))
+            .is_some_and(|ran| ran.effect.is_some() && command_of(&args[0]).spec.flags.has(Flags::WRITE))
+        {
+            self.faults.push(format!("client {}: the reply of {} is discarded", client.0, super::shown(args)));
         }
     }
 

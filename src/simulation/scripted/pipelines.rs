@@ -68,3 +68,22 @@ fn a_blocked_client_is_served_at_the_place_of_the_write() {
         (0..6000).try_for_each(|_| simulation.step(false))
     });
 }
+
+/// With `maxmemory`, shards withhold reads whose replies would be too much. Each is answered once all the same, and in its order.
+#[test]
+fn withheld_reads_keep_their_order() {
+    const READS: &[&str] = &["GET k", "GET k", "MGET k k k", "LRANGE l 0 -1", "EXISTS k k", "STRLEN k"];
+    scripted(16, 6, 30, |simulation| {
+        let lines = [READS, READS, READS, &["SET k u", "MSET k u k u", "RPUSH l u", "LMOVE l l LEFT RIGHT"]].concat();
+        simulation.grammar = Grammar::of(lines.leak(), 0);
+        simulation.plan.pipelining = 100;
+        simulation.config.spread_connections = true;
+        simulation.config.maxmemory = 1 << 40;
+        simulation.begin();
+        for _ in 0..3 {
+            (0..1000).try_for_each(|_| simulation.step(false))?;
+            simulation.rest()?;
+        }
+        Ok(())
+    });
+}

@@ -62,6 +62,8 @@ impl Round {
                 let reader = self.reader_of(*entry);
                 match reader.result.end {
                     FragmentEnd::Ran | FragmentEnd::Queued => {}
+                    // A tail has no MULTI, so nothing is written yet.
+                    FragmentEnd::Withheld => return ReplyExtras::withheld(),
                     FragmentEnd::Overflowed => overflowed = true,
                     FragmentEnd::Refused => refusal = refusal.or(reader.batch.refusal.as_ref()),
                     FragmentEnd::Aborted => abort = abort.or(Some(reader.reply)),

@@ -144,7 +144,7 @@ impl Round {
 
     /// Whether a step with these terms belongs to the last run.
     #[inline]
-    pub(crate) fn is_continued_by(&self, next: &StepRun) -> bool {
+    fn is_continued_by(&self, next: &StepRun) -> bool {
         self.runs.last().is_some_and(|PlannedRun { run, first_step, .. }| {
             *next == StepRun { origin: run.origin.later(self.steps.len() as u32 - first_step), ..*run }
         })
