@@ -66,12 +66,13 @@ pub struct Exec<'s> {
     /// See [`Request::prefetched`](crate::Request::prefetched).
     pub(crate) prefetched: &'s [Key<'static>],
     /// See [`Args::owner`].
-    owner: Option<&'s Bytes>,
-    hint: Option<Key<'s>>,
+    pub(crate) owner: Option<&'s Bytes>,
+    /// See [`Request::first_key`](crate::Request::first_key).
+    pub(crate) hint: Option<Key<'s>>,
     /// While a blocked client is served: those of its keys that have received elements, sorted. Otherwise `None`.
     filled: Option<&'s [Box<[u8]>]>,
     routed: RoutedKeys,
-    outcome: Outcome,
+    pub(crate) outcome: Outcome,
     effect: EffectText,
 }
 
@@ -167,6 +168,7 @@ enum Counted {
 }
 
 impl<'s> Exec<'s> {
+    #[inline]
     pub(crate) fn new(shard: &'s mut Shard, spec: &'static Spec, db: usize, now: i64, client: ClientId) -> Self {
         Exec {
             shard,
@@ -188,18 +190,6 @@ impl<'s> Exec<'s> {
             outcome: Outcome::default(),
             effect: EffectText::OwnIfChanged,
         }
-    }
-
-    /// Sets the hash of the command's first key, if the caller has computed it already.
-    pub(crate) fn with_hint(mut self, hint: Option<Key<'s>>) -> Self {
-        self.hint = hint;
-        self
-    }
-
-    /// Sets the buffer that holds the command's arguments, if that can be shared.
-    pub(crate) fn with_owner(mut self, owner: Option<&'s Bytes>) -> Self {
-        self.owner = owner;
-        self
     }
 
     /// An argument without a copy, if it fills nearly all of a buffer that can be shared.
@@ -236,7 +226,7 @@ impl<'s> Exec<'s> {
 
     /// Runs the handler, writes its error if it fails, and records its effect.
     #[inline]
-    pub(crate) fn run(mut self, handler: ShardHandler, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
+    pub(crate) fn run(&mut self, handler: ShardHandler, args: Args<'_>, reply: &mut Reply<'_>) {
         let _account = Account::Data.enter();
         self.routed = RoutedKeys::of(self.spec, args);
         reply.version = self.shard.settings.version;
@@ -253,7 +243,6 @@ impl<'s> Exec<'s> {
         if let Some(feed) = &mut self.shard.feed {
             feed.end_command(&self.shard.dbs);
         }
-        self.outcome
     }
 
     #[inline]

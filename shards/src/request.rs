@@ -1,8 +1,9 @@
 //! Running one command on a shard.
 
 use crate::ShardId;
-use crate::command::{Args, DynamicKeys, Flags, KeyExists, key_uses};
+use crate::command::{Args, DynamicKeys, Flags, KeyExists, Spec};
 use crate::exec::{Exec, Outcome, ShardCommand};
+use crate::keyspace::fetch::uses;
 use crate::keyspace::links::KnownLinks;
 use crate::keyspace::tracking::Reader;
 use crate::keyspace::{ClientId, Key};
@@ -40,7 +41,7 @@ pub struct Request<'a> {
 
 impl Shard {
     /// Runs one command, appending its reply to `out`. The caller has checked the number of arguments.
-    #[inline]
+    #[inline(always)]
     pub fn execute(&mut self, request: Request<'_>, out: &mut Vec<u8>) -> Outcome {
         let start = out.len();
         let mut reply = Reply::bounded(out, request.resp3, request.reply_max);
@@ -59,9 +60,9 @@ impl Shard {
             }
             replaced => replaced.and_then(Result::ok),
         };
-        let mut exec =
-            Exec::new(self, &request.command.spec, request.db, request.now, request.client).with_hint(request.first_key);
-        exec = exec.with_owner(request.args.owner());
+        let mut exec = Exec::new(self, &request.command.spec, request.db, request.now, request.client);
+        exec.hint = request.first_key;
+        exec.owner = request.args.owner();
         exec.prefetched = request.prefetched;
         exec.may_share = request.may_share;
         exec.may_block = request.may_block;
@@ -69,34 +70,28 @@ impl Shard {
         exec.imports = request.imports;
         exec.known_links = request.known_links;
         exec.reads_all_keys = request.reads_all_keys;
-        let mut outcome = exec.run(request.command.run, request.args, &mut reply);
+        exec.run(request.command.run, request.args, &mut reply);
+        // Field by field: a copy in wide pieces would wait for all stores so far, also for those of the reply.
+        let Outcome { dirty, wait, failed, is_shared, reply_bytes, flushed, .. } = exec.outcome;
         if let Some(replaced) = replaced {
-            self.put_back(replaced, command, &outcome, request.now);
+            self.put_back(replaced, command, &Outcome { dirty, wait, ..Outcome::default() }, request.now);
         }
-        if request.caches.is_some() {
-            self.note_read(&request);
+        if let Some(core) = request.caches.filter(|_| request.command.spec.flags.has(Flags::READONLY)) {
+            self.note_read(command.0, request.args, Reader { client: request.client, core });
         }
-        if reply.is_dropped() {
+        let overflowed = reply.is_dropped();
+        if overflowed {
             out.truncate(start);
-            outcome.overflowed = true;
         }
-        outcome.reply_bytes += out.len() - start;
-        outcome
+        Outcome { dirty, wait, failed, overflowed, is_shared, reply_bytes: reply_bytes + out.len() - start, flushed }
     }
 
     /// Tracks the command's keys for the client, which may cache the reply.
     #[inline(never)]
-    fn note_read(&mut self, request: &Request<'_>) {
-        let Request { command, args, client, caches, first_key, .. } = *request;
-        let Some(core) = caches.filter(|_| command.spec.flags.has(Flags::READONLY)) else { return };
-        let reader = Reader { client, core };
-        if let Some(key) = first_key {
-            // `first_key` is set only if it is the command's only key.
-            return self.was_read(key.bytes, reader);
+    fn note_read(&mut self, spec: &Spec, args: Args<'_>, reader: Reader) {
+        for used in uses(spec, args) {
+            self.was_read(args.at(used.index), reader);
         }
-        let mut uses = Vec::new();
-        let _fails_without_keys = key_uses(&command.spec, args, &mut uses);
-        uses.iter().for_each(|used| self.was_read(args.at(used.index), reader));
     }
 
     /// Records that a caching client has read a key.

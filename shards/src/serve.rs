@@ -168,9 +168,9 @@ impl Shard {
     /// Runs a claimed client's command for the sorted keys `filled`, of which one has elements. The command may not block again:
     /// if it found no element, which is a bug, the client would get the reply of a timeout.
     pub fn serve(&mut self, waiter: &Waiter, filled: &[Box<[u8]>], now: i64, reply: &mut Vec<u8>) -> Outcome {
-        let exec = Exec::new(self, waiter.spec, waiter.db, now, waiter.client).serving(filled);
-        let outcome = exec.run(blocking_command(waiter.spec).run, waiter.args.args(), &mut Reply::new(reply, waiter.resp3));
-        debug_assert!(outcome.wait.is_none() && !reply.is_empty(), "{} was not served", waiter.spec.name);
-        outcome
+        let mut exec = Exec::new(self, waiter.spec, waiter.db, now, waiter.client).serving(filled);
+        exec.run(blocking_command(waiter.spec).run, waiter.args.args(), &mut Reply::new(reply, waiter.resp3));
+        debug_assert!(exec.outcome.wait.is_none() && !reply.is_empty(), "{} was not served", waiter.spec.name);
+        exec.outcome
     }
 }

@@ -10,6 +10,7 @@ mod acl_roles;
 mod arrivals;
 mod bad_input;
 mod batches;
+mod blocked;
 mod command_metadata;
 mod cores;
 mod diagnosis;

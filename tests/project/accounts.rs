@@ -278,6 +278,32 @@ fn long_replies_that_are_held_back_arrive_whole_and_in_order() {
     }
 }
 
+/// Regression: all replies of a pipeline were made at once on the other cores, and its client was closed.
+#[test]
+fn a_pipeline_of_large_reads_waits_for_its_client() {
+    let server = cache(TWO, &[]);
+    let text = noise(10_000);
+    repeat(&mut server.client(), 20, "SET text:# @", text.len());
+    for list in 0..8 {
+        repeat(&mut server.client(), 20 + list, &format!("RPUSH list:{list} @"), text.len());
+    }
+    leave_room(&server, MB / 4);
+    let all_texts = Vec::from_iter((0..20).map(|number| format!("text:{number}"))).join(" ");
+    for (is_used, other) in [(false, "INCR count"), (true, "STRLEN text:0"), (true, &format!("MGET {all_texts}"))] {
+        let mut client = server.client();
+        // Short replies let more commands go at once.
+        repeat(&mut client, if is_used { 5000 } else { 0 }, "EXISTS key:#", 0);
+        let requests = (0..300).flat_map(|number| [words(&format!("LRANGE list:{} 0 -1", number % 8)), words(other)]);
+        client.send_raw(&Vec::from_iter(requests.flat_map(|request| encode(&request))));
+        for number in 0..300 {
+            assert_eq!(client.reply().items(), vec![Value::bulk(&text); 20 + number % 8], "{other}");
+            assert!(!client.reply().is_error());
+        }
+    }
+    assert_eq!(server.info_number("evicted_clients"), 0);
+    check_untouched(&server);
+}
+
 #[test]
 fn clients_with_more_than_the_budget_to_move_take_turns() {
     for program in [ONE, TWO] {

@@ -42,6 +42,14 @@ impl Rank {
     pub fn end(self) -> Rank {
         Rank { command: u32::MAX, ..self }
     }
+
+    /// Moves an [end](Rank::end) on to that of `other`, unless it is behind that already.
+    #[inline]
+    pub fn advance_past(&mut self, other: Rank) {
+        if (other.post, other.txn) >= (self.post, self.txn) {
+            *self = other.end();
+        }
+    }
 }
 
 /// What a run of effects belongs to.

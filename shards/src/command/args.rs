@@ -15,6 +15,7 @@ pub struct Args<'a> {
 
 impl<'a> Args<'a> {
     /// `ranges` are (start, end) offsets into `bytes`; every range must lie within it.
+    #[inline]
     pub fn new(bytes: &'a [u8], ranges: &'a [(u32, u32)]) -> Self {
         debug_assert!(ranges.iter().all(|&(start, end)| start <= end && end as usize <= bytes.len()));
         Args { bytes, ranges, owner: None }

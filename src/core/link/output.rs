@@ -10,6 +10,7 @@ use super::meter::OutputMeter;
 use crate::core::reorder::{Reorder, ReplyPlace};
 use crate::observe::clock::SteadyMs;
 use bytes::{Buf, Bytes};
+use kvheap::budget;
 use std::collections::VecDeque;
 use std::io::IoSlice;
 
@@ -55,6 +56,8 @@ pub(crate) struct Output {
     meter: OutputMeter,
     /// Current limit on replies awaited from other cores at once; it shrinks while they are long.
     awaited_max: u16,
+    /// The length of the last reply of another core, if it was long and memory is limited; otherwise 0.
+    expected_bytes: u32,
     /// The connection is in the list of those whose output is to be sent.
     is_flush_wanted: bool,
     /// Since when the output has been above its soft limit; 0: it is not.
@@ -94,6 +97,7 @@ impl Output {
             unsent: 0,
             meter: OutputMeter::default(),
             awaited_max: AWAITED_FIRST,
+            expected_bytes: 0,
             is_flush_wanted: false,
             soft_limit_since_ms: SteadyMs::default(),
             sent: 0,
@@ -259,9 +263,9 @@ impl Output {
         }
         let is_shown = self.fill(place, reply);
         if reply.len() > LONG_REPLY {
-            self.note_long_reply();
-        } else if is_shown && self.awaited_max < AWAITED_MAX {
-            self.awaited_max += 1;
+            self.note_long_reply(reply.len());
+        } else if is_shown {
+            self.note_short_replies(1);
         }
         is_shown
     }
@@ -269,14 +273,17 @@ impl Output {
     /// Takes the short replies for `count` places, from `place` on.
     #[inline]
     pub(crate) fn take_replies(&mut self, place: ReplyPlace, count: u32, replies: &[u8]) -> bool {
-        self.awaited_max = (u32::from(self.awaited_max) + count).min(AWAITED_MAX.into()) as u16;
         self.reorder.join_next(place, count - 1);
-        self.fill(place.wrapping_add(count - 1), replies)
+        let is_shown = self.fill(place.wrapping_add(count - 1), replies);
+        if is_shown {
+            self.note_short_replies(count);
+        }
+        is_shown
     }
 
     /// Like [`Output::take_reply`], for a reply into which `shared` parts are to be inserted, each at its position.
     pub(crate) fn take_shared(&mut self, place: ReplyPlace, reply: &[u8], shared: Vec<(usize, Bytes)>) -> bool {
-        self.note_long_reply();
+        self.note_long_reply(reply.len() + shared.iter().map(|(_, part)| part.len()).sum::<usize>());
         shared.into_iter().for_each(|(at, part)| self.reorder.share(place, at, part));
         self.fill(place, reply)
     }
@@ -293,8 +300,21 @@ impl Output {
         self.awaited_max <= AWAITED_FIRST
     }
 
-    fn note_long_reply(&mut self) {
+    /// What the next reply of another core counts against the core's commands under way, bytes.
+    #[inline]
+    pub(crate) fn expected_bytes(&self) -> u32 {
+        self.expected_bytes
+    }
+
+    fn note_long_reply(&mut self, bytes: usize) {
         self.awaited_max = (self.awaited_max / 2).max(AWAITED_MIN).min(self.awaited_max);
+        self.expected_bytes = if budget::is_limited() { bytes.try_into().unwrap_or(u32::MAX) } else { 0 };
+    }
+
+    #[inline]
+    fn note_short_replies(&mut self, count: u32) {
+        self.awaited_max = (u32::from(self.awaited_max) + count).min(AWAITED_MAX.into()) as u16;
+        self.expected_bytes = 0;
     }
 
     /// Inserts parts into `buffer`, each at its position.

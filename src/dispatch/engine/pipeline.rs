@@ -60,7 +60,7 @@ pub(crate) struct ParsedCommand {
 }
 
 impl ParsedCommand {
-    #[inline]
+    #[inline(always)]
     pub(crate) fn args<'a>(&self, input: &'a [u8], inline_text: &'a [u8], ranges: &'a [(u32, u32)]) -> Args<'a> {
         let bytes = if self.is_inline { inline_text } else { &input[self.start..self.end] };
         Args::new(bytes, &ranges[self.ranges.0..self.ranges.1])

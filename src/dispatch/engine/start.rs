@@ -249,8 +249,7 @@ impl Engine {
         let Host { core, mesh, .. } = &mut self.host;
         let connection = &mut core.connections[index];
         let origin = mesh.reserve_reply(index, connection);
-        let is_silent = connection.link.output.reorder.drops_youngest();
-        let run = StepRun::new(origin, connection.client.session, core.view.hasher().shards() > 1, is_silent);
+        let run = StepRun::of(origin, connection, core.view.hasher().shards() > 1);
         mesh.counters_mut().transactions[GroupKind::Fragments as usize] += 1;
         mesh.send_txn(&core.view, None, run, form, commands);
     }

@@ -11,8 +11,8 @@ use kvheap::{Account, budget};
 use kvreplication::merge::RunKind;
 use kvshard::ShardId;
 
-/// The replies of so many tails fit into the clients' memory, apart from each shard's last one.
-const TAILS_PER_BUDGET: usize = 4;
+/// The replies of so many rounds fit into the clients' memory, apart from the last one of each shard and the first of each run.
+const ROUNDS_PER_BUDGET: usize = 4;
 
 impl Host {
     /// Call this before a batch runs, and before it goes on. Returns the time for [`Host::run_batch`] and [`Host::end_batch`].
@@ -56,10 +56,10 @@ impl Host {
                         return Some((item, op.span));
                     }
                     let news = self.run_item(&item, args, &mut batch.replies.bytes);
-                    batch.share_bytes += news.as_deref().map_or(0, ReplyExtras::shared_bytes);
+                    batch.reply_bytes += news.as_deref().map_or(0, ReplyExtras::shared_bytes);
                     batch.end_reply(item.origin, news);
                 }
-                batch.share_bytes += batch.replies.len() - start;
+                batch.reply_bytes += batch.replies.len() - start;
                 self.mesh.produced(from, batch.replies.len() - start);
             }
             while batch.results.len() < batch.fragments_of(batch.done_shares).end {
@@ -72,10 +72,9 @@ impl Host {
                 } else {
                     self.start_txn(batch, batch.done_shares);
                 }
-                batch.share_bytes += batch.fragment_replies.len() - start;
+                batch.reply_bytes += batch.fragment_replies.len() - start;
             }
             batch.done_shares += 1;
-            batch.share_bytes = 0;
         }
         None
     }
@@ -84,10 +83,10 @@ impl Host {
     #[inline]
     fn withholds(&self, from: ShardId, batch: &Batch, share: &Share, step: u32) -> bool {
         let bytes_max = || match cfg!(test) {
-            true => 24,
-            false => budget::share(Account::Clients) as usize / TAILS_PER_BUDGET / usize::from(self.core.view.hasher().shards()),
+            true => 48,
+            false => budget::share(Account::Clients) as usize / ROUNDS_PER_BUDGET / usize::from(self.core.view.hasher().shards()),
         };
-        share.run.is_tail && step != share.first_step && (batch.share_bytes >= bytes_max() || self.mesh.is_ahead_of(from))
+        share.run.is_tail && step != share.first_step && (batch.reply_bytes >= bytes_max() || self.mesh.is_ahead_of(from))
     }
 
     /// Queues an op that cannot run at once, unless it would wait for a busy script.

@@ -18,6 +18,7 @@ use crate::dispatch::mesh::pending::Caller;
 use crate::dispatch::mesh::replies::{Origin, Replies, ReplyExtras};
 use crate::dispatch::queue::Work;
 use crate::dispatch::{invalidate, keys};
+use kvheap::{Account, budget};
 use kvshard::keyspace::waiters::{Wait, Waiter};
 use kvshard::{Args, Error, Flags, Reply, Shard, ShardId};
 use std::sync::Arc;
@@ -48,12 +49,8 @@ impl Host {
         let Item { origin, session, is_followed, may_restart, .. } = item;
         let connection = &self.core.connections[origin.index];
         let stalls = connection.stall == Stall::AwaitingBlock(origin.place);
-        let is_silent = connection.link.output.reorder.drops_youngest();
-        self.mesh.send_command(
-            StepRun { origin, session, is_followed, may_restart, stalls, is_silent, is_tail: false },
-            shard,
-            (item.command, args, item.key),
-        );
+        let run = StepRun { session, may_restart, stalls, ..StepRun::of(origin, connection, is_followed) };
+        self.mesh.send_command(run, shard, (item.command, args, item.key));
         self.core.counters.hops += u64::from(shard != self.core.view.id());
     }
 
@@ -182,6 +179,10 @@ impl Host {
                     index,
                     replies.bytes.len(),
                 );
+                // The sockets take the output before more of it comes.
+                if budget::is_tight(Account::Clients) {
+                    self.slice.hurry_replies();
+                }
             }
             core.connections.want_flush(index);
             if overflowed && is_shown {

@@ -101,7 +101,7 @@ impl<'a> Execution<'a> {
 }
 
 /// Runs a command on shard `id`, and encodes the shard in the cursor if the command is a scan.
-#[inline]
+#[inline(always)]
 pub(crate) fn on_one(
     id: ShardId,
     shard: &mut Shard,
@@ -121,7 +121,7 @@ pub(crate) fn on_one(
 impl Host {
     /// Finishes a run on this core's shard after its reply is queued: updates statistics, publishes events and serves blocked
     /// clients. Returns the command's slow log entry, if any; see [`Profiler::keep_slow`].
-    #[inline]
+    #[inline(always)]
     pub(crate) fn finish(&mut self, run: &Execution<'_>, outcome: &Outcome) -> Option<Box<SlowEntry>> {
         let slow = self.account(run, outcome);
         self.after_command();
@@ -145,7 +145,7 @@ impl Host {
 
     /// Records a finished run: its duration since `last_stamp`, its outcome and its changes. Must be called for every run;
     /// if several commands run as one, events and blocked clients are handled after the last.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn account(&mut self, run: &Execution<'_>, outcome: &Outcome) -> Option<Box<SlowEntry>> {
         let Execution { command, counted, .. } = *run;
         let nanos = self.core.view.time.lap();

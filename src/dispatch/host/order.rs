@@ -27,7 +27,7 @@ impl Host {
     #[inline]
     pub(crate) fn arrive(&mut self, txn: u32) -> Rank {
         let rank = Rank { post: self.mesh.handled_post(), txn, command: 0 };
-        self.ranking.arrived = self.ranking.arrived.max(rank.end());
+        self.ranking.arrived.advance_past(rank);
         rank
     }
 
@@ -38,7 +38,7 @@ impl Host {
 
     #[inline(always)]
     pub(crate) fn begin_run(&mut self, rank: Rank, kind: RunKind) {
-        self.ranking.own = self.ranking.own.max(rank.end());
+        self.ranking.own.advance_past(rank);
         self.core.journal.begin_run(&self.core.store, rank, kind);
     }
 

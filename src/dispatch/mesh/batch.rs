@@ -9,6 +9,7 @@
 use super::buffers::{Arena, Reusable, Span, allocated, claim_ahead, read_ahead};
 use super::pending::PendingId;
 use super::replies::{Origin, Replies, ReplyExtras};
+use crate::core::connection::Connection;
 use crate::core::registry::{Plan, Registered};
 use crate::core::session::Session;
 use crate::core::store::Store;
@@ -53,8 +54,8 @@ pub(crate) struct Batch {
     pub done_shares: usize,
     pub done_ops: usize,
     pub nanos: u64,
-    /// The length of the present share's replies so far.
-    pub share_bytes: usize,
+    /// The length of all its replies so far, with their shared parts.
+    pub reply_bytes: usize,
     /// The replies to the ops that did not have to wait. They have no items as long as `ends` has them all.
     pub replies: Replies,
     /// Where the reply to each op ends. Empty once the batch is [itemized](Batch::itemize).
@@ -107,13 +108,23 @@ pub(crate) struct StepRun {
     pub is_silent: bool,
     /// The steps are reads of their connection's [tail](crate::core::link::tail), which a shard may withhold.
     pub is_tail: bool,
+    /// See [`Output::expected_bytes`](crate::core::link::Output::expected_bytes).
+    pub expected_bytes: u32,
 }
 
 impl StepRun {
+    /// For the connection's youngest step.
+    #[inline]
+    pub(crate) fn of(origin: Origin, connection: &Connection, is_followed: bool) -> StepRun {
+        let output = &connection.link.output;
+        let run = StepRun::new(origin, connection.client.session, is_followed, output.reorder.drops_youngest());
+        StepRun { expected_bytes: output.expected_bytes(), ..run }
+    }
+
     /// For steps behind which their connection goes on.
     #[inline]
     pub(crate) fn new(origin: Origin, session: Session, is_followed: bool, is_silent: bool) -> StepRun {
-        StepRun { origin, session, is_followed, may_restart: false, stalls: false, is_silent, is_tail: false }
+        StepRun { origin, session, is_followed, may_restart: false, stalls: false, is_silent, is_tail: false, expected_bytes: 0 }
     }
 }
 
@@ -488,7 +499,7 @@ impl Reusable for Batch {
         self.done_shares = 0;
         self.done_ops = 0;
         self.nanos = 0;
-        self.share_bytes = 0;
+        self.reply_bytes = 0;
         self.replies.clear();
         self.ends.clear();
         self.is_itemized = false;

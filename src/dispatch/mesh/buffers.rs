@@ -87,7 +87,7 @@ impl Arena {
         span
     }
 
-    #[inline]
+    #[inline(always)]
     pub(crate) fn args(&self, span: Span) -> Args<'_> {
         if span.ranges.1 == 0 {
             return self.long[span.base].args();
@@ -130,7 +130,7 @@ pub(crate) fn allocated<T>(buffer: &Vec<T>) -> usize {
 }
 
 /// Bytes of buffers that one [`Pool`] keeps.
-const POOL_BYTES_MAX: usize = 2 << 20;
+const POOL_BYTES_MAX: usize = 4 << 20;
 
 /// A core's unused buffers of one kind.
 #[derive(Default)]

@@ -72,10 +72,10 @@ impl Mesh {
     ) -> (usize, usize) {
         let _account = Account::Mesh.enter();
         let hasher = view.hasher();
-        let run = StepRun::new(self.next_origin(index, connection), connection.client.session, hasher.shards() > 1, false);
+        let run = StepRun::of(self.next_origin(index, connection), connection, hasher.shards() > 1);
         let Rounds { open, spare, spare_batches, .. } = &mut self.rounds;
         let round = open.get_or_insert_with(|| spare.take());
-        round.join(StepRun { is_tail: connection.link.has_tail(), ..run }, self.peers.len());
+        round.join(StepRun { is_silent: false, is_tail: connection.link.has_tail(), ..run }, self.peers.len());
         let first = round.len();
         let room = self.in_flight_bytes_max.saturating_sub(self.in_flight_bytes);
         let mut weight = 0;

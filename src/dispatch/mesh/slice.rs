@@ -106,6 +106,12 @@ impl Slice {
         self.flushes_at = now + if self.is_replicated { REPLICATED_NANOS } else { REPLIES_NANOS };
     }
 
+    /// Ends the slice, and has the replies sent then.
+    pub(crate) fn hurry_replies(&mut self) {
+        self.ends_at = 0;
+        self.flushes_at = 0;
+    }
+
     #[inline]
     pub(crate) fn are_replies_due(&self, now: u64) -> bool {
         now >= self.flushes_at

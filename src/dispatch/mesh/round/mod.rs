@@ -164,17 +164,19 @@ impl Round {
     #[inline(always)]
     pub(crate) fn add_op(&mut self, shard: ShardId, (command, args, key): Command<'_>, pool: &mut Pool<Batch>) -> usize {
         let step = self.steps.len() as u32;
-        let db = self.runs.last().expect("a step has a run").run.session.db;
+        let run = &self.runs.last().expect("a step has a run").run;
+        let db = run.session.db;
+        let weight = weight(args) + run.expected_bytes as usize;
         let (position, batch) = self.batch_for(shard, true, pool);
         let index = batch.ops.len() as u32;
         let span = batch.args.push(args);
         claim_ahead(&batch.ops);
         batch.ops.push(Op { command, key, span, step, db });
         batch.has_scripts |= command.is_script();
-        batch.weight += weight(args);
+        batch.weight += weight;
         self.steps.push(Step::Op(BatchEntry { batch: position, index }));
         self.note_need(command.flags().any(MAY_WRITE));
-        weight(args)
+        weight
     }
 
     /// Adds a transaction, or a command on several shards, to the last run. Returns its [`weight`].
@@ -190,8 +192,8 @@ impl Round {
         let first_command = self.commands.len();
         let first_fragment = self.fragments.len();
         let writes = commands.clone().any(|(command, ..)| command.flags().has(Flags::WRITE));
-        let total = commands.clone().map(|(_, args, _)| weight(args)).sum();
-        let session = self.runs.last().expect("a step has a run").run.session;
+        let StepRun { session, expected_bytes, .. } = self.runs.last().expect("a step has a run").run;
+        let total = commands.clone().map(|(_, args, _)| weight(args)).sum::<usize>() + expected_bytes as usize;
         #[cfg(test)]
         let txn_id = crate::core::trace::split(session, first_command, commands.clone().map(|(_, args, _)| args), view.hasher());
         for (command, args, key) in commands {

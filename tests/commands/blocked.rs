@@ -1,0 +1,68 @@
+//! Blocked clients are served at the place of the write that frees them, as in Redis, wherever their keys are.
+
+use crate::harness::{Random, Server, Value, seed, wait_until, words};
+
+const LISTS: usize = 5;
+
+/// Each `?` is one of a round's lists, and each `#` a new element.
+const WAITS: &[&str] =
+    &["BRPOPLPUSH ? ? 0", "BLMOVE ? ? LEFT RIGHT 0", "BRPOP ? ? ? 0", "BLMPOP 0 2 ? ? LEFT COUNT 2", "BLPOP ? 0"];
+const LINES: &[&str] = &[
+    "LPUSH ? #",
+    "RPUSH ? # #",
+    "RPOP ?",
+    "LTRIM ? 1 0",
+    "LLEN ?",
+    "LMOVE ? ? LEFT LEFT",
+    "MULTI;LPUSH ? #;LPUSH ? #;EXEC",
+    "MULTI;LPUSH ? #;EVAL return(1) 0;LPUSH ? #;EXEC",
+    "EVAL return(redis.call('lpush',KEYS[1],ARGV[1])) 1 ? #",
+    "EVAL return(redis.call('lpush',ARGV[1],ARGV[2])) 0 ? #",
+    "RPUSH new #;RENAME new ?",
+];
+
+fn filled_in(random: &mut Random, lines: &[&str], round: usize) -> String {
+    let line = random.pick(lines);
+    let fill = |letter: char| match letter {
+        '?' => format!("list:{round}:{}", random.below(LISTS)),
+        '#' => random.below(1_000_000).to_string(),
+        other => other.to_string(),
+    };
+    line.chars().map(fill).collect()
+}
+
+/// The replies to a pipeline, the lists after it, and what each waiting client has got.
+fn outcome(server: &Server, waits: &[String], pipeline: &[String]) -> Vec<Value> {
+    let mut client = server.client();
+    let mut workers = Vec::new();
+    for wait in waits {
+        let mut worker = server.client();
+        let id = worker.run("CLIENT ID").integer();
+        worker.send(&words(wait));
+        workers.push((id, worker));
+        wait_until("it waits", || server.info_number("blocked_clients") == workers.len() as i64);
+    }
+    let mut replies = client.pipeline(&Vec::from_iter(pipeline.iter().flat_map(|line| line.split(';')).map(words)));
+    for (id, worker) in &mut workers {
+        client.run(&format!("CLIENT UNBLOCK {id} ERROR"));
+        replies.push(worker.reply());
+    }
+    replies
+}
+
+#[test]
+fn no_command_of_a_pipeline_overtakes_a_blocked_client() {
+    let reference = Server::redis(&[]);
+    let mut random = Random::new(seed());
+    for cores in [1, 2, 5] {
+        let server = Server::kvcore(cores, &["--spread-connections", "yes", "--appendonly", "yes"]);
+        reference.client().run("FLUSHALL");
+        for round in 0..60 {
+            let waits = Vec::from_iter((0..4).map(|_| filled_in(&mut random, WAITS, round)));
+            let mut pipeline = Vec::from_iter((0..8).map(|_| filled_in(&mut random, LINES, round)));
+            pipeline.extend((0..LISTS).map(|list| format!("LRANGE list:{round}:{list} 0 -1")));
+            let [ours, theirs] = [&server, &reference].map(|server| outcome(server, &waits, &pipeline));
+            assert_eq!(ours, theirs, "at --cores {cores}: {waits:?}, then {pipeline:?}");
+        }
+    }
+}
