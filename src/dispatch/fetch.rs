@@ -50,7 +50,7 @@ pub(crate) fn returns_its_values(Registered { spec, .. }: &Registered) -> bool {
 }
 
 /// Whether a command for this core's shard needs a value that is in the tier.
-#[inline]
+#[inline(always)]
 pub(crate) fn needs_stored(store: &Store, Wanted { command, args, session }: Wanted<'_>) -> bool {
     store.shard().is_some_and(|shard| shard.needs_stored((command.spec, args), session.db as usize))
 }

@@ -199,10 +199,10 @@ impl WorkQueue {
     }
 
     /// Whether a command for this core's shard has to go through the queue.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn has_to_queue(&self, store: &Store, session: &Session, command: &'static Registered, args: Args<'_>) -> bool {
         (!self.locks.is_quiet() && self.meets_lock(session.client, command, args))
-            || unsaved_key_of(store, command, args).is_some()
+            || (store.is_cutting() && unsaved_key_of(store, command, args).is_some())
             || fetch::needs_stored(store, Wanted { command, args, session })
     }
 

@@ -124,7 +124,7 @@ impl Engine {
     pub(super) fn run_script_item(&mut self, item: &Item, args: Args<'_>, replies: &mut Replies) {
         let caller = Caller::elsewhere(item.origin, item.session);
         let command = item.command;
-        match self.host.refusal_of_item(item, args) {
+        match self.host.refusal_of_sent(&item.session, (command, args, item.key)) {
             // The pause before a handover lets scripts pass that only read. A transaction can wait for the outcome.
             Some(NOT_YET) if item.may_restart => self.txns.begin_on_all(
                 &self.host.core.view,

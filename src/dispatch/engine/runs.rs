@@ -111,11 +111,10 @@ impl Engine {
             connection.link.begin_tail();
         }
         let with_args = taken.iter().filter_map(|parsed| Some((parsed.command?, pipeline.args_of(parsed, input), parsed.key)));
-        let (count, hops) = mesh.extend_run(view, index, connection, with_args.clone());
-        for (command, args, _) in
-            with_args.take(count).filter(|(command, _, key)| key.is_none() && command.flags().any(MAY_WRITE))
-        {
-            entanglement::count(view, &mut core.counters, (command, args), &connection.client, &mut Vec::new());
+        let (count, hops) = mesh.extend_run(view, index, connection, with_args);
+        for parsed in taken[..count].iter().filter(|parsed| parsed.key.is_none()) {
+            let command = (parsed.command.expect("it was admitted"), pipeline.args_of(parsed, input));
+            entanglement::count(view, &mut core.counters, command, &connection.client, &mut Vec::new());
         }
         note_started(view, connection, taken[..count].iter().filter_map(|parsed| parsed.command));
         core.counters.hops += hops as u64;

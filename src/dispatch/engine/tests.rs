@@ -258,11 +258,11 @@ fn a_command_from_another_core_is_not_refused_for_a_load_that_has_ended() {
     node.persistence.close_for_another(Phase::Loading);
     engine.host.core.refresh_conditions();
     assert_eq!(
-        engine.host.refusal_of_item(&item, ArgsBuf::from_line("GET key").args()),
+        engine.host.refusal_of_sent(&item.session, (item.command, ArgsBuf::from_line("GET key").args(), item.key)),
         Some(crate::commands::persistence::LOADING)
     );
     node.persistence.open();
-    assert_eq!(engine.host.refusal_of_item(&item, ArgsBuf::from_line("GET key").args()), None);
+    assert_eq!(engine.host.refusal_of_sent(&item.session, (item.command, ArgsBuf::from_line("GET key").args(), item.key)), None);
 }
 
 #[test]

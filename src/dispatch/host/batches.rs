@@ -31,6 +31,7 @@ impl Host {
         let is_cut = |host: &Host| host.slice.is_filled_by(host.core.view.time.last_stamp() - began);
         while let Some(&share) = batch.shares.get(batch.done_shares) {
             let end = batch.ops_of(batch.done_shares).end;
+            let mut session = share.run.session;
             while batch.done_ops < end {
                 if is_cut(self) {
                     return None;
@@ -38,26 +39,25 @@ impl Host {
                 batch.prefetch_ops(&self.core.store);
                 let op = batch.ops[batch.done_ops];
                 batch.done_ops += 1;
-                let mut item = share.item(&op, self.arrive(batch.terms.rank.txn + op.step));
+                let rank = self.arrive(batch.terms.rank.txn + op.step);
                 let args = batch.args.args(op.span);
                 let view = &self.core.view;
-                keys::update_known_links(&mut item.session.known_links, view.id(), op.command, args, view.hasher());
+                session.known_links =
+                    keys::known_links(share.run.session.known_links, view.id(), op.command, args, view.hasher());
                 let start = batch.replies.len();
                 if self.withholds(from, batch, &share, op.step) {
-                    batch.end_reply(item.origin, ReplyExtras::withheld());
-                } else if self.mesh.is_ahead_of(from)
-                    || self.queue.has_to_queue(&self.core.store, &item.session, op.command, args)
-                {
-                    self.postpone(batch, item, op.span);
+                    batch.end_reply(share.origin_of(&op), ReplyExtras::withheld());
+                } else if self.mesh.is_ahead_of(from) || self.queue.has_to_queue(&self.core.store, &session, op.command, args) {
+                    self.postpone(batch, share.item(&op, session, rank), op.span);
                 } else {
-                    self.begin_run(item.rank, RunKind::OnShard);
+                    self.begin_run(rank, RunKind::OnShard);
                     if op.command.is_script() {
                         batch.itemize();
-                        return Some((item, op.span));
+                        return Some((share.item(&op, session, rank), op.span));
                     }
-                    let news = self.run_item(&item, args, &mut batch.replies.bytes);
+                    let news = self.run_sent(from, &session, (op.command, args, op.key), &mut batch.replies.bytes);
                     batch.reply_bytes += news.as_deref().map_or(0, ReplyExtras::shared_bytes);
-                    batch.end_reply(item.origin, news);
+                    batch.end_reply(share.origin_of(&op), news);
                 }
                 batch.reply_bytes += batch.replies.len() - start;
                 self.mesh.produced(from, batch.replies.len() - start);

@@ -16,6 +16,7 @@ use crate::dispatch::mesh::batch::{Item, StepRun};
 use crate::dispatch::mesh::message::{Answer, Event};
 use crate::dispatch::mesh::pending::Caller;
 use crate::dispatch::mesh::replies::{Origin, Replies, ReplyExtras};
+use crate::dispatch::mesh::round::Command;
 use crate::dispatch::queue::Work;
 use crate::dispatch::{invalidate, keys};
 use kvheap::{Account, budget};
@@ -59,16 +60,24 @@ impl Host {
         self.queue_work(Work::Command { item: Item { rank: self.next_rank(), ..item }, args: args.to_buf() });
     }
 
-    /// Runs one command, other than a script, on this core's shard for a connection of any core. Appends its reply to `out`, and
+    /// Runs one command, other than a script, on this core's shard for a connection of core `from`. Appends its reply to `out`, and
     /// returns what has to go with that.
     #[inline(always)]
-    pub(super) fn run_item(&mut self, item: &Item, args: Args<'_>, out: &mut Vec<u8>) -> Option<Box<ReplyExtras>> {
-        if let Some(error) = self.refusal_of_item(item, args) {
-            write_refusal(&mut self.core.counters, item, &error, out);
+    pub(super) fn run_sent(
+        &mut self,
+        from: ShardId,
+        session: &Session,
+        (command, args, key): Command<'_>,
+        out: &mut Vec<u8>,
+    ) -> Option<Box<ReplyExtras>> {
+        if (self.core.view.has_conditions() || self.core.view.slots().is_some())
+            && let Some(error) = self.refusal_of_sent(session, (command, args, key))
+        {
+            write_refusal(&mut self.core.counters, command, &error, out);
             return None;
         }
-        let Item { command, session, key, .. } = *item;
-        let may_block = item.may_block();
+        let session = *session;
+        let may_block = command.flags().has(Flags::BLOCKING) && !session.is_loader;
         let reply_max = session.output_max(&self.core.view.config().client_output_buffer_limit);
         let run = Execution { command, args, session, may_block, key, reply_max, counted: Counted::Call };
         let core = &mut self.core;
@@ -80,8 +89,7 @@ impl Host {
             shared.push((out.len() - start, string));
             out.extend_from_slice(b"\r\n");
         }
-        let waits =
-            outcome.wait.map(|wait| (wait, add_waiter(&mut self.core.store, item.origin.core, session, (command, args), wait)));
+        let waits = outcome.wait.map(|wait| (wait, add_waiter(&mut self.core.store, from, session, (command, args), wait)));
         let slow = self.finish(&run, &outcome);
         let overflowed = outcome.overflowed;
         let has_news = waits.is_some() || slow.is_some() || overflowed || !shared.is_empty();
@@ -90,23 +98,21 @@ impl Host {
 
     /// The error, if any, that keeps a command from running on this shard after it came from another core or waited for a key. It
     /// has passed the gate, but the node's state or the slot may have changed since.
-    #[inline]
-    pub(crate) fn refusal_of_item(&mut self, item: &Item, args: Args<'_>) -> Option<Error> {
-        if self.core.view.has_conditions() && !item.session.is_loader {
+    pub(crate) fn refusal_of_sent(&mut self, session: &Session, (command, args, key): Command<'_>) -> Option<Error> {
+        if self.core.view.has_conditions() && !session.is_loader {
             self.core.refresh_if_refusing();
-            if let Some(error) = self.refusal_of_demands(Demands::of([item.command].into_iter())) {
+            if let Some(error) = self.refusal_of_demands(Demands::of([command].into_iter())) {
                 return Some(error);
             }
-            let wanted = Wanted { command: item.command, args, session: &item.session };
+            let wanted = Wanted { command, args, session };
             let changed_bytes = |store: &Store| store.shard().map_or(0, |shard| fetch::changed_bytes(&|_| shard, wanted));
             if let Some(error) = self.refusal_of_changes(changed_bytes) {
                 return Some(error);
             }
         }
-        let may_be_elsewhere = slots::may_be_elsewhere(&self.core.view, item.command, item.key);
-        may_be_elsewhere.then(|| {
-            slots::refusal_of_slot(&self.core.view, &self.core.store, item.session, [(item.command, args)].into_iter())
-        })?
+        let may_be_elsewhere = slots::may_be_elsewhere(&self.core.view, command, key);
+        may_be_elsewhere
+            .then(|| slots::refusal_of_slot(&self.core.view, &self.core.store, *session, [(command, args)].into_iter()))?
     }
 
     /// The error, if any, with which the node refuses commands at this moment. Frees memory if they need some.
@@ -224,15 +230,15 @@ pub(crate) fn add_waiter(
 /// Answers a command that is not run.
 #[cold]
 pub(crate) fn refuse_item(counters: &mut Counters, item: &Item, error: &Error, replies: &mut Replies) {
-    write_refusal(counters, item, error, &mut replies.bytes);
+    write_refusal(counters, item.command, error, &mut replies.bytes);
     replies.end(item.origin, None);
 }
 
 #[cold]
-fn write_refusal(counters: &mut Counters, item: &Item, error: &Error, out: &mut Vec<u8>) {
+fn write_refusal(counters: &mut Counters, command: &Registered, error: &Error, out: &mut Vec<u8>) {
     let start = out.len();
-    Reply::new(out, item.session.resp3).error(error);
-    counters.commands[item.command.index].rejected += 1;
+    Reply::new(out, false).error(error);
+    counters.commands[command.index].rejected += 1;
     counters.error_reply(&out[start..]);
 }
 

@@ -54,29 +54,36 @@ impl<'a> Execution<'a> {
         out: &mut Vec<u8>,
         on: impl FnOnce(Request<'a>, &mut Vec<u8>) -> Outcome,
     ) -> Outcome {
+        let start = out.len();
+        let outcome = on(self.request(now), out);
+        self.note_reply(now, counters, outcome.failed, &out[start..]);
+        outcome
+    }
+
+    #[inline(always)]
+    fn request(&self, now: i64) -> Request<'a> {
         let Run::Shard(command) = self.command.run else { unreachable!("only shard commands run on shards") };
-        let request = Request {
+        Request {
             may_block: self.may_block,
             first_key: self.key.map(|key| key.key(self.args)),
             reply_max: self.reply_max,
             ..self.session.request(command, self.args, now)
-        };
-        let start = out.len();
-        let outcome = on(request, out);
+        }
+    }
+
+    #[inline(always)]
+    fn note_reply(&self, _now: i64, counters: &mut Counters, has_failed: bool, reply: &[u8]) {
         // A shard itself refuses clients' writes on a replica, and commands whose values are unreadable.
         #[cfg(test)]
-        if self.counted != Counted::Elsewhere && !out[start..].starts_with(b"-READONLY") && !out[start..].starts_with(b"-IOERR") {
-            crate::core::trace::runs(self.session, command, self.args, now, self.counted == Counted::Retry);
+        if self.counted != Counted::Elsewhere && !reply.starts_with(b"-READONLY") && !reply.starts_with(b"-IOERR") {
+            crate::core::trace::runs(self.session, self.request(_now).command, self.args, _now, self.counted == Counted::Retry);
         }
-        if outcome.failed {
-            if self.counted != Counted::Elsewhere {
-                counters.error_reply(&out[start..]);
-            }
-            if self.session.is_loader {
-                tell_error(counters, self.session.client, self.command.spec.name, &out[start..]);
-            }
+        if has_failed && self.counted != Counted::Elsewhere {
+            counters.error_reply(reply);
         }
-        outcome
+        if has_failed && self.session.is_loader {
+            tell_error(counters, self.session.client, self.command.spec.name, reply);
+        }
     }
 
     /// Runs the command on `shard`, which is the one with the number `id`.
@@ -96,7 +103,10 @@ impl<'a> Execution<'a> {
         out: &mut Vec<u8>,
         may_share: bool,
     ) -> Outcome {
-        self.run(now, counters, out, |request, out| on_one(id, shard, self.command, Request { may_share, ..request }, out))
+        let start = out.len();
+        let outcome = on_one(id, shard, self.command, Request { may_share, ..self.request(now) }, out);
+        self.note_reply(now, counters, outcome.failed, &out[start..]);
+        outcome
     }
 }
 

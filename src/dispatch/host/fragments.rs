@@ -44,7 +44,8 @@ impl Host {
             let Op { command, span, .. } = batch.fragments[at].op;
             let args = batch.args.args(span);
             if command.spec.linking.is_some() {
-                keys::update_known_links(&mut batch.fragments[at].known_links, view.id(), command, args, view.hasher());
+                let known = &mut batch.fragments[at].known_links;
+                *known = keys::known_links(*known, view.id(), command, args, view.hasher());
             }
             must_wait |= self.queue.has_to_queue(&self.core.store, session, command, args);
         }

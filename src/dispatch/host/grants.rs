@@ -34,7 +34,8 @@ impl Host {
             match work {
                 Work::Command { item, args } => {
                     let mut replies = self.begin_granted(ticket, &item);
-                    let news = self.run_item(&item, args.args(), &mut replies.bytes);
+                    let news =
+                        self.run_sent(item.origin.core, &item.session, (item.command, args.args(), item.key), &mut replies.bytes);
                     replies.end(item.origin, news);
                     self.send_replies(item.origin.core, replies);
                 }

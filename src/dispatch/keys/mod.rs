@@ -126,22 +126,21 @@ fn is_linked_apart(shard: ShardId, command: &Registered, args: Args<'_>, hasher:
     found.iter().any(|key| is_apart(key))
 }
 
-/// Call this when a command has reached its shard, before it is locked or run. The shard's own clients may have linked its keys while it
+/// The links that a command knows when it has reached its shard, before it is locked or run. The shard's own clients may have linked its keys while it
 /// was in the mailbox. It can use these links if they stay on the shard.
-#[inline]
-pub(crate) fn update_known_links(
-    known: &mut KnownLinks,
+#[inline(always)]
+pub(crate) fn known_links(
+    known: KnownLinks,
     shard: ShardId,
     command: &Registered,
     args: Args<'_>,
     hasher: &KeyHasher,
-) {
-    if command.spec.linking.is_some() && *known != KnownLinks::All {
-        let now = hasher.links().known_now();
-        if *known != now && with_linked(Target::One(shard), command, args, hasher) == Target::One(shard) {
-            *known = now;
-        }
+) -> KnownLinks {
+    if command.spec.linking.is_none() || known == KnownLinks::All {
+        return known;
     }
+    let now = hasher.links().known_now();
+    if known != now && !is_linked_apart(shard, command, args, hasher) { now } else { known }
 }
 
 /// Lists the pairs of keys that a command may link, while the result lives.

@@ -21,7 +21,7 @@ use kvreplication::merge::Rank;
 use kvshard::command::key_uses;
 use kvshard::keyspace::links::KnownLinks;
 use kvshard::keyspace::{ClientId, Key};
-use kvshard::{Args, Effects, Error, Flags, Shard, ShardId};
+use kvshard::{Args, Effects, Error, Shard, ShardId};
 use std::ops::Range;
 
 /// So many keys are prefetched together. More would push each other out of the TLB.
@@ -202,7 +202,7 @@ pub(crate) enum FragmentEnd {
     Withheld,
 }
 
-/// A command with all that it needs to run on its shard, or to wait there.
+/// A script, or a command that has to wait on its shard, with all that it needs apart from its batch.
 #[derive(Clone, Copy)]
 pub(crate) struct Item {
     pub origin: Origin,
@@ -224,11 +224,6 @@ impl Item {
     #[inline]
     pub(crate) fn followed_write(&self) -> Option<bool> {
         self.is_followed.then(|| self.command.flags().any(MAY_WRITE))
-    }
-
-    #[inline]
-    pub(crate) fn may_block(&self) -> bool {
-        self.command.flags().has(Flags::BLOCKING) && !self.session.is_loader
     }
 }
 
@@ -253,15 +248,14 @@ impl Default for Terms {
 }
 
 impl Share {
-    #[inline]
-    pub(crate) fn item(&self, op: &Op, rank: Rank) -> Item {
-        let StepRun { session, is_followed, may_restart, .. } = self.run;
+    pub(crate) fn item(&self, op: &Op, session: Session, rank: Rank) -> Item {
+        let StepRun { is_followed, may_restart, .. } = self.run;
         let origin = self.origin_of(op);
         Item { origin, session, command: op.command, may_restart, is_barrier: false, key: op.key, is_followed, rank }
     }
 
     #[inline]
-    fn origin_of(&self, op: &Op) -> Origin {
+    pub(crate) fn origin_of(&self, op: &Op) -> Origin {
         self.run.origin.later(op.step - self.first_step)
     }
 

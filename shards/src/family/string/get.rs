@@ -1,6 +1,6 @@
 //! Commands that read strings: GET, MGET, GETRANGE, GETDEL, GETEX, STRLEN.
 
-use super::{GivenExpiry, PREFETCHED, StringBuffer, clip_range, is_string, prefetched, string_bytes, write_string};
+use super::{GivenExpiry, StringBuffer, clip_range, for_each_key, is_string, string_bytes, write_string};
 use crate::command::{AclCategory, Arg, ArgFlags, ArgKind, Args, Command, Flags, Group, KeyAccess, KeySpec, Merge, PerKey, Spec};
 use crate::error::{CommandResult, Error};
 use crate::exec::{Exec, ShardCommand};
@@ -61,16 +61,13 @@ pub(crate) static MGET: ShardCommand = Command {
 fn mget(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     let mut repeats = x.repeats();
     r.array(a.len() - 1);
-    for first in (1..a.len()).step_by(PREFETCHED) {
-        for key in prefetched(x, a, first, 1) {
-            match x.get(&key) {
-                Some(value) if is_string(value) => write_string(value, r)?,
-                _ => r.null(),
-            }
-            repeats.note(key.bytes, r)?;
+    for_each_key(x, a, 1, |x, key, _| {
+        match x.get(key) {
+            Some(value) if is_string(value) => write_string(value, r)?,
+            _ => r.null(),
         }
-    }
-    Ok(())
+        repeats.note(key.bytes, r)
+    })
 }
 
 pub(crate) static GETDEL: ShardCommand = Command {

@@ -19,6 +19,7 @@ use crate::keyspace::{Expiry, Key, NewValue, Value, ValueMut};
 use crate::number::parse_i64;
 use crate::reply::Reply;
 use crate::value::Object;
+use smallvec::SmallVec;
 
 pub(crate) static COMMANDS: &[&ShardCommand] = &[
     &get::GET,
@@ -218,16 +219,29 @@ fn checked_len(x: &Exec<'_>, len: usize, added: usize) -> Result<usize, Error> {
 /// How many keys are prefetched together: enough for their cache misses to overlap.
 const PREFETCHED: usize = 16;
 
-/// Every `step`-th argument from `first` on as a key, at most [`PREFETCHED`]. Prefetches their entries, unless the caller has.
-fn prefetched<'k>(x: &mut Exec<'_>, a: Args<'k>, first: usize, step: usize) -> impl Iterator<Item = Key<'k>> + use<'k> {
-    let (mut keys, hashed) = ([None; PREFETCHED], x.prefetched.get((first - 1) / step..).unwrap_or_default());
-    for (nth, (slot, at)) in keys.iter_mut().zip((first..a.len()).step_by(step)).enumerate() {
-        *slot = Some(hashed.get(nth).map_or_else(|| x.key(a.at(at)), |hashed| x.hashed_key(a.at(at), *hashed)));
+/// Visits every `step`-th argument as a key, with its position. Prefetches their entries, unless the caller has.
+#[inline(always)]
+fn for_each_key(
+    x: &mut Exec<'_>,
+    a: Args<'_>,
+    step: usize,
+    mut visit: impl FnMut(&mut Exec<'_>, &Key<'_>, usize) -> CommandResult,
+) -> CommandResult {
+    let hashed = x.prefetched;
+    for (at, known) in (1..a.len()).step_by(step).zip(hashed) {
+        visit(x, &x.hashed_key(a.at(at), *known), at)?;
     }
-    if hashed.is_empty() {
-        x.database().prefetch_all(keys.iter().flatten());
+    let mut keys = SmallVec::<Key<'_>, PREFETCHED>::new();
+    for first in (1 + step * hashed.len()..a.len()).step_by(step * PREFETCHED) {
+        let positions = (first..a.len()).step_by(step).take(PREFETCHED);
+        keys.clear();
+        keys.extend(positions.clone().map(|at| x.key(a.at(at))));
+        x.database().prefetch_all(keys.iter());
+        for (at, key) in positions.zip(&keys) {
+            visit(x, key, at)?;
+        }
     }
-    keys.into_iter().flatten()
+    Ok(())
 }
 
 // ---- expiry arguments ----

@@ -1,7 +1,7 @@
 //! Commands that set strings: SET, SETNX, SETEX, GETSET, MSET and their variants.
 
 use super::condition::{Condition, names_condition};
-use super::{ExpiryForm, GivenExpiry, PREFETCHED, delete_as_past, prefetched, store_string, write_or_null};
+use super::{ExpiryForm, GivenExpiry, delete_as_past, for_each_key, store_string, write_or_null};
 use crate::Change;
 use crate::command::{
     AclCategory, Arg, ArgFlags, ArgKind, Args, Command, Flags, Group, InvalidKeys, KeyAccess, KeySpec, KeyUse, Merge, PerKey,
@@ -331,17 +331,16 @@ fn mset(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     if a.len().is_multiple_of(2) {
         return Err(Error::wrong_arity("mset"));
     }
-    set_pairs(x, a);
+    set_pairs(x, a)?;
     r.ok();
     Ok(())
 }
 
-fn set_pairs(x: &mut Exec<'_>, a: Args<'_>) {
-    for first in (1..a.len()).step_by(2 * PREFETCHED) {
-        for (pair, key) in prefetched(x, a, first, 2).enumerate() {
-            set_to(x, &key, a.at(first + 2 * pair + 1), Expiry::Clear);
-        }
-    }
+fn set_pairs(x: &mut Exec<'_>, a: Args<'_>) -> CommandResult {
+    for_each_key(x, a, 2, |x, key, at| {
+        set_to(x, key, a.at(at + 1), Expiry::Clear);
+        Ok(())
+    })
 }
 
 pub(crate) static MSETNX: ShardCommand = Command {
@@ -373,7 +372,7 @@ fn msetnx(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     }
     let free = a.from(1).iter().step_by(2).all(|key| !x.exists(&x.key(key)));
     if free {
-        set_pairs(x, a);
+        set_pairs(x, a)?;
     }
     r.integer(free.into());
     Ok(())
