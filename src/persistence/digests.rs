@@ -12,8 +12,9 @@
 use super::recovery::Contents;
 use super::spanning::SegmentSeq;
 use kvshard::codec::crc64::crc64;
+use kvshard::codec::envelope;
 use std::fs::File;
-use std::io::{BufRead, BufReader};
+use std::io::{BufRead, BufReader, Read};
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
@@ -97,6 +98,9 @@ pub(crate) struct BaseDigest {
 }
 
 impl BaseDigest {
+    /// That of a base which is not as it was written. No other admits it.
+    pub(crate) const EDITED: BaseDigest = BaseDigest { seq: i64::MIN, digest: 0 };
+
     /// A file that cannot be read has the digest 0.
     pub(crate) fn of(seq: i64, path: &Path) -> BaseDigest {
         BaseDigest { seq, digest: digest_of_base(path).unwrap_or(0) }
@@ -139,19 +143,28 @@ pub(crate) fn digest_of_ends(file: &File) -> std::io::Result<u64> {
     Ok(Ends::of(file)?.digest())
 }
 
+/// Whether a snapshot ends with a checksum that its bytes do not have. This reads the whole file.
+pub(crate) fn fails_checksum(path: &Path) -> std::io::Result<bool> {
+    let file = File::open(path)?;
+    let ends = Ends::of(&file)?;
+    let is_plain = !ends.head.starts_with(envelope::MAGIC);
+    Ok(is_plain && ends.has_checksum() && !ends.tail.ends_with(&crc_of(0, file.take(ends.len - 8))?.to_le_bytes()))
+}
+
 fn digest_of_base(path: &Path) -> std::io::Result<u64> {
-    let mut file = BufReader::with_capacity(1 << 20, File::open(path)?);
-    let ends = Ends::of(file.get_ref())?;
-    let mut digest = ends.digest();
-    if ends.len <= 2 * BASE_END_BYTES || ends.has_checksum() {
-        return Ok(digest);
-    }
+    let file = File::open(path)?;
+    let ends = Ends::of(&file)?;
+    if ends.len <= 2 * BASE_END_BYTES || ends.has_checksum() { Ok(ends.digest()) } else { crc_of(ends.digest(), file) }
+}
+
+fn crc_of(mut crc: u64, file: impl Read) -> std::io::Result<u64> {
+    let mut file = BufReader::with_capacity(1 << 20, file);
     while let bytes @ [_, ..] = file.fill_buf()? {
         let count = bytes.len();
-        digest = crc64(digest, bytes);
+        crc = crc64(crc, bytes);
         file.consume(count);
     }
-    Ok(digest)
+    Ok(crc)
 }
 
 #[cfg(test)]

@@ -73,6 +73,32 @@ fn a_flush_that_was_edited_out_of_an_earlier_segment_reaches_the_replica() {
     }
 }
 
+/// Regression: only the ends of a snapshot with a checksum were compared, also if the load did not check it.
+#[test]
+fn a_snapshot_that_was_edited_and_is_not_checked_reaches_the_replica() {
+    for (appendonly, dir, save) in [("yes", "appendonlydir", "BGREWRITEAOF"), ("no", "", "SAVE")] {
+        let options = ["--appendonly", appendonly, "--rdbcompression", "no", "--repl-ping-replica-period", "1000"];
+        let mut group = Group::of(&[THREE; 2], &options);
+        group[0]
+            .client()
+            .pipeline(&Vec::from_iter((0..2000).map(|key| vec!["SET".to_owned(), key.to_string(), "as written".to_owned()])));
+        until("no rewrite runs", || has_base(&group[0]));
+        assert!(!group[0].client().run(save).is_error());
+        until("the snapshot is written", || has_base(&group[0]));
+        check_same(&group[0], &[&group[1]]);
+        shut_down(&mut group[0], if appendonly == "yes" { "SHUTDOWN NOSAVE" } else { "SHUTDOWN SAVE" });
+        let dir = group[0].dir.path().join(dir);
+        let path = dir.join(names(&dir).into_iter().find(|name| name.ends_with(".rdb")).expect("a snapshot"));
+        let mut bytes = fs::read(&path).expect("read");
+        let middle = bytes.len() / 2;
+        let at = bytes[middle..].windows(10).position(|text| text == b"as written").expect("a value");
+        bytes[middle + at] = b'A';
+        fs::write(&path, bytes).expect("written");
+        group[0].start_again_with(&["--rdbchecksum", "no"]);
+        check_same(&group[0], &[&group[1]]);
+    }
+}
+
 fn restart_each(program: Program, mode: &str) {
     let mut group = Group::of(&[program; 3], &[APPENDING, &["--replication-commit", mode]].concat());
     let settle = |group: &Group| {

@@ -296,6 +296,12 @@ impl Server {
         assert!(self.becomes_ready(false), "{:?} did not start again:\n{}", self.program, self.log());
     }
 
+    /// Like [`Server::start_again`], with further arguments from now on.
+    pub(crate) fn start_again_with(&mut self, extra: &[&str]) {
+        self.command.args(extra);
+        self.start_again();
+    }
+
     /// Like [`Server::start_again`], and each key takes seconds to load.
     pub(crate) fn start_loading_slowly(&mut self) {
         self.child = self.command.args(["--key-load-delay", "2000000"]).spawn().expect("kvcore starts");

@@ -127,7 +127,8 @@ impl Coordinator {
         }
         let began = Moment::now();
         let path = config.dbfilename.path();
-        let (is_replica, stored) = (self.node.replication.is_replica(), rdb::position_of(path));
+        let is_replica = self.node.replication.is_replica();
+        let stored = rdb::position_of(path).filter(|_| !rdb::is_edited(config, path));
         // Replicas may resume from the file's position, so every key removal and every later change must be propagated to them.
         let rules = LoadRules { keeps_expired: is_replica || stored.is_some(), ..LoadRules::default() };
         resumption::restore_stream(&self.node, stored.map(Into::into));

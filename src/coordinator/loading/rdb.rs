@@ -8,6 +8,8 @@ use crate::core::scripts::interpreter_options;
 use crate::exchange::coordinator::{Load, LoadTo};
 use crate::exchange::functions::Library;
 use crate::observe::{clock, log};
+use crate::persistence::digests;
+use kvconfig::Config;
 use kvconfig::structures::os_reason;
 use kvreplication::history::{Position, StoredPosition};
 use kvscript::Interpreter;
@@ -48,6 +50,12 @@ impl Coordinator {
         let stored = taken.map(|()| session.stored);
         session.finish(stored, false)
     }
+}
+
+/// Whether a snapshot was changed, and loads only because `rdbchecksum` is off. Its position then says nothing about its data.
+pub(super) fn is_edited(config: &Config, path: &Path) -> bool {
+    // The load reports a file that cannot be read.
+    !config.rdbchecksum && digests::fails_checksum(path).unwrap_or(false)
 }
 
 /// Reads the replication position from the fields before the file's first key.

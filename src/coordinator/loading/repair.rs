@@ -102,12 +102,12 @@ pub(super) fn repair(
     let mut recovery = recover(&contents).or_else(|disagreement| {
         fatal(format!("{disagreement}. One of the append only files of {} is not what was written", place.manifest.display()))
     })?;
-    // Any other base may go on with commands.
-    let base = manifest
-        .base()
-        .filter(|base| base.name.ends_with(b".rdb"))
-        .and_then(|base| rdb::position_of(&base.path(&place.directory)));
-    let base_digest = manifest.base().map(|base| BaseDigest::of(base.seq, &base.path(&place.directory))).unwrap_or_default();
+    let (base, base_digest) = match manifest.base().map(|base| (base, base.path(&place.directory))) {
+        None => (None, BaseDigest::default()),
+        Some((_, path)) if rdb::is_edited(config, &path) => (None, BaseDigest::EDITED),
+        // Any other base may go on with commands.
+        Some((base, path)) => (rdb::position_of(&path).filter(|_| base.name.ends_with(b".rdb")), BaseDigest::of(base.seq, &path)),
+    };
     let paths: Vec<_> = subjects.iter().map(|subject| &*subject.path).collect();
     let of_leader = member
         .and_then(|_| resumption::of_leader(place, base_digest, &contents, &paths))
