@@ -1,9 +1,8 @@
 //! Running one command on a shard.
 
 use crate::ShardId;
-use crate::command::{Args, DynamicKeys, Flags, KeyExists, Spec};
+use crate::command::{Args, DynamicKeys, Flags, KeyExists, Spec, used_keys};
 use crate::exec::{Exec, Outcome, ShardCommand};
-use crate::keyspace::fetch::uses;
 use crate::keyspace::links::KnownLinks;
 use crate::keyspace::tracking::Reader;
 use crate::keyspace::{ClientId, Key};
@@ -89,7 +88,7 @@ impl Shard {
     /// Tracks the command's keys for the client, which may cache the reply.
     #[inline(never)]
     fn note_read(&mut self, spec: &Spec, args: Args<'_>, reader: Reader) {
-        for used in uses(spec, args) {
+        for used in used_keys(spec, args) {
             self.was_read(args.at(used.index), reader);
         }
     }

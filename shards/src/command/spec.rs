@@ -11,6 +11,7 @@ use crate::settings::Settings;
 use crate::types::{Identity, RdbId};
 use crate::undo::ImageOf;
 use crate::{Change, Version};
+use smallvec::SmallVec;
 
 /// A command: its description and its handler. `R` is the type of handler: one for commands of a shard, another for commands of
 /// the node.
@@ -288,6 +289,16 @@ pub fn key_uses(spec: &Spec, args: Args<'_>, out: &mut Vec<KeyUse>) -> Result<()
         Some(find) => find(args, out),
         None => keys_by_specs(spec, args, out),
     }
+}
+
+/// A command's keys; none if its arguments are wrong.
+pub fn used_keys(spec: &Spec, args: Args<'_>) -> SmallVec<KeyUse, 2> {
+    if let ([key], None, Some(index)) = (spec.keys, spec.find_keys, spec.only_key_at()) {
+        return (index < args.len()).then_some(KeyUse { index, access: key.access }).into_iter().collect();
+    }
+    let mut uses = Vec::new();
+    let _fails_without_keys = key_uses(spec, args, &mut uses);
+    uses.into()
 }
 
 /// Appends the keys as COMMAND GETKEYS lists them: by the key specs alone where these are complete. Among them may be a key that

@@ -7,7 +7,7 @@
 //! values only.
 
 use super::{ClientId, Key, KeyName, OwnedEntry, Value, ValueMut};
-use crate::command::{Args, Flags, KeyAccess, KeyUse, Spec, key_uses};
+use crate::command::{Args, Flags, KeyAccess, Spec, used_keys};
 use crate::error::Error;
 use crate::exec::Outcome;
 use crate::settings::Replica;
@@ -43,7 +43,7 @@ pub fn needed_bytes(values: &[&Stored], client: ClientId) -> Option<usize> {
 
 /// Whether [`stored_for`] can find anything for a command.
 pub fn reads_values(spec: &Spec, args: Args<'_>) -> bool {
-    !spec.ignores_values && uses(spec, args).iter().any(|used| !is_blind(spec, used.access))
+    !spec.ignores_values && used_keys(spec, args).iter().any(|used| !is_blind(spec, used.access))
 }
 
 /// Visits the stored values that a command in database `db` reads. `shard_of` finds the shard that has a key now.
@@ -66,7 +66,7 @@ pub fn stored_for<'s>(
         }
     };
     if !spec.ignores_values {
-        uses(spec, args).into_iter().filter(|used| !is_blind(spec, used.access)).for_each(|used| look(args.at(used.index)));
+        used_keys(spec, args).into_iter().filter(|used| !is_blind(spec, used.access)).for_each(|used| look(args.at(used.index)));
     }
     if let Some(dynamic) = spec.dynamic_keys.filter(|dynamic| sees_all && (dynamic.possible)(args))
         && let Some(entry) = find(args.at(1))
@@ -77,16 +77,6 @@ pub fn stored_for<'s>(
         });
         names.into_iter().flatten().for_each(|name| look(&name));
     }
-}
-
-/// A command's keys; none if its arguments are wrong.
-pub fn uses(spec: &Spec, args: Args<'_>) -> SmallVec<KeyUse, 2> {
-    if let ([key], None, Some(index)) = (spec.keys, spec.find_keys, spec.only_key_at()) {
-        return (index < args.len()).then_some(KeyUse { index, access: key.access }).into_iter().collect();
-    }
-    let mut uses = Vec::new();
-    let _fails_without_keys = key_uses(spec, args, &mut uses);
-    uses.into()
 }
 
 /// Whether a command replaces or removes a key, whatever it holds. Those of modules check the type of what they replace.
@@ -117,7 +107,7 @@ impl Shard {
     #[inline(never)]
     pub(crate) fn bring_in(&mut self, command: (&Spec, Args<'_>), db: usize, client: ClientId) -> Result<Replaced, Error> {
         if !self.fetcher.leaving.is_empty() && command.0.dynamic_keys.is_none() {
-            let needed = AHashSet::from_iter(uses(command.0, command.1).iter().map(|used| command.1.at(used.index)));
+            let needed = AHashSet::from_iter(used_keys(command.0, command.1).iter().map(|used| command.1.at(used.index)));
             self.write_back_but(|name| needed.contains(name));
         }
         let mut names = SmallVec::<KeyName, 2>::new();
@@ -179,7 +169,7 @@ impl Shard {
         }
         // What COPY or SUNIONSTORE has made of cold values is as large as these.
         if let Some(db) = command_db.filter(|_| !only_reads) {
-            for used in uses(spec, args).into_iter().filter(|used| used.access.has(KeyAccess::OW)) {
+            for used in used_keys(spec, args).into_iter().filter(|used| used.access.has(KeyAccess::OW)) {
                 if may_leave(self, db, args.at(used.index)) {
                     self.fetcher.note_leaving(&loan, db, args.at(used.index));
                 }

@@ -4,12 +4,11 @@
 //! added elements. A client whose keys are on several shards is in the queues of each. Whoever serves the client claims it, with an
 //! atomic flag that the shards share.
 
-use super::fetch::uses;
 use super::slot::SlotId;
 use super::watch::ClientId;
 use super::{KeyHasher, Value};
 use crate::ShardId;
-use crate::command::{Args, ArgsBuf, Flags, KeyAccess, KeyUse, Spec};
+use crate::command::{Args, ArgsBuf, Flags, KeyAccess, KeyUse, Spec, used_keys};
 use crate::tier::StoredType;
 use hashbrown::{Equivalent, HashMap};
 use kvheap::Account;
@@ -95,14 +94,14 @@ impl Waiter {
 
     /// Whether the command moves elements to another key (BLMOVE).
     pub fn has_destination(&self) -> bool {
-        uses(self.spec, self.args.args()).iter().any(|key| !is_awaited(key))
+        used_keys(self.spec, self.args.args()).iter().any(|key| !is_awaited(key))
     }
 
     /// The command's keys, if it can be served only where they all are: it has a destination, or it has to take from the first that
     /// is filled on any shard. Otherwise none.
     pub fn keys_needed_together(&self, hasher: &KeyHasher) -> Vec<&[u8]> {
         let args = self.args.args();
-        let uses = uses(self.spec, args);
+        let uses = used_keys(self.spec, args);
         let keys = uses.iter().map(|key| args.at(key.index));
         let mut shards = keys.clone().map(|key| hasher.shard_of(SlotId::of_key(key)));
         let first = shards.next();
@@ -122,7 +121,7 @@ fn is_awaited(key: &KeyUse) -> bool {
 
 /// Argument positions of the keys for which a blocking command waits.
 pub fn awaited_keys(spec: &Spec, args: Args<'_>) -> Vec<usize> {
-    uses(spec, args).iter().filter(|key| is_awaited(key)).map(|key| key.index).collect()
+    used_keys(spec, args).iter().filter(|key| is_awaited(key)).map(|key| key.index).collect()
 }
 
 /// A key and its database.

@@ -425,9 +425,11 @@ fn link_keys(view: &CoreView, blocked: &mut Blocked) {
     let Some(waiter) = &blocked.waiter else { return };
     let hasher = view.hasher();
     let may_be_apart = hasher.shards() > 1 && (view.slots().is_none() || view.config().cluster_allow_cross_slot);
-    let keys = if may_be_apart { waiter.keys_needed_together(hasher) } else { Vec::new() };
-    let pairs = keys.array_windows().filter(|[one, next]| one != next);
-    blocked.links = pairs.map(|[one, next]| hasher.awaited().link(one, next)).collect();
+    let mut keys = if may_be_apart { waiter.keys_needed_together(hasher) } else { Vec::new() };
+    // A chain gives each key two neighbours at most, and clients with the same keys share it.
+    keys.sort_unstable();
+    keys.dedup();
+    blocked.links = keys.array_windows().map(|[one, next]| hasher.awaited().link(one, next)).collect();
     #[cfg(test)]
     crate::core::trace::tell(crate::core::trace::Event::Blocked(waiter));
 }

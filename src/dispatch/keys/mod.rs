@@ -6,10 +6,10 @@ pub(crate) mod scan;
 
 use crate::core::registry::{FILLS, Plan, Registered};
 use crate::core::scripts::KEYS_AT;
-use kvshard::command::{KeyUse, Split, key_uses};
+use kvshard::command::{KeyUse, Split, key_uses, used_keys};
 use kvshard::keyspace::links::{KnownLinks, Link, LinkedKey};
 use kvshard::keyspace::slot::SlotId;
-use kvshard::keyspace::{Key, KeyHasher, fetch, waiters};
+use kvshard::keyspace::{Key, KeyHasher, waiters};
 use kvshard::{Args, Flags, Group, Settings, ShardId, Spec, table};
 
 /// A command that decodes a value runs on another thread if its arguments take more than this. Few in tests, so that the
@@ -106,7 +106,7 @@ pub(crate) fn may_serve(command: &Registered, hasher: &KeyHasher) -> bool {
 }
 
 fn filled_keys<'a>(command: &Registered, args: Args<'a>) -> impl Iterator<Item = &'a [u8]> {
-    fetch::uses(command.spec, args).into_iter().filter(|used| used.access.any(FILLS)).map(move |used| args.at(used.index))
+    used_keys(command.spec, args).into_iter().filter(|used| used.access.any(FILLS)).map(move |used| args.at(used.index))
 }
 
 /// A command's target with its [`linked`] keys.
