@@ -16,8 +16,8 @@ use crate::Change;
 use crate::command::{Args, ArgsBuf, Spec};
 use crate::exec::{Exec, Outcome};
 use crate::family::{blocking_command, list, stream};
-use crate::keyspace::waiters::{Awaited, DbKey, GrantedWaiters, Waiter};
-use crate::keyspace::{IsLocked, Key, KeyName, Value};
+use crate::keyspace::waiters::{Awaited, DbKey, Waiter};
+use crate::keyspace::{IsLocked, Key, Value};
 use crate::reply::Reply;
 use crate::shard::Shard;
 use crate::value::stream::StreamId;
@@ -62,17 +62,6 @@ impl Shard {
         }
         locked.into_iter().for_each(|key| self.waiters.put_ready(key));
         changes
-    }
-
-    /// The clients that are blocked on keys which are granted to a transaction. `db`: `None` for all databases.
-    pub fn grant_waiters(&self, keys: &[KeyName], db: Option<usize>) -> Vec<GrantedWaiters> {
-        let mut granted = Vec::new();
-        for key in keys.iter().filter(|_| !self.waiters.is_empty()) {
-            for db in db.map_or(0..self.dbs.len(), |db| db..db + 1) {
-                self.waiters.grant(db, key, &mut granted);
-            }
-        }
-        granted
     }
 
     fn serve_key(&mut self, db: usize, bytes: &[u8], round: &Round<'_>, served: &mut Vec<Served>) -> u64 {

@@ -66,3 +66,15 @@ fn no_command_of_a_pipeline_overtakes_a_blocked_client() {
         }
     }
 }
+
+/// So many keys are not locked one by one. One client also names a key again and again, which must not list it as often.
+#[test]
+fn workers_with_a_list_each_get_the_jobs_before_a_trim() {
+    let server = Server::kvcore(4, &[]);
+    let mut waits = Vec::from_iter((0..100).map(|worker| format!("BRPOPLPUSH jobs worker:{worker} 0")));
+    waits.push(format!("BLPOP {} 0", Vec::from_iter((0..50_000).map(|key| format!("jobs key:{key}"))).join(" ")));
+    let pipeline = Vec::from_iter((0..101).map(|job| format!("LPUSH jobs {job};LTRIM jobs 1 0")));
+    let got = outcome(&server, &waits, &pipeline).split_off(202);
+    assert_eq!(got[..100], Vec::from_iter((0..100).map(|job| Value::bulk(job.to_string()))));
+    assert_eq!(got[100].items(), ["jobs", "100"].map(Value::bulk));
+}

@@ -85,8 +85,8 @@ impl LinkDirectory {
         }
     }
 
-    /// The keys that a path of links joins with one of these, the nearest first. It stops at the first that `is_enough`.
-    pub fn reachable<'a>(&self, keys: impl Iterator<Item = &'a [u8]>, is_enough: impl Fn(&[u8]) -> bool) -> Vec<LinkedKey> {
+    /// The keys that a path of links joins with one of these, the nearest first. It finds no more than `most`.
+    pub fn reachable<'a>(&self, keys: impl Iterator<Item = &'a [u8]>, most: usize) -> Vec<LinkedKey> {
         let neighbours = self.neighbours.load();
         let mut seen = AHashSet::new();
         let mut unvisited = VecDeque::from_iter(keys.filter_map(|key| neighbours.get(key)));
@@ -94,7 +94,7 @@ impl LinkDirectory {
         while let Some(linked) = unvisited.pop_front() {
             for (name, _) in linked.iter().filter(|(name, _)| seen.insert(name)) {
                 found.push(name.clone());
-                if is_enough(name) {
+                if found.len() == most {
                     return found;
                 }
                 unvisited.extend(neighbours.get(name));

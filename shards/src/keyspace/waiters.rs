@@ -135,6 +135,12 @@ pub struct GrantedWaiters {
     queue: Vec<Arc<Waiter>>,
 }
 
+impl GrantedWaiters {
+    pub fn iter(&self) -> impl Iterator<Item = &Arc<Waiter>> {
+        self.queue.iter()
+    }
+}
+
 /// A borrowed [`DbKey`] for lookups. Its hash is the same: of the number, then of the slice.
 #[derive(Hash)]
 pub(crate) struct Sought<'k>(pub usize, pub &'k [u8]);
@@ -215,11 +221,15 @@ impl Waiters {
         }
     }
 
-    /// Appends the clients that are blocked on a key to `granted`, to be sent together with the key.
-    pub fn grant(&self, db: usize, key: &[u8], granted: &mut Vec<GrantedWaiters>) {
-        if let Some(queue) = self.by_key.get(&Sought(db, key)) {
-            granted.push(GrantedWaiters { db, key: key.into(), queue: queue.waiters.iter().cloned().collect() });
-        }
+    /// The clients that are blocked on a key, to be sent together with it. No more than `most`, unless some read a stream.
+    pub fn grant(&self, db: usize, key: &[u8], most: usize) -> Option<GrantedWaiters> {
+        let Queue { waiters, has_readers, .. } = self.by_key.get(&Sought(db, key))?;
+        let waiting = waiters.iter().filter(|waiter| !waiter.is_claimed());
+        Some(GrantedWaiters {
+            db,
+            key: key.into(),
+            queue: waiting.take(if *has_readers { usize::MAX } else { most }).cloned().collect(),
+        })
     }
 
     /// Adds the clients that are blocked on a key that was granted to this shard, so that they can be served here.
@@ -248,11 +258,6 @@ impl Waiters {
     /// The keys of this shard on which a client is blocked.
     pub(crate) fn keys_of(&self, client: ClientId) -> &[DbKey] {
         self.by_client.get(&client).map_or(&[], |waiting| &waiting.keys)
-    }
-
-    /// The clients that are blocked on a key.
-    pub fn of_key(&self, key: &DbKey) -> impl Iterator<Item = &Arc<Waiter>> {
-        self.by_key.get(key).into_iter().flat_map(|queue| &queue.waiters)
     }
 
     /// Puts back a key that [`Waiters::take_ready`] has returned.

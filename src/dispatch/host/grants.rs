@@ -154,7 +154,11 @@ impl Host {
             Scope::Keys { keys, db } => {
                 let entries = Entries::take(shard, &keys, db);
                 self.spiller.note_grant(&self.core.view, ticket);
-                let waiters = shard.grant_waiters(&keys, db);
+                let mut waiters = Vec::new();
+                for key in keys.iter().filter(|_| !shard.waiters.is_empty()) {
+                    let dbs = db.map_or(0..shard.dbs().len(), |db| db..db + 1);
+                    waiters.extend(dbs.filter_map(|db| shard.waiters.grant(db, key, usize::MAX)));
+                }
                 #[cfg(test)]
                 tell(Trace::Granted { core: self.core.view.id(), ticket: ticket.number(), entries: entries.list.len() });
                 Granted::Entries { entries, waiters }

@@ -16,6 +16,10 @@ use kvshard::{Args, Flags, Group, Settings, ShardId, Spec, table};
 /// simulated node has such commands.
 const LONG_VALUE_BYTES: usize = if cfg!(test) { 64 } else { 128 << 10 };
 
+/// A write whose blocked clients have more keys takes all shards, which costs less than locking each key. Few in tests, so that the
+/// simulated node has such writes.
+const AWAITED_KEYS_MAX: usize = if cfg!(test) { 3 } else { 32 };
+
 /// Flags of commands that may change the data set or send something to other nodes.
 pub(crate) const MAY_WRITE: Flags = Flags::WRITE.with(Flags::MAY_REPLICATE);
 /// Flags of commands that read or change the data set.
@@ -85,7 +89,7 @@ pub(crate) fn linked<'a>(commands: impl Iterator<Item = (&'a Registered, Args<'a
         }
     }
     if !filled.is_empty() {
-        found.append(&mut hasher.awaited().reachable(filled.into_iter(), |_| false));
+        found.append(&mut hasher.awaited().reachable(filled.into_iter(), usize::MAX));
     }
     found
 }
@@ -114,16 +118,20 @@ fn filled_keys<'a>(command: &Registered, args: Args<'a>) -> impl Iterator<Item =
 pub(crate) fn with_linked(target: Target, command: &Registered, args: Args<'_>, hasher: &KeyHasher) -> Target {
     let Target::One(shard) = target else { return target };
     let has_any = (command.spec.linking.is_some() || may_serve(command, hasher)) && hasher.shards() > 1;
-    if has_any && is_linked_apart(shard, command, args, hasher) { Target::Several } else { target }
+    if has_any { linked_target(shard, command, args, hasher) } else { target }
 }
 
-fn is_linked_apart(shard: ShardId, command: &Registered, args: Args<'_>, hasher: &KeyHasher) -> bool {
-    let is_apart = |key: &[u8]| hasher.shard_of(SlotId::of_key(key)) != shard;
+fn linked_target(shard: ShardId, command: &Registered, args: Args<'_>, hasher: &KeyHasher) -> Target {
     let mut found = linked_by_rules(command, args, hasher);
     if may_serve(command, hasher) {
-        found.extend(hasher.awaited().reachable(filled_keys(command, args), is_apart).pop());
+        found.append(&mut hasher.awaited().reachable(filled_keys(command, args), AWAITED_KEYS_MAX + 1));
     }
-    found.iter().any(|key| is_apart(key))
+    match found.iter().any(|key| hasher.shard_of(SlotId::of_key(key)) != shard) {
+        false => Target::One(shard),
+        // A client can block only on keys that were granted one by one.
+        true if found.len() > AWAITED_KEYS_MAX && command.may_fill && !command.flags().has(Flags::BLOCKING) => Target::AllShards,
+        true => Target::Several,
+    }
 }
 
 /// The links that a command knows when it has reached its shard, before it is locked or run. The shard's own clients may have linked its keys while it
@@ -140,7 +148,7 @@ pub(crate) fn known_links(
         return known;
     }
     let now = hasher.links().known_now();
-    if known != now && !is_linked_apart(shard, command, args, hasher) { now } else { known }
+    if known != now && linked_target(shard, command, args, hasher) == Target::One(shard) { now } else { known }
 }
 
 /// Lists the pairs of keys that a command may link, while the result lives.

@@ -231,7 +231,7 @@ impl Router<'_> {
             is_with_watched &= Some(target) == first_watched;
             writes |= flags.has(Flags::WRITE) || command.is_script();
             kind = kind.max(match target {
-                _ if needs_all => GroupKind::AllShards,
+                _ if needs_all || target == Target::AllShards => GroupKind::AllShards,
                 Target::Several if !command.spec.fragments.is_some_and(|per_key| per_key.fits(args)) => {
                     self.kind_that_locks(command)
                 }

@@ -347,7 +347,8 @@ fn keep_for_undo(
         let is_here = match space.place {
             // Only the declared keys were routed with those of their blocked clients.
             _ if !is_declared()
-                && keys::with_linked(Target::One(rules.shard), command, args, host.core.view.hasher()) == Target::Several =>
+                && keys::with_linked(Target::One(rules.shard), command, args, host.core.view.hasher())
+                    != Target::One(rules.shard) =>
             {
                 false
             }

@@ -5,12 +5,15 @@ use super::{AllShards, Workplace, Workspace, scratch};
 use crate::core::Core;
 use crate::dispatch::host::answer_of;
 use crate::dispatch::mesh::message::Answer;
-use crate::dispatch::mesh::transfer::{LockSet, Scope, lock_set};
+use crate::dispatch::mesh::transfer::{LockSet, lock_set};
 use hashbrown::HashSet;
 use kvshard::keyspace::slot::SlotId;
 use kvshard::keyspace::waiters::DbKey;
 use kvshard::serve::Served;
 use kvshard::{Shard, ShardId};
+
+/// A key frees one client for each element. So many more are gathered, as some may take from another key, or move elements to this one.
+const SPARE_WAITERS: usize = 16;
 
 impl Workspace {
     /// Serves the clients, and returns their answers with their cores. These follow the transaction's own reply.
@@ -42,10 +45,9 @@ impl Workspace {
             Workplace::Scratch(scratch) => serve(scratch, locks),
             Workplace::All(AllShards { shards, filled, .. }) => {
                 let scratch = store.scratch_mut();
-                let gathered = keys_of_waiters(shards, filled);
+                let gathered = gather_waiters(shards, scratch, filled);
                 scratch::begin_among(shards, scratch, keeps_effects);
                 scratch::gather(shards, scratch, &gathered);
-                gather_waiters(shards, scratch, &gathered);
                 for key in filled.iter() {
                     scratch.waiters.put_ready(key.clone());
                 }
@@ -65,30 +67,28 @@ impl Workspace {
     }
 }
 
-/// The `filled` keys, those that their clients need with them, and so on.
-fn keys_of_waiters(shards: &[Box<Shard>], filled: &[DbKey]) -> LockSet {
+/// Gives the scratch shard the clients that the `filled` keys may free, those of the keys that these need, and so on. Returns all those keys.
+fn gather_waiters(shards: &[Box<Shard>], scratch: &mut Shard, filled: &[DbKey]) -> LockSet {
     let hasher = &shards[0].hasher;
-    let mut found = HashSet::<DbKey>::from_iter(filled.iter().cloned());
-    let mut keys = filled.to_vec();
+    let mut found = HashSet::new();
+    let mut unvisited = filled.to_vec();
     let mut clients = HashSet::new();
-    let mut visited = 0;
-    while let Some(key) = keys.get(visited).cloned() {
-        visited += 1;
-        let waiters = shards[hasher.shard_of(SlotId::of_key(&key.1))].waiters.of_key(&key);
-        let needed =
-            waiters.filter(|waiter| clients.insert(waiter.client)).flat_map(|waiter| waiter.keys_needed_together(hasher));
-        keys.extend(needed.map(|name| (key.0, Box::from(name))).filter(|key| found.insert(key.clone())));
+    while let Some((db, name)) = unvisited.pop() {
+        if !found.insert((db, name.clone())) {
+            continue;
+        }
+        let key = hasher.key(&name);
+        let shard = &shards[hasher.shard_of(key.slot)];
+        let elements = shard.dbs()[db].value(&key).map_or(0, |value| value.weight());
+        let Some(waiters) = shard.waiters.grant(db, &name, elements + SPARE_WAITERS) else { continue };
+        for waiter in waiters.iter().filter(|waiter| clients.insert(waiter.client)) {
+            unvisited.extend(waiter.keys_needed_together(hasher).into_iter().map(|name| (db, name.into())));
+        }
+        scratch.waiters.add_granted(waiters);
     }
     let only_db = Some(filled[0].0).filter(|db| filled.iter().all(|key| key.0 == *db));
-    lock_set(hasher, keys.iter().map(|(_, name)| &**name).collect(), only_db)
-}
-
-fn gather_waiters(shards: &[Box<Shard>], scratch: &mut Shard, locks: &LockSet) {
-    for (shard, scope) in locks {
-        if let Scope::Keys { keys, db } = scope {
-            for waiters in shards[*shard].grant_waiters(keys, *db) {
-                scratch.waiters.add_granted(waiters);
-            }
-        }
-    }
+    let mut names = Vec::from_iter(found.iter().map(|(_, name)| &**name));
+    // The order of a hash set is not reproducible.
+    names.sort_unstable();
+    lock_set(hasher, names, only_db)
 }
