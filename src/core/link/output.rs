@@ -58,6 +58,8 @@ pub(crate) struct Output {
     awaited_max: u16,
     /// The length of the last reply of another core, if it was long and memory is limited; otherwise 0.
     expected_bytes: u32,
+    /// Replies of a [tail](super::tail) are being discarded. They say nothing about the length of the next ones.
+    is_discarding: bool,
     /// The connection is in the list of those whose output is to be sent.
     is_flush_wanted: bool,
     /// Since when the output has been above its soft limit; 0: it is not.
@@ -98,6 +100,7 @@ impl Output {
             meter: OutputMeter::default(),
             awaited_max: AWAITED_FIRST,
             expected_bytes: 0,
+            is_discarding: false,
             is_flush_wanted: false,
             soft_limit_since_ms: SteadyMs::default(),
             sent: 0,
@@ -264,7 +267,7 @@ impl Output {
         let is_shown = self.fill(place, reply);
         if reply.len() > LONG_REPLY {
             self.note_long_reply(reply.len());
-        } else if is_shown {
+        } else if is_shown || !self.is_discarding {
             self.note_short_replies(1);
         }
         is_shown
@@ -275,7 +278,7 @@ impl Output {
     pub(crate) fn take_replies(&mut self, place: ReplyPlace, count: u32, replies: &[u8]) -> bool {
         self.reorder.join_next(place, count - 1);
         let is_shown = self.fill(place.wrapping_add(count - 1), replies);
-        if is_shown {
+        if is_shown || !self.is_discarding {
             self.note_short_replies(count);
         }
         is_shown
@@ -291,7 +294,12 @@ impl Output {
     /// Discards the replies from `place` on, and awaits no more than `answered` at once from now on.
     pub(super) fn discard_from(&mut self, place: ReplyPlace, answered: u32) {
         self.awaited_max = u32::from(self.awaited_max).min(answered.max(1)) as u16;
+        self.is_discarding = true;
         self.reorder.discard_from(place);
+    }
+
+    pub(super) fn end_discarding(&mut self) {
+        self.is_discarding = false;
     }
 
     /// Whether replies of other cores have lately been long, or none has come yet.

@@ -47,6 +47,7 @@ impl Link {
     /// Removes the answered commands of a tail that is back from the input. `discarded` gets those that have run in vain.
     pub(crate) fn pass_tail(&mut self, mut discarded: impl FnMut(Args<'_>)) {
         let Some(mut tail) = self.tail.take() else { return };
+        self.output.end_discarding();
         tail.withheld.sort_unstable();
         let (input, start) = self.input.take();
         let end = input.len().min(start + tail.bytes);
